@@ -242,21 +242,27 @@ impl std::error::Error for NotConsecutive {}
 /// Consecutive log entries that may span several terms, stored as a list of adjacent runs.
 ///
 /// Almost always a single run, so the list usually needs no allocation.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub struct Entries(Runs);
 
-#[derive(Clone, Default)]
+/// The runs of [`Entries`]. With only two variants, this is no larger than a run.
+#[derive(Clone)]
 enum Runs {
-    #[default]
-    None,
     One(Run),
-    Many(Vec<Run>),
+    /// No runs, or several.
+    List(Vec<Run>),
+}
+
+impl Default for Entries {
+    fn default() -> Entries {
+        Entries::new()
+    }
 }
 
 impl Entries {
     #[must_use]
     pub const fn new() -> Entries {
-        Entries(Runs::None)
+        Entries(Runs::List(Vec::new()))
     }
 
     /// # Errors
@@ -268,9 +274,9 @@ impl Entries {
             return Err(NotConsecutive);
         }
         match &mut self.0 {
-            Runs::None => self.0 = Runs::One(run),
-            Runs::One(one) => self.0 = Runs::Many(vec![one.clone(), run]),
-            Runs::Many(many) => many.push(run),
+            Runs::List(runs) if runs.is_empty() => self.0 = Runs::One(run),
+            Runs::One(one) => self.0 = Runs::List(vec![one.clone(), run]),
+            Runs::List(runs) => runs.push(run),
         }
         Ok(())
     }
@@ -279,25 +285,23 @@ impl Entries {
     #[inline]
     pub fn runs(&self) -> &[Run] {
         match &self.0 {
-            Runs::None => &[],
             Runs::One(run) => std::slice::from_ref(run),
-            Runs::Many(runs) => runs,
+            Runs::List(runs) => runs,
         }
     }
 
     #[inline]
     pub(crate) fn for_each_run(self, mut take: impl FnMut(Run)) {
         match self.0 {
-            Runs::None => {}
             Runs::One(run) => take(run),
-            Runs::Many(runs) => runs.into_iter().for_each(take),
+            Runs::List(runs) => runs.into_iter().for_each(take),
         }
     }
 
     #[must_use]
     #[inline]
     pub fn is_empty(&self) -> bool {
-        matches!(self.0, Runs::None)
+        self.runs().is_empty()
     }
 
     #[must_use]

@@ -174,6 +174,7 @@ impl Log {
     }
 
     /// Truncates the log if it conflicts with `entries`, and returns those that are missing.
+    #[cold]
     fn make_room(&mut self, entries: &Entries) -> Result<Entries, StepError> {
         let Some(missing) = self.first_difference(entries) else { return Ok(Entries::new()) };
         if missing.index <= self.committed {
@@ -261,6 +262,7 @@ impl Log {
     }
 
     /// Returns as many entries in `range` as fit into `bytes_max`, but at least one.
+    #[inline]
     pub(crate) fn entries(
         &self,
         range: Range<Index>,
@@ -269,13 +271,20 @@ impl Log {
         if range.is_empty() {
             return Ok(Entries::new());
         }
-        // Almost always exactly the last or the first run of the tail.
+        // Almost always exactly the last run of the tail.
         let is_it = |run: &&Run| {
             run.first == range.start && run.end() == range.end && run.size() <= bytes_max
         };
-        if let Some(run) = self.tail.back().into_iter().chain(self.tail.front()).find(is_it) {
-            return Ok(Entries::from(run.clone()));
+        match self.tail.back().filter(is_it) {
+            Some(run) => Ok(Entries::from(run.clone())),
+            None => self.older_entries(range, bytes_max),
         }
+    }
+
+    /// Like [`Log::entries`], for any range that isn't empty. The part before the tail is read
+    /// from storage.
+    #[cold]
+    fn older_entries(&self, range: Range<Index>, bytes_max: u64) -> Result<Entries, StorageError> {
         if range.start < self.first() {
             return Err(StorageError::Compacted);
         }
@@ -283,18 +292,6 @@ impl Log {
         if range.start >= tail_first {
             return Ok(self.tail_entries(range, bytes_max));
         }
-        self.stored_entries(range, tail_first, bytes_max)
-    }
-
-    /// Like [`Log::entries`], but for a range that starts before the tail, so that part has to be
-    /// read from storage.
-    #[cold]
-    fn stored_entries(
-        &self,
-        range: Range<Index>,
-        tail_first: Index,
-        bytes_max: u64,
-    ) -> Result<Entries, StorageError> {
         let stored_end = range.end.min(tail_first);
         let mut entries = self.storage.entries(range.start..stored_end, bytes_max)?;
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else {

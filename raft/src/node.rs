@@ -310,6 +310,7 @@ impl RawNode {
 
     /// Returns whether [`RawNode::ready`] would return any work.
     #[must_use]
+    #[inline]
     pub fn has_ready(&self) -> bool {
         let Raft { server, role } = &self.raft;
         matches!(role, Role::Leader(leader) if leader.wants_flush)
@@ -449,6 +450,7 @@ impl RawNode {
     }
 
     /// Processes a vote or acknowledgement from this server to itself, just like those from others.
+    #[cold]
     fn believe(&mut self, own: Message) {
         let stepped = self.raft.step(own);
         debug_assert_eq!(stepped, Ok(()), "a server believes itself");
@@ -457,6 +459,7 @@ impl RawNode {
 
     /// Takes back an empty buffer from [`Ready::messages`](crate::Ready::messages) or
     /// [`RawNode::persisted`]. Optional, but saves an allocation.
+    #[inline]
     pub fn recycle(&mut self, mut messages: Vec<Message>) {
         messages.clear();
         let out = &mut self.raft.server.out;
@@ -539,6 +542,7 @@ impl RawNode {
     }
 
     /// Applies all remaining membership changes in `apply`.
+    #[cold]
     fn switch_all(&mut self, apply: &mut Apply) -> Result<Option<ConfState>, ConfChangeError> {
         let mut result = Ok(None);
         while apply.next_conf_change().is_some() {

@@ -205,6 +205,7 @@ impl Raft {
 
     /// Adopts a newer term if the message calls for it, and returns false if the message needs
     /// no further processing.
+    #[cold]
     fn enter_newer_term(&mut self, from: NodeId, term: Term, body: &Body) -> bool {
         let leader = match body {
             Body::RequestVote { transfer: false, .. }
@@ -230,6 +231,7 @@ impl Raft {
     /// pre-vote or check-quorum: its own requests don't make the others enter a newer term. This
     /// affects leaders that have lost their followers, and candidates with a higher term than the
     /// rest of the group (E1, E2).
+    #[cold]
     fn answer_older_term(&mut self, from: NodeId, body: &Body) {
         let server = &mut self.server;
         let reply = match body {

@@ -87,6 +87,7 @@ impl MemLog {
     }
 
     /// Appends `entries` in place of any that overlap with them, except for compacted entries.
+    #[cold]
     fn replace(&mut self, entries: &Entries) {
         let rest = entries.slice(self.terms.compacted().index + 1..Index::MAX);
         if let Some(first) = rest.first().filter(|first| *first <= self.terms.last()) {
@@ -111,6 +112,7 @@ impl MemLog {
         }
     }
 
+    #[cold]
     fn install(&mut self, snapshot: Snapshot) -> Result<(), StorageError> {
         let stored = self.snapshot.as_ref().map_or(0, |snapshot| snapshot.meta.last.index);
         if stored != 0 && stored >= snapshot.meta.last.index {

@@ -264,8 +264,8 @@ impl<M: Machine> Group<M> {
 
     /// Routes messages to their stores. Snapshots take much longer, so they have a queue
     /// of their own.
-    fn route(&mut self, now: u64, messages: Vec<Message>, out: &mut Outgoing) {
-        for message in messages {
+    fn route(&mut self, now: u64, mut messages: Vec<Message>, out: &mut Outgoing) {
+        for message in messages.drain(..) {
             let (region, epoch, peer) = (self.region.id, self.region.epoch, message.to);
             let room = if self.region.version >= ROOM_VERSION { out.room } else { u64::MAX };
             let is_snapshot = matches!(message.body, Body::InstallSnapshot { .. });
@@ -283,6 +283,7 @@ impl<M: Machine> Group<M> {
                 self.raw.report_snapshot(peer, false);
             }
         }
+        self.raw.recycle(messages);
     }
 
     /// Continues with entries that have been read from disk.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use benches::cells::noise;
 use benches::store::e2e::Stores;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use raftstore::disk::Route;
+use kv::store::open_directory;
 
 const PAYLOAD: usize = 256;
 
@@ -19,7 +19,7 @@ fn commit(c: &mut Criterion) {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))
         .expect("the target directory is writable");
     let payload = noise(PAYLOAD, 1);
-    let mut stores = Stores::start(dir.path(), Route::DEFAULT);
+    let mut stores = Stores::start(dir.path(), open_directory);
     for window in [1, 64, 512] {
         group.throughput(Throughput::ElementsAndBytes {
             elements: window as u64,

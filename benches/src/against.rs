@@ -11,6 +11,9 @@ use std::process::{Command, Stdio};
 
 use crate::options::Options;
 
+/// Our variant of `e2e` that doesn't wait for the disk.
+pub(crate) const UNSYNCED: &str = "raftkv-unsynced";
+
 /// The library to compare with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum OtherRaft {
@@ -18,7 +21,7 @@ pub enum OtherRaft {
     RaftRs,
     /// raft-rs with TiKV's log, raft-engine, for `e2e`
     RaftEngine,
-    /// openraft, for `e2e` without a disk
+    /// openraft, for `e2e` without syncs
     Openraft,
     /// etcd, for `servers`
     Etcd,
@@ -39,7 +42,7 @@ impl OtherRaft {
 
     /// Returns our subject with the same workload.
     fn counterpart(self) -> &'static str {
-        if self == OtherRaft::Openraft { "raftkv-nodisk" } else { "raftkv" }
+        if self == OtherRaft::Openraft { UNSYNCED } else { "raftkv" }
     }
 }
 
@@ -54,13 +57,13 @@ const VARIANTS: [(&str, &str); 8] = [
     ("raft-rs-tikv", "like raft-rs, with TiKV's limit on the size of messages"),
     ("raft-rs+floor", "raft-rs with a preallocated file and one fdatasync per batch"),
     ("raft-rs+raft-engine", "raft-rs with TiKV's log"),
-    ("2threads", "openraft on a runtime with two threads"),
+    ("2threads", "openraft on two threads, with its log in memory. Ours is in a file, NOT SYNCED"),
     ("etcd", "three servers, which sync each write as by default"),
 ];
 
-/// Runs this process's measurement and its counterpart in turn, `rounds` times, and returns a table
-/// of the medians. Fails if the other implementation doesn't have this workload, or can't be built.
-pub fn run(peer: OtherRaft, rounds: usize) -> Result<String, String> {
+/// Runs this process's measurement and its counterpart in turn, and returns a table of the medians.
+/// Fails if the other implementation doesn't have this workload, or can't be built.
+pub fn run(peer: OtherRaft, options: &Options) -> Result<String, String> {
     let subcommand = std::env::args().nth(1).unwrap_or_default();
     let [theirs, feature, subject] = peer.workload(&subcommand).ok_or_else(|| {
         format!(
@@ -68,9 +71,17 @@ pub fn run(peer: OtherRaft, rounds: usize) -> Result<String, String> {
              raft-rs, raft-engine or openraft, or servers with etcd"
         )
     })?;
+    if !options.filter.is_empty() {
+        return Err(
+            "select the cells to compare with --payload, --batch or --clients instead of --filter"
+                .to_owned(),
+        );
+    }
     let program = build(feature)?;
     let own = std::env::current_exe().map_err(|e| e.to_string())?;
-    let options = options();
+    let (rounds, mut arguments) = (options.rounds(3), arguments());
+    // Skip the variants that aren't in the table.
+    arguments.extend(["--filter".to_owned(), format!("/{}/,/{subject}", peer.counterpart())]);
     let (mut ours, mut peers) = (Results::new(), Results::new());
     for round in 1..=rounds {
         eprintln!("round {round} of {rounds}");
@@ -80,7 +91,7 @@ pub fn run(peer: OtherRaft, rounds: usize) -> Result<String, String> {
         }
         for (program, what, results) in sides {
             let mut command = Command::new(program);
-            command.arg(what).args(["--rounds", "1", "--no-range"]).args(&options);
+            command.arg(what).args(["--rounds", "1", "--no-range"]).args(&arguments);
             let output = command.output().map_err(|e| format!("{}: {e}", program.display()))?;
             if !output.status.success() {
                 return Err(String::from_utf8_lossy(&output.stderr).into_owned());
@@ -88,7 +99,7 @@ pub fn run(peer: OtherRaft, rounds: usize) -> Result<String, String> {
             collect(&String::from_utf8_lossy(&output.stdout), results);
         }
     }
-    Ok(table(&ours, &peers, peer.counterpart(), subject))
+    table(&ours, &peers, peer.counterpart(), subject)
 }
 
 /// Starts three servers of raftkv and three of etcd, and measures them in turn with the same
@@ -114,18 +125,18 @@ pub fn servers(options: &Options) -> Result<String, String> {
     }
     let mut command = Command::new(client);
     command.arg("servers").arg("--raftkv").arg(target().join("release/raftkv")).arg("--no-range");
-    command.args(["--rounds", &options.rounds(3).to_string()]).args(self::options());
+    command.args(["--rounds", &options.rounds(3).to_string()]).args(arguments());
     let output = command.stderr(Stdio::inherit()).output().map_err(|e| e.to_string())?;
     if !output.status.success() {
         return Err("the measurement failed".to_owned());
     }
     let mut results = Results::new();
     collect(&String::from_utf8_lossy(&output.stdout), &mut results);
-    Ok(table(&results, &results, "raftkv", "etcd"))
+    table(&results, &results, "raftkv", "etcd")
 }
 
 /// The options of this process. They apply to both sides.
-fn options() -> Vec<String> {
+fn arguments() -> Vec<String> {
     let mut own = std::env::args().skip(2);
     let mut options = Vec::new();
     while let Some(option) = own.next() {
@@ -186,7 +197,7 @@ fn median(values: &[f64]) -> f64 {
 }
 
 /// Compares each cell with the best result of the other implementation.
-fn table(ours: &Results, peers: &Results, own: &str, subject: &str) -> String {
+fn table(ours: &Results, peers: &Results, own: &str, subject: &str) -> Result<String, String> {
     let mut text =
         format!("{:<18} {:>9} {:>12} {:>12}  times  its variant", "cell", "", "raftkv", "peer");
     let mut variants = BTreeSet::new();
@@ -214,11 +225,14 @@ fn table(ours: &Results, peers: &Results, own: &str, subject: &str) -> String {
         let _ =
             write!(text, "\n{cell:<18} {unit:>9} {mine:>12.0} {theirs:>12.0} {ratio:>6.2}  {name}");
     }
+    if variants.is_empty() {
+        return Err(format!("{own} and {subject} have no cell in common; try without options"));
+    }
     text += "\n\nEach cell has the peer's best variant. benches/peers/src has all settings.";
     for (name, what) in VARIANTS.iter().filter(|(name, _)| variants.iter().any(|v| *v == name)) {
         let _ = write!(text, "\n  {name}: {what}");
     }
-    text
+    Ok(text)
 }
 
 #[cfg(test)]
@@ -238,7 +252,8 @@ mod tests {
             );
             collect(&text, &mut peers);
         }
-        let table = table(&ours, &peers, "raftkv", "x");
+        table(&ours, &peers, "missing", "x").expect_err("an empty table is an error");
+        let table = table(&ours, &peers, "raftkv", "x").expect("a common cell");
         assert!(table.contains("2.00  x-lean") && table.contains("3.00  x\n"), "{table}");
     }
 }

@@ -48,7 +48,7 @@ pub struct Options {
     secs: Option<f64>,
     /// Only measure cells whose name contains one of these strings
     #[arg(long, value_delimiter = ',')]
-    filter: Vec<String>,
+    pub filter: Vec<String>,
     /// Payload sizes in bytes.
     #[arg(long, value_delimiter = ',')]
     payload: Vec<usize>,

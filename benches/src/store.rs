@@ -19,6 +19,9 @@ pub enum StoreWorkload {
     /// Time to open a log.
     Recovery(Options),
     /// Three stores in one process, each with a synced log
+    ///
+    /// `raftkv` uses direct writes, like a server. `raftkv-written` writes to the page cache and
+    /// then syncs. `raftkv-unsynced` never syncs, and only runs with `--filter unsynced`.
     E2e(Options),
     /// Theoretical minimum for `e2e`, i.e. syncs and thread switches without any stores
     Floor(Options),

@@ -47,9 +47,10 @@ impl Servers {
         let free = |_| TcpListener::bind("127.0.0.1:0").unwrap();
         let (clients, peers): (Vec<_>, Vec<_>) =
             ((0..3).map(free).collect(), (0..3).map(free).collect());
-        let address = |listener: &TcpListener| listener.local_addr().unwrap().to_string();
+        // This closes the listener. Otherwise, a server could find its port still in use.
+        let address = |listener: TcpListener| listener.local_addr().unwrap().to_string();
         let (clients, peers): (Vec<String>, Vec<String>) =
-            (clients.iter().map(address).collect(), peers.iter().map(address).collect());
+            (clients.into_iter().map(address).collect(), peers.into_iter().map(address).collect());
         let mut servers = Servers { processes: Vec::new(), addresses: clients.clone() };
         for at in 0..3 {
             let data = dir.join(format!(

@@ -23,7 +23,7 @@ fn run(what: &What) -> Result<(), String> {
     match what {
         What::Servers(_) => println!("{}", benches::against::servers(options)?),
         _ if let Some(peer) = options.against => {
-            println!("{}", benches::against::run(peer, options.rounds(3))?);
+            println!("{}", benches::against::run(peer, options)?);
         }
         What::Core(_) => benches::core::run(options),
         What::CoreFixed(_) => benches::core::run_fixed(options),

@@ -73,7 +73,7 @@ impl Stores {
         let (mut nodes, mut readers) = (Vec::new(), Vec::new());
         for store in STORES {
             let path = dir.join(format!("store{}", store.0));
-            let disk = DirDisk::open(path, Route::DEFAULT).expect("the directory is writable");
+            let disk = DirDisk::open(path, Route::default()).expect("the directory is writable");
             let disk: Arc<dyn Disk> = Arc::new(disk);
             let claim = Claim::new(Arc::clone(&disk), store, ClusterId(1), &STORES);
             let claim = claim.expect("a new directory");

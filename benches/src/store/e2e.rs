@@ -7,12 +7,15 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
+use kv::bench::open_unsynced;
+use kv::store::open_directory;
 use raft::{Entries, Index, LogId, RoleKind};
 use raftstore::command::{Command, CommandKind};
 use raftstore::disk::{DirDisk, Disk, Route};
@@ -26,23 +29,21 @@ use raftstore::{
     Callback, Effects, Epoch, Machine, RecoveredRegion, Refusal, Region, RegionId, StoreId, Unknown,
 };
 
+use crate::against::UNSYNCED;
 use crate::cells::{self, Cell, Figure, Latencies, figure, noise};
 use crate::options::Options;
 use crate::store::device;
 
 const STORES: [StoreId; 3] = [StoreId(1), StoreId(2), StoreId(3)];
 
-#[derive(Clone, Copy)]
-struct Subject {
-    /// As shown in the figures.
-    name: &'static str,
-    /// How its log is written.
-    route: Route,
-}
+/// A function that opens the directory of a store.
+pub type OpenDisk = fn(&Path) -> io::Result<Arc<dyn Disk>>;
 
-const SUBJECTS: [Subject; 2] = [
-    Subject { name: "raftkv", route: Route::DEFAULT },
-    Subject { name: "raftkv-written", route: Route::Written },
+/// The ways to write the log, by their names in the figures.
+const VARIANTS: [(&str, OpenDisk); 3] = [
+    ("raftkv", open_directory),
+    ("raftkv-written", |path| Ok(Arc::new(DirDisk::open(path, Route::Written)?))),
+    (UNSYNCED, open_unsynced),
 ];
 
 enum Answer {
@@ -151,10 +152,10 @@ pub struct Stores {
 impl Stores {
     /// Starts the stores with empty logs in `dir`.
     #[must_use]
-    pub fn start(dir: &Path, route: Route) -> Stores {
+    pub fn start(dir: &Path, open: OpenDisk) -> Stores {
         let network = Network::new();
         let start = |store: StoreId| {
-            let (claim, wal, groups) = open_log(dir, route, store);
+            let (claim, wal, groups) = open_log(dir, open, store);
             let config = NodeConfig::new(StoreConfig::new(store));
             let machine = Sink { applied: 0, waiting: VecDeque::new() };
             let transport = network.transport(store);
@@ -254,12 +255,11 @@ impl Stores {
 /// Creates the log of a new store in `dir`.
 fn open_log(
     dir: &Path,
-    route: Route,
+    open: OpenDisk,
     store: StoreId,
 ) -> (Claim, Wal, BTreeMap<RegionId, GroupLog>) {
     let path = dir.join(format!("store{}", store.0));
-    let disk: Arc<dyn Disk> =
-        Arc::new(DirDisk::open(path, route).expect("a directory can be made"));
+    let disk = open(&path).expect("a directory can be made");
     let claim = Claim::new(Arc::clone(&disk), store, ClusterId(1), &STORES);
     let claim = claim.expect("a new directory");
     let opened = Wal::open(disk, claim.identity(), WalOptions::default());
@@ -279,7 +279,11 @@ pub fn run(options: &Options) {
     let time = options.time(0.7);
     let mut cells = Vec::new();
     let mut running = Vec::new();
-    for Subject { name, route } in SUBJECTS {
+    for (name, open) in VARIANTS {
+        // The kernel writes this log back later, which would disturb other measurements.
+        if name == UNSYNCED && !options.filter.iter().any(|part| part.contains("unsynced")) {
+            continue;
+        }
         // All rounds of a variant share a cluster (started by the first one).
         let stores: Rc<RefCell<Option<Stores>>> = Rc::default();
         running.push(Rc::clone(&stores));
@@ -290,7 +294,7 @@ pub fn run(options: &Options) {
                 let bytes = noise(payload, 17);
                 cells.push(Cell::new(format!("e2e/{name}/n3/p{payload}/c{window}"), move || {
                     let mut stores = stores.borrow_mut();
-                    let stores = stores.get_or_insert_with(|| Stores::start(&dir, route));
+                    let stores = stores.get_or_insert_with(|| Stores::start(&dir, open));
                     stores.drive(window, &bytes, time / 10);
                     let before = device::bytes_written();
                     let (writes, elapsed, latencies) = stores.drive(window, &bytes, time);
@@ -309,7 +313,7 @@ pub fn run(options: &Options) {
             stores.stop();
         }
     }
-    for Subject { name, .. } in SUBJECTS {
+    for (name, _) in VARIANTS {
         fresh(&options.dir, &format!("e2e-{name}"));
     }
 }
@@ -327,7 +331,7 @@ mod tests {
     #[test]
     fn every_write_is_answered_once() {
         let dir = tempfile::tempdir().unwrap();
-        let mut stores = Stores::start(dir.path(), Route::DEFAULT);
+        let mut stores = Stores::start(dir.path(), open_directory);
         let (writes, _, latencies) = stores.drive(64, &[7; 256], Duration::from_millis(50));
         assert!(writes >= 64 && latencies.count() == writes);
         stores.commit(64, &[7; 256], 100);

@@ -35,7 +35,7 @@ struct FloorLog {
 impl FloorLog {
     fn create(dir: &Path) -> FloorLog {
         let _ = std::fs::remove_dir_all(dir);
-        let disk = DirDisk::open(dir, Route::DEFAULT).expect("the directory is writable");
+        let disk = DirDisk::open(dir, Route::default()).expect("the directory is writable");
         disk.create_log("log", (SYNCS_MAX * BLOCK.len()) as u64, &|_| true)
             .expect("the disk has space");
         let file = disk.append_log("log").expect("the file was just created");

@@ -184,7 +184,8 @@ impl Port for Direct<'_> {
 #[derive(Debug)]
 struct UnsyncedDisk(DirDisk);
 
-pub(super) fn open_unsynced(path: &Path) -> io::Result<Arc<dyn Disk>> {
+/// Opens a directory whose log is never synced. A power failure can lose acknowledged writes.
+pub fn open_unsynced(path: &Path) -> io::Result<Arc<dyn Disk>> {
     // With this route, data is written to the page cache, so we only need to skip the sync.
     Ok(Arc::new(UnsyncedDisk(DirDisk::open(path, Route::Written)?)))
 }

@@ -61,7 +61,7 @@ use crate::bench::wire::{StoreCheck, Wire};
 use crate::limits::VALUE_BYTES_MAX;
 
 pub use client::Wrong;
-pub use cluster::{ClusterError, LocalCluster, Sync};
+pub use cluster::{ClusterError, LocalCluster, Sync, open_unsynced};
 
 /// There are no results, or they can't be trusted.
 #[derive(Debug, thiserror::Error)]

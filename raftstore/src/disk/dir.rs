@@ -14,14 +14,14 @@ use std::sync::Arc;
 use rustix::fs::{FallocateFlags, fallocate, fstatfs, statvfs};
 use rustix::io::Errno;
 
-use super::direct::{self, DirectLog};
+use super::direct::{self, DirectLog, WriteBuffer};
 use super::mapping::FileMap;
 use super::{Disk, File, Lock, LockError, LogFile, LogView, is_full};
 
 /// Contains the id of the process that uses the directory.
 pub(super) const LOCK_FILE: &str = "LOCK";
 /// New log files are filled in pieces of this size, so as not to delay other syncs for too long.
-const FILL_BYTES: usize = 256 << 10;
+const FILL_BYTES: u64 = 256 << 10;
 const FILL_SYNC_BYTES: u64 = 1 << 20;
 const PROBE_FILE: &str = "direct-probe.tmp";
 
@@ -34,10 +34,6 @@ pub enum Route {
     /// doesn't support this, we fall back to [`Route::Written`].
     #[default]
     Direct,
-}
-
-impl Route {
-    pub const DEFAULT: Route = Route::Direct;
 }
 
 /// Btrfs, ZFS, Bcachefs and NILFS (see `statfs(2)` for the numbers).
@@ -146,10 +142,10 @@ impl DirDisk {
         let is_direct = self.route == Route::Direct;
         let flags = if is_direct { libc::O_DIRECT } else { 0 };
         let file = fs::OpenOptions::new().write(true).custom_flags(flags).open(self.at(name))?;
-        let zeros = direct::aligned([&[0; FILL_BYTES][..]], FILL_BYTES, 4096);
+        let zeros = WriteBuffer::zeros()?;
         let mut at = 0;
         while at < len {
-            let part = (len - at).min(zeros.len() as u64);
+            let part = (len - at).min(FILL_BYTES);
             file.write_all_at(&zeros[..part as usize], at)?;
             at += part;
             if !is_direct && at.is_multiple_of(FILL_SYNC_BYTES) {

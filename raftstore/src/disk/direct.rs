@@ -17,19 +17,21 @@
 
 use std::fs;
 use std::io;
-use std::ops::Range;
+use std::ops::{Deref, DerefMut, Range};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use memmap2::{Advice, MmapMut};
 use parking_lot::RwLock;
 
 use super::mapping::FileMap;
 use super::{LogFile, LogView};
 
 /// If there is more data than this, we write it without waiting for the next sync.
-const APPENDED_BYTES_MAX: u64 = 4 << 20;
+pub(super) const APPENDED_BYTES_MAX: u64 = 8 << 20;
+const HUGE_PAGE_BYTES: usize = 2 << 20;
 
 pub(super) fn open(path: &Path) -> io::Result<fs::File> {
     let flags = libc::O_DIRECT | libc::O_DSYNC;
@@ -40,25 +42,54 @@ pub(super) fn open(path: &Path) -> io::Result<fs::File> {
 pub(super) fn probe(path: &Path) -> io::Result<u64> {
     fs::write(path, [0; 4096])?;
     let probed = open(path).and_then(|file| {
-        let write =
-            |block: usize| file.write_all_at(&aligned([&vec![0; block][..]], block, block), 0);
+        let write = |block| file.write_all_at(&WriteBuffer::new(block)?, 0);
         write(512).map(|()| 512).or_else(|_| write(4096).map(|()| 4096))
     });
     fs::remove_file(path)?;
     probed
 }
 
-/// Copies all data into one buffer, aligned to the block size.
-pub(super) fn aligned<'a>(
-    parts: impl IntoIterator<Item = &'a [u8]>,
-    len: usize,
-    block: usize,
-) -> Bytes {
-    let mut buffer: Vec<u8> = Vec::with_capacity(len + block);
-    let skip = buffer.as_ptr().align_offset(block).min(block);
-    buffer.resize(skip, 0);
-    parts.into_iter().for_each(|part| buffer.extend_from_slice(part));
-    Bytes::from(buffer).slice(skip..)
+/// Aligned memory for direct writes, initially zeros.
+///
+/// The device reads straight from this memory, and needs a descriptor for each piece that is
+/// physically contiguous. Large buffers therefore use huge pages. On a virtual disk, that halved
+/// the time for writing a megabyte.
+#[derive(Debug)]
+pub(super) struct WriteBuffer {
+    map: MmapMut,
+    aligned: Range<usize>,
+}
+
+impl WriteBuffer {
+    pub(super) fn new(len: usize) -> io::Result<WriteBuffer> {
+        if len < HUGE_PAGE_BYTES {
+            return Ok(WriteBuffer { map: MmapMut::map_anon(len)?, aligned: 0..len });
+        }
+        let map = MmapMut::map_anon(len + HUGE_PAGE_BYTES)?;
+        // If huge pages are unavailable, we get ordinary ones.
+        let _ = map.advise(Advice::HugePage);
+        let start = map.as_ptr().align_offset(HUGE_PAGE_BYTES);
+        Ok(WriteBuffer { map, aligned: start..start + len })
+    }
+
+    /// Returns a huge page of zeros.
+    pub(super) fn zeros() -> io::Result<WriteBuffer> {
+        WriteBuffer::new(HUGE_PAGE_BYTES)
+    }
+}
+
+impl Deref for WriteBuffer {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.map[self.aligned.clone()]
+    }
+}
+
+impl DerefMut for WriteBuffer {
+    fn deref_mut(&mut self) -> &mut [u8] {
+        &mut self.map[self.aligned.clone()]
+    }
 }
 
 /// A log file that bypasses the page cache.
@@ -67,6 +98,8 @@ pub(super) struct DirectLog {
     file: fs::File,
     content: Arc<DirectContent>,
     block: usize,
+    /// The size of the tail's buffer.
+    capacity: usize,
 }
 
 #[derive(Debug)]
@@ -76,19 +109,44 @@ struct DirectContent {
     tail: RwLock<DirectTail>,
 }
 
-/// What was appended since the last sync.
-#[derive(Debug, Default)]
+/// What was appended since the last sync. It follows the end of the map.
+#[derive(Debug)]
 struct DirectTail {
-    pieces: Vec<Bytes>,
-    /// The end of the last piece in the file.
-    end: u64,
+    /// Freed when the file is closed after a sync, since its views can live much longer.
+    buffer: Option<WriteBuffer>,
+    len: usize,
+}
+
+impl DirectTail {
+    fn bytes(&self) -> &[u8] {
+        self.buffer.as_ref().map_or(&[], |buffer| &buffer[..self.len])
+    }
+
+    /// Appends `bytes`, which must fit into the buffer.
+    fn push(&mut self, bytes: &[u8]) {
+        let buffer = self.buffer.as_mut().expect("an open file has a buffer");
+        buffer[self.len..][..bytes.len()].copy_from_slice(bytes);
+        self.len += bytes.len();
+    }
 }
 
 impl DirectLog {
     /// The file must already have its final size.
     pub(super) fn new(file: fs::File, block: u64) -> io::Result<DirectLog> {
-        let content = DirectContent { map: FileMap::new(&file)?, tail: RwLock::default() };
-        Ok(DirectLog { file, content: Arc::new(content), block: block as usize })
+        let map = FileMap::new(&file)?;
+        let capacity = map.file_bytes().min(APPENDED_BYTES_MAX) as usize;
+        let tail = RwLock::new(DirectTail { buffer: Some(WriteBuffer::new(capacity)?), len: 0 });
+        let content = Arc::new(DirectContent { map, tail });
+        Ok(DirectLog { file, content, block: block as usize, capacity })
+    }
+}
+
+impl Drop for DirectLog {
+    fn drop(&mut self) {
+        let mut tail = self.content.tail.write();
+        if tail.len == 0 {
+            tail.buffer = None;
+        }
     }
 }
 
@@ -98,39 +156,34 @@ impl LogFile for DirectLog {
     }
 
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let DirectContent { map, tail } = &*self.content;
-        let mut tail = tail.write();
-        if bytes.len() as u64 > map.file_bytes() - tail.end {
+        let unsynced = self.content.tail.read().len + bytes.len();
+        if self.content.map.len() + unsynced as u64 > self.len() {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
         if !bytes.len().is_multiple_of(self.block) {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a whole block"));
         }
-        tail.end += bytes.len() as u64;
-        tail.pieces.push(aligned([bytes], bytes.len(), self.block));
-        let appended = tail.end - map.len();
-        drop(tail);
-        if appended > APPENDED_BYTES_MAX { self.sync() } else { Ok(()) }
+        if unsynced <= self.capacity {
+            self.content.tail.write().push(bytes);
+            return Ok(());
+        }
+        // Write all of it, so that no append is split between the map and the tail.
+        let (first, rest) = bytes.split_at(bytes.len() - (unsynced - self.capacity));
+        for part in [first].into_iter().chain(rest.chunks(self.capacity)) {
+            self.content.tail.write().push(part);
+            self.sync()?;
+        }
+        Ok(())
     }
 
     fn sync(&mut self) -> io::Result<()> {
         let DirectContent { map, tail } = &*self.content;
-        let (pieces, end) = {
-            let tail = tail.read();
-            (tail.pieces.clone(), tail.end)
-        };
-        let bytes = match &pieces[..] {
-            [] => return Ok(()),
-            [one] => one.clone(),
-            many => {
-                aligned(many.iter().map(|piece| &piece[..]), (end - map.len()) as usize, self.block)
-            }
-        };
-        self.file.write_all_at(&bytes, map.len())?;
+        // A shared lock, so that readers don't wait for the disk.
+        self.file.write_all_at(tail.read().bytes(), map.len())?;
         // Readers will find the data in one place or the other, since we hold the lock.
         let mut tail = tail.write();
-        map.fix(end);
-        tail.pieces.clear();
+        map.fix(map.len() + tail.len as u64);
+        tail.len = 0;
         Ok(())
     }
 
@@ -145,7 +198,8 @@ struct DirectView(Arc<DirectContent>);
 
 impl LogView for DirectView {
     fn len(&self) -> u64 {
-        self.0.tail.read().end
+        let tail = self.0.tail.read();
+        self.0.map.len() + tail.len as u64
     }
 
     fn bytes(&self, range: Range<u64>) -> Option<Bytes> {
@@ -155,41 +209,15 @@ impl LogView for DirectView {
         if range.end <= fixed {
             return map.bytes(range);
         }
-        if range.start > range.end || range.end > tail.end {
-            return None;
-        }
-        // The range spans several buffers. This should be rare, so just copy it.
-        let mut out = Vec::with_capacity((range.end - range.start) as usize);
-        if range.start < fixed {
-            out.extend_from_slice(&map.bytes(range.start..fixed)?);
-        }
-        let mut at = fixed;
-        for piece in &tail.pieces {
-            let end = at + piece.len() as u64;
-            let (from, to) = (range.start.max(at), range.end.min(end));
-            if from < to {
-                out.extend_from_slice(&piece[(from - at) as usize..(to - at) as usize]);
-            }
-            at = end;
-        }
-        Some(Bytes::from(out))
+        // Raft keeps its own copy of unsynced entries, so they are rarely read here.
+        let durable = map.bytes(range.start.min(fixed)..fixed)?;
+        let rest = range.start.saturating_sub(fixed) as usize..(range.end - fixed) as usize;
+        Some([&durable, tail.bytes().get(rest)?].concat().into())
     }
 
     fn after(&self, offset: u64) -> Option<Bytes> {
-        let DirectContent { map, tail } = &*self.0;
-        let tail = tail.read();
-        let mut at = map.len();
-        if offset < at {
-            return map.bytes(offset..at);
-        }
-        for piece in &tail.pieces {
-            let end = at + piece.len() as u64;
-            if offset < end {
-                return Some(piece.slice((offset - at) as usize..));
-            }
-            at = end;
-        }
-        None
+        let end = [self.0.map.len(), self.len()].into_iter().find(|end| offset < *end)?;
+        self.bytes(offset..end)
     }
 
     fn read_ahead(&self, range: Range<u64>) {
@@ -201,7 +229,7 @@ impl LogView for DirectView {
     }
 
     fn is_lent(&self) -> bool {
-        // We may still be writing to the file (but data borrowed from memory doesn't depend on it).
+        // We may still be writing to the file.
         Arc::strong_count(&self.0) > 1 || self.0.map.is_lent()
     }
 }

@@ -164,6 +164,33 @@ fn bytes_read_before_they_are_written_are_written_correctly() {
     }
 }
 
+/// The appends fill the write buffer exactly, overflow it, and exceed it several times.
+#[test]
+fn direct_appends_of_any_size_can_be_read_before_and_after_a_sync() {
+    const FULL: usize = direct::APPENDED_BYTES_MAX as usize;
+    let sizes = [4096, FULL - 4096, 4096, 8192, 2 * FULL, 4096, 8192];
+    let mut content = vec![0; sizes.iter().sum()];
+    fastrand::Rng::with_seed(1).fill(&mut content);
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let disk = DirDisk::open(dir.path(), Route::Direct).expect("it is there");
+    disk.create_log("log", content.len() as u64, &|_| true).expect("there is room");
+    let mut file = disk.append_log("log").expect("opens");
+    let (view, mut end) = (file.view(), 0);
+    for size in sizes {
+        let (start, appended) = (end as u64, &content[end..][..size]);
+        file.append(appended).expect("fits");
+        end += size;
+        assert!(view.after(start).expect("appended") == appended, "{size} bytes at {start}");
+        assert!(view.bytes(1..end as u64).expect("appended") == content[1..end]);
+        assert!(view.bytes(start..end as u64 + 1).is_none());
+    }
+    file.append(&[0; 4096]).expect_err("the file is full");
+    file.sync().expect("syncs");
+    drop(file);
+    assert!(view.after(0).expect("synced") == content);
+    assert!(read(&disk, "log").expect("reads") == Some(content));
+}
+
 /// The next append would have to rewrite the last block.
 #[test]
 fn appending_a_partial_block_is_refused() {

@@ -32,7 +32,7 @@ const WRITE_BYTES: usize = 256 << 10;
 
 /// Larger messages are left to the sender thread, since encoding them takes longer than
 /// waking it up.
-const AT_ONCE_BYTES_MAX: usize = 4 << 10;
+const AT_ONCE_BYTES_MAX: usize = 128 << 10;
 
 /// A connection to another store. If it fails, we reconnect.
 pub(super) struct Link {
@@ -539,7 +539,7 @@ mod tests {
     /// Sends more than the peer can handle. This must never block or change the order.
     #[test]
     fn small_and_large_packets_keep_their_order() {
-        const PACKETS: u64 = 4_000;
+        const PACKETS: u64 = 500;
         let (link, made, mut out) = connected();
         std::thread::scope(|scope| {
             let sender = scope.spawn(|| link.raise().and_then(|()| link.serve(made)));

@@ -59,7 +59,7 @@
 //!    `raftstore/store::Store::persisted`, `raftstore/group::persisted`,
 //!    `raftstore/node/handle::receive`, `raftstore/store::Store::step`,
 //!    `raftstore/store::is_plausible`, `raftstore/group::check`, `raftstore/group::step`,
-//!    `raftstore/node/threads::machine_for`.
+//!    `raftstore/node/apply::machine_for`.
 //! 7. The state machine executes the command and finds the waiting client:
 //!    `raftstore/node/apply::run_tasks`, `raftstore/applier::run`,
 //!    `raftstore/applier::Applier::apply`, `machine::KvMachine::apply`, `machine::Group::apply`,

@@ -44,22 +44,16 @@ pub enum Task<M: Machine> {
 impl<M: Machine> Task<M> {
     /// Returns the number of entries and reads, or `None` if the task always takes long.
     pub(crate) fn size(&self) -> Option<usize> {
-        match self {
-            Task::Proposed { .. } => Some(0),
-            Task::Apply { apply, .. } => Some(apply.entries().len()),
-            Task::Read { queries, .. } => Some(queries.len()),
-            Task::Snapshot { .. } | Task::Install { .. } => None,
-        }
+        let is_long = matches!(self, Task::Snapshot { .. } | Task::Install { .. });
+        (!is_long).then(|| self.entries() + self.reads())
+    }
+
+    pub(crate) fn entries(&self) -> usize {
+        if let Task::Apply { apply, .. } = self { apply.entries().len() } else { 0 }
     }
 
     pub(crate) fn reads(&self) -> usize {
-        match self {
-            Task::Read { queries, .. } => queries.len(),
-            Task::Proposed { .. }
-            | Task::Apply { .. }
-            | Task::Snapshot { .. }
-            | Task::Install { .. } => 0,
-        }
+        if let Task::Read { queries, .. } = self { queries.len() } else { 0 }
     }
 }
 

@@ -525,11 +525,7 @@ impl<M: Machine> Store<M> {
         counters.rounds += 1;
         counters.messages_out += ready.messages.count as u64;
         counters.batches += u64::from(ready.batch.is_some());
-        for task in &ready.tasks {
-            if let Task::Apply { apply, .. } = task {
-                counters.committed += apply.entries().len() as u64;
-            }
-        }
+        counters.committed += ready.tasks.iter().map(Task::entries).sum::<usize>() as u64;
         for change in &ready.roles {
             counters.elections_won += u64::from(change.role == RoleKind::Leader);
             counters.leader_changes += u64::from(change.leader.is_some());

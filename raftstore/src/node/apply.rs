@@ -1,8 +1,8 @@
 //! Runs the state machine, on either of two threads: small batches on that of the main loop, and
 //! large ones on the apply thread.
 
-use std::sync::Mutex;
 use std::sync::atomic::Ordering;
+use std::sync::{Mutex, MutexGuard};
 use std::time::Instant;
 
 use super::NodeError;
@@ -11,6 +11,10 @@ use crate::applier::{AppliedReport, Applier, Task};
 use crate::machine::Machine;
 use crate::transport::queue::{Queue, Woken};
 use crate::wal::Preparer;
+
+/// The main loop runs up to this many entries and reads itself. Passing them to the apply thread
+/// would take longer than running them.
+const TASKS_MAX: usize = 128;
 
 /// Input for the apply thread.
 pub(super) enum ApplierInput<M: Machine> {
@@ -47,6 +51,20 @@ pub(super) fn apply<M: Machine>(
     Ok(())
 }
 
+/// Locks the state machine if the main loop should run `tasks` itself.
+///
+/// Tasks stay in order, because the apply thread only empties its queue while it holds this lock.
+/// If the queue is empty and the lock is free after that, all earlier tasks are complete.
+pub(super) fn machine_for<'a, M: Machine>(
+    tasks: &[Task<M>],
+    applier: &'a Mutex<Applier<M>>,
+    queue: &Queue<ApplierInput<M>>,
+) -> Option<MutexGuard<'a, Applier<M>>> {
+    let size = tasks.iter().map(Task::size).sum::<Option<usize>>();
+    let is_small = !tasks.is_empty() && size.is_some_and(|size| size <= TASKS_MAX);
+    if is_small && queue.is_idle() { applier.try_lock().ok() } else { None }
+}
+
 /// Runs tasks, and sends all reports to the main loop.
 pub(super) fn run_tasks<M: Machine>(
     applier: &mut Applier<M>,
@@ -58,9 +76,7 @@ pub(super) fn run_tasks<M: Machine>(
     let (mut reads, mut entries) = (0, 0);
     for task in tasks {
         reads += task.reads();
-        if let Task::Apply { apply, .. } = &task {
-            entries += apply.entries().len();
-        }
+        entries += task.entries();
         applier.run(task, &mut reports);
     }
     // Some of these reads still have to wait for entries to be applied.
@@ -70,5 +86,30 @@ pub(super) fn run_tasks<M: Machine>(
     }
     if !reports.is_empty() {
         node.tell(Input::Applied(reports));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::region::RegionId;
+    use crate::testing::{Toy, ToyCheckpoint};
+
+    #[test]
+    fn the_main_loop_never_overtakes_the_apply_thread() {
+        let applier = Mutex::new(Applier::new(Toy::open(&ToyCheckpoint::default(), 0), 1));
+        let (queue, region) = (Queue::new([0, 0]), RegionId::FIRST);
+        let small = [Task::Read { region, index: 0, queries: Vec::new() }];
+        let long = vec![Task::Snapshot { region }];
+        let is_run = |tasks: &[Task<Toy>]| machine_for(tasks, &applier, &queue).is_some();
+        assert!(is_run(&small) && !is_run(&long));
+
+        assert!(queue.push(ApplierInput::Tasks(long)).is_ok());
+        assert!(!is_run(&small), "the apply thread has yet to wake up");
+        let running = applier.lock().expect("no panic");
+        queue.take_more(&mut Vec::new());
+        assert!(!is_run(&small), "the apply thread is running the earlier task");
+        drop(running);
+        assert!(is_run(&small));
     }
 }

@@ -13,14 +13,14 @@ use std::io;
 use std::mem;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering;
-use std::sync::{self, Arc, MutexGuard};
+use std::sync::{self, Arc};
 use std::thread::Builder;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use raft::ReadMode;
 
-use super::apply::{ApplierInput, apply, run_tasks};
+use super::apply::{ApplierInput, apply, machine_for, run_tasks};
 use super::handle::{Input, NodeInner};
 use super::leaders::LeaderWatch;
 use super::metrics::LogCounts;
@@ -42,9 +42,6 @@ use crate::wal::{LogReader, Preparer, Wal, WalError};
 const FULL_DISK_PAUSE: Duration = Duration::from_millis(100);
 /// Less than a write to a fast disk.
 const GATHER_TIME_MAX: Duration = Duration::from_micros(50);
-/// The main loop runs up to this many entries and reads itself. Passing them to the apply thread
-/// would take longer than running them.
-const TASKS_MAX: usize = 128;
 
 /// Spawns all threads, or none if one of them fails to start. The stand-in is the last
 /// one to stop.
@@ -193,6 +190,8 @@ struct RaftLoop<M: Machine> {
     batches: Vec<Batch>,
     /// Tasks to be run next.
     tasks: Vec<Task<M>>,
+    /// The number of entries that were last committed together.
+    last_committed: usize,
     /// Set when the node must end.
     outcome: Option<Result<(), NodeError>>,
 }
@@ -220,6 +219,7 @@ impl<M: Machine> RaftLoop<M> {
             was_disk_full: false,
             batches: Vec::new(),
             tasks: Vec::new(),
+            last_committed: 0,
             outcome: None,
         }
     }
@@ -244,7 +244,7 @@ impl<M: Machine> RaftLoop<M> {
             if self.node.inbox.take(&mut queued, Some(self.next_tick)) == Woken::Closed {
                 return Ok(false);
             }
-            if let Some(Input::Propose { .. }) = queued.last() {
+            if self.last_committed > 1 && matches!(queued.last(), Some(Input::Propose { .. })) {
                 self.gather(&mut queued);
             }
             // Read the clock after receiving the input. If that took long, the lease may have
@@ -293,6 +293,9 @@ impl<M: Machine> RaftLoop<M> {
     /// Waits until no more requests arrive, for a moment at most. Clients often send them at about
     /// the same time, because they all received their results together. This way, the
     /// requests also share the next write.
+    ///
+    /// On a busy machine, yielding can cost an entire time slice. We therefore skip this if entries
+    /// are committed one at a time.
     fn gather(&self, queued: &mut Vec<Input<M>>) {
         let (began, mut len) = (Instant::now(), 0);
         while queued.len() > len && began.elapsed() < GATHER_TIME_MAX {
@@ -460,6 +463,9 @@ impl<M: Machine> RaftLoop<M> {
                     self.batches.push(batch);
                 }
             }
+            if let committed @ 1.. = self.ready.tasks.iter().map(Task::entries).sum() {
+                self.last_committed = committed;
+            }
             let reads = self.ready.tasks.iter().map(Task::reads).sum();
             self.node.reading.fetch_add(reads, Ordering::Relaxed);
             self.tasks.append(&mut self.ready.tasks);
@@ -537,7 +543,8 @@ impl<M: Machine> Shared<M> {
                 break;
             }
             let batches = mem::take(&mut raft_loop.batches);
-            let applier = self.machine_for(&raft_loop);
+            let applier =
+                machine_for(&raft_loop.tasks, &self.applier, &raft_loop.workers.apply.queue);
             if applier.is_none() {
                 raft_loop.apply();
             }
@@ -563,15 +570,6 @@ impl<M: Machine> Shared<M> {
         node.turns.begin_work();
         node.turns.call();
         Ok(())
-    }
-
-    /// Locks the state machine if this thread should run the next tasks. Until it is unlocked, the
-    /// apply thread can't run any later ones.
-    fn machine_for(&self, raft_loop: &RaftLoop<M>) -> Option<MutexGuard<'_, Applier<M>>> {
-        let size = raft_loop.tasks.iter().map(Task::size).sum::<Option<usize>>();
-        let is_small = size.is_some_and(|size| size <= TASKS_MAX);
-        let is_next = !raft_loop.tasks.is_empty() && raft_loop.workers.apply.queue.is_idle();
-        if is_small && is_next { self.applier.try_lock().ok() } else { None }
     }
 
     /// Processes urgent input and ticks during writes, until the node must end.

@@ -16,7 +16,11 @@
 //! A checkpoint is due once the log has grown by at least [`CheckpointOptions::log_bytes_min`] and
 //! by a certain percentage of the data size. Otherwise, a few changes could cause a large amount of
 //! data to be written again. A separate thread writes it from a snapshot, while further entries are
-//! being applied. All that costs is a copy of each tree node when it's first modified.
+//! being applied. Until it is complete, replaced values and tree nodes stay in memory.
+//!
+//! **Pacing.** At full speed, a checkpoint would take most of the disk's time away from the log.
+//! [`Pacer`] therefore spreads it over the time until the next one is due, up to two seconds. A
+//! checkpoint that takes longer than that anyway is written without pauses.
 //!
 //! **Log truncation.** [`Keeper::durable`] says which entries may be removed. On startup, those are
 //! only the ones that are already gone. The others have to wait for a checkpoint that *this*
@@ -34,8 +38,9 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
 
 use raft::{Index, LogId};
 use raftstore::disk::{Disk, SteadyFile, is_full};
@@ -76,24 +81,64 @@ fn failed(what: &'static str) -> impl FnOnce(io::Error) -> WriteError {
     move |source| WriteError::Failed { what, source }
 }
 
+/// The schedule of a checkpoint, through which another thread can also abort it.
+/// `Pacer::default()` never pauses.
+#[derive(Debug, Default)]
+pub(crate) struct Pacer {
+    is_stopped: AtomicBool,
+    /// The expected size of the checkpoint.
+    bytes: u64,
+    /// The checkpoint should be complete when the log has grown by this much.
+    log_bytes_max: u64,
+    /// The growth of the log since the checkpoint began.
+    log_bytes: AtomicU64,
+}
+
+impl Pacer {
+    /// There are no more pauses after this time, however slowly the log grows. Writes may be
+    /// waiting for the memory or disk space that the checkpoint will free.
+    const TIME_MAX: Duration = Duration::from_secs(2);
+    const PAUSE: Duration = Duration::from_millis(2);
+
+    /// Returns whether the checkpoint has made more progress than both the log and the clock.
+    fn should_pause(&self, written: u64, elapsed: Duration) -> bool {
+        let done = (written as f64 / self.bytes as f64).min(1.0);
+        let log_bytes_due = (done * self.log_bytes_max as f64) as u64;
+        self.log_bytes.load(Ordering::Relaxed) < log_bytes_due
+            && elapsed < Pacer::TIME_MAX.mul_f64(done)
+            && !self.is_stopped()
+    }
+
+    fn is_stopped(&self) -> bool {
+        self.is_stopped.load(Ordering::Relaxed)
+    }
+}
+
 /// Writes a checkpoint. When this returns, it's safely on disk. On failure, or if aborted via
-/// `stop`, there may be a temporary file left.
+/// `pacer`, there may be a temporary file left.
 pub(crate) fn write(
     disk: &dyn Disk,
     seq: u64,
     state: &MemSnapshot,
-    stop: &AtomicBool,
+    pacer: &Pacer,
 ) -> Result<(), WriteError> {
     let temporary = format!("{}.tmp", name(seq));
     let file = disk.create(&temporary).map_err(failed("cannot make a checkpoint"))?;
     let file = RefCell::new(SteadyFile::new(file));
+    let began = Instant::now();
     let mut out = BlockWriter::new(seed(seq), |bytes: &[u8]| {
-        if stop.load(Ordering::Relaxed) {
+        if pacer.is_stopped() {
             return Err(WriteError::Stopped);
         }
         let mut file = file.borrow_mut();
         file.append(bytes).map_err(failed("cannot write a checkpoint"))?;
-        if file.is_due() { sync(&mut file) } else { Ok(()) }
+        if file.is_due() {
+            sync(&mut file)?;
+            while pacer.should_pause(file.bytes(), began.elapsed()) {
+                thread::sleep(Pacer::PAUSE);
+            }
+        }
+        Ok(())
     })?;
     out.regions(&state.regions())?;
     for cf in Cf::ALL {
@@ -165,8 +210,8 @@ pub enum Background {
 pub struct CheckpointOptions {
     /// How much the log must grow between checkpoints, unless that's more than twice the data
     /// size. Raising this means that the data is written less often, but also that there are more
-    /// entries to apply on startup. The default is 32 MiB. If the disk is almost full, a
-    /// checkpoint may be written earlier.
+    /// entries to apply on startup: up to twice this much if a checkpoint was interrupted. The
+    /// default is 32 MiB. If the disk is almost full, a checkpoint may be written earlier.
     pub log_bytes_min: u64,
     /// The same as a percentage of the data size. At 50, at most two bytes of checkpoints are
     /// written per byte of log.
@@ -250,7 +295,6 @@ pub(crate) struct Keeper {
     wait: u32,
     /// The number of calls to skip after the next failure.
     backoff: u32,
-    requested: bool,
     /// Set after the first checkpoint since startup. Until then we still need the older ones.
     has_written: bool,
     /// If the last checkpoint didn't fit on the disk, the approximate number of bytes missing.
@@ -267,7 +311,7 @@ struct Running {
     bytes: u64,
     /// [`Keeper::grown`] at the start of the checkpoint.
     grown: u64,
-    stop: Arc<AtomicBool>,
+    pacer: Arc<Pacer>,
     job: WriteJob,
 }
 
@@ -319,7 +363,6 @@ impl Keeper {
             running: None,
             wait: 0,
             backoff: RETRY_CALLS,
-            requested: false,
             has_written: false,
             lacks: None,
             grown: 0,
@@ -365,7 +408,7 @@ impl Keeper {
             let region = Arc::new(region.with_founders(founders));
             engine.set_region(RegionState { region, applied, time });
         }
-        write(&*self.disk, self.next, &engine.snapshot(), &AtomicBool::new(false))
+        write(&*self.disk, self.next, &engine.snapshot(), &Pacer::default())
     }
 
     /// Returns the index up to which the log may be truncated.
@@ -383,11 +426,9 @@ impl Keeper {
     /// Called after applying entries of this size.
     pub(crate) fn grew(&mut self, bytes: u64) {
         self.grown += bytes;
-    }
-
-    /// Requests a checkpoint as soon as possible, even if none is due.
-    pub(crate) fn request(&mut self) {
-        self.requested = true;
+        if let Some(running) = &self.running {
+            running.pacer.log_bytes.fetch_add(bytes, Ordering::Relaxed);
+        }
     }
 
     /// Finishes the current checkpoint, or starts one if it's due. After an error, the
@@ -415,7 +456,7 @@ impl Keeper {
         }
         let idle = self.running.is_none() && self.wait == 0;
         // If the last checkpoint didn't fit, keep trying: the log can't be truncated without one.
-        let is_due = self.requested || self.lacks.is_some() || self.is_due(log_bytes, engine);
+        let is_due = self.lacks.is_some() || self.is_due(log_bytes, engine);
         if idle && is_due {
             self.begin(engine);
             // In a simulation, it's already complete.
@@ -425,13 +466,26 @@ impl Keeper {
     }
 
     fn is_due(&self, log_bytes: u64, engine: &MemEngine) -> bool {
-        let options = &self.options;
         let grown = log_bytes.max(self.grown);
+        let is_large = grown >= self.interval_bytes(engine);
+        grown > 0 && (is_large || (self.is_disk_low(engine) && self.frees_space(grown, engine)))
+    }
+
+    /// Returns how much the log grows between two checkpoints.
+    fn interval_bytes(&self, engine: &MemEngine) -> u64 {
+        let CheckpointOptions { log_bytes_min, log_percent_of_state, .. } = self.options;
         let live = engine.memory().live_bytes;
         let small = (2 * live).max(LOG_BYTES_SMALL);
-        let is_large = grown >= options.log_bytes_min.min(small)
-            && grown >= live / 100 * u64::from(options.log_percent_of_state);
-        grown > 0 && (is_large || (self.is_disk_low(engine) && self.frees_space(grown, engine)))
+        log_bytes_min.min(small).max(live / 100 * u64::from(log_percent_of_state))
+    }
+
+    /// Returns the schedule for a checkpoint, so that it is complete when the next one is due.
+    fn pacer(&self, engine: &MemEngine) -> Pacer {
+        if self.options.background == Background::Inline || self.is_disk_low(engine) {
+            return Pacer::default();
+        }
+        let log_bytes_max = self.interval_bytes(engine);
+        Pacer { bytes: estimate(engine), log_bytes_max, ..Pacer::default() }
     }
 
     /// Returns true if a checkpoint would free space, because the log can't grow much further, or
@@ -465,7 +519,6 @@ impl Keeper {
     }
 
     fn begin(&mut self, engine: &MemEngine) {
-        self.requested = false;
         let (state, bytes) = (engine.snapshot(), engine.memory().live_bytes);
         let covers: BTreeMap<RegionId, Index> =
             state.regions().iter().map(|r| (r.region.id, r.applied.index)).collect();
@@ -475,8 +528,8 @@ impl Keeper {
         }
         let seq = self.next;
         self.next += 1;
-        let stop = Arc::new(AtomicBool::new(false));
-        let (disk, stopped) = (Arc::clone(&self.disk), Arc::clone(&stop));
+        let pacer = Arc::new(self.pacer(engine));
+        let (disk, paced) = (Arc::clone(&self.disk), Arc::clone(&pacer));
         // The new checkpoint is durable, so only the one before it is still of use.
         let checkpoints = self.kept[..self.kept.len().saturating_sub(KEPT - 1)].iter();
         let mut surplus: Vec<String> =
@@ -484,7 +537,7 @@ impl Keeper {
         let has = |name: &&FileName| is_covered(name, &covers);
         surplus.extend(self.snapshots.iter().filter(has).map(ToString::to_string));
         let job = move || {
-            let written = write(&*disk, seq, &state, &stopped);
+            let written = write(&*disk, seq, &state, &paced);
             drop(state);
             finish(&*disk, seq, written, &surplus)
         };
@@ -500,7 +553,7 @@ impl Keeper {
                 }
             }
         };
-        self.running = Some(Running { covers, bytes, grown: self.grown, stop, job });
+        self.running = Some(Running { covers, bytes, grown: self.grown, pacer, job });
     }
 
     /// Checks whether the checkpoint has finished (or with `wait`, waits until it has).
@@ -559,7 +612,7 @@ impl Keeper {
     /// Aborts the current checkpoint and releases its snapshot. The store must stop if this fails.
     pub(crate) fn break_off(&mut self) -> Result<(), WriteError> {
         if let Some(running) = &self.running {
-            running.stop.store(true, Ordering::Relaxed);
+            running.pacer.is_stopped.store(true, Ordering::Relaxed);
         }
         self.settle(true)
     }

@@ -137,13 +137,6 @@ impl KvMachine {
         Ok(machine)
     }
 
-    /// Requests a checkpoint as soon as possible, even if none is due.
-    pub fn request_checkpoint(&mut self) {
-        if let Some(keeper) = &mut self.keeper {
-            keeper.request();
-        }
-    }
-
     /// See [`Keeper::change_founders`].
     pub(crate) fn change_founders(&mut self, founders: &[StoreId]) -> Result<(), WriteError> {
         let mut keeper = self.keeper.iter();

@@ -1,8 +1,8 @@
 //! Tracks the memory usage of the process.
 //!
-//! As with `maxmemory` in Redis, the limit applies to everything that is allocated. It
-//! defaults to three quarters of the available memory, which leaves some for the allocator
-//! and for writing checkpoints.
+//! As with `maxmemory` in Redis, the limit applies to everything on the heap. It defaults to three
+//! quarters of the available memory, which leaves some for the allocator, for the write buffer of
+//! the log (up to 8 MiB), and for writing checkpoints.
 
 use std::fs;
 use std::path::Path;

@@ -40,7 +40,7 @@
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use std::{fmt, io};
@@ -59,7 +59,7 @@ use raftstore::{Epoch, Machine, RecoveredRegion, RegionId, StoreChange, StoreId,
 
 use crate::admission::Admission;
 use crate::callback::{Callback, Query};
-use crate::checkpoint;
+use crate::checkpoint::{self, Pacer};
 use crate::clock::Clock;
 use crate::command::encoding::Ops;
 use crate::command::{Cf, Op, OpResult, Response};
@@ -336,8 +336,7 @@ pub(crate) fn fill(
     state: &RegionSnapshot,
 ) -> io::Result<()> {
     let (region, last) = (state.region().id, state.applied());
-    checkpoint::write(&**disk, 1, state.whole(), &AtomicBool::new(false))
-        .map_err(io::Error::other)?;
+    checkpoint::write(&**disk, 1, state.whole(), &Pacer::default()).map_err(io::Error::other)?;
     start::begin_after(disk, record, region, last)
 }
 

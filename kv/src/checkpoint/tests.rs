@@ -48,8 +48,7 @@ fn small() -> MemEngine {
 
 fn written(engine: &MemEngine, seq: u64) -> SimDisk {
     let disk = SimDisk::new(1);
-    let go_on = AtomicBool::new(false);
-    write(&*disk.mount(), seq, &engine.snapshot(), &go_on).expect("the disk is fine");
+    write(&*disk.mount(), seq, &engine.snapshot(), &Pacer::default()).expect("the disk is fine");
     disk
 }
 
@@ -214,9 +213,39 @@ fn wellformed_nonsense_is_refused() {
 }
 
 #[test]
+fn a_checkpoint_waits_for_the_log_for_a_limited_time() {
+    let options = CheckpointOptions { log_bytes_min: 1000, ..CheckpointOptions::default() };
+    let opened = Keeper::open(SimDisk::new(1).mount(), options, BTreeMap::new());
+    let (mut keeper, _) = opened.expect("new");
+    keeper.begin(&small());
+    let pacer = Arc::clone(&keeper.running.as_ref().expect("begun").pacer);
+    let pauses = |written, millis| pacer.should_pause(written, Duration::from_millis(millis));
+    let (half, all) = (pacer.bytes / 2, pacer.bytes);
+    assert!(pauses(half, 990) && !pauses(half, 1010), "the log is idle");
+    assert!(!pauses(10 * all, 2000), "the limit holds even if the estimate was too low");
+    keeper.grew(490);
+    assert!(pauses(half, 0));
+    keeper.grew(20);
+    assert!(!pauses(half, 0) && pauses(all, 0));
+    keeper.stop();
+    assert!(!pauses(all, 0));
+}
+
+#[test]
+fn a_checkpoint_does_not_pause_if_the_disk_is_almost_full() {
+    let disk = SimDisk::new(1);
+    let opened = Keeper::open(disk.mount(), CheckpointOptions::default(), BTreeMap::new());
+    let (keeper, _) = opened.expect("new");
+    let pauses = || keeper.pacer(&small()).should_pause(1000, Duration::ZERO);
+    assert!(pauses());
+    disk.set_capacity(Some(FREE_BYTES_LOW));
+    assert!(!pauses());
+}
+
+#[test]
 fn a_stop_takes_effect_within_a_block() {
     let disk = SimDisk::new(1);
-    let stop = AtomicBool::new(true);
+    let stop = Pacer { is_stopped: true.into(), ..Pacer::default() };
     let stopped = write(&*disk.mount(), 1, &example().snapshot(), &stop);
     assert!(matches!(stopped, Err(WriteError::Stopped)));
     assert!(disk.content(&name(1)).is_none(), "no file has the final name");
@@ -273,8 +302,7 @@ fn open(disk: &SimDisk, log: Index) -> Result<(Keeper, MemEngine), OpenError> {
 }
 
 fn checkpoint(keeper: &mut Keeper, engine: &MemEngine) {
-    keeper.request();
-    keeper.maintain(0, engine).expect("the disk is fine");
+    keeper.maintain(u64::MAX, engine).expect("the disk is fine");
 }
 
 fn names(disk: &SimDisk) -> Vec<String> {
@@ -451,8 +479,7 @@ fn a_failed_sync_is_the_end() {
         let (mut keeper, mut engine) = open(&disk, 20).expect("whole");
         apply(&mut engine, 40);
         disk.fail(at as u64, Fault::Error);
-        keeper.request();
-        let failed = keeper.maintain(0, &engine);
+        let failed = keeper.maintain(u64::MAX, &engine);
         assert!(matches!(failed, Err(WriteError::SyncFailed { .. })), "operation {at}");
         assert_eq!(keeper.durable(ID), 20);
     }
@@ -511,8 +538,7 @@ fn a_thread_writes_while_entries_are_applied() {
     let (mut keeper, _) = Keeper::open(disk.mount(), options, BTreeMap::new()).expect("new");
     let mut engine = engine();
     apply(&mut engine, 1);
-    keeper.request();
-    keeper.maintain(0, &engine).expect("fine");
+    keeper.maintain(u64::MAX, &engine).expect("fine");
     for index in 2..200 {
         apply(&mut engine, index);
     }
@@ -534,8 +560,7 @@ fn stopping_cancels_a_checkpoint() {
             batch.put(Cf::Default, &i.to_be_bytes(), &[7; 100]);
         }
     });
-    keeper.request();
-    keeper.maintain(0, &engine).expect("fine");
+    keeper.maintain(u64::MAX, &engine).expect("fine");
     keeper.stop();
     assert!(keeper.running.is_none());
     let left = names(&disk);
@@ -568,8 +593,7 @@ proptest! {
                     apply(&mut engine, next);
                 }
                 2 if alive => {
-                    keeper.request();
-                    alive = keeper.maintain(0, &engine).is_ok();
+                    alive = keeper.maintain(u64::MAX, &engine).is_ok();
                     log = log.max(keeper.durable(ID));
                 }
                 3 => disk.fail(seed % 8, [Fault::Error, Fault::Full][seed as usize / 8 % 2]),

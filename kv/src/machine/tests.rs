@@ -493,7 +493,6 @@ fn a_failed_sync_halts_the_machine_at_the_next_entry() {
 fn an_in_memory_machine_never_allows_compaction() {
     let mut store = Fixture::new();
     store.run(vec![Op::put("k", "v")]).expect("applied");
-    store.machine.request_checkpoint();
     store.machine.maintain(u64::MAX);
     assert_eq!(store.machine.durable(ID), 0);
 }

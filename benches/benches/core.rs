@@ -4,7 +4,7 @@ use std::hint::black_box;
 use std::time::{Duration, Instant};
 
 use benches::cells::{noise, warn_if_busy};
-use benches::cluster::{Cluster, Propose, fast_config};
+use benches::cluster::{CoreCluster, Propose, fast_config};
 use benches::idle::quiet_config;
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use raft::NodeId;
@@ -17,7 +17,7 @@ fn commit(c: &mut Criterion) {
     for nodes in [1, 3, 5] {
         for payload in [16, 256, 4096] {
             for batch in [1, 64, 1024] {
-                let mut cluster = Cluster::new(nodes, Propose::Each, fast_config);
+                let mut cluster = CoreCluster::new(nodes, Propose::Each, fast_config);
                 let bytes = noise(payload, 1);
                 group.throughput(work(payload, batch));
                 let id = BenchmarkId::new(format!("n{nodes}"), format!("p{payload}/b{batch}"));
@@ -36,7 +36,7 @@ fn propose(c: &mut Criterion) {
     let mut group = c.benchmark_group("core/propose");
     for payload in [16, 256, 4096] {
         for batch in [1, 64, 1024] {
-            let mut cluster = Cluster::new(3, Propose::Each, fast_config);
+            let mut cluster = CoreCluster::new(3, Propose::Each, fast_config);
             let bytes = noise(payload, 1);
             group.throughput(work(payload, batch));
             group.bench_function(
@@ -55,7 +55,7 @@ fn work(payload: usize, batch: usize) -> Throughput {
 }
 
 /// The time for proposing the entries of this many rounds.
-fn offered(cluster: &mut Cluster, payload: &[u8], batch: usize, rounds: u64) -> Duration {
+fn offered(cluster: &mut CoreCluster, payload: &[u8], batch: usize, rounds: u64) -> Duration {
     let mut elapsed = Duration::ZERO;
     for _ in 0..rounds {
         let start = Instant::now();
@@ -70,7 +70,7 @@ fn offered(cluster: &mut Cluster, payload: &[u8], batch: usize, rounds: u64) -> 
 fn read_index(c: &mut Criterion) {
     let mut group = c.benchmark_group("core/read_index");
     for nodes in [1, 3, 5] {
-        let mut cluster = Cluster::new(nodes, Propose::Each, fast_config);
+        let mut cluster = CoreCluster::new(nodes, Propose::Each, fast_config);
         group.throughput(Throughput::Elements(1));
         group.bench_function(format!("n{nodes}"), |b| b.iter(|| cluster.read()));
     }
@@ -100,8 +100,8 @@ fn quorum(c: &mut Criterion) {
 fn tick(c: &mut Criterion) {
     let mut group = c.benchmark_group("core/tick");
     for count in [1, 1000] {
-        let make = |_| Cluster::new(3, Propose::Each, quiet_config);
-        let mut clusters: Vec<Cluster> = (0..count).map(make).collect();
+        let make = |_| CoreCluster::new(3, Propose::Each, quiet_config);
+        let mut clusters: Vec<CoreCluster> = (0..count).map(make).collect();
         group.throughput(Throughput::Elements(count));
         group.bench_function(BenchmarkId::new("leader", count), |b| {
             b.iter(|| clusters.iter_mut().for_each(|cluster| cluster.leader().tick()));

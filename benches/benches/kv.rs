@@ -13,7 +13,7 @@ use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_m
 use crossbeam_channel::unbounded;
 use kv::bench::{LocalCluster, Sync};
 use kv::store::Reads;
-use kv::{Callback, Cf, KvMachine, Op, Query, Request};
+use kv::{Cf, KvCallback, KvMachine, Op, Query, Request};
 use raft::{Entries, Entry, LogId, Run};
 use raftstore::command::{CommandKind, encode};
 use raftstore::node::Proposal;
@@ -59,7 +59,7 @@ fn requests(
     let node = cluster.leader();
     let submit = |n: u64| {
         let sender = sender.clone();
-        let callback = Callback::new(move |answer: kv::Answer| {
+        let callback = KvCallback::new(move |answer: kv::Answer| {
             // The receiver outlives all requests.
             let _ = sender.send(answer.is_ok());
         });
@@ -136,7 +136,7 @@ fn snapshot(c: &mut Criterion) {
     for keys in [1_000, 100_000] {
         let mut machine = machine(keys);
         let mut take = || {
-            let (callback, answer) = Callback::pair();
+            let (callback, answer) = KvCallback::pair();
             machine.read(RegionId::FIRST, vec![Query::snapshot(EPOCH, callback)]);
             answer.recv().expect("answered at once").expect("the store has the region")
         };

@@ -9,7 +9,7 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::options::Options;
+use crate::options::FigureOptions;
 
 /// Our variant of `e2e` that doesn't wait for the disk.
 pub(crate) const UNSYNCED: &str = "raftkv-unsynced";
@@ -63,7 +63,7 @@ const VARIANTS: [(&str, &str); 8] = [
 
 /// Runs this process's measurement and its counterpart in turn, and returns a table of the medians.
 /// Fails if the other implementation doesn't have this workload, or can't be built.
-pub fn run(peer: OtherRaft, options: &Options) -> Result<String, String> {
+pub fn run(peer: OtherRaft, options: &FigureOptions) -> Result<String, String> {
     let subcommand = std::env::args().nth(1).unwrap_or_default();
     let [theirs, feature, subject] = peer.workload(&subcommand).ok_or_else(|| {
         format!(
@@ -104,7 +104,7 @@ pub fn run(peer: OtherRaft, options: &Options) -> Result<String, String> {
 
 /// Starts three servers of raftkv and three of etcd, and measures them in turn with the same
 /// clients. Returns a table of the medians.
-pub fn servers(options: &Options) -> Result<String, String> {
+pub fn servers(options: &FigureOptions) -> Result<String, String> {
     if options.against != Some(OtherRaft::Etcd) {
         return Err("add --against etcd; `raftkv bench` measures raftkv alone".to_owned());
     }

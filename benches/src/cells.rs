@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::options::Options;
+use crate::options::FigureOptions;
 
 /// One result of one round.
 #[derive(Clone, Copy, Debug)]
@@ -40,7 +40,7 @@ impl Cell {
 }
 
 /// Measures all selected cells, and prints the median and range of each result.
-pub fn run(mut cells: Vec<Cell>, rounds: usize, options: &Options) {
+pub fn run(mut cells: Vec<Cell>, rounds: usize, options: &FigureOptions) {
     cells.retain(|cell| options.wants(&cell.name));
     // The values of each result, by cell and position.
     let mut seen: BTreeMap<(usize, usize), (Figure, Vec<f64>)> = BTreeMap::new();

@@ -29,15 +29,15 @@ impl fmt::Display for Propose {
     }
 }
 
-struct Node {
+struct CoreNode {
     raft: RawNode,
     storage: MemStorage,
-    done: Work,
+    done: WorkCounts,
 }
 
 /// Work done by one or all nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Work {
+pub struct WorkCounts {
     /// Messages between nodes.
     pub messages: u64,
     /// Writes that had to be synced before sending a promise.
@@ -47,15 +47,15 @@ pub struct Work {
 }
 
 /// A group whose first node is the leader.
-pub struct Cluster {
-    nodes: Vec<Node>,
+pub struct CoreCluster {
+    nodes: Vec<CoreNode>,
     /// Messages in flight to each node.
     inboxes: Vec<Vec<Message>>,
     propose: Propose,
     since_compacted: u64,
 }
 
-/// The id of the node at this position in [`Cluster::nodes`].
+/// The id of the node at this position in [`CoreCluster::nodes`].
 fn id_at(place: usize) -> NodeId {
     NodeId::new(place as u64 + 1).expect("a place plus one is not zero")
 }
@@ -78,19 +78,19 @@ pub fn fast_config(id: NodeId) -> Config {
     }
 }
 
-impl Cluster {
+impl CoreCluster {
     /// Starts a group and elects the first node.
     #[must_use]
-    pub fn new(size: usize, propose: Propose, config: impl Fn(NodeId) -> Config) -> Cluster {
+    pub fn new(size: usize, propose: Propose, config: impl Fn(NodeId) -> Config) -> CoreCluster {
         let node = |place| {
             let storage = empty_log(size);
             let raft = RawNode::new(config(id_at(place)), Box::new(storage.clone()))
                 .expect("an empty log is valid");
-            Node { raft, storage, done: Work::default() }
+            CoreNode { raft, storage, done: WorkCounts::default() }
         };
         let nodes = (0..size).map(node).collect();
         let inboxes = (0..size).map(|_| Vec::new()).collect();
-        let mut cluster = Cluster { nodes, inboxes, propose, since_compacted: 0 };
+        let mut cluster = CoreCluster { nodes, inboxes, propose, since_compacted: 0 };
         cluster.leader().campaign();
         cluster.pump();
         assert_eq!(cluster.leader().role(), RoleKind::Leader, "the first node leads");
@@ -109,8 +109,8 @@ impl Cluster {
 
     /// Adds up what all nodes have done so far.
     #[must_use]
-    pub fn done(&self) -> Work {
-        self.nodes.iter().fold(Work::default(), |sum, Node { done, .. }| Work {
+    pub fn done(&self) -> WorkCounts {
+        self.nodes.iter().fold(WorkCounts::default(), |sum, CoreNode { done, .. }| WorkCounts {
             messages: sum.messages + done.messages,
             syncs: sum.syncs + done.syncs,
             reads: sum.reads + done.reads,
@@ -137,7 +137,7 @@ impl Cluster {
         self.settle()
     }
 
-    /// Completes a round after [`Cluster::offer`].
+    /// Completes a round after [`CoreCluster::offer`].
     pub fn settle(&mut self) -> u64 {
         let committed = self.pump();
         self.since_compacted += committed;
@@ -209,7 +209,7 @@ impl Cluster {
 }
 
 /// Processes one `Ready`, and returns the number of entries applied.
-fn work(node: &mut Node, inboxes: &mut [Vec<Message>]) -> u64 {
+fn work(node: &mut CoreNode, inboxes: &mut [Vec<Message>]) -> u64 {
     let ready = node.raft.ready();
     node.done.reads += ready.reads.len() as u64;
     send(node, ready.messages, inboxes);
@@ -227,7 +227,7 @@ fn work(node: &mut Node, inboxes: &mut [Vec<Message>]) -> u64 {
 }
 
 /// Delivers messages to the inboxes, and gives the buffer back to the sender.
-fn send(from: &mut Node, mut messages: Vec<Message>, inboxes: &mut [Vec<Message>]) {
+fn send(from: &mut CoreNode, mut messages: Vec<Message>, inboxes: &mut [Vec<Message>]) {
     if messages.is_empty() {
         return;
     }
@@ -245,7 +245,7 @@ mod tests {
     #[test]
     fn a_round_commits_and_applies_all_entries_on_all_nodes() {
         for propose in [Propose::Each, Propose::Many] {
-            let mut cluster = Cluster::new(3, propose, fast_config);
+            let mut cluster = CoreCluster::new(3, propose, fast_config);
             let before = cluster.leader().applied_index();
             for batch in [1, 64, 1024, 1024, 1024] {
                 assert_eq!(cluster.round(&[7; 16], batch), batch as u64);

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use crate::cells::{self, Cell, Figure, during, figure, noise};
-use crate::cluster::{Cluster, Propose, fast_config};
-use crate::options::Options;
+use crate::cluster::{CoreCluster, Propose, fast_config};
+use crate::options::FigureOptions;
 
 /// Entries that warm up a new cluster.
 const WARM_UP: usize = 4096;
 
 /// Measures three nodes with all payload and batch sizes, and five nodes with a single combination.
-pub fn run(options: &Options) {
+pub fn run(options: &FigureOptions) {
     let time = options.time(0.3);
     let mut cells = Vec::new();
     for propose in [Propose::Each, Propose::Many] {
@@ -30,7 +30,7 @@ fn cell(propose: Propose, nodes: usize, payload: usize, batch: usize, time: Dura
     Cell::new(format!("core/{propose}/n{nodes}/p{payload}/b{batch}"), move || {
         // A new cluster for each round, or a cell could benefit from memory that is already
         // in the cache.
-        let mut cluster = Cluster::new(nodes, propose, fast_config);
+        let mut cluster = CoreCluster::new(nodes, propose, fast_config);
         let payload = noise(payload, 1);
         for _ in 0..(WARM_UP / batch).max(2) {
             cluster.round(&payload, batch);
@@ -48,11 +48,11 @@ fn rates(entries: u64, elapsed: Duration) -> Vec<Figure> {
 }
 
 /// `core-fixed`: processes a fixed number of entries, for use with an instruction counter.
-pub fn run_fixed(options: &Options) {
+pub fn run_fixed(options: &FigureOptions) {
     let first = |given: Vec<usize>| given.first().copied().unwrap_or(1);
     let (payload, batch) = (first(options.payloads(&[256])), first(options.batches(&[64])));
     let propose = options.subject;
-    let mut cluster = Cluster::new(options.nodes(3), propose, fast_config);
+    let mut cluster = CoreCluster::new(options.nodes(3), propose, fast_config);
     let bytes = noise(payload, 1);
     let mut done = 0;
     while done < options.entries {

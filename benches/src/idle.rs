@@ -5,13 +5,13 @@ use std::time::Duration;
 use raft::{Config, NodeId};
 
 use crate::cells::{self, Cell, Figure, during, figure};
-use crate::cluster::{Cluster, Propose, fast_config};
-use crate::options::Options;
+use crate::cluster::{CoreCluster, Propose, fast_config};
+use crate::options::FigureOptions;
 
 /// Groups without heartbeats, and groups with heartbeats on every tick.
 struct Groups {
-    quiet: Vec<Cluster>,
-    beating: Vec<Cluster>,
+    quiet: Vec<CoreCluster>,
+    beating: Vec<CoreCluster>,
 }
 
 /// Returns settings without heartbeats or elections.
@@ -26,10 +26,10 @@ fn beating_config(id: NodeId) -> Config {
 }
 
 /// Measures a single group and many groups.
-pub fn run(options: &Options) {
+pub fn run(options: &FigureOptions) {
     let time = options.time(0.1);
     let make = |count| {
-        let group = |config: fn(NodeId) -> Config| Cluster::new(3, Propose::Many, config);
+        let group = |config: fn(NodeId) -> Config| CoreCluster::new(3, Propose::Many, config);
         let mut groups = Groups {
             quiet: (0..count).map(|_| group(quiet_config)).collect(),
             beating: (0..count).map(|_| group(beating_config)).collect(),
@@ -51,13 +51,13 @@ fn measure(groups: &mut Groups, time: Duration) -> Vec<Figure> {
 }
 
 /// A heartbeat, including the replies and what follows from them.
-fn heartbeat(group: &mut Cluster) {
+fn heartbeat(group: &mut CoreCluster) {
     group.leader().tick();
     group.pump();
 }
 
 /// Runs `act` on all groups for the given time. The result is the average per group in nanoseconds.
-fn per_group(groups: &mut [Cluster], time: Duration, act: impl Fn(&mut Cluster)) -> f64 {
+fn per_group(groups: &mut [CoreCluster], time: Duration, act: impl Fn(&mut CoreCluster)) -> f64 {
     let passes = 1 + 1000 / groups.len();
     let mut all = || {
         for _ in 0..passes {

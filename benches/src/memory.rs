@@ -9,11 +9,11 @@ use malloc_info::info::{SystemType, TotalType};
 use raft::{Config, RawNode};
 
 use crate::cells::print;
-use crate::cluster::{Cluster, Propose, empty_log, fast_config};
-use crate::options::Options;
+use crate::cluster::{CoreCluster, Propose, empty_log, fast_config};
+use crate::options::FigureOptions;
 
 /// Measures both cells, or only the requested one. This needs Linux and glibc.
-pub fn run(options: &Options) -> Result<(), String> {
+pub fn run(options: &FigureOptions) -> Result<(), String> {
     let nodes = options.nodes(10_000);
     let measured = ["follower", "leader"].iter().all(|kind| {
         let label = format!("raftkv/{kind}");
@@ -66,7 +66,7 @@ fn make(nodes: usize, leaders: bool) -> Vec<RawNode> {
     let mut keep = Vec::with_capacity(nodes);
     for _ in 0..nodes {
         keep.push(if leaders {
-            let mut leader = Cluster::new(3, Propose::Many, config).into_leader();
+            let mut leader = CoreCluster::new(3, Propose::Many, config).into_leader();
             // A tick frees the buffers from the election.
             leader.tick();
             leader

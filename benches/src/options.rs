@@ -12,7 +12,7 @@ use crate::cluster::Propose;
 /// Prints measurements, one per line, as tab-separated name, metric, value and unit.
 #[derive(Debug, Parser)]
 #[command(name = "figures")]
-pub struct Cli {
+pub struct FiguresCli {
     /// The selected measurement.
     #[command(subcommand)]
     pub what: What,
@@ -22,15 +22,15 @@ pub struct Cli {
 #[derive(Debug, Subcommand)]
 pub enum What {
     /// Propose, replicate and commit entries in a single thread, without disk or network
-    Core(Options),
+    Core(FigureOptions),
     /// Like `core`, with a fixed number of entries. For use with an instruction counter
-    CoreFixed(Options),
+    CoreFixed(FigureOptions),
     /// Duration of ticks and heartbeat rounds in nanoseconds, for one and for many groups
-    Idle(Options),
+    Idle(FigureOptions),
     /// Bytes per idle node.
-    Memory(Options),
+    Memory(FigureOptions),
     /// SET and GET with 256 clients, on three servers of raftkv and three of etcd. Needs `--against etcd`
-    Servers(Options),
+    Servers(FigureOptions),
     /// The measurements of a store.
     #[cfg(feature = "store")]
     #[command(flatten)]
@@ -39,7 +39,7 @@ pub enum What {
 
 /// Options of a measurement.
 #[derive(Clone, Debug, Args)]
-pub struct Options {
+pub struct FigureOptions {
     /// Number of times each cell is measured. The median is printed
     #[arg(long)]
     rounds: Option<usize>,
@@ -105,7 +105,7 @@ pub struct Options {
 impl What {
     /// The options of the measurement.
     #[must_use]
-    pub fn options(&self) -> &Options {
+    pub fn options(&self) -> &FigureOptions {
         match self {
             What::Core(options)
             | What::CoreFixed(options)
@@ -122,7 +122,7 @@ fn or(given: &[usize], default: &[usize]) -> Vec<usize> {
     if given.is_empty() { default.to_vec() } else { given.to_vec() }
 }
 
-impl Options {
+impl FigureOptions {
     /// The number of rounds.
     #[must_use]
     pub fn rounds(&self, default: usize) -> usize {

@@ -2,7 +2,7 @@
 
 use clap::Subcommand;
 
-use crate::options::Options;
+use crate::options::FigureOptions;
 
 pub mod catchup;
 pub mod device;
@@ -15,24 +15,24 @@ pub mod wal;
 #[derive(Debug, Subcommand)]
 pub enum StoreWorkload {
     /// Appends to the log, synced and not.
-    Wal(Options),
+    Wal(FigureOptions),
     /// Time to open a log.
-    Recovery(Options),
+    Recovery(FigureOptions),
     /// Three stores in one process, each with a synced log
     ///
     /// `raftkv` uses direct writes, like a server. `raftkv-written` writes to the page cache and
     /// then syncs. `raftkv-unsynced` never syncs, and only runs with `--filter unsynced`.
-    E2e(Options),
+    E2e(FigureOptions),
     /// Theoretical minimum for `e2e`, i.e. syncs and thread switches without any stores
-    Floor(Options),
+    Floor(FigureOptions),
     /// Like `e2e`, while one store catches up from a snapshot
-    Catchup(Options),
+    Catchup(FigureOptions),
 }
 
 impl StoreWorkload {
     /// Returns the options of the measurement.
     #[must_use]
-    pub fn options(&self) -> &Options {
+    pub fn options(&self) -> &FigureOptions {
         match self {
             StoreWorkload::Wal(options)
             | StoreWorkload::Recovery(options)

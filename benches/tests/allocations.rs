@@ -4,7 +4,7 @@
 use std::alloc::System;
 
 use benches::cells::{noise, print};
-use benches::cluster::{Cluster, Propose, fast_config};
+use benches::cluster::{CoreCluster, Propose, fast_config};
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 
 #[global_allocator]
@@ -15,7 +15,7 @@ const ROUNDS: usize = 4096;
 
 /// The number of allocations per round, not counting the client's payloads.
 fn per_round(propose: Propose, batch: usize) -> f64 {
-    let mut cluster = Cluster::new(3, propose, fast_config);
+    let mut cluster = CoreCluster::new(3, propose, fast_config);
     let payload = noise(256, 1);
     for _ in 0..ROUNDS {
         cluster.round(&payload, batch);

@@ -143,7 +143,7 @@ impl<E, F: FnMut(&[u8]) -> Result<(), E>> BlockWriter<F> {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ReadError {
+pub(crate) enum BlockError {
     #[error("cannot read {file}: {source}")]
     Io { file: String, source: io::Error },
     /// From an older version of raftkv.
@@ -170,10 +170,10 @@ impl BlockReader {
         disk: &dyn Disk,
         name: String,
         seed: &Seed,
-    ) -> Result<BlockReader, ReadError> {
+    ) -> Result<BlockReader, BlockError> {
         match disk.open(&name) {
             Ok(file) => BlockReader::new(file, name, seed),
-            Err(source) => Err(ReadError::Io { file: name, source }),
+            Err(source) => Err(BlockError::Io { file: name, source }),
         }
     }
 
@@ -182,8 +182,8 @@ impl BlockReader {
         file: Box<dyn File>,
         name: String,
         seed: &Seed,
-    ) -> Result<BlockReader, ReadError> {
-        let failed = |source| ReadError::Io { file: name.clone(), source };
+    ) -> Result<BlockReader, BlockError> {
+        let failed = |source| BlockError::Io { file: name.clone(), source };
         let len = file.len().map_err(failed)?;
         let (chain, block) = (seed.link, Vec::new());
         let mut input =
@@ -199,19 +199,19 @@ impl BlockReader {
             input.block[number] = seed.magic[number];
         }
         if input.block == seed.magic {
-            return Err(ReadError::OldFormat { file: input.name });
+            return Err(BlockError::OldFormat { file: input.name });
         }
         Err(input.damaged(seed.not))
     }
 
-    pub(crate) fn regions(&mut self) -> Result<Vec<RegionState>, ReadError> {
+    pub(crate) fn regions(&mut self) -> Result<Vec<RegionState>, BlockError> {
         self.next(kind::REGIONS)?;
         read_regions(&self.block[1..]).map_err(|error| self.damaged(error.what()))
     }
 
     /// Passes all pairs to `visit`, and then verifies the trailer, which must contain `number`. The
     /// pairs can't be trusted until this has returned successfully.
-    pub(crate) fn pairs(&mut self, number: u64, visit: &mut Visit<'_>) -> Result<(), ReadError> {
+    pub(crate) fn pairs(&mut self, number: u64, visit: &mut Visit<'_>) -> Result<(), BlockError> {
         let mut loaded = LoadedBlock::default();
         while self.next(kind::PAIRS)? == kind::PAIRS {
             let added = loaded.add(&self.block[1..], visit);
@@ -228,20 +228,20 @@ impl BlockReader {
     }
 
     /// Reads exactly `len` bytes.
-    fn take(&mut self, len: usize) -> Result<(), ReadError> {
+    fn take(&mut self, len: usize) -> Result<(), BlockError> {
         if self.len - self.offset < len as u64 {
             return Err(self.damaged("it ends in the middle"));
         }
         self.block.resize(len, 0);
         let read = self.file.read_at(self.offset, &mut self.block);
-        read.map_err(|source| ReadError::Io { file: self.name.clone(), source })?;
+        read.map_err(|source| BlockError::Io { file: self.name.clone(), source })?;
         self.offset += len as u64;
         Ok(())
     }
 
     /// Reads the next block, which must be of the given kind (or the trailer, if there are
     /// no more pairs).
-    fn next(&mut self, wanted: u8) -> Result<u8, ReadError> {
+    fn next(&mut self, wanted: u8) -> Result<u8, BlockError> {
         self.began = self.offset;
         self.take(HEAD_BYTES)?;
         let (words, _) = self.block.as_chunks::<4>();
@@ -262,8 +262,8 @@ impl BlockReader {
         Err(self.damaged("the kind of a block"))
     }
 
-    pub(crate) fn damaged(&self, what: &'static str) -> ReadError {
-        ReadError::Damaged { file: self.name.clone(), offset: self.began, what }
+    pub(crate) fn damaged(&self, what: &'static str) -> BlockError {
+        BlockError::Damaged { file: self.name.clone(), offset: self.began, what }
     }
 }
 

@@ -7,7 +7,7 @@ use crossbeam_channel::Receiver;
 use raftstore::{Epoch, Refusal, RegionId, Unknown};
 
 use crate::answer::{Answer, Error};
-use crate::clock::Clock;
+use crate::clock::WallClock;
 use crate::command::{Request, Response};
 use crate::engine::MemReader;
 use crate::execute;
@@ -20,12 +20,12 @@ use crate::machine::RegionSnapshot;
 /// tell the client [`Unknown::LeaderLost`], which is always true.
 ///
 /// ```
-/// use kv::{Callback, Response};
-/// let (callback, receiver) = Callback::pair();
+/// use kv::{KvCallback, Response};
+/// let (callback, receiver) = KvCallback::pair();
 /// callback.answer(Ok(Response::default()));
 /// assert_eq!(receiver.recv(), Ok(Ok(Response::default())));
 /// ```
-pub struct Callback<T = Response> {
+pub struct KvCallback<T = Response> {
     reply: Option<Box<dyn FnOnce(LazyAnswer<T>) + Send>>,
 }
 
@@ -57,14 +57,14 @@ impl<T> LazyAnswer<T> {
     }
 }
 
-impl<T> Callback<T> {
-    pub fn new(reply: impl FnOnce(Answer<T>) + Send + 'static) -> Callback<T> {
-        Callback::deferred(move |answer| reply(answer.get()))
+impl<T> KvCallback<T> {
+    pub fn new(reply: impl FnOnce(Answer<T>) + Send + 'static) -> KvCallback<T> {
+        KvCallback::deferred(move |answer| reply(answer.get()))
     }
 
     /// Creates a callback that may have to execute a read itself.
-    pub(crate) fn deferred(reply: impl FnOnce(LazyAnswer<T>) + Send + 'static) -> Callback<T> {
-        Callback { reply: Some(Box::new(reply)) }
+    pub(crate) fn deferred(reply: impl FnOnce(LazyAnswer<T>) + Send + 'static) -> KvCallback<T> {
+        KvCallback { reply: Some(Box::new(reply)) }
     }
 
     pub fn answer(self, answer: Answer<T>) {
@@ -78,24 +78,24 @@ impl<T> Callback<T> {
     }
 }
 
-impl<T: Send + 'static> Callback<T> {
+impl<T: Send + 'static> KvCallback<T> {
     /// Returns a callback, and a channel for waiting until it is called.
     #[must_use]
-    pub fn pair() -> (Callback<T>, Receiver<Answer<T>>) {
+    pub fn pair() -> (KvCallback<T>, Receiver<Answer<T>>) {
         let (sender, receiver) = crossbeam_channel::bounded(1);
         // It's fine if the receiver was dropped.
         let reply = move |answer| drop(sender.send(answer));
-        (Callback::new(reply), receiver)
+        (KvCallback::new(reply), receiver)
     }
 }
 
-impl<T> fmt::Debug for Callback<T> {
+impl<T> fmt::Debug for KvCallback<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Callback")
+        f.write_str("KvCallback")
     }
 }
 
-impl<T> Drop for Callback<T> {
+impl<T> Drop for KvCallback<T> {
     fn drop(&mut self) {
         let Some(reply) = self.reply.take() else { return };
         // A second panic would abort the process before the first message is printed.
@@ -107,7 +107,7 @@ impl<T> Drop for Callback<T> {
     }
 }
 
-impl<T: 'static> raftstore::Callback for Callback<T> {
+impl<T: 'static> raftstore::Callback for KvCallback<T> {
     fn refuse(self, why: Refusal) {
         self.answer(Err(why.into()));
     }
@@ -131,9 +131,9 @@ pub struct Query {
 
 /// Moves the time of the log forward for a read.
 pub(crate) trait LogTime: Send + Sync {
-    fn clock(&self) -> &Clock;
+    fn clock(&self) -> &WallClock;
     /// Proposes an entry with the current time, and executes the read after it.
-    fn read_after_entry(self: Arc<Self>, epoch: Epoch, request: Request, callback: Callback);
+    fn read_after_entry(self: Arc<Self>, epoch: Epoch, request: Request, callback: KvCallback);
 }
 
 impl fmt::Debug for dyn LogTime {
@@ -145,14 +145,14 @@ impl fmt::Debug for dyn LogTime {
 #[derive(Debug)]
 pub(crate) enum Ask {
     /// Must be read-only, see [`Request::is_read_only`].
-    Request(Request, Callback),
-    Snapshot(Callback<RegionSnapshot>),
+    Request(Request, KvCallback),
+    Snapshot(KvCallback<RegionSnapshot>),
 }
 
 impl Query {
     /// Requests that aren't read-only fail with [`Error::NotReadOnly`].
     #[must_use]
-    pub fn new(epoch: Epoch, request: Request, callback: Callback) -> Query {
+    pub fn new(epoch: Epoch, request: Request, callback: KvCallback) -> Query {
         Query { epoch, ask: Ask::Request(request, callback), log_time: None, reader: None }
     }
 
@@ -171,7 +171,7 @@ impl Query {
 
     /// Creates a query that returns a consistent snapshot, like `Snap` in TinyKV.
     #[must_use]
-    pub fn snapshot(epoch: Epoch, callback: Callback<RegionSnapshot>) -> Query {
+    pub fn snapshot(epoch: Epoch, callback: KvCallback<RegionSnapshot>) -> Query {
         Query { epoch, ask: Ask::Snapshot(callback), log_time: None, reader: None }
     }
 }
@@ -243,10 +243,10 @@ mod tests {
 
     #[test]
     fn an_answer_arrives() {
-        let (callback, receiver) = Callback::<Response>::pair();
+        let (callback, receiver) = KvCallback::<Response>::pair();
         raftstore::Callback::refuse(callback, Refusal::Busy);
         assert_eq!(receiver.try_recv(), Ok(Err(Refusal::Busy.into())));
-        let (callback, receiver) = Callback::<Response>::pair();
+        let (callback, receiver) = KvCallback::<Response>::pair();
         raftstore::Callback::unknown(callback, Unknown::Deadline);
         assert_eq!(receiver.try_recv(), Ok(Err(Unknown::Deadline.into())));
     }
@@ -257,7 +257,7 @@ mod tests {
         let mut machine = KvMachine::in_memory();
         machine.create(region.clone());
         let (sender, replies) = crossbeam_channel::bounded(1);
-        let callback = Callback::deferred(move |reply| drop(sender.send(reply)));
+        let callback = KvCallback::deferred(move |reply| drop(sender.send(reply)));
         let query = Query::new(region.epoch, Op::exists("a").into(), callback);
         let query = query.with_reader(machine.reader());
         assert!(
@@ -289,7 +289,7 @@ mod tests {
             let entries = Run::new(1, index, vec![Entry::normal(entry)]).map(Entries::from);
             machine.apply(region.id, &entries.expect("an entry"));
             let (sender, replies) = crossbeam_channel::bounded(1);
-            let callback = Callback::deferred(move |reply| drop(sender.send(reply)));
+            let callback = KvCallback::deferred(move |reply| drop(sender.send(reply)));
             let query = Query::new(region.epoch, Op::scan("", "", 1).into(), callback);
             raftstore::LocalRead::confirmed(query.with_reader(machine.reader()), region.id);
             replies.try_recv().expect("answered")
@@ -305,7 +305,7 @@ mod tests {
 
     #[test]
     fn the_receiver_may_be_dropped() {
-        let (callback, receiver) = Callback::<Response>::pair();
+        let (callback, receiver) = KvCallback::<Response>::pair();
         drop(receiver);
         callback.answer(Ok(Response::default()));
     }
@@ -315,13 +315,13 @@ mod tests {
     #[cfg(debug_assertions)]
     #[should_panic(expected = "answered exactly once")]
     fn k3_dropping_a_callback_unanswered_panics() {
-        drop(Callback::<Response>::new(|_| {}));
+        drop(KvCallback::<Response>::new(|_| {}));
     }
 
     /// K3: during a panic, there must not be a second one, and the client must still get a result.
     #[test]
     fn k3_a_callback_dropped_by_a_panic_answers_unknown() {
-        let (callback, receiver) = Callback::<Response>::pair();
+        let (callback, receiver) = KvCallback::<Response>::pair();
         let unwound = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             let _held = callback;
             panic!("something else");

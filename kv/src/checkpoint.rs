@@ -47,7 +47,7 @@ use raftstore::disk::{Disk, SteadyFile, is_full};
 use raftstore::snapshot::FileName;
 use raftstore::{RegionId, StoreId};
 
-use crate::blocks::{BlockReader, BlockWriter, ReadError, Seed};
+use crate::blocks::{BlockError, BlockReader, BlockWriter, Seed};
 use crate::command::Cf;
 use crate::engine::{MemEngine, MemSnapshot, Memory, Read, RegionState};
 use crate::region_snapshot;
@@ -165,7 +165,7 @@ fn seed(seq: u64) -> Seed {
     Seed::new(MAGIC, "not a checkpoint", &[seq])
 }
 
-pub(crate) fn read(disk: &dyn Disk, seq: u64) -> Result<MemEngine, ReadError> {
+pub(crate) fn read(disk: &dyn Disk, seq: u64) -> Result<MemEngine, BlockError> {
     let mut input = BlockReader::open(disk, name(seq), &seed(seq))?;
     let mut engine = MemEngine::new();
     for state in input.regions()? {
@@ -290,7 +290,7 @@ pub(crate) struct Keeper {
     snapshots: Vec<FileName>,
     /// The index up to which each region's log may be truncated.
     durable: BTreeMap<RegionId, Index>,
-    running: Option<Running>,
+    running: Option<RunningCheckpoint>,
     /// The number of calls to `maintain` left to skip.
     wait: u32,
     /// The number of calls to skip after the next failure.
@@ -305,7 +305,7 @@ pub(crate) struct Keeper {
 }
 
 #[derive(Debug)]
-struct Running {
+struct RunningCheckpoint {
     covers: BTreeMap<RegionId, Index>,
     /// Roughly the size of the data.
     bytes: u64,
@@ -378,7 +378,7 @@ impl Keeper {
         region: RegionId,
         last: LogId,
         file: &str,
-    ) -> Result<RegionState, ReadError> {
+    ) -> Result<RegionState, BlockError> {
         let mut bytes = 0;
         let state = engine.replace_region(region, |load| {
             region_snapshot::read(&*self.disk, file, region, last, &mut |cf, key, value| {
@@ -553,16 +553,16 @@ impl Keeper {
                 }
             }
         };
-        self.running = Some(Running { covers, bytes, grown: self.grown, pacer, job });
+        self.running = Some(RunningCheckpoint { covers, bytes, grown: self.grown, pacer, job });
     }
 
     /// Checks whether the checkpoint has finished (or with `wait`, waits until it has).
     fn settle(&mut self, wait: bool) -> Result<(), WriteError> {
-        let done = |running: &Running| match &running.job {
+        let done = |running: &RunningCheckpoint| match &running.job {
             WriteJob::Thread(thread) => wait || thread.is_finished(),
             WriteJob::Done(_) => true,
         };
-        let Some(Running { covers, bytes, grown, job, .. }) =
+        let Some(RunningCheckpoint { covers, bytes, grown, job, .. }) =
             self.running.take_if(|running| done(running))
         else {
             return Ok(());
@@ -713,13 +713,13 @@ pub(super) fn load(
 
 /// Returns the name of the damaged file, the offset and a description. This only fails if the file
 /// couldn't be read at all.
-fn damaged(error: ReadError) -> Result<(String, u64, &'static str), OpenError> {
+fn damaged(error: BlockError) -> Result<(String, u64, &'static str), OpenError> {
     match error {
-        ReadError::Io { file, source } => {
+        BlockError::Io { file, source } => {
             Err(OpenError::Io { what: format!("cannot read {file}"), source })
         }
-        ReadError::OldFormat { file } => Err(OpenError::OldFormat(file)),
-        ReadError::Damaged { file, offset, what } => Ok((file, offset, what)),
+        BlockError::OldFormat { file } => Err(OpenError::OldFormat(file)),
+        BlockError::Damaged { file, offset, what } => Ok((file, offset, what)),
     }
 }
 

@@ -16,7 +16,7 @@
 //! | | |
 //! |---|---|
 //! | [`Attempt`] | the retry logic without any I/O, for use with a custom transport |
-//! | [`Client`] | sends requests over a [`Link`] |
+//! | [`Client`] | sends requests over a [`ClientLink`] |
 //! | [`RespLink`] | connects to the stores using the Redis protocol |
 
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -42,7 +42,7 @@ pub struct ClientSession {
 /// A request, and what has happened to it so far.
 ///
 /// ```
-/// use kv::client::{Attempt, ClientSession, Next};
+/// use kv::client::{Attempt, ClientSession, ClientStep};
 /// use kv::{Op, OpResult, Response, Session};
 /// use raftstore::Unknown;
 ///
@@ -50,12 +50,13 @@ pub struct ClientSession {
 /// let mut attempt = Attempt::begin(Op::add("visits", 1).into());
 /// assert_eq!(attempt.request(&session).session, Some(Session::Open));
 /// let opened = Ok(Response { results: vec![OpResult::Integer(7)] });
-/// assert_eq!(attempt.told(&mut session, opened), Next::Again(None));
+/// assert_eq!(attempt.told(&mut session, opened), ClientStep::Again(None));
 ///
 /// let asked = attempt.request(&session);
 /// assert_eq!(asked.session, Some(Session::Command { id: 7, sequence: 1 }));
 /// // Whether that took effect is unknown, so the same request is sent again.
-/// assert_eq!(attempt.told(&mut session, Err(Unknown::LeaderLost.into())), Next::Again(None));
+/// let lost = Err(Unknown::LeaderLost.into());
+/// assert_eq!(attempt.told(&mut session, lost), ClientStep::Again(None));
 /// assert_eq!(attempt.request(&session), asked);
 /// ```
 #[derive(Clone, Debug)]
@@ -68,7 +69,7 @@ pub struct Attempt {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Next {
+pub enum ClientStep {
     Answered(Answer),
     /// Try again, using the given store if it is set.
     Again(Option<StoreId>),
@@ -106,7 +107,7 @@ impl Attempt {
     }
 
     /// Processes a response, and returns what to do next.
-    pub fn told(&mut self, session: &mut ClientSession, answer: Answer) -> Next {
+    pub fn told(&mut self, session: &mut ClientSession, answer: Answer) -> ClientStep {
         if self.request.is_read_only() {
             return of_read(answer);
         }
@@ -115,37 +116,37 @@ impl Attempt {
         }
         self.asked(session);
         match answer {
-            Ok(_) | Err(Error::ResponseForgotten) => Next::Answered(answer),
+            Ok(_) | Err(Error::ResponseForgotten) => ClientStep::Answered(answer),
             Err(Error::SessionExpired | Error::Superseded) => {
                 *session = ClientSession::default();
                 if self.unsure {
-                    return Next::Answered(answer);
+                    return ClientStep::Answered(answer);
                 }
                 // The request was certainly not executed, so its number is still available.
                 self.numbered = false;
-                Next::Again(None)
+                ClientStep::Again(None)
             }
             Err(why) if why.is_unknown() => {
                 self.unsure = true;
-                Next::Again(None)
+                ClientStep::Again(None)
             }
-            Err(Error::Refused(Refusal::NotLeader { leader })) => Next::Again(leader),
-            Err(why) if is_final(&why) && !self.unsure => Next::Answered(Err(why)),
-            Err(_) => Next::Again(None),
+            Err(Error::Refused(Refusal::NotLeader { leader })) => ClientStep::Again(leader),
+            Err(why) if is_final(&why) && !self.unsure => ClientStep::Answered(Err(why)),
+            Err(_) => ClientStep::Again(None),
         }
     }
 
-    fn opened(&mut self, session: &mut ClientSession, answer: &Answer) -> Next {
+    fn opened(&mut self, session: &mut ClientSession, answer: &Answer) -> ClientStep {
         match answer {
             Ok(Response { results }) => {
                 if let [OpResult::Integer(id)] = results[..] {
                     *session = ClientSession { id: u64::try_from(id).ok(), sequence: 0 };
                 }
-                Next::Again(None)
+                ClientStep::Again(None)
             }
-            Err(Error::Refused(Refusal::NotLeader { leader })) => Next::Again(*leader),
+            Err(Error::Refused(Refusal::NotLeader { leader })) => ClientStep::Again(*leader),
             // If the session is open after all, it just remains unused.
-            Err(_) => Next::Again(None),
+            Err(_) => ClientStep::Again(None),
         }
     }
 
@@ -160,11 +161,11 @@ impl Attempt {
 }
 
 /// Decides what to do after a read. Most errors are worth another try.
-fn of_read(answer: Answer) -> Next {
+fn of_read(answer: Answer) -> ClientStep {
     match answer {
-        Err(Error::Refused(Refusal::NotLeader { leader })) => Next::Again(leader),
-        Err(why) if !is_final(&why) => Next::Again(None),
-        answer => Next::Answered(answer),
+        Err(Error::Refused(Refusal::NotLeader { leader })) => ClientStep::Again(leader),
+        Err(why) if !is_final(&why) => ClientStep::Again(None),
+        answer => ClientStep::Answered(answer),
     }
 }
 
@@ -183,14 +184,14 @@ fn is_final(why: &Error) -> bool {
 ///
 /// ```
 /// use std::time::Duration;
-/// use kv::client::Link;
+/// use kv::client::ClientLink;
 /// use kv::{Answer, Client, OpResult, Request, Response};
 /// use raftstore::{Refusal, StoreId};
 ///
 /// /// Two stores, the second of which leads and has nothing.
 /// struct Two;
 ///
-/// impl Link for Two {
+/// impl ClientLink for Two {
 ///     fn stores(&self) -> Vec<StoreId> {
 ///         vec![StoreId(1), StoreId(2)]
 ///     }
@@ -211,7 +212,7 @@ fn is_final(why: &Error) -> bool {
 ///
 /// assert_eq!(Client::new(Two).get("name"), Ok(None));
 /// ```
-pub trait Link {
+pub trait ClientLink {
     fn stores(&self) -> Vec<StoreId>;
 
     /// Sends a request, and waits for the response for little longer than `within`. Without one,
@@ -266,7 +267,7 @@ pub struct Client<L> {
     hint: usize,
 }
 
-impl<L: Link> Client<L> {
+impl<L: ClientLink> Client<L> {
     pub fn new(link: L) -> Client<L> {
         Client::with(link, ClientOptions::default())
     }
@@ -300,10 +301,10 @@ impl<L: Link> Client<L> {
             let answer = self.link.ask(store, &asked, left.min(self.options.attempt));
             let is_fine = answer.is_ok();
             match attempt.told(&mut self.session, answer) {
-                Next::Answered(answer) => return answer,
+                ClientStep::Answered(answer) => return answer,
                 // The session is open, so now for the actual request.
-                Next::Again(None) if is_fine => {}
-                Next::Again(named) => {
+                ClientStep::Again(None) if is_fine => {}
+                ClientStep::Again(named) => {
                     let at = named.and_then(|named| stores.iter().position(|&id| id == named));
                     self.hint = at.unwrap_or((self.hint + 1) % stores.len());
                     self.link.pause(self.options.pause.min(left));
@@ -393,7 +394,7 @@ impl RespLink {
     }
 }
 
-impl Link for RespLink {
+impl ClientLink for RespLink {
     fn stores(&self) -> Vec<StoreId> {
         (1..=self.addresses.len().max(1) as u64).map(StoreId).collect()
     }
@@ -505,7 +506,7 @@ mod tests {
     use raftstore::{Epoch, Machine, Region, RegionId};
 
     use super::*;
-    use crate::callback::Callback;
+    use crate::callback::KvCallback;
     use crate::machine::KvMachine;
 
     /// The fate of an attempt.
@@ -542,7 +543,7 @@ mod tests {
             let epoch = Epoch { version: 1, conf_ver: 1 };
             let data = encode(RegionId::FIRST, epoch, CommandKind::Application, &body);
             self.index += 1;
-            let (callback, answer) = Callback::pair();
+            let (callback, answer) = KvCallback::pair();
             self.machine.proposed(RegionId::FIRST, LogId::new(1, self.index), callback);
             let run = Run::new(1, self.index, vec![Entry::normal(data)]);
             self.machine.apply(RegionId::FIRST, &run.map(Entries::from).expect("not empty"));
@@ -550,7 +551,7 @@ mod tests {
         }
     }
 
-    impl Link for Fake {
+    impl ClientLink for Fake {
         fn stores(&self) -> Vec<StoreId> {
             [1, 2, 3].map(StoreId).into()
         }

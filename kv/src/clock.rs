@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 
 /// Milliseconds since 1970. Never goes backwards.
 #[derive(Debug)]
-pub(crate) struct Clock {
+pub(crate) struct WallClock {
     /// A point in time, on the system clock and on the monotonic one.
     anchor: Mutex<(u64, Instant)>,
     system: fn() -> u64,
@@ -24,19 +24,19 @@ pub(crate) struct Clock {
     next_expiry: AtomicU64,
 }
 
-impl Default for Clock {
-    fn default() -> Clock {
-        Clock::new(|| {
+impl Default for WallClock {
+    fn default() -> WallClock {
+        WallClock::new(|| {
             let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
             u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
         })
     }
 }
 
-impl Clock {
-    fn new(system: fn() -> u64) -> Clock {
+impl WallClock {
+    fn new(system: fn() -> u64) -> WallClock {
         let anchor = Mutex::new((system(), Instant::now()));
-        Clock { anchor, system, next_expiry: AtomicU64::new(u64::MAX) }
+        WallClock { anchor, system, next_expiry: AtomicU64::new(u64::MAX) }
     }
 
     pub(crate) fn now(&self) -> u64 {
@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn the_time_is_never_before_that_of_the_log() {
-        let clock = Clock::new(|| 1000);
+        let clock = WallClock::new(|| 1000);
         assert!(clock.now() >= 1000);
         clock.observe(1 << 40, None);
         assert!(clock.now() >= 1 << 40);
@@ -91,7 +91,7 @@ mod tests {
 
     #[test]
     fn it_knows_when_the_next_key_expires() {
-        let clock = Clock::new(|| 1000);
+        let clock = WallClock::new(|| 1000);
         assert_eq!(clock.now_if_needed(), None, "no key expires");
         clock.observe(1, Some(5000));
         assert!(clock.now_if_needed() >= Some(1000));
@@ -102,7 +102,7 @@ mod tests {
     /// If the clock is set back by an hour, a lock must not take an hour longer to expire.
     #[test]
     fn it_advances_while_the_system_clock_is_behind() {
-        let clock = Clock::new(|| 1000);
+        let clock = WallClock::new(|| 1000);
         clock.observe(1 << 40, None);
         let before = clock.now();
         while clock.now() == before {

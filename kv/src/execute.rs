@@ -83,12 +83,12 @@ pub(crate) fn query(
     if let Some(key) = ops().find_map(|op| first_outside(&op, region)) {
         return Err(Error::key_not_in(region, key));
     }
-    let mut reads = Reads { now: now.max(time), ..Reads::new(region, time) };
+    let mut reads = ReadBudget { now: now.max(time), ..ReadBudget::new(region, time) };
     Ok(Response { results: ops().map(|op| reads.run(&op, from)).collect() })
 }
 
 /// Reads that share a response.
-pub(crate) struct Reads<'r> {
+pub(crate) struct ReadBudget<'r> {
     region: &'r Region,
     /// Keys that expire at this time, or earlier, no longer exist.
     time: u64,
@@ -97,9 +97,9 @@ pub(crate) struct Reads<'r> {
     bytes_left: usize,
 }
 
-impl<'r> Reads<'r> {
-    pub(crate) fn new(region: &'r Region, time: u64) -> Reads<'r> {
-        Reads { region, time, now: time, bytes_left: RESPONSE_BYTES_MAX }
+impl<'r> ReadBudget<'r> {
+    pub(crate) fn new(region: &'r Region, time: u64) -> ReadBudget<'r> {
+        ReadBudget { region, time, now: time, bytes_left: RESPONSE_BYTES_MAX }
     }
 
     fn get<'a>(&self, from: &'a dyn Read, cf: Cf, key: &[u8]) -> Option<&'a Value> {
@@ -215,7 +215,7 @@ fn is_expired(from: &dyn Read, key: &[u8], time: u64) -> bool {
 pub(crate) fn run(
     op: &Op<&[u8]>,
     to: &mut WriteBatch<'_>,
-    reads: &mut Reads<'_>,
+    reads: &mut ReadBudget<'_>,
     wanted: bool,
 ) -> OpResult {
     if let (Cf::Default, Some(key)) = (op.cf(), op.key())
@@ -506,7 +506,7 @@ mod tests {
             let (region, now) = (&self.region, self.now);
             self.engine.write(RegionId::FIRST, LogId::new(1, self.index), |batch| {
                 batch.time = batch.time.max(now);
-                let mut reads = Reads::new(region, batch.time);
+                let mut reads = ReadBudget::new(region, batch.time);
                 let ops = Ops::read(&bytes).expect("just encoded").flatten();
                 ops.map(|op| run(&op, batch, &mut reads, true)).collect()
             })

@@ -39,20 +39,20 @@ use raftstore::node::Service;
 use raftstore::{Epoch, Refusal, StoreChange, StoreId, StoreStatus, Unknown};
 
 use crate::answer::{self, Answer, Error};
-use crate::callback::{Callback, LogTime, Query};
-use crate::clock::Clock;
+use crate::callback::{KvCallback, LogTime, Query};
+use crate::clock::WallClock;
 use crate::command::encoding::{LimitExceeded, Ops, stamp};
 use crate::command::{
     KEY_BYTES_MAX, OPS_MAX, Op, OpResult, REQUEST_BYTES_MAX, Request, VALUE_BYTES_MAX,
 };
 use crate::region_snapshot::RegionSnapshot;
-use crate::server::{Backend, Status};
+use crate::server::{Backend, StoreInfo};
 use crate::store::Reads;
 
 /// The parts of the local store that we need here. None of these methods may block.
 pub(crate) trait Local: Send + Sync + 'static {
     fn store(&self) -> StoreId;
-    fn status(&self) -> Status;
+    fn status(&self) -> StoreInfo;
     fn stores(&self) -> Vec<StoreStatus> {
         Vec::new()
     }
@@ -67,8 +67,8 @@ pub(crate) trait Local: Send + Sync + 'static {
     }
     fn view(&self) -> View;
     /// The clock for timestamps.
-    fn clock(&self) -> &Clock;
-    fn propose(&self, epoch: Epoch, request: Bytes, callback: Callback);
+    fn clock(&self) -> &WallClock;
+    fn propose(&self, epoch: Epoch, request: Bytes, callback: KvCallback);
     fn read(&self, query: Query);
     /// Sends a request to another store. False means that it's certainly lost.
     fn send_request(&self, to: StoreId, id: u64, body: Bytes) -> bool;
@@ -104,19 +104,19 @@ const HOPS_MAX: u32 = 3;
 
 struct Job {
     body: Bytes,
-    callback: Callback,
+    callback: KvCallback,
     deadline: Instant,
     hops: u32,
 }
 
-struct Sent {
+struct ForwardedJob {
     to: StoreId,
     job: Job,
 }
 
 #[derive(Default)]
 struct ForwardState {
-    sent: HashMap<u64, Sent>,
+    sent: HashMap<u64, ForwardedJob>,
     parked: Vec<Job>,
     next_id: u64,
     /// The background thread is asleep, and must be woken up for new work.
@@ -125,7 +125,7 @@ struct ForwardState {
 }
 
 /// Sends requests to the right store. Can be cloned to use it in several places.
-pub(crate) struct Forwarder<L>(Arc<Shared<L>>);
+pub(crate) struct Forwarder<L>(Arc<ForwarderInner<L>>);
 
 impl<L> Clone for Forwarder<L> {
     fn clone(&self) -> Forwarder<L> {
@@ -133,7 +133,7 @@ impl<L> Clone for Forwarder<L> {
     }
 }
 
-struct Shared<L> {
+struct ForwarderInner<L> {
     local: L,
     timeout: Duration,
     reads: Reads,
@@ -153,7 +153,7 @@ impl<L: Local> Forwarder<L> {
             ForwardState { next_id: RandomState::new().hash_one(0), ..ForwardState::default() };
         let (state, changed) = (Mutex::new(state), Condvar::new());
         let is_sweeping = AtomicBool::new(false);
-        Forwarder(Arc::new(Shared { local, timeout, reads, state, changed, is_sweeping }))
+        Forwarder(Arc::new(ForwarderInner { local, timeout, reads, state, changed, is_sweeping }))
     }
 
     pub(crate) fn local(&self) -> &L {
@@ -176,7 +176,7 @@ impl<L: Local> Forwarder<L> {
             }
             Some(leader) if leader == self.0.local.store() => {
                 let (forwarder, body) = (self.clone(), job.body.clone());
-                let callback = Callback::new(move |answer| forwarder.settle(job, answer));
+                let callback = KvCallback::new(move |answer| forwarder.settle(job, answer));
                 self.0.local.propose(view.epoch, body, callback);
             }
             Some(leader) => self.send(job, leader),
@@ -194,7 +194,7 @@ impl<L: Local> Forwarder<L> {
             }
             let id = state.next_id;
             state.next_id = id.wrapping_add(1);
-            state.sent.insert(id, Sent { to, job });
+            state.sent.insert(id, ForwardedJob { to, job });
             self.wake_watch(&mut state);
             id
         };
@@ -202,7 +202,7 @@ impl<L: Local> Forwarder<L> {
             // If the connection was lost at the same time, the request has already been
             // taken care of.
             let sent = self.0.state.lock().sent.remove(&id);
-            if let Some(Sent { job, .. }) = sent {
+            if let Some(ForwardedJob { job, .. }) = sent {
                 self.park(job);
             }
         }
@@ -242,14 +242,14 @@ impl<L: Local> Forwarder<L> {
     pub(crate) fn tick(&self, now: Instant) {
         let (late, parked) = {
             let mut state = self.0.state.lock();
-            let late: Vec<Sent> = state
+            let late: Vec<ForwardedJob> = state
                 .sent
                 .extract_if(|_, sent| sent.job.deadline <= now)
                 .map(|(_, sent)| sent)
                 .collect();
             (late, std::mem::take(&mut state.parked))
         };
-        for Sent { job, .. } in late {
+        for ForwardedJob { job, .. } in late {
             job.callback.answer(Err(Unknown::Deadline.into()));
         }
         if parked.is_empty() {
@@ -286,7 +286,7 @@ impl<L: Local> Forwarder<L> {
 
     /// On the leader, deletes expired keys, and raises the version if possible.
     pub(crate) fn sweep(&self) {
-        let Shared { local, is_sweeping, .. } = &*self.0;
+        let ForwarderInner { local, is_sweeping, .. } = &*self.0;
         let View { leader, epoch } = local.view();
         let now = local.clock().now();
         if leader != Some(local.store()) {
@@ -304,7 +304,7 @@ impl<L: Local> Forwarder<L> {
         }
         let request = Request { time: now, ..Request::from(op) };
         let forwarder = self.clone();
-        let callback = Callback::new(move |answer: Answer| {
+        let callback = KvCallback::new(move |answer: Answer| {
             forwarder.0.is_sweeping.store(false, Ordering::Relaxed);
             if answer.is_ok_and(|r| r.results == [OpResult::Count(u64::from(SWEEP_KEYS))]) {
                 forwarder.sweep();
@@ -339,7 +339,7 @@ impl<L: Local> Forwarder<L> {
             (std::mem::take(&mut state.sent), std::mem::take(&mut state.parked))
         };
         self.0.changed.notify_all();
-        for Sent { job, .. } in sent.into_values() {
+        for ForwardedJob { job, .. } in sent.into_values() {
             job.callback.answer(Err(Unknown::ShuttingDown.into()));
         }
         for job in parked {
@@ -350,7 +350,7 @@ impl<L: Local> Forwarder<L> {
 
 impl<L: Local> Backend for Forwarder<L> {
     /// Executes the requests of local clients.
-    fn submit(&self, batch: &mut Vec<(Request, Callback)>) {
+    fn submit(&self, batch: &mut Vec<(Request, KvCallback)>) {
         let view = self.0.local.view();
         let deadline = Instant::now() + self.0.timeout;
         let now = self.0.local.clock().now();
@@ -368,11 +368,11 @@ impl<L: Local> Backend for Forwarder<L> {
         }
     }
 
-    fn snapshot(&self, callback: Callback<RegionSnapshot>) {
+    fn snapshot(&self, callback: KvCallback<RegionSnapshot>) {
         self.0.local.read(Query::snapshot(self.0.local.view().epoch, callback));
     }
 
-    fn status(&self) -> Status {
+    fn status(&self) -> StoreInfo {
         self.0.local.status()
     }
 
@@ -385,16 +385,16 @@ impl<L: Local> Backend for Forwarder<L> {
     }
 }
 
-impl<L: Local> LogTime for Shared<L> {
-    fn clock(&self) -> &Clock {
+impl<L: Local> LogTime for ForwarderInner<L> {
+    fn clock(&self) -> &WallClock {
         self.local.clock()
     }
 
     /// The leader's time counts, even if the local clock is ahead.
-    fn read_after_entry(self: Arc<Self>, epoch: Epoch, request: Request, callback: Callback) {
+    fn read_after_entry(self: Arc<Self>, epoch: Epoch, request: Request, callback: KvCallback) {
         let forwarder = Forwarder(self);
         let read = forwarder.clone();
-        let applied = Callback::new(move |answer: Answer| match answer {
+        let applied = KvCallback::new(move |answer: Answer| match answer {
             Ok(_) => read.0.local.read(Query::new(epoch, request, callback)),
             Err(why) => callback.answer(Err(why)),
         });
@@ -408,7 +408,7 @@ impl<L: Local> Service for Forwarder<L> {
     /// An invalid request must not get into the log, because all stores would get stuck on it.
     fn on_request(&self, from: StoreId, id: u64, body: Bytes) {
         let forwarder = self.clone();
-        let callback = Callback::new(move |answer| {
+        let callback = KvCallback::new(move |answer| {
             if !forwarder.0.local.send_reply(from, id, answer::encode(&answer)) {
                 log::debug!("could not send the reply to request {id} from store {from}");
             }
@@ -430,7 +430,7 @@ impl<L: Local> Service for Forwarder<L> {
                 _ => None,
             }
         };
-        if let Some(Sent { job, .. }) = sent {
+        if let Some(ForwardedJob { job, .. }) = sent {
             let answer = answer::decode(&body).unwrap_or_else(|e| {
                 log::warn!("invalid reply from store {from}: {e}");
                 Err(Unknown::LeaderLost.into())
@@ -441,11 +441,11 @@ impl<L: Local> Service for Forwarder<L> {
 
     /// The connection was lost, along with all requests and replies in flight.
     fn on_lost(&self, store: StoreId) {
-        let lost: Vec<Sent> = {
+        let lost: Vec<ForwardedJob> = {
             let mut state = self.0.state.lock();
             state.sent.extract_if(|_, sent| sent.to == store).map(|(_, sent)| sent).collect()
         };
-        for Sent { job, .. } in lost {
+        for ForwardedJob { job, .. } in lost {
             job.callback.answer(Err(Unknown::LeaderLost.into()));
         }
     }

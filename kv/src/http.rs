@@ -46,7 +46,7 @@ pub enum Page {
     Unavailable(String),
 }
 
-struct Shared {
+struct HttpState {
     pages: Box<Pages>,
     limits: EndpointLimits,
     /// Open connections, oldest first.
@@ -56,7 +56,7 @@ struct Shared {
 
 /// Runs until it is dropped.
 pub struct Endpoint {
-    shared: Arc<Shared>,
+    shared: Arc<HttpState>,
     address: SocketAddr,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
@@ -71,7 +71,8 @@ impl Endpoint {
     ) -> io::Result<Endpoint> {
         let address = listener.local_addr()?;
         let (connections, is_stopped) = (Mutex::default(), AtomicBool::new(false));
-        let shared = Arc::new(Shared { pages: Box::new(pages), limits, connections, is_stopped });
+        let shared =
+            Arc::new(HttpState { pages: Box::new(pages), limits, connections, is_stopped });
         let (accepting, name) = (Arc::clone(&shared), name.to_owned());
         let thread = Builder::new().name(name.clone());
         let thread = thread.spawn(move || accept(&listener, &name, &accepting))?;
@@ -106,7 +107,7 @@ impl Drop for Endpoint {
     }
 }
 
-fn accept(listener: &TcpListener, name: &str, shared: &Arc<Shared>) {
+fn accept(listener: &TcpListener, name: &str, shared: &Arc<HttpState>) {
     loop {
         let accepted = listener.accept();
         if shared.is_stopped.load(Ordering::Acquire) {
@@ -120,7 +121,7 @@ fn accept(listener: &TcpListener, name: &str, shared: &Arc<Shared>) {
     }
 }
 
-fn spawn(stream: TcpStream, name: &str, shared: &Arc<Shared>) {
+fn spawn(stream: TcpStream, name: &str, shared: &Arc<HttpState>) {
     let stream = Arc::new(stream);
     {
         let mut connections = shared.connections.lock();
@@ -143,18 +144,18 @@ fn spawn(stream: TcpStream, name: &str, shared: &Arc<Shared>) {
     }
 }
 
-impl Shared {
+impl HttpState {
     fn close(&self, connection: &Arc<TcpStream>) {
         self.connections.lock().retain(|other| !Arc::ptr_eq(other, connection));
     }
 }
 
-fn serve(mut stream: &TcpStream, shared: &Shared) -> io::Result<()> {
+fn serve(mut stream: &TcpStream, shared: &HttpState) -> io::Result<()> {
     let deadline = Instant::now() + shared.limits.time_max;
     let (answer, is_head) = match read_request(stream, shared.limits, deadline)? {
-        Asked::Nothing => return Ok(()),
-        Asked::Page { path, is_head } => (Answer::page((shared.pages)(&path)), is_head),
-        Asked::Wrong(answer) => (answer, false),
+        HttpRequest::Nothing => return Ok(()),
+        HttpRequest::Page { path, is_head } => (HttpResponse::page((shared.pages)(&path)), is_head),
+        HttpRequest::Wrong(answer) => (answer, false),
     };
     stream.set_write_timeout(Some(shared.limits.time_max))?;
     stream.write_all(&answer.to_bytes(is_head))?;
@@ -177,26 +178,26 @@ fn read_by(mut stream: &TcpStream, into: &mut [u8], deadline: Instant) -> io::Re
     stream.read(into)
 }
 
-enum Asked {
+enum HttpRequest {
     Nothing,
     Page { path: String, is_head: bool },
-    Wrong(Answer),
+    Wrong(HttpResponse),
 }
 
 fn read_request(
     stream: &TcpStream,
     limits: EndpointLimits,
     deadline: Instant,
-) -> io::Result<Asked> {
+) -> io::Result<HttpRequest> {
     let mut request = vec![0; limits.request_bytes_max];
     let mut len = 0;
     while len < request.len() {
         let read = match read_by(stream, &mut request[len..], deadline) {
-            Ok(0) => return Ok(Asked::Nothing),
+            Ok(0) => return Ok(HttpRequest::Nothing),
             Ok(read) => read,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
             Err(error) if is_late(&error) => {
-                return Ok(Asked::Wrong(Answer::of(408, "the request took too long")));
+                return Ok(HttpRequest::Wrong(HttpResponse::of(408, "the request took too long")));
             }
             Err(error) => return Err(error),
         };
@@ -205,10 +206,10 @@ fn read_request(
             return Ok(asked);
         }
         if Instant::now() >= deadline {
-            return Ok(Asked::Wrong(Answer::of(408, "the request took too long")));
+            return Ok(HttpRequest::Wrong(HttpResponse::of(408, "the request took too long")));
         }
     }
-    Ok(Asked::Wrong(Answer::of(431, "the request is too large")))
+    Ok(HttpRequest::Wrong(HttpResponse::of(431, "the request is too large")))
 }
 
 fn is_late(error: &io::Error) -> bool {
@@ -216,26 +217,26 @@ fn is_late(error: &io::Error) -> bool {
 }
 
 /// Parses a request, or returns `None` if it's incomplete.
-fn parse(bytes: &[u8]) -> Option<Asked> {
+fn parse(bytes: &[u8]) -> Option<HttpRequest> {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut request = httparse::Request::new(&mut headers);
     match request.parse(bytes) {
         Ok(httparse::Status::Partial) => return None,
         Ok(httparse::Status::Complete(_)) => {}
         Err(httparse::Error::TooManyHeaders) => {
-            return Some(Asked::Wrong(Answer::of(431, "too many headers")));
+            return Some(HttpRequest::Wrong(HttpResponse::of(431, "too many headers")));
         }
-        Err(_) => return Some(Asked::Wrong(Answer::of(400, "this is not HTTP"))),
+        Err(_) => return Some(HttpRequest::Wrong(HttpResponse::of(400, "this is not HTTP"))),
     }
     let (method, target) = (request.method.unwrap_or(""), request.path.unwrap_or(""));
     let path = target.split_once('?').map_or(target, |(path, _)| path);
     Some(match method {
-        "GET" | "HEAD" => Asked::Page { path: path.to_owned(), is_head: method == "HEAD" },
-        _ => Asked::Wrong(Answer::of(405, "only GET and HEAD")),
+        "GET" | "HEAD" => HttpRequest::Page { path: path.to_owned(), is_head: method == "HEAD" },
+        _ => HttpRequest::Wrong(HttpResponse::of(405, "only GET and HEAD")),
     })
 }
 
-struct Answer {
+struct HttpResponse {
     status: u16,
     content_type: &'static str,
     body: String,
@@ -244,23 +245,23 @@ struct Answer {
 /// Plain text, with the version that Prometheus expects for metrics.
 const TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-impl Answer {
-    fn page(page: Option<Page>) -> Answer {
+impl HttpResponse {
+    fn page(page: Option<Page>) -> HttpResponse {
         match page {
-            Some(Page::Text(body)) => Answer { status: 200, content_type: TEXT, body },
+            Some(Page::Text(body)) => HttpResponse { status: 200, content_type: TEXT, body },
             Some(Page::Html(body)) => {
-                Answer { status: 200, content_type: "text/html; charset=utf-8", body }
+                HttpResponse { status: 200, content_type: "text/html; charset=utf-8", body }
             }
             Some(Page::Json(body)) => {
-                Answer { status: 200, content_type: "application/json", body }
+                HttpResponse { status: 200, content_type: "application/json", body }
             }
-            Some(Page::Unavailable(why)) => Answer::of(503, &why),
-            None => Answer::of(404, "there are only /metrics, /health and /ready"),
+            Some(Page::Unavailable(why)) => HttpResponse::of(503, &why),
+            None => HttpResponse::of(404, "there are only /metrics, /health and /ready"),
         }
     }
 
-    fn of(status: u16, why: &str) -> Answer {
-        Answer { status, content_type: TEXT, body: format!("{why}\n") }
+    fn of(status: u16, why: &str) -> HttpResponse {
+        HttpResponse { status, content_type: TEXT, body: format!("{why}\n") }
     }
 
     fn to_bytes(&self, is_head: bool) -> Vec<u8> {
@@ -273,7 +274,7 @@ impl Answer {
             431 => ("Request Header Fields Too Large", ""),
             _ => ("Service Unavailable", "Retry-After: 1\r\n"),
         };
-        let Answer { status, content_type, body } = self;
+        let HttpResponse { status, content_type, body } = self;
         let mut bytes = format!(
             "HTTP/1.1 {status} {reason}\r\n\
              Content-Type: {content_type}\r\n\

@@ -62,14 +62,14 @@
 //!    `raftstore/node/apply::machine_for`.
 //! 7. The state machine executes the command and finds the waiting client:
 //!    `raftstore/node/apply::run_tasks`, `raftstore/applier::run`,
-//!    `raftstore/applier::Applier::apply`, `machine::KvMachine::apply`, `machine::Group::apply`,
+//!    `raftstore/applier::Applier::apply`, `machine::KvMachine::apply`, `machine::KvRegion::apply`,
 //!    `machine::judge`, `execute::first_outside`, `raftstore/proposals::applied`,
 //!    `raftstore/proposals::decide`, `engine::MemEngine::write`, `engine::WriteBatch::run`,
 //!    `machine::run`, `machine::carry_out`, `execute::run`, `execute::put`, `engine::put`,
 //!    `engine::set_expiry`.
 //! 8. Back on the event loop, the reply is sent to the client: `forward::settle`,
 //!    `server/event_loop::on_answer`, `server/connection::complete`,
-//!    `server/batch::finish`, `server/batch::Batch::write`,
+//!    `server/batch::finish`, `server/batch::Pipeline::write`,
 //!    `server/batch::write`, `server/batch::fold`, `server/connection::flush`.
 
 #![forbid(unsafe_code)]
@@ -102,7 +102,7 @@ mod region_snapshot;
 mod resp;
 
 pub use answer::{Answer, Error};
-pub use callback::{Callback, Query};
+pub use callback::{KvCallback, Query};
 pub use client::Client;
 pub use command::{Cf, Condition, Expiry, Op, OpError, OpResult, Request, Response, Session};
 pub use machine::{Background, CheckpointOptions, KvMachine, OpenError, RegionSnapshot};

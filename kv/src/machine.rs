@@ -36,14 +36,14 @@ use raftstore::{Effects, Machine, RecoveredRegion, Refusal, Region, RegionId, St
 
 use crate::admission::never_adds;
 use crate::answer::{Answer, Error};
-use crate::callback::{Ask, Callback, Query};
+use crate::callback::{Ask, KvCallback, Query};
 pub use crate::checkpoint::{Background, CheckpointOptions, OpenError};
 use crate::checkpoint::{Keeper, WriteError};
-use crate::clock::Clock;
+use crate::clock::WallClock;
 use crate::command::encoding::Ops;
 use crate::command::{Op, OpError, OpResult, Response};
 use crate::engine::{MemEngine, MemReader, Read, RegionState, WriteBatch};
-use crate::execute::{self, Reads};
+use crate::execute::{self, ReadBudget};
 use crate::region_snapshot;
 pub use crate::region_snapshot::RegionSnapshot;
 use crate::sessions;
@@ -53,7 +53,7 @@ use crate::sessions;
 /// Normally, the store calls it, but it also works on its own:
 ///
 /// ```
-/// use kv::{Callback, KvMachine, Op, OpResult, Request};
+/// use kv::{KvCallback, KvMachine, Op, OpResult, Request};
 /// use raft::{Entries, Entry, LogId, Run};
 /// use raftstore::command::{CommandKind, encode};
 /// use raftstore::{Machine, Region, StoreId};
@@ -64,7 +64,7 @@ use crate::sessions;
 ///
 /// let body = Request::from(Op::add("visits", 1)).encode()?;
 /// let entry = Entry::normal(encode(region.id, region.epoch, CommandKind::Application, &body));
-/// let (callback, answer) = Callback::pair();
+/// let (callback, answer) = KvCallback::pair();
 /// machine.proposed(region.id, LogId::new(1, 1), callback);
 /// let committed = Run::new(1, 1, vec![entry]).map(Entries::from).unwrap_or_default();
 /// machine.apply(region.id, &committed);
@@ -76,7 +76,7 @@ use crate::sessions;
 #[derive(Debug, Default)]
 pub struct KvMachine {
     engine: MemEngine,
-    groups: BTreeMap<RegionId, Group>,
+    groups: BTreeMap<RegionId, KvRegion>,
     /// `None` without a disk.
     keeper: Option<Keeper>,
     /// If data can't be saved anymore, this is the reason, and the store will stop at
@@ -85,14 +85,14 @@ pub struct KvMachine {
     halted: Option<Halt>,
     stopped: bool,
     /// Follows the time in the log, and knows the next expiry.
-    clock: Option<Arc<Clock>>,
+    clock: Option<Arc<WallClock>>,
 }
 
 /// A region and its pending commands.
 #[derive(Debug)]
-struct Group {
+struct KvRegion {
     region: Arc<Region>,
-    proposals: Proposals<Callback>,
+    proposals: Proposals<KvCallback>,
 }
 
 /// How to apply an entry.
@@ -130,7 +130,7 @@ impl KvMachine {
         let (keeper, engine) = Keeper::open(disk, options, log.into_iter().collect())?;
         let mut machine = KvMachine { keeper: Some(keeper), ..KvMachine::default() };
         for RegionState { region, .. } in engine.read(|state| state.regions()) {
-            let group = Group { proposals: Proposals::default(), region };
+            let group = KvRegion { proposals: Proposals::default(), region };
             machine.groups.insert(group.region.id, group);
         }
         machine.engine = engine;
@@ -144,7 +144,7 @@ impl KvMachine {
     }
 
     /// Sets the clock that follows the time in the log.
-    pub(crate) fn set_clock(&mut self, clock: Arc<Clock>) {
+    pub(crate) fn set_clock(&mut self, clock: Arc<WallClock>) {
         self.clock = Some(clock);
         let regions: Vec<RegionId> = self.groups.keys().copied().collect();
         regions.into_iter().for_each(|region| self.observe_time(region));
@@ -190,13 +190,13 @@ impl KvMachine {
     }
 
     fn add(&mut self, state: RegionState) {
-        let group = Group { region: Arc::clone(&state.region), proposals: Proposals::default() };
+        let group = KvRegion { region: Arc::clone(&state.region), proposals: Proposals::default() };
         self.groups.insert(state.region.id, group);
         self.engine.set_region(state);
     }
 }
 
-impl Group {
+impl KvRegion {
     /// Decides what to do with a command, after checking it against the current region.
     fn judge<'a>(&self, command: &Command<'a>, effects: &mut Effects) -> Result<Todo<'a>, String> {
         let region = &self.region;
@@ -329,7 +329,7 @@ fn carry_out(ops: Ops<'_>, region: &Region, batch: &mut WriteBatch<'_>, wanted: 
     // The same goes for writes that fail because earlier reads have filled the response.
     let reads_matter =
         wanted || partial || ops.clone().flatten().any(|op| execute::returns_old(&op));
-    let mut reads = Reads::new(region, batch.time);
+    let mut reads = ReadBudget::new(region, batch.time);
     if wanted {
         response.results.reserve_exact(ops.len());
     }
@@ -355,7 +355,7 @@ fn carry_out(ops: Ops<'_>, region: &Region, batch: &mut WriteBatch<'_>, wanted: 
 }
 
 /// The command will never be applied.
-fn decided(fate: ProposalFate, callback: Callback) {
+fn decided(fate: ProposalFate, callback: KvCallback) {
     callback.answer(Err(match fate {
         ProposalFate::Stale => Error::StaleCommand,
         ProposalFate::Overtaken => Unknown::Overtaken.into(),
@@ -365,7 +365,7 @@ fn decided(fate: ProposalFate, callback: Callback) {
 impl Machine for KvMachine {
     const IS_COMPARABLE: bool = true;
 
-    type Callback = Callback;
+    type Callback = KvCallback;
     type Query = Query;
 
     fn recovered(&self) -> Vec<RecoveredRegion> {
@@ -390,7 +390,7 @@ impl Machine for KvMachine {
         Ops::read(command.body).is_ok_and(|ops| ops.flatten().all(|op| never_adds(&op)))
     }
 
-    fn proposed(&mut self, region: RegionId, at: LogId, callback: Callback) {
+    fn proposed(&mut self, region: RegionId, at: LogId, callback: KvCallback) {
         match self.groups.get_mut(&region) {
             Some(group) if !self.stopped => group.proposals.push(at, callback),
             // The command is in the log, but its result won't be known until after the shutdown.
@@ -460,7 +460,7 @@ impl Machine for KvMachine {
             Err(error) => return self.halt(Halt { region, at: last, why: error.to_string() }),
         };
         let changed = Region::clone(&state.region);
-        let group = self.groups.entry(region).or_insert_with(|| Group {
+        let group = self.groups.entry(region).or_insert_with(|| KvRegion {
             region: Arc::clone(&state.region),
             proposals: Proposals::default(),
         });

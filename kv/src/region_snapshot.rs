@@ -25,7 +25,7 @@ use raftstore::disk::{Disk, File};
 use raftstore::snapshot::SnapshotSource;
 use raftstore::{Region, RegionId, StoreId};
 
-use crate::blocks::{BlockReader, BlockWriter, ReadError, Seed, Visit};
+use crate::blocks::{BlockError, BlockReader, BlockWriter, Seed, Visit};
 use crate::command::Cf;
 use crate::engine::{MemEngine, MemReader, MemSnapshot, Read, RegionState};
 
@@ -33,12 +33,12 @@ use crate::engine::{MemEngine, MemReader, MemSnapshot, Read, RegionState};
 /// like, but it keeps obsolete data in memory until you drop it.
 ///
 /// ```
-/// # use kv::{Callback, KvMachine, Query};
+/// # use kv::{KvCallback, KvMachine, Query};
 /// # use raftstore::{Machine, Region, StoreId};
 /// # let region = Region::first(&[StoreId(1)]);
 /// # let mut machine = KvMachine::in_memory();
 /// # machine.create(region.clone());
-/// let (callback, answer) = Callback::pair();
+/// let (callback, answer) = KvCallback::pair();
 /// machine.read(region.id, vec![Query::snapshot(region.epoch, callback)]);
 /// let snapshot: kv::RegionSnapshot = answer.recv()??;
 /// assert_eq!(snapshot.count(kv::Cf::Default, b"", b""), 0);
@@ -252,7 +252,7 @@ pub(crate) fn read(
     region: RegionId,
     last: LogId,
     visit: &mut Visit<'_>,
-) -> Result<RegionState, ReadError> {
+) -> Result<RegionState, BlockError> {
     let input = BlockReader::open(disk, file.to_owned(), &seed(region, last))?;
     read_blocks(input, |state| state.region.id == region && state.applied == last, visit)
 }
@@ -262,7 +262,7 @@ pub(crate) fn read_backup(
     file: Box<dyn File>,
     name: String,
     visit: &mut Visit<'_>,
-) -> Result<RegionState, ReadError> {
+) -> Result<RegionState, BlockError> {
     read_blocks(BlockReader::new(file, name, &backup_seed())?, |_| true, visit)
 }
 
@@ -270,7 +270,7 @@ fn read_blocks(
     mut input: BlockReader,
     is_expected: impl Fn(&RegionState) -> bool,
     visit: &mut Visit<'_>,
-) -> Result<RegionState, ReadError> {
+) -> Result<RegionState, BlockError> {
     let mut regions = input.regions()?;
     let state = regions.pop().filter(|state| regions.is_empty() && is_expected(state));
     let state = state.ok_or_else(|| input.damaged("the region"))?;

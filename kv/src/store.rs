@@ -8,7 +8,7 @@
 //!
 //! ```
 //! use std::net::TcpListener;
-//! use kv::store::{RunningStore, StartError, StoreOptions};
+//! use kv::store::{RunningStore, KvStartError, StoreOptions};
 //! use raftstore::StoreId;
 //! use raftstore::identity::ClusterId;
 //! use raftstore::transport::local::Network;
@@ -26,7 +26,7 @@
 //!
 //! // The directory now belongs to store 1.
 //! let other = RunningStore::start(options(2), network.transport(StoreId(2)), port()?);
-//! assert!(matches!(other, Err(StartError::Identity { .. })));
+//! assert!(matches!(other, Err(KvStartError::Identity { .. })));
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
@@ -51,16 +51,16 @@ use raft::ReadMode;
 use raftstore::disk::{DirDisk, Disk, Route};
 use raftstore::identity::{Claim, ClusterId, IdentityError, StoreFile};
 use raftstore::node::{NodeConfig, NodeError, NodeHandle, NodeStartError, Proposal};
-use raftstore::start::{self, StartError as Unfit};
+use raftstore::start::{self, StartError};
 use raftstore::store::StoreConfig;
 use raftstore::transport::Transport;
 use raftstore::wal::{Wal, WalError, WalOptions};
 use raftstore::{Epoch, Machine, RecoveredRegion, RegionId, StoreChange, StoreId, StoreStatus};
 
 use crate::admission::Admission;
-use crate::callback::{Callback, Query};
+use crate::callback::{KvCallback, Query};
 use crate::checkpoint::{self, Pacer};
-use crate::clock::Clock;
+use crate::clock::WallClock;
 use crate::command::encoding::Ops;
 use crate::command::{Cf, Op, OpResult, Response};
 use crate::engine::Read;
@@ -69,7 +69,7 @@ use crate::machine::{CheckpointOptions, KvMachine, OpenError};
 use crate::memory;
 use crate::metrics::{Figures, Recovery};
 use crate::region_snapshot::RegionSnapshot;
-use crate::server::{ClientLoad, Options, Server, Status, Stopper};
+use crate::server::{ClientLoad, RedisOptions, RedisServer, Stopper, StoreInfo};
 
 pub const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -87,7 +87,7 @@ pub struct StoreOptions {
     pub node: NodeConfig,
     pub wal: WalOptions,
     pub checkpoints: CheckpointOptions,
-    pub server: Options,
+    pub server: RedisOptions,
     /// Replaces the setting in `node`.
     pub reads: Reads,
     pub leader_timeout: Duration,
@@ -116,7 +116,7 @@ impl StoreOptions {
             node: NodeConfig::new(StoreConfig::new(store)),
             wal: WalOptions::default(),
             checkpoints: CheckpointOptions::default(),
-            server: Options::default(),
+            server: RedisOptions::default(),
             reads: Reads::default(),
             leader_timeout: LEADER_TIMEOUT,
             open_disk: open_directory,
@@ -163,7 +163,7 @@ impl RunningStore {
         options: StoreOptions,
         transport: Arc<dyn Transport>,
         listener: TcpListener,
-    ) -> Result<RunningStore, StartError> {
+    ) -> Result<RunningStore, KvStartError> {
         let store = options.store;
         let server_options = options.server.clone();
         let (leader_timeout, reads) = (options.leader_timeout, options.reads);
@@ -175,9 +175,9 @@ impl RunningStore {
             if let Err(e) = node.shutdown() {
                 log::error!("store {store}: {e}");
             }
-            StartError::Server { store, source }
+            KvStartError::Server { store, source }
         };
-        let server = Server::new(listener, Arc::new(forwarder.clone()), server_options);
+        let server = RedisServer::new(listener, Arc::new(forwarder.clone()), server_options);
         let server = server.map_err(failed)?;
         let (address, stopper, clients) = (server.address(), server.stopper(), server.load());
         let threads = spawn(&forwarder, server).map_err(|source| {
@@ -244,7 +244,7 @@ fn join(thread: JoinHandle<()>) {
     let _ = thread.join();
 }
 
-fn spawn(forwarder: &Forwarder<StoreNode>, server: Server) -> io::Result<Threads> {
+fn spawn(forwarder: &Forwarder<StoreNode>, server: RedisServer) -> io::Result<Threads> {
     let store = forwarder.local().store();
     let named = |what: &str| std::thread::Builder::new().name(format!("s{store}-{what}"));
     let watching = forwarder.clone();
@@ -260,22 +260,22 @@ fn spawn(forwarder: &Forwarder<StoreNode>, server: Server) -> io::Result<Threads
 struct Opened {
     node: NodeHandle<KvMachine>,
     admission: Admission,
-    clock: Arc<Clock>,
+    clock: Arc<WallClock>,
     recovery: Recovery,
 }
 
 /// Opens the data and starts the node.
-fn open(options: StoreOptions, transport: Arc<dyn Transport>) -> Result<Opened, StartError> {
+fn open(options: StoreOptions, transport: Arc<dyn Transport>) -> Result<Opened, KvStartError> {
     let (open_disk, reads) = (options.open_disk, options.reads);
     let StoreOptions { store, cluster, members, data: path, mut node, .. } = options;
     let StoreOptions { wal, checkpoints, .. } = options;
-    let disk =
-        open_disk(&path).map_err(|source| StartError::Directory { path: path.clone(), source })?;
+    let disk = open_disk(&path)
+        .map_err(|source| KvStartError::Directory { path: path.clone(), source })?;
     let claim = Claim::new(Arc::clone(&disk), store, cluster, &members)
-        .map_err(|source| StartError::Identity { path: path.clone(), source })?;
+        .map_err(|source| KvStartError::Identity { path: path.clone(), source })?;
     let began = Instant::now();
     let (log, recovered) = Wal::open(Arc::clone(&disk), claim.identity(), wal)
-        .map_err(|source| StartError::Log { path: path.clone(), source })?;
+        .map_err(|source| KvStartError::Log { path: path.clone(), source })?;
     if let Some(torn) = &recovered.torn {
         log::warn!(
             "store {store}: discarded an incomplete write after a crash: {} bytes of {} from offset {}, none of which were acknowledged",
@@ -294,22 +294,22 @@ fn open(options: StoreOptions, transport: Arc<dyn Transport>) -> Result<Opened, 
     log::info!("store {store}: read {records} records ({bytes} bytes) of the log in {took:.1?}");
     let compacted = recovered.groups.iter().map(|(region, log)| (*region, log.compacted.index));
     let mut machine = KvMachine::open(Arc::clone(&disk), checkpoints, compacted)
-        .map_err(|source| StartError::Checkpoint { path: path.clone(), source })?;
+        .map_err(|source| KvStartError::Checkpoint { path: path.clone(), source })?;
     // Recovering a store replaces its identity first, and then the members in its data.
     let is_founded = |state: &RecoveredRegion| {
         state.region.peers.iter().map(|peer| peer.store).eq(members.iter().copied())
     };
     let is_first_start = claim.start() == 0 && !recovered.groups.is_empty();
     if is_first_start && !machine.recovered().iter().any(is_founded) {
-        return Err(StartError::HalfRecovered { path });
+        return Err(KvStartError::HalfRecovered { path });
     }
     let admission = Admission { reader: machine.reader(), memory_max: options.server.memory_max };
-    let clock = Arc::new(Clock::default());
+    let clock = Arc::new(WallClock::default());
     machine.set_clock(Arc::clone(&clock));
     node.store.seed = disk.random();
     node.store.read_mode = reads.mode();
     let node = NodeHandle::start(node, machine, claim, log, &recovered.groups, transport)
-        .map_err(|source| StartError::Node { store, source })?;
+        .map_err(|source| KvStartError::Node { store, source })?;
     Ok(Opened { node, admission, clock, recovery })
 }
 
@@ -344,7 +344,7 @@ pub(crate) fn fill(
 struct StoreNode {
     node: NodeHandle<KvMachine>,
     admission: Admission,
-    clock: Arc<Clock>,
+    clock: Arc<WallClock>,
 }
 
 impl Local for StoreNode {
@@ -352,9 +352,9 @@ impl Local for StoreNode {
         self.node.store()
     }
 
-    fn status(&self) -> Status {
+    fn status(&self) -> StoreInfo {
         let StoreNode { node, admission, .. } = self;
-        let mut status = Status::starting(node.store().0);
+        let mut status = StoreInfo::starting(node.store().0);
         let memory = admission.reader.memory();
         let state = admission.reader.snapshot();
         status.keys = Some(state.count(Cf::Default, b"", b""));
@@ -415,11 +415,11 @@ impl Local for StoreNode {
         }
     }
 
-    fn clock(&self) -> &Clock {
+    fn clock(&self) -> &WallClock {
         &self.clock
     }
 
-    fn propose(&self, epoch: Epoch, body: Bytes, callback: Callback) {
+    fn propose(&self, epoch: Epoch, body: Bytes, callback: KvCallback) {
         if asks_for_stores(&body) {
             let text: String = self.stores().iter().map(|store| format!("{store}\n")).collect();
             let results = vec![OpResult::Value(Some(text.into()))];
@@ -458,7 +458,7 @@ fn asks_for_stores(request: &[u8]) -> bool {
 /// Why a store hasn't started. Its data is unchanged.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum StartError {
+pub enum KvStartError {
     #[error("{}: {source}", path.display())]
     Directory { path: PathBuf, source: io::Error },
     #[error("{}: {source}", path.display())]
@@ -475,30 +475,30 @@ pub enum StartError {
     Server { store: StoreId, source: io::Error },
 }
 
-impl StartError {
+impl KvStartError {
     /// Returns true if data is missing or damaged, so restarting the store won't help.
     #[must_use]
     pub fn is_damage(&self) -> bool {
         match self {
-            StartError::Directory { .. }
-            | StartError::HalfRecovered { .. }
-            | StartError::Server { .. } => false,
-            StartError::Identity { source, .. } => {
+            KvStartError::Directory { .. }
+            | KvStartError::HalfRecovered { .. }
+            | KvStartError::Server { .. } => false,
+            KvStartError::Identity { source, .. } => {
                 use IdentityError::{Damaged, Diverged, Wiped};
                 matches!(source, Damaged(_) | Diverged(_) | Wiped(_))
             }
-            StartError::Log { source, .. } => {
+            KvStartError::Log { source, .. } => {
                 matches!(
                     source,
                     WalError::Corrupt { .. } | WalError::Gap { .. } | WalError::Lost { .. }
                 )
             }
-            StartError::Checkpoint { source, .. } => {
+            KvStartError::Checkpoint { source, .. } => {
                 matches!(source, OpenError::Damaged { .. } | OpenError::Gap { .. })
             }
-            StartError::Node { source, .. } => match source {
+            KvStartError::Node { source, .. } => match source {
                 NodeStartError::Store(source) => {
-                    !matches!(source, Unfit::NotAMember(_) | Unfit::TooOld { .. })
+                    !matches!(source, StartError::NotAMember(_) | StartError::TooOld { .. })
                 }
                 _ => false,
             },

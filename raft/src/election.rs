@@ -48,7 +48,7 @@ use crate::types::{Index, LogId, NodeId, Term};
 use crate::{membership, replication};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum VoteKind {
     /// A pre-vote, to find out whether the server could win (T§9.6).
     Pre,
     /// A real vote. `transfer` is set if the current leader requested this election (this
@@ -161,10 +161,10 @@ pub(crate) fn has_unapplied_conf_change(server: &Server) -> bool {
 /// We usually send requests in parallel with that write. The exception is when they refer to log
 /// entries that are not on disk yet. If we sent those early and crashed, we could campaign again in
 /// the same term with a shorter log, and win with late votes for the longer one.
-pub(crate) fn request_votes(server: &mut Server, kind: Kind) {
+pub(crate) fn request_votes(server: &mut Server, kind: VoteKind) {
     let (pre, transfer, term) = match kind {
-        Kind::Pre => (true, false, server.term + 1),
-        Kind::Real { transfer } => (false, transfer, server.term),
+        VoteKind::Pre => (true, false, server.term + 1),
+        VoteKind::Real { transfer } => (false, transfer, server.term),
     };
     let (id, last) = (server.config.id, server.log.terms.last);
     let can_forget_log = !pre && server.log.stable < last.index;

@@ -67,7 +67,7 @@ pub struct EntryRef<'a> {
 /// Consecutive entries of the same term, at least one, shared by reference.
 #[derive(Clone)]
 pub struct Run {
-    shared: Arc<Shared>,
+    shared: Arc<RunData>,
     /// The position of the first entry in the allocation, which may contain more entries than this.
     start: u32,
     len: u32,
@@ -76,7 +76,7 @@ pub struct Run {
 }
 
 /// The allocation shared by a run and its clones and slices.
-struct Shared {
+struct RunData {
     term: Term,
     /// Whether there are any membership changes. These are rare, so we can usually skip the scan.
     has_changes: bool,
@@ -115,7 +115,7 @@ impl Run {
                 Held::Many(many.into_boxed_slice())
             }
         };
-        let shared = Arc::new(Shared { term, has_changes, entries });
+        let shared = Arc::new(RunData { term, has_changes, entries });
         Some(Run { shared, start: 0, len, first, payload_bytes })
     }
 

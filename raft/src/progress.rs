@@ -25,10 +25,10 @@ use crate::types::{Index, NodeId};
 /// Takes no memory when idle. The limits are the same for all followers, and are therefore stored
 /// separately in [`Window`].
 #[derive(Clone, Debug, Default)]
-pub struct Inflights(Option<Box<Sent>>);
+pub struct Inflights(Option<Box<SentAppends>>);
 
 #[derive(Clone, Debug, Default)]
-struct Sent {
+struct SentAppends {
     appends: VecDeque<(Index, u64)>,
     bytes: u64,
 }

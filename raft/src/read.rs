@@ -64,7 +64,7 @@ const POSTPONED_MAX: usize = 4096;
 
 /// The leader's unanswered reads.
 #[derive(Default)]
-pub(crate) struct Reads {
+pub(crate) struct PendingReads {
     /// The last number given to a read or to heartbeats that can extend the lease.
     count: u64,
     /// `None` without any reads, to save memory on idle leaders.
@@ -86,7 +86,7 @@ struct Waiting {
     context: Bytes,
 }
 
-impl Reads {
+impl PendingReads {
     /// Returns the latest pending read, or 0 if there is none. Heartbeats include this number.
     pub(crate) fn last_waiting(&self) -> u64 {
         self.open.as_ref().and_then(|open| open.waiting.back()).map_or(0, |read| read.number)

@@ -23,7 +23,7 @@ use crate::log::Log;
 use crate::membership::Membership;
 use crate::message::{Body, Message};
 use crate::progress::{Flow, Progress, ProgressMap};
-use crate::read::{Lease, Reads};
+use crate::read::{Lease, PendingReads};
 use crate::ready::ReadState;
 use crate::step::Raft;
 use crate::types::{HardState, Index, NodeId, Term};
@@ -176,7 +176,7 @@ pub(crate) struct Leader {
     pub(crate) pending_conf_index: Index,
     /// The payload of this leader's proposals that have not been applied.
     pub(crate) uncommitted_bytes: u64,
-    pub(crate) reads: Reads,
+    pub(crate) reads: PendingReads,
     /// For lease reads.
     pub(crate) lease: Option<Box<Lease>>,
     /// The next `ready()` needs to send something.
@@ -229,14 +229,14 @@ impl Raft {
             // timer alone (T§9.6).
             Next::PreCampaign => {
                 self.role = Role::PreCandidate(Candidate::default());
-                election::request_votes(server, election::Kind::Pre);
+                election::request_votes(server, election::VoteKind::Pre);
             }
             // Start a new term and vote for ourselves (§5.2).
             Next::Campaign { transfer } => {
                 server.enter_term(server.term + 1);
                 server.vote = Some(server.config.id);
                 self.role = Role::Candidate(Candidate::default());
-                election::request_votes(server, election::Kind::Real { transfer });
+                election::request_votes(server, election::VoteKind::Real { transfer });
             }
             Next::Lead => self.become_leader(),
         }
@@ -273,7 +273,7 @@ impl Raft {
             // The log may contain a membership change that we haven't applied yet.
             pending_conf_index: last,
             uncommitted_bytes: 0,
-            reads: Reads::default(),
+            reads: PendingReads::default(),
             lease: (server.config.read_mode == ReadMode::Lease).then(Box::default),
             wants_flush: false,
             wants_broadcast: false,

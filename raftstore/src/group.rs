@@ -23,7 +23,7 @@ use crate::codec::message::PeerMessage;
 use crate::command::{self, Command, CommandKind, StateCheck};
 use crate::machine::{Callback, LocalRead, Machine, Refusal, Unknown};
 use crate::reads::ReadQueue;
-use crate::region::{Epoch, ROOM_VERSION, Region, STATE_CHECK_VERSION, Step, StoreId};
+use crate::region::{Epoch, MemberStep, ROOM_VERSION, Region, STATE_CHECK_VERSION, StoreId};
 use crate::snapshot::{HashState, Received, SendSnapshot, SnapshotId, SnapshotSender};
 use crate::storage::{LogRead, Slot};
 use crate::store::{
@@ -410,8 +410,8 @@ impl<M: Machine> Group<M> {
         }
         match self.members.look(now, self.watch_ticks, &self.region, &self.raw, space) {
             // Refused during a leadership transfer, but we'll be back.
-            Some(Step::Change(change)) => _ = self.raw.propose_conf_change(&change),
-            Some(Step::Transfer(to)) => self.raw.transfer_leader(to),
+            Some(MemberStep::Change(change)) => _ = self.raw.propose_conf_change(&change),
+            Some(MemberStep::Transfer(to)) => self.raw.transfer_leader(to),
             None => {}
         }
     }

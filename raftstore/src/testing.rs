@@ -30,10 +30,10 @@ pub(crate) enum Outcome {
 }
 
 #[derive(Clone, Default)]
-pub(crate) struct Answers(Arc<Given>);
+pub(crate) struct Answers(Arc<AnswerTable>);
 
 #[derive(Default)]
-struct Given {
+struct AnswerTable {
     answers: Mutex<HashMap<u64, Outcome>>,
     news: Condvar,
 }

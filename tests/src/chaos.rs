@@ -36,7 +36,7 @@ use raftstore::{RegionId, StoreChange, StoreId, VERSION};
 
 use crate::chaos::faults::{Chaos, ChaosPlan};
 use crate::clients::{
-    ClientDriver, Counter, CounterClient, ListClient, RequestCounts, SharedClient,
+    ClientDriver, CounterClient, CounterTally, ListClient, RequestCounts, SharedClient,
 };
 use crate::cluster::{Cluster, SimCluster, StopMode};
 use crate::lab::{self, Recorder};
@@ -118,7 +118,7 @@ struct ChaosRun {
     chaos: Chaos,
     lists: Rc<RefCell<Lists>>,
     shared: Rc<RefCell<RequestHistory>>,
-    counter: Rc<RefCell<Counter>>,
+    counter: Rc<RefCell<CounterTally>>,
     rng: fastrand::Rng,
     steps: u64,
     undecided: bool,
@@ -140,7 +140,7 @@ impl ChaosRun {
         }
         let lists = Rc::new(RefCell::new(Lists::new()));
         let shared = Rc::new(RefCell::new(RequestHistory::new()));
-        let counter = Rc::new(RefCell::new(Counter::default()));
+        let counter = Rc::new(RefCell::new(CounterTally::default()));
         let keys: Vec<Bytes> = (0..plan.keys).map(|n| format!("list {n}").into()).collect();
         for _ in 0..plan.lists {
             let (lists, seed) = (Rc::clone(&lists), rng.u64(..));

@@ -8,7 +8,7 @@ mod workloads;
 
 use std::collections::BTreeMap;
 
-use kv::client::{Attempt, ClientSession, Next};
+use kv::client::{Attempt, ClientSession, ClientStep};
 use kv::{Answer, Error, Request, Session};
 use raftstore::{Refusal, StoreId, Unknown};
 
@@ -16,7 +16,7 @@ use crate::cluster::{Cluster, Ticket};
 use crate::sim::Time;
 
 pub use workloads::{
-    Counter, CounterClient, ListClient, Mix, OwnKeys, PREFIX, RequestGenerator, SharedClient,
+    CounterClient, CounterTally, ListClient, Mix, OwnKeys, PREFIX, RequestGenerator, SharedClient,
 };
 
 /// A client with one request in flight at a time.
@@ -298,11 +298,11 @@ impl ClientDriver {
             return self.answer(cluster, number, answer);
         };
         match attempt.told(&mut slot.session, answer.clone()) {
-            Next::Answered(answer) => self.answer(cluster, number, &answer),
-            Next::Again(_) if self.is_draining => {
+            ClientStep::Answered(answer) => self.answer(cluster, number, &answer),
+            ClientStep::Again(_) if self.is_draining => {
                 self.answer(cluster, number, &attempt.give_up(false))
             }
-            Next::Again(_) => {
+            ClientStep::Again(_) => {
                 slot.attempt = Some((attempt, until));
                 self.go_elsewhere(cluster, number, answer);
                 Ok(())

@@ -31,11 +31,11 @@ use serde_json::{Map, Value, json};
 
 use crate::filter::MessageKind;
 use view::ServerView;
-use words::{Effect, Weight};
+use words::{ServerAction, Weight};
 
 /// Why a server does something.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Input {
+pub enum Trigger {
     Restart,
     /// A command or a tick. Only recorded if it changes something.
     Command,
@@ -217,13 +217,13 @@ impl Recorder {
     }
 
     /// Records an event, with the state of the server after it.
-    pub fn step(&self, id: NodeId, input: Input, view: ServerView) {
+    pub fn step(&self, id: NodeId, input: Trigger, view: ServerView) {
         let mut recording = self.0.lock();
         let known = recording.servers.insert(id, view.clone());
         let is_new = known.is_none();
         let before = known.unwrap_or_default();
         let sent = std::mem::take(&mut recording.sent);
-        if view == before && sent.is_empty() && matches!(input, Input::Command | Input::Ready) {
+        if view == before && sent.is_empty() && matches!(input, Trigger::Command | Trigger::Ready) {
             return;
         }
         let mut effects = words::changes(id, &before, &view);
@@ -237,19 +237,21 @@ impl Recorder {
         ));
         let mut more = json!({ "states": { id.to_string(): view.json() } });
         let cause = match input {
-            Input::Message(number) => {
+            Trigger::Message(number) => {
                 more["message"] = recording.place(number).into();
                 Some(words::received(recording.end(number)))
             }
-            Input::Restart if is_new => Some(Effect::new(Weight::Restart, "starts")),
-            Input::Restart => Some(Effect::new(Weight::Restart, "restarts from its disk")),
-            Input::Storage => Some(Effect::new(Weight::Storage, "learns that its disk is done")),
-            Input::Command | Input::Ready => None,
+            Trigger::Restart if is_new => Some(ServerAction::new(Weight::Restart, "starts")),
+            Trigger::Restart => Some(ServerAction::new(Weight::Restart, "restarts from its disk")),
+            Trigger::Storage => {
+                Some(ServerAction::new(Weight::Storage, "learns that its disk is done"))
+            }
+            Trigger::Command | Trigger::Ready => None,
         };
         effects.splice(0..0, cause);
         let message = match input {
-            Input::Message(number) => recording.bodies.get(recording.place(number)),
-            Input::Restart | Input::Command | Input::Ready | Input::Storage => None,
+            Trigger::Message(number) => recording.bodies.get(recording.place(number)),
+            Trigger::Restart | Trigger::Command | Trigger::Ready | Trigger::Storage => None,
         };
         let timer =
             before.timer.filter(|[_, end]| recording.time.or(recording.ticks) >= Some(*end));
@@ -264,7 +266,7 @@ impl Recorder {
         let released: Vec<_> =
             released.map(|number| &recording.bodies[recording.place(*number)]).collect();
         let reason = explain::reason(id, &before, &view, message, waited, &released);
-        if let Some(reason) = reason.filter(|_| input != Input::Restart) {
+        if let Some(reason) = reason.filter(|_| input != Trigger::Restart) {
             more["why"] = reason.json();
             effects.extend(reason.decision);
             recording.rules.extend(reason.rule);
@@ -444,7 +446,7 @@ mod tests {
         let [from, to] = [1, 2].map(|id| NodeId::new(id).expect("not zero"));
         let send = |term| {
             let message = recorder.sent(&Message { from, to, term, body: Body::TimeoutNow });
-            recorder.step(from, Input::Command, ServerView::default());
+            recorder.step(from, Trigger::Command, ServerView::default());
             message
         };
         let slow = send(1);
@@ -467,7 +469,7 @@ mod tests {
         let lost = send();
         recorder.lost_at_once(lost);
         recorder.note("only counted");
-        recorder.step(from, Input::Command, ServerView::default());
+        recorder.step(from, Trigger::Command, ServerView::default());
         let data = recorder.data("", "");
         assert_eq!(data["events"][1]["text"], "n1 sends TimeoutNow to n2");
         let messages = data["messages"].as_array().expect("messages");

@@ -27,20 +27,15 @@
 //! This runs all scripts of a directory, like `--bin conformance`:
 //!
 //! ```no_run
-//! use harness::script::{
-//!     ElectionTimeout, Failure, FileReport, Options, Outcome, Verdict, find, run_file, run_text,
-//! };
+//! use harness::script::{ElectionTimeout, FileVerdict, Options, find, run_file};
 //!
 //! let options = Options { election_timeout: ElectionTimeout::Lowest, rewrite: false };
 //! for path in find("tests/scripts".as_ref())? {
-//!     let report: FileReport = run_file(&path, &options)?;
-//!     if let Verdict::Failed { first, others } = &report.verdict {
-//!         let first: &Failure = first;
+//!     let report = run_file(&path, &options)?;
+//!     if let FileVerdict::Failed { first, others } = &report.verdict {
 //!         println!("{report}, and {others} more: {first:?}");
 //!     }
 //! }
-//! let outcome: Outcome = run_text("", &options);
-//! assert!(outcome.passed());
 //! # Ok::<(), std::io::Error>(())
 //! ```
 
@@ -68,9 +63,9 @@ mod suite;
 use std::ops::Range;
 
 pub use commands::COMMANDS;
-pub use files::{FileReport, Verdict, by_name, find, run_file};
-pub use play::{Answer, Play};
-pub use run::{Failure, Outcome, run_recorded, run_text, without_outputs};
+pub use files::{FileReport, FileVerdict, by_name, find, run_file};
+pub use play::{Play, PlayReply};
+pub use run::{ScriptFailure, ScriptOutcome, run_recorded, run_text, without_outputs};
 
 #[derive(Clone, Debug, Default)]
 pub struct Options {

@@ -45,13 +45,13 @@ pub struct TrialReport {
 }
 
 /// The state of all stores after each entry.
-struct Known<S> {
+struct KnownStates<S> {
     states: BTreeMap<Index, Arc<S>>,
     difference: Option<String>,
 }
 
 /// Creates the state machines of a run, and compares their states.
-struct Tried<S>(Arc<Mutex<Known<S>>>);
+struct Tried<S>(Arc<Mutex<KnownStates<S>>>);
 
 impl<S: State + PartialEq + Debug> Tried<S> {
     /// Compares a state with those of other stores after the same entry.
@@ -160,7 +160,7 @@ where
     }
 }
 
-type Told<S> = Arc<Mutex<History<TrialEvent, Option<<S as State>::Answer>>>>;
+type TrialHistory<S> = Arc<Mutex<History<TrialEvent, Option<<S as State>::Answer>>>>;
 
 /// Why a trial has failed. This can have several lines, which `unwrap` prints as they are.
 #[derive(Clone, PartialEq, Eq)]
@@ -204,7 +204,7 @@ where
 {
     let mut report = TrialReport::default();
     for seed in seeds {
-        let known = Arc::new(Mutex::new(Known { states: BTreeMap::new(), difference: None }));
+        let known = Arc::new(Mutex::new(KnownStates { states: BTreeMap::new(), difference: None }));
         let options = SimOptions {
             state_every: 1,
             compact_entries: 10,
@@ -213,7 +213,8 @@ where
         };
         let world = SimWorld::new(options, Tried::<S>(Arc::clone(&known)));
         let world = world.map_err(|why| TrialFailure(format!("seed {seed}: {why}")))?;
-        let mut run = TrialRun { world, told: Told::<S>::default(), rng: Rng::with_seed(seed) };
+        let mut run =
+            TrialRun { world, told: TrialHistory::<S>::default(), rng: Rng::with_seed(seed) };
         let outcome = run.run(&draw, &mut report);
         let history = run.told.lock();
         if let Err(why) = outcome {
@@ -255,7 +256,7 @@ fn last<A: Clone + PartialEq + Debug>(history: &History<TrialEvent, Option<A>>) 
 
 struct TrialRun<S: State + PartialEq + Debug> {
     world: SimWorld<Tried<S>>,
-    told: Told<S>,
+    told: TrialHistory<S>,
     rng: Rng,
 }
 

@@ -3,12 +3,12 @@
 
 use std::process::ExitCode;
 
-use benches::options::{Cli, What};
+use benches::options::{FiguresCli, What};
 use clap::Parser;
 
 fn main() -> ExitCode {
     // If the arguments are invalid, this prints the usage and exits with code 2.
-    match run(&Cli::parse().what) {
+    match run(&FiguresCli::parse().what) {
         Ok(()) => ExitCode::SUCCESS,
         Err(why) => {
             eprintln!("error: {why}");

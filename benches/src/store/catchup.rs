@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use kv::engine::{MemReader, Read as _};
-use kv::{Callback, Cf, CheckpointOptions, KvMachine, Op, Request};
+use kv::{Cf, CheckpointOptions, KvCallback, KvMachine, Op, Request};
 use raft::RoleKind;
 use raftstore::disk::{DirDisk, Disk, Route};
 use raftstore::identity::{Claim, ClusterId};
@@ -32,7 +32,7 @@ use raftstore::wal::{Wal, WalOptions};
 use raftstore::{Epoch, RegionId, StoreId};
 
 use crate::cells::{self, Cell, Figure, Latencies, figure};
-use crate::options::Options;
+use crate::options::FigureOptions;
 
 const STORES: [StoreId; 3] = [StoreId(1), StoreId(2), StoreId(3)];
 
@@ -52,13 +52,13 @@ const LONG: Duration = Duration::from_secs(100);
 const LOOK: Duration = Duration::from_millis(2);
 
 /// The slot of a completed write, and whether it has succeeded.
-type Answer = (u64, bool);
+type SlotResult = (u64, bool);
 
-struct Stores {
+struct CatchupStores {
     nodes: Vec<NodeHandle<KvMachine>>,
     readers: Vec<MemReader>,
     network: Network,
-    answers: (Sender<Answer>, Receiver<Answer>),
+    answers: (Sender<SlotResult>, Receiver<SlotResult>),
     /// When the current write in each slot was sent.
     sent: Vec<Instant>,
     rng: fastrand::Rng,
@@ -66,9 +66,9 @@ struct Stores {
     value: Vec<u8>,
 }
 
-impl Stores {
+impl CatchupStores {
     /// Starts three stores with empty directories in `dir`.
-    fn start(dir: &Path, options: &Options, window: usize, payload: usize) -> Stores {
+    fn start(dir: &Path, options: &FigureOptions, window: usize, payload: usize) -> CatchupStores {
         let network = Network::new();
         let (mut nodes, mut readers) = (Vec::new(), Vec::new());
         for store in STORES {
@@ -92,7 +92,7 @@ impl Stores {
         let (rng, keys) = (fastrand::Rng::with_seed(17), options.keys.max(1));
         let value = cells::noise(payload, 17);
         let mut stores =
-            Stores { nodes, readers, network, answers: unbounded(), sent, rng, keys, value };
+            CatchupStores { nodes, readers, network, answers: unbounded(), sent, rng, keys, value };
         stores.elect();
         stores
     }
@@ -116,7 +116,7 @@ impl Stores {
         let key = format!("key {:09}", self.rng.u64(..self.keys));
         let request = Request::from(Op::put(key, self.value.clone()));
         let answers = self.answers.0.clone();
-        let callback = Callback::new(move |answer| _ = answers.send((slot, answer.is_ok())));
+        let callback = KvCallback::new(move |answer| _ = answers.send((slot, answer.is_ok())));
         self.sent[slot as usize] = Instant::now();
         self.nodes[LEADER].propose(Proposal {
             region: RegionId::FIRST,
@@ -128,7 +128,10 @@ impl Stores {
 
     /// Keeps writes in flight until `is_over` returns true, and then waits for the rest. Returns
     /// the time this took, and the latencies.
-    fn write(&mut self, mut is_over: impl FnMut(&Stores, u64) -> bool) -> (Duration, Latencies) {
+    fn write(
+        &mut self,
+        mut is_over: impl FnMut(&CatchupStores, u64) -> bool,
+    ) -> (Duration, Latencies) {
         let (start, mut look, mut over) = (Instant::now(), Instant::now(), false);
         let (mut latencies, mut flying) = (Latencies::default(), self.sent.len());
         (0..self.sent.len() as u64).for_each(|slot| self.submit(slot));
@@ -219,7 +222,7 @@ fn hash(reader: &MemReader) -> u64 {
 
 /// How fast the leader sends its snapshot, as observed from outside.
 #[derive(Clone, Copy, Debug, Default)]
-struct Sent {
+struct SnapshotMeter {
     bytes: u64,
     /// From the first byte to the last.
     time: Duration,
@@ -232,8 +235,8 @@ const WINDOW: Duration = Duration::from_millis(100);
 const PIECE_BYTES: f64 = (96 << 10) as f64;
 
 /// Samples the number of bytes sent by the leader, until `stop` is set.
-fn watch(node: &NodeHandle<KvMachine>, stop: &AtomicBool) -> Sent {
-    let (mut seen, mut sent) = (Vec::new(), Sent::default());
+fn watch(node: &NodeHandle<KvMachine>, stop: &AtomicBool) -> SnapshotMeter {
+    let (mut seen, mut sent) = (Vec::new(), SnapshotMeter::default());
     while !stop.load(Ordering::Relaxed) {
         let (now, bytes) = (Instant::now(), node.counters().snapshot_bytes_sent);
         if seen.last().is_none_or(|&(_, last)| last != bytes) {
@@ -272,10 +275,10 @@ fn figures_of(phase: usize, (took, latencies): (Duration, Latencies), all: &mut 
 }
 
 /// Measures one absence.
-fn measure(dir: &Path, options: &Options, window: usize, payload: usize) -> Vec<Figure> {
+fn measure(dir: &Path, options: &FigureOptions, window: usize, payload: usize) -> Vec<Figure> {
     let time = options.time(3.0);
     let _ = std::fs::remove_dir_all(dir);
-    let mut stores = Stores::start(dir, options, window, payload);
+    let mut stores = CatchupStores::start(dir, options, window, payload);
     let mut all = Vec::new();
     let keys = stores.keys;
     stores.write(|_, writes| writes >= keys);
@@ -327,7 +330,7 @@ fn measure(dir: &Path, options: &Options, window: usize, payload: usize) -> Vec<
 }
 
 /// Runs the measurement for each number of writes in flight.
-pub fn run(options: &Options) {
+pub fn run(options: &FigureOptions) {
     let mut cells = Vec::new();
     for payload in options.payloads(&[256]) {
         for window in options.clients(&[64]) {

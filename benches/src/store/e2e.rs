@@ -31,7 +31,7 @@ use raftstore::{
 
 use crate::against::UNSYNCED;
 use crate::cells::{self, Cell, Figure, Latencies, figure, noise};
-use crate::options::Options;
+use crate::options::FigureOptions;
 use crate::store::device;
 
 const STORES: [StoreId; 3] = [StoreId(1), StoreId(2), StoreId(3)];
@@ -46,7 +46,7 @@ const VARIANTS: [(&str, OpenDisk); 3] = [
     (UNSYNCED, open_unsynced),
 ];
 
-enum Answer {
+enum SinkReply {
     Applied(Vec<u64>),
     Failed(String),
 }
@@ -54,18 +54,18 @@ enum Answer {
 /// A write that waits for its result.
 pub struct Waiter {
     id: u64,
-    answers: &'static Sender<Answer>,
+    answers: &'static Sender<SinkReply>,
 }
 
 impl raftstore::LocalRead for Waiter {}
 
 impl Callback for Waiter {
     fn refuse(self, why: Refusal) {
-        let _ = self.answers.send(Answer::Failed(why.to_string()));
+        let _ = self.answers.send(SinkReply::Failed(why.to_string()));
     }
 
     fn unknown(self, why: Unknown) {
-        let _ = self.answers.send(Answer::Failed(why.to_string()));
+        let _ = self.answers.send(SinkReply::Failed(why.to_string()));
     }
 }
 
@@ -85,7 +85,7 @@ impl Sink {
             answers = Some(waiter.answers);
         }
         if let Some(answers) = answers {
-            let _ = answers.send(Answer::Applied(ids));
+            let _ = answers.send(SinkReply::Applied(ids));
         }
     }
 }
@@ -144,9 +144,9 @@ pub struct Stores {
     nodes: Vec<NodeHandle<Sink>>,
     next: u64,
     sent: HashMap<u64, Instant>,
-    answers: Receiver<Answer>,
+    answers: Receiver<SinkReply>,
     /// Leaked, which saves counting references for each write.
-    answer_to: &'static Sender<Answer>,
+    answer_to: &'static Sender<SinkReply>,
 }
 
 impl Stores {
@@ -232,8 +232,8 @@ impl Stores {
             let answer = self.answers.recv().expect("the client holds a sender");
             let now = Instant::now();
             let ids = match answer {
-                Answer::Applied(ids) => ids,
-                Answer::Failed(why) => panic!("a write failed: {why}"),
+                SinkReply::Applied(ids) => ids,
+                SinkReply::Failed(why) => panic!("a write failed: {why}"),
             };
             for id in ids {
                 let sent = self.sent.remove(&id).expect("the write was in flight");
@@ -275,7 +275,7 @@ fn fresh(base: &Path, name: &str) -> PathBuf {
 }
 
 /// Runs the measurement for each number of writes in flight.
-pub fn run(options: &Options) {
+pub fn run(options: &FigureOptions) {
     let time = options.time(0.7);
     let mut cells = Vec::new();
     let mut running = Vec::new();

@@ -19,7 +19,7 @@ use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
 use raftstore::disk::{DirDisk, Disk, LogFile, Route};
 
 use crate::cells::{self, Cell, Figure, Latencies};
-use crate::options::Options;
+use crate::options::FigureOptions;
 
 const BLOCK: [u8; 4096] = [0x5a; 4096];
 
@@ -147,7 +147,7 @@ fn hand_over(time: Duration) -> Vec<Figure> {
 }
 
 /// Measures all cells.
-pub fn run(options: &Options) {
+pub fn run(options: &FigureOptions) {
     let time = options.time(0.7);
     let dir = options.dir.join("floor");
     let (one_dir, three_dir) = (dir.clone(), dir.clone());

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use raftstore::disk::Route;
 
 use crate::cells::{self, Cell, Figure, figure};
-use crate::options::Options;
+use crate::options::FigureOptions;
 use crate::store::device;
 use crate::store::wal::{BenchLog, open};
 
@@ -15,7 +15,7 @@ const SHAPES: [(u64, usize); 3] = [(1, 256), (100, 16), (10_000, 1)];
 const PAYLOAD: u64 = 256;
 
 /// Measures few and many groups.
-pub fn run(options: &Options) {
+pub fn run(options: &FigureOptions) {
     let bytes = options.mib << 20;
     let mut cells = Vec::new();
     for (groups, count) in SHAPES {

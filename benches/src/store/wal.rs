@@ -18,7 +18,7 @@ use raftstore::disk::Route;
 use raftstore::store::StoreConfig;
 
 use crate::cells::{self, Cell, Figure, Latencies, during, figure};
-use crate::options::Options;
+use crate::options::FigureOptions;
 use crate::store::device;
 
 pub use log::{BenchLog, open};
@@ -73,7 +73,7 @@ impl SharedLog {
 }
 
 /// Measures all routes and shapes.
-pub fn run(options: &Options) {
+pub fn run(options: &FigureOptions) {
     let time = options.time(0.5);
     let mut cells = Vec::new();
     let mut dirs = Vec::new();

@@ -32,7 +32,7 @@ pub(super) struct LoadJob {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Outcome {
+pub(super) enum JobResult {
     Done,
     Found(Option<Bytes>),
     /// The value may have been written anyway.
@@ -50,7 +50,7 @@ struct LoadSlot {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Client {
+pub(super) struct BenchClient {
     prefix: String,
     slots: Vec<LoadSlot>,
     turn: usize,
@@ -61,14 +61,14 @@ pub(super) struct Client {
     pub(super) acknowledged: u64,
 }
 
-impl Client {
+impl BenchClient {
     /// `run` is part of the client's keys, to tell them apart from those of previous runs.
-    pub(super) fn new(run: u64, number: usize, batch: usize, payload: usize) -> Client {
+    pub(super) fn new(run: u64, number: usize, batch: usize, payload: usize) -> BenchClient {
         let mut rng = Rng::with_seed(number as u64);
         let mut noise = vec![0; payload];
         rng.fill(&mut noise);
         let slots = SLOTS_MIN.max(batch * SLOTS_PER_REQUEST);
-        Client {
+        BenchClient {
             prefix: format!("bench:{run:x}:{number}"),
             slots: vec![LoadSlot::default(); slots],
             turn: 0,
@@ -140,7 +140,7 @@ impl Client {
     }
 
     /// Processes a result, and checks that reads don't return an impossible value.
-    pub(super) fn answered(&mut self, job: LoadJob, outcome: &Outcome) -> Result<(), Wrong> {
+    pub(super) fn answered(&mut self, job: LoadJob, outcome: &JobResult) -> Result<(), Wrong> {
         self.in_flight -= 1;
         let key = self.key(job.slot);
         let slot = &mut self.slots[job.slot as usize];
@@ -149,12 +149,12 @@ impl Client {
             CallKind::Put => slot.writing = false,
         }
         match (job.kind, outcome) {
-            (CallKind::Put, Outcome::Failed(_)) => slot.open.push(job.number),
+            (CallKind::Put, JobResult::Failed(_)) => slot.open.push(job.number),
             (CallKind::Put, _) => {
                 slot.acknowledged = Some(job.number);
                 self.acknowledged += 1;
             }
-            (CallKind::Get, Outcome::Found(value)) => {
+            (CallKind::Get, JobResult::Found(value)) => {
                 if let Some(acknowledged) = slot.acknowledged {
                     let open = slot.open.clone();
                     return Expected { key, acknowledged, open }.check(value.as_deref());
@@ -203,8 +203,8 @@ fn number_of(value: &[u8]) -> Option<u64> {
 mod tests {
     use super::*;
 
-    fn client() -> Client {
-        Client::new(7, 1, 1, 32)
+    fn client() -> BenchClient {
+        BenchClient::new(7, 1, 1, 32)
     }
 
     #[test]
@@ -223,7 +223,7 @@ mod tests {
         let jobs: Vec<LoadJob> = (0..65)
             .map(|_| {
                 let job = client.next(Workload::Put, now);
-                assert_eq!(client.answered(job, &Outcome::Done), Ok(()));
+                assert_eq!(client.answered(job, &JobResult::Done), Ok(()));
                 job
             })
             .collect();
@@ -241,10 +241,10 @@ mod tests {
         // It's unknown whether this value was written, so both must be accepted.
         for _ in 0..63 {
             let job = client.next(Workload::Put, now);
-            assert_eq!(client.answered(job, &Outcome::Done), Ok(()));
+            assert_eq!(client.answered(job, &JobResult::Done), Ok(()));
         }
         let job = client.next(Workload::Put, now);
-        assert_eq!(client.answered(job, &Outcome::Failed("gone".into())), Ok(()));
+        assert_eq!(client.answered(job, &JobResult::Failed("gone".into())), Ok(()));
         let expected = client.written().next().unwrap();
         assert_eq!(expected.check(Some(&last)), Ok(()));
         assert_eq!(expected.check(Some(&client.value(job.number))), Ok(()));
@@ -257,12 +257,12 @@ mod tests {
         let now = Instant::now();
         for _ in 0..64 {
             let job = client.next(Workload::Put, now);
-            assert_eq!(client.answered(job, &Outcome::Done), Ok(()));
+            assert_eq!(client.answered(job, &JobResult::Done), Ok(()));
         }
         let job = client.next(Workload::Get, now);
         let value = client.value(u64::from(job.slot) + 1);
-        assert_eq!(client.answered(job, &Outcome::Found(Some(value))), Ok(()));
+        assert_eq!(client.answered(job, &JobResult::Found(Some(value))), Ok(()));
         let job = client.next(Workload::Get, now);
-        assert!(client.answered(job, &Outcome::Found(None)).is_err());
+        assert!(client.answered(job, &JobResult::Found(None)).is_err());
     }
 }

@@ -17,12 +17,12 @@ use raftstore::{Epoch, RegionId, StoreId};
 
 use crate::answer::Answer;
 use crate::bench::BenchError;
-use crate::bench::client::{Client, LoadJob, Outcome};
+use crate::bench::client::{BenchClient, JobResult, LoadJob};
 use crate::bench::driver::{Answered, Port};
-use crate::callback::Callback;
+use crate::callback::KvCallback;
 use crate::command::{Op, Request};
 use crate::machine::KvMachine;
-use crate::store::{RunningStore, StartError, StoreOptions};
+use crate::store::{KvStartError, RunningStore, StoreOptions};
 
 const PATIENCE: Duration = Duration::from_secs(20);
 const STEP: Duration = Duration::from_millis(20);
@@ -40,7 +40,7 @@ pub enum Sync {
 #[non_exhaustive]
 pub enum ClusterError {
     #[error(transparent)]
-    Start(#[from] StartError),
+    Start(#[from] KvStartError),
     #[error("could not bind a port: {0}")]
     Port(#[from] io::Error),
     #[error("no leader was elected within {} s", PATIENCE.as_secs())]
@@ -152,14 +152,14 @@ impl Direct<'_> {
 }
 
 impl Port for Direct<'_> {
-    fn send(&mut self, who: usize, client: &Client, job: LoadJob) -> Result<(), BenchError> {
+    fn send(&mut self, who: usize, client: &BenchClient, job: LoadJob) -> Result<(), BenchError> {
         let put = Op::put(client.key(job.slot), client.value(job.number));
         let body = Request::from(put).encode().map_err(|e| BenchError::Request(e.to_string()))?;
         let answers = self.answers.0.clone();
-        let callback = Callback::new(move |answer: Answer| {
+        let callback = KvCallback::new(move |answer: Answer| {
             let outcome = match answer {
-                Ok(_) => Outcome::Done,
-                Err(error) => Outcome::Failed(error.to_string()),
+                Ok(_) => JobResult::Done,
+                Err(error) => JobResult::Failed(error.to_string()),
             };
             // The receiver is dropped after the measurement.
             let _ = answers.send(Answered { who, job, outcome });

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use hdrhistogram::Histogram;
 use indicatif::{ProgressBar, ProgressStyle};
 
-use crate::bench::client::{Client, LoadJob, Outcome};
+use crate::bench::client::{BenchClient, JobResult, LoadJob};
 use crate::bench::{BenchError, Workload};
 
 /// For the last results.
@@ -22,7 +22,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const NAP: Duration = Duration::from_millis(50);
 
 pub(super) trait Port {
-    fn send(&mut self, who: usize, client: &Client, job: LoadJob) -> Result<(), BenchError>;
+    fn send(&mut self, who: usize, client: &BenchClient, job: LoadJob) -> Result<(), BenchError>;
 
     /// Waits for results until `until` at the latest.
     fn receive(&mut self, until: Instant, answers: &mut Vec<Answered>) -> Result<(), BenchError>;
@@ -31,7 +31,7 @@ pub(super) trait Port {
 pub(super) struct Answered {
     pub(super) who: usize,
     pub(super) job: LoadJob,
-    pub(super) outcome: Outcome,
+    pub(super) outcome: JobResult,
 }
 
 #[derive(Clone, Copy)]
@@ -48,7 +48,7 @@ pub(super) struct Load {
 /// Writes every key once, so that reads find something.
 pub(super) fn fill(
     port: &mut dyn Port,
-    clients: &mut [Client],
+    clients: &mut [BenchClient],
     batch: usize,
 ) -> Result<(), BenchError> {
     let mut driver = Driver::new(port, clients, Workload::Put, batch);
@@ -62,8 +62,8 @@ pub(super) fn fill(
             return Ok(());
         }
         driver.receive(Instant::now() + PATIENCE, &mut |_, outcome, _| match outcome {
-            Outcome::Failed(why) => Err(BenchError::Unanswered(why.clone())),
-            Outcome::Done | Outcome::Found(_) => Ok(()),
+            JobResult::Failed(why) => Err(BenchError::Unanswered(why.clone())),
+            JobResult::Done | JobResult::Found(_) => Ok(()),
         })?;
     }
 }
@@ -71,9 +71,9 @@ pub(super) fn fill(
 /// Generates load and measures the results.
 pub(super) fn measure(
     port: &mut dyn Port,
-    clients: &mut [Client],
+    clients: &mut [BenchClient],
     load: Load,
-    progress: &mut Progress,
+    progress: &mut ProgressLine,
 ) -> Result<Measured, BenchError> {
     let begin = Instant::now();
     let start = begin + load.warm_up;
@@ -94,8 +94,8 @@ pub(super) fn measure(
         let next = due.as_ref().filter(|_| now < end).map_or(now + NAP, Due::next);
         driver.receive(next.min(now + NAP), &mut |job, outcome, now| {
             match outcome {
-                Outcome::Failed(why) => recorder.failed(why),
-                Outcome::Done | Outcome::Found(_) => recorder.answered(job.intended, now),
+                JobResult::Failed(why) => recorder.failed(why),
+                JobResult::Done | JobResult::Found(_) => recorder.answered(job.intended, now),
             }
             Ok(())
         })?;
@@ -123,7 +123,7 @@ impl Due {
 
 struct Driver<'a> {
     port: &'a mut dyn Port,
-    clients: &'a mut [Client],
+    clients: &'a mut [BenchClient],
     workload: Workload,
     batch: usize,
     in_flight: usize,
@@ -134,7 +134,7 @@ struct Driver<'a> {
 impl<'a> Driver<'a> {
     fn new(
         port: &'a mut dyn Port,
-        clients: &'a mut [Client],
+        clients: &'a mut [BenchClient],
         workload: Workload,
         batch: usize,
     ) -> Driver<'a> {
@@ -172,7 +172,7 @@ impl<'a> Driver<'a> {
     fn receive(
         &mut self,
         until: Instant,
-        on: &mut dyn FnMut(LoadJob, &Outcome, Instant) -> Result<(), BenchError>,
+        on: &mut dyn FnMut(LoadJob, &JobResult, Instant) -> Result<(), BenchError>,
     ) -> Result<(), BenchError> {
         self.port.receive(until, &mut self.answers)?;
         let now = Instant::now();
@@ -292,26 +292,26 @@ impl Measured {
 }
 
 /// A progress bar with the current throughput (disabled if the output is redirected).
-pub(super) struct Progress {
+pub(super) struct ProgressLine {
     bar: ProgressBar,
     last: (Instant, u64),
 }
 
-impl Progress {
-    pub(super) fn new(name: &str, duration: Duration) -> Progress {
+impl ProgressLine {
+    pub(super) fn new(name: &str, duration: Duration) -> ProgressLine {
         if !std::io::stderr().is_terminal() {
-            return Progress::hidden();
+            return ProgressLine::hidden();
         }
         let steps = duration.as_millis().try_into().unwrap_or(u64::MAX);
         let style = ProgressStyle::with_template("{prefix:>24} [{bar:30}] {msg}")
             .unwrap_or_else(|_| ProgressStyle::default_bar());
         let bar = ProgressBar::new(steps).with_style(style).with_prefix(name.to_owned());
         bar.set_message("warms up");
-        Progress { bar, last: (Instant::now(), 0) }
+        ProgressLine { bar, last: (Instant::now(), 0) }
     }
 
-    pub(super) fn hidden() -> Progress {
-        Progress { bar: ProgressBar::hidden(), last: (Instant::now(), 0) }
+    pub(super) fn hidden() -> ProgressLine {
+        ProgressLine { bar: ProgressBar::hidden(), last: (Instant::now(), 0) }
     }
 
     /// Updates the progress bar, except during the warm-up.
@@ -351,7 +351,7 @@ mod tests {
     }
 
     impl Port for Delayed {
-        fn send(&mut self, who: usize, _: &Client, job: LoadJob) -> Result<(), BenchError> {
+        fn send(&mut self, who: usize, _: &BenchClient, job: LoadJob) -> Result<(), BenchError> {
             self.waiting.push_back((Instant::now() + self.delay, who, job));
             self.most = self.most.max(self.waiting.len());
             Ok(())
@@ -359,7 +359,7 @@ mod tests {
 
         fn receive(&mut self, _: Instant, answers: &mut Vec<Answered>) -> Result<(), BenchError> {
             while let Some((_, who, job)) = self.waiting.pop_front_if(|w| w.0 <= Instant::now()) {
-                answers.push(Answered { who, job, outcome: Outcome::Done });
+                answers.push(Answered { who, job, outcome: JobResult::Done });
             }
             Ok(())
         }
@@ -370,15 +370,15 @@ mod tests {
         Load { workload: Workload::Put, batch: 3, rate, warm_up, duration }
     }
 
-    fn clients() -> Vec<Client> {
-        (0..2).map(|n| Client::new(1, n, 3, 32)).collect()
+    fn clients() -> Vec<BenchClient> {
+        (0..2).map(|n| BenchClient::new(1, n, 3, 32)).collect()
     }
 
     #[test]
     fn a_closed_loop_keeps_one_batch_per_client_in_flight() {
         let mut port = Delayed::new(Duration::from_millis(1));
         let mut clients = clients();
-        let measured = measure(&mut port, &mut clients, load(None), &mut Progress::hidden());
+        let measured = measure(&mut port, &mut clients, load(None), &mut ProgressLine::hidden());
         assert_eq!(port.most, 6);
         let acknowledged: u64 = clients.iter().map(|client| client.acknowledged).sum();
         assert!(acknowledged >= measured.unwrap().done && acknowledged > 6);
@@ -391,7 +391,7 @@ mod tests {
         let mut port = Delayed::new(Duration::from_millis(20));
         let mut clients = clients();
         let load = load(Some(1000.0));
-        let measured = measure(&mut port, &mut clients, load, &mut Progress::hidden()).unwrap();
+        let measured = measure(&mut port, &mut clients, load, &mut ProgressLine::hidden()).unwrap();
         assert!(measured.at(100.0) > 40_000_000, "{measured:?}");
     }
 

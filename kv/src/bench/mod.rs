@@ -8,9 +8,10 @@
 //!
 //! ```no_run
 //! use kv::bench::{BenchError, BenchOptions, Workload, Wrong, run};
-//! use kv::cli::Command;
+//! use kv::cli::CliCommand;
 //!
-//! let Command::Bench(options) = Command::parse(["raftkv", "bench", "--clients", "1,64"])? else {
+//! let command = CliCommand::parse(["raftkv", "bench", "--clients", "1,64"])?;
+//! let CliCommand::Bench(options) = command else {
 //!     unreachable!()
 //! };
 //! let options: BenchOptions = options;
@@ -52,11 +53,11 @@ use std::time::Duration;
 use clap::{ValueEnum, value_parser};
 use log::LevelFilter;
 
-use crate::bench::client::Client;
+use crate::bench::client::BenchClient;
 use crate::bench::cluster::Direct;
-use crate::bench::driver::{Load, Port, Progress};
+use crate::bench::driver::{Load, Port, ProgressLine};
 use crate::bench::environment::{Environment, Floor};
-use crate::bench::report::{Point, Report};
+use crate::bench::report::{BenchReport, Point};
 use crate::bench::wire::{StoreCheck, Wire};
 use crate::limits::VALUE_BYTES_MAX;
 
@@ -267,7 +268,7 @@ impl Drop for Data {
     }
 }
 
-fn in_process(options: &BenchOptions) -> Result<Report, BenchError> {
+fn in_process(options: &BenchOptions) -> Result<BenchReport, BenchError> {
     let data = Data::create(&options.data)?;
     let environment = Environment::read(&data.0);
     let floor = floor(&data.0)?;
@@ -285,14 +286,14 @@ fn in_process(options: &BenchOptions) -> Result<Report, BenchError> {
     let (points, verdict) = measured?;
     stopped?;
     let (options, subject) = (options.clone(), options.subject());
-    Ok(Report { options, environment, subject, floor: Some(floor), points, verdict })
+    Ok(BenchReport { options, environment, subject, floor: Some(floor), points, verdict })
 }
 
 fn floor(path: &Path) -> Result<Floor, BenchError> {
     Floor::measure(path).map_err(|source| BenchError::File { path: path.to_owned(), source })
 }
 
-fn elsewhere(options: &BenchOptions, names: &[String]) -> Result<Report, BenchError> {
+fn elsewhere(options: &BenchOptions, names: &[String]) -> Result<BenchReport, BenchError> {
     let addresses: Vec<SocketAddr> =
         names.iter().map(|name| resolve(name)).collect::<Result<_, _>>()?;
     let environment = Environment::read(Path::new("."));
@@ -306,7 +307,7 @@ fn elsewhere(options: &BenchOptions, names: &[String]) -> Result<Report, BenchEr
     };
     let (points, verdict) = measure(options, &addresses, &mut connect)?;
     let (subject, options) = (format!("{}, {synced}", options.subject()), options.clone());
-    Ok(Report { options, environment, subject, floor: None, points, verdict })
+    Ok(BenchReport { options, environment, subject, floor: None, points, verdict })
 }
 
 fn resolve(name: &str) -> Result<SocketAddr, BenchError> {
@@ -338,14 +339,14 @@ fn measure(
         let count = usize::from(count);
         // Part of all keys, to tell them apart from those of previous runs.
         let run = fastrand::u64(..);
-        let client = |n| Client::new(run, n, batch, payload as usize);
-        let mut clients: Vec<Client> = (0..count).map(client).collect();
+        let client = |n| BenchClient::new(run, n, batch, payload as usize);
+        let mut clients: Vec<BenchClient> = (0..count).map(client).collect();
         let mut port = connect(count)?;
         if matches!(options.workload, Workload::Get | Workload::Mixed) {
             driver::fill(&mut *port, &mut clients, batch)?;
         }
         let name = format!("{count} clients, {payload} B");
-        let mut progress = Progress::new(&name, options.duration);
+        let mut progress = ProgressLine::new(&name, options.duration);
         let measured = driver::measure(&mut *port, &mut clients, load, &mut progress);
         progress.finish();
         points.push(Point { clients: count, payload, measured: measured? });

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use crate::bench::driver::{Measured, STEP};
-use crate::bench::report::{COLUMNS, Point, Report, time};
+use crate::bench::report::{BenchReport, COLUMNS, Point, time};
 
 const STYLE: &str = "
 :root { color-scheme: light dark; --grid: #8884; }
@@ -25,7 +25,7 @@ td, th { padding: .15rem .6rem; text-align: right; border-bottom: 1px solid var(
 .facts td, .facts th { text-align: left; }
 ";
 
-impl Report {
+impl BenchReport {
     pub(super) fn html(&self) -> String {
         let mut page = format!(
             "<!doctype html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n\

@@ -9,7 +9,7 @@ use super::driver::{Measured, STEP};
 use super::environment::{Environment, Floor};
 use super::wire::StoreCheck;
 
-pub(super) struct Report {
+pub(super) struct BenchReport {
     pub(super) options: BenchOptions,
     pub(super) environment: Environment,
     /// See [`BenchOptions::subject`].
@@ -37,7 +37,7 @@ pub(super) const COLUMNS: [(f64, &str); 6] = [
     (100.0, "max"),
 ];
 
-impl Report {
+impl BenchReport {
     pub(super) fn title(&self) -> String {
         let BenchOptions { workload, batch, rate, .. } = &self.options;
         let pace = match rate {

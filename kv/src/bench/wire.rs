@@ -10,11 +10,9 @@ use bytes::Bytes;
 use mio::{Events, Interest, Poll, Token};
 
 use crate::bench::BenchError;
-use crate::bench::client::{CallKind, Client, Expected, LoadJob, Outcome, Wrong};
+use crate::bench::client::{BenchClient, CallKind, Expected, JobResult, LoadJob, Wrong};
 use crate::bench::driver::{Answered, Port};
-use crate::cli::connection::{
-    AskError, CONNECT_TIMEOUT, ConnectArgs, Connection as StoreConnection,
-};
+use crate::cli::connection::{AdminConnection, AskError, CONNECT_TIMEOUT, ConnectArgs};
 
 use crate::client::put_command;
 
@@ -23,12 +21,12 @@ const READ_BYTES: usize = 64 << 10;
 pub(super) struct Wire {
     poll: Poll,
     events: Events,
-    connections: Vec<Connection>,
+    connections: Vec<BenchConnection>,
     dirty: Vec<usize>,
     buffer: Vec<u8>,
 }
 
-struct Connection {
+struct BenchConnection {
     stream: mio::net::TcpStream,
     address: SocketAddr,
     output: Vec<u8>,
@@ -52,7 +50,7 @@ impl Wire {
             let mut stream = mio::net::TcpStream::from_std(stream);
             let interest = Interest::READABLE | Interest::WRITABLE;
             poll.registry().register(&mut stream, Token(token), interest).map_err(refused)?;
-            connections.push(Connection {
+            connections.push(BenchConnection {
                 stream,
                 address,
                 output: Vec::new(),
@@ -74,7 +72,7 @@ impl Wire {
 }
 
 impl Port for Wire {
-    fn send(&mut self, who: usize, client: &Client, job: LoadJob) -> Result<(), BenchError> {
+    fn send(&mut self, who: usize, client: &BenchClient, job: LoadJob) -> Result<(), BenchError> {
         let connection = &mut self.connections[who];
         if connection.output.is_empty() {
             self.dirty.push(who);
@@ -112,7 +110,7 @@ impl Port for Wire {
     }
 }
 
-impl Connection {
+impl BenchConnection {
     fn failed(&self, source: std::io::Error) -> BenchError {
         BenchError::Connection { address: self.address, source }
     }
@@ -145,20 +143,20 @@ impl Connection {
     }
 
     /// Calls `on` for each reply.
-    fn answers(&mut self, mut on: impl FnMut(LoadJob, Outcome)) -> Result<(), BenchError> {
+    fn answers(&mut self, mut on: impl FnMut(LoadJob, JobResult)) -> Result<(), BenchError> {
         let mut at = 0;
         while let Some((reply, len)) =
             read_reply(&self.input[at..]).map_err(BenchError::Protocol)?
         {
             let rest = &self.input[at..];
             let outcome = match reply {
-                Reply::Fine => Outcome::Done,
-                Reply::Value(None) => Outcome::Found(None),
+                Reply::Fine => JobResult::Done,
+                Reply::Value(None) => JobResult::Found(None),
                 Reply::Value(Some(value)) => {
-                    Outcome::Found(Some(Bytes::copy_from_slice(&rest[value])))
+                    JobResult::Found(Some(Bytes::copy_from_slice(&rest[value])))
                 }
                 Reply::Error(text) => {
-                    Outcome::Failed(String::from_utf8_lossy(&rest[text]).into_owned())
+                    JobResult::Failed(String::from_utf8_lossy(&rest[text]).into_owned())
                 }
             };
             let Some(job) = self.sent.pop_front() else {
@@ -226,7 +224,10 @@ pub(super) struct StoreCheck {
 }
 
 /// Verifies every key that was written.
-pub(super) fn verify(address: SocketAddr, clients: &[Client]) -> Result<StoreCheck, BenchError> {
+pub(super) fn verify(
+    address: SocketAddr,
+    clients: &[BenchClient],
+) -> Result<StoreCheck, BenchError> {
     let mut store = connect(address)?;
     let mut verdict = StoreCheck::default();
     for client in clients {
@@ -245,7 +246,7 @@ pub(super) fn verify(address: SocketAddr, clients: &[Client]) -> Result<StoreChe
 }
 
 /// Deletes every key that was written.
-pub(super) fn remove(address: SocketAddr, clients: &[Client]) -> Result<(), BenchError> {
+pub(super) fn remove(address: SocketAddr, clients: &[BenchClient]) -> Result<(), BenchError> {
     let mut store = connect(address)?;
     for client in clients {
         let written: Vec<Expected> = client.written().collect();
@@ -265,15 +266,15 @@ pub(super) fn appendfsync(address: SocketAddr) -> Result<Option<Vec<u8>>, BenchE
     Ok(value)
 }
 
-fn connect(address: SocketAddr) -> Result<StoreConnection, BenchError> {
-    let opened = StoreConnection::open(&address.to_string(), &ConnectArgs::default());
+fn connect(address: SocketAddr) -> Result<AdminConnection, BenchError> {
+    let opened = AdminConnection::open(&address.to_string(), &ConnectArgs::default());
     opened.map_err(|error| match error {
         AskError::Lost { source, .. } => BenchError::Connection { address, source },
         other => failed(other),
     })
 }
 
-fn ask(store: &mut StoreConnection, command: &[u8], keys: &[Expected]) -> Result<(), BenchError> {
+fn ask(store: &mut AdminConnection, command: &[u8], keys: &[Expected]) -> Result<(), BenchError> {
     let keys = keys.iter().map(|expected| &expected.key[..]);
     let words: Vec<&[u8]> = std::iter::once(command).chain(keys).collect();
     store.ask(&words).map(drop).map_err(failed)

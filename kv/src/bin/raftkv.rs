@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use kv::cli::{self, Command};
+use kv::cli::{self, CliCommand};
 use tikv_jemallocator::Jemalloc;
 
 /// Returns unused memory to the system, and knows how much is in use. See [`kv::memory`].
@@ -10,7 +10,7 @@ use tikv_jemallocator::Jemalloc;
 static ALLOCATOR: Jemalloc = Jemalloc;
 
 fn main() -> ExitCode {
-    match Command::parse(std::env::args_os()) {
+    match CliCommand::parse(std::env::args_os()) {
         Ok(command) => cli::run(command),
         Err(e) => e.exit(),
     }

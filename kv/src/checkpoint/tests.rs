@@ -65,7 +65,7 @@ fn content(engine: &MemEngine) -> Content {
     (state.regions(), pairs)
 }
 
-fn load(bytes: Vec<u8>) -> Result<MemEngine, ReadError> {
+fn load(bytes: Vec<u8>) -> Result<MemEngine, BlockError> {
     let disk = SimDisk::new(1);
     let mounted = disk.mount();
     let file = mounted.create(&name(1)).expect("the disk is fine");
@@ -74,7 +74,7 @@ fn load(bytes: Vec<u8>) -> Result<MemEngine, ReadError> {
 }
 
 fn assert_refused(bytes: Vec<u8>, what: &str) {
-    assert!(matches!(load(bytes), Err(ReadError::Damaged { .. })), "{what}");
+    assert!(matches!(load(bytes), Err(BlockError::Damaged { .. })), "{what}");
 }
 
 #[test]

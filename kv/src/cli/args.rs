@@ -26,13 +26,13 @@ use crate::store::Reads;
 #[command(name = "raftkv", version, args_conflicts_with_subcommands = true)]
 struct Cli {
     #[command(subcommand)]
-    command: Option<Command>,
+    command: Option<CliCommand>,
     #[command(flatten)]
     cluster: ClusterArgs,
 }
 
 #[derive(Clone, Debug, PartialEq, Subcommand)]
-pub enum Command {
+pub enum CliCommand {
     /// Start a cluster in a single process, e.g. to try it out
     Cluster(ClusterArgs),
     /// Start a single store, which can create a cluster with others or join an existing one
@@ -144,21 +144,21 @@ pub struct ServeArgs {
     pub log: LevelFilter,
 }
 
-impl Command {
+impl CliCommand {
     /// Parses the command line, starting with the name of the program. Asking for help is an error
     /// too, with its own exit code.
     pub fn parse(
         line: impl IntoIterator<Item: Into<OsString> + Clone>,
-    ) -> Result<Command, clap::Error> {
+    ) -> Result<CliCommand, clap::Error> {
         let line: Vec<OsString> = line.into_iter().map(Into::into).collect();
         let name = line.get(1).and_then(|name| name.to_str()).unwrap_or_default();
         let cli = Cli::try_parse_from(&line).map_err(|error| with_usage(error, name))?;
-        let command = cli.command.unwrap_or(Command::Cluster(cli.cluster));
+        let command = cli.command.unwrap_or(CliCommand::Cluster(cli.cluster));
         let (name, checked) = match &command {
-            Command::Cluster(args) => ("cluster", args.check()),
-            Command::Server(args) => ("server", args.check()),
-            Command::Bench(options) => ("bench", options.check()),
-            Command::Restore(args) => {
+            CliCommand::Cluster(args) => ("cluster", args.check()),
+            CliCommand::Server(args) => ("server", args.check()),
+            CliCommand::Bench(options) => ("bench", options.check()),
+            CliCommand::Restore(args) => {
                 ("restore", own_address(&args.peers, StoreId(args.id)).map(drop))
             }
             _ => return Ok(command),
@@ -168,9 +168,9 @@ impl Command {
 
     pub(super) fn log_level(&self) -> LevelFilter {
         match self {
-            Command::Cluster(ClusterArgs { serve, .. })
-            | Command::Server(ServerArgs { serve, .. }) => serve.log,
-            Command::Bench(options) => options.log,
+            CliCommand::Cluster(ClusterArgs { serve, .. })
+            | CliCommand::Server(ServerArgs { serve, .. }) => serve.log,
+            CliCommand::Bench(options) => options.log,
             _ => LevelFilter::Warn,
         }
     }
@@ -291,8 +291,8 @@ mod tests {
     use crate::cli::{ConnectArgs, WalAction};
     use crate::store::ELECTION_TIMEOUT;
 
-    fn parse(line: &str) -> Result<Command, clap::Error> {
-        Command::parse(std::iter::once("raftkv").chain(line.split_whitespace()))
+    fn parse(line: &str) -> Result<CliCommand, clap::Error> {
+        CliCommand::parse(std::iter::once("raftkv").chain(line.split_whitespace()))
     }
 
     const SERVER: &str = "server --id 1 --peers 1=a:1,2=b:1 --data d --listen 127.0.0.1:7001";
@@ -300,7 +300,7 @@ mod tests {
     #[test]
     fn the_default_command_is_cluster() {
         let cluster = |line: &str| match parse(line).unwrap() {
-            Command::Cluster(args) => (args.stores, args.data, args.port),
+            CliCommand::Cluster(args) => (args.stores, args.data, args.port),
             other => panic!("{other:?}"),
         };
         for command in ["", "cluster"] {
@@ -313,7 +313,7 @@ mod tests {
     #[test]
     fn a_server_has_all_it_needs() {
         let server = |more: &str| match parse(&format!("{SERVER} {more}")).unwrap() {
-            Command::Server(args) => args,
+            CliCommand::Server(args) => args,
             other => panic!("{other:?}"),
         };
         let args = server("");
@@ -341,7 +341,7 @@ mod tests {
             ("wal verify --json d", WalAction::Verify, true),
             ("wal stats d --json", WalAction::Stats, true),
         ] {
-            let expected = Command::Wal(WalArgs { action, data: "d".into(), json });
+            let expected = CliCommand::Wal(WalArgs { action, data: "d".into(), json });
             assert_eq!(parse(line).unwrap(), expected);
         }
     }
@@ -352,16 +352,16 @@ mod tests {
         let (address, file) = ("a:7001".to_owned(), PathBuf::from("f"));
         let connect = ConnectArgs { password_file: Some("p".into()), tls: None };
         let backup = BackupArgs { address, file: file.clone(), connect };
-        assert_eq!(command("backup a:7001 f --password-file p"), Command::Backup(backup));
+        assert_eq!(command("backup a:7001 f --password-file p"), CliCommand::Backup(backup));
         let peers = "1=a:1,2=b:1".parse().unwrap();
         let listen = Some("b:7".to_owned());
         let restore = RestoreArgs { file, data: "d".into(), id: 2, peers, listen };
         assert_eq!(
             command("restore f d --id 2 --peers 1=a:1,2=b:1 --listen b:7"),
-            Command::Restore(restore)
+            CliCommand::Restore(restore)
         );
         let recover = RecoverArgs { data: "d".into(), yes: true };
-        assert_eq!(command("recover d --yes"), Command::Recover(recover));
+        assert_eq!(command("recover d --yes"), CliCommand::Recover(recover));
         let restore = "restore f d --id 3 --peers 1=a:1,2=b:1";
         for line in ["backup a:7001", "backup a f", restore, "recover"] {
             assert_eq!(parse(line).expect_err(line).exit_code(), 2, "{line}");

@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 
 use raftstore::disk::SteadyFile;
 
-use super::connection::{AskError, ConnectArgs, Connection};
+use super::connection::{AdminConnection, AskError, ConnectArgs};
 use super::peers;
 use super::run::say;
-use crate::blocks::ReadError;
+use crate::blocks::BlockError;
 use crate::command::Cf;
 use crate::region_snapshot::read_backup;
 
@@ -40,7 +40,7 @@ pub(crate) enum BackupError {
     #[error("could not create a backup from {0}")]
     Store(#[from] AskError),
     #[error("the backup could not be read back: {0}. Delete it and try again")]
-    Damaged(#[from] ReadError),
+    Damaged(#[from] BlockError),
 }
 
 pub(crate) fn run(args: &BackupArgs) -> Result<(), BackupError> {
@@ -80,7 +80,7 @@ pub(crate) fn run(args: &BackupArgs) -> Result<(), BackupError> {
 /// Writes and verifies the backup, and returns a message for the user.
 fn write(args: &BackupArgs, file: &File) -> Result<String, BackupError> {
     let BackupArgs { address, file: path, connect } = args;
-    let mut connection = Connection::open(address, connect)?;
+    let mut connection = AdminConnection::open(address, connect)?;
     let bytes = fetch(&mut connection, file, path)?;
     let failed = |source| BackupError::File { path: path.clone(), source };
     let (again, mut keys) = (Box::new(file.try_clone().map_err(failed)?), 0_u64);
@@ -94,7 +94,7 @@ fn write(args: &BackupArgs, file: &File) -> Result<String, BackupError> {
 
 /// Downloads the data from the store to `file`, and returns its size.
 pub(super) fn fetch(
-    connection: &mut Connection,
+    connection: &mut AdminConnection,
     file: &File,
     path: &Path,
 ) -> Result<u64, BackupError> {

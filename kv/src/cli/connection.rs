@@ -59,7 +59,7 @@ impl AskError {
     }
 }
 
-pub(crate) struct Connection {
+pub(crate) struct AdminConnection {
     address: String,
     local: IpAddr,
     /// Must live as long as the connection.
@@ -67,9 +67,9 @@ pub(crate) struct Connection {
     stream: BufReader<TcpStream>,
 }
 
-impl Connection {
+impl AdminConnection {
     /// Connects to a store, and authenticates if a password was given.
-    pub(crate) fn open(address: &str, args: &ConnectArgs) -> Result<Connection, AskError> {
+    pub(crate) fn open(address: &str, args: &ConnectArgs) -> Result<AdminConnection, AskError> {
         let tls = args.tls.as_deref().map(Tls::open).transpose()?;
         let connect = || {
             let mut stream = connect_any(address)?;
@@ -84,7 +84,7 @@ impl Connection {
         let address = address.to_owned();
         let (stream, local) =
             connect().map_err(|source| AskError::Lost { address: address.clone(), source })?;
-        let mut connection = Connection { address, local, tls, stream };
+        let mut connection = AdminConnection { address, local, tls, stream };
         if let Some(path) = &args.password_file {
             let password = read_password(path)
                 .map_err(|source| AskError::Password { path: path.to_owned(), source })?;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::connection::{AskError, ConnectArgs, Connection};
+use super::connection::{AdminConnection, AskError, ConnectArgs};
 use super::peers;
 use super::run::say;
 use crate::server::CTL_HELP;
@@ -43,7 +43,7 @@ pub(crate) fn run(args: &CtlArgs) -> Result<(), AskError> {
         say(&after_help());
         return Ok(());
     }
-    let mut connection = Connection::open(&args.address, &args.connect)?;
+    let mut connection = AdminConnection::open(&args.address, &args.connect)?;
     let words: Vec<&str> =
         ["CTL"].into_iter().chain(args.words.iter().map(String::as_str)).collect();
     let own = connection.ask(&["INFO", "raft"])?;

@@ -9,20 +9,21 @@
 //! | 4 | `bench` has detected the loss of an acknowledged write |
 //!
 //! ```
-//! use kv::cli::{Command, Peers, PeersError, ServerArgs, WalAction, WalArgs};
+//! use kv::cli::{CliCommand, Peers, PeersError, ServerArgs, WalAction, WalArgs};
 //!
 //! let line = "raftkv server --id 1 --peers 1=a:8001,2=b:8001 --listen a:7001 --data somewhere";
-//! let Command::Server(ServerArgs { peers, serve, .. }) = Command::parse(line.split(' '))? else {
+//! let command = CliCommand::parse(line.split(' '))?;
+//! let CliCommand::Server(ServerArgs { peers, serve, .. }) = command else {
 //!     unreachable!()
 //! };
 //! let expected: Peers = "1=a:8001,2=b:8001".parse()?;
 //! assert_eq!((peers, serve.max_clients), (Some(expected), 10_000));
 //! assert_eq!("1=a:8001,b:8001".parse::<Peers>(), Err(PeersError::Form("b:8001".into())));
-//! assert_eq!(Command::parse(["raftkv", "--nonsense"]).unwrap_err().exit_code(), 2);
+//! assert_eq!(CliCommand::parse(["raftkv", "--nonsense"]).unwrap_err().exit_code(), 2);
 //!
 //! let look = WalArgs { action: WalAction::Verify, data: "somewhere/store1".into(), json: false };
-//! let command = Command::parse(["raftkv", "wal", "verify", "somewhere/store1"])?;
-//! assert_eq!(command, Command::Wal(look));
+//! let command = CliCommand::parse(["raftkv", "wal", "verify", "somewhere/store1"])?;
+//! assert_eq!(command, CliCommand::Wal(look));
 //! // kv::cli::run(command) is the program.
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
@@ -41,7 +42,7 @@ mod server;
 mod system;
 mod wal;
 
-pub use args::{ClusterArgs, Command, ServeArgs, ServerArgs};
+pub use args::{CliCommand, ClusterArgs, ServeArgs, ServerArgs};
 pub use backup::BackupArgs;
 pub use cert::CertArgs;
 pub use connection::ConnectArgs;

@@ -25,20 +25,20 @@ enum Item {
 
 /// Writes lines without ever blocking (but drops some if the reader is too slow).
 #[derive(Clone)]
-pub(crate) struct Output {
+pub(crate) struct Console {
     queue: Sender<Item>,
     dropped: Arc<AtomicU64>,
 }
 
-impl Output {
+impl Console {
     /// Starts a thread that writes to `stream`.
-    pub(crate) fn start(name: &str, stream: impl Write + Send + 'static) -> io::Result<Output> {
+    pub(crate) fn start(name: &str, stream: impl Write + Send + 'static) -> io::Result<Console> {
         let (queue, items) = bounded(LINES_MAX);
         let dropped = Arc::new(AtomicU64::new(0));
         let counter = Arc::clone(&dropped);
         let thread = std::thread::Builder::new().name(name.to_owned());
         thread.spawn(move || write(stream, &items, &counter))?;
-        Ok(Output { queue, dropped })
+        Ok(Console { queue, dropped })
     }
 
     /// Waits a moment for the remaining lines to be written.
@@ -64,7 +64,7 @@ impl Output {
     }
 }
 
-impl Write for Output {
+impl Write for Console {
     fn write(&mut self, text: &[u8]) -> io::Result<usize> {
         if self.queue.try_send(Item::Text(text.to_vec())).is_err() {
             self.dropped.fetch_add(1, Ordering::Relaxed);
@@ -136,7 +136,7 @@ mod tests {
     #[test]
     fn an_unread_pipe_blocks_no_writer_and_dropped_lines_are_counted() {
         let pipe = Pipe::default();
-        let mut output = Output::start("output", pipe.clone()).expect("a thread");
+        let mut output = Console::start("output", pipe.clone()).expect("a thread");
         for number in 0..2 * LINES_MAX {
             output.write_all(format!("{number}\n").as_bytes()).expect("never fails");
         }

@@ -30,20 +30,20 @@ use raft::{Index, LogId};
 use raftstore::disk::{self, DirDisk, Disk, Lock, LockError, Route};
 use raftstore::identity::{ClusterId, IDENTITY_FILE, IdentityError, StoreFile};
 use raftstore::machine::Halt;
-use raftstore::wal::{Inspection, Verdict, WalError};
+use raftstore::wal::{Inspection, StartVerdict, WalError};
 use raftstore::{Machine, RecoveredRegion, Region, RegionId, StoreId};
 
 use super::directory::{DirectoryError, check_new};
 use super::peers::{self, Peers};
 use super::run::say;
-use super::server::Note;
+use super::server::SavedSettings;
 use super::wal;
-use crate::blocks::ReadError;
+use crate::blocks::BlockError;
 use crate::checkpoint::WriteError;
 use crate::engine::MemEngine;
 use crate::machine::{CheckpointOptions, KvMachine};
 use crate::region_snapshot::{RegionSnapshot, read_backup};
-use crate::store::{StartError, fill, take_over};
+use crate::store::{KvStartError, fill, take_over};
 
 /// Read and apply this much of the log at a time.
 const READ_BYTES: u64 = 16 << 20;
@@ -90,9 +90,9 @@ pub(crate) enum RestoreError {
     #[error("cancelled; nothing was changed")]
     Declined,
     #[error(transparent)]
-    Backup(#[from] ReadError),
+    Backup(#[from] BlockError),
     #[error(transparent)]
-    Start(#[from] StartError),
+    Start(#[from] KvStartError),
     #[error(transparent)]
     Checkpoint(#[from] WriteError),
     #[error(transparent)]
@@ -103,7 +103,7 @@ impl RestoreError {
     /// Returns true if the data is at fault, rather than the usage of the command.
     pub(crate) fn is_damage(&self) -> bool {
         match self {
-            RestoreError::Backup(source) => matches!(source, ReadError::Damaged { .. }),
+            RestoreError::Backup(source) => matches!(source, BlockError::Damaged { .. }),
             RestoreError::Start(source) => source.is_damage(),
             _ => false,
         }
@@ -118,15 +118,15 @@ struct Stopped<'a> {
 }
 
 impl<'a> Stopped<'a> {
-    fn open(path: &'a Path) -> Result<Stopped<'a>, StartError> {
+    fn open(path: &'a Path) -> Result<Stopped<'a>, KvStartError> {
         let disk = DirDisk::open(path, Route::default())
-            .map_err(|source| StartError::Directory { path: path.to_owned(), source })?;
+            .map_err(|source| KvStartError::Directory { path: path.to_owned(), source })?;
         let lock = disk.lock(&format!("process {}", std::process::id())).map_err(|e| {
             let source = match e {
                 LockError::Held { owner } => IdentityError::InUse { owner },
                 LockError::Io(source) => IdentityError::Io(source),
             };
-            StartError::Identity { path: path.to_owned(), source }
+            KvStartError::Identity { path: path.to_owned(), source }
         })?;
         Ok(Stopped { path, disk: Arc::new(disk), _lock: lock })
     }
@@ -139,25 +139,25 @@ impl<'a> Stopped<'a> {
         }
     }
 
-    fn identity(&self, source: impl Into<IdentityError>) -> StartError {
-        StartError::Identity { path: self.path.to_owned(), source: source.into() }
+    fn identity(&self, source: impl Into<IdentityError>) -> KvStartError {
+        KvStartError::Identity { path: self.path.to_owned(), source: source.into() }
     }
 
-    fn failed(&self, source: io::Error) -> StartError {
-        StartError::Directory { path: self.path.to_owned(), source }
+    fn failed(&self, source: io::Error) -> KvStartError {
+        KvStartError::Directory { path: self.path.to_owned(), source }
     }
 
-    fn log(&self, source: WalError) -> StartError {
-        StartError::Log { path: self.path.to_owned(), source }
+    fn log(&self, source: WalError) -> KvStartError {
+        KvStartError::Log { path: self.path.to_owned(), source }
     }
 
     /// Loads the latest checkpoint, and applies the entire log.
-    fn state(&self, founders: &[StoreId], log: &Verdict) -> Result<KvMachine, RestoreError> {
+    fn state(&self, founders: &[StoreId], log: &StartVerdict) -> Result<KvMachine, RestoreError> {
         let groups = &log.recovered.groups;
         let compacted = groups.iter().map(|(region, log)| (*region, log.compacted.index));
         let (disk, options) = (Arc::clone(&self.disk), CheckpointOptions::default());
         let mut machine = KvMachine::open(disk, options, compacted)
-            .map_err(|source| StartError::Checkpoint { path: self.path.to_owned(), source })?;
+            .map_err(|source| KvStartError::Checkpoint { path: self.path.to_owned(), source })?;
         if machine.recovered().is_empty() {
             machine.create(Region::first(founders));
         }
@@ -187,7 +187,7 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
     let dir = Stopped::open(data)?;
     let generation = dir.disk.random().max(1);
     let mut record = StoreFile::new(StoreId(*id), cluster, generation, &peers.stores());
-    record.note = Note { listen: listen.clone(), ..Note::default() }.to_string();
+    record.note = SavedSettings { listen: listen.clone(), ..SavedSettings::default() }.to_string();
     record.addresses.clone_from(peers.addresses());
     if let Err(error) = fill(&dir.disk, &record, &state).map_err(|e| dir.failed(e)) {
         dir.clear();
@@ -215,11 +215,11 @@ pub(super) fn place(data: &Path, file: &Path, record: &StoreFile) -> Result<bool
     })
 }
 
-fn load(file: &Path) -> Result<RegionSnapshot, ReadError> {
+fn load(file: &Path) -> Result<RegionSnapshot, BlockError> {
     let name = file.display().to_string();
     let input = match fs::File::open(file) {
         Ok(input) => Box::new(input),
-        Err(source) => return Err(ReadError::Io { file: name, source }),
+        Err(source) => return Err(BlockError::Io { file: name, source }),
     };
     let mut engine = MemEngine::new();
     let state = engine.replace_region(RegionId::FIRST, |load| read_backup(input, name, load))?;
@@ -276,7 +276,7 @@ pub(crate) fn recover(args: &RecoverArgs) -> Result<(), RestoreError> {
 /// Returns the command for the first start, with all options that aren't saved in the directory.
 fn start_command(data: &dyn fmt::Display, record: &StoreFile) -> String {
     let peers = if record.addresses.is_empty() { " --id N --peers N=HOST:PORT" } else { "" };
-    let is_complete = Note::parse(&record.note).listen.is_some();
+    let is_complete = SavedSettings::parse(&record.note).listen.is_some();
     let listen = if is_complete { "" } else { " --listen HOST:PORT" };
     format!("raftkv server --data {data}{peers}{listen}")
 }

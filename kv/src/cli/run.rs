@@ -20,20 +20,20 @@ use raftstore::transport::tcp::{TcpConfig, TcpTransport};
 use raftstore::transport::tls::{Tls, TlsError};
 use raftstore::{RegionId, StoreId};
 
-use super::args::{ClusterArgs, Command, ServeArgs};
+use super::args::{CliCommand, ClusterArgs, ServeArgs};
 use super::backup::BackupError;
 use super::cert::CertError;
 use super::connection::AskError;
 use super::directory::{DirectoryError, check_cluster, check_store};
-use super::output::Output;
+use super::output::Console;
 use super::restore::RestoreError;
 use super::server::JoinError;
 use super::{peers, system};
 use crate::bench::{self, BenchError};
 use crate::http::{Endpoint, EndpointLimits};
 use crate::memory;
-use crate::server::{Options, Password, is_same_machine};
-use crate::store::{RunningStore, StartError, StoreOptions};
+use crate::server::{Password, RedisOptions, is_same_machine};
+use crate::store::{KvStartError, RunningStore, StoreOptions};
 
 const STORES_DEFAULT: u16 = 3;
 
@@ -53,7 +53,7 @@ pub(crate) enum RunError {
     #[error("{source}{}", hint(source))]
     Start {
         #[from]
-        source: StartError,
+        source: KvStartError,
     },
     #[error("store {store} failed: {source}{}", way_back(source))]
     Failed { store: StoreId, source: NodeError },
@@ -97,18 +97,18 @@ fn listen_hint(error: &io::Error) -> &'static str {
     }
 }
 
-fn hint(error: &StartError) -> String {
+fn hint(error: &KvStartError) -> String {
     match error {
-        StartError::Identity { source: IdentityError::OtherCluster { owner, .. }, .. } => {
+        KvStartError::Identity { source: IdentityError::OtherCluster { owner, .. }, .. } => {
             format!(". If this is the right directory, use --cluster-id {owner}")
         }
-        StartError::Identity { source: IdentityError::OtherFounders { .. }, .. } => {
+        KvStartError::Identity { source: IdentityError::OtherFounders { .. }, .. } => {
             ". Leave out --peers to use the saved list, or list the stores that created the cluster, including any \
              that were removed. If the others are lost for good, create a new cluster from this one: raftkv recover \
              DIR"
                 .to_owned()
         }
-        StartError::Identity {
+        KvStartError::Identity {
             source: IdentityError::Diverged(_) | IdentityError::Wiped(_),
             ..
         } => {
@@ -153,8 +153,8 @@ impl RunError {
 }
 
 #[must_use]
-pub fn run(command: Command) -> ExitCode {
-    let mut errors = match Output::start("stderr", io::stderr()) {
+pub fn run(command: CliCommand) -> ExitCode {
+    let mut errors = match Console::start("stderr", io::stderr()) {
         Ok(errors) => errors,
         Err(e) => {
             let _ = writeln!(io::stderr(), "raftkv: cannot start a thread: {e}");
@@ -169,15 +169,15 @@ pub fn run(command: Command) -> ExitCode {
         .target(target)
         .init();
     let outcome = match command {
-        Command::Cluster(args) => run_cluster(&args),
-        Command::Server(args) => super::server::run(&args),
-        Command::Ctl(ctl) => super::ctl::run(&ctl).map_err(RunError::Ctl),
-        Command::Cert(args) => super::cert::run(&args).map_err(RunError::Cert),
-        Command::Bench(options) => bench::run(&options).map_err(RunError::Bench),
-        Command::Backup(backup) => super::backup::run(&backup).map_err(RunError::Backup),
-        Command::Restore(args) => super::restore::restore(&args).map_err(RunError::Restore),
-        Command::Recover(args) => super::restore::recover(&args).map_err(RunError::Restore),
-        Command::Wal(wal) => return super::wal::run(&wal),
+        CliCommand::Cluster(args) => run_cluster(&args),
+        CliCommand::Server(args) => super::server::run(&args),
+        CliCommand::Ctl(ctl) => super::ctl::run(&ctl).map_err(RunError::Ctl),
+        CliCommand::Cert(args) => super::cert::run(&args).map_err(RunError::Cert),
+        CliCommand::Bench(options) => bench::run(&options).map_err(RunError::Bench),
+        CliCommand::Backup(backup) => super::backup::run(&backup).map_err(RunError::Backup),
+        CliCommand::Restore(args) => super::restore::restore(&args).map_err(RunError::Restore),
+        CliCommand::Recover(args) => super::restore::recover(&args).map_err(RunError::Restore),
+        CliCommand::Wal(wal) => return super::wal::run(&wal),
     };
     let code = match outcome {
         Ok(()) => ExitCode::SUCCESS,
@@ -192,14 +192,14 @@ pub fn run(command: Command) -> ExitCode {
 
 impl ServeArgs {
     /// Returns the options for serving clients, after reading the password and certificates.
-    pub(super) fn options(&self) -> Result<Options, RunError> {
+    pub(super) fn options(&self) -> Result<RedisOptions, RunError> {
         let idle = Duration::from_secs(self.idle_timeout);
-        let mut options = Options {
+        let mut options = RedisOptions {
             clients_max: self.max_clients,
             idle_timeout: (!idle.is_zero()).then_some(idle),
             trusts: if self.no_password { |_, _| true } else { is_same_machine },
             memory_max: self.max_memory.unwrap_or_else(memory::default_max),
-            ..Options::default()
+            ..RedisOptions::default()
         };
         if let Some(path) = &self.password_file {
             let password = read_password(path)
@@ -225,7 +225,7 @@ pub(super) fn read_password(path: &Path) -> io::Result<Vec<u8>> {
     }
 }
 
-pub(super) enum Event {
+pub(super) enum ProcessEvent {
     Stop,
     Ended(StoreId, Result<(), NodeError>),
 }
@@ -290,13 +290,14 @@ fn run_cluster(args: &ClusterArgs) -> Result<(), RunError> {
 }
 
 /// Reads the `store` file (if any).
-pub(super) fn record(path: &Path) -> Result<Option<StoreFile>, StartError> {
+pub(super) fn record(path: &Path) -> Result<Option<StoreFile>, KvStartError> {
     if !path.is_dir() {
         return Ok(None);
     }
     let disk = DirDisk::open(path, Route::default())
-        .map_err(|source| StartError::Directory { path: path.to_owned(), source })?;
-    StoreFile::read(&disk).map_err(|source| StartError::Identity { path: path.to_owned(), source })
+        .map_err(|source| KvStartError::Directory { path: path.to_owned(), source })?;
+    StoreFile::read(&disk)
+        .map_err(|source| KvStartError::Identity { path: path.to_owned(), source })
 }
 
 pub(super) fn listen(address: impl ToSocketAddrs + ToString) -> Result<TcpListener, RunError> {
@@ -379,12 +380,12 @@ pub(super) fn show(
     })
 }
 
-pub(super) fn watch_signals() -> Result<(Sender<Event>, Receiver<Event>), RunError> {
+pub(super) fn watch_signals() -> Result<(Sender<ProcessEvent>, Receiver<ProcessEvent>), RunError> {
     raftstore::disk::explain_bus_errors()?;
     let (events, ended) = crossbeam_channel::unbounded();
     let stop = events.clone();
     // Only fails if we're about to exit anyway.
-    system::on_first_signal(move || drop(stop.send(Event::Stop)))?;
+    system::on_first_signal(move || drop(stop.send(ProcessEvent::Stop)))?;
     Ok((events, ended))
 }
 
@@ -396,8 +397,8 @@ fn is_majority(running: usize, stores: usize) -> bool {
 /// removed from the cluster. Then stops all stores.
 pub(super) fn until_stopped(
     stores: &[Arc<RunningStore>],
-    events: &Sender<Event>,
-    ended: &Receiver<Event>,
+    events: &Sender<ProcessEvent>,
+    ended: &Receiver<ProcessEvent>,
 ) -> Result<(), RunError> {
     for store in stores {
         let (store, events) = (Arc::clone(store), events.clone());
@@ -405,14 +406,14 @@ pub(super) fn until_stopped(
         std::thread::Builder::new().name(name).spawn(move || {
             let outcome = store.node().wait();
             // Only fails while the program is exiting.
-            let _ = events.send(Event::Ended(store.store(), outcome));
+            let _ = events.send(ProcessEvent::Ended(store.store(), outcome));
         })?;
     }
     let (mut running, mut count) = (stores.to_vec(), stores.len());
     let failed = loop {
         let (store, source) = match ended.recv() {
-            Ok(Event::Ended(store, Err(source))) => (store, source),
-            Ok(Event::Ended(_, Ok(())) | Event::Stop) | Err(_) => break None,
+            Ok(ProcessEvent::Ended(store, Err(source))) => (store, source),
+            Ok(ProcessEvent::Ended(_, Ok(())) | ProcessEvent::Stop) | Err(_) => break None,
         };
         if matches!(source, NodeError::Forgotten(Forgotten::HasLeft)) {
             say(&format!(
@@ -510,5 +511,5 @@ pub(super) fn say(text: &str) {
 
 /// Prints a message in the background, in case stdout is blocked.
 pub(super) fn announce(text: &str) -> io::Result<()> {
-    Output::start("stdout", io::stdout())?.write_all(text.as_bytes())
+    Console::start("stdout", io::stdout())?.write_all(text.as_bytes())
 }

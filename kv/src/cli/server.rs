@@ -30,13 +30,13 @@ use raftstore::transport::tcp::{TcpConfig, TcpTransport};
 
 use super::args::{ServeArgs, ServerArgs};
 use super::backup::{BackupError, fetch};
-use super::connection::{AskError, ConnectArgs, Connection};
+use super::connection::{AdminConnection, AskError, ConnectArgs};
 use super::directory::{JOIN_FILE, START_FILE, check_new, check_store, clear};
 use super::peers::{Peers, reachable};
 use super::restore::{RestoreError, place};
 use super::run::{
-    Event, RunError, announce, greeting, listen, listen_for_metrics, record, show, until_stopped,
-    watch_signals,
+    ProcessEvent, RunError, announce, greeting, listen, listen_for_metrics, record, show,
+    until_stopped, watch_signals,
 };
 use super::system;
 use crate::store::{RunningStore, StoreOptions};
@@ -69,20 +69,20 @@ pub(crate) enum JoinError {
 
 /// The settings saved in the `store` file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Note {
+pub(super) struct SavedSettings {
     pub(super) listen: Option<String>,
     pub(super) listen_peers: Option<String>,
     pub(super) password_file: Option<PathBuf>,
     pub(super) tls: Option<PathBuf>,
 }
 
-impl Note {
-    pub(super) fn parse(text: &str) -> Note {
+impl SavedSettings {
+    pub(super) fn parse(text: &str) -> SavedSettings {
         let field = |name: &str| {
             let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
             line.map(str::to_owned)
         };
-        Note {
+        SavedSettings {
             listen: field("listen"),
             listen_peers: field("listen-peers"),
             password_file: field("password-file").map(PathBuf::from),
@@ -109,7 +109,7 @@ impl Note {
     }
 }
 
-impl fmt::Display for Note {
+impl fmt::Display for SavedSettings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.listen.iter().try_for_each(|listen| writeln!(f, "listen={listen}"))?;
         self.listen_peers.iter().try_for_each(|listen| writeln!(f, "listen-peers={listen}"))?;
@@ -126,13 +126,15 @@ struct Launch {
     peers: Peers,
     clients: TcpListener,
     others: TcpListener,
-    note: Note,
+    note: SavedSettings,
 }
 
 pub(super) fn run(args: &ServerArgs) -> Result<(), RunError> {
     check_store(&args.data)?;
     let known = record(&args.data)?;
-    let saved = known.as_ref().map_or_else(Note::default, |record| Note::parse(&record.note));
+    let saved = known
+        .as_ref()
+        .map_or_else(SavedSettings::default, |record| SavedSettings::parse(&record.note));
     let serve = &saved.protect(args);
     let server = serve.options()?;
     if known.is_some() {
@@ -176,7 +178,11 @@ pub(super) fn run(args: &ServerArgs) -> Result<(), RunError> {
 }
 
 /// Combines the arguments with the saved settings.
-fn prepare(args: &ServerArgs, known: Option<StoreFile>, note: Note) -> Result<Launch, RunError> {
+fn prepare(
+    args: &ServerArgs,
+    known: Option<StoreFile>,
+    note: SavedSettings,
+) -> Result<Launch, RunError> {
     let new_store = || match &known {
         Some(_) => RunError::NoAddress(args.data.clone()),
         None => RunError::NewStore(args.data.clone()),
@@ -213,20 +219,28 @@ fn prepare(args: &ServerArgs, known: Option<StoreFile>, note: Note) -> Result<La
         founders,
         clients: listen(listen_at.as_str())?,
         others: listen(listen_peers.as_str())?,
-        note: Note { listen: Some(listen_at), listen_peers: Some(listen_peers), ..Note::default() },
+        note: SavedSettings {
+            listen: Some(listen_at),
+            listen_peers: Some(listen_peers),
+            ..SavedSettings::default()
+        },
         peers,
     })
 }
 
 /// Joins the cluster of the store at `cluster`, and sets up the data directory.
-fn join(args: &ServerArgs, cluster: &str, signals: &Receiver<Event>) -> Result<Launch, RunError> {
+fn join(
+    args: &ServerArgs,
+    cluster: &str,
+    signals: &Receiver<ProcessEvent>,
+) -> Result<Launch, RunError> {
     check_new(&args.data)?;
     if args.data.join(JOIN_FILE).exists() {
         clear(&args.data)?;
     }
     let ServeArgs { password_file, tls, .. } = args.serve.clone();
     let how = ConnectArgs { password_file, tls };
-    let connect = || Connection::open(cluster, &how);
+    let connect = || AdminConnection::open(cluster, &how);
     let mut connection = connect().map_err(JoinError::from)?;
     // This connection proves that the cluster can reach us at its local address.
     let ip = connection.local_ip();
@@ -241,7 +255,7 @@ fn join(args: &ServerArgs, cluster: &str, signals: &Receiver<Event>) -> Result<L
     };
     let dir = DirDisk::open(&args.data, Route::default())?;
     let mut record = ask_to_join(&mut connection, &address, start_number(&dir)?, signals)?;
-    let (store, mut note) = (record.store, Note::parse(&record.note));
+    let (store, mut note) = (record.store, SavedSettings::parse(&record.note));
     note.listen = Some(args.listen.clone().unwrap_or_else(|| at.to_string()));
     note.listen_peers = Some(args.listen_peers.clone().unwrap_or_else(|| for_others.to_string()));
     let peers = Peers::from(record.addresses.clone()).with(store, address);
@@ -279,10 +293,10 @@ fn start_number(dir: &DirDisk) -> io::Result<u64> {
 
 /// Asks the cluster for a new id, and for what is needed to connect to the other stores.
 fn ask_to_join(
-    connection: &mut Connection,
+    connection: &mut AdminConnection,
     address: &str,
     start: u64,
-    signals: &Receiver<Event>,
+    signals: &Receiver<ProcessEvent>,
 ) -> Result<StoreFile, JoinError> {
     let number = start.to_string();
     let id = until_ready(signals, || connection.ask(&["CTL", "JOIN", &number, address]))?;
@@ -297,7 +311,7 @@ fn ask_to_join(
 
 /// Retries until the cluster is ready.
 fn until_ready<T>(
-    signals: &Receiver<Event>,
+    signals: &Receiver<ProcessEvent>,
     mut ask: impl FnMut() -> Result<T, AskError>,
 ) -> Result<T, JoinError> {
     let began = Instant::now();
@@ -316,7 +330,7 @@ fn until_ready<T>(
 }
 
 /// Waits before the next attempt, or fails if the program is told to stop.
-fn pause(signals: &Receiver<Event>) -> Result<(), JoinError> {
+fn pause(signals: &Receiver<ProcessEvent>) -> Result<(), JoinError> {
     match signals.recv_timeout(ASK_PERIOD) {
         Err(RecvTimeoutError::Timeout) => Ok(()),
         _ => Err(JoinError::Stopped),
@@ -325,10 +339,10 @@ fn pause(signals: &Receiver<Event>) -> Result<(), JoinError> {
 
 /// Downloads all data, once the store has become a member of the cluster.
 fn take_state(
-    connect: impl Fn() -> Result<Connection, AskError>,
+    connect: impl Fn() -> Result<AdminConnection, AskError>,
     data: &Path,
     record: &StoreFile,
-    signals: &Receiver<Event>,
+    signals: &Receiver<ProcessEvent>,
 ) -> Result<(), JoinError> {
     let path = data.join(JOIN_FILE);
     let mut options = OpenOptions::new();
@@ -364,13 +378,13 @@ mod tests {
 
     #[test]
     fn a_note_round_trips() {
-        let note = Note {
+        let note = SavedSettings {
             listen: Some("[::1]:7001".into()),
             listen_peers: None,
             password_file: Some("/etc/raftkv/pass word".into()),
             tls: Some("/etc/raftkv/tls".into()),
         };
-        assert_eq!(Note::parse(&note.to_string()), note);
-        assert_eq!(Note::parse(""), Note::default());
+        assert_eq!(SavedSettings::parse(&note.to_string()), note);
+        assert_eq!(SavedSettings::parse(""), SavedSettings::default());
     }
 }

@@ -25,8 +25,8 @@ use raft::{HardState, NodeId};
 use raftstore::disk::{DirDisk, LockError, Route};
 use raftstore::identity::{Identity, IdentityError, StoreFile};
 use raftstore::wal::{
-    GroupLog, InspectedGroup, InspectedRecord, InspectedSegment, Inspection, Record, Torn, Verdict,
-    WalError,
+    GroupLog, InspectedGroup, InspectedRecord, InspectedSegment, Inspection, Record, StartVerdict,
+    Torn, WalError,
 };
 use serde_json::{Value, json};
 
@@ -85,7 +85,7 @@ pub(crate) fn run(args: &WalArgs) -> ExitCode {
 }
 
 fn show(args: &WalArgs, out: &mut dyn Write) -> Result<u8, Unread> {
-    let (path, mut out) = (&args.data, Lines { json: args.json, out });
+    let (path, mut out) = (&args.data, LinePrinter { json: args.json, out });
     let io = |error| Unread::Io(path.clone(), error);
     if !path.is_dir() {
         return Err(Unread::NoStore(path.clone(), String::new()));
@@ -142,19 +142,19 @@ pub(super) fn hint(path: &Path) -> String {
 }
 
 /// Prints lines, either as text or as JSON.
-struct Lines<'a> {
+struct LinePrinter<'a> {
     json: bool,
     out: &'a mut dyn Write,
 }
 
-impl Lines<'_> {
+impl LinePrinter<'_> {
     fn line(&mut self, text: String, value: Value) -> io::Result<()> {
         if self.json { writeln!(self.out, "{value}") } else { writeln!(self.out, "{text}") }
     }
 }
 
 /// Prints whether the log is intact, incomplete or unusable.
-fn conclude(verdict: &Result<Verdict, String>, out: &mut Lines<'_>) -> io::Result<()> {
+fn conclude(verdict: &Result<StartVerdict, String>, out: &mut LinePrinter<'_>) -> io::Result<()> {
     let recovered = match verdict {
         Ok(verdict) => &verdict.recovered,
         Err(why) => {
@@ -176,7 +176,7 @@ fn conclude(verdict: &Result<Verdict, String>, out: &mut Lines<'_>) -> io::Resul
     )
 }
 
-fn dump(inspection: &Inspection, out: &mut Lines<'_>) -> io::Result<()> {
+fn dump(inspection: &Inspection, out: &mut LinePrinter<'_>) -> io::Result<()> {
     for segment in inspection.segments() {
         print_segment(&segment, out)?;
         let mut written = Ok(());
@@ -190,7 +190,7 @@ fn dump(inspection: &Inspection, out: &mut Lines<'_>) -> io::Result<()> {
     Ok(())
 }
 
-fn print_segment(segment: &InspectedSegment<'_>, out: &mut Lines<'_>) -> io::Result<()> {
+fn print_segment(segment: &InspectedSegment<'_>, out: &mut LinePrinter<'_>) -> io::Result<()> {
     let InspectedSegment { name, file_bytes, header, end } = segment;
     let (first, watermark, salt) = (header.first, header.watermark, header.salt);
     let recycled = if header.recycled { ", used before" } else { "" };
@@ -206,7 +206,7 @@ fn print_segment(segment: &InspectedSegment<'_>, out: &mut Lines<'_>) -> io::Res
     )
 }
 
-fn print_record(shown: &InspectedRecord, out: &mut Lines<'_>) -> io::Result<()> {
+fn print_record(shown: &InspectedRecord, out: &mut LinePrinter<'_>) -> io::Result<()> {
     let InspectedRecord { record, groups } = shown;
     let Record { lsn, watermark, offset, .. } = record;
     let bytes = record.end() - offset;
@@ -262,8 +262,8 @@ fn describe(group: &InspectedGroup) -> (String, Value) {
 fn stats(
     identity: &Identity,
     inspection: &Inspection,
-    verdict: &Verdict,
-    out: &mut Lines<'_>,
+    verdict: &StartVerdict,
+    out: &mut LinePrinter<'_>,
 ) -> io::Result<()> {
     let segments = inspection.segments().count();
     let file_bytes: u64 = inspection.segments().map(|segment| segment.file_bytes).sum();

@@ -66,7 +66,7 @@ impl Stats {
 }
 
 #[derive(Clone, Debug)]
-enum Node {
+enum TreeNode {
     Leaf(Arc<Leaf>),
     Inner(Arc<Inner>),
 }
@@ -87,7 +87,7 @@ struct Inner {
 #[derive(Clone, Debug)]
 struct Child {
     stats: Stats,
-    node: Node,
+    node: TreeNode,
 }
 
 /// The right half of a split node, and its first key.
@@ -99,13 +99,13 @@ struct Split {
 /// A sorted map that is cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Tree {
-    root: Node,
+    root: TreeNode,
     stats: Stats,
 }
 
 impl Default for Tree {
     fn default() -> Tree {
-        Tree { root: Node::empty(), stats: Stats::default() }
+        Tree { root: TreeNode::empty(), stats: Stats::default() }
     }
 }
 
@@ -118,8 +118,8 @@ impl Tree {
         let mut node = &self.root;
         loop {
             match node {
-                Node::Inner(inner) => node = &inner.children[inner.child_for(key)].node,
-                Node::Leaf(leaf) => return Some(&leaf.values[leaf.keys.search(key).ok()?]),
+                TreeNode::Inner(inner) => node = &inner.children[inner.child_for(key)].node,
+                TreeNode::Leaf(leaf) => return Some(&leaf.values[leaf.keys.search(key).ok()?]),
             }
         }
     }
@@ -133,11 +133,11 @@ impl Tree {
         if let Some(split) = split {
             // The old root becomes the first child. Nothing comes before it, so any lower bound
             // will do as its first key.
-            let left = std::mem::replace(&mut self.root, Node::empty());
+            let left = std::mem::replace(&mut self.root, TreeNode::empty());
             let mut inner = Inner { firsts: Keys::default(), children: Vec::new() };
             inner.insert(0, b"", Child { stats: left.stats(), node: left });
             inner.insert(1, &split.first, split.right);
-            self.root = Node::Inner(Arc::new(inner));
+            self.root = TreeNode::Inner(Arc::new(inner));
         }
         old
     }
@@ -148,10 +148,10 @@ impl Tree {
         self.get(key)?;
         let removed = self.root.remove(key)?;
         self.stats.sub(stats_of(key, &removed));
-        while let Node::Inner(inner) = &self.root
+        while let TreeNode::Inner(inner) = &self.root
             && inner.children.len() <= 1
         {
-            self.root = inner.children.first().map_or(Node::empty(), |c| c.node.clone());
+            self.root = inner.children.first().map_or(TreeNode::empty(), |c| c.node.clone());
         }
         Some(removed)
     }
@@ -161,12 +161,12 @@ impl Tree {
         let mut node = &self.root;
         loop {
             match node {
-                Node::Inner(inner) => {
+                TreeNode::Inner(inner) => {
                     let at = inner.child_for(key);
                     inner.children[..at].iter().for_each(|c| sum.add(c.stats));
                     node = &inner.children[at].node;
                 }
-                Node::Leaf(leaf) => {
+                TreeNode::Leaf(leaf) => {
                     let at = leaf.keys.search(key).unwrap_or_else(|at| at);
                     leaf.pairs(0, at).for_each(|(key, value)| sum.add(stats_of(key, value)));
                     return sum;
@@ -209,25 +209,25 @@ pub(crate) fn stats_of(key: &[u8], value: &Value) -> Stats {
     Stats { len: 1, bytes: (key.len() + value.len()) as u64 + PAIR_OVERHEAD_BYTES }
 }
 
-impl Node {
-    fn empty() -> Node {
-        Node::Leaf(Arc::default())
+impl TreeNode {
+    fn empty() -> TreeNode {
+        TreeNode::Leaf(Arc::default())
     }
 
     fn keys(&self) -> &Keys {
         match self {
-            Node::Leaf(leaf) => &leaf.keys,
-            Node::Inner(inner) => &inner.firsts,
+            TreeNode::Leaf(leaf) => &leaf.keys,
+            TreeNode::Inner(inner) => &inner.firsts,
         }
     }
 
     fn stats(&self) -> Stats {
         let mut sum = Stats::default();
         match self {
-            Node::Leaf(leaf) => leaf
+            TreeNode::Leaf(leaf) => leaf
                 .pairs(0, leaf.values.len())
                 .for_each(|(key, value)| sum.add(stats_of(key, value))),
-            Node::Inner(inner) => inner.children.iter().for_each(|c| sum.add(c.stats)),
+            TreeNode::Inner(inner) => inner.children.iter().for_each(|c| sum.add(c.stats)),
         }
         sum
     }
@@ -235,7 +235,7 @@ impl Node {
     /// Inserts a value. If this splits the node, returns the right half.
     fn insert(&mut self, key: &[u8], value: Value, old: &mut Option<Value>) -> Option<Split> {
         match self {
-            Node::Leaf(leaf) => {
+            TreeNode::Leaf(leaf) => {
                 let at = leaf.keys.search(key);
                 let leaf = Arc::make_mut(leaf);
                 let at = match at {
@@ -252,9 +252,9 @@ impl Node {
                     keys: leaf.keys.split_off(middle),
                     values: tail(&mut leaf.values, middle),
                 };
-                Some(Split::new(Node::Leaf(Arc::new(right))))
+                Some(Split::new(TreeNode::Leaf(Arc::new(right))))
             }
-            Node::Inner(inner) => {
+            TreeNode::Inner(inner) => {
                 let at = inner.child_for(key);
                 let inner = Arc::make_mut(inner);
                 if key < inner.firsts.get(at) {
@@ -273,20 +273,20 @@ impl Node {
                     firsts: inner.firsts.split_off(middle),
                     children: tail(&mut inner.children, middle),
                 };
-                Some(Split::new(Node::Inner(Arc::new(right))))
+                Some(Split::new(TreeNode::Inner(Arc::new(right))))
             }
         }
     }
 
     fn remove(&mut self, key: &[u8]) -> Option<Value> {
         match self {
-            Node::Leaf(leaf) => {
+            TreeNode::Leaf(leaf) => {
                 let at = leaf.keys.search(key).ok()?;
                 let leaf = Arc::make_mut(leaf);
                 leaf.keys.remove(at);
                 Some(leaf.values.remove(at))
             }
-            Node::Inner(inner) => {
+            TreeNode::Inner(inner) => {
                 let at = inner.child_for(key);
                 let inner = Arc::make_mut(inner);
                 let removed = inner.children[at].node.remove(key)?;
@@ -298,19 +298,19 @@ impl Node {
     }
 
     /// Merges this node with its right sibling at the same depth.
-    fn absorb(&mut self, right: Node) {
+    fn absorb(&mut self, right: TreeNode) {
         match (self, right) {
-            (Node::Leaf(left), Node::Leaf(right)) => {
+            (TreeNode::Leaf(left), TreeNode::Leaf(right)) => {
                 let (left, right) = (Arc::make_mut(left), Arc::unwrap_or_clone(right));
                 left.keys.append(&right.keys);
                 left.values.extend(right.values);
             }
-            (Node::Inner(left), Node::Inner(right)) => {
+            (TreeNode::Inner(left), TreeNode::Inner(right)) => {
                 let (left, right) = (Arc::make_mut(left), Arc::unwrap_or_clone(right));
                 left.firsts.append(&right.firsts);
                 left.children.extend(right.children);
             }
-            (Node::Leaf(_), Node::Inner(_)) | (Node::Inner(_), Node::Leaf(_)) => {
+            (TreeNode::Leaf(_), TreeNode::Inner(_)) | (TreeNode::Inner(_), TreeNode::Leaf(_)) => {
                 unreachable!("all leaves are equally deep")
             }
         }
@@ -318,7 +318,7 @@ impl Node {
 }
 
 impl Split {
-    fn new(right: Node) -> Split {
+    fn new(right: TreeNode) -> Split {
         Split {
             first: right.keys().get(0).into(),
             right: Child { stats: right.stats(), node: right },
@@ -398,15 +398,15 @@ impl<'a> Range<'a> {
     }
 
     /// Goes to the first key that isn't less than `start`.
-    fn seek_from(&mut self, mut node: &'a Node, start: &[u8]) {
+    fn seek_from(&mut self, mut node: &'a TreeNode, start: &[u8]) {
         loop {
             match node {
-                Node::Inner(inner) => {
+                TreeNode::Inner(inner) => {
                     let at = inner.child_for(start);
                     self.above.push(inner.children[at + 1..].iter());
                     node = &inner.children[at].node;
                 }
-                Node::Leaf(leaf) => {
+                TreeNode::Leaf(leaf) => {
                     let at = leaf.keys.search(start).unwrap_or_else(|at| at);
                     (self.leaf, self.places) = (Some(leaf.as_ref()), at..leaf.values.len());
                     return;
@@ -416,10 +416,10 @@ impl<'a> Range<'a> {
     }
 
     /// Goes to the last key before `end`, or if that's empty, to the very last one.
-    fn seek_before(&mut self, mut node: &'a Node, end: &[u8]) {
+    fn seek_before(&mut self, mut node: &'a TreeNode, end: &[u8]) {
         loop {
             match node {
-                Node::Inner(inner) => {
+                TreeNode::Inner(inner) => {
                     let at = match end {
                         [] => inner.children.len() - 1,
                         end => inner.child_for(end),
@@ -427,7 +427,7 @@ impl<'a> Range<'a> {
                     self.above.push(inner.children[..at].iter());
                     node = &inner.children[at].node;
                 }
-                Node::Leaf(leaf) => {
+                TreeNode::Leaf(leaf) => {
                     let at = match end {
                         [] => leaf.values.len(),
                         end => leaf.keys.search(end).unwrap_or_else(|at| at),
@@ -450,11 +450,11 @@ impl<'a> Range<'a> {
         };
         loop {
             match node {
-                Node::Leaf(leaf) => {
+                TreeNode::Leaf(leaf) => {
                     (self.leaf, self.places) = (Some(leaf.as_ref()), 0..leaf.values.len());
                     return Some(());
                 }
-                Node::Inner(inner) => {
+                TreeNode::Inner(inner) => {
                     let mut children = inner.children.iter();
                     node = match self.reverse {
                         true => &children.next_back()?.node,

@@ -20,11 +20,11 @@ const TIMEOUT: Duration = Duration::from_secs(3600);
 struct Fake {
     leader: Mutex<Option<StoreId>>,
     unreachable: Mutex<bool>,
-    proposed: Mutex<Vec<(Bytes, Callback)>>,
+    proposed: Mutex<Vec<(Bytes, KvCallback)>>,
     queries: Mutex<Vec<Query>>,
     requests: Mutex<Vec<(StoreId, u64, Bytes)>>,
     replies: Mutex<Vec<(StoreId, u64, Bytes)>>,
-    clock: Clock,
+    clock: WallClock,
 }
 
 impl Local for Fake {
@@ -32,19 +32,19 @@ impl Local for Fake {
         ME
     }
 
-    fn status(&self) -> Status {
-        Status::starting(ME.0)
+    fn status(&self) -> StoreInfo {
+        StoreInfo::starting(ME.0)
     }
 
     fn view(&self) -> View {
         View { leader: *self.leader.lock(), epoch: EPOCH }
     }
 
-    fn clock(&self) -> &Clock {
+    fn clock(&self) -> &WallClock {
         &self.clock
     }
 
-    fn propose(&self, epoch: Epoch, request: Bytes, callback: Callback) {
+    fn propose(&self, epoch: Epoch, request: Bytes, callback: KvCallback) {
         assert_eq!(epoch, EPOCH);
         self.proposed.lock().push((request, callback));
     }
@@ -89,7 +89,7 @@ impl Scene {
     }
 
     fn submit(&self, op: Op) -> Receiver<Answer> {
-        let (callback, receiver) = Callback::pair();
+        let (callback, receiver) = KvCallback::pair();
         self.forwarder.submit(&mut vec![(op.into(), callback)]);
         receiver
     }
@@ -103,7 +103,7 @@ impl Scene {
         self.forwarder.tick(self.start + time);
     }
 
-    fn proposal(&self) -> (Bytes, Callback) {
+    fn proposal(&self) -> (Bytes, KvCallback) {
         let mut proposed = self.forwarder.local().proposed.lock();
         assert_eq!(proposed.len(), 1);
         proposed.remove(0)

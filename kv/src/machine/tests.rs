@@ -37,7 +37,7 @@ impl Fixture {
     }
 
     fn propose(&mut self, index: Index, term: u64) -> Receiver<Answer> {
-        let (callback, receiver) = Callback::pair();
+        let (callback, receiver) = KvCallback::pair();
         self.machine.proposed(ID, LogId::new(term, index), callback);
         receiver
     }
@@ -56,7 +56,7 @@ impl Fixture {
     }
 
     fn query(&mut self, ops: Vec<Op>) -> Answer {
-        let (callback, receiver) = Callback::pair();
+        let (callback, receiver) = KvCallback::pair();
         self.machine.read(ID, vec![Query::new(EPOCH, Request::new(ops), callback)]);
         receiver.try_recv().expect("answered at once")
     }
@@ -183,7 +183,7 @@ fn k4_the_right_index_with_the_wrong_term_is_stale() {
     for (index, term) in [(10, 1), (11, 1), (10, 3)] {
         let answers = answers.clone();
         let note = move |answer: Answer| drop(answers.send((index, term, answer.map(|_| ()))));
-        store.machine.proposed(ID, LogId::new(term, index), Callback::new(note));
+        store.machine.proposed(ID, LogId::new(term, index), KvCallback::new(note));
     }
     store.apply(3, vec![envelope(EPOCH, vec![Op::put("k", "3")])]);
     let expected =
@@ -322,13 +322,13 @@ fn queries_read_and_only_read() {
     assert_eq!(store.query(vec![Op::get("a"), Op::put("a", "9")]), Err(Error::NotReadOnly));
     assert_eq!(store.get("a"), Some("1".into()));
 
-    let (callback, receiver) = Callback::pair();
+    let (callback, receiver) = KvCallback::pair();
     let later = Epoch { version: 7, conf_ver: 1 };
     store.machine.read(ID, vec![Query::new(later, Op::get("a").into(), callback)]);
     let answer = receiver.try_recv().expect("answered");
     assert!(matches!(answer, Err(Error::Refused(Refusal::EpochNotMatch { .. }))));
 
-    let (callback, receiver) = Callback::pair();
+    let (callback, receiver) = KvCallback::pair();
     store.machine.read(RegionId(9), vec![Query::new(EPOCH, Op::get("a").into(), callback)]);
     assert_eq!(receiver.try_recv(), Ok(Err(Refusal::RegionNotFound(RegionId(9)).into())));
 }
@@ -339,7 +339,7 @@ fn a_snapshot_never_changes() {
     let mut store = Fixture::new();
     store.run(vec![Op::put("a", "1"), Op::put("z", "26")]).expect("applied");
     store.set_region(|region| region.end_key = b"m".to_vec());
-    let (callback, receiver) = Callback::pair();
+    let (callback, receiver) = KvCallback::pair();
     store.machine.read(ID, vec![Query::snapshot(EPOCH, callback)]);
     let snapshot = receiver.try_recv().expect("answered").expect("served");
     let hash = store.machine.state_hash(ID);

@@ -83,7 +83,7 @@ impl Figures {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum MetricKind {
     /// Starts at 0 with the process, and never decreases.
     Counter,
     Gauge,
@@ -91,19 +91,19 @@ pub(super) enum Kind {
     Histogram,
 }
 
-impl Kind {
+impl MetricKind {
     pub(super) fn name(self) -> &'static str {
         match self {
-            Kind::Counter => "counter",
-            Kind::Gauge => "gauge",
-            Kind::Histogram => "histogram",
+            MetricKind::Counter => "counter",
+            MetricKind::Gauge => "gauge",
+            MetricKind::Histogram => "histogram",
         }
     }
 }
 
 pub(super) struct Metric {
     pub(super) name: &'static str,
-    pub(super) kind: Kind,
+    pub(super) kind: MetricKind,
     pub(super) help: &'static str,
     pub(super) samples: fn(&Figures, &mut Samples<'_>),
 }
@@ -199,7 +199,7 @@ macro_rules! metrics {
     ($($kind:ident $name:literal $help:literal $($how:ident $($label:literal)?)? |$from:ident| $value:expr;)*) => {
         pub(super) const METRICS: &[Metric] = &[$(Metric {
             name: $name,
-            kind: Kind::$kind,
+            kind: MetricKind::$kind,
             help: $help,
             samples: samples!($($how $($label)?)? |$from| $value),
         }),*];

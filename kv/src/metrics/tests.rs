@@ -166,7 +166,7 @@ fn the_documentation_lists_all_names() {
         let row = format!("| `{}` | {} | {} |", metric.name, metric.kind.name(), metric.help);
         assert!(include_str!("../../METRICS.md").contains(&row), "{row}");
         let is_total = metric.name.ends_with("_total");
-        assert_eq!(is_total, metric.kind == Kind::Counter, "{}", metric.name);
+        assert_eq!(is_total, metric.kind == MetricKind::Counter, "{}", metric.name);
     }
     let names: BTreeSet<&str> = METRICS.iter().map(|metric| metric.name).collect();
     assert_eq!(names.len(), METRICS.len(), "each once");

@@ -187,13 +187,13 @@ fn a_failed_load_leaves_no_region() {
     mounted.create(NAME).expect("fine").write_at(0, &bytes).expect("fine");
     let mut there = engine(7);
     let loaded = there.replace_region(ID, |load| read(&*mounted, NAME, ID, LAST, load));
-    assert!(matches!(loaded, Err(ReadError::Damaged { .. })));
+    assert!(matches!(loaded, Err(BlockError::Damaged { .. })));
     let after = there.snapshot();
     assert_eq!(after.region(ID), None);
     assert_eq!(after.count(Cf::Default, b"", b""), 2, "other regions keep their data");
 }
 
-fn restored(bytes: &[u8]) -> Result<(MemEngine, RegionState), ReadError> {
+fn restored(bytes: &[u8]) -> Result<(MemEngine, RegionState), BlockError> {
     let file = SimDisk::new(1).mount().create(NAME).expect("the disk is fine");
     file.write_at(0, bytes).expect("the disk is fine");
     let mut engine = MemEngine::new();

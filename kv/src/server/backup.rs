@@ -14,11 +14,11 @@ use std::time::Duration;
 
 use raftstore::Unknown;
 
-use crate::callback::Callback;
+use crate::callback::KvCallback;
 use crate::server::Backend;
 use crate::server::batch::error_text;
 use crate::server::connection::Connection;
-use crate::server::event_loop::World;
+use crate::server::event_loop::ServerState;
 
 const BACKUPS_MAX: usize = 4;
 
@@ -35,7 +35,7 @@ impl Backups {
     }
 
     /// Sends a backup on a new thread, unless `stop` is set before the end.
-    pub(crate) fn send(&self, connection: Connection, world: &World, stop: &Arc<AtomicBool>) {
+    pub(crate) fn send(&self, connection: Connection, world: &ServerState, stop: &Arc<AtomicBool>) {
         let (running, stop, backend) = (self.clone(), Arc::clone(stop), Arc::clone(&world.backend));
         let (peer, timeout) = (connection.session.peer, world.options.answer_timeout);
         let thread = std::thread::Builder::new().name("backup".to_owned()).spawn(move || {
@@ -62,7 +62,7 @@ fn send(
     socket.set_write_timeout(Some(STALL_MAX))?;
     let mut out = BufWriter::new(socket);
     out.write_all(&unsent)?;
-    let (callback, answer) = Callback::pair();
+    let (callback, answer) = KvCallback::pair();
     backend.snapshot(callback);
     match answer.recv_timeout(timeout).unwrap_or(Err(Unknown::Deadline.into())) {
         Ok(snapshot) => {

@@ -33,7 +33,7 @@ use crate::server::scan::{self, Cursors};
 /// We don't add any more commands to a batch of this size.
 const BYTES_MAX: usize = 1 << 20;
 
-/// Smaller replies of `Step::Ready` count as this many bytes, since they take time as well.
+/// Smaller replies of `ReplyStep::Ready` count as this many bytes, since they take time as well.
 const READY_BYTES_MIN: usize = 512;
 
 /// This many values always fit into a response, even if all of them have the maximum size.
@@ -51,7 +51,7 @@ pub(crate) enum Effect {
 }
 
 #[derive(Debug)]
-enum Step {
+enum ReplyStep {
     /// The reply is already known.
     Ready(Bytes),
     /// Derived from the results of the next `ops` operations.
@@ -64,11 +64,11 @@ enum Step {
 
 /// The commands in a request.
 #[derive(Debug, Default)]
-pub(crate) struct Batch {
+pub(crate) struct Pipeline {
     ops: Vec<Op>,
     /// For commands that must only be executed once.
     session: Option<Session>,
-    steps: Vec<Step>,
+    steps: Vec<ReplyStep>,
     bytes: usize,
     has_writes: bool,
     has_scans: bool,
@@ -77,7 +77,7 @@ pub(crate) struct Batch {
     values: usize,
     ready_bytes: usize,
     /// The rest of a request that had to be split for lack of space.
-    later: (Vec<Step>, Vec<Op>),
+    later: (Vec<ReplyStep>, Vec<Op>),
 }
 
 /// Where to go back to after an invalid command.
@@ -87,7 +87,7 @@ pub(crate) struct Mark {
     steps: usize,
 }
 
-impl Batch {
+impl Pipeline {
     pub(crate) fn is_empty(&self) -> bool {
         self.steps.is_empty()
     }
@@ -137,7 +137,7 @@ impl Batch {
     /// Adds a reply that is already known.
     pub(crate) fn ready(&mut self, answer: Bytes) {
         self.ready_bytes += answer.len().max(READY_BYTES_MIN);
-        self.steps.push(Step::Ready(answer));
+        self.steps.push(ReplyStep::Ready(answer));
     }
 
     /// Adds operations, and how to turn their results into a reply.
@@ -156,7 +156,7 @@ impl Batch {
         }
         self.has_writes |= is_write;
         let ops = self.ops.len() - before;
-        self.steps.push(Step::Answer { shape, ops, is_write });
+        self.steps.push(ReplyStep::Answer { shape, ops, is_write });
     }
 
     /// Makes the batch part of a session, so that it's only executed once. It must still be empty.
@@ -164,7 +164,7 @@ impl Batch {
         self.session = Some(session);
         self.has_writes = true;
         if session == Session::Open {
-            self.steps.push(Step::Answer { shape: Shape::Integer, ops: 1, is_write: true });
+            self.steps.push(ReplyStep::Answer { shape: Shape::Integer, ops: 1, is_write: true });
         }
     }
 
@@ -173,14 +173,14 @@ impl Batch {
         self.ops = request.ops;
         self.session = request.session;
         self.has_writes = true;
-        self.steps.push(Step::Encoded);
+        self.steps.push(ReplyStep::Encoded);
     }
 
     /// Starts a transaction, which is only executed if the `watched` keys are unchanged. At the
-    /// end, pass the return value to [`Batch::end_transaction`].
+    /// end, pass the return value to [`Pipeline::end_transaction`].
     pub(crate) fn begin_transaction(&mut self, watched: Vec<Watched>) -> Mark {
         let begin = self.mark();
-        self.steps.push(Step::Transaction { steps: 0, checks: watched.len() });
+        self.steps.push(ReplyStep::Transaction { steps: 0, checks: watched.len() });
         self.has_writes |= !watched.is_empty();
         self.ops.extend(watched.into_iter().map(|Watched { key, value, expires }| {
             self.bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
@@ -191,7 +191,7 @@ impl Batch {
 
     pub(crate) fn end_transaction(&mut self, begin: Mark) {
         let (count, end) = (self.steps.len() - begin.steps - 1, self.ops.len());
-        let Some(Step::Transaction { steps, checks }) = self.steps.get_mut(begin.steps) else {
+        let Some(ReplyStep::Transaction { steps, checks }) = self.steps.get_mut(begin.steps) else {
             return;
         };
         *steps = count;
@@ -206,7 +206,10 @@ impl Batch {
     pub(crate) fn request(&mut self) -> Request {
         let session = self.session.take();
         let is_whole = session.is_some()
-            || matches!(self.steps.first(), Some(Step::Transaction { .. } | Step::Encoded));
+            || matches!(
+                self.steps.first(),
+                Some(ReplyStep::Transaction { .. } | ReplyStep::Encoded)
+            );
         let may_be_full = !is_whole && self.values > VALUES_ALWAYS_FIT;
         let may_be_refused = !is_whole && self.has_writes && self.steps.len() > 1;
         let ops = match may_be_full || may_be_refused {
@@ -218,7 +221,7 @@ impl Batch {
 
     /// Writes the replies. Returns true if the results were incomplete, and we need to send another
     /// request for the rest.
-    pub(crate) fn finish(&mut self, answer: Answer, to: &mut Answers<'_>) -> bool {
+    pub(crate) fn finish(&mut self, answer: Answer, to: &mut ReplyContext<'_>) -> bool {
         let left = match answer {
             Ok(response) => self.write(response, to),
             Err(Error::OutOfMemory | Error::Refused(Refusal::DiskFull(_))) if self.has_parts() => {
@@ -240,7 +243,7 @@ impl Batch {
 
     /// Returns whether the batch can be split into smaller requests.
     fn has_parts(&self) -> bool {
-        let commands = self.steps.iter().filter(|step| matches!(step, Step::Answer { .. }));
+        let commands = self.steps.iter().filter(|step| matches!(step, ReplyStep::Answer { .. }));
         self.has_writes && !self.ops.is_empty() && commands.count() > 1
     }
 
@@ -249,7 +252,7 @@ impl Batch {
         let (mut steps, mut ops) = std::mem::take(&mut self.later);
         let (mut has_writes, mut step_count, mut op_count) = (None, 0, 0);
         for step in &steps {
-            if let Step::Answer { ops, is_write, .. } = step {
+            if let ReplyStep::Answer { ops, is_write, .. } = step {
                 if has_writes.is_some_and(|has_writes| has_writes || *is_write) {
                     break;
                 }
@@ -259,7 +262,7 @@ impl Batch {
             step_count += 1;
         }
         let values = self.values;
-        *self = Batch::default();
+        *self = Pipeline::default();
         if let Some(has_writes) = has_writes {
             self.steps = steps.drain(..step_count).collect();
             self.ops = ops.drain(..op_count).collect();
@@ -270,7 +273,7 @@ impl Batch {
 
     /// Writes as many replies as it can. If the response was incomplete, returns the step and
     /// operation where to continue.
-    fn write(&self, response: Response, to: &mut Answers<'_>) -> Option<(usize, usize)> {
+    fn write(&self, response: Response, to: &mut ReplyContext<'_>) -> Option<(usize, usize)> {
         let mut results = response.results.into_iter();
         let mut within_transaction = 0;
         let mut left_out = 0;
@@ -278,15 +281,15 @@ impl Batch {
         for (i, step) in self.steps.iter().enumerate() {
             if left_out > 0 {
                 left_out -= 1;
-                if let Step::Answer { ops, .. } = step {
+                if let ReplyStep::Answer { ops, .. } = step {
                     results.by_ref().take(*ops).for_each(drop);
                     done += ops;
                 }
                 continue;
             }
             match step {
-                Step::Ready(answer) => to.output.raw(answer),
-                Step::Transaction { steps, checks } => {
+                ReplyStep::Ready(answer) => to.output.raw(answer),
+                ReplyStep::Transaction { steps, checks } => {
                     done += checks;
                     let failed =
                         results.by_ref().take(*checks).filter(|r| *r != OpResult::Exists(true));
@@ -298,11 +301,11 @@ impl Batch {
                     to.output.writer(to.version).list(*steps);
                     within_transaction = *steps + 1;
                 }
-                Step::Encoded => {
+                ReplyStep::Encoded => {
                     let response = Response { results: results.by_ref().collect() };
                     to.output.writer(to.version).string(&crate::answer::encode(&Ok(response)));
                 }
-                Step::Answer { shape, ops, .. } => {
+                ReplyStep::Answer { shape, ops, .. } => {
                     let own = results.as_slice().get(..*ops).unwrap_or_default();
                     if done > 0 && within_transaction == 0 && self.can_be_split_at(done, own) {
                         return Some((i, done));
@@ -325,19 +328,20 @@ impl Batch {
             && results.iter().any(|r| matches!(r, OpResult::Failed(OpError::ResponseTooLarge)))
     }
 
-    fn write_error(&self, error: &Error, to: &mut Answers<'_>) {
+    fn write_error(&self, error: &Error, to: &mut ReplyContext<'_>) {
         let mut steps = self.steps.iter();
         while let Some(step) = steps.next() {
             match step {
-                Step::Ready(answer) => to.output.raw(answer),
-                Step::Answer { is_write, .. } => to.error(error, *is_write),
-                Step::Encoded => {
+                ReplyStep::Ready(answer) => to.output.raw(answer),
+                ReplyStep::Answer { is_write, .. } => to.error(error, *is_write),
+                ReplyStep::Encoded => {
                     let answer = crate::answer::encode(&Err(error.clone()));
                     to.output.writer(to.version).string(&answer);
                 }
-                Step::Transaction { steps: count, .. } => {
+                ReplyStep::Transaction { steps: count, .. } => {
                     let within = steps.by_ref().take(*count);
-                    let writes = |s: &Step| matches!(s, Step::Answer { is_write: true, .. });
+                    let writes =
+                        |s: &ReplyStep| matches!(s, ReplyStep::Answer { is_write: true, .. });
                     let is_write = within.filter(|s| writes(s)).count() > 0;
                     to.error(error, is_write);
                 }
@@ -348,7 +352,7 @@ impl Batch {
 
 /// State for writing replies.
 #[derive(Debug)]
-pub(crate) struct Answers<'a> {
+pub(crate) struct ReplyContext<'a> {
     pub(crate) output: &'a mut Output,
     pub(crate) version: Version,
     pub(crate) cursors: &'a mut Cursors,
@@ -372,7 +376,7 @@ impl Watched {
     }
 }
 
-impl Answers<'_> {
+impl ReplyContext<'_> {
     fn error(&mut self, error: &Error, is_write: bool) {
         self.output.writer(self.version).error(&error_text(error, is_write));
     }
@@ -428,7 +432,7 @@ const TOO_LONG: &str = "ERR the pattern takes too long to match; use one with fe
 pub(crate) fn write(
     shape: &Shape,
     mut results: impl ExactSizeIterator<Item = OpResult>,
-    to: &mut Answers<'_>,
+    to: &mut ReplyContext<'_>,
 ) {
     let count = results.len();
     match shape {
@@ -468,7 +472,7 @@ pub(crate) fn write(
     }
 }
 
-fn watch(keys: &[Bytes], mut results: impl Iterator<Item = OpResult>, to: &mut Answers<'_>) {
+fn watch(keys: &[Bytes], mut results: impl Iterator<Item = OpResult>, to: &mut ReplyContext<'_>) {
     let before = to.watched.len();
     let mut found = || {
         for key in keys {
@@ -497,7 +501,7 @@ fn watch(keys: &[Bytes], mut results: impl Iterator<Item = OpResult>, to: &mut A
 }
 
 /// Writes a reply that comes from a single result.
-fn single(shape: &Shape, result: Option<OpResult>, to: &mut Answers<'_>) {
+fn single(shape: &Shape, result: Option<OpResult>, to: &mut ReplyContext<'_>) {
     let mut writer = to.output.writer(to.version);
     match (shape, result) {
         (
@@ -562,7 +566,7 @@ fn number(result: &OpResult) -> Option<i64> {
 }
 
 /// Adds up several results, or returns the first error.
-fn fold(shape: &Shape, results: impl Iterator<Item = OpResult>, to: &mut Answers<'_>) {
+fn fold(shape: &Shape, results: impl Iterator<Item = OpResult>, to: &mut ReplyContext<'_>) {
     let mut writer = to.output.writer(to.version);
     let mut sum = 0;
     let mut all = true;
@@ -585,7 +589,7 @@ fn fold(shape: &Shape, results: impl Iterator<Item = OpResult>, to: &mut Answers
 
 /// Writes a list of values. All results must be checked first, because it's too late for an error
 /// once the list has started.
-fn values(results: impl Iterator<Item = OpResult>, count: usize, to: &mut Answers<'_>) {
+fn values(results: impl Iterator<Item = OpResult>, count: usize, to: &mut ReplyContext<'_>) {
     let mut writer = to.output.writer(to.version);
     let mut values = Vec::with_capacity(count);
     for result in results {
@@ -604,7 +608,7 @@ fn values(results: impl Iterator<Item = OpResult>, count: usize, to: &mut Answer
     }
 }
 
-fn page(next: u64, keys: &[Bytes], to: &mut Answers<'_>) {
+fn page(next: u64, keys: &[Bytes], to: &mut ReplyContext<'_>) {
     let mut writer = to.output.writer(to.version);
     writer.list(2);
     writer.string(next.to_string().as_bytes());
@@ -614,7 +618,7 @@ fn page(next: u64, keys: &[Bytes], to: &mut Answers<'_>) {
     }
 }
 
-fn keys(pattern: &[u8], pairs: Vec<(Bytes, Bytes)>, more: bool, to: &mut Answers<'_>) {
+fn keys(pattern: &[u8], pairs: Vec<(Bytes, Bytes)>, more: bool, to: &mut ReplyContext<'_>) {
     let mut writer = to.output.writer(to.version);
     if more {
         return writer.error("ERR too many keys for one answer; use SCAN");

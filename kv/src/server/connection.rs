@@ -24,9 +24,9 @@ use mio::net::TcpStream;
 use crate::answer::Answer;
 use crate::command::{Request, Response};
 use crate::resp::{Decoded, Decoder, Output, Version};
-use crate::server::batch::{Answers, Batch, Effect, Watched};
+use crate::server::batch::{Effect, Pipeline, ReplyContext, Watched};
 use crate::server::commands::{self, Context, Failure, InTransaction, Spec};
-use crate::server::event_loop::World;
+use crate::server::event_loop::ServerState;
 use crate::server::scan::STEPS_MAX;
 
 /// Input buffered for a single connection.
@@ -59,7 +59,7 @@ const INPUT_KEPT_MAX: usize = 128 << 10;
 #[derive(Debug)]
 pub(crate) struct Connection {
     pub(crate) socket: TcpStream,
-    pub(crate) session: Session,
+    pub(crate) session: ClientState,
     /// There may be something to read. Events are edge-triggered, so we need to remember this.
     pub(crate) can_read: bool,
     pub(crate) can_write: bool,
@@ -78,16 +78,16 @@ pub(crate) struct Connection {
     /// buffer would be copied again and again as it grows.
     ahead: VecDeque<Vec<u8>>,
     ahead_bytes: usize,
-    /// This connection's share of `World::client_bytes`.
+    /// This connection's share of `ServerState::client_bytes`.
     pub(crate) counted: usize,
     /// A command that has to wait for the next batch.
     held: Option<Vec<Bytes>>,
-    batch: Batch,
+    batch: Pipeline,
     output: Output,
 }
 
 impl Connection {
-    pub(crate) fn new(socket: TcpStream, session: Session) -> Connection {
+    pub(crate) fn new(socket: TcpStream, session: ClientState) -> Connection {
         Connection {
             socket,
             session,
@@ -104,7 +104,7 @@ impl Connection {
             ahead_bytes: 0,
             counted: 0,
             held: None,
-            batch: Batch::default(),
+            batch: Pipeline::default(),
             output: Output::default(),
         }
     }
@@ -115,20 +115,20 @@ impl Connection {
     }
 
     /// Returns true if we can make any progress on this connection right now.
-    pub(crate) fn is_runnable(&self, world: &World) -> bool {
+    pub(crate) fn is_runnable(&self, world: &ServerState) -> bool {
         (self.can_read && self.wants_input(world))
             || (self.can_write && !self.output.is_empty())
             || (self.may_dispatch() && self.has_commands())
     }
 
-    fn wants_input(&self, world: &World) -> bool {
+    fn wants_input(&self, world: &ServerState) -> bool {
         let stopped = self.session.closing || self.ended;
         let is_scarce = world.client_bytes > HELD_BYTES_PLENTY.min(world.client_bytes_max() / 2);
         let ahead = if is_scarce { INPUT_BYTES_SCARCE } else { INPUT_BYTES_MAX };
         !stopped && (self.may_dispatch() || self.input.bytes.len() + self.ahead_bytes < ahead)
     }
 
-    pub(crate) fn settle(&mut self, world: &mut World) {
+    pub(crate) fn settle(&mut self, world: &mut ServerState) {
         let transaction = self.session.transaction.as_ref().map_or(0, |t| t.bytes);
         let held = self.held.iter().flatten().map(Bytes::len).sum::<usize>();
         let watched = self.session.watched.iter().map(Watched::bytes);
@@ -137,8 +137,8 @@ impl Connection {
         self.count(world, buffers + transaction + held + self.batch.held_bytes());
     }
 
-    /// Updates `World::client_bytes` with the memory of this connection.
-    pub(crate) fn count(&mut self, world: &mut World, bytes: usize) {
+    /// Updates `ServerState::client_bytes` with the memory of this connection.
+    pub(crate) fn count(&mut self, world: &mut ServerState, bytes: usize) {
         world.client_bytes = world.client_bytes + bytes - self.counted;
         self.counted = bytes;
     }
@@ -152,7 +152,7 @@ impl Connection {
     }
 
     /// Reads from the socket once, using `scratch` as a buffer. On error, the connection is lost.
-    pub(crate) fn read(&mut self, world: &mut World, scratch: &mut [u8]) -> io::Result<()> {
+    pub(crate) fn read(&mut self, world: &mut ServerState, scratch: &mut [u8]) -> io::Result<()> {
         if !self.can_read || !self.wants_input(world) {
             return Ok(());
         }
@@ -193,7 +193,11 @@ impl Connection {
 
     /// Executes commands until the store is needed or it's the turn of another client. Returns the
     /// request for the store, if any.
-    pub(crate) fn dispatch(&mut self, world: &mut World, args: &mut Vec<Bytes>) -> Option<Request> {
+    pub(crate) fn dispatch(
+        &mut self,
+        world: &mut ServerState,
+        args: &mut Vec<Bytes>,
+    ) -> Option<Request> {
         let (mut request, mut left) = (None, TURN_BYTES_MAX);
         while request.is_none() && left > 0 && self.may_dispatch() && self.has_commands() {
             while left > 0 && self.next_command(world, args) {
@@ -231,7 +235,7 @@ impl Connection {
     }
 
     /// Moves the next command to `args`, or returns false if it's incomplete.
-    fn next_command(&mut self, world: &mut World, args: &mut Vec<Bytes>) -> bool {
+    fn next_command(&mut self, world: &mut ServerState, args: &mut Vec<Bytes>) -> bool {
         if let Some(held) = self.held.take() {
             *args = held;
             return true;
@@ -263,7 +267,7 @@ impl Connection {
         }
     }
 
-    fn context<'a>(&'a mut self, world: &'a mut World) -> Context<'a> {
+    fn context<'a>(&'a mut self, world: &'a mut ServerState) -> Context<'a> {
         Context {
             session: &mut self.session,
             world,
@@ -274,10 +278,10 @@ impl Connection {
 
     /// Writes the replies to the current batch, and returns another request if not everything fit
     /// into the response.
-    pub(crate) fn complete(&mut self, world: &mut World, answer: Answer) -> Option<Request> {
+    pub(crate) fn complete(&mut self, world: &mut ServerState, answer: Answer) -> Option<Request> {
         self.in_flight = None;
         world.counters.failed += u64::from(answer.is_err());
-        let mut to = Answers {
+        let mut to = ReplyContext {
             output: &mut self.output,
             version: self.session.version,
             cursors: &mut world.cursors,
@@ -302,7 +306,7 @@ impl Connection {
     }
 
     /// Sends as much output as possible. On error, the connection is lost.
-    pub(crate) fn flush(&mut self, world: &mut World) -> io::Result<()> {
+    pub(crate) fn flush(&mut self, world: &mut ServerState) -> io::Result<()> {
         if !self.can_write || self.output.is_empty() {
             return Ok(());
         }
@@ -346,7 +350,7 @@ impl InputBuffer {
 
 /// The part of a connection that commands can see.
 #[derive(Debug)]
-pub(crate) struct Session {
+pub(crate) struct ClientState {
     /// Unique until the server is restarted.
     pub(crate) id: u64,
     pub(crate) peer: SocketAddr,
@@ -380,9 +384,9 @@ pub(crate) struct Transaction {
     pub(crate) is_broken: bool,
 }
 
-impl Session {
-    pub(crate) fn new(id: u64, [peer, local]: [SocketAddr; 2], now: Instant) -> Session {
-        Session {
+impl ClientState {
+    pub(crate) fn new(id: u64, [peer, local]: [SocketAddr; 2], now: Instant) -> ClientState {
+        ClientState {
             id,
             peer,
             local,

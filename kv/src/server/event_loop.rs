@@ -33,12 +33,12 @@ use raftstore::Unknown;
 use raftstore::transport::tcp::break_when_dead;
 
 use crate::answer::{Answer, Error};
-use crate::callback::{Callback, LazyAnswer};
+use crate::callback::{KvCallback, LazyAnswer};
 use crate::command::Request;
 use crate::server::backup::Backups;
-use crate::server::connection::{Connection, Session};
+use crate::server::connection::{ClientState, Connection};
 use crate::server::scan::Cursors;
-use crate::server::{Backend, ClientLoad, Options};
+use crate::server::{Backend, ClientLoad, RedisOptions};
 
 pub(crate) const LISTENER: Token = Token(usize::MAX);
 pub(crate) const WAKER: Token = Token(usize::MAX - 1);
@@ -70,7 +70,7 @@ struct Deadline {
 pub(crate) struct EventLoop {
     poll: Poll,
     listener: TcpListener,
-    world: World,
+    world: ServerState,
     completions: Arc<Completions>,
     stop: Arc<AtomicBool>,
     /// Unused positions in `world.connections`.
@@ -78,7 +78,7 @@ pub(crate) struct EventLoop {
     next_id: u64,
     /// Connections with something to do.
     runnable: Vec<usize>,
-    submissions: Vec<(Request, Callback)>,
+    submissions: Vec<(Request, KvCallback)>,
     /// In order, since all requests have the same timeout.
     deadlines: VecDeque<Deadline>,
     /// When to try again, if a connection couldn't be accepted.
@@ -98,7 +98,7 @@ impl EventLoop {
     pub(crate) fn new(
         poll: Poll,
         listener: TcpListener,
-        world: World,
+        world: ServerState,
         completions: Arc<Completions>,
         stop: Arc<AtomicBool>,
     ) -> EventLoop {
@@ -286,7 +286,7 @@ impl EventLoop {
         let slot = self.free.last().copied().unwrap_or(self.world.connections.len());
         let interest = Interest::READABLE | Interest::WRITABLE;
         self.poll.registry().register(&mut socket, Token(slot), interest)?;
-        let mut session = Session::new(self.next_id, [peer, local], self.world.now);
+        let mut session = ClientState::new(self.next_id, [peer, local], self.world.now);
         session.is_authenticated = self.world.options.password.is_none();
         session.is_denied = is_denied;
         let connection = Some(Box::new(Connection::new(socket, session)));
@@ -352,7 +352,7 @@ impl EventLoop {
         let serial = self.world.counters.requests;
         connection.in_flight = Some(serial);
         let completions = Arc::clone(&self.completions);
-        let callback = Callback::deferred(move |reply| {
+        let callback = KvCallback::deferred(move |reply| {
             completions.push(Completion { slot, serial, reply });
         });
         self.submissions.push((request, callback));
@@ -513,15 +513,15 @@ impl Completions {
     }
 }
 
-pub(crate) struct World {
+pub(crate) struct ServerState {
     pub(crate) backend: Arc<dyn Backend>,
-    pub(crate) options: Options,
+    pub(crate) options: RedisOptions,
     pub(crate) address: SocketAddr,
     pub(crate) started: Instant,
     /// As of the last wakeup.
     pub(crate) now: Instant,
     pub(crate) cursors: Cursors,
-    pub(crate) counters: Counters,
+    pub(crate) counters: ClientCounters,
     pub(crate) backups: Backups,
     /// All connections, except for the one whose commands are being executed.
     pub(crate) connections: Vec<Option<Box<Connection>>>,
@@ -534,7 +534,7 @@ pub(crate) struct World {
 
 /// For `INFO`.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Counters {
+pub(crate) struct ClientCounters {
     pub(crate) accepted: u64,
     pub(crate) rejected: u64,
     pub(crate) commands: u64,
@@ -548,7 +548,7 @@ pub(crate) struct Counters {
     pub(crate) wakeups: u64,
 }
 
-impl World {
+impl ServerState {
     pub(crate) fn client_bytes_max(&self) -> usize {
         usize::try_from(self.options.memory_max / 4).unwrap_or(usize::MAX)
     }
@@ -558,16 +558,20 @@ impl World {
         self.load.bytes.store(self.client_bytes, Ordering::Relaxed);
     }
 
-    pub(crate) fn new(backend: Arc<dyn Backend>, options: Options, address: SocketAddr) -> World {
+    pub(crate) fn new(
+        backend: Arc<dyn Backend>,
+        options: RedisOptions,
+        address: SocketAddr,
+    ) -> ServerState {
         let now = Instant::now();
-        World {
+        ServerState {
             backend,
             options,
             address,
             started: now,
             now,
             cursors: Cursors::new(),
-            counters: Counters::default(),
+            counters: ClientCounters::default(),
             backups: Backups::default(),
             connections: Vec::new(),
             connected: 0,

@@ -1,7 +1,7 @@
 //! The server for Redis clients. Requests are executed by a [`Backend`].
 //!
-//! All connections share a single thread, which runs [`Server::run`], so more clients need neither
-//! more threads nor more locks. Under load, a command takes less than one system call.
+//! All connections share a single thread, which runs [`RedisServer::run`], so more clients need
+//! neither more threads nor more locks. Under load, a command takes less than one system call.
 //!
 //! | file | contents |
 //! |---|---|
@@ -15,29 +15,29 @@
 //! ```
 //! use std::io::{Read, Write};
 //! use std::sync::Arc;
-//! use kv::server::{Backend, Options, Server, Status, Stopper};
-//! use kv::{Callback, RegionSnapshot, Request};
+//! use kv::server::{Backend, RedisOptions, RedisServer, StoreInfo, Stopper};
+//! use kv::{KvCallback, RegionSnapshot, Request};
 //! use raftstore::Refusal;
 //!
 //! /// A store that is always too busy.
 //! struct Busy;
 //!
 //! impl Backend for Busy {
-//!     fn submit(&self, batch: &mut Vec<(Request, Callback)>) {
+//!     fn submit(&self, batch: &mut Vec<(Request, KvCallback)>) {
 //!         batch.drain(..).for_each(|(_, callback)| callback.answer(Err(Refusal::Busy.into())));
 //!     }
 //!
-//!     fn snapshot(&self, callback: Callback<RegionSnapshot>) {
+//!     fn snapshot(&self, callback: KvCallback<RegionSnapshot>) {
 //!         callback.answer(Err(Refusal::Busy.into()));
 //!     }
 //!
-//!     fn status(&self) -> Status {
-//!         Status::starting(1)
+//!     fn status(&self) -> StoreInfo {
+//!         StoreInfo::starting(1)
 //!     }
 //! }
 //!
 //! let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
-//! let server = Server::new(listener, Arc::new(Busy), Options::default())?;
+//! let server = RedisServer::new(listener, Arc::new(Busy), RedisOptions::default())?;
 //! let (address, stopper): (_, Stopper) = (server.address(), server.stopper());
 //! let serving = std::thread::spawn(|| server.run());
 //! let mut client = std::net::TcpStream::connect(address)?;
@@ -53,8 +53,8 @@
 //! # Guarantees for clients
 //!
 //! A client's commands are executed in order, and each gets a reply within
-//! [`Options::answer_timeout`]. Errors start with one of these codes, which never change. With all
-//! but the last three, the command was not executed and won't be:
+//! [`RedisOptions::answer_timeout`]. Errors start with one of these codes, which never change. With
+//! all but the last three, the command was not executed and won't be:
 //!
 //! | code | meaning |
 //! |---|---|
@@ -95,7 +95,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 pub(crate) use commands::CTL_HELP;
-use event_loop::{Completions, EventLoop, LISTENER, WAKER, World};
+use event_loop::{Completions, EventLoop, LISTENER, ServerState, WAKER};
 use mio::net::TcpListener;
 use mio::{Interest, Poll, Waker};
 use raft::RoleKind;
@@ -103,13 +103,13 @@ use raftstore::transport::tls::Tls;
 use raftstore::{StoreId, StoreStatus};
 use subtle::ConstantTimeEq;
 
-use crate::callback::Callback;
+use crate::callback::KvCallback;
 use crate::command::Request;
 use crate::memory;
 use crate::region_snapshot::RegionSnapshot;
 
 /// A server that has a port, but doesn't accept connections until it runs.
-pub struct Server {
+pub struct RedisServer {
     event_loop: EventLoop,
     address: SocketAddr,
     stopper: Stopper,
@@ -130,13 +130,13 @@ pub struct Stopper {
     completions: Arc<Completions>,
 }
 
-impl Server {
+impl RedisServer {
     /// Creates a server that executes the commands of all clients of `listener` on `backend`.
     pub fn new(
         listener: std::net::TcpListener,
         backend: Arc<dyn Backend>,
-        options: Options,
-    ) -> io::Result<Server> {
+        options: RedisOptions,
+    ) -> io::Result<RedisServer> {
         let poll = Poll::new()?;
         listener.set_nonblocking(true)?;
         let mut listener = TcpListener::from_std(listener);
@@ -145,10 +145,10 @@ impl Server {
         let completions = Arc::new(Completions::new(Waker::new(poll.registry(), WAKER)?));
         let stop = Arc::new(AtomicBool::new(false));
         let stopper = Stopper { stop: Arc::clone(&stop), completions: Arc::clone(&completions) };
-        let world = World::new(backend, options, address);
+        let world = ServerState::new(backend, options, address);
         let load = Arc::clone(&world.load);
         let event_loop = EventLoop::new(poll, listener, world, completions, stop);
-        Ok(Server { event_loop, address, stopper, load })
+        Ok(RedisServer { event_loop, address, stopper, load })
     }
 
     #[must_use]
@@ -175,7 +175,7 @@ impl Server {
 
 impl Stopper {
     /// Stops the server. New commands are rejected, and pending ones get up to
-    /// [`Options::stop_grace`] before [`Server::run`] returns.
+    /// [`RedisOptions::stop_grace`] before [`RedisServer::run`] returns.
     pub fn stop(&self) {
         self.stop.store(true, Ordering::SeqCst);
         self.completions.rouse();
@@ -183,7 +183,7 @@ impl Stopper {
 }
 
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct RedisOptions {
     /// Maximum number of connections, each of which takes a file descriptor and a few kilobytes of
     /// memory. Any more are closed with an error.
     pub clients_max: usize,
@@ -204,9 +204,9 @@ pub struct Options {
     pub stop_grace: Duration,
 }
 
-impl Default for Options {
+impl Default for RedisOptions {
     fn default() -> Self {
-        Options {
+        RedisOptions {
             clients_max: 10_000,
             answer_timeout: Duration::from_secs(5),
             idle_timeout: None,
@@ -251,14 +251,14 @@ impl fmt::Debug for Password {
 pub trait Backend: Send + Sync + 'static {
     /// Executes all requests in `batch` in any order, without blocking. Callbacks can come
     /// from any thread.
-    fn submit(&self, batch: &mut Vec<(Request, Callback)>);
+    fn submit(&self, batch: &mut Vec<(Request, KvCallback)>);
 
     /// Creates a snapshot that includes all writes acknowledged before the call. This must
     /// not block either.
-    fn snapshot(&self, callback: Callback<RegionSnapshot>);
+    fn snapshot(&self, callback: KvCallback<RegionSnapshot>);
 
     /// Shown by `INFO`.
-    fn status(&self) -> Status;
+    fn status(&self) -> StoreInfo;
 
     /// Shown by `CTL STORES`.
     fn stores(&self) -> Vec<StoreStatus> {
@@ -276,7 +276,7 @@ pub trait Backend: Send + Sync + 'static {
 /// As shown by `INFO`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Status {
+pub struct StoreInfo {
     pub store: u64,
     pub region: u64,
     /// The region's version and `conf_ver`.
@@ -292,11 +292,11 @@ pub struct Status {
     pub counters: Vec<(&'static str, u64)>,
 }
 
-impl Status {
+impl StoreInfo {
     /// Returns the status of a store that is still starting.
     #[must_use]
-    pub fn starting(store: u64) -> Status {
-        Status {
+    pub fn starting(store: u64) -> StoreInfo {
+        StoreInfo {
             store,
             region: 1,
             epoch: (1, 1),

@@ -12,7 +12,7 @@ use redis_protocol::{resp2, resp3};
 use super::*;
 use crate::answer::Error;
 use crate::limits;
-use crate::server::connection::{Connection, Session};
+use crate::server::connection::{ClientState, Connection};
 use crate::server::tests::memory::{Client, Memory, Running, command};
 
 #[test]
@@ -117,13 +117,13 @@ fn a_batch_never_exceeds_the_limits_of_a_request() {
 }
 
 /// A connection that isn't served by an event loop, and its client.
-fn unserved_connection() -> (World, Connection, std::net::TcpStream) {
+fn unserved_connection() -> (ServerState, Connection, std::net::TcpStream) {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     let client = std::net::TcpStream::connect(address).unwrap();
     let (socket, peer) = listener.accept().unwrap();
-    let world = World::new(Arc::<Memory>::default(), Options::default(), address);
-    let mut session = Session::new(1, [peer, address], world.now);
+    let world = ServerState::new(Arc::<Memory>::default(), RedisOptions::default(), address);
+    let mut session = ClientState::new(1, [peer, address], world.now);
     session.is_authenticated = true;
     socket.set_nonblocking(true).unwrap();
     let socket = mio::net::TcpStream::from_std(socket);
@@ -217,8 +217,11 @@ fn an_encrypted_client_learns_that_it_needs_a_password() {
     let hosts = vec!["localhost".to_owned()];
     crate::cli::cert::run(&crate::cli::CertArgs { dir: dir.path().to_owned(), hosts }).unwrap();
     let tls = Tls::open(dir.path()).unwrap();
-    let options =
-        Options { trusts: |_, _| false, tls: Some(Arc::clone(&tls)), ..Options::default() };
+    let options = RedisOptions {
+        trusts: |_, _| false,
+        tls: Some(Arc::clone(&tls)),
+        ..RedisOptions::default()
+    };
     let server = Running::with(options);
     for command in ["AUTH default x", "SET k v"] {
         let mut client = server.client();
@@ -311,7 +314,7 @@ fn a_client_that_reads_slowly_loses_nothing() {
 /// All clients share 1 MiB, including incomplete commands, open transactions and unread replies.
 #[test]
 fn the_client_that_holds_most_is_closed_when_all_hold_too_much() {
-    let server = Running::with(Options { memory_max: 4 << 20, ..Options::default() });
+    let server = Running::with(RedisOptions { memory_max: 4 << 20, ..RedisOptions::default() });
     let mut witness = server.client();
     let value = vec![b'x'; 700 << 10];
     witness.command(&[b"SET", b"k", &value]);
@@ -388,7 +391,7 @@ fn commands_beyond_the_limits_are_refused_without_closing_the_connection() {
 #[test]
 fn the_server_answers_when_the_store_does_not() {
     let answer_timeout = Duration::from_millis(30);
-    let server = Running::with(Options { answer_timeout, ..Options::default() });
+    let server = Running::with(RedisOptions { answer_timeout, ..RedisOptions::default() });
     let mut client = server.client();
     server.memory.hold();
     client.send("SET k v\r\n");
@@ -402,7 +405,7 @@ fn the_server_answers_when_the_store_does_not() {
 
 #[test]
 fn one_client_too_many_gets_an_error() {
-    let server = Running::with(Options { clients_max: 2, ..Options::default() });
+    let server = Running::with(RedisOptions { clients_max: 2, ..RedisOptions::default() });
     let mut first = server.client();
     let mut second = server.client();
     first.ask("PING", "+PONG");
@@ -432,7 +435,7 @@ fn a_client_that_receives_a_reply_is_not_idle() {
 #[test]
 fn idle_clients_are_closed_if_asked_for() {
     let idle_timeout = Some(Duration::from_millis(1));
-    let server = Running::with(Options { idle_timeout, ..Options::default() });
+    let server = Running::with(RedisOptions { idle_timeout, ..RedisOptions::default() });
     let mut client = server.client();
     client.expect_end();
 }
@@ -459,7 +462,7 @@ fn stopping_answers_what_is_in_flight() {
 #[test]
 fn stopping_does_not_wait_for_ever() {
     let stop_grace = Duration::from_millis(20);
-    let server = Running::with(Options { stop_grace, ..Options::default() });
+    let server = Running::with(RedisOptions { stop_grace, ..RedisOptions::default() });
     let mut client = server.client();
     server.memory.hold();
     client.send("SET k v\r\n");

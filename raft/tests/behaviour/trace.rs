@@ -9,9 +9,9 @@ use raft::trace::{At, Event, Tracer};
 use raft::{ConfState, Config, MemStorage, NodeId, RawNode};
 
 /// Formats each event as a line of text.
-struct Lines(Arc<Mutex<Vec<String>>>);
+struct LineTracer(Arc<Mutex<Vec<String>>>);
 
-impl Tracer for Lines {
+impl Tracer for LineTracer {
     fn event(&mut self, at: &At, event: Event<'_>) {
         let event = match event {
             Event::Became { leader } => format!("became {} leader={leader:?}", at.role),
@@ -30,7 +30,7 @@ fn a_single_server_elects_itself_and_commits() {
     let config = Config { pre_vote: false, ..Config::new(id) };
     let mut node = RawNode::new(config, Box::new(storage.clone())).unwrap();
     let lines = Arc::new(Mutex::new(Vec::new()));
-    node.set_tracer(Box::new(Lines(lines.clone())));
+    node.set_tracer(Box::new(LineTracer(lines.clone())));
     node.campaign();
     while node.has_ready() {
         let ready = node.ready();

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use raft::{Index, NodeId, Progress, RawNode};
 
-use crate::region::{Health, Region, Step, next_step};
+use crate::region::{Health, MemberStep, Region, next_step};
 use crate::store::{DiskSpace, MemberStatus};
 
 #[derive(Debug, Default)]
@@ -46,7 +46,7 @@ impl MemberWatch {
         region: &Region,
         raw: &RawNode,
         space: &DiskSpace,
-    ) -> Option<Step> {
+    ) -> Option<MemberStep> {
         if now < self.next_look {
             return None;
         }

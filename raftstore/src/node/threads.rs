@@ -2,8 +2,8 @@
 //!
 //! | thread | function |
 //! |---|---|
-//! | loop | [`Shared::run_and_write`] runs Raft, writes the log and applies small batches |
-//! | stand-in | [`Shared::stand_in`] runs Raft when that takes long, see [`super::turns`] |
+//! | loop | [`SharedLoop::run_and_write`] runs Raft, writes the log and applies small batches |
+//! | stand-in | [`SharedLoop::stand_in`] runs Raft when that takes long, see [`super::turns`] |
 //! | apply | [`apply`] applies large batches |
 //! | segments | [`prepare_segments`] preallocates log files |
 //! | read | [`read_ahead`] reads entries for lagging followers into memory |
@@ -71,7 +71,7 @@ pub(super) fn spawn<M: Machine>(
     // A new log needs several files.
     let _ = workers.segments.queue.push(());
     let raft_loop = Mutex::new(RaftLoop::new(config, Arc::clone(node), store, workers));
-    let shared = Arc::new(Shared { raft_loop, applier, wal: Mutex::new(wal) });
+    let shared = Arc::new(SharedLoop { raft_loop, applier, wal: Mutex::new(wal) });
     let own = Arc::clone(&shared);
     let run = move |queue: &Queue<()>, node: &NodeInner<M>| own.run_and_write(queue, node);
     let writer = Worker::spawn(node, "loop", run)?;
@@ -106,7 +106,7 @@ pub(super) fn spawn<M: Machine>(
 
 /// Fails pending requests, flushes the log and joins the other threads.
 fn end<M: Machine>(
-    shared: Arc<Shared<M>>,
+    shared: Arc<SharedLoop<M>>,
     writer: Worker<()>,
     node: &NodeInner<M>,
 ) -> Result<(), NodeError> {
@@ -121,7 +121,7 @@ fn end<M: Machine>(
     node.transport.stop();
     snapshots::end_receiving(node);
     drop(writer);
-    let Shared { raft_loop, wal, .. } =
+    let SharedLoop { raft_loop, wal, .. } =
         Arc::into_inner(shared).expect("the loop's thread has ended");
     let (RaftLoop { workers, batches, .. }, mut wal) = (raft_loop.into_inner(), wal.into_inner());
     drop(workers);
@@ -514,7 +514,7 @@ impl<M: Machine> RaftLoop<M> {
 }
 
 /// The main loop and the log, shared by the two threads that run the loop in turn.
-struct Shared<M: Machine> {
+struct SharedLoop<M: Machine> {
     /// Locked by the thread that runs the loop, even while it waits for input.
     raft_loop: Mutex<RaftLoop<M>>,
     /// A standard mutex, which can't be locked again after a panic. The state machine may then lack
@@ -523,7 +523,7 @@ struct Shared<M: Machine> {
     wal: Mutex<Wal>,
 }
 
-impl<M: Machine> Shared<M> {
+impl<M: Machine> SharedLoop<M> {
     /// Runs the loop and writes its batches. Starts once `queue` contains an item, and stops
     /// waiting for disk space when it is closed.
     fn run_and_write(&self, queue: &Queue<()>, node: &NodeInner<M>) -> Result<(), NodeError> {

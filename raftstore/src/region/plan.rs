@@ -17,7 +17,7 @@ pub(crate) struct Health {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(crate) enum MemberStep {
     Change(ConfChange),
     Transfer(NodeId),
 }
@@ -27,7 +27,7 @@ pub(crate) fn next_step(
     region: &Region,
     me: NodeId,
     health: impl Fn(NodeId) -> Health,
-) -> Option<Step> {
+) -> Option<MemberStep> {
     use ConfChangeKind::{AddLearnerNode, AddNode, RemoveNode};
     let (voters, learners) = (&region.conf.voters, &region.conf.learners);
     if !region.conf.voters_outgoing.is_empty() {
@@ -39,7 +39,7 @@ pub(crate) fn next_step(
     let change = |changes: &[(ConfChangeKind, NodeId)]| {
         let single = |&(kind, node): &(ConfChangeKind, NodeId)| ConfChangeSingle { kind, node };
         let changes = changes.iter().map(single).collect();
-        Some(Step::Change(ConfChange { changes, ..ConfChange::default() }))
+        Some(MemberStep::Change(ConfChange { changes, ..ConfChange::default() }))
     };
     let is_member = |id: &NodeId| voters.contains(id) || learners.contains(id);
     let peers = || region.peers.iter().map(|peer| peer.id);
@@ -49,7 +49,7 @@ pub(crate) fn next_step(
     let spare = learners.iter().copied().find(|id| stays(id) && is_ready(id));
     if !stays(&me) {
         let next = voters.iter().copied().find(|id| *id != me && stays(id) && is_ready(id));
-        return next.map(Step::Transfer).or_else(|| change(&[(AddNode, spare?)]));
+        return next.map(MemberStep::Transfer).or_else(|| change(&[(AddNode, spare?)]));
     }
     // Dead voters first, since losing another one could cost us the quorum.
     let others = || voters.iter().copied().filter(|id| *id != me);
@@ -97,8 +97,10 @@ mod tests {
             match next_step(region, id(leader), health) {
                 None if region.conf.voters_outgoing.is_empty() => return leader,
                 None => region.change_members(&ConfChange::leave_joint()).expect("it is joint"),
-                Some(Step::Transfer(to)) => leader = to.get(),
-                Some(Step::Change(change)) => region.change_members(&change).expect("possible"),
+                Some(MemberStep::Transfer(to)) => leader = to.get(),
+                Some(MemberStep::Change(change)) => {
+                    region.change_members(&change).expect("possible");
+                }
             }
             for half in [&region.conf.voters, &region.conf.voters_outgoing] {
                 assert!(

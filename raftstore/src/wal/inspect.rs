@@ -70,7 +70,7 @@ pub struct InspectedRun {
 
 /// How a store would start with this log.
 #[derive(Debug)]
-pub struct Verdict {
+pub struct StartVerdict {
     pub recovered: Recovered,
     pub live_bytes: u64,
     pub reader: LogReader,
@@ -115,11 +115,11 @@ impl Inspection {
     }
 
     /// Checks the entire log.
-    pub fn verdict(&self) -> Result<Verdict, WalError> {
+    pub fn verdict(&self) -> Result<StartVerdict, WalError> {
         let Some(last) = self.segments.last() else {
             WalError::check_end(&self.identity, None)?;
             let reader = LogReader::new(Arc::default());
-            return Ok(Verdict { recovered: Recovered::default(), live_bytes: 0, reader });
+            return Ok(StartVerdict { recovered: Recovered::default(), live_bytes: 0, reader });
         };
         let tail = Tail::of(last)?;
         let end = tail.records.last().map_or(last.header.first.previous(), |record| record.lsn);
@@ -135,7 +135,7 @@ impl Inspection {
         recovered.torn = tail.torn;
         let live_bytes = index.live_bytes();
         let reader = LogReader::new(Arc::new(RwLock::new(index)));
-        Ok(Verdict { recovered, live_bytes, reader })
+        Ok(StartVerdict { recovered, live_bytes, reader })
     }
 
     fn ends(&self) -> impl Iterator<Item = Option<u64>> {

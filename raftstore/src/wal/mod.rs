@@ -131,7 +131,7 @@ pub use format::{
 };
 pub use index::{GroupLog, LogReader};
 pub use inspect::{
-    InspectedGroup, InspectedRecord, InspectedRun, InspectedSegment, Inspection, Verdict,
+    InspectedGroup, InspectedRecord, InspectedRun, InspectedSegment, Inspection, StartVerdict,
 };
 pub use recovery::{Recovered, Torn};
 pub use segment::{Preparer, segment_id, segment_name};

@@ -3,7 +3,7 @@
 use std::ops::{Index, IndexMut, Range};
 use std::sync::Arc;
 
-use kv::Callback;
+use kv::KvCallback;
 use raft::ReadMode;
 use raftstore::disk::sim::{Crash, Fault};
 use raftstore::{RegionId, StoreChange, StoreId};
@@ -339,7 +339,7 @@ impl Chaos {
             _ => StoreChange::Leave(store),
         };
         sim.world_mut().note(format!("{change:?}"));
-        change_stores(sim, &change, Callback::new(drop));
+        change_stores(sim, &change, KvCallback::new(drop));
         true
     }
 

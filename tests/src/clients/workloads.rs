@@ -13,12 +13,12 @@ use crate::linearizability::lists::{AppendOutcome, Lists, OpId};
 use crate::linearizability::store::RequestHistory;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counter {
+pub struct CounterTally {
     pub added: i64,
     pub unknown: i64,
 }
 
-impl Counter {
+impl CounterTally {
     pub fn check(&self, sum: i64) -> Result<(), String> {
         let range = self.added..=self.added + self.unknown;
         range.contains(&sum).then_some(()).ok_or_else(|| {
@@ -29,14 +29,14 @@ impl Counter {
 
 /// Increments a counter again and again.
 pub struct CounterClient {
-    counter: Rc<RefCell<Counter>>,
+    counter: Rc<RefCell<CounterTally>>,
     key: Bytes,
     /// The result of the last increment.
     last: i64,
 }
 
 impl CounterClient {
-    pub fn new(counter: Rc<RefCell<Counter>>, key: Bytes) -> CounterClient {
+    pub fn new(counter: Rc<RefCell<CounterTally>>, key: Bytes) -> CounterClient {
         CounterClient { counter, key, last: 0 }
     }
 }

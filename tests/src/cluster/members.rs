@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use kv::{Answer, Callback, Op, OpResult, Request};
+use kv::{Answer, KvCallback, Op, OpResult, Request};
 use parking_lot::Mutex;
 use raft::RoleKind;
 use raftstore::{RegionId, StoreChange, StoreId};
 
 use super::{Cluster, ClusterBackend};
 
-pub fn change_stores(back: &mut dyn ClusterBackend, change: &StoreChange, callback: Callback) {
+pub fn change_stores(back: &mut dyn ClusterBackend, change: &StoreChange, callback: KvCallback) {
     let stores = back.stores();
     let leads = |id: &StoreId| {
         let status = back.status(*id, RegionId::FIRST)?;
@@ -45,7 +45,7 @@ impl Joining {
             let (start, replaces) = (self.start, self.replaces);
             let change = StoreChange::Join { start, address: String::new(), replaces };
             let told = Arc::clone(&self.id);
-            let callback = Callback::new(move |answer: Answer| {
+            let callback = KvCallback::new(move |answer: Answer| {
                 let results = answer.map(|response| response.results).unwrap_or_default();
                 if let Some(OpResult::Integer(id)) = results.first() {
                     *told.lock() = Some(StoreId(id.cast_unsigned()));
@@ -87,6 +87,6 @@ impl Cluster {
     }
 
     pub fn change_stores(&mut self, change: &StoreChange) {
-        change_stores(self.back.as_mut(), change, Callback::new(drop));
+        change_stores(self.back.as_mut(), change, KvCallback::new(drop));
     }
 }

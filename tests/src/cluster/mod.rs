@@ -34,8 +34,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use crossbeam_channel::{Receiver, Sender, unbounded};
-use kv::client::Link;
-use kv::{Answer, Callback, Cf, Error, Op, OpResult, RegionSnapshot, Request, Response};
+use kv::client::ClientLink;
+use kv::{Answer, Cf, Error, KvCallback, Op, OpResult, RegionSnapshot, Request, Response};
 use raft::{Index, RoleKind};
 use raftstore::disk::Disk;
 use raftstore::identity::StoreFile;
@@ -158,7 +158,7 @@ impl Cluster {
         let ticket = Ticket(self.next_ticket);
         let sender = self.sender.clone();
         // The receiver always exists, so this can't fail.
-        let callback = Callback::new(move |answer| drop(sender.send((ticket, answer))));
+        let callback = KvCallback::new(move |answer| drop(sender.send((ticket, answer))));
         self.back.submit(to, self.region, request, callback);
         ticket
     }
@@ -430,7 +430,7 @@ pub trait ClusterBackend {
     fn advance(&mut self, until: Time);
 
     /// Sends a request to a store. The callback should always be called exactly once.
-    fn submit(&mut self, to: StoreId, region: RegionId, request: Request, callback: Callback);
+    fn submit(&mut self, to: StoreId, region: RegionId, request: Request, callback: KvCallback);
 
     fn is_running(&self, store: StoreId) -> bool;
 
@@ -581,7 +581,7 @@ fn time(duration: Duration) -> Time {
     Time::try_from(duration.as_micros()).unwrap_or(Time::MAX)
 }
 
-impl Link for ClusterLink<'_> {
+impl ClientLink for ClusterLink<'_> {
     fn stores(&self) -> Vec<StoreId> {
         self.cluster.stores()
     }

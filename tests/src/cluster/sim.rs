@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kv::RegionSnapshot;
 use kv::engine::Read as _;
 use kv::store::take_over;
-use kv::{Background, Callback, Cf, CheckpointOptions, KvMachine, Op, OpenError, Query, Request};
+use kv::{Background, Cf, CheckpointOptions, KvCallback, KvMachine, Op, OpenError, Query, Request};
 use parking_lot::Mutex;
 use raft::{Entries, Entry, Index, LogId, Run};
 use raftstore::command::{Command, CommandKind, encode};
@@ -144,9 +144,9 @@ impl SimCluster {
     }
 
     /// Remembers the command if its client gets an acknowledgement.
-    fn tell_judges(&self, command: &[u8], callback: Callback) -> Callback {
+    fn tell_judges(&self, command: &[u8], callback: KvCallback) -> KvCallback {
         let (acknowledged, digest) = (Arc::clone(&self.acknowledged), Digest::of(command));
-        Callback::new(move |answer| {
+        KvCallback::new(move |answer| {
             if answer.is_ok() {
                 acknowledged.lock().push(digest);
             }
@@ -177,7 +177,7 @@ impl ClusterBackend for SimCluster {
         }
     }
 
-    fn submit(&mut self, to: StoreId, region: RegionId, request: Request, callback: Callback) {
+    fn submit(&mut self, to: StoreId, region: RegionId, request: Request, callback: KvCallback) {
         let epoch = self.epoch(region);
         let submitted = if request.is_read_only() {
             let reader = self.world.machine(to).map(KvMachine::reader);

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 use kv::engine::{MemReader, Read as _, RegionState};
 use kv::store::take_over;
-use kv::{Callback, Cf, CheckpointOptions, KvMachine, Query, RegionSnapshot, Request};
+use kv::{Cf, CheckpointOptions, KvCallback, KvMachine, Query, RegionSnapshot, Request};
 use parking_lot::RwLock;
 use raft::Index;
 use raftstore::codec::message::PeerMessage;
@@ -198,7 +198,7 @@ impl ClusterBackend for ThreadCluster {
         std::thread::sleep(left.min(Duration::from_millis(1)));
     }
 
-    fn submit(&mut self, to: StoreId, region: RegionId, request: Request, callback: Callback) {
+    fn submit(&mut self, to: StoreId, region: RegionId, request: Request, callback: KvCallback) {
         let Some(running) = self.running.get(&to) else {
             return callback.refuse(Refusal::ShuttingDown);
         };

@@ -7,7 +7,8 @@ use raftstore::disk::sim::{Crash, Fate, Operation, Unsynced};
 use super::counts::AttackCounts;
 use super::damage::rot;
 use super::workload::{
-    BATCH_BYTES_MAX, GroupUpdate, ModelLog, Recording, SEGMENT_BYTES, append, filled, open, record,
+    BATCH_BYTES_MAX, GroupUpdate, ModelLog, SEGMENT_BYTES, WorkloadLog, append, filled, open,
+    record,
 };
 
 /// Workloads per round.
@@ -131,7 +132,7 @@ fn crash_again(
 /// batch must not come back.
 fn overwrite(
     image: &SimDisk,
-    run: &Recording,
+    run: &WorkloadLog,
     state: usize,
     rng: &mut fastrand::Rng,
     counts: &mut AttackCounts,

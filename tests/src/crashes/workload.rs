@@ -113,7 +113,7 @@ pub(super) struct CrashPoint {
     pub(super) states: RangeInclusive<usize>,
 }
 
-pub(super) struct Recording {
+pub(super) struct WorkloadLog {
     pub(super) deeds: Vec<Deed>,
     /// The log as it should be after each batch.
     pub(super) models: Vec<ModelLog>,
@@ -207,7 +207,7 @@ pub(super) fn is_direct(seed: u64) -> bool {
 }
 
 /// Runs the workload on a simulated disk, and records the state before each operation.
-pub(super) fn record(seed: u64) -> Result<Recording, String> {
+pub(super) fn record(seed: u64) -> Result<WorkloadLog, String> {
     let disk = SimDisk::new(seed);
     disk.set_direct(is_direct(seed));
     let deeds = deeds(seed);
@@ -231,7 +231,7 @@ pub(super) fn record(seed: u64) -> Result<Recording, String> {
     let (operation, file, states) =
         (Operation::SyncDir, String::new(), player.synced..=player.begun());
     points.push(CrashPoint { operation, file, disk: disk.fork(), states });
-    Ok(Recording { deeds, models: player.models, points })
+    Ok(WorkloadLog { deeds, models: player.models, points })
 }
 
 fn recorded(disk: &SimDisk, states: RangeInclusive<usize>) -> impl Iterator<Item = CrashPoint> {
@@ -243,7 +243,7 @@ fn recorded(disk: &SimDisk, states: RangeInclusive<usize>) -> impl Iterator<Item
     })
 }
 
-impl Recording {
+impl WorkloadLog {
     pub(super) fn batches_after(&self, state: usize) -> impl Iterator<Item = &[GroupUpdate]> {
         let batches = self.deeds.iter().filter_map(|deed| match deed {
             Deed::Append(steps) => Some(steps.as_slice()),

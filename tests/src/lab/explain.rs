@@ -7,7 +7,7 @@ use raft::{AppendReply, Body, LogId, Message, NodeId, RoleKind};
 use serde_json::{Value, json};
 
 use super::view::ServerView;
-use super::words::{Effect, Weight, entries, list};
+use super::words::{ServerAction, Weight, entries, list};
 use crate::mutants;
 
 const SOURCES: [(&str, &str); 5] = [
@@ -25,7 +25,7 @@ pub(super) struct Reason {
     /// The conditions, and whether each is met.
     conditions: Vec<(String, bool)>,
     /// Set if the decision leaves the server as it is, e.g. a refusal.
-    pub(super) decision: Option<Effect>,
+    pub(super) decision: Option<ServerAction>,
 }
 
 impl Reason {
@@ -34,7 +34,7 @@ impl Reason {
     }
 
     fn decides(self, weight: Weight, text: String) -> Reason {
-        Reason { decision: Some(Effect::new(weight, text)), ..self }
+        Reason { decision: Some(ServerAction::new(weight, text)), ..self }
     }
 
     pub(super) fn json(&self) -> Value {
@@ -169,7 +169,8 @@ fn vote(
         } else {
             (last.index < own.index).then_some("up-to-date-by-term-first")
         };
-        let decision = pre.then(|| Effect::new(Weight::Vote, format!("would vote for {from:?}")));
+        let decision =
+            pre.then(|| ServerAction::new(Weight::Vote, format!("would vote for {from:?}")));
         return Some(Reason { rule, conditions, decision });
     }
     if now.term < message.term {

@@ -7,16 +7,20 @@ use super::words;
 
 /// The terms of a log, as the position where each one starts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LogView {
+pub struct TermsView {
     /// The log is compacted up to here.
     pub compacted: LogId,
     pub last: Index,
     pub runs: Vec<LogId>,
 }
 
-impl LogView {
+impl TermsView {
     /// `term_at` returns the term of each entry.
-    pub fn new(compacted: LogId, last: Index, term_at: impl Fn(Index) -> Option<Term>) -> LogView {
+    pub fn new(
+        compacted: LogId,
+        last: Index,
+        term_at: impl Fn(Index) -> Option<Term>,
+    ) -> TermsView {
         let mut runs: Vec<LogId> = Vec::new();
         for index in compacted.index + 1..=last {
             let term = term_at(index).unwrap_or_default();
@@ -24,7 +28,7 @@ impl LogView {
                 runs.push(LogId { term, index });
             }
         }
-        LogView { compacted, last, runs }
+        TermsView { compacted, last, runs }
     }
 
     pub fn last_id(&self) -> LogId {
@@ -38,7 +42,7 @@ impl LogView {
 
     /// Returns the first index where the two logs differ.
     #[must_use]
-    pub fn replaced_by(&self, newer: &LogView) -> Option<Index> {
+    pub fn replaced_by(&self, newer: &TermsView) -> Option<Index> {
         let first = self.compacted.index.max(newer.compacted.index) + 1;
         (first..=self.last).find(|index| self.term_at(*index) != newer.term_at(*index))
     }
@@ -77,7 +81,7 @@ pub struct ServerView {
     /// `None` while the server is stopped.
     pub role: Option<RoleKind>,
     pub leader: Option<NodeId>,
-    pub log: LogView,
+    pub log: TermsView,
     pub commit: Index,
     pub applied: Index,
     pub members: String,
@@ -93,13 +97,18 @@ pub struct ServerView {
     pub timer: Option<[u64; 2]>,
     /// Term and vote on disk.
     pub promised: HardState,
-    pub disk: LogView,
+    pub disk: TermsView,
 }
 
 impl ServerView {
     /// Looks at a running server, where `promised` and `disk` are what's on disk.
     #[must_use]
-    pub fn new(raw: &RawNode, promised: HardState, disk: LogView, clock: TickClock) -> ServerView {
+    pub fn new(
+        raw: &RawNode,
+        promised: HardState,
+        disk: TermsView,
+        clock: TickClock,
+    ) -> ServerView {
         let status = raw.status();
         let matched: Vec<_> = status.progress.iter().map(|(id, pr)| (*id, pr.matched)).collect();
         let of = |id| matched.iter().find(|(known, _)| *known == id).map_or(0, |(_, index)| *index);
@@ -109,7 +118,7 @@ impl ServerView {
             vote: status.hard_state.vote,
             role: Some(status.soft_state.role),
             leader: status.soft_state.leader,
-            log: LogView::new(status.compacted, status.last.index, |i| raw.term_at(i)),
+            log: TermsView::new(status.compacted, status.last.index, |i| raw.term_at(i)),
             commit: status.hard_state.commit,
             applied: status.applied,
             members: status.membership.to_string(),

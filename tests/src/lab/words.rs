@@ -7,7 +7,7 @@ use raft::{
 };
 use serde_json::Value;
 
-use super::view::{LogView, ServerView};
+use super::view::{ServerView, TermsView};
 
 /// How important a change is. We use the most important one as the title of the event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,21 +28,21 @@ pub(super) enum Weight {
 
 /// Something that a server did, without its name.
 #[derive(Clone, Debug)]
-pub(super) struct Effect {
+pub(super) struct ServerAction {
     pub(super) weight: Weight,
     pub(super) text: String,
 }
 
-impl Effect {
-    pub(super) fn new(weight: Weight, text: impl Into<String>) -> Effect {
-        Effect { weight, text: text.into() }
+impl ServerAction {
+    pub(super) fn new(weight: Weight, text: impl Into<String>) -> ServerAction {
+        ServerAction { weight, text: text.into() }
     }
 }
 
 /// Describes all changes to a server, in the order of Figure 2.
-pub(super) fn changes(id: NodeId, before: &ServerView, now: &ServerView) -> Vec<Effect> {
+pub(super) fn changes(id: NodeId, before: &ServerView, now: &ServerView) -> Vec<ServerAction> {
     let mut effects = Vec::new();
-    let mut add = |weight, text: String| effects.push(Effect::new(weight, text));
+    let mut add = |weight, text: String| effects.push(ServerAction::new(weight, text));
     let ServerView { term, vote, role, leader, .. } = now;
     let is_new_term = *term != before.term;
     if is_new_term {
@@ -105,7 +105,7 @@ pub(super) fn entries(first: Index, last: Index) -> String {
     }
 }
 
-fn log_change(before: &LogView, now: &LogView) -> Option<String> {
+fn log_change(before: &TermsView, now: &TermsView) -> Option<String> {
     match before.replaced_by(now) {
         Some(index) if now.last >= index => Some(format!("replaces its log from entry {index} on")),
         Some(index) => Some(format!("drops {}", entries(index, before.last))),
@@ -116,14 +116,14 @@ fn log_change(before: &LogView, now: &LogView) -> Option<String> {
 }
 
 /// Describes what has reached the disk.
-pub(super) fn written(before: &ServerView, now: &ServerView) -> Option<Effect> {
+pub(super) fn written(before: &ServerView, now: &ServerView) -> Option<ServerAction> {
     let parts = difference((before.promised, &before.disk), (now.promised, &now.disk));
     (!parts.is_empty())
-        .then(|| Effect::new(Weight::Write, format!("writes {} to its disk", list(&parts))))
+        .then(|| ServerAction::new(Weight::Write, format!("writes {} to its disk", list(&parts))))
 }
 
 /// Describes everything in the second state that is missing from the first one.
-fn difference(before: (HardState, &LogView), now: (HardState, &LogView)) -> Vec<String> {
+fn difference(before: (HardState, &TermsView), now: (HardState, &TermsView)) -> Vec<String> {
     let ((old, old_log), (new, log)) = (before, now);
     let mut parts = Vec::new();
     if old.term != new.term {
@@ -177,7 +177,7 @@ pub(crate) fn list(words: &[String]) -> String {
 }
 
 /// Describes the messages being sent, combining those of the same kind.
-pub(super) fn sends<'a>(messages: impl Iterator<Item = &'a Value>) -> Vec<Effect> {
+pub(super) fn sends<'a>(messages: impl Iterator<Item = &'a Value>) -> Vec<ServerAction> {
     let mut kinds: Vec<(&str, Vec<String>)> = Vec::new();
     for message in messages {
         let kind = message["kind"].as_str().unwrap_or_default();
@@ -190,12 +190,12 @@ pub(super) fn sends<'a>(messages: impl Iterator<Item = &'a Value>) -> Vec<Effect
     }
     // The last message is usually the most important one (e.g. a vote).
     let sends = kinds.iter().rev().map(|(kind, to)| format!("sends {} to {}", a(kind), list(to)));
-    sends.map(|text| Effect::new(Weight::Send, text)).collect()
+    sends.map(|text| ServerAction::new(Weight::Send, text)).collect()
 }
 
-pub(super) fn received(message: &Value) -> Effect {
+pub(super) fn received(message: &Value) -> ServerAction {
     let kind = message["kind"].as_str().unwrap_or_default();
-    Effect::new(Weight::Message, format!("receives {} from n{}", a(kind), message["from"]))
+    ServerAction::new(Weight::Message, format!("receives {} from n{}", a(kind), message["from"]))
 }
 
 pub(super) fn lost(message: &Value) -> String {

@@ -72,13 +72,13 @@ pub struct Recorded {
     pub nonsense: Option<String>,
 }
 
-struct Recording {
+struct RecorderState {
     record: Mutex<(Recorded, Instant)>,
     is_over: AtomicBool,
     addresses: Vec<SocketAddr>,
 }
 
-impl Recording {
+impl RecorderState {
     fn lock(&self) -> MutexGuard<'_, (Recorded, Instant)> {
         self.record.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -105,7 +105,7 @@ impl Recording {
 }
 
 pub struct Recorders {
-    shared: Arc<Recording>,
+    shared: Arc<RecorderState>,
     threads: Vec<JoinHandle<()>>,
 }
 
@@ -113,7 +113,7 @@ impl Recorders {
     /// Starts each client on its own thread.
     pub fn start(workload: &RecordedLoad, addresses: Vec<SocketAddr>) -> Recorders {
         let record = Mutex::new((Recorded::default(), Instant::now()));
-        let shared = Arc::new(Recording { record, is_over: AtomicBool::new(false), addresses });
+        let shared = Arc::new(RecorderState { record, is_over: AtomicBool::new(false), addresses });
         let mut threads = Vec::new();
         for number in 1..=workload.plain + workload.persistent {
             let seed = workload.seed << 8 | number as u64;
@@ -153,7 +153,7 @@ impl Recorders {
 
 /// Uses the shared keys.
 struct RecordingClient {
-    shared: Arc<Recording>,
+    shared: Arc<RecorderState>,
     number: usize,
     wishes: RequestGenerator,
     rng: fastrand::Rng,
@@ -228,7 +228,7 @@ impl RecordingClient {
 }
 
 /// Writes to private keys, and remembers which were acknowledged.
-fn keep(shared: &Recording, prefix: &str) {
+fn keep(shared: &RecorderState, prefix: &str) {
     let (mut open, mut at) = (None, 0);
     for batch in 0.. {
         std::thread::sleep(Duration::from_millis(5));

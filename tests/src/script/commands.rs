@@ -12,14 +12,14 @@ use raft::{ConfChange, Status, Transition};
 
 use super::args::{node, number};
 use super::confchange::parse_changes;
-use super::describe::{Note, describe_entry, lead, progress_lines, state_name};
+use super::describe::{EtcdMessage, describe_entry, lead, progress_lines, state_name};
 use super::env::{Env, Stop};
 use super::golang;
 use super::grammar::{Arg, Directive};
 use super::network::{copy_msgs, deliver_msgs, hold_msgs};
-use super::node::{Node, Template};
+use super::node::{ScriptNode, Template};
 use super::suite::Fatal;
-use crate::lab::Input;
+use crate::lab::Trigger;
 
 /// Printed by `help`, one command per line.
 pub const COMMANDS: &str = "\
@@ -64,7 +64,7 @@ pub(super) fn run(env: &mut Env, directive: &Directive) -> Result<String, Fatal>
     let result = execute(env, directive);
     for id in env.ids() {
         env.observe(id)?;
-        env.record(id, Input::Command);
+        env.record(id, Trigger::Command);
     }
     if let (Err(Stop::Error(error)), Some(recorder)) = (&result, &env.recorder) {
         recorder.note(&format!("{}: {error}", directive.command));
@@ -126,7 +126,7 @@ fn execute(env: &mut Env, directive: &Directive) -> Result<(), Stop> {
     Ok(())
 }
 
-fn server<'a>(env: &'a mut Env, directive: &Directive) -> Result<&'a mut Node, Fatal> {
+fn server<'a>(env: &'a mut Env, directive: &Directive) -> Result<&'a mut ScriptNode, Fatal> {
     env.node_mut(directive.node(0)?)
 }
 
@@ -341,7 +341,7 @@ fn send_snapshot(env: &mut Env, directive: &Directive) -> Result<(), Stop> {
     let node = env.node(from)?;
     let body = Body::InstallSnapshot { snapshot: Box::new(node.latest_snapshot()) };
     let message = Message { from, to, term: node.raw.term(), body };
-    env.out.push(&Note::of(&message).describe(""));
+    env.out.push(&EtcdMessage::of(&message).describe(""));
     env.send(message);
     Ok(())
 }

@@ -6,8 +6,8 @@
 //!             └ from, to, kind, term, term and index of a position
 //! ```
 //!
-//! In etcd, all messages have the same type, and so does a [`Note`]. Ids are in hexadecimal for
-//! messages and configurations, and in decimal everywhere else.
+//! In etcd, all messages have the same type, and so does an [`EtcdMessage`]. Ids are in hexadecimal
+//! for messages and configurations, and in decimal everywhere else.
 
 use std::fmt::{self, Write as _};
 
@@ -39,9 +39,9 @@ impl fmt::Display for Target {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Kind(&'static str);
+pub(super) struct MessageType(&'static str);
 
-impl Kind {
+impl MessageType {
     /// All kinds, and their names in etcd.
     const NAMES: [(&'static str, &'static str); 18] = [
         ("Propose", "MsgProp"),
@@ -65,15 +65,16 @@ impl Kind {
     ];
 
     /// Finds a kind by its name, either ours or etcd's.
-    pub(super) fn named(name: &str) -> Option<Kind> {
-        let known = Kind::NAMES.into_iter().find(|(own, etcd)| *own == name || *etcd == name);
-        known.map(|(own, _)| Kind(own))
+    pub(super) fn named(name: &str) -> Option<MessageType> {
+        let known =
+            MessageType::NAMES.into_iter().find(|(own, etcd)| *own == name || *etcd == name);
+        known.map(|(own, _)| MessageType(own))
     }
 
-    pub(super) const STORAGE_APPEND: Kind = Kind("StorageAppend");
-    pub(super) const STORAGE_APPEND_RESP: Kind = Kind("StorageAppendReply");
-    pub(super) const STORAGE_APPLY: Kind = Kind("StorageApply");
-    pub(super) const STORAGE_APPLY_RESP: Kind = Kind("StorageApplyReply");
+    pub(super) const STORAGE_APPEND: MessageType = MessageType("StorageAppend");
+    pub(super) const STORAGE_APPEND_RESP: MessageType = MessageType("StorageAppendReply");
+    pub(super) const STORAGE_APPLY: MessageType = MessageType("StorageApply");
+    pub(super) const STORAGE_APPLY_RESP: MessageType = MessageType("StorageApplyReply");
 }
 
 /// Replaces the names of messages in an output with those from etcd.
@@ -83,7 +84,8 @@ pub(super) fn in_words_of_etcd(output: &str) -> String {
         // A message starts with its sender, its receiver and its kind.
         let mut words = part.splitn(3, ' ');
         let (to, kind) = (words.next().unwrap_or_default(), words.next());
-        let known = kind.and_then(|kind| Kind::NAMES.into_iter().find(|(own, _)| *own == kind));
+        let known =
+            kind.and_then(|kind| MessageType::NAMES.into_iter().find(|(own, _)| *own == kind));
         match (known.filter(|_| n > 0), words.next()) {
             (Some((_, etcd)), Some(rest)) => out += &format!("->{to} {etcd} {rest}"),
             _ => out += &format!("{}{part}", if n > 0 { "->" } else { "" }),
@@ -94,10 +96,10 @@ pub(super) fn in_words_of_etcd(output: &str) -> String {
 
 /// A message as etcd prints it. Empty fields are left out, except for the term and position.
 #[derive(Clone, Debug)]
-pub(super) struct Note {
+pub(super) struct EtcdMessage {
     pub(super) from: Target,
     pub(super) to: Target,
-    pub(super) kind: Kind,
+    pub(super) kind: MessageType,
     pub(super) term: Term,
     pub(super) log: LogId,
     /// Set if the message is a rejection.
@@ -107,12 +109,12 @@ pub(super) struct Note {
     /// These are already formatted.
     pub(super) entries: Vec<String>,
     pub(super) snapshot: Option<SnapshotMeta>,
-    pub(super) responses: Vec<Note>,
+    pub(super) responses: Vec<EtcdMessage>,
 }
 
-impl Note {
-    pub(super) fn new(from: Target, to: Target, kind: Kind, term: Term) -> Note {
-        Note {
+impl EtcdMessage {
+    pub(super) fn new(from: Target, to: Target, kind: MessageType, term: Term) -> EtcdMessage {
+        EtcdMessage {
             from,
             to,
             kind,
@@ -127,9 +129,9 @@ impl Note {
         }
     }
 
-    pub(super) fn of(message: &Message) -> Note {
+    pub(super) fn of(message: &Message) -> EtcdMessage {
         let (from, to) = (Target::Node(message.from), Target::Node(message.to));
-        let mut note = Note::new(from, to, kind_of(&message.body), message.term);
+        let mut note = EtcdMessage::new(from, to, kind_of(&message.body), message.term);
         match &message.body {
             Body::RequestVote { last, commit, .. } => {
                 note.log = *last;
@@ -213,8 +215,8 @@ impl Note {
     }
 }
 
-fn kind_of(body: &Body) -> Kind {
-    Kind(match body {
+fn kind_of(body: &Body) -> MessageType {
+    MessageType(match body {
         Body::RequestVote { pre: true, .. } => "PreVote",
         Body::RequestVoteReply { pre: true, .. } => "PreVoteReply",
         body => filter::name(body),
@@ -348,7 +350,7 @@ mod tests {
     }
 
     fn described(body: Body) -> String {
-        Note::of(&Message { from: id(10), to: id(11), term: 3, body }).describe("")
+        EtcdMessage::of(&Message { from: id(10), to: id(11), term: 3, body }).describe("")
     }
 
     fn entries(data: &[&'static str]) -> Entries {
@@ -398,13 +400,15 @@ mod tests {
     #[test]
     fn requests_to_storage_threads_nest_their_responses() {
         let node = Target::Node(id(1));
-        let mut request = Note::new(node, Target::AppendThread, Kind::STORAGE_APPEND, 2);
+        let mut request =
+            EtcdMessage::new(node, Target::AppendThread, MessageType::STORAGE_APPEND, 2);
         request.vote = NodeId::new(17);
         request.commit = 4;
         let mut snapshot = SnapshotMeta { last: LogId::new(2, 9), ..SnapshotMeta::default() };
         snapshot.conf_state = ConfState::of_voters([id(10), id(2)]);
         request.snapshot = Some(snapshot);
-        let mut response = Note::new(Target::AppendThread, node, Kind::STORAGE_APPEND_RESP, 2);
+        let mut response =
+            EtcdMessage::new(Target::AppendThread, node, MessageType::STORAGE_APPEND_RESP, 2);
         response.entries = vec!["a".to_owned(), "b".to_owned()];
         request.responses = vec![response];
         let expected = "  1->AppendThread StorageAppend Term:2 Log:0/0 Commit:4 Vote:17
@@ -480,14 +484,18 @@ mod tests {
 
     #[test]
     fn kinds_are_known_by_name() {
-        assert_eq!(Kind::named("MsgStorageApply"), Some(Kind::STORAGE_APPLY));
-        assert_eq!(Kind::named("msgapp"), None);
+        assert_eq!(MessageType::named("MsgStorageApply"), Some(MessageType::STORAGE_APPLY));
+        assert_eq!(MessageType::named("msgapp"), None);
         let line =
             "held: 1->2 AppendEntries Term:1 Entries:[1/2 EntryNormal \"->b AppendEntries\"]\n";
         let etcd = in_words_of_etcd(&line.repeat(2));
         assert_eq!(etcd, line.replace("2 AppendEntries", "2 MsgApp").repeat(2));
-        for kind in [Kind::STORAGE_APPEND, Kind::STORAGE_APPEND_RESP, Kind::STORAGE_APPLY_RESP] {
-            assert_eq!(Kind::named(kind.0), Some(kind));
+        for kind in [
+            MessageType::STORAGE_APPEND,
+            MessageType::STORAGE_APPEND_RESP,
+            MessageType::STORAGE_APPLY_RESP,
+        ] {
+            assert_eq!(MessageType::named(kind.0), Some(kind));
         }
     }
 }

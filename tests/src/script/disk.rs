@@ -16,21 +16,21 @@ use raft::{
 /// The state machine just concatenates all commands. As in etcd's tests, snapshots from other
 /// servers aren't added to the history, which may therefore be older than the log.
 #[derive(Clone)]
-pub(super) struct Disk {
+pub(super) struct ScriptStorage {
     pub(super) log: MemStorage,
     history: Arc<Mutex<Vec<Snapshot>>>,
     /// Reading entries fails at first ([`StorageError::Later`]).
     is_slow: Arc<AtomicBool>,
 }
 
-impl Disk {
+impl ScriptStorage {
     /// Starts with a snapshot (if it isn't empty).
-    pub(super) fn new(snapshot: &Snapshot) -> Result<Disk, StorageError> {
+    pub(super) fn new(snapshot: &Snapshot) -> Result<ScriptStorage, StorageError> {
         let log = MemStorage::default();
         if *snapshot != Snapshot::default() {
             log.apply_snapshot(snapshot.clone())?;
         }
-        Ok(Disk {
+        Ok(ScriptStorage {
             log,
             history: Arc::new(Mutex::new(vec![snapshot.clone()])),
             is_slow: Arc::default(),
@@ -81,7 +81,7 @@ impl Disk {
     }
 }
 
-impl Storage for Disk {
+impl Storage for ScriptStorage {
     fn initial_state(&self) -> Result<InitialState, StorageError> {
         let state = self.log.initial_state()?;
         Ok(InitialState { conf_state: self.last_applied().conf_state, ..state })

@@ -14,14 +14,14 @@
 
 use raft::{Config, Message, NodeId};
 
-use super::describe::{Kind, Note, Target};
-use super::node::{Cargo, Node, Template};
-use super::output::Output;
+use super::describe::{EtcdMessage, MessageType, Target};
+use super::node::{Cargo, ScriptNode, Template};
+use super::output::Transcript;
 use super::safety::Safety;
 use super::suite::Fatal;
 use super::{ElectionTimeout, Options};
 use crate::lab::words::describe_entry;
-use crate::lab::{Input, Recorder};
+use crate::lab::{Recorder, Trigger};
 
 #[derive(Debug)]
 pub(super) enum Stop {
@@ -39,7 +39,7 @@ impl From<Fatal> for Stop {
 
 pub(super) struct Flight {
     /// The message as printed.
-    pub(super) note: Note,
+    pub(super) note: EtcdMessage,
     /// The message as received.
     pub(super) cargo: Cargo,
     /// Its number in the recording.
@@ -48,10 +48,10 @@ pub(super) struct Flight {
 
 impl Flight {
     pub(super) fn of(message: Message) -> Flight {
-        Flight::new(Note::of(&message), Cargo::Message(message))
+        Flight::new(EtcdMessage::of(&message), Cargo::Message(message))
     }
 
-    pub(super) fn new(note: Note, cargo: Cargo) -> Flight {
+    pub(super) fn new(note: EtcdMessage, cargo: Cargo) -> Flight {
         Flight { note, cargo, recorded: None }
     }
 
@@ -73,14 +73,14 @@ impl Flight {
 
 /// Selects messages to deliver (by default, all of them).
 #[derive(Clone, Debug, Default)]
-pub(super) struct Filter {
+pub(super) struct DeliveryFilter {
     /// Only messages of this kind.
-    pub(super) kind: Option<Kind>,
+    pub(super) kind: Option<MessageType>,
     /// Only messages from these servers.
     pub(super) from: Option<Vec<NodeId>>,
 }
 
-impl Filter {
+impl DeliveryFilter {
     fn lets_through(&self, flight: &Flight) -> bool {
         let is_from =
             |ids: &Vec<NodeId>| ids.iter().any(|id| flight.note.from == Target::Node(*id));
@@ -97,7 +97,7 @@ pub(super) struct Recipient {
 
 /// A round of `stabilize` consists of these.
 #[derive(Clone, Copy)]
-enum Phase {
+enum StabilizePhase {
     Ready,
     Messages,
     AppendThread,
@@ -113,11 +113,11 @@ const ROUNDS_MAX: usize = 10_000;
 /// Everything that a script can see.
 pub(super) struct Env {
     /// The first server is number 1, so its index is 0.
-    nodes: Vec<Node>,
+    nodes: Vec<ScriptNode>,
     flights: Vec<Flight>,
     /// Messages held back until they are released.
     held: Vec<Flight>,
-    pub(super) out: Output,
+    pub(super) out: Transcript,
     safety: Safety,
     election_timeout: ElectionTimeout,
     pub(super) recorder: Option<Recorder>,
@@ -131,7 +131,7 @@ impl Env {
             nodes: Vec::new(),
             flights: Vec::new(),
             held: Vec::new(),
-            out: Output::default(),
+            out: Transcript::default(),
             safety: Safety::default(),
             election_timeout: options.election_timeout,
             recorder,
@@ -149,7 +149,7 @@ impl Env {
             let id = NodeId::new(number).ok_or_else(|| Fatal::new("there is no node 0"))?;
             let mut config = Config { id, seed: number, ..template.config.clone() };
             config.election_ticks_range = self.election_timeout.range(config.election_ticks);
-            self.nodes.push(Node::new(config, template)?);
+            self.nodes.push(ScriptNode::new(config, template)?);
             self.observe(id)?;
         }
         if let Some(recorder) = &self.recorder {
@@ -165,30 +165,30 @@ impl Env {
         let own = Target::Node(id);
         self.flights.retain(|flight| !(flight.note.to == own && flight.is_local()));
         self.safety.restarted(id);
-        self.record(id, Input::Restart);
+        self.record(id, Trigger::Restart);
         Ok(self.observe(id)?)
     }
 
     pub(super) fn ids(&self) -> Vec<NodeId> {
-        self.nodes.iter().map(Node::id).collect()
+        self.nodes.iter().map(ScriptNode::id).collect()
     }
 
-    pub(super) fn node(&self, id: NodeId) -> Result<&Node, Fatal> {
+    pub(super) fn node(&self, id: NodeId) -> Result<&ScriptNode, Fatal> {
         position(id).and_then(|at| self.nodes.get(at)).ok_or_else(|| no_node(id))
     }
 
-    pub(super) fn node_mut(&mut self, id: NodeId) -> Result<&mut Node, Fatal> {
+    pub(super) fn node_mut(&mut self, id: NodeId) -> Result<&mut ScriptNode, Fatal> {
         position(id).and_then(|at| self.nodes.get_mut(at)).ok_or_else(|| no_node(id))
     }
 
     pub(super) fn send(&mut self, message: Message) {
         let from = message.from;
         self.flights.push(Flight::of(message));
-        self.record(from, Input::Command);
+        self.record(from, Trigger::Command);
     }
 
     /// Adds an event to the recording, if there is one.
-    pub(super) fn record(&mut self, id: NodeId, input: Input) {
+    pub(super) fn record(&mut self, id: NodeId, input: Trigger) {
         let Some(recorder) = &self.recorder else { return };
         let Some(node) = position(id).and_then(|at| self.nodes.get(at)) else { return };
         for flight in self.flights.iter_mut().filter(|flight| flight.recorded.is_none()) {
@@ -210,7 +210,7 @@ impl Env {
         let at = position(id).filter(|at| *at < self.nodes.len()).ok_or_else(|| no_node(id))?;
         let node = &mut self.nodes[at];
         node.process_ready(&mut self.out, &mut self.flights, &mut self.safety)?;
-        self.record(id, Input::Ready);
+        self.record(id, Trigger::Ready);
         Ok(self.observe(id)?)
     }
 
@@ -218,7 +218,7 @@ impl Env {
     pub(super) fn process_append_thread(&mut self, id: NodeId) -> Result<(), Stop> {
         let at = position(id).filter(|at| *at < self.nodes.len()).ok_or_else(|| no_node(id))?;
         self.nodes[at].process_append(&mut self.out, &mut self.flights)?;
-        self.record(id, Input::Ready);
+        self.record(id, Trigger::Ready);
         Ok(self.observe(id)?)
     }
 
@@ -226,14 +226,14 @@ impl Env {
     pub(super) fn process_apply_thread(&mut self, id: NodeId) -> Result<(), Stop> {
         let at = position(id).filter(|at| *at < self.nodes.len()).ok_or_else(|| no_node(id))?;
         self.nodes[at].process_apply(&mut self.out, &mut self.flights)?;
-        self.record(id, Input::Ready);
+        self.record(id, Trigger::Ready);
         Ok(self.observe(id)?)
     }
 
     /// Delivers or drops messages, and returns their number.
     pub(super) fn deliver(
         &mut self,
-        filter: &Filter,
+        filter: &DeliveryFilter,
         recipients: &[Recipient],
     ) -> Result<usize, Fatal> {
         let mut count = 0;
@@ -254,7 +254,10 @@ impl Env {
                     continue;
                 }
                 let refused = self.node_mut(recipient.id)?.receive(flight.cargo);
-                self.record(recipient.id, flight.recorded.map_or(Input::Storage, Input::Message));
+                self.record(
+                    recipient.id,
+                    flight.recorded.map_or(Trigger::Storage, Trigger::Message),
+                );
                 if let Err(error) = refused {
                     self.out.line(&error);
                 }
@@ -272,7 +275,7 @@ impl Env {
     }
 
     /// Holds messages back until [`Env::release`], and returns their number.
-    pub(super) fn hold(&mut self, filter: &Filter, ids: &[NodeId]) -> usize {
+    pub(super) fn hold(&mut self, filter: &DeliveryFilter, ids: &[NodeId]) -> usize {
         let taken = self.take_out(|flight| is_between(flight, ids) && filter.lets_through(flight));
         taken
             .iter()
@@ -283,7 +286,7 @@ impl Env {
     }
 
     /// Keeps a copy of each message until [`Env::release`], and returns their number.
-    pub(super) fn copy(&mut self, filter: &Filter, ids: &[NodeId]) -> usize {
+    pub(super) fn copy(&mut self, filter: &DeliveryFilter, ids: &[NodeId]) -> usize {
         let meant = |flight: &&Flight| is_between(flight, ids) && filter.lets_through(flight);
         let mut copies: Vec<Flight> =
             self.flights.iter().filter(meant).filter_map(Flight::copy).collect();
@@ -311,7 +314,12 @@ impl Env {
         }
         for _ in 0..ROUNDS_MAX {
             let mut idle = true;
-            for phase in [Phase::Ready, Phase::Messages, Phase::AppendThread, Phase::ApplyThread] {
+            for phase in [
+                StabilizePhase::Ready,
+                StabilizePhase::Messages,
+                StabilizePhase::AppendThread,
+                StabilizePhase::ApplyThread,
+            ] {
                 for id in ids {
                     idle &= !self.run_phase(phase, *id)?;
                 }
@@ -324,17 +332,17 @@ impl Env {
     }
 
     /// Runs a phase for one server, and returns whether there was anything to do.
-    fn run_phase(&mut self, phase: Phase, id: NodeId) -> Result<bool, Stop> {
+    fn run_phase(&mut self, phase: StabilizePhase, id: NodeId) -> Result<bool, Stop> {
         let node = self.node(id)?;
         let (todo, what) = match phase {
-            Phase::Ready => (usize::from(node.has_ready()), "handling Ready"),
-            Phase::Messages => {
+            StabilizePhase::Ready => (usize::from(node.has_ready()), "handling Ready"),
+            StabilizePhase::Messages => {
                 let to = Target::Node(id);
                 let any = self.flights.iter().any(|flight| flight.note.to == to);
                 (usize::from(any), "receiving messages")
             }
-            Phase::AppendThread => (node.append_work(), "processing append thread"),
-            Phase::ApplyThread => (node.apply_work(), "processing apply thread"),
+            StabilizePhase::AppendThread => (node.append_work(), "processing append thread"),
+            StabilizePhase::ApplyThread => (node.apply_work(), "processing apply thread"),
         };
         if todo == 0 {
             return Ok(false);
@@ -342,13 +350,13 @@ impl Env {
         self.out.line(&format!("> {id} {what}"));
         for _ in 0..todo {
             self.indented(|env| match phase {
-                Phase::Ready => env.process_ready(id),
-                Phase::Messages => {
-                    env.deliver(&Filter::default(), &[Recipient { id, dropped: false }])?;
+                StabilizePhase::Ready => env.process_ready(id),
+                StabilizePhase::Messages => {
+                    env.deliver(&DeliveryFilter::default(), &[Recipient { id, dropped: false }])?;
                     Ok(())
                 }
-                Phase::AppendThread => env.process_append_thread(id),
-                Phase::ApplyThread => env.process_apply_thread(id),
+                StabilizePhase::AppendThread => env.process_append_thread(id),
+                StabilizePhase::ApplyThread => env.process_apply_thread(id),
             })?;
         }
         Ok(true)

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use super::Options;
 use super::grammar::SEPARATOR;
-use super::run::{Failure, Outcome, run_text};
+use super::run::{ScriptFailure, ScriptOutcome, run_text};
 
 /// Returns the path of a script. A name as in `tests/scripts` is
 /// enough, e.g. `election/split_vote`.
@@ -21,19 +21,19 @@ pub fn by_name(name: &Path) -> PathBuf {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FileReport {
     pub path: PathBuf,
-    pub verdict: Verdict,
+    pub verdict: FileVerdict,
 }
 
 /// Whether a file's expected output is correct.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum FileVerdict {
     Passed,
     /// Outputs were different, and the file was updated.
     Rewritten,
     /// Something is wrong.
     Failed {
         /// The first failure.
-        first: Failure,
+        first: ScriptFailure,
         others: usize,
     },
 }
@@ -42,7 +42,7 @@ impl FileReport {
     /// Returns whether the output matches, if necessary after updating the file.
     #[must_use]
     pub fn passed(&self) -> bool {
-        !matches!(self.verdict, Verdict::Failed { .. })
+        !matches!(self.verdict, FileVerdict::Failed { .. })
     }
 }
 
@@ -50,9 +50,9 @@ impl fmt::Display for FileReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let path = self.path.display();
         let (first, others) = match &self.verdict {
-            Verdict::Passed => return write!(f, "PASS {path}"),
-            Verdict::Rewritten => return write!(f, "PASS {path}: rewritten"),
-            Verdict::Failed { first, others } => (first, *others),
+            FileVerdict::Passed => return write!(f, "PASS {path}"),
+            FileVerdict::Rewritten => return write!(f, "PASS {path}: rewritten"),
+            FileVerdict::Failed { first, others } => (first, *others),
         };
         write!(f, "FAIL {path}:{}: {}", first.line, first.what)?;
         if others > 0 {
@@ -104,27 +104,27 @@ pub fn run_file(path: &Path, options: &Options) -> io::Result<FileReport> {
     };
     let verdict = match outcome {
         // After updating the file, an invalid command is still an error.
-        Outcome { rewritten: Some(text), .. } if options.rewrite => {
+        ScriptOutcome { rewritten: Some(text), .. } if options.rewrite => {
             fs::write(path, &text)?;
-            verdict(run_text(&text, options), Verdict::Rewritten)
+            verdict(run_text(&text, options), FileVerdict::Rewritten)
         }
-        outcome => verdict(outcome, Verdict::Passed),
+        outcome => verdict(outcome, FileVerdict::Passed),
     };
     Ok(FileReport { path: path.to_owned(), verdict })
 }
 
-fn verdict(outcome: Outcome, passed: Verdict) -> Verdict {
+fn verdict(outcome: ScriptOutcome, passed: FileVerdict) -> FileVerdict {
     match outcome.first {
         None => passed,
-        Some(first) => Verdict::Failed { first, others: outcome.others },
+        Some(first) => FileVerdict::Failed { first, others: outcome.others },
     }
 }
 
-fn not_utf8(error: &std::string::FromUtf8Error) -> Outcome {
+fn not_utf8(error: &std::string::FromUtf8Error) -> ScriptOutcome {
     let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
     let line = 1 + valid.iter().filter(|byte| **byte == b'\n').count();
-    let failure = Failure { line, what: "the file is not UTF-8".to_owned(), diff: None };
-    Outcome { first: Some(failure), ..Outcome::default() }
+    let failure = ScriptFailure { line, what: "the file is not UTF-8".to_owned(), diff: None };
+    ScriptOutcome { first: Some(failure), ..ScriptOutcome::default() }
 }
 
 #[cfg(test)]
@@ -186,9 +186,9 @@ mod tests {
         let path = dir.path().join("x");
         fs::write(&path, "# c\nvote\n----\nVoteLost\n").unwrap();
         let rewrite = Options { rewrite: true, ..Options::default() };
-        assert_eq!(run_file(&path, &rewrite).unwrap().verdict, Verdict::Rewritten);
+        assert_eq!(run_file(&path, &rewrite).unwrap().verdict, FileVerdict::Rewritten);
         assert_eq!(fs::read_to_string(&path).unwrap(), "# c\nvote\n----\nVoteWon\n");
-        assert_eq!(run_file(&path, &rewrite).unwrap().verdict, Verdict::Passed);
+        assert_eq!(run_file(&path, &rewrite).unwrap().verdict, FileVerdict::Passed);
         fs::write(&path, "vote\n----\n\nvote cfg=(x)\n----\n").unwrap();
         assert!(!run_file(&path, &rewrite).unwrap().passed());
     }

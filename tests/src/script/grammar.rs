@@ -68,7 +68,7 @@ impl std::error::Error for Malformed {}
 impl Script {
     pub(crate) fn parse(text: &str) -> Result<Script, Malformed> {
         let lines: Vec<String> = text.lines().map(str::to_owned).collect();
-        let mut reader = Reader { lines: &lines, at: 0, subtests: Vec::new() };
+        let mut reader = ScriptParser { lines: &lines, at: 0, subtests: Vec::new() };
         let mut directives = Vec::new();
         while let Some(directive) = reader.directive()? {
             directives.push(directive);
@@ -127,7 +127,7 @@ fn write_output(text: &mut String, output: &str) {
 }
 
 /// The state of the parser.
-struct Reader<'a> {
+struct ScriptParser<'a> {
     lines: &'a [String],
     /// The next line.
     at: usize,
@@ -135,7 +135,7 @@ struct Reader<'a> {
     subtests: Vec<(usize, String)>,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> ScriptParser<'a> {
     fn next(&mut self) -> Option<&'a str> {
         let line = self.lines.get(self.at)?;
         self.at += 1;

@@ -15,8 +15,8 @@
 use raft::NodeId;
 
 use super::args::node;
-use super::describe::Kind;
-use super::env::{Env, Filter, Recipient, Stop};
+use super::describe::MessageType;
+use super::env::{DeliveryFilter, Env, Recipient, Stop};
 use super::grammar::Directive;
 use super::suite::Fatal;
 
@@ -58,14 +58,14 @@ fn say_if_none(env: &mut Env, count: usize) {
     }
 }
 
-fn filter(directive: &Directive) -> Result<Filter, Stop> {
-    let mut filter = Filter::default();
+fn filter(directive: &Directive) -> Result<DeliveryFilter, Stop> {
+    let mut filter = DeliveryFilter::default();
     for arg in &directive.args {
         for value in &arg.values {
             match arg.key.as_str() {
                 "type" => {
                     let unknown = || Fatal::new(format!("unknown message type {value}"));
-                    filter.kind = Some(Kind::named(value).ok_or_else(unknown)?);
+                    filter.kind = Some(MessageType::named(value).ok_or_else(unknown)?);
                 }
                 "from" => {
                     let id: NodeId = node(value)?;

@@ -13,14 +13,14 @@ use raft::{
     RawNode, ReadMode, Ready, Report, Snapshot, Storage, StorageError, Write, Written,
 };
 
-use super::describe::Note;
-use super::disk::Disk;
+use super::describe::EtcdMessage;
+use super::disk::ScriptStorage;
 use super::env::{Flight, Stop};
-use super::output::Output;
+use super::output::Transcript;
 use super::ready::{Shown, append_note, apply_note};
 use super::safety::{Observed, Safety, promised};
 use super::suite::Fatal;
-use crate::lab::view::{LogView, ServerView, TickClock};
+use crate::lab::view::{ServerView, TermsView, TickClock};
 
 /// The settings shared by all nodes of an `add-nodes`.
 #[derive(Clone)]
@@ -70,32 +70,32 @@ pub(super) enum Cargo {
 }
 
 /// Pending work of a storage thread, and the request as printed.
-struct Work<T> {
-    note: Note,
+struct StorageWork<T> {
+    note: EtcdMessage,
     item: T,
 }
 
-pub(super) struct Node {
+pub(super) struct ScriptNode {
     pub(super) raw: RawNode,
     pub(super) config: Config,
-    disk: Disk,
+    disk: ScriptStorage,
     is_async: bool,
     /// The last hard state that was returned, to notice changes.
     handed: HardState,
-    append_work: VecDeque<Work<Write>>,
-    apply_work: VecDeque<Work<Apply>>,
+    append_work: VecDeque<StorageWork<Write>>,
+    apply_work: VecDeque<StorageWork<Apply>>,
     ticks: u64,
 }
 
-impl Node {
-    pub(super) fn new(config: Config, template: &Template) -> Result<Node, Stop> {
+impl ScriptNode {
+    pub(super) fn new(config: Config, template: &Template) -> Result<ScriptNode, Stop> {
         let config = Config { apply_unpersisted: !template.is_async, ..config };
         if let Some(words) = refusal(&config) {
             return Err(Stop::Error(words.to_owned()));
         }
-        let disk = Disk::new(&template.snapshot).map_err(error)?;
+        let disk = ScriptStorage::new(&template.snapshot).map_err(error)?;
         let raw = RawNode::new(config.clone(), Box::new(disk.clone())).map_err(error)?;
-        Ok(Node {
+        Ok(ScriptNode {
             handed: raw.hard_state(),
             raw,
             config,
@@ -174,7 +174,7 @@ impl Node {
         let stored = self.log().unwrap_or_default();
         let term_at =
             |index| stored.iter().find(|entry| entry.id.index == index).map(|e| e.id.term);
-        let disk = LogView::new(self.disk.log.compacted(), self.last(), term_at);
+        let disk = TermsView::new(self.disk.log.compacted(), self.last(), term_at);
         let clock = TickClock { next: self.ticks + 1, period: 1 };
         ServerView::new(&self.raw, self.disk.log.hard_state(), disk, clock)
     }
@@ -243,7 +243,7 @@ impl Node {
     /// Prints a `Ready`, and either processes it immediately or passes it to the storage threads.
     pub(super) fn process_ready(
         &mut self,
-        out: &mut Output,
+        out: &mut Transcript,
         flights: &mut Vec<Flight>,
         safety: &mut Safety,
     ) -> Result<(), Stop> {
@@ -269,9 +269,9 @@ impl Node {
         }
         flights.extend(ready.messages.into_iter().map(Flight::of));
         let append = append.zip(ready.write);
-        self.append_work.extend(append.map(|(note, item)| Work { note, item }));
+        self.append_work.extend(append.map(|(note, item)| StorageWork { note, item }));
         let apply = apply.zip(ready.apply);
-        self.apply_work.extend(apply.map(|(note, item)| Work { note, item }));
+        self.apply_work.extend(apply.map(|(note, item)| StorageWork { note, item }));
         Ok(())
     }
 
@@ -342,10 +342,10 @@ impl Node {
     /// Completes the next request of the append thread.
     pub(super) fn process_append(
         &mut self,
-        out: &mut Output,
+        out: &mut Transcript,
         flights: &mut Vec<Flight>,
     ) -> Result<(), Stop> {
-        let Some(Work { mut note, item: write }) = self.append_work.pop_front() else {
+        let Some(StorageWork { mut note, item: write }) = self.append_work.pop_front() else {
             out.push("no append work to perform");
             return Ok(());
         };
@@ -367,10 +367,10 @@ impl Node {
     /// Completes the next request of the apply thread.
     pub(super) fn process_apply(
         &mut self,
-        out: &mut Output,
+        out: &mut Transcript,
         flights: &mut Vec<Flight>,
     ) -> Result<(), Stop> {
-        let Some(Work { mut note, item: apply }) = self.apply_work.pop_front() else {
+        let Some(StorageWork { mut note, item: apply }) = self.apply_work.pop_front() else {
             out.push("no apply work to perform");
             return Ok(());
         };
@@ -399,12 +399,12 @@ fn error(error: impl ToString) -> Stop {
     Stop::Error(error.to_string())
 }
 
-fn print_request(out: &mut Output, note: &Note) {
+fn print_request(out: &mut Transcript, note: &EtcdMessage) {
     out.line("Processing:");
     out.line(&note.describe(""));
 }
 
-fn print_responses(out: &mut Output, responses: &[Note]) {
+fn print_responses(out: &mut Transcript, responses: &[EtcdMessage]) {
     out.line("Responses:");
     for response in responses {
         out.line(&response.describe(""));

@@ -4,12 +4,12 @@
 const LEVELS: [&str; 6] = ["DEBUG", "INFO", "WARN", "ERROR", "FATAL", "NONE"];
 
 #[derive(Debug, Default)]
-pub(super) struct Output {
+pub(super) struct Transcript {
     text: String,
     level: usize,
 }
 
-impl Output {
+impl Transcript {
     pub(super) fn line(&mut self, line: &str) {
         self.push(line);
         self.push("\n");
@@ -40,7 +40,7 @@ impl Output {
         self.level == LEVELS.len() - 1
     }
 
-    /// For [`Output::restore_level`].
+    /// For [`Transcript::restore_level`].
     pub(super) fn level(&self) -> usize {
         self.level
     }
@@ -63,7 +63,7 @@ mod tests {
 
     #[test]
     fn indented_text_ends_in_a_newline() {
-        let mut out = Output::default();
+        let mut out = Transcript::default();
         out.line("> 1");
         let before = out.take();
         out.push("a\n  b");
@@ -73,7 +73,7 @@ mod tests {
 
     #[test]
     fn only_the_last_level_is_quiet() {
-        let mut out = Output::default();
+        let mut out = Transcript::default();
         assert!(out.set_level("Fatal") && !out.is_quiet());
         assert!(!out.set_level("foo") && !out.is_quiet());
         assert!(out.set_level("none") && out.is_quiet());

@@ -17,7 +17,7 @@ pub struct Play {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Answer {
+pub struct PlayReply {
     pub output: String,
     /// The difference from the expected output, if any.
     pub diff: Option<String>,
@@ -38,7 +38,7 @@ impl Play {
 
     /// Executes the next command of the existing script, if there is one. Fails if it's invalid, or
     /// violates the safety of Raft.
-    pub fn step(&mut self) -> Option<Result<Answer, String>> {
+    pub fn step(&mut self) -> Option<Result<PlayReply, String>> {
         let block = self.rest.pop()?;
         Some(self.add(&block))
     }
@@ -46,7 +46,7 @@ impl Play {
     /// Like [`Play::step`], but executes a new command. Its input starts on the second line.
     pub fn run(&mut self, command: &str) -> Result<String, String> {
         let before = self.text.len();
-        let Answer { output, .. } = self.add(&format!("{command}\n{SEPARATOR}\n"))?;
+        let PlayReply { output, .. } = self.add(&format!("{command}\n{SEPARATOR}\n"))?;
         if output == "unknown command\n" {
             self.text.truncate(before);
             return Err("unknown command".to_owned());
@@ -58,7 +58,7 @@ impl Play {
         self.text = format!("{}{line}\n", self.text_and_gap());
     }
 
-    fn add(&mut self, block: &str) -> Result<Answer, String> {
+    fn add(&mut self, block: &str) -> Result<PlayReply, String> {
         let text = self.text_and_gap() + block;
         let outcome = run_text(&text, &Options::default());
         let diff = match outcome.first {
@@ -68,7 +68,7 @@ impl Play {
         };
         self.text = outcome.rewritten.unwrap_or(text);
         let last = Script::parse(&self.text).map_err(|e| e.to_string())?.directives.pop();
-        Ok(Answer { output: last.map_or_else(String::new, |last| last.expected), diff })
+        Ok(PlayReply { output: last.map_or_else(String::new, |last| last.expected), diff })
     }
 
     /// The text so far, followed by a blank line if it ends with an output.

@@ -8,13 +8,14 @@
 use raft::{Apply, HardState, Inspect, NodeId, ReadState, Ready, Write};
 
 use super::describe::{
-    Kind, Note, Target, describe_entry, describe_hard_state, describe_snapshot, describe_soft_state,
+    EtcdMessage, MessageType, Target, describe_entry, describe_hard_state, describe_snapshot,
+    describe_soft_state,
 };
 
 /// A write as etcd's request to the append thread.
-pub(super) fn append_note(id: NodeId, write: &Write) -> Note {
+pub(super) fn append_note(id: NodeId, write: &Write) -> EtcdMessage {
     let id = Target::Node(id);
-    let mut note = Note::new(id, Target::AppendThread, Kind::STORAGE_APPEND, 0);
+    let mut note = EtcdMessage::new(id, Target::AppendThread, MessageType::STORAGE_APPEND, 0);
     if let Some(state) = write.hard_state() {
         (note.term, note.vote, note.commit) = (state.term, state.vote, state.commit);
     }
@@ -22,10 +23,10 @@ pub(super) fn append_note(id: NodeId, write: &Write) -> Note {
     note.snapshot = write.snapshot().map(|snapshot| snapshot.meta.clone());
     write.inspect(|report| {
         note.responses.push(match report {
-            Inspect::Promise(message) => Note::of(message),
+            Inspect::Promise(message) => EtcdMessage::of(message),
             Inspect::Stable(stable) => {
-                let kind = Kind::STORAGE_APPEND_RESP;
-                let mut response = Note::new(Target::AppendThread, id, kind, stable.term);
+                let kind = MessageType::STORAGE_APPEND_RESP;
+                let mut response = EtcdMessage::new(Target::AppendThread, id, kind, stable.term);
                 response.log = stable.last.unwrap_or_default();
                 response.snapshot = stable.snapshot.as_deref().cloned();
                 response
@@ -36,11 +37,12 @@ pub(super) fn append_note(id: NodeId, write: &Write) -> Note {
 }
 
 /// An apply as etcd's request to the apply thread.
-pub(super) fn apply_note(id: NodeId, apply: &Apply) -> Note {
+pub(super) fn apply_note(id: NodeId, apply: &Apply) -> EtcdMessage {
     let id = Target::Node(id);
-    let mut note = Note::new(id, Target::ApplyThread, Kind::STORAGE_APPLY, 0);
+    let mut note = EtcdMessage::new(id, Target::ApplyThread, MessageType::STORAGE_APPLY, 0);
     note.entries = apply.entries().iter().map(describe_entry).collect();
-    let mut response = Note::new(Target::ApplyThread, id, Kind::STORAGE_APPLY_RESP, 0);
+    let mut response =
+        EtcdMessage::new(Target::ApplyThread, id, MessageType::STORAGE_APPLY_RESP, 0);
     response.entries.clone_from(&note.entries);
     note.responses.push(response);
     note
@@ -52,8 +54,8 @@ pub(super) struct Shown<'a> {
     pub(super) is_async: bool,
     /// The previous hard state.
     pub(super) before: HardState,
-    pub(super) append: Option<&'a Note>,
-    pub(super) apply: Option<&'a Note>,
+    pub(super) append: Option<&'a EtcdMessage>,
+    pub(super) apply: Option<&'a EtcdMessage>,
 }
 
 impl Shown<'_> {
@@ -84,9 +86,9 @@ impl Shown<'_> {
     }
 
     fn messages(&self, ready: &Ready) -> Vec<String> {
-        let describe = |note: &Note| note.describe("");
+        let describe = |note: &EtcdMessage| note.describe("");
         let mut messages: Vec<String> =
-            ready.messages.iter().map(|message| describe(&Note::of(message))).collect();
+            ready.messages.iter().map(|message| describe(&EtcdMessage::of(message))).collect();
         if self.is_async {
             messages.extend(self.append.map(describe));
             messages.extend(self.apply.map(describe));

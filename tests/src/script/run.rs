@@ -18,10 +18,10 @@ use super::suite::{Fatal, Suite};
 use crate::lab::Recorder;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Outcome {
+pub struct ScriptOutcome {
     /// The number of commands, or 0 if the script is invalid.
     pub directives: usize,
-    pub first: Option<Failure>,
+    pub first: Option<ScriptFailure>,
     /// The number of further failures.
     pub others: usize,
     /// The script with its actual output, if that's different.
@@ -29,7 +29,7 @@ pub struct Outcome {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failure {
+pub struct ScriptFailure {
     /// Starting at 1.
     pub line: usize,
     pub what: String,
@@ -37,13 +37,13 @@ pub struct Failure {
     pub diff: Option<String>,
 }
 
-impl Outcome {
+impl ScriptOutcome {
     #[must_use]
     pub fn passed(&self) -> bool {
         self.first.is_none()
     }
 
-    fn fail(&mut self, failure: Failure) {
+    fn fail(&mut self, failure: ScriptFailure) {
         if self.first.is_none() {
             self.first = Some(failure);
         } else {
@@ -63,21 +63,22 @@ pub fn without_outputs(text: &str) -> String {
 
 /// Runs a script with a new set of servers.
 #[must_use]
-pub fn run_text(text: &str, options: &Options) -> Outcome {
+pub fn run_text(text: &str, options: &Options) -> ScriptOutcome {
     run_recorded(text, options, None)
 }
 
 /// The same, and reports all events to `recorder`.
 #[must_use]
-pub fn run_recorded(text: &str, options: &Options, recorder: Option<Recorder>) -> Outcome {
+pub fn run_recorded(text: &str, options: &Options, recorder: Option<Recorder>) -> ScriptOutcome {
     let script = match Script::parse(text) {
         Ok(script) => script,
         Err(e) => {
-            let failure = Failure { line: e.line, what: e.reason, diff: None };
-            return Outcome { first: Some(failure), ..Outcome::default() };
+            let failure = ScriptFailure { line: e.line, what: e.reason, diff: None };
+            return ScriptOutcome { first: Some(failure), ..ScriptOutcome::default() };
         }
     };
-    let mut outcome = Outcome { directives: script.directives.len(), ..Outcome::default() };
+    let mut outcome =
+        ScriptOutcome { directives: script.directives.len(), ..ScriptOutcome::default() };
     let mut suite = Suite::of(&script, options, recorder.clone());
     let mut outputs = Vec::new();
     let is_from_etcd = text.contains("Msg");
@@ -98,7 +99,7 @@ pub fn run_recorded(text: &str, options: &Options, recorder: Option<Recorder>) -
                     recorder.violated(&fatal.to_string());
                 }
                 let (line, what) = (directive.line, format!("{}: {fatal}", directive.command));
-                outcome.fail(Failure { line, what, diff: None });
+                outcome.fail(ScriptFailure { line, what, diff: None });
                 break;
             }
         }
@@ -124,13 +125,13 @@ fn describe_panic(panic: &(dyn Any + Send)) -> String {
     format!("panicked: {}", text.unwrap_or("no message"))
 }
 
-fn compare(directive: &Directive, actual: &str) -> Option<Failure> {
+fn compare(directive: &Directive, actual: &str) -> Option<ScriptFailure> {
     let mut actual = actual.to_owned();
     if !actual.is_empty() && !actual.ends_with('\n') {
         actual.push('\n');
     }
     let (expected, actual) = (without_logs(&directive.expected), without_logs(&actual));
-    (expected != actual).then(|| Failure {
+    (expected != actual).then(|| ScriptFailure {
         line: directive.line,
         what: format!("{} answers something else", directive.command),
         diff: Some(diff(&expected, &actual)),
@@ -152,7 +153,7 @@ fn without_logs(output: &str) -> String {
 mod tests {
     use super::*;
 
-    fn run(text: &str) -> Outcome {
+    fn run(text: &str) -> ScriptOutcome {
         run_text(text, &Options::default())
     }
 

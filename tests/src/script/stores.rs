@@ -17,7 +17,7 @@
 
 use std::sync::Arc;
 
-use kv::{Answer, Callback, Op, OpResult, Request};
+use kv::{Answer, KvCallback, Op, OpResult, Request};
 use parking_lot::Mutex;
 use raft::NodeId;
 use raftstore::disk::sim::Crash;
@@ -42,9 +42,9 @@ const PATIENCE: Time = ms(10_000);
 /// Simulated events per run.
 const EVENTS_MAX: u64 = 200_000;
 
-type Command = fn(&mut StoreScript, &mut SimCluster, &Directive) -> Result<(), Fatal>;
+type StoreCommand = fn(&mut StoreScript, &mut SimCluster, &Directive) -> Result<(), Fatal>;
 
-const COMMANDS: [(&str, Command); 18] = [
+const COMMANDS: [(&str, StoreCommand); 18] = [
     ("campaign", |_, cluster, directive| {
         cluster.campaign(store(cluster, directive)?);
         Ok(())
@@ -245,7 +245,7 @@ fn ask(
         recorder.client(node, &format!("A client asks n{}: {asked}", store.0), false);
     }
     let told = Arc::clone(&stores.told);
-    let callback = Callback::new(move |answer| {
+    let callback = KvCallback::new(move |answer| {
         told.lock().push((store, format!("{asked}: {}", describe(answer))));
     });
     cluster.submit(store, RegionId::FIRST, Request::from(op), callback);

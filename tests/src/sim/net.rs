@@ -56,7 +56,7 @@ pub struct NetCounters {
     pub broken: u64,
 }
 
-pub struct Net {
+pub struct SimNet {
     options: NetOptions,
     rng: fastrand::Rng,
     filters: Vec<Arc<dyn MessageFilter>>,
@@ -69,9 +69,9 @@ pub struct Net {
     counters: NetCounters,
 }
 
-impl Net {
-    pub(super) fn new(options: NetOptions, seed: u64) -> Net {
-        Net {
+impl SimNet {
+    pub(super) fn new(options: NetOptions, seed: u64) -> SimNet {
+        SimNet {
             options,
             rng: fastrand::Rng::with_seed(seed),
             filters: Vec::new(),
@@ -230,7 +230,7 @@ mod tests {
     }
 
     fn arrivals(options: &NetOptions, seed: u64) -> Vec<Vec<Time>> {
-        let mut net = Net::new(options.clone(), seed);
+        let mut net = SimNet::new(options.clone(), seed);
         (0..500).map(|now| net.send(now, A, B, &message())).collect()
     }
 
@@ -262,7 +262,7 @@ mod tests {
 
     #[test]
     fn cuts_work_in_one_direction_and_filters_apply() {
-        let mut net = Net::new(NetOptions::default(), 1);
+        let mut net = SimNet::new(NetOptions::default(), 1);
         net.cut(A, B);
         assert!(net.send(0, A, B, &message()).is_empty());
         assert_eq!(net.send(0, B, A, &message()).len(), 1);

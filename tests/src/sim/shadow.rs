@@ -12,7 +12,7 @@ use raft::{AppendReply, Body, HardState, Index, LogId, Message, Term};
 use raftstore::RegionId;
 use raftstore::wal::{GroupLog, GroupRecord, Lsn};
 
-use crate::lab::view::LogView;
+use crate::lab::view::TermsView;
 
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(super) struct ShadowGroup {
@@ -31,10 +31,10 @@ impl ShadowGroup {
         self.compacted
     }
 
-    pub(super) fn view(&self) -> (HardState, LogView) {
+    pub(super) fn view(&self) -> (HardState, TermsView) {
         let first = self.compacted.index + 1;
         let term_at = |index| self.terms.get(usize::try_from(index - first).ok()?).copied();
-        (self.hard_state, LogView::new(self.compacted, self.last(), term_at))
+        (self.hard_state, TermsView::new(self.compacted, self.last(), term_at))
     }
 
     /// The index up to which the group is known to be committed.

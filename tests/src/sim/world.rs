@@ -20,9 +20,9 @@ use raftstore::storage::LogRead;
 use raftstore::store::RegionStatus;
 use raftstore::{Epoch, RegionId, StoreId};
 
-use crate::lab::Input;
+use crate::lab::Trigger;
 use crate::sim::host::{Host, Process};
-use crate::sim::net::Net;
+use crate::sim::net::SimNet;
 use crate::sim::oracle::Oracles;
 use crate::sim::trace::Digest;
 use crate::sim::trace::{Happening, Trace};
@@ -81,7 +81,7 @@ pub struct SimWorld<S: Subject> {
     scheduled: BinaryHeap<Reverse<Scheduled>>,
     next_number: u64,
     hosts: Vec<Host<S::Machine>>,
-    net: Net,
+    net: SimNet,
     rng: fastrand::Rng,
     trace: Trace,
     oracles: Oracles,
@@ -109,7 +109,7 @@ impl<S: Subject> SimWorld<S> {
         }
         let options_trace = options.trace_events;
         let mut world = SimWorld {
-            net: Net::new(options.net.clone(), rng.u64(..)),
+            net: SimNet::new(options.net.clone(), rng.u64(..)),
             options,
             subject,
             now: 0,
@@ -160,7 +160,7 @@ impl<S: Subject> SimWorld<S> {
         judged.map_err(|what| SimFailure { at: self.now, store: None, what })
     }
 
-    pub fn net(&self) -> &Net {
+    pub fn net(&self) -> &SimNet {
         &self.net
     }
 
@@ -306,7 +306,7 @@ impl<S: Subject> SimWorld<S> {
         let first_tick = self.now + self.rng.u64(1..=host.tick);
         host.next_tick = first_tick;
         self.trace.note(self.now, Some(id), started);
-        self.record(id, Input::Restart);
+        self.record(id, Trigger::Restart);
         self.schedule(first_tick, id, DueEvent::Tick);
         self.introduce()?;
         self.after(id)?;

@@ -250,13 +250,13 @@ fn s4_s7_s12_a_power_failure_at_any_operation_leaves_old_or_new() {
 const WINDOW: usize = 1000;
 
 /// Writes without waiting for each result.
-struct Writer {
+struct PipelinedWriter {
     waiting: Vec<Ticket>,
     next: u64,
     done: u64,
 }
 
-impl Writer {
+impl PipelinedWriter {
     /// Writes for as long as `more` returns true.
     fn write(&mut self, cluster: &mut Cluster, mut more: impl FnMut(&Cluster, u64) -> bool) {
         let mut leader = cluster.wait_leader();
@@ -297,7 +297,7 @@ fn threads_away_for_100_000_entries_catches_up_under_load() {
     let others: Vec<StoreId> = cluster.stores().into_iter().filter(|&id| id != S1).collect();
     cluster.isolate(S1);
     cluster.wait_leader_among(&others);
-    let mut writer = Writer { waiting: Vec::new(), next: 0, done: 0 };
+    let mut writer = PipelinedWriter { waiting: Vec::new(), next: 0, done: 0 };
     let began = Instant::now();
     writer.write(&mut cluster, |_, done| done < 100_000);
     let alone = began.elapsed();

@@ -14,7 +14,7 @@ use raftstore::store::RegionStatus;
 use raftstore::wal::LogReadError;
 use raftstore::{RegionId, StoreId};
 
-use super::load::{Fate, Group, Load, Pace, number_of};
+use super::load::{CommandFate, Pace, RegionClient, RegionLoad, number_of};
 
 /// The log of each running store may have at most twice the size of its live data,
 /// plus three segments.
@@ -47,7 +47,7 @@ fn written(cluster: &Cluster, store: StoreId, region: RegionId) -> Option<Entrie
 
 /// The numbers of all writes in `entries`. They must be in order, and each one must match a
 /// write that was sent.
-fn numbers(group: &Group, store: StoreId, entries: &Entries) -> Vec<u64> {
+fn numbers(group: &RegionClient, store: StoreId, entries: &Entries) -> Vec<u64> {
     let mut numbers = Vec::new();
     for entry in entries.iter() {
         let at = format!("{:?} on {store:?}, {}", group.region, entry.id);
@@ -70,7 +70,7 @@ fn numbers(group: &Group, store: StoreId, entries: &Entries) -> Vec<u64> {
 }
 
 /// Checks that all log entries of running stores are readable, and match the writes that were sent.
-pub(crate) fn readable(cluster: &Cluster, load: &Load) {
+pub(crate) fn readable(cluster: &Cluster, load: &RegionLoad) {
     for store in cluster.stores() {
         for group in &load.groups {
             if let Some(entries) = written(cluster, store, group.region) {
@@ -99,7 +99,7 @@ fn whole(cluster: &mut Cluster, store: StoreId, region: RegionId) -> Entries {
 
 /// Checks an idle cluster: all logs should be identical and complete, and the state should contain
 /// all writes. Returns the number of entries on all stores together.
-pub(crate) fn level(cluster: &mut Cluster, load: &Load) -> usize {
+pub(crate) fn level(cluster: &mut Cluster, load: &RegionLoad) -> usize {
     let mut count = 0;
     for group in &load.groups {
         cluster.turn_to(group.region);
@@ -126,14 +126,14 @@ pub(crate) fn level(cluster: &mut Cluster, load: &Load) -> usize {
 
 /// Checks that the log doesn't contain any rejected writes, and that no successful ones are missing
 /// after its first entry.
-fn complete(group: &Group, store: StoreId, numbers: &[u64]) {
+fn complete(group: &RegionClient, store: StoreId, numbers: &[u64]) {
     let Some(&first) = numbers.first() else { return };
     for (number, fate) in group.fates.range(first..) {
         let is_there = numbers.binary_search(number).is_ok();
         let is_wrong = match fate {
-            Fate::Done => !is_there,
-            Fate::Refused => is_there,
-            Fate::Open => false,
+            CommandFate::Done => !is_there,
+            CommandFate::Refused => is_there,
+            CommandFate::Open => false,
         };
         assert!(
             !is_wrong,
@@ -149,7 +149,7 @@ pub(crate) struct Idle {
 }
 
 impl Idle {
-    pub(crate) fn now(cluster: &mut Cluster, load: &Load) -> Idle {
+    pub(crate) fn now(cluster: &mut Cluster, load: &RegionLoad) -> Idle {
         let mut statuses = BTreeMap::new();
         for group in load.groups.iter().filter(|group| group.pace == Pace::Idle) {
             cluster.turn_to(group.region);
@@ -165,7 +165,7 @@ impl Idle {
 
     /// Checks that idle groups are unchanged, and returns their number (not counting those with
     /// a new leader).
-    pub(crate) fn unchanged(self, cluster: &mut Cluster, load: &Load) -> usize {
+    pub(crate) fn unchanged(self, cluster: &mut Cluster, load: &RegionLoad) -> usize {
         let now = Idle::now(cluster, load).statuses;
         let mut elections = 0;
         for (of, before) in &self.statuses {
@@ -181,16 +181,16 @@ impl Idle {
 
 /// Counts the messages of idle groups, except for heartbeats.
 #[derive(Clone, Default)]
-pub(crate) struct Words(Arc<AtomicU64>);
+pub(crate) struct IdleMessages(Arc<AtomicU64>);
 
-impl Words {
+impl IdleMessages {
     pub(crate) fn take(&self) -> u64 {
         self.0.swap(0, Ordering::Relaxed)
     }
 
     /// Starts counting the messages of the idle groups in `load`.
-    pub(crate) fn listen(cluster: &mut Cluster, load: &Load) -> Words {
-        let words = Words::default();
+    pub(crate) fn listen(cluster: &mut Cluster, load: &RegionLoad) -> IdleMessages {
+        let words = IdleMessages::default();
         let idle = load.groups.iter().filter(|group| group.pace == Pace::Idle);
         let idle: Vec<RegionId> = idle.map(|group| group.region).collect();
         let heard = words.clone();

@@ -31,7 +31,7 @@ pub(crate) enum Pace {
 
 /// The outcome of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum CommandFate {
     Done,
     /// Certainly not applied, now or later.
     Refused,
@@ -41,7 +41,7 @@ pub(crate) enum Fate {
 
 /// A command that waits for its answer.
 #[derive(Clone, Copy, Debug)]
-enum Asked {
+enum PendingCommand {
     Write(u64),
     /// A read, with the last successful write before it.
     Read(u64),
@@ -49,20 +49,20 @@ enum Asked {
 
 /// A region and its client. The client sends one command at a time.
 #[derive(Debug)]
-pub(crate) struct Group {
+pub(crate) struct RegionClient {
     pub(crate) region: RegionId,
     pub(crate) pace: Pace,
     /// The outcome of each write, by number.
-    pub(crate) fates: BTreeMap<u64, Fate>,
+    pub(crate) fates: BTreeMap<u64, CommandFate>,
     /// The number of each write, by its data in the log.
     pub(crate) written: HashMap<Bytes, u64>,
-    waiting: Option<(Ticket, Asked)>,
+    waiting: Option<(Ticket, PendingCommand)>,
 }
 
-impl Group {
+impl RegionClient {
     /// The last successful write, or 0.
     pub(crate) fn done(&self) -> u64 {
-        let done = self.fates.iter().rev().find(|(_, fate)| **fate == Fate::Done);
+        let done = self.fates.iter().rev().find(|(_, fate)| **fate == CommandFate::Done);
         done.map_or(0, |(number, _)| *number)
     }
 
@@ -86,24 +86,24 @@ impl Group {
         Request::new(ops)
     }
 
-    fn told(&mut self, asked: Asked, answer: &Answer) {
+    fn told(&mut self, asked: PendingCommand, answer: &Answer) {
         match (asked, answer) {
-            (Asked::Write(number), answer) => {
+            (PendingCommand::Write(number), answer) => {
                 let fate = match answer {
-                    Ok(_) => Fate::Done,
-                    Err(Error::Refused(_) | Error::StaleCommand) => Fate::Refused,
-                    Err(_) => Fate::Open,
+                    Ok(_) => CommandFate::Done,
+                    Err(Error::Refused(_) | Error::StaleCommand) => CommandFate::Refused,
+                    Err(_) => CommandFate::Open,
                 };
                 self.fates.insert(number, fate);
             }
-            (Asked::Read(done), Ok(response)) => {
+            (PendingCommand::Read(done), Ok(response)) => {
                 let [OpResult::Value(value)] = &response.results[..] else {
                     panic!("{:?}: a read gives {response:?}", self.region);
                 };
                 let last = value.as_ref().map_or(0, number_of);
                 assert!(last >= done, "{:?}: reads {last} after {done} was done", self.region);
             }
-            (Asked::Read(_), Err(_)) => {}
+            (PendingCommand::Read(_), Err(_)) => {}
         }
     }
 }
@@ -114,15 +114,15 @@ pub(crate) fn number_of(value: &Bytes) -> u64 {
     text.parse().unwrap_or_else(|_| panic!("{text:?} is no number"))
 }
 
-pub(crate) struct Load {
-    pub(crate) groups: Vec<Group>,
+pub(crate) struct RegionLoad {
+    pub(crate) groups: Vec<RegionClient>,
     rng: fastrand::Rng,
     pub(crate) done: u64,
 }
 
-impl Load {
+impl RegionLoad {
     /// A fifth of the groups are busy, and half are idle.
-    pub(crate) fn new(count: u64, seed: u64) -> Load {
+    pub(crate) fn new(count: u64, seed: u64) -> RegionLoad {
         let group = |id| {
             let pace = match id % 10 {
                 3 | 7 => Pace::Hot,
@@ -130,10 +130,10 @@ impl Load {
                 _ => Pace::Idle,
             };
             let (fates, written) = (BTreeMap::new(), HashMap::new());
-            Group { region: RegionId(id), pace, fates, written, waiting: None }
+            RegionClient { region: RegionId(id), pace, fates, written, waiting: None }
         };
         let rng = fastrand::Rng::with_seed(seed);
-        Load { groups: (1..=count).map(group).collect(), rng, done: 0 }
+        RegionLoad { groups: (1..=count).map(group).collect(), rng, done: 0 }
     }
 
     /// Does `writes` writes in each group, and waits for the results.
@@ -186,21 +186,22 @@ impl Load {
             let body = request.encode().expect("within the limits");
             let data = encode(group.region, EPOCH, CommandKind::Application, &body);
             group.written.insert(data, number);
-            group.fates.insert(number, Fate::Open);
-            (request, Asked::Write(number))
+            group.fates.insert(number, CommandFate::Open);
+            (request, PendingCommand::Write(number))
         } else {
-            (Op::get(group.last_key()).into(), Asked::Read(group.done()))
+            (Op::get(group.last_key()).into(), PendingCommand::Read(group.done()))
         };
         group.waiting = Some((cluster.submit(to, request), asked));
     }
 
     fn take_answers(&mut self, cluster: &mut Cluster) {
         while let Some((ticket, answer)) = cluster.poll() {
-            let of = |group: &&mut Group| group.waiting.is_some_and(|(waits, _)| waits == ticket);
+            let of =
+                |group: &&mut RegionClient| group.waiting.is_some_and(|(waits, _)| waits == ticket);
             let Some(group) = self.groups.iter_mut().find(of) else { continue };
             let Some((_, asked)) = group.waiting.take() else { continue };
             group.told(asked, &answer);
-            self.done += u64::from(answer.is_ok() && matches!(asked, Asked::Write(_)));
+            self.done += u64::from(answer.is_ok() && matches!(asked, PendingCommand::Write(_)));
         }
     }
 }

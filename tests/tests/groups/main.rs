@@ -21,8 +21,8 @@ use raftstore::StoreId;
 use raftstore::identity::StoreFile;
 use raftstore::wal::Inspection;
 
-use check::{Idle, Words};
-use load::{Load, Pace};
+use check::{Idle, IdleMessages};
+use load::{Pace, RegionLoad};
 
 const COUNT: u64 = 100;
 
@@ -41,8 +41,8 @@ struct Scenario {
 impl Scenario {
     fn run(&self, cluster: &mut Cluster) {
         cluster.set_patience(Patience { must: ms(120_000), ..Patience::default() });
-        let mut load = Load::new(COUNT, self.seed);
-        let words = Words::listen(cluster, &load);
+        let mut load = RegionLoad::new(COUNT, self.seed);
+        let words = IdleMessages::listen(cluster, &load);
         load.begin(cluster, 3);
         self.busy(cluster, &mut load, &words);
 
@@ -65,13 +65,13 @@ impl Scenario {
         self.at_the_end(cluster, &load);
     }
 
-    fn turn(&self, cluster: &mut Cluster, load: &mut Load) {
+    fn turn(&self, cluster: &mut Cluster, load: &mut RegionLoad) {
         load.turn(cluster);
         check::space(cluster, self.segment_bytes);
     }
 
     /// Runs until all current segments have been replaced several times.
-    fn busy(&self, cluster: &mut Cluster, load: &mut Load, words: &Words) {
+    fn busy(&self, cluster: &mut Cluster, load: &mut RegionLoad, words: &IdleMessages) {
         load.rest(cluster);
         check::level(cluster, load);
         let idle = Idle::now(cluster, load);
@@ -97,7 +97,7 @@ impl Scenario {
     }
 
     /// Checks the disks after stopping all stores.
-    fn at_the_end(&self, cluster: &mut Cluster, load: &Load) {
+    fn at_the_end(&self, cluster: &mut Cluster, load: &RegionLoad) {
         let idle: Vec<_> = load.groups.iter().filter(|group| group.pace == Pace::Idle).collect();
         let mut expected = BTreeMap::new();
         for group in &load.groups {
@@ -133,7 +133,7 @@ impl Scenario {
 }
 
 /// Counts the records with new data of idle groups.
-fn news_of(inspection: &Inspection, idle: &[&load::Group]) -> usize {
+fn news_of(inspection: &Inspection, idle: &[&load::RegionClient]) -> usize {
     let mut news = 0;
     for segment in inspection.segments() {
         inspection.records(&segment, &mut |record| {

@@ -236,9 +236,9 @@ fn mount_again(dir: &Path, options: &str) {
 }
 
 /// Unmounts the file system when dropped, even if the test fails.
-struct Mounted<'a>(&'a Path);
+struct MountGuard<'a>(&'a Path);
 
-impl Drop for Mounted<'_> {
+impl Drop for MountGuard<'_> {
     fn drop(&mut self) {
         let _ = Command::new("umount").arg("-l").arg(self.0).status();
     }
@@ -254,7 +254,7 @@ fn a_full_disk_is_waited_for_and_a_read_only_one_is_refused() {
     if mounted(&data, "size=96m").is_none() {
         return;
     }
-    let mount = Mounted(&data);
+    let mount = MountGuard(&data);
     stores.start_one(0).unwrap();
     serve(&stores);
     // Once the disk is full, this write and any later ones must not be acknowledged.

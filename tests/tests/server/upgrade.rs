@@ -4,7 +4,7 @@
 use std::net::TcpListener;
 
 use harness::processes::{LONG, RedisClient, wait_for};
-use kv::store::{RunningStore, StartError, StoreOptions};
+use kv::store::{KvStartError, RunningStore, StoreOptions};
 use raftstore::identity::ClusterId;
 use raftstore::transport::local::Network;
 use raftstore::{RegionId, StoreId, VERSION};
@@ -13,7 +13,7 @@ use tempfile::TempDir;
 #[test]
 fn a_cluster_is_upgraded_store_by_store() {
     let (dir, network) = (TempDir::new().unwrap(), Network::new());
-    let start = |id: usize, version: u32| -> Result<RunningStore, StartError> {
+    let start = |id: usize, version: u32| -> Result<RunningStore, KvStartError> {
         let (store, members) = (StoreId(id as u64), vec![StoreId(1), StoreId(2), StoreId(3)]);
         let data = dir.path().join(id.to_string());
         let mut options = StoreOptions::new(store, ClusterId(1), members, data);

@@ -159,9 +159,6 @@ fn defined_type(line: &str) -> Option<&str> {
     (is_type && name.starts_with(char::is_uppercase)).then_some(name)
 }
 
-/// How many type names may have several meanings, outside of tests. Lower this after renaming one.
-const AMBIGUOUS_TYPES_MAX: usize = 46;
-
 #[test]
 fn type_names_have_one_meaning() {
     let mut places: BTreeMap<String, Vec<String>> = BTreeMap::new();
@@ -173,7 +170,7 @@ fn type_names_have_one_meaning() {
         }
     }
     places.retain(|_, paths| paths.len() > 1);
-    assert!(places.len() <= AMBIGUOUS_TYPES_MAX, "{} names: {places:#?}", places.len());
+    assert!(places.is_empty(), "names of several types: {places:#?}");
 }
 
 /// `cargo bench` would also run libraries and programs, which don't accept criterion's options.

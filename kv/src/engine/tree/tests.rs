@@ -8,18 +8,18 @@ type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 impl Tree {
     /// Checks the invariants in the module documentation.
     fn check(&self) {
-        fn walk(node: &Node, root: bool, depth: usize, leaves: &mut Vec<usize>) -> Stats {
+        fn walk(node: &TreeNode, root: bool, depth: usize, leaves: &mut Vec<usize>) -> Stats {
             let keys = node.keys();
             let all: Vec<_> = (0..keys.len()).map(|at| keys.get(at)).collect();
             assert!(all.len() <= WIDTH_MAX, "no node is wider than WIDTH_MAX");
             assert!(all.is_sorted_by(|a, b| a < b), "keys ascend");
             match node {
-                Node::Leaf(leaf) => {
+                TreeNode::Leaf(leaf) => {
                     assert!(root || !all.is_empty(), "only a root leaf may be empty");
                     assert_eq!(all.len(), leaf.values.len(), "a value for every key");
                     leaves.push(depth);
                 }
-                Node::Inner(inner) => {
+                TreeNode::Inner(inner) => {
                     assert!(!all.is_empty(), "no inner node is empty");
                     assert_eq!(all.len(), inner.children.len(), "a bound for every child");
                     for (at, child) in inner.children.iter().enumerate() {
@@ -35,10 +35,10 @@ impl Tree {
             }
             node.stats()
         }
-        fn bounds(node: &Node) -> (&[u8], &[u8]) {
+        fn bounds(node: &TreeNode) -> (&[u8], &[u8]) {
             match node {
-                Node::Leaf(leaf) => (leaf.keys.get(0), leaf.keys.get(leaf.keys.len() - 1)),
-                Node::Inner(inner) => {
+                TreeNode::Leaf(leaf) => (leaf.keys.get(0), leaf.keys.get(leaf.keys.len() - 1)),
+                TreeNode::Inner(inner) => {
                     let last = inner.children.len() - 1;
                     (bounds(&inner.children[0].node).0, bounds(&inner.children[last].node).1)
                 }
@@ -179,10 +179,10 @@ fn ascending_keys_fill_their_leaves() {
     for i in 0..10_000u32 {
         tree.put(&i.to_be_bytes(), b"");
     }
-    fn leaves(node: &Node) -> usize {
+    fn leaves(node: &TreeNode) -> usize {
         match node {
-            Node::Leaf(_) => 1,
-            Node::Inner(inner) => inner.children.iter().map(|c| leaves(&c.node)).sum(),
+            TreeNode::Leaf(_) => 1,
+            TreeNode::Inner(inner) => inner.children.iter().map(|c| leaves(&c.node)).sum(),
         }
     }
     assert!(leaves(&tree.root) <= 10_000 / (WIDTH_MAX - 1) + 1);
@@ -199,8 +199,8 @@ fn writes_copy_only_shared_nodes() {
         let mut node = &tree.root;
         loop {
             match node {
-                Node::Inner(inner) => node = &inner.children[0].node,
-                Node::Leaf(leaf) => return Arc::as_ptr(leaf),
+                TreeNode::Inner(inner) => node = &inner.children[0].node,
+                TreeNode::Leaf(leaf) => return Arc::as_ptr(leaf),
             }
         }
     };

@@ -11,9 +11,9 @@ use crate::memory;
 use crate::resp::{Version, Writer};
 use crate::server::batch::Effect;
 use crate::server::commands::{COMMANDS, Context, Failure, Spec, find, integer, is};
-use crate::server::connection::Session;
-use crate::server::event_loop::World;
-use crate::server::{Status, scan};
+use crate::server::connection::ClientState;
+use crate::server::event_loop::ServerState;
+use crate::server::{StoreInfo, scan};
 
 pub(super) fn ping(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> {
     match args {
@@ -224,7 +224,7 @@ pub(super) fn help(w: &mut Writer<'_>, lines: &[&str]) {
     }
 }
 
-fn set_info(session: &mut Session, name: &[u8], value: &Bytes) -> Result<(), Failure> {
+fn set_info(session: &mut ClientState, name: &[u8], value: &Bytes) -> Result<(), Failure> {
     let target = match name {
         n if is(n, "LIB-NAME") => &mut session.library,
         n if is(n, "LIB-VER") => &mut session.library_version,
@@ -256,7 +256,7 @@ fn list(ctx: &mut Context<'_>, filter: &[Bytes]) -> Result<(), Failure> {
     };
     let now = ctx.world.now;
     let others = ctx.world.connections.iter().flatten().map(|c| &c.session);
-    let mut sessions: Vec<&Session> = others.chain([&*ctx.session]).collect();
+    let mut sessions: Vec<&ClientState> = others.chain([&*ctx.session]).collect();
     sessions.retain(|s| ids.as_ref().is_none_or(|ids| ids.contains(&s.id.cast_signed())));
     sessions.sort_unstable_by_key(|s| s.id);
     let text: String = sessions.iter().map(|s| s.describe(now) + "\n").collect();
@@ -300,7 +300,7 @@ pub(super) fn info(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure>
     Ok(())
 }
 
-fn write_section(text: &mut String, section: &str, world: &World, status: &Status) {
+fn write_section(text: &mut String, section: &str, world: &ServerState, status: &StoreInfo) {
     let mut title = section.to_owned();
     title[..1].make_ascii_uppercase();
     let mut lines = vec![format!("# {title}")];
@@ -364,7 +364,7 @@ fn write_section(text: &mut String, section: &str, world: &World, status: &Statu
     }
 }
 
-fn write_raft(line: &mut impl FnMut(&str, &dyn std::fmt::Display), status: &Status) {
+fn write_raft(line: &mut impl FnMut(&str, &dyn std::fmt::Display), status: &StoreInfo) {
     line("store", &status.store);
     line("region", &status.region);
     line("epoch_version", &status.epoch.0);
@@ -421,14 +421,14 @@ pub(super) fn config(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failur
 }
 
 /// Returns the memory limit, or 0 if there is none, as in Redis.
-fn memory_max(world: &World) -> u64 {
+fn memory_max(world: &ServerState) -> u64 {
     Some(world.options.memory_max).filter(|max| *max < u64::MAX).unwrap_or(0)
 }
 
 /// Returns the parameters that clients usually ask for. `save` and `appendonly` are for
 /// `redis-benchmark`: there are no scheduled snapshots, and every write is synced before
 /// it is acknowledged.
-fn parameters(world: &World) -> Vec<(&'static str, String)> {
+fn parameters(world: &ServerState) -> Vec<(&'static str, String)> {
     let idle = world.options.idle_timeout.map_or(0, |t| t.as_secs());
     vec![
         ("appendfsync", "always".into()),

@@ -16,9 +16,9 @@ use bytes::Bytes;
 use crate::command::Op;
 use crate::limits;
 use crate::resp::{Output, Version, Writer};
-use crate::server::batch::{Batch, Effect, Shape};
-use crate::server::connection::{Session, Transaction};
-use crate::server::event_loop::{DENIED, World};
+use crate::server::batch::{Effect, Pipeline, Shape};
+use crate::server::connection::{ClientState, Transaction};
+use crate::server::event_loop::{DENIED, ServerState};
 
 /// Executes a command, by adding operations to the batch or replying immediately.
 type Handler = fn(&mut Context<'_>, &[Bytes]) -> Result<(), Failure>;
@@ -161,9 +161,9 @@ const UNSUPPORTED: &[(&str, &str)] = &[
 ];
 
 pub(crate) struct Context<'a> {
-    pub(crate) session: &'a mut Session,
-    pub(crate) world: &'a mut World,
-    pub(crate) batch: &'a mut Batch,
+    pub(crate) session: &'a mut ClientState,
+    pub(crate) world: &'a mut ServerState,
+    pub(crate) batch: &'a mut Pipeline,
     pub(crate) output: &'a mut Output,
 }
 

@@ -12,11 +12,11 @@ use raftstore::command::{CommandKind, encode};
 use raftstore::{Epoch, Machine, Region, RegionId, StoreId};
 
 use crate::answer::{Answer, Error};
-use crate::callback::{Callback, Query};
+use crate::callback::{KvCallback, Query};
 use crate::command::{Cf, Op, Request};
 use crate::engine::{MemReader, Read as _};
 use crate::machine::{KvMachine, RegionSnapshot};
-use crate::server::{Backend, Options, Server, Status, Stopper};
+use crate::server::{Backend, RedisOptions, RedisServer, Stopper, StoreInfo};
 
 const EPOCH: Epoch = Epoch { version: 1, conf_ver: 1 };
 
@@ -36,7 +36,7 @@ struct State {
     is_full: bool,
     /// Holds back responses.
     holds: bool,
-    held: Vec<(Request, Callback)>,
+    held: Vec<(Request, KvCallback)>,
 }
 
 impl Default for Memory {
@@ -96,7 +96,7 @@ impl Memory {
 }
 
 impl Backend for Memory {
-    fn submit(&self, batch: &mut Vec<(Request, Callback)>) {
+    fn submit(&self, batch: &mut Vec<(Request, KvCallback)>) {
         let mut state = self.state.lock();
         for (request, callback) in batch.drain(..) {
             state.requests.push((request.ops.len(), request.is_read_only()));
@@ -114,13 +114,13 @@ impl Backend for Memory {
         }
     }
 
-    fn snapshot(&self, callback: Callback<RegionSnapshot>) {
+    fn snapshot(&self, callback: KvCallback<RegionSnapshot>) {
         let query = Query::snapshot(EPOCH, callback);
         self.state.lock().machine.read(RegionId::FIRST, vec![query]);
     }
 
-    fn status(&self) -> Status {
-        let mut status = Status::starting(7);
+    fn status(&self) -> StoreInfo {
+        let mut status = StoreInfo::starting(7);
         status.term = 3;
         status.leader = Some(2);
         let state = self.state.lock().machine.reader().snapshot();
@@ -138,7 +138,7 @@ impl State {
             return Err(Error::OutOfMemory);
         }
         let (region, epoch) = (RegionId::FIRST, EPOCH);
-        let (callback, answer) = Callback::pair();
+        let (callback, answer) = KvCallback::pair();
         if request.is_read_only() {
             self.machine.read(region, vec![Query::new(epoch, request, callback)]);
         } else {
@@ -165,13 +165,13 @@ pub(super) struct Running {
 
 impl Running {
     pub(super) fn start() -> Running {
-        Running::with(Options::default())
+        Running::with(RedisOptions::default())
     }
 
-    pub(super) fn with(options: Options) -> Running {
+    pub(super) fn with(options: RedisOptions) -> Running {
         let memory = Arc::new(Memory::default());
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let server = Server::new(listener, Arc::clone(&memory) as _, options).unwrap();
+        let server = RedisServer::new(listener, Arc::clone(&memory) as _, options).unwrap();
         let (address, stopper) = (server.address(), server.stopper());
         let thread = Some(std::thread::spawn(move || server.run()));
         Running { memory, stopper, address, thread }

@@ -29,7 +29,7 @@ const WRONG_PORT: &[u8] = b"-ERR this port is for other stores; clients connect 
 /// yet that some older ones are dead.
 const CONNECTIONS_PER_STORE: usize = 16;
 
-struct Connection {
+struct InboundConnection {
     /// For closing the connection from other threads.
     stream: TcpStream,
     thread: JoinHandle<()>,
@@ -45,7 +45,7 @@ pub(super) struct Listener {
     address: SocketAddr,
     is_stopped: AtomicBool,
     /// In the order in which they were accepted.
-    connections: Mutex<BTreeMap<u64, Connection>>,
+    connections: Mutex<BTreeMap<u64, InboundConnection>>,
     /// Already logged, and not to be repeated.
     refusals: Mutex<BTreeSet<String>>,
 }
@@ -114,7 +114,7 @@ impl Listener {
             let _ = stream.shutdown(Shutdown::Both);
         });
         if let Ok(thread) = thread {
-            connections.insert(number, Connection { stream: handle, thread, from: None });
+            connections.insert(number, InboundConnection { stream: handle, thread, from: None });
         }
     }
 
@@ -293,7 +293,7 @@ impl Listener {
     /// Closes all connections and returns their threads. Must be preceded by [`Listener::stop`].
     pub(super) fn take_readers(&self) -> Vec<JoinHandle<()>> {
         let connections = std::mem::take(&mut *self.connections.lock());
-        let end = |connection: Connection| {
+        let end = |connection: InboundConnection| {
             // Fails if it's already closed.
             let _ = connection.stream.shutdown(Shutdown::Both);
             connection.thread
@@ -304,7 +304,7 @@ impl Listener {
 
 /// If a store already has `max` connections, closes the oldest one. Peers that haven't been
 /// identified yet (`None`) count as one store.
-fn make_room(connections: &BTreeMap<u64, Connection>, from: Option<StoreId>, max: usize) {
+fn make_room(connections: &BTreeMap<u64, InboundConnection>, from: Option<StoreId>, max: usize) {
     let mut same = connections.values().filter(|connection| connection.from == from);
     if same.clone().count() >= max
         && let Some(oldest) = same.next()

@@ -8,15 +8,15 @@ use raftstore::{RegionId, StoreId};
 use super::{DueEvent, SimWorld, at};
 use crate::lab::view::{ServerView, TickClock};
 use crate::lab::words::describe_entry;
-use crate::lab::{Input, Recorder};
+use crate::lab::{Recorder, Trigger};
 use crate::sim::Subject;
 use crate::sim::shadow::ShadowGroup;
 
-pub(super) fn input_of(due: &DueEvent) -> Input {
+pub(super) fn input_of(due: &DueEvent) -> Trigger {
     match due {
-        DueEvent::Receive { recorded, .. } => recorded.map_or(Input::Command, Input::Message),
-        DueEvent::Round | DueEvent::Written => Input::Ready,
-        _ => Input::Command,
+        DueEvent::Receive { recorded, .. } => recorded.map_or(Trigger::Command, Trigger::Message),
+        DueEvent::Round | DueEvent::Written => Trigger::Ready,
+        _ => Trigger::Command,
     }
 }
 
@@ -32,7 +32,7 @@ pub(super) fn record_entries(recorder: Option<&Recorder>, subject: &impl Subject
 
 impl<S: Subject> SimWorld<S> {
     /// Records all changes on a store since the last call.
-    pub(super) fn record(&self, id: StoreId, input: Input) {
+    pub(super) fn record(&self, id: StoreId, input: Trigger) {
         let Some(recorder) = &self.options.recorder else { return };
         let raw = self.process(id).and_then(|process| process.store.raw(RegionId::FIRST));
         let disk = self.hosts[at(id)].shadow.synced(RegionId::FIRST);
@@ -42,7 +42,7 @@ impl<S: Subject> SimWorld<S> {
             let host = &self.hosts[at(id)];
             let clock = TickClock { next: host.next_tick, period: host.tick };
             recorder.step(raw.id(), input, ServerView::new(raw, promised, log, clock));
-        } else if let Input::Message(number) = input {
+        } else if let Trigger::Message(number) = input {
             // The message has stopped the store, or arrived before it was ready.
             recorder.lost(number);
         }

@@ -15,7 +15,7 @@ use raftstore::{RegionId, StoreId};
 
 use super::identity::Sender;
 use super::{DueEvent, SimWorld, at, recording};
-use crate::lab::Input;
+use crate::lab::Trigger;
 use crate::sim::host::Host;
 use crate::sim::net::draw;
 use crate::sim::shadow::ShadowGroup;
@@ -247,7 +247,7 @@ impl<S: Subject> SimWorld<S> {
 
     /// Schedules a store's next work after an event, and checks the invariants.
     pub(super) fn after(&mut self, id: StoreId) -> Result<(), SimFailure> {
-        self.record(id, Input::Command);
+        self.record(id, Trigger::Command);
         match self.hosts[at(id)].begin_write() {
             Err(why) => self.log_failed(id, &why),
             Ok(None) => {}

@@ -26,13 +26,13 @@ pub(crate) fn until<T>(what: &str, is_there: impl FnMut() -> Option<T>) -> T {
 type Receivers = Arc<Mutex<BTreeMap<StoreId, Arc<dyn Receiver>>>>;
 
 /// A store's connections. Within a process, none ever break, so the test has to report that.
-struct Wire {
+struct BreakableTransport {
     store: StoreId,
     inner: Arc<dyn Transport>,
     receivers: Receivers,
 }
 
-impl Transport for Wire {
+impl Transport for BreakableTransport {
     fn start(&self, claim: Arc<Claim>, receiver: Arc<dyn Receiver>) -> io::Result<()> {
         self.receivers.lock().insert(self.store, Arc::clone(&receiver));
         self.inner.start(claim, receiver)
@@ -56,18 +56,18 @@ impl Transport for Wire {
     }
 }
 
-pub(crate) struct Cluster {
+pub(crate) struct ServerCluster {
     network: Network,
     receivers: Receivers,
     stores: BTreeMap<StoreId, RunningStore>,
     _dir: TempDir,
 }
 
-impl Cluster {
+impl ServerCluster {
     /// Starts `count` stores with short ticks, after `set` has changed their options.
-    pub(crate) fn start(count: u64, set: impl Fn(&mut StoreOptions)) -> Cluster {
+    pub(crate) fn start(count: u64, set: impl Fn(&mut StoreOptions)) -> ServerCluster {
         let dir = TempDir::new().expect("a directory");
-        let mut cluster = Cluster {
+        let mut cluster = ServerCluster {
             network: Network::new(),
             receivers: Receivers::default(),
             stores: BTreeMap::new(),
@@ -82,7 +82,8 @@ impl Cluster {
             options.server.stop_grace = Duration::from_millis(100);
             set(&mut options);
             let inner = cluster.network.transport(store);
-            let wire = Wire { store, inner, receivers: Arc::clone(&cluster.receivers) };
+            let wire =
+                BreakableTransport { store, inner, receivers: Arc::clone(&cluster.receivers) };
             let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
             let running = RunningStore::start(options, Arc::new(wire), listener).expect("starts");
             cluster.stores.insert(store, running);
@@ -166,11 +167,11 @@ impl Cluster {
     pub(crate) fn stranded(
         set: impl Fn(&mut StoreOptions),
         command: &str,
-    ) -> (Cluster, StoreId, RedisClient) {
+    ) -> (ServerCluster, StoreId, RedisClient) {
         until("a command in the log of a leader that is cut off", || {
             // A new cluster for each attempt, or an outdated status could be mistaken for the
             // result of this command.
-            let cluster = Cluster::start(3, &set);
+            let cluster = ServerCluster::start(3, &set);
             let leader = cluster.leader();
             cluster.cut_off(leader);
             let mut client = cluster.client(leader);
@@ -186,7 +187,7 @@ impl Cluster {
     }
 }
 
-impl Drop for Cluster {
+impl Drop for ServerCluster {
     fn drop(&mut self) {
         for running in self.stores.values() {
             let _ = running.stop();

@@ -9,8 +9,8 @@ use kv::limits::{
 use kv::server::Password;
 use raftstore::{StoreChange, StoreId};
 
-use super::Told;
-use super::cluster::Cluster;
+use super::SeenErrors;
+use super::cluster::ServerCluster;
 use super::faults::patient;
 
 /// Commands, and how the expected error begins.
@@ -80,8 +80,8 @@ const GARBAGE: &[(&[u8], &str)] = &[
     (b"POST / HTTP/1.1\r\n", "this is not a web server"),
 ];
 
-pub(crate) fn wrong_commands(told: &Told) {
-    let cluster = Cluster::start(1, patient);
+pub(crate) fn wrong_commands(told: &SeenErrors) {
+    let cluster = ServerCluster::start(1, patient);
     let store = cluster.leader();
     let mut client = cluster.client(store);
     assert_eq!(client.ask("MSET word abc most 9223372036854775807").text(), "OK");
@@ -104,7 +104,7 @@ pub(crate) fn wrong_commands(told: &Told) {
     assert_eq!(client.ask("PING").text(), "PONG");
 }
 
-fn transactions(told: &Told, client: &mut RedisClient) {
+fn transactions(told: &SeenErrors, client: &mut RedisClient) {
     let many = format!("WATCH{}", " k".repeat(WATCHED_MAX + 1));
     told.note("WATCH of many keys", client.ask(&many), "ERR more than 1024 keys are watched");
     assert_eq!(client.ask("WATCH word").text(), "OK");
@@ -134,7 +134,7 @@ fn transactions(told: &Told, client: &mut RedisClient) {
     told.note("EXEC", client.ask("EXEC"), "ERR the transaction's replies are too large");
 }
 
-fn sessions(told: &Told, client: &mut RedisClient) {
+fn sessions(told: &SeenErrors, client: &mut RedisClient) {
     let id = client.ask("SESSION").text();
     assert!(matches!(client.ask(&format!("ONCE {id} 2 GET large")), RedisReply::Bulk(Some(_))));
     let again = client.ask(&format!("ONCE {id} 2 GET large"));
@@ -148,8 +148,8 @@ fn sessions(told: &Told, client: &mut RedisClient) {
     assert_eq!(client.ask("GET late"), RedisReply::Bulk(None));
 }
 
-pub(crate) fn passwords(told: &Told) {
-    let cluster = Cluster::start(1, |options| {
+pub(crate) fn passwords(told: &SeenErrors) {
+    let cluster = ServerCluster::start(1, |options| {
         patient(options);
         options.server.password = Some(Password::new("secret"));
     });
@@ -171,13 +171,13 @@ pub(crate) fn passwords(told: &Told) {
     assert!(!matches!(client.ask("HELLO 2 AUTH default secret"), RedisReply::Error(_)));
     assert_eq!(client.ask("GET k"), RedisReply::Bulk(None));
 
-    let cluster = Cluster::start(1, |options| options.server.trusts = |_, _| false);
+    let cluster = ServerCluster::start(1, |options| options.server.trusts = |_, _| false);
     let refused = cluster.client(cluster.leader()).reply().unwrap();
     told.note("a client of another machine", refused, "DENIED this store has no password");
 }
 
 /// There's more data than the system's socket buffers can hold, and the client doesn't read it.
-fn backups(told: &Told, cluster: &Cluster, store: StoreId) {
+fn backups(told: &SeenErrors, cluster: &ServerCluster, store: StoreId) {
     let _reading = [(); 4].map(|()| {
         let mut client = cluster.client(store);
         assert_eq!(client.ask("BACKUP").text(), "raftkv backup 5\n");
@@ -186,7 +186,7 @@ fn backups(told: &Told, cluster: &Cluster, store: StoreId) {
     told.note("BACKUP", cluster.client(store).ask("BACKUP"), "BUSY this store is sending other");
 }
 
-fn too_large(told: &Told, client: &mut RedisClient) {
+fn too_large(told: &SeenErrors, client: &mut RedisClient) {
     let large = vec![b'x'; VALUE_BYTES_MAX];
     let key = vec![b'k'; KEY_BYTES_MAX];
     let beyond = [&large[..], b"x"].concat();
@@ -230,7 +230,7 @@ fn too_large(told: &Told, client: &mut RedisClient) {
     told.note("KEYS", client.ask("KEYS k*"), "ERR too many keys for one answer; use SCAN");
 }
 
-fn garbage(told: &Told, cluster: &Cluster, store: StoreId) {
+fn garbage(told: &SeenErrors, cluster: &ServerCluster, store: StoreId) {
     for (bytes, text) in GARBAGE {
         let mut client = cluster.client(store);
         // The store may close the connection before it has read everything.

@@ -16,8 +16,8 @@ use raftstore::StoreId;
 use raftstore::disk::sim::Fault;
 use raftstore::disk::{Disk, SimDisk};
 
-use super::Told;
-use super::cluster::{Cluster, until};
+use super::SeenErrors;
+use super::cluster::{ServerCluster, until};
 
 const NO_LEADER: &str = "TRYAGAIN no leader answered in time; nothing was done";
 const MAYBE: &str = "the command may or may not take effect";
@@ -30,12 +30,12 @@ pub(crate) fn patient(options: &mut StoreOptions) {
 }
 
 /// A leader loses its quorum during a write, and has to tell its clients in time.
-pub(crate) fn too_slow(told: &Told) {
+pub(crate) fn too_slow(told: &SeenErrors) {
     let set = |options: &mut StoreOptions| {
         patient(options);
         options.server.answer_timeout = Duration::from_millis(200);
     };
-    let (cluster, leader, mut writer) = Cluster::stranded(set, "SET k stranded");
+    let (cluster, leader, mut writer) = ServerCluster::stranded(set, "SET k stranded");
     let late = format!("UNKNOWN there was no result in time; {MAYBE}");
     told.note("a write under way", writer.reply().unwrap(), &late);
     let mut client = cluster.client(leader);
@@ -50,8 +50,8 @@ pub(crate) fn too_slow(told: &Told) {
 }
 
 /// An isolated store, a single store, one without new entries, and a leader whose reply is lost.
-pub(crate) fn no_leader(told: &Told) {
-    let mut cluster = Cluster::start(3, |options| {
+pub(crate) fn no_leader(told: &SeenErrors) {
+    let mut cluster = ServerCluster::start(3, |options| {
         patient(options);
         options.leader_timeout = Duration::from_millis(200);
         options.node.store.read_deadline_ticks = 10;
@@ -82,7 +82,7 @@ pub(crate) fn no_leader(told: &Told) {
     let (_, follower) = cluster.leader_and_follower();
     cluster.cut_off(follower);
     let mut client = cluster.client(follower);
-    let wait_until_lost = |cluster: &Cluster| {
+    let wait_until_lost = |cluster: &ServerCluster| {
         let has_lost = || cluster.status(follower).leader.is_none().then_some(());
         until("a store to give its leader up", has_lost);
     };
@@ -104,8 +104,8 @@ pub(crate) fn no_leader(told: &Told) {
 }
 
 /// The connection to the leader is lost during a write.
-pub(crate) fn a_connection_that_breaks(told: &Told) {
-    let cluster = Cluster::start(3, patient);
+pub(crate) fn a_connection_that_breaks(told: &SeenErrors) {
+    let cluster = ServerCluster::start(3, patient);
     let lost = until("a write whose leader is gone", || {
         cluster.heal();
         let (leader, follower) = cluster.leader_and_follower();
@@ -125,14 +125,14 @@ pub(crate) fn a_connection_that_breaks(told: &Told) {
 }
 
 /// Tests that there's a limit on pending requests if a leader can't commit or confirm anything.
-pub(crate) fn a_leader_that_stops(told: &Told) {
+pub(crate) fn a_leader_that_stops(told: &SeenErrors) {
     let set = |options: &mut StoreOptions| {
         patient(options);
         options.node.requests_max = 2;
         // Without a quorum, it remains leader for at least a second.
         options.node.tick *= 5;
     };
-    let (mut cluster, leader, mut writer) = Cluster::stranded(set, "INCR n");
+    let (mut cluster, leader, mut writer) = ServerCluster::stranded(set, "INCR n");
     let mut reader = cluster.client(leader);
     reader.send(b"GET n\r\n").unwrap();
     until("the read to wait", || (cluster.status(leader).pending_reads > 0).then_some(()));
@@ -148,14 +148,14 @@ pub(crate) fn a_leader_that_stops(told: &Told) {
 
 /// The leader is isolated, and the followers compact their logs. When it returns, it gets a
 /// snapshot, which doesn't show what happened to its command.
-pub(crate) fn overtaken(told: &Told) {
+pub(crate) fn overtaken(told: &SeenErrors) {
     let set = |options: &mut StoreOptions| {
         patient(options);
         options.node.store.compact_entries = 4;
         options.node.store.log_gc_count_limit = 8;
         options.checkpoints.log_bytes_min = 64;
     };
-    let (cluster, old, mut writer) = Cluster::stranded(set, "SET k stranded");
+    let (cluster, old, mut writer) = ServerCluster::stranded(set, "SET k stranded");
     let last = cluster.status(old).last;
     let others = cluster.others(old);
     let mut client = cluster.client(cluster.leader_of(&others));
@@ -177,9 +177,9 @@ fn simulated(path: &Path) -> io::Result<Arc<dyn Disk>> {
 }
 
 /// Starts a single store with a simulated disk.
-fn on_a_drive(set: impl Fn(&mut StoreOptions)) -> (Cluster, SimDisk) {
+fn on_a_drive(set: impl Fn(&mut StoreOptions)) -> (ServerCluster, SimDisk) {
     let path = Mutex::new(PathBuf::new());
-    let cluster = Cluster::start(1, |options| {
+    let cluster = ServerCluster::start(1, |options| {
         patient(options);
         options.open_disk = simulated;
         options.wal.segment_bytes = 1 << 20;
@@ -193,7 +193,7 @@ fn on_a_drive(set: impl Fn(&mut StoreOptions)) -> (Cluster, SimDisk) {
 
 /// Checks that a full disk rejects writes immediately, but still accepts deletes, and that clients
 /// get an error if there are too many of them.
-pub(crate) fn a_disk_without_room(told: &Told) {
+pub(crate) fn a_disk_without_room(told: &SeenErrors) {
     const STORE: StoreId = StoreId(1);
     let (cluster, drive) = on_a_drive(|options| {
         options.server.answer_timeout = Duration::from_millis(200);
@@ -223,10 +223,10 @@ pub(crate) fn a_disk_without_room(told: &Told) {
 }
 
 /// A store exceeds its memory limit, and a client exceeds its share.
-pub(crate) fn a_store_without_memory(told: &Told) {
+pub(crate) fn a_store_without_memory(told: &SeenErrors) {
     const MAX: usize = 4 << 20;
     let used = std::hint::black_box(vec![1_u8; 2 * MAX]);
-    let cluster = Cluster::start(1, |options| {
+    let cluster = ServerCluster::start(1, |options| {
         patient(options);
         options.server.memory_max = MAX as u64;
     });
@@ -248,7 +248,7 @@ pub(crate) fn a_store_without_memory(told: &Told) {
 }
 
 /// The disk fails during a write. This stops the store, but its server should still respond.
-pub(crate) fn a_disk_that_fails(told: &Told) {
+pub(crate) fn a_disk_that_fails(told: &SeenErrors) {
     let (_cluster, mut client, unknown) = until("a write to be interrupted", || {
         let (cluster, drive) =
             on_a_drive(|options| options.leader_timeout = Duration::from_millis(200));

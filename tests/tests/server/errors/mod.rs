@@ -60,9 +60,9 @@ const UNSEEN: &[(&str, &str)] = &[
 
 /// The errors that clients have got.
 #[derive(Default)]
-struct Told(Mutex<BTreeSet<String>>);
+struct SeenErrors(Mutex<BTreeSet<String>>);
 
-impl Told {
+impl SeenErrors {
     /// Remembers a reply, after checking that it's an error that starts with `begin`.
     fn note(&self, what: &str, reply: RedisReply, begin: &str) {
         match reply {
@@ -74,8 +74,8 @@ impl Told {
 
 #[test]
 fn every_error_that_clients_can_see_is_caused() {
-    let told = Told::default();
-    let scenarios: [fn(&Told); 10] = [
+    let told = SeenErrors::default();
+    let scenarios: [fn(&SeenErrors); 10] = [
         commands::wrong_commands,
         commands::passwords,
         faults::too_slow,
@@ -109,7 +109,7 @@ fn every_error_that_clients_can_see_is_caused() {
     assert_eq!(by_word.into_keys().collect::<Vec<_>>(), documented, "the table at kv::server");
     let known = words::known();
     let is_excused = |text: &str| UNSEEN.iter().any(|(unseen, _)| *unseen == text);
-    let is_told = |known: &words::Known| told.iter().any(|text| known.is_seen_in(text));
+    let is_told = |known: &words::ErrorPattern| told.iter().any(|text| known.is_seen_in(text));
     let missing: BTreeSet<&str> = known
         .iter()
         .filter(|known| is_told(known) == is_excused(&known.text))

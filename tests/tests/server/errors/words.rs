@@ -5,17 +5,17 @@ use std::path::{Path, PathBuf};
 
 /// An error message, with `{}` for its variable parts.
 #[derive(Clone, Debug)]
-pub(crate) struct Known {
+pub(crate) struct ErrorPattern {
     pub(crate) text: String,
     /// As seen by clients.
     shapes: Vec<String>,
 }
 
-impl Known {
+impl ErrorPattern {
     /// An error that is always wrapped in one of the given frames.
-    fn framed(text: String, frames: &[&str]) -> Known {
+    fn framed(text: String, frames: &[&str]) -> ErrorPattern {
         let shapes = frames.iter().map(|frame| frame.replacen("{}", &text, 1)).collect();
-        Known { text, shapes }
+        ErrorPattern { text, shapes }
     }
 
     pub(crate) fn is_seen_in(&self, told: &str) -> bool {
@@ -99,10 +99,10 @@ fn literal(from: &str) -> (String, &str) {
     panic!("a string without an end: {from:.40}");
 }
 
-fn displayed(path: &str, begin: &str, frames: &[&str]) -> Vec<Known> {
+fn displayed(path: &str, begin: &str, frames: &[&str]) -> Vec<ErrorPattern> {
     let item = item(path, begin);
     let texts = item.split("#[error(\"").skip(1).map(|rest| literal(rest).0);
-    let known: Vec<Known> = texts.map(|text| Known::framed(text, frames)).collect();
+    let known: Vec<ErrorPattern> = texts.map(|text| ErrorPattern::framed(text, frames)).collect();
     assert!(!known.is_empty(), "{path}: {begin}");
     known
 }
@@ -127,7 +127,7 @@ pub(crate) fn first_word(text: &str) -> Option<&str> {
 }
 
 /// The errors of the server itself.
-fn said() -> Vec<Known> {
+fn said() -> Vec<ErrorPattern> {
     let is_help = |text: &str| {
         let is_usage = |(_, rest): (&str, &str)| rest.starts_with(['<', '[']);
         text.contains(" -- ") || text.split_once(' ').is_some_and(is_usage)
@@ -137,11 +137,11 @@ fn said() -> Vec<Known> {
     // Some are written out with their type and line end.
     let texts = texts.map(|t| t.trim_start_matches('-').trim_end_matches("\r\n").to_owned());
     let errors = texts.filter(|text| first_word(text).is_some() && !is_help(text));
-    errors.map(|text| Known::framed(text, &["{}"])).collect()
+    errors.map(|text| ErrorPattern::framed(text, &["{}"])).collect()
 }
 
 /// All errors in the source code that clients may get.
-pub(crate) fn known() -> Vec<Known> {
+pub(crate) fn known() -> Vec<ErrorPattern> {
     let refused = [
         "TRYAGAIN {}; nothing was done",
         "BUSY {}; nothing was done",
@@ -158,7 +158,9 @@ pub(crate) fn known() -> Vec<Known> {
     let frames = [&refused[..], &["APPLIED {}", "NOSESSION {}"]].concat();
     known.extend(displayed("kv/src/answer.rs", "pub enum Error {", &frames));
     let oversized = item("kv/src/resp.rs", "impl fmt::Display for Oversized {");
-    known.extend(literals(&oversized).into_iter().map(|text| Known::framed(text, &["ERR {}"])));
+    known.extend(
+        literals(&oversized).into_iter().map(|text| ErrorPattern::framed(text, &["ERR {}"])),
+    );
     known
 }
 

@@ -295,16 +295,15 @@ fn a_store_waits_for_room_on_a_full_disk() {
     drives.iter().for_each(|drive| drive.set_capacity(Some(drive.used())));
     // Leadership moves to another store when a disk is almost full, and any of the disks can
     // be the first.
-    let body = "x".repeat(100 << 10);
-    wait("a disk to be full", || {
-        let asked = STORES.map(|store| cluster.propose(store, &body));
-        let is_full =
-            |id| matches!(cluster.answers.wait(id), Outcome::Refused(Refusal::DiskFull(_)));
-        asked.into_iter().any(is_full).then_some(())
-    });
-    wait("the metric", || {
+    let mut body = "x".repeat(100 << 10);
+    // One refusal isn't enough. It may be based on an estimate that the next tick corrects, or on
+    // the followers' disks. The commands grow, so that the leader's disk is too small in the end.
+    wait("a refusal and the metric", || {
+        body += &"x".repeat(1 << 10);
+        let answers = STORES.map(|store| cluster.answers.wait(cluster.propose(store, &body)));
+        let is_refused = |answer| matches!(answer, Outcome::Refused(Refusal::DiskFull(_)));
         let is_full = |store| cluster.nodes[store].counters().is_disk_full;
-        STORES.iter().any(is_full).then_some(())
+        (answers.into_iter().any(is_refused) && STORES.iter().any(is_full)).then_some(())
     });
     drives.iter().for_each(|drive| drive.set_capacity(None));
     cluster.must_apply(&STORES, "last");

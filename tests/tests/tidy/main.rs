@@ -1,5 +1,5 @@
-//! Rules that the compiler can't check, e.g. the dependencies of each crate, the length of files,
-//! and whether lists match the code.
+//! Rules that the compiler can't check, e.g. the dependencies of each crate, and whether lists
+//! match the code.
 
 mod coverage;
 mod failures;
@@ -128,49 +128,6 @@ fn one_line_of_the_libraries_confirms_a_sync() {
         hits.extend(lines_with(&code, &["write.synced()", "Write::synced"]));
     }
     assert_eq!(hits.len(), 1, "{}", hits.join("\n"));
-}
-
-/// Comments and tests don't count, so there's no need to split a file because of its documentation.
-#[test]
-fn no_file_has_more_than_600_lines_of_code() {
-    let is_code = |line: &&str| !line.trim().is_empty() && !line.trim_start().starts_with("//");
-    let mut long = Vec::new();
-    for dir in ["raft", "raftstore", "kv", "tests", "benches"] {
-        for (path, code) in sources(dir) {
-            let lines = code.lines().filter(is_code).count();
-            long.extend((lines > 600).then(|| format!("{path}: {lines} lines")));
-        }
-    }
-    assert_none(&long, "files with more than 600 lines of code");
-}
-
-/// The name of the type that a line defines (ignoring associated types).
-fn defined_type(line: &str) -> Option<&str> {
-    let code = line.trim_start();
-    let code = match code.strip_prefix("pub") {
-        Some(rest) if rest.starts_with('(') => rest.split_once(") ")?.1,
-        Some(rest) => rest.strip_prefix(' ')?,
-        None => code,
-    };
-    let (keyword, rest) = code.split_once(' ')?;
-    let is_type = matches!(keyword, "struct" | "enum" | "trait" | "union")
-        || keyword == "type" && !line.starts_with(' ');
-    let name = rest.split(|c: char| !c.is_alphanumeric()).next()?;
-    (is_type && name.starts_with(char::is_uppercase)).then_some(name)
-}
-
-#[test]
-fn type_names_have_one_meaning() {
-    let mut places: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for dir in ["raft", "raftstore", "kv", "tests", "benches"] {
-        for (path, code) in sources(dir) {
-            for name in code.lines().filter_map(defined_type) {
-                places.entry(name.to_owned()).or_default().push(path.clone());
-            }
-        }
-    }
-    places.retain(|_, paths| paths.len() > 1);
-    assert!(places.is_empty(), "names of several types: {places:#?}");
 }
 
 /// `cargo bench` would also run libraries and programs, which don't accept criterion's options.

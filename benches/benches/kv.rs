@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use benches::cells::noise;
 use bytes::Bytes;
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
-use crossbeam_channel::unbounded;
+use crossbeam::channel::unbounded;
 use kv::bench::{LocalCluster, Sync};
 use kv::store::Reads;
 use kv::{Cf, KvCallback, KvMachine, Op, Query, Request};

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use crossbeam_channel::Receiver;
+use crossbeam::channel::Receiver;
 use raftstore::{Epoch, Refusal, RegionId, Unknown};
 
 use crate::answer::{Answer, Error};
@@ -82,7 +82,7 @@ impl<T: Send + 'static> KvCallback<T> {
     /// Returns a callback, and a channel for waiting until it is called.
     #[must_use]
     pub fn pair() -> (KvCallback<T>, Receiver<Answer<T>>) {
-        let (sender, receiver) = crossbeam_channel::bounded(1);
+        let (sender, receiver) = crossbeam::channel::bounded(1);
         // It's fine if the receiver was dropped.
         let reply = move |answer| drop(sender.send(answer));
         (KvCallback::new(reply), receiver)
@@ -256,7 +256,7 @@ mod tests {
         let region = Region::first(&[StoreId(1)]);
         let mut machine = KvMachine::in_memory();
         machine.create(region.clone());
-        let (sender, replies) = crossbeam_channel::bounded(1);
+        let (sender, replies) = crossbeam::channel::bounded(1);
         let callback = KvCallback::deferred(move |reply| drop(sender.send(reply)));
         let query = Query::new(region.epoch, Op::exists("a").into(), callback);
         let query = query.with_reader(machine.reader());
@@ -288,7 +288,7 @@ mod tests {
             let entry = encode(region.id, region.epoch, CommandKind::Application, &body);
             let entries = Run::new(1, index, vec![Entry::normal(entry)]).map(Entries::from);
             machine.apply(region.id, &entries.expect("an entry"));
-            let (sender, replies) = crossbeam_channel::bounded(1);
+            let (sender, replies) = crossbeam::channel::bounded(1);
             let callback = KvCallback::deferred(move |reply| drop(sender.send(reply)));
             let query = Query::new(region.epoch, Op::scan("", "", 1).into(), callback);
             raftstore::LocalRead::confirmed(query.with_reader(machine.reader()), region.id);

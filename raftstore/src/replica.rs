@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use crossbeam_channel::bounded;
+use crossbeam::channel::bounded;
 use parking_lot::Mutex;
 
 use crate::disk::{DirDisk, Disk, Route};

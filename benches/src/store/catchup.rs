@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, Sender, unbounded};
+use crossbeam::channel::{Receiver, Sender, unbounded};
 use kv::engine::{MemReader, Read as _};
 use kv::{Cf, CheckpointOptions, KvCallback, KvMachine, Op, Request};
 use raft::RoleKind;

@@ -13,7 +13,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, Sender, unbounded};
+use crossbeam::channel::{Receiver, Sender, unbounded};
 use kv::bench::open_unsynced;
 use kv::store::open_directory;
 use raft::{Entries, Index, LogId, RoleKind};

@@ -15,7 +15,7 @@ use std::path::Path;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
+use crossbeam::channel::{Receiver, Sender, bounded, unbounded};
 use raftstore::disk::{DirDisk, Disk, LogFile, Route};
 
 use crate::cells::{self, Cell, Figure, Latencies};

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, unbounded};
+use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 use raft::RoleKind;
 use raftstore::disk::{DirDisk, Disk, File, Lock, LockError, LogFile, LogView, Route};
 use raftstore::identity::ClusterId;

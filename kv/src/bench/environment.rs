@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
-use crossbeam_channel::bounded;
+use crossbeam::channel::bounded;
 use raftstore::disk::Disk;
 
 use crate::store::open_directory;

@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, Sender};
+use crossbeam::channel::{Receiver, Sender};
 use raftstore::disk::{DirDisk, Route};
 use raftstore::identity::{ClusterId, Forgotten, IdentityError, Phase, StoreFile};
 use raftstore::node::NodeError;
@@ -382,7 +382,7 @@ pub(super) fn show(
 
 pub(super) fn watch_signals() -> Result<(Sender<ProcessEvent>, Receiver<ProcessEvent>), RunError> {
     raftstore::disk::explain_bus_errors()?;
-    let (events, ended) = crossbeam_channel::unbounded();
+    let (events, ended) = crossbeam::channel::unbounded();
     let stop = events.clone();
     // Only fails if we're about to exit anyway.
     system::on_first_signal(move || drop(stop.send(ProcessEvent::Stop)))?;

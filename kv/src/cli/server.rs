@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, RecvTimeoutError};
+use crossbeam::channel::{Receiver, RecvTimeoutError};
 use raftstore::StoreId;
 use raftstore::disk::{self, DirDisk, Disk, Route};
 use raftstore::identity::{ClusterId, IdentityError, Phase, StoreFile};

@@ -1,4 +1,4 @@
-use crossbeam_channel::Receiver;
+use crossbeam::channel::Receiver;
 use raft::{Entries, Entry, Run};
 use raftstore::command::{CommandKind, encode};
 use raftstore::{LocalRead as _, Machine as _, Region, RegionId};

@@ -1,5 +1,5 @@
 use bytes::Bytes;
-use crossbeam_channel::Receiver;
+use crossbeam::channel::Receiver;
 use proptest::prelude::*;
 use raft::{Entry, Run};
 use raftstore::command::{encode, encode_compact_log};
@@ -179,7 +179,7 @@ fn k1_losing_leadership_alone_decides_no_proposal() {
 fn k4_the_right_index_with_the_wrong_term_is_stale() {
     let mut store = Fixture::new();
     store.apply(1, vec![envelope(EPOCH, vec![Op::put("k", "0")]); 9]);
-    let (answers, order) = crossbeam_channel::unbounded();
+    let (answers, order) = crossbeam::channel::unbounded();
     for (index, term) in [(10, 1), (11, 1), (10, 3)] {
         let answers = answers.clone();
         let note = move |answer: Answer| drop(answers.send((index, term, answer.map(|_| ()))));

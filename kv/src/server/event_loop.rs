@@ -24,7 +24,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use crossbeam_channel::{SendError, Sender};
+use crossbeam::channel::{SendError, Sender};
 use mio::event::Event;
 use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Poll, Token, Waker};
@@ -327,7 +327,7 @@ impl EventLoop {
             completions.push(Completion { slot, serial, reply: LazyAnswer::Ready(read()) });
         });
         let reader = self.long_reads.get_or_insert_with(|| {
-            let (sender, jobs) = crossbeam_channel::unbounded::<LongRead>();
+            let (sender, jobs) = crossbeam::channel::unbounded::<LongRead>();
             let run = move || jobs.into_iter().for_each(|job| job());
             if let Err(e) = thread::Builder::new().name("long-reads".to_owned()).spawn(run) {
                 log::warn!(

@@ -33,7 +33,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use crossbeam_channel::{Receiver, Sender, unbounded};
+use crossbeam::channel::{Receiver, Sender, unbounded};
 use kv::client::ClientLink;
 use kv::{Answer, Cf, Error, KvCallback, Op, OpResult, RegionSnapshot, Request, Response};
 use raft::{Index, RoleKind};

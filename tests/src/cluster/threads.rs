@@ -14,7 +14,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, unbounded};
+use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 use kv::engine::{MemReader, Read as _, RegionState};
 use kv::store::take_over;
 use kv::{Cf, CheckpointOptions, KvCallback, KvMachine, Query, RegionSnapshot, Request};

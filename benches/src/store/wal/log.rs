@@ -8,7 +8,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Instant;
 
 use bytes::Bytes;
-use crossbeam_channel::{Sender, bounded};
+use crossbeam::channel::{Sender, bounded};
 use raft::{Entries, Entry, Index, LogId, Run, Term};
 use raftstore::disk::{DirDisk, Route};
 use raftstore::identity::{ClusterId, Identity};

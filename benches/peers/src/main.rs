@@ -1,4 +1,4 @@
-//! The workloads of `figures` on other implementations. See `benches/README.md`.
+//! The workloads of `figures` on other implementations. See `docs/performance.md`.
 
 #![allow(dead_code, unused_imports, reason = "each feature uses a part")]
 
@@ -58,6 +58,6 @@ fn main() {
         "e2e" => e2e::run(registry(), &opts),
         #[cfg(feature = "etcd")]
         "servers" => servers::run(&opts),
-        _ => eprintln!("see benches/README.md"),
+        _ => eprintln!("see docs/performance.md"),
     }
 }

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! The store counts all of this anyway ([`raftstore::node::metrics`]), and the values are only read
-//! here, so metrics don't slow down commands. Names never change. They are listed in `METRICS.md`,
+//! here, so metrics don't slow down commands. Names never change. They are in `docs/metrics.md`,
 //! which a test compares with the actual output.
 //!
 //! We don't use a Prometheus library. Those want to own the counters (which would make updates more

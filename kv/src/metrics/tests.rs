@@ -152,7 +152,7 @@ fn the_documentation_lists_all_names() {
     let dir = TempDir::new().expect("a directory");
     let watched = alone(&dir);
     let scrape = watched.scrape();
-    let documented: BTreeMap<String, String> = include_str!("../../METRICS.md")
+    let documented: BTreeMap<String, String> = include_str!("../../../docs/metrics.md")
         .lines()
         .filter_map(|line| {
             let cells: Vec<&str> = line.split('|').map(str::trim).collect();
@@ -164,7 +164,7 @@ fn the_documentation_lists_all_names() {
     assert_eq!(scrape.kinds, documented);
     for metric in METRICS {
         let row = format!("| `{}` | {} | {} |", metric.name, metric.kind.name(), metric.help);
-        assert!(include_str!("../../METRICS.md").contains(&row), "{row}");
+        assert!(include_str!("../../../docs/metrics.md").contains(&row), "{row}");
         let is_total = metric.name.ends_with("_total");
         assert_eq!(is_total, metric.kind == MetricKind::Counter, "{}", metric.name);
     }

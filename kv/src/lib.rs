@@ -5,7 +5,6 @@
 //! | [`command`] | requests and responses, and their encoding |
 //! | [`answer`] | the outcome of a request |
 //! | [`callback`] | delivering results to clients |
-//! | `proposals` | pending commands |
 //! | [`engine`] | the in-memory storage engine |
 //! | `execute` | executing the operations of a request |
 //! | `clock` | time and key expiry |

@@ -2,14 +2,13 @@
 //! to waiting clients.
 //!
 //! ```text
-//! entry ─► envelope ─► epoch and keys still right? ─► operations, atomically with the applied
-//! index
+//! entry ─► envelope ─► epoch and keys still right? ─► operations and applied index, atomically
 //!                              │ no                          │
 //!                              ▼                             ▼
 //!                          not applied                    response ─► callback at (index, term)
 //! ```
 //!
-//! **Validation.** A command's epoch and keys were already checked when it was proposed, but the
+//! **Validation.** A command's epoch was already checked when it was proposed, but the
 //! region may have changed since (K9). The state at the time of execution is what counts, because
 //! it's identical on all replicas. Commands that no longer match have no effect.
 //!

@@ -30,7 +30,7 @@
 //!
 //! It's easiest to read the files in the order of this table, along with the scripts in
 //! `tests/scripts`, which are executable examples. If you know the tests of etcd, raft-rs or
-//! TinyKV, `raft/tests/README.md` lists our equivalent of each.
+//! TinyKV, `raft/tests/README.md` lists our equivalents.
 //!
 //! The last column contains a script and a rule that it demonstrates. For example, `cargo play
 //! election/one_vote_a_term` runs the script step by step. To see what the rule is for, look it up

@@ -5,9 +5,9 @@
 //! client ── propose(callback) ─► loop ── Proposed, Apply, Read ─► applier: Machine ── answers
 //! ```
 //!
-//! All calls come from a single thread. [`Machine::proposed`] announces the log position of a
-//! client's command, and [`Machine::apply`] later delivers the entry committed at that index. If
-//! its term differs, another leader has replaced the command.
+//! Calls never overlap, but may come from different threads. [`Machine::proposed`] announces the
+//! log position of a client's command, and [`Machine::apply`] later delivers the entry committed at
+//! that index. If its term differs, another leader has replaced the command.
 
 use std::sync::Arc;
 

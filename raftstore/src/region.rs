@@ -8,10 +8,12 @@
 //! There's no other state, so a new leader can take over at any point.
 //!
 //! ```text
-//! JOIN 4, REMOVE 3        peers 1 2 3 4, 3 is leaving       voters 1 2 3 AddLearner(4)
-//! voters 1 2 3, learner 4 Add(4), AddLearner(3)   once 4 has caught up              voters 1 2 4
-//! and 1 2 3, then 1 2 4, learner 3 Remove(3)               peers 1 2 4
-//! voters 1 2 4
+//! step                                     peers                voters            learners
+//! JOIN 4, REMOVE 3                         1 2 3 4, 3 leaving   1 2 3
+//! AddLearner(4)                                                 1 2 3             4
+//! 4 has caught up: Add(4), AddLearner(3)                        1 2 4 and 1 2 3
+//! the joint configuration ends                                  1 2 4             3
+//! Remove(3)                                1 2 4                1 2 4
 //! ```
 //!
 //! # Versions

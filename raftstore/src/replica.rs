@@ -41,7 +41,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// [`Replica::open`] creates a cluster together with other stores, and [`Replica::join`] joins
 /// an existing one.
 ///
-/// //! All stores must be running to create a cluster, but from then on, a majority is enough. A
+/// All stores must be running to create a cluster, but from then on, a majority is enough. A
 /// store that returns with an empty or outdated directory has lost acknowledged data. It therefore
 /// stops, [`Replica::wait`] returns the reason, and you can replace it using [`Replica::admit`] and
 /// [`Replica::join`]. See [`identity`](crate::identity) for details.
@@ -324,7 +324,7 @@ impl<S: State> Replica<S> {
         self.node.wait()
     }
 
-    /// Hands over leadership and stops the store, just like dropping the last handle. If an error
+    /// Hands over leadership and stops the store, just like dropping the replica. If an error
     /// has stopped it earlier, returns that.
     pub fn stop(&self) -> Result<(), NodeError> {
         self.node.shutdown()

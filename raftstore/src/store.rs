@@ -17,8 +17,8 @@
 //! ```
 //!
 //! Some guarantees and requirements:
-//! - Proposals are first checked against the region's key range, epoch and size limit. The callback
-//!   either learns the entry's position or gets an error.
+//! - Proposals are first checked against the region's epoch, the size limit and the disk space. The
+//!   callback either learns the entry's position or gets an error. Only the machine checks keys.
 //! - A round writes a single record for all regions, so it only takes one sync.
 //! - Batches must be reported in the order in which they were returned.
 //! - Only regions with new events are visited, so an idle store takes no CPU time (P11).

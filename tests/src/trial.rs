@@ -189,7 +189,7 @@ impl Debug for TrialFailure {
 impl Error for TrialFailure {}
 
 /// Tests a state with a cluster of three stores, once per seed. Clients propose the commands
-/// returned by `draw`, while stores are killed or lose power, disks fail or fill up, and
+/// returned by `draw`, while stores are killed or lose power, disks fail or hang, and
 /// connections are cut. We also keep the log very short, so that there are snapshots.
 ///
 /// If a seed results in diverging states or an impossible response, this returns the first such

@@ -281,15 +281,15 @@ metrics! {
         |from| from.node.counters.messages_dropped;
     Gauge "raftkv_network_store_is_connected" "1 if there is a connection to the other store."
         links |from| from.links;
-    Histogram "raftkv_disk_wal_fsync_duration_seconds" "Latency of fsync calls for the log."
+    Histogram "raftkv_disk_wal_fsync_duration_seconds" "Latency of syncs of the log."
         seconds |from| from.node.sync_times;
     Gauge "raftkv_disk_wal_oldest_write_seconds"
         "Age of the oldest write or sync that has not completed yet."
         |from| from.node.counters.oldest_write_millis as f64 / 1000.0;
-    Counter "raftkv_disk_wal_fsyncs_total" "Number of fsync calls for the log."
+    Counter "raftkv_disk_wal_fsyncs_total" "Number of syncs of the log."
         |from| from.node.counters.syncs;
     Counter "raftkv_disk_wal_fsync_failures_total"
-        "Number of fsync calls that failed. The store stops after the first one."
+        "Number of syncs that failed. The store stops after the first one."
         |from| from.node.counters.sync_failures;
     Counter "raftkv_disk_wal_write_failures_total"
         "Number of writes that failed, other than because the disk was full. The store stops after the first one."

@@ -4,6 +4,7 @@
 mod coverage;
 mod failures;
 mod guides;
+mod links;
 mod planted;
 
 use std::collections::BTreeMap;

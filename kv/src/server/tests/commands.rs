@@ -636,10 +636,10 @@ fn the_first_word_of_every_error_stays() {
 }
 
 #[test]
-fn the_readme_lists_every_command() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../README.md");
-    let readme = std::fs::read_to_string(path).expect("the repository has a README");
-    let is_listed = |name: &str| readme.contains(&format!("`{}`", name.to_uppercase()));
+fn the_manual_lists_every_command() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/commands.md");
+    let page = std::fs::read_to_string(path).expect("the repository has a manual");
+    let is_listed = |name: &str| page.contains(&format!("`{}`", name.to_uppercase()));
     let missing = COMMANDS.iter().map(|spec| spec.name).filter(|name| !is_listed(name));
     assert_eq!(missing.collect::<Vec<_>>(), [""; 0]);
 }

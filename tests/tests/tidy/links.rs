@@ -1,0 +1,92 @@
+//! Checks that every relative link in a Markdown file leads to a file, and its anchor to a heading.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
+
+use crate::{assert_none, root};
+
+/// Returns all Markdown files below a folder, except for those of Git and of builds.
+fn pages(folder: &Path) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(folder).expect("a folder of the project").flatten() {
+        let path = entry.path();
+        let is_build = path.ends_with("target") || path.join("CACHEDIR.TAG").exists();
+        if path.is_dir() && !is_build && !path.ends_with(".git") {
+            found.extend(pages(&path));
+        } else if path.extension().is_some_and(|extension| extension == "md") {
+            found.push(path);
+        }
+    }
+    found
+}
+
+/// Returns the relative links and images of a page that lead nowhere.
+fn broken_links(page: &Path) -> Vec<String> {
+    let text = fs::read_to_string(page).expect("text");
+    let links = Parser::new_ext(&text, Options::ENABLE_TABLES).filter_map(|event| match event {
+        Event::Start(Tag::Link { dest_url, .. } | Tag::Image { dest_url, .. }) => Some(dest_url),
+        _ => None,
+    });
+    let broken = links.filter(|link| !link.contains("://") && !resolves(page, link));
+    broken.map(|link| link.to_string()).collect()
+}
+
+fn resolves(page: &Path, link: &str) -> bool {
+    let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+    let target = if file.is_empty() { page.to_owned() } else { page.with_file_name(file) };
+    if anchor.is_empty() {
+        return target.exists();
+    }
+    fs::read_to_string(target).is_ok_and(|text| anchors(&text).contains(anchor))
+}
+
+/// Returns the anchors that GitHub gives to the headings of a page.
+fn anchors(text: &str) -> BTreeSet<String> {
+    let mut found = BTreeSet::new();
+    let mut title = String::new();
+    for event in Parser::new(text) {
+        match event {
+            Event::Start(Tag::Heading { .. }) => title.clear(),
+            Event::Text(words) | Event::Code(words) => title.push_str(&words),
+            Event::End(TagEnd::Heading(_)) => {
+                let mut plain = title.to_lowercase().replace(' ', "-");
+                plain.retain(|c| c.is_alphanumeric() || c == '-' || c == '_');
+
+                let numbered = (1..).map(|repeat| format!("{plain}-{repeat}"));
+                let mut choices = [plain.clone()].into_iter().chain(numbered);
+                found.extend(choices.find(|anchor| !found.contains(anchor)));
+            }
+            _ => {}
+        }
+    }
+    found
+}
+
+#[test]
+fn no_link_is_broken() {
+    let pages = pages(&root());
+    assert!(pages.contains(&root().join("docs/commands.md")), "{pages:?}");
+
+    let mut hits = Vec::new();
+    for page in pages {
+        hits.extend(broken_links(&page).iter().map(|link| format!("{}: {link}", page.display())));
+    }
+    assert_none(&hits, "links that lead nowhere");
+}
+
+#[test]
+fn missing_files_and_anchors_are_found() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let other = "# The `log`'s end\n# Twice\n# Twice\n```sh\n# comment\n```\n";
+    fs::write(dir.path().join("other.md"), other).expect("a file");
+
+    let page = dir.path().join("page.md");
+    let text = "# Top\n[a](#top) [b](other.md#the-logs-end) [c](other.md#twice-1) `[d](code)`\n\
+                [two\nlines](gone.md) ![e](gone.png) [f](#twice) [g](other.md#comment)";
+    fs::write(&page, text).expect("a file");
+
+    assert_eq!(broken_links(&page), ["gone.md", "gone.png", "#twice", "other.md#comment"]);
+}

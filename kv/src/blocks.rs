@@ -24,6 +24,7 @@ use raftstore::disk::{Disk, File};
 
 use crate::command::{Cf, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::engine::RegionState;
+use crate::format1;
 
 /// Called with the column family, key and value of each pair.
 pub(crate) type Visit<'a> = dyn FnMut(Cf, &[u8], &[u8]) + 'a;
@@ -50,15 +51,19 @@ pub(crate) struct Seed {
     /// The error for files that start differently.
     not: &'static str,
     pub(crate) link: u32,
+    format1_link: u32,
 }
 
 impl Seed {
     /// `magic` stands for the type of file, and the numbers for the individual one.
     pub(crate) fn new(magic: &'static [u8], not: &'static str, numbers: &[u64]) -> Seed {
-        let mut hasher = crc32fast::Hasher::new();
-        hasher.update(magic);
-        numbers.iter().for_each(|number| hasher.update(&number.to_le_bytes()));
-        Seed { magic, not, link: hasher.finalize() }
+        let link = |magic: &[u8]| {
+            let mut hasher = crc32fast::Hasher::new();
+            hasher.update(magic);
+            numbers.iter().for_each(|number| hasher.update(&number.to_le_bytes()));
+            hasher.finalize()
+        };
+        Seed { magic, not, link: link(magic), format1_link: link(&format1::magic(magic)) }
     }
 }
 
@@ -163,6 +168,7 @@ pub(crate) struct BlockReader {
     chain: u32,
     blocks: u64,
     block: Vec<u8>,
+    is_format1: bool,
 }
 
 impl BlockReader {
@@ -186,11 +192,23 @@ impl BlockReader {
         let failed = |source| BlockError::Io { file: name.clone(), source };
         let len = file.len().map_err(failed)?;
         let (chain, block) = (seed.link, Vec::new());
-        let mut input =
-            BlockReader { file, name, len, began: 0, offset: 0, chain, blocks: 0, block };
+        let mut input = BlockReader {
+            file,
+            name,
+            len,
+            began: 0,
+            offset: 0,
+            chain,
+            blocks: 0,
+            block,
+            is_format1: false,
+        };
         input.take(seed.magic.len())?;
         if input.block == seed.magic {
             return Ok(input);
+        }
+        if input.block == format1::magic(seed.magic) {
+            return Ok(BlockReader { chain: seed.format1_link, is_format1: true, ..input });
         }
         // Older formats have a lower number here. There never was a format 3, so a single flipped
         // bit can't make a file look like an older format.
@@ -206,18 +224,20 @@ impl BlockReader {
 
     pub(crate) fn regions(&mut self) -> Result<Vec<RegionState>, BlockError> {
         self.next(kind::REGIONS)?;
-        read_regions(&self.block[1..]).map_err(|error| self.damaged(error.what()))
+        read_regions(&self.block[1..], self.is_format1).map_err(|error| self.damaged(error.what()))
     }
 
     /// Passes all pairs to `visit`, and then verifies the trailer, which must contain `number`. The
     /// pairs can't be trusted until this has returned successfully.
     pub(crate) fn pairs(&mut self, number: u64, visit: &mut Visit<'_>) -> Result<(), BlockError> {
-        let mut loaded = LoadedBlock::default();
+        let mut loaded = LoadedBlock { is_format1: self.is_format1, ..LoadedBlock::default() };
         while self.next(kind::PAIRS)? == kind::PAIRS {
             let added = loaded.add(&self.block[1..], visit);
             added.map_err(|error| self.damaged(error.what()))?;
         }
-        let trailer = read_trailer(&self.block[1..]).map_err(|error| self.damaged(error.what()))?;
+        let families = if self.is_format1 { format1::FAMILIES } else { Cf::ALL.len() };
+        let trailer =
+            read_trailer(&self.block[1..], families).map_err(|error| self.damaged(error.what()))?;
         if trailer != (number, self.blocks - 1, loaded.counts) {
             return Err(self.damaged("the counts of the trailer"));
         }
@@ -267,11 +287,15 @@ impl BlockReader {
     }
 }
 
-fn read_regions(block: &[u8]) -> Result<Vec<RegionState>, CodecError> {
+fn read_regions(block: &[u8], is_format1: bool) -> Result<Vec<RegionState>, CodecError> {
     let mut from = Reader::new(block);
     let count = from.count(8, "count of regions")?;
     let mut regions = Vec::with_capacity(count);
     for _ in 0..count {
+        if is_format1 {
+            regions.push(format1::read_region(&mut from)?);
+            continue;
+        }
         let region = Arc::new(from.region()?);
         let applied = from.log_id("applied position")?;
         regions.push(RegionState { region, applied, time: from.number("time")? });
@@ -280,11 +304,14 @@ fn read_regions(block: &[u8]) -> Result<Vec<RegionState>, CodecError> {
     Ok(regions)
 }
 
-fn read_trailer(block: &[u8]) -> Result<(u64, u64, [u64; Cf::ALL.len()]), CodecError> {
+fn read_trailer(
+    block: &[u8],
+    families: usize,
+) -> Result<(u64, u64, [u64; Cf::ALL.len()]), CodecError> {
     let mut from = Reader::new(block);
     let (seq, blocks) = (from.number("trailer")?, from.number("trailer")?);
     let mut counts = [0; Cf::ALL.len()];
-    for count in &mut counts {
+    for count in &mut counts[..families] {
         *count = from.number("trailer")?;
     }
     from.end("trailer")?;
@@ -296,6 +323,7 @@ fn read_trailer(block: &[u8]) -> Result<(u64, u64, [u64; Cf::ALL.len()]), CodecE
 struct LoadedBlock {
     counts: [u64; Cf::ALL.len()],
     last: Option<(Cf, Vec<u8>)>,
+    is_format1: bool,
 }
 
 impl LoadedBlock {
@@ -314,7 +342,11 @@ impl LoadedBlock {
             last.1.clear();
             last.1.extend_from_slice(key);
             self.counts[cf as usize] += 1;
-            visit(cf, key, value);
+            if self.is_format1 && cf == Cf::Session {
+                visit(cf, key, &format1::convert_session(value)?);
+            } else {
+                visit(cf, key, value);
+            }
         }
         Ok(())
     }

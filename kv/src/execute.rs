@@ -95,11 +95,13 @@ pub(crate) struct ReadBudget<'r> {
     /// For remaining lifetimes.
     now: u64,
     bytes_left: usize,
+    /// Whether the old values that writes return count, see [`crate::format1::is_format_of`].
+    pub(crate) counts_old: bool,
 }
 
 impl<'r> ReadBudget<'r> {
     pub(crate) fn new(region: &'r Region, time: u64) -> ReadBudget<'r> {
-        ReadBudget { region, time, now: time, bytes_left: RESPONSE_BYTES_MAX }
+        ReadBudget { region, time, now: time, bytes_left: RESPONSE_BYTES_MAX, counts_old: true }
     }
 
     fn get<'a>(&self, from: &'a dyn Read, cf: Cf, key: &[u8]) -> Option<&'a Value> {
@@ -223,7 +225,7 @@ pub(crate) fn run(
     {
         to.delete(Cf::Default, key);
     }
-    if !reads.takes(old_bytes(op, to)) {
+    if reads.counts_old && !reads.takes(old_bytes(op, to)) {
         return OpResult::Failed(OpError::ResponseTooLarge);
     }
     match *op {

@@ -96,6 +96,7 @@ mod blocks;
 mod checkpoint;
 mod clock;
 mod execute;
+mod format1;
 mod forward;
 mod region_snapshot;
 mod resp;

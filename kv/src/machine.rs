@@ -43,6 +43,7 @@ use crate::command::encoding::Ops;
 use crate::command::{Op, OpError, OpResult, Response};
 use crate::engine::{MemEngine, MemReader, Read, RegionState, WriteBatch};
 use crate::execute::{self, ReadBudget};
+use crate::format1;
 use crate::region_snapshot;
 pub use crate::region_snapshot::RegionSnapshot;
 use crate::sessions;
@@ -329,6 +330,7 @@ fn carry_out(ops: Ops<'_>, region: &Region, batch: &mut WriteBatch<'_>, wanted: 
     let reads_matter =
         wanted || partial || ops.clone().flatten().any(|op| execute::returns_old(&op));
     let mut reads = ReadBudget::new(region, batch.time);
+    reads.counts_old = !format1::is_format_of(&ops, region, batch.time);
     if wanted {
         response.results.reserve_exact(ops.len());
     }

@@ -38,17 +38,17 @@ pub const SESSIONS_MAX: u64 = 1024;
 pub const RESPONSE_BYTES_KEPT: usize = 1024;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct SessionEntry {
+pub(crate) struct SessionEntry {
     /// The index of its last command.
     used: Index,
     /// The number of the last command, or 0 if there was none.
     sequence: u64,
     /// The response to the last command (`None` if it was too large).
-    response: Option<Bytes>,
+    pub(crate) response: Option<Bytes>,
 }
 
 impl SessionEntry {
-    fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(16 + self.response.as_ref().map_or(0, Bytes::len));
         codec::put_number(&mut out, self.used);
         codec::put_number(&mut out, self.sequence);
@@ -56,7 +56,7 @@ impl SessionEntry {
         out
     }
 
-    fn decode(bytes: &[u8]) -> Result<SessionEntry, CodecError> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<SessionEntry, CodecError> {
         const WHAT: &str = "session";
         let mut from = Reader::new(bytes);
         let (used, sequence) = (from.number(WHAT)?, from.number(WHAT)?);

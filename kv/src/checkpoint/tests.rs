@@ -117,7 +117,7 @@ fn s8_a_cut_file_is_refused() {
 fn an_earlier_format_is_reported_as_such() {
     let disk = written(&small(), 1);
     let mut old = disk.content(&name(1)).expect("written");
-    old[MAGIC.len() - 2] = b'1';
+    old[MAGIC.len() - 2] = b'2';
     let mounted = disk.mount();
     let file = mounted.create(&name(2)).expect("the disk is fine");
     file.write_at(0, &old).expect("the disk is fine");

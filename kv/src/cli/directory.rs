@@ -8,7 +8,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use raftstore::disk::{DirDisk, Disk as _, LockError, Route};
-use raftstore::identity::IDENTITY_FILE;
+use raftstore::identity::{IDENTITY_FILE, StoreFile};
+use raftstore::wal::{Inspection, WalError};
 
 /// These are left over from an interrupted start, or exist in every new file system.
 const HARMLESS: [&str; 7] =
@@ -82,7 +83,7 @@ fn unfinished(names: &[String]) -> impl Fn(&str) -> bool + use<> {
 }
 
 /// Deletes the files of a store that never became part of a cluster. The store must not be running,
-/// and there must be no other files.
+/// there must be no other files, and the log must have no entries.
 pub(crate) fn clear(path: &Path) -> Result<(), DirectoryError> {
     let io = |source| DirectoryError::Io { path: path.to_owned(), source };
     let disk = DirDisk::open(path, Route::default()).map_err(io)?;
@@ -96,13 +97,24 @@ pub(crate) fn clear(path: &Path) -> Result<(), DirectoryError> {
     let (mut own, others): (Vec<_>, Vec<_>) = names
         .into_iter()
         .partition(|name| name.starts_with("wal-") || name == IDENTITY_FILE || is_unfinished(name));
-    if others.iter().all(|name| HARMLESS.contains(&name.as_str())) {
+    if others.iter().all(|name| HARMLESS.contains(&name.as_str())) && !may_have_entries(&disk) {
         // The identity comes last: if we're interrupted, it shows what the remaining files are.
         own.sort_by_key(|name| name == IDENTITY_FILE);
         own.into_iter().try_for_each(|name| disk.remove(&name)).map_err(io)?;
     }
     drop(lock);
     Ok(())
+}
+
+/// Returns whether the log may have entries. An upgraded store has some even if its identity
+/// says that it is new.
+fn may_have_entries(disk: &DirDisk) -> bool {
+    let Ok(Some(record)) = StoreFile::read(disk) else { return false };
+    match Inspection::open(disk, &record.identity()).and_then(|log| log.verdict()) {
+        Ok(verdict) => verdict.recovered.groups.values().any(|log| log.last > 0),
+        // An interrupted call of `clear` leaves an identity without a log.
+        Err(error) => !matches!(error, WalError::Lost { .. }),
+    }
 }
 
 /// Checks that this is the directory of a cluster, i.e. that it has a subdirectory for each store

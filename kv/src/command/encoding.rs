@@ -576,7 +576,7 @@ fn put_result(out: &mut Vec<u8>, result: &OpResult) {
     }
 }
 
-fn read_result(from: &mut Reader<'_>, whole: &Bytes) -> Result<OpResult, CodecError> {
+pub(crate) fn read_result(from: &mut Reader<'_>, whole: &Bytes) -> Result<OpResult, CodecError> {
     let own = |part: Option<&[u8]>| part.map(|part| whole.slice_ref(part));
     Ok(match from.u8("result")? {
         tag::VALUE => OpResult::Value(own(from.optional(usize::MAX, "value")?)),

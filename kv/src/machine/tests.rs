@@ -149,6 +149,8 @@ fn a_partial_request_ends_at_the_same_operation_everywhere() {
 fn a_write_that_does_not_fit_into_the_response_fails_everywhere() {
     let large = Bytes::from(vec![7; VALUE_BYTES_MAX]);
     let (mut leader, mut follower) = (Fixture::new(), Fixture::new());
+    leader.set_region(|region| region.version = raftstore::VERSION);
+    follower.set_region(|region| region.version = raftstore::VERSION);
     let mut transaction = vec![Op::get("large"); 4];
     transaction.push(Op::Delete { cf: Cf::Default, key: "large".into(), return_old: true });
     let mut last = None;
@@ -158,6 +160,21 @@ fn a_write_that_does_not_fit_into_the_response_fails_everywhere() {
     }
     assert_eq!(last, Some(OpResult::Failed(OpError::ResponseTooLarge)));
     assert_eq!(leader.machine.state_hash(ID), follower.machine.state_hash(ID));
+}
+
+#[test]
+fn only_a_request_of_format_1_returns_old_values_beyond_the_limit() {
+    for (time, is_deleted) in [(0, true), (1, false)] {
+        let mut store = Fixture::new();
+        store.run(vec![Op::put("large", vec![7; VALUE_BYTES_MAX])]).expect("applied");
+
+        let mut ops = vec![Op::get("large"); 4];
+        ops.push(Op::Delete { cf: Cf::Default, key: "large".into(), return_old: true });
+        let body = Request { time, ..Request::new(ops) }.encode().expect("within the limits");
+        store.apply(1, vec![encode(ID, EPOCH, CommandKind::Application, &body)]);
+
+        assert_eq!(store.get("large").is_none(), is_deleted, "at time {time}");
+    }
 }
 
 /// K1: if index and term match, the command has succeeded, regardless of any leader

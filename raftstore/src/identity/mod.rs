@@ -108,6 +108,7 @@
 //! | n, then the bytes | the program's own settings |
 //! | n, then n and n + the bytes each | addresses for connections between stores |
 
+mod format1;
 mod rules;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -217,6 +218,9 @@ impl StoreFile {
     /// Reads the file, if it exists.
     pub fn read(disk: &dyn Disk) -> Result<Option<StoreFile>, IdentityError> {
         let Some(content) = read(disk, IDENTITY_FILE)? else { return Ok(None) };
+        if format1::is_format_of(&content) {
+            return format1::read(disk, &content, &[]);
+        }
         let copy = |at: u64| StoreFile::of_copy(content.get(at as usize..).unwrap_or_default());
         match COPIES.map(copy) {
             [Ok(first), Ok(second)] if second.writes > first.writes => Ok(Some(second)),
@@ -340,6 +344,18 @@ impl Claim {
             LockError::Held { owner } => IdentityError::InUse { owner },
             LockError::Io(error) => IdentityError::Io(error),
         })?;
+
+        if let Some(content) = read(disk.as_ref(), IDENTITY_FILE)?
+            && format1::is_format_of(&content)
+            && let Some(record) = format1::read(disk.as_ref(), &content, founders)?
+        {
+            record.check(store, cluster, founders)?;
+            record.create(disk.as_ref())?;
+            log::info!(
+                "store {store}: upgraded the data directory. The cluster resumes once all of its stores are running"
+            );
+        }
+
         let record = match StoreFile::read(disk.as_ref())? {
             Some(mut record) => {
                 record.check(store, cluster, founders)?;

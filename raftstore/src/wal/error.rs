@@ -94,6 +94,9 @@ pub enum Damage {
     /// The checksums match, but the payload makes no sense.
     #[error("invalid record: {0}")]
     Undecodable(CodecError),
+    /// Only format 1 splits batches into parts.
+    #[error("the parts of a batch do not fit together")]
+    Batch,
 }
 
 impl WalError {

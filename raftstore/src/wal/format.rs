@@ -10,8 +10,9 @@ use crate::region::StoreId;
 
 use super::Lsn;
 use super::error::Damage;
+use super::format1::{self, Kind};
 
-/// Any other version is rejected.
+/// The format of new segments. Format 1 can be read as well, and any other is rejected.
 pub const FORMAT: u32 = 2;
 /// An entire sector, so that a torn write can always be detected.
 pub const HEADER_BYTES: usize = SECTOR_BYTES;
@@ -84,7 +85,8 @@ impl SegmentHeader {
             return Err(HeaderError::Damaged(Damage::Header));
         }
         let (version, flags) = (u32_at(sector, 8), u32_at(sector, 12));
-        if version != FORMAT || flags & !(RECYCLED | WHOLE_BLOCKS) != 0 {
+        if ![FORMAT, format1::FORMAT].contains(&version) || flags & !(RECYCLED | WHOLE_BLOCKS) != 0
+        {
             return Err(HeaderError::Version(version));
         }
         Ok(SegmentHeader {
@@ -111,7 +113,8 @@ impl SegmentHeader {
         self.store == identity.store && self.cluster == identity.cluster
     }
 
-    /// Returns the seed for all checksums in the segment, derived from the entire header.
+    /// Returns the seed for all checksums in the segment, derived from the entire header in the
+    /// current format.
     #[must_use]
     pub fn seed(&self) -> u32 {
         u32_at(&self.encode(), HEADER_BYTES - 4)
@@ -162,7 +165,8 @@ impl Record {
         }
         let is_valid =
             checksum(seed, &(offset as u64).to_le_bytes(), &head[8..32]) == u32_at(head, 4);
-        if !is_valid || head[12..14] != [0; 2] || head[36..40] != [0; 4] {
+        let has_kind = Kind::at(segment, offset).is_some();
+        if !is_valid || !has_kind || head[13] != 0 || head[36..40] != [0; 4] {
             return Err(Damage::RecordHeader);
         }
         let payload_bytes = u32_at(head, 8) as usize;
@@ -243,7 +247,7 @@ pub struct Records<'a> {
 impl<'a> Records<'a> {
     #[must_use]
     pub fn new(segment: &'a [u8], header: &SegmentHeader) -> Records<'a> {
-        let seed = header.seed();
+        let seed = format1::seed(segment).unwrap_or_else(|| header.seed());
         let (next, claimed) = (header.first, header.first.previous());
         let (offset, durable) = (header.first_offset(), header.watermark);
         Records { segment, seed, chain: seed, offset, next, claimed, durable }

@@ -21,6 +21,7 @@ use crate::region::RegionId;
 use super::batch::{self, Changes, GroupChange};
 use super::error::{Damage, WalError};
 use super::format::{Record, Records, SegmentHeader};
+use super::format1;
 use super::index::LogReader;
 use super::recovery::{FoundSegment, Recovered, Replay, Tail, load};
 
@@ -106,7 +107,7 @@ impl Inspection {
         while (records.offset() as u64) < end
             && let Ok(record) = records.next_record()
         {
-            let changes = batch::decode(&found.content[record.payload()]);
+            let changes = batch::decode(format1::payload(&found.content, &record));
             let groups = changes.map_err(Damage::Undecodable).map(|changes| {
                 changes.groups.iter().map(|change| group(change, &changes)).collect()
             });
@@ -130,7 +131,7 @@ impl Inspection {
             let next = self.segments.get(n + 1).map(|next| &next.header);
             replay.found(found, next.map_or(end, |next| next.previous_end), next)?;
         }
-        let Replay { index, mut recovered } = replay;
+        let Replay { index, mut recovered, .. } = replay;
         recovered.groups = index.logs()?;
         recovered.torn = tail.torn;
         let live_bytes = index.live_bytes();

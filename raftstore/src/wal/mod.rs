@@ -102,6 +102,7 @@
 //! |---|---|
 //! | `writer` | writing to the log |
 //! | `format` | the format of segments and records |
+//! | `format1` | reading segments of the previous format |
 //! | `batch` | the contents of a record |
 //! | `index` | locating and reading entries |
 //! | `segment` | preallocating files |
@@ -113,6 +114,7 @@
 mod batch;
 mod error;
 mod format;
+mod format1;
 mod gc;
 mod index;
 mod inspect;

@@ -24,6 +24,7 @@ use crate::region::RegionId;
 use super::batch::{self, Changes};
 use super::error::{Damage, WalError};
 use super::format::{FORMAT, HeaderError, RECORD_HEADER_BYTES, Record, Records, SegmentHeader};
+use super::format1::{self, Kind, Parts};
 use super::index::{GroupLog, LogIndex};
 use super::segment::{PREPARE, Preparer, RESERVE, SPARES, Spare, Spares, segment_id, segment_name};
 use super::writer::Active;
@@ -157,7 +158,7 @@ fn load_one(disk: &dyn Disk, identity: &Identity, name: &str) -> Result<FoundSeg
     Ok(FoundSegment { header, name: name.to_owned(), view, content })
 }
 
-/// Returns all files that can be used for new segments, and deletes incomplete ones.
+/// Returns all files that can be used for new segments, and deletes incomplete or obsolete ones.
 fn spares(disk: &dyn Disk, names: &[String]) -> Result<Spares, WalError> {
     let mut spares = Spares::default();
     for name in names {
@@ -165,7 +166,7 @@ fn spares(disk: &dyn Disk, names: &[String]) -> Result<Spares, WalError> {
             let view = disk.view_log(name).map_err(|error| WalError::io("open", name, error))?;
             Ok::<u64, WalError>(view.len())
         };
-        if name == PREPARE {
+        if name == PREPARE || format1::is_recycled(name) {
             disk.remove(name).map_err(|error| WalError::io("remove", name, error))?;
         } else if name == RESERVE {
             spares.reserve = Some(bytes()?);
@@ -229,10 +230,12 @@ impl Plan {
             header.segment += 1;
             header.first = before.next();
             header.previous_end = end.map_or(start, Record::end) as u64;
-            header.previous_chain = end.map_or(last.header.seed(), |record| record.chain);
+            let seed = Records::new(&last.content, &last.header).chain();
+            header.previous_chain = end.map_or(seed, |record| record.chain);
         }
         let with_payload = |record: &Record| (*record, last.content.slice(record.payload()));
-        let moved = moved.iter().map(with_payload).collect();
+        let mut moved: Vec<_> = moved.iter().map(with_payload).collect();
+        format1::convert(segments, &mut moved)?;
         Ok(Plan { header, moved, replaces_last, torn: tail.torn })
     }
 
@@ -281,6 +284,7 @@ impl Tail {
         if rest.damaged {
             return Err(WalError::corrupt(&last.name, end as u64, reason));
         }
+        let end = format1::unfinished(&last.content, &records).unwrap_or(end);
         let torn = (rest.end > end).then(|| Torn {
             file: last.name.clone(),
             offset: end as u64,
@@ -309,6 +313,8 @@ fn replay(segments: &[FoundSegment], active: &Active) -> Result<(LogIndex, Recov
 pub(super) struct Replay {
     pub(super) index: LogIndex,
     pub(super) recovered: Recovered,
+    /// The changes of records, each with its segment and offset.
+    parts: Parts<(Changes, u64, usize)>,
 }
 
 impl Replay {
@@ -342,9 +348,14 @@ impl Replay {
             let at = records.offset() as u64;
             let corrupt = |reason| WalError::corrupt(name, at, reason);
             let record = records.next_record().map_err(corrupt)?;
-            let changes = batch::decode(&content[record.payload()]);
+            let changes = batch::decode(format1::payload(content, &record));
             let changes = changes.map_err(|error| corrupt(Damage::Undecodable(error)))?;
-            self.index.apply(&changes, header.segment, record.offset);
+
+            let part = (changes, header.segment, record.offset);
+            let complete = self.parts.add(Kind::of(content, &record), part).map_err(corrupt)?;
+            for (changes, segment, offset) in complete {
+                self.index.apply(&changes, segment, offset);
+            }
             self.recovered.records += 1;
             self.recovered.bytes += record.bytes as u64;
         }

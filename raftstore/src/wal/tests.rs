@@ -565,8 +565,8 @@ fn w23_segments_of_others_and_of_other_versions_are_refused_by_name() {
     assert!(matches!(&store, WalError::Foreign { store: StoreId(9), .. }), "{store}");
     let cluster = with(&|bytes| bytes[24] = 8);
     assert!(matches!(&cluster, WalError::Foreign { cluster: ClusterId(8), .. }), "{cluster}");
-    let older = with(&|bytes| bytes[8] = 1);
-    assert!(matches!(older, WalError::Version { found: 1, known: 2, .. }), "{older}");
+    let older = with(&|bytes| bytes[8] = 0);
+    assert!(matches!(older, WalError::Version { found: 0, known: 2, .. }), "{older}");
 }
 
 /// Existing logs must remain readable. Never change the expected bytes; add a new

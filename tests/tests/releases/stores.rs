@@ -1,0 +1,216 @@
+//! The three stores of a cluster, as each release has left them.
+//!
+//! The same commands ran twice, with `checkpoint` and then `tail` as NAME. Stores 1 and 2 have the
+//! first round in a checkpoint, and store 3 only has a log. Store 2 bypassed the page cache.
+//!
+//! ```text
+//! SET NAME kept, DEL gone
+//! SESSION, ONCE id 1 INCR count, SET NAME:counted id
+//! SESSION, ONCE id 1 INCR NAME,  SET NAME:failed id
+//! ```
+
+use std::fs;
+use std::net::TcpListener;
+use std::path::Path;
+use std::process::{Command, Output};
+
+use harness::processes::{LONG, RedisClient, wait_for};
+use kv::store::{RunningStore, StoreOptions};
+use kv::{CheckpointOptions, KvMachine};
+use raftstore::disk::sim::SimDisk;
+use raftstore::disk::{DirDisk, Route};
+use raftstore::identity::{Claim, ClusterId, IdentityError};
+use raftstore::transport::local::Network;
+use raftstore::wal::{GroupLog, Wal, WalOptions};
+use raftstore::{Machine, Region, RegionId, StoreId};
+use tempfile::TempDir;
+
+use crate::{copy, crash_everywhere, simulated};
+
+const RELEASES: [&str; 2] = ["5934fe6", "182da50"];
+const STORES: [StoreId; 3] = [StoreId(1), StoreId(2), StoreId(3)];
+const CLUSTER: ClusterId = ClusterId(7);
+const WAL: WalOptions = WalOptions { segment_bytes: 16 << 10 };
+
+fn unpack(release: &str) -> TempDir {
+    let dir = TempDir::new().unwrap();
+    for store in STORES {
+        let disk =
+            DirDisk::open(&dir.path().join(format!("store{store}")), Route::Written).unwrap();
+        copy(&format!("{release}/store{store}"), &disk);
+    }
+    dir
+}
+
+fn raftkv(dir: &Path, line: &str) -> Output {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_raftkv-tested"));
+    command.current_dir(dir).args(line.split(' ')).output().unwrap()
+}
+
+/// Sends a command that is safe to repeat, and retries during elections.
+fn ask(store: &RunningStore, line: &str) -> String {
+    let mut client = RedisClient::open(store.address(), LONG).unwrap();
+    let answer =
+        || Some(client.ask(line)).filter(|reply| !reply.is_error("") || reply.is_error("ERR"));
+    wait_for(line, LONG, answer).unwrap().text()
+}
+
+/// Starts the stores, checks all keys and sessions on each, and stops them.
+fn serves_everything(dir: &Path, stores: &[StoreId]) {
+    let network = Network::new();
+    let start = |&store: &StoreId| {
+        let data = dir.join(format!("store{store}"));
+        let options =
+            StoreOptions { wal: WAL, ..StoreOptions::new(store, CLUSTER, stores.to_vec(), data) };
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        RunningStore::start(options, network.transport(store), listener).unwrap()
+    };
+    let running: Vec<_> = stores.iter().map(start).collect();
+
+    for store in &running {
+        for (name, count) in [("checkpoint", "1"), ("tail", "2")] {
+            assert_eq!(ask(store, &format!("GET {name}")), "kept");
+            let session = ask(store, &format!("GET {name}:counted"));
+            assert_eq!(ask(store, &format!("ONCE {session} 1 INCR count")), count);
+            let session = ask(store, &format!("GET {name}:failed"));
+            let failure = ask(store, &format!("ONCE {session} 1 INCR {name}"));
+            assert_eq!(failure, "ERR value is not an integer or out of range");
+        }
+        assert_eq!(ask(store, "GET count"), "2");
+        assert_eq!(ask(store, "DBSIZE"), "7");
+    }
+    running.iter().for_each(|store| store.stop().unwrap());
+}
+
+/// Opens a disk as a store does. Returns its generation, its log, and the hash of the state after
+/// the entire log.
+fn replay(disk: &SimDisk, store: StoreId) -> (u64, GroupLog, u64) {
+    let region = RegionId::FIRST;
+    let claim = Claim::new(disk.mount(), store, CLUSTER, &STORES).unwrap();
+    assert_ne!(claim.start(), 0, "it would look like an interrupted recovery");
+    let (wal, recovered) = Wal::open(disk.mount(), claim.identity(), WAL).unwrap();
+    let log = recovered.groups[&region].clone();
+    let compacted = [(region, log.compacted.index)];
+    let mut machine =
+        KvMachine::open(disk.mount(), CheckpointOptions::default(), compacted).unwrap();
+    claim.begin(wal.durable()).unwrap();
+
+    if machine.recovered().is_empty() {
+        machine.create(Region::first(&STORES));
+    }
+    let tail = machine.applied(region).unwrap().index + 1..log.last + 1;
+    let entries = wal.reader().entries(region, tail, u64::MAX).unwrap();
+    assert_eq!(machine.apply(region, &entries).halt, None);
+    (claim.identity().generation, log, machine.state_hash(region).unwrap())
+}
+
+/// Removes the last store from the file `peers` in a directory of 5934fe6.
+fn forget_a_peer(store: &Path) {
+    let text = fs::read_to_string(store.join("peers")).unwrap();
+    let kept: String = text.split_inclusive('\n').take(2).collect();
+    let checksum = crc32fast::hash(kept.as_bytes());
+    fs::write(store.join("peers"), format!("{kept}{checksum:08x}\n")).unwrap();
+}
+
+#[test]
+fn the_cluster_of_each_release_starts_and_restarts() {
+    for dir in RELEASES.map(unpack) {
+        serves_everything(dir.path(), &STORES);
+        serves_everything(dir.path(), &STORES);
+    }
+}
+
+#[test]
+fn a_checkpoint_and_a_replay_result_in_the_same_state() {
+    for release in RELEASES {
+        let hashes =
+            STORES.map(|store| replay(&simulated(&format!("{release}/store{store}")), store).2);
+        assert_eq!(hashes, [hashes[0]; 3], "{release}");
+    }
+}
+
+#[test]
+fn a_crash_during_the_upgrade_loses_nothing() {
+    for store in STORES {
+        let disk = simulated(&format!("5934fe6/store{store}"));
+        disk.set_direct(store != StoreId(1));
+        let expected = replay(&disk.fork(), store);
+        crash_everywhere(&disk, |disk| assert_eq!(replay(disk, store), expected));
+    }
+}
+
+#[test]
+fn a_wrong_or_damaged_identity_is_not_upgraded() {
+    let refusal = |disk: &SimDisk, founders| {
+        let before = disk.content("store");
+        let error = Claim::new(disk.mount(), StoreId(1), CLUSTER, founders).unwrap_err();
+        assert_eq!(disk.content("store"), before);
+        error
+    };
+    let disk = simulated("5934fe6/store1");
+    assert!(matches!(refusal(&disk, &STORES[..2]), IdentityError::OtherFounders { .. }));
+
+    for name in ["store", "members", "peers"] {
+        let disk = disk.fork();
+        disk.damage(name, |bytes| bytes[19] ^= 1);
+        assert!(matches!(refusal(&disk, &STORES), IdentityError::Damaged(_)), "{name}");
+    }
+}
+
+#[test]
+fn stores_that_have_not_met_all_peers_start() {
+    for count in [1, 3] {
+        let dir = unpack("5934fe6");
+        for store in &STORES[..count] {
+            forget_a_peer(&dir.path().join(format!("store{store}")));
+        }
+        serves_everything(dir.path(), &STORES);
+    }
+}
+
+#[test]
+fn joining_does_not_clear_an_upgraded_directory() {
+    let dir = unpack("5934fe6");
+    let data = dir.path().join("store3");
+    forget_a_peer(&data);
+    let disk = kv::store::open_directory(&data).unwrap();
+    drop(Claim::new(disk, StoreId(3), CLUSTER, &STORES).unwrap());
+    // Without these, only the log tells the store from one that never ran.
+    for name in ["members", "peers"] {
+        fs::remove_file(data.join(name)).unwrap();
+    }
+
+    let cluster = TcpListener::bind("127.0.0.1:0").unwrap();
+    let line = format!("server --data store3 --join {}", cluster.local_addr().unwrap());
+    let output = raftkv(dir.path(), &line);
+    assert!(
+        String::from_utf8_lossy(&output.stderr).contains("Use an empty directory"),
+        "{output:?}"
+    );
+    serves_everything(dir.path(), &STORES);
+}
+
+#[test]
+fn the_log_tool_reads_a_directory_without_upgrading_it() {
+    for dir in RELEASES.map(unpack) {
+        let identity = || fs::read(dir.path().join("store1/store")).unwrap();
+        let before = identity();
+        for action in ["dump", "verify", "stats"] {
+            let output = raftkv(dir.path(), &format!("wal {action} store1"));
+            let text = String::from_utf8_lossy(&output.stdout);
+            assert!(text.contains("intact: ") && !text.contains("invalid"), "{output:?}");
+        }
+        assert_eq!(identity(), before);
+    }
+}
+
+#[test]
+fn a_single_store_is_recovered() {
+    for dir in RELEASES.map(unpack) {
+        for store in [StoreId(2), StoreId(3)] {
+            let output = raftkv(dir.path(), &format!("recover --yes store{store}"));
+            assert!(output.status.success(), "{output:?}");
+            serves_everything(dir.path(), &[store]);
+        }
+    }
+}

@@ -9,6 +9,9 @@ use bytes::Bytes;
 use clap::ValueEnum;
 use raft::{ConfState, Config, Entry, MemStorage, Message, NodeId, RawNode, RoleKind};
 
+#[doc(hidden)]
+pub use crate::compat::cluster::*;
+
 /// Entries between two compactions of the log.
 const COMPACT_EVERY: u64 = 2048;
 

@@ -18,3 +18,9 @@ pub mod memory;
 pub mod options;
 #[cfg(feature = "store")]
 pub mod store;
+
+mod compat;
+
+#[cfg(feature = "store")]
+#[doc(hidden)]
+pub use crate::compat::root::*;

@@ -9,6 +9,9 @@ use clap::{Args, Parser, Subcommand};
 use crate::against::OtherRaft;
 use crate::cluster::Propose;
 
+#[doc(hidden)]
+pub use crate::compat::options::*;
+
 /// Prints measurements, one per line, as tab-separated name, metric, value and unit.
 #[derive(Debug, Parser)]
 #[command(name = "figures")]

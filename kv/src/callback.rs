@@ -13,6 +13,9 @@ use crate::engine::MemReader;
 use crate::execute;
 use crate::machine::RegionSnapshot;
 
+#[doc(hidden)]
+pub use crate::compat::callback::*;
+
 /// Returns a result to a client. This happens on one of the store's threads, so it must not block.
 ///
 /// Every client must get exactly one result. Calling a callback consumes it, so it can't happen

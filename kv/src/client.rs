@@ -31,6 +31,9 @@ use crate::command::{
     Op, OpResult, REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX, Request, Response, Session,
 };
 
+#[doc(hidden)]
+pub use crate::compat::client::*;
+
 /// A client's session, with one request at a time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClientSession {

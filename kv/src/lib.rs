@@ -106,3 +106,8 @@ pub use callback::{KvCallback, Query};
 pub use client::Client;
 pub use command::{Cf, Condition, Expiry, Op, OpError, OpResult, Request, Response, Session};
 pub use machine::{Background, CheckpointOptions, KvMachine, OpenError, RegionSnapshot};
+
+mod compat;
+
+#[doc(hidden)]
+pub use crate::compat::root::*;

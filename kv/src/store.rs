@@ -51,7 +51,7 @@ use raft::ReadMode;
 use raftstore::disk::{DirDisk, Disk, Route};
 use raftstore::identity::{Claim, ClusterId, IdentityError, StoreFile};
 use raftstore::node::{NodeConfig, NodeError, NodeHandle, NodeStartError, Proposal};
-use raftstore::start::{self, StartError};
+use raftstore::start;
 use raftstore::store::StoreConfig;
 use raftstore::transport::Transport;
 use raftstore::wal::{Wal, WalError, WalOptions};
@@ -70,6 +70,9 @@ use crate::memory;
 use crate::metrics::{Figures, Recovery};
 use crate::region_snapshot::RegionSnapshot;
 use crate::server::{ClientLoad, RedisOptions, RedisServer, Stopper, StoreInfo};
+
+#[doc(hidden)]
+pub use crate::compat::store::*;
 
 pub const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -497,9 +500,10 @@ impl KvStartError {
                 matches!(source, OpenError::Damaged { .. } | OpenError::Gap { .. })
             }
             KvStartError::Node { source, .. } => match source {
-                NodeStartError::Store(source) => {
-                    !matches!(source, StartError::NotAMember(_) | StartError::TooOld { .. })
-                }
+                NodeStartError::Store(source) => !matches!(
+                    source,
+                    start::StartError::NotAMember(_) | start::StartError::TooOld { .. }
+                ),
                 _ => false,
             },
         }

@@ -95,3 +95,8 @@ pub use node::StoreStatus;
 pub use region::{Epoch, Peer, Region, RegionId, StoreChange, StoreChangeError, StoreId, VERSION};
 pub use replica::{Replica, ReplicaOpenError};
 pub use state::{ReplicaError, State};
+
+mod compat;
+
+#[doc(hidden)]
+pub use crate::compat::root::*;

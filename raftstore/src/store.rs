@@ -56,6 +56,9 @@ pub use config::StoreConfig;
 pub(crate) use room::DiskSpace;
 pub use status::{Counters, MemberStatus, RegionStatus, RoleChange};
 
+#[doc(hidden)]
+pub use crate::compat::store::*;
+
 /// Some changes can wait for another write to carry them, but for at most this many ticks.
 const UNWRITTEN_TICKS_MAX: u64 = 20;
 
@@ -460,6 +463,7 @@ impl<M: Machine> Store<M> {
     /// Moves all pending work to `ready`. This must be empty, but its buffers are reused.
     pub fn ready(&mut self, ready: &mut StoreReady<M>) {
         debug_assert!(ready.batch.is_none(), "the last round's batch was taken");
+        let is_for_old_loop = std::mem::take(&mut ready.messages.is_for_old_loop);
         // These must come first, because the rest may depend on them.
         std::mem::swap(&mut self.early.messages, &mut ready.messages);
         self.early.messages.room = ready.messages.room;
@@ -492,6 +496,9 @@ impl<M: Machine> Store<M> {
         }
         ready.batch = self.batch(groups);
         self.count(ready);
+        if is_for_old_loop {
+            crate::compat::ready::complete(self, ready);
+        }
     }
 
     /// Returns the next batch. This also contains the deferred changes if we need to write
@@ -607,13 +614,15 @@ impl<M: Machine> StoreReady<M> {
 pub struct Outgoing {
     /// See [`PeerMessage::room`].
     pub(crate) room: u64,
+    /// Set by the deprecated `Ready`. It is here because [`StoreReady`] can't get another field.
+    pub(crate) is_for_old_loop: bool,
     by_store: Vec<(StoreId, Vec<PeerMessage>)>,
     count: usize,
 }
 
 impl Default for Outgoing {
     fn default() -> Outgoing {
-        Outgoing { room: u64::MAX, by_store: Vec::new(), count: 0 }
+        Outgoing { room: u64::MAX, is_for_old_loop: false, by_store: Vec::new(), count: 0 }
     }
 }
 

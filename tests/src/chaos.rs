@@ -46,6 +46,9 @@ use crate::linearizability::{self, Judgement, store};
 use crate::sim::net::NetCounters;
 use crate::sim::{NetOptions, Time, ms};
 
+#[doc(hidden)]
+pub use crate::compat::chaos::*;
+
 /// The cluster has this long to recover. This should be enough for many elections
 /// and snapshot transfers.
 const CONVERGE: Time = ms(10_000);

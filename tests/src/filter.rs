@@ -37,6 +37,9 @@ use raftstore::{RegionId, StoreId};
 use crate::sim::Time;
 use crate::sim::net::draw;
 
+#[doc(hidden)]
+pub use crate::compat::filter::*;
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Passage {
     pub lost: bool,
@@ -60,7 +63,18 @@ impl Passage {
 
 /// Decides whether and when a message arrives.
 pub trait MessageFilter: Send + Sync {
-    fn passage(&self, from: StoreId, to: StoreId, message: &PeerMessage) -> Passage;
+    /// Returns what happens to a message. Always implement this: the default only serves filters
+    /// that implement the deprecated `passes` instead.
+    fn passage(&self, from: StoreId, to: StoreId, message: &PeerMessage) -> Passage {
+        #[allow(deprecated, reason = "older filters implement nothing else")]
+        Passage::lost_if(!self.passes(from, to, message))
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "use `passage`")]
+    fn passes(&self, from: StoreId, to: StoreId, message: &PeerMessage) -> bool {
+        !self.passage(from, to, message).lost
+    }
 }
 
 impl<F> MessageFilter for F

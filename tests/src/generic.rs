@@ -31,6 +31,9 @@ use crate::linearizability::store::RequestHistory;
 use crate::linearizability::{Judgement, store};
 use crate::sim::{SimOptions, Time, ms};
 
+#[doc(hidden)]
+pub use crate::compat::generic::*;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Generic {
     /// The number of clients with private keys. There are just as many with shared lists.

@@ -22,3 +22,8 @@ pub mod trial;
 /// How to test your own store, with examples that are compiled and run.
 #[doc = include_str!("../README.md")]
 pub mod readme {}
+
+mod compat;
+
+#[doc(hidden)]
+pub use crate::compat::root::*;

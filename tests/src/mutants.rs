@@ -178,7 +178,7 @@ impl List {
 }
 
 /// Added to each crate, in order to read from the environment which bug is enabled.
-const SWITCH: &str = r#"
+pub(crate) const SWITCH: &str = r#"
 pub(crate) fn mutant(number: usize) -> bool {
     static NUMBER: std::sync::OnceLock<usize> = std::sync::OnceLock::new();
     let read = || std::env::var("RAFTKV_MUTANT").ok().and_then(|n| n.parse().ok()).unwrap_or(0);
@@ -187,7 +187,10 @@ pub(crate) fn mutant(number: usize) -> bool {
 "#;
 
 /// Adds all bugs to a source file, where each can be enabled by its number.
-fn plant(source: &str, mut changes: Vec<(usize, &TextChange)>) -> Result<String, String> {
+pub(crate) fn plant(
+    source: &str,
+    mut changes: Vec<(usize, &TextChange)>,
+) -> Result<String, String> {
     // The longest changes come first, because they may contain others.
     changes.sort_by_key(|(_, change)| std::cmp::Reverse(change.find.len()));
     let mut planted = source.to_owned();

@@ -67,6 +67,9 @@ pub use files::{FileReport, FileVerdict, by_name, find, run_file};
 pub use play::{Play, PlayReply};
 pub use run::{ScriptFailure, ScriptOutcome, run_recorded, run_text, without_outputs};
 
+#[doc(hidden)]
+pub use crate::compat::script::*;
+
 #[derive(Clone, Debug, Default)]
 pub struct Options {
     /// Used for every randomized election timeout.

@@ -23,6 +23,10 @@ use crate::store::device;
 
 pub use log::{BenchLog, open};
 
+#[cfg(feature = "store")]
+#[doc(hidden)]
+pub use crate::compat::store_wal::*;
+
 const PAYLOAD: usize = 256;
 /// Groups, and entries per group.
 const SHAPES: [(u64, usize); 5] = [(1, 1), (1, 16), (1, 256), (100, 1), (100, 16)];

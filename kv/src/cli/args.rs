@@ -17,6 +17,7 @@ use super::restore::{RecoverArgs, RestoreArgs};
 use super::run::STORES_MAX;
 use super::wal::WalArgs;
 use crate::bench::BenchOptions;
+use crate::compat::args::explain_removed;
 use crate::store::Reads;
 
 /// A replicated key-value store for Redis clients.
@@ -152,7 +153,8 @@ impl CliCommand {
     ) -> Result<CliCommand, clap::Error> {
         let line: Vec<OsString> = line.into_iter().map(Into::into).collect();
         let name = line.get(1).and_then(|name| name.to_str()).unwrap_or_default();
-        let cli = Cli::try_parse_from(&line).map_err(|error| with_usage(error, name))?;
+        let cli =
+            Cli::try_parse_from(&line).map_err(|error| explain_removed(with_usage(error, name)))?;
         let command = cli.command.unwrap_or(CliCommand::Cluster(cli.cluster));
         let (name, checked) = match &command {
             CliCommand::Cluster(args) => ("cluster", args.check()),

@@ -51,3 +51,6 @@ pub use peers::{Peers, PeersError};
 pub use restore::{RecoverArgs, RestoreArgs};
 pub use run::run;
 pub use wal::{WalAction, WalArgs};
+
+#[doc(hidden)]
+pub use crate::compat::cli::*;

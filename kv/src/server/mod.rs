@@ -108,6 +108,9 @@ use crate::command::Request;
 use crate::memory;
 use crate::region_snapshot::RegionSnapshot;
 
+#[doc(hidden)]
+pub use crate::compat::server::*;
+
 /// A server that has a port, but doesn't accept connections until it runs.
 pub struct RedisServer {
     event_loop: EventLoop,
@@ -254,8 +257,10 @@ pub trait Backend: Send + Sync + 'static {
     fn submit(&self, batch: &mut Vec<(Request, KvCallback)>);
 
     /// Creates a snapshot that includes all writes acknowledged before the call. This must
-    /// not block either.
-    fn snapshot(&self, callback: KvCallback<RegionSnapshot>);
+    /// not block either. By default, there is no region to take one of, so backups fail.
+    fn snapshot(&self, callback: KvCallback<RegionSnapshot>) {
+        callback.answer(Err(raftstore::Refusal::RegionNotFound(raftstore::RegionId::FIRST).into()));
+    }
 
     /// Shown by `INFO`.
     fn status(&self) -> StoreInfo;

@@ -29,8 +29,10 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::message::{PeerMessage, decode_message, encode_message};
 use super::{CodecError, Reader};
-use crate::identity::Hello;
 use crate::wal::Lsn;
+
+#[doc(hidden)]
+pub use crate::compat::codec_frame::*;
 
 /// Must accommodate any message.
 pub const FRAME_BYTES_MAX: usize = 32 << 20;

@@ -20,6 +20,9 @@ use raft::{ConfState, LogId, NodeId};
 
 use crate::region::{Epoch, Peer, Region, RegionId, StoreId};
 
+#[doc(hidden)]
+pub use crate::compat::codec::*;
+
 /// The maximum size of a log entry, including its header. Larger ones could hold up the next
 /// heartbeat for too long.
 pub const ENTRY_BYTES_MAX: usize = 8 << 20;

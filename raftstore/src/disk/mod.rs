@@ -51,6 +51,9 @@ pub use dir::{DirDisk, Route};
 pub use mapping::explain_bus_errors;
 pub use sim::SimDisk;
 
+#[doc(hidden)]
+pub use crate::compat::disk::*;
+
 /// Sectors are written independently of each other, so any subset may survive a crash.
 pub const SECTOR_BYTES: usize = 512;
 

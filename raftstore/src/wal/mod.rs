@@ -139,6 +139,9 @@ pub use recovery::{Recovered, Torn};
 pub use segment::{Preparer, segment_id, segment_name};
 pub use writer::{Wal, WalStats};
 
+#[doc(hidden)]
+pub use crate::compat::wal::*;
+
 /// The number of a record, counting from 1. 0 means none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Lsn(pub u64);

@@ -34,10 +34,20 @@ struct NemesisArgs {
     /// Read mode of the stores: index, lease or log
     #[arg(long, value_enum, default_value = "index")]
     reads: Reads,
+    /// Removed, and answered with a hint
+    #[arg(long, hide = true)]
+    json: bool,
 }
 
 fn main() -> ExitCode {
-    let NemesisArgs { faults, seed, budget, program, reads } = NemesisArgs::parse();
+    let NemesisArgs { faults, seed, budget, program, reads, json } = NemesisArgs::parse();
+    if json {
+        eprintln!(
+            "nemesis: --json was removed. Leave it out, and use the exit code: 0 means that all checks passed"
+        );
+        return ExitCode::from(2);
+    }
+
     let program = match program.map_or_else(build_program, Ok) {
         Ok(program) => program,
         Err(why) => {

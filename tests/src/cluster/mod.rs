@@ -49,6 +49,9 @@ pub use threads::ThreadCluster;
 use crate::filter::{MessageFilter, Partition};
 use crate::sim::{SimOptions, Time, ms};
 
+#[doc(hidden)]
+pub use crate::compat::cluster::*;
+
 /// A request in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(u64);

@@ -22,6 +22,9 @@ use host::FuzzHost;
 
 use crate::filter;
 
+#[doc(hidden)]
+pub use crate::compat::fuzz::*;
+
 pub const LIFE: u64 = 4_000;
 
 /// Messages in flight.

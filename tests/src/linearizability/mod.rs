@@ -31,6 +31,9 @@ use std::collections::HashMap;
 use std::fmt::{self, Debug};
 use std::hash::Hash;
 
+#[doc(hidden)]
+pub use crate::compat::linearizability::*;
+
 /// How operations behave when they're executed one after another.
 pub trait Model {
     type Op: Clone + Eq + Debug;

@@ -15,6 +15,9 @@ use kv::{Cf, Condition, Op, OpError, OpResult, Request, Response};
 
 use crate::linearizability::{History, Judgement, Model};
 
+#[doc(hidden)]
+pub use crate::compat::linearizability_store::*;
+
 pub type RequestHistory = History<Request, Response>;
 
 type KeyMap = BTreeMap<(Cf, Bytes), Bytes>;

@@ -28,6 +28,9 @@ use raftstore::transport::tls::Tls;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
+#[doc(hidden)]
+pub use crate::compat::processes::*;
+
 /// If something takes this long, assume that it hangs.
 pub const LONG: Duration = Duration::from_secs(60);
 

@@ -20,6 +20,9 @@ use super::{LONG, ProcessCluster, RedisClient, RedisReply, wait_for};
 use crate::linearizability::store::{self, RequestHistory};
 use crate::linearizability::{CallOutcome, Judgement, Tally};
 
+#[doc(hidden)]
+pub use crate::compat::processes_nemesis::*;
+
 /// For the linearizability checker.
 const STEPS_MAX: u64 = 1_000_000;
 

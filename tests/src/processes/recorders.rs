@@ -26,6 +26,9 @@ use crate::clients::{Mix, RequestGenerator};
 use crate::linearizability::CallId;
 use crate::linearizability::store::RequestHistory;
 
+#[doc(hidden)]
+pub use crate::compat::processes_recorders::*;
+
 /// Writes that a keeper sends at once.
 const AT_ONCE: u64 = 16;
 

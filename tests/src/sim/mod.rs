@@ -47,6 +47,9 @@ use crate::lab::Recorder;
 pub use net::NetOptions;
 pub use world::SimWorld;
 
+#[doc(hidden)]
+pub use crate::compat::sim::*;
+
 /// Microseconds since the start of the run.
 pub type Time = u64;
 

@@ -10,6 +10,9 @@ use raftstore::codec::message::PeerMessage;
 use crate::filter::{MessageFilter, Passage};
 use crate::sim::{Time, ms};
 
+#[doc(hidden)]
+pub use crate::compat::sim_net::*;
+
 /// All rates are per 1000 messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NetOptions {

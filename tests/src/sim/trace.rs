@@ -16,6 +16,9 @@ use raftstore::store::RoleChange;
 
 use crate::sim::Time;
 
+#[doc(hidden)]
+pub use crate::compat::sim_trace::*;
+
 #[derive(Clone, Debug)]
 pub enum Happening {
     Tick,

@@ -31,6 +31,9 @@ use crate::sim::world::recording::input_of;
 use crate::sim::world::snapshots::StreamEvent;
 use crate::sim::{SimFailure, SimOptions, StartFailure, Subject, Time};
 
+#[doc(hidden)]
+pub use crate::compat::sim_world::*;
+
 /// An event that is scheduled for a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum DueEvent {

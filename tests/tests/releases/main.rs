@@ -4,9 +4,13 @@
 //! regenerate one.
 
 #![allow(clippy::unwrap_used, reason = "panicking fails the test")]
+#![allow(deprecated, reason = "old programs use old names")]
 
+mod examples;
 mod split_batch;
+mod store_loop;
 mod stores;
+mod wrappers;
 
 use std::fs;
 use std::path::Path;

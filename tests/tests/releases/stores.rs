@@ -35,8 +35,7 @@ const WAL: WalOptions = WalOptions { segment_bytes: 16 << 10 };
 fn unpack(release: &str) -> TempDir {
     let dir = TempDir::new().unwrap();
     for store in STORES {
-        let disk =
-            DirDisk::open(&dir.path().join(format!("store{store}")), Route::Written).unwrap();
+        let disk = DirDisk::open(dir.path().join(format!("store{store}")), Route::Written).unwrap();
         copy(&format!("{release}/store{store}"), &disk);
     }
     dir

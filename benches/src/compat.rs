@@ -1,0 +1,21 @@
+//! The names of release 5934fe6, so that its programs keep compiling. See `docs/upgrading.md`.
+//!
+//! Each module here is re-exported, hidden from the docs, by the module that it is named after.
+
+#[cfg(feature = "store")]
+pub(crate) mod root {
+    pub use crate::store::{catchup, device, e2e, floor, recovery, wal};
+}
+
+pub(crate) mod cluster {
+    pub use crate::cluster::{CoreCluster as Cluster, WorkCounts as Work};
+}
+
+pub(crate) mod options {
+    pub use crate::options::{FigureOptions as Options, FiguresCli as Cli};
+}
+
+#[cfg(feature = "store")]
+pub(crate) mod store_wal {
+    pub use crate::store::wal::BenchLog as Log;
+}

@@ -1,0 +1,42 @@
+//! The names of release 5934fe6, so that its programs keep compiling. See `docs/upgrading.md`.
+//!
+//! Each module here is re-exported, hidden from the docs, by the module that it is named after.
+
+#![allow(deprecated, reason = "the deprecated items are defined here")]
+
+pub(crate) mod ready;
+
+pub(crate) mod codec_frame {
+    pub use crate::identity::Hello;
+}
+
+pub(crate) mod codec {
+    pub use crate::codec::Reader as Decoder;
+}
+
+pub(crate) mod disk {
+    pub mod identity {
+        pub use crate::identity::{Claim, ClusterId, IDENTITY_FILE, Identity, IdentityError};
+    }
+
+    pub use crate::disk::explain_bus_errors as tell_bus_errors;
+    pub use crate::identity::{Claim, ClusterId, IDENTITY_FILE, Identity, IdentityError};
+
+    pub mod steady {
+        pub use crate::disk::SteadyFile;
+    }
+}
+
+pub(crate) mod root {
+    pub mod batch {
+        pub use crate::store::{Batch, WrittenBatch};
+    }
+}
+
+pub(crate) mod store {
+    pub use super::ready::Ready;
+}
+
+pub(crate) mod wal {
+    pub use crate::wal::{LogReadError as ReadError, StartVerdict as Verdict};
+}

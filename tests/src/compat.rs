@@ -1,0 +1,157 @@
+//! The names of release 5934fe6, so that its programs keep compiling. See `docs/upgrading.md`.
+//!
+//! Each module here is re-exported, hidden from the docs, by the module that it is named after.
+
+#![allow(deprecated, reason = "the deprecated items are defined here")]
+
+mod wrappers;
+
+pub(crate) mod chaos {
+    pub use crate::chaos::{FailedSeed as Found, SeedReport as Report};
+
+    pub mod plan {
+        pub use crate::chaos::faults::{ChaosPlan as Plan, FaultPlan as Faults};
+    }
+}
+
+pub(crate) mod clients {
+    pub use crate::clients::{
+        ClientDriver as Driver, CounterTally as Counter, LateAnswer as Late,
+        RequestCounts as Requests, RequestGenerator as Wishes, TestClient as Client,
+    };
+}
+
+pub(crate) mod cluster {
+    pub mod backend {
+        pub use crate::cluster::{ClusterBackend as Backend, StopMode as Stop};
+    }
+
+    pub use crate::cluster::{ClusterBackend as Backend, StopMode as Stop};
+
+    pub mod inside {
+        pub use crate::cluster::{LogSight, ThreadOptions};
+    }
+
+    pub mod patience {
+        pub use crate::cluster::Patience;
+    }
+}
+
+pub(crate) mod crashes {
+    pub use crate::crashes::AttackCounts as Counts;
+}
+
+pub(crate) mod filter {
+    pub use crate::filter::{MessageFilter as Filter, MessageKind as Kind};
+}
+
+pub(crate) mod fuzz {
+    pub use crate::fuzz::FuzzCounts as Counts;
+}
+
+pub(crate) mod generic {
+    pub use crate::generic::GenericOutcome as Outcome;
+
+    pub mod suite {
+        pub use crate::generic::{Named, SHORT, SUITE, test};
+    }
+}
+
+pub(crate) mod root {
+    pub mod digest {
+        pub use crate::sim::trace::Digest;
+    }
+
+    pub mod lists {
+        pub use crate::linearizability::lists::{
+            AppendOutcome as Appended, ListTally as Tally, ListViolation as Violation, Lists, OpId,
+            TOKEN_BYTES,
+        };
+    }
+
+    pub mod regions {
+        pub use crate::cluster::{create_missing, key, regions};
+    }
+
+    pub mod rules {
+        pub use crate::compat::wrappers::{SWITCH, SWITCH_CODE, plant, rewrite};
+        pub use crate::mutants::{Caught, Mutant as Rule, parse};
+    }
+}
+
+pub(crate) mod linearizability {
+    pub use crate::linearizability::{
+        CallOutcome as Outcome, Judgement as Verdict, RecordedCall as Call,
+    };
+
+    pub mod search {
+        pub use crate::linearizability::check;
+    }
+}
+
+pub(crate) mod linearizability_store {
+    pub use crate::linearizability::store::{RequestHistory as Requests, StoreModel as Store};
+}
+
+pub(crate) mod processes {
+    pub mod faults {
+        pub use crate::processes::nemesis::{
+            FaultStep as Step, KINDS, ProcessFault as Fault, ProcessFaults as Faults, Victim,
+        };
+    }
+
+    pub mod program {
+        pub use crate::processes::{ChildProcess as Process, build_program as raftkv};
+    }
+
+    pub mod report {
+        pub use crate::processes::nemesis::NemesisReport as Report;
+    }
+
+    pub mod resp {
+        pub use crate::processes::{RedisClient as Connection, RedisReply as Reply};
+    }
+
+    pub mod stores {
+        pub use crate::compat::wrappers::Stores;
+        pub use crate::processes::{LONG, wait_for};
+    }
+
+    pub mod words {
+        pub use crate::processes::recorders::{RequestFate as Fate, commands, fate};
+    }
+}
+
+pub(crate) mod processes_nemesis {
+    pub use super::wrappers::Options;
+}
+
+pub(crate) mod processes_recorders {
+    pub use crate::processes::recorders::{Recorded as Record, RecordedLoad as Workload};
+}
+
+pub(crate) mod script {
+    pub use crate::script::{
+        FileVerdict as Verdict, ScriptFailure as Failure, ScriptOutcome as Outcome,
+    };
+}
+
+pub(crate) mod sim {
+    pub use crate::sim::{SimFailure as Failure, SimOptions as Options, SimWorld as World};
+
+    pub mod rot {
+        pub use crate::sim::world::faults::Rot;
+    }
+}
+
+pub(crate) mod sim_net {
+    pub use crate::sim::net::SimNet as Net;
+}
+
+pub(crate) mod sim_trace {
+    pub use crate::sim::trace::SimEvent as Event;
+}
+
+pub(crate) mod sim_world {
+    pub use crate::sim::SimWorld as World;
+}

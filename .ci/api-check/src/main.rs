@@ -1,0 +1,148 @@
+//! `api-check JSON` lists the public items in rustdoc's JSON. `api-check JSON LISTING` fails if
+//! they break a program that was written against that listing.
+//!
+//! The lines come from the `public-api` crate, and all of them must remain. Further lines state
+//! what an addition can break: the members of exhaustive types, and the required items of traits.
+
+use std::collections::BTreeSet;
+use std::error::Error;
+use std::process::ExitCode;
+use std::{env, fs};
+
+use public_api::PublicItem;
+use public_api::tokens::Token;
+use rustdoc_types::{
+    Attribute, Crate, FORMAT_VERSION, Id, Item, ItemEnum, StructKind, VariantKind,
+};
+
+/// Programs can't name these traits on a stable toolchain.
+const UNSTABLE: [&str; 4] = ["Freeze", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin"];
+
+/// Marks the lines whose list may shrink.
+const REQUIRES: &str = " requires only:";
+
+fn main() -> Result<ExitCode, Box<dyn Error>> {
+    let json = env::args().nth(1).ok_or("usage: api-check JSON [LISTING]")?;
+    let current = list(&json).map_err(|error| format!("{json}: {error}"))?;
+    let Some(path) = env::args().nth(2) else {
+        current.iter().for_each(|line| println!("{line}"));
+        return Ok(ExitCode::SUCCESS);
+    };
+
+    let released = fs::read_to_string(&path).map_err(|error| format!("{path}: {error}"))?;
+    if released.is_empty() {
+        return Err(format!("{path} is empty").into());
+    }
+    let broken: Vec<_> = released.lines().filter(|line| !holds(line, &current)).collect();
+    broken.iter().for_each(|line| println!("no longer true: {line}"));
+    println!("{path}: {} of {} lines broken", broken.len(), released.lines().count());
+    Ok(if broken.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Returns whether a line of a release is still true.
+fn holds(line: &str, current: &BTreeSet<String>) -> bool {
+    let Some((name, required)) = line.split_once(REQUIRES) else {
+        return current.contains(line)
+            || current.contains(&line.replacen("pub fn ", "pub const fn ", 1));
+    };
+    let was_required = |item| required.split_whitespace().any(|known| known == item);
+    let mut traits = current.iter().filter_map(|line| line.split_once(REQUIRES));
+    traits.any(|(other, items)| other == name && items.split_whitespace().all(was_required))
+}
+
+fn list(json: &str) -> Result<BTreeSet<String>, Box<dyn Error>> {
+    let krate: Crate = serde_json::from_slice(&fs::read(json)?)?;
+    if krate.format_version != FORMAT_VERSION {
+        let found = krate.format_version;
+        return Err(
+            format!("format {found} is unknown; update the dependencies of api-check").into()
+        );
+    }
+    let api = public_api::Builder::from_rustdoc_json(json).omit_blanket_impls(true).build()?;
+
+    let mut lines = BTreeSet::new();
+    for public in api.items() {
+        let item = &krate.index[&public.id()];
+        let parent = public.parent_id().map(|id| &krate.index[&id].inner);
+        if !is_promise(&item.inner, parent) {
+            continue;
+        }
+
+        let is_member = matches!(item.inner, ItemEnum::Impl(_))
+            || !matches!(parent, None | Some(ItemEnum::Module(_) | ItemEnum::Use(_)));
+        let mut line = render(public, !is_member);
+        if matches!(&item.inner, ItemEnum::Impl(block) if block.is_synthetic) {
+            // The bounds of auto traits follow the order of private fields.
+            line.truncate(line.find(" where ").unwrap_or(line.len()));
+        }
+        lines.extend(limits(item, &krate).iter().map(|limit| format!("{line}{limit}")));
+        lines.insert(line);
+    }
+    Ok(lines)
+}
+
+/// Returns false for items that no program can rely on, or that follow from another line.
+fn is_promise(item: &ItemEnum, parent: Option<&ItemEnum>) -> bool {
+    match (item, parent) {
+        (ItemEnum::Impl(block), _) => {
+            let is_unstable = |path: &str| UNSTABLE.iter().any(|name| path.ends_with(name));
+            !block.is_negative && !block.trait_.as_ref().is_some_and(|of| is_unstable(&of.path))
+        }
+        (ItemEnum::Function(_), Some(ItemEnum::Impl(block))) => block.trait_.is_none(),
+        _ => true,
+    }
+}
+
+/// Returns the declaration without modules, since a type may move if it leaves a re-export behind.
+/// With `keeps_path`, the item's own path stays whole.
+fn render(item: &PublicItem, mut keeps_path: bool) -> String {
+    let mut line = String::new();
+    let mut tokens = item.tokens().map(Token::text).peekable();
+    while let Some(text) = tokens.next() {
+        let is_prefix = tokens.peek() == Some(&"::");
+        if is_prefix && !keeps_path && text.starts_with(char::is_lowercase) {
+            tokens.next();
+            continue;
+        }
+        keeps_path &= is_prefix || !line.ends_with("::");
+        line += text;
+    }
+    line
+}
+
+/// Describes what must not be added to an item.
+fn limits(item: &Item, krate: &Crate) -> Vec<String> {
+    let names = |ids: &[Id]| -> String {
+        let names: BTreeSet<_> = ids.iter().flat_map(|id| &krate.index[id].name).collect();
+        names.iter().map(|name| format!(" {name}")).collect()
+    };
+    let exactly = |ids: &[Id]| vec![format!(" has exactly:{}", names(ids))];
+    let is_required = |id: &Id| match &krate.index[id].inner {
+        ItemEnum::Function(function) => !function.has_body,
+        ItemEnum::AssocConst { value, .. } => value.is_none(),
+        _ => true,
+    };
+
+    // The fields of tuples are part of the declaration.
+    match &item.inner {
+        _ if item.attrs.contains(&Attribute::NonExhaustive) => Vec::new(),
+        ItemEnum::Enum(of) => exactly(&of.variants),
+        ItemEnum::Struct(of) => match &of.kind {
+            StructKind::Unit => exactly(&[]),
+            StructKind::Plain { fields, has_stripped_fields: false } => exactly(fields),
+            _ => Vec::new(),
+        },
+        ItemEnum::Variant(of) => match &of.kind {
+            VariantKind::Plain => vec![" has no fields".to_owned()],
+            VariantKind::Struct { fields, .. } => exactly(fields),
+            VariantKind::Tuple(_) => Vec::new(),
+        },
+        ItemEnum::Trait(of) => {
+            let required: Vec<Id> = of.items.iter().copied().filter(is_required).collect();
+            let mut limits = vec![format!("{REQUIRES}{}", names(&required))];
+            limits.extend(of.is_dyn_compatible.then(|| " is dyn compatible".to_owned()));
+            limits
+        }
+        _ => Vec::new(),
+    }
+}

@@ -25,10 +25,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use crossbeam::channel::{SendError, Sender};
+use crossbeam::queue::SegQueue;
 use mio::event::Event;
 use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Poll, Token, Waker};
-use parking_lot::Mutex;
 use raftstore::Unknown;
 use raftstore::transport::tcp::break_when_dead;
 
@@ -127,7 +127,7 @@ impl EventLoop {
     /// time to complete.
     pub(crate) fn run(mut self) -> io::Result<()> {
         let mut events = Events::with_capacity(1024);
-        let (mut answers, mut round) = (Vec::new(), Vec::new());
+        let mut round = Vec::new();
         let mut stop_by: Option<Instant> = None;
         loop {
             self.wait(&mut events, stop_by)?;
@@ -136,8 +136,9 @@ impl EventLoop {
             for event in &events {
                 self.on_event(event);
             }
-            std::mem::swap(&mut *self.completions.queue.lock(), &mut answers);
-            for answer in answers.drain(..) {
+            // Later responses wait for the next round, so that they can't delay these replies.
+            for _ in 0..self.completions.queue.len() {
+                let Some(answer) = self.completions.queue.pop() else { break };
                 self.on_answer(answer);
             }
             if self.accept_at.is_some_and(|at| at <= self.world.now) {
@@ -182,7 +183,7 @@ impl EventLoop {
             // From now on, responses and shutdowns will wake us up.
             self.completions.asleep.store(true, Ordering::SeqCst);
             let is_told_to_stop = stop_by.is_none() && self.stop.load(Ordering::SeqCst);
-            self.completions.queue.lock().is_empty() && !is_told_to_stop
+            self.completions.queue.is_empty() && !is_told_to_stop
         };
         let timeout = if may_sleep {
             // Timeouts are in milliseconds. Without rounding up, we'd wake up too early and spin
@@ -485,19 +486,19 @@ pub(crate) struct Completion {
 /// Responses that the event loop has yet to process.
 #[derive(Debug)]
 pub(crate) struct Completions {
-    queue: Mutex<Vec<Completion>>,
+    queue: SegQueue<Completion>,
     asleep: AtomicBool,
     waker: Waker,
 }
 
 impl Completions {
     pub(crate) fn new(waker: Waker) -> Completions {
-        Completions { queue: Mutex::new(Vec::new()), asleep: AtomicBool::new(false), waker }
+        Completions { queue: SegQueue::new(), asleep: AtomicBool::new(false), waker }
     }
 
     /// Adds a response, from any thread.
     pub(crate) fn push(&self, completion: Completion) {
-        self.queue.lock().push(completion);
+        self.queue.push(completion);
         self.rouse();
     }
 

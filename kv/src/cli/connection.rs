@@ -3,10 +3,9 @@
 use std::io::{self, BufReader, Write};
 use std::net::{IpAddr, TcpStream, ToSocketAddrs};
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use raftstore::transport::tls::{Tls, TlsError};
+use raftstore::transport::tls::{MaybeTlsStream, Side, Tls, TlsError};
 
 use super::run::read_password;
 use crate::client::{put_command, read_reply};
@@ -39,6 +38,19 @@ fn connect_any(host: &str) -> io::Result<TcpStream> {
     Err(lost)
 }
 
+/// Performs the TLS handshake.
+fn encrypt(socket: TcpStream, tls: &Tls) -> io::Result<MaybeTlsStream> {
+    let session = tls.session(Side::Connect, socket.peer_addr()?.ip())?;
+    let stream = MaybeTlsStream::new(socket, Some(session));
+    stream.handshake(Instant::now() + SILENCE_MAX).map_err(|error| match error.kind() {
+        io::ErrorKind::UnexpectedEof | io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => {
+            io::Error::other("the store does not respond. If it does not use TLS, omit --tls")
+        }
+        _ => error,
+    })?;
+    Ok(stream)
+}
+
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AskError {
     #[error("{}: {source}", path.display())]
@@ -62,9 +74,8 @@ impl AskError {
 pub(crate) struct AdminConnection {
     address: String,
     local: IpAddr,
-    /// Must live as long as the connection.
-    tls: Option<Arc<Tls>>,
-    stream: BufReader<TcpStream>,
+    has_tls: bool,
+    stream: BufReader<MaybeTlsStream>,
 }
 
 impl AdminConnection {
@@ -72,19 +83,20 @@ impl AdminConnection {
     pub(crate) fn open(address: &str, args: &ConnectArgs) -> Result<AdminConnection, AskError> {
         let tls = args.tls.as_deref().map(Tls::open).transpose()?;
         let connect = || {
-            let mut stream = connect_any(address)?;
-            let local = stream.local_addr()?.ip();
-            if let Some(tls) = &tls {
-                stream = tls.connect(stream)?;
-            }
-            stream.set_read_timeout(Some(SILENCE_MAX))?;
-            stream.set_write_timeout(Some(SILENCE_MAX))?;
+            let socket = connect_any(address)?;
+            let local = socket.local_addr()?.ip();
+            let stream = match &tls {
+                Some(tls) => encrypt(socket, tls)?,
+                None => MaybeTlsStream::new(socket, None),
+            };
+            stream.socket().set_read_timeout(Some(SILENCE_MAX))?;
+            stream.socket().set_write_timeout(Some(SILENCE_MAX))?;
             Ok((BufReader::new(stream), local))
         };
         let address = address.to_owned();
         let (stream, local) =
             connect().map_err(|source| AskError::Lost { address: address.clone(), source })?;
-        let mut connection = AdminConnection { address, local, tls, stream };
+        let mut connection = AdminConnection { address, local, has_tls: tls.is_some(), stream };
         if let Some(path) = &args.password_file {
             let password = read_password(path)
                 .map_err(|source| AskError::Password { path: path.to_owned(), source })?;
@@ -114,7 +126,7 @@ impl AdminConnection {
 
     fn lost(&self, source: io::Error) -> AskError {
         let source = match source.kind() {
-            io::ErrorKind::UnexpectedEof if self.tls.is_none() => {
+            io::ErrorKind::UnexpectedEof if !self.has_tls => {
                 io::Error::other("the store closed the connection. If it uses TLS, specify --tls")
             }
             io::ErrorKind::UnexpectedEof => io::Error::other("the store closed the connection"),

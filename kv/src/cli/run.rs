@@ -251,8 +251,7 @@ fn run_cluster(args: &ClusterArgs) -> Result<(), RunError> {
     let watched = listen_for_metrics(serve, stores.len())?;
     // From here on, Ctrl-C causes an orderly shutdown, so don't start any threads before this.
     let (events, ended) = watch_signals()?;
-    server.clients_max =
-        system::clients_for(server.clients_max, stores.len(), server.tls.is_some());
+    server.clients_max = system::clients_for(server.clients_max, stores.len());
     let network = Network::new();
     let (mut running, mut failed) = (Vec::new(), Vec::new());
     for (&store, listener) in stores.iter().zip(listeners) {

@@ -164,8 +164,7 @@ pub(super) fn run(args: &ServerArgs) -> Result<(), RunError> {
     options.server = server;
     options.reads = serve.reads;
     options.set_election_timeout(serve.election_timeout);
-    options.server.clients_max =
-        system::clients_for(options.server.clients_max, 1, options.server.tls.is_some());
+    options.server.clients_max = system::clients_for(options.server.clients_max, 1);
     let running = [Arc::new(RunningStore::start(options, Arc::new(transport), clients)?)];
     if let Err(error) = running[0].node().set_note(&note.to_string()) {
         log::warn!(

@@ -2,7 +2,7 @@
 //!
 //! # Open files
 //!
-//! Each client takes a file descriptor, or three with TLS, and by default, a process can only
+//! Each client takes a file descriptor, and by default, a process can only
 //! have 1024. If clients used them all up, the log couldn't create new files, and the store
 //! would fail. The limit is therefore raised as far as permitted. If it's still too low, there
 //! can be fewer clients.
@@ -30,13 +30,11 @@ const RESERVED: u64 = 1024;
 
 /// Returns the maximum number of clients for each store, after raising the limit on open files if
 /// necessary. `stores` is the number of stores in this process.
-pub(crate) fn clients_for(asked: usize, stores: usize, has_tls: bool) -> usize {
+pub(crate) fn clients_for(asked: usize, stores: usize) -> usize {
     let (asked64, stores) = (asked as u64, (stores as u64).max(1));
-    // The connection itself and a socket pair, see `raftstore::transport::tls`.
-    let files = if has_tls { 3 } else { 1 };
     let mut limit = getrlimit(Resource::Nofile);
     let Some(current) = limit.current else { return asked };
-    let wanted = asked64.saturating_mul(files).saturating_add(RESERVED).saturating_mul(stores);
+    let wanted = asked64.saturating_add(RESERVED).saturating_mul(stores);
     let raised = limit.maximum.unwrap_or(wanted).min(wanted);
     let mut allowed = current;
     if raised > current {
@@ -46,14 +44,13 @@ pub(crate) fn clients_for(asked: usize, stores: usize, has_tls: bool) -> usize {
             Err(e) => log::warn!("could not raise the limit of {current} open files: {e}"),
         }
     }
-    usize::try_from(share(allowed, asked64, stores, files)).unwrap_or(asked)
+    usize::try_from(share(allowed, asked64, stores)).unwrap_or(asked)
 }
 
-/// Shares the file descriptors between the stores. Clients take `files` each, and get
-/// at least half.
-fn share(allowed: u64, asked: u64, stores: u64, files: u64) -> u64 {
+/// Shares the file descriptors between the stores. Clients get at least half.
+fn share(allowed: u64, asked: u64, stores: u64) -> u64 {
     let reserved = RESERVED.saturating_mul(stores).min(allowed / 2);
-    ((allowed - reserved) / stores / files).min(asked)
+    ((allowed - reserved) / stores).min(asked)
 }
 
 /// As usual after Ctrl-C.
@@ -93,21 +90,19 @@ mod tests {
 
     #[test]
     fn stores_get_their_files_first_and_clients_the_rest() {
-        assert_eq!(share(20_000, 10_000, 1, 1), 10_000);
-        assert_eq!(share(11_024, 10_000, 1, 1), 10_000);
-        assert_eq!(share(11_023, 10_000, 1, 1), 9_999);
-        assert_eq!(share(1024, 10_000, 1, 1), 512);
-        assert_eq!(share(4096, 10_000, 3, 1), 682);
-        assert_eq!(share(256, 10_000, 1, 1), 128);
-        assert_eq!(share(0, 10_000, 1, 1), 0);
-        assert_eq!(share(u64::MAX, u64::MAX, u64::MAX, 1), 0);
-        assert_eq!(share(31_024, 10_000, 1, 3), 10_000);
-        assert_eq!(share(11_024, 10_000, 1, 3), 3333);
+        assert_eq!(share(20_000, 10_000, 1), 10_000);
+        assert_eq!(share(11_024, 10_000, 1), 10_000);
+        assert_eq!(share(11_023, 10_000, 1), 9_999);
+        assert_eq!(share(1024, 10_000, 1), 512);
+        assert_eq!(share(4096, 10_000, 3), 682);
+        assert_eq!(share(256, 10_000, 1), 128);
+        assert_eq!(share(0, 10_000, 1), 0);
+        assert_eq!(share(u64::MAX, u64::MAX, u64::MAX), 0);
     }
 
     #[test]
     fn this_process_can_have_a_few() {
-        assert_eq!(clients_for(10, 1, true), 10);
-        assert_eq!(clients_for(0, 3, false), 0);
+        assert_eq!(clients_for(10, 1), 10);
+        assert_eq!(clients_for(0, 3), 0);
     }
 }

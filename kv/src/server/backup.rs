@@ -7,7 +7,6 @@
 //! clients are disconnected.
 
 use std::io::{self, BufWriter, Write};
-use std::net::TcpStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -57,10 +56,9 @@ fn send(
     stop: &AtomicBool,
 ) -> io::Result<()> {
     let (socket, unsent) = connection.into_parts();
-    let socket = TcpStream::from(socket);
-    socket.set_nonblocking(false)?;
-    socket.set_write_timeout(Some(STALL_MAX))?;
-    let mut out = BufWriter::new(socket);
+    let stream = socket.into_blocking()?;
+    stream.socket().set_write_timeout(Some(STALL_MAX))?;
+    let mut out = BufWriter::new(&stream);
     out.write_all(&unsent)?;
     let (callback, answer) = KvCallback::pair();
     backend.snapshot(callback);
@@ -78,5 +76,9 @@ fn send(
         }
         Err(error) => write!(out, "-{}\r\n", error_text(&error, false))?,
     }
-    out.flush()
+    out.flush()?;
+
+    // The backup is complete, so the client may have closed the connection already.
+    let _ = stream.finish();
+    Ok(())
 }

@@ -14,12 +14,11 @@
 //! which is much lower when memory is scarce.
 
 use std::collections::VecDeque;
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
-use mio::net::TcpStream;
 
 use crate::answer::Answer;
 use crate::command::{Request, Response};
@@ -28,6 +27,7 @@ use crate::server::batch::{Effect, Pipeline, ReplyContext, Watched};
 use crate::server::commands::{self, Context, Failure, InTransaction, Spec};
 use crate::server::event_loop::ServerState;
 use crate::server::scan::STEPS_MAX;
+use crate::server::socket::{Received, Socket};
 
 /// Input buffered for a single connection.
 const INPUT_BYTES_MAX: usize = 64 << 20;
@@ -58,7 +58,7 @@ const INPUT_KEPT_MAX: usize = 128 << 10;
 
 #[derive(Debug)]
 pub(crate) struct Connection {
-    pub(crate) socket: TcpStream,
+    pub(crate) socket: Socket,
     pub(crate) session: ClientState,
     /// There may be something to read. Events are edge-triggered, so we need to remember this.
     pub(crate) can_read: bool,
@@ -87,7 +87,7 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    pub(crate) fn new(socket: TcpStream, session: ClientState) -> Connection {
+    pub(crate) fn new(socket: Socket, session: ClientState) -> Connection {
         Connection {
             socket,
             session,
@@ -111,14 +111,18 @@ impl Connection {
 
     pub(crate) fn is_finished(&self) -> bool {
         let no_more = self.session.closing || (self.ended && !self.has_commands());
-        no_more && self.in_flight.is_none() && self.output.is_empty()
+        no_more && self.in_flight.is_none() && !self.has_output()
     }
 
     /// Returns true if we can make any progress on this connection right now.
     pub(crate) fn is_runnable(&self, world: &ServerState) -> bool {
         (self.can_read && self.wants_input(world))
-            || (self.can_write && !self.output.is_empty())
+            || (self.can_write && self.has_output())
             || (self.may_dispatch() && self.has_commands())
+    }
+
+    fn has_output(&self) -> bool {
+        !self.output.is_empty() || self.socket.has_unsent()
     }
 
     fn wants_input(&self, world: &ServerState) -> bool {
@@ -133,7 +137,7 @@ impl Connection {
         let held = self.held.iter().flatten().map(Bytes::len).sum::<usize>();
         let watched = self.session.watched.iter().map(Watched::bytes);
         let input = self.input.bytes.capacity() + self.ahead_bytes;
-        let buffers = input + self.output.len() + watched.sum::<usize>();
+        let buffers = input + self.output.len() + self.socket.held_bytes() + watched.sum::<usize>();
         self.count(world, buffers + transaction + held + self.batch.held_bytes());
     }
 
@@ -156,18 +160,21 @@ impl Connection {
         if !self.can_read || !self.wants_input(world) {
             return Ok(());
         }
-        match self.socket.read(scratch) {
-            Ok(0) => self.ended = true,
-            Ok(n) => {
+        match self.socket.receive(scratch, &mut world.plaintext) {
+            Ok(Received { data, is_drained, is_last }) => {
+                // If the client has already closed its side, no further event will say so.
+                self.can_read = !is_drained || self.is_ending;
+                self.ended = is_last;
+                if data.is_empty() {
+                    return Ok(());
+                }
+
                 self.session.active = world.now;
-                world.counters.bytes_in += n as u64;
-                // If we receive less than we asked for, the socket is empty for now. (Closing the
-                // connection causes another event.)
-                self.can_read = n == scratch.len() || self.is_ending;
+                world.counters.bytes_in += data.len() as u64;
                 if std::mem::take(&mut self.is_starved) {
-                    self.input.append(&scratch[..n]);
+                    self.input.append(data);
                 } else {
-                    self.keep_ahead(&scratch[..n]);
+                    self.keep_ahead(data);
                 }
             }
             Err(e) if e.kind() == io::ErrorKind::WouldBlock => self.can_read = false,
@@ -292,7 +299,7 @@ impl Connection {
     }
 
     /// Returns the socket and any unsent output, for another thread to take over.
-    pub(crate) fn into_parts(self) -> (TcpStream, Bytes) {
+    pub(crate) fn into_parts(self) -> (Socket, Bytes) {
         (self.socket, self.output.into_bytes())
     }
 
@@ -307,12 +314,19 @@ impl Connection {
 
     /// Sends as much output as possible. On error, the connection is lost.
     pub(crate) fn flush(&mut self, world: &mut ServerState) -> io::Result<()> {
-        if !self.can_write || self.output.is_empty() {
+        if !self.can_write || !self.has_output() {
             return Ok(());
         }
         let before = self.output.len();
         let refused = self.output.write_to(&mut self.socket, WRITE_BYTES_MAX)?;
         self.can_write = !refused;
+        if self.can_write {
+            match self.socket.flush() {
+                Err(e) if e.kind() == io::ErrorKind::WouldBlock => self.can_write = false,
+                flushed => flushed?,
+            }
+        }
+
         if self.output.len() < before {
             self.session.active = world.now;
         }

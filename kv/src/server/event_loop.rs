@@ -31,6 +31,7 @@ use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Poll, Token, Waker};
 use raftstore::Unknown;
 use raftstore::transport::tcp::break_when_dead;
+use raftstore::transport::tls::Side;
 
 use crate::answer::{Answer, Error};
 use crate::callback::{KvCallback, LazyAnswer};
@@ -38,6 +39,7 @@ use crate::command::Request;
 use crate::server::backup::Backups;
 use crate::server::connection::{ClientState, Connection};
 use crate::server::scan::Cursors;
+use crate::server::socket::Socket;
 use crate::server::{Backend, ClientLoad, RedisOptions};
 
 pub(crate) const LISTENER: Token = Token(usize::MAX);
@@ -279,18 +281,16 @@ impl EventLoop {
         socket.set_nodelay(true)?;
         let local = socket.local_addr()?;
         break_when_dead(&socket, DEAD_AFTER)?;
-        if let Some(tls) = &self.world.options.tls {
-            let inner = tls.accept_client(socket.into())?;
-            inner.set_nonblocking(true)?;
-            socket = TcpStream::from_std(inner);
-        }
+        let tls = self.world.options.tls.as_ref();
+        let tls = tls.map(|tls| tls.session(Side::AcceptClient, peer.ip())).transpose()?;
+
         let slot = self.free.last().copied().unwrap_or(self.world.connections.len());
         let interest = Interest::READABLE | Interest::WRITABLE;
         self.poll.registry().register(&mut socket, Token(slot), interest)?;
         let mut session = ClientState::new(self.next_id, [peer, local], self.world.now);
         session.is_authenticated = self.world.options.password.is_none();
         session.is_denied = is_denied;
-        let connection = Some(Box::new(Connection::new(socket, session)));
+        let connection = Some(Box::new(Connection::new(Socket::new(socket, tls), session)));
         match self.free.pop() {
             Some(slot) => self.world.connections[slot] = connection,
             None => self.world.connections.push(connection),
@@ -387,7 +387,7 @@ impl EventLoop {
     }
 
     fn close(&mut self, slot: usize, mut connection: Box<Connection>) {
-        if let Err(e) = self.poll.registry().deregister(&mut connection.socket) {
+        if let Err(e) = self.poll.registry().deregister(&mut connection.socket.tcp) {
             log::debug!("client {}: {e}", connection.session.peer);
         }
         connection.count(&mut self.world, 0);
@@ -395,6 +395,8 @@ impl EventLoop {
         self.free.push(slot);
         if connection.session.wants_backup {
             self.world.backups.send(*connection, &self.world, &self.stop);
+        } else {
+            connection.socket.finish();
         }
     }
 
@@ -470,6 +472,7 @@ impl EventLoop {
             if let Err(e) = connection.flush(&mut self.world) {
                 log::debug!("client {}: {e}", connection.session.peer);
             }
+            connection.socket.finish();
         }
     }
 }
@@ -529,6 +532,8 @@ pub(crate) struct ServerState {
     pub(crate) connected: usize,
     /// Memory for the input, commands and replies of all clients.
     pub(crate) client_bytes: usize,
+    /// The buffer into which all connections decrypt their input.
+    pub(crate) plaintext: Vec<u8>,
     /// Shows these numbers to other threads.
     pub(crate) load: Arc<ClientLoad>,
 }
@@ -577,6 +582,7 @@ impl ServerState {
             connections: Vec::new(),
             connected: 0,
             client_bytes: 0,
+            plaintext: Vec::new(),
             load: Arc::default(),
         }
     }

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `event_loop` | accepts connections, waits for events, and handles timeouts |
 //! | `connection` | a single client, including flow control |
+//! | `socket` | reads and writes, with or without TLS |
 //! | `batch` | combines commands into requests, and turns results into replies |
 //! | `commands` | the individual commands |
 //! | `scan` | cursors and patterns |
@@ -86,6 +87,7 @@ mod commands;
 mod connection;
 mod event_loop;
 mod scan;
+mod socket;
 
 use std::fmt;
 use std::io;

@@ -2,6 +2,7 @@
 
 mod commands;
 mod memory;
+mod tls;
 
 use std::io::{Read, Write};
 use std::time::Duration;
@@ -126,7 +127,7 @@ fn unserved_connection() -> (ServerState, Connection, std::net::TcpStream) {
     let mut session = ClientState::new(1, [peer, address], world.now);
     session.is_authenticated = true;
     socket.set_nonblocking(true).unwrap();
-    let socket = mio::net::TcpStream::from_std(socket);
+    let socket = socket::Socket::new(mio::net::TcpStream::from_std(socket), None);
     (world, Connection::new(socket, session), client)
 }
 
@@ -208,29 +209,6 @@ fn only_clients_of_this_machine_need_no_password() {
     assert!(is_same("::ffff:127.0.0.1", "::ffff:127.0.0.1"), "IPv4 at a socket for both");
     assert!(is_same("10.0.0.1", "10.0.0.1") && is_same("::ffff:10.0.0.1", "10.0.0.1"));
     assert!(!is_same("10.0.0.2", "10.0.0.1") && !is_same("2001:db8::2", "2001:db8::1"));
-}
-
-/// Before the handshake, an encrypted client wouldn't understand the error.
-#[test]
-fn an_encrypted_client_learns_that_it_needs_a_password() {
-    let dir = tempfile::tempdir().unwrap();
-    let hosts = vec!["localhost".to_owned()];
-    crate::cli::cert::run(&crate::cli::CertArgs { dir: dir.path().to_owned(), hosts }).unwrap();
-    let tls = Tls::open(dir.path()).unwrap();
-    let options = RedisOptions {
-        trusts: |_, _| false,
-        tls: Some(Arc::clone(&tls)),
-        ..RedisOptions::default()
-    };
-    let server = Running::with(options);
-    for command in ["AUTH default x", "SET k v"] {
-        let mut client = server.client();
-        client.socket = tls.connect(client.socket).unwrap();
-        client.send(format!("{command}\r\nSET k v\r\n"));
-        client.expect(event_loop::DENIED);
-        client.expect_end();
-    }
-    assert!(server.memory.requests().is_empty());
 }
 
 /// A backup takes over the connection, so it must be the last command.

@@ -25,14 +25,14 @@ mod stream;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{SocketAddr, TcpListener};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
 
-use super::tls::Tls;
+use super::tls::{MaybeTlsStream, Side, Tls};
 use super::{Packet, Receiver, SendError, SnapshotStream, Transport};
 use crate::codec::frame::SERVICE_BYTES_MAX;
 use crate::codec::message::PeerMessage;
@@ -89,6 +89,12 @@ impl TcpConfig {
             tls: None,
             claim: OnceLock::new(),
         }
+    }
+
+    /// Adds TLS to a new connection if it is configured. The handshake is left to the caller.
+    fn wrap(&self, socket: TcpStream, side: Side) -> io::Result<MaybeTlsStream> {
+        let session = self.tls.as_ref().map(|tls| tls.session(side, socket.peer_addr()?.ip()));
+        Ok(MaybeTlsStream::new(socket, session.transpose()?))
     }
 
     fn claim(&self) -> &Claim {

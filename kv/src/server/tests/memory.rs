@@ -199,11 +199,11 @@ impl Drop for Running {
     }
 }
 
-pub(super) struct Client {
-    pub(super) socket: TcpStream,
+pub(super) struct Client<S = TcpStream> {
+    pub(super) socket: S,
 }
 
-impl Client {
+impl<S: Read + Write> Client<S> {
     pub(super) fn send(&mut self, bytes: impl AsRef<[u8]>) {
         self.socket.write_all(bytes.as_ref()).unwrap();
     }
@@ -265,7 +265,9 @@ impl Client {
             Err(e) => assert_eq!(e.kind(), io::ErrorKind::ConnectionReset),
         }
     }
+}
 
+impl Client {
     pub(super) fn end(&mut self) {
         self.socket.shutdown(Shutdown::Write).unwrap();
     }

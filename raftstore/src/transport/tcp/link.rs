@@ -15,7 +15,6 @@ use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes, BytesMut};
 use parking_lot::Mutex;
-use rustix::net::SendFlags;
 
 use super::TcpConfig;
 use super::socket::{Until, break_when_dead};
@@ -24,6 +23,7 @@ use crate::codec::frame::{self, FRAME_HEADER_BYTES, Frame, HELLO_BYTES_MAX};
 use crate::identity::{Objection, Phase};
 use crate::region::StoreId;
 use crate::transport::queue::{Queue, Refused, Woken};
+use crate::transport::tls::{MaybeTlsStream, Side, Wait};
 use crate::transport::{Packet, Receiver, SendError};
 use crate::wal::Lsn;
 
@@ -48,7 +48,7 @@ pub(super) struct Link {
 
 /// The sending half of a connection.
 struct Pipe {
-    stream: TcpStream,
+    stream: Arc<MaybeTlsStream>,
     /// Left over from before, and must be sent first.
     out: BytesMut,
 }
@@ -84,7 +84,7 @@ impl Link {
     /// Sends a message if that's possible without blocking, or returns it for the queue otherwise.
     fn send_at_once(&self, packet: Packet) -> Option<Packet> {
         let Some(mut pipe) = self.pipe.try_lock() else { return Some(packet) };
-        let is_free = |pipe: &&mut Pipe| pipe.out.is_empty() && self.queue.is_idle();
+        let is_free = |pipe: &&mut Pipe| pipe.is_empty() && self.queue.is_idle();
         let Some(pipe) = pipe.as_mut().filter(is_free) else { return Some(packet) };
         encode(packet, self.config.claim().durable(), &mut pipe.out);
         if !pipe.write_some() {
@@ -146,7 +146,7 @@ impl Link {
         }
     }
 
-    fn connect(&self) -> Result<TcpStream, Lost> {
+    fn connect(&self) -> Result<MaybeTlsStream, Lost> {
         self.connect_anywhere(self.config.io_timeout, |stream| {
             *self.stream.lock() = Some(stream.try_clone()?);
             Ok(())
@@ -158,7 +158,7 @@ impl Link {
         &self,
         timeout: Duration,
         open: impl Fn(&TcpStream) -> io::Result<()>,
-    ) -> Result<TcpStream, Lost> {
+    ) -> Result<MaybeTlsStream, Lost> {
         let connect_to = |address: &str| {
             connect(&self.config, self.to, address.to_socket_addrs()?, timeout, &open)
         };
@@ -180,7 +180,7 @@ impl Link {
     pub(super) fn connect_beside(
         &self,
         open: impl Fn(&TcpStream) -> io::Result<()>,
-    ) -> Result<TcpStream, SendError> {
+    ) -> Result<MaybeTlsStream, SendError> {
         if self.is_down.load(Ordering::Relaxed) {
             return Err(SendError::Unreachable);
         }
@@ -190,13 +190,13 @@ impl Link {
     }
 
     /// Sends messages until the link is closed or the connection fails.
-    fn serve(&self, stream: TcpStream) -> Result<(), Lost> {
-        stream.set_read_timeout(Some(self.config.silence_max))?;
-        let answers = stream.try_clone()?;
+    fn serve(&self, stream: MaybeTlsStream) -> Result<(), Lost> {
+        stream.socket().set_read_timeout(Some(self.config.silence_max))?;
+        let stream = Arc::new(stream);
         std::thread::scope(|scope| {
             let thread = Builder::new().name(format!("s{}-from-s{}", self.config.store, self.to));
-            let listening = thread.spawn_scoped(scope, || self.listen(answers))?;
-            let sent = self.send_queued(stream);
+            let listening = thread.spawn_scoped(scope, || self.listen(&stream))?;
+            let sent = self.send_queued(Arc::clone(&stream));
             self.cut();
             // The listening thread knows more about the reason.
             let heard = listening.join().unwrap_or_else(|_| Lost::broken());
@@ -206,7 +206,7 @@ impl Link {
 
     /// Waits for keepalives from the peer. When they stop, this closes the connection and
     /// returns the reason.
-    fn listen(&self, mut stream: TcpStream) -> Lost {
+    fn listen(&self, mut stream: &MaybeTlsStream) -> Lost {
         let mut signs = [0; 256];
         let lost = loop {
             match stream.read(&mut signs) {
@@ -222,7 +222,7 @@ impl Link {
         lost
     }
 
-    fn send_queued(&self, stream: TcpStream) -> Result<(), Lost> {
+    fn send_queued(&self, stream: Arc<MaybeTlsStream>) -> Result<(), Lost> {
         let out = BytesMut::with_capacity(WRITE_BYTES);
         *self.pipe.lock() = Some(Pipe { stream, out });
         let sign_every = self.config.silence_max / 4;
@@ -251,13 +251,16 @@ impl Link {
 }
 
 impl Pipe {
+    fn is_empty(&self) -> bool {
+        self.out.is_empty() && !self.stream.has_unsent()
+    }
+
     /// Sends as much as possible without blocking. Returns true if nothing is left.
     fn write_some(&mut self) -> bool {
-        let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
-        if let Ok(written) = rustix::net::send(&self.stream, &self.out, flags) {
+        if let Ok(written) = self.stream.send(&self.out, Wait::Never) {
             self.out.advance(written);
         }
-        self.out.is_empty()
+        self.is_empty()
     }
 
     /// Sends all of the messages. May block.
@@ -272,7 +275,9 @@ impl Pipe {
     }
 
     fn write_out(&mut self) -> Result<(), Lost> {
-        self.stream.write_all(&self.out)?;
+        let mut stream = &*self.stream;
+        stream.write_all(&self.out)?;
+        stream.flush()?;
         self.out.clear();
         Ok(())
     }
@@ -287,7 +292,7 @@ fn connect(
     addresses: impl IntoIterator<Item = SocketAddr>,
     timeout: Duration,
     open: impl Fn(&TcpStream) -> io::Result<()>,
-) -> Result<TcpStream, Lost> {
+) -> Result<MaybeTlsStream, Lost> {
     let mut lost = Lost { why: "its name has no address".to_owned(), cause: Cause::Silence };
     for address in addresses {
         match connect_at(config, to, address, timeout, &open) {
@@ -305,16 +310,16 @@ fn connect_at(
     address: SocketAddr,
     timeout: Duration,
     open: &impl Fn(&TcpStream) -> io::Result<()>,
-) -> Result<TcpStream, Lost> {
+) -> Result<MaybeTlsStream, Lost> {
     let stream = TcpStream::connect_timeout(&address, config.connect_timeout)?;
     stream.set_nodelay(true)?;
     break_when_dead(&stream, timeout)?;
-    let stream = match &config.tls {
-        Some(tls) => tls.connect(stream)?,
-        None => stream,
-    };
     open(&stream)?;
+
+    let stream = config.wrap(stream, Side::Connect)?;
     let deadline = Instant::now() + config.connect_timeout;
+    stream.handshake(deadline)?;
+
     let mut greeting = Until { stream: &stream, deadline };
     let (claim, mut hello) = (config.claim(), BytesMut::new());
     frame::encode_hello(&claim.hello(to), &mut hello);
@@ -331,8 +336,8 @@ fn connect_at(
                 let why = "the cluster is not founded yet".to_owned();
                 return Err(Lost { why, cause: Cause::Founding });
             }
-            stream.set_read_timeout(None)?;
-            stream.set_write_timeout(Some(timeout))?;
+            stream.socket().set_read_timeout(None)?;
+            stream.socket().set_write_timeout(Some(timeout))?;
             Ok(stream)
         }
         Frame::Refusal(why) => Err(Lost { why: format!("it says: {why}"), cause: Cause::Refusal }),
@@ -447,6 +452,7 @@ mod tests {
     use super::*;
     use crate::identity::Claim;
     use crate::identity::tests::founded;
+    use crate::transport::tls::tests::pair;
 
     /// Accepts a connection meant for `to`, and pretends to be that store.
     fn welcome(listener: &TcpListener, from: &Claim, to: StoreId) -> TcpStream {
@@ -459,7 +465,7 @@ mod tests {
     }
 
     /// Returns a link, and the stream at the other end of its connection.
-    fn connected() -> (Link, TcpStream, TcpStream) {
+    fn connected() -> (Link, MaybeTlsStream, TcpStream) {
         let (me, other) = (StoreId(1), StoreId(2));
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("bound").to_string();
@@ -504,8 +510,8 @@ mod tests {
         let timeout = 7 * config.io_timeout;
         let stream = connect(&config, other, addresses, timeout, |_| Ok(()));
         let stream = stream.expect("the second answers");
-        assert_eq!(stream.write_timeout().expect("connected"), Some(timeout));
-        assert_eq!(stream.peer_addr().expect("connected"), addresses[1]);
+        assert_eq!(stream.socket().write_timeout().expect("connected"), Some(timeout));
+        assert_eq!(stream.socket().peer_addr().expect("connected"), addresses[1]);
         accepts.join().expect("no panic");
     }
 
@@ -515,7 +521,8 @@ mod tests {
     fn a_small_packet_does_not_overtake_a_large_one() {
         let (link, made, mut out) = connected();
         assert_eq!(link.raise(), Ok(()));
-        let stream = made.try_clone().expect("a socket");
+        let socket = made.socket().try_clone().expect("a socket");
+        let stream = Arc::new(MaybeTlsStream::new(socket, None));
         *link.pipe.lock() = Some(Pipe { stream, out: BytesMut::new() });
         let send = |id, len| {
             let body = Bytes::from(vec![0; len]);
@@ -534,6 +541,30 @@ mod tests {
         assert_eq!(link.serve(made), Ok(()));
         expect(1);
         expect(2);
+    }
+
+    /// The last packet is encrypted, but the socket only takes a part of it. No packet follows.
+    #[test]
+    fn the_sender_thread_completes_an_encrypted_packet() {
+        let (link, _made, _held) = connected();
+        let (near, mut far) = pair();
+        *link.pipe.lock() = Some(Pipe { stream: Arc::new(near), out: BytesMut::new() });
+
+        let body = Bytes::from(vec![7; AT_ONCE_BYTES_MAX / 2]);
+        let mut sent = 0;
+        while link.queue.is_idle() {
+            assert_eq!(link.send_at_once(Packet::Request { id: sent, body: body.clone() }), None);
+            sent += 1;
+        }
+
+        let mut pipe = link.pipe.lock().take().expect("set above");
+        assert!(pipe.out.is_empty() && !pipe.is_empty());
+        let sender = std::thread::spawn(move || pipe.write(&mut Vec::new(), Lsn(0)));
+        for id in 0..sent {
+            let frame = read_frame(&mut far, WRITE_BYTES).expect("a frame");
+            assert!(frame == Frame::Request { id, body: body.clone() });
+        }
+        assert_eq!(sender.join().expect("no panic"), Ok(()));
     }
 
     /// Sends more than the peer can handle. This must never block or change the order.

@@ -18,6 +18,7 @@ use super::{Links, TcpConfig};
 use crate::codec::frame::{self, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, Frame, HELLO_BYTES_MAX};
 use crate::identity::{Hello, Objection};
 use crate::region::StoreId;
+use crate::transport::tls::{MaybeTlsStream, Side};
 use crate::transport::{Packet, Receiver};
 
 const READ_BYTES: usize = 64 << 10;
@@ -92,26 +93,28 @@ impl Listener {
         }
     }
 
-    fn prepare(&self, stream: TcpStream) -> io::Result<TcpStream> {
+    fn prepare(&self, stream: TcpStream) -> io::Result<MaybeTlsStream> {
         stream.set_nodelay(true)?;
         break_when_dead(&stream, self.config.io_timeout)?;
-        match &self.config.tls {
-            Some(tls) => tls.accept_store(stream),
-            None => Ok(stream),
-        }
+        self.config.wrap(stream, Side::AcceptStore)
     }
 
-    fn spawn(self: &Arc<Listener>, number: u64, stream: TcpStream, receiver: &Arc<dyn Receiver>) {
+    fn spawn(
+        self: &Arc<Listener>,
+        number: u64,
+        stream: MaybeTlsStream,
+        receiver: &Arc<dyn Receiver>,
+    ) {
         let mut connections = self.connections.lock();
         connections.retain(|_, connection| !connection.thread.is_finished());
         make_room(&connections, None, self.config.strangers_max);
-        let Ok(handle) = stream.try_clone() else { return };
+        let Ok(handle) = stream.socket().try_clone() else { return };
         let (listener, receiver) = (Arc::clone(self), Arc::clone(receiver));
         let thread = std::thread::Builder::new().name(format!("s{}-read", self.config.store.0));
         let thread = thread.spawn(move || {
             listener.read(number, &stream, receiver.as_ref());
             // Dropping the stream isn't enough, as `connections` holds another clone.
-            let _ = stream.shutdown(Shutdown::Both);
+            let _ = stream.socket().shutdown(Shutdown::Both);
         });
         if let Ok(thread) = thread {
             connections.insert(number, InboundConnection { stream: handle, thread, from: None });
@@ -122,7 +125,7 @@ impl Listener {
     ///
     /// If this was the store's only connection, it is reported as lost, because replies to pending
     /// requests may be missing.
-    fn read(&self, number: u64, stream: &TcpStream, receiver: &dyn Receiver) {
+    fn read(&self, number: u64, stream: &MaybeTlsStream, receiver: &dyn Receiver) {
         let Ok(Some((from, start))) = self.greet(stream) else { return };
         if let Some(connection) = self.connections.lock().get_mut(&number) {
             connection.from = Some(from);
@@ -144,7 +147,7 @@ impl Listener {
     fn read_frames(
         &self,
         number: u64,
-        stream: &TcpStream,
+        stream: &MaybeTlsStream,
         (from, start): (StoreId, u64),
         receiver: &dyn Receiver,
     ) -> bool {
@@ -205,8 +208,10 @@ impl Listener {
 
     /// Performs the handshake. Returns the peer and the number of its current start, or `None` if
     /// one of us has rejected the other.
-    fn greet(&self, stream: &TcpStream) -> io::Result<Option<(StoreId, u64)>> {
+    fn greet(&self, stream: &MaybeTlsStream) -> io::Result<Option<(StoreId, u64)>> {
         let deadline = Instant::now() + self.config.connect_timeout;
+        stream.handshake(deadline)?;
+
         let mut greeting = Until { stream, deadline };
         let mut header = [0; FRAME_HEADER_BYTES];
         greeting.read_exact(&mut header)?;
@@ -252,8 +257,8 @@ impl Listener {
         if met.is_err() {
             return Ok(None);
         }
-        stream.set_read_timeout(Some(self.config.silence_max))?;
-        stream.set_write_timeout(Some(self.config.io_timeout))?;
+        stream.socket().set_read_timeout(Some(self.config.silence_max))?;
+        stream.socket().set_write_timeout(Some(self.config.io_timeout))?;
         // The store may have joined while we were down, and its address is needed for responding.
         self.links.add(hello.from, &hello.address);
         let start = hello.standing.starts.last().map(|start| (hello.from, start.number));

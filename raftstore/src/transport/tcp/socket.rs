@@ -1,14 +1,14 @@
 //! Detects broken connections early.
 
 use std::io::{self, Read, Write};
-use std::net::TcpStream;
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
-use rustix::net::{SendFlags, sockopt};
+use rustix::net::sockopt;
 
 use crate::codec::frame;
+use crate::transport::tls::{MaybeTlsStream, Wait};
 
 /// Lets the operating system close the connection if sent data isn't acknowledged within `timeout`.
 /// By default, that takes about 15 minutes. Moreover, retransmissions become less and less
@@ -24,28 +24,19 @@ pub fn break_when_dead(socket: impl AsFd, timeout: Duration) -> io::Result<()> {
 
 /// Reads until a deadline. Incoming data doesn't extend it.
 pub(super) struct Until<'a> {
-    pub(super) stream: &'a TcpStream,
+    pub(super) stream: &'a MaybeTlsStream,
     pub(super) deadline: Instant,
-}
-
-impl Until<'_> {
-    fn rest(&self) -> io::Result<Option<Duration>> {
-        let rest = self.deadline.saturating_duration_since(Instant::now());
-        if rest.is_zero() { Err(io::ErrorKind::TimedOut.into()) } else { Ok(Some(rest)) }
-    }
 }
 
 impl Read for Until<'_> {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        self.stream.set_read_timeout(self.rest()?)?;
-        self.stream.read(bytes)
+        self.stream.receive(bytes, Wait::Until(self.deadline))
     }
 }
 
 impl Write for Until<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.stream.set_write_timeout(self.rest()?)?;
-        self.stream.write(bytes)
+        self.stream.send(bytes, Wait::Until(self.deadline))
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -55,14 +46,14 @@ impl Write for Until<'_> {
 
 /// Sends keepalives while receiving.
 pub(super) struct Answering<'a> {
-    stream: &'a TcpStream,
+    stream: &'a MaybeTlsStream,
     every: Duration,
     last: Instant,
     sign: BytesMut,
 }
 
 impl<'a> Answering<'a> {
-    pub(super) fn new(stream: &'a TcpStream, every: Duration) -> Answering<'a> {
+    pub(super) fn new(stream: &'a MaybeTlsStream, every: Duration) -> Answering<'a> {
         let mut sign = BytesMut::new();
         frame::encode_sign_of_life(&mut sign);
         Answering { stream, every, last: Instant::now(), sign }
@@ -75,8 +66,7 @@ impl Read for Answering<'_> {
         if self.last.elapsed() >= self.every {
             self.last = Instant::now();
             // With a full buffer, the peer still has plenty of them to read.
-            let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
-            let _ = rustix::net::send(self.stream, &self.sign, flags);
+            let _ = self.stream.send(&self.sign, Wait::Never);
         }
         Ok(count)
     }

@@ -21,6 +21,7 @@ use crate::codec::frame::{
 };
 use crate::codec::message::PeerMessage;
 use crate::region::StoreId;
+use crate::transport::tls::MaybeTlsStream;
 use crate::transport::{Receiver, SendError, SnapshotStream};
 
 /// For the final confirmation, since the receiver first has to verify and sync the entire file.
@@ -62,13 +63,13 @@ fn is_closed(stream: &TcpStream) -> bool {
 }
 
 pub(super) struct TcpStreamOut {
-    stream: TcpStream,
+    stream: MaybeTlsStream,
     out: BytesMut,
 }
 
 impl TcpStreamOut {
     pub(super) fn begin(
-        stream: TcpStream,
+        stream: MaybeTlsStream,
         message: &PeerMessage,
     ) -> Result<TcpStreamOut, SendError> {
         let mut begun = TcpStreamOut { stream, out: BytesMut::new() };
@@ -96,7 +97,8 @@ impl SnapshotStream for TcpStreamOut {
     fn finish(mut self: Box<Self>, bytes: u64, crc: u32) -> Result<(), SendError> {
         frame::encode_end(bytes, crc, &mut self.out);
         self.write()?;
-        self.stream.set_read_timeout(Some(VERDICT_TIMEOUT)).map_err(|_| SendError::Unreachable)?;
+        let socket = self.stream.socket();
+        socket.set_read_timeout(Some(VERDICT_TIMEOUT)).map_err(|_| SendError::Unreachable)?;
         loop {
             match read_frame(&mut self.stream, HELLO_BYTES_MAX) {
                 Ok(Frame::Verdict(true)) => return Ok(()),
@@ -111,20 +113,20 @@ impl SnapshotStream for TcpStreamOut {
 impl Drop for TcpStreamOut {
     fn drop(&mut self) {
         // Dropping the stream isn't enough, as [`Streams`] holds another clone.
-        let _ = self.stream.shutdown(Shutdown::Both);
+        let _ = self.stream.socket().shutdown(Shutdown::Both);
     }
 }
 
 /// Receives a snapshot, and tells the sender whether that worked.
 pub(super) fn receive(
-    mut stream: &TcpStream,
+    mut stream: &MaybeTlsStream,
     frames: &mut impl Read,
     timeout: Duration,
     from: StoreId,
     message: PeerMessage,
     receiver: &dyn Receiver,
 ) -> io::Result<()> {
-    stream.set_read_timeout(Some(timeout * SILENCE_FACTOR))?;
+    stream.socket().set_read_timeout(Some(timeout * SILENCE_FACTOR))?;
     let received = pieces(frames, from, message, receiver);
     let verdict = match received {
         Ok(()) => true,

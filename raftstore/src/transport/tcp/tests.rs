@@ -13,6 +13,7 @@ use crate::identity::tests::founded;
 use crate::identity::{ClusterId, Forgotten, Hello, Standing};
 use crate::region::{Epoch, RegionId};
 use crate::transport::SnapshotSink;
+use crate::transport::tls::tests::{certificates, open};
 use crate::wal::Lsn;
 
 const S1: StoreId = StoreId(1);
@@ -171,7 +172,7 @@ fn pair() -> [Station; 2] {
     pair_with(|_| {})
 }
 
-fn pair_with(change: fn(&mut TcpConfig)) -> [Station; 2] {
+fn pair_with(change: impl Fn(&mut TcpConfig) + Copy) -> [Station; 2] {
     let (one, two) = (listener(), listener());
     let (to_one, to_two) = (address(&one), address(&two));
     let [first, second] = founded(1, [S1, S2]);
@@ -409,13 +410,22 @@ fn silent_strangers_do_not_lock_out_a_store() {
 /// A byte every now and then isn't enough to keep the connection open.
 #[test]
 fn a_handshake_has_one_deadline() {
+    check_deadline(None, &1000_u32.to_le_bytes());
+
+    // The header of a TLS record of 4 KiB.
+    let dir = certificates();
+    check_deadline(Some(open(&dir)), &[22, 3, 1, 16, 0]);
+}
+
+fn check_deadline(tls: Option<Arc<Tls>>, header: &[u8]) {
     let (mine, other) = (listener(), listener());
     let [_, second] = founded(1, [S1, S2]);
     let two = station_with(&second, mine, (S1, address(&other)), |config| {
         config.connect_timeout = Duration::from_millis(50);
+        config.tls = tls;
     });
     let mut stream = TcpStream::connect(two.transport.address()).expect("listening");
-    stream.write_all(&1000_u32.to_le_bytes()).expect("connected");
+    stream.write_all(header).expect("connected");
     let is_cut = (0..1000).any(|_| {
         std::thread::sleep(Duration::from_millis(5));
         stream.write_all(&[0]).is_err()
@@ -478,7 +488,13 @@ fn way(station: &Station) -> Box<dyn SnapshotStream> {
 /// that the snapshot has arrived.
 #[test]
 fn snapshots_and_packets_use_separate_connections() {
-    let [a, b] = pair();
+    check_snapshot_beside_packets(pair());
+
+    let dir = certificates();
+    check_snapshot_beside_packets(pair_with(|config| config.tls = Some(open(&dir))));
+}
+
+fn check_snapshot_beside_packets([a, b]: [Station; 2]) {
     let pieces = [vec![1; 3], vec![2; 300 << 10], Vec::new(), vec![3; 1]];
     let whole = pieces.concat();
     let mut stream = way(&a);

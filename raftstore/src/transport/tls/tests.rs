@@ -1,0 +1,205 @@
+use std::io::{Read, Write};
+use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
+
+use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
+use tempfile::TempDir;
+
+use super::*;
+
+/// Creates certificates for a test.
+pub(crate) fn certificates() -> TempDir {
+    let dir = TempDir::new().expect("a directory");
+    let (authority, own) = (KeyPair::generate(), KeyPair::generate());
+    let (authority, own) = (authority.expect("a key"), own.expect("a key"));
+    let mut params = CertificateParams::default();
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let root = params.self_signed(&authority).expect("a certificate");
+    let store = CertificateParams::new(vec![NAME.to_owned()]).expect("a name");
+    let store = store.signed_by(&own, &Issuer::new(params, authority)).expect("a certificate");
+    for (file, text) in FILES.iter().zip([root.pem(), store.pem(), own.serialize_pem()]) {
+        std::fs::write(dir.path().join(file), text).expect("room");
+    }
+    dir
+}
+
+fn connection() -> (TcpStream, TcpStream) {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let near = TcpStream::connect(listener.local_addr().expect("bound")).expect("listening");
+    (near, listener.accept().expect("it connects").0)
+}
+
+pub(crate) fn open(dir: &TempDir) -> Arc<Tls> {
+    Tls::open(dir.path()).expect("good certificates")
+}
+
+fn session(tls: &Tls, side: Side) -> Session {
+    tls.session(side, Ipv4Addr::LOCALHOST.into()).expect("a certificate")
+}
+
+fn shake_hands(tls: &Tls, side: Side, socket: TcpStream) -> io::Result<MaybeTlsStream> {
+    let stream = MaybeTlsStream::new(socket, Some(session(tls, side)));
+    stream.handshake(Instant::now() + Duration::from_secs(60))?;
+    Ok(stream)
+}
+
+/// Returns both ends of an encrypted connection.
+pub(crate) fn pair() -> (MaybeTlsStream, MaybeTlsStream) {
+    let dir = certificates();
+    let tls = open(&dir);
+    let (near, far) = connection();
+    std::thread::scope(|scope| {
+        let far = scope.spawn(|| shake_hands(&tls, Side::AcceptStore, far).expect("trusted"));
+        let near = shake_hands(&tls, Side::Connect, near).expect("trusted");
+        (near, far.join().expect("no panic"))
+    })
+}
+
+/// Sends a byte, and returns whether it arrives.
+fn passes(mut near: &TcpStream, mut far: &TcpStream) -> bool {
+    let mut byte = [0];
+    near.write_all(b"x").is_ok() && far.read(&mut byte).is_ok_and(|read| read == 1)
+}
+
+#[test]
+fn data_and_the_end_of_a_connection_pass_through() {
+    let dir = certificates();
+    let tls = open(&dir);
+    let (near, far) = connection();
+    let (near, far) = (tls.connect(near).expect("room"), tls.accept_store(far).expect("room"));
+    let data: Vec<u8> = (0..5_000_000_u32).map(|n| (n * 7) as u8).collect();
+    std::thread::scope(|scope| {
+        for (mut one, mut other) in [(&near, &far), (&far, &near)] {
+            let data = &data;
+            scope.spawn(move || one.write_all(data).expect("the other end reads"));
+            scope.spawn(move || {
+                let mut got = vec![0; data.len()];
+                other.read_exact(&mut got).expect("all of it");
+                assert!(got == *data);
+            });
+        }
+    });
+    near.shutdown(Shutdown::Both).expect("connected");
+    let mut rest = Vec::new();
+    assert_eq!((&far).read_to_end(&mut rest).expect("an end in good order"), 0);
+}
+
+#[test]
+fn only_a_certificate_of_the_cluster_connects_as_a_store() {
+    let (own, other, tool) = (certificates(), certificates(), TempDir::new().expect("a dir"));
+    std::fs::copy(own.path().join(FILES[0]), tool.path().join(FILES[0])).expect("room");
+    let (tls, stranger, tool) = (open(&own), open(&other), open(&tool));
+    assert!(tls.can_accept() && !tool.can_accept());
+    let as_store = |from: &Tls| {
+        let (near, far) = connection();
+        let near = from.connect(near).expect("room");
+        passes(&near, &tls.accept_store(far).expect("room"))
+    };
+    assert!(as_store(&tls) && !as_store(&stranger) && !as_store(&tool));
+    let (near, far) = connection();
+    let near = tool.connect(near).expect("room");
+    assert!(passes(&near, &tls.accept_client(far).expect("room")));
+    // Without encryption.
+    let (near, far) = connection();
+    assert!(!passes(&near, &tls.accept_client(far).expect("room")));
+}
+
+#[test]
+fn new_connections_use_changed_files() {
+    let (old, new) = (certificates(), certificates());
+    let tls = open(&old);
+    for file in FILES {
+        std::fs::copy(new.path().join(file), old.path().join(file)).expect("room");
+    }
+    tls.loaded.lock().changed = [None; 3];
+    tls.loaded.lock().looked -= LOOK_PERIOD;
+    let (near, far) = connection();
+    let later = open(&new);
+    let near = later.connect(near).expect("room");
+    assert!(passes(&near, &tls.accept_store(far).expect("room")));
+}
+
+#[test]
+fn a_half_closed_proxy_still_carries_the_reply() {
+    let dir = certificates();
+    let tls = open(&dir);
+    let (near, far) = connection();
+    let mut near = tls.connect(near).expect("room");
+    let mut far = tls.accept_client(far).expect("room");
+
+    near.write_all(b"question").expect("connected");
+    near.shutdown(Shutdown::Write).expect("connected");
+    assert_eq!(io::read_to_string(&far).expect("an end"), "question");
+
+    far.write_all(b"reply").expect("connected");
+    drop(far);
+    assert_eq!(io::read_to_string(&near).expect("an end"), "reply");
+}
+
+#[test]
+fn a_peer_without_tls_is_named_as_such() {
+    let dir = certificates();
+    for side in [Side::Connect, Side::AcceptStore, Side::AcceptClient] {
+        let (near, mut far) = connection();
+        far.write_all(b"PING\r\n").expect("connected");
+        let error = shake_hands(&open(&dir), side, near).expect_err("not a handshake");
+        assert_eq!(error.to_string(), "the other side does not use TLS");
+    }
+}
+
+/// Runs a handshake in memory, and returns the accepting side and its peer.
+fn accept_tls12(side: Side) -> io::Result<(Session, Session)> {
+    let dir = certificates();
+    let tls = open(&dir);
+    let mut roots = RootCertStore::empty();
+    roots
+        .add_parsable_certificates(super::certificates(&dir.path().join(FILES[0])).expect("valid"));
+    let config =
+        ClientConfig::builder_with_provider(Arc::clone(tls.configs().connect.crypto_provider()))
+            .with_protocol_versions(&[&TLS12])
+            .expect("supported")
+            .with_root_certificates(roots);
+    tls.loaded.lock().configs.connect = Arc::new(config.with_no_client_auth());
+
+    let mut server = session(&tls, side);
+    let mut client = session(&tls, Side::Connect);
+    while client.has_unsent() {
+        server.decrypt(&records(&mut client), &mut io::sink())?;
+        client.decrypt(&records(&mut server), &mut io::sink())?;
+    }
+    Ok((server, client))
+}
+
+fn records(session: &mut Session) -> Vec<u8> {
+    let mut records = Vec::new();
+    session.send(&mut records).expect("room");
+    records
+}
+
+#[test]
+fn only_clients_may_use_tls12() {
+    let (server, client) = accept_tls12(Side::AcceptClient).expect("accepted");
+    assert!(!server.is_handshaking() && !client.is_handshaking());
+
+    let error = accept_tls12(Side::AcceptStore).expect_err("refused");
+    assert!(error.to_string().contains("incompatible"), "{error}");
+}
+
+#[test]
+fn a_session_counts_its_buffers_and_keeps_no_plaintext() {
+    let (mut server, mut client) = accept_tls12(Side::AcceptClient).expect("accepted");
+    let data = vec![7; 1 << 20];
+    let idle = client.held_bytes();
+    let taken = client.encrypt(&[io::IoSlice::new(&data)]).expect("connected");
+    assert_eq!(taken, 64 << 10);
+    assert!(client.held_bytes() >= idle + taken);
+    let records = records(&mut client);
+    assert_eq!(client.held_bytes(), idle);
+
+    let (start, rest) = records.split_at(16_000);
+    let idle = server.held_bytes();
+    let mut plaintext = Vec::new();
+    server.decrypt(start, &mut plaintext).expect("valid");
+    assert_eq!(server.held_bytes(), idle + start.len());
+    server.decrypt(rest, &mut plaintext).expect("valid");
+    assert!(plaintext == data[..taken]);
+}

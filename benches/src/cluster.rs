@@ -7,7 +7,7 @@ use std::fmt;
 
 use bytes::Bytes;
 use clap::ValueEnum;
-use raft::{ConfState, Config, Entry, MemStorage, Message, NodeId, RawNode, RoleKind};
+use raft::{ConfState, Config, Entry, MemStorage, Message, NodeId, RawNode, Ready, RoleKind};
 
 #[doc(hidden)]
 pub use crate::compat::cluster::*;
@@ -54,6 +54,8 @@ pub struct CoreCluster {
     nodes: Vec<CoreNode>,
     /// Messages in flight to each node.
     inboxes: Vec<Vec<Message>>,
+    /// Lent to each node in turn.
+    ready: Ready,
     propose: Propose,
     since_compacted: u64,
 }
@@ -93,7 +95,8 @@ impl CoreCluster {
         };
         let nodes = (0..size).map(node).collect();
         let inboxes = (0..size).map(|_| Vec::new()).collect();
-        let mut cluster = CoreCluster { nodes, inboxes, propose, since_compacted: 0 };
+        let ready = Ready::default();
+        let mut cluster = CoreCluster { nodes, inboxes, ready, propose, since_compacted: 0 };
         cluster.leader().campaign();
         cluster.pump();
         assert_eq!(cluster.leader().role(), RoleKind::Leader, "the first node leads");
@@ -184,12 +187,10 @@ impl CoreCluster {
             let mut quiet = true;
             for at in 0..self.nodes.len() {
                 let node = &mut self.nodes[at];
-                for message in self.inboxes[at].drain(..) {
-                    node.raft.step(message).expect("messages of a healthy group are valid");
-                }
+                receive(node, &mut self.inboxes[at]);
                 if node.raft.has_ready() {
                     quiet = false;
-                    let applied = work(node, &mut self.inboxes);
+                    let applied = work(node, &mut self.ready, &mut self.inboxes);
                     committed += if at == 0 { applied } else { 0 };
                 }
             }
@@ -211,26 +212,43 @@ impl CoreCluster {
     }
 }
 
-/// Processes one `Ready`, and returns the number of entries applied.
-fn work(node: &mut CoreNode, inboxes: &mut [Vec<Message>]) -> u64 {
-    let ready = node.raft.ready();
-    node.done.reads += ready.reads.len() as u64;
-    send(node, ready.messages, inboxes);
-    if let Some(mut write) = ready.write {
-        node.storage.write(&mut write).expect("no snapshots are sent");
-        node.done.syncs += u64::from(write.must_sync());
-        let promises = node.raft.persisted(write.synced());
-        send(node, promises, inboxes);
+/// Passes all messages in `inbox` to the node.
+fn receive(node: &mut CoreNode, inbox: &mut Vec<Message>) {
+    if inbox.is_empty() {
+        return;
     }
-    let Some(apply) = ready.apply else { return 0 };
+    for message in inbox.drain(..) {
+        node.raft.step(message).expect("messages of a healthy group are valid");
+    }
+}
+
+/// Processes one `Ready`, and returns the number of entries applied.
+fn work(node: &mut CoreNode, ready: &mut Ready, inboxes: &mut [Vec<Message>]) -> u64 {
+    node.raft.ready_into(ready);
+    node.done.reads += ready.reads.len() as u64;
+    ready.reads.clear();
+    send(node, &mut ready.messages, inboxes);
+
+    if let Some(write) = &mut ready.write {
+        node.storage.write(write).expect("no snapshots are sent");
+        node.done.syncs += u64::from(write.must_sync());
+    }
+    if let Some(write) = ready.write.take() {
+        let mut promises = node.raft.persisted(write.synced());
+        send(node, &mut promises, inboxes);
+        node.raft.recycle(promises);
+    }
+
+    let Some(apply) = ready.apply.take() else { return 0 };
     let applied = apply.entries().len() as u64;
     let switched = node.raft.applied(apply.done()).expect("the membership never changes");
     debug_assert_eq!(switched, None);
     applied
 }
 
-/// Delivers messages to the inboxes, and gives the buffer back to the sender.
-fn send(from: &mut CoreNode, mut messages: Vec<Message>, inboxes: &mut [Vec<Message>]) {
+/// Delivers messages to the inboxes.
+#[inline(always)]
+fn send(from: &mut CoreNode, messages: &mut Vec<Message>, inboxes: &mut [Vec<Message>]) {
     if messages.is_empty() {
         return;
     }
@@ -238,7 +256,6 @@ fn send(from: &mut CoreNode, mut messages: Vec<Message>, inboxes: &mut [Vec<Mess
     for message in messages.drain(..) {
         inboxes[(message.to.get() - 1) as usize].push(message);
     }
-    from.raft.recycle(messages);
 }
 
 #[cfg(test)]

@@ -34,9 +34,9 @@ fn per_round(propose: Propose, batch: usize) -> f64 {
 #[test]
 fn a_round_allocates_a_constant_number_of_times_beyond_its_payloads() {
     let one = per_round(Propose::Each, 1);
-    assert!(one <= 1.1, "{one} allocations for one entry");
+    assert!(one <= 1.01, "{one} allocations for one entry");
     for batch in [64, 1024] {
         let many = per_round(Propose::Each, batch);
-        assert!(many <= 2.1, "{many} allocations for {batch} entries");
+        assert!(many <= 2.01, "{many} allocations for {batch} entries");
     }
 }

@@ -12,6 +12,7 @@
 //! ```
 
 use std::fmt;
+use std::iter::Sum;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -99,6 +100,7 @@ impl Run {
     }
 
     /// Does the same with all entries in `buffer`, which keeps its capacity.
+    #[inline]
     pub(crate) fn drain(term: Term, first: Index, buffer: &mut Vec<Entry>) -> Option<Run> {
         let len = u32::try_from(buffer.len()).expect("a run has fewer than 2^32 entries");
         first.checked_add(len.into()).filter(|end| *end > first)?;
@@ -306,7 +308,7 @@ impl Entries {
 
     #[must_use]
     pub fn len(&self) -> usize {
-        self.runs().iter().map(Run::len).sum()
+        self.sum(Run::len)
     }
 
     #[must_use]
@@ -318,21 +320,33 @@ impl Entries {
     #[must_use]
     #[inline]
     pub fn last(&self) -> Option<LogId> {
-        self.runs().last().map(Run::last)
+        match &self.0 {
+            Runs::One(run) => Some(run.last()),
+            Runs::List(runs) => runs.last().map(Run::last),
+        }
     }
 
     /// Returns the total size of the payloads.
     #[must_use]
     #[inline]
     pub fn payload_bytes(&self) -> u64 {
-        self.runs().iter().map(Run::payload_bytes).sum()
+        self.sum(Run::payload_bytes)
     }
 
     /// Returns the total size of the entries, see [`Entry::size`].
     #[must_use]
     #[inline]
     pub fn size(&self) -> u64 {
-        self.runs().iter().map(Run::size).sum()
+        self.sum(Run::size)
+    }
+
+    /// Adds up a measure of all runs.
+    #[inline]
+    fn sum<T: Sum>(&self, measure: impl Fn(&Run) -> T) -> T {
+        match &self.0 {
+            Runs::One(run) => measure(run),
+            Runs::List(runs) => runs.iter().map(measure).sum(),
+        }
     }
 
     #[must_use]

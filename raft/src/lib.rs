@@ -86,9 +86,10 @@
 //!    `log::append_own`, `terms::append`, `replication::broadcast`, `node::observe`.
 //! 2. The next call to [`RawNode::ready`] combines all proposals since the previous call into a
 //!    single [`Run`]. It is sent to each follower in a [`Body::AppendEntries`], and is also part of
-//!    the leader's own [`Write`]: `node::has_ready`, `node::ready`, `replication::flush`,
-//!    `replication::send`, `log::seal`, `entry::drain`, `terms::get`, `log::entries`,
-//!    `entry::Entries::runs`, `progress::Progress::sent`, `progress::Inflights::add`,
+//!    the leader's own [`Write`]: `node::has_ready`, `node::has_write`, `node::ready`,
+//!    `node::ready_into`, `replication::flush`, `replication::send`, `log::seal`, `log::seal_open`,
+//!    `entry::drain`, `terms::get`, `log::entries`, `entry::Entries::runs`, `entry::Entries::sum`,
+//!    `progress::Progress::sent`, `progress::Inflights::add`, `node::hand_over`,
 //!    `node::next_write`, `log::take_unhanded`, `node::has_new_hard_state`, `step::soft_state`.
 //! 3. The application sends the messages immediately, in parallel with the leader's own write
 //!    to disk (T§10.2.1).
@@ -96,17 +97,16 @@
 //!    run: `node::step`, `step::check`, `step::step`, `step::step_follower`,
 //!    `replication::on_append`, `log::append`, `entry::Entries::for_each_run`, `log::commit_to`. The
 //!    acknowledgement is held back until the entries are on disk: `node::persisted`,
-//!    `node::on_stable`, `log::stable_to`, `log::trim`.
+//!    `node::on_written`, `node::on_stable`, `log::stable_to`, `log::trim`.
 //! 5. The leader acknowledges its own entries in the same way. Once a majority has acknowledged an
 //!    entry from the leader's current term, the entry is committed: `step::step_leader`,
 //!    `replication::on_accepted`, `progress::Progress::acknowledge`,
-//!    `progress::Inflights::free_to`, `replication::advance_commit`, `quorum::Majority::committed`,
-//!    `replication::request_append`.
+//!    `progress::Inflights::free_to`, `replication::advance_commit`, `quorum::Majority::committed`.
 //! 6. The next `Ready` contains the committed entry in [`Ready::apply`], for the
 //!    application to apply it, and messages that inform the followers of the new commit
 //!    index: `log::take_next_apply`, `log::next_apply`.
 //! 7. The application calls [`RawNode::applied`] when it has finished. Membership changes take
-//!    effect at this point: `node::applied`, `log::applied_to`.
+//!    effect at this point: `node::applied`, `node::on_applied`, `log::applied_to`.
 //!
 //! # Example
 //!

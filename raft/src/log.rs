@@ -112,12 +112,17 @@ impl Log {
     /// Turns all open entries into a run.
     #[inline]
     pub(crate) fn seal(&mut self) {
-        if self.open.is_empty() {
-            return;
+        if !self.open.is_empty() {
+            self.seal_open();
         }
+    }
+
+    fn seal_open(&mut self) {
         let LogId { term, index } = self.terms.last;
         let first = index + 1 - self.open.len() as u64;
-        self.tail.extend(Run::drain(term, first, &mut self.open));
+        if let Some(run) = Run::drain(term, first, &mut self.open) {
+            self.tail.push_back(run);
+        }
     }
 
     /// Appends entries from a leader, which directly follow `prev` (Figure 2, AppendEntries,
@@ -326,6 +331,7 @@ impl Log {
     }
 
     /// Returns the pending snapshot the first time this is called, and `None` after that.
+    #[cold]
     pub(crate) fn take_unhanded_snapshot(&mut self) -> Option<Box<Snapshot>> {
         let pending = self.pending_snapshot.as_mut().filter(|p| !p.handed)?;
         pending.handed = true;
@@ -334,6 +340,7 @@ impl Log {
 
     /// Marks entries up to `id` as stable if this one is still in the log. The caller must ensure
     /// that none were replaced after they were passed on.
+    #[inline]
     pub(crate) fn stable_to(&mut self, id: LogId) {
         if (self.stable + 1..=self.handed).contains(&id.index) && self.terms.matches(id) {
             self.stable = id.index;

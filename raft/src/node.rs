@@ -9,7 +9,7 @@
 //!
 //! For debugging and tests, [`Status`] shows the state of a server.
 
-use std::mem::{replace, take};
+use std::mem::{replace, swap, take};
 
 use bytes::Bytes;
 
@@ -218,6 +218,7 @@ impl RawNode {
     ///
     /// # Errors
     /// Returns an error if the command was refused, in which case it is safe to retry.
+    #[inline]
     pub fn propose(&mut self, data: Bytes) -> Result<Proposed, ProposeError> {
         let entry = Entry::normal(data);
         let Raft { server, role } = &mut self.raft;
@@ -315,43 +316,71 @@ impl RawNode {
         let Raft { server, role } = &self.raft;
         matches!(role, Role::Leader(leader) if leader.wants_flush)
             || !server.out.messages.is_empty()
-            || !server.out.promises.is_empty()
             || server.out.reads.is_some()
-            || server.log.handed < server.log.terms.last.index
-            || server.log.pending_snapshot.as_ref().is_some_and(|pending| !pending.handed)
+            || self.has_write()
             || server.log.next_apply(server.config.apply_unpersisted).is_some()
-            || self.has_new_hard_state()
             || self.soft_state != self.raft.soft_state()
     }
 
     /// Returns all pending work for the application.
     pub fn ready(&mut self) -> Ready {
+        let mut ready = Ready::default();
+        self.ready_into(&mut ready);
+        ready
+    }
+
+    /// Adds all pending work to a `Ready` that the application lends. This is faster than
+    /// [`RawNode::ready`], since the work is built in place and the buffers are reused. Several
+    /// servers can take turns with the same `Ready`.
+    ///
+    /// Messages and reads are appended, so drain them. The other fields are replaced.
+    ///
+    /// # Panics
+    /// Panics if `ready` still holds a [`Write`] or an [`Apply`], which would be lost.
+    pub fn ready_into(&mut self, ready: &mut Ready) {
+        assert!(ready.write.is_none() && ready.apply.is_none(), "the previous work was taken");
+
         if let Role::Leader(leader) = &mut self.raft.role {
             replication::flush(&mut self.raft.server, leader);
         }
         if self.raft.server.config.commit_hints {
             commit_hints::add(&mut self.raft.server);
         }
-        let write = self.next_write();
-        let server = &mut self.raft.server;
+
+        // Both slots are empty. Unlike an assignment, this fills them without a temporary copy.
+        if self.has_write() {
+            ready.write.get_or_insert_with(|| self.next_write());
+        }
+        let Server { log, config, .. } = &mut self.raft.server;
         // Entries that aren't available yet will be in a later `Ready`.
-        let unpersisted = server.config.apply_unpersisted;
-        let committed = server.log.take_next_apply(unpersisted).unwrap_or_default();
-        let apply = (!committed.is_empty()).then(|| Apply::new(committed));
+        if log.next_apply(config.apply_unpersisted).is_some()
+            && let Ok(committed) = log.take_next_apply(config.apply_unpersisted)
+        {
+            ready.apply.get_or_insert_with(|| Apply::new(committed));
+        }
         let soft_state = self.raft.soft_state();
         let changed = replace(&mut self.soft_state, soft_state) != soft_state;
+        ready.soft_state = changed.then_some(soft_state);
         self.observe();
+
         let out = &mut self.raft.server.out;
         if let Some(tracing) = &mut self.tracing {
             tracing.sent(&out.messages);
         }
-        Ready {
-            messages: take_filled(&mut out.messages),
-            write,
-            apply,
-            reads: out.reads.take().map_or(Vec::new(), |reads| *reads),
-            soft_state: changed.then_some(soft_state),
+        hand_over(&mut out.messages, &mut ready.messages);
+        if let Some(mut reads) = out.reads.take() {
+            hand_over(&mut reads, &mut ready.reads);
         }
+    }
+
+    /// Returns whether there is data to write, or a promise that depends on earlier writes.
+    #[inline]
+    fn has_write(&self) -> bool {
+        let server = &self.raft.server;
+        !server.out.promises.is_empty()
+            || server.log.handed < server.log.terms.last.index
+            || server.log.pending_snapshot.as_ref().is_some_and(|pending| !pending.handed)
+            || self.has_new_hard_state()
     }
 
     /// Returns true if the hard state alone is reason enough for a write.
@@ -363,7 +392,7 @@ impl RawNode {
     }
 
     /// Returns the next data to write, including the votes and acknowledgements that depend on it.
-    fn next_write(&mut self) -> Option<Write> {
+    fn next_write(&mut self) -> Write {
         let server = &mut self.raft.server;
         let entries = server.log.take_unhanded();
         let snapshot = match server.log.pending_snapshot {
@@ -371,33 +400,40 @@ impl RawNode {
             None => None,
         };
         let has_data = !entries.is_empty() || snapshot.is_some();
-        if !has_data && server.out.promises.is_empty() && !self.has_new_hard_state() {
-            return None;
-        }
-        let server = &mut self.raft.server;
+
         let hard_state = server.hard_state();
         let before = replace(&mut self.hard_state, hard_state);
         let must_sync =
             has_data || (before.term, before.vote) != (hard_state.term, hard_state.vote);
+
         self.writes += 1;
         let last = Some(server.log.terms.last).filter(|last| last.index > server.log.stable);
         let meta = snapshot.as_ref().map(|snapshot| Box::new(snapshot.meta.clone()));
         let stable = Stable { term: server.term, last, snapshot: meta };
         let promises = take_filled(&mut server.out.promises);
-        Some(Write {
+        Write {
             entries,
             hard_state,
             is_hard_state_new: before != hard_state,
             must_sync,
             snapshot,
             report: Written { number: self.writes, stable, promises },
-        })
+        }
     }
 
     /// Overrides the randomized election timeout until the next change of role (for tests).
     pub fn set_election_timeout(&mut self, ticks: u32) {
         self.raft.server.election_timeout = ticks;
         self.observe();
+    }
+}
+
+/// Appends the items of `from` to `to`. If `to` is empty, the two trade buffers instead.
+fn hand_over<T>(from: &mut Vec<T>, to: &mut Vec<T>) {
+    if !to.is_empty() {
+        to.append(from);
+    } else if !from.is_empty() {
+        swap(from, to);
     }
 }
 
@@ -410,31 +446,39 @@ impl RawNode {
     /// Reports that a write is on disk. Returns the votes and acknowledgements that were waiting
     /// for it and for all earlier writes, which should now be sent immediately.
     #[must_use = "votes and acknowledgements come out only here"]
+    #[inline]
     pub fn persisted(&mut self, written: Written) -> Vec<Message> {
-        if written.number != self.reported + 1 {
-            self.early.get_or_insert_default().push(written);
-            return Vec::new();
+        let Written { number, stable, promises } = written;
+        if number != self.reported + 1 || self.early.is_some() {
+            return self.reorder(Written { number, stable, promises });
         }
-        self.reported = written.number;
-        let Written { mut promises, stable, .. } = written;
-        let id = self.id();
-        if promises.iter().any(|promise| promise.to == id) {
-            for own in promises.extract_if(.., |promise| promise.to == id) {
-                self.believe(own);
-            }
+        self.on_written(&stable, promises)
+    }
+
+    /// Processes the next report in order, and returns its promises to other servers.
+    #[inline(always)]
+    fn on_written(&mut self, stable: &Stable, mut promises: Vec<Message>) -> Vec<Message> {
+        self.reported += 1;
+        if promises.iter().any(|promise| promise.to == self.id()) {
+            promises = self.believe_own(promises);
         }
-        self.on_stable(&stable);
+        self.on_stable(stable);
         self.observe();
+
         if let Some(tracing) = &mut self.tracing {
             tracing.sent(&promises);
         }
-        if self.early.is_some()
-            && let Some(next) = self.next_early()
-        {
-            promises.append(&mut self.persisted(next));
-        }
-        if promises.is_empty() && promises.capacity() > 0 {
-            self.recycle(take(&mut promises));
+        promises
+    }
+
+    /// Adds a report to those that arrived early, and processes all that are now in order.
+    #[cold]
+    fn reorder(&mut self, written: Written) -> Vec<Message> {
+        self.early.get_or_insert_default().push(written);
+
+        let mut promises = Vec::new();
+        while let Some(next) = self.next_early() {
+            promises.append(&mut self.on_written(&next.stable, next.promises));
         }
         promises
     }
@@ -447,6 +491,19 @@ impl RawNode {
         let next = next.map(|at| early.swap_remove(at));
         self.early.take_if(|early| early.is_empty());
         next
+    }
+
+    /// Processes the promises of this server to itself, and returns the others.
+    #[cold]
+    fn believe_own(&mut self, mut promises: Vec<Message>) -> Vec<Message> {
+        let id = self.id();
+        for own in promises.extract_if(.., |promise| promise.to == id) {
+            self.believe(own);
+        }
+        if promises.is_empty() {
+            self.recycle(take(&mut promises));
+        }
+        promises
     }
 
     /// Processes a vote or acknowledgement from this server to itself, just like those from others.
@@ -491,6 +548,7 @@ impl RawNode {
 
     /// Advances the stable part of the log. If we're the leader, this also acknowledges
     /// our own entries.
+    #[inline(always)]
     fn on_stable(&mut self, stable: &Stable) {
         let Raft { server, role } = &mut self.raft;
         // If the term has changed, these entries may have been replaced, possibly by new ones with
@@ -521,10 +579,18 @@ impl RawNode {
     /// # Errors
     /// Returns an error if a membership change was impossible (e.g. because it would have removed
     /// the last voter). All servers skip such a change, and everything else has been applied.
+    #[inline]
     pub fn applied(&mut self, applied: Applied) -> Result<Option<ConfState>, ConfChangeError> {
-        let Applied(mut apply) = applied;
-        let has_changes = apply.entries.runs().iter().any(Run::has_changes);
-        let switched = if has_changes { self.switch_all(&mut apply) } else { Ok(None) };
+        if applied.0.entries.runs().iter().any(Run::has_changes) {
+            return self.switch_all(applied.0);
+        }
+        self.on_applied(&applied.0);
+        Ok(None)
+    }
+
+    /// Advances the applied index. On a leader, this makes room for more proposals.
+    #[inline(always)]
+    fn on_applied(&mut self, apply: &Apply) {
         let Raft { server, role } = &mut self.raft;
         if let Some(last) = apply.entries.last() {
             server.log.applied_to(last.index, apply.entries.size());
@@ -538,17 +604,17 @@ impl RawNode {
             }
         }
         self.observe();
-        switched
     }
 
-    /// Applies all remaining membership changes in `apply`.
+    /// Applies all remaining membership changes in `apply`, and then advances the applied index.
     #[cold]
-    fn switch_all(&mut self, apply: &mut Apply) -> Result<Option<ConfState>, ConfChangeError> {
+    fn switch_all(&mut self, mut apply: Apply) -> Result<Option<ConfState>, ConfChangeError> {
         let mut result = Ok(None);
         while apply.next_conf_change().is_some() {
-            let switched = self.apply_conf_change(apply);
+            let switched = self.apply_conf_change(&mut apply);
             result = result.and_then(|before| Ok(switched?.or(before)));
         }
+        self.on_applied(&apply);
         result
     }
 

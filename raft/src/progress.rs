@@ -47,6 +47,7 @@ impl Inflights {
     ///
     /// # Panics
     /// Panics if the window [is full](Inflights::is_full).
+    #[inline]
     pub fn add(&mut self, window: Window, last: Index, bytes: u64) {
         assert!(!self.is_full(window), "nothing is sent into a full window");
         let sent = self.0.get_or_insert_default();

@@ -75,16 +75,22 @@ impl Majority {
     /// Returns the highest index that a majority has reached, or [`Index::MAX`] without any voters.
     /// `reached` returns the index of a voter, or 0 if unknown.
     #[must_use]
+    #[inline]
     pub fn committed(&self, reached: impl Fn(NodeId) -> Index) -> Index {
-        let n = self.0.len();
-        if n == 0 {
-            return Index::MAX;
-        }
-        if let [a, b, c] = *self.0 {
+        match *self.0 {
+            [] => Index::MAX,
             // No need to sort three voters.
-            let (a, b, c) = (reached(a), reached(b), reached(c));
-            return a.min(b).max(a.max(b).min(c));
+            [a, b, c] => {
+                let (a, b, c) = (reached(a), reached(b), reached(c));
+                a.min(b).max(a.max(b).min(c))
+            }
+            _ => self.committed_by_sorting(reached),
         }
+    }
+
+    #[inline(never)]
+    fn committed_by_sorting(&self, reached: impl Fn(NodeId) -> Index) -> Index {
+        let n = self.0.len();
         let mut stack = [0; STACK_VOTERS];
         let mut heap;
         let all: &mut [Index] = if n <= STACK_VOTERS {

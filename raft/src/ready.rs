@@ -162,7 +162,10 @@ impl Write {
     /// failure.
     #[inline]
     pub fn synced(self) -> Written {
-        self.report
+        // Dropping the other parts on their own saves a copy of the entire write.
+        let Write { entries, snapshot, report, .. } = self;
+        drop((entries, snapshot));
+        report
     }
 }
 

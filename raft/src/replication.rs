@@ -77,8 +77,11 @@ pub(crate) fn propose(
         return Err(ProposeError::TooMuchUncommitted);
     }
     leader.uncommitted_bytes += bytes;
+
+    // Reading the position back from the log, right after it was written, stalls the processor.
+    let last = LogId::new(server.term, server.log.terms.last.index + checked.len() as u64);
     append(server, leader, entries);
-    Ok(server.log.terms.last)
+    Ok(last)
 }
 
 /// Appends entries to the leader's own log, and schedules them for replication.
@@ -203,6 +206,7 @@ fn send(server: &mut Server, to: NodeId, pr: &mut Progress, may_be_empty: bool) 
 /// Processes an append (Figure 2, AppendEntries, receiver). The acknowledgement waits
 /// until the entries are on disk. An append that contradicts a committed entry is an
 /// error, and gets no reply.
+#[inline(always)]
 pub(crate) fn on_append(
     server: &mut Server,
     from: NodeId,
@@ -270,6 +274,7 @@ pub(crate) fn on_accepted(
         Flow::Replicate { inflights } => inflights.free_to(index),
     }
     let (matched, committed) = (pr.matched, server.log.committed);
+    let has_unsent = pr.next <= last;
     let can_bump_commit = pr.can_bump_commit(committed);
     // An index that is already committed can't cause new commits.
     let has_committed = index > committed && advance_commit(server, leader);
@@ -282,7 +287,7 @@ pub(crate) fn on_accepted(
     // The window has room again, so we can continue sending.
     if server.config.eager_appends {
         while send(server, from, &mut leader.progress.0[at].1, false) {}
-    } else {
+    } else if has_unsent {
         request_append(server, leader, at, false);
     }
     if leader.transferee == Some(from) {

@@ -123,6 +123,7 @@ impl Raft {
 
 /// Rejects messages for other servers, and those that no correct server would send. The handlers
 /// rely on this. (Similar to logSlice.valid in etcd, but stricter.)
+#[inline(always)]
 pub(crate) fn check(server: &Server, message: &Message) -> Result<(), StepError> {
     let Message { from, to, term, ref body } = *message;
     if to != server.config.id {
@@ -166,33 +167,34 @@ pub(crate) fn check(server: &Server, message: &Message) -> Result<(), StepError>
 
 impl Raft {
     /// Processes a message from another server, or one of our own votes and acknowledgements.
+    #[inline(always)]
     pub(crate) fn step(&mut self, message: Message) -> Result<(), StepError> {
-        let Message { from, term, body, .. } = message;
+        let Message { from, term, ref body, .. } = message;
         // Never true for forwarded client requests, because their term is 0.
         if term > self.server.term {
-            if !self.enter_newer_term(from, term, &body) {
+            if !self.enter_newer_term(from, term, body) {
                 return Ok(());
             }
         } else if term < self.server.term && term != 0 {
-            self.answer_older_term(from, &body);
+            self.answer_older_term(from, body);
             return Ok(());
         }
         let hints = self.server.config.commit_hints;
-        let hint = if hints { commit_hints::of(&self.server, &body) } else { LogId::ZERO };
+        let hint = if hints { commit_hints::of(&self.server, body) } else { LogId::ZERO };
         let mut next = match (&self.role, body) {
             // The same in all roles.
-            (_, Body::RequestVote { pre, last, transfer, .. }) => {
+            (_, &Body::RequestVote { pre, last, transfer, .. }) => {
                 let SoftState { leader, .. } = self.soft_state();
                 if self.server.clock.now >= self.server.promised_until || transfer {
                     election::on_request_vote(&mut self.server, leader, from, term, pre, last);
                 }
                 Next::Stay
             }
-            (Role::Leader(_), body) => self.step_leader(from, body)?,
-            (Role::PreCandidate(_) | Role::Candidate(_), body) => {
-                self.step_candidate(from, body)?
+            (Role::Leader(_), _) => self.step_leader(from, message.body)?,
+            (Role::PreCandidate(_) | Role::Candidate(_), _) => {
+                self.step_candidate(from, message.body)?
             }
-            (Role::Follower(_), body) => self.step_follower(from, body)?,
+            (Role::Follower(_), _) => self.step_follower(from, message.body)?,
         };
         if hint != LogId::ZERO {
             next = commit_hints::heed(self, from, hint, next);
@@ -248,6 +250,7 @@ impl Raft {
         server.promise(from, server.term, reply);
     }
 
+    #[inline(always)]
     fn step_leader(&mut self, from: NodeId, body: Body) -> Result<Next, StepError> {
         let Role::Leader(leader) = &mut self.role else { return Ok(Next::Stay) };
         let server = &mut self.server;

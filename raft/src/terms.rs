@@ -73,6 +73,7 @@ impl Terms {
     /// Returns the term of the entry at `index`, or `None` if it's not in the log. The last
     /// compacted entry is still known.
     #[must_use]
+    #[inline]
     pub fn get(&self, index: Index) -> Option<Term> {
         if index > self.last.index || index < self.compacted.index {
             return None;
@@ -90,21 +91,29 @@ impl Terms {
 
     /// Returns true if there is such an entry in the log or directly before it.
     #[must_use]
+    #[inline]
     pub fn matches(&self, id: LogId) -> bool {
         self.get(id.index) == Some(id.term)
     }
 
     /// Appends the entries from `first` to `last`, all of the same term.
+    #[inline]
     pub(crate) fn append(&mut self, term: Term, first: Index, last: Index) {
         assert!(first == self.last.index + 1, "the log has no gap");
         if term != self.last.term {
-            assert!(term > self.last.term, "terms never fall along the log");
-            if self.last.index > self.compacted.index {
-                self.older.push(self.newest_run());
-            }
-            self.newest = first;
+            self.begin_term(term, first);
         }
         self.last = LogId { term, index: last };
+    }
+
+    /// Records that a new term starts at index `first`.
+    #[cold]
+    fn begin_term(&mut self, term: Term, first: Index) {
+        assert!(term > self.last.term, "terms never fall along the log");
+        if self.last.index > self.compacted.index {
+            self.older.push(self.newest_run());
+        }
+        self.newest = first;
     }
 
     /// Removes everything from `from` on.

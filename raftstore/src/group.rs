@@ -14,7 +14,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use raft::{
     Applied, Body, Entries, Entry, EntryKind, EntryRef, HardState, Index, LogId, Message, NodeId,
-    ProposeError, Proposed, RawNode, ReadState, RoleKind, StepError, Term, Written,
+    ProposeError, Proposed, RawNode, ReadState, Ready, RoleKind, StepError, Term, Written,
 };
 
 use crate::applier::{AppliedReport, Task, refuse_all};
@@ -258,13 +258,14 @@ impl<M: Machine> Group<M> {
     }
 
     pub(crate) fn persisted(&mut self, now: u64, written: Written, out: &mut Outgoing) {
-        let messages = self.raw.persisted(written);
-        self.route(now, messages, out);
+        let mut messages = self.raw.persisted(written);
+        self.route(now, &mut messages, out);
+        self.raw.recycle(messages);
     }
 
     /// Routes messages to their stores. Snapshots take much longer, so they have a queue
     /// of their own.
-    fn route(&mut self, now: u64, mut messages: Vec<Message>, out: &mut Outgoing) {
+    fn route(&mut self, now: u64, messages: &mut Vec<Message>, out: &mut Outgoing) {
         for message in messages.drain(..) {
             let (region, epoch, peer) = (self.region.id, self.region.epoch, message.to);
             let room = if self.region.version >= ROOM_VERSION { out.room } else { u64::MAX };
@@ -283,7 +284,6 @@ impl<M: Machine> Group<M> {
                 self.raw.report_snapshot(peer, false);
             }
         }
-        self.raw.recycle(messages);
     }
 
     /// Continues with entries that have been read from disk.
@@ -398,7 +398,7 @@ impl<M: Machine> Group<M> {
             _ = self.raw.propose_entries(entries);
         } else {
             let (from, body) = (self.raw.id(), Body::Propose { entries });
-            self.route(now, vec![Message { from, to: leader, term: 0, body }], out);
+            self.route(now, &mut vec![Message { from, to: leader, term: 0, body }], out);
         }
     }
 
@@ -490,8 +490,14 @@ impl<M: Machine> Group<M> {
         self.proposed.is_empty() && self.entries.is_empty()
     }
 
-    /// Adds the pending work to `ready`, and returns the changes to persist.
-    pub(crate) fn ready(&mut self, now: u64, ready: &mut StoreReady<M>) -> Option<GroupWrite> {
+    /// Adds the pending work to `ready`, and returns the changes to persist. `round` is lent to
+    /// Raft, and is empty again afterwards.
+    pub(crate) fn ready(
+        &mut self,
+        now: u64,
+        round: &mut Ready,
+        ready: &mut StoreReady<M>,
+    ) -> Option<GroupWrite> {
         if !self.entries.is_empty() {
             self.propose_gathered(&mut ready.tasks);
         }
@@ -503,24 +509,27 @@ impl<M: Machine> Group<M> {
         if !self.raw.has_ready() {
             return None;
         }
-        let round = self.raw.ready();
+
+        self.raw.ready_into(round);
         self.slot.take_reads(&mut ready.reads);
-        self.route(now, round.messages, &mut ready.messages);
-        if round.soft_state.is_some() {
+        self.route(now, &mut round.messages, &mut ready.messages);
+        if round.soft_state.take().is_some() {
             self.reads.ask_again();
             self.slot.set_leader(self.is_leader());
             ready.roles.push(self.role_change());
         }
+
         let region = self.region.id;
-        if let Some(apply) = round.apply {
+        if let Some(apply) = round.apply.take() {
             let entries = apply.entries();
             if let Some(last) = entries.last() {
                 self.compaction.grew(last.index, entries.size(), self.limits());
             }
             ready.tasks.push(Task::Apply { region, apply });
         }
+
         let is_contradicted = now < self.contradicted_until;
-        for ReadState { index, context } in round.reads.into_iter().filter(|_| !is_contradicted) {
+        for ReadState { index, context } in round.reads.drain(..).filter(|_| !is_contradicted) {
             let Some(mut queries) = self.reads.confirmed(&context) else { continue };
             if index <= self.applied {
                 let confirmed = |query: M::Query| query.confirmed(region);
@@ -530,7 +539,8 @@ impl<M: Machine> Group<M> {
                 ready.tasks.push(Task::Read { region, index, queries });
             }
         }
-        let write = round.write?;
+
+        let write = round.write.take()?;
         if let Some(snapshot) = write.snapshot() {
             self.compaction.reset(snapshot.meta.last.index);
             self.snapshots.compacted(snapshot.meta.last.index);

@@ -76,6 +76,8 @@ pub struct Store<M: Machine> {
     flush: bool,
     /// Parts of the next [`StoreReady`], including messages that had to wait for a write.
     early: StoreReady<M>,
+    /// Lent to each group in turn.
+    round: raft::Ready,
     /// Snapshots being sent.
     sending: usize,
     now: u64,
@@ -97,6 +99,7 @@ impl<M: Machine> Store<M> {
     pub(crate) fn new(config: StoreConfig) -> Store<M> {
         Store {
             groups: BTreeMap::new(),
+            round: raft::Ready::default(),
             dirty: Vec::new(),
             unwritten: Vec::new(),
             unwritten_since: 0,
@@ -470,12 +473,16 @@ impl<M: Machine> Store<M> {
         ready.tasks.append(&mut self.early.tasks);
         ready.snapshots.append(&mut self.early.snapshots);
         ready.hashes.append(&mut self.early.hashes);
+
         let mut groups = Vec::new();
-        for region in std::mem::take(&mut self.dirty) {
+        // Regions that are queued again in this loop wait for the next round.
+        let queued = self.dirty.len();
+        for at in 0..queued {
+            let region = self.dirty[at];
             let Some(group) = self.groups.get_mut(&region) else { continue };
             group.is_dirty = false;
             let before = ready.len();
-            let write = group.ready(self.now, ready);
+            let write = group.ready(self.now, &mut self.round, ready);
             let has_moved = write.is_some() || ready.len() != before;
             groups.extend(write);
             let pending = group.pending();
@@ -494,6 +501,8 @@ impl<M: Machine> Store<M> {
                 self.input(region);
             }
         }
+        self.dirty.drain(..queued);
+
         ready.batch = self.batch(groups);
         self.count(ready);
         if is_for_old_loop {

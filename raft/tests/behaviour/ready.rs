@@ -409,3 +409,33 @@ fn a_hundred_proposals_get_everywhere() {
     assert_eq!(net.node(leader).said(), expected);
     net.assert_equal();
 }
+
+// ---- A lent `Ready` ----
+
+#[test]
+fn a_lent_ready_collects_the_messages_of_several_servers() {
+    let mut ready = Ready::default();
+    for n in [1, 2] {
+        let mut node = server(n, &[1, 2, 3]).start();
+        node.raw.campaign();
+        node.raw.ready_into(&mut ready);
+        assert_eq!(ready.soft_state.map(|state| state.role), Some(Candidate));
+        assert_eq!(hard_state(&ready).and_then(|state| state.vote), Some(id(n)));
+
+        ready.write = None;
+        node.raw.ready_into(&mut ready);
+        assert!(ready.write.is_none() && ready.soft_state.is_none(), "work is handed out once");
+    }
+
+    let routes: Vec<_> = ready.messages.iter().map(|m| (m.from.get(), m.to.get())).collect();
+    assert_eq!(routes, [(1, 2), (1, 3), (2, 1), (2, 3)]);
+}
+
+#[test]
+#[should_panic(expected = "the previous work was taken")]
+fn a_lent_ready_never_loses_a_write() {
+    let mut node = server(1, &[1]).start();
+    node.raw.campaign();
+    let mut ready = node.raw.ready();
+    node.raw.ready_into(&mut ready);
+}

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, ToSocketAddrs};
+use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -252,12 +253,16 @@ fn run_cluster(args: &ClusterArgs) -> Result<(), RunError> {
     // From here on, Ctrl-C causes an orderly shutdown, so don't start any threads before this.
     let (events, ended) = watch_signals()?;
     server.clients_max = system::clients_for(server.clients_max, stores.len());
+
     let network = Network::new();
-    let (mut running, mut failed) = (Vec::new(), Vec::new());
+    let mut starts = Vec::new();
+    let mut is_restart = true;
     for (&store, listener) in stores.iter().zip(listeners) {
         let data = args.data.join(format!("store{store}"));
         check_store(&data)?;
-        if record(&data)?.is_some_and(|record| record.standing.phase == Phase::HasLeft) {
+        let record = record(&data)?;
+        is_restart &= record.is_some();
+        if record.is_some_and(|record| record.standing.phase == Phase::HasLeft) {
             log::info!("store {store} was removed from the cluster and will not be started");
             continue;
         }
@@ -266,26 +271,56 @@ fn run_cluster(args: &ClusterArgs) -> Result<(), RunError> {
         options.reads = serve.reads;
         options.set_election_timeout(serve.election_timeout);
         let transport = doors.transport(store, network.transport(store))?;
-        match RunningStore::start(options, transport, listener) {
-            Ok(store) => running.push(Arc::new(store)),
-            Err(e) if e.is_damage() => failed.push((store, RunError::from(e))),
-            Err(e) => {
-                // We're already reporting an error, so ignore this one.
-                let _ = stop(&running);
-                return Err(e.into());
-            }
-        }
+        starts.push((store, move || RunningStore::start(options, transport, listener)));
     }
-    for (store, error) in failed {
-        if !is_majority(running.len(), stores.len()) {
-            let _ = stop(&running);
-            return Err(error);
-        }
-        log::error!("store {store} can't start: {error}");
-    }
+
+    // Existing stores load their data in parallel. New ones take turns, so that no further
+    // directories are created after an error.
+    let together = if is_restart { starts.len() } else { 1 };
+    let running = start_stores(starts, together, stores.len())?;
     let watched = show(&running, watched)?;
     announce(&greeting(&running, &watched, &args.data, serve))?;
     until_stopped(&running, &events, &ended)
+}
+
+/// Starts the stores, `together` at a time. Damaged ones are left out as long as a majority of the
+/// `founders` runs. After any other error, all stores are stopped.
+fn start_stores(
+    mut starts: Vec<(StoreId, impl FnOnce() -> Result<RunningStore, KvStartError> + Send)>,
+    together: usize,
+    founders: usize,
+) -> Result<Vec<Arc<RunningStore>>, RunError> {
+    let mut running = Vec::new();
+    let mut damaged = Vec::new();
+    let mut fatal = None;
+    while !starts.is_empty() && fatal.is_none() {
+        std::thread::scope(|scope| {
+            let threads = starts.drain(..together.min(starts.len())).map(|(store, start)| {
+                let thread = std::thread::Builder::new().name(format!("s{store}-start"));
+                (store, thread.spawn_scoped(scope, start))
+            });
+            for (store, thread) in threads.collect::<Vec<_>>() {
+                match thread.map(|it| it.join().unwrap_or_else(|panic| resume_unwind(panic))) {
+                    Ok(Ok(started)) => running.push(Arc::new(started)),
+                    Ok(Err(e)) if e.is_damage() => damaged.push((store, RunError::from(e))),
+                    Ok(Err(e)) => _ = fatal.get_or_insert(RunError::from(e)),
+                    Err(e) => _ = fatal.get_or_insert(RunError::from(e)),
+                }
+            }
+        });
+    }
+
+    for (store, error) in damaged {
+        if fatal.is_none() && is_majority(running.len(), founders) {
+            log::error!("store {store} can't start: {error}");
+        } else {
+            fatal.get_or_insert(error);
+        }
+    }
+    let Some(error) = fatal else { return Ok(running) };
+    // We're already reporting an error, so ignore this one.
+    let _ = stop(&running);
+    Err(error)
 }
 
 /// Reads the `store` file (if any).

@@ -1,0 +1,95 @@
+#!/usr/bin/env bash
+# Measures SET and a restart of three stores, with 260,000 keys of 256 B and with ten times as many.
+#
+#   benches/scale.sh target/release/raftkv [OTHER_BUILD...]
+#
+# SET overwrites random keys from 50 clients. By default, there are enough requests for one full cycle of
+# checkpoints at the larger size. The restart follows a kill -9, and ends when every store answers a
+# linearizable read. CPU time and peak memory are those of all three stores.
+#
+# Needs Linux, redis-cli, redis-benchmark, 5 GB of memory and 10 GB of disk. These variables change the run:
+: "${KEYS:=260000 2600000}" "${REQUESTS:=1500000}" "${PIPELINE:=16}" "${PORT:=7101}" "${DIR:=.}"
+set -euo pipefail
+export LC_ALL=C
+
+fail() {
+    echo "scale.sh: $*" >&2
+    exit 1
+}
+
+# Starts the cluster, and waits until every store has $1 keys.
+start() {
+    local port deadline=$((SECONDS + 300))
+    : >"$work/out"
+    "$program" cluster --data "$work/data" --port "$PORT" >"$work/out" 2>"$work/log" &
+    pid=$!
+
+    for port in "$PORT" $((PORT + 1)) $((PORT + 2)); do
+        # Until the greeting appears, the port may belong to another program.
+        until [[ -s $work/out && $(redis-cli -p "$port" dbsize 2>&1) == "$1" ]]; do
+            kill -0 "$pid" 2>/dev/null || fail "$program has ended: $(tail -n 3 "$work/log")"
+            ((SECONDS < deadline)) || fail "the store on port $port does not have $1 keys"
+            sleep 0.02
+        done
+    done
+}
+
+stop() {
+    [[ -z $pid ]] || { kill -9 "$pid" && wait "$pid"; } 2>/dev/null || true
+    pid=
+}
+
+# Writes each of the $1 keys that redis-benchmark chooses from.
+fill() {
+    awk -v keys="$1" 'BEGIN {
+        value = sprintf("%0256d", 0)
+        for (k = 0; k < keys; k++) {
+            if (k % 100 == 0) printf "*%d\r\n$4\r\nMSET\r\n", 1 + 2 * (keys - k < 100 ? keys - k : 100)
+            printf "$16\r\nkey:%012d\r\n$256\r\n%s\r\n", k, value
+        }
+    }' | redis-cli -p "$(leader)" --pipe >/dev/null
+}
+
+leader() {
+    local port
+    for port in "$PORT" $((PORT + 1)) $((PORT + 2)); do
+        [[ $(redis-cli -p "$port" info) != *role:leader* ]] || break
+    done
+    echo "$port"
+}
+
+now_ms() { date +%s%3N; }
+cpu_ms() { awk -v hz="$(getconf CLK_TCK)" '{ printf "%d", ($14 + $15) * 1000 / hz }' "/proc/$pid/stat"; }
+peak_mib() { awk '/^VmHWM/ { printf "%d", $2 / 1024 }' "/proc/$pid/status"; }
+row() { printf '%8s %8s %6s %8s %11s %9s %11s %7s %9s  %s\n' "$@"; }
+
+(($# > 0)) || fail "name at least one raftkv program, e.g. target/release/raftkv"
+for tool in redis-cli redis-benchmark "$@"; do
+    command -v "$tool" >/dev/null || fail "cannot find $tool"
+done
+
+pid=
+work=$(mktemp -d "$DIR/scale-data.XXXXXX")
+trap 'stop; rm -rf "$work"' EXIT
+
+row keys SET/s ratio 'p99 ms' 'CPU ns/SET' 'peak MiB' 'restart ms' 'CPU ms' 'peak MiB' program
+for program in "$@"; do
+    first_rate=
+    for keys in $KEYS; do
+        start 0
+        fill "$keys"
+
+        before=$(cpu_ms)
+        result=$(redis-benchmark -p "$(leader)" -t set -d 256 -r "$keys" -n "$REQUESTS" -P "$PIPELINE" --csv)
+        IFS=, read -r _ rate _ _ _ _ p99 _ < <(tail -n 1 <<<"${result//\"/}")
+        ratio=$(awk -v rate="$rate" -v first="${first_rate:=$rate}" 'BEGIN { printf "%.2f", rate / first }')
+        sets=("${rate%.*}" "$ratio" "$p99" $((($(cpu_ms) - before) * 1000000 / REQUESTS)) "$(peak_mib)")
+        stop
+
+        began=$(now_ms)
+        start "$keys"
+        row "$keys" "${sets[@]}" $(($(now_ms) - began)) "$(cpu_ms)" "$(peak_mib)" "$program"
+        stop
+        rm -rf "$work/data"
+    done
+done

@@ -167,12 +167,7 @@ fn seed(seq: u64) -> Seed {
 
 pub(crate) fn read(disk: &dyn Disk, seq: u64) -> Result<MemEngine, BlockError> {
     let mut input = BlockReader::open(disk, name(seq), &seed(seq))?;
-    let mut engine = MemEngine::new();
-    for state in input.regions()? {
-        engine.set_region(state);
-    }
-    input.pairs(seq, &mut |cf, key, value| engine.load(cf, key, value))?;
-    Ok(engine)
+    MemEngine::load(input.regions()?, |load| input.pairs(seq, load))
 }
 
 const KEPT: usize = 2;

@@ -71,7 +71,10 @@ use raftstore::{Region, RegionId, StoreId};
 use crate::blocks::Visit;
 use crate::command::Cf;
 pub(crate) use crate::engine::tree::Value;
-use crate::engine::tree::{Range, Stats, Tree, stats_of};
+use crate::engine::tree::{Stats, Tree, TreeBuilder, stats_of};
+
+/// In a smaller tree, prefetching costs more than it saves.
+pub(crate) const PREFETCH_KEYS_MIN: u64 = 32_768;
 
 /// The data as of some point in time.
 ///
@@ -254,9 +257,30 @@ impl MemEngine {
         self.shared.lock().memory()
     }
 
-    /// Adds a pair while loading a checkpoint, before there are any readers.
-    pub(crate) fn load(&mut self, cf: Cf, key: &[u8], value: &[u8]) {
-        self.shared.lock().batch().put(cf, key, value);
+    /// Creates an engine with these regions, and the output of `load` as its data.
+    pub(crate) fn load<E>(
+        regions: Vec<RegionState>,
+        load: impl FnOnce(&mut Visit<'_>) -> Result<(), E>,
+    ) -> Result<MemEngine, E> {
+        let (trees, ()) = build_trees(load)?;
+        let regions = regions.into_iter().map(|state| (state.region.id, state)).collect();
+
+        let mut content = Content { trees, regions: Arc::new(regions), ..Content::default() };
+        content.index_expiries();
+        Ok(MemEngine::of(MemSnapshot { content, ..MemSnapshot::default() }))
+    }
+
+    /// Returns whether the data is too large for the processor's cache.
+    pub(crate) fn needs_prefetch(&self) -> bool {
+        self.shared.lock().content.trees[Cf::Default as usize].stats().len >= PREFETCH_KEYS_MIN
+    }
+
+    /// Speeds up the next writes to these keys of the default column family.
+    pub(crate) fn prefetch(&self, keys: &[&[u8]]) {
+        // A single key has no cache misses that could overlap.
+        if keys.len() > 1 {
+            self.shared.lock().content.trees[Cf::Default as usize].prefetch(keys);
+        }
     }
 
     /// Replaces all data of a region with the output of `load`. To save memory, the old data is
@@ -273,10 +297,8 @@ impl MemEngine {
             content.index_expiries();
             self.publish(content, removed);
         }
-        let mut loaded: [Tree; Cf::ALL.len()] = Default::default();
-        let state = load(&mut |cf, key, value| {
-            loaded[cf as usize].insert(key, Arc::from(value));
-        })?;
+
+        let (loaded, state) = build_trees(load)?;
         let mut content = self.shared.lock().snapshot().content;
         let removed = content.clear(&state.region);
         for (tree, loaded) in content.trees.iter_mut().zip(loaded) {
@@ -303,6 +325,15 @@ impl MemEngine {
     pub(crate) fn read<R>(&self, read: impl FnOnce(&dyn Read) -> R) -> R {
         self.reader().read(read)
     }
+}
+
+/// Builds a tree for each column family from the output of `load`.
+fn build_trees<R, E>(
+    load: impl FnOnce(&mut Visit<'_>) -> Result<R, E>,
+) -> Result<([Tree; Cf::ALL.len()], R), E> {
+    let mut builders: [TreeBuilder; Cf::ALL.len()] = Default::default();
+    let result = load(&mut |cf, key, value| builders[cf as usize].push(key, Arc::from(value)))?;
+    Ok((builders.map(TreeBuilder::finish), result))
 }
 
 /// Returns the first key in `Content::by_expiry` that could expire after `time`.
@@ -497,6 +528,17 @@ impl Content {
         self.trees[cf as usize].get(key)
     }
 
+    /// Returns all pairs in a range, for callers that read every value.
+    pub(crate) fn pairs(
+        &self,
+        cf: Cf,
+        start: &[u8],
+        end: &[u8],
+    ) -> impl Iterator<Item = (&[u8], &[u8])> {
+        let range = self.trees[cf as usize].range(start, end);
+        range.prefetching().map(|(key, value)| (key, &**value))
+    }
+
     /// Fills `by_expiry` after loading a checkpoint.
     fn index_expiries(&mut self) {
         self.by_expiry = Tree::default();
@@ -556,8 +598,7 @@ impl MemSnapshot {
         start: &[u8],
         end: &[u8],
     ) -> impl Iterator<Item = (&[u8], &[u8])> {
-        let range: Range<'_> = self.content.trees[cf as usize].range(start, end);
-        range.map(|(key, value)| (key, &**value))
+        self.content.pairs(cf, start, end)
     }
 }
 

@@ -25,8 +25,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use arrayvec::ArrayVec;
 use raft::{ConfChange, Entries, EntryKind, EntryRef, Index, LogId, SnapshotMeta};
-use raftstore::command::{Command, CommandKind};
+use raftstore::command::{Command, CommandKind, HEADER_BYTES};
 use raftstore::disk::Disk;
 use raftstore::machine::Halt;
 use raftstore::proposals::{ProposalFate, Proposals};
@@ -40,7 +41,7 @@ pub use crate::checkpoint::{Background, CheckpointOptions, OpenError};
 use crate::checkpoint::{Keeper, WriteError};
 use crate::clock::WallClock;
 use crate::command::encoding::Ops;
-use crate::command::{Op, OpError, OpResult, Response};
+use crate::command::{Cf, Op, OpError, OpResult, Response};
 use crate::engine::{MemEngine, MemReader, Read, RegionState, WriteBatch};
 use crate::execute::{self, ReadBudget};
 use crate::format1;
@@ -280,6 +281,26 @@ impl KvRegion {
     }
 }
 
+/// Entries are prefetched together until they have this many keys.
+const PREFETCH_KEYS: usize = 32;
+
+/// Takes at least one of the entries, and prefetches their keys. A wrong key does no harm here, so
+/// the header and the checksum are left to [`KvRegion::apply`].
+fn prefetch<'a>(engine: &MemEngine, entries: impl Iterator<Item = EntryRef<'a>>) {
+    let bodies = entries.filter_map(|entry| entry.entry.data.get(HEADER_BYTES..));
+
+    // Readers wait during a prefetch, so it has the same limit as a write.
+    let mut keys = ArrayVec::<&[u8], COST_SHORT>::new();
+    for ops in bodies.filter_map(|body| Ops::read(body).ok()) {
+        let ops = ops.map_while(Result::ok).take(keys.remaining_capacity());
+        keys.extend(ops.filter(|op| op.cf() == Cf::Default).filter_map(|op| op.key().copied()));
+        if keys.len() >= PREFETCH_KEYS {
+            break;
+        }
+    }
+    engine.prefetch(&keys);
+}
+
 /// Requests of this cost take about a millisecond. We execute longer ones on a copy, so as not
 /// to block readers.
 const COST_SHORT: usize = 1000;
@@ -412,7 +433,14 @@ impl Machine for KvMachine {
         if let Some(keeper) = &mut self.keeper {
             keeper.grew(entries.size());
         }
+
+        let mut ahead = self.engine.needs_prefetch().then(|| entries.iter().peekable());
         for entry in entries.iter() {
+            if let Some(ahead) = &mut ahead
+                && ahead.peek().is_some_and(|next| next.id == entry.id)
+            {
+                prefetch(&self.engine, ahead);
+            }
             let applied = match self.groups.get_mut(&region) {
                 Some(group) => group.apply(&mut self.engine, entry, &mut effects),
                 None => Err(Halt { region, at: entry.id, why: "no such region".to_owned() }),

@@ -163,11 +163,10 @@ pub(crate) fn hash(region: &Region, state: &dyn Read) -> u64 {
     hash.number(state.region(region.id).map_or(0, |state| state.time));
     for cf in Cf::ALL {
         hash.number(u64::from(cf.number()));
-        state.scan(cf, &region.start_key, &region.end_key, false, &mut |key, value| {
+        for (key, value) in state.content().pairs(cf, &region.start_key, &region.end_key) {
             hash.bytes(key);
             hash.bytes(value);
-            true
-        });
+        }
     }
     hash.0
 }

@@ -7,11 +7,16 @@
 //!
 //! Searching a contiguous buffer is much faster than following a pointer per key, which would mean
 //! a cache miss for each comparison. Keys in the same node tend to share a prefix, which is only
-//! compared once (`shared`). The eight bytes after it are also stored as integers, so most searches
-//! compare these, and then a single key. Nodes are also cheaper to copy, since all of their keys
+//! compared once (`shared`). The seven bytes after it are also stored as integers, so most searches
+//! compare these, and then at most one key. Nodes are also cheaper to copy, since all of their keys
 //! are in one place.
+//!
+//! Everything except `bytes` is part of the node itself. If the prefix is short and the rest of a
+//! key fits into its head, a search follows no pointer at all.
 
 use std::cmp::Ordering;
+
+use arrayvec::ArrayVec;
 
 /// Keys per node. Lookups are faster in larger nodes, but copying and modifying them
 /// is more expensive.
@@ -28,25 +33,36 @@ const KEY_BYTES_MAX: usize = 8 << 10;
 /// children, or the tree could grow higher and higher.
 const SPLIT_WIDTH_MIN: usize = 4;
 
+/// A node keeps its own copy of a prefix up to this length. With this, a leaf just fits into 1 KiB.
+const PREFIX_BYTES_MAX: usize = 32;
+
+/// The number of a key's bytes in its head.
+const HEAD_BYTES: usize = 7;
+
+/// One item for each key of a node, with room for the key that causes a split.
+pub(super) type Slots<T> = ArrayVec<T, { WIDTH_MAX + 1 }>;
+
 #[derive(Clone, Debug, Default)]
 pub(super) struct Keys {
     /// All keys have this many bytes in common, and possibly more.
     shared: usize,
-    /// For each key, the eight bytes after that, see [`head`].
-    heads: Vec<u64>,
-    ends: Vec<u32>,
+    /// A copy of those bytes, if they fit.
+    prefix: [u8; PREFIX_BYTES_MAX],
+    /// For each key, the bytes after that, see [`head`].
+    heads: Slots<u64>,
+    ends: Slots<u32>,
     bytes: Vec<u8>,
 }
 
-/// Converts the first eight bytes to an integer, padded with zeros. If two of them differ, they
-/// have the same order as their keys. If not, the keys themselves need to be compared.
+/// Converts the first seven bytes to an integer, padded with zeros and followed by the length (at
+/// most 8). If two heads differ, they have the same order as their keys. If not, the keys are
+/// either equal, or both are longer and need to be compared.
 fn head(bytes: &[u8]) -> u64 {
     if let Some(chunk) = bytes.first_chunk() {
-        return u64::from_be_bytes(*chunk);
+        return u64::from_be_bytes(*chunk) & !0xff | 8;
     }
-    let mut chunk = [0; 8];
-    chunk[..bytes.len()].copy_from_slice(bytes);
-    u64::from_be_bytes(chunk)
+    let padded = bytes.iter().rev().fold(0, |head, &byte| head >> 8 | u64::from(byte) << 56);
+    padded | bytes.len() as u64
 }
 
 /// Returns the length of the common prefix of `a` and `b`.
@@ -65,12 +81,17 @@ impl Keys {
 
     /// Returns the position of a key, or where it would have to be inserted.
     pub(super) fn search(&self, key: &[u8]) -> Result<usize, usize> {
-        let shared = &self.bytes[..self.shared];
+        let shared = self.prefix.get(..self.shared).unwrap_or_else(|| &self.bytes[..self.shared]);
         let Some(rest) = key.strip_prefix(shared) else {
             return Err(if key < shared { 0 } else { self.len() });
         };
+
         let wanted = head(rest);
         let mut low = self.heads.partition_point(|&head| head < wanted);
+        if rest.len() <= HEAD_BYTES {
+            return if self.heads.get(low) == Some(&wanted) { Ok(low) } else { Err(low) };
+        }
+
         let mut high = low + self.heads[low..].iter().take_while(|&&head| head == wanted).count();
         while low < high {
             let middle = (low + high) / 2;
@@ -114,7 +135,6 @@ impl Keys {
     pub(super) fn split_off(&mut self, at: usize) -> Keys {
         let start = self.start(at);
         let mut right = Keys::default();
-        right.ends.reserve_exact(WIDTH_MAX + 1);
         right.ends.extend(self.ends.drain(at..).map(|end| end - start as u32));
         right.bytes.extend(self.bytes.drain(start..));
         self.share_all();
@@ -128,6 +148,33 @@ impl Keys {
         self.ends.extend(right.ends.iter().map(|end| len + end));
         self.bytes.extend_from_slice(&right.bytes);
         self.share_all();
+    }
+
+    /// Appends a key to a node under construction, which can't be searched before [`Keys::take`].
+    pub(super) fn push(&mut self, key: &[u8]) {
+        self.bytes.extend_from_slice(key);
+        self.ends.push(self.bytes.len() as u32);
+    }
+
+    /// Moves all keys into a buffer of exactly their size.
+    pub(super) fn take(&mut self) -> Keys {
+        let mut keys =
+            Keys { ends: self.ends.take(), bytes: self.bytes.split_off(0), ..Keys::default() };
+        keys.share_all();
+        keys
+    }
+
+    /// Reads from each cache line that a search needs, and returns a meaningless number.
+    pub(super) fn touch(&self) -> u64 {
+        let start = self.shared as u64 ^ u64::from(self.prefix[0]);
+        self.heads.iter().step_by(8).fold(start, |sum, head| sum ^ head)
+    }
+
+    /// Returns whether a node under construction has enough keys. An eighth stays free, so that
+    /// the first inserts don't split every node.
+    pub(super) fn is_filled(&self) -> bool {
+        self.len() >= WIDTH_MAX / 8 * 7
+            || (self.bytes.len() >= KEY_BYTES_MAX / 8 * 7 && self.len() >= SPLIT_WIDTH_MIN / 2)
     }
 
     /// Returns whether the two nodes can be merged, with some room to spare.
@@ -163,11 +210,10 @@ impl Keys {
 
     fn share(&mut self, shared: usize) {
         self.shared = shared;
-        let mut heads = std::mem::take(&mut self.heads);
-        heads.clear();
-        heads.reserve_exact(WIDTH_MAX + 1);
-        heads.extend((0..self.len()).map(|at| head(&self.get(at)[shared..])));
-        self.heads = heads;
+        if let Some(prefix) = self.prefix.get_mut(..shared) {
+            prefix.copy_from_slice(&self.bytes[..shared]);
+        }
+        self.heads = (0..self.len()).map(|at| head(&self.get(at)[shared..])).collect();
     }
 }
 
@@ -180,7 +226,7 @@ mod tests {
         let all: Vec<&[u8]> = (0..keys.len()).map(|at| keys.get(at)).collect();
         assert!(all.iter().all(|key| key.starts_with(&keys.bytes[..keys.shared])));
         let heads: Vec<u64> = all.iter().map(|key| head(&key[keys.shared..])).collect();
-        assert_eq!(keys.heads, heads);
+        assert_eq!(keys.heads[..], heads);
     }
 
     /// With so few letters, common prefixes are likely.
@@ -195,7 +241,7 @@ mod tests {
         #[test]
         fn different_heads_sort_like_their_keys(a in key(), b in key()) {
             match head(&a).cmp(&head(&b)) {
-                Ordering::Equal => {}
+                Ordering::Equal => prop_assert!(a == b || a.len().min(b.len()) > HEAD_BYTES),
                 different => prop_assert_eq!(different, a.cmp(&b)),
             }
         }
@@ -204,9 +250,12 @@ mod tests {
         fn equals_a_sorted_vector(
             steps in prop::collection::vec((key(), 0..4u8), 0..60),
             probes in prop::collection::vec(key(), 10),
+            prefix in prop_oneof![Just(0), 0..PREFIX_BYTES_MAX + 8],
         ) {
+            let prefixed = |key: Vec<u8>| [vec![b'p'; prefix], key].concat();
             let (mut keys, mut model) = (Keys::default(), Vec::<Vec<u8>>::new());
             for (key, what) in steps {
+                let key = prefixed(key);
                 let found = keys.search(&key);
                 prop_assert_eq!(found, model.binary_search(&key));
                 match (what, found) {
@@ -221,16 +270,16 @@ mod tests {
                         keys.remove(at);
                         model.remove(at);
                     }
-                    (_, Err(at)) => {
+                    (_, Err(at)) if keys.len() <= WIDTH_MAX => {
                         keys.insert(at, &key);
                         model.insert(at, key);
                     }
-                    (_, Ok(_)) => {}
+                    _ => {}
                 }
                 check(&keys);
                 prop_assert!((0..keys.len()).map(|at| keys.get(at)).eq(model.iter()));
             }
-            for probe in probes {
+            for probe in probes.into_iter().map(prefixed) {
                 prop_assert_eq!(keys.search(&probe), model.binary_search(&probe));
             }
         }

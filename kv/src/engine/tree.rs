@@ -27,10 +27,14 @@
 //! follow for each key. Old versions would also need garbage collection. `OrdMap` from the imbl
 //! crate is just as fast, but can't count the keys in a range.
 
+mod builder;
+mod prefetch;
+
 use std::sync::Arc;
 use std::{ops, slice};
 
-use crate::engine::keys::{Keys, WIDTH_MAX, WIDTH_MIN};
+use crate::engine::keys::{Keys, Slots, WIDTH_MIN};
+pub(crate) use builder::TreeBuilder;
 
 /// Approximate memory per key, in addition to the key and value. This includes an allocation for
 /// the value, and the unused part of nodes.
@@ -74,14 +78,14 @@ enum TreeNode {
 #[derive(Clone, Debug, Default)]
 struct Leaf {
     keys: Keys,
-    values: Vec<Value>,
+    values: Slots<Value>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 struct Inner {
     /// No key in a child is less than its entry here.
     firsts: Keys,
-    children: Vec<Child>,
+    children: Slots<Child>,
 }
 
 #[derive(Clone, Debug)]
@@ -134,7 +138,7 @@ impl Tree {
             // The old root becomes the first child. Nothing comes before it, so any lower bound
             // will do as its first key.
             let left = std::mem::replace(&mut self.root, TreeNode::empty());
-            let mut inner = Inner { firsts: Keys::default(), children: Vec::new() };
+            let mut inner = Inner::default();
             inner.insert(0, b"", Child { stats: left.stats(), node: left });
             inner.insert(1, &split.first, split.right);
             self.root = TreeNode::Inner(Arc::new(inner));
@@ -250,14 +254,14 @@ impl TreeNode {
                 let middle = leaf.keys.split_point(at)?;
                 let right = Leaf {
                     keys: leaf.keys.split_off(middle),
-                    values: tail(&mut leaf.values, middle),
+                    values: leaf.values.drain(middle..).collect(),
                 };
                 Some(Split::new(TreeNode::Leaf(Arc::new(right))))
             }
             TreeNode::Inner(inner) => {
                 let at = inner.child_for(key);
                 let inner = Arc::make_mut(inner);
-                if key < inner.firsts.get(at) {
+                if at == 0 && key < inner.firsts.get(at) {
                     inner.firsts.remove(at);
                     inner.firsts.insert(at, key);
                 }
@@ -271,7 +275,7 @@ impl TreeNode {
                 let middle = inner.firsts.split_point(at + 1)?;
                 let right = Inner {
                     firsts: inner.firsts.split_off(middle),
-                    children: tail(&mut inner.children, middle),
+                    children: inner.children.drain(middle..).collect(),
                 };
                 Some(Split::new(TreeNode::Inner(Arc::new(right))))
             }
@@ -371,13 +375,6 @@ impl Inner {
         self.children[left].stats.add(right.stats);
         self.children[left].node.absorb(right.node);
     }
-}
-
-/// Splits a vector, and leaves some room to add more.
-fn tail<T>(items: &mut Vec<T>, at: usize) -> Vec<T> {
-    let mut tail = Vec::with_capacity(WIDTH_MAX + 1);
-    tail.extend(items.drain(at..));
-    tail
 }
 
 /// Iterates over a range in either direction, see [`Tree::range`].

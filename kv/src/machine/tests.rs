@@ -292,6 +292,26 @@ fn p9_a_damaged_entry_halts_the_machine_where_it_is() {
     assert_eq!(unknown.collect::<Vec<_>>(), vec![Err(Unknown::ShuttingDown.into()); 4]);
 }
 
+#[test]
+fn prefetching_skips_no_entry_and_hides_no_damage() {
+    let mut store = Fixture::new();
+    let puts = |from: u64| (from..from + 1024).map(|key| Op::put(key.to_string(), "v")).collect();
+    for from in (0..crate::engine::PREFETCH_KEYS_MIN).step_by(1024) {
+        store.run(puts(from)).expect("applied");
+    }
+    assert!(store.machine.engine.needs_prefetch());
+
+    let add = |ops| envelope(EPOCH, vec![Op::add("n", 1); ops]);
+    let mut batch = vec![add(1); 40];
+    batch.extend([Bytes::new(), encode_compact_log(ID, EPOCH, 1), add(1024), add(2)]);
+    batch.extend([add(3).slice(..HEADER_BYTES + 9), add(1)]);
+    let halt = store.apply(1, batch).halt.expect("an entry is cut short");
+
+    assert_eq!(halt.at.index, store.index - 1);
+    let state = store.machine.reader().snapshot();
+    assert_eq!(state.get(Cf::Default, b"n").as_deref(), Some(&b"1066"[..]));
+}
+
 /// The entry is from a newer version, so we can't just skip it.
 #[test]
 fn an_unknown_command_halts_the_machine() {

@@ -1,6 +1,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
+use crate::engine::keys::WIDTH_MAX;
 use proptest::prelude::*;
 
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -61,7 +62,8 @@ impl Tree {
 /// Compares the entire tree, its totals, and a range in both directions.
 fn assert_same(tree: &Tree, model: &Model, start: &[u8], end: &[u8]) {
     tree.check();
-    let all: Vec<_> = tree.range(b"", b"").map(|(k, v)| (k, &**v)).collect();
+    tree.prefetch(&[b"", start, end, &[255; 9]]);
+    let all: Vec<_> = tree.range(b"", b"").prefetching().map(|(k, v)| (k, &**v)).collect();
     let expected: Vec<_> = model.iter().map(|(k, v)| (&k[..], &v[..])).collect();
     assert_eq!(all, expected);
     let inside = |k: &[u8]| k >= start && (end.is_empty() || k < end);
@@ -172,7 +174,7 @@ fn ascending_descending_and_nested_keys_keep_the_invariants() {
     }
 }
 
-/// As when loading a checkpoint, where this should result in full leaves.
+/// As when a client imports sorted data.
 #[test]
 fn ascending_keys_fill_their_leaves() {
     let mut tree = Tree::default();
@@ -216,4 +218,50 @@ fn writes_copy_only_shared_nodes() {
     tree.put(&1u32.to_be_bytes(), b"newer");
     assert_eq!(leaf(&tree), copied, "copied once");
     assert_eq!(snapshot.value(&0u32.to_be_bytes()), Some(&b"new"[..]));
+}
+
+/// The allocator's next size is a quarter larger.
+#[test]
+fn a_leaf_and_its_reference_counts_fit_into_a_kibibyte() {
+    assert!(size_of::<Leaf>() + 2 * size_of::<usize>() <= 1024);
+}
+
+/// Builds a tree from the bottom, and a model with the same pairs.
+fn built(keys: impl Iterator<Item = Vec<u8>>) -> (Tree, Model) {
+    let (mut builder, mut model) = (TreeBuilder::default(), Model::new());
+    for (at, key) in keys.enumerate() {
+        let value = at.to_string().into_bytes();
+        builder.push(&key, value[..].into());
+        model.insert(key, value);
+    }
+    (builder.finish(), model)
+}
+
+/// Nodes take 28 short keys, or only two or three long ones. The sizes are around full levels.
+#[test]
+fn a_built_tree_of_any_size_can_be_modified() {
+    let short = [0, 1, 28, 29, 784, 785, 813, 21_953].map(|len| (0, len));
+    let long = (1..30).flat_map(|len| [(3000, len), (9000, len)]);
+    for (prefix, len) in short.into_iter().chain(long) {
+        let name = |key: u32| [&vec![0; prefix][..], &key.to_be_bytes()].concat();
+        let (mut tree, mut model) = built((0..len).map(|key| name(2 * key + 1)));
+        assert_same(&tree, &model, &name(len / 2), &name(len));
+
+        for key in (0..2 * len).step_by(3).map(name) {
+            assert_eq!(tree.put(&key, b"new"), model.insert(key, b"new".to_vec()));
+        }
+        for key in (len / 2..2 * len).rev().map(name) {
+            assert_eq!(tree.remove(&key).map(|old| old.to_vec()), model.remove(&key));
+        }
+        assert_same(&tree, &model, &name(1), &name(len));
+    }
+}
+
+proptest! {
+    #[test]
+    fn a_builder_accepts_unsorted_and_repeated_keys(lags in prop::collection::vec(0..5usize, 0..300)) {
+        let keys = lags.iter().enumerate().map(|(at, lag)| vec![0; at.saturating_sub(lag * lag)]);
+        let (tree, model) = built(keys);
+        assert_same(&tree, &model, &[0; 20], &[0; 100]);
+    }
 }

@@ -1,0 +1,79 @@
+//! Loads the paths to many keys into the processor's cache.
+//!
+//! In a large tree, a write spends most of its time on cache misses, one after the other: an inner
+//! node, the leaf, the old value. The misses of different keys are independent, so the processor
+//! can overlap them if they occur in one short loop. All keys therefore descend together, a level
+//! at a time.
+
+use std::hint::black_box;
+use std::sync::Arc;
+
+use arrayvec::ArrayVec;
+
+use super::{Range, Tree, TreeNode, Value};
+
+/// The number of keys that descend together.
+const GROUP_KEYS: usize = 32;
+
+/// The number of cache lines to read of each value. The processor itself reads ahead in longer ones.
+const VALUE_LINES_MAX: usize = 8;
+
+impl Tree {
+    /// Reads the nodes and values that writes to `keys` will need.
+    pub(crate) fn prefetch(&self, keys: &[&[u8]]) {
+        keys.chunks(GROUP_KEYS).for_each(|group| self.prefetch_group(group));
+    }
+
+    fn prefetch_group(&self, keys: &[&[u8]]) {
+        let mut nodes: ArrayVec<_, GROUP_KEYS> = keys.iter().map(|_| &self.root).collect();
+        while let Some(TreeNode::Inner(_)) = nodes.first() {
+            for (node, key) in nodes.iter_mut().zip(keys) {
+                if let TreeNode::Inner(inner) = node {
+                    *node = &inner.children[inner.child_for(key)].node;
+                }
+            }
+            touch(nodes.iter().map(|node| node.references() as u64));
+            touch(nodes.iter().map(|node| node.keys().touch()));
+        }
+
+        let values = nodes.iter().zip(keys).filter_map(|(node, key)| match node {
+            TreeNode::Leaf(leaf) => leaf.values.get(leaf.keys.search(key).ok()?),
+            TreeNode::Inner(_) => None,
+        });
+        let values: ArrayVec<_, GROUP_KEYS> = values.collect();
+        touch(values.iter().map(|value| Value::strong_count(value) as u64));
+    }
+}
+
+impl<'a> Range<'a> {
+    /// Prefetches the values of each leaf, for callers that read all of them.
+    pub(crate) fn prefetching(mut self) -> impl Iterator<Item = (&'a [u8], &'a Value)> {
+        std::iter::from_fn(move || {
+            let enters_leaf = self.places.is_empty();
+            let pair = self.next()?;
+            if enters_leaf && let Some(leaf) = self.leaf {
+                touch(leaf.values.iter().map(|value| Value::strong_count(value) as u64));
+                for value in &leaf.values {
+                    let lines = value.iter().step_by(64).take(VALUE_LINES_MAX);
+                    touch(lines.map(|&byte| byte.into()));
+                }
+            }
+            Some(pair)
+        })
+    }
+}
+
+impl TreeNode {
+    /// Returns the reference count, which a write checks before it modifies the node.
+    fn references(&self) -> usize {
+        match self {
+            TreeNode::Leaf(leaf) => Arc::strong_count(leaf),
+            TreeNode::Inner(inner) => Arc::strong_count(inner),
+        }
+    }
+}
+
+/// Performs reads that the compiler would otherwise remove.
+fn touch(reads: impl Iterator<Item = u64>) {
+    black_box(reads.fold(0, u64::wrapping_add));
+}

@@ -82,7 +82,8 @@ for program in "$@"; do
         before=$(cpu_ms)
         result=$(redis-benchmark -p "$(leader)" -t set -d 256 -r "$keys" -n "$REQUESTS" -P "$PIPELINE" --csv)
         IFS=, read -r _ rate _ _ _ _ p99 _ < <(tail -n 1 <<<"${result//\"/}")
-        ratio=$(awk -v rate="$rate" -v first="${first_rate:=$rate}" 'BEGIN { printf "%.2f", rate / first }')
+        first_rate=${first_rate:-$rate}
+        ratio=$(awk -v rate="$rate" -v first="$first_rate" 'BEGIN { printf "%.2f", rate / first }')
         sets=("${rate%.*}" "$ratio" "$p99" $((($(cpu_ms) - before) * 1000000 / REQUESTS)) "$(peak_mib)")
         stop
 

@@ -85,6 +85,7 @@ pub mod transport;
 pub mod wal;
 
 mod group;
+mod mailbox;
 mod reads;
 mod replica;
 #[cfg(test)]

@@ -9,7 +9,7 @@ use super::NodeError;
 use super::handle::{Input, NodeInner};
 use crate::applier::{AppliedReport, Applier, Task};
 use crate::machine::Machine;
-use crate::transport::queue::{Queue, Woken};
+use crate::mailbox::{Queue, Woken};
 use crate::wal::Preparer;
 
 /// The main loop runs up to this many entries and reads itself. Passing them to the apply thread

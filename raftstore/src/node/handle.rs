@@ -19,11 +19,11 @@ use crate::command::{self, BODY_BYTES_MAX, CommandKind};
 use crate::disk::Disk;
 use crate::identity::{Claim, StoreFile};
 use crate::machine::{Callback, Machine, Refusal};
+use crate::mailbox::{Queue, Refused};
 use crate::region::{Epoch, RegionId, StoreId};
 use crate::snapshot::{Received, SnapshotId};
 use crate::storage::LogRead;
 use crate::store::{Counters, RegionStatus, Store, WrittenBatch};
-use crate::transport::queue::{Queue, Refused};
 use crate::transport::{Packet, Receiver, SendError, SnapshotSink, Transport};
 
 /// A handle to a running store, which is cheap to clone. Dropping all of them doesn't stop the

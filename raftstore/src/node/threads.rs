@@ -31,11 +31,11 @@ use crate::codec::message::PeerMessage;
 use crate::disk::is_full;
 use crate::identity::Forgotten;
 use crate::machine::{Machine, Refusal};
+use crate::mailbox::{Queue, Woken};
 use crate::snapshot::incoming;
 use crate::storage::LogRead;
 use crate::store::{Batch, Store, StoreReady, WrittenBatch};
 use crate::transport::Packet;
-use crate::transport::queue::{Queue, Woken};
 use crate::wal::{LogReader, Preparer, Wal, WalError};
 
 /// Time between retries while the disk is full.

@@ -8,7 +8,7 @@ use std::thread::{Builder, JoinHandle};
 use super::NodeError;
 use super::handle::{Input, NodeInner};
 use crate::machine::Machine;
-use crate::transport::queue::Queue;
+use crate::mailbox::Queue;
 
 /// A thread with a queue. Dropping this waits until the queue is empty.
 pub(super) struct Worker<T> {

@@ -24,8 +24,6 @@ pub mod mixed;
 pub mod tcp;
 pub mod tls;
 
-pub(crate) mod queue;
-
 use std::io;
 use std::sync::Arc;
 

@@ -102,8 +102,16 @@ fn the_step_function_of_a_store_is_pure() {
     let step: Vec<_> = sources("raftstore/src")
         .into_iter()
         .filter(|(path, _)| {
-            let shells =
-                ["/node", "/transport", "/disk", "/wal", "/testing.rs", "/replica.rs", "/state.rs"];
+            let shells = [
+                "/node",
+                "/transport",
+                "/disk",
+                "/wal",
+                "/mailbox.rs",
+                "/testing.rs",
+                "/replica.rs",
+                "/state.rs",
+            ];
             !shells.iter().any(|shell| path.contains(shell))
         })
         .collect();

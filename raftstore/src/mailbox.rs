@@ -1,13 +1,19 @@
-//! A queue with limits on the total size of its items.
+//! A crossbeam queue with limits on the total size of its items.
 //!
 //! Most threads wait for one of these queues, and drain it completely whenever they wake up. Under
-//! load, this means less locking, fewer wakeups and larger batches, without adding any delay. An
-//! ordinary channel won't do: there are limits in bytes and per kind of item, and the sender wants
-//! rejected items back.
+//! load, this means fewer wakeups and larger batches, without adding any delay. A channel alone
+//! won't do: there are limits in bytes and per kind of item, and the consumer must be able to close
+//! the queue and still answer every item that was accepted.
 
+use std::convert::Infallible;
+use std::iter;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use crossbeam::channel::{self, Receiver, RecvTimeoutError, Sender};
+use crossbeam::queue::SegQueue;
+use crossbeam::sync::{Parker, Unparker};
+use parking_lot::{Mutex, RwLock};
 
 /// An item that wasn't added.
 #[derive(Debug, PartialEq, Eq)]
@@ -28,35 +34,38 @@ pub(crate) enum Woken {
 /// Number of separate limits (items can also be added without any).
 const LANES: usize = 2;
 
-struct QueueState<T> {
-    items: Vec<T>,
-    weights: [usize; LANES + 1],
-    is_closed: bool,
-    /// Threads that are asleep.
-    asleep: usize,
-    /// One of them was already woken up.
-    is_waking: bool,
+struct Queued<T> {
+    item: T,
+    lane: usize,
+    weight: usize,
 }
 
 pub(crate) struct Queue<T> {
-    state: Mutex<QueueState<T>>,
-    wake: Condvar,
-    /// For closing the queue. Threads in [`Queue::sleep`] aren't interested in items, so they must
-    /// not use up the notifications of `wake`.
-    closed: Condvar,
+    items: SegQueue<Queued<T>>,
+    weights: [AtomicUsize; LANES],
     limits: [usize; LANES],
+    /// `None` once the queue is closed. Producers share this lock, so no item arrives after that.
+    open: RwLock<Option<Sender<Infallible>>>,
+    /// Disconnects when the queue is closed, see [`Queue::sleep`].
+    closed: Receiver<Infallible>,
+    /// Consumers can take turns, and the one that waits holds this lock.
+    parker: Mutex<Parker>,
+    unparker: Unparker,
 }
 
 impl<T> Queue<T> {
     pub(crate) fn new(limits: [usize; LANES]) -> Queue<T> {
-        let state = QueueState {
-            items: Vec::new(),
-            weights: [0; LANES + 1],
-            is_closed: false,
-            asleep: 0,
-            is_waking: false,
-        };
-        Queue { state: Mutex::new(state), wake: Condvar::new(), closed: Condvar::new(), limits }
+        let (open, closed) = channel::bounded(0);
+        let parker = Parker::new();
+        Queue {
+            items: SegQueue::new(),
+            weights: Default::default(),
+            limits,
+            open: RwLock::new(Some(open)),
+            closed,
+            unparker: parker.unparker().clone(),
+            parker: Mutex::new(parker),
+        }
     }
 
     /// Adds an item, ignoring the limits.
@@ -67,95 +76,88 @@ impl<T> Queue<T> {
     /// Adds an item unless its lane is full. The last one may exceed the limit, so that an empty
     /// queue accepts anything.
     pub(crate) fn offer(&self, item: T, lane: usize, weight: usize) -> Result<(), Refused<T>> {
-        let mut state = self.state.lock();
-        if state.is_closed {
+        let open = self.open.read();
+        if open.is_none() {
             return Err(Refused::Closed(item));
         }
-        if self.limits.get(lane).is_some_and(|limit| state.weights[lane] >= *limit) {
-            return Err(Refused::Full(item));
+        if let Some(&limit) = self.limits.get(lane) {
+            let add = |total| (total < limit).then(|| total + weight);
+            if self.weights[lane].fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_err() {
+                return Err(Refused::Full(item));
+            }
         }
-        state.weights[lane] += weight;
-        state.items.push(item);
-        let wake = state.asleep > 0 && !state.is_waking;
-        state.is_waking |= wake;
-        drop(state);
-        if wake {
-            self.wake.notify_one();
-        }
+
+        self.items.push(Queued { item, lane, weight });
+        drop(open);
+        self.unparker.unpark();
         Ok(())
     }
 
     /// Waits for items, and moves all of them to `items`.
     pub(crate) fn take(&self, items: &mut Vec<T>, deadline: Option<Instant>) -> Woken {
         debug_assert!(items.is_empty(), "the previous batch has been processed");
-        let mut state = self.state.lock();
-        let woken = self.wait_locked(&mut state, deadline);
+        let woken = self.wait(deadline);
         if woken == Woken::Items {
-            std::mem::swap(&mut state.items, items);
-            state.weights = [0; LANES + 1];
+            self.take_more(items);
         }
         woken
     }
 
-    /// Waits for items without taking any. Several threads can do this, but it doesn't
-    /// mix with [`Queue::take`].
+    /// Waits for items without taking any. If several threads do this, they wait one after the
+    /// other, so the deadline only holds for the first.
     pub(crate) fn wait(&self, deadline: Option<Instant>) -> Woken {
-        self.wait_locked(&mut self.state.lock(), deadline)
-    }
+        if !self.items.is_empty() {
+            return Woken::Items;
+        }
 
-    fn wait_locked(
-        &self,
-        state: &mut MutexGuard<'_, QueueState<T>>,
-        deadline: Option<Instant>,
-    ) -> Woken {
-        while state.items.is_empty() {
-            if state.is_closed {
-                return Woken::Closed;
+        let parker = self.parker.lock();
+        loop {
+            // In this order, since the last item may arrive just before the queue is closed.
+            let is_closed = self.is_closed();
+            if !self.items.is_empty() {
+                return Woken::Items;
             }
-            state.asleep += 1;
-            let late = match deadline {
-                Some(deadline) => self.wake.wait_until(state, deadline).timed_out(),
-                None => {
-                    self.wake.wait(state);
-                    false
-                }
-            };
-            state.asleep -= 1;
-            state.is_waking = false;
-            if late && state.items.is_empty() && !state.is_closed {
-                return Woken::Timeout;
+            match deadline {
+                _ if is_closed => return Woken::Closed,
+                Some(deadline) if Instant::now() >= deadline => return Woken::Timeout,
+                Some(deadline) => parker.park_deadline(deadline),
+                None => parker.park(),
             }
         }
-        Woken::Items
     }
 
+    /// Moves the items that are there now to `items`, so fast producers can't hold the caller.
     pub(crate) fn take_more(&self, items: &mut Vec<T>) {
-        let mut state = self.state.lock();
-        if items.is_empty() {
-            std::mem::swap(&mut state.items, items);
-        } else {
-            items.append(&mut state.items);
+        let count = self.items.len();
+        let mut taken = [0; LANES + 1];
+        items.reserve(count);
+        for Queued { item, lane, weight } in iter::from_fn(|| self.items.pop()).take(count) {
+            taken[lane] += weight;
+            items.push(item);
         }
-        state.weights = [0; LANES + 1];
+
+        for (total, taken) in self.weights.iter().zip(taken).filter(|(_, taken)| *taken > 0) {
+            total.fetch_sub(taken, Ordering::Relaxed);
+        }
     }
 
     pub(crate) fn is_idle(&self) -> bool {
-        let state = self.state.lock();
-        state.items.is_empty() && !state.is_closed
+        self.items.is_empty() && !self.is_closed()
+    }
+
+    fn is_closed(&self) -> bool {
+        self.open.read().is_none()
     }
 
     /// Closes the queue, but the remaining items can still be taken.
     pub(crate) fn close(&self) {
-        self.state.lock().is_closed = true;
-        self.wake.notify_all();
-        self.closed.notify_all();
+        *self.open.write() = None;
+        self.unparker.unpark();
     }
 
     /// Waits until the queue is closed, no matter what is in it. Returns false on timeout.
     pub(crate) fn sleep(&self, deadline: Instant) -> bool {
-        let mut state = self.state.lock();
-        while !state.is_closed && !self.closed.wait_until(&mut state, deadline).timed_out() {}
-        state.is_closed
+        self.closed.recv_deadline(deadline) == Err(RecvTimeoutError::Disconnected)
     }
 }
 
@@ -238,6 +240,24 @@ mod tests {
             }
         }
         producers.into_iter().for_each(|p| p.join().expect("no panic"));
+    }
+
+    /// An item that arrived after the last drain would never be answered.
+    #[test]
+    fn every_accepted_item_is_there_when_close_returns() {
+        for _ in 0..100 {
+            let queue = Queue::new([1, 1]);
+            std::thread::scope(|scope| {
+                let accepted = || (0..10_000).take_while(|n| queue.push(*n).is_ok()).count();
+                let producer = scope.spawn(accepted);
+                let mut items = Vec::new();
+                queue.take(&mut items, None);
+
+                queue.close();
+                queue.take_more(&mut items);
+                assert_eq!(items.len(), producer.join().expect("no panic"));
+            });
+        }
     }
 
     /// Sleeping threads only wait for the queue to be closed.

@@ -48,7 +48,7 @@ use std::{fmt, io};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use raft::ReadMode;
-use raftstore::disk::{DirDisk, Disk, Route};
+use raftstore::disk::{DirDisk, Disk, WriteRoute};
 use raftstore::identity::{Claim, ClusterId, IdentityError, StoreFile};
 use raftstore::node::{NodeConfig, NodeError, NodeHandle, NodeStartError, Proposal};
 use raftstore::start;
@@ -100,7 +100,21 @@ pub struct StoreOptions {
 
 /// Opens the data directory, and creates it if necessary.
 pub fn open_directory(path: &Path) -> io::Result<Arc<dyn Disk>> {
-    Ok(Arc::new(DirDisk::open(path, Route::default())?))
+    directory_opener(WriteRoute::default())(path)
+}
+
+/// Returns a function like [`open_directory`] whose log takes the given route, for
+/// [`StoreOptions::open_disk`].
+#[must_use]
+pub fn directory_opener(route: WriteRoute) -> fn(&Path) -> io::Result<Arc<dyn Disk>> {
+    fn open(path: &Path, route: WriteRoute) -> io::Result<Arc<dyn Disk>> {
+        Ok(Arc::new(DirDisk::open_with(path, route)?))
+    }
+    match route {
+        WriteRoute::Direct => |path| open(path, WriteRoute::Direct),
+        WriteRoute::Written => |path| open(path, WriteRoute::Written),
+        _ => |path| open(path, WriteRoute::Mapped),
+    }
 }
 
 impl StoreOptions {
@@ -274,6 +288,9 @@ fn open(options: StoreOptions, transport: Arc<dyn Transport>) -> Result<Opened, 
     let StoreOptions { wal, checkpoints, .. } = options;
     let disk = open_disk(&path)
         .map_err(|source| KvStartError::Directory { path: path.clone(), source })?;
+    if let Some(route) = disk.write_route() {
+        log::info!("store {store}: the log's route is {route}");
+    }
     let claim = Claim::new(Arc::clone(&disk), store, cluster, &members)
         .map_err(|source| KvStartError::Identity { path: path.clone(), source })?;
     let began = Instant::now();
@@ -360,6 +377,7 @@ impl Local for StoreNode {
         let mut status = StoreInfo::starting(node.store().0);
         let memory = admission.reader.memory();
         let state = admission.reader.snapshot();
+        status.wal_route = node.write_route();
         status.keys = Some(state.count(Cf::Default, b"", b""));
         status.expiring = state.count(Cf::Expiry, b"", b"");
         if let Some(region) = node.status(RegionId::FIRST) {

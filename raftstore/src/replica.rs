@@ -11,7 +11,7 @@ use bytes::Bytes;
 use crossbeam::channel::bounded;
 use parking_lot::Mutex;
 
-use crate::disk::{DirDisk, Disk, Route};
+use crate::disk::{DirDisk, Disk, WriteRoute};
 use crate::identity::{Claim, ClusterId, IdentityError, StoreFile};
 use crate::machine::{Callback, Refusal, Unknown};
 use crate::node::{
@@ -464,7 +464,7 @@ impl<S: State> Service for Desk<S> {
 }
 
 fn open(dir: &Path) -> io::Result<Arc<dyn Disk>> {
-    Ok(Arc::new(DirDisk::open(dir, Route::default())?))
+    Ok(Arc::new(DirDisk::open_with(dir, WriteRoute::default())?))
 }
 
 #[cfg(test)]

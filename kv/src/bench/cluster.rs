@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 use raft::RoleKind;
-use raftstore::disk::{DirDisk, Disk, File, Lock, LockError, LogFile, LogView, Route};
+use raftstore::disk::{DirDisk, Disk, File, Lock, LockError, LogFile, LogView, Route, WriteRoute};
 use raftstore::identity::ClusterId;
 use raftstore::node::{NodeError, NodeHandle, Proposal};
 use raftstore::transport::local::Network;
@@ -234,6 +234,10 @@ impl Disk for UnsyncedDisk {
 
     fn sync_dir(&self) -> io::Result<()> {
         self.0.sync_dir()
+    }
+
+    fn write_route(&self) -> Option<WriteRoute> {
+        self.0.write_route()
     }
 
     fn random(&self) -> u64 {

@@ -52,6 +52,7 @@ use std::time::Duration;
 
 use clap::{ValueEnum, value_parser};
 use log::LevelFilter;
+use raftstore::disk::WriteRoute;
 
 use crate::bench::client::BenchClient;
 use crate::bench::cluster::Direct;
@@ -60,6 +61,7 @@ use crate::bench::environment::{Environment, Floor};
 use crate::bench::report::{BenchReport, Point};
 use crate::bench::wire::{StoreCheck, Wire};
 use crate::limits::VALUE_BYTES_MAX;
+use crate::store::directory_opener;
 
 pub use client::Wrong;
 pub use cluster::{ClusterError, LocalCluster, Sync, open_unsynced};
@@ -225,8 +227,13 @@ fn seconds(text: &str) -> Result<Duration, String> {
 /// Runs the benchmark and prints the results. If writes were lost, the results are complete, but
 /// this still returns an error.
 pub fn run(options: &BenchOptions) -> Result<(), BenchError> {
+    run_with(options, WriteRoute::default())
+}
+
+/// Like [`run`], with the route for synced logs in this process.
+pub(crate) fn run_with(options: &BenchOptions, route: WriteRoute) -> Result<(), BenchError> {
     let report = match &options.addr[..] {
-        [] => in_process(options)?,
+        [] => in_process(options, route)?,
         addresses => elsewhere(options, addresses)?,
     };
     write(options.json.as_deref(), || format!("{:#}\n", report.json()))?;
@@ -268,12 +275,17 @@ impl Drop for Data {
     }
 }
 
-fn in_process(options: &BenchOptions) -> Result<BenchReport, BenchError> {
+fn in_process(options: &BenchOptions, route: WriteRoute) -> Result<BenchReport, BenchError> {
     let data = Data::create(&options.data)?;
     let environment = Environment::read(&data.0);
     let floor = floor(&data.0)?;
     let stores = u64::from(options.stores);
-    let cluster = LocalCluster::start(&data.0, stores, options.sync, |_| {})?;
+    let cluster = LocalCluster::start(&data.0, stores, options.sync, |store| {
+        if options.sync == Sync::Always {
+            store.open_disk = directory_opener(route);
+        }
+    })?;
+    let route = cluster.leader().write_route().unwrap_or(route);
     let address = [cluster.address()];
     let mut connect = |clients| -> Result<Box<dyn Port + '_>, BenchError> {
         match options.workload {
@@ -285,7 +297,8 @@ fn in_process(options: &BenchOptions) -> Result<BenchReport, BenchError> {
     let stopped = cluster.stop();
     let (points, verdict) = measured?;
     stopped?;
-    let (options, subject) = (options.clone(), options.subject());
+    let subject = format!("{}, {route} log", options.subject());
+    let options = options.clone();
     Ok(BenchReport { options, environment, subject, floor: Some(floor), points, verdict })
 }
 

@@ -2,7 +2,6 @@
 
 use std::process::ExitCode;
 
-use kv::cli::{self, CliCommand};
 use tikv_jemallocator::Jemalloc;
 
 /// Returns unused memory to the system, and knows how much is in use. See [`kv::memory`].
@@ -10,8 +9,5 @@ use tikv_jemallocator::Jemalloc;
 static ALLOCATOR: Jemalloc = Jemalloc;
 
 fn main() -> ExitCode {
-    match CliCommand::parse(std::env::args_os()) {
-        Ok(command) => cli::run(command),
-        Err(e) => e.exit(),
-    }
+    kv::cli::main(std::env::args_os())
 }

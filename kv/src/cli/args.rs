@@ -5,9 +5,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{CommandFactory, Parser, Subcommand, value_parser};
+use clap::{Arg, CommandFactory, FromArgMatches, Parser, Subcommand, value_parser};
 use log::LevelFilter;
 use raftstore::StoreId;
+use raftstore::disk::WriteRoute;
 
 use super::backup::BackupArgs;
 use super::cert::CertArgs;
@@ -16,7 +17,7 @@ use super::peers::{self, Peers};
 use super::restore::{RecoverArgs, RestoreArgs};
 use super::run::STORES_MAX;
 use super::wal::WalArgs;
-use crate::bench::BenchOptions;
+use crate::bench::{BenchOptions, Sync};
 use crate::compat::args::explain_removed;
 use crate::store::Reads;
 
@@ -145,27 +146,82 @@ pub struct ServeArgs {
     pub log: LevelFilter,
 }
 
+/// A command, with the options that can't become fields of its exhaustive public type.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Invocation {
+    pub(super) command: CliCommand,
+    pub(super) wal: Option<WriteRoute>,
+}
+
+/// Returns the description of the entire command line.
+pub(super) fn program() -> clap::Command {
+    let wal = Arg::new("wal").long("wal").value_name("ROUTE");
+    let wal = wal.value_parser(value_parser!(WriteRoute)).help(
+        "How appends reach the log: mapped, direct (past the page cache) or written. Each opens \
+         the data of the others [default: mapped]",
+    );
+    let served = wal.clone().env("RAFTKV_WAL");
+
+    Cli::command().arg(&served).mut_subcommands(|command| match command.get_name() {
+        "cluster" | "server" => command.arg(&served),
+        "bench" => command.arg(wal.clone().conflicts_with("addr")),
+        _ => command,
+    })
+}
+
+impl Invocation {
+    /// Like [`CliCommand::parse`], with all options.
+    pub(super) fn parse(
+        line: impl IntoIterator<Item: Into<OsString>>,
+    ) -> Result<Invocation, clap::Error> {
+        Invocation::parse_as(program(), line)
+    }
+
+    fn parse_as(
+        program: clap::Command,
+        line: impl IntoIterator<Item: Into<OsString>>,
+    ) -> Result<Invocation, clap::Error> {
+        let line: Vec<OsString> = line.into_iter().map(Into::into).collect();
+        let name = line.get(1).and_then(|name| name.to_str()).unwrap_or_default();
+        let matches = program
+            .try_get_matches_from(&line)
+            .map_err(|e| explain_removed(with_usage(e, name)))?;
+
+        let cli = Cli::from_arg_matches(&matches)?;
+        let command = cli.command.unwrap_or(CliCommand::Cluster(cli.cluster)).checked()?;
+
+        let own = matches.subcommand().map_or(&matches, |(_, own)| own);
+        let wal = own.try_get_one("wal").ok().flatten().copied();
+        let is_unsynced = matches!(&command, CliCommand::Bench(bench) if bench.sync == Sync::Never);
+        if is_unsynced && wal.is_some_and(|route| route != WriteRoute::Written) {
+            return Err(conflict(name, "--sync never only works with --wal written".to_owned()));
+        }
+        Ok(Invocation { command, wal })
+    }
+}
+
 impl CliCommand {
     /// Parses the command line, starting with the name of the program. Asking for help is an error
     /// too, with its own exit code.
     pub fn parse(
         line: impl IntoIterator<Item: Into<OsString> + Clone>,
     ) -> Result<CliCommand, clap::Error> {
-        let line: Vec<OsString> = line.into_iter().map(Into::into).collect();
-        let name = line.get(1).and_then(|name| name.to_str()).unwrap_or_default();
-        let cli =
-            Cli::try_parse_from(&line).map_err(|error| explain_removed(with_usage(error, name)))?;
-        let command = cli.command.unwrap_or(CliCommand::Cluster(cli.cluster));
-        let (name, checked) = match &command {
+        // The result has no place for later options, so they are refused instead of ignored.
+        Invocation::parse_as(Cli::command(), line).map(|invocation| invocation.command)
+    }
+
+    /// Checks that the options can be combined.
+    fn checked(self) -> Result<CliCommand, clap::Error> {
+        let (name, checked) = match &self {
             CliCommand::Cluster(args) => ("cluster", args.check()),
             CliCommand::Server(args) => ("server", args.check()),
             CliCommand::Bench(options) => ("bench", options.check()),
             CliCommand::Restore(args) => {
                 ("restore", own_address(&args.peers, StoreId(args.id)).map(drop))
             }
-            _ => return Ok(command),
+            _ => return Ok(self),
         };
-        checked.map_err(|why| conflict(name, why)).map(|()| command)
+        checked.map_err(|why| conflict(name, why)).map(|()| self)
     }
 
     pub(super) fn log_level(&self) -> LevelFilter {
@@ -282,7 +338,7 @@ fn conflict(subcommand: &str, why: String) -> clap::Error {
 
 /// Returns a subcommand, or the entire program if there's none of this name.
 fn find(subcommand: &str) -> clap::Command {
-    let mut program = Cli::command();
+    let mut program = program();
     program.build();
     program.find_subcommand(subcommand).cloned().unwrap_or(program)
 }
@@ -334,6 +390,22 @@ mod tests {
         let serve = server("--metrics [::1]:9100 --election-timeout 3000 --reads lease").serve;
         assert_eq!(serve.metrics.as_deref(), Some("[::1]:9100"));
         assert_eq!((serve.reads, serve.election_timeout), (Reads::Lease, Duration::from_secs(3)));
+    }
+
+    #[test]
+    fn each_command_that_starts_stores_takes_a_route() {
+        let route = |line: &str| {
+            let line = std::iter::once("raftkv").chain(line.split_whitespace());
+            Invocation::parse(line).map(|found| found.wal).map_err(|error| error.to_string())
+        };
+        for command in ["", "cluster", SERVER, "bench"] {
+            assert_eq!(route(&format!("{command} --wal Direct")), Ok(Some(WriteRoute::Direct)));
+            let error = route(&format!("{command} --wal fast")).unwrap_err();
+            assert!(error.contains("use mapped, direct or written"), "{error}");
+        }
+        assert_eq!(route("wal dump d"), Ok(None));
+        route("bench put --addr a:1 --wal direct").unwrap_err();
+        route("bench --sync never --wal direct").unwrap_err();
     }
 
     #[test]

@@ -24,7 +24,7 @@
 //! let look = WalArgs { action: WalAction::Verify, data: "somewhere/store1".into(), json: false };
 //! let command = CliCommand::parse(["raftkv", "wal", "verify", "somewhere/store1"])?;
 //! assert_eq!(command, CliCommand::Wal(look));
-//! // kv::cli::run(command) is the program.
+//! // kv::cli::run(command) carries it out, and kv::cli::main(line) is the whole program.
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
@@ -49,7 +49,7 @@ pub use connection::ConnectArgs;
 pub use ctl::CtlArgs;
 pub use peers::{Peers, PeersError};
 pub use restore::{RecoverArgs, RestoreArgs};
-pub use run::run;
+pub use run::{main, run};
 pub use wal::{WalAction, WalArgs};
 
 #[doc(hidden)]

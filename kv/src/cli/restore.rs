@@ -27,7 +27,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use raft::{Index, LogId};
-use raftstore::disk::{self, DirDisk, Disk, Lock, LockError, Route};
+use raftstore::disk::{self, DirDisk, Disk, Lock, LockError, WriteRoute};
 use raftstore::identity::{ClusterId, IDENTITY_FILE, IdentityError, StoreFile};
 use raftstore::machine::Halt;
 use raftstore::wal::{Inspection, StartVerdict, WalError};
@@ -119,7 +119,7 @@ struct Stopped<'a> {
 
 impl<'a> Stopped<'a> {
     fn open(path: &'a Path) -> Result<Stopped<'a>, KvStartError> {
-        let disk = DirDisk::open(path, Route::default())
+        let disk = DirDisk::open_with(path, WriteRoute::default())
             .map_err(|source| KvStartError::Directory { path: path.to_owned(), source })?;
         let lock = disk.lock(&format!("process {}", std::process::id())).map_err(|e| {
             let source = match e {

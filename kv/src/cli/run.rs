@@ -1,6 +1,7 @@
 //! Carries out the commands.
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, ToSocketAddrs};
@@ -11,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam::channel::{Receiver, Sender};
-use raftstore::disk::{DirDisk, Route};
+use raftstore::disk::{DirDisk, Route, WriteRoute};
 use raftstore::identity::{ClusterId, Forgotten, IdentityError, Phase, StoreFile};
 use raftstore::node::NodeError;
 use raftstore::transport::Transport;
@@ -21,7 +22,7 @@ use raftstore::transport::tcp::{TcpConfig, TcpTransport};
 use raftstore::transport::tls::{Tls, TlsError};
 use raftstore::{RegionId, StoreId};
 
-use super::args::{CliCommand, ClusterArgs, ServeArgs};
+use super::args::{CliCommand, ClusterArgs, Invocation, ServeArgs};
 use super::backup::BackupError;
 use super::cert::CertError;
 use super::connection::AskError;
@@ -34,7 +35,7 @@ use crate::bench::{self, BenchError};
 use crate::http::{Endpoint, EndpointLimits};
 use crate::memory;
 use crate::server::{Password, RedisOptions, is_same_machine};
-use crate::store::{KvStartError, RunningStore, StoreOptions};
+use crate::store::{KvStartError, RunningStore, StoreOptions, directory_opener};
 
 const STORES_DEFAULT: u16 = 3;
 
@@ -153,8 +154,21 @@ impl RunError {
     }
 }
 
+/// Runs the program with this command line, which starts with the program's name.
+#[must_use]
+pub fn main(line: impl IntoIterator<Item: Into<OsString>>) -> ExitCode {
+    match Invocation::parse(line) {
+        Ok(invocation) => carry_out(invocation),
+        Err(error) => error.exit(),
+    }
+}
+
 #[must_use]
 pub fn run(command: CliCommand) -> ExitCode {
+    carry_out(Invocation { command, wal: None })
+}
+
+fn carry_out(Invocation { command, wal }: Invocation) -> ExitCode {
     let mut errors = match Console::start("stderr", io::stderr()) {
         Ok(errors) => errors,
         Err(e) => {
@@ -170,11 +184,13 @@ pub fn run(command: CliCommand) -> ExitCode {
         .target(target)
         .init();
     let outcome = match command {
-        CliCommand::Cluster(args) => run_cluster(&args),
-        CliCommand::Server(args) => super::server::run(&args),
+        CliCommand::Cluster(args) => run_cluster(&args, wal.unwrap_or_default()),
+        CliCommand::Server(args) => super::server::run(&args, wal),
         CliCommand::Ctl(ctl) => super::ctl::run(&ctl).map_err(RunError::Ctl),
         CliCommand::Cert(args) => super::cert::run(&args).map_err(RunError::Cert),
-        CliCommand::Bench(options) => bench::run(&options).map_err(RunError::Bench),
+        CliCommand::Bench(options) => {
+            bench::run_with(&options, wal.unwrap_or_default()).map_err(RunError::Bench)
+        }
         CliCommand::Backup(backup) => super::backup::run(&backup).map_err(RunError::Backup),
         CliCommand::Restore(args) => super::restore::restore(&args).map_err(RunError::Restore),
         CliCommand::Recover(args) => super::restore::recover(&args).map_err(RunError::Restore),
@@ -231,7 +247,7 @@ pub(super) enum ProcessEvent {
     Ended(StoreId, Result<(), NodeError>),
 }
 
-fn run_cluster(args: &ClusterArgs) -> Result<(), RunError> {
+fn run_cluster(args: &ClusterArgs, route: WriteRoute) -> Result<(), RunError> {
     let serve = &args.serve;
     let mut server = serve.options()?;
     check_cluster(&args.data)?;
@@ -268,6 +284,7 @@ fn run_cluster(args: &ClusterArgs) -> Result<(), RunError> {
         }
         let mut options = StoreOptions::new(store, cluster, stores.clone(), data);
         options.server = server.clone();
+        options.open_disk = directory_opener(route);
         options.reads = serve.reads;
         options.set_election_timeout(serve.election_timeout);
         let transport = doors.transport(store, network.transport(store))?;
@@ -328,7 +345,7 @@ pub(super) fn record(path: &Path) -> Result<Option<StoreFile>, KvStartError> {
     if !path.is_dir() {
         return Ok(None);
     }
-    let disk = DirDisk::open(path, Route::default())
+    let disk = DirDisk::open(path, Route::Written)
         .map_err(|source| KvStartError::Directory { path: path.to_owned(), source })?;
     StoreFile::read(&disk)
         .map_err(|source| KvStartError::Identity { path: path.to_owned(), source })

@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam::channel::{Receiver, RecvTimeoutError};
 use raftstore::StoreId;
-use raftstore::disk::{self, DirDisk, Disk, Route};
+use raftstore::disk::{self, DirDisk, Disk, Route, WriteRoute};
 use raftstore::identity::{ClusterId, IdentityError, Phase, StoreFile};
 use raftstore::transport::tcp::{TcpConfig, TcpTransport};
 
@@ -39,7 +39,7 @@ use super::run::{
     until_stopped, watch_signals,
 };
 use super::system;
-use crate::store::{RunningStore, StoreOptions};
+use crate::store::{RunningStore, StoreOptions, directory_opener};
 
 /// For the cluster to accept a new store.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
@@ -74,6 +74,7 @@ pub(super) struct SavedSettings {
     pub(super) listen_peers: Option<String>,
     pub(super) password_file: Option<PathBuf>,
     pub(super) tls: Option<PathBuf>,
+    pub(super) wal: Option<WriteRoute>,
 }
 
 impl SavedSettings {
@@ -87,6 +88,7 @@ impl SavedSettings {
             listen_peers: field("listen-peers"),
             password_file: field("password-file").map(PathBuf::from),
             tls: field("tls").map(PathBuf::from),
+            wal: field("wal").and_then(|name| name.parse().ok()),
         }
     }
 
@@ -113,6 +115,7 @@ impl fmt::Display for SavedSettings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.listen.iter().try_for_each(|listen| writeln!(f, "listen={listen}"))?;
         self.listen_peers.iter().try_for_each(|listen| writeln!(f, "listen-peers={listen}"))?;
+        self.wal.iter().try_for_each(|route| writeln!(f, "wal={route}"))?;
         let paths = [("password-file", &self.password_file), ("tls", &self.tls)];
         let mut known = paths.iter().filter_map(|(name, path)| Some((name, path.as_ref()?)));
         known.try_for_each(|(name, path)| writeln!(f, "{name}={}", path.display()))
@@ -129,12 +132,13 @@ struct Launch {
     note: SavedSettings,
 }
 
-pub(super) fn run(args: &ServerArgs) -> Result<(), RunError> {
+pub(super) fn run(args: &ServerArgs, wal: Option<WriteRoute>) -> Result<(), RunError> {
     check_store(&args.data)?;
     let known = record(&args.data)?;
     let saved = known
         .as_ref()
         .map_or_else(SavedSettings::default, |record| SavedSettings::parse(&record.note));
+    let wal = wal.or(saved.wal);
     let serve = &saved.protect(args);
     let server = serve.options()?;
     if known.is_some() {
@@ -154,6 +158,7 @@ pub(super) fn run(args: &ServerArgs) -> Result<(), RunError> {
         (_, known) => prepare(args, known, saved)?,
     };
     launch.note.remember(serve);
+    launch.note.wal = wal;
     let Launch { store, cluster, founders, peers, clients, others, note } = launch;
     let mut config = TcpConfig::new(store, peers.addresses().clone());
     // If the election timeout is long, the network is probably slow.
@@ -162,6 +167,7 @@ pub(super) fn run(args: &ServerArgs) -> Result<(), RunError> {
     let transport = TcpTransport::new(config, others)?;
     let mut options = StoreOptions::new(store, cluster, founders, args.data.clone());
     options.server = server;
+    options.open_disk = directory_opener(wal.unwrap_or_default());
     options.reads = serve.reads;
     options.set_election_timeout(serve.election_timeout);
     options.server.clients_max = system::clients_for(options.server.clients_max, 1);
@@ -252,7 +258,7 @@ fn join(
         (None, Some(address)) if !for_others.ip().is_unspecified() => address.clone(),
         _ => SocketAddr::new(ip, for_others.port()).to_string(),
     };
-    let dir = DirDisk::open(&args.data, Route::default())?;
+    let dir = DirDisk::open(&args.data, Route::Written)?;
     let mut record = ask_to_join(&mut connection, &address, start_number(&dir)?, signals)?;
     let (store, mut note) = (record.store, SavedSettings::parse(&record.note));
     note.listen = Some(args.listen.clone().unwrap_or_else(|| at.to_string()));
@@ -382,6 +388,7 @@ mod tests {
             listen_peers: None,
             password_file: Some("/etc/raftkv/pass word".into()),
             tls: Some("/etc/raftkv/tls".into()),
+            wal: Some(WriteRoute::Direct),
         };
         assert_eq!(SavedSettings::parse(&note.to_string()), note);
         assert_eq!(SavedSettings::parse(""), SavedSettings::default());

@@ -101,6 +101,7 @@ use event_loop::{Completions, EventLoop, LISTENER, ServerState, WAKER};
 use mio::net::TcpListener;
 use mio::{Interest, Poll, Waker};
 use raft::RoleKind;
+use raftstore::disk::WriteRoute;
 use raftstore::transport::tls::Tls;
 use raftstore::{StoreId, StoreStatus};
 use subtle::ConstantTimeEq;
@@ -296,6 +297,7 @@ pub struct StoreInfo {
     pub last_index: u64,
     pub keys: Option<u64>,
     pub expiring: u64,
+    pub wal_route: Option<WriteRoute>,
     pub counters: Vec<(&'static str, u64)>,
 }
 
@@ -315,6 +317,7 @@ impl StoreInfo {
             last_index: 0,
             keys: None,
             expiring: 0,
+            wal_route: None,
             counters: Vec::new(),
         }
     }

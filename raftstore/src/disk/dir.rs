@@ -1,8 +1,8 @@
 //! A directory on a real disk.
 //!
-//! Log files are always read through `mmap`, but can be written in two ways ([`Route`]). New ones
-//! are filled with zeros in advance. If their space were only reserved, every sync would have to
-//! update metadata as well. We sync the zeros in small steps, because the kernel would otherwise
+//! Log files are always read through `mmap`, but can be written in three ways ([`WriteRoute`]). New
+//! ones are filled with zeros in advance. If their space were only reserved, every sync would have
+//! to update metadata as well. We sync the zeros in small steps, because the kernel would otherwise
 //! write them back all at once and stall the log.
 
 use std::fs;
@@ -11,12 +11,15 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::{FallocateFlags, fallocate, fstatfs, statvfs};
+use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use rustix::io::Errno;
 
 use super::direct::{self, DirectLog, WriteBuffer};
+use super::file_system::FileSystem;
+use super::mapped::MappedLog;
 use super::mapping::FileMap;
-use super::{Disk, File, Lock, LockError, LogFile, LogView, is_full};
+pub use super::route::Route;
+use super::{BLOCK_BYTES, Disk, File, Lock, LockError, LogFile, LogView, WriteRoute, is_full};
 
 /// Contains the id of the process that uses the directory.
 pub(super) const LOCK_FILE: &str = "LOCK";
@@ -25,50 +28,22 @@ const FILL_BYTES: u64 = 256 << 10;
 const FILL_SYNC_BYTES: u64 = 1 << 20;
 const PROBE_FILE: &str = "direct-probe.tmp";
 
-/// How to write log files.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Route {
-    /// Write to the page cache and sync the file.
-    Written,
-    /// Bypass the page cache, so that writes are durable as soon as they return. If the file system
-    /// doesn't support this, we fall back to [`Route::Written`].
-    #[default]
-    Direct,
-}
-
-/// Btrfs, ZFS, Bcachefs and NILFS (see `statfs(2)` for the numbers).
-const COPY_ON_WRITE: [u32; 4] = [0x9123_683e, 0x2fc1_2fc1, 0xca45_1a4e, 0x3434];
-/// NFS, SMB (three versions), Ceph, 9P and AFS.
-const REMOTE: [u32; 7] =
-    [0x6969, 0x517b, 0xff53_4d42, 0xfe53_4d42, 0x00c3_6400, 0x0102_1997, 0x5346_414f];
-
-/// Returns a warning if this file system isn't a good choice for the log.
-fn weakness(file_system: u32) -> Option<&'static str> {
-    if COPY_ON_WRITE.contains(&file_system) {
-        Some(
-            "this is a copy-on-write file system, so space cannot be reserved for the log. If \
-             the disk is full, the store will stop instead of rejecting writes",
-        )
-    } else if REMOTE.contains(&file_system) {
-        Some(
-            "this is a network file system. Acknowledged writes may be lost if its server \
-             crashes, and a second store on another machine could use the same directory",
-        )
-    } else {
-        None
-    }
-}
-
 #[derive(Debug)]
 pub struct DirDisk {
     path: PathBuf,
-    route: Route,
-    block_bytes: u64,
+    route: WriteRoute,
+    file_system: FileSystem,
 }
 
 impl DirDisk {
-    /// Opens or creates a directory, and logs a warning if its file system is a poor choice.
+    /// Like [`DirDisk::open_with`], for the routes that use write calls.
     pub fn open(path: impl Into<PathBuf>, route: Route) -> io::Result<DirDisk> {
+        DirDisk::open_with(path, route.into())
+    }
+
+    /// Opens or creates a directory. If its file system rules out the route, this logs why and
+    /// uses [`WriteRoute::Written`].
+    pub fn open_with(path: impl Into<PathBuf>, route: WriteRoute) -> io::Result<DirDisk> {
         let path = path.into();
         if !path.is_dir() {
             fs::DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
@@ -76,27 +51,31 @@ impl DirDisk {
                 fs::File::open(parent)?.sync_all()?;
             }
         }
-        let file_system = fstatfs(fs::File::open(&path)?)?.f_type as u32;
-        if let Some(weakness) = weakness(file_system) {
-            log::warn!("{}: {weakness}", path.display());
-        }
-        let mut disk = DirDisk { path, route, block_bytes: 1 };
-        if route == Route::Direct {
-            match direct::probe(&disk.at(PROBE_FILE)) {
-                Ok(block_bytes) => disk.block_bytes = block_bytes,
-                Err(error) => {
-                    log::warn!("{}: direct writes are not supported: {error}", disk.path.display());
-                    disk.route = Route::Written;
-                }
+
+        let file_system = FileSystem::of(&path)?;
+        let obstacle = match route {
+            WriteRoute::Mapped => file_system.mapping_hazard().map(str::to_owned),
+            WriteRoute::Direct => {
+                let probed = direct::probe(&path.join(PROBE_FILE));
+                probed.err().map(|error| format!("direct writes are not supported: {error}"))
             }
+            WriteRoute::Written => None,
+        };
+        if let Some(why) = &obstacle {
+            log::warn!("{}: the log's route is written instead of {route}: {why}", path.display());
         }
-        Ok(disk)
+        let route = if obstacle.is_some() { WriteRoute::Written } else { route };
+        Ok(DirDisk { path, route, file_system })
     }
 
-    /// Returns the route in use (not necessarily the requested one).
+    /// Returns whether the log bypasses the page cache. [`Disk::write_route`] also tells mapped
+    /// appends from written ones.
     #[must_use]
     pub fn route(&self) -> Route {
-        self.route
+        match self.route {
+            WriteRoute::Direct => Route::Direct,
+            WriteRoute::Mapped | WriteRoute::Written => Route::Written,
+        }
     }
 
     #[must_use]
@@ -139,9 +118,17 @@ impl DirDisk {
             Err(Errno::OPNOTSUPP) => {}
             allocated => allocated?,
         }
-        let is_direct = self.route == Route::Direct;
-        let flags = if is_direct { libc::O_DIRECT } else { 0 };
-        let file = fs::OpenOptions::new().write(true).custom_flags(flags).open(self.at(name))?;
+
+        // Only written appends gain from finding the zeros in the page cache.
+        let open =
+            |flags| fs::OpenOptions::new().write(true).custom_flags(flags).open(self.at(name));
+        let can_bypass =
+            self.route != WriteRoute::Written && len.is_multiple_of(BLOCK_BYTES as u64);
+        let (file, is_direct) = match can_bypass.then(|| open(libc::O_DIRECT)) {
+            Some(Ok(file)) => (file, true),
+            _ => (open(0)?, false),
+        };
+
         let zeros = WriteBuffer::zeros()?;
         let mut at = 0;
         while at < len {
@@ -207,11 +194,15 @@ impl Disk for DirDisk {
 
     fn append_log(&self, name: &str) -> io::Result<Box<dyn LogFile>> {
         let path = self.at(name);
-        if self.route == Route::Direct {
-            return Ok(Box::new(DirectLog::new(direct::open(&path)?, self.block_bytes)?));
-        }
-        let file = fs::OpenOptions::new().read(true).write(true).open(path)?;
-        Ok(Box::new(CachedLog { map: FileMap::new(&file)?, file, end: 0 }))
+        let open = || fs::OpenOptions::new().read(true).write(true).open(&path);
+        Ok(match self.route {
+            WriteRoute::Mapped => Box::new(MappedLog::new(open()?, self.file_system)?),
+            WriteRoute::Direct => Box::new(DirectLog::new(direct::open(&path)?)?),
+            WriteRoute::Written => {
+                let file = open()?;
+                Box::new(CachedLog { map: FileMap::new(&file)?, file, end: 0 })
+            }
+        })
     }
 
     fn view_log(&self, name: &str) -> io::Result<Arc<dyn LogView>> {
@@ -245,7 +236,14 @@ impl Disk for DirDisk {
     }
 
     fn block_bytes(&self) -> u64 {
-        self.block_bytes
+        match self.route {
+            WriteRoute::Mapped | WriteRoute::Direct => BLOCK_BYTES as u64,
+            WriteRoute::Written => 1,
+        }
+    }
+
+    fn write_route(&self) -> Option<WriteRoute> {
+        Some(self.route)
     }
 
     fn random(&self) -> u64 {
@@ -256,6 +254,11 @@ impl Disk for DirDisk {
 
     fn lock(&self, owner: &str) -> Result<Box<dyn Lock>, LockError> {
         let lock = self.lock_by(fs::File::try_lock)?;
+        // A directory is opened many times, but locked once by the store that relies on it.
+        if let Some(weakness) = self.file_system.weakness() {
+            log::warn!("{}: {weakness}", self.path.display());
+        }
+
         let mut options = fs::OpenOptions::new();
         let file = options.write(true).create(true).truncate(true).mode(0o600);
         let file = file.open(self.at(LOCK_FILE));
@@ -385,20 +388,5 @@ mod tests {
         assert_eq!(held.to_string(), "in use by another process");
         drop(lock);
         disk.lock("second").expect("free again");
-    }
-
-    #[test]
-    fn weak_file_systems_are_recognized() {
-        let (ext4, btrfs, nfs) = (0xef53, 0x9123_683e, 0x6969);
-        assert!(weakness(ext4).is_none() && weakness(btrfs).is_some() && weakness(nfs).is_some());
-    }
-
-    #[test]
-    fn statfs_returns_the_number_of_tmpfs() {
-        let Ok(dir) = fs::File::open("/dev/shm") else { return };
-        let mounts = fs::read_to_string("/proc/mounts").unwrap_or_default();
-        if mounts.lines().any(|line| line.contains(" /dev/shm tmpfs ")) {
-            assert_eq!(fstatfs(dir).expect("it is open").f_type as u32, 0x0102_1994);
-        }
     }
 }

@@ -27,7 +27,7 @@ use memmap2::{Advice, MmapMut};
 use parking_lot::RwLock;
 
 use super::mapping::FileMap;
-use super::{LogFile, LogView};
+use super::{BLOCK_BYTES, LogFile, LogView};
 
 /// If there is more data than this, we write it without waiting for the next sync.
 pub(super) const APPENDED_BYTES_MAX: u64 = 8 << 20;
@@ -38,13 +38,10 @@ pub(super) fn open(path: &Path) -> io::Result<fs::File> {
     fs::OpenOptions::new().read(true).write(true).custom_flags(flags).open(path)
 }
 
-/// Returns the block size for direct writes, if the file system supports them.
-pub(super) fn probe(path: &Path) -> io::Result<u64> {
-    fs::write(path, [0; 4096])?;
-    let probed = open(path).and_then(|file| {
-        let write = |block| file.write_all_at(&WriteBuffer::new(block)?, 0);
-        write(512).map(|()| 512).or_else(|_| write(4096).map(|()| 4096))
-    });
+/// Checks that the file system supports direct writes.
+pub(super) fn probe(path: &Path) -> io::Result<()> {
+    fs::write(path, [0; BLOCK_BYTES])?;
+    let probed = open(path).and_then(|file| file.write_all_at(&WriteBuffer::new(BLOCK_BYTES)?, 0));
     fs::remove_file(path)?;
     probed
 }
@@ -97,7 +94,6 @@ impl DerefMut for WriteBuffer {
 pub(super) struct DirectLog {
     file: fs::File,
     content: Arc<DirectContent>,
-    block: usize,
     /// The size of the tail's buffer.
     capacity: usize,
 }
@@ -124,20 +120,35 @@ impl DirectTail {
 
     /// Appends `bytes`, which must fit into the buffer.
     fn push(&mut self, bytes: &[u8]) {
+        self.grow(bytes.len()).copy_from_slice(bytes);
+    }
+
+    /// Adds `len` bytes, which must fit into the buffer, and returns them to be filled.
+    fn grow(&mut self, len: usize) -> &mut [u8] {
         let buffer = self.buffer.as_mut().expect("an open file has a buffer");
-        buffer[self.len..][..bytes.len()].copy_from_slice(bytes);
-        self.len += bytes.len();
+        self.len += len;
+        &mut buffer[self.len - len..self.len]
     }
 }
 
 impl DirectLog {
     /// The file must already have its final size.
-    pub(super) fn new(file: fs::File, block: u64) -> io::Result<DirectLog> {
+    pub(super) fn new(file: fs::File) -> io::Result<DirectLog> {
         let map = FileMap::new(&file)?;
         let capacity = map.file_bytes().min(APPENDED_BYTES_MAX) as usize;
         let tail = RwLock::new(DirectTail { buffer: Some(WriteBuffer::new(capacity)?), len: 0 });
         let content = Arc::new(DirectContent { map, tail });
-        Ok(DirectLog { file, content, block: block as usize, capacity })
+        Ok(DirectLog { file, content, capacity })
+    }
+
+    /// Checks an append of `len` bytes, and returns the size of the tail after it.
+    fn unsynced_after(&self, len: usize) -> io::Result<usize> {
+        let unsynced = self.content.tail.read().len + len;
+        if self.content.map.len() + unsynced as u64 > self.len() {
+            return Err(io::ErrorKind::FileTooLarge.into());
+        }
+        super::check_whole_blocks(len)?;
+        Ok(unsynced)
     }
 }
 
@@ -156,13 +167,7 @@ impl LogFile for DirectLog {
     }
 
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let unsynced = self.content.tail.read().len + bytes.len();
-        if self.content.map.len() + unsynced as u64 > self.len() {
-            return Err(io::ErrorKind::FileTooLarge.into());
-        }
-        if !bytes.len().is_multiple_of(self.block) {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a whole block"));
-        }
+        let unsynced = self.unsynced_after(bytes.len())?;
         if unsynced <= self.capacity {
             self.content.tail.write().push(bytes);
             return Ok(());
@@ -173,6 +178,19 @@ impl LogFile for DirectLog {
             self.content.tail.write().push(part);
             self.sync()?;
         }
+        Ok(())
+    }
+
+    fn append_with(
+        &mut self,
+        len: usize,
+        buffer: &mut Vec<u8>,
+        encode: &mut dyn FnMut(&mut [u8]),
+    ) -> io::Result<()> {
+        if self.unsynced_after(len)? > self.capacity {
+            return self.append(super::encode_in(buffer, len, encode));
+        }
+        encode(self.content.tail.write().grow(len));
         Ok(())
     }
 

@@ -1,7 +1,7 @@
-//! Reads log files through `mmap`. All unsafe code of this crate is in here.
+//! Reads and writes log files through `mmap`. All unsafe code of this crate is in here.
 //!
 //! Safety relies on each file having a single owner, which writes it sequentially. Everything
-//! before `fixed` is durable and will never change again, and we only hand out bytes from that
+//! before `fixed` is complete and will never change again, and we only hand out bytes from that
 //! part. The lock on the directory keeps other processes from modifying the file.
 #![allow(unsafe_code)]
 
@@ -56,7 +56,7 @@ impl FileMap {
         self.0.map.len() as u64
     }
 
-    /// Everything before `to` is now durable, and will not change anymore.
+    /// Everything before `to` is now complete, and will not change anymore.
     pub(super) fn fix(&self, to: u64) {
         self.0.fixed.fetch_max(to.min(self.file_bytes()) as usize, Ordering::Release);
     }
@@ -90,6 +90,58 @@ impl LogView for FileMap {
 
     fn is_lent(&self) -> bool {
         Arc::strong_count(&self.0) > 1
+    }
+}
+
+/// The writer's own mapping of a file.
+///
+/// Readers use a second one that is read-only. So a full segment has no writable mapping left for a
+/// stray pointer to hit, and readers don't share the lock that a hanging write fault holds.
+#[derive(Debug)]
+pub(super) struct AppendMap {
+    writable: MmapRaw,
+    readable: FileMap,
+}
+
+impl AppendMap {
+    /// The file must already have its final size.
+    pub(super) fn new(file: &File) -> io::Result<AppendMap> {
+        let writable = MmapOptions::new().map_raw(file)?;
+        // A fault must not read ahead, because the kernel would use large folios for that.
+        writable.advise(Advice::Random)?;
+        Ok(AppendMap { writable, readable: FileMap::new(file)? })
+    }
+
+    pub(super) fn readable(&self) -> &FileMap {
+        &self.readable
+    }
+
+    /// Returns the number of bytes that were appended.
+    pub(super) fn end(&self) -> usize {
+        self.readable.len() as usize
+    }
+
+    /// Lets `encode` write the next `len` bytes, and then shows them to readers.
+    pub(super) fn append(&mut self, len: usize, encode: &mut dyn FnMut(&mut [u8])) {
+        let end = self.end();
+        assert!(end.saturating_add(len) <= self.writable.len(), "the append fits into the file");
+
+        // SAFETY: the assertion keeps `end` within the map.
+        let start = unsafe { self.writable.as_mut_ptr().add(end) };
+        // SAFETY: the range is within the map, and `&mut self` excludes other writers. It starts at
+        // `fixed`, so no reader has any of these bytes.
+        encode(unsafe { std::slice::from_raw_parts_mut(start, len) });
+        self.readable.fix((end + len) as u64);
+    }
+
+    /// Removes pages from the writer's page table. They stay in the page cache, and stay dirty.
+    pub(super) fn release(&mut self, range: Range<usize>) {
+        assert!(range.end <= self.writable.len(), "the range is within the file");
+        let (map, advice) = (&self.writable, UncheckedAdvice::DontNeed);
+        // SAFETY: the map is a shared one of a file, so its bytes are read from there again.
+        let released = unsafe { map.unchecked_advise_range(advice, range.start, range.len()) };
+        // If this fails, the next sync only takes longer.
+        drop(released);
     }
 }
 

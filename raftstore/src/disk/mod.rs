@@ -6,7 +6,7 @@
 //!      ┌────────┴────────┐
 //!   DirDisk           SimDisk    a seeded disk that forgets what was not synced
 //!  (a directory,     (crashes, failing operations, a full disk; any image a crash may leave)
-//!   two routes)
+//!   three routes)
 //! ```
 //!
 //! All persistent state goes through this interface, so that a simulated disk can lose data in the
@@ -15,25 +15,30 @@
 //! - [`File::sync`] makes all data written through the *same* handle durable, as does
 //!   [`LogFile::sync`] for log files. Until then, each 512-byte sector may contain its old data, any
 //!   newer version, or garbage. Only the bytes before the first modified one are safe, which makes
-//!   it possible to append to a partially filled sector. (SQLite calls this powersafe overwrite. On
-//!   devices without it, use [`Route::Direct`], which never writes a sector twice.)
+//!   it possible to append to a partially filled sector. SQLite calls this powersafe overwrite.
+//!   [`WriteRoute::Written`] depends on it. The other routes start each record in a new block.
 //! - Creating, renaming or deleting a file is only durable after [`Disk::sync_dir`]. Until then,
 //!   any subset of these changes may be lost.
 //! - After a failed sync, we don't know what is on disk. The kernel may already have marked the
 //!   pages as clean, so trying again would prove nothing (W10), and the store must stop.
 //! - If only the process is killed, unsynced data survives in the page cache. With
-//!   [`Route::Direct`], it is lost.
+//!   [`WriteRoute::Direct`], it is lost.
 //!
 //! | file | contents |
 //! |---|---|
 //! | [`dir`] | a directory on a real disk |
+//! | `route`, `file_system` | the ways to write a log, and where they are safe |
+//! | `mapped` | log files that are written through their mapping |
 //! | `direct` | log files that bypass the page cache |
-//! | `mapping` | memory-mapped log files, including all unsafe code |
+//! | `mapping` | the mappings themselves, including all unsafe code |
 //! | [`sim`] | a simulated disk |
 
 pub mod dir;
 mod direct;
+mod file_system;
+mod mapped;
 mod mapping;
+mod route;
 pub mod sim;
 #[cfg(test)]
 mod tests;
@@ -49,6 +54,7 @@ use crate::region::StoreId;
 
 pub use dir::{DirDisk, Route};
 pub use mapping::explain_bus_errors;
+pub use route::{UnknownRoute, WriteRoute};
 pub use sim::SimDisk;
 
 #[doc(hidden)]
@@ -56,6 +62,10 @@ pub use crate::compat::disk::*;
 
 /// Sectors are written independently of each other, so any subset may survive a crash.
 pub const SECTOR_BYTES: usize = 512;
+
+/// The unit of mapped and direct appends. Many devices accept writes of 512 bytes, but rewrite a
+/// physical sector of this size for them, and not all of them say so.
+const BLOCK_BYTES: usize = 4096;
 
 /// A directory without subdirectories. Note that any operation can fail with an I/O error.
 pub trait Disk: Send + Sync + fmt::Debug {
@@ -101,6 +111,11 @@ pub trait Disk: Send + Sync + fmt::Debug {
     /// write whole blocks.
     fn block_bytes(&self) -> u64 {
         1
+    }
+
+    /// Returns the route in use (not necessarily the requested one), if this is a real disk.
+    fn write_route(&self) -> Option<WriteRoute> {
+        None
     }
 
     /// In a simulation, this depends on the seed.
@@ -153,11 +168,40 @@ pub trait LogFile: Send + Sync + fmt::Debug {
     /// Appends data, which can be read immediately. After an error, nothing more can be appended.
     fn append(&mut self, bytes: &[u8]) -> io::Result<()>;
 
+    /// Like [`LogFile::append`], but `encode` writes the data, and must set all `len` bytes. It
+    /// gets the file's own memory if there is any, and `buffer` otherwise.
+    fn append_with(
+        &mut self,
+        len: usize,
+        buffer: &mut Vec<u8>,
+        encode: &mut dyn FnMut(&mut [u8]),
+    ) -> io::Result<()> {
+        self.append(encode_in(buffer, len, encode))
+    }
+
     /// Makes all appended data durable. Must not be retried (see above).
     fn sync(&mut self) -> io::Result<()>;
 
     /// Returns a view of the file that will include any data appended later.
     fn view(&self) -> Arc<dyn LogView>;
+}
+
+/// Refuses an append after which the next one would have to rewrite a block.
+fn check_whole_blocks(len: usize) -> io::Result<()> {
+    match len.is_multiple_of(BLOCK_BYTES) {
+        true => Ok(()),
+        false => Err(io::Error::new(io::ErrorKind::InvalidInput, "not a whole block")),
+    }
+}
+
+fn encode_in<'a>(
+    buffer: &'a mut Vec<u8>,
+    len: usize,
+    encode: &mut dyn FnMut(&mut [u8]),
+) -> &'a [u8] {
+    buffer.resize(buffer.len().max(len), 0);
+    encode(&mut buffer[..len]);
+    &buffer[..len]
 }
 
 /// Reads a log file without copying the data.

@@ -13,9 +13,9 @@ fn disks() -> Vec<(Option<tempfile::TempDir>, Arc<dyn Disk>)> {
     direct.set_direct(true);
     let mut disks: Vec<(_, Arc<dyn Disk>)> =
         vec![(None, SimDisk::new(1).mount()), (None, direct.mount())];
-    for route in [Route::Written, Route::Direct] {
+    for &route in WriteRoute::ALL {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let disk = DirDisk::open(dir.path().join("a/b"), route).expect("makes it");
+        let disk = DirDisk::open_with(dir.path().join("a/b"), route).expect("makes it");
         disks.push((Some(dir), Arc::new(disk)));
     }
     disks
@@ -92,9 +92,9 @@ fn resident(path: &std::path::Path) -> u64 {
 
 #[test]
 fn a_released_log_file_takes_no_memory_until_it_is_read_again() {
-    for route in [Route::Written, Route::Direct] {
+    for &route in WriteRoute::ALL {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let disk = DirDisk::open(dir.path(), route).expect("opens");
+        let disk = DirDisk::open_with(dir.path(), route).expect("opens");
         disk.create_log("log", 16_384, &|_| true).expect("creates");
         let mut log = disk.append_log("log").expect("opens");
         log.append(&[7; 16_384]).expect("appends");
@@ -113,9 +113,9 @@ fn a_released_log_file_takes_no_memory_until_it_is_read_again() {
 /// The caller can abort the creation of a log file.
 #[test]
 fn a_log_file_is_filled_as_long_as_it_is_wanted() {
-    for route in [Route::Written, Route::Direct] {
+    for &route in WriteRoute::ALL {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let disk = DirDisk::open(dir.path(), route).expect("opens");
+        let disk = DirDisk::open_with(dir.path(), route).expect("opens");
         let told = std::cell::RefCell::new(Vec::new());
         let tell = |written, until| {
             told.borrow_mut().push(written);
@@ -139,7 +139,8 @@ fn bytes_read_before_they_are_written_are_written_correctly() {
         let view = log.view();
         let content: Vec<u8> = (0..3u32 << 20).map(|at| (at / 512 % 251) as u8).collect();
         let mut end = 0;
-        for bytes in [512, 4096, 200 << 10, 512, 1 << 20] {
+        let block = disk.block_bytes() as usize;
+        for bytes in [block, 4096, 200 << 10, block, 1 << 20] {
             let from = end;
             for _ in 0..2 {
                 log.append(&content[end..end + bytes]).expect("appends");
@@ -153,8 +154,8 @@ fn bytes_read_before_they_are_written_are_written_correctly() {
                     content[from..end]
                 );
             }
-            log.append(&content[end..end + 512]).expect("appends");
-            end += 512;
+            log.append(&content[end..end + block]).expect("appends");
+            end += block;
             log.sync().expect("writes");
             assert_eq!(view.bytes(0..end as u64).expect("there")[..], content[..end]);
         }
@@ -172,7 +173,7 @@ fn direct_appends_of_any_size_can_be_read_before_and_after_a_sync() {
     let mut content = vec![0; sizes.iter().sum()];
     fastrand::Rng::with_seed(1).fill(&mut content);
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let disk = DirDisk::open(dir.path(), Route::Direct).expect("it is there");
+    let disk = DirDisk::open_with(dir.path(), WriteRoute::Direct).expect("it is there");
     disk.create_log("log", content.len() as u64, &|_| true).expect("there is room");
     let mut file = disk.append_log("log").expect("opens");
     let (view, mut end) = (file.view(), 0);

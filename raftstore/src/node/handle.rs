@@ -16,7 +16,7 @@ use super::{NodeConfig, NodeError};
 use crate::applier::AppliedReport;
 use crate::codec::message::PeerMessage;
 use crate::command::{self, BODY_BYTES_MAX, CommandKind};
-use crate::disk::Disk;
+use crate::disk::{Disk, WriteRoute};
 use crate::identity::{Claim, StoreFile};
 use crate::machine::{Callback, Machine, Refusal};
 use crate::mailbox::{Queue, Refused};
@@ -115,6 +115,12 @@ impl<M: Machine> NodeHandle<M> {
     #[must_use]
     pub fn links(&self) -> Vec<(StoreId, bool)> {
         self.0.transport.links()
+    }
+
+    /// Returns how appends reach the log, unless the disk is simulated.
+    #[must_use]
+    pub fn write_route(&self) -> Option<WriteRoute> {
+        self.0.disk.write_route()
     }
 
     /// Starts an election.

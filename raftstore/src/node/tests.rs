@@ -12,7 +12,7 @@ use tempfile::TempDir;
 use super::*;
 use crate::codec::message::PeerMessage;
 use crate::disk::sim::Fault;
-use crate::disk::{DirDisk, Disk, Route, SimDisk};
+use crate::disk::{DirDisk, Disk, SimDisk, WriteRoute};
 use crate::identity::ClusterId;
 use crate::machine::{Refusal, Unknown};
 use crate::region::{Epoch, StoreId};
@@ -36,7 +36,7 @@ struct Place {
 }
 
 impl Place {
-    fn in_dir(route: Route) -> Place {
+    fn in_dir(route: WriteRoute) -> Place {
         let dir = tempfile::tempdir().expect("a directory");
         let disk = dir_disk(dir.path(), route);
         Place { disk, checkpoint: ToyCheckpoint::default(), _dir: Some(dir) }
@@ -47,8 +47,8 @@ impl Place {
     }
 }
 
-fn dir_disk(path: &Path, route: Route) -> Arc<dyn Disk> {
-    Arc::new(DirDisk::open(path, route).expect("a directory"))
+fn dir_disk(path: &Path, route: WriteRoute) -> Arc<dyn Disk> {
+    Arc::new(DirDisk::open_with(path, route).expect("a directory"))
 }
 
 struct Cluster {
@@ -75,8 +75,8 @@ impl Cluster {
     }
 
     fn in_dirs(set: impl Fn(&mut NodeConfig) + 'static) -> Cluster {
-        // Use both ways of syncing, since they shouldn't make a difference.
-        let routes = [Route::Direct, Route::Written, Route::Direct];
+        // Use all routes, since they shouldn't make a difference.
+        let routes = [WriteRoute::Mapped, WriteRoute::Written, WriteRoute::Direct];
         Cluster::new(routes.map(Place::in_dir), set)
     }
 
@@ -341,7 +341,7 @@ fn m12_a_wiped_store_ends_and_makes_no_quorum() {
     assert!(cluster.nodes[&three].shutdown().is_ok());
     cluster.must_apply(&[one, two], "second");
     [one, two].iter().for_each(|store| assert!(cluster.nodes[store].shutdown().is_ok()));
-    cluster.places.insert(two, Place::in_dir(Route::Direct));
+    cluster.places.insert(two, Place::in_dir(WriteRoute::Direct));
     cluster.start(two);
     cluster.start(three);
     let error = cluster.nodes[&two].wait().expect_err("it has forgotten");

@@ -17,7 +17,6 @@
 //! | [`tcp`] | TCP connections |
 //! | [`mixed`] | a combination of the two |
 //! | [`tls`] | encryption |
-//! | `queue` | a bounded queue, also used between the threads of a node |
 
 pub mod local;
 pub mod mixed;

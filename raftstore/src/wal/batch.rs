@@ -5,7 +5,7 @@ use std::ops::Range;
 use bytes::BufMut;
 use raft::{Entries, HardState, Index, LogId, NodeId, Term};
 
-use crate::codec::entry::{decode_log_id, encode_log_id, encode_run, skip_run};
+use crate::codec::entry::{decode_log_id, encode_log_id, encode_run, run_len, skip_run};
 use crate::codec::{CodecError, Reader};
 use crate::region::RegionId;
 
@@ -90,17 +90,29 @@ const COMPACT: u32 = 4;
 const REMOVE: u32 = 8;
 const CARRY: u32 = 16;
 
-/// Encodes a record and adds its changes to `changes`, leaving some space for the header.
+/// Returns the size of a record with its header, but without padding.
+pub(crate) fn encoded_len(groups: &[GroupRecord<'_>]) -> usize {
+    let group_len = |group: &GroupRecord<'_>| {
+        let hard_state = group.hard_state.map_or(0, |_| 24);
+        let ids = 16 * group.reset.iter().chain(&group.compact).count();
+        let runs: usize = group.entries.runs().iter().map(run_len).sum();
+        16 + hard_state + ids + runs
+    };
+    RECORD_HEADER_BYTES + 4 + groups.iter().map(group_len).sum::<usize>()
+}
+
+/// Encodes a record of [`encoded_len`] bytes except for its header, and sets `changes`.
 pub(crate) fn encode(
     groups: &[GroupRecord<'_>],
     carry: bool,
-    out: &mut Vec<u8>,
+    record: &mut [u8],
     changes: &mut Changes,
 ) {
     changes.groups.clear();
     changes.pieces.clear();
-    out.clear();
-    out.resize(RECORD_HEADER_BYTES, 0);
+
+    let len = record.len();
+    let out = &mut &mut record[RECORD_HEADER_BYTES..];
     out.put_u32_le(groups.len() as u32);
     for group in groups {
         let GroupRecord { region, hard_state, entries, reset, compact, remove } = *group;
@@ -123,13 +135,13 @@ pub(crate) fn encode(
         }
         let start = changes.pieces.len();
         for run in entries.runs() {
-            let offset = out.len();
+            let offset = len - out.len();
             encode_run(run, out);
             changes.pieces.push(Piece {
                 first: run.first(),
                 term: run.term(),
                 count: run.len() as u32,
-                bytes: (out.len() - offset) as u32,
+                bytes: (len - out.len() - offset) as u32,
                 segment: 0,
                 offset: offset as u32,
             });
@@ -145,6 +157,7 @@ pub(crate) fn encode(
             pieces,
         });
     }
+    assert!(out.is_empty(), "the record has the size that was computed for it");
 }
 
 /// Decodes a record.

@@ -204,9 +204,27 @@ impl SegmentEnd {
     /// Completes a record, which consists of an empty header and the payload, by filling in the
     /// header and adding the padding.
     pub(crate) fn seal(&mut self, record: &mut Vec<u8>, lsn: Lsn, watermark: Lsn) {
-        let payload_bytes = record.len() - RECORD_HEADER_BYTES;
-        let bare = record.len().next_multiple_of(8);
-        record.resize(bare.next_multiple_of(self.block), 0);
+        let len = record.len();
+        record.resize(self.padded(len), 0);
+        self.seal_in_place(record, len, lsn, watermark);
+    }
+
+    /// Returns the space that a record of `len` bytes takes.
+    pub(crate) fn padded(&self, len: usize) -> usize {
+        len.next_multiple_of(8).next_multiple_of(self.block)
+    }
+
+    /// Like [`SegmentEnd::seal`], if `record` already has room for the padding after `len` bytes.
+    pub(crate) fn seal_in_place(
+        &mut self,
+        record: &mut [u8],
+        len: usize,
+        lsn: Lsn,
+        watermark: Lsn,
+    ) {
+        let payload_bytes = len - RECORD_HEADER_BYTES;
+        let bare = len.next_multiple_of(8);
+        record[len..].fill(0);
         let padding = ((record.len() - bare) / PADDING_UNIT) as u16;
         record[..RECORD_HEADER_BYTES].fill(0);
         record[0..4].copy_from_slice(&RECORD_MAGIC.to_le_bytes());

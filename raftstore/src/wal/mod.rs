@@ -44,7 +44,7 @@
 //! # Format
 //!
 //! All numbers are little-endian. Each segment starts with a header, followed by records aligned to
-//! 8 bytes. If the page cache is bypassed, records fill whole blocks and start at offset 4096.
+//! 8 bytes. With mapped and direct appends, records fill whole blocks and start at offset 4096.
 //!
 //! | offset | bytes | segment header (512 bytes, written once) |
 //! |---|---|---|

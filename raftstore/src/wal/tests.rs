@@ -11,7 +11,7 @@ use raft::{Entries, Entry, HardState, Index, LogId, NodeId, Run, Term};
 
 use super::*;
 use crate::disk::sim::{Crash, Fate, Fault, Operation, Unsynced};
-use crate::disk::{DirDisk, Disk, Route, SimDisk};
+use crate::disk::{DirDisk, Disk, SimDisk, WriteRoute};
 use crate::identity::{ClusterId, Identity};
 use crate::region::{RegionId, StoreId};
 
@@ -651,9 +651,9 @@ fn every_record_is_shown_with_what_it_changes() {
 
 /// Runs a test on all kinds of disks.
 fn each_disk(test: impl Fn(Arc<dyn Disk>)) {
-    for route in [Route::Written, Route::Direct] {
+    for &route in WriteRoute::ALL {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        test(Arc::new(DirDisk::open(dir.path(), route).expect("opens")));
+        test(Arc::new(DirDisk::open_with(dir.path(), route).expect("opens")));
     }
     test(SimDisk::new(1).mount());
 }

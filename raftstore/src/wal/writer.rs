@@ -33,7 +33,7 @@ pub struct Wal {
     pub(super) durable: Lsn,
     pub(super) is_poisoned: bool,
     pub(super) stats: WalStats,
-    /// A buffer for the next record.
+    /// A buffer for the next record, see [`LogFile::append_with`].
     pub(super) record: Vec<u8>,
     pub(super) changes: Changes,
     /// The number of bytes that we may copy from old segments, see [`Wal::collect`].
@@ -118,24 +118,28 @@ impl Wal {
         groups: &[GroupRecord<'_>],
         carry: bool,
     ) -> Result<u64, WalError> {
-        batch::encode(groups, carry, &mut self.record, &mut self.changes);
-        let bytes = self.record.len() as u64;
+        let len = batch::encoded_len(groups);
+        let bytes = self.active.end.padded(len) as u64;
         if bytes > BATCH_BYTES_MAX {
             return Err(WalError::TooLarge { what: "a batch", bytes, max: BATCH_BYTES_MAX });
         }
         if bytes > self.active.room() {
             self.roll(bytes)?;
         }
+
         let Active { header, file, end } = &mut self.active;
         let (lsn, offset) = (self.appended.next(), end.at);
-        end.seal(&mut self.record, lsn, self.durable);
-        file.append(&self.record).map_err(|error| {
+        let mut encode = |record: &mut [u8]| {
+            batch::encode(groups, carry, &mut record[..len], &mut self.changes);
+            end.seal_in_place(record, len, lsn, self.durable);
+        };
+        file.append_with(bytes as usize, &mut self.record, &mut encode).map_err(|error| {
             self.is_poisoned = true;
             WalError::io("append", &segment_name(header.segment), error)
         })?;
+
         self.appended = lsn;
         self.index.write().apply(&self.changes, header.segment, offset);
-        let bytes = self.record.len() as u64;
         self.stats.bytes += bytes;
         self.preparer.demand().note(bytes, self.active.room());
         Ok(bytes)

@@ -21,7 +21,7 @@ use kv::{Cf, CheckpointOptions, KvCallback, KvMachine, Query, RegionSnapshot, Re
 use parking_lot::RwLock;
 use raft::Index;
 use raftstore::codec::message::PeerMessage;
-use raftstore::disk::{DirDisk, Disk, Route};
+use raftstore::disk::{DirDisk, Disk, WriteRoute};
 use raftstore::identity::{Claim, ClusterId, Forgotten, IdentityError, StoreFile};
 use raftstore::node::{NodeConfig, NodeError, NodeHandle, NodeStartError, Proposal};
 use raftstore::start::StartError;
@@ -125,7 +125,8 @@ impl ThreadCluster {
 
     fn directory(&self, store: StoreId) -> Result<Arc<dyn Disk>, String> {
         let path = self.dir.path().join(format!("store{store}"));
-        let disk = DirDisk::open(path, Route::default()).map_err(|error| error.to_string())?;
+        let disk =
+            DirDisk::open_with(path, WriteRoute::default()).map_err(|error| error.to_string())?;
         Ok(Arc::new(disk))
     }
 

@@ -38,6 +38,7 @@ const CLASSES: &[(&str, ClassFloor)] = &[
     ("sectors stale", ClassFloor::Once(1)),
     ("sectors swapped", ClassFloor::Round(20)),
     ("sectors misdirected", ClassFloor::Round(20)),
+    ("images of mapped files", ClassFloor::Round(30)),
     ("images of files written", ClassFloor::Round(30)),
     ("images of files with direct writes", ClassFloor::Round(30)),
     ("images opened as real files", ClassFloor::Once(1)),
@@ -50,10 +51,11 @@ const CLASSES: &[(&str, ClassFloor)] = &[
     ("failed: unlink", ClassFloor::Round(1)),
     ("failed: fsync of the directory", ClassFloor::Round(1)),
     ("failed: readdir", ClassFloor::Round(1)),
+    ("failed: calls of the mapped route", ClassFloor::Round(10)),
     ("failed: calls of the direct route", ClassFloor::Round(10)),
     ("failed: simulated operations", ClassFloor::Round(20)),
     ("full: simulated operations", ClassFloor::Round(20)),
-    ("full: tmpfs", ClassFloor::Once(2)),
+    ("full: tmpfs", ClassFloor::Once(6)),
 ];
 
 /// The number of faults in each class.
@@ -111,6 +113,7 @@ impl AttackCounts {
             "sectors stale",
             "sectors swapped",
             "sectors misdirected",
+            "images of mapped files",
             "images of files written",
             "images of files with direct writes",
             "images opened as real files",

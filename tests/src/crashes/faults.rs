@@ -9,7 +9,7 @@ use std::io;
 use std::sync::Arc;
 
 use raftstore::disk::sim::{Crash, Fate, Fault};
-use raftstore::disk::{DirDisk, Disk, Route, SimDisk};
+use raftstore::disk::{DirDisk, Disk, SimDisk, WriteRoute};
 use raftstore::wal::WalError;
 
 use super::counts::AttackCounts;
@@ -36,41 +36,47 @@ fn failures(call: DiskCall) -> (&'static [i32], &'static str) {
     }
 }
 
-/// When bypassing the page cache, it takes this many rounds to cover all calls.
-const DIRECT_ROUNDS: u64 = 4;
+/// If records fill whole blocks, it takes this many rounds to cover all calls.
+const BLOCK_ROUNDS: u64 = 4;
 /// Real disks are slow, so it takes even more rounds.
 const ON_DEVICE: u64 = 8;
-const DIRECT_CLASS: &str = "failed: calls of the direct route";
+/// The routes that write whole blocks, with the name of their failures.
+const BLOCK_ROUTES: [(WriteRoute, &str); 2] = [
+    (WriteRoute::Mapped, "failed: calls of the mapped route"),
+    (WriteRoute::Direct, "failed: calls of the direct route"),
+];
 
 /// Repeats the workload, with a different call failing each time. Returns the first failure that
 /// was handled wrongly.
 pub(super) fn attack(seed: u64, counts: &mut AttackCounts) -> Result<(), String> {
-    attack_by(Route::Written, seed, &|_| true, counts)?;
-    match direct_rounds()? {
-        None => counts.excuse(DIRECT_CLASS, "no temporary directory has direct writes".to_owned()),
-        // Consecutive rounds share a workload.
-        Some(rounds) => {
-            let is_ours = |number| number % rounds == seed % rounds;
-            attack_by(Route::Direct, seed / rounds, &is_ours, counts)?;
+    attack_by(WriteRoute::Written, seed, &|_| true, counts)?;
+    for (route, class) in BLOCK_ROUTES {
+        match rounds(route)? {
+            None => counts.excuse(class, format!("no temporary directory has {route} appends")),
+            // Consecutive rounds share a workload.
+            Some(rounds) => {
+                let is_ours = |number| number % rounds == seed % rounds;
+                attack_by(route, seed / rounds, &is_ours, counts)?;
+            }
         }
     }
     simulated(seed, counts)
 }
 
-/// The number of rounds for direct writes, or `None` if the file system doesn't support them.
-fn direct_rounds() -> Result<Option<u64>, String> {
-    let has_direct = |dir: io::Result<tempfile::TempDir>| {
-        dir.and_then(|dir| Ok(DirDisk::open(dir.path(), Route::Direct)?.route() == Route::Direct))
+/// The number of rounds for a route, or `None` if the file system doesn't support it.
+fn rounds(route: WriteRoute) -> Result<Option<u64>, String> {
+    let has_route = |dir: io::Result<tempfile::TempDir>| {
+        dir.and_then(|dir| Ok(DirDisk::open_with(dir.path(), route)?.write_route() == Some(route)))
             .map_err(|error| format!("the temporary directory: {error}"))
     };
-    if has_direct(scratch())? {
-        return Ok(Some(DIRECT_ROUNDS));
+    if has_route(scratch())? {
+        return Ok(Some(BLOCK_ROUNDS));
     }
-    Ok(has_direct(tempfile::tempdir())?.then_some(DIRECT_ROUNDS * ON_DEVICE))
+    Ok(has_route(tempfile::tempdir())?.then_some(BLOCK_ROUNDS * ON_DEVICE))
 }
 
 fn attack_by(
-    route: Route,
+    route: WriteRoute,
     seed: u64,
     is_ours: &dyn Fn(u64) -> bool,
     counts: &mut AttackCounts,
@@ -80,7 +86,9 @@ fn attack_by(
         let (codes, class) = failures(call);
         for &code in codes {
             counts.add(class, 1);
-            counts.add(DIRECT_CLASS, u64::from(route == Route::Direct));
+            for (of, class) in BLOCK_ROUTES {
+                counts.add(class, u64::from(route == of));
+            }
             let failing = FailingCall { number, code };
             let at =
                 |what| format!("{route:?}, call {number} ({call:?}) fails with {code}: {what}");
@@ -99,7 +107,7 @@ fn attack_by(
 /// failed as planned.
 fn real(
     seed: u64,
-    route: Route,
+    route: WriteRoute,
     failing: Option<FailingCall>,
 ) -> Result<(bool, Vec<DiskCall>), String> {
     let disk = |error: io::Error| format!("the temporary directory: {error}");

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 
-use raftstore::disk::{DirDisk, Disk, Route};
+use raftstore::disk::{DirDisk, Disk, WriteRoute};
 use raftstore::wal::{Recovered, Wal, WalError};
 
 use super::counts::AttackCounts;
@@ -21,13 +21,17 @@ const FILLER: &str = "filler";
 /// Fills a small file system, and checks how the log copes.
 pub fn attack() -> (AttackCounts, Result<(), String>) {
     let mut counts = AttackCounts::default();
-    let result = match Mount::new() {
+    let result = WriteRoute::ALL.iter().try_for_each(|&route| match Mount::new() {
         Err(why) => {
             counts.excuse(CLASS, why);
             Ok(())
         }
-        Ok(mount) => fill(mount.dir.path()).map(|times| counts.add(CLASS, times)),
-    };
+        Ok(mount) => {
+            let times = fill(mount.dir.path(), route).map_err(|what| format!("{route}: {what}"))?;
+            counts.add(CLASS, times);
+            Ok::<(), String>(())
+        }
+    });
     (counts, result.map_err(|what| format!("a full tmpfs: {what}")))
 }
 
@@ -65,8 +69,8 @@ impl Drop for Mount {
 
 /// Writes until the disk is full, frees some space and starts over. Sometimes, the log is opened
 /// again while the disk is full (W16, W17). Returns how often it was full.
-fn fill(dir: &Path) -> Result<u64, String> {
-    let disk = || DirDisk::open(dir, Route::Written).map(|disk| Arc::new(disk) as Arc<dyn Disk>);
+fn fill(dir: &Path, route: WriteRoute) -> Result<u64, String> {
+    let disk = || DirDisk::open_with(dir, route).map(|disk| Arc::new(disk) as Arc<dyn Disk>);
     let start = || {
         let disk = disk().map_err(|error| error.to_string())?;
         open(disk).map_err(|error| format!("starting: {error}"))

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-use raftstore::disk::{DirDisk, Disk, Route, SECTOR_BYTES, SimDisk};
+use raftstore::disk::{DirDisk, Disk, SECTOR_BYTES, SimDisk, WriteRoute};
 
 use super::counts::AttackCounts;
 use super::seam::{DiskMoment, Seam, scratch};
@@ -22,9 +22,10 @@ const SUBSETS: u32 = 8;
 const REAL_EVERY: u32 = 32;
 
 /// With the name of their images.
-const ROUTES: [(Route, &str); 2] = [
-    (Route::Written, "images of files written"),
-    (Route::Direct, "images of files with direct writes"),
+const ROUTES: [(WriteRoute, &str); 3] = [
+    (WriteRoute::Mapped, "images of mapped files"),
+    (WriteRoute::Written, "images of files written"),
+    (WriteRoute::Direct, "images of files with direct writes"),
 ];
 
 /// Runs a workload and cuts the power at each point. Returns the first image that
@@ -36,18 +37,18 @@ pub(super) fn attack(seed: u64, counts: &mut AttackCounts) -> Result<(), String>
 }
 
 fn attack_by(
-    route: Route,
+    route: WriteRoute,
     class: &'static str,
     seed: u64,
     counts: &mut AttackCounts,
 ) -> Result<(), String> {
     let disk = |error: io::Error| format!("the temporary directory: {error}");
     // Direct writes require a real device.
-    let dir = if route == Route::Direct { tempfile::tempdir() } else { scratch() };
+    let dir = if route == WriteRoute::Direct { tempfile::tempdir() } else { scratch() };
     let dir = dir.map_err(disk)?;
     let seam = Seam::new(dir.path(), route, seed).map_err(disk)?;
     if seam.route() != route {
-        counts.excuse(class, "the temporary directory has no direct writes".to_owned());
+        counts.excuse(class, format!("the temporary directory has no {route} appends"));
         return Ok(());
     }
     let mut rng = fastrand::Rng::with_seed(seed);
@@ -76,7 +77,7 @@ enum Difference {
 }
 
 struct Images<'a> {
-    route: Route,
+    route: WriteRoute,
     class: &'static str,
     rng: &'a mut fastrand::Rng,
     counts: &'a mut AttackCounts,
@@ -119,7 +120,7 @@ impl Images<'_> {
             self.counts.add("images opened as real files", 1);
             let disk = |error: io::Error| format!("the temporary directory: {error}");
             let dir = scratch().map_err(disk)?;
-            let real = DirDisk::open(dir.path(), self.route).map_err(disk)?;
+            let real = DirDisk::open_with(dir.path(), self.route).map_err(disk)?;
             check(files, Arc::new(real), allowed).map_err(|what| format!("real files: {what}"))?;
         }
         Ok(())

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use raftstore::disk::{
-    DirDisk, Disk, File, Lock, LockError, LogFile, LogView, Route, SECTOR_BYTES,
+    DirDisk, Disk, File, Lock, LockError, LogFile, LogView, SECTOR_BYTES, WriteRoute,
 };
 
 /// Creates a temporary directory, in memory if possible. There are thousands of syncs, which take
@@ -84,15 +84,15 @@ pub(super) struct Seam {
 
 impl Seam {
     /// Opens the empty directory at `path`.
-    pub(super) fn new(path: &Path, route: Route, seed: u64) -> io::Result<Seam> {
-        let disk = Arc::new(DirDisk::open(path, route)?);
+    pub(super) fn new(path: &Path, route: WriteRoute, seed: u64) -> io::Result<Seam> {
+        let disk = Arc::new(DirDisk::open_with(path, route)?);
         let rng = Some(fastrand::Rng::with_seed(seed));
         let state = Arc::new(Mutex::new(SeamState { rng, ..SeamState::default() }));
         Ok(Seam { disk, path: path.to_owned(), state })
     }
 
-    pub(super) fn route(&self) -> Route {
-        self.disk.route()
+    pub(super) fn route(&self) -> WriteRoute {
+        self.disk.write_route().expect("a real disk has a route")
     }
 
     pub(super) fn fail(&self, failing: Option<FailingCall>) {
@@ -134,7 +134,7 @@ impl Seam {
     }
 
     fn is_direct(&self) -> bool {
-        self.route() == Route::Direct
+        self.route() == WriteRoute::Direct
     }
 
     /// Records the current state, if enabled.
@@ -327,7 +327,12 @@ impl LogFile for SeamLog {
         let Err((share, error)) = self.seam.begin(DiskCall::Write)? else {
             return self.file.append(bytes);
         };
-        self.file.append(&bytes[..bytes.len() * usize::from(share) / 256])?;
+        let mut part = bytes[..bytes.len() * usize::from(share) / 256].to_vec();
+        if self.seam.route() == WriteRoute::Mapped {
+            // A mapped append can only fail while it writes zeros, before it stores the record.
+            part = vec![0; part.len().next_multiple_of(self.seam.block_bytes() as usize)];
+        }
+        self.file.append(&part)?;
         Err(error)
     }
 

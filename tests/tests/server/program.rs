@@ -130,6 +130,31 @@ fn a_cluster_keeps_its_data_across_restarts() {
     running.stop(Signal::TERM);
 }
 
+/// The order contains each change from one route to another. A start without a route keeps the last.
+#[test]
+fn each_route_opens_the_directory_of_the_others_after_a_kill() {
+    use raftstore::disk::WriteRoute::{Direct, Mapped, Written};
+    use raftstore::disk::{DirDisk, Disk};
+
+    let scene = Scene::new();
+    let port = scene.ports.at(0);
+    let changes = [Direct, Written, Mapped, Written, Direct, Mapped, Direct].map(Some);
+    let mut asked = Mapped;
+    for (count, route) in (1..).zip([None].into_iter().chain(changes).chain([None])) {
+        let mut args = scene.server(&format!("1=127.0.0.1:{}", scene.ports.at(4)));
+        args.extend(route.map(|route| format!("--wal={route}")));
+        let running = scene.start(&args);
+        assert_eq!(ask(port, "INCR starts"), count.to_string());
+
+        // The temporary directory may not support the route.
+        asked = route.unwrap_or(asked);
+        let used = DirDisk::open_with(scene.dir.path(), asked).unwrap().write_route().unwrap();
+        assert!(ask(port, "INFO persistence").contains(&format!("wal_route:{used}")));
+        let is_logged = || running.says().contains(&format!("route is {used}")).then_some(());
+        wait_for("the route in the log", LONG, is_logged).unwrap();
+    }
+}
+
 #[test]
 fn an_invalid_command_line_exits_with_2_and_the_usage() {
     for args in [&["--nonsense"][..], &["cluster", "--stores", "0"], &["server", "--id", "1"]] {

@@ -333,7 +333,12 @@ fn write_section(text: &mut String, section: &str, world: &ServerState, status: 
             line("maxmemory", &memory_max(world));
             line("maxmemory_policy", &"noeviction");
         }
-        "persistence" => line("loading", &0),
+        "persistence" => {
+            line("loading", &0);
+            if let Some(route) = status.wal_route {
+                line("wal_route", &route);
+            }
+        }
         // Every store is a master, since they all accept writes.
         "replication" => {
             line("role", &"master");

@@ -1,0 +1,84 @@
+//! The ways in which appends reach a log file. All of them write the same format, so each one
+//! opens the directory of any other.
+
+use std::fmt;
+use std::str::FromStr;
+
+/// How appends reach a log file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum WriteRoute {
+    /// Encode records into the file's mapping, and sync the file. Falls back to
+    /// [`WriteRoute::Written`] on copy-on-write and network file systems.
+    #[default]
+    Mapped,
+    /// Bypass the page cache. Falls back to [`WriteRoute::Written`] if the file system can't.
+    Direct,
+    /// Write to the page cache, and sync the file.
+    Written,
+}
+
+impl WriteRoute {
+    /// All routes, starting with the default.
+    pub const ALL: &[WriteRoute] = &[WriteRoute::Mapped, WriteRoute::Direct, WriteRoute::Written];
+
+    /// Returns the name of the route, as in `--wal`.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            WriteRoute::Mapped => "mapped",
+            WriteRoute::Direct => "direct",
+            WriteRoute::Written => "written",
+        }
+    }
+}
+
+impl fmt::Display for WriteRoute {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.name())
+    }
+}
+
+/// A name that no [`WriteRoute`] has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("use mapped, direct or written")]
+#[non_exhaustive]
+pub struct UnknownRoute;
+
+impl FromStr for WriteRoute {
+    type Err = UnknownRoute;
+
+    fn from_str(name: &str) -> Result<WriteRoute, UnknownRoute> {
+        let has_name = |route: &WriteRoute| route.name().eq_ignore_ascii_case(name.trim());
+        WriteRoute::ALL.iter().copied().find(has_name).ok_or(UnknownRoute)
+    }
+}
+
+/// The two routes that use write calls. [`WriteRoute`] has all routes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Route {
+    /// Write to the page cache and sync the file.
+    Written,
+    /// Bypass the page cache, so that writes are durable as soon as they return. If the file system
+    /// doesn't support this, we fall back to [`Route::Written`].
+    #[default]
+    Direct,
+}
+
+#[doc(hidden)]
+#[allow(non_upper_case_globals, reason = "it was a variant")]
+impl Route {
+    #[deprecated(note = "this is `Written`; pass `WriteRoute::Mapped` to `DirDisk::open_with`")]
+    pub const Mapped: Route = Route::Written;
+    #[deprecated(note = "use `Route::default()`")]
+    pub const DEFAULT: Route = Route::Direct;
+}
+
+impl From<Route> for WriteRoute {
+    fn from(route: Route) -> WriteRoute {
+        match route {
+            Route::Written => WriteRoute::Written,
+            Route::Direct => WriteRoute::Direct,
+        }
+    }
+}

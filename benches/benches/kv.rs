@@ -4,6 +4,7 @@
 //! In `kv/put` and `kv/get`, an iteration consists of a fixed number of concurrent requests.
 //! `kv/snapshot` only measures the state machine.
 
+use std::hint::black_box;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -88,6 +89,8 @@ fn puts_and_gets(c: &mut Criterion) {
         .expect("the target directory is writable");
     let value = Bytes::from(noise(PAYLOAD, 1));
     let safe = cluster(&dir.path().join("safe"), Reads::Index);
+    // Reads must find their keys, even if `kv/put` is filtered out.
+    requests(&safe, Way::Log, 64, KEYS, |n| put(n, &value));
     measure(c, "kv/put", "log", |window, rounds| {
         requests(&safe, Way::Log, window, rounds * window as u64, |n| put(n, &value))
     });
@@ -143,18 +146,22 @@ fn snapshot(c: &mut Criterion) {
         group.throughput(Throughput::Elements(1));
         group.bench_function(BenchmarkId::new("take", keys), |b| b.iter(&mut take));
         let snapshot = take();
-        group.throughput(Throughput::ElementsAndBytes {
-            elements: keys,
-            bytes: keys * (PAYLOAD + key(0).len()) as u64,
-        });
+        // Criterion's plots need one kind of throughput for the entire group.
+        group.throughput(Throughput::Elements(keys));
         group.bench_function(BenchmarkId::new("scan", keys), |b| {
+            let mut row = Vec::new();
             b.iter(|| {
                 let mut seen = 0;
+                // A scan only lends its rows, so copy each one, as a reply or a backup does.
                 snapshot.scan(Cf::Default, b"", b"", false, &mut |key, value| {
-                    seen += key.len() + value.len();
+                    row.clear();
+                    row.extend_from_slice(key);
+                    row.extend_from_slice(value);
+                    black_box(&row);
+                    seen += 1;
                     true
                 });
-                seen
+                assert_eq!(seen, keys);
             });
         });
     }

@@ -3,33 +3,52 @@
 //!
 //! In `store/commit`, there's always the same number of writes in flight, which make up one
 //! iteration. Their time ends when the client learns that the write was applied. A single write
-//! shows the latency, and larger numbers show the throughput.
+//! shows the latency, and larger numbers show the throughput. Each is measured on all routes.
 
 use std::time::Duration;
 
 use benches::cells::noise;
 use benches::store::e2e::Stores;
-use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use kv::store::open_directory;
+use benches::store::routes_in;
+use criterion::{
+    AxisScale, BenchmarkId, Criterion, PlotConfiguration, Throughput, criterion_group,
+    criterion_main,
+};
+use kv::store::directory_opener;
+use raftstore::disk::WriteRoute;
 
 const PAYLOAD: usize = 256;
+/// After this many writes, a log recycles its segments instead of filling new ones.
+const RUN_IN_WRITES: u64 = 250_000;
 
 fn commit(c: &mut Criterion) {
     let mut group = c.benchmark_group("store/commit");
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))
         .expect("the target directory is writable");
     let payload = noise(PAYLOAD, 1);
-    let mut stores = Stores::start(dir.path(), open_directory);
-    for window in [1, 64, 512] {
+    let routes = routes_in(dir.path());
+    let mut clusters: Vec<_> = routes.into_iter().map(|route| (route, None)).collect();
+    let start = |route: WriteRoute| {
+        let mut stores = Stores::start(&dir.path().join(route.name()), directory_opener(route));
+        stores.commit(512, &payload, RUN_IN_WRITES);
+        stores
+    };
+
+    group.plot_config(PlotConfiguration::default().summary_scale(AxisScale::Logarithmic));
+    for window in [1, 64, 512, 4096] {
         group.throughput(Throughput::ElementsAndBytes {
             elements: window as u64,
             bytes: (window * PAYLOAD) as u64,
         });
-        group.bench_function(format!("p{PAYLOAD}/w{window}"), |b| {
-            b.iter_custom(|rounds| stores.commit(window, &payload, rounds * window as u64));
-        });
+        for (route, stores) in &mut clusters {
+            group.bench_function(BenchmarkId::new(format!("p{PAYLOAD}/w{window}"), *route), |b| {
+                let stores = stores.get_or_insert_with(|| start(*route));
+                b.iter_custom(|rounds| stores.commit(window, &payload, rounds * window as u64));
+            });
+        }
     }
-    stores.stop();
+
+    clusters.into_iter().filter_map(|(_, stores)| stores).for_each(Stores::stop);
     group.finish();
 }
 

@@ -5,13 +5,18 @@
 //! end of each segment. The latency of a sync matters more to the speed of a Raft implementation
 //! than anything else.
 //!
-//! `wal/recover` opens a log and verifies every byte.
+//! `wal/recover` opens a log that is in the page cache, and verifies every byte.
 
+use std::cell::LazyCell;
 use std::time::Duration;
 
-use benches::store::wal::{BenchLog, open};
-use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
-use raftstore::disk::Route;
+use benches::store::routes_in;
+use benches::store::wal::{BenchLog, open_with};
+use criterion::{
+    AxisScale, BenchmarkId, Criterion, PlotConfiguration, Throughput, criterion_group,
+    criterion_main,
+};
+use raftstore::disk::WriteRoute;
 
 const PAYLOAD: u64 = 256;
 /// The log is compacted at this size, so that all iterations find the same conditions.
@@ -24,20 +29,26 @@ const RECOVERED_BYTES: u64 = 32 << 20;
 fn append(c: &mut Criterion) {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))
         .expect("the target directory is writable");
-    let routes = [("written", Route::Written), ("direct", Route::Direct)];
-    let mut logs = routes
-        .map(|(name, route)| (name, BenchLog::create(&dir.path().join(name), route, KEPT_BYTES)));
+    // New segments cost more than recycled ones, and a running store only has the latter.
+    let log = |route: WriteRoute| {
+        let dir = dir.path().join(route.name());
+        (route, LazyCell::new(move || BenchLog::create_with(&dir, route, KEPT_BYTES).run_in(1)))
+    };
+    let mut logs: Vec<_> = routes_in(dir.path()).into_iter().map(log).collect();
+
     let mut group = c.benchmark_group("wal/append");
+    group.plot_config(PlotConfiguration::default().summary_scale(AxisScale::Logarithmic));
     // Run this last: without syncs, we write far more data, and the disk would still be busy during
     // the next benchmark.
     for (sync, is_synced) in [("sync", true), ("nosync", false)] {
-        for (name, log) in &mut logs {
-            for (groups, count) in SHAPES {
-                let elements = groups * count as u64;
-                let bytes = elements * PAYLOAD;
-                group.throughput(Throughput::ElementsAndBytes { elements, bytes });
-                let id = BenchmarkId::new(sync, format!("{name}/g{groups}/e{count}"));
+        for (groups, count) in SHAPES {
+            let elements = groups * count as u64;
+            group.throughput(Throughput::ElementsAndBytes { elements, bytes: elements * PAYLOAD });
+
+            for (route, log) in &mut logs {
+                let id = BenchmarkId::new(format!("{sync}/{route}"), format!("g{groups}/e{count}"));
                 group.bench_function(id, |b| {
+                    let log: &mut BenchLog = log;
                     b.iter(|| {
                         log.append(groups, count);
                         if is_synced {
@@ -46,9 +57,9 @@ fn append(c: &mut Criterion) {
                             log.collect();
                         }
                     });
+                    log.sync();
                 });
             }
-            log.sync();
         }
     }
     group.finish();
@@ -60,7 +71,7 @@ fn recover(c: &mut Criterion) {
     let mut group = c.benchmark_group("wal/recover");
     for (groups, count) in [(1, 256), (100, 16), (10_000, 1)] {
         let dir = dir.path().join(groups.to_string());
-        let mut log = BenchLog::create(&dir, Route::default(), u64::MAX);
+        let mut log = BenchLog::create_with(&dir, WriteRoute::default(), u64::MAX);
         let mut entries = 0;
         while entries * PAYLOAD < RECOVERED_BYTES {
             log.append(groups, count);
@@ -72,7 +83,7 @@ fn recover(c: &mut Criterion) {
         group.throughput(Throughput::ElementsAndBytes { elements: entries, bytes });
         group.bench_function(format!("g{groups}"), |b| {
             b.iter(|| {
-                let (wal, found) = open(&dir, Route::default());
+                let (wal, found) = open_with(&dir, WriteRoute::default());
                 assert_eq!(found, entries, "all synced entries are recovered");
                 wal
             });

@@ -13,6 +13,8 @@ use crate::options::FigureOptions;
 
 /// Our variant of `e2e` that doesn't wait for the disk.
 pub(crate) const UNSYNCED: &str = "raftkv-unsynced";
+/// Our variant of `e2e` that bypasses the page cache.
+pub(crate) const DIRECT: &str = "raftkv-direct";
 
 /// The library to compare with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -40,9 +42,13 @@ impl OtherRaft {
         }
     }
 
-    /// Returns our subject with the same workload.
-    fn counterpart(self) -> &'static str {
-        if self == OtherRaft::Openraft { UNSYNCED } else { "raftkv" }
+    /// Returns our subjects with the same workload.
+    fn counterparts(self, workload: &str) -> &'static [&'static str] {
+        match (self, workload) {
+            (OtherRaft::Openraft, _) => &[UNSYNCED],
+            (_, "e2e") => &["raftkv", DIRECT],
+            _ => &["raftkv"],
+        }
     }
 }
 
@@ -79,27 +85,31 @@ pub fn run(peer: OtherRaft, options: &FigureOptions) -> Result<String, String> {
     }
     let program = build(feature)?;
     let own = std::env::current_exe().map_err(|e| e.to_string())?;
-    let (rounds, mut arguments) = (options.rounds(3), arguments());
-    // Skip the variants that aren't in the table.
-    arguments.extend(["--filter".to_owned(), format!("/{}/,/{subject}", peer.counterpart())]);
-    let (mut ours, mut peers) = (Results::new(), Results::new());
+    let rounds = options.rounds(3);
+    let arguments = arguments();
+    let counterparts = peer.counterparts(&subcommand);
+
+    // Each subject has a process to itself, which skips all others.
+    let ours = counterparts.iter().map(|name| (&own, &subcommand[..], format!("/{name}/")));
+    let mut sides: Vec<_> = ours.chain([(&program, theirs, format!("/{subject}"))]).collect();
+    let mut results = Results::new();
     for round in 1..=rounds {
         eprintln!("round {round} of {rounds}");
-        let mut sides = [(&own, &subcommand[..], &mut ours), (&program, theirs, &mut peers)];
-        if round % 2 == 0 {
-            sides.reverse();
-        }
-        for (program, what, results) in sides {
+        for (program, what, filter) in &sides {
             let mut command = Command::new(program);
-            command.arg(what).args(["--rounds", "1", "--no-range"]).args(&arguments);
+            command.arg(what).args(["--rounds", "1", "--no-range", "--filter", filter]);
+            command.args(&arguments);
             let output = command.output().map_err(|e| format!("{}: {e}", program.display()))?;
             if !output.status.success() {
                 return Err(String::from_utf8_lossy(&output.stderr).into_owned());
             }
-            collect(&String::from_utf8_lossy(&output.stdout), results);
+            collect(&String::from_utf8_lossy(&output.stdout), &mut results);
         }
+        sides.rotate_left(1);
     }
-    table(&ours, &peers, peer.counterpart(), subject)
+
+    let tables = counterparts.iter().map(|own| table(&results, &results, own, subject));
+    Ok(tables.collect::<Result<Vec<_>, _>>()?.join("\n\n"))
 }
 
 /// Starts three servers of raftkv and three of etcd, and measures them in turn with the same
@@ -198,8 +208,7 @@ fn median(values: &[f64]) -> f64 {
 
 /// Compares each cell with the best result of the other implementation.
 fn table(ours: &Results, peers: &Results, own: &str, subject: &str) -> Result<String, String> {
-    let mut text =
-        format!("{:<18} {:>9} {:>12} {:>12}  times  its variant", "cell", "", "raftkv", "peer");
+    let mut text = format!("{:<18} {own:>22} {:>12}  times  its variant", "cell", "peer");
     let mut variants = BTreeSet::new();
     for (key @ (cell, metric), subjects) in ours {
         let is_rate = metric == RATE;

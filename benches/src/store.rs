@@ -1,6 +1,9 @@
 //! The workloads that write a log, and therefore need a store.
 
+use std::path::Path;
+
 use clap::Subcommand;
+use raftstore::disk::{DirDisk, Disk, WriteRoute};
 
 use crate::options::FigureOptions;
 
@@ -20,8 +23,8 @@ pub enum StoreWorkload {
     Recovery(FigureOptions),
     /// Three stores in one process, each with a synced log
     ///
-    /// `raftkv` uses direct writes, like a server. `raftkv-written` writes to the page cache and
-    /// then syncs. `raftkv-unsynced` never syncs, and only runs with `--filter unsynced`.
+    /// `raftkv` uses mapped appends, like a server. `raftkv-direct` and `raftkv-written` take the
+    /// other routes. `raftkv-unsynced` never syncs, and only runs with `--filter unsynced`.
     E2e(FigureOptions),
     /// Theoretical minimum for `e2e`, i.e. syncs and thread switches without any stores
     Floor(FigureOptions),
@@ -45,6 +48,7 @@ impl StoreWorkload {
 
 /// Runs a measurement.
 pub fn run(workload: &StoreWorkload) {
+    routes_in(&workload.options().dir);
     match workload {
         StoreWorkload::Wal(options) => wal::run(options),
         StoreWorkload::Recovery(options) => recovery::run(options),
@@ -52,4 +56,20 @@ pub fn run(workload: &StoreWorkload) {
         StoreWorkload::Floor(options) => floor::run(options),
         StoreWorkload::Catchup(options) => catchup::run(options),
     }
+}
+
+/// Returns the routes that work in `dir`. Warns of the others, since a log that asks for one of
+/// them falls back, and its figures would have the wrong name.
+#[allow(clippy::must_use_candidate, reason = "the warnings are useful by themselves")]
+pub fn routes_in(dir: &Path) -> Vec<WriteRoute> {
+    let mut routes = WriteRoute::ALL.to_vec();
+    routes.retain(|&route| {
+        let disk = DirDisk::open_with(dir, route).expect("the directory is writable");
+        let works = disk.write_route() == Some(route);
+        if !works {
+            eprintln!("warning: {route} appends fall back to written ones in {}", dir.display());
+        }
+        works
+    });
+    routes
 }

@@ -23,7 +23,7 @@ use crossbeam::channel::{Receiver, Sender, unbounded};
 use kv::engine::{MemReader, Read as _};
 use kv::{Cf, CheckpointOptions, KvCallback, KvMachine, Op, Request};
 use raft::RoleKind;
-use raftstore::disk::{DirDisk, Disk, Route};
+use raftstore::disk::{DirDisk, Disk, WriteRoute};
 use raftstore::identity::{Claim, ClusterId};
 use raftstore::node::{NodeConfig, NodeHandle, Proposal};
 use raftstore::store::StoreConfig;
@@ -73,7 +73,8 @@ impl CatchupStores {
         let (mut nodes, mut readers) = (Vec::new(), Vec::new());
         for store in STORES {
             let path = dir.join(format!("store{}", store.0));
-            let disk = DirDisk::open(path, Route::default()).expect("the directory is writable");
+            let disk =
+                DirDisk::open_with(path, WriteRoute::default()).expect("the directory is writable");
             let disk: Arc<dyn Disk> = Arc::new(disk);
             let claim = Claim::new(Arc::clone(&disk), store, ClusterId(1), &STORES);
             let claim = claim.expect("a new directory");

@@ -15,10 +15,10 @@ use std::time::{Duration, Instant};
 
 use crossbeam::channel::{Receiver, Sender, unbounded};
 use kv::bench::open_unsynced;
-use kv::store::open_directory;
+use kv::store::{directory_opener, open_directory};
 use raft::{Entries, Index, LogId, RoleKind};
 use raftstore::command::{Command, CommandKind};
-use raftstore::disk::{DirDisk, Disk, Route};
+use raftstore::disk::{Disk, WriteRoute};
 use raftstore::identity::{Claim, ClusterId};
 use raftstore::machine::Halt;
 use raftstore::node::{NodeConfig, NodeHandle, Proposal};
@@ -29,7 +29,7 @@ use raftstore::{
     Callback, Effects, Epoch, Machine, RecoveredRegion, Refusal, Region, RegionId, StoreId, Unknown,
 };
 
-use crate::against::UNSYNCED;
+use crate::against::{DIRECT, UNSYNCED};
 use crate::cells::{self, Cell, Figure, Latencies, figure, noise};
 use crate::options::FigureOptions;
 use crate::store::device;
@@ -39,12 +39,15 @@ const STORES: [StoreId; 3] = [StoreId(1), StoreId(2), StoreId(3)];
 /// A function that opens the directory of a store.
 pub type OpenDisk = fn(&Path) -> io::Result<Arc<dyn Disk>>;
 
-/// The ways to write the log, by their names in the figures.
-const VARIANTS: [(&str, OpenDisk); 3] = [
-    ("raftkv", open_directory),
-    ("raftkv-written", |path| Ok(Arc::new(DirDisk::open(path, Route::Written)?))),
-    (UNSYNCED, open_unsynced),
-];
+/// Returns the ways to write the log, by their names in the figures.
+fn variants() -> [(&'static str, OpenDisk); 4] {
+    [
+        ("raftkv", open_directory),
+        (DIRECT, directory_opener(WriteRoute::Direct)),
+        ("raftkv-written", directory_opener(WriteRoute::Written)),
+        (UNSYNCED, open_unsynced),
+    ]
+}
 
 enum SinkReply {
     Applied(Vec<u64>),
@@ -279,7 +282,7 @@ pub fn run(options: &FigureOptions) {
     let time = options.time(0.7);
     let mut cells = Vec::new();
     let mut running = Vec::new();
-    for (name, open) in VARIANTS {
+    for (name, open) in variants() {
         // The kernel writes this log back later, which would disturb other measurements.
         if name == UNSYNCED && !options.filter.iter().any(|part| part.contains("unsynced")) {
             continue;
@@ -313,7 +316,7 @@ pub fn run(options: &FigureOptions) {
             stores.stop();
         }
     }
-    for (name, _) in VARIANTS {
+    for (name, _) in variants() {
         fresh(&options.dir, &format!("e2e-{name}"));
     }
 }

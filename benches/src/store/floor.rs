@@ -16,7 +16,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use crossbeam::channel::{Receiver, Sender, bounded, unbounded};
-use raftstore::disk::{DirDisk, Disk, LogFile, Route};
+use raftstore::disk::{DirDisk, Disk, LogFile, WriteRoute};
 
 use crate::cells::{self, Cell, Figure, Latencies};
 use crate::options::FigureOptions;
@@ -35,7 +35,8 @@ struct FloorLog {
 impl FloorLog {
     fn create(dir: &Path) -> FloorLog {
         let _ = std::fs::remove_dir_all(dir);
-        let disk = DirDisk::open(dir, Route::default()).expect("the directory is writable");
+        let disk =
+            DirDisk::open_with(dir, WriteRoute::default()).expect("the directory is writable");
         disk.create_log("log", (SYNCS_MAX * BLOCK.len()) as u64, &|_| true)
             .expect("the disk has space");
         let file = disk.append_log("log").expect("the file was just created");

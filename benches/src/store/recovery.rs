@@ -3,12 +3,12 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use raftstore::disk::Route;
+use raftstore::disk::WriteRoute;
 
 use crate::cells::{self, Cell, Figure, figure};
 use crate::options::FigureOptions;
 use crate::store::device;
-use crate::store::wal::{BenchLog, open};
+use crate::store::wal::{BenchLog, open_with};
 
 /// Groups, and entries per group in each batch.
 const SHAPES: [(u64, usize); 3] = [(1, 256), (100, 16), (10_000, 1)];
@@ -31,7 +31,7 @@ pub fn run(options: &FigureOptions) {
 }
 
 fn measure(dir: &Path, (groups, count): (u64, usize), bytes: u64) -> Vec<Figure> {
-    let mut log = BenchLog::create(dir, Route::default(), u64::MAX);
+    let mut log = BenchLog::create_with(dir, WriteRoute::default(), u64::MAX);
     let mut entries = 0;
     while entries * PAYLOAD < bytes {
         log.append(groups, count);
@@ -55,7 +55,7 @@ fn measure(dir: &Path, (groups, count): (u64, usize), bytes: u64) -> Vec<Figure>
 /// How long it takes to open the log.
 fn opened(dir: &Path, entries: u64) -> Duration {
     let start = Instant::now();
-    let (wal, found) = open(dir, Route::default());
+    let (wal, found) = open_with(dir, WriteRoute::default());
     let elapsed = start.elapsed();
     assert_eq!(found, entries, "all that was synced is there");
     drop(wal);

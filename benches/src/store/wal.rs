@@ -14,14 +14,14 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use raftstore::StoreId;
-use raftstore::disk::Route;
+use raftstore::disk::WriteRoute;
 use raftstore::store::StoreConfig;
 
 use crate::cells::{self, Cell, Figure, Latencies, during, figure};
 use crate::options::FigureOptions;
 use crate::store::device;
 
-pub use log::{BenchLog, open};
+pub use log::{BenchLog, open, open_with};
 
 #[cfg(feature = "store")]
 #[doc(hidden)]
@@ -31,10 +31,10 @@ const PAYLOAD: usize = 256;
 /// Groups, and entries per group.
 const SHAPES: [(u64, usize); 5] = [(1, 1), (1, 16), (1, 256), (100, 1), (100, 16)];
 /// The routes and their names in the results, starting with the default.
-const ROUTES: [(&str, Option<Route>); 3] = [
+const ROUTES: [(&str, Option<WriteRoute>); 3] = [
     ("raftkv", None),
-    ("raftkv-written", Some(Route::Written)),
-    ("raftkv-direct", Some(Route::Direct)),
+    ("raftkv-written", Some(WriteRoute::Written)),
+    ("raftkv-direct", Some(WriteRoute::Direct)),
 ];
 
 /// Shared between several cells, and created by the first one.
@@ -42,12 +42,12 @@ const ROUTES: [(&str, Option<Route>); 3] = [
 struct SharedLog {
     log: Rc<RefCell<Option<BenchLog>>>,
     dir: PathBuf,
-    route: Route,
+    route: WriteRoute,
     groups: u64,
 }
 
 impl SharedLog {
-    fn new(dir: PathBuf, route: Option<Route>, groups: u64) -> SharedLog {
+    fn new(dir: PathBuf, route: Option<WriteRoute>, groups: u64) -> SharedLog {
         SharedLog { log: Rc::default(), dir, route: route.unwrap_or_default(), groups }
     }
 
@@ -58,7 +58,7 @@ impl SharedLog {
     fn create(&self) -> BenchLog {
         // As much log as a busy group retains.
         let entries = StoreConfig::new(StoreId(1)).compact_entries;
-        BenchLog::create(&self.dir, self.route, self.groups * entries * PAYLOAD as u64)
+        BenchLog::create_with(&self.dir, self.route, self.groups * entries * PAYLOAD as u64)
     }
 
     /// A cell that uses the log for each measurement.
@@ -159,7 +159,7 @@ mod tests {
     fn every_kind_of_cell_has_figures() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let dir = dir.path().join("log");
-        let log = BenchLog::create(&dir, Route::default(), 64 << 10);
+        let log = BenchLog::create_with(&dir, WriteRoute::default(), 64 << 10);
         let metrics = |figures: Vec<Figure>| figures.iter().map(|f| f.metric).collect::<Vec<_>>();
         let time = Duration::from_millis(5);
         let (log, synced) = measure(log, (3, 2), true, time);
@@ -167,7 +167,7 @@ mod tests {
         assert_eq!(synced, ["entries_per_s", "bandwidth", "p50", "p99", "device_bytes_per_byte"]);
         let (log, unsynced) = measure(log, (1, 16), false, time);
         assert_eq!(metrics(unsynced), ["entries_per_s", "ns_per_entry"]);
-        let (log, again) = measure(log.restart(&dir, Route::default()), (1, 16), true, time);
+        let (log, again) = measure(log.restart(&dir, WriteRoute::default()), (1, 16), true, time);
         assert_eq!(metrics(again), synced);
         assert_eq!(log.wal.durable(), log.wal.appended());
     }

@@ -10,7 +10,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use crossbeam::channel::{Sender, bounded};
 use raft::{Entries, Entry, Index, LogId, Run, Term};
-use raftstore::disk::{DirDisk, Route};
+use raftstore::disk::{DirDisk, Route, WriteRoute};
 use raftstore::identity::{ClusterId, Identity};
 use raftstore::wal::{GroupRecord, Preparer, Wal, WalOptions};
 use raftstore::{RegionId, StoreId};
@@ -110,11 +110,17 @@ impl BenchLog {
     /// Creates an empty log in `dir`. Together, the groups retain at most `kept_max` bytes of
     /// payload. When a group exceeds its share, it is compacted, each at a different time.
     #[must_use]
-    pub fn create(dir: &Path, route: Route, kept_max: u64) -> BenchLog {
+    pub fn create_with(dir: &Path, route: WriteRoute, kept_max: u64) -> BenchLog {
         let _ = std::fs::remove_dir_all(dir);
-        let (wal, _) = open(dir, route);
+        let (wal, _) = open_with(dir, route);
         let ahead = Ahead::start(wal.preparer());
         BenchLog { wal, payloads: Payloads::new(), groups: Vec::new(), kept_max, ahead }
+    }
+
+    /// Like [`BenchLog::create_with`], for the routes that use write calls.
+    #[must_use]
+    pub fn create(dir: &Path, route: Route, kept_max: u64) -> BenchLog {
+        BenchLog::create_with(dir, route.into(), kept_max)
     }
 
     /// Appends until all segments have been recycled.
@@ -129,11 +135,11 @@ impl BenchLog {
     }
 
     /// Closes the log properly, and opens it again.
-    pub(super) fn restart(self, dir: &Path, route: Route) -> BenchLog {
+    pub(super) fn restart(self, dir: &Path, route: WriteRoute) -> BenchLog {
         let BenchLog { wal, payloads, groups, kept_max, ahead } = self;
         drop(ahead);
         wal.close().expect("closes");
-        let (wal, _) = open(dir, route);
+        let (wal, _) = open_with(dir, route);
         let ahead = Ahead::start(wal.preparer());
         BenchLog { wal, payloads, groups, kept_max, ahead }
     }
@@ -187,12 +193,18 @@ impl BenchLog {
 
 /// Opens the log in `dir`, and returns it with its number of entries.
 #[must_use]
-pub fn open(dir: &Path, route: Route) -> (Wal, u64) {
-    let disk = DirDisk::open(dir, route).expect("a directory can be made");
+pub fn open_with(dir: &Path, route: WriteRoute) -> (Wal, u64) {
+    let disk = DirDisk::open_with(dir, route).expect("a directory can be made");
     let (store, cluster) = (StoreId(1), ClusterId(1));
     let identity = Identity { store, cluster, generation: 1, reached: None };
     let opened = Wal::open(Arc::new(disk), &identity, WalOptions::default());
     let (wal, recovered) = opened.expect("the log opens");
     let entries = recovered.groups.values().map(|group| group.last - group.compacted.index);
     (wal, entries.sum())
+}
+
+/// Like [`open_with`], for the routes that use write calls.
+#[must_use]
+pub fn open(dir: &Path, route: Route) -> (Wal, u64) {
+    open_with(dir, route.into())
 }

@@ -71,7 +71,8 @@ impl Wal {
         let spares = spares(disk.as_ref(), &names)?;
         let files = segments.iter().map(|found| found.view.len()).sum::<u64>() + spares.bytes();
         let options = options.within(disk.free_bytes().saturating_add(files));
-        let plan = Plan::of(disk.as_ref(), identity, &segments, &options)?;
+        let moved_max = moved_bytes_max(disk.as_ref(), &spares, &options);
+        let plan = Plan::of(disk.as_ref(), identity, &segments, moved_max)?;
         let last = (!segments.is_empty()).then_some(plan.header.watermark);
         WalError::check_end(identity, last)?;
         let preparer = Preparer::new(Arc::clone(&disk), &options, spares);
@@ -177,6 +178,14 @@ fn spares(disk: &dyn Disk, names: &[String]) -> Result<Spares, WalError> {
     Ok(spares)
 }
 
+/// Returns up to which size the last segment is moved as a whole. On a full disk, it has to fit
+/// into the reserve, and leave room there for the deletes that free some space (W17).
+fn moved_bytes_max(disk: &dyn Disk, spares: &Spares, options: &WalOptions) -> u64 {
+    let segment = options.segment_bytes();
+    let is_full = spares.ready.is_empty() && disk.free_bytes() < segment;
+    spares.reserve.filter(|_| is_full).unwrap_or(segment) / 4
+}
+
 /// The contents of the new segment.
 struct Plan {
     header: SegmentHeader,
@@ -192,7 +201,7 @@ impl Plan {
         disk: &dyn Disk,
         identity: &Identity,
         segments: &[FoundSegment],
-        options: &WalOptions,
+        moved_bytes_max: u64,
     ) -> Result<Plan, WalError> {
         let (salt, whole_blocks) = (disk.random(), disk.block_bytes() > 1);
         let Some(last) = segments.last() else {
@@ -213,8 +222,10 @@ impl Plan {
         };
         let tail = Tail::of(last)?;
         let start = last.header.first_offset();
-        let used = tail.records.last().map_or(start, Record::end) - start;
-        let replaces_last = used as u64 <= options.segment_bytes() / 4;
+        // The records may come from a route with smaller blocks.
+        let padded = |record: &Record| (record.bytes as u64).next_multiple_of(disk.block_bytes());
+        let used: u64 = tail.records.iter().map(padded).sum();
+        let replaces_last = used <= moved_bytes_max;
         let kept = if replaces_last { 0 } else { tail.proven };
         let moved = &tail.records[kept..];
         let end = tail.records[..kept].last();

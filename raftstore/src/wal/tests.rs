@@ -402,6 +402,42 @@ fn w17_a_store_starts_on_a_full_disk() {
     assert!(open(disk.mount()).is_ok());
 }
 
+/// The last segment is less than a quarter full, but holds more than the reserve.
+#[test]
+fn w17_a_start_on_a_full_disk_moves_no_more_than_the_reserve_holds() {
+    let disk = SimDisk::new(1);
+    let mut wal = open_with(disk.mount(), 32 << 20).expect("opens").0;
+    wal.preparer().prepare().expect("prepares");
+    for n in 1..=24 {
+        put(&mut wal, one(1, 1, n, 1, 44 << 10));
+        wal.sync().expect("syncs");
+    }
+    disk.crash(Crash::Process);
+
+    // Full segments take up the rest of a real disk, so the size of new ones isn't reduced much.
+    let mount = disk.mount();
+    mount.remove("wal-spare.log").expect("it was prepared");
+    let file = mount.open(&segment_name(1)).expect("opens");
+    file.write_at((80 << 20) - 1, &[0]).expect("grows");
+    disk.set_capacity(Some(disk.used()));
+
+    let (_, recovered) = open_with(mount, 32 << 20).expect("starts");
+    assert_eq!(last(&recovered, 1).1, 24);
+}
+
+#[test]
+fn a_route_with_larger_blocks_does_not_inflate_the_log() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let disk = |route| Arc::new(DirDisk::open_with(dir.path(), route).expect("opens"));
+    let mut wal = open_with(disk(WriteRoute::Written), 1 << 20).expect("opens").0;
+    (1..=1000).for_each(|n| put(&mut wal, one(1, 1, n, 1, 10)));
+    wal.close().expect("closes");
+
+    let (wal, recovered) = open_with(disk(WriteRoute::Mapped), 1 << 20).expect("opens");
+    assert_eq!(last(&recovered, 1).1, 1000);
+    assert!(wal.stats().file_bytes <= 2 << 20, "{:?}", wal.stats());
+}
+
 /// Several batches can be appended before anything is collected. On a full disk, they must be able
 /// to use the space of segments that they have made obsolete.
 #[test]

@@ -297,7 +297,7 @@ fn in_process(options: &BenchOptions, route: WriteRoute) -> Result<BenchReport, 
     let stopped = cluster.stop();
     let (points, verdict) = measured?;
     stopped?;
-    let subject = format!("{}, {route} log", options.subject());
+    let subject = format!("{route} log, {}", options.subject());
     let options = options.clone();
     Ok(BenchReport { options, environment, subject, floor: Some(floor), points, verdict })
 }

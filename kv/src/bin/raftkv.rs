@@ -1,12 +1,9 @@
 //! The `raftkv` program. See [`kv::cli`] for the code.
 
+#[path = "raftkv/allocator.rs"]
+mod allocator;
+
 use std::process::ExitCode;
-
-use tikv_jemallocator::Jemalloc;
-
-/// Returns unused memory to the system, and knows how much is in use. See [`kv::memory`].
-#[global_allocator]
-static ALLOCATOR: Jemalloc = Jemalloc;
 
 fn main() -> ExitCode {
     kv::cli::main(std::env::args_os())

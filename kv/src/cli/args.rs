@@ -162,7 +162,8 @@ pub(super) fn program() -> clap::Command {
     );
     let served = wal.clone().env("RAFTKV_WAL");
 
-    Cli::command().arg(&served).mut_subcommands(|command| match command.get_name() {
+    let program = Cli::command().arg(&served).subcommand(super::generate::command());
+    program.mut_subcommands(|command| match command.get_name() {
         "cluster" | "server" => command.arg(&served),
         "bench" => command.arg(wal.clone().conflicts_with("addr")),
         _ => command,

@@ -34,6 +34,7 @@ pub(crate) mod cert;
 pub(crate) mod connection;
 mod ctl;
 mod directory;
+mod generate;
 mod output;
 pub(crate) mod peers;
 mod restore;

@@ -22,7 +22,7 @@ use raftstore::transport::tcp::{TcpConfig, TcpTransport};
 use raftstore::transport::tls::{Tls, TlsError};
 use raftstore::{RegionId, StoreId};
 
-use super::args::{CliCommand, ClusterArgs, Invocation, ServeArgs};
+use super::args::{CliCommand, ClusterArgs, Invocation, ServeArgs, program};
 use super::backup::BackupError;
 use super::cert::CertError;
 use super::connection::AskError;
@@ -157,6 +157,11 @@ impl RunError {
 /// Runs the program with this command line, which starts with the program's name.
 #[must_use]
 pub fn main(line: impl IntoIterator<Item: Into<OsString>>) -> ExitCode {
+    let line: Vec<OsString> = line.into_iter().map(Into::into).collect();
+    if let Some(dir) = super::generate::parse(program(), &line) {
+        return super::generate::run(&dir, program());
+    }
+
     match Invocation::parse(line) {
         Ok(invocation) => carry_out(invocation),
         Err(error) => error.exit(),

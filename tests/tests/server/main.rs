@@ -29,5 +29,5 @@ fn start(stores: usize) -> ProcessCluster {
 }
 
 /// The same as in the program, so that stores in this process know their memory usage.
-#[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+#[path = "../../../kv/src/bin/raftkv/allocator.rs"]
+mod allocator;

@@ -126,6 +126,13 @@ fn unsafe_code_is_in_the_mapping_only() {
     }
     all.retain(|(path, _)| !path.contains("/mapping"));
     assert_none(&lines_with(&all, &["unsafe ", "unsafe{"]), "unsafe code outside of the mapping");
+
+    let mut attributes = lines_with(&all, &["unsafe("]);
+    attributes.retain(|hit| {
+        !(hit.starts_with("kv/src/bin/raftkv/allocator.rs:")
+            && hit.ends_with(r#": #[unsafe(export_name = "_rjem_malloc_conf")]"#))
+    });
+    assert_none(&attributes, "unsafe attributes other than for the allocator's settings");
 }
 
 #[test]

@@ -1,0 +1,18 @@
+//! The allocator of the program, and its settings.
+
+use tikv_jemallocator::Jemalloc;
+
+/// Returns unused memory to the system, and knows how much is in use. See [`kv::memory`].
+#[global_allocator]
+static ALLOCATOR: Jemalloc = Jemalloc;
+
+/// Freed memory goes back to the system within a second instead of ten, and all threads share one
+/// arena, so that each can use what another has freed. With an arena for each thread, a store that
+/// loads its state reserves up to twice the address space, and a limit on that (`ulimit -d`) ends
+/// it. The variable `_RJEM_MALLOC_CONF` overrides these settings.
+// SAFETY: jemalloc defines this symbol as weak so that a program can replace it, and only reads it.
+// It expects a pointer to a NUL-terminated string, which is the layout of this reference.
+#[allow(unsafe_code, reason = "jemalloc reads its settings before `main` runs")]
+#[unsafe(export_name = "_rjem_malloc_conf")]
+#[used]
+static SETTINGS: &[u8; 30] = b"dirty_decay_ms:1000,narenas:1\0";

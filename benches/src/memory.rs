@@ -5,7 +5,6 @@
 use std::process::Command;
 use std::time::Instant;
 
-use malloc_info::info::{SystemType, TotalType};
 use raft::{Config, RawNode};
 
 use crate::cells::print;
@@ -80,13 +79,23 @@ fn make(nodes: usize, leaders: bool) -> Vec<RawNode> {
 
 /// Returns the number of bytes allocated using the C library, including its overhead.
 #[must_use]
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
 pub fn heap_bytes() -> Option<u64> {
+    use malloc_info::info::{SystemType, TotalType};
+
     let info = malloc_info::malloc_info().ok()?;
     let system = info.system.iter().find(|s| s.r#type == SystemType::Current)?.size;
     let total = |kind| info.total.iter().find(|t| t.r#type == kind).map_or(0, |t| t.size);
     let free = total(TotalType::Fast) + total(TotalType::Rest);
     // `system` doesn't include memory that was mapped individually.
     Some((system - free + total(TotalType::Mmap)) as u64)
+}
+
+/// Returns `None`, because only the accounts of glibc are read.
+#[must_use]
+#[cfg(not(all(target_os = "linux", target_env = "gnu")))]
+pub fn heap_bytes() -> Option<u64> {
+    None
 }
 
 /// The resident memory of this process in bytes.

@@ -1,4 +1,5 @@
 //! Measures the heap size of an idle node, in a process that allocates nothing else.
+#![cfg(all(target_os = "linux", target_env = "gnu"))]
 
 use benches::memory::{heap_bytes, heap_per_node};
 

@@ -10,6 +10,7 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
+use raftstore::platform::machine_memory;
 use rustix::process::{Resource, getrlimit};
 use tikv_jemalloc_ctl::{epoch, stats};
 
@@ -39,14 +40,8 @@ pub fn used() -> u64 {
 #[must_use]
 pub fn default_max() -> u64 {
     let limits = [Resource::Data, Resource::As].map(|resource| getrlimit(resource).current);
-    let known = limits.into_iter().chain([machine(), control_group()]).flatten();
+    let known = limits.into_iter().chain([machine_memory(), control_group()]).flatten();
     known.min().map_or(u64::MAX, |bytes| bytes / 4 * 3)
-}
-
-fn machine() -> Option<u64> {
-    let info = fs::read_to_string("/proc/meminfo").ok()?;
-    let line = info.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
-    Some(line.split_whitespace().next()?.parse::<u64>().ok()? << 10)
 }
 
 /// Returns the memory limit of our control group (its parents may have lower ones).
@@ -73,7 +68,7 @@ mod tests {
 
     #[test]
     fn the_default_is_less_than_the_machine_has() {
-        let machine = machine().expect("Linux tells");
+        let machine = machine_memory().expect("the system tells");
         assert!((1 << 20..machine).contains(&default_max()));
     }
 }

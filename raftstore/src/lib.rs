@@ -74,6 +74,8 @@ pub mod disk;
 pub mod identity;
 pub mod machine;
 pub mod node;
+#[doc(hidden)]
+pub mod platform;
 pub mod proposals;
 pub mod region;
 pub mod snapshot;

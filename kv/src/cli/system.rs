@@ -19,6 +19,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use raftstore::platform::{is_ignored, open_files_max};
 use rustix::process::{Resource, getrlimit, setrlimit};
 use signal_hook::consts::{SIGHUP, SIGXFSZ, TERM_SIGNALS};
 use signal_hook::flag;
@@ -35,7 +36,7 @@ pub(crate) fn clients_for(asked: usize, stores: usize) -> usize {
     let mut limit = getrlimit(Resource::Nofile);
     let Some(current) = limit.current else { return asked };
     let wanted = asked64.saturating_add(RESERVED).saturating_mul(stores);
-    let raised = limit.maximum.unwrap_or(wanted).min(wanted);
+    let raised = open_files_max().unwrap_or(wanted).min(wanted);
     let mut allowed = current;
     if raised > current {
         limit.current = Some(raised);
@@ -74,14 +75,6 @@ pub(crate) fn on_first_signal(stop: impl FnOnce() + Send + 'static) -> io::Resul
         }
     })?;
     Ok(())
-}
-
-/// Returns true if the signal was ignored on startup (e.g. because of `nohup`).
-fn is_ignored(signal: i32) -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let mask = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-    mask.is_some_and(|mask| mask & (1 << (signal - 1)) != 0)
 }
 
 #[cfg(test)]

@@ -20,6 +20,7 @@ use super::mapped::MappedLog;
 use super::mapping::FileMap;
 pub use super::route::Route;
 use super::{BLOCK_BYTES, Disk, File, Lock, LockError, LogFile, LogView, WriteRoute, is_full};
+use crate::platform;
 
 /// Contains the id of the process that uses the directory.
 pub(super) const LOCK_FILE: &str = "LOCK";
@@ -115,18 +116,16 @@ impl DirDisk {
     fn fill(&self, name: &str, len: u64, is_wanted: &dyn Fn(u64) -> bool) -> io::Result<bool> {
         match fallocate(self.create_new(name)?, FallocateFlags::empty(), 0, len) {
             // Writing the zeros will allocate the space as well.
-            Err(Errno::OPNOTSUPP) => {}
+            Err(error) if [Errno::OPNOTSUPP, Errno::NOTSUP].contains(&error) => {}
             allocated => allocated?,
         }
 
         // Only written appends gain from finding the zeros in the page cache.
-        let open =
-            |flags| fs::OpenOptions::new().write(true).custom_flags(flags).open(self.at(name));
         let can_bypass =
             self.route != WriteRoute::Written && len.is_multiple_of(BLOCK_BYTES as u64);
-        let (file, is_direct) = match can_bypass.then(|| open(libc::O_DIRECT)) {
+        let (file, is_direct) = match can_bypass.then(|| platform::open_direct(&self.at(name), 0)) {
             Some(Ok(file)) => (file, true),
-            _ => (open(0)?, false),
+            _ => (fs::OpenOptions::new().write(true).open(self.at(name))?, false),
         };
 
         let zeros = WriteBuffer::zeros()?;

@@ -18,24 +18,24 @@
 use std::fs;
 use std::io;
 use std::ops::{Deref, DerefMut, Range};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use memmap2::{Advice, MmapMut};
+use memmap2::MmapMut;
 use parking_lot::RwLock;
 
 use super::mapping::FileMap;
 use super::{BLOCK_BYTES, LogFile, LogView};
+use crate::platform;
 
 /// If there is more data than this, we write it without waiting for the next sync.
 pub(super) const APPENDED_BYTES_MAX: u64 = 8 << 20;
 const HUGE_PAGE_BYTES: usize = 2 << 20;
 
 pub(super) fn open(path: &Path) -> io::Result<fs::File> {
-    let flags = libc::O_DIRECT | libc::O_DSYNC;
-    fs::OpenOptions::new().read(true).write(true).custom_flags(flags).open(path)
+    platform::open_direct(path, libc::O_DSYNC)
 }
 
 /// Checks that the file system supports direct writes.
@@ -63,8 +63,7 @@ impl WriteBuffer {
             return Ok(WriteBuffer { map: MmapMut::map_anon(len)?, aligned: 0..len });
         }
         let map = MmapMut::map_anon(len + HUGE_PAGE_BYTES)?;
-        // If huge pages are unavailable, we get ordinary ones.
-        let _ = map.advise(Advice::HugePage);
+        platform::prefer_huge_pages(&map);
         let start = map.as_ptr().align_offset(HUGE_PAGE_BYTES);
         Ok(WriteBuffer { map, aligned: start..start + len })
     }

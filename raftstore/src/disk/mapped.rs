@@ -23,17 +23,16 @@
 
 use std::fs;
 use std::io::{self, IoSlice};
-use std::num::NonZeroU64;
 use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 
-use rustix::fs::{Advice, fadvise};
 use rustix::io::{pwritev, retry_on_intr};
 
 use super::file_system::FileSystem;
 use super::mapping::AppendMap;
 use super::{LogFile, LogView, check_whole_blocks};
+use crate::platform;
 
 /// From this size on, single pages cost more than a system call that avoids them.
 const LARGE_BYTES: usize = 16 << 10;
@@ -85,7 +84,7 @@ impl MappedLog {
 
         let horizon = (end + 2 * READ_AHEAD_BYTES).next_multiple_of(FOLIO_BYTES_MAX);
         if self.evicted < horizon {
-            self.advise(self.evicted..horizon, Advice::DontNeed);
+            platform::evict(&self.file, self.evicted..horizon);
             self.evicted = horizon;
         }
 
@@ -97,16 +96,10 @@ impl MappedLog {
         self.small_run = if len < LARGE_BYTES { self.small_run.saturating_add(1) } else { 0 };
         let is_running_out = self.cached < end + 2 * LARGE_BYTES;
         if self.is_allocated && self.small_run >= SMALL_RUN && is_running_out {
-            self.advise(self.cached..self.cached + READ_AHEAD_BYTES, Advice::WillNeed);
+            platform::prefetch(&self.file, self.cached..self.cached + READ_AHEAD_BYTES);
             self.cached += READ_AHEAD_BYTES;
         }
         Ok(())
-    }
-
-    fn advise(&self, range: Range<usize>, advice: Advice) {
-        // Appends work without it.
-        let _ =
-            fadvise(&self.file, range.start as u64, NonZeroU64::new(range.len() as u64), advice);
     }
 
     fn write_zeros(&self, mut range: Range<usize>) -> io::Result<()> {
@@ -158,9 +151,7 @@ impl LogFile for MappedLog {
             self.released = end;
         }
 
-        // This must be the descriptor behind the mapping, because errors may not be reported
-        // on any other.
-        self.file.sync_data()
+        self.map.sync(&self.file)
     }
 
     fn view(&self) -> Arc<dyn LogView> {

@@ -1,4 +1,4 @@
-//! Reads and writes log files through `mmap`. All unsafe code of this crate is in here.
+//! Reads and writes log files through `mmap`. On Linux, this is the crate's only unsafe code.
 //!
 //! Safety relies on each file having a single owner, which writes it sequentially. Everything
 //! before `fixed` is complete and will never change again, and we only hand out bytes from that
@@ -16,6 +16,7 @@ use bytes::Bytes;
 use memmap2::{Advice, MmapOptions, MmapRaw, UncheckedAdvice};
 
 use super::LogView;
+use crate::platform;
 
 /// A memory-mapped file, shared between all clones.
 #[derive(Clone, Debug)]
@@ -77,8 +78,7 @@ impl LogView for FileMap {
 
     fn read_ahead(&self, range: Range<u64>) {
         let range = range.start as usize..(range.end as usize).min(self.0.map.len());
-        // Not supported before Linux 5.14, where reading the data may have to wait for the disk.
-        let _ = self.0.map.advise_range(Advice::PopulateRead, range.start, range.len());
+        platform::populate(&self.0.map, range);
     }
 
     fn release(&self) {
@@ -101,6 +101,8 @@ impl LogView for FileMap {
 pub(super) struct AppendMap {
     writable: MmapRaw,
     readable: FileMap,
+    /// The bytes before this offset are durable.
+    synced: usize,
 }
 
 impl AppendMap {
@@ -109,7 +111,7 @@ impl AppendMap {
         let writable = MmapOptions::new().map_raw(file)?;
         // A fault must not read ahead, because the kernel would use large folios for that.
         writable.advise(Advice::Random)?;
-        Ok(AppendMap { writable, readable: FileMap::new(file)? })
+        Ok(AppendMap { writable, readable: FileMap::new(file)?, synced: 0 })
     }
 
     pub(super) fn readable(&self) -> &FileMap {
@@ -132,6 +134,15 @@ impl AppendMap {
         // `fixed`, so no reader has any of these bytes.
         encode(unsafe { std::slice::from_raw_parts_mut(start, len) });
         self.readable.fix((end + len) as u64);
+    }
+
+    /// Makes all appends durable. `file` must be the descriptor behind the mapping, because errors
+    /// may not be reported on any other.
+    pub(super) fn sync(&mut self, file: &File) -> io::Result<()> {
+        let end = self.end();
+        platform::sync_mapped(file, &self.writable, self.synced..end)?;
+        self.synced = end;
+        Ok(())
     }
 
     /// Removes pages from the writer's page table. They stay in the page cache, and stay dirty.

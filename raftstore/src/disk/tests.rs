@@ -82,6 +82,7 @@ fn log_files_on_every_disk() {
 }
 
 /// The number of kilobytes of a file that are in memory.
+#[cfg(target_os = "linux")]
 fn resident(path: &std::path::Path) -> u64 {
     let maps = std::fs::read_to_string("/proc/self/smaps").expect("Linux has it");
     let path = path.to_str().expect("a plain name");
@@ -91,6 +92,7 @@ fn resident(path: &std::path::Path) -> u64 {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn a_released_log_file_takes_no_memory_until_it_is_read_again() {
     for &route in WriteRoute::ALL {
         let dir = tempfile::tempdir().expect("a temporary directory");

@@ -32,6 +32,7 @@ use crate::disk::is_full;
 use crate::identity::Forgotten;
 use crate::machine::{Machine, Refusal};
 use crate::mailbox::{Queue, Woken};
+use crate::platform::boot_time;
 use crate::snapshot::incoming;
 use crate::storage::LogRead;
 use crate::store::{Batch, Store, StoreReady, WrittenBatch};
@@ -139,12 +140,6 @@ fn end<M: Machine>(
     let _ = write(&mut wal, batches, node, |_| true)?;
     collect(&mut wal, &node.counts.log)?;
     wal.close().map_err(NodeError::from)
-}
-
-/// Returns the time since boot, including any suspension of the machine.
-fn boot_time() -> Duration {
-    let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-    Duration::new(now.tv_sec.cast_unsigned(), now.tv_nsec as u32)
 }
 
 /// Two clocks, only one of which advances while the machine is suspended.

@@ -104,6 +104,7 @@ fn the_step_function_of_a_store_is_pure() {
         .filter(|(path, _)| {
             let shells = [
                 "/node",
+                "/platform",
                 "/transport",
                 "/disk",
                 "/wal",
@@ -119,13 +120,13 @@ fn the_step_function_of_a_store_is_pure() {
 }
 
 #[test]
-fn unsafe_code_is_in_the_mapping_only() {
+fn unsafe_code_is_confined() {
     let mut all = Vec::new();
     for dir in ["raft/src", "raftstore/src", "kv/src", "tests/src"] {
         all.extend(sources(dir));
     }
-    all.retain(|(path, _)| !path.contains("/mapping"));
-    assert_none(&lines_with(&all, &["unsafe ", "unsafe{"]), "unsafe code outside of the mapping");
+    all.retain(|(path, _)| !path.contains("/mapping") && path != "raftstore/src/platform/macos.rs");
+    assert_none(&lines_with(&all, &["unsafe ", "unsafe{"]), "unsafe code in another file");
 
     let mut attributes = lines_with(&all, &["unsafe("]);
     attributes.retain(|hit| {

@@ -8,6 +8,7 @@ use bytes::BytesMut;
 use rustix::net::sockopt;
 
 use crate::codec::frame;
+use crate::platform;
 use crate::transport::tls::{MaybeTlsStream, Wait};
 
 /// Lets the operating system close the connection if sent data isn't acknowledged within `timeout`.
@@ -18,8 +19,7 @@ pub fn break_when_dead(socket: impl AsFd, timeout: Duration) -> io::Result<()> {
     sockopt::set_socket_keepalive(&socket, true)?;
     sockopt::set_tcp_keepidle(&socket, probe_every)?;
     sockopt::set_tcp_keepintvl(&socket, probe_every)?;
-    sockopt::set_tcp_user_timeout(&socket, timeout.as_millis() as u32)?;
-    Ok(())
+    platform::give_up_after(socket.as_fd(), timeout)
 }
 
 /// Reads until a deadline. Incoming data doesn't extend it.

@@ -13,13 +13,14 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use parking_lot::Mutex;
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::event::{PollFd, Timespec, poll};
 
 use super::link::read_frame;
 use crate::codec::frame::{
     self, FRAME_BYTES_MAX, Frame, HELLO_BYTES_MAX, PIECE_BYTES_MAX, encode_verdict,
 };
 use crate::codec::message::PeerMessage;
+use crate::platform;
 use crate::region::StoreId;
 use crate::transport::tls::MaybeTlsStream;
 use crate::transport::{Receiver, SendError, SnapshotStream};
@@ -58,7 +59,7 @@ impl Streams {
 
 /// Returns whether either side has closed the connection (there may still be unread data).
 fn is_closed(stream: &TcpStream) -> bool {
-    let mut closed = [PollFd::new(stream, PollFlags::RDHUP)];
+    let mut closed = [PollFd::new(stream, platform::CLOSED)];
     poll(&mut closed, Some(&Timespec::default())).is_ok_and(|count| count > 0)
 }
 

@@ -8,9 +8,10 @@ use std::time::{Duration, Instant};
 
 use bytes::{Buf, BufMut, BytesMut};
 use parking_lot::Mutex;
-use rustix::net::{RecvFlags, SendFlags};
+use rustix::net::RecvFlags;
 
 use super::Session;
+use crate::platform;
 
 const READ_BYTES: usize = 64 << 10;
 
@@ -190,10 +191,7 @@ impl Wait {
 
     fn write(self, mut socket: &TcpStream, bytes: &[u8]) -> io::Result<usize> {
         match self {
-            Wait::Never => {
-                let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
-                return Ok(rustix::net::send(socket, bytes, flags)?);
-            }
+            Wait::Never => return Ok(rustix::net::send(socket, bytes, platform::SEND_NOW)?),
             Wait::Timeout => {}
             Wait::Until(deadline) => socket.set_write_timeout(Some(time_left(deadline)?))?,
         }

@@ -1,0 +1,142 @@
+//! The system calls of Linux.
+
+use std::ffi::c_int;
+use std::fs::{self, File, OpenOptions};
+use std::io;
+use std::num::NonZeroU64;
+use std::ops::Range;
+use std::os::fd::BorrowedFd;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+use std::time::Duration;
+
+use memmap2::{MmapMut, MmapRaw};
+use rustix::event::PollFlags;
+use rustix::fs::{Advice, fadvise, fstatfs};
+use rustix::net::{SendFlags, sockopt};
+use rustix::process::{Resource, getrlimit};
+use rustix::time::{ClockId, clock_gettime};
+
+use super::FileSystem;
+
+/// Sends without waiting, even on a blocking socket, and without `SIGPIPE`.
+pub(crate) const SEND_NOW: SendFlags = SendFlags::DONTWAIT.union(SendFlags::NOSIGNAL);
+
+/// The event of a connection that either side has closed, even if there is unread data.
+pub(crate) const CLOSED: PollFlags = PollFlags::RDHUP;
+
+/// Returns the size of the machine's memory in bytes.
+#[must_use]
+pub fn machine_memory() -> Option<u64> {
+    let info = fs::read_to_string("/proc/meminfo").ok()?;
+    let line = info.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
+    Some(line.split_whitespace().next()?.parse::<u64>().ok()? << 10)
+}
+
+/// Returns how far this process can raise its limit on open files.
+#[must_use]
+pub fn open_files_max() -> Option<u64> {
+    getrlimit(Resource::Nofile).maximum
+}
+
+/// Returns whether this process ignores a signal, e.g. because of `nohup`.
+#[must_use]
+pub fn is_ignored(signal: c_int) -> bool {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let mask = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
+    mask.is_some_and(|mask| mask & (1 << (signal - 1)) != 0)
+}
+
+/// Returns the time since boot, including any suspension of the machine.
+pub(crate) fn boot_time() -> Duration {
+    let now = clock_gettime(ClockId::Boottime);
+    Duration::new(now.tv_sec.cast_unsigned(), now.tv_nsec as u32)
+}
+
+/// Makes a connection fail, without a signal, if the peer acknowledges nothing for `timeout`.
+pub(crate) fn give_up_after(socket: BorrowedFd<'_>, timeout: Duration) -> io::Result<()> {
+    Ok(sockopt::set_tcp_user_timeout(socket, timeout.as_millis() as u32)?)
+}
+
+/// Opens a file past the page cache, with further flags of `open(2)`.
+pub(crate) fn open_direct(path: &Path, flags: c_int) -> io::Result<File> {
+    OpenOptions::new().read(true).write(true).custom_flags(libc::O_DIRECT | flags).open(path)
+}
+
+/// Makes what was written to a range of the file's mapping durable. Linux tracks such pages like
+/// any other dirty page of the file.
+pub(crate) fn sync_mapped(file: &File, _: &MmapRaw, _: Range<usize>) -> io::Result<()> {
+    file.sync_data()
+}
+
+/// Reads a range of a mapping into memory. Before Linux 5.14, this does nothing.
+pub(crate) fn populate(map: &MmapRaw, range: Range<usize>) {
+    let _ = map.advise_range(memmap2::Advice::PopulateRead, range.start, range.len());
+}
+
+/// Asks for huge pages. If they are unavailable, the memory gets ordinary ones.
+pub(crate) fn prefer_huge_pages(map: &MmapMut) {
+    let _ = map.advise(memmap2::Advice::HugePage);
+}
+
+/// Asks the kernel to drop a range of a file from the page cache.
+pub(crate) fn evict(file: &File, range: Range<usize>) {
+    advise(file, range, Advice::DontNeed);
+}
+
+/// Asks the kernel to read a range of a file into the page cache.
+pub(crate) fn prefetch(file: &File, range: Range<usize>) {
+    advise(file, range, Advice::WillNeed);
+}
+
+fn advise(file: &File, range: Range<usize>, advice: Advice) {
+    let _ = fadvise(file, range.start as u64, NonZeroU64::new(range.len() as u64), advice);
+}
+
+impl FileSystem {
+    pub(crate) fn of(path: &Path) -> io::Result<FileSystem> {
+        Ok(FileSystem::by_number(fstatfs(File::open(path)?)?.f_type as u32))
+    }
+
+    /// See `statfs(2)` for the numbers.
+    fn by_number(number: u32) -> FileSystem {
+        match number {
+            // ext2 to ext4, and tmpfs.
+            0xef53 | 0x0102_1994 => FileSystem::InPlace,
+            // Btrfs, ZFS, Bcachefs and NILFS.
+            0x9123_683e | 0x2fc1_2fc1 | 0xca45_1a4e | 0x3434 => FileSystem::CopyOnWrite,
+            // NFS and three versions of SMB.
+            0x6969 | 0x517b | 0xff53_4d42 | 0xfe53_4d42 => FileSystem::Remote,
+            // Ceph, 9P and AFS.
+            0x00c3_6400 | 0x0102_1997 | 0x5346_414f => FileSystem::Remote,
+            // overlayfs, FUSE and eCryptfs.
+            0x794c_7630 | 0x6573_5546 | 0xf15f => FileSystem::Layered,
+            _ => FileSystem::Other,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn weak_file_systems_are_recognized() {
+        // ext4, XFS, Btrfs, NFS and overlayfs.
+        let kinds =
+            [0xef53, 0x5846_5342, 0x9123_683e, 0x6969, 0x794c_7630].map(FileSystem::by_number);
+        assert_eq!(kinds.map(|kind| kind.weakness().is_some()), [false, false, true, true, false]);
+        let is_mapped = kinds.map(|kind| kind.mapping_hazard().is_none());
+        assert_eq!(is_mapped, [true, true, false, false, false]);
+    }
+
+    #[test]
+    fn statfs_returns_the_number_of_tmpfs() {
+        let mounts = fs::read_to_string("/proc/mounts").unwrap_or_default();
+        if mounts.lines().any(|line| line.contains(" /dev/shm tmpfs ")) {
+            let found = FileSystem::of(Path::new("/dev/shm")).expect("it is mounted");
+            assert_eq!(found, FileSystem::InPlace);
+        }
+    }
+}

@@ -1,0 +1,44 @@
+//! What differs between Linux and macOS. Both files have the same items.
+//!
+//! | | Linux | macOS |
+//! |---|---|---|
+//! | `File::sync_data`, `sync_all` | `fdatasync`, `fsync` | `F_FULLFSYNC`, which flushes the drive's cache |
+//! | before syncing a mapping | nothing | `msync` |
+//! | direct writes | `O_DIRECT` | none, so the log uses the written route |
+//! | a clock that counts sleep | `CLOCK_BOOTTIME` | `CLOCK_MONOTONIC_RAW` |
+//! | giving up on a peer | `TCP_USER_TIMEOUT` | `TCP_RXT_CONNDROPTIME` |
+//!
+//! Always sync through the standard library: on macOS, `fsync` and `O_DSYNC` leave the data in the
+//! drive's cache. The public items only exist for `kv`.
+
+#[cfg(not(any(target_os = "linux", target_os = "macos")))]
+compile_error!(
+    "raftkv needs Linux or macOS. On Windows, build it inside WSL 2 (`wsl --install`). \
+     Only the crate `raft` builds everywhere: `cargo test -p raft`."
+);
+
+#[cfg(target_os = "linux")]
+mod linux;
+#[cfg(target_os = "macos")]
+mod macos;
+#[cfg(test)]
+mod tests;
+
+#[cfg(target_os = "linux")]
+pub use linux::*;
+#[cfg(target_os = "macos")]
+pub use macos::*;
+
+/// The kinds of file systems that the log tells apart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FileSystem {
+    /// Overwriting a block never needs space.
+    InPlace,
+    /// Overwriting a block needs space.
+    CopyOnWrite,
+    Remote,
+    /// A layer over another file system, which could be of any kind.
+    Layered,
+    /// Overwriting a block may need space, e.g. on XFS if a copy of the file shares it.
+    Other,
+}

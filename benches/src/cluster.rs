@@ -156,7 +156,7 @@ impl CoreCluster {
     /// Proposes entries, but doesn't deliver any messages.
     pub fn offer(&mut self, payload: &[u8], batch: usize) {
         let leader = &mut self.nodes[0].raft;
-        let copy = || Bytes::from(payload.to_vec());
+        let copy = || Bytes::from(Box::<[u8]>::from(payload));
         match self.propose {
             Propose::Each => {
                 for _ in 0..batch {

@@ -307,6 +307,7 @@ impl Entries {
     }
 
     #[must_use]
+    #[inline]
     pub fn len(&self) -> usize {
         self.sum(Run::len)
     }

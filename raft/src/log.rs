@@ -387,6 +387,7 @@ struct Paging {
 
 impl Log {
     /// Returns the last index that may be applied, or `None` if there is nothing new.
+    #[inline]
     pub(crate) fn next_apply(&self, unpersisted_too: bool) -> Option<Index> {
         let to = if unpersisted_too { self.committed } else { self.committed.min(self.stable) };
         let may_apply = !self.apply.paused

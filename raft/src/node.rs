@@ -218,7 +218,7 @@ impl RawNode {
     ///
     /// # Errors
     /// Returns an error if the command was refused, in which case it is safe to retry.
-    #[inline]
+    #[inline(always)]
     pub fn propose(&mut self, data: Bytes) -> Result<Proposed, ProposeError> {
         let entry = Entry::normal(data);
         let Raft { server, role } = &mut self.raft;

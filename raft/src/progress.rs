@@ -285,6 +285,7 @@ impl ProgressMap {
         self.0.iter_mut().find(|(of, _)| *of == id).map(|(_, pr)| pr)
     }
 
+    #[inline]
     pub(crate) fn place(&self, id: NodeId) -> Option<usize> {
         self.0.iter().position(|(of, _)| *of == id)
     }

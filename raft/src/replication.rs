@@ -105,6 +105,7 @@ pub(crate) fn append(
 // ---- Leader: sending entries ----
 
 /// Schedules an append to all members, for new entries or a new commit index.
+#[inline]
 pub(crate) fn broadcast(server: &mut Server, leader: &mut Leader) {
     leader.wants_broadcast = true;
     leader.wants_flush = true;

@@ -47,6 +47,7 @@ mod handle;
 mod leaders;
 
 pub mod metrics;
+mod polling;
 mod snapshots;
 mod stores;
 mod threads;

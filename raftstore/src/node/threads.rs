@@ -24,6 +24,7 @@ use super::apply::{ApplierInput, apply, machine_for, run_tasks};
 use super::handle::{Input, NodeInner};
 use super::leaders::LeaderWatch;
 use super::metrics::LogCounts;
+use super::polling::Polling;
 use super::worker::Worker;
 use super::{NodeConfig, NodeError, SAVE_PERIOD, snapshots};
 use crate::applier::{AppliedReport, Applier, Task};
@@ -174,6 +175,7 @@ struct RaftLoop<M: Machine> {
     ready: StoreReady<M>,
     workers: Workers<M>,
     leaders: LeaderWatch,
+    polling: Polling,
     is_disk_stalled: bool,
     next_tick: Instant,
     clocks: Clocks,
@@ -209,6 +211,7 @@ impl<M: Machine> RaftLoop<M> {
             ready: StoreReady::default(),
             workers,
             leaders,
+            polling: Polling::default(),
             is_disk_stalled: false,
             stop_by: None,
             was_disk_full: false,
@@ -236,6 +239,7 @@ impl<M: Machine> RaftLoop<M> {
     fn run(&mut self, mut is_done: impl FnMut(&RaftLoop<M>) -> bool) -> Result<bool, NodeError> {
         let mut queued = Vec::new();
         while !is_done(self) {
+            self.poll();
             if self.node.inbox.take(&mut queued, Some(self.next_tick)) == Woken::Closed {
                 return Ok(false);
             }
@@ -283,6 +287,17 @@ impl<M: Machine> RaftLoop<M> {
             }
         }
         Ok(true)
+    }
+
+    /// Waits a moment for input without sleeping, see [`super::polling`].
+    fn poll(&mut self) {
+        let is_idle = || self.node.inbox.is_idle();
+        if is_idle() {
+            self.polling.poll(Instant::now(), is_idle, || {
+                std::thread::yield_now();
+                Instant::now()
+            });
+        }
     }
 
     /// Waits until no more requests arrive, for a moment at most. Clients often send them at about
@@ -523,6 +538,7 @@ impl<M: Machine> SharedLoop<M> {
     /// waiting for disk space when it is closed.
     fn run_and_write(&self, queue: &Queue<()>, node: &NodeInner<M>) -> Result<(), NodeError> {
         let mut has_written = false;
+        let mut write_time = Duration::MAX;
         while queue.wait(None) == Woken::Items {
             let (mut is_first, inbox) = (true, &node.inbox);
             let is_done = |raft_loop: &RaftLoop<M>| {
@@ -534,6 +550,7 @@ impl<M: Machine> SharedLoop<M> {
                 !is_behind && (has_work || has_written && inbox.is_idle())
             };
             let mut raft_loop = self.raft_loop.lock();
+            raft_loop.polling.wrote(write_time);
             if !raft_loop.turn(is_done) {
                 break;
             }
@@ -556,7 +573,9 @@ impl<M: Machine> SharedLoop<M> {
             has_written = !batches.is_empty();
             let mut wal = self.wal.lock();
             collect(&mut wal, &node.counts.log)?;
+            let began = batches.iter().any(Batch::must_sync).then(Instant::now);
             let written = write(&mut wal, batches, node, |deadline| queue.sleep(deadline))?;
+            write_time = began.map_or(write_time, |began| began.elapsed());
             drop(wal);
             node.turns.end_work();
             node.tell(Input::Written(written));

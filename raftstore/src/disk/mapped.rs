@@ -38,7 +38,8 @@ use crate::platform;
 const LARGE_BYTES: usize = 16 << 10;
 /// Pages are read ahead after this many small records in a row.
 const SMALL_RUN: u32 = 8;
-const READ_AHEAD_BYTES: usize = 128 << 10;
+/// A longer read delays the sync that follows it.
+const READ_AHEAD_BYTES: usize = 32 << 10;
 /// A folio is only evicted if all of it is in the range.
 const FOLIO_BYTES_MAX: usize = 2 << 20;
 

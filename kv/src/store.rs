@@ -367,6 +367,19 @@ struct StoreNode {
     clock: Arc<WallClock>,
 }
 
+impl StoreNode {
+    /// Returns the leader's reply to `CTL STORES`.
+    fn list_stores(&self) -> String {
+        let awaited = self.node.awaited_stores(RegionId::FIRST);
+        let line = |store: &StoreStatus| match store.seen {
+            _ if !awaited.contains(&store.id) => format!("{store}\n"),
+            Some((_, false)) => format!("{store} change_waits_for=response\n"),
+            _ => format!("{store} change_waits_for=catch-up\n"),
+        };
+        self.stores().iter().map(line).collect()
+    }
+}
+
 impl Local for StoreNode {
     fn store(&self) -> StoreId {
         self.node.store()
@@ -442,8 +455,7 @@ impl Local for StoreNode {
 
     fn propose(&self, epoch: Epoch, body: Bytes, callback: KvCallback) {
         if asks_for_stores(&body) {
-            let text: String = self.stores().iter().map(|store| format!("{store}\n")).collect();
-            let results = vec![OpResult::Value(Some(text.into()))];
+            let results = vec![OpResult::Value(Some(self.list_stores().into()))];
             return callback.answer(Ok(Response { results }));
         }
         match self.admission.check(&body) {

@@ -408,7 +408,7 @@ impl<M: Machine> Group<M> {
             // During the installation of a snapshot, we only know the members from before it.
             return;
         }
-        match self.members.look(now, self.watch_ticks, &self.region, &self.raw, space) {
+        match self.members.tick(now, self.watch_ticks, &self.region, &mut self.raw, space) {
             // Refused during a leadership transfer, but we'll be back.
             Some(MemberStep::Change(change)) => _ = self.raw.propose_conf_change(&change),
             Some(MemberStep::Transfer(to)) => self.raw.transfer_leader(to),

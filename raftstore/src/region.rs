@@ -33,7 +33,7 @@ use std::fmt;
 use raft::{ConfChange, ConfChangeError, ConfState, Membership, NodeId};
 
 use crate::codec::{self, CodecError, Reader};
-pub(crate) use plan::{Health, MemberStep, next_step};
+pub(crate) use plan::{Health, MemberStep, awaited, next_step};
 
 /// A region has its own Raft group.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

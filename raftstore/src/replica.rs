@@ -257,6 +257,12 @@ impl<S: State> Replica<S> {
                 self.view(Clone::clone).map_err(|_| ReplicaError::Unknown(Unknown::Deadline))?;
             let invited = self.node.invite(store, start);
             if let Some(record) = invited.filter(|_| view.region.has_member_on(store)) {
+                if view.region.replicas == 1 {
+                    log::warn!(
+                        "the cluster has a single voter, and stops if that store fails. Once there are three stores, \
+                         pass `StoreChange::Replicas(3)` to `change_stores`"
+                    );
+                }
                 let record = record.to_copy();
                 let mut ticket = (record.len() as u32).to_le_bytes().to_vec();
                 ticket.extend(record);

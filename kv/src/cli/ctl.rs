@@ -1,6 +1,7 @@
 //! `raftkv ctl` passes its arguments to a store as a `CTL` command, and prints the reply.
 
-use std::time::Duration;
+use std::io::{self, Write};
+use std::time::{Duration, Instant};
 
 use super::connection::{AdminConnection, AskError, ConnectArgs};
 use super::peers;
@@ -38,6 +39,9 @@ fn after_help() -> String {
 /// How often to check whether a store has been removed.
 const LOOK_PERIOD: Duration = Duration::from_millis(200);
 
+/// If a removal takes longer than this, `--wait` prints the reason.
+const EXPLAIN_AFTER: Duration = Duration::from_secs(3);
+
 pub(crate) fn run(args: &CtlArgs) -> Result<(), AskError> {
     if args.words[0].eq_ignore_ascii_case("help") {
         say(&after_help());
@@ -54,18 +58,43 @@ pub(crate) fn run(args: &CtlArgs) -> Result<(), AskError> {
     {
         let (line, own_line) = (format!("id={store} "), format!("store:{store}"));
         let is_own = text(&own).lines().any(|line| line.trim_end() == own_line);
+        let began = Instant::now();
+        let mut has_explained = false;
         loop {
             match connection.ask(&["CTL", "STORES"]) {
                 Ok(stores) if !text(&stores).lines().any(|other| other.starts_with(&line)) => break,
                 // It was this very store that we removed, and it has stopped.
                 Err(AskError::Lost { .. }) if is_own => break,
                 Err(error) if !error.is_passing() => return Err(error),
-                _ => std::thread::sleep(LOOK_PERIOD),
+                Ok(stores) if !has_explained && began.elapsed() > EXPLAIN_AFTER => {
+                    has_explained = explain(&stores, "response") | explain(&stores, "catch-up");
+                }
+                _ => {}
             }
+            std::thread::sleep(LOOK_PERIOD);
         }
+    } else if ["remove", "set"].iter().any(|change| words[1].eq_ignore_ascii_case(change))
+        && let Ok(stores) = connection.ask(&["CTL", "STORES"])
+    {
+        explain(&stores, "response");
     }
     say(&text(&reply));
     Ok(())
+}
+
+/// Prints the stores in a reply to `CTL STORES` that hold up a change for this reason. Returns
+/// whether there are any.
+fn explain(stores: &[u8], reason: &str) -> bool {
+    let field = format!(" change_waits_for={reason}");
+    let stores = text(stores);
+    let awaited: Vec<_> = stores.lines().filter_map(|line| line.strip_suffix(&field)).collect();
+    for store in &awaited {
+        let _ = writeln!(
+            io::stderr(),
+            "the change waits until this store is up and has caught up: {store}"
+        );
+    }
+    !awaited.is_empty()
 }
 
 /// Converts a reply to text that ends with a newline.

@@ -274,6 +274,13 @@ fn join(
         return Err(error.into());
     }
     log::info!("store {store} has joined the cluster through {cluster}");
+    let replicas = connect().and_then(|mut c| c.ask(&["CTL", "GET", "REPLICAS"]));
+    if replicas.is_ok_and(|replicas| replicas[..] == *b"1") {
+        log::warn!(
+            "the cluster has a single voter, and stops if that store fails. Once there are three stores, run \
+             `raftkv ctl set replicas 3`"
+        );
+    }
     Ok(Launch {
         store,
         cluster: record.standing.cluster,

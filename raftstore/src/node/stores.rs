@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::NodeHandle;
 use crate::machine::Machine;
-use crate::region::{Peer, RegionId, StoreId};
+use crate::region::{Peer, RegionId, StoreId, awaited};
 use crate::store::MemberStatus;
 
 /// A store as seen by itself or by another one.
@@ -75,5 +75,26 @@ impl<M: Machine> NodeHandle<M> {
             is_connected: is_connected(peer.store),
         };
         region.peers.iter().map(store).collect()
+    }
+
+    /// Returns the stores that must respond or catch up before a membership change can complete.
+    /// Only known on the leader.
+    #[must_use]
+    pub fn awaited_stores(&self, region: RegionId) -> Vec<StoreId> {
+        let status = self.status(region).filter(|status| !status.members.is_empty());
+        let Some(status) = status else { return Vec::new() };
+
+        // The commit index is more recent than `members`, so compare them with each other.
+        let member = |id| status.members.iter().find(|member| member.id == id);
+        let voters = status.region.conf.voters.iter().filter_map(|id| member(*id));
+        let mut matched: Vec<_> = voters.map(|voter| voter.matched).collect();
+        matched.sort_unstable();
+        let commit = matched.iter().nth_back(matched.len() / 2).copied().unwrap_or(0);
+        let is_ready = |id| {
+            id == status.peer || member(id).is_some_and(|it| it.is_active && it.matched >= commit)
+        };
+
+        let members = awaited(&status.region, status.peer, is_ready);
+        members.into_iter().filter_map(|id| Some(status.region.peer(id)?.store)).collect()
     }
 }

@@ -3,6 +3,9 @@
 //! This only depends on the region, and on the leader's view of its members. New stores start
 //! as learners. After catching up, a learner can replace a voter in a single step, through a
 //! joint configuration (T§4.2.1).
+//!
+//! No step leads to voters of which only a minority is ready. They could commit nothing, not even
+//! the change that would undo the step.
 
 use raft::{ConfChange, ConfChangeKind, ConfChangeSingle, NodeId};
 
@@ -22,7 +25,65 @@ pub(crate) enum MemberStep {
     Transfer(NodeId),
 }
 
-/// Returns the next change for the leader (`me`), or `None` if the region is in its desired state.
+impl MemberStep {
+    /// Returns the members of which a majority must work after this step: the new voters, or the
+    /// new leader. Returns `None` if the step only concerns learners.
+    pub(crate) fn relies_on(&self, region: &Region) -> Option<Vec<NodeId>> {
+        let changes = match self {
+            MemberStep::Transfer(to) => return Some(vec![*to]),
+            MemberStep::Change(change) => &change.changes,
+        };
+
+        let mut voters = region.conf.voters.clone();
+        for ConfChangeSingle { kind, node } in changes {
+            voters.retain(|id| id != node);
+            if *kind == ConfChangeKind::AddNode {
+                voters.push(*node);
+            }
+        }
+        (voters != region.conf.voters).then_some(voters)
+    }
+
+    /// Returns whether the region can still commit after this step, if only the members for which
+    /// `works` is true respond.
+    pub(crate) fn keeps_quorum(&self, region: &Region, works: impl Fn(NodeId) -> bool) -> bool {
+        self.relies_on(region)
+            .is_none_or(|all| 2 * all.iter().filter(|id| works(**id)).count() > all.len())
+    }
+}
+
+/// Returns the members that keep the region from its desired state because they aren't ready.
+pub(crate) fn awaited(
+    region: &Region,
+    mut leader: NodeId,
+    is_ready: impl Fn(NodeId) -> bool,
+) -> Vec<NodeId> {
+    // Skip the steps that are possible without them.
+    let mut region = region.clone();
+    let health = |id| Health { is_ready: is_ready(id), is_dead: false };
+    loop {
+        let change = match next_step(&region, leader, health) {
+            Some(MemberStep::Transfer(to)) => {
+                leader = to;
+                continue;
+            }
+            Some(MemberStep::Change(change)) => change,
+            None if region.conf.voters_outgoing.is_empty() => break,
+            None => ConfChange::leave_joint(),
+        };
+        if region.change_members(&change).is_err() {
+            break;
+        }
+    }
+
+    let wanted = next_step(&region, leader, |_| Health { is_ready: true, is_dead: false });
+    let mut members = wanted.and_then(|step| step.relies_on(&region)).unwrap_or_default();
+    members.retain(|id| !is_ready(*id));
+    members
+}
+
+/// Returns the next change for the leader (`me`), or `None` if the region is in its desired state
+/// or has to wait for a member.
 pub(crate) fn next_step(
     region: &Region,
     me: NodeId,
@@ -39,7 +100,8 @@ pub(crate) fn next_step(
     let change = |changes: &[(ConfChangeKind, NodeId)]| {
         let single = |&(kind, node): &(ConfChangeKind, NodeId)| ConfChangeSingle { kind, node };
         let changes = changes.iter().map(single).collect();
-        Some(MemberStep::Change(ConfChange { changes, ..ConfChange::default() }))
+        let step = MemberStep::Change(ConfChange { changes, ..ConfChange::default() });
+        step.keeps_quorum(region, |id| id == me || is_ready(&id)).then_some(step)
     };
     let is_member = |id: &NodeId| voters.contains(id) || learners.contains(id);
     let peers = || region.peers.iter().map(|peer| peer.id);
@@ -57,9 +119,8 @@ pub(crate) fn next_step(
     let gone = dead.or_else(|| others().find(|id| !stays(id)));
     let (count, replicas) = (voters.len() as u64, region.replicas);
     if count > replicas {
-        let surplus =
-            gone.or_else(|| others().find(|id| !is_ready(id))).or_else(|| others().next_back());
-        return change(&[(AddLearnerNode, surplus?)]);
+        let surplus = [gone, others().find(|id| !is_ready(id)), others().next_back()];
+        return surplus.into_iter().find_map(|id| change(&[(AddLearnerNode, id?)]));
     }
     match (gone, spare) {
         (_, Some(spare)) if count < replicas => return change(&[(AddNode, spare)]),
@@ -90,9 +151,13 @@ mod tests {
 
     /// Applies steps until none are left, and returns the leader. We assume that the stores in
     /// `dead` don't respond.
-    fn settle(region: &mut Region, mut leader: u64, dead: &[u64]) -> u64 {
+    fn settle(region: &mut Region, leader: u64, dead: &[u64]) -> u64 {
+        settle_with(region, leader, dead, true)
+    }
+
+    fn settle_with(region: &mut Region, mut leader: u64, dead: &[u64], may_replace: bool) -> u64 {
         let alive = |of: &NodeId| !dead.contains(&of.get());
-        let health = |of| Health { is_ready: alive(&of), is_dead: !alive(&of) };
+        let health = |of| Health { is_ready: alive(&of), is_dead: may_replace && !alive(&of) };
         for _ in 0..50 {
             match next_step(region, id(leader), health) {
                 None if region.conf.voters_outgoing.is_empty() => return leader,
@@ -173,5 +238,37 @@ mod tests {
             let expected = region.replicas.min(staying);
             assert_eq!(region.conf.voters.len() as u64, expected, "seed {seed}: {region:?}");
         }
+    }
+
+    /// Several requests arrive at once, while a minority is down but not yet given up on.
+    #[test]
+    fn shrinking_keeps_a_quorum_or_names_the_stores_it_waits_for() {
+        let mut waits = 0;
+        for seed in 0..2000 {
+            let mut rng = fastrand::Rng::with_seed(seed);
+            let stores = rng.u64(3..=7);
+            let mut region = region(stores);
+            let down: Vec<u64> = (0..(stores - 1) / 2).map(|_| rng.u64(2..=stores)).collect();
+
+            let replicas = rng.u64(1..stores);
+            region.change_stores(&StoreChange::Replicas(replicas)).expect("enough stores");
+            for _ in replicas..stores {
+                let leave = StoreChange::Leave(StoreId(rng.u64(1..=stores)));
+                region.change_stores(&leave).expect("enough stores");
+            }
+            let is_done = |region: &Region| {
+                region.conf.voters.len() as u64 == replicas
+                    && region.peers.iter().all(|peer| !peer.is_leaving)
+            };
+
+            let awaited = awaited(&region, id(1), |of| !down.contains(&of.get()));
+            let leader = settle_with(&mut region, 1, &down, false);
+            assert_eq!(is_done(&region), awaited.is_empty(), "seed {seed}: {region:?}");
+            waits += awaited.len().min(1);
+
+            settle(&mut region, leader, &[]);
+            assert!(is_done(&region), "seed {seed}: {region:?}");
+        }
+        assert!(waits > 100, "only {waits} changes had to wait");
     }
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use harness::cluster::Cluster;
+use harness::sim::ms;
 use raft::{AppendReply, Body, EntryKind};
 use raftstore::codec::message::PeerMessage;
 use raftstore::{StoreChange, StoreId};
@@ -63,6 +64,59 @@ fn m4_the_leader_of_two_can_be_replaced() {
         let other = if leader == StoreId(1) { StoreId(2) } else { StoreId(1) };
         assert_eq!(cluster.stores(), [other, new]);
         cluster.must_get("k", "v");
+    }
+}
+
+/// The store fails either just before the requests, when it still looks healthy, or long before.
+#[test]
+fn shrinking_with_a_store_down_keeps_the_cluster_running() {
+    for seed in 0..16 {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let mut cluster = Cluster::sim(3, seed);
+        cluster.must_put("k", "v");
+        cluster.run_for(ms(rng.u64(500..1000)));
+        let leader = cluster.wait_leader();
+        let mut others = cluster.stores();
+        others.retain(|store| *store != leader);
+        rng.shuffle(&mut others);
+
+        cluster.crash_server(others[0]);
+        if rng.bool() {
+            cluster.run_for(ms(2000));
+        }
+        let replicas = rng.usize(1..=2);
+        cluster.change_stores(&StoreChange::Replicas(replicas as u64));
+        if rng.bool() {
+            cluster.change_stores(&StoreChange::Leave(others[1]));
+        }
+        cluster.run_for(ms(3000));
+        cluster.must_put("k", "w");
+
+        cluster.start_server(others[0]);
+        cluster.wait_for("the change to complete", |cluster| {
+            let region = cluster.status(leader)?.region;
+            let has_left = region.peers.iter().all(|peer| !peer.is_leaving);
+            (has_left && region.voters().count() == replicas).then_some(())
+        });
+        cluster.must_get_on(others[0], "k", "w");
+    }
+}
+
+#[test]
+fn a_learner_that_has_just_failed_is_not_promoted() {
+    for seed in 0..5 {
+        let mut cluster = Cluster::sim(1, seed);
+        cluster.must_put("k", "v");
+        let new = cluster.must_join(None);
+        cluster.run_for(ms(1000 + 7 * seed));
+
+        cluster.crash_server(new);
+        cluster.change_stores(&StoreChange::Replicas(2));
+        cluster.run_for(ms(3000));
+        cluster.must_put("k", "w");
+
+        cluster.start_server(new);
+        cluster.wait_for("the promotion", |c| c.status(new)?.region.voters().find(|id| *id == new));
     }
 }
 

@@ -120,7 +120,7 @@ fn a_leader_leaves_for_a_store_that_joins() {
 
     let spare = stores.data(2).with_file_name("spare");
     let (_spare, _) = server(&spare, &["--join", &address]);
-    wait_for_stores(stores.address(other), &["id=1", "id=2", "id=3", "id=4 role=learner"]);
+    wait_for_stores(stores.address(other), &["id=1", "id=2", "id=3", "id=4 role=learner behind=0"]);
     assert_eq!(ctl(&["remove", &id, "--wait"]), (0, "OK\n".to_owned()));
     let (code, says) = ctl(&["stores"]);
     assert!(code == 0 && says.contains("id=4 role=voter") && !says.contains(&format!("id={id} ")));
@@ -242,4 +242,39 @@ fn a_new_store_needs_to_be_told_what_it_is_for() {
 fn ctl_says_how_to_use_another_store() {
     let (code, says) = run(&["ctl", "--address", "127.0.0.1:1", "stores"]);
     assert!(code == 1 && says.contains("use another store with --address"), "{code}: {says}");
+}
+
+#[test]
+fn ctl_names_the_store_that_a_change_waits_for() {
+    let mut stores = start(3);
+    let at = stores.address(0);
+    write(at, "k");
+    stores.kill(2).unwrap();
+    let address = at.to_string();
+    let ctl = |words: &[&str]| run(&[&["ctl", "--address", &address], words].concat());
+    wait_for("two replicas", LONG, || (ctl(&["set", "replicas", "2"]).0 == 0).then_some(()))
+        .unwrap();
+
+    let reason = "the change waits until this store is up and has caught up: id=3 ";
+    wait_for(reason, LONG, || ctl(&["remove", "2"]).1.contains(reason).then_some(())).unwrap();
+    wait_for_stores(
+        at,
+        &["id=1", "id=2 leaving=yes", "id=3 role=learner change_waits_for=response"],
+    );
+    write(at, "during");
+
+    stores.start_one(2).unwrap();
+    wait_for_stores(at, &["id=1", "id=3"]);
+    stores.kill(1).unwrap();
+    write(at, "after");
+}
+
+#[test]
+fn a_join_that_leaves_a_single_voter_says_how_to_get_more() {
+    let stores = start(1);
+    write(stores.address(0), "k");
+    let data = stores.data(0).with_file_name("new");
+    let (_new, log) = server(&data, &["--join", &stores.address(0).to_string()]);
+    let hint = || fs::read_to_string(&log).unwrap().find("raftkv ctl set replicas 3");
+    wait_for("the hint", LONG, hint).unwrap();
 }

@@ -53,7 +53,7 @@ pub enum FaultKind {
     HangingDisk,
     /// Replaces a disk with an empty one or an outdated copy.
     Forget,
-    /// Adds or removes a store, or changes its mind about a removal.
+    /// Adds or removes a store, cancels a removal, or changes the number of voters.
     Members,
 }
 
@@ -324,10 +324,11 @@ impl Chaos {
         self.joining.is_none()
     }
 
-    /// Adds, replaces or removes a store, or cancels a removal.
+    /// Adds, replaces or removes a store, cancels a removal, or changes the number of voters.
     fn change_members(&mut self, sim: &mut SimCluster, stores: &[StoreId]) -> bool {
         let Some(store) = self.any(stores) else { return false };
-        let change = match self.rng.u8(..6) {
+        let kinds = if self.faults.may_resize { 9 } else { 6 };
+        let change = match self.rng.u8(..kinds) {
             0 | 1 if stores.len() < STORES_MAX && self.joining.is_none() => {
                 let replaces = self.rng.bool().then_some(store);
                 sim.world_mut().note(format!("a store joins, in the place of {replaces:?}"));
@@ -336,6 +337,7 @@ impl Chaos {
             }
             2 => StoreChange::Keep(store),
             3 => StoreChange::Lead(store),
+            6.. => StoreChange::Replicas(self.rng.u64(1..=stores.len() as u64)),
             _ => StoreChange::Leave(store),
         };
         sim.world_mut().note(format!("{change:?}"));
@@ -421,6 +423,9 @@ pub struct FaultPlan {
     /// These stores may get a damaged disk. Together with stopped stores, they must be a minority,
     /// or committed entries could be lost.
     pub may_rot: Vec<StoreId>,
+    /// Whether the number of voters may change. Stores that are lost for good rule this out,
+    /// because they could be a majority of fewer voters.
+    may_resize: bool,
     /// For a rough network.
     pub rough: NetOptions,
     /// How long a sync takes on a slow disk.
@@ -496,6 +501,7 @@ impl ChaosPlan {
         }
         if more.bool() {
             faults[FaultKind::Members] = more.u32(1..=10);
+            faults.may_resize = dead == 0 && faults.may_rot.is_empty();
             options.dead_ticks = more.u64(20..2000);
         }
         ChaosPlan {

@@ -300,6 +300,8 @@ pub(super) struct NodeInner<M: Machine> {
     /// Removed when the node has stopped, since the node and the service could otherwise keep each
     /// other in memory.
     service: RwLock<Option<Arc<dyn Service>>>,
+    /// Set by each request from another store, and cleared by the main loop.
+    pub(super) has_request: AtomicBool,
     pub(super) published: Mutex<Published>,
     pub(super) counts: Counts,
     /// Commands and reads in the store.
@@ -335,6 +337,7 @@ impl<M: Machine> NodeInner<M> {
             turns: Turns::default(),
             transport,
             service: RwLock::default(),
+            has_request: AtomicBool::new(false),
             published: Mutex::new(Published { regions, counters: Counters::default() }),
             counts: Counts::default(),
             pending: AtomicUsize::new(0),
@@ -382,6 +385,10 @@ impl<M: Machine> NodeInner<M> {
         }
     }
 
+    pub(super) fn has_service(&self) -> bool {
+        self.service.read().is_some()
+    }
+
     /// Tells the other threads that the list of stores has changed.
     pub(super) fn stores_changed(&self) {
         let first = self.published.lock().regions.get(&RegionId::FIRST).cloned();
@@ -418,7 +425,10 @@ impl<M: Machine> Receiver for NodeInner<M> {
                     }
                 }
             }
-            Packet::Request { id, body } => service()?.on_request(from, id, body),
+            Packet::Request { id, body } => {
+                self.has_request.store(true, Ordering::Relaxed);
+                service()?.on_request(from, id, body);
+            }
             Packet::Reply { id, body } => service()?.on_reply(from, id, body),
         }
         Ok(())

@@ -40,7 +40,8 @@
 //! retries a failed sync (W10).
 //!
 //! **Shutdown.** [`NodeHandle::shutdown`] transfers leadership, gives pending commands some time to
-//! complete, flushes the log and joins all threads.
+//! complete, and refuses forwarded requests until the other stores have turned to the next leader.
+//! It then flushes the log and joins all threads.
 
 mod apply;
 mod handle;

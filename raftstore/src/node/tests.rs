@@ -480,6 +480,46 @@ fn requests_between_stores_are_answered() {
     cluster.finish();
 }
 
+/// A request without a reply has an unknown outcome, so its client would get an error.
+#[test]
+fn a_stopping_leader_replies_until_the_next_one_has_announced_itself() {
+    let cluster = Cluster::in_dirs(|config| {
+        config.store.election_ticks = 6000;
+        if config.store.store == STORES[0] {
+            config.stop_timeout = 2 * LONG;
+        }
+    });
+    let [old, other, _] = STORES.map(|id| cluster.nodes[&id].clone());
+    let services = [&old, &other].map(|node| {
+        let service = Arc::new(Echo { node: Mutex::new(Some(node.clone())), ..Echo::default() });
+        node.set_service(Arc::clone(&service) as Arc<dyn Service>);
+        service
+    });
+    old.campaign(R1);
+    cluster.must_apply(&STORES, "first");
+
+    cluster.network.add_filter(Arc::new(|_, to, packet| {
+        use raft::Body::{AppendEntries, Heartbeat};
+        if let Packet::Raft(messages) = packet
+            && to == STORES[0]
+        {
+            messages
+                .retain(|it| !matches!(it.message.body, AppendEntries { .. } | Heartbeat { .. }));
+        }
+        true
+    }));
+    old.0.tell(handle::Input::Stop);
+    for id in 0..20 {
+        cluster.must_apply(&STORES[1..], "next");
+        assert_eq!(other.request(STORES[0], id, Bytes::new()), Ok(()));
+    }
+    assert_eq!(services[1].replies.lock().len(), 20);
+
+    cluster.network.clear_filters();
+    wait("the old leader to stop", || old.is_ended().then_some(()));
+    cluster.finish();
+}
+
 #[test]
 fn a_full_inbox_drops_messages_and_reports_it() {
     let config =

@@ -44,6 +44,9 @@ use crate::wal::{LogReader, Preparer, Wal, WalError};
 const FULL_DISK_PAUSE: Duration = Duration::from_millis(100);
 /// Less than a write to a fast disk.
 const GATHER_TIME_MAX: Duration = Duration::from_micros(50);
+/// A shutdown waits until no other store has forwarded a request for this long. That's several
+/// times the pause after which they retry.
+const QUIET_TIME: Duration = Duration::from_millis(100);
 
 /// Spawns all threads, or none if one of them fails to start. The stand-in is the last
 /// one to stop.
@@ -181,6 +184,10 @@ struct RaftLoop<M: Machine> {
     clocks: Clocks,
     /// Other stores have until then to take over during a shutdown.
     stop_by: Option<Instant>,
+    /// This store led when the shutdown began, and hasn't heard from the next leader yet.
+    awaits_successor: bool,
+    /// Requests from other stores, or the replies, may be in flight until then.
+    quiet_at: Instant,
     /// As of the last tick.
     was_disk_full: bool,
     /// Batches to be written next.
@@ -214,6 +221,8 @@ impl<M: Machine> RaftLoop<M> {
             polling: Polling::default(),
             is_disk_stalled: false,
             stop_by: None,
+            awaits_successor: false,
+            quiet_at: started,
             was_disk_full: false,
             batches: Vec::new(),
             tasks: Vec::new(),
@@ -240,7 +249,11 @@ impl<M: Machine> RaftLoop<M> {
         let mut queued = Vec::new();
         while !is_done(self) {
             self.poll();
-            if self.node.inbox.take(&mut queued, Some(self.next_tick)) == Woken::Closed {
+            let wake_at = match self.stop_by {
+                Some(_) => self.next_tick.min(Instant::now() + QUIET_TIME),
+                None => self.next_tick,
+            };
+            if self.node.inbox.take(&mut queued, Some(wake_at)) == Woken::Closed {
                 return Ok(false);
             }
             if self.last_committed > 1 && matches!(queued.last(), Some(Input::Propose { .. })) {
@@ -282,11 +295,31 @@ impl<M: Machine> RaftLoop<M> {
             }
             drop(inputs);
             self.rounds();
-            if self.stop_by.is_some_and(|by| self.store.is_resigned() || now >= by) {
+            if self.stop_by.is_some_and(|by| self.is_drained(now) || now >= by) {
                 return Ok(false);
             }
         }
         Ok(true)
+    }
+
+    /// Returns whether the store can close its connections without failing a request.
+    ///
+    /// Other stores forward requests until they learn of the next leader. They can retry one that
+    /// is refused, but not one that gets no reply.
+    fn is_drained(&mut self, now: Instant) -> bool {
+        self.watch_requests(now);
+        if self.awaits_successor {
+            let is_other = |leader| leader != self.node.store;
+            let mut shared = self.store.statuses().filter(|it| it.region.conf.voters.len() > 1);
+            self.awaits_successor = !shared.all(|status| status.leader.is_some_and(is_other));
+        }
+        self.store.is_resigned() && now >= self.quiet_at
+    }
+
+    fn watch_requests(&mut self, now: Instant) {
+        if self.node.has_request.swap(false, Ordering::Relaxed) || self.awaits_successor {
+            self.quiet_at = now + QUIET_TIME;
+        }
     }
 
     /// Waits a moment for input without sleeping, see [`super::polling`].
@@ -336,6 +369,7 @@ impl<M: Machine> RaftLoop<M> {
             self.store.resign();
         }
         self.leaders.tick();
+        self.watch_requests(now);
         self.watch_disk();
         self.watch_disk_space();
         self.publish();
@@ -435,6 +469,7 @@ impl<M: Machine> RaftLoop<M> {
                 // Process the events before this one.
                 self.rounds();
                 self.stop_by.get_or_insert(Instant::now() + self.config.stop_timeout);
+                self.awaits_successor |= self.node.has_service() && !self.store.is_resigned();
                 self.store.resign();
             }
         }

@@ -125,6 +125,11 @@ pub trait Machine: Send + 'static {
     /// states from time to time, and any that differs from the majority stops.
     const IS_COMPARABLE: bool = false;
 
+    /// Whether clients wait for a follower to apply their commands. If so, the leader announces
+    /// each commit at once. Otherwise, it saves these messages, and followers find out with the
+    /// next append or heartbeat.
+    const ANSWERS_ON_FOLLOWERS: bool = false;
+
     type Callback: Callback;
     type Query: LocalRead;
 

@@ -480,6 +480,7 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use super::*;
+    use crate::disk::SimDisk;
     use crate::identity::Forgotten;
 
     #[derive(Clone, Default)]
@@ -533,6 +534,31 @@ mod tests {
             all,
             [(); 3].map(|()| format!("the store has stopped: {why}; nothing was done"))
         );
+    }
+
+    /// Starts three stores that go for hours without a heartbeat. The first one leads.
+    fn without_heartbeats(network: &Network) -> [Replica<Count>; 3] {
+        let ids = [1, 2, 3].map(StoreId);
+        let stores = ids.map(|id| {
+            let disk = SimDisk::new(id.0).mount();
+            let claim = Claim::new(Arc::clone(&disk), id, ClusterId(0), &ids).expect("free");
+            let config = StoreConfig {
+                heartbeat_ticks: 200_000,
+                election_ticks: 1_000_000,
+                ..StoreConfig::new(id)
+            };
+            Replica::run(disk, claim, config, network.transport(id)).expect("it opens")
+        });
+        stores[0].node.campaign(RegionId::FIRST);
+        stores
+    }
+
+    #[test]
+    fn a_command_on_a_follower_does_not_wait_for_a_heartbeat() {
+        let stores = without_heartbeats(&Network::new());
+        for (count, store) in (1..=30).zip(stores.iter().cycle()) {
+            assert_eq!(store.propose(""), Ok(count));
+        }
     }
 
     /// The caller must not wait for its timeout if the leader fails.

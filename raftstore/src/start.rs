@@ -97,7 +97,7 @@ pub fn start<M: Machine>(
             terms: log.terms,
             last: log.last,
         };
-        let raft_config = store.config().raft(peer, id, applied.index);
+        let raft_config = store.config().raft::<M>(peer, id, applied.index);
         let slot = Slot::default();
         let raw = RawNode::new(raft_config, slot.storage(id, initial, reader.clone()))
             .map_err(|source| StartError::Raft { region: id, source })?;

@@ -560,6 +560,7 @@ fn decided<A: 'static>(fate: ProposalFate, waiter: Proposer<A>) {
 
 impl<S: State> Machine for StateMachine<S> {
     const IS_COMPARABLE: bool = S::IS_COMPARABLE;
+    const ANSWERS_ON_FOLLOWERS: bool = true;
 
     type Callback = Proposer<S::Answer>;
     type Query = Look<S>;

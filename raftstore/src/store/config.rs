@@ -3,6 +3,7 @@
 use raft::{Index, NodeId};
 
 use crate::group::CompactionLimits;
+use crate::machine::Machine;
 use crate::reads::ReadLimits;
 use crate::region::{RegionId, StoreId, VERSION};
 
@@ -93,7 +94,12 @@ impl StoreConfig {
         }
     }
 
-    pub(crate) fn raft(&self, peer: NodeId, region: RegionId, applied: Index) -> raft::Config {
+    pub(crate) fn raft<M: Machine>(
+        &self,
+        peer: NodeId,
+        region: RegionId,
+        applied: Index,
+    ) -> raft::Config {
         raft::Config {
             election_ticks: self.election_ticks,
             heartbeat_ticks: self.heartbeat_ticks,
@@ -112,7 +118,7 @@ impl StoreConfig {
             disable_proposal_forwarding: true,
             // This halves the number of messages for single writes. Reads on followers aren't
             // delayed, since the heartbeats that confirm them include the commit index.
-            lazy_commits: true,
+            lazy_commits: !M::ANSWERS_ON_FOLLOWERS,
             // Otherwise, a region can get stuck if its leader fails during a membership change.
             commit_hints: true,
             seed: self.seed ^ region.0.rotate_left(32) ^ self.incarnation.rotate_left(16),

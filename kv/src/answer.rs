@@ -30,7 +30,7 @@
 
 use bytes::Bytes;
 use raftstore::codec::{self, CodecError, Reader};
-use raftstore::{Refusal, Region, RegionId, StoreId, Unknown};
+use raftstore::{Refusal, Region, Unknown};
 
 use crate::command::Response;
 use crate::command::encoding::VERSION;
@@ -105,15 +105,9 @@ impl Error {
     }
 }
 
+/// The missing numbers belong to [`codec::put_refusal`].
 mod tag {
     pub(super) const RESPONSE: u8 = 0;
-    pub(super) const NOT_LEADER: u8 = 1;
-    pub(super) const REGION_NOT_FOUND: u8 = 2;
-    pub(super) const EPOCH_NOT_MATCH: u8 = 3;
-    pub(super) const TOO_LARGE: u8 = 4;
-    pub(super) const BUSY: u8 = 5;
-    pub(super) const TIMEOUT: u8 = 6;
-    pub(super) const STORE_SHUTTING_DOWN: u8 = 7;
     pub(super) const STALE_COMMAND: u8 = 8;
     pub(super) const KEY_NOT_IN_REGION: u8 = 9;
     pub(super) const SHUTTING_DOWN: u8 = 10;
@@ -124,7 +118,6 @@ mod tag {
     pub(super) const RESPONSE_FORGOTTEN: u8 = 15;
     pub(super) const SESSION_EXPIRED: u8 = 16;
     pub(super) const SUPERSEDED: u8 = 17;
-    pub(super) const DISK_FULL: u8 = 18;
     pub(super) const OUT_OF_MEMORY: u8 = 19;
 }
 
@@ -161,7 +154,7 @@ pub fn decode(bytes: &Bytes) -> Result<Answer, CodecError> {
 
 fn put_error(out: &mut Vec<u8>, error: &Error) {
     match error {
-        Error::Refused(refusal) => put_refusal(out, refusal),
+        Error::Refused(refusal) => codec::put_refusal(out, refusal),
         Error::StaleCommand => out.push(tag::STALE_COMMAND),
         Error::OutOfMemory => out.push(tag::OUT_OF_MEMORY),
         Error::NotReadOnly => out.push(tag::NOT_READ_ONLY),
@@ -183,64 +176,9 @@ fn put_error(out: &mut Vec<u8>, error: &Error) {
     }
 }
 
-fn put_refusal(out: &mut Vec<u8>, refusal: &Refusal) {
-    match refusal {
-        Refusal::NotLeader { leader } => {
-            out.extend_from_slice(&[tag::NOT_LEADER, u8::from(leader.is_some())]);
-            if let Some(StoreId(leader)) = leader {
-                codec::put_number(out, *leader);
-            }
-        }
-        Refusal::RegionNotFound(RegionId(region)) => {
-            out.push(tag::REGION_NOT_FOUND);
-            codec::put_number(out, *region);
-        }
-        Refusal::EpochNotMatch { asked, current } => {
-            out.push(tag::EPOCH_NOT_MATCH);
-            codec::put_epoch(out, *asked);
-            codec::put_region(out, current);
-        }
-        Refusal::TooLarge { bytes, max } => {
-            out.push(tag::TOO_LARGE);
-            codec::put_number(out, *bytes as u64);
-            codec::put_number(out, *max as u64);
-        }
-        Refusal::DiskFull(StoreId(store)) => {
-            out.push(tag::DISK_FULL);
-            codec::put_number(out, *store);
-        }
-        Refusal::Timeout => out.push(tag::TIMEOUT),
-        Refusal::ShuttingDown => out.push(tag::STORE_SHUTTING_DOWN),
-        // Newer versions may add reasons, but all of them allow a retry.
-        _ => out.push(tag::BUSY),
-    }
-}
-
 fn read_error(tag: u8, from: &mut Reader<'_>) -> Result<Error, CodecError> {
     const WHAT: &str = "error";
-    let size =
-        |number: u64| usize::try_from(number).map_err(|_| CodecError::Malformed { what: WHAT });
     Ok(match tag {
-        tag::NOT_LEADER => {
-            let leader = match from.flag(WHAT)? {
-                true => Some(StoreId(from.number(WHAT)?)),
-                false => None,
-            };
-            Refusal::NotLeader { leader }.into()
-        }
-        tag::REGION_NOT_FOUND => Refusal::RegionNotFound(RegionId(from.number(WHAT)?)).into(),
-        tag::EPOCH_NOT_MATCH => {
-            let asked = from.epoch()?;
-            Refusal::EpochNotMatch { asked, current: Box::new(from.region()?) }.into()
-        }
-        tag::TOO_LARGE => {
-            let bytes = size(from.number(WHAT)?)?;
-            Refusal::TooLarge { bytes, max: size(from.number(WHAT)?)? }.into()
-        }
-        tag::BUSY => Refusal::Busy.into(),
-        tag::DISK_FULL => Refusal::DiskFull(StoreId(from.number(WHAT)?)).into(),
-        tag::TIMEOUT => Refusal::Timeout.into(),
-        tag::STORE_SHUTTING_DOWN => Refusal::ShuttingDown.into(),
         tag::STALE_COMMAND => Error::StaleCommand,
         tag::OUT_OF_MEMORY => Error::OutOfMemory,
         tag::NOT_READ_ONLY => Error::NotReadOnly,
@@ -255,7 +193,7 @@ fn read_error(tag: u8, from: &mut Reader<'_>) -> Result<Error, CodecError> {
         tag::OVERTAKEN => Unknown::Overtaken.into(),
         tag::DEADLINE => Unknown::Deadline.into(),
         tag::LEADER_LOST => Unknown::LeaderLost.into(),
-        _ => return Err(CodecError::Malformed { what: WHAT }),
+        _ => from.refusal(tag)?.into(),
     })
 }
 
@@ -264,8 +202,8 @@ mod tests {
     use super::*;
     use crate::command::{OPS_MAX, OpResult, RESPONSE_BYTES_MAX, VALUE_BYTES_MAX};
     use proptest::prelude::*;
-    use raftstore::Epoch;
     use raftstore::codec::frame::SERVICE_BYTES_MAX;
+    use raftstore::{Epoch, RegionId, StoreId};
 
     fn every_error() -> Vec<Error> {
         let region = || Box::new(Region::first(&[StoreId(1), StoreId(2)]));

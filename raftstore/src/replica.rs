@@ -11,6 +11,8 @@ use bytes::Bytes;
 use crossbeam::channel::bounded;
 use parking_lot::Mutex;
 
+use crate::codec::{self, Reader};
+use crate::command::BODY_BYTES_MAX;
 use crate::disk::{DirDisk, Disk, WriteRoute};
 use crate::identity::{Claim, ClusterId, IdentityError, StoreFile};
 use crate::machine::{Callback, Refusal, Unknown};
@@ -24,9 +26,9 @@ use crate::state::{
     StateOptions, StateView,
 };
 use crate::store::StoreConfig;
-use crate::transport::Transport;
 use crate::transport::local::Network;
 use crate::transport::tcp::{TcpConfig, TcpTransport};
+use crate::transport::{SendError, Transport};
 use crate::wal::{Wal, WalError, WalOptions};
 
 /// How long to look for a leader, and how long to wait for a result.
@@ -382,8 +384,14 @@ impl<S: State> Replica<S> {
                     let id = self.calls.add(leader, waiter);
                     let origin = (self.calls.number, id);
                     let content = Envelope { is_change, origin, body }.encode();
-                    if self.node.request(leader, id, content.into()).is_err() {
-                        refuse(&self.calls, id);
+                    let bytes = content.len();
+                    if let Err(error) = self.node.request(leader, id, content.into()) {
+                        let why = match error {
+                            SendError::TooLarge => Refusal::TooLarge { bytes, max: BODY_BYTES_MAX },
+                            SendError::Full => Refusal::Busy,
+                            _ => Refusal::NotLeader { leader: None },
+                        };
+                        refuse(&self.calls, id, why);
                     }
                     Some(id)
                 }
@@ -426,14 +434,17 @@ fn propose<S: State>(
     node.propose(Proposal { region: RegionId::FIRST, epoch, body, callback });
 }
 
-fn refuse<A: 'static>(calls: &Calls<A>, id: u64) {
+fn refuse<A: 'static>(calls: &Calls<A>, id: u64, why: Refusal) {
     if let Some(waiter) = calls.take(id) {
-        waiter.refuse(Refusal::NotLeader { leader: None });
+        waiter.refuse(why);
     }
 }
 
 /// Executes commands that other stores have forwarded. They learn the result when they apply the
 /// command themselves, so only failures need a reply.
+///
+/// A reply consists of [`Calls::number`] and an optional [`Refusal`]. Stores of version 0.1.0 ignore
+/// those with a refusal, so one without it always follows.
 struct Desk<S: State> {
     node: NodeHandle<StateMachine<S>>,
     calls: Arc<Calls<S::Answer>>,
@@ -447,6 +458,11 @@ impl<S: State> Service for Desk<S> {
         };
         let node = self.node.clone();
         let waiter = Proposer::new(move |outcome| {
+            if let Err(ReplicaError::Refused(why)) = &outcome {
+                let mut reply = number.to_le_bytes().to_vec();
+                codec::put_refusal(&mut reply, why);
+                let _ = node.reply(from, id, reply.into());
+            }
             if let Err(ReplicaError::Refused(_) | ReplicaError::Lost) = outcome {
                 // Without this, they'd run into a timeout.
                 let _ = node.reply(from, id, Bytes::copy_from_slice(&number.to_le_bytes()));
@@ -459,8 +475,10 @@ impl<S: State> Service for Desk<S> {
     fn on_reply(&self, _: StoreId, id: u64, body: Bytes) {
         // The reply may be from before a restart, in which case the id could belong to another
         // command by now.
-        if body == self.calls.number.to_le_bytes().as_slice() {
-            refuse(&self.calls, id);
+        if let Some(reason) = body.strip_prefix(&self.calls.number.to_le_bytes()) {
+            let mut reason = Reader::new(reason);
+            let why = reason.u8("refusal").and_then(|tag| reason.refusal(tag));
+            refuse(&self.calls, id, why.unwrap_or(Refusal::NotLeader { leader: None }));
         }
     }
 
@@ -482,6 +500,7 @@ mod tests {
     use super::*;
     use crate::disk::SimDisk;
     use crate::identity::Forgotten;
+    use crate::transport::Packet;
 
     #[derive(Clone, Default)]
     struct Count(u64);
@@ -559,6 +578,33 @@ mod tests {
         for (count, store) in (1..=30).zip(stores.iter().cycle()) {
             assert_eq!(store.propose(""), Ok(count));
         }
+    }
+
+    #[test]
+    fn a_follower_reports_why_the_leader_has_refused() {
+        let stores = without_heartbeats(&Network::new());
+        let command = vec![0; BODY_BYTES_MAX];
+        let refused = stores[0].propose(&command);
+        assert!(matches!(refused, Err(ReplicaError::Refused(Refusal::TooLarge { .. }))));
+        assert_eq!(stores[1].propose(&command), refused);
+    }
+
+    /// Version 0.1.0 neither sends nor reads any replies but those of eight bytes.
+    #[test]
+    fn a_refusal_also_arrives_without_its_reason() {
+        let network = Network::new();
+        network.add_filter(Arc::new(
+            |_, _, packet| !matches!(packet, Packet::Reply { body, .. } if body.len() != 8),
+        ));
+        let stores = without_heartbeats(&network);
+        let Replica { node, calls } = &stores[1];
+
+        let (told, outcome) = bounded(1);
+        let id = calls.add(StoreId(3), Proposer::new(move |given| drop(told.send(given))));
+        let command = Envelope { is_change: false, origin: (calls.number, id), body: b"" }.encode();
+        node.request(StoreId(3), id, command.into()).expect("connected");
+        let refused = ReplicaError::Refused(Refusal::NotLeader { leader: None });
+        assert_eq!(outcome.recv_timeout(6 * PATIENCE), Ok(Err(refused)));
     }
 
     /// The caller must not wait for its timeout if the leader fails.

@@ -14,6 +14,7 @@
 pub mod entry;
 pub mod frame;
 pub mod message;
+mod refusal;
 
 use bytes::Bytes;
 use raft::{ConfState, LogId, NodeId};
@@ -22,6 +23,7 @@ use crate::region::{Epoch, Peer, Region, RegionId, StoreId};
 
 #[doc(hidden)]
 pub use crate::compat::codec::*;
+pub use refusal::put_refusal;
 
 /// The maximum size of a log entry, including its header. Larger ones could hold up the next
 /// heartbeat for too long.

@@ -46,7 +46,7 @@ use crate::machine::{
 use crate::proposals::{ProposalFate, Proposals};
 use crate::region::{Region, RegionId, StoreChange, StoreChangeError, StoreId};
 use crate::snapshot::{FileName, SnapshotSource};
-use crate::wal::GroupLog;
+use crate::wal::{GroupLog, WalOptions};
 
 /// A replicated data structure.
 ///
@@ -170,6 +170,10 @@ const UNFINISHED: &str = "state.tmp";
 /// After running out of disk space, skip this many calls to [`Machine::maintain`]
 /// before trying again.
 const PAUSE_CALLS: u32 = 256;
+/// A disk that is almost full causes an early save once the log has grown by this much.
+const LOG_BYTES_LEAST: u64 = 1 << 20;
+/// Lagging followers get at least this much log, if there's space for it.
+const LOG_BYTES_KEPT: u64 = 32 << 20;
 const MAGIC: &[u8; 8] = b"rkvstate";
 /// For writing and sending.
 const PIECE_BYTES: usize = 256 << 10;
@@ -386,7 +390,7 @@ impl<A: 'static> Calls<A> {
 #[derive(Clone, Copy, Debug)]
 pub struct StateOptions {
     /// Write the state to disk when the log has grown this large. Lowering this makes the
-    /// store start faster.
+    /// store start faster. If the disk is almost full, the state is written earlier.
     pub save_bytes: u64,
     /// Whether to use another thread for this.
     pub in_background: bool,
@@ -400,6 +404,8 @@ impl Default for StateOptions {
 
 struct Saving {
     last: Index,
+    /// [`StateMachine::grown`] as of `last`.
+    grown: u64,
     job: JoinHandle<io::Result<()>>,
 }
 
@@ -412,6 +418,10 @@ pub struct StateMachine<S: State> {
     pub(crate) calls: Arc<Calls<S::Answer>>,
     /// The last entry covered by the file.
     durable: Index,
+    /// The size of the file.
+    saved_bytes: u64,
+    /// The size of the entries applied after `durable`, including those applied on startup.
+    grown: u64,
     saving: Option<Saving>,
     /// The number of calls to [`Machine::maintain`] left to skip.
     pause: u32,
@@ -458,6 +468,8 @@ impl<S: State> StateMachine<S> {
         let calls = Calls { number, last_id: AtomicU64::new(0), waiting: Mutex::default() };
         Ok(StateMachine {
             durable: now.last.index,
+            saved_bytes: file_bytes(&*disk, STATE_FILE),
+            grown: 0,
             disk,
             options,
             now,
@@ -475,18 +487,33 @@ impl<S: State> StateMachine<S> {
         &self.now
     }
 
+    /// Returns whether to save the state, because the log is long or can't grow much further.
+    fn is_due(&self, log_bytes: u64) -> bool {
+        let grown = log_bytes.max(self.grown);
+        let room = || {
+            // The log reserves one segment, and can't use a part of another.
+            let reserved = self.checkpoint_bytes() + 2 * WalOptions::default().segment_bytes;
+            self.disk.free_bytes().saturating_sub(reserved)
+        };
+        grown >= self.options.save_bytes || (grown >= LOG_BYTES_LEAST && grown >= room() / 4)
+    }
+
     /// Checks whether the state has been written (or with `wait`, waits until it has).
     fn settle(&mut self, wait: bool) {
-        if let Some(Saving { last, job }) = self.saving.take_if(|it| wait || it.job.is_finished()) {
+        if let Some(Saving { last, grown, job }) =
+            self.saving.take_if(|it| wait || it.job.is_finished())
+        {
             let failed = || Err(io::Error::other("the thread that saves it panicked"));
-            self.saved(last, job.join().unwrap_or_else(|_| failed()));
+            self.saved(last, grown, job.join().unwrap_or_else(|_| failed()));
         }
     }
 
-    fn saved(&mut self, last: Index, outcome: io::Result<()>) {
+    fn saved(&mut self, last: Index, grown: u64, outcome: io::Result<()>) {
         match outcome {
             Ok(()) => {
                 self.durable = self.durable.max(last);
+                self.saved_bytes = file_bytes(&*self.disk, STATE_FILE);
+                self.grown -= grown;
                 return;
             }
             // We don't know what is on disk after this, so the store must stop at the next entry.
@@ -550,6 +577,10 @@ impl<S: State> StateMachine<S> {
     }
 }
 
+fn file_bytes(disk: &dyn Disk, name: &str) -> u64 {
+    disk.open(name).and_then(|file| file.len()).unwrap_or(0)
+}
+
 /// The command will certainly not be executed by this state machine.
 fn decided<A: 'static>(fate: ProposalFate, waiter: Proposer<A>) {
     match fate {
@@ -591,6 +622,7 @@ impl<S: State> Machine for StateMachine<S> {
         if let (Some(why), Some(entry)) = (self.broken.take(), entries.iter().next()) {
             return self.halt(entry.id, format!("the state is not saved: {why}"));
         }
+        self.grown += entries.size();
         for entry in entries.iter() {
             let (at, data) = (entry.id, &entry.entry.data);
             let mut outcome = None;
@@ -645,6 +677,8 @@ impl<S: State> Machine for StateMachine<S> {
             Err(error) => return self.halt(last, error),
         }
         self.durable = last.index;
+        self.saved_bytes = file_bytes(&*self.disk, STATE_FILE);
+        self.grown = 0;
         self.proposals.overtaken(last, decided);
         // Some of our own commands may be in the snapshot, but we can't tell which.
         self.calls.end(|_| true, Unknown::Overtaken);
@@ -661,20 +695,23 @@ impl<S: State> Machine for StateMachine<S> {
     }
 
     fn maintain(&mut self, log_bytes: u64) {
+        // If a save completes now, `log_bytes` still includes the entries that it covers.
+        let was_saving = self.saving.is_some();
         self.settle(false);
         self.pause = self.pause.saturating_sub(1);
         let is_stuck = self.pause > 0 || self.broken.is_some() || self.halted.is_some();
-        if is_stuck || self.saving.is_some() || log_bytes < self.options.save_bytes {
+        if is_stuck || was_saving || self.now.last.index == self.durable || !self.is_due(log_bytes)
+        {
             return;
         }
         let (view, disk, last) = (self.now.clone(), Arc::clone(&self.disk), self.now.last.index);
         if !self.options.in_background {
             let outcome = view.save(&*disk);
-            return self.saved(last, outcome);
+            return self.saved(last, self.grown, outcome);
         }
         let thread = std::thread::Builder::new().name("state".to_owned());
         match thread.spawn(move || view.save(&*disk)) {
-            Ok(job) => self.saving = Some(Saving { last, job }),
+            Ok(job) => self.saving = Some(Saving { last, grown: self.grown, job }),
             Err(error) => log::error!("could not start a thread for saving the state: {error}"),
         }
     }
@@ -683,9 +720,23 @@ impl<S: State> Machine for StateMachine<S> {
         self.durable
     }
 
+    fn log_bytes_max(&self) -> u64 {
+        self.saved_bytes.max(LOG_BYTES_KEPT).min(self.disk.free_bytes() / 4)
+    }
+
+    /// Assumes that a command adds at most its own size to the state. The growth counts twice,
+    /// because the save after the next one only regains the space of the current file.
+    fn checkpoint_bytes(&self) -> u64 {
+        let written = self.saving.as_ref().map_or(0, |_| file_bytes(&*self.disk, UNFINISHED));
+        (self.saved_bytes + 2 * self.grown).saturating_sub(written)
+    }
+
     fn shut_down(&mut self) {
         self.settle(true);
         self.proposals.drain().for_each(|waiter| waiter.unknown(Unknown::ShuttingDown));
         self.calls.end(|_| true, Unknown::ShuttingDown);
     }
 }
+
+#[cfg(test)]
+mod tests;

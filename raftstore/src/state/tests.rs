@@ -1,0 +1,79 @@
+//! Tests of when the state is saved, and of the space reserved for that.
+
+use raft::{Entry, Run};
+
+use super::*;
+use crate::command;
+use crate::disk::SimDisk;
+use crate::region::Epoch;
+
+const MIB: u64 = 1 << 20;
+
+#[derive(Clone, Default)]
+struct Appended(Vec<u8>);
+
+impl State for Appended {
+    type Answer = ();
+
+    fn apply(&mut self, command: &[u8]) {
+        self.0.extend(command);
+    }
+
+    fn save(&self, out: &mut dyn Write) -> io::Result<()> {
+        out.write_all(&self.0)
+    }
+
+    fn load(saved: &mut dyn Read) -> io::Result<Appended> {
+        let mut all = Vec::new();
+        saved.read_to_end(&mut all)?;
+        Ok(Appended(all))
+    }
+}
+
+fn open(drive: &SimDisk) -> StateMachine<Appended> {
+    let options = StateOptions { save_bytes: 3 * MIB, in_background: false };
+    let mut machine = StateMachine::open(drive.mount(), None, options).expect("it opens");
+    machine.create(Region::first(&[StoreId(1)]));
+    machine
+}
+
+/// Applies a command of 1 MiB that was already in the log on startup. Returns the last saved entry.
+fn replay(machine: &mut StateMachine<Appended>) -> Index {
+    let body = encode(&vec![7; MIB as usize]);
+    let data = command::encode(RegionId::FIRST, Epoch::default(), CommandKind::Application, &body);
+    let run = Run::new(1, machine.view().last.index + 1, [Entry::normal(data)]).expect("an entry");
+    let effects = machine.apply(RegionId::FIRST, &run.into());
+    assert_eq!(effects.halt, None);
+
+    machine.maintain(0);
+    machine.durable(RegionId::FIRST)
+}
+
+#[test]
+fn entries_from_before_a_restart_count_towards_the_next_save() {
+    let mut machine = open(&SimDisk::new(1));
+    assert_eq!([(); 7].map(|()| replay(&mut machine)), [0, 0, 3, 3, 3, 6, 6]);
+}
+
+#[test]
+fn the_reserved_space_is_enough_to_save() {
+    let drive = SimDisk::new(1);
+    let mut machine = open(&drive);
+    for count in 1..=4 {
+        replay(&mut machine);
+        assert!(machine.checkpoint_bytes() > count * MIB);
+    }
+    drop(machine);
+
+    let file = drive.content(STATE_FILE).expect("it was saved");
+    assert_eq!(open(&drive).checkpoint_bytes(), file.len() as u64);
+}
+
+#[test]
+fn a_small_disk_leads_to_an_early_save_and_a_short_log() {
+    let drive = SimDisk::new(1);
+    drive.set_capacity(Some(4 * MIB));
+    let mut machine = open(&drive);
+    assert_eq!(replay(&mut machine), 1);
+    assert!(machine.log_bytes_max() < MIB);
+}

@@ -282,6 +282,11 @@ impl Torture {
             }
             work(ANSWERS_BETWEEN_FAULTS)?;
         }
+
+        let skipped = (self.kills + self.partitions) as u64 - faults;
+        if skipped > 0 {
+            eprintln!("skipped {skipped} partitions, since the store can't be partitioned");
+        }
         Ok(faults)
     }
 }

@@ -1,11 +1,12 @@
 //! Tests a Redis-compatible server, e.g. `cargo run -p tests --bin torture -- --start 'redis-server
 //! --port {port} --dir {dir}'`. See `harness::torture`.
 //!
-//! Exits with 1 if the server returns wrong results, and with 2 if it doesn't start.
+//! Exits with 1 if a test fails, and with 2 if the server doesn't start or the test can't be run.
 
 use std::process::ExitCode;
 
 use clap::Parser;
+use clap::builder::PossibleValuesParser;
 use harness::torture::{SUITE, TestedPrograms, Torture};
 
 /// Kills the nodes of a store while clients are accessing it, and checks the results
@@ -28,12 +29,23 @@ struct TortureArgs {
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// Only run this test, e.g. PersistOneClient2B
-    #[arg(long)]
+    #[arg(long, value_parser = PossibleValuesParser::new(SUITE.map(|(name, ..)| name)))]
     test: Option<String>,
 }
 
+/// Cutting the connections of another program would take root privileges.
+const NO_PARTITIONS: &str =
+    "it needs network partitions. To run it, implement `harness::torture::TestedStore::partition`";
+
 fn main() -> ExitCode {
     let TortureArgs { start, nodes, seed, test } = TortureArgs::parse();
+    let mut tests = SUITE.to_vec();
+    tests.retain(|(name, ..)| test.as_ref().is_none_or(|test| test == name));
+    if let [(name, _, _, 1..)] = tests[..] {
+        eprintln!("torture: cannot run {name}: {NO_PARTITIONS}");
+        return ExitCode::from(2);
+    }
+
     let store = match TestedPrograms::new(&start, nodes.into()) {
         Ok(store) => store,
         Err(why) => {
@@ -41,14 +53,14 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
+
     let mut failed = false;
-    // Without root privileges, there can't be any network partitions.
-    let tests = SUITE.iter().filter(|(name, _, _, partitions)| {
-        *partitions == 0 && test.as_ref().is_none_or(|test| test == name)
-    });
-    for (name, clients, kills, _) in tests {
-        let torture =
-            Torture { clients: *clients, kills: *kills, partitions: 0, ..Torture::new(seed) };
+    for (name, clients, kills, partitions) in tests {
+        if partitions > 0 {
+            println!("skipped {name}: {NO_PARTITIONS}");
+            continue;
+        }
+        let torture = Torture { clients, kills, partitions, ..Torture::new(seed) };
         match torture.run(&store) {
             Ok(answers) => {
                 println!("passed {name}: {answers} answers, and all of them can be true");

@@ -1,7 +1,9 @@
 //! A short version of `cargo run --release -p tests --bin nemesis`.
 
+use std::process::Command;
+
 use harness::processes::nemesis::{KINDS, NemesisOptions, NemesisReport, run};
-use harness::torture::{TestedPrograms, Torture};
+use harness::torture::{SUITE, TestedPrograms, Torture};
 
 use crate::PROGRAM;
 
@@ -34,4 +36,25 @@ fn the_program_survives_the_torture_of_any_store() {
     let torture = Torture { kills: 5, ..Torture::new(1) };
     let answers = torture.run(&store).unwrap_or_else(|why| panic!("{why}"));
     assert!(answers >= 50, "{answers}");
+}
+
+#[test]
+fn torture_accounts_for_every_test() {
+    let start = format!("{PROGRAM} --port {{port}} --data {{dir}}/data --stores 1");
+    let torture = |args: &[&str]| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_torture"));
+        command.args(["--start", &start]).args(args).output().unwrap()
+    };
+
+    for (name, hint) in [("Basic", "Concurrent2B"), ("OnePartition2B", "network partitions")] {
+        let output = torture(&["--test", name]);
+        assert_eq!(output.status.code(), Some(2), "{output:?}");
+        assert!(String::from_utf8_lossy(&output.stderr).contains(hint), "{output:?}");
+    }
+
+    let printed = String::from_utf8(torture(&[]).stdout).unwrap();
+    for (name, _, _, partitions) in SUITE {
+        let result = if partitions > 0 { "skipped" } else { "passed" };
+        assert!(printed.contains(&format!("{result} {name}: ")), "{printed}");
+    }
 }

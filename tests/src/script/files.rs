@@ -6,7 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::Options;
-use super::grammar::SEPARATOR;
+use super::grammar::{SEPARATOR, split_lines};
 use super::run::{ScriptFailure, ScriptOutcome, run_text};
 
 /// Returns the path of a script. A name as in `tests/scripts` is
@@ -91,12 +91,12 @@ pub fn find(path: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 fn has_separator(path: &Path) -> io::Result<bool> {
-    let bytes = fs::read(path)?;
-    Ok(bytes.split(|byte| *byte == b'\n').any(|line| line == SEPARATOR.as_bytes()))
+    let lines = split_lines(&String::from_utf8_lossy(&fs::read(path)?));
+    Ok(lines.iter().any(|line| line.trim_end() == SEPARATOR))
 }
 
 /// Runs the script in a file. If the file can't be read or updated, that's an error, whereas
-/// invalid UTF-8 counts as a failed test.
+/// invalid UTF-8 or a file without commands counts as a failed test.
 pub fn run_file(path: &Path, options: &Options) -> io::Result<FileReport> {
     let outcome = match String::from_utf8(fs::read(path)?) {
         Ok(text) => run_text(&text, options),
@@ -115,6 +115,10 @@ pub fn run_file(path: &Path, options: &Options) -> io::Result<FileReport> {
 
 fn verdict(outcome: ScriptOutcome, passed: FileVerdict) -> FileVerdict {
     match outcome.first {
+        None if outcome.directives == 0 => {
+            let what = "the file has no commands".to_owned();
+            FileVerdict::Failed { first: ScriptFailure { line: 1, what, diff: None }, others: 0 }
+        }
         None => passed,
         Some(first) => FileVerdict::Failed { first, others: outcome.others },
     }
@@ -191,5 +195,31 @@ mod tests {
         assert_eq!(run_file(&path, &rewrite).unwrap().verdict, FileVerdict::Passed);
         fs::write(&path, "vote\n----\n\nvote cfg=(x)\n----\n").unwrap();
         assert!(!run_file(&path, &rewrite).unwrap().passed());
+    }
+
+    #[test]
+    fn a_wrong_script_fails_however_it_was_saved() {
+        let dir = directory();
+        let path = dir.path().join("x");
+        let report = |text: &str| {
+            fs::write(&path, text).unwrap();
+            run_file(&path, &Options::default()).unwrap().to_string()
+        };
+        let right = "# A test.\nlog-level none\n----\nok\n";
+        let wrong = right.replace("ok", "nonsense");
+
+        for (from, to) in [("\n", "\r"), ("\n", "\r\n"), ("#", "\u{feff}#")] {
+            assert!(report(&right.replace(from, to)).starts_with("PASS"), "{to:?}");
+            assert!(report(&wrong.replace(from, to)).contains("x:2: log-level answers"), "{to:?}");
+            assert_eq!(find(dir.path()).unwrap().len(), 1, "{to:?}");
+        }
+        for typo in ["---- ", "----\t", "  ----", "---", "-----"] {
+            let shown = report(&format!("{}\n{right}", wrong.replace(SEPARATOR, typo)));
+            assert!(shown.contains(&format!("x:3: {typo:?} is not a separator")), "{shown}");
+        }
+        assert!(report(&wrong.replace(SEPARATOR, "")).contains("x:2: log-level has no separator"));
+        for empty in ["", "# A test.\n"] {
+            assert!(report(empty).ends_with("the file has no commands"));
+        }
     }
 }

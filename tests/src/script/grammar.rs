@@ -67,7 +67,7 @@ impl std::error::Error for Malformed {}
 
 impl Script {
     pub(crate) fn parse(text: &str) -> Result<Script, Malformed> {
-        let lines: Vec<String> = text.lines().map(str::to_owned).collect();
+        let lines = split_lines(text);
         let mut reader = ScriptParser { lines: &lines, at: 0, subtests: Vec::new() };
         let mut directives = Vec::new();
         while let Some(directive) = reader.directive()? {
@@ -77,6 +77,26 @@ impl Script {
             return Err(Malformed { line, reason: format!("subtest {name} has no end") });
         }
         Ok(Script { directives, lines })
+    }
+
+    /// Fails if a separator is mistyped, or missing at the end. The lines after it would count as
+    /// input, which most commands ignore, so a wrong script could pass.
+    pub(super) fn check_separators(&self) -> Result<(), Malformed> {
+        let is_dashes = |line: &str| line.starts_with("--") && line.chars().all(|c| c == '-');
+        for Directive { line, command, input, block, .. } in &self.directives {
+            if let Some(at) = (*line..block.start).find(|&at| is_dashes(self.lines[at].trim())) {
+                let found = &self.lines[at];
+                let reason = format!("{found:?} is not a separator. Write ---- without spaces");
+                return Err(Malformed { line: at + 1, reason });
+            }
+
+            let has_input = input.lines().any(|line| !line.is_empty() && !line.starts_with('#'));
+            if block.is_empty() && has_input {
+                let reason = format!("{command} has no separator. Write ---- before its output");
+                return Err(Malformed { line: *line, reason });
+            }
+        }
+        Ok(())
     }
 
     /// Splits the script into its commands, including their comments, input and output.
@@ -109,6 +129,12 @@ impl Script {
         self.lines[at..].iter().for_each(|line| push_line(&mut text, line));
         text
     }
+}
+
+/// Splits a file at LF, CR LF or CR, and drops its byte order mark.
+pub(super) fn split_lines(text: &str) -> Vec<String> {
+    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
+    text.split_terminator(['\n', '\r']).map(str::to_owned).collect()
 }
 
 /// Appends the output of a command, in the long format if necessary.

@@ -70,7 +70,8 @@ pub fn run_text(text: &str, options: &Options) -> ScriptOutcome {
 /// The same, and reports all events to `recorder`.
 #[must_use]
 pub fn run_recorded(text: &str, options: &Options, recorder: Option<Recorder>) -> ScriptOutcome {
-    let script = match Script::parse(text) {
+    let parsed = Script::parse(text).and_then(|script| script.check_separators().map(|()| script));
+    let script = match parsed {
         Ok(script) => script,
         Err(e) => {
             let failure = ScriptFailure { line: e.line, what: e.reason, diff: None };

@@ -26,6 +26,9 @@ struct MutantsArgs {
     /// Only use the bugs from this list, e.g. rules or wal. Can be repeated
     #[arg(long)]
     list: Vec<String>,
+    /// Only use the bugs that name this test suite first, e.g. paper. Can be repeated
+    #[arg(long, value_name = "SUITE")]
+    caught_by: Vec<String>,
     /// Run this test suite instead of the first one in the list. Can be repeated
     #[arg(long)]
     suite: Vec<String>,
@@ -59,7 +62,9 @@ fn run(args: &MutantsArgs) -> Result<bool, String> {
 
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().ok_or("no workspace")?;
     let mut lists = lists(root)?;
-    let mut suites = Suites::build(root, &lists)?;
+    check_names(args, &lists)?;
+
+    let mut suites = Suites::new(root, &lists)?;
     let (mut count, mut survivors) = (0, Vec::new());
     for list in &mut lists {
         let is_selected =
@@ -69,7 +74,10 @@ fn run(args: &MutantsArgs) -> Result<bool, String> {
         }
         for mutant in std::mem::take(&mut list.mutants) {
             let is_applicable = args.suite != ["stories"] || suites.is_told(&mutant.name);
-            if !is_selected(&args.only, &mutant.name) || !is_applicable {
+            let first = mutant.caught.first().map(|c| c.suite.clone()).unwrap_or_default();
+            let is_wanted =
+                is_selected(&args.only, &mutant.name) && is_selected(&args.caught_by, &first);
+            if !is_wanted || !is_applicable {
                 continue;
             }
             count += 1;
@@ -85,39 +93,63 @@ fn run(args: &MutantsArgs) -> Result<bool, String> {
             }
         }
     }
+    if count == 0 {
+        return Err("no bug matches all options".to_owned());
+    }
     println!("{count} bugs planted, {} not noticed: {}", survivors.len(), survivors.join(" "));
     Ok(survivors.is_empty())
 }
 
+/// Fails if an option names a list or a bug that doesn't exist.
+fn check_names(args: &MutantsArgs, lists: &[List]) -> Result<(), String> {
+    if let Some(name) = args.list.iter().find(|name| lists.iter().all(|list| list.name != **name)) {
+        return Err(format!("there is no list {name}"));
+    }
+
+    let mutants = || lists.iter().flat_map(|list| &list.mutants);
+    match args.only.iter().find(|name| mutants().all(|mutant| mutant.name != **name)) {
+        Some(name) => Err(format!("there is no bug {name}")),
+        None => Ok(()),
+    }
+}
+
 /// Test programs of the copy.
 struct Suites {
-    workspace: PathBuf,
-    /// The path of each test program, and whether it passes without any bugs.
-    programs: BTreeMap<String, (PathBuf, bool)>,
+    copy: PlantedCopy,
+    /// The test programs that have been compiled so far.
+    programs: BTreeMap<String, PathBuf>,
     /// The stories of the lab without any bugs.
     stories: Vec<Value>,
 }
 
 impl Suites {
-    /// Copies the workspace, adds all bugs to the copy, and compiles its tests.
-    fn build(root: &Path, lists: &[List]) -> Result<Suites, String> {
+    /// Copies the workspace, and adds all bugs to the copy.
+    fn new(root: &Path, lists: &[List]) -> Result<Suites, String> {
         let copy = PlantedCopy::new(root, lists)?;
-        let mut programs = BTreeMap::new();
-        // Looks for lines like `Executable tests/paper/main.rs (…/paper-0123456789abcdef)`.
-        for line in copy.cargo(&["test", "-p", "raft", "--lib", "--tests", "--no-run"])?.lines() {
-            let path = line.split_once('(').and_then(|(_, path)| path.strip_suffix(')'));
-            let Some(path) = path.filter(|_| line.contains("Executable")) else { continue };
-            let name = path.rsplit('/').next().and_then(|file| file.split('-').next());
-            let name = name.filter(|name| *name != "raft").unwrap_or("unit");
-            programs.insert(name.to_owned(), (copy.workspace.join(path), false));
-        }
-        copy.cargo(&["build", "-p", "tests", "--bins"])?;
-        for (suite, bin) in
-            [("scripts", "conformance"), ("stories", "lab"), ("sim", "sim"), ("crashes", "crashes")]
-        {
-            programs.insert(suite.to_owned(), (copy.program(bin), false));
-        }
-        Ok(Suites { workspace: copy.workspace, programs, stories: live::stories()? })
+        Ok(Suites { copy, programs: BTreeMap::new(), stories: live::stories()? })
+    }
+
+    /// Compiles a suite, and returns its program.
+    fn build(&self, suite: &str) -> Result<PathBuf, String> {
+        let bin = match suite {
+            "scripts" => "conformance",
+            "stories" => "lab",
+            "sim" | "crashes" => suite,
+            "unit" => return self.build_core_test("--lib"),
+            _ => return self.build_core_test(&format!("--test={suite}")),
+        };
+        self.copy.cargo(&["build", "-p", "tests", "--bin", bin])?;
+        Ok(self.copy.program(bin))
+    }
+
+    fn build_core_test(&self, target: &str) -> Result<PathBuf, String> {
+        let says = self.copy.cargo(&["test", "-p", "raft", target, "--no-run"])?;
+
+        // Looks for a line like `Executable tests/paper/main.rs (…/paper-0123456789abcdef)`.
+        let line = says.lines().find(|line| line.contains("Executable"));
+        let path = line.and_then(|line| line.split_once('(')?.1.strip_suffix(')'));
+        let path = path.ok_or_else(|| format!("cargo names no test program:\n{says}"))?;
+        Ok(self.copy.workspace.join(path))
     }
 
     /// Whether a story names this rule as the reason for an event.
@@ -139,11 +171,11 @@ impl Suites {
         for suite in suites {
             let known = mutant.caught.iter().find(|caught| caught.suite == *suite);
             let only = known.filter(|_| !args.rewrite).map(|caught| caught.what.as_str());
-            if !self.programs.get(suite).ok_or_else(|| format!("there is no suite {suite}"))?.1 {
+            if !self.programs.contains_key(suite) {
+                self.programs.insert(suite.clone(), self.build(suite)?);
                 if let Some(Caught { what, .. }) = self.run(suite, &Mutant::default(), None)? {
                     return Err(format!("without a bug, {suite} fails: {what}"));
                 }
-                self.programs.entry(suite.clone()).and_modify(|program| program.1 = true);
             }
             caught.extend(self.run(suite, mutant, only)?);
         }
@@ -157,9 +189,11 @@ impl Suites {
         mutant: &Mutant,
         only: Option<&str>,
     ) -> Result<Option<Caught>, String> {
-        let mut command = Command::new(&self.programs[suite].0);
-        let (mut dir, is_test) =
-            (self.workspace.clone(), !matches!(suite, "scripts" | "stories" | "sim" | "crashes"));
+        let mut command = Command::new(&self.programs[suite]);
+        let (mut dir, is_test) = (
+            self.copy.workspace.clone(),
+            !matches!(suite, "scripts" | "stories" | "sim" | "crashes"),
+        );
         match (suite, only) {
             ("scripts", only) => _ = command.arg(only.unwrap_or("tests/scripts")),
             ("stories", _) => _ = command.arg("--json"),
@@ -174,7 +208,7 @@ impl Suites {
         if is_test {
             dir.push("raft");
         }
-        let log = self.workspace.join("output.txt");
+        let log = self.copy.workspace.join("output.txt");
         let out = File::create(&log).map_err(|e| e.to_string())?;
         let err = out.try_clone().map_err(|e| e.to_string())?;
         command.env("RAFTKV_MUTANT", mutant.number.to_string()).env("RUST_BACKTRACE", "0");

@@ -2,13 +2,14 @@
 //! tests --bin mutants` runs these suites.
 
 use std::collections::BTreeSet;
+use std::process::Command;
 
 use harness::mutants::lists;
 
 use crate::root;
 
 #[test]
-fn every_planted_bug_applies_and_is_detected() {
+fn every_planted_bug_quotes_existing_code_and_names_a_suite() {
     let lists = lists(&root()).expect("lists of planted bugs");
     let (mut wrong, mut suites) = (Vec::new(), BTreeSet::new());
     for mutant in lists.iter().flat_map(|list| &list.mutants) {
@@ -21,10 +22,20 @@ fn every_planted_bug_applies_and_is_detected() {
             }
         }
         if mutant.caught.is_empty() {
-            wrong.push(format!("nothing notices {}", mutant.name));
+            wrong.push(format!("{} names no suite", mutant.name));
         }
         suites.extend(mutant.caught.iter().map(|caught| caught.suite.as_str()));
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     assert!(suites.is_superset(&["scripts", "stories", "sim", "crashes"].into()), "{suites:?}");
+}
+
+#[test]
+fn selecting_an_unknown_bug_is_an_error() {
+    for option in ["--only", "--list"] {
+        let output = Command::new(env!("CARGO_BIN_EXE_mutants")).args([option, "typo"]).output();
+        let output = output.expect("the program starts");
+        assert_eq!(output.status.code(), Some(2), "{output:?}");
+        assert!(output.stderr.ends_with(b" typo\n"), "{output:?}");
+    }
 }

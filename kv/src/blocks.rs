@@ -51,8 +51,12 @@ pub(crate) struct Seed {
     /// The error for files that start differently.
     not: &'static str,
     pub(crate) link: u32,
-    format1_link: u32,
+    /// The same for each of [`OLD_FORMATS`].
+    old_links: [u32; OLD_FORMATS.len()],
 }
+
+/// The last digit of the magic in earlier formats. Only the first one can be read.
+const OLD_FORMATS: [u8; 3] = *b"124";
 
 impl Seed {
     /// `magic` stands for the type of file, and the numbers for the individual one.
@@ -63,8 +67,14 @@ impl Seed {
             numbers.iter().for_each(|number| hasher.update(&number.to_le_bytes()));
             hasher.finalize()
         };
-        Seed { magic, not, link: link(magic), format1_link: link(&format1::magic(magic)) }
+        let old_links = OLD_FORMATS.map(|format| link(&old_magic(magic, format)));
+        Seed { magic, not, link: link(magic), old_links }
     }
+}
+
+/// Returns how a file of an earlier format begins, given how that type of file begins now.
+fn old_magic(current: &[u8], format: u8) -> Vec<u8> {
+    [&current[..current.len() - 2], &[format, b'\n']].concat()
 }
 
 /// Returns the checksum of a block, where `chain` is that of the previous one.
@@ -207,19 +217,17 @@ impl BlockReader {
         if input.block == seed.magic {
             return Ok(input);
         }
-        if input.block == format1::magic(seed.magic) {
-            return Ok(BlockReader { chain: seed.format1_link, is_format1: true, ..input });
+
+        let old = OLD_FORMATS.iter().position(|&old| input.block == old_magic(seed.magic, old));
+        let old = old.ok_or_else(|| input.damaged(seed.not))?;
+        input.chain = seed.old_links[old];
+        if OLD_FORMATS[old] == b'1' {
+            return Ok(BlockReader { is_format1: true, ..input });
         }
-        // Older formats have a lower number here. There never was a format 3, so a single flipped
-        // bit can't make a file look like an older format.
-        let number = seed.magic.len() - 2;
-        if (b'1'..seed.magic[number]).contains(&input.block[number]) {
-            input.block[number] = seed.magic[number];
-        }
-        if input.block == seed.magic {
-            return Err(BlockError::OldFormat { file: input.name });
-        }
-        Err(input.damaged(seed.not))
+
+        // The first checksum covers the magic, so it tells an old file from a damaged digit.
+        input.next(kind::REGIONS)?;
+        Err(BlockError::OldFormat { file: input.name })
     }
 
     pub(crate) fn regions(&mut self) -> Result<Vec<RegionState>, BlockError> {

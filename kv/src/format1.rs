@@ -30,11 +30,6 @@ const FAILED: u8 = 10;
 const ERRORS: [OpError; 4] =
     [OpError::NotAnInteger, OpError::Overflow, OpError::ValueTooLarge, OpError::ResponseTooLarge];
 
-/// Returns how a file of format 1 begins, given how that type of file begins now.
-pub(crate) fn magic(current: &[u8]) -> Vec<u8> {
-    [&current[..current.len() - 2], b"1\n"].concat()
-}
-
 /// Returns whether a request dates from format 1, whose leaders set neither a time nor a version.
 /// `time` is that of the region, including this request.
 ///

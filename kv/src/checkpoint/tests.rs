@@ -115,14 +115,29 @@ fn s8_a_cut_file_is_refused() {
 
 #[test]
 fn an_earlier_format_is_reported_as_such() {
+    for magic in [b"raftkv checkpoint 2\n", b"raftkv checkpoint 4\n"] {
+        let mounted = written(&small(), 1).mount();
+        let mut file = SteadyFile::new(mounted.create(&name(2)).expect("the disk is fine"));
+        let out = BlockWriter::new(Seed::new(magic, "", &[2]), |bytes: &[u8]| file.append(bytes));
+        out.and_then(|mut out| out.regions(&[])).expect("the disk is fine");
+        file.sync().expect("the disk is fine");
+
+        let opened = Keeper::open(mounted, INLINE, BTreeMap::new());
+        assert!(matches!(opened, Err(OpenError::OldFormat(file)) if file == name(2)));
+    }
+}
+
+#[test]
+fn every_flipped_bit_leads_to_the_previous_checkpoint() {
     let disk = written(&small(), 1);
-    let mut old = disk.content(&name(1)).expect("written");
-    old[MAGIC.len() - 2] = b'2';
-    let mounted = disk.mount();
-    let file = mounted.create(&name(2)).expect("the disk is fine");
-    file.write_at(0, &old).expect("the disk is fine");
-    let opened = Keeper::open(mounted, INLINE, BTreeMap::new());
-    assert!(matches!(opened, Err(OpenError::OldFormat(file)) if file == name(2)));
+    write(&*disk.mount(), 2, &small().snapshot(), &Pacer::default()).expect("the disk is fine");
+
+    for bit in 0..8 * disk.content(&name(2)).expect("written").len() {
+        let disk = disk.fork();
+        disk.damage(&name(2), |bytes| bytes[bit / 8] ^= 1 << (bit % 8));
+        let (keeper, _) = Keeper::open(disk.mount(), INLINE, BTreeMap::new()).expect("a fallback");
+        assert_eq!(keeper.kept, [1], "bit {bit}");
+    }
 }
 
 /// S8: flips every bit of a small file, and also appends to it.
@@ -132,8 +147,7 @@ fn s8_every_flipped_bit_is_noticed() {
     for bit in 0..whole.len() * 8 {
         let mut flipped = whole.clone();
         flipped[bit / 8] ^= 1 << (bit % 8);
-        // It may look like a file from an older version now.
-        assert!(load(flipped).is_err(), "bit {bit}");
+        assert_refused(flipped, &format!("bit {bit}"));
     }
     for len in 0..whole.len() {
         assert_refused(whole[..len].to_vec(), "cut");

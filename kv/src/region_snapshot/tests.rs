@@ -1,3 +1,4 @@
+use std::io::Write;
 use std::sync::Arc;
 
 use raftstore::StoreId;
@@ -142,6 +143,28 @@ fn s8_a_damaged_snapshot_is_refused() {
     let mut longer = good.clone();
     longer.push(0);
     assert!(verdict(&longer, ID, &meta()).is_err());
+}
+
+#[test]
+fn every_flipped_bit_of_a_snapshot_or_backup_is_damage() {
+    let source = source(&engine(2));
+    for seed in [seed(ID, LAST), backup_seed()] {
+        let load = |bytes: &[u8]| {
+            let disk = SimDisk::new(1).mount();
+            disk.create(NAME).expect("fine").write_at(0, bytes).expect("fine");
+            let input = BlockReader::open(&*disk, NAME.to_owned(), &seed)?;
+            read_blocks(input, |_| true, &mut |_, _, _| {})
+        };
+        let mut good = Vec::new();
+        source.write_blocks(seed, &mut |piece| good.write_all(piece)).expect("fine");
+        assert!(load(&good).is_ok());
+
+        for bit in 0..8 * good.len() {
+            let mut bad = good.clone();
+            bad[bit / 8] ^= 1 << (bit % 8);
+            assert!(matches!(load(&bad), Err(BlockError::Damaged { .. })), "bit {bit}");
+        }
+    }
 }
 
 /// The file is valid, but belongs to another snapshot.

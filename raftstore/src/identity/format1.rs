@@ -22,10 +22,17 @@ use crate::wal::{Lsn, segment_id};
 
 const STORE_BYTES: usize = 44;
 
-/// Returns whether the contents of the file `store` have format 1.
+/// Returns whether the contents of the file `store` have format 1. If the header is damaged, the
+/// checksum still shows what it was.
 pub(super) fn is_format_of(content: &[u8]) -> bool {
-    content.len() == STORE_BYTES
-        && content.strip_prefix(MAGIC).is_some_and(|rest| rest.starts_with(&1_u64.to_le_bytes()))
+    if content.len() != STORE_BYTES {
+        return false;
+    }
+
+    let header = [*MAGIC, 1_u64.to_le_bytes()].concat();
+    let (fields, checksum) = content.split_at(STORE_BYTES - 4);
+    let repaired = [&header, &fields[header.len()..]].concat();
+    repaired == fields || crc32fast::hash(&repaired).to_le_bytes() == checksum
 }
 
 /// Builds the record from `content`, which is the file `store`, and from the other two files.

@@ -224,7 +224,18 @@ impl StoreFile {
         let copy = |at: u64| StoreFile::of_copy(content.get(at as usize..).unwrap_or_default());
         match COPIES.map(copy) {
             [Ok(first), Ok(second)] if second.writes > first.writes => Ok(Some(second)),
-            [Ok(whole), _] | [Err(_), Ok(whole)] => Ok(Some(whole)),
+            [Ok(whole), Ok(_)] => Ok(Some(whole)),
+            [Ok(whole), Err(_)] | [Err(_), Ok(whole)] => {
+                log::warn!("one copy in the file `{IDENTITY_FILE}` is damaged; using the other");
+                Ok(Some(whole))
+            }
+            // No checksum covers the format, so the second copy has to confirm it.
+            [Err(IdentityError::Version(format)), Err(second)]
+                if content.len() as u64 == FILE_BYTES
+                    && !matches!(second, IdentityError::Version(other) if other == format) =>
+            {
+                Err(IdentityError::Damaged("neither copy is intact"))
+            }
             [Err(error), Err(_)] => Err(error),
         }
     }

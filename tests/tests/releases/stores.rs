@@ -19,7 +19,7 @@ use kv::store::{RunningStore, StoreOptions};
 use kv::{CheckpointOptions, KvMachine};
 use raftstore::disk::sim::SimDisk;
 use raftstore::disk::{DirDisk, Route};
-use raftstore::identity::{Claim, ClusterId, IdentityError};
+use raftstore::identity::{Claim, ClusterId, IdentityError, StoreFile};
 use raftstore::transport::local::Network;
 use raftstore::wal::{GroupLog, Wal, WalOptions};
 use raftstore::{Machine, Region, RegionId, StoreId};
@@ -150,9 +150,44 @@ fn a_wrong_or_damaged_identity_is_not_upgraded() {
     assert!(matches!(refusal(&disk, &STORES[..2]), IdentityError::OtherFounders { .. }));
 
     for name in ["store", "members", "peers"] {
+        for (bit, disk) in with_each_bit_flipped(&disk, name).enumerate() {
+            assert!(matches!(refusal(&disk, &STORES), IdentityError::Damaged(_)), "{name} {bit}");
+        }
+    }
+}
+
+fn with_each_bit_flipped(disk: &SimDisk, name: &str) -> impl Iterator<Item = SimDisk> {
+    (0..8 * disk.content(name).unwrap().len()).map(move |bit| {
         let disk = disk.fork();
-        disk.damage(name, |bytes| bytes[19] ^= 1);
-        assert!(matches!(refusal(&disk, &STORES), IdentityError::Damaged(_)), "{name}");
+        disk.damage(name, |bytes| bytes[bit / 8] ^= 1 << (bit % 8));
+        disk
+    })
+}
+
+#[test]
+fn a_flipped_bit_in_the_last_copy_of_an_identity_is_damage() {
+    let disk = simulated("182da50/store1");
+    disk.damage("store", |bytes| bytes[4096..].fill(0));
+    let len = StoreFile::read(&*disk.mount()).unwrap().unwrap().to_copy().len();
+
+    for disk in with_each_bit_flipped(&disk, "store").take(8 * len) {
+        let read = StoreFile::read(&*disk.mount());
+        assert!(matches!(read, Err(IdentityError::Damaged(_))), "{read:?}");
+    }
+}
+
+#[test]
+fn a_flipped_bit_in_a_checkpoint_of_each_release_leads_to_the_previous_one() {
+    let applied = |disk: SimDisk| {
+        let machine = KvMachine::open(disk.mount(), CheckpointOptions::default(), []).unwrap();
+        machine.applied(RegionId::FIRST).unwrap().index
+    };
+    for release in RELEASES {
+        let disk = simulated(&format!("{release}/store1"));
+        let files = disk.mount().list().unwrap();
+        let name = files.iter().filter(|name| name.starts_with("checkpoint-")).max().unwrap();
+        let latest = applied(disk.fork());
+        assert!(with_each_bit_flipped(&disk, name).all(|disk| applied(disk) < latest), "{release}");
     }
 }
 

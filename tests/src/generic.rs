@@ -27,8 +27,7 @@ use crate::cluster::members::Joining;
 use crate::cluster::{Cluster, StopMode, ThreadOptions};
 use crate::filter::Lossy;
 use crate::linearizability::lists::Lists;
-use crate::linearizability::store::RequestHistory;
-use crate::linearizability::{Judgement, store};
+use crate::linearizability::store::{self, RequestHistory};
 use crate::sim::{SimOptions, Time, ms};
 
 #[doc(hidden)]
@@ -260,11 +259,8 @@ impl GenericRun {
             let call = history.invoke(0, request.clone());
             history.answer(call, cluster.request(request));
         }
-        match store::check(&history, STEPS_MAX) {
-            Judgement::Linearizable { .. } => assert!(history.tally().answered > 0, "nothing done"),
-            Judgement::Violation(why) => panic!("not linearizable: {why}"),
-            Judgement::Undecided { steps } => eprintln!("undecided after {steps} steps"),
-        }
+        store::check(&history, STEPS_MAX).into_result().unwrap_or_else(|why| panic!("{why}"));
+        assert!(history.tally().answered > 0, "nothing done");
     }
 }
 

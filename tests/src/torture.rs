@@ -46,7 +46,7 @@
 //! If a program speaks the Redis protocol, there's no need to write any code: `cargo run -p tests
 //! --bin torture -- --help`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -62,6 +62,9 @@ use crate::processes::{ChildProcess, LONG, Ports, RedisClient, RedisReply, wait_
 
 /// Between two faults, clients must get at least this many answers.
 const ANSWERS_BETWEEN_FAULTS: u64 = 5;
+
+/// For the linearizability checker.
+const STEPS_MAX: u64 = 10_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NoAnswer {
@@ -178,7 +181,8 @@ impl Torture {
 
     /// Runs clients while faults are injected, and returns the number of responses. An
     /// error describes the impossible response and the events around it, or says that the
-    /// store has stopped answering.
+    /// store has stopped answering. A history that the checker can't decide is an error too, as is
+    /// a run in which no read or no write succeeded.
     pub fn run(&self, store: &dyn TestedStore) -> Result<u64, String> {
         // Previous runs may have left some keys.
         static RUNS: AtomicU64 = AtomicU64::new(0);
@@ -203,10 +207,14 @@ impl Torture {
             let history = history.lock();
             // The history also contains the faults.
             answers += history.tally().answered - faults;
-            if let Judgement::Violation(why) = check(&Register, &history, 10_000_000) {
-                let around = told(&history, why.placed);
-                return Err(format!("{why}\nAround that time:\n{around}"));
-            }
+            judge(&history, STEPS_MAX)?;
+        }
+
+        if !has_answer(&histories, |event| matches!(event, KeyEvent::Put(_))) {
+            return Err("no write succeeded, so there is nothing to check".to_owned());
+        }
+        if !has_answer(&histories, |event| *event == KeyEvent::Get) {
+            return Err("no read succeeded, so there is nothing to check".to_owned());
         }
         Ok(answers)
     }
@@ -311,6 +319,39 @@ fn ask(
         Err(NoAnswer::Unknown) => {}
     }
     is_answered
+}
+
+fn has_answer(histories: &Histories, is_wanted: fn(&KeyEvent) -> bool) -> bool {
+    histories.values().any(|history| {
+        let history = history.lock();
+        let mut wanted = history.calls().iter().filter(|call| is_wanted(&call.op));
+        wanted.any(|call| matches!(call.outcome, CallOutcome::Answered { .. }))
+    })
+}
+
+/// Checks the history of a key.
+fn judge(history: &History<KeyEvent, Option<String>>, steps_max: u64) -> Result<(), String> {
+    let read = history.calls().iter().filter_map(|call| match &call.outcome {
+        CallOutcome::Answered { answer, .. } => answer.as_ref(),
+        _ => None,
+    });
+    let read: BTreeSet<&String> = read.collect();
+
+    // An unanswered call only matters if its value was read. The others just prolong the search.
+    let mut relevant = History::new();
+    for call in history.calls() {
+        let was_read = matches!(&call.op, KeyEvent::Put(value) if read.contains(value));
+        if was_read || call.outcome != CallOutcome::Unknown {
+            relevant.push(call.clone());
+        }
+    }
+
+    match check(&Register, &relevant, steps_max) {
+        Judgement::Violation(why) => {
+            Err(format!("{why}\nAround that time:\n{}", told(history, why.placed)))
+        }
+        other => other.into_result().map_err(|why| format!("{why}. Use fewer clients per key")),
+    }
 }
 
 /// Formats the history around an event, one event per line.
@@ -448,5 +489,52 @@ impl TestedStore for TestedPrograms {
 
     fn nodes(&self) -> usize {
         self.nodes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lost_write_among_unanswered_ones_never_passes() {
+        let mut history = History::new();
+        for value in 0..100 {
+            history.invoke(1, KeyEvent::Put(value.to_string()));
+        }
+        let read = history.invoke(2, KeyEvent::Get);
+        history.answer(read, Some("7".to_owned()));
+        assert_eq!(judge(&history, 100), Ok(()));
+
+        let read = history.invoke(2, KeyEvent::Get);
+        history.answer(read, None);
+        assert!(judge(&history, 100).unwrap_err().contains("cannot"));
+        assert!(judge(&history, 1).unwrap_err().contains("undecided"));
+    }
+
+    /// Answers either reads or writes.
+    struct OneSided {
+        reads: bool,
+    }
+
+    impl TestedStore for OneSided {
+        fn get(&self, _: usize, _: &str) -> Result<Option<String>, NoAnswer> {
+            self.reads.then_some(None).ok_or(NoAnswer::Unknown)
+        }
+
+        fn put(&self, _: usize, _: &str, _: &str) -> Result<(), NoAnswer> {
+            (!self.reads).then_some(()).ok_or(NoAnswer::Unknown)
+        }
+
+        fn kill(&self, _: usize) {}
+
+        fn start(&self, _: usize) {}
+    }
+
+    #[test]
+    fn a_store_must_answer_both_reads_and_writes() {
+        let torture = Torture { kills: 0, partitions: 0, ..Torture::new(1) };
+        assert!(torture.run(&OneSided { reads: true }).unwrap_err().starts_with("no write"));
+        assert!(torture.run(&OneSided { reads: false }).unwrap_err().starts_with("no read"));
     }
 }

@@ -1,6 +1,8 @@
 //! Tests a [`State`] in the simulator: [`trial`] checks that it stays the same on all stores
 //! despite all kinds of failures. See [`crate::readme`] for an example.
 
+mod ordered;
+
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::fmt::{self, Debug, Display, Write as _};
@@ -19,6 +21,7 @@ use raftstore::state::{self, Given, Proposer, StateMachine, StateOptions, StateV
 use raftstore::wal::GroupLog;
 use raftstore::{Epoch, RegionId, ReplicaError, State, StoreId};
 
+use self::ordered::{Ordered, is_valid_order, numbered};
 use crate::linearizability::{History, Judgement, Model, check};
 use crate::sim::{SimFailure, SimOptions, SimWorld, StartFailure, Subject, ms};
 
@@ -193,7 +196,7 @@ impl Error for TrialFailure {}
 /// connections are cut. We also keep the log very short, so that there are snapshots.
 ///
 /// If a seed results in diverging states or an impossible response, this returns the first such
-/// error, along with the latest events.
+/// error, along with the latest events. A seed only passes if its answers are proven linearizable.
 pub fn trial<S>(
     seeds: Range<u64>,
     draw: impl Fn(&mut Rng) -> Vec<u8>,
@@ -211,7 +214,7 @@ where
             log_gc_count_limit: 10,
             ..SimOptions::new(3, seed)
         };
-        let world = SimWorld::new(options, Tried::<S>(Arc::clone(&known)));
+        let world = SimWorld::new(options, Tried::<Ordered<S>>(Arc::clone(&known)));
         let world = world.map_err(|why| TrialFailure(format!("seed {seed}: {why}")))?;
         let mut run =
             TrialRun { world, told: TrialHistory::<S>::default(), rng: Rng::with_seed(seed) };
@@ -222,10 +225,11 @@ where
             let last = last(&history);
             return Err(TrialFailure(format!("seed {seed}: {what}\nWhat happened last:\n{last}")));
         }
-        if let Judgement::Violation(why) = check(&Single::<S>(PhantomData), &history, STEPS_MAX) {
-            let what = format!("seed {seed}: an answer cannot be true; {HINT}: {why}");
-            return Err(TrialFailure(what));
-        }
+
+        let latest = known.lock().states.pop_last().unwrap_or_default().1;
+        judge::<S>(&history, &latest.order, STEPS_MAX)
+            .map_err(|why| TrialFailure(format!("seed {seed}: {why}")))?;
+
         report.seeds += 1;
         report.answers += history.tally().answered;
         report.snapshots += run.world.installed();
@@ -233,6 +237,27 @@ where
     // The history also contains the faults.
     report.answers -= report.faults;
     Ok(report)
+}
+
+/// Checks the answers against the order of the log, and searches for another if that doesn't fit.
+fn judge<S>(
+    history: &History<TrialEvent, Option<S::Answer>>,
+    order: &[usize],
+    steps_max: u64,
+) -> Result<(), String>
+where
+    S: State + PartialEq + Debug,
+    S::Answer: Clone + PartialEq + Debug,
+{
+    if is_valid_order::<S>(history, order) {
+        return Ok(());
+    }
+    match check(&Single::<S>(PhantomData), history, steps_max) {
+        Judgement::Violation(why) => Err(format!("an answer cannot be true; {HINT}: {why}")),
+        other => other
+            .into_result()
+            .map_err(|why| format!("replaying the log gives other answers, and {why}; {HINT}")),
+    }
 }
 
 /// One event per line, up to the latest.
@@ -255,7 +280,7 @@ fn last<A: Clone + PartialEq + Debug>(history: &History<TrialEvent, Option<A>>) 
 }
 
 struct TrialRun<S: State + PartialEq + Debug> {
-    world: SimWorld<Tried<S>>,
+    world: SimWorld<Tried<Ordered<S>>>,
     told: TrialHistory<S>,
     rng: Rng,
 }
@@ -298,7 +323,7 @@ where
 
     fn propose(&mut self, store: StoreId, command: Vec<u8>) -> Result<(), SimFailure> {
         let to = self.world.leader(RegionId::FIRST).unwrap_or(store);
-        let body = state::encode(&command);
+        let body = state::encode(&numbered(self.told.lock().calls().len(), &command));
         let data = encode(RegionId::FIRST, EPOCH, CommandKind::Application, &body);
         let call = self.told.lock().invoke(to.0 as usize, TrialEvent::Command(command));
         let told = Arc::clone(&self.told);
@@ -468,5 +493,27 @@ mod tests {
         let report = "  a = 7\n  b: never applied\n  \\xff: no answer; it may have been applied\n  \
                       --- store 1 is killed ---\n";
         assert_eq!(last(&history), report);
+    }
+
+    /// The search alone would have to try the subsets of the unanswered commands.
+    #[test]
+    fn a_correct_state_with_distinct_commands_is_decided() {
+        trial::<Sum>(0..60, |rng| vec![b'x'; rng.usize(1..2000)]).unwrap();
+    }
+
+    #[test]
+    fn an_undecided_history_only_passes_with_a_valid_order() {
+        let mut history = History::new();
+        let command = |len| TrialEvent::Command(vec![b'x'; len]);
+        let [_, _, refused, answered] = [2, 1, 2, 4].map(|len| history.invoke(1, command(len)));
+        history.refuse(refused);
+        history.answer(answered, Some(6.0));
+        history.invoke(1, command(2));
+        assert_eq!(judge::<Sum>(&history, &[0, 3], 0), Ok(()));
+
+        // A wrong answer, then a command that is lost, repeated, refused, or from the future.
+        for order in [&[3][..], &[0], &[1, 1, 3], &[2, 3], &[4, 3]] {
+            assert!(judge::<Sum>(&history, order, 0).unwrap_err().contains("undecided"));
+        }
     }
 }

@@ -172,6 +172,19 @@ pub enum Judgement {
     },
 }
 
+impl Judgement {
+    /// Succeeds only if the history is known to be linearizable.
+    pub(crate) fn into_result(self) -> Result<(), String> {
+        match self {
+            Judgement::Linearizable { .. } => Ok(()),
+            Judgement::Violation(why) => Err(format!("not linearizable: {why}")),
+            Judgement::Undecided { steps } => {
+                Err(format!("linearizability is undecided after {steps} steps"))
+            }
+        }
+    }
+}
+
 /// Describes how far we got.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {

@@ -184,9 +184,7 @@ impl Nemesis {
             let verdict = round.judge();
             let tally = round.history.tally();
             self.report.judged(&tally, &verdict);
-            if let Judgement::Violation(why) = verdict {
-                return Err(format!("keys of fault {number}: not linearizable: {why}"));
-            }
+            verdict.into_result().map_err(|why| format!("keys of fault {number}: {why}"))?;
         }
         for store in 0..count {
             self.check_kept(store)?;
@@ -427,7 +425,7 @@ pub struct NemesisReport {
     pub tally: Tally,
     /// The number of steps used by the checker.
     pub steps: u64,
-    /// Histories that were too expensive to check.
+    /// Histories that were too expensive to check. The first one fails the run.
     pub undecided: u64,
     /// Acknowledged writes to private keys.
     pub kept: u64,

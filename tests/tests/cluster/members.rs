@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use harness::cluster::Cluster;
+use harness::filter::Lossy;
 use harness::sim::ms;
+use kv::{Op, OpResult};
 use raft::{AppendReply, Body, EntryKind};
 use raftstore::codec::message::PeerMessage;
 use raftstore::{StoreChange, StoreId};
@@ -50,6 +52,61 @@ fn conf_change_remove_leader_3b(cluster: &mut Cluster) {
 on_both_backends! {
     basic_conf_change_3b: sim_basic_conf_change_3b, threads_basic_conf_change_3b;
     conf_change_remove_leader_3b: sim_conf_change_remove_leader_3b, threads_conf_change_remove_leader_3b;
+}
+
+/// Sets the number of voters, and waits until the leader has that many.
+fn must_have_voters(cluster: &mut Cluster, count: usize) {
+    let change = StoreChange::Replicas(count as u64).encode().into();
+    let response = cluster.request(Op::ChangeStores { change });
+    assert!(!matches!(response.results[0], OpResult::Failed(_)), "{response:?}");
+    cluster.wait_for(&format!("{count} voters"), |cluster| {
+        let status = cluster.status(cluster.leader_of(raftstore::RegionId::FIRST)?)?;
+        (status.region.voters().count() == count).then_some(())
+    });
+}
+
+/// The last round removes the leader of two.
+#[test]
+fn sim_five_voters_shrink_to_one_on_a_lossy_network_3b() {
+    for seed in 0..20 {
+        let mut cluster = Cluster::sim(5, seed);
+        cluster.add_filter(Lossy::new(10, seed));
+        for left in (1..5).rev() {
+            cluster.must_put(format!("k{left}"), "v");
+            let leader = cluster.wait_leader();
+            must_have_voters(&mut cluster, left);
+            cluster.must_leave(leader);
+            assert_eq!(cluster.stores().len(), left);
+        }
+
+        let last = cluster.stores()[0];
+        cluster.crash_server(last);
+        cluster.start_server(last);
+        cluster.must_put("k0", "v");
+        assert_eq!(cluster.scan("", "").len(), 5);
+    }
+}
+
+#[test]
+fn sim_every_random_change_completes_on_a_lossy_network_3b() {
+    for seed in 0..20 {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let mut cluster = Cluster::sim(3, seed);
+        cluster.add_filter(Lossy::new(10, seed));
+        for round in 0..10 {
+            cluster.must_put(format!("k{round}"), "v");
+            let stores = cluster.stores();
+            if rng.usize(1..5) < stores.len() {
+                must_have_voters(&mut cluster, stores.len() - 1);
+                cluster.must_leave(stores[rng.usize(..stores.len())]);
+            } else {
+                cluster.must_join(None);
+                must_have_voters(&mut cluster, stores.len() + 1);
+            }
+            assert_eq!(cluster.scan("", "").len(), round + 1);
+        }
+        cluster.must_agree();
+    }
 }
 
 /// M4: in a group of two, removing a store at the wrong moment would leave no majority.

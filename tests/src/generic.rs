@@ -130,7 +130,7 @@ const STORES_MAX: usize = 7;
 
 const SHARED_KEYS: usize = 3;
 
-const STEPS_MAX: u64 = 1_000_000;
+const STEPS_MAX: u64 = 10_000_000;
 
 impl GenericRun {
     fn new(options: Generic) -> GenericRun {

@@ -118,6 +118,7 @@ criterion_group! {
     config = Criterion::default()
         .warm_up_time(Duration::from_millis(200))
         .measurement_time(Duration::from_millis(800))
+        .nresamples(10_000)
         .sample_size(20);
     targets = commit, propose, tick, read_index, quorum
 }

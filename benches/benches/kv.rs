@@ -173,6 +173,7 @@ criterion_group! {
     config = Criterion::default()
         .warm_up_time(Duration::from_millis(200))
         .measurement_time(Duration::from_secs(1))
+        .nresamples(10_000)
         .sample_size(10);
     targets = puts_and_gets, snapshot
 }

@@ -57,6 +57,7 @@ criterion_group! {
     config = Criterion::default()
         .warm_up_time(Duration::from_millis(300))
         .measurement_time(Duration::from_secs(2))
+        .nresamples(10_000)
         .sample_size(10);
     targets = commit
 }

@@ -41,7 +41,8 @@ fn commit(c: &mut Criterion) {
             bytes: (window * PAYLOAD) as u64,
         });
         for (route, stores) in &mut clusters {
-            group.bench_function(BenchmarkId::new(format!("p{PAYLOAD}/w{window}"), *route), |b| {
+            let id = BenchmarkId::new(route.name(), format!("p{PAYLOAD}/w{window}"));
+            group.bench_function(id, |b| {
                 let stores = stores.get_or_insert_with(|| start(*route));
                 b.iter_custom(|rounds| stores.commit(window, &payload, rounds * window as u64));
             });

@@ -98,6 +98,11 @@ impl MemLog {
 
     /// The entries must directly follow the last one.
     fn extend(&mut self, entries: Entries) {
+        // An idle group only has the entry of its leader, and a push would make room for four runs.
+        if self.runs.capacity() == 0 {
+            self.runs.reserve_exact(entries.runs().len());
+        }
+
         entries.for_each_run(|run| {
             self.terms.append(run.term(), run.first(), run.end() - 1);
             self.runs.push(run);

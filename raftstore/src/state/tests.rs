@@ -1,11 +1,12 @@
 //! Tests of when the state is saved, and of the space reserved for that.
 
-use raft::{Entry, Run};
+use raft::{Entry, Index, Run};
 
 use super::*;
-use crate::command;
+use crate::command::{self, CommandKind};
 use crate::disk::SimDisk;
-use crate::region::Epoch;
+use crate::machine::Machine;
+use crate::region::{Epoch, RegionId, StoreId};
 
 const MIB: u64 = 1 << 20;
 

@@ -8,8 +8,8 @@ use benches::cells::noise;
 use bytes::{Bytes, BytesMut};
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use raft::{Body, Entries, Entry, LogId, Message, NodeId, Run};
-use raftstore::codec::frame::{decode_frame, encode_messages};
 use raftstore::codec::message::PeerMessage;
+use raftstore::transport::frame::{decode_frame, encode_messages};
 use raftstore::wal::Lsn;
 use raftstore::{Epoch, RegionId};
 

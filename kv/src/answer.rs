@@ -105,7 +105,7 @@ impl Error {
     }
 }
 
-/// The missing numbers belong to [`codec::put_refusal`].
+/// The missing numbers belong to [`raftstore::machine::put_refusal`].
 mod tag {
     pub(super) const RESPONSE: u8 = 0;
     pub(super) const STALE_COMMAND: u8 = 8;
@@ -154,7 +154,7 @@ pub fn decode(bytes: &Bytes) -> Result<Answer, CodecError> {
 
 fn put_error(out: &mut Vec<u8>, error: &Error) {
     match error {
-        Error::Refused(refusal) => codec::put_refusal(out, refusal),
+        Error::Refused(refusal) => raftstore::machine::put_refusal(out, refusal),
         Error::StaleCommand => out.push(tag::STALE_COMMAND),
         Error::OutOfMemory => out.push(tag::OUT_OF_MEMORY),
         Error::NotReadOnly => out.push(tag::NOT_READ_ONLY),
@@ -202,7 +202,7 @@ mod tests {
     use super::*;
     use crate::command::{OPS_MAX, OpResult, RESPONSE_BYTES_MAX, VALUE_BYTES_MAX};
     use proptest::prelude::*;
-    use raftstore::codec::frame::SERVICE_BYTES_MAX;
+    use raftstore::transport::frame::SERVICE_BYTES_MAX;
     use raftstore::{Epoch, RegionId, StoreId};
 
     fn every_error() -> Vec<Error> {

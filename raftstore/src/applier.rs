@@ -10,7 +10,6 @@ use std::sync::Arc;
 use raft::{Applied, Apply, Entries, EntryRef, Index, LogId};
 
 use crate::command::StateCheck;
-use crate::group::CheckReport;
 use crate::machine::{Callback, Effects, Machine, Refusal};
 use crate::region::{Region, RegionId};
 use crate::snapshot::SnapshotSource;
@@ -74,6 +73,15 @@ pub struct AppliedReport {
     pub(crate) check: Option<CheckReport>,
     /// The answer to [`Task::Snapshot`]. The inner value is `None` if no snapshot is available.
     pub(crate) view: Option<Option<Arc<dyn SnapshotSource>>>,
+}
+
+/// A step of a check, now that it's applied.
+#[derive(Debug)]
+pub(crate) struct CheckReport {
+    pub(crate) index: Index,
+    pub(crate) step: StateCheck,
+    /// Captured as of this entry, if it starts a check.
+    pub(crate) state: Option<Arc<dyn SnapshotSource>>,
 }
 
 impl AppliedReport {

@@ -1,4 +1,4 @@
-//! The names of release 5934fe6, so that its programs keep compiling. See `docs/upgrading.md`.
+//! The names of past releases, so that their programs keep compiling. See `docs/upgrading.md`.
 //!
 //! Each module here is re-exported, hidden from the docs, by the module that it is named after.
 
@@ -6,12 +6,14 @@
 
 pub(crate) mod ready;
 
-pub(crate) mod codec_frame {
-    pub use crate::identity::Hello;
-}
-
 pub(crate) mod codec {
     pub use crate::codec::Reader as Decoder;
+    pub use crate::region::put_region;
+
+    pub mod frame {
+        pub use crate::identity::Hello;
+        pub use crate::transport::frame::*;
+    }
 }
 
 pub(crate) mod disk {
@@ -25,6 +27,10 @@ pub(crate) mod disk {
     pub mod steady {
         pub use crate::disk::SteadyFile;
     }
+}
+
+pub(crate) mod region {
+    pub use crate::cluster::{OLDEST_VERSION, STORES_MAX, StoreChange, StoreChangeError, VERSION};
 }
 
 pub(crate) mod root {

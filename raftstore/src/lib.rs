@@ -51,6 +51,7 @@
 //! | module | purpose |
 //! |---|---|
 //! | [`region`] [`machine`] | key ranges and their members; the state machine interface |
+//! | [`cluster`] | the table of stores, and format versions |
 //! | [`store`] | runs Raft for all regions |
 //! | [`snapshot`] | snapshot transfers to followers whose log has been truncated |
 //! | [`applier`] | hands committed entries and reads to the state machine |
@@ -68,6 +69,7 @@
 #![allow(missing_docs)]
 
 pub mod applier;
+pub mod cluster;
 pub mod codec;
 pub mod command;
 pub mod disk;
@@ -86,16 +88,17 @@ pub mod store;
 pub mod transport;
 pub mod wal;
 
-mod group;
+mod ids;
 mod mailbox;
 mod reads;
 mod replica;
 #[cfg(test)]
 mod testing;
 
+pub use cluster::{StoreChange, StoreChangeError, VERSION};
 pub use machine::{Callback, Effects, LocalRead, Machine, RecoveredRegion, Refusal, Unknown};
 pub use node::StoreStatus;
-pub use region::{Epoch, Peer, Region, RegionId, StoreChange, StoreChangeError, StoreId, VERSION};
+pub use region::{Epoch, Peer, Region, RegionId, StoreId};
 pub use replica::{Replica, ReplicaOpenError};
 pub use state::{ReplicaError, State};
 

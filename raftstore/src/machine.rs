@@ -9,14 +9,18 @@
 //! log position of a client's command, and [`Machine::apply`] later delivers the entry committed at
 //! that index. If its term differs, another leader has replaced the command.
 
+mod refusal;
+
 use std::sync::Arc;
+use std::{fmt, io};
 
 use raft::{Entries, Index, LogId, SnapshotMeta};
 
 use crate::command::Command;
 use crate::disk::Disk;
 use crate::region::{Epoch, Region, RegionId, StoreId};
-use crate::snapshot::SnapshotSource;
+
+pub use refusal::put_refusal;
 
 /// Delivers the result of a command to its client, exactly once. This can be done by the state
 /// machine or by one of these methods.
@@ -115,6 +119,24 @@ pub struct Halt {
     pub region: RegionId,
     pub at: LogId,
     pub why: String,
+}
+
+/// A consistent view of a region's data, as of some log entry.
+pub trait SnapshotSource: Send + Sync + fmt::Debug {
+    fn last(&self) -> LogId;
+
+    fn region(&self) -> &Region;
+
+    /// Passes the contents of the file to `out`, in chunks that fit into a frame. This must always
+    /// produce the same bytes. If `out` returns an error (e.g. because the receiver has aborted the
+    /// transfer), pass it on.
+    fn write(&self, out: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()>;
+
+    /// Returns a hash of the state. Only used if
+    /// [`Machine::IS_COMPARABLE`] is true.
+    fn hash(&self) -> u64 {
+        0
+    }
 }
 
 /// Manages the data of all regions of a store.

@@ -11,15 +11,16 @@ use bytes::Bytes;
 use crossbeam::channel::bounded;
 use parking_lot::Mutex;
 
-use crate::codec::{self, Reader};
+use crate::cluster::{StoreChange, StoreChangeError};
+use crate::codec::Reader;
 use crate::command::BODY_BYTES_MAX;
 use crate::disk::{DirDisk, Disk, WriteRoute};
 use crate::identity::{Claim, ClusterId, IdentityError, StoreFile};
-use crate::machine::{Callback, Refusal, Unknown};
+use crate::machine::{Callback, Refusal, Unknown, put_refusal};
 use crate::node::{
     NodeConfig, NodeError, NodeHandle, NodeStartError, Proposal, Service, StoreStatus,
 };
-use crate::region::{RegionId, StoreChange, StoreChangeError, StoreId};
+use crate::region::{RegionId, StoreId};
 use crate::start::begin_after;
 use crate::state::{
     Calls, Envelope, Given, Look, Proposer, ReplicaError, STATE_FILE, State, StateMachine,
@@ -460,7 +461,7 @@ impl<S: State> Service for Desk<S> {
         let waiter = Proposer::new(move |outcome| {
             if let Err(ReplicaError::Refused(why)) = &outcome {
                 let mut reply = number.to_le_bytes().to_vec();
-                codec::put_refusal(&mut reply, why);
+                put_refusal(&mut reply, why);
                 let _ = node.reply(from, id, reply.into());
             }
             if let Err(ReplicaError::Refused(_) | ReplicaError::Lost) = outcome {

@@ -24,16 +24,7 @@ use raft::{Entries, Index, InitialState, Snapshot, SnapshotMeta, Storage, Storag
 use crate::region::RegionId;
 use crate::wal::{LogReadError, LogReader};
 
-/// Entries that should be read into memory,
-/// followed by a call to
-/// [`Store::has_read`](crate::store::Store::has_read).
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LogRead {
-    pub region: RegionId,
-    pub range: Range<Index>,
-    /// The maximum number of bytes to read, beginning at the start of the range.
-    pub bytes_max: u64,
-}
+pub use crate::wal::LogRead;
 
 /// Entries and snapshots that Raft has asked for.
 #[derive(Clone, Debug, Default)]

@@ -31,6 +31,7 @@
 //! ```
 
 mod config;
+mod group;
 mod room;
 mod status;
 
@@ -45,7 +46,6 @@ use raft::{Write, Written};
 
 use crate::applier::{AppliedReport, Task};
 use crate::codec::message::PeerMessage;
-use crate::group::Group;
 use crate::machine::{Callback, Halt, Machine, Refusal};
 use crate::region::{Epoch, Region, RegionId, StoreId};
 use crate::snapshot::{HashState, Received, SendSnapshot, SnapshotId};
@@ -53,6 +53,7 @@ use crate::storage::{LogRead, Slot};
 use crate::wal::{GroupRecord, LogRoom};
 
 pub use config::StoreConfig;
+use group::Group;
 pub(crate) use room::DiskSpace;
 pub use status::{Counters, MemberStatus, RegionStatus, RoleChange};
 

@@ -43,7 +43,7 @@ use super::entry::{
     entries_len,
 };
 use super::{CodecError, Reader};
-use crate::region::{Epoch, RegionId};
+use crate::ids::{Epoch, RegionId};
 
 /// Stores agree on this when they connect.
 pub const MESSAGE_FORMAT: u32 = 2;

@@ -9,21 +9,17 @@
 //! |---|---|
 //! | [`entry`] | runs of entries |
 //! | [`message`] | Raft messages |
-//! | [`frame`] | the framing of connections |
 
 pub mod entry;
-pub mod frame;
 pub mod message;
-mod refusal;
 
 use bytes::Bytes;
-use raft::{ConfState, LogId, NodeId};
+use raft::LogId;
 
-use crate::region::{Epoch, Peer, Region, RegionId, StoreId};
+use crate::ids::Epoch;
 
 #[doc(hidden)]
 pub use crate::compat::codec::*;
-pub use refusal::put_refusal;
 
 /// The maximum size of a log entry, including its header. Larger ones could hold up the next
 /// heartbeat for too long.
@@ -210,41 +206,9 @@ impl<'a> Reader<'a> {
         Ok(Epoch { version, conf_ver: self.number("epoch")? })
     }
 
-    pub fn region(&mut self) -> Result<Region, CodecError> {
-        const WHAT: &str = "region";
-        let id = RegionId(self.number(WHAT)?);
-        let start_key = self.string(usize::MAX, WHAT)?.to_vec();
-        let end_key = self.string(usize::MAX, WHAT)?.to_vec();
-        let epoch = self.epoch()?;
-        let count = self.count(5, WHAT)?;
-        let mut peers = Vec::with_capacity(count);
-        for _ in 0..count {
-            let (id, store) = (self.node(WHAT)?, StoreId(self.number(WHAT)?));
-            let (address, start) = (self.address()?, self.number(WHAT)?);
-            peers.push(Peer { id, store, address, start, is_leaving: self.flag(WHAT)? });
-        }
-        let mut nodes = || -> Result<Vec<NodeId>, CodecError> {
-            (0..self.count(1, WHAT)?).map(|_| self.node(WHAT)).collect()
-        };
-        let conf = ConfState {
-            voters: nodes()?,
-            voters_outgoing: nodes()?,
-            learners: nodes()?,
-            learners_next: nodes()?,
-            auto_leave: self.flag(WHAT)?,
-        };
-        let (replicas, next_store) = (self.number(WHAT)?, self.number(WHAT)?);
-        let version = self.version()?;
-        Ok(Region { id, start_key, end_key, epoch, peers, conf, replicas, next_store, version })
-    }
-
     pub(crate) fn version(&mut self) -> Result<u32, CodecError> {
         const WHAT: &str = "version";
         self.number(WHAT)?.try_into().map_err(|_| CodecError::Malformed { what: WHAT })
-    }
-
-    fn node(&mut self, what: &'static str) -> Result<NodeId, CodecError> {
-        NodeId::new(self.number(what)?).ok_or(CodecError::Malformed { what })
     }
 }
 
@@ -286,31 +250,6 @@ pub fn put_epoch(out: &mut Vec<u8>, epoch: Epoch) {
     put_number(out, epoch.conf_ver);
 }
 
-/// Writes the fields in the order of the struct.
-pub fn put_region(out: &mut Vec<u8>, region: &Region) {
-    put_number(out, region.id.0);
-    put_string(out, &region.start_key);
-    put_string(out, &region.end_key);
-    put_epoch(out, region.epoch);
-    put_number(out, region.peers.len() as u64);
-    for peer in &region.peers {
-        put_number(out, peer.id.get());
-        put_number(out, peer.store.0);
-        put_string(out, peer.address.as_bytes());
-        put_number(out, peer.start);
-        out.push(u8::from(peer.is_leaving));
-    }
-    let conf = &region.conf;
-    for nodes in [&conf.voters, &conf.voters_outgoing, &conf.learners, &conf.learners_next] {
-        put_number(out, nodes.len() as u64);
-        nodes.iter().for_each(|id| put_number(out, id.get()));
-    }
-    out.push(u8::from(conf.auto_leave));
-    put_number(out, region.replicas);
-    put_number(out, region.next_store);
-    put_number(out, region.version.into());
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -346,20 +285,5 @@ mod tests {
         put_number(&mut bytes, u64::MAX);
         assert!(Reader::new(&bytes).string(usize::MAX, "s").is_err());
         assert!(Reader::new(&bytes).count(1, "c").is_err());
-    }
-
-    #[test]
-    fn a_region_round_trips() {
-        let mut region = Region::first(&[StoreId(1), StoreId(2), StoreId(300)]);
-        region.end_key = b"m".to_vec();
-        region.peers[1].is_leaving = true;
-        region.peers[2].address = "host:1".to_owned();
-        region.conf.learners = region.conf.voters.split_off(2);
-        let mut bytes = Vec::new();
-        put_region(&mut bytes, &region);
-        assert_eq!(Reader::new(&bytes).region(), Ok(region));
-        for cut in 0..bytes.len() {
-            assert!(Reader::new(&bytes[..cut]).region().is_err());
-        }
     }
 }

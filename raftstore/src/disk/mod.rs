@@ -50,7 +50,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::region::StoreId;
+use crate::ids::StoreId;
 
 pub use dir::{DirDisk, Route};
 pub use mapping::explain_bus_errors;

@@ -114,7 +114,6 @@ mod rules;
 pub(crate) mod tests;
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -126,37 +125,11 @@ use crate::disk::{self, Disk, Lock, LockError, read, replace_with};
 use crate::region::{Region, StoreId};
 use crate::wal::Lsn;
 
+pub use crate::ids::{ClusterId, Identity};
 pub use rules::{
     FOUNDERS_MAX, Forgotten, Hello, NOTE_BYTES_MAX, Objection, Phase, STARTS_MAX, Settings,
     Standing, Start, StoreFile,
 };
-
-/// An optional number for telling apart clusters that are being created at the same time.
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ClusterId(pub u64);
-
-impl fmt::Display for ClusterId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-impl fmt::Debug for ClusterId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "c{}", self.0)
-    }
-}
-
-/// The store that a log belongs to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Identity {
-    pub store: StoreId,
-    pub cluster: ClusterId,
-    /// Random, and different for each directory.
-    pub generation: u64,
-    /// The log must contain this record if the store was ever started.
-    pub reached: Option<Lsn>,
-}
 
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]

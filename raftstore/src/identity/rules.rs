@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use raft::Index;
 
+use crate::cluster::{OLDEST_VERSION, VERSION};
 use crate::codec::{CodecError, Reader, put_number, put_string};
-use crate::region::{ADDRESS_BYTES_MAX, OLDEST_VERSION, Region, StoreId, VERSION};
+use crate::region::{ADDRESS_BYTES_MAX, Region, StoreId};
 use crate::wal::Lsn;
 
 use super::ClusterId;

@@ -3,10 +3,11 @@ use std::collections::BTreeMap;
 use bytes::BytesMut;
 
 use super::*;
-use crate::codec::frame::{HELLO_BYTES_MAX, encode_hello};
+use crate::cluster::{OLDEST_VERSION, StoreChange, VERSION};
 use crate::disk::SimDisk;
 use crate::disk::sim::Crash;
-use crate::region::{ADDRESS_BYTES_MAX, OLDEST_VERSION, StoreChange, VERSION};
+use crate::region::ADDRESS_BYTES_MAX;
+use crate::transport::frame::{HELLO_BYTES_MAX, encode_hello};
 
 const A: StoreId = StoreId(1);
 const B: StoreId = StoreId(2);

@@ -134,7 +134,8 @@ pub(crate) fn next_step(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::region::{StoreChange, StoreId};
+    use crate::cluster::StoreChange;
+    use crate::region::StoreId;
 
     fn id(id: u64) -> NodeId {
         NodeId::new(id).expect("not zero")

@@ -39,7 +39,7 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | this one | the snapshot interface and file names |
+//! | this one | transfers and file names |
 //! | `outgoing` | sending snapshots |
 //! | [`incoming`] | receiving snapshots |
 
@@ -47,34 +47,16 @@ pub mod incoming;
 mod outgoing;
 
 use std::fmt;
-use std::io;
 use std::sync::Arc;
 
 use raft::{Index, LogId, NodeId, Term};
 
 use crate::codec::message::PeerMessage;
-use crate::region::{Region, RegionId, StoreId};
+use crate::region::{RegionId, StoreId};
 
+pub use crate::machine::SnapshotSource;
 pub use incoming::{Incoming, ReceiveError, Received};
 pub(crate) use outgoing::SnapshotSender;
-
-/// A consistent view of a region's data, as of some log entry.
-pub trait SnapshotSource: Send + Sync + fmt::Debug {
-    fn last(&self) -> LogId;
-
-    fn region(&self) -> &Region;
-
-    /// Passes the contents of the file to `out`, in chunks that fit into a frame. This must always
-    /// produce the same bytes. If `out` returns an error (e.g. because the receiver has aborted the
-    /// transfer), pass it on.
-    fn write(&self, out: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()>;
-
-    /// Returns a hash of the state. Only used if
-    /// [`Machine::IS_COMPARABLE`](crate::Machine::IS_COMPARABLE) is true.
-    fn hash(&self) -> u64 {
-        0
-    }
-}
 
 /// A snapshot to send. Call [`Store::snapshot_sent`](crate::store::Store::snapshot_sent) when this
 /// has succeeded or failed. Until then, that store gets no other snapshot, and the log entries

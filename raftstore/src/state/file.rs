@@ -9,7 +9,7 @@ use raft::LogId;
 use super::{State, StateView};
 use crate::codec::{self, Reader};
 use crate::disk::{Disk, File, SteadyFile};
-use crate::region::Region;
+use crate::region::{Region, put_region};
 use crate::snapshot::SnapshotSource;
 
 pub const STATE_FILE: &str = "state";
@@ -24,7 +24,7 @@ impl<S: State> StateView<S> {
     pub fn write(&self, out: &mut dyn Write) -> io::Result<()> {
         let mut head = Vec::new();
         codec::put_log_id(&mut head, self.last);
-        codec::put_region(&mut head, &self.region);
+        put_region(&mut head, &self.region);
         let mut out = Summed { inner: out, sum: Hasher::new() };
         out.write_all(MAGIC)?;
         out.write_all(&(head.len() as u32).to_le_bytes())?;

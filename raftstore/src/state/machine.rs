@@ -11,11 +11,12 @@ use raft::{ConfChange, Entries, EntryKind, Index, LogId, SnapshotMeta};
 use super::file::{STATE_FILE, UNFINISHED, check};
 use super::proposal::ProposalOutcome;
 use super::{Calls, Envelope, Given, Look, Proposer, ReplicaError, State, StateView};
+use crate::cluster::StoreChange;
 use crate::command::{Command, CommandKind};
 use crate::disk::{Disk, is_full};
 use crate::machine::{Callback, Effects, Halt, Machine, RecoveredRegion, Refusal, Unknown};
 use crate::proposals::{ProposalFate, Proposals};
-use crate::region::{Region, RegionId, StoreChange};
+use crate::region::{Region, RegionId};
 use crate::snapshot::{FileName, SnapshotSource};
 use crate::wal::{GroupLog, WalOptions};
 

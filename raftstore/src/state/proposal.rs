@@ -6,9 +6,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 
 use super::StateView;
+use crate::cluster::{StoreChange, StoreChangeError};
 use crate::codec::{self, Reader};
 use crate::machine::{Callback, LocalRead, Refusal, Unknown};
-use crate::region::{StoreChange, StoreChangeError, StoreId};
+use crate::region::StoreId;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]

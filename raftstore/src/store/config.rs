@@ -2,10 +2,11 @@
 
 use raft::{Index, NodeId};
 
-use crate::group::CompactionLimits;
+use super::group::CompactionLimits;
+use crate::cluster::VERSION;
 use crate::machine::Machine;
 use crate::reads::ReadLimits;
-use crate::region::{RegionId, StoreId, VERSION};
+use crate::region::{RegionId, StoreId};
 
 #[derive(Clone, Debug)]
 pub struct StoreConfig {

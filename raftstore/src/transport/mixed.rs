@@ -76,9 +76,9 @@ mod tests {
     use raft::{ConfChange, ConfChangeKind, NodeId};
 
     use super::*;
+    use crate::cluster::StoreChange;
     use crate::identity::Forgotten;
     use crate::identity::tests::founded;
-    use crate::region::StoreChange;
     use crate::transport::local::Network;
     use crate::transport::tcp::TcpConfig;
 

@@ -13,11 +13,13 @@
 //!
 //! | file | contents |
 //! |---|---|
+//! | [`frame`] | the protocol on a connection |
 //! | [`local`] | in-process connections, mostly for tests |
 //! | [`tcp`] | TCP connections |
 //! | [`mixed`] | a combination of the two |
 //! | [`tls`] | encryption |
 
+pub mod frame;
 pub mod local;
 pub mod mixed;
 pub mod tcp;

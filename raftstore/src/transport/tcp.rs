@@ -34,10 +34,10 @@ use parking_lot::{Mutex, RwLock};
 
 use super::tls::{MaybeTlsStream, Side, Tls};
 use super::{Packet, Receiver, SendError, SnapshotStream, Transport};
-use crate::codec::frame::SERVICE_BYTES_MAX;
 use crate::codec::message::PeerMessage;
 use crate::identity::Claim;
 use crate::region::{Region, StoreId};
+use crate::transport::frame::SERVICE_BYTES_MAX;
 use link::Link;
 use listener::Listener;
 pub use socket::break_when_dead;

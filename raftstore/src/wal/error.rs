@@ -3,8 +3,7 @@ use std::io;
 use raft::{Index, LogId};
 
 use crate::codec::CodecError;
-use crate::identity::{ClusterId, Identity};
-use crate::region::{RegionId, StoreId};
+use crate::ids::{ClusterId, Identity, RegionId, StoreId};
 
 use super::Lsn;
 

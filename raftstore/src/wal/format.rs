@@ -5,8 +5,7 @@
 use std::ops::Range;
 
 use crate::disk::SECTOR_BYTES;
-use crate::identity::{ClusterId, Identity};
-use crate::region::StoreId;
+use crate::ids::{ClusterId, Identity, StoreId};
 
 use super::Lsn;
 use super::error::Damage;

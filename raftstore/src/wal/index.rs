@@ -18,7 +18,6 @@ use crate::codec::entry::decode_run_part;
 use crate::codec::{CodecError, ENTRY_BYTES_MAX, Reader};
 use crate::disk::LogView;
 use crate::region::RegionId;
-use crate::storage::LogRead;
 
 use super::batch::{Changes, GroupRecord, Piece};
 use super::error::{LogReadError, WalError};
@@ -31,6 +30,17 @@ pub struct GroupLog {
     pub terms: Vec<LogId>,
     /// The index of the last entry, or that of `compacted` if the log is empty.
     pub last: Index,
+}
+
+/// Entries that should be read into memory,
+/// followed by a call to
+/// [`Store::has_read`](crate::store::Store::has_read).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LogRead {
+    pub region: RegionId,
+    pub range: Range<Index>,
+    /// The maximum number of bytes to read, beginning at the start of the range.
+    pub bytes_max: u64,
 }
 
 #[derive(Clone, Debug, Default)]

@@ -15,8 +15,7 @@ use parking_lot::RwLock;
 use raft::{HardState, Index, LogId, Term};
 
 use crate::disk::Disk;
-use crate::identity::Identity;
-use crate::region::RegionId;
+use crate::ids::{Identity, RegionId};
 
 use super::batch::{self, Changes, GroupChange};
 use super::error::{Damage, WalError};

@@ -124,14 +124,13 @@ mod segment;
 mod tests;
 mod writer;
 
-use std::fmt;
-
+pub use crate::ids::Lsn;
 pub use batch::GroupRecord;
 pub use error::{Damage, LogReadError, WalError};
 pub use format::{
     FORMAT, HEADER_BYTES, HeaderError, RECORD_HEADER_BYTES, Record, Records, Rest, SegmentHeader,
 };
-pub use index::{GroupLog, LogReader};
+pub use index::{GroupLog, LogRead, LogReader};
 pub use inspect::{
     InspectedGroup, InspectedRecord, InspectedRun, InspectedSegment, Inspection, StartVerdict,
 };
@@ -141,29 +140,6 @@ pub use writer::{Wal, WalStats};
 
 #[doc(hidden)]
 pub use crate::compat::wal::*;
-
-/// The number of a record, counting from 1. 0 means none.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Lsn(pub u64);
-
-impl Lsn {
-    #[must_use]
-    pub fn next(self) -> Lsn {
-        Lsn(self.0 + 1)
-    }
-
-    /// Returns the number before this one, or 0.
-    #[must_use]
-    pub fn previous(self) -> Lsn {
-        Lsn(self.0.saturating_sub(1))
-    }
-}
-
-impl fmt::Display for Lsn {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WalOptions {

@@ -18,8 +18,7 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 
 use crate::disk::{Disk, LogView};
-use crate::identity::Identity;
-use crate::region::RegionId;
+use crate::ids::{Identity, RegionId};
 
 use super::batch::{self, Changes};
 use super::error::{Damage, WalError};

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use parking_lot::RwLock;
 
 use crate::disk::{Disk, LogFile};
-use crate::identity::Identity;
+use crate::ids::Identity;
 
 use super::batch::{self, Changes, GroupRecord};
 use super::error::WalError;

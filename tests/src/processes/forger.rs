@@ -20,9 +20,9 @@ use bytes::{Bytes, BytesMut};
 use fastrand::Rng;
 use kv::store::Reads;
 use raft::{AppendReply, Body, Entry, LogId, Message, NodeId, Run, Snapshot};
-use raftstore::codec::frame::{self, FRAME_BYTES_MAX};
 use raftstore::codec::message::PeerMessage;
 use raftstore::identity::{Hello, Phase, Settings, Standing, Start, StoreFile};
+use raftstore::transport::frame::{self, FRAME_BYTES_MAX};
 use raftstore::wal::Lsn;
 use raftstore::{Epoch, RegionId, StoreId, VERSION};
 

@@ -15,9 +15,9 @@ use super::link::read_frame;
 use super::socket::{Answering, Until, break_when_dead};
 use super::stream;
 use super::{Links, TcpConfig};
-use crate::codec::frame::{self, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, Frame, HELLO_BYTES_MAX};
 use crate::identity::{Hello, Objection};
 use crate::region::StoreId;
+use crate::transport::frame::{self, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, Frame, HELLO_BYTES_MAX};
 use crate::transport::tls::{MaybeTlsStream, Side};
 use crate::transport::{Packet, Receiver};
 

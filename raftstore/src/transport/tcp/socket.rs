@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use bytes::BytesMut;
 use rustix::net::sockopt;
 
-use crate::codec::frame;
 use crate::platform;
+use crate::transport::frame;
 use crate::transport::tls::{MaybeTlsStream, Wait};
 
 /// Lets the operating system close the connection if sent data isn't acknowledged within `timeout`.

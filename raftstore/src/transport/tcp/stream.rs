@@ -16,12 +16,12 @@ use parking_lot::Mutex;
 use rustix::event::{PollFd, Timespec, poll};
 
 use super::link::read_frame;
-use crate::codec::frame::{
-    self, FRAME_BYTES_MAX, Frame, HELLO_BYTES_MAX, PIECE_BYTES_MAX, encode_verdict,
-};
 use crate::codec::message::PeerMessage;
 use crate::platform;
 use crate::region::StoreId;
+use crate::transport::frame::{
+    self, FRAME_BYTES_MAX, Frame, HELLO_BYTES_MAX, PIECE_BYTES_MAX, encode_verdict,
+};
 use crate::transport::tls::MaybeTlsStream;
 use crate::transport::{Receiver, SendError, SnapshotStream};
 

@@ -6,13 +6,13 @@ use parking_lot::Condvar;
 use raft::{Body, Message, NodeId};
 
 use super::*;
-use crate::codec::frame::{self, FRAME_BYTES_MAX, Frame, HELLO_BYTES_MAX};
 use crate::codec::message::PeerMessage;
 use crate::disk::SimDisk;
 use crate::identity::tests::founded;
 use crate::identity::{ClusterId, Forgotten, Hello, Standing};
 use crate::region::{Epoch, RegionId};
 use crate::transport::SnapshotSink;
+use crate::transport::frame::{self, FRAME_BYTES_MAX, Frame, HELLO_BYTES_MAX};
 use crate::transport::tls::tests::{certificates, open};
 use crate::wal::Lsn;
 

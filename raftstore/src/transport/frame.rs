@@ -15,7 +15,7 @@
 //! |---|---|
 //! | 1 hello | magic (8), [`Hello`]; newer versions may have more fields at the end |
 //! | 2 refusal | the reason, as text |
-//! | 3 Raft messages | the last durable record of the sender's log (8), number of messages (4), messages ([`super::message`]); serves as a keepalive if there are none |
+//! | 3 Raft messages | the last durable record of the sender's log (8), number of messages (4), messages ([`crate::codec::message`]); serves as a keepalive if there are none |
 //! | 4 request | id (8), body |
 //! | 5 reply | id (8), body |
 //! | 6 snapshot | an InstallSnapshot message without data; the data follows in pieces |
@@ -27,12 +27,10 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::message::{PeerMessage, decode_message, encode_message};
-use super::{CodecError, Reader};
-use crate::wal::Lsn;
-
-#[doc(hidden)]
-pub use crate::compat::codec_frame::*;
+use crate::codec::message::{PeerMessage, decode_message, encode_message};
+use crate::codec::{CodecError, Reader};
+use crate::identity::Hello;
+use crate::ids::Lsn;
 
 /// Must accommodate any message.
 pub const FRAME_BYTES_MAX: usize = 32 << 20;

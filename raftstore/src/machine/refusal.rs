@@ -1,8 +1,8 @@
 //! The reason for which a leader has refused a forwarded command: a tag, and then its details.
 
-use super::{CodecError, Reader, put_epoch, put_number, put_region};
-use crate::machine::Refusal;
-use crate::region::{RegionId, StoreId};
+use super::Refusal;
+use crate::codec::{CodecError, Reader, put_epoch, put_number};
+use crate::region::{RegionId, StoreId, put_region};
 
 /// The key-value store uses the other numbers below 20 for its own answers.
 mod tag {

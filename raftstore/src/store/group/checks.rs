@@ -26,26 +26,17 @@
 //! [`Forgotten::Diverged`]: crate::identity::Forgotten::Diverged
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use raft::Index;
 
+use crate::applier::CheckReport;
 use crate::command::StateCheck;
 use crate::region::{Region, RegionId, StoreId};
-use crate::snapshot::{HashState, SnapshotSource};
+use crate::snapshot::HashState;
 use crate::store::StoreConfig;
 
 /// The pause between checks is at least this many times as long as the hashing took.
 const PAUSE_FACTOR: u64 = 100;
-
-/// A step of a check, now that it's applied.
-#[derive(Debug)]
-pub(crate) struct CheckReport {
-    pub(crate) index: Index,
-    pub(crate) step: StateCheck,
-    /// Captured as of this entry, if it starts a check.
-    pub(crate) state: Option<Arc<dyn SnapshotSource>>,
-}
 
 /// The state checks of a region, as seen by one store.
 #[derive(Debug)]
@@ -169,11 +160,14 @@ impl StateChecks {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use std::io;
 
     use raft::LogId;
 
     use super::*;
+    use crate::machine::SnapshotSource;
 
     #[derive(Debug)]
     struct Source;

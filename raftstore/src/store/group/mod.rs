@@ -18,18 +18,18 @@ use raft::{
 };
 
 use crate::applier::{AppliedReport, Task, refuse_all};
+use crate::cluster::{ROOM_VERSION, STATE_CHECK_VERSION};
 use crate::codec::ENTRY_BYTES_MAX;
 use crate::codec::message::PeerMessage;
 use crate::command::{self, Command, CommandKind, StateCheck};
 use crate::machine::{Callback, LocalRead, Machine, Refusal, Unknown};
 use crate::reads::ReadQueue;
-use crate::region::{Epoch, MemberStep, ROOM_VERSION, Region, STATE_CHECK_VERSION, StoreId};
+use crate::region::{Epoch, MemberStep, Region, StoreId};
 use crate::snapshot::{HashState, Received, SendSnapshot, SnapshotId, SnapshotSender};
 use crate::storage::{LogRead, Slot};
 use crate::store::{
     DiskSpace, GroupWrite, Outgoing, RegionStatus, RoleChange, StoreConfig, StoreReady,
 };
-pub(crate) use checks::CheckReport;
 use checks::StateChecks;
 use compaction::Compaction;
 pub(crate) use compaction::CompactionLimits;

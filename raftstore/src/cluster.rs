@@ -1,20 +1,10 @@
-//! Regions determine the stores for each key.
+//! The table of stores: their addresses, the number of replicas, and the format version.
 //!
-//! # How stores join and leave
+//! The table is part of the first [`Region`], so it is replicated and saved like the data. Operators
+//! edit it with a [`StoreChange`], and the members follow as described in [`crate::region`].
 //!
-//! Each region has two lists of stores: [`Region::peers`] is the desired state, and
-//! [`Region::conf`] is the current Raft configuration. Operators change the former
-//! ([`StoreChange`]), and the leader proposes membership changes until the latter matches (`plan`).
-//! There's no other state, so a new leader can take over at any point.
-//!
-//! ```text
-//! step                                     peers                voters            learners
-//! JOIN 4, REMOVE 3                         1 2 3 4, 3 leaving   1 2 3
-//! AddLearner(4)                                                 1 2 3             4
-//! 4 has caught up: Add(4), AddLearner(3)                        1 2 4 and 1 2 3
-//! the joint configuration ends                                  1 2 4             3
-//! Remove(3)                                1 2 4                1 2 4
-//! ```
+//! Store ids are never reused. If an id is below [`Region::next_store`] but not in the list, its
+//! store was removed, and all others refuse to talk to it (M12, K7).
 //!
 //! # Versions
 //!
@@ -22,96 +12,10 @@
 //! stores support it. Stores exchange their versions when they connect, and the leader raises
 //! [`Region::version`] through the log once every store is ready. Older stores are refused from
 //! then on, since they couldn't read the new format.
-//!
-//! Store ids are never reused. If an id is below [`Region::next_store`] but not in the list, its
-//! store was removed, and all others refuse to talk to it (M12, K7).
-
-mod plan;
-
-use std::fmt;
-
-use raft::{ConfChange, ConfChangeError, ConfState, Membership, NodeId};
 
 use crate::codec::{self, CodecError, Reader};
-pub(crate) use plan::{Health, MemberStep, awaited, next_step};
-
-/// A region has its own Raft group.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct RegionId(pub u64);
-
-impl RegionId {
-    /// The only region of a new cluster. Contains all keys.
-    pub const FIRST: RegionId = RegionId(1);
-}
-
-impl fmt::Display for RegionId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-impl fmt::Debug for RegionId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "r{}", self.0)
-    }
-}
-
-/// A store is a data directory, and its id never changes.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct StoreId(pub u64);
-
-impl fmt::Display for StoreId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-impl fmt::Debug for StoreId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "s{}", self.0)
-    }
-}
-
-/// Incremented when the region changes, to detect outdated requests.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Epoch {
-    /// Incremented when the region's key range changes.
-    pub version: u64,
-    /// Increases when a member is added or removed.
-    pub conf_ver: u64,
-}
-
-/// A store with a replica of a region, now or in the future.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Peer {
-    /// The id of the member. Never reused.
-    pub id: NodeId,
-    pub store: StoreId,
-    /// Empty for founding members, since they get their peers' addresses on startup.
-    pub address: String,
-    /// The number of this store's first start ([`crate::identity`]), or 0 for founding members.
-    pub start: u64,
-    pub is_leaving: bool,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Region {
-    pub id: RegionId,
-    /// Inclusive, or empty if unbounded.
-    pub start_key: Vec<u8>,
-    /// Exclusive, or empty if unbounded.
-    pub end_key: Vec<u8>,
-    pub epoch: Epoch,
-    /// All stores that should have a replica, ordered by id.
-    pub peers: Vec<Peer>,
-    pub conf: ConfState,
-    /// The desired number of voters. Any further stores are learners, and can replace a
-    /// voter if necessary.
-    pub replicas: u64,
-    pub next_store: u64,
-    /// The latest format that all stores support ([`VERSION`]), or 0 before the first election.
-    pub version: u32,
-}
+use crate::ids::StoreId;
+use crate::region::{Peer, Region};
 
 /// Increase this when the format of messages or log entries changes.
 pub const VERSION: u32 = 3;
@@ -127,8 +31,6 @@ pub(crate) const ROOM_VERSION: u32 = 3;
 pub const OLDEST_VERSION: u32 = 1;
 
 pub const STORES_MAX: usize = 32;
-
-pub(crate) const ADDRESS_BYTES_MAX: usize = 300;
 
 /// A change to the list of stores.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -169,62 +71,6 @@ pub enum StoreChangeError {
 }
 
 impl Region {
-    /// Returns the first region of a cluster: all keys, and a vote for every store. Panics if a
-    /// store id is 0.
-    #[must_use]
-    pub fn first(stores: &[StoreId]) -> Region {
-        let peers: Vec<Peer> = stores.iter().map(|&store| Peer::new(store)).collect();
-        Region {
-            id: RegionId::FIRST,
-            start_key: Vec::new(),
-            end_key: Vec::new(),
-            epoch: Epoch { version: 1, conf_ver: 1 },
-            conf: ConfState::of_voters(peers.iter().map(|peer| peer.id)),
-            replicas: stores.len() as u64,
-            next_store: stores.iter().map(|store| store.0 + 1).max().unwrap_or(1),
-            version: 0,
-            peers,
-        }
-    }
-
-    /// Returns the same region for a new cluster, founded by the given stores.
-    #[must_use]
-    pub fn with_founders(&self, stores: &[StoreId]) -> Region {
-        let Region { id, start_key, end_key, mut epoch, version, .. } = self.clone();
-        epoch.conf_ver += 1;
-        Region { id, start_key, end_key, epoch, version, ..Region::first(stores) }
-    }
-
-    #[must_use]
-    pub fn contains(&self, key: &[u8]) -> bool {
-        key >= self.start_key.as_slice()
-            && (self.end_key.is_empty() || key < self.end_key.as_slice())
-    }
-
-    #[must_use]
-    pub fn peer_on(&self, store: StoreId) -> Option<&Peer> {
-        self.peers.iter().find(|p| p.store == store)
-    }
-
-    #[must_use]
-    pub fn peer(&self, id: NodeId) -> Option<&Peer> {
-        self.peers.iter().find(|p| p.id == id)
-    }
-
-    /// Returns true if the store is a member, either as a voter or as a learner.
-    #[must_use]
-    pub fn has_member_on(&self, store: StoreId) -> bool {
-        let ConfState { voters, voters_outgoing, learners, .. } = &self.conf;
-        let is_in = |id| [voters, voters_outgoing, learners].iter().any(|list| list.contains(&id));
-        self.peer_on(store).is_some_and(|peer| is_in(peer.id))
-    }
-
-    /// Returns the stores with a vote.
-    pub fn voters(&self) -> impl Iterator<Item = StoreId> {
-        let votes = |id| self.conf.voters.contains(&id) || self.conf.voters_outgoing.contains(&id);
-        self.peers.iter().filter(move |peer| votes(peer.id)).map(|peer| peer.store)
-    }
-
     #[must_use]
     pub fn has_left(&self, store: StoreId) -> bool {
         store.0 < self.next_store && self.peer_on(store).is_none()
@@ -286,25 +132,6 @@ impl Region {
         }
         Ok(0)
     }
-
-    /// Updates the members after a committed membership change. Stores that were to be removed are
-    /// dropped from the list once they're no longer members. If the change is impossible, this
-    /// returns an error, and Raft ignores it as well.
-    pub fn change_members(&mut self, change: &ConfChange) -> Result<(), ConfChangeError> {
-        let before = Membership::from_conf_state(&self.conf).ok_or(ConfChangeError::Malformed)?;
-        let members = before.changed(change)?.membership;
-        self.conf = members.conf_state();
-        self.peers.retain(|peer| !peer.is_leaving || members.contains(peer.id));
-        self.epoch.conf_ver += 1;
-        Ok(())
-    }
-}
-
-impl Peer {
-    fn new(store: StoreId) -> Peer {
-        let id = NodeId::new(store.0).expect("store ids are not zero");
-        Peer { id, store, address: String::new(), start: 0, is_leaving: false }
-    }
 }
 
 impl StoreChange {
@@ -353,16 +180,10 @@ impl StoreChange {
     }
 }
 
-impl Reader<'_> {
-    pub(crate) fn address(&mut self) -> Result<String, CodecError> {
-        const WHAT: &str = "address of a store";
-        let bytes = self.string(ADDRESS_BYTES_MAX, WHAT)?;
-        String::from_utf8(bytes.to_vec()).map_err(|_| CodecError::Malformed { what: WHAT })
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use raft::{ConfChange, NodeId};
+
     use super::*;
 
     fn join(start: u64, replaces: Option<u64>) -> StoreChange {

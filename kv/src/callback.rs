@@ -11,7 +11,7 @@ use crate::clock::WallClock;
 use crate::command::{Request, Response};
 use crate::engine::MemReader;
 use crate::execute;
-use crate::machine::RegionSnapshot;
+use crate::persist::snapshot::RegionSnapshot;
 
 #[doc(hidden)]
 pub use crate::compat::callback::*;

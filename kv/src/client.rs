@@ -19,6 +19,8 @@
 //! | [`Client`] | sends requests over a [`ClientLink`] |
 //! | [`RespLink`] | connects to the stores using the Redis protocol |
 
+pub(crate) mod connection;
+
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};

@@ -42,7 +42,7 @@
 //! assert_eq!(engine.memory().superseded_bytes, 0);
 //! ```
 //!
-//! A single lock protects the state, and is never released in the middle of a batch. `checkpoint`
+//! A single lock protects the state, and is never released in the middle of a batch. `persist`
 //! takes care of persistence.
 //!
 //! ```text
@@ -68,10 +68,12 @@ use parking_lot::Mutex;
 use raft::LogId;
 use raftstore::{Region, RegionId, StoreId};
 
-use crate::blocks::Visit;
 use crate::command::Cf;
 pub(crate) use crate::engine::tree::Value;
 use crate::engine::tree::{Stats, Tree, TreeBuilder, stats_of};
+
+/// Called with the column family, key and value of each pair.
+pub(crate) type Visit<'a> = dyn FnMut(Cf, &[u8], &[u8]) + 'a;
 
 /// In a smaller tree, prefetching costs more than it saves.
 pub(crate) const PREFETCH_KEYS_MIN: u64 = 32_768;

@@ -95,7 +95,7 @@ pub(crate) struct ReadBudget<'r> {
     /// For remaining lifetimes.
     now: u64,
     bytes_left: usize,
-    /// Whether the old values that writes return count, see [`crate::format1::is_format_of`].
+    /// Whether the old values that writes return count, see [`crate::persist::format1::is_format_of`].
     pub(crate) counts_old: bool,
 }
 

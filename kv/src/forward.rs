@@ -45,9 +45,9 @@ use crate::command::encoding::{LimitExceeded, Ops, stamp};
 use crate::command::{
     KEY_BYTES_MAX, OPS_MAX, Op, OpResult, REQUEST_BYTES_MAX, Request, VALUE_BYTES_MAX,
 };
-use crate::region_snapshot::RegionSnapshot;
+use crate::options::Reads;
+use crate::persist::snapshot::RegionSnapshot;
 use crate::server::{Backend, StoreInfo};
-use crate::store::Reads;
 
 /// The parts of the local store that we need here. None of these methods may block.
 pub(crate) trait Local: Send + Sync + 'static {

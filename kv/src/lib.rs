@@ -4,13 +4,14 @@
 //! |---|---|
 //! | [`command`] | requests and responses, and their encoding |
 //! | [`answer`] | the outcome of a request |
+//! | `options` | settings that the server, its clients and the program share |
 //! | [`callback`] | delivering results to clients |
 //! | [`engine`] | the in-memory storage engine |
 //! | `execute` | executing the operations of a request |
 //! | `clock` | time and key expiry |
 //! | [`sessions`] | exactly-once semantics |
 //! | [`client`] | a client with safe retries |
-//! | `checkpoint`, `region_snapshot`, `blocks` | persistence |
+//! | `persist` | checkpoints, snapshots and backups |
 //! | [`machine`] | the replicated state machine |
 //! | `resp`, [`limits`] | the client protocol and its limits |
 //! | [`server`] | the server and its commands |
@@ -92,13 +93,11 @@ pub mod sessions;
 pub mod store;
 
 mod admission;
-mod blocks;
-mod checkpoint;
 mod clock;
 mod execute;
-mod format1;
 mod forward;
-mod region_snapshot;
+mod options;
+mod persist;
 mod resp;
 
 pub use answer::{Answer, Error};

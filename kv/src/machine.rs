@@ -37,16 +37,17 @@ use raftstore::{Effects, Machine, RecoveredRegion, Refusal, Region, RegionId, St
 use crate::admission::never_adds;
 use crate::answer::{Answer, Error};
 use crate::callback::{Ask, KvCallback, Query};
-pub use crate::checkpoint::{Background, CheckpointOptions, OpenError};
-use crate::checkpoint::{Keeper, WriteError};
 use crate::clock::WallClock;
 use crate::command::encoding::Ops;
 use crate::command::{Cf, Op, OpError, OpResult, Response};
 use crate::engine::{MemEngine, MemReader, Read, RegionState, WriteBatch};
 use crate::execute::{self, ReadBudget};
-use crate::format1;
-use crate::region_snapshot;
-pub use crate::region_snapshot::RegionSnapshot;
+use crate::persist::checkpoint::WriteError;
+use crate::persist::keeper::Keeper;
+pub use crate::persist::keeper::{Background, CheckpointOptions};
+pub use crate::persist::recovery::OpenError;
+pub use crate::persist::snapshot::RegionSnapshot;
+use crate::persist::{format1, snapshot};
 use crate::sessions;
 
 /// The state machine of a store, for all of its regions.
@@ -170,7 +171,7 @@ impl KvMachine {
     #[must_use]
     pub fn state_hash(&self, region: RegionId) -> Option<u64> {
         let group = self.groups.get(&region)?;
-        Some(self.engine.read(|state| region_snapshot::hash(&group.region, state)))
+        Some(self.engine.read(|state| snapshot::hash(&group.region, state)))
     }
 
     /// Returns the last entry that was applied.
@@ -468,7 +469,7 @@ impl Machine for KvMachine {
         region: RegionId,
         meta: &SnapshotMeta,
     ) -> Result<(), String> {
-        region_snapshot::verify(disk, file, region, meta)
+        snapshot::verify(disk, file, region, meta)
     }
 
     fn install(&mut self, region: RegionId, last: LogId, file: &str) -> Effects {

@@ -47,7 +47,6 @@ use std::{fmt, io};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use raft::ReadMode;
 use raftstore::disk::{DirDisk, Disk, WriteRoute};
 use raftstore::identity::{Claim, ClusterId, IdentityError, StoreFile};
 use raftstore::node::{NodeConfig, NodeError, NodeHandle, NodeStartError, Proposal};
@@ -59,7 +58,6 @@ use raftstore::{Epoch, Machine, RecoveredRegion, RegionId, StoreChange, StoreId,
 
 use crate::admission::Admission;
 use crate::callback::{KvCallback, Query};
-use crate::checkpoint::{self, Pacer};
 use crate::clock::WallClock;
 use crate::command::encoding::Ops;
 use crate::command::{Cf, Op, OpResult, Response};
@@ -68,7 +66,9 @@ use crate::forward::{Forwarder, Local, View};
 use crate::machine::{CheckpointOptions, KvMachine, OpenError};
 use crate::memory;
 use crate::metrics::{Figures, Recovery};
-use crate::region_snapshot::RegionSnapshot;
+pub use crate::options::Reads;
+use crate::persist::checkpoint::{self, Pacer};
+use crate::persist::snapshot::RegionSnapshot;
 use crate::server::{ClientLoad, RedisOptions, RedisServer, Stopper, StoreInfo};
 
 #[doc(hidden)]
@@ -537,37 +537,5 @@ impl KvStartError {
                 _ => false,
             },
         }
-    }
-}
-
-/// How reads are made linearizable. Must be the same on all stores.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
-pub enum Reads {
-    /// Asks a majority to confirm the leader, once for all reads that arrive together.
-    #[default]
-    Index,
-    /// Like `index`, but without asking if a majority has responded recently. This is faster, but
-    /// only safe if clocks are accurate to within 20 %
-    Lease,
-    /// Add every read to the log. This is slow and only meant for comparison
-    Log,
-}
-
-impl Reads {
-    pub(crate) fn mode(self) -> ReadMode {
-        match self {
-            Reads::Lease => ReadMode::Lease,
-            Reads::Index | Reads::Log => ReadMode::Safe,
-        }
-    }
-}
-
-impl std::fmt::Display for Reads {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Reads::Index => "index",
-            Reads::Lease => "lease",
-            Reads::Log => "log",
-        })
     }
 }

@@ -148,7 +148,7 @@ pub struct BenchOptions {
     pub workload: Workload,
     /// Measure these stores instead of starting a cluster
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',',
-        value_parser = crate::cli::peers::address, conflicts_with_all = ["sync", "stores", "data"])]
+        value_parser = crate::options::address, conflicts_with_all = ["sync", "stores", "data"])]
     pub addr: Vec<String>,
     /// Number of clients. If several are given, each is measured in turn
     #[arg(long, value_name = "N,...", value_delimiter = ',', default_values_t = [1, 8, 64, 512],

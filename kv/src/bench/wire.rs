@@ -12,7 +12,8 @@ use mio::{Events, Interest, Poll, Token};
 use crate::bench::BenchError;
 use crate::bench::client::{BenchClient, CallKind, Expected, JobResult, LoadJob, Wrong};
 use crate::bench::driver::{Answered, Port};
-use crate::cli::connection::{AdminConnection, AskError, CONNECT_TIMEOUT, ConnectArgs};
+use crate::client::connection::{AdminConnection, AskError, CONNECT_TIMEOUT};
+use crate::options::ConnectArgs;
 
 use crate::client::put_command;
 

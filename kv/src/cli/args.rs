@@ -12,14 +12,14 @@ use raftstore::disk::WriteRoute;
 
 use super::backup::BackupArgs;
 use super::cert::CertArgs;
+use super::cluster::STORES_MAX;
 use super::ctl::CtlArgs;
-use super::peers::{self, Peers};
+use super::peers::Peers;
 use super::restore::{RecoverArgs, RestoreArgs};
-use super::run::STORES_MAX;
 use super::wal::WalArgs;
 use crate::bench::{BenchOptions, Sync};
 use crate::compat::args::explain_removed;
-use crate::store::Reads;
+use crate::options::{self, Reads};
 
 /// A replicated key-value store for Redis clients.
 ///
@@ -84,17 +84,17 @@ pub struct ServerArgs {
     pub peers: Option<Peers>,
     /// Join an existing cluster. Use the address of any store that's running. If this store has the same
     /// address as one that's gone, it replaces that store
-    #[arg(long, env = "RAFTKV_JOIN", value_name = "HOST:PORT", value_parser = peers::address,
+    #[arg(long, env = "RAFTKV_JOIN", value_name = "HOST:PORT", value_parser = options::address,
           conflicts_with_all = ["id", "peers"])]
     pub join: Option<String>,
     /// Address for clients [default with --join: any free port]
-    #[arg(long, env = "RAFTKV_LISTEN", value_name = "HOST:PORT", value_parser = peers::address)]
+    #[arg(long, env = "RAFTKV_LISTEN", value_name = "HOST:PORT", value_parser = options::address)]
     pub listen: Option<String>,
     /// Address for other stores [default: the one in --peers, or any free port with --join]
-    #[arg(long, env = "RAFTKV_LISTEN_PEERS", value_name = "HOST:PORT", value_parser = peers::address)]
+    #[arg(long, env = "RAFTKV_LISTEN_PEERS", value_name = "HOST:PORT", value_parser = options::address)]
     pub listen_peers: Option<String>,
     /// Address for connections from other stores, if different from --listen-peers
-    #[arg(long, env = "RAFTKV_ADVERTISE", value_name = "HOST:PORT", value_parser = peers::reachable)]
+    #[arg(long, env = "RAFTKV_ADVERTISE", value_name = "HOST:PORT", value_parser = options::reachable)]
     pub advertise: Option<String>,
     /// Arbitrary number that tells clusters apart. Must be the same for all stores
     #[arg(long, env = "RAFTKV_CLUSTER_ID", value_name = "N")]
@@ -139,7 +139,7 @@ pub struct ServeArgs {
           value_parser = election_timeout)]
     pub election_timeout: Duration,
     /// Address for metrics. With several stores, each one uses the next port
-    #[arg(long, env = "RAFTKV_METRICS", value_name = "HOST:PORT", value_parser = peers::address)]
+    #[arg(long, env = "RAFTKV_METRICS", value_name = "HOST:PORT", value_parser = options::address)]
     pub metrics: Option<String>,
     /// Log level: off, error, warn, info, debug or trace
     #[arg(long, env = "RAFTKV_LOG", value_name = "LEVEL", default_value = "info", value_parser = log_level)]
@@ -239,7 +239,7 @@ impl ClusterArgs {
     /// Checks that there are enough ports for all stores.
     fn check(&self) -> Result<(), String> {
         let count = self.stores.unwrap_or(3);
-        let metrics = self.serve.metrics.as_deref().map(peers::port_of);
+        let metrics = self.serve.metrics.as_deref().map(options::port_of);
         let mut ports = std::iter::once(self.port).chain(metrics);
         match ports.find(|first| first.checked_add(count - 1).is_none()) {
             Some(first) => {

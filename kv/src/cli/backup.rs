@@ -10,17 +10,17 @@ use std::path::{Path, PathBuf};
 
 use raftstore::disk::SteadyFile;
 
-use super::connection::{AdminConnection, AskError, ConnectArgs};
-use super::peers;
-use super::run::say;
-use crate::blocks::BlockError;
+use super::output::say;
+use crate::client::connection::{AdminConnection, AskError};
 use crate::command::Cf;
-use crate::region_snapshot::read_backup;
+use crate::options::{self, ConnectArgs};
+use crate::persist::blocks::BlockError;
+use crate::persist::snapshot::read_backup;
 
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
 pub struct BackupArgs {
     /// Address of any store in the cluster
-    #[arg(value_name = "HOST:PORT", value_parser = peers::address)]
+    #[arg(value_name = "HOST:PORT", value_parser = options::address)]
     pub address: String,
     /// Backup file to create
     #[arg(value_name = "FILE")]

@@ -11,7 +11,7 @@ use rcgen::{
     KeyUsagePurpose,
 };
 
-use super::run::say;
+use super::output::say;
 
 /// The private key of the certificate authority. It's not needed by any store, and should be kept
 /// in a safe place.

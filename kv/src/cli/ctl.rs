@@ -3,9 +3,9 @@
 use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
-use super::connection::{AdminConnection, AskError, ConnectArgs};
-use super::peers;
-use super::run::say;
+use super::output::say;
+use crate::client::connection::{AdminConnection, AskError};
+use crate::options::{self, ConnectArgs};
 use crate::server::CTL_HELP;
 
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
@@ -16,7 +16,7 @@ pub struct CtlArgs {
     pub words: Vec<String>,
     /// Address of any store in the cluster
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7001",
-          value_parser = peers::address)]
+          value_parser = options::address)]
     pub address: String,
     #[command(flatten)]
     pub connect: ConnectArgs,

@@ -31,27 +31,31 @@
 mod args;
 mod backup;
 pub(crate) mod cert;
-pub(crate) mod connection;
+mod cluster;
 mod ctl;
 mod directory;
+mod error;
 mod generate;
 mod output;
-pub(crate) mod peers;
+mod peers;
 mod restore;
 mod run;
+mod serve;
 mod server;
+mod supervise;
 mod system;
 mod wal;
 
 pub use args::{CliCommand, ClusterArgs, ServeArgs, ServerArgs};
 pub use backup::BackupArgs;
 pub use cert::CertArgs;
-pub use connection::ConnectArgs;
 pub use ctl::CtlArgs;
 pub use peers::{Peers, PeersError};
 pub use restore::{RecoverArgs, RestoreArgs};
 pub use run::{main, run};
 pub use wal::{WalAction, WalArgs};
+
+pub use crate::options::ConnectArgs;
 
 #[doc(hidden)]
 pub use crate::compat::cli::*;

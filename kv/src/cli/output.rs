@@ -101,6 +101,17 @@ fn write(mut stream: impl Write, items: &Receiver<Item>, dropped: &AtomicU64) {
     }
 }
 
+/// Prints a message (nothing happens if stdout is closed).
+pub(super) fn say(text: &str) {
+    let mut out = io::stdout().lock();
+    let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
+}
+
+/// Prints a message in the background, in case stdout is blocked.
+pub(super) fn announce(text: &str) -> io::Result<()> {
+    Console::start("stdout", io::stdout())?.write_all(text.as_bytes())
+}
+
 #[cfg(test)]
 mod tests {
     use parking_lot::{Condvar, Mutex};

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::IpAddr;
 use std::str::FromStr;
 
 use raftstore::StoreId;
+
+use crate::options::{is_address, is_unspecified};
 
 /// The addresses of all stores of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -59,48 +60,6 @@ impl FromStr for Peers {
     }
 }
 
-/// Matches addresses such as 0.0.0.0.
-fn is_unspecified(address: &str) -> bool {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    let ip = host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();
-    ip.is_ok_and(|ip| ip.to_canonical().is_unspecified())
-}
-
-/// Matches HOST:PORT, without looking up the host.
-fn is_address(text: &str) -> bool {
-    let Some((host, port)) = text.rsplit_once(':') else { return false };
-    let is_bare = !host.contains(':') || (host.starts_with('[') && host.ends_with(']'));
-    // A list of addresses would be read incorrectly otherwise.
-    let is_clean = !host.contains(|c: char| c.is_whitespace() || matches!(c, ',' | '='));
-    let is_host = (1..=255).contains(&host.len()) && is_bare && is_clean;
-    is_host && port.parse::<u16>().is_ok_and(|port| port > 0)
-}
-
-pub(crate) fn address(text: &str) -> Result<String, String> {
-    match is_address(text) {
-        true => Ok(text.to_owned()),
-        false => Err("not a valid address; use HOST:PORT".to_owned()),
-    }
-}
-
-/// Parses an address that other stores connect to.
-pub(crate) fn reachable(text: &str) -> Result<String, String> {
-    match is_unspecified(text) {
-        true => Err("other stores cannot connect to it; use the actual address".to_owned()),
-        false => address(text),
-    }
-}
-
-pub(crate) fn port_of(address: &str) -> u16 {
-    address.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).unwrap_or_default()
-}
-
-/// Adds `k` to the port, or returns `None` if that's too high.
-pub(crate) fn port_after(address: &str, k: u16) -> Option<String> {
-    let (host, _) = address.rsplit_once(':')?;
-    Some(format!("{host}:{}", port_of(address).checked_add(k)?))
-}
-
 impl From<BTreeMap<StoreId, String>> for Peers {
     fn from(addresses: BTreeMap<StoreId, String>) -> Peers {
         Peers(addresses)
@@ -143,6 +102,7 @@ impl Peers {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::options::reachable;
 
     #[test]
     fn a_list_is_read_in_any_order() {
@@ -151,13 +111,6 @@ mod tests {
         assert_eq!(peers.address(StoreId(2)), Some("b:2"));
         assert_eq!(peers.address(StoreId(4)), None);
         assert_eq!(peers.to_string(), "1=127.0.0.1:1,2=b:2,30=[::1]:3");
-    }
-
-    #[test]
-    fn ports_follow_each_other() {
-        assert_eq!(port_after("[::1]:9100", 2), Some("[::1]:9102".to_owned()));
-        assert_eq!(port_after("a:65535", 0), Some("a:65535".to_owned()));
-        assert_eq!(port_after("a:65535", 1), None);
     }
 
     #[test]

@@ -34,15 +34,16 @@ use raftstore::wal::{Inspection, StartVerdict, WalError};
 use raftstore::{Machine, RecoveredRegion, Region, RegionId, StoreId};
 
 use super::directory::{DirectoryError, check_new};
-use super::peers::{self, Peers};
-use super::run::say;
+use super::output::say;
+use super::peers::Peers;
 use super::server::SavedSettings;
 use super::wal;
-use crate::blocks::BlockError;
-use crate::checkpoint::WriteError;
 use crate::engine::MemEngine;
 use crate::machine::{CheckpointOptions, KvMachine};
-use crate::region_snapshot::{RegionSnapshot, read_backup};
+use crate::options;
+use crate::persist::blocks::BlockError;
+use crate::persist::checkpoint::WriteError;
+use crate::persist::snapshot::{RegionSnapshot, read_backup};
 use crate::store::{KvStartError, fill, take_over};
 
 /// Read and apply this much of the log at a time.
@@ -67,7 +68,7 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "LIST")]
     pub peers: Peers,
     /// Address for clients [default: specified when the store is first started]
-    #[arg(long, value_name = "HOST:PORT", value_parser = peers::address)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = options::address)]
     pub listen: Option<String>,
 }
 

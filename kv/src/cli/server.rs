@@ -30,15 +30,16 @@ use raftstore::transport::tcp::{TcpConfig, TcpTransport};
 
 use super::args::{ServeArgs, ServerArgs};
 use super::backup::{BackupError, fetch};
-use super::connection::{AdminConnection, AskError, ConnectArgs};
 use super::directory::{JOIN_FILE, START_FILE, check_new, check_store, clear};
-use super::peers::{Peers, reachable};
+use super::error::RunError;
+use super::output::announce;
+use super::peers::Peers;
 use super::restore::{RestoreError, place};
-use super::run::{
-    ProcessEvent, RunError, announce, greeting, listen, listen_for_metrics, record, show,
-    until_stopped, watch_signals,
-};
+use super::serve::{greeting, listen, listen_for_metrics, record, show};
+use super::supervise::{ProcessEvent, until_stopped, watch_signals};
 use super::system;
+use crate::client::connection::{AdminConnection, AskError};
+use crate::options::{ConnectArgs, reachable};
 use crate::store::{RunningStore, StoreOptions, directory_opener};
 
 /// For the cluster to accept a new store.

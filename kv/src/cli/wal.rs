@@ -30,7 +30,7 @@ use raftstore::wal::{
 };
 use serde_json::{Value, json};
 
-use crate::checkpoint;
+use crate::persist::recovery;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum WalAction {
@@ -119,7 +119,7 @@ fn show(args: &WalArgs, out: &mut dyn Write) -> Result<u8, Unread> {
             }
             let groups = verdict.recovered.groups.iter();
             let log = groups.map(|(region, log)| (*region, log.compacted.index)).collect();
-            checkpoint::check(&disk, &log).map(|()| verdict).map_err(|error| error.to_string())
+            recovery::check(&disk, &log).map(|()| verdict).map_err(|error| error.to_string())
         });
     if let (Ok(inspection), Ok(verdict), WalAction::Stats) = (&inspection, &verdict, args.action) {
         stats(&identity, inspection, verdict, &mut out)?;

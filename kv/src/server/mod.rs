@@ -109,7 +109,7 @@ use subtle::ConstantTimeEq;
 use crate::callback::KvCallback;
 use crate::command::Request;
 use crate::memory;
-use crate::region_snapshot::RegionSnapshot;
+use crate::persist::snapshot::RegionSnapshot;
 
 #[doc(hidden)]
 pub use crate::compat::server::*;

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use raftstore::{RegionId, StoreChange, StoreId};
 
-use crate::cli::peers;
 use crate::command::Op;
+use crate::options;
 use crate::server::batch::Shape;
 use crate::server::commands::admin::help;
 use crate::server::commands::{Context, Failure, integer, is};
@@ -82,7 +82,7 @@ pub(super) fn ctl(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> 
 
 fn join(ctx: &mut Context<'_>, start: &Bytes, address: &Bytes) -> Result<(), Failure> {
     let address = String::from_utf8_lossy(address);
-    let address = peers::reachable(&address)
+    let address = options::reachable(&address)
         .map_err(|why| Failure::new(format!("ERR invalid address '{address}': {why}")))?;
     let stores = ctx.world.backend.stores();
     let old = stores.iter().find(|store| store.address == address && !store.is_leaving);

@@ -23,11 +23,8 @@ use raftstore::codec::{self, CodecError, Reader};
 use raftstore::disk::{Disk, File};
 
 use crate::command::{Cf, KEY_BYTES_MAX, VALUE_BYTES_MAX};
-use crate::engine::RegionState;
-use crate::format1;
-
-/// Called with the column family, key and value of each pair.
-pub(crate) type Visit<'a> = dyn FnMut(Cf, &[u8], &[u8]) + 'a;
+use crate::engine::{RegionState, Visit};
+use crate::persist::format1;
 
 /// Blocks are written at this size.
 pub(crate) const BLOCK_BYTES: usize = 64 << 10;

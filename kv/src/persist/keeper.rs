@@ -1,17 +1,4 @@
-//! Checkpoints: files with all data of a store at some point in time.
-//!
-//! Changes go to the log first, and checkpoints make it possible to truncate it. On startup, a
-//! store loads the latest checkpoint and then applies the log entries after it.
-//!
-//! ```text
-//! "raftkv checkpoint 5\n" │ regions │ pairs │ pairs │ … │ ── sync ── │ trailer │ ── sync, rename, sync directory
-//! ```
-//!
-//! See [`crate::blocks`] for the format. The first checksum covers the type of file and the number
-//! of the checkpoint. The trailer is only written once everything before it is durable, so a file
-//! can be loaded either in full or not at all (S8).
-//!
-//! # When checkpoints are written
+//! Writes checkpoints when they are due, and deletes the files that they replace.
 //!
 //! A checkpoint is due once the log has grown by at least [`CheckpointOptions::log_bytes_min`] and
 //! by a certain percentage of the data size. Otherwise, a few changes could cause a large amount of
@@ -30,145 +17,24 @@
 //! **Snapshots from other stores** replace the data of a region, and its log then starts after the
 //! snapshot. We keep the file until a checkpoint includes its data. See [`raftstore::snapshot`].
 //!
-//! **Fallback.** If there's enough space, the last two checkpoints are kept. When the latest one is
-//! damaged, the other can take its place, provided that the log still has all entries since then.
-//! If not, acknowledged writes would be missing, and the store refuses to start.
+//! **Fallback.** If there's enough space, the last two checkpoints are kept, see [`recovery`].
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
 
 use raft::{Index, LogId};
-use raftstore::disk::{Disk, SteadyFile, is_full};
+use raftstore::disk::{Disk, is_full};
 use raftstore::snapshot::FileName;
 use raftstore::{RegionId, StoreId};
 
-use crate::blocks::{BlockError, BlockReader, BlockWriter, Seed};
-use crate::command::Cf;
-use crate::engine::{MemEngine, MemSnapshot, Memory, Read, RegionState};
-use crate::region_snapshot;
-
-const MAGIC: &[u8] = b"raftkv checkpoint 5\n";
-
-/// Sorts by number.
-fn name(seq: u64) -> String {
-    format!("checkpoint-{seq:016x}")
-}
-
-fn number(name: &str) -> Option<u64> {
-    let digits = name.strip_prefix("checkpoint-").filter(|digits| digits.len() == 16)?;
-    u64::from_str_radix(digits, 16).ok()
-}
-
-/// The checkpoint has failed, but no data is lost.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum WriteError {
-    #[error("stopped")]
-    Stopped,
-    /// Most likely the disk is full, so a later attempt may succeed.
-    #[error("{what}: {source}")]
-    Failed { what: &'static str, source: io::Error },
-    /// The sync has failed, so we don't know what is on disk.
-    #[error("{what} failed, so the disk can no longer be trusted: {source}")]
-    SyncFailed { what: &'static str, source: io::Error },
-}
-
-fn failed(what: &'static str) -> impl FnOnce(io::Error) -> WriteError {
-    move |source| WriteError::Failed { what, source }
-}
-
-/// The schedule of a checkpoint, through which another thread can also abort it.
-/// `Pacer::default()` never pauses.
-#[derive(Debug, Default)]
-pub(crate) struct Pacer {
-    is_stopped: AtomicBool,
-    /// The expected size of the checkpoint.
-    bytes: u64,
-    /// The checkpoint should be complete when the log has grown by this much.
-    log_bytes_max: u64,
-    /// The growth of the log since the checkpoint began.
-    log_bytes: AtomicU64,
-}
-
-impl Pacer {
-    /// There are no more pauses after this time, however slowly the log grows. Writes may be
-    /// waiting for the memory or disk space that the checkpoint will free.
-    const TIME_MAX: Duration = Duration::from_secs(2);
-    const PAUSE: Duration = Duration::from_millis(2);
-
-    /// Returns whether the checkpoint has made more progress than both the log and the clock.
-    fn should_pause(&self, written: u64, elapsed: Duration) -> bool {
-        let done = (written as f64 / self.bytes as f64).min(1.0);
-        let log_bytes_due = (done * self.log_bytes_max as f64) as u64;
-        self.log_bytes.load(Ordering::Relaxed) < log_bytes_due
-            && elapsed < Pacer::TIME_MAX.mul_f64(done)
-            && !self.is_stopped()
-    }
-
-    fn is_stopped(&self) -> bool {
-        self.is_stopped.load(Ordering::Relaxed)
-    }
-}
-
-/// Writes a checkpoint. When this returns, it's safely on disk. On failure, or if aborted via
-/// `pacer`, there may be a temporary file left.
-pub(crate) fn write(
-    disk: &dyn Disk,
-    seq: u64,
-    state: &MemSnapshot,
-    pacer: &Pacer,
-) -> Result<(), WriteError> {
-    let temporary = format!("{}.tmp", name(seq));
-    let file = disk.create(&temporary).map_err(failed("cannot make a checkpoint"))?;
-    let file = RefCell::new(SteadyFile::new(file));
-    let began = Instant::now();
-    let mut out = BlockWriter::new(seed(seq), |bytes: &[u8]| {
-        if pacer.is_stopped() {
-            return Err(WriteError::Stopped);
-        }
-        let mut file = file.borrow_mut();
-        file.append(bytes).map_err(failed("cannot write a checkpoint"))?;
-        if file.is_due() {
-            sync(&mut file)?;
-            while pacer.should_pause(file.bytes(), began.elapsed()) {
-                thread::sleep(Pacer::PAUSE);
-            }
-        }
-        Ok(())
-    })?;
-    out.regions(&state.regions())?;
-    for cf in Cf::ALL {
-        out.pairs(cf, state.range(cf, b"", b""))?;
-    }
-    sync(&mut file.borrow_mut())?;
-    out.trailer(seq)?;
-    sync(&mut file.borrow_mut())?;
-    disk.rename(&temporary, &name(seq)).map_err(failed("cannot rename a checkpoint"))?;
-    disk.sync_dir()
-        .map_err(|source| WriteError::SyncFailed { what: "sync of the directory", source })
-}
-
-fn sync(file: &mut SteadyFile) -> Result<(), WriteError> {
-    // A full disk may go unnoticed until the sync. That's not fatal here: nothing depends on
-    // this file yet.
-    file.sync().map_err(|source| match is_full(&source) {
-        true => WriteError::Failed { what: "sync of a checkpoint", source },
-        false => WriteError::SyncFailed { what: "sync of a checkpoint", source },
-    })
-}
-
-fn seed(seq: u64) -> Seed {
-    Seed::new(MAGIC, "not a checkpoint", &[seq])
-}
-
-pub(crate) fn read(disk: &dyn Disk, seq: u64) -> Result<MemEngine, BlockError> {
-    let mut input = BlockReader::open(disk, name(seq), &seed(seq))?;
-    MemEngine::load(input.regions()?, |load| input.pairs(seq, load))
-}
+use super::blocks::BlockError;
+use super::checkpoint::{Pacer, WriteError, name, number, write};
+use super::recovery::{self, OpenError};
+use super::snapshot;
+use crate::engine::{MemEngine, Memory, Read, RegionState};
 
 const KEPT: usize = 2;
 
@@ -222,53 +88,6 @@ impl Default for CheckpointOptions {
             background: Background::Thread,
         }
     }
-}
-
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum OpenError {
-    #[error("{what}: {source}")]
-    Io { what: String, source: io::Error },
-    #[error(
-        "{0} was created by an earlier version of raftkv. Use that version, or an empty directory"
-    )]
-    OldFormat(String),
-    /// The latest checkpoint is damaged, and we can't fall back to the previous one.
-    #[error("{file} is damaged at offset {offset}: {what}{}", if *fallback {
-        ". The previous checkpoint can't be used, because the log no longer contains all entries since then"
-    } else {
-        ""
-    })]
-    Damaged {
-        file: String,
-        offset: u64,
-        what: &'static str,
-        /// We have another checkpoint, but the log no longer reaches back to it.
-        fallback: bool,
-    },
-    /// Some log entries between the checkpoint and the start of the log are missing.
-    #[error(
-        "region {region}: entries are missing between the last checkpoint ({applied}) and the start of the log ({log})"
-    )]
-    Gap {
-        region: RegionId,
-        /// The end of the checkpoint, or 0 if there is none.
-        applied: Index,
-        /// The last entry removed from the log.
-        log: Index,
-    },
-}
-
-/// Checks whether a store could start from this disk, without modifying anything. `log` contains
-/// the last entry removed from each region's log.
-pub(crate) fn check(disk: &dyn Disk, log: &BTreeMap<RegionId, Index>) -> Result<(), OpenError> {
-    let what = "cannot list the directory".to_owned();
-    let files = disk.list().map_err(|source| OpenError::Io { what, source })?;
-    let found: Vec<u64> = files.iter().filter_map(|file| number(file)).collect();
-    let snapshots = files.iter().filter_map(|file| FileName::parse(file));
-    let snapshots: Vec<_> =
-        snapshots.filter(|name| log.get(&name.region) == Some(&name.last.index)).collect();
-    load(disk, &found, &snapshots, log).map(drop)
 }
 
 /// Writes new checkpoints, and deletes old ones.
@@ -341,7 +160,7 @@ impl Keeper {
         // No log starts after any of the other snapshots, so they're obsolete.
         let is_start = |name: &FileName| log.get(&name.region) == Some(&name.last.index);
         let (snapshots, strays): (Vec<_>, Vec<_>) = snapshots.into_iter().partition(is_start);
-        let (engine, loaded) = load(&*disk, &found, &snapshots, &log)?;
+        let (engine, loaded) = recovery::load(&*disk, &found, &snapshots, &log)?;
         for stray in strays {
             let removed = disk.remove(&stray.to_string());
             removed.map_err(failed("cannot remove a snapshot that was not installed"))?;
@@ -376,7 +195,7 @@ impl Keeper {
     ) -> Result<RegionState, BlockError> {
         let mut bytes = 0;
         let state = engine.replace_region(region, |load| {
-            region_snapshot::read(&*self.disk, file, region, last, &mut |cf, key, value| {
+            snapshot::read(&*self.disk, file, region, last, &mut |cf, key, value| {
                 bytes += (key.len() + value.len()) as u64;
                 load(cf, key, value);
             })
@@ -658,105 +477,6 @@ fn remove(disk: &dyn Disk, file: &str) {
     {
         log::warn!("could not delete {file}: {error}");
     }
-}
-
-/// Loads the best checkpoint in `found`, and any snapshots that the log depends on. Returns an
-/// empty engine if the log is complete.
-pub(super) fn load(
-    disk: &dyn Disk,
-    found: &[u64],
-    snapshots: &[FileName],
-    log: &BTreeMap<RegionId, Index>,
-) -> Result<(MemEngine, Option<u64>), OpenError> {
-    let mut damage = None;
-    for &seq in found.iter().rev() {
-        let mut engine = match read(disk, seq) {
-            Ok(engine) => engine,
-            Err(error) => {
-                let it = damaged(error)?;
-                log::warn!("{} is damaged at offset {}: {}", it.0, it.1, it.2);
-                damage.get_or_insert(it);
-                continue;
-            }
-        };
-        fill(disk, &mut engine, snapshots, log)?;
-        return match (gap(&engine, log), damage) {
-            (None, damage) => {
-                if damage.is_some() {
-                    log::warn!("falling back to {} and the log", name(seq));
-                }
-                Ok((engine, Some(seq)))
-            }
-            (Some(_), Some((file, offset, what))) => {
-                Err(OpenError::Damaged { file, offset, what, fallback: true })
-            }
-            (Some(gap), None) => Err(gap),
-        };
-    }
-    let mut engine = MemEngine::new();
-    if damage.is_none() {
-        fill(disk, &mut engine, snapshots, log)?;
-    }
-    match (damage, gap(&engine, log)) {
-        (Some((file, offset, what)), _) => {
-            Err(OpenError::Damaged { file, offset, what, fallback: false })
-        }
-        (None, Some(gap)) => Err(gap),
-        (None, None) => Ok((engine, None)),
-    }
-}
-
-/// Returns the name of the damaged file, the offset and a description. This only fails if the file
-/// couldn't be read at all.
-fn damaged(error: BlockError) -> Result<(String, u64, &'static str), OpenError> {
-    match error {
-        BlockError::Io { file, source } => {
-            Err(OpenError::Io { what: format!("cannot read {file}"), source })
-        }
-        BlockError::OldFormat { file } => Err(OpenError::OldFormat(file)),
-        BlockError::Damaged { file, offset, what } => Ok((file, offset, what)),
-    }
-}
-
-/// If a region's log starts after a snapshot that the checkpoint doesn't cover, loads the
-/// data from there.
-fn fill(
-    disk: &dyn Disk,
-    engine: &mut MemEngine,
-    snapshots: &[FileName],
-    log: &BTreeMap<RegionId, Index>,
-) -> Result<(), OpenError> {
-    for name in snapshots {
-        // Several files may contain the same data.
-        if gap(engine, log).is_none() {
-            return Ok(());
-        }
-        let applied = engine.read(|state| state.region(name.region)).map(|state| state.applied);
-        if applied.is_some_and(|applied| applied.index >= name.last.index) {
-            continue;
-        }
-        let file = name.to_string();
-        let loaded = engine.replace_region(name.region, |load| {
-            region_snapshot::read(disk, &file, name.region, name.last, load)
-        });
-        if let Err(error) = loaded {
-            let (file, offset, what) = damaged(error)?;
-            return Err(OpenError::Damaged { file, offset, what, fallback: false });
-        }
-        log::info!("region {} was loaded from {file}", name.region);
-    }
-    Ok(())
-}
-
-/// Returns the first region with a gap between the checkpoint and the log.
-fn gap(engine: &MemEngine, log: &BTreeMap<RegionId, Index>) -> Option<OpenError> {
-    engine.read(|state| {
-        log.iter().find_map(|(&region, &forgotten)| {
-            let applied = state.region(region).map_or(0, |state| state.applied.index);
-            let gap = OpenError::Gap { region, applied, log: forgotten };
-            (applied < forgotten).then_some(gap)
-        })
-    })
 }
 
 #[cfg(test)]

@@ -66,7 +66,7 @@ fn verdict(bytes: &[u8], region: RegionId, meta: &SnapshotMeta) -> Result<(), St
 fn only_the_region_is_transferred() {
     let snapshot = source(&engine(3000));
     let bytes = bytes(&snapshot);
-    assert!(bytes.len() > 2 * crate::blocks::BLOCK_BYTES, "several blocks");
+    assert!(bytes.len() > 2 * crate::persist::blocks::BLOCK_BYTES, "several blocks");
     assert_eq!(verdict(&bytes, ID, &meta()), Ok(()));
     let disk = SimDisk::new(1).mount();
     disk.create(NAME).expect("fine").write_at(0, &bytes).expect("fine");

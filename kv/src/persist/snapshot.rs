@@ -6,7 +6,7 @@
 //! "raftkv snapshot 5\n" │ region │ pairs │ pairs │ … │ trailer
 //! ```
 //!
-//! See [`crate::blocks`] for the format. The first checksum includes the region, term and index, so
+//! See [`crate::persist::blocks`] for the format. The first checksum includes the region, term and index, so
 //! files can't be mixed up. The file contains a single region with its log position, and its
 //! trailer contains the index.
 //!
@@ -25,9 +25,9 @@ use raftstore::disk::{Disk, File};
 use raftstore::snapshot::SnapshotSource;
 use raftstore::{Region, RegionId, StoreId};
 
-use crate::blocks::{BlockError, BlockReader, BlockWriter, Seed, Visit};
 use crate::command::Cf;
-use crate::engine::{MemEngine, MemReader, MemSnapshot, Read, RegionState};
+use crate::engine::{MemEngine, MemReader, MemSnapshot, Read, RegionState, Visit};
+use crate::persist::blocks::{BlockError, BlockReader, BlockWriter, Seed};
 
 /// A region's data as of some point in time. You can read it from any thread for as long as you
 /// like, but it keeps obsolete data in memory until you drop it.

@@ -7,18 +7,8 @@ use std::time::{Duration, Instant};
 
 use raftstore::transport::tls::{MaybeTlsStream, Side, Tls, TlsError};
 
-use super::run::read_password;
 use crate::client::{put_command, read_reply};
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
-pub struct ConnectArgs {
-    /// File with the password for the cluster
-    #[arg(long, value_name = "FILE")]
-    pub password_file: Option<PathBuf>,
-    /// Directory with ca.pem, if the stores use TLS
-    #[arg(long, value_name = "DIR")]
-    pub tls: Option<PathBuf>,
-}
+use crate::options::{ConnectArgs, read_password};
 
 /// For replies from the store.
 const SILENCE_MAX: Duration = Duration::from_secs(60);

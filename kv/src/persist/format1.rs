@@ -1,6 +1,6 @@
 //! Reads checkpoints and snapshots of format 1, and recognizes the commands of that time.
 //!
-//! | part | difference from the current format ([`crate::blocks`]) |
+//! | part | difference from the current format ([`crate::persist::blocks`]) |
 //! |---|---|
 //! | magic | ends in `1`, which also changes the first checksum |
 //! | region | each peer is an id, a store and a learner flag; nothing follows the peers; no time |
@@ -20,7 +20,7 @@ use raftstore::{Region, RegionId, StoreId};
 use crate::command::encoding::{Ops, read_result};
 use crate::command::{KEY_BYTES_MAX, OpError, OpResult, Response};
 use crate::engine::RegionState;
-use crate::sessions::{RESPONSE_BYTES_KEPT, SessionEntry};
+use crate::persist::session::{RESPONSE_BYTES_KEPT, SessionEntry};
 
 /// The number of column families.
 pub(crate) const FAMILIES: usize = 4;

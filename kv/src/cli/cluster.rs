@@ -1,0 +1,168 @@
+//! `raftkv cluster` runs all stores of a cluster in one process.
+
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, RandomState};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::panic::resume_unwind;
+use std::sync::Arc;
+
+use raftstore::StoreId;
+use raftstore::disk::WriteRoute;
+use raftstore::identity::{ClusterId, Phase, StoreFile};
+use raftstore::transport::Transport;
+use raftstore::transport::local::Network;
+use raftstore::transport::mixed::MixedTransport;
+use raftstore::transport::tcp::{TcpConfig, TcpTransport};
+use raftstore::transport::tls::Tls;
+
+use super::args::ClusterArgs;
+use super::directory::{check_cluster, check_store};
+use super::error::RunError;
+use super::output::announce;
+use super::serve::{greeting, listen, listen_for_metrics, record, show};
+use super::supervise::{is_majority, stop, until_stopped, watch_signals};
+use super::system;
+use crate::store::{KvStartError, RunningStore, StoreOptions, directory_opener};
+
+const STORES_DEFAULT: u16 = 3;
+
+/// For one process.
+pub(super) const STORES_MAX: u16 = 15;
+
+pub(super) fn run(args: &ClusterArgs, route: WriteRoute) -> Result<(), RunError> {
+    let serve = &args.serve;
+    let mut server = serve.options()?;
+    check_cluster(&args.data)?;
+    // Ask all stores, in case some have lost their data.
+    let known =
+        (1..=STORES_MAX).find_map(|n| record(&args.data.join(format!("store{n}"))).transpose());
+    let known = known.transpose()?;
+    let asked = args.stores.map(|n| (1..=u64::from(n)).map(StoreId).collect());
+    let default = || (1..=u64::from(STORES_DEFAULT)).map(StoreId).collect();
+    let stores: Vec<_> =
+        asked.or_else(|| known.as_ref().map(StoreFile::founders)).unwrap_or_else(default);
+    // The standard library doesn't have random numbers, but `RandomState` is seeded with some.
+    let new = || ClusterId(RandomState::new().hash_one(0));
+    let cluster = known.map_or_else(new, |record| record.standing.cluster);
+    let listeners: Vec<TcpListener> =
+        (0..).zip(&stores).map(|(k, _)| listen_from(args.port, k)).collect::<Result<_, _>>()?;
+    let mut doors = listen_for_stores(args.port, &stores, server.tls.clone());
+    let watched = listen_for_metrics(serve, stores.len())?;
+    // From here on, Ctrl-C causes an orderly shutdown, so don't start any threads before this.
+    let (events, ended) = watch_signals()?;
+    server.clients_max = system::clients_for(server.clients_max, stores.len());
+
+    let network = Network::new();
+    let mut starts = Vec::new();
+    let mut is_restart = true;
+    for (&store, listener) in stores.iter().zip(listeners) {
+        let data = args.data.join(format!("store{store}"));
+        check_store(&data)?;
+        let record = record(&data)?;
+        is_restart &= record.is_some();
+        if record.is_some_and(|record| record.standing.phase == Phase::HasLeft) {
+            log::info!("store {store} was removed from the cluster and will not be started");
+            continue;
+        }
+        let mut options = StoreOptions::new(store, cluster, stores.clone(), data);
+        options.server = server.clone();
+        options.open_disk = directory_opener(route);
+        options.reads = serve.reads;
+        options.set_election_timeout(serve.election_timeout);
+        let transport = doors.transport(store, network.transport(store))?;
+        starts.push((store, move || RunningStore::start(options, transport, listener)));
+    }
+
+    // Existing stores load their data in parallel. New ones take turns, so that no further
+    // directories are created after an error.
+    let together = if is_restart { starts.len() } else { 1 };
+    let running = start_stores(starts, together, stores.len())?;
+    let watched = show(&running, watched)?;
+    announce(&greeting(&running, &watched, &args.data, serve))?;
+    until_stopped(&running, &events, &ended)
+}
+
+/// Starts the stores, `together` at a time. Damaged ones are left out as long as a majority of the
+/// `founders` runs. After any other error, all stores are stopped.
+fn start_stores(
+    mut starts: Vec<(StoreId, impl FnOnce() -> Result<RunningStore, KvStartError> + Send)>,
+    together: usize,
+    founders: usize,
+) -> Result<Vec<Arc<RunningStore>>, RunError> {
+    let mut running = Vec::new();
+    let mut damaged = Vec::new();
+    let mut fatal = None;
+    while !starts.is_empty() && fatal.is_none() {
+        std::thread::scope(|scope| {
+            let threads = starts.drain(..together.min(starts.len())).map(|(store, start)| {
+                let thread = std::thread::Builder::new().name(format!("s{store}-start"));
+                (store, thread.spawn_scoped(scope, start))
+            });
+            for (store, thread) in threads.collect::<Vec<_>>() {
+                match thread.map(|it| it.join().unwrap_or_else(|panic| resume_unwind(panic))) {
+                    Ok(Ok(started)) => running.push(Arc::new(started)),
+                    Ok(Err(e)) if e.is_damage() => damaged.push((store, RunError::from(e))),
+                    Ok(Err(e)) => _ = fatal.get_or_insert(RunError::from(e)),
+                    Err(e) => _ = fatal.get_or_insert(RunError::from(e)),
+                }
+            }
+        });
+    }
+
+    for (store, error) in damaged {
+        if fatal.is_none() && is_majority(running.len(), founders) {
+            log::error!("store {store} can't start: {error}");
+        } else {
+            fatal.get_or_insert(error);
+        }
+    }
+    let Some(error) = fatal else { return Ok(running) };
+    // We're already reporting an error, so ignore this one.
+    let _ = stop(&running);
+    Err(error)
+}
+
+/// Binds the `k`th port after the first one.
+fn listen_from(first: u16, k: u16) -> Result<TcpListener, RunError> {
+    let port = first.checked_add(k).ok_or(RunError::Ports { first })?;
+    listen(SocketAddr::from((Ipv4Addr::LOCALHOST, port)))
+}
+
+/// For connections from stores in other processes to those in this one.
+struct Doors {
+    addresses: BTreeMap<StoreId, String>,
+    listeners: BTreeMap<StoreId, TcpListener>,
+    tls: Option<Arc<Tls>>,
+}
+
+/// Binds the ports for other stores, which come after those for clients. The cluster also works
+/// without them, so it doesn't matter if one is in use.
+fn listen_for_stores(first: u16, stores: &[StoreId], tls: Option<Arc<Tls>>) -> Doors {
+    let mut doors = Doors { addresses: BTreeMap::new(), listeners: BTreeMap::new(), tls };
+    for (k, &store) in (stores.len() as u16..).zip(stores) {
+        match listen_from(first, k).and_then(|door| Ok((door.local_addr()?, door))) {
+            Ok((address, door)) => {
+                doors.addresses.insert(store, address.to_string());
+                doors.listeners.insert(store, door);
+            }
+            Err(error) => log::warn!("other stores cannot join this cluster: {error}"),
+        }
+    }
+    doors
+}
+
+impl Doors {
+    /// Creates a store's transport, with direct connections to the stores in this process.
+    fn transport(
+        &mut self,
+        store: StoreId,
+        near: Arc<dyn Transport>,
+    ) -> Result<Arc<dyn Transport>, RunError> {
+        let Some(door) = self.listeners.remove(&store) else { return Ok(near) };
+        let own = self.addresses.get(&store).map(|address| (store, address.clone()));
+        let mut config = TcpConfig::new(store, own.into_iter().collect());
+        config.tls.clone_from(&self.tls);
+        let far = TcpTransport::new(config, door)?;
+        Ok(Arc::new(MixedTransport::new(near, far, self.addresses.clone())))
+    }
+}

@@ -1,0 +1,130 @@
+//! Why the program has failed, what the user can do about it, and the exit code.
+
+use std::io;
+use std::path::PathBuf;
+
+use raftstore::StoreId;
+use raftstore::identity::{Forgotten, IdentityError};
+use raftstore::node::NodeError;
+use raftstore::transport::tls::TlsError;
+
+use super::backup::BackupError;
+use super::cert::CertError;
+use super::directory::DirectoryError;
+use super::restore::RestoreError;
+use super::server::JoinError;
+use crate::bench::BenchError;
+use crate::client::connection::AskError;
+use crate::store::KvStartError;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RunError {
+    #[error("{}: {source}", path.display())]
+    Password { path: PathBuf, source: io::Error },
+    #[error("can't listen on {address}: {source}{}", listen_hint(source))]
+    Listen { address: String, source: io::Error },
+    #[error("port {first} is too high: there are not enough ports after it for all stores")]
+    Ports { first: u16 },
+    #[error(transparent)]
+    Directory(#[from] DirectoryError),
+    #[error("{source}{}", hint(source))]
+    Start {
+        #[from]
+        source: KvStartError,
+    },
+    #[error("store {store} failed: {source}{}", way_back(source))]
+    Failed { store: StoreId, source: NodeError },
+    #[error(transparent)]
+    Bench(BenchError),
+    #[error(transparent)]
+    Backup(BackupError),
+    #[error("{}{}", .0, if matches!(.0, AskError::Lost { .. }) { " with --address" } else { "" })]
+    Ctl(AskError),
+    #[error(transparent)]
+    Cert(CertError),
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    #[error("{} does not contain a certificate. Use `raftkv cert` to create one", .0.display())]
+    NoCertificate(PathBuf),
+    #[error(transparent)]
+    Join(#[from] JoinError),
+    #[error(
+        "there is no data in {} yet. To create a cluster, use --id, --peers and --listen. To join an existing \
+         one, use --join HOST:PORT", .0.display()
+    )]
+    NewStore(PathBuf),
+    #[error(
+        "the addresses of the store in {} are not known yet. Use --id, --peers and --listen", .0.display()
+    )]
+    NoAddress(PathBuf),
+    #[error(transparent)]
+    Restore(RestoreError),
+    /// The operating system has refused something basic, such as a thread.
+    #[error("{0}")]
+    System(#[from] io::Error),
+}
+
+fn listen_hint(error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::AddrNotAvailable => {
+            ". This machine does not have this address. If other stores use it to reach this one, set \
+             --listen-peers to an address that it does have"
+        }
+        _ => "",
+    }
+}
+
+fn hint(error: &KvStartError) -> String {
+    match error {
+        KvStartError::Identity { source: IdentityError::OtherCluster { owner, .. }, .. } => {
+            format!(". If this is the right directory, use --cluster-id {owner}")
+        }
+        KvStartError::Identity { source: IdentityError::OtherFounders { .. }, .. } => {
+            ". Leave out --peers to use the saved list, or list the stores that created the cluster, including any \
+             that were removed. If the others are lost for good, create a new cluster from this one: raftkv recover \
+             DIR"
+                .to_owned()
+        }
+        KvStartError::Identity {
+            source: IdentityError::Diverged(_) | IdentityError::Wiped(_),
+            ..
+        } => {
+            format!(". You need to {REPLACE}")
+        }
+        error if error.is_damage() => format!(". If you can't restore the files, {REPLACE}"),
+        _ => String::new(),
+    }
+}
+
+const REPLACE: &str = "replace the store with a new one, using an empty directory and the same addresses: \
+                       raftkv server --join HOST:PORT --data DIR --listen HOST:PORT --listen-peers HOST:PORT";
+
+fn way_back(error: &NodeError) -> String {
+    let what = match error {
+        NodeError::Forgotten(Forgotten::Diverged { .. }) => "You need to ",
+        NodeError::Forgotten(Forgotten::TooOld { .. }) => return String::new(),
+        NodeError::Forgotten(_) => {
+            "If you still have its latest data directory, put it back. Otherwise, "
+        }
+        _ => return String::new(),
+    };
+    format!(
+        ". This data directory can no longer be used. The cluster keeps running in the meantime if a majority of \
+         the stores is left. {what}{REPLACE}"
+    )
+}
+
+impl RunError {
+    #[must_use]
+    pub(crate) fn exit_code(&self) -> u8 {
+        match self {
+            RunError::Start { source } if source.is_damage() => 3,
+            RunError::Failed { source: NodeError::Forgotten(Forgotten::TooOld { .. }), .. } => 1,
+            RunError::Failed { source: NodeError::Forgotten(_), .. } => 3,
+            RunError::NewStore(_) | RunError::NoAddress(_) => 2,
+            RunError::Restore(error) if error.is_damage() => 3,
+            RunError::Bench(error) => error.exit_code(),
+            _ => 1,
+        }
+    }
+}

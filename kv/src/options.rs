@@ -1,0 +1,111 @@
+//! Settings that the server, its clients and the program share: reads, addresses and the password.
+
+use std::io;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use raft::ReadMode;
+
+/// How reads are made linearizable. Must be the same on all stores.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+pub enum Reads {
+    /// Asks a majority to confirm the leader, once for all reads that arrive together.
+    #[default]
+    Index,
+    /// Like `index`, but without asking if a majority has responded recently. This is faster, but
+    /// only safe if clocks are accurate to within 20 %
+    Lease,
+    /// Add every read to the log. This is slow and only meant for comparison
+    Log,
+}
+
+impl Reads {
+    pub(crate) fn mode(self) -> ReadMode {
+        match self {
+            Reads::Lease => ReadMode::Lease,
+            Reads::Index | Reads::Log => ReadMode::Safe,
+        }
+    }
+}
+
+impl std::fmt::Display for Reads {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Reads::Index => "index",
+            Reads::Lease => "lease",
+            Reads::Log => "log",
+        })
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
+pub struct ConnectArgs {
+    /// File with the password for the cluster
+    #[arg(long, value_name = "FILE")]
+    pub password_file: Option<PathBuf>,
+    /// Directory with ca.pem, if the stores use TLS
+    #[arg(long, value_name = "DIR")]
+    pub tls: Option<PathBuf>,
+}
+
+/// Reads the password, without the newline that most editors add.
+pub(crate) fn read_password(path: &Path) -> io::Result<Vec<u8>> {
+    match std::fs::read(path)?.trim_ascii_end() {
+        b"" => Err(io::Error::other("the file is empty; write the password to it")),
+        password => Ok(password.to_vec()),
+    }
+}
+
+/// Matches addresses such as 0.0.0.0.
+pub(crate) fn is_unspecified(address: &str) -> bool {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    let ip = host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();
+    ip.is_ok_and(|ip| ip.to_canonical().is_unspecified())
+}
+
+/// Matches HOST:PORT, without looking up the host.
+pub(crate) fn is_address(text: &str) -> bool {
+    let Some((host, port)) = text.rsplit_once(':') else { return false };
+    let is_bare = !host.contains(':') || (host.starts_with('[') && host.ends_with(']'));
+    // A list of addresses would be read incorrectly otherwise.
+    let is_clean = !host.contains(|c: char| c.is_whitespace() || matches!(c, ',' | '='));
+    let is_host = (1..=255).contains(&host.len()) && is_bare && is_clean;
+    is_host && port.parse::<u16>().is_ok_and(|port| port > 0)
+}
+
+pub(crate) fn address(text: &str) -> Result<String, String> {
+    match is_address(text) {
+        true => Ok(text.to_owned()),
+        false => Err("not a valid address; use HOST:PORT".to_owned()),
+    }
+}
+
+/// Parses an address that other stores connect to.
+pub(crate) fn reachable(text: &str) -> Result<String, String> {
+    match is_unspecified(text) {
+        true => Err("other stores cannot connect to it; use the actual address".to_owned()),
+        false => address(text),
+    }
+}
+
+pub(crate) fn port_of(address: &str) -> u16 {
+    address.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).unwrap_or_default()
+}
+
+/// Adds `k` to the port, or returns `None` if that's too high.
+pub(crate) fn port_after(address: &str, k: u16) -> Option<String> {
+    let (host, _) = address.rsplit_once(':')?;
+    Some(format!("{host}:{}", port_of(address).checked_add(k)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ports_follow_each_other() {
+        assert_eq!(port_after("[::1]:9100", 2), Some("[::1]:9102".to_owned()));
+        assert_eq!(port_after("a:65535", 0), Some("a:65535".to_owned()));
+        assert_eq!(port_after("a:65535", 1), None);
+    }
+}

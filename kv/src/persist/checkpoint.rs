@@ -1,0 +1,145 @@
+//! Checkpoints: files with all data of a store at some point in time.
+//!
+//! Changes go to the log first, and checkpoints make it possible to truncate it. On startup, a
+//! store loads the latest checkpoint and then applies the log entries after it.
+//!
+//! ```text
+//! "raftkv checkpoint 5\n" │ regions │ pairs │ pairs │ … │ ── sync ── │ trailer │ ── sync, rename, sync directory
+//! ```
+//!
+//! See [`crate::persist::blocks`] for the format. The first checksum covers the type of file and the number
+//! of the checkpoint. The trailer is only written once everything before it is durable, so a file
+//! can be loaded either in full or not at all (S8).
+
+use std::cell::RefCell;
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use raftstore::disk::{Disk, SteadyFile, is_full};
+
+use super::blocks::{BlockError, BlockReader, BlockWriter, Seed};
+use crate::command::Cf;
+use crate::engine::{MemEngine, MemSnapshot, Read};
+
+const MAGIC: &[u8] = b"raftkv checkpoint 5\n";
+
+/// Sorts by number.
+pub(super) fn name(seq: u64) -> String {
+    format!("checkpoint-{seq:016x}")
+}
+
+pub(super) fn number(name: &str) -> Option<u64> {
+    let digits = name.strip_prefix("checkpoint-").filter(|digits| digits.len() == 16)?;
+    u64::from_str_radix(digits, 16).ok()
+}
+
+/// The checkpoint has failed, but no data is lost.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum WriteError {
+    #[error("stopped")]
+    Stopped,
+    /// Most likely the disk is full, so a later attempt may succeed.
+    #[error("{what}: {source}")]
+    Failed { what: &'static str, source: io::Error },
+    /// The sync has failed, so we don't know what is on disk.
+    #[error("{what} failed, so the disk can no longer be trusted: {source}")]
+    SyncFailed { what: &'static str, source: io::Error },
+}
+
+fn failed(what: &'static str) -> impl FnOnce(io::Error) -> WriteError {
+    move |source| WriteError::Failed { what, source }
+}
+
+/// The schedule of a checkpoint, through which another thread can also abort it.
+/// `Pacer::default()` never pauses.
+#[derive(Debug, Default)]
+pub(crate) struct Pacer {
+    pub(super) is_stopped: AtomicBool,
+    /// The expected size of the checkpoint.
+    pub(super) bytes: u64,
+    /// The checkpoint should be complete when the log has grown by this much.
+    pub(super) log_bytes_max: u64,
+    /// The growth of the log since the checkpoint began.
+    pub(super) log_bytes: AtomicU64,
+}
+
+impl Pacer {
+    /// There are no more pauses after this time, however slowly the log grows. Writes may be
+    /// waiting for the memory or disk space that the checkpoint will free.
+    const TIME_MAX: Duration = Duration::from_secs(2);
+    const PAUSE: Duration = Duration::from_millis(2);
+
+    /// Returns whether the checkpoint has made more progress than both the log and the clock.
+    pub(super) fn should_pause(&self, written: u64, elapsed: Duration) -> bool {
+        let done = (written as f64 / self.bytes as f64).min(1.0);
+        let log_bytes_due = (done * self.log_bytes_max as f64) as u64;
+        self.log_bytes.load(Ordering::Relaxed) < log_bytes_due
+            && elapsed < Pacer::TIME_MAX.mul_f64(done)
+            && !self.is_stopped()
+    }
+
+    fn is_stopped(&self) -> bool {
+        self.is_stopped.load(Ordering::Relaxed)
+    }
+}
+
+/// Writes a checkpoint. When this returns, it's safely on disk. On failure, or if aborted via
+/// `pacer`, there may be a temporary file left.
+pub(crate) fn write(
+    disk: &dyn Disk,
+    seq: u64,
+    state: &MemSnapshot,
+    pacer: &Pacer,
+) -> Result<(), WriteError> {
+    let temporary = format!("{}.tmp", name(seq));
+    let file = disk.create(&temporary).map_err(failed("cannot make a checkpoint"))?;
+    let file = RefCell::new(SteadyFile::new(file));
+    let began = Instant::now();
+    let mut out = BlockWriter::new(seed(seq), |bytes: &[u8]| {
+        if pacer.is_stopped() {
+            return Err(WriteError::Stopped);
+        }
+        let mut file = file.borrow_mut();
+        file.append(bytes).map_err(failed("cannot write a checkpoint"))?;
+        if file.is_due() {
+            sync(&mut file)?;
+            while pacer.should_pause(file.bytes(), began.elapsed()) {
+                thread::sleep(Pacer::PAUSE);
+            }
+        }
+        Ok(())
+    })?;
+    out.regions(&state.regions())?;
+    for cf in Cf::ALL {
+        out.pairs(cf, state.range(cf, b"", b""))?;
+    }
+    sync(&mut file.borrow_mut())?;
+    out.trailer(seq)?;
+    sync(&mut file.borrow_mut())?;
+    disk.rename(&temporary, &name(seq)).map_err(failed("cannot rename a checkpoint"))?;
+    disk.sync_dir()
+        .map_err(|source| WriteError::SyncFailed { what: "sync of the directory", source })
+}
+
+fn sync(file: &mut SteadyFile) -> Result<(), WriteError> {
+    // A full disk may go unnoticed until the sync. That's not fatal here: nothing depends on
+    // this file yet.
+    file.sync().map_err(|source| match is_full(&source) {
+        true => WriteError::Failed { what: "sync of a checkpoint", source },
+        false => WriteError::SyncFailed { what: "sync of a checkpoint", source },
+    })
+}
+
+fn seed(seq: u64) -> Seed {
+    Seed::new(MAGIC, "not a checkpoint", &[seq])
+}
+
+pub(crate) fn read(disk: &dyn Disk, seq: u64) -> Result<MemEngine, BlockError> {
+    let mut input = BlockReader::open(disk, name(seq), &seed(seq))?;
+    MemEngine::load(input.regions()?, |load| input.pairs(seq, load))
+}
+
+#[cfg(test)]
+pub(super) mod tests;

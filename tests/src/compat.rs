@@ -8,6 +8,7 @@ mod wrappers;
 
 pub(crate) mod chaos {
     pub use crate::chaos::{FailedSeed as Found, SeedReport as Report};
+    pub use crate::lab::seed::page;
 
     pub mod plan {
         pub use crate::chaos::faults::{ChaosPlan as Plan, FaultPlan as Faults};
@@ -58,6 +59,10 @@ pub(crate) mod generic {
 }
 
 pub(crate) mod root {
+    pub mod budget {
+        pub use crate::time::duration;
+    }
+
     pub mod digest {
         pub use crate::sim::trace::Digest;
     }

@@ -34,8 +34,7 @@ use raft::Body;
 use raftstore::codec::message::PeerMessage;
 use raftstore::{RegionId, StoreId};
 
-use crate::sim::Time;
-use crate::sim::net::draw;
+use crate::time::{Time, draw};
 
 #[doc(hidden)]
 pub use crate::compat::filter::*;

@@ -2,7 +2,6 @@
 
 #![allow(missing_docs, clippy::must_use_candidate, reason = "tests use it, not other projects")]
 
-pub mod budget;
 pub mod chaos;
 pub mod clients;
 pub mod cluster;
@@ -14,8 +13,10 @@ pub mod lab;
 pub mod linearizability;
 pub mod mutants;
 pub mod processes;
+pub mod record;
 pub mod script;
 pub mod sim;
+pub mod time;
 pub mod torture;
 pub mod trial;
 

@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use harness::budget::duration;
 use harness::crashes::{self, AttackCounts};
+use harness::time::duration;
 
 /// Test the write-ahead log with power failures, flipped bits and failing system calls
 #[derive(Debug, Parser)]

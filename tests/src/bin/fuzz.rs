@@ -13,10 +13,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use harness::budget::duration;
 use harness::fuzz::{FuzzCounts, LIFE, run};
 use harness::processes::build_program;
 use harness::processes::forger::{self, ForgerOptions, ForgerReport};
+use harness::time::duration;
 
 /// Send random messages to Raft servers
 #[derive(Parser)]

@@ -11,9 +11,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Parser;
-use harness::budget::duration;
 use harness::processes::build_program;
 use harness::processes::nemesis::{self, NemesisOptions};
+use harness::time::duration;
 use kv::store::Reads;
 
 /// Inject faults into three stores while clients are using them

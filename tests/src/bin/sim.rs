@@ -16,10 +16,10 @@ use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use clap::Parser;
-use harness::budget::duration;
 use harness::chaos::faults::ChaosPlan;
 use harness::chaos::{self, Cuts, FailedSeed, Injected, SeedReport};
 use harness::linearizability::{self, lists};
+use harness::time::duration;
 
 /// Simulate clusters with random faults, one per seed
 #[derive(Debug, Parser)]
@@ -201,7 +201,7 @@ fn tell(what: &FailedSeed, args: &SimArgs, out: &mut impl io::Write) -> io::Resu
 }
 
 fn write_page(path: &Path, seed: u64, cuts: &Cuts, out: &mut impl io::Write) -> io::Result<()> {
-    match fs::write(path, chaos::page(seed, cuts)) {
+    match fs::write(path, harness::lab::seed::page(seed, cuts)) {
         Ok(()) => writeln!(out, "step through it in a browser: {}", path.display()),
         Err(why) => writeln!(out, "its page cannot be written to {}: {why}", path.display()),
     }

@@ -19,7 +19,7 @@ use super::grammar::{Arg, Directive};
 use super::network::{copy_msgs, deliver_msgs, hold_msgs};
 use super::node::{ScriptNode, Template};
 use super::suite::Fatal;
-use crate::lab::Trigger;
+use crate::record::Trigger;
 
 /// Printed by `help`, one command per line.
 pub const COMMANDS: &str = "\

@@ -20,8 +20,8 @@ use super::output::Transcript;
 use super::safety::Safety;
 use super::suite::Fatal;
 use super::{ElectionTimeout, Options};
-use crate::lab::words::describe_entry;
-use crate::lab::{Recorder, Trigger};
+use crate::record::words::describe_entry;
+use crate::record::{Recorder, Trigger};
 
 #[derive(Debug)]
 pub(super) enum Stop {

@@ -20,7 +20,7 @@ use super::output::Transcript;
 use super::ready::{Shown, append_note, apply_note};
 use super::safety::{Observed, Safety, promised};
 use super::suite::Fatal;
-use crate::lab::view::{ServerView, TermsView, TickClock};
+use crate::record::view::{ServerView, TermsView, TickClock};
 
 /// The settings shared by all nodes of an `add-nodes`.
 #[derive(Clone)]

@@ -15,7 +15,7 @@ use super::describe::in_words_of_etcd;
 use super::diff::diff;
 use super::grammar::{Directive, Script};
 use super::suite::{Fatal, Suite};
-use crate::lab::Recorder;
+use crate::record::Recorder;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ScriptOutcome {

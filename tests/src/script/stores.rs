@@ -29,8 +29,8 @@ use super::grammar::Directive;
 use super::suite::Fatal;
 use crate::cluster::{ClusterBackend, SimCluster};
 use crate::filter::{Delay, MessageKind, Which};
-use crate::lab::Recorder;
-use crate::lab::words::list;
+use crate::record::Recorder;
+use crate::record::words::list;
 use crate::sim::{NetOptions, SimOptions, Time, ms};
 
 /// For delayed messages.

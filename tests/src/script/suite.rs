@@ -8,7 +8,7 @@ use super::env::Env;
 use super::grammar::{Directive, Script};
 use super::stores::StoreScript;
 use super::{commands, quorum};
-use crate::lab::Recorder;
+use crate::record::Recorder;
 
 /// Ends the script, because it's invalid or violates a safety check. Note that errors from the core
 /// are normal output.

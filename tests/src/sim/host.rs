@@ -20,7 +20,7 @@ use raftstore::store::{Batch, Store, StoreConfig, StoreReady};
 use raftstore::wal::{Lsn, Recovered, Wal, WalError, WalOptions, WalStats};
 use raftstore::{Region, RegionId, StoreId};
 
-use crate::cluster::create_missing;
+use crate::sim::regions::create_missing;
 use crate::sim::shadow::Shadow;
 use crate::sim::world::snapshots::Sending;
 use crate::sim::{SimOptions, StartFailure, Subject, Time};

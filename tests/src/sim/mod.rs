@@ -22,6 +22,7 @@
 //! | [`world`] | the clock, the event queue, faults and snapshot transfers |
 //! | [`host`] | a single store with its disk and threads |
 //! | [`net`] | message delivery |
+//! | `regions` | the regions that a cluster starts with |
 //! | `shadow` | the data that must survive a crash |
 //! | [`oracle`] | invariants |
 //! | [`trace`] | a record of all events |
@@ -29,6 +30,7 @@
 pub mod host;
 pub mod net;
 pub mod oracle;
+pub(crate) mod regions;
 mod shadow;
 pub mod trace;
 pub mod world;
@@ -43,19 +45,13 @@ use raftstore::disk::Disk;
 use raftstore::wal::GroupLog;
 use raftstore::{Machine, RegionId, StoreId};
 
-use crate::lab::Recorder;
+use crate::record::Recorder;
+pub use crate::time::{Time, ms};
 pub use net::NetOptions;
 pub use world::SimWorld;
 
 #[doc(hidden)]
 pub use crate::compat::sim::*;
-
-/// Microseconds since the start of the run.
-pub type Time = u64;
-
-pub const fn ms(milliseconds: u64) -> Time {
-    milliseconds * 1000
-}
 
 /// The system under test. Provides a state machine for each store.
 pub trait Subject {

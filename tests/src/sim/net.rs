@@ -8,7 +8,7 @@ use raftstore::StoreId;
 use raftstore::codec::message::PeerMessage;
 
 use crate::filter::{MessageFilter, Passage};
-use crate::sim::{Time, ms};
+use crate::time::{Time, draw, ms};
 
 #[doc(hidden)]
 pub use crate::compat::sim_net::*;
@@ -209,11 +209,6 @@ impl SimNet {
         *last = at.max(*last);
         at
     }
-}
-
-/// A random number in `range`, or its start if the range is empty.
-pub(crate) fn draw(rng: &mut fastrand::Rng, range: &Range<Time>) -> Time {
-    if range.is_empty() { range.start } else { rng.u64(range.clone()) }
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use raft::{AppendReply, Body, HardState, Index, LogId, Message, Term};
 use raftstore::RegionId;
 use raftstore::wal::{GroupLog, GroupRecord, Lsn};
 
-use crate::lab::view::TermsView;
+use crate::record::view::TermsView;
 
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(super) struct ShadowGroup {

@@ -20,7 +20,7 @@ use raftstore::storage::LogRead;
 use raftstore::store::RegionStatus;
 use raftstore::{Epoch, RegionId, StoreId};
 
-use crate::lab::Trigger;
+use crate::record::Trigger;
 use crate::sim::host::{Host, Process};
 use crate::sim::net::SimNet;
 use crate::sim::oracle::Oracles;

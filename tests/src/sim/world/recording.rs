@@ -6,9 +6,9 @@ use raftstore::store::Batch;
 use raftstore::{RegionId, StoreId};
 
 use super::{DueEvent, SimWorld, at};
-use crate::lab::view::{ServerView, TickClock};
-use crate::lab::words::describe_entry;
-use crate::lab::{Recorder, Trigger};
+use crate::record::view::{ServerView, TickClock};
+use crate::record::words::describe_entry;
+use crate::record::{Recorder, Trigger};
 use crate::sim::Subject;
 use crate::sim::shadow::ShadowGroup;
 

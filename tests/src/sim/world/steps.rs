@@ -15,12 +15,12 @@ use raftstore::{RegionId, StoreId};
 
 use super::identity::Sender;
 use super::{DueEvent, SimWorld, at, recording};
-use crate::lab::Trigger;
+use crate::record::Trigger;
 use crate::sim::host::Host;
-use crate::sim::net::draw;
 use crate::sim::shadow::ShadowGroup;
 use crate::sim::trace::Happening;
 use crate::sim::{SimFailure, Subject, Time, ms, shadow};
+use crate::time::draw;
 
 /// The interval at which we save the identity file.
 const SAVE_PERIOD: Time = ms(200);

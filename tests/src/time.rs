@@ -1,6 +1,19 @@
-//! Parses time limits on the command line.
+//! The time of a test run, and time limits on the command line.
 
+use std::ops::Range;
 use std::time::Duration;
+
+/// Microseconds since the start of the run.
+pub type Time = u64;
+
+pub const fn ms(milliseconds: u64) -> Time {
+    milliseconds * 1000
+}
+
+/// A random number in `range`, or its start if the range is empty.
+pub(crate) fn draw(rng: &mut fastrand::Rng, range: &Range<Time>) -> Time {
+    if range.is_empty() { range.start } else { rng.u64(range.clone()) }
+}
 
 /// Parses a duration such as `500ms`, `90s` or `10m`. Numbers without a unit are in seconds.
 pub fn duration(text: &str) -> Result<Duration, String> {

@@ -241,7 +241,7 @@ fn names(ids: impl IntoIterator<Item = NodeId>) -> String {
 }
 
 /// A rule with its description, source and code.
-pub(super) fn rule(name: &str) -> Option<Value> {
+pub(crate) fn rule(name: &str) -> Option<Value> {
     let rules = mutants::parse(include_str!("../../rules.txt")).ok()?;
     let rule = rules.into_iter().find(|rule| rule.name == name)?;
     let change = rule.changes.first()?;

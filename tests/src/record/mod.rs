@@ -1,0 +1,423 @@
+//! Records a run of the Raft implementation, event by event and with the reason for each decision.
+//!
+//! ```text
+//! script    ─► servers ─┐
+//!                        ├──(messages, state after each event)──► Recorder ─► data ─► page
+//! simulator ─► stores ──┘
+//! ```
+//!
+//! A [`Recorder`] has no influence on the run. [`crate::lab`] shows its data.
+//!
+//! | file | what it does |
+//! |---|---|
+//! | [`view`] | captures the state of a server, both in memory and on disk |
+//! | `explain` | finds the reason for each decision: the rule, the code and the values involved |
+//! | `words` | describes messages and changes in plain English |
+
+pub(crate) mod explain;
+pub mod view;
+pub(crate) mod words;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use raft::{Entry, EntryRef, Message, NodeId};
+use serde_json::{Map, Value, json};
+
+use crate::filter::MessageKind;
+use view::ServerView;
+use words::{ServerAction, Weight};
+
+/// Why a server does something.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Trigger {
+    Restart,
+    /// A command or a tick. Only recorded if it changes something.
+    Command,
+    /// The server returns a `Ready`.
+    Ready,
+    /// A message arrives (with its number in the recording).
+    Message(usize),
+    /// One of the storage threads has finished its work.
+    Storage,
+}
+
+/// A run, event by event.
+#[derive(Debug, Default)]
+pub struct Recording {
+    /// The current line of the script.
+    line: usize,
+    /// The line of the last event, so that we can leave it out if the next one has the same.
+    shown_line: usize,
+    events: Vec<Value>,
+    messages: Vec<Value>,
+    bodies: Vec<Message>,
+    /// For each kind of message, its type in scripts.
+    types: BTreeMap<&'static str, String>,
+    /// The contents of each entry, by term and index.
+    entries: BTreeMap<String, String>,
+    /// All rules that were involved in a decision.
+    rules: BTreeSet<&'static str>,
+    servers: BTreeMap<NodeId, ServerView>,
+    /// Servers whose last event was a write.
+    writers: BTreeSet<NodeId>,
+    /// Each server after the last event, as sent to the page.
+    shown: BTreeMap<String, Map<String, Value>>,
+    /// Messages to be sent with the next event.
+    sent: Vec<usize>,
+    /// Messages in flight.
+    flying: Vec<usize>,
+    next_message: usize,
+    /// Messages from before the end of the gap (they come first in `messages`).
+    kept: Vec<usize>,
+    /// Simulated time in microseconds (scripts of the core only have ticks).
+    time: Option<u64>,
+    /// The ticks so far of the server that acts.
+    ticks: Option<u64>,
+    /// Everything that was done to a simulated cluster.
+    script: Vec<String>,
+    /// Events to leave out, counted from 0.
+    gap: Range<usize>,
+    messages_before_gap: usize,
+    count: usize,
+}
+
+/// Records a run. All clones write to the same recording.
+#[derive(Clone, Debug, Default)]
+pub struct Recorder(Arc<Mutex<Recording>>);
+
+impl Recorder {
+    pub fn set_line(&self, line: usize) {
+        self.0.lock().line = line;
+    }
+
+    /// Creates a recorder that leaves out some of the events, counted from 0.
+    pub fn without(gap: Range<usize>) -> Recorder {
+        Recorder(Arc::new(Mutex::new(Recording { gap, ..Recording::default() })))
+    }
+
+    pub fn set_time(&self, time: u64) {
+        self.0.lock().time = Some(time);
+    }
+
+    /// Sets the ticks of the server that acts next.
+    pub fn set_ticks(&self, ticks: u64) {
+        self.0.lock().ticks = Some(ticks);
+    }
+
+    /// Records a command that affects the entire cluster.
+    pub fn command(&self, time: u64, text: &str) {
+        let mut recording = self.0.lock();
+        recording.time = Some(time);
+        recording.script.push(text.to_owned());
+        recording.line = recording.script.len() + 1;
+        recording.push(None, text, json!({}));
+    }
+
+    /// Records a violation.
+    pub fn violated(&self, what: &str) {
+        self.0.lock().push(None, what, json!({ "violation": true }));
+    }
+
+    pub fn stopped(&self, id: NodeId, how: &str) {
+        let mut recording = self.0.lock();
+        let Some(server) = recording.servers.get_mut(&id) else { return };
+        server.stop();
+        let states = json!({ "states": { id.to_string(): server.json() } });
+        recording.push(Some(id), &format!("{id:?} stops: {how}"), states);
+    }
+
+    /// Adds a message that is sent with the next event, and returns its number.
+    pub fn sent(&self, message: &Message) -> usize {
+        let mut recording = self.0.lock();
+        let text = words::message(message);
+        let (from, to) = (message.from.get(), message.to.get());
+        let (kind, sent) = (words::kind(&message.body), recording.events.len());
+        recording.messages.push(json!({
+            "from": from, "to": to, "term": message.term, "kind": kind, "text": text, "sent": sent,
+        }));
+        recording.types.insert(kind, MessageKind::of(&message.body).name());
+        recording.bodies.push(message.clone());
+        let number = recording.take_off();
+        recording.sent.push(number);
+        number
+    }
+
+    /// Adds a copy of a message, and returns its number.
+    pub fn copied(&self, message: usize) -> usize {
+        let mut recording = self.0.lock();
+        let at = recording.place(message);
+        let (copy, body) = (recording.messages[at].clone(), recording.bodies[at].clone());
+        recording.messages.push(copy);
+        recording.bodies.push(body);
+        recording.take_off()
+    }
+
+    /// Marks a message as lost.
+    pub fn lost_at_once(&self, message: usize) {
+        self.0.lock().end(message)["lost"] = true.into();
+    }
+
+    /// Records that the network loses a message.
+    pub fn lost(&self, message: usize) {
+        let mut recording = self.0.lock();
+        let lost = recording.end(message);
+        lost["lost"] = true.into();
+        let text = words::lost(lost);
+        let place = recording.place(message);
+        recording.push(None, &text, json!({ "message": place }));
+    }
+
+    /// Records a client's request to a server, or the response.
+    pub fn client(&self, server: NodeId, text: &str, is_told: bool) {
+        let client = if is_told { "told" } else { "asks" };
+        self.0.lock().push(Some(server), text, json!({ "client": client }));
+    }
+
+    /// Records a change in the network. `cuts` contains all directions in which messages are
+    /// dropped from now on.
+    pub fn network(&self, text: &str, cuts: &[(u64, u64)]) {
+        self.0.lock().push(None, text, json!({ "cuts": cuts }));
+    }
+
+    /// Adds a note that isn't about any particular server.
+    pub fn note(&self, text: &str) {
+        self.0.lock().push(None, text, json!({}));
+    }
+
+    /// Records the contents of entries, as formatted by `describe`.
+    pub fn entries<'a>(
+        &self,
+        entries: impl Iterator<Item = EntryRef<'a>>,
+        describe: impl Fn(&Entry) -> String,
+    ) {
+        let mut recording = self.0.lock();
+        for entry in entries {
+            let name = format!("{}@{}", entry.id.index, entry.id.term);
+            recording.entries.entry(name).or_insert_with(|| describe(entry.entry));
+        }
+    }
+
+    /// Records all servers as they are at the start.
+    pub fn started(&self, views: Vec<(NodeId, ServerView)>) {
+        let mut recording = self.0.lock();
+        let text = match &views[..] {
+            [(id, _)] => format!("{id:?} starts"),
+            _ => format!("{} servers start", views.len()),
+        };
+        let states: BTreeMap<String, Value> =
+            views.iter().map(|(id, view)| (id.to_string(), view.json())).collect();
+        recording.push(None, &text, json!({ "states": states }));
+        recording.servers.extend(views);
+    }
+
+    /// Records an event, with the state of the server after it.
+    pub fn step(&self, id: NodeId, input: Trigger, view: ServerView) {
+        let mut recording = self.0.lock();
+        let known = recording.servers.insert(id, view.clone());
+        let is_new = known.is_none();
+        let before = known.unwrap_or_default();
+        let sent = std::mem::take(&mut recording.sent);
+        if view == before && sent.is_empty() && matches!(input, Trigger::Command | Trigger::Ready) {
+            return;
+        }
+        let mut effects = words::changes(id, &before, &view);
+        let has_written = recording.writers.remove(&id);
+        if let Some(written) = words::written(&before, &view) {
+            recording.writers.insert(id);
+            effects.push(written);
+        }
+        effects.extend(words::sends(
+            sent.iter().map(|number| &recording.messages[recording.place(*number)]),
+        ));
+        let mut more = json!({ "states": { id.to_string(): view.json() } });
+        let cause = match input {
+            Trigger::Message(number) => {
+                more["message"] = recording.place(number).into();
+                Some(words::received(recording.end(number)))
+            }
+            Trigger::Restart if is_new => Some(ServerAction::new(Weight::Restart, "starts")),
+            Trigger::Restart => Some(ServerAction::new(Weight::Restart, "restarts from its disk")),
+            Trigger::Storage => {
+                Some(ServerAction::new(Weight::Storage, "learns that its disk is done"))
+            }
+            Trigger::Command | Trigger::Ready => None,
+        };
+        effects.splice(0..0, cause);
+        let message = match input {
+            Trigger::Message(number) => recording.bodies.get(recording.place(number)),
+            Trigger::Restart | Trigger::Command | Trigger::Ready | Trigger::Storage => None,
+        };
+        let timer =
+            before.timer.filter(|[_, end]| recording.time.or(recording.ticks) >= Some(*end));
+        let waited = timer.map(|[start, end]| match recording.time {
+            Some(_) => format!("{} ms", (end - start) / 1000),
+            None => format!("{} ticks", end - start),
+        });
+        if waited.is_some() && message.is_none() && view.timer != before.timer {
+            more["timeout"] = true.into();
+        }
+        let released = sent.iter().filter(|_| has_written);
+        let released: Vec<_> =
+            released.map(|number| &recording.bodies[recording.place(*number)]).collect();
+        let reason = explain::reason(id, &before, &view, message, waited, &released);
+        if let Some(reason) = reason.filter(|_| input != Trigger::Restart) {
+            more["why"] = reason.json();
+            effects.extend(reason.decision);
+            recording.rules.extend(reason.rule);
+        }
+        let Some(first) = effects.iter().min_by_key(|effect| effect.weight) else { return };
+        let text = format!("{id:?} {}", first.text);
+        if effects.len() > 1 {
+            more["effects"] = effects.iter().map(|effect| effect.text.as_str()).collect();
+        }
+        recording.push(Some(id), &text, more);
+    }
+
+    pub fn count(&self) -> usize {
+        self.0.lock().count
+    }
+
+    /// Returns the recording as JSON, including the script (`text`).
+    pub fn data(&self, title: &str, text: &str) -> Value {
+        let recording = self.0.lock();
+        let rules: BTreeMap<_, _> =
+            recording.rules.iter().map(|name| (*name, explain::rule(name))).collect();
+        json!({
+            "title": title,
+            "rules": rules,
+            "script": text.lines().chain(recording.script.iter().map(String::as_str)).collect::<Vec<_>>(),
+            "events": recording.events,
+            "types": recording.types,
+            "messages": recording.messages.iter().map(row).collect::<Vec<_>>(),
+            "entries": recording.entries,
+        })
+    }
+}
+
+impl Recording {
+    fn take_off(&mut self) -> usize {
+        self.next_message += 1;
+        self.flying.push(self.next_message - 1);
+        self.next_message - 1
+    }
+
+    fn place(&self, number: usize) -> usize {
+        let later = || self.messages.len() - (self.next_message - number);
+        self.kept.binary_search(&number).unwrap_or_else(|_| later())
+    }
+
+    /// Drops all messages that were both sent and delivered in the gap.
+    fn forget_arrived(&mut self) {
+        let flying = self.flying.iter().chain(&self.sent).copied();
+        let kept: BTreeSet<usize> = (0..self.messages_before_gap).chain(flying).collect();
+        let places: Vec<usize> = kept.iter().map(|number| self.place(*number)).collect();
+        self.messages = places.iter().map(|place| self.messages[*place].clone()).collect();
+        self.bodies = places.iter().map(|place| self.bodies[*place].clone()).collect();
+        self.kept = kept.into_iter().collect();
+    }
+
+    fn end(&mut self, message: usize) -> &mut Value {
+        self.flying.retain(|number| *number != message);
+        let end = self.events.len().into();
+        let place = self.place(message);
+        let message = &mut self.messages[place];
+        message["end"] = end;
+        message
+    }
+
+    fn push(&mut self, server: Option<NodeId>, text: &str, more: Value) {
+        let number = self.count;
+        self.count += 1;
+        if self.count == self.gap.start {
+            self.messages_before_gap = self.next_message;
+        }
+        if !self.gap.contains(&number) {
+            return self.add(server, text, more);
+        }
+        if self.count == self.gap.end {
+            self.forget_arrived();
+            let states: BTreeMap<String, Value> =
+                self.servers.iter().map(|(id, view)| (id.to_string(), view.json())).collect();
+            let text = format!("{} events are not shown", self.gap.len());
+            self.add(None, &text, json!({ "states": states }));
+        }
+    }
+
+    fn add(&mut self, server: Option<NodeId>, text: &str, mut more: Value) {
+        // A state only contains what is different from the previous one.
+        for (id, state) in more["states"].as_object_mut().into_iter().flatten() {
+            let Some(state) = state.as_object_mut() else { continue };
+            let known = self.shown.entry(id.clone()).or_default();
+            state.retain(|name, value| known.get(name) != Some(value));
+            known.extend(state.clone());
+        }
+        if let Some(time) = self.time {
+            more["time"] = time.into();
+        } else if let Some(ticks) = self.ticks {
+            more["ticks"] = ticks.into();
+        }
+        if self.line != std::mem::replace(&mut self.shown_line, self.line) {
+            more["line"] = self.line.into();
+        }
+        more["text"] = text.into();
+        more["server"] = server.map(NodeId::get).into();
+        self.events.push(more);
+    }
+}
+
+/// A message without the names of its fields. They would be a third of the page.
+fn row(message: &Value) -> Vec<&Value> {
+    let fields = ["from", "to", "term", "sent", "end", "kind", "text", "lost"];
+    let mut row: Vec<_> = fields.iter().map(|field| &message[field]).collect();
+    row.truncate(row.len() - usize::from(row.last() == Some(&&Value::Null)));
+    row
+}
+
+#[cfg(test)]
+mod tests {
+    use raft::Body;
+
+    use super::*;
+
+    #[test]
+    fn messages_can_be_in_flight_throughout_a_gap() {
+        let recorder = Recorder::without(3..5);
+        let [from, to] = [1, 2].map(|id| NodeId::new(id).expect("not zero"));
+        let send = |term| {
+            let message = recorder.sent(&Message { from, to, term, body: Body::TimeoutNow });
+            recorder.step(from, Trigger::Command, ServerView::default());
+            message
+        };
+        let slow = send(1);
+        // One message before the gap, and one within it.
+        recorder.lost(send(2));
+        recorder.lost(send(3));
+        recorder.lost(slow);
+        let data = recorder.data("", "");
+        assert_eq!(data["events"][3]["text"], "2 events are not shown");
+        assert_eq!(data["events"][4]["message"], 0);
+        let messages = data["messages"].as_array().expect("messages");
+        assert_eq!(messages.iter().map(|row| &row[2]).collect::<Vec<_>>(), [1, 2]);
+    }
+
+    #[test]
+    fn a_recording_can_begin_while_a_lost_message_leaves() {
+        let recorder = Recorder::without(0..1);
+        let [from, to] = [1, 2].map(|id| NodeId::new(id).expect("not zero"));
+        let send = || recorder.sent(&Message { from, to, term: 1, body: Body::TimeoutNow });
+        let lost = send();
+        recorder.lost_at_once(lost);
+        recorder.note("only counted");
+        recorder.step(from, Trigger::Command, ServerView::default());
+        let data = recorder.data("", "");
+        assert_eq!(data["events"][1]["text"], "n1 sends TimeoutNow to n2");
+        let messages = data["messages"].as_array().expect("messages");
+        assert_eq!(
+            (messages.len(), messages[0].as_array().and_then(|row| row.last())),
+            (1, Some(&true.into()))
+        );
+    }
+}

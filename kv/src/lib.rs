@@ -46,14 +46,14 @@
 //!    `store::propose`, `admission::check`, `raftstore/node/handle::propose`,
 //!    `raftstore/node/handle::offer`.
 //! 4. There, it is proposed together with all other pending requests:
-//!    `raftstore/node/threads::RaftLoop::run`, `raftstore/node/threads::gather`,
-//!    `raftstore/node/threads::take`, `raftstore/store::Store::propose`, `raftstore/store::input`,
+//!    `raftstore/node/ready_loop::RaftLoop::run`, `raftstore/node/ready_loop::gather`,
+//!    `raftstore/node/ready_loop::take`, `raftstore/store::Store::propose`, `raftstore/store::input`,
 //!    `raftstore/group::propose`,
-//!    `raftstore/node/threads::rounds`, `raftstore/store::Store::ready`, `raftstore/group::ready`,
+//!    `raftstore/node/ready_loop::rounds`, `raftstore/store::Store::ready`, `raftstore/group::ready`,
 //!    `raftstore/group::propose_gathered`.
 //! 5. The new log entry is sent to the followers, and written to disk in parallel:
 //!    `raftstore/group::route`, `raftstore/store::Store::batch`,
-//!    `raftstore/node/threads::run_and_write`, `raftstore/node/threads::write`,
+//!    `raftstore/node/ready_loop::run_and_write`, `raftstore/node/log_writer::write`,
 //!    `raftstore/store::record`, `raftstore/store::synced`.
 //! 6. The entry is committed once a majority has persisted it:
 //!    `raftstore/store::Store::persisted`, `raftstore/group::persisted`,

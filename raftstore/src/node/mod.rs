@@ -46,14 +46,16 @@
 mod apply;
 mod handle;
 mod leaders;
+mod lifecycle;
+mod log_writer;
 
 pub mod metrics;
 mod polling;
+mod ready_loop;
 mod snapshots;
 mod stores;
-mod threads;
 mod turns;
-mod worker;
+mod workers;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -191,7 +193,7 @@ impl<M: Machine> NodeHandle<M> {
         let node = handle::NodeInner::new(&config, claim, transport, disk, &store);
         // From now on, only the main loop does this, or an older list could replace a newer one.
         node.stores_changed();
-        threads::spawn(config, &node, store, applier, wal).map_err(NodeStartError::Thread)?;
+        lifecycle::spawn(config, &node, store, applier, wal).map_err(NodeStartError::Thread)?;
         let handle = NodeHandle(Arc::clone(&node));
         if let Err(error) =
             node.transport.start(Arc::clone(&node.claim), Arc::clone(&node) as Arc<_>)

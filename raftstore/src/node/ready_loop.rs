@@ -1,150 +1,42 @@
-//! All threads of a node.
+//! The main loop, which passes input to the store and carries out what the store returns.
 //!
 //! | thread | function |
 //! |---|---|
 //! | loop | [`SharedLoop::run_and_write`] runs Raft, writes the log and applies small batches |
 //! | stand-in | [`SharedLoop::stand_in`] runs Raft when that takes long, see [`super::turns`] |
-//! | apply | [`apply`] applies large batches |
-//! | segments | [`prepare_segments`] preallocates log files |
-//! | read | [`read_ahead`] reads entries for lagging followers into memory |
-//! | identity | [`save_identity`] saves the state of [`crate::identity`] |
 
-use std::io;
 use std::mem;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering;
 use std::sync::{self, Arc};
-use std::thread::Builder;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use raft::ReadMode;
 
-use super::apply::{ApplierInput, apply, machine_for, run_tasks};
+use super::apply::{ApplierInput, machine_for, run_tasks};
 use super::handle::{Input, NodeInner};
 use super::leaders::LeaderWatch;
-use super::metrics::LogCounts;
+use super::log_writer::{collect, write};
 use super::polling::Polling;
-use super::worker::Worker;
-use super::{NodeConfig, NodeError, SAVE_PERIOD, snapshots};
+use super::workers::Workers;
+use super::{NodeConfig, NodeError, snapshots};
 use crate::applier::{AppliedReport, Applier, Task};
 use crate::codec::message::PeerMessage;
-use crate::disk::is_full;
 use crate::identity::Forgotten;
 use crate::machine::{Machine, Refusal};
 use crate::mailbox::{Queue, Woken};
 use crate::platform::boot_time;
 use crate::snapshot::incoming;
-use crate::storage::LogRead;
-use crate::store::{Batch, Store, StoreReady, WrittenBatch};
+use crate::store::{Batch, Store, StoreReady};
 use crate::transport::Packet;
-use crate::wal::{LogReader, Preparer, Wal, WalError};
+use crate::wal::Wal;
 
-/// Time between retries while the disk is full.
-const FULL_DISK_PAUSE: Duration = Duration::from_millis(100);
 /// Less than a write to a fast disk.
 const GATHER_TIME_MAX: Duration = Duration::from_micros(50);
 /// A shutdown waits until no other store has forwarded a request for this long. That's several
 /// times the pause after which they retry.
 const QUIET_TIME: Duration = Duration::from_millis(100);
-
-/// Spawns all threads, or none if one of them fails to start. The stand-in is the last
-/// one to stop.
-pub(super) fn spawn<M: Machine>(
-    config: NodeConfig,
-    node: &Arc<NodeInner<M>>,
-    store: Store<M>,
-    applier: Applier<M>,
-    wal: Wal,
-) -> io::Result<()> {
-    let (preparer, reader, tick) = (wal.preparer(), wal.reader(), config.tick);
-    *node.counts.log.room.lock() = preparer.room(|| applier.machine().checkpoint_bytes());
-    let (applier, space) = (Arc::new(sync::Mutex::new(applier)), preparer.clone());
-    let prepare = move |requests: &Queue<()>, _: &NodeInner<M>| {
-        prepare_segments(&preparer, requests);
-        Ok(())
-    };
-    let read = move |queue: &Queue<_>, node: &NodeInner<M>| read_ahead(&reader, queue, node);
-    let shared = Arc::clone(&applier);
-    let apply = move |queue: &Queue<_>, node: &NodeInner<M>| apply(&shared, &space, queue, node);
-    let workers = Workers {
-        segments: Worker::spawn(node, "segments", prepare)?,
-        read: Worker::spawn(node, "read", read)?,
-        apply: Worker::spawn(node, "apply", apply)?,
-        _identity: Worker::spawn(node, "identity", save_identity)?,
-    };
-    // A new log needs several files.
-    let _ = workers.segments.queue.push(());
-    let raft_loop = Mutex::new(RaftLoop::new(config, Arc::clone(node), store, workers));
-    let shared = Arc::new(SharedLoop { raft_loop, applier, wal: Mutex::new(wal) });
-    let own = Arc::clone(&shared);
-    let run = move |queue: &Queue<()>, node: &NodeInner<M>| own.run_and_write(queue, node);
-    let writer = Worker::spawn(node, "loop", run)?;
-    let thread = Builder::new().name(format!("s{}-stand-in", node.store.0));
-    let node = Arc::clone(node);
-    let spawned = thread.spawn(move || {
-        // Both threads exist, so the loop can start.
-        let _ = writer.queue.push(());
-        shared.stand_in(&node, tick);
-        // After a panic, the state is only good for notifying clients.
-        let outcome = catch_unwind(AssertUnwindSafe(|| end(shared, writer, &node)));
-        let outcome = outcome.unwrap_or(Err(NodeError::Panicked("loop")));
-        match &outcome {
-            Ok(()) => log::info!("store {} has stopped", node.store),
-            Err(NodeError::Forgotten(Forgotten::HasLeft)) => {
-                node.is_failed.store(true, Ordering::Release);
-                log::info!("store {} was removed from the cluster", node.store);
-            }
-            Err(error) => {
-                node.is_failed.store(true, Ordering::Release);
-                log::error!("store {} has failed: {error}", node.store);
-            }
-        }
-        node.inbox.close();
-        if let Err(error) = node.claim.release() {
-            log::warn!("store {}: the identity file could not be written: {error}", node.store);
-        }
-        node.end(outcome);
-    });
-    spawned.map(drop)
-}
-
-/// Fails pending requests, flushes the log and joins the other threads.
-fn end<M: Machine>(
-    shared: Arc<SharedLoop<M>>,
-    writer: Worker<()>,
-    node: &NodeInner<M>,
-) -> Result<(), NodeError> {
-    let mut raft_loop = shared.raft_loop.lock();
-    let mut outcome = raft_loop.outcome.clone().unwrap_or(Ok(()));
-    node.is_failed.store(outcome.is_err(), Ordering::Release);
-    let last = catch_unwind(AssertUnwindSafe(|| raft_loop.finish(outcome.is_ok())));
-    drop(raft_loop);
-    outcome = outcome.and(last.map_err(|_| NodeError::Panicked("loop")));
-    // Also stops the threads that transfer snapshots.
-    node.snapshot_rate.stop();
-    node.transport.stop();
-    snapshots::end_receiving(node);
-    drop(writer);
-    let SharedLoop { raft_loop, wal, .. } =
-        Arc::into_inner(shared).expect("the loop's thread has ended");
-    let (RaftLoop { workers, batches, .. }, mut wal) = (raft_loop.into_inner(), wal.into_inner());
-    drop(workers);
-    node.inbox.close();
-    let mut rest = Vec::new();
-    node.inbox.take_more(&mut rest);
-    for input in rest {
-        match input {
-            Input::Failed(error) => outcome = outcome.and(Err(error)),
-            input => input.refuse(Refusal::ShuttingDown),
-        }
-    }
-    outcome?;
-    // Nothing depends on these, but the log should be complete.
-    let _ = write(&mut wal, batches, node, |_| true)?;
-    collect(&mut wal, &node.counts.log)?;
-    wal.close().map_err(NodeError::from)
-}
 
 /// Two clocks, only one of which advances while the machine is suspended.
 struct Clocks {
@@ -171,12 +63,12 @@ impl Clocks {
     }
 }
 
-struct RaftLoop<M: Machine> {
+pub(super) struct RaftLoop<M: Machine> {
     node: Arc<NodeInner<M>>,
     config: NodeConfig,
     store: Store<M>,
     ready: StoreReady<M>,
-    workers: Workers<M>,
+    pub(super) workers: Workers<M>,
     leaders: LeaderWatch,
     polling: Polling,
     is_disk_stalled: bool,
@@ -191,17 +83,17 @@ struct RaftLoop<M: Machine> {
     /// As of the last tick.
     was_disk_full: bool,
     /// Batches to be written next.
-    batches: Vec<Batch>,
+    pub(super) batches: Vec<Batch>,
     /// Tasks to be run next.
     tasks: Vec<Task<M>>,
     /// The number of entries that were last committed together.
     last_committed: usize,
     /// Set when the node must end.
-    outcome: Option<Result<(), NodeError>>,
+    pub(super) outcome: Option<Result<(), NodeError>>,
 }
 
 impl<M: Machine> RaftLoop<M> {
-    fn new(
+    pub(super) fn new(
         config: NodeConfig,
         node: Arc<NodeInner<M>>,
         store: Store<M>,
@@ -545,7 +437,7 @@ impl<M: Machine> RaftLoop<M> {
 
     /// Fails all requests that haven't been started, as part of the shutdown. `is_well` tells
     /// whether we can still write to the disk.
-    fn finish(&mut self, is_well: bool) {
+    pub(super) fn finish(&mut self, is_well: bool) {
         self.store.shut_down();
         // There may be some work left after a panic.
         self.tasks.append(&mut self.ready.tasks);
@@ -559,19 +451,23 @@ impl<M: Machine> RaftLoop<M> {
 }
 
 /// The main loop and the log, shared by the two threads that run the loop in turn.
-struct SharedLoop<M: Machine> {
+pub(super) struct SharedLoop<M: Machine> {
     /// Locked by the thread that runs the loop, even while it waits for input.
-    raft_loop: Mutex<RaftLoop<M>>,
+    pub(super) raft_loop: Mutex<RaftLoop<M>>,
     /// A standard mutex, which can't be locked again after a panic. The state machine may then lack
     /// some entries, so it must not apply any others.
-    applier: Arc<sync::Mutex<Applier<M>>>,
-    wal: Mutex<Wal>,
+    pub(super) applier: Arc<sync::Mutex<Applier<M>>>,
+    pub(super) wal: Mutex<Wal>,
 }
 
 impl<M: Machine> SharedLoop<M> {
     /// Runs the loop and writes its batches. Starts once `queue` contains an item, and stops
     /// waiting for disk space when it is closed.
-    fn run_and_write(&self, queue: &Queue<()>, node: &NodeInner<M>) -> Result<(), NodeError> {
+    pub(super) fn run_and_write(
+        &self,
+        queue: &Queue<()>,
+        node: &NodeInner<M>,
+    ) -> Result<(), NodeError> {
         let mut has_written = false;
         let mut write_time = Duration::MAX;
         while queue.wait(None) == Woken::Items {
@@ -622,7 +518,7 @@ impl<M: Machine> SharedLoop<M> {
     }
 
     /// Processes urgent input and ticks during writes, until the node must end.
-    fn stand_in(&self, node: &NodeInner<M>, tick: Duration) {
+    pub(super) fn stand_in(&self, node: &NodeInner<M>, tick: Duration) {
         let is_done = |raft_loop: &RaftLoop<M>| {
             let is_idle = || node.inbox.is_idle() && Instant::now() < raft_loop.next_tick;
             !node.turns.is_working() || is_idle()
@@ -635,121 +531,6 @@ impl<M: Machine> SharedLoop<M> {
             }
         }
     }
-}
-
-/// Writes and syncs batches.
-///
-/// Waits while the disk is full, until `sleep` returns true. All other errors are fatal.
-fn write<M: Machine>(
-    wal: &mut Wal,
-    batches: Vec<Batch>,
-    node: &NodeInner<M>,
-    sleep: impl Fn(Instant) -> bool,
-) -> Result<Vec<WrittenBatch>, WalError> {
-    let (counts, before) = (&node.counts.log, wal.written_bytes());
-    for records in batches.iter().map(Batch::records).filter(|records| !records.is_empty()) {
-        while let Err(error) = wal.append(&records) {
-            if !matches!(error, WalError::Full { .. }) {
-                counts.write_failures.fetch_add(1, Ordering::Relaxed);
-                return Err(error);
-            }
-            counts.room.lock().bytes = 0;
-            if sleep(Instant::now() + FULL_DISK_PAUSE) {
-                return Err(error);
-            }
-        }
-        counts.appends.fetch_add(1, Ordering::Relaxed);
-    }
-    let bytes = wal.written_bytes() - before;
-    if bytes > 0 {
-        counts.batch_bytes.record(bytes);
-        // A rough estimate until the next tick, which includes the unused end of a segment.
-        let mut room = counts.room.lock();
-        room.bytes = room.bytes.saturating_sub(2 * bytes);
-    }
-    if batches.iter().any(Batch::must_sync) {
-        counts.syncs.fetch_add(1, Ordering::Relaxed);
-        let began = Instant::now();
-        let durable = wal.sync().inspect_err(|_| {
-            counts.sync_failures.fetch_add(1, Ordering::Relaxed);
-        })?;
-        counts.sync_times.record_time(began.elapsed());
-        node.claim.set_durable(durable);
-    }
-    Ok(batches.into_iter().map(Batch::synced).collect())
-}
-
-/// Deletes log files that are no longer needed.
-fn collect(wal: &mut Wal, counts: &LogCounts) -> Result<(), WalError> {
-    let collected = loop {
-        match wal.collect() {
-            Ok(true) => {}
-            // We'd need to copy live records first, but don't have any space for that.
-            // Try again later.
-            Ok(false) | Err(WalError::Full { .. }) => break Ok(()),
-            Err(error) => break Err(error),
-        }
-    };
-    counts.wants_segment.store(wal.wants_segment(), Ordering::Relaxed);
-    counts.show(&wal.stats());
-    collected
-}
-
-/// Preallocates a log file whenever the main loop asks for one.
-fn prepare_segments(preparer: &Preparer, requests: &Queue<()>) {
-    let (mut queued, mut complained) = (Vec::new(), false);
-    while requests.take(&mut queued, None) == Woken::Items {
-        queued.clear();
-        match preparer.prepare_in_step(&|deadline| requests.sleep(deadline)) {
-            // There may be more to do.
-            Ok(true) => _ = requests.push(()),
-            Ok(false) => complained = false,
-            // Already reported by the main loop.
-            Err(WalError::Full { .. }) => {}
-            // Not urgent. If the problem persists, writing the log will run into it as well.
-            Err(error) if !complained => {
-                log::warn!("could not create a log segment in advance: {error}");
-                complained = true;
-            }
-            Err(_) => {}
-        }
-    }
-}
-
-/// Reads entries for lagging followers into memory, until the queue is closed.
-fn read_ahead<M: Machine>(
-    reader: &LogReader,
-    queue: &Queue<LogRead>,
-    node: &NodeInner<M>,
-) -> Result<(), NodeError> {
-    let mut queued = Vec::new();
-    while queue.take(&mut queued, None) == Woken::Items {
-        for read in queued.drain(..) {
-            reader.read_ahead(&read);
-            node.tell(Input::HasRead(read));
-        }
-    }
-    Ok(())
-}
-
-/// Periodically saves [`crate::identity`].
-fn save_identity<M: Machine>(requests: &Queue<()>, node: &NodeInner<M>) -> Result<(), NodeError> {
-    while !requests.sleep(Instant::now() + SAVE_PERIOD) {
-        match node.claim.save() {
-            // Some file systems need free space even for overwriting a file, so try again later.
-            Err(error) if is_full(&error) => {}
-            saved => saved.map_err(|error| NodeError::Identity(Arc::new(error)))?,
-        }
-    }
-    Ok(())
-}
-
-/// The threads with queues of their own.
-struct Workers<M: Machine> {
-    segments: Worker<()>,
-    read: Worker<LogRead>,
-    apply: Worker<ApplierInput<M>>,
-    _identity: Worker<()>,
 }
 
 #[cfg(test)]

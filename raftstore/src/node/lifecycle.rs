@@ -1,0 +1,120 @@
+//! Starts the threads of a node, and ends them in order.
+
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::Ordering;
+use std::sync::{self, Arc};
+use std::thread::Builder;
+
+use parking_lot::Mutex;
+
+use super::apply::apply;
+use super::handle::{Input, NodeInner};
+use super::log_writer::{collect, write};
+use super::ready_loop::{RaftLoop, SharedLoop};
+use super::workers::{Worker, Workers, prepare_segments, read_ahead, save_identity};
+use super::{NodeConfig, NodeError, snapshots};
+use crate::applier::Applier;
+use crate::identity::Forgotten;
+use crate::machine::{Machine, Refusal};
+use crate::mailbox::Queue;
+use crate::store::Store;
+use crate::wal::Wal;
+
+/// Spawns all threads, or none if one of them fails to start. The stand-in is the last
+/// one to stop.
+pub(super) fn spawn<M: Machine>(
+    config: NodeConfig,
+    node: &Arc<NodeInner<M>>,
+    store: Store<M>,
+    applier: Applier<M>,
+    wal: Wal,
+) -> io::Result<()> {
+    let (preparer, reader, tick) = (wal.preparer(), wal.reader(), config.tick);
+    *node.counts.log.room.lock() = preparer.room(|| applier.machine().checkpoint_bytes());
+    let (applier, space) = (Arc::new(sync::Mutex::new(applier)), preparer.clone());
+    let prepare = move |requests: &Queue<()>, _: &NodeInner<M>| {
+        prepare_segments(&preparer, requests);
+        Ok(())
+    };
+    let read = move |queue: &Queue<_>, node: &NodeInner<M>| read_ahead(&reader, queue, node);
+    let shared = Arc::clone(&applier);
+    let apply = move |queue: &Queue<_>, node: &NodeInner<M>| apply(&shared, &space, queue, node);
+    let workers = Workers {
+        segments: Worker::spawn(node, "segments", prepare)?,
+        read: Worker::spawn(node, "read", read)?,
+        apply: Worker::spawn(node, "apply", apply)?,
+        _identity: Worker::spawn(node, "identity", save_identity)?,
+    };
+    // A new log needs several files.
+    let _ = workers.segments.queue.push(());
+    let raft_loop = Mutex::new(RaftLoop::new(config, Arc::clone(node), store, workers));
+    let shared = Arc::new(SharedLoop { raft_loop, applier, wal: Mutex::new(wal) });
+    let own = Arc::clone(&shared);
+    let run = move |queue: &Queue<()>, node: &NodeInner<M>| own.run_and_write(queue, node);
+    let writer = Worker::spawn(node, "loop", run)?;
+    let thread = Builder::new().name(format!("s{}-stand-in", node.store.0));
+    let node = Arc::clone(node);
+    let spawned = thread.spawn(move || {
+        // Both threads exist, so the loop can start.
+        let _ = writer.queue.push(());
+        shared.stand_in(&node, tick);
+        // After a panic, the state is only good for notifying clients.
+        let outcome = catch_unwind(AssertUnwindSafe(|| end(shared, writer, &node)));
+        let outcome = outcome.unwrap_or(Err(NodeError::Panicked("loop")));
+        match &outcome {
+            Ok(()) => log::info!("store {} has stopped", node.store),
+            Err(NodeError::Forgotten(Forgotten::HasLeft)) => {
+                node.is_failed.store(true, Ordering::Release);
+                log::info!("store {} was removed from the cluster", node.store);
+            }
+            Err(error) => {
+                node.is_failed.store(true, Ordering::Release);
+                log::error!("store {} has failed: {error}", node.store);
+            }
+        }
+        node.inbox.close();
+        if let Err(error) = node.claim.release() {
+            log::warn!("store {}: the identity file could not be written: {error}", node.store);
+        }
+        node.end(outcome);
+    });
+    spawned.map(drop)
+}
+
+/// Fails pending requests, flushes the log and joins the other threads.
+fn end<M: Machine>(
+    shared: Arc<SharedLoop<M>>,
+    writer: Worker<()>,
+    node: &NodeInner<M>,
+) -> Result<(), NodeError> {
+    let mut raft_loop = shared.raft_loop.lock();
+    let mut outcome = raft_loop.outcome.clone().unwrap_or(Ok(()));
+    node.is_failed.store(outcome.is_err(), Ordering::Release);
+    let last = catch_unwind(AssertUnwindSafe(|| raft_loop.finish(outcome.is_ok())));
+    drop(raft_loop);
+    outcome = outcome.and(last.map_err(|_| NodeError::Panicked("loop")));
+    // Also stops the threads that transfer snapshots.
+    node.snapshot_rate.stop();
+    node.transport.stop();
+    snapshots::end_receiving(node);
+    drop(writer);
+    let SharedLoop { raft_loop, wal, .. } =
+        Arc::into_inner(shared).expect("the loop's thread has ended");
+    let (RaftLoop { workers, batches, .. }, mut wal) = (raft_loop.into_inner(), wal.into_inner());
+    drop(workers);
+    node.inbox.close();
+    let mut rest = Vec::new();
+    node.inbox.take_more(&mut rest);
+    for input in rest {
+        match input {
+            Input::Failed(error) => outcome = outcome.and(Err(error)),
+            input => input.refuse(Refusal::ShuttingDown),
+        }
+    }
+    outcome?;
+    // Nothing depends on these, but the log should be complete.
+    let _ = write(&mut wal, batches, node, |_| true)?;
+    collect(&mut wal, &node.counts.log)?;
+    wal.close().map_err(NodeError::from)
+}

@@ -1,0 +1,118 @@
+//! Threads that process a queue. If one of them fails, so does the node.
+//!
+//! | thread | function |
+//! |---|---|
+//! | apply | [`super::apply::apply`] applies large batches |
+//! | segments | [`prepare_segments`] preallocates log files |
+//! | read | [`read_ahead`] reads entries for lagging followers into memory |
+//! | identity | [`save_identity`] saves the state of [`crate::identity`] |
+
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::thread::{Builder, JoinHandle};
+use std::time::Instant;
+
+use super::apply::ApplierInput;
+use super::handle::{Input, NodeInner};
+use super::{NodeError, SAVE_PERIOD};
+use crate::disk::is_full;
+use crate::machine::Machine;
+use crate::mailbox::{Queue, Woken};
+use crate::storage::LogRead;
+use crate::wal::{LogReader, Preparer, WalError};
+
+/// The threads with queues of their own.
+pub(super) struct Workers<M: Machine> {
+    pub(super) segments: Worker<()>,
+    pub(super) read: Worker<LogRead>,
+    pub(super) apply: Worker<ApplierInput<M>>,
+    pub(super) _identity: Worker<()>,
+}
+
+/// A thread with a queue. Dropping this waits until the queue is empty.
+pub(super) struct Worker<T> {
+    pub(super) queue: Arc<Queue<T>>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl<T: Send + 'static> Worker<T> {
+    /// Spawns a thread. If it fails or panics, the node stops.
+    pub(super) fn spawn<M: Machine>(
+        node: &Arc<NodeInner<M>>,
+        name: &'static str,
+        run: impl FnOnce(&Queue<T>, &NodeInner<M>) -> Result<(), NodeError> + Send + 'static,
+    ) -> io::Result<Worker<T>> {
+        // The main loop already limits the size of its queues, so we don't need another limit here.
+        let queue = Arc::new(Queue::new([0, 0]));
+        let (node, own) = (Arc::clone(node), Arc::clone(&queue));
+        let thread = Builder::new().name(format!("s{}-{name}", node.store.0));
+        let thread = thread.spawn(move || {
+            let outcome = catch_unwind(AssertUnwindSafe(|| run(&own, &node)));
+            if let Err(error) = outcome.unwrap_or(Err(NodeError::Panicked(name))) {
+                node.tell(Input::Failed(error));
+            }
+        })?;
+        Ok(Worker { queue, thread: Some(thread) })
+    }
+}
+
+impl<T> Drop for Worker<T> {
+    fn drop(&mut self) {
+        self.queue.close();
+        // After a panic, the main loop already knows.
+        let _ = self.thread.take().map(JoinHandle::join);
+    }
+}
+
+/// Preallocates a log file whenever the main loop asks for one.
+pub(super) fn prepare_segments(preparer: &Preparer, requests: &Queue<()>) {
+    let (mut queued, mut complained) = (Vec::new(), false);
+    while requests.take(&mut queued, None) == Woken::Items {
+        queued.clear();
+        match preparer.prepare_in_step(&|deadline| requests.sleep(deadline)) {
+            // There may be more to do.
+            Ok(true) => _ = requests.push(()),
+            Ok(false) => complained = false,
+            // Already reported by the main loop.
+            Err(WalError::Full { .. }) => {}
+            // Not urgent. If the problem persists, writing the log will run into it as well.
+            Err(error) if !complained => {
+                log::warn!("could not create a log segment in advance: {error}");
+                complained = true;
+            }
+            Err(_) => {}
+        }
+    }
+}
+
+/// Reads entries for lagging followers into memory, until the queue is closed.
+pub(super) fn read_ahead<M: Machine>(
+    reader: &LogReader,
+    queue: &Queue<LogRead>,
+    node: &NodeInner<M>,
+) -> Result<(), NodeError> {
+    let mut queued = Vec::new();
+    while queue.take(&mut queued, None) == Woken::Items {
+        for read in queued.drain(..) {
+            reader.read_ahead(&read);
+            node.tell(Input::HasRead(read));
+        }
+    }
+    Ok(())
+}
+
+/// Periodically saves [`crate::identity`].
+pub(super) fn save_identity<M: Machine>(
+    requests: &Queue<()>,
+    node: &NodeInner<M>,
+) -> Result<(), NodeError> {
+    while !requests.sleep(Instant::now() + SAVE_PERIOD) {
+        match node.claim.save() {
+            // Some file systems need free space even for overwriting a file, so try again later.
+            Err(error) if is_full(&error) => {}
+            saved => saved.map_err(|error| NodeError::Identity(Arc::new(error)))?,
+        }
+    }
+    Ok(())
+}

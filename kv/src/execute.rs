@@ -9,6 +9,7 @@ use std::io::Write as _;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use raftstore::command::AdminCommand;
 use raftstore::{Epoch, Refusal, Region, RegionId, StoreChange};
 
 use crate::answer::{Answer, Error};
@@ -316,17 +317,12 @@ fn old_bytes(op: &Op<&[u8]>, from: &WriteBatch<'_>) -> usize {
 fn change_stores(to: &mut WriteBatch<'_>, region: &Region, change: &[u8]) -> OpResult {
     // Already validated, so this can't fail.
     let Ok(change) = StoreChange::decode(change) else { return OpResult::Count(0) };
-    let mut region = to.region.clone().unwrap_or_else(|| region.clone());
-    match region.change_stores(&change) {
-        Ok(id) => {
-            to.region = Some(region);
-            match change {
-                StoreChange::Join { .. } => return OpResult::Integer(id.cast_signed()),
-                StoreChange::Lead(store) => to.lead = Some(store),
-                _ => {}
-            }
-            OpResult::Count(1)
-        }
+    let outcome = AdminCommand::ChangeStores(change).apply(to.region.as_ref().unwrap_or(region));
+    to.region = outcome.region.or(to.region.take());
+    to.lead = outcome.lead.or(to.lead);
+    match outcome.result {
+        Ok(0) => OpResult::Count(1),
+        Ok(joined) => OpResult::Integer(joined.cast_signed()),
         Err(why) => OpResult::Failed(why.into()),
     }
 }

@@ -26,8 +26,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrayvec::ArrayVec;
-use raft::{ConfChange, Entries, EntryKind, EntryRef, Index, LogId, SnapshotMeta};
-use raftstore::command::{Command, CommandKind, HEADER_BYTES};
+use raft::{Entries, EntryRef, Index, LogId, SnapshotMeta};
+use raftstore::command::{Command, Content, HEADER_BYTES};
 use raftstore::disk::Disk;
 use raftstore::machine::Halt;
 use raftstore::proposals::{ProposalFate, Proposals};
@@ -101,8 +101,8 @@ struct KvRegion {
 enum Todo<'a> {
     /// Empty, or of no interest to the state machine.
     Nothing,
-    /// Add or remove members.
-    ChangeMembers(ConfChange),
+    /// Save the region that an admin command has changed.
+    SetRegion(Box<Region>),
     Run {
         ops: Ops<'a>,
         /// See [`COST_SHORT`].
@@ -200,20 +200,8 @@ impl KvMachine {
 
 impl KvRegion {
     /// Decides what to do with a command, after checking it against the current region.
-    fn judge<'a>(&self, command: &Command<'a>, effects: &mut Effects) -> Result<Todo<'a>, String> {
+    fn judge<'a>(&self, command: &Command<'a>) -> Result<Todo<'a>, String> {
         let region = &self.region;
-        if command.region != region.id {
-            return Ok(Todo::Refuse(Refusal::RegionNotFound(command.region).into()));
-        }
-        match command.kind {
-            CommandKind::Application => {}
-            CommandKind::CompactLog => {
-                let index = command.compact_index().map_err(|error| error.to_string())?;
-                effects.compact = effects.compact.max(Some(index));
-                return Ok(Todo::Nothing);
-            }
-            CommandKind::CheckState => return Ok(Todo::Nothing),
-        }
         let ops = Ops::read(command.body).map_err(|error| error.to_string())?;
         let (mut outside, mut cost) = (None, 0);
         for op in ops.clone() {
@@ -241,20 +229,20 @@ impl KvRegion {
         effects: &mut Effects,
     ) -> Result<(), Halt> {
         let halt = |why: String| Halt { region: self.region.id, at: entry.id, why };
-        let command = match entry.entry.kind {
-            EntryKind::Normal if !entry.entry.data.is_empty() => {
-                Some(Command::decode(&entry.entry.data).map_err(|error| halt(error.to_string()))?)
+        let content = Content::decode(entry.entry, self.region.id);
+        let todo = match content.map_err(|error| halt(error.to_string()))? {
+            Content::Application(command) => self.judge(&command).map_err(halt)?,
+            Content::Admin(admin) => {
+                let outcome = admin.apply(&self.region);
+                effects.add(&outcome);
+                outcome.region.map(Box::new).map_or(Todo::Nothing, Todo::SetRegion)
             }
-            EntryKind::Normal | EntryKind::ConfChange | EntryKind::ConfChangeV2 => None,
-        };
-        let todo = match &command {
-            Some(command) => self.judge(command, effects).map_err(halt)?,
-            None if entry.entry.kind == EntryKind::Normal => Todo::Nothing,
-            // Raft refuses this, too.
-            None => {
-                ConfChange::decode(&entry.entry.data).map_or(Todo::Nothing, Todo::ChangeMembers)
+            Content::Misplaced(command) => {
+                Todo::Refuse(Refusal::RegionNotFound(command.region).into())
             }
+            _ => return Err(halt("unknown kind of entry".to_owned())),
         };
+
         let callback = self.proposals.applied(entry.id, decided);
         let (region, wanted) = (&self.region, callback.is_some());
         let at = entry.id;
@@ -320,12 +308,8 @@ impl Todo<'_> {
     fn run(self, region: &Region, at: LogId, batch: &mut WriteBatch<'_>, wanted: bool) -> Answer {
         match self {
             Todo::Nothing => Ok(Response::default()),
-            Todo::ChangeMembers(change) => {
-                let mut region = region.clone();
-                // Raft ignores impossible changes, too.
-                if region.change_members(&change).is_ok() {
-                    batch.region = Some(region);
-                }
+            Todo::SetRegion(region) => {
+                batch.region = Some(*region);
                 Ok(Response::default())
             }
             Todo::Refuse(error) => Err(error),

@@ -15,13 +15,18 @@
 //! | 8 | epoch: conf_ver |
 //! | … | body |
 //!
-//! The empty entries of new leaders (§8) don't have this header.
+//! The empty entries of new leaders (§8) don't have this header. [`Content`] tells all kinds of
+//! entries apart.
+
+mod admin;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use raft::Index;
 
 use crate::codec::{CodecError, ENTRY_BYTES_MAX};
 use crate::region::{Epoch, RegionId, StoreId};
+
+pub use admin::{AdminCommand, AdminOutcome, Content};
 
 pub const COMMAND_FORMAT: u8 = 1;
 

@@ -16,7 +16,7 @@ use std::{fmt, io};
 
 use raft::{Entries, Index, LogId, SnapshotMeta};
 
-use crate::command::Command;
+use crate::command::{AdminOutcome, Command};
 use crate::disk::Disk;
 use crate::region::{Epoch, Region, RegionId, StoreId};
 
@@ -111,6 +111,17 @@ pub struct Effects {
     /// Set if an entry can't be applied. The store must then stop, because without this entry, its
     /// state would differ from the others.
     pub halt: Option<Halt>,
+}
+
+impl Effects {
+    /// Adds the outcome of an admin command to the effects of the entries before it.
+    pub fn add(&mut self, outcome: &AdminOutcome) {
+        if outcome.region.is_some() {
+            self.region.clone_from(&outcome.region);
+        }
+        self.compact = self.compact.max(outcome.compact);
+        self.lead = outcome.lead.or(self.lead);
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

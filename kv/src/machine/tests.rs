@@ -2,7 +2,7 @@ use bytes::Bytes;
 use crossbeam::channel::Receiver;
 use proptest::prelude::*;
 use raft::{Entry, Run};
-use raftstore::command::{encode, encode_compact_log};
+use raftstore::command::{CommandKind, encode, encode_compact_log};
 use raftstore::disk::SimDisk;
 use raftstore::disk::sim::{Crash, Fault};
 use raftstore::{Epoch, StoreId};
@@ -89,7 +89,7 @@ fn a_slow_request_is_executed_on_a_copy() {
         let is_long = |ops| {
             let data = envelope(EPOCH, vec![op.clone(); ops]);
             let command = Command::decode(&data).expect("just encoded");
-            let todo = store.machine.groups[&ID].judge(&command, &mut Effects::default());
+            let todo = store.machine.groups[&ID].judge(&command);
             matches!(todo, Ok(Todo::Run { is_long: true, .. }))
         };
         assert_eq!([short, short + 1].map(is_long), [false, true], "{op:?}");

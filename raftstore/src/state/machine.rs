@@ -6,13 +6,13 @@ use std::thread::JoinHandle;
 use std::{fmt, io};
 
 use parking_lot::Mutex;
-use raft::{ConfChange, Entries, EntryKind, Index, LogId, SnapshotMeta};
+use raft::{Entries, Entry, Index, LogId, SnapshotMeta};
 
 use super::file::{STATE_FILE, UNFINISHED, check};
 use super::proposal::ProposalOutcome;
 use super::{Calls, Envelope, Given, Look, Proposer, ReplicaError, State, StateView};
 use crate::cluster::StoreChange;
-use crate::command::{Command, CommandKind};
+use crate::command::{AdminCommand, AdminOutcome, Command, CommandKind, Content};
 use crate::disk::{Disk, is_full};
 use crate::machine::{Callback, Effects, Halt, Machine, RecoveredRegion, Refusal, Unknown};
 use crate::proposals::{ProposalFate, Proposals};
@@ -173,31 +173,28 @@ impl<S: State> StateMachine<S> {
         Effects { halt: self.halted.clone(), ..Effects::default() }
     }
 
+    /// Applies an entry, and returns the result for a client that has proposed it on this store.
     fn run(
         &mut self,
-        command: &Command<'_>,
+        entry: &Entry,
         effects: &mut Effects,
     ) -> Result<Option<ProposalOutcome<S::Answer>>, String> {
-        match command.kind {
-            CommandKind::Application => {}
-            CommandKind::CompactLog => {
-                let index = command.compact_index().map_err(|error| error.to_string())?;
-                effects.compact = effects.compact.max(Some(index));
+        let content = Content::decode(entry, self.now.region.id);
+        let command = match content.map_err(|error| error.to_string())? {
+            Content::Application(command) => command,
+            // There is only one region, so it gets all of the application's commands.
+            Content::Misplaced(command) if command.kind == CommandKind::Application => command,
+            Content::Misplaced(_) => return Ok(None),
+            Content::Admin(admin) => {
+                self.administer(&admin, effects);
                 return Ok(None);
             }
-            CommandKind::CheckState => return Ok(None),
-        }
+        };
+
         let Envelope { is_change, origin: (from, id), body } = Envelope::decode(command.body)?;
         let outcome = if is_change {
             let change = StoreChange::decode(body).map_err(|error| error.to_string())?;
-            let mut region = Region::clone(&self.now.region);
-            let changed = region.change_stores(&change);
-            if changed.is_ok() {
-                self.set_region(region, effects);
-            }
-            if let (Ok(_), StoreChange::Lead(store)) = (&changed, change) {
-                effects.lead = Some(store);
-            }
+            let changed = self.administer(&AdminCommand::ChangeStores(change), effects).result;
             changed.map(Given::Changed).map_err(ReplicaError::Stores)
         } else {
             Ok(Given::Answer(Arc::make_mut(&mut self.now.state).apply(body)))
@@ -212,9 +209,13 @@ impl<S: State> StateMachine<S> {
         }
     }
 
-    fn set_region(&mut self, region: Region, effects: &mut Effects) {
-        effects.region = Some(region.clone());
-        self.now.region = Arc::new(region);
+    fn administer(&mut self, admin: &AdminCommand, effects: &mut Effects) -> AdminOutcome {
+        let outcome = admin.apply(&self.now.region);
+        effects.add(&outcome);
+        if let Some(region) = &outcome.region {
+            self.now.region = Arc::new(region.clone());
+        }
+        outcome
     }
 }
 
@@ -265,23 +266,11 @@ impl<S: State> Machine for StateMachine<S> {
         }
         self.grown += entries.size();
         for entry in entries.iter() {
-            let (at, data) = (entry.id, &entry.entry.data);
-            let mut outcome = None;
-            if entry.entry.kind != EntryKind::Normal {
-                let mut region = Region::clone(&self.now.region);
-                // Raft ignores impossible changes, too.
-                if ConfChange::decode(data)
-                    .is_ok_and(|change| region.change_members(&change).is_ok())
-                {
-                    self.set_region(region, &mut effects);
-                }
-            } else if !data.is_empty() {
-                let command = Command::decode(data).map_err(|error| error.to_string());
-                outcome = match command.and_then(|command| self.run(&command, &mut effects)) {
-                    Ok(outcome) => outcome,
-                    Err(why) => return self.halt(at, why),
-                };
-            }
+            let at = entry.id;
+            let outcome = match self.run(entry.entry, &mut effects) {
+                Ok(outcome) => outcome,
+                Err(why) => return self.halt(at, why),
+            };
             self.now.last = at;
             if let Some(waiter) = self.proposals.applied(at, decided) {
                 waiter.0(outcome.unwrap_or(Err(ReplicaError::Unknown(Unknown::LeaderLost))));

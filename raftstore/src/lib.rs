@@ -57,6 +57,7 @@
 //! | [`applier`] | hands committed entries and reads to the state machine |
 //! | [`proposals`] | matches clients with the log entries they wait for |
 //! | [`state`] | a [`Machine`] around any [`State`] |
+//! | [`forward`] | takes commands to the leader, from any store |
 //! | [`start`] | recovery from disk |
 //! | [`storage`] | reads from disk that do not block the main loop |
 //! | [`node::metrics`] | metrics |
@@ -73,6 +74,7 @@ pub mod cluster;
 pub mod codec;
 pub mod command;
 pub mod disk;
+pub mod forward;
 pub mod identity;
 pub mod machine;
 pub mod node;

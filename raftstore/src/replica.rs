@@ -7,35 +7,30 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use crossbeam::channel::bounded;
 use parking_lot::Mutex;
 
 use crate::cluster::{StoreChange, StoreChangeError};
-use crate::codec::Reader;
-use crate::command::BODY_BYTES_MAX;
 use crate::disk::{DirDisk, Disk, WriteRoute};
 use crate::identity::{Claim, ClusterId, IdentityError, StoreFile};
-use crate::machine::{Callback, Refusal, Unknown, put_refusal};
-use crate::node::{
-    NodeConfig, NodeError, NodeHandle, NodeStartError, Proposal, Service, StoreStatus,
-};
+use crate::machine::{Refusal, Unknown};
+use crate::node::{NodeConfig, NodeError, NodeHandle, NodeStartError, StoreStatus, Ticker};
 use crate::region::{RegionId, StoreId};
 use crate::start::begin_after;
 use crate::state::{
-    Calls, Envelope, Given, Look, Proposer, ReplicaError, STATE_FILE, State, StateMachine,
-    StateOptions, StateView,
+    Given, Look, Proposer, ReplicaError, STATE_FILE, State, StateMachine, StateOptions,
+    StateService, StateView,
 };
 use crate::store::StoreConfig;
+use crate::transport::Transport;
 use crate::transport::local::Network;
 use crate::transport::tcp::{TcpConfig, TcpTransport};
-use crate::transport::{SendError, Transport};
 use crate::wal::{Wal, WalError, WalOptions};
 
 /// How long to look for a leader, and how long to wait for a result.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// The pause between retries.
+/// The pause between the attempts of a read.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// A replica of the state `S`, as run by every store of the cluster.
@@ -85,7 +80,8 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// ```
 pub struct Replica<S: State> {
     node: NodeHandle<StateMachine<S>>,
-    calls: Arc<Calls<S::Answer>>,
+    service: Arc<StateService<S>>,
+    _ticker: Ticker,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -171,12 +167,14 @@ impl<S: State> Replica<S> {
         let (wal, found) = Wal::open(Arc::clone(&disk), claim.identity(), WalOptions::default())?;
         let log = found.groups.get(&RegionId::FIRST);
         let machine = StateMachine::open(Arc::clone(&disk), log, StateOptions::default())?;
-        let calls = Arc::clone(&machine.calls);
+        let origin = machine.origin();
         config.seed = disk.random();
         let config = NodeConfig::new(config);
         let node = NodeHandle::start(config, machine, claim, wal, &found.groups, transport)?;
-        node.set_service(Arc::new(Desk { node: node.clone(), calls: Arc::clone(&calls) }));
-        Ok(Replica { node, calls })
+
+        let served = node.serve(|host| StateService::new(host, &origin, PATIENCE));
+        let (service, _ticker) = served.inspect_err(|_| drop(node.shutdown()))?;
+        Ok(Replica { node, service, _ticker })
     }
 
     /// Replicates a command and returns its result, on any store. As long as the command
@@ -185,7 +183,7 @@ impl<S: State> Replica<S> {
     /// been executed, and after any other error, it was not. The `once` example shows how
     /// to retry safely.
     pub fn propose(&self, command: impl AsRef<[u8]>) -> Result<S::Answer, ReplicaError> {
-        match self.submit(false, command.as_ref())? {
+        match self.call(|waiter| self.service.propose(command.as_ref(), waiter))? {
             Given::Answer(answer) => Ok(answer),
             Given::Changed(_) => Err(ReplicaError::Unknown(Unknown::LeaderLost)),
         }
@@ -229,7 +227,7 @@ impl<S: State> Replica<S> {
             // Happens automatically.
             return Ok(0);
         }
-        match self.submit(true, &change.encode())? {
+        match self.call(|waiter| self.service.change_stores(change, waiter))? {
             Given::Changed(id) => Ok(id),
             Given::Answer(_) => Err(ReplicaError::Unknown(Unknown::LeaderLost)),
         }
@@ -339,25 +337,27 @@ impl<S: State> Replica<S> {
         self.node.shutdown()
     }
 
-    /// Retries until the deadline, as long as nothing was executed.
+    /// Fails if the store has stopped.
+    fn check_running(&self) -> Result<(), ReplicaError> {
+        if !self.node.is_ended() {
+            return Ok(());
+        }
+        Err(ReplicaError::Stopped(match self.wait() {
+            Ok(()) => "the store was stopped".to_owned(),
+            Err(why) => format!("the store has stopped: {why}"),
+        }))
+    }
+
+    /// Repeats a read until the deadline, as long as it is refused.
     fn retry<T>(
         &self,
         mut attempt: impl FnMut(Instant) -> Result<T, ReplicaError>,
     ) -> Result<T, ReplicaError> {
         let deadline = Instant::now() + PATIENCE;
         loop {
-            if self.node.is_ended() {
-                return Err(ReplicaError::Stopped(match self.wait() {
-                    Ok(()) => "the store was stopped".to_owned(),
-                    Err(why) => format!("the store has stopped: {why}"),
-                }));
-            }
+            self.check_running()?;
             let outcome = attempt(deadline);
-            let may_help = match &outcome {
-                Err(ReplicaError::Refused(why)) => !matches!(why, Refusal::TooLarge { .. }),
-                Err(ReplicaError::Lost) => true,
-                _ => false,
-            };
+            let may_help = matches!(outcome, Err(ReplicaError::Refused(_)));
             if !may_help || Instant::now() + PAUSE >= deadline {
                 return outcome;
             }
@@ -365,47 +365,23 @@ impl<S: State> Replica<S> {
         }
     }
 
-    fn submit(&self, is_change: bool, body: &[u8]) -> Result<Given<S::Answer>, ReplicaError> {
-        self.retry(|deadline| {
-            let (told, answer) = bounded(1);
-            // It's fine if this fails, because the caller may have given up.
-            let waiter = Proposer::new(move |outcome| drop(told.send(outcome)));
-            let leader = self.node.status(RegionId::FIRST).and_then(|status| status.leader);
-            let call = match leader {
-                Some(leader) if leader == self.node.store() => {
-                    use_new_version(&self.node);
-                    propose(
-                        &self.node,
-                        Envelope { is_change, origin: (0, 0), body }.encode(),
-                        waiter,
-                    );
-                    None
-                }
-                Some(leader) => {
-                    let id = self.calls.add(leader, waiter);
-                    let origin = (self.calls.number, id);
-                    let content = Envelope { is_change, origin, body }.encode();
-                    let bytes = content.len();
-                    if let Err(error) = self.node.request(leader, id, content.into()) {
-                        let why = match error {
-                            SendError::TooLarge => Refusal::TooLarge { bytes, max: BODY_BYTES_MAX },
-                            SendError::Full => Refusal::Busy,
-                            _ => Refusal::NotLeader { leader: None },
-                        };
-                        refuse(&self.calls, id, why);
-                    }
-                    Some(id)
-                }
-                None => {
-                    waiter.refuse(Refusal::NotLeader { leader: None });
-                    None
-                }
-            };
-            answer.recv_deadline(deadline).unwrap_or_else(|_| {
-                call.map(|id| self.calls.take(id));
-                Err(ReplicaError::Unknown(Unknown::Deadline))
-            })
-        })
+    /// Submits a command to the service, and waits for its outcome.
+    fn call(
+        &self,
+        submit: impl FnOnce(Proposer<S::Answer>),
+    ) -> Result<Given<S::Answer>, ReplicaError> {
+        self.check_running()?;
+
+        let (told, answer) = bounded(1);
+        // It's fine if this fails, because the caller may have given up.
+        submit(Proposer::new(move |outcome| drop(told.send(outcome))));
+
+        // The service's own deadline comes first, since it may know that nothing was done.
+        match answer.recv_timeout(PATIENCE + PATIENCE / 10) {
+            Ok(Err(refused @ ReplicaError::Refused(_))) => self.check_running().and(Err(refused)),
+            Ok(outcome) => outcome,
+            Err(_) => Err(ReplicaError::Unknown(Unknown::Deadline)),
+        }
     }
 }
 
@@ -413,78 +389,6 @@ impl<S: State> Drop for Replica<S> {
     fn drop(&mut self) {
         // Errors were already logged.
         let _ = self.node.shutdown();
-    }
-}
-
-/// Switches to a new version once all stores support it.
-fn use_new_version<S: State>(node: &NodeHandle<StateMachine<S>>) {
-    if let Some(version) = node.next_version() {
-        let change = StoreChange::Version(version).encode();
-        let body = Envelope { is_change: true, origin: (0, 0), body: &change }.encode();
-        // If this gets lost, the next command will repeat it.
-        propose(node, body, Proposer::new(|_| {}));
-    }
-}
-
-fn propose<S: State>(
-    node: &NodeHandle<StateMachine<S>>,
-    body: Vec<u8>,
-    callback: Proposer<S::Answer>,
-) {
-    let epoch = node.status(RegionId::FIRST).map(|status| status.region.epoch).unwrap_or_default();
-    node.propose(Proposal { region: RegionId::FIRST, epoch, body, callback });
-}
-
-fn refuse<A: 'static>(calls: &Calls<A>, id: u64, why: Refusal) {
-    if let Some(waiter) = calls.take(id) {
-        waiter.refuse(why);
-    }
-}
-
-/// Executes commands that other stores have forwarded. They learn the result when they apply the
-/// command themselves, so only failures need a reply.
-///
-/// A reply consists of [`Calls::number`] and an optional [`Refusal`]. Stores of version 0.1.0 ignore
-/// those with a refusal, so one without it always follows.
-struct Desk<S: State> {
-    node: NodeHandle<StateMachine<S>>,
-    calls: Arc<Calls<S::Answer>>,
-}
-
-impl<S: State> Service for Desk<S> {
-    fn on_request(&self, from: StoreId, id: u64, body: Bytes) {
-        let number = match Envelope::decode(&body) {
-            Ok(envelope) => envelope.origin.0,
-            Err(why) => return log::warn!("rejected a command from store {from}: {why}"),
-        };
-        let node = self.node.clone();
-        let waiter = Proposer::new(move |outcome| {
-            if let Err(ReplicaError::Refused(why)) = &outcome {
-                let mut reply = number.to_le_bytes().to_vec();
-                put_refusal(&mut reply, why);
-                let _ = node.reply(from, id, reply.into());
-            }
-            if let Err(ReplicaError::Refused(_) | ReplicaError::Lost) = outcome {
-                // Without this, they'd run into a timeout.
-                let _ = node.reply(from, id, Bytes::copy_from_slice(&number.to_le_bytes()));
-            }
-        });
-        use_new_version(&self.node);
-        propose(&self.node, body.to_vec(), waiter);
-    }
-
-    fn on_reply(&self, _: StoreId, id: u64, body: Bytes) {
-        // The reply may be from before a restart, in which case the id could belong to another
-        // command by now.
-        if let Some(reason) = body.strip_prefix(&self.calls.number.to_le_bytes()) {
-            let mut reason = Reader::new(reason);
-            let why = reason.u8("refusal").and_then(|tag| reason.refusal(tag));
-            refuse(&self.calls, id, why.unwrap_or(Refusal::NotLeader { leader: None }));
-        }
-    }
-
-    fn on_lost(&self, store: StoreId) {
-        self.calls.end(|to| to == store, Unknown::LeaderLost);
     }
 }
 
@@ -499,9 +403,9 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use super::*;
+    use crate::command::BODY_BYTES_MAX;
     use crate::disk::SimDisk;
     use crate::identity::Forgotten;
-    use crate::transport::Packet;
 
     #[derive(Clone, Default)]
     struct Count(u64);
@@ -588,40 +492,6 @@ mod tests {
         let refused = stores[0].propose(&command);
         assert!(matches!(refused, Err(ReplicaError::Refused(Refusal::TooLarge { .. }))));
         assert_eq!(stores[1].propose(&command), refused);
-    }
-
-    /// Version 0.1.0 neither sends nor reads any replies but those of eight bytes.
-    #[test]
-    fn a_refusal_also_arrives_without_its_reason() {
-        let network = Network::new();
-        network.add_filter(Arc::new(
-            |_, _, packet| !matches!(packet, Packet::Reply { body, .. } if body.len() != 8),
-        ));
-        let stores = without_heartbeats(&network);
-        let Replica { node, calls } = &stores[1];
-
-        let (told, outcome) = bounded(1);
-        let id = calls.add(StoreId(3), Proposer::new(move |given| drop(told.send(given))));
-        let command = Envelope { is_change: false, origin: (calls.number, id), body: b"" }.encode();
-        node.request(StoreId(3), id, command.into()).expect("connected");
-        let refused = ReplicaError::Refused(Refusal::NotLeader { leader: None });
-        assert_eq!(outcome.recv_timeout(6 * PATIENCE), Ok(Err(refused)));
-    }
-
-    /// The caller must not wait for its timeout if the leader fails.
-    #[test]
-    fn a_lost_leader_ends_the_commands_sent_to_it() {
-        let (dir, network) = (tempfile::tempdir().expect("a directory"), Network::new());
-        let store = Replica::<Count>::open_near(dir.path(), 1, &[1, 2, 3], &network);
-        let Replica { node, calls } = &store.expect("it opens");
-        let [lost, other] = [2, 3].map(|to| {
-            let (told, outcome) = bounded(1);
-            calls.add(StoreId(to), Proposer::new(move |given| drop(told.send(given))));
-            outcome
-        });
-        Desk { node: node.clone(), calls: Arc::clone(calls) }.on_lost(StoreId(2));
-        assert_eq!(lost.try_recv(), Ok(Err(ReplicaError::Unknown(Unknown::LeaderLost))));
-        assert!(other.try_recv().is_err());
     }
 
     /// A counter with a bug: the first store to apply `slip` gets it wrong.

@@ -17,6 +17,7 @@ use crate::applier::AppliedReport;
 use crate::codec::message::PeerMessage;
 use crate::command::{self, BODY_BYTES_MAX, CommandKind};
 use crate::disk::{Disk, WriteRoute};
+use crate::forward::{Proposal, Service};
 use crate::identity::{Claim, StoreFile};
 use crate::machine::{Callback, Machine, Refusal};
 use crate::mailbox::{Queue, Refused};
@@ -34,27 +35,6 @@ impl<M: Machine> Clone for NodeHandle<M> {
     fn clone(&self) -> NodeHandle<M> {
         NodeHandle(Arc::clone(&self.0))
     }
-}
-
-pub struct Proposal<C, B = Bytes> {
-    pub region: RegionId,
-    /// As known to the client.
-    pub epoch: Epoch,
-    pub body: B,
-    pub callback: C,
-}
-
-/// Handles requests from other stores, and their replies to this one, without blocking.
-pub trait Service: Send + Sync + 'static {
-    /// Processes a request. Use [`NodeHandle::reply`] with the same id to send the response.
-    fn on_request(&self, from: StoreId, id: u64, body: Bytes);
-
-    /// Processes the reply to one of our requests.
-    fn on_reply(&self, from: StoreId, id: u64, body: Bytes);
-
-    /// The connection was lost. Any pending requests may or may not have been processed, and might
-    /// never get a reply.
-    fn on_lost(&self, store: StoreId);
 }
 
 impl<M: Machine> NodeHandle<M> {

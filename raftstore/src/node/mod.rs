@@ -45,6 +45,7 @@
 
 mod apply;
 mod handle;
+mod host;
 mod leaders;
 mod lifecycle;
 mod log_writer;
@@ -73,7 +74,9 @@ use crate::store::{RegionStatus, StoreConfig};
 use crate::transport::Transport;
 use crate::wal::{GroupLog, Wal, WalError};
 
-pub use handle::{NodeHandle, Proposal, Service};
+pub use crate::forward::{Proposal, Service};
+pub use handle::NodeHandle;
+pub use host::Ticker;
 pub use stores::StoreStatus;
 
 /// The interval at which we save [`crate::identity`].

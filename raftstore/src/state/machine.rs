@@ -1,16 +1,15 @@
 //! Applies entries to a [`State`], and decides when to save it.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::thread::JoinHandle;
 use std::{fmt, io};
 
-use parking_lot::Mutex;
 use raft::{Entries, Entry, Index, LogId, SnapshotMeta};
 
 use super::file::{STATE_FILE, UNFINISHED, check};
-use super::proposal::ProposalOutcome;
-use super::{Calls, Envelope, Given, Look, Proposer, ReplicaError, State, StateView};
+use super::proposal::{Envelope, ProposalOutcome};
+use super::service::Origin;
+use super::{Given, Look, Proposer, ReplicaError, State, StateView};
 use crate::cluster::StoreChange;
 use crate::command::{AdminCommand, AdminOutcome, Command, CommandKind, Content};
 use crate::disk::{Disk, is_full};
@@ -56,7 +55,7 @@ pub struct StateMachine<S: State> {
     options: StateOptions,
     now: StateView<S>,
     proposals: Proposals<Proposer<S::Answer>>,
-    pub(crate) calls: Arc<Calls<S::Answer>>,
+    origin: Arc<Origin<S>>,
     /// The last entry covered by the file.
     durable: Index,
     /// The size of the file.
@@ -106,7 +105,6 @@ impl<S: State> StateMachine<S> {
             }
         }
         let number = disk.random().max(1);
-        let calls = Calls { number, last_id: AtomicU64::new(0), waiting: Mutex::default() };
         Ok(StateMachine {
             durable: now.last.index,
             saved_bytes: file_bytes(&*disk, STATE_FILE),
@@ -115,12 +113,18 @@ impl<S: State> StateMachine<S> {
             options,
             now,
             proposals: Proposals::default(),
-            calls: Arc::new(calls),
+            origin: Origin::new(number),
             saving: None,
             pause: 0,
             broken: None,
             halted: None,
         })
+    }
+
+    /// Returns what a [`StateService`](super::StateService) needs to get results from this machine.
+    #[must_use]
+    pub fn origin(&self) -> Arc<Origin<S>> {
+        Arc::clone(&self.origin)
     }
 
     #[must_use]
@@ -199,14 +203,11 @@ impl<S: State> StateMachine<S> {
         } else {
             Ok(Given::Answer(Arc::make_mut(&mut self.now.state).apply(body)))
         };
-        let own = if from == self.calls.number { self.calls.take(id) } else { None };
-        match own {
-            Some(waiter) => {
-                waiter.0(outcome);
-                Ok(None)
-            }
-            None => Ok(Some(outcome)),
+        if from == self.origin.number {
+            self.origin.applied(id, outcome);
+            return Ok(None);
         }
+        Ok(Some(outcome))
     }
 
     fn administer(&mut self, admin: &AdminCommand, effects: &mut Effects) -> AdminOutcome {
@@ -311,7 +312,7 @@ impl<S: State> Machine for StateMachine<S> {
         self.grown = 0;
         self.proposals.overtaken(last, decided);
         // Some of our own commands may be in the snapshot, but we can't tell which.
-        self.calls.end(|_| true, Unknown::Overtaken);
+        self.origin.give_up(Unknown::Overtaken);
         Effects { region: Some(Region::clone(&self.now.region)), ..Effects::default() }
     }
 
@@ -364,6 +365,6 @@ impl<S: State> Machine for StateMachine<S> {
     fn shut_down(&mut self) {
         self.settle(true);
         self.proposals.drain().for_each(|waiter| waiter.unknown(Unknown::ShuttingDown));
-        self.calls.end(|_| true, Unknown::ShuttingDown);
+        self.origin.give_up(Unknown::ShuttingDown);
     }
 }

@@ -29,6 +29,7 @@
 mod file;
 mod machine;
 mod proposal;
+mod service;
 
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -39,8 +40,8 @@ use raft::LogId;
 use crate::region::Region;
 pub use file::STATE_FILE;
 pub use machine::{StateMachine, StateOptions};
-pub(crate) use proposal::{Calls, Envelope};
 pub use proposal::{Given, Look, Proposer, ReplicaError, encode};
+pub use service::{Origin, StateService};
 
 /// A replicated data structure.
 ///

@@ -1,15 +1,10 @@
 //! The encoding of commands in the log, and the callbacks that receive their results.
 
-use std::collections::HashMap;
-use std::sync::atomic::{AtomicU64, Ordering};
-
-use parking_lot::Mutex;
-
 use super::StateView;
 use crate::cluster::{StoreChange, StoreChangeError};
 use crate::codec::{self, Reader};
+use crate::ids::StoreId;
 use crate::machine::{Callback, LocalRead, Refusal, Unknown};
-use crate::region::StoreId;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -121,31 +116,4 @@ impl Envelope<'_> {
 #[must_use]
 pub fn encode(command: &[u8]) -> Vec<u8> {
     Envelope { is_change: false, origin: (0, 0), body: command }.encode()
-}
-
-/// Forwarded commands waiting for a result.
-pub(crate) struct Calls<A> {
-    /// Random, and different on each start.
-    pub(crate) number: u64,
-    pub(super) last_id: AtomicU64,
-    /// With the stores they were sent to.
-    pub(super) waiting: Mutex<HashMap<u64, (StoreId, Proposer<A>)>>,
-}
-
-impl<A: 'static> Calls<A> {
-    pub(crate) fn add(&self, to: StoreId, waiter: Proposer<A>) -> u64 {
-        let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
-        self.waiting.lock().insert(id, (to, waiter));
-        id
-    }
-
-    pub(crate) fn take(&self, id: u64) -> Option<Proposer<A>> {
-        self.waiting.lock().remove(&id).map(|(_, waiter)| waiter)
-    }
-
-    /// Gives up on the results of all calls to these stores.
-    pub(crate) fn end(&self, is_lost: impl Fn(StoreId) -> bool, why: Unknown) {
-        let lost: Vec<_> = self.waiting.lock().extract_if(|_, (to, _)| is_lost(*to)).collect();
-        lost.into_iter().for_each(|(_, (_, waiter))| waiter.unknown(why));
-    }
 }

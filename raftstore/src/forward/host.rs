@@ -1,0 +1,77 @@
+//! What a store and the service on top of it know about each other.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::ids::{Epoch, RegionId, StoreId};
+use crate::machine::{Machine, Refusal};
+use crate::store::RegionStatus;
+
+pub struct Proposal<C, B = Bytes> {
+    pub region: RegionId,
+    /// As known to the client.
+    pub epoch: Epoch,
+    pub body: B,
+    pub callback: C,
+}
+
+/// Handles requests from other stores, and their replies to this one, without blocking.
+pub trait Service: Send + Sync + 'static {
+    /// Processes a request. Use [`Host::reply`] or
+    /// [`NodeHandle::reply`](crate::node::NodeHandle::reply) with the same id to send the response.
+    fn on_request(&self, from: StoreId, id: u64, body: Bytes);
+
+    /// Processes the reply to one of our requests.
+    fn on_reply(&self, from: StoreId, id: u64, body: Bytes);
+
+    /// The connection was lost. Any pending requests may or may not have been processed, and might
+    /// never get a reply.
+    fn on_lost(&self, store: StoreId);
+}
+
+/// A service with deadlines or periodic work. It has no thread of its own: its [`Host`] ticks it.
+pub trait TickedService: Service {
+    /// Does the work that is due. Returns true if it needs the next tick within a few dozen
+    /// milliseconds. Otherwise, that may take half a second, unless it calls [`Host::wake`].
+    fn tick(&self) -> bool;
+
+    /// Fails all pending requests, because the store has stopped.
+    fn stop(&self);
+}
+
+/// A store as its service sees it, on real threads or in a simulation. A service has no other
+/// access to clocks or to the network. None of these methods block.
+pub trait Host<M: Machine>: Send + Sync + 'static {
+    fn store(&self) -> StoreId;
+
+    /// Returns the time since some point in the past. It never jumps, and includes any time for
+    /// which the machine was suspended.
+    fn now(&self) -> Duration;
+
+    /// Returns the time since 1970. It may be wrong, and may jump in either direction.
+    fn wall_time(&self) -> Duration;
+
+    fn regions(&self) -> Vec<RegionId>;
+
+    /// Returns the status of a region as of the last tick or change of roles.
+    fn status(&self, region: RegionId) -> Option<RegionStatus>;
+
+    /// Returns the latest version that all stores support, or `None` if it's already in use.
+    fn next_version(&self) -> Option<u32>;
+
+    /// Proposes a command. The callback may run before this returns.
+    fn propose(&self, proposal: Proposal<M::Callback>);
+
+    /// Executes a linearizable read on this store.
+    fn read(&self, region: RegionId, query: M::Query);
+
+    /// Sends a request at most once. After an error, it's certainly lost.
+    fn request(&self, to: StoreId, id: u64, body: Bytes) -> Result<(), Refusal>;
+
+    /// Sends a reply, which may be lost.
+    fn reply(&self, to: StoreId, id: u64, body: Bytes);
+
+    /// Asks for a [`TickedService::tick`] soon.
+    fn wake(&self);
+}

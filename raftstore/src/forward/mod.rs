@@ -1,0 +1,198 @@
+//! Forwards commands to the leader, so that clients can use any store.
+//!
+//! ```text
+//!               ┌── this store leads ──► propose ── refused: not the leader ──┐
+//! command ─► route ── another leads ──► Request ── Reply: not the leader ─────┤
+//!               ├── no known leader ───► parked ◄─────────────────────────────┘
+//!               └──────── try again ◄──────┘ until the deadline
+//! ```
+//!
+//! **Retries.** A command is only retried if it certainly wasn't executed, i.e. it couldn't be
+//! sent, or the leader has rejected it. In all other cases (e.g. after losing the connection), the
+//! client gets [`Unknown`], because a retry could execute the command twice. For the same reason,
+//! the transport never sends a request more than once.
+//!
+//! The key-value store and [`Replica`](crate::Replica) differ only in their [`Protocol`]. Clocks
+//! and the network are behind [`Host`], so the simulator runs all of this.
+
+mod calls;
+mod host;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use self::calls::{Action, Calls, Hop};
+pub use self::calls::{Call, NOTICE_ID};
+pub use self::host::{Host, Proposal, Service, TickedService};
+use crate::ids::{RegionId, StoreId};
+use crate::machine::{Callback, Machine, Refusal, Unknown};
+
+/// How the commands of a state machine are proposed, and what their outcomes mean.
+pub trait Protocol: Send + Sync + 'static {
+    type Machine: Machine;
+    type Outcome: Send + 'static;
+
+    /// What a client is told if no leader was found in time.
+    const NO_LEADER: Refusal;
+
+    fn host(&self) -> &dyn Host<Self::Machine>;
+
+    /// Proposes a command on this store, which seems to lead its region.
+    fn propose(
+        &self,
+        region: RegionId,
+        body: Bytes,
+        done: impl FnOnce(Self::Outcome) + Send + 'static,
+    );
+
+    /// Returns the request that carries a command to another store.
+    fn request(&self, region: RegionId, id: u64, body: Bytes) -> Bytes;
+
+    /// Returns how to retry after an outcome. This must be `None` if the command may have
+    /// been executed.
+    fn retry(outcome: &Self::Outcome) -> Option<Retry>;
+
+    fn answer(waiter: Waiter<Self>, outcome: Self::Outcome);
+}
+
+/// Receives the outcome of a command.
+pub type Waiter<P> = <<P as Protocol>::Machine as Machine>::Callback;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Retry {
+    /// Immediately, on the store that was named as the leader.
+    At(StoreId),
+    /// At the next tick. If time runs out, the client gets this refusal, or else
+    /// [`Protocol::NO_LEADER`].
+    Later(Option<Refusal>),
+}
+
+/// Takes each command to the leader of its region, and returns the outcome to the client.
+pub struct Forwarder<P: Protocol> {
+    protocol: P,
+    /// Never locked while calling another component, since that may call back.
+    calls: Mutex<Calls<Waiter<P>>>,
+}
+
+impl<P: Protocol> Forwarder<P> {
+    /// Creates a forwarder. `seed` must be different on each start of the store.
+    pub fn new(protocol: P, seed: u64) -> Arc<Forwarder<P>> {
+        Arc::new(Forwarder { protocol, calls: Mutex::new(Calls::new(seed)) })
+    }
+
+    pub fn protocol(&self) -> &P {
+        &self.protocol
+    }
+
+    /// Sends a call to the store that is believed to lead its region.
+    pub fn route(self: &Arc<Self>, mut call: Call<Waiter<P>>, leader: Option<StoreId>) {
+        match call.hop(self.protocol.host().store(), leader) {
+            Hop::Here => self.protocol.propose(call.region, call.body.clone(), self.settler(call)),
+            Hop::To(leader) => self.send(call, leader),
+            Hop::Wait => self.park(call),
+        }
+    }
+
+    /// Returns the function that takes the outcome of a call, for callers that propose the first
+    /// attempt themselves.
+    pub fn settler(
+        self: &Arc<Self>,
+        call: Call<Waiter<P>>,
+    ) -> impl FnOnce(P::Outcome) + Send + use<P> {
+        let forwarder = Arc::clone(self);
+        move |outcome| forwarder.settle(call, outcome)
+    }
+
+    /// Processes the outcome of a request, unless it's no longer awaited. `from` is the store that
+    /// has replied, or `None` if this store has applied the command.
+    pub fn on_outcome(self: &Arc<Self>, from: Option<StoreId>, id: u64, outcome: P::Outcome) {
+        let call = self.calls.lock().take(id, from);
+        if let Some(call) = call {
+            self.settle(call, outcome);
+        }
+    }
+
+    /// Stops waiting for the replies of these stores.
+    pub fn give_up(self: &Arc<Self>, why: Unknown, is_lost: impl Fn(StoreId) -> bool) {
+        let actions = self.calls.lock().give_up(why, |to, _| is_lost(to));
+        self.carry_out(actions);
+    }
+
+    /// Retries the calls that wait for a leader, and ends those that have timed out. Returns
+    /// whether any calls are left.
+    pub fn tick(self: &Arc<Self>) -> bool {
+        let now = self.protocol.host().now();
+        let actions = self.calls.lock().tick(now);
+        self.carry_out(actions);
+
+        !self.calls.lock().is_empty()
+    }
+
+    /// Fails all calls that wait for another store, now and in the future.
+    pub fn stop(self: &Arc<Self>) {
+        let actions = self.calls.lock().stop();
+        self.carry_out(actions);
+    }
+
+    fn carry_out(self: &Arc<Self>, actions: Vec<Action<Waiter<P>>>) {
+        for action in actions {
+            match action {
+                Action::Retry(call) => {
+                    let status = self.protocol.host().status(call.region);
+                    self.route(call, status.and_then(|status| status.leader));
+                }
+                Action::Refuse(waiter, why) => waiter.refuse(why.unwrap_or(P::NO_LEADER)),
+                Action::GiveUp(waiter, why) => waiter.unknown(why),
+            }
+        }
+    }
+
+    /// Passes on an outcome, or retries the command if it wasn't executed.
+    fn settle(self: &Arc<Self>, mut call: Call<Waiter<P>>, outcome: P::Outcome) {
+        match P::retry(&outcome) {
+            None => P::answer(call.waiter, outcome),
+            Some(Retry::At(_)) if call.is_late(self.protocol.host().now()) => self.park(call),
+            Some(Retry::At(leader)) => self.route(call, Some(leader)),
+            Some(Retry::Later(refusal)) => {
+                call.refusal = refusal;
+                self.park(call);
+            }
+        }
+    }
+
+    fn send(&self, call: Call<Waiter<P>>, to: StoreId) {
+        let host = self.protocol.host();
+        let (region, body) = (call.region, call.body.clone());
+        let sent = self.calls.lock().send(to, call);
+        let id = match sent {
+            Ok(id) => id,
+            Err(waiter) => return waiter.refuse(Refusal::ShuttingDown),
+        };
+
+        host.wake();
+        let Err(why) = host.request(to, id, self.protocol.request(region, id, body)) else {
+            return;
+        };
+
+        // If the connection was lost at the same time, the client already has its answer.
+        let Some(call) = self.calls.lock().take(id, None) else { return };
+        match why {
+            Refusal::TooLarge { .. } => call.waiter.refuse(why),
+            _ => self.park(call),
+        }
+    }
+
+    fn park(&self, call: Call<Waiter<P>>) {
+        let parked = self.calls.lock().park(call);
+        match parked {
+            Ok(()) => self.protocol.host().wake(),
+            Err(waiter) => waiter.refuse(Refusal::ShuttingDown),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

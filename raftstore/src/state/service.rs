@@ -1,0 +1,223 @@
+//! Takes the commands of a [`State`] to the leader, and raises the version when that is possible.
+//!
+//! A store learns the result of a forwarded command when it applies the command itself, so only
+//! failures need a reply. That consists of [`Origin::number`] and an optional [`Refusal`]. Stores of
+//! version 0.1.0 ignore replies with a refusal, so one without it always follows.
+
+use std::fmt;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::State;
+use super::machine::StateMachine;
+use super::proposal::{Envelope, ProposalOutcome, Proposer, ReplicaError};
+use crate::cluster::StoreChange;
+use crate::codec::Reader;
+use crate::forward::{Call, Forwarder, Host, Proposal, Protocol, Retry, Service, TickedService};
+use crate::ids::{RegionId, StoreId};
+use crate::machine::{Refusal, Unknown, put_refusal};
+
+/// The time between two attempts to raise the version.
+const UPGRADE_PERIOD: Duration = Duration::from_secs(1);
+
+/// Connects a [`StateMachine`] to the [`StateService`] of its store.
+pub struct Origin<S: State> {
+    /// Marks the commands that this store has forwarded. Random, and different on each start.
+    pub(super) number: u64,
+    forwarder: OnceLock<Weak<Forwarder<Commands<S>>>>,
+}
+
+impl<S: State> fmt::Debug for Origin<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Origin({})", self.number)
+    }
+}
+
+impl<S: State> Origin<S> {
+    pub(super) fn new(number: u64) -> Arc<Origin<S>> {
+        Arc::new(Origin { number, forwarder: OnceLock::new() })
+    }
+
+    /// Passes on the result of a command that this store has forwarded.
+    pub(super) fn applied(&self, id: u64, outcome: ProposalOutcome<S::Answer>) {
+        if let Some(forwarder) = self.forwarder.get().and_then(Weak::upgrade) {
+            forwarder.on_outcome(None, id, outcome);
+        }
+    }
+
+    /// Gives up on the results of all forwarded commands.
+    pub(super) fn give_up(&self, why: Unknown) {
+        if let Some(forwarder) = self.forwarder.get().and_then(Weak::upgrade) {
+            forwarder.give_up(why, |_| true);
+        }
+    }
+}
+
+/// What a [`Replica`](crate::Replica) decides, without its threads and clocks.
+pub struct StateService<S: State> {
+    forwarder: Arc<Forwarder<Commands<S>>>,
+    timeout: Duration,
+    upgrade_at: Mutex<Duration>,
+}
+
+impl<S: State> fmt::Debug for StateService<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "StateService({})", self.commands().host.store())
+    }
+}
+
+impl<S: State> StateService<S> {
+    /// Creates the service for the machine that `origin` comes from ([`StateMachine::origin`]).
+    /// Commands are retried for at most `timeout`.
+    pub fn new(
+        host: Arc<dyn Host<StateMachine<S>>>,
+        origin: &Origin<S>,
+        timeout: Duration,
+    ) -> Arc<StateService<S>> {
+        let forwarder = Forwarder::new(Commands { host, number: origin.number }, 0);
+        origin.forwarder.get_or_init(|| Arc::downgrade(&forwarder));
+        Arc::new(StateService { forwarder, timeout, upgrade_at: Mutex::default() })
+    }
+
+    /// Replicates a command, on any store and without blocking.
+    pub fn propose(&self, command: &[u8], waiter: Proposer<S::Answer>) {
+        self.submit(Envelope { is_change: false, origin: (0, 0), body: command }, waiter);
+    }
+
+    /// Like [`StateService::propose`], for a change of the stores.
+    pub fn change_stores(&self, change: &StoreChange, waiter: Proposer<S::Answer>) {
+        self.submit(Envelope { is_change: true, origin: (0, 0), body: &change.encode() }, waiter);
+    }
+
+    fn submit(&self, envelope: Envelope<'_>, waiter: Proposer<S::Answer>) {
+        let host = &self.commands().host;
+        let deadline = host.now() + self.timeout;
+        let call = Call::new(RegionId::FIRST, envelope.encode().into(), waiter, deadline);
+        self.forwarder.route(call, self.leader());
+    }
+
+    fn commands(&self) -> &Commands<S> {
+        self.forwarder.protocol()
+    }
+
+    fn leader(&self) -> Option<StoreId> {
+        self.commands().host.status(RegionId::FIRST)?.leader
+    }
+
+    /// On the leader, switches to a new version once all stores support it.
+    fn upgrade(&self) {
+        let host = &self.commands().host;
+        let Some(version) = host.next_version().filter(|_| self.leader() == Some(host.store()))
+        else {
+            return;
+        };
+
+        let now = host.now();
+        let mut upgrade_at = self.upgrade_at.lock();
+        if *upgrade_at <= now {
+            *upgrade_at = now + UPGRADE_PERIOD;
+            let change = StoreChange::Version(version).encode();
+            let body = Envelope { is_change: true, origin: (0, 0), body: &change }.encode();
+            self.commands().propose(RegionId::FIRST, body.into(), drop);
+        }
+    }
+}
+
+impl<S: State> Service for StateService<S> {
+    fn on_request(&self, from: StoreId, id: u64, body: Bytes) {
+        let number = match Envelope::decode(&body) {
+            Ok(envelope) => envelope.origin.0.to_le_bytes(),
+            Err(why) => return log::warn!("rejected a command from store {from}: {why}"),
+        };
+
+        let host = Arc::clone(&self.commands().host);
+        self.commands().propose(RegionId::FIRST, body, move |outcome| {
+            if let Err(ReplicaError::Refused(why)) = &outcome {
+                let mut reply = number.to_vec();
+                put_refusal(&mut reply, why);
+                host.reply(from, id, reply.into());
+            }
+            if let Err(ReplicaError::Refused(_) | ReplicaError::Lost) = outcome {
+                host.reply(from, id, Bytes::copy_from_slice(&number));
+            }
+        });
+    }
+
+    fn on_reply(&self, from: StoreId, id: u64, body: Bytes) {
+        // The reply may be from before a restart, in which case the id could belong to another
+        // command by now.
+        let Some(reason) = body.strip_prefix(&self.commands().number.to_le_bytes()) else { return };
+
+        let mut reason = Reader::new(reason);
+        let why = reason.u8("refusal").and_then(|tag| reason.refusal(tag));
+        let why = ReplicaError::Refused(why.unwrap_or(Commands::<S>::NO_LEADER));
+        self.forwarder.on_outcome(Some(from), id, Err(why));
+    }
+
+    fn on_lost(&self, store: StoreId) {
+        self.forwarder.give_up(Unknown::LeaderLost, |to| to == store);
+    }
+}
+
+impl<S: State> TickedService for StateService<S> {
+    fn tick(&self) -> bool {
+        self.upgrade();
+        self.forwarder.tick()
+    }
+
+    fn stop(&self) {
+        self.forwarder.stop();
+    }
+}
+
+struct Commands<S: State> {
+    host: Arc<dyn Host<StateMachine<S>>>,
+    number: u64,
+}
+
+impl<S: State> Protocol for Commands<S> {
+    type Machine = StateMachine<S>;
+    type Outcome = ProposalOutcome<S::Answer>;
+
+    const NO_LEADER: Refusal = Refusal::NotLeader { leader: None };
+
+    fn host(&self) -> &dyn Host<StateMachine<S>> {
+        &*self.host
+    }
+
+    fn propose(
+        &self,
+        region: RegionId,
+        body: Bytes,
+        done: impl FnOnce(Self::Outcome) + Send + 'static,
+    ) {
+        let epoch = self.host.status(region).map(|status| status.region.epoch).unwrap_or_default();
+        self.host.propose(Proposal { region, epoch, body, callback: Proposer::new(done) });
+    }
+
+    fn request(&self, _: RegionId, id: u64, body: Bytes) -> Bytes {
+        let envelope = Envelope::decode(&body).expect("this store has encoded it");
+        Envelope { origin: (self.number, id), ..envelope }.encode().into()
+    }
+
+    /// The caller of a replica blocks, so it also waits while the leader is busy or its disk
+    /// is full.
+    fn retry(outcome: &Self::Outcome) -> Option<Retry> {
+        match outcome.as_ref().err()? {
+            ReplicaError::Refused(Refusal::TooLarge { .. }) => None,
+            ReplicaError::Refused(Refusal::NotLeader { leader: Some(leader) }) => {
+                Some(Retry::At(*leader))
+            }
+            ReplicaError::Refused(why) => Some(Retry::Later(Some(why.clone()))),
+            ReplicaError::Lost => Some(Retry::Later(None)),
+            _ => None,
+        }
+    }
+
+    fn answer(waiter: Proposer<S::Answer>, outcome: Self::Outcome) {
+        waiter.0(outcome);
+    }
+}

@@ -1,10 +1,10 @@
 //! The storage engine. It holds all regions in memory, along with their positions in the log.
 //!
-//! Each column family is a sorted map, which the regions share. There is a single writer, which
-//! applies changes in batches using [`MemEngine::write`]. A batch becomes visible atomically,
-//! together with the new log position. [`MemEngine::snapshot`] returns a consistent view of all
-//! data, however large, at almost no cost. You can read it from any thread for as long as you like,
-//! but it keeps the old data in memory until you drop it.
+//! Each region has its own sorted map for each column family, so their ranges may overlap. There
+//! is a single writer, which applies changes in batches using [`MemEngine::write`]. A batch becomes
+//! visible atomically, together with the new log position. [`MemEngine::snapshot`] returns a
+//! consistent view of all data, however large, at almost no cost. You can read it from any thread
+//! for as long as you like, but it keeps the old data in memory until you drop it.
 //!
 //! ```
 //! use std::sync::Arc;
@@ -56,11 +56,12 @@
 //! otherwise keep a huge entry in memory. That's cheap: 256 bytes take about 10 ns, and 4 MiB take
 //! less time than writing them to the log.
 
+mod content;
+mod data;
 mod keys;
 mod tree;
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -69,8 +70,12 @@ use raft::LogId;
 use raftstore::{Region, RegionId, StoreId};
 
 use crate::command::Cf;
+pub use crate::engine::content::Content;
+pub(crate) use crate::engine::content::ContentBuilder;
+use crate::engine::data::DataBuilder;
+pub(crate) use crate::engine::data::RegionData;
 pub(crate) use crate::engine::tree::Value;
-use crate::engine::tree::{Stats, Tree, TreeBuilder, stats_of};
+use crate::engine::tree::stats_of;
 
 /// Called with the column family, key and value of each pair.
 pub(crate) type Visit<'a> = dyn FnMut(Cf, &[u8], &[u8]) + 'a;
@@ -81,11 +86,14 @@ pub(crate) const PREFETCH_KEYS_MIN: u64 = 32_768;
 /// The data as of some point in time.
 ///
 /// Ranges exclude `end`. An empty `start` or `end` means no limit.
+///
+/// Reads cover all regions. If several of them have a key, it counts once, and has the value of the
+/// region with the highest version. A [`WriteBatch`] only reads the keys of its own region.
 pub trait Read {
     fn content(&self) -> &Content;
 
     fn get(&self, cf: Cf, key: &[u8]) -> Option<Cow<'_, [u8]>> {
-        self.content().value(cf, key).map(|value| Cow::Borrowed(&**value))
+        self.content().newest_value(cf, key).map(|value| Cow::Borrowed(&**value))
     }
 
     /// Passes all pairs in a range to `visit`, until it returns false.
@@ -97,25 +105,21 @@ pub trait Read {
         reverse: bool,
         visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) {
-        let tree = &self.content().trees[cf as usize];
-        let range = if reverse { tree.range_back(start, end) } else { tree.range(start, end) };
-        for (key, value) in range {
-            if !visit(key, value) {
-                return;
-            }
-        }
+        self.content().scan_all(cf, start, end, reverse, visit);
     }
 
     fn count(&self, cf: Cf, start: &[u8], end: &[u8]) -> u64 {
-        self.content().trees[cf as usize].within(start, end).len
+        self.content().count_all(cf, start, end)
     }
 
     fn region(&self, id: RegionId) -> Option<RegionState> {
-        self.content().regions.get(&id).cloned()
+        self.content().find(id).map(|(state, _)| state.clone())
     }
 
     fn regions(&self) -> Vec<RegionState> {
-        self.content().regions.values().cloned().collect()
+        let mut regions: Vec<_> = self.content().all().map(|(state, _)| state.clone()).collect();
+        regions.sort_by_key(|state| state.region.id);
+        regions
     }
 }
 
@@ -160,14 +164,6 @@ pub struct Memory {
     pub snapshots: usize,
 }
 
-#[derive(Clone, Default)]
-pub struct Content {
-    trees: [Tree; Cf::ALL.len()],
-    /// All keys that expire, sorted by time.
-    by_expiry: Tree,
-    regions: Arc<BTreeMap<RegionId, RegionState>>,
-}
-
 #[derive(Default)]
 struct EngineState {
     content: Content,
@@ -188,7 +184,7 @@ impl fmt::Debug for MemSnapshot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("MemSnapshot")
             .field("keys", &self.content.stats().len)
-            .field("regions", &self.content.regions.len())
+            .field("regions", &self.content.all().count())
             .finish()
     }
 }
@@ -199,9 +195,9 @@ impl MemEngine {
         MemEngine::default()
     }
 
-    /// Creates an engine with the data from a snapshot.
-    pub(crate) fn of(state: MemSnapshot) -> MemEngine {
-        let state = EngineState { content: state.content, ..EngineState::default() };
+    /// Creates an engine with this data.
+    pub(crate) fn of(content: Content) -> MemEngine {
+        let state = EngineState { content, ..EngineState::default() };
         MemEngine { shared: Arc::new(Mutex::new(state)) }
     }
 
@@ -243,9 +239,13 @@ impl MemEngine {
         result
     }
 
+    /// Updates the state of a region and keeps its data, or adds an empty region.
     pub fn set_region(&mut self, region: RegionState) {
         let mut state = self.shared.lock();
-        Arc::make_mut(&mut state.content.regions).insert(region.region.id, region);
+        match state.content.select(region.region.id) {
+            Some(known) => *known = region,
+            None => state.content.insert(region, RegionData::default()),
+        }
     }
 
     /// Returns a handle for creating snapshots on other threads.
@@ -259,29 +259,16 @@ impl MemEngine {
         self.shared.lock().memory()
     }
 
-    /// Creates an engine with these regions, and the output of `load` as its data.
-    pub(crate) fn load<E>(
-        regions: Vec<RegionState>,
-        load: impl FnOnce(&mut Visit<'_>) -> Result<(), E>,
-    ) -> Result<MemEngine, E> {
-        let (trees, ()) = build_trees(load)?;
-        let regions = regions.into_iter().map(|state| (state.region.id, state)).collect();
-
-        let mut content = Content { trees, regions: Arc::new(regions), ..Content::default() };
-        content.index_expiries();
-        Ok(MemEngine::of(MemSnapshot { content, ..MemSnapshot::default() }))
-    }
-
-    /// Returns whether the data is too large for the processor's cache.
-    pub(crate) fn needs_prefetch(&self) -> bool {
-        self.shared.lock().content.trees[Cf::Default as usize].stats().len >= PREFETCH_KEYS_MIN
+    /// Returns whether a region's data is too large for the processor's cache.
+    pub(crate) fn needs_prefetch(&self, region: RegionId) -> bool {
+        self.shared.lock().content.data(region).tree(Cf::Default).stats().len >= PREFETCH_KEYS_MIN
     }
 
     /// Speeds up the next writes to these keys of the default column family.
-    pub(crate) fn prefetch(&self, keys: &[&[u8]]) {
+    pub(crate) fn prefetch(&self, region: RegionId, keys: &[&[u8]]) {
         // A single key has no cache misses that could overlap.
         if keys.len() > 1 {
-            self.shared.lock().content.trees[Cf::Default as usize].prefetch(keys);
+            self.shared.lock().content.data(region).tree(Cf::Default).prefetch(keys);
         }
     }
 
@@ -294,20 +281,15 @@ impl MemEngine {
     ) -> Result<RegionState, E> {
         // We're the only writer, so we can release the lock.
         let mut content = self.shared.lock().snapshot().content;
-        if let Some(RegionState { region, .. }) = Arc::make_mut(&mut content.regions).remove(&id) {
-            let removed = content.clear(&region);
-            content.index_expiries();
-            self.publish(content, removed);
-        }
+        let removed = content.remove(id);
+        self.publish(content, removed);
 
-        let (loaded, state) = build_trees(load)?;
+        let mut data = DataBuilder::default();
+        let state = load(&mut |cf, key, value| data.push(cf, key, value))?;
+
         let mut content = self.shared.lock().snapshot().content;
-        let removed = content.clear(&state.region);
-        for (tree, loaded) in content.trees.iter_mut().zip(loaded) {
-            take_over(tree, loaded);
-        }
-        content.index_expiries();
-        Arc::make_mut(&mut content.regions).insert(state.region.id, state.clone());
+        let removed = content.remove(state.region.id);
+        content.insert(state.clone(), data.finish());
         self.publish(content, removed);
         Ok(state)
     }
@@ -329,46 +311,11 @@ impl MemEngine {
     }
 }
 
-/// Builds a tree for each column family from the output of `load`.
-fn build_trees<R, E>(
-    load: impl FnOnce(&mut Visit<'_>) -> Result<R, E>,
-) -> Result<([Tree; Cf::ALL.len()], R), E> {
-    let mut builders: [TreeBuilder; Cf::ALL.len()] = Default::default();
-    let result = load(&mut |cf, key, value| builders[cf as usize].push(key, Arc::from(value)))?;
-    Ok((builders.map(TreeBuilder::finish), result))
-}
-
-/// Returns the first key in `Content::by_expiry` that could expire after `time`.
-fn after(time: u64) -> [u8; 8] {
-    time.saturating_add(1).to_be_bytes()
-}
-
-fn clear(tree: &mut Tree, start: &[u8], end: &[u8]) {
-    if start.is_empty() && end.is_empty() {
-        *tree = Tree::default();
-        return;
-    }
-    let keys: Vec<Vec<u8>> = tree.range(start, end).map(|(key, _)| key.to_vec()).collect();
-    for key in keys {
-        tree.remove(&key);
-    }
-}
-
 /// Frees memory on a separate thread, because it takes about 0.1 s per million keys.
-fn free(old: Content) {
+fn free(old: RegionData) {
     if old.stats().len > 10_000 {
         // Without a thread, it happens right here.
         drop(std::thread::Builder::new().name("free".into()).spawn(move || drop(old)));
-    }
-}
-
-fn take_over(tree: &mut Tree, from: Tree) {
-    if tree.stats().len == 0 {
-        *tree = from;
-        return;
-    }
-    for (key, value) in from.range(b"", b"") {
-        tree.insert(key, Arc::clone(value));
     }
 }
 
@@ -425,6 +372,7 @@ impl EngineState {
 
 /// Changes that become visible atomically, except to reads from the batch itself.
 pub struct WriteBatch<'a> {
+    /// Its current region is the one being written.
     content: &'a mut Content,
     superseded_bytes: &'a mut u64,
     /// The region's time, which log entries can move forward.
@@ -448,10 +396,11 @@ impl WriteBatch<'_> {
         applied: LogId,
         change: impl FnOnce(&mut WriteBatch<'_>) -> R,
     ) -> R {
-        self.time = self.content.regions.get(&region).map_or(0, |region| region.time);
+        const EXISTS: &str = "entries come after their region is created";
+        self.time = self.content.select(region).expect(EXISTS).time;
         let result = change(&mut self);
-        let at = Arc::make_mut(&mut self.content.regions).get_mut(&region);
-        let at = at.expect("entries come after their region is created");
+
+        let at = self.content.current.as_mut().expect(EXISTS);
         at.time = self.time;
         at.applied = applied;
         if let Some(region) = self.region {
@@ -460,13 +409,15 @@ impl WriteBatch<'_> {
         result
     }
 
+    /// Returns the data of the batch's region, including the changes so far.
+    pub(crate) fn data(&self) -> &RegionData {
+        &self.content.current_data
+    }
+
     /// Writes a value without changing its expiry time. Returns whether the key already existed.
     pub fn put(&mut self, cf: Cf, key: &[u8], value: &[u8]) -> bool {
-        let old = self.content.trees[cf as usize].insert(key, Arc::from(value));
-        if cf == Cf::Expiry {
-            self.content.by_expiry.insert(&[value, key].concat(), Arc::default());
-        }
-        self.superseded(cf, key, old)
+        let old = self.content.current_data.insert(cf, key, value);
+        self.superseded(key, old)
     }
 
     /// Deletes a key, and returns whether it existed.
@@ -474,33 +425,22 @@ impl WriteBatch<'_> {
         if cf == Cf::Default {
             self.set_expiry(key, None);
         }
-        let old = self.content.trees[cf as usize].remove(key);
-        self.superseded(cf, key, old)
+        let old = self.content.current_data.remove(cf, key);
+        self.superseded(key, old)
     }
 
     /// Counts the memory of an old value, and returns whether there was one.
-    fn superseded(&mut self, cf: Cf, key: &[u8], old: Option<Value>) -> bool {
+    fn superseded(&mut self, key: &[u8], old: Option<Value>) -> bool {
         let Some(old) = old else { return false };
-        if cf == Cf::Expiry {
-            let value = self.content.trees[cf as usize].get(key);
-            if value != Some(&old) {
-                self.content.by_expiry.remove(&[&old, key].concat());
-            }
-        }
         *self.superseded_bytes += stats_of(key, &old).bytes;
         true
     }
 
-    /// Deletes all keys of a region in the default column family, and returns their number.
-    pub(crate) fn delete_all(&mut self, region: &Region) -> u64 {
-        let old = self.content.clone();
-        for cf in [Cf::Default, Cf::Expiry] {
-            clear(&mut self.content.trees[cf as usize], &region.start_key, &region.end_key);
-        }
-        self.content.index_expiries();
-        *self.superseded_bytes += old.stats().bytes - self.content.stats().bytes;
-        let count = |content: &Content| content.trees[Cf::Default as usize].stats().len;
-        let deleted = count(&old) - count(self.content);
+    /// Deletes all keys of the region in the default column family, and returns their number.
+    pub(crate) fn delete_all(&mut self) -> u64 {
+        let old = self.content.current_data.take_default();
+        let deleted = old.count(Cf::Default, b"", b"");
+        *self.superseded_bytes += old.stats().bytes;
         free(old);
         deleted
     }
@@ -511,7 +451,7 @@ impl WriteBatch<'_> {
             Some(time) => {
                 self.put(Cf::Expiry, key, &time.to_be_bytes());
             }
-            None if self.content.expiring() > 0 => {
+            None if self.data().expiring() > 0 => {
                 self.delete(Cf::Expiry, key);
             }
             None => {}
@@ -525,88 +465,28 @@ impl Read for Content {
     }
 }
 
-impl Content {
-    pub(crate) fn value(&self, cf: Cf, key: &[u8]) -> Option<&Value> {
-        self.trees[cf as usize].get(key)
-    }
-
-    /// Returns all pairs in a range, for callers that read every value.
-    pub(crate) fn pairs(
-        &self,
-        cf: Cf,
-        start: &[u8],
-        end: &[u8],
-    ) -> impl Iterator<Item = (&[u8], &[u8])> {
-        let range = self.trees[cf as usize].range(start, end);
-        range.prefetching().map(|(key, value)| (key, &**value))
-    }
-
-    /// Fills `by_expiry` after loading a checkpoint.
-    fn index_expiries(&mut self) {
-        self.by_expiry = Tree::default();
-        for (key, time) in self.trees[Cf::Expiry as usize].range(b"", b"") {
-            self.by_expiry.insert(&[time, key].concat(), Arc::default());
-        }
-    }
-
-    pub(crate) fn expiring(&self) -> u64 {
-        self.trees[Cf::Expiry as usize].stats().len
-    }
-
-    pub(crate) fn expiry(&self, key: &[u8]) -> Option<u64> {
-        if self.expiring() == 0 {
-            return None;
-        }
-        let time = self.trees[Cf::Expiry as usize].get(key)?;
-        time.first_chunk().map(|time| u64::from_be_bytes(*time))
-    }
-
-    /// Returns when the next key expires. Expired keys aren't deleted immediately, so this may be
-    /// in the past.
-    pub(crate) fn next_expiry(&self) -> Option<u64> {
-        let (key, _) = self.by_expiry.range(b"", b"").next()?;
-        key.first_chunk().map(|time| u64::from_be_bytes(*time))
-    }
-
-    /// Counts the keys that have expired at this time.
-    pub(crate) fn count_expired(&self, time: u64) -> u64 {
-        self.by_expiry.before(&after(time)).len
-    }
-
-    /// Returns the keys that have expired at this time, in order of expiry.
-    pub(crate) fn expired(&self, time: u64) -> impl Iterator<Item = &[u8]> {
-        self.by_expiry.range(b"", &after(time)).map(|(key, _)| &key[size_of::<u64>()..])
-    }
-
-    /// Deletes all data of a region, and returns its size.
-    fn clear(&mut self, region: &Region) -> u64 {
-        let before = self.stats().bytes;
-        self.trees.iter_mut().for_each(|tree| clear(tree, &region.start_key, &region.end_key));
-        before - self.stats().bytes
-    }
-
-    fn stats(&self) -> Stats {
-        let mut sum = Stats { len: 0, ..self.by_expiry.stats() };
-        self.trees.iter().for_each(|tree| sum.add(tree.stats()));
-        sum
-    }
-}
-
-impl MemSnapshot {
-    /// Returns all pairs in a range, see [`Read`].
-    pub(crate) fn range(
-        &self,
-        cf: Cf,
-        start: &[u8],
-        end: &[u8],
-    ) -> impl Iterator<Item = (&[u8], &[u8])> {
-        self.content.pairs(cf, start, end)
-    }
-}
-
 impl Read for WriteBatch<'_> {
     fn content(&self) -> &Content {
         self.content
+    }
+
+    fn get(&self, cf: Cf, key: &[u8]) -> Option<Cow<'_, [u8]>> {
+        self.data().get(cf, key)
+    }
+
+    fn scan(
+        &self,
+        cf: Cf,
+        start: &[u8],
+        end: &[u8],
+        reverse: bool,
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    ) {
+        self.data().scan(cf, start, end, reverse, visit);
+    }
+
+    fn count(&self, cf: Cf, start: &[u8], end: &[u8]) -> u64 {
+        self.data().count(cf, start, end)
     }
 }
 
@@ -617,4 +497,4 @@ impl Read for MemSnapshot {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -17,7 +17,7 @@ use crate::command::{
     Cf, Condition, Expiry, Op, OpError, OpResult, RESPONSE_BYTES_MAX, Request, Response,
     VALUE_BYTES_MAX,
 };
-use crate::engine::{Read, RegionState, Value, WriteBatch};
+use crate::engine::{Read, RegionData, RegionState, Value, WriteBatch};
 use crate::resp::SHARED_BYTES_MIN;
 
 /// Counted for each key and value in a response, or it could contain any number of empty ones.
@@ -53,7 +53,7 @@ pub(crate) fn finds_expired(
     now: u64,
 ) -> bool {
     let time = state.region(region).map_or(0, |region| region.time);
-    let content = state.content();
+    let content = state.content().data(region);
     let mut ops = request.ops.iter().filter(|op| op.cf() == Cf::Default);
     ops.any(|op| match op.key() {
         Some(key) => content.expiry(key).is_some_and(|at| time < at && at <= now),
@@ -63,7 +63,7 @@ pub(crate) fn finds_expired(
 
 /// Returns the number of expired keys that were not deleted yet.
 pub(crate) fn count_expired(region: RegionId, state: &dyn Read) -> u64 {
-    state.region(region).map_or(0, |region| state.content().count_expired(region.time))
+    state.region(region).map_or(0, |at| state.content().data(region).count_expired(at.time))
 }
 
 /// Executes a read-only request. `now` is only used for remaining lifetimes, because it's up to the
@@ -85,6 +85,7 @@ pub(crate) fn query(
         return Err(Error::key_not_in(region, key));
     }
     let mut reads = ReadBudget { now: now.max(time), ..ReadBudget::new(region, time) };
+    let from = from.content().data(region.id);
     Ok(Response { results: ops().map(|op| reads.run(&op, from)).collect() })
 }
 
@@ -105,15 +106,15 @@ impl<'r> ReadBudget<'r> {
         ReadBudget { region, time, now: time, bytes_left: RESPONSE_BYTES_MAX, counts_old: true }
     }
 
-    fn get<'a>(&self, from: &'a dyn Read, cf: Cf, key: &[u8]) -> Option<&'a Value> {
+    fn get<'a>(&self, from: &'a RegionData, cf: Cf, key: &[u8]) -> Option<&'a Value> {
         if cf == Cf::Default && is_expired(from, key, self.time) {
             return None;
         }
-        from.content().value(cf, key)
+        from.value(cf, key)
     }
 
     /// Executes an operation. Panics unless it is [read-only](Op::is_read_only).
-    fn run(&mut self, op: &Op<&[u8]>, from: &dyn Read) -> OpResult {
+    fn run(&mut self, op: &Op<&[u8]>, from: &RegionData) -> OpResult {
         match *op {
             Op::Get { cf, key } => match self.get(from, cf, key) {
                 None => OpResult::Value(None),
@@ -134,28 +135,27 @@ impl<'r> ReadBudget<'r> {
                     from.count(cf, start, end) - self.count_expired(from, cf, start, end),
                 )
             }
-            Op::ExpiresAt { key, remaining } => OpResult::Integer(
-                match (self.get(from, Cf::Default, key), from.content().expiry(key)) {
+            Op::ExpiresAt { key, remaining } => {
+                OpResult::Integer(match (self.get(from, Cf::Default, key), from.expiry(key)) {
                     (None, _) => -2,
                     (Some(_), None) => -1,
                     (Some(_), Some(at)) => {
                         let since = if remaining { self.now } else { 0 };
                         i64::try_from(at.saturating_sub(since)).unwrap_or(i64::MAX)
                     }
-                },
-            ),
+                })
+            }
             _ => unreachable!("only reads are carried out as reads"),
         }
     }
 
     /// Counts the keys that have expired, but still exist.
-    fn count_expired(&self, from: &dyn Read, cf: Cf, start: &[u8], end: &[u8]) -> u64 {
-        let content = from.content();
+    fn count_expired(&self, from: &RegionData, cf: Cf, start: &[u8], end: &[u8]) -> u64 {
         match (cf, start, end) {
-            (Cf::Default, b"", b"") => content.count_expired(self.time),
+            (Cf::Default, b"", b"") => from.count_expired(self.time),
             (Cf::Default, ..) => {
                 let within = |key: &&[u8]| *key >= start && (end.is_empty() || *key < end);
-                content.expired(self.time).filter(within).count() as u64
+                from.expired(self.time).filter(within).count() as u64
             }
             _ => 0,
         }
@@ -173,7 +173,7 @@ impl<'r> ReadBudget<'r> {
 
     fn scan(
         &mut self,
-        from: &dyn Read,
+        from: &RegionData,
         cf: Cf,
         (start, end): (&[u8], &[u8]),
         limit: u32,
@@ -182,7 +182,7 @@ impl<'r> ReadBudget<'r> {
     ) -> OpResult {
         let mut pairs = Vec::new();
         let mut more = false;
-        let has_expired = cf == Cf::Default && from.content().count_expired(self.time) > 0;
+        let has_expired = cf == Cf::Default && from.count_expired(self.time) > 0;
         from.scan(cf, start, end, reverse, &mut |key, value| {
             if has_expired && is_expired(from, key, self.time) {
                 return true;
@@ -210,8 +210,8 @@ impl<'r> ReadBudget<'r> {
     }
 }
 
-fn is_expired(from: &dyn Read, key: &[u8], time: u64) -> bool {
-    from.content().expiry(key).is_some_and(|at| at <= time)
+fn is_expired(from: &RegionData, key: &[u8], time: u64) -> bool {
+    from.expiry(key).is_some_and(|at| at <= time)
 }
 
 /// Executes an operation. If the response is not needed, values are left out and reads are skipped.
@@ -222,7 +222,7 @@ pub(crate) fn run(
     wanted: bool,
 ) -> OpResult {
     if let (Cf::Default, Some(key)) = (op.cf(), op.key())
-        && is_expired(to, key, to.time)
+        && is_expired(to.data(), key, to.time)
     {
         to.delete(Cf::Default, key);
     }
@@ -240,7 +240,7 @@ pub(crate) fn run(
                 let old = current.as_deref().filter(|_| return_old).map(own);
                 return OpResult::Put { written: false, old };
             }
-            let before = to.content().expiry(key);
+            let before = to.data().expiry(key);
             let result = put(to, Cf::Default, key, value, condition, return_old);
             if matches!(result, OpResult::Put { written: true, .. }) {
                 set_expiry(to, key, time_of(expiry, before, to.time));
@@ -253,11 +253,11 @@ pub(crate) fn run(
         Op::DeleteExpired { limit } => {
             OpResult::Count(delete_expired(to, reads.region, limit as usize))
         }
-        Op::DeleteAll => OpResult::Count(to.delete_all(reads.region)),
+        Op::DeleteAll => OpResult::Count(to.delete_all()),
         Op::Check { key, value, expires, .. } => {
             let is_same = to.get(Cf::Default, key).as_deref() == value;
             let expiry = Op::ExpiresAt { key, remaining: false };
-            OpResult::Exists(is_same && reads.run(&expiry, to) == OpResult::Integer(expires))
+            OpResult::Exists(is_same && reads.run(&expiry, to.data()) == OpResult::Integer(expires))
         }
         Op::ChangeStores { change } => change_stores(to, reads.region, change),
         Op::Delete { cf, key, return_old } => {
@@ -273,7 +273,7 @@ pub(crate) fn run(
             compare_and_set(to, (cf, key), expected, new, wanted)
         }
         _ if !wanted => OpResult::Value(None),
-        ref read => reads.run(read, to),
+        ref read => reads.run(read, to.data()),
     }
 }
 
@@ -311,7 +311,7 @@ pub(crate) fn returns_old<B>(op: &Op<B>) -> bool {
 /// Returns the size of the old value, for operations that return it.
 fn old_bytes(op: &Op<&[u8]>, from: &WriteBatch<'_>) -> usize {
     let key = op.key().filter(|_| returns_old(op));
-    key.and_then(|key| from.content().value(op.cf(), key)).map_or(0, |value| value.len())
+    key.and_then(|key| from.data().value(op.cf(), key)).map_or(0, |value| value.len())
 }
 
 fn change_stores(to: &mut WriteBatch<'_>, region: &Region, change: &[u8]) -> OpResult {
@@ -353,7 +353,7 @@ fn put(
 
 /// Deletes expired keys and returns their number.
 fn delete_expired(to: &mut WriteBatch<'_>, region: &Region, limit: usize) -> u64 {
-    let keys = to.content().expired(to.time).filter(|key| region.contains(key));
+    let keys = to.data().expired(to.time).filter(|key| region.contains(key));
     let keys: Vec<Vec<u8>> = keys.take(limit).map(<[u8]>::to_vec).collect();
     for key in &keys {
         to.delete(Cf::Default, key);
@@ -380,7 +380,7 @@ fn expire(
     condition: Condition,
     order: Option<Ordering>,
 ) -> bool {
-    let before = to.content().expiry(key);
+    let before = to.data().expiry(key);
     let after = time_of(expiry, before, to.time);
     let is_met = match condition {
         Condition::None => true,
@@ -462,7 +462,7 @@ fn share(value: &Value) -> Bytes {
 }
 
 fn owned(from: &WriteBatch<'_>, cf: Cf, key: &[u8]) -> Option<Bytes> {
-    from.content().value(cf, key).map(share)
+    from.data().value(cf, key).map(share)
 }
 
 #[cfg(test)]
@@ -854,7 +854,7 @@ mod tests {
         assert_eq!(store.one(Op::DeleteAll), OpResult::Count(20_000));
         let left = store.engine.snapshot();
         assert_eq!(Cf::ALL.map(|cf| left.count(cf, b"", b"")), [0, 1, 0, 0, 0]);
-        assert_eq!(left.content().next_expiry(), None);
+        assert_eq!(left.content().data(RegionId::FIRST).next_expiry(), None);
     }
 
     proptest! {

@@ -156,7 +156,7 @@ impl KvMachine {
         let Some(clock) = &self.clock else { return };
         self.engine.read(|state| {
             let time = state.region(region).map_or(0, |region| region.time);
-            clock.observe(time, state.content().next_expiry());
+            clock.observe(time, state.content().data(region).next_expiry());
         });
     }
 
@@ -275,7 +275,7 @@ const PREFETCH_KEYS: usize = 32;
 
 /// Takes at least one of the entries, and prefetches their keys. A wrong key does no harm here, so
 /// the header and the checksum are left to [`KvRegion::apply`].
-fn prefetch<'a>(engine: &MemEngine, entries: impl Iterator<Item = EntryRef<'a>>) {
+fn prefetch<'a>(engine: &MemEngine, region: RegionId, entries: impl Iterator<Item = EntryRef<'a>>) {
     let bodies = entries.filter_map(|entry| entry.entry.data.get(HEADER_BYTES..));
 
     // Readers wait during a prefetch, so it has the same limit as a write.
@@ -287,7 +287,7 @@ fn prefetch<'a>(engine: &MemEngine, entries: impl Iterator<Item = EntryRef<'a>>)
             break;
         }
     }
-    engine.prefetch(&keys);
+    engine.prefetch(region, &keys);
 }
 
 /// Requests of this cost take about a millisecond. We execute longer ones on a copy, so as not
@@ -419,12 +419,12 @@ impl Machine for KvMachine {
             keeper.grew(entries.size());
         }
 
-        let mut ahead = self.engine.needs_prefetch().then(|| entries.iter().peekable());
+        let mut ahead = self.engine.needs_prefetch(region).then(|| entries.iter().peekable());
         for entry in entries.iter() {
             if let Some(ahead) = &mut ahead
                 && ahead.peek().is_some_and(|next| next.id == entry.id)
             {
-                prefetch(&self.engine, ahead);
+                prefetch(&self.engine, region, ahead);
             }
             let applied = match self.groups.get_mut(&region) {
                 Some(group) => group.apply(&mut self.engine, entry, &mut effects),

@@ -14,6 +14,34 @@ fn engine() -> MemEngine {
     engine
 }
 
+pub(crate) fn region(id: u64, start: &str, end: &str, version: u64) -> RegionState {
+    let mut region = Region::first(&[StoreId(1)]);
+    region.id = RegionId(id);
+    region.start_key = start.into();
+    region.end_key = end.into();
+    region.epoch.version = version;
+    RegionState { region: Arc::new(region), applied: LogId::ZERO, time: 0 }
+}
+
+/// Adds a region in which all keys have the same value.
+pub(crate) fn fill(engine: &mut MemEngine, state: RegionState, keys: &[&str], value: &str) {
+    let id = state.region.id;
+    engine.set_region(state);
+    engine.write(id, LogId::new(1, 1), |batch| {
+        for key in keys {
+            batch.put(Cf::Default, key.as_bytes(), value.as_bytes());
+        }
+    });
+}
+
+pub(crate) fn pairs_of(engine: &MemEngine, id: u64) -> Vec<(Cf, Vec<u8>, Vec<u8>)> {
+    let state = engine.snapshot();
+    let data = state.content().data(RegionId(id));
+    let pairs =
+        |cf| data.pairs(cf, b"", b"").map(move |(key, value)| (cf, key.to_vec(), value.to_vec()));
+    Cf::ALL.into_iter().flat_map(pairs).collect()
+}
+
 /// A naive implementation that copies all data.
 #[derive(Clone, Default, PartialEq, Debug)]
 struct Model {
@@ -203,4 +231,125 @@ fn half_a_batch_is_never_seen() {
     assert!(caught.is_err());
     let seen = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| engine.snapshot()));
     assert!(seen.is_err(), "no snapshot of half a batch");
+}
+
+const STALE: RegionId = RegionId(9);
+const NEW: RegionId = RegionId(2);
+const NEXT: LogId = LogId::new(1, 2);
+
+/// A stale region with all keys, and a newer one for the right half. In both, `n` expires.
+fn overlapping() -> MemEngine {
+    let mut engine = MemEngine::new();
+    fill(&mut engine, region(NEW.0, "m", "", 2), &["n", "o"], "new");
+    fill(&mut engine, region(STALE.0, "", "", 1), &["a", "n", "z"], "stale");
+    engine.write(NEW, NEXT, |batch| batch.set_expiry(b"n", Some(20)));
+    engine.write(STALE, NEXT, |batch| batch.set_expiry(b"n", Some(10)));
+    engine
+}
+
+fn scanned(from: &dyn Read, start: &str, reverse: bool) -> String {
+    let mut pairs = Vec::new();
+    from.scan(Cf::Default, start.as_bytes(), b"", reverse, &mut |key, value| {
+        pairs.push(format!("{}={}", key.escape_ascii(), value.escape_ascii()));
+        true
+    });
+    assert_eq!(from.count(Cf::Default, start.as_bytes(), b""), pairs.len() as u64);
+    pairs.join(" ")
+}
+
+#[test]
+fn a_read_without_a_region_goes_to_the_newest_one_with_the_key() {
+    let state = overlapping().snapshot();
+    assert_eq!(state.get(Cf::Default, b"n").as_deref(), Some(&b"new"[..]));
+    assert_eq!(state.get(Cf::Default, b"a").as_deref(), Some(&b"stale"[..]));
+    assert_eq!(scanned(&state, "", false), "a=stale n=new o=new z=stale");
+    assert_eq!(scanned(&state, "b", true), "z=stale o=new n=new");
+
+    let ids: Vec<_> = state.regions().iter().map(|state| state.region.id).collect();
+    assert_eq!(ids, [NEW, STALE]);
+}
+
+#[test]
+fn a_batch_reads_and_writes_only_its_own_region() {
+    let mut engine = overlapping();
+    let before = engine.snapshot();
+    let untouched = pairs_of(&engine, NEW.0);
+
+    engine.write_apart(STALE, NEXT, |batch| {
+        assert_eq!(scanned(batch, "", false), "a=stale n=stale z=stale");
+        assert_eq!(batch.get(Cf::Default, b"o"), None);
+        assert!(!batch.put(Cf::Default, b"o", b"late"));
+        assert!(batch.delete(Cf::Default, b"n"));
+    });
+    assert_eq!(engine.write(STALE, NEXT, |batch| batch.delete_all()), 3);
+
+    assert_eq!(pairs_of(&engine, STALE.0), []);
+    assert_eq!(pairs_of(&engine, NEW.0), untouched);
+    assert_eq!(scanned(&before, "", false), "a=stale n=new o=new z=stale");
+}
+
+#[test]
+fn each_region_has_its_own_expiries() {
+    let mut engine = overlapping();
+    let expiries = |engine: &MemEngine, id| {
+        let state = engine.snapshot();
+        let data = state.content().data(id);
+        (data.expiry(b"n"), data.next_expiry(), data.count_expired(15))
+    };
+    assert_eq!(expiries(&engine, STALE), (Some(10), Some(10), 1));
+    assert_eq!(expiries(&engine, NEW), (Some(20), Some(20), 0));
+
+    engine.write(STALE, NEXT, |batch| batch.delete_all());
+    assert_eq!(expiries(&engine, STALE), (None, None, 0));
+    assert_eq!(expiries(&engine, NEW), (Some(20), Some(20), 0));
+}
+
+#[test]
+fn replacing_a_region_leaves_the_others_alone() {
+    let mut engine = overlapping();
+    let untouched = pairs_of(&engine, NEW.0);
+
+    let replaced = engine.replace_region(STALE, |load| {
+        load(Cf::Default, b"b", b"left");
+        Ok::<_, ()>(region(STALE.0, "", "m", 2))
+    });
+    assert!(replaced.is_ok());
+    assert_eq!(pairs_of(&engine, NEW.0), untouched);
+    assert_eq!(scanned(&engine.snapshot(), "", false), "b=left n=new o=new");
+    assert_eq!(engine.memory().keys, 4, "three values and an expiry");
+
+    for id in [NEW, STALE] {
+        assert!(engine.replace_region(id, |_| Err(())).is_err());
+    }
+    assert_eq!(engine.memory(), Memory::default());
+}
+
+#[test]
+fn only_the_first_eight_bytes_of_an_expiry_are_indexed() {
+    let value = |deadline: u64, rest: &[u8]| [&deadline.to_be_bytes(), rest].concat();
+    let expired = |engine: &MemEngine, time| {
+        let state = engine.snapshot();
+        state.content().data(REGION).expired(time).map(<[u8]>::to_vec).collect::<Vec<_>>()
+    };
+
+    let mut engine = engine();
+    for (deadline, rest) in [(7, &b"long"[..]), (7, b"other"), (9, b""), (5, b"long")] {
+        engine.write(REGION, NEXT, |batch| {
+            batch.put(Cf::Expiry, b"k", &value(deadline, rest));
+            assert_eq!(batch.data().expiry(b"k"), Some(deadline));
+        });
+        assert!(expired(&engine, deadline - 1).is_empty());
+        assert_eq!(expired(&engine, deadline), [b"k"]);
+        assert_eq!(expired(&engine, 100), [b"k"], "the earlier deadline is gone");
+    }
+
+    let loaded = engine.replace_region(REGION, |load| {
+        load(Cf::Expiry, b"k", &value(3, b"loaded"));
+        Ok::<_, ()>(region(REGION.0, "", "", 1))
+    });
+    assert!(loaded.is_ok());
+    assert_eq!(expired(&engine, 3), [b"k"]);
+
+    engine.write(REGION, NEXT, |batch| batch.delete(Cf::Default, b"k"));
+    assert_eq!(engine.memory(), Memory::default());
 }

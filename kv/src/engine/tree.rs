@@ -55,7 +55,7 @@ impl Stats {
         self.bytes += other.bytes;
     }
 
-    fn sub(&mut self, other: Stats) {
+    pub(crate) fn sub(&mut self, other: Stats) {
         self.len -= other.len;
         self.bytes -= other.bytes;
     }

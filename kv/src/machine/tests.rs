@@ -299,7 +299,7 @@ fn prefetching_skips_no_entry_and_hides_no_damage() {
     for from in (0..crate::engine::PREFETCH_KEYS_MIN).step_by(1024) {
         store.run(puts(from)).expect("applied");
     }
-    assert!(store.machine.engine.needs_prefetch());
+    assert!(store.machine.engine.needs_prefetch(ID));
 
     let add = |ops| envelope(EPOCH, vec![Op::add("n", 1); ops]);
     let mut batch = vec![add(1); 40];

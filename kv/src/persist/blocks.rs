@@ -8,9 +8,10 @@
 //! |---|---|
 //! | 4 | length of the kind and content, little endian |
 //! | 4 | CRC-32 of the previous checksum (or of the *seed* in the first block), the length, and the rest of the block |
-//! | 1 | kind: 1 regions, 2 pairs, 3 trailer |
+//! | 1 | kind: 1 regions, 2 pairs, 3 trailer, 4 section |
 //! | … | regions: the number of regions; for each one, the region itself, the term and index of the last applied entry, and the time |
 //! | | pairs: the column family, followed by keys and values, sorted by key |
+//! | | section: nothing; the pairs that follow belong to the next region of the list, and are sorted among themselves |
 //! | | trailer: a number that identifies the file, the number of blocks, and the number of pairs in each column family |
 //!
 //! Checksums are chained, so the last one covers the entire file. Missing, repeated, misplaced or
@@ -39,6 +40,7 @@ pub(crate) mod kind {
     pub(crate) const REGIONS: u8 = 1;
     pub(crate) const PAIRS: u8 = 2;
     pub(crate) const TRAILER: u8 = 3;
+    pub(crate) const SECTION: u8 = 4;
 }
 
 /// How a type of file begins, and the initial value of its checksums.
@@ -110,6 +112,12 @@ impl<E, F: FnMut(&[u8]) -> Result<(), E>> BlockWriter<F> {
             codec::put_log_id(&mut self.block, *applied);
             codec::put_number(&mut self.block, *time);
         }
+        self.flush()
+    }
+
+    /// Starts the pairs of the next region. Call this for every region, or for none.
+    pub(crate) fn section(&mut self) -> Result<(), E> {
+        self.block.push(kind::SECTION);
         self.flush()
     }
 
@@ -223,23 +231,48 @@ impl BlockReader {
         }
 
         // The first checksum covers the magic, so it tells an old file from a damaged digit.
-        input.next(kind::REGIONS)?;
+        input.next(&[kind::REGIONS])?;
         Err(BlockError::OldFormat { file: input.name })
     }
 
     pub(crate) fn regions(&mut self) -> Result<Vec<RegionState>, BlockError> {
-        self.next(kind::REGIONS)?;
+        self.next(&[kind::REGIONS])?;
         read_regions(&self.block[1..], self.is_format1).map_err(|error| self.damaged(error.what()))
     }
 
     /// Passes all pairs to `visit`, and then verifies the trailer, which must contain `number`. The
     /// pairs can't be trusted until this has returned successfully.
     pub(crate) fn pairs(&mut self, number: u64, visit: &mut Visit<'_>) -> Result<(), BlockError> {
+        self.sections(number, 0, |_, cf, key, value| visit(cf, key, value))
+    }
+
+    /// Like [`BlockReader::pairs`], for a file that has either `count` sections or none. Also passes
+    /// the position of each pair's section, which is less than `count`.
+    pub(crate) fn sections(
+        &mut self,
+        number: u64,
+        count: usize,
+        mut visit: impl FnMut(Option<usize>, Cf, &[u8], &[u8]),
+    ) -> Result<(), BlockError> {
         let mut loaded = LoadedBlock { is_format1: self.is_format1, ..LoadedBlock::default() };
-        while self.next(kind::PAIRS)? == kind::PAIRS {
-            let added = loaded.add(&self.block[1..], visit);
-            added.map_err(|error| self.damaged(error.what()))?;
+        let mut begun: usize = 0;
+        loop {
+            match self.next(&[kind::PAIRS, kind::SECTION, kind::TRAILER])? {
+                kind::PAIRS => {
+                    let section = begun.checked_sub(1);
+                    let added = loaded
+                        .add(&self.block[1..], |cf, key, value| visit(section, cf, key, value));
+                    added.map_err(|error| self.damaged(error.what()))?;
+                }
+                kind::SECTION if begun < count => {
+                    begun += 1;
+                    loaded.last = None;
+                }
+                kind::TRAILER if begun == 0 || begun == count => break,
+                _ => return Err(self.damaged("the number of sections")),
+            }
         }
+
         let families = if self.is_format1 { format1::FAMILIES } else { Cf::ALL.len() };
         let trailer =
             read_trailer(&self.block[1..], families).map_err(|error| self.damaged(error.what()))?;
@@ -264,9 +297,8 @@ impl BlockReader {
         Ok(())
     }
 
-    /// Reads the next block, which must be of the given kind (or the trailer, if there are
-    /// no more pairs).
-    fn next(&mut self, wanted: u8) -> Result<u8, BlockError> {
+    /// Reads the next block, which must be of one of these kinds.
+    fn next(&mut self, wanted: &[u8]) -> Result<u8, BlockError> {
         self.began = self.offset;
         self.take(HEAD_BYTES)?;
         let (words, _) = self.block.as_chunks::<4>();
@@ -281,7 +313,7 @@ impl BlockReader {
         }
         self.blocks += 1;
         let found = self.block[0];
-        if found == wanted || (wanted == kind::PAIRS && found == kind::TRAILER) {
+        if wanted.contains(&found) {
             return Ok(found);
         }
         Err(self.damaged("the kind of a block"))
@@ -332,17 +364,21 @@ struct LoadedBlock {
 }
 
 impl LoadedBlock {
-    fn add(&mut self, block: &[u8], visit: &mut Visit<'_>) -> Result<(), CodecError> {
+    fn add(
+        &mut self,
+        block: &[u8],
+        mut visit: impl FnMut(Cf, &[u8], &[u8]),
+    ) -> Result<(), CodecError> {
         let mut from = Reader::new(block);
         let number = usize::from(from.u8("column family")?);
         let cf = *Cf::ALL.get(number).ok_or(CodecError::Malformed { what: "column family" })?;
         while !from.rest().is_empty() {
             let key = from.string(KEY_BYTES_MAX, "key")?;
             let value = from.string(VALUE_BYTES_MAX, "value")?;
-            let last = self.last.get_or_insert_with(|| (cf, Vec::new()));
-            if self.counts[cf as usize] > 0 && (&*last.1 >= key) || last.0 > cf {
+            if self.last.as_ref().is_some_and(|last| (last.0, &*last.1) >= (cf, key)) {
                 return Err(CodecError::Malformed { what: "the order of keys" });
             }
+            let last = self.last.get_or_insert_with(|| (cf, Vec::new()));
             last.0 = cf;
             last.1.clear();
             last.1.extend_from_slice(key);

@@ -10,6 +10,10 @@
 //! See [`crate::persist::blocks`] for the format. The first checksum covers the type of file and the number
 //! of the checkpoint. The trailer is only written once everything before it is durable, so a file
 //! can be loaded either in full or not at all (S8).
+//!
+//! The pairs of all regions form one sorted sequence, and are dealt out by key range on loading.
+//! If that wouldn't give each region its own pairs back, as with ranges that overlap, the file has
+//! a section for each region instead.
 
 use std::cell::RefCell;
 use std::io;
@@ -21,7 +25,7 @@ use raftstore::disk::{Disk, SteadyFile, is_full};
 
 use super::blocks::{BlockError, BlockReader, BlockWriter, Seed};
 use crate::command::Cf;
-use crate::engine::{MemEngine, MemSnapshot, Read};
+use crate::engine::{ContentBuilder, MemEngine, MemSnapshot, Read, RegionState};
 
 const MAGIC: &[u8] = b"raftkv checkpoint 5\n";
 
@@ -111,16 +115,37 @@ pub(crate) fn write(
         }
         Ok(())
     })?;
-    out.regions(&state.regions())?;
-    for cf in Cf::ALL {
-        out.pairs(cf, state.range(cf, b"", b""))?;
-    }
+    write_regions(&mut out, state)?;
     sync(&mut file.borrow_mut())?;
     out.trailer(seq)?;
     sync(&mut file.borrow_mut())?;
     disk.rename(&temporary, &name(seq)).map_err(failed("cannot rename a checkpoint"))?;
     disk.sync_dir()
         .map_err(|source| WriteError::SyncFailed { what: "sync of the directory", source })
+}
+
+/// Writes everything but the trailer.
+fn write_regions<E>(
+    out: &mut BlockWriter<impl FnMut(&[u8]) -> Result<(), E>>,
+    state: &MemSnapshot,
+) -> Result<(), E> {
+    let regions = state.regions();
+    out.regions(&regions)?;
+
+    if let Some(all) = state.content().in_key_order() {
+        for cf in Cf::ALL {
+            out.pairs(cf, all.iter().flat_map(|data| data.pairs(cf, b"", b"")))?;
+        }
+        return Ok(());
+    }
+
+    for RegionState { region, .. } in regions {
+        out.section()?;
+        for cf in Cf::ALL {
+            out.pairs(cf, state.content().data(region.id).pairs(cf, b"", b""))?;
+        }
+    }
+    Ok(())
 }
 
 fn sync(file: &mut SteadyFile) -> Result<(), WriteError> {
@@ -138,7 +163,15 @@ fn seed(seq: u64) -> Seed {
 
 pub(crate) fn read(disk: &dyn Disk, seq: u64) -> Result<MemEngine, BlockError> {
     let mut input = BlockReader::open(disk, name(seq), &seed(seq))?;
-    MemEngine::load(input.regions()?, |load| input.pairs(seq, load))
+    let regions = input.regions()?;
+    let sections = regions.len();
+
+    let mut content = ContentBuilder::new(regions);
+    input.sections(seq, sections, |section, cf, key, value| match section {
+        Some(position) => content.push(position, cf, key, value),
+        None => content.deal(cf, key, value),
+    })?;
+    Ok(MemEngine::of(content.finish()))
 }
 
 #[cfg(test)]

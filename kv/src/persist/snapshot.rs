@@ -26,7 +26,7 @@ use raftstore::snapshot::SnapshotSource;
 use raftstore::{Region, RegionId, StoreId};
 
 use crate::command::Cf;
-use crate::engine::{MemEngine, MemReader, MemSnapshot, Read, RegionState, Visit};
+use crate::engine::{MemEngine, MemReader, MemSnapshot, Read, RegionData, RegionState, Visit};
 use crate::persist::blocks::{BlockError, BlockReader, BlockWriter, Seed};
 
 /// A region's data as of some point in time. You can read it from any thread for as long as you
@@ -69,7 +69,7 @@ impl RegionSnapshot {
     /// Returns the same data for a new cluster, founded by the given stores.
     pub(crate) fn with_founders(self, stores: &[StoreId]) -> RegionSnapshot {
         let region = Arc::new(self.region.with_founders(stores));
-        let mut engine = MemEngine::of(self.state);
+        let mut engine = MemEngine::of(self.state.content().clone());
         engine.set_region(RegionState {
             region: Arc::clone(&region),
             applied: self.applied,
@@ -88,7 +88,7 @@ impl RegionSnapshot {
     }
 
     pub(crate) fn pairs(&self, cf: Cf) -> impl Iterator<Item = (&[u8], &[u8])> {
-        self.state.range(cf, &self.region.start_key, &self.region.end_key)
+        self.data().pairs(cf, &self.region.start_key, &self.region.end_key)
     }
 
     /// Returns the region at the time of the snapshot.
@@ -107,7 +107,7 @@ impl RegionSnapshot {
     /// wasn't deleted yet.
     #[must_use]
     pub fn get(&self, cf: Cf, key: &[u8]) -> Option<Bytes> {
-        let value = if self.region.contains(key) { self.state.get(cf, key) } else { None };
+        let value = if self.region.contains(key) { self.data().get(cf, key) } else { None };
         value.map(|value| Bytes::copy_from_slice(&value))
     }
 
@@ -115,7 +115,7 @@ impl RegionSnapshot {
     #[must_use]
     pub fn count(&self, cf: Cf, start: &[u8], end: &[u8]) -> u64 {
         let (start, end) = self.clip(start, end);
-        self.state.count(cf, start, end)
+        self.data().count(cf, start, end)
     }
 
     /// Passes all pairs in a range to `visit`, until it returns false. An empty `start` or `end`
@@ -129,13 +129,17 @@ impl RegionSnapshot {
         visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) {
         let (start, end) = self.clip(start, end);
-        self.state.scan(cf, start, end, reverse, visit);
+        self.data().scan(cf, start, end, reverse, visit);
     }
 
     /// See [`crate::KvMachine::state_hash`].
     #[must_use]
     pub fn state_hash(&self) -> u64 {
         hash(&self.region, &self.state)
+    }
+
+    fn data(&self) -> &RegionData {
+        self.state.content().data(self.region.id)
     }
 
     /// Restricts a range to the region.
@@ -161,9 +165,11 @@ pub(crate) fn hash(region: &Region, state: &dyn Read) -> u64 {
     put_region(&mut description, region);
     hash.bytes(&description);
     hash.number(state.region(region.id).map_or(0, |state| state.time));
+
+    let data = state.content().data(region.id);
     for cf in Cf::ALL {
         hash.number(u64::from(cf.number()));
-        for (key, value) in state.content().pairs(cf, &region.start_key, &region.end_key) {
+        for (key, value) in data.pairs(cf, &region.start_key, &region.end_key) {
             hash.bytes(key);
             hash.bytes(value);
         }

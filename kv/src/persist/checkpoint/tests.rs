@@ -1,3 +1,4 @@
+use std::io::Write;
 use std::sync::Arc;
 
 use proptest::prelude::*;
@@ -7,7 +8,7 @@ use raftstore::{Region, RegionId, StoreId};
 
 use super::*;
 use crate::command::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
-use crate::engine::RegionState;
+use crate::engine::tests::{fill, pairs_of, region};
 use crate::persist::blocks::{BLOCK_BYTES, HEAD_BYTES, kind, next_link};
 
 /// Several blocks, with all kinds of values.
@@ -51,17 +52,26 @@ pub(crate) fn written(engine: &MemEngine, seq: u64) -> SimDisk {
     disk
 }
 
-type Content = (Vec<RegionState>, Vec<(Cf, Vec<u8>, Vec<u8>)>);
+type Content = Vec<(RegionState, Vec<(Cf, Vec<u8>, Vec<u8>)>, Option<u64>)>;
 
+/// Returns each region with its pairs and its next expiry.
 fn content(engine: &MemEngine) -> Content {
-    let mut pairs = Vec::new();
     let state = engine.snapshot();
-    for cf in Cf::ALL {
-        pairs.extend(
-            state.range(cf, b"", b"").map(|(key, value)| (cf, key.to_vec(), value.to_vec())),
-        );
-    }
-    (state.regions(), pairs)
+    let describe = |of: RegionState| {
+        let id = of.region.id;
+        (of, pairs_of(engine, id.0), state.content().data(id).next_expiry())
+    };
+    state.regions().into_iter().map(describe).collect()
+}
+
+/// Returns a checkpoint in which the regions share one sequence of keys, all with the value `v`.
+fn shared(regions: &[RegionState], keys: &[&str]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    let mut out = BlockWriter::new(seed(1), |piece: &[u8]| bytes.write_all(piece)).expect("fine");
+    out.regions(regions).expect("fine");
+    out.pairs(Cf::Default, keys.iter().map(|key| (key.as_bytes(), &b"v"[..]))).expect("fine");
+    out.trailer(1).expect("fine");
+    bytes
 }
 
 fn load(bytes: Vec<u8>) -> Result<MemEngine, BlockError> {
@@ -84,8 +94,59 @@ fn a_checkpoint_round_trips() {
         let loaded = read(&*disk.mount(), 0x1234).expect("whole");
         assert_eq!(content(&loaded), content(&engine));
         assert_eq!(loaded.memory(), engine.memory());
-        let next_expiry = |engine: &MemEngine| engine.read(|state| state.content().next_expiry());
-        assert_eq!(next_expiry(&loaded), next_expiry(&engine));
+    }
+}
+
+#[test]
+fn disjoint_regions_share_one_sequence_of_pairs() {
+    let mut engine = MemEngine::new();
+    fill(&mut engine, region(1, "m", "", 2), &["m", "z"], "v");
+    fill(&mut engine, region(2, "", "c", 2), &["", "b"], "v");
+    fill(&mut engine, region(3, "c", "m", 2), &["c"], "v");
+
+    let bytes = written(&engine, 1).content(&name(1)).expect("written");
+    assert_eq!(bytes, shared(&engine.snapshot().regions(), &["", "b", "c", "m", "z"]));
+    assert_eq!(content(&load(bytes).expect("whole")), content(&engine));
+}
+
+#[test]
+fn regions_get_their_own_pairs_back_whatever_their_ranges() {
+    // Region 1 overlaps with region 2, or has keys beyond its range.
+    for end in ["", "m"] {
+        let mut engine = MemEngine::new();
+        fill(&mut engine, region(1, "", end, 1), &["a", "n", "z"], "stale");
+        fill(&mut engine, region(2, "m", "", 2), &["n", "o"], "new");
+        engine.write(RegionId(2), LogId::new(1, 2), |batch| batch.set_expiry(b"n", Some(5)));
+
+        let bytes = written(&engine, 1).content(&name(1)).expect("written");
+        assert_eq!(content(&load(bytes).expect("whole")), content(&engine));
+    }
+}
+
+#[test]
+fn a_shared_pair_goes_to_each_region_that_contains_it() {
+    let regions = [region(1, "", "x", 1), region(2, "m", "p", 1)];
+    let loaded = load(shared(&regions, &["a", "n", "q", "z"])).expect("whole");
+
+    let keys = |id| pairs_of(&loaded, id).into_iter().map(|(_, key, _)| key).collect::<Vec<_>>();
+    assert_eq!(keys(1), [b"a", b"n", b"q", b"z"], "the first region also keeps the rest");
+    assert_eq!(keys(2), [b"n"]);
+}
+
+#[test]
+fn a_wrong_number_of_sections_is_refused() {
+    for sections in 0..4 {
+        let mut bytes = Vec::new();
+        let mut out =
+            BlockWriter::new(seed(1), |piece: &[u8]| bytes.write_all(piece)).expect("fine");
+        out.regions(&[region(1, "", "", 1), region(2, "", "", 2)]).expect("fine");
+        for _ in 0..sections {
+            out.section().expect("fine");
+            out.pairs(Cf::Default, [(&b"k"[..], &b"v"[..])].into_iter()).expect("fine");
+        }
+        out.trailer(1).expect("fine");
+
+        assert_eq!(load(bytes).is_ok(), sections == 0 || sections == 2, "{sections} sections");
     }
 }
 

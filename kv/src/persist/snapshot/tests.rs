@@ -16,9 +16,19 @@ fn region() -> Region {
     Region { start_key: b"b".to_vec(), end_key: b"y".to_vec(), ..Region::first(&[StoreId(1)]) }
 }
 
-/// Some of this data is outside of the region.
+const OTHER: RegionId = RegionId(2);
+
+/// Some of this data belongs to another region, whose range overlaps.
 fn engine(pairs: u32) -> MemEngine {
     let mut engine = MemEngine::new();
+    let other = Arc::new(Region { id: OTHER, ..Region::first(&[StoreId(1)]) });
+    engine.set_region(RegionState { region: other, applied: LogId::ZERO, time: 0 });
+    engine.write(OTHER, LAST, |batch| {
+        batch.put(Cf::Default, b"a", b"another's");
+        batch.put(Cf::Default, b"c", b"another's");
+        batch.set_expiry(b"c", Some(90));
+    });
+
     engine.set_region(RegionState { region: Arc::new(region()), applied: LogId::ZERO, time: 0 });
     engine.write(ID, LAST, |batch| {
         for i in 0..pairs {
@@ -26,8 +36,7 @@ fn engine(pairs: u32) -> MemEngine {
         }
         batch.put(Cf::Lock, b"b", b"");
         batch.put(Cf::Write, b"x", b"large");
-        batch.put(Cf::Default, b"a", b"another's");
-        batch.put(Cf::Default, b"y", b"another's");
+        batch.put(Cf::Default, b"y", b"out of range");
         batch.set_expiry(b"x", Some(70));
         batch.set_expiry(b"y", Some(90));
         batch.time = 60;
@@ -84,8 +93,10 @@ fn only_the_region_is_transferred() {
     assert_eq!(now.region(ID).map(|state| state.applied), Some(LAST));
     assert_eq!(now.count(Cf::Default, b"", b""), 3002);
     assert_eq!(now.get(Cf::Default, b"old"), None);
-    assert_eq!(now.content().expired(100).collect::<Vec<_>>(), [b"x", b"y"]);
-    assert!(now.get(Cf::Default, b"a").is_some() && now.get(Cf::Default, b"y").is_some());
+    assert_eq!(now.content().data(ID).expired(100).collect::<Vec<_>>(), [b"x"]);
+    assert_eq!(now.content().data(OTHER).expired(100).collect::<Vec<_>>(), [b"c"]);
+    assert_eq!(source(&there).get(Cf::Default, b"c"), None);
+    assert!(now.get(Cf::Default, b"a").is_some() && now.get(Cf::Default, b"c").is_some());
     assert!(before.get(Cf::Default, b"old").is_some(), "an older snapshot is unchanged");
 }
 

@@ -42,7 +42,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{fmt, io};
 
 use bytes::Bytes;
@@ -50,10 +50,10 @@ use parking_lot::Mutex;
 use raftstore::disk::{DirDisk, Disk, WriteRoute};
 use raftstore::identity::{Claim, ClusterId, IdentityError, StoreFile};
 use raftstore::node::{NodeConfig, NodeError, NodeHandle, NodeStartError, Proposal};
-use raftstore::start;
+use raftstore::start::{self, Directory};
 use raftstore::store::StoreConfig;
 use raftstore::transport::Transport;
-use raftstore::wal::{Wal, WalError, WalOptions};
+use raftstore::wal::{WalError, WalOptions};
 use raftstore::{Epoch, Machine, RecoveredRegion, RegionId, StoreChange, StoreId, StoreStatus};
 
 use crate::admission::Admission;
@@ -288,47 +288,33 @@ fn open(options: StoreOptions, transport: Arc<dyn Transport>) -> Result<Opened, 
     let StoreOptions { wal, checkpoints, .. } = options;
     let disk = open_disk(&path)
         .map_err(|source| KvStartError::Directory { path: path.clone(), source })?;
-    if let Some(route) = disk.write_route() {
-        log::info!("store {store}: the log's route is {route}");
-    }
-    let claim = Claim::new(Arc::clone(&disk), store, cluster, &members)
+    let claim = Claim::new(disk, store, cluster, &members)
         .map_err(|source| KvStartError::Identity { path: path.clone(), source })?;
-    let began = Instant::now();
-    let (log, recovered) = Wal::open(Arc::clone(&disk), claim.identity(), wal)
+    let directory = Directory::open(claim, wal)
         .map_err(|source| KvStartError::Log { path: path.clone(), source })?;
-    if let Some(torn) = &recovered.torn {
-        log::warn!(
-            "store {store}: discarded an incomplete write after a crash: {} bytes of {} from offset {}, none of which were acknowledged",
-            torn.bytes,
-            torn.file,
-            torn.offset
-        );
-    }
+    let recovered = directory.recovered();
     let recovery = Recovery {
         records: recovered.records,
         bytes: recovered.bytes,
         torn_bytes: recovered.torn.as_ref().map_or(0, |torn| torn.bytes),
-        took: began.elapsed(),
+        took: directory.took(),
     };
-    let Recovery { records, bytes, took, .. } = recovery;
-    log::info!("store {store}: read {records} records ({bytes} bytes) of the log in {took:.1?}");
-    let compacted = recovered.groups.iter().map(|(region, log)| (*region, log.compacted.index));
-    let mut machine = KvMachine::open(Arc::clone(&disk), checkpoints, compacted)
+
+    let mut machine = KvMachine::open(directory.disk(), checkpoints, directory.compacted())
         .map_err(|source| KvStartError::Checkpoint { path: path.clone(), source })?;
     // Recovering a store replaces its identity first, and then the members in its data.
     let is_founded = |state: &RecoveredRegion| {
         state.region.peers.iter().map(|peer| peer.store).eq(members.iter().copied())
     };
-    let is_first_start = claim.start() == 0 && !recovered.groups.is_empty();
+    let is_first_start = directory.claim().start() == 0 && !recovered.groups.is_empty();
     if is_first_start && !machine.recovered().iter().any(is_founded) {
         return Err(KvStartError::HalfRecovered { path });
     }
     let admission = Admission { reader: machine.reader(), memory_max: options.server.memory_max };
     let clock = Arc::new(WallClock::default());
     machine.set_clock(Arc::clone(&clock));
-    node.store.seed = disk.random();
     node.store.read_mode = reads.mode();
-    let node = NodeHandle::start(node, machine, claim, log, &recovered.groups, transport)
+    let node = NodeHandle::open(node, machine, directory, transport)
         .map_err(|source| KvStartError::Node { store, source })?;
     Ok(Opened { node, admission, clock, recovery })
 }

@@ -16,7 +16,7 @@ use crate::identity::{Claim, ClusterId, IdentityError, StoreFile};
 use crate::machine::{Refusal, Unknown};
 use crate::node::{NodeConfig, NodeError, NodeHandle, NodeStartError, StoreStatus, Ticker};
 use crate::region::{RegionId, StoreId};
-use crate::start::begin_after;
+use crate::start::{Directory, begin_after};
 use crate::state::{
     Given, Look, Proposer, ReplicaError, STATE_FILE, State, StateMachine, StateOptions,
     StateService, StateView,
@@ -25,7 +25,7 @@ use crate::store::StoreConfig;
 use crate::transport::Transport;
 use crate::transport::local::Network;
 use crate::transport::tcp::{TcpConfig, TcpTransport};
-use crate::wal::{Wal, WalError, WalOptions};
+use crate::wal::{WalError, WalOptions};
 
 /// How long to look for a leader, and how long to wait for a result.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -118,8 +118,8 @@ impl<S: State> Replica<S> {
             peers.into_iter().map(|(id, address)| (StoreId(id), address.into())).collect();
         let (disk, store): (Arc<dyn Disk>, _) = (open(dir.as_ref())?, StoreId(id));
         let founders: Vec<StoreId> = peers.keys().copied().collect();
-        let claim = Claim::new(Arc::clone(&disk), store, ClusterId(0), &founders)?;
-        Replica::start(disk, claim, &peers)
+        let claim = Claim::new(disk, store, ClusterId(0), &founders)?;
+        Replica::start(claim, &peers)
     }
 
     /// Starts a store that was created with [`Replica::open`] or [`Replica::join`]. If there is
@@ -129,8 +129,8 @@ impl<S: State> Replica<S> {
         let record = StoreFile::read(&*disk)?
             .ok_or_else(|| ReplicaOpenError::NoStore(dir.as_ref().to_owned()))?;
         let (cluster, founders) = (record.standing.cluster, record.founders());
-        let claim = Claim::new(Arc::clone(&disk), record.store, cluster, &founders)?;
-        Replica::start(disk, claim, &record.addresses)
+        let claim = Claim::new(disk, record.store, cluster, &founders)?;
+        Replica::start(claim, &record.addresses)
     }
 
     /// Starts a store that can only communicate within the process (for tests).
@@ -142,12 +142,11 @@ impl<S: State> Replica<S> {
     ) -> Result<Replica<S>, ReplicaOpenError> {
         let (disk, store): (Arc<dyn Disk>, _) = (open(dir.as_ref())?, StoreId(id));
         let founders: Vec<StoreId> = ids.iter().copied().map(StoreId).collect();
-        let claim = Claim::new(Arc::clone(&disk), store, ClusterId(0), &founders)?;
-        Replica::run(disk, claim, StoreConfig::new(store), network.transport(store))
+        let claim = Claim::new(disk, store, ClusterId(0), &founders)?;
+        Replica::run(claim, StoreConfig::new(store), network.transport(store))
     }
 
     fn start(
-        disk: Arc<dyn Disk>,
         claim: Claim,
         peers: &BTreeMap<StoreId, String>,
     ) -> Result<Replica<S>, ReplicaOpenError> {
@@ -155,22 +154,19 @@ impl<S: State> Replica<S> {
         let own = peers.get(&store).ok_or(ReplicaOpenError::NoAddress(store))?;
         let transport =
             TcpTransport::new(TcpConfig::new(store, peers.clone()), TcpListener::bind(own)?)?;
-        Replica::run(disk, claim, StoreConfig::new(store), Arc::new(transport))
+        Replica::run(claim, StoreConfig::new(store), Arc::new(transport))
     }
 
     fn run(
-        disk: Arc<dyn Disk>,
         claim: Claim,
-        mut config: StoreConfig,
+        config: StoreConfig,
         transport: Arc<dyn Transport>,
     ) -> Result<Replica<S>, ReplicaOpenError> {
-        let (wal, found) = Wal::open(Arc::clone(&disk), claim.identity(), WalOptions::default())?;
-        let log = found.groups.get(&RegionId::FIRST);
-        let machine = StateMachine::open(Arc::clone(&disk), log, StateOptions::default())?;
+        let directory = Directory::open(claim, WalOptions::default())?;
+        let log = directory.recovered().groups.get(&RegionId::FIRST);
+        let machine = StateMachine::open(directory.disk(), log, StateOptions::default())?;
         let origin = machine.origin();
-        config.seed = disk.random();
-        let config = NodeConfig::new(config);
-        let node = NodeHandle::start(config, machine, claim, wal, &found.groups, transport)?;
+        let node = NodeHandle::open(NodeConfig::new(config), machine, directory, transport)?;
 
         let served = node.serve(|host| StateService::new(host, &origin, PATIENCE));
         let (service, _ticker) = served.inspect_err(|_| drop(node.shutdown()))?;
@@ -465,13 +461,13 @@ mod tests {
         let ids = [1, 2, 3].map(StoreId);
         let stores = ids.map(|id| {
             let disk = SimDisk::new(id.0).mount();
-            let claim = Claim::new(Arc::clone(&disk), id, ClusterId(0), &ids).expect("free");
+            let claim = Claim::new(disk, id, ClusterId(0), &ids).expect("free");
             let config = StoreConfig {
                 heartbeat_ticks: 200_000,
                 election_ticks: 1_000_000,
                 ..StoreConfig::new(id)
             };
-            Replica::run(disk, claim, config, network.transport(id)).expect("it opens")
+            Replica::run(claim, config, network.transport(id)).expect("it opens")
         });
         stores[0].node.campaign(RegionId::FIRST);
         stores
@@ -527,9 +523,9 @@ mod tests {
         let ids = [1, 2, 3].map(StoreId);
         let open = |id: StoreId| {
             let disk = super::open(&dir.path().join(id.to_string())).expect("a directory");
-            let claim = Claim::new(Arc::clone(&disk), id, ClusterId(0), &ids)?;
+            let claim = Claim::new(disk, id, ClusterId(0), &ids)?;
             let config = StoreConfig { state_check_ticks: 1, ..StoreConfig::new(id) };
-            Replica::<Slip>::run(disk, claim, config, network.transport(id))
+            Replica::<Slip>::run(claim, config, network.transport(id))
         };
         let stores = ids.map(|id| open(id).expect("it opens"));
         stores[0].propose("slip").expect("a majority");

@@ -15,6 +15,10 @@
 //! it ([`crate::snapshot`]). Anything else means that data was lost or replaced, and the store must
 //! not vote or acknowledge anything (W4, K11). The commit index may lag behind the applied index,
 //! in which case it is corrected (P4).
+//!
+//! [`Directory`] takes all steps from a locked directory to a store.
+
+mod directory;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -30,6 +34,8 @@ use crate::region::{Region, RegionId};
 use crate::storage::Slot;
 use crate::store::{Store, StoreConfig};
 use crate::wal::{GroupLog, GroupRecord, LogReader, Wal, WalOptions};
+
+pub use directory::{Directory, DirectoryError, Started};
 
 /// Why a store could not be started. Nothing on disk was changed.
 #[derive(Debug, thiserror::Error)]

@@ -23,12 +23,13 @@ use crossbeam::channel::{Receiver, Sender, unbounded};
 use kv::engine::{MemReader, Read as _};
 use kv::{Cf, CheckpointOptions, KvCallback, KvMachine, Op, Request};
 use raft::RoleKind;
-use raftstore::disk::{DirDisk, Disk, WriteRoute};
+use raftstore::disk::{DirDisk, WriteRoute};
 use raftstore::identity::{Claim, ClusterId};
 use raftstore::node::{NodeConfig, NodeHandle, Proposal};
+use raftstore::start::Directory;
 use raftstore::store::StoreConfig;
 use raftstore::transport::local::Network;
-use raftstore::wal::{Wal, WalOptions};
+use raftstore::wal::WalOptions;
 use raftstore::{Epoch, RegionId, StoreId};
 
 use crate::cells::{self, Cell, Figure, Latencies, figure};
@@ -75,18 +76,15 @@ impl CatchupStores {
             let path = dir.join(format!("store{}", store.0));
             let disk =
                 DirDisk::open_with(path, WriteRoute::default()).expect("the directory is writable");
-            let disk: Arc<dyn Disk> = Arc::new(disk);
-            let claim = Claim::new(Arc::clone(&disk), store, ClusterId(1), &STORES);
-            let claim = claim.expect("a new directory");
-            let opened = Wal::open(Arc::clone(&disk), claim.identity(), WalOptions::default());
-            let (wal, recovered) = opened.expect("an empty log opens");
-            let machine = KvMachine::open(disk, CheckpointOptions::default(), []);
+            let claim = Claim::new(Arc::new(disk), store, ClusterId(1), &STORES);
+            let directory = Directory::open(claim.expect("a new directory"), WalOptions::default());
+            let directory = directory.expect("an empty log opens");
+            let machine = KvMachine::open(directory.disk(), CheckpointOptions::default(), []);
             let machine = machine.expect("an empty state opens");
             readers.push(machine.reader());
             let mut config = NodeConfig::new(StoreConfig::new(store));
             config.snapshot_bytes_per_second = options.limit_mib << 20;
-            let (groups, transport) = (&recovered.groups, network.transport(store));
-            let node = NodeHandle::start(config, machine, claim, wal, groups, transport);
+            let node = NodeHandle::open(config, machine, directory, network.transport(store));
             nodes.push(node.expect("an empty store starts"));
         }
         let sent = vec![Instant::now(); window];

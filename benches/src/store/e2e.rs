@@ -6,7 +6,7 @@
 //! for the storage engine.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -22,9 +22,10 @@ use raftstore::disk::{Disk, WriteRoute};
 use raftstore::identity::{Claim, ClusterId};
 use raftstore::machine::Halt;
 use raftstore::node::{NodeConfig, NodeHandle, Proposal};
+use raftstore::start::Directory;
 use raftstore::store::StoreConfig;
 use raftstore::transport::local::Network;
-use raftstore::wal::{GroupLog, Wal, WalOptions};
+use raftstore::wal::WalOptions;
 use raftstore::{
     Callback, Effects, Epoch, Machine, RecoveredRegion, Refusal, Region, RegionId, StoreId, Unknown,
 };
@@ -158,12 +159,11 @@ impl Stores {
     pub fn start(dir: &Path, open: OpenDisk) -> Stores {
         let network = Network::new();
         let start = |store: StoreId| {
-            let (claim, wal, groups) = open_log(dir, open, store);
+            let directory = open_log(dir, open, store);
             let config = NodeConfig::new(StoreConfig::new(store));
             let machine = Sink { applied: 0, waiting: VecDeque::new() };
             let transport = network.transport(store);
-            NodeHandle::start(config, machine, claim, wal, &groups, transport)
-                .expect("an empty store starts")
+            NodeHandle::open(config, machine, directory, transport).expect("an empty store starts")
         };
         let nodes: Vec<_> = STORES.into_iter().map(start).collect();
         let leads = |node: &NodeHandle<Sink>| {
@@ -256,18 +256,12 @@ impl Stores {
 }
 
 /// Creates the log of a new store in `dir`.
-fn open_log(
-    dir: &Path,
-    open: OpenDisk,
-    store: StoreId,
-) -> (Claim, Wal, BTreeMap<RegionId, GroupLog>) {
+fn open_log(dir: &Path, open: OpenDisk, store: StoreId) -> Directory {
     let path = dir.join(format!("store{}", store.0));
     let disk = open(&path).expect("a directory can be made");
-    let claim = Claim::new(Arc::clone(&disk), store, ClusterId(1), &STORES);
+    let claim = Claim::new(disk, store, ClusterId(1), &STORES);
     let claim = claim.expect("a new directory");
-    let opened = Wal::open(disk, claim.identity(), WalOptions::default());
-    let (wal, recovered) = opened.expect("an empty log opens");
-    (claim, wal, recovered.groups)
+    Directory::open(claim, WalOptions::default()).expect("an empty log opens")
 }
 
 /// Creates an empty directory in `base`.

@@ -379,6 +379,10 @@ impl Claim {
         &self.identity
     }
 
+    pub(crate) fn disk(&self) -> &Arc<dyn Disk> {
+        &self.disk
+    }
+
     /// Returns the founding stores, in ascending order.
     #[must_use]
     pub fn founders(&self) -> Vec<StoreId> {

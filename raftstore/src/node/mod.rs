@@ -67,10 +67,10 @@ use raft::ReadMode;
 
 use crate::identity::{Claim, Forgotten, Settings};
 use crate::machine::{Halt, Machine};
-use crate::region::{Region, RegionId};
-use crate::snapshot::{ReceiveError, incoming};
-use crate::start::{StartError, start};
-use crate::store::{RegionStatus, StoreConfig};
+use crate::region::RegionId;
+use crate::snapshot::ReceiveError;
+use crate::start::{Directory, DirectoryError, StartError, Started};
+use crate::store::StoreConfig;
 use crate::transport::Transport;
 use crate::wal::{GroupLog, Wal, WalError};
 
@@ -136,6 +136,16 @@ pub enum NodeStartError {
     Transport(io::Error),
 }
 
+impl From<DirectoryError> for NodeStartError {
+    fn from(error: DirectoryError) -> NodeStartError {
+        match error {
+            DirectoryError::Store(error) => NodeStartError::Store(error),
+            DirectoryError::Identity(error) => NodeStartError::Identity(error),
+            DirectoryError::Snapshots(error) => NodeStartError::Snapshots(error),
+        }
+    }
+}
+
 /// The error that stopped a node. Acknowledged commands are safe, but others may be lost.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -162,37 +172,49 @@ impl From<WalError> for NodeError {
 }
 
 impl<M: Machine> NodeHandle<M> {
-    /// Starts a store with the log and groups from [`Wal::open`], where `claim` holds the lock on
-    /// the directory. A new store starts with a single region. This fails if the log doesn't fit
-    /// the state machine, or if there are too few resources for another thread.
-    pub fn start(
+    /// Starts a store in `directory`, with a random [`StoreConfig::seed`]. A new store starts with
+    /// a single region. This fails if the log doesn't fit the state machine, or if there are too
+    /// few resources for another thread.
+    pub fn open(
         mut config: NodeConfig,
+        machine: M,
+        directory: Directory,
+        transport: Arc<dyn Transport>,
+    ) -> Result<NodeHandle<M>, NodeStartError> {
+        config.store.seed = directory.disk().random();
+        NodeHandle::launch(config, machine, directory, transport)
+    }
+
+    /// Like [`NodeHandle::open`], but with the given seed, and with the log and groups from
+    /// [`Wal::open`]. `claim` holds the lock on the directory.
+    pub fn start(
+        config: NodeConfig,
         machine: M,
         claim: Claim,
         wal: Wal,
         groups: &BTreeMap<RegionId, GroupLog>,
         transport: Arc<dyn Transport>,
     ) -> Result<NodeHandle<M>, NodeStartError> {
+        NodeHandle::launch(config, machine, Directory::of(claim, wal, groups.clone()), transport)
+    }
+
+    fn launch(
+        config: NodeConfig,
+        machine: M,
+        directory: Directory,
+        transport: Arc<dyn Transport>,
+    ) -> Result<NodeHandle<M>, NodeStartError> {
         let election = config.tick * config.store.election_ticks;
-        claim.set_settings(Settings {
+        directory.claim().set_settings(Settings {
             newest: config.store.version,
             election_ms: election.as_millis() as u64,
             has_leases: config.store.read_mode == ReadMode::Lease,
         });
-        claim.begin(wal.durable()).map_err(NodeStartError::Identity)?;
-        // Distinguishes reads and elections before a restart from those after it.
-        config.store.incarnation = claim.start();
-        let (disk, bootstrap) = (Arc::clone(wal.disk()), Region::first(&claim.founders()));
-        incoming::remove_unfinished(&*disk).map_err(NodeStartError::Snapshots)?;
-        let (store, applier) =
-            start(config.store.clone(), machine, bootstrap, groups, &wal.reader())?;
-        for status in store.statuses() {
-            let (region, store) = (status.region.id, config.store.store);
-            let RegionStatus { term, last, applied, .. } = status;
-            log::info!(
-                "store {store}: region {region} starts in term {term}, with entries up to {last} and applied up to {applied}"
-            );
-        }
+        let disk = directory.disk();
+        // A configuration may be used for several starts, so its number can't tell them apart.
+        let store_config = StoreConfig { incarnation: 0, ..config.store.clone() };
+        let Started { store, applier, wal, claim } = directory.start(store_config, machine)?;
+
         let node = handle::NodeInner::new(&config, claim, transport, disk, &store);
         // From now on, only the main loop does this, or an older list could replace a newer one.
         node.stores_changed();

@@ -24,11 +24,11 @@ use raftstore::codec::message::PeerMessage;
 use raftstore::disk::{DirDisk, Disk, WriteRoute};
 use raftstore::identity::{Claim, ClusterId, Forgotten, IdentityError, StoreFile};
 use raftstore::node::{NodeConfig, NodeError, NodeHandle, NodeStartError, Proposal};
-use raftstore::start::StartError;
+use raftstore::start::{Directory, StartError};
 use raftstore::store::{Counters, RegionStatus, StoreConfig};
 use raftstore::transport::Packet;
 use raftstore::transport::local::Network;
-use raftstore::wal::{LogReader, Wal, WalOptions};
+use raftstore::wal::{LogReader, WalOptions};
 use raftstore::{Callback as _, Epoch, Refusal, RegionId, StoreId};
 use tempfile::TempDir;
 
@@ -134,19 +134,17 @@ impl ThreadCluster {
     fn open(&self, store: StoreId) -> Result<Option<RunningNode>, String> {
         let disk = self.directory(store)?;
         let founders: Vec<StoreId> = (1..=self.options.stores).map(StoreId).collect();
-        let claim = match Claim::new(Arc::clone(&disk), store, ClusterId(1), &founders) {
+        let claim = match Claim::new(disk, store, ClusterId(1), &founders) {
             Err(IdentityError::HasLeft(_)) => return Ok(None),
             claim => claim.map_err(|error| error.to_string())?,
         };
         let options = WalOptions { segment_bytes: self.options.segment_bytes };
-        let (wal, recovered) = Wal::open(Arc::clone(&disk), claim.identity(), options)
-            .map_err(|error| error.to_string())?;
-        let compacted = recovered.groups.iter().map(|(region, log)| (*region, log.compacted.index));
+        let directory = Directory::open(claim, options).map_err(|error| error.to_string())?;
         let checkpoints = CheckpointOptions {
             log_bytes_min: self.options.checkpoint_bytes,
             ..CheckpointOptions::default()
         };
-        let mut machine = KvMachine::open(Arc::clone(&disk), checkpoints, compacted)
+        let mut machine = KvMachine::open(directory.disk(), checkpoints, directory.compacted())
             .map_err(|error| error.to_string())?;
         create_missing(&mut machine, &founders, self.options.regions);
         let reader = machine.reader();
@@ -155,14 +153,12 @@ impl ThreadCluster {
         // A killed store doesn't wait for a successor.
         config.stop_timeout = Duration::ZERO;
         config.store.log_gc_count_limit = self.options.log_gc_count_limit;
-        config.store.seed = disk.random();
-        let entries = wal.reader();
+        let entries = directory.reader();
         let transport = self.network.transport(store);
-        let node =
-            match NodeHandle::start(config, machine, claim, wal, &recovered.groups, transport) {
-                Err(NodeStartError::Store(StartError::NotAMember(_))) => return Ok(None),
-                node => node.map_err(|error| error.to_string())?,
-            };
+        let node = match NodeHandle::open(config, machine, directory, transport) {
+            Err(NodeStartError::Store(StartError::NotAMember(_))) => return Ok(None),
+            node => node.map_err(|error| error.to_string())?,
+        };
         Ok(Some(RunningNode { node, reader, log: entries }))
     }
 

@@ -14,11 +14,11 @@ use raftstore::disk::sim::{Crash, Fate};
 use raftstore::disk::{Disk, SimDisk};
 use raftstore::identity::{Claim, ClusterId, IDENTITY_FILE, IdentityError, StoreFile};
 use raftstore::machine::{Callback, Machine, Refusal, Unknown};
-use raftstore::snapshot::{Incoming, incoming};
-use raftstore::start::{StartError, start};
+use raftstore::snapshot::Incoming;
+use raftstore::start::{Directory, DirectoryError, StartError, Started};
 use raftstore::store::{Batch, Store, StoreConfig, StoreReady};
 use raftstore::wal::{Lsn, Recovered, Wal, WalError, WalOptions, WalStats};
-use raftstore::{Region, RegionId, StoreId};
+use raftstore::{RegionId, StoreId};
 
 use crate::sim::regions::create_missing;
 use crate::sim::shadow::Shadow;
@@ -172,25 +172,22 @@ impl<M: Machine> Host<M> {
         let claim = Claim::new(Arc::clone(&disk), self.id, CLUSTER, &founders);
         let claim = claim.map_err(StartFailure::of_identity)?;
         let wal_options = WalOptions { segment_bytes: options.segment_bytes };
-        let opened = Wal::open(Arc::clone(&disk), claim.identity(), wal_options);
-        let (wal, recovered) = opened.map_err(StartFailure::of_log)?;
+        let directory = Directory::open(claim, wal_options).map_err(StartFailure::of_log)?;
+        let recovered = directory.recovered().clone();
         if !std::mem::take(&mut self.is_fresh) {
             self.shadow.check(&recovered.groups).map_err(StartFailure::Violated)?;
         }
         self.shadow.recovered(&recovered.groups);
-        let begun = claim.begin(wal.durable());
-        begun.map_err(|why| StartFailure::Disk(why.to_string()))?;
-        let cleaned = incoming::remove_unfinished(&*disk);
-        cleaned.map_err(|why| StartFailure::Disk(why.to_string()))?;
+
         let mut machine = subject.open(self.id, Arc::clone(&disk), &recovered.groups)?;
         create_missing(&mut machine, &founders, options.regions);
-        let config = self.config(options);
-        let first = Region::first(&founders);
-        let started = start(config, machine, first, &recovered.groups, &wal.reader());
-        let (store, applier) = started.map_err(|why| match why {
-            StartError::NotAMember(_) => StartFailure::HasLeft,
-            why => StartFailure::violated(why),
+        let started = directory.start(self.config(options), machine).map_err(|why| match why {
+            DirectoryError::Store(StartError::NotAMember(_)) => StartFailure::HasLeft,
+            DirectoryError::Store(why) => StartFailure::violated(why),
+            why => StartFailure::Disk(why.to_string()),
         })?;
+
+        let Started { store, applier, wal, claim, .. } = started;
         let regions = store.statuses().map(|status| status.region.id).collect();
         let mut process = Process {
             store,

@@ -111,6 +111,7 @@ fn the_step_function_of_a_store_is_pure() {
                 "/mailbox.rs",
                 "/testing.rs",
                 "/replica.rs",
+                "/start/directory.rs",
                 "/state/machine.rs",
             ];
             !shells.iter().any(|shell| path.contains(shell))

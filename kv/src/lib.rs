@@ -48,17 +48,17 @@
 //! 4. There, it is proposed together with all other pending requests:
 //!    `raftstore/node/ready_loop::RaftLoop::run`, `raftstore/node/ready_loop::gather`,
 //!    `raftstore/node/ready_loop::take`, `raftstore/store::Store::propose`, `raftstore/store::input`,
-//!    `raftstore/group::propose`,
-//!    `raftstore/node/ready_loop::rounds`, `raftstore/store::Store::ready`, `raftstore/group::ready`,
-//!    `raftstore/group::propose_gathered`.
+//!    `raftstore/store/group::propose`,
+//!    `raftstore/node/ready_loop::rounds`, `raftstore/store::Store::ready`, `raftstore/store/group::ready`,
+//!    `raftstore/store/group::propose_gathered`.
 //! 5. The new log entry is sent to the followers, and written to disk in parallel:
-//!    `raftstore/group::route`, `raftstore/store::Store::batch`,
+//!    `raftstore/store/group::route`, `raftstore/store::Store::batch`,
 //!    `raftstore/node/ready_loop::run_and_write`, `raftstore/node/log_writer::write`,
 //!    `raftstore/store::record`, `raftstore/store::synced`.
 //! 6. The entry is committed once a majority has persisted it:
-//!    `raftstore/store::Store::persisted`, `raftstore/group::persisted`,
+//!    `raftstore/store::Store::persisted`, `raftstore/store/group::persisted`,
 //!    `raftstore/node/handle::receive`, `raftstore/store::Store::step`,
-//!    `raftstore/store::is_plausible`, `raftstore/group::check`, `raftstore/group::step`,
+//!    `raftstore/store::is_plausible`, `raftstore/store/group::check`, `raftstore/store/group::step`,
 //!    `raftstore/node/apply::machine_for`.
 //! 7. The state machine executes the command and finds the waiting client:
 //!    `raftstore/node/apply::run_tasks`, `raftstore/applier::run`,

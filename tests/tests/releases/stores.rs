@@ -9,19 +9,24 @@
 //! SESSION, ONCE id 1 INCR NAME,  SET NAME:failed id
 //! ```
 
-use std::fs;
 use std::net::TcpListener;
+use std::ops::Range;
 use std::path::Path;
 use std::process::{Command, Output};
+use std::{fs, iter};
 
 use harness::processes::{LONG, RedisClient, wait_for};
 use kv::store::{RunningStore, StoreOptions};
 use kv::{CheckpointOptions, KvMachine};
+use raft::{Entry, Run};
 use raftstore::disk::sim::SimDisk;
 use raftstore::disk::{DirDisk, Route};
-use raftstore::identity::{Claim, ClusterId, IdentityError, StoreFile};
+use raftstore::identity::{Claim, ClusterId, Identity, IdentityError, StoreFile};
 use raftstore::transport::local::Network;
-use raftstore::wal::{GroupLog, Wal, WalOptions};
+use raftstore::wal::{
+    GroupLog, GroupRecord, HEADER_BYTES, Records, SegmentHeader, Wal, WalError, WalOptions,
+    segment_name,
+};
 use raftstore::{Machine, Region, RegionId, StoreId};
 use tempfile::TempDir;
 
@@ -156,12 +161,18 @@ fn a_wrong_or_damaged_identity_is_not_upgraded() {
     }
 }
 
+fn bits(bytes: Range<usize>) -> Range<usize> {
+    8 * bytes.start..8 * bytes.end
+}
+
+fn flipped(disk: &SimDisk, name: &str, bit: usize) -> SimDisk {
+    let disk = disk.fork();
+    disk.damage(name, |bytes| bytes[bit / 8] ^= 1 << (bit % 8));
+    disk
+}
+
 fn with_each_bit_flipped(disk: &SimDisk, name: &str) -> impl Iterator<Item = SimDisk> {
-    (0..8 * disk.content(name).unwrap().len()).map(move |bit| {
-        let disk = disk.fork();
-        disk.damage(name, |bytes| bytes[bit / 8] ^= 1 << (bit % 8));
-        disk
-    })
+    bits(0..disk.content(name).unwrap().len()).map(move |bit| flipped(disk, name, bit))
 }
 
 #[test]
@@ -173,6 +184,49 @@ fn a_flipped_bit_in_the_last_copy_of_an_identity_is_damage() {
     for disk in with_each_bit_flipped(&disk, "store").take(8 * len) {
         let read = StoreFile::read(&*disk.mount());
         assert!(matches!(read, Err(IdentityError::Damaged(_))), "{read:?}");
+    }
+}
+
+#[test]
+fn a_flipped_bit_in_one_copy_of_an_identity_leads_to_the_other() {
+    let disk = simulated("182da50/store1");
+    let read = |disk: &SimDisk| StoreFile::read(&*disk.mount()).unwrap().unwrap().to_copy();
+    let good = read(&disk);
+
+    let copies = [0, 4096].map(|start| start..start + good.len());
+    for bit in copies.into_iter().flat_map(bits) {
+        assert_eq!(read(&flipped(&disk, "store", bit)), good, "bit {bit}");
+    }
+}
+
+/// The `crashes` program does the same for longer logs, and for their unused space.
+#[test]
+fn a_flipped_bit_in_a_segment_header_or_record_is_damage() {
+    let identity = Identity { store: StoreId(1), cluster: CLUSTER, generation: 1, reached: None };
+    let open = |disk: &SimDisk| Wal::open(disk.mount(), &identity, WalOptions { segment_bytes: 0 });
+    let new = SimDisk::new(1);
+    let mut wal = open(&new).unwrap().0;
+    for index in 1..=2 {
+        let entries = Run::new(1, index, [Entry::normal("command".into())]).unwrap().into();
+        wal.append(&[GroupRecord::new(RegionId::FIRST, &entries)]).unwrap();
+        wal.sync().unwrap();
+    }
+    wal.close().unwrap();
+
+    // Format 1 has its own decoder.
+    let old = simulated("5934fe6/store1");
+    for disk in [new, old] {
+        let name = segment_name(1);
+        let content = disk.content(&name).unwrap();
+        let mut records = Records::new(&content, &SegmentHeader::decode(&content).unwrap());
+        let records = [(); 2].map(|()| records.next_record().unwrap());
+        let records = records.iter().map(|record| record.offset..record.end());
+
+        for bit in iter::once(0..HEADER_BYTES).chain(records).flat_map(bits) {
+            let error = open(&flipped(&disk, &name, bit)).err();
+            let is_damage = matches!(&error, Some(WalError::Corrupt { file, .. }) if *file == name);
+            assert!(is_damage, "bit {bit}: {error:?}");
+        }
     }
 }
 

@@ -4,6 +4,7 @@
 mod coverage;
 mod failures;
 mod guides;
+mod layers;
 mod links;
 mod planted;
 
@@ -44,10 +45,26 @@ fn sources(dir: &str) -> Vec<(String, String)> {
     found.retain(|(path, _)| path.starts_with(&format!("{dir}/")) && path.ends_with(".rs"));
     found.retain(|(path, _)| !path.ends_with("/tests.rs") && !path.contains("/tests/"));
     for (_, text) in &mut found {
-        text.truncate(text.find("#[cfg(test)]\nmod ").unwrap_or(text.len()));
+        text.truncate(start_of_tests(text));
     }
     assert!(!found.is_empty(), "{dir} has no sources");
     found
+}
+
+/// Returns where the inline unit tests of a file begin. A `mod tests;` may be followed by code.
+fn start_of_tests(code: &str) -> usize {
+    let is_inline = |at: &usize| {
+        let line = code[*at..].lines().nth(1).unwrap_or("");
+        line.contains("mod ") && line.ends_with('{')
+    };
+    let starts = code.match_indices("\n#[cfg(test)]\n");
+    starts.map(|(at, _)| at + 1).find(is_inline).unwrap_or(code.len())
+}
+
+#[test]
+fn only_inline_tests_end_a_source() {
+    let code = "\n#[cfg(test)]\nmod tests;\nfn f() {\n}\n";
+    assert_eq!(start_of_tests(&format!("{code}#[cfg(test)]\nmod more {{\n}}\n")), code.len());
 }
 
 /// All lines of code, without comments, that contain any of these words.
@@ -97,27 +114,40 @@ fn the_core_depends_on_bytes_and_a_small_generator_only() {
     assert_eq!(dependencies, ["bytes", "fastrand"]);
 }
 
+/// The files of `raftstore` that may touch the world, by the start of their paths.
+const SHELLS: &[&str] = &[
+    "disk/dir.rs",
+    "disk/direct.rs",
+    "disk/mapped.rs",
+    "disk/mapping.rs",
+    "disk/mod.rs",
+    "mailbox.rs",
+    "node/",
+    "platform/",
+    "replica.rs",
+    "start/directory.rs",
+    "state/machine.rs",
+    "testing.rs",
+    "transport/mixed.rs",
+    "transport/tcp",
+    "transport/tls",
+    "wal/recovery.rs",
+    "wal/segment.rs",
+];
+
 #[test]
 fn the_step_function_of_a_store_is_pure() {
-    let step: Vec<_> = sources("raftstore/src")
-        .into_iter()
-        .filter(|(path, _)| {
-            let shells = [
-                "/node",
-                "/platform",
-                "/transport",
-                "/disk",
-                "/wal",
-                "/mailbox.rs",
-                "/testing.rs",
-                "/replica.rs",
-                "/start/directory.rs",
-                "/state/machine.rs",
-            ];
-            !shells.iter().any(|shell| path.contains(shell))
-        })
-        .collect();
-    assert_none(&lines_with(&step, OUTSIDE_WORLD), "only the shells of raftstore touch the world");
+    let mut step = sources("raftstore/src");
+    for shell in SHELLS {
+        let before = step.len();
+        step.retain(|(path, _)| !path.starts_with(&format!("raftstore/src/{shell}")));
+        assert!(step.len() < before, "there is no {shell}");
+    }
+
+    let mut hits = lines_with(&step, OUTSIDE_WORLD);
+    // A duration is only a number.
+    hits.retain(|hit| !hit.ends_with(": use std::time::Duration;"));
+    assert_none(&hits, "only the shells of raftstore touch the world");
 }
 
 #[test]

@@ -50,6 +50,7 @@ use parking_lot::Mutex;
 use raftstore::disk::{DirDisk, Disk, WriteRoute};
 use raftstore::identity::{Claim, ClusterId, IdentityError, StoreFile};
 use raftstore::node::{NodeConfig, NodeError, NodeHandle, NodeStartError, Proposal};
+use raftstore::snapshot::schedule::Pacer;
 use raftstore::start::{self, Directory};
 use raftstore::store::StoreConfig;
 use raftstore::transport::Transport;
@@ -67,7 +68,7 @@ use crate::machine::{CheckpointOptions, KvMachine, OpenError};
 use crate::memory;
 use crate::metrics::{Figures, Recovery};
 pub use crate::options::Reads;
-use crate::persist::checkpoint::{self, Pacer};
+use crate::persist::checkpoint;
 use crate::persist::snapshot::RegionSnapshot;
 use crate::server::{ClientLoad, RedisOptions, RedisServer, Stopper, StoreInfo};
 

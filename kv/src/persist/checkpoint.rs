@@ -17,11 +17,11 @@
 
 use std::cell::RefCell;
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use raftstore::disk::{Disk, SteadyFile, is_full};
+use raftstore::snapshot::schedule::Pacer;
 
 use super::blocks::{BlockError, BlockReader, BlockWriter, Seed};
 use crate::command::Cf;
@@ -56,39 +56,6 @@ fn failed(what: &'static str) -> impl FnOnce(io::Error) -> WriteError {
     move |source| WriteError::Failed { what, source }
 }
 
-/// The schedule of a checkpoint, through which another thread can also abort it.
-/// `Pacer::default()` never pauses.
-#[derive(Debug, Default)]
-pub(crate) struct Pacer {
-    pub(super) is_stopped: AtomicBool,
-    /// The expected size of the checkpoint.
-    pub(super) bytes: u64,
-    /// The checkpoint should be complete when the log has grown by this much.
-    pub(super) log_bytes_max: u64,
-    /// The growth of the log since the checkpoint began.
-    pub(super) log_bytes: AtomicU64,
-}
-
-impl Pacer {
-    /// There are no more pauses after this time, however slowly the log grows. Writes may be
-    /// waiting for the memory or disk space that the checkpoint will free.
-    const TIME_MAX: Duration = Duration::from_secs(2);
-    const PAUSE: Duration = Duration::from_millis(2);
-
-    /// Returns whether the checkpoint has made more progress than both the log and the clock.
-    pub(super) fn should_pause(&self, written: u64, elapsed: Duration) -> bool {
-        let done = (written as f64 / self.bytes as f64).min(1.0);
-        let log_bytes_due = (done * self.log_bytes_max as f64) as u64;
-        self.log_bytes.load(Ordering::Relaxed) < log_bytes_due
-            && elapsed < Pacer::TIME_MAX.mul_f64(done)
-            && !self.is_stopped()
-    }
-
-    fn is_stopped(&self) -> bool {
-        self.is_stopped.load(Ordering::Relaxed)
-    }
-}
-
 /// Writes a checkpoint. When this returns, it's safely on disk. On failure, or if aborted via
 /// `pacer`, there may be a temporary file left.
 pub(crate) fn write(
@@ -109,8 +76,8 @@ pub(crate) fn write(
         file.append(bytes).map_err(failed("cannot write a checkpoint"))?;
         if file.is_due() {
             sync(&mut file)?;
-            while pacer.should_pause(file.bytes(), began.elapsed()) {
-                thread::sleep(Pacer::PAUSE);
+            while let Some(pause) = pacer.pause_millis(file.bytes(), began.elapsed().as_millis()) {
+                thread::sleep(Duration::from_millis(pause));
             }
         }
         Ok(())

@@ -1,13 +1,8 @@
 //! Writes checkpoints when they are due, and deletes the files that they replace.
 //!
-//! A checkpoint is due once the log has grown by at least [`CheckpointOptions::log_bytes_min`] and
-//! by a certain percentage of the data size. Otherwise, a few changes could cause a large amount of
-//! data to be written again. A separate thread writes it from a snapshot, while further entries are
-//! being applied. Until it is complete, replaced values and tree nodes stay in memory.
-//!
-//! **Pacing.** At full speed, a checkpoint would take most of the disk's time away from the log.
-//! [`Pacer`] therefore spreads it over the time until the next one is due, up to two seconds. A
-//! checkpoint that takes longer than that anyway is written without pauses.
+//! [`schedule`] decides when a checkpoint is due, and at what pace it is written. A separate thread
+//! writes it from a snapshot, while further entries are being applied. Until it is complete,
+//! replaced values and tree nodes stay in memory.
 //!
 //! **Log truncation.** [`Keeper::durable`] says which entries may be removed. On startup, those are
 //! only the ones that are already gone. The others have to wait for a checkpoint that *this*
@@ -22,40 +17,21 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::thread::{self, JoinHandle};
 
 use raft::{Index, LogId};
 use raftstore::disk::{Disk, is_full};
 use raftstore::snapshot::FileName;
+use raftstore::snapshot::schedule::{self, Pacer, SaveSchedule, SaveSizes};
 use raftstore::{RegionId, StoreId};
 
 use super::blocks::BlockError;
-use super::checkpoint::{Pacer, WriteError, name, number, write};
+use super::checkpoint::{WriteError, name, number, write};
 use super::recovery::{self, OpenError};
 use super::snapshot;
 use crate::engine::{MemEngine, Memory, Read, RegionState};
 
 const KEPT: usize = 2;
-
-/// Even on a full disk, the log grows by this much between two checkpoints.
-const LOG_BYTES_LEAST: u64 = 1 << 20;
-
-/// A checkpoint is always due after this much log, no matter how little data there is. This keeps
-/// the log of a small cluster so short that it soon reuses the same few segments, and has no new
-/// ones to fill with zeros.
-const LOG_BYTES_SMALL: u64 = 8 << 20;
-
-/// With less free space than this, on top of twice the data size, there's only one checkpoint.
-const FREE_BYTES_LOW: u64 = 128 << 20;
-
-/// Lagging followers get at least this much log.
-const LOG_BYTES_KEPT: u64 = 32 << 20;
-
-/// Calls to [`Keeper::maintain`] to skip after a failure. Doubled for each further failure (up
-/// to a limit).
-const RETRY_CALLS: u32 = 64;
-const RETRY_CALLS_MAX: u32 = 4096;
 
 /// Where to write checkpoints.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -94,7 +70,8 @@ impl Default for CheckpointOptions {
 #[derive(Debug)]
 pub(crate) struct Keeper {
     disk: Arc<dyn Disk>,
-    options: CheckpointOptions,
+    background: Background,
+    schedule: SaveSchedule,
     next: u64,
     /// Usable checkpoints, oldest first.
     kept: Vec<u64>,
@@ -105,27 +82,13 @@ pub(crate) struct Keeper {
     /// The index up to which each region's log may be truncated.
     durable: BTreeMap<RegionId, Index>,
     running: Option<RunningCheckpoint>,
-    /// The number of calls to `maintain` left to skip.
-    wait: u32,
-    /// The number of calls to skip after the next failure.
-    backoff: u32,
     /// Set after the first checkpoint since startup. Until then we still need the older ones.
     has_written: bool,
-    /// If the last checkpoint didn't fit on the disk, the approximate number of bytes missing.
-    lacks: Option<u64>,
-    /// The size of all entries applied since the last checkpoint, including those
-    /// applied on startup.
-    grown: u64,
 }
 
 #[derive(Debug)]
 struct RunningCheckpoint {
     covers: BTreeMap<RegionId, Index>,
-    /// Roughly the size of the data.
-    bytes: u64,
-    /// [`Keeper::grown`] at the start of the checkpoint.
-    grown: u64,
-    pacer: Arc<Pacer>,
     job: WriteJob,
 }
 
@@ -168,18 +131,15 @@ impl Keeper {
         let next = found.last().map_or(1, |last| last + 1);
         let keeper = Keeper {
             disk,
-            options,
+            background: options.background,
+            schedule: SaveSchedule::new(options.log_bytes_min, options.log_percent_of_state),
             next,
             surplus: found.into_iter().filter(|seq| Some(*seq) != loaded).collect(),
             kept: loaded.into_iter().collect(),
             snapshots,
             durable: log,
             running: None,
-            wait: 0,
-            backoff: RETRY_CALLS,
             has_written: false,
-            lacks: None,
-            grown: 0,
         };
         Ok((keeper, engine))
     }
@@ -207,7 +167,7 @@ impl Keeper {
         self.snapshots.extend(FileName::parse(file));
         let durable = self.durable.entry(region).or_default();
         *durable = last.index.max(*durable);
-        self.grown += bytes;
+        self.schedule.grew(bytes);
         Ok(state)
     }
 
@@ -230,19 +190,14 @@ impl Keeper {
         self.durable.get(&region).copied().unwrap_or(0)
     }
 
-    /// Returns how much log to retain for lagging followers. There's no point in keeping more than
-    /// the size of the data, since a snapshot would then be cheaper, and if there's little free
-    /// space, we keep even less.
+    /// Returns how much log to retain for lagging followers.
     pub(crate) fn log_bytes_max(&self, engine: &MemEngine) -> u64 {
-        engine.memory().live_bytes.max(LOG_BYTES_KEPT).min(self.disk.free_bytes() / 4)
+        schedule::log_bytes_max(&self.sizes(engine))
     }
 
     /// Called after applying entries of this size.
     pub(crate) fn grew(&mut self, bytes: u64) {
-        self.grown += bytes;
-        if let Some(running) = &self.running {
-            running.pacer.log_bytes.fetch_add(bytes, Ordering::Relaxed);
-        }
+        self.schedule.grew(bytes);
     }
 
     /// Finishes the current checkpoint, or starts one if it's due. After an error, the
@@ -253,25 +208,20 @@ impl Keeper {
         engine: &MemEngine,
     ) -> Result<(), WriteError> {
         self.settle(false)?;
-        self.wait = self.wait.saturating_sub(1);
-        let lacking = || engine.memory().live_bytes.saturating_sub(self.disk.free_bytes());
-        if self.lacks.is_some_and(|lacks| lacking() < lacks / 8 * 7) {
-            // Some data was deleted, so the checkpoint may fit now.
-            self.wait = 0;
-        }
+        let sizes = self.sizes(engine);
+        self.schedule.tick(&sizes);
+
         if self.running.is_none()
             && self.has_written
             && self.kept.len() > 1
-            && self.is_disk_low(engine)
+            && schedule::is_disk_low(&sizes)
         {
             // The older ones are just a fallback.
             let older = self.kept.drain(..self.kept.len() - 1);
             older.for_each(|seq| remove(&*self.disk, &name(seq)));
         }
-        let idle = self.running.is_none() && self.wait == 0;
-        // If the last checkpoint didn't fit, keep trying: the log can't be truncated without one.
-        let is_due = self.lacks.is_some() || self.is_due(log_bytes, engine);
-        if idle && is_due {
+
+        if self.schedule.is_due(log_bytes, &sizes) {
             self.begin(engine);
             // In a simulation, it's already complete.
             self.settle(false)?;
@@ -279,71 +229,33 @@ impl Keeper {
         Ok(())
     }
 
-    fn is_due(&self, log_bytes: u64, engine: &MemEngine) -> bool {
-        let grown = log_bytes.max(self.grown);
-        let is_large = grown >= self.interval_bytes(engine);
-        grown > 0 && (is_large || (self.is_disk_low(engine) && self.frees_space(grown, engine)))
-    }
-
-    /// Returns how much the log grows between two checkpoints.
-    fn interval_bytes(&self, engine: &MemEngine) -> u64 {
-        let CheckpointOptions { log_bytes_min, log_percent_of_state, .. } = self.options;
-        let live = engine.memory().live_bytes;
-        let small = (2 * live).max(LOG_BYTES_SMALL);
-        log_bytes_min.min(small).max(live / 100 * u64::from(log_percent_of_state))
-    }
-
-    /// Returns the schedule for a checkpoint, so that it is complete when the next one is due.
-    fn pacer(&self, engine: &MemEngine) -> Pacer {
-        if self.options.background == Background::Inline || self.is_disk_low(engine) {
-            return Pacer::default();
-        }
-        let log_bytes_max = self.interval_bytes(engine);
-        Pacer { bytes: estimate(engine), log_bytes_max, ..Pacer::default() }
-    }
-
-    /// Returns true if a checkpoint would free space, because the log can't grow much further, or
-    /// the data is now much smaller than the last checkpoint.
-    fn frees_space(&self, grown: u64, engine: &MemEngine) -> bool {
-        let room = self.disk.free_bytes().saturating_sub(self.bytes_needed(engine));
-        grown >= (room / 4).max(LOG_BYTES_LEAST) || self.last_bytes() / 2 >= estimate(engine)
-    }
-
-    fn is_disk_low(&self, engine: &MemEngine) -> bool {
-        self.disk.free_bytes() < 2 * estimate(engine) + FREE_BYTES_LOW
-    }
-
-    fn file_bytes(&self, file: &str) -> u64 {
-        self.disk.open(file).and_then(|file| file.len()).unwrap_or(0)
-    }
-
-    fn last_bytes(&self) -> u64 {
-        self.kept.last().map_or(0, |&seq| self.file_bytes(&name(seq)))
-    }
-
-    /// Returns the free space needed for the next two checkpoints (the second one will reuse the
-    /// space of the current one).
+    /// Returns the free space needed for the next two checkpoints.
     pub(crate) fn bytes_needed(&self, engine: &MemEngine) -> u64 {
-        let written = match &self.running {
-            Some(_) => self.file_bytes(&format!("{}.tmp", name(self.next - 1))),
-            None => 0,
-        };
-        let bytes = estimate(engine);
-        (bytes + bytes.saturating_sub(self.last_bytes())).saturating_sub(written)
+        schedule::reserved_bytes(&self.sizes(engine))
+    }
+
+    fn sizes(&self, engine: &MemEngine) -> CheckpointSizes {
+        CheckpointSizes {
+            disk: Arc::clone(&self.disk),
+            memory: engine.memory(),
+            last: self.kept.last().copied(),
+            running: self.running.as_ref().map(|_| self.next - 1),
+        }
     }
 
     fn begin(&mut self, engine: &MemEngine) {
-        let (state, bytes) = (engine.snapshot(), engine.memory().live_bytes);
+        let state = engine.snapshot();
         let covers: BTreeMap<RegionId, Index> =
             state.regions().iter().map(|r| (r.region.id, r.applied.index)).collect();
         if covers.iter().all(|(region, index)| self.durable.get(region) == Some(index)) {
-            self.lacks = None;
-            return;
+            return self.schedule.skip();
         }
+
         let seq = self.next;
         self.next += 1;
-        let pacer = Arc::new(self.pacer(engine));
-        let (disk, paced) = (Arc::clone(&self.disk), Arc::clone(&pacer));
+        let pacer = self.schedule.begin(&self.sizes(engine), self.background == Background::Thread);
+        let disk = Arc::clone(&self.disk);
+
         // The new checkpoint is durable, so only the one before it is still of use.
         let checkpoints = self.kept[..self.kept.len().saturating_sub(KEPT - 1)].iter();
         let mut surplus: Vec<String> =
@@ -351,11 +263,11 @@ impl Keeper {
         let has = |name: &&FileName| is_covered(name, &covers);
         surplus.extend(self.snapshots.iter().filter(has).map(ToString::to_string));
         let job = move || {
-            let written = write(&*disk, seq, &state, &paced);
+            let written = write(&*disk, seq, &state, &pacer);
             drop(state);
             finish(&*disk, seq, written, &surplus)
         };
-        let job = match self.options.background {
+        let job = match self.background {
             Background::Inline => WriteJob::Done(job()),
             Background::Thread => {
                 match thread::Builder::new().name("checkpoint".to_owned()).spawn(job) {
@@ -367,7 +279,7 @@ impl Keeper {
                 }
             }
         };
-        self.running = Some(RunningCheckpoint { covers, bytes, grown: self.grown, pacer, job });
+        self.running = Some(RunningCheckpoint { covers, job });
     }
 
     /// Checks whether the checkpoint has finished (or with `wait`, waits until it has).
@@ -376,8 +288,7 @@ impl Keeper {
             WriteJob::Thread(thread) => wait || thread.is_finished(),
             WriteJob::Done(_) => true,
         };
-        let Some(RunningCheckpoint { covers, bytes, grown, job, .. }) =
-            self.running.take_if(|running| done(running))
+        let Some(RunningCheckpoint { covers, job }) = self.running.take_if(|running| done(running))
         else {
             return Ok(());
         };
@@ -399,25 +310,25 @@ impl Keeper {
                     let durable = self.durable.entry(region).or_default();
                     *durable = index.max(*durable);
                 }
-                self.grown -= grown;
-                self.backoff = RETRY_CALLS;
                 self.has_written = true;
-                self.lacks = None;
+                self.schedule.succeeded();
                 Ok(())
             }
-            Err(error @ WriteError::SyncFailed { .. }) => Err(error),
-            Err(WriteError::Stopped) => Ok(()),
+            Err(error @ WriteError::SyncFailed { .. }) => {
+                self.schedule.aborted();
+                Err(error)
+            }
+            Err(WriteError::Stopped) => {
+                self.schedule.aborted();
+                Ok(())
+            }
             Err(error @ WriteError::Failed { .. }) => {
                 let is_no_room =
                     matches!(&error, WriteError::Failed { source, .. } if is_full(source));
-                if !is_no_room || self.lacks.is_none() {
+                if !is_no_room || !self.schedule.lacks_space() {
                     log::warn!("could not write checkpoint {}: {error}", self.next - 1);
                 }
-                self.wait = self.backoff;
-                self.backoff = (2 * self.backoff).min(RETRY_CALLS_MAX);
-                if is_no_room {
-                    self.lacks = Some(bytes.saturating_sub(self.disk.free_bytes()));
-                }
+                self.schedule.failed(is_no_room.then(|| self.disk.free_bytes()));
                 Ok(())
             }
         }
@@ -425,9 +336,7 @@ impl Keeper {
 
     /// Aborts the current checkpoint and releases its snapshot. The store must stop if this fails.
     pub(crate) fn break_off(&mut self) -> Result<(), WriteError> {
-        if let Some(running) = &self.running {
-            running.pacer.is_stopped.store(true, Ordering::Relaxed);
-        }
+        self.schedule.stop();
         self.settle(true)
     }
 
@@ -445,11 +354,42 @@ impl Drop for Keeper {
     }
 }
 
-/// Returns roughly the size of a checkpoint, and never too little.
-fn estimate(engine: &MemEngine) -> u64 {
-    let Memory { keys, live_bytes, .. } = engine.memory();
-    // A pair takes up 64 bytes more than its content in memory, but at most 8 in a file.
-    live_bytes - 56 * keys + 4096
+struct CheckpointSizes {
+    disk: Arc<dyn Disk>,
+    memory: Memory,
+    /// The number of the last usable checkpoint.
+    last: Option<u64>,
+    /// The number of the checkpoint that is being written.
+    running: Option<u64>,
+}
+
+impl CheckpointSizes {
+    fn file_bytes(&self, file: &str) -> u64 {
+        self.disk.open(file).and_then(|file| file.len()).unwrap_or(0)
+    }
+}
+
+impl SaveSizes for CheckpointSizes {
+    fn state_bytes(&self) -> u64 {
+        self.memory.live_bytes
+    }
+
+    fn next_file_bytes(&self) -> u64 {
+        // A pair takes up 64 bytes more than its content in memory, but at most 8 in a file.
+        self.memory.live_bytes - 56 * self.memory.keys + 4096
+    }
+
+    fn last_file_bytes(&self) -> u64 {
+        self.last.map_or(0, |seq| self.file_bytes(&name(seq)))
+    }
+
+    fn written_bytes(&self) -> u64 {
+        self.running.map_or(0, |seq| self.file_bytes(&format!("{}.tmp", name(seq))))
+    }
+
+    fn free_bytes(&self) -> u64 {
+        self.disk.free_bytes()
+    }
 }
 
 fn is_covered(name: &FileName, covers: &BTreeMap<RegionId, Index>) -> bool {

@@ -42,9 +42,11 @@
 //! | this one | transfers and file names |
 //! | `outgoing` | sending snapshots |
 //! | [`incoming`] | receiving snapshots |
+//! | [`schedule`] | when a state machine saves its own state |
 
 pub mod incoming;
 mod outgoing;
+pub mod schedule;
 
 use std::fmt;
 use std::sync::Arc;

@@ -34,11 +34,12 @@ impl<S: State> StateView<S> {
         out.inner.write_all(&sum.to_le_bytes())
     }
 
-    pub(super) fn save(&self, disk: &dyn Disk) -> io::Result<()> {
-        let file = Growing(SteadyFile::new(disk.create(UNFINISHED)?));
+    /// Replaces the file. `pause` is called after each partial sync, with the size so far.
+    pub(super) fn save(&self, disk: &dyn Disk, pause: &dyn Fn(u64)) -> io::Result<()> {
+        let file = Growing { file: SteadyFile::new(disk.create(UNFINISHED)?), pause };
         let mut out = BufWriter::with_capacity(PIECE_BYTES, file);
         self.write(&mut out)?;
-        out.into_inner().map_err(io::IntoInnerError::into_error)?.0.sync()?;
+        out.into_inner().map_err(io::IntoInnerError::into_error)?.file.sync()?;
         disk.rename(UNFINISHED, STATE_FILE)?;
         disk.sync_dir()
     }
@@ -120,14 +121,18 @@ impl<W: Write> Write for Summed<W> {
     }
 }
 
-struct Growing(SteadyFile);
+struct Growing<'a> {
+    file: SteadyFile,
+    pause: &'a dyn Fn(u64),
+}
 
-impl Write for Growing {
+impl Write for Growing<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let piece = &bytes[..bytes.len().min(PIECE_BYTES)];
-        self.0.append(piece)?;
-        if self.0.is_due() {
-            self.0.sync()?;
+        self.file.append(piece)?;
+        if self.file.is_due() {
+            self.file.sync()?;
+            (self.pause)(self.file.bytes());
         }
         Ok(piece.len())
     }

@@ -1,7 +1,8 @@
-//! Applies entries to a [`State`], and decides when to save it.
+//! Applies entries to a [`State`], and saves it when that is due.
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 use raft::{Entries, Entry, Index, LogId, SnapshotMeta};
@@ -16,21 +17,15 @@ use crate::disk::{Disk, is_full};
 use crate::machine::{Callback, Effects, Halt, Machine, RecoveredRegion, Refusal, Unknown};
 use crate::proposals::{ProposalFate, Proposals};
 use crate::region::{Region, RegionId};
+use crate::snapshot::schedule::{self, SaveSchedule, SaveSizes};
 use crate::snapshot::{FileName, SnapshotSource};
-use crate::wal::{GroupLog, WalOptions};
-
-/// After running out of disk space, skip this many calls to [`Machine::maintain`]
-/// before trying again.
-const PAUSE_CALLS: u32 = 256;
-/// A disk that is almost full causes an early save once the log has grown by this much.
-const LOG_BYTES_LEAST: u64 = 1 << 20;
-/// Lagging followers get at least this much log, if there's space for it.
-const LOG_BYTES_KEPT: u64 = 32 << 20;
+use crate::wal::GroupLog;
 
 #[derive(Clone, Copy, Debug)]
 pub struct StateOptions {
     /// Write the state to disk when the log has grown this large. Lowering this makes the
-    /// store start faster. If the disk is almost full, the state is written earlier.
+    /// store start faster. The state is written earlier if it is small or the disk is almost full,
+    /// see [`SaveSchedule::new`].
     pub save_bytes: u64,
     /// Whether to use another thread for this.
     pub in_background: bool,
@@ -44,8 +39,6 @@ impl Default for StateOptions {
 
 struct Saving {
     last: Index,
-    /// [`StateMachine::grown`] as of `last`.
-    grown: u64,
     job: JoinHandle<io::Result<()>>,
 }
 
@@ -60,11 +53,8 @@ pub struct StateMachine<S: State> {
     durable: Index,
     /// The size of the file.
     saved_bytes: u64,
-    /// The size of the entries applied after `durable`, including those applied on startup.
-    grown: u64,
+    schedule: SaveSchedule,
     saving: Option<Saving>,
-    /// The number of calls to [`Machine::maintain`] left to skip.
-    pause: u32,
     /// Why the state can't be saved anymore, if so.
     broken: Option<String>,
     halted: Option<Halt>,
@@ -108,14 +98,13 @@ impl<S: State> StateMachine<S> {
         Ok(StateMachine {
             durable: now.last.index,
             saved_bytes: file_bytes(&*disk, STATE_FILE),
-            grown: 0,
+            schedule: SaveSchedule::new(options.save_bytes, 0),
             disk,
             options,
             now,
             proposals: Proposals::default(),
             origin: Origin::new(number),
             saving: None,
-            pause: 0,
             broken: None,
             halted: None,
         })
@@ -132,43 +121,75 @@ impl<S: State> StateMachine<S> {
         &self.now
     }
 
-    /// Returns whether to save the state, because the log is long or can't grow much further.
-    fn is_due(&self, log_bytes: u64) -> bool {
-        let grown = log_bytes.max(self.grown);
-        let room = || {
-            // The log reserves one segment, and can't use a part of another.
-            let reserved = self.checkpoint_bytes() + 2 * WalOptions::default().segment_bytes;
-            self.disk.free_bytes().saturating_sub(reserved)
+    /// Starts to save the state, or saves it right here.
+    fn save(&mut self) {
+        let sizes = self.sizes();
+        let pacer = self.schedule.begin(&sizes, self.options.in_background);
+
+        let last = self.now.last.index;
+        let view = self.now.clone();
+        let job = move || {
+            let began = Instant::now();
+            view.save(&*sizes.disk, &|written| {
+                while let Some(pause) = pacer.pause_millis(written, began.elapsed().as_millis()) {
+                    std::thread::sleep(Duration::from_millis(pause));
+                }
+            })
         };
-        grown >= self.options.save_bytes || (grown >= LOG_BYTES_LEAST && grown >= room() / 4)
-    }
-
-    /// Checks whether the state has been written (or with `wait`, waits until it has).
-    fn settle(&mut self, wait: bool) {
-        if let Some(Saving { last, grown, job }) =
-            self.saving.take_if(|it| wait || it.job.is_finished())
-        {
-            let failed = || Err(io::Error::other("the thread that saves it panicked"));
-            self.saved(last, grown, job.join().unwrap_or_else(|_| failed()));
+        if !self.options.in_background {
+            return self.saved(last, job());
         }
-    }
 
-    fn saved(&mut self, last: Index, grown: u64, outcome: io::Result<()>) {
-        match outcome {
-            Ok(()) => {
-                self.durable = self.durable.max(last);
-                self.saved_bytes = file_bytes(&*self.disk, STATE_FILE);
-                self.grown -= grown;
-                return;
+        match std::thread::Builder::new().name("state".to_owned()).spawn(job) {
+            Ok(job) => self.saving = Some(Saving { last, job }),
+            Err(error) => {
+                log::error!("could not start a thread for saving the state: {error}");
+                self.schedule.failed(None);
             }
-            // We don't know what is on disk after this, so the store must stop at the next entry.
-            Err(error) if !is_full(&error) => self.broken = Some(error.to_string()),
-            // The log still has all the entries.
-            Err(error) => log::error!("could not save the state: {error}"),
         }
-        self.pause = PAUSE_CALLS;
+    }
+
+    fn sizes(&self) -> FileSizes {
+        FileSizes {
+            disk: Arc::clone(&self.disk),
+            saved_bytes: self.saved_bytes,
+            unsaved_bytes: self.schedule.unsaved_bytes(),
+            is_saving: self.saving.is_some(),
+        }
+    }
+
+    /// Checks whether the state has been written. With `wait`, ends its pauses and waits until it
+    /// has.
+    fn settle(&mut self, wait: bool) {
+        if wait {
+            self.schedule.stop();
+        }
+        if let Some(Saving { last, job }) = self.saving.take_if(|it| wait || it.job.is_finished()) {
+            let failed = || Err(io::Error::other("the thread that saves it panicked"));
+            self.saved(last, job.join().unwrap_or_else(|_| failed()));
+        }
+    }
+
+    fn saved(&mut self, last: Index, outcome: io::Result<()>) {
+        let Err(error) = outcome else {
+            self.durable = self.durable.max(last);
+            self.saved_bytes = file_bytes(&*self.disk, STATE_FILE);
+            return self.schedule.succeeded();
+        };
+
         // If this fails, the next write will replace the file.
         let _ = self.disk.remove(UNFINISHED);
+        if !is_full(&error) {
+            // We don't know what is on disk after this, so the store must stop at the next entry.
+            self.broken = Some(error.to_string());
+            return self.schedule.failed(None);
+        }
+
+        // The log still has all the entries.
+        if !self.schedule.lacks_space() {
+            log::error!("could not save the state: {error}");
+        }
+        self.schedule.failed(Some(self.disk.free_bytes()));
     }
 
     fn halt(&mut self, at: LogId, why: impl fmt::Display) -> Effects {
@@ -220,6 +241,41 @@ impl<S: State> StateMachine<S> {
     }
 }
 
+/// The size of a [`State`] is only known when it is saved. Beyond that, we assume that a command
+/// adds at most its own size.
+struct FileSizes {
+    disk: Arc<dyn Disk>,
+    saved_bytes: u64,
+    unsaved_bytes: u64,
+    is_saving: bool,
+}
+
+impl SaveSizes for FileSizes {
+    fn state_bytes(&self) -> u64 {
+        self.saved_bytes
+    }
+
+    fn state_bytes_max(&self) -> u64 {
+        self.saved_bytes + self.unsaved_bytes
+    }
+
+    fn next_file_bytes(&self) -> u64 {
+        self.state_bytes_max()
+    }
+
+    fn last_file_bytes(&self) -> u64 {
+        self.saved_bytes
+    }
+
+    fn written_bytes(&self) -> u64 {
+        if self.is_saving { file_bytes(&*self.disk, UNFINISHED) } else { 0 }
+    }
+
+    fn free_bytes(&self) -> u64 {
+        self.disk.free_bytes()
+    }
+}
+
 fn file_bytes(disk: &dyn Disk, name: &str) -> u64 {
     disk.open(name).and_then(|file| file.len()).unwrap_or(0)
 }
@@ -265,7 +321,7 @@ impl<S: State> Machine for StateMachine<S> {
         if let (Some(why), Some(entry)) = (self.broken.take(), entries.iter().next()) {
             return self.halt(entry.id, format!("the state is not saved: {why}"));
         }
-        self.grown += entries.size();
+        self.schedule.grew(entries.size());
         for entry in entries.iter() {
             let at = entry.id;
             let outcome = match self.run(entry.entry, &mut effects) {
@@ -309,7 +365,7 @@ impl<S: State> Machine for StateMachine<S> {
         }
         self.durable = last.index;
         self.saved_bytes = file_bytes(&*self.disk, STATE_FILE);
-        self.grown = 0;
+        self.schedule = SaveSchedule::new(self.options.save_bytes, 0);
         self.proposals.overtaken(last, decided);
         // Some of our own commands may be in the snapshot, but we can't tell which.
         self.origin.give_up(Unknown::Overtaken);
@@ -329,21 +385,18 @@ impl<S: State> Machine for StateMachine<S> {
         // If a save completes now, `log_bytes` still includes the entries that it covers.
         let was_saving = self.saving.is_some();
         self.settle(false);
-        self.pause = self.pause.saturating_sub(1);
-        let is_stuck = self.pause > 0 || self.broken.is_some() || self.halted.is_some();
-        if is_stuck || was_saving || self.now.last.index == self.durable || !self.is_due(log_bytes)
-        {
+
+        let sizes = self.sizes();
+        self.schedule.tick(&sizes);
+        let is_stuck = self.broken.is_some() || self.halted.is_some();
+        if is_stuck || was_saving || !self.schedule.is_due(log_bytes, &sizes) {
             return;
         }
-        let (view, disk, last) = (self.now.clone(), Arc::clone(&self.disk), self.now.last.index);
-        if !self.options.in_background {
-            let outcome = view.save(&*disk);
-            return self.saved(last, self.grown, outcome);
-        }
-        let thread = std::thread::Builder::new().name("state".to_owned());
-        match thread.spawn(move || view.save(&*disk)) {
-            Ok(job) => self.saving = Some(Saving { last, grown: self.grown, job }),
-            Err(error) => log::error!("could not start a thread for saving the state: {error}"),
+
+        if self.now.last.index == self.durable {
+            self.schedule.skip();
+        } else {
+            self.save();
         }
     }
 
@@ -352,14 +405,11 @@ impl<S: State> Machine for StateMachine<S> {
     }
 
     fn log_bytes_max(&self) -> u64 {
-        self.saved_bytes.max(LOG_BYTES_KEPT).min(self.disk.free_bytes() / 4)
+        schedule::log_bytes_max(&self.sizes())
     }
 
-    /// Assumes that a command adds at most its own size to the state. The growth counts twice,
-    /// because the save after the next one only regains the space of the current file.
     fn checkpoint_bytes(&self) -> u64 {
-        let written = self.saving.as_ref().map_or(0, |_| file_bytes(&*self.disk, UNFINISHED));
-        (self.saved_bytes + 2 * self.grown).saturating_sub(written)
+        schedule::reserved_bytes(&self.sizes())
     }
 
     fn shut_down(&mut self) {

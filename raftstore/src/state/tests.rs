@@ -32,7 +32,10 @@ impl State for Appended {
 }
 
 fn open(drive: &SimDisk) -> StateMachine<Appended> {
-    let options = StateOptions { save_bytes: 3 * MIB, in_background: false };
+    open_with(drive, StateOptions { save_bytes: 3 * MIB, in_background: false })
+}
+
+fn open_with(drive: &SimDisk, options: StateOptions) -> StateMachine<Appended> {
     let mut machine = StateMachine::open(drive.mount(), None, options).expect("it opens");
     machine.create(Region::first(&[StoreId(1)]));
     machine
@@ -77,4 +80,26 @@ fn a_small_disk_leads_to_an_early_save_and_a_short_log() {
     let mut machine = open(&drive);
     assert_eq!(replay(&mut machine), 1);
     assert!(machine.log_bytes_max() < MIB);
+}
+
+#[test]
+fn a_small_state_is_saved_while_the_log_is_short() {
+    let options = StateOptions { in_background: false, ..StateOptions::default() };
+    let mut machine = open_with(&SimDisk::new(1), options);
+
+    let mut saves = [(); 24].map(|()| replay(&mut machine)).to_vec();
+    saves.dedup();
+    assert_eq!(saves, [0, 8, 24], "after 8 MiB, and then after twice the size of the state");
+}
+
+#[test]
+fn a_save_that_did_not_fit_is_retried_as_soon_as_there_is_space() {
+    let drive = SimDisk::new(1);
+    drive.set_capacity(Some(MIB / 2));
+    let mut machine = open(&drive);
+    assert_eq!(replay(&mut machine), 0);
+
+    drive.set_capacity(None);
+    machine.maintain(0);
+    assert_eq!(machine.durable(RegionId::FIRST), 1);
 }

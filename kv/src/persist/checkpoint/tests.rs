@@ -262,7 +262,8 @@ fn wellformed_nonsense_is_refused() {
 #[test]
 fn a_stop_takes_effect_within_a_block() {
     let disk = SimDisk::new(1);
-    let stop = Pacer { is_stopped: true.into(), ..Pacer::default() };
+    let stop = Pacer::default();
+    stop.stop();
     let stopped = write(&*disk.mount(), 1, &example().snapshot(), &stop);
     assert!(matches!(stopped, Err(WriteError::Stopped)));
     assert!(disk.content(&name(1)).is_none(), "no file has the final name");

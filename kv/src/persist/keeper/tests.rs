@@ -1,5 +1,4 @@
 use std::sync::Arc;
-use std::time::Duration;
 
 use proptest::prelude::*;
 use raft::LogId;
@@ -108,36 +107,6 @@ fn every_flipped_bit_leads_to_the_previous_checkpoint() {
 }
 
 #[test]
-fn a_checkpoint_waits_for_the_log_for_a_limited_time() {
-    let options = CheckpointOptions { log_bytes_min: 1000, ..CheckpointOptions::default() };
-    let opened = Keeper::open(SimDisk::new(1).mount(), options, BTreeMap::new());
-    let (mut keeper, _) = opened.expect("new");
-    keeper.begin(&small());
-    let pacer = Arc::clone(&keeper.running.as_ref().expect("begun").pacer);
-    let pauses = |written, millis| pacer.should_pause(written, Duration::from_millis(millis));
-    let (half, all) = (pacer.bytes / 2, pacer.bytes);
-    assert!(pauses(half, 990) && !pauses(half, 1010), "the log is idle");
-    assert!(!pauses(10 * all, 2000), "the limit holds even if the estimate was too low");
-    keeper.grew(490);
-    assert!(pauses(half, 0));
-    keeper.grew(20);
-    assert!(!pauses(half, 0) && pauses(all, 0));
-    keeper.stop();
-    assert!(!pauses(all, 0));
-}
-
-#[test]
-fn a_checkpoint_does_not_pause_if_the_disk_is_almost_full() {
-    let disk = SimDisk::new(1);
-    let opened = Keeper::open(disk.mount(), CheckpointOptions::default(), BTreeMap::new());
-    let (keeper, _) = opened.expect("new");
-    let pauses = || keeper.pacer(&small()).should_pause(1000, Duration::ZERO);
-    assert!(pauses());
-    disk.set_capacity(Some(FREE_BYTES_LOW));
-    assert!(!pauses());
-}
-
-#[test]
 fn it_is_due_by_bytes_of_the_log_or_of_entries() {
     let disk = SimDisk::new(1);
     let (mut keeper, _) = open(&disk, 0).expect("a new store");
@@ -158,7 +127,7 @@ fn it_is_due_by_bytes_of_the_log_or_of_entries() {
     keeper.maintain(0, &engine).expect("fine");
     assert_eq!(keeper.durable(ID), 2, "counted once");
 
-    keeper.options.log_percent_of_state = 100;
+    keeper.schedule = SaveSchedule::new(1000, 100);
     keeper.maintain(1500, &engine).expect("fine");
     assert_eq!(keeper.durable(ID), 2, "the state is larger than the growth");
     keeper.maintain(2000, &engine).expect("fine");
@@ -167,10 +136,11 @@ fn it_is_due_by_bytes_of_the_log_or_of_entries() {
 
 #[test]
 fn a_small_state_is_saved_while_the_log_is_short() {
-    let (mut keeper, _) = open(&SimDisk::new(1), 0).expect("a new store");
-    keeper.options.log_bytes_min = 32 << 20;
+    let options = CheckpointOptions { log_bytes_min: 32 << 20, ..INLINE };
+    let opened = Keeper::open(SimDisk::new(1).mount(), options, forgotten(0));
+    let (mut keeper, _) = opened.expect("a new store");
     let mut engine = engine();
-    for (index, value, enough) in [(1, 0, LOG_BYTES_SMALL), (2, 5 << 20, 10 << 20)] {
+    for (index, value, enough) in [(1, 0, 8 << 20), (2, 5 << 20, 10 << 20)] {
         apply(&mut engine, index);
         engine.write(ID, LogId::new(1, index), |batch| {
             batch.put(Cf::Default, b"value", &vec![0; value]);
@@ -240,16 +210,15 @@ fn checkpoints_are_retried_on_a_full_disk_without_loss() {
     checkpoint(&mut keeper, &engine);
     assert_eq!(keeper.durable(ID), 20);
     assert_eq!(names(&disk), [name(2), name(3)], "unfinished files are removed");
-    assert!(keeper.lacks.is_some());
+    assert!(keeper.schedule.lacks_space());
     let tried = keeper.next;
-    (0..RETRY_CALLS).for_each(|_| keeper.maintain(5000, &engine).expect("fine"));
+    (0..64).for_each(|_| keeper.maintain(5000, &engine).expect("fine"));
     assert_eq!((keeper.next, keeper.durable(ID)), (tried + 1, 20), "there is no more room");
     disk.set_capacity(None);
-    // Don't retry just because of the log's size.
-    keeper.options.log_bytes_min = u64::MAX;
+    // The log's size is no reason for this retry.
     keeper.maintain(0, &engine).expect("fine");
     assert_eq!(keeper.durable(ID), 40, "immediately once there is room");
-    assert!(keeper.lacks.is_none());
+    assert!(!keeper.schedule.lacks_space());
 }
 
 /// On a full disk, the older checkpoint can go, but only if this process has written
@@ -267,7 +236,7 @@ fn a_full_disk_takes_checkpoints_of_a_state_that_does_not_grow() {
             checkpoint(&mut keeper, &engine);
         }
     }
-    assert!(keeper.lacks.is_none());
+    assert!(!keeper.schedule.lacks_space());
 }
 
 /// W10: after a failed sync, nothing may be reported as durable.

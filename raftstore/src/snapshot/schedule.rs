@@ -1,0 +1,288 @@
+//! Decides when a state machine saves its state, how fast, and how much disk space that needs.
+//!
+//! The log can only be truncated up to a saved state. The state machine writes the files, and tells
+//! its [`SaveSchedule`] what has happened. Nothing here has a thread, a clock or a disk.
+//!
+//! **When.** A save is due once the log has grown by a minimum, and by a percentage of the size of
+//! the state. Otherwise, a few changes could cause a large amount of data to be written again. On a
+//! disk that is almost full, it is due as soon as it would free space. After a failure, the
+//! schedule backs off exponentially, unless there is more space in the meantime.
+//!
+//! **Pacing.** At full speed, a save would take most of the disk's time away from the log.
+//! [`Pacer`] therefore spreads it over the time until the next one is due, up to two seconds. A
+//! save that takes longer than that anyway has no pauses.
+//!
+//! ```text
+//! tick ─► is_due? ─► begin ─► the machine writes, as the pacer allows ─► succeeded, failed or aborted
+//! ```
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+/// Even on a full disk, the log grows by this much between two saves.
+const LOG_BYTES_LEAST: u64 = 1 << 20;
+
+/// A small state is saved after this much log. This keeps the log of a small cluster so short that
+/// it soon reuses the same few segments, and has no new ones to fill with zeros.
+const LOG_BYTES_SMALL: u64 = 8 << 20;
+
+/// Lagging followers get at least this much log, if there's space for it.
+const LOG_BYTES_KEPT: u64 = 32 << 20;
+
+/// The disk is almost full with less free space than this, on top of twice the next file.
+const FREE_BYTES_LOW: u64 = 128 << 20;
+
+/// The ticks to wait after a failure. Doubled for each further failure, up to the limit.
+const RETRY_TICKS: u32 = 64;
+const RETRY_TICKS_MAX: u32 = 4096;
+
+/// The sizes that a [`SaveSchedule`] goes by. Some of them take a system call, so it only asks for
+/// those that it needs.
+pub trait SaveSizes {
+    /// Returns the size of the state, as far as it is known.
+    fn state_bytes(&self) -> u64;
+
+    /// Returns the most that the size of the state can be.
+    fn state_bytes_max(&self) -> u64 {
+        self.state_bytes()
+    }
+
+    /// Returns roughly the size of the next file, and never too little.
+    fn next_file_bytes(&self) -> u64;
+
+    /// Returns the size of the last complete file, or 0 if there is none.
+    fn last_file_bytes(&self) -> u64;
+
+    /// Returns how much the save in progress has written, or 0 if there is none.
+    fn written_bytes(&self) -> u64;
+
+    /// Returns the free space on the disk.
+    fn free_bytes(&self) -> u64;
+}
+
+/// Returns whether the disk is almost full, so that no spare files should be kept.
+#[must_use]
+pub fn is_disk_low(sizes: &impl SaveSizes) -> bool {
+    sizes.free_bytes() < 2 * sizes.next_file_bytes() + FREE_BYTES_LOW
+}
+
+/// Returns the free space to reserve, for [`Machine::checkpoint_bytes`](crate::Machine::checkpoint_bytes).
+/// This covers two saves, of which the second reuses the space of the current file.
+#[must_use]
+pub fn reserved_bytes(sizes: &impl SaveSizes) -> u64 {
+    let written = sizes.written_bytes();
+    let next = sizes.next_file_bytes();
+    (next + next.saturating_sub(sizes.last_file_bytes())).saturating_sub(written)
+}
+
+/// Returns how much log to retain, for [`Machine::log_bytes_max`](crate::Machine::log_bytes_max).
+/// Beyond the size of the state, a snapshot is cheaper. With little free space, it is even less.
+#[must_use]
+pub fn log_bytes_max(sizes: &impl SaveSizes) -> u64 {
+    sizes.state_bytes().max(LOG_BYTES_KEPT).min(sizes.free_bytes() / 4)
+}
+
+/// The plan for one state machine's saves, of which at most one is in progress.
+#[derive(Debug)]
+pub struct SaveSchedule {
+    log_bytes_min: u64,
+    log_percent_of_state: u32,
+    /// The size of the entries that no save covers, including those applied on startup.
+    grown: u64,
+    running: Option<RunningSave>,
+    /// The ticks left until the next attempt.
+    wait: u32,
+    /// The ticks to wait after the next failure.
+    backoff: u32,
+    /// If the last save didn't fit on the disk, the approximate number of bytes missing.
+    lacks: Option<u64>,
+}
+
+#[derive(Debug)]
+struct RunningSave {
+    /// [`SaveSchedule::grown`] at the start of the save.
+    grown: u64,
+    /// [`SaveSizes::state_bytes_max`] at the start of the save.
+    state_bytes: u64,
+    pacer: Arc<Pacer>,
+}
+
+impl SaveSchedule {
+    /// Creates a schedule in which the log grows by `log_bytes_min` between two saves, or by twice
+    /// the size of the state (but at least 8 MiB) if that's less. In any case, it grows by
+    /// `log_percent_of_state` percent of the size of the state.
+    #[must_use]
+    pub fn new(log_bytes_min: u64, log_percent_of_state: u32) -> SaveSchedule {
+        SaveSchedule {
+            log_bytes_min,
+            log_percent_of_state,
+            grown: 0,
+            running: None,
+            wait: 0,
+            backoff: RETRY_TICKS,
+            lacks: None,
+        }
+    }
+
+    /// Counts entries of this size as applied.
+    #[inline]
+    pub fn grew(&mut self, bytes: u64) {
+        self.grown += bytes;
+        if let Some(running) = &self.running {
+            running.pacer.log_bytes.fetch_add(bytes, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns the size of the applied entries that no save covers.
+    #[must_use]
+    pub fn unsaved_bytes(&self) -> u64 {
+        self.grown
+    }
+
+    /// Returns whether the state has yet to be saved after an attempt that didn't fit on the disk.
+    #[must_use]
+    pub fn lacks_space(&self) -> bool {
+        self.lacks.is_some()
+    }
+
+    /// Advances the time, once for each [`Machine::maintain`](crate::Machine::maintain).
+    pub fn tick(&mut self, sizes: &impl SaveSizes) {
+        self.wait = self.wait.saturating_sub(1);
+
+        let lacking = || sizes.state_bytes_max().saturating_sub(sizes.free_bytes());
+        if self.lacks.is_some_and(|lacks| lacking() < lacks / 8 * 7) {
+            // Some data was deleted, so the save may fit now.
+            self.wait = 0;
+        }
+    }
+
+    /// Returns whether to begin a save. `log_bytes` is the size of the log written since the last.
+    #[must_use]
+    pub fn is_due(&self, log_bytes: u64, sizes: &impl SaveSizes) -> bool {
+        if self.running.is_some() || self.wait > 0 {
+            return false;
+        }
+        // If the last save didn't fit, keep trying: the log can't be truncated without one.
+        if self.lacks.is_some() {
+            return true;
+        }
+
+        let grown = log_bytes.max(self.grown);
+        let is_large = grown >= self.interval_bytes(sizes);
+        grown > 0 && (is_large || (is_disk_low(sizes) && frees_space(grown, sizes)))
+    }
+
+    /// Leaves out a save that is due, because the last one already covers all entries.
+    pub fn skip(&mut self) {
+        self.lacks = None;
+    }
+
+    /// Begins a save of all entries applied so far, and returns its pacer. Only a save in the
+    /// background gets pauses, which make it complete when the next one is due.
+    pub fn begin(&mut self, sizes: &impl SaveSizes, in_background: bool) -> Arc<Pacer> {
+        let mut pacer = Pacer::default();
+        if in_background && !is_disk_low(sizes) {
+            pacer.bytes = sizes.next_file_bytes();
+            pacer.log_bytes_max = self.interval_bytes(sizes);
+        }
+
+        let pacer = Arc::new(pacer);
+        self.running = Some(RunningSave {
+            grown: self.grown,
+            state_bytes: sizes.state_bytes_max(),
+            pacer: Arc::clone(&pacer),
+        });
+        pacer
+    }
+
+    /// Stops the pacer of the save in progress, if there is one.
+    pub fn stop(&self) {
+        if let Some(running) = &self.running {
+            running.pacer.stop();
+        }
+    }
+
+    /// Ends the save in progress, which is now durable.
+    pub fn succeeded(&mut self) {
+        if let Some(running) = self.running.take() {
+            self.grown -= running.grown;
+        }
+        self.backoff = RETRY_TICKS;
+        self.lacks = None;
+    }
+
+    /// Ends the save in progress, which has failed without any harm. If the reason is a full disk,
+    /// `free_bytes` is the free space after removing the unfinished file.
+    pub fn failed(&mut self, free_bytes: Option<u64>) {
+        self.wait = self.backoff;
+        self.backoff = (2 * self.backoff).min(RETRY_TICKS_MAX);
+
+        if let (Some(running), Some(free_bytes)) = (self.running.take(), free_bytes) {
+            self.lacks = Some(running.state_bytes.saturating_sub(free_bytes));
+        }
+    }
+
+    /// Ends the save in progress, as if it had never begun.
+    pub fn aborted(&mut self) {
+        self.running = None;
+    }
+
+    /// Returns how much the log grows between two saves.
+    fn interval_bytes(&self, sizes: &impl SaveSizes) -> u64 {
+        let state = sizes.state_bytes();
+        let small = (2 * state).max(LOG_BYTES_SMALL);
+        self.log_bytes_min.min(small).max(state / 100 * u64::from(self.log_percent_of_state))
+    }
+}
+
+/// Returns true if a save would free space, because the log can't grow much further, or the state
+/// is now much smaller than the last file.
+fn frees_space(grown: u64, sizes: &impl SaveSizes) -> bool {
+    let room = sizes.free_bytes().saturating_sub(reserved_bytes(sizes));
+    grown >= (room / 4).max(LOG_BYTES_LEAST)
+        || sizes.last_file_bytes() / 2 >= sizes.next_file_bytes()
+}
+
+/// The pace of one save, shared with the thread that writes it. `Pacer::default()` never pauses.
+#[derive(Debug, Default)]
+pub struct Pacer {
+    is_stopped: AtomicBool,
+    /// The expected size of the file.
+    bytes: u64,
+    /// The save should be complete when the log has grown by this much.
+    log_bytes_max: u64,
+    /// The growth of the log since the save began.
+    log_bytes: AtomicU64,
+}
+
+impl Pacer {
+    /// There are no more pauses after this time, however slowly the log grows. Writes may be
+    /// waiting for the memory or disk space that the save will free.
+    const MILLIS_MAX: f64 = 2000.0;
+    const PAUSE_MILLIS: u64 = 2;
+
+    /// Returns how long to sleep before asking again, if the save has made more progress than both
+    /// the log and the clock. It has written `written` bytes in `elapsed_millis`.
+    #[must_use]
+    pub fn pause_millis(&self, written: u64, elapsed_millis: u128) -> Option<u64> {
+        let done = (written as f64 / self.bytes as f64).min(1.0);
+        let log_bytes_due = (done * self.log_bytes_max as f64) as u64;
+
+        let is_ahead = self.log_bytes.load(Ordering::Relaxed) < log_bytes_due
+            && (elapsed_millis as f64) < Pacer::MILLIS_MAX * done;
+        (is_ahead && !self.is_stopped()).then_some(Pacer::PAUSE_MILLIS)
+    }
+
+    /// Ends all pauses, because the state machine is waiting. The writer may also give up.
+    pub fn stop(&self) {
+        self.is_stopped.store(true, Ordering::Relaxed);
+    }
+
+    #[must_use]
+    pub fn is_stopped(&self) -> bool {
+        self.is_stopped.load(Ordering::Relaxed)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -12,18 +12,18 @@ use crate::answer::Error;
 use crate::command::Op;
 use crate::command::encoding::Ops;
 use crate::engine::{MemReader, Read};
-use crate::memory;
 
 pub(crate) struct Admission {
     pub(crate) reader: MemReader,
     pub(crate) memory_max: u64,
+    pub(crate) memory_used: Box<dyn Fn() -> u64 + Send + Sync>,
 }
 
 impl Admission {
     /// Checks a request before it is proposed. Fails if memory is short and the request might need
     /// more of it.
     pub(crate) fn check(&self, request: &[u8]) -> Result<(), Error> {
-        if memory::used() > self.memory_max && !self.makes_room(request) {
+        if (self.memory_used)() > self.memory_max && !self.makes_room(request) {
             return Err(Error::OutOfMemory);
         }
         Ok(())

@@ -7,7 +7,6 @@ use crossbeam::channel::Receiver;
 use raftstore::{Epoch, Refusal, RegionId, Unknown};
 
 use crate::answer::{Answer, Error};
-use crate::clock::WallClock;
 use crate::command::{Request, Response};
 use crate::engine::MemReader;
 use crate::execute;
@@ -134,9 +133,24 @@ pub struct Query {
 
 /// Moves the time of the log forward for a read.
 pub(crate) trait LogTime: Send + Sync {
-    fn clock(&self) -> &WallClock;
+    /// Returns the current time, or `None` if no key can expire.
+    fn read_time(&self, region: RegionId) -> Option<ReadTime>;
+
     /// Proposes an entry with the current time, and executes the read after it.
-    fn read_after_entry(self: Arc<Self>, epoch: Epoch, request: Request, callback: KvCallback);
+    fn read_after_entry(
+        self: Arc<Self>,
+        region: (RegionId, Epoch),
+        request: Request,
+        callback: KvCallback,
+    );
+}
+
+/// This store's estimate of the time of the log.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ReadTime {
+    pub(crate) now: u64,
+    /// Whether any key has a deadline up to `now`.
+    pub(crate) has_expired: bool,
 }
 
 impl fmt::Debug for dyn LogTime {
@@ -188,15 +202,15 @@ impl raftstore::LocalRead for Query {
                 log_time,
                 reader: Some(reader),
             } => {
-                let now = log_time.as_ref().and_then(|time| time.clock().now_if_needed());
-                let now = now.unwrap_or(0);
+                let time = log_time.as_ref().and_then(|time| time.read_time(region));
+                let ReadTime { now, has_expired } = time.unwrap_or_default();
                 // Other stores may still consider this key valid. To make them agree that it has
                 // expired, an entry must be committed first.
                 if let Some(log_time) = log_time
-                    && log_time.clock().has_expired(now)
+                    && has_expired
                     && reader.read(|state| execute::finds_expired(&request, region, state, now))
                 {
-                    log_time.read_after_entry(epoch, request, callback);
+                    log_time.read_after_entry((region, epoch), request, callback);
                     return None;
                 }
                 let expired = || reader.read(|state| execute::count_expired(region, state));

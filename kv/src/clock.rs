@@ -1,76 +1,128 @@
-//! Decides when keys expire.
+//! The time of the log, by which keys expire.
 //!
-//! All stores must agree on whether a key has expired, so the time in the log counts
-//! ([`crate::command::Expiry`]). A store's own clock only matters in two places: leaders add
-//! the current time to every request, and when a read finds an expired key, it makes the log
-//! catch up first.
+//! All stores must agree on whether a key has expired, so the leader stamps every request, and the
+//! latest stamp counts ([`crate::command::Expiry`]). Two things make up the time:
 //!
-//! The clocks of different stores may not agree. If the system clock is behind the log (e.g.
-//! because it was adjusted or the previous leader's clock was fast), time continues from the latest
-//! time in the log.
+//! | | follows | changes by | decides |
+//! |---|---|---|---|
+//! | the time of the log | the leader's monotonic clock | never going back | all deadlines |
+//! | its [`WallOffset`](crate::command::admin::WallOffset) | the wall clocks of a majority | a log entry | what a time of day means |
+//!
+//! A step of the wall clocks thus moves the deadlines that were given as a time of day, and no
+//! others. It can't bring a key back, because those that have expired are not moved.
+//!
+//! The leader tells the others its time about once per second, and they continue it on their own
+//! monotonic clocks ([`Track`]). Their reads use it to notice expired keys, and the next leader
+//! starts from it. `coordinator/time` has the rules for that.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use raft::Term;
+use raftstore::RegionId;
 
-/// Milliseconds since 1970. Never goes backwards.
-#[derive(Debug)]
-pub(crate) struct WallClock {
-    /// A point in time, on the system clock and on the monotonic one.
-    anchor: Mutex<(u64, Instant)>,
-    system: fn() -> u64,
-    /// When the next key expires, or `u64::MAX` if none will.
-    next_expiry: AtomicU64,
+/// A time on any clock, or the difference of two. All arithmetic on these saturates, since a wrong
+/// clock can show anything.
+pub(crate) type Micros = i64;
+
+pub(crate) fn micros(time: Duration) -> Micros {
+    let seconds = Micros::try_from(time.as_secs()).unwrap_or(Micros::MAX);
+    seconds.saturating_mul(1_000_000).saturating_add(time.subsec_micros().into())
 }
 
-impl Default for WallClock {
-    fn default() -> WallClock {
-        WallClock::new(|| {
-            let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-            u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
-        })
-    }
+/// Converts a time in the log.
+pub(crate) fn from_ms(ms: u64) -> Micros {
+    Micros::try_from(ms).unwrap_or(Micros::MAX).saturating_mul(1000)
 }
 
-impl WallClock {
-    fn new(system: fn() -> u64) -> WallClock {
-        let anchor = Mutex::new((system(), Instant::now()));
-        WallClock { anchor, system, next_expiry: AtomicU64::new(u64::MAX) }
+/// What the applied entries of a region say about its time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct AppliedTime {
+    /// The latest stamp, in milliseconds.
+    pub(crate) time: u64,
+    pub(crate) next_expiry: Option<u64>,
+    /// Of the last entry.
+    pub(crate) term: Term,
+    /// No entry of a later term has a stamp.
+    pub(crate) stamped_term: Term,
+    /// Of the region.
+    pub(crate) version: u32,
+}
+
+/// The time of a leader, continued on this store's monotonic clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Track {
+    pub(crate) term: Term,
+    /// The time of the log minus the monotonic clock. On followers, the delay of a message makes
+    /// it a little too small, which can only prolong the life of a key.
+    pub(crate) base: Micros,
+    /// This store is that leader, and may stamp requests.
+    pub(crate) is_open: bool,
+}
+
+/// What a store knows about the time of a region.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct LogClock {
+    pub(crate) applied: AppliedTime,
+    /// `None` until the store hears from a leader.
+    pub(crate) track: Option<Track>,
+}
+
+impl LogClock {
+    /// Returns the time of the log at the monotonic time `now`, if it is known.
+    pub(crate) fn time(&mut self, now: Micros) -> Option<Micros> {
+        let track = self.track.as_mut()?;
+        track.base = track.base.max(from_ms(self.applied.time).saturating_sub(now));
+        Some(track.base.saturating_add(now))
     }
 
-    pub(crate) fn now(&self) -> u64 {
-        self.at_least((self.system)())
+    /// Like [`LogClock::time`], in milliseconds. Never 0, which a request takes for no time.
+    pub(crate) fn time_ms(&mut self, now: Micros) -> Option<u64> {
+        Some((self.time(now)? / 1000).max(1).cast_unsigned())
     }
 
-    /// Returns the number of milliseconds by which the time is ahead of the system clock.
-    pub(crate) fn lead(&self) -> u64 {
-        self.now().saturating_sub((self.system)())
+    /// Returns the time for a request, or `None` until the leader of `term` has set its clock.
+    pub(crate) fn stamp(&mut self, term: Term, now: Micros) -> Option<u64> {
+        self.track.filter(|track| track.is_open && track.term == term)?;
+        self.time_ms(now)
     }
 
-    /// Returns the current time, or `None` if no key can expire.
-    pub(crate) fn now_if_needed(&self) -> Option<u64> {
-        (self.next_expiry.load(Ordering::Relaxed) < u64::MAX).then(|| self.now())
-    }
-
-    pub(crate) fn has_expired(&self, now: u64) -> bool {
-        self.next_expiry.load(Ordering::Relaxed) <= now
-    }
-
-    /// Called when an entry has been applied.
-    pub(crate) fn observe(&self, time: u64, next_expiry: Option<u64>) {
-        self.at_least(time);
-        self.next_expiry.store(next_expiry.unwrap_or(u64::MAX), Ordering::Relaxed);
-    }
-
-    fn at_least(&self, time: u64) -> u64 {
-        let mut anchor = self.anchor.lock();
-        let passed = u64::try_from(anchor.1.elapsed().as_millis()).unwrap_or(u64::MAX);
-        let known = anchor.0.saturating_add(passed);
-        if time > known {
-            *anchor = (time, Instant::now());
+    /// Takes over the time of a leader, unless a later one is known.
+    pub(crate) fn follow(&mut self, term: Term, time: Micros, now: Micros) {
+        if self.track.is_none_or(|track| track.term <= term) {
+            self.track = Some(Track { term, base: time.saturating_sub(now), is_open: false });
         }
-        time.max(known)
+    }
+}
+
+/// The clocks of all regions of a store, shared by the state machine and the router.
+#[derive(Debug, Default)]
+pub(crate) struct Clocks {
+    regions: Mutex<BTreeMap<RegionId, LogClock>>,
+    /// The number of regions with keys that expire.
+    expiring: AtomicUsize,
+}
+
+impl Clocks {
+    pub(crate) fn with<R>(&self, region: RegionId, look: impl FnOnce(&mut LogClock) -> R) -> R {
+        look(self.regions.lock().entry(region).or_default())
+    }
+
+    /// Called after applying entries.
+    pub(crate) fn observe(&self, region: RegionId, applied: AppliedTime) {
+        let before = self.with(region, |clock| std::mem::replace(&mut clock.applied, applied));
+        match (before.next_expiry, applied.next_expiry) {
+            (None, Some(_)) => _ = self.expiring.fetch_add(1, Ordering::Relaxed),
+            (Some(_), None) => _ = self.expiring.fetch_sub(1, Ordering::Relaxed),
+            _ => {}
+        }
+    }
+
+    /// Returns false if no key has a deadline, so that reads need no clock.
+    pub(crate) fn may_expire(&self) -> bool {
+        self.expiring.load(Ordering::Relaxed) > 0
     }
 }
 
@@ -79,34 +131,41 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_time_is_never_before_that_of_the_log() {
-        let clock = WallClock::new(|| 1000);
-        assert!(clock.now() >= 1000);
-        clock.observe(1 << 40, None);
-        assert!(clock.now() >= 1 << 40);
-        clock.observe(1 << 30, None);
-        assert!(clock.now() >= 1 << 40);
-        assert!(clock.lead() >= (1 << 40) - 1000);
+    fn a_follower_continues_the_time_of_the_latest_leader() {
+        let mut clock = LogClock::default();
+        assert_eq!(clock.time(0), None);
+
+        clock.follow(2, 5_000_000, 1_000);
+        clock.follow(1, 9_000_000, 1_000);
+        assert_eq!(clock.time_ms(3_000), Some(5_002));
+        assert_eq!(clock.stamp(2, 3_000), None, "only leaders stamp");
+
+        // Otherwise, a follower whose clock runs fast would gain on the leader forever.
+        clock.follow(2, 5_001_000, 3_000);
+        assert_eq!(clock.time_ms(3_000), Some(5_001));
     }
 
     #[test]
-    fn it_knows_when_the_next_key_expires() {
-        let clock = WallClock::new(|| 1000);
-        assert_eq!(clock.now_if_needed(), None, "no key expires");
-        clock.observe(1, Some(5000));
-        assert!(clock.now_if_needed() >= Some(1000));
-        assert!(!clock.has_expired(4999));
-        assert!(clock.has_expired(5000));
+    fn the_time_continues_from_a_later_entry() {
+        let track = Some(Track { term: 1, base: 0, is_open: true });
+        let applied = AppliedTime { time: 1 << 40, ..AppliedTime::default() };
+        let mut clock = LogClock { applied, track };
+
+        assert_eq!(clock.stamp(1, 0), Some(1 << 40));
+        assert_eq!(clock.stamp(1, 7_000), Some((1 << 40) + 7));
+        assert_eq!(clock.stamp(2, 7_000), None, "each term sets the clock again");
     }
 
-    /// If the clock is set back by an hour, a lock must not take an hour longer to expire.
     #[test]
-    fn it_advances_while_the_system_clock_is_behind() {
-        let clock = WallClock::new(|| 1000);
-        clock.observe(1 << 40, None);
-        let before = clock.now();
-        while clock.now() == before {
-            std::thread::yield_now();
-        }
+    fn reads_need_a_clock_while_any_region_has_a_deadline() {
+        let clocks = Clocks::default();
+        let observe = |region, next_expiry| {
+            clocks.observe(RegionId(region), AppliedTime { next_expiry, ..AppliedTime::default() });
+            clocks.may_expire()
+        };
+
+        let seen = [(1, None), (1, Some(5)), (1, Some(6)), (2, Some(6)), (1, None), (2, None)];
+        let needed = seen.map(|(region, next_expiry)| observe(region, next_expiry));
+        assert_eq!(needed, [false, true, true, true, true, false]);
     }
 }

@@ -39,6 +39,7 @@
 //!
 //! See [`encoding`] for the format.
 
+pub(crate) mod admin;
 pub mod encoding;
 
 use std::cmp::Ordering;
@@ -71,8 +72,8 @@ pub enum Cf {
     Write,
     /// The state of all [`Session`]s. Clients can't access this.
     Session,
-    /// When keys in the default column family expire ([`Expiry`]), as eight bytes in big endian.
-    /// Not accessible to clients.
+    /// When keys in the default column family expire ([`Expiry`]). Each value starts with eight
+    /// bytes in big endian. Not accessible to clients.
     Expiry,
 }
 
@@ -432,7 +433,8 @@ pub struct Request {
     pub ops: Vec<Op>,
     /// Makes sure that retries aren't executed twice.
     pub session: Option<Session>,
-    /// The leader's time in milliseconds since 1970, set automatically.
+    /// The time of the log in milliseconds, set by the leader. It counts from 1970, unless the
+    /// clocks of a majority have been wrong.
     pub time: u64,
     /// Allows the request to be executed in part. The first operation whose result exceeds the
     /// response limit then fails with [`OpError::ResponseTooLarge`], and the rest is skipped. Not

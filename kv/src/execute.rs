@@ -3,8 +3,9 @@
 //! All replicas execute the same operations and must end up with the same data, so this must not
 //! depend on e.g. the clock. The keys must first be checked with [`first_outside`].
 
+pub(crate) mod expiry;
+
 use std::borrow::Cow;
-use std::cmp::Ordering;
 use std::io::Write as _;
 use std::sync::Arc;
 
@@ -12,10 +13,10 @@ use bytes::Bytes;
 use raftstore::command::AdminCommand;
 use raftstore::{Epoch, Refusal, Region, RegionId, StoreChange};
 
+use self::expiry::{Deadline, delete_expired, expire, set_deadline};
 use crate::answer::{Answer, Error};
 use crate::command::{
-    Cf, Condition, Expiry, Op, OpError, OpResult, RESPONSE_BYTES_MAX, Request, Response,
-    VALUE_BYTES_MAX,
+    Cf, Condition, Op, OpError, OpResult, RESPONSE_BYTES_MAX, Request, Response, VALUE_BYTES_MAX,
 };
 use crate::engine::{Read, RegionData, RegionState, Value, WriteBatch};
 use crate::resp::SHARED_BYTES_MIN;
@@ -136,14 +137,19 @@ impl<'r> ReadBudget<'r> {
                 )
             }
             Op::ExpiresAt { key, remaining } => {
-                OpResult::Integer(match (self.get(from, Cf::Default, key), from.expiry(key)) {
-                    (None, _) => -2,
-                    (Some(_), None) => -1,
-                    (Some(_), Some(at)) => {
-                        let since = if remaining { self.now } else { 0 };
-                        i64::try_from(at.saturating_sub(since)).unwrap_or(i64::MAX)
-                    }
-                })
+                let time = |deadline: Deadline| match remaining {
+                    true => deadline.time.saturating_sub(self.now),
+                    false => deadline.wall(from, self.region),
+                };
+                OpResult::Integer(
+                    match (self.get(from, Cf::Default, key), Deadline::of(from, key)) {
+                        (None, _) => -2,
+                        (Some(_), None) => -1,
+                        (Some(_), Some(deadline)) => {
+                            i64::try_from(time(deadline)).unwrap_or(i64::MAX)
+                        }
+                    },
+                )
             }
             _ => unreachable!("only reads are carried out as reads"),
         }
@@ -240,15 +246,15 @@ pub(crate) fn run(
                 let old = current.as_deref().filter(|_| return_old).map(own);
                 return OpResult::Put { written: false, old };
             }
-            let before = to.data().expiry(key);
+            let before = Deadline::of(to.data(), key);
             let result = put(to, Cf::Default, key, value, condition, return_old);
             if matches!(result, OpResult::Put { written: true, .. }) {
-                set_expiry(to, key, time_of(expiry, before, to.time));
+                set_deadline(to, key, Deadline::after(expiry, before, to, reads.region));
             }
             result
         }
         Op::Expire { key, expiry, condition, order } => {
-            OpResult::Exists(expire(to, key, expiry, condition, order))
+            OpResult::Exists(expire(to, reads.region, key, expiry, condition, order))
         }
         Op::DeleteExpired { limit } => {
             OpResult::Count(delete_expired(to, reads.region, limit as usize))
@@ -259,7 +265,11 @@ pub(crate) fn run(
             let expiry = Op::ExpiresAt { key, remaining: false };
             OpResult::Exists(is_same && reads.run(&expiry, to.data()) == OpResult::Integer(expires))
         }
-        Op::ChangeStores { change } => change_stores(to, reads.region, change),
+        Op::ChangeStores { change } => match StoreChange::decode(change) {
+            Ok(change) => change_stores(to, reads.region, change),
+            // Already validated, so this can't happen.
+            Err(_) => OpResult::Count(0),
+        },
         Op::Delete { cf, key, return_old } => {
             let old = if return_old && wanted { owned(to, cf, key) } else { None };
             OpResult::Deleted { existed: to.delete(cf, key), old }
@@ -314,9 +324,11 @@ fn old_bytes(op: &Op<&[u8]>, from: &WriteBatch<'_>) -> usize {
     key.and_then(|key| from.data().value(op.cf(), key)).map_or(0, |value| value.len())
 }
 
-fn change_stores(to: &mut WriteBatch<'_>, region: &Region, change: &[u8]) -> OpResult {
-    // Already validated, so this can't fail.
-    let Ok(change) = StoreChange::decode(change) else { return OpResult::Count(0) };
+pub(crate) fn change_stores(
+    to: &mut WriteBatch<'_>,
+    region: &Region,
+    change: StoreChange,
+) -> OpResult {
     let outcome = AdminCommand::ChangeStores(change).apply(to.region.as_ref().unwrap_or(region));
     to.region = outcome.region.or(to.region.take());
     to.lead = outcome.lead.or(to.lead);
@@ -349,62 +361,6 @@ fn put(
         to.set_expiry(key, None);
     }
     OpResult::Put { written, old }
-}
-
-/// Deletes expired keys and returns their number.
-fn delete_expired(to: &mut WriteBatch<'_>, region: &Region, limit: usize) -> u64 {
-    let keys = to.data().expired(to.time).filter(|key| region.contains(key));
-    let keys: Vec<Vec<u8>> = keys.take(limit).map(<[u8]>::to_vec).collect();
-    for key in &keys {
-        to.delete(Cf::Default, key);
-    }
-    keys.len() as u64
-}
-
-/// Returns when a key will expire, where `before` is the current time for that.
-fn time_of(expiry: Expiry, before: Option<u64>, now: u64) -> Option<u64> {
-    match expiry {
-        Expiry::Never => None,
-        Expiry::Keep => before,
-        Expiry::After(time) => Some(now.saturating_add(time)),
-        Expiry::At(time) => Some(time),
-    }
-}
-
-/// Changes when a key expires if the conditions are met, and returns whether this
-/// makes a difference.
-fn expire(
-    to: &mut WriteBatch<'_>,
-    key: &[u8],
-    expiry: Expiry,
-    condition: Condition,
-    order: Option<Ordering>,
-) -> bool {
-    let before = to.data().expiry(key);
-    let after = time_of(expiry, before, to.time);
-    let is_met = match condition {
-        Condition::None => true,
-        Condition::IfAbsent => before.is_none(),
-        Condition::IfPresent => before.is_some(),
-    };
-    let lives = |time: Option<u64>| time.unwrap_or(u64::MAX);
-    let is_ordered = order.is_none_or(|order| lives(after).cmp(&lives(before)) == order);
-    // As in Redis, it's not a change if the key didn't expire in the first place.
-    let is_change = after.is_some() || before.is_some();
-    let changes = is_met && is_ordered && is_change && to.get(Cf::Default, key).is_some();
-    if changes {
-        set_expiry(to, key, after);
-    }
-    changes
-}
-
-/// Sets when a key expires, or deletes it if that's in the past.
-fn set_expiry(to: &mut WriteBatch<'_>, key: &[u8], time: Option<u64>) {
-    if time.is_some_and(|time| time <= to.time) {
-        to.delete(Cf::Default, key);
-    } else {
-        to.set_expiry(key, time);
-    }
 }
 
 fn add(to: &mut WriteBatch<'_>, cf: Cf, key: &[u8], delta: i64) -> Result<i64, OpError> {
@@ -467,6 +423,7 @@ fn owned(from: &WriteBatch<'_>, cf: Cf, key: &[u8]) -> Option<Bytes> {
 
 #[cfg(test)]
 mod tests {
+    use std::cmp::Ordering;
     use std::collections::BTreeMap;
     use std::sync::Arc;
 
@@ -475,8 +432,8 @@ mod tests {
     use raftstore::{RegionId, StoreId};
 
     use super::*;
-    use crate::command::Request;
     use crate::command::encoding::Ops;
+    use crate::command::{Expiry, Request};
     use crate::engine::{MemEngine, RegionState};
 
     struct Fixture {

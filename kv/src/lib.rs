@@ -15,7 +15,9 @@
 //! | [`machine`] | the replicated state machine |
 //! | `resp`, [`limits`] | the client protocol and its limits |
 //! | [`server`] | the server and its commands |
-//! | `forward` | forwarding requests to the leader |
+//! | `router` | taking requests to the leader |
+//! | `coordinator` | the periodic work of a leader |
+//! | [`service`] | the router and the coordinators of a store |
 //! | [`memory`] | memory usage |
 //! | `admission` | rejecting writes when space is short |
 //! | [`store`] | a complete store |
@@ -42,8 +44,8 @@
 //!    `server/batch::is_closed_to`, `server/commands::run`,
 //!    `server/commands::carry_out`, `server/commands/strings::set`,
 //!    `server/batch::answer`, `server/batch::request`, `server/event_loop::expect`.
-//! 3. The request is passed to the Raft thread: `forward::submit`, `forward::route`,
-//!    `store::propose`, `admission::check`, `raftstore/node/handle::propose`,
+//! 3. The request is passed to the Raft thread: `router::submit`, `router/leader::stamp`,
+//!    `router/leader::admit`, `admission::check`, `raftstore/node/handle::propose`,
 //!    `raftstore/node/handle::offer`.
 //! 4. There, it is proposed together with all other pending requests:
 //!    `raftstore/node/ready_loop::RaftLoop::run`, `raftstore/node/ready_loop::gather`,
@@ -67,7 +69,7 @@
 //!    `raftstore/proposals::decide`, `engine::MemEngine::write`, `engine::WriteBatch::run`,
 //!    `machine::run`, `machine::carry_out`, `execute::run`, `execute::put`, `engine::put`,
 //!    `engine::set_expiry`.
-//! 8. Back on the event loop, the reply is sent to the client: `forward::settle`,
+//! 8. Back on the event loop, the reply is sent to the client: `raftstore/forward::settle`,
 //!    `server/event_loop::on_answer`, `server/connection::complete`,
 //!    `server/batch::finish`, `server/batch::Pipeline::write`,
 //!    `server/batch::write`, `server/batch::fold`, `server/connection::flush`.
@@ -89,16 +91,18 @@ pub mod machine;
 pub mod memory;
 pub mod metrics;
 pub mod server;
+pub mod service;
 pub mod sessions;
 pub mod store;
 
 mod admission;
 mod clock;
+mod coordinator;
 mod execute;
-mod forward;
 mod options;
 mod persist;
 mod resp;
+mod router;
 
 pub use answer::{Answer, Error};
 pub use callback::{KvCallback, Query};

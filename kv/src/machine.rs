@@ -26,7 +26,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrayvec::ArrayVec;
-use raft::{Entries, EntryRef, Index, LogId, SnapshotMeta};
+use raft::{Entries, EntryRef, Index, LogId, SnapshotMeta, Term};
 use raftstore::command::{Command, Content, HEADER_BYTES};
 use raftstore::disk::Disk;
 use raftstore::machine::Halt;
@@ -37,7 +37,8 @@ use raftstore::{Effects, Machine, RecoveredRegion, Refusal, Region, RegionId, St
 use crate::admission::never_adds;
 use crate::answer::{Answer, Error};
 use crate::callback::{Ask, KvCallback, Query};
-use crate::clock::WallClock;
+use crate::clock::{AppliedTime, Clocks};
+use crate::command::admin::Admin;
 use crate::command::encoding::Ops;
 use crate::command::{Cf, Op, OpError, OpResult, Response};
 use crate::engine::{MemEngine, MemReader, Read, RegionState, WriteBatch};
@@ -86,8 +87,8 @@ pub struct KvMachine {
     broken: Option<String>,
     halted: Option<Halt>,
     stopped: bool,
-    /// Follows the time in the log, and knows the next expiry.
-    clock: Option<Arc<WallClock>>,
+    /// `None` without a service.
+    clocks: Option<Arc<Clocks>>,
 }
 
 /// A region and its pending commands.
@@ -95,6 +96,8 @@ pub struct KvMachine {
 struct KvRegion {
     region: Arc<Region>,
     proposals: Proposals<KvCallback>,
+    /// See [`AppliedTime::stamped_term`].
+    stamped_term: Term,
 }
 
 /// How to apply an entry.
@@ -108,6 +111,7 @@ enum Todo<'a> {
         /// See [`COST_SHORT`].
         is_long: bool,
     },
+    Admin(Admin),
     Refuse(Error),
 }
 
@@ -131,9 +135,8 @@ impl KvMachine {
     ) -> Result<KvMachine, OpenError> {
         let (keeper, engine) = Keeper::open(disk, options, log.into_iter().collect())?;
         let mut machine = KvMachine { keeper: Some(keeper), ..KvMachine::default() };
-        for RegionState { region, .. } in engine.read(|state| state.regions()) {
-            let group = KvRegion { proposals: Proposals::default(), region };
-            machine.groups.insert(group.region.id, group);
+        for state in engine.read(|state| state.regions()) {
+            machine.groups.insert(state.region.id, KvRegion::new(&state));
         }
         machine.engine = engine;
         Ok(machine)
@@ -145,19 +148,26 @@ impl KvMachine {
         keeper.try_for_each(|keeper| keeper.change_founders(&mut self.engine, founders))
     }
 
-    /// Sets the clock that follows the time in the log.
-    pub(crate) fn set_clock(&mut self, clock: Arc<WallClock>) {
-        self.clock = Some(clock);
-        let regions: Vec<RegionId> = self.groups.keys().copied().collect();
-        regions.into_iter().for_each(|region| self.observe_time(region));
+    /// Returns the clocks of the regions, which the machine keeps up to date from now on.
+    pub(crate) fn clocks(&mut self) -> Arc<Clocks> {
+        let clocks = Arc::clone(self.clocks.get_or_insert_default());
+        self.groups.keys().for_each(|region| self.observe_time(*region));
+        clocks
     }
 
     fn observe_time(&self, region: RegionId) {
-        let Some(clock) = &self.clock else { return };
-        self.engine.read(|state| {
-            let time = state.region(region).map_or(0, |region| region.time);
-            clock.observe(time, state.content().data(region).next_expiry());
+        let (Some(clocks), Some(group)) = (&self.clocks, self.groups.get(&region)) else { return };
+        let applied = self.engine.read(|state| {
+            let RegionState { applied, time, .. } = state.region(region)?;
+            Some(AppliedTime {
+                time,
+                next_expiry: state.content().data(region).next_expiry(),
+                term: applied.term,
+                stamped_term: group.stamped_term,
+                version: group.region.version,
+            })
         });
+        clocks.observe(region, applied.unwrap_or_default());
     }
 
     /// Returns a reader for any thread.
@@ -192,15 +202,23 @@ impl KvMachine {
     }
 
     fn add(&mut self, state: RegionState) {
-        let group = KvRegion { region: Arc::clone(&state.region), proposals: Proposals::default() };
-        self.groups.insert(state.region.id, group);
+        self.groups.insert(state.region.id, KvRegion::new(&state));
         self.engine.set_region(state);
     }
 }
 
 impl KvRegion {
+    fn new(state: &RegionState) -> KvRegion {
+        let region = Arc::clone(&state.region);
+        KvRegion { region, proposals: Proposals::default(), stamped_term: state.applied.term }
+    }
+
     /// Decides what to do with a command, after checking it against the current region.
     fn judge<'a>(&self, command: &Command<'a>) -> Result<Todo<'a>, String> {
+        if let Some(admin) = Admin::decode(command.body).map_err(|error| error.to_string())? {
+            return Ok(Todo::Admin(admin));
+        }
+
         let region = &self.region;
         let ops = Ops::read(command.body).map_err(|error| error.to_string())?;
         let (mut outside, mut cost) = (None, 0);
@@ -243,10 +261,15 @@ impl KvRegion {
             _ => return Err(halt("unknown kind of entry".to_owned())),
         };
 
+        if todo.has_stamp() {
+            self.stamped_term = entry.id.term;
+        }
+
         let callback = self.proposals.applied(entry.id, decided);
         let (region, wanted) = (&self.region, callback.is_some());
         let at = entry.id;
-        let is_long = matches!(todo, Todo::Run { is_long: true, .. });
+        let is_long =
+            matches!(todo, Todo::Run { is_long: true, .. } | Todo::Admin(Admin::SetOffset { .. }));
         let mut changed = None;
         let change = |batch: &mut WriteBatch<'_>| {
             let answer = todo.run(region, at, batch, wanted);
@@ -304,12 +327,27 @@ fn cost_of(op: &Op<&[u8]>) -> usize {
 }
 
 impl Todo<'_> {
+    fn has_stamp(&self) -> bool {
+        match self {
+            Todo::Run { ops, .. } => ops.time > 0,
+            other => matches!(other, Todo::Admin(Admin::SetOffset { .. })),
+        }
+    }
+
     /// Executes the operations. If the response isn't `wanted`, it remains empty.
     fn run(self, region: &Region, at: LogId, batch: &mut WriteBatch<'_>, wanted: bool) -> Answer {
         match self {
             Todo::Nothing => Ok(Response::default()),
             Todo::SetRegion(region) => {
                 batch.region = Some(*region);
+                Ok(Response::default())
+            }
+            Todo::Admin(Admin::Stores(change)) => {
+                Ok(Response { results: vec![execute::change_stores(batch, region, change)] })
+            }
+            Todo::Admin(Admin::SetOffset { time, offset }) => {
+                batch.time = batch.time.max(time);
+                execute::expiry::set_wall_offset(batch, region, offset);
                 Ok(Response::default())
             }
             Todo::Refuse(error) => Err(error),
@@ -389,12 +427,14 @@ impl Machine for KvMachine {
     }
 
     fn check(command: &Command<'_>) -> Result<(), String> {
-        let mut ops = Ops::read(command.body).map_err(|e| e.to_string())?;
-        ops.try_for_each(|op| op.map(drop)).map_err(|e| e.to_string())
+        Admin::check(command.body).map(drop).map_err(|e| e.to_string())
     }
 
     fn makes_room(command: &Command<'_>) -> bool {
-        Ops::read(command.body).is_ok_and(|ops| ops.flatten().all(|op| never_adds(&op)))
+        match Ops::read(command.body) {
+            Ok(ops) => ops.flatten().all(|op| never_adds(&op)),
+            Err(_) => Admin::decode(command.body).is_ok_and(|admin| admin.is_some()),
+        }
     }
 
     fn proposed(&mut self, region: RegionId, at: LogId, callback: KvCallback) {
@@ -474,11 +514,9 @@ impl Machine for KvMachine {
             Err(error) => return self.halt(Halt { region, at: last, why: error.to_string() }),
         };
         let changed = Region::clone(&state.region);
-        let group = self.groups.entry(region).or_insert_with(|| KvRegion {
-            region: Arc::clone(&state.region),
-            proposals: Proposals::default(),
-        });
+        let group = self.groups.entry(region).or_insert_with(|| KvRegion::new(&state));
         group.region = state.region;
+        group.stamped_term = last.term;
         group.proposals.overtaken(last, decided);
         self.observe_time(region);
         Effects { region: Some(changed), ..Effects::default() }

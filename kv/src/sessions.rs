@@ -41,6 +41,11 @@ fn key(region: &Region, id: u64) -> Option<Vec<u8>> {
     (key.len() <= KEY_BYTES_MAX && region.contains(&key)).then_some(key)
 }
 
+/// Returns where the sessions begin. The start key itself belongs to [`crate::execute::expiry`].
+fn first_key(region: &Region) -> Vec<u8> {
+    [&region.start_key[..], &[0]].concat()
+}
+
 /// Executes a request in a session, unless it was executed before. In that case, this returns the
 /// earlier response without calling `carry_out`, or fails if it's no longer available.
 pub(crate) fn run(
@@ -78,7 +83,7 @@ pub(crate) fn run(
 
 fn open(at: Index, region: &Region, batch: &mut WriteBatch<'_>) -> Answer {
     let key = key(region, at).ok_or(Error::SessionExpired)?;
-    while batch.count(Cf::Session, &region.start_key, &region.end_key) >= SESSIONS_MAX {
+    while batch.count(Cf::Session, &first_key(region), &region.end_key) >= SESSIONS_MAX {
         let Some(oldest) = least_recently_used(region, batch) else { break };
         batch.delete(Cf::Session, &oldest);
     }
@@ -90,7 +95,7 @@ fn open(at: Index, region: &Region, batch: &mut WriteBatch<'_>) -> Answer {
 /// Returns the least recently used session, by looking at all of them.
 fn least_recently_used(region: &Region, from: &WriteBatch<'_>) -> Option<Vec<u8>> {
     let mut oldest: Option<(Index, Vec<u8>)> = None;
-    from.scan(Cf::Session, &region.start_key, &region.end_key, false, &mut |key, value| {
+    from.scan(Cf::Session, &first_key(region), &region.end_key, false, &mut |key, value| {
         let used = SessionEntry::decode(value).map_or(0, |entry| entry.used);
         if oldest.as_ref().is_none_or(|(before, _)| used < *before) {
             oldest = Some((used, key.to_vec()));

@@ -1,7 +1,7 @@
 //! A complete store: data on disk, Raft, the state machine and the server.
 //!
 //! ```text
-//! clients ─► server ─► forwarder ─► node ─► log, other stores
+//! clients ─► server ─►  service  ─► node ─► log, other stores
 //!                          ▲          └──► state machine
 //!          requests of other stores
 //! ```
@@ -37,6 +37,8 @@
 //! **Shutdown.** The server stops accepting commands and finishes those in progress. After that,
 //! the store hands over its leadership and closes the log. There's a timeout for all of this.
 
+mod backend;
+
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -45,32 +47,27 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use std::{fmt, io};
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use raftstore::disk::{DirDisk, Disk, WriteRoute};
 use raftstore::identity::{Claim, ClusterId, IdentityError, StoreFile};
-use raftstore::node::{NodeConfig, NodeError, NodeHandle, NodeStartError, Proposal};
+use raftstore::node::{NodeConfig, NodeError, NodeHandle, NodeStartError, Ticker};
 use raftstore::snapshot::schedule::Pacer;
 use raftstore::start::{self, Directory};
 use raftstore::store::StoreConfig;
 use raftstore::transport::Transport;
 use raftstore::wal::{WalError, WalOptions};
-use raftstore::{Epoch, Machine, RecoveredRegion, RegionId, StoreChange, StoreId, StoreStatus};
+use raftstore::{Machine, RecoveredRegion, StoreId};
 
-use crate::admission::Admission;
-use crate::callback::{KvCallback, Query};
-use crate::clock::WallClock;
-use crate::command::encoding::Ops;
-use crate::command::{Cf, Op, OpResult, Response};
-use crate::engine::Read;
-use crate::forward::{Forwarder, Local, View};
+use self::backend::{StoreBackend, list_stores};
+use crate::engine::MemReader;
 use crate::machine::{CheckpointOptions, KvMachine, OpenError};
 use crate::memory;
 use crate::metrics::{Figures, Recovery};
 pub use crate::options::Reads;
 use crate::persist::checkpoint;
 use crate::persist::snapshot::RegionSnapshot;
-use crate::server::{ClientLoad, RedisOptions, RedisServer, Stopper, StoreInfo};
+use crate::server::{ClientLoad, RedisOptions, RedisServer, Stopper};
+use crate::service::{KvService, ServiceOptions};
 
 #[doc(hidden)]
 pub use crate::compat::store::*;
@@ -154,13 +151,13 @@ impl StoreOptions {
 /// All threads other than the node's.
 struct Threads {
     serve: JoinHandle<()>,
-    /// See `Forwarder::watch`.
-    watch: JoinHandle<()>,
+    ticker: Ticker,
 }
 
 /// A running store. Stop it with [`RunningStore::stop`].
 pub struct RunningStore {
-    forwarder: Forwarder<StoreNode>,
+    backend: Arc<StoreBackend>,
+    memory_max: u64,
     stopper: Stopper,
     address: SocketAddr,
     threads: Mutex<Option<Threads>>,
@@ -184,26 +181,27 @@ impl RunningStore {
     ) -> Result<RunningStore, KvStartError> {
         let store = options.store;
         let server_options = options.server.clone();
-        let (leader_timeout, reads) = (options.leader_timeout, options.reads);
-        let Opened { node, admission, clock, recovery } = open(options, transport)?;
-        let local = StoreNode { node: node.clone(), admission, clock };
-        let forwarder = Forwarder::new(local, leader_timeout, reads);
-        node.set_service(Arc::new(forwarder.clone()));
+        let memory_max = server_options.memory_max;
+        let Opened { node, reader, mut service, recovery } = open(options, transport)?;
         let failed = |source| {
             if let Err(e) = node.shutdown() {
                 log::error!("store {store}: {e}");
             }
             KvStartError::Server { store, source }
         };
-        let server = RedisServer::new(listener, Arc::new(forwarder.clone()), server_options);
+
+        let listed = node.clone();
+        service.list_stores = Arc::new(move |status| list_stores(&listed, status.region.id));
+        let (service, ticker) = node.serve(|host| KvService::new(host, service)).map_err(failed)?;
+        let backend = Arc::new(StoreBackend { node: node.clone(), service, reader });
+
+        let server = RedisServer::new(listener, Arc::clone(&backend) as Arc<_>, server_options);
         let server = server.map_err(failed)?;
         let (address, stopper, clients) = (server.address(), server.stopper(), server.load());
-        let threads = spawn(&forwarder, server).map_err(|source| {
-            forwarder.stop();
-            failed(source)
-        })?;
-        let threads = Mutex::new(Some(threads));
-        Ok(RunningStore { forwarder, stopper, address, threads, recovery, clients })
+        let serve = spawn(store, server).map_err(failed)?;
+
+        let threads = Mutex::new(Some(Threads { serve, ticker }));
+        Ok(RunningStore { backend, memory_max, stopper, address, threads, recovery, clients })
     }
 
     #[must_use]
@@ -218,14 +216,14 @@ impl RunningStore {
 
     #[must_use]
     pub fn node(&self) -> &NodeHandle<KvMachine> {
-        &self.forwarder.local().node
+        &self.backend.node
     }
 
     /// Returns all metrics, even if the store has failed.
     #[must_use]
     pub fn figures(&self) -> Figures {
-        let StoreNode { node, admission, .. } = self.forwarder.local();
-        let state = admission.reader.memory();
+        let StoreBackend { node, reader, .. } = &*self.backend;
+        let state = reader.memory();
         Figures {
             store: node.store(),
             node: node.metrics(),
@@ -233,7 +231,7 @@ impl RunningStore {
             keys: state.keys,
             state_bytes: state.live_bytes,
             memory_used: memory::used(),
-            memory_max: admission.memory_max,
+            memory_max: self.memory_max,
             clients: self.clients.connected.load(Ordering::Relaxed),
             client_bytes: self.clients.bytes.load(Ordering::Relaxed),
             links: node.links(),
@@ -246,13 +244,12 @@ impl RunningStore {
     pub fn stop(&self) -> Result<(), NodeError> {
         self.stopper.stop();
         let threads = self.threads.lock().take();
-        let watch = threads.map(|Threads { serve, watch }| {
+        let ticker = threads.map(|Threads { serve, ticker }| {
             join(serve);
-            watch
+            ticker
         });
         let outcome = self.node().shutdown();
-        self.forwarder.stop();
-        watch.into_iter().for_each(join);
+        drop(ticker);
         outcome
     }
 }
@@ -262,23 +259,18 @@ fn join(thread: JoinHandle<()>) {
     let _ = thread.join();
 }
 
-fn spawn(forwarder: &Forwarder<StoreNode>, server: RedisServer) -> io::Result<Threads> {
-    let store = forwarder.local().store();
-    let named = |what: &str| std::thread::Builder::new().name(format!("s{store}-{what}"));
-    let watching = forwarder.clone();
-    let watch = named("forward").spawn(move || watching.watch())?;
-    let serve = named("clients").spawn(move || {
+fn spawn(store: StoreId, server: RedisServer) -> io::Result<JoinHandle<()>> {
+    std::thread::Builder::new().name(format!("s{store}-clients")).spawn(move || {
         if let Err(e) = server.run() {
             log::error!("store {store} can no longer serve clients: {e}");
         }
-    })?;
-    Ok(Threads { serve, watch })
+    })
 }
 
 struct Opened {
     node: NodeHandle<KvMachine>,
-    admission: Admission,
-    clock: Arc<WallClock>,
+    reader: MemReader,
+    service: ServiceOptions,
     recovery: Recovery,
 }
 
@@ -311,13 +303,18 @@ fn open(options: StoreOptions, transport: Arc<dyn Transport>) -> Result<Opened, 
     if is_first_start && !machine.recovered().iter().any(is_founded) {
         return Err(KvStartError::HalfRecovered { path });
     }
-    let admission = Admission { reader: machine.reader(), memory_max: options.server.memory_max };
-    let clock = Arc::new(WallClock::default());
-    machine.set_clock(Arc::clone(&clock));
+
+    let reader = machine.reader();
+    let mut service = ServiceOptions::new(&mut machine, directory.disk().random());
+    service.reads = reads;
+    service.timeout = options.leader_timeout;
+    service.memory_max = options.server.memory_max;
+    service.memory_used = Box::new(memory::used);
+
     node.store.read_mode = reads.mode();
     let node = NodeHandle::open(node, machine, directory, transport)
         .map_err(|source| KvStartError::Node { store, source })?;
-    Ok(Opened { node, admission, clock, recovery })
+    Ok(Opened { node, reader, service, recovery })
 }
 
 /// Copies the data of a cluster to the directory of a new store. If the store isn't a member
@@ -345,134 +342,6 @@ pub(crate) fn fill(
     let (region, last) = (state.region().id, state.applied());
     checkpoint::write(&**disk, 1, state.whole(), &Pacer::default()).map_err(io::Error::other)?;
     start::begin_after(disk, record, region, last)
-}
-
-/// Connects the forwarder to this store.
-struct StoreNode {
-    node: NodeHandle<KvMachine>,
-    admission: Admission,
-    clock: Arc<WallClock>,
-}
-
-impl StoreNode {
-    /// Returns the leader's reply to `CTL STORES`.
-    fn list_stores(&self) -> String {
-        let awaited = self.node.awaited_stores(RegionId::FIRST);
-        let line = |store: &StoreStatus| match store.seen {
-            _ if !awaited.contains(&store.id) => format!("{store}\n"),
-            Some((_, false)) => format!("{store} change_waits_for=response\n"),
-            _ => format!("{store} change_waits_for=catch-up\n"),
-        };
-        self.stores().iter().map(line).collect()
-    }
-}
-
-impl Local for StoreNode {
-    fn store(&self) -> StoreId {
-        self.node.store()
-    }
-
-    fn status(&self) -> StoreInfo {
-        let StoreNode { node, admission, .. } = self;
-        let mut status = StoreInfo::starting(node.store().0);
-        let memory = admission.reader.memory();
-        let state = admission.reader.snapshot();
-        status.wal_route = node.write_route();
-        status.keys = Some(state.count(Cf::Default, b"", b""));
-        status.expiring = state.count(Cf::Expiry, b"", b"");
-        if let Some(region) = node.status(RegionId::FIRST) {
-            status.region = region.region.id.0;
-            status.epoch = (region.region.epoch.version, region.region.epoch.conf_ver);
-            status.role = region.role;
-            status.term = region.term;
-            status.leader = region.leader.map(|store| store.0);
-            status.commit = region.commit;
-            status.applied = region.applied;
-            status.last_index = region.last;
-            status.counters.extend([
-                ("replicas", region.region.replicas),
-                ("compacted", region.compacted),
-                ("pending_proposals", region.pending_proposals as u64),
-                ("pending_reads", region.pending_reads as u64),
-            ]);
-        }
-        let counters = node.counters();
-        status.counters.extend([
-            ("proposals", counters.store.proposals),
-            ("reads", counters.store.reads),
-            ("committed", counters.store.committed),
-            ("rounds", counters.store.rounds),
-            ("batches", counters.store.batches),
-            ("elections_won", counters.store.elections_won),
-            ("messages_in", counters.store.messages_in),
-            ("messages_out", counters.store.messages_out),
-            ("messages_refused", counters.store.messages_refused),
-            ("messages_dropped", counters.messages_dropped),
-            ("busy", counters.busy),
-            ("log_appends", counters.appends),
-            ("log_syncs", counters.syncs),
-            ("log_bytes", counters.log_bytes),
-            ("state_bytes", memory.live_bytes),
-        ]);
-        status
-    }
-
-    fn stores(&self) -> Vec<StoreStatus> {
-        self.node.stores(RegionId::FIRST)
-    }
-
-    fn invite(&self, id: StoreId, start: u64) -> Option<Vec<u8>> {
-        Some(self.node.invite(id, start)?.to_copy())
-    }
-
-    fn next_version(&self) -> Option<u32> {
-        self.node.next_version()
-    }
-
-    fn view(&self) -> View {
-        match self.node.status(RegionId::FIRST) {
-            Some(status) => View { leader: status.leader, epoch: status.region.epoch },
-            None => View { leader: None, epoch: Epoch::default() },
-        }
-    }
-
-    fn clock(&self) -> &WallClock {
-        &self.clock
-    }
-
-    fn propose(&self, epoch: Epoch, body: Bytes, callback: KvCallback) {
-        if asks_for_stores(&body) {
-            let results = vec![OpResult::Value(Some(self.list_stores().into()))];
-            return callback.answer(Ok(Response { results }));
-        }
-        match self.admission.check(&body) {
-            Ok(()) => {
-                self.node.propose(Proposal { region: RegionId::FIRST, epoch, body, callback });
-            }
-            Err(why) => callback.answer(Err(why)),
-        }
-    }
-
-    fn read(&self, query: Query) {
-        self.node.read(RegionId::FIRST, query.with_reader(self.admission.reader.clone()));
-    }
-
-    fn send_request(&self, to: StoreId, id: u64, body: Bytes) -> bool {
-        self.node.request(to, id, body).is_ok()
-    }
-
-    fn send_reply(&self, to: StoreId, id: u64, body: Bytes) -> bool {
-        self.node.reply(to, id, body).is_ok()
-    }
-}
-
-/// Recognizes [`StoreChange::List`].
-fn asks_for_stores(request: &[u8]) -> bool {
-    let list = StoreChange::List.encode();
-    let is_list = |op| matches!(op, Ok(Op::ChangeStores { change }) if change == list);
-    // Such requests are rare, and comparing the end is the fastest way to spot them.
-    request.ends_with(&list)
-        && Ops::read(request).is_ok_and(|mut ops| ops.len() == 1 && ops.next().is_some_and(is_list))
 }
 
 /// Why a store hasn't started. Its data is unchanged.

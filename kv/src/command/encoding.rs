@@ -13,6 +13,9 @@
 //! bytes). Responses look the same with results in place of operations, and errors consist of a
 //! version, a tag and their fields.
 //!
+//! A first byte of 5 marks an admin command, and 6 a request that is forwarded to another region
+//! than the first.
+//!
 //! New operations need a new tag, and new fields need a new version. Older stores will find them in
 //! the log, and must notice that they can't decode them.
 

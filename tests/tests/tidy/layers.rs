@@ -10,7 +10,7 @@ const RAFTSTORE: &str = "platform ids mailbox codec disk region cluster command 
     replica testing";
 
 const KV: &str = "command answer limits clock memory http options resp engine persist sessions \
-    execute admission callback machine router coordinator client server forward metrics store \
+    execute admission callback machine router coordinator service client server metrics store \
     bench cli";
 
 const HARNESS: &str = "time filter linearizability mutants record sim cluster clients processes \

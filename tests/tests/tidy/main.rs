@@ -151,6 +151,22 @@ fn the_step_function_of_a_store_is_pure() {
 }
 
 #[test]
+fn the_service_of_the_key_value_store_is_pure() {
+    let all = sources("kv/src");
+    let mut deciding = Vec::new();
+    for module in ["admission", "clock", "coordinator", "execute", "router", "service"] {
+        let before = deciding.len();
+        let prefix = format!("kv/src/{module}");
+        deciding.extend(all.iter().filter(|(path, _)| path.starts_with(&prefix)).cloned());
+        assert!(deciding.len() > before, "there is no {module}");
+    }
+
+    let mut hits = lines_with(&deciding, &[OUTSIDE_WORLD, &["memory::", "RandomState"]].concat());
+    hits.retain(|hit| !hit.ends_with(": use std::time::Duration;"));
+    assert_none(&hits, "clocks and the network are behind raftstore::forward::Host");
+}
+
+#[test]
 fn unsafe_code_is_confined() {
     let mut all = Vec::new();
     for dir in ["raft/src", "raftstore/src", "kv/src", "tests/src"] {

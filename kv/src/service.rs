@@ -1,0 +1,290 @@
+//! Everything that a store decides outside of Raft and the state machine: where a request goes,
+//! whether it is admitted, what time it is, and when to delete expired keys or raise the version.
+//!
+//! ```text
+//! clients ──► router ──► admission, time stamp ──► Host: log, other stores, clocks
+//!               ▲                                    │ ▲
+//!               └── requests, replies, ticks ────────┤ │ entries, polls
+//!                                                    ▼ │
+//!                                                 coordinator
+//! ```
+//!
+//! None of it has a thread, a clock or a socket. A [`RunningStore`](crate::store::RunningStore)
+//! runs it on a real [`Host`], and the test harness on a simulated one.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use raft::Term;
+use raftstore::forward::{Forwarder, Host, NOTICE_ID, Proposal, Service, TickedService};
+use raftstore::store::RegionStatus;
+use raftstore::{RegionId, StoreId, Unknown};
+
+use crate::admission::Admission;
+use crate::callback::KvCallback;
+use crate::clock::{Clocks, Micros, micros};
+use crate::command::Request;
+use crate::coordinator::notice::{Notice, NoticeBody, Reading};
+use crate::coordinator::{Action, Coordinator, Input, Sight};
+use crate::engine::MemReader;
+use crate::execute::expiry::wall_offset;
+use crate::machine::KvMachine;
+use crate::options::Reads;
+use crate::persist::snapshot::RegionSnapshot;
+use crate::router::Router;
+use crate::router::leader::{Leader, ListStores};
+
+/// A store warns if its wall clock differs from the cluster's time of day by more than this.
+const CLOCK_ERROR_MAX: Micros = 5_000_000;
+
+/// The settings of a [`KvService`], and its access to the state machine.
+pub struct ServiceOptions {
+    pub reads: Reads,
+    /// How long a write waits for a leader, or for its reply.
+    pub timeout: Duration,
+    /// Writes that add data are refused while `memory_used` returns more than this.
+    pub memory_max: u64,
+    /// By default, this returns the size of the data.
+    pub memory_used: Box<dyn Fn() -> u64 + Send + Sync>,
+    pub(crate) list_stores: ListStores,
+    seed: u64,
+    reader: MemReader,
+    clocks: Arc<Clocks>,
+}
+
+impl ServiceOptions {
+    /// Prepares a state machine for a service. `seed` must be different on each start of the store.
+    pub fn new(machine: &mut KvMachine, seed: u64) -> ServiceOptions {
+        let data = machine.reader();
+        let list_stores = |status: &RegionStatus| {
+            status.region.peers.iter().map(|peer| format!("id={}\n", peer.store)).collect()
+        };
+        ServiceOptions {
+            reads: Reads::default(),
+            timeout: Duration::from_secs(3),
+            memory_max: u64::MAX,
+            memory_used: Box::new(move || data.memory().live_bytes),
+            list_stores: Arc::new(list_stores),
+            seed,
+            reader: machine.reader(),
+            clocks: machine.clocks(),
+        }
+    }
+}
+
+impl fmt::Debug for ServiceOptions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ServiceOptions").field("reads", &self.reads).finish_non_exhaustive()
+    }
+}
+
+/// The router of a store, and the coordinators of the regions that it leads.
+pub struct KvService {
+    router: Arc<Router>,
+    /// Never locked while proposing or sending, since that may call back.
+    coordinators: Mutex<BTreeMap<RegionId, Coordinator>>,
+    is_clock_wrong: AtomicBool,
+    this: Weak<KvService>,
+}
+
+impl fmt::Debug for KvService {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "KvService({})", self.host().store())
+    }
+}
+
+impl KvService {
+    #[must_use]
+    pub fn new(host: Arc<dyn Host<KvMachine>>, options: ServiceOptions) -> Arc<KvService> {
+        let ServiceOptions { reads, timeout, memory_max, memory_used, reader, .. } = options;
+        let ServiceOptions { list_stores, seed, clocks, .. } = options;
+        let admission = Admission { reader, memory_max, memory_used };
+        let forwarder = Forwarder::new(Leader { host, clocks, admission, list_stores }, seed);
+
+        Arc::new_cyclic(|this| KvService {
+            router: Arc::new(Router { forwarder, reads, timeout }),
+            coordinators: Mutex::default(),
+            is_clock_wrong: AtomicBool::new(false),
+            this: this.clone(),
+        })
+    }
+
+    /// Executes requests on this store or on the region's leader, without blocking.
+    pub fn submit(&self, region: RegionId, batch: impl IntoIterator<Item = (Request, KvCallback)>) {
+        self.router.submit(region, batch.into_iter());
+    }
+
+    /// Creates a snapshot that includes all writes acknowledged before the call.
+    pub fn snapshot(&self, region: RegionId, callback: KvCallback<RegionSnapshot>) {
+        self.router.snapshot(region, callback);
+    }
+
+    /// Returns the [time](Request::time) that a write would get now, if this store is the region's
+    /// leader and has set its clock.
+    #[must_use]
+    pub fn stamp(&self, region: RegionId) -> Option<u64> {
+        self.router.leader().stamp(&self.host().status(region)?)
+    }
+
+    fn host(&self) -> &dyn Host<KvMachine> {
+        &*self.router.leader().host
+    }
+
+    /// Steps the coordinator of a region, if this store leads it (in `term`, if that is given).
+    /// Returns whether it needs the next tick soon.
+    fn coordinate(&self, region: RegionId, term: Option<Term>, input: Input) -> bool {
+        let mut coordinators = self.coordinators.lock();
+        let status = self.host().status(region);
+        let Some(status) = status.filter(|status| status.leader == Some(self.host().store()))
+        else {
+            coordinators.remove(&region);
+            return false;
+        };
+        if term.is_some_and(|term| term != status.term) {
+            return false;
+        }
+
+        let coordinator = coordinators.entry(region).or_insert(Coordinator::new(status.term));
+        if coordinator.term() != status.term {
+            *coordinator = Coordinator::new(status.term);
+        }
+
+        let Some(sight) = self.sight(region) else { return true };
+        let (actions, is_busy) = self.router.leader().clocks.with(region, |clock| {
+            (coordinator.step(input, &sight, clock), coordinator.is_busy(clock))
+        });
+        drop(coordinators);
+
+        actions.into_iter().for_each(|action| self.carry_out(&status, action));
+        is_busy
+    }
+
+    fn sight(&self, id: RegionId) -> Option<Sight> {
+        let Leader { host, clocks, admission, .. } = self.router.leader();
+
+        // The clock is updated after the data, so the data that is read next is at least as new.
+        let applied_term = clocks.with(id, |clock| clock.applied.term);
+        let (region, offset) = admission.reader.read(|state| {
+            let region = state.region(id)?.region;
+            let offset = wall_offset(state.content().data(id), &region);
+            Some((region, offset))
+        })?;
+        // The first region has the table of stores, and with it the version of the cluster.
+        let next_version = (id == RegionId::FIRST).then(|| host.next_version()).flatten();
+
+        let before = micros(host.now());
+        let wall = micros(host.wall_time());
+        let now = micros(host.now());
+        Some(Sight {
+            me: host.store(),
+            applied_term,
+            region,
+            offset,
+            next_version,
+            before,
+            now,
+            wall,
+        })
+    }
+
+    fn carry_out(&self, status: &RegionStatus, action: Action) {
+        match action {
+            Action::Send(to, notice) => self.host().reply(to, NOTICE_ID, notice.encode()),
+            Action::Propose(task, body) => {
+                let (region, term) = (status.region.id, status.term);
+                let service = self.this.clone();
+                let callback = KvCallback::new(move |answer| {
+                    if let Some(service) = service.upgrade() {
+                        service.coordinate(region, Some(term), Input::Done(task, answer));
+                    }
+                });
+                let epoch = status.region.epoch;
+                self.host().propose(Proposal { region, epoch, body, callback });
+            }
+        }
+    }
+
+    fn on_notice(&self, from: StoreId, notice: Notice) {
+        let Notice { region, term, sent, body } = notice;
+        let host = self.host();
+        match body {
+            NoticeBody::Reading(reading) => {
+                self.coordinate(region, Some(term), Input::Reading { from, sent, reading });
+            }
+            NoticeBody::Poll(_) if host.status(region).is_none() => {}
+            NoticeBody::Poll(time) => {
+                let (now, wall) = (micros(host.now()), micros(host.wall_time()));
+                let reading = self.router.leader().clocks.with(region, |clock| {
+                    time.into_iter().for_each(|time| clock.follow(term, time, now));
+                    Reading::of(clock, now, wall)
+                });
+                let reply = Notice { body: NoticeBody::Reading(reading), ..notice };
+                host.reply(from, NOTICE_ID, reply.encode());
+            }
+        }
+    }
+
+    /// Logs when this store's wall clock leaves the time of the cluster, and when it's back.
+    fn watch_clock(&self) {
+        let Some(Sight { me, offset, now, wall, .. }) = self.sight(RegionId::FIRST) else { return };
+        let time = self.router.leader().clocks.with(RegionId::FIRST, |clock| clock.time(now));
+        let Some(time) = time else { return };
+
+        let error = wall.saturating_sub(time).saturating_add(offset.ms.saturating_mul(1000));
+        let is_wrong = error.saturating_abs() > CLOCK_ERROR_MAX;
+        match (self.is_clock_wrong.swap(is_wrong, Ordering::Relaxed), is_wrong) {
+            (false, true) => log::warn!(
+                "the clock of store {me} is {} s {} the cluster's time of day, which follows a majority of the \
+                 voters. Check the time service of this machine",
+                error.saturating_abs() / 1_000_000,
+                if error > 0 { "ahead of" } else { "behind" }
+            ),
+            (true, false) => log::info!("the clock of store {me} agrees with the cluster again"),
+            _ => {}
+        }
+    }
+}
+
+impl Service for KvService {
+    fn on_request(&self, from: StoreId, id: u64, body: Bytes) {
+        self.router.on_request(from, id, &body);
+    }
+
+    fn on_reply(&self, from: StoreId, id: u64, body: Bytes) {
+        if id != NOTICE_ID {
+            return self.router.on_reply(from, id, &body);
+        }
+        match Notice::decode(&body) {
+            Ok(notice) => self.on_notice(from, notice),
+            Err(why) => log::debug!("ignored a notice from store {from}: {why}"),
+        }
+    }
+
+    fn on_lost(&self, store: StoreId) {
+        self.router.forwarder.give_up(Unknown::LeaderLost, |to| to == store);
+    }
+}
+
+impl TickedService for KvService {
+    fn tick(&self) -> bool {
+        let mut is_busy = false;
+        for region in self.host().regions() {
+            is_busy |= self.coordinate(region, None, Input::Tick);
+        }
+        self.watch_clock();
+
+        self.router.forwarder.tick() || is_busy
+    }
+
+    fn stop(&self) {
+        self.router.forwarder.stop();
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -49,7 +49,7 @@
 //!    `raftstore/node/handle::offer`.
 //! 4. There, it is proposed together with all other pending requests:
 //!    `raftstore/node/ready_loop::RaftLoop::run`, `raftstore/node/ready_loop::gather`,
-//!    `raftstore/node/ready_loop::take`, `raftstore/store::Store::propose`, `raftstore/store::input`,
+//!    `raftstore/node/control::take`, `raftstore/store::Store::propose`, `raftstore/store::input`,
 //!    `raftstore/store/group::propose`,
 //!    `raftstore/node/ready_loop::rounds`, `raftstore/store::Store::ready`, `raftstore/store/group::ready`,
 //!    `raftstore/store/group::propose_gathered`.

@@ -6,15 +6,13 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::Instant;
 
 use super::NodeError;
-use super::handle::{Input, NodeInner};
+use super::control::is_small;
+use super::handle::NodeInner;
+use super::input::Input;
 use crate::applier::{AppliedReport, Applier, Task};
 use crate::machine::Machine;
 use crate::mailbox::{Queue, Woken};
 use crate::wal::Preparer;
-
-/// The main loop runs up to this many entries and reads itself. Passing them to the apply thread
-/// would take longer than running them.
-const TASKS_MAX: usize = 128;
 
 /// Input for the apply thread.
 pub(super) enum ApplierInput<M: Machine> {
@@ -60,9 +58,7 @@ pub(super) fn machine_for<'a, M: Machine>(
     applier: &'a Mutex<Applier<M>>,
     queue: &Queue<ApplierInput<M>>,
 ) -> Option<MutexGuard<'a, Applier<M>>> {
-    let size = tasks.iter().map(Task::size).sum::<Option<usize>>();
-    let is_small = !tasks.is_empty() && size.is_some_and(|size| size <= TASKS_MAX);
-    if is_small && queue.is_idle() { applier.try_lock().ok() } else { None }
+    if is_small(tasks) && queue.is_idle() { applier.try_lock().ok() } else { None }
 }
 
 /// Runs tasks, and sends all reports to the main loop.

@@ -9,7 +9,8 @@ use std::thread::Builder;
 use parking_lot::Mutex;
 
 use super::apply::apply;
-use super::handle::{Input, NodeInner};
+use super::handle::NodeInner;
+use super::input::Input;
 use super::log_writer::{collect, write};
 use super::ready_loop::{RaftLoop, SharedLoop};
 use super::workers::{Worker, Workers, prepare_segments, read_ahead, save_identity};

@@ -3,14 +3,12 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use super::control::FULL_DISK_PAUSE_MICROS;
 use super::handle::NodeInner;
 use super::metrics::LogCounts;
 use crate::machine::Machine;
 use crate::store::{Batch, WrittenBatch};
 use crate::wal::{Wal, WalError};
-
-/// Time between retries while the disk is full.
-const FULL_DISK_PAUSE: Duration = Duration::from_millis(100);
 
 /// Writes and syncs batches.
 ///
@@ -29,7 +27,7 @@ pub(super) fn write<M: Machine>(
                 return Err(error);
             }
             counts.room.lock().bytes = 0;
-            if sleep(Instant::now() + FULL_DISK_PAUSE) {
+            if sleep(Instant::now() + Duration::from_micros(FULL_DISK_PAUSE_MICROS)) {
                 return Err(error);
             }
         }

@@ -42,10 +42,14 @@
 //! **Shutdown.** [`NodeHandle::shutdown`] transfers leadership, gives pending commands some time to
 //! complete, and refuses forwarded requests until the other stores have turned to the next leader.
 //! It then flushes the log and joins all threads.
+//!
+//! These decisions are made in [`control`], which a simulation can run without the threads.
 
 mod apply;
+pub mod control;
 mod handle;
 mod host;
+mod input;
 mod leaders;
 mod lifecycle;
 mod log_writer;

@@ -15,14 +15,15 @@ use parking_lot::Mutex;
 use raft::ReadMode;
 
 use super::apply::{ApplierInput, machine_for, run_tasks};
-use super::handle::{Input, NodeInner};
+use super::control::{LoopControl, QUIET_MICROS, Taken, batch_to_write};
+use super::handle::NodeInner;
+use super::input::Input;
 use super::leaders::LeaderWatch;
 use super::log_writer::{collect, write};
 use super::polling::Polling;
 use super::workers::Workers;
 use super::{NodeConfig, NodeError, snapshots};
-use crate::applier::{AppliedReport, Applier, Task};
-use crate::codec::message::PeerMessage;
+use crate::applier::{Applier, Task};
 use crate::identity::Forgotten;
 use crate::machine::{Machine, Refusal};
 use crate::mailbox::{Queue, Woken};
@@ -34,9 +35,6 @@ use crate::wal::Wal;
 
 /// Less than a write to a fast disk.
 const GATHER_TIME_MAX: Duration = Duration::from_micros(50);
-/// A shutdown waits until no other store has forwarded a request for this long. That's several
-/// times the pause after which they retry.
-const QUIET_TIME: Duration = Duration::from_millis(100);
 
 /// Two clocks, only one of which advances while the machine is suspended.
 struct Clocks {
@@ -74,14 +72,9 @@ pub(super) struct RaftLoop<M: Machine> {
     is_disk_stalled: bool,
     next_tick: Instant,
     clocks: Clocks,
-    /// Other stores have until then to take over during a shutdown.
-    stop_by: Option<Instant>,
-    /// This store led when the shutdown began, and hasn't heard from the next leader yet.
-    awaits_successor: bool,
-    /// Requests from other stores, or the replies, may be in flight until then.
-    quiet_at: Instant,
-    /// As of the last tick.
-    was_disk_full: bool,
+    control: LoopControl,
+    /// The origin of the times in `control`.
+    started: Instant,
     /// Batches to be written next.
     pub(super) batches: Vec<Batch>,
     /// Tasks to be run next.
@@ -112,10 +105,8 @@ impl<M: Machine> RaftLoop<M> {
             leaders,
             polling: Polling::default(),
             is_disk_stalled: false,
-            stop_by: None,
-            awaits_successor: false,
-            quiet_at: started,
-            was_disk_full: false,
+            control: LoopControl::default(),
+            started,
             batches: Vec::new(),
             tasks: Vec::new(),
             last_committed: 0,
@@ -141,9 +132,9 @@ impl<M: Machine> RaftLoop<M> {
         let mut queued = Vec::new();
         while !is_done(self) {
             self.poll();
-            let wake_at = match self.stop_by {
-                Some(_) => self.next_tick.min(Instant::now() + QUIET_TIME),
-                None => self.next_tick,
+            let wake_at = match self.control.is_stopping() {
+                true => self.next_tick.min(Instant::now() + Duration::from_micros(QUIET_MICROS)),
+                false => self.next_tick,
             };
             if self.node.inbox.take(&mut queued, Some(wake_at)) == Woken::Closed {
                 return Ok(false);
@@ -187,31 +178,25 @@ impl<M: Machine> RaftLoop<M> {
             }
             drop(inputs);
             self.rounds();
-            if self.stop_by.is_some_and(|by| self.is_drained(now) || now >= by) {
+            if self.control.is_stopping() && self.may_stop(now) {
                 return Ok(false);
             }
         }
         Ok(true)
     }
 
-    /// Returns whether the store can close its connections without failing a request.
-    ///
-    /// Other stores forward requests until they learn of the next leader. They can retry one that
-    /// is refused, but not one that gets no reply.
-    fn is_drained(&mut self, now: Instant) -> bool {
+    fn may_stop(&mut self, now: Instant) -> bool {
         self.watch_requests(now);
-        if self.awaits_successor {
-            let is_other = |leader| leader != self.node.store;
-            let mut shared = self.store.statuses().filter(|it| it.region.conf.voters.len() > 1);
-            self.awaits_successor = !shared.all(|status| status.leader.is_some_and(is_other));
-        }
-        self.store.is_resigned() && now >= self.quiet_at
+        self.control.may_stop(&self.store, self.micros(now))
     }
 
     fn watch_requests(&mut self, now: Instant) {
-        if self.node.has_request.swap(false, Ordering::Relaxed) || self.awaits_successor {
-            self.quiet_at = now + QUIET_TIME;
-        }
+        let has_request = self.node.has_request.swap(false, Ordering::Relaxed);
+        self.control.watch_requests(self.micros(now), has_request);
+    }
+
+    fn micros(&self, time: Instant) -> u64 {
+        u64::try_from((time - self.started).as_micros()).unwrap_or(u64::MAX)
     }
 
     /// Waits a moment for input without sleeping, see [`super::polling`].
@@ -256,14 +241,11 @@ impl<M: Machine> RaftLoop<M> {
         if self.next_tick <= now {
             self.next_tick = now + self.config.tick;
         }
-        // Keep trying during a shutdown, since this store could be reelected.
-        if self.stop_by.is_some() {
-            self.store.resign();
-        }
+        let disk_change = self.control.tick(&mut self.store);
         self.leaders.tick();
         self.watch_requests(now);
         self.watch_disk();
-        self.watch_disk_space();
+        self.log_disk_space(disk_change);
         self.publish();
         // Fails only if the thread has stopped with an error (this is reported separately).
         let _ = self.workers.apply.queue.push(ApplierInput::Tick);
@@ -274,18 +256,15 @@ impl<M: Machine> RaftLoop<M> {
     }
 
     /// Logs when the disk fills up, and when there's enough space again.
-    fn watch_disk_space(&mut self) {
-        let (store, is_full) = (self.node.store, self.store.is_disk_full());
+    fn log_disk_space(&self, change: Option<bool>) {
+        let Some(is_full) = change else { return };
+        let store = self.node.store;
         self.node.counts.log.is_disk_full.store(is_full, Ordering::Relaxed);
-        match (mem::replace(&mut self.was_disk_full, is_full), is_full) {
-            (false, true) => {
-                log::error!("store {store}: the disk is almost full, so only deletes are accepted");
-                if self.store.has_space_elsewhere() {
-                    self.store.resign();
-                }
+        match is_full {
+            true => {
+                log::error!("store {store}: the disk is almost full, so only deletes are accepted")
             }
-            (true, false) => log::info!("store {store}: the disk has enough space again"),
-            _ => {}
+            false => log::info!("store {store}: the disk has enough space again"),
         }
     }
 
@@ -309,33 +288,13 @@ impl<M: Machine> RaftLoop<M> {
 
     /// Passes input to the store, and returns its size.
     fn take(&mut self, input: Input<M>) -> Result<usize, NodeError> {
-        match input {
-            Input::Raft(from, messages) => {
-                self.leaders.hear(from);
-                let bytes = messages.iter().map(PeerMessage::size_hint).sum();
-                messages.into_iter().for_each(|message| self.store.step(from, message));
-                return Ok(bytes);
-            }
-            Input::Propose { .. } | Input::Read { .. } if self.stop_by.is_some() => {
-                input.refuse(Refusal::ShuttingDown);
-            }
-            Input::Propose { region, epoch, data, callback } => {
-                let bytes = data.len();
-                self.store.propose(region, epoch, data, callback);
-                return Ok(bytes);
-            }
-            Input::Read { region, query } => self.store.read(region, query),
-            Input::Transfer { region, to } => {
-                // If this fails, the caller can still see who is the leader.
-                let _ = self.store.transfer(region, to);
-            }
-            Input::Campaign(region) => self.store.campaign(region),
-            Input::Written(batches) => {
-                batches.into_iter().for_each(|batch| self.store.persisted(batch));
-            }
-            Input::Applied(reports) => {
-                let have_stores_changed = reports.iter().any(AppliedReport::changes_region);
-                reports.into_iter().for_each(|report| self.store.applied(report));
+        if let Input::Raft(from, _) = &input {
+            self.leaders.hear(*from);
+        }
+
+        match self.control.take(&mut self.store, input) {
+            Taken::Bytes(bytes) => return Ok(bytes),
+            Taken::Reports { have_stores_changed } => {
                 if have_stores_changed {
                     self.publish();
                     self.node.stores_changed();
@@ -344,26 +303,16 @@ impl<M: Machine> RaftLoop<M> {
                     return Err(halt.clone().into());
                 }
             }
-            Input::Hashed(region, hash) => self.store.hashed(region, hash),
-            Input::HasRead(read) => self.store.has_read(&read),
-            Input::Lost(store) => self.store.unreachable(store),
-            Input::Snapshot(from, received) => {
-                let (region, file) = (received.message.region, received.file.clone());
-                if self.store.snapshot_received(from, received) {
-                    log::info!("region {region}: loading {file}");
-                } else {
-                    incoming::discard(&*self.node.disk, &file);
-                }
+            Taken::Snapshot { region, file, is_needed: true } => {
+                log::info!("region {region}: loading {file}");
             }
-            Input::SnapshotSent(id, arrived) => self.store.snapshot_sent(id, arrived),
-            Input::Failed(error) => return Err(error),
-            Input::Stop => {
-                // Process the events before this one.
+            Taken::Snapshot { file, .. } => incoming::discard(&*self.node.disk, &file),
+            Taken::Stop => {
                 self.rounds();
-                self.stop_by.get_or_insert(Instant::now() + self.config.stop_timeout);
-                self.awaits_successor |= self.node.has_service() && !self.store.is_resigned();
-                self.store.resign();
+                let deadline = self.micros(Instant::now() + self.config.stop_timeout);
+                self.control.begin_stop(&mut self.store, deadline, self.node.has_service());
             }
+            Taken::Failed(error) => return Err(error),
         }
         Ok(0)
     }
@@ -392,13 +341,10 @@ impl<M: Machine> RaftLoop<M> {
                 self.ready.roles.drain(..).for_each(|change| log::info!("{change}"));
                 self.publish();
             }
-            if let Some(batch) = self.ready.batch.take() {
-                if !batch.has_record() && self.store.batches_in_flight() == 1 {
-                    // We don't need to write anything or to wait for an earlier batch.
-                    self.store.persisted(batch.synced());
-                } else {
-                    self.batches.push(batch);
-                }
+            if let Some(batch) = self.ready.batch.take()
+                && let Some(batch) = batch_to_write(&mut self.store, batch)
+            {
+                self.batches.push(batch);
             }
             if let committed @ 1.. = self.ready.tasks.iter().map(Task::entries).sum() {
                 self.last_committed = committed;

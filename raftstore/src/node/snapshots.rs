@@ -13,7 +13,8 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex};
 
 use super::NodeError;
-use super::handle::{Input, NodeInner};
+use super::handle::NodeInner;
+use super::input::Input;
 use crate::codec::message::PeerMessage;
 use crate::machine::Machine;
 use crate::region::StoreId;

@@ -144,7 +144,7 @@ impl Cluster {
 
     fn finish(mut self) {
         let nodes = std::mem::take(&mut self.nodes);
-        nodes.values().for_each(|node| node.0.tell(handle::Input::Stop));
+        nodes.values().for_each(|node| node.0.tell(input::Input::Stop));
         for node in nodes.values() {
             // If the test expects an error, it has already checked it.
             let _ = node.wait();
@@ -394,7 +394,7 @@ fn a_machine_that_panics_or_halts_ends_its_store() {
     // The region is stored in two places, and they should agree.
     let data =
         crate::command::encode(RegionId(9), EPOCH, crate::command::CommandKind::Application, b"x");
-    let input = handle::Input::Propose { region: R1, epoch: EPOCH, data, callback };
+    let input = input::Input::Propose { region: R1, epoch: EPOCH, data, callback };
     cluster.nodes[&leader].0.tell(input);
     // The others have the same problem, but may not hear that the entry is committed.
     let error = cluster.nodes[&leader].wait().expect_err("its machine halts");
@@ -509,7 +509,7 @@ fn a_stopping_leader_replies_until_the_next_one_has_announced_itself() {
         }
         true
     }));
-    old.0.tell(handle::Input::Stop);
+    old.0.tell(input::Input::Stop);
     for id in 0..20 {
         cluster.must_apply(&STORES[1..], "next");
         assert_eq!(other.request(STORES[0], id, Bytes::new()), Ok(()));

@@ -16,8 +16,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 
-/// How long input has to wait for slow work at most.
-const LONG_WORK: Duration = Duration::from_millis(5);
+use super::control::LONG_WORK_MICROS;
 
 #[derive(Default)]
 pub(super) struct Turns {
@@ -67,7 +66,7 @@ impl Turns {
     pub(super) fn wait(&self, time: Duration) {
         let mut state = self.state.lock();
         let time = if mem::take(&mut state.is_busy) || state.is_working {
-            time.min(LONG_WORK)
+            time.min(Duration::from_micros(LONG_WORK_MICROS))
         } else {
             time
         };

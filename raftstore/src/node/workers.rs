@@ -14,7 +14,8 @@ use std::thread::{Builder, JoinHandle};
 use std::time::Instant;
 
 use super::apply::ApplierInput;
-use super::handle::{Input, NodeInner};
+use super::handle::NodeInner;
+use super::input::Input;
 use super::{NodeError, SAVE_PERIOD};
 use crate::disk::is_full;
 use crate::machine::Machine;

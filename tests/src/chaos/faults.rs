@@ -20,6 +20,7 @@ use crate::sim::{NetOptions, SimOptions, Time, ms};
 /// The order determines which fault a seed draws.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FaultKind {
+    /// Kills a process, or now and then stops it gracefully.
     Kill,
     Power,
     /// Turns off a store in the middle of a disk operation.
@@ -88,6 +89,8 @@ const FAULTS: [(FaultKind, &str); 23] = [
 pub(super) struct Chaos {
     faults: FaultPlan,
     rng: fastrand::Rng,
+    /// Chooses between the varieties of a fault, without changing which faults follow.
+    varieties: fastrand::Rng,
     is_rough: bool,
     is_slow: bool,
     injected: Injected,
@@ -107,6 +110,7 @@ impl Chaos {
         Chaos {
             faults,
             rng: fastrand::Rng::with_seed(seed),
+            varieties: fastrand::Rng::with_seed(!seed),
             is_rough: false,
             is_slow: false,
             injected: Injected::new(),
@@ -202,7 +206,11 @@ impl Chaos {
 
     fn crash(&mut self, sim: &mut SimCluster, running: &[StoreId], how: Crash) -> bool {
         let Some(store) = self.any(running) else { return false };
-        sim.world_mut().crash(store, how);
+        if how == Crash::Process && self.varieties.u8(..3) == 0 {
+            sim.shut_down(store);
+        } else {
+            sim.world_mut().crash(store, how);
+        }
         true
     }
 

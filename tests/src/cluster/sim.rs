@@ -124,6 +124,12 @@ impl SimCluster {
         self.keep(done);
     }
 
+    /// Begins a graceful stop, see [`SimWorld::shut_down`].
+    pub fn shut_down(&mut self, store: StoreId) {
+        let begun = self.world.shut_down(store);
+        self.keep(begun);
+    }
+
     /// Also checks what clients were told.
     fn judge_answers(&mut self) {
         let told = std::mem::take(&mut *self.acknowledged.lock());

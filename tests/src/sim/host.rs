@@ -1,25 +1,26 @@
 //! A simulated store, with its disk and the process running on it.
 //!
-//! The process does the same work as the threads of a real node: a loop that processes all pending
-//! input, a log writer that appends all batches queued during the previous sync and then syncs them
-//! together, and an applier that executes one task at a time. It's up to the simulation how long
-//! each step takes.
+//! The process has the state of the threads of a real node: the loop with its inbox and its work,
+//! and the queue of the apply thread. It's up to the simulation how long each step takes.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use raft::Index;
-use raftstore::applier::{AppliedReport, Applier, Task};
+use raftstore::applier::{Applier, Task};
 use raftstore::disk::sim::{Crash, Fate};
 use raftstore::disk::{Disk, SimDisk};
 use raftstore::identity::{Claim, ClusterId, IDENTITY_FILE, IdentityError, StoreFile};
 use raftstore::machine::{Callback, Machine, Refusal, Unknown};
+use raftstore::node::NodeConfig;
+use raftstore::node::control::{Input, LoopControl};
 use raftstore::snapshot::Incoming;
 use raftstore::start::{Directory, DirectoryError, StartError, Started};
-use raftstore::store::{Batch, Store, StoreConfig, StoreReady};
-use raftstore::wal::{Lsn, Recovered, Wal, WalError, WalOptions, WalStats};
+use raftstore::store::{Batch, Store, StoreConfig, StoreReady, WrittenBatch};
+use raftstore::wal::{LogRoom, Lsn, Recovered, Wal, WalError, WalOptions, WalStats};
 use raftstore::{RegionId, StoreId};
 
+use crate::record::Trigger;
 use crate::sim::regions::create_missing;
 use crate::sim::shadow::Shadow;
 use crate::sim::world::snapshots::Sending;
@@ -92,23 +93,39 @@ pub struct Process<M: Machine> {
     /// When to save the identity file next.
     pub(super) save_at: Time,
     pub(super) ready: StoreReady<M>,
-    /// For the log writer.
-    queued: Vec<Batch>,
-    /// Appended, but not reported yet.
-    writing: Vec<Batch>,
-    /// For the applier.
+    pub(super) control: LoopControl,
+    /// Input that the loop hasn't taken yet, and what to call it in a recording.
+    pub(super) inbox: VecDeque<(Input<M>, Trigger)>,
+    /// Whether other stores can forward requests to this one.
+    pub(super) has_service: bool,
+    /// Another store has forwarded a request since the loop last looked.
+    has_request: bool,
+    /// For the loop's next work.
+    pub(super) next_batches: Vec<Batch>,
+    pub(super) next_tasks: Vec<Task<M>>,
+    /// What the loop's thread does instead of running the loop.
+    pub(super) work: Option<Work<M>>,
+    /// For the apply thread.
     pub(super) tasks: VecDeque<Task<M>>,
     pub(super) round_is_due: bool,
-    /// The end of a write is scheduled.
-    pub(super) is_writing: bool,
-    /// The end of a task is scheduled.
+    pub(super) stand_in_is_due: bool,
+    /// The end of a task on the apply thread is scheduled.
     pub(super) is_applying: bool,
+    has_waited_for_space: bool,
     pub(super) snapshots: Arc<dyn Disk>,
     /// Outgoing snapshots, by stream.
     pub(super) sending: BTreeMap<u64, Sending>,
     pub(super) receiving: BTreeMap<u64, Incoming>,
     /// The log's counters after its last cleanup.
     pub(crate) collected: WalStats,
+}
+
+/// The loop's thread first runs these tasks, and then writes these batches.
+pub(super) struct Work<M: Machine> {
+    pub(super) tasks: VecDeque<Task<M>>,
+    batches: Vec<Batch>,
+    /// This many of the batches are in the log.
+    appended: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -198,12 +215,18 @@ impl<M: Machine> Host<M> {
             met: BTreeMap::new(),
             save_at: 0,
             ready: StoreReady::default(),
-            queued: Vec::new(),
-            writing: Vec::new(),
+            control: LoopControl::default(),
+            inbox: VecDeque::new(),
+            has_service: false,
+            has_request: false,
+            next_batches: Vec::new(),
+            next_tasks: Vec::new(),
+            work: None,
             tasks: VecDeque::new(),
             round_is_due: false,
-            is_writing: false,
+            stand_in_is_due: false,
             is_applying: false,
+            has_waited_for_space: false,
             snapshots: disk,
             sending: BTreeMap::new(),
             receiving: BTreeMap::new(),
@@ -257,43 +280,49 @@ impl<M: Machine> Host<M> {
         self.shadow.check(&recovered.groups)
     }
 
-    /// Appends all queued batches if no write is in progress.
+    /// Appends the batches of the loop's work. After [`WalError::Full`], the next call continues
+    /// with the batch that didn't fit.
     pub(super) fn begin_write(&mut self) -> Result<Option<Begun>, WalError> {
         let Some(process) = &mut self.process else { return Ok(None) };
-        if process.is_writing || process.queued.is_empty() {
+        let Some(work) = process.work.as_mut().filter(|work| !work.batches.is_empty()) else {
             return Ok(None);
-        }
-        process.writing.append(&mut process.queued);
-        let mut begun = Begun { batches: process.writing.len(), appended: false, must_sync: false };
-        for batch in &process.writing {
-            begun.must_sync |= batch.must_sync();
-            if batch.has_record() {
-                let records = batch.records();
+        };
+
+        while let Some(batch) = work.batches.get(work.appended) {
+            let records = batch.records();
+            if !records.is_empty() {
                 let appended = process.wal.append(&records);
-                // Even after an error, the record may have been written.
-                let lsn = *appended.as_ref().unwrap_or(&Lsn(u64::MAX));
-                self.shadow.appended(lsn, &records);
+                if !matches!(appended, Err(WalError::Full { .. })) {
+                    // Even after an error, the record may have been written.
+                    let lsn = *appended.as_ref().unwrap_or(&Lsn(u64::MAX));
+                    self.shadow.appended(lsn, &records);
+                }
+                // Starting a new segment syncs the previous one.
+                self.shadow.durable(process.wal.durable());
                 appended?;
-                begun.appended = true;
             }
+            work.appended += 1;
         }
+
+        let begun = Begun {
+            batches: work.batches.len(),
+            appended: work.batches.iter().any(Batch::has_record),
+            must_sync: work.batches.iter().any(Batch::must_sync),
+        };
         process.watch_disk_space();
-        // Starting a new segment syncs the previous one.
-        self.shadow.durable(process.wal.durable());
-        process.is_writing = true;
         Ok(Some(begun))
     }
 
-    /// Completes a write: syncs it if necessary and reports its batches. Returns how many there
-    /// were, and the state of the log after a sync and garbage collection.
-    pub(super) fn end_write(&mut self) -> Result<(usize, Option<WalStats>), WalError> {
-        let Some(process) = &mut self.process else { return Ok((0, None)) };
-        process.is_writing = false;
+    /// Ends the loop's work, with a sync if necessary. Returns its batches, and the state of the
+    /// log after garbage collection.
+    pub(super) fn end_write(&mut self) -> Result<(Vec<WrittenBatch>, Option<WalStats>), WalError> {
+        let Some(process) = &mut self.process else { return Ok((Vec::new(), None)) };
+        let batches = process.work.take().map(|work| work.batches).unwrap_or_default();
         let mut collected = None;
-        if process.writing.iter().any(Batch::must_sync) {
+        if batches.iter().any(Batch::must_sync) {
             process.wal.sync()?;
         }
-        if process.writing.iter().any(Batch::has_record) {
+        if batches.iter().any(Batch::has_record) {
             // If we don't have enough space to copy live records, a real store would
             // try again later.
             while match process.wal.collect() {
@@ -305,22 +334,63 @@ impl<M: Machine> Host<M> {
         }
         process.watch_disk_space();
         process.claim.set_durable(process.wal.durable());
-        let count = process.writing.len();
-        for batch in process.writing.drain(..) {
-            process.store.persisted(batch.synced());
-        }
-        Ok((count, collected))
+        Ok((batches.into_iter().map(Batch::synced).collect(), collected))
+    }
+
+    /// Ends the process in an orderly way: writes the remaining batches, closes the log and saves
+    /// the identity file.
+    pub(super) fn close(&mut self) -> Result<(), String> {
+        let Some(process) = &mut self.process else { return Ok(()) };
+        let rest = std::mem::take(&mut process.next_batches);
+        let work = process.work.get_or_insert_with(|| Work::new(Vec::new(), Vec::new()));
+        work.batches.extend(rest);
+        let written = self.begin_write().and_then(|_| self.end_write());
+
+        let Some(process) = self.process.take() else { return Ok(()) };
+        let claim = Arc::clone(&process.claim);
+        let mut wal = process.end();
+        let closed = written.and_then(|_| {
+            self.shadow.durable(wal.sync()?);
+            wal.close()
+        });
+        let released = claim.release().map_err(|why| why.to_string());
+        closed.map_err(|why| why.to_string()).and(released)
+    }
+}
+
+impl<M: Machine> Work<M> {
+    pub(super) fn new(tasks: Vec<Task<M>>, batches: Vec<Batch>) -> Work<M> {
+        Work { tasks: tasks.into(), batches, appended: 0 }
     }
 }
 
 impl<M: Machine> Process<M> {
-    /// Passes the applier's reports to the store.
-    pub(super) fn applied(&mut self, reports: &mut Vec<AppliedReport>) {
-        let have_stores_changed = reports.iter().any(AppliedReport::changes_region);
-        reports.drain(..).for_each(|report| self.store.applied(report));
-        if have_stores_changed {
-            self.stores_changed();
-        }
+    /// Notes that a request from another store has arrived, which delays a graceful stop.
+    pub fn on_forwarded_request(&mut self) {
+        self.has_request = true;
+    }
+
+    pub(super) fn watch_requests(&mut self, now: Time) {
+        self.control.watch_requests(now, std::mem::take(&mut self.has_request));
+    }
+
+    /// Begins a graceful stop, with the timeout of a real node.
+    pub(super) fn begin_stop(&mut self, now: Time) {
+        let timeout = NodeConfig::new(self.store.config().clone()).stop_timeout;
+        let deadline = now + timeout.as_micros() as Time;
+        self.control.begin_stop(&mut self.store, deadline, self.has_service);
+    }
+
+    /// Tells the store that a write didn't fit.
+    pub(super) fn wait_for_space(&mut self) {
+        self.has_waited_for_space = true;
+        let room = self.wal.preparer().room(|| self.applier.machine().checkpoint_bytes());
+        self.store.set_log_room(LogRoom { bytes: 0, ..room });
+    }
+
+    /// Returns whether a write has ever found the disk full, despite the space that is reserved.
+    pub fn has_waited_for_space(&self) -> bool {
+        self.has_waited_for_space
     }
 
     /// Tells the store about the space available for the log.
@@ -329,22 +399,9 @@ impl<M: Machine> Process<M> {
         self.store.set_log_room(room);
     }
 
-    fn stores_changed(&mut self) {
+    pub(super) fn stores_changed(&mut self) {
         if let Some(first) = self.store.status(RegionId::FIRST) {
             self.claim.set_region(&first.region);
-        }
-    }
-
-    /// Queues a batch for the log writer.
-    pub(super) fn queue(&mut self, batch: Batch) {
-        self.queued.push(batch);
-    }
-
-    /// Executes the next task of the applier, and reports the result.
-    pub(super) fn run_task(&mut self, reports: &mut Vec<AppliedReport>) {
-        self.is_applying = false;
-        if let Some(task) = self.tasks.pop_front() {
-            self.applier.run(task, reports);
         }
     }
 
@@ -361,14 +418,27 @@ impl<M: Machine> Process<M> {
     }
 
     pub fn is_idle(&self) -> bool {
-        self.queued.is_empty()
-            && self.writing.is_empty()
+        self.inbox.is_empty()
+            && self.work.is_none()
+            && self.next_batches.is_empty()
+            && self.next_tasks.is_empty()
+            && !self.control.is_stopping()
             && self.tasks.is_empty()
             && !self.store.has_ready()
     }
 
-    fn end(mut self) {
+    /// Passes all tasks that the loop has yet to run to the apply thread.
+    pub(super) fn pass_on_tasks(&mut self) {
+        // The apply thread was idle when the work began, so these come first.
+        let own = self.work.iter_mut().flat_map(|work| work.tasks.drain(..));
+        self.tasks = own.chain(self.tasks.drain(..)).chain(self.next_tasks.drain(..)).collect();
+    }
+
+    /// Answers all clients, and returns the log.
+    fn end(mut self) -> Wal {
+        self.inbox.drain(..).for_each(|(input, _)| input.refuse(Refusal::ShuttingDown));
         self.store.shut_down();
+        self.pass_on_tasks();
         for task in self.tasks.drain(..) {
             match task {
                 Task::Proposed { callbacks, .. } => {
@@ -381,6 +451,7 @@ impl<M: Machine> Process<M> {
             }
         }
         self.applier.shut_down();
+        self.wal
     }
 }
 

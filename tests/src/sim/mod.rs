@@ -5,21 +5,22 @@
 //!             ┌────────────── events, ordered by (time, number) ──────────────┐
 //!             ▼                                                               │
 //!  Tick ─► store.tick ┐                                                       │
-//!  Received ─► step   ├─► Round: ready ─┬─► messages ─► network ─► Received ──┤
-//!  clients ─► propose ┘                 ├─► batch ─► append ····► Synced ─────┤
+//!  Received ─► inbox  ├─► Round: ready ─┬─► messages ─► network ─► Received ──┤
+//!  clients ─► inbox   ┘                 ├─► batch ─► append ····► Written ────┤
 //!                                       └─► tasks ─► applier ··► Applied ─────┘
 //! ```
 //!
-//! Each store is a [`host`] with its own disk, which loses unsynced data in a crash. The duration
-//! of each step and the delay of each message are random, so a simulation covers the same
-//! interleavings as real threads. The same seed and options always result in the same trace.
+//! Each store is a [`host`] with its own disk, which loses unsynced data in a crash. Its loop, stand-in
+//! and apply thread take turns as in a real node, and make the same decisions
+//! ([`raftstore::node::control`]). The duration of each step and the delay of each message are
+//! random. The same seed and options always result in the same trace.
 //!
 //! The invariants of the cluster are in [`oracle`], and checked after every event. The first
 //! violation ends the run with a [`SimFailure`].
 //!
 //! | file | contents |
 //! |---|---|
-//! | [`world`] | the clock, the event queue, faults and snapshot transfers |
+//! | [`world`] | the clock, the event queue, the loop of a store, faults and snapshot transfers |
 //! | [`host`] | a single store with its disk and threads |
 //! | [`net`] | message delivery |
 //! | `regions` | the regions that a cluster starts with |

@@ -2,6 +2,7 @@
 
 pub mod faults;
 pub mod identity;
+mod ready_loop;
 mod recording;
 pub(super) mod snapshots;
 mod steps;
@@ -11,11 +12,11 @@ use std::collections::{BTreeMap, BinaryHeap};
 
 use bytes::Bytes;
 use raft::RoleKind;
-use raftstore::applier::AppliedReport;
 use raftstore::disk::SimDisk;
 use raftstore::disk::sim::Crash;
 use raftstore::identity::StoreFile;
-use raftstore::machine::{Callback, Machine, Refusal};
+use raftstore::machine::Machine;
+use raftstore::node::control::Input;
 use raftstore::storage::LogRead;
 use raftstore::store::RegionStatus;
 use raftstore::{Epoch, RegionId, StoreId};
@@ -39,8 +40,13 @@ pub use crate::compat::sim_world::*;
 enum DueEvent {
     Tick,
     Round,
+    StandIn,
+    /// The loop's thread has run its tasks, or retries a write that didn't fit.
+    Write,
     Written,
+    /// The apply thread has run a task.
     Task,
+    Hashed(RegionId, u64),
     HasRead(LogRead),
     Receive {
         from: Sender,
@@ -89,7 +95,6 @@ pub struct SimWorld<S: Subject> {
     trace: Trace,
     oracles: Oracles,
     promises: u64,
-    reports: Vec<AppliedReport>,
     /// Snapshot streams so far.
     streams: u64,
     /// Installed snapshots, on all stores.
@@ -123,7 +128,6 @@ impl<S: Subject> SimWorld<S> {
             trace: Trace::new(options_trace),
             oracles: Oracles::default(),
             promises: 0,
-            reports: Vec::new(),
             streams: 0,
             installed: 0,
             rot: BTreeMap::new(),
@@ -252,7 +256,10 @@ impl<S: Subject> SimWorld<S> {
             DueEvent::Stream(stream) => stream.comes_from_outside(),
             DueEvent::Tick
             | DueEvent::Round
+            | DueEvent::StandIn
+            | DueEvent::Write
             | DueEvent::Written
+            | DueEvent::Hashed(..)
             | DueEvent::Task
             | DueEvent::HasRead(_) => false,
         };
@@ -335,9 +342,18 @@ impl<S: Subject> SimWorld<S> {
         self.end(id, how, what);
     }
 
+    /// Begins to stop a store gracefully, like [`raftstore::node::NodeHandle::shutdown`]. The store
+    /// keeps running until it has handed over, or for about a second.
+    pub fn shut_down(&mut self, id: StoreId) -> Result<(), SimFailure> {
+        self.trace.note(self.now, Some(id), Happening::Chaos("shuts down".to_owned()));
+        self.tell(id, Input::Stop)?;
+        self.after(id)
+    }
+
     fn end(&mut self, id: StoreId, how: Crash, what: &'static str) {
         if self.is_running(id) {
             self.break_streams(id);
+            self.record_unread(id);
             self.hosts[at(id)].crash(how);
             self.record_end(id, what);
             self.trace.note(self.now, Some(id), Happening::Stopped { how: what });
@@ -360,10 +376,7 @@ impl<S: Subject> SimWorld<S> {
     ) -> Result<(), SimFailure> {
         let asked = Happening::Asked { write: true, request: Digest::of(&data) };
         self.trace.note(self.now, Some(id), asked);
-        match &mut self.hosts[at(id)].process {
-            Some(process) => process.store.propose(region, epoch, data, callback),
-            None => callback.refuse(Refusal::ShuttingDown),
-        }
+        self.tell(id, Input::Propose { region, epoch, data, callback })?;
         self.after(id)
     }
 
@@ -375,28 +388,20 @@ impl<S: Subject> SimWorld<S> {
         query: <MachineOf<S> as Machine>::Query,
     ) -> Result<(), SimFailure> {
         self.trace.note(self.now, Some(id), Happening::Asked { write: false, request: 0 });
-        match &mut self.hosts[at(id)].process {
-            Some(process) => process.store.read(region, query),
-            None => query.refuse(Refusal::ShuttingDown),
-        }
+        self.tell(id, Input::Read { region, query })?;
         self.after(id)
     }
 
     /// Asks the leader of a region to hand over to `to`.
     pub fn transfer(&mut self, region: RegionId, to: StoreId) -> Result<(), SimFailure> {
         let Some(leader) = self.leader(region) else { return Ok(()) };
-        if let Some(process) = &mut self.hosts[at(leader)].process {
-            // It makes no difference whether a transfer fails or is rejected.
-            let _ = process.store.transfer(region, Some(to));
-        }
+        self.tell(leader, Input::Transfer { region, to: Some(to) })?;
         self.after(leader)
     }
 
     /// Makes a store start an election.
     pub fn campaign(&mut self, id: StoreId, region: RegionId) -> Result<(), SimFailure> {
-        if let Some(process) = &mut self.hosts[at(id)].process {
-            process.store.campaign(region);
-        }
+        self.tell(id, Input::Campaign(region))?;
         self.after(id)
     }
 

@@ -23,4 +23,5 @@ mod sim;
 mod slow;
 mod snapshots;
 mod space;
+mod stop;
 mod suite;

@@ -9,10 +9,12 @@ use harness::chaos;
 fn seeds() {
     let mut kinds = chaos::Injected::new();
     let mut operations = 0;
+    let mut stops = 0;
     for seed in 0..100 {
         match chaos::run(seed) {
             Ok(report) => {
                 operations += report.operations();
+                stops += report.rot.get("store stopped gracefully").unwrap_or(&0);
                 for (kind, count) in report.injected.clone() {
                     *kinds.entry(kind).or_default() += count;
                 }
@@ -22,6 +24,7 @@ fn seeds() {
     }
     // A broken generator wouldn't cause any failures, which could be mistaken for success.
     assert!(operations > 5_000, "only {operations} operations");
+    assert!(stops >= 5, "only {stops} graceful stops");
     assert_eq!(kinds.len(), 23, "kinds of faults that were there: {kinds:?}");
     for (kind, count) in kinds {
         assert!(count >= 20, "{kind}: only {count} times");

@@ -2,6 +2,7 @@
 //! writes without a restart.
 
 use harness::cluster::Cluster;
+use harness::sim::host::Process;
 use harness::sim::ms;
 use kv::{Error, Op};
 use raftstore::store::MemberStatus;
@@ -94,7 +95,27 @@ fn assert_full_if_behind(cluster: &mut Cluster) {
 fn assert_all_running(cluster: &mut Cluster) {
     let world = cluster.sim_mut().expect("simulated").world();
     let is_any_down = world.stores().into_iter().any(|store| !world.is_running(store));
+    let mut processes = world.stores().into_iter().filter_map(|id| world.host(id).process.as_ref());
+    let has_any_waited = processes.any(Process::has_waited_for_space);
     assert!(!is_any_down, "{}\na store has stopped", cluster.describe());
+    assert!(!has_any_waited, "{}\na write didn't fit", cluster.describe());
+}
+
+/// Another program can fill the disk faster than the store notices.
+#[test]
+fn a_write_that_does_not_fit_waits_for_space() {
+    let (mut cluster, store) = (Cluster::sim(1, 1), StoreId(1));
+    cluster.must_put("first", "v");
+    cluster.sim_mut().expect("simulated").world_mut().limit_disk(store, Some(0));
+    let ticket = cluster.submit(store, Op::put("large", vec![b'x'; 200_000]).into());
+
+    cluster.run_for(ms(1000));
+    assert_eq!(cluster.poll(), None);
+    cluster.must_get("first", "v");
+
+    cluster.sim_mut().expect("simulated").world_mut().limit_disk(store, None);
+    let (answered, answer) = cluster.wait_for("the write", Cluster::poll);
+    assert!(answered == ticket && answer.is_ok(), "{answer:?}");
 }
 
 #[test]

@@ -144,6 +144,9 @@ fn the_step_function_of_a_store_is_pure() {
         assert!(step.len() < before, "there is no {shell}");
     }
 
+    let decides = |path: &str| path.ends_with("/control.rs") || path.ends_with("/input.rs");
+    step.extend(sources("raftstore/src/node").into_iter().filter(|(path, _)| decides(path)));
+
     let mut hits = lines_with(&step, OUTSIDE_WORLD);
     // A duration is only a number.
     hits.retain(|hit| !hit.ends_with(": use std::time::Duration;"));

@@ -14,7 +14,6 @@ use crate::sim::shadow::ShadowGroup;
 
 pub(super) fn input_of(due: &DueEvent) -> Trigger {
     match due {
-        DueEvent::Receive { recorded, .. } => recorded.map_or(Trigger::Command, Trigger::Message),
         DueEvent::Round | DueEvent::Written => Trigger::Ready,
         _ => Trigger::Command,
     }
@@ -45,6 +44,19 @@ impl<S: Subject> SimWorld<S> {
         } else if let Trigger::Message(number) = input {
             // The message has stopped the store, or arrived before it was ready.
             recorder.lost(number);
+        }
+    }
+
+    /// Records the loss of all messages in the inbox of a store that is about to stop.
+    pub(super) fn record_unread(&self, id: StoreId) {
+        let (Some(recorder), Some(process)) = (&self.options.recorder, self.process(id)) else {
+            return;
+        };
+        recorder.set_time(self.now);
+        for (_, trigger) in &process.inbox {
+            if let Trigger::Message(number) = trigger {
+                recorder.lost(*number);
+            }
         }
     }
 

@@ -6,7 +6,8 @@ use bytes::{Bytes, BytesMut};
 use raftstore::StoreId;
 use raftstore::codec::Reader;
 use raftstore::codec::message::{PeerMessage, decode_message, encode_message};
-use raftstore::snapshot::{Incoming, ReceiveError, Received, SendSnapshot, SnapshotId, incoming};
+use raftstore::node::control::Input;
+use raftstore::snapshot::{Incoming, ReceiveError, Received, SendSnapshot, SnapshotId};
 
 use super::{DueEvent, MachineOf, SimWorld, at};
 use crate::sim::trace::Happening;
@@ -60,8 +61,8 @@ impl<S: Subject> SimWorld<S> {
                 return self.receive_part(id, stream, from, part);
             }
             StreamEvent::Lost(stream) => self.lose(id, stream),
-            StreamEvent::Verdict(stream, arrived) => self.ended(id, stream, arrived),
-            StreamEvent::GiveUp(stream) => self.ended(id, stream, false),
+            StreamEvent::Verdict(stream, arrived) => return self.ended(id, stream, arrived),
+            StreamEvent::GiveUp(stream) => return self.ended(id, stream, false),
         }
         Ok(())
     }
@@ -124,8 +125,10 @@ impl<S: Subject> SimWorld<S> {
         match taken {
             Ok(None) => {}
             Ok(Some(received)) => {
-                self.take(id, stream, from, received);
+                let what = Happening::Snapshot { stream, what: "is received", bytes: 0 };
+                self.trace.note(self.now, Some(id), what);
                 self.answer(id, stream, from, true);
+                return self.tell(id, Input::Snapshot(from, received));
             }
             Err(why) => {
                 let what = Happening::Chaos(format!("snapshot {stream}: {why}"));
@@ -170,18 +173,6 @@ impl<S: Subject> SimWorld<S> {
         incoming.ok_or_else(unknown)?.finish::<MachineOf<S>>(bytes, crc)
     }
 
-    /// Passes a complete snapshot to the store. Whether it needs it is up to the store.
-    fn take(&mut self, id: StoreId, stream: u64, from: StoreId, received: Received) {
-        let Some(process) = &mut self.hosts[at(id)].process else { return };
-        let file = received.file.clone();
-        let taken = process.store.snapshot_received(from, received);
-        if !taken {
-            incoming::discard(&*process.snapshots, &file);
-        }
-        let what = if taken { "is taken" } else { "is not needed" };
-        self.trace.note(self.now, Some(id), Happening::Snapshot { stream, what, bytes: 0 });
-    }
-
     /// Sends the receiver's confirmation, if the network permits.
     fn answer(&mut self, id: StoreId, stream: u64, to: StoreId, arrived: bool) {
         let open = self.hosts[at(to)].process.as_ref().and_then(|process| {
@@ -204,13 +195,14 @@ impl<S: Subject> SimWorld<S> {
         }
     }
 
-    fn ended(&mut self, id: StoreId, stream: u64, arrived: bool) {
-        let Some(process) = &mut self.hosts[at(id)].process else { return };
-        if let Some(sending) = process.sending.remove(&stream) {
-            process.store.snapshot_sent(sending.id, arrived);
-            let what = if arrived { "has arrived" } else { "has failed" };
-            self.trace.note(self.now, Some(id), Happening::Snapshot { stream, what, bytes: 0 });
-        }
+    fn ended(&mut self, id: StoreId, stream: u64, arrived: bool) -> Result<(), SimFailure> {
+        let process = self.hosts[at(id)].process.as_mut();
+        let Some(sending) = process.and_then(|process| process.sending.remove(&stream)) else {
+            return Ok(());
+        };
+        let what = if arrived { "has arrived" } else { "has failed" };
+        self.trace.note(self.now, Some(id), Happening::Snapshot { stream, what, bytes: 0 });
+        self.tell(id, Input::SnapshotSent(sending.id, arrived))
     }
 
     /// Aborts all transfers of a store that is about to stop.

@@ -4,17 +4,17 @@ use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
 use raft::ReadMode;
-use raftstore::applier::Task;
+use raftstore::applier::{AppliedReport, Task};
 use raftstore::codec::Reader;
 use raftstore::codec::message::{PeerMessage, decode_message, encode_message};
 use raftstore::disk::sim::Crash;
 use raftstore::identity::Forgotten;
-use raftstore::snapshot::HashState;
-use raftstore::wal::{WalError, WalStats};
+use raftstore::node::control::Input;
+use raftstore::wal::WalStats;
 use raftstore::{RegionId, StoreId};
 
 use super::identity::Sender;
-use super::{DueEvent, SimWorld, at, recording};
+use super::{DueEvent, SimWorld, at};
 use crate::record::Trigger;
 use crate::sim::host::Host;
 use crate::sim::shadow::ShadowGroup;
@@ -29,22 +29,22 @@ impl<S: Subject> SimWorld<S> {
     pub(super) fn carry_out(&mut self, id: StoreId, due: DueEvent) -> Result<(), SimFailure> {
         match due {
             DueEvent::Tick => {
-                if self.tick(id) {
-                    self.tell_left(id)
-                } else {
-                    Ok(())
-                }
+                let has_saved = self.tick(id);
+                self.check(id, Trigger::Command)?;
+                // During work, it's the stand-in that ticks, and it empties the inbox as well.
+                self.take_inbox(id)?;
+                if has_saved { self.tell_left(id) } else { Ok(()) }
             }
             DueEvent::Round => self.round(id),
+            DueEvent::StandIn => self.stand_in(id),
+            DueEvent::Write => self.write(id),
             DueEvent::Written => self.written(id),
             DueEvent::Task => self.task(id),
-            DueEvent::HasRead(read) => {
-                if let Some(process) = &mut self.hosts[at(id)].process {
-                    process.store.has_read(&read);
-                }
-                Ok(())
+            DueEvent::Hashed(region, hash) => self.tell(id, Input::Hashed(region, Some(hash))),
+            DueEvent::HasRead(read) => self.tell(id, Input::HasRead(read)),
+            DueEvent::Receive { from, bytes, recorded } => {
+                self.receive(id, from, bytes, recorded.map_or(Trigger::Command, Trigger::Message))
             }
-            DueEvent::Receive { from, bytes, .. } => self.receive(id, from, bytes),
             DueEvent::Stream(stream) => self.stream(id, stream),
         }
     }
@@ -77,8 +77,13 @@ impl<S: Subject> SimWorld<S> {
             }
         }
         process.store.tick();
-        process.applier.tick(process.wal.written_bytes(), &mut self.reports);
-        process.applied(&mut self.reports);
+        process.control.tick(&mut process.store);
+        process.watch_requests(self.now);
+        let mut reports = Vec::new();
+        process.applier.tick(process.wal.written_bytes(), &mut reports);
+        if !reports.is_empty() {
+            process.inbox.push_back((Input::Applied(reports), Trigger::Command));
+        }
         process.watch_disk_space();
         host.next_tick = self.now + host.tick;
         let next = host.next_tick;
@@ -86,8 +91,15 @@ impl<S: Subject> SimWorld<S> {
         is_due
     }
 
-    fn receive(&mut self, id: StoreId, from: Sender, bytes: Bytes) -> Result<(), SimFailure> {
+    fn receive(
+        &mut self,
+        id: StoreId,
+        from: Sender,
+        bytes: Bytes,
+        trigger: Trigger,
+    ) -> Result<(), SimFailure> {
         if !self.hears(id, from)? {
+            self.record(id, trigger);
             return Ok(());
         }
         let from = from.id;
@@ -95,55 +107,15 @@ impl<S: Subject> SimWorld<S> {
         self.trace.note(self.now, Some(id), received);
         let decoded = decode_message(&mut Reader::shared(&bytes));
         let message = decoded.map_err(|why| self.failure(id, format!("a message: {why}")))?;
-        if let Some(process) = &mut self.hosts[at(id)].process {
-            process.store.step(from, message);
-        }
-        Ok(())
+        self.tell_as(id, Input::Raft(from, vec![message]), trigger)
     }
 
-    /// Runs a round of the store's loop.
-    fn round(&mut self, id: StoreId) -> Result<(), SimFailure> {
-        let Some(process) = &mut self.hosts[at(id)].process else { return Ok(()) };
-        process.round_is_due = false;
-        let mut ready = std::mem::take(&mut process.ready);
-        process.store.ready(&mut ready);
-        let messages: Vec<_> = ready.messages.drain().collect();
-        let round = Happening::Round {
-            messages: messages.iter().map(|(_, messages)| messages.len()).sum(),
-            writes: ready.batch.is_some(),
-            tasks: ready.tasks.len(),
-        };
-        self.trace.note(self.now, Some(id), round);
-        for change in ready.roles.drain(..) {
-            self.trace.note(self.now, Some(id), Happening::Role(change));
-        }
-        if let Some(batch) = ready.batch.take() {
-            recording::record_entries(self.options.recorder.as_ref(), &self.subject, &batch);
-            process.queue(batch);
-        }
-        let checked = ready.tasks.iter().try_for_each(|task| self.oracles.on_task(task));
-        process.tasks.extend(ready.tasks.drain(..));
-        let snapshots: Vec<_> = ready.snapshots.drain(..).collect();
-        let hashes: Vec<_> = ready.hashes.drain(..).collect();
-        let reads: Vec<_> = ready.reads.drain(..).collect();
-        process.ready = ready;
-        for HashState { region, state } in hashes {
-            process.store.hashed(region, Some(state.hash()));
-        }
-        snapshots.into_iter().for_each(|send| self.begin_stream(id, send));
-        for read in reads {
-            self.schedule_in(self.options.apply.clone(), id, DueEvent::HasRead(read));
-        }
-        checked.map_err(|why| self.failure(id, why))?;
-        for (to, messages) in messages {
-            for message in messages {
-                self.send(id, to, &message)?;
-            }
-        }
-        Ok(())
-    }
-
-    fn send(&mut self, id: StoreId, to: StoreId, message: &PeerMessage) -> Result<(), SimFailure> {
+    pub(super) fn send(
+        &mut self,
+        id: StoreId,
+        to: StoreId,
+        message: &PeerMessage,
+    ) -> Result<(), SimFailure> {
         self.judge_message(id, message).map_err(|why| self.failure(id, why))?;
         let mut bytes = BytesMut::with_capacity(message.size_hint());
         encode_message(message, &mut bytes);
@@ -178,25 +150,6 @@ impl<S: Subject> SimWorld<S> {
         Ok(())
     }
 
-    fn written(&mut self, id: StoreId) -> Result<(), SimFailure> {
-        match self.hosts[at(id)].end_write() {
-            Ok((batches, collected)) => {
-                self.trace.note(self.now, Some(id), Happening::Synced { batches });
-                collected.map_or(Ok(()), |stats| self.judge_log(id, stats))
-            }
-            Err(why) => {
-                self.log_failed(id, &why);
-                Ok(())
-            }
-        }
-    }
-
-    /// Stops a store whose log has failed.
-    fn log_failed(&mut self, id: StoreId, why: &WalError) {
-        self.trace.note(self.now, Some(id), Happening::Chaos(why.to_string()));
-        self.end_anyhow(id, "its log failed");
-    }
-
     pub(super) fn end_anyhow(&mut self, id: StoreId, what: &'static str) {
         let how = if self.rng.bool() { Crash::Power } else { Crash::Process };
         self.end(id, how, what);
@@ -213,18 +166,23 @@ impl<S: Subject> SimWorld<S> {
         }
     }
 
-    fn task(&mut self, id: StoreId) -> Result<(), SimFailure> {
+    /// Runs a task on either thread, and checks the resulting state.
+    pub(super) fn run_task(
+        &mut self,
+        id: StoreId,
+        task: Task<S::Machine>,
+        reports: &mut Vec<AppliedReport>,
+    ) -> Result<(), SimFailure> {
         let host = &mut self.hosts[at(id)];
         let is_damaged = host.is_state_damaged;
         let Some(process) = &mut host.process else { return Ok(()) };
-        let (region, installs) = match process.tasks.front() {
-            Some(Task::Apply { region, .. }) => (*region, false),
-            Some(Task::Install { region, .. }) => (*region, true),
+        let (region, installs) = match &task {
+            Task::Apply { region, .. } => (*region, false),
+            Task::Install { region, .. } => (*region, true),
             _ => (RegionId::FIRST, false),
         };
         let before = process.applied_index(region);
-        process.run_task(&mut self.reports);
-        process.applied(&mut self.reports);
+        process.applier.run(task, reports);
         let index = process.applied_index(region);
         if index == before {
             return Ok(());
@@ -245,24 +203,16 @@ impl<S: Subject> SimWorld<S> {
         judged.map_err(|why| self.failure(id, why))
     }
 
-    /// Schedules a store's next work after an event, and checks the invariants.
+    /// Checks the invariants after an event, and schedules the store's next work.
     pub(super) fn after(&mut self, id: StoreId) -> Result<(), SimFailure> {
-        self.record(id, Trigger::Command);
-        match self.hosts[at(id)].begin_write() {
-            Err(why) => self.log_failed(id, &why),
-            Ok(None) => {}
-            Ok(Some(begun)) => {
-                if begun.appended {
-                    let lsn = self.process(id).map_or(0, |p| p.wal.appended().0);
-                    let appended = Happening::Appended { batches: begun.batches, lsn };
-                    self.trace.note(self.now, Some(id), appended);
-                }
-                let range = if begun.must_sync { self.options.sync.clone() } else { 1..2 };
-                let delay = if begun.must_sync { self.hosts[at(id)].sync_delay } else { 0 };
-                let end = self.now + draw(&mut self.rng, &range) + delay;
-                self.schedule(end.max(self.hosts[at(id)].hangs_until), id, DueEvent::Written);
-            }
-        }
+        self.check(id, Trigger::Command)?;
+        self.go_on(id)
+    }
+
+    /// Records what has changed on a store, stops the store if it must, and checks the invariants.
+    /// They only hold from one step of Raft to the next, so this follows each input and round.
+    pub(super) fn check(&mut self, id: StoreId, trigger: Trigger) -> Result<(), SimFailure> {
+        self.record(id, trigger);
         self.stop_if_halted(id);
         if self
             .process(id)
@@ -272,17 +222,6 @@ impl<S: Subject> SimWorld<S> {
         }
         if let Some(at) = self.process(id).and_then(|process| process.store.diverged()) {
             self.forget(id, Forgotten::Diverged { at })?;
-        }
-        let Some(process) = &mut self.hosts[at(id)].process else { return Ok(()) };
-        let wants_round = process.store.has_ready() && !process.round_is_due;
-        process.round_is_due |= wants_round;
-        let wants_task = !process.tasks.is_empty() && !process.is_applying;
-        process.is_applying |= wants_task;
-        if wants_round {
-            self.schedule_in(self.options.round.clone(), id, DueEvent::Round);
-        }
-        if wants_task {
-            self.schedule_in(self.options.apply.clone(), id, DueEvent::Task);
         }
         self.judge(id)
     }

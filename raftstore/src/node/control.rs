@@ -1,0 +1,182 @@
+//! The decisions of the main loop: which work it does itself, when it resigns, and when it stops.
+//!
+//! There are no threads or clocks here, so the simulator runs the same code as a real node. All
+//! times are in microseconds since any fixed point.
+//!
+//! A graceful stop begins with [`Input::Stop`], and lasts no longer than its timeout:
+//!
+//! 1. New commands and reads are refused.
+//! 2. The store hands over the regions that it leads, and its pending commands complete.
+//! 3. Other stores forward requests until they learn of the next leader. They can retry one that
+//!    is refused, but not one that gets no reply. So the store waits until it has heard from that
+//!    leader, and then until no request has arrived for [`QUIET_MICROS`].
+
+use std::mem;
+
+use super::NodeError;
+pub use super::input::Input;
+use crate::applier::{AppliedReport, Task};
+use crate::codec::message::PeerMessage;
+use crate::machine::{Machine, Refusal};
+use crate::region::RegionId;
+use crate::store::{Batch, Store};
+
+/// How long input has to wait for slow work at most, until the stand-in takes it.
+pub const LONG_WORK_MICROS: u64 = 5_000;
+/// Time between retries of a write while the disk is full.
+pub const FULL_DISK_PAUSE_MICROS: u64 = 100_000;
+/// Several times the pause after which other stores retry a refused request.
+pub const QUIET_MICROS: u64 = 100_000;
+
+/// The main loop runs up to this many entries and reads itself. Passing them to the apply thread
+/// would take longer than running them.
+const TASKS_MAX: usize = 128;
+
+/// Returns whether the loop should run these tasks itself, provided that the apply thread is idle.
+#[must_use]
+pub fn is_small<M: Machine>(tasks: &[Task<M>]) -> bool {
+    let size = tasks.iter().map(Task::size).sum::<Option<usize>>();
+    !tasks.is_empty() && size.is_some_and(|size| size <= TASKS_MAX)
+}
+
+/// Returns the store's latest batch if it needs the log. Otherwise, reports it as written.
+pub fn batch_to_write<M: Machine>(store: &mut Store<M>, batch: Batch) -> Option<Batch> {
+    if batch.has_record() || store.batches_in_flight() > 1 {
+        return Some(batch);
+    }
+    store.persisted(batch.synced());
+    None
+}
+
+/// What is left to do for an input after [`LoopControl::take`].
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum Taken {
+    /// Nothing. This many bytes count towards the size of the round.
+    Bytes(usize),
+    /// The state machine may have halted, see [`Store::halted`].
+    Reports {
+        have_stores_changed: bool,
+    },
+    /// The file must be deleted unless the store needs it.
+    Snapshot {
+        region: RegionId,
+        file: String,
+        is_needed: bool,
+    },
+    /// Finish the rounds for all earlier input, then call [`LoopControl::begin_stop`].
+    Stop,
+    Failed(NodeError),
+}
+
+/// The state behind the decisions of one store's loop.
+#[derive(Debug, Default)]
+pub struct LoopControl {
+    /// Other stores have until then to take over during a shutdown.
+    stop_by: Option<u64>,
+    /// This store led when the shutdown began, and hasn't heard from the next leader yet.
+    awaits_successor: bool,
+    /// Requests from other stores, or the replies, may be in flight until then.
+    quiet_at: u64,
+    /// As of the last tick.
+    was_disk_full: bool,
+}
+
+impl LoopControl {
+    /// Passes an input to the store.
+    #[inline]
+    pub fn take<M: Machine>(&self, store: &mut Store<M>, input: Input<M>) -> Taken {
+        match input {
+            Input::Raft(from, messages) => {
+                let bytes = messages.iter().map(PeerMessage::size_hint).sum();
+                messages.into_iter().for_each(|message| store.step(from, message));
+                return Taken::Bytes(bytes);
+            }
+            Input::Propose { .. } | Input::Read { .. } if self.is_stopping() => {
+                input.refuse(Refusal::ShuttingDown);
+            }
+            Input::Propose { region, epoch, data, callback } => {
+                let bytes = data.len();
+                store.propose(region, epoch, data, callback);
+                return Taken::Bytes(bytes);
+            }
+            Input::Read { region, query } => store.read(region, query),
+            Input::Transfer { region, to } => {
+                // If this fails, the caller can still see who is the leader.
+                let _ = store.transfer(region, to);
+            }
+            Input::Campaign(region) => store.campaign(region),
+            Input::Written(batches) => batches.into_iter().for_each(|batch| store.persisted(batch)),
+            Input::Applied(reports) => {
+                let have_stores_changed = reports.iter().any(AppliedReport::changes_region);
+                reports.into_iter().for_each(|report| store.applied(report));
+                return Taken::Reports { have_stores_changed };
+            }
+            Input::Hashed(region, hash) => store.hashed(region, hash),
+            Input::HasRead(read) => store.has_read(&read),
+            Input::Lost(other) => store.unreachable(other),
+            Input::Snapshot(from, received) => {
+                let (region, file) = (received.message.region, received.file.clone());
+                let is_needed = store.snapshot_received(from, received);
+                return Taken::Snapshot { region, file, is_needed };
+            }
+            Input::SnapshotSent(id, arrived) => store.snapshot_sent(id, arrived),
+            Input::Failed(error) => return Taken::Failed(error),
+            Input::Stop => return Taken::Stop,
+        }
+        Taken::Bytes(0)
+    }
+
+    /// Resigns if another store should lead. Call this after each tick of the store. If the disk
+    /// has filled up or has space again since the last call, returns whether it is full.
+    pub fn tick<M: Machine>(&mut self, store: &mut Store<M>) -> Option<bool> {
+        let is_full = store.is_disk_full();
+        let has_changed = mem::replace(&mut self.was_disk_full, is_full) != is_full;
+
+        // Keep trying during a shutdown, since this store could be reelected.
+        if self.is_stopping() || (has_changed && is_full && store.has_space_elsewhere()) {
+            store.resign();
+        }
+        has_changed.then_some(is_full)
+    }
+
+    /// Notes whether another store has forwarded a request since the last call. Call this on each
+    /// tick, and before [`LoopControl::may_stop`].
+    pub fn watch_requests(&mut self, now: u64, has_request: bool) {
+        if has_request || self.awaits_successor {
+            self.quiet_at = now + QUIET_MICROS;
+        }
+    }
+
+    /// Begins a graceful stop that ends at `deadline` at the latest. `has_service` tells whether
+    /// other stores can forward requests to this one.
+    pub fn begin_stop<M: Machine>(
+        &mut self,
+        store: &mut Store<M>,
+        deadline: u64,
+        has_service: bool,
+    ) {
+        self.stop_by.get_or_insert(deadline);
+        self.awaits_successor |= has_service && !store.is_resigned();
+        store.resign();
+    }
+
+    #[must_use]
+    #[inline]
+    pub fn is_stopping(&self) -> bool {
+        self.stop_by.is_some()
+    }
+
+    /// Returns whether a graceful stop is over, because the store can close its connections without
+    /// failing a request or because the time is up. Call this after the rounds of each turn.
+    pub fn may_stop<M: Machine>(&mut self, store: &Store<M>, now: u64) -> bool {
+        let Some(stop_by) = self.stop_by else { return false };
+
+        if self.awaits_successor {
+            let is_other = |leader| leader != store.config().store;
+            let mut shared = store.statuses().filter(|it| it.region.conf.voters.len() > 1);
+            self.awaits_successor = !shared.all(|status| status.leader.is_some_and(is_other));
+        }
+        (store.is_resigned() && now >= self.quiet_at) || now >= stop_by
+    }
+}

@@ -1,0 +1,87 @@
+//! What the main loop waits for.
+
+use bytes::Bytes;
+use raft::Body;
+
+use super::NodeError;
+use crate::applier::AppliedReport;
+use crate::codec::message::PeerMessage;
+use crate::machine::{Callback, Machine, Refusal};
+use crate::region::{Epoch, RegionId, StoreId};
+use crate::snapshot::{Received, SnapshotId};
+use crate::storage::LogRead;
+use crate::store::WrittenBatch;
+
+/// Input for the main loop.
+#[non_exhaustive]
+pub enum Input<M: Machine> {
+    Raft(StoreId, Vec<PeerMessage>),
+    Propose {
+        region: RegionId,
+        epoch: Epoch,
+        data: Bytes,
+        callback: M::Callback,
+    },
+    Read {
+        region: RegionId,
+        query: M::Query,
+    },
+    Transfer {
+        region: RegionId,
+        to: Option<StoreId>,
+    },
+    Campaign(RegionId),
+    /// Batches that are on disk now, in order.
+    Written(Vec<WrittenBatch>),
+    /// In order, too.
+    Applied(Vec<AppliedReport>),
+    /// These entries are in memory now.
+    HasRead(LogRead),
+    /// Messages to this store may have been lost.
+    Lost(StoreId),
+    /// Complete and on disk.
+    Snapshot(StoreId, Received),
+    /// A transfer has ended, and the snapshot has arrived if the flag is set.
+    SnapshotSent(SnapshotId, bool),
+    Hashed(RegionId, Option<u64>),
+    Failed(NodeError),
+    /// Shut down in an orderly way.
+    Stop,
+}
+
+impl<M: Machine> Input<M> {
+    /// Returns true if it's better to wait for the current write. This is the case for input that
+    /// usually leads to another write, since fewer but larger writes are faster.
+    #[must_use]
+    pub fn can_wait(&self) -> bool {
+        match self {
+            Input::Propose { .. } | Input::Written(_) | Input::Applied(_) => true,
+            Input::Raft(_, messages) => messages.iter().all(|message| {
+                let body = &message.message.body;
+                matches!(body, Body::AppendEntries { .. } | Body::AppendEntriesReply(_))
+            }),
+            _ => false,
+        }
+    }
+
+    /// Tells the client that the main loop has stopped.
+    pub fn refuse(self, why: Refusal) {
+        match self {
+            Input::Propose { callback, .. } => callback.refuse(why),
+            Input::Read { query, .. } => query.refuse(why),
+            // Received snapshots are deleted on the next startup.
+            Input::Raft(..)
+            | Input::Transfer { .. }
+            | Input::Campaign(_)
+            | Input::Written(_)
+            | Input::Applied(_)
+            | Input::HasRead(_)
+            | Input::Lost(_)
+            | Input::Snapshot(..)
+            | Input::SnapshotSent(..)
+            | Input::Hashed(..)
+            | Input::Failed(_)
+            | Input::Stop => {}
+        }
+    }
+}

@@ -281,7 +281,7 @@ fn a_batch_reads_and_writes_only_its_own_region() {
         assert!(!batch.put(Cf::Default, b"o", b"late"));
         assert!(batch.delete(Cf::Default, b"n"));
     });
-    assert_eq!(engine.write(STALE, NEXT, |batch| batch.delete_all()), 3);
+    engine.write(STALE, NEXT, |batch| assert_eq!(batch.delete_all(), 3));
 
     assert_eq!(pairs_of(&engine, STALE.0), []);
     assert_eq!(pairs_of(&engine, NEW.0), untouched);
@@ -299,7 +299,7 @@ fn each_region_has_its_own_expiries() {
     assert_eq!(expiries(&engine, STALE), (Some(10), Some(10), 1));
     assert_eq!(expiries(&engine, NEW), (Some(20), Some(20), 0));
 
-    engine.write(STALE, NEXT, |batch| batch.delete_all());
+    engine.write(STALE, NEXT, |batch| assert_eq!(batch.delete_all(), 3));
     assert_eq!(expiries(&engine, STALE), (None, None, 0));
     assert_eq!(expiries(&engine, NEW), (Some(20), Some(20), 0));
 }

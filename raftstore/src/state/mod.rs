@@ -10,7 +10,7 @@
 //! | 1 | 0 for a command, 1 for a membership change |
 //! | 8 | the [`Replica`](crate::Replica) that forwarded it to the leader, or 0 |
 //! | 8 | its sequence number at that replica |
-//! | … | the command, or a [`StoreChange`] |
+//! | … | the command, or a [`StoreChange`](crate::StoreChange) |
 //!
 //! These fields let a replica recognize the commands that it has forwarded. It computes the result
 //! itself when it applies them, so the leader doesn't have to return it.

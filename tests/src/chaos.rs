@@ -16,7 +16,7 @@
 //!   stores have applied the same log;
 //! - every request has received a response;
 //! - operations on shared lists and keys are linearizable, and no increment of a shared counter was
-//!   lost or executed twice;
+//!   lost or executed twice. A history that the checker can't decide is a failure too;
 //! - an idle leader has no pending reads, batches or uncommitted bytes;
 //! - the size of each log is within its limits;
 //! - all of this still holds after a power failure of the entire cluster;
@@ -81,7 +81,10 @@ pub(crate) fn run_recorded(
     };
     let sim = SimCluster::new(plan.options.clone());
     let sim = sim.map_err(|failure| found(failure.to_string(), Vec::new(), String::new()))?;
-    let mut run = ChaosRun::new(plan, cuts.clone(), Cluster::over(Box::new(sim)));
+    let mut cluster = Cluster::over(Box::new(sim));
+    // A run judges its own histories, and reports a violation instead of panicking.
+    cluster.ignore_history();
+    let mut run = ChaosRun::new(plan, cuts.clone(), cluster);
     match run.whole() {
         Ok(()) => Ok(run.report()),
         Err(what) => Err(found(what, run.chaos.script(), run.cluster.describe())),
@@ -98,7 +101,6 @@ struct ChaosRun {
     counter: Rc<RefCell<CounterTally>>,
     rng: fastrand::Rng,
     steps: u64,
-    undecided: bool,
     /// Stores that can't be restarted (e.g. because of a damaged disk).
     lost: BTreeSet<StoreId>,
 }
@@ -129,21 +131,9 @@ impl ChaosRun {
         }
         driver.add(CounterClient::new(Rc::clone(&counter), SUM.into()));
         let chaos = Chaos::new(plan.faults.clone(), cuts, rng.u64(..));
-        let (steps, undecided) = (0, false);
+        let steps = 0;
         let lost = plan.dead.iter().copied().collect();
-        ChaosRun {
-            plan,
-            cluster,
-            driver,
-            chaos,
-            lists,
-            shared,
-            counter,
-            rng,
-            steps,
-            undecided,
-            lost,
-        }
+        ChaosRun { plan, cluster, driver, chaos, lists, shared, counter, rng, steps, lost }
     }
 
     fn sim(&mut self) -> Result<&mut SimCluster, String> {
@@ -402,15 +392,12 @@ impl ChaosRun {
             let response = self.cluster.request(request);
             self.shared.borrow_mut().answer(call, response);
         }
-        match store::check(&self.shared.borrow(), STEPS_MAX) {
-            Judgement::Linearizable { steps, .. } => self.steps += steps,
-            Judgement::Undecided { steps } => {
-                self.steps += steps;
-                self.undecided = true;
-            }
-            Judgement::Violation(why) => return Err(format!("not linearizable: {why}")),
+        let log = self.sim()?.executed(RegionId::FIRST);
+        let judgement = store::check_with_log(&self.shared.borrow(), Some(&log), STEPS_MAX);
+        if let Judgement::Linearizable { steps, .. } = judgement {
+            self.steps += steps;
         }
-        Ok(())
+        judgement.into_result()
     }
 
     /// An idle store must have released all resources.
@@ -448,7 +435,6 @@ impl ChaosRun {
             lists: self.lists.borrow().tally(),
             shared: self.shared.borrow().tally(),
             steps: self.steps,
-            undecided: self.undecided,
             injected: self.chaos.injected(),
             ..SeedReport::default()
         };
@@ -485,7 +471,7 @@ pub struct SeedReport {
     pub shared: linearizability::Tally,
     /// The number of steps used by the linearizability checker.
     pub steps: u64,
-    /// Whether the search has reached its limit.
+    /// Always false, since a run fails if the checker can't decide.
     pub undecided: bool,
     pub injected: Injected,
     pub net: NetCounters,
@@ -515,8 +501,7 @@ impl SeedReport {
 
     /// Returns the number of operations found to be linearizable.
     pub fn operations(&self) -> u64 {
-        let shared = if self.undecided { 0 } else { self.shared.answered };
-        self.lists.appends + self.lists.reads + shared
+        self.lists.appends + self.lists.reads + self.shared.answered
     }
 }
 

@@ -259,7 +259,9 @@ impl GenericRun {
             let call = history.invoke(0, request.clone());
             history.answer(call, cluster.request(request));
         }
-        store::check(&history, STEPS_MAX).into_result().unwrap_or_else(|why| panic!("{why}"));
+        let log = cluster.executed();
+        let judgement = store::check_with_log(&history, log.as_deref(), STEPS_MAX);
+        judgement.into_result().unwrap_or_else(|why| panic!("{why}"));
         assert!(history.tally().answered > 0, "nothing done");
     }
 }

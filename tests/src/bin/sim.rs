@@ -223,7 +223,10 @@ fn main() -> ExitCode {
         }
         _ => told,
     };
-    let is_fine = found.is_empty() && total.rare().is_empty();
+    if found.is_empty() && total.seeds == 0 {
+        eprintln!("no seed has run, so nothing was checked. Raise --seeds or --budget");
+    }
+    let is_fine = found.is_empty() && total.seeds > 0 && total.rare().is_empty();
     // Also fails if stdout was closed.
     if is_fine && told.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
@@ -380,7 +383,6 @@ struct Total {
     lists: lists::ListTally,
     shared: linearizability::Tally,
     steps: u64,
-    undecided: u64,
     faults: Injected,
     lines: BTreeMap<u64, String>,
 }
@@ -395,7 +397,6 @@ impl Total {
         self.lists.add(&report.lists);
         self.shared.add(&report.shared);
         self.steps += report.steps;
-        self.undecided += u64::from(report.undecided);
         for (kind, count) in report.faults() {
             *self.faults.entry(kind).or_default() += count;
         }
@@ -449,8 +450,8 @@ impl Total {
         writeln!(
             out,
             "shared keys: {answered} answered, {refused} refused, {unknown} unknown; judged in {} \
-             steps, {} seeds undecided",
-            self.steps, self.undecided
+             steps",
+            self.steps
         )?;
         writeln!(
             out,
@@ -476,7 +477,8 @@ impl Total {
             "unknown": self.lists.unknown + self.shared.unknown,
             "refused": self.lists.refused + self.shared.refused,
             "search_steps": self.steps,
-            "undecided": self.undecided,
+            // Such a seed fails. The field remains for the programs that read it.
+            "undecided": 0,
             "seconds": took.as_secs_f64(),
             "seeds_per_minute": self.per_minute(took),
             "faults": self.faults,

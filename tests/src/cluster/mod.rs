@@ -22,7 +22,11 @@
 //!
 //! Tests never sleep for a fixed time. They wait for a condition. If that takes too long, they
 //! panic and print how to reproduce the run.
+//!
+//! A cluster records all requests and answers. When it is dropped, it panics unless they are
+//! linearizable, see [`Cluster::check_history`].
 
+mod history;
 pub mod members;
 pub mod sim;
 pub mod threads;
@@ -46,6 +50,7 @@ use raftstore::{Refusal, RegionId, StoreId, Unknown};
 pub use sim::SimCluster;
 pub use threads::ThreadCluster;
 
+use self::history::Recorded;
 use crate::filter::{MessageFilter, Partition};
 pub use crate::sim::regions::{create_missing, key, regions};
 use crate::sim::{SimOptions, Time, ms};
@@ -60,7 +65,7 @@ pub struct Ticket(u64);
 /// A cluster and its clients. Methods refer to the first region, unless [`Cluster::turn_to`]
 /// selects another one. Those of [`ClusterBackend`] are available as well.
 pub struct Cluster {
-    back: Box<dyn ClusterBackend>,
+    back: Box<Recorded>,
     region: RegionId,
     patience: Patience,
     sender: Sender<(Ticket, Answer)>,
@@ -93,7 +98,9 @@ impl Cluster {
         Cluster::over(Box::new(back))
     }
 
+    /// Uses any backend. If it already has data, call [`Cluster::ignore_history`].
     pub fn over(back: Box<dyn ClusterBackend>) -> Cluster {
+        let back = Box::new(Recorded::new(back));
         let (sender, answers) = unbounded();
         let hint = back.stores().first().copied().unwrap_or(StoreId(1));
         let (region, patience) = (RegionId::FIRST, Patience::default());
@@ -107,6 +114,27 @@ impl Cluster {
 
     pub fn set_patience(&mut self, patience: Patience) {
         self.patience = patience;
+    }
+
+    // ---- History ----
+
+    /// Checks that all answers so far are linearizable. A history that the checker can't decide is
+    /// an error too.
+    ///
+    /// Retries in a session count as one request. Keys with an expiry may disappear at any time,
+    /// and the results of changes to the stores aren't judged.
+    pub fn check_history(&mut self) -> Result<(), String> {
+        self.back.check()
+    }
+
+    /// Stops recording and judging, for tests that lose data on purpose or judge it themselves.
+    pub fn ignore_history(&mut self) {
+        self.back.ignore_history();
+    }
+
+    /// Returns the writes that the region has executed, if this is a simulation.
+    pub(crate) fn executed(&mut self) -> Option<Vec<Request>> {
+        self.back.executed(self.region)
     }
 
     // ---- Time ----
@@ -409,6 +437,10 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("{}", self.back.describe());
+        } else if self.back.is_judged()
+            && let Err(why) = self.check_history()
+        {
+            panic!("{}\n{why}", self.back.describe());
         }
     }
 }
@@ -435,6 +467,11 @@ pub trait ClusterBackend {
 
     /// Sends a request to a store. The callback should always be called exactly once.
     fn submit(&mut self, to: StoreId, region: RegionId, request: Request, callback: KvCallback);
+
+    /// Like [`ClusterBackend::submit`], but the store forwards the request to the leader.
+    fn route(&mut self, to: StoreId, region: RegionId, request: Request, callback: KvCallback) {
+        self.submit(to, region, request, callback);
+    }
 
     fn is_running(&self, store: StoreId) -> bool;
 

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv::RegionSnapshot;
 use kv::engine::Read as _;
 use kv::store::take_over;
 use kv::{Background, Cf, CheckpointOptions, KvCallback, KvMachine, Op, OpenError, Query, Request};
+use kv::{RegionSnapshot, Session};
 use parking_lot::Mutex;
 use raft::{Entries, Entry, Index, LogId, Run};
 use raftstore::command::{Command, CommandKind, encode};
@@ -128,6 +128,28 @@ impl SimCluster {
     pub fn shut_down(&mut self, store: StoreId) {
         let begun = self.world.shut_down(store);
         self.keep(begun);
+    }
+
+    /// Returns the writes that a region has executed, in order and without the retries in sessions.
+    pub(crate) fn executed(&self, region: RegionId) -> Vec<Request> {
+        let decode = |data: &Bytes| {
+            let command = Command::decode(data).ok()?;
+            let body = (command.kind == CommandKind::Application).then_some(command.body)?;
+            Request::decode(&data.slice_ref(body)).ok()
+        };
+        let mut requests: Vec<_> =
+            self.world.oracles().applied(region).iter().filter_map(decode).collect();
+
+        let mut sequences = BTreeMap::new();
+        requests.retain(|request| {
+            let Some(Session::Command { id, sequence }) = request.session else { return true };
+            let last = sequences.entry(id).or_insert(0);
+            let is_new = sequence > *last;
+            *last = sequence.max(*last);
+            is_new
+        });
+        requests.retain(|request| !request.ops.iter().all(Op::is_read_only));
+        requests
     }
 
     /// Also checks what clients were told.

@@ -20,13 +20,18 @@
 //! |---|---|
 //! | this one | histories and the algorithm |
 //! | [`store`] | the model of the key-value store |
+//! | `simplify` | reduces a history of the store to what the model can decide |
+//! | `order` | verifies a likely order in one pass, which usually saves the search |
 //! | [`lists`] | a faster algorithm for lists |
 
 pub mod lists;
+mod order;
+mod simplify;
 pub mod store;
 #[cfg(test)]
 mod tests;
 
+use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::fmt::{self, Debug};
 use std::hash::Hash;
@@ -338,10 +343,13 @@ impl<'a, M: Model> Search<'a, M> {
                 count += usize::from(next < self.answered);
                 let choices = self.choices(&state);
                 self.path.push(SearchPoint { placed: Some(next), state, choices });
-                if count > self.deepest.0 {
-                    self.note_deepest(count);
-                }
-            } else if let Some(SearchPoint { placed: Some(last), .. }) = self.path.pop() {
+                continue;
+            }
+
+            if count > self.deepest.0 {
+                self.note_deepest(count);
+            }
+            if let Some(SearchPoint { placed: Some(last), .. }) = self.path.pop() {
                 self.flip(last);
                 self.first = self.first.min(last);
                 count -= usize::from(last < self.answered);
@@ -410,21 +418,23 @@ impl<'a, M: Model> Search<'a, M> {
             return vec![choices.swap_remove(at)];
         }
         let unknown = self.unknown_choices(state, first_answer);
-        choices.reverse();
+        // Operations tend to take effect in the order of their results.
+        choices.sort_by_key(|(at, _)| Reverse(self.steps_of[*at].answered.map(|(time, _)| time)));
         unknown.into_iter().rev().chain(choices).collect()
     }
 
     fn unknown_choices(&mut self, state: &M::State, before: u64) -> Vec<(usize, M::State)> {
         let mut choices: Vec<(usize, M::State)> = Vec::new();
+        let mut tried = Vec::new();
         for at in self.answered..self.steps_of.len() {
             let call = self.steps_of[at].call;
             if call.invoked > before {
                 break;
             }
-            let tried = |&(other, _): &(usize, _)| self.steps_of[other].call.op == call.op;
-            if self.is_placed(at) || choices.iter().any(tried) {
+            if self.is_placed(at) || tried.contains(&&call.op) {
                 continue;
             }
+            tried.push(&call.op);
             let mut next = state.clone();
             self.steps += 1;
             self.model.apply(&mut next, &call.op);

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use kv::{Cf, Op, OpResult, Request, Response};
 
-use super::store::{RequestHistory, StoreModel, check, parts};
+use super::store::{RequestHistory, StoreModel, check, check_with_log, parts};
 use super::{CallId, CallOutcome, Judgement, Model, RecordedCall};
 
 const STEPS: u64 = 100_000;
@@ -312,6 +312,29 @@ fn an_exhausted_budget_is_undecided() {
         panic!("three steps are not enough")
     };
     assert!(steps >= 3);
+}
+
+/// A search would have to try the orders of 30 writes, of which every other one has happened.
+#[test]
+fn the_order_of_the_log_decides_without_a_search_but_cannot_hide_a_violation() {
+    let mut history = RequestHistory::new();
+    let writes: Vec<Request> = (10..40).map(|n| append("k", &n.to_string()).into()).collect();
+    for write in &writes {
+        history.invoke(1, write.clone());
+    }
+    let log: Vec<Request> = writes.into_iter().rev().step_by(2).collect();
+    let whole: String = (10..40).rev().step_by(2).map(|n| n.to_string()).collect();
+    one(&mut history, Op::get("k"), value(&whole));
+    let is_linearizable = |judgement| matches!(judgement, Judgement::Linearizable { .. });
+    assert!(is_linearizable(check(&history, STEPS)), "a list has a shortcut");
+
+    one(&mut history, Op::put("k", "v"), WRITTEN);
+    let log = [log, vec![Op::put("k", "v").into()]].concat();
+    assert!(matches!(check(&history, 1000), Judgement::Undecided { .. }));
+    assert!(is_linearizable(check_with_log(&history, Some(&log), 0)));
+
+    one(&mut history, Op::get("k"), value(&whole));
+    assert!(!is_linearizable(check_with_log(&history, Some(&log), 1000)), "a stale read");
 }
 
 /// It shouldn't take long to check a valid history.

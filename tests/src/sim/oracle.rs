@@ -38,7 +38,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use raft::{Body, EntryRef, Index, LogId, Membership, Message, NodeId, RawNode, RoleKind, Term};
+use bytes::Bytes;
+use raft::{
+    Body, EntryKind, EntryRef, Index, LogId, Membership, Message, NodeId, RawNode, RoleKind, Term,
+};
 use raftstore::applier::Task;
 use raftstore::machine::Machine;
 use raftstore::store::Store;
@@ -76,6 +79,8 @@ pub struct Oracles {
     states: BTreeMap<(RegionId, Index), u64>,
     /// The number of times each command was committed and acknowledged, by its hash.
     contents: BTreeMap<u64, (u64, u64)>,
+    /// The data of the applied entries of each region, in the order of its log.
+    applied: BTreeMap<RegionId, Vec<Bytes>>,
     epochs: BTreeMap<(StoreId, RegionId), Epoch>,
     seen: BTreeMap<(StoreId, RegionId), SeenState>,
     checks: u64,
@@ -88,6 +93,11 @@ impl Oracles {
 
     pub fn committed(&self, region: RegionId) -> Index {
         self.committed.get(&region).map_or(0, |log| log.len() as u64)
+    }
+
+    /// Returns the data of all entries that any store has applied, in the order of the log.
+    pub(crate) fn applied(&self, region: RegionId) -> &[Bytes] {
+        self.applied.get(&region).map_or(&[], Vec::as_slice)
     }
 
     /// Forgets what was seen on a store, because it may only have what was on disk after a restart.
@@ -275,6 +285,10 @@ impl Oracles {
             };
             if committed.content.is_none() {
                 self.contents.entry(content).or_default().0 += 1;
+                if entry.entry.kind == EntryKind::Normal {
+                    let data = Bytes::copy_from_slice(&entry.entry.data);
+                    self.applied.entry(*region).or_default().push(data);
+                }
             }
             let first = *committed.content.get_or_insert(content);
             if committed.term != entry.id.term || first != content {

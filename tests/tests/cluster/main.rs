@@ -17,6 +17,7 @@ macro_rules! on_both_backends {
 
 mod basic;
 mod failures;
+mod history;
 mod members;
 mod reads;
 mod sim;

@@ -80,6 +80,10 @@ impl<S: Subject> SimWorld<S> {
         self.trace.note(self.now, Some(id), Happening::Chaos("its state is damaged".to_owned()));
     }
 
+    pub(crate) fn is_any_state_damaged(&self) -> bool {
+        self.hosts.iter().any(|host| host.is_state_damaged)
+    }
+
     /// The store refuses to start because of damage. We expect the error to name the damaged file.
     pub(super) fn refused(&mut self, id: StoreId, why: String) -> Result<bool, SimFailure> {
         let host = &mut self.hosts[at(id)];

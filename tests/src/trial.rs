@@ -205,6 +205,10 @@ where
     S: State + PartialEq + Debug,
     S::Answer: Clone + PartialEq + Debug,
 {
+    if seeds.is_empty() {
+        return Err(TrialFailure(format!("there is no seed in {seeds:?}, so nothing was checked")));
+    }
+
     let mut report = TrialReport::default();
     for seed in seeds {
         let known = Arc::new(Mutex::new(KnownStates { states: BTreeMap::new(), difference: None }));

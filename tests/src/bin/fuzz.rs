@@ -26,7 +26,7 @@ struct FuzzArgs {
     #[arg(long, default_value_t = 1_000_000)]
     messages: u64,
     /// Start three stores and send them this many forged packets instead
-    #[arg(long)]
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     frames: Option<u64>,
     /// With --frames: encrypt all connections
     #[arg(long, requires = "frames")]
@@ -83,6 +83,12 @@ fn main() -> ExitCode {
             }
         }
         current.store(seed.wrapping_add(1), Ordering::Relaxed);
+    }
+    if all.messages == 0 {
+        println!(
+            "FAILED no message was sent, so nothing was checked. Raise --messages or --budget"
+        );
+        return ExitCode::FAILURE;
     }
     let groups = current.load(Ordering::Relaxed).wrapping_sub(args.seed);
     println!("{all}");

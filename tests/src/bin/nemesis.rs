@@ -60,6 +60,10 @@ fn main() -> ExitCode {
     // Keep going if stdout is closed.
     let mut say = |line: &str| drop(writeln!(out, "{line}"));
     match nemesis::run(&options, &mut say) {
+        Ok(report) if report.tally.answered == 0 => {
+            let _ = writeln!(out, "FAILED no answer was checked. Raise --faults or --budget");
+            ExitCode::FAILURE
+        }
         Ok(report) => {
             if report.print(&mut out).is_ok() {
                 ExitCode::SUCCESS

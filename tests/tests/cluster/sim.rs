@@ -79,6 +79,15 @@ fn contradictory_flags_are_refused() {
 }
 
 #[test]
+fn a_run_that_checks_nothing_fails() {
+    let (sim, fuzz) = (env!("CARGO_BIN_EXE_sim"), env!("CARGO_BIN_EXE_fuzz"));
+    for (program, option) in [(sim, "--seeds"), (sim, "--budget"), (fuzz, "--messages")] {
+        let ran = Command::new(program).args([option, "0"]).output().expect("it can be run");
+        assert_eq!(ran.status.code(), Some(1), "{program} {option}");
+    }
+}
+
+#[test]
 fn the_result_is_available_as_json() {
     let ran = Command::new(env!("CARGO_BIN_EXE_sim")).args(["--seeds", "3", "--json"]).output();
     let ran = ran.expect("it can be run");

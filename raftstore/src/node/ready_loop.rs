@@ -262,7 +262,7 @@ impl<M: Machine> RaftLoop<M> {
         self.node.counts.log.is_disk_full.store(is_full, Ordering::Relaxed);
         match is_full {
             true => {
-                log::error!("store {store}: the disk is almost full, so only deletes are accepted")
+                log::error!("store {store}: the disk is almost full, so only deletes are accepted");
             }
             false => log::info!("store {store}: the disk has enough space again"),
         }

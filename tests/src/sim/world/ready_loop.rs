@@ -22,7 +22,7 @@ use raftstore::{Refusal, StoreId};
 
 use super::{DueEvent, SimWorld, at, recording};
 use crate::record::Trigger;
-use crate::sim::host::Work;
+use crate::sim::host::{Process, Work};
 use crate::sim::trace::Happening;
 use crate::sim::{SimFailure, Subject};
 use crate::time::draw;
@@ -249,7 +249,7 @@ impl<S: Subject> SimWorld<S> {
                 self.schedule(end, id, DueEvent::Written);
             }
             Err(why @ WalError::Full { .. }) => {
-                host.process.iter_mut().for_each(|process| process.wait_for_space());
+                host.process.iter_mut().for_each(Process::wait_for_space);
                 *self.rot.entry("write waited for space").or_default() += 1;
                 self.trace.note(self.now, Some(id), Happening::Chaos(why.to_string()));
                 self.schedule(self.now + FULL_DISK_PAUSE_MICROS, id, DueEvent::Write);
@@ -300,7 +300,7 @@ impl<S: Subject> SimWorld<S> {
         process.store.flush();
         self.rounds(id)?;
 
-        self.hosts[at(id)].process.iter_mut().for_each(|process| process.pass_on_tasks());
+        self.hosts[at(id)].process.iter_mut().for_each(Process::pass_on_tasks);
         while let Some(process) = &mut self.hosts[at(id)].process
             && let Some(task) = process.tasks.pop_front()
         {

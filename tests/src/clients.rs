@@ -29,6 +29,9 @@ pub trait TestClient {
 
     fn told(&mut self, answer: &Answer) -> Result<(), String>;
 
+    /// Tells the client the time of the cluster, before each call of the two methods above.
+    fn set_time(&mut self, _now: Time) {}
+
     /// Called after a timeout. The response may still arrive later and must be correct even then,
     /// so it goes to the returned callback (K2).
     fn late(&mut self) -> Option<LateAnswer> {
@@ -206,7 +209,7 @@ impl ClientDriver {
         let Some(held_up) = &mut self.held_up else { return };
         let now = cluster.now();
         for (_, store, request) in held_up.on_the_way.extract_if(.., |(at, ..)| *at <= now) {
-            self.abandoned.insert(cluster.submit(store, request), None);
+            self.abandoned.insert(cluster.route(store, request), None);
         }
     }
 
@@ -223,14 +226,14 @@ impl ClientDriver {
             }
             let Some(request) = self.next_request(cluster, number) else { continue };
             let slot = &mut self.slots[number];
-            // Any store can execute a read.
+            // Writes follow to the same store, which forwards them.
             if request.is_read_only() {
                 slot.store = any_store(&mut self.rng, cluster);
             }
             if self.held_up.is_some() {
                 slot.asked = Some(request.clone());
             }
-            let ticket = cluster.submit(slot.store, request);
+            let ticket = cluster.route(slot.store, request);
             slot.waits = Some((ticket, cluster.now() + self.patience));
             self.waiting.insert(ticket, number);
             self.requests.asked += 1;
@@ -242,6 +245,7 @@ impl ClientDriver {
     fn next_request(&mut self, cluster: &Cluster, number: usize) -> Option<Request> {
         let slot = &mut self.slots[number];
         if slot.attempt.is_none() {
+            slot.client.set_time(cluster.now());
             let Some(request) = slot.client.next() else {
                 slot.next = cluster.now() + self.think.max(1000);
                 return None;
@@ -333,6 +337,7 @@ impl ClientDriver {
             Err(_) => count.refused += 1,
         }
         self.go_elsewhere(cluster, number, answer);
+        self.slots[number].client.set_time(cluster.now());
         let told = self.slots[number].client.told(answer);
         told.map_err(|why| format!("client {number}: {why}"))
     }

@@ -69,6 +69,12 @@ pub trait MessageFilter: Send + Sync {
         Passage::lost_if(!self.passes(from, to, message))
     }
 
+    /// Returns whether everything else between two stores is lost as well, such as
+    /// forwarded requests.
+    fn disconnects(&self, _from: StoreId, _to: StoreId) -> bool {
+        false
+    }
+
     #[doc(hidden)]
     #[deprecated(note = "use `passage`")]
     fn passes(&self, from: StoreId, to: StoreId, message: &PeerMessage) -> bool {
@@ -103,6 +109,10 @@ impl Partition {
 impl MessageFilter for Partition {
     fn passage(&self, from: StoreId, to: StoreId, _: &PeerMessage) -> Passage {
         Passage::lost_if(self.separates(from, to))
+    }
+
+    fn disconnects(&self, from: StoreId, to: StoreId) -> bool {
+        self.separates(from, to)
     }
 }
 

@@ -9,23 +9,24 @@ use std::fmt::{self, Debug, Display, Write as _};
 use std::hash::{Hash, Hasher};
 use std::marker::PhantomData;
 use std::ops::{Deref, Range};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 pub use fastrand::Rng;
 use parking_lot::Mutex;
 use raft::Index;
-use raftstore::command::{CommandKind, encode};
 use raftstore::disk::Disk;
 use raftstore::disk::sim::{Crash, Fault};
-use raftstore::state::{self, Given, Proposer, StateMachine, StateOptions, StateView};
+use raftstore::state::{Given, Proposer, StateMachine, StateOptions, StateService, StateView};
 use raftstore::wal::GroupLog;
-use raftstore::{Epoch, RegionId, ReplicaError, State, StoreId};
+use raftstore::{RegionId, ReplicaError, State, StoreId};
 
 use self::ordered::{Ordered, is_valid_order, numbered};
 use crate::linearizability::{History, Judgement, Model, check};
 use crate::sim::{SimFailure, SimOptions, SimWorld, StartFailure, Subject, ms};
 
-const EPOCH: Epoch = Epoch { version: 1, conf_ver: 1 };
+/// How long a store retries a command. This allows for a few elections.
+const TIMEOUT: Duration = Duration::from_millis(500);
 
 /// For the linearizability checker.
 const STEPS_MAX: u64 = 200_000;
@@ -192,7 +193,7 @@ impl Debug for TrialFailure {
 impl Error for TrialFailure {}
 
 /// Tests a state with a cluster of three stores, once per seed. Clients propose the commands
-/// returned by `draw`, while stores are killed or lose power, disks fail or hang, and
+/// returned by `draw` on any store, which forwards them as a `Replica` does. Meanwhile, stores are killed or lose power, disks fail or hang, and
 /// connections are cut. We also keep the log very short, so that there are snapshots.
 ///
 /// If a seed results in diverging states or an impossible response, this returns the first such
@@ -220,8 +221,7 @@ where
         };
         let world = SimWorld::new(options, Tried::<Ordered<S>>(Arc::clone(&known)));
         let world = world.map_err(|why| TrialFailure(format!("seed {seed}: {why}")))?;
-        let mut run =
-            TrialRun { world, told: TrialHistory::<S>::default(), rng: Rng::with_seed(seed) };
+        let mut run = TrialRun::<S>::new(world, seed);
         let outcome = run.run(&draw, &mut report);
         let history = run.told.lock();
         if let Err(why) = outcome {
@@ -283,8 +283,11 @@ fn last<A: Clone + PartialEq + Debug>(history: &History<TrialEvent, Option<A>>) 
     text
 }
 
+type Services<S> = Arc<Mutex<BTreeMap<StoreId, Weak<StateService<S>>>>>;
+
 struct TrialRun<S: State + PartialEq + Debug> {
     world: SimWorld<Tried<Ordered<S>>>,
+    services: Services<Ordered<S>>,
     told: TrialHistory<S>,
     rng: Rng,
 }
@@ -293,6 +296,18 @@ impl<S: State + PartialEq + Debug> TrialRun<S>
 where
     S::Answer: Clone + PartialEq + Debug,
 {
+    fn new(mut world: SimWorld<Tried<Ordered<S>>>, seed: u64) -> TrialRun<S> {
+        let services = Services::default();
+        let running = Arc::clone(&services);
+        world.serve_with(move |host, machine, _| {
+            let store = host.store();
+            let service = StateService::new(host, &machine.origin(), TIMEOUT);
+            running.lock().insert(store, Arc::downgrade(&service));
+            service
+        });
+        TrialRun { world, services, told: TrialHistory::<S>::default(), rng: Rng::with_seed(seed) }
+    }
+
     fn run(
         &mut self,
         draw: impl Fn(&mut Rng) -> Vec<u8>,
@@ -326,9 +341,12 @@ where
     }
 
     fn propose(&mut self, store: StoreId, command: Vec<u8>) -> Result<(), SimFailure> {
-        let to = self.world.leader(RegionId::FIRST).unwrap_or(store);
-        let body = state::encode(&numbered(self.told.lock().calls().len(), &command));
-        let data = encode(RegionId::FIRST, EPOCH, CommandKind::Application, &body);
+        // The client turns to the next store that is running.
+        let stores = (0..3).map(|skipped| StoreId((store.0 - 1 + skipped) % 3 + 1));
+        let service = |to| Some((to, self.services.lock().get(&to)?.upgrade()?));
+        let Some((to, service)) = stores.into_iter().find_map(service) else { return Ok(()) };
+
+        let body = numbered(self.told.lock().calls().len(), &command);
         let call = self.told.lock().invoke(to.0 as usize, TrialEvent::Command(command));
         let told = Arc::clone(&self.told);
         let waiter = Proposer::new(move |outcome| match outcome {
@@ -336,7 +354,7 @@ where
             Err(ReplicaError::Refused(_) | ReplicaError::Lost) => told.lock().refuse(call),
             _ => {}
         });
-        self.world.propose(to, RegionId::FIRST, EPOCH, data, waiter)
+        self.world.call(to, || service.propose(&body, waiter))
     }
 
     /// Injects a fault into a running store, and describes it.

@@ -18,7 +18,7 @@ pub fn change_stores(back: &mut dyn ClusterBackend, change: &StoreChange, callba
     let leader = stores.iter().filter_map(leads).max().map(|(_, id)| id);
     let request = Request::from(Op::ChangeStores { change: change.encode().into() });
     match leader.or(stores.first().copied()) {
-        Some(to) => back.submit(to, RegionId::FIRST, request, callback),
+        Some(to) => back.route(to, RegionId::FIRST, request, callback),
         None => callback.answer(Err(raftstore::Refusal::ShuttingDown.into())),
     }
 }

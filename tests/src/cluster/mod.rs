@@ -20,6 +20,10 @@
 //! cluster.must_get("k", "w");
 //! ```
 //!
+//! Requests go to any store, whose router takes them to the leader as in a server
+//! ([`Cluster::route`]). To see the `NotLeader` of TinyKV's `CallCommand`, give a request to one
+//! particular peer ([`Cluster::call_command`], [`Cluster::submit`]).
+//!
 //! Tests never sleep for a fixed time. They wait for a condition. If that takes too long, they
 //! panic and print how to reproduce the run.
 //!
@@ -28,6 +32,7 @@
 
 mod history;
 pub mod members;
+mod services;
 pub mod sim;
 pub mod threads;
 
@@ -57,6 +62,9 @@ use crate::sim::{SimOptions, Time, ms};
 
 #[doc(hidden)]
 pub use crate::compat::cluster::*;
+
+/// How long a store looks for a leader, or waits for its reply. This allows for a few elections.
+const ROUTE_TIMEOUT: Time = ms(500);
 
 /// A request in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -184,22 +192,40 @@ impl Cluster {
 
     // ---- Requests ----
 
-    /// Sends a request without waiting, see [`Cluster::poll`] for the response.
+    /// Sends a request to any store without waiting, see [`Cluster::poll`] for the response. The
+    /// store forwards a write to the leader, and retries it while it certainly wasn't executed.
+    pub fn route(&mut self, to: StoreId, request: Request) -> Ticket {
+        let (ticket, callback) = self.ticket();
+        self.back.route(to, self.region, request, callback);
+        ticket
+    }
+
+    /// Like [`Cluster::route`], but the request goes straight to the store's own peer.
     pub fn submit(&mut self, to: StoreId, request: Request) -> Ticket {
+        let (ticket, callback) = self.ticket();
+        self.back.submit(to, self.region, request, callback);
+        ticket
+    }
+
+    fn ticket(&mut self) -> (Ticket, KvCallback) {
         self.next_ticket += 1;
         let ticket = Ticket(self.next_ticket);
         let sender = self.sender.clone();
         // The receiver always exists, so this can't fail.
-        let callback = KvCallback::new(move |answer| drop(sender.send((ticket, answer))));
-        self.back.submit(to, self.region, request, callback);
-        ticket
+        (ticket, KvCallback::new(move |answer| drop(sender.send((ticket, answer)))))
     }
 
     pub fn poll(&mut self) -> Option<(Ticket, Answer)> {
         self.answers.try_recv().ok()
     }
 
-    /// Sends a request to a store and waits for the response, without any retries.
+    /// Like [`Cluster::route`], but waits for the response.
+    pub fn route_within(&mut self, to: StoreId, request: Request, within: Time) -> Answer {
+        let ticket = self.route(to, request);
+        self.answer_within(ticket, within)
+    }
+
+    /// Gives a request to a store's own peer and waits for the response, without any retries.
     pub fn call_command(&mut self, to: StoreId, request: Request) -> Answer {
         self.call_within(to, request, self.patience.request)
     }
@@ -207,6 +233,10 @@ impl Cluster {
     /// Like [`Cluster::call_command`], with a timeout.
     pub fn call_within(&mut self, to: StoreId, request: Request, within: Time) -> Answer {
         let ticket = self.submit(to, request);
+        self.answer_within(ticket, within)
+    }
+
+    fn answer_within(&mut self, ticket: Ticket, within: Time) -> Answer {
         let answer = self.wait_at_most(within, |cluster| {
             std::iter::from_fn(|| cluster.poll()).find(|(of, _)| *of == ticket)
         });
@@ -219,16 +249,16 @@ impl Cluster {
         loop {
             let answer = self.call_command(self.hint, request.clone());
             match &answer {
-                Err(Error::Refused(why)) if self.now() < deadline => self.look_elsewhere(why),
+                Err(why @ Error::Refused(_)) if self.now() < deadline => self.look_elsewhere(why),
                 Err(Error::StaleCommand) if self.now() < deadline => {}
                 _ => return answer,
             }
         }
     }
 
-    fn look_elsewhere(&mut self, why: &Refusal) {
+    fn look_elsewhere(&mut self, why: &Error) {
         let named = match why {
-            Refusal::NotLeader { leader } => *leader,
+            Error::Refused(Refusal::NotLeader { leader }) => *leader,
             _ => None,
         };
         match named.filter(|&id| id != self.hint && self.back.is_running(id)) {
@@ -243,15 +273,20 @@ impl Cluster {
         }
     }
 
-    /// Retries a request until it succeeds. Obviously, it needs to be idempotent.
+    /// Retries a request on one store after another until it succeeds. Obviously, it needs to be idempotent.
     pub fn request(&mut self, request: impl Into<Request>) -> Response {
         let request = request.into();
         let deadline = self.now() + self.patience.must;
         loop {
-            match self.call_command_on_leader(request.clone()) {
+            // Giving up before the store does would let this attempt overtake a later request.
+            let within = self.patience.request.max(2 * ROUTE_TIMEOUT);
+            let why = match self.route_within(self.hint, request.clone(), within) {
                 Ok(response) => return response,
-                Err(why) => assert!(self.now() < deadline, "{request:?} is not answered: {why}"),
-            }
+                Err(why) => why,
+            };
+
+            assert!(self.now() < deadline, "{request:?} is not answered: {why}");
+            self.look_elsewhere(&why);
         }
     }
 
@@ -465,10 +500,11 @@ pub trait ClusterBackend {
     /// Waits for the next event, but no longer than `until`.
     fn advance(&mut self, until: Time);
 
-    /// Sends a request to a store. The callback should always be called exactly once.
+    /// Gives a request to a store's own peer, which refuses a write unless it leads. The callback
+    /// should always be called exactly once.
     fn submit(&mut self, to: StoreId, region: RegionId, request: Request, callback: KvCallback);
 
-    /// Like [`ClusterBackend::submit`], but the store forwards the request to the leader.
+    /// Like [`ClusterBackend::submit`], but the store takes a write to the leader.
     fn route(&mut self, to: StoreId, region: RegionId, request: Request, callback: KvCallback) {
         self.submit(to, region, request, callback);
     }
@@ -628,7 +664,7 @@ impl ClientLink for ClusterLink<'_> {
     }
 
     fn ask(&mut self, store: StoreId, request: &Request, within: Duration) -> Answer {
-        self.cluster.call_within(store, request.clone(), time(within))
+        self.cluster.route_within(store, request.clone(), time(within))
     }
 
     fn pause(&mut self, pause: Duration) {

@@ -8,7 +8,6 @@ use kv::engine::Read as _;
 use kv::store::take_over;
 use kv::{Background, Cf, CheckpointOptions, KvCallback, KvMachine, Op, OpenError, Query, Request};
 use kv::{RegionSnapshot, Session};
-use parking_lot::Mutex;
 use raft::{Entries, Entry, Index, LogId, Run};
 use raftstore::command::{Command, CommandKind, encode};
 use raftstore::disk::sim::Crash;
@@ -20,9 +19,9 @@ use raftstore::wal::GroupLog;
 use raftstore::{Epoch, Machine, RegionId, StoreId};
 
 use crate::cluster::LogSight;
+use crate::cluster::services::KvServices;
 use crate::cluster::{ClusterBackend, StopMode};
 use crate::filter::MessageFilter;
-use crate::sim::trace::Digest;
 use crate::sim::{SimFailure, SimOptions, SimWorld, StartFailure, Subject, Time};
 
 /// Allows the simulator to run the key-value store.
@@ -82,19 +81,27 @@ fn describe_op(op: &Op) -> String {
 pub struct SimCluster {
     world: SimWorld<KvSubject>,
     failure: Option<SimFailure>,
-    /// Hashes of the commands that were acknowledged since the last check.
-    acknowledged: Arc<Mutex<Vec<u64>>>,
+    services: Arc<KvServices>,
 }
 
 impl SimCluster {
     pub fn new(options: SimOptions) -> Result<SimCluster, SimFailure> {
+        let mut cluster = SimCluster::without_services(options)?;
+        let services = Arc::clone(&cluster.services);
+        cluster.world.serve_with(move |host, machine, seed| services.start(host, machine, seed));
+        Ok(cluster)
+    }
+
+    /// Creates stores that only run Raft and the state machine, so that their logs hold nothing but
+    /// what is submitted.
+    pub(crate) fn without_services(options: SimOptions) -> Result<SimCluster, SimFailure> {
         let checkpoints = CheckpointOptions {
             log_bytes_min: options.checkpoint_bytes,
             log_percent_of_state: 0,
             background: Background::Inline,
         };
         let world = SimWorld::new(options, KvSubject { checkpoints })?;
-        Ok(SimCluster { world, failure: None, acknowledged: Arc::default() })
+        Ok(SimCluster { world, failure: None, services: Arc::default() })
     }
 
     pub fn world(&self) -> &SimWorld<KvSubject> {
@@ -117,6 +124,16 @@ impl SimCluster {
             let entry = Run::new(term, index, vec![Entry::normal(data)]).map(Entries::from);
             machine.apply(region, &entry.unwrap_or_default());
         });
+    }
+
+    /// Limits the size of a store's data, or removes the limit. Above it, a leader only accepts
+    /// requests that add no data.
+    pub fn limit_memory(&mut self, store: StoreId, bytes: Option<u64>) {
+        let mut limits = self.services.memory_limits.lock();
+        match bytes {
+            Some(bytes) => limits.insert(store, bytes),
+            None => limits.remove(&store),
+        };
     }
 
     pub fn campaign(&mut self, store: StoreId) {
@@ -154,10 +171,18 @@ impl SimCluster {
 
     /// Also checks what clients were told.
     fn judge_answers(&mut self) {
-        let told = std::mem::take(&mut *self.acknowledged.lock());
+        let told = std::mem::take(&mut *self.services.acknowledged.lock());
         for digest in told {
             let judged = self.world.acknowledged(digest);
             self.keep(judged);
+        }
+
+        if let Some((store, what)) = self.services.violation.lock().take() {
+            self.failure.get_or_insert(SimFailure {
+                at: self.world.now(),
+                store: Some(store),
+                what,
+            });
         }
     }
 
@@ -169,17 +194,6 @@ impl SimCluster {
                 None
             }
         }
-    }
-
-    /// Remembers the command if its client gets an acknowledgement.
-    fn tell_judges(&self, command: &[u8], callback: KvCallback) -> KvCallback {
-        let (acknowledged, digest) = (Arc::clone(&self.acknowledged), Digest::of(command));
-        KvCallback::new(move |answer| {
-            if answer.is_ok() {
-                acknowledged.lock().push(digest);
-            }
-            callback.answer(answer);
-        })
     }
 
     fn epoch(&self, region: RegionId) -> Epoch {
@@ -205,7 +219,26 @@ impl ClusterBackend for SimCluster {
         }
     }
 
-    fn submit(&mut self, to: StoreId, region: RegionId, request: Request, callback: KvCallback) {
+    fn route(&mut self, to: StoreId, region: RegionId, request: Request, callback: KvCallback) {
+        let Some(service) = self.services.get(to) else {
+            return self.submit(to, region, request, callback);
+        };
+        let routed = self.world.call(to, || service.submit(region, [(request, callback)]));
+        self.keep(routed);
+    }
+
+    fn submit(
+        &mut self,
+        to: StoreId,
+        region: RegionId,
+        mut request: Request,
+        callback: KvCallback,
+    ) {
+        if let Some(service) = self.services.get(to).filter(|_| request.time == 0) {
+            let stamped = self.world.call(to, || request.time = service.stamp(region).unwrap_or(0));
+            self.keep(stamped);
+        }
+
         let epoch = self.epoch(region);
         let submitted = if request.is_read_only() {
             let reader = self.world.machine(to).map(KvMachine::reader);
@@ -220,7 +253,7 @@ impl ClusterBackend for SimCluster {
             match request.encode() {
                 Ok(body) => {
                     let data = encode(region, epoch, CommandKind::Application, &body);
-                    let callback = self.tell_judges(&data, callback);
+                    let callback = self.services.tell_judges(&data, callback);
                     self.world.propose(to, region, epoch, data, callback)
                 }
                 Err(_) => {

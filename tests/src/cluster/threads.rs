@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 use kv::engine::{MemReader, Read as _, RegionState};
+use kv::service::{KvService, ServiceOptions};
 use kv::store::take_over;
 use kv::{Cf, CheckpointOptions, KvCallback, KvMachine, Query, RegionSnapshot, Request};
 use parking_lot::RwLock;
@@ -23,7 +24,7 @@ use raft::Index;
 use raftstore::codec::message::PeerMessage;
 use raftstore::disk::{DirDisk, Disk, WriteRoute};
 use raftstore::identity::{Claim, ClusterId, Forgotten, IdentityError, StoreFile};
-use raftstore::node::{NodeConfig, NodeError, NodeHandle, NodeStartError, Proposal};
+use raftstore::node::{NodeConfig, NodeError, NodeHandle, NodeStartError, Proposal, Ticker};
 use raftstore::start::{Directory, StartError};
 use raftstore::store::{Counters, RegionStatus, StoreConfig};
 use raftstore::transport::Packet;
@@ -34,7 +35,7 @@ use tempfile::TempDir;
 
 use crate::cluster::create_missing;
 use crate::cluster::{ClusterBackend, StopMode};
-use crate::cluster::{LogSight, ThreadOptions};
+use crate::cluster::{LogSight, ROUTE_TIMEOUT, ThreadOptions};
 use crate::filter::{MessageFilter, Partition, Passage};
 use crate::sim::Time;
 
@@ -72,6 +73,8 @@ struct RunningNode {
     node: NodeHandle<KvMachine>,
     reader: MemReader,
     log: LogReader,
+    service: Arc<KvService>,
+    _ticker: Ticker,
 }
 
 /// Several nodes in this process.
@@ -97,7 +100,9 @@ impl ThreadCluster {
         let (late, delivery) =
             LateMessages::start(network.clone()).map_err(|error| error.to_string())?;
         network.add_filter(Arc::new(move |from, to, packet: &mut Packet| {
-            let Packet::Raft(messages) = packet else { return true };
+            let Packet::Raft(messages) = packet else {
+                return !asked.read().iter().any(|filter| filter.disconnects(from, to));
+            };
             if is_delivering() {
                 return true;
             }
@@ -148,6 +153,8 @@ impl ThreadCluster {
             .map_err(|error| error.to_string())?;
         create_missing(&mut machine, &founders, self.options.regions);
         let reader = machine.reader();
+        let mut options = ServiceOptions::new(&mut machine, directory.disk().random());
+        options.timeout = Duration::from_micros(ROUTE_TIMEOUT);
         let mut config = NodeConfig::new(StoreConfig::new(store));
         config.tick = TICK;
         // A killed store doesn't wait for a successor.
@@ -159,7 +166,10 @@ impl ThreadCluster {
             Err(NodeStartError::Store(StartError::NotAMember(_))) => return Ok(None),
             node => node.map_err(|error| error.to_string())?,
         };
-        Ok(Some(RunningNode { node, reader, log: entries }))
+
+        let served = node.serve(|host| KvService::new(host, options));
+        let (service, _ticker) = served.map_err(|error| error.to_string())?;
+        Ok(Some(RunningNode { node, reader, log: entries, service, _ticker }))
     }
 
     /// Stops a store, and remembers the first error.
@@ -195,13 +205,29 @@ impl ClusterBackend for ThreadCluster {
         std::thread::sleep(left.min(Duration::from_millis(1)));
     }
 
-    fn submit(&mut self, to: StoreId, region: RegionId, request: Request, callback: KvCallback) {
+    fn route(&mut self, to: StoreId, region: RegionId, request: Request, callback: KvCallback) {
+        match self.running.get(&to) {
+            Some(running) => running.service.submit(region, [(request, callback)]),
+            None => callback.refuse(Refusal::ShuttingDown),
+        }
+    }
+
+    fn submit(
+        &mut self,
+        to: StoreId,
+        region: RegionId,
+        mut request: Request,
+        callback: KvCallback,
+    ) {
         let Some(running) = self.running.get(&to) else {
             return callback.refuse(Refusal::ShuttingDown);
         };
         if request.is_read_only() {
             let query = Query::new(EPOCH, request, callback).with_reader(running.reader.clone());
             return running.node.read(region, query);
+        }
+        if request.time == 0 {
+            request.time = running.service.stamp(region).unwrap_or(0);
         }
         match request.encode() {
             Ok(body) => {

@@ -161,7 +161,7 @@ impl StoreScript {
         options.net = NetOptions { delay, slow_permille: 0, ..NetOptions::default() };
         options.heartbeat_ticks = 5;
         options.recorder.clone_from(&self.recorder);
-        SimCluster::new(options).map_err(|failure| Fatal::new(failure.to_string()))
+        SimCluster::without_services(options).map_err(|failure| Fatal::new(failure.to_string()))
     }
 
     /// Prints all responses to clients. Fails if an invariant was violated.

@@ -24,6 +24,7 @@
 //! | [`host`] | a single store with its disk and threads |
 //! | [`net`] | message delivery |
 //! | `regions` | the regions that a cluster starts with |
+//! | `service` | a store as its router and coordinator see it |
 //! | `shadow` | the data that must survive a crash |
 //! | [`oracle`] | invariants |
 //! | [`trace`] | a record of all events |
@@ -32,6 +33,7 @@ pub mod host;
 pub mod net;
 pub mod oracle;
 pub(crate) mod regions;
+mod service;
 mod shadow;
 pub mod trace;
 pub mod world;

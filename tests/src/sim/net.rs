@@ -145,6 +145,14 @@ impl SimNet {
         arrivals
     }
 
+    /// When a packet of a service arrives, if at all. Those are never duplicated.
+    pub(super) fn send_packet(&mut self, now: Time, from: StoreId, to: StoreId) -> Option<Time> {
+        let is_cut = self.cuts.contains(&(from, to))
+            || self.filters.iter().any(|filter| filter.disconnects(from, to));
+        let is_lost = is_cut || self.rng.u16(..1000) < self.options.loss_permille;
+        (!is_lost).then(|| self.arrival(now, from, to))
+    }
+
     /// When the next chunk of a snapshot arrives, or `None` if the connection
     /// breaks. Chunks have their own connection and remain in order, so that's after the
     /// previous one (`last`).

@@ -4,6 +4,7 @@ pub mod faults;
 pub mod identity;
 mod ready_loop;
 mod recording;
+mod services;
 pub(super) mod snapshots;
 mod steps;
 
@@ -29,6 +30,7 @@ use crate::sim::trace::Digest;
 use crate::sim::trace::{Happening, Trace};
 use crate::sim::world::identity::Sender;
 use crate::sim::world::recording::input_of;
+use crate::sim::world::services::{ServiceEvent, Services};
 use crate::sim::world::snapshots::StreamEvent;
 use crate::sim::{SimFailure, SimOptions, StartFailure, Subject, Time};
 
@@ -55,6 +57,7 @@ enum DueEvent {
         recorded: Option<usize>,
     },
     Stream(StreamEvent),
+    Service(ServiceEvent),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -90,6 +93,7 @@ pub struct SimWorld<S: Subject> {
     scheduled: BinaryHeap<Reverse<Scheduled>>,
     next_number: u64,
     hosts: Vec<Host<S::Machine>>,
+    services: Services<S::Machine>,
     net: SimNet,
     rng: fastrand::Rng,
     trace: Trace,
@@ -117,6 +121,7 @@ impl<S: Subject> SimWorld<S> {
         }
         let options_trace = options.trace_events;
         let mut world = SimWorld {
+            services: Services::new(options.seed),
             net: SimNet::new(options.net.clone(), rng.u64(..)),
             options,
             subject,
@@ -254,6 +259,9 @@ impl<S: Subject> SimWorld<S> {
         let is_message = match &due {
             DueEvent::Receive { .. } => true,
             DueEvent::Stream(stream) => stream.comes_from_outside(),
+            DueEvent::Service(event) => {
+                matches!(event, ServiceEvent::Request { .. } | ServiceEvent::Reply { .. })
+            }
             DueEvent::Tick
             | DueEvent::Round
             | DueEvent::StandIn
@@ -318,6 +326,7 @@ impl<S: Subject> SimWorld<S> {
         self.trace.note(self.now, Some(id), started);
         self.record(id, Trigger::Restart);
         self.schedule(first_tick, id, DueEvent::Tick);
+        self.start_service(id);
         self.introduce()?;
         self.after(id)?;
         Ok(self.is_running(id))
@@ -355,6 +364,7 @@ impl<S: Subject> SimWorld<S> {
             self.break_streams(id);
             self.record_unread(id);
             self.hosts[at(id)].crash(how);
+            self.stop_service(id);
             self.record_end(id, what);
             self.trace.note(self.now, Some(id), Happening::Stopped { how: what });
         }
@@ -442,18 +452,21 @@ impl<S: Subject> SimWorld<S> {
             self.schedule(later, next.store, next.due);
             return Ok(());
         }
+        self.show_time(next.store);
         self.catch_up(next.store);
         let input = input_of(&next.due);
         let done = self.carry_out(next.store, next.due);
         self.record(next.store, input);
         done?;
-        self.after(next.store)
+        self.after(next.store)?;
+        self.serve(next.store)
     }
 }
 
 impl<S: Subject> Drop for SimWorld<S> {
     fn drop(&mut self) {
         self.hosts.iter_mut().for_each(|host| host.crash(Crash::Process));
+        self.stores().into_iter().for_each(|id| self.stop_service(id));
     }
 }
 

@@ -46,6 +46,7 @@ impl<S: Subject> SimWorld<S> {
                 self.receive(id, from, bytes, recorded.map_or(Trigger::Command, Trigger::Message))
             }
             DueEvent::Stream(stream) => self.stream(id, stream),
+            DueEvent::Service(event) => self.on_service_event(id, event),
         }
     }
 

@@ -1,0 +1,140 @@
+//! The routers and coordinators of a simulated cluster, and the checks of what they propose.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use kv::engine::MemReader;
+use kv::service::{KvService, ServiceOptions};
+use kv::{KvCallback, KvMachine, Op, Query, Request};
+use parking_lot::Mutex;
+use raftstore::command::{CommandKind, encode};
+use raftstore::forward::{Host, Proposal};
+use raftstore::store::RegionStatus;
+use raftstore::{Refusal, RegionId, StoreId};
+
+use super::ROUTE_TIMEOUT;
+use crate::sim::trace::Digest;
+
+#[derive(Default)]
+pub(super) struct KvServices {
+    running: Mutex<BTreeMap<StoreId, Weak<KvService>>>,
+    /// For the size of the data. They last across restarts.
+    pub(super) memory_limits: Mutex<BTreeMap<StoreId, u64>>,
+    /// Hashes of the commands that were acknowledged since the last check.
+    pub(super) acknowledged: Mutex<Vec<u64>>,
+    pub(super) violation: Mutex<Option<(StoreId, String)>>,
+}
+
+impl KvServices {
+    pub(super) fn get(&self, store: StoreId) -> Option<Arc<KvService>> {
+        self.running.lock().get(&store)?.upgrade()
+    }
+
+    pub(super) fn start(
+        self: &Arc<Self>,
+        host: Arc<dyn Host<KvMachine>>,
+        machine: &mut KvMachine,
+        seed: u64,
+    ) -> Arc<KvService> {
+        let store = host.store();
+        let host = Arc::new(Judged { host, data: machine.reader(), services: Arc::clone(self) });
+
+        let mut options = ServiceOptions::new(machine, seed);
+        options.timeout = Duration::from_micros(ROUTE_TIMEOUT);
+        let limited = Arc::clone(&host);
+        options.memory_used = Box::new(move || limited.excess_bytes());
+        options.memory_max = 0;
+
+        let service = KvService::new(host, options);
+        self.running.lock().insert(store, Arc::downgrade(&service));
+        service
+    }
+
+    /// Remembers the command if its client gets an acknowledgement.
+    pub(super) fn tell_judges(
+        self: &Arc<Self>,
+        command: &[u8],
+        callback: KvCallback,
+    ) -> KvCallback {
+        let (services, digest) = (Arc::clone(self), Digest::of(command));
+        KvCallback::new(move |answer| {
+            if answer.is_ok() {
+                services.acknowledged.lock().push(digest);
+            }
+            callback.answer(answer);
+        })
+    }
+}
+
+/// A host that checks each proposal.
+struct Judged {
+    host: Arc<dyn Host<KvMachine>>,
+    data: MemReader,
+    services: Arc<KvServices>,
+}
+
+impl Judged {
+    fn excess_bytes(&self) -> u64 {
+        let limit = self.services.memory_limits.lock().get(&self.store()).copied();
+        limit.map_or(0, |limit| self.data.memory().live_bytes.saturating_sub(limit))
+    }
+}
+
+impl Host<KvMachine> for Judged {
+    fn propose(&self, proposal: Proposal<KvCallback>) {
+        let Proposal { region, epoch, body, callback } = proposal;
+        if self.excess_bytes() > 0
+            && let Ok(request) = Request::decode(&body)
+            && request.ops.iter().any(|op| matches!(op, Op::Append { .. }))
+        {
+            let what = format!("is over its memory limit, but proposes {request:?}");
+            self.services.violation.lock().get_or_insert((self.store(), what));
+        }
+
+        let data = encode(region, epoch, CommandKind::Application, &body);
+        let callback = self.services.tell_judges(&data, callback);
+        self.host.propose(Proposal { region, epoch, body, callback });
+    }
+
+    fn store(&self) -> StoreId {
+        self.host.store()
+    }
+
+    fn now(&self) -> Duration {
+        self.host.now()
+    }
+
+    fn wall_time(&self) -> Duration {
+        self.host.wall_time()
+    }
+
+    fn regions(&self) -> Vec<RegionId> {
+        self.host.regions()
+    }
+
+    fn status(&self, region: RegionId) -> Option<RegionStatus> {
+        self.host.status(region)
+    }
+
+    fn next_version(&self) -> Option<u32> {
+        self.host.next_version()
+    }
+
+    fn read(&self, region: RegionId, query: Query) {
+        self.host.read(region, query);
+    }
+
+    fn request(&self, to: StoreId, id: u64, body: Bytes) -> Result<(), Refusal> {
+        self.host.request(to, id, body)
+    }
+
+    fn reply(&self, to: StoreId, id: u64, body: Bytes) {
+        self.host.reply(to, id, body);
+    }
+
+    fn wake(&self) {
+        self.host.wake();
+    }
+}

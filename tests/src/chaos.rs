@@ -17,13 +17,17 @@
 //! - every request has received a response;
 //! - operations on shared lists and keys are linearizable, and no increment of a shared counter was
 //!   lost or executed twice. A history that the checker can't decide is a failure too;
+//! - no lock has expired early unless a majority of the clocks was wrong, none has returned, and
+//!   the time of day is right again within seconds;
 //! - an idle leader has no pending reads, batches or uncommitted bytes;
 //! - the size of each log is within its limits;
 //! - all of this still holds after a power failure of the entire cluster;
 //! - a store with a damaged disk either recovers all data, or refuses to start and names the
 //!   damaged file ([`crate::sim::world::faults`]).
 
+mod expiry;
 pub mod faults;
+mod resources;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,16 +39,17 @@ use kv::{Op, Request};
 use raftstore::{RegionId, StoreChange, StoreId, VERSION};
 
 use crate::chaos::faults::{Chaos, ChaosPlan};
+use crate::clients::locks::{LockClient, Locks};
 use crate::clients::{
     ClientDriver, CounterClient, CounterTally, ListClient, RequestCounts, SharedClient,
 };
-use crate::cluster::{Cluster, SimCluster, StopMode};
+use crate::cluster::{Cluster, ClusterBackend as _, SimCluster, StopMode};
 use crate::linearizability::lists::{self, Lists};
 use crate::linearizability::store::RequestHistory;
 use crate::linearizability::{self, Judgement, store};
 use crate::record::Recorder;
 use crate::sim::net::NetCounters;
-use crate::sim::{NetOptions, Time, ms};
+use crate::sim::{NetOptions, Time, WALL_START, ms};
 
 #[doc(hidden)]
 pub use crate::compat::chaos::*;
@@ -99,6 +104,7 @@ struct ChaosRun {
     lists: Rc<RefCell<Lists>>,
     shared: Rc<RefCell<RequestHistory>>,
     counter: Rc<RefCell<CounterTally>>,
+    locks: Rc<RefCell<Locks>>,
     rng: fastrand::Rng,
     steps: u64,
     /// Stores that can't be restarted (e.g. because of a damaged disk).
@@ -130,10 +136,14 @@ impl ChaosRun {
             driver.add(SharedClient::new(shared, number, plan.shared_keys, plan.mix, seed));
         }
         driver.add(CounterClient::new(Rc::clone(&counter), SUM.into()));
+        let locks = Rc::new(RefCell::new(Locks::new(WALL_START)));
+        for _ in 0..plan.faults.resources.locks {
+            driver.add(LockClient::new(Rc::clone(&locks), rng.u64(..)));
+        }
         let chaos = Chaos::new(plan.faults.clone(), cuts, rng.u64(..));
         let steps = 0;
         let lost = plan.dead.iter().copied().collect();
-        ChaosRun { plan, cluster, driver, chaos, lists, shared, counter, rng, steps, lost }
+        ChaosRun { plan, cluster, driver, chaos, lists, shared, counter, locks, rng, steps, lost }
     }
 
     fn sim(&mut self) -> Result<&mut SimCluster, String> {
@@ -146,6 +156,7 @@ impl ChaosRun {
         self.heal()?;
         self.converge()?;
         self.judge()?;
+        self.judge_expiry()?;
         self.power_off_and_on()?;
         self.converge()?;
         self.judge()?;
@@ -156,7 +167,6 @@ impl ChaosRun {
     fn work(&mut self) -> Result<(), String> {
         let end = self.cluster.now() + self.plan.chaos;
         while self.cluster.now() < end {
-            self.use_version();
             let pause = self.rng.u64(self.plan.pause.clone());
             let pause = self.chaos.until_next(pause);
             if self.rng.u8(..100) < self.plan.idle_percent {
@@ -170,7 +180,7 @@ impl ChaosRun {
         Ok(())
     }
 
-    /// Enables the latest version, as the leader of a real cluster does.
+    /// Enables the latest version. The leader doesn't if it has never met one of the stores.
     fn use_version(&mut self) {
         let mut regions =
             self.cluster.stores().into_iter().filter_map(|id| self.cluster.status(id));
@@ -205,7 +215,9 @@ impl ChaosRun {
             world.hang_disk(store, 0);
             world.return_disk(store);
             world.heal_disk(store);
+            world.set_clock(store, 0);
         }
+        sim.stores().into_iter().for_each(|store| sim.limit_memory(store, None));
         let stores = self.cluster.stores();
         let (dead, others): (Vec<_>, Vec<_>) = stores.iter().partition(|id| self.lost.contains(id));
         // The cluster can't be created until all stores have been up at least once.
@@ -384,6 +396,16 @@ impl ChaosRun {
         self.check_space()
     }
 
+    fn judge_expiry(&mut self) -> Result<(), String> {
+        if self.plan.faults.resources.locks == 0 {
+            return Ok(());
+        }
+
+        let outvoted_at = self.sim()?.world().outvoted_at();
+        expiry::judge_locks(&self.locks.borrow(), outvoted_at)?;
+        expiry::judge_recovery(&mut self.cluster, WALL_START)
+    }
+
     /// Reads all shared keys one last time, and checks the history.
     fn judge_shared(&mut self) -> Result<(), String> {
         for key in SharedClient::keys(self.plan.shared_keys) {
@@ -438,6 +460,7 @@ impl ChaosRun {
             injected: self.chaos.injected(),
             ..SeedReport::default()
         };
+        report.injected.insert("lock ended", self.locks.borrow().ended);
         if let Some(sim) = self.cluster.sim_mut() {
             let world = sim.world();
             report.trace = world.trace().hash();

@@ -8,6 +8,7 @@ use raft::ReadMode;
 use raftstore::disk::sim::{Crash, Fault};
 use raftstore::{RegionId, StoreChange, StoreId};
 
+use crate::chaos::resources::ResourcePlan;
 use crate::chaos::{Cuts, Injected};
 use crate::clients::Mix;
 use crate::cluster::members::{Joining, change_stores};
@@ -149,6 +150,7 @@ impl Chaos {
 
     pub(super) fn act(&mut self, sim: &mut SimCluster) {
         self.go_on_joining(sim);
+        self.strain(sim);
         if let Some((store, left)) = self.flapping.take() {
             return self.bounce(sim, store, left);
         }
@@ -199,9 +201,27 @@ impl Chaos {
             FaultKind::Members => self.change_members(sim, &stores),
         };
         if done {
-            *self.injected.entry(name).or_default() += 1;
-            self.done.push((self.drawn - 1, sim.now(), name));
+            self.count(name, sim.now());
         }
+    }
+
+    /// Sometimes sets a clock or limits the memory of a store.
+    fn strain(&mut self, sim: &mut SimCluster) {
+        let plan = self.faults.resources;
+        let Some(fault) = plan.draw_fault(&mut self.varieties) else { return };
+        let mut rng = self.varieties.fork();
+
+        self.drawn += 1;
+        if self.cuts.keeps(self.drawn - 1)
+            && let Some(name) = plan.inject(fault, sim, &mut rng)
+        {
+            self.count(name, sim.now());
+        }
+    }
+
+    fn count(&mut self, name: &'static str, at: Time) {
+        *self.injected.entry(name).or_default() += 1;
+        self.done.push((self.drawn - 1, at, name));
     }
 
     fn crash(&mut self, sim: &mut SimCluster, running: &[StoreId], how: Crash) -> bool {
@@ -434,6 +454,7 @@ pub struct FaultPlan {
     /// Whether the number of voters may change. Stores that are lost for good rule this out,
     /// because they could be a majority of fewer voters.
     may_resize: bool,
+    pub(super) resources: ResourcePlan,
     /// For a rough network.
     pub rough: NetOptions,
     /// How long a sync takes on a slow disk.
@@ -495,6 +516,7 @@ impl ChaosPlan {
         let dead = if rng.u8(..4) == 0 { rng.usize(..=all.len().saturating_sub(1) / 2) } else { 0 };
         let busy = rng.u64(30..400);
         let mut faults = faults(&mut rng);
+        faults.resources = ResourcePlan::draw(seed);
         // A separate generator, because existing seeds must not change.
         let mut more = fastrand::Rng::with_seed(!seed);
         rot(&mut faults, &mut more, &all[dead..dead.max((all.len() - 1) / 2)]);

@@ -23,6 +23,7 @@ use raftstore::{RegionId, StoreId};
 use crate::record::Trigger;
 use crate::sim::regions::create_missing;
 use crate::sim::shadow::Shadow;
+use crate::sim::voters::VoterWatch;
 use crate::sim::world::snapshots::Sending;
 use crate::sim::{SimOptions, StartFailure, Subject, Time};
 
@@ -98,6 +99,7 @@ pub struct Process<M: Machine> {
     pub(super) inbox: VecDeque<(Input<M>, Trigger)>,
     /// Whether other stores can forward requests to this one.
     pub(super) has_service: bool,
+    pub(super) voters: VoterWatch,
     /// Another store has forwarded a request since the loop last looked.
     has_request: bool,
     /// For the loop's next work.
@@ -218,6 +220,7 @@ impl<M: Machine> Host<M> {
             control: LoopControl::default(),
             inbox: VecDeque::new(),
             has_service: false,
+            voters: VoterWatch::default(),
             has_request: false,
             next_batches: Vec::new(),
             next_tasks: Vec::new(),

@@ -27,6 +27,7 @@
 //! | `service` | a store as its router and coordinator see it |
 //! | `shadow` | the data that must survive a crash |
 //! | [`oracle`] | invariants |
+//! | `voters` | the invariant of membership changes |
 //! | [`trace`] | a record of all events |
 
 pub mod host;
@@ -36,6 +37,7 @@ pub(crate) mod regions;
 mod service;
 mod shadow;
 pub mod trace;
+mod voters;
 pub mod world;
 
 use std::collections::BTreeMap;
@@ -51,6 +53,7 @@ use raftstore::{Machine, RegionId, StoreId};
 use crate::record::Recorder;
 pub use crate::time::{Time, ms};
 pub use net::NetOptions;
+pub(crate) use service::WALL_START;
 pub use world::SimWorld;
 
 #[doc(hidden)]

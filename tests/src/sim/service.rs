@@ -15,7 +15,7 @@ use raftstore::{Machine, Refusal, RegionId, StoreId};
 use crate::time::Time;
 
 /// The time since 1970 at the start of every simulation, in microseconds.
-pub(super) const WALL_START: Time = 1_800_000_000_000_000;
+pub(crate) const WALL_START: Time = 1_800_000_000_000_000;
 
 pub(super) enum Order<M: Machine> {
     Propose(Proposal<M::Callback>),

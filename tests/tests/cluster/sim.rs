@@ -25,7 +25,7 @@ fn seeds() {
     // A broken generator wouldn't cause any failures, which could be mistaken for success.
     assert!(operations > 5_000, "only {operations} operations");
     assert!(stops >= 5, "only {stops} graceful stops");
-    assert_eq!(kinds.len(), 23, "kinds of faults that were there: {kinds:?}");
+    assert_eq!(kinds.len(), 26, "kinds of faults that were there: {kinds:?}");
     for (kind, count) in kinds {
         assert!(count >= 20, "{kind}: only {count} times");
     }

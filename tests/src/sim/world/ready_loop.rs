@@ -127,11 +127,13 @@ impl<S: Subject> SimWorld<S> {
             self.trace.note(self.now, Some(id), Happening::Role(change));
         }
 
+        let mut checked = Ok(());
         if let Some(batch) = ready.batch.take() {
+            checked = process.voters.check(&process.store, &batch);
             recording::record_entries(self.options.recorder.as_ref(), &self.subject, &batch);
             process.next_batches.extend(batch_to_write(&mut process.store, batch));
         }
-        let checked = ready.tasks.iter().try_for_each(|task| self.oracles.on_task(task));
+        checked = checked.and(ready.tasks.iter().try_for_each(|task| self.oracles.on_task(task)));
         process.next_tasks.append(&mut ready.tasks);
 
         let snapshots = mem::take(&mut ready.snapshots);
@@ -312,8 +314,9 @@ impl<S: Subject> SimWorld<S> {
         let host = &mut self.hosts[at(id)];
         let closed = host.close();
         host.crash(Crash::Process);
+        self.stop_service(id);
         if let Err(why) = closed {
-            if !host.may_fail {
+            if !self.hosts[at(id)].may_fail {
                 return Err(self.failure(id, format!("cannot close a disk that is fine: {why}")));
             }
             self.trace.note(self.now, Some(id), Happening::Chaos(why));

@@ -12,6 +12,7 @@ use raftstore::{Callback, Machine, Refusal, RegionId, StoreId};
 
 use super::identity::Sender;
 use super::{DueEvent, SimWorld, at};
+use crate::sim::host::Process;
 use crate::sim::service::{Order, Served, SimHost, WALL_START};
 use crate::sim::{SimFailure, Subject};
 use crate::time::{Time, ms};
@@ -102,6 +103,7 @@ impl<S: Subject> SimWorld<S> {
         let host = SimHost::new(id);
         let seed = self.services.rng.u64(..);
         let service = start(Arc::clone(&host) as Arc<_>, process.applier.machine_mut(), seed);
+        process.has_service = true;
 
         let uptime = self.services.rng.u64(..ms(1 << 32));
         let served = Served { service, host, uptime, last_tick: self.now, next_tick: Time::MAX };
@@ -150,6 +152,7 @@ impl<S: Subject> SimWorld<S> {
         match event {
             ServiceEvent::Tick(_) => self.tick_service(id, &*service),
             ServiceEvent::Request { from, id: number, body } => {
+                self.hosts[at(id)].process.iter_mut().for_each(Process::on_forwarded_request);
                 service.on_request(from.id, number, body);
             }
             ServiceEvent::Reply { from, id, body } => service.on_reply(from.id, id, body),

@@ -79,6 +79,7 @@ impl<S: Subject> SimWorld<S> {
         }
         process.store.tick();
         process.control.tick(&mut process.store);
+        process.voters.tick();
         process.watch_requests(self.now);
         let mut reports = Vec::new();
         process.applier.tick(process.wal.written_bytes(), &mut reports);
@@ -108,6 +109,7 @@ impl<S: Subject> SimWorld<S> {
         self.trace.note(self.now, Some(id), received);
         let decoded = decode_message(&mut Reader::shared(&bytes));
         let message = decoded.map_err(|why| self.failure(id, format!("a message: {why}")))?;
+        self.hosts[at(id)].process.iter_mut().for_each(|process| process.voters.hear(&message));
         self.tell_as(id, Input::Raft(from, vec![message]), trigger)
     }
 

@@ -3,7 +3,8 @@
 use harness::cluster::Cluster;
 use harness::sim::ms;
 use kv::{Error, Op};
-use raftstore::{Refusal, StoreId};
+use raftstore::node::control::QUIET_MICROS;
+use raftstore::{Refusal, RegionId, StoreId};
 
 fn shut_down(cluster: &mut Cluster, store: StoreId) {
     cluster.sim_mut().expect("simulated").shut_down(store);
@@ -27,9 +28,11 @@ fn a_leader_completes_its_commands_and_hands_over() {
         let answers: Vec<_> = answers.into_iter().map(|(of, it)| (of, it.map(drop))).collect();
         let refused = Err(Error::Refused(Refusal::ShuttingDown));
         assert_eq!(answers, [(before, Ok(())), (after, refused)], "seed {seed}");
-        assert!(!cluster.is_running(leader), "seed {seed}");
+        assert_ne!(cluster.leader_of(RegionId::FIRST).unwrap_or(leader), leader, "seed {seed}");
 
-        cluster.wait_leader();
+        // Other stores may still be forwarding requests to it.
+        cluster.run_for(QUIET_MICROS);
+        assert!(!cluster.is_running(leader), "seed {seed}");
         cluster.start_server(leader);
         cluster.must_get_on(leader, "before", "v");
     }

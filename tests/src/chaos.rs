@@ -107,6 +107,7 @@ struct ChaosRun {
     locks: Rc<RefCell<Locks>>,
     rng: fastrand::Rng,
     steps: u64,
+    late_restarts: u64,
     /// Stores that can't be restarted (e.g. because of a damaged disk).
     lost: BTreeSet<StoreId>,
 }
@@ -141,9 +142,21 @@ impl ChaosRun {
             driver.add(LockClient::new(Rc::clone(&locks), rng.u64(..)));
         }
         let chaos = Chaos::new(plan.faults.clone(), cuts, rng.u64(..));
-        let steps = 0;
         let lost = plan.dead.iter().copied().collect();
-        ChaosRun { plan, cluster, driver, chaos, lists, shared, counter, locks, rng, steps, lost }
+        ChaosRun {
+            plan,
+            cluster,
+            driver,
+            chaos,
+            lists,
+            shared,
+            counter,
+            locks,
+            rng,
+            steps: 0,
+            late_restarts: 0,
+            lost,
+        }
     }
 
     fn sim(&mut self) -> Result<&mut SimCluster, String> {
@@ -287,6 +300,7 @@ impl ChaosRun {
         for store in self.cluster.stores() {
             let is_down = self.cluster.status(store).is_none() && !self.lost.contains(&store);
             if is_down && late.insert(store) {
+                self.late_restarts += 1;
                 self.restart(store)?;
             }
         }
@@ -470,6 +484,7 @@ impl ChaosRun {
             report.net = world.net().counters();
             report.snapshots = world.installed();
             report.rot = world.rot().clone();
+            report.rot.insert("store stopped after healing", self.late_restarts);
         }
         report
     }

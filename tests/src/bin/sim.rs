@@ -331,9 +331,10 @@ impl Shrinking {
 }
 
 /// All kinds of faults, each of which must occur.
-const KINDS: [&str; 35] = [
+const KINDS: [&str; 40] = [
     "bit flipped at rest",
     "campaign",
+    "clock jumped",
     "clogged link",
     "damage at rest",
     "deaf leader",
@@ -342,7 +343,11 @@ const KINDS: [&str; 35] = [
     "disk mended",
     "flapping store",
     "leader isolated",
+    "lock ended",
+    "members changed",
+    "memory limited",
     "mended",
+    "store stopped gracefully",
     "message cut off",
     "message doubled",
     "message late",
@@ -411,6 +416,7 @@ impl Total {
     fn floor(&self, kind: &str) -> u64 {
         match kind {
             _ if self.seeds < SEEDS_MIN => 0,
+            "store stopped gracefully" => self.seeds / 50,
             "snapshot broken off" | "disk mended" | "start refused over damage" => self.seeds / 50,
             "bit flipped at rest" | "sector unreadable" => self.seeds / 50,
             "write gone astray" | "write lost by the drive" => self.seeds / 50,

@@ -294,7 +294,13 @@ impl ClusterBackend for SimCluster {
 
     fn add_store(&mut self, record: &StoreFile, state: &RegionSnapshot) -> bool {
         let disk = SimDisk::new(record.joined);
+        // On a small disk, the first log file is small too, and thus quick to simulate.
+        let bytes = self.stores().into_iter().filter_map(|id| self.world.machine(id));
+        let bytes = bytes.map(|machine| machine.reader().memory().live_bytes).max();
+        disk.set_capacity(bytes.map(|bytes| 2 * bytes + (8 << 20)));
         let is_member = take_over(&disk.mount(), record, state);
+        disk.set_capacity(None);
+
         assert!(is_member.is_ok_and(|is_member| is_member), "the disk is fine");
         let joined = self.world.join(record.store, disk);
         self.keep(joined).is_some()

@@ -47,7 +47,7 @@ fn a_lost_write_fails_a_test_that_asserts_nothing() {
 fn requests_to_the_backend_are_judged_as_well() {
     let mut cluster = lying(loses_keys);
     let leader = cluster.wait_leader();
-    cluster.route(leader, RegionId::FIRST, Op::put("k", "v").into(), KvCallback::new(drop));
+    (*cluster).route(leader, RegionId::FIRST, Op::put("k", "v").into(), KvCallback::new(drop));
     cluster.run_for(ms(100));
     assert_eq!(cluster.check_history(), Ok(()));
 

@@ -276,7 +276,7 @@ impl Inode {
     pub(super) fn write(&mut self, offset: usize, bytes: &[u8]) {
         let end = offset + bytes.len();
         if self.cache.len() < end {
-            self.cache.resize(end, 0);
+            set_len(&mut self.cache, end);
         }
         self.cache[offset..end].copy_from_slice(bytes);
         if bytes.is_empty() {
@@ -290,7 +290,7 @@ impl Inode {
     }
 
     pub(super) fn sync(&mut self, sectors: &Range<usize>) {
-        self.disk.resize(self.cache.len(), 0);
+        set_len(&mut self.disk, self.cache.len());
         for (sector, versions) in self.take_dirty(sectors) {
             if let Some(last) = versions.last() {
                 self.before.insert(sector, sector_of(&self.disk, sector));
@@ -311,7 +311,7 @@ impl Inode {
     pub(super) fn sync_in_part(&mut self, sectors: &Range<usize>, rng: &mut fastrand::Rng) {
         self.is_doubtful = true;
         if rng.bool() {
-            self.disk.resize(self.cache.len(), 0);
+            set_len(&mut self.disk, self.cache.len());
         }
         for (sector, versions) in self.take_dirty(sectors) {
             if let Some(kept) = rng.usize(..=versions.len()).checked_sub(1) {
@@ -329,7 +329,7 @@ impl Inode {
         if self.disk.len() != self.cache.len()
             && let Fate::Kept(_) = decide(&Unsynced::Length { file })
         {
-            self.disk.resize(self.cache.len(), 0);
+            set_len(&mut self.disk, self.cache.len());
         }
         for (sector, versions) in std::mem::take(&mut self.dirty) {
             let count = versions.len();
@@ -350,6 +350,12 @@ pub(super) fn is_readable(unreadable: &BTreeSet<usize>, bytes: &Range<u64>) -> b
     let first = bytes.start as usize / SECTOR_BYTES;
     let next = unreadable.range(first..).next();
     next.is_none_or(|&sector| (sector * SECTOR_BYTES) as u64 >= bytes.end)
+}
+
+/// Like `Vec::resize`, which writes one byte at a time in the builds for tests.
+fn set_len(file: &mut Vec<u8>, len: usize) {
+    file.truncate(len);
+    file.extend_from_slice(&vec![0; len - file.len()]);
 }
 
 /// Returns a sector, with zeros after the end of the file.

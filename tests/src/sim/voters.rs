@@ -27,8 +27,13 @@ impl VoterWatch {
         }
     }
 
-    /// Checks the entries that a store is about to write.
-    pub(super) fn check<M: Machine>(&self, store: &Store<M>, batch: &Batch) -> Result<(), String> {
+    /// Checks the entries that a store is about to write. Returns whether they leave a single voter.
+    pub(super) fn check<M: Machine>(
+        &self,
+        store: &Store<M>,
+        batch: &Batch,
+    ) -> Result<bool, String> {
+        let mut leaves_one = false;
         // One further tick may pass in the inbox, and one before the round.
         let age_max = 2 * u64::from(store.config().election_ticks) + 2;
 
@@ -57,8 +62,9 @@ impl VoterWatch {
                 if 2 * voters.iter().filter(is_live).count() <= voters.len() {
                     return Err(format!("proposes the voters {voters:?}, but no majority answers"));
                 }
+                leaves_one |= voters.len() == 1;
             }
         }
-        Ok(())
+        Ok(leaves_one)
     }
 }

@@ -99,6 +99,8 @@ pub struct SimWorld<S: Subject> {
     trace: Trace,
     oracles: Oracles,
     promises: u64,
+    /// A leader has proposed a configuration with a single voter.
+    has_shrunk_to_one: bool,
     /// Snapshot streams so far.
     streams: u64,
     /// Installed snapshots, on all stores.
@@ -133,6 +135,7 @@ impl<S: Subject> SimWorld<S> {
             trace: Trace::new(options_trace),
             oracles: Oracles::default(),
             promises: 0,
+            has_shrunk_to_one: false,
             streams: 0,
             installed: 0,
             rot: BTreeMap::new(),

@@ -61,7 +61,7 @@ fn must_expire_at(cluster: &mut Cluster, keys: &[&'static str], end: Time) {
         for store in cluster.stores() {
             if cluster.is_running(store) {
                 let request = Request::new(keys.iter().map(|key| Op::exists(*key)).collect());
-                let results = cluster.route_within(store, request, SECOND).unwrap().results;
+                let results = cluster.route_within(store, request, SECOND).expect("a read").results;
                 assert_eq!(results, vec![OpResult::Exists(exists); keys.len()], "on {store:?}");
             }
         }

@@ -157,6 +157,11 @@ impl<S: Subject> SimWorld<S> {
         if host.copy.is_some() || host.own.is_some() || host.rotten.is_some() {
             return;
         }
+        if self.has_shrunk_to_one {
+            // A single voter needs no other store, so none could tell it that it's outdated.
+            return;
+        }
+
         let copy = host.disk.fork();
         copy.heal();
         copy.set_capacity(None);

@@ -129,7 +129,8 @@ impl<S: Subject> SimWorld<S> {
 
         let mut checked = Ok(());
         if let Some(batch) = ready.batch.take() {
-            checked = process.voters.check(&process.store, &batch);
+            let leaves_one = process.voters.check(&process.store, &batch);
+            checked = leaves_one.map(|leaves_one| self.has_shrunk_to_one |= leaves_one);
             recording::record_entries(self.options.recorder.as_ref(), &self.subject, &batch);
             process.next_batches.extend(batch_to_write(&mut process.store, batch));
         }

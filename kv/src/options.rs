@@ -58,9 +58,18 @@ pub(crate) fn read_password(path: &Path) -> io::Result<Vec<u8>> {
 
 /// Matches addresses such as 0.0.0.0.
 pub(crate) fn is_unspecified(address: &str) -> bool {
+    host_of(address).parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_unspecified())
+}
+
+/// Returns whether the host is a name, rather than an IP address.
+pub(crate) fn has_host_name(address: &str) -> bool {
+    host_of(address).parse::<IpAddr>().is_err()
+}
+
+/// Returns the host, without the brackets of an IPv6 address.
+pub(crate) fn host_of(address: &str) -> &str {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    let ip = host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();
-    ip.is_ok_and(|ip| ip.to_canonical().is_unspecified())
+    host.trim_start_matches('[').trim_end_matches(']')
 }
 
 /// Matches HOST:PORT, without looking up the host.
@@ -84,6 +93,14 @@ pub(crate) fn address(text: &str) -> Result<String, String> {
 pub(crate) fn reachable(text: &str) -> Result<String, String> {
     match is_unspecified(text) {
         true => Err("other stores cannot connect to it; use the actual address".to_owned()),
+        false => address(text),
+    }
+}
+
+/// Parses an address that clients are sent to.
+pub(crate) fn reachable_by_clients(text: &str) -> Result<String, String> {
+    match is_unspecified(text) {
+        true => Err("clients cannot connect to it; use the actual address".to_owned()),
         false => address(text),
     }
 }

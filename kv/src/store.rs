@@ -193,7 +193,12 @@ impl RunningStore {
         let listed = node.clone();
         service.list_stores = Arc::new(move |status| list_stores(&listed, status.region.id));
         let (service, ticker) = node.serve(|host| KvService::new(host, service)).map_err(failed)?;
-        let backend = Arc::new(StoreBackend { node: node.clone(), service, reader });
+        let backend = Arc::new(StoreBackend {
+            node: node.clone(),
+            service,
+            reader,
+            advertised: Mutex::default(),
+        });
 
         let server = RedisServer::new(listener, Arc::clone(&backend) as Arc<_>, server_options);
         let server = server.map_err(failed)?;
@@ -217,6 +222,12 @@ impl RunningStore {
     #[must_use]
     pub fn node(&self) -> &NodeHandle<KvMachine> {
         &self.backend.node
+    }
+
+    /// Sets the address (`HOST:PORT`) that `SENTINEL` returns. By default, that is the address on
+    /// which the client's connection was accepted.
+    pub fn advertise(&self, address: &str) {
+        *self.backend.advertised.lock() = Some(address.to_owned());
     }
 
     /// Returns all metrics, even if the store has failed.

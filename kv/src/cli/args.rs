@@ -151,6 +151,7 @@ pub struct ServeArgs {
 pub(super) struct Invocation {
     pub(super) command: CliCommand,
     pub(super) wal: Option<WriteRoute>,
+    pub(super) advertise_clients: Option<String>,
 }
 
 /// Returns the description of the entire command line.
@@ -161,10 +162,17 @@ pub(super) fn program() -> clap::Command {
          the data of the others [default: mapped]",
     );
     let served = wal.clone().env("RAFTKV_WAL");
+    let advertised = Arg::new("advertise_clients").long("advertise-clients");
+    let advertised = advertised.env("RAFTKV_ADVERTISE_CLIENTS").value_name("HOST:PORT");
+    let advertised = advertised.value_parser(options::reachable_by_clients).help(
+        "Address that Sentinel clients are sent to, if different from --listen, e.g. behind a \
+         mapped port",
+    );
 
     let program = Cli::command().arg(&served).subcommand(super::generate::command());
     program.mut_subcommands(|command| match command.get_name() {
-        "cluster" | "server" => command.arg(&served),
+        "cluster" => command.arg(&served),
+        "server" => command.arg(&served).arg(&advertised),
         "bench" => command.arg(wal.clone().conflicts_with("addr")),
         _ => command,
     })
@@ -197,7 +205,8 @@ impl Invocation {
         if is_unsynced && wal.is_some_and(|route| route != WriteRoute::Written) {
             return Err(conflict(name, "--sync never only works with --wal written".to_owned()));
         }
-        Ok(Invocation { command, wal })
+        let advertise_clients = own.try_get_one("advertise_clients").ok().flatten().cloned();
+        Ok(Invocation { command, wal, advertise_clients })
     }
 }
 

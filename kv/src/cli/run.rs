@@ -25,10 +25,10 @@ pub fn main(line: impl IntoIterator<Item: Into<OsString>>) -> ExitCode {
 
 #[must_use]
 pub fn run(command: CliCommand) -> ExitCode {
-    carry_out(Invocation { command, wal: None })
+    carry_out(Invocation { command, wal: None, advertise_clients: None })
 }
 
-fn carry_out(Invocation { command, wal }: Invocation) -> ExitCode {
+fn carry_out(Invocation { command, wal, advertise_clients }: Invocation) -> ExitCode {
     let mut errors = match Console::start("stderr", io::stderr()) {
         Ok(errors) => errors,
         Err(e) => {
@@ -45,7 +45,7 @@ fn carry_out(Invocation { command, wal }: Invocation) -> ExitCode {
         .init();
     let outcome = match command {
         CliCommand::Cluster(args) => super::cluster::run(&args, wal.unwrap_or_default()),
-        CliCommand::Server(args) => super::server::run(&args, wal),
+        CliCommand::Server(args) => super::server::run(&args, wal, advertise_clients),
         CliCommand::Ctl(ctl) => super::ctl::run(&ctl).map_err(RunError::Ctl),
         CliCommand::Cert(args) => super::cert::run(&args).map_err(RunError::Cert),
         CliCommand::Bench(options) => {

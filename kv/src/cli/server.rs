@@ -39,7 +39,7 @@ use super::serve::{greeting, listen, listen_for_metrics, record, show};
 use super::supervise::{ProcessEvent, until_stopped, watch_signals};
 use super::system;
 use crate::client::connection::{AdminConnection, AskError};
-use crate::options::{ConnectArgs, reachable};
+use crate::options::{ConnectArgs, has_host_name, reachable};
 use crate::store::{RunningStore, StoreOptions, directory_opener};
 
 /// For the cluster to accept a new store.
@@ -133,7 +133,11 @@ struct Launch {
     note: SavedSettings,
 }
 
-pub(super) fn run(args: &ServerArgs, wal: Option<WriteRoute>) -> Result<(), RunError> {
+pub(super) fn run(
+    args: &ServerArgs,
+    wal: Option<WriteRoute>,
+    advertise_clients: Option<String>,
+) -> Result<(), RunError> {
     check_store(&args.data)?;
     let known = record(&args.data)?;
     let saved = known
@@ -173,6 +177,10 @@ pub(super) fn run(args: &ServerArgs, wal: Option<WriteRoute>) -> Result<(), RunE
     options.set_election_timeout(serve.election_timeout);
     options.server.clients_max = system::clients_for(options.server.clients_max, 1);
     let running = [Arc::new(RunningStore::start(options, Arc::new(transport), clients)?)];
+    let named = note.listen.as_deref().filter(|listen| has_host_name(listen));
+    if let Some(address) = advertise_clients.as_deref().or(named) {
+        running[0].advertise(address);
+    }
     if let Err(error) = running[0].node().set_note(&note.to_string()) {
         log::warn!(
             "store {store}: cannot save the options, so use the same options for the next start: {error}"

@@ -298,6 +298,8 @@ pub struct StoreInfo {
     pub keys: Option<u64>,
     pub expiring: u64,
     pub wal_route: Option<WriteRoute>,
+    /// The address (`HOST:PORT`) at which clients reach this store, if it is known.
+    pub advertised: Option<String>,
     pub counters: Vec<(&'static str, u64)>,
 }
 
@@ -318,6 +320,7 @@ impl StoreInfo {
             keys: None,
             expiring: 0,
             wal_route: None,
+            advertised: None,
             counters: Vec::new(),
         }
     }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use raftstore::node::NodeHandle;
 use raftstore::{RegionId, StoreId, StoreStatus};
 
@@ -17,6 +18,7 @@ pub(super) struct StoreBackend {
     pub(super) node: NodeHandle<KvMachine>,
     pub(super) service: Arc<KvService>,
     pub(super) reader: MemReader,
+    pub(super) advertised: Mutex<Option<String>>,
 }
 
 /// Returns the leader's reply to `CTL STORES`.
@@ -45,6 +47,7 @@ impl Backend for StoreBackend {
         let memory = reader.memory();
         let state = reader.snapshot();
         status.wal_route = node.write_route();
+        status.advertised.clone_from(&self.advertised.lock());
         status.keys = Some(state.count(Cf::Default, b"", b""));
         status.expiring = state.count(Cf::Expiry, b"", b"");
         if let Some(region) = node.status(RegionId::FIRST) {

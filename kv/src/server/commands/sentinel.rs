@@ -7,8 +7,11 @@
 
 use bytes::Bytes;
 
+use crate::options::{host_of, port_of};
+use crate::server::StoreInfo;
 use crate::server::commands::admin::help;
 use crate::server::commands::{Context, Failure, is};
+use crate::server::connection::ClientState;
 
 /// The service name that clients must ask for.
 const NAME: &str = "raftkv";
@@ -19,9 +22,10 @@ const HELP: &[&str] = &[
 ];
 
 pub(super) fn sentinel(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> {
-    let local = ctx.session.local;
-    let (ip, port) = (local.ip().to_string(), local.port().to_string());
-    let can_serve = ctx.world.backend.status().leader.is_some();
+    let status = ctx.world.backend.status();
+    let (ip, port) = address(&status, ctx.session);
+    let port = port.to_string();
+    let can_serve = status.leader.is_some();
     let known = |name: &Bytes| match is(name, NAME) {
         true => Ok(()),
         false => Err(Failure::new(format!("ERR No such master with that name; it is {NAME}"))),
@@ -74,6 +78,14 @@ pub(super) fn sentinel(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Fail
         _ => return Err(Failure::SYNTAX),
     }
     Ok(())
+}
+
+/// Returns the host and port at which this client reaches the store.
+fn address(status: &StoreInfo, client: &ClientState) -> (String, u16) {
+    match &status.advertised {
+        Some(address) => (host_of(address).to_owned(), port_of(address)),
+        None => (client.local.ip().to_canonical().to_string(), client.local.port()),
+    }
 }
 
 /// `ROLE`. Clients can write to any store, so each claims to be a master.

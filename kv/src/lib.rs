@@ -103,6 +103,7 @@ mod options;
 mod persist;
 mod resp;
 mod router;
+mod text;
 
 pub use answer::{Answer, Error};
 pub use callback::{KvCallback, Query};

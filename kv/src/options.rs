@@ -1,10 +1,13 @@
 //! Settings that the server, its clients and the program share: reads, addresses and the password.
 
-use std::io;
+use std::fs::File;
+use std::io::{self, Read};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use raft::ReadMode;
+
+use crate::text;
 
 /// How reads are made linearizable. Must be the same on all stores.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -48,12 +51,32 @@ pub struct ConnectArgs {
     pub tls: Option<PathBuf>,
 }
 
-/// Reads the password, without the newline that most editors add.
+/// Protects against the wrong file, such as a device that never ends.
+const PASSWORD_BYTES_MAX: usize = 64 << 10;
+
+/// Reads the password, without the byte order mark and the newline that editors add.
 pub(crate) fn read_password(path: &Path) -> io::Result<Vec<u8>> {
-    match std::fs::read(path)?.trim_ascii_end() {
+    let mut bytes = Vec::new();
+    File::open(path)?.take(PASSWORD_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
+    if bytes.len() > PASSWORD_BYTES_MAX {
+        return Err(io::Error::other("the file is too large; write only the password to it"));
+    }
+
+    match text::without_mark(&bytes).trim_ascii_end() {
         b"" => Err(io::Error::other("the file is empty; write the password to it")),
         password => Ok(password.to_vec()),
     }
+}
+
+/// Matches what file systems, storage servers and desktops put in a directory that counts as empty.
+pub(crate) fn comes_with_volume(name: &str) -> bool {
+    const NAMES: &str = "lost+found .snapshot .snapshots .snap .zfs .ckpt ~snapshot #snapshot \
+        #recycle @eaDir .etc aquota.user aquota.group quota.user quota.group .keep .gitkeep \
+        .gitignore .placeholder .DS_Store .localized .fseventsd .Spotlight-V100 .TemporaryItems \
+        .DocumentRevisions-V100 .metadata_never_index .VolumeIcon.icns .directory $RECYCLE.BIN \
+        desktop.ini Thumbs.db";
+    NAMES.split(' ').chain(["System Volume Information"]).any(|it| it.eq_ignore_ascii_case(name))
+        || [".Trash", ".trash", ".nfs", "._"].iter().any(|start| name.starts_with(start))
 }
 
 /// Matches addresses such as 0.0.0.0.
@@ -77,12 +100,14 @@ pub(crate) fn is_address(text: &str) -> bool {
     let Some((host, port)) = text.rsplit_once(':') else { return false };
     let is_bare = !host.contains(':') || (host.starts_with('[') && host.ends_with(']'));
     // A list of addresses would be read incorrectly otherwise.
-    let is_clean = !host.contains(|c: char| c.is_whitespace() || matches!(c, ',' | '='));
+    let is_clean = !host.contains(|c: char| c.is_whitespace() || matches!(c, ',' | '='))
+        && !host.contains(text::is_control);
     let is_host = (1..=255).contains(&host.len()) && is_bare && is_clean;
     is_host && port.parse::<u16>().is_ok_and(|port| port > 0)
 }
 
 pub(crate) fn address(text: &str) -> Result<String, String> {
+    let text = text.trim();
     match is_address(text) {
         true => Ok(text.to_owned()),
         false => Err("not a valid address; use HOST:PORT".to_owned()),
@@ -118,6 +143,28 @@ pub(crate) fn port_after(address: &str, k: u16) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_password_is_read_however_it_was_saved() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let read = |bytes: &[u8]| {
+            std::fs::write(&file, bytes).unwrap();
+            read_password(file.path()).map_err(|error| error.to_string())
+        };
+        for saved in
+            [&b"pw"[..], b"\xef\xbb\xbfpw\r\n", b"\xff\xfep\0w\0\r\0\n\0", b"\xfe\xff\0p\0w"]
+        {
+            assert_eq!(read(saved), Ok(b"pw".to_vec()), "{saved:?}");
+        }
+        assert!(read(b"\xef\xbb\xbf\r\n").unwrap_err().contains("empty"));
+        assert!(read(&vec![b'x'; PASSWORD_BYTES_MAX + 1]).unwrap_err().contains("too large"));
+    }
+
+    #[test]
+    fn an_address_has_no_control_characters() {
+        assert!(address("a\0\x1b[2J:1").is_err());
+        assert_eq!(address(" a:1\r").as_deref(), Ok("a:1"));
+    }
 
     #[test]
     fn ports_follow_each_other() {

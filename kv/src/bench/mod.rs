@@ -61,7 +61,9 @@ use crate::bench::environment::{Environment, Floor};
 use crate::bench::report::{BenchReport, Point};
 use crate::bench::wire::{StoreCheck, Wire};
 use crate::limits::VALUE_BYTES_MAX;
+use crate::options::comes_with_volume;
 use crate::store::directory_opener;
+use crate::text;
 
 pub use client::Wrong;
 pub use cluster::{ClusterError, LocalCluster, Sync, open_unsynced};
@@ -160,7 +162,7 @@ pub struct BenchOptions {
     pub batch: u16,
     /// Size of the values in bytes. If several are given, each is measured in turn
     #[arg(long, value_name = "BYTES,...", value_delimiter = ',', default_value = "256",
-        value_parser = value_parser!(u32).range(PAYLOAD_MIN as i64..=VALUE_BYTES_MAX as i64))]
+        value_parser = payload)]
     pub payload: Vec<u32>,
     /// How long to measure, in seconds
     #[arg(long, value_name = "SECONDS", default_value = "5", value_parser = seconds)]
@@ -188,7 +190,7 @@ pub struct BenchOptions {
     #[arg(long, value_name = "FILE")]
     pub html: Option<PathBuf>,
     /// Log level: off, error, warn, info, debug or trace
-    #[arg(long, value_name = "LEVEL", default_value = "warn")]
+    #[arg(long, value_name = "LEVEL", default_value = "warn", value_parser = text::log_level)]
     pub log: LevelFilter,
 }
 
@@ -215,12 +217,16 @@ impl BenchOptions {
     }
 }
 
-/// Parses a number of seconds, possibly with a fraction.
+/// Parses a duration, which is in seconds by default.
 fn seconds(text: &str) -> Result<Duration, String> {
-    const DAY: f64 = 86_400.0;
-    match text.parse() {
-        Ok(seconds) if (0.0..=DAY).contains(&seconds) => Ok(Duration::from_secs_f64(seconds)),
-        _ => Err("not a number of seconds from 0 to 86400".into()),
+    let duration = text::duration(text, Duration::from_secs(1))?;
+    (duration <= Duration::from_hours(24)).then_some(duration).ok_or("longer than a day".into())
+}
+
+fn payload(text: &str) -> Result<u32, String> {
+    match text::size(text)? {
+        bytes if (PAYLOAD_MIN as u64..=VALUE_BYTES_MAX as u64).contains(&bytes) => Ok(bytes as u32),
+        _ => Err(format!("use {PAYLOAD_MIN} to {VALUE_BYTES_MAX} bytes")),
     }
 }
 
@@ -260,16 +266,35 @@ impl Data {
     fn create(path: &Path) -> Result<Data, BenchError> {
         let failed = |source| BenchError::File { path: path.to_owned(), source };
         fs::create_dir_all(path).map_err(failed)?;
-        if fs::read_dir(path).map_err(failed)?.next().is_some() {
+        if !Data::entries(path).map_err(failed)?.is_empty() {
             return Err(BenchError::NotEmpty(path.to_owned()));
         }
         Ok(Data(path.to_owned()))
+    }
+
+    /// Lists the directory, without what the volume came with.
+    fn entries(path: &Path) -> io::Result<Vec<fs::DirEntry>> {
+        let mut entries = fs::read_dir(path)?.collect::<io::Result<Vec<_>>>()?;
+        entries.retain(|entry| !comes_with_volume(&entry.file_name().to_string_lossy()));
+        Ok(entries)
+    }
+
+    fn remove(&self) -> io::Result<()> {
+        for entry in Data::entries(&self.0)? {
+            let remove =
+                if entry.file_type()?.is_dir() { fs::remove_dir_all } else { fs::remove_file };
+            remove(entry.path())?;
+        }
+        match fs::remove_dir(&self.0) {
+            Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => Ok(()),
+            removed => removed,
+        }
     }
 }
 
 impl Drop for Data {
     fn drop(&mut self) {
-        if let Err(error) = fs::remove_dir_all(&self.0) {
+        if let Err(error) = self.remove() {
             log::warn!("{}: {error}", self.0.display());
         }
     }

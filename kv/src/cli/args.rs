@@ -20,6 +20,7 @@ use super::wal::WalArgs;
 use crate::bench::{BenchOptions, Sync};
 use crate::compat::args::explain_removed;
 use crate::options::{self, Reads};
+use crate::text;
 
 /// A replicated key-value store for Redis clients.
 ///
@@ -112,12 +113,12 @@ pub struct ServeArgs {
     /// Maximum number of clients per store
     #[arg(long, env = "RAFTKV_MAX_CLIENTS", value_name = "N", default_value_t = 10_000, value_parser = one_or_more)]
     pub max_clients: usize,
-    /// Maximum memory usage, e.g. 512mb or 4gb, or 0 for no limit. Beyond it, writes that add data
+    /// Maximum memory usage, e.g. 512mb, 512Mi or 1.5gb, or 0 for no limit. Beyond it, writes that add data
     /// are rejected [default: three quarters of the available memory]
     #[arg(long, env = "RAFTKV_MAX_MEMORY", value_name = "BYTES", value_parser = memory_size)]
     pub max_memory: Option<u64>,
-    /// Disconnect clients after this many seconds without a command, or 0 for never
-    #[arg(long, env = "RAFTKV_IDLE_TIMEOUT", value_name = "SECONDS", default_value_t = 0)]
+    /// Disconnect clients after this long without a command, e.g. 300 or 5m, or 0 for never
+    #[arg(long, env = "RAFTKV_IDLE_TIMEOUT", value_name = "SECONDS", default_value_t = 0, value_parser = idle_timeout)]
     pub idle_timeout: u64,
     /// File with the password for clients [default: no password, which restricts access
     /// to local clients]
@@ -131,9 +132,16 @@ pub struct ServeArgs {
     #[arg(long, env = "RAFTKV_NO_PASSWORD", conflicts_with = "password_file")]
     pub no_password: bool,
     /// How to make reads linearizable. Must be the same for all stores
-    #[arg(long, env = "RAFTKV_READS", value_enum, value_name = "HOW", default_value = "index")]
+    #[arg(
+        long,
+        env = "RAFTKV_READS",
+        value_enum,
+        ignore_case = true,
+        value_name = "HOW",
+        default_value = "index"
+    )]
     pub reads: Reads,
-    /// Start an election after this many milliseconds without a leader. Must be the same for all stores,
+    /// Start an election after this long without a leader, e.g. 500 or 2s. Must be the same for all stores,
     /// and several times longer than a network round trip and a disk sync
     #[arg(long, env = "RAFTKV_ELECTION_TIMEOUT", value_name = "MS", default_value = "500",
           value_parser = election_timeout)]
@@ -142,7 +150,7 @@ pub struct ServeArgs {
     #[arg(long, env = "RAFTKV_METRICS", value_name = "HOST:PORT", value_parser = options::address)]
     pub metrics: Option<String>,
     /// Log level: off, error, warn, info, debug or trace
-    #[arg(long, env = "RAFTKV_LOG", value_name = "LEVEL", default_value = "info", value_parser = log_level)]
+    #[arg(long, env = "RAFTKV_LOG", value_name = "LEVEL", default_value = "info", value_parser = text::log_level)]
     pub log: LevelFilter,
 }
 
@@ -191,10 +199,11 @@ impl Invocation {
         line: impl IntoIterator<Item: Into<OsString>>,
     ) -> Result<Invocation, clap::Error> {
         let line: Vec<OsString> = line.into_iter().map(Into::into).collect();
+        let line = tidy_lists(&program, line);
         let name = line.get(1).and_then(|name| name.to_str()).unwrap_or_default();
         let matches = program
             .try_get_matches_from(&line)
-            .map_err(|e| explain_removed(with_usage(e, name)))?;
+            .map_err(|e| explain_removed(with_usage(with_safe_values(e), name)))?;
 
         let cli = Cli::from_arg_matches(&matches)?;
         let command = cli.command.unwrap_or(CliCommand::Cluster(cli.cluster)).checked()?;
@@ -296,41 +305,65 @@ fn one_or_more(text: &str) -> Result<usize, String> {
 }
 
 fn election_timeout(text: &str) -> Result<Duration, String> {
-    match text.parse() {
-        Ok(millis @ 100..=60_000) => Ok(Duration::from_millis(millis)),
-        _ => Err("use a number from 100 to 60000".to_owned()),
-    }
+    let timeout = text::duration(text, Duration::from_millis(1))?;
+    let range = Duration::from_millis(100)..=Duration::from_secs(60);
+    range.contains(&timeout).then_some(timeout).ok_or_else(|| "use 100ms to 60s".to_owned())
 }
 
-fn log_level(text: &str) -> Result<LevelFilter, String> {
-    text.parse().map_err(|_| "use off, error, warn, info, debug or trace".to_owned())
+/// Rounds up to whole seconds, since 0 means "never".
+fn idle_timeout(text: &str) -> Result<u64, String> {
+    let timeout = text::duration(text, Duration::from_secs(1))?;
+    Ok(timeout.as_secs().saturating_add(u64::from(timeout.subsec_nanos() > 0)))
 }
 
 /// Even an empty store uses a few megabytes.
 const MEMORY_LEAST: u64 = 16 << 20;
 
-/// Parses a size like Redis: `k`, `m` and `g` are powers of 1000, whereas `kb`, `mb` and `gb` are
-/// powers of 1024.
 fn memory_size(text: &str) -> Result<u64, String> {
-    let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
-    let (number, unit) = text.split_at(digits);
-    let unit: u64 = match &*unit.to_ascii_lowercase() {
-        "" | "b" => 1,
-        "k" => 1000,
-        "kb" => 1 << 10,
-        "m" => 1_000_000,
-        "mb" => 1 << 20,
-        "g" => 1_000_000_000,
-        "gb" => 1 << 30,
-        _ => return Err("unknown unit; use k, kb, m, mb, g or gb".to_owned()),
-    };
-    let bytes = number.parse::<u64>().ok().and_then(|number| number.checked_mul(unit));
-    let bytes = bytes.ok_or_else(|| "not a valid size; use a number such as 512mb".to_owned())?;
+    let bytes = text::size(text)?;
     match bytes {
         0 => Ok(u64::MAX),
         1..MEMORY_LEAST => Err("too small; use at least 16mb, or add a unit such as gb".to_owned()),
         _ => Ok(bytes),
     }
+}
+
+/// Removes blanks and empty items from lists, which clap would take for values.
+fn tidy_lists(program: &clap::Command, mut line: Vec<OsString>) -> Vec<OsString> {
+    let command = line.get(1).and_then(|name| program.find_subcommand(name)).unwrap_or(program);
+    let is_list = |flag: &str| {
+        let mut lists = command.get_arguments().filter(|arg| arg.get_value_delimiter().is_some());
+        lists.any(|arg| arg.get_long().is_some_and(|long| flag.strip_prefix("--") == Some(long)))
+    };
+    let tidy = |list: &str| {
+        let items = list.split(',').map(str::trim).filter(|item| !item.is_empty());
+        items.collect::<Vec<_>>().join(",")
+    };
+
+    for at in 1..line.len() {
+        let Some(word) = line[at].to_str() else { continue };
+        if line[at - 1].to_str().is_some_and(is_list) {
+            line[at] = tidy(word).into();
+        } else if let Some((flag, list)) = word.split_once('=').filter(|(flag, _)| is_list(flag)) {
+            line[at] = format!("{flag}={}", tidy(list)).into();
+        }
+    }
+    line
+}
+
+/// Escapes and shortens the input that the error quotes.
+fn with_safe_values(mut error: clap::Error) -> clap::Error {
+    for kind in [ContextKind::InvalidValue, ContextKind::InvalidArg, ContextKind::InvalidSubcommand]
+    {
+        let Some(ContextValue::String(value)) = error.get(kind) else { continue };
+        let safe = text::one_line(value);
+        if safe != *value {
+            error.insert(kind, ContextValue::String(safe));
+            // The tips repeat the input.
+            error.remove(ContextKind::Suggested);
+        }
+    }
+    error
 }
 
 /// Adds the usage, which clap leaves out for invalid values.
@@ -343,7 +376,7 @@ fn with_usage(mut error: clap::Error, subcommand: &str) -> clap::Error {
 }
 
 fn conflict(subcommand: &str, why: String) -> clap::Error {
-    find(subcommand).error(ErrorKind::ArgumentConflict, why)
+    find(subcommand).error(ErrorKind::ArgumentConflict, text::one_line(&why))
 }
 
 /// Returns a subcommand, or the entire program if there's none of this name.
@@ -400,6 +433,29 @@ mod tests {
         let serve = server("--metrics [::1]:9100 --election-timeout 3000 --reads lease").serve;
         assert_eq!(serve.metrics.as_deref(), Some("[::1]:9100"));
         assert_eq!((serve.reads, serve.election_timeout), (Reads::Lease, Duration::from_secs(3)));
+    }
+
+    #[test]
+    fn values_are_read_as_people_write_them() {
+        let line = "--max-memory 1.5gb --election-timeout 1s --idle-timeout 1500ms --log Warning";
+        let CliCommand::Cluster(ClusterArgs { serve, .. }) = parse(line).unwrap() else { panic!() };
+        assert_eq!((serve.max_memory, serve.idle_timeout), (Some(3 << 29), 2));
+        assert_eq!((serve.election_timeout.as_millis(), serve.log), (1000, LevelFilter::Warn));
+
+        let line = "bench put --clients 1,8, --payload=1kb, --duration 500ms --addr a:1,";
+        let CliCommand::Bench(bench) = parse(line).unwrap() else { panic!() };
+        assert_eq!((bench.clients, bench.payload), (vec![1, 8], vec![1024]));
+        assert_eq!((bench.duration.as_millis(), bench.addr), (500, vec!["a:1".to_owned()]));
+    }
+
+    #[test]
+    fn errors_quote_input_safely() {
+        let value = format!("\x07\x1b[2J{}", "x".repeat(100_000));
+        for start in ["", "--", "--reads ", "ctl --", "server --data d --id 1 --peers "] {
+            let error = parse(&format!("{start}{value}")).unwrap_err().render().ansi().to_string();
+            assert!(error.len() < 10_000, "{start}");
+            assert!(!error.contains('\x07') && !error.contains("\x1b[2J"), "{start}");
+        }
     }
 
     #[test]

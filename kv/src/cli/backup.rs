@@ -2,15 +2,18 @@
 //!
 //! The data first goes to `FILE.partial`, which is verified and renamed once it's complete. If a
 //! backup is interrupted, the next one with the same name replaces that file.
+//!
+//! A pipe gets the data as it arrives. It can't be read back, so only `restore` verifies it.
 
 use std::fs::{self, File, OpenOptions};
-use std::io;
-use std::os::unix::fs::OpenOptionsExt;
+use std::io::{self, IsTerminal, Write};
+use std::os::fd::AsFd;
+use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use raftstore::disk::SteadyFile;
 
-use super::output::say;
+use super::output::{remark, say};
 use crate::client::connection::{AdminConnection, AskError};
 use crate::command::Cf;
 use crate::options::{self, ConnectArgs};
@@ -22,7 +25,7 @@ pub struct BackupArgs {
     /// Address of any store in the cluster
     #[arg(value_name = "HOST:PORT", value_parser = options::address)]
     pub address: String,
-    /// Backup file to create
+    /// Backup file to create, or - for standard output
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
     #[command(flatten)]
@@ -33,6 +36,8 @@ pub struct BackupArgs {
 pub(crate) enum BackupError {
     #[error("{} already exists. Choose another name", .0.display())]
     Exists(PathBuf),
+    #[error("a backup is binary data. Redirect the output to a file or a pipe")]
+    Terminal,
     #[error("another backup is writing to {}. Choose another name, or wait until it is done", .0.display())]
     InUse(PathBuf),
     #[error("{}: {source}", path.display())]
@@ -46,6 +51,10 @@ pub(crate) enum BackupError {
 pub(crate) fn run(args: &BackupArgs) -> Result<(), BackupError> {
     let path = &args.file;
     let failed = |source| BackupError::File { path: path.clone(), source };
+    if let Some(out) = open_stream(path).map_err(failed)? {
+        return stream(args, out);
+    }
+
     let check_free = || match fs::symlink_metadata(path) {
         Ok(_) => Err(BackupError::Exists(path.clone())),
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -77,6 +86,37 @@ pub(crate) fn run(args: &BackupArgs) -> Result<(), BackupError> {
     Ok(())
 }
 
+/// Opens the path if it names a pipe, a device or an open file of this process.
+fn open_stream(path: &Path) -> io::Result<Option<File>> {
+    if path == "-" || path == "/dev/stdout" {
+        return Ok(Some(io::stdout().as_fd().try_clone_to_owned()?.into()));
+    }
+    let kind = fs::metadata(path).map(|file| file.file_type());
+    let is_stream = kind.is_ok_and(|kind| kind.is_fifo() || kind.is_char_device())
+        || ["/dev/fd", "/proc/self/fd"].iter().any(|dir| path.starts_with(dir));
+    is_stream.then(|| OpenOptions::new().append(true).open(path)).transpose()
+}
+
+fn stream(args: &BackupArgs, mut out: File) -> Result<(), BackupError> {
+    if out.is_terminal() {
+        return Err(BackupError::Terminal);
+    }
+    let failed = |source| BackupError::File { path: args.file.clone(), source };
+    let mut connection = AdminConnection::open(&args.address, &args.connect)?;
+
+    let mut bytes = 0;
+    download(&mut connection, |piece| {
+        bytes += piece.len();
+        out.write_all(piece).map_err(failed)
+    })?;
+    if out.metadata().map_err(failed)?.is_file() {
+        out.sync_all().map_err(failed)?;
+    }
+
+    remark(&format!("the backup is complete: {bytes} bytes"));
+    Ok(())
+}
+
 /// Writes and verifies the backup, and returns a message for the user.
 fn write(args: &BackupArgs, file: &File) -> Result<String, BackupError> {
     let BackupArgs { address, file: path, connect } = args;
@@ -101,16 +141,25 @@ pub(super) fn fetch(
     let failed = |source| BackupError::File { path: path.to_owned(), source };
     file.set_len(0).map_err(failed)?;
     let mut out = SteadyFile::new(Box::new(file.try_clone().map_err(failed)?));
-    let mut piece = connection.ask(&["BACKUP"])?;
-    while !piece.is_empty() {
-        out.append(&piece).map_err(failed)?;
-        if out.is_due() {
-            out.sync().map_err(failed)?;
-        }
-        piece = connection.next_reply()?;
-    }
+    download(connection, |piece| {
+        out.append(piece).map_err(failed)?;
+        if out.is_due() { out.sync().map_err(failed) } else { Ok(()) }
+    })?;
     out.sync().map_err(failed)?;
     Ok(out.bytes())
+}
+
+/// Asks for a backup, and passes each piece to `write`.
+fn download(
+    connection: &mut AdminConnection,
+    mut write: impl FnMut(&[u8]) -> Result<(), BackupError>,
+) -> Result<(), BackupError> {
+    let mut piece = connection.ask(&["BACKUP"])?;
+    while !piece.is_empty() {
+        write(&piece)?;
+        piece = connection.next_reply()?;
+    }
+    Ok(())
 }
 
 fn sync_parent(path: &Path) -> io::Result<()> {

@@ -1,9 +1,8 @@
 //! `raftkv ctl` passes its arguments to a store as a `CTL` command, and prints the reply.
 
-use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
-use super::output::say;
+use super::output::{remark, say};
 use crate::client::connection::{AdminConnection, AskError};
 use crate::options::{self, ConnectArgs};
 use crate::server::CTL_HELP;
@@ -89,10 +88,7 @@ fn explain(stores: &[u8], reason: &str) -> bool {
     let stores = text(stores);
     let awaited: Vec<_> = stores.lines().filter_map(|line| line.strip_suffix(&field)).collect();
     for store in &awaited {
-        let _ = writeln!(
-            io::stderr(),
-            "the change waits until this store is up and has caught up: {store}"
-        );
+        remark(&format!("the change waits until this store is up and has caught up: {store}"));
     }
     !awaited.is_empty()
 }

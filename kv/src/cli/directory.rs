@@ -11,9 +11,11 @@ use raftstore::disk::{DirDisk, Disk as _, LockError, Route};
 use raftstore::identity::{IDENTITY_FILE, StoreFile};
 use raftstore::wal::{Inspection, WalError};
 
-/// These are left over from an interrupted start, or exist in every new file system.
-const HARMLESS: [&str; 7] =
-    ["LOCK", "store.tmp", "direct-probe.tmp", "lost+found", JOIN_FILE, START_FILE, "joining.tmp"];
+use crate::options::comes_with_volume;
+
+/// These are left over from an interrupted start.
+const HARMLESS: [&str; 6] =
+    ["LOCK", "store.tmp", "direct-probe.tmp", JOIN_FILE, START_FILE, "joining.tmp"];
 
 /// The download of a store that joins a cluster.
 pub(super) const JOIN_FILE: &str = "join.tmp";
@@ -121,7 +123,7 @@ fn may_have_entries(disk: &DirDisk) -> bool {
 /// and nothing else.
 pub(crate) fn check_cluster(path: &Path) -> Result<(), DirectoryError> {
     let mut foreign = names(path)?;
-    foreign.retain(|name| !is_stores(name) && name != "lost+found");
+    foreign.retain(|name| !is_stores(name));
     // If the identity file is among them, it says the most.
     foreign.sort_by_key(|name| name != IDENTITY_FILE);
     match foreign.into_iter().next() {
@@ -136,7 +138,8 @@ fn is_stores(name: &str) -> bool {
     !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// Returns the sorted names of all files, or an empty list without a directory.
+/// Returns the sorted names of all files, except those that a new volume comes with. The list is
+/// empty without a directory.
 fn names(path: &Path) -> Result<Vec<String>, DirectoryError> {
     let io = |source| DirectoryError::Io { path: path.to_owned(), source };
     match fs::metadata(path) {
@@ -150,6 +153,7 @@ fn names(path: &Path) -> Result<Vec<String>, DirectoryError> {
         entry.map(|entry| entry.file_name().to_string_lossy().into_owned())
     };
     let mut names = entries.map(name).collect::<io::Result<Vec<_>>>().map_err(io)?;
+    names.retain(|name| !comes_with_volume(name));
     names.sort_unstable();
     Ok(names)
 }
@@ -178,6 +182,15 @@ mod tests {
         }
         let error = check_store(&with(&["file"]).path().join("file")).unwrap_err();
         assert!(error.to_string().ends_with("/file is not a directory"), "{error}");
+    }
+
+    #[test]
+    fn a_new_volume_counts_as_empty() {
+        let dir = with(&["lost+found", ".snapshot", ".DS_Store", ".gitkeep", ".Trash-1000"]);
+        check_store(dir.path()).unwrap();
+        check_new(dir.path()).unwrap();
+        check_cluster(dir.path()).unwrap();
+        check_store(with(&[".bashrc"]).path()).unwrap_err();
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 use std::fs;
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -29,7 +29,7 @@ pub(super) fn run(dir: &Path, program: Command) -> ExitCode {
     match write_files(dir, program) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            let _ = writeln!(io::stderr(), "raftkv: {}: {error}", dir.display());
+            super::output::remark(&format!("raftkv: {}: {error}", dir.display()));
             ExitCode::FAILURE
         }
     }

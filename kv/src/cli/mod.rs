@@ -36,6 +36,7 @@ mod ctl;
 mod directory;
 mod error;
 mod generate;
+mod logger;
 mod output;
 mod peers;
 mod restore;

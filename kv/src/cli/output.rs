@@ -12,6 +12,8 @@ use std::time::Duration;
 
 use crossbeam::channel::{Receiver, Sender, bounded};
 
+use crate::text::{one_line, printable};
+
 const LINES_MAX: usize = 4096;
 
 /// For the remaining output on exit.
@@ -59,7 +61,7 @@ impl Console {
             if backtrace.status() == BacktraceStatus::Captured {
                 text.push_str(&format!("{backtrace}\n"));
             }
-            let _ = output.clone().write_all(text.as_bytes());
+            let _ = output.clone().write_all(printable(&text).as_bytes());
         }));
     }
 }
@@ -104,12 +106,17 @@ fn write(mut stream: impl Write, items: &Receiver<Item>, dropped: &AtomicU64) {
 /// Prints a message (nothing happens if stdout is closed).
 pub(super) fn say(text: &str) {
     let mut out = io::stdout().lock();
-    let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
+    let _ = out.write_all(printable(text).as_bytes()).and_then(|()| out.flush());
+}
+
+/// Prints a line to stderr (nothing happens if that is closed).
+pub(super) fn remark(text: &str) {
+    let _ = writeln!(io::stderr(), "{}", one_line(text));
 }
 
 /// Prints a message in the background, in case stdout is blocked.
 pub(super) fn announce(text: &str) -> io::Result<()> {
-    Console::start("stdout", io::stdout())?.write_all(text.as_bytes())
+    Console::start("stdout", io::stdout())?.write_all(printable(text).as_bytes())
 }
 
 #[cfg(test)]

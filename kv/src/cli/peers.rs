@@ -7,6 +7,7 @@ use std::str::FromStr;
 use raftstore::StoreId;
 
 use crate::options::{is_address, is_unspecified};
+use crate::text::one_line;
 
 /// The addresses of all stores of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -14,9 +15,9 @@ pub struct Peers(BTreeMap<StoreId, String>);
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PeersError {
-    #[error("'{0}' is not of the form ID=HOST:PORT")]
+    #[error("'{}' is not of the form ID=HOST:PORT", one_line(.0))]
     Form(String),
-    #[error("'{0}' is not a valid store id. Use a number from 1")]
+    #[error("'{}' is not a valid store id. Use a number from 1", one_line(.0))]
     Id(String),
     #[error("store {0} is listed twice")]
     TwiceStore(StoreId),
@@ -35,7 +36,7 @@ impl FromStr for Peers {
 
     fn from_str(list: &str) -> Result<Peers, PeersError> {
         let mut peers = BTreeMap::new();
-        for item in list.split(',') {
+        for item in list.split([',', '\n']).filter(|item| !item.trim().is_empty()) {
             let (id, address) =
                 item.trim().split_once('=').ok_or_else(|| PeersError::Form(item.into()))?;
             let id = match id.trim().parse() {
@@ -56,7 +57,7 @@ impl FromStr for Peers {
                 return Err(PeersError::TwiceStore(id));
             }
         }
-        Ok(Peers(peers))
+        if peers.is_empty() { Err(PeersError::Form(list.into())) } else { Ok(Peers(peers)) }
     }
 }
 
@@ -106,7 +107,7 @@ mod tests {
 
     #[test]
     fn a_list_is_read_in_any_order() {
-        let peers: Peers = "2=b:2, 1=127.0.0.1:1,30=[::1]:3".parse().unwrap();
+        let peers: Peers = "2=b:2, 1=127.0.0.1:1,30=[::1]:3,\r\n".parse().unwrap();
         assert_eq!(peers.stores(), [StoreId(1), StoreId(2), StoreId(30)]);
         assert_eq!(peers.address(StoreId(2)), Some("b:2"));
         assert_eq!(peers.address(StoreId(4)), None);
@@ -121,7 +122,7 @@ mod tests {
         {
             assert!(wrong(list).ends_with("is not of the form ID=HOST:PORT"), "{list}");
         }
-        assert!(wrong("1=a:1,").ends_with("is not of the form ID=HOST:PORT"));
+        assert!(wrong(",").ends_with("is not of the form ID=HOST:PORT"));
         for address in ["a,b:1", "a=b:1", "a b:1", "a\nb:1"] {
             assert!(reachable(address).is_err(), "{address}");
         }

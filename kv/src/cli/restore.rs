@@ -22,7 +22,8 @@
 
 use std::fmt;
 use std::fs;
-use std::io;
+use std::io::{self, IsTerminal};
+use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -40,7 +41,7 @@ use super::server::SavedSettings;
 use super::wal;
 use crate::engine::MemEngine;
 use crate::machine::{CheckpointOptions, KvMachine};
-use crate::options;
+use crate::options::{self, comes_with_volume};
 use crate::persist::blocks::BlockError;
 use crate::persist::checkpoint::WriteError;
 use crate::persist::snapshot::{RegionSnapshot, read_backup};
@@ -55,7 +56,7 @@ const OLD_IDENTITY_FILE: &str = "store.old";
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
 #[command(after_help = "Then start the store: raftkv server --data DIR")]
 pub struct RestoreArgs {
-    /// Backup file, as created by `raftkv backup`
+    /// Backup file, as created by `raftkv backup`, or - for standard input
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
     /// Data directory of the new store, which must be empty or not exist
@@ -136,7 +137,9 @@ impl<'a> Stopped<'a> {
     /// was empty before.
     fn clear(&self) {
         for name in self.disk.list().unwrap_or_default() {
-            let _ = self.disk.remove(&name);
+            if !comes_with_volume(&name) {
+                let _ = self.disk.remove(&name);
+            }
         }
     }
 
@@ -180,7 +183,7 @@ impl<'a> Stopped<'a> {
 pub(crate) fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
     let RestoreArgs { file, data, id, peers, listen } = args;
     check_new(data)?;
-    let state = load(file)?;
+    let state = load(file, data)?;
     let cluster = ClusterId((state.state_hash() ^ state.applied().index).max(1));
     let state = state.with_founders(&peers.stores());
 
@@ -209,22 +212,45 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
 /// Copies the data in `file` to the directory of a new store. If the store isn't a member according
 /// to that data, this returns false and writes nothing.
 pub(super) fn place(data: &Path, file: &Path, record: &StoreFile) -> Result<bool, RestoreError> {
-    let (state, dir) = (load(file)?, Stopped::open(data)?);
+    let (state, dir) = (load(file, data)?, Stopped::open(data)?);
     take_over(&dir.disk, record, &state).map_err(|e| {
         dir.clear();
         dir.failed(e).into()
     })
 }
 
-fn load(file: &Path) -> Result<RegionSnapshot, BlockError> {
-    let name = file.display().to_string();
-    let input = match fs::File::open(file) {
+fn load(file: &Path, data: &Path) -> Result<RegionSnapshot, BlockError> {
+    let name = if file == "-" { "standard input".to_owned() } else { file.display().to_string() };
+    let input = match open_backup(file, data) {
         Ok(input) => Box::new(input),
         Err(source) => return Err(BlockError::Io { file: name, source }),
     };
     let mut engine = MemEngine::new();
     let state = engine.replace_region(RegionId::FIRST, |load| read_backup(input, name, load))?;
     Ok(RegionSnapshot::new(engine.snapshot(), state))
+}
+
+/// Opens a backup. Reading it requires its length, so a pipe is first copied to a nameless file,
+/// if possible on the disk that will hold `data`.
+fn open_backup(path: &Path, data: &Path) -> io::Result<fs::File> {
+    let mut input = match path == "-" {
+        true => io::stdin().as_fd().try_clone_to_owned()?.into(),
+        false => fs::File::open(path)?,
+    };
+    if input.metadata()?.is_file() {
+        return Ok(input);
+    }
+    if input.is_terminal() {
+        return Err(io::Error::other(
+            "it is a terminal. Redirect the backup to it, or name a file",
+        ));
+    }
+
+    let data = std::path::absolute(data)?;
+    let near = data.ancestors().find(|dir| dir.is_dir()).unwrap_or(&data);
+    let mut copy = tempfile::tempfile_in(near).or_else(|_| tempfile::tempfile())?;
+    io::copy(&mut input, &mut copy)?;
+    Ok(copy)
 }
 
 /// Turns a store into a new cluster.
@@ -285,5 +311,5 @@ fn start_command(data: &dyn fmt::Display, record: &StoreFile) -> String {
 fn is_confirmed() -> bool {
     say("Continue? [y/N] ");
     let mut line = String::new();
-    io::stdin().read_line(&mut line).is_ok() && ["y", "yes"].contains(&line.trim())
+    io::stdin().read_line(&mut line).is_ok() && ["y", "yes"].contains(&&*line.trim().to_lowercase())
 }

@@ -8,6 +8,7 @@ use super::args::{CliCommand, Invocation, program};
 use super::error::RunError;
 use super::output::Console;
 use crate::bench;
+use crate::text::one_line;
 
 /// Runs the program with this command line, which starts with the program's name.
 #[must_use]
@@ -37,12 +38,7 @@ fn carry_out(Invocation { command, wal, advertise_clients }: Invocation) -> Exit
         }
     };
     errors.take_panics();
-    let target = env_logger::Target::Pipe(Box::new(errors.clone()));
-    env_logger::Builder::new()
-        .filter_level(command.log_level())
-        .format_timestamp_millis()
-        .target(target)
-        .init();
+    super::logger::install(errors.clone(), command.log_level());
     let outcome = match command {
         CliCommand::Cluster(args) => super::cluster::run(&args, wal.unwrap_or_default()),
         CliCommand::Server(args) => super::server::run(&args, wal, advertise_clients),
@@ -59,7 +55,7 @@ fn carry_out(Invocation { command, wal, advertise_clients }: Invocation) -> Exit
     let code = match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(e) => {
-            let _ = errors.write_all(format!("raftkv: {e}\n").as_bytes());
+            let _ = errors.write_all(format!("raftkv: {}\n", one_line(&e.to_string())).as_bytes());
             ExitCode::from(e.exit_code())
         }
     };

@@ -77,8 +77,7 @@ pub(crate) fn run(args: &WalArgs) -> ExitCode {
         // A command like `head` has seen enough.
         Err(Unread::Out(e)) if e.kind() == io::ErrorKind::BrokenPipe => ExitCode::from(1),
         Err(e) => {
-            // We can't even write to stderr, so give up.
-            let _ = writeln!(io::stderr(), "raftkv: {e}");
+            super::output::remark(&format!("raftkv: {e}"));
             ExitCode::from(1)
         }
     }

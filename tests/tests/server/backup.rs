@@ -3,6 +3,7 @@
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
+use std::process::{Command, Stdio};
 
 use harness::processes::{ChildProcess, LONG, ProcessCluster, RedisClient, RedisReply, wait_for};
 use tempfile::TempDir;
@@ -34,6 +35,34 @@ fn a_backup_has_its_name_only_when_it_is_whole() {
     let (code, says) = run(&["backup", &follower, &format!("{name}2")]);
     assert_eq!((code, names()), (1, 1), "{says}");
     assert!(says.contains("TRYAGAIN "), "{says}");
+}
+
+#[test]
+fn a_backup_passes_through_a_pipe() {
+    for (out, input) in [("-", "-"), ("/dev/stdout", "/dev/stdin")] {
+        let mut stores = start(1);
+        let address = stores.address(0);
+        assert_eq!(ask(address, "SET k v"), "OK");
+
+        let dir = TempDir::new().unwrap();
+        let mut backup = Command::new(PROGRAM);
+        backup.current_dir(&dir).args(["backup", &address.to_string(), out]);
+        let mut backup = backup.stdout(Stdio::piped()).spawn().unwrap();
+        let mut restore = Command::new(PROGRAM);
+        restore.current_dir(&dir).args(["restore", input, "new", "--id", "1"]);
+        for name in ["--peers", "--listen"] {
+            restore.args([name, &option(&stores.args(0), name)]);
+        }
+        let restored = restore.stdin(backup.stdout.take().unwrap()).output().unwrap();
+        assert!(backup.wait().unwrap().success() && restored.status.success(), "{restored:?}");
+        assert_eq!(fs::read_dir(&dir).unwrap().count(), 1);
+
+        stores.kill(0).unwrap();
+        fs::remove_dir_all(stores.data(0)).unwrap();
+        fs::rename(dir.path().join("new"), stores.data(0)).unwrap();
+        let _restored = start_with_data_alone(&stores, 0);
+        assert_eq!(ask(address, "GET k"), "v");
+    }
 }
 
 /// The value of an option from a store's command line.

@@ -9,7 +9,7 @@ const RAFTSTORE: &str = "platform ids mailbox codec disk region cluster command 
     storage proposals reads machine snapshot applier store forward start transport node state \
     replica testing";
 
-const KV: &str = "command answer limits clock memory http options resp engine persist sessions \
+const KV: &str = "text command answer limits clock memory http options resp engine persist sessions \
     execute admission callback machine router coordinator service client server metrics store \
     bench cli";
 

@@ -8,6 +8,7 @@ use crate::options;
 use crate::server::batch::Shape;
 use crate::server::commands::admin::help;
 use crate::server::commands::{Context, Failure, integer, is};
+use crate::text::excerpt;
 
 /// Printed by `CTL HELP` and `raftkv ctl --help`.
 pub(crate) const HELP: &[&str] = &[
@@ -36,7 +37,7 @@ pub(super) fn ctl(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> 
         [sub, store] if is(sub, "KEEP") => change(ctx, &StoreChange::Keep(id(store)?)),
         [sub, region, store] if is(sub, "TRANSFER") => {
             if integer(region)? != RegionId::FIRST.0.cast_signed() {
-                let region = String::from_utf8_lossy(region);
+                let region = excerpt(region);
                 return Err(Failure::new(format!("ERR no region {region}")));
             }
             let store = id(store)?;
@@ -81,9 +82,9 @@ pub(super) fn ctl(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> 
 }
 
 fn join(ctx: &mut Context<'_>, start: &Bytes, address: &Bytes) -> Result<(), Failure> {
-    let address = String::from_utf8_lossy(address);
-    let address = options::reachable(&address)
-        .map_err(|why| Failure::new(format!("ERR invalid address '{address}': {why}")))?;
+    let address = options::reachable(&String::from_utf8_lossy(address)).map_err(|why| {
+        Failure::new(format!("ERR invalid address '{}': {why}", excerpt(address)))
+    })?;
     let stores = ctx.world.backend.stores();
     let old = stores.iter().find(|store| store.address == address && !store.is_leaving);
     // Two stores can't have the same address. If the old one is still connected, the new address
@@ -107,7 +108,7 @@ fn change(ctx: &mut Context<'_>, change: &StoreChange) {
 fn id(arg: &Bytes) -> Result<StoreId, Failure> {
     let id = integer(arg).ok().filter(|id| *id > 0).map(|id| StoreId(id.cast_unsigned()));
     id.ok_or_else(|| {
-        let arg = String::from_utf8_lossy(&arg[..arg.len().min(128)]);
+        let arg = excerpt(arg);
         Failure::new(format!("ERR no store {arg}"))
     })
 }

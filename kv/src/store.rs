@@ -55,6 +55,7 @@ use raftstore::snapshot::schedule::Pacer;
 use raftstore::start::{self, Directory};
 use raftstore::store::StoreConfig;
 use raftstore::transport::Transport;
+use raftstore::transport::tls::Tls;
 use raftstore::wal::{WalError, WalOptions};
 use raftstore::{Machine, RecoveredRegion, StoreId};
 
@@ -164,6 +165,7 @@ pub struct RunningStore {
     /// The state of the log on startup.
     recovery: Recovery,
     clients: Arc<ClientLoad>,
+    tls: Option<Arc<Tls>>,
 }
 
 impl fmt::Debug for RunningStore {
@@ -182,6 +184,7 @@ impl RunningStore {
         let store = options.store;
         let server_options = options.server.clone();
         let memory_max = server_options.memory_max;
+        let tls = server_options.tls.clone();
         let Opened { node, reader, mut service, recovery } = open(options, transport)?;
         let failed = |source| {
             if let Err(e) = node.shutdown() {
@@ -206,7 +209,7 @@ impl RunningStore {
         let serve = spawn(store, server).map_err(failed)?;
 
         let threads = Mutex::new(Some(Threads { serve, ticker }));
-        Ok(RunningStore { backend, memory_max, stopper, address, threads, recovery, clients })
+        Ok(RunningStore { backend, memory_max, stopper, address, threads, recovery, clients, tls })
     }
 
     #[must_use]
@@ -235,9 +238,11 @@ impl RunningStore {
     pub fn figures(&self) -> Figures {
         let StoreBackend { node, reader, .. } = &*self.backend;
         let state = reader.memory();
+        let mut metrics = node.metrics();
+        metrics.certificate_expiry = self.tls.as_ref().and_then(|tls| tls.expiry());
         Figures {
             store: node.store(),
-            node: node.metrics(),
+            node: metrics,
             regions: node.statuses(),
             keys: state.keys,
             state_bytes: state.live_bytes,

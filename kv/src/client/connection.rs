@@ -71,7 +71,7 @@ pub(crate) struct AdminConnection {
 impl AdminConnection {
     /// Connects to a store, and authenticates if a password was given.
     pub(crate) fn open(address: &str, args: &ConnectArgs) -> Result<AdminConnection, AskError> {
-        let tls = args.tls.as_deref().map(Tls::open).transpose()?;
+        let tls = args.tls.as_deref().map(Tls::open_client).transpose()?;
         let connect = || {
             let socket = connect_any(address)?;
             let local = socket.local_addr()?.ip();

@@ -14,7 +14,7 @@
 //! The metrics themselves are at the end of this file, and the HTTP server is in [`crate::http`].
 
 use std::fmt::{Display, Write as _};
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use raft::RoleKind;
 use raftstore::StoreId;
@@ -155,6 +155,12 @@ const SECONDS: f64 = 1e9;
 
 fn sum(from: &Figures, value: fn(&RegionStatus) -> u64) -> u64 {
     from.regions.iter().map(value).sum()
+}
+
+/// Returns the seconds since 1970. "Never" is infinite, so that it triggers no alert.
+fn timestamp(time: Option<SystemTime>) -> String {
+    let since = time.map(|time| time.duration_since(UNIX_EPOCH).unwrap_or_default());
+    since.map_or("+Inf".to_owned(), |since| since.as_secs().to_string())
 }
 
 fn sending(from: &Figures) -> u64 {
@@ -370,6 +376,9 @@ metrics! {
         |from| from.clients;
     Gauge "raftkv_client_bytes" "Size of the requests and replies that are buffered for clients."
         |from| from.client_bytes;
+    Gauge "raftkv_tls_certificate_expiry_timestamp_seconds"
+        "Time at which the certificate in use or its authority expires, in seconds since 1970. +Inf without TLS."
+        |from| timestamp(from.node.certificate_expiry);
 }
 
 #[cfg(test)]

@@ -180,6 +180,24 @@ fn the_documentation_lists_all_names() {
     watched.store.stop().expect("in good order");
 }
 
+#[test]
+fn the_end_of_the_certificate_shows() {
+    const NAME: &str = "tls_certificate_expiry_timestamp_seconds";
+    let (data, certificates) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+    let dir = certificates.path().to_owned();
+    crate::cli::cert::run(&crate::cli::CertArgs { dir, hosts: Vec::new() }).unwrap();
+    let tls = raftstore::transport::tls::Tls::open(certificates.path()).unwrap();
+    let end = tls.expiry().unwrap().duration_since(UNIX_EPOCH).unwrap().as_secs_f64();
+
+    for (tls, expected) in [(None, f64::INFINITY), (Some(tls), end)] {
+        let mut options = options(1, 1, &data.path().join(expected.to_string()));
+        options.server.tls = tls;
+        let watched = Watched::new(options, &Network::new());
+        assert_eq!(watched.scrape().value(NAME), expected);
+        watched.store.stop().expect("in good order");
+    }
+}
+
 /// Buckets are cumulative, and the last one must equal the total.
 fn check_histograms(scrape: &Scrape) {
     for (name, _) in scrape.kinds.iter().filter(|(_, kind)| *kind == "histogram") {

@@ -286,6 +286,8 @@ pub struct NodeMetrics {
     pub receiving: u64,
     pub reading: u64,
     pub is_failed: bool,
+    /// When the certificate of the store stops working. The owner of the certificates sets this.
+    pub certificate_expiry: Option<std::time::SystemTime>,
 }
 
 impl Counts {
@@ -316,6 +318,7 @@ impl Counts {
     /// to the caller).
     pub(crate) fn metrics(&self, store: Counters) -> NodeMetrics {
         NodeMetrics {
+            certificate_expiry: None,
             counters: self.counters(store),
             log: self.log.shown(),
             sync_times: self.log.sync_times.view(),

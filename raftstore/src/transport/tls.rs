@@ -14,8 +14,10 @@
 //! Any store with a certificate from this authority is trusted, and [`Side::AcceptStore`] rejects
 //! all others. Certificates are for a fixed name ([`NAME`]) rather than for addresses, since
 //! those may change. If the files change, we load them again within a few seconds, without
-//! affecting existing connections.
+//! affecting existing connections. A certificate that the other stores would reject is refused at
+//! the start, and never replaces the one in use.
 
+mod certificates;
 mod proxy;
 mod session;
 mod stream;
@@ -27,12 +29,12 @@ use std::time::{Duration, Instant, SystemTime};
 use std::{fmt, io};
 
 use parking_lot::Mutex;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::pki_types::ServerName;
 use rustls::server::WebPkiClientVerifier;
 use rustls::version::{TLS12, TLS13};
-use rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConfig, ServerConnection};
+use rustls::{ClientConfig, ClientConnection, ServerConfig, ServerConnection};
 
+pub use certificates::{check_certificate, read_pem};
 use session::FailureLog;
 pub use session::Session;
 pub use stream::MaybeTlsStream;
@@ -46,6 +48,11 @@ pub const FILES: [&str; 3] = ["ca.pem", "store.pem", "store-key.pem"];
 
 /// How often to check the files for changes.
 const LOOK_PERIOD: Duration = Duration::from_secs(5);
+
+const DAY: Duration = Duration::from_secs(86_400);
+
+/// Once the certificate has less time left than this, there's a warning every day.
+const EXPIRY_NOTICE: Duration = DAY.saturating_mul(30);
 
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
@@ -76,17 +83,25 @@ struct Configs {
     connect: Arc<ClientConfig>,
     /// For connections from stores and from clients (`None` without a certificate).
     accept: Option<[Arc<ServerConfig>; 2]>,
+    /// When the certificate stops working.
+    expiry: Option<SystemTime>,
 }
 
 struct Loaded {
     configs: Configs,
     changed: [Option<SystemTime>; 3],
     looked: Instant,
+    /// Why the files were refused the last time. They are tried again even if they don't change,
+    /// since their permissions may, or their period may begin.
+    refusal: Option<String>,
+    warned: Option<Instant>,
 }
 
 /// The certificates of a cluster.
 pub struct Tls {
     dir: PathBuf,
+    /// Only the authority is loaded.
+    is_client: bool,
     loaded: Mutex<Loaded>,
     failures: Arc<FailureLog>,
 }
@@ -98,11 +113,39 @@ impl fmt::Debug for Tls {
 }
 
 impl Tls {
-    /// Loads the certificates.
+    /// Loads the certificates, and checks that other stores will accept ours (if there is one).
     pub fn open(dir: &Path) -> Result<Arc<Tls>, TlsError> {
-        let (changed, configs) = (changes(dir), Configs::load(dir)?);
-        let loaded = Mutex::new(Loaded { configs, changed, looked: Instant::now() });
-        Ok(Arc::new(Tls { dir: dir.to_owned(), loaded, failures: Arc::default() }))
+        Tls::open_as(dir, false)
+    }
+
+    /// Loads only the authority, which is all that a client needs.
+    pub fn open_client(dir: &Path) -> Result<Arc<Tls>, TlsError> {
+        Tls::open_as(dir, true)
+    }
+
+    fn open_as(dir: &Path, is_client: bool) -> Result<Arc<Tls>, TlsError> {
+        let changed = changes(dir);
+        let has_certificate = !is_client && dir.join(FILES[1]).exists();
+        let configs = Configs::load(dir, has_certificate)?;
+
+        let looked = Instant::now();
+        let mut loaded = Loaded { configs, changed, looked, refusal: None, warned: None };
+        loaded.warn_of_expiry();
+        let loaded = Mutex::new(loaded);
+        Ok(Arc::new(Tls { dir: dir.to_owned(), is_client, loaded, failures: Arc::default() }))
+    }
+
+    /// Returns when the certificate in use stops working, because it or its authority expires.
+    #[must_use]
+    pub fn expiry(&self) -> Option<SystemTime> {
+        self.configs().expiry
+    }
+
+    /// Loads the files now, and logs the outcome. If they can't be used, the old ones stay in use.
+    pub fn reload(&self) {
+        let mut loaded = self.loaded.lock();
+        loaded.refusal = None;
+        self.load(&mut loaded);
     }
 
     /// Returns whether there's a certificate for incoming connections.
@@ -113,7 +156,7 @@ impl Tls {
 
     /// Starts a session with the current certificates. `peer` is only used for logging failures.
     pub fn session(&self, side: Side, peer: IpAddr) -> io::Result<Session> {
-        let Configs { connect, accept } = self.configs();
+        let Configs { connect, accept, .. } = self.configs();
         let connection = match (side, accept) {
             (Side::Connect, _) => {
                 let name = ServerName::try_from(NAME).map_err(io::Error::other)?;
@@ -132,19 +175,51 @@ impl Tls {
         let mut loaded = self.loaded.lock();
         if loaded.looked.elapsed() >= LOOK_PERIOD {
             loaded.looked = Instant::now();
-            let changed = changes(&self.dir);
-            if changed != loaded.changed {
-                loaded.changed = changed;
-                match Configs::load(&self.dir) {
-                    Ok(configs) => {
-                        loaded.configs = configs;
-                        log::info!("the certificates have been reloaded");
-                    }
-                    Err(error) => log::error!("could not reload the certificates: {error}"),
-                }
+            if loaded.refusal.is_some() || changes(&self.dir) != loaded.changed {
+                self.load(&mut loaded);
             }
+            loaded.warn_of_expiry();
         }
         loaded.configs.clone()
+    }
+
+    fn load(&self, loaded: &mut Loaded) {
+        loaded.changed = changes(&self.dir);
+        let has_certificate = loaded.configs.accept.is_some()
+            || (!self.is_client && self.dir.join(FILES[1]).exists());
+
+        match Configs::load(&self.dir, has_certificate).map_err(|error| error.to_string()) {
+            Ok(configs) => {
+                loaded.configs = configs;
+                loaded.refusal = None;
+                log::info!("the certificates have been reloaded");
+            }
+            Err(why) if loaded.refusal.as_ref() == Some(&why) => {}
+            Err(why) => {
+                log::error!(
+                    "could not reload the certificates, so the old ones stay in use: {why}"
+                );
+                loaded.refusal = Some(why);
+            }
+        }
+    }
+}
+
+impl Loaded {
+    fn warn_of_expiry(&mut self) {
+        let Some(expiry) = self.configs.expiry else { return };
+        let left = expiry.duration_since(SystemTime::now()).unwrap_or_default();
+        if left >= EXPIRY_NOTICE || self.warned.is_some_and(|warned| warned.elapsed() < DAY) {
+            return;
+        }
+
+        self.warned = Some(Instant::now());
+        let when = match left.as_secs().div_ceil(DAY.as_secs()) {
+            0 => "has expired".to_owned(),
+            1 => "expires within a day".to_owned(),
+            days => format!("expires within {days} days"),
+        };
+        log::warn!("the certificate or its authority {when}. Renew it, e.g. with `raftkv cert`");
     }
 }
 
@@ -153,26 +228,33 @@ fn changes(dir: &Path) -> [Option<SystemTime>; 3] {
 }
 
 impl Configs {
-    fn load(dir: &Path) -> Result<Configs, TlsError> {
+    fn load(dir: &Path, has_certificate: bool) -> Result<Configs, TlsError> {
         let [authority, certificate, key] = FILES.map(|file| dir.join(file));
-        #[allow(deprecated, reason = "the provider that replaces it takes minutes to compile")]
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let unusable = |source| TlsError::Unusable { dir: dir.to_owned(), source };
-        let mut roots = RootCertStore::empty();
-        for root in certificates(&authority)? {
-            roots.add(root).map_err(unusable)?;
-        }
-        let roots = Arc::new(roots);
+        let provider = certificates::provider();
+        let unusable = |source| match source {
+            rustls::Error::InconsistentKeys(_) => {
+                let why = format!("this is not the key of the certificate in {}", FILES[1]);
+                TlsError::File { path: key.clone(), why }
+            }
+            source => TlsError::Unusable { dir: dir.to_owned(), source },
+        };
+
+        let authorities = certificates::read(&authority)?;
+        let roots = certificates::roots(&authorities).map_err(unusable)?;
         let client = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&TLS13])
             .map_err(unusable)?
             .with_root_certificates(Arc::clone(&roots));
-        if !certificate.exists() {
-            return Ok(Configs { connect: Arc::new(client.with_no_client_auth()), accept: None });
+        if !has_certificate {
+            let connect = Arc::new(client.with_no_client_auth());
+            return Ok(Configs { connect, accept: None, expiry: None });
         }
-        let chain = certificates(&certificate)?;
-        let key = PrivateKeyDer::from_pem_file(&key)
-            .map_err(|error| TlsError::File { path: key, why: error.to_string() })?;
+
+        let chain = certificates::read(&certificate)?;
+        let expiry = certificates::check(&authorities, &chain, SystemTime::now())
+            .map_err(|why| TlsError::File { path: certificate, why })?;
+        let key = certificates::read_key(&key)?;
+
         let connect = client.with_client_auth_cert(chain.clone(), key.clone_key());
         let verifier = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider));
         let verifier = verifier
@@ -186,17 +268,7 @@ impl Configs {
         let stores = stores.with_single_cert(chain.clone(), key.clone_key()).map_err(unusable)?;
         let clients = server(&[&TLS13, &TLS12])?.with_no_client_auth().with_single_cert(chain, key);
         let accept = Some([Arc::new(stores), Arc::new(clients.map_err(unusable)?)]);
-        Ok(Configs { connect: Arc::new(connect.map_err(unusable)?), accept })
-    }
-}
-
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let found =
-        CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    let wrong = |why: String| TlsError::File { path: path.to_owned(), why };
-    match found {
-        Ok(found) if found.is_empty() => Err(wrong("there is no certificate in it".to_owned())),
-        found => found.map_err(|error| wrong(error.to_string())),
+        Ok(Configs { connect: Arc::new(connect.map_err(unusable)?), accept, expiry: Some(expiry) })
     }
 }
 

@@ -1,20 +1,27 @@
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
 
-use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
+use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, date_time_ymd};
 use tempfile::TempDir;
 
 use super::*;
 
 /// Creates certificates for a test.
 pub(crate) fn certificates() -> TempDir {
+    certificates_with(|_, _| {})
+}
+
+/// Creates certificates, after changing the parameters of the authority and of the store.
+fn certificates_with(change: fn(&mut CertificateParams, &mut CertificateParams)) -> TempDir {
     let dir = TempDir::new().expect("a directory");
     let (authority, own) = (KeyPair::generate(), KeyPair::generate());
     let (authority, own) = (authority.expect("a key"), own.expect("a key"));
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let mut store = CertificateParams::new(vec![NAME.to_owned()]).expect("a name");
+    change(&mut params, &mut store);
     let root = params.self_signed(&authority).expect("a certificate");
-    let store = CertificateParams::new(vec![NAME.to_owned()]).expect("a name");
     let store = store.signed_by(&own, &Issuer::new(params, authority)).expect("a certificate");
     for (file, text) in FILES.iter().zip([root.pem(), store.pem(), own.serialize_pem()]) {
         std::fs::write(dir.path().join(file), text).expect("room");
@@ -118,6 +125,96 @@ fn new_connections_use_changed_files() {
     assert!(passes(&near, &tls.accept_store(far).expect("room")));
 }
 
+/// Returns directories that stores can't use, each with a part of its error.
+fn unusable() -> Vec<(TempDir, &'static str)> {
+    let with_other = |file: &str| {
+        let dir = certificates();
+        std::fs::copy(certificates().path().join(file), dir.path().join(file)).expect("room");
+        dir
+    };
+    vec![
+        (certificates_with(|_, store| store.subject_alt_names.clear()), "DNS:raftkv"),
+        (
+            certificates_with(|_, store| store.extended_key_usages = vec![ServerAuth]),
+            "serverAuth and clientAuth",
+        ),
+        (
+            certificates_with(|_, store| store.extended_key_usages = vec![ClientAuth]),
+            "serverAuth and clientAuth",
+        ),
+        (certificates_with(|_, store| store.not_after = date_time_ymd(2001, 1, 1)), "expired on"),
+        (
+            certificates_with(|_, store| store.not_before = date_time_ymd(4000, 1, 1)),
+            "not valid before",
+        ),
+        (certificates_with(|root, _| root.not_after = date_time_ymd(2001, 1, 1)), "ca.pem expired"),
+        (with_other(FILES[0]), "not signed by an authority"),
+        (with_other(FILES[2]), "not the key"),
+    ]
+}
+
+#[test]
+fn an_unusable_certificate_is_refused_and_replaces_no_good_one() {
+    let dir = certificates();
+    let (tls, peer) = (open(&dir), open(&dir));
+    let still_works = || {
+        tls.reload();
+        let (near, far) = connection();
+        let near = peer.connect(near).expect("room");
+        passes(&near, &tls.accept_store(far).expect("room"))
+    };
+    // The peer must not follow the changes.
+    peer.loaded.lock().looked += DAY;
+
+    for (bad, why) in unusable() {
+        let error = Tls::open(bad.path()).expect_err(why).to_string();
+        assert!(error.contains(why), "{why}: {error}");
+        assert!(!Tls::open_client(bad.path()).expect("only needs ca.pem").can_accept());
+
+        for file in FILES {
+            std::fs::copy(bad.path().join(file), dir.path().join(file)).expect("room");
+        }
+        assert!(still_works(), "{why}");
+    }
+    std::fs::remove_file(dir.path().join(FILES[1])).expect("it exists");
+    assert!(still_works());
+}
+
+#[test]
+fn refused_files_are_tried_again_without_a_change() {
+    let (dir, new) =
+        (certificates(), certificates_with(|root, _| root.not_after = date_time_ymd(3000, 1, 1)));
+    let tls = open(&dir);
+    std::fs::remove_file(dir.path().join(FILES[2])).expect("it exists");
+    tls.reload();
+
+    for file in FILES {
+        std::fs::copy(new.path().join(file), dir.path().join(file)).expect("room");
+    }
+    tls.loaded.lock().changed = changes(dir.path());
+    tls.loaded.lock().looked -= LOOK_PERIOD;
+    assert_eq!(tls.expiry(), Some(date_time_ymd(3000, 1, 1).into()));
+}
+
+#[test]
+fn files_are_read_as_editors_save_them() {
+    let forms: [fn(&str) -> Vec<u8>; 5] = [
+        |text| format!("\u{feff}{}", text.replace('\n', "\r\n")).into(),
+        |text| text.replace('\n', "\r").into(),
+        |text| format!("  {}", text.replace('\n', " \n\n  ")).into(),
+        |text| text.trim_end().repeat(2).into(),
+        |text| format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect(),
+    ];
+    for form in forms {
+        let dir = certificates();
+        for path in FILES.map(|file| dir.path().join(file)) {
+            let text = std::fs::read_to_string(&path).expect("it exists");
+            std::fs::write(path, form(&text)).expect("room");
+        }
+        assert!(open(&dir).can_accept());
+    }
+}
+
 #[test]
 fn a_half_closed_proxy_still_carries_the_reply() {
     let dir = certificates();
@@ -150,9 +247,8 @@ fn a_peer_without_tls_is_named_as_such() {
 fn accept_tls12(side: Side) -> io::Result<(Session, Session)> {
     let dir = certificates();
     let tls = open(&dir);
-    let mut roots = RootCertStore::empty();
-    roots
-        .add_parsable_certificates(super::certificates(&dir.path().join(FILES[0])).expect("valid"));
+    let authorities = certificates::read(&dir.path().join(FILES[0])).expect("valid");
+    let roots = certificates::roots(&authorities).expect("valid");
     let config =
         ClientConfig::builder_with_provider(Arc::clone(tls.configs().connect.crypto_provider()))
             .with_protocol_versions(&[&TLS12])

@@ -166,6 +166,8 @@ impl Connection {
                 self.can_read = !is_drained || self.is_ending;
                 self.ended = is_last;
                 if data.is_empty() {
+                    // This may have been the handshake.
+                    self.session.server_name = self.socket.server_name().map(Box::from);
                     return Ok(());
                 }
 
@@ -370,6 +372,8 @@ pub(crate) struct ClientState {
     pub(crate) peer: SocketAddr,
     /// This end of the connection.
     pub(crate) local: SocketAddr,
+    /// The host that the client has asked for in its TLS handshake.
+    pub(crate) server_name: Option<Box<str>>,
     pub(crate) since: Instant,
     pub(crate) active: Instant,
     pub(crate) last_command: &'static str,
@@ -404,6 +408,7 @@ impl ClientState {
             id,
             peer,
             local,
+            server_name: None,
             since: now,
             active: now,
             last_command: "NULL",

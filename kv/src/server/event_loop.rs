@@ -38,12 +38,15 @@ use crate::callback::{KvCallback, LazyAnswer};
 use crate::command::Request;
 use crate::server::backup::Backups;
 use crate::server::connection::{ClientState, Connection};
+use crate::server::excess::{ExcessClients, TOO_MANY_CLIENTS};
+use crate::server::failover::{Disconnect, Failover, is_administrative};
 use crate::server::scan::Cursors;
 use crate::server::socket::Socket;
 use crate::server::{Backend, ClientLoad, RedisOptions};
 
 pub(crate) const LISTENER: Token = Token(usize::MAX);
 pub(crate) const WAKER: Token = Token(usize::MAX - 1);
+const EXCESS: Token = Token(usize::MAX - 2);
 
 const SCRATCH_BYTES: usize = 64 << 10;
 
@@ -87,6 +90,7 @@ pub(crate) struct EventLoop {
     accept_at: Option<Instant>,
     /// The limit on clients was already logged.
     has_logged_limit: bool,
+    excess: ExcessClients,
     sweep_at: Option<Instant>,
     scratch: Vec<u8>,
     args: Vec<Bytes>,
@@ -118,6 +122,7 @@ impl EventLoop {
             deadlines: VecDeque::new(),
             accept_at: None,
             has_logged_limit: false,
+            excess: ExcessClients::default(),
             sweep_at,
             scratch: vec![0; SCRATCH_BYTES],
             args: Vec::new(),
@@ -142,6 +147,9 @@ impl EventLoop {
             for _ in 0..self.completions.queue.len() {
                 let Some(answer) = self.completions.queue.pop() else { break };
                 self.on_answer(answer);
+            }
+            if self.excess.deadline().is_some_and(|at| at <= self.world.now) {
+                self.serve_excess();
             }
             if self.accept_at.is_some_and(|at| at <= self.world.now) {
                 self.accept_at = None;
@@ -180,7 +188,7 @@ impl EventLoop {
 
     fn wait(&mut self, events: &mut Events, stop_by: Option<Instant>) -> io::Result<()> {
         let next = [self.deadlines.front().map(|d| d.at), self.accept_at, self.sweep_at, stop_by];
-        let next = next.into_iter().flatten().min();
+        let next = next.into_iter().flatten().chain(self.excess.deadline()).min();
         let may_sleep = self.runnable.is_empty() && {
             // From now on, responses and shutdowns will wake us up.
             self.completions.asleep.store(true, Ordering::SeqCst);
@@ -209,6 +217,7 @@ impl EventLoop {
         match event.token() {
             LISTENER => self.accept(),
             WAKER => {}
+            EXCESS => self.serve_excess(),
             Token(slot) => {
                 if let Some(Some(connection)) = self.world.connections.get_mut(slot) {
                     let is_ending = event.is_read_closed();
@@ -236,6 +245,10 @@ impl EventLoop {
             return;
         }
         loop {
+            if self.excess.is_full() && self.world.connected >= self.world.options.clients_max {
+                self.accept_at = Some(self.world.now + ACCEPT_PAUSE);
+                return;
+            }
             match self.listener.accept() {
                 Ok((socket, peer)) => {
                     self.world.counters.accepted += 1;
@@ -267,8 +280,7 @@ impl EventLoop {
                 );
             }
             self.world.counters.rejected += 1;
-            // This is the first thing we send, so it fits into the socket's buffer.
-            return socket.write_all(b"-ERR max number of clients reached\r\n");
+            return self.reject_excess(socket, peer);
         }
         let (password, trusts) = (&self.world.options.password, self.world.options.trusts);
         let is_denied = password.is_none() && !trusts(peer.ip(), socket.local_addr()?.ip());
@@ -301,6 +313,23 @@ impl EventLoop {
         Ok(())
     }
 
+    fn reject_excess(&mut self, mut socket: TcpStream, peer: SocketAddr) -> io::Result<()> {
+        let Some(tls) = &self.world.options.tls else {
+            // This is the first thing we send, so it fits into the socket's buffer.
+            return socket.write_all(TOO_MANY_CLIENTS);
+        };
+        let session = tls.session(Side::AcceptClient, peer.ip())?;
+
+        socket.set_nodelay(true)?;
+        let interest = Interest::READABLE | Interest::WRITABLE;
+        self.poll.registry().register(&mut socket, EXCESS, interest)?;
+        self.excess.add(Socket::new(socket, Some(session)), self.world.now)
+    }
+
+    fn serve_excess(&mut self) {
+        self.excess.serve(&mut self.scratch, &mut self.world.plaintext, self.world.now);
+    }
+
     fn on_answer(&mut self, completion: Completion) {
         let Completion { slot, serial, reply } = completion;
         if let LazyAnswer::LongRead(read) = reply {
@@ -310,7 +339,12 @@ impl EventLoop {
         // A different serial number means that the request has timed out, or that another client
         // has this slot now.
         if connection.in_flight == Some(serial) {
-            if let Some(rest) = connection.complete(&mut self.world, reply.get()) {
+            let answer = reply.get();
+            match &answer {
+                Ok(_) => self.world.failover.on_success(),
+                Err(error) => self.fail_over(&mut connection, error),
+            }
+            if let Some(rest) = connection.complete(&mut self.world, answer) {
                 self.expect(slot, &mut connection, rest);
             }
             connection.settle(&mut self.world);
@@ -319,6 +353,30 @@ impl EventLoop {
         self.list(slot);
         // After each response, because several large ones could add up.
         self.close_largest();
+    }
+
+    /// Closes connections after their pending replies, if the error calls for another store.
+    #[cold]
+    fn fail_over(&mut self, failed: &mut Connection, error: &Error) {
+        let ServerState { failover, backend, now, .. } = &mut self.world;
+        let disconnect = failover.on_error(error, || backend.status(), *now);
+        let close =
+            |client: &mut ClientState| client.closing |= !is_administrative(client.last_command);
+        if disconnect != Disconnect::None {
+            close(&mut failed.session);
+        }
+
+        if disconnect == Disconnect::All {
+            log::warn!(
+                "disconnecting clients, so that Sentinel sends them to another store: {error}"
+            );
+            for slot in 0..self.world.connections.len() {
+                if let Some(connection) = &mut self.world.connections[slot] {
+                    close(&mut connection.session);
+                    self.list(slot);
+                }
+            }
+        }
     }
 
     /// Executes a read that visits many keys on a separate thread.
@@ -527,6 +585,7 @@ pub(crate) struct ServerState {
     pub(crate) cursors: Cursors,
     pub(crate) counters: ClientCounters,
     pub(crate) backups: Backups,
+    pub(crate) failover: Failover,
     /// All connections, except for the one whose commands are being executed.
     pub(crate) connections: Vec<Option<Box<Connection>>>,
     pub(crate) connected: usize,
@@ -578,6 +637,7 @@ impl ServerState {
             now,
             cursors: Cursors::new(),
             counters: ClientCounters::default(),
+            failover: Failover::default(),
             backups: Backups::default(),
             connections: Vec::new(),
             connected: 0,

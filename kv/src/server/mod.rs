@@ -8,6 +8,8 @@
 //! | `event_loop` | accepts connections, waits for events, and handles timeouts |
 //! | `connection` | a single client, including flow control |
 //! | `socket` | reads and writes, with or without TLS |
+//! | `excess` | rejects encrypted clients beyond the limit |
+//! | `failover` | decides when Sentinel clients should move to another store |
 //! | `batch` | combines commands into requests, and turns results into replies |
 //! | `commands` | the individual commands |
 //! | `scan` | cursors and patterns |
@@ -86,6 +88,8 @@ mod batch;
 mod commands;
 mod connection;
 mod event_loop;
+mod excess;
+mod failover;
 mod scan;
 mod socket;
 

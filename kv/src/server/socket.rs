@@ -52,6 +52,10 @@ impl Socket {
         self.tls.as_ref().is_some_and(|tls| tls.has_unsent())
     }
 
+    pub(crate) fn server_name(&self) -> Option<&str> {
+        self.tls.as_ref()?.server_name()
+    }
+
     pub(crate) fn held_bytes(&mut self) -> usize {
         self.tls.as_mut().map_or(0, |tls| tls.held_bytes())
     }

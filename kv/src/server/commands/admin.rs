@@ -285,16 +285,16 @@ pub(super) fn info(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure>
     let wanted =
         |section: &str| args.len() == 1 || args[1..].iter().any(|arg| is(arg, section) || all(arg));
     let status = ctx.world.backend.status();
-    let (mut text, mut sections) = (String::new(), SECTIONS);
-    // Two of these sections contain a `role`, and clients use the last one they see. Some clients
-    // only connect to a `master`, so on a leader, we need to make sure that this is the last one.
-    let is_leader = status.role == RoleKind::Leader;
-    sections.sort_by_key(|section| is_leader && *section == "replication");
-    for section in sections.into_iter().filter(|s| wanted(s)) {
+    let mut text = String::new();
+    for section in SECTIONS.into_iter().filter(|s| wanted(s)) {
         if !text.is_empty() {
             text.push_str("\r\n");
         }
         write_section(&mut text, section, ctx.world, &status);
+        // Scripts read this from `INFO raft`. A reply never has two, since clients use the last.
+        if section == "raft" && !wanted("replication") {
+            let _ = write!(text, "role:{}\r\n", raft_role(status.role));
+        }
     }
     ctx.answer(|w| w.text(&text));
     Ok(())
@@ -374,7 +374,7 @@ fn write_raft(line: &mut impl FnMut(&str, &dyn std::fmt::Display), status: &Stor
     line("region", &status.region);
     line("epoch_version", &status.epoch.0);
     line("epoch_conf_ver", &status.epoch.1);
-    line("role", &format!("{:?}", status.role).to_ascii_lowercase());
+    line("raft_role", &raft_role(status.role));
     line("term", &status.term);
     match status.leader {
         Some(leader) => line("leader", &leader),
@@ -386,6 +386,10 @@ fn write_raft(line: &mut impl FnMut(&str, &dyn std::fmt::Display), status: &Stor
     for (name, value) in &status.counters {
         line(name, value);
     }
+}
+
+fn raft_role(role: RoleKind) -> String {
+    format!("{role:?}").to_ascii_lowercase()
 }
 
 /// `CONFIG GET pattern ...`. There's no way to change parameters using `CONFIG SET`.

@@ -2,10 +2,11 @@
 //!
 //! Many client libraries support Redis Sentinel: they ask a sentinel for the server's address,
 //! and do so again when they lose the connection. Every store acts as a sentinel and returns
-//! its own address, as long as there is a leader. If not, clients with a list of all stores try
-//! the next one.
+//! its own address, as long as it can reach a leader. If not, clients with a list of all stores try
+//! the next one. `server/failover` makes them ask again.
 
 use bytes::Bytes;
+use raftstore::transport::tls;
 
 use crate::options::{host_of, port_of};
 use crate::server::StoreInfo;
@@ -17,7 +18,7 @@ use crate::server::connection::ClientState;
 const NAME: &str = "raftkv";
 
 const HELP: &[&str] = &[
-    "GET-MASTER-ADDR-BY-NAME raftkv -- returns the address of this store, if there is a leader",
+    "GET-MASTER-ADDR-BY-NAME raftkv -- returns the address of this store, if it can reach a leader",
     "MASTERS -- returns the address and further information",
 ];
 
@@ -25,12 +26,14 @@ pub(super) fn sentinel(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Fail
     let status = ctx.world.backend.status();
     let (ip, port) = address(&status, ctx.session);
     let port = port.to_string();
-    let can_serve = status.leader.is_some();
+    let can_serve = ctx.world.failover.can_serve(&status, ctx.world.now);
+    ctx.world.failover.has_named_itself |= can_serve && !is(&args[1], "HELP");
+
     let known = |name: &Bytes| match is(name, NAME) {
         true => Ok(()),
         false => Err(Failure::new(format!("ERR No such master with that name; it is {NAME}"))),
     };
-    let flags = if can_serve { "master" } else { "master,o_down" };
+    let flags = if can_serve { "master" } else { "master,s_down,o_down" };
     let state = [
         ("name", NAME),
         ("ip", &ip),
@@ -82,10 +85,15 @@ pub(super) fn sentinel(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Fail
 
 /// Returns the host and port at which this client reaches the store.
 fn address(status: &StoreInfo, client: &ClientState) -> (String, u16) {
-    match &status.advertised {
-        Some(address) => (host_of(address).to_owned(), port_of(address)),
-        None => (client.local.ip().to_canonical().to_string(), client.local.port()),
+    if let Some(address) = &status.advertised {
+        return (host_of(address).to_owned(), port_of(address));
     }
+
+    // The certificate may be valid for the name that the client has used, but not for our IP
+    // address. The name that all stores share leads nowhere.
+    let named = client.server_name.as_deref().filter(|name| *name != tls::NAME);
+    let host = named.map_or_else(|| client.local.ip().to_canonical().to_string(), str::to_owned);
+    (host, client.local.port())
 }
 
 /// `ROLE`. Clients can write to any store, so each claims to be a master.

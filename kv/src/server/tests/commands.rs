@@ -413,6 +413,45 @@ fn a_change_of_version_within_a_pipeline_is_in_order() {
 }
 
 #[test]
+fn info_has_one_role() {
+    let server = Running::start();
+    let mut client = server.client();
+    let master =
+        ["", "all", "replication", "raft replication"].map(|sections| (sections, "master"));
+    for (sections, role) in master.into_iter().chain([("raft", "follower")]) {
+        client.send(format!("INFO {sections}\r\n"));
+        let info = client.string();
+        let roles: Vec<_> = info.lines().filter_map(|line| line.strip_prefix("role:")).collect();
+        assert_eq!(roles, [role], "{sections}");
+    }
+}
+
+#[test]
+fn a_store_that_is_cut_off_disconnects_the_clients_of_sentinel() {
+    const ASK: &str = "SENTINEL GET-MASTER-ADDR-BY-NAME raftkv";
+    let server = Running::start();
+    let [mut sentinel, mut idle, mut writer] = [(); 3].map(|()| server.client());
+    idle.ask("SET k v", "+OK");
+    server.memory.fail(Some(Refusal::Timeout.into()));
+    let mut write = || {
+        writer.send("SET k v\r\n");
+        assert!(writer.line().starts_with("-TRYAGAIN "));
+    };
+
+    // No client has used Sentinel yet, so the connection stays open.
+    write();
+    let port = server.address.port().to_string();
+    sentinel.ask(ASK, &format!("*2 $9 127.0.0.1 ${} {port}", port.len()));
+    write();
+    writer.expect_end();
+    idle.expect_end();
+
+    server.memory.fail(None);
+    server.client().ask("SET k v", "+OK");
+    sentinel.ask(ASK, &format!("*2 $9 127.0.0.1 ${} {port}", port.len()));
+}
+
+#[test]
 fn what_the_server_says_about_itself() {
     let server = Running::start();
     let mut client = server.client();
@@ -429,7 +468,7 @@ fn what_the_server_says_about_itself() {
         "connected_clients:1",
         "term:3",
         "leader:2",
-        "role:follower",
+        "raft_role:follower",
         "db0:keys=1,",
         "total_commands_processed:2",
         "total_requests:1",

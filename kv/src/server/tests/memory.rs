@@ -159,7 +159,7 @@ const PATIENCE: Duration = Duration::from_secs(20);
 pub(super) struct Running {
     pub(super) memory: Arc<Memory>,
     pub(super) stopper: Stopper,
-    address: SocketAddr,
+    pub(super) address: SocketAddr,
     thread: Option<JoinHandle<io::Result<()>>>,
 }
 

@@ -139,3 +139,19 @@ fn an_encrypted_client_learns_that_it_needs_a_password() {
     }
     assert!(server.running.memory.requests().is_empty());
 }
+
+#[test]
+fn a_client_beyond_the_limit_can_read_why() {
+    let server = Encrypted::with(RedisOptions { clients_max: 1, ..RedisOptions::default() });
+    let mut first = server.client();
+
+    // More than can be rejected at a time.
+    for _ in 0..40 {
+        let mut excess = server.client();
+        excess.send("SET k v\r\n");
+        excess.expect("-ERR max number of clients reached\r\n");
+        excess.expect_end();
+    }
+    server.client().expect("-ERR max number of clients reached\r\n");
+    first.ask("GET k", "$-1");
+}

@@ -102,6 +102,15 @@ impl Session {
         self.has_ended
     }
 
+    /// Returns the host name that a client has sent in its handshake (SNI), if any.
+    #[must_use]
+    pub fn server_name(&self) -> Option<&str> {
+        match &self.tls {
+            Connection::Server(server) => server.server_name(),
+            Connection::Client(_) => None,
+        }
+    }
+
     /// Estimates the memory in use, including incomplete and unsent records.
     pub fn held_bytes(&mut self) -> usize {
         let input = self.partial_bytes.max(self.record_bytes).min(INPUT_BYTES_MAX);

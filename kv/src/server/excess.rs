@@ -1,0 +1,60 @@
+//! Tells encrypted clients that the store has too many.
+//!
+//! They can only read the error after a handshake, so their connections stay open for a moment.
+//! There are never many of these, and further clients wait in the backlog of the listener.
+
+use std::io::{self, Write};
+use std::time::{Duration, Instant};
+
+use crate::server::socket::Socket;
+
+pub(crate) const TOO_MANY_CLIENTS: &[u8] = b"-ERR max number of clients reached\r\n";
+
+const CONNECTIONS_MAX: usize = 32;
+
+/// For the handshake and the first command.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The connections beyond the limit with their deadlines, oldest first.
+#[derive(Debug, Default)]
+pub(crate) struct ExcessClients(Vec<(Socket, Instant)>);
+
+impl ExcessClients {
+    pub(crate) fn is_full(&self) -> bool {
+        self.0.len() >= CONNECTIONS_MAX
+    }
+
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        self.0.first().map(|(_, deadline)| *deadline)
+    }
+
+    pub(crate) fn add(&mut self, mut socket: Socket, now: Instant) -> io::Result<()> {
+        // The session holds this back until the handshake is complete.
+        socket.write_all(TOO_MANY_CLIENTS)?;
+        self.0.push((socket, now + TIMEOUT));
+        Ok(())
+    }
+
+    /// Continues all handshakes, and closes the connections that are done or late.
+    pub(crate) fn serve(&mut self, scratch: &mut [u8], plaintext: &mut Vec<u8>, now: Instant) {
+        self.0.retain_mut(|(socket, deadline)| {
+            let stays = now < *deadline && advance(socket, scratch, plaintext);
+            if !stays {
+                socket.finish();
+            }
+            stays
+        });
+    }
+}
+
+/// Returns whether the first command has yet to arrive. If it arrived after closing, the reset
+/// could discard the error.
+fn advance(socket: &mut Socket, scratch: &mut [u8], plaintext: &mut Vec<u8>) -> bool {
+    let is_pending = |error: io::Error| error.kind() == io::ErrorKind::WouldBlock;
+
+    // No part of a handshake fills the buffer, so one read is enough.
+    let waits = socket.receive(scratch, plaintext).map_or_else(is_pending, |received| {
+        received.data.is_empty() && received.is_drained && !received.is_last
+    });
+    waits && socket.flush().map_or_else(is_pending, |()| true)
+}

@@ -9,6 +9,8 @@
 //! | | [`Error::KeyNotInRegion`] | the key belongs to another region | safe, in that region |
 //! | | [`Error::OutOfMemory`] | the leader is out of memory | safe, after deleting some keys |
 //! | | [`Error::NotReadOnly`] | only reads were allowed | does not help |
+//! | | [`Error::Denied`] | the password or the TLS settings are wrong | after correcting them |
+//! | | [`Error::Rejected`] | the server does not understand the request | does not help |
 //! | **unknown** | [`Error::Unknown`] | a snapshot, timeout or shutdown preceded the result | if it is idempotent |
 //! | | [`Error::SessionExpired`] | the session has expired, so earlier attempts are unknown | if it is idempotent |
 //! | | [`Error::Superseded`] | a later command was executed, so earlier attempts are unknown | if it is idempotent |
@@ -63,6 +65,13 @@ pub enum Error {
     /// For [`crate::Query`].
     #[error("only read-only requests can be used as queries")]
     NotReadOnly,
+    /// A [`Client`](crate::Client) was not let in. The text is the store's error (`NOAUTH`,
+    /// `WRONGPASS` or `DENIED`), or says why TLS has failed.
+    #[error("{0}")]
+    Denied(String),
+    /// A [`Client`](crate::Client) has received this error, which has no other variant.
+    #[error("{0}")]
+    Rejected(String),
     /// An earlier attempt in the same session has succeeded, but its response was too large
     /// to be kept.
     #[error("the command was executed earlier, and its result is not available any more")]
@@ -100,7 +109,9 @@ impl Error {
             | Error::StaleCommand
             | Error::KeyNotInRegion { .. }
             | Error::OutOfMemory
-            | Error::NotReadOnly => false,
+            | Error::NotReadOnly
+            | Error::Denied(_)
+            | Error::Rejected(_) => false,
         }
     }
 }
@@ -119,6 +130,8 @@ mod tag {
     pub(super) const SESSION_EXPIRED: u8 = 16;
     pub(super) const SUPERSEDED: u8 = 17;
     pub(super) const OUT_OF_MEMORY: u8 = 19;
+    pub(super) const DENIED: u8 = 40;
+    pub(super) const REJECTED: u8 = 41;
 }
 
 /// Encodes a result for the store that has forwarded the request: a version, a tag, and the
@@ -161,6 +174,10 @@ fn put_error(out: &mut Vec<u8>, error: &Error) {
         Error::ResponseForgotten => out.push(tag::RESPONSE_FORGOTTEN),
         Error::SessionExpired => out.push(tag::SESSION_EXPIRED),
         Error::Superseded => out.push(tag::SUPERSEDED),
+        Error::Denied(text) | Error::Rejected(text) => {
+            out.push(if matches!(error, Error::Denied(_)) { tag::DENIED } else { tag::REJECTED });
+            codec::put_string(out, text.as_bytes());
+        }
         Error::KeyNotInRegion { key, region } => {
             out.push(tag::KEY_NOT_IN_REGION);
             codec::put_string(out, key);
@@ -185,6 +202,10 @@ fn read_error(tag: u8, from: &mut Reader<'_>) -> Result<Error, CodecError> {
         tag::RESPONSE_FORGOTTEN => Error::ResponseForgotten,
         tag::SESSION_EXPIRED => Error::SessionExpired,
         tag::SUPERSEDED => Error::Superseded,
+        tag::DENIED | tag::REJECTED => {
+            let text = String::from_utf8_lossy(from.string(usize::MAX, WHAT)?).into_owned();
+            if tag == tag::DENIED { Error::Denied(text) } else { Error::Rejected(text) }
+        }
         tag::KEY_NOT_IN_REGION => {
             let key = from.string(usize::MAX, WHAT)?.to_vec();
             Error::KeyNotInRegion { key, region: Box::new(from.region()?) }
@@ -221,6 +242,8 @@ mod tests {
             Error::StaleCommand,
             Error::OutOfMemory,
             Error::NotReadOnly,
+            Error::Denied("NOAUTH".to_owned()),
+            Error::Rejected("ERR".to_owned()),
             Error::ResponseForgotten,
             Error::SessionExpired,
             Error::Superseded,

@@ -17,17 +17,21 @@
 //! |---|---|
 //! | [`Attempt`] | the retry logic without any I/O, for use with a custom transport |
 //! | [`Client`] | sends requests over a [`ClientLink`] |
-//! | [`RespLink`] | connects to the stores using the Redis protocol |
+//! | [`RespLink`] | connects to the stores using the Redis protocol, with password and TLS |
 
 pub(crate) mod connection;
 
-use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::collections::BTreeSet;
+use std::io::{self, BufRead, Read};
+use std::net::SocketAddr;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use raftstore::transport::tls::{Tls, TlsError};
 use raftstore::{Refusal, StoreId, Unknown};
 
+use self::connection::{AdminConnection, AskError, Credentials};
 use crate::answer::{self, Answer, Error};
 use crate::command::{
     Op, OpResult, REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX, Request, Response, Session,
@@ -150,6 +154,7 @@ impl Attempt {
                 ClientStep::Again(None)
             }
             Err(Error::Refused(Refusal::NotLeader { leader })) => ClientStep::Again(*leader),
+            Err(why) if is_final(why) => ClientStep::Answered(Err(why.clone())),
             // If the session is open after all, it just remains unused.
             Err(_) => ClientStep::Again(None),
         }
@@ -182,6 +187,8 @@ fn is_final(why: &Error) -> bool {
             | Error::KeyNotInRegion { .. }
             | Error::OutOfMemory
             | Error::NotReadOnly
+            | Error::Denied(_)
+            | Error::Rejected(_)
     )
 }
 
@@ -294,16 +301,18 @@ impl<L: ClientLink> Client<L> {
     pub fn request(&mut self, request: impl Into<Request>) -> Answer {
         let mut attempt = Attempt::begin(request.into());
         let deadline = self.link.now() + self.options.deadline;
+        let mut denials = Denials::default();
         loop {
             let left = deadline.saturating_sub(self.link.now());
             if left.is_zero() {
-                return attempt.give_up(false);
+                return attempt.give_up(false).map_err(|error| denials.explain(error));
             }
             let stores = self.link.stores();
             let store = stores[self.hint % stores.len()];
             let asked = attempt.request(&self.session);
             attempt.asked(&mut self.session);
             let answer = self.link.ask(store, &asked, left.min(self.options.attempt));
+            let answer = answer.map_err(|error| denials.note(store, stores.len(), error));
             let is_fine = answer.is_ok();
             match attempt.told(&mut self.session, answer) {
                 ClientStep::Answered(answer) => return answer,
@@ -367,35 +376,100 @@ impl<L: ClientLink> Client<L> {
     }
 }
 
+/// The stores that have denied a request. A few may do so while the password or the certificates
+/// are being changed, so it takes a majority to end the request early.
+#[derive(Default)]
+struct Denials {
+    stores: BTreeSet<StoreId>,
+    last: Option<Error>,
+}
+
+impl Denials {
+    /// Returns the error to act on, given the number of all stores.
+    fn note(&mut self, store: StoreId, count: usize, error: Error) -> Error {
+        if !matches!(error, Error::Denied(_)) {
+            return error;
+        }
+        self.stores.insert(store);
+        self.last = Some(error.clone());
+        if 2 * self.stores.len() > count { error } else { Refusal::Busy.into() }
+    }
+
+    /// Replaces a timeout with the denial, unless the request may have been executed.
+    fn explain(self, timeout: Error) -> Error {
+        self.last.filter(|_| !timeout.is_unknown()).unwrap_or(timeout)
+    }
+}
+
 const REPLY_BYTES_MAX: usize = RESPONSE_BYTES_MAX + REQUEST_BYTES_MAX;
 
 /// Connects to the stores over the network. Their ids are 1, 2 and so on, in the order
 /// of the addresses.
+///
+/// ```no_run
+/// use kv::Client;
+/// use kv::client::RespLink;
+///
+/// let link = RespLink::new(["127.0.0.1:7001".parse()?]);
+/// let mut client = Client::new(link.with_password("secret").with_tls("tls")?);
+/// client.put("name", "kim")?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Debug)]
 pub struct RespLink {
     addresses: Vec<SocketAddr>,
-    connection: Option<(StoreId, BufReader<TcpStream>)>,
+    credentials: Credentials,
+    connection: Option<(StoreId, AdminConnection)>,
     began: Instant,
 }
+
+// These are part of the interface. A connection is taken out while it is in use, so a panic can't
+// leave a broken one behind.
+impl std::panic::UnwindSafe for RespLink {}
+impl std::panic::RefUnwindSafe for RespLink {}
 
 impl RespLink {
     /// Creates a link to one or more stores. It only connects to them when needed.
     pub fn new(addresses: impl IntoIterator<Item = SocketAddr>) -> RespLink {
         let addresses = addresses.into_iter().collect();
-        RespLink { addresses, connection: None, began: Instant::now() }
+        RespLink {
+            addresses,
+            credentials: Credentials::default(),
+            connection: None,
+            began: Instant::now(),
+        }
     }
 
-    /// Connects to a store, or returns the existing connection.
-    fn connect(&mut self, store: StoreId, within: Duration) -> io::Result<BufReader<TcpStream>> {
-        if let Some((_, connection)) = self.connection.take_if(|(of, _)| *of == store) {
-            return Ok(connection);
-        }
-        let at = usize::try_from(store.0.saturating_sub(1)).ok();
-        let address = at.and_then(|at| self.addresses.get(at));
-        let address = address.ok_or(io::ErrorKind::AddrNotAvailable)?;
-        let stream = TcpStream::connect_timeout(address, within)?;
-        stream.set_nodelay(true)?;
-        Ok(BufReader::new(stream))
+    /// Authenticates each new connection with this password.
+    #[must_use]
+    pub fn with_password(mut self, password: impl AsRef<[u8]>) -> RespLink {
+        self.credentials.password = Some(password.as_ref().to_vec());
+        self.connection = None;
+        self
+    }
+
+    /// Encrypts all connections, and only trusts stores of the authority `ca.pem` in `dir`.
+    pub fn with_tls(mut self, dir: impl AsRef<Path>) -> Result<RespLink, TlsError> {
+        self.credentials.tls = Some(Tls::open_client(dir.as_ref())?);
+        self.connection = None;
+        Ok(self)
+    }
+
+    /// Connects to a store, or returns the existing connection. After an error, no request has
+    /// been sent.
+    fn connect(&mut self, store: StoreId, within: Duration) -> Result<AdminConnection, Error> {
+        let connected = match self.connection.take_if(|(of, _)| *of == store) {
+            Some((_, connection)) => connection.set_timeout(within).map(|()| connection),
+            None => {
+                let at = usize::try_from(store.0.saturating_sub(1)).ok();
+                let address = at.and_then(|at| self.addresses.get(at)).ok_or(Refusal::Timeout)?;
+                AdminConnection::open_within(&address.to_string(), &self.credentials, within)
+            }
+        };
+        connected.map_err(|error| match error_of(error) {
+            Error::Unknown(_) => Refusal::Timeout.into(),
+            error => error,
+        })
     }
 }
 
@@ -412,21 +486,14 @@ impl ClientLink for RespLink {
                 return Err(Refusal::TooLarge { bytes: max + 1, max }.into());
             }
         };
-        // The request wasn't sent.
-        let Ok(mut connection) = self.connect(store, within) else {
-            return Err(Refusal::Timeout.into());
-        };
-        match exchange(&mut connection, &body, within) {
-            Ok(answer) => {
-                self.connection = Some((store, connection));
-                answer
-            }
-            // Close the connection, or a late reply could be mistaken for that of the next request.
-            Err(e) if matches!(e.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut) => {
-                Err(Unknown::Deadline.into())
-            }
-            Err(_) => Err(Unknown::LeaderLost.into()),
-        }
+        let mut connection = self.connect(store, within.max(Duration::from_millis(1)))?;
+
+        // An error closes the connection, or a late reply could be mistaken for that of the next
+        // request.
+        let reply = connection.ask(&[b"CALL", &body[..]]).map_err(error_of)?;
+        let answer = answer::decode(&reply.into()).map_err(|_| Unknown::LeaderLost)?;
+        self.connection = Some((store, connection));
+        answer
     }
 
     fn pause(&mut self, time: Duration) {
@@ -435,24 +502,6 @@ impl ClientLink for RespLink {
 
     fn now(&self) -> Duration {
         self.began.elapsed()
-    }
-}
-
-/// Sends a request and waits for its reply.
-fn exchange(
-    connection: &mut BufReader<TcpStream>,
-    body: &Bytes,
-    within: Duration,
-) -> io::Result<Answer> {
-    let within = Some(within.max(Duration::from_millis(1)));
-    connection.get_ref().set_read_timeout(within)?;
-    connection.get_ref().set_write_timeout(within)?;
-    let mut command = Vec::new();
-    put_command(&[b"CALL", &body[..]], &mut command);
-    connection.get_mut().write_all(&command)?;
-    match read_reply(connection)? {
-        Ok(reply) => Ok(answer::decode(&reply.into()).map_err(|_| io::ErrorKind::InvalidData)?),
-        Err(text) => Ok(Err(refused(text.as_bytes()))),
     }
 }
 
@@ -489,22 +538,27 @@ pub(crate) fn read_reply(connection: &mut impl BufRead) -> io::Result<Result<Vec
     }
 }
 
-/// Turns an error message back into an error, based on its first word.
-fn refused(text: &[u8]) -> Error {
-    if text.starts_with(b"UNKNOWN") {
-        return Unknown::LeaderLost.into();
+/// Returns what the failure of a connection means for the request that it was carrying.
+fn error_of(error: AskError) -> Error {
+    let (is_passing, is_denial) = (error.is_passing(), error.is_denial());
+    match error {
+        AskError::Refused { text, .. } if text.starts_with("UNKNOWN") => Unknown::LeaderLost.into(),
+        // Another store may accept it.
+        AskError::Refused { .. } if is_passing => Refusal::Busy.into(),
+        AskError::Refused { text, .. } if is_denial => Error::Denied(text),
+        AskError::Refused { text, .. } => Error::Rejected(text),
+        AskError::Handshake { why, .. } => Error::Denied(why),
+        AskError::Lost { source, .. } if source.kind() == io::ErrorKind::TimedOut => {
+            Unknown::Deadline.into()
+        }
+        _ => Unknown::LeaderLost.into(),
     }
-    // Another store may accept it.
-    let passing = ["BUSY", "TRYAGAIN", "ERR max number of clients reached"];
-    if passing.iter().any(|start| text.starts_with(start.as_bytes())) {
-        return Refusal::Busy.into();
-    }
-    Refusal::TooLarge { bytes: REQUEST_BYTES_MAX + 1, max: REQUEST_BYTES_MAX }.into()
 }
 
 #[cfg(test)]
 mod tests {
     use std::collections::VecDeque;
+    use std::io::Write;
 
     use raft::{Entries, Entry, LogId, Run};
     use raftstore::command::{CommandKind, encode};
@@ -524,6 +578,8 @@ mod tests {
         Lost,
         /// The request is executed, but its response is lost.
         Mute,
+        /// The store wants another password.
+        Denied,
     }
 
     /// A store that follows a script.
@@ -566,6 +622,7 @@ mod tests {
             match self.fates.pop_front().unwrap_or(Fate::Fine) {
                 Fate::Fine => self.carry_out(request),
                 Fate::Refused => Err(Refusal::NotLeader { leader: Some(StoreId(3)) }.into()),
+                Fate::Denied => Err(Error::Denied("WRONGPASS".to_owned())),
                 Fate::Lost => {
                     self.now += within;
                     Err(Unknown::Deadline.into())
@@ -662,6 +719,20 @@ mod tests {
         let answer = link.ask(StoreId(1), &Op::put("k", "v").into(), Duration::from_secs(60));
         assert_eq!(answer, Err(Refusal::Busy.into()));
         full.join().expect("no panic");
+    }
+
+    #[test]
+    fn a_denial_is_final_once_a_majority_agrees() {
+        let denied = Err(Error::Denied("WRONGPASS".to_owned()));
+        assert_eq!(client([Fate::Denied]).put("k", "v"), Ok(()));
+        assert_eq!(client([Fate::Denied; 2]).put("k", "v"), denied);
+
+        let others_down = std::iter::once(Fate::Denied).chain([Fate::Lost; 2000]);
+        assert_eq!(client(others_down).put("k", "v"), denied);
+
+        // The first attempt was executed, so no error may say otherwise.
+        let too_late = [Fate::Fine, Fate::Mute].into_iter().chain([Fate::Denied; 2000]);
+        assert_eq!(client(too_late).put("k", "v"), Err(Unknown::Deadline.into()));
     }
 
     #[test]

@@ -60,7 +60,9 @@ use crate::bench::driver::{Load, Port, ProgressLine};
 use crate::bench::environment::{Environment, Floor};
 use crate::bench::report::{BenchReport, Point};
 use crate::bench::wire::{StoreCheck, Wire};
+use crate::client::connection::Credentials;
 use crate::limits::VALUE_BYTES_MAX;
+use crate::options::ConnectArgs;
 use crate::options::comes_with_volume;
 use crate::store::directory_opener;
 use crate::text;
@@ -233,14 +235,19 @@ fn payload(text: &str) -> Result<u32, String> {
 /// Runs the benchmark and prints the results. If writes were lost, the results are complete, but
 /// this still returns an error.
 pub fn run(options: &BenchOptions) -> Result<(), BenchError> {
-    run_with(options, WriteRoute::default())
+    run_with(options, WriteRoute::default(), &ConnectArgs::default())
 }
 
-/// Like [`run`], with the route for synced logs in this process.
-pub(crate) fn run_with(options: &BenchOptions, route: WriteRoute) -> Result<(), BenchError> {
+/// Like [`run`], with the route for synced logs in this process, and the password and
+/// authority for stores elsewhere.
+pub(crate) fn run_with(
+    options: &BenchOptions,
+    route: WriteRoute,
+    connect: &ConnectArgs,
+) -> Result<(), BenchError> {
     let report = match &options.addr[..] {
         [] => in_process(options, route)?,
-        addresses => elsewhere(options, addresses)?,
+        addresses => elsewhere(options, addresses, connect)?,
     };
     write(options.json.as_deref(), || format!("{:#}\n", report.json()))?;
     write(options.html.as_deref(), || report.html())?;
@@ -312,13 +319,14 @@ fn in_process(options: &BenchOptions, route: WriteRoute) -> Result<BenchReport, 
     })?;
     let route = cluster.leader().write_route().unwrap_or(route);
     let address = [cluster.address()];
+    let credentials = &Credentials::default();
     let mut connect = |clients| -> Result<Box<dyn Port + '_>, BenchError> {
         match options.workload {
             Workload::Commit => Ok(Box::new(Direct::new(cluster.leader()))),
-            _ => Ok(Box::new(Wire::connect(&address, clients)?)),
+            _ => Ok(Box::new(Wire::connect(&address, credentials, clients)?)),
         }
     };
-    let measured = measure(options, &address, &mut connect);
+    let measured = measure(options, &address, credentials, &mut connect);
     let stopped = cluster.stop();
     let (points, verdict) = measured?;
     stopped?;
@@ -331,19 +339,25 @@ fn floor(path: &Path) -> Result<Floor, BenchError> {
     Floor::measure(path).map_err(|source| BenchError::File { path: path.to_owned(), source })
 }
 
-fn elsewhere(options: &BenchOptions, names: &[String]) -> Result<BenchReport, BenchError> {
+fn elsewhere(
+    options: &BenchOptions,
+    names: &[String],
+    args: &ConnectArgs,
+) -> Result<BenchReport, BenchError> {
+    let credentials =
+        &Credentials::read(args).map_err(|error| BenchError::System(io::Error::other(error)))?;
     let addresses: Vec<SocketAddr> =
         names.iter().map(|name| resolve(name)).collect::<Result<_, _>>()?;
     let environment = Environment::read(Path::new("."));
-    let synced = match wire::appendfsync(addresses[0])?.as_deref() {
+    let synced = match wire::appendfsync(addresses[0], credentials)?.as_deref() {
         Some(b"always") => "synced",
         Some(_) => "NOT SYNCED",
         None => "whether they sync is unknown",
     };
     let mut connect = |clients| -> Result<Box<dyn Port>, BenchError> {
-        Ok(Box::new(Wire::connect(&addresses, clients)?))
+        Ok(Box::new(Wire::connect(&addresses, credentials, clients)?))
     };
-    let (points, verdict) = measure(options, &addresses, &mut connect)?;
+    let (points, verdict) = measure(options, &addresses, credentials, &mut connect)?;
     let (subject, options) = (format!("{}, {synced}", options.subject()), options.clone());
     Ok(BenchReport { options, environment, subject, floor: None, points, verdict })
 }
@@ -360,6 +374,7 @@ type Connect<'a, 'p> = &'a mut dyn FnMut(usize) -> Result<Box<dyn Port + 'p>, Be
 fn measure(
     options: &BenchOptions,
     addresses: &[SocketAddr],
+    credentials: &Credentials,
     connect: Connect<'_, '_>,
 ) -> Result<(Vec<Point>, StoreCheck), BenchError> {
     let (mut points, mut verdict) = (Vec::new(), StoreCheck::default());
@@ -391,12 +406,12 @@ fn measure(
         drop(port);
         // Preferably not the store that we write to.
         let reader = addresses[addresses.len() - 1];
-        let found = wire::verify(reader, &clients)?;
+        let found = wire::verify(reader, credentials, &clients)?;
         verdict.acknowledged += found.acknowledged;
         verdict.keys += found.keys;
         verdict.wrong.extend(found.wrong);
         if verdict.wrong.is_empty() {
-            wire::remove(reader, &clients)?;
+            wire::remove(reader, credentials, &clients)?;
         }
     }
     Ok((points, verdict))

@@ -1,8 +1,8 @@
 //! Sends requests over the network, with one connection per client and a single thread.
 
 use std::collections::VecDeque;
-use std::io::{ErrorKind, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::io::{ErrorKind, Write};
+use std::net::SocketAddr;
 use std::ops::Range;
 use std::time::Instant;
 
@@ -12,8 +12,8 @@ use mio::{Events, Interest, Poll, Token};
 use crate::bench::BenchError;
 use crate::bench::client::{BenchClient, CallKind, Expected, JobResult, LoadJob, Wrong};
 use crate::bench::driver::{Answered, Port};
-use crate::client::connection::{AdminConnection, AskError, CONNECT_TIMEOUT};
-use crate::options::ConnectArgs;
+use crate::client::connection::{AdminConnection, AskError, Credentials};
+use crate::server::socket::Socket;
 
 use crate::client::put_command;
 
@@ -25,10 +25,11 @@ pub(super) struct Wire {
     connections: Vec<BenchConnection>,
     dirty: Vec<usize>,
     buffer: Vec<u8>,
+    plaintext: Vec<u8>,
 }
 
 struct BenchConnection {
-    stream: mio::net::TcpStream,
+    stream: Socket,
     address: SocketAddr,
     output: Vec<u8>,
     written: usize,
@@ -39,20 +40,23 @@ struct BenchConnection {
 
 impl Wire {
     /// Opens a connection for each client, spread evenly over the stores.
-    pub(super) fn connect(addresses: &[SocketAddr], clients: usize) -> Result<Wire, BenchError> {
+    pub(super) fn connect(
+        addresses: &[SocketAddr],
+        credentials: &Credentials,
+        clients: usize,
+    ) -> Result<Wire, BenchError> {
         let poll = Poll::new().map_err(BenchError::System)?;
         let mut connections = Vec::with_capacity(clients);
         for (token, &address) in (0..clients).zip(addresses.iter().cycle()) {
             let refused = |source| BenchError::Connection { address, source };
             // Wait for the connection, so that problems show up before the measurement.
-            let stream = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).map_err(refused)?;
-            stream.set_nodelay(true).map_err(refused)?;
+            let (stream, session) = connect(address, credentials)?.into_parts().map_err(refused)?;
             stream.set_nonblocking(true).map_err(refused)?;
             let mut stream = mio::net::TcpStream::from_std(stream);
             let interest = Interest::READABLE | Interest::WRITABLE;
             poll.registry().register(&mut stream, Token(token), interest).map_err(refused)?;
             connections.push(BenchConnection {
-                stream,
+                stream: Socket::new(stream, session),
                 address,
                 output: Vec::new(),
                 written: 0,
@@ -61,7 +65,14 @@ impl Wire {
             });
         }
         let events = Events::with_capacity(1024);
-        Ok(Wire { poll, events, connections, dirty: Vec::new(), buffer: vec![0; READ_BYTES] })
+        Ok(Wire {
+            poll,
+            events,
+            connections,
+            dirty: Vec::new(),
+            buffer: vec![0; READ_BYTES],
+            plaintext: Vec::new(),
+        })
     }
 
     fn flush(&mut self) -> Result<(), BenchError> {
@@ -103,7 +114,7 @@ impl Port for Wire {
                 connection.flush()?;
             }
             if event.is_readable() || event.is_read_closed() {
-                connection.read(&mut self.buffer)?;
+                connection.read(&mut self.buffer, &mut self.plaintext)?;
                 connection.answers(|job, outcome| answers.push(Answered { who, job, outcome }))?;
             }
         }
@@ -114,6 +125,17 @@ impl Port for Wire {
 impl BenchConnection {
     fn failed(&self, source: std::io::Error) -> BenchError {
         BenchError::Connection { address: self.address, source }
+    }
+
+    /// Returns the error for a connection that the store has closed, with its reason if it gave one.
+    fn closed(&self, last: &[u8]) -> BenchError {
+        let input = [&self.input, last].concat();
+        self.failed(match read_reply(&input) {
+            Ok(Some((Reply::Error(text), _))) => {
+                std::io::Error::other(input[text].escape_ascii().to_string())
+            }
+            _ => ErrorKind::UnexpectedEof.into(),
+        })
     }
 
     fn flush(&mut self) -> Result<(), BenchError> {
@@ -128,14 +150,18 @@ impl BenchConnection {
         }
         self.output.clear();
         self.written = 0;
-        Ok(())
+
+        match self.stream.flush() {
+            Err(error) if error.kind() != ErrorKind::WouldBlock => Err(self.failed(error)),
+            _ => Ok(()),
+        }
     }
 
-    fn read(&mut self, buffer: &mut [u8]) -> Result<(), BenchError> {
+    fn read(&mut self, buffer: &mut [u8], plaintext: &mut Vec<u8>) -> Result<(), BenchError> {
         loop {
-            match self.stream.read(buffer) {
-                Ok(0) => return Err(self.failed(ErrorKind::UnexpectedEof.into())),
-                Ok(count) => self.input.extend_from_slice(&buffer[..count]),
+            match self.stream.receive(buffer, plaintext) {
+                Ok(received) if received.is_last => return Err(self.closed(received.data)),
+                Ok(received) => self.input.extend_from_slice(received.data),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) => return Err(self.failed(error)),
@@ -227,9 +253,10 @@ pub(super) struct StoreCheck {
 /// Verifies every key that was written.
 pub(super) fn verify(
     address: SocketAddr,
+    credentials: &Credentials,
     clients: &[BenchClient],
 ) -> Result<StoreCheck, BenchError> {
-    let mut store = connect(address)?;
+    let mut store = connect(address, credentials)?;
     let mut verdict = StoreCheck::default();
     for client in clients {
         verdict.acknowledged += client.acknowledged;
@@ -247,8 +274,12 @@ pub(super) fn verify(
 }
 
 /// Deletes every key that was written.
-pub(super) fn remove(address: SocketAddr, clients: &[BenchClient]) -> Result<(), BenchError> {
-    let mut store = connect(address)?;
+pub(super) fn remove(
+    address: SocketAddr,
+    credentials: &Credentials,
+    clients: &[BenchClient],
+) -> Result<(), BenchError> {
+    let mut store = connect(address, credentials)?;
     for client in clients {
         let written: Vec<Expected> = client.written().collect();
         written.chunks(KEYS).try_for_each(|expected| ask(&mut store, b"DEL", expected))?;
@@ -257,18 +288,24 @@ pub(super) fn remove(address: SocketAddr, clients: &[BenchClient]) -> Result<(),
 }
 
 /// Asks a store whether it syncs its log. Returns `None` if it doesn't know this parameter.
-pub(super) fn appendfsync(address: SocketAddr) -> Result<Option<Vec<u8>>, BenchError> {
-    let mut store = connect(address)?;
-    let found = store.ask(&["CONFIG", "GET", "appendfsync"]);
-    let value = found.ok().filter(|count| count == b"2").and_then(|_| {
+pub(super) fn appendfsync(
+    address: SocketAddr,
+    credentials: &Credentials,
+) -> Result<Option<Vec<u8>>, BenchError> {
+    let mut store = connect(address, credentials)?;
+    let found = match store.ask(&["CONFIG", "GET", "appendfsync"]) {
+        Err(error) if error.is_denial() => return Err(failed(error)),
+        found => found.ok(),
+    };
+    let value = found.filter(|count| count == b"2").and_then(|_| {
         let _name = store.next_reply().ok()?;
         store.next_reply().ok()
     });
     Ok(value)
 }
 
-fn connect(address: SocketAddr) -> Result<AdminConnection, BenchError> {
-    let opened = AdminConnection::open(&address.to_string(), &ConnectArgs::default());
+fn connect(address: SocketAddr, credentials: &Credentials) -> Result<AdminConnection, BenchError> {
+    let opened = AdminConnection::open_as(&address.to_string(), credentials);
     opened.map_err(|error| match error {
         AskError::Lost { source, .. } => BenchError::Connection { address, source },
         other => failed(other),

@@ -19,7 +19,7 @@ use super::restore::{RecoverArgs, RestoreArgs};
 use super::wal::WalArgs;
 use crate::bench::{BenchOptions, Sync};
 use crate::compat::args::explain_removed;
-use crate::options::{self, Reads};
+use crate::options::{self, ConnectArgs, Reads};
 use crate::text;
 
 /// A replicated key-value store for Redis clients.
@@ -160,6 +160,8 @@ pub(super) struct Invocation {
     pub(super) command: CliCommand,
     pub(super) wal: Option<WriteRoute>,
     pub(super) advertise_clients: Option<String>,
+    /// For `bench --addr`.
+    pub(super) connect: ConnectArgs,
 }
 
 /// Returns the description of the entire command line.
@@ -177,11 +179,13 @@ pub(super) fn program() -> clap::Command {
          mapped port",
     );
 
+    let connect = <ConnectArgs as clap::Args>::augment_args(clap::Command::new("connect"));
+
     let program = Cli::command().arg(&served).subcommand(super::generate::command());
     program.mut_subcommands(|command| match command.get_name() {
         "cluster" => command.arg(&served),
         "server" => command.arg(&served).arg(&advertised),
-        "bench" => command.arg(wal.clone().conflicts_with("addr")),
+        "bench" => command.arg(wal.clone().conflicts_with("addr")).args(connect.get_arguments()),
         _ => command,
     })
 }
@@ -215,8 +219,27 @@ impl Invocation {
             return Err(conflict(name, "--sync never only works with --wal written".to_owned()));
         }
         let advertise_clients = own.try_get_one("advertise_clients").ok().flatten().cloned();
-        Ok(Invocation { command, wal, advertise_clients })
+        let connect = match &command {
+            CliCommand::Bench(bench) => bench_connect(bench, own)?,
+            _ => ConnectArgs::default(),
+        };
+        Ok(Invocation { command, wal, advertise_clients, connect })
     }
+}
+
+/// Returns the password and the authority for the stores that `bench` measures.
+fn bench_connect(bench: &BenchOptions, own: &clap::ArgMatches) -> Result<ConnectArgs, clap::Error> {
+    let path = |id: &str| own.try_get_one::<PathBuf>(id).ok().flatten().cloned();
+    let is_typed = |id| {
+        path(id).is_some() && own.value_source(id) == Some(clap::parser::ValueSource::CommandLine)
+    };
+    if bench.addr.is_empty() && (is_typed("password_file") || is_typed("tls")) {
+        return Err(conflict(
+            "bench",
+            "--password-file and --tls only work with --addr".to_owned(),
+        ));
+    }
+    Ok(ConnectArgs { password_file: path("password_file"), tls: path("tls") })
 }
 
 impl CliCommand {
@@ -389,7 +412,7 @@ fn find(subcommand: &str) -> clap::Command {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::{ConnectArgs, WalAction};
+    use crate::cli::WalAction;
     use crate::store::ELECTION_TIMEOUT;
 
     fn parse(line: &str) -> Result<CliCommand, clap::Error> {

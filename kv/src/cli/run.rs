@@ -26,10 +26,15 @@ pub fn main(line: impl IntoIterator<Item: Into<OsString>>) -> ExitCode {
 
 #[must_use]
 pub fn run(command: CliCommand) -> ExitCode {
-    carry_out(Invocation { command, wal: None, advertise_clients: None })
+    carry_out(Invocation {
+        command,
+        wal: None,
+        advertise_clients: None,
+        connect: Default::default(),
+    })
 }
 
-fn carry_out(Invocation { command, wal, advertise_clients }: Invocation) -> ExitCode {
+fn carry_out(Invocation { command, wal, advertise_clients, connect }: Invocation) -> ExitCode {
     let mut errors = match Console::start("stderr", io::stderr()) {
         Ok(errors) => errors,
         Err(e) => {
@@ -45,7 +50,7 @@ fn carry_out(Invocation { command, wal, advertise_clients }: Invocation) -> Exit
         CliCommand::Ctl(ctl) => super::ctl::run(&ctl).map_err(RunError::Ctl),
         CliCommand::Cert(args) => super::cert::run(&args).map_err(RunError::Cert),
         CliCommand::Bench(options) => {
-            bench::run_with(&options, wal.unwrap_or_default()).map_err(RunError::Bench)
+            bench::run_with(&options, wal.unwrap_or_default(), &connect).map_err(RunError::Bench)
         }
         CliCommand::Backup(backup) => super::backup::run(&backup).map_err(RunError::Backup),
         CliCommand::Restore(args) => super::restore::restore(&args).map_err(RunError::Restore),

@@ -1,11 +1,14 @@
-//! Connects to a running store, for commands such as `raftkv backup`.
+//! The connection to a store, with password and TLS. [`RespLink`](super::RespLink) and all
+//! subcommands use it.
 
-use std::io::{self, BufReader, Write};
+use std::fmt;
+use std::io::{self, BufRead, BufReader, Write};
 use std::net::{IpAddr, TcpStream, ToSocketAddrs};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use raftstore::transport::tls::{MaybeTlsStream, Side, Tls, TlsError};
+use raftstore::transport::tls::{MaybeTlsStream, Session, Side, Tls, TlsError};
 
 use crate::client::{put_command, read_reply};
 use crate::options::{ConnectArgs, read_password};
@@ -14,31 +17,33 @@ use crate::options::{ConnectArgs, read_password};
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// By default, the system would try for two minutes.
-pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Connects to the first address of a host that answers.
-fn connect_any(host: &str) -> io::Result<TcpStream> {
-    let mut lost = io::Error::new(io::ErrorKind::NotFound, "this host has no address");
-    for address in host.to_socket_addrs()? {
-        match TcpStream::connect_timeout(&address, CONNECT_TIMEOUT) {
-            Ok(stream) => return Ok(stream),
-            Err(error) => lost = error,
-        }
-    }
-    Err(lost)
+/// The first byte of a TLS alert, which is how an encrypted store answers plain text.
+const TLS_ALERT: u8 = 21;
+
+/// What a client needs to be let in.
+#[derive(Clone, Default)]
+pub(crate) struct Credentials {
+    pub(super) password: Option<Vec<u8>>,
+    pub(super) tls: Option<Arc<Tls>>,
 }
 
-/// Performs the TLS handshake.
-fn encrypt(socket: TcpStream, tls: &Tls) -> io::Result<MaybeTlsStream> {
-    let session = tls.session(Side::Connect, socket.peer_addr()?.ip())?;
-    let stream = MaybeTlsStream::new(socket, Some(session));
-    stream.handshake(Instant::now() + SILENCE_MAX).map_err(|error| match error.kind() {
-        io::ErrorKind::UnexpectedEof | io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => {
-            io::Error::other("the store does not respond. If it does not use TLS, omit --tls")
-        }
-        _ => error,
-    })?;
-    Ok(stream)
+impl fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Credentials").field("tls", &self.tls).finish_non_exhaustive()
+    }
+}
+
+impl Credentials {
+    /// Reads the files that the command line names.
+    pub(crate) fn read(args: &ConnectArgs) -> Result<Credentials, AskError> {
+        let read = |path: &PathBuf| {
+            read_password(path).map_err(|source| AskError::Password { path: path.clone(), source })
+        };
+        let tls = args.tls.as_deref().map(Tls::open_client).transpose()?;
+        Ok(Credentials { password: args.password_file.as_ref().map(read).transpose()?, tls })
+    }
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -51,16 +56,30 @@ pub(crate) enum AskError {
     Lost { address: String, source: io::Error },
     #[error("{address}: {text}{}", if text.starts_with("NOAUTH ") { " Use --password-file" } else { "" })]
     Refused { address: String, text: String },
+    /// The two sides disagree about TLS or about the authority.
+    #[error("{address}: {why}. Check --tls")]
+    Handshake { address: String, why: String },
 }
 
 impl AskError {
     /// Returns true if a retry could help.
     pub(crate) fn is_passing(&self) -> bool {
+        self.starts_with(&["TRYAGAIN ", "BUSY ", "UNKNOWN ", "ERR max number of clients reached"])
+    }
+
+    /// Returns true if the store does not accept these credentials.
+    pub(crate) fn is_denial(&self) -> bool {
+        matches!(self, AskError::Handshake { .. })
+            || self.starts_with(&["NOAUTH ", "WRONGPASS ", "DENIED ", "ERR AUTH "])
+    }
+
+    fn starts_with(&self, prefixes: &[&str]) -> bool {
         let AskError::Refused { text, .. } = self else { return false };
-        ["TRYAGAIN ", "BUSY ", "UNKNOWN "].iter().any(|prefix| text.starts_with(prefix))
+        prefixes.iter().any(|prefix| text.starts_with(prefix))
     }
 }
 
+#[derive(Debug)]
 pub(crate) struct AdminConnection {
     address: String,
     local: IpAddr,
@@ -69,30 +88,76 @@ pub(crate) struct AdminConnection {
 }
 
 impl AdminConnection {
-    /// Connects to a store, and authenticates if a password was given.
+    /// Connects to a store as the command line says.
     pub(crate) fn open(address: &str, args: &ConnectArgs) -> Result<AdminConnection, AskError> {
-        let tls = args.tls.as_deref().map(Tls::open_client).transpose()?;
+        AdminConnection::open_as(address, &Credentials::read(args)?)
+    }
+
+    /// Connects to a store, with timeouts that suit a subcommand.
+    pub(crate) fn open_as(
+        address: &str,
+        credentials: &Credentials,
+    ) -> Result<AdminConnection, AskError> {
+        AdminConnection::open_within(address, credentials, SILENCE_MAX)
+    }
+
+    /// Connects to a store, and authenticates if there is a password. `timeout` applies to each
+    /// step, and to later replies.
+    pub(super) fn open_within(
+        address: &str,
+        credentials: &Credentials,
+        timeout: Duration,
+    ) -> Result<AdminConnection, AskError> {
         let connect = || {
-            let socket = connect_any(address)?;
-            let local = socket.local_addr()?.ip();
-            let stream = match &tls {
-                Some(tls) => encrypt(socket, tls)?,
-                None => MaybeTlsStream::new(socket, None),
-            };
-            stream.socket().set_read_timeout(Some(SILENCE_MAX))?;
-            stream.socket().set_write_timeout(Some(SILENCE_MAX))?;
-            Ok((BufReader::new(stream), local))
+            let socket = connect_any(address, timeout.min(CONNECT_TIMEOUT))?;
+            socket.set_nodelay(true)?;
+            let (local, peer) = (socket.local_addr()?.ip(), socket.peer_addr()?.ip());
+            let session = credentials.tls.as_ref().map(|tls| tls.session(Side::Connect, peer));
+            Ok((MaybeTlsStream::new(socket, session.transpose()?), local))
         };
         let address = address.to_owned();
         let (stream, local) =
             connect().map_err(|source| AskError::Lost { address: address.clone(), source })?;
-        let mut connection = AdminConnection { address, local, has_tls: tls.is_some(), stream };
-        if let Some(path) = &args.password_file {
-            let password = read_password(path)
-                .map_err(|source| AskError::Password { path: path.to_owned(), source })?;
-            connection.ask(&[b"AUTH".as_slice(), &password])?;
+
+        let has_tls = credentials.tls.is_some();
+        let mut connection =
+            AdminConnection { address, local, has_tls, stream: BufReader::new(stream) };
+        connection.handshake(timeout)?;
+        connection.set_timeout(timeout)?;
+
+        if let Some(password) = &credentials.password {
+            connection.ask(&[b"AUTH".as_slice(), password])?;
         }
         Ok(connection)
+    }
+
+    fn handshake(&self, timeout: Duration) -> Result<(), AskError> {
+        let Err(error) = self.stream.get_ref().handshake(Instant::now() + timeout) else {
+            return Ok(());
+        };
+        Err(match error.kind() {
+            // All other kinds come from the socket.
+            io::ErrorKind::Other => self.mismatch(format!("the TLS handshake failed: {error}")),
+            io::ErrorKind::UnexpectedEof | io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => {
+                self.lost(io::Error::other(
+                    "the store does not respond. If it does not use TLS, omit --tls",
+                ))
+            }
+            _ => self.lost(error),
+        })
+    }
+
+    /// Sets how long the store may be silent.
+    pub(super) fn set_timeout(&self, timeout: Duration) -> Result<(), AskError> {
+        let socket = self.stream.get_ref().socket();
+        let set =
+            socket.set_read_timeout(Some(timeout)).and(socket.set_write_timeout(Some(timeout)));
+        set.map_err(|source| self.lost(source))
+    }
+
+    /// Returns the socket and its session, for an event loop. No reply may be pending.
+    pub(crate) fn into_parts(self) -> io::Result<(TcpStream, Option<Session>)> {
+        self.stream.into_inner().into_parts()
     }
 
     pub(crate) fn local_ip(&self) -> IpAddr {
@@ -110,8 +175,21 @@ impl AdminConnection {
 
     /// Waits for the next reply, for commands that have more than one.
     pub(crate) fn next_reply(&mut self) -> Result<Vec<u8>, AskError> {
+        let is_alert = match self.stream.fill_buf() {
+            Ok(bytes) => bytes.first() == Some(&TLS_ALERT),
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => false,
+            Err(error) => return Err(self.lost(error)),
+        };
+        if is_alert {
+            return Err(self.mismatch("the store only accepts TLS connections".to_owned()));
+        }
+
         let reply = read_reply(&mut self.stream).map_err(|source| self.lost(source))?;
         reply.map_err(|text| AskError::Refused { address: self.address.clone(), text })
+    }
+
+    fn mismatch(&self, why: String) -> AskError {
+        AskError::Handshake { address: self.address.clone(), why }
     }
 
     fn lost(&self, source: io::Error) -> AskError {
@@ -120,9 +198,23 @@ impl AdminConnection {
                 io::Error::other("the store closed the connection. If it uses TLS, specify --tls")
             }
             io::ErrorKind::UnexpectedEof => io::Error::other("the store closed the connection"),
-            io::ErrorKind::WouldBlock => io::Error::other("the store does not respond"),
+            io::ErrorKind::WouldBlock => {
+                io::Error::new(io::ErrorKind::TimedOut, "the store does not respond")
+            }
             _ => source,
         };
         AskError::Lost { address: self.address.clone(), source }
     }
+}
+
+/// Connects to the first address of a host that answers.
+fn connect_any(host: &str, timeout: Duration) -> io::Result<TcpStream> {
+    let mut lost = io::Error::new(io::ErrorKind::NotFound, "this host has no address");
+    for address in host.to_socket_addrs()? {
+        match TcpStream::connect_timeout(&address, timeout) {
+            Ok(stream) => return Ok(stream),
+            Err(error) => lost = error,
+        }
+    }
+    Err(lost)
 }

@@ -654,7 +654,7 @@ pub(crate) fn error_text(error: &Error, is_write: bool) -> String {
         Error::OutOfMemory => {
             format!("OOM {error} Delete keys, or start the stores with a larger --max-memory")
         }
-        Error::NotReadOnly => format!("ERR {error}"),
+        Error::NotReadOnly | Error::Denied(_) | Error::Rejected(_) => format!("ERR {error}"),
         Error::ResponseForgotten => format!("APPLIED {error}"),
         Error::SessionExpired | Error::Superseded => format!("NOSESSION {error}"),
         Error::Unknown(why) if is_write => {

@@ -91,7 +91,7 @@ mod event_loop;
 mod excess;
 mod failover;
 mod scan;
-mod socket;
+pub(crate) mod socket;
 
 use std::fmt;
 use std::io;

@@ -61,6 +61,47 @@ fn an_encrypted_cluster_serves_who_knows_its_authority() {
     wait_for("a write", LONG, ask).unwrap();
 }
 
+#[test]
+fn tools_and_sentinel_work_with_a_password_and_tls() {
+    let (dir, ports) = (TempDir::new().unwrap(), Ports::reserve().unwrap());
+    let path = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
+    let (tls, password, data) = (path("tls"), path("password"), path("data"));
+    assert_eq!(run(&["cert", &tls]).0, 0);
+    fs::write(&password, "secret\n").unwrap();
+    let secure = ["--tls", &tls, "--password-file", &password];
+
+    let (address, peers) =
+        (format!("127.0.0.1:{}", ports.at(1)), format!("1=127.0.0.1:{}", ports.at(2)));
+    let server = ["server", "--id", "1", "--peers", &peers, "--listen", &address, "--data", &data];
+    let args = [&server[..], &secure, &["--advertise-clients", "localhost:6379"]].concat();
+    let args: Vec<String> = args.into_iter().map(str::to_owned).collect();
+    let _store = ChildProcess::start(Path::new(PROGRAM), &args, &dir.path().join("log")).unwrap();
+    let link = kv::client::RespLink::new([address.parse().unwrap()]).with_password("secret");
+    let mut client = kv::Client::new(link.with_tls(&tls).unwrap());
+    wait_for("a write", LONG, || client.put("k", "v").ok()).unwrap();
+
+    let bench = ["bench", "put", "--addr", &address, "--clients", "2", "--payload", "100000"];
+    let bench = [&bench[..], &["--duration", "0.2", "--warm-up", "0"]].concat();
+    let backup = path("backup");
+    for tool in
+        [&bench[..], &["ctl", "--address", &address, "stores"], &["backup", &address, &backup]]
+    {
+        for (given, why) in [(&secure[..2], "NOAUTH"), (&secure[2..], "only accepts TLS")] {
+            let (code, says) = run(&[tool, given].concat());
+            assert!(code != 0 && says.contains(why), "{code}: {says}");
+        }
+        let (code, says) = run(&[tool, &secure].concat());
+        assert_eq!(code, 0, "{says}");
+    }
+
+    let mut cli = Command::new("redis-cli");
+    cli.args(["--tls", "--cacert", &path("tls/ca.pem"), "-p", &ports.at(1).to_string()]);
+    cli.args(["-a", "secret", "sentinel", "get-master-addr-by-name", "raftkv"]);
+    if let Ok(output) = cli.output() {
+        assert_eq!(String::from_utf8_lossy(&output.stdout), "localhost\n6379\n");
+    }
+}
+
 /// A short version of `cargo run --release -p tests --bin fuzz -- --frames 10000000`.
 #[test]
 fn forged_frames_change_nothing() {

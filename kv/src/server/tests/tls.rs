@@ -10,13 +10,14 @@ use tempfile::TempDir;
 
 use super::memory::{Client, Running, command};
 use crate::cli::{CertArgs, cert};
-use crate::server::RedisOptions;
+use crate::client::RespLink;
 use crate::server::event_loop::DENIED;
+use crate::server::{Password, RedisOptions};
 
 struct Encrypted {
     running: Running,
     tls: Arc<Tls>,
-    _dir: TempDir,
+    dir: TempDir,
 }
 
 impl Encrypted {
@@ -25,7 +26,7 @@ impl Encrypted {
         cert::run(&CertArgs { dir: dir.path().to_owned(), hosts: Vec::new() }).unwrap();
         let tls = Tls::open(dir.path()).unwrap();
         let running = Running::with(RedisOptions { tls: Some(Arc::clone(&tls)), ..options });
-        Encrypted { running, tls, _dir: dir }
+        Encrypted { running, tls, dir }
     }
 
     fn client(&self) -> Client<MaybeTlsStream> {
@@ -154,4 +155,40 @@ fn a_client_beyond_the_limit_can_read_why() {
     }
     server.client().expect("-ERR max number of clients reached\r\n");
     first.ask("GET k", "$-1");
+}
+
+#[test]
+fn the_rust_client_has_a_password_and_tls_and_says_which_is_wrong() {
+    let password = Some(Password::new("secret"));
+    let server = Encrypted::with(RedisOptions { password, ..RedisOptions::default() });
+    let other = Encrypted::with(RedisOptions::default());
+    let plain = || RespLink::new([server.running.address]);
+    let encrypted = || plain().with_tls(server.dir.path()).unwrap();
+    let client = |link| {
+        let long = Duration::from_secs(60);
+        let options =
+            crate::client::ClientOptions { deadline: long, attempt: long, ..Default::default() };
+        crate::Client::with(link, options)
+    };
+
+    let link = encrypted().with_password("secret");
+    assert!(!format!("{link:?}").contains("password"));
+    let mut good = client(link);
+    assert_eq!(good.add("n", 2), Ok(Some(2)));
+    assert_eq!(good.get("n"), Ok(Some("2".into())));
+
+    for (link, why) in [
+        (encrypted(), "NOAUTH"),
+        (encrypted().with_password("wrong"), "WRONGPASS"),
+        (plain().with_password("secret"), "only accepts TLS"),
+        (plain().with_tls(other.dir.path()).unwrap(), "invalid peer certificate"),
+    ] {
+        let mut client = client(link);
+        for error in [client.put("n", "0").unwrap_err(), client.get("n").unwrap_err()] {
+            assert!(
+                matches!(&error, crate::Error::Denied(text) if text.contains(why)),
+                "{error:?}"
+            );
+        }
+    }
 }

@@ -88,6 +88,13 @@ impl MaybeTlsStream {
         &self.socket
     }
 
+    /// Returns the socket and the session, for an event loop to take over. Input that has been
+    /// decrypted but not read is lost.
+    pub fn into_parts(mut self) -> io::Result<(TcpStream, Option<Session>)> {
+        self.flush()?;
+        Ok((self.socket.try_clone()?, self.tls.take().map(|tls| tls.session.into_inner())))
+    }
+
     /// Tells the peer that all data has been sent. Reading is still possible.
     pub fn finish(&self) -> io::Result<()> {
         if let Some(tls) = &self.tls {

@@ -67,10 +67,10 @@ pub enum Error {
     NotReadOnly,
     /// A [`Client`](crate::Client) was not let in. The text is the store's error (`NOAUTH`,
     /// `WRONGPASS` or `DENIED`), or says why TLS has failed.
-    #[error("{0}")]
+    #[error("access denied: {0}")]
     Denied(String),
     /// A [`Client`](crate::Client) has received this error, which has no other variant.
-    #[error("{0}")]
+    #[error("the request was rejected: {0}")]
     Rejected(String),
     /// An earlier attempt in the same session has succeeded, but its response was too large
     /// to be kept.

@@ -80,7 +80,7 @@ pub(crate) enum CertError {
     #[error("{0:?} is not a host name or an IP address. Leave out any port")]
     Host(String),
     #[error(
-        "nothing was changed, since the new certificate would not work: {0}. Issue it with the tools of your \
+        "nothing was changed, since the new certificate would not work ({0}). Issue it with the tools of your \
          authority, or use another directory"
     )]
     Unusable(String),

@@ -1,7 +1,7 @@
 //! Tells encrypted clients that the store has too many.
 //!
 //! They can only read the error after a handshake, so their connections stay open for a moment.
-//! There are never many of these, and further clients wait in the backlog of the listener.
+//! There are never many of these: new ones replace the oldest, or wait briefly in the backlog.
 
 use std::io::{self, Write};
 use std::time::{Duration, Instant};
@@ -15,7 +15,10 @@ const CONNECTIONS_MAX: usize = 32;
 /// For the handshake and the first command.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The connections beyond the limit with their deadlines, oldest first.
+/// The same while other clients are waiting, so that silent connections can't block the listener.
+const TIMEOUT_WHEN_FULL: Duration = Duration::from_millis(250);
+
+/// The connections beyond the limit with their times of arrival, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct ExcessClients(Vec<(Socket, Instant)>);
 
@@ -25,25 +28,30 @@ impl ExcessClients {
     }
 
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        self.0.first().map(|(_, deadline)| *deadline)
+        self.0.first().map(|(_, since)| *since + self.timeout())
     }
 
     pub(crate) fn add(&mut self, mut socket: Socket, now: Instant) -> io::Result<()> {
         // The session holds this back until the handshake is complete.
         socket.write_all(TOO_MANY_CLIENTS)?;
-        self.0.push((socket, now + TIMEOUT));
+        self.0.push((socket, now));
         Ok(())
     }
 
     /// Continues all handshakes, and closes the connections that are done or late.
     pub(crate) fn serve(&mut self, scratch: &mut [u8], plaintext: &mut Vec<u8>, now: Instant) {
-        self.0.retain_mut(|(socket, deadline)| {
-            let stays = now < *deadline && advance(socket, scratch, plaintext);
+        let timeout = self.timeout();
+        self.0.retain_mut(|(socket, since)| {
+            let stays = advance(socket, scratch, plaintext) && now < *since + timeout;
             if !stays {
                 socket.finish();
             }
             stays
         });
+    }
+
+    fn timeout(&self) -> Duration {
+        if self.is_full() { TIMEOUT_WHEN_FULL } else { TIMEOUT }
     }
 }
 

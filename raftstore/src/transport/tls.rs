@@ -236,6 +236,11 @@ impl Configs {
                 let why = format!("this is not the key of the certificate in {}", FILES[1]);
                 TlsError::File { path: key.clone(), why }
             }
+            rustls::Error::General(why) if why.contains("private key") => {
+                let why =
+                    "unsupported key. Use RSA with 2048 to 4096 bits, P-256, P-384 or Ed25519";
+                TlsError::File { path: key.clone(), why: why.to_owned() }
+            }
             source => TlsError::Unusable { dir: dir.to_owned(), source },
         };
 

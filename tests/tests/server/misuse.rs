@@ -2,7 +2,6 @@
 //! disk. They should all result in a clear error, without losing any data.
 
 use std::fs;
-use std::io::Read;
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
@@ -163,11 +162,8 @@ fn connect_too_many(mut stores: ProcessCluster) {
     })
     .unwrap();
     let crowd: Vec<TcpStream> = (0..400).filter_map(|_| TcpStream::connect(address).ok()).collect();
-    let mut last = crowd.last().unwrap();
-    last.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
-    let mut text = String::new();
-    last.read_to_string(&mut text).unwrap();
-    assert_eq!(text, "-ERR max number of clients reached\r\n");
+    let refusal = wait_for("a refusal", LONG, || connect()?.reply().ok()).unwrap();
+    assert_eq!(refusal, RedisReply::Error("ERR max number of clients reached".into()));
     // Enough data for new log segments and a checkpoint.
     let value = "x".repeat(4 << 20);
     for n in 0..40 {

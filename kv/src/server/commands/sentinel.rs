@@ -27,8 +27,6 @@ pub(super) fn sentinel(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Fail
     let (ip, port) = address(&status, ctx.session);
     let port = port.to_string();
     let can_serve = ctx.world.failover.can_serve(&status, ctx.world.now);
-    ctx.world.failover.has_named_itself |= can_serve && !is(&args[1], "HELP");
-
     let known = |name: &Bytes| match is(name, NAME) {
         true => Ok(()),
         false => Err(Failure::new(format!("ERR No such master with that name; it is {NAME}"))),
@@ -52,6 +50,7 @@ pub(super) fn sentinel(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Fail
                 });
                 return Ok(());
             }
+            ctx.world.failover.has_named_itself = true;
             ctx.answer(|w| {
                 w.list(2);
                 w.string(ip.as_bytes());
@@ -62,6 +61,7 @@ pub(super) fn sentinel(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Fail
             if is(sub, "MASTERS") && rest.is_empty() || is(sub, "MASTER") && rest.len() == 1 =>
         {
             rest.iter().try_for_each(known)?;
+            ctx.world.failover.has_named_itself |= can_serve;
             ctx.answer(|w| {
                 if rest.is_empty() {
                     w.list(1);

@@ -142,8 +142,8 @@ fn explain(error: rustls::Error) -> String {
                 .to_owned()
         }
         Why::UnknownIssuer | Why::BadSignature => {
-            "the certificate was not signed by an authority in ca.pem. If there are intermediate \
-             certificates, append them to it"
+            "the certificate was not signed by an authority in ca.pem, or lacks its intermediate \
+             certificates"
                 .to_owned()
         }
         why => format!("the certificate is invalid: {why}"),

@@ -22,6 +22,8 @@ use harness::processes::RedisReply;
 
 /// Errors that clients can't get at the moment, and why.
 const UNSEEN: &[(&str, &str)] = &[
+    ("access denied: {0}", "only the Rust client creates it"),
+    ("the request was rejected: {0}", "only the Rust client creates it"),
     (
         "ERR unexpected result from the store; please report this bug",
         "the state machine returns the right kind of result for each operation, so only a bug can cause it",

@@ -46,7 +46,18 @@ fn generate_names_a_directory_that_it_cannot_create() {
     assert!(String::from_utf8_lossy(&output.stderr).contains(file.path().to_str().unwrap()));
 }
 
-/// The program would silently ignore a misspelled variable.
+#[test]
+fn variables_reach_the_program_and_an_unknown_one_is_named() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut server = raftkv();
+    server.arg("server").env("RAFTKV_DATA", dir.path()).env("RAFTKV_JOIN", "");
+    let output = server.env("RAFTKV_PEER", "1=a:1").output().unwrap();
+
+    let text = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(2));
+    assert!(text.contains("Did you mean RAFTKV_PEERS?") && text.contains("no data in"), "{text}");
+}
+
 #[test]
 fn the_package_only_sets_variables_that_exist() {
     let help = raftkv().args(["server", "--help"]).output().unwrap().stdout;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{Arg, CommandFactory, FromArgMatches, Parser, Subcommand, value_parser};
+use clap::{Arg, ArgAction, CommandFactory, FromArgMatches, Parser, Subcommand, value_parser};
 use log::LevelFilter;
 use raftstore::StoreId;
 use raftstore::disk::WriteRoute;
@@ -16,6 +16,8 @@ use super::cluster::STORES_MAX;
 use super::ctl::CtlArgs;
 use super::peers::Peers;
 use super::restore::{RecoverArgs, RestoreArgs};
+use super::saved::{Changes, REMEMBERED};
+use super::variables::{self, Variables};
 use super::wal::WalArgs;
 use crate::bench::{BenchOptions, Sync};
 use crate::compat::args::explain_removed;
@@ -73,8 +75,8 @@ pub struct ClusterArgs {
 
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
 pub struct ServerArgs {
-    /// Data directory, created if it doesn't exist. After the first start, no other
-    /// option is required
+    /// Data directory, created if it doesn't exist. It remembers all other options, so
+    /// later starts need none
     #[arg(long, env = "RAFTKV_DATA", value_name = "DIR")]
     pub data: PathBuf,
     /// Id of this store, if you're creating a cluster
@@ -162,7 +164,28 @@ pub(super) struct Invocation {
     pub(super) advertise_clients: Option<String>,
     /// For `bench --addr`.
     pub(super) connect: ConnectArgs,
+    pub(super) changes: Changes,
+    /// Only for `restore`.
+    pub(super) cluster_id: Option<u64>,
+    pub(super) warnings: Vec<String>,
 }
+
+impl From<CliCommand> for Invocation {
+    fn from(command: CliCommand) -> Invocation {
+        Invocation {
+            changes: Changes::of_command(&command),
+            command,
+            wal: None,
+            advertise_clients: None,
+            connect: ConnectArgs::default(),
+            cluster_id: None,
+            warnings: Vec::new(),
+        }
+    }
+}
+
+/// The options of `server` that `restore` saves for the first start.
+const RESTORED: [&str; 5] = ["cluster_id", "no_tls", "password_file", "tls", "no_password"];
 
 /// Returns the description of the entire command line.
 pub(super) fn program() -> clap::Command {
@@ -180,14 +203,24 @@ pub(super) fn program() -> clap::Command {
     );
 
     let connect = <ConnectArgs as clap::Args>::augment_args(clap::Command::new("connect"));
+    let unset = Arg::new("unset").long("unset").value_name("OPTION,...").action(ArgAction::Append);
+    let unset = unset.value_delimiter(',').value_parser(REMEMBERED);
+    let unset = unset.help("Forget these options of earlier starts, and use their defaults");
 
-    let program = Cli::command().arg(&served).subcommand(super::generate::command());
-    program.mut_subcommands(|command| match command.get_name() {
-        "cluster" => command.arg(&served),
-        "server" => command.arg(&served).arg(&advertised),
+    let program = Cli::command().arg(&served).arg(&unset).subcommand(super::generate::command());
+    let for_restore: Vec<Arg> = (program.find_subcommand("server").into_iter())
+        .flat_map(clap::Command::get_arguments)
+        .filter(|arg| RESTORED.contains(&arg.get_id().as_str()))
+        .cloned()
+        .collect();
+    let program = program.mut_subcommands(|command| match command.get_name() {
+        "cluster" => command.arg(&served).arg(&unset),
+        "restore" => command.args(&for_restore),
+        "server" => command.arg(&served).arg(&advertised).arg(&unset),
         "bench" => command.arg(wal.clone().conflicts_with("addr")).args(connect.get_arguments()),
         _ => command,
-    })
+    });
+    variables::declare(program)
 }
 
 impl Invocation {
@@ -195,19 +228,35 @@ impl Invocation {
     pub(super) fn parse(
         line: impl IntoIterator<Item: Into<OsString>>,
     ) -> Result<Invocation, clap::Error> {
-        Invocation::parse_as(program(), line)
+        Invocation::parse_as(program(), line, &Variables::new(std::env::vars_os()))
+    }
+
+    /// Parses a line without looking at the environment.
+    pub(super) fn parse_alone(
+        line: impl IntoIterator<Item: Into<OsString>>,
+    ) -> Result<Invocation, clap::Error> {
+        Invocation::parse_as(program(), line, &Variables::default())
     }
 
     fn parse_as(
         program: clap::Command,
         line: impl IntoIterator<Item: Into<OsString>>,
+        variables: &Variables,
     ) -> Result<Invocation, clap::Error> {
         let line: Vec<OsString> = line.into_iter().map(Into::into).collect();
+        let name = line.get(1).and_then(|name| name.to_str()).unwrap_or_default().to_owned();
+        let name = name.as_str();
+        let warnings = variables.warnings(&program);
+        let line = variables.add_to(&program, line).map_err(|why| conflict(name, why))?;
         let line = tidy_lists(&program, line);
-        let name = line.get(1).and_then(|name| name.to_str()).unwrap_or_default();
-        let matches = program
-            .try_get_matches_from(&line)
-            .map_err(|e| explain_removed(with_usage(with_safe_values(e), name)))?;
+
+        let explain = |error| with_tips(with_safe_values(error), variables, &warnings);
+        // The help names the variables, so it comes from the program that has them.
+        let matches = match variables::conceal(program.clone()).try_get_matches_from(&line) {
+            Ok(matches) => matches,
+            Err(e) if e.use_stderr() => return Err(explain_removed(with_usage(explain(e), name))),
+            Err(e) => return Err(help(program, &line).unwrap_or(e)),
+        };
 
         let cli = Cli::from_arg_matches(&matches)?;
         let command = cli.command.unwrap_or(CliCommand::Cluster(cli.cluster)).checked()?;
@@ -223,7 +272,9 @@ impl Invocation {
             CliCommand::Bench(bench) => bench_connect(bench, own)?,
             _ => ConnectArgs::default(),
         };
-        Ok(Invocation { command, wal, advertise_clients, connect })
+        let cluster_id = own.try_get_one("cluster_id").ok().flatten().copied();
+        let changes = Changes::of_matches(own);
+        Ok(Invocation { command, wal, advertise_clients, connect, changes, cluster_id, warnings })
     }
 }
 
@@ -249,7 +300,9 @@ impl CliCommand {
         line: impl IntoIterator<Item: Into<OsString> + Clone>,
     ) -> Result<CliCommand, clap::Error> {
         // The result has no place for later options, so they are refused instead of ignored.
-        Invocation::parse_as(Cli::command(), line).map(|invocation| invocation.command)
+        let program = variables::declare(Cli::command());
+        let parsed = Invocation::parse_as(program, line, &Variables::new(std::env::vars_os()));
+        parsed.map(|invocation| invocation.command)
     }
 
     /// Checks that the options can be combined.
@@ -292,9 +345,13 @@ impl ClusterArgs {
 }
 
 impl ServerArgs {
+    /// Returns the address of `--id` in `--peers`.
+    pub(super) fn listed_address(&self) -> Option<&str> {
+        self.peers.as_ref()?.address(StoreId(self.id?))
+    }
+
     fn store_address(&self) -> Option<&str> {
-        let own = || self.peers.as_ref()?.address(StoreId(self.id?));
-        self.listen_peers.as_deref().or_else(own)
+        self.listen_peers.as_deref().or(self.listed_address())
     }
 
     /// Checks that the options can be combined.
@@ -351,6 +408,10 @@ fn memory_size(text: &str) -> Result<u64, String> {
     }
 }
 
+fn help(program: clap::Command, line: &[OsString]) -> Option<clap::Error> {
+    program.try_get_matches_from(line).err().filter(|error| !error.use_stderr())
+}
+
 /// Removes blanks and empty items from lists, which clap would take for values.
 fn tidy_lists(program: &clap::Command, mut line: Vec<OsString>) -> Vec<OsString> {
     let command = line.get(1).and_then(|name| program.find_subcommand(name)).unwrap_or(program);
@@ -372,6 +433,26 @@ fn tidy_lists(program: &clap::Command, mut line: Vec<OsString>) -> Vec<OsString>
         }
     }
     line
+}
+
+/// Adds tips for an invalid value: where it comes from, and how to turn an option off.
+fn with_tips(mut error: clap::Error, variables: &Variables, warnings: &[String]) -> clap::Error {
+    let mut tips = warnings.to_vec();
+    if let (Some(ContextValue::String(flag)), Some(ContextValue::String(value))) =
+        (error.get(ContextKind::InvalidArg), error.get(ContextKind::InvalidValue))
+    {
+        tips.extend(variables.source_of(flag, value).map(|name| format!("it comes from {name}")));
+        let name = flag.trim_start_matches('-').split(' ').next().unwrap_or_default();
+        if REMEMBERED.contains(&name) && ["", "off", "none", "false"].contains(&value.as_str()) {
+            tips.push(format!("to turn it off after an earlier start, use --unset {name}"));
+        }
+    }
+
+    if !tips.is_empty() && error.get(ContextKind::Suggested).is_none() {
+        let tips = tips.iter().map(|tip| text::one_line(tip).into()).collect();
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(tips));
+    }
+    error
 }
 
 /// Escapes and shortens the input that the error quotes.

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::panic::resume_unwind;
+use std::path::Path;
 use std::sync::Arc;
 
 use raftstore::StoreId;
-use raftstore::disk::WriteRoute;
 use raftstore::identity::{ClusterId, Phase, StoreFile};
 use raftstore::transport::Transport;
 use raftstore::transport::local::Network;
@@ -15,11 +15,12 @@ use raftstore::transport::mixed::MixedTransport;
 use raftstore::transport::tcp::{TcpConfig, TcpTransport};
 use raftstore::transport::tls::Tls;
 
-use super::args::ClusterArgs;
+use super::args::{CliCommand, Invocation};
 use super::directory::{check_cluster, check_store};
 use super::error::RunError;
 use super::output::announce;
-use super::serve::{greeting, listen, listen_for_metrics, record, show};
+use super::saved::SavedSettings;
+use super::serve::{greeting, listen, listen_for_metrics, record, remember, show};
 use super::supervise::{is_majority, stop, until_stopped, watch_signals};
 use super::system;
 use crate::store::{KvStartError, RunningStore, StoreOptions, directory_opener};
@@ -29,14 +30,20 @@ const STORES_DEFAULT: u16 = 3;
 /// For one process.
 pub(super) const STORES_MAX: u16 = 15;
 
-pub(super) fn run(args: &ClusterArgs, route: WriteRoute) -> Result<(), RunError> {
+pub(super) fn run(data: &Path, invocation: Invocation) -> Result<(), RunError> {
+    check_cluster(data)?;
+    // Ask all stores, in case some have lost their data. A removed one has outdated options.
+    let records =
+        (1..=STORES_MAX).filter_map(|n| record(&data.join(format!("store{n}"))).transpose());
+    let has_left = |record: &StoreFile| record.standing.phase == Phase::HasLeft;
+    let known = records.min_by_key(|record| record.as_ref().is_ok_and(has_left)).transpose()?;
+
+    let mut note = SavedSettings::parse(known.as_ref().map_or("", |record| &record.note));
+    let Invocation { command, wal, .. } = note.resume(invocation)?;
+    let CliCommand::Cluster(args) = &command else { unreachable!("`resume` keeps the command") };
     let serve = &args.serve;
     let mut server = serve.options()?;
-    check_cluster(&args.data)?;
-    // Ask all stores, in case some have lost their data.
-    let known =
-        (1..=STORES_MAX).find_map(|n| record(&args.data.join(format!("store{n}"))).transpose());
-    let known = known.transpose()?;
+
     let asked = args.stores.map(|n| (1..=u64::from(n)).map(StoreId).collect());
     let default = || (1..=u64::from(STORES_DEFAULT)).map(StoreId).collect();
     let stores: Vec<_> =
@@ -54,19 +61,22 @@ pub(super) fn run(args: &ClusterArgs, route: WriteRoute) -> Result<(), RunError>
 
     let network = Network::new();
     let mut starts = Vec::new();
+    let mut notes = BTreeMap::new();
     let mut is_restart = true;
     for (&store, listener) in stores.iter().zip(listeners) {
         let data = args.data.join(format!("store{store}"));
         check_store(&data)?;
         let record = record(&data)?;
         is_restart &= record.is_some();
+        let own = SavedSettings::parse(record.as_ref().map_or("", |record| &record.note));
+        notes.insert(store, own.with_options_of(&note));
         if record.is_some_and(|record| record.standing.phase == Phase::HasLeft) {
             log::info!("store {store} was removed from the cluster and will not be started");
             continue;
         }
         let mut options = StoreOptions::new(store, cluster, stores.clone(), data);
         options.server = server.clone();
-        options.open_disk = directory_opener(route);
+        options.open_disk = directory_opener(wal.unwrap_or_default());
         options.reads = serve.reads;
         options.set_election_timeout(serve.election_timeout);
         let transport = doors.transport(store, network.transport(store))?;
@@ -77,6 +87,7 @@ pub(super) fn run(args: &ClusterArgs, route: WriteRoute) -> Result<(), RunError>
     // directories are created after an error.
     let together = if is_restart { starts.len() } else { 1 };
     let running = start_stores(starts, together, stores.len())?;
+    running.iter().for_each(|store| remember(store, &notes[&store.store()]));
     let watched = show(&running, watched)?;
     announce(&greeting(&running, &watched, &args.data, serve))?;
     until_stopped(&running, &events, &ended)

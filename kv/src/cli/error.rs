@@ -5,8 +5,10 @@ use std::path::PathBuf;
 
 use raftstore::StoreId;
 use raftstore::identity::{Forgotten, IdentityError};
-use raftstore::node::NodeError;
+use raftstore::node::{NodeError, NodeStartError};
+use raftstore::start::StartError;
 use raftstore::transport::tls::TlsError;
+use raftstore::wal::WalError;
 
 use super::backup::BackupError;
 use super::cert::CertError;
@@ -15,6 +17,7 @@ use super::restore::RestoreError;
 use super::server::JoinError;
 use crate::bench::BenchError;
 use crate::client::connection::AskError;
+use crate::machine::OpenError;
 use crate::store::KvStartError;
 
 #[derive(Debug, thiserror::Error)]
@@ -57,6 +60,8 @@ pub(crate) enum RunError {
         "the addresses of the store in {} are not known yet. Use --id, --peers and --listen", .0.display()
     )]
     NoAddress(PathBuf),
+    #[error("the saved options cannot be used: {0}. Give that option again, or use --unset")]
+    Saved(String),
     #[error(transparent)]
     Restore(RestoreError),
     /// The operating system has refused something basic, such as a thread.
@@ -119,12 +124,66 @@ impl RunError {
     pub(crate) fn exit_code(&self) -> u8 {
         match self {
             RunError::Start { source } if source.is_damage() => 3,
-            RunError::Failed { source: NodeError::Forgotten(Forgotten::TooOld { .. }), .. } => 1,
+            RunError::Failed { source: NodeError::Forgotten(Forgotten::TooOld { .. }), .. } => 2,
             RunError::Failed { source: NodeError::Forgotten(_), .. } => 3,
-            RunError::NewStore(_) | RunError::NoAddress(_) => 2,
             RunError::Restore(error) if error.is_damage() => 3,
             RunError::Bench(error) => error.exit_code(),
+            _ if self.is_permanent() => 2,
             _ => 1,
         }
+    }
+
+    /// Returns true if the configuration is at fault, so a restart would fail in the same way.
+    fn is_permanent(&self) -> bool {
+        match self {
+            RunError::Password { .. }
+            | RunError::Ports { .. }
+            | RunError::Tls(_)
+            | RunError::NoCertificate(_)
+            | RunError::NewStore(_)
+            | RunError::NoAddress(_)
+            | RunError::Saved(_) => true,
+            RunError::Listen { source, .. } => is_wrong_setting(source),
+            RunError::Directory(DirectoryError::InUse { .. }) => false,
+            RunError::Directory(DirectoryError::Io { source, .. }) => is_wrong_setting(source),
+            RunError::Directory(_) => true,
+            RunError::Start { source } => is_wrong_directory(source),
+            RunError::Join(JoinError::Store(error)) if error.is_denial() => true,
+            RunError::Join(JoinError::Store(AskError::Refused { text, .. })) => {
+                text.starts_with("ERR this port ")
+            }
+            RunError::Join(JoinError::Store(error))
+            | RunError::Ctl(error)
+            | RunError::Backup(BackupError::Store(error)) => {
+                matches!(error, AskError::Password { .. } | AskError::Tls(_))
+            }
+            _ => false,
+        }
+    }
+}
+
+fn is_wrong_setting(error: &io::Error) -> bool {
+    use io::ErrorKind::{InvalidFilename, InvalidInput, NotADirectory, PermissionDenied};
+    matches!(error.kind(), PermissionDenied | NotADirectory | InvalidFilename | InvalidInput)
+}
+
+/// Returns true if the directory doesn't go with the options, the user or this version.
+fn is_wrong_directory(error: &KvStartError) -> bool {
+    match error {
+        KvStartError::Directory { source, .. }
+        | KvStartError::Identity { source: IdentityError::Io(source), .. } => {
+            is_wrong_setting(source)
+        }
+        KvStartError::Identity { source, .. } => !matches!(source, IdentityError::InUse { .. }),
+        KvStartError::Log { source, .. } => {
+            matches!(source, WalError::Version { .. } | WalError::Foreign { .. })
+        }
+        KvStartError::Checkpoint { source, .. } => matches!(source, OpenError::OldFormat(_)),
+        KvStartError::HalfRecovered { .. } => true,
+        KvStartError::Node { source, .. } => matches!(
+            source,
+            NodeStartError::Store(StartError::NotAMember(_) | StartError::TooOld { .. })
+        ),
+        KvStartError::Server { .. } => false,
     }
 }

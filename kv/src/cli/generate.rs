@@ -21,7 +21,7 @@ pub(super) fn command() -> Command {
 
 /// Returns the directory if the line is a valid call of this subcommand.
 pub(super) fn parse(program: Command, line: &[OsString]) -> Option<PathBuf> {
-    let matches = program.try_get_matches_from(line).ok()?;
+    let matches = super::variables::conceal(program).try_get_matches_from(line).ok()?;
     matches.subcommand_matches(NAME)?.get_one("dir").cloned()
 }
 

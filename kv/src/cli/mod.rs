@@ -4,7 +4,7 @@
 //! |---|---|
 //! | 0 | stopped normally |
 //! | 1 | general error, e.g. a port or the data directory is in use, or a disk has failed |
-//! | 2 | invalid command line |
+//! | 2 | invalid command line or configuration, which a restart can't cure |
 //! | 3 | data is missing or damaged; nothing was modified |
 //! | 4 | `bench` has detected the loss of an acknowledged write |
 //!
@@ -39,12 +39,15 @@ mod generate;
 mod logger;
 mod output;
 mod peers;
+mod reconcile;
 mod restore;
 mod run;
+mod saved;
 mod serve;
 mod server;
 mod supervise;
 mod system;
+mod variables;
 mod wal;
 
 pub use args::{CliCommand, ClusterArgs, ServeArgs, ServerArgs};

@@ -34,10 +34,12 @@ use raftstore::machine::Halt;
 use raftstore::wal::{Inspection, StartVerdict, WalError};
 use raftstore::{Machine, RecoveredRegion, Region, RegionId, StoreId};
 
+use super::args::Invocation;
 use super::directory::{DirectoryError, check_new};
 use super::output::say;
 use super::peers::Peers;
-use super::server::SavedSettings;
+use super::reconcile::{GENERATED_ID_MIN, REPAIRED};
+use super::saved::SavedSettings;
 use super::wal;
 use crate::engine::MemEngine;
 use crate::machine::{CheckpointOptions, KvMachine};
@@ -180,18 +182,24 @@ impl<'a> Stopped<'a> {
 }
 
 /// Creates one of the stores from a backup.
-pub(crate) fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
+pub(super) fn restore(args: &RestoreArgs, invocation: &Invocation) -> Result<(), RestoreError> {
     let RestoreArgs { file, data, id, peers, listen } = args;
     check_new(data)?;
     let state = load(file, data)?;
-    let cluster = ClusterId((state.state_hash() ^ state.applied().index).max(1));
+    let cluster = ClusterId((state.state_hash() ^ state.applied().index) | GENERATED_ID_MIN);
     let state = state.with_founders(&peers.stores());
+
+    let mut note = SavedSettings::default();
+    note.apply(&invocation.changes);
+    note.set(REPAIRED, true);
+    listen.iter().for_each(|address| note.set("listen", address));
+    invocation.cluster_id.iter().for_each(|id| note.set("cluster-id", id));
 
     let is_new = !data.exists();
     let dir = Stopped::open(data)?;
     let generation = dir.disk.random().max(1);
     let mut record = StoreFile::new(StoreId(*id), cluster, generation, &peers.stores());
-    record.note = SavedSettings { listen: listen.clone(), ..SavedSettings::default() }.to_string();
+    record.note = note.to_string();
     record.addresses.clone_from(peers.addresses());
     if let Err(error) = fill(&dir.disk, &record, &state).map_err(|e| dir.failed(e)) {
         dir.clear();
@@ -285,7 +293,9 @@ pub(crate) fn recover(args: &RecoverArgs) -> Result<(), RestoreError> {
     }
     let generation = dir.disk.random().max(1);
     let mut new = StoreFile::new(store, record.standing.cluster, generation, &founders);
-    new.note.clone_from(&record.note);
+    let mut note = SavedSettings::parse(&record.note);
+    note.set(REPAIRED, true);
+    new.note = note.to_string();
     new.addresses = record.addresses;
     new.addresses.retain(|known, _| *known == store);
     new.create(&*dir.disk).map_err(|e| dir.identity(e))?;
@@ -303,7 +313,7 @@ pub(crate) fn recover(args: &RecoverArgs) -> Result<(), RestoreError> {
 /// Returns the command for the first start, with all options that aren't saved in the directory.
 fn start_command(data: &dyn fmt::Display, record: &StoreFile) -> String {
     let peers = if record.addresses.is_empty() { " --id N --peers N=HOST:PORT" } else { "" };
-    let is_complete = SavedSettings::parse(&record.note).listen.is_some();
+    let is_complete = SavedSettings::parse(&record.note).get("listen").is_some();
     let listen = if is_complete { "" } else { " --listen HOST:PORT" };
     format!("raftkv server --data {data}{peers}{listen}")
 }

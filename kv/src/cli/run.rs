@@ -26,15 +26,10 @@ pub fn main(line: impl IntoIterator<Item: Into<OsString>>) -> ExitCode {
 
 #[must_use]
 pub fn run(command: CliCommand) -> ExitCode {
-    carry_out(Invocation {
-        command,
-        wal: None,
-        advertise_clients: None,
-        connect: Default::default(),
-    })
+    carry_out(command.into())
 }
 
-fn carry_out(Invocation { command, wal, advertise_clients, connect }: Invocation) -> ExitCode {
+fn carry_out(invocation: Invocation) -> ExitCode {
     let mut errors = match Console::start("stderr", io::stderr()) {
         Ok(errors) => errors,
         Err(e) => {
@@ -43,19 +38,30 @@ fn carry_out(Invocation { command, wal, advertise_clients, connect }: Invocation
         }
     };
     errors.take_panics();
-    super::logger::install(errors.clone(), command.log_level());
-    let outcome = match command {
-        CliCommand::Cluster(args) => super::cluster::run(&args, wal.unwrap_or_default()),
-        CliCommand::Server(args) => super::server::run(&args, wal, advertise_clients),
+    super::logger::install(errors.clone(), invocation.command.log_level());
+    for warning in &invocation.warnings {
+        let _ = errors.write_all(format!("raftkv: warning: {}\n", one_line(warning)).as_bytes());
+    }
+
+    let wal = invocation.wal;
+    let outcome = match invocation.command.clone() {
+        CliCommand::Cluster(args) => super::cluster::run(&args.data, invocation),
+        CliCommand::Server(args) => super::server::run(&args.data, invocation),
         CliCommand::Ctl(ctl) => super::ctl::run(&ctl).map_err(RunError::Ctl),
         CliCommand::Cert(args) => super::cert::run(&args).map_err(RunError::Cert),
         CliCommand::Bench(options) => {
-            bench::run_with(&options, wal.unwrap_or_default(), &connect).map_err(RunError::Bench)
+            bench::run_with(&options, wal.unwrap_or_default(), &invocation.connect)
+                .map_err(RunError::Bench)
         }
         CliCommand::Backup(backup) => super::backup::run(&backup).map_err(RunError::Backup),
-        CliCommand::Restore(args) => super::restore::restore(&args).map_err(RunError::Restore),
+        CliCommand::Restore(args) => {
+            super::restore::restore(&args, &invocation).map_err(RunError::Restore)
+        }
         CliCommand::Recover(args) => super::restore::recover(&args).map_err(RunError::Restore),
-        CliCommand::Wal(wal) => return super::wal::run(&wal),
+        CliCommand::Wal(args) => {
+            errors.finish();
+            return super::wal::run(&args);
+        }
     };
     let code = match outcome {
         Ok(()) => ExitCode::SUCCESS,

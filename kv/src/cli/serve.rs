@@ -13,6 +13,7 @@ use raftstore::transport::tls::Tls;
 
 use super::args::ServeArgs;
 use super::error::RunError;
+use super::saved::SavedSettings;
 use super::supervise::stop;
 use crate::http::{Endpoint, EndpointLimits};
 use crate::memory;
@@ -56,6 +57,16 @@ pub(super) fn record(path: &Path) -> Result<Option<StoreFile>, KvStartError> {
         .map_err(|source| KvStartError::Directory { path: path.to_owned(), source })?;
     StoreFile::read(&disk)
         .map_err(|source| KvStartError::Identity { path: path.to_owned(), source })
+}
+
+/// Saves the options for the next start.
+pub(super) fn remember(store: &RunningStore, note: &SavedSettings) {
+    if let Err(error) = store.node().set_note(&note.to_string()) {
+        log::warn!(
+            "store {}: cannot save the options, so use the same options for the next start: {error}",
+            store.store()
+        );
+    }
 }
 
 pub(super) fn listen(address: impl ToSocketAddrs + ToString) -> Result<TcpListener, RunError> {

@@ -1,7 +1,7 @@
 //! `raftkv server` starts a single store, after creating or joining a cluster if necessary.
 //!
-//! All addresses are saved in the data directory, so `--data` is all that's needed the next time.
-//! So are the paths of the password and the certificates, or the store would come back unprotected.
+//! All options are [saved](super::saved) in the data directory, so `--data` is all that's needed the
+//! next time.
 //!
 //! A store takes the following steps to join a cluster. The directory only counts as used after the
 //! last one. If the store is killed before that, it can start over, and gets the same id because it
@@ -13,29 +13,30 @@
 //! BACKUP                    the state, as of an entry after the one that made it a member
 //! ```
 
-use std::fmt;
 use std::fs::{self, OpenOptions};
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crossbeam::channel::{Receiver, RecvTimeoutError};
 use raftstore::StoreId;
-use raftstore::disk::{self, DirDisk, Disk, Route, WriteRoute};
-use raftstore::identity::{ClusterId, IdentityError, Phase, StoreFile};
+use raftstore::disk::{self, DirDisk, Disk, Route};
+use raftstore::identity::{IdentityError, Phase, StoreFile};
 use raftstore::transport::tcp::{TcpConfig, TcpTransport};
 
-use super::args::{ServeArgs, ServerArgs};
+use super::args::{CliCommand, Invocation, ServeArgs, ServerArgs};
 use super::backup::{BackupError, fetch};
 use super::directory::{JOIN_FILE, START_FILE, check_new, check_store, clear};
 use super::error::RunError;
 use super::output::announce;
 use super::peers::Peers;
+use super::reconcile::{Membership, REPAIRED};
 use super::restore::{RestoreError, place};
-use super::serve::{greeting, listen, listen_for_metrics, record, show};
+use super::saved::{Changes, SavedSettings};
+use super::serve::{greeting, listen, listen_for_metrics, record, remember, show};
 use super::supervise::{ProcessEvent, until_stopped, watch_signals};
 use super::system;
 use crate::client::connection::{AdminConnection, AskError};
@@ -68,84 +69,21 @@ pub(crate) enum JoinError {
     Stopped,
 }
 
-/// The settings saved in the `store` file.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct SavedSettings {
-    pub(super) listen: Option<String>,
-    pub(super) listen_peers: Option<String>,
-    pub(super) password_file: Option<PathBuf>,
-    pub(super) tls: Option<PathBuf>,
-    pub(super) wal: Option<WriteRoute>,
-}
-
-impl SavedSettings {
-    pub(super) fn parse(text: &str) -> SavedSettings {
-        let field = |name: &str| {
-            let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
-            line.map(str::to_owned)
-        };
-        SavedSettings {
-            listen: field("listen"),
-            listen_peers: field("listen-peers"),
-            password_file: field("password-file").map(PathBuf::from),
-            tls: field("tls").map(PathBuf::from),
-            wal: field("wal").and_then(|name| name.parse().ok()),
-        }
-    }
-
-    /// Uses the paths from the previous start if no others were given.
-    fn protect(&self, args: &ServerArgs) -> ServeArgs {
-        let mut serve = args.serve.clone();
-        if !serve.no_password {
-            serve.password_file = serve.password_file.or_else(|| self.password_file.clone());
-        }
-        if !args.no_tls {
-            serve.tls = serve.tls.or_else(|| self.tls.clone());
-        }
-        serve
-    }
-
-    /// Saves the paths for the next start, in case it has a different working directory.
-    fn remember(&mut self, serve: &ServeArgs) {
-        let whole = |path: &Option<PathBuf>| std::path::absolute(path.as_ref()?).ok();
-        (self.password_file, self.tls) = (whole(&serve.password_file), whole(&serve.tls));
-    }
-}
-
-impl fmt::Display for SavedSettings {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.listen.iter().try_for_each(|listen| writeln!(f, "listen={listen}"))?;
-        self.listen_peers.iter().try_for_each(|listen| writeln!(f, "listen-peers={listen}"))?;
-        self.wal.iter().try_for_each(|route| writeln!(f, "wal={route}"))?;
-        let paths = [("password-file", &self.password_file), ("tls", &self.tls)];
-        let mut known = paths.iter().filter_map(|(name, path)| Some((name, path.as_ref()?)));
-        known.try_for_each(|(name, path)| writeln!(f, "{name}={}", path.display()))
-    }
-}
-
 struct Launch {
-    store: StoreId,
-    cluster: ClusterId,
-    founders: Vec<StoreId>,
-    peers: Peers,
+    membership: Membership,
     clients: TcpListener,
     others: TcpListener,
-    note: SavedSettings,
 }
 
-pub(super) fn run(
-    args: &ServerArgs,
-    wal: Option<WriteRoute>,
-    advertise_clients: Option<String>,
-) -> Result<(), RunError> {
-    check_store(&args.data)?;
-    let known = record(&args.data)?;
-    let saved = known
-        .as_ref()
-        .map_or_else(SavedSettings::default, |record| SavedSettings::parse(&record.note));
-    let wal = wal.or(saved.wal);
-    let serve = &saved.protect(args);
+pub(super) fn run(data: &Path, invocation: Invocation) -> Result<(), RunError> {
+    check_store(data)?;
+    let known = record(data)?;
+    let mut note = SavedSettings::parse(known.as_ref().map_or("", |record| &record.note));
+    let Invocation { command, wal, advertise_clients, changes, .. } = note.resume(invocation)?;
+    let CliCommand::Server(args) = &command else { unreachable!("`resume` keeps the command") };
+    let serve = &args.serve;
     let server = serve.options()?;
+
     if known.is_some() {
         // We may have been interrupted right after joining. The file is as large as all data.
         let _ = fs::remove_file(args.data.join(JOIN_FILE));
@@ -153,18 +91,20 @@ pub(super) fn run(
     }
     let (events, ended) = watch_signals()?;
     let watched = listen_for_metrics(serve, 1)?;
-    let mut launch = match (&args.join, known) {
-        (Some(address), None) => join(args, address, &ended)?,
+    let launch = match (&args.join, known) {
+        (Some(address), None) => join(args, address, &mut note, &ended)?,
         // This store was supposed to create a cluster, but never got around to it.
-        (Some(address), Some(known)) if known.standing.phase == Phase::New => {
+        (Some(address), Some(known))
+            if known.standing.phase == Phase::New && note.get(REPAIRED).is_none() =>
+        {
             clear(&args.data)?;
-            join(args, address, &ended)?
+            join(args, address, &mut note, &ended)?
         }
-        (_, known) => prepare(args, known, saved)?,
+        (_, known) => prepare(args, known.as_ref(), &mut note, &changes)?,
     };
-    launch.note.remember(serve);
-    launch.note.wal = wal;
-    let Launch { store, cluster, founders, peers, clients, others, note } = launch;
+
+    let Launch { membership, clients, others } = launch;
+    let Membership { store, cluster, founders, peers } = membership;
     let mut config = TcpConfig::new(store, peers.addresses().clone());
     // If the election timeout is long, the network is probably slow.
     config.connect_timeout = config.connect_timeout.max(2 * serve.election_timeout);
@@ -177,75 +117,65 @@ pub(super) fn run(
     options.set_election_timeout(serve.election_timeout);
     options.server.clients_max = system::clients_for(options.server.clients_max, 1);
     let running = [Arc::new(RunningStore::start(options, Arc::new(transport), clients)?)];
-    let named = note.listen.as_deref().filter(|listen| has_host_name(listen));
+    let named = note.get("listen").filter(|listen| has_host_name(listen));
     if let Some(address) = advertise_clients.as_deref().or(named) {
         running[0].advertise(address);
     }
-    if let Err(error) = running[0].node().set_note(&note.to_string()) {
-        log::warn!(
-            "store {store}: cannot save the options, so use the same options for the next start: {error}"
-        );
-    }
+    remember(&running[0], &note);
     let watched = show(&running, watched)?;
     announce(&greeting(&running, &watched, &args.data, serve))?;
     until_stopped(&running, &events, &ended)
 }
 
-/// Combines the arguments with the saved settings.
+/// Combines the arguments with the saved addresses, and binds the ports.
 fn prepare(
     args: &ServerArgs,
-    known: Option<StoreFile>,
-    note: SavedSettings,
+    known: Option<&StoreFile>,
+    note: &mut SavedSettings,
+    changes: &Changes,
 ) -> Result<Launch, RunError> {
-    let new_store = || match &known {
+    let no_address = || match known {
         Some(_) => RunError::NoAddress(args.data.clone()),
         None => RunError::NewStore(args.data.clone()),
     };
-    let store = args.id.map(StoreId).or_else(|| known.as_ref().map(|record| record.store));
-    let saved = known.as_ref().map(|record| Peers::from(record.addresses.clone()));
-    let peers = args.peers.clone().or(saved.filter(|peers| !peers.addresses().is_empty()));
-    let listen_at = args.listen.clone().or(note.listen);
-    let (Some(store), Some(mut peers), Some(listen_at)) = (store, peers, listen_at) else {
-        return Err(new_store());
+    let mut membership = match known {
+        Some(record) => Membership::of(args, record, note),
+        None => Membership::new(args).ok_or_else(no_address)?,
     };
-    // By default, stores announce the address that they listen on.
-    let is_same = args.peers.is_none() && peers.address(store) == note.listen_peers.as_deref();
-    let listens = args.listen_peers.as_ref().filter(|at| is_same && reachable(at).is_ok());
-    if let Some(address) = args.advertise.as_ref().or(listens) {
-        peers = peers.with(store, address.clone());
+    if membership.peers.addresses().is_empty() {
+        return Err(no_address());
     }
-    let own = peers.address(store).map(str::to_owned);
-    let named = if args.peers.is_some() { own.clone() } else { None };
-    let listen_peers = args.listen_peers.clone().or(named).or(note.listen_peers).or(own);
-    let listen_peers = listen_peers.ok_or_else(new_store)?;
-    let standing = known.as_ref().map(|record| &record.standing);
-    let cluster =
-        args.cluster_id.map(ClusterId).or(standing.map(|s| s.cluster)).unwrap_or_default();
-    // If the arguments contain a list of stores, it must match the founders of the cluster. For
-    // stores that joined later, it has no other purpose.
-    let founders = match &known {
-        Some(record) if record.joined != 0 || args.peers.is_none() => record.founders(),
-        _ => peers.stores(),
-    };
-    Ok(Launch {
-        store,
-        cluster,
-        founders,
-        clients: listen(listen_at.as_str())?,
-        others: listen(listen_peers.as_str())?,
-        note: SavedSettings {
-            listen: Some(listen_at),
-            listen_peers: Some(listen_peers),
-            ..SavedSettings::default()
-        },
-        peers,
-    })
+
+    let store = membership.store;
+    let listen_at = args.listen.as_deref().or(note.get("listen")).ok_or_else(no_address)?;
+
+    let before = known.and_then(|record| record.addresses.get(&record.store)).map(String::as_str);
+    let listed = args.listed_address();
+    let moved = listed.filter(|_| listed != before && args.advertise.is_none());
+    let given = args.listen_peers.as_deref();
+    let listen_peers = given.or(moved).or(note.get("listen-peers")).or(listed).or(before);
+    let listen_peers = listen_peers.ok_or_else(no_address)?;
+
+    // By default, stores announce the address that they listen on.
+    let follows = before == note.get("listen-peers") || changes.unsets("advertise");
+    let listens = Some(listen_peers).filter(|at| follows && reachable(at).is_ok());
+    if let Some(own) = args.advertise.as_deref().or(listed).or(listens) {
+        membership.peers = membership.peers.with(store, own.to_owned());
+    }
+
+    let (listen_at, listen_peers) = (listen_at.to_owned(), listen_peers.to_owned());
+    let clients = listen(listen_at.as_str())?;
+    let others = listen(listen_peers.as_str())?;
+    note.set("listen", listen_at);
+    note.set("listen-peers", listen_peers);
+    Ok(Launch { membership, clients, others })
 }
 
 /// Joins the cluster of the store at `cluster`, and sets up the data directory.
 fn join(
     args: &ServerArgs,
     cluster: &str,
+    note: &mut SavedSettings,
     signals: &Receiver<ProcessEvent>,
 ) -> Result<Launch, RunError> {
     check_new(&args.data)?;
@@ -269,11 +199,17 @@ fn join(
     };
     let dir = DirDisk::open(&args.data, Route::Written)?;
     let mut record = ask_to_join(&mut connection, &address, start_number(&dir)?, signals)?;
-    let (store, mut note) = (record.store, SavedSettings::parse(&record.note));
-    note.listen = Some(args.listen.clone().unwrap_or_else(|| at.to_string()));
-    note.listen_peers = Some(args.listen_peers.clone().unwrap_or_else(|| for_others.to_string()));
+    let store = record.store;
     let peers = Peers::from(record.addresses.clone()).with(store, address);
-    note.remember(&args.serve);
+    note.set("listen", args.listen.clone().unwrap_or_else(|| at.to_string()));
+    note.set("listen-peers", args.listen_peers.clone().unwrap_or_else(|| for_others.to_string()));
+    if let Some(id) = args.cluster_id.filter(|id| *id != record.standing.cluster.0) {
+        log::warn!(
+            "--cluster-id is {id}, but the id of the cluster is {}",
+            record.standing.cluster
+        );
+        note.set("cluster-id", id);
+    }
     record.note = note.to_string();
     let taken = take_state(connect, &args.data, &record, signals);
     let _ = fs::remove_file(args.data.join(START_FILE));
@@ -290,15 +226,9 @@ fn join(
              `raftkv ctl set replicas 3`"
         );
     }
-    Ok(Launch {
-        store,
-        cluster: record.standing.cluster,
-        founders: record.founders(),
-        peers,
-        clients,
-        others,
-        note,
-    })
+    let membership =
+        Membership { store, cluster: record.standing.cluster, founders: record.founders(), peers };
+    Ok(Launch { membership, clients, others })
 }
 
 /// Returns a random number for joining the cluster, or that of an interrupted attempt.
@@ -391,22 +321,4 @@ fn take_state(
     // If this fails, the next start will ignore the file.
     let _ = fs::remove_file(&path);
     taken
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_note_round_trips() {
-        let note = SavedSettings {
-            listen: Some("[::1]:7001".into()),
-            listen_peers: None,
-            password_file: Some("/etc/raftkv/pass word".into()),
-            tls: Some("/etc/raftkv/tls".into()),
-            wal: Some(WriteRoute::Direct),
-        };
-        assert_eq!(SavedSettings::parse(&note.to_string()), note);
-        assert_eq!(SavedSettings::parse(""), SavedSettings::default());
-    }
 }

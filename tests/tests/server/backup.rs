@@ -170,10 +170,15 @@ fn the_last_store_of_three_recovers_alone() {
     let others = before.iter().filter(|(path, _)| !path.ends_with("store"));
     others.for_each(|(path, content)| fs::write(path, content).unwrap());
     let (code, says) = run(&["server", "--data", &data]);
-    assert!(code == 1 && says.contains("Run `raftkv recover` again"), "{code}: {says}");
+    assert!(code == 2 && says.contains("Run `raftkv recover` again"), "{code}: {says}");
     recover();
 
-    let _alone = start_with_data_alone(&stores, 0);
+    let mut alone = start_with_data_alone(&stores, 0);
     let ask = |line| ask(address, line);
     assert_eq!((ask("GET k"), ask("SET k w"), ask("GET k")), ("v".into(), "OK".into(), "w".into()));
+
+    // A supervisor still lists the lost stores.
+    alone.kill().unwrap();
+    stores.start_one(0).unwrap();
+    assert_eq!(ask("GET k"), "w");
 }

@@ -69,8 +69,13 @@ fn m11_a_lost_disk_is_replaced_with_one_command() {
     stores.kill(2).unwrap();
     write(stores.address(1), "during");
     new.kill().unwrap();
-    let (_new, _) = server(&data, &[]);
+    let (mut new, _) = server(&data, &[]);
     write(stores.address(1), "after");
+
+    // A supervisor still passes the options of the lost store.
+    new.kill().unwrap();
+    stores.start_one(0).unwrap();
+    write(stores.address(0), "as usual");
     let ask = |key: &str| run(&["ctl", "--address", &clients, key]);
     assert_eq!(ask("stores").0, 0);
 }
@@ -134,7 +139,7 @@ fn a_leader_leaves_for_a_store_that_joins() {
     wait_for("the end of the old leader", LONG, || gone().then_some(())).unwrap();
     let data = stores.data(leader);
     let (code, says) = run(&["server", "--data", data.to_str().unwrap()]);
-    assert_eq!(code, 1);
+    assert_eq!(code, 2);
     assert!(says.contains("To join again, use an empty directory"), "{says}");
     stores.kill(leader).unwrap();
     assert_eq!(ctl(&["remove", &id, "--wait"]), (0, "OK\n".to_owned()), "again is harmless");

@@ -59,23 +59,23 @@ fn a_foreign_directory_is_refused_and_unchanged() {
     let notes = notes.to_str().unwrap();
     let (code, text) = others(&stores, &[("--data", notes)]);
     let clear = "is not a raftkv data directory: it contains \"todo.txt\"";
-    assert!(code == 1 && text.contains(clear), "{code} {text}");
+    assert!(code == 2 && text.contains(clear), "{code} {text}");
     assert_eq!(fs::read_dir(notes).unwrap().count(), 1, "nothing was written there");
 
     let file = format!("{notes}/todo.txt");
     let (code, text) = others(&stores, &[("--data", &file)]);
-    assert!(code == 1 && text.contains("todo.txt is not a directory"), "{code} {text}");
+    assert!(code == 2 && text.contains("todo.txt is not a directory"), "{code} {text}");
     let args = ["cluster".to_owned(), "--data".into(), data.to_str().unwrap().into()];
     let (code, text) = run(&args);
     assert!(
-        code == 1 && text.contains("belongs to a single store, so use `raftkv server`"),
+        code == 2 && text.contains("belongs to a single store, so use `raftkv server`"),
         "{code} {text}"
     );
 
     stores.kill(0).unwrap();
     let peers = format!("2=127.0.0.1:{}", ports.at(0));
     let (code, text) = others(&stores, &[("--id", "2"), ("--peers", &peers)]);
-    assert!(code == 1 && text.contains("belongs to store 1, not to store 2"), "{code} {text}");
+    assert!(code == 2 && text.contains("belongs to store 1, not to store 2"), "{code} {text}");
     stores.start_one(0).unwrap();
     wait_for("the value", LONG, || (stores.ask(0, &["GET", "kept"])?.text() == "v").then_some(()))
         .unwrap();

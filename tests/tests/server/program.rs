@@ -180,7 +180,7 @@ fn a_password_keeps_clients_and_backups_out() {
 
     fs::write(&password, "\n").unwrap();
     let (code, says) = run(&scene.cluster(4, &["--password-file", &password]));
-    assert!(code == 1 && says.contains("the file is empty"), "{says}");
+    assert!(code == 2 && says.contains("the file is empty"), "{says}");
 }
 
 #[test]
@@ -251,7 +251,7 @@ fn a_directory_in_use_or_of_another_store_is_refused() {
     running.stop(Signal::TERM);
 
     let (code, text) = run(&scene.cluster(8, &["--stores", "5"]));
-    assert_eq!(code, 1);
+    assert_eq!(code, 2);
     assert!(
         text.contains("a cluster that was created by the stores 1 2 3, not 1 2 3 4 5"),
         "{text}"
@@ -260,7 +260,7 @@ fn a_directory_in_use_or_of_another_store_is_refused() {
     fs::rename(scene.store(2), scene.store(4)).unwrap();
     fs::rename(scene.store(3), scene.store(2)).unwrap();
     let (code, text) = run(&scene.cluster(8, &[]));
-    assert_eq!(code, 1);
+    assert_eq!(code, 2);
     assert!(text.contains("belongs to store 3, not to store 2"), "{text}");
 
     let other = Scene::new();
@@ -268,7 +268,7 @@ fn a_directory_in_use_or_of_another_store_is_refused() {
     fs::remove_dir_all(scene.store(2)).unwrap();
     fs::rename(other.store(2), scene.store(2)).unwrap();
     let (code, text) = run(&scene.cluster(8, &[]));
-    assert_eq!(code, 1);
+    assert_eq!(code, 2);
     assert!(text.contains("belongs to cluster "), "{text}");
 }
 
@@ -328,7 +328,7 @@ fn a_server_with_a_different_list_of_stores_is_refused() {
     let moved = peers.replacen(&format!(":{}", scene.ports.at(6)), ":1", 1);
     scene.start(&scene.server(&moved)).stop(Signal::TERM);
     let (code, text) = run(&scene.server(&moved.replace("3=", "4=")));
-    assert_eq!(code, 1);
+    assert_eq!(code, 2);
     assert!(
         text.contains(
             "a cluster that was created by the stores 1 2 3, not 1 2 4. Leave out --peers"
@@ -337,7 +337,7 @@ fn a_server_with_a_different_list_of_stores_is_refused() {
     );
     let (code, text) =
         run(&[scene.server(&peers), vec!["--cluster-id".into(), "5".into()]].concat());
-    assert_eq!(code, 1);
+    assert_eq!(code, 2);
     assert!(text.contains("use --cluster-id 0"), "{text}");
 }
 
@@ -359,6 +359,30 @@ fn the_password_is_still_required_after_a_restart() {
     let running = scene.start(&[&again[..], &["--no-password"]].concat());
     wait_for("a read", LONG, || (ask(port, "EXISTS k") == "0").then_some(())).unwrap();
     running.stop(Signal::TERM);
+}
+
+#[test]
+fn a_restart_keeps_the_options_until_they_are_unset() {
+    for command in ["server", "cluster"] {
+        let scene = Scene::new();
+        let (first, data) = match command {
+            "server" => {
+                (scene.server(&format!("1=127.0.0.1:{}", scene.ports.at(4))), scene.store(1))
+            }
+            _ => (scene.cluster(0, &[]), scene.data().into()),
+        };
+        let address = format!("127.0.0.1:{}", scene.ports.at(8));
+        let more = ["--max-clients", "50", "--metrics", &address].map(str::to_owned);
+        scene.start(&[&first[..], &more].concat()).stop(Signal::TERM);
+
+        let again = [command, "--data", data.to_str().unwrap()];
+        for (more, has_metrics) in [(&[][..], true), (&["--unset", "metrics"], false), (&[], false)]
+        {
+            let running = scene.start(&[&again[..], more].concat());
+            assert!(ask(scene.ports.at(0), "INFO clients").contains("maxclients:50\r"));
+            assert_eq!(running.stop(Signal::TERM).contains("Metrics of store 1"), has_metrics);
+        }
+    }
 }
 
 #[test]

@@ -20,7 +20,7 @@ use super::directory::{check_cluster, check_store};
 use super::error::RunError;
 use super::output::announce;
 use super::saved::SavedSettings;
-use super::serve::{greeting, listen, listen_for_metrics, record, remember, show};
+use super::serve::{Probes, greeting, listen, record, remember};
 use super::supervise::{is_majority, stop, until_stopped, watch_signals};
 use super::system;
 use crate::store::{KvStartError, RunningStore, StoreOptions, directory_opener};
@@ -54,9 +54,9 @@ pub(super) fn run(data: &Path, invocation: Invocation) -> Result<(), RunError> {
     let listeners: Vec<TcpListener> =
         (0..).zip(&stores).map(|(k, _)| listen_from(args.port, k)).collect::<Result<_, _>>()?;
     let mut doors = listen_for_stores(args.port, &stores, server.tls.clone());
-    let watched = listen_for_metrics(serve, stores.len())?;
-    // From here on, Ctrl-C causes an orderly shutdown, so don't start any threads before this.
-    let (events, ended) = watch_signals()?;
+    // From here on, Ctrl-C causes an orderly shutdown.
+    let (events, ended) = watch_signals(serve, &server)?;
+    let mut watched = Probes::start(serve, stores.len(), &ended)?;
     server.clients_max = system::clients_for(server.clients_max, stores.len());
 
     let network = Network::new();
@@ -88,7 +88,13 @@ pub(super) fn run(data: &Path, invocation: Invocation) -> Result<(), RunError> {
     let together = if is_restart { starts.len() } else { 1 };
     let running = start_stores(starts, together, stores.len())?;
     running.iter().for_each(|store| remember(store, &notes[&store.store()]));
-    let watched = show(&running, watched)?;
+    // The port of a store that doesn't run is closed, or it would pass for healthy.
+    let mut ids = stores.iter();
+    watched.retain(|probes| {
+        let id = ids.next().copied();
+        let store = running.iter().find(|store| Some(store.store()) == id);
+        store.inspect(|store| probes.show(store)).is_some()
+    });
     announce(&greeting(&running, &watched, &args.data, serve))?;
     until_stopped(&running, &events, &ended)
 }
@@ -136,7 +142,7 @@ fn start_stores(
 /// Binds the `k`th port after the first one.
 fn listen_from(first: u16, k: u16) -> Result<TcpListener, RunError> {
     let port = first.checked_add(k).ok_or(RunError::Ports { first })?;
-    listen(SocketAddr::from((Ipv4Addr::LOCALHOST, port)))
+    listen(&SocketAddr::from((Ipv4Addr::LOCALHOST, port)).to_string())
 }
 
 /// For connections from stores in other processes to those in this one.

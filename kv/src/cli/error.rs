@@ -62,6 +62,8 @@ pub(crate) enum RunError {
     NoAddress(PathBuf),
     #[error("the saved options cannot be used: {0}. Give that option again, or use --unset")]
     Saved(String),
+    #[error("stopped before the store has joined or started")]
+    Stopped,
     #[error(transparent)]
     Restore(RestoreError),
     /// The operating system has refused something basic, such as a thread.
@@ -123,6 +125,7 @@ impl RunError {
     #[must_use]
     pub(crate) fn exit_code(&self) -> u8 {
         match self {
+            RunError::Stopped => 0,
             RunError::Start { source } if source.is_damage() => 3,
             RunError::Failed { source: NodeError::Forgotten(Forgotten::TooOld { .. }), .. } => 2,
             RunError::Failed { source: NodeError::Forgotten(_), .. } => 3,

@@ -26,10 +26,13 @@ pub(super) fn install(console: Console, level: LevelFilter) {
     }
 }
 
+/// A file and a line.
+type Place = (Option<&'static str>, Option<u32>);
+
 struct Logger {
     lines: env_logger::Logger,
-    /// By file and line, because repeated messages differ in details such as a client's port.
-    places: Mutex<HashMap<(Option<&'static str>, Option<u32>), RateLimit>>,
+    /// By place, because repeated messages differ in details such as a client's port.
+    places: Mutex<HashMap<Place, RateLimit>>,
 }
 
 impl Log for Logger {

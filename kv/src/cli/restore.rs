@@ -36,10 +36,10 @@ use raftstore::{Machine, RecoveredRegion, Region, RegionId, StoreId};
 
 use super::args::Invocation;
 use super::directory::{DirectoryError, check_new};
-use super::output::say;
+use super::output::{remark, say};
 use super::peers::Peers;
 use super::reconcile::{GENERATED_ID_MIN, REPAIRED};
-use super::saved::SavedSettings;
+use super::saved::{Changes, SavedSettings};
 use super::wal;
 use crate::engine::MemEngine;
 use crate::machine::{CheckpointOptions, KvMachine};
@@ -214,7 +214,26 @@ pub(super) fn restore(args: &RestoreArgs, invocation: &Invocation) -> Result<(),
          Start it with: {}\n",
         start_command(&data, &record)
     ));
+    if let Some(warning) = missing_protection(&note, &invocation.changes) {
+        remark(&warning);
+    }
     Ok(())
+}
+
+/// Returns a warning unless the options say, one way or the other, how to protect the new store.
+fn missing_protection(note: &SavedSettings, changes: &Changes) -> Option<String> {
+    let has_password = note.get("password-file").or(note.get("no-password")).is_some();
+    let has_tls = note.get("tls").is_some() || changes.unsets("tls");
+    let (what, options) = match (has_password, has_tls) {
+        (true, true) => return None,
+        (true, false) => ("TLS", "--tls DIR"),
+        (false, true) => ("a password", "--password-file FILE"),
+        (false, false) => ("a password or TLS", "--password-file FILE and --tls DIR"),
+    };
+    Some(format!(
+        "raftkv: warning: a backup contains no settings, so this store will run without {what}. To \
+         protect it, add {options} to its first start"
+    ))
 }
 
 /// Copies the data in `file` to the directory of a new store. If the store isn't a member according

@@ -144,7 +144,7 @@ impl SavedSettings {
             match std::path::absolute(value) {
                 // The next start may have a different working directory.
                 Ok(path) if ["password-file", "tls"].contains(&name) => {
-                    self.set(name, path.display())
+                    self.set(name, path.display());
                 }
                 _ => self.set(name, value.to_string_lossy().trim()),
             }

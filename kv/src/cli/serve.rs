@@ -1,11 +1,12 @@
 //! The steps of a start that `raftkv cluster` and `raftkv server` have in common.
 
 use std::io;
-use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
+use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use crossbeam::channel::Receiver;
 use raftstore::RegionId;
 use raftstore::disk::{DirDisk, Route};
 use raftstore::identity::StoreFile;
@@ -14,8 +15,8 @@ use raftstore::transport::tls::Tls;
 use super::args::ServeArgs;
 use super::error::RunError;
 use super::saved::SavedSettings;
-use super::supervise::stop;
-use crate::http::{Endpoint, EndpointLimits};
+use super::supervise::{ProcessEvent, patiently};
+use crate::http::{Endpoint, EndpointLimits, Page};
 use crate::memory;
 use crate::options::{self, read_password};
 use crate::server::{Password, RedisOptions, is_same_machine};
@@ -69,44 +70,83 @@ pub(super) fn remember(store: &RunningStore, note: &SavedSettings) {
     }
 }
 
-pub(super) fn listen(address: impl ToSocketAddrs + ToString) -> Result<TcpListener, RunError> {
-    let name = address.to_string();
-    TcpListener::bind(address).map_err(|source| RunError::Listen { address: name, source })
+/// Binds a port, with the longest queue of waiting connections that the system allows.
+pub(super) fn listen(address: &str) -> Result<TcpListener, RunError> {
+    let bind = || {
+        let listener = TcpListener::bind(address)?;
+        // The standard library asks for 128, too few for clients that reconnect together.
+        rustix::net::listen(&listener, i32::MAX)?;
+        Ok(listener)
+    };
+    bind().map_err(|source| RunError::Listen { address: address.to_owned(), source })
 }
 
-/// Binds the port for metrics, if enabled.
-pub(super) fn listen_for_metrics(
-    serve: &ServeArgs,
-    stores: usize,
-) -> Result<Vec<TcpListener>, RunError> {
-    let Some(first) = &serve.metrics else { return Ok(Vec::new()) };
-    let listen_after = |(k, _)| {
-        let ports = || RunError::Ports { first: options::port_of(first) };
-        listen(options::port_after(first, k).ok_or_else(ports)?.as_str())
+/// Like [`listen`], but waits until a host name resolves to an address of this machine. In a
+/// container, the name may appear, or stop pointing to the predecessor, only after the start.
+pub(super) fn listen_when_named(
+    address: &str,
+    signals: &Receiver<ProcessEvent>,
+) -> Result<TcpListener, RunError> {
+    let is_late = |error: &RunError| {
+        let RunError::Listen { source, .. } = error else { return false };
+        options::has_host_name(address)
+            && (is_failed_lookup(source) || source.kind() == io::ErrorKind::AddrNotAvailable)
     };
-    (0..).zip(0..stores).map(listen_after).collect()
+    patiently("start", signals, is_late, || listen(address))
 }
 
-pub(super) fn show(
-    stores: &[Arc<RunningStore>],
-    listeners: Vec<TcpListener>,
-) -> Result<Vec<Endpoint>, RunError> {
-    let show = |(store, listener): (&Arc<RunningStore>, TcpListener)| {
-        let (name, store) = (format!("s{}-metrics", store.store()), Arc::clone(store));
-        let pages = move |path: &str| store.figures().page(path);
-        Endpoint::start(listener, &name, EndpointLimits::default(), pages)
-    };
-    let shown: io::Result<_> = stores.iter().zip(listeners).map(show).collect();
-    shown.map_err(|error| {
-        // The thread's error is more interesting.
-        let _ = stop(stores);
-        error.into()
-    })
+/// Matches the errors of the resolver, which have neither a code nor a kind of their own.
+pub(super) fn is_failed_lookup(error: &io::Error) -> bool {
+    error.to_string().starts_with("failed to lookup address")
+}
+
+/// The port for metrics of one store. It answers probes while the store is still starting.
+pub(super) struct Probes {
+    endpoint: Endpoint,
+    store: Arc<OnceLock<Arc<RunningStore>>>,
+}
+
+impl Probes {
+    /// Opens a port for each store, if enabled.
+    pub(super) fn start(
+        serve: &ServeArgs,
+        stores: usize,
+        signals: &Receiver<ProcessEvent>,
+    ) -> Result<Vec<Probes>, RunError> {
+        let Some(first) = &serve.metrics else { return Ok(Vec::new()) };
+        let start_one = |(k, _)| {
+            let ports = || RunError::Ports { first: options::port_of(first) };
+            let address = options::port_after(first, k).ok_or_else(ports)?;
+            let listener = listen_when_named(&address, signals)?;
+
+            let store = Arc::new(OnceLock::<Arc<RunningStore>>::new());
+            let shown = Arc::clone(&store);
+            let pages = move |path: &str| match shown.get() {
+                Some(store) => store.figures().page(path),
+                None => page_while_starting(path),
+            };
+            let endpoint = Endpoint::start(listener, "metrics", EndpointLimits::default(), pages)?;
+            Ok(Probes { endpoint, store })
+        };
+        (0..).zip(0..stores).map(start_one).collect()
+    }
+
+    pub(super) fn show(&self, store: &Arc<RunningStore>) {
+        self.store.get_or_init(|| Arc::clone(store));
+    }
+}
+
+fn page_while_starting(path: &str) -> Option<Page> {
+    match path {
+        "/health" => Some(Page::Text("healthy\n".to_owned())),
+        "/ready" | "/metrics" => Some(Page::Unavailable("the store is starting".to_owned())),
+        _ => None,
+    }
 }
 
 pub(super) fn greeting(
     stores: &[Arc<RunningStore>],
-    watched: &[Endpoint],
+    watched: &[Probes],
     data: &Path,
     serve: &ServeArgs,
 ) -> String {
@@ -133,7 +173,8 @@ pub(super) fn greeting(
         };
         text.push_str(&format!("Try: redis-cli{at}{tls} set k v{when}\n"));
     }
-    for (store, endpoint) in stores.iter().zip(watched) {
+    for Probes { endpoint, store } in watched {
+        let Some(store) = store.get() else { continue };
         let (store, address) = (store.store(), endpoint.address());
         text.push_str(&format!("Metrics of store {store}: http://{address}/metrics\n"));
     }
@@ -148,5 +189,35 @@ fn options_for(address: SocketAddr) -> String {
         format!(" -p {}", address.port())
     } else {
         format!(" -h {ip} -p {}", address.port())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_that_does_not_resolve_is_waited_for_until_a_signal() {
+        let (events, signals) = crossbeam::channel::unbounded();
+        events.send(ProcessEvent::Stop).unwrap();
+
+        let taken = listen("127.0.0.1:0").unwrap();
+        let address = format!("127.0.0.1:{}", taken.local_addr().unwrap().port());
+        assert!(matches!(listen_when_named(&address, &signals), Err(RunError::Listen { .. })));
+        // The resolver refuses an empty label without asking a server.
+        assert!(matches!(listen_when_named("no..name:1", &signals), Err(RunError::Stopped)));
+    }
+
+    #[test]
+    fn many_clients_can_wait_to_be_accepted() {
+        let allowed = std::fs::read_to_string("/proc/sys/net/core/somaxconn");
+        let allowed = allowed.map_or(100, |text| text.trim().parse().unwrap());
+        let listener = listen("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+
+        // A closed connection keeps its place in the queue.
+        for _ in 0..allowed.min(600) {
+            std::net::TcpStream::connect_timeout(&address, Duration::from_secs(30)).unwrap();
+        }
     }
 }

@@ -21,7 +21,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crossbeam::channel::{Receiver, RecvTimeoutError};
+use crossbeam::channel::Receiver;
 use raftstore::StoreId;
 use raftstore::disk::{self, DirDisk, Disk, Route};
 use raftstore::identity::{IdentityError, Phase, StoreFile};
@@ -36,20 +36,15 @@ use super::peers::Peers;
 use super::reconcile::{Membership, REPAIRED};
 use super::restore::{RestoreError, place};
 use super::saved::{Changes, SavedSettings};
-use super::serve::{greeting, listen, listen_for_metrics, record, remember, show};
-use super::supervise::{ProcessEvent, until_stopped, watch_signals};
+use super::serve::{Probes, greeting, is_failed_lookup, listen_when_named, record, remember};
+use super::supervise::{ProcessEvent, patiently, until_stopped, watch_signals};
 use super::system;
 use crate::client::connection::{AdminConnection, AskError};
 use crate::options::{ConnectArgs, has_host_name, reachable};
 use crate::store::{RunningStore, StoreOptions, directory_opener};
 
-/// For the cluster to accept a new store.
+/// For the cluster to add a store that it has accepted.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
-
-const ASK_PERIOD: Duration = Duration::from_millis(100);
-
-/// If the cluster isn't ready by then, log the reason.
-const LOG_AFTER: Duration = Duration::from_secs(2);
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum JoinError {
@@ -61,12 +56,8 @@ pub(crate) enum JoinError {
     Place(#[from] RestoreError),
     #[error("unexpected response from the cluster: {0}")]
     Invitation(#[from] IdentityError),
-    #[error(
-        "store {0} was not added to the cluster within {JOIN_TIMEOUT:?}. Make sure that the cluster has a leader, then try again"
-    )]
-    Timeout(StoreId),
-    #[error("stopped before the store has joined the cluster")]
-    Stopped,
+    #[error("the cluster has not added store {0} yet. Make sure that it has a leader")]
+    NotAdded(StoreId),
 }
 
 struct Launch {
@@ -89,8 +80,8 @@ pub(super) fn run(data: &Path, invocation: Invocation) -> Result<(), RunError> {
         let _ = fs::remove_file(args.data.join(JOIN_FILE));
         let _ = fs::remove_file(args.data.join(START_FILE));
     }
-    let (events, ended) = watch_signals()?;
-    let watched = listen_for_metrics(serve, 1)?;
+    let (events, ended) = watch_signals(serve, &server)?;
+    let watched = Probes::start(serve, 1, &ended)?;
     let launch = match (&args.join, known) {
         (Some(address), None) => join(args, address, &mut note, &ended)?,
         // This store was supposed to create a cluster, but never got around to it.
@@ -100,7 +91,7 @@ pub(super) fn run(data: &Path, invocation: Invocation) -> Result<(), RunError> {
             clear(&args.data)?;
             join(args, address, &mut note, &ended)?
         }
-        (_, known) => prepare(args, known.as_ref(), &mut note, &changes)?,
+        (_, known) => prepare(args, known.as_ref(), &mut note, &changes, &ended)?,
     };
 
     let Launch { membership, clients, others } = launch;
@@ -122,7 +113,7 @@ pub(super) fn run(data: &Path, invocation: Invocation) -> Result<(), RunError> {
         running[0].advertise(address);
     }
     remember(&running[0], &note);
-    let watched = show(&running, watched)?;
+    watched.iter().for_each(|probes| probes.show(&running[0]));
     announce(&greeting(&running, &watched, &args.data, serve))?;
     until_stopped(&running, &events, &ended)
 }
@@ -133,6 +124,7 @@ fn prepare(
     known: Option<&StoreFile>,
     note: &mut SavedSettings,
     changes: &Changes,
+    signals: &Receiver<ProcessEvent>,
 ) -> Result<Launch, RunError> {
     let no_address = || match known {
         Some(_) => RunError::NoAddress(args.data.clone()),
@@ -164,8 +156,8 @@ fn prepare(
     }
 
     let (listen_at, listen_peers) = (listen_at.to_owned(), listen_peers.to_owned());
-    let clients = listen(listen_at.as_str())?;
-    let others = listen(listen_peers.as_str())?;
+    let clients = listen_when_named(&listen_at, signals)?;
+    let others = listen_when_named(&listen_peers, signals)?;
     note.set("listen", listen_at);
     note.set("listen-peers", listen_peers);
     Ok(Launch { membership, clients, others })
@@ -185,12 +177,12 @@ fn join(
     let ServeArgs { password_file, tls, .. } = args.serve.clone();
     let how = ConnectArgs { password_file, tls };
     let connect = || AdminConnection::open(cluster, &how);
-    let mut connection = connect().map_err(JoinError::from)?;
+    let mut connection = patiently("join", signals, is_not_up, || Ok(connect()?))?;
     // This connection proves that the cluster can reach us at its local address.
     let ip = connection.local_ip();
     let free = SocketAddr::new(ip, 0).to_string();
-    let clients = listen(args.listen.as_ref().unwrap_or(&free).as_str())?;
-    let others = listen(args.listen_peers.as_ref().unwrap_or(&free).as_str())?;
+    let clients = listen_when_named(args.listen.as_ref().unwrap_or(&free), signals)?;
+    let others = listen_when_named(args.listen_peers.as_ref().unwrap_or(&free), signals)?;
     let (at, for_others) = (clients.local_addr()?, others.local_addr()?);
     let address = match (&args.advertise, &args.listen_peers) {
         (Some(address), _) => address.clone(),
@@ -216,7 +208,7 @@ fn join(
     if let Err(error) = taken {
         // The next attempt gets a new id, so don't let the cluster wait for this one.
         let _ = connect().and_then(|mut c| c.ask(&["CTL", "REMOVE", &store.to_string()]));
-        return Err(error.into());
+        return Err(error);
     }
     log::info!("store {store} has joined the cluster through {cluster}");
     let replicas = connect().and_then(|mut c| c.ask(&["CTL", "GET", "REPLICAS"]));
@@ -248,15 +240,18 @@ fn ask_to_join(
     address: &str,
     start: u64,
     signals: &Receiver<ProcessEvent>,
-) -> Result<StoreFile, JoinError> {
+) -> Result<StoreFile, RunError> {
     let number = start.to_string();
     let id = until_ready(signals, || connection.ask(&["CTL", "JOIN", &number, address]))?;
     let id = String::from_utf8_lossy(&id).into_owned();
     let record = until_ready(signals, || connection.ask(&["CTL", "INVITE", &id, &number]))?;
-    let record = StoreFile::of_copy(&record)?;
+    let record = StoreFile::of_copy(&record).map_err(JoinError::from)?;
     match record.standing.phase {
         Phase::Founded => Ok(record),
-        _ => Err(IdentityError::Damaged("its cluster has not been created yet").into()),
+        _ => {
+            Err(JoinError::from(IdentityError::Damaged("its cluster has not been created yet"))
+                .into())
+        }
     }
 }
 
@@ -264,28 +259,24 @@ fn ask_to_join(
 fn until_ready<T>(
     signals: &Receiver<ProcessEvent>,
     mut ask: impl FnMut() -> Result<T, AskError>,
-) -> Result<T, JoinError> {
-    let began = Instant::now();
-    let mut has_logged = false;
-    loop {
-        match ask() {
-            Err(error) if error.is_passing() && began.elapsed() < JOIN_TIMEOUT => {
-                if began.elapsed() > LOG_AFTER && !std::mem::replace(&mut has_logged, true) {
-                    log::info!("still trying to join: {error}");
-                }
-                pause(signals)?;
-            }
-            outcome => return Ok(outcome?),
-        }
-    }
+) -> Result<T, RunError> {
+    let is_passing = |error: &JoinError| matches!(error, JoinError::Store(it) if it.is_passing());
+    patiently("join", signals, is_passing, || Ok(ask()?))
 }
 
-/// Waits before the next attempt, or fails if the program is told to stop.
-fn pause(signals: &Receiver<ProcessEvent>) -> Result<(), JoinError> {
-    match signals.recv_timeout(ASK_PERIOD) {
-        Err(RecvTimeoutError::Timeout) => Ok(()),
-        _ => Err(JoinError::Stopped),
-    }
+/// Returns true if the connection failed because the store, its name or its network isn't up yet.
+fn is_not_up(error: &JoinError) -> bool {
+    use io::ErrorKind::{
+        AddrNotAvailable, ConnectionRefused, ConnectionReset, HostUnreachable, NetworkDown,
+        NetworkUnreachable, TimedOut,
+    };
+    let JoinError::Store(AskError::Lost { source, .. }) = error else { return false };
+    let is_down = matches!(source.kind(), ConnectionRefused | ConnectionReset | TimedOut);
+    let has_no_route = matches!(
+        source.kind(),
+        AddrNotAvailable | HostUnreachable | NetworkDown | NetworkUnreachable
+    );
+    is_down || has_no_route || is_failed_lookup(source)
 }
 
 /// Downloads all data, once the store has become a member of the cluster.
@@ -294,30 +285,27 @@ fn take_state(
     data: &Path,
     record: &StoreFile,
     signals: &Receiver<ProcessEvent>,
-) -> Result<(), JoinError> {
+) -> Result<(), RunError> {
     let path = data.join(JOIN_FILE);
     let mut options = OpenOptions::new();
     let file = options.read(true).write(true).create(true).truncate(true).mode(0o600).open(&path);
-    let file = file.map_err(|source| BackupError::File { path: path.clone(), source })?;
+    let file =
+        file.map_err(|source| JoinError::from(BackupError::File { path: path.clone(), source }))?;
+
     let deadline = Instant::now() + JOIN_TIMEOUT;
-    let taken = loop {
-        let fetched =
-            connect().map_err(BackupError::from).and_then(|mut c| fetch(&mut c, &file, &path));
-        match fetched {
-            // If the data is from before we became a member, the store would conclude that
-            // it was removed.
-            Ok(_) if place(data, &path, record)? => break Ok(()),
-            Ok(_) => {}
-            Err(BackupError::Store(error)) if error.is_passing() => {}
-            Err(error) => break Err(error.into()),
+    let is_passing = |error: &JoinError| match error {
+        JoinError::State(BackupError::Store(error)) => {
+            error.is_passing() && Instant::now() < deadline
         }
-        if Instant::now() >= deadline {
-            break Err(JoinError::Timeout(record.store));
-        }
-        if let Err(stopped) = pause(signals) {
-            break Err(stopped);
-        }
+        JoinError::NotAdded(_) => Instant::now() < deadline,
+        _ => false,
     };
+    let taken = patiently("join", signals, is_passing, || {
+        fetch(&mut connect().map_err(BackupError::from)?, &file, &path)?;
+        // If the data is from before we became a member, the store would conclude that
+        // it was removed.
+        place(data, &path, record)?.then_some(()).ok_or(JoinError::NotAdded(record.store))
+    });
     // If this fails, the next start will ignore the file.
     let _ = fs::remove_file(&path);
     taken

@@ -1,29 +1,99 @@
-//! Watches the running stores, and stops them after a signal or once too many have failed.
+//! Follows signals from the start on, and stops the stores after one, or once too many have failed.
 
+use std::fmt::Display;
+use std::io;
+use std::path::Path;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use crossbeam::channel::{Receiver, Sender};
+use crossbeam::channel::{Receiver, RecvTimeoutError, Sender};
 use raftstore::StoreId;
 use raftstore::identity::Forgotten;
 use raftstore::node::NodeError;
 
+use super::args::ServeArgs;
 use super::error::RunError;
 use super::output::say;
 use super::system;
+use crate::options::read_password;
+use crate::server::RedisOptions;
 use crate::store::RunningStore;
+
+const RETRY_FIRST: Duration = Duration::from_millis(100);
+const RETRY_MAX: Duration = Duration::from_secs(1);
+
+/// If a wait takes longer than this, log the reason.
+const LOG_AFTER: Duration = Duration::from_secs(1);
+const LOG_PERIOD: Duration = Duration::from_secs(60);
 
 pub(super) enum ProcessEvent {
     Stop,
     Ended(StoreId, Result<(), NodeError>),
 }
 
-pub(super) fn watch_signals() -> Result<(Sender<ProcessEvent>, Receiver<ProcessEvent>), RunError> {
+pub(super) fn watch_signals(
+    serve: &ServeArgs,
+    server: &RedisOptions,
+) -> Result<(Sender<ProcessEvent>, Receiver<ProcessEvent>), RunError> {
     raftstore::disk::explain_bus_errors()?;
     let (events, ended) = crossbeam::channel::unbounded();
     let stop = events.clone();
-    // Only fails if we're about to exit anyway.
-    system::on_first_signal(move || drop(stop.send(ProcessEvent::Stop)))?;
+    let (path, server) = (serve.password_file.clone(), server.clone());
+    // Sending only fails if we're about to exit anyway.
+    system::on_signals(
+        move || reload(path.as_deref(), &server),
+        move || drop(stop.send(ProcessEvent::Stop)),
+    )?;
     Ok((events, ended))
+}
+
+/// Reads the password and the certificates again. If a file is unusable, its old content stays.
+fn reload(password_file: Option<&Path>, server: &RedisOptions) {
+    if let Some((path, password)) = password_file.zip(server.password.as_ref()) {
+        // Opening a pipe could block, and no further signal would be handled.
+        let is_pipe = path.metadata().is_ok_and(|file| !file.is_file());
+        let read = if is_pipe { Err(io::Error::other("not a file")) } else { read_password(path) };
+        match read.map(|new| password.replace(new)) {
+            Ok(()) => log::info!("the password has been reloaded"),
+            Err(error) => log::error!(
+                "could not reload the password, so the old one stays in use: {}: {error}",
+                path.display()
+            ),
+        }
+    }
+
+    match &server.tls {
+        Some(tls) => tls.reload(),
+        None if password_file.is_none() => log::info!("there are no files to reload"),
+        None => {}
+    }
+}
+
+/// Repeats `attempt` while it fails with an error that `is_passing`, and logs why. There is no
+/// time limit, since a supervisor could only start over. A signal ends the wait.
+pub(super) fn patiently<T, E: Display + Into<RunError>>(
+    purpose: &str,
+    signals: &Receiver<ProcessEvent>,
+    is_passing: impl Fn(&E) -> bool,
+    mut attempt: impl FnMut() -> Result<T, E>,
+) -> Result<T, RunError> {
+    let mut log_at = Instant::now() + LOG_AFTER;
+    let mut period = RETRY_FIRST;
+    loop {
+        match attempt() {
+            Err(error) if is_passing(&error) && Instant::now() >= log_at => {
+                log::warn!("still trying to {purpose}: {error}");
+                log_at = Instant::now() + LOG_PERIOD;
+            }
+            Err(error) if is_passing(&error) => {}
+            outcome => return outcome.map_err(Into::into),
+        }
+
+        if !matches!(signals.recv_timeout(period), Err(RecvTimeoutError::Timeout)) {
+            return Err(RunError::Stopped);
+        }
+        period = RETRY_MAX.min(period + period / 4);
+    }
 }
 
 pub(super) fn is_majority(running: usize, stores: usize) -> bool {

@@ -12,9 +12,11 @@
 //! The program stops on Ctrl-C, or when requested by `kill` or the service manager.
 //!
 //! The first signal starts an orderly shutdown, while a second one ends the process immediately,
-//! even if it hangs. Closing the terminal stops the program as well, unless `nohup` is used. If a
-//! file exceeds the size limit (`ulimit -f`), we want an error rather than being killed.
+//! even if it hangs. `SIGHUP` reloads files, except that closing the terminal stops the program
+//! (unless `nohup` is used). If a file exceeds the size limit (`ulimit -f`), we want an error rather
+//! than being killed.
 
+use std::fs::File;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -57,24 +59,31 @@ fn share(allowed: u64, asked: u64, stores: u64) -> u64 {
 /// As usual after Ctrl-C.
 const IMPATIENT: i32 = 130;
 
-/// Calls `stop` on a separate thread when the first signal arrives.
-pub(crate) fn on_first_signal(stop: impl FnOnce() + Send + 'static) -> io::Result<()> {
+/// Handles signals on a separate thread, until one of them calls `stop`.
+pub(crate) fn on_signals(
+    reload: impl Fn() + Send + 'static,
+    stop: impl FnOnce() + Send + 'static,
+) -> io::Result<()> {
     let asked = Arc::new(AtomicBool::new(false));
     flag::register(SIGXFSZ, Arc::default())?;
-    let hangup = if is_ignored(SIGHUP) { None } else { Some(SIGHUP) };
-    let signals: Vec<i32> = TERM_SIGNALS.iter().copied().chain(hangup).collect();
-    for &signal in &signals {
+    for &signal in TERM_SIGNALS {
         // The order matters, or the first signal would already be taken for the second one.
         flag::register_conditional_shutdown(signal, IMPATIENT, Arc::clone(&asked))?;
         flag::register(signal, Arc::clone(&asked))?;
     }
-    let mut signals = Signals::new(signals)?;
+
+    let needs_terminal = has_terminal() && !is_ignored(SIGHUP);
+    let mut signals = Signals::new(TERM_SIGNALS.iter().chain(&[SIGHUP]))?;
     std::thread::Builder::new().name("signals".into()).spawn(move || {
-        if signals.forever().next().is_some() {
-            stop();
-        }
+        let is_reload = |signal: &i32| *signal == SIGHUP && (!needs_terminal || has_terminal());
+        signals.forever().take_while(is_reload).for_each(|_| reload());
+        stop();
     })?;
     Ok(())
+}
+
+fn has_terminal() -> bool {
+    File::open("/dev/tty").is_ok()
 }
 
 #[cfg(test)]

@@ -96,8 +96,8 @@ pub(crate) mod socket;
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 pub(crate) use commands::CTL_HELP;
@@ -238,16 +238,21 @@ pub fn is_same_machine(client: IpAddr, server: IpAddr) -> bool {
 
 /// The client password (never printed, and compared in constant time).
 #[derive(Clone)]
-pub struct Password(Arc<[u8]>);
+pub struct Password(Arc<RwLock<Vec<u8>>>);
 
 impl Password {
     pub fn new(password: impl AsRef<[u8]>) -> Password {
-        Password(password.as_ref().into())
+        Password(Arc::new(RwLock::new(password.as_ref().to_vec())))
+    }
+
+    /// Changes the password of all clones. Clients that have authenticated stay connected.
+    pub(crate) fn replace(&self, password: Vec<u8>) {
+        *self.0.write().unwrap_or_else(PoisonError::into_inner) = password;
     }
 
     #[must_use]
     pub fn is(&self, given: &[u8]) -> bool {
-        self.0.ct_eq(given).into()
+        self.0.read().unwrap_or_else(PoisonError::into_inner).ct_eq(given).into()
     }
 }
 

@@ -65,6 +65,30 @@ fn a_backup_passes_through_a_pipe() {
     }
 }
 
+#[test]
+fn a_restored_store_keeps_the_password_of_the_restore_and_takes_its_usual_options() {
+    let mut stores = start(1);
+    let address = stores.address(0);
+    let dir = TempDir::new().unwrap();
+    let path = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
+    assert_eq!(ask(address, "SET k v"), "OK");
+    assert_eq!(run(&["backup", &address.to_string(), &path("backup")]).0, 0);
+    stores.kill(0).unwrap();
+    fs::remove_dir_all(stores.data(0)).unwrap();
+
+    fs::write(path("password"), "secret").unwrap();
+    let mut args = stores.args(0);
+    let (data, peers) = (option(&args, "--data"), option(&args, "--peers"));
+    let restore = ["restore", &path("backup"), &data, "--id", "1", "--peers", &peers];
+    let (code, says) = run(&[&restore[..], &["--password-file", &path("password")]].concat());
+    assert!(code == 0 && says.contains("will run without TLS"), "{code}: {says}");
+
+    args.push("--cluster-id=0".to_owned());
+    let _restored =
+        ChildProcess::start(Path::new(PROGRAM), &args, &dir.path().join("log")).unwrap();
+    assert!(ask(address, "GET k").starts_with("NOAUTH "));
+}
+
 /// The value of an option from a store's command line.
 fn option(args: &[String], name: &str) -> String {
     let at = args.iter().position(|arg| arg == name).unwrap();
@@ -105,7 +129,7 @@ fn three_empty_disks_and_a_backup_make_a_cluster() {
         assert!(!stores.data(store).exists());
 
         let (code, says) = restore(&file);
-        assert_eq!(code, 0, "{says}");
+        assert!(code == 0 && says.contains("without a password or TLS"), "{code}: {says}");
         let (code, says) = restore(&file);
         assert!(code == 1 && says.contains("Use an empty directory"), "{code}: {says}");
     }

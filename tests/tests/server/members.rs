@@ -229,7 +229,7 @@ fn a_store_that_waits_to_join_can_be_stopped() {
     let says = |text: &str| fs::read_to_string(&log).unwrap().contains(text).then_some(());
     wait_for("the reason", LONG, || says("still trying to join")).unwrap();
     new.signal(Signal::TERM).unwrap();
-    wait_for("the end", LONG / 3, || new.ended()).unwrap();
+    assert!(wait_for("the end", LONG / 3, || new.ended()).unwrap().success());
     assert!(says("stopped before the store has joined").is_some());
 }
 
@@ -239,8 +239,30 @@ fn a_new_store_needs_to_be_told_what_it_is_for() {
     let data = dir.path().join("data").to_str().unwrap().to_owned();
     let (code, says) = run(&["server", "--data", &data]);
     assert!(code == 2 && says.contains("use --join HOST:PORT"), "{code}: {says}");
-    let (code, says) = run(&["server", "--data", &data, "--join", "127.0.0.1:1"]);
-    assert!(code == 1 && says.contains("127.0.0.1:1: "), "{code}: {says}");
+}
+
+#[test]
+fn a_store_answers_probes_while_it_waits_for_the_one_that_it_joins() {
+    let mut stores = start(1);
+    write(stores.address(0), "k");
+    stores.kill(0).unwrap();
+    let ports = Ports::reserve().unwrap();
+    let metrics = format!("127.0.0.1:{}", ports.at(0));
+    let status = |path: &str| {
+        let mut socket = TcpStream::connect(&metrics).ok()?;
+        socket.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).ok()?;
+        let answer = std::io::read_to_string(socket).ok()?;
+        answer.split(' ').nth(1)?.parse::<u16>().ok()
+    };
+
+    let (data, address) = (stores.data(0).with_file_name("new"), stores.address(0).to_string());
+    let (_new, log) = server(&data, &["--join", &address, "--metrics", &metrics]);
+    let reason = format!("still trying to join: {address}: ");
+    wait_for(&reason, LONG, || fs::read_to_string(&log).unwrap().find(&reason)).unwrap();
+    assert_eq!((status("/health"), status("/ready")), (Some(200), Some(503)));
+
+    stores.start_one(0).unwrap();
+    wait_for("readiness", LONG, || status("/ready").filter(|code| *code == 200)).unwrap();
 }
 
 #[test]

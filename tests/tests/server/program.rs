@@ -386,6 +386,23 @@ fn a_restart_keeps_the_options_until_they_are_unset() {
 }
 
 #[test]
+fn a_hangup_reloads_the_password_unless_the_file_is_unusable() {
+    let scene = Scene::new();
+    let file = scene.dir.path().join("password");
+    fs::write(&file, "old").unwrap();
+    let mut running = scene.start(&scene.cluster(0, &["--password-file", file.to_str().unwrap()]));
+
+    for (content, line) in [("new", "password has been reloaded"), ("", "the old one stays")] {
+        fs::write(&file, content).unwrap();
+        running.process.signal(Signal::HUP).unwrap();
+        wait_for(line, LONG, || running.says().find(line)).unwrap();
+        assert_eq!(ask(scene.ports.at(1), "AUTH new"), "OK");
+        assert!(ask(scene.ports.at(1), "AUTH old").starts_with("WRONGPASS "));
+    }
+    running.stop(Signal::TERM);
+}
+
+#[test]
 fn without_a_leader_writes_fail_and_nothing_hangs() {
     let scene = Scene::new();
     let running = scene.start(&scene.server(&scene.peers()));

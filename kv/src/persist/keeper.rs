@@ -207,7 +207,10 @@ impl Keeper {
         log_bytes: u64,
         engine: &MemEngine,
     ) -> Result<(), WriteError> {
+        // If a checkpoint completes now, `log_bytes` still includes the entries that it covers.
+        let was_running = self.running.is_some();
         self.settle(false)?;
+
         let sizes = self.sizes(engine);
         self.schedule.tick(&sizes);
 
@@ -221,7 +224,7 @@ impl Keeper {
             older.for_each(|seq| remove(&*self.disk, &name(seq)));
         }
 
-        if self.schedule.is_due(log_bytes, &sizes) {
+        if !was_running && self.schedule.is_due(log_bytes, &sizes) {
             self.begin(engine);
             // In a simulation, it's already complete.
             self.settle(false)?;

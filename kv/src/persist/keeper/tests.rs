@@ -326,6 +326,24 @@ fn a_thread_writes_while_entries_are_applied() {
     assert_eq!(index_of(&loaded), 1);
 }
 
+#[test]
+fn the_log_that_a_checkpoint_covers_does_not_cause_another() {
+    let options = CheckpointOptions { background: Background::Thread, ..INLINE };
+    let opened = Keeper::open(SimDisk::new(1).mount(), options, BTreeMap::new());
+    let (mut keeper, _) = opened.expect("new");
+    let mut engine = engine();
+    apply(&mut engine, 1);
+    // As if the previous tick had started it.
+    keeper.begin(&engine);
+    apply(&mut engine, 2);
+
+    // The caller only resets its count once it has seen the durable index change.
+    while keeper.durable(ID) == 0 {
+        keeper.maintain(5000, &engine).expect("fine");
+    }
+    assert_eq!(keeper.next, 2, "a second checkpoint has begun");
+}
+
 /// Shutting down shouldn't have to wait for a large checkpoint.
 #[test]
 fn stopping_cancels_a_checkpoint() {

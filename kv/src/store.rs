@@ -60,7 +60,8 @@ use raftstore::wal::{WalError, WalOptions};
 use raftstore::{Machine, RecoveredRegion, StoreId};
 
 use self::backend::{StoreBackend, list_stores};
-use crate::engine::MemReader;
+use crate::command::Cf;
+use crate::engine::{MemReader, Read};
 use crate::machine::{CheckpointOptions, KvMachine, OpenError};
 use crate::memory;
 use crate::metrics::{Figures, Recovery};
@@ -244,7 +245,7 @@ impl RunningStore {
             store: node.store(),
             node: metrics,
             regions: node.statuses(),
-            keys: state.keys,
+            keys: reader.snapshot().count(Cf::Default, b"", b""),
             state_bytes: state.live_bytes,
             memory_used: memory::used(),
             memory_max: self.memory_max,

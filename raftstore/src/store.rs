@@ -239,6 +239,13 @@ impl<M: Machine> Store<M> {
         self.space.is_full()
     }
 
+    /// Returns true if writes are rejected for lack of space, on this disk or on those of followers.
+    pub(crate) fn refuses_writes(&self) -> bool {
+        let refuses =
+            |group: &Group<M>| self.space.refuses_writes(group.region(), group.is_leader());
+        self.space.is_full() || self.groups.values().any(refuses)
+    }
+
     /// Returns whether this disk is full, while another store still has space.
     #[must_use]
     pub fn has_space_elsewhere(&self) -> bool {
@@ -263,6 +270,10 @@ impl<M: Machine> Store<M> {
         self.space.forget_unless(|store| {
             groups.values().any(|group| group.region().peer_on(store).is_some())
         });
+        if !self.refuses_writes() {
+            self.space.forget_refused();
+        }
+
         let regions: Vec<RegionId> = self.groups.keys().copied().collect();
         for region in regions {
             let Some(group) = self.groups.get_mut(&region) else { continue };

@@ -320,7 +320,7 @@ metrics! {
         |from| from.node.log.file_bytes;
     Gauge "raftkv_disk_wal_live_bytes" "Size of the log records that are still needed."
         |from| from.node.log.live_bytes;
-    Gauge "raftkv_disk_is_full" "1 if only reads and deletes are accepted because the disk is almost full."
+    Gauge "raftkv_disk_is_full" "1 if writes are refused because a disk is almost full: that of this store, or on a leader, those of too many followers."
         |from| u8::from(from.node.counters.is_disk_full);
     Gauge "raftkv_disk_wal_recovery_records" "Number of log records read at startup."
         |from| from.recovery.records;
@@ -364,7 +364,7 @@ metrics! {
     Counter "raftkv_state_hashes_total"
         "Number of times the data was hashed to compare it with other stores."
         |from| from.node.counters.store.states_hashed;
-    Gauge "raftkv_state_keys" "Number of keys."
+    Gauge "raftkv_state_keys" "Number of keys, including expired ones that have yet to be deleted."
         |from| from.keys;
     Gauge "raftkv_state_bytes" "Total size of all keys and values."
         |from| from.state_bytes;

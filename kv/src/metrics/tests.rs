@@ -224,7 +224,8 @@ fn values_move_as_writes_happen() {
     let (dir, network) = (TempDir::new().expect("a directory"), Network::new());
     let stores: Vec<Watched> =
         (1..=3).map(|id| Watched::new(options(id, 3, dir.path()), &network)).collect();
-    assert_eq!(stores[0].ask("SET a 1"), "+OK");
+    // The deadline is stored next to the key, but must not count as one.
+    assert_eq!(stores[0].ask("SET a 1 EX 100000"), "+OK");
     let is_leader = |watched: &&Watched| {
         watched.wait("a leader", |now| now.value("server_has_leader{region=\"1\"}") == 1.0);
         watched.scrape().value("server_is_leader{region=\"1\"}") == 1.0

@@ -254,7 +254,7 @@ pub struct NodeCounters {
     /// A full disk doesn't count.
     pub write_failures: u64,
     pub log_bytes: u64,
-    /// The disk is almost full, and only deletes are accepted.
+    /// Writes are refused because this disk is almost full, or those of too many followers.
     pub is_disk_full: bool,
     /// How long the oldest unfinished write has been waiting.
     pub oldest_write_millis: u64,

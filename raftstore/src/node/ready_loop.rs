@@ -246,6 +246,7 @@ impl<M: Machine> RaftLoop<M> {
         self.watch_requests(now);
         self.watch_disk();
         self.log_disk_space(disk_change);
+        self.node.counts.log.is_disk_full.store(self.store.refuses_writes(), Ordering::Relaxed);
         self.publish();
         // Fails only if the thread has stopped with an error (this is reported separately).
         let _ = self.workers.apply.queue.push(ApplierInput::Tick);
@@ -259,7 +260,6 @@ impl<M: Machine> RaftLoop<M> {
     fn log_disk_space(&self, change: Option<bool>) {
         let Some(is_full) = change else { return };
         let store = self.node.store;
-        self.node.counts.log.is_disk_full.store(is_full, Ordering::Relaxed);
         match is_full {
             true => {
                 log::error!("store {store}: the disk is almost full, so only deletes are accepted");

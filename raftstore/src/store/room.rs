@@ -33,6 +33,8 @@ pub(crate) struct DiskSpace {
     wanted: Option<u64>,
     /// The last entries received from the leader didn't fit.
     is_refusing: bool,
+    /// The space that the last refused command needed, until there is that much.
+    refused: u64,
 }
 
 impl DiskSpace {
@@ -46,6 +48,7 @@ impl DiskSpace {
             unwritten: 0,
             wanted: None,
             is_refusing: false,
+            refused: 0,
         }
     }
 
@@ -125,19 +128,39 @@ impl DiskSpace {
         if !fits {
             // Don't claim to have enough space until several commands like this would fit.
             self.wanted = self.wanted.max(Some(4 * bytes));
+            self.refused = needed_here;
             return Err(self.store);
         }
-        let store = |id: &NodeId| region.peer(*id).map_or(self.store, |peer| peer.store);
-        for voters in [&region.conf.voters, &region.conf.voters_outgoing] {
-            let mut full = voters.iter().map(store).filter(|id| !self.has_room_on(*id, needed));
-            // We can't have a majority without at least half of the voters.
-            let half = voters.len().div_ceil(2);
-            if let Some(store) = half.checked_sub(1).and_then(|last| full.nth(last)) {
-                return Err(store);
-            }
+        if let Some(store) = self.blocks_majority(region, needed) {
+            self.refused = needed;
+            return Err(store);
         }
         self.accept(bytes);
         Ok(())
+    }
+
+    /// Returns a store without this much space, if there are too many of them for a majority.
+    fn blocks_majority(&self, region: &Region, needed: u64) -> Option<StoreId> {
+        let store = |id: &NodeId| region.peer(*id).map_or(self.store, |peer| peer.store);
+        [&region.conf.voters, &region.conf.voters_outgoing].into_iter().find_map(|voters| {
+            let mut full = voters.iter().map(store).filter(|id| !self.has_room_on(*id, needed));
+            // We can't have a majority without at least half of the voters.
+            full.nth(voters.len().div_ceil(2).checked_sub(1)?)
+        })
+    }
+
+    /// Returns whether a leader would refuse the last refused command again (or if there is none,
+    /// any write), or whether a follower ignores entries.
+    pub(crate) fn refuses_writes(&self, region: &Region, is_leader: bool) -> bool {
+        if !is_leader {
+            return self.is_refusing;
+        }
+        self.room() < self.refused || self.blocks_majority(region, self.refused.max(1)).is_some()
+    }
+
+    /// Forgets the last refused command, since it would fit now.
+    pub(crate) fn forget_refused(&mut self) {
+        self.refused = 0;
     }
 
     /// Returns true if received entries of this size can be written.

@@ -580,6 +580,27 @@ fn the_full_disk_of_a_removed_store_no_longer_counts() {
 }
 
 #[test]
+fn a_leader_reports_that_it_refuses_writes_for_the_disks_of_followers() {
+    let mut cluster = Cluster::led_by_s1(|_| {});
+    let refuses = |cluster: &mut Cluster, rooms: [u64; 2]| {
+        let store = &mut cluster[S1].store;
+        [S2, S3].into_iter().zip(rooms).for_each(|(from, room)| store.space.heard(from, room));
+        store.tick();
+        store.refuses_writes()
+    };
+    assert!(!refuses(&mut cluster, [0, u64::MAX]), "a majority has space");
+    assert!(refuses(&mut cluster, [0, 0]));
+
+    assert!(!refuses(&mut cluster, [0, 1000]), "small writes fit");
+    cluster.propose(S1, &"x".repeat(1000));
+    assert!(refuses(&mut cluster, [0, 1000]), "this one did not");
+    assert!(!cluster[S1].store.is_disk_full(), "which would make it resign");
+    assert!(!refuses(&mut cluster, [0, u64::MAX]));
+    assert!(!refuses(&mut cluster, [0, 1000]), "it is forgotten");
+    cluster.finish();
+}
+
+#[test]
 fn several_batches_in_flight() {
     let mut cluster = Cluster::led_by_s1(|_| {});
     cluster[S1].is_disk_slow = true;

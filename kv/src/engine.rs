@@ -60,6 +60,7 @@ mod content;
 mod data;
 mod keys;
 mod tree;
+mod value;
 
 use std::borrow::Cow;
 use std::fmt;
@@ -74,8 +75,8 @@ pub use crate::engine::content::Content;
 pub(crate) use crate::engine::content::ContentBuilder;
 use crate::engine::data::DataBuilder;
 pub(crate) use crate::engine::data::RegionData;
-pub(crate) use crate::engine::tree::Value;
 use crate::engine::tree::stats_of;
+pub(crate) use crate::engine::value::Value;
 
 /// Called with the column family, key and value of each pair.
 pub(crate) type Visit<'a> = dyn FnMut(Cf, &[u8], &[u8]) + 'a;
@@ -418,6 +419,13 @@ impl WriteBatch<'_> {
     pub fn put(&mut self, cf: Cf, key: &[u8], value: &[u8]) -> bool {
         let old = self.content.current_data.insert(cf, key, value);
         self.superseded(key, old)
+    }
+
+    /// Appends to the value of a client's key, which must exist and have `len` bytes.
+    pub(crate) fn append(&mut self, cf: Cf, key: &[u8], len: usize, more: &[u8]) {
+        if self.content.current_data.append(cf, key, more) {
+            *self.superseded_bytes += len as u64;
+        }
     }
 
     /// Deletes a key, and returns whether it existed.

@@ -5,9 +5,7 @@
 
 pub(crate) mod expiry;
 
-use std::borrow::Cow;
 use std::io::Write as _;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use raftstore::command::AdminCommand;
@@ -393,15 +391,16 @@ fn parse(text: &[u8]) -> Option<i64> {
 }
 
 fn append(to: &mut WriteBatch<'_>, cf: Cf, key: &[u8], value: &[u8]) -> OpResult {
-    let whole = match to.get(cf, key) {
-        None => Cow::Borrowed(value),
-        Some(old) if old.len() + value.len() > VALUE_BYTES_MAX => {
-            return OpResult::Failed(OpError::ValueTooLarge);
-        }
-        Some(old) => Cow::Owned([&old, value].concat()),
+    let Some(len) = to.get(cf, key).map(|old| old.len()) else {
+        to.put(cf, key, value);
+        return OpResult::Length(value.len() as u64);
     };
-    to.put(cf, key, &whole);
-    OpResult::Length(whole.len() as u64)
+    if len + value.len() > VALUE_BYTES_MAX {
+        return OpResult::Failed(OpError::ValueTooLarge);
+    }
+
+    to.append(cf, key, len, value);
+    OpResult::Length((len + value.len()) as u64)
 }
 
 fn own(value: &[u8]) -> Bytes {
@@ -414,7 +413,7 @@ fn share(value: &Value) -> Bytes {
     if value.len() < SHARED_BYTES_MIN {
         return own(value);
     }
-    Bytes::from_owner(Arc::clone(value))
+    Bytes::from_owner(value.clone())
 }
 
 fn owned(from: &WriteBatch<'_>, cf: Cf, key: &[u8]) -> Option<Bytes> {
@@ -533,6 +532,26 @@ mod tests {
             store.one(append(vec![0; rest].into())),
             OpResult::Length(VALUE_BYTES_MAX as u64)
         );
+    }
+
+    #[test]
+    fn append_copies_a_value_only_while_it_is_shared() {
+        let mut store = Fixture::new();
+        let append = || Op::Append { cf: Cf::Default, key: "k".into(), value: "more".into() };
+        let address = |store: &Fixture| {
+            store.engine.read(|state| state.get(Cf::Default, b"k").map(|value| value.as_ptr()))
+        };
+        store.run(vec![Op::put("k", vec![7; SHARED_BYTES_MIN]), append()]);
+
+        let before = address(&store);
+        for _ in 0..100 {
+            store.one(append());
+            assert_eq!(address(&store), before);
+        }
+
+        let expected = [vec![7; SHARED_BYTES_MIN], b"more".repeat(101)].concat();
+        let results = store.run(vec![Op::get("k"), append()]);
+        assert_eq!(results[0], OpResult::Value(Some(expected.into())), "a response never changes");
     }
 
     /// The rest of the request is still executed, and each operation sees the effects of

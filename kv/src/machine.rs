@@ -319,8 +319,8 @@ const COST_SHORT: usize = 1000;
 
 fn cost_of(op: &Op<&[u8]>) -> usize {
     match op {
-        // Copies the entire value.
-        Op::Append { .. } => COST_SHORT / 10,
+        // On a copy, this would cost the size of the entire value.
+        Op::Append { .. } => 0,
         Op::Scan { .. } => COST_SHORT + 1,
         _ => 1,
     }

@@ -13,7 +13,8 @@ use raftstore::{Region, RegionId};
 use crate::command::Cf;
 use crate::engine::RegionState;
 use crate::engine::data::{DataBuilder, RegionData};
-use crate::engine::tree::{Stats, Value};
+use crate::engine::tree::Stats;
+use crate::engine::value::Value;
 
 /// The regions and their data, cheap to clone.
 #[derive(Clone, Default)]

@@ -4,10 +4,10 @@
 //! follows is of no interest here. The index has an entry `deadline │ key` for each such value.
 
 use std::borrow::Cow;
-use std::sync::Arc;
 
 use crate::command::Cf;
-use crate::engine::tree::{Stats, Tree, TreeBuilder, Value};
+use crate::engine::tree::{Stats, Tree, TreeBuilder};
+use crate::engine::value::Value;
 
 /// The pairs of one region, cheap to clone.
 ///
@@ -102,11 +102,16 @@ impl RegionData {
     /// Writes a value, and returns the previous one.
     #[inline]
     pub(super) fn insert(&mut self, cf: Cf, key: &[u8], value: &[u8]) -> Option<Value> {
-        let old = self.trees[cf as usize].insert(key, Arc::from(value));
+        let old = self.trees[cf as usize].insert(key, Value::from(value));
         if cf == Cf::Expiry {
             self.index(key, old.as_deref(), Some(value));
         }
         old
+    }
+
+    /// See [`Tree::append`].
+    pub(super) fn append(&mut self, cf: Cf, key: &[u8], more: &[u8]) -> bool {
+        self.trees[cf as usize].append(key, more)
     }
 
     #[inline]
@@ -140,7 +145,7 @@ impl RegionData {
             self.by_expiry.remove(&[&old, key].concat());
         }
         if let Some(new) = new {
-            self.by_expiry.insert(&[&new, key].concat(), Arc::default());
+            self.by_expiry.insert(&[&new, key].concat(), Value::default());
         }
     }
 }
@@ -161,7 +166,7 @@ pub(super) struct DataBuilder([TreeBuilder; Cf::ALL.len()]);
 impl DataBuilder {
     /// Adds a pair. Only ascending keys are fast.
     pub(super) fn push(&mut self, cf: Cf, key: &[u8], value: &[u8]) {
-        self.0[cf as usize].push(key, Arc::from(value));
+        self.0[cf as usize].push(key, Value::from(value));
     }
 
     pub(super) fn finish(self) -> RegionData {

@@ -34,14 +34,12 @@ use std::sync::Arc;
 use std::{ops, slice};
 
 use crate::engine::keys::{Keys, Slots, WIDTH_MIN};
+use crate::engine::value::Value;
 pub(crate) use builder::TreeBuilder;
 
 /// Approximate memory per key, in addition to the key and value. This includes an allocation for
 /// the value, and the unused part of nodes.
 const PAIR_OVERHEAD_BYTES: u64 = 64;
-
-/// Shared between cloned trees.
-pub(crate) type Value = Arc<[u8]>;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Stats {
@@ -144,6 +142,26 @@ impl Tree {
             self.root = TreeNode::Inner(Arc::new(inner));
         }
         old
+    }
+
+    /// Appends to the value of a key, which must exist. Returns whether the value had to be copied.
+    pub(crate) fn append(&mut self, key: &[u8], more: &[u8]) -> bool {
+        self.stats.bytes += more.len() as u64;
+        let mut node = &mut self.root;
+        loop {
+            match node {
+                TreeNode::Inner(inner) => {
+                    let at = inner.child_for(key);
+                    let child = &mut Arc::make_mut(inner).children[at];
+                    child.stats.bytes += more.len() as u64;
+                    node = &mut child.node;
+                }
+                TreeNode::Leaf(leaf) => {
+                    let at = leaf.keys.search(key).expect("the key exists");
+                    return Arc::make_mut(leaf).values[at].append(more);
+                }
+            }
+        }
     }
 
     /// Deletes a key and returns its value.

@@ -85,15 +85,16 @@ fn one(result: OpResult) -> Answer {
 fn a_slow_request_is_executed_on_a_copy() {
     let store = Fixture::new();
     let append = Op::Append { cf: Cf::Default, key: "k".into(), value: "v".into() };
-    for (op, short) in [(Op::put("k", "v"), 1000), (append, 10), (Op::scan("", "", 1), 0)] {
-        let is_long = |ops| {
-            let data = envelope(EPOCH, vec![op.clone(); ops]);
-            let command = Command::decode(&data).expect("just encoded");
-            let todo = store.machine.groups[&ID].judge(&command);
-            matches!(todo, Ok(Todo::Run { is_long: true, .. }))
-        };
-        assert_eq!([short, short + 1].map(is_long), [false, true], "{op:?}");
+    let is_long = |op: &Op, ops| {
+        let data = envelope(EPOCH, vec![op.clone(); ops]);
+        let command = Command::decode(&data).expect("just encoded");
+        let todo = store.machine.groups[&ID].judge(&command);
+        matches!(todo, Ok(Todo::Run { is_long: true, .. }))
+    };
+    for (op, short) in [(Op::put("k", "v"), 1000), (Op::scan("", "", 1), 0)] {
+        assert_eq!([short, short + 1].map(|ops| is_long(&op, ops)), [false, true], "{op:?}");
     }
+    assert!(!is_long(&append, 2000), "appends are slower on a copy");
 }
 
 #[test]

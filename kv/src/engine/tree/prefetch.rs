@@ -41,7 +41,7 @@ impl Tree {
             TreeNode::Inner(_) => None,
         });
         let values: ArrayVec<_, GROUP_KEYS> = values.collect();
-        touch(values.iter().map(|value| Value::strong_count(value) as u64));
+        touch(values.iter().map(|value| value.references() as u64));
     }
 }
 
@@ -52,7 +52,7 @@ impl<'a> Range<'a> {
             let enters_leaf = self.places.is_empty();
             let pair = self.next()?;
             if enters_leaf && let Some(leaf) = self.leaf {
-                touch(leaf.values.iter().map(|value| Value::strong_count(value) as u64));
+                touch(leaf.values.iter().map(|value| value.references() as u64));
                 for value in &leaf.values {
                     let lines = value.iter().step_by(64).take(VALUE_LINES_MAX);
                     touch(lines.map(|&byte| byte.into()));

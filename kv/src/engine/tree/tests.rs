@@ -78,6 +78,7 @@ fn assert_same(tree: &Tree, model: &Model, start: &[u8], end: &[u8]) {
 #[derive(Clone, Debug)]
 enum Step {
     Put(u16),
+    Append(u16),
     Remove(u16),
     RemoveFrom(u16, u16),
     Snapshot,
@@ -89,6 +90,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(
         prop_oneof![
             12 => key.clone().prop_map(Step::Put),
+            6 => (0..8u16).prop_map(|key| Step::Append(50 * key)),
             6 => key.clone().prop_map(Step::Remove),
             1 => (key, 0..150u16).prop_map(|(from, len)| Step::RemoveFrom(from, len)),
             1 => Just(Step::Snapshot),
@@ -115,6 +117,13 @@ proptest! {
                     let value = vec![b'v'; at % 50];
                     let old = tree.put(&name(key), &value);
                     prop_assert_eq!(old, model.insert(name(key), value));
+                }
+                Step::Append(key) => {
+                    let more = vec![at as u8; at % 300];
+                    if let Some(value) = model.get_mut(&name(key)) {
+                        value.extend(&more);
+                        tree.append(&name(key), &more);
+                    }
                 }
                 Step::Remove(key) => {
                     let old = tree.remove(&name(key)).map(|old| old.to_vec());

@@ -1,0 +1,86 @@
+//! A value in a tree, shared with snapshots and responses.
+
+use std::ops::Deref;
+use std::sync::Arc;
+
+/// A shorter value is copied by each append, which takes less time than finding its key.
+const GROWING_BYTES_MIN: usize = 512;
+
+/// A string of bytes that is cheap to clone. Clones never see each other's changes.
+#[derive(Clone, Debug)]
+pub(crate) enum Value {
+    Exact(Arc<[u8]>),
+    /// Has been appended to, and has room for more.
+    Growing(Arc<Vec<u8>>),
+}
+
+// A leaf only just fits into 1 KiB.
+const _: () = assert!(size_of::<Value>() == size_of::<Arc<[u8]>>());
+
+impl Value {
+    /// Appends bytes, in amortized time proportional to their number unless there is a clone.
+    /// Returns whether the value had to be copied.
+    pub(super) fn append(&mut self, more: &[u8]) -> bool {
+        let len = self.len() + more.len();
+        // The spare room counts towards the memory limit, so it's less than `Vec` would take.
+        let capacity = len + len / 4;
+
+        if let Value::Growing(shared) = self
+            && let Some(bytes) = Arc::get_mut(shared)
+        {
+            if bytes.capacity() < len {
+                bytes.reserve_exact(capacity - bytes.len());
+            }
+            bytes.extend_from_slice(more);
+            return false;
+        }
+
+        let mut bytes = Vec::with_capacity(capacity);
+        bytes.extend_from_slice(self);
+        bytes.extend_from_slice(more);
+        *self = match len {
+            ..GROWING_BYTES_MIN => Value::Exact(bytes.into()),
+            _ => Value::Growing(Arc::new(bytes)),
+        };
+        true
+    }
+
+    /// Returns the reference count.
+    pub(super) fn references(&self) -> usize {
+        match self {
+            Value::Exact(bytes) => Arc::strong_count(bytes),
+            Value::Growing(bytes) => Arc::strong_count(bytes),
+        }
+    }
+}
+
+impl Default for Value {
+    fn default() -> Value {
+        Value::Exact(Arc::default())
+    }
+}
+
+impl From<&[u8]> for Value {
+    #[inline]
+    fn from(bytes: &[u8]) -> Value {
+        Value::Exact(bytes.into())
+    }
+}
+
+impl Deref for Value {
+    type Target = [u8];
+
+    #[inline]
+    fn deref(&self) -> &[u8] {
+        match self {
+            Value::Exact(bytes) => bytes,
+            Value::Growing(bytes) => bytes,
+        }
+    }
+}
+
+impl AsRef<[u8]> for Value {
+    fn as_ref(&self) -> &[u8] {
+        self
+    }
+}

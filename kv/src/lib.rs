@@ -7,6 +7,7 @@
 //! | `options` | settings that the server, its clients and the program share |
 //! | [`callback`] | delivering results to clients |
 //! | [`engine`] | the in-memory storage engine |
+//! | `pattern` | matching keys against wildcards |
 //! | `execute` | executing the operations of a request |
 //! | `clock` | time and key expiry |
 //! | [`sessions`] | exactly-once semantics |
@@ -100,6 +101,7 @@ mod clock;
 mod coordinator;
 mod execute;
 mod options;
+mod pattern;
 mod persist;
 mod resp;
 mod router;

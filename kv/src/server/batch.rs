@@ -25,10 +25,10 @@ use raftstore::Refusal;
 use crate::answer::{Answer, Error};
 use crate::command::{OPS_MAX, Op, OpError, OpResult, Request, Response, Session};
 use crate::execute::returns_old;
-use crate::limits;
 use crate::resp::{Output, Version};
 use crate::server::commands::Failure;
-use crate::server::scan::{self, Cursors};
+use crate::server::scan::Cursors;
+use crate::{limits, pattern};
 
 /// We don't add any more commands to a batch of this size.
 const BYTES_MAX: usize = 1 << 20;
@@ -356,7 +356,7 @@ pub(crate) struct ReplyContext<'a> {
     pub(crate) output: &'a mut Output,
     pub(crate) version: Version,
     pub(crate) cursors: &'a mut Cursors,
-    /// A limit on the work for matching keys, see [`scan::matches`].
+    /// A limit on the work for matching keys, see [`pattern::matches`].
     pub(crate) steps: usize,
     pub(crate) watched: &'a mut Vec<Watched>,
 }
@@ -450,7 +450,7 @@ pub(crate) fn write(
                 let mut keys = Vec::new();
                 for (at, (key, _)) in pairs.into_iter().enumerate() {
                     let pattern = pattern.as_deref().unwrap_or(b"*");
-                    match scan::matches(pattern, &key, &mut to.steps) {
+                    match pattern::matches(pattern, &key, &mut to.steps) {
                         Some(true) => keys.push(key),
                         Some(false) => {}
                         None if at == 0 => return to.output.writer(to.version).error(TOO_LONG),
@@ -625,7 +625,7 @@ fn keys(pattern: &[u8], pairs: Vec<(Bytes, Bytes)>, more: bool, to: &mut ReplyCo
     }
     let mut keys = Vec::new();
     for (key, _) in pairs {
-        match scan::matches(pattern, &key, &mut to.steps) {
+        match pattern::matches(pattern, &key, &mut to.steps) {
             Some(true) => keys.push(key),
             Some(false) => {}
             None => return writer.error(TOO_LONG),

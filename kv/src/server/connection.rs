@@ -22,11 +22,11 @@ use bytes::{Bytes, BytesMut};
 
 use crate::answer::Answer;
 use crate::command::{Request, Response};
+use crate::pattern::STEPS_MAX;
 use crate::resp::{Decoded, Decoder, Output, Version};
 use crate::server::batch::{Effect, Pipeline, ReplyContext, Watched};
 use crate::server::commands::{self, Context, Failure, InTransaction, Spec};
 use crate::server::event_loop::ServerState;
-use crate::server::scan::STEPS_MAX;
 use crate::server::socket::{Received, Socket};
 
 /// Input buffered for a single connection.

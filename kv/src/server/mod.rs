@@ -12,7 +12,7 @@
 //! | `failover` | decides when Sentinel clients should move to another store |
 //! | `batch` | combines commands into requests, and turns results into replies |
 //! | `commands` | the individual commands |
-//! | `scan` | cursors and patterns |
+//! | `scan` | the cursors of `SCAN` |
 //! | `backup` | sends backups |
 //!
 //! ```

@@ -8,12 +8,13 @@ use raft::RoleKind;
 
 use crate::limits;
 use crate::memory;
+use crate::pattern;
 use crate::resp::{Version, Writer};
+use crate::server::StoreInfo;
 use crate::server::batch::Effect;
 use crate::server::commands::{COMMANDS, Context, Failure, Spec, find, integer, is};
 use crate::server::connection::ClientState;
 use crate::server::event_loop::ServerState;
-use crate::server::{StoreInfo, scan};
 
 pub(super) fn ping(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> {
     match args {
@@ -396,9 +397,9 @@ fn raft_role(role: RoleKind) -> String {
 pub(super) fn config(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> {
     match &args[1..] {
         [sub, patterns @ ..] if is(sub, "GET") && !patterns.is_empty() => {
-            let mut steps = scan::STEPS_MAX;
+            let mut steps = pattern::STEPS_MAX;
             let mut matching = |name: &str| {
-                let mut fits = |p: &[u8]| scan::matches(p, name.as_bytes(), &mut steps);
+                let mut fits = |p: &[u8]| pattern::matches(p, name.as_bytes(), &mut steps);
                 patterns.iter().any(|p| fits(&p.to_ascii_lowercase()) == Some(true))
             };
             let mut found = parameters(ctx.world);

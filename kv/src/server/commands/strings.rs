@@ -3,9 +3,9 @@
 use bytes::Bytes;
 
 use crate::command::{Cf, Condition, Expiry, Op};
+use crate::pattern::bounds;
 use crate::server::batch::Shape;
 use crate::server::commands::{Context, Failure, expiry, integer, is, key};
-use crate::server::scan;
 
 pub(super) fn get(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> {
     let key = key(&args[1])?;
@@ -235,7 +235,7 @@ pub(super) fn scan(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure>
             Failure::new("ERR cursor is too old or from another store; start again with 0")
         })?,
     };
-    let (start, end) = bounds(pattern.as_ref());
+    let (start, end) = bounds(pattern.as_deref().unwrap_or_default());
     if !strings || (!end.is_empty() && from >= end) {
         ctx.batch.answer(Shape::NoPage, []);
         return Ok(());
@@ -248,25 +248,11 @@ pub(super) fn scan(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure>
 
 pub(super) fn keys(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> {
     let pattern = args[1].clone();
-    let (start, end) = bounds(Some(&pattern));
+    let (start, end) = bounds(&pattern);
     ctx.ask(Shape::Keys { pattern }, keys_only(start, end, u32::MAX));
     Ok(())
 }
 
 fn keys_only(start: Bytes, end: Bytes, limit: u32) -> Op {
     Op::Scan { cf: Cf::Default, start, end, limit, reverse: false, keys_only: true }
-}
-
-/// Returns the range in which keys could match the pattern.
-fn bounds(pattern: Option<&Bytes>) -> (Bytes, Bytes) {
-    let prefix = pattern.map_or(&b""[..], |p| scan::literal_prefix(p));
-    let prefix = &prefix[..prefix.len().min(crate::limits::KEY_BYTES_MAX)];
-    let mut end = prefix.to_vec();
-    while let Some(last) = end.pop() {
-        if last < u8::MAX {
-            end.push(last + 1);
-            break;
-        }
-    }
-    (Bytes::copy_from_slice(prefix), end.into())
 }

@@ -329,6 +329,32 @@ impl<B> Op<B> {
     }
 }
 
+impl<B: AsRef<[u8]> + Default> Op<B> {
+    /// Returns all keys that match a [pattern](crate::pattern) ([`OpResult::Pairs`]), or fails if
+    /// they don't fit. A log may only contain this from [`admin::ADMIN_VERSION`] on.
+    ///
+    /// [`Op`] can't get new variants, so this is a scan of a column family that clients can't use.
+    pub(crate) fn matching(pattern: B) -> Op<B> {
+        let (start, end) = (pattern, B::default());
+        Op::Scan { cf: Cf::Session, start, end, limit: u32::MAX, reverse: false, keys_only: true }
+    }
+
+    /// Returns the pattern of an [`Op::matching`].
+    pub(crate) fn pattern(&self) -> Option<&B> {
+        match self {
+            Op::Scan {
+                cf: Cf::Session,
+                start,
+                end,
+                limit: u32::MAX,
+                reverse: false,
+                keys_only: true,
+            } => end.as_ref().is_empty().then_some(start),
+            _ => None,
+        }
+    }
+}
+
 impl<B> Op<B> {
     /// Applies `hold` to all keys and values.
     pub(crate) fn map<'a, C>(&'a self, hold: impl Fn(&'a B) -> C) -> Op<C> {
@@ -544,6 +570,18 @@ pub enum OpResult {
     Failed(OpError),
 }
 
+impl OpResult {
+    /// Returns the error if the operation has exceeded a limit that the whole request shares.
+    pub(crate) fn exceeded(&self) -> Option<OpError> {
+        match *self {
+            OpResult::Failed(why @ (OpError::ResponseTooLarge | OpError::PatternTooSlow)) => {
+                Some(why)
+            }
+            _ => None,
+        }
+    }
+}
+
 /// Why an operation has failed, usually with the same message as in Redis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 #[non_exhaustive]
@@ -559,4 +597,6 @@ pub enum OpError {
     ResponseTooLarge,
     #[error(transparent)]
     Stores(#[from] StoreChangeError),
+    #[error("the pattern takes too long to match; use one with fewer wildcards")]
+    PatternTooSlow,
 }

@@ -17,14 +17,22 @@ use crate::command::{
     Cf, Condition, Op, OpError, OpResult, RESPONSE_BYTES_MAX, Request, Response, VALUE_BYTES_MAX,
 };
 use crate::engine::{Read, RegionData, RegionState, Value, WriteBatch};
+use crate::pattern;
 use crate::resp::SHARED_BYTES_MIN;
 
 /// Counted for each key and value in a response, or it could contain any number of empty ones.
 const PAIR_OVERHEAD_BYTES: usize = 16;
 
+/// Visiting a key counts as this many steps of [`pattern::matches`].
+const KEY_STEPS: usize = 16;
+
+/// Matching gets this many more steps for each byte of the keys, and for each step of visiting them.
+const STEPS_PER_BYTE: usize = 16;
+
 pub(crate) fn first_outside<'a>(op: &Op<&'a [u8]>, region: &Region) -> Option<&'a [u8]> {
     let outside = |key: &'a [u8]| (!region.contains(key)).then_some(key);
     match *op {
+        Op::Scan { .. } if op.pattern().is_some() => None,
         Op::Scan { start, end, .. } | Op::Count { start, end, .. } => {
             let is_end = end.is_empty() || end == region.end_key.as_slice();
             let start = if start.is_empty() { None } else { outside(start) };
@@ -53,7 +61,7 @@ pub(crate) fn finds_expired(
 ) -> bool {
     let time = state.region(region).map_or(0, |region| region.time);
     let content = state.content().data(region);
-    let mut ops = request.ops.iter().filter(|op| op.cf() == Cf::Default);
+    let mut ops = request.ops.iter().filter(|op| op.cf() == Cf::Default || op.pattern().is_some());
     ops.any(|op| match op.key() {
         Some(key) => content.expiry(key).is_some_and(|at| time < at && at <= now),
         None => content.count_expired(now) > content.count_expired(time),
@@ -96,13 +104,24 @@ pub(crate) struct ReadBudget<'r> {
     /// For remaining lifetimes.
     now: u64,
     bytes_left: usize,
+    /// For matching patterns.
+    steps_left: usize,
+    keys_matched: u64,
     /// Whether the old values that writes return count, see [`crate::persist::format1::is_format_of`].
     pub(crate) counts_old: bool,
 }
 
 impl<'r> ReadBudget<'r> {
     pub(crate) fn new(region: &'r Region, time: u64) -> ReadBudget<'r> {
-        ReadBudget { region, time, now: time, bytes_left: RESPONSE_BYTES_MAX, counts_old: true }
+        ReadBudget {
+            region,
+            time,
+            now: time,
+            bytes_left: RESPONSE_BYTES_MAX,
+            steps_left: pattern::STEPS_MAX,
+            keys_matched: 0,
+            counts_old: true,
+        }
     }
 
     fn get<'a>(&self, from: &'a RegionData, cf: Cf, key: &[u8]) -> Option<&'a Value> {
@@ -123,6 +142,9 @@ impl<'r> ReadBudget<'r> {
             Op::Exists { cf, key } => OpResult::Exists(self.get(from, cf, key).is_some()),
             Op::Length { cf, key } => {
                 OpResult::Length(self.get(from, cf, key).map_or(0, |value| value.len() as u64))
+            }
+            Op::Scan { start, .. } if op.pattern().is_some() => {
+                self.matching(from, start).unwrap_or_else(OpResult::Failed)
             }
             Op::Scan { cf, start, end, limit, reverse, keys_only } => {
                 let (start, end) = self.clip(start, end);
@@ -204,6 +226,39 @@ impl<'r> ReadBudget<'r> {
             return OpResult::Failed(OpError::ResponseTooLarge);
         }
         OpResult::Pairs { pairs, more }
+    }
+
+    /// Returns all keys that match a pattern.
+    ///
+    /// The steps that are allowed grow with the first pass over the keys. An ordinary pattern thus
+    /// works for any number of them, but a request can't go through them again and again.
+    fn matching(&mut self, from: &RegionData, pattern: &[u8]) -> Result<OpResult, OpError> {
+        let (start, end) = pattern::bounds(pattern);
+        let (start, end) = self.clip(&start, &end);
+        let all = from.count(Cf::Default, b"", b"");
+
+        let mut pairs = Vec::new();
+        for key in from.keys(Cf::Default, start, end) {
+            if self.keys_matched < all {
+                self.keys_matched += 1;
+                self.steps_left =
+                    self.steps_left.saturating_add(STEPS_PER_BYTE * (KEY_STEPS + key.len()));
+            }
+            self.steps_left =
+                self.steps_left.checked_sub(KEY_STEPS).ok_or(OpError::PatternTooSlow)?;
+
+            let Some(is_match) = pattern::matches(pattern, key, &mut self.steps_left) else {
+                self.steps_left = 0;
+                return Err(OpError::PatternTooSlow);
+            };
+            if is_match && !is_expired(from, key, self.time) {
+                if !self.takes(key.len() + PAIR_OVERHEAD_BYTES) {
+                    return Err(OpError::ResponseTooLarge);
+                }
+                pairs.push((own(key), Bytes::new()));
+            }
+        }
+        Ok(OpResult::Pairs { pairs, more: false })
     }
 
     /// Reserves space in the response, or returns false if it is already full.
@@ -627,6 +682,40 @@ mod tests {
         let ops = ["a", "b", "c", "d"].map(Op::get).into_iter().chain([Op::scan("", "", 10)]);
         let results = store.read(ops.collect()).results;
         assert_eq!(results[fit], OpResult::Failed(OpError::ResponseTooLarge));
+    }
+
+    #[test]
+    fn only_matching_keys_count_towards_the_response() {
+        let mut store = Fixture::new();
+        for number in 0..300 {
+            store.one(Op::put(format!("{}{number}", "k".repeat(60_000)), ""));
+        }
+        let expiry = Expiry::At(10);
+        let expire =
+            Op::Expire { key: "b:x".into(), expiry, condition: Condition::None, order: None };
+        store.run(vec![Op::put("a:x", "v"), Op::put("b:x", "v"), expire]);
+        store.now = 10;
+        store.one(Op::DeleteExpired { limit: 0 });
+
+        let keys = |pattern: &'static str| Op::matching(Bytes::from(pattern));
+        let found = OpResult::Pairs { pairs: vec![("a:x".into(), Bytes::new())], more: false };
+        assert_eq!(store.read(vec![keys("*:x")]).results, std::slice::from_ref(&found));
+        assert_eq!(store.one(keys("*:x")), found, "the same in the log");
+        assert_eq!(store.one(keys("k*")), OpResult::Failed(OpError::ResponseTooLarge));
+    }
+
+    #[test]
+    fn a_request_has_steps_for_one_pass_over_the_keys_and_a_fixed_number_more() {
+        let mut store = Fixture::new();
+        store.run((0..100).map(|number| Op::put(format!("{number}"), "")).collect());
+
+        let op = Op::matching(&b"*x"[..]);
+        let results = store.engine.read(|state| {
+            let mut reads = ReadBudget { steps_left: 0, ..ReadBudget::new(&store.region, 0) };
+            [(); 30].map(|()| reads.run(&op, state.content().data(RegionId::FIRST)))
+        });
+        assert_eq!(results[0], OpResult::Pairs { pairs: Vec::new(), more: false });
+        assert_eq!(results[29], OpResult::Failed(OpError::PatternTooSlow));
     }
 
     #[test]

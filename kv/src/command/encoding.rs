@@ -14,7 +14,8 @@
 //! version, a tag and their fields.
 //!
 //! A first byte of 5 marks an admin command, and 6 a request that is forwarded to another region
-//! than the first.
+//! than the first. A scan of column family 3 returns the keys that match a pattern, which takes the
+//! place of its start key.
 //!
 //! New operations need a new tag, and new fields need a new version. Older stores will find them in
 //! the log, and must notice that they can't decode them.
@@ -153,7 +154,11 @@ pub(crate) fn stamp(request: &[u8], time: u64) -> Result<Bytes, CodecError> {
 
 fn check(op: &Op) -> Result<(), LimitExceeded> {
     if !Cf::OF_CLIENTS.contains(&op.cf()) {
-        return Err(LimitExceeded::Family);
+        return match op.pattern().map(Bytes::len) {
+            None => Err(LimitExceeded::Family),
+            Some(..=VALUE_BYTES_MAX) => Ok(()),
+            Some(len) => Err(LimitExceeded::Value(len)),
+        };
     }
     let key = |key: &Bytes| match key.len() {
         ..=KEY_BYTES_MAX => Ok(()),
@@ -400,6 +405,7 @@ fn read_op<'a>(from: &mut Reader<'a>) -> Result<Op<&'a [u8]>, CodecError> {
         0 => Cf::Default,
         1 => Cf::Lock,
         2 => Cf::Write,
+        3 if tag == tag::SCAN => return read_matching(from),
         _ => return Err(CodecError::Malformed { what: "column family" }),
     };
     let key = from.string(KEY_BYTES_MAX, "key")?;
@@ -441,6 +447,18 @@ fn read_op<'a>(from: &mut Reader<'a>) -> Result<Op<&'a [u8]>, CodecError> {
         tag::COUNT => Op::Count { cf, start: key, end: from.string(KEY_BYTES_MAX, "end key")? },
         _ => return Err(CodecError::Malformed { what: "operation" }),
     })
+}
+
+/// Decodes an [`Op::matching`], in which everything but the pattern is fixed.
+#[cold]
+fn read_matching<'a>(from: &mut Reader<'a>) -> Result<Op<&'a [u8]>, CodecError> {
+    const WHAT: &str = "pattern";
+    let pattern = from.string(VALUE_BYTES_MAX, WHAT)?;
+    from.string(0, WHAT)?;
+    if from.number(WHAT)? != u64::from(u32::MAX) || from.flag(WHAT)? || !from.flag(WHAT)? {
+        return Err(CodecError::Malformed { what: WHAT });
+    }
+    Ok(Op::matching(pattern))
 }
 
 /// Decodes an operation without a column family, since it's about expiry.
@@ -572,6 +590,7 @@ fn put_result(out: &mut Vec<u8>, result: &OpResult) {
                 OpError::Stores(TooFew { left, replicas }) => (5, [left, replicas]),
                 OpError::Stores(TooMany) => (6, [0, 0]),
                 OpError::Stores(NoVoter(store)) => (7, [store, 0]),
+                OpError::PatternTooSlow => (8, [0, 0]),
             };
             out.extend_from_slice(&[tag::FAILED, error]);
             numbers.into_iter().for_each(|number| codec::put_number(out, number));
@@ -621,6 +640,7 @@ pub(crate) fn read_result(from: &mut Reader<'_>, whole: &Bytes) -> Result<OpResu
                 5 => StoreChangeError::TooFew { left: first, replicas: second }.into(),
                 6 => StoreChangeError::TooMany.into(),
                 7 => StoreChangeError::NoVoter(first).into(),
+                8 => OpError::PatternTooSlow,
                 _ => return Err(CodecError::Malformed { what: "failure" }),
             })
         }
@@ -728,6 +748,7 @@ mod tests {
                 OpError::Overflow,
                 OpError::ValueTooLarge,
                 OpError::ResponseTooLarge,
+                OpError::PatternTooSlow,
                 OpError::Stores(StoreChangeError::Unknown(3)),
                 OpError::Stores(StoreChangeError::TooFew { left: 2, replicas: 300 }),
                 OpError::Stores(StoreChangeError::TooMany),

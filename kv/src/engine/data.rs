@@ -50,6 +50,15 @@ impl RegionData {
         self.tree(cf).within(start, end).len
     }
 
+    pub(crate) fn keys<'a>(
+        &'a self,
+        cf: Cf,
+        start: &[u8],
+        end: &[u8],
+    ) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        self.tree(cf).range(start, end).map(|(key, _)| key)
+    }
+
     /// Returns all pairs in a range, for callers that read every value.
     pub(crate) fn pairs<'a>(
         &'a self,

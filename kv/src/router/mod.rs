@@ -12,6 +12,7 @@
 //! Forwarded requests look the same as in the log, and replies contain an encoded [`Answer`].
 
 pub(crate) mod leader;
+mod older;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -76,6 +77,11 @@ impl Router {
                 self.forwarder.route(Call::new(region, body, callback, deadline), status.leader);
                 continue;
             }
+
+            let callback = match status.region.version {
+                ADMIN_VERSION.. => callback,
+                _ => older::match_here(&mut request, callback),
+            };
 
             request.time = stamp.unwrap_or(0);
             match request.encode() {

@@ -321,11 +321,10 @@ impl Pipeline {
         None
     }
 
-    /// Returns true if the command has only failed because the response was full. It should
+    /// Returns true if the command has failed at a limit that it shares with earlier ones. It should
     /// then be retried.
     fn can_be_split_at(&self, done: usize, results: &[OpResult]) -> bool {
-        done < self.ops.len()
-            && results.iter().any(|r| matches!(r, OpResult::Failed(OpError::ResponseTooLarge)))
+        done < self.ops.len() && results.iter().any(|result| result.exceeded().is_some())
     }
 
     fn write_error(&self, error: &Error, to: &mut ReplyContext<'_>) {
@@ -415,18 +414,13 @@ pub(crate) enum Shape {
         /// The maximum number of keys to examine.
         count: usize,
     },
-    Keys {
-        pattern: Bytes,
-    },
+    Keys,
     /// Empty, because no key can match the pattern.
     NoPage,
 }
 
 /// For a result of the wrong type (always a bug).
 const MISMATCH: &str = "ERR unexpected result from the store; please report this bug";
-
-/// For patterns that would hold up other clients for too long.
-const TOO_LONG: &str = "ERR the pattern takes too long to match; use one with fewer wildcards";
 
 /// Writes the reply to a command.
 pub(crate) fn write(
@@ -440,6 +434,7 @@ pub(crate) fn write(
         Shape::Watch { keys } => watch(keys, results, to),
         Shape::Ok | Shape::Sum => fold(shape, results, to),
         Shape::NoPage => page(0, &[], to),
+        Shape::Keys => keys(results.next(), to),
         _ => match (shape, results.next()) {
             (_, Some(OpResult::Failed(e))) => {
                 to.output.writer(to.version).error(&format!("ERR {e}"));
@@ -453,7 +448,12 @@ pub(crate) fn write(
                     match pattern::matches(pattern, &key, &mut to.steps) {
                         Some(true) => keys.push(key),
                         Some(false) => {}
-                        None if at == 0 => return to.output.writer(to.version).error(TOO_LONG),
+                        None if at == 0 => {
+                            return to
+                                .output
+                                .writer(to.version)
+                                .error(&format!("ERR {}", OpError::PatternTooSlow));
+                        }
                         // Other clients are waiting, so stop here and leave the rest for
                         // the next page.
                         None => {
@@ -463,9 +463,6 @@ pub(crate) fn write(
                     }
                 }
                 page(next.map_or(0, |key| to.cursors.remember(&key)), &keys, to);
-            }
-            (Shape::Keys { pattern }, Some(OpResult::Pairs { pairs, more })) => {
-                keys(pattern, pairs, more, to);
             }
             (shape, result) => single(shape, result, to),
         },
@@ -618,22 +615,18 @@ fn page(next: u64, keys: &[Bytes], to: &mut ReplyContext<'_>) {
     }
 }
 
-fn keys(pattern: &[u8], pairs: Vec<(Bytes, Bytes)>, more: bool, to: &mut ReplyContext<'_>) {
+fn keys(result: Option<OpResult>, to: &mut ReplyContext<'_>) {
     let mut writer = to.output.writer(to.version);
-    if more {
-        return writer.error("ERR too many keys for one answer; use SCAN");
-    }
-    let mut keys = Vec::new();
-    for (key, _) in pairs {
-        match pattern::matches(pattern, &key, &mut to.steps) {
-            Some(true) => keys.push(key),
-            Some(false) => {}
-            None => return writer.error(TOO_LONG),
+    match result {
+        Some(OpResult::Pairs { pairs, more: false }) => {
+            writer.list(pairs.len());
+            pairs.iter().for_each(|(key, _)| writer.string(key));
         }
-    }
-    writer.list(keys.len());
-    for key in &keys {
-        writer.string(key);
+        Some(OpResult::Failed(OpError::ResponseTooLarge)) => {
+            writer.error("ERR too many keys for one answer; use SCAN");
+        }
+        Some(OpResult::Failed(e)) => writer.error(&format!("ERR {e}")),
+        _ => writer.error(MISMATCH),
     }
 }
 

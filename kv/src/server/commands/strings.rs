@@ -247,9 +247,7 @@ pub(super) fn scan(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure>
 }
 
 pub(super) fn keys(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> {
-    let pattern = args[1].clone();
-    let (start, end) = bounds(&pattern);
-    ctx.ask(Shape::Keys { pattern }, keys_only(start, end, u32::MAX));
+    ctx.ask(Shape::Keys, Op::matching(args[1].clone()));
     Ok(())
 }
 

@@ -383,6 +383,13 @@ pub struct WriteBatch<'a> {
     pub(crate) lead: Option<StoreId>,
 }
 
+/// A state of a [`WriteBatch`] to go back to. While it exists, writes copy the nodes they change.
+pub(crate) struct Savepoint {
+    data: RegionData,
+    region: Option<Region>,
+    lead: Option<StoreId>,
+}
+
 impl<'a> WriteBatch<'a> {
     fn new(content: &'a mut Content, superseded_bytes: &'a mut u64) -> WriteBatch<'a> {
         WriteBatch { content, superseded_bytes, time: 0, region: None, lead: None }
@@ -413,6 +420,17 @@ impl WriteBatch<'_> {
     /// Returns the data of the batch's region, including the changes so far.
     pub(crate) fn data(&self) -> &RegionData {
         &self.content.current_data
+    }
+
+    pub(crate) fn savepoint(&self) -> Savepoint {
+        Savepoint { data: self.data().clone(), region: self.region.clone(), lead: self.lead }
+    }
+
+    /// Undoes all changes since the savepoint, except to the time.
+    pub(crate) fn roll_back(&mut self, to: Savepoint) {
+        self.content.current_data = to.data;
+        self.region = to.region;
+        self.lead = to.lead;
     }
 
     /// Writes a value without changing its expiry time. Returns whether the key already existed.

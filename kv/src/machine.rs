@@ -38,9 +38,9 @@ use crate::admission::never_adds;
 use crate::answer::{Answer, Error};
 use crate::callback::{Ask, KvCallback, Query};
 use crate::clock::{AppliedTime, Clocks};
-use crate::command::admin::Admin;
+use crate::command::admin::{ADMIN_VERSION, Admin};
 use crate::command::encoding::Ops;
-use crate::command::{Cf, Op, OpError, OpResult, Response};
+use crate::command::{Cf, Op, OpError, OpResult, RESPONSE_BYTES_MAX, Response, VALUE_BYTES_MAX};
 use crate::engine::{MemEngine, MemReader, Read, RegionState, WriteBatch};
 use crate::execute::{self, ReadBudget};
 use crate::persist::checkpoint::WriteError;
@@ -108,8 +108,7 @@ enum Todo<'a> {
     SetRegion(Box<Region>),
     Run {
         ops: Ops<'a>,
-        /// See [`COST_SHORT`].
-        is_long: bool,
+        load: Load,
     },
     Admin(Admin),
     Refuse(Error),
@@ -221,10 +220,11 @@ impl KvRegion {
 
         let region = &self.region;
         let ops = Ops::read(command.body).map_err(|error| error.to_string())?;
-        let (mut outside, mut cost) = (None, 0);
+        let mut outside = None;
+        let mut load = Load::default();
         for op in ops.clone() {
             let op = op.map_err(|error| error.to_string())?;
-            cost += cost_of(&op);
+            load.add(&op);
             outside = outside.or_else(|| execute::first_outside(&op, region));
         }
         // Membership changes don't affect the keys.
@@ -234,7 +234,7 @@ impl KvRegion {
         }
         Ok(match outside {
             Some(key) => Todo::Refuse(Error::key_not_in(region, key)),
-            None => Todo::Run { ops, is_long: cost > COST_SHORT },
+            None => Todo::Run { ops, load },
         })
     }
 
@@ -268,8 +268,7 @@ impl KvRegion {
         let callback = self.proposals.applied(entry.id, decided);
         let (region, wanted) = (&self.region, callback.is_some());
         let at = entry.id;
-        let is_long =
-            matches!(todo, Todo::Run { is_long: true, .. } | Todo::Admin(Admin::SetOffset { .. }));
+        let is_long = todo.is_long();
         let mut changed = None;
         let change = |batch: &mut WriteBatch<'_>| {
             let answer = todo.run(region, at, batch, wanted);
@@ -317,16 +316,51 @@ fn prefetch<'a>(engine: &MemEngine, region: RegionId, entries: impl Iterator<Ite
 /// to block readers.
 const COST_SHORT: usize = 1000;
 
-fn cost_of(op: &Op<&[u8]>) -> usize {
-    match op {
-        // On a copy, this would cost the size of the entire value.
-        Op::Append { .. } => 0,
-        Op::Scan { .. } => COST_SHORT + 1,
-        _ => 1,
+/// This many values of any size fit into a response.
+const VALUES_FIT: usize = RESPONSE_BYTES_MAX / VALUE_BYTES_MAX;
+
+/// What the operations of a request need.
+#[derive(Clone, Copy, Default)]
+struct Load {
+    /// See [`COST_SHORT`].
+    cost: usize,
+    /// The number of values in the response. A scan counts as more than [`VALUES_FIT`].
+    values: usize,
+    /// See [`execute::returns_old`].
+    returns_old: bool,
+}
+
+impl Load {
+    fn add(&mut self, op: &Op<&[u8]>) {
+        match op {
+            // On a copy, this would cost the size of the entire value.
+            Op::Append { .. } => {}
+            Op::Scan { .. } => {
+                self.cost += COST_SHORT + 1;
+                self.values += VALUES_FIT + 1;
+            }
+            Op::Get { .. } => {
+                self.cost += 1;
+                self.values += 1;
+            }
+            op if execute::returns_old(op) => {
+                self.cost += 1;
+                self.values += 1;
+                self.returns_old = true;
+            }
+            _ => self.cost += 1,
+        }
     }
 }
 
 impl Todo<'_> {
+    fn is_long(&self) -> bool {
+        match self {
+            Todo::Run { load, .. } => load.cost > COST_SHORT,
+            other => matches!(other, Todo::Admin(Admin::SetOffset { .. })),
+        }
+    }
+
     fn has_stamp(&self) -> bool {
         match self {
             Todo::Run { ops, .. } => ops.time > 0,
@@ -351,12 +385,15 @@ impl Todo<'_> {
                 Ok(Response::default())
             }
             Todo::Refuse(error) => Err(error),
-            Todo::Run { ops, .. } => {
+            Todo::Run { ops, load } => {
                 batch.time = batch.time.max(ops.time);
+                if load.values > VALUES_FIT && must_be_whole(&ops, region) {
+                    return run_whole(&ops, load, at, region, batch);
+                }
                 match ops.session {
-                    None => Ok(carry_out(ops, region, batch, wanted)),
+                    None => Ok(carry_out(ops, load, region, batch, wanted)),
                     Some(session) => sessions::run(session, at.index, region, batch, |batch| {
-                        carry_out(ops, region, batch, true)
+                        carry_out(ops, load, region, batch, true)
                     }),
                 }
             }
@@ -364,17 +401,65 @@ impl Todo<'_> {
     }
 }
 
+/// Returns whether a request must have no effect unless all of its results fit. Entries from before
+/// [`ADMIN_VERSION`] were executed as far as possible, and have to be replayed that way.
+fn must_be_whole(ops: &Ops<'_>, region: &Region) -> bool {
+    region.version >= ADMIN_VERSION
+        && !ops.partial
+        && ops.clone().flatten().any(|op| !op.is_read_only())
+}
+
+/// Executes a request, and undoes it if it exceeds a limit. All operations then fail with that
+/// error. Every replica builds the response, since the outcome depends on it.
+#[inline(never)]
+fn run_whole(
+    ops: &Ops<'_>,
+    load: Load,
+    at: LogId,
+    region: &Region,
+    batch: &mut WriteBatch<'_>,
+) -> Answer {
+    let attempt = |batch: &mut WriteBatch<'_>| {
+        let before = batch.savepoint();
+        let mut ops = ops.clone();
+        // There's no point in going on once the response is full.
+        ops.partial = true;
+        let response = carry_out(ops, load, region, batch, /* wanted */ true);
+
+        let Some(why) = response.results.iter().find_map(OpResult::exceeded) else {
+            return response;
+        };
+        batch.roll_back(before);
+        // Just one result, so that a session can always keep it for a retry.
+        Response { results: vec![OpResult::Failed(why)] }
+    };
+    let mut response = match ops.session {
+        None => attempt(batch),
+        Some(session) => sessions::run(session, at.index, region, batch, attempt)?,
+    };
+
+    if let Some(why) = response.results.first().and_then(OpResult::exceeded) {
+        response.results.resize(ops.len(), OpResult::Failed(why));
+    }
+    Ok(response)
+}
+
 /// Executes the operations after they have been validated.
-fn carry_out(ops: Ops<'_>, region: &Region, batch: &mut WriteBatch<'_>, wanted: bool) -> Response {
+fn carry_out(
+    ops: Ops<'_>,
+    load: Load,
+    region: &Region,
+    batch: &mut WriteBatch<'_>,
+    wanted: bool,
+) -> Response {
     const FULL: OpResult = OpResult::Failed(OpError::ResponseTooLarge);
     let mut response = Response::default();
     // All replicas must stop at the same operation, whether or not they need the response.
     let (partial, mut is_full) = (ops.partial, false);
     // The same goes for writes that fail because earlier reads have filled the response.
-    let reads_matter =
-        wanted || partial || ops.clone().flatten().any(|op| execute::returns_old(&op));
+    let reads_matter = wanted || partial || load.returns_old;
     let mut reads = ReadBudget::new(region, batch.time);
-    reads.counts_old = !format1::is_format_of(&ops, region, batch.time);
+    reads.counts_old = load.returns_old && !format1::is_format_of(&ops, region, batch.time);
     if wanted {
         response.results.reserve_exact(ops.len());
     }

@@ -8,7 +8,7 @@ use raftstore::disk::sim::{Crash, Fault};
 use raftstore::{Epoch, StoreId};
 
 use super::*;
-use crate::command::{Cf, Op, OpError, OpResult, Request, VALUE_BYTES_MAX};
+use crate::command::{Cf, Op, OpError, OpResult, Request, Session, VALUE_BYTES_MAX};
 
 const ID: RegionId = RegionId::FIRST;
 const EPOCH: Epoch = Epoch { version: 1, conf_ver: 1 };
@@ -89,7 +89,7 @@ fn a_slow_request_is_executed_on_a_copy() {
         let data = envelope(EPOCH, vec![op.clone(); ops]);
         let command = Command::decode(&data).expect("just encoded");
         let todo = store.machine.groups[&ID].judge(&command);
-        matches!(todo, Ok(Todo::Run { is_long: true, .. }))
+        todo.is_ok_and(|todo| todo.is_long())
     };
     for (op, short) in [(Op::put("k", "v"), 1000), (Op::scan("", "", 1), 0)] {
         assert_eq!([short, short + 1].map(|ops| is_long(&op, ops)), [false, true], "{op:?}");
@@ -161,6 +161,60 @@ fn a_write_that_does_not_fit_into_the_response_fails_everywhere() {
     }
     assert_eq!(last, Some(OpResult::Failed(OpError::ResponseTooLarge)));
     assert_eq!(leader.machine.state_hash(ID), follower.machine.state_hash(ID));
+}
+
+#[test]
+fn a_request_whose_results_do_not_fit_has_no_effect_from_version_4_on() {
+    const FULL: OpResult = OpResult::Failed(OpError::ResponseTooLarge);
+    let large = Op::put("large", vec![7; VALUE_BYTES_MAX]);
+    let append = Op::Append { cf: Cf::Default, key: "list".into(), value: vec![7; 1000].into() };
+    for (version, reads, is_undone) in [(3, 5, false), (4, 4, false), (4, 5, true)] {
+        let (mut leader, mut follower) = (Fixture::new(), Fixture::new());
+        leader.set_region(|region| region.version = version);
+        follower.set_region(|region| region.version = version);
+
+        let mut transaction = vec![Op::add("before", 1), append.clone()];
+        transaction.extend(vec![Op::get("large"); reads]);
+        transaction.extend([Op::delete("large"), Op::add("after", 1)]);
+        let mut results = Vec::new();
+        for ops in [vec![large.clone(), append.clone(), append.clone()], transaction] {
+            follower.apply(1, vec![envelope(EPOCH, ops.clone())]);
+            results = leader.run(ops).expect("applied").results;
+        }
+
+        assert_eq!(results.len(), reads + 4);
+        assert_eq!(results.iter().all(|result| *result == FULL), is_undone);
+        let found = ["before", "after", "large"].map(|key| follower.get(key).is_some());
+        assert_eq!(found, [!is_undone, !is_undone, is_undone], "version {version}, {reads} reads");
+        assert_eq!(
+            follower.get("list").map(|list| list.len()),
+            Some(if is_undone { 2000 } else { 3000 })
+        );
+        assert_eq!(leader.machine.state_hash(ID), follower.machine.state_hash(ID));
+    }
+}
+
+/// A session can't keep this many results, and would tell the retry that it was executed.
+#[test]
+fn the_retry_of_a_request_that_was_undone_fails_too() {
+    let mut store = Fixture::new();
+    store.set_region(|region| region.version = ADMIN_VERSION);
+    let mut run = |request: Request| {
+        let answer = store.propose(store.index + 1, 1);
+        let body = request.encode().expect("within the limits");
+        store.apply(1, vec![encode(ID, EPOCH, CommandKind::Application, &body)]);
+        answer.try_recv().expect("applied")
+    };
+    assert_eq!(run(Request::default().within(Session::Open)), one(OpResult::Integer(1)));
+    run(Op::put("large", vec![7; VALUE_BYTES_MAX]).into()).expect("applied");
+
+    let ops = [vec![Op::add("n", 1)], vec![Op::get("large"); 999]].concat();
+    let request = Request::new(ops).within(Session::Command { id: 1, sequence: 1 });
+    let failed = Ok(Response { results: vec![OpResult::Failed(OpError::ResponseTooLarge); 1000] });
+    assert_eq!(run(request.clone()), failed);
+    run(Op::delete("large").into()).expect("applied");
+    assert_eq!(run(request), failed);
+    assert_eq!(store.get("n"), None);
 }
 
 #[test]

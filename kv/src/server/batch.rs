@@ -58,8 +58,9 @@ enum ReplyStep {
     Answer { shape: Shape, ops: usize, is_write: bool },
     /// The response as it is, for `CALL`.
     Encoded,
-    /// A list of the next `steps` replies, preceded by results for `checks` watched keys.
-    Transaction { steps: usize, checks: usize },
+    /// A list of the next `steps` replies, preceded by results for `checks` watched keys. The client
+    /// gets these `names` if the transaction is executed.
+    Transaction { steps: usize, checks: usize, names: Box<Names> },
 }
 
 /// The commands in a request.
@@ -180,7 +181,11 @@ impl Pipeline {
     /// end, pass the return value to [`Pipeline::end_transaction`].
     pub(crate) fn begin_transaction(&mut self, watched: Vec<Watched>) -> Mark {
         let begin = self.mark();
-        self.steps.push(ReplyStep::Transaction { steps: 0, checks: watched.len() });
+        self.steps.push(ReplyStep::Transaction {
+            steps: 0,
+            checks: watched.len(),
+            names: Box::default(),
+        });
         self.has_writes |= !watched.is_empty();
         self.ops.extend(watched.into_iter().map(|Watched { key, value, expires }| {
             self.bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
@@ -189,12 +194,14 @@ impl Pipeline {
         begin
     }
 
-    pub(crate) fn end_transaction(&mut self, begin: Mark) {
+    pub(crate) fn end_transaction(&mut self, begin: Mark, new_names: Names) {
         let (count, end) = (self.steps.len() - begin.steps - 1, self.ops.len());
-        let Some(ReplyStep::Transaction { steps, checks }) = self.steps.get_mut(begin.steps) else {
+        let Some(ReplyStep::Transaction { steps, checks, names }) = self.steps.get_mut(begin.steps)
+        else {
             return;
         };
         *steps = count;
+        **names = new_names;
         for (at, op) in self.ops.iter_mut().enumerate().skip(begin.ops).take(*checks) {
             if let Op::Check { dependent, .. } = op {
                 *dependent = (end - at - 1) as u32;
@@ -289,7 +296,13 @@ impl Pipeline {
             }
             match step {
                 ReplyStep::Ready(answer) => to.output.raw(answer),
-                ReplyStep::Transaction { steps, checks } => {
+                ReplyStep::Transaction { steps, checks, names } => {
+                    // A transaction is alone in its batch.
+                    if let Some(why) = self.why_aborted(results.as_slice()) {
+                        to.output.writer(to.version).error(&why);
+                        return None;
+                    }
+
                     done += checks;
                     let failed =
                         results.by_ref().take(*checks).filter(|r| *r != OpResult::Exists(true));
@@ -298,6 +311,7 @@ impl Pipeline {
                         left_out = *steps;
                         continue;
                     }
+                    to.names.clone_from(names);
                     to.output.writer(to.version).list(*steps);
                     within_transaction = *steps + 1;
                 }
@@ -319,6 +333,17 @@ impl Pipeline {
             within_transaction = within_transaction.saturating_sub(1);
         }
         None
+    }
+
+    /// Returns the error for a transaction that has exceeded a limit, and has had no effect. That's
+    /// not the case if an older cluster has executed some of its writes.
+    fn why_aborted(&self, results: &[OpResult]) -> Option<String> {
+        let why = results.iter().find_map(OpResult::exceeded)?;
+        let is_undone = !self.has_writes || results.iter().all(|it| it.exceeded().is_some());
+        is_undone.then(|| match why {
+            OpError::ResponseTooLarge => REPLIES_TOO_LARGE.to_owned(),
+            why => format!("ERR {why}"),
+        })
     }
 
     /// Returns true if the command has failed at a limit that it shares with earlier ones. It should
@@ -358,6 +383,15 @@ pub(crate) struct ReplyContext<'a> {
     /// A limit on the work for matching keys, see [`pattern::matches`].
     pub(crate) steps: usize,
     pub(crate) watched: &'a mut Vec<Watched>,
+    pub(crate) names: &'a mut Names,
+}
+
+/// What a client has said about itself. This is all that a transaction can change in a connection.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Names {
+    pub(crate) client: Bytes,
+    pub(crate) library: Bytes,
+    pub(crate) library_version: Bytes,
 }
 
 /// A watched key as it was at the time of the `WATCH`.
@@ -421,6 +455,9 @@ pub(crate) enum Shape {
 
 /// For a result of the wrong type (always a bug).
 const MISMATCH: &str = "ERR unexpected result from the store; please report this bug";
+
+pub(crate) const REPLIES_TOO_LARGE: &str =
+    "ERR the transaction's replies are too large; use several transactions";
 
 /// Writes the reply to a command.
 pub(crate) fn write(

@@ -24,7 +24,7 @@ use crate::answer::Answer;
 use crate::command::{Request, Response};
 use crate::pattern::STEPS_MAX;
 use crate::resp::{Decoded, Decoder, Output, Version};
-use crate::server::batch::{Effect, Pipeline, ReplyContext, Watched};
+use crate::server::batch::{Effect, Names, Pipeline, ReplyContext, Watched};
 use crate::server::commands::{self, Context, Failure, InTransaction, Spec};
 use crate::server::event_loop::ServerState;
 use crate::server::socket::{Received, Socket};
@@ -296,6 +296,7 @@ impl Connection {
             cursors: &mut world.cursors,
             steps: STEPS_MAX,
             watched: &mut self.session.watched,
+            names: &mut self.session.names,
         };
         self.batch.finish(answer, &mut to).then(|| self.batch.request())
     }
@@ -378,9 +379,7 @@ pub(crate) struct ClientState {
     pub(crate) active: Instant,
     pub(crate) last_command: &'static str,
     pub(crate) version: Version,
-    pub(crate) name: Bytes,
-    pub(crate) library: Bytes,
-    pub(crate) library_version: Bytes,
+    pub(crate) names: Names,
     pub(crate) transaction: Option<Transaction>,
     pub(crate) watched: Vec<Watched>,
     /// True if the client has authenticated, or if no password is required.
@@ -413,9 +412,7 @@ impl ClientState {
             active: now,
             last_command: "NULL",
             version: Version::V2,
-            name: Bytes::new(),
-            library: Bytes::new(),
-            library_version: Bytes::new(),
+            names: Names::default(),
             transaction: None,
             watched: Vec::new(),
             is_authenticated: false,
@@ -428,7 +425,7 @@ impl ClientState {
     /// Resets all settings of the client.
     pub(crate) fn reset(&mut self) {
         self.version = Version::V2;
-        self.name = Bytes::new();
+        self.names.client = Bytes::new();
         self.transaction = None;
         self.watched.clear();
     }
@@ -448,13 +445,13 @@ impl ClientState {
              lib-name={} lib-ver={} resp={}",
             self.id,
             self.peer,
-            self.name.escape_ascii(),
+            self.names.client.escape_ascii(),
             seconds(self.since),
             seconds(self.active),
             if self.transaction.is_some() { "x" } else { "N" },
             self.last_command,
-            self.library.escape_ascii(),
-            self.library_version.escape_ascii(),
+            self.names.library.escape_ascii(),
+            self.names.library_version.escape_ascii(),
             self.version.number(),
         )
     }

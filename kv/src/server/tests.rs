@@ -86,8 +86,43 @@ fn large_answers_are_requested_in_parts() {
     client.send("GET large\r\n".repeat(4) + "SCAN 0\r\n");
     client.expect([&one.repeat(4)[..], b"*2\r\n$1\r\n0\r\n*1\r\n$5\r\nlarge\r\n"].concat());
     client.send(format!("MULTI\r\n{}SCAN 0\r\nEXEC\r\n", "GET large\r\n".repeat(4)));
-    let queued = format!("+OK\r\n{}*5\r\n", "+QUEUED\r\n".repeat(5));
-    client.expect([queued.as_bytes(), &one.repeat(4), too_large.as_bytes()].concat());
+    client.expect(format!("+OK\r\n{}-{}\r\n", "+QUEUED\r\n".repeat(5), batch::REPLIES_TOO_LARGE));
+}
+
+#[test]
+fn an_aborted_transaction_has_no_effect_on_the_store_or_the_connection() {
+    let server = Running::start();
+    let mut client = server.client();
+    client.command(&[b"SET", b"large", &vec![b'x'; limits::VALUE_BYTES_MAX]]);
+    client.expect("+OK\r\n");
+    let exec = |client: &mut Client, commands: &str| {
+        client.send(format!("MULTI\r\nCLIENT SETNAME new\r\nSET k v\r\n{commands}EXEC\r\n"));
+        client.expect(format!("+OK\r\n{}", "+QUEUED\r\n".repeat(2 + commands.lines().count())));
+        client.line()
+    };
+    let check_unchanged = |client: &mut Client| {
+        client.ask("CLIENT GETNAME", "$-1");
+        client.ask("GET k", "$-1");
+    };
+
+    for commands in ["GET large\r\n".repeat(5), "GET large\r\n".repeat(4) + "KEYS *\r\n"] {
+        assert_eq!(exec(&mut client, &commands), format!("-{}", batch::REPLIES_TOO_LARGE));
+        check_unchanged(&mut client);
+    }
+
+    client.ask("WATCH other", "+OK");
+    client.ask("SET other 1", "+OK");
+    assert_eq!(exec(&mut client, ""), "*-1");
+    check_unchanged(&mut client);
+
+    server.memory.fail(Some(Error::OutOfMemory));
+    assert!(exec(&mut client, "").starts_with("-OOM "));
+    server.memory.fail(None);
+    check_unchanged(&mut client);
+
+    assert_eq!(exec(&mut client, "CLIENT GETNAME\r\n"), "*3");
+    client.expect("+OK\r\n+OK\r\n$3\r\nnew\r\n");
+    client.ask("CLIENT GETNAME", "$3 new");
 }
 
 /// These commands are valid on their own, so they must not be rejected because of the rest

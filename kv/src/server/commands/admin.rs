@@ -132,7 +132,7 @@ pub(super) fn hello(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure
     }
     ctx.session.version = version;
     if let Some(name) = name {
-        ctx.session.name = name;
+        ctx.session.names.client = name;
     }
     let id = ctx.session.id;
     ctx.answer(|w| greeting(w, id));
@@ -186,11 +186,11 @@ const CLIENT_HELP: &[&str] = &[
 pub(super) fn client(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> {
     match &args[1..] {
         [sub, value] if is(sub, "SETNAME") => {
-            ctx.session.name = printable(value, "Client names")?;
+            ctx.session.names.client = printable(value, "Client names")?;
             ctx.ok();
         }
         [sub] if is(sub, "GETNAME") => {
-            let name = ctx.session.name.clone();
+            let name = ctx.session.names.client.clone();
             ctx.answer(|w| if name.is_empty() { w.null() } else { w.string(&name) });
         }
         [sub] if is(sub, "ID") => {
@@ -227,8 +227,8 @@ pub(super) fn help(w: &mut Writer<'_>, lines: &[&str]) {
 
 fn set_info(session: &mut ClientState, name: &[u8], value: &Bytes) -> Result<(), Failure> {
     let target = match name {
-        n if is(n, "LIB-NAME") => &mut session.library,
-        n if is(n, "LIB-VER") => &mut session.library_version,
+        n if is(n, "LIB-NAME") => &mut session.names.library,
+        n if is(n, "LIB-VER") => &mut session.names.library_version,
         _ => return Err(Failure::new("ERR Unrecognized option for CLIENT SETINFO")),
     };
     *target = printable(value, "Library names and versions")?;

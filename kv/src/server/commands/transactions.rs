@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::command::{Op, Request, Session};
 use crate::limits;
-use crate::server::batch::{Effect, Shape};
+use crate::server::batch::{Effect, REPLIES_TOO_LARGE, Shape};
 use crate::server::commands::{Context, Failure, find, integer, key};
 use crate::server::connection::Transaction;
 
@@ -33,15 +33,17 @@ pub(super) fn exec(ctx: &mut Context<'_>, _: &[Bytes]) -> Result<(), Failure> {
         return Err(Failure::new("EXECABORT Transaction discarded because of previous errors."));
     }
     let begin = ctx.batch.begin_transaction(watched);
-    for (spec, args) in &transaction.queued {
+    let names = ctx.session.names.clone();
+    let fits = transaction.queued.iter().all(|(spec, args)| {
         ctx.carry_out(spec, args);
-        if ctx.batch.ready_bytes() > limits::TRANSACTION_ANSWER_BYTES_MAX {
-            return Err(Failure::new(
-                "ERR the transaction's replies are too large; use several transactions",
-            ));
-        }
+        ctx.batch.ready_bytes() <= limits::TRANSACTION_ANSWER_BYTES_MAX
+    });
+    // The new names have to wait until the store has executed the transaction.
+    ctx.batch.end_transaction(begin, std::mem::replace(&mut ctx.session.names, names));
+
+    if !fits {
+        return Err(Failure::new(REPLIES_TOO_LARGE));
     }
-    ctx.batch.end_transaction(begin);
     let ops = ctx.batch.ops_to_log();
     if ops > limits::OPS_MAX {
         let max = limits::OPS_MAX;

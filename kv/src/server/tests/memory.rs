@@ -42,7 +42,7 @@ struct State {
 impl Default for Memory {
     fn default() -> Memory {
         let mut machine = KvMachine::in_memory();
-        machine.create(Region::first(&[StoreId(7)]));
+        machine.create(Region { version: raftstore::VERSION, ..Region::first(&[StoreId(7)]) });
         let (requests, held) = (Vec::new(), Vec::new());
         let (failure, is_full, holds) = (None, false, false);
         let state = State { machine, index: 0, requests, failure, is_full, holds, held };

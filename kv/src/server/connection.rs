@@ -133,7 +133,7 @@ impl Connection {
     }
 
     pub(crate) fn settle(&mut self, world: &mut ServerState) {
-        let transaction = self.session.transaction.as_ref().map_or(0, |t| t.bytes);
+        let transaction = self.session.transaction.as_ref().map_or(0, Transaction::held_bytes);
         let held = self.held.iter().flatten().map(Bytes::len).sum::<usize>();
         let watched = self.session.watched.iter().map(Watched::bytes);
         let input = self.input.bytes.capacity() + self.ahead_bytes;
@@ -396,9 +396,18 @@ pub(crate) struct ClientState {
 #[derive(Debug, Default)]
 pub(crate) struct Transaction {
     pub(crate) queued: Vec<(&'static Spec, Vec<Bytes>)>,
+    /// Roughly the size of the request.
     pub(crate) bytes: usize,
+    /// The memory of the arguments. For short commands, that's several times as much.
+    pub(crate) args_bytes: usize,
     /// A command of the transaction was invalid, so `EXEC` will fail.
     pub(crate) is_broken: bool,
+}
+
+impl Transaction {
+    fn held_bytes(&self) -> usize {
+        self.args_bytes + self.queued.capacity() * size_of::<(&Spec, Vec<Bytes>)>()
+    }
 }
 
 impl ClientState {

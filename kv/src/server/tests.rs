@@ -324,6 +324,20 @@ fn a_client_that_reads_slowly_loses_nothing() {
     assert!(server.memory.requests().len() > 4, "no batch may hold all of it");
 }
 
+#[test]
+fn short_commands_in_a_transaction_count_with_all_their_memory() {
+    let (mut world, mut connection, mut client) = unserved_connection();
+    client.write_all(format!("MULTI\r\n{}", "INCR n\r\n".repeat(1000)).as_bytes()).unwrap();
+    while world.counters.commands < 1001 {
+        connection.can_read = true;
+        connection.read(&mut world, &mut [0; 4 << 10]).unwrap();
+        assert!(connection.dispatch(&mut world, &mut Vec::new()).is_none());
+    }
+    connection.settle(&mut world);
+    let command = size_of::<Vec<u8>>() + 2 * size_of::<bytes::Bytes>();
+    assert!(world.client_bytes > 1000 * command, "{}", world.client_bytes);
+}
+
 /// All clients share 1 MiB, including incomplete commands, open transactions and unread replies.
 #[test]
 fn the_client_that_holds_most_is_closed_when_all_hold_too_much() {

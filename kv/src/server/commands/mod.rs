@@ -263,7 +263,9 @@ fn queue(
         return Err(Failure::new(format!("ERR transaction is larger than {max} bytes")));
     }
     // Copy the arguments, or they would keep the entire input buffer in memory.
-    let own = args.drain(..).map(|arg| Bytes::copy_from_slice(&arg)).collect();
+    let own: Vec<Bytes> = args.drain(..).map(|arg| Bytes::copy_from_slice(&arg)).collect();
+    let allocated = own.iter().map(|arg| arg.len().next_multiple_of(16)).sum::<usize>();
+    transaction.args_bytes += allocated + own.capacity() * size_of::<Bytes>();
     transaction.queued.push((spec, own));
     Ok(())
 }

@@ -379,6 +379,8 @@ impl Pipeline {
 pub(crate) struct ReplyContext<'a> {
     pub(crate) output: &'a mut Output,
     pub(crate) version: Version,
+    /// The id of the client.
+    pub(crate) client: u64,
     pub(crate) cursors: &'a mut Cursors,
     /// A limit on the work for matching keys, see [`pattern::matches`].
     pub(crate) steps: usize,
@@ -446,7 +448,9 @@ pub(crate) enum Shape {
     Page {
         pattern: Option<Bytes>,
         /// The maximum number of keys to examine.
-        count: usize,
+        count: u32,
+        /// Where this page starts.
+        cursor: u64,
     },
     Keys,
     /// Empty, because no key can match the pattern.
@@ -476,16 +480,18 @@ pub(crate) fn write(
             (_, Some(OpResult::Failed(e))) => {
                 to.output.writer(to.version).error(&format!("ERR {e}"));
             }
-            (Shape::Page { pattern, count }, Some(OpResult::Pairs { mut pairs, more })) => {
-                let has_next = more || pairs.len() > *count;
+            (Shape::Page { pattern, count, cursor }, Some(OpResult::Pairs { mut pairs, more })) => {
+                let has_next = more || pairs.len() > *count as usize;
                 let mut next = if has_next { pairs.pop().map(|(key, _)| key) } else { None };
                 let mut keys = Vec::new();
+                // If earlier commands have taken some of the steps, a retry may have enough.
+                let has_all_steps = to.steps == pattern::STEPS_MAX;
                 for (at, (key, _)) in pairs.into_iter().enumerate() {
                     let pattern = pattern.as_deref().unwrap_or(b"*");
                     match pattern::matches(pattern, &key, &mut to.steps) {
                         Some(true) => keys.push(key),
                         Some(false) => {}
-                        None if at == 0 => {
+                        None if at == 0 && has_all_steps => {
                             return to
                                 .output
                                 .writer(to.version)
@@ -499,7 +505,11 @@ pub(crate) fn write(
                         }
                     }
                 }
-                page(next.map_or(0, |key| to.cursors.remember(&key)), &keys, to);
+                page(
+                    next.map_or(0, |key| to.cursors.remember(to.client, *cursor, &key)),
+                    &keys,
+                    to,
+                );
             }
             (shape, result) => single(shape, result, to),
         },

@@ -293,6 +293,7 @@ impl Connection {
         let mut to = ReplyContext {
             output: &mut self.output,
             version: self.session.version,
+            client: self.session.id,
             cursors: &mut world.cursors,
             steps: STEPS_MAX,
             watched: &mut self.session.watched,

@@ -449,6 +449,7 @@ impl EventLoop {
             log::debug!("client {}: {e}", connection.session.peer);
         }
         connection.count(&mut self.world, 0);
+        self.world.cursors.disown(connection.session.id);
         self.world.connected -= 1;
         self.free.push(slot);
         if connection.session.wants_backup {

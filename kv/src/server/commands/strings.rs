@@ -231,7 +231,7 @@ pub(super) fn scan(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure>
     }
     let from = match cursor {
         0 => Bytes::new(),
-        known => ctx.world.cursors.get(known).ok_or_else(|| {
+        known => ctx.world.cursors.resume(known).ok_or_else(|| {
             Failure::new("ERR cursor is too old or from another store; start again with 0")
         })?,
     };
@@ -241,7 +241,7 @@ pub(super) fn scan(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure>
         return Ok(());
     }
     let count = u32::try_from(count.min(COUNT_MAX)).unwrap_or(u32::MAX);
-    let page = Shape::Page { pattern, count: count as usize };
+    let page = Shape::Page { pattern, count, cursor };
     ctx.ask(page, keys_only(start.max(from), end, count + 1));
     Ok(())
 }

@@ -147,6 +147,13 @@ impl KvMachine {
         keeper.try_for_each(|keeper| keeper.change_founders(&mut self.engine, founders))
     }
 
+    /// Keeps checkpoints from holding so many old values that `used` goes far beyond `max`.
+    pub(crate) fn limit_memory(&mut self, max: u64, used: fn() -> u64) {
+        if let Some(keeper) = &mut self.keeper {
+            keeper.limit_memory(max, used);
+        }
+    }
+
     /// Returns the clocks of the regions, which the machine keeps up to date from now on.
     pub(crate) fn clocks(&mut self) -> Arc<Clocks> {
         let clocks = Arc::clone(self.clocks.get_or_insert_default());
@@ -291,6 +298,9 @@ impl KvRegion {
         Ok(())
     }
 }
+
+/// With smaller batches, it's enough to check the memory on each tick.
+const LARGE_BATCH_BYTES: u64 = 256 << 10;
 
 /// Entries are prefetched together until they have this many keys.
 const PREFETCH_KEYS: usize = 32;
@@ -541,7 +551,11 @@ impl Machine for KvMachine {
             return effects;
         }
         if let Some(keeper) = &mut self.keeper {
-            keeper.grew(entries.size());
+            let bytes = entries.size();
+            keeper.grew(bytes);
+            if bytes >= LARGE_BATCH_BYTES {
+                keeper.shed_memory(&self.engine);
+            }
         }
 
         let mut ahead = self.engine.needs_prefetch(region).then(|| entries.iter().peekable());

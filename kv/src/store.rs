@@ -328,10 +328,20 @@ fn open(options: StoreOptions, transport: Arc<dyn Transport>) -> Result<Opened, 
     service.memory_max = options.server.memory_max;
     service.memory_used = Box::new(memory::used);
 
+    machine.limit_memory(service.memory_max, memory::used);
+    limit_entries(&mut node.store, service.memory_max);
+
     node.store.read_mode = reads.mode();
     let node = NodeHandle::open(node, machine, directory, transport)
         .map_err(|source| KvStartError::Node { store, source })?;
     Ok(Opened { node, reader, service, recovery })
+}
+
+/// Reduces the entries that a follower holds while it catches up to about a tenth of the memory.
+fn limit_entries(config: &mut StoreConfig, memory_max: u64) {
+    let share = (memory_max / 32).max(config.append_bytes_max);
+    config.apply_bytes_max = config.apply_bytes_max.min(share);
+    config.inflight_bytes_max = config.inflight_bytes_max.min(share.saturating_mul(2));
 }
 
 /// Copies the data of a cluster to the directory of a new store. If the store isn't a member

@@ -154,10 +154,13 @@ impl<M: Machine> Store<M> {
         // appends. Each one would add an acknowledgement that has to wait for the disk.
         if let Body::AppendEntries { entries, commit, .. } = &message.body {
             let (now, is_busy) = (self.now, self.batches_in_flight() >= BATCHES_MAX);
-            let group = self.groups.get_mut(&region);
+            let bytes = entries.size();
+            let mut group = self.groups.get_mut(&region);
+            let is_busy = is_busy
+                || group.as_mut().is_some_and(|group| !group.has_memory_for(entries, bytes));
             let may_use_reserve =
                 || group.is_some_and(|group| group.may_use_reserve(now, entries, *commit));
-            if is_busy || !self.space.receive(entries.size(), may_use_reserve) {
+            if is_busy || !self.space.receive(bytes, may_use_reserve) {
                 self.counters.messages_refused += 1;
                 return;
             }

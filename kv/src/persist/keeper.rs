@@ -4,6 +4,10 @@
 //! writes it from a snapshot, while further entries are being applied. Until it is complete,
 //! replaced values and tree nodes stay in memory.
 //!
+//! **Memory.** A leader refuses writes at the memory limit, but a follower has to apply whatever is
+//! committed. If replaced values take a store 1/32 beyond the limit, [`Keeper::maintain`] waits for
+//! the checkpoint. If they get to 1/16 before that call, the checkpoint is abandoned.
+//!
 //! **Log truncation.** [`Keeper::durable`] says which entries may be removed. On startup, those are
 //! only the ones that are already gone. The others have to wait for a checkpoint that *this*
 //! process has written and synced. An earlier process may have failed to sync the directory, in
@@ -84,6 +88,8 @@ pub(crate) struct Keeper {
     running: Option<RunningCheckpoint>,
     /// Set after the first checkpoint since startup. Until then we still need the older ones.
     has_written: bool,
+    memory_max: u64,
+    memory_used: fn() -> u64,
 }
 
 #[derive(Debug)]
@@ -140,6 +146,8 @@ impl Keeper {
             durable: log,
             running: None,
             has_written: false,
+            memory_max: u64::MAX,
+            memory_used: || 0,
         };
         Ok((keeper, engine))
     }
@@ -200,6 +208,28 @@ impl Keeper {
         self.schedule.grew(bytes);
     }
 
+    pub(crate) fn limit_memory(&mut self, max: u64, used: fn() -> u64) {
+        self.memory_max = max;
+        self.memory_used = used;
+    }
+
+    /// Abandons a checkpoint that holds far too much memory. This doesn't block, so unlike
+    /// [`Keeper::maintain`], it can be called wherever entries are applied.
+    pub(crate) fn shed_memory(&self, engine: &MemEngine) {
+        // At some point, one has to complete, or the log would fill the disk.
+        let can_wait = self.schedule.unsaved_bytes() / 2 < self.memory_max;
+        if can_wait && self.exceeds_memory(engine, self.memory_max / 16) {
+            self.schedule.stop();
+        }
+    }
+
+    /// Returns whether the limit is exceeded by `excess`, and a checkpoint may hold that much.
+    fn exceeds_memory(&self, engine: &MemEngine, excess: u64) -> bool {
+        self.running.is_some()
+            && engine.memory().superseded_bytes > excess
+            && (self.memory_used)() > self.memory_max.saturating_add(excess)
+    }
+
     /// Finishes the current checkpoint, or starts one if it's due. After an error, the
     /// store must stop.
     pub(crate) fn maintain(
@@ -209,7 +239,11 @@ impl Keeper {
     ) -> Result<(), WriteError> {
         // If a checkpoint completes now, `log_bytes` still includes the entries that it covers.
         let was_running = self.running.is_some();
-        self.settle(false)?;
+        let must_wait = self.exceeds_memory(engine, self.memory_max / 32);
+        if must_wait {
+            self.schedule.hurry();
+        }
+        self.settle(must_wait)?;
 
         let sizes = self.sizes(engine);
         self.schedule.tick(&sizes);

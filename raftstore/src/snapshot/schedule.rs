@@ -202,6 +202,13 @@ impl SaveSchedule {
         }
     }
 
+    /// Lets the save in progress finish without pauses.
+    pub fn hurry(&self) {
+        if let Some(RunningSave { pacer, .. }) = &self.running {
+            pacer.log_bytes.fetch_add(pacer.log_bytes_max, Ordering::Relaxed);
+        }
+    }
+
     /// Ends the save in progress, which is now durable.
     pub fn succeeded(&mut self) {
         if let Some(running) = self.running.take() {

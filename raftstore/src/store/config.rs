@@ -22,7 +22,8 @@ pub struct StoreConfig {
     pub append_bytes_max: u64,
     /// Maximum number of unacknowledged appends per follower.
     pub inflight_max: usize,
-    /// The same in bytes.
+    /// The same in bytes. A follower that has more than this plus `apply_bytes_max` to apply ignores
+    /// further entries.
     pub inflight_bytes_max: u64,
     /// Maximum size of the committed entries waiting to be applied, per region.
     pub apply_bytes_max: u64,

@@ -74,6 +74,9 @@ struct Node {
     /// Reads of the log that haven't finished, while `are_reads_slow`.
     reads: Vec<LogRead>,
     are_reads_slow: bool,
+    /// Tasks that haven't run, while `is_apply_slow`.
+    tasks: Vec<Task<Toy>>,
+    is_apply_slow: bool,
     roles: Vec<String>,
 }
 
@@ -99,6 +102,8 @@ impl Node {
             is_disk_slow: false,
             reads: Vec::new(),
             are_reads_slow: false,
+            tasks: Vec::new(),
+            is_apply_slow: false,
             roles: Vec::new(),
         })
     }
@@ -119,8 +124,9 @@ impl Node {
             self.sync();
         }
         let mut reports = Vec::new();
-        for task in self.ready.tasks.drain(..) {
-            self.applier.run(task, &mut reports);
+        self.tasks.append(&mut self.ready.tasks);
+        if !self.is_apply_slow {
+            self.tasks.drain(..).for_each(|task| self.applier.run(task, &mut reports));
         }
         reports.into_iter().for_each(|report| self.store.applied(report));
         messages
@@ -597,6 +603,27 @@ fn a_leader_reports_that_it_refuses_writes_for_the_disks_of_followers() {
     assert!(!cluster[S1].store.is_disk_full(), "which would make it resign");
     assert!(!refuses(&mut cluster, [0, u64::MAX]));
     assert!(!refuses(&mut cluster, [0, 1000]), "it is forgotten");
+    cluster.finish();
+}
+
+#[test]
+fn a_follower_takes_no_more_entries_than_it_can_hold_until_they_are_applied() {
+    let mut cluster = Cluster::led_by_s1(|config| {
+        config.apply_bytes_max = 1 << 20;
+        config.inflight_bytes_max = 1 << 20;
+    });
+    cluster[S3].is_apply_slow = true;
+    for _ in 0..10 {
+        let id = cluster.propose(S1, &"x".repeat(1 << 20));
+        cluster.tick(1);
+        assert!(cluster.is_applied(id));
+    }
+    let RegionStatus { last, applied, .. } = cluster[S3].store.status(R1).expect("there");
+    assert!(last - applied <= 5, "{applied} to {last}");
+
+    cluster[S3].is_apply_slow = false;
+    cluster.tick(20);
+    assert_eq!(cluster[S3].commands().len(), 10);
     cluster.finish();
 }
 

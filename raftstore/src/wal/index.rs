@@ -130,7 +130,12 @@ pub(crate) struct LogIndex {
     pub(crate) segments: BTreeMap<u64, IndexedSegment>,
     /// The segment that was read last.
     last_read: AtomicU64,
+    /// The number of bytes read since their memory was last released.
+    read_bytes: AtomicU64,
 }
+
+/// The memory of a segment is released whenever this much has been read.
+const RELEASE_BYTES: u64 = 4 << 20;
 
 impl LogIndex {
     /// Recovery has started to read a segment. This releases the memory of the previous one, or the
@@ -142,6 +147,17 @@ impl LogIndex {
         {
             before.view.release();
         }
+    }
+
+    /// Counts entries that were read, and now and then releases the memory of their segment. That
+    /// includes the one before it, whose last entries may have been used after [`Self::note_read`].
+    fn count_read(&self, bytes: u64) {
+        if self.read_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes < RELEASE_BYTES {
+            return;
+        }
+        self.read_bytes.store(0, Ordering::Relaxed);
+        let recent = self.segments.range(..=self.last_read.load(Ordering::Relaxed));
+        recent.rev().take(2).for_each(|(_, segment)| segment.view.release());
     }
 
     pub(crate) fn add_segment(&mut self, id: u64, view: Arc<dyn LogView>, file_bytes: u64) {
@@ -389,7 +405,9 @@ impl LogReader {
                 break;
             }
         }
-        collected.finish()
+        let entries = collected.finish()?;
+        self.index.read().count_read(entries.size());
+        Ok(entries)
     }
 
     /// Reads into memory what [`LogReader::entries`] needs for the same range, so that it doesn't

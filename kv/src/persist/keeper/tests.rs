@@ -344,6 +344,39 @@ fn the_log_that_a_checkpoint_covers_does_not_cause_another() {
     assert_eq!(keeper.next, 2, "a second checkpoint has begun");
 }
 
+#[test]
+fn a_checkpoint_that_holds_too_much_memory_is_awaited_or_abandoned() {
+    let [some, much]: [fn() -> u64; 2] = [|| 1050, || 1100];
+    for (used, log_bytes, is_abandoned) in [(some, 0, false), (much, 0, true), (much, 2000, false)]
+    {
+        let disk = three();
+        let options = CheckpointOptions { background: Background::Thread, ..INLINE };
+        let (mut keeper, mut engine) =
+            Keeper::open(disk.mount(), options, forgotten(20)).expect("whole");
+        keeper.limit_memory(1000, used);
+        keeper.grew(log_bytes);
+        apply(&mut engine, 31);
+
+        // This checkpoint holds a snapshot, and can't finish before it is resumed.
+        let _held = engine.snapshot();
+        let (resume, paused) = std::sync::mpsc::channel();
+        let pacer = keeper.schedule.begin(&keeper.sizes(&engine), true);
+        let job = WriteJob::Thread(thread::spawn(move || {
+            paused.recv().expect("resumed");
+            if pacer.is_stopped() { Err(WriteError::Stopped) } else { Ok(()) }
+        }));
+        keeper.running = Some(RunningCheckpoint { covers: forgotten(31), job });
+
+        keeper.shed_memory(&engine);
+        apply(&mut engine, 32);
+        keeper.shed_memory(&engine);
+        resume.send(()).expect("waiting");
+        keeper.maintain(0, &engine).expect("fine");
+        assert!(keeper.running.is_none());
+        assert_eq!(keeper.durable(ID), if is_abandoned { 20 } else { 31 });
+    }
+}
+
 /// Shutting down shouldn't have to wait for a large checkpoint.
 #[test]
 fn stopping_cancels_a_checkpoint() {

@@ -4,6 +4,7 @@
 //! compaction is up to the leader: it proposes an index (CompactLog), and each store truncates its
 //! log up to there once those entries are covered by a checkpoint.
 
+mod backlog;
 mod checks;
 mod compaction;
 mod members;
@@ -79,6 +80,7 @@ pub(crate) struct Group<M: Machine> {
     /// The leader's commit index when entries last didn't fit on this disk, and the tick since
     /// which it has been waiting to commit the next one.
     stalled: (Index, u64),
+    backlog: backlog::Backlog,
     checks: StateChecks,
     /// The election timeout, and the time until an unresponsive store is replaced.
     watch_ticks: (u64, u64),
@@ -124,6 +126,7 @@ impl<M: Machine> Group<M> {
             compaction: Compaction::new(raw.compacted().index, durable),
             members: MemberWatch::default(),
             stalled: (0, 0),
+            backlog: backlog::Backlog::new(config),
             checks: StateChecks::new(config),
             watch_ticks: (u64::from(config.election_ticks), config.dead_ticks),
             limits: config.compaction(),
@@ -195,6 +198,12 @@ impl<M: Machine> Group<M> {
         };
         callback.refuse(why);
         false
+    }
+
+    /// Returns whether there is enough memory for received entries of this size, see [`backlog`].
+    pub(crate) fn has_memory_for(&mut self, entries: &Entries, bytes: u64) -> bool {
+        let (applied, commit) = (self.applied, self.raw.commit());
+        entries.last().is_none_or(|last| self.backlog.admits(last.index, bytes, applied, commit))
     }
 
     /// Returns whether received entries may use the disk space reserved for deletes and the next

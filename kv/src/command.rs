@@ -10,13 +10,13 @@
 //! either if its results don't fit into a response, unless it is [partial](Request::partial) or the
 //! cluster's version is below 4. All of its operations then fail with the same error.
 //!
-//! | limit | value | why |
-//! |---|---|---|
-//! | [`KEY_BYTES_MAX`] | 64 KiB | keys are compared frequently |
-//! | [`VALUE_BYTES_MAX`] | 4 MiB | every replica copies the value |
-//! | [`REQUEST_BYTES_MAX`] | 8 MiB | a request is a single log entry |
-//! | [`OPS_MAX`] | 131 072 | operations use far more memory than their encoding |
-//! | [`RESPONSE_BYTES_MAX`] | 16 MiB | a response is a single message, held in memory |
+//! | limit | why |
+//! |---|---|
+//! | [`KEY_BYTES_MAX`] | keys are compared frequently |
+//! | [`VALUE_BYTES_MAX`] | every replica copies the value |
+//! | [`REQUEST_BYTES_MAX`] | a request is a single log entry |
+//! | [`OPS_MAX`] | operations use far more memory than their encoding |
+//! | [`RESPONSE_BYTES_MAX`] | a response is a single message, held in memory |
 //!
 //! ```
 //! use kv::{Cf, Condition, Op, OpError, OpResult, Request, Response, Session};

@@ -1,23 +1,9 @@
 //! Limits on the input of clients, and on memory.
 //!
-//! | item | limit | if exceeded |
-//! |---|---|---|
-//! | a key | [`KEY_BYTES_MAX`] | `-ERR` |
-//! | a value or any other argument | [`VALUE_BYTES_MAX`] | `-ERR` |
-//! | all arguments of a command or a `MULTI` | [`REQUEST_BYTES_MAX`] | `-ERR` |
-//! | the number of operations in a `MULTI` with writes | [`OPS_MAX`] | `-ERR` |
-//! | the number of arguments | [`ARGS_MAX`] | `-ERR` |
-//! | an inline command | [`INLINE_BYTES_MAX`] | `-ERR Protocol error`, and the connection is closed |
-//! | pipelined commands without reading replies | 64 MiB | input is paused until the client reads |
-//! | time without reading any of the pending replies | 5 minutes | the connection is closed |
-//! | replies of a `MULTI` that don't involve the store | [`TRANSACTION_ANSWER_BYTES_MAX`] | `-ERR` |
-//! | watched keys | [`WATCHED_MAX`], or [`WATCHED_BYTES_MAX`] with their values | `-ERR` |
-//! | the name of a client | [`NAME_BYTES_MAX`] | `-ERR` |
-//! | memory for all clients | a quarter of `--max-memory` | the connection that uses the most is closed |
-//! | the length of an argument, as announced by the client | [`DECLARED_BYTES_MAX`], [`DECLARED_ARGS_MAX`] | `-ERR Protocol error`, and the connection is closed |
+//! `docs/limits.md` lists all of them, with their errors.
 //!
-//! The last one is the same as in Redis. If a client announces even more, it probably isn't a Redis
-//! client at all. Below that, a command that is too large gets skipped without storing it, so
+//! [`DECLARED_BYTES_MAX`] is the same as in Redis. If a client announces even more, it probably isn't
+//! a Redis client at all. Below that, a command that is too large gets skipped without storing it, so
 //! announcing one doesn't use any memory.
 
 pub use crate::command::{KEY_BYTES_MAX, OPS_MAX, REQUEST_BYTES_MAX, VALUE_BYTES_MAX};

@@ -121,8 +121,19 @@ impl ServerCluster {
         self.stores().into_iter().filter(|&store| store != than).collect()
     }
 
+    /// Waits for a leader that accepts writes. It first needs a majority to set its clock.
+    fn ready_leader(&self) -> StoreId {
+        until("a leader that accepts writes", || {
+            let leader = self.leader();
+            let is_written = self.client(leader).ask("DEL none").text() == "0";
+            let status = self.status(leader);
+            let is_idle = status.role == RoleKind::Leader && status.pending_proposals == 0;
+            (is_written && is_idle).then_some(leader)
+        })
+    }
+
     pub(crate) fn leader_and_follower(&self) -> (StoreId, StoreId) {
-        let leader = self.leader();
+        let leader = self.ready_leader();
         (leader, self.others(leader)[0])
     }
 
@@ -172,7 +183,7 @@ impl ServerCluster {
             // A new cluster for each attempt, or an outdated status could be mistaken for the
             // result of this command.
             let cluster = ServerCluster::start(3, &set);
-            let leader = cluster.leader();
+            let leader = cluster.ready_leader();
             cluster.cut_off(leader);
             let mut client = cluster.client(leader);
             client.send(format!("{command}\r\n").as_bytes()).unwrap();

@@ -253,6 +253,7 @@ pub(crate) fn a_disk_that_fails(told: &SeenErrors) {
         let (cluster, drive) =
             on_a_drive(|options| options.leader_timeout = Duration::from_millis(200));
         let mut client = cluster.client(StoreId(1));
+        until("the leader to accept writes", || client.ask("SET k v").is_ok().then_some(()));
         // The next disk operation may or may not belong to a request.
         let reply = until("a write that fails", || {
             drive.fail(0, Fault::Error);

@@ -32,7 +32,7 @@ pub fn put_region(out: &mut Vec<u8>, region: &Region) {
     put_number(out, region.version.into());
 }
 
-impl Reader<'_> {
+impl<'a> Reader<'a> {
     pub fn region(&mut self) -> Result<Region, CodecError> {
         const WHAT: &str = "region";
         let id = RegionId(self.number(WHAT)?);

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use raft::{Applied, Apply, Entries, EntryRef, Index, LogId};
 
-use crate::command::StateCheck;
+use crate::command::{StateCheck, is_housekeeping};
 use crate::machine::{Callback, Effects, Machine, Refusal};
 use crate::region::{Region, RegionId};
 use crate::snapshot::SnapshotSource;
@@ -69,6 +69,8 @@ pub struct AppliedReport {
     pub(crate) log_bytes_max: Option<u64>,
     /// The end of a newly installed snapshot.
     pub(crate) installed: Option<LogId>,
+    /// Whether there were entries other than compactions and the steps of checks.
+    pub(crate) has_writes: bool,
     /// Set if a state check has progressed.
     pub(crate) check: Option<CheckReport>,
     /// The answer to [`Task::Snapshot`]. The inner value is `None` if no snapshot is available.
@@ -93,6 +95,7 @@ impl AppliedReport {
             durable,
             log_bytes_max: None,
             installed: None,
+            has_writes: false,
             check: None,
             view: None,
         }
@@ -253,7 +256,8 @@ impl<M: Machine> Applier<M> {
     fn apply_part(&mut self, region: RegionId, part: &Entries, durable: Index) -> AppliedReport {
         let effects = self.machine.apply(region, part);
         self.is_halted = effects.halt.is_some();
-        AppliedReport { effects, ..AppliedReport::new(region, durable) }
+        let has_writes = part.iter().any(|it| !is_housekeeping(it.entry));
+        AppliedReport { effects, has_writes, ..AppliedReport::new(region, durable) }
     }
 
     fn read(&mut self, region: RegionId, index: Index, queries: Vec<M::Query>) {

@@ -21,7 +21,7 @@
 mod admin;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use raft::Index;
+use raft::{Entry, EntryKind, Index};
 
 use crate::codec::{CodecError, ENTRY_BYTES_MAX};
 use crate::region::{Epoch, RegionId, StoreId};
@@ -32,6 +32,7 @@ pub const COMMAND_FORMAT: u8 = 1;
 
 pub const HEADER_BYTES: usize = 32;
 
+const COMPACT_LOG: u8 = 1;
 const CHECK_STATE: u8 = 2;
 
 pub const BODY_BYTES_MAX: usize = ENTRY_BYTES_MAX - HEADER_BYTES;
@@ -110,7 +111,7 @@ impl Command<'_> {
             epoch: Epoch { version, conf_ver },
             kind: match kind {
                 0 => CommandKind::Application,
-                1 => CommandKind::CompactLog,
+                COMPACT_LOG => CommandKind::CompactLog,
                 CHECK_STATE => CommandKind::CheckState,
                 _ => return Err(CodecError::invalid("kind of a command", kind)),
             },
@@ -139,6 +140,12 @@ impl Command<'_> {
     }
 }
 
+/// Returns true for a compaction or a step of a state check, which leave the state as it is.
+pub(crate) fn is_housekeeping(entry: &Entry) -> bool {
+    entry.kind == EntryKind::Normal
+        && matches!(entry.data.get(1), Some(&(COMPACT_LOG | CHECK_STATE)))
+}
+
 fn numbers(bytes: &[u8; 24]) -> [u64; 3] {
     let mut numbers = [0; 3];
     for (number, bytes) in numbers.iter_mut().zip(bytes.as_chunks().0) {
@@ -153,7 +160,7 @@ pub fn encode(region: RegionId, epoch: Epoch, kind: CommandKind, body: &[u8]) ->
     let mut out = BytesMut::with_capacity(HEADER_BYTES + body.len());
     let kind = match kind {
         CommandKind::Application => 0,
-        CommandKind::CompactLog => 1,
+        CommandKind::CompactLog => COMPACT_LOG,
         CommandKind::CheckState => CHECK_STATE,
     };
     out.put_slice(&[COMMAND_FORMAT, kind, 0, 0, 0, 0, 0, 0]);

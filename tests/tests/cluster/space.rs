@@ -3,7 +3,7 @@
 
 use harness::cluster::Cluster;
 use harness::sim::host::Process;
-use harness::sim::ms;
+use harness::sim::{SimOptions, ms};
 use kv::{Error, Op};
 use raftstore::store::MemberStatus;
 use raftstore::{Refusal, StoreChange, StoreId, VERSION};
@@ -102,6 +102,32 @@ fn assert_all_running(cluster: &mut Cluster) {
 }
 
 /// Another program can fill the disk faster than the store notices.
+/// Compactions and state checks used to cause each other, and a stopped store whose disk had been
+/// full caused a compaction for each compaction.
+#[test]
+fn an_idle_cluster_stops_writing_to_its_log() {
+    for has_full_store in [false, true] {
+        let tiny = SimOptions { compact_entries: 3, checkpoint_bytes: 1, ..SimOptions::new(3, 1) };
+        let mut cluster = Cluster::simulated(SimOptions { log_gc_count_limit: 5, ..tiny });
+        cluster.must_put("k", "v");
+        let leader = cluster.wait_leader();
+        if has_full_store {
+            let full = StoreId(leader.0 % 3 + 1);
+            cluster.sim_mut().expect("simulated").world_mut().limit_disk(full, Some(0));
+            cluster.wait_for("the leader to know", |cluster| {
+                cluster.status(leader)?.members.iter().any(|member| member.is_full).then_some(())
+            });
+            cluster.stop_server(full);
+        }
+
+        let [before, after] = [(); 2].map(|()| {
+            cluster.run_for(ms(3000));
+            cluster.status(leader).expect("it runs").last
+        });
+        assert_eq!(before, after, "{has_full_store}");
+    }
+}
+
 #[test]
 fn a_write_that_does_not_fit_waits_for_space() {
     let (mut cluster, store) = (Cluster::sim(1, 1), StoreId(1));

@@ -58,8 +58,8 @@ pub(crate) struct StateChecks {
     /// Whether this store's hash was proposed. It only gets one attempt: a lagging store would
     /// otherwise make the log grow, and if the hash is lost, there will be another check.
     is_sent: bool,
-    /// The log only contains steps of state checks between `begun` and this index.
-    idle_until: Index,
+    /// Since the latest check began, the log has only got steps of checks, and compactions.
+    is_idle: bool,
 }
 
 impl StateChecks {
@@ -75,7 +75,7 @@ impl StateChecks {
             hashing: None,
             next_at: config.state_check_ticks,
             is_sent: false,
-            idle_until: 0,
+            is_idle: false,
         }
     }
 
@@ -93,13 +93,10 @@ impl StateChecks {
         step: CheckReport,
     ) -> Option<HashState> {
         let CheckReport { index, step, state } = step;
-        if index == self.idle_until + 1 {
-            self.idle_until = index;
-        }
         match step {
             StateCheck::Begin { version } => {
                 self.reset();
-                (self.begun, self.idle_until) = (index, index);
+                (self.begun, self.is_idle) = (index, true);
                 self.next_at = self.next_at.max(now + self.period_ticks);
                 let is_able = version == self.version && self.hashing.is_none();
                 let state = state.filter(|_| is_able)?;
@@ -133,14 +130,18 @@ impl StateChecks {
         }
     }
 
-    /// Returns the next step that this store should propose, where `applied` is the
-    /// last applied index.
-    pub(crate) fn next(&mut self, now: u64, is_leader: bool, applied: Index) -> Option<StateCheck> {
+    /// Notes that the state may have changed.
+    pub(crate) fn wrote(&mut self) {
+        self.is_idle = false;
+    }
+
+    /// Returns the next step that this store should propose.
+    pub(crate) fn next(&mut self, now: u64, is_leader: bool) -> Option<StateCheck> {
         if let Some(hash) = self.own.filter(|_| !self.is_sent) {
             self.is_sent = true;
             return Some(StateCheck::Hash { store: self.store, at: self.begun, hash });
         }
-        if is_leader && now >= self.next_at && applied > self.idle_until {
+        if is_leader && now >= self.next_at && !self.is_idle {
             self.next_at = now + self.period_ticks;
             return Some(StateCheck::Begin { version: self.version });
         }
@@ -205,13 +206,13 @@ mod tests {
         for (store, hash) in stores.iter_mut().zip(hashes).filter(|(_, hash)| *hash != 0) {
             assert!(begin(store, 10, 5).is_some());
             store.hashed(10, Some(hash));
-            log.extend(store.next(10, false, 5));
+            log.extend(store.next(10, false));
         }
         for store in &mut stores {
             for (&step, index) in log.iter().zip(6..) {
                 store.applied(11, RegionId::FIRST, CheckReport { index, step, state: None });
             }
-            assert_eq!(store.next(12, false, 9), None, "each hash is sent once");
+            assert_eq!(store.next(12, false), None, "each hash is sent once");
         }
         let stops = stores.iter().filter(|store| store.diverged(&region).is_some());
         stops.map(|store| store.store).collect()
@@ -231,23 +232,24 @@ mod tests {
         let mut store = checks(StoreId(2));
         assert!(begin(&mut store, 10, 5).is_some());
         store.hashed(11, None);
-        assert_eq!(store.next(11, false, 5), None, "there is no hash");
+        assert_eq!(store.next(11, false), None, "there is no hash");
         assert!(begin(&mut store, 20, 9).is_some());
     }
 
     #[test]
     fn a_check_needs_new_entries_and_rest() {
         let mut leader = checks(StoreId(1));
-        assert_eq!(leader.next(9, true, 4), None, "too early");
-        let step = leader.next(10, true, 4);
+        assert_eq!(leader.next(9, true), None, "too early");
+        let step = leader.next(10, true);
         assert_eq!(step, Some(StateCheck::Begin { version: leader.version }));
         assert!(begin(&mut leader, 11, 5).is_some());
-        assert_eq!(leader.next(40, true, 5), None, "nothing was written");
+        assert_eq!(leader.next(40, true), None, "nothing was written");
         leader.hashed(13, Some(7));
-        let step = leader.next(13, true, 5).expect("its hash");
+        let step = leader.next(13, true).expect("its hash");
         leader.applied(14, RegionId::FIRST, CheckReport { index: 6, step, state: None });
-        assert_eq!(leader.next(999, true, 6), None, "nothing was written");
-        assert_eq!(leader.next(13 + 2 * PAUSE_FACTOR - 1, true, 7), None, "hashing took two ticks");
-        assert!(leader.next(13 + 2 * PAUSE_FACTOR, true, 7).is_some());
+        assert_eq!(leader.next(999, true), None, "nothing was written");
+        leader.wrote();
+        assert_eq!(leader.next(13 + 2 * PAUSE_FACTOR - 1, true), None, "hashing took two ticks");
+        assert!(leader.next(13 + 2 * PAUSE_FACTOR, true).is_some());
     }
 }

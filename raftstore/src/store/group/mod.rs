@@ -320,6 +320,9 @@ impl<M: Machine> Group<M> {
         if report.installed.is_some() {
             self.checks.reset();
         }
+        if report.has_writes || report.installed.is_some() {
+            self.checks.wrote();
+        }
         if let Some(region) = report.effects.region {
             self.region = Arc::new(region);
         }
@@ -401,7 +404,7 @@ impl<M: Machine> Group<M> {
     /// Proposes the next step of a state check.
     fn check_state(&mut self, now: u64, out: &mut Outgoing) {
         let Some(leader) = self.raw.leader() else { return };
-        let Some(step) = self.checks.next(now, self.is_leader(), self.applied) else { return };
+        let Some(step) = self.checks.next(now, self.is_leader()) else { return };
         let entries = vec![Entry::normal(step.encode(self.region.id, self.region.epoch))];
         if self.is_leader() {
             _ = self.raw.propose_entries(entries);
@@ -433,7 +436,8 @@ impl<M: Machine> Group<M> {
     fn propose_compaction(&mut self, space: &DiskSpace) {
         let mut limits = self.limits();
         if space.is_any_full() {
-            limits.step = 1;
+            // With a step of 1, the entry of each compaction would cause the next one.
+            limits.step = limits.step.min(2);
         }
         let is_stuck = |id| {
             self.members.is_lagging(id)

@@ -148,9 +148,10 @@ pub(crate) trait LogTime: Send + Sync {
 /// This store's estimate of the time of the log.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ReadTime {
+    /// For remaining lifetimes, or 0 if unknown.
     pub(crate) now: u64,
-    /// Whether any key has a deadline up to `now`.
-    pub(crate) has_expired: bool,
+    /// Keys with a deadline up to this time may have expired. `None` if there are no such keys.
+    pub(crate) expired_by: Option<u64>,
 }
 
 impl fmt::Debug for dyn LogTime {
@@ -203,12 +204,12 @@ impl raftstore::LocalRead for Query {
                 reader: Some(reader),
             } => {
                 let time = log_time.as_ref().and_then(|time| time.read_time(region));
-                let ReadTime { now, has_expired } = time.unwrap_or_default();
+                let ReadTime { now, expired_by } = time.unwrap_or_default();
                 // Other stores may still consider this key valid. To make them agree that it has
                 // expired, an entry must be committed first.
                 if let Some(log_time) = log_time
-                    && has_expired
-                    && reader.read(|state| execute::finds_expired(&request, region, state, now))
+                    && let Some(by) = expired_by
+                    && reader.read(|state| execute::finds_expired(&request, region, state, by))
                 {
                     log_time.read_after_entry((region, epoch), request, callback);
                     return None;

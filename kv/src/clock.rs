@@ -68,14 +68,23 @@ pub(crate) struct LogClock {
     pub(crate) applied: AppliedTime,
     /// `None` until the store hears from a leader.
     pub(crate) track: Option<Track>,
+    /// The latest monotonic time that any thread has passed in.
+    latest: Micros,
 }
 
 impl LogClock {
     /// Returns the time of the log at the monotonic time `now`, if it is known.
     pub(crate) fn time(&mut self, now: Micros) -> Option<Micros> {
         let track = self.track.as_mut()?;
-        track.base = track.base.max(from_ms(self.applied.time).saturating_sub(now));
-        Some(track.base.saturating_add(now))
+        let applied = from_ms(self.applied.time);
+
+        // A program can propose entries with a time of its own. But a thread that has waited since
+        // it read `now` must not take the stamps of other threads for such entries.
+        self.latest = self.latest.max(now);
+        if track.is_open {
+            track.base = track.base.max(applied.saturating_sub(self.latest));
+        }
+        Some(track.base.saturating_add(now).max(applied))
     }
 
     /// Like [`LogClock::time`], in milliseconds. Never 0, which a request takes for no time.
@@ -149,11 +158,21 @@ mod tests {
     fn the_time_continues_from_a_later_entry() {
         let track = Some(Track { term: 1, base: 0, is_open: true });
         let applied = AppliedTime { time: 1 << 40, ..AppliedTime::default() };
-        let mut clock = LogClock { applied, track };
+        let mut clock = LogClock { applied, track, latest: 0 };
 
         assert_eq!(clock.stamp(1, 0), Some(1 << 40));
         assert_eq!(clock.stamp(1, 7_000), Some((1 << 40) + 7));
         assert_eq!(clock.stamp(2, 7_000), None, "each term sets the clock again");
+    }
+
+    #[test]
+    fn a_thread_that_has_waited_does_not_move_the_time() {
+        let track = Some(Track { term: 1, base: 0, is_open: true });
+        let mut clock = LogClock { track, ..LogClock::default() };
+        clock.applied.time = clock.stamp(1, 50_000).unwrap();
+
+        assert_eq!(clock.stamp(1, 5_000), Some(50));
+        assert_eq!(clock.stamp(1, 60_000), Some(60));
     }
 
     #[test]

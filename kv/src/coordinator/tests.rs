@@ -40,7 +40,8 @@ impl Scene {
             now: 0,
             wall: 0,
         };
-        let clock = LogClock { applied, track: None };
+        let mut clock = LogClock::default();
+        clock.applied = applied;
         Scene { coordinator: Coordinator::new(TERM), clock, sight, error: 0 }
     }
 

@@ -137,13 +137,14 @@ impl LogTime for Router {
 
         let now = micros(host.now());
         let (time, applied) = clocks.with(region, |clock| (clock.time_ms(now), clock.applied));
-        let now = time.unwrap_or_else(|| match applied.version {
-            // Any key may have expired, and only the leader can tell.
-            ADMIN_VERSION.. => u64::MAX,
-            // The leader may be an older store, which never tells its time.
-            _ => (micros(host.wall_time()) / 1000).cast_unsigned(),
-        });
-        Some(ReadTime { now, has_expired: applied.next_expiry? <= now })
+        // The leader may be an older store, which never tells its time.
+        let is_mixed = applied.version < ADMIN_VERSION;
+        let time = time.or_else(|| is_mixed.then(|| host.wall_time().as_millis() as u64));
+
+        // Without a time, any key may have expired, and only the leader can tell.
+        let by = time.unwrap_or(u64::MAX);
+        let expired_by = (applied.next_expiry? <= by).then_some(by);
+        Some(ReadTime { now: time.unwrap_or(0), expired_by })
     }
 
     fn read_after_entry(

@@ -136,7 +136,11 @@ impl<M: Machine> NodeHandle<M> {
     /// Sets the handler for requests from other stores. This only works once, and any earlier
     /// requests are ignored.
     pub fn set_service(&self, service: Arc<dyn Service>) {
-        self.0.service.write().get_or_insert(service);
+        // Nothing would remove it from a node that has ended.
+        let outcome = self.0.outcome.lock();
+        if outcome.is_none() {
+            self.0.service.write().get_or_insert(service);
+        }
     }
 
     /// Sends a request to another store at most once, and passes the reply to the [`Service`]. In
@@ -305,8 +309,12 @@ impl<M: Machine> NodeInner<M> {
 
     /// All threads have stopped.
     pub(super) fn end(&self, outcome: Result<(), NodeError>) {
-        *self.service.write() = None;
-        *self.outcome.lock() = Some(outcome);
+        let mut ended = self.outcome.lock();
+        let service = self.service.write().take();
+        *ended = Some(outcome);
+        drop(ended);
+
+        drop(service);
         self.ended.notify_all();
     }
 }

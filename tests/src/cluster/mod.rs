@@ -654,6 +654,13 @@ impl<'a> ClusterLink<'a> {
     }
 }
 
+/// Returns whether a request for a single peer must get the leader's time, since it sets a deadline.
+/// All others enter the log exactly as the test has encoded them.
+fn needs_stamp(request: &Request) -> bool {
+    let sets_deadline = |op: &Op| matches!(op, Op::PutExpiring { .. } | Op::Expire { .. });
+    request.time == 0 && request.ops.iter().any(sets_deadline)
+}
+
 fn time(duration: Duration) -> Time {
     Time::try_from(duration.as_micros()).unwrap_or(Time::MAX)
 }

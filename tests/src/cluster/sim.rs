@@ -20,7 +20,7 @@ use raftstore::{Epoch, Machine, RegionId, StoreId};
 
 use crate::cluster::LogSight;
 use crate::cluster::services::KvServices;
-use crate::cluster::{ClusterBackend, StopMode};
+use crate::cluster::{ClusterBackend, StopMode, needs_stamp};
 use crate::filter::MessageFilter;
 use crate::sim::{SimFailure, SimOptions, SimWorld, StartFailure, Subject, Time};
 
@@ -234,7 +234,7 @@ impl ClusterBackend for SimCluster {
         mut request: Request,
         callback: KvCallback,
     ) {
-        if let Some(service) = self.services.get(to).filter(|_| request.time == 0) {
+        if let Some(service) = self.services.get(to).filter(|_| needs_stamp(&request)) {
             let stamped = self.world.call(to, || request.time = service.stamp(region).unwrap_or(0));
             self.keep(stamped);
         }

@@ -35,7 +35,7 @@ use tempfile::TempDir;
 
 use crate::cluster::create_missing;
 use crate::cluster::{ClusterBackend, StopMode};
-use crate::cluster::{LogSight, ROUTE_TIMEOUT, ThreadOptions};
+use crate::cluster::{LogSight, ROUTE_TIMEOUT, ThreadOptions, needs_stamp};
 use crate::filter::{MessageFilter, Partition, Passage};
 use crate::sim::Time;
 
@@ -226,7 +226,7 @@ impl ClusterBackend for ThreadCluster {
             let query = Query::new(EPOCH, request, callback).with_reader(running.reader.clone());
             return running.node.read(region, query);
         }
-        if request.time == 0 {
+        if needs_stamp(&request) {
             request.time = running.service.stamp(region).unwrap_or(0);
         }
         match request.encode() {

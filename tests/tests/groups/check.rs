@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use harness::cluster::Cluster;
 use harness::filter::MessageKind;
-use kv::Cf;
+use kv::{Cf, Op, Request};
 use raft::{Entries, EntryKind, Index, LogId, Term};
 use raftstore::codec::message::PeerMessage;
 use raftstore::command::{Command, CommandKind};
 use raftstore::store::RegionStatus;
 use raftstore::wal::LogReadError;
-use raftstore::{RegionId, StoreId};
+use raftstore::{RegionId, StoreChange, StoreId, VERSION};
 
 use super::load::{CommandFate, Pace, RegionClient, RegionLoad, number_of};
 
@@ -48,6 +48,10 @@ fn written(cluster: &Cluster, store: StoreId, region: RegionId) -> Option<Entrie
 /// The numbers of all writes in `entries`. They must be in order, and each one must match a
 /// write that was sent.
 fn numbers(group: &RegionClient, store: StoreId, entries: &Entries) -> Vec<u64> {
+    // The leader of the first region writes this by itself.
+    let change = StoreChange::Version(VERSION).encode().into();
+    let upgrade = Request::from(Op::ChangeStores { change }).encode().expect("it is short");
+
     let mut numbers = Vec::new();
     for entry in entries.iter() {
         let at = format!("{:?} on {store:?}, {}", group.region, entry.id);
@@ -56,7 +60,7 @@ fn numbers(group: &RegionClient, store: StoreId, entries: &Entries) -> Vec<u64> 
             continue;
         }
         let command = Command::decode(data).unwrap_or_else(|why| panic!("{at}: {why}"));
-        if command.kind == CommandKind::Application {
+        if command.kind == CommandKind::Application && command.body != upgrade {
             let number = group.written.get(data);
             let number = *number.unwrap_or_else(|| panic!("{at}: this was never sent"));
             assert!(

@@ -44,6 +44,15 @@ impl MemberStep {
         (voters != region.conf.voters).then_some(voters)
     }
 
+    /// Returns the learners that get a vote.
+    pub(crate) fn promoted(&self) -> impl Iterator<Item = NodeId> {
+        let changes = match self {
+            MemberStep::Change(change) => &change.changes[..],
+            MemberStep::Transfer(_) => &[],
+        };
+        changes.iter().filter(|it| it.kind == ConfChangeKind::AddNode).map(|it| it.node)
+    }
+
     /// Returns whether the region can still commit after this step, if only the members for which
     /// `works` is true respond.
     pub(crate) fn keeps_quorum(&self, region: &Region, works: impl Fn(NodeId) -> bool) -> bool {

@@ -177,6 +177,27 @@ fn a_learner_that_has_just_failed_is_not_promoted() {
     }
 }
 
+/// The other two voters would be a majority, but the cluster would survive no further failure.
+#[test]
+fn a_learner_that_has_just_failed_replaces_no_voter() {
+    for seed in 0..5 {
+        let mut cluster = Cluster::sim(3, seed);
+        cluster.must_put("k", "v");
+        let new = cluster.must_join(None);
+        cluster.run_for(ms(1000 + 7 * seed));
+        let leaving = StoreId(cluster.wait_leader().0 % 3 + 1);
+
+        cluster.crash_server(new);
+        cluster.change_stores(&StoreChange::Leave(leaving));
+        cluster.run_for(ms(3000));
+        let region = cluster.status(leaving).expect("it is still needed").region;
+        assert_eq!(region.voters().collect::<Vec<_>>(), [1, 2, 3].map(StoreId), "seed {seed}");
+
+        cluster.start_server(new);
+        cluster.wait_for("the removal", |c| (!c.stores().contains(&leaving)).then_some(()));
+    }
+}
+
 /// M14, after all stores have restarted.
 #[test]
 fn m14_only_the_store_that_is_removed_ends() {

@@ -2,7 +2,8 @@
 //! stores. See [`next_step`].
 //!
 //! A store that failed a moment ago still looks healthy. Before it changes the voters, the leader
-//! therefore appends an empty entry, and waits until a majority of the new voters has written it.
+//! therefore appends an empty entry, and waits until a majority of the new voters has written it,
+//! and so has any learner that gets a vote.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -77,7 +78,7 @@ impl MemberWatch {
         let index = self.probe.as_ref().map_or(Index::MAX, |probe| probe.index);
         let has_answered =
             |id| status.progress.iter().any(|(of, pr)| *of == id && pr.matched >= index);
-        if step.keeps_quorum(region, has_answered) {
+        if step.keeps_quorum(region, has_answered) && step.promoted().all(has_answered) {
             self.probe = None;
             return Some(step);
         }

@@ -52,7 +52,7 @@ pub(crate) enum RunError {
     #[error(transparent)]
     Join(#[from] JoinError),
     #[error(
-        "there is no data in {} yet. To create a cluster, use --id, --peers and --listen. To join an existing \
+        "there is no data in {} yet. To create a cluster, use all of --id, --peers and --listen. To join an existing \
          one, use --join HOST:PORT", .0.display()
     )]
     NewStore(PathBuf),

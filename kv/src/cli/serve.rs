@@ -163,6 +163,7 @@ pub(super) fn greeting(
     if let Some(first) = stores.first() {
         let tls = serve.tls.as_ref().map(|dir| format!(" --tls --cacert {}/ca.pem", dir.display()));
         let (at, tls) = (options_for(first.address()), tls.unwrap_or_default());
+        let password = if serve.password_file.is_some() { " --askpass" } else { "" };
         // Don't suggest a command that wouldn't work yet.
         let status = first.node().status(RegionId::FIRST);
         let is_whole = status.is_none_or(|status| status.region.peers.len() == count);
@@ -171,7 +172,7 @@ pub(super) fn greeting(
         } else {
             " (once a majority of the stores is running, or all of them in a new cluster)"
         };
-        text.push_str(&format!("Try: redis-cli{at}{tls} set k v{when}\n"));
+        text.push_str(&format!("Try: redis-cli{at}{tls}{password} set k v{when}\n"));
     }
     for Probes { endpoint, store } in watched {
         let Some(store) = store.get() else { continue };
@@ -185,7 +186,7 @@ pub(super) fn greeting(
 /// Returns what `redis-cli` needs to connect to this address.
 fn options_for(address: SocketAddr) -> String {
     let ip = address.ip();
-    if ip.is_loopback() && ip.is_ipv4() || ip.is_unspecified() {
+    if ip == std::net::Ipv4Addr::LOCALHOST || ip.is_unspecified() {
         format!(" -p {}", address.port())
     } else {
         format!(" -h {ip} -p {}", address.port())

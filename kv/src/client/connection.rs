@@ -193,6 +193,12 @@ impl AdminConnection {
     }
 
     fn lost(&self, source: io::Error) -> AskError {
+        // Only the port for other stores asks for a certificate.
+        if source.to_string().ends_with("CertificateRequired") {
+            let text = "this is the port for other stores. Use the one for clients".to_owned();
+            return AskError::Refused { address: self.address.clone(), text };
+        }
+
         let source = match source.kind() {
             io::ErrorKind::UnexpectedEof if !self.has_tls => {
                 io::Error::other("the store closed the connection. If it uses TLS, specify --tls")

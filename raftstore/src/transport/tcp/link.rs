@@ -383,6 +383,9 @@ impl From<io::Error> for Lost {
         let why = match error.kind() {
             io::ErrorKind::UnexpectedEof => return Lost::broken(),
             io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => "it does not answer".to_owned(),
+            _ if matches!(error.get_ref(), Some(inner) if inner.is::<rustls::Error>()) => {
+                format!("{error}. All stores need TLS, with certificates of the same authority")
+            }
             _ => error.to_string(),
         };
         let is_refusal = error.kind() == io::ErrorKind::InvalidData;

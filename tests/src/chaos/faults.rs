@@ -355,6 +355,10 @@ impl Chaos {
     /// Adds, replaces or removes a store, cancels a removal, or changes the number of voters.
     fn change_members(&mut self, sim: &mut SimCluster, stores: &[StoreId]) -> bool {
         let Some(store) = self.any(stores) else { return false };
+        if self.faults.may_resize && self.varieties.u8(..3) == 0 && shrink_to_stopped(sim, store) {
+            return true;
+        }
+
         let kinds = if self.faults.may_resize { 9 } else { 6 };
         let change = match self.rng.u8(..kinds) {
             0 | 1 if stores.len() < STORES_MAX && self.joining.is_none() => {
@@ -420,6 +424,22 @@ impl Chaos {
         sim.world_mut().add_filter(Arc::new(message::Drop(lost)));
         true
     }
+}
+
+/// Asks for two voters: `kept`, and a store that is down. That has to wait until it's back.
+fn shrink_to_stopped(sim: &mut SimCluster, kept: StoreId) -> bool {
+    let mut others = sim.stores();
+    others.retain(|store| *store != kept);
+    let Some(stopped) = others.iter().copied().find(|store| !sim.is_running(*store)) else {
+        return false;
+    };
+
+    sim.world_mut().note(format!("all but {kept:?} and {stopped:?} are removed"));
+    let leaving = others.into_iter().filter(|store| *store != stopped).map(StoreChange::Leave);
+    for change in std::iter::once(StoreChange::Replicas(2)).chain(leaving) {
+        change_stores(sim, &change, KvCallback::new(drop));
+    }
+    true
 }
 
 fn isolate(sim: &mut SimCluster, stores: &[StoreId]) -> bool {

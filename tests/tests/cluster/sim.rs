@@ -10,11 +10,13 @@ fn seeds() {
     let mut kinds = chaos::Injected::new();
     let mut operations = 0;
     let mut stops = 0;
+    let mut late_stops = 0;
     for seed in 0..100 {
         match chaos::run(seed) {
             Ok(report) => {
                 operations += report.operations();
                 stops += report.rot.get("store stopped gracefully").unwrap_or(&0);
+                late_stops += report.rot["store stopped after healing"];
                 for (kind, count) in report.injected.clone() {
                     *kinds.entry(kind).or_default() += count;
                 }
@@ -25,21 +27,10 @@ fn seeds() {
     // A broken generator wouldn't cause any failures, which could be mistaken for success.
     assert!(operations > 5_000, "only {operations} operations");
     assert!(stops >= 5, "only {stops} graceful stops");
+    assert!(late_stops > 0, "no fault has stopped a store after the network was repaired");
     assert_eq!(kinds.len(), 26, "kinds of faults that were there: {kinds:?}");
     for (kind, count) in kinds {
         assert!(count >= 20, "{kind}: only {count} times");
-    }
-}
-
-/// A fault may only stop a store after the network has been repaired. There are seeds for three
-/// cases: the others can continue, the only other store appears healthy on its own, and all stores
-/// were up to date before that.
-#[test]
-fn a_store_that_stops_late_recovers() {
-    for seed in [1231, 2769, 6991] {
-        if let Err(found) = chaos::run(seed) {
-            fail(seed, &found);
-        }
     }
 }
 

@@ -57,6 +57,10 @@ pub struct Host<M: Machine> {
     /// The disk belongs to a joining store that hasn't been started yet.
     pub(super) is_fresh: bool,
     pub(super) has_left: bool,
+    /// Some store has applied its removal, which it may not have heard of.
+    pub(super) is_removed: bool,
+    /// It has been given a disk other than its own.
+    pub(super) was_replaced: bool,
     /// The state was damaged in memory.
     pub(super) is_state_damaged: bool,
 }
@@ -114,6 +118,8 @@ pub struct Process<M: Machine> {
     /// The end of a task on the apply thread is scheduled.
     pub(super) is_applying: bool,
     has_waited_for_space: bool,
+    /// The space for the log. As in a real node, it is measured on ticks and estimated in between.
+    room: LogRoom,
     pub(super) snapshots: Arc<dyn Disk>,
     /// Outgoing snapshots, by stream.
     pub(super) sending: BTreeMap<u64, Sending>,
@@ -169,6 +175,8 @@ impl<M: Machine> Host<M> {
             process: None,
             is_fresh: false,
             has_left: false,
+            is_removed: false,
+            was_replaced: false,
             is_state_damaged: false,
         }
     }
@@ -230,12 +238,14 @@ impl<M: Machine> Host<M> {
             stand_in_is_due: false,
             is_applying: false,
             has_waited_for_space: false,
+            room: LogRoom::UNLIMITED,
             snapshots: disk,
             sending: BTreeMap::new(),
             receiving: BTreeMap::new(),
             collected: WalStats::default(),
         };
         process.stores_changed();
+        process.watch_disk_space();
         self.process = Some(process);
         Ok(recovered)
     }
@@ -291,6 +301,7 @@ impl<M: Machine> Host<M> {
             return Ok(None);
         };
 
+        let before = process.wal.written_bytes();
         while let Some(batch) = work.batches.get(work.appended) {
             let records = batch.records();
             if !records.is_empty() {
@@ -312,7 +323,9 @@ impl<M: Machine> Host<M> {
             appended: work.batches.iter().any(Batch::has_record),
             must_sync: work.batches.iter().any(Batch::must_sync),
         };
-        process.watch_disk_space();
+        let used = 2 * (process.wal.written_bytes() - before);
+        process
+            .set_room(LogRoom { bytes: process.room.bytes.saturating_sub(used), ..process.room });
         Ok(Some(begun))
     }
 
@@ -335,7 +348,6 @@ impl<M: Machine> Host<M> {
             self.shadow.durable(process.wal.durable());
             collected = Some(process.wal.stats());
         }
-        process.watch_disk_space();
         process.claim.set_durable(process.wal.durable());
         Ok((batches.into_iter().map(Batch::synced).collect(), collected))
     }
@@ -387,8 +399,7 @@ impl<M: Machine> Process<M> {
     /// Tells the store that a write didn't fit.
     pub(super) fn wait_for_space(&mut self) {
         self.has_waited_for_space = true;
-        let room = self.wal.preparer().room(|| self.applier.machine().checkpoint_bytes());
-        self.store.set_log_room(LogRoom { bytes: 0, ..room });
+        self.set_room(LogRoom { bytes: 0, ..self.room });
     }
 
     /// Returns whether a write has ever found the disk full, despite the space that is reserved.
@@ -399,6 +410,11 @@ impl<M: Machine> Process<M> {
     /// Tells the store about the space available for the log.
     pub(super) fn watch_disk_space(&mut self) {
         let room = self.wal.preparer().room(|| self.applier.machine().checkpoint_bytes());
+        self.set_room(room);
+    }
+
+    fn set_room(&mut self, room: LogRoom) {
+        self.room = room;
         self.store.set_log_room(room);
     }
 

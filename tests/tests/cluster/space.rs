@@ -56,8 +56,15 @@ fn fill_and_delete(stores: u64, full: &[u64], seed: u64) {
     cluster.must_get("first", "v");
     assert_full_if_behind(&mut cluster);
     for key in 1..=keys {
-        let leader = cluster.wait_leader();
-        let deleted = cluster.call_command(leader, Op::delete(format!("k{key}")).into());
+        let mut delete = || {
+            let leader = cluster.wait_leader();
+            cluster.call_command(leader, Op::delete(format!("k{key}")).into())
+        };
+        let deleted = match delete() {
+            // A leader with a full disk hands over to a store that has room.
+            Err(Error::Refused(Refusal::NotLeader { .. })) => delete(),
+            deleted => deleted,
+        };
         assert!(deleted.is_ok(), "{}\n{deleted:?}", cluster.describe());
     }
     cluster.must_put("last", value.clone());
@@ -101,7 +108,6 @@ fn assert_all_running(cluster: &mut Cluster) {
     assert!(!has_any_waited, "{}\na write didn't fit", cluster.describe());
 }
 
-/// Another program can fill the disk faster than the store notices.
 /// Compactions and state checks used to cause each other, and a stopped store whose disk had been
 /// full caused a compaction for each compaction.
 #[test]
@@ -128,6 +134,7 @@ fn an_idle_cluster_stops_writing_to_its_log() {
     }
 }
 
+/// Another program can fill the disk faster than the store notices.
 #[test]
 fn a_write_that_does_not_fit_waits_for_space() {
     let (mut cluster, store) = (Cluster::sim(1, 1), StoreId(1));

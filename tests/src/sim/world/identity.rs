@@ -117,6 +117,13 @@ impl<S: Subject> SimWorld<S> {
             self.end_anyhow(id, "its state has diverged");
             return Ok(());
         }
+        let has_own_disk_back = host.was_replaced && host.own.is_none();
+        if host.is_removed && has_own_disk_back && matches!(how, Forgotten::OldCopy { .. }) {
+            // Stores forget the starts of a removed store. One that restarts and has yet to apply
+            // the removal again may therefore have taken the other disk for the real one.
+            self.leave(id);
+            return Ok(());
+        }
         match &mut host.rotten {
             _ if host.own.is_some() => {}
             Some(rotten) => rotten.refused = true,
@@ -197,6 +204,7 @@ impl<S: Subject> SimWorld<S> {
         disk.reseed(self.rng.u64(..));
         self.crash(id, Crash::Power);
         let host = &mut self.hosts[at(id)];
+        host.was_replaced = true;
         host.own = Some(OwnDisk {
             disk: std::mem::replace(&mut host.disk, disk),
             shadow: std::mem::replace(&mut host.shadow, shadow),

@@ -72,7 +72,13 @@ impl<S: Subject> SimWorld<S> {
             && let Some((input, trigger)) = process.inbox.pop_front()
         {
             match process.control.take(&mut process.store, input) {
-                Taken::Reports { have_stores_changed: true } => process.stores_changed(),
+                Taken::Reports { have_stores_changed: true } => {
+                    process.stores_changed();
+                    let claim = process.claim.clone();
+                    for host in &mut self.hosts {
+                        host.is_removed |= claim.has_left(host.id);
+                    }
+                }
                 Taken::Snapshot { file, is_needed: false, .. } => {
                     incoming::discard(&*process.snapshots, &file);
                 }

@@ -56,15 +56,12 @@ fn fill_and_delete(stores: u64, full: &[u64], seed: u64) {
     cluster.must_get("first", "v");
     assert_full_if_behind(&mut cluster);
     for key in 1..=keys {
-        let mut delete = || {
+        let deleted = cluster.wait_for("a leader to answer the delete", |cluster| {
             let leader = cluster.wait_leader();
-            cluster.call_command(leader, Op::delete(format!("k{key}")).into())
-        };
-        let deleted = match delete() {
+            let answer = cluster.call_command(leader, Op::delete(format!("k{key}")).into());
             // A leader with a full disk hands over to a store that has room.
-            Err(Error::Refused(Refusal::NotLeader { .. })) => delete(),
-            deleted => deleted,
-        };
+            (!matches!(answer, Err(Error::Refused(Refusal::NotLeader { .. })))).then_some(answer)
+        });
         assert!(deleted.is_ok(), "{}\n{deleted:?}", cluster.describe());
     }
     cluster.must_put("last", value.clone());

@@ -126,7 +126,8 @@ impl RegionLoad {
         let group = |id| {
             let pace = match id % 10 {
                 3 | 7 => Pace::Hot,
-                0 | 4 | 8 => Pace::Slow,
+                // The first region is never idle: its leader also writes for the entire cluster.
+                0 | 1 | 8 => Pace::Slow,
                 _ => Pace::Idle,
             };
             let (fates, written) = (BTreeMap::new(), HashMap::new());

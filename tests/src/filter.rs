@@ -34,6 +34,7 @@ use raft::Body;
 use raftstore::codec::message::PeerMessage;
 use raftstore::{RegionId, StoreId};
 
+pub use crate::message_kind::MessageKind;
 use crate::time::{Time, draw};
 
 #[doc(hidden)]
@@ -191,52 +192,6 @@ impl MessageFilter for Duplicate {
 impl fmt::Debug for dyn MessageFilter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("MessageFilter")
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MessageKind {
-    /// Vote requests and replies, including pre-votes.
-    Vote,
-    Append,
-    AppendReply,
-    Heartbeat,
-    Snapshot,
-    /// TimeoutNow, and requests for a transfer.
-    Transfer,
-    /// Requests for a read index, and the replies.
-    Read,
-    Propose,
-}
-
-impl MessageKind {
-    pub const ALL: [MessageKind; 8] = [
-        MessageKind::Vote,
-        MessageKind::Append,
-        MessageKind::AppendReply,
-        MessageKind::Heartbeat,
-        MessageKind::Snapshot,
-        MessageKind::Transfer,
-        MessageKind::Read,
-        MessageKind::Propose,
-    ];
-
-    /// As used in scripts.
-    pub fn name(self) -> String {
-        format!("{self:?}").to_lowercase()
-    }
-
-    pub fn of(body: &Body) -> MessageKind {
-        match body {
-            Body::RequestVote { .. } | Body::RequestVoteReply { .. } => MessageKind::Vote,
-            Body::AppendEntries { .. } => MessageKind::Append,
-            Body::AppendEntriesReply(_) => MessageKind::AppendReply,
-            Body::Heartbeat { .. } | Body::HeartbeatReply { .. } => MessageKind::Heartbeat,
-            Body::InstallSnapshot { .. } => MessageKind::Snapshot,
-            Body::TimeoutNow | Body::TransferLeader => MessageKind::Transfer,
-            Body::ReadIndex { .. } | Body::ReadIndexReply { .. } => MessageKind::Read,
-            Body::Propose { .. } => MessageKind::Propose,
-        }
     }
 }
 

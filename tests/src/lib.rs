@@ -25,6 +25,7 @@ pub mod trial;
 pub mod readme {}
 
 mod compat;
+mod message_kind;
 
 #[doc(hidden)]
 pub use crate::compat::root::*;

@@ -12,9 +12,11 @@
 //! |---|---|
 //! | [`view`] | captures the state of a server, both in memory and on disk |
 //! | `explain` | finds the reason for each decision: the rule, the code and the values involved |
+//! | `source` | finds the lines of code that enforce a rule |
 //! | `words` | describes messages and changes in plain English |
 
 pub(crate) mod explain;
+mod source;
 pub mod view;
 pub(crate) mod words;
 
@@ -26,7 +28,7 @@ use parking_lot::Mutex;
 use raft::{Entry, EntryRef, Message, NodeId};
 use serde_json::{Map, Value, json};
 
-use crate::filter::MessageKind;
+use crate::message_kind::MessageKind;
 use view::ServerView;
 use words::{ServerAction, Weight};
 

@@ -13,8 +13,8 @@ const KV: &str = "text command answer limits pattern clock memory http options r
     sessions execute admission callback machine router coordinator service client server metrics \
     store bench cli";
 
-const HARNESS: &str = "time filter linearizability mutants record sim cluster clients processes \
-    script chaos generic crashes fuzz trial torture lab";
+const HARNESS: &str = "time message_kind filter linearizability mutants record sim cluster clients \
+    processes script chaos generic crashes fuzz trial torture lab";
 
 #[test]
 fn modules_only_import_from_the_layers_below_them() {

@@ -3,7 +3,9 @@
 //! The page is a single file that knows nothing about Raft, and only shows what was recorded. Its
 //! HTML, CSS and JavaScript are in `lab/page/`.
 
+#[cfg(feature = "stores")]
 pub mod live;
+#[cfg(feature = "stores")]
 pub mod seed;
 
 use serde_json::{Value, json};

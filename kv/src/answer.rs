@@ -17,18 +17,17 @@
 //!
 //! With a [session](crate::Session), retrying after [`Error::Unknown`] is always safe.
 //!
-//! When a leader steps down, the next one may still commit the commands in its log. Their
-//! clients therefore have to wait until an entry has been committed at the same index, which
-//! reveals the outcome.
+//! When a leader steps down, the next one may still commit the commands in its log. Their clients
+//! therefore have to wait until an applied entry reveals the outcome, see [`raftstore::proposals`].
+//! A client that was refused any earlier could retry, and increment a counter twice. A proposal is
+//! only removed once its outcome is known, or if it must go earlier, with an explicit "unknown".
 //!
-//! **Differences from TinyKV.** TinyKV also waits for the entry at this index, and returns
-//! `ErrRespStaleCommand` if its term differs. But it silently drops all earlier proposals, whose
-//! clients time out and retry. It even returns this error when a leader steps down or a region is
-//! stopped, although the commands may still be committed. A client that believes it and retries
-//! could then increment a counter twice. Here, a proposal is only removed once its outcome is
-//! known, or if it must go earlier, with an explicit "unknown".
+//! The names `NotLeader` and `StaleCommand` are TinyKV's. TinyKV itself only refuses commands before
+//! they are proposed, and answers the waiting ones when it destroys a peer. Matching proposals with
+//! applied entries is left to the student (project 2B). `docs/write.md` compares our rule with a
+//! solution that gives up too early.
 //!
-//! Redis clients find this in the first word of an error, see [`crate::server`].
+//! Redis clients find the outcome in the first word of an error, see [`crate::server`].
 
 use bytes::Bytes;
 use raftstore::codec::{self, CodecError, Reader};
@@ -56,6 +55,7 @@ pub enum Error {
     #[error(transparent)]
     Refused(#[from] Refusal),
     /// Another leader has committed a different entry at this index.
+    #[doc(alias("ErrStaleCommand", "ErrRespStaleCommand"))]
     #[error("a new leader has replaced the command in the log")]
     StaleCommand,
     #[error("key {:?} is not in region {}", Bytes::copy_from_slice(key), region.id)]

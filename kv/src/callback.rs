@@ -69,6 +69,7 @@ impl<T> KvCallback<T> {
         KvCallback { reply: Some(Box::new(reply)) }
     }
 
+    #[doc(alias = "Done")]
     pub fn answer(self, answer: Answer<T>) {
         self.reply(LazyAnswer::Ready(answer));
     }

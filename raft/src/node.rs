@@ -312,6 +312,7 @@ impl RawNode {
     /// Returns whether [`RawNode::ready`] would return any work.
     #[must_use]
     #[inline]
+    #[doc(alias = "HasReady")]
     pub fn has_ready(&self) -> bool {
         let Raft { server, role } = &self.raft;
         matches!(role, Role::Leader(leader) if leader.wants_flush)
@@ -447,6 +448,7 @@ impl RawNode {
     /// for it and for all earlier writes, which should now be sent immediately.
     #[must_use = "votes and acknowledgements come out only here"]
     #[inline]
+    #[doc(alias = "Advance")]
     pub fn persisted(&mut self, written: Written) -> Vec<Message> {
         let Written { number, stable, promises } = written;
         if number != self.reported + 1 || self.early.is_some() {
@@ -580,6 +582,7 @@ impl RawNode {
     /// Returns an error if a membership change was impossible (e.g. because it would have removed
     /// the last voter). All servers skip such a change, and everything else has been applied.
     #[inline]
+    #[doc(alias = "Advance")]
     pub fn applied(&mut self, applied: Applied) -> Result<Option<ConfState>, ConfChangeError> {
         if applied.0.entries.runs().iter().any(Run::has_changes) {
             return self.switch_all(applied.0);

@@ -170,6 +170,7 @@ impl MemStorage {
     ///
     /// # Panics
     /// Panics if there is a gap between the existing entries and the new ones.
+    #[doc(alias = "SaveReadyState")]
     pub fn write(&self, write: &mut Write) -> Result<(), StorageError> {
         let mut log = self.log();
         if let Some(snapshot) = write.snapshot() {

@@ -48,6 +48,7 @@ pub trait LocalRead: Callback + Sized {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refusal {
+    #[doc(alias = "ErrNotLeader")]
     #[error("not the leader (leader: {leader:?})")]
     NotLeader { leader: Option<StoreId> },
     #[error("no region {0} on this store")]
@@ -218,6 +219,7 @@ pub trait Machine: Send + 'static {
     ///
     /// Keep the file until its data has been saved elsewhere, since it will be needed
     /// after a crash.
+    #[doc(alias = "ApplySnapshot")]
     fn install(&mut self, region: RegionId, last: LogId, file: &str) -> Effects {
         let why = format!("cannot install {file}: this state machine takes no snapshots");
         Effects { halt: Some(Halt { region, at: last, why }), ..Effects::default() }

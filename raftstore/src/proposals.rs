@@ -53,6 +53,7 @@ impl<C> Proposals<C> {
 
     /// Returns the callback waiting for the applied entry, if any. Proposals that can't be
     /// committed anymore are passed to `decided`.
+    #[doc(alias("notify", "NotifyStaleReq"))]
     pub fn applied(&mut self, at: LogId, decided: impl FnMut(ProposalFate, C)) -> Option<C> {
         self.decide(at, decided);
         let (front, _) = self.queue.front()?;

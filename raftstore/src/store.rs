@@ -144,6 +144,7 @@ impl<M: Machine> Store<M> {
 
     /// Processes a message from another store. If the region is unknown, or Raft rejects the
     /// message, it is dropped.
+    #[doc(alias = "onRaftMsg")]
     pub fn step(&mut self, from: StoreId, message: PeerMessage) {
         let PeerMessage { region, room, message, .. } = message;
         if !self.is_plausible(from, region, &message) {
@@ -215,6 +216,7 @@ impl<M: Machine> Store<M> {
     /// Proposes a command, encoded as described in [`crate::command`] with the same
     /// region and epoch. If there's an error, the callback gets it either now or with
     /// the next [`Store::ready`].
+    #[doc(alias = "proposeRaftCommand")]
     pub fn propose(&mut self, region: RegionId, epoch: Epoch, data: Bytes, callback: M::Callback) {
         self.input(region);
         let is_taken = match self.groups.get_mut(&region) {
@@ -479,6 +481,7 @@ impl<M: Machine> Store<M> {
     }
 
     /// Moves all pending work to `ready`. This must be empty, but its buffers are reused.
+    #[doc(alias = "HandleRaftReady")]
     pub fn ready(&mut self, ready: &mut StoreReady<M>) {
         debug_assert!(ready.batch.is_none(), "the last round's batch was taken");
         let is_for_old_loop = std::mem::take(&mut ready.messages.is_for_old_loop);

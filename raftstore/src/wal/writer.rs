@@ -87,6 +87,7 @@ impl Wal {
     /// - [`WalError::Refused`], [`WalError::TooLarge`]: the batch is invalid. Nothing was written.
     /// - [`WalError::Full`]: the disk is full. Nothing was written, and the call can be retried.
     /// - [`WalError::Io`], [`WalError::Poisoned`]: the log can no longer be written.
+    #[doc(alias = "SaveReadyState")]
     pub fn append(&mut self, groups: &[GroupRecord<'_>]) -> Result<Lsn, WalError> {
         loop {
             match self.try_append(groups) {

@@ -301,6 +301,7 @@ impl Cluster {
         results.remove(0)
     }
 
+    #[doc(alias = "MustPut")]
     pub fn must_put(&mut self, key: impl Into<Bytes>, value: impl Into<Bytes>) {
         self.must_put_cf(Cf::Default, key, value);
     }

@@ -171,6 +171,7 @@ impl<M: Machine> Group<M> {
 
     /// Adds a command to the next batch. If this isn't possible, the callback gets the reason, and
     /// the result is false.
+    #[doc(alias = "preProposeRaftCommand")]
     pub(crate) fn propose(
         &mut self,
         asked: Epoch,

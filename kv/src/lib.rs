@@ -26,54 +26,14 @@
 //! | [`mod@bench`] | `raftkv bench` |
 //! | [`cli`] | the `raftkv` program |
 //!
-//! # A `SET` from the socket to its answer
+//! # The path of a write
 //!
-//! This is a guided tour of the code, following a `SET` command on the leader. It leaves out:
+//! The [`server`] combines a client's pipelined commands into one [`Request`], and the router takes
+//! it to the leader. The leader proposes it together with all other waiting requests, and sends the
+//! entries to its followers while it writes them to its own disk. Once a majority has persisted an
+//! entry, the [`machine`] executes it and calls the [`KvCallback`] that waits for its index and term.
 //!
-//! * Raft itself. Its documentation describes the path of a proposal.
-//! * I/O, i.e. encoding (`resp`, `command/encoding`), log files ([`wal`](raftstore::wal)) and
-//!   connections to other stores ([`transport`](raftstore::transport)).
-//! * How trees and queues work.
-//! * Counting things (e.g. for metrics).
-//! * Trivial functions.
-//!
-//! 1. The event loop wakes up and reads the command from the socket: `server/event_loop::run`,
-//!    `server/event_loop::wait`, `server/event_loop::on_event`, `server/event_loop::serve`,
-//!    `server/connection::read`.
-//! 2. The command is parsed, and combined with any other pipelined commands into a
-//!    single request: `server/connection::dispatch`, `server/connection::next_command`,
-//!    `server/batch::is_closed_to`, `server/commands::run`,
-//!    `server/commands::carry_out`, `server/commands/strings::set`,
-//!    `server/batch::answer`, `server/batch::request`, `server/event_loop::expect`.
-//! 3. The request is passed to the Raft thread: `router::submit`, `router/leader::stamp`,
-//!    `router/leader::admit`, `admission::check`, `raftstore/node/handle::propose`,
-//!    `raftstore/node/handle::offer`.
-//! 4. There, it is proposed together with all other pending requests:
-//!    `raftstore/node/ready_loop::RaftLoop::run`, `raftstore/node/ready_loop::gather`,
-//!    `raftstore/node/control::take`, `raftstore/store::Store::propose`, `raftstore/store::input`,
-//!    `raftstore/store/group::propose`,
-//!    `raftstore/node/ready_loop::rounds`, `raftstore/store::Store::ready`, `raftstore/store/group::ready`,
-//!    `raftstore/store/group::propose_gathered`.
-//! 5. The new log entry is sent to the followers, and written to disk in parallel:
-//!    `raftstore/store/group::route`, `raftstore/store::Store::batch`,
-//!    `raftstore/node/ready_loop::run_and_write`, `raftstore/node/log_writer::write`,
-//!    `raftstore/store::record`, `raftstore/store::synced`.
-//! 6. The entry is committed once a majority has persisted it:
-//!    `raftstore/store::Store::persisted`, `raftstore/store/group::persisted`,
-//!    `raftstore/node/handle::receive`, `raftstore/store::Store::step`,
-//!    `raftstore/store::is_plausible`, `raftstore/store/group::check`, `raftstore/store/group::step`,
-//!    `raftstore/node/apply::machine_for`.
-//! 7. The state machine executes the command and finds the waiting client:
-//!    `raftstore/node/apply::run_tasks`, `raftstore/applier::run`,
-//!    `raftstore/applier::Applier::apply`, `machine::KvMachine::apply`, `machine::KvRegion::apply`,
-//!    `machine::judge`, `execute::first_outside`, `raftstore/proposals::applied`,
-//!    `raftstore/proposals::decide`, `engine::MemEngine::write`, `engine::WriteBatch::run`,
-//!    `machine::run`, `machine::carry_out`, `execute::run`, `execute::put`, `engine::put`,
-//!    `engine::set_expiry`.
-//! 8. Back on the event loop, the reply is sent to the client: `raftstore/forward::settle`,
-//!    `server/event_loop::on_answer`, `server/connection::complete`,
-//!    `server/batch::finish`, `server/batch::Pipeline::write`,
-//!    `server/batch::write`, `server/batch::fold`, `server/connection::flush`.
+//! `docs/write.md` follows this path through the code, and maps TinyKV's names to ours.
 
 #![forbid(unsafe_code)]
 // Not every field and getter needs a comment.

@@ -53,60 +53,29 @@
 //!
 //! # An election
 //!
-//! With the default configuration, a leader is elected as follows. Functions are listed in the
-//! order they are called, except for those with a single line of code, and those that free or reuse
-//! buffers.
+//! A follower that hasn't heard from a leader for its election timeout first holds a pre-vote, to
+//! find out whether it could win (T§9.6). If a majority agrees, it enters the next term and requests
+//! the real votes. Its own vote counts once it is on disk, and a majority makes it the leader.
 //!
-//! 1. A follower's election timer expires because it hasn't heard from a leader: `node::tick`,
-//!    `election::tick`, `election::campaign`.
-//! 2. It holds a pre-vote to find out whether it could win (T§9.6). If a majority agrees, it enters
-//!    the next term and requests the real votes: `state::become_next`, `state::enter_term`,
-//!    `election::request_votes`, `quorum::Joint::voters`, `node::observe`, `election::next_due`.
-//! 3. The other servers decide how to vote and reply: `node::step`,
-//!    `step::check`, `step::step`, `step::enter_newer_term`,
-//!    `election::is_within_lease`, `step::soft_state`, `election::on_request_vote`.
-//! 4. The candidate counts the votes, including its own once that is on disk: `node::believe`,
-//!    `step::step_candidate`, `election::on_vote`, `quorum::Joint::vote_result`,
-//!    `quorum::Majority::vote_result`.
-//! 5. With a majority, it becomes leader: `state::become_leader`, `progress::Progress::new`,
-//!    `progress::ProgressMap::insert`.
+//! The new leader appends an empty entry and replicates it like a proposal. It waits for each reply
+//! of a follower until that follower has acknowledged an entry, and then sends without waiting.
 //!
-//! The new leader then appends an empty entry, and replicates it as described in the next section.
-//! It only starts to send entries without waiting for each reply once a follower has acknowledged
-//! one: `progress::Progress::become_replicate`. The next section also covers how messages are sent
-//! ([`RawNode::ready`], [`RawNode::persisted`]).
+//! # A proposal
 //!
-//! # The life of a proposal
+//! [`RawNode::propose`] appends an entry to the leader's log and returns its position. The next
+//! [`RawNode::ready`] combines all proposals since the previous call into a single [`Run`], which is
+//! both in a [`Body::AppendEntries`] for each follower and in the leader's own [`Write`]. The
+//! application sends the messages at once, in parallel with that write (T§10.2.1).
 //!
-//! These are all functions that a proposal passes with the default configuration, except for those
-//! with a single line of code, and those of the application's [`Storage`].
+//! A follower appends the run if its log matches the leader's up to there. Its acknowledgement is
+//! held back until the application calls [`RawNode::persisted`], and so is the leader's own. An entry
+//! of the leader's term is committed once a majority has acknowledged it. The next `Ready` has it in
+//! [`Ready::apply`], along with messages that announce the new commit index. The application
+//! applies it and calls [`RawNode::applied`], which is when membership changes take effect.
 //!
-//! 1. The application calls [`RawNode::propose`] on the leader, which appends the entry to its log
-//!    and returns its position: `node::propose`, `replication::propose`, `replication::append`,
-//!    `log::append_own`, `terms::append`, `replication::broadcast`, `node::observe`.
-//! 2. The next call to [`RawNode::ready`] combines all proposals since the previous call into a
-//!    single [`Run`]. It is sent to each follower in a [`Body::AppendEntries`], and is also part of
-//!    the leader's own [`Write`]: `node::has_ready`, `node::has_write`, `node::ready`,
-//!    `node::ready_into`, `replication::flush`, `replication::send`, `log::seal`, `log::seal_open`,
-//!    `entry::drain`, `terms::get`, `log::entries`, `entry::Entries::runs`, `entry::Entries::sum`,
-//!    `progress::Progress::sent`, `progress::Inflights::add`, `node::hand_over`,
-//!    `node::next_write`, `log::take_unhanded`, `node::has_new_hard_state`, `step::soft_state`.
-//! 3. The application sends the messages immediately, in parallel with the leader's own write
-//!    to disk (T§10.2.1).
-//! 4. Each follower checks that its log matches the leader's up to this point, and then appends the
-//!    run: `node::step`, `step::check`, `step::step`, `step::step_follower`,
-//!    `replication::on_append`, `log::append`, `entry::Entries::for_each_run`, `log::commit_to`. The
-//!    acknowledgement is held back until the entries are on disk: `node::persisted`,
-//!    `node::on_written`, `node::on_stable`, `log::stable_to`, `log::trim`.
-//! 5. The leader acknowledges its own entries in the same way. Once a majority has acknowledged an
-//!    entry from the leader's current term, the entry is committed: `step::step_leader`,
-//!    `replication::on_accepted`, `progress::Progress::acknowledge`,
-//!    `progress::Inflights::free_to`, `replication::advance_commit`, `quorum::Majority::committed`.
-//! 6. The next `Ready` contains the committed entry in [`Ready::apply`], for the
-//!    application to apply it, and messages that inform the followers of the new commit
-//!    index: `log::take_next_apply`, `log::next_apply`.
-//! 7. The application calls [`RawNode::applied`] when it has finished. Membership changes take
-//!    effect at this point: `node::applied`, `node::on_applied`, `log::applied_to`.
+//! Answering the client is up to the application. `raft/examples/peer.rs` is a whole peer that does
+//! so (`cargo run -p raft --example peer`), and `docs/write.md` follows a write through the real
+//! store.
 //!
 //! # Example
 //!

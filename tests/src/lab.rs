@@ -27,8 +27,9 @@ pub fn page(runs: &[Value], is_live: bool) -> String {
         include_str!("lab/page/live.js"),
         include_str!("lab/page/controls.js"),
     ];
+    let style = [include_str!("lab/page/style.css"), include_str!("lab/page/layout.css")];
     include_str!("lab/page/index.html")
-        .replace("/*style*/", include_str!("lab/page/style.css"))
+        .replace("/*style*/", &style.concat())
         .replace("/*script*/", &script.concat())
         .replace("{{connect}}", if is_live { "'self'" } else { "'none'" })
         .replace("{{data}}", &data)

@@ -4,7 +4,7 @@ let timer;
 
 function show(e) {
   position = Math.max(0, Math.min(last, e));
-  drawLanes(position);
+  document.body.classList.toggle('compact', innerWidth <= 1180 || document.body.matches('.long-code'));
   drawLogs(position);
   drawRing(position);
   drawEvent(position);
@@ -12,6 +12,8 @@ function show(e) {
   drawScript(position);
   drawLegend(position);
   drawActions();
+  // The lanes come last, because they take the height that is left.
+  drawLanes(position);
   $('time').value = position;
   $('count').textContent = `${position} / ${last}`;
   $('say').textContent = events[position].text;
@@ -21,7 +23,15 @@ function show(e) {
 function go(e) {
   if (e === undefined || e === position) return;
   show(e);
-  history.replaceState(null, '', `#e${position}`);
+  setAddress('replaceState', `#e${position}`);
+}
+
+function setAddress(how, address) {
+  try {
+    history[how](null, '', address);
+  } catch {
+    // A page in an `<iframe srcdoc>` has no address, and works without one.
+  }
 }
 
 // Goes to the next event. In the live lab, this continues the run after the last event.
@@ -89,6 +99,13 @@ document.querySelectorAll('[data-go]').forEach(button => { button.onclick = MOVE
 $('time').oninput = () => go(+$('time').value);
 $('lanes').onclick = event => go(eventAt(event));
 $('logs').onclick = event => go(nextOf(+event.target.closest('[data-server]')?.dataset.server));
+// In an `<iframe srcdoc>`, the browser would follow a link to an event by loading the outer page.
+addEventListener('click', event => {
+  const link = event.target.closest?.('a[href^="#e"]');
+  if (!link || event.ctrlKey || event.metaKey || event.shiftKey) return;
+  event.preventDefault();
+  go(+link.getAttribute('href').slice(2));
+});
 $('help').onclick = () => $('keys').showModal();
 $('keys').innerHTML = `<h2>Keys</h2><dl>${KEYS.filter(key => key[0]).map(([key, does]) => `<dt><kbd>${key}</kbd></dt><dd>${does}</dd>`).join('')}</dl><form method="dialog"><button class="btn">Close</button></form>`;
 
@@ -99,6 +116,10 @@ function drawRun() {
   $('time').max = last;
   $('silence').hidden = clock(0) === undefined;
   $('ramp').hidden = !isTimed();
+  $('stopped').hidden = !live && !events.some((_, e) => crashAt(e) !== undefined);
+  $('form').hidden = !live && !commands.length;
+  // A failure that shows a whole function gets a panel that is wide enough for it.
+  document.body.classList.toggle('long-code', events.some(({ violation, why }) => violation && run.rules?.[why?.rule]?.code?.length));
   drawOverview();
 }
 
@@ -110,11 +131,23 @@ async function openAddress() {
   drawRun();
   show(fromAddress());
 }
-const fromAddress = () => Number(location.hash.match(/^#e(\d+)$/)?.[1] ?? Math.max(0, events.findIndex(event => event.violation)));
+const firstShown = () => Math.max(0, events.findIndex(event => event.violation));
+const fromAddress = () => Number(location.hash.match(/^#e(\d+)$/)?.[1] ?? firstShown());
 addEventListener('hashchange', () => show(fromAddress()));
 addEventListener('resize', () => show(position));
 $('runs').hidden = runs.length < 2;
 $('runs').innerHTML = '<option hidden selected>Stories</option>' + runs.map(({ title }, n) => `<option value="${n}">${escape(title)}</option>`).join('');
-$('runs').onchange = () => location.assign(`?story=${$('runs').value}`);
+$('runs').onchange = () => {
+  const story = $('runs').value;
+  $('runs').selectedIndex = 0;
+  $('runs').blur();
+  $('wrong').textContent = '';
+  setAddress('pushState', `?story=${story}`);
+  play(false);
+  hidden.clear();
+  read(runs[story]);
+  drawRun();
+  show(firstShown());
+};
 startLive();
 openAddress();

@@ -1,23 +1,37 @@
 // The timeline, with a lane for each server. Time runs to the right, or down on narrow screens.
 const isNarrow = () => matchMedia('(max-width: 760px)').matches;
-const BAND = { follower: 3, 'pre-candidate': 12, candidate: 12, leader: 17, stopped: 1 };
+const BAND = { follower: 3, 'pre-candidate': 12, candidate: 12, leader: 17, stopped: 13 };
+
+// The least and the most height of a lane on a wide screen.
+const [LANE_MIN, LANE_MAX] = [30, 112];
+
+// Returns the room that is not for the servers' lanes: captions, clients, and the clock.
+const margins = () => ({ top: steps.length ? 32 : 14, clients: requests.length ? 34 : 0, bottom: 22 });
+
+// Tells the layout how much height the lanes can use.
+function reserveLanes() {
+  const { top, clients, bottom } = margins();
+  const height = lane => `${top + clients + lanes.length * lane + bottom}px`;
+  $('canvas').style.setProperty('--least', height(LANE_MIN));
+  $('canvas').style.setProperty('--most', height(LANE_MAX));
+}
 
 // Calculates the positions of events and servers in the drawing.
 function axes(now) {
   const narrow = isNarrow();
-  const width = Math.max(300, $('lanes').parentElement.clientWidth - (narrow ? 24 : 36));
-  const pitch = 25;
-  const [start, end] = narrow ? [38, Math.max(250, Math.min(400, innerHeight * .42))] : [74, width - 8];
+  const width = Math.max(200, $('canvas').clientWidth);
+  const pitch = narrow && innerHeight <= 700 ? 20 : 25;
+  const [start, end] = narrow ? [38, Math.max(130, Math.min(400, innerHeight * .52 - 160))] : [74, width - 8];
   const count = (end - start) / pitch;
   const left = Math.max(0, Math.min(spots[before(columns, now)] - count * .62, spots.at(-1) + 1 - count));
   const [first, until] = [columns[Math.max(0, before(spots, left))], columns[before(spots, left + count)]];
   const time = e => start + (spotOf(e) - left + .5) * pitch;
-  const clients = requests.length ? 34 : 0;
-  const lane = narrow ? (width - 34 - clients) / lanes.length : Math.max(46, Math.min(112, 350 / lanes.length));
-  const across = id => (narrow ? 34 : 40) + (id ? clients + (lanes.indexOf(id) + .5) * lane : clients / 2);
-  const size = narrow ? [width, end + 4] : [width, 40 + clients + lanes.length * lane + 24];
+  const { top, clients, bottom } = margins();
+  const lane = narrow ? (width - 34 - clients) / lanes.length : Math.max(LANE_MIN, ($('canvas').clientHeight - top - clients - bottom) / lanes.length);
+  const across = id => (narrow ? 34 : top) + (id ? clients + (lanes.indexOf(id) + .5) * lane : clients / 2);
+  const size = narrow ? [width, end + 4] : [width, top + clients + lanes.length * lane + bottom];
   const place = (e, id, shift = 0) => narrow ? [across(id) + shift, time(e)] : [time(e), across(id) + shift];
-  return { narrow, start, end, left, first, until, time, across, size, place, lane, pitch };
+  return { narrow, start, end, left, first, until, time, across, size, place, lane, pitch, top };
 }
 
 // Returns the position of an event along the timeline, but at least its start and at most its end.
@@ -51,6 +65,8 @@ function drawTimer(ax, id) {
   return `<path class="timer" d="M${[start, ...points, end].map(point => point.join(' ')).join('L')}"/>`;
 }
 
+const crashMark = (x, y) => `<rect class="crash" x="${x - 7}" y="${y - 7}" width="14" height="14" rx="3"/><path d="M${x - 3} ${y - 3}l6 6m0 -6l-6 6"/>`;
+
 function drawBands(ax, id) {
   let out = '';
   for (const band of bands.get(id)) {
@@ -60,8 +76,11 @@ function drawBands(ax, id) {
     const at = clip(ax, band.from);
     const room = clip(ax, band.to) - at;
     const words = { leader: `leads term ${term}`, candidate: `candidate, ${term}`, 'pre-candidate': 'pre-vote' }[kind];
-    if (ax.narrow) {
-      out += kind === 'follower' || kind === 'leader' ? `<text class="sub d" x="${ax.across(id) + 21}" y="${at + 9}">${term}</text>` : '';
+    if (kind === 'stopped') {
+      out += !ax.narrow && room > 62 ? `<text class="sub d off" x="${at + 12}" y="${ax.across(id) + 3.5}">stopped</text>` : '';
+    } else if (ax.narrow) {
+      const x = ax.across(id) - (kind === 'leader' ? 0 : 4);
+      out += room > 14 && (kind === 'follower' || kind === 'leader') ? `<text class="${kind === 'leader' ? 'role c' : 'sub d end'}" x="${x}" y="${at + 12}">${term}</text>` : '';
     } else if (kind === 'follower') {
       out += `<text class="sub d" x="${at + 3}" y="${ax.across(id) - 5}">${term}</text>`;
     } else if (words) {
@@ -71,9 +90,15 @@ function drawBands(ax, id) {
   }
   for (const e of turns.get(id)) {
     const { text, timeout, server } = events[e];
-    const label = server !== id ? '' : timeout ? 'timeout' : text.match(/ stops: (.*)| (restart)s /)?.slice(1).find(Boolean);
-    if (!label || ax.narrow || e < ax.first || e > ax.until) continue;
-    out += `<text class="why${timeout ? '' : ' bad'}" x="${ax.time(e) - 4}" y="${ax.across(id) - (timeout ? rampOf(ax) + 5 : 17)}">${escape(label)}</text>`;
+    if (server !== id || e < ax.first || e > ax.until) continue;
+    const crash = crashAt(e);
+    if (crash !== undefined) out += crashMark(...ax.place(crash, id));
+
+    const label = timeout ? 'timeout' : text.match(/ stops: (.*)/)?.[1] ?? (!/ restarts /.test(text) ? '' : crash === undefined ? 'restart' : 'crash and restart');
+    if (!label || ax.narrow) continue;
+    // A stop is labelled on its left and a restart on its right, so a short outage has room for both.
+    const isAfter = label === 'restart' || ax.time(e) - label.length * 6 < ax.start;
+    out += `<text class="why${timeout ? '' : ' bad'}${isAfter ? ' after' : ''}" x="${ax.time(e) + (isAfter ? 14 : -4)}" y="${ax.across(id) - (timeout ? rampOf(ax) + 5 : 12)}">${escape(label)}</text>`;
   }
   for (const { from, to } of writes.get(id)) {
     if (to <= ax.first || from > ax.until) continue;
@@ -130,7 +155,7 @@ function drawClock(ax) {
     if (!label) continue;
     const at = (ax.time(columns[n - 1]) + ax.time(columns[n])) / 2;
     out += ax.narrow ? `<line class="silence" x1="30" x2="${ax.size[0]}" y1="${at}" y2="${at}"/>`
-      : `<line class="silence" x1="${at}" x2="${at}" y1="30" y2="${ax.size[1] - 24}"/><text class="sub c" x="${at}" y="${ax.size[1] - 7}">${label}</text>`;
+      : `<line class="silence" x1="${at}" x2="${at}" y1="${ax.top - 4}" y2="${ax.size[1] - 22}"/><text class="sub c" x="${at}" y="${ax.size[1] - 7}">${label}</text>`;
   }
   return out;
 }
@@ -151,29 +176,38 @@ function drawSteps(ax, now) {
 
 const heads = [0, 1, 2, 3, 4, 5, 6].map(t => `<marker id="head-t${t}" class="t${t}" viewBox="0 0 8 8" refX="7.5" refY="4" markerWidth="7" markerHeight="7" markerUnits="userSpaceOnUse" orient="auto"><path class="head" d="M0 .8 8 4 0 7.2z"/></marker>`).join('');
 
+const hatch = '<pattern id="hatch" width="5" height="5" patternUnits="userSpaceOnUse" patternTransform="rotate(45)"><path d="M1 0v5"/></pattern>';
+// The roles, for columns that are too narrow for their names.
+const SHORT = { follower: 'foll.', 'pre-candidate': 'pre.', candidate: 'cand.', leader: 'lead', stopped: 'stop' };
+
 function drawLanes(now) {
+  reserveLanes();
   const ax = axes(now);
   const [width, height] = ax.size;
   const labels = lanes.map(id => {
-    const role = stateAt(id, now)?.role ?? '';
+    const full = stateAt(id, now)?.role ?? '';
+    const role = ax.narrow && ax.lane < full.length * 5.4 ? SHORT[full] ?? full : full;
+    const sub = full === 'stopped' ? 'sub off' : 'sub';
     return ax.narrow
-      ? `<text class="name c" x="${ax.across(id)}" y="14">n${id}</text><text class="sub c" x="${ax.across(id)}" y="27">${role}</text>`
-      : `<text class="name" x="0" y="${ax.across(id) + 1}">n${id}</text><text class="sub" x="0" y="${ax.across(id) + 14}">${role}</text>`;
+      ? `<text class="name c" x="${ax.across(id)}" y="14">n${id}</text><text class="${sub} c" x="${ax.across(id)}" y="27">${role}</text>`
+      : `<text class="name" x="0" y="${ax.across(id)}">n${id}</text><text class="${sub}" x="0" y="${ax.across(id) + 12}">${role}</text>`;
   }).join('') + (requests.length ? `<text class="sub${ax.narrow ? ' c' : ''}" x="${ax.narrow ? ax.across(0) : 0}" y="${ax.narrow ? 14 : ax.across(0) + 4}">clients</text>` : '');
   const at = ax.time(now);
   const { server, message } = events[now];
   const here = server ?? (message === undefined ? undefined : messages[message].from);
   const spot = lanes.includes(here) && server ? ax.place(now, here) : undefined;
-  const line = ax.narrow ? `x1="30" x2="${width}" y1="${at}" y2="${at}"` : `y1="28" y2="${height - 22}" x1="${at}" x2="${at}"`;
-  const future = ax.narrow ? `x="30" y="${at}" width="${width - 30}" height="${Math.max(0, ax.end - at)}"` : `x="${at}" y="24" width="${Math.max(0, width - at)}" height="${height - 46}"`;
+  const line = ax.narrow ? `x1="30" x2="${width}" y1="${at}" y2="${at}"` : `y1="${ax.top - 6}" y2="${height - 22}" x1="${at}" x2="${at}"`;
+  const future = ax.narrow ? `x="30" y="${at}" width="${width - 30}" height="${Math.max(0, ax.end - at)}"` : `x="${at}" y="${ax.top - 8}" width="${Math.max(0, width - at)}" height="${height - ax.top - 10}"`;
   const flag = !ax.narrow && clock(now) || now;
   const half = ax.narrow ? 15 : 9 + String(flag).length * 3;
   const [fx, fy] = ax.narrow ? [15, at] : [Math.min(at, width - half - 1), height - 11];
   $('lanes').setAttribute('viewBox', `0 0 ${width} ${height}`);
-  $('lanes').innerHTML = `<defs>${heads}<clipPath id="view"><rect x="${ax.narrow ? 0 : ax.start - 4}" y="${ax.narrow ? ax.start - 4 : 0}" width="${width}" height="${height}"/></clipPath></defs>`
+  $('lanes').setAttribute('width', width);
+  $('lanes').setAttribute('height', height);
+  $('lanes').innerHTML = `<defs>${heads}${hatch}<clipPath id="view"><rect x="${ax.narrow ? 0 : ax.start - 4}" y="${ax.narrow ? ax.start - 4 : 0}" width="${width}" height="${height}"/></clipPath></defs>`
     + `<g clip-path="url(#view)">${drawClock(ax)}${drawSteps(ax, now)}${messages.map((_, n) => drawMessage(ax, n, now)).join('')}`
     + `${lanes.map(id => drawTimer(ax, id) + drawBands(ax, id)).join('')}${drawClients(ax, now)}<rect class="future" ${future}/></g>`
-    + `<line class="cursor" ${line}/>${spot ? `<circle class="here" cx="${spot[0]}" cy="${spot[1]}" r="6.5"/>` : ''}`
+    + `<line class="cursor" ${line}/>${spot ? `<circle class="here${crashAt(now) === now ? ' around' : ''}" cx="${spot[0]}" cy="${spot[1]}" r="${crashAt(now) === now ? 11 : 6.5}"/>` : ''}`
     + `<g class="flag"><rect x="${fx - half}" y="${fy - 9}" width="${2 * half}" height="18" rx="9"/><text x="${fx}" y="${fy + 4}">${flag}</text></g>${labels}`;
   return ax;
 }

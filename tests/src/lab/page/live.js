@@ -4,7 +4,7 @@ let chosen;
 let isBusy = false;
 const PAUSE = 30; // The pause after each action, in milliseconds.
 
-const server = () => chosen ?? events[position].server ?? servers[0];
+const server = () => servers.find(id => id === chosen) ?? events[position].server ?? servers[0];
 const others = id => servers.filter(other => other !== id).join(' ');
 const writesSoFar = () => commands.filter(command => command.text.startsWith('set ')).length;
 const isStopped = id => stateAt(id, position)?.role === 'stopped';
@@ -96,9 +96,9 @@ async function request(script) {
 function drawActions() {
   if (!live) return;
   const id = server();
-  $('acts').innerHTML = servers.map(other => `<label class="btn"><input class="hidden" type="radio" name="server" value="${other}"${other === id ? ' checked' : ''}>n${other}</label>`).join('') + '<hr>'
-    + actions().filter(([key]) => !isStores() || (key === 's' ? isStopped(id) : !(isStopped(id) && /[wretdkp]/.test(key))))
-      .map(([key, name]) => `<button type="button" class="btn" data-act="${key}">${name} <kbd>${key}</kbd></button>`).join('');
+  const isPossible = key => !isStores() || (key === 's' ? isStopped(id) : !(isStopped(id) && /[wretdkp]/.test(key)));
+  $('acts').innerHTML = servers.map(other => `<label class="btn"><input class="hidden" type="radio" name="server" value="${other}"${other === id ? ' checked' : ''}>n${other}</label>`).join('')
+    + actions().map(([key, name]) => `<button type="button" class="btn" data-act="${key}"${isPossible(key) ? '' : ' disabled'}>${name} <kbd>${key}</kbd></button>`).join('');
   $('acts').dataset.when = clock(position) ? `At ${clock(position)}, on` : `After line ${events[position].line}, on`;
 }
 

@@ -123,6 +123,15 @@ function elapsed(id, e, timer) {
   return Math.max(0, Math.min(1, (timeOf(id, e) - start) / (end - start)));
 }
 
+// Returns the moment of the crash, if the server of event `e` crashes. In scripts of the core, a crash
+// takes no time and only the restart is an event, so it's just before that.
+function crashAt(e) {
+  const { server, text, states } = events[e];
+  const earlier = stateAt(server, e - 1);
+  if (!earlier || earlier.role === 'stopped') return undefined;
+  return states?.[server]?.role === 'stopped' ? e : /^n\d+ restarts /.test(text) ? e - .6 : undefined;
+}
+
 const stepAt = e => steps.findLastIndex(step => step.from <= e);
 const clock = e => events[e]?.time === undefined ? undefined : `${(events[e].time / 1000).toFixed(1)} ms`;
 const isStores = () => commands[0]?.text.startsWith('stores');

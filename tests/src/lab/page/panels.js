@@ -13,7 +13,8 @@ function drawLogs(now, room = isNarrow() ? 3 : 8) {
     if (!state) return `<tr>${name}</tr>`;
     const older = base ? `<td><span class="e done">${state.commit >= base ? 'committed' : state.commit ? `to ${state.commit}` : '–'}</span></td>` : '';
     const cells = columns.map(index => `<td>${cell(state, index)}</td>`).join('');
-    return `<tr${events[now].server === id ? ' class="sel"' : ''} data-server="${id}">${name}${older}${cells}<td class="wide">${escape(waiting(id, state, now))}</td></tr>`;
+    const kinds = [events[now].server === id && 'sel', state.role === 'stopped' && 'stopped'].filter(Boolean).join(' ');
+    return `<tr class="${kinds}" data-server="${id}">${name}${older}${cells}<td class="wide">${escape(waiting(id, state, now))}</td></tr>`;
   });
   $('logs').innerHTML = `<thead>${head}</thead><tbody>${rows.join('')}</tbody>`;
   const stage = $('logs').parentElement;
@@ -22,7 +23,8 @@ function drawLogs(now, room = isNarrow() ? 3 : 8) {
 
 // Returns what a server is waiting for, and when it will campaign otherwise.
 function waiting(id, { waits, role, leader, timer }, now) {
-  const what = waits || (role === 'follower' ? `n${leader}` : '');
+  if (role === 'stopped') return 'a restart; only its disk is left';
+  const what = waits || (role === 'follower' && leader ? `n${leader}` : '');
   if (!timer || !isTimed()) return what;
   const left = Math.max(0, timer[1] - timeOf(id, now));
   return `${what}; campaigns in ${clock(now) ? `${Math.ceil(left / 1000)} ms` : left === 1 ? '1 tick' : `${left} ticks`}`;
@@ -43,7 +45,7 @@ const role = state => state.role === 'stopped' ? 'stopped'
 
 function drawRing(now) {
   const angle = id => 2 * Math.PI * servers.indexOf(id) / servers.length - Math.PI / 2;
-  const spot = (id, far = 68) => [104 + far * Math.cos(angle(id)), 98 + far * Math.sin(angle(id))];
+  const spot = (id, far = servers.length > 1 ? 68 : 0) => [104 + far * Math.cos(angle(id)), 98 + far * Math.sin(angle(id))];
   const cuts = cutsAt(now);
   const links = servers.flatMap((a, n) => servers.slice(n + 1).map(b => {
     const [[x1, y1], [x2, y2]] = [spot(a), spot(b)];
@@ -61,14 +63,16 @@ function drawRing(now) {
     const leads = state?.role === 'leader' ? `<circle class="lead" cx="${x}" cy="${y}" r="23.5"/>` : '';
     const share = elapsed(id, now, state?.timer);
     const clock = share ? `<circle class="clock" cx="${x}" cy="${y}" r="23.5" pathLength="100" stroke-dasharray="${share * 100} 100" transform="rotate(-90 ${x} ${y})"/>` : '';
-    return `<g class="${tint(state?.term ?? 0)}" data-server="${id}"><circle class="node${state && state.role !== 'stopped' ? '' : ' gone'}" cx="${x}" cy="${y}" r="20"/>${leads}${clock}`
-      + `<text class="name c" x="${x}" y="${y + 1}">n${id}</text><text class="sub c" x="${x}" y="${y + 13}">${state ? `t${state.term}` : ''}</text></g>`;
+    const isOff = state?.role === 'stopped';
+    const stopped = isOff ? `<circle class="node stopped gone" cx="${x}" cy="${y}" r="20"/>${crashMark(x + 15, y - 15)}` : '';
+    return `<g class="${tint(isOff ? 0 : state?.term)}" data-server="${id}"><circle class="node${state && !isOff ? '' : ' gone'}" cx="${x}" cy="${y}" r="20"/>${leads}${clock}${stopped}`
+      + `<text class="name c" x="${x}" y="${y + 1}">n${id}</text><text class="sub c${isOff ? ' off' : ''}" x="${x}" y="${y + 13}">${isOff ? 'stopped' : state ? `t${state.term}` : ''}</text></g>`;
   });
   $('ring').innerHTML = [...links, ...flying, ...nodes].join('');
   $('ring').setAttribute('aria-label', servers.map(id => `n${id} ${stateAt(id, now) ? role(stateAt(id, now)) : 'not started'}`).join('; '));
 }
 
-const section = (title, content) => content ? `<section><h2>${title}</h2>${content}</section>` : '';
+const section = (title, content, kind = '') => content ? `<section class="${kind}"><h2>${title}</h2>${content}</section>` : '';
 const jump = (e, text) => `<li><a href="#e${e}"><span>${e}</span><b>${escape(text)}</b></a></li>`;
 const letter = (m, actions = '') => `<div class="letter ${tint(m.term)}"><span>n${m.from} → n${m.to} · ${m.kind}${m.term ? ` · term ${m.term}` : ''}</span>“${escape(m.text)}”${actions}</div>`;
 // In the live lab, what can be done with a message in flight.
@@ -88,13 +92,20 @@ function known(state, id) {
 }
 
 // Shows the rule behind a decision, the code that implements it, and the conditions as seen by the server.
-function reason(why) {
+function reason(why, isViolation) {
   if (!why) return '';
-  const rule = run.rules[why.rule];
-  const code = rule?.code.map(([n, text, hit]) => `<span data-n="${n}"${hit ? ' class="hit"' : ''}>${escape(text)}</span>`).join('');
-  return section('Why', (rule ? `<p class="rule">${escape(rule.says)}<small>${escape(rule.cites)} · ${escape(rule.place)}</small></p>` : '')
-    + `<ul class="conditions">${why.conditions.map(([text, holds]) => `<li class="${holds ? 'yes' : 'no'}">${escape(text)}</li>`).join('')}</ul>`
-    + (code ? `<pre tabindex="0">${code}</pre><p class="broken">What if this rule were broken?<code>cargo lab --broken ${why.rule}</code></p>` : ''));
+  const rule = run.rules?.[why.rule];
+  const source = [rule?.cites, rule?.place].filter(Boolean).join(' · ');
+  const says = rule ? `<p class="rule">${escape(rule.says)}<small>${escape(source)}</small></p>` : '';
+  const conditions = why.conditions?.map(([text, holds]) => `<li class="${holds ? 'yes' : 'no'}">${escape(text)}</li>`).join('');
+
+  // A line that wraps continues below its own indentation.
+  const hang = text => Math.min(14, Math.max(0, text.search(/\S/)) + 2);
+  const code = rule?.code?.map(([n, text, hit]) => `<span data-n="${n}" style="--hang: ${hang(text)}ch"${hit ? ' class="hit"' : ''}>${escape(text)}</span>`).join('');
+  const broken = isViolation ? '' : `<p class="broken">What if this rule were broken?<code>cargo lab --broken ${escape(why.rule)}</code></p>`;
+
+  return section(isViolation ? 'Where to look' : 'Why', says + (conditions ? `<ul class="conditions">${conditions}</ul>` : ''), 'reason')
+    + (code ? `<div class="code"><pre tabindex="0">${code}</pre>${broken}</div>` : '');
 }
 
 function drawEvent(now) {
@@ -104,10 +115,10 @@ function drawEvent(now) {
   // Anything before the first recorded event doesn't have its own event.
   for (let e = now, cause; (cause = causeOf(e)) >= 0 && cause < e && chain.length < 4; e = cause) chain.unshift(jump(cause, events[cause].text));
   const flying = inFlight(now);
-  $('event').innerHTML = `<div><p class="at">Event ${now} of ${last}${server ? ` · n${server}` : ''}${time === undefined ? '' : ` · ${clock(now)}`}</p><h3${violation ? ' class="violation"' : ''}>${escape(text)}</h3>`
+  $('event').innerHTML = `<div class="what"><p class="at">Event ${now} of ${last}${server ? ` · n${server}` : ''}${time === undefined ? '' : ` · ${clock(now)}`}</p><h3${violation ? ' class="violation"' : ''}>${escape(text)}</h3>`
     + (also.length ? `<ul class="also">${also.map(effect => `<li>${escape(effect)}</li>`).join('')}</ul>` : '') + '</div>'
-    + (message === undefined ? '' : letter(messages[message]))
-    + reason(why)
+    + (message === undefined ? '' : `<div class="early">${letter(messages[message])}</div>`)
+    + reason(why, violation)
     + known(stateAt(server, now), server)
     + section('What led to this', chain.length ? `<ol class="chain">${chain.join('')}</ol>` : '')
     + section(`In flight: ${flying.length || 'nothing'}`, flying.slice(0, 6).map(m => letter(m, fates(m))).join('')

@@ -21,10 +21,12 @@ pub fn page(runs: &[Value], is_live: bool) -> String {
     let data = json!({ "runs": runs, "live": is_live }).to_string().replace('<', "\\u003c");
     let script = [
         include_str!("lab/page/model.js"),
+        include_str!("lab/page/script.js"),
         include_str!("lab/page/lanes.js"),
         include_str!("lab/page/panels.js"),
         include_str!("lab/page/legend.js"),
         include_str!("lab/page/live.js"),
+        include_str!("lab/page/editor.js"),
         include_str!("lab/page/controls.js"),
     ];
     let style = [include_str!("lab/page/style.css"), include_str!("lab/page/layout.css")];

@@ -82,11 +82,12 @@ const KEYS = [
   ['', '', () => go(last), 'End'],
   ['?', 'show these keys', () => $('keys').showModal(), '?'],
   ['/', 'type a line of script', () => $('line').focus(), '/'],
-].filter(key => live || key[0] !== '/');
+  ['Shift E', 'edit the whole script', openEditor, 'E'],
+].filter(key => live || !['/', 'E'].includes(key[3]));
 
 addEventListener('keydown', event => {
-  if (event.ctrlKey || event.metaKey || event.altKey || $('keys').open || event.target === $('line')) return;
-  if (event.key === ' ' && event.target.closest?.('button')) return;
+  if (event.ctrlKey || event.metaKey || event.altKey || document.querySelector('dialog[open]') || event.target === $('line')) return;
+  if (event.key === ' ' && event.target.closest?.('button, select, summary')) return;
   const name = event.shiftKey && event.key.startsWith('Arrow') ? `Shift+${event.key}` : event.key;
   const server = servers.find(id => String(id) === event.key);
   const button = document.querySelector(`[data-act="${CSS.escape(name)}"]`);
@@ -127,7 +128,7 @@ function drawRun() {
 async function openAddress() {
   const address = new URLSearchParams(location.search);
   const story = Number(address.get('story')) || 0;
-  if (!live || !address.has('script') || !await request(address.get('script'))) read(runs[story] ?? runs[0]);
+  if (!live || !address.has('script') || !await tryScript(partsOf(address.get('script')))) read(runs[story] ?? runs[0]);
   drawRun();
   show(fromAddress());
 }

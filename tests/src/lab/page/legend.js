@@ -21,6 +21,8 @@ function isHidden({ server, message, text }, e) {
 }
 
 function filter() {
+  // A new run may only have servers that were hidden in the previous one.
+  if (servers.every(id => hidden.has(`n${id}`))) hidden.clear();
   lanes = servers.filter(id => !hidden.has(`n${id}`));
   columns = [...events.keys()].filter(e => !hidden.size || !isHidden(events[e], e));
   if (!columns.length) columns = [0];

@@ -34,60 +34,67 @@ const ACTIONS = {
 };
 const actions = () => ACTIONS[isStores() ? 'stores' : 'core'];
 
-// Returns the script up to event `e`. If this is during a pause, the pause is shortened.
+// Returns the parts of the script up to event `e`. If this is during a pause, the pause is shortened.
 function scriptUntil(e) {
   const { line, time } = events[e];
-  const isEnd = e === last;
-  const end = isEnd ? run.script.length : run.script.indexOf('----', line - 1) + 1;
-  const kept = run.script.slice(0, end);
-  if (!isEnd && events[e + 1].line === line && kept[line - 1].startsWith('run ')) kept[line - 1] = `run until=${time / 1000}ms`;
-  return kept.join('\n').trimEnd();
+  const parts = partsOfRun(run);
+  const kept = parts.slice(0, parts.findLastIndex(part => part.isCommand && (e === last || part.line <= line)) + 1);
+  if (events[e + 1]?.line === line && kept.at(-1).text.startsWith('run ')) kept.at(-1).text = `run until=${time / 1000}ms`;
+  return kept;
 }
 
-const block = text => text.startsWith('#') ? `\n\n${text}` : `\n\n${text}\n----`;
-
-// Adds lines after the current event, and goes to the first event that results from them.
+// Adds lines after the current event, and goes to the first event that results from them. Returns true if they have run.
 async function act(...lines) {
-  const before = scriptUntil(position);
-  const script = before + lines.filter(Boolean).map(block).join('');
-  const since = before.split('\n').length;
-  if (await request(script)) {
-    const next = events.findIndex(event => event.line > since);
-    show(next < 0 ? last : next);
-    window.history.pushState(null, '', `?script=${encodeURIComponent(script)}#e${position}`);
-  }
+  const kept = scriptUntil(position);
+  if (!await tryScript(branch(kept, partsOf(lines.filter(Boolean).join('\n'))))) return false;
+
+  const next = events.findIndex(event => event.line >= commands[commandsIn(kept).length]?.line);
+  show(next < 0 ? last : next);
+  rememberRun('pushState');
+  return true;
 }
 
 const doNow = line => act(line, isStores() && !line.startsWith('run ') && `run ${PAUSE}ms`);
 
 // Continues the run after the last event.
 async function goOn() {
-  const end = run.script.findLastIndex(line => line.startsWith('run '));
-  const pause = run.script.at(-2) === run.script[end] && run.script[end].match(/^run (\d+)ms$/)?.[1];
+  const parts = scriptUntil(last);
+  const isOwn = parts.findLast(part => !part.isCommand)?.text === OWN_ACTIONS;
+  const pause = isOwn && parts.at(-1).text.match(/^run (\d+)ms$/)?.[1];
   const from = last;
-  const script = pause
-    ? run.script.with(end, `run ${+pause + PAUSE}ms`).join('\n')
-    : scriptUntil(last) + block(`run ${PAUSE}ms`);
-  if (!await request(script)) return;
+  if (!await tryScript(branch(pause ? parts.slice(0, -1) : parts, partsOf(`run ${Number(pause || 0) + PAUSE}ms`)))) return;
+
   show(from + 1);
-  window.history.replaceState(null, '', `?script=${encodeURIComponent(script)}#e${position}`);
+  rememberRun(isOwn ? 'replaceState' : 'pushState');
 }
 
-// Asks the server to run a script. Returns true if there is something to show.
-async function request(script) {
+const rememberRun = how => setAddress(how, `?script=${encodeURIComponent(asFile(partsOfRun(run)))}#e${position}`);
+
+// Runs a script, and shows any error below the actions. Returns true if there is a new run to show.
+async function tryScript(parts) {
   if (isBusy) return false;
+  const error = await request(parts);
+  if (error) $('wrong').textContent = error.text;
+  return !error;
+}
+
+// Asks the server to run a script, and makes that the current run. Returns an error if it can't.
+async function request(parts) {
+  if (isBusy) return { text: 'Another script is still running. Try again in a moment.' };
   isBusy = true;
   try {
-    const next = await (await fetch(`/run/${encodeURIComponent(script)}`)).json();
+    const response = await fetch(`/run/${encodeURIComponent(asFile(parts).toWellFormed())}`);
+    if (!response.ok) return { text: `The lab refuses this script: ${response.status} ${response.statusText}.` };
+    const next = await response.json();
+    const error = errorOf(next, parts);
+    if (error) return error;
+
     $('wrong').textContent = next.wrong ?? '';
-    if (!next.events.length || next.wrong && !next.events.at(-1).violation) return false;
-    next.title = run?.title ?? next.title;
     read(next);
     drawRun();
-    return true;
+    return undefined;
   } catch (error) {
-    $('wrong').textContent = `The lab does not answer: ${error.message}. Is it still running?`;
-    return false;
+    return { text: `The lab does not answer: ${error.message}. Is it still running?` };
   } finally {
     isBusy = false;
   }
@@ -99,7 +106,7 @@ function drawActions() {
   const isPossible = key => !isStores() || (key === 's' ? isStopped(id) : !(isStopped(id) && /[wretdkp]/.test(key)));
   $('acts').innerHTML = servers.map(other => `<label class="btn"><input class="hidden" type="radio" name="server" value="${other}"${other === id ? ' checked' : ''}>n${other}</label>`).join('')
     + actions().map(([key, name]) => `<button type="button" class="btn" data-act="${key}"${isPossible(key) ? '' : ' disabled'}>${name} <kbd>${key}</kbd></button>`).join('');
-  $('acts').dataset.when = clock(position) ? `At ${clock(position)}, on` : `After line ${events[position].line}, on`;
+  $('acts').dataset.when = clock(position) ? `At ${clock(position)}, on` : `After line ${commands.findLast(({ line }) => line <= events[position].line)?.number ?? 1}, on`;
 }
 
 function startLive() {
@@ -113,7 +120,7 @@ function startLive() {
   $('form').onsubmit = event => {
     event.preventDefault();
     const text = $('line').value.trim();
-    if (text) doNow(text).then(() => { if (!$('wrong').textContent) $('line').value = ''; });
+    if (text) doNow(text).then(hasRun => { if (hasRun && $('line').value.trim() === text) $('line').value = ''; });
   };
   $('event').addEventListener('click', ({ target }) => { if (target.dataset.line) doNow(target.dataset.line); });
   $('ring').onclick = ({ target }) => choose(+target.closest('[data-server]')?.dataset.server);
@@ -123,6 +130,7 @@ function startLive() {
     const data = JSON.stringify({ runs: [run], live: false }).replaceAll('<', '\\u003c');
     download('html', page.replace(/(<script type="application\/json" id="run">)[^<]*/, (_, tag) => tag + data));
   };
+  startEditor();
   addEventListener('popstate', openAddress);
 }
 

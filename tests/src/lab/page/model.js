@@ -55,7 +55,7 @@ function read(next) {
     const text = line.replace(/^#+ ?/, '')
       .replace(/\b(?:node|store|server)s? (\d(?:(?:, | and | or )\d)*)/gi, (_, ids) => ids.replace(/\d/g, 'n$&'));
     if (n && run.script[n - 1].startsWith('#')) { story.at(-1).text += ` ${text}`; return; }
-    story.push({ text, line: n + 1 });
+    story.push({ text, line: n + 1, isOwn: line === OWN_ACTIONS });
   });
   // Ids from `FAILURES.md` wouldn't make any sense here.
   about = story[0]?.line === 1 ? story.shift().text.replace(/ \([A-Z]\d+\)/g, '') : '';
@@ -66,9 +66,9 @@ function read(next) {
   steps = story.filter(step => step.from >= 0);
   // Between the letters of a figure, a number would be confusing.
   const hasLetters = steps.some(step => step.key);
-  steps.forEach((step, n) => { step.key ??= hasLetters ? '→' : n + 1; });
+  steps.forEach((step, n) => { step.key ??= hasLetters || step.isOwn ? '→' : n + 1; });
   filter();
-  commands = run.script.map((text, n) => ({ line: n + 1, text })).filter(({ text }) => text && !/^(#|----$)/.test(text));
+  commands = numberedCommands();
 }
 
 // Returns the position of the last number in the sorted `list` that is at most `e`.

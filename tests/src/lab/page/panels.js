@@ -136,6 +136,7 @@ function drawStory(now) {
 
 function drawScript(now) {
   const at = commands.findIndex(command => command.line === events[now].line);
-  $('script').innerHTML = commands.slice(Math.max(0, at - 1), at + 2).map(({ line, text }) =>
-    `<div data-n="${line}"${line === events[now].line ? ' class="in" aria-current="true"' : ''}>${escape(text)}</div>`).join('');
+  const from = Math.max(0, Math.min(at - 1, commands.length - 3));
+  $('script').innerHTML = commands.slice(from, from + 3).map(({ line, number, text }) =>
+    `<div data-n="${number}"${line === events[now].line ? ' class="in" aria-current="true"' : ''}>${escape(text.replaceAll('\n', ' '))}</div>`).join('');
 }

@@ -36,6 +36,28 @@ impl Default for EndpointLimits {
 const HEADERS_MAX: usize = 64;
 
 type Pages = dyn Fn(&str) -> Option<Page> + Send + Sync;
+type Guard = dyn Fn(&RequestHead<'_>) -> Result<(), String> + Send + Sync;
+
+/// The path and the headers of a request.
+#[derive(Clone, Copy, Debug)]
+pub struct RequestHead<'a> {
+    path: &'a str,
+    headers: &'a [httparse::Header<'a>],
+}
+
+impl<'a> RequestHead<'a> {
+    /// Returns the path, without the query.
+    #[must_use]
+    pub fn path(&self) -> &'a str {
+        self.path
+    }
+
+    /// Returns the values of all headers with this name, which is not case-sensitive.
+    pub fn values(&self, name: &'a str) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        let named = self.headers.iter().filter(|header| header.name.eq_ignore_ascii_case(name));
+        named.map(|header| header.value)
+    }
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Page {
@@ -47,6 +69,7 @@ pub enum Page {
 }
 
 struct HttpState {
+    guard: Box<Guard>,
     pages: Box<Pages>,
     limits: EndpointLimits,
     /// Open connections, oldest first.
@@ -69,10 +92,22 @@ impl Endpoint {
         limits: EndpointLimits,
         pages: impl Fn(&str) -> Option<Page> + Send + Sync + 'static,
     ) -> io::Result<Endpoint> {
+        Endpoint::start_guarded(listener, name, limits, |_| Ok(()), pages)
+    }
+
+    /// Like [`Endpoint::start`], but first passes each request to `guard`. If that returns an
+    /// error, the client gets its text with status 403, and `pages` isn't called.
+    pub fn start_guarded(
+        listener: TcpListener,
+        name: &str,
+        limits: EndpointLimits,
+        guard: impl Fn(&RequestHead<'_>) -> Result<(), String> + Send + Sync + 'static,
+        pages: impl Fn(&str) -> Option<Page> + Send + Sync + 'static,
+    ) -> io::Result<Endpoint> {
         let address = listener.local_addr()?;
         let (connections, is_stopped) = (Mutex::default(), AtomicBool::new(false));
-        let shared =
-            Arc::new(HttpState { pages: Box::new(pages), limits, connections, is_stopped });
+        let (guard, pages) = (Box::new(guard), Box::new(pages));
+        let shared = Arc::new(HttpState { guard, pages, limits, connections, is_stopped });
         let (accepting, name) = (Arc::clone(&shared), name.to_owned());
         let thread = Builder::new().name(name.clone());
         let thread = thread.spawn(move || accept(&listener, &name, &accepting))?;
@@ -152,9 +187,10 @@ impl HttpState {
 
 fn serve(mut stream: &TcpStream, shared: &HttpState) -> io::Result<()> {
     let deadline = Instant::now() + shared.limits.time_max;
-    let (answer, is_head) = match read_request(stream, shared.limits, deadline)? {
+    let (answer, is_head) = match read_request(stream, shared, deadline)? {
         HttpRequest::Nothing => return Ok(()),
         HttpRequest::Page { path, is_head } => (HttpResponse::page((shared.pages)(&path)), is_head),
+        HttpRequest::Forbidden { why, is_head } => (HttpResponse::of(403, &why), is_head),
         HttpRequest::Wrong(answer) => (answer, false),
     };
     stream.set_write_timeout(Some(shared.limits.time_max))?;
@@ -181,15 +217,16 @@ fn read_by(mut stream: &TcpStream, into: &mut [u8], deadline: Instant) -> io::Re
 enum HttpRequest {
     Nothing,
     Page { path: String, is_head: bool },
+    Forbidden { why: String, is_head: bool },
     Wrong(HttpResponse),
 }
 
 fn read_request(
     stream: &TcpStream,
-    limits: EndpointLimits,
+    shared: &HttpState,
     deadline: Instant,
 ) -> io::Result<HttpRequest> {
-    let mut request = vec![0; limits.request_bytes_max];
+    let mut request = vec![0; shared.limits.request_bytes_max];
     let mut len = 0;
     while len < request.len() {
         let read = match read_by(stream, &mut request[len..], deadline) {
@@ -202,7 +239,7 @@ fn read_request(
             Err(error) => return Err(error),
         };
         len += read;
-        if let Some(asked) = parse(&request[..len]) {
+        if let Some(asked) = parse(&request[..len], &shared.guard) {
             return Ok(asked);
         }
         if Instant::now() >= deadline {
@@ -217,7 +254,7 @@ fn is_late(error: &io::Error) -> bool {
 }
 
 /// Parses a request, or returns `None` if it's incomplete.
-fn parse(bytes: &[u8]) -> Option<HttpRequest> {
+fn parse(bytes: &[u8], guard: &Guard) -> Option<HttpRequest> {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut request = httparse::Request::new(&mut headers);
     match request.parse(bytes) {
@@ -230,8 +267,12 @@ fn parse(bytes: &[u8]) -> Option<HttpRequest> {
     }
     let (method, target) = (request.method.unwrap_or(""), request.path.unwrap_or(""));
     let path = target.split_once('?').map_or(target, |(path, _)| path);
+    let is_head = method == "HEAD";
     Some(match method {
-        "GET" | "HEAD" => HttpRequest::Page { path: path.to_owned(), is_head: method == "HEAD" },
+        "GET" | "HEAD" => match guard(&RequestHead { path, headers: request.headers }) {
+            Ok(()) => HttpRequest::Page { path: path.to_owned(), is_head },
+            Err(why) => HttpRequest::Forbidden { why, is_head },
+        },
         _ => HttpRequest::Wrong(HttpResponse::of(405, "only GET and HEAD")),
     })
 }
@@ -268,6 +309,7 @@ impl HttpResponse {
         let (reason, more) = match self.status {
             200 => ("OK", ""),
             400 => ("Bad Request", ""),
+            403 => ("Forbidden", ""),
             404 => ("Not Found", ""),
             405 => ("Method Not Allowed", "Allow: GET, HEAD\r\n"),
             408 => ("Request Timeout", ""),

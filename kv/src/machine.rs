@@ -201,6 +201,11 @@ impl KvMachine {
         self.groups.values().map(|group| group.proposals.waiting()).sum()
     }
 
+    /// Returns the log positions of the commands whose clients are waiting, oldest first.
+    pub fn proposals(&self, region: RegionId) -> impl Iterator<Item = LogId> + '_ {
+        self.groups.get(&region).into_iter().flat_map(|group| group.proposals.positions())
+    }
+
     /// After this, no more entries are applied.
     fn halt(&mut self, halt: Halt) -> Effects {
         let halt = self.halted.get_or_insert(halt).clone();

@@ -51,6 +51,11 @@ impl<C> Proposals<C> {
         self.queue.len()
     }
 
+    /// Returns the log positions of the waiting proposals, oldest first.
+    pub fn positions(&self) -> impl Iterator<Item = LogId> + '_ {
+        self.queue.iter().map(|(at, _)| *at)
+    }
+
     /// Returns the callback waiting for the applied entry, if any. Proposals that can't be
     /// committed anymore are passed to `decided`.
     #[doc(alias("notify", "NotifyStaleReq"))]

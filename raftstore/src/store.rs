@@ -747,6 +747,12 @@ impl Batch {
         self.groups.iter().filter_map(GroupWrite::record).collect()
     }
 
+    /// Returns what Raft has asked a region to write, along with the messages that wait for it.
+    #[must_use]
+    pub fn write_of(&self, region: RegionId) -> Option<&Write> {
+        self.groups.iter().find(|group| group.region == region)?.write.as_ref()
+    }
+
     /// To be called once the batch and all earlier ones are on disk. If it needs no sync itself,
     /// the earlier ones are enough.
     #[must_use = "the groups wait for the report"]

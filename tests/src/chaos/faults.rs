@@ -238,7 +238,7 @@ impl Chaos {
     fn fail(&mut self, sim: &mut SimCluster, stores: &[StoreId], fault: Fault) -> bool {
         let Some(store) = self.any(stores) else { return false };
         let after = self.rng.u64(..20);
-        sim.world_mut().note(format!("{store:?}: {fault:?} after {after}"));
+        sim.world_mut().note_fault(format!("{store:?}: {fault:?} after {after}"));
         sim.world_mut().fail_disk(store, after, fault);
         true
     }
@@ -246,7 +246,7 @@ impl Chaos {
     fn partition(&mut self, sim: &mut SimCluster, stores: &[StoreId]) -> bool {
         let (one, other): (Vec<_>, Vec<_>) = stores.iter().copied().partition(|_| self.rng.bool());
         let world = sim.world_mut();
-        world.note(format!("partition {one:?} {other:?}"));
+        world.note_fault(format!("partition {one:?} {other:?}"));
         for &a in &one {
             for &b in &other {
                 world.cut(a, b);
@@ -258,7 +258,7 @@ impl Chaos {
 
     fn one_way(&mut self, sim: &mut SimCluster, stores: &[StoreId]) -> bool {
         let (Some(from), Some(to)) = (self.any(stores), self.any(stores)) else { return false };
-        sim.world_mut().note(format!("cut {from:?} -> {to:?}"));
+        sim.world_mut().note_fault(format!("cut {from:?} -> {to:?}"));
         sim.world_mut().cut(from, to);
         from != to
     }
@@ -266,7 +266,7 @@ impl Chaos {
     fn pause(&mut self, sim: &mut SimCluster, running: &[StoreId]) -> bool {
         let Some(store) = self.any(running) else { return false };
         let until = sim.now() + ms(self.rng.u64(1..500));
-        sim.world_mut().note(format!("{store:?} stands still until {until}"));
+        sim.world_mut().note_fault(format!("{store:?} stands still until {until}"));
         sim.world_mut().pause(store, until);
         true
     }
@@ -283,6 +283,9 @@ impl Chaos {
         let net = if self.is_rough { &self.faults.rough } else { &sim.world().options().net };
         let net = net.clone();
         sim.world_mut().note(format!("network: {net:?}"));
+        if self.is_rough {
+            sim.world().mark_fault();
+        }
         sim.world_mut().set_net(net);
         self.is_rough
     }
@@ -291,6 +294,9 @@ impl Chaos {
         self.is_slow = !self.is_slow;
         let range = if self.is_slow { self.faults.slow_sync.clone() } else { 50..500 };
         sim.world_mut().note(format!("syncs take {range:?}"));
+        if self.is_slow {
+            sim.world().mark_fault();
+        }
         sim.world_mut().set_sync(range);
         self.is_slow
     }
@@ -299,7 +305,7 @@ impl Chaos {
     fn hanging_disk(&mut self, sim: &mut SimCluster, running: &[StoreId]) -> bool {
         let Some(store) = self.any(running) else { return false };
         let until = sim.now() + ms(self.rng.u64(50..3000));
-        sim.world_mut().note(format!("the disk of {store:?} hangs until {until}"));
+        sim.world_mut().note_fault(format!("the disk of {store:?} hangs until {until}"));
         sim.world_mut().hang_disk(store, until);
         true
     }
@@ -308,6 +314,9 @@ impl Chaos {
         let Some(store) = self.any(stores) else { return false };
         let room = (self.rng.u8(..3) > 0).then(|| self.rng.u64(..64 << 10));
         sim.world_mut().note(format!("{store:?} has room for {room:?} more bytes"));
+        if room.is_some() {
+            sim.world().mark_fault();
+        }
         sim.world_mut().limit_disk(store, room);
         room.is_some()
     }
@@ -316,7 +325,7 @@ impl Chaos {
     fn clog(&mut self, sim: &mut SimCluster, stores: &[StoreId]) -> bool {
         let (Some(from), Some(to)) = (self.any(stores), self.any(stores)) else { return false };
         let until = sim.now() + ms(self.rng.u64(5..800));
-        sim.world_mut().note(format!("{from:?} -> {to:?} is clogged until {until}"));
+        sim.world_mut().note_fault(format!("{from:?} -> {to:?} is clogged until {until}"));
         sim.world_mut().clog(from, to, until);
         from != to
     }
@@ -420,7 +429,7 @@ impl Chaos {
         let Some(store) = self.any(stores) else { return false };
         let lost = message::Which::kind(kind).times(self.rng.u64(1..30));
         let lost = if self.rng.bool() { lost.from(store) } else { lost.to(store) };
-        sim.world_mut().note(format!("lost: {lost:?}"));
+        sim.world_mut().note_fault(format!("lost: {lost:?}"));
         sim.world_mut().add_filter(Arc::new(message::Drop(lost)));
         true
     }
@@ -445,7 +454,7 @@ fn shrink_to_stopped(sim: &mut SimCluster, kept: StoreId) -> bool {
 fn isolate(sim: &mut SimCluster, stores: &[StoreId]) -> bool {
     let Some(leader) = sim.world().leader(RegionId::FIRST) else { return false };
     let world = sim.world_mut();
-    world.note(format!("isolate {leader:?}"));
+    world.note_fault(format!("isolate {leader:?}"));
     for &other in stores.iter().filter(|&&other| other != leader) {
         world.cut(leader, other);
         world.cut(other, leader);
@@ -458,7 +467,7 @@ fn isolate(sim: &mut SimCluster, stores: &[StoreId]) -> bool {
 fn deafen(sim: &mut SimCluster, stores: &[StoreId]) -> bool {
     let Some(leader) = sim.world().leader(RegionId::FIRST) else { return false };
     let world = sim.world_mut();
-    world.note(format!("{leader:?} receives nothing"));
+    world.note_fault(format!("{leader:?} receives nothing"));
     stores.iter().filter(|&&other| other != leader).for_each(|&other| world.cut(other, leader));
     true
 }

@@ -81,6 +81,9 @@ fn limit_memory(sim: &mut SimCluster, rng: &mut fastrand::Rng) -> Option<&'stati
     let limit = rng.bool().then(|| rng.u64(used / 2..=used + 500));
 
     sim.world_mut().note(format!("{store:?} has memory for {limit:?} bytes"));
+    if limit.is_some() {
+        sim.world().mark_fault();
+    }
     sim.limit_memory(store, limit);
     Some("memory limited")
 }

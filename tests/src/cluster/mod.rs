@@ -32,6 +32,7 @@
 
 mod history;
 pub mod members;
+pub(crate) mod recording;
 mod services;
 pub mod sim;
 pub mod threads;

@@ -19,6 +19,7 @@ use raftstore::wal::GroupLog;
 use raftstore::{Epoch, Machine, RegionId, StoreId};
 
 use crate::cluster::LogSight;
+use crate::cluster::recording::{describe_request, record_request};
 use crate::cluster::services::KvServices;
 use crate::cluster::{ClusterBackend, StopMode, needs_stamp};
 use crate::filter::MessageFilter;
@@ -59,21 +60,11 @@ impl Subject for KvSubject {
             CommandKind::CheckState => return Some("compare states".to_owned()),
         }
         let request = Request::decode(&Bytes::copy_from_slice(command.body)).ok()?;
-        Some(request.ops.iter().map(describe_op).collect::<Vec<_>>().join(", "))
+        Some(describe_request(&request))
     }
-}
 
-/// Describes an operation for the lab.
-fn describe_op(op: &Op) -> String {
-    let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
-    match op {
-        Op::Put { key, value, .. } => format!("set {} {}", text(key), text(value)),
-        Op::Delete { key, .. } => format!("del {}", text(key)),
-        other => {
-            let name = format!("{other:?}").to_lowercase();
-            let name = name.split(' ').next().unwrap_or_default();
-            format!("{name} {}", other.key().map(text).unwrap_or_default())
-        }
+    fn proposals(&self, machine: &KvMachine, region: RegionId) -> Vec<LogId> {
+        machine.proposals(region).collect()
     }
 }
 
@@ -186,7 +177,15 @@ impl SimCluster {
         }
     }
 
+    /// Records a request if the run is recorded, and returns the callback to use for it.
+    fn record(&self, to: StoreId, request: &Request, callback: KvCallback) -> KvCallback {
+        let Some(recorder) = &self.world.options().recorder else { return callback };
+        recorder.set_time(self.world.now());
+        record_request(recorder, to, request, callback)
+    }
+
     fn keep<T>(&mut self, result: Result<T, SimFailure>) -> Option<T> {
+        self.world.record_answers();
         match result {
             Ok(value) => Some(value),
             Err(failure) => {
@@ -223,6 +222,7 @@ impl ClusterBackend for SimCluster {
         let Some(service) = self.services.get(to) else {
             return self.submit(to, region, request, callback);
         };
+        let callback = self.record(to, &request, callback);
         let routed = self.world.call(to, || service.submit(region, [(request, callback)]));
         self.keep(routed);
     }
@@ -234,6 +234,7 @@ impl ClusterBackend for SimCluster {
         mut request: Request,
         callback: KvCallback,
     ) {
+        let callback = self.record(to, &request, callback);
         if let Some(service) = self.services.get(to).filter(|_| needs_stamp(&request)) {
             let stamped = self.world.call(to, || request.time = service.stamp(region).unwrap_or(0));
             self.keep(stamped);

@@ -1,7 +1,7 @@
 //! Explains why a server did something, or why it didn't.
 //!
-//! Most explanations refer to a rule in `tests/rules.txt`, with the code behind it and the values
-//! of its variables. If there's no such rule, there are only the values.
+//! Most explanations refer to a rule in `tests/rules.txt` or `tests/mutants`, with the code behind
+//! it and the values of its variables. If there's no such rule, there are only the values.
 
 use raft::{AppendReply, Body, LogId, Message, NodeId, RoleKind};
 use serde_json::{Value, json};
@@ -11,12 +11,23 @@ use super::view::ServerView;
 use super::words::{ServerAction, Weight, entries, list};
 use crate::mutants;
 
-const SOURCES: [(&str, &str); 5] = [
+const LISTS: [&str; 3] = [
+    include_str!("../../rules.txt"),
+    include_str!("../../mutants/service.txt"),
+    include_str!("../../mutants/store.txt"),
+];
+
+const SOURCES: [(&str, &str); 10] = [
+    ("kv/src/machine.rs", include_str!("../../../kv/src/machine.rs")),
     ("raft/src/election.rs", include_str!("../../../raft/src/election.rs")),
     ("raft/src/log.rs", include_str!("../../../raft/src/log.rs")),
     ("raft/src/read.rs", include_str!("../../../raft/src/read.rs")),
     ("raft/src/replication.rs", include_str!("../../../raft/src/replication.rs")),
+    ("raft/src/state.rs", include_str!("../../../raft/src/state.rs")),
     ("raft/src/step.rs", include_str!("../../../raft/src/step.rs")),
+    ("raftstore/src/forward/calls.rs", include_str!("../../../raftstore/src/forward/calls.rs")),
+    ("raftstore/src/proposals.rs", include_str!("../../../raftstore/src/proposals.rs")),
+    ("raftstore/src/store/group/mod.rs", include_str!("../../../raftstore/src/store/group/mod.rs")),
 ];
 
 #[derive(Debug, Default)]
@@ -32,6 +43,10 @@ pub(super) struct Reason {
 impl Reason {
     fn new(rule: &'static str, conditions: Vec<(String, bool)>) -> Option<Reason> {
         Some(Reason { rule: Some(rule), conditions, decision: None })
+    }
+
+    pub(super) fn of(rule: Option<&'static str>, conditions: Vec<(String, bool)>) -> Reason {
+        Reason { rule, conditions, decision: None }
     }
 
     fn decides(self, weight: Weight, text: String) -> Reason {
@@ -116,7 +131,21 @@ fn role(
         }
         _ => return None,
     };
-    Some(Reason { conditions: vec![(text, true)], ..Reason::default() })
+
+    let mut conditions = vec![(text, true)];
+    if now.role == Some(RoleKind::PreCandidate) {
+        let (term, next) = (now.term, now.term + 1);
+        let asks =
+            format!("this is a pre-vote: {id:?} only asks who would vote for it in term {next}");
+        let stays =
+            format!("{id:?} stays in term {term}, so it disturbs no leader if it can't win");
+        conditions.extend([(asks, true), (stays, true)]);
+        return Reason::new("pre-vote-changes-nothing", conditions);
+    }
+    if (before.role, now.role) == (Some(RoleKind::PreCandidate), Some(RoleKind::Candidate)) {
+        conditions.push(("the pre-vote is won, so the real election begins".to_owned(), true));
+    }
+    Some(Reason::of(None, conditions))
 }
 
 /// Explains why a server can send a vote or an acknowledgement after its disk has finished.
@@ -158,11 +187,13 @@ fn vote(
     let refuses = |reason: Option<Reason>| {
         reason.map(|reason| reason.decides(Weight::Vote, format!("does not vote for {from:?}")))
     };
-    if pre || (now.term, now.vote) == (message.term, Some(from)) {
+    if pre {
+        return Some(pre_vote(id, now, message, (log, last >= own)));
+    }
+    if (now.term, now.vote) == (message.term, Some(from)) {
         let free = format!("{id:?} has voted for no other server in term {}", message.term);
-        let mut conditions =
-            if pre { vec![(log, last >= own)] } else { vec![(free, true), (log, true)] };
-        if !pre && (now.promised.term, now.promised.vote) != (now.term, now.vote) {
+        let mut conditions = vec![(free, true), (log, true)];
+        if (now.promised.term, now.promised.vote) != (now.term, now.vote) {
             conditions.push((format!("the vote is on disk, so that {id:?} can reply"), false));
         }
         let rule = if last < own {
@@ -170,9 +201,7 @@ fn vote(
         } else {
             (last.index < own.index).then_some("up-to-date-by-term-first")
         };
-        let decision =
-            pre.then(|| ServerAction::new(Weight::Vote, format!("would vote for {from:?}")));
-        return Some(Reason { rule, conditions, decision });
+        return Some(Reason::of(rule, conditions));
     }
     if now.term < message.term {
         let heard = format!("{id:?} has heard from its leader within the election timeout");
@@ -184,6 +213,23 @@ fn vote(
         return refuses(Reason::new("one-vote-a-term", vec![(vote, false)]));
     }
     (last < own).then(|| refuses(Reason::new("up-to-date", vec![(log, false)]))).flatten()
+}
+
+/// Explains the reply to a pre-vote. `log` says whether the sender's log is up to date.
+fn pre_vote(id: NodeId, now: &ServerView, message: &Message, log: (String, bool)) -> Reason {
+    let from = message.from;
+    let is_up_to_date = log.1;
+    let unchanged = format!("this is only a pre-vote: {id:?} stays in term {}", now.term);
+    let conditions = vec![log, (format!("{unchanged}, and promises nothing"), true)];
+
+    // A server that has a leader or is in that term already may refuse for other reasons.
+    let is_free = now.leader.is_none() && message.term > now.term;
+    let reason = Reason::of(is_free.then_some("pre-vote-request-changes-no-term"), conditions);
+    match (is_up_to_date, is_free) {
+        (false, _) => reason.decides(Weight::Vote, format!("would not vote for {from:?}")),
+        (true, true) => reason.decides(Weight::Vote, format!("would vote for {from:?}")),
+        (true, false) => reason,
+    }
 }
 
 fn append(
@@ -233,7 +279,7 @@ fn commit(id: NodeId, before: &ServerView, now: &ServerView) -> Option<Reason> {
     )
 }
 
-fn place(id: LogId) -> String {
+pub(super) fn place(id: LogId) -> String {
     format!("{} from term {}", id.index, id.term)
 }
 
@@ -241,10 +287,13 @@ fn names(ids: impl IntoIterator<Item = NodeId>) -> String {
     list(&ids.into_iter().map(|id| format!("{id:?}")).collect::<Vec<_>>())
 }
 
+fn rules() -> impl Iterator<Item = mutants::Mutant> {
+    LISTS.into_iter().flat_map(mutants::parse).flatten().filter(|mutant| mutant.is_rule)
+}
+
 /// A rule with its description, source and code.
 pub(crate) fn rule(name: &str) -> Option<Value> {
-    let rules = mutants::parse(include_str!("../../rules.txt")).ok()?;
-    let rule = rules.into_iter().find(|rule| rule.name == name)?;
+    let rule = rules().find(|rule| rule.name == name)?;
     let change = rule.changes.first()?;
     let (_, source) = SOURCES.iter().find(|(path, _)| *path == change.file)?;
     let (cites, says) = rule.says.split_once(": ")?;
@@ -266,10 +315,10 @@ mod tests {
     #[test]
     fn every_rule_that_is_named_leads_to_its_code() {
         let (code, _) = include_str!("explain.rs").split_once("#[cfg(test)]").expect("tests");
-        let names = mutants::parse(include_str!("../../rules.txt")).expect("rules");
+        let code = [code, include_str!("answers.rs")].concat();
         let named: Vec<_> =
-            names.iter().filter(|rule| code.contains(&format!("\"{}\"", rule.name))).collect();
-        assert!(named.len() >= 10, "{}", named.len());
+            rules().filter(|rule| code.contains(&format!("\"{}\"", rule.name))).collect();
+        assert!(named.len() >= 20, "{}", named.len());
         for named in named {
             let rule = rule(&named.name).unwrap_or_else(|| panic!("{} has no code", named.name));
             let lines = rule["code"].as_array().expect("lines");

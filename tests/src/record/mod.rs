@@ -11,11 +11,19 @@
 //! | file | what it does |
 //! |---|---|
 //! | [`view`] | captures the state of a server, both in memory and on disk |
+//! | `details` | adds nextIndex and the waiting proposals to that state |
+//! | `ready` | describes the contents of a `Ready` |
+//! | `clients` | follows each request from its proposal to its answer |
+//! | `answers` | finds the reason for each answer |
 //! | `explain` | finds the reason for each decision: the rule, the code and the values involved |
 //! | `source` | finds the lines of code that enforce a rule |
 //! | `words` | describes messages and changes in plain English |
 
+mod answers;
+mod clients;
+mod details;
 pub(crate) mod explain;
+pub(crate) mod ready;
 mod source;
 pub mod view;
 pub(crate) mod words;
@@ -25,10 +33,14 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use raft::{Entry, EntryRef, Message, NodeId};
+use raft::{Entry, EntryRef, Index, LogId, Message, NodeId, RawNode, Ready};
 use serde_json::{Map, Value, json};
 
 use crate::message_kind::MessageKind;
+pub use answers::ClientAnswer;
+use clients::Requests;
+use details::Details;
+use ready::ReadyParts;
 use view::ServerView;
 use words::{ServerAction, Weight};
 
@@ -63,6 +75,8 @@ pub struct Recording {
     /// All rules that were involved in a decision.
     rules: BTreeSet<&'static str>,
     servers: BTreeMap<NodeId, ServerView>,
+    details: BTreeMap<NodeId, Details>,
+    requests: Requests,
     /// Servers whose last event was a write.
     writers: BTreeSet<NodeId>,
     /// Each server after the last event, as sent to the page.
@@ -127,7 +141,8 @@ impl Recorder {
         let mut recording = self.0.lock();
         let Some(server) = recording.servers.get_mut(&id) else { return };
         server.stop();
-        let states = json!({ "states": { id.to_string(): server.json() } });
+        recording.details.remove(&id);
+        let states = json!({ "states": recording.states([id]) });
         recording.push(Some(id), &format!("{id:?} stops: {how}"), states);
     }
 
@@ -189,6 +204,41 @@ impl Recorder {
         self.0.lock().push(None, text, json!({}));
     }
 
+    /// Marks the last event as an injected fault.
+    pub fn mark_fault(&self) {
+        let mut recording = self.0.lock();
+        let is_shown = !recording.gap.contains(&recording.count.wrapping_sub(1));
+        if let Some(event) = recording.events.last_mut().filter(|_| is_shown) {
+            event["fault"] = true.into();
+        }
+    }
+
+    /// Records an injected fault that has no other event.
+    pub fn fault(&self, text: &str) {
+        self.0.lock().push(None, text, json!({ "fault": true }));
+    }
+
+    /// Notes a server's nextIndex for each member, to be shown from its next [`Recorder::step`] on.
+    /// Only a leader has any.
+    pub fn set_next(&self, raw: &RawNode) {
+        let progress = raw.status().progress;
+        let next: Vec<(NodeId, Index)> = progress.iter().map(|(id, pr)| (*id, pr.next)).collect();
+        self.0.lock().details.entry(raw.id()).or_default().next = next;
+    }
+
+    /// Notes the contents of a `Ready`, to be shown with the server's next [`Recorder::step`].
+    pub fn ready(&self, id: NodeId, ready: &Ready) {
+        self.ready_parts(id, &ReadyParts::of(ready));
+    }
+
+    pub(crate) fn ready_parts(&self, id: NodeId, parts: &ReadyParts<'_>) {
+        let mut recording = self.0.lock();
+        let on_disk = recording.servers.get(&id).map(|view| view.promised).unwrap_or_default();
+        let details = recording.details.entry(id).or_default();
+        details.ready.extend(parts.describe(id, details.handed.unwrap_or(on_disk)));
+        details.handed = parts.write.and_then(raft::Write::hard_state).or(details.handed);
+    }
+
     /// Records the contents of entries, as formatted by `describe`.
     pub fn entries<'a>(
         &self,
@@ -197,7 +247,7 @@ impl Recorder {
     ) {
         let mut recording = self.0.lock();
         for entry in entries {
-            let name = format!("{}@{}", entry.id.index, entry.id.term);
+            let name = entry_name(entry.id);
             recording.entries.entry(name).or_insert_with(|| describe(entry.entry));
         }
     }
@@ -209,10 +259,10 @@ impl Recorder {
             [(id, _)] => format!("{id:?} starts"),
             _ => format!("{} servers start", views.len()),
         };
-        let states: BTreeMap<String, Value> =
-            views.iter().map(|(id, view)| (id.to_string(), view.json())).collect();
-        recording.push(None, &text, json!({ "states": states }));
+        let ids: Vec<NodeId> = views.iter().map(|(id, _)| *id).collect();
         recording.servers.extend(views);
+        let states = recording.states(ids);
+        recording.push(None, &text, json!({ "states": states }));
     }
 
     /// Records an event, with the state of the server after it.
@@ -222,7 +272,12 @@ impl Recorder {
         let is_new = known.is_none();
         let before = known.unwrap_or_default();
         let sent = std::mem::take(&mut recording.sent);
-        if view == before && sent.is_empty() && matches!(input, Trigger::Command | Trigger::Ready) {
+        let details = recording.details.entry(id).or_default();
+        details.handed = details.handed.filter(|_| input != Trigger::Restart);
+        let ready_title = details.ready_title();
+        let ready = std::mem::take(&mut details.ready);
+        let is_unchanged = view == before && sent.is_empty() && ready.is_empty();
+        if is_unchanged && matches!(input, Trigger::Command | Trigger::Ready) {
             return;
         }
         let mut effects = words::changes(id, &before, &view);
@@ -234,7 +289,10 @@ impl Recorder {
         effects.extend(words::sends(
             sent.iter().map(|number| &recording.messages[recording.place(*number)]),
         ));
-        let mut more = json!({ "states": { id.to_string(): view.json() } });
+        let mut more = json!({ "states": recording.states([id]) });
+        if !ready.is_empty() {
+            more["ready"] = json!(ready);
+        }
         let cause = match input {
             Trigger::Message(number) => {
                 more["message"] = recording.place(number).into();
@@ -270,6 +328,9 @@ impl Recorder {
             effects.extend(reason.decision);
             recording.rules.extend(reason.rule);
         }
+        if effects.is_empty() {
+            effects.extend(ready_title.map(|title| ServerAction::new(Weight::Ready, title)));
+        }
         let Some(first) = effects.iter().min_by_key(|effect| effect.weight) else { return };
         let text = format!("{id:?} {}", first.text);
         if effects.len() > 1 {
@@ -300,6 +361,16 @@ impl Recorder {
 }
 
 impl Recording {
+    /// Returns the states of these servers, as the page gets them.
+    fn states(&self, ids: impl IntoIterator<Item = NodeId>) -> Value {
+        let none = Details::default();
+        let state = |id: NodeId| {
+            let details = self.details.get(&id).unwrap_or(&none);
+            Some((id.to_string(), details.json(self.servers.get(&id)?)))
+        };
+        ids.into_iter().filter_map(state).collect()
+    }
+
     fn take_off(&mut self) -> usize {
         self.next_message += 1;
         self.flying.push(self.next_message - 1);
@@ -341,16 +412,16 @@ impl Recording {
         }
         if self.count == self.gap.end {
             self.forget_arrived();
-            let states: BTreeMap<String, Value> =
-                self.servers.iter().map(|(id, view)| (id.to_string(), view.json())).collect();
+            let states = self.states(self.servers.keys().copied());
             let text = format!("{} events are not shown", self.gap.len());
             self.add(None, &text, json!({ "states": states }));
         }
     }
 
     fn add(&mut self, server: Option<NodeId>, text: &str, mut more: Value) {
+        let states = more.get_mut("states").and_then(Value::as_object_mut);
         // A state only contains what is different from the previous one.
-        for (id, state) in more["states"].as_object_mut().into_iter().flatten() {
+        for (id, state) in states.into_iter().flatten() {
             let Some(state) = state.as_object_mut() else { continue };
             let known = self.shown.entry(id.clone()).or_default();
             state.retain(|name, value| known.get(name) != Some(value));
@@ -368,6 +439,10 @@ impl Recording {
         more["server"] = server.map(NodeId::get).into();
         self.events.push(more);
     }
+}
+
+fn entry_name(at: LogId) -> String {
+    format!("{}@{}", at.index, at.term)
 }
 
 /// A message without the names of its fields. They would be a third of the page.

@@ -24,6 +24,7 @@ pub(super) enum Weight {
     Write,
     Apply,
     Storage,
+    Ready,
 }
 
 /// Something that a server did, without its name.
@@ -178,19 +179,27 @@ pub(crate) fn list(words: &[String]) -> String {
 
 /// Describes the messages being sent, combining those of the same kind.
 pub(super) fn sends<'a>(messages: impl Iterator<Item = &'a Value>) -> Vec<ServerAction> {
+    let kinds = by_kind(messages.map(|message| {
+        (message["kind"].as_str().unwrap_or_default(), format!("n{}", message["to"]))
+    }));
+    // The last message is usually the most important one (e.g. a vote).
+    let sends = kinds.iter().rev().map(|(kind, to)| format!("sends {} to {}", a(kind), list(to)));
+    sends.map(|text| ServerAction::new(Weight::Send, text)).collect()
+}
+
+/// Returns each kind of message with its receivers, in the order of their first occurrence.
+pub(super) fn by_kind<'a>(
+    messages: impl Iterator<Item = (&'a str, String)>,
+) -> Vec<(&'a str, Vec<String>)> {
     let mut kinds: Vec<(&str, Vec<String>)> = Vec::new();
-    for message in messages {
-        let kind = message["kind"].as_str().unwrap_or_default();
-        let to = format!("n{}", message["to"]);
+    for (kind, to) in messages {
         match kinds.iter_mut().find(|(known, _)| *known == kind) {
             Some((_, receivers)) if receivers.contains(&to) => {}
             Some((_, receivers)) => receivers.push(to),
             None => kinds.push((kind, vec![to])),
         }
     }
-    // The last message is usually the most important one (e.g. a vote).
-    let sends = kinds.iter().rev().map(|(kind, to)| format!("sends {} to {}", a(kind), list(to)));
-    sends.map(|text| ServerAction::new(Weight::Send, text)).collect()
+    kinds
 }
 
 pub(super) fn received(message: &Value) -> ServerAction {
@@ -204,7 +213,7 @@ pub(super) fn lost(message: &Value) -> String {
 }
 
 /// Adds an article, except for the names of RPCs.
-fn a(kind: &str) -> String {
+pub(super) fn a(kind: &str) -> String {
     match kind.chars().next() {
         Some('a' | 'e' | 'i' | 'o' | 'u') => format!("an {kind}"),
         Some('a'..='z') => format!("a {kind}"),

@@ -166,6 +166,7 @@ impl Env {
         self.flights.retain(|flight| !(flight.note.to == own && flight.is_local()));
         self.safety.restarted(id);
         self.record(id, Trigger::Restart);
+        self.recorder.iter().for_each(Recorder::mark_fault);
         Ok(self.observe(id)?)
     }
 
@@ -198,6 +199,7 @@ impl Env {
         }
         recorder.entries(node.log().unwrap_or_default().iter(), describe_entry);
         recorder.set_ticks(node.ticks());
+        recorder.set_next(&node.raw);
         recorder.step(id, input, node.view());
     }
 
@@ -209,7 +211,12 @@ impl Env {
     pub(super) fn process_ready(&mut self, id: NodeId) -> Result<(), Stop> {
         let at = position(id).filter(|at| *at < self.nodes.len()).ok_or_else(|| no_node(id))?;
         let node = &mut self.nodes[at];
-        node.process_ready(&mut self.out, &mut self.flights, &mut self.safety)?;
+        node.process_ready(
+            &mut self.out,
+            &mut self.flights,
+            &mut self.safety,
+            self.recorder.as_ref(),
+        )?;
         self.record(id, Trigger::Ready);
         Ok(self.observe(id)?)
     }
@@ -249,8 +256,10 @@ impl Env {
                 let mark = if recipient.dropped { "dropped: " } else { "" };
                 self.out.line(&format!("{mark}{}", flight.note.describe("")));
                 if recipient.dropped {
-                    let lost = self.recorder.as_ref().zip(flight.recorded);
-                    lost.inspect(|(recorder, message)| recorder.lost(*message));
+                    if let Some((recorder, message)) = self.recorder.as_ref().zip(flight.recorded) {
+                        recorder.lost(message);
+                        recorder.mark_fault();
+                    }
                     continue;
                 }
                 let refused = self.node_mut(recipient.id)?.receive(flight.cargo);
@@ -281,6 +290,7 @@ impl Env {
             .iter()
             .for_each(|flight| self.out.line(&format!("held: {}", flight.note.describe(""))));
         let count = taken.len();
+        self.record_fault(&taken, "held back");
         self.held.extend(taken);
         count
     }
@@ -298,8 +308,18 @@ impl Env {
             .iter()
             .for_each(|copy| self.out.line(&format!("copied: {}", copy.note.describe(""))));
         let count = copies.len();
+        self.record_fault(&copies, "duplicated");
         self.held.extend(copies);
         count
+    }
+
+    fn record_fault(&self, flights: &[Flight], fate: &str) {
+        let Some(recorder) = &self.recorder else { return };
+        match flights.len() {
+            0 => {}
+            1 => recorder.fault(&format!("A message is {fate}")),
+            count => recorder.fault(&format!("{count} messages are {fate}")),
+        }
     }
 
     /// Moves everything that was held back to the end of the queue.

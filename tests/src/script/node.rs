@@ -20,6 +20,7 @@ use super::output::Transcript;
 use super::ready::{Shown, append_note, apply_note};
 use super::safety::{Observed, Safety, promised};
 use super::suite::Fatal;
+use crate::record::Recorder;
 use crate::record::view::{ServerView, TermsView, TickClock};
 
 /// The settings shared by all nodes of an `add-nodes`.
@@ -246,8 +247,10 @@ impl ScriptNode {
         out: &mut Transcript,
         flights: &mut Vec<Flight>,
         safety: &mut Safety,
+        recorder: Option<&Recorder>,
     ) -> Result<(), Stop> {
         let ready = self.raw.ready();
+        recorder.inspect(|recorder| recorder.ready(self.id(), &ready));
         let append = ready.write.as_ref().map(|write| append_note(self.id(), write));
         let apply = ready.apply.as_ref().map(|apply| apply_note(self.id(), apply));
         let shown = Shown {

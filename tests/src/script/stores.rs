@@ -3,6 +3,7 @@
 //! | command | effect |
 //! |---|---|
 //! | `stores N seed=1 tick=10ms delay=1ms sync=3ms` | starts N stores, with the minimum delay of the network and of disk syncs |
+//! | `stores N answers=named` | prints the answers to writes by name: `done`, `StaleCommand`, `NotLeader`, `unknown` |
 //! | `run 30ms`, `run until=2s`, `run until=leader` | advances the time, in the last case until a store wins an election |
 //! | `set N KEY VALUE`, `get N KEY`, `del N KEY` | sends a client request to store N; the response is printed when it arrives |
 //! | `campaign N`, `transfer N` | N starts an election, or receives the leadership |
@@ -19,7 +20,6 @@ use std::sync::Arc;
 
 use kv::{Answer, KvCallback, Op, OpResult, Request};
 use parking_lot::Mutex;
-use raft::NodeId;
 use raftstore::disk::sim::Crash;
 use raftstore::{Refusal, RegionId, StoreId};
 
@@ -27,6 +27,7 @@ use super::args::number;
 use super::commands::state_line;
 use super::grammar::Directive;
 use super::suite::Fatal;
+use crate::cluster::recording::name_answer;
 use crate::cluster::{ClusterBackend, SimCluster};
 use crate::filter::{Delay, MessageKind, Which};
 use crate::record::Recorder;
@@ -49,8 +50,9 @@ const COMMANDS: [(&str, StoreCommand); 18] = [
         cluster.campaign(store(cluster, directive)?);
         Ok(())
     }),
-    ("copy", |_, cluster, directive| {
+    ("copy", |stores, cluster, directive| {
         let which = which(cluster, directive)?;
+        stores.note_fault(&format!("In flight, {which:?} are duplicated"));
         cluster.world_mut().reroute(|from, to, message, at| match which.picks(from, to, message) {
             true => vec![at, at],
             false => vec![at],
@@ -59,8 +61,9 @@ const COMMANDS: [(&str, StoreCommand); 18] = [
     }),
     ("cut", cut),
     ("del", ask),
-    ("drop", |_, cluster, directive| {
+    ("drop", |stores, cluster, directive| {
         let which = which(cluster, directive)?;
+        stores.note_fault(&format!("In flight, {which:?} are dropped"));
         cluster.world_mut().reroute(|from, to, message, at| match which.picks(from, to, message) {
             true => Vec::new(),
             false => vec![at],
@@ -87,9 +90,16 @@ const COMMANDS: [(&str, StoreCommand); 18] = [
     ("release", release),
     ("run", run),
     ("set", ask),
-    ("slow-disk", |_, cluster, directive| {
+    ("slow-disk", |stores, cluster, directive| {
         let (store, delay) = (store(cluster, directive)?, time(directive.word(1)?)?);
         cluster.world_mut().slow_disk(store, delay);
+        if delay > 0 {
+            stores.note_fault(&format!(
+                "Each sync of n{} takes {} more",
+                store.0,
+                directive.word(1)?
+            ));
+        }
         Ok(())
     }),
     ("start", |_, cluster, directive| {
@@ -116,13 +126,21 @@ pub(super) struct StoreScript {
     told: ToldClients,
     /// In these directions, all messages are dropped.
     cuts: Vec<(u64, u64)>,
+    names_answers: bool,
     out: String,
 }
 
 impl StoreScript {
     pub(super) fn new(recorder: Option<Recorder>) -> StoreScript {
         let (told, cuts) = (ToldClients::default(), Vec::new());
-        StoreScript { recorder, cluster: None, told, cuts, out: String::new() }
+        StoreScript {
+            recorder,
+            cluster: None,
+            told,
+            cuts,
+            names_answers: false,
+            out: String::new(),
+        }
     }
 
     /// Executes a command and returns its output, or `ok` if there is none.
@@ -144,7 +162,7 @@ impl StoreScript {
         Ok(if out.is_empty() { "ok".to_owned() } else { out })
     }
 
-    fn start(&self, directive: &Directive) -> Result<SimCluster, Fatal> {
+    fn start(&mut self, directive: &Directive) -> Result<SimCluster, Fatal> {
         if directive.command != "stores" {
             return Err(Fatal::new("begin with `stores 3`"));
         }
@@ -152,6 +170,12 @@ impl StoreScript {
         if !(1..=7).contains(&count) {
             return Err(Fatal::new("a cluster has 1 to 7 stores"));
         }
+        self.names_answers = match directive.value("answers") {
+            Ok("named") => true,
+            Ok(other) => return Err(Fatal::new(format!("answers={other} is not answers=named"))),
+            Err(_) => false,
+        };
+
         let set = |key, usual| directive.value(key).map_or(Ok(usual), time);
         let at_least = |time: Time| time..time + time / 4 + 1;
         let mut options = SimOptions::new(count, directive.value("seed").map_or(Ok(1), number)?);
@@ -169,9 +193,6 @@ impl StoreScript {
         self.recorder.iter().for_each(|recorder| recorder.set_time(cluster.now()));
         for (store, text) in std::mem::take(&mut *self.told.lock()) {
             let text = format!("n{} answers {text}", store.0);
-            if let (Some(recorder), Some(node)) = (&self.recorder, NodeId::new(store.0)) {
-                recorder.client(node, &text, true);
-            }
             self.out += &text;
             self.out.push('\n');
         }
@@ -241,15 +262,22 @@ fn ask(
         "get" => (Op::get(key.clone()), format!("get {key}")),
         _ => (Op::delete(key.clone()), format!("del {key}")),
     };
-    if let (Some(recorder), Some(node)) = (&stores.recorder, NodeId::new(store.0)) {
-        recorder.client(node, &format!("A client asks n{}: {asked}", store.0), false);
-    }
-    let told = Arc::clone(&stores.told);
+    let (told, names_answers) = (Arc::clone(&stores.told), stores.names_answers);
+    let is_read = op.is_read_only();
     let callback = KvCallback::new(move |answer| {
-        told.lock().push((store, format!("{asked}: {}", describe(answer))));
+        let answer = if names_answers && !is_read { name(&answer) } else { describe(answer) };
+        told.lock().push((store, format!("{asked}: {answer}")));
     });
     cluster.submit(store, RegionId::FIRST, Request::from(op), callback);
     Ok(())
+}
+
+/// Describes the answer to a write by its name, as the page does.
+fn name(answer: &Answer) -> String {
+    match name_answer(answer, false) {
+        (answer, detail) if detail.is_empty() => answer.name().to_owned(),
+        (answer, detail) => format!("{}, {detail}", answer.name()),
+    }
 }
 
 fn describe(answer: Answer) -> String {
@@ -285,6 +313,7 @@ fn cut(
         cluster.world_mut().cut(StoreId(*from), StoreId(*to));
     }
     stores.note_network(&what);
+    cluster.world().mark_fault();
     Ok(())
 }
 
@@ -301,6 +330,7 @@ fn hold(
     let what = format!("From now on, {held:?} are held back");
     cluster.add_filter(Arc::new(Delay::new(held, NEVER..NEVER, 0)));
     stores.note_network(&what);
+    cluster.world().mark_fault();
     Ok(())
 }
 
@@ -325,6 +355,10 @@ fn release(
 }
 
 impl StoreScript {
+    fn note_fault(&self, text: &str) {
+        self.recorder.iter().for_each(|recorder| recorder.fault(text));
+    }
+
     fn note_network(&self, text: &str) {
         self.recorder.iter().for_each(|recorder| recorder.network(text, &self.cuts));
     }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use raft::Index;
+use raft::{Index, LogId};
 use raftstore::applier::{Applier, Task};
 use raftstore::disk::sim::{Crash, Fate};
 use raftstore::disk::{Disk, SimDisk};
@@ -444,6 +444,21 @@ impl<M: Machine> Process<M> {
             && !self.control.is_stopping()
             && self.tasks.is_empty()
             && !self.store.has_ready()
+    }
+
+    /// Returns the positions of a region's proposals that haven't reached the state machine yet.
+    pub(super) fn queued_proposals(&self, of: RegionId) -> Vec<LogId> {
+        let own = self.work.iter().flat_map(|work| &work.tasks);
+        let mut positions = Vec::new();
+        for task in own.chain(&self.tasks).chain(&self.next_tasks) {
+            if let Task::Proposed { region, first, callbacks } = task
+                && *region == of
+            {
+                let indexes = (first.index..).take(callbacks.len());
+                positions.extend(indexes.map(|index| LogId::new(first.term, index)));
+            }
+        }
+        positions
     }
 
     /// Passes all tasks that the loop has yet to run to the apply thread.

@@ -45,7 +45,7 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
-use raft::ReadMode;
+use raft::{LogId, ReadMode};
 use raftstore::disk::Disk;
 use raftstore::wal::GroupLog;
 use raftstore::{Machine, RegionId, StoreId};
@@ -77,6 +77,11 @@ pub trait Subject {
     /// Describes a command for the lab (its bytes by default).
     fn describe(&self, _data: &[u8]) -> Option<String> {
         None
+    }
+
+    /// Returns the log positions of a region's commands whose clients are waiting, for the lab.
+    fn proposals(&self, _machine: &Self::Machine, _region: RegionId) -> Vec<LogId> {
+        Vec::new()
     }
 }
 

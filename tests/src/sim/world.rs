@@ -287,6 +287,12 @@ impl<S: Subject> SimWorld<S> {
         self.trace.note(self.now, None, Happening::Chaos(what));
     }
 
+    /// Adds an injected fault to the trace.
+    pub(crate) fn note_fault(&mut self, what: impl Into<String>) {
+        self.note(what);
+        self.mark_fault();
+    }
+
     fn failure(&self, store: StoreId, what: String) -> SimFailure {
         SimFailure { at: self.now, store: Some(store), what }
     }
@@ -351,13 +357,18 @@ impl<S: Subject> SimWorld<S> {
             Crash::Process => "killed",
             Crash::Power => "power lost",
         };
-        self.end(id, how, what);
+        if self.is_running(id) {
+            self.end(id, how, what);
+            self.mark_fault();
+            self.record_answers();
+        }
     }
 
     /// Begins to stop a store gracefully, like [`raftstore::node::NodeHandle::shutdown`]. The store
     /// keeps running until it has handed over, or for about a second.
     pub fn shut_down(&mut self, id: StoreId) -> Result<(), SimFailure> {
         self.trace.note(self.now, Some(id), Happening::Chaos("shuts down".to_owned()));
+        self.record_fault(id, "begins to shut down");
         self.tell(id, Input::Stop)?;
         self.after(id)
     }

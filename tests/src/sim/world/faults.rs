@@ -66,6 +66,7 @@ impl<S: Subject> SimWorld<S> {
         // If the disk is damaged several times, keep the one from before the first time.
         host.rotten.get_or_insert(Rotten { before: Some(before), refused: false });
         *self.rot.entry(rot.name()).or_default() += 1;
+        self.record_fault(id, &what);
         self.trace.note(self.now, Some(id), Happening::Chaos(what));
         true
     }
@@ -77,6 +78,7 @@ impl<S: Subject> SimWorld<S> {
         host.is_state_damaged = true;
         *self.rot.entry("state damaged in memory").or_default() += 1;
         damage(process.applier.machine_mut());
+        self.record_fault(id, "its state is damaged");
         self.trace.note(self.now, Some(id), Happening::Chaos("its state is damaged".to_owned()));
     }
 

@@ -214,6 +214,7 @@ impl<S: Subject> SimWorld<S> {
             Replacement::OldCopy => "disk replaced by an old copy",
         };
         *self.rot.entry(what).or_default() += 1;
+        self.record_fault(id, what);
         self.trace.note(self.now, Some(id), Happening::Chaos(what.to_owned()));
         true
     }

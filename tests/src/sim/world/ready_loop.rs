@@ -121,8 +121,14 @@ impl<S: Subject> SimWorld<S> {
     fn ready(&mut self, id: StoreId) -> Result<(), SimFailure> {
         let Some(process) = &mut self.hosts[at(id)].process else { return Ok(()) };
         let mut ready = mem::take(&mut process.ready);
+        let recorder = self.options.recorder.as_ref();
+        let reads = recorder.map(|_| recording::pending_reads(&process.store));
         process.store.ready(&mut ready);
         let messages: Vec<_> = ready.messages.drain().collect();
+        if let Some((recorder, reads)) = recorder.zip(reads) {
+            recording::record_ready(recorder, &process.store, &ready, &messages, reads);
+        }
+
         let round = Happening::Round {
             messages: messages.iter().map(|(_, messages)| messages.len()).sum(),
             writes: ready.batch.is_some(),

@@ -1,11 +1,13 @@
 //! Records a simulation for the lab (i.e. what happens on each store in the first region).
 
-use raft::NodeId;
+use raft::{NodeId, SoftState};
+use raftstore::applier::Task;
 use raftstore::codec::message::PeerMessage;
-use raftstore::store::Batch;
-use raftstore::{RegionId, StoreId};
+use raftstore::store::{Batch, Store, StoreReady};
+use raftstore::{Machine, RegionId, StoreId};
 
 use super::{DueEvent, SimWorld, at};
+use crate::record::ready::ReadyParts;
 use crate::record::view::{ServerView, TickClock};
 use crate::record::words::describe_entry;
 use crate::record::{Recorder, Trigger};
@@ -29,18 +31,74 @@ pub(super) fn record_entries(recorder: Option<&Recorder>, subject: &impl Subject
     }
 }
 
+/// Returns the number of reads that wait for their confirmation.
+pub(super) fn pending_reads<M: Machine>(store: &Store<M>) -> usize {
+    store.status(RegionId::FIRST).map_or(0, |status| status.pending_reads)
+}
+
+/// Records the contents of a store's `Ready`, whose `messages` were taken out. `reads_before` is
+/// the result of [`pending_reads`] before the round.
+pub(super) fn record_ready<M: Machine>(
+    recorder: &Recorder,
+    store: &Store<M>,
+    ready: &StoreReady<M>,
+    messages: &[(StoreId, Vec<PeerMessage>)],
+    reads_before: usize,
+) {
+    let Some(raw) = store.raw(RegionId::FIRST) else { return };
+    let messages = messages.iter().flat_map(|(_, messages)| messages);
+    let messages = messages.chain(ready.snapshots.iter().map(|send| &send.message));
+    let role = ready.roles.iter().rfind(|change| change.region == RegionId::FIRST);
+    let mut parts = ReadyParts {
+        messages: messages
+            .filter(|it| it.region == RegionId::FIRST)
+            .map(|it| &it.message)
+            .collect(),
+        write: ready.batch.as_ref().and_then(|batch| batch.write_of(RegionId::FIRST)),
+        role: role.map(|change| SoftState { role: change.role, leader: change.leader }),
+        ..ReadyParts::default()
+    };
+
+    for task in &ready.tasks {
+        match task {
+            Task::Apply { region: RegionId::FIRST, apply } => parts.apply = Some(apply.entries()),
+            Task::Read { region: RegionId::FIRST, index, queries } => {
+                parts.reads.extend(queries.iter().map(|_| *index));
+            }
+            _ => {}
+        }
+    }
+    // The store has executed the other confirmed reads right away.
+    parts.reads.resize(reads_before.saturating_sub(pending_reads(store)), raw.applied_index());
+
+    recorder.ready_parts(raw.id(), &parts);
+}
+
 impl<S: Subject> SimWorld<S> {
     /// Records all changes on a store since the last call.
     pub(super) fn record(&self, id: StoreId, input: Trigger) {
         let Some(recorder) = &self.options.recorder else { return };
-        let raw = self.process(id).and_then(|process| process.store.raw(RegionId::FIRST));
+        let process = self.process(id);
+        let raw = process.and_then(|process| process.store.raw(RegionId::FIRST));
         let disk = self.hosts[at(id)].shadow.synced(RegionId::FIRST);
-        if let Some(raw) = raw {
+        if let Some((process, raw)) = process.zip(raw) {
             let (promised, log) = disk.map(ShadowGroup::view).unwrap_or_default();
             recorder.set_time(self.now);
             let host = &self.hosts[at(id)];
             let clock = TickClock { next: host.next_tick, period: host.tick };
-            recorder.step(raw.id(), input, ServerView::new(raw, promised, log, clock));
+            let mut view = ServerView::new(raw, promised, log, clock);
+            // The state machine answers its clients before Raft learns how far it has come.
+            view.applied = view.applied.max(process.applied_index(RegionId::FIRST));
+
+            let mut proposals = self.subject.proposals(process.applier.machine(), RegionId::FIRST);
+            proposals.extend(process.queued_proposals(RegionId::FIRST));
+            recorder.set_proposed_entries(raw.id(), proposals);
+            recorder.set_next(raw);
+            recorder.step(raw.id(), input, view);
+            recorder.flush_answers();
+            if process.is_idle() {
+                recorder.idle(raw.id());
+            }
         } else if let Trigger::Message(number) = input {
             // The message has stopped the store, or arrived before it was ready.
             recorder.lost(number);
@@ -65,6 +123,27 @@ impl<S: Subject> SimWorld<S> {
         if let (Some(recorder), Some(node)) = (&self.options.recorder, NodeId::new(id.0)) {
             recorder.set_time(self.now);
             recorder.stopped(node, how);
+        }
+    }
+
+    /// Marks the last event as an injected fault.
+    pub(crate) fn mark_fault(&self) {
+        self.options.recorder.iter().for_each(Recorder::mark_fault);
+    }
+
+    /// Records an injected fault on a store.
+    pub(super) fn record_fault(&self, id: StoreId, what: &str) {
+        if let Some(recorder) = &self.options.recorder {
+            recorder.set_time(self.now);
+            recorder.fault(&format!("n{}: {what}", id.0));
+        }
+    }
+
+    /// Records the answers that clients have got since the last event.
+    pub(crate) fn record_answers(&self) {
+        if let Some(recorder) = &self.options.recorder {
+            recorder.set_time(self.now);
+            recorder.flush_answers();
         }
     }
 

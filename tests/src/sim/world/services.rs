@@ -83,6 +83,9 @@ impl<S: Subject> SimWorld<S> {
     pub fn set_clock(&mut self, id: StoreId, error: i64) {
         if error != 0 || self.services.clock_errors.contains_key(&id) {
             self.note(format!("the clock of {id:?} is off by {} ms", error / 1000));
+            if error != 0 {
+                self.mark_fault();
+            }
             self.services.clock_errors.insert(id, error);
         }
     }

@@ -1,0 +1,150 @@
+//! Records the requests of clients, the proposals that they wait for, and their answers.
+//!
+//! A proposal belongs to the oldest open request with the same text. The requests to its own
+//! server come first, since the others must have been forwarded.
+
+use std::collections::BTreeMap;
+
+use raft::{LogId, NodeId, RoleKind};
+use serde_json::json;
+
+use super::answers::{self, ClientAnswer, Placed};
+use super::explain::Reason;
+use super::{Recorder, Recording};
+
+/// The requests that have no answer yet.
+#[derive(Debug, Default)]
+pub(super) struct Requests {
+    open: BTreeMap<u64, OpenRequest>,
+    count: u64,
+    /// Answers that wait for the event that has caused them.
+    #[cfg(feature = "stores")]
+    queued: Vec<(u64, ClientAnswer, String)>,
+}
+
+#[derive(Debug)]
+struct OpenRequest {
+    server: NodeId,
+    text: String,
+    placed: Option<Placed>,
+}
+
+impl Recorder {
+    /// Records a client's request, such as `set x 1`, and returns its number.
+    pub fn asked(&self, server: NodeId, text: &str) -> u64 {
+        let mut recording = self.0.lock();
+        let requests = &mut recording.requests;
+        requests.count += 1;
+        let request = requests.count;
+        requests.open.insert(request, OpenRequest { server, text: text.to_owned(), placed: None });
+
+        let more = json!({ "client": "asks", "request": request });
+        recording.push(Some(server), &format!("A client asks {server:?}: {text}"), more);
+        request
+    }
+
+    /// Sets the proposals that wait on a server, oldest first. Each has the text of its request,
+    /// and they are shown from the server's next [`Recorder::step`] on.
+    pub fn set_proposals(&self, id: NodeId, proposals: impl IntoIterator<Item = (LogId, String)>) {
+        self.0.lock().set_proposals(id, proposals.into_iter().collect());
+    }
+
+    /// Records the answer to a request, and the rule behind it. `detail` may be empty. Record the
+    /// server's step first, since its state explains the answer.
+    pub fn answered(&self, request: u64, answer: &ClientAnswer, detail: &str) {
+        self.0.lock().answer(request, answer, detail);
+    }
+
+    /// Notes that a server has done all its work. If it has stepped down and its proposals are
+    /// still waiting, this records why, once.
+    pub fn idle(&self, id: NodeId) {
+        let mut recording = self.0.lock();
+        let Some(view) = recording.servers.get(&id) else { return };
+        let is_leader = view.role == Some(RoleKind::Leader);
+        let details = recording.details.entry(id).or_default();
+        let (Some((oldest, text)), Some((newest, _))) =
+            (details.proposals.first(), details.proposals.last())
+        else {
+            return;
+        };
+        if is_leader || details.explained.replace(*newest) == Some(*newest) {
+            return;
+        }
+
+        let text = match details.proposals.len() {
+            1 => format!("{id:?} keeps {text} waiting, although it has stepped down"),
+            count => {
+                format!("{id:?} keeps {count} proposals waiting, although it has stepped down")
+            }
+        };
+        let reason = answers::still_waiting(id, *oldest);
+        let why = recording.because(&reason);
+        recording.push(Some(id), &text, json!({ "why": why }));
+    }
+}
+
+#[cfg(feature = "stores")]
+impl Recorder {
+    /// Like [`Recorder::set_proposals`], for entries that [`Recorder::entries`] has described.
+    pub(crate) fn set_proposed_entries(&self, id: NodeId, entries: Vec<LogId>) {
+        let mut recording = self.0.lock();
+        let text = |at: LogId| recording.entries.get(&super::entry_name(at)).cloned();
+        let proposals = entries.into_iter().map(|at| (at, text(at).unwrap_or_default())).collect();
+        recording.set_proposals(id, proposals);
+    }
+
+    /// Keeps an answer until [`Recorder::flush_answers`]. A callback runs in the middle of an
+    /// event, when the state that explains it hasn't been recorded yet.
+    pub(crate) fn queue_answer(&self, request: u64, answer: ClientAnswer, detail: String) {
+        self.0.lock().requests.queued.push((request, answer, detail));
+    }
+
+    pub(crate) fn flush_answers(&self) {
+        let mut recording = self.0.lock();
+        for (request, answer, detail) in std::mem::take(&mut recording.requests.queued) {
+            recording.answer(request, &answer, &detail);
+        }
+    }
+}
+
+impl Recording {
+    fn set_proposals(&mut self, server: NodeId, proposals: Vec<(LogId, String)>) {
+        let known = &mut self.details.entry(server).or_default().proposals;
+        let is_new = |at: &LogId| known.iter().all(|(known, _)| known != at);
+        for (at, text) in proposals.iter().filter(|(at, _)| is_new(at)) {
+            // A forwarded request is proposed again if its first entry was replaced.
+            let same = self.requests.open.values_mut().filter(|request| request.text == *text);
+            let request = same.min_by_key(|it| (it.placed.is_some(), it.server != server));
+            if let Some(request) = request {
+                request.placed = Some(Placed { server, at: *at });
+            }
+        }
+        *known = proposals;
+    }
+
+    fn answer(&mut self, request: u64, answer: &ClientAnswer, detail: &str) {
+        let Some(OpenRequest { server, text, placed }) = self.requests.open.remove(&request) else {
+            let text = format!("Request {request} gets a second answer: {}", answer.name());
+            return self.push(None, &text, json!({}));
+        };
+
+        let decider = placed.map_or(server, |placed| placed.server);
+        let view = self.servers.get(&decider).cloned().unwrap_or_default();
+        let why = self.because(&answers::reason(answer, server, placed, &view));
+
+        let name = answer.name();
+        let told = match (answer, detail) {
+            (_, "") => name.to_owned(),
+            (ClientAnswer::Read, value) => value.to_owned(),
+            (_, detail) => format!("{name}, {detail}"),
+        };
+        let more = json!({ "client": "told", "request": request, "answer": name, "why": why });
+        self.push(Some(server), &format!("{server:?} answers {text}: {told}"), more);
+    }
+
+    /// Returns a reason as the page gets it, and adds its rule to the page.
+    fn because(&mut self, reason: &Reason) -> serde_json::Value {
+        self.rules.extend(reason.rule);
+        reason.json()
+    }
+}

@@ -1,0 +1,54 @@
+//! What the page shows of a server besides its [`ServerView`].
+
+use raft::{HardState, Index, LogId, NodeId, RoleKind};
+use serde_json::{Value, json};
+
+use super::view::ServerView;
+use super::words::{self, list};
+
+#[derive(Debug, Default)]
+pub(super) struct Details {
+    /// On a leader: the next entry to send to each server.
+    pub(super) next: Vec<(NodeId, Index)>,
+    /// The commands whose clients are waiting, oldest first.
+    pub(super) proposals: Vec<(LogId, String)>,
+    /// The last proposal for which an event has explained why it's still waiting.
+    pub(super) explained: Option<LogId>,
+    /// The contents of each `Ready` since the server's last event.
+    pub(super) ready: Vec<(&'static str, String)>,
+    /// The hard state of the last write, if there was one since the start.
+    pub(super) handed: Option<HardState>,
+}
+
+impl Details {
+    /// Returns the entire state of a server, as the page gets it.
+    pub(super) fn json(&self, view: &ServerView) -> Value {
+        let next = self.next.iter().map(|(id, next)| json!([id.get(), next]));
+        let proposals = self.proposals.iter().map(|(at, text)| json!([at.index, at.term, text]));
+
+        let mut json = view.json();
+        json["next"] = next.collect();
+        json["proposals"] = proposals.collect();
+        if let Some((at, _)) = self.proposals.first()
+            && view.role != Some(RoleKind::Leader)
+        {
+            let outcome = format!("the outcome of its proposal {}@{}", at.index, at.term);
+            let waits = [words::waits(view), outcome].into_iter().filter(|it| !it.is_empty());
+            json["waits"] = waits.collect::<Vec<_>>().join("; ").into();
+        }
+        json
+    }
+
+    /// Returns a title for an event that consists of nothing but a `Ready`.
+    pub(super) fn ready_title(&self) -> Option<String> {
+        let work = self.ready.iter().map(|(part, _)| match *part {
+            "messages" => "messages to send",
+            "write" => "a write",
+            "apply" => "entries to apply",
+            "reads" => "confirmed reads",
+            _ => "its new role",
+        });
+        let work: Vec<String> = work.map(str::to_owned).collect();
+        (!work.is_empty()).then(|| format!("gets a Ready with {}", list(&work)))
+    }
+}

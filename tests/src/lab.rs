@@ -23,13 +23,20 @@ pub fn page(runs: &[Value], is_live: bool) -> String {
         include_str!("lab/page/model.js"),
         include_str!("lab/page/script.js"),
         include_str!("lab/page/lanes.js"),
+        include_str!("lab/page/clients.js"),
+        include_str!("lab/page/peer.js"),
+        include_str!("lab/page/faults.js"),
         include_str!("lab/page/panels.js"),
         include_str!("lab/page/legend.js"),
         include_str!("lab/page/live.js"),
         include_str!("lab/page/editor.js"),
         include_str!("lab/page/controls.js"),
     ];
-    let style = [include_str!("lab/page/style.css"), include_str!("lab/page/layout.css")];
+    let style = [
+        include_str!("lab/page/style.css"),
+        include_str!("lab/page/peer.css"),
+        include_str!("lab/page/layout.css"),
+    ];
     include_str!("lab/page/index.html")
         .replace("/*style*/", &style.concat())
         .replace("/*script*/", &script.concat())

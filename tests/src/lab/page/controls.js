@@ -2,13 +2,16 @@
 let position = 0;
 let timer;
 
+const isCompact = () => innerWidth <= 1180 || document.body.matches('.long-code');
+
 function show(e) {
   position = Math.max(0, Math.min(last, e));
-  document.body.classList.toggle('compact', innerWidth <= 1180 || document.body.matches('.long-code'));
+  document.body.classList.toggle('compact', isCompact());
   drawLogs(position);
   drawRing(position);
   drawEvent(position);
   drawStory(position);
+  markFault(position);
   drawScript(position);
   drawLegend(position);
   drawActions();
@@ -122,6 +125,9 @@ function drawRun() {
   // A failure that shows a whole function gets a panel that is wide enough for it.
   document.body.classList.toggle('long-code', events.some(({ violation, why }) => violation && run.rules?.[why?.rule]?.code?.length));
   drawOverview();
+  drawFaultList();
+  $('fault').hidden = !faults.length;
+  $('handed').hidden = !events.some(event => event.ready?.length);
 }
 
 // Shows the run and event in the address. By default, a failed run opens at its failure.

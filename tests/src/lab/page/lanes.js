@@ -3,10 +3,10 @@ const isNarrow = () => matchMedia('(max-width: 760px)').matches;
 const BAND = { follower: 3, 'pre-candidate': 12, candidate: 12, leader: 17, stopped: 13 };
 
 // The least and the most height of a lane on a wide screen.
-const [LANE_MIN, LANE_MAX] = [30, 112];
+const [LANE_MIN, LANE_MAX] = [30, 132];
 
 // Returns the room that is not for the servers' lanes: captions, clients, and the clock.
-const margins = () => ({ top: steps.length ? 32 : 14, clients: requests.length ? 34 : 0, bottom: 22 });
+const margins = () => ({ top: steps.length ? 32 : 14, clients: clientsRoom(), bottom: 22 });
 
 // Tells the layout how much height the lanes can use.
 function reserveLanes() {
@@ -105,27 +105,10 @@ function drawBands(ax, id) {
     out += rect(ax, from, to, id, 14, 4, 'write', 1);
     if (to > last || to > ax.until) continue;
     const [x, y] = ax.place(to, id, 14);
-    out += `<circle class="synced" cx="${x}" cy="${y}" r="2.7"/>`;
+    const isLost = crashAt(to) !== undefined && JSON.stringify(stateAt(id, to).disk) === JSON.stringify(stateAt(id, to - 1).disk);
+    out += isLost ? `<path class="x t0" d="M${x - 3} ${y - 3}l6 6m0 -6l-6 6"/>` : `<circle class="synced" cx="${x}" cy="${y}" r="2.7"/>`;
   }
   return out;
-}
-
-// Draws the requests of clients and their results.
-function drawClients(ax, now) {
-  return requests.map(({ server, from, to, text, answer }) => {
-    if (to < ax.first || from > ax.until || !lanes.includes(server)) return '';
-    const arrow = (e, a, b) => {
-      const [[x1, y1], [x2, y2]] = [ax.place(e, a, a ? -10 : 7), ax.place(e, b, b ? -10 : 7)];
-      return `<line class="ask${e === now ? ' bright' : ''}" x1="${x1}" y1="${y1}" x2="${x2}" y2="${y2}" marker-end="url(#head-t0)"/>`;
-    };
-    const [start, end] = [clip(ax, from), clip(ax, to)];
-    const result = answer?.split(',')[0] ?? '';
-    const fits = end - start > (text + result).length * 6 + 20 || start - text.length * 6 < ax.start;
-    const label = (x, words, kind) => ax.narrow ? '' : `<text class="${kind}" x="${x}" y="${ax.across(0) + 4}">${escape(words)}</text>`;
-    return rect(ax, from, to, 0, 0, 14, 'wait', 3) + arrow(from, 0, server)
-      + (fits ? label(start + 6, text, 'role') : label(start - 6, text, 'e'))
-      + (answer ? arrow(to, server, 0) + (fits ? label(end - 5, result, 'role e') : label(end + 6, result, 'd')) : '');
-  }).join('');
 }
 
 function drawMessage(ax, number, now) {
@@ -206,8 +189,8 @@ function drawLanes(now) {
   $('lanes').setAttribute('height', height);
   $('lanes').innerHTML = `<defs>${heads}${hatch}<clipPath id="view"><rect x="${ax.narrow ? 0 : ax.start - 4}" y="${ax.narrow ? ax.start - 4 : 0}" width="${width}" height="${height}"/></clipPath></defs>`
     + `<g clip-path="url(#view)">${drawClock(ax)}${drawSteps(ax, now)}${messages.map((_, n) => drawMessage(ax, n, now)).join('')}`
-    + `${lanes.map(id => drawTimer(ax, id) + drawBands(ax, id)).join('')}${drawClients(ax, now)}<rect class="future" ${future}/></g>`
-    + `<line class="cursor" ${line}/>${spot ? `<circle class="here${crashAt(now) === now ? ' around' : ''}" cx="${spot[0]}" cy="${spot[1]}" r="${crashAt(now) === now ? 11 : 6.5}"/>` : ''}`
+    + `${lanes.map(id => drawTimer(ax, id) + drawBands(ax, id) + drawReadies(ax, id, now)).join('')}${drawFaults(ax)}<rect class="future" ${future}/></g>`
+    + `<line class="cursor" ${line}/><g clip-path="url(#view)">${drawClients(ax, now)}</g>${spot ? `<circle class="here${crashAt(now) === now ? ' around' : ''}" cx="${spot[0]}" cy="${spot[1]}" r="${crashAt(now) === now ? 11 : 6.5}"/>` : ''}`
     + `<g class="flag"><rect x="${fx - half}" y="${fy - 9}" width="${2 * half}" height="18" rx="9"/><text x="${fx}" y="${fy + 4}">${flag}</text></g>${labels}`;
   return ax;
 }

@@ -13,8 +13,8 @@ let servers, changes, turns, bands, writes;
 let about, steps, commands;
 // The messages sent with each event.
 let sentAt;
-// The requests of clients, with the events at which they were sent and completed.
-let requests;
+// Whether any server ever has a waiting proposal.
+let hasProposals;
 
 function read(next) {
   run = next;
@@ -40,13 +40,8 @@ function read(next) {
 
   sentAt = Map.groupBy(messages, message => message.sent);
 
-  requests = [];
-  events.forEach(({ client, server, text }, e) => {
-    const said = text.slice(text.indexOf(': ') + 2);
-    if (client === 'asks') requests.push({ server, from: e, to: last + 1, text: said });
-    const open = client === 'told' && requests.findLast(r => r.server === server && r.to > last && text.includes(` ${r.text}: `));
-    if (open) [open.to, open.answer] = [e, said];
-  });
+  hasProposals = events.some(({ states }) => Object.values(states ?? {}).some(state => state.proposals?.length));
+  readRequests();
 
   const story = [];
   run.script.forEach((line, n) => {

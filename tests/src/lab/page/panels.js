@@ -4,21 +4,24 @@ function drawLogs(now, room = isNarrow() ? 3 : 8) {
   const states = lanes.map(id => [id, stateAt(id, now)]);
   const present = states.filter(([, state]) => state);
   const end = Math.max(1, ...present.map(([, s]) => Math.max(s.log.last, s.disk.last)));
-  const shared = Math.min(end, ...present.map(([, s]) => s.commit));
+  // Entries that all servers have applied are folded, except for the last two if clients may be waiting for them.
+  const settled = Math.min(end, ...present.map(([, s]) => s.role === 'stopped' ? s.commit : Math.min(s.commit, s.applied)));
+  const shared = Math.max(0, requests.length ? Math.min(settled, end - 2) : settled);
   const base = Math.max(shared, end - room);
   const columns = Array.from({ length: Math.max(1, end - base) }, (_, n) => base + 1 + n);
-  const head = `<tr><th>${clock(now) ? `at ${clock(now)}` : `after event ${now}`}</th>${base ? `<th>${base > 1 ? `1–${base}` : 1}</th>` : ''}${columns.map(i => `<th>${i}</th>`).join('')}<th class="wide">waiting for</th></tr>`;
+  const head = `<tr><th>${clock(now) ? `at ${clock(now)}` : `after event ${now}`}</th>${base ? `<th>${base > 1 ? `1–${base}` : 1}</th>` : ''}${columns.map(i => `<th>${i}</th>`).join('')}<th class="applied">applied</th>${hasProposals ? '<th class="proposals">proposals</th>' : ''}<th class="wide">waiting for</th></tr>`;
   const rows = states.map(([id, state]) => {
-    const name = `<td class="who"><b>n${id}</b><span class="wide">${state ? role(state) : 'not started'}</span></td>`;
+    const name = `<td class="who"><b>n${id}</b><span${state?.role === 'stopped' ? '' : ' class="wide"'}>${state ? role(state) : 'not started'}</span></td>`;
     if (!state) return `<tr>${name}</tr>`;
     const older = base ? `<td><span class="e done">${state.commit >= base ? 'committed' : state.commit ? `to ${state.commit}` : '–'}</span></td>` : '';
     const cells = columns.map(index => `<td>${cell(state, index)}</td>`).join('');
+    const applied = `<td class="applied">${state.role === 'stopped' ? '–' : state.applied}</td>`;
+    const proposals = hasProposals ? `<td class="proposals">${proposalLines(state.proposals ?? [], 2)}</td>` : '';
     const kinds = [events[now].server === id && 'sel', state.role === 'stopped' && 'stopped'].filter(Boolean).join(' ');
-    return `<tr class="${kinds}" data-server="${id}">${name}${older}${cells}<td class="wide">${escape(waiting(id, state, now))}</td></tr>`;
+    return `<tr class="${kinds}" data-server="${id}">${name}${older}${cells}${applied}${proposals}<td class="wide">${escape(waiting(id, state, now))}</td></tr>`;
   });
   $('logs').innerHTML = `<thead>${head}</thead><tbody>${rows.join('')}</tbody>`;
-  const stage = $('logs').parentElement;
-  if (room > 1 && stage.scrollWidth > stage.clientWidth) drawLogs(now, Math.min(room, columns.length) - 1);
+  if (room > 1 && $('logs').offsetWidth > $('canvas').offsetWidth) drawLogs(now, Math.min(room, columns.length) - 1);
 }
 
 // Returns what a server is waiting for, and when it will campaign otherwise.
@@ -32,6 +35,7 @@ function waiting(id, { waits, role, leader, timer }, now) {
 
 function cell(state, index) {
   const term = termAt(state.log, index);
+  if (index < state.log.first) return `<span class="e compacted" title="entry ${index} is in the snapshot">snapshot</span>`;
   if (term === undefined) return '';
   const saved = termAt(state.disk, index) === term;
   const kind = (saved ? '' : ' open') + (index <= state.commit ? ' fixed' : '');
@@ -78,12 +82,9 @@ const letter = (m, actions = '') => `<div class="letter ${tint(m.term)}"><span>n
 // In the live lab, what can be done with a message in flight.
 const fates = m => live && isStores() ? `<div class="acts">${['drop', 'copy', 'hold'].map(fate => `<button type="button" class="btn" data-line="${fate} ${m.from}->${m.to} type=${m.type}">${fate}</button>`).join('')}</div>` : '';
 
-// Shows what a leader knows about each log, or a candidate about each vote.
+// Shows what a candidate knows about each vote.
 function known(state, id) {
   const tile = (peer, yes, text) => `<span${yes ? ` class="yes ${tint(state.term)}"` : ''}><b>n${peer}</b>${text}</span>`;
-  if (state?.role === 'leader') {
-    return section(`Match indexes, as n${id} knows them`, `<div class="quorum">${state.matched.map(([peer, index]) => tile(peer, index > state.commit, index || '?')).join('')}</div>`);
-  }
   if (!state?.role?.endsWith('candidate')) return '';
   return section(`Votes for n${id}`, `<div class="quorum">${servers.map(peer => {
     const vote = state.votes.find(([voter]) => voter === peer);
@@ -105,7 +106,7 @@ function reason(why, isViolation) {
   const broken = isViolation ? '' : `<p class="broken">What if this rule were broken?<code>cargo lab --broken ${escape(why.rule)}</code></p>`;
 
   return section(isViolation ? 'Where to look' : 'Why', says + (conditions ? `<ul class="conditions">${conditions}</ul>` : ''), 'reason')
-    + (code ? `<div class="code"><pre tabindex="0">${code}</pre>${broken}</div>` : '');
+    + (code ? `<div class="code"><h2>The code</h2><pre tabindex="0">${code}</pre>${broken}</div>` : '');
 }
 
 function drawEvent(now) {
@@ -116,10 +117,13 @@ function drawEvent(now) {
   for (let e = now, cause; (cause = causeOf(e)) >= 0 && cause < e && chain.length < 4; e = cause) chain.unshift(jump(cause, events[cause].text));
   const flying = inFlight(now);
   $('event').innerHTML = `<div class="what"><p class="at">Event ${now} of ${last}${server ? ` · n${server}` : ''}${time === undefined ? '' : ` · ${clock(now)}`}</p><h3${violation ? ' class="violation"' : ''}>${escape(text)}</h3>`
-    + (also.length ? `<ul class="also">${also.map(effect => `<li>${escape(effect)}</li>`).join('')}</ul>` : '') + '</div>'
+    + (also.length ? `<ul class="also">${also.map(effect => `<li>${escape(effect)}</li>`).join('')}</ul>` : '') + exchange(now) + '</div>'
     + (message === undefined ? '' : `<div class="early">${letter(messages[message])}</div>`)
+    + readyContents(events[now])
     + reason(why, violation)
+    + waitingProposals(now)
     + known(stateAt(server, now), server)
+    + progress(now)
     + section('What led to this', chain.length ? `<ol class="chain">${chain.join('')}</ol>` : '')
     + section(`In flight: ${flying.length || 'nothing'}`, flying.slice(0, 6).map(m => letter(m, fates(m))).join('')
       + (flying.length > 6 ? `<p class="at">and ${flying.length - 6} more</p>` : '') || ' ');

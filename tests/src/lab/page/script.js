@@ -44,18 +44,18 @@ function numberedCommands() {
 }
 
 const storyOf = comment => runs.find(story => partsOfRun(story).some(part => part.text === comment.text));
-const isStorys = part => !part.isCommand && part.text !== OWN_ACTIONS && storyOf(part) !== undefined;
+const isFromStory = part => !part.isCommand && part.text !== OWN_ACTIONS && storyOf(part) !== undefined;
 
 // Joins the parts that are kept from the current run and the user's own parts. The story's captions end
 // between the two, because they no longer describe what happens.
 function branch(kept, own) {
-  const added = own.filter(part => !isStorys(part));
   const caption = kept.findLast(part => !part.isCommand);
+  const added = own.filter(part => !isFromStory(part) && part.text !== OWN_ACTIONS);
   const needsCaption = caption && caption.text !== OWN_ACTIONS && added[0]?.isCommand;
   const parts = [...kept, ...needsCaption ? [{ text: OWN_ACTIONS }] : [], ...added];
 
   // The first comment describes the whole story.
-  if (kept.length && isStorys(kept[0])) parts[0] = { text: `${OWN_RUN}, which begins like “${storyOf(kept[0]).title}”.` };
+  if (kept.length && isFromStory(kept[0])) parts[0] = { text: `${OWN_RUN}, which begins like “${storyOf(kept[0]).title}”.` };
   return parts;
 }
 

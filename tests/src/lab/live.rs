@@ -38,8 +38,12 @@ pub fn run(title: &str, text: &str) -> Value {
 }
 
 /// The lab begins with these, in the order in which they fit the paper.
-const STORIES: [(&str, &str); 10] = [
+const STORIES: [(&str, &str); 14] = [
     ("An election, and the first write", "stories/election"),
+    ("One write: propose, Ready, apply, notify", "stories/write"),
+    ("The command that was replaced: StaleCommand", "stories/replaced_command"),
+    ("The deposed leader whose write succeeds", "stories/deposed_leader"),
+    ("The snapshot that overtakes a proposal: unknown", "stories/overtaken"),
     ("The split vote", "scripts/election/split_vote"),
     ("Figure 7: six logs become one", "scripts/log/figure_7"),
     ("Figure 8: a majority is not enough", "scripts/commit/figure_8_overwritten"),

@@ -138,7 +138,14 @@ impl Recording {
             (ClientAnswer::Read, value) => value.to_owned(),
             (_, detail) => format!("{name}, {detail}"),
         };
-        let more = json!({ "client": "told", "request": request, "answer": name, "why": why });
+        let mut more = json!({ "client": "told", "request": request, "answer": name, "why": why });
+
+        // After a snapshot, the proposal may be all that has changed on the server.
+        let (id, states) = (server.to_string(), self.states([server]));
+        let shown = self.shown.get(&id).and_then(|state| state.get("proposals"));
+        if shown.is_some_and(|shown| *shown != states[&id]["proposals"]) {
+            more["states"] = states;
+        }
         self.push(Some(server), &format!("{server:?} answers {text}: {told}"), more);
     }
 

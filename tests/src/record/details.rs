@@ -4,12 +4,14 @@ use raft::{HardState, Index, LogId, NodeId, RoleKind};
 use serde_json::{Value, json};
 
 use super::view::ServerView;
-use super::words::{self, list};
+use super::words::{self, ServerAction, Weight, list};
 
 #[derive(Debug, Default)]
 pub(super) struct Details {
     /// On a leader: the next entry to send to each server.
-    pub(super) next: Vec<(NodeId, Index)>,
+    next: Vec<(NodeId, Index)>,
+    /// How `next` has fallen since the server's last event.
+    pub(super) fallen: Vec<ServerAction>,
     /// The commands whose clients are waiting, oldest first.
     pub(super) proposals: Vec<(LogId, String)>,
     /// The last proposal for which an event has explained why it's still waiting.
@@ -21,6 +23,17 @@ pub(super) struct Details {
 }
 
 impl Details {
+    pub(super) fn set_next(&mut self, next: Vec<(NodeId, Index)>) {
+        let known = std::mem::replace(&mut self.next, next);
+        for (id, index) in &self.next {
+            let before = known.binary_search_by_key(id, |(id, _)| *id).map(|at| known[at].1);
+            if let Some(before) = before.ok().filter(|before| before > index) {
+                let text = format!("lowers nextIndex of {id:?} from {before} to {index}");
+                self.fallen.push(ServerAction::new(Weight::Send, text));
+            }
+        }
+    }
+
     /// Returns the entire state of a server, as the page gets it.
     pub(super) fn json(&self, view: &ServerView) -> Value {
         let next = self.next.iter().map(|(id, next)| json!([id.get(), next]));

@@ -33,7 +33,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use raft::{Entry, EntryRef, Index, LogId, Message, NodeId, RawNode, Ready};
+use raft::{Entry, EntryRef, LogId, Message, NodeId, RawNode, Ready};
 use serde_json::{Map, Value, json};
 
 use crate::message_kind::MessageKind;
@@ -222,8 +222,8 @@ impl Recorder {
     /// Only a leader has any.
     pub fn set_next(&self, raw: &RawNode) {
         let progress = raw.status().progress;
-        let next: Vec<(NodeId, Index)> = progress.iter().map(|(id, pr)| (*id, pr.next)).collect();
-        self.0.lock().details.entry(raw.id()).or_default().next = next;
+        let next = progress.iter().map(|(id, pr)| (*id, pr.next)).collect();
+        self.0.lock().details.entry(raw.id()).or_default().set_next(next);
     }
 
     /// Notes the contents of a `Ready`, to be shown with the server's next [`Recorder::step`].
@@ -276,11 +276,14 @@ impl Recorder {
         details.handed = details.handed.filter(|_| input != Trigger::Restart);
         let ready_title = details.ready_title();
         let ready = std::mem::take(&mut details.ready);
-        let is_unchanged = view == before && sent.is_empty() && ready.is_empty();
+        let fallen = std::mem::take(&mut details.fallen);
+        let is_unchanged =
+            view == before && sent.is_empty() && ready.is_empty() && fallen.is_empty();
         if is_unchanged && matches!(input, Trigger::Command | Trigger::Ready) {
             return;
         }
         let mut effects = words::changes(id, &before, &view);
+        effects.extend(fallen);
         let has_written = recording.writers.remove(&id);
         if let Some(written) = words::written(&before, &view) {
             recording.writers.insert(id);

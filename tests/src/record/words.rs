@@ -134,7 +134,12 @@ fn difference(before: (HardState, &TermsView), now: (HardState, &TermsView)) -> 
         parts.push("its vote".to_owned());
     }
     let replaced = old_log.replaced_by(log);
-    if old_log.last != log.last || replaced.is_some() {
+    if log.compacted.index > old_log.last {
+        parts.push(format!("a snapshot up to entry {}", log.compacted.index));
+        parts.extend(
+            (log.last > log.compacted.index).then(|| entries(log.compacted.index + 1, log.last)),
+        );
+    } else if old_log.last != log.last || replaced.is_some() {
         parts.push(entries(replaced.unwrap_or(old_log.last + 1), log.last));
     }
     parts

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `stores N seed=1 tick=10ms delay=1ms sync=3ms` | starts N stores, with the minimum delay of the network and of disk syncs |
 //! | `stores N answers=named` | prints the answers to writes by name: `done`, `StaleCommand`, `NotLeader`, `unknown` |
+//! | `stores N compact=4` | keeps only this many applied entries for an unreachable store, which then needs a snapshot |
 //! | `run 30ms`, `run until=2s`, `run until=leader` | advances the time, in the last case until a store wins an election |
 //! | `set N KEY VALUE`, `get N KEY`, `del N KEY` | sends a client request to store N; the response is printed when it arrives |
 //! | `campaign N`, `transfer N` | N starts an election, or receives the leadership |
@@ -184,6 +185,14 @@ impl StoreScript {
         let delay = at_least(set("delay", ms(1))?);
         options.net = NetOptions { delay, slow_permille: 0, ..NetOptions::default() };
         options.heartbeat_ticks = 5;
+        if let Ok(entries) = directive.value("compact") {
+            // With fewer, the entry of each compaction would cause the next one.
+            options.log_gc_count_limit = number(entries)?;
+            if options.log_gc_count_limit < 4 {
+                return Err(Fatal::new("compact= is at least 4"));
+            }
+            options.checkpoint_bytes = 1;
+        }
         options.recorder.clone_from(&self.recorder);
         SimCluster::without_services(options).map_err(|failure| Fatal::new(failure.to_string()))
     }

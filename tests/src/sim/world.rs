@@ -103,6 +103,8 @@ pub struct SimWorld<S: Subject> {
     has_shrunk_to_one: bool,
     /// Snapshot streams so far.
     streams: u64,
+    /// The message in the recording for each stream that hasn't arrived yet.
+    recorded_streams: BTreeMap<u64, usize>,
     /// Installed snapshots, on all stores.
     installed: u64,
     /// The number of times each kind of disk damage had each outcome.
@@ -137,6 +139,7 @@ impl<S: Subject> SimWorld<S> {
             promises: 0,
             has_shrunk_to_one: false,
             streams: 0,
+            recorded_streams: BTreeMap::new(),
             installed: 0,
             rot: BTreeMap::new(),
         };

@@ -160,6 +160,15 @@ impl<S: Subject> SimWorld<S> {
         (0..copies).map(|copy| if copy == 0 { number } else { recorder.copied(number) }).collect()
     }
 
+    /// Records the loss of a snapshot whose stream has ended, unless it has arrived.
+    pub(super) fn record_broken_stream(&mut self, stream: u64) {
+        let number = self.recorded_streams.remove(&stream);
+        if let Some((recorder, number)) = self.options.recorder.as_ref().zip(number) {
+            recorder.set_time(self.now);
+            recorder.lost(number);
+        }
+    }
+
     /// Records the loss of a message in flight.
     pub(super) fn record_loss(&self, due: &DueEvent) {
         if let (DueEvent::Receive { recorded: Some(number), .. }, Some(recorder)) =

@@ -10,6 +10,7 @@ use raftstore::node::control::Input;
 use raftstore::snapshot::{Incoming, ReceiveError, Received, SendSnapshot, SnapshotId};
 
 use super::{DueEvent, MachineOf, SimWorld, at};
+use crate::record::Trigger;
 use crate::sim::trace::Happening;
 use crate::sim::{SimFailure, Subject, Time, ms};
 
@@ -27,6 +28,10 @@ impl<S: Subject> SimWorld<S> {
     pub(super) fn begin_stream(&mut self, id: StoreId, send: SendSnapshot) {
         self.streams += 1;
         let stream = self.streams;
+        if let Some(number) = self.record_message(&send.message, 1).pop() {
+            self.recorded_streams.insert(stream, number);
+        }
+
         let mut bytes = BytesMut::with_capacity(send.message.size_hint());
         encode_message(&send.message, &mut bytes);
         let mut parts = vec![StreamPart::Begin(bytes.freeze())];
@@ -128,7 +133,9 @@ impl<S: Subject> SimWorld<S> {
                 let what = Happening::Snapshot { stream, what: "is received", bytes: 0 };
                 self.trace.note(self.now, Some(id), what);
                 self.answer(id, stream, from, true);
-                return self.tell(id, Input::Snapshot(from, received));
+                let recorded = self.recorded_streams.remove(&stream);
+                let trigger = recorded.map_or(Trigger::Command, Trigger::Message);
+                return self.tell_as(id, Input::Snapshot(from, received), trigger);
             }
             Err(why) => {
                 let what = Happening::Chaos(format!("snapshot {stream}: {why}"));
@@ -200,6 +207,7 @@ impl<S: Subject> SimWorld<S> {
         let Some(sending) = process.and_then(|process| process.sending.remove(&stream)) else {
             return Ok(());
         };
+        self.record_broken_stream(stream);
         let what = if arrived { "has arrived" } else { "has failed" };
         self.trace.note(self.now, Some(id), Happening::Snapshot { stream, what, bytes: 0 });
         self.tell(id, Input::SnapshotSent(sending.id, arrived))
@@ -210,6 +218,7 @@ impl<S: Subject> SimWorld<S> {
         let sending = self.hosts[at(id)].process.iter().flat_map(|process| &process.sending);
         let broken: Vec<_> = sending.map(|(&stream, sending)| (stream, sending.to)).collect();
         for (stream, to) in broken {
+            self.record_broken_stream(stream);
             self.schedule_in(NOTICE, to, DueEvent::Stream(StreamEvent::Lost(stream)));
         }
     }

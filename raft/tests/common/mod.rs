@@ -4,6 +4,7 @@
 //! * [`node`] is a server with its disk and state machine.
 //! * [`net`] delivers messages between servers, or drops them.
 //! * [`oracle`] compares all servers and checks the properties in Figure 3.
+//! * [`watch`] lets a program follow the servers.
 
 #![allow(dead_code, unused_imports, unreachable_pub, reason = "each test suite uses a part")]
 
@@ -11,6 +12,7 @@ pub mod build;
 pub mod net;
 pub mod node;
 pub mod oracle;
+pub mod watch;
 
 pub use build::{
     Kind, Setup, append, entries, grant, heartbeat, id, ids, message, server, snapshot, vote,

@@ -13,6 +13,7 @@ use raft::{
 };
 
 use super::build::{grant, id};
+use super::watch::Sight;
 
 pub struct Node {
     pub raw: RawNode,
@@ -62,6 +63,7 @@ impl Node {
             applies: VecDeque::new(),
         };
         node.load();
+        node.show(Sight::Started);
         node
     }
 
@@ -92,17 +94,21 @@ impl Node {
         let storage = Box::new(self.storage.clone());
         self.raw = RawNode::new(self.config.clone(), storage).expect("the state on disk is valid");
         self.load();
+        self.show(Sight::Restarted);
     }
 
     // ---- Inputs ----
 
     pub fn step(&mut self, message: Message) -> Result<(), StepError> {
-        self.raw.step(message)
+        self.show(Sight::Receives(&message));
+        let stepped = self.raw.step(message);
+        self.show(Sight::Received);
+        stepped
     }
 
     /// Delivers a message, and panics if it isn't accepted.
     pub fn take(&mut self, message: Message) {
-        self.raw.step(message).expect("a valid message");
+        self.step(message).expect("a valid message");
     }
 
     /// Like `take`, and returns the messages sent in response.
@@ -115,6 +121,7 @@ impl Node {
         let mut messages = Vec::new();
         for _ in 0..ticks {
             self.raw.tick();
+            self.show(Sight::Ticked);
             messages.extend(self.settle());
         }
         messages
@@ -144,6 +151,7 @@ impl Node {
 
     /// Does all the work, and returns the messages to send.
     pub fn settle(&mut self) -> Vec<Message> {
+        self.show(Sight::Changed);
         let mut messages = Vec::new();
         while self.raw.has_ready() {
             let ready = self.raw.ready();
@@ -155,6 +163,7 @@ impl Node {
     /// Processes a `Ready` (except for what the test wants to delay), and returns the
     /// messages to send.
     pub fn work(&mut self, ready: Ready) -> Vec<Message> {
+        self.show(Sight::Ready(&ready));
         let Ready { mut messages, write, apply, reads, .. } = ready;
         self.reads.extend(reads);
         if let Some(write) = write {
@@ -180,7 +189,9 @@ impl Node {
             let meta = &snapshot.meta;
             self.install(meta.last, meta.conf_state.clone(), &snapshot.data);
         }
-        self.raw.persisted(write.synced())
+        let released = self.raw.persisted(write.synced());
+        self.show(Sight::Written(&released));
+        released
     }
 
     /// Completes all writes, and returns the messages that were waiting for them.
@@ -219,6 +230,7 @@ impl Node {
             }
             Err(e) => self.refusals.push(e),
         }
+        self.show(Sight::Changed);
     }
 
     pub fn apply_all(&mut self) {

@@ -1,9 +1,12 @@
-//! Checks Figure 3 and the results of reads.
+//! Checks Figure 3, the results of reads, and that votes and acknowledgements are true. The course
+//! shows these errors to students.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use raft::{Index, LogId, Membership, NodeId, RoleKind, Storage, Term, Terms};
+use raft::{
+    AppendReply, Body, Index, LogId, Membership, Message, NodeId, RoleKind, Storage, Term, Terms,
+};
 
 use crate::common::Node;
 
@@ -20,6 +23,8 @@ pub(crate) struct Checks {
     terms: BTreeMap<u64, (Term, Option<NodeId>)>,
     /// The membership as each server saw it at the previous check.
     memberships: BTreeMap<u64, Membership>,
+    /// The highest acknowledgement of each server, with the term in which it was sent.
+    acknowledged: BTreeMap<u64, (Term, Index)>,
 }
 
 impl Checks {
@@ -35,6 +40,7 @@ impl Checks {
         let node = &nodes[&n];
         self.votes(n, node)?;
         self.entries(n, node)?;
+        self.keeps_acknowledged(n, node)?;
         // Before processing new commits, because a new leader must have all entries
         // committed so far.
         self.leader(n, node)?;
@@ -44,15 +50,57 @@ impl Checks {
         Ok(())
     }
 
+    /// Checks the messages that a server has just sent: what they promise must be on its disk,
+    /// unless a later term is.
+    pub(crate) fn sent(
+        &mut self,
+        messages: &[Message],
+        nodes: &BTreeMap<u64, Node>,
+    ) -> Result<(), String> {
+        for Message { from, to, term, body } in messages {
+            let Some(node) = nodes.get(&from.get()) else { continue };
+            let disk = node.storage.hard_state();
+            match *body {
+                _ if disk.term > *term => {}
+                Body::RequestVoteReply { pre: false, granted: true, .. }
+                    if (disk.term, disk.vote) != (*term, Some(*to)) =>
+                {
+                    return Err(format!(
+                        "{from:?} sends its vote for {to:?} in term {term}, but that vote isn't on its disk"
+                    ));
+                }
+                Body::AppendEntriesReply(AppendReply::Accepted { index, .. }) => {
+                    acknowledgement(node, index, nodes.get(&to.get()), *term)?;
+                    let highest = self.acknowledged.entry(from.get()).or_default();
+                    *highest = (*term, index).max(*highest);
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// The leader counts on acknowledged entries, so only a later leader may remove them.
+    fn keeps_acknowledged(&self, n: u64, node: &Node) -> Result<(), String> {
+        match self.acknowledged.get(&n) {
+            Some((term, index)) if *term == node.raw.term() && node.raw.last().index < *index => {
+                Err(format!(
+                    "n{n} drops entry {index}, which it has acknowledged to the leader of term {term}"
+                ))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// The term on disk must never decrease, and a vote must never change within a term.
     fn votes(&mut self, n: u64, node: &Node) -> Result<(), String> {
         let now = node.storage.hard_state();
         let (term, vote) = self.terms.insert(n, (now.term, now.vote)).unwrap_or_default();
         if now.term < term {
-            return Err(format!("{n}'s term decreases from {term} to {}", now.term));
+            return Err(format!("n{n}'s term decreases from {term} to {}", now.term));
         }
         if now.term == term && vote.is_some() && now.vote != vote {
-            return Err(format!("{n} votes twice in term {term}"));
+            return Err(format!("n{n} votes twice in term {term}"));
         }
         Ok(())
     }
@@ -66,7 +114,10 @@ impl Checks {
         for e in stored.iter().chain(writing) {
             let before = self.said.entry(e.id).or_insert_with(|| e.entry.data.clone());
             if *before != e.entry.data {
-                return Err(format!("Log Matching: {} has two payloads, one on {n}", e.id));
+                return Err(format!(
+                    "{} has other contents on n{n} than before (Log Matching)",
+                    entry(e.id)
+                ));
             }
         }
         Ok(())
@@ -82,13 +133,19 @@ impl Checks {
         let term = node.raw.term();
         let before = *self.leaders.entry(term).or_insert(n);
         if before != n {
-            return Err(format!("Election Safety: {before} and {n} lead term {term}"));
+            return Err(format!("n{before} and n{n} both lead term {term} (Election Safety)"));
+        }
+        let disk = node.storage.hard_state();
+        if (disk.term, disk.vote) != (term, Some(node.raw.id())) {
+            return Err(format!("n{n} leads term {term}, but its own vote isn't on its disk"));
         }
         for (index, (of, _)) in self.committed.iter().filter(|(_, (_, by))| *by < term) {
             let compacted = *index <= node.raw.compacted().index;
             if !compacted && node.raw.term_at(*index) != Some(*of) {
-                let lacks = LogId::new(*of, *index);
-                return Err(format!("Leader Completeness: {n} leads term {term} without {lacks}"));
+                let lacks = entry(LogId::new(*of, *index));
+                return Err(format!(
+                    "n{n} leads term {term} without {lacks}, which is committed (Leader Completeness)"
+                ));
             }
         }
         Ok(())
@@ -102,7 +159,9 @@ impl Checks {
             let Some(term) = node.raw.term_at(index) else { continue };
             match self.committed.get(&index) {
                 Some((before, _)) if *before != term => {
-                    return Err(format!("{index} is committed with terms {before} and {term}"));
+                    return Err(format!(
+                        "n{n} commits entry {index} from term {term}, but the one from term {before} was committed before"
+                    ));
                 }
                 Some(_) => {}
                 None => {
@@ -111,13 +170,16 @@ impl Checks {
                 }
             }
         }
-        for (index, (term, entry)) in &node.applied {
+        for (index, (term, applied)) in &node.applied {
             let id = LogId::new(*term, *index);
             if self.committed.get(index).is_none_or(|(of, _)| of != term) {
-                return Err(format!("{n} has applied {id}, which is not committed"));
+                return Err(format!("n{n} has applied {}, which is not committed", entry(id)));
             }
-            if self.said.get(&id).is_some_and(|said| *said != entry.data) {
-                return Err(format!("State Machine Safety: {n} has applied another {id}"));
+            if self.said.get(&id).is_some_and(|said| *said != applied.data) {
+                return Err(format!(
+                    "n{n} has applied other contents as {} (State Machine Safety)",
+                    entry(id)
+                ));
             }
         }
         Ok(())
@@ -126,20 +188,19 @@ impl Checks {
     /// A quorum must have this entry on disk, according to the membership of server `n`. That may
     /// not be the one at the time of the commit.
     fn durable(&self, id: LogId, n: u64, nodes: &BTreeMap<u64, Node>) -> Result<(), String> {
-        let has = |member: NodeId| {
-            let storage = &nodes.get(&member.get())?.storage;
-            let state = storage.initial_state().ok()?;
-            let terms = Terms::from_runs(state.compacted, &state.terms, state.last)?;
-            Some(id.index < state.compacted.index || terms.matches(id))
-        };
-        let reached = |member| Index::from(has(member) == Some(true));
+        let has =
+            |member: NodeId| nodes.get(&member.get()).is_some_and(|node| is_on_disk(node, id));
+        let reached = |member| Index::from(has(member));
         let (before, now) = (self.memberships.get(&n), nodes[&n].raw.membership());
         if before.into_iter().chain([now]).any(|members| members.voters.committed(reached) > 0) {
             return Ok(());
         }
         let disks: Vec<_> =
-            nodes.keys().filter(|n| has(crate::common::id(**n)) == Some(true)).collect();
-        Err(format!("{id} is committed by {n} ({now}), and on the disks of {disks:?}"))
+            nodes.values().map(|node| node.raw.id()).filter(|id| has(*id)).collect();
+        Err(format!(
+            "n{n} commits {}, but it is only on the disks of {disks:?}, with {now}",
+            entry(id)
+        ))
     }
 
     /// A read must wait for everything that was committed when it started (§8).
@@ -149,11 +210,54 @@ impl Checks {
             let floor = self.asked[name];
             if read.index < floor {
                 return Err(format!(
-                    "read {name} on {n} waits for {} only, when {floor} was committed as it was asked",
+                    "n{n} allows a read at entry {}, but entry {floor} was committed before the read began",
                     read.index
                 ));
             }
         }
         Ok(())
     }
+}
+
+/// The log on the follower's disk must match that of the leader of `term` up to `index`.
+fn acknowledgement(
+    follower: &Node,
+    index: Index,
+    leader: Option<&Node>,
+    term: Term,
+) -> Result<(), String> {
+    let from = follower.raw.id();
+    let leader = leader.filter(|it| (it.raw.role(), it.raw.term()) == (RoleKind::Leader, term));
+    let own = follower.raw.term_at(index);
+
+    if let (Some(leader), Some(own)) = (leader, own)
+        && index >= leader.raw.compacted().index
+        && leader.raw.term_at(index) != Some(own)
+    {
+        let (own, leader) = (entry(LogId::new(own, index)), leader.raw.id());
+        return Err(format!(
+            "{from:?} acknowledges {own}, which its leader {leader:?} doesn't have"
+        ));
+    }
+
+    let expected = leader.and_then(|leader| leader.raw.term_at(index));
+    let is_stored = match expected {
+        Some(term) => is_on_disk(follower, LogId::new(term, index)),
+        None => index <= follower.storage.last().index,
+    };
+    if is_stored {
+        Ok(())
+    } else {
+        Err(format!("{from:?} acknowledges entry {index}, but that isn't on its disk"))
+    }
+}
+
+fn is_on_disk(node: &Node, id: LogId) -> bool {
+    let state = node.storage.initial_state().expect("in memory");
+    let terms = Terms::from_runs(state.compacted, &state.terms, state.last);
+    id.index < state.compacted.index || terms.is_some_and(|terms| terms.matches(id))
+}
+
+fn entry(id: LogId) -> String {
+    format!("entry {} from term {}", id.index, id.term)
 }

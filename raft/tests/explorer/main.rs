@@ -26,36 +26,7 @@ use raft::ConfChangeKind::{AddLearnerNode, AddNode, RemoveNode};
 use raft::Transition::{Auto, JointExplicit, JointImplicit};
 
 use search::{Order, explore};
-use world::{Budget, Change, Rules};
-
-/// The default configuration without any faults, as the basis for most tests.
-fn rules(servers: u64, budget: Budget) -> Rules {
-    Rules {
-        servers,
-        voters: if servers == 2 { &[1, 2] } else { &[1, 2, 3] },
-        budget,
-        changes: &[],
-        slow_disks: &[],
-        slow_applies: &[],
-        pre_vote: false,
-        check_quorum: false,
-        eager_appends: false,
-        commit_hints: false,
-    }
-}
-
-/// Enough for two elections and a proposal.
-const FEW: Budget = Budget {
-    campaigns: 2,
-    proposals: 1,
-    reads: 0,
-    beats: 0,
-    lapses: 0,
-    crashes: 0,
-    repeats: 0,
-    compactions: 0,
-    transfers: 0,
-};
+use world::{Budget, Change, FEW, Rules, rules};
 
 // ---- Complete searches ----
 

@@ -27,11 +27,28 @@ pub(crate) enum Order {
     Mishaps,
 }
 
+/// A check that has failed, and the events that lead there.
+pub(crate) struct Broken {
+    pub(crate) what: String,
+    way: Vec<Choice>,
+}
+
+fn after(way: &[Choice]) -> impl FnOnce(String) -> Broken {
+    |what| Broken { what, way: way.to_vec() }
+}
+
 /// Visits all reachable states, up to the limit. If a check fails, it panics with the shortest list
 /// of events that leads there.
 pub(crate) fn explore(name: &str, order: Order, rules: Rules) {
     let budget = std::env::var("EXPLORE_STATES").ok().and_then(|n| n.parse().ok());
-    let budget = budget.unwrap_or(STATES);
+    match search(order, rules, budget.unwrap_or(STATES)) {
+        Ok(summary) => println!("{name}: {summary}"),
+        Err(broken) => fail(name, rules, &broken.way, &broken.what),
+    }
+}
+
+/// Visits at most `budget` states, and returns a summary.
+pub(crate) fn search(order: Order, rules: Rules, budget: usize) -> Result<String, Broken> {
     let mut seen = HashSet::new();
     // Where to continue, by the number of mishaps.
     let mut ways: Vec<VecDeque<Vec<Choice>>> = vec![VecDeque::from([Vec::new()])];
@@ -39,7 +56,7 @@ pub(crate) fn explore(name: &str, order: Order, rules: Rules) {
     'search: while let Some(next) = ways.iter().position(|ways| !ways.is_empty()) {
         mishaps = next;
         while let Some(way) = ways[next].pop_front() {
-            let world = walk(rules, &way).unwrap_or_else(|broken| fail(name, rules, &way, &broken));
+            let world = walk(rules, &way).map_err(after(&way))?;
             steps += way.len() as u64;
             if !seen.insert(hash(&world)) {
                 continue;
@@ -47,7 +64,7 @@ pub(crate) fn explore(name: &str, order: Order, rules: Rules) {
             deepest = deepest.max(way.len());
             let choices = world.choices();
             if order == Order::Mishaps && seen.len().is_multiple_of(RECOVERIES) {
-                world.recover().unwrap_or_else(|broken| fail(name, rules, &way, &broken));
+                world.recover().map_err(after(&way))?;
             }
             for (choice, cost) in choices {
                 let cost = if order == Order::Mishaps { cost as usize } else { 0 };
@@ -63,17 +80,17 @@ pub(crate) fn explore(name: &str, order: Order, rules: Rules) {
     }
     if order == Order::Mishaps {
         // A random walk takes as long as visiting about two states.
-        steps += wander(name, rules, budget as u64 / 4);
+        steps += wander(rules, budget as u64 / 4)?;
     }
     let states = seen.len();
     let rest = if ways.iter().all(VecDeque::is_empty) { "that is all" } else { "of more" };
     let near = if order == Order::Mishaps { format!(", {mishaps} mishaps") } else { String::new() };
-    println!("{name}: {states} states, {rest}; {deepest} events deep{near}; {steps} steps");
+    Ok(format!("{states} states, {rest}; {deepest} events deep{near}; {steps} steps"))
 }
 
 /// Takes random walks, in order to reach states with many mishaps. Half of the events are part
 /// of normal operation.
-fn wander(name: &str, rules: Rules, walks: u64) -> u64 {
+fn wander(rules: Rules, walks: u64) -> Result<u64, Broken> {
     let mut steps = 0;
     for seed in 0..walks {
         let mut random = fastrand::Rng::with_seed(seed);
@@ -85,11 +102,11 @@ fn wander(name: &str, rules: Rules, walks: u64) -> u64 {
             }
             let at = if random.bool() { 0 } else { random.usize(..choices.len()) };
             way.push(choices[at].0);
-            world.run(choices[at].0).unwrap_or_else(|broken| fail(name, rules, &way, &broken));
+            world.run(choices[at].0).map_err(after(&way))?;
         }
         steps += way.len() as u64;
     }
-    steps
+    Ok(steps)
 }
 
 fn walk(rules: Rules, way: &[Choice]) -> Result<World, String> {

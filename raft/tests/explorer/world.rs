@@ -7,6 +7,7 @@ use raft::{Body, ConfChange, ConfChangeKind, Message, NodeId, RoleKind, Transiti
 
 use crate::check::Checks;
 use crate::common::build::{changes, voters};
+use crate::common::watch::Sight;
 use crate::common::{Node, id, server};
 
 /// The configuration of a group, and what may happen to it.
@@ -42,6 +43,35 @@ pub(crate) struct Budget {
     pub(crate) compactions: u32,
     pub(crate) transfers: u32,
 }
+
+/// The default configuration without any faults, as the basis for most tests.
+pub(crate) fn rules(servers: u64, budget: Budget) -> Rules {
+    Rules {
+        servers,
+        voters: if servers == 2 { &[1, 2] } else { &[1, 2, 3] },
+        budget,
+        changes: &[],
+        slow_disks: &[],
+        slow_applies: &[],
+        pre_vote: false,
+        check_quorum: false,
+        eager_appends: false,
+        commit_hints: false,
+    }
+}
+
+/// Enough for two elections and a proposal.
+pub(crate) const FEW: Budget = Budget {
+    campaigns: 2,
+    proposals: 1,
+    reads: 0,
+    beats: 0,
+    lapses: 0,
+    crashes: 0,
+    repeats: 0,
+    compactions: 0,
+    transfers: 0,
+};
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Change(pub(crate) Transition, pub(crate) &'static [(ConfChangeKind, u64)]);
@@ -200,6 +230,7 @@ impl World {
             *spent -= 1;
         }
         let (n, messages) = self.act(choice);
+        self.checks.sent(&messages, &self.nodes)?;
         self.wire.extend(messages);
         if !self.rules.pre_vote && !self.rules.check_quorum {
             // The receiver ignores messages older than its term on disk, so they can be dropped
@@ -223,7 +254,9 @@ impl World {
                 self.deliver(message)
             }
             Choice::Lose(at) => {
-                let Message { from, to, body, .. } = self.wire.remove(at);
+                let message = self.wire.remove(at);
+                self.node(message.to.get()).show(Sight::Lost(&message));
+                let Message { from, to, body, .. } = message;
                 if let Body::InstallSnapshot { .. } = body {
                     // The leader must hear about lost snapshots, or it would keep waiting.
                     return self.at(from.get(), |node| node.raw.report_snapshot(to, false));
@@ -312,7 +345,7 @@ impl World {
                 return Ok(());
             }
         }
-        Err("no progress although no more faults occur".into())
+        Err("the faults have ended, but the servers commit nothing any more".into())
     }
 
     /// Calls `what` with server `n`, and then delivers all messages.

@@ -41,6 +41,10 @@ pub mod readme {}
 
 #[cfg(feature = "stores")]
 mod compat;
+#[cfg_attr(
+    not(feature = "stores"),
+    allow(dead_code, unreachable_pub, reason = "`filter` exports it")
+)]
 mod message_kind;
 
 #[cfg(feature = "stores")]

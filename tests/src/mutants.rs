@@ -4,10 +4,17 @@
 //! other parts of the code. `rules.txt` explains the format. To run the tests against every bug,
 //! use `cargo run -p tests --bin mutants`.
 
+pub mod grader;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+
+use course::source;
+
+/// As the code to replace, this stands for the entire body of the function.
+const WHOLE_BODY: &str = "*";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Mutant {
@@ -62,6 +69,9 @@ pub fn lists(root: &Path) -> Result<Vec<List>, String> {
         let text = fs::read_to_string(&path).map_err(|e| format!("{}: {e}", path.display()))?;
         let mut mutants = parse(&text).map_err(|why| format!("{name}: {why}"))?;
         mutants.iter_mut().for_each(|mutant| mutant.number += count);
+        for change in mutants.iter_mut().flat_map(|mutant| &mut mutant.changes) {
+            change.expand(root);
+        }
         count += mutants.len();
         lists.push(List { name, path, text, mutants });
     }
@@ -91,7 +101,7 @@ pub fn parse(text: &str) -> Result<Vec<Mutant>, String> {
     let mut before = "";
     for line in text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let (key, value) = line.split_once(' ').unwrap_or((line, ""));
-        if matches!(key, "rule" | "mutant") {
+        if matches!(key, "rule" | "mutant" | "variant") {
             let (number, is_rule, name) = (mutants.len() + 1, key == "rule", value.to_owned());
             mutants.push(Mutant { number, is_rule, name, ..Mutant::default() });
         } else {
@@ -146,6 +156,17 @@ impl Mutant {
 }
 
 impl TextChange {
+    /// Replaces [`WHOLE_BODY`] with the code that it stands for.
+    fn expand(&mut self, root: &Path) {
+        if self.find != WHOLE_BODY {
+            return;
+        }
+        let text = fs::read_to_string(root.join(&self.file)).unwrap_or_default();
+        if let Some(body) = source::body(&text, &self.function) {
+            self.find = body.trim().to_owned();
+        }
+    }
+
     /// Returns true if the function still contains the text to replace.
     #[must_use]
     pub fn is_in(&self, root: &Path) -> bool {
@@ -158,6 +179,12 @@ impl TextChange {
 }
 
 impl List {
+    /// Returns whether an entry is a correct variation rather than a bug.
+    #[must_use]
+    pub fn is_variant(&self, name: &str) -> bool {
+        self.text.lines().any(|line| line.strip_prefix("variant ") == Some(name))
+    }
+
     pub fn set_caught(&mut self, name: &str, caught: &[Caught]) {
         let lines = caught.iter().map(|c| format!("caught {} {} {}", c.suite, c.count, c.what));
         let lines: Vec<String> = lines.collect();
@@ -177,6 +204,10 @@ impl List {
     }
 }
 
+/// The crates that can have bugs. The grader includes `raft/examples/peer.rs`.
+const CRATE_ROOTS: [&str; 4] =
+    ["raft/src/lib.rs", "raftstore/src/lib.rs", "kv/src/lib.rs", "tests/src/bin/grader/main.rs"];
+
 /// Added to each crate, in order to read from the environment which bug is enabled.
 pub(crate) const SWITCH: &str = r#"
 pub(crate) fn mutant(number: usize) -> bool {
@@ -193,14 +224,27 @@ pub(crate) fn plant(
 ) -> Result<String, String> {
     // The longest changes come first, because they may contain others.
     changes.sort_by_key(|(_, change)| std::cmp::Reverse(change.find.len()));
+    // New code is filled in last, so that no other change applies to it.
+    let gap = |at: usize| format!("__planted_{at}__");
+
     let mut planted = source.to_owned();
-    for (number, TextChange { file, find, replace, .. }) in changes {
+    for (at, (number, TextChange { file, function, find, .. })) in changes.iter().enumerate() {
         if !source.contains(find) {
             return Err(format!("{find:?} is not in {file}"));
         }
-        let switched = format!("if crate::mutant({number}) {{ {replace} }} else {{ {find} }}");
+        let switched = format!("if crate::mutant({number}) {{ {} }} else {{ {find} }}", gap(at));
         let switched = if find.ends_with(';') { switched } else { format!("({switched})") };
-        planted = replace_whole(&planted, find, &switched);
+
+        let body = source::find(&planted, function).map(|found| found.body);
+        let scope = body.filter(|body| planted[body.clone()].contains(find));
+        let scope = scope.unwrap_or(0..planted.len());
+        let changed = replace_whole(&planted[scope.clone()], find, &switched);
+        planted.replace_range(scope, &changed);
+    }
+
+    for (at, (_, change)) in changes.iter().enumerate() {
+        let end = if change.replace.contains("//") { "\n" } else { "" };
+        planted = planted.replace(&gap(at), &format!("{}{end}", change.replace));
     }
     Ok(planted)
 }
@@ -278,10 +322,7 @@ fn copy(from: &Path, to: &Path, lists: &[List]) -> Result<(), String> {
     if !changes.is_empty() {
         bytes = plant(&String::from_utf8_lossy(&bytes), changes)?.into_bytes();
     }
-    if ["raft/src/lib.rs", "raftstore/src/lib.rs", "kv/src/lib.rs"]
-        .iter()
-        .any(|root| from.ends_with(root))
-    {
+    if CRATE_ROOTS.iter().any(|root| from.ends_with(root)) {
         bytes.extend_from_slice(SWITCH.as_bytes());
     }
     match fs::read(to) {
@@ -315,6 +356,19 @@ mod tests {
         );
         assert!(
             plant("if a < b {}", changes).expect_err("go() is missing").contains("not in x.rs")
+        );
+    }
+
+    #[test]
+    fn a_change_stays_in_its_function_and_out_of_other_changes() {
+        let list = "variant a\nsays a\nfile x.rs g\n- a && b\n+ b\n\nrule b\nsays b\nfile x.rs g\n- b\n+ c\n";
+        let mutants = parse(list).expect("a list");
+        let changes = mutants.iter().map(|mutant| (mutant.number, &mutant.changes[0])).collect();
+        let second = "(if crate::mutant(2) { c } else { b })";
+        let first = format!("(if crate::mutant(1) {{ b }} else {{ a && {second} }})");
+        assert_eq!(
+            plant("fn f() { a && b } fn g() { a && b }", changes),
+            Ok(format!("fn f() {{ a && b }} fn g() {{ {first} }}"))
         );
     }
 

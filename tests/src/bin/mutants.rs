@@ -5,6 +5,9 @@
 //! compile each one separately, so the copy in `target/mutants` contains all of them, and an
 //! environment variable enables one at a time. Exits with 0 if all bugs are detected, 1 if not, and
 //! 2 after any other error.
+//!
+//! `--suite course` tests the course's grader. It must accept every variant, and reject every other
+//! change to the functions of a stage.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -13,7 +16,9 @@ use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
 
 use clap::Parser;
+use course::stages;
 use harness::lab::live;
+use harness::mutants::grader::{PlantedGrader, stage_of};
 use harness::mutants::{Caught, List, Mutant, PlantedCopy, lists};
 use serde_json::Value;
 
@@ -66,6 +71,8 @@ fn run(args: &MutantsArgs) -> Result<bool, String> {
 
     let mut suites = Suites::new(root, &lists)?;
     let (mut count, mut survivors) = (0, Vec::new());
+    let variants = variants(&lists);
+    let (mut variant_count, mut rejected) = (0, Vec::new());
     for list in &mut lists {
         let is_selected =
             |wanted: &[String], name: &String| wanted.is_empty() || wanted.contains(name);
@@ -73,7 +80,22 @@ fn run(args: &MutantsArgs) -> Result<bool, String> {
             continue;
         }
         for mutant in std::mem::take(&mut list.mutants) {
-            let is_applicable = args.suite != ["stories"] || suites.is_told(&mutant.name);
+            if list.is_variant(&mutant.name) {
+                let is_graded =
+                    args.caught_by.is_empty() && is_selected(&args.suite, &"course".into());
+                if is_graded && is_selected(&args.only, &mutant.name) {
+                    variant_count += 1;
+                    rejected.extend(suites.is_rejected(&mutant)?.then_some(mutant.name));
+                }
+                continue;
+            }
+
+            let is_applicable = if args.suite == ["course"] {
+                let is_harmless = variants.iter().any(|variant| variant.changes == mutant.changes);
+                !is_harmless && stage_of(root, &mutant).is_some()
+            } else {
+                args.suite != ["stories"] || suites.is_told(&mutant.name)
+            };
             let first = mutant.caught.first().map(|c| c.suite.clone()).unwrap_or_default();
             let is_wanted =
                 is_selected(&args.only, &mutant.name) && is_selected(&args.caught_by, &first);
@@ -93,11 +115,21 @@ fn run(args: &MutantsArgs) -> Result<bool, String> {
             }
         }
     }
-    if count == 0 {
+    if count + variant_count == 0 {
         return Err("no bug matches all options".to_owned());
     }
     println!("{count} bugs planted, {} not noticed: {}", survivors.len(), survivors.join(" "));
-    Ok(survivors.is_empty())
+    if variant_count > 0 {
+        println!("{variant_count} variants, {} rejected: {}", rejected.len(), rejected.join(" "));
+    }
+    Ok(survivors.is_empty() && rejected.is_empty())
+}
+
+fn variants(lists: &[List]) -> Vec<Mutant> {
+    let of = |list: &List| -> Vec<Mutant> {
+        list.mutants.iter().filter(|mutant| list.is_variant(&mutant.name)).cloned().collect()
+    };
+    lists.iter().flat_map(of).collect()
 }
 
 /// Fails if an option names a list or a bug that doesn't exist.
@@ -115,7 +147,10 @@ fn check_names(args: &MutantsArgs, lists: &[List]) -> Result<(), String> {
 
 /// Test programs of the copy.
 struct Suites {
+    root: PathBuf,
     copy: PlantedCopy,
+    /// Compiled on first use.
+    grader: Option<PlantedGrader>,
     /// The test programs that have been compiled so far.
     programs: BTreeMap<String, PathBuf>,
     /// The stories of the lab without any bugs.
@@ -126,7 +161,39 @@ impl Suites {
     /// Copies the workspace, and adds all bugs to the copy.
     fn new(root: &Path, lists: &[List]) -> Result<Suites, String> {
         let copy = PlantedCopy::new(root, lists)?;
-        Ok(Suites { copy, programs: BTreeMap::new(), stories: live::stories()? })
+        let (root, stories) = (root.to_owned(), live::stories()?);
+        Ok(Suites { root, copy, grader: None, programs: BTreeMap::new(), stories })
+    }
+
+    /// Returns the course's grader, after checking that it accepts the shipped code.
+    fn grader(&mut self) -> Result<&PlantedGrader, String> {
+        let grader = match self.grader.take() {
+            Some(grader) => grader,
+            None => {
+                let grader = PlantedGrader::build(&self.copy)?;
+                if let Some(rejection) = grader.grade(&stages::all(), &Mutant::default())? {
+                    return Err(format!("without a bug, the course fails:\n{}", rejection.text));
+                }
+                grader
+            }
+        };
+        Ok(self.grader.insert(grader))
+    }
+
+    /// Grades a variant in all stages, since a student keeps it for the rest of the course.
+    fn is_rejected(&mut self, variant: &Mutant) -> Result<bool, String> {
+        let rejection = self.grader()?.grade(&stages::all(), variant)?;
+        let verdict = rejection.as_ref().map_or("accepted", |rejection| &rejection.text);
+        println!("{}:\n  {verdict}", variant.name);
+        Ok(rejection.is_some())
+    }
+
+    /// Grades a bug in its own stage.
+    fn grade(&mut self, mutant: &Mutant) -> Result<Option<Caught>, String> {
+        let stage = stage_of(&self.root, mutant);
+        let stage = stage.ok_or_else(|| format!("{} is in no stage of the course", mutant.name))?;
+        let rejection = self.grader()?.grade(&[stage], mutant)?;
+        Ok(rejection.map(|it| Caught { suite: "course".to_owned(), count: 1, what: it.check }))
     }
 
     /// Compiles a suite, and returns its program.
@@ -169,6 +236,10 @@ impl Suites {
         };
         let mut caught = Vec::new();
         for suite in suites {
+            if suite == "course" {
+                caught.extend(self.grade(mutant)?);
+                continue;
+            }
             let known = mutant.caught.iter().find(|caught| caught.suite == *suite);
             let only = known.filter(|_| !args.rewrite).map(|caught| caught.what.as_str());
             if !self.programs.contains_key(suite) {

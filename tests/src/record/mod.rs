@@ -42,6 +42,7 @@ use clients::Requests;
 use details::Details;
 use ready::ReadyParts;
 use view::ServerView;
+pub use words::describe_entry;
 use words::{ServerAction, Weight};
 
 /// Why a server does something.

@@ -290,7 +290,7 @@ pub(super) fn message(message: &Message) -> String {
 }
 
 /// Describes an entry, and shortens it if necessary.
-pub(crate) fn describe_entry(entry: &Entry) -> String {
+pub fn describe_entry(entry: &Entry) -> String {
     let change = match entry.kind {
         EntryKind::Normal if entry.data.is_empty() => return "no-op".to_owned(),
         EntryKind::Normal => {

@@ -221,5 +221,8 @@ fn no_code_is_unfinished_or_disabled() {
     let mut all: Vec<_> = texts().into_iter().filter(|(path, _)| path.ends_with(".rs")).collect();
     all.retain(|(path, _)| !path.ends_with("tidy/main.rs"));
     let words = ["todo!(", "unimplemented!(", "dbg!(", "#[ignore"];
-    assert_none(&lines_with(&all, &words), "unfinished or switched off");
+    let mut hits = lines_with(&all, &words);
+    // The course writes this text into a student's copy.
+    hits.retain(|hit| !hit.ends_with(r#": pub const PLACEHOLDER: &str = "todo!()";"#));
+    assert_none(&hits, "unfinished or switched off");
 }

@@ -12,7 +12,8 @@ use crate::root;
 fn every_planted_bug_quotes_existing_code_and_names_a_suite() {
     let lists = lists(&root()).expect("lists of planted bugs");
     let (mut wrong, mut suites) = (Vec::new(), BTreeSet::new());
-    for mutant in lists.iter().flat_map(|list| &list.mutants) {
+    for (list, mutant) in lists.iter().flat_map(|list| list.mutants.iter().map(move |m| (list, m)))
+    {
         for change in &mutant.changes {
             if !change.is_in(&root()) || change.find == change.replace {
                 wrong.push(format!(
@@ -21,7 +22,7 @@ fn every_planted_bug_quotes_existing_code_and_names_a_suite() {
                 ));
             }
         }
-        if mutant.caught.is_empty() {
+        if mutant.caught.is_empty() && !list.is_variant(&mutant.name) {
             wrong.push(format!("{} names no suite", mutant.name));
         }
         suites.extend(mutant.caught.iter().map(|caught| caught.suite.as_str()));

@@ -1,0 +1,262 @@
+//! A student's copy of the workspace.
+//!
+//! `.course/stages` lists the stages that were started, and `.course/original` has the shipped
+//! version of their files. A function is only emptied while it equals that version, so the
+//! student's own code is never overwritten.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use crate::source;
+use crate::stages::{self, Function, Stage};
+
+const STARTED: &str = ".course/stages";
+const ORIGINAL: &str = ".course/original";
+
+/// What is copied. Builds, data and the history of Git are not.
+const PARTS: [&str; 16] = [
+    ".cargo",
+    ".gitignore",
+    "CHANGELOG.md",
+    "Cargo.lock",
+    "Cargo.toml",
+    "LICENSE-APACHE",
+    "LICENSE-MIT",
+    "README.md",
+    "benches",
+    "clippy.toml",
+    "docs",
+    "kv",
+    "raft",
+    "raftstore",
+    "rustfmt.toml",
+    "tests",
+];
+
+/// A copy in which at least one stage was started.
+#[derive(Debug)]
+pub struct StudentCopy {
+    root: PathBuf,
+    started: Vec<Stage>,
+}
+
+impl StudentCopy {
+    /// Copies the workspace at `from` to the directory `to`, and starts a stage there.
+    ///
+    /// # Errors
+    /// Fails if `to` exists and isn't empty.
+    pub fn create(from: &Path, to: &Path, stage: &Stage) -> Result<StudentCopy, String> {
+        if to.exists() && fs::read_dir(to).map_err(at(to))?.next().is_some() {
+            return Err(format!(
+                "{} is not empty, and was left as it is. Name a new directory. To continue in an \
+                 earlier copy, run `cargo course` there",
+                to.display()
+            ));
+        }
+
+        // Listed first, since `to` may be inside one of the parts.
+        let mut files = Vec::new();
+        for part in PARTS {
+            list(from, Path::new(part), &mut files)?;
+        }
+        for file in files {
+            copy(&from.join(&file), &to.join(&file))?;
+        }
+        for function in stages::all().iter().flat_map(|stage| &stage.functions) {
+            copy(&from.join(function.file), &to.join(ORIGINAL).join(function.file))?;
+        }
+
+        let mut created = StudentCopy { root: to.to_owned(), started: Vec::new() };
+        created.start(stage)?;
+        Ok(created)
+    }
+
+    /// Opens the workspace at `root`, or returns `None` if it isn't a student's copy.
+    ///
+    /// # Errors
+    /// Fails if the list of started stages is unreadable.
+    pub fn open(root: &Path) -> Result<Option<StudentCopy>, String> {
+        let path = root.join(STARTED);
+        let names = match fs::read_to_string(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            read => read.map_err(at(&path))?,
+        };
+
+        let names = names.trim_start_matches('\u{feff}').split_whitespace();
+        let started: Result<Vec<Stage>, String> = names.map(stages::by_name).collect();
+        match started {
+            Ok(started) if started.is_empty() => Err(format!("{STARTED} names no stage")),
+            Ok(started) => Ok(Some(StudentCopy { root: root.to_owned(), started })),
+            Err(why) => Err(format!("{STARTED}: {why}")),
+        }
+    }
+
+    /// Returns the stages that were started, the current one last.
+    #[must_use]
+    pub fn started(&self) -> &[Stage] {
+        &self.started
+    }
+
+    /// Returns whether this stage was started, or even completed.
+    #[must_use]
+    pub fn has_started(&self, stage: &Stage) -> bool {
+        self.started.iter().any(|started| started.name == stage.name)
+    }
+
+    /// Returns the first stage after the current one that wasn't started, continuing with the
+    /// first stage of the course after the last.
+    #[must_use]
+    pub fn next_stage(&self) -> Option<Stage> {
+        let mut all = stages::all();
+        let current = self.started.last()?.name;
+        let position = all.iter().position(|stage| stage.name == current)?;
+        all.rotate_left(position);
+        all.into_iter().find(|stage| !self.has_started(stage))
+    }
+
+    /// Empties the functions of a stage. Returns those that were kept, because the student has
+    /// changed or removed them.
+    ///
+    /// # Errors
+    /// Fails if the stage was started before.
+    pub fn start(&mut self, stage: &Stage) -> Result<Vec<Function>, String> {
+        if self.has_started(stage) {
+            return Err(format!("{} was started before, and your code stays as it is", stage.name));
+        }
+
+        let mut kept = Vec::new();
+        for function in &stage.functions {
+            if !self.empty(*function)? {
+                kept.push(*function);
+            }
+        }
+
+        self.started.push(stage.clone());
+        let names: Vec<&str> = self.started.iter().map(|stage| stage.name).collect();
+        replace(&self.root.join(STARTED), &(names.join("\n") + "\n"))?;
+        Ok(kept)
+    }
+
+    /// Empties a function if it still has the shipped body, and returns whether it did.
+    fn empty(&self, function: Function) -> Result<bool, String> {
+        let path = self.root.join(function.file);
+        let original = self.root.join(ORIGINAL).join(function.file);
+        let text = fs::read_to_string(&path).map_err(at(&path))?;
+        let shipped = fs::read_to_string(&original).map_err(at(&original))?;
+
+        let words = |text| source::body(text, function.name).map(str::split_whitespace);
+        let is_shipped = words(&text).zip(words(&shipped)).is_some_and(|(a, b)| a.eq(b));
+        match source::emptied(&text, function.name) {
+            Some(emptied) if is_shipped => replace(&path, &emptied).map(|()| true),
+            _ => Ok(false),
+        }
+    }
+}
+
+/// Adds all files at or below `part`, relative to `root`.
+fn list(root: &Path, part: &Path, files: &mut Vec<PathBuf>) -> Result<(), String> {
+    let path = root.join(part);
+    if path.is_file() {
+        files.push(part.to_owned());
+    } else if path.is_dir() && !part.ends_with("target") && !path.join(STARTED).exists() {
+        for entry in fs::read_dir(&path).map_err(at(&path))? {
+            list(root, &part.join(entry.map_err(at(&path))?.file_name()), files)?;
+        }
+    }
+    Ok(())
+}
+
+fn copy(from: &Path, to: &Path) -> Result<(), String> {
+    if let Some(directory) = to.parent() {
+        fs::create_dir_all(directory).map_err(at(directory))?;
+    }
+    fs::copy(from, to).map(drop).map_err(at(to))
+}
+
+/// Replaces a file in one step, so that a full disk or a crash leaves the old one.
+fn replace(path: &Path, text: &str) -> Result<(), String> {
+    let new = path.with_added_extension("course-new");
+    fs::write(&new, text).map_err(at(&new))?;
+    fs::File::open(&new).and_then(|file| file.sync_all()).map_err(at(&new))?;
+    fs::rename(&new, path).map_err(at(path))
+}
+
+fn at(path: &Path) -> impl Fn(io::Error) -> String + '_ {
+    move |error| format!("{}: {error}", path.display())
+}
+
+#[cfg(test)]
+mod tests {
+    use tempfile::TempDir;
+
+    use super::*;
+    use crate::source::PLACEHOLDER;
+
+    fn workspace() -> PathBuf {
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
+    }
+
+    fn stage(name: &str) -> Stage {
+        stages::by_name(name).expect("a stage")
+    }
+
+    fn started(name: &str) -> (TempDir, StudentCopy) {
+        let dir = TempDir::new().expect("a directory");
+        let copy = StudentCopy::create(&workspace(), dir.path(), &stage(name)).expect("a copy");
+        (dir, copy)
+    }
+
+    fn empty_functions(root: &Path) -> Vec<Function> {
+        let is_empty = |function: &Function| {
+            let text = fs::read_to_string(root.join(function.file)).expect("a file");
+            source::body(&text, function.name).is_some_and(|body| body.trim() == PLACEHOLDER)
+        };
+        stages::all().into_iter().flat_map(|stage| stage.functions).filter(is_empty).collect()
+    }
+
+    #[test]
+    fn any_stage_can_be_first_and_all_others_follow_once() {
+        let (dir, _) = started("reads");
+        assert_eq!(empty_functions(dir.path()), stage("reads").functions);
+
+        let mut copy = StudentCopy::open(dir.path()).expect("readable").expect("a copy");
+        while let Some(next) = copy.next_stage() {
+            assert_eq!(copy.start(&next), Ok(Vec::new()));
+        }
+
+        let copy = StudentCopy::open(dir.path()).expect("readable").expect("a copy");
+        let order: Vec<&str> = copy.started().iter().map(|stage| stage.name).collect();
+        assert_eq!(order, ["reads", "members", "election", "log", "commit", "peer", "snapshots"]);
+    }
+
+    #[test]
+    fn the_students_code_is_never_overwritten() {
+        let (dir, mut copy) = started("commit");
+        let path = dir.path().join("raft/src/replication.rs");
+        let edited = fs::read_to_string(&path)
+            .expect("a file")
+            .replace(PLACEHOLDER, "my_commit_rule()")
+            .replace(
+                "    server.log.commit_to(commit);",
+                "    server.log.commit_to(commit); // Mine.",
+            )
+            .replace("fn reject(", "fn my_reject(")
+            .replace('\n', "\r\n");
+        fs::write(&path, edited).expect("written");
+
+        let kept = copy.start(&stage("log")).expect("started");
+        assert_eq!(
+            kept.iter().map(|kept| kept.name).collect::<Vec<_>>(),
+            ["reject", "on_heartbeat"]
+        );
+        assert_eq!(empty_functions(dir.path()).len(), 4);
+
+        assert!(copy.start(&stage("commit")).is_err());
+        assert!(StudentCopy::create(&workspace(), dir.path(), &stage("commit")).is_err());
+        let text = fs::read_to_string(&path).expect("a file");
+        assert!(
+            ["my_commit_rule()", "// Mine.", "fn my_reject("].iter().all(|own| text.contains(own))
+        );
+    }
+}

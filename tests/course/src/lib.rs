@@ -1,0 +1,8 @@
+//! The course, in which students write parts of Raft in their own copy of the workspace.
+//!
+//! This crate doesn't depend on the code that students edit. The checks do, and are in
+//! `tests/src/bin/grader`.
+
+pub mod copy;
+pub mod source;
+pub mod stages;

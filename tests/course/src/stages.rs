@@ -1,0 +1,124 @@
+//! The stages of the course, as `tests/course/stages.md` lists them.
+
+/// A part of the code for the student to write.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Stage {
+    /// The heading of its section.
+    pub name: &'static str,
+    /// The entire section, in Markdown.
+    pub text: &'static str,
+    /// The functions that are emptied.
+    pub functions: Vec<Function>,
+    /// Scripts that show the subject, relative to `tests` and without extension.
+    pub stories: Vec<&'static str>,
+    /// The name of a planted bug that shows what the subject is for.
+    pub broken_rule: &'static str,
+    /// What the grader requires, from the simplest to the hardest.
+    pub checks: Vec<Requirement>,
+}
+
+/// A function in the workspace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Function {
+    /// Relative to the workspace.
+    pub file: &'static str,
+    /// Without the name of its type.
+    pub name: &'static str,
+}
+
+/// A row in the table of a stage.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Requirement {
+    /// The grader's name for it.
+    pub check: &'static str,
+    /// One sentence.
+    pub says: &'static str,
+    /// The section of the paper or the thesis.
+    pub read: &'static str,
+    /// The function of the stage that most likely causes a failure.
+    pub function: &'static str,
+}
+
+/// Returns all stages in order.
+#[must_use]
+pub fn all() -> Vec<Stage> {
+    include_str!("../stages.md").split("\n## ").skip(1).map(parse).collect()
+}
+
+/// Returns the stage with this name, in any case.
+///
+/// # Errors
+/// Lists the stages if there is no such one.
+pub fn by_name(name: &str) -> Result<Stage, String> {
+    let found = all().into_iter().find(|stage| stage.name.eq_ignore_ascii_case(name.trim()));
+    found.ok_or_else(|| {
+        let names: Vec<&str> = all().iter().map(|stage| stage.name).collect();
+        format!("there is no stage {name:?}. The stages are: {}", names.join(", "))
+    })
+}
+
+fn parse(section: &'static str) -> Stage {
+    let (name, text) = section.split_once('\n').unwrap_or((section, ""));
+    let mut stage = Stage { name: name.trim(), text: text.trim(), ..Stage::default() };
+
+    for line in text.lines() {
+        let mut quoted = line.split('`').skip(1).step_by(2);
+        if line.starts_with("- Write in ") {
+            let file = quoted.next().unwrap_or_default();
+            stage.functions.extend(quoted.map(|name| Function { file, name }));
+        } else if line.starts_with("- Stories: ") {
+            stage.stories.extend(quoted);
+        } else if line.starts_with("- Broken rule: ") {
+            stage.broken_rule = quoted.next().unwrap_or_default();
+        } else if line.starts_with("| `") {
+            stage.checks.extend(requirement(line));
+        }
+    }
+    stage
+}
+
+/// Parses a row with four columns. Other tables must have a different number.
+fn requirement(row: &'static str) -> Option<Requirement> {
+    let cells: Vec<&str> = row.trim().trim_matches('|').split('|').map(str::trim).collect();
+    let [check, says, read, function] = cells[..] else { return None };
+    Some(Requirement {
+        check: check.trim_matches('`'),
+        says,
+        read,
+        function: function.trim_matches('`'),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::source;
+
+    #[test]
+    fn every_stage_names_code_and_stories_that_exist() {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+        assert_eq!(all().len(), 7);
+
+        for stage in all() {
+            let name = stage.name;
+            assert!(!stage.checks.is_empty() && !stage.stories.is_empty(), "{name}");
+
+            for function in &stage.functions {
+                let text = std::fs::read_to_string(root.join(function.file)).expect("a file");
+                assert!(source::find(&text, function.name).is_some(), "{name}: {function:?}");
+            }
+            for row in &stage.checks {
+                let is_own = stage.functions.iter().any(|own| own.name == row.function);
+                assert!(is_own, "{name}: {row:?}");
+            }
+            for story in &stage.stories {
+                assert!(root.join(format!("tests/{story}.txt")).is_file(), "{name}: {story}");
+            }
+        }
+    }
+}

@@ -1,0 +1,189 @@
+//! The checks of the log stage.
+
+use raft::{AppendReply, Body, LogId};
+
+use super::named;
+use crate::common::{Kind, append, heartbeat};
+use crate::group::{Group, TIMEOUT, is, to};
+use crate::scene::say;
+use crate::verdict::ensure;
+
+named![
+    entries_arrive,
+    appends_commit,
+    heartbeats,
+    missing_entries,
+    figure_7,
+    old_appends,
+    entries_on_disk,
+    only_what_matches,
+    old_rejections,
+    lost_data,
+];
+
+fn entries_arrive() {
+    let mut group = Group::new(3);
+    group.elect(1);
+    group.put(1, "x");
+
+    say("Several appends are in flight at once.");
+    group.propose(1, "y");
+    group.put(1, "z");
+}
+
+fn appends_commit() {
+    let mut group = Group::new(3);
+    group.elect(1);
+    say("There are no heartbeats, but the append of y says that x is committed.");
+    for command in ["x", "y"] {
+        group.propose(1, command);
+        group.deliver_all();
+    }
+    ensure!(group.has_applied(2, "x"), "n2 doesn't commit x, although an append has told it to");
+}
+
+fn heartbeats() {
+    let mut group = Group::tuned(3, |config| config.check_quorum = true);
+    group.elect(1);
+    group.catch_up(1);
+    say("n1 commits x, and from then on only heartbeats arrive.");
+    group.propose(1, "x");
+    group.deliver(is(Kind::Append));
+    group.deliver(is(Kind::AppendReply));
+    group.lose(is(Kind::Append));
+    group.catch_up(1);
+
+    say("A leader steps down if its heartbeats get no replies.");
+    group.beat(1, 2 * TIMEOUT);
+    ensure!(group.leads(1), "n1 steps down, since it has no replies to its heartbeats");
+
+    say("The reply to a heartbeat also confirms reads.");
+    let read = group.read(1);
+    group.beat(1, 2);
+    ensure!(group.has_answered(1, &read), "the replies to the heartbeats don't confirm the read");
+}
+
+fn missing_entries() {
+    let mut group = Group::new(3);
+    group.elect(1);
+    group.catch_up(1);
+    group.isolate([3]);
+    for command in ["x", "y", "z"] {
+        group.put(1, command);
+    }
+
+    say("n3 returns. It must reject what it can't append, and n1 must go back.");
+    group.heal();
+    group.put(1, "later");
+}
+
+fn figure_7() {
+    let leader: &[u64] = &[1, 1, 1, 4, 4, 5, 5, 6, 6, 6];
+    let followers: [(char, &[u64]); 6] = [
+        ('a', &[1, 1, 1, 4, 4, 5, 5, 6, 6]),
+        ('b', &[1, 1, 1, 4]),
+        ('c', &[1, 1, 1, 4, 4, 5, 5, 6, 6, 6, 6]),
+        ('d', &[1, 1, 1, 4, 4, 5, 5, 6, 6, 6, 7, 7]),
+        ('e', &[1, 1, 1, 4, 4, 4, 4]),
+        ('f', &[1, 1, 1, 2, 2, 2, 3, 3, 3, 3, 3]),
+    ];
+    for append_bytes_max in [1 << 20, 1] {
+        for (letter, follower) in followers {
+            let logs = [leader, follower, leader];
+            let mut group = Group::with_logs(7, &logs, |c| c.append_bytes_max = append_bytes_max);
+            say(&format!("n1 is the leader of Figure 7, and n2 is follower {letter}."));
+            group.elect(1);
+            group.put(1, "x");
+
+            say("The log must be the same after a restart.");
+            group.crash(2);
+            group.catch_up(1);
+        }
+    }
+}
+
+fn old_appends() {
+    for is_committed in [false, true] {
+        let mut group = Group::new(3);
+        group.elect(1);
+        group.catch_up(1);
+        say("n2 receives x, y and z. A copy of the append of x is delayed.");
+        group.propose(1, "x");
+        let late = group.copy(to(2));
+        group.propose(1, "y");
+        group.propose(1, "z");
+        group.deliver(to(2));
+        if is_committed {
+            group.catch_up(1);
+        }
+
+        say("The copy arrives. It has no conflict with the log of n2.");
+        group.receive_all(late);
+        group.put(1, "later");
+    }
+}
+
+fn entries_on_disk() {
+    let mut group = Group::new(3);
+    group.elect(1);
+    group.catch_up(1);
+    group.isolate([3]);
+    group.slow_disk(2);
+    say("The append arrives twice while the disk of n2 is busy.");
+    group.propose(1, "x");
+    let again = group.copy(to(2));
+    group.deliver_all();
+    group.receive_all(again);
+
+    say("The disk of n2 completes its writes.");
+    group.sync(2);
+    group.catch_up(1);
+}
+
+fn only_what_matches() {
+    for (prev, terms) in [((1, 1), &[1][..]), ((1, 2), &[])] {
+        let mut group = Group::with_logs(3, &[&[1, 1, 3], &[1, 1, 2, 2], &[1, 1, 3]], |_| {});
+        group.isolate([2]);
+        group.elect(1);
+        group.catch_up(1);
+
+        say("An append to n2 ends at entry 2, with commit index 4. Its entries 3 and 4 are stale.");
+        group.heal();
+        group.forge(append(1, 2, 4, prev, terms, 4));
+        group.catch_up(1);
+    }
+}
+
+fn old_rejections() {
+    let mut group = Group::with_logs(2, &[&[1, 1, 2, 2], &[1], &[1, 1, 2, 2]], |_| {});
+    group.isolate([2]);
+    group.elect(1);
+    group.heal();
+    say("n2 rejects an append. A copy of the rejection is delayed until it has caught up.");
+    group.tick(1, 1);
+    group.deliver(|message| !is(Kind::AppendReply)(message));
+    let late = group.copy(is(Kind::AppendReply));
+    group.catch_up(1);
+
+    group.receive_all(late);
+    group.put(1, "x");
+}
+
+fn lost_data() {
+    for (prev, terms) in [((1, 1), &[2, 2][..]), ((0, 0), &[2, 2, 2])] {
+        let mut group = Group::prepared(3, |_, setup| setup.log(&[1, 1, 1]).commit(3));
+        say("n1 acts like a leader that has lost its disk, and contradicts committed entries.");
+        group.forge(append(1, 2, 2, prev, terms, 0));
+
+        let accepts = |body: &Body| {
+            matches!(body, Body::AppendEntriesReply(AppendReply::Accepted { index: 2.., .. }))
+        };
+        let has_accepted = group.wire.iter().any(|message| accepts(&message.body));
+        ensure!(!has_accepted, "n2 acknowledges an append that contradicts its committed entries");
+        ensure!(group.node(2).raw.last() == LogId::new(1, 3), "n2 replaces committed entries");
+    }
+
+    let mut group = Group::prepared(3, |_, setup| setup.log(&[1, 1, 1]).commit(3));
+    say("n2 has lost entries, so the commit index of a heartbeat is beyond its log.");
+    group.forge(heartbeat(1, 2, 1, 9));
+}

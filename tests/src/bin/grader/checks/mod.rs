@@ -1,0 +1,80 @@
+//! The checks of the stages of the core. `tests/course/stages.md` says what each one requires.
+//!
+//! A check must accept every solution that the paper and the text of the stage allow. So it runs
+//! real servers, gives them time, and never compares their messages with ours.
+
+mod commit;
+mod election;
+mod log;
+mod members;
+mod random;
+mod reads;
+mod snapshots;
+
+use raft::ConfState;
+
+use crate::common::build::voters;
+use crate::common::ids;
+use crate::group::Group;
+use crate::peer;
+use crate::verdict::Check;
+
+/// Lists checks under the names of their functions.
+macro_rules! named {
+    ($($check:ident),+ $(,)?) => {
+        pub(super) const CHECKS: &[(&str, crate::verdict::Check)] = &[$((stringify!($check), $check)),+];
+    };
+}
+
+use named;
+
+pub(crate) fn all() -> impl Iterator<Item = (&'static str, Check)> {
+    let tables = [
+        election::CHECKS,
+        log::CHECKS,
+        commit::CHECKS,
+        peer::CHECKS,
+        snapshots::CHECKS,
+        reads::CHECKS,
+        members::CHECKS,
+        random::CHECKS,
+    ];
+    tables.into_iter().flatten().copied()
+}
+
+pub(crate) fn by_name(name: &str) -> Option<Check> {
+    all().find(|(known, _)| *known == name).map(|(_, check)| check)
+}
+
+/// Starts voters 1 to 3, and the learners 4 and 5.
+fn with_learners() -> Group {
+    Group::prepared(5, |_, setup| setup.members(voters(&[1, 2, 3])).learners(&[4, 5]))
+}
+
+/// Starts a group that is changing from the voters 1, 2, 3 to 1, 4, 5.
+fn joint() -> Group {
+    let joint = || ConfState { voters_outgoing: ids(&[1, 2, 3]), ..voters(&[1, 4, 5]) };
+    Group::prepared(5, |_, setup| setup.members(joint()))
+}
+
+/// A way to start a group, servers to cut off, and whether server 1 and the rest are a quorum.
+type QuorumCase = (fn() -> Group, &'static [u64], bool);
+
+const MAJORITIES: [QuorumCase; 8] = [
+    (|| Group::new(3), &[], true),
+    (|| Group::new(3), &[3], true),
+    (|| Group::new(3), &[2, 3], false),
+    (|| Group::new(1), &[], true),
+    (|| Group::new(5), &[2, 3], true),
+    (|| Group::new(5), &[3, 4, 5], false),
+    (|| Group::new(4), &[4], true),
+    (|| Group::new(4), &[3, 4], false),
+];
+
+const MEMBERSHIPS: [QuorumCase; 5] = [
+    (with_learners, &[3, 4, 5], true),
+    (with_learners, &[2, 3], false),
+    (joint, &[3, 5], true),
+    (joint, &[2, 3], false),
+    (joint, &[4, 5], false),
+];

@@ -1,0 +1,373 @@
+//! Servers that run the student's code, and a network that the check controls.
+//!
+//! After every action, the explorer's checks look at the server that has acted. So a violation of
+//! safety ends the run at once, and a check itself only has to say what must be achieved.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use raft::{Body, ConfChange, Config, Index, Message, RoleKind, StepError};
+
+use crate::check::Checks;
+use crate::common::watch::Sight;
+use crate::common::{Kind, Node, Setup, id, server};
+use crate::verdict::{ensure, fail};
+use crate::{camera, scene};
+
+/// Enough rounds of heartbeats for a leader that goes back by one entry per round.
+const ROUNDS: u32 = 40;
+
+/// More than the longest election timeout of [`server`], which is 19 ticks.
+pub(crate) const TIMEOUT: u32 = 21;
+
+pub(crate) struct Group {
+    pub(crate) nodes: BTreeMap<u64, Node>,
+    /// Messages in flight, in the order in which they were sent.
+    pub(crate) wire: Vec<Message>,
+    /// Messages from and to these servers are lost when they would arrive.
+    isolated: BTreeSet<u64>,
+    checks: Checks,
+}
+
+/// Selects the messages of a kind.
+pub(crate) fn is(kind: Kind) -> impl Fn(&Message) -> bool {
+    move |message| Kind::of(&message.body) == kind
+}
+
+/// Selects the messages of elections.
+pub(crate) fn is_vote(message: &Message) -> bool {
+    matches!(message.body, Body::RequestVote { .. } | Body::RequestVoteReply { .. })
+}
+
+/// Selects the messages to a server.
+pub(crate) fn to(n: u64) -> impl Fn(&Message) -> bool {
+    move |message| message.to == id(n)
+}
+
+impl Group {
+    /// Starts servers 1 to `size` with empty logs.
+    pub(crate) fn new(size: u64) -> Group {
+        Group::tuned(size, |_| {})
+    }
+
+    pub(crate) fn tuned(size: u64, tune: impl Fn(&mut Config)) -> Group {
+        Group::prepared(size, |_, setup| setup.tune(&tune))
+    }
+
+    /// Starts a server for each log, which is given as the terms of its entries.
+    pub(crate) fn with_logs(term: u64, logs: &[&[u64]], tune: impl Fn(&mut Config)) -> Group {
+        let prepare = |n, setup: Setup| setup.log(logs[n as usize - 1]).term(term).tune(&tune);
+        Group::prepared(logs.len() as u64, prepare)
+    }
+
+    /// Starts servers 1 to `size`, which are all voters unless `prepare` changes that.
+    pub(crate) fn prepared(size: u64, prepare: impl Fn(u64, Setup) -> Setup) -> Group {
+        let all: Vec<u64> = (1..=size).collect();
+        let nodes = all.iter().map(|n| (*n, prepare(*n, server(*n, &all)).start())).collect();
+        let mut group =
+            Group { nodes, wire: Vec::new(), isolated: BTreeSet::new(), checks: Checks::default() };
+
+        for n in all {
+            group.act(n, |_| {});
+        }
+        group
+    }
+
+    pub(crate) fn node(&mut self, n: u64) -> &mut Node {
+        self.nodes.get_mut(&n).expect("a server of the group")
+    }
+
+    pub(crate) fn leads(&self, n: u64) -> bool {
+        self.nodes[&n].raw.role() == RoleKind::Leader
+    }
+
+    /// Returns the leader with the highest term.
+    pub(crate) fn leader(&self) -> Option<u64> {
+        let leaders = self.reachable().into_iter().filter(|n| self.leads(*n));
+        leaders.max_by_key(|n| self.nodes[n].raw.term())
+    }
+
+    pub(crate) fn has_applied(&self, n: u64, text: &str) -> bool {
+        self.nodes[&n].said().iter().any(|said| said == text)
+    }
+
+    fn reachable(&self) -> Vec<u64> {
+        self.nodes.keys().copied().filter(|n| !self.isolated.contains(n)).collect()
+    }
+
+    // ---- Single actions ----
+
+    /// Calls `what` with a server, lets it do its work, and checks the result.
+    pub(crate) fn act<R>(&mut self, n: u64, what: impl FnOnce(&mut Node) -> R) -> R {
+        let result = what(self.node(n));
+        let messages = self.node(n).settle();
+        self.post(n, messages);
+        result
+    }
+
+    fn post(&mut self, n: u64, messages: Vec<Message>) {
+        let checked = self.checks.sent(&messages, &self.nodes);
+        checked.and_then(|()| self.checks.look(n, &self.nodes)).unwrap_or_else(|what| fail(what));
+        self.wire.extend(messages);
+    }
+
+    pub(crate) fn campaign(&mut self, n: u64) {
+        self.act(n, |node| node.raw.campaign());
+    }
+
+    pub(crate) fn tick(&mut self, n: u64, ticks: u32) {
+        for _ in 0..ticks {
+            let messages = self.node(n).tick(1);
+            self.post(n, messages);
+        }
+    }
+
+    /// Proposes a command, and returns whether it was accepted.
+    pub(crate) fn propose(&mut self, n: u64, text: &str) -> bool {
+        self.act(n, |node| node.raw.propose(Bytes::copy_from_slice(text.as_bytes())).is_ok())
+    }
+
+    pub(crate) fn change(&mut self, n: u64, change: &ConfChange) {
+        let _ = self.act(n, |node| node.raw.propose_conf_change(change));
+    }
+
+    pub(crate) fn transfer(&mut self, n: u64, to: u64) {
+        note(|| format!("n{n} is asked to hand over to n{to}"));
+        self.act(n, |node| node.raw.transfer_leader(id(to)));
+    }
+
+    /// Starts a read, and returns its context.
+    pub(crate) fn read(&mut self, n: u64) -> Bytes {
+        note(|| format!("A client asks n{n} for a read"));
+        let context = self.checks.ask();
+        let _ = self.act(n, |node| node.raw.read_index(context.clone()));
+        context
+    }
+
+    pub(crate) fn has_answered(&self, n: u64, context: &Bytes) -> bool {
+        self.nodes[&n].reads.iter().any(|read| read.context == context)
+    }
+
+    /// Replaces the applied entries of a server with a snapshot.
+    pub(crate) fn compact(&mut self, n: u64) {
+        let node = &self.nodes[&n];
+        let applied = node.raw.applied_index();
+        let is_installing = node.storage.compacted().index < node.raw.compacted().index;
+        if applied > node.raw.compacted().index && !is_installing {
+            note(|| format!("n{n} replaces its entries up to {applied} with a snapshot"));
+            self.act(n, |node| node.compact(applied));
+        }
+    }
+
+    // ---- Disks ----
+
+    /// Holds back the writes of a server until [`Group::sync`].
+    pub(crate) fn slow_disk(&mut self, n: u64) {
+        note(|| format!("The disk of n{n} stalls"));
+        self.node(n).hold_writes = true;
+    }
+
+    /// Completes the oldest write of a server.
+    pub(crate) fn persist(&mut self, n: u64) {
+        let released = self.node(n).persist();
+        self.post(n, released);
+        self.act(n, |_| {});
+    }
+
+    /// Completes all writes of a server, and later ones at once.
+    pub(crate) fn sync(&mut self, n: u64) {
+        while !self.node(n).writes.is_empty() {
+            self.persist(n);
+        }
+        self.node(n).hold_writes = false;
+    }
+
+    /// Cuts the power of a server and restarts it.
+    pub(crate) fn crash(&mut self, n: u64) {
+        self.node(n).config.is_restarted = true;
+        self.act(n, Node::restart);
+    }
+
+    // ---- The network ----
+
+    pub(crate) fn isolate(&mut self, servers: impl IntoIterator<Item = u64>) {
+        self.isolated.extend(servers);
+        self.show_cuts();
+    }
+
+    pub(crate) fn heal(&mut self) {
+        self.isolated.clear();
+        self.show_cuts();
+    }
+
+    fn show_cuts(&self) {
+        let Some(recorder) = scene::recorder() else { return };
+        let others = |n: u64| self.nodes.keys().filter(move |other| **other != n);
+        let cuts =
+            self.isolated.iter().flat_map(|n| others(*n).flat_map(|to| [(*n, *to), (*to, *n)]));
+        let names: Vec<String> = self.isolated.iter().map(|n| format!("n{n}")).collect();
+        let text = match names.is_empty() {
+            true => "All links work".to_owned(),
+            false => format!("Cut off from all others: {}", names.join(", ")),
+        };
+        recorder.network(&text, &cuts.collect::<Vec<_>>());
+        if !names.is_empty() {
+            recorder.mark_fault();
+        }
+    }
+
+    /// Takes messages out of the network, to deliver them later or never.
+    pub(crate) fn take(&mut self, which: impl Fn(&Message) -> bool) -> Vec<Message> {
+        self.wire.extract_if(.., |message| which(message)).collect()
+    }
+
+    /// Returns copies of messages in flight, to deliver them a second time.
+    pub(crate) fn copy(&self, which: impl Fn(&Message) -> bool) -> Vec<Message> {
+        let copies: Vec<Message> = self.wire.iter().filter(|m| which(m)).cloned().collect();
+        copies.iter().for_each(camera::copied);
+        copies
+    }
+
+    pub(crate) fn lose(&mut self, which: impl Fn(&Message) -> bool) {
+        self.take(which).into_iter().for_each(|message| self.drop_message(message));
+    }
+
+    pub(crate) fn drop_message(&mut self, message: Message) {
+        self.node(1).show(Sight::Lost(&message));
+        self.report_snapshot(&message, false);
+    }
+
+    /// Delivers a message that a server has sent, unless one of the two is isolated.
+    pub(crate) fn receive(&mut self, message: Message) {
+        let (from, to) = (message.from.get(), message.to.get());
+        if self.isolated.contains(&from)
+            || self.isolated.contains(&to)
+            || !self.nodes.contains_key(&to)
+        {
+            return self.drop_message(message);
+        }
+
+        let stepped = self.act(to, |node| node.step(message.clone()));
+        if let Err(
+            error @ (StepError::Malformed
+            | StepError::BeyondLog { .. }
+            | StepError::ConflictsWithCommitted { .. }),
+        ) = stepped
+        {
+            let kind = Kind::of(&message.body);
+            fail(format!(
+                "n{to} returns an error for {kind:?} from n{from}, in term {}: {error}",
+                message.term
+            ));
+        }
+        self.report_snapshot(&message, true);
+    }
+
+    pub(crate) fn receive_all(&mut self, messages: Vec<Message>) {
+        messages.into_iter().for_each(|message| self.receive(message));
+    }
+
+    /// Delivers a message that the check has made up.
+    pub(crate) fn forge(&mut self, message: Message) {
+        self.node(message.from.get()).show(Sight::Written(std::slice::from_ref(&message)));
+        let _ = self.act(message.to.get(), |node| node.step(message));
+    }
+
+    fn report_snapshot(&mut self, message: &Message, has_arrived: bool) {
+        if is(Kind::Snapshot)(message) {
+            self.act(message.from.get(), |node| node.raw.report_snapshot(message.to, has_arrived));
+        }
+    }
+
+    /// Delivers the selected messages and those that they cause. The others stay in flight.
+    pub(crate) fn deliver(&mut self, which: impl Fn(&Message) -> bool) {
+        while let Some(at) = self.wire.iter().position(&which) {
+            let message = self.wire.remove(at);
+            self.receive(message);
+        }
+    }
+
+    pub(crate) fn deliver_all(&mut self) {
+        self.deliver(|_| true);
+    }
+
+    // ---- What must be achieved ----
+
+    /// Lets a server campaign, and requires that it wins.
+    pub(crate) fn elect(&mut self, n: u64) {
+        self.campaign(n);
+        self.deliver_all();
+        self.must_lead(n);
+    }
+
+    pub(crate) fn must_lead(&self, n: u64) {
+        let role = self.nodes[&n].raw.role();
+        ensure!(self.leads(n), "n{n} should have won the election, but is a {role}");
+    }
+
+    /// Lets a leader send heartbeats, and delivers everything.
+    pub(crate) fn beat(&mut self, leader: u64, rounds: u32) {
+        for _ in 0..rounds {
+            self.deliver_all();
+            self.tick(leader, 1);
+        }
+        self.deliver_all();
+    }
+
+    /// Commits a command, and requires that all reachable members apply it.
+    pub(crate) fn put(&mut self, leader: u64, text: &str) {
+        ensure!(self.propose(leader, text), "n{leader} refuses a proposal");
+        self.catch_up(leader);
+    }
+
+    /// Sends heartbeats until all reachable members have applied the leader's entire log.
+    pub(crate) fn catch_up(&mut self, leader: u64) {
+        self.deliver_all();
+        for _ in 0..ROUNDS {
+            if self.lagging(leader).is_none() {
+                return;
+            }
+            self.beat(leader, 1);
+        }
+
+        let Some((n, last)) = self.lagging(leader) else { return };
+        let (raw, leading) = (&self.nodes[&n].raw, &self.nodes[&leader].raw);
+        let what = if raw.last() != leading.last() {
+            format!(
+                "n{n}'s log ends with {}, and that of n{leader} with {}",
+                raw.last(),
+                leading.last()
+            )
+        } else {
+            format!("n{n} has entry {last}, but has only committed up to entry {}", raw.commit())
+        };
+        fail(format!("after {ROUNDS} rounds of heartbeats, {what}"));
+    }
+
+    /// Returns a reachable member that hasn't applied the leader's last entry, and its index. One
+    /// that lacks the entry comes first, and then the leader.
+    pub(crate) fn lagging(&self, leader: u64) -> Option<(u64, Index)> {
+        let leading = &self.nodes[&leader].raw;
+        let last = leading.last();
+        let members =
+            self.reachable().into_iter().filter(|n| leading.membership().contains(id(*n)));
+        let lagging = members.filter(|n| self.nodes[n].last_applied != last);
+        let first = lagging.min_by_key(|n| (self.nodes[n].raw.last() == last, *n != leader));
+        first.map(|n| (n, last.index))
+    }
+
+    /// Ticks all servers once, and delivers everything.
+    pub(crate) fn tick_all(&mut self) {
+        for n in 1..=self.nodes.len() as u64 {
+            self.tick(n, 1);
+        }
+        self.deliver_all();
+    }
+}
+
+/// Adds an event to the page, if there is one.
+fn note(text: impl FnOnce() -> String) {
+    if let Some(recorder) = scene::recorder() {
+        recorder.note(&text());
+    }
+}

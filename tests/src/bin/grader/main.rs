@@ -1,0 +1,132 @@
+//! The grader of the course. `cargo course` builds it, and runs it in the root of the workspace.
+//!
+//! It checks properties, never the exact output of the shipped code. `tests/course/stages.md` says
+//! which checks a stage has, and `mutants --suite course` tests the grader itself. Exits with 0 if the
+//! code passes, 1 if it fails, and 2 after any other error.
+//!
+//! ```text
+//! main ─► supervisor ─► worker (a process) ─► check ─► servers with the student's code
+//!   ▲         │  ▲                                        │ camera
+//! report ◄────┘  └───── progress, recording ──── scene ◄──┘
+//! ```
+
+#[path = "../../../../raft/tests/explorer/check.rs"]
+mod check;
+#[path = "../../../../raft/tests/common/mod.rs"]
+mod common;
+#[path = "../../../../raft/tests/explorer/search.rs"]
+#[allow(dead_code, reason = "the explorer's own tests use the rest")]
+mod search;
+#[path = "../../../../raft/tests/explorer/world.rs"]
+mod world;
+
+mod camera;
+mod checks;
+mod group;
+mod peer;
+mod report;
+mod scene;
+mod supervisor;
+mod verdict;
+mod worker;
+
+use std::fs;
+use std::process::ExitCode;
+
+use clap::Parser;
+use course::stages::{self, Stage};
+use serde_json::json;
+
+use report::Finding;
+use worker::Place;
+
+/// Grade stages of the course, and write the first failure to STAGE.html
+#[derive(Parser)]
+#[command(name = "grader")]
+struct GraderArgs {
+    /// The stages, in the order in which to grade them
+    #[arg(required = true)]
+    names: Vec<String>,
+    /// Search many more runs for failures
+    #[arg(long)]
+    thorough: bool,
+    /// Print the failure and its run as JSON, or null, instead of writing a page
+    #[arg(long)]
+    json: bool,
+    /// Run the checks with these names in this process
+    #[arg(long, hide = true)]
+    worker: bool,
+    /// Record this scene, and report each step from this one on
+    #[arg(long, hide = true, num_args = 2)]
+    record: Vec<u64>,
+}
+
+fn main() -> ExitCode {
+    let args = GraderArgs::parse();
+    let failed = args.record.first_chunk().map(|&[scene, step]| Place { scene, step });
+    let outcome = match args.worker {
+        true => worker::run(&args.names, failed, args.thorough).map(|()| true),
+        false => grade(&args),
+    };
+
+    match outcome {
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => ExitCode::from(1),
+        Err(why) => {
+            eprintln!("grader: {why}");
+            ExitCode::from(2)
+        }
+    }
+}
+
+/// Prints the verdict, and returns whether all stages pass.
+fn grade(args: &GraderArgs) -> Result<bool, String> {
+    let stages: Result<Vec<Stage>, String> =
+        args.names.iter().map(|name| stages::by_name(name)).collect();
+    let stages = stages?;
+    let finding = first_finding(&stages, args.thorough)?;
+
+    if args.json {
+        let failure = finding
+            .as_ref()
+            .map(|it| json!({ "check": it.failed.check, "text": it.text(), "run": it.run() }));
+        println!("{}", json!(failure));
+    } else if let Some(finding) = &finding {
+        println!("{}", finding.text());
+        println!("        Read {}. {}", finding.requirement.read, write_page(finding)?);
+    } else {
+        for stage in stages.iter().rev() {
+            println!("PASSED  {}: {} checks", stage.name, stage.checks.len());
+        }
+    }
+    Ok(finding.is_none())
+}
+
+fn first_finding(stages: &[Stage], is_thorough: bool) -> Result<Option<Finding<'_>>, String> {
+    let rows = || stages.iter().flat_map(|stage| stage.checks.iter().map(move |row| (stage, *row)));
+    let mut checks = Vec::new();
+    for (_, row) in rows() {
+        if !checks.contains(&row.check) {
+            checks.push(row.check);
+        }
+    }
+
+    let failed = supervisor::first_failure(&checks, is_thorough).map_err(|e| e.to_string())?;
+    let Some(failed) = failed else { return Ok(None) };
+    let row = rows().find(|(_, row)| row.check == failed.check);
+    let (stage, requirement) = row.ok_or_else(|| format!("no stage has {}", failed.check))?;
+    Ok(Some(Finding { stage, requirement, failed }))
+}
+
+/// Writes the page of a failure, and returns a sentence about it.
+fn write_page(finding: &Finding<'_>) -> Result<String, String> {
+    let Some(run) = finding.run() else {
+        return Ok("There is no page, since a second run was different. The order of a HashMap, \
+                   a clock or a global variable can cause this."
+            .to_owned());
+    };
+
+    let path = format!("{}.html", finding.stage.name);
+    fs::write(&path, harness::lab::page(&[run], false)).map_err(|e| format!("{path}: {e}"))?;
+    Ok(format!("Watch it: {path}"))
+}

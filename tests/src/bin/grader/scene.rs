@@ -1,0 +1,93 @@
+//! Follows the progress of a check, and records the part that fails.
+//!
+//! A check consists of *scenes*, each with new servers, and a scene of *steps*, each of which may
+//! call the student's code. Nothing is recorded at first. After a failure, the check runs again,
+//! and only the scene that has failed is recorded.
+
+use std::cell::RefCell;
+
+use harness::record::Recorder;
+use serde_json::Value;
+
+use crate::verdict::fail;
+use crate::worker::{Place, Report};
+
+/// No scene needs a tenth of this with the shipped code.
+const STEPS_MAX: u64 = 200_000;
+
+/// Progress is reported after this many steps.
+const STRIDE: u64 = 64;
+
+/// The number of events on a page is limited, since servers may never come to rest.
+const EVENTS_MAX: usize = 8_000;
+
+#[derive(Default)]
+struct Progress {
+    place: Place,
+    /// The last place that was reported before the failure.
+    failed: Option<Place>,
+    recorder: Option<Recorder>,
+    /// The first line is reserved for the requirement.
+    captions: Vec<String>,
+}
+
+thread_local! {
+    static PROGRESS: RefCell<Progress> = RefCell::default();
+}
+
+/// Starts a check. If it has `failed` before, that scene will be recorded.
+pub(crate) fn reset(failed: Option<Place>) {
+    PROGRESS.set(Progress { failed, ..Progress::default() });
+}
+
+/// Starts a scene, and returns a recorder if it is to be recorded.
+pub(crate) fn begin() -> Option<Recorder> {
+    PROGRESS.with_borrow_mut(|progress| {
+        progress.place = Place { scene: progress.place.scene + 1, step: 0 };
+        let is_recorded = progress.failed.is_some_and(|at| at.scene == progress.place.scene);
+        progress.recorder = is_recorded.then(|| Recorder::without(EVENTS_MAX..usize::MAX));
+        progress.captions = vec![String::new()];
+
+        Report::At(progress.place).send();
+        progress.recorder.clone()
+    })
+}
+
+/// Returns the recorder of the current scene, if it is recorded.
+pub(crate) fn recorder() -> Option<Recorder> {
+    PROGRESS.with_borrow(|progress| progress.recorder.clone())
+}
+
+/// Counts a step. Call this before the student's code, which may never return.
+pub(crate) fn step() {
+    let (place, failed) = PROGRESS.with_borrow_mut(|progress| {
+        progress.place.step += 1;
+        (progress.place, progress.failed)
+    });
+
+    if place.step.is_multiple_of(STRIDE) {
+        Report::At(place).send();
+    }
+    if failed.is_some_and(|failed| failed.scene == place.scene && failed.step <= place.step) {
+        recording().into_iter().for_each(|recording| Report::Recording(recording).send());
+    }
+    if place.step == STEPS_MAX {
+        fail("the servers never come to rest: they keep sending messages or writing".to_owned());
+    }
+}
+
+/// Adds a caption for the events that follow.
+pub(crate) fn say(caption: &str) {
+    PROGRESS.with_borrow_mut(|progress| {
+        let Some(recorder) = &progress.recorder else { return };
+        progress.captions.extend([String::new(), format!("# {caption}")]);
+        recorder.set_line(progress.captions.len());
+    });
+}
+
+/// Returns what was recorded of the current scene so far.
+pub(crate) fn recording() -> Option<Value> {
+    PROGRESS.with_borrow(|progress| {
+        Some(progress.recorder.as_ref()?.data("", &(progress.captions.join("\n") + "\n")))
+    })
+}

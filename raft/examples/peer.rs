@@ -3,7 +3,7 @@
 //! This is TinyKV's project 2B on the `raft` crate alone. `cargo run -p raft --example peer` shows
 //! each of the four answers, and `docs/write.md` follows the same steps through the real store.
 
-#![allow(missing_docs, reason = "not every field needs a comment")]
+#![allow(missing_docs, clippy::must_use_candidate, reason = "this is not a library")]
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -158,7 +158,7 @@ impl Command {
         format!("set {} {}", self.key, self.value).into()
     }
 
-    fn decode(data: &[u8]) -> Option<Command> {
+    pub fn decode(data: &[u8]) -> Option<Command> {
         let (key, value) = str::from_utf8(data).ok()?.strip_prefix("set ")?.split_once(' ')?;
         Some(Command { key: key.parse().ok()?, value: value.parse().ok()? })
     }

@@ -40,7 +40,7 @@ use crate::message_kind::MessageKind;
 pub use answers::ClientAnswer;
 use clients::Requests;
 use details::Details;
-use ready::ReadyParts;
+pub use ready::ReadyParts;
 use view::ServerView;
 pub use words::describe_entry;
 use words::{ServerAction, Weight};
@@ -232,7 +232,8 @@ impl Recorder {
         self.ready_parts(id, &ReadyParts::of(ready));
     }
 
-    pub(crate) fn ready_parts(&self, id: NodeId, parts: &ReadyParts<'_>) {
+    /// Like [`Recorder::ready`], for callers that only see its parts. Several calls add up.
+    pub fn ready_parts(&self, id: NodeId, parts: &ReadyParts<'_>) {
         let mut recording = self.0.lock();
         let on_disk = recording.servers.get(&id).map(|view| view.promised).unwrap_or_default();
         let details = recording.details.entry(id).or_default();

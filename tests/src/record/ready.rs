@@ -6,13 +6,14 @@ use super::words::{self, list};
 
 /// The parts of a `Ready`. A store hands them out in a type of its own.
 #[derive(Debug, Default)]
-pub(crate) struct ReadyParts<'a> {
-    pub(crate) messages: Vec<&'a Message>,
-    pub(crate) write: Option<&'a Write>,
-    pub(crate) apply: Option<&'a Entries>,
+#[non_exhaustive]
+pub struct ReadyParts<'a> {
+    pub messages: Vec<&'a Message>,
+    pub write: Option<&'a Write>,
+    pub apply: Option<&'a Entries>,
     /// The index that each confirmed read must observe.
-    pub(crate) reads: Vec<Index>,
-    pub(crate) role: Option<SoftState>,
+    pub reads: Vec<Index>,
+    pub role: Option<SoftState>,
 }
 
 impl<'a> ReadyParts<'a> {

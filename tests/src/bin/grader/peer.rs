@@ -1,5 +1,57 @@
-//! The checks of the peer stage.
+//! The checks of the peer stage, which run `raft/examples/peer.rs`.
+//!
+//! They never look at how a peer keeps its proposals, only at its callbacks, messages, disk and
+//! state. A refusal may come at any time and under either name, as long as it is true.
+//!
+//! ```text
+//! scenarios, random ─► steps ─► cluster ─► the student's Peer ─► probe ─► disk
+//!                                 │  ▲                             │
+//!                   history, film ◄  └────────── effects ──────────┘
+//! ```
 
-use crate::verdict::Check;
+#[path = "../../../../raft/examples/peer.rs"]
+#[allow(dead_code, unreachable_pub, reason = "it is a program of its own")]
+mod example;
 
-pub(crate) const CHECKS: &[(&str, Check)] = &[];
+mod cluster;
+mod disk;
+mod film;
+mod history;
+mod probe;
+mod random;
+mod scenarios;
+mod steps;
+
+use crate::verdict::{Check, fail};
+use crate::worker::is_thorough;
+use cluster::Cluster;
+
+pub(crate) const CHECKS: &[(&str, Check)] = &[
+    ("one_write", || play(3, scenarios::one_write)),
+    ("follower_refuses", || play(3, scenarios::follower_refuses)),
+    ("several_in_one_ready", || play(3, scenarios::several_in_one_ready)),
+    ("replaced_command", || play(3, scenarios::replaced_command)),
+    ("deposed_leader", || play(3, scenarios::deposed_leader)),
+    ("beyond_the_log", || play(3, scenarios::beyond_the_log)),
+    ("same_index_twice", || play(3, scenarios::same_index_twice)),
+    ("snapshot_overtakes", || play(3, scenarios::snapshot_overtakes)),
+    ("overwritten_entry_returns", || play(5, scenarios::overwritten_entry_returns)),
+    ("peers_crash", || play(3, scenarios::peers_crash)),
+    ("random_peers", random_peers),
+];
+
+fn play(size: u64, scenario: fn(&mut Cluster) -> Result<(), String>) {
+    scenario(&mut Cluster::new(size)).unwrap_or_else(|what| fail(what));
+}
+
+/// Runs all seeds, so that a student learns how rare a failure is.
+fn random_peers() {
+    let seeds = if is_thorough() { 3000 } else { 100 };
+    let run = |seed| random::run(&mut Cluster::new(3), seed);
+    let failed: Vec<u64> = (1..=seeds).filter(|seed| run(*seed).is_err()).collect();
+    let Some(&first) = failed.first() else { return };
+
+    // The page shows the last scene, so the first failure runs again.
+    let what = run(first).err().unwrap_or_else(|| "the same run has different outcomes".to_owned());
+    fail(format!("{what} (seed {first}; {} of {seeds} seeds fail)", failed.len()));
+}

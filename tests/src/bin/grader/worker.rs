@@ -129,5 +129,7 @@ pub(crate) fn run(
 
 fn describe(info: &PanicHookInfo<'_>) -> Fault {
     let what = info.payload_as_str().unwrap_or("no message").to_owned();
-    Fault { what, panic: info.location().map(|at| (at.file().to_owned(), at.line() as usize)) }
+    // The path of an included file leads through the grader's own folder.
+    let file = |path: &str| path.rsplit("../").next().unwrap_or(path).to_owned();
+    Fault { what, panic: info.location().map(|at| (file(at.file()), at.line() as usize)) }
 }

@@ -324,7 +324,10 @@ impl Cluster {
         } else if status.last != observed.storage.last() {
             format!("does not write its log up to entry {last} to its disk")
         } else if let Some(message) = observed.unsent.first() {
-            format!("does not send a message to {:?} that Raft has handed to it", message.to)
+            format!(
+                "does not send a message to {:?} from a `Ready` or from `persisted`",
+                message.to
+            )
         } else if status.stable < last {
             format!("has written entry {last}, but does not report that write to Raft")
         } else if peer.state != *self.history.state_at(commit) {

@@ -47,8 +47,9 @@ impl Durable {
         self.entries.get(index)
     }
 
-    /// Returns what a message promises, if a crash would break that promise.
-    pub(super) fn broken_promise(&self, message: &Message) -> Option<String> {
+    /// Returns what a message promises, if a crash would break that promise. `written` is the end
+    /// of the log with its unsynced part.
+    pub(super) fn broken_promise(&self, message: &Message, written: LogId) -> Option<String> {
         let HardState { term, vote, .. } = self.hard_state;
         if term > message.term {
             return None;
@@ -61,7 +62,7 @@ impl Durable {
                 (!is_kept).then(|| format!("its vote for {:?}", message.to))
             }
             Body::AppendEntriesReply(AppendReply::Accepted { index: index @ 1.., .. }) => {
-                let is_kept = has_term && self.last().index >= index;
+                let is_kept = has_term && self.last() == written && index <= written.index;
                 (!is_kept).then(|| format!("its log up to entry {index}"))
             }
             _ => None,

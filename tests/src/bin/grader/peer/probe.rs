@@ -117,7 +117,8 @@ impl Tracer for Probe {
         let mut observed = self.lock();
         match event {
             Event::Sent(message) => {
-                if let Some(data) = observed.durable.broken_promise(message) {
+                let written = observed.storage.last();
+                if let Some(data) = observed.durable.broken_promise(message, written) {
                     observed.add(Effect::Promised(data));
                 }
                 observed.unsent.push(message.clone());

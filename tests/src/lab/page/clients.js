@@ -62,10 +62,10 @@ function drawInColumn(ax, request, now) {
   const { isAsked, from, to, text, answer, row } = request;
   const across = ax.across(0) + clientsRoom() / 2 - 3 - row * 4;
   const label = (e, words, kind) => e < ax.first || e > ax.until || ax.time(e) < ax.start + 2 || ax.time(e) > ax.end - 2 ? ''
-    : `<text class="label end ${kind}${later(e, now)}" data-event="${e}" x="${ax.across(0) - clientsRoom() / 2 + 74}" y="${ax.time(e) + 3.5}"${words.length > 11 ? ' textLength="72" lengthAdjust="spacingAndGlyphs"' : ''}>${escape(words)}</text>`;
+    : `<text class="label end ${kind}${later(e, now)}" data-event="${e}" x="${ax.across(0) - clientsRoom() / 2 + 74}" y="${ax.time(e) + 3.5}"${kind && words.length > 11 ? ' textLength="72" lengthAdjust="spacingAndGlyphs"' : ''}>${escape(words)}</text>`;
   return rect(ax, from, to, 0, across - ax.across(0), 2.5, `track${requestAt.get(now) === request ? ' bright' : later(from, now)}`)
     + drawArrows(ax, request, across + 2, now)
-    + (isAsked ? label(from, shorten(text, 12), '') : '') + (answer ? label(to, answer, `answer ${outcome(answer)}`) : '');
+    + (isAsked ? label(from, shorten(text, 11), '') : '') + (answer ? label(to, answer, `answer ${outcome(answer)}`) : '');
 }
 
 // Returns where the bar and the labels of a request go along the timeline. A label is outside if the bar is too short.
@@ -76,9 +76,12 @@ function measure(ax, { from, to, text, answer }) {
   const isToldInside = end - start >= askWidth + toldWidth || end + toldWidth > ax.end;
   const toldAt = isToldInside ? Math.max(ax.start, end - toldWidth) : end;
 
-  const askAt = start + askWidth <= Math.min(end, toldAt) ? start : Math.min(start, toldAt) - askWidth;
+  const isAskInside = start + askWidth <= Math.min(end, toldAt);
+  const askAt = isAskInside ? start : Math.min(start, toldAt) - askWidth;
   const hasAsk = askAt >= ax.start - 4;
-  return { start, end, ask: hasAsk ? ask : '', askAt, told, toldAt, toldWidth, low: Math.min(start, toldAt, hasAsk ? askAt : start), high: Math.max(end, toldAt + toldWidth) };
+
+  const [low, high] = [Math.min(start, toldAt, hasAsk ? askAt : start), Math.max(end, toldAt + toldWidth)];
+  return { ask: hasAsk ? ask : '', isAskInside, askAt, askWidth, told, toldAt, toldWidth, low, high };
 }
 
 // Draws each request in a row that has room for it. The selected one goes first, then those that are answered in view.
@@ -97,7 +100,7 @@ function drawInRows(ax, visible, now) {
     const kind = outcome(request.answer);
     arrows += drawArrows(ax, request, y + 7, now);
     bars += rect(ax, request.from, request.to, 0, shift, 14, `wait${rank(request) ? later(request.from, now) : ' bright'}`, 3)
-      + (at.ask ? `<text class="label${later(request.from, now)}" x="${at.askAt + 5}" y="${y + 3.7}">${escape(at.ask)}</text>` : '')
+      + (at.ask ? `<text class="label${at.isAskInside ? '' : ' end'}${later(request.from, now)}" x="${at.askAt + (at.isAskInside ? 5 : at.askWidth - 5)}" y="${y + 3.7}">${escape(at.ask)}</text>` : '')
       + (at.told ? `<rect class="told ${kind}${later(request.to, now)}" x="${at.toldAt}" y="${y - 7}" width="${at.toldWidth}" height="14" rx="3"/>`
         + `<text class="label answer c ${kind}${later(request.to, now)}" data-event="${request.to}" x="${at.toldAt + at.toldWidth / 2}" y="${y + 3.7}">${escape(at.told)}</text>` : '');
   }

@@ -7,19 +7,21 @@ const isCompact = () => innerWidth <= 1180 || document.body.matches('.long-code'
 function show(e) {
   position = Math.max(0, Math.min(last, e));
   document.body.classList.toggle('compact', isCompact());
-  drawLogs(position);
-  drawRing(position);
-  drawEvent(position);
-  drawStory(position);
-  markFault(position);
-  drawScript(position);
-  drawLegend(position);
-  drawActions();
-  // The lanes come last, because they take the height that is left.
-  drawLanes(position);
   $('time').value = position;
   $('count').textContent = `${position} / ${last}`;
   $('say').textContent = events[position].text;
+  drawRing(position);
+  drawEvent(position);
+  drawScript(position);
+  drawLegend(position);
+  drawActions();
+  drawStory(position);
+
+  // These measure the page, so they come last. The lanes take the height that is left.
+  drawLogs(position);
+  scrollStory();
+  markFault(position);
+  drawLanes(position);
   window.onShow?.(position);
 }
 
@@ -109,6 +111,8 @@ addEventListener('click', event => {
   if (!link || event.ctrlKey || event.metaKey || event.shiftKey) return;
   event.preventDefault();
   go(+link.getAttribute('href').slice(2));
+  // The link may be far below the sentence of its event.
+  (isNarrow() ? window : $('event')).scrollTo(0, 0);
 });
 $('help').onclick = () => $('keys').showModal();
 $('keys').innerHTML = `<h2>Keys</h2><dl>${KEYS.filter(key => key[0]).map(([key, does]) => `<dt><kbd>${key}</kbd></dt><dd>${does}</dd>`).join('')}</dl><form method="dialog"><button class="btn">Close</button></form>`;

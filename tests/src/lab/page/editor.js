@@ -51,7 +51,9 @@ async function runDraft() {
   const [name, text] = [draftName, $('text').value];
   const parts = edited(partsOf(text));
   const old = commands;
+  $('run-text').textContent = 'Running…';
   const error = await request(parts);
+  $('run-text').textContent = 'Run';
   if (error) {
     if ($('text').value === text) showError(error);
     return;

@@ -3,10 +3,13 @@ const isNarrow = () => matchMedia('(max-width: 760px)').matches;
 const BAND = { follower: 3, 'pre-candidate': 12, candidate: 12, leader: 17, stopped: 13 };
 
 // The least and the most height of a lane on a wide screen.
-const [LANE_MIN, LANE_MAX] = [30, 132];
+const [LANE_MIN, LANE_MAX] = [28, 132];
+
+// Without the story's column, the current caption is right above the lanes.
+const hasChapters = () => steps.length > 0 && !isCompact();
 
 // Returns the room that is not for the servers' lanes: captions, clients, and the clock.
-const margins = () => ({ top: steps.length ? 32 : 14, clients: clientsRoom(), bottom: 22 });
+const margins = () => ({ top: hasChapters() ? 32 : 14, clients: clientsRoom(), bottom: 22 });
 
 // Tells the layout how much height the lanes can use.
 function reserveLanes() {
@@ -131,20 +134,21 @@ function drawMessage(ax, number, now) {
 }
 
 // Draws the periods without any events.
-function drawClock(ax) {
+function drawClock(ax, now) {
   let out = '';
   for (let n = Math.max(1, before(columns, ax.first)); columns[n] <= ax.until; n++) {
     const label = silenceBefore(n);
     if (!label) continue;
     const at = (ax.time(columns[n - 1]) + ax.time(columns[n])) / 2;
+    const isCovered = Math.abs(at - ax.time(now)) < 50;
     out += ax.narrow ? `<line class="silence" x1="30" x2="${ax.size[0]}" y1="${at}" y2="${at}"/>`
-      : `<line class="silence" x1="${at}" x2="${at}" y1="${ax.top - 4}" y2="${ax.size[1] - 22}"/><text class="sub c" x="${at}" y="${ax.size[1] - 7}">${label}</text>`;
+      : `<line class="silence" x1="${at}" x2="${at}" y1="${ax.top - 4}" y2="${ax.size[1] - 22}"/><text class="sub c" x="${at}" y="${ax.size[1] - 7}">${isCovered ? '' : label}</text>`;
   }
   return out;
 }
 
 function drawSteps(ax, now) {
-  if (ax.narrow || !steps.length) return '';
+  if (!hasChapters()) return '';
   const current = stepAt(now);
   return steps.map((step, n) => {
     const to = steps[n + 1]?.from ?? last + 1;
@@ -188,9 +192,9 @@ function drawLanes(now) {
   $('lanes').setAttribute('width', width);
   $('lanes').setAttribute('height', height);
   $('lanes').innerHTML = `<defs>${heads}${hatch}<clipPath id="view"><rect x="${ax.narrow ? 0 : ax.start - 4}" y="${ax.narrow ? ax.start - 4 : 0}" width="${width}" height="${height}"/></clipPath></defs>`
-    + `<g clip-path="url(#view)">${drawClock(ax)}${drawSteps(ax, now)}${messages.map((_, n) => drawMessage(ax, n, now)).join('')}`
-    + `${lanes.map(id => drawTimer(ax, id) + drawBands(ax, id) + drawReadies(ax, id, now)).join('')}${drawFaults(ax)}<rect class="future" ${future}/></g>`
-    + `<line class="cursor" ${line}/><g clip-path="url(#view)">${drawClients(ax, now)}</g>${spot ? `<circle class="here${crashAt(now) === now ? ' around' : ''}" cx="${spot[0]}" cy="${spot[1]}" r="${crashAt(now) === now ? 11 : 6.5}"/>` : ''}`
+    + `<g clip-path="url(#view)">${drawClock(ax, now)}${drawSteps(ax, now)}${messages.map((_, n) => drawMessage(ax, n, now)).join('')}`
+    + `${lanes.map(id => drawTimer(ax, id) + drawBands(ax, id)).join('')}${drawFaults(ax)}<rect class="future" ${future}/></g>`
+    + `<line class="cursor" ${line}/><g clip-path="url(#view)">${lanes.map(id => drawReadies(ax, id, now)).join('')}${drawClients(ax, now)}</g>${spot ? `<circle class="here${crashAt(now) === now ? ' around' : ''}" cx="${spot[0]}" cy="${spot[1]}" r="${crashAt(now) === now ? 11 : 6.5}"/>` : ''}`
     + `<g class="flag"><rect x="${fx - half}" y="${fy - 9}" width="${2 * half}" height="18" rx="9"/><text x="${fx}" y="${fy + 4}">${flag}</text></g>${labels}`;
   return ax;
 }

@@ -58,7 +58,7 @@ function drawLegend(now) {
     ['servers', servers.map(id => chip(`n${id}`, `n${id}`))],
     ['messages', types.map(type => chip(type, TYPES[type]))],
     ['terms', terms.slice(from, from + TERMS_MAX).map(term => chip(`term ${term}`, term, tint(term)))],
-  ].map(([title, chips]) => `<span role="group" aria-label="Show ${title}"><b>${title}</b>${chips.join('')}</span>`).join('');
+  ].filter(([, chips]) => chips.length).map(([title, chips]) => `<span role="group" aria-label="Show ${title}"><b>${title}</b>${chips.join('')}</span>`).join('');
 }
 
 $('filters').onclick = ({ target }) => {

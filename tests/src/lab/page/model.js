@@ -90,7 +90,9 @@ function termAt(log, index) {
 
 // Returns true if a server has any data that is not on disk yet.
 const isUnsaved = state => state.disk.term !== state.term || state.disk.vote !== state.vote
-  || state.disk.last !== state.log.last || String(state.disk.runs) !== String(state.log.runs);
+  || state.disk.last !== state.log.last || !isSameEnd(state.log, state.disk);
+// The two logs may be compacted up to different entries, so only their last ones can be compared.
+const isSameEnd = (log, disk) => log.last < log.first || termAt(log, log.last) === termAt(disk, log.last);
 
 // Returns the periods during which `key` of a server doesn't change.
 function stretches(id, key) {

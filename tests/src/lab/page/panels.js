@@ -1,6 +1,9 @@
 // The panels around the timeline: logs, ring, event, story and script.
 
-function drawLogs(now, room = isNarrow() ? 3 : 8) {
+// The width of a column of entries, in pixels.
+const ENTRY_WIDTH = 90;
+
+function drawLogs(now, room = innerWidth < 500 ? 3 : 8) {
   const states = lanes.map(id => [id, stateAt(id, now)]);
   const present = states.filter(([, state]) => state);
   const end = Math.max(1, ...present.map(([, s]) => Math.max(s.log.last, s.disk.last)));
@@ -21,7 +24,8 @@ function drawLogs(now, room = isNarrow() ? 3 : 8) {
     return `<tr class="${kinds}" data-server="${id}">${name}${older}${cells}${applied}${proposals}<td class="wide">${escape(waiting(id, state, now))}</td></tr>`;
   });
   $('logs').innerHTML = `<thead>${head}</thead><tbody>${rows.join('')}</tbody>`;
-  if (room > 1 && $('logs').offsetWidth > $('canvas').offsetWidth) drawLogs(now, Math.min(room, columns.length) - 1);
+  const excess = $('logs').offsetWidth - $('canvas').offsetWidth;
+  if (room > 1 && excess > 0) drawLogs(now, Math.max(1, Math.min(room, columns.length) - Math.ceil(excess / ENTRY_WIDTH)));
 }
 
 // Returns what a server is waiting for, and when it will campaign otherwise.
@@ -39,8 +43,9 @@ function cell(state, index) {
   if (term === undefined) return '';
   const saved = termAt(state.disk, index) === term;
   const kind = (saved ? '' : ' open') + (index <= state.commit ? ' fixed' : '');
+  const command = escape(run.entries[`${index}@${term}`] ?? '');
   const words = `entry ${index}, term ${term}, ${saved ? 'on disk' : 'in memory only'}${index <= state.commit ? ', committed' : ''}`;
-  return `<span class="e ${tint(term)}${kind}" title="${words}"><i>${term}</i><span>${escape(run.entries[`${index}@${term}`] ?? '')}</span></span>`;
+  return `<span class="e ${tint(term)}${kind}" title="${words}${command && `: ${command}`}"><i>${term}</i><span>${command}</span></span>`;
 }
 
 const role = state => state.role === 'stopped' ? 'stopped'
@@ -102,7 +107,8 @@ function reason(why, isViolation) {
 
   // A line that wraps continues below its own indentation.
   const hang = text => Math.min(14, Math.max(0, text.search(/\S/)) + 2);
-  const code = rule?.code?.map(([n, text, hit]) => `<span data-n="${n}" style="--hang: ${hang(text)}ch"${hit ? ' class="hit"' : ''}>${escape(text)}</span>`).join('');
+  const breakable = text => escape(text).replace(/\S{32,}/g, long => long.replace(/(?<=\w)(?=\.\w|::)|(?<=\()(?!\))/g, '<wbr>'));
+  const code = rule?.code?.map(([n, text, hit]) => `<span data-n="${n}" style="--hang: ${hang(text)}ch"${hit ? ' class="hit"' : ''}>${breakable(text)}</span>`).join('');
   const broken = isViolation ? '' : `<p class="broken">What if this rule were broken?<code>cargo lab --broken ${escape(why.rule)}</code></p>`;
 
   return section(isViolation ? 'Where to look' : 'Why', says + (conditions ? `<ul class="conditions">${conditions}</ul>` : ''), 'reason')
@@ -133,9 +139,12 @@ function drawStory(now) {
   $('about').textContent = about;
   const current = stepAt(now);
   $('steps').innerHTML = steps.map((step, n) => `<li${n === current ? ' aria-current="step"' : ''}><a href="#e${step.from}"><i>${escape(step.key)}</i>${escape(step.text)}</a></li>`).join('');
+}
+
+function scrollStory() {
   // Scroll the list only: `scrollIntoView` would also move the page, and the one around it.
   const [list, step] = [$('steps'), $('steps').querySelector('[aria-current]')];
-  if (step) list.scrollTop = Math.max(step.offsetTop + step.offsetHeight - list.clientHeight, Math.min(list.scrollTop, step.offsetTop));
+  if (step) list.scrollTop = Math.min(step.offsetTop, Math.max(list.scrollTop, step.offsetTop + step.offsetHeight - list.clientHeight));
 }
 
 function drawScript(now) {

@@ -33,7 +33,7 @@ const isInput = (command, line) => command.text.startsWith('propose-conf-change'
 
 const partsOfRun = ({ script }) => partsOf(script.join('\n'));
 const commandsIn = parts => parts.filter(part => part.isCommand);
-const asFile = parts => parts.map(({ text, isCommand }) => isCommand ? `${text}\n----` : text).join('\n\n');
+const asFile = parts => parts.map(({ text, isCommand }) => isCommand ? `${text.replace(/[\\\s]+$/, '')}\n----` : text).join('\n\n');
 const asText = parts => parts.map(({ text, isCommand }, n) => isCommand || !n ? text : `\n${text}`).join('\n');
 
 // Returns the commands of the current run, each with its `line` in the recording and its `number` in the editor.

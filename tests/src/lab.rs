@@ -4,6 +4,8 @@
 //! HTML, CSS and JavaScript are in `lab/page/`.
 
 #[cfg(feature = "stores")]
+pub mod course_page;
+#[cfg(feature = "stores")]
 pub mod live;
 #[cfg(feature = "stores")]
 pub mod seed;

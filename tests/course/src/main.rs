@@ -195,6 +195,8 @@ fn build(root: &Path) -> Result<Option<PathBuf>, String> {
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo.args(["build", "--quiet", "--profile=course", "--message-format=json"]);
     cargo.args(["--package=tests", "--no-default-features", "--bin=grader"]);
+    // In a shared directory, cargo could take another copy's grader for an up-to-date one.
+    cargo.arg("--target-dir").arg(root.join("target"));
     let mut child = cargo.current_dir(root).stdout(Stdio::piped()).spawn().map_err(failed)?;
 
     let mut program = None;

@@ -126,6 +126,21 @@ fn repeated_vote() {
 }
 
 fn up_to_date() {
+    let mut group = Group::new(3);
+    group.elect(1);
+    say("n1 commits x with n2, while n3 is cut off.");
+    group.isolate([3]);
+    group.put(1, "x");
+
+    say("n3 returns and campaigns. If it won, it would replace x.");
+    group.heal();
+    group.campaign(3);
+    group.deliver_all();
+
+    compare_logs();
+}
+
+fn compare_logs() {
     let cases: [(&[u64], &[u64], bool); 6] = [
         // the candidate's log, the voter's, and whether it votes
         (&[1], &[1], true),

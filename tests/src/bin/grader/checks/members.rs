@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use raft::ConfChangeKind::{AddNode, RemoveNode};
-use raft::{ConfChange, Entry, EntryKind, ReadMode, Transition};
+use raft::{Body, ConfChange, Entry, EntryKind, ReadMode, Transition};
 
 use super::{named, with_learners};
 use crate::common::build::{changes, voters};
@@ -23,9 +23,12 @@ named![
     transfer_and_lease,
 ];
 
-/// Returns the voters 1 to 3 with their leader n1. Servers 4 and 5 wait to be added.
+/// Returns the voters 1 to 3 with their leader n1, which sends one entry per append. Servers 4 and
+/// 5 wait to be added.
 fn three_of_five() -> Group {
-    let mut group = Group::prepared(5, |_, setup| setup.members(voters(&[1, 2, 3])));
+    let mut group = Group::prepared(5, |_, setup| {
+        setup.members(voters(&[1, 2, 3])).tune(|config| config.append_bytes_max = 1)
+    });
     group.elect(1);
     group.catch_up(1);
     group
@@ -79,15 +82,12 @@ fn one_change() {
 
     let mut group = three_of_five();
     say("The change comes after a command, and only that command is committed.");
-    group.propose(1, "x");
-    let early = group.take(|_| true);
-    let entries = vec![Entry::normal("y".into()), entry(add(4).encode())];
+    let entries = vec![Entry::normal("x".into()), entry(add(4).encode())];
     let _ = group.act(1, |node| node.raw.propose_entries(entries));
-    let late = group.take(|_| true);
-    group.receive_all(early);
-    group.deliver(is(Kind::AppendReply));
+    group.deliver(
+        |message| !matches!(message.body, Body::AppendEntries { prev, .. } if prev.index > 1),
+    );
     group.change(1, &add(5));
-    group.receive_all(late);
     must_have(&mut group, 1, "voters=(1 2 3 4)");
 }
 

@@ -31,6 +31,9 @@ struct LabArgs {
     /// to build a copy of the project
     #[arg(long, value_name = "RULE", conflicts_with = "port")]
     broken: Option<String>,
+    /// Write the page of the course to this file. The first use builds a copy of the core
+    #[arg(long, value_name = "FILE", exclusive = true)]
+    course: Option<PathBuf>,
     /// Print all runs as JSON
     #[arg(long, hide = true)]
     json: bool,
@@ -53,6 +56,9 @@ fn main() -> ExitCode {
 }
 
 fn run(args: LabArgs) -> Result<(), String> {
+    if let Some(path) = &args.course {
+        return write(path, &lab::course_page::create(workspace()?)?);
+    }
     if let Some(rule) = &args.broken {
         let page = broken(rule, args.scripts.first())?;
         let path = args.page.unwrap_or_else(|| Path::new(rule).with_extension("html"));
@@ -90,6 +96,10 @@ fn run(args: LabArgs) -> Result<(), String> {
     }
 }
 
+fn workspace() -> Result<&'static Path, &'static str> {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().ok_or("no workspace")
+}
+
 fn write(path: &Path, page: &str) -> Result<(), String> {
     std::fs::write(path, page).map_err(|e| format!("{}: {e}", path.display()))?;
     println!("Open {} in a browser.", path.display());
@@ -98,7 +108,7 @@ fn write(path: &Path, page: &str) -> Result<(), String> {
 
 /// A page that compares a script with and without a certain rule.
 fn broken(name: &str, script: Option<&PathBuf>) -> Result<String, String> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().ok_or("no workspace")?;
+    let root = workspace()?;
     let lists = mutants::lists(root)?;
     let rule = lists.iter().flat_map(|list| &list.mutants).find(|rule| rule.name == name);
     let rule = rule.ok_or_else(|| format!("there's no rule {name}; tests/rules.txt lists them"))?;

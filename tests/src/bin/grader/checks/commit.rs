@@ -1,6 +1,6 @@
 //! The checks of the commit stage.
 
-use raft::{Body, Message};
+use raft::Body;
 
 use super::{MAJORITIES, MEMBERSHIPS, QuorumCase, named};
 use crate::group::{Group, is_vote, to};
@@ -63,21 +63,21 @@ fn figure_8() {
     group.deliver(is_vote);
     group.must_lead(1);
 
-    let fits_term_4 = |message: &Message| match &message.body {
-        Body::AppendEntries { prev, .. } => to(3)(message) && prev.index >= 2,
-        _ => false,
-    };
-    for _ in 0..10 {
-        let has_entry_2 = group.node(3).raw.last().index >= 2;
-        if has_entry_2 {
+    for _ in 0..5 {
+        while !group.wire.is_empty() {
+            let message = group.wire.remove(0);
+            let is_append = matches!(message.body, Body::AppendEntries { .. });
+            if is_append && to(3)(&message) && group.node(3).raw.last().index >= 2 {
+                group.drop_message(message);
+            } else {
+                group.receive(message);
+            }
+        }
+        if group.node(3).raw.last().index >= 2 {
             break;
         }
-        group.tick(1, u32::from(group.wire.is_empty()));
-        let sent = group.take(|_| true);
-        group.receive_all(sent);
+        group.tick(1, 1);
     }
-    group.deliver(|message| !fits_term_4(message));
-    group.lose(fits_term_4);
     ensure!(group.node(3).terms() == [1, 2], "entry 2 doesn't reach n3");
 
     say("(d) n1 is gone. n5 wins with the votes of n3 and n4, and replaces entry 2.");

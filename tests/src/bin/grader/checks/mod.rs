@@ -28,7 +28,7 @@ macro_rules! named {
 
 use named;
 
-pub(crate) fn all() -> impl Iterator<Item = (&'static str, Check)> {
+pub(crate) fn by_name(name: &str) -> Option<Check> {
     let tables = [
         election::CHECKS,
         log::CHECKS,
@@ -39,11 +39,7 @@ pub(crate) fn all() -> impl Iterator<Item = (&'static str, Check)> {
         members::CHECKS,
         random::CHECKS,
     ];
-    tables.into_iter().flatten().copied()
-}
-
-pub(crate) fn by_name(name: &str) -> Option<Check> {
-    all().find(|(known, _)| *known == name).map(|(_, check)| check)
+    tables.into_iter().flatten().find(|(known, _)| *known == name).map(|(_, check)| *check)
 }
 
 /// Starts voters 1 to 3, and the learners 4 and 5.

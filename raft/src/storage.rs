@@ -252,9 +252,11 @@ impl Storage for MemStorage {
         }
         let start = log.runs.partition_point(|run| run.end() <= range.start);
         let mut found = Entries::new();
+        let mut bytes = 0;
         for run in log.runs[start..].iter().map_while(|run| run.slice(range.clone())) {
+            bytes += run.size();
             found.push(run).expect("a log has no gaps");
-            if found.size() >= bytes_max {
+            if bytes >= bytes_max {
                 break;
             }
         }

@@ -10,7 +10,6 @@ use clap::Parser;
 use harness::lab::{self, live};
 use harness::mutants::{self, PlantedCopy};
 use harness::script;
-use kv::http::{Endpoint, EndpointLimits};
 use serde_json::Value;
 
 /// Run scripts and create a web page to step through them
@@ -26,7 +25,7 @@ struct LabArgs {
     /// Port of the lab on this machine
     #[arg(long, default_value_t = 7080)]
     port: u16,
-    /// Run a script without this rule from tests/rules.txt, and compare it with the actual run. By
+    /// Run a script without this rule from tests/rules.txt or tests/mutants, and compare it with the actual run. By
     /// default, a script is chosen that detects the difference. The first use takes a few minutes
     /// to build a copy of the project
     #[arg(long, value_name = "RULE", conflicts_with = "port")]
@@ -41,9 +40,6 @@ struct LabArgs {
     #[arg(long, value_name = "FILE", hide = true)]
     check: Option<PathBuf>,
 }
-
-/// The URL contains the script, and that can be the result of a long session.
-const REQUEST_BYTES_MAX: usize = 1 << 18;
 
 fn main() -> ExitCode {
     match run(LabArgs::parse()) {
@@ -85,11 +81,7 @@ fn run(args: LabArgs) -> Result<(), String> {
     }
     let listener = TcpListener::bind(("127.0.0.1", args.port))
         .map_err(|e| format!("port {}: {e}. Choose another one with --port.", args.port))?;
-    let limits =
-        EndpointLimits { request_bytes_max: REQUEST_BYTES_MAX, ..EndpointLimits::default() };
-    let served =
-        Endpoint::start(listener, "lab", limits, move |path| Some(live::reply(path, &page)));
-    let served = served.map_err(|e| e.to_string())?;
+    let served = live::serve(listener, page).map_err(|e| e.to_string())?;
     println!("Open http://{} in a browser. Ctrl-C ends the lab.", served.address());
     loop {
         std::thread::park();
@@ -111,7 +103,9 @@ fn broken(name: &str, script: Option<&PathBuf>) -> Result<String, String> {
     let root = workspace()?;
     let lists = mutants::lists(root)?;
     let rule = lists.iter().flat_map(|list| &list.mutants).find(|rule| rule.name == name);
-    let rule = rule.ok_or_else(|| format!("there's no rule {name}; tests/rules.txt lists them"))?;
+    let rule = rule.ok_or_else(|| {
+        format!("there's no rule {name}; tests/rules.txt and tests/mutants list them")
+    })?;
     eprintln!("Building a copy of the project without the rule …");
     let copy = PlantedCopy::new(root, &lists)?;
     copy.cargo(&["build", "-p", "tests", "--bin", "lab", "--bin", "conformance"])?;
@@ -120,8 +114,8 @@ fn broken(name: &str, script: Option<&PathBuf>) -> Result<String, String> {
         command.args(args).env("RAFTKV_MUTANT", rule.number.to_string());
         command.output().map_err(|e| format!("{program}: {e}"))
     };
-    let script = match script {
-        Some(script) => script.clone(),
+    let script = match script.map(|name| script::by_name(name)).or_else(|| live::story_of(rule)) {
+        Some(script) => script,
         None => {
             let checked = run("conformance", &[root.join("tests/scripts").as_os_str()])?;
             let checked = String::from_utf8_lossy(&checked.stdout).into_owned();

@@ -2,23 +2,41 @@
 //!
 //! Every request contains an entire script, and every response an entire run. The server has no
 //! state, so nothing is lost when the page is reloaded or the lab restarted. Requests can neither
-//! read files nor modify anything. At worst, another website could waste some CPU time, and each
-//! run has a limit.
+//! read files nor modify anything, and those from other sites are refused.
+
+mod guard;
 
 use std::fs::read_to_string;
-use std::path::Path;
+use std::io;
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
 
-use kv::http::Page;
+use kv::http::{Endpoint, EndpointLimits, Page};
 use serde_json::Value;
 
 use super::Recorder;
+use crate::mutants::Mutant;
 use crate::script::{Options, run_recorded, run_text, without_outputs};
+
+/// The start of a path that contains a script.
+const RUN: &str = "/run/";
+
+/// The URL contains the script, and that can be the result of a long session.
+const REQUEST_BYTES_MAX: usize = 1 << 18;
+
+/// Serves `page` and runs its scripts, until the result is dropped.
+pub fn serve(listener: TcpListener, page: String) -> io::Result<Endpoint> {
+    let limits =
+        EndpointLimits { request_bytes_max: REQUEST_BYTES_MAX, ..EndpointLimits::default() };
+    let pages = move |path: &str| Some(reply(path, &page));
+    Endpoint::start_guarded(listener, "lab", limits, guard::check, pages)
+}
 
 /// Returns the response for a path, i.e. the run of the script after `/run/`. For anything
 /// else, that's `index`.
 #[must_use]
 pub fn reply(path: &str, index: &str) -> Page {
-    let Some(script) = path.strip_prefix("/run/") else { return Page::Html(index.to_owned()) };
+    let Some(script) = path.strip_prefix(RUN) else { return Page::Html(index.to_owned()) };
     let text = decode(script);
     Page::Json(run("Your run", &text).to_string())
 }
@@ -41,8 +59,8 @@ pub fn run(title: &str, text: &str) -> Value {
 const STORIES: [(&str, &str); 14] = [
     ("An election, and the first write", "stories/election"),
     ("One write: propose, Ready, apply, notify", "stories/write"),
-    ("The command that was replaced: StaleCommand", "stories/replaced_command"),
     ("The deposed leader whose write succeeds", "stories/deposed_leader"),
+    ("The command that was replaced: StaleCommand", "stories/replaced_command"),
     ("The snapshot that overtakes a proposal: unknown", "stories/overtaken"),
     ("The split vote", "scripts/election/split_vote"),
     ("Figure 7: six logs become one", "scripts/log/figure_7"),
@@ -70,6 +88,15 @@ pub fn stories() -> Result<Vec<Value>, String> {
         .iter()
         .map(|(title, name)| watch(title, &tests.join(name).with_extension("txt")))
         .collect()
+}
+
+/// Returns the story that shows what a rule is for, unless a script of the core does.
+#[must_use]
+pub fn story_of(rule: &Mutant) -> Option<PathBuf> {
+    let caught_by = |suite: &str| rule.caught.iter().find(|caught| caught.suite == suite);
+    let title = &caught_by("stories").filter(|_| caught_by("scripts").is_none())?.what;
+    let (_, name) = STORIES.iter().find(|(known, _)| known == title)?;
+    Some(Path::new(env!("CARGO_MANIFEST_DIR")).join(name).with_extension("txt"))
 }
 
 /// Runs a script, and reports any difference from the expected output.

@@ -14,6 +14,7 @@
 //! | `env` `network` | the servers, and the messages between them |
 //! | `node` `disk` | a single server and its storage |
 //! | `describe` `ready` `golang` `output` | output in the same format as etcd |
+//! | `limits` | how large a script may be, and how much work it may cause |
 //! | `safety` | invariants that are checked in every script |
 //!
 //! ```
@@ -49,6 +50,7 @@ mod env;
 mod files;
 mod golang;
 mod grammar;
+mod limits;
 mod network;
 mod node;
 mod output;

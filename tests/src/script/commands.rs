@@ -16,6 +16,7 @@ use super::describe::{EtcdMessage, describe_entry, lead, progress_lines, state_n
 use super::env::{Env, Stop};
 use super::golang;
 use super::grammar::{Arg, Directive};
+use super::limits;
 use super::network::{copy_msgs, deliver_msgs, hold_msgs};
 use super::node::{ScriptNode, Template};
 use super::suite::Fatal;
@@ -62,7 +63,15 @@ pub(super) fn run(env: &mut Env, directive: &Directive) -> Result<String, Fatal>
     env.out.take();
     env.recorder.iter().for_each(|recorder| recorder.set_line(directive.line));
     let result = execute(env, directive);
+    if let Err(Stop::Fatal(fatal)) = &result
+        && !fatal.is_violation
+    {
+        // Recording what a command has done beyond a limit could take long.
+        return Err(fatal.clone());
+    }
+
     for id in env.ids() {
+        env.add_work(id, 1)?;
         env.observe(id)?;
         env.record(id, Trigger::Command);
     }
@@ -118,8 +127,8 @@ fn execute(env: &mut Env, directive: &Directive) -> Result<(), Stop> {
         "state" => state(env, directive)?,
         "status" => status(env, directive)?,
         "tick" => tick(env, directive, |_| directive.number(1))?,
-        "tick-election" => tick(env, directive, |config| Ok(config.election_ticks))?,
-        "tick-heartbeat" => tick(env, directive, |config| Ok(config.heartbeat_ticks))?,
+        "tick-election" => tick(env, directive, |config| Ok(config.election_ticks.into()))?,
+        "tick-heartbeat" => tick(env, directive, |config| Ok(config.heartbeat_ticks.into()))?,
         "transfer-leadership" => transfer_leadership(env, directive)?,
         _ => return Err(Stop::Error("unknown command".to_owned())),
     }
@@ -157,6 +166,7 @@ fn set(template: &mut Template, key: &str, value: &str) -> Result<(), Stop> {
         "learners" => conf_state.learners.push(node(value)?),
         "index" => {
             config.applied = number(value)?;
+            limits::INDEX.check(config.applied)?;
             template.snapshot.meta.last.index = config.applied;
         }
         "content" => return Err(Fatal::new("content= is not supported").into()),
@@ -202,6 +212,7 @@ fn set_level(env: &mut Env, name: &str) -> Result<(), Stop> {
 
 fn members(env: &mut Env, directive: &Directive) -> Result<(), Stop> {
     for id in named_or_all(env, directive)? {
+        env.add_work(id, 1)?;
         let line = format!("{id:?} {}", env.node(id)?.raw.membership());
         env.out.line(&line);
     }
@@ -342,8 +353,7 @@ fn send_snapshot(env: &mut Env, directive: &Directive) -> Result<(), Stop> {
     let body = Body::InstallSnapshot { snapshot: Box::new(node.latest_snapshot()) };
     let message = Message { from, to, term: node.raw.term(), body };
     env.out.push(&EtcdMessage::of(&message).describe(""));
-    env.send(message);
-    Ok(())
+    Ok(env.send(message)?)
 }
 
 fn set_election_timeout(env: &mut Env, directive: &Directive) -> Result<(), Stop> {
@@ -374,6 +384,7 @@ fn stabilize_at_level(env: &mut Env, directive: &Directive, ids: &[NodeId]) -> R
 
 fn state(env: &mut Env, directive: &Directive) -> Result<(), Stop> {
     for id in named_or_all(env, directive)? {
+        env.add_work(id, 1)?;
         let status = env.node(id)?.raw.status();
         env.out.line(&state_line(&status));
     }
@@ -407,10 +418,14 @@ fn status(env: &mut Env, directive: &Directive) -> Result<(), Stop> {
 fn tick(
     env: &mut Env,
     directive: &Directive,
-    ticks: impl Fn(&Config) -> Result<u32, Fatal>,
+    ticks: impl Fn(&Config) -> Result<u64, Fatal>,
 ) -> Result<(), Stop> {
     let id = directive.node(0)?;
-    for _ in 0..ticks(&env.node(id)?.config)? {
+    let ticks = ticks(&env.node(id)?.config)?;
+    limits::TICKS.check(ticks)?;
+
+    for _ in 0..ticks {
+        env.add_work(id, limits::STEP_WORK)?;
         env.node_mut(id)?.tick();
         env.observe(id)?;
     }

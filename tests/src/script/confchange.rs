@@ -20,6 +20,7 @@ use raft::{Index, NodeId};
 use super::describe::progress_lines;
 use super::golang;
 use super::grammar::{Arg, Directive};
+use super::limits::Work;
 use super::suite::Fatal;
 
 /// Nothing is ever sent, so this doesn't matter.
@@ -31,10 +32,13 @@ pub(super) struct Changer {
     membership: Membership,
     progress: ProgressMap,
     last: Index,
+    work: Work,
 }
 
 impl Changer {
     pub(super) fn run(&mut self, directive: &Directive) -> Result<String, Fatal> {
+        self.work.add(self.progress.iter().count() as u64)?;
+
         let answer = self.change(directive);
         let answer = answer.map(|changed| match changed {
             Ok(changed) => {

@@ -10,15 +10,14 @@ use raft::{
     StorageError, Write, Written,
 };
 
-/// An in-memory log, and a snapshot of the state machine after each entry. Clones refer to
-/// the same data.
+/// An in-memory log, and the state machine. Clones refer to the same data.
 ///
 /// The state machine just concatenates all commands. As in etcd's tests, snapshots from other
-/// servers aren't added to the history, which may therefore be older than the log.
+/// servers don't change the state machine, which may therefore be older than the log.
 #[derive(Clone)]
 pub(super) struct ScriptStorage {
     pub(super) log: MemStorage,
-    history: Arc<Mutex<Vec<Snapshot>>>,
+    machine: Arc<Mutex<(SnapshotMeta, Vec<u8>)>>,
     /// Reading entries fails at first ([`StorageError::Later`]).
     is_slow: Arc<AtomicBool>,
 }
@@ -32,7 +31,7 @@ impl ScriptStorage {
         }
         Ok(ScriptStorage {
             log,
-            history: Arc::new(Mutex::new(vec![snapshot.clone()])),
+            machine: Arc::new(Mutex::new((snapshot.meta.clone(), snapshot.data.to_vec()))),
             is_slow: Arc::default(),
         })
     }
@@ -42,12 +41,13 @@ impl ScriptStorage {
     }
 
     pub(super) fn latest(&self) -> Snapshot {
-        self.history.lock().last().cloned().unwrap_or_default()
+        let (meta, data) = self.machine.lock().clone();
+        Snapshot { meta, data: data.into() }
     }
 
     /// The last entry that was applied, and the members at that point.
     pub(super) fn last_applied(&self) -> SnapshotMeta {
-        let latest = self.latest().meta;
+        let latest = self.machine.lock().0.clone();
         let received = self.log.snapshot().map(|snapshot| snapshot.meta).unwrap_or_default();
         if latest.last.index < received.last.index { received } else { latest }
     }
@@ -72,12 +72,12 @@ impl ScriptStorage {
 
     /// Called when an entry was applied.
     pub(super) fn applied(&self, last: LogId, update: &[u8], conf_state: Option<ConfState>) {
-        let before = self.latest();
-        let conf_state = conf_state.unwrap_or(before.meta.conf_state);
-        self.history.lock().push(Snapshot {
-            meta: SnapshotMeta { last, conf_state },
-            data: [&before.data, update].concat().into(),
-        });
+        let (meta, data) = &mut *self.machine.lock();
+        meta.last = last;
+        if let Some(conf_state) = conf_state {
+            meta.conf_state = conf_state;
+        }
+        data.extend_from_slice(update);
     }
 }
 

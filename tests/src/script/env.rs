@@ -12,9 +12,10 @@
 //! In asynchronous mode, the storage threads use messages as well, and a script can deliver those
 //! in any order.
 
-use raft::{Config, Message, NodeId};
+use raft::{Config, Message, NodeId, Write};
 
 use super::describe::{EtcdMessage, MessageType, Target};
+use super::limits::{self, STEP_WORK, Work};
 use super::node::{Cargo, ScriptNode, Template};
 use super::output::Transcript;
 use super::safety::Safety;
@@ -104,9 +105,6 @@ enum StabilizePhase {
     ApplyThread,
 }
 
-/// A typo shouldn't use up all memory.
-const NODES_MAX: usize = 1000;
-
 /// After this many rounds, the servers are probably stuck in a loop.
 const ROUNDS_MAX: usize = 10_000;
 
@@ -119,6 +117,7 @@ pub(super) struct Env {
     held: Vec<Flight>,
     pub(super) out: Transcript,
     safety: Safety,
+    work: Work,
     election_timeout: ElectionTimeout,
     pub(super) recorder: Option<Recorder>,
 }
@@ -133,6 +132,7 @@ impl Env {
             held: Vec::new(),
             out: Transcript::default(),
             safety: Safety::default(),
+            work: Work::default(),
             election_timeout: options.election_timeout,
             recorder,
         })
@@ -140,9 +140,7 @@ impl Env {
 
     /// Adds `count` servers with the settings in `template`.
     pub(super) fn add_nodes(&mut self, count: usize, template: &Template) -> Result<(), Stop> {
-        if count > NODES_MAX - self.nodes.len().min(NODES_MAX) {
-            return Err(Fatal::new(format!("at most {NODES_MAX} nodes")).into());
-        }
+        limits::NODES.check(self.nodes.len().saturating_add(count))?;
         let first = self.nodes.len();
         for _ in 0..count {
             let number = self.nodes.len() as u64 + 1;
@@ -150,6 +148,7 @@ impl Env {
             let mut config = Config { id, seed: number, ..template.config.clone() };
             config.election_ticks_range = self.election_timeout.range(config.election_ticks);
             self.nodes.push(ScriptNode::new(config, template)?);
+            self.add_work(id, STEP_WORK)?;
             self.observe(id)?;
         }
         if let Some(recorder) = &self.recorder {
@@ -161,6 +160,7 @@ impl Env {
 
     /// Restarts a server. It loses anything that wasn't written or applied.
     pub(super) fn restart(&mut self, id: NodeId) -> Result<(), Stop> {
+        self.add_work(id, STEP_WORK)?;
         self.node_mut(id)?.restart()?;
         let own = Target::Node(id);
         self.flights.retain(|flight| !(flight.note.to == own && flight.is_local()));
@@ -182,10 +182,31 @@ impl Env {
         position(id).and_then(|at| self.nodes.get_mut(at)).ok_or_else(|| no_node(id))
     }
 
-    pub(super) fn send(&mut self, message: Message) {
+    pub(super) fn send(&mut self, message: Message) -> Result<(), Fatal> {
+        self.work.add_message(&message)?;
         let from = message.from;
         self.flights.push(Flight::of(message));
         self.record(from, Trigger::Command);
+        Ok(())
+    }
+
+    /// Counts something that a server does towards the limits of the script. Besides these `units`,
+    /// it takes work to look at the server and at the messages in flight.
+    pub(super) fn add_work(&mut self, id: NodeId, units: u64) -> Result<(), Fatal> {
+        let size = self.node(id)?.size();
+        self.work.add(units + size + self.flights.len() as u64 / 32)
+    }
+
+    fn check_messages(&self) -> Result<(), Fatal> {
+        limits::MESSAGES.check(self.flights.len() + self.held.len())
+    }
+
+    /// Adds the work for printing these messages.
+    fn add_work_for(&mut self, flights: &[Flight]) -> Result<(), Fatal> {
+        flights.iter().try_for_each(|flight| match &flight.cargo {
+            Cargo::Message(message) => self.work.add_message(message),
+            Cargo::Report(_) | Cargo::Applied(_) => Ok(()),
+        })
     }
 
     /// Adds an event to the recording, if there is one.
@@ -210,13 +231,17 @@ impl Env {
 
     pub(super) fn process_ready(&mut self, id: NodeId) -> Result<(), Stop> {
         let at = position(id).filter(|at| *at < self.nodes.len()).ok_or_else(|| no_node(id))?;
+        self.add_work(id, STEP_WORK)?;
+
         let node = &mut self.nodes[at];
-        node.process_ready(
-            &mut self.out,
-            &mut self.flights,
-            &mut self.safety,
-            self.recorder.as_ref(),
-        )?;
+        let ready = node.raw.ready();
+        ready.messages.iter().try_for_each(|message| self.work.add_message(message))?;
+        let promises = ready.write.as_ref().map_or(0, Write::promise_count);
+        limits::MESSAGES.check(ready.messages.len() + promises)?;
+        self.recorder.iter().for_each(|recorder| recorder.ready(id, &ready));
+        node.process_ready(ready, &mut self.out, &mut self.flights, &mut self.safety)?;
+        self.check_messages()?;
+
         self.record(id, Trigger::Ready);
         Ok(self.observe(id)?)
     }
@@ -224,7 +249,9 @@ impl Env {
     /// Completes the next write in asynchronous mode.
     pub(super) fn process_append_thread(&mut self, id: NodeId) -> Result<(), Stop> {
         let at = position(id).filter(|at| *at < self.nodes.len()).ok_or_else(|| no_node(id))?;
+        self.add_work(id, STEP_WORK)?;
         self.nodes[at].process_append(&mut self.out, &mut self.flights)?;
+        self.check_messages()?;
         self.record(id, Trigger::Ready);
         Ok(self.observe(id)?)
     }
@@ -232,6 +259,7 @@ impl Env {
     /// Completes the next apply in asynchronous mode.
     pub(super) fn process_apply_thread(&mut self, id: NodeId) -> Result<(), Stop> {
         let at = position(id).filter(|at| *at < self.nodes.len()).ok_or_else(|| no_node(id))?;
+        self.add_work(id, STEP_WORK)?;
         self.nodes[at].process_apply(&mut self.out, &mut self.flights)?;
         self.record(id, Trigger::Ready);
         Ok(self.observe(id)?)
@@ -252,6 +280,8 @@ impl Env {
                     && !(recipient.dropped && flight.is_local())
             });
             count += taken.len();
+            self.work.add(self.flights.len() as u64 / 8)?;
+            self.add_work_for(&taken)?;
             for flight in taken {
                 let mark = if recipient.dropped { "dropped: " } else { "" };
                 self.out.line(&format!("{mark}{}", flight.note.describe("")));
@@ -262,6 +292,7 @@ impl Env {
                     }
                     continue;
                 }
+                self.add_work(recipient.id, STEP_WORK)?;
                 let refused = self.node_mut(recipient.id)?.receive(flight.cargo);
                 self.record(
                     recipient.id,
@@ -284,22 +315,28 @@ impl Env {
     }
 
     /// Holds messages back until [`Env::release`], and returns their number.
-    pub(super) fn hold(&mut self, filter: &DeliveryFilter, ids: &[NodeId]) -> usize {
+    pub(super) fn hold(&mut self, filter: &DeliveryFilter, ids: &[NodeId]) -> Result<usize, Fatal> {
+        self.work.add((self.flights.len() * ids.len()) as u64 / 32)?;
         let taken = self.take_out(|flight| is_between(flight, ids) && filter.lets_through(flight));
+        self.add_work_for(&taken)?;
         taken
             .iter()
             .for_each(|flight| self.out.line(&format!("held: {}", flight.note.describe(""))));
         let count = taken.len();
         self.record_fault(&taken, "held back");
         self.held.extend(taken);
-        count
+        Ok(count)
     }
 
     /// Keeps a copy of each message until [`Env::release`], and returns their number.
-    pub(super) fn copy(&mut self, filter: &DeliveryFilter, ids: &[NodeId]) -> usize {
+    pub(super) fn copy(&mut self, filter: &DeliveryFilter, ids: &[NodeId]) -> Result<usize, Fatal> {
+        self.work.add((self.flights.len() * ids.len()) as u64 / 32)?;
         let meant = |flight: &&Flight| is_between(flight, ids) && filter.lets_through(flight);
         let mut copies: Vec<Flight> =
             self.flights.iter().filter(meant).filter_map(Flight::copy).collect();
+        limits::MESSAGES.check(self.flights.len() + self.held.len() + copies.len())?;
+        self.add_work_for(&copies)?;
+
         if let Some(recorder) = &self.recorder {
             let copied = copies.iter_mut().filter_map(|copy| copy.recorded.as_mut());
             copied.for_each(|message| *message = recorder.copied(*message));
@@ -310,7 +347,7 @@ impl Env {
         let count = copies.len();
         self.record_fault(&copies, "duplicated");
         self.held.extend(copies);
-        count
+        Ok(count)
     }
 
     fn record_fault(&self, flights: &[Flight], fate: &str) {
@@ -333,6 +370,7 @@ impl Env {
             self.node(*id)?;
         }
         for _ in 0..ROUNDS_MAX {
+            self.work.add((ids.len() * (1 + self.flights.len() / 32)) as u64)?;
             let mut idle = true;
             for phase in [
                 StabilizePhase::Ready,

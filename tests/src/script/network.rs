@@ -41,13 +41,13 @@ pub(super) fn deliver_msgs(env: &mut Env, directive: &Directive) -> Result<(), S
 }
 
 pub(super) fn hold_msgs(env: &mut Env, directive: &Directive) -> Result<(), Stop> {
-    let count = env.hold(&filter(directive)?, &directive.nodes()?);
+    let count = env.hold(&filter(directive)?, &directive.nodes()?)?;
     say_if_none(env, count);
     Ok(())
 }
 
 pub(super) fn copy_msgs(env: &mut Env, directive: &Directive) -> Result<(), Stop> {
-    let count = env.copy(&filter(directive)?, &directive.nodes()?);
+    let count = env.copy(&filter(directive)?, &directive.nodes()?)?;
     say_if_none(env, count);
     Ok(())
 }

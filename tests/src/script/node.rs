@@ -10,7 +10,7 @@ use bytes::Bytes;
 use raft::progress::Window;
 use raft::{
     Applied, Apply, Config, Entries, EntryKind, HardState, Index, Inspect, Message, NodeId,
-    RawNode, ReadMode, Ready, Report, Snapshot, Storage, StorageError, Write, Written,
+    RawNode, ReadMode, Ready, Report, RoleKind, Snapshot, Storage, StorageError, Write, Written,
 };
 
 use super::describe::EtcdMessage;
@@ -20,7 +20,6 @@ use super::output::Transcript;
 use super::ready::{Shown, append_note, apply_note};
 use super::safety::{Observed, Safety, promised};
 use super::suite::Fatal;
-use crate::record::Recorder;
 use crate::record::view::{ServerView, TermsView, TickClock};
 
 /// The settings shared by all nodes of an `add-nodes`.
@@ -173,11 +172,22 @@ impl ScriptNode {
 
     pub(super) fn view(&self) -> ServerView {
         let stored = self.log().unwrap_or_default();
-        let term_at =
-            |index| stored.iter().find(|entry| entry.id.index == index).map(|e| e.id.term);
+        let terms: Vec<_> = stored.iter().map(|entry| entry.id.term).collect();
+        let first = self.first();
+        let term_at = |index| terms.get((index - first) as usize).copied();
         let disk = TermsView::new(self.disk.log.compacted(), self.last(), term_at);
         let clock = TickClock { next: self.ticks + 1, period: 1 };
         ServerView::new(&self.raw, self.disk.log.hard_state(), disk, clock)
+    }
+
+    /// Returns the work that it takes to check and record this server, see [`super::limits`].
+    pub(super) fn size(&self) -> u64 {
+        let membership = self.raw.membership();
+        let members = (membership.voters.voters().count() + membership.learners.len()) as u64;
+        let entries = self.raw.last().index.saturating_sub(self.raw.compacted().index);
+        // Only a leader has state for each member.
+        let members = if self.raw.role() == RoleKind::Leader { 4 * members } else { members / 4 };
+        members + entries / 2 + self.log().unwrap_or_default().size() / 1024
     }
 
     /// Makes stored entries unavailable until they have been fetched.
@@ -244,13 +254,11 @@ impl ScriptNode {
     /// Prints a `Ready`, and either processes it immediately or passes it to the storage threads.
     pub(super) fn process_ready(
         &mut self,
+        ready: Ready,
         out: &mut Transcript,
         flights: &mut Vec<Flight>,
         safety: &mut Safety,
-        recorder: Option<&Recorder>,
     ) -> Result<(), Stop> {
-        let ready = self.raw.ready();
-        recorder.inspect(|recorder| recorder.ready(self.id(), &ready));
         let append = ready.write.as_ref().map(|write| append_note(self.id(), write));
         let apply = ready.apply.as_ref().map(|apply| apply_note(self.id(), apply));
         let shown = Shown {
@@ -323,8 +331,7 @@ impl ScriptNode {
         }
     }
 
-    /// Applies entries. The state machine just concatenates all commands, and keeps a snapshot
-    /// after each entry.
+    /// Applies entries. The state machine just concatenates all commands.
     fn apply(&mut self, mut apply: Apply) -> Applied {
         let entries = apply.entries().clone();
         for seen in entries.iter() {

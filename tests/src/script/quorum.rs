@@ -20,6 +20,7 @@ use raft::{Index, NodeId};
 
 use super::golang;
 use super::grammar::Directive;
+use super::limits::Work;
 use super::suite::Fatal;
 
 #[derive(Default)]
@@ -33,8 +34,11 @@ struct Case {
     votes: Vec<u64>,
 }
 
-pub(super) fn run(directive: &Directive) -> Result<String, Fatal> {
+pub(super) fn run(directive: &Directive, work: &mut Work) -> Result<String, Fatal> {
     let case = Case::parse(directive)?;
+    // The other implementations take quadratic time.
+    work.add(((case.incoming.len() + case.outgoing.len()) as u64).pow(2))?;
+
     let voters = case.joint(&case.incoming, &case.outgoing);
     let values = match directive.command.as_str() {
         "committed" => &case.indexes,
@@ -254,7 +258,7 @@ mod tests {
 
     fn answer(line: &str) -> Result<String, String> {
         let script = Script::parse(&format!("{line}\n----\n")).unwrap();
-        run(&script.directives[0]).map_err(|e| e.to_string())
+        run(&script.directives[0], &mut Work::default()).map_err(|e| e.to_string())
     }
 
     #[test]

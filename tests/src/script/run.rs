@@ -14,6 +14,7 @@ use super::Options;
 use super::describe::in_words_of_etcd;
 use super::diff::diff;
 use super::grammar::{Directive, Script};
+use super::limits;
 use super::suite::{Fatal, Suite};
 use crate::record::Recorder;
 
@@ -78,13 +79,23 @@ pub fn run_recorded(text: &str, options: &Options, recorder: Option<Recorder>) -
             return ScriptOutcome { first: Some(failure), ..ScriptOutcome::default() };
         }
     };
+    if let (Err(limit), Some(last)) =
+        (limits::COMMANDS.check(script.directives.len()), script.directives.last())
+    {
+        let failure = ScriptFailure { line: last.line, what: limit.to_string(), diff: None };
+        return ScriptOutcome { first: Some(failure), ..ScriptOutcome::default() };
+    }
+
     let mut outcome =
         ScriptOutcome { directives: script.directives.len(), ..ScriptOutcome::default() };
     let mut suite = Suite::of(&script, options, recorder.clone());
     let mut outputs = Vec::new();
+    let mut output_bytes = 0;
     let is_from_etcd = text.contains("Msg");
     for (position, directive) in script.directives.iter().enumerate() {
-        match run_caught(&mut suite, directive) {
+        let ran = run_caught(&mut suite, directive);
+        output_bytes += ran.as_ref().map_or(0, String::len);
+        match limits::OUTPUT_BYTES.check(output_bytes).and(ran) {
             Ok(actual) => {
                 let actual = if is_from_etcd { in_words_of_etcd(&actual) } else { actual };
                 let mismatch = compare(directive, &actual);

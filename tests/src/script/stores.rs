@@ -17,6 +17,7 @@
 //!
 //! `leader` can be used in place of a store's number.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kv::{Answer, KvCallback, Op, OpResult, Request};
@@ -27,6 +28,7 @@ use raftstore::{Refusal, RegionId, StoreId};
 use super::args::number;
 use super::commands::state_line;
 use super::grammar::Directive;
+use super::limits::{self, STEP_WORK, Work};
 use super::suite::Fatal;
 use crate::cluster::recording::name_answer;
 use crate::cluster::{ClusterBackend, SimCluster};
@@ -41,8 +43,8 @@ const NEVER: Time = 1 << 60;
 /// For `run until=leader`.
 const PATIENCE: Time = ms(10_000);
 
-/// Simulated events per run.
-const EVENTS_MAX: u64 = 200_000;
+/// The work for starting a store, which recovers its log.
+const START_WORK: u64 = 10_000;
 
 type StoreCommand = fn(&mut StoreScript, &mut SimCluster, &Directive) -> Result<(), Fatal>;
 
@@ -103,7 +105,8 @@ const COMMANDS: [(&str, StoreCommand); 18] = [
         }
         Ok(())
     }),
-    ("start", |_, cluster, directive| {
+    ("start", |stores, cluster, directive| {
+        stores.work.add(START_WORK)?;
         let store = store(cluster, directive)?;
         cluster.start(store);
         Ok(())
@@ -121,27 +124,27 @@ const COMMANDS: [(&str, StoreCommand); 18] = [
 type ToldClients = Arc<Mutex<Vec<(StoreId, String)>>>;
 
 /// A simulated cluster, controlled by a script.
+#[derive(Default)]
 pub(super) struct StoreScript {
     recorder: Option<Recorder>,
     cluster: Option<SimCluster>,
     told: ToldClients,
     /// In these directions, all messages are dropped.
     cuts: Vec<(u64, u64)>,
+    /// The number of `hold` commands in effect, for each direction.
+    holds: BTreeMap<(u64, u64), u64>,
+    /// Requests without an answer.
+    waiting: u64,
+    /// The size of all requests so far.
+    request_bytes: u64,
+    work: Work,
     names_answers: bool,
     out: String,
 }
 
 impl StoreScript {
     pub(super) fn new(recorder: Option<Recorder>) -> StoreScript {
-        let (told, cuts) = (ToldClients::default(), Vec::new());
-        StoreScript {
-            recorder,
-            cluster: None,
-            told,
-            cuts,
-            names_answers: false,
-            out: String::new(),
-        }
+        StoreScript { recorder, ..StoreScript::default() }
     }
 
     /// Executes a command and returns its output, or `ok` if there is none.
@@ -153,6 +156,10 @@ impl StoreScript {
                 let found = COMMANDS.iter().find(|(name, _)| *name == directive.command);
                 let (_, command) = found.ok_or_else(|| Fatal::new("unknown command"))?;
                 command(self, &mut cluster, directive)?;
+
+                let messages = cluster.world().messages_in_flight();
+                limits::MESSAGES.check(messages)?;
+                self.work.add(STEP_WORK + messages as u64)?;
                 cluster
             }
             None => self.start(directive)?,
@@ -201,6 +208,7 @@ impl StoreScript {
     fn look(&mut self, cluster: &mut SimCluster) -> Result<(), Fatal> {
         self.recorder.iter().for_each(|recorder| recorder.set_time(cluster.now()));
         for (store, text) in std::mem::take(&mut *self.told.lock()) {
+            self.waiting -= 1;
             let text = format!("n{} answers {text}", store.0);
             self.out += &text;
             self.out.push('\n');
@@ -224,9 +232,8 @@ impl StoreScript {
             if is_last {
                 return Ok(false);
             }
-            if cluster.world().trace().count() > EVENTS_MAX {
-                return Err(Fatal::new(format!("the run has more than {EVENTS_MAX} events")));
-            }
+            limits::EVENTS.check(cluster.world().trace().count())?;
+            self.work.add(1 + self.waiting)?;
         }
         Ok(true)
     }
@@ -271,6 +278,11 @@ fn ask(
         "get" => (Op::get(key.clone()), format!("get {key}")),
         _ => (Op::delete(key.clone()), format!("del {key}")),
     };
+    // A request can cause a checkpoint on each store, with the data of all earlier ones.
+    stores.request_bytes += asked.len() as u64;
+    stores.work.add(stores.waiting + stores.request_bytes * cluster.stores().len() as u64 / 8)?;
+    stores.waiting += 1;
+
     let (told, names_answers) = (Arc::clone(&stores.told), stores.names_answers);
     let is_read = op.is_read_only();
     let callback = KvCallback::new(move |answer| {
@@ -305,21 +317,25 @@ fn cut(
     cluster: &mut SimCluster,
     directive: &Directive,
 ) -> Result<(), Fatal> {
+    let mut links = Vec::new();
     let what = if let Ok((from, to)) = link(cluster, directive) {
-        stores.cuts.push((from, to));
+        links.push((from, to));
         format!("Messages from n{from} to n{to} are lost from now on")
     } else {
         let one = store(cluster, directive)?.0;
         let mut others = Vec::new();
         for arg in &directive.args[1..] {
             let other = known(cluster, &arg.key)?.0;
-            stores.cuts.extend([(one, other), (other, one)]);
+            links.extend([(one, other), (other, one)]);
             others.push(format!("n{other}"));
         }
         format!("n{one} is cut off from {}", list(&others))
     };
-    for (from, to) in &stores.cuts {
-        cluster.world_mut().cut(StoreId(*from), StoreId(*to));
+    for (from, to) in links {
+        if !stores.cuts.contains(&(from, to)) {
+            stores.cuts.push((from, to));
+            cluster.world_mut().cut(StoreId(from), StoreId(to));
+        }
     }
     stores.note_network(&what);
     cluster.world().mark_fault();
@@ -332,6 +348,10 @@ fn hold(
     directive: &Directive,
 ) -> Result<(), Fatal> {
     let held = which(cluster, directive)?;
+    let holds = stores.holds.entry(link(cluster, directive)?).or_default();
+    *holds += 1;
+    limits::HOLDS.check(*holds)?;
+
     cluster.world_mut().reroute(|from, to, message, at| match held.picks(from, to, message) {
         true => vec![at + NEVER],
         false => vec![at],
@@ -349,6 +369,7 @@ fn release(
     cluster: &mut SimCluster,
     directive: &Directive,
 ) -> Result<(), Fatal> {
+    stores.holds.clear();
     let now = cluster.now();
     let world = cluster.world_mut();
     world.heal();
@@ -428,6 +449,8 @@ fn time(text: &str) -> Result<Time, Fatal> {
     let units = [("us", 1.0), ("ms", 1e3), ("s", 1e6)];
     let parse =
         |(unit, length): (&str, f64)| Some(text.strip_suffix(unit)?.parse::<f64>().ok()? * length);
-    let micros = units.into_iter().find_map(parse).filter(|micros| (0.0..1e12).contains(micros));
-    Ok(micros.ok_or_else(wrong)?.round() as Time)
+    let micros = units.into_iter().find_map(parse).filter(|micros| *micros >= 0.0);
+    let micros = micros.ok_or_else(wrong)?.round() as Time;
+    limits::SECONDS.check(micros.div_ceil(1_000_000))?;
+    Ok(micros)
 }

@@ -6,6 +6,7 @@ use super::Options;
 use super::confchange::Changer;
 use super::env::Env;
 use super::grammar::{Directive, Script};
+use super::limits::{self, Work};
 use super::stores::StoreScript;
 use super::{commands, quorum};
 use crate::record::Recorder;
@@ -42,7 +43,7 @@ pub(super) enum Suite {
     /// Complete stores with their disks and clients, in simulated time.
     Stores(Box<StoreScript>),
     /// Calculations with quorums.
-    Quorum,
+    Quorum(Work),
     /// Changes of the membership.
     ConfChange(Changer),
 }
@@ -52,7 +53,7 @@ impl Suite {
     /// counts as an interaction, which reports it.
     pub(super) fn of(script: &Script, options: &Options, recorder: Option<Recorder>) -> Suite {
         match script.directives.first().map_or("", |first| &first.command) {
-            "committed" | "vote" => Suite::Quorum,
+            "committed" | "vote" => Suite::Quorum(Work::default()),
             "stores" => Suite::Stores(Box::new(StoreScript::new(recorder))),
             "simple" | "enter-joint" | "leave-joint" => Suite::ConfChange(Changer::default()),
             _ => Suite::Interaction(Env::boxed(options, recorder)),
@@ -61,10 +62,11 @@ impl Suite {
 
     /// Runs a command and returns its output.
     pub(super) fn run(&mut self, directive: &Directive) -> Result<String, Fatal> {
+        limits::check_command(directive)?;
         match self {
             Suite::Interaction(env) => commands::run(env, directive),
             Suite::Stores(stores) => stores.run(directive),
-            Suite::Quorum => quorum::run(directive),
+            Suite::Quorum(work) => quorum::run(directive, work),
             Suite::ConfChange(changer) => changer.run(directive),
         }
     }

@@ -434,6 +434,11 @@ impl<S: Subject> SimWorld<S> {
 
     // ---- Time ----
 
+    /// Returns the number of messages in flight.
+    pub(crate) fn messages_in_flight(&self) -> usize {
+        self.scheduled.iter().filter(|next| matches!(next.0.due, DueEvent::Receive { .. })).count()
+    }
+
     pub fn next_due(&self) -> Option<Time> {
         self.scheduled.peek().map(|next| next.0.at)
     }

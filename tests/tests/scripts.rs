@@ -142,6 +142,142 @@ fn the_lab_names_the_rule_that_decided() {
     assert_eq!(rule("n2 does not vote for n1"), Some(&json!("lease")));
 }
 
+fn story(name: &str) -> Value {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("stories").join(name);
+    live::watch(name, &path.with_extension("txt")).expect("a story")
+}
+
+fn events(run: &Value) -> impl Iterator<Item = &Value> {
+    run["events"].as_array().expect("events").iter()
+}
+
+#[test]
+fn every_answer_of_a_story_has_its_name_its_request_and_the_code_of_its_rule() {
+    let mut found = BTreeSet::new();
+    for run in live::stories().expect("stories") {
+        for told in events(&run).filter(|event| event["client"] == "told") {
+            let mut same = events(&run).filter(|event| event["request"] == told["request"]);
+            assert_eq!(same.next().expect("a request")["client"], "asks");
+            assert_eq!(same.count(), 1, "{told}");
+
+            let rule = told["why"]["rule"].as_str().expect("a rule");
+            assert!(run["rules"][rule]["code"].is_array(), "{rule} has no code");
+            found.insert(format!("{} {rule}", told["answer"].as_str().expect("a name")));
+        }
+    }
+
+    let expected = [
+        "NotLeader only-leaders-propose",
+        "StaleCommand replaced-is-stale",
+        "done answer-when-applied",
+        "done reads-take-a-quorum",
+        "unknown overtaken-is-unknown",
+        "unknown stopped-is-unknown",
+    ];
+    assert_eq!(found, expected.map(str::to_owned).into());
+}
+
+#[test]
+fn a_proposal_is_shown_until_its_answer_even_if_its_leader_steps_down() {
+    for name in ["deposed_leader", "replaced_command", "overtaken"] {
+        let run = story(name);
+        let (mut proposals, mut seen) = (json!([]), Vec::new());
+        for event in events(&run).filter(|event| event["server"] == 1) {
+            proposals = event["states"]["1"].get("proposals").cloned().unwrap_or(proposals);
+            if event["why"]["rule"] == "deposed-keeps-waiting" || event["client"] == "told" {
+                seen.push(proposals.clone());
+            }
+        }
+        assert_eq!(seen[..2], [json!([[2, 1, "set x 1"]]), json!([])], "{name}");
+    }
+}
+
+#[test]
+fn a_write_shows_its_ready_and_moves_next_index() {
+    let run = story("write");
+    let event = |text: &str| events(&run).find(|event| event["text"] == text).expect(text);
+
+    let appended = event("n1 appends entry 2");
+    let write = "entry 2 from term 1 and commit index 1";
+    assert_eq!(
+        appended["ready"],
+        json!([["messages", "AppendEntries for n2 and n3"], ["write", write]])
+    );
+    assert_eq!(appended["states"]["1"]["next"], json!([[1, 2], [2, 3], [3, 3]]));
+
+    let held = format!("{write}; holds back an acknowledgement for n1");
+    let follower = event("n2 gets a Ready with a write and entries to apply");
+    assert_eq!(follower["ready"], json!([["write", held], ["apply", "entry 1 from term 1"]]));
+}
+
+#[test]
+fn every_ready_that_a_script_prints_is_on_its_page() {
+    let mut total = 0;
+    for path in scripts() {
+        let text = fs::read_to_string(&path).expect("a readable script");
+        let run = live::run(
+            "",
+            &text.replace("log-level none", "log-level debug").replace("level=none", "level=debug"),
+        );
+        let printed = run["outputs"].as_str().expect("outputs").matches("Ready MustSync").count();
+        let shown = events(&run).filter(|event| event["ready"].is_array()).count();
+        assert_eq!(shown, printed, "{}", path.display());
+        total += shown;
+    }
+    assert!(total > 1000, "{total}");
+}
+
+#[test]
+fn faults_are_marked_and_repairs_are_not() {
+    let faults = |commands: &str| {
+        let script: String = commands.split(';').map(|it| format!("{it}\n----\n\n")).collect();
+        let run = live::run("", &script);
+        let faults = events(&run).filter(|event| event["fault"] == true);
+        faults.map(|event| event["text"].as_str().expect("a text").to_owned()).collect::<Vec<_>>()
+    };
+
+    let stores =
+        "stores 3;cut 1 2;heal;slow-disk 2 4ms;set 3 x 1;kill 3;kill 3;start 3;power-off 1";
+    let expected = [
+        "n1 is cut off from n2",
+        "Each sync of n2 takes 4ms more",
+        "n3 stops: killed",
+        "n1 stops: power lost",
+    ];
+    assert_eq!(faults(stores), expected);
+
+    let core = "add-nodes 3 voters=(1,2,3) index=2;campaign 1;process-ready 1;hold-msgs 2;\
+                release-msgs;deliver-msgs 2 drop=(3);restart 2";
+    let expected = [
+        "A message is held back",
+        "RequestVote from n1 to n3 is lost",
+        "n2 restarts from its disk",
+    ];
+    assert_eq!(faults(core), expected);
+}
+
+/// Users have saved scripts with these outputs.
+#[test]
+fn answers_are_only_printed_by_name_on_request() {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("stories/replaced_command.txt");
+    let text = fs::read_to_string(path).expect("a readable script");
+    let saved = text
+        .replace(" answers=named", "")
+        .replace(": NotLeader, try n1\n", ": refused, not the leader\n")
+        .replace(
+            ": StaleCommand\n",
+            ": refused, a new leader has replaced the command in the log\n",
+        );
+    let outcome = run_text(&saved, &Options::default());
+    assert!(outcome.passed(), "{outcome:?}");
+}
+
+#[test]
+fn all_stories_fit_into_one_small_page() {
+    let bytes = harness::lab::page(&live::stories().expect("stories"), false).len();
+    assert!(bytes < 2 << 20, "{bytes}");
+}
+
 /// The names in a column of the table on the core's front page.
 fn names_in_guide(column: usize) -> Vec<String> {
     let guide = Path::new(env!("CARGO_MANIFEST_DIR")).join("../raft/src/lib.rs");

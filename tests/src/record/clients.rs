@@ -155,3 +155,60 @@ impl Recording {
         reason.json()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+
+    use super::*;
+    use crate::record::Trigger;
+    use crate::record::view::{ServerView, TermsView};
+
+    const N1: NodeId = NodeId::new(1).expect("not zero");
+
+    /// Records a proposal at 2@1, and its answer once the server has applied entries with these
+    /// terms. Returns the condition that decides the answer.
+    fn decisive(terms: &[u64], answer: &ClientAnswer) -> Value {
+        let recorder = Recorder::default();
+        let request = recorder.asked(N1, "set x 1");
+        recorder.set_proposals(N1, [(LogId::new(1, 2), "set x 1".to_owned())]);
+
+        let applied = terms.len() as u64;
+        let log = TermsView::new(LogId::ZERO, applied, |index| Some(terms[index as usize - 1]));
+        let role = Some(RoleKind::Follower);
+        recorder.step(
+            N1,
+            Trigger::Ready,
+            ServerView { role, log, applied, ..ServerView::default() },
+        );
+        recorder.answered(request, answer, "");
+
+        let data = recorder.data("", "");
+        let told = data["events"].as_array().and_then(|events| events.last()).expect("an answer");
+        let conditions = told["why"]["conditions"].as_array().expect("conditions");
+        let broken = conditions.iter().find(|condition| condition[1] == false);
+        broken.or(conditions.last()).expect("a condition").clone()
+    }
+
+    #[test]
+    fn a_true_answer_names_the_entry_that_has_decided_it() {
+        let done = "n1 has applied entry 2 from term 1: same index, same term";
+        assert_eq!(decisive(&[1, 1], &ClientAnswer::Done), json!([done, true]));
+
+        let stale =
+            "n1 has applied entry 1 from term 2, so entry 2 from term 1 can never be committed";
+        assert_eq!(decisive(&[2], &ClientAnswer::StaleCommand), json!([stale, true]));
+    }
+
+    #[test]
+    fn a_wrong_answer_has_a_condition_that_is_not_met() {
+        for (terms, answer) in [
+            (&[1, 2][..], ClientAnswer::Done),
+            (&[1], ClientAnswer::Done),
+            (&[1, 1, 2], ClientAnswer::StaleCommand),
+            (&[1], ClientAnswer::NotLeader),
+        ] {
+            assert_eq!(decisive(terms, &answer)[1], false, "{terms:?} {answer:?}");
+        }
+    }
+}

@@ -36,6 +36,9 @@ pub(super) fn describe_request(request: &Request) -> String {
 fn describe_op(op: &Op) -> String {
     match op {
         Op::Put { key, value, .. } => format!("set {} {}", text(key), text(value)),
+        Op::PutExpiring { key, value, .. } => {
+            format!("set {} {} with expiry", text(key), text(value))
+        }
         Op::Append { key, value, .. } => format!("append {} {}", text(key), text(value)),
         Op::Delete { key, .. } => format!("del {}", text(key)),
         other => {

@@ -79,7 +79,9 @@ pub(super) fn reason(
     let at = placed.map(|placed| placed.at);
     let rule = match answer {
         ClientAnswer::Done => {
-            conditions.extend(at.map(|at| applied(id, at, view)));
+            // For instance, the leader turns a change of the stores into a command of its own.
+            let unplaced = || ("the request has no entry under its own name".to_owned(), true);
+            conditions.push(at.map_or_else(unplaced, |at| applied(id, at, view)));
             Some("answer-when-applied")
         }
         ClientAnswer::Read => {
@@ -119,7 +121,9 @@ pub(super) fn reason(
 
     let is_refused = matches!(answer, ClientAnswer::NotLeader | ClientAnswer::Refused(_));
     if is_refused && placed.is_none() {
-        conditions.push(("the request is in no log, so a retry is safe".to_owned(), true));
+        let fate =
+            if *answer == ClientAnswer::NotLeader { "is in no log" } else { "has no effect" };
+        conditions.push((format!("the request {fate}, so a retry is safe"), true));
     }
     Reason::of(rule, conditions)
 }

@@ -10,7 +10,10 @@ browser=$(command -v chromium || command -v chromium-browser || command -v googl
 dir=$(mktemp -d)
 served=
 trap 'kill $served 2>/dev/null || true; rm -rf "$dir"' EXIT
-check=src/lab/page/check.js
+check=$dir/check.js
+cat src/lab/page/check{_views,_editor,}.js >"$check"
+sandbox=()
+[ "$(id -u)" != 0 ] || sandbox=(--no-sandbox) # Chromium refuses to start as root without this.
 
 script() { # LINE...: a script with these commands
     echo '# A script for testing the page.'
@@ -19,36 +22,72 @@ script() { # LINE...: a script with these commands
 # Two servers that don't know of each other both become leader of term 1.
 script 'add-nodes 1 voters=(1) index=10' 'add-nodes 1 voters=(2) index=10' 'campaign 1' 'campaign 2' stabilize >"$dir/failed.txt"
 script 'stores 5' 'run until=leader' 'run '{9901..9908}ms >"$dir/long.txt"
+script 'stores 3' 'run until=leader' $'# <u>A caption</u>.\nset leader <u>x "&amp;<u>' 'set leader x '{1..7} 'run 30ms' 'get leader <u>x' 'run 30ms' 'kill 2' >"$dir/markup.txt"
 
-"$lab" --page "$dir/stories.html" >/dev/null
+"$lab" --check "$check" --page "$dir/stories.html" >/dev/null
 [ "$(stat -c %s "$dir/stories.html")" -lt $((2 << 20)) ]
-for page in core=scripts/commit/figure_8_overwritten.txt stores=stories/stale_read.txt failed="$dir/failed.txt" long="$dir/long.txt"; do
-    "$lab" "${page#*=}" --check $check --page "$dir/${page%%=*}.html" >/dev/null 2>&1 &
+for page in core=scripts/commit/figure_8_overwritten.txt stores=stories/stale_read.txt failed="$dir/failed.txt" long="$dir/long.txt" markup="$dir/markup.txt"; do
+    "$lab" "${page#*=}" --check "$check" --page "$dir/${page%%=*}.html" >/dev/null 2>&1 &
 done
 "$sim" --seed 9 --page "$dir/sim.html" >/dev/null
-{ echo '<script>'; cat $check; echo '</script>'; } >>"$dir/sim.html"
+{ echo '<script>'; cat "$check"; echo '</script>'; } >>"$dir/sim.html"
 wait
+# The stories are checked with the controls of the live lab, which take the most room.
+sed -i 's/"live":false/"live":true/' "$dir/stories.html"
+# As on the pages of the course, this failure shows a whole function: 60 lines of 100 columns.
+code=$(for n in {1..60}; do printf '[%d,"%*s%s",false],' "$n" $((n % 5 * 4)) '' "$(printf 'call(argument); %.0s' {1..7} | cut -c1-$((100 - n % 5 * 4)))"; done)
+sed -e 's/"violation":true/&,"why":{"conditions":[],"rule":"whole"}/' \
+    -e 's|"rules":{|&"whole":{"says":"a term has one leader","cites":"§5.2","place":"election.rs, on_vote","code":['"${code%,}"']},|; /"rules":{"whole"/s/\]},}/]}}/' \
+    "$dir/failed.html" >"$dir/graded.html"
 port=$((20000 + RANDOM % 10000))
-"$lab" --port $port --check $check >/dev/null &
+"$lab" --port $port --check "$check" >/dev/null &
 served=$!
 
 open_page() { # URL COUNT: prints what the pages say of themselves, and fails unless COUNT of them pass
-    "$browser" --headless --no-sandbox --disable-gpu --disable-background-networking --disable-sync --no-first-run \
-        --user-data-dir="$dir/profile" --window-size=1600,900 --blink-settings="preferredColorScheme=${3:-1}" \
-        --virtual-time-budget=100000 --dump-dom "$1" 2>/dev/null | grep -E '^(PASSED|FAILED)' >"$dir/results" || true
-    cat "$dir/results"
-    [ "$(grep -c ^PASSED "$dir/results")" = "$2" ]
+    local own
+    own=$(mktemp -d -p "$dir")
+    "$browser" --headless "${sandbox[@]}" --disable-gpu --disable-quic --disable-background-networking \
+        --disable-component-update --disable-sync --no-first-run \
+        --user-data-dir="$own/profile" --window-size=1600,900 --blink-settings="preferredColorScheme=${3:-1}" \
+        --virtual-time-budget=100000 --dump-dom "$1" 2>/dev/null | grep -E '^(PASSED|FAILED)' >"$own/results" || true
+    cat "$own/results"
+    [ "$(grep -c ^PASSED "$own/results")" = "$2" ]
 }
-frames() { # NAME...: a page with each of these pages in all widths, light and dark
-    echo '<!doctype html><body><script>onmessage = m => document.body.append(`\n${m.data}\n`)</script>'
-    for scheme in light dark; do
-        for width in 390 768 1440; do
-            printf "<iframe src='%s.html' width='$width' height='900' style='color-scheme: $scheme'></iframe>\n" "$@"
-        done
+frame() { # PAGE SIZE SCHEME NAME: see check.js for the name
+    echo "<iframe src='$1.html' width='${2%x*}' height='${2#*x}' style='color-scheme: $3' name='$4'></iframe>"
+}
+inline() { # PAGE SIZE SCHEME NAME: the same, but without an address of its own
+    echo "<iframe width='${2%x*}' height='${2#*x}' style='color-scheme: $3' name='$4' srcdoc=\""
+    sed 's/&/\&amp;/g; s/"/\&quot;/g' "$dir/$1.html"
+    echo '"></iframe>'
+}
+frames() { # SCHEME: a page with the other pages in all widths
+    echo '<!doctype html><meta charset="utf-8"><body><script>onmessage = m => document.body.append(`\n${m.data}\n`)</script>'
+    for size in 390x844 768x900 1440x900; do
+        frame core $size "$1" 'run,crash and restart,nextIndex,Ready'
+        frame stores $size "$1" run,done,proposal
+        frame failed $size "$1" run
+        frame sim $size "$1" run,done,fault,stopped
+        frame stories $size "$1" stories
+        inline graded $size "$1" run,function
     done
 }
-frames core stores failed sim >"$dir/all.html"
-open_page "file://$dir/all.html" 24
+{
+    frames light
+    for size in 320x568 1280x720; do frame stories $size light stories; done
+} >"$dir/light.html"
+{
+    frames dark
+    frame stories 1366x768 dark stories
+    for size in 390x844 1440x900; do inline markup $size dark views,done,proposal,stopped; done
+} >"$dir/dark.html"
+
+open_page "file://$dir/light.html" 20 &
+light=$!
+failed=0
+open_page "file://$dir/dark.html" 21 || failed=1
+wait $light
+[ $failed = 0 ]
 open_page "file://$dir/long.html" 1
 open_page "http://127.0.0.1:$port/" 1
 open_page "http://127.0.0.1:$port/" 1 0 # dark

@@ -1,38 +1,51 @@
-// Tests for the pages. `tests/page.sh` adds this script to a page and reads the result.
-(async () => {
-  const wrong = new Set();
-  const expect = (is, what) => { if (!is) wrong.add(what); };
-  const press = (key, more) => (document.activeElement ?? document.body).dispatchEvent(new KeyboardEvent('keydown', { key, bubbles: true, cancelable: true, ...more }));
-  const shown = () => ['lanes', 'logs', 'event', 'ring', 'script'].map(id => $(id).innerHTML).join();
-  const until = async (is, what) => {
-    for (let n = 0; n < 200 && !is(); n++) await new Promise(done => setTimeout(done, 20));
-    expect(is(), what);
-  };
-  await until(() => events, 'no run is shown');
+// Tests for the pages. `tests/page.sh` adds this script and the other `check_*.js` to a page and reads the result.
+const wrong = new Set();
+const expect = (is, what) => { if (!is) wrong.add(what); };
+const press = (key, more) => (document.activeElement ?? document.body).dispatchEvent(new KeyboardEvent('keydown', { key, bubbles: true, cancelable: true, ...more }));
+const shown = () => ['lanes', 'logs', 'event', 'ring', 'script'].map(id => $(id).innerHTML).join();
+const until = async (is, what) => {
+  for (let n = 0; n < 200 && !is(); n++) await new Promise(done => setTimeout(done, 20));
+  expect(is(), what);
+};
+addEventListener('error', ({ message }) => expect(false, message));
 
-  const color = document.createElement('canvas').getContext('2d', { willReadFrequently: true });
-  const rgb = (...layers) => {
-    for (color.fillStyle of layers) color.fillRect(0, 0, 1, 1);
-    return [...color.getImageData(0, 0, 1, 1).data].slice(0, 3);
-  };
-  const light = parts => parts.map(c => c / 255).map(c => c <= .04045 ? c / 12.92 : ((c + .055) / 1.055) ** 2.4)
-    .reduce((sum, c, n) => sum + c * [.2126, .7152, .0722][n], 0);
-  // Checks the contrast of some text. In drawings, the color of text is its `fill`.
-  function checkContrast(element, property) {
-    const behind = [];
-    for (let at = element; at; at = at.parentElement) behind.unshift(getComputedStyle(at).backgroundColor);
-    const [low, high] = [light(rgb(...behind)), light(rgb(...behind, getComputedStyle(element)[property]))].sort((a, b) => a - b);
-    const ratio = (high + .05) / (low + .05);
-    expect(ratio >= 4.5, `contrast ${ratio.toFixed(1)}: ${element.getAttribute('class') || element.tagName} "${element.textContent.slice(0, 30)}"`);
+const color = document.createElement('canvas').getContext('2d', { willReadFrequently: true });
+const rgb = (...layers) => {
+  for (color.fillStyle of layers) color.fillRect(0, 0, 1, 1);
+  return [...color.getImageData(0, 0, 1, 1).data].slice(0, 3);
+};
+const light = parts => parts.map(c => c / 255).map(c => c <= .04045 ? c / 12.92 : ((c + .055) / 1.055) ** 2.4)
+  .reduce((sum, c, n) => sum + c * [.2126, .7152, .0722][n], 0);
+const compared = new Set();
+// Checks the contrast of some text. In drawings, the color of text is its `fill`.
+function checkContrast(element, property) {
+  const behind = [];
+  for (let at = element; at; at = at.parentElement) behind.unshift(getComputedStyle(at).backgroundColor);
+  const layers = [...behind, getComputedStyle(element)[property]];
+  if (compared.has(`${layers}`)) return;
+  compared.add(`${layers}`);
+  const [low, high] = [light(rgb(...behind)), light(rgb(...layers))].sort((a, b) => a - b);
+  const ratio = (high + .05) / (low + .05);
+  expect(ratio >= 4.5, `contrast ${ratio.toFixed(1)}: ${element.getAttribute('class') || element.tagName} "${element.textContent.slice(0, 30)}"`);
+}
+
+function checkContrasts() {
+  for (const element of document.querySelectorAll('body *:not(svg *, script, #keys *, #numbers span)')) {
+    const hasText = [...element.childNodes].some(node => node.nodeType === 3 && node.data.trim());
+    if (hasText && element.offsetParent) checkContrast(element, 'color');
   }
+  // Ignore text on colored shapes, since we only know the color behind the drawing.
+  for (const text of document.querySelectorAll('#lanes text:not(.role, .flag *, .chapter *)')) checkContrast(text, 'fill');
+}
 
+// Runs all checks for a single run.
+async function checkRun() {
   // Check the description, the layout and the number of arrows at each event.
   function checkEvent(e) {
-    expect(position === e && location.hash.endsWith(e || ''), `event ${e} is not reached by key`);
+    expect(position === e && (location.href === 'about:srcdoc' || location.hash.endsWith(e || '')), `event ${e} is not reached by key`);
     expect($('say').textContent === events[e].text, `event ${e} is not announced`);
     expect(document.documentElement.scrollWidth <= innerWidth, `wider than the window at event ${e}`);
-    const stage = $('logs').parentElement;
-    expect(stage.scrollWidth <= stage.clientWidth, `the logs are cut off at event ${e}`);
+    expect($('logs').offsetWidth <= $('canvas').offsetWidth, `the logs are cut off at event ${e}`);
     const own = messages.filter((m, n) => m.sent === e || n === events[e].message);
     const arrows = [...document.querySelectorAll('#lanes line.m.bright')];
     expect(arrows.length === own.length, `event ${e} has ${own.length} messages, but ${arrows.length} bright arrows`);
@@ -126,20 +139,17 @@
     expect(shown() === everything, `a second click does not show ${hide} again`);
   }
 
-  for (const control of document.querySelectorAll('button, input, select, a')) {
+  for (const control of document.querySelectorAll('button, input, select, a, summary')) {
     if (!control.checkVisibility()) continue;
     expect(control.tabIndex === 0, `Tab skips ${control.outerHTML.slice(0, 60)}`);
     expect(control.ariaLabel || control.labels?.length || control.textContent.trim(), `no name: ${control.outerHTML}`);
   }
   show(Math.min(last, 20));
-  for (const element of document.querySelectorAll('body *:not(svg *, script, dialog *)')) {
-    const hasText = [...element.childNodes].some(node => node.nodeType === 3 && node.data.trim());
-    if (hasText && element.offsetParent) checkContrast(element, 'color');
-  }
-  // Ignore text on colored shapes, since we only know the color behind the drawing.
-  for (const text of document.querySelectorAll('#lanes text:not(.role, .flag *, .chapter *)')) checkContrast(text, 'fill');
+  checkContrasts();
+  checkViews();
 
   if (live) await checkLive();
+  if (live) await checkEditor();
   const loaded = performance.getEntriesByType('resource').filter(({ name }) => !live || !name.includes('/run/'));
   expect(!loaded.length, `it loads ${loaded[0]?.name}`);
 
@@ -158,7 +168,7 @@
     show(there - 5);
     await does('p', 'power-off ', 'stops: power lost');
     expect(!lines().some(line => line.startsWith('cut')), 'the other branch is still there');
-    expect($('acts').querySelector('[data-act=s]'), 'a stopped store cannot be started');
+    expect($('acts').querySelector('[data-act=s]:enabled'), 'a stopped store cannot be started');
     window.history.back();
     await until(() => JSON.stringify(run) === branch && position === there, 'Back does not lead to the first branch');
     const before = last;
@@ -169,8 +179,15 @@
     const course = run => run.events.map(({ time, text }) => `${time} ${text}`).join('\n');
     expect(course(again) === course(run), 'what is saved runs differently');
   }
+}
 
-  report(wrong.size ? `FAILED: ${[...wrong].slice(0, 8).join('; ')}` : `PASSED ${run.title}, ${innerWidth} pixels, ${matchMedia('(prefers-color-scheme: dark)').matches ? 'dark' : 'light'}`);
+(async () => {
+  await until(() => events, 'no run is shown');
+  // The name of the page's frame says which checks to run, and what they must meet.
+  const [kind, ...needed] = window.name.split(',');
+  await ({ stories: checkStories, views: checkViews }[kind] ?? checkRun)();
+  expectMet(...needed);
+  report(wrong.size ? `FAILED: ${[...wrong].slice(0, 8).join('; ')}` : `PASSED ${kind === 'stories' ? 'all stories' : run.title}, ${innerWidth}×${innerHeight}, ${matchMedia('(prefers-color-scheme: dark)').matches ? 'dark' : 'light'}`);
 })().catch(error => report(`FAILED: ${error.stack}`));
 
 function report(text) {

@@ -7,7 +7,7 @@ use raft::{
 
 use crate::common::build::{Kind, accepted, heartbeat_reply, install, rejected, voters};
 use crate::common::node::of_kind;
-use crate::common::{Node, append, group, id, ids, message, server, snapshot};
+use crate::common::{Net, Node, append, group, id, ids, message, server, snapshot};
 
 // ---- Installing snapshots ----
 
@@ -249,4 +249,31 @@ fn a_snapshot_overtakes_membership_changes_under_way() {
     node.ask(append(2, 1, 1, (1, 9), &[1], 10));
     node.apply_all();
     assert_eq!(node.raw.applied_index(), 10, "S5: the applied index never decreases");
+}
+
+/// A server that has missed the creation of its group knows no members. The others may still need
+/// its vote, and since their logs start after a snapshot, it needs that before any entry.
+#[test]
+fn a_server_without_members_votes_and_takes_a_snapshot() {
+    let founder = server(1, &[1, 2, 3]).after((1, 1));
+    let mut net = Net::of([founder, server(2, &[]), server(3, &[])]);
+    net.ticks(2, 100);
+    assert_eq!((net.role(2), net.term(2)), (RoleKind::Follower, 0), "it never campaigns");
+
+    net.ignore(Kind::Snapshot);
+    net.campaign(1);
+    assert_eq!(net.role(1), RoleKind::Leader);
+    net.restart(2);
+    assert_eq!(net.node(2).raw.hard_state().vote, Some(id(1)));
+    assert_eq!(net.node(2).raw.last(), LogId::ZERO);
+
+    net.heal();
+    for n in [2, 3] {
+        net.node(1).raw.report_snapshot(id(n), false);
+    }
+    net.beat(1);
+    net.put(1, "x");
+    net.assert_equal();
+    assert_eq!(net.node(2).raw.membership().to_string(), "voters=(1 2 3)");
+    assert_eq!(net.node(2).raw.hard_state().vote, Some(id(1)));
 }

@@ -4,6 +4,8 @@
 //! In `store/commit`, there's always the same number of writes in flight, which make up one
 //! iteration. Their time ends when the client learns that the write was applied. A single write
 //! shows the latency, and larger numbers show the throughput. Each is measured on all routes.
+//!
+//! `store/regions` spreads the writes evenly over many regions, which share the log and its syncs.
 
 use std::time::Duration;
 
@@ -14,7 +16,7 @@ use criterion::{
     AxisScale, BenchmarkId, Criterion, PlotConfiguration, Throughput, criterion_group,
     criterion_main,
 };
-use kv::store::directory_opener;
+use kv::store::{directory_opener, open_directory};
 use raftstore::disk::WriteRoute;
 
 const PAYLOAD: usize = 256;
@@ -53,6 +55,32 @@ fn commit(c: &mut Criterion) {
     group.finish();
 }
 
+fn regions(c: &mut Criterion) {
+    const WINDOW: usize = 512;
+
+    let mut group = c.benchmark_group("store/regions");
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))
+        .expect("the target directory is writable");
+    let payload = noise(PAYLOAD, 1);
+    let start = |count: u64| {
+        let mut stores =
+            Stores::with_regions(&dir.path().join(count.to_string()), open_directory, count);
+        stores.commit(WINDOW, &payload, RUN_IN_WRITES);
+        stores
+    };
+
+    group.throughput(Throughput::Elements(WINDOW as u64));
+    for count in [1, 10, 100] {
+        let mut stores = None;
+        group.bench_function(format!("r{count}/p{PAYLOAD}/w{WINDOW}"), |b| {
+            let stores = stores.get_or_insert_with(|| start(count));
+            b.iter_custom(|rounds| stores.commit(WINDOW, &payload, rounds * WINDOW as u64));
+        });
+        stores.into_iter().for_each(Stores::stop);
+    }
+    group.finish();
+}
+
 criterion_group! {
     name = store;
     config = Criterion::default()
@@ -60,6 +88,6 @@ criterion_group! {
         .measurement_time(Duration::from_secs(2))
         .nresamples(10_000)
         .sample_size(10);
-    targets = commit
+    targets = commit, regions
 }
 criterion_main!(store);

@@ -30,6 +30,7 @@
 //! A cluster records all requests and answers. When it is dropped, it panics unless they are
 //! linearizable, see [`Cluster::check_history`].
 
+mod by_region;
 mod history;
 pub mod members;
 pub(crate) mod recording;
@@ -42,6 +43,7 @@ use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use by_region::Snap;
 use bytes::Bytes;
 use crossbeam::channel::{Receiver, Sender, unbounded};
 use kv::client::ClientLink;
@@ -72,7 +74,8 @@ const ROUTE_TIMEOUT: Time = ms(500);
 pub struct Ticket(u64);
 
 /// A cluster and its clients. Methods refer to the first region, unless [`Cluster::turn_to`]
-/// selects another one. Those of [`ClusterBackend`] are available as well.
+/// selects another one, or they take a single key. Those of [`ClusterBackend`] are available
+/// as well.
 pub struct Cluster {
     back: Box<Recorded>,
     region: RegionId,
@@ -81,6 +84,7 @@ pub struct Cluster {
     answers: Receiver<(Ticket, Answer)>,
     next_ticket: u64,
     hint: StoreId,
+    random: fastrand::Rng,
 }
 
 impl Cluster {
@@ -113,7 +117,8 @@ impl Cluster {
         let (sender, answers) = unbounded();
         let hint = back.stores().first().copied().unwrap_or(StoreId(1));
         let (region, patience) = (RegionId::FIRST, Patience::default());
-        Cluster { back, region, patience, sender, answers, next_ticket: 0, hint }
+        let random = fastrand::Rng::with_seed(0);
+        Cluster { back, region, patience, sender, answers, next_ticket: 0, hint, random }
     }
 
     /// Selects the region for all further calls.
@@ -297,7 +302,8 @@ impl Cluster {
     }
 
     fn one(&mut self, op: Op) -> OpResult {
-        let mut results = self.request(op).results;
+        let region = self.region_for(&op);
+        let mut results = self.in_region(region, |cluster| cluster.request(op)).results;
         assert_eq!(results.len(), 1, "one operation, one result");
         results.remove(0)
     }
@@ -324,10 +330,7 @@ impl Cluster {
     }
 
     pub fn get(&mut self, key: impl Into<Bytes>) -> Option<Bytes> {
-        match self.one(Op::get(key)) {
-            OpResult::Value(value) => value,
-            other => panic!("get gives {other:?}"),
-        }
+        self.get_cf(Cf::Default, key)
     }
 
     /// The key must have this value.

@@ -20,6 +20,7 @@ mod failures;
 mod history;
 mod members;
 mod reads;
+mod regions;
 mod routing;
 mod sim;
 mod slow;

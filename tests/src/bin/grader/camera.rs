@@ -76,7 +76,7 @@ impl Camera {
                 );
             }
             Sight::Lost(message) => {
-                self.land(message).into_iter().for_each(|lost| recorder.lost(lost))
+                self.land(message).into_iter().for_each(|lost| recorder.lost(lost));
             }
             Sight::Ticked | Sight::Changed => recorder.step(id, Trigger::Command, view),
             Sight::Ready(ready) => {

@@ -99,10 +99,8 @@ fn server(group: &mut Group, random: &mut Rng, number: u32) {
         0..10 => (1..=size).for_each(|n| group.tick(n, 1)),
         10..12 => group.tick(n, 10),
         12..20 => {
-            _ = group.propose(
-                group.leader().filter(|_| random.bool()).unwrap_or(n),
-                &format!("c{number}"),
-            )
+            let leader = group.leader().filter(|_| random.bool());
+            group.propose(leader.unwrap_or(n), &format!("c{number}"));
         }
         20..22 => group.slow_disk(n),
         22..26 => group.persist(n),

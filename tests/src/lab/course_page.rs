@@ -101,7 +101,7 @@ fn broken_rule(
         if bug.is_rule { "This change breaks the rule that" } else { "With this change," },
         escape(says),
         changes.iter().map(|change| difference(change)).collect::<String>(),
-        escape(&rejection.text),
+        escape(&rejection.text.replace("\n        ", "\n")),
         button("The run that fails", &run),
     ))
 }
@@ -135,7 +135,7 @@ fn changed_function(root: &Path, change: &TextChange) -> Result<Value, String> {
 /// Returns a button that opens a run in the lab, followed by that run.
 fn button(title: &str, run: &Value) -> String {
     format!(
-        "<button type=\"button\" class=\"run\">{}</button>\n<script type=\"application/json\">{}</script>\n",
+        "<button type=\"button\" class=\"run\"><span>{}</span></button>\n<script type=\"application/json\">{}</script>\n",
         escape(title),
         embedded(run),
     )

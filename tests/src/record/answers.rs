@@ -80,7 +80,7 @@ pub(super) fn reason(
     let rule = match answer {
         ClientAnswer::Done => {
             // For instance, the leader turns a change of the stores into a command of its own.
-            let unplaced = || ("the request has no entry under its own name".to_owned(), true);
+            let unplaced = || ("an entry with this request has been applied".to_owned(), true);
             conditions.push(at.map_or_else(unplaced, |at| applied(id, at, view)));
             Some("answer-when-applied")
         }

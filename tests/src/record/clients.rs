@@ -1,7 +1,7 @@
 //! Records the requests of clients, the proposals that they wait for, and their answers.
 //!
-//! A proposal belongs to the oldest open request with the same text. The requests to its own
-//! server come first, since the others must have been forwarded.
+//! A proposal belongs to the oldest open request with the same text. If several servers have
+//! such a request, any of them may have been forwarded, so the recording names no entry for them.
 
 use std::collections::BTreeMap;
 
@@ -27,6 +27,8 @@ struct OpenRequest {
     server: NodeId,
     text: String,
     placed: Option<Placed>,
+    /// It can't be told from a request to another server.
+    is_ambiguous: bool,
 }
 
 impl Recorder {
@@ -36,7 +38,8 @@ impl Recorder {
         let requests = &mut recording.requests;
         requests.count += 1;
         let request = requests.count;
-        requests.open.insert(request, OpenRequest { server, text: text.to_owned(), placed: None });
+        let open = OpenRequest { server, text: text.to_owned(), placed: None, is_ambiguous: false };
+        requests.open.insert(request, open);
 
         let more = json!({ "client": "asks", "request": request });
         recording.push(Some(server), &format!("A client asks {server:?}: {text}"), more);
@@ -107,23 +110,38 @@ impl Recorder {
     }
 }
 
+impl Requests {
+    fn place(&mut self, text: &str, placed: Placed) {
+        let mut same: Vec<_> = self.open.values_mut().filter(|open| open.text == text).collect();
+        // A forwarded request is proposed again if its first entry was replaced.
+        if same.iter().any(|open| open.placed.is_none()) {
+            same.retain(|open| open.placed.is_none());
+        }
+
+        let Some(first) = same.first().map(|open| open.server) else { return };
+        if same.iter().any(|open| open.server != first || open.is_ambiguous) {
+            for open in same {
+                (open.placed, open.is_ambiguous) = (None, true);
+            }
+        } else {
+            same[0].placed = Some(placed);
+        }
+    }
+}
+
 impl Recording {
     fn set_proposals(&mut self, server: NodeId, proposals: Vec<(LogId, String)>) {
         let known = &mut self.details.entry(server).or_default().proposals;
         let is_new = |at: &LogId| known.iter().all(|(known, _)| known != at);
         for (at, text) in proposals.iter().filter(|(at, _)| is_new(at)) {
-            // A forwarded request is proposed again if its first entry was replaced.
-            let same = self.requests.open.values_mut().filter(|request| request.text == *text);
-            let request = same.min_by_key(|it| (it.placed.is_some(), it.server != server));
-            if let Some(request) = request {
-                request.placed = Some(Placed { server, at: *at });
-            }
+            self.requests.place(text, Placed { server, at: *at });
         }
         *known = proposals;
     }
 
     fn answer(&mut self, request: u64, answer: &ClientAnswer, detail: &str) {
-        let Some(OpenRequest { server, text, placed }) = self.requests.open.remove(&request) else {
+        let Some(OpenRequest { server, text, placed, .. }) = self.requests.open.remove(&request)
+        else {
             let text = format!("Request {request} gets a second answer: {}", answer.name());
             return self.push(None, &text, json!({}));
         };
@@ -198,6 +216,22 @@ mod tests {
         let stale =
             "n1 has applied entry 1 from term 2, so entry 2 from term 1 can never be committed";
         assert_eq!(decisive(&[2], &ClientAnswer::StaleCommand), json!([stale, true]));
+    }
+
+    #[test]
+    fn equal_requests_to_two_servers_get_no_entry() {
+        let recorder = Recorder::default();
+        let requests = [1, 2].map(|id| recorder.asked(NodeId::new(id).expect("not zero"), "add x"));
+        recorder.set_proposals(N1, [(LogId::new(1, 2), "add x".to_owned())]);
+        recorder.answered(requests[1], &ClientAnswer::Done, "");
+        recorder.set_proposals(N1, [(LogId::new(1, 3), "add x".to_owned())]);
+        recorder.answered(requests[0], &ClientAnswer::Done, "");
+
+        let events = recorder.data("", "")["events"].to_string();
+        assert!(
+            events.contains("answer-when-applied") && !events.contains("proposed it"),
+            "{events}"
+        );
     }
 
     #[test]

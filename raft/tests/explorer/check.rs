@@ -240,6 +240,10 @@ fn acknowledgement(
         ));
     }
 
+    if index > follower.raw.last().index {
+        return Err(format!("{from:?} acknowledges entry {index}, which is beyond its log"));
+    }
+
     let expected = leader.and_then(|leader| leader.raw.term_at(index));
     let is_stored = match expected {
         Some(term) => is_on_disk(follower, LogId::new(term, index)),

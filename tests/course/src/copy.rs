@@ -138,19 +138,36 @@ impl StudentCopy {
         Ok(kept)
     }
 
+    /// Returns the functions that the student has changed before their stage.
+    #[must_use]
+    pub fn changed_early(&self) -> Vec<Function> {
+        let later = stages::all().into_iter().filter(|stage| !self.has_started(stage));
+        let is_changed = |function: &Function| {
+            let text = fs::read_to_string(self.root.join(function.file)).unwrap_or_default();
+            source::find(&text, function.name).is_some()
+                && self.is_shipped(*function, &text) == Ok(false)
+        };
+        later.flat_map(|stage| stage.functions).filter(is_changed).collect()
+    }
+
     /// Empties a function if it still has the shipped body, and returns whether it did.
     fn empty(&self, function: Function) -> Result<bool, String> {
         let path = self.root.join(function.file);
-        let original = self.root.join(ORIGINAL).join(function.file);
         let text = fs::read_to_string(&path).map_err(at(&path))?;
-        let shipped = fs::read_to_string(&original).map_err(at(&original))?;
-
-        let words = |text| source::body(text, function.name).map(str::split_whitespace);
-        let is_shipped = words(&text).zip(words(&shipped)).is_some_and(|(a, b)| a.eq(b));
         match source::emptied(&text, function.name) {
-            Some(emptied) if is_shipped => replace(&path, &emptied).map(|()| true),
+            Some(emptied) if self.is_shipped(function, &text)? => {
+                replace(&path, &emptied).map(|()| true)
+            }
             _ => Ok(false),
         }
+    }
+
+    /// Returns whether a function has the shipped body in `text`, apart from white space.
+    fn is_shipped(&self, function: Function, text: &str) -> Result<bool, String> {
+        let original = self.root.join(ORIGINAL).join(function.file);
+        let shipped = fs::read_to_string(&original).map_err(at(&original))?;
+        let words = |text| source::body(text, function.name).map(str::split_whitespace);
+        Ok(words(text).zip(words(&shipped)).is_some_and(|(own, shipped)| own.eq(shipped)))
     }
 }
 
@@ -245,6 +262,10 @@ mod tests {
             .replace('\n', "\r\n");
         fs::write(&path, edited).expect("written");
 
+        assert_eq!(
+            copy.changed_early().iter().map(|it| it.name).collect::<Vec<_>>(),
+            ["on_heartbeat"]
+        );
         let kept = copy.start(&stage("log")).expect("started");
         assert_eq!(
             kept.iter().map(|kept| kept.name).collect::<Vec<_>>(),

@@ -75,7 +75,7 @@ fn run(args: CourseArgs) -> Result<bool, String> {
             return grade(&root, &[stages::by_name(&stage)?], args.thorough);
         }
         (None | Some(Action::Check { stage: None }), Some(copy)) => {
-            let has_passed = grade(&root, copy.started(), args.thorough)?;
+            let has_passed = grade_copy(&root, &copy, args.thorough)?;
             if has_passed {
                 println!("{}", outlook(&copy));
             }
@@ -112,7 +112,7 @@ fn next(
     thorough: bool,
 ) -> Result<bool, String> {
     let wanted = stage.map(stages::by_name).transpose()?;
-    if !grade(root, copy.started(), thorough)? {
+    if !grade_copy(root, copy, thorough)? {
         println!("\nNothing was changed: the next stage builds on this one.");
         return Ok(false);
     }
@@ -156,7 +156,8 @@ fn list(started: &[Stage]) {
 }
 
 fn show(stage: &Stage) {
-    println!("# {}\n\n{}\n", stage.name, stage.text);
+    println!("# {}\n\n{}\n", stage.name, stage.prose());
+    println!("docs/course.html has this text too, with stories to watch and a broken rule.\n");
 }
 
 /// Prints the text of a stage, and where its functions are.
@@ -168,7 +169,16 @@ fn introduce(stage: &Stage, root: &Path) {
             println!("{:<22} {}:{}", function.name, function.file, found.lines.start);
         }
     }
-    println!("\n`cargo course show` prints this text again.");
+    println!("\n`cargo course show` prints the text again.");
+}
+
+/// Grades all stages that were started, and returns whether they pass.
+fn grade_copy(root: &Path, copy: &StudentCopy, thorough: bool) -> Result<bool, String> {
+    let has_passed = grade(root, copy.started(), thorough)?;
+    for function in copy.changed_early().iter().filter(|_| !has_passed) {
+        println!("        You have also changed {}, from a later stage.", function.name);
+    }
+    Ok(has_passed)
 }
 
 /// Grades these stages, the last one first, and returns whether all of them pass.
@@ -193,7 +203,9 @@ fn grade(root: &Path, stages: &[Stage], thorough: bool) -> Result<bool, String> 
 fn build(root: &Path) -> Result<Option<PathBuf>, String> {
     let failed = |error| format!("cargo: {error}");
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    cargo.args(["build", "--quiet", "--profile=course", "--message-format=json"]);
+    cargo.args(["build", "--profile=course", "--message-format=json"]);
+    // Only the first build takes long enough to need a sign of progress.
+    cargo.args(root.join("target/course/grader").exists().then_some("--quiet"));
     cargo.args(["--package=tests", "--no-default-features", "--bin=grader"]);
     // In a shared directory, cargo could take another copy's grader for an up-to-date one.
     cargo.arg("--target-dir").arg(root.join("target"));

@@ -1,5 +1,8 @@
 //! The stages of the course, as `tests/course/stages.md` lists them.
 
+const STORIES: &str = "- Stories: ";
+const BROKEN_RULE: &str = "- Broken rule: ";
+
 /// A part of the code for the student to write.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
@@ -42,6 +45,15 @@ pub struct Requirement {
     pub function: &'static str,
 }
 
+impl Stage {
+    /// Returns the text without the lines that only tell the course's page what to show.
+    #[must_use]
+    pub fn prose(&self) -> String {
+        let is_prose = |line: &&str| !line.starts_with(STORIES) && !line.starts_with(BROKEN_RULE);
+        self.text.lines().filter(is_prose).collect::<Vec<_>>().join("\n")
+    }
+}
+
 /// Returns all stages in order.
 #[must_use]
 pub fn all() -> Vec<Stage> {
@@ -69,9 +81,9 @@ fn parse(section: &'static str) -> Stage {
         if line.starts_with("- Write in ") {
             let file = quoted.next().unwrap_or_default();
             stage.functions.extend(quoted.map(|name| Function { file, name }));
-        } else if line.starts_with("- Stories: ") {
+        } else if line.starts_with(STORIES) {
             stage.stories.extend(quoted);
-        } else if line.starts_with("- Broken rule: ") {
+        } else if line.starts_with(BROKEN_RULE) {
             stage.broken_rule = quoted.next().unwrap_or_default();
         } else if line.starts_with("| `") {
             stage.checks.extend(requirement(line));

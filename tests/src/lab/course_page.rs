@@ -56,9 +56,7 @@ fn stories(root: &Path, stage: &Stage) -> Result<String, String> {
 
 /// Returns the text of a stage, with its table of checks folded.
 fn text(stage: &Stage) -> String {
-    let is_prose =
-        |line: &&str| !line.starts_with("- Stories:") && !line.starts_with("- Broken rule:");
-    let markdown = stage.text.lines().filter(is_prose).collect::<Vec<_>>().join("\n");
+    let markdown = stage.prose();
     let (prose, checks) = markdown.split_at(markdown.find("| check |").unwrap_or(markdown.len()));
 
     format!(

@@ -93,9 +93,13 @@ fn grade(args: &GraderArgs) -> Result<bool, String> {
         println!("{}", json!(failure));
     } else if let Some(finding) = &finding {
         println!("{}", finding.text());
-        println!("        Read {}. {}", finding.requirement.read, write_page(finding)?);
+        let look =
+            finding.function().map(|it| format!("Look at {}. ", it.name)).unwrap_or_default();
+        println!("        {look}Read {}. {}", finding.requirement.read, write_page(finding)?);
     } else {
         for stage in stages.iter().rev() {
+            // It would show a failure that no longer exists.
+            let _ = fs::remove_file(page_of(stage));
             println!("PASSED  {}: {} checks", stage.name, stage.checks.len());
         }
     }
@@ -118,6 +122,10 @@ fn first_finding(stages: &[Stage], is_thorough: bool) -> Result<Option<Finding<'
     Ok(Some(Finding { stage, requirement, failed }))
 }
 
+fn page_of(stage: &Stage) -> String {
+    format!("{}.html", stage.name)
+}
+
 /// Writes the page of a failure, and returns a sentence about it.
 fn write_page(finding: &Finding<'_>) -> Result<String, String> {
     let Some(run) = finding.run() else {
@@ -126,7 +134,7 @@ fn write_page(finding: &Finding<'_>) -> Result<String, String> {
             .to_owned());
     };
 
-    let path = format!("{}.html", finding.stage.name);
+    let path = page_of(finding.stage);
     fs::write(&path, harness::lab::page(&[run], false)).map_err(|e| format!("{path}: {e}"))?;
     Ok(format!("Watch it: {path}"))
 }

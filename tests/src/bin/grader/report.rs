@@ -36,14 +36,13 @@ impl Finding<'_> {
 
     /// Returns the recorded run, which ends with the failure and the student's function.
     pub(crate) fn run(&self) -> Option<Value> {
-        let Requirement { check, says, read, function, .. } = self.requirement;
+        let Requirement { check, says, read, .. } = self.requirement;
         let says = says.replace('`', "");
         let mut run = self.failed.recording.clone()?;
         run["title"] = format!("{}: {}", self.stage.name, check.replace('_', " ")).into();
         run["script"][0] = format!("# {says}").into();
 
-        let listed = self.stage.functions.iter().find(|listed| listed.name == function);
-        let function = self.panicking_function().or(listed.copied())?;
+        let function = self.function()?;
         run["rules"]["course"] = json!({
             "says": says.trim_end_matches('.'),
             "cites": read,
@@ -56,6 +55,12 @@ impl Finding<'_> {
             json!({ "text": self.sentence(), "server": null, "violation": true, "why": why });
         run["events"].as_array_mut()?.push(failure);
         Some(run)
+    }
+
+    /// Returns the function that has most likely caused the failure.
+    pub(crate) fn function(&self) -> Option<Function> {
+        let listed = self.stage.functions.iter().find(|it| it.name == self.requirement.function);
+        self.panicking_function().or(listed.copied())
     }
 
     fn sentence(&self) -> String {

@@ -124,12 +124,15 @@ fn read(output: PipeReader, reports: &SyncSender<Report>) -> Vec<String> {
 /// Says why a worker has ended without a result, and removes the runtime's own words for it.
 fn cause_of_death(is_stuck: bool, printed: &mut Vec<String>) -> &'static str {
     if is_stuck {
-        return "the code doesn't return: there must be an endless loop";
+        return "a server hangs: there is an endless loop in your code, or in a caller that relies on its effect";
     }
 
     let causes = [
         ("has overflowed its stack", "the stack overflows: there must be an endless recursion"),
-        ("memory allocation of", "the code takes more than 1 GiB: there may be an endless loop"),
+        (
+            "memory allocation of",
+            "a server takes more than 1 GiB: look for an endless loop in your code, or in a caller that relies on its effect",
+        ),
     ];
     for (sign, cause) in causes {
         if let Some(at) = printed.iter().position(|line| line.contains(sign)) {

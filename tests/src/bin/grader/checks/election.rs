@@ -160,7 +160,10 @@ fn compare_logs() {
             ensure!(group.leads(1) || !grants, "n1 isn't elected, although {logs}");
             ensure!(!group.leads(1) || grants, "n1 is elected, although {logs}");
             let has_passed = pre_vote && group.node(1).raw.term() > 2;
-            ensure!(!has_passed || grants, "n1 passes the pre-vote, although {logs}");
+            ensure!(
+                !has_passed || grants,
+                "n1 enters a new term, although {logs}: n2 has granted the pre-vote, or refused it in the wrong term"
+            );
         }
     }
 }

@@ -6,7 +6,7 @@ use raft::{Body, ConfChange, Entry, EntryKind, ReadMode, Transition};
 
 use super::{named, with_learners};
 use crate::common::build::{changes, voters};
-use crate::common::{Kind, id};
+use crate::common::{Kind, Node, id};
 use crate::group::{Group, TIMEOUT, is, is_vote};
 use crate::scene::say;
 use crate::verdict::{ensure, fail};
@@ -72,6 +72,16 @@ fn one_change() {
     say("n1 is asked to add n5 while the addition of n4 isn't committed.");
     group.change(1, &add(4));
     group.change(1, &add(5));
+    must_have(&mut group, 1, "voters=(1 2 3 4)");
+
+    let mut group = three_of_five();
+    say("The addition of n4 is committed, but n1 hasn't applied it.");
+    group.node(1).hold_applies = true;
+    group.change(1, &add(4));
+    group.deliver_all();
+    group.change(1, &add(5));
+    group.node(1).hold_applies = false;
+    group.act(1, Node::apply_all);
     must_have(&mut group, 1, "voters=(1 2 3 4)");
 
     let mut group = three_of_five();

@@ -226,34 +226,25 @@ fn acknowledgement(
     leader: Option<&Node>,
     term: Term,
 ) -> Result<(), String> {
-    let from = follower.raw.id();
     let leader = leader.filter(|it| (it.raw.role(), it.raw.term()) == (RoleKind::Leader, term));
-    let own = follower.raw.term_at(index);
-
-    if let (Some(leader), Some(own)) = (leader, own)
-        && index >= leader.raw.compacted().index
-        && leader.raw.term_at(index) != Some(own)
-    {
-        let (own, leader) = (entry(LogId::new(own, index)), leader.raw.id());
-        return Err(format!(
-            "{from:?} acknowledges {own}, which its leader {leader:?} doesn't have"
-        ));
-    }
-
-    if index > follower.raw.last().index {
-        return Err(format!("{from:?} acknowledges entry {index}, which is beyond its log"));
-    }
-
     let expected = leader.and_then(|leader| leader.raw.term_at(index));
     let is_stored = match expected {
         Some(term) => is_on_disk(follower, LogId::new(term, index)),
         None => index <= follower.storage.last().index,
     };
-    if is_stored {
-        Ok(())
-    } else {
-        Err(format!("{from:?} acknowledges entry {index}, but that isn't on its disk"))
+    let is_beyond_leader = leader.is_some_and(|leader| index > leader.raw.last().index);
+    if is_stored && !is_beyond_leader {
+        return Ok(());
     }
+
+    let what = match follower.raw.term_at(index) {
+        None => format!("entry {index}, which is not in its log"),
+        Some(own) if is_beyond_leader || expected.is_some_and(|term| term != own) => {
+            format!("{}, which its leader doesn't have", entry(LogId::new(own, index)))
+        }
+        Some(_) => format!("entry {index}, but that isn't on its disk"),
+    };
+    Err(format!("{:?} acknowledges {what}", follower.raw.id()))
 }
 
 fn is_on_disk(node: &Node, id: LogId) -> bool {

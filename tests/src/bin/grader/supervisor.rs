@@ -10,8 +10,8 @@ use serde_json::Value;
 
 use crate::worker::{Fault, Place, Report};
 
-/// A worker reports every few milliseconds. After a silence this long, it counts as stuck.
-const PATIENCE: Duration = Duration::from_secs(2);
+/// A worker reports every few milliseconds. It counts as stuck after two runs with a silence this long.
+const PATIENCE: Duration = Duration::from_secs(1);
 
 /// Of what the student's code prints, only the last lines are kept.
 const PRINTED_LINES_MAX: usize = 40;

@@ -83,7 +83,7 @@ fn run(args: CourseArgs) -> Result<bool, String> {
         }
         (Some(Action::Show { stage: Some(stage) }), _) => show(&stages::by_name(&stage)?),
         (Some(Action::Show { stage: None }), Some(copy)) => {
-            copy.started().last().into_iter().for_each(show)
+            copy.started().last().into_iter().for_each(show);
         }
         (Some(Action::List), Some(copy)) => list(copy.started()),
         (None | Some(Action::List), None) => {

@@ -1,5 +1,5 @@
 //! The commands for scripts with several servers, see [`COMMANDS`]. Most are from etcd, except for
-//! `copy-msgs`, `delay-entries`, `entries-fetched`, `hold-msgs`, `members`, `read-index`,
+//! `copy-msgs`, `crash`, `delay-entries`, `entries-fetched`, `hold-msgs`, `members`, `read-index`,
 //! `release-msgs`, `report-snapshot`, `restart`, `state` and `tick`.
 //!
 //! `add-nodes` also has a few options of its own, which are named after fields of [`Config`]:
@@ -28,6 +28,7 @@ add-nodes COUNT voters=(IDS) index=N           Starts COUNT servers. Their logs 
 campaign N                                     Starts an election on server N.
 compact N INDEX                                Compacts the log of server N up to INDEX.
 copy-msgs IDS                                  Duplicates messages to these servers. `release-msgs` sends the copies.
+crash N                                        Stops server N until `restart N`. Messages that reach it are lost.
 delay-entries N                                Makes server N read log entries from a slow disk.
 deliver-msgs IDS                               Delivers messages to these servers. Options: type=AppendEntries, from=(IDS), drop=(IDS).
 entries-fetched N                              Completes the reads of the slow disk.
@@ -98,6 +99,7 @@ fn execute(env: &mut Env, directive: &Directive) -> Result<(), Stop> {
             raft_log(env, directive)?;
         }
         "copy-msgs" => copy_msgs(env, directive)?,
+        "crash" => env.crash(directive.node(0)?)?,
         "delay-entries" => server(env, directive)?.delay_entries(),
         "deliver-msgs" => deliver_msgs(env, directive)?,
         "entries-fetched" => server(env, directive)?.entries_fetched(),
@@ -313,6 +315,10 @@ fn raft_log(env: &mut Env, directive: &Directive) -> Result<(), Stop> {
 
 fn raft_state(env: &mut Env) -> Result<(), Stop> {
     for id in env.ids() {
+        if env.is_stopped(id) {
+            env.out.line(&format!("{id}: stopped"));
+            continue;
+        }
         let raw = &env.node(id)?.raw;
         let kind = if raw.membership().is_voter(id) { "Voter" } else { "Non-Voter" };
         let (state, leader) = (state_name(raw.role()), lead(raw.leader()));
@@ -386,7 +392,9 @@ fn state(env: &mut Env, directive: &Directive) -> Result<(), Stop> {
     for id in named_or_all(env, directive)? {
         env.add_work(id, 1)?;
         let status = env.node(id)?.raw.status();
-        env.out.line(&state_line(&status));
+        let line =
+            if env.is_stopped(id) { format!("{id:?} is stopped") } else { state_line(&status) };
+        env.out.line(&line);
     }
     Ok(())
 }

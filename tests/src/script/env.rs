@@ -112,6 +112,8 @@ const ROUNDS_MAX: usize = 10_000;
 pub(super) struct Env {
     /// The first server is number 1, so its index is 0.
     nodes: Vec<ScriptNode>,
+    /// Servers that have crashed, and wait for a restart.
+    stopped: Vec<NodeId>,
     flights: Vec<Flight>,
     /// Messages held back until they are released.
     held: Vec<Flight>,
@@ -128,6 +130,7 @@ impl Env {
     pub(super) fn boxed(options: &Options, recorder: Option<Recorder>) -> Box<Env> {
         Box::new(Env {
             nodes: Vec::new(),
+            stopped: Vec::new(),
             flights: Vec::new(),
             held: Vec::new(),
             out: Transcript::default(),
@@ -158,16 +161,40 @@ impl Env {
         Ok(())
     }
 
+    /// Stops a server until [`Env::restart`]. Messages that reach it in the meantime are lost.
+    pub(super) fn crash(&mut self, id: NodeId) -> Result<(), Stop> {
+        self.reset(id)?;
+        self.stopped.push(id);
+        if let Some(recorder) = &self.recorder {
+            recorder.stopped(id, "it crashes");
+            recorder.mark_fault();
+        }
+        Ok(())
+    }
+
+    pub(super) fn is_stopped(&self, id: NodeId) -> bool {
+        self.stopped.contains(&id)
+    }
+
     /// Restarts a server. It loses anything that wasn't written or applied.
     pub(super) fn restart(&mut self, id: NodeId) -> Result<(), Stop> {
+        let is_fault = !self.is_stopped(id);
+        self.stopped.retain(|stopped| *stopped != id);
+        self.reset(id)?;
+
+        self.record(id, Trigger::Restart);
+        self.recorder.iter().filter(|_| is_fault).for_each(Recorder::mark_fault);
+        Ok(self.observe(id)?)
+    }
+
+    /// Discards all that a server has only in memory.
+    fn reset(&mut self, id: NodeId) -> Result<(), Stop> {
         self.add_work(id, STEP_WORK)?;
         self.node_mut(id)?.restart()?;
         let own = Target::Node(id);
         self.flights.retain(|flight| !(flight.note.to == own && flight.is_local()));
         self.safety.restarted(id);
-        self.record(id, Trigger::Restart);
-        self.recorder.iter().for_each(Recorder::mark_fault);
-        Ok(self.observe(id)?)
+        Ok(())
     }
 
     pub(super) fn ids(&self) -> Vec<NodeId> {
@@ -179,7 +206,16 @@ impl Env {
     }
 
     pub(super) fn node_mut(&mut self, id: NodeId) -> Result<&mut ScriptNode, Fatal> {
-        position(id).and_then(|at| self.nodes.get_mut(at)).ok_or_else(|| no_node(id))
+        let at = self.running(id)?;
+        Ok(&mut self.nodes[at])
+    }
+
+    /// Returns the position of a server that can act.
+    fn running(&self, id: NodeId) -> Result<usize, Fatal> {
+        if self.is_stopped(id) {
+            return Err(Fatal::new(format!("node {id} has crashed. `restart {id}` starts it")));
+        }
+        position(id).filter(|at| *at < self.nodes.len()).ok_or_else(|| no_node(id))
     }
 
     pub(super) fn send(&mut self, message: Message) -> Result<(), Fatal> {
@@ -211,7 +247,9 @@ impl Env {
 
     /// Adds an event to the recording, if there is one.
     pub(super) fn record(&mut self, id: NodeId, input: Trigger) {
-        let Some(recorder) = &self.recorder else { return };
+        let Some(recorder) = self.recorder.as_ref().filter(|_| !self.is_stopped(id)) else {
+            return;
+        };
         let Some(node) = position(id).and_then(|at| self.nodes.get(at)) else { return };
         for flight in self.flights.iter_mut().filter(|flight| flight.recorded.is_none()) {
             if let Cargo::Message(message) = &flight.cargo {
@@ -230,7 +268,7 @@ impl Env {
     }
 
     pub(super) fn process_ready(&mut self, id: NodeId) -> Result<(), Stop> {
-        let at = position(id).filter(|at| *at < self.nodes.len()).ok_or_else(|| no_node(id))?;
+        let at = self.running(id)?;
         self.add_work(id, STEP_WORK)?;
 
         let node = &mut self.nodes[at];
@@ -248,7 +286,7 @@ impl Env {
 
     /// Completes the next write in asynchronous mode.
     pub(super) fn process_append_thread(&mut self, id: NodeId) -> Result<(), Stop> {
-        let at = position(id).filter(|at| *at < self.nodes.len()).ok_or_else(|| no_node(id))?;
+        let at = self.running(id)?;
         self.add_work(id, STEP_WORK)?;
         self.nodes[at].process_append(&mut self.out, &mut self.flights)?;
         self.check_messages()?;
@@ -258,7 +296,7 @@ impl Env {
 
     /// Completes the next apply in asynchronous mode.
     pub(super) fn process_apply_thread(&mut self, id: NodeId) -> Result<(), Stop> {
-        let at = position(id).filter(|at| *at < self.nodes.len()).ok_or_else(|| no_node(id))?;
+        let at = self.running(id)?;
         self.add_work(id, STEP_WORK)?;
         self.nodes[at].process_apply(&mut self.out, &mut self.flights)?;
         self.record(id, Trigger::Ready);
@@ -283,9 +321,10 @@ impl Env {
             self.work.add(self.flights.len() as u64 / 8)?;
             self.add_work_for(&taken)?;
             for flight in taken {
-                let mark = if recipient.dropped { "dropped: " } else { "" };
+                let is_lost = recipient.dropped || self.is_stopped(recipient.id);
+                let mark = if is_lost { "dropped: " } else { "" };
                 self.out.line(&format!("{mark}{}", flight.note.describe("")));
-                if recipient.dropped {
+                if is_lost {
                     if let Some((recorder, message)) = self.recorder.as_ref().zip(flight.recorded) {
                         recorder.lost(message);
                         recorder.mark_fault();
@@ -393,7 +432,9 @@ impl Env {
     fn run_phase(&mut self, phase: StabilizePhase, id: NodeId) -> Result<bool, Stop> {
         let node = self.node(id)?;
         let (todo, what) = match phase {
-            StabilizePhase::Ready => (usize::from(node.has_ready()), "handling Ready"),
+            StabilizePhase::Ready => {
+                (usize::from(node.has_ready() && !self.is_stopped(id)), "handling Ready")
+            }
             StabilizePhase::Messages => {
                 let to = Target::Node(id);
                 let any = self.flights.iter().any(|flight| flight.note.to == to);

@@ -11,7 +11,7 @@ dir=$(mktemp -d)
 served=
 trap 'kill $served 2>/dev/null || true; rm -rf "$dir"' EXIT
 check=$dir/check.js
-cat src/lab/page/check{_views,_editor,}.js >"$check"
+cat src/lab/page/check{_tools,_views,_editor,}.js >"$check"
 sandbox=()
 [ "$(id -u)" != 0 ] || sandbox=(--no-sandbox) # Chromium refuses to start as root without this.
 
@@ -39,6 +39,7 @@ code=$(for n in {1..60}; do printf '[%d,"%*s%s",false],' "$n" $((n % 5 * 4)) '' 
 sed -e 's/"violation":true/&,"why":{"conditions":[],"rule":"whole"}/' \
     -e 's|"rules":{|&"whole":{"says":"a term has one leader","cites":"§5.2","place":"election.rs, on_vote","code":['"${code%,}"']},|; /"rules":{"whole"/s/\]},}/]}}/' \
     "$dir/failed.html" >"$dir/graded.html"
+{ cat ../docs/course.html; echo '<script>'; cat src/lab/page/check_tools.js src/lab/course_page/check.js; echo '</script>'; } >"$dir/course.html"
 port=$((20000 + RANDOM % 10000))
 "$lab" --port $port --check "$check" >/dev/null &
 served=$!
@@ -71,6 +72,7 @@ frames() { # SCHEME: a page with the other pages in all widths
         frame stories $size "$1" stories
         inline graded $size "$1" run,function
     done
+    for size in 390x844 1440x900; do frame course $size "$1" course; done
 }
 {
     frames light
@@ -82,10 +84,10 @@ frames() { # SCHEME: a page with the other pages in all widths
     for size in 390x844 1440x900; do inline markup $size dark views,done,proposal,stopped; done
 } >"$dir/dark.html"
 
-open_page "file://$dir/light.html" 20 &
+open_page "file://$dir/light.html" 22 &
 light=$!
 failed=0
-open_page "file://$dir/dark.html" 21 || failed=1
+open_page "file://$dir/dark.html" 23 || failed=1
 wait $light
 [ $failed = 0 ]
 open_page "file://$dir/long.html" 1

@@ -238,7 +238,9 @@ impl Chaos {
     fn fail(&mut self, sim: &mut SimCluster, stores: &[StoreId], fault: Fault) -> bool {
         let Some(store) = self.any(stores) else { return false };
         let after = self.rng.u64(..20);
-        sim.world_mut().note_fault(format!("{store:?}: {fault:?} after {after}"));
+        sim.world_mut().note_fault(format!(
+            "the disk of {store:?} will fail after {after} operations: {fault:?}"
+        ));
         sim.world_mut().fail_disk(store, after, fault);
         true
     }
@@ -246,7 +248,7 @@ impl Chaos {
     fn partition(&mut self, sim: &mut SimCluster, stores: &[StoreId]) -> bool {
         let (one, other): (Vec<_>, Vec<_>) = stores.iter().copied().partition(|_| self.rng.bool());
         let world = sim.world_mut();
-        world.note_fault(format!("partition {one:?} {other:?}"));
+        world.note_fault(format!("{one:?} are cut off from {other:?}"));
         for &a in &one {
             for &b in &other {
                 world.cut(a, b);
@@ -258,7 +260,7 @@ impl Chaos {
 
     fn one_way(&mut self, sim: &mut SimCluster, stores: &[StoreId]) -> bool {
         let (Some(from), Some(to)) = (self.any(stores), self.any(stores)) else { return false };
-        sim.world_mut().note_fault(format!("cut {from:?} -> {to:?}"));
+        sim.world_mut().note_fault(format!("messages from {from:?} to {to:?} are lost"));
         sim.world_mut().cut(from, to);
         from != to
     }
@@ -266,7 +268,7 @@ impl Chaos {
     fn pause(&mut self, sim: &mut SimCluster, running: &[StoreId]) -> bool {
         let Some(store) = self.any(running) else { return false };
         let until = sim.now() + ms(self.rng.u64(1..500));
-        sim.world_mut().note_fault(format!("{store:?} stands still until {until}"));
+        sim.world_mut().note_fault(format!("{store:?} stands still until {} ms", until / 1000));
         sim.world_mut().pause(store, until);
         true
     }
@@ -282,7 +284,10 @@ impl Chaos {
         self.is_rough = !self.is_rough;
         let net = if self.is_rough { &self.faults.rough } else { &sim.world().options().net };
         let net = net.clone();
-        sim.world_mut().note(format!("network: {net:?}"));
+        let (lost, slow, copied) = (net.loss_permille, net.slow_permille, net.duplicate_permille);
+        sim.world_mut().note(format!(
+            "of 1,000 messages, {lost} are lost, {slow} slow and {copied} duplicated"
+        ));
         if self.is_rough {
             sim.world().mark_fault();
         }
@@ -293,7 +298,7 @@ impl Chaos {
     fn slow_disk(&mut self, sim: &mut SimCluster) -> bool {
         self.is_slow = !self.is_slow;
         let range = if self.is_slow { self.faults.slow_sync.clone() } else { 50..500 };
-        sim.world_mut().note(format!("syncs take {range:?}"));
+        sim.world_mut().note(format!("syncs take {} to {} µs", range.start, range.end));
         if self.is_slow {
             sim.world().mark_fault();
         }
@@ -305,7 +310,8 @@ impl Chaos {
     fn hanging_disk(&mut self, sim: &mut SimCluster, running: &[StoreId]) -> bool {
         let Some(store) = self.any(running) else { return false };
         let until = sim.now() + ms(self.rng.u64(50..3000));
-        sim.world_mut().note_fault(format!("the disk of {store:?} hangs until {until}"));
+        sim.world_mut()
+            .note_fault(format!("the disk of {store:?} hangs until {} ms", until / 1000));
         sim.world_mut().hang_disk(store, until);
         true
     }
@@ -313,7 +319,8 @@ impl Chaos {
     fn full_disk(&mut self, sim: &mut SimCluster, stores: &[StoreId]) -> bool {
         let Some(store) = self.any(stores) else { return false };
         let room = (self.rng.u8(..3) > 0).then(|| self.rng.u64(..64 << 10));
-        sim.world_mut().note(format!("{store:?} has room for {room:?} more bytes"));
+        let bytes = room.map_or("any number of".to_owned(), |bytes| bytes.to_string());
+        sim.world_mut().note(format!("the disk of {store:?} has room for {bytes} more bytes"));
         if room.is_some() {
             sim.world().mark_fault();
         }
@@ -325,7 +332,8 @@ impl Chaos {
     fn clog(&mut self, sim: &mut SimCluster, stores: &[StoreId]) -> bool {
         let (Some(from), Some(to)) = (self.any(stores), self.any(stores)) else { return false };
         let until = sim.now() + ms(self.rng.u64(5..800));
-        sim.world_mut().note_fault(format!("{from:?} -> {to:?} is clogged until {until}"));
+        sim.world_mut()
+            .note_fault(format!("{from:?} -> {to:?} is clogged until {} ms", until / 1000));
         sim.world_mut().clog(from, to, until);
         from != to
     }
@@ -454,7 +462,7 @@ fn shrink_to_stopped(sim: &mut SimCluster, kept: StoreId) -> bool {
 fn isolate(sim: &mut SimCluster, stores: &[StoreId]) -> bool {
     let Some(leader) = sim.world().leader(RegionId::FIRST) else { return false };
     let world = sim.world_mut();
-    world.note_fault(format!("isolate {leader:?}"));
+    world.note_fault(format!("{leader:?} is cut off from all others"));
     for &other in stores.iter().filter(|&&other| other != leader) {
         world.cut(leader, other);
         world.cut(other, leader);

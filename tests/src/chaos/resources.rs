@@ -80,7 +80,8 @@ fn limit_memory(sim: &mut SimCluster, rng: &mut fastrand::Rng) -> Option<&'stati
     let used = sim.world().machine(store)?.reader().memory().live_bytes;
     let limit = rng.bool().then(|| rng.u64(used / 2..=used + 500));
 
-    sim.world_mut().note(format!("{store:?} has memory for {limit:?} bytes"));
+    let bytes = limit.map_or("any number of".to_owned(), |bytes| bytes.to_string());
+    sim.world_mut().note(format!("{store:?} has memory for {bytes} bytes"));
     if limit.is_some() {
         sim.world().mark_fault();
     }

@@ -5,6 +5,7 @@
 //! and only the scene that has failed is recorded.
 
 use std::cell::RefCell;
+use std::ops::Range;
 
 use harness::record::Recorder;
 use serde_json::Value;
@@ -12,20 +13,22 @@ use serde_json::Value;
 use crate::verdict::fail;
 use crate::worker::{Place, Report};
 
-/// No scene needs a tenth of this with the shipped code.
+/// No scene needs a tenth of this with the shipped code, or with a variant.
 const STEPS_MAX: u64 = 200_000;
 
 /// Progress is reported after this many steps.
 const STRIDE: u64 = 64;
 
-/// The number of events on a page is limited, since servers may never come to rest.
-const EVENTS_MAX: usize = 8_000;
+/// A page shows this many events from the start and from the end of a long scene.
+const EVENTS_SHOWN: [usize; 2] = [1_000, 5_000];
 
 #[derive(Default)]
 struct Progress {
     place: Place,
-    /// The last place that was reported before the failure.
+    /// The scene to record, and the step from which the process may die.
     failed: Option<Place>,
+    /// The events that are left out of the recording.
+    gap: Range<usize>,
     recorder: Option<Recorder>,
     /// The first line is reserved for the requirement.
     captions: Vec<String>,
@@ -37,7 +40,20 @@ thread_local! {
 
 /// Starts a check. If it has `failed` before, that scene will be recorded.
 pub(crate) fn reset(failed: Option<Place>) {
-    PROGRESS.set(Progress { failed, ..Progress::default() });
+    let gap = EVENTS_SHOWN.iter().sum()..usize::MAX;
+    PROGRESS.set(Progress { failed, gap, ..Progress::default() });
+}
+
+/// If the recording lacks the end of its scene, prepares for another run that leaves out the middle
+/// instead, and returns true.
+pub(crate) fn reset_if_too_long() -> bool {
+    let [first, last] = EVENTS_SHOWN;
+    let count = recorder().map_or(0, |recorder| recorder.count());
+    if count > first + last {
+        let failed = PROGRESS.take().failed;
+        PROGRESS.set(Progress { failed, gap: first..count - last, ..Progress::default() });
+    }
+    count > first + last
 }
 
 /// Starts a scene, and returns a recorder if it is to be recorded.
@@ -45,7 +61,7 @@ pub(crate) fn begin() -> Option<Recorder> {
     PROGRESS.with_borrow_mut(|progress| {
         progress.place = Place { scene: progress.place.scene + 1, step: 0 };
         let is_recorded = progress.failed.is_some_and(|at| at.scene == progress.place.scene);
-        progress.recorder = is_recorded.then(|| Recorder::without(EVENTS_MAX..usize::MAX));
+        progress.recorder = is_recorded.then(|| Recorder::without(progress.gap.clone()));
         progress.captions = vec![String::new()];
 
         Report::At(progress.place).send();

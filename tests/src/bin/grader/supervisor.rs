@@ -13,6 +13,9 @@ use crate::worker::{Fault, Place, Report};
 /// A worker reports every few milliseconds. It counts as stuck after two runs with a silence this long.
 const PATIENCE: Duration = Duration::from_secs(1);
 
+/// For a worker that records a failure after which it is known to go on.
+const RECORDING_PATIENCE: Duration = Duration::from_secs(60);
+
 /// Of what the student's code prints, only the last lines are kept.
 const PRINTED_LINES_MAX: usize = 40;
 const PRINTED_CHARS_MAX: usize = 400;
@@ -29,6 +32,7 @@ pub(crate) struct Failed {
     pub(crate) recording: Option<Value>,
     /// The end of what the student's code has printed in that scene.
     pub(crate) printed: Vec<String>,
+    /// The scene, and the first step after which the worker may not have reported its failure.
     place: Place,
     is_stuck: bool,
 }
@@ -37,7 +41,7 @@ pub(crate) struct Failed {
 pub(crate) fn first_failure(checks: &[&str], is_thorough: bool) -> io::Result<Option<Failed>> {
     let mut left = checks;
     while let Some(first) = work(left, None, is_thorough)? {
-        match work(&[&first.check], Some(first.place), is_thorough)? {
+        match work(&[&first.check], Some(&first), is_thorough)? {
             Some(again) => return Ok(Some(again)),
             // The machine was busy. The check has passed now, so we continue after it.
             None if first.is_stuck => {
@@ -51,12 +55,13 @@ pub(crate) fn first_failure(checks: &[&str], is_thorough: bool) -> io::Result<Op
 }
 
 /// Runs checks in a new process, which records the scene that has `failed` before.
-fn work(checks: &[&str], failed: Option<Place>, is_thorough: bool) -> io::Result<Option<Failed>> {
+fn work(checks: &[&str], failed: Option<&Failed>, is_thorough: bool) -> io::Result<Option<Failed>> {
     let (output, input) = io::pipe()?;
     let mut command = Command::new(std::env::current_exe()?);
     command.arg("--worker").args(checks).args(is_thorough.then_some("--thorough"));
     command.args(
         failed
+            .map(|failed| failed.place)
             .iter()
             .flat_map(|at| ["--record".to_owned(), at.scene.to_string(), at.step.to_string()]),
     );
@@ -64,11 +69,13 @@ fn work(checks: &[&str], failed: Option<Place>, is_thorough: bool) -> io::Result
         command.stdin(Stdio::null()).stdout(input.try_clone()?).stderr(input).spawn()?;
     drop(command);
 
+    let may_hang = failed.is_none_or(|failed| failed.is_stuck);
+    let patience = if may_hang { PATIENCE } else { RECORDING_PATIENCE };
     let (sender, reports) = mpsc::sync_channel(16);
     let reader = std::thread::spawn(move || read(output, &sender));
     let (mut check, mut place, mut recording) = (None, Place::default(), None);
     let end = loop {
-        match reports.recv_timeout(PATIENCE) {
+        match reports.recv_timeout(patience) {
             Ok(Report::Starts(next)) => (check, place) = (Some(next), Place::default()),
             Ok(Report::At(next)) => place = next,
             Ok(Report::Recording(next)) => recording = Some(next),
@@ -88,7 +95,10 @@ fn work(checks: &[&str], failed: Option<Place>, is_thorough: bool) -> io::Result
     let is_stuck = matches!(end, Err(RecvTimeoutError::Timeout));
     let fault = match end {
         Ok(None) => return Ok(None),
-        Ok(Some(fault)) => fault,
+        Ok(Some(fault)) => {
+            place.step = u64::MAX;
+            fault
+        }
         Err(_) => Fault { what: cause_of_death(is_stuck, &mut printed).to_owned(), panic: None },
     };
     let check = check.ok_or_else(|| io::Error::other(printed.join("\n")))?;

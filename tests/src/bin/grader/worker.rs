@@ -113,7 +113,11 @@ pub(crate) fn run(
         let check = checks::by_name(name).ok_or_else(|| format!("there is no check {name}"))?;
         Report::Starts(name.clone()).send();
         scene::reset(failed);
-        let Err(payload) = panic::catch_unwind(check) else { continue };
+        let mut outcome = panic::catch_unwind(check);
+        if outcome.is_err() && scene::reset_if_too_long() {
+            outcome = panic::catch_unwind(check);
+        }
+        let Err(payload) = outcome else { continue };
 
         let fault = match payload.downcast::<Failure>() {
             Ok(failure) => Fault { what: failure.0, panic: None },

@@ -116,18 +116,22 @@ fn difference(change: &TextChange) -> String {
 fn changed_function(root: &Path, change: &TextChange) -> Result<Value, String> {
     let missing = || format!("{} has no {}", change.file, change.function);
     let mut text = read_to_string(root.join(&change.file)).map_err(|_| missing())?;
-    let shipped = text.clone();
     let body = source::find(&text, &change.function).ok_or_else(missing)?.body;
-    let new = if change.replace.is_empty() {
-        format!("// {}", change.find)
-    } else {
-        change.replace.clone()
-    };
-    text.replace_range(body.clone(), &shipped[body].replacen(&change.find, &new, 1));
+    let start = body.start + text[body].find(&change.find).ok_or_else(missing)?;
 
+    let first = text[..start].lines().count();
+    let line = text.lines().nth(first - 1).unwrap_or_default();
+    let indent = &line[..line.len() - line.trim_start().len()];
+    let new = match change.replace.as_str() {
+        "" => format!("// {}", change.find),
+        new => new.replace('\n', &format!("\n{indent}")),
+    };
+    text.replace_range(start..start + change.find.len(), &new);
+
+    let changed = first..first + new.lines().count();
     let range = source::find(&text, &change.function).ok_or_else(missing)?.lines;
     let lines = (1..).zip(text.lines()).filter(|(number, _)| range.contains(number));
-    Ok(lines.map(|(number, line)| json!([number, line, !shipped.contains(line)])).collect())
+    Ok(lines.map(|(number, line)| json!([number, line, changed.contains(&number)])).collect())
 }
 
 /// Returns a button that opens a run in the lab, followed by that run.

@@ -40,7 +40,7 @@ impl Finding<'_> {
         let says = says.replace('`', "");
         let mut run = self.failed.recording.clone()?;
         run["title"] = format!("{}: {}", self.stage.name, check.replace('_', " ")).into();
-        run["script"][0] = format!("# {says}").into();
+        run["script"][0] = format!("# {says} The captions say what should happen.").into();
 
         let function = self.function()?;
         run["rules"]["course"] = json!({

@@ -87,7 +87,7 @@ pub(super) fn deposed_leader(cluster: &mut Cluster) -> Result<(), String> {
     cluster.isolate(&[N1]);
     cluster.elect(N2)?;
 
-    say("n1 returns, steps down, and applies 3@1.");
+    say("n1 returns and steps down. It has yet to apply 3@1.");
     cluster.heal();
     cluster.finish(N2)?;
     cluster.must_be_done(request)

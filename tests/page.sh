@@ -11,7 +11,7 @@ dir=$(mktemp -d)
 served=
 trap 'kill $served 2>/dev/null || true; rm -rf "$dir"' EXIT
 check=$dir/check.js
-cat src/lab/page/check{_tools,_views,_editor,}.js >"$check"
+cat src/lab/page/check{_tools,_views,_actions,_editor,}.js >"$check"
 sandbox=()
 [ "$(id -u)" != 0 ] || sandbox=(--no-sandbox) # Chromium refuses to start as root without this.
 

@@ -112,6 +112,7 @@ async function checkRun() {
   checkViews();
 
   if (live) await checkLive();
+  if (live) await checkActions();
   if (live) await checkEditor();
   const loaded = performance.getEntriesByType('resource').filter(({ name }) => !live || !name.includes('/run/'));
   expect(!loaded.length, `it loads ${loaded[0]?.name}`);

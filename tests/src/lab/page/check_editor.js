@@ -1,10 +1,6 @@
 // Tests for the editor of the live lab, and for the captions of a story that the user leaves.
 async function checkEditor() {
   const story = runs.find(story => story.title.startsWith('The read that an old leader'));
-  const openStory = () => {
-    $('runs').value = runs.indexOf(story);
-    $('runs').dispatchEvent(new Event('change'));
-  };
   const settle = what => until(() => !isBusy, `${what} does not end`);
   const type = text => {
     $('text').value = text;
@@ -16,7 +12,7 @@ async function checkEditor() {
     await settle('an edited script');
   };
 
-  openStory();
+  openStory(story.title);
   const [told, middle] = [steps.map(step => step.text), steps[1].from + 2];
   const expectOwn = what => {
     const later = steps.slice(stepAt(position)).map(step => step.text);
@@ -33,7 +29,7 @@ async function checkEditor() {
   await openAddress();
   expectOwn('the address of an action');
 
-  openStory();
+  openStory(story.title);
   show(last);
   for (let n = 0; n < 10 && position < story.events.length; n++) {
     press('ArrowRight');
@@ -41,7 +37,7 @@ async function checkEditor() {
   }
   expectOwn('the time after a story');
 
-  openStory();
+  openStory(story.title);
   $('edit').click();
   const original = $('text').value;
   expect($('editor').open && isEqual(original.split('\n').filter(line => /^\w/.test(line)), story.script.filter(line => /^\w/.test(line))), 'the editor does not show the whole script');
@@ -74,7 +70,7 @@ async function checkEditor() {
   $('edit').click();
   expect($('text').value === draft, 'a draft is lost when the editor closes');
   $('close-editor').click();
-  openStory();
+  openStory(story.title);
   $('edit').click();
   expect($('text').value === original, 'the editor does not follow the run');
   $('drafts').selectedIndex = $('drafts').length - 1;

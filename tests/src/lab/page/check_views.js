@@ -7,6 +7,12 @@ const isEqual = (a, b) => JSON.stringify(a) === JSON.stringify(b);
 // What the checks have met, so that none of them passes for lack of data.
 const met = new Set();
 
+// Chooses the story whose title begins with `title` from the list.
+function openStory(title) {
+  $('runs').value = runs.findIndex(story => story.title.startsWith(title));
+  $('runs').dispatchEvent(new Event('change'));
+}
+
 // Checks each story of the page, as chosen from the list.
 function checkStories() {
   runs.forEach((story, n) => {

@@ -43,18 +43,22 @@ function scriptUntil(e) {
   return kept;
 }
 
-// Adds lines after the current event, and goes to the first event that results from them. Returns true if they have run.
-async function act(...lines) {
+// Adds a line after the current event, and goes to the first event that results from it. Returns true if it has run.
+// A wait goes to its last event instead, because the next action discards everything after the selected one.
+async function doNow(line) {
+  const isWait = /^run\s/.test(line);
+  const pause = isStores() && !isWait ? `\nrun ${PAUSE}ms` : '';
   const kept = scriptUntil(position);
-  if (!await tryScript(branch(kept, partsOf(lines.filter(Boolean).join('\n'))))) return false;
+  const target = server();
+  if (!await tryScript(branch(kept, partsOf(line + pause)))) return false;
 
+  // The last event of a wait can be on any server, which must not change the target of the next action.
+  if (isWait) chosen = target;
   const next = events.findIndex(event => event.line >= commands[commandsIn(kept).length]?.line);
-  show(next < 0 ? last : next);
+  show(isWait || next < 0 ? last : next);
   rememberRun('pushState');
   return true;
 }
-
-const doNow = line => act(line, isStores() && !line.startsWith('run ') && `run ${PAUSE}ms`);
 
 // Continues the run after the last event.
 async function goOn() {

@@ -73,11 +73,11 @@ async function checkRun() {
     expect(e === undefined || position === e, `${key} leads to event ${position}, not to ${e}`);
   }
   if (steps.length > 1) {
-    show(steps[0].from);
+    show(steps[0].main);
     press('ArrowRight', { shiftKey: true });
-    expect(position === steps[1].from, 'Shift and → do not lead to the next step of the story');
+    expect(position === steps[1].main && stepAt(position) === 1, 'Shift and → do not lead to the next step of the story');
     press('ArrowLeft', { shiftKey: true });
-    expect(position === steps[0].from, 'Shift and ← do not lead to the previous step of the story');
+    expect(position === steps[0].main && stepAt(position) === 0, 'Shift and ← do not lead to the previous step of the story');
   }
   press(' ');
   expect(timer, 'the space bar does not start');

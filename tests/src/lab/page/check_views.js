@@ -22,6 +22,29 @@ function checkStories() {
     checkViews();
   });
   expectMet('3 servers', '5 servers', '7 servers', 'done', 'StaleCommand', 'NotLeader', 'unknown', 'Ready', 'proposal', 'nextIndex', 'fault', 'stopped', 'crash and restart');
+  checkSteps();
+}
+
+// Both buttons for the steps of a story, and its captions, must stop on the events that the captions are about.
+function checkSteps() {
+  const stories = {
+    'Figure 8: a majority': ['n5 becomes leader of term 2', 'n1 does not commit entry 11'],
+    'The deposed leader': ['n1 steps down', 'n3 becomes leader', 'n1 answers set x 1: done'],
+    'The command that was replaced': ['n2 answers set x 1: NotLeader', 'n1 answers set x 1: StaleCommand', 'n3 answers set x 1: done'],
+  };
+  const stopAfter = control => {
+    control.click();
+    return $('say').textContent;
+  };
+
+  for (const [title, sentences] of Object.entries(stories)) {
+    openStory(title);
+    const [back, on] = ['step-back', 'step-on'].map(name => document.querySelector(`[data-go=${name}]`));
+    const stops = steps.map(() => stopAfter(on));
+    for (const sentence of sentences) expect(stops.some(stop => stop.startsWith(sentence)), `${title}: no step stops on ${sentence}`);
+    expect(isEqual(steps.slice(1).map(() => stopAfter(back)).reverse(), stops.slice(0, -1)), `${title}: the steps differ on the way back`);
+    expect(isEqual(steps.map((_, n) => stopAfter(all('#steps a')[n])), stops), `${title}: the captions lead to other events`);
+  }
 }
 
 function expectMet(...names) {

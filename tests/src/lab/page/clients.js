@@ -3,6 +3,7 @@ const ROWS_MAX = 4;
 const ROW = 17;
 
 // Each request has the events of its ask (`from`) and its answer (`to`), its `answer`, and a `row` in the lane.
+// A read that is done also has a `value`.
 let requests, requestAt, clientRows;
 
 function readRequests() {
@@ -21,6 +22,7 @@ function readRequests() {
       numbered.set(number, request);
     }
     if (client === 'told') Object.assign(request, { to: e, answer: answer ?? said.split(',')[0] });
+    if (answer === 'done' && /^get (?!.*, )/.test(request.text)) request.value = said;
     requestAt.set(e, request);
   });
 

@@ -53,12 +53,10 @@ function play(on = !timer) {
   $('play').closest('button').setAttribute('aria-label', timer ? 'Pause' : 'Play');
 }
 
-// Returns the start of the previous or next step.
-function stepFrom(way) {
-  const current = stepAt(position);
-  const back = steps[current]?.from < position ? current : current - 1;
-  return way > 0 ? steps[current + 1]?.from ?? last : steps[back]?.from ?? 0;
-}
+// Returns the previous or next event that is the main one of a step.
+const stepFrom = way => way > 0
+  ? steps.find(step => step.main > position)?.main ?? last
+  : steps.findLast(step => step.main < position)?.main ?? 0;
 
 // Returns the previous or next event of a server.
 const nextOf = id => id && (changes.get(id).find(e => e > position) ?? changes.get(id)[0]);

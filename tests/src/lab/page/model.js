@@ -9,7 +9,7 @@ const tint = term => term ? `t${(term - 1) % 6 + 1}` : 't0';
 let run, events, messages, last;
 // For each server: the events that changed it, the events that involve it, the periods with the same role and term, and its writes.
 let servers, changes, turns, bands, writes;
-// The comments in the script, each with its first event, and the lines that are executed.
+// The comments in the script, each with its first event and its main one, and the lines that are executed.
 let about, steps, commands;
 // The messages sent with each event.
 let sentAt;
@@ -62,8 +62,32 @@ function read(next) {
   // Between the letters of a figure, a number would be confusing.
   const hasLetters = steps.some(step => step.key);
   steps.forEach((step, n) => { step.key ??= hasLetters || step.isOwn ? '→' : n + 1; });
+  for (const step of steps) step.main = mainEvent(step.from, steps.find(later => later.from > step.from)?.from ?? last + 1);
   filter();
   commands = numberedCommands();
+}
+
+// These rules only delay something, and apply in many steps that are about something else.
+const ROUTINE_RULES = ['consistency-check', 'reads-take-a-quorum'];
+
+// Returns the event from `from` up to `to` that a caption is most likely about.
+function mainEvent(from, to) {
+  const isChanged = (e, field) => Object.entries(events[e].states ?? {})
+    .some(([id, state]) => state[field] !== (stateAt(+id, e - 1) ?? state)[field]);
+  const isRefusal = ({ why }) => why?.conditions?.some(([, holds]) => !holds) && !ROUTINE_RULES.includes(why.rule);
+
+  // The most telling kind comes first. An election that is won matters more than the votes that it didn't get.
+  const kinds = [
+    e => events[e].client === 'told' && requestAt.get(e).value === undefined,
+    e => events[e].violation,
+    e => isChanged(e, 'role') && stateAt(events[e].server, e)?.role === 'leader',
+    e => isRefusal(events[e]),
+    e => events[e].client === 'told',
+    e => isChanged(e, 'commit'),
+    e => isChanged(e, 'role'),
+  ];
+  const candidates = Array.from({ length: to - from }, (_, n) => from + n);
+  return kinds.map(kind => candidates.find(kind)).find(e => e !== undefined) ?? from;
 }
 
 // Returns the position of the last number in the sorted `list` that is at most `e`.

@@ -138,7 +138,7 @@ function drawEvent(now) {
 function drawStory(now) {
   $('about').textContent = about;
   const current = stepAt(now);
-  $('steps').innerHTML = steps.map((step, n) => `<li${n === current ? ' aria-current="step"' : ''}><a href="#e${step.from}"><i>${escape(step.key)}</i>${escape(step.text)}</a></li>`).join('');
+  $('steps').innerHTML = steps.map((step, n) => `<li${n === current ? ' aria-current="step"' : ''}><a href="#e${step.main}"><i>${escape(step.key)}</i>${escape(step.text)}</a></li>`).join('');
 }
 
 function scrollStory() {

@@ -44,12 +44,12 @@ port=$((20000 + RANDOM % 10000))
 "$lab" --port $port --check "$check" >/dev/null &
 served=$!
 
-open_page() { # URL COUNT: prints what the pages say of themselves, and fails unless COUNT of them pass
+open_page() { # URL COUNT [SCHEME [SIZE]]: prints what the pages say of themselves, and fails unless COUNT of them pass
     local own
     own=$(mktemp -d -p "$dir")
     "$browser" --headless "${sandbox[@]}" --disable-gpu --disable-quic --disable-background-networking \
         --disable-component-update --disable-sync --no-first-run \
-        --user-data-dir="$own/profile" --window-size=1600,900 --blink-settings="preferredColorScheme=${3:-1}" \
+        --user-data-dir="$own/profile" --window-size="${4:-1600,900}" --blink-settings="preferredColorScheme=${3:-1}" \
         --virtual-time-budget=100000 --dump-dom "$1" 2>/dev/null | grep -E '^(PASSED|FAILED)' >"$own/results" || true
     cat "$own/results"
     [ "$(grep -c ^PASSED "$own/results")" = "$2" ]
@@ -93,3 +93,4 @@ wait $light
 open_page "file://$dir/long.html" 1
 open_page "http://127.0.0.1:$port/" 1
 open_page "http://127.0.0.1:$port/" 1 0 # dark
+open_page "http://127.0.0.1:$port/" 1 1 500,900 # Chromium has no narrower window.

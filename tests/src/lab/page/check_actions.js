@@ -4,8 +4,13 @@ async function checkActions() {
     const button = $('acts').querySelector(`[data-act=${key}]`);
     const before = run;
     button.scrollIntoView({ block: 'center' });
+    expect(!isNarrow() || scrollY > boxOf($('lanes')).height, 'the actions of a narrow page are on its first screen, so nothing has to scroll');
     button.click();
     await until(() => run !== before && !isBusy, `${button.textContent} does not run: ${$('wrong').textContent}`);
+
+    const { top, bottom } = boxOf($('event').querySelector('h3'));
+    const end = isNarrow() ? boxOf(document.querySelector('.transport')).top : innerHeight;
+    expect(boxOf($('lanes')).top >= 0 && top >= 0 && bottom <= end, `the result of ${button.textContent} is off the screen`);
   };
 
   openStory('One write');

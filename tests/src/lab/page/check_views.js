@@ -84,6 +84,7 @@ function checkLayout(e, check) {
 
   const controls = document.querySelector('.transport');
   check(isOnScreen(controls), 'the controls are not on the first screen');
+  for (const button of all('button', controls)) check(isOnScreen(button) && boxOf(button).right <= innerWidth, `${button.ariaLabel} is hidden`);
   if (isNarrow()) {
     scrollTo(0, 0);
     // A small phone has no room for all conditions.

@@ -31,6 +31,9 @@ function go(e) {
   setAddress('replaceState', `#e${position}`);
 }
 
+// Scrolls to the sentence of the current event, which may be far above the link or button that has led to it.
+const revealEvent = () => (isNarrow() ? window : $('event')).scrollTo(0, 0);
+
 function setAddress(how, address) {
   try {
     history[how](null, '', address);
@@ -109,8 +112,7 @@ addEventListener('click', event => {
   if (!link || event.ctrlKey || event.metaKey || event.shiftKey) return;
   event.preventDefault();
   go(+link.getAttribute('href').slice(2));
-  // The link may be far below the sentence of its event.
-  (isNarrow() ? window : $('event')).scrollTo(0, 0);
+  revealEvent();
 });
 $('help').onclick = () => $('keys').showModal();
 $('keys').innerHTML = `<h2>Keys</h2><dl>${KEYS.filter(key => key[0]).map(([key, does]) => `<dt><kbd>${key}</kbd></dt><dd>${does}</dd>`).join('')}</dl><form method="dialog"><button class="btn">Close</button></form>`;

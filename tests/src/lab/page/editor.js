@@ -68,6 +68,7 @@ async function runDraft() {
   if ($('text').value !== text) return;
   dropDraft(name);
   $('editor').close();
+  revealEvent();
 }
 
 // Draws the line numbers and the list of drafts, and marks the line of an error if there is one.

@@ -56,6 +56,7 @@ async function doNow(line) {
   if (isWait) chosen = target;
   const next = events.findIndex(event => event.line >= commands[commandsIn(kept).length]?.line);
   show(isWait || next < 0 ? last : next);
+  revealEvent();
   rememberRun('pushState');
   return true;
 }
@@ -78,8 +79,11 @@ const rememberRun = how => setAddress(how, `?script=${encodeURIComponent(asFile(
 async function tryScript(parts) {
   if (isBusy) return false;
   const error = await request(parts);
-  if (error) $('wrong').textContent = error.text;
-  return !error;
+  if (!error) return true;
+
+  $('wrong').textContent = error.text;
+  $('wrong').scrollIntoView({ block: 'nearest' });
+  return false;
 }
 
 // Asks the server to run a script, and makes that the current run. Returns an error if it can't.

@@ -62,8 +62,11 @@ inline() { # PAGE SIZE SCHEME NAME: the same, but without an address of its own
     sed 's/&/\&amp;/g; s/"/\&quot;/g' "$dir/$1.html"
     echo '"></iframe>'
 }
-frames() { # SCHEME: a page with the other pages in all widths
+outer() { # the start of a page that prints what its frames report
     echo '<!doctype html><meta charset="utf-8"><body><script>onmessage = m => document.body.append(`\n${m.data}\n`)</script>'
+}
+frames() { # SCHEME: a page with the other pages in all widths
+    outer
     for size in 390x844 768x900 1440x900; do
         frame core $size "$1" 'run,crash and restart,nextIndex,Ready'
         frame stores $size "$1" run,done,proposal
@@ -72,7 +75,6 @@ frames() { # SCHEME: a page with the other pages in all widths
         frame stories $size "$1" stories
         inline graded $size "$1" run,function
     done
-    for size in 390x844 1440x900; do frame course $size "$1" course; done
 }
 {
     frames light
@@ -84,12 +86,19 @@ frames() { # SCHEME: a page with the other pages in all widths
     for size in 390x844 1440x900; do inline markup $size dark views,done,proposal,stopped; done
 } >"$dir/dark.html"
 
-open_page "file://$dir/light.html" 22 &
+open_page "file://$dir/light.html" 20 &
 light=$!
 failed=0
-open_page "file://$dir/dark.html" 23 || failed=1
+open_page "file://$dir/dark.html" 21 || failed=1
 wait $light
 [ $failed = 0 ]
+# The course goes back in the history, which all frames of a window share.
+for scheme in light dark; do
+    for size in 390x844 1440x900; do
+        { outer; frame course $size $scheme course; } >"$dir/alone.html"
+        open_page "file://$dir/alone.html" 1
+    done
+done
 open_page "file://$dir/long.html" 1
 open_page "http://127.0.0.1:$port/" 1
 open_page "http://127.0.0.1:$port/" 1 0 # dark

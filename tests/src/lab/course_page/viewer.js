@@ -2,6 +2,7 @@
 'use strict';
 const lab = JSON.parse(document.getElementById('lab').textContent);
 const viewer = document.getElementById('viewer');
+const buttons = [...document.querySelectorAll('.run')];
 
 function watch(button) {
   const frame = document.createElement('iframe');
@@ -11,7 +12,7 @@ function watch(button) {
     frame.focus();
     // The lab's own dialogs get the key first.
     frame.contentDocument.addEventListener('keydown', ({ key }) => {
-      if (key === 'Escape' && !frame.contentDocument.querySelector('dialog[open]')) viewer.close();
+      if (key === 'Escape' && !frame.contentDocument.querySelector('dialog[open]')) leave();
     });
   };
 
@@ -20,6 +21,26 @@ function watch(button) {
   viewer.showModal();
 }
 
-for (const button of document.querySelectorAll('.run')) button.onclick = () => watch(button);
-document.getElementById('close').onclick = () => viewer.close();
+function leave() {
+  if (!viewer.open) return;
+  viewer.close();
+  history.back();
+}
+
+// An open run has its own entry in the history, so the browser's Back button closes it.
+function followHistory() {
+  const button = buttons[history.state?.run];
+  if (button) watch(button); else viewer.close();
+}
+
+buttons.forEach((button, run) => {
+  button.onclick = () => {
+    history.pushState({ run }, '');
+    watch(button);
+  };
+});
+document.getElementById('close').onclick = leave;
+viewer.oncancel = leave;
 viewer.onclose = () => { if (!viewer.open) viewer.querySelector('iframe')?.remove(); };
+addEventListener('popstate', followHistory);
+followHistory();

@@ -21,7 +21,7 @@ function checkStories() {
     expect(run === story, `the list does not open ${story.title}`);
     checkViews();
   });
-  expectMet('3 servers', '5 servers', '7 servers', 'done', 'StaleCommand', 'NotLeader', 'unknown', 'Ready', 'proposal', 'nextIndex', 'fault', 'stopped', 'crash and restart');
+  expectMet('3 servers', '5 servers', '7 servers', 'done', 'value', 'StaleCommand', 'NotLeader', 'unknown', 'Ready', 'proposal', 'nextIndex', 'fault', 'stopped', 'crash and restart');
   checkSteps();
 }
 
@@ -165,13 +165,16 @@ function checkReason(e, check) {
 }
 
 function checkRequest(e, check) {
-  const { client, request, answer } = events[e];
+  const { client, request, answer, text } = events[e];
   if (request === undefined) return;
   const other = events.findIndex((event, n) => n !== e && event.request === request);
   const name = answer ?? events[other]?.answer;
   check(isEqual(textsOf('.exchange .badge'), name ? [name] : []), `the answer is ${name}`);
   if (client === 'told') {
-    check(textsOf(`#lanes .answer[data-event="${e}"]`)[0] === answer, `the lane does not name the answer ${answer}`);
+    const value = answer === 'done' && text.match(/ answers get [^,]*?: (.+)/)?.[1];
+    const label = value ? shorten(value, 11) : answer;
+    check(textsOf(`#lanes .answer[data-event="${e}"]`)[0] === label, `the lane does not name the answer ${label}`);
+    if (value) met.add('value');
     met.add(answer);
   }
   if (other < 0) return;

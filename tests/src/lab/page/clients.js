@@ -43,6 +43,7 @@ const clientsRoom = () => !requests.length ? 0 : isNarrow() ? 78 + clientRows * 
 const outcome = answer => ['done', 'unknown'].includes(answer) ? answer : 'refused';
 const later = (e, now) => e > now ? ' later' : '';
 const shorten = (text, most) => text.length > most ? `${text.slice(0, most - 1)}…` : text;
+const resultOf = ({ answer, value }) => value ? shorten(value, 11) : answer;
 
 function drawClients(ax, now) {
   const visible = requests.filter(({ server, from, to }) => to >= ax.first && from <= ax.until && lanes.includes(server));
@@ -67,13 +68,14 @@ function drawInColumn(ax, request, now) {
     : `<text class="label end ${kind}${later(e, now)}" data-event="${e}" x="${ax.across(0) - clientsRoom() / 2 + 74}" y="${ax.time(e) + 3.5}"${kind && words.length > 11 ? ' textLength="72" lengthAdjust="spacingAndGlyphs"' : ''}>${escape(words)}</text>`;
   return rect(ax, from, to, 0, across - ax.across(0), 2.5, `track${requestAt.get(now) === request ? ' bright' : later(from, now)}`)
     + drawArrows(ax, request, across + 2, now)
-    + (isAsked ? label(from, shorten(text, 11), '') : '') + (answer ? label(to, answer, `answer ${outcome(answer)}`) : '');
+    + (isAsked ? label(from, shorten(text, 11), '') : '') + (answer ? label(to, resultOf(request), `answer ${outcome(answer)}`) : '');
 }
 
 // Returns where the bar and the labels of a request go along the timeline. A label is outside if the bar is too short.
-function measure(ax, { from, to, text, answer }) {
+function measure(ax, request) {
+  const { from, to, text, answer } = request;
   const [start, end] = [clip(ax, from), clip(ax, to)];
-  const [ask, told] = [shorten(text, 22), answer && to <= ax.until ? answer : ''];
+  const [ask, told] = [shorten(text, 22), answer && to <= ax.until ? resultOf(request) : ''];
   const [askWidth, toldWidth] = [ask.length * 6.2 + 10, told && told.length * 7.2 + 10];
   const isToldInside = end - start >= askWidth + toldWidth || end + toldWidth > ax.end;
   const toldAt = isToldInside ? Math.max(ax.start, end - toldWidth) : end;

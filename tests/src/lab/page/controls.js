@@ -104,6 +104,7 @@ addEventListener('keydown', event => {
 });
 document.querySelectorAll('[data-go]').forEach(button => { button.onclick = MOVES[button.dataset.go]; });
 $('time').oninput = () => go(+$('time').value);
+$('steps').onscroll = markMore;
 $('lanes').onclick = event => go(eventAt(event));
 $('logs').onclick = event => go(nextOf(+event.target.closest('[data-server]')?.dataset.server));
 // In an `<iframe srcdoc>`, the browser would follow a link to an event by loading the outer page.

@@ -33,10 +33,10 @@ function filter() {
 // Returns how much time passes before a column without any events, if it's long.
 function silenceBefore(n) {
   const [{ time }, { time: next, ticks, server }] = [events[columns[n - 1]], events[columns[n]]];
-  if (time !== undefined) return next - time >= 10_000 ? `${Math.round((next - time) / 1000)} ms` : '';
+  if (time !== undefined) return next - time >= 10_000 ? `+${Math.round((next - time) / 1000)} ms` : '';
   const list = changes.get(server);
   const passed = list && ticks - (events[list[before(list, columns[n] - 1)]]?.ticks ?? 0);
-  return passed > 0 ? passed === 1 ? '1 tick' : `${passed} ticks` : '';
+  return passed > 0 ? passed === 1 ? '+1 tick' : `+${passed} ticks` : '';
 }
 
 // Returns the position of an event, or of any moment between two events.

@@ -45,7 +45,7 @@ function cell(state, index) {
   const kind = (saved ? '' : ' open') + (index <= state.commit ? ' fixed' : '');
   const command = escape(run.entries[`${index}@${term}`] ?? '');
   const words = `entry ${index}, term ${term}, ${saved ? 'on disk' : 'in memory only'}${index <= state.commit ? ', committed' : ''}`;
-  return `<span class="e ${tint(term)}${kind}" title="${words}${command && `: ${command}`}"><i>${term}</i><span>${command}</span></span>`;
+  return `<span class="e ${tint(term)}${kind}" title="${words}${command && `: ${command}`}"><i><small>@</small>${term}</i><span>${command}</span></span>`;
 }
 
 const role = state => state.role === 'stopped' ? 'stopped'
@@ -141,10 +141,20 @@ function drawStory(now) {
   $('steps').innerHTML = steps.map((step, n) => `<li${n === current ? ' aria-current="step"' : ''}><a href="#e${step.main}"><i>${escape(step.key)}</i>${escape(step.text)}</a></li>`).join('');
 }
 
+// The height of the hint below a list of captions that continues, in pixels.
+const MORE_HEIGHT = 30;
+
 function scrollStory() {
   // Scroll the list only: `scrollIntoView` would also move the page, and the one around it.
   const [list, step] = [$('steps'), $('steps').querySelector('[aria-current]')];
-  if (step) list.scrollTop = Math.min(step.offsetTop, Math.max(list.scrollTop, step.offsetTop + step.offsetHeight - list.clientHeight));
+  if (step) list.scrollTop = Math.min(step.offsetTop, Math.max(list.scrollTop, step.offsetTop + step.offsetHeight + MORE_HEIGHT - list.clientHeight));
+  markMore();
+}
+
+// Marks the list of captions if it continues below, since many browsers hide their scroll bars.
+function markMore() {
+  const { scrollTop, scrollHeight, clientHeight, classList } = $('steps');
+  classList.toggle('has-more', scrollTop + clientHeight < scrollHeight - 8);
 }
 
 function drawScript(now) {

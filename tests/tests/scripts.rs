@@ -83,6 +83,7 @@ fn last_states(data: &Value) -> BTreeMap<u64, String> {
                 state["commit"],
                 state["applied"]
             );
+            let line = if state["role"] == "stopped" { format!("n{id} is stopped") } else { line };
             lines.insert(id.parse().expect("a number"), line);
         }
     }

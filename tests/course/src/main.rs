@@ -59,7 +59,8 @@ fn run(args: CourseArgs) -> Result<bool, String> {
             StudentCopy::create(&root, &directory, &stage)?;
             introduce(&stage, &directory);
             println!(
-                "Your copy is in {}. Run `cargo course` there after each edit.",
+                "Your copy is in {}. Run `cargo course` there after each edit.\n\
+                 The first run takes about a minute to compile.",
                 directory.display()
             );
         }
@@ -113,7 +114,7 @@ fn next(
 ) -> Result<bool, String> {
     let wanted = stage.map(stages::by_name).transpose()?;
     if !grade_copy(root, copy, thorough)? {
-        println!("\nNothing was changed: the next stage builds on this one.");
+        println!("\nNothing was changed: only one stage can be unfinished at a time.");
         return Ok(false);
     }
 

@@ -203,7 +203,8 @@ fn read_error(tag: u8, from: &mut Reader<'_>) -> Result<Error, CodecError> {
         tag::SESSION_EXPIRED => Error::SessionExpired,
         tag::SUPERSEDED => Error::Superseded,
         tag::DENIED | tag::REJECTED => {
-            let text = String::from_utf8_lossy(from.string(usize::MAX, WHAT)?).into_owned();
+            let text = String::from_utf8(from.string(usize::MAX, WHAT)?.to_vec());
+            let text = text.map_err(|_| CodecError::Malformed { what: WHAT })?;
             if tag == tag::DENIED { Error::Denied(text) } else { Error::Rejected(text) }
         }
         tag::KEY_NOT_IN_REGION => {
@@ -301,6 +302,14 @@ mod tests {
             if let Ok(answer) = decode(&bytes) {
                 prop_assert_eq!(encode(&answer), bytes);
             }
+        }
+    }
+
+    #[test]
+    fn a_text_that_is_not_utf8_is_refused() {
+        for tag in [tag::DENIED, tag::REJECTED] {
+            assert!(decode(&vec![VERSION, tag, 1, b'x'].into()).is_ok());
+            assert!(decode(&vec![VERSION, tag, 1, 0x80].into()).is_err());
         }
     }
 

@@ -631,16 +631,16 @@ pub(crate) fn read_result(from: &mut Reader<'_>, whole: &Bytes) -> Result<OpResu
         tag::FAILED => {
             let error = from.u8("failure")?;
             let (first, second) = (from.number("failure")?, from.number("failure")?);
-            OpResult::Failed(match error {
-                0 => OpError::NotAnInteger,
-                1 => OpError::Overflow,
-                2 => OpError::ValueTooLarge,
-                3 => OpError::ResponseTooLarge,
-                4 => StoreChangeError::Unknown(first).into(),
-                5 => StoreChangeError::TooFew { left: first, replicas: second }.into(),
-                6 => StoreChangeError::TooMany.into(),
-                7 => StoreChangeError::NoVoter(first).into(),
-                8 => OpError::PatternTooSlow,
+            OpResult::Failed(match (error, first, second) {
+                (0, 0, 0) => OpError::NotAnInteger,
+                (1, 0, 0) => OpError::Overflow,
+                (2, 0, 0) => OpError::ValueTooLarge,
+                (3, 0, 0) => OpError::ResponseTooLarge,
+                (4, store, 0) => StoreChangeError::Unknown(store).into(),
+                (5, left, replicas) => StoreChangeError::TooFew { left, replicas }.into(),
+                (6, 0, 0) => StoreChangeError::TooMany.into(),
+                (7, store, 0) => StoreChangeError::NoVoter(store).into(),
+                (8, 0, 0) => OpError::PatternTooSlow,
                 _ => return Err(CodecError::Malformed { what: "failure" }),
             })
         }
@@ -898,6 +898,19 @@ mod tests {
         }
         let hidden = Request::from(Op::Get { cf: Cf::Session, key: Bytes::new() });
         assert_eq!(hidden.encode(), Err(LimitExceeded::Family));
+    }
+
+    #[test]
+    fn a_failure_with_unused_numbers_is_refused() {
+        for error in 0..=8 {
+            for numbers in [[0, 0], [1, 0], [0, 1]] {
+                let bytes = Bytes::from([&[VERSION, 1, tag::FAILED, error][..], &numbers].concat());
+                match Response::decode(&bytes) {
+                    Ok(response) => assert_eq!(response.encode(), bytes),
+                    Err(why) => assert_ne!(numbers, [0, 0], "{error}: {why}"),
+                }
+            }
+        }
     }
 
     #[test]

@@ -6,12 +6,13 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use raft::{Applied, Apply, Entries, EntryRef, Index, LogId};
 
 use crate::command::{StateCheck, is_housekeeping};
-use crate::machine::{Callback, Effects, Machine, Refusal};
-use crate::region::{Region, RegionId};
+use crate::machine::{Callback, Effects, Machine, Refusal, ReplicaChange};
+use crate::region::{Region, RegionId, StoreId};
 use crate::snapshot::SnapshotSource;
 
 /// Work for the state machine, to be run in order.
@@ -32,6 +33,9 @@ pub enum Task<M: Machine> {
     /// A follower needs a snapshot.
     Snapshot { region: RegionId },
     /// A snapshot has replaced the log, and now needs to be loaded.
+    ///
+    /// Without a file, the log either starts after the data of a split
+    /// ([`SPLIT_START`](crate::machine::SPLIT_START)), or it has been removed ([`LogId::ZERO`]).
     Install {
         region: RegionId,
         last: LogId,
@@ -75,6 +79,23 @@ pub struct AppliedReport {
     pub(crate) check: Option<CheckReport>,
     /// The answer to [`Task::Snapshot`]. The inner value is `None` if no snapshot is available.
     pub(crate) view: Option<Option<Arc<dyn SnapshotSource>>>,
+    pub(crate) replicas: Vec<ReplicaChange>,
+    /// The region's data has been dropped.
+    pub(crate) is_removed: bool,
+}
+
+/// Set by the store while it waits for a checkpoint.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SaveRequest(Arc<AtomicBool>);
+
+impl SaveRequest {
+    pub(crate) fn set(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+
+    fn take(&self) -> bool {
+        self.0.swap(false, Ordering::Relaxed)
+    }
 }
 
 /// A step of a check, now that it's applied.
@@ -98,6 +119,8 @@ impl AppliedReport {
             has_writes: false,
             check: None,
             view: None,
+            replicas: Vec::new(),
+            is_removed: false,
         }
     }
 
@@ -125,6 +148,8 @@ struct Applying<Q> {
 /// Executes tasks with a state machine.
 pub struct Applier<M: Machine> {
     machine: M,
+    store: StoreId,
+    save: SaveRequest,
     regions: BTreeMap<RegionId, Applying<M::Query>>,
     /// How long a read can wait.
     hold_ticks: u64,
@@ -137,9 +162,11 @@ pub struct Applier<M: Machine> {
 }
 
 impl<M: Machine> Applier<M> {
-    pub(crate) fn new(machine: M, hold_ticks: u64) -> Applier<M> {
+    pub(crate) fn new(machine: M, store: StoreId, hold_ticks: u64) -> Applier<M> {
         Applier {
             machine,
+            store,
+            save: SaveRequest::default(),
             regions: BTreeMap::new(),
             hold_ticks,
             now: 0,
@@ -152,6 +179,10 @@ impl<M: Machine> Applier<M> {
     pub(crate) fn open(&mut self, region: RegionId, applied: Index) {
         let durable = self.machine.durable(region);
         self.regions.insert(region, Applying { applied, durable, held: BTreeMap::new() });
+    }
+
+    pub(crate) fn save_request(&self) -> SaveRequest {
+        self.save.clone()
     }
 
     pub(crate) fn create(&mut self, region: Region) {
@@ -181,10 +212,36 @@ impl<M: Machine> Applier<M> {
             Task::Apply { region, apply } => self.apply(region, apply, reports),
             Task::Read { region, index, queries } => self.read(region, index, queries),
             Task::Snapshot { region } => reports.extend(self.view(region)),
+            Task::Install { region, last, file } if M::CAN_SPLIT && file.is_empty() => {
+                reports.extend(self.follow_log(region, last));
+            }
             Task::Install { region, last, file } => {
+                if M::CAN_SPLIT && !self.regions.contains_key(&region) {
+                    self.open(region, 0);
+                }
                 reports.extend(self.install(region, last, &file));
             }
         }
+    }
+
+    /// Follows a log that now starts after a split, or that has been removed.
+    fn follow_log(&mut self, region: RegionId, last: LogId) -> Option<AppliedReport> {
+        if last != LogId::ZERO {
+            self.open(region, last.index);
+            return None;
+        }
+
+        let held = self.regions.remove(&region).map(|state| state.held).unwrap_or_default();
+        for reads in held.into_values().flatten() {
+            self.held -= reads.queries.len();
+            refuse_all(reads.queries, &Refusal::RegionNotFound(region));
+        }
+        self.machine.remove(region);
+        Some(AppliedReport { is_removed: true, ..AppliedReport::new(region, 0) })
+    }
+
+    fn replica_changes(&mut self) -> Vec<ReplicaChange> {
+        if M::CAN_SPLIT { self.machine.replica_changes(self.store) } else { Vec::new() }
     }
 
     fn view(&mut self, region: RegionId) -> Option<AppliedReport> {
@@ -203,7 +260,8 @@ impl<M: Machine> Applier<M> {
         }
         let durable = self.moved(region, last.index);
         let installed = Some(last);
-        Some(AppliedReport { effects, installed, ..AppliedReport::new(region, durable) })
+        let replicas = self.replica_changes();
+        Some(AppliedReport { effects, installed, replicas, ..AppliedReport::new(region, durable) })
     }
 
     /// Runs the reads that were waiting for `applied`, and returns the last entry covered
@@ -257,7 +315,8 @@ impl<M: Machine> Applier<M> {
         let effects = self.machine.apply(region, part);
         self.is_halted = effects.halt.is_some();
         let has_writes = part.iter().any(|it| !is_housekeeping(it.entry));
-        AppliedReport { effects, has_writes, ..AppliedReport::new(region, durable) }
+        let replicas = self.replica_changes();
+        AppliedReport { effects, has_writes, replicas, ..AppliedReport::new(region, durable) }
     }
 
     fn read(&mut self, region: RegionId, index: Index, queries: Vec<M::Query>) {
@@ -291,7 +350,16 @@ impl<M: Machine> Applier<M> {
         if self.is_halted {
             return;
         }
+
+        if self.save.take() {
+            self.machine.save_soon();
+        }
         self.machine.maintain(log_bytes.saturating_sub(self.log_bytes_durable));
+        let replicas = self.replica_changes();
+        if !replicas.is_empty() {
+            reports.push(AppliedReport { replicas, ..AppliedReport::new(RegionId::FIRST, 0) });
+        }
+
         for (&region, state) in &mut self.regions {
             let durable = self.machine.durable(region);
             if durable != state.durable {
@@ -347,7 +415,7 @@ mod tests {
     const R1: RegionId = RegionId::FIRST;
 
     fn applier() -> (Applier<Toy>, Answers) {
-        let mut applier = Applier::new(Toy::open(&ToyCheckpoint::default(), 100), 3);
+        let mut applier = Applier::new(Toy::open(&ToyCheckpoint::default(), 100), StoreId(1), 3);
         applier.create(Region::first(&[StoreId(1)]));
         (applier, Answers::default())
     }

@@ -10,6 +10,7 @@
 //! that index. If its term differs, another leader has replaced the command.
 
 mod refusal;
+mod replicas;
 
 use std::sync::Arc;
 use std::{fmt, io};
@@ -21,6 +22,7 @@ use crate::disk::Disk;
 use crate::region::{Epoch, Region, RegionId, StoreId};
 
 pub use refusal::put_refusal;
+pub use replicas::{Assignment, ReplicaChange, SPLIT_START};
 
 /// Delivers the result of a command to its client, exactly once. This can be done by the state
 /// machine or by one of these methods.
@@ -164,6 +166,10 @@ pub trait Machine: Send + 'static {
     /// next append or heartbeat.
     const ANSWERS_ON_FOLLOWERS: bool = false;
 
+    /// Whether the machine may divide the keys into regions, and decide which of them this store
+    /// has. See [`Machine::replica_changes`].
+    const CAN_SPLIT: bool = false;
+
     type Callback: Callback;
     type Query: LocalRead;
 
@@ -246,6 +252,36 @@ pub trait Machine: Send + 'static {
     fn checkpoint_bytes(&self) -> u64 {
         0
     }
+
+    /// Returns whether the first region has a directory of the others. If so, a store has exactly
+    /// the replicas that are assigned to it.
+    fn has_directory(&self) -> bool {
+        false
+    }
+
+    /// Returns what has changed about the replicas of `store` since the last call. The first call
+    /// returns all assignments. Only used if [`Machine::CAN_SPLIT`] is true.
+    fn replica_changes(&mut self, store: StoreId) -> Vec<ReplicaChange> {
+        let _ = store;
+        Vec::new()
+    }
+
+    /// Returns whether the body of a command may be a split. This is called for each committed
+    /// entry, so it must be fast.
+    #[must_use]
+    fn may_split(body: &[u8]) -> bool {
+        let _ = body;
+        false
+    }
+
+    /// Drops the data of a replica whose log has been removed. Clients that are waiting for it must
+    /// receive an [`Unknown`].
+    fn remove(&mut self, region: RegionId) {
+        let _ = region;
+    }
+
+    /// Asks for a checkpoint, because the store is waiting for a [`ReplicaChange::Unpin`].
+    fn save_soon(&mut self) {}
 
     /// All waiting clients must receive an [`Unknown`].
     fn shut_down(&mut self);

@@ -16,23 +16,26 @@
 //! not vote or acknowledge anything (W4, K11). The commit index may lag behind the applied index,
 //! in which case it is corrected (P4).
 //!
+//! With several regions, `replay` first finds out which replicas the store has.
+//!
 //! [`Directory`] takes all steps from a locked directory to a store.
 
 mod directory;
+mod replay;
 
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-use raft::{Entries, HardState, InitialState, LogId, NewError, RawNode};
+use raft::{Entries, HardState, LogId, NewError, NodeId};
 
+use self::replay::{Replay, Replicas};
 use crate::applier::Applier;
 use crate::disk::Disk;
 use crate::identity::{Identity, StoreFile};
-use crate::machine::{Machine, RecoveredRegion};
+use crate::machine::{Machine, RecoveredRegion, ReplicaChange, SPLIT_START};
 use crate::region::{Region, RegionId};
-use crate::storage::Slot;
-use crate::store::{Store, StoreConfig};
+use crate::store::{Opening, Store, StoreConfig};
 use crate::wal::{GroupLog, GroupRecord, LogReader, Wal, WalOptions};
 
 pub use directory::{Directory, DirectoryError, Started};
@@ -62,6 +65,8 @@ pub enum StartError {
     TooOld { needed: u32, newest: u32 },
     #[error("region {region}: {source}")]
     Raft { region: RegionId, source: NewError },
+    #[error("region {region}: the log cannot be replayed: {why}")]
+    Replay { region: RegionId, why: String },
 }
 
 /// Creates the store and the applier from the log (`groups` and `reader`), or using `bootstrap` if
@@ -73,45 +78,105 @@ pub fn start<M: Machine>(
     groups: &BTreeMap<RegionId, GroupLog>,
     reader: &LogReader,
 ) -> Result<(Store<M>, Applier<M>), StartError> {
-    let mut known: BTreeMap<RegionId, RecoveredRegion> =
-        machine.recovered().into_iter().map(|r| (r.region.id, r)).collect();
-    let mut applier = Applier::new(machine, u64::from(config.read_deadline_ticks));
-    // If we crash before writing the first checkpoint, we only have the log.
-    if known.is_empty() {
-        applier.create(bootstrap.clone());
-        let region = RecoveredRegion { region: bootstrap, applied: LogId::ZERO };
-        known.insert(region.region.id, region);
+    let recovered = machine.recovered();
+    let mut applier = Applier::new(machine, config.store, u64::from(config.read_deadline_ticks));
+    // If we crash before writing the first checkpoint, we only have the log, and maybe snapshots.
+    let has_first = recovered.iter().any(|it| it.region.id == bootstrap.id);
+    if recovered.is_empty() || (M::CAN_SPLIT && !has_first && groups.contains_key(&bootstrap.id)) {
+        applier.create(bootstrap);
     }
-    if let Some(&unknown) = groups.keys().find(|region| !known.contains_key(region)) {
-        return Err(StartError::UnknownGroup(unknown));
+
+    let replay = Replay { store: config.store, machine: applier.machine_mut(), groups, reader };
+    let replicas = if M::CAN_SPLIT { replay.run()? } else { None };
+    let known = applier.machine().recovered().into_iter();
+    let mut known: BTreeMap<_, _> = known.map(|it| (it.region.id, it)).collect();
+
+    let store = Store::new(config, reader.clone(), applier.save_request());
+    let mut starting = Starting { store, applier, groups };
+    if let Some(replicas) = replicas {
+        let first = known.remove(&RegionId::FIRST).ok_or(StartError::UnknownGroup(RegionId::FIRST));
+        starting.open_member(first?)?;
+        starting.open_assigned(replicas, known)?;
+    } else {
+        if let Some(&unknown) = groups.keys().find(|region| !known.contains_key(region)) {
+            return Err(StartError::UnknownGroup(unknown));
+        }
+        known.into_values().try_for_each(|state| starting.open_member(state))?;
     }
-    let mut store = Store::new(config);
-    for (id, RecoveredRegion { region, applied }) in known {
-        let (needed, newest) = (region.version, store.config().version);
+    Ok((starting.store, starting.applier))
+}
+
+/// A store whose groups are being opened.
+struct Starting<'a, M: Machine> {
+    store: Store<M>,
+    applier: Applier<M>,
+    groups: &'a BTreeMap<RegionId, GroupLog>,
+}
+
+impl<M: Machine> Starting<'_, M> {
+    /// Opens a region whose own data names this store's peer.
+    fn open_member(&mut self, state: RecoveredRegion) -> Result<(), StartError> {
+        let (needed, newest) = (state.region.version, self.store.config().version);
         if newest < needed {
             return Err(StartError::TooOld { needed, newest });
         }
-        let log = groups.get(&id).cloned().unwrap_or_default();
-        check_fit(id, &log, applied)?;
-        let Some(peer) = region.peer_on(store.config().store).map(|peer| peer.id) else {
-            return Err(StartError::NotAMember(id));
-        };
-        let initial = InitialState {
-            hard_state: log.hard_state,
-            conf_state: region.conf.clone(),
-            compacted: log.compacted,
-            terms: log.terms,
-            last: log.last,
-        };
-        let raft_config = store.config().raft::<M>(peer, id, applied.index);
-        let slot = Slot::default();
-        let raw = RawNode::new(raft_config, slot.storage(id, initial, reader.clone()))
-            .map_err(|source| StartError::Raft { region: id, source })?;
-        applier.open(id, applied.index);
-        let durable = applier.durable(id);
-        store.open(region, raw, slot, durable);
+        let id = state.region.id;
+        check_fit(id, &self.log(id), state.applied)?;
+
+        let peer = state.region.peer_on(self.store.config().store).map(|peer| peer.id);
+        self.open(state, peer.ok_or(StartError::NotAMember(id))?)
     }
-    Ok((store, applier))
+
+    /// Opens the replicas that the directory names, and begins to remove all others.
+    fn open_assigned(
+        &mut self,
+        Replicas { assigned, revoked, mut changes }: Replicas,
+        mut known: BTreeMap<RegionId, RecoveredRegion>,
+    ) -> Result<(), StartError> {
+        let others = known.keys().chain(self.groups.keys());
+        let others = others.filter(|id| **id != RegionId::FIRST && !assigned.contains_key(id));
+        for &id in others {
+            changes.push(match known.get(&id) {
+                // The local directory hasn't heard of it yet.
+                Some(state) if !revoked.contains(&id) => {
+                    ReplicaChange::Split { parent: id, child: state.region.clone() }
+                }
+                _ => ReplicaChange::Revoke(id),
+            });
+        }
+
+        for (id, assignment) in assigned {
+            let empty = RecoveredRegion { region: assignment.region, applied: LogId::ZERO };
+            let state = match known.remove(&id) {
+                Some(state) if state.applied == SPLIT_START && self.log(id).last == 0 => {
+                    changes.push(ReplicaChange::Split { parent: id, child: state.region });
+                    empty
+                }
+                state => state.unwrap_or(empty),
+            };
+            check_fit(id, &self.log(id), state.applied)?;
+            self.open(state, assignment.peer)?;
+        }
+
+        changes.into_iter().for_each(|change| self.store.change_replica(change));
+        Ok(())
+    }
+
+    fn log(&self, id: RegionId) -> GroupLog {
+        self.groups.get(&id).cloned().unwrap_or_default()
+    }
+
+    fn open(&mut self, state: RecoveredRegion, peer: NodeId) -> Result<(), StartError> {
+        let (id, applied) = (state.region.id, state.applied.index);
+        self.applier.open(id, applied);
+
+        let log = self.log(id);
+        let durable = self.applier.durable(id).max(log.compacted.index);
+        // We may have made promises to a leader before the restart, and they aren't saved.
+        let opening =
+            Opening { region: state.region, peer, log, applied, durable, has_promised: true };
+        self.store.open(opening).map_err(|source| StartError::Raft { region: id, source })
+    }
 }
 
 /// Prepares the directory of a store that starts with existing data, and whose log begins after

@@ -32,6 +32,7 @@
 
 mod config;
 mod group;
+mod lifecycle;
 mod room;
 mod status;
 
@@ -44,16 +45,18 @@ use raft::{
 };
 use raft::{Write, Written};
 
-use crate::applier::{AppliedReport, Task};
+use crate::applier::{AppliedReport, SaveRequest, Task};
 use crate::codec::message::PeerMessage;
-use crate::machine::{Callback, Halt, Machine, Refusal};
-use crate::region::{Epoch, Region, RegionId, StoreId};
+use crate::machine::{Callback, Halt, Machine, Refusal, SPLIT_START};
+use crate::region::{Epoch, RegionId, StoreId};
 use crate::snapshot::{HashState, Received, SendSnapshot, SnapshotId};
-use crate::storage::{LogRead, Slot};
-use crate::wal::{GroupRecord, LogRoom};
+use crate::storage::LogRead;
+use crate::wal::{GroupRecord, LogReader, LogRoom};
 
 pub use config::StoreConfig;
 use group::Group;
+pub(crate) use lifecycle::Opening;
+use lifecycle::{Lifecycle, LogEvent};
 pub(crate) use room::DiskSpace;
 pub use status::{Counters, MemberStatus, RegionStatus, RoleChange};
 
@@ -70,6 +73,7 @@ const BATCHES_MAX: u64 = 4096;
 pub struct Store<M: Machine> {
     config: StoreConfig,
     groups: BTreeMap<RegionId, Group<M>>,
+    lifecycle: Lifecycle,
     dirty: Vec<RegionId>,
     unwritten: Vec<RegionId>,
     unwritten_since: u64,
@@ -97,9 +101,10 @@ pub struct Store<M: Machine> {
 }
 
 impl<M: Machine> Store<M> {
-    pub(crate) fn new(config: StoreConfig) -> Store<M> {
+    pub(crate) fn new(config: StoreConfig, reader: LogReader, save: SaveRequest) -> Store<M> {
         Store {
             groups: BTreeMap::new(),
+            lifecycle: Lifecycle::new(reader, save),
             round: raft::Ready::default(),
             dirty: Vec::new(),
             unwritten: Vec::new(),
@@ -121,12 +126,6 @@ impl<M: Machine> Store<M> {
         }
     }
 
-    pub(crate) fn open(&mut self, region: Region, raw: RawNode, slot: Slot, durable: Index) {
-        let id = region.id;
-        self.groups.insert(id, Group::new(region, raw, slot, durable, &self.config));
-        self.input(id);
-    }
-
     #[must_use]
     pub fn config(&self) -> &StoreConfig {
         &self.config
@@ -146,7 +145,9 @@ impl<M: Machine> Store<M> {
     /// message, it is dropped.
     #[doc(alias = "onRaftMsg")]
     pub fn step(&mut self, from: StoreId, message: PeerMessage) {
-        let PeerMessage { region, room, message, .. } = message;
+        let Some(PeerMessage { region, room, message, .. }) = self.hold(from, message) else {
+            return;
+        };
         if !self.is_plausible(from, region, &message) {
             return;
         }
@@ -279,6 +280,7 @@ impl<M: Machine> Store<M> {
             self.space.forget_refused();
         }
 
+        self.tick_replicas();
         let regions: Vec<RegionId> = self.groups.keys().copied().collect();
         for region in regions {
             let Some(group) = self.groups.get_mut(&region) else { continue };
@@ -324,6 +326,12 @@ impl<M: Machine> Store<M> {
         if !self.is_plausible(from, region, &received.message.message) {
             return false;
         }
+        if self.is_pinned(region) || self.groups.get(&region).is_some_and(Group::is_splitting) {
+            // The leader will send it again.
+            self.counters.snapshots_refused += 1;
+            return false;
+        }
+
         let Some(group) = self.input(region) else {
             self.counters.messages_refused += 1;
             return false;
@@ -356,6 +364,7 @@ impl<M: Machine> Store<M> {
                 group.persisted(now, written, &mut self.early.messages);
             }
         }
+        batch.events.into_iter().for_each(|(region, event)| self.event_persisted(region, event));
     }
 
     /// Continues with entries that are now in memory.
@@ -378,7 +387,14 @@ impl<M: Machine> Store<M> {
     }
 
     /// Processes a report from the state machine, which may have halted (see [`Store::halted`]).
-    pub fn applied(&mut self, report: AppliedReport) {
+    pub fn applied(&mut self, mut report: AppliedReport) {
+        if report.is_removed {
+            return self.replica_removed(report.region);
+        }
+        for change in std::mem::take(&mut report.replicas) {
+            self.change_replica(change);
+        }
+
         if let Some(halt) = &report.effects.halt {
             log::error!("{halt}");
             self.halted = Some(halt.clone());
@@ -467,7 +483,10 @@ impl<M: Machine> Store<M> {
     /// Returns true if [`Store::ready`] should be called.
     #[must_use]
     pub fn has_ready(&self) -> bool {
-        !self.dirty.is_empty() || self.early.len() > 0 || self.is_flush_due()
+        !self.dirty.is_empty()
+            || self.early.len() > 0
+            || self.is_flush_due()
+            || self.lifecycle.is_due()
     }
 
     fn is_flush_due(&self) -> bool {
@@ -493,6 +512,10 @@ impl<M: Machine> Store<M> {
         ready.hashes.append(&mut self.early.hashes);
 
         let mut groups = Vec::new();
+        if self.lifecycle.is_due() {
+            self.advance_replicas(&mut groups);
+        }
+
         // Regions that are queued again in this loop wait for the next round.
         let queued = self.dirty.len();
         for at in 0..queued {
@@ -694,24 +717,31 @@ pub(crate) struct GroupWrite {
     pub(crate) compact: Option<LogId>,
     /// `None` if the log was only compacted.
     pub(crate) write: Option<Write>,
+    pub(crate) event: Option<LogEvent>,
 }
 
 impl GroupWrite {
+    fn of_event(region: RegionId, event: LogEvent, hard_state: Option<HardState>) -> GroupWrite {
+        GroupWrite { region, hard_state, compact: None, write: None, event: Some(event) }
+    }
+
     fn record(&self) -> Option<GroupRecord<'_>> {
         const NONE: &Entries = &Entries::new();
         let write = self.write.as_ref();
+        let split = (self.event == Some(LogEvent::Split)).then_some(SPLIT_START);
         let record = GroupRecord {
             region: self.region,
             hard_state: self.hard_state,
             entries: write.map_or(NONE, Write::entries),
-            reset: write.and_then(Write::snapshot).map(|snapshot| snapshot.meta.last),
+            reset: write.and_then(Write::snapshot).map(|snapshot| snapshot.meta.last).or(split),
             compact: self.compact,
-            remove: false,
+            remove: self.event == Some(LogEvent::Removal),
         };
         let has_any = record.hard_state.is_some()
             || !record.entries.is_empty()
             || record.reset.is_some()
-            || record.compact.is_some();
+            || record.compact.is_some()
+            || record.remove;
         has_any.then_some(record)
     }
 }
@@ -725,7 +755,13 @@ impl Batch {
                 group.hard_state = group.hard_state.or(hard_state);
                 group.compact = group.compact.or(compact);
             }
-            None => self.groups.push(GroupWrite { region, hard_state, compact, write: None }),
+            None => self.groups.push(GroupWrite {
+                region,
+                hard_state,
+                compact,
+                write: None,
+                event: None,
+            }),
         }
     }
 
@@ -739,7 +775,9 @@ impl Batch {
     /// Commit indexes and compactions can be lost without harm.
     #[must_use]
     pub fn must_sync(&self) -> bool {
-        self.groups.iter().filter_map(|g| g.write.as_ref()).any(Write::must_sync)
+        self.groups
+            .iter()
+            .any(|g| g.event.is_some() || g.write.as_ref().is_some_and(Write::must_sync))
     }
 
     #[must_use]
@@ -765,6 +803,7 @@ impl Batch {
         WrittenBatch {
             number: self.number,
             accepted: self.accepted,
+            events: self.groups.iter().filter_map(|it| Some((it.region, it.event?))).collect(),
             written: self.groups.into_iter().filter_map(seal).collect(),
         }
     }
@@ -777,6 +816,7 @@ pub struct WrittenBatch {
     number: u64,
     accepted: u64,
     written: Vec<GroupWritten>,
+    events: Vec<(RegionId, LogEvent)>,
 }
 
 #[derive(Debug)]

@@ -24,6 +24,7 @@ pub struct Call<W> {
     pub(super) waiter: W,
     deadline: Duration,
     hops: u32,
+    pub(super) is_movable: bool,
     /// What the client is told if no attempt succeeds.
     pub(super) refusal: Option<Refusal>,
 }
@@ -40,7 +41,14 @@ impl<W> Call<W> {
     /// Creates a call. No attempt begins after `deadline`, which is on the clock of
     /// [`Host::now`](super::Host::now).
     pub fn new(region: RegionId, body: Bytes, waiter: W, deadline: Duration) -> Call<W> {
-        Call { region, body, waiter, deadline, hops: 0, refusal: None }
+        Call { region, body, waiter, deadline, hops: 0, is_movable: false, refusal: None }
+    }
+
+    /// Passes the outcome to [`Protocol::conclude`](super::Protocol::conclude), which may take the
+    /// command to another region.
+    #[must_use]
+    pub fn movable(self) -> Call<W> {
+        Call { is_movable: true, ..self }
     }
 
     pub(super) fn is_late(&self, now: Duration) -> bool {

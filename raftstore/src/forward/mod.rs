@@ -55,6 +55,18 @@ pub trait Protocol: Send + Sync + 'static {
     fn retry(outcome: &Self::Outcome) -> Option<Retry>;
 
     fn answer(waiter: Waiter<Self>, outcome: Self::Outcome);
+
+    /// Returns the store to ask after a call has waited. By default, that's the leader according
+    /// to the local replica.
+    fn next_store(&self, region: RegionId) -> Option<StoreId> {
+        self.host().status(region)?.leader
+    }
+
+    /// Receives the final outcome of a [movable](Call::movable) call, along with its command.
+    fn conclude(&self, body: Bytes, waiter: Waiter<Self>, outcome: Self::Outcome) {
+        let _ = body;
+        Self::answer(waiter, outcome);
+    }
 }
 
 /// Receives the outcome of a command.
@@ -141,8 +153,8 @@ impl<P: Protocol> Forwarder<P> {
         for action in actions {
             match action {
                 Action::Retry(call) => {
-                    let status = self.protocol.host().status(call.region);
-                    self.route(call, status.and_then(|status| status.leader));
+                    let store = self.protocol.next_store(call.region);
+                    self.route(call, store);
                 }
                 Action::Refuse(waiter, why) => waiter.refuse(why.unwrap_or(P::NO_LEADER)),
                 Action::GiveUp(waiter, why) => waiter.unknown(why),
@@ -153,6 +165,7 @@ impl<P: Protocol> Forwarder<P> {
     /// Passes on an outcome, or retries the command if it wasn't executed.
     fn settle(self: &Arc<Self>, mut call: Call<Waiter<P>>, outcome: P::Outcome) {
         match P::retry(&outcome) {
+            None if call.is_movable => self.protocol.conclude(call.body, call.waiter, outcome),
             None => P::answer(call.waiter, outcome),
             Some(Retry::At(_)) if call.is_late(self.protocol.host().now()) => self.park(call),
             Some(Retry::At(leader)) => self.route(call, Some(leader)),

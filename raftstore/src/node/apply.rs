@@ -93,7 +93,8 @@ mod tests {
 
     #[test]
     fn the_main_loop_never_overtakes_the_apply_thread() {
-        let applier = Mutex::new(Applier::new(Toy::open(&ToyCheckpoint::default(), 0), 1));
+        let applier =
+            Mutex::new(Applier::new(Toy::open(&ToyCheckpoint::default(), 0), crate::StoreId(1), 1));
         let (queue, region) = (Queue::new([0, 0]), RegionId::FIRST);
         let small = [Task::Read { region, index: 0, queries: Vec::new() }];
         let long = vec![Task::Snapshot { region }];

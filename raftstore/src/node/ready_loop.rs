@@ -370,6 +370,7 @@ impl<M: Machine> RaftLoop<M> {
     /// Updates what other threads can see, and logs if a region has lost its leader.
     fn publish(&mut self) {
         let mut published = self.node.published.lock();
+        published.regions.retain(|region, _| self.store.raw(*region).is_some());
         for status in self.store.statuses() {
             match self.leaders.look(&status) {
                 Some(Ok(good)) => log::info!("{good}"),

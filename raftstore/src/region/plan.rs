@@ -9,7 +9,7 @@
 
 use raft::{ConfChange, ConfChangeKind, ConfChangeSingle, NodeId};
 
-use super::Region;
+use super::{Region, StoreId};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Health {
@@ -46,11 +46,20 @@ impl MemberStep {
 
     /// Returns the learners that get a vote.
     pub(crate) fn promoted(&self) -> impl Iterator<Item = NodeId> {
+        self.members(ConfChangeKind::AddNode)
+    }
+
+    /// Returns the stores that leave the region.
+    pub(crate) fn removed(&self, region: &Region) -> impl Iterator<Item = StoreId> {
+        self.members(ConfChangeKind::RemoveNode).filter_map(|id| Some(region.peer(id)?.store))
+    }
+
+    fn members(&self, kind: ConfChangeKind) -> impl Iterator<Item = NodeId> {
         let changes = match self {
             MemberStep::Change(change) => &change.changes[..],
             MemberStep::Transfer(_) => &[],
         };
-        changes.iter().filter(|it| it.kind == ConfChangeKind::AddNode).map(|it| it.node)
+        changes.iter().filter(move |it| it.kind == kind).map(|it| it.node)
     }
 
     /// Returns whether the region can still commit after this step, if only the members for which

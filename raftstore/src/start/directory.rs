@@ -138,7 +138,7 @@ impl Directory {
         let bootstrap = Region::first(&claim.founders());
         let (store, applier) = start(config, machine, bootstrap, &recovered.groups, &wal.reader())?;
 
-        for status in store.statuses() {
+        for status in store.statuses().take(1) {
             let (region, store) = (status.region.id, store.config().store);
             let RegionStatus { term, last, applied, .. } = status;
             log::info!(

@@ -113,8 +113,6 @@ impl StoreConfig {
             apply_bytes_max: self.apply_bytes_max,
             uncommitted_bytes_max: self.uncommitted_bytes_max,
             read_mode: self.read_mode,
-            // We may have made promises to a leader before the restart, and they aren't saved.
-            is_restarted: true,
             applied,
             // We'd never learn the outcome of forwarded proposals.
             disable_proposal_forwarding: true,

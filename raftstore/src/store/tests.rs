@@ -14,6 +14,7 @@ use crate::command::{self, CommandKind};
 use crate::disk::SimDisk;
 use crate::disk::sim::Fate;
 use crate::identity::{ClusterId, Identity};
+use crate::region::Region;
 use crate::start::{StartError, start};
 use crate::testing::{Answers, Outcome, Toy, ToyCheckpoint, ToyRegion};
 use crate::wal::{GroupLog, GroupRecord, Recovered, Wal, WalOptions};

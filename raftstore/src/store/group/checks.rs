@@ -130,6 +130,10 @@ impl StateChecks {
         }
     }
 
+    pub(crate) fn is_hashing(&self) -> bool {
+        self.hashing.is_some()
+    }
+
     /// Notes that the state may have changed.
     pub(crate) fn wrote(&mut self) {
         self.is_idle = false;

@@ -87,6 +87,10 @@ pub(crate) struct Group<M: Machine> {
     limits: CompactionLimits,
     /// The amount of log that the state machine wants to retain.
     log_bytes_max: u64,
+    /// No entry after this one that was handed to the state machine can be a split.
+    split_by: Index,
+    /// Stores that must not be removed yet.
+    pub(crate) retained: Vec<StoreId>,
     pub(crate) snapshots: SnapshotSender,
     slot: Slot,
     /// Commands whose proposal has failed.
@@ -131,6 +135,8 @@ impl<M: Machine> Group<M> {
             watch_ticks: (u64::from(config.election_ticks), config.dead_ticks),
             limits: config.compaction(),
             log_bytes_max: u64::MAX,
+            split_by: 0,
+            retained: Vec::new(),
             snapshots: SnapshotSender::new(slot.clone(), keep_ticks),
             slot,
             raw,
@@ -152,6 +158,21 @@ impl<M: Machine> Group<M> {
 
     pub(crate) fn is_leader(&self) -> bool {
         self.raw.role() == RoleKind::Leader
+    }
+
+    /// Returns whether the state machine may be about to apply a split.
+    pub(crate) fn is_splitting(&self) -> bool {
+        self.split_by > self.applied
+    }
+
+    /// Returns whether no other thread will report anything about this replica's data.
+    pub(crate) fn is_at_rest(&self) -> bool {
+        self.applied == self.raw.commit() && !self.checks.is_hashing()
+    }
+
+    /// Sets the hard state that the log contains.
+    pub(crate) fn note_written(&mut self, hard_state: HardState) {
+        self.written = hard_state;
     }
 
     /// Returns the store of a member. If it isn't in the configuration yet, that's where its
@@ -422,6 +443,7 @@ impl<M: Machine> Group<M> {
             return;
         }
         match self.members.tick(now, self.watch_ticks, &self.region, &mut self.raw, space) {
+            Some(step) if step.removed(&self.region).any(|it| self.retained.contains(&it)) => {}
             // Refused during a leadership transfer, but we'll be back.
             Some(MemberStep::Change(change)) => _ = self.raw.propose_conf_change(&change),
             Some(MemberStep::Transfer(to)) => self.raw.transfer_leader(to),
@@ -538,6 +560,9 @@ impl<M: Machine> Group<M> {
             let entries = apply.entries();
             if let Some(last) = entries.last() {
                 self.compaction.grew(last.index, entries.size(), self.limits());
+                if M::CAN_SPLIT && entries.iter().any(|it| may_split::<M>(it.entry)) {
+                    self.split_by = last.index;
+                }
             }
             ready.tasks.push(Task::Apply { region, apply });
         }
@@ -560,7 +585,7 @@ impl<M: Machine> Group<M> {
             self.snapshots.compacted(snapshot.meta.last.index);
         }
         let hard_state = if write.must_sync() { self.take_hard_state() } else { None };
-        Some(GroupWrite { region, hard_state, compact: None, write: Some(write) })
+        Some(GroupWrite { region, hard_state, compact: None, write: Some(write), event: None })
     }
 
     fn propose_gathered(&mut self, tasks: &mut Vec<Task<M>>) {
@@ -643,10 +668,19 @@ impl<M: Machine> Group<M> {
 
     /// Fails all pending commands and reads on shutdown.
     pub(crate) fn shut_down(&mut self) {
+        self.refuse_pending(&Refusal::ShuttingDown);
+    }
+
+    /// Fails all pending commands and reads, because the replica is gone.
+    pub(crate) fn close(&mut self) {
+        self.refuse_pending(&Refusal::RegionNotFound(self.region.id));
+    }
+
+    fn refuse_pending(&mut self, why: &Refusal) {
         self.entries.clear();
         self.pending_bytes -= std::mem::take(&mut self.gathered_bytes);
-        refuse_all(std::mem::take(&mut self.callbacks), &Refusal::ShuttingDown);
-        refuse_all(self.reads.take_all(), &Refusal::ShuttingDown);
+        refuse_all(std::mem::take(&mut self.callbacks), why);
+        refuse_all(self.reads.take_all(), why);
     }
 
     pub(crate) fn begin_snapshot(&mut self, now: u64) -> Option<SendSnapshot> {
@@ -685,6 +719,10 @@ impl<M: Machine> Group<M> {
         // In that case, the log now starts after the snapshot.
         Ok(before != last && self.raw.compacted() == last)
     }
+}
+
+fn may_split<M: Machine>(entry: &Entry) -> bool {
+    entry.data.get(command::HEADER_BYTES..).is_some_and(M::may_split)
 }
 
 /// Checks that the state machine can apply a command.

@@ -23,10 +23,16 @@ impl Admission {
     /// Checks a request before it is proposed. Fails if memory is short and the request might need
     /// more of it.
     pub(crate) fn check(&self, request: &[u8]) -> Result<(), Error> {
-        if (self.memory_used)() > self.memory_max && !self.makes_room(request) {
-            return Err(Error::OutOfMemory);
-        }
-        Ok(())
+        if self.is_full() { self.check_when_full(request) } else { Ok(()) }
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        (self.memory_used)() > self.memory_max
+    }
+
+    /// Like [`Admission::check`], if this store or another replica's is short of memory.
+    pub(crate) fn check_when_full(&self, request: &[u8]) -> Result<(), Error> {
+        if self.makes_room(request) { Ok(()) } else { Err(Error::OutOfMemory) }
     }
 
     /// Returns true if the request adds no keys, and makes no value larger.

@@ -7,6 +7,7 @@
 //! | **never executed** | [`Error::Refused`] | it was not proposed, or the region has changed | safe, maybe on another store |
 //! | | [`Error::StaleCommand`] | a new leader has replaced its log entry | safe |
 //! | | [`Error::KeyNotInRegion`] | the key belongs to another region | safe, in that region |
+//! | | [`Error::Locked`] | a transaction across regions has held one of the keys for too long | safe |
 //! | | [`Error::OutOfMemory`] | the leader is out of memory | safe, after deleting some keys |
 //! | | [`Error::NotReadOnly`] | only reads were allowed | does not help |
 //! | | [`Error::Denied`] | the password or the TLS settings are wrong | after correcting them |
@@ -60,6 +61,8 @@ pub enum Error {
     StaleCommand,
     #[error("key {:?} is not in region {}", Bytes::copy_from_slice(key), region.id)]
     KeyNotInRegion { key: Vec<u8>, region: Box<Region> },
+    #[error("a key is locked by a transaction across regions")]
+    Locked,
     #[error("command not allowed when used memory > 'maxmemory'.")]
     OutOfMemory,
     /// For [`crate::Query`].
@@ -108,6 +111,7 @@ impl Error {
             Error::Refused(_)
             | Error::StaleCommand
             | Error::KeyNotInRegion { .. }
+            | Error::Locked
             | Error::OutOfMemory
             | Error::NotReadOnly
             | Error::Denied(_)
@@ -132,6 +136,7 @@ mod tag {
     pub(super) const OUT_OF_MEMORY: u8 = 19;
     pub(super) const DENIED: u8 = 40;
     pub(super) const REJECTED: u8 = 41;
+    pub(super) const LOCKED: u8 = 42;
 }
 
 /// Encodes a result for the store that has forwarded the request: a version, a tag, and the
@@ -169,6 +174,7 @@ fn put_error(out: &mut Vec<u8>, error: &Error) {
     match error {
         Error::Refused(refusal) => raftstore::machine::put_refusal(out, refusal),
         Error::StaleCommand => out.push(tag::STALE_COMMAND),
+        Error::Locked => out.push(tag::LOCKED),
         Error::OutOfMemory => out.push(tag::OUT_OF_MEMORY),
         Error::NotReadOnly => out.push(tag::NOT_READ_ONLY),
         Error::ResponseForgotten => out.push(tag::RESPONSE_FORGOTTEN),
@@ -197,6 +203,7 @@ fn read_error(tag: u8, from: &mut Reader<'_>) -> Result<Error, CodecError> {
     const WHAT: &str = "error";
     Ok(match tag {
         tag::STALE_COMMAND => Error::StaleCommand,
+        tag::LOCKED => Error::Locked,
         tag::OUT_OF_MEMORY => Error::OutOfMemory,
         tag::NOT_READ_ONLY => Error::NotReadOnly,
         tag::RESPONSE_FORGOTTEN => Error::ResponseForgotten,
@@ -241,6 +248,7 @@ mod tests {
             Refusal::Timeout.into(),
             Refusal::ShuttingDown.into(),
             Error::StaleCommand,
+            Error::Locked,
             Error::OutOfMemory,
             Error::NotReadOnly,
             Error::Denied("NOAUTH".to_owned()),

@@ -7,10 +7,11 @@ use crossbeam::channel::Receiver;
 use raftstore::{Epoch, Refusal, RegionId, Unknown};
 
 use crate::answer::{Answer, Error};
-use crate::command::{Request, Response};
-use crate::engine::MemReader;
+use crate::command::{Op, OpResult, Request, Response};
+use crate::engine::{MemReader, Read};
 use crate::execute;
 use crate::persist::snapshot::RegionSnapshot;
+use crate::shared::Shared;
 
 #[doc(hidden)]
 pub use crate::compat::callback::*;
@@ -130,6 +131,12 @@ pub struct Query {
     log_time: Option<Arc<dyn LogTime>>,
     /// If set, the read doesn't go through the apply thread.
     reader: Option<MemReader>,
+    /// Set for a part of a request that the router has cut.
+    routed: Option<Arc<Shared>>,
+    /// See [`LogTime::reroute`].
+    is_movable: bool,
+    /// For remaining lifetimes, or 0 if unknown.
+    now: u64,
 }
 
 /// Moves the time of the log forward for a read.
@@ -138,12 +145,10 @@ pub(crate) trait LogTime: Send + Sync {
     fn read_time(&self, region: RegionId) -> Option<ReadTime>;
 
     /// Proposes an entry with the current time, and executes the read after it.
-    fn read_after_entry(
-        self: Arc<Self>,
-        region: (RegionId, Epoch),
-        request: Request,
-        callback: KvCallback,
-    );
+    fn read_after_entry(self: Arc<Self>, region: RegionId, query: Query);
+
+    /// Takes back a read that was meant for the only region, if there may be several by now.
+    fn reroute(&self, query: Query) -> Option<Query>;
 }
 
 /// This store's estimate of the time of the log.
@@ -172,7 +177,59 @@ impl Query {
     /// Requests that aren't read-only fail with [`Error::NotReadOnly`].
     #[must_use]
     pub fn new(epoch: Epoch, request: Request, callback: KvCallback) -> Query {
-        Query { epoch, ask: Ask::Request(request, callback), log_time: None, reader: None }
+        Query::of(epoch, Ask::Request(request, callback))
+    }
+
+    fn of(epoch: Epoch, ask: Ask) -> Query {
+        Query { epoch, ask, log_time: None, reader: None, routed: None, is_movable: false, now: 0 }
+    }
+
+    /// Makes this a part of a request. It is executed as soon as it is confirmed, since the router
+    /// has to see the answer. It only needs the right epoch if it has a range. The response ends
+    /// with an [`OpResult::Integer`] that changes whenever one of its keys is written.
+    pub(crate) fn routed(self, shared: Arc<Shared>) -> Query {
+        Query { routed: Some(shared), ..self }
+    }
+
+    pub(crate) fn movable(self) -> Query {
+        Query { is_movable: true, ..self }
+    }
+
+    pub(crate) fn is_routed(&self) -> bool {
+        self.routed.is_some()
+    }
+
+    pub(crate) fn run_routed(self, region: RegionId, reader: &MemReader) {
+        let Query {
+            epoch, ask: Ask::Request(request, callback), routed: Some(shared), now, ..
+        } = self
+        else {
+            unreachable!("only requests are routed");
+        };
+
+        let has_range = request.ops.iter().any(Op::is_range);
+        let read = |state: &dyn Read| {
+            let known = state.region(region).ok_or(Refusal::RegionNotFound(region))?;
+            let epoch = if has_range { epoch } else { known.region.epoch };
+            let mut response = execute::query(&request, epoch, region, state, now)?;
+
+            let keys = request.ops.iter().filter_map(|op| op.key().map(|key| &key[..]));
+            let entries = if has_range { known.applied.index } else { 0 };
+            let mark = shared.marks.lock().of(keys).wrapping_add(entries);
+            response.results.push(OpResult::Integer(mark.cast_signed()));
+            Ok(response)
+        };
+        // Only the thread that applies entries runs a long read, so no write can come in between.
+        let is_long =
+            request.is_long(|| reader.read(|state| execute::count_expired(region, state)));
+        callback.answer(if is_long { read(&reader.snapshot()) } else { reader.read(read) });
+    }
+
+    pub(crate) fn fail(self, why: Error) {
+        match self.ask {
+            Ask::Request(_, callback) => callback.answer(Err(why)),
+            Ask::Snapshot(callback) => callback.answer(Err(why)),
+        }
     }
 
     /// Gives the query direct access to the state, which saves a switch to the apply thread. The
@@ -191,62 +248,62 @@ impl Query {
     /// Creates a query that returns a consistent snapshot, like `Snap` in TinyKV.
     #[must_use]
     pub fn snapshot(epoch: Epoch, callback: KvCallback<RegionSnapshot>) -> Query {
-        Query { epoch, ask: Ask::Snapshot(callback), log_time: None, reader: None }
+        Query::of(epoch, Ask::Snapshot(callback))
     }
 }
 
 impl raftstore::LocalRead for Query {
-    fn confirmed(self, region: RegionId) -> Option<Query> {
-        match self {
-            Query {
-                epoch,
-                ask: Ask::Request(request, callback),
-                log_time,
-                reader: Some(reader),
-            } => {
-                let time = log_time.as_ref().and_then(|time| time.read_time(region));
-                let ReadTime { now, expired_by } = time.unwrap_or_default();
-                // Other stores may still consider this key valid. To make them agree that it has
-                // expired, an entry must be committed first.
-                if let Some(log_time) = log_time
-                    && let Some(by) = expired_by
-                    && reader.read(|state| execute::finds_expired(&request, region, state, by))
-                {
-                    log_time.read_after_entry((region, epoch), request, callback);
-                    return None;
-                }
-                let expired = || reader.read(|state| execute::count_expired(region, state));
-                callback.reply(if request.is_long(expired) {
-                    // A snapshot, because reading the state directly would block writes.
-                    let read =
-                        move || execute::query(&request, epoch, region, &reader.snapshot(), now);
-                    LazyAnswer::LongRead(Box::new(read))
-                } else {
-                    let read = move || {
-                        reader.read(|state| execute::query(&request, epoch, region, state, now))
-                    };
-                    LazyAnswer::Read(Box::new(read))
-                });
-                None
-            }
-            query => Some(query),
+    fn confirmed(mut self, region: RegionId) -> Option<Query> {
+        let log_time = self.log_time.take();
+        if let Some(log_time) = log_time.as_ref().filter(|_| self.is_movable) {
+            self = log_time.reroute(self)?;
         }
+        let (Ask::Request(request, _), Some(reader)) = (&self.ask, &self.reader) else {
+            return Some(self);
+        };
+
+        let time = log_time.as_ref().and_then(|time| time.read_time(region));
+        let ReadTime { now, expired_by } = time.unwrap_or_default();
+        // Other stores may still consider this key valid. To make them agree that it has
+        // expired, an entry must be committed first.
+        if let Some(log_time) = log_time
+            && let Some(by) = expired_by
+            && reader.read(|state| execute::finds_expired(request, region, state, by))
+        {
+            log_time.read_after_entry(region, self);
+            return None;
+        }
+
+        let is_long =
+            request.is_long(|| reader.read(|state| execute::count_expired(region, state)));
+        let reader = self.reader.take()?;
+        match self {
+            query if query.is_routed() && is_long => return Some(Query { now, ..query }),
+            query if query.is_routed() => Query { now, ..query }.run_routed(region, &reader),
+            Query { epoch, ask: Ask::Request(request, callback), .. } if is_long => {
+                // A snapshot, because reading the state directly would block writes.
+                let read = move || execute::query(&request, epoch, region, &reader.snapshot(), now);
+                callback.reply(LazyAnswer::LongRead(Box::new(read)));
+            }
+            Query { epoch, ask: Ask::Request(request, callback), .. } => {
+                let read = move || {
+                    reader.read(|state| execute::query(&request, epoch, region, state, now))
+                };
+                callback.reply(LazyAnswer::Read(Box::new(read)));
+            }
+            query => return Some(query),
+        }
+        None
     }
 }
 
 impl raftstore::Callback for Query {
     fn refuse(self, why: Refusal) {
-        match self.ask {
-            Ask::Request(_, callback) => callback.refuse(why),
-            Ask::Snapshot(callback) => callback.refuse(why),
-        }
+        self.fail(why.into());
     }
 
     fn unknown(self, why: Unknown) {
-        match self.ask {
-            Ask::Request(_, callback) => callback.unknown(why),
-            Ask::Snapshot(callback) => callback.unknown(why),
-        }
+        self.fail(why.into());
     }
 }
 

@@ -22,6 +22,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use raft::Term;
 use raftstore::RegionId;
+use raftstore::machine::SPLIT_START;
 
 /// A time on any clock, or the difference of two. All arithmetic on these saturates, since a wrong
 /// clock can show anything.
@@ -127,6 +128,19 @@ impl Clocks {
             (Some(_), None) => _ = self.expiring.fetch_sub(1, Ordering::Relaxed),
             _ => {}
         }
+    }
+
+    /// Lets a new region continue the time of its parent, if this store knows that.
+    pub(crate) fn inherit(&self, parent: RegionId, child: RegionId) {
+        let is_current = |clock: &LogClock, track: &Track| track.term >= clock.applied.stamped_term;
+        let track = self.with(parent, |clock| clock.track.filter(|it| is_current(clock, it)));
+        let track = track.map(|track| Track { term: SPLIT_START.term, is_open: false, ..track });
+        self.with(child, |clock| clock.track = clock.track.or(track));
+    }
+
+    pub(crate) fn remove(&self, region: RegionId) {
+        self.observe(region, AppliedTime::default());
+        self.regions.lock().remove(&region);
     }
 
     /// Returns false if no key has a deadline, so that reads need no clock.

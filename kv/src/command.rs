@@ -43,6 +43,7 @@
 
 pub(crate) mod admin;
 pub mod encoding;
+pub(crate) mod step;
 
 use std::cmp::Ordering;
 
@@ -284,6 +285,11 @@ impl<B> Op<B> {
         }
     }
 
+    /// Returns true if the operation concerns a range of keys, or all of them.
+    pub(crate) fn is_range(&self) -> bool {
+        matches!(self, Op::Scan { .. } | Op::Count { .. } | Op::DeleteAll)
+    }
+
     #[must_use]
     pub fn cf(&self) -> Cf {
         match self {
@@ -467,6 +473,8 @@ pub struct Request {
     /// Allows the request to be executed in part. The first operation whose result exceeds the
     /// response limit then fails with [`OpError::ResponseTooLarge`], and the rest is skipped. Not
     /// possible in a session.
+    ///
+    /// If the request is read-only, its ranges may also be read one region at a time.
     pub partial: bool,
 }
 

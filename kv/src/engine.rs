@@ -249,6 +249,20 @@ impl MemEngine {
         }
     }
 
+    /// Adds a region that doesn't exist yet.
+    pub(crate) fn add_region(&mut self, region: RegionState, data: RegionData) {
+        self.shared.lock().content.insert(region, data);
+    }
+
+    pub(crate) fn remove_region(&mut self, id: RegionId) {
+        let mut state = self.shared.lock();
+        let old = state.content.data(id).clone();
+        let removed = state.content.remove(id);
+        *state.batch().superseded_bytes += removed;
+        drop(state);
+        free(old);
+    }
+
     /// Returns a handle for creating snapshots on other threads.
     #[must_use]
     pub fn reader(&self) -> MemReader {
@@ -469,6 +483,15 @@ impl WriteBatch<'_> {
         *self.superseded_bytes += old.stats().bytes;
         free(old);
         deleted
+    }
+
+    /// Removes `key` and all greater keys, and returns them with these pairs in [`Cf::Session`].
+    pub(crate) fn split_off(&mut self, key: &[u8], private: &[(Vec<u8>, Vec<u8>)]) -> RegionData {
+        let mut right = self.content.current_data.split_off(key);
+        for (key, value) in private {
+            right.insert(Cf::Session, key, value);
+        }
+        right
     }
 
     /// Sets when a key expires, in milliseconds since 1970.

@@ -13,10 +13,12 @@ use raftstore::{Epoch, Refusal, Region, RegionId, StoreChange};
 
 use self::expiry::{Deadline, delete_expired, expire, set_deadline};
 use crate::answer::{Answer, Error};
+use crate::command::step::{Lock, Skips};
 use crate::command::{
     Cf, Condition, Op, OpError, OpResult, RESPONSE_BYTES_MAX, Request, Response, VALUE_BYTES_MAX,
 };
 use crate::engine::{Read, RegionData, RegionState, Value, WriteBatch};
+use crate::ledger::{Claim, Facts};
 use crate::pattern;
 use crate::resp::SHARED_BYTES_MIN;
 
@@ -91,9 +93,61 @@ pub(crate) fn query(
     if let Some(key) = ops().find_map(|op| first_outside(&op, region)) {
         return Err(Error::key_not_in(region, key));
     }
-    let mut reads = ReadBudget { now: now.max(time), ..ReadBudget::new(region, time) };
     let from = from.content().data(region.id);
+    if let Some(facts) = Facts::of(from) {
+        check_locks(facts, ops(), region, from)?;
+    }
+
+    let mut reads = ReadBudget { now: now.max(time), ..ReadBudget::new(region, time) };
     Ok(Response { results: ops().map(|op| reads.run(&op, from)).collect() })
+}
+
+/// Fails if the operations meet a lock, or if the region has retired.
+pub(crate) fn check_locks<'a>(
+    facts: Facts,
+    ops: impl Iterator<Item = Op<&'a [u8]>>,
+    region: &Region,
+    data: &RegionData,
+) -> Result<(), Error> {
+    if facts.is_retired {
+        return Err(Refusal::RegionNotFound(region.id).into());
+    }
+    if facts.locks > 0 && Claim::of(ops).obstacle(data).is_some() {
+        return Err(Error::Locked);
+    }
+    Ok(())
+}
+
+/// Executes the writes of a committed transaction in one region, at the time of its lock.
+pub(crate) fn locked_writes(
+    lock: &Lock<'_>,
+    skips: &Skips,
+    region: &Region,
+    to: &mut WriteBatch<'_>,
+) {
+    let now = std::mem::replace(&mut to.time, lock.time);
+    // The coordinator has already skipped whatever didn't fit into the response.
+    let mut reads = ReadBudget { counts_old: false, ..ReadBudget::new(region, lock.time) };
+    for (op, _) in lock.ops().zip(0..).filter(|(_, at)| !skips.contains(*at)) {
+        run(&op, to, &mut reads, /* wanted */ false);
+    }
+    to.time = now;
+}
+
+/// Returns how much of a response's limit a result takes.
+pub(crate) fn response_bytes(result: &OpResult) -> usize {
+    match result {
+        OpResult::Value(value)
+        | OpResult::Put { old: value, .. }
+        | OpResult::Deleted { old: value, .. }
+        | OpResult::Swapped { current: value, .. } => value.as_ref().map_or(0, Bytes::len),
+        OpResult::Pairs { pairs, .. } => pairs.iter().map(pair_bytes).sum(),
+        _ => 0,
+    }
+}
+
+pub(crate) fn pair_bytes((key, value): &(Bytes, Bytes)) -> usize {
+    key.len() + value.len() + PAIR_OVERHEAD_BYTES
 }
 
 /// Reads that share a response.

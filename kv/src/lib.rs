@@ -2,6 +2,7 @@
 //!
 //! | module | purpose |
 //! |---|---|
+//! | `directory` | which regions exist, and which stores have them |
 //! | [`command`] | requests and responses, and their encoding |
 //! | [`answer`] | the outcome of a request |
 //! | `options` | settings that the server, its clients and the program share |
@@ -10,6 +11,8 @@
 //! | `pattern` | matching keys against wildcards |
 //! | `execute` | executing the operations of a request |
 //! | `clock` | time and key expiry |
+//! | `ledger` | the locks of transactions across regions |
+//! | `shared` | what the state machine tells the service |
 //! | [`sessions`] | exactly-once semantics |
 //! | [`client`] | a client with safe retries |
 //! | `persist` | checkpoints, snapshots and backups |
@@ -59,12 +62,15 @@ pub mod store;
 mod admission;
 mod clock;
 mod coordinator;
+mod directory;
 mod execute;
+mod ledger;
 mod options;
 mod pattern;
 mod persist;
 mod resp;
 mod router;
+mod shared;
 mod text;
 
 pub use answer::{Answer, Error};

@@ -18,9 +18,16 @@
 //! **Snapshots** replace all data of a region. We can't tell which of the pending commands are
 //! included, so we report their outcome as unknown (K2).
 //!
+//! **Several regions** bring steps of their own: see `transactions` and `ranges`. A request that
+//! meets a lock is refused, so the machine never waits.
+//!
 //! **Invalid entries** can come from faulty memory, a damaged log or a newer version. If one of
 //! them were skipped, this replica would differ from the others for good. The state machine
 //! therefore stops applying entries and serving reads, and sets [`Effects::halt`].
+
+mod ranges;
+mod replicas;
+mod transactions;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,20 +36,25 @@ use arrayvec::ArrayVec;
 use raft::{Entries, EntryRef, Index, LogId, SnapshotMeta, Term};
 use raftstore::command::{Command, Content, HEADER_BYTES};
 use raftstore::disk::Disk;
-use raftstore::machine::Halt;
+use raftstore::machine::{Halt, ReplicaChange};
 use raftstore::proposals::{ProposalFate, Proposals};
 use raftstore::snapshot::SnapshotSource;
 use raftstore::{Effects, Machine, RecoveredRegion, Refusal, Region, RegionId, StoreId, Unknown};
 
+pub(crate) use self::ranges::MERGE_BYTES_MAX;
+use self::replicas::Replicas;
 use crate::admission::never_adds;
 use crate::answer::{Answer, Error};
 use crate::callback::{Ask, KvCallback, Query};
 use crate::clock::{AppliedTime, Clocks};
 use crate::command::admin::{ADMIN_VERSION, Admin};
 use crate::command::encoding::Ops;
+use crate::command::step::{Commit, Step};
 use crate::command::{Cf, Op, OpError, OpResult, RESPONSE_BYTES_MAX, Response, VALUE_BYTES_MAX};
-use crate::engine::{MemEngine, MemReader, Read, RegionState, WriteBatch};
+use crate::directory::Change;
+use crate::engine::{MemEngine, MemReader, Read, RegionData, RegionState, WriteBatch};
 use crate::execute::{self, ReadBudget};
+use crate::ledger::{self, Claim, Facts};
 use crate::persist::checkpoint::WriteError;
 use crate::persist::keeper::Keeper;
 pub use crate::persist::keeper::{Background, CheckpointOptions};
@@ -50,6 +62,7 @@ pub use crate::persist::recovery::OpenError;
 pub use crate::persist::snapshot::RegionSnapshot;
 use crate::persist::{format1, snapshot};
 use crate::sessions;
+use crate::shared::Shared;
 
 /// The state machine of a store, for all of its regions.
 ///
@@ -89,6 +102,28 @@ pub struct KvMachine {
     stopped: bool,
     /// `None` without a service.
     clocks: Option<Arc<Clocks>>,
+    shared: Arc<Shared>,
+    replicas: Replicas,
+}
+
+/// An entry that is being applied.
+struct Applying<'a> {
+    region: &'a Region,
+    at: LogId,
+    /// Whether a client waits for the response.
+    wanted: bool,
+    shared: &'a Shared,
+    news: &'a mut News,
+}
+
+/// What entries have done beyond the data of their region.
+#[derive(Default)]
+struct News {
+    has_unlocked: bool,
+    /// Regions that have changed, or whose rows have.
+    changed: Vec<RegionId>,
+    /// The right half of a split.
+    child: Option<Box<(RegionState, RegionData)>>,
 }
 
 /// A region and its pending commands.
@@ -98,6 +133,8 @@ struct KvRegion {
     proposals: Proposals<KvCallback>,
     /// See [`AppliedTime::stamped_term`].
     stamped_term: Term,
+    /// Whether it has [`Facts`], and may thus have locks.
+    has_ledger: bool,
 }
 
 /// How to apply an entry.
@@ -111,6 +148,7 @@ enum Todo<'a> {
         load: Load,
     },
     Admin(Admin),
+    Step(Box<Step<'a>>),
     Refuse(Error),
 }
 
@@ -134,11 +172,83 @@ impl KvMachine {
     ) -> Result<KvMachine, OpenError> {
         let (keeper, engine) = Keeper::open(disk, options, log.into_iter().collect())?;
         let mut machine = KvMachine { keeper: Some(keeper), ..KvMachine::default() };
-        for state in engine.read(|state| state.regions()) {
-            machine.groups.insert(state.region.id, KvRegion::new(&state));
-        }
         machine.engine = engine;
+        for state in machine.engine.read(|state| state.regions()) {
+            machine.load(&state).map_err(|what| OpenError::Damaged {
+                file: "the last checkpoint".to_owned(),
+                offset: 0,
+                what,
+                fallback: false,
+            })?;
+        }
+
+        // The checkpoint may not be durable, so that its splits would have to be replayed.
+        if machine.has_directory() {
+            machine
+                .groups
+                .keys()
+                .copied()
+                .collect::<Vec<_>>()
+                .into_iter()
+                .for_each(|id| machine.pin(id));
+        }
         Ok(machine)
+    }
+
+    /// Takes over a region whose data has just been put into the engine.
+    fn load(&mut self, state: &RegionState) -> Result<(), &'static str> {
+        let id = state.region.id;
+        let data = self.engine.read(|state| state.content().data(id).clone());
+        let group = self.groups.entry(id).or_insert_with(|| KvRegion::new(state));
+        group.region = Arc::clone(&state.region);
+        group.stamped_term = state.applied.term;
+        group.has_ledger = Facts::of(&data).is_some();
+
+        self.replicas.review([id]);
+        if id == RegionId::FIRST {
+            let directory = ledger::read_directory(&data).map_err(|error| error.what())?;
+            self.replicas.review_all(&directory);
+            self.replicas.review(self.groups.keys().copied());
+            self.shared.change_directory(|old| *old = directory);
+        }
+        Ok(())
+    }
+
+    fn pin(&mut self, region: RegionId) {
+        if let Some(keeper) = &self.keeper {
+            self.replicas.pin(region, keeper.next_number());
+        }
+    }
+
+    /// Adds the right half of a split, unless a snapshot has already brought its data.
+    fn add_child(&mut self, parent: RegionId, (state, data): (RegionState, RegionData)) {
+        let id = state.region.id;
+        if self.groups.contains_key(&id) {
+            return;
+        }
+
+        self.pin(parent);
+        self.replicas.split(parent, Region::clone(&state.region));
+        self.groups.insert(id, KvRegion { has_ledger: true, ..KvRegion::new(&state) });
+        self.engine.add_region(state, data);
+
+        self.clocks.iter().for_each(|clocks| clocks.inherit(parent, id));
+        self.observe_time(id);
+    }
+
+    /// Passes on what entries of a region have done.
+    fn announce(&mut self, region: RegionId, news: &News) {
+        if !news.changed.is_empty() {
+            self.replicas.review(news.changed.iter().copied());
+            self.shared.tell(|listener| listener.on_change(&news.changed));
+        }
+        if news.has_unlocked {
+            self.shared.tell(|listener| listener.on_unlock(region));
+        }
+    }
+
+    pub(crate) fn shared(&self) -> Arc<Shared> {
+        Arc::clone(&self.shared)
     }
 
     /// See [`Keeper::change_founders`].
@@ -221,13 +331,18 @@ impl KvMachine {
 impl KvRegion {
     fn new(state: &RegionState) -> KvRegion {
         let region = Arc::clone(&state.region);
-        KvRegion { region, proposals: Proposals::default(), stamped_term: state.applied.term }
+        let stamped_term = state.applied.term;
+        KvRegion { region, proposals: Proposals::default(), stamped_term, has_ledger: false }
     }
 
     /// Decides what to do with a command, after checking it against the current region.
     fn judge<'a>(&self, command: &Command<'a>) -> Result<Todo<'a>, String> {
         if let Some(admin) = Admin::decode(command.body).map_err(|error| error.to_string())? {
             return Ok(Todo::Admin(admin));
+        }
+        if Step::is_step(command.body) {
+            let step = Step::decode(command.body).map_err(|error| error.to_string())?;
+            return Ok(step.map(Box::new).map_or(Todo::Nothing, Todo::Step));
         }
 
         let region = &self.region;
@@ -257,6 +372,8 @@ impl KvRegion {
         engine: &mut MemEngine,
         entry: EntryRef<'_>,
         effects: &mut Effects,
+        shared: &Shared,
+        news: &mut News,
     ) -> Result<(), Halt> {
         let halt = |why: String| Halt { region: self.region.id, at: entry.id, why };
         let content = Content::decode(entry.entry, self.region.id);
@@ -282,8 +399,15 @@ impl KvRegion {
         let at = entry.id;
         let is_long = todo.is_long();
         let mut changed = None;
+        let has_ledger = &mut self.has_ledger;
         let change = |batch: &mut WriteBatch<'_>| {
-            let answer = todo.run(region, at, batch, wanted);
+            let answer = if *has_ledger || matches!(todo, Todo::Step(_)) {
+                let answer = Applying { region, at, wanted, shared, news }.run(todo, batch);
+                *has_ledger = *has_ledger || Facts::of(batch.data()).is_some();
+                answer
+            } else {
+                todo.run(region, at, batch, wanted)
+            };
             effects.lead = batch.lead.or(effects.lead);
             changed.clone_from(&batch.region);
             answer
@@ -296,11 +420,54 @@ impl KvRegion {
         if let Some(region) = changed {
             self.region = Arc::new(region.clone());
             effects.region = Some(region);
+            news.changed.push(self.region.id);
         }
         if let Some(callback) = callback {
             callback.answer(answer);
         }
         Ok(())
+    }
+}
+
+impl Applying<'_> {
+    /// Applies an entry in a region that may have locks.
+    #[inline(never)]
+    fn run(mut self, todo: Todo<'_>, batch: &mut WriteBatch<'_>) -> Answer {
+        let (region, data) = (self.region, batch.data());
+        match todo {
+            Todo::Step(step) => return self.step(*step, batch),
+            Todo::Run { ref ops, .. } => {
+                let facts = Facts::of(data).unwrap_or_default();
+                execute::check_locks(facts, ops.clone().flatten(), region, data)?;
+                let mut marks = self.shared.marks.lock();
+                ops.clone().flatten().for_each(|op| marks.note(&op));
+            }
+            // This moves deadlines, so a locked share might no longer do what it has promised.
+            Todo::Admin(Admin::SetOffset { .. }) if Claim::WHOLE.obstacle(data).is_some() => {
+                return Err(Error::Locked);
+            }
+            Todo::Admin(Admin::SetOffset { .. }) => {
+                self.shared.marks.lock().note_everything();
+                self.news.has_unlocked = true;
+            }
+            _ => {}
+        }
+        todo.run(region, self.at, batch, self.wanted)
+    }
+
+    fn step(&mut self, step: Step<'_>, batch: &mut WriteBatch<'_>) -> Answer {
+        match step {
+            Step::Lock(lock) => return self.lock(&lock, batch),
+            Step::Try { lock, skips } => return self.try_again(lock, &skips, batch),
+            Step::Commit(commit) => return self.commit(&commit, batch),
+            Step::Resolve { lock, asker } => return self.resolve(lock, asker, batch),
+            Step::Split { at, child, epoch } => return self.split(at, child, epoch, batch),
+            Step::Directory(change) => return self.change_directory(&change, batch),
+            Step::Finish { lock, verdict } => self.finish(lock, verdict.as_ref(), batch),
+            Step::Forget(records) => records.into_iter().for_each(|id| ledger::forget(batch, id)),
+            Step::SetPeers { plan, peers } => self.set_peers(plan, peers, batch),
+        }
+        Ok(Response::default())
     }
 }
 
@@ -372,6 +539,12 @@ impl Todo<'_> {
     fn is_long(&self) -> bool {
         match self {
             Todo::Run { load, .. } => load.cost > COST_SHORT,
+            Todo::Step(step) => matches!(
+                **step,
+                Step::Split { .. }
+                    | Step::Directory(Change::SplitFirst)
+                    | Step::Commit(Commit { merged: Some(_), .. })
+            ),
             other => matches!(other, Todo::Admin(Admin::SetOffset { .. })),
         }
     }
@@ -379,6 +552,7 @@ impl Todo<'_> {
     fn has_stamp(&self) -> bool {
         match self {
             Todo::Run { ops, .. } => ops.time > 0,
+            Todo::Step(step) => step.needs_time(),
             other => matches!(other, Todo::Admin(Admin::SetOffset { .. })),
         }
     }
@@ -399,6 +573,7 @@ impl Todo<'_> {
                 execute::expiry::set_wall_offset(batch, region, offset);
                 Ok(Response::default())
             }
+            Todo::Step(_) => unreachable!("steps are applied with the ledger"),
             Todo::Refuse(error) => Err(error),
             Todo::Run { ops, load } => {
                 batch.time = batch.time.max(ops.time);
@@ -509,6 +684,7 @@ fn decided(fate: ProposalFate, callback: KvCallback) {
 
 impl Machine for KvMachine {
     const IS_COMPARABLE: bool = true;
+    const CAN_SPLIT: bool = true;
 
     type Callback = KvCallback;
     type Query = Query;
@@ -527,10 +703,20 @@ impl Machine for KvMachine {
     }
 
     fn check(command: &Command<'_>) -> Result<(), String> {
-        Admin::check(command.body).map(drop).map_err(|e| e.to_string())
+        let checked = match Step::is_step(command.body) {
+            true => Step::decode(command.body).map(drop),
+            false => Admin::check(command.body).map(drop),
+        };
+        checked.map_err(|e| e.to_string())
     }
 
     fn makes_room(command: &Command<'_>) -> bool {
+        match Step::decode(command.body) {
+            Ok(Some(Step::Lock(lock))) => return lock.ops().all(|op| never_adds(&op)),
+            // A transaction must be able to end, and regions to move away.
+            Ok(Some(_)) => return true,
+            _ => {}
+        }
         match Ops::read(command.body) {
             Ok(ops) => ops.flatten().all(|op| never_adds(&op)),
             Err(_) => Admin::decode(command.body).is_ok_and(|admin| admin.is_some()),
@@ -563,6 +749,7 @@ impl Machine for KvMachine {
             }
         }
 
+        let mut news = News::default();
         let mut ahead = self.engine.needs_prefetch(region).then(|| entries.iter().peekable());
         for entry in entries.iter() {
             if let Some(ahead) = &mut ahead
@@ -571,9 +758,14 @@ impl Machine for KvMachine {
                 prefetch(&self.engine, region, ahead);
             }
             let applied = match self.groups.get_mut(&region) {
-                Some(group) => group.apply(&mut self.engine, entry, &mut effects),
+                Some(group) => {
+                    group.apply(&mut self.engine, entry, &mut effects, &self.shared, &mut news)
+                }
                 None => Err(Halt { region, at: entry.id, why: "no such region".to_owned() }),
             };
+            if let Some(child) = news.child.take() {
+                self.add_child(region, *child);
+            }
             if let Err(halt) = applied {
                 self.halted = Some(halt);
                 effects.halt = self.halted.clone();
@@ -581,6 +773,7 @@ impl Machine for KvMachine {
             }
         }
         self.observe_time(region);
+        self.announce(region, &news);
         effects
     }
 
@@ -602,9 +795,12 @@ impl Machine for KvMachine {
 
     fn install(&mut self, region: RegionId, last: LogId, file: &str) -> Effects {
         // Abort the current checkpoint, or there would be two copies of the data in memory.
-        if let Some(Err(error)) = self.keeper.as_mut().map(Keeper::break_off) {
+        // With many regions, that's a small part of it, and moves could starve the checkpoints.
+        let keeper = self.keeper.as_mut().filter(|_| !self.shared.has_directory());
+        if let Some(Err(error)) = keeper.map(Keeper::break_off) {
             return self.halt(Halt { region, at: last, why: error.to_string() });
         }
+        self.shared.marks.lock().note_everything();
         let installed = match (&mut self.keeper, &self.broken) {
             (Some(keeper), None) => keeper.install(&mut self.engine, region, last, file),
             (_, why) => {
@@ -617,13 +813,16 @@ impl Machine for KvMachine {
             Ok(state) => state,
             Err(error) => return self.halt(Halt { region, at: last, why: error.to_string() }),
         };
-        let changed = Region::clone(&state.region);
-        let group = self.groups.entry(region).or_insert_with(|| KvRegion::new(&state));
-        group.region = state.region;
-        group.stamped_term = last.term;
-        group.proposals.overtaken(last, decided);
+        if let Err(what) = self.load(&state) {
+            return self.halt(Halt { region, at: last, why: format!("{file}: invalid {what}") });
+        }
+
+        if let Some(group) = self.groups.get_mut(&region) {
+            group.proposals.overtaken(last, decided);
+        }
         self.observe_time(region);
-        Effects { region: Some(changed), ..Effects::default() }
+        self.announce(region, &News { has_unlocked: true, changed: vec![region], child: None });
+        Effects { region: Some(Region::clone(&state.region)), ..Effects::default() }
     }
 
     fn read(&mut self, region: RegionId, queries: Vec<Query>) {
@@ -635,6 +834,9 @@ impl Machine for KvMachine {
             }
             let Some(query) = raftstore::LocalRead::confirmed(query, region) else { continue };
             match query.ask {
+                Ask::Request(..) if query.is_routed() => {
+                    query.run_routed(region, &self.engine.reader())
+                }
                 Ask::Request(request, callback) => {
                     let read =
                         |state: &dyn Read| execute::query(&request, query.epoch, region, state, 0);
@@ -658,6 +860,42 @@ impl Machine for KvMachine {
         {
             log::error!("{error}");
             self.broken = Some(error.to_string());
+        }
+        self.replicas.saved(self.keeper.as_ref().map_or(0, Keeper::written));
+    }
+
+    fn has_directory(&self) -> bool {
+        self.shared.has_directory()
+    }
+
+    fn replica_changes(&mut self, store: StoreId) -> Vec<ReplicaChange> {
+        if !self.replicas.has_changes() {
+            return Vec::new();
+        }
+        let has_data = |id| self.groups.contains_key(&id);
+        self.replicas.take_changes(store, &self.shared.directory.read(), has_data)
+    }
+
+    fn may_split(body: &[u8]) -> bool {
+        Step::may_split(body)
+    }
+
+    fn remove(&mut self, region: RegionId) {
+        self.engine.remove_region(region);
+        self.keeper.iter_mut().for_each(|keeper| keeper.remove(region));
+        self.clocks.iter().for_each(|clocks| clocks.remove(region));
+
+        if let Some(mut group) = self.groups.remove(&region) {
+            let waiting = group.proposals.drain();
+            waiting.for_each(|callback| callback.answer(Err(Unknown::LeaderLost.into())));
+        }
+        self.shared.tell(|listener| listener.on_unlock(region));
+    }
+
+    fn save_soon(&mut self) {
+        if let Some((keeper, number)) = self.keeper.as_mut().zip(self.replicas.awaited_checkpoint())
+        {
+            keeper.await_checkpoint(number);
         }
     }
 

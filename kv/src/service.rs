@@ -12,6 +12,9 @@
 //! None of it has a thread, a clock or a socket. A [`RunningStore`](crate::store::RunningStore)
 //! runs it on a real [`Host`], and the test harness on a simulated one.
 
+mod admin;
+mod regions;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,23 +24,27 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use raft::Term;
-use raftstore::forward::{Forwarder, Host, NOTICE_ID, Proposal, Service, TickedService};
+use raftstore::forward::{Host, NOTICE_ID, Proposal, Service, TickedService};
 use raftstore::store::RegionStatus;
 use raftstore::{RegionId, StoreId, Unknown};
 
+pub use self::admin::RegionInfo;
+use self::regions::RegionWork;
 use crate::admission::Admission;
 use crate::callback::KvCallback;
 use crate::clock::{Clocks, Micros, micros};
 use crate::command::Request;
 use crate::coordinator::notice::{Notice, NoticeBody, Reading};
-use crate::coordinator::{Action, Coordinator, Input, Sight};
+use crate::coordinator::{Action, Coordinator, Input, Sight, Task};
 use crate::engine::MemReader;
 use crate::execute::expiry::wall_offset;
 use crate::machine::KvMachine;
 use crate::options::Reads;
 use crate::persist::snapshot::RegionSnapshot;
 use crate::router::Router;
+use crate::router::census::Beat;
 use crate::router::leader::{Leader, ListStores};
+use crate::shared::Shared;
 
 /// A store warns if its wall clock differs from the cluster's time of day by more than this.
 const CLOCK_ERROR_MAX: Micros = 5_000_000;
@@ -51,10 +58,13 @@ pub struct ServiceOptions {
     pub memory_max: u64,
     /// By default, this returns the size of the data.
     pub memory_used: Box<dyn Fn() -> u64 + Send + Sync>,
+    /// A store that is silent for this long loses its regions to others.
+    pub dead_after: Duration,
     pub(crate) list_stores: ListStores,
     seed: u64,
     reader: MemReader,
     clocks: Arc<Clocks>,
+    shared: Arc<Shared>,
 }
 
 impl ServiceOptions {
@@ -69,10 +79,12 @@ impl ServiceOptions {
             timeout: Duration::from_secs(3),
             memory_max: u64::MAX,
             memory_used: Box::new(move || data.memory().live_bytes),
+            dead_after: Duration::from_secs(600),
             list_stores: Arc::new(list_stores),
             seed,
             reader: machine.reader(),
             clocks: machine.clocks(),
+            shared: machine.shared(),
         }
     }
 }
@@ -88,6 +100,10 @@ pub struct KvService {
     router: Arc<Router>,
     /// Never locked while proposing or sending, since that may call back.
     coordinators: Mutex<BTreeMap<RegionId, Coordinator>>,
+    /// The same goes for this.
+    work: Mutex<RegionWork>,
+    dead_after: Duration,
+    seed: u64,
     is_clock_wrong: AtomicBool,
     this: Weak<KvService>,
 }
@@ -102,21 +118,47 @@ impl KvService {
     #[must_use]
     pub fn new(host: Arc<dyn Host<KvMachine>>, options: ServiceOptions) -> Arc<KvService> {
         let ServiceOptions { reads, timeout, memory_max, memory_used, reader, .. } = options;
-        let ServiceOptions { list_stores, seed, clocks, .. } = options;
+        let ServiceOptions { list_stores, seed, clocks, shared, dead_after, .. } = options;
         let admission = Admission { reader, memory_max, memory_used };
-        let forwarder = Forwarder::new(Leader { host, clocks, admission, list_stores }, seed);
+        shared.marks.lock().seed = seed;
+
+        let router = Arc::new_cyclic(|router: &Weak<Router>| {
+            let leader = Leader {
+                host,
+                clocks,
+                admission,
+                list_stores,
+                shared,
+                census: Mutex::default(),
+                urgent: Mutex::default(),
+                guesses: 0.into(),
+                router: router.clone(),
+            };
+            Router::new(leader, seed, reads, timeout)
+        });
+        router.leader().shared.listen(Arc::downgrade(&router) as Weak<_>);
 
         Arc::new_cyclic(|this| KvService {
-            router: Arc::new(Router { forwarder, reads, timeout }),
+            router,
             coordinators: Mutex::default(),
+            work: Mutex::default(),
+            dead_after,
+            seed,
             is_clock_wrong: AtomicBool::new(false),
             this: this.clone(),
         })
     }
 
-    /// Executes requests on this store or on the region's leader, without blocking.
+    /// Executes requests in whichever regions have their keys, without blocking. Each is atomic, even
+    /// if it spans regions.
+    pub fn execute(&self, batch: impl IntoIterator<Item = (Request, KvCallback)>) {
+        self.router.execute(batch.into_iter());
+    }
+
+    /// Executes requests on this store or on the region's leader, without blocking. The store must
+    /// have a replica of the region.
     pub fn submit(&self, region: RegionId, batch: impl IntoIterator<Item = (Request, KvCallback)>) {
-        self.router.submit(region, batch.into_iter());
+        self.router.submit(Some(region), batch.into_iter());
     }
 
     /// Creates a snapshot that includes all writes acknowledged before the call.
@@ -175,7 +217,10 @@ impl KvService {
             Some((region, offset))
         })?;
         // The first region has the table of stores, and with it the version of the cluster.
-        let next_version = (id == RegionId::FIRST).then(|| host.next_version()).flatten();
+        let next_version = match id {
+            RegionId::FIRST => host.next_version(),
+            _ => self.cluster_version().filter(|version| *version > region.version),
+        };
 
         let before = micros(host.now());
         let wall = micros(host.wall_time());
@@ -192,6 +237,65 @@ impl KvService {
         })
     }
 
+    /// Returns the version that regions other than the first should have.
+    fn cluster_version(&self) -> Option<u32> {
+        let has_directory = self.router.leader().shared.has_directory();
+        has_directory.then(|| Some(self.host().status(RegionId::FIRST)?.region.version)).flatten()
+    }
+
+    /// Ticks the regions that need it, in a cluster with a directory. All of them are looked at
+    /// about twice per second. Returns whether any needs the next tick soon.
+    fn tick_regions(&self) -> bool {
+        let (leader, now) = (self.router.leader(), self.router.now());
+        let is_pass = self.is_pass_due(now);
+        let urgent = std::mem::take(&mut *leader.urgent.lock());
+        let regions =
+            if is_pass { self.host().regions() } else { urgent.iter().copied().collect() };
+
+        let statuses = regions.into_iter().filter_map(|region| self.host().status(region));
+        let led: Vec<_> = statuses.filter(|it| it.leader == Some(self.router.store())).collect();
+        let Some(first) = self.host().status(RegionId::FIRST) else { return false };
+
+        let mut busy = Vec::new();
+        for RegionStatus { region, term, .. } in &led {
+            let is_resting = region.id != RegionId::FIRST
+                && region.version >= first.region.version
+                && self.is_resting(region.id, *term, micros(now));
+            if !is_resting && self.coordinate(region.id, None, Input::Tick) {
+                busy.push(region.id);
+            }
+            self.keep_up(region.id);
+        }
+        leader.urgent.lock().extend(&busy);
+
+        if is_pass {
+            let is_led = |id: &RegionId| led.binary_search_by_key(id, |it| it.region.id).is_ok();
+            self.coordinators.lock().retain(|id, _| is_led(id));
+            self.work.lock().upkeep.retain(|id, _| is_led(id));
+            self.beat(&first.region, &led);
+            if is_led(&RegionId::FIRST) {
+                self.plan(&first.region);
+            }
+        }
+        !busy.is_empty()
+    }
+
+    fn is_pass_due(&self, now: Duration) -> bool {
+        let last_pass = &mut self.work.lock().last_pass;
+        let is_due = last_pass.is_none_or(|last| last + self.router.timeout / 8 <= now);
+        if is_due {
+            *last_pass = Some(now);
+        }
+        is_due
+    }
+
+    fn is_resting(&self, region: RegionId, term: Term, now: Micros) -> bool {
+        let coordinators = self.coordinators.lock();
+        coordinators.get(&region).filter(|it| it.term() == term).is_some_and(|coordinator| {
+            self.router.leader().clocks.with(region, |clock| coordinator.is_resting(clock, now))
+        })
+    }
+
     fn carry_out(&self, status: &RegionStatus, action: Action) {
         match action {
             Action::Send(to, notice) => self.host().reply(to, NOTICE_ID, notice.encode()),
@@ -203,8 +307,11 @@ impl KvService {
                         service.coordinate(region, Some(term), Input::Done(task, answer));
                     }
                 });
-                let epoch = status.region.epoch;
-                self.host().propose(Proposal { region, epoch, body, callback });
+                let proposal = Proposal { region, epoch: status.region.epoch, body, callback };
+                match task {
+                    Task::Offset => self.router.propose_unlocked(proposal),
+                    _ => self.host().propose(proposal),
+                }
             }
         }
     }
@@ -259,9 +366,12 @@ impl Service for KvService {
         if id != NOTICE_ID {
             return self.router.on_reply(from, id, &body);
         }
-        match Notice::decode(&body) {
-            Ok(notice) => self.on_notice(from, notice),
-            Err(why) => log::debug!("ignored a notice from store {from}: {why}"),
+        let heard = match Beat::is_beat(&body) {
+            true => Beat::decode(&body).map(|beat| self.on_beat(from, beat)),
+            false => Notice::decode(&body).map(|notice| self.on_notice(from, notice)),
+        };
+        if let Err(why) = heard {
+            log::debug!("ignored a notice from store {from}: {why}");
         }
     }
 
@@ -273,16 +383,26 @@ impl Service for KvService {
 impl TickedService for KvService {
     fn tick(&self) -> bool {
         let mut is_busy = false;
-        for region in self.host().regions() {
-            is_busy |= self.coordinate(region, None, Input::Tick);
+        if self.router.leader().shared.has_directory() {
+            is_busy = self.tick_regions();
+        } else {
+            for region in self.host().regions() {
+                is_busy |= self.coordinate(region, None, Input::Tick);
+            }
+            if self.region_bytes() > 0
+                && self.stamp(RegionId::FIRST).is_some()
+                && self.is_pass_due(self.router.now())
+            {
+                self.keep_up(RegionId::FIRST);
+            }
         }
         self.watch_clock();
 
-        self.router.forwarder.tick() || is_busy
+        self.router.tick() || is_busy
     }
 
     fn stop(&self) {
-        self.router.forwarder.stop();
+        self.router.stop();
     }
 }
 

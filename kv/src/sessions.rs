@@ -23,27 +23,81 @@
 //! replicas remove the same session. If its client returns, it gets [`Error::SessionExpired`].
 //! We don't keep responses larger than [`RESPONSE_BYTES_KEPT`], but still remember that the
 //! command was executed.
+//!
+//! **Several regions.** Once the cluster has a directory, a session opens in the first region, and
+//! its keys have no prefix. Any region accepts an id that it doesn't know, unless it may have
+//! evicted it: the id must be above the region's *floor*. A command is recorded in the region of its
+//! smallest key, and both halves of a split get all sessions.
 
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
 use raft::Index;
 use raftstore::Region;
 
 use crate::answer::{Answer, Error};
 use crate::command::{Cf, KEY_BYTES_MAX, OpResult, Response, Session};
-use crate::engine::{Read, WriteBatch};
+use crate::engine::{RegionData, WriteBatch};
+use crate::ledger::{self, Facts};
 pub use crate::persist::session::RESPONSE_BYTES_KEPT;
 use crate::persist::session::SessionEntry;
 
 pub const SESSIONS_MAX: u64 = 1024;
 
-/// Returns the key of a session, or `None` if it would be too long or outside of the region.
-fn key(region: &Region, id: u64) -> Option<Vec<u8>> {
-    let key = [&region.start_key[..], &id.to_be_bytes()].concat();
-    (key.len() <= KEY_BYTES_MAX && region.contains(&key)).then_some(key)
+/// The keys of all sessions, in a cluster with a directory.
+pub(crate) const RANGE: (&[u8], &[u8]) = (&[0], ledger::START);
+
+/// Returns what the keys of a region's sessions start with. That key itself belongs to
+/// [`crate::execute::expiry`].
+pub(crate) fn prefix<'a>(region: &'a Region, data: &RegionData) -> &'a [u8] {
+    if region.start_key.is_empty() || Facts::of(data).is_some() { b"" } else { &region.start_key }
 }
 
-/// Returns where the sessions begin. The start key itself belongs to [`crate::execute::expiry`].
-fn first_key(region: &Region) -> Vec<u8> {
-    [&region.start_key[..], &[0]].concat()
+/// Returns the key of a session, or `None` if there can't be one.
+fn key(region: &Region, data: &RegionData, id: u64) -> Option<Vec<u8>> {
+    let key = [prefix(region, data), &id.to_be_bytes()].concat();
+    let is_within = Facts::of(data).is_some() || region.contains(&key);
+    (key.len() <= KEY_BYTES_MAX && is_within && i64::try_from(id).is_ok()).then_some(key)
+}
+
+/// Returns the range of the keys of all sessions.
+fn range(region: &Region, data: &RegionData) -> (Vec<u8>, Vec<u8>) {
+    let prefix = prefix(region, data);
+    ([prefix, RANGE.0].concat(), [prefix, RANGE.1].concat())
+}
+
+fn find(id: u64, region: &Region, data: &RegionData) -> Option<SessionEntry> {
+    match data.value(Cf::Session, &key(region, data, id)?) {
+        Some(bytes) => SessionEntry::decode(bytes).ok(),
+        None => Facts::of(data).filter(|facts| id > facts.floor).map(|_| SessionEntry::default()),
+    }
+}
+
+/// Returns the answer to a command that must not be executed (again).
+pub(crate) fn earlier(session: Session, region: &Region, data: &RegionData) -> Option<Answer> {
+    let Session::Command { id, sequence } = session else { return None };
+    let Some(entry) = find(id, region, data) else { return Some(Err(Error::SessionExpired)) };
+    if sequence < entry.sequence || sequence == 0 {
+        return Some(Err(Error::Superseded));
+    }
+
+    // We've encoded this ourselves, so decoding can't fail.
+    let response = || entry.response.as_ref().and_then(|bytes| Response::decode(bytes).ok());
+    (sequence == entry.sequence).then(|| response().ok_or(Error::ResponseForgotten))
+}
+
+/// Records that a command has been executed, with its encoded response if that is known.
+pub(crate) fn executed(
+    session: Session,
+    response: Option<&[u8]>,
+    at: Index,
+    region: &Region,
+    batch: &mut WriteBatch<'_>,
+) {
+    let Session::Command { id, sequence } = session else { return };
+    let response = response.filter(|bytes| bytes.len() <= RESPONSE_BYTES_KEPT);
+    let entry = SessionEntry { used: at, sequence, response: response.map(Bytes::copy_from_slice) };
+    save(id, &entry, region, batch);
 }
 
 /// Executes a request in a session, unless it was executed before. In that case, this returns the
@@ -55,54 +109,101 @@ pub(crate) fn run(
     batch: &mut WriteBatch<'_>,
     carry_out: impl FnOnce(&mut WriteBatch<'_>) -> Response,
 ) -> Answer {
-    let (id, sequence) = match session {
-        Session::Open => return open(at, region, batch),
-        Session::Command { id, sequence } => (id, sequence),
-    };
-    let key = key(region, id).ok_or(Error::SessionExpired)?;
-    let known = batch.get(Cf::Session, &key).map(|bytes| SessionEntry::decode(&bytes));
-    let Some(Ok(mut entry)) = known else { return Err(Error::SessionExpired) };
-    if sequence < entry.sequence || sequence == 0 {
-        return Err(Error::Superseded);
-    }
-    entry.used = at;
-    let answer = if sequence == entry.sequence {
-        // We've encoded this ourselves, so decoding can't fail.
-        let response = entry.response.as_ref().and_then(|bytes| Response::decode(bytes).ok());
-        response.ok_or(Error::ResponseForgotten)
-    } else {
+    let Session::Command { id, .. } = session else { return open(at, region, batch) };
+    let Some(answer) = earlier(session, region, batch.data()) else {
         let response = carry_out(batch);
-        let bytes = response.encode();
-        entry.response = (bytes.len() <= RESPONSE_BYTES_KEPT).then_some(bytes);
-        entry.sequence = sequence;
-        Ok(response)
+        executed(session, Some(&response.encode()), at, region, batch);
+        return Ok(response);
     };
-    batch.put(Cf::Session, &key, &entry.encode());
+
+    let is_retry = matches!(answer, Ok(_) | Err(Error::ResponseForgotten));
+    if let Some(entry) = find(id, region, batch.data()).filter(|_| is_retry) {
+        save(id, &SessionEntry { used: at, ..entry }, region, batch);
+    }
     answer
 }
 
 fn open(at: Index, region: &Region, batch: &mut WriteBatch<'_>) -> Answer {
-    let key = key(region, at).ok_or(Error::SessionExpired)?;
-    while batch.count(Cf::Session, &first_key(region), &region.end_key) >= SESSIONS_MAX {
-        let Some(oldest) = least_recently_used(region, batch) else { break };
-        batch.delete(Cf::Session, &oldest);
+    key(region, batch.data(), at).ok_or(Error::SessionExpired)?;
+    if Facts::of(batch.data()).is_none() {
+        save(at, &SessionEntry { used: at, ..SessionEntry::default() }, region, batch);
     }
-    batch.put(Cf::Session, &key, &SessionEntry { used: at, ..SessionEntry::default() }.encode());
     let id = i64::try_from(at).unwrap_or(i64::MAX);
     Ok(Response { results: vec![OpResult::Integer(id)] })
 }
 
-/// Returns the least recently used session, by looking at all of them.
-fn least_recently_used(region: &Region, from: &WriteBatch<'_>) -> Option<Vec<u8>> {
-    let mut oldest: Option<(Index, Vec<u8>)> = None;
-    from.scan(Cf::Session, &first_key(region), &region.end_key, false, &mut |key, value| {
-        let used = SessionEntry::decode(value).map_or(0, |entry| entry.used);
-        if oldest.as_ref().is_none_or(|(before, _)| used < *before) {
-            oldest = Some((used, key.to_vec()));
+/// Writes a session. If it's new, others may be evicted.
+fn save(id: u64, entry: &SessionEntry, region: &Region, batch: &mut WriteBatch<'_>) {
+    let Some(key) = key(region, batch.data(), id) else { return };
+    if batch.data().value(Cf::Session, &key).is_none() {
+        let (start, end) = range(region, batch.data());
+        let count = batch.data().count(Cf::Session, &start, &end);
+        evict(count.saturating_sub(SESSIONS_MAX - 1), (&start, &end), batch);
+    }
+    batch.put(Cf::Session, &key, &entry.encode());
+}
+
+/// Deletes the least recently used sessions, by looking at all of them.
+fn evict(count: u64, (start, end): (&[u8], &[u8]), batch: &mut WriteBatch<'_>) {
+    for _ in 0..count {
+        let used = |value: &[u8]| SessionEntry::decode(value).map_or(0, |entry| entry.used);
+        let oldest =
+            batch.data().pairs(Cf::Session, start, end).min_by_key(|(_, value)| used(value));
+        let Some(key) = oldest.map(|(key, _)| key.to_vec()) else { return };
+
+        batch.delete(Cf::Session, &key);
+        if Facts::of(batch.data()).is_some() {
+            Facts::update(batch, |facts| facts.floor = facts.floor.max(id_of(&key)));
         }
-        true
-    });
-    oldest.map(|(_, key)| key)
+    }
+}
+
+fn id_of(key: &[u8]) -> u64 {
+    key.last_chunk().copied().map_or(0, u64::from_be_bytes)
+}
+
+/// Returns a session for another log, in which it counts as unused.
+fn unused(value: &[u8]) -> Option<SessionEntry> {
+    SessionEntry::decode(value).ok().map(|entry| SessionEntry { used: 0, ..entry })
+}
+
+/// Returns what a new region gets from its parent: all sessions, and the row before them.
+pub(crate) fn inherited(parent: &RegionData) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let sessions = parent.pairs(Cf::Session, RANGE.0, RANGE.1);
+    let sessions =
+        sessions.filter_map(|(key, value)| Some((key.to_vec(), unused(value)?.encode())));
+    let offset = parent.value(Cf::Session, b"").map(|row| (Vec::new(), row.to_vec()));
+    sessions.chain(offset).collect()
+}
+
+/// Adds the sessions of a region that is merged into this one. A session keeps its higher sequence,
+/// and is dropped if one side may have evicted it.
+pub(crate) fn merge<'a>(
+    batch: &mut WriteBatch<'_>,
+    theirs: impl Iterator<Item = (&'a [u8], &'a [u8])>,
+    their_floor: u64,
+) {
+    let our_floor = Facts::of(batch.data()).unwrap_or_default().floor;
+    let mut both: BTreeMap<u64, [Option<SessionEntry>; 2]> = BTreeMap::new();
+    for (key, value) in batch.data().pairs(Cf::Session, RANGE.0, RANGE.1) {
+        both.entry(id_of(key)).or_default()[0] = SessionEntry::decode(value).ok();
+    }
+    for (key, value) in theirs {
+        both.entry(id_of(key)).or_default()[1] = unused(value);
+    }
+
+    for (id, [ours, theirs]) in both {
+        let is_whole = (ours.is_some() || id > our_floor) && (theirs.is_some() || id > their_floor);
+        let latest = theirs.into_iter().chain(ours).max_by_key(|entry| entry.sequence);
+        match latest.filter(|_| is_whole) {
+            Some(entry) => batch.put(Cf::Session, &id.to_be_bytes(), &entry.encode()),
+            None => batch.delete(Cf::Session, &id.to_be_bytes()),
+        };
+    }
+
+    Facts::update(batch, |facts| facts.floor = our_floor.max(their_floor));
+    let count = batch.data().count(Cf::Session, RANGE.0, RANGE.1);
+    evict(count.saturating_sub(SESSIONS_MAX), RANGE, batch);
 }
 
 #[cfg(test)]

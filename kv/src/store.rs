@@ -325,6 +325,8 @@ fn open(options: StoreOptions, transport: Arc<dyn Transport>) -> Result<Opened, 
     let mut service = ServiceOptions::new(&mut machine, directory.disk().random());
     service.reads = reads;
     service.timeout = options.leader_timeout;
+    service.dead_after =
+        node.tick.saturating_mul(node.store.dead_ticks.try_into().unwrap_or(u32::MAX));
     service.memory_max = options.server.memory_max;
     service.memory_used = Box::new(memory::used);
 

@@ -13,8 +13,8 @@
 //! bytes). Responses look the same with results in place of operations, and errors consist of a
 //! version, a tag and their fields.
 //!
-//! A first byte of 5 marks an admin command, and 6 a request that is forwarded to another region
-//! than the first. A scan of column family 3 returns the keys that match a pattern, which takes the
+//! A first byte of 5 marks an admin command, 6 a request that is forwarded to another region than
+//! the first, 7 a step of a transaction or of a split, and 8 a forwarded read. A scan of column family 3 returns the keys that match a pattern, which takes the
 //! place of its start key.
 //!
 //! New operations need a new tag, and new fields need a new version. Older stores will find them in

@@ -7,11 +7,15 @@
 //! | tell the others the time, and compare their wall clocks | once per second |
 //! | delete expired keys | once per second, until none are left |
 //!
+//! With several regions, there is more: see [`upkeep`] and [`planner`].
+//!
 //! Clients can't see expired keys in the meantime: a read that finds one waits for another entry,
 //! so that all stores agree ([`crate::router`]).
 
 pub(crate) mod notice;
+pub(crate) mod planner;
 mod time;
+pub(crate) mod upkeep;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -119,13 +123,23 @@ pub(crate) struct Coordinator {
     /// Runs from the start of a round until the offset that it has found is applied.
     poll: Turn,
     round: Option<Round>,
+    /// The latest stamp in the log when the last round began.
+    polled_at: u64,
     actions: Vec<Action>,
 }
 
 impl Coordinator {
     pub(crate) fn new(term: Term) -> Coordinator {
         let turn = Turn::default();
-        Coordinator { term, version: turn, sweep: turn, poll: turn, round: None, actions: vec![] }
+        Coordinator {
+            term,
+            version: turn,
+            sweep: turn,
+            poll: turn,
+            round: None,
+            polled_at: 0,
+            actions: vec![],
+        }
     }
 
     pub(crate) fn term(&self) -> Term {
@@ -135,6 +149,15 @@ impl Coordinator {
     /// Returns whether the next tick should come soon.
     pub(crate) fn is_busy(&self, clock: &LogClock) -> bool {
         self.round.is_some() || !self.is_open(clock)
+    }
+
+    /// Returns whether the region has had no write since the last poll, and no key to delete. It
+    /// then needs no ticks, provided that its version is current.
+    pub(crate) fn is_resting(&self, clock: &mut LogClock, now: Micros) -> bool {
+        let next_expiry = clock.applied.next_expiry;
+        let has_expired =
+            next_expiry.is_some_and(|at| clock.time_ms(now).is_none_or(|now| at <= now));
+        !self.is_busy(clock) && !has_expired && clock.applied.time == self.polled_at
     }
 
     pub(crate) fn step(
@@ -206,6 +229,7 @@ impl Coordinator {
         // The first writes should already be executed by the rules of the new version.
         let awaits_version = self.version.is_running && !self.is_open(clock);
         if !awaits_version && self.poll.begin(now) {
+            self.polled_at = clock.applied.time;
             self.round = Some(Round { began: now, last_sent: now, samples: BTreeMap::new() });
             self.send_polls(sight, clock, |_| true);
         }

@@ -97,6 +97,38 @@ impl RegionData {
         self.by_expiry.range(b"", &after(time)).map(|(key, _)| &key[size_of::<u64>()..])
     }
 
+    /// Returns the size of everything but the sessions and the ledger.
+    pub(crate) fn client_bytes(&self) -> u64 {
+        self.stats().bytes - self.tree(Cf::Session).stats().bytes
+    }
+
+    /// Returns a key that divides the largest column family in half, unless it has no two keys.
+    pub(crate) fn middle_key(&self) -> Option<&[u8]> {
+        let trees = Cf::OF_CLIENTS.iter().map(|cf| self.tree(*cf));
+        let tree = trees.max_by_key(|tree| tree.stats().bytes)?;
+        let second = tree.range(b"", b"").nth(1)?.0;
+        Some(tree.key_at(tree.stats().bytes / 2)?.max(second))
+    }
+
+    pub(crate) fn has_keys_before(&self, key: &[u8]) -> bool {
+        Cf::OF_CLIENTS.iter().any(|cf| self.tree(*cf).before(key).len > 0)
+    }
+
+    /// Removes `key` and all greater keys, and returns them. This leaves [`Cf::Session`] alone, and
+    /// visits the moved keys that expire.
+    pub(super) fn split_off(&mut self, key: &[u8]) -> RegionData {
+        let mut right = RegionData::default();
+        for cf in Cf::ALL.into_iter().filter(|cf| *cf != Cf::Session) {
+            right.trees[cf as usize] = self.trees[cf as usize].split_off(key);
+        }
+
+        for (key, value) in right.tree(Cf::Expiry).clone().range(b"", b"") {
+            self.index(key, Some(value), None);
+            right.index(key, None, Some(value));
+        }
+        right
+    }
+
     pub(super) fn tree(&self, cf: Cf) -> &Tree {
         &self.trees[cf as usize]
     }

@@ -29,6 +29,7 @@
 
 mod builder;
 mod prefetch;
+mod split;
 
 use std::sync::Arc;
 use std::{ops, slice};

@@ -3,7 +3,7 @@
 //! A row of [`Cf::Expiry`] is a time of the log, as eight bytes in big endian. If the client gave a
 //! time of day, that follows in the same form, so that the deadline can move with the offset.
 //!
-//! The [`WallOffset`] is the row of [`Cf::Session`] at the region's start key, before those of the
+//! The [`WallOffset`] is the row of [`Cf::Session`] at [`sessions::prefix`], before those of the
 //! sessions. It only exists if it differs from [`WallOffset::NONE`].
 
 use std::cmp::Ordering;
@@ -14,6 +14,7 @@ use raftstore::codec::Reader;
 use crate::command::admin::{ADMIN_VERSION, WallOffset};
 use crate::command::{Cf, Condition, Expiry};
 use crate::engine::{Read, RegionData, WriteBatch};
+use crate::{ledger, sessions};
 
 /// When a key expires, in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,7 +109,9 @@ pub(super) fn expire(
 
 /// Deletes expired keys and returns their number.
 pub(super) fn delete_expired(to: &mut WriteBatch<'_>, region: &Region, limit: usize) -> u64 {
-    let keys = to.data().expired(to.time).filter(|key| region.contains(key));
+    // A transaction that began before the deadline may still find the key.
+    let is_free = |key: &[u8]| !ledger::is_locked(to.data(), ledger::hash(key));
+    let keys = to.data().expired(to.time).filter(|key| region.contains(key) && is_free(key));
     let keys: Vec<Vec<u8>> = keys.take(limit).map(<[u8]>::to_vec).collect();
     for key in &keys {
         to.delete(Cf::Default, key);
@@ -116,8 +119,19 @@ pub(super) fn delete_expired(to: &mut WriteBatch<'_>, region: &Region, limit: us
     keys.len() as u64
 }
 
+/// Sets the deadline of a key that comes from another region, where the time was `then`. A key
+/// keeps its remaining lifetime or its time of day, and one that had expired is deleted.
+pub(crate) fn adopt(to: &mut WriteBatch<'_>, region: &Region, key: &[u8], row: &[u8], then: u64) {
+    let deadline = Deadline::decode(row).map(|old| match old.wall {
+        _ if old.time <= then => Deadline { time: 0, wall: None },
+        Some(wall) => Deadline::at(wall, wall_offset(to.data(), region)),
+        None => Deadline { time: to.time.saturating_add(old.time - then), wall: None },
+    });
+    set_deadline(to, key, deadline);
+}
+
 pub(crate) fn wall_offset(data: &RegionData, region: &Region) -> WallOffset {
-    let row = data.value(Cf::Session, &region.start_key);
+    let row = data.value(Cf::Session, sessions::prefix(region, data));
     row.and_then(|row| WallOffset::read(&mut Reader::new(row)).ok()).unwrap_or(WallOffset::NONE)
 }
 
@@ -125,12 +139,13 @@ pub(crate) fn wall_offset(data: &RegionData, region: &Region) -> WallOffset {
 /// keys that expire.
 pub(crate) fn set_wall_offset(to: &mut WriteBatch<'_>, region: &Region, offset: WallOffset) {
     let before = wall_offset(to.data(), region);
+    let key = sessions::prefix(region, to.data());
     if offset == WallOffset::NONE {
-        to.delete(Cf::Session, &region.start_key);
+        to.delete(Cf::Session, key);
     } else {
         let mut row = Vec::new();
         offset.put(&mut row);
-        to.put(Cf::Session, &region.start_key, &row);
+        to.put(Cf::Session, key, &row);
     }
     if offset.ms == before.ms {
         return;

@@ -8,7 +8,7 @@
 //! |---|---|
 //! | 4 | length of the kind and content, little endian |
 //! | 4 | CRC-32 of the previous checksum (or of the *seed* in the first block), the length, and the rest of the block |
-//! | 1 | kind: 1 regions, 2 pairs, 3 trailer, 4 section |
+//! | 1 | kind: 1 regions, 2 pairs, 3 trailer, 4 section, 5 like 1, but more regions follow |
 //! | … | regions: the number of regions; for each one, the region itself, the term and index of the last applied entry, and the time |
 //! | | pairs: the column family, followed by keys and values, sorted by key |
 //! | | section: nothing; the pairs that follow belong to the next region of the list, and are sorted among themselves |
@@ -33,6 +33,9 @@ pub(crate) const BLOCK_BYTES: usize = 64 << 10;
 /// The last pair of a block may exceed [`BLOCK_BYTES`].
 pub(crate) const BLOCK_BYTES_MAX: usize = BLOCK_BYTES + KEY_BYTES_MAX + VALUE_BYTES_MAX + 1024;
 
+/// This many regions fit into a block, even with the longest keys at which one can split.
+const REGIONS_PER_BLOCK: usize = 256;
+
 /// The length and the checksum.
 pub(crate) const HEAD_BYTES: usize = 8;
 
@@ -41,6 +44,7 @@ pub(crate) mod kind {
     pub(crate) const PAIRS: u8 = 2;
     pub(crate) const TRAILER: u8 = 3;
     pub(crate) const SECTION: u8 = 4;
+    pub(crate) const SOME_REGIONS: u8 = 5;
 }
 
 /// How a type of file begins, and the initial value of its checksums.
@@ -105,7 +109,15 @@ impl<E, F: FnMut(&[u8]) -> Result<(), E>> BlockWriter<F> {
     }
 
     pub(crate) fn regions(&mut self, regions: &[RegionState]) -> Result<(), E> {
-        self.block.push(kind::REGIONS);
+        let (some, last) = regions.split_at(regions.len().saturating_sub(REGIONS_PER_BLOCK));
+        for regions in some.chunks(REGIONS_PER_BLOCK) {
+            self.block_of_regions(kind::SOME_REGIONS, regions)?;
+        }
+        self.block_of_regions(kind::REGIONS, last)
+    }
+
+    fn block_of_regions(&mut self, kind: u8, regions: &[RegionState]) -> Result<(), E> {
+        self.block.push(kind);
         codec::put_number(&mut self.block, regions.len() as u64);
         for RegionState { region, applied, time } in regions {
             codec::put_region(&mut self.block, region);
@@ -236,8 +248,15 @@ impl BlockReader {
     }
 
     pub(crate) fn regions(&mut self) -> Result<Vec<RegionState>, BlockError> {
-        self.next(&[kind::REGIONS])?;
-        read_regions(&self.block[1..], self.is_format1).map_err(|error| self.damaged(error.what()))
+        let mut regions = Vec::new();
+        loop {
+            let found = self.next(&[kind::SOME_REGIONS, kind::REGIONS])?;
+            let more = read_regions(&self.block[1..], self.is_format1);
+            regions.extend(more.map_err(|error| self.damaged(error.what()))?);
+            if found == kind::REGIONS {
+                return Ok(regions);
+            }
+        }
     }
 
     /// Passes all pairs to `visit`, and then verifies the trailer, which must contain `number`. The

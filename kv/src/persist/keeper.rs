@@ -86,8 +86,11 @@ pub(crate) struct Keeper {
     /// The index up to which each region's log may be truncated.
     durable: BTreeMap<RegionId, Index>,
     running: Option<RunningCheckpoint>,
-    /// Set after the first checkpoint since startup. Until then we still need the older ones.
-    has_written: bool,
+    /// The number of the last checkpoint since startup, or 0. Until there is one, we still need the
+    /// older ones.
+    written: u64,
+    /// The store is waiting for this checkpoint or a later one.
+    awaited: u64,
     memory_max: u64,
     memory_used: fn() -> u64,
 }
@@ -134,6 +137,10 @@ impl Keeper {
             let removed = disk.remove(&stray.to_string());
             removed.map_err(failed("cannot remove a snapshot that was not installed"))?;
         }
+        // The log of a new region may begin after data that only a split has provided.
+        let mut durable = log;
+        engine.read(|state| durable.retain(|region, _| state.region(*region).is_some()));
+
         let next = found.last().map_or(1, |last| last + 1);
         let keeper = Keeper {
             disk,
@@ -143,9 +150,10 @@ impl Keeper {
             surplus: found.into_iter().filter(|seq| Some(*seq) != loaded).collect(),
             kept: loaded.into_iter().collect(),
             snapshots,
-            durable: log,
+            durable,
             running: None,
-            has_written: false,
+            written: 0,
+            awaited: 0,
             memory_max: u64::MAX,
             memory_used: || 0,
         };
@@ -191,6 +199,32 @@ impl Keeper {
             engine.set_region(RegionState { region, applied, time });
         }
         write(&*self.disk, self.next, &engine.snapshot(), &Pacer::default())
+    }
+
+    /// Forgets a region whose log has been removed.
+    pub(crate) fn remove(&mut self, region: RegionId) {
+        for name in self.snapshots.extract_if(.., |name| name.region == region) {
+            remove(&*self.disk, &name.to_string());
+        }
+        self.durable.remove(&region);
+        if let Some(running) = &mut self.running {
+            running.covers.remove(&region);
+        }
+    }
+
+    /// Returns the number of the first checkpoint that will contain the current data.
+    pub(crate) fn next_number(&self) -> u64 {
+        self.next
+    }
+
+    /// Returns the number of the last checkpoint that this process has completed, or 0.
+    pub(crate) fn written(&self) -> u64 {
+        self.written
+    }
+
+    /// Makes checkpoints due until this one or a later one is complete.
+    pub(crate) fn await_checkpoint(&mut self, number: u64) {
+        self.awaited = number;
     }
 
     /// Returns the index up to which the log may be truncated.
@@ -249,7 +283,7 @@ impl Keeper {
         self.schedule.tick(&sizes);
 
         if self.running.is_none()
-            && self.has_written
+            && self.written > 0
             && self.kept.len() > 1
             && schedule::is_disk_low(&sizes)
         {
@@ -258,6 +292,7 @@ impl Keeper {
             older.for_each(|seq| remove(&*self.disk, &name(seq)));
         }
 
+        let log_bytes = if self.written < self.awaited { u64::MAX } else { log_bytes };
         if !was_running && self.schedule.is_due(log_bytes, &sizes) {
             self.begin(engine);
             // In a simulation, it's already complete.
@@ -284,7 +319,8 @@ impl Keeper {
         let state = engine.snapshot();
         let covers: BTreeMap<RegionId, Index> =
             state.regions().iter().map(|r| (r.region.id, r.applied.index)).collect();
-        if covers.iter().all(|(region, index)| self.durable.get(region) == Some(index)) {
+        let is_saved = covers.iter().all(|(region, index)| self.durable.get(region) == Some(index));
+        if is_saved && self.written >= self.awaited {
             return self.schedule.skip();
         }
 
@@ -347,7 +383,7 @@ impl Keeper {
                     let durable = self.durable.entry(region).or_default();
                     *durable = index.max(*durable);
                 }
-                self.has_written = true;
+                self.written = self.next - 1;
                 self.schedule.succeeded();
                 Ok(())
             }

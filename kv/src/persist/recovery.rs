@@ -10,6 +10,7 @@ use std::io;
 use raft::Index;
 use raftstore::RegionId;
 use raftstore::disk::Disk;
+use raftstore::machine::SPLIT_START;
 use raftstore::snapshot::FileName;
 
 use super::blocks::BlockError;
@@ -83,7 +84,7 @@ pub(super) fn load(
                 continue;
             }
         };
-        fill(disk, &mut engine, snapshots, log)?;
+        fill(disk, &mut engine, snapshots)?;
         return match (gap(&engine, log), damage) {
             (None, damage) => {
                 if damage.is_some() {
@@ -99,7 +100,7 @@ pub(super) fn load(
     }
     let mut engine = MemEngine::new();
     if damage.is_none() {
-        fill(disk, &mut engine, snapshots, log)?;
+        fill(disk, &mut engine, snapshots)?;
     }
     match (damage, gap(&engine, log)) {
         (Some((file, offset, what)), _) => {
@@ -124,17 +125,9 @@ fn damaged(error: BlockError) -> Result<(String, u64, &'static str), OpenError> 
 
 /// If a region's log starts after a snapshot that the checkpoint doesn't cover, loads the
 /// data from there.
-fn fill(
-    disk: &dyn Disk,
-    engine: &mut MemEngine,
-    snapshots: &[FileName],
-    log: &BTreeMap<RegionId, Index>,
-) -> Result<(), OpenError> {
+fn fill(disk: &dyn Disk, engine: &mut MemEngine, snapshots: &[FileName]) -> Result<(), OpenError> {
     for name in snapshots {
         // Several files may contain the same data.
-        if gap(engine, log).is_none() {
-            return Ok(());
-        }
         let applied = engine.read(|state| state.region(name.region)).map(|state| state.applied);
         if applied.is_some_and(|applied| applied.index >= name.last.index) {
             continue;
@@ -158,7 +151,9 @@ fn gap(engine: &MemEngine, log: &BTreeMap<RegionId, Index>) -> Option<OpenError>
         log.iter().find_map(|(&region, &forgotten)| {
             let applied = state.region(region).map_or(0, |state| state.applied.index);
             let gap = OpenError::Gap { region, applied, log: forgotten };
-            (applied < forgotten).then_some(gap)
+            // The log of its parent may still have the split.
+            let is_child = region != RegionId::FIRST && forgotten == SPLIT_START.index;
+            (applied < forgotten && !is_child).then_some(gap)
         })
     })
 }

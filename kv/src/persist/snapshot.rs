@@ -27,6 +27,7 @@ use raftstore::{Region, RegionId, StoreId};
 
 use crate::command::Cf;
 use crate::engine::{MemEngine, MemReader, MemSnapshot, Read, RegionData, RegionState, Visit};
+use crate::ledger::Facts;
 use crate::persist::blocks::{BlockError, BlockReader, BlockWriter, Seed};
 
 /// A region's data as of some point in time. You can read it from any thread for as long as you
@@ -88,7 +89,7 @@ impl RegionSnapshot {
     }
 
     pub(crate) fn pairs(&self, cf: Cf) -> impl Iterator<Item = (&[u8], &[u8])> {
-        self.data().pairs(cf, &self.region.start_key, &self.region.end_key)
+        pairs_of(&self.region, self.data(), cf)
     }
 
     /// Returns the region at the time of the snapshot.
@@ -153,6 +154,18 @@ impl RegionSnapshot {
     }
 }
 
+/// Returns a region's pairs. Those of [`Cf::Session`] needn't be in its range ([`crate::ledger`]).
+fn pairs_of<'a>(
+    region: &Region,
+    data: &'a RegionData,
+    cf: Cf,
+) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
+    match cf {
+        Cf::Session if Facts::of(data).is_some() => data.pairs(cf, b"", b""),
+        _ => data.pairs(cf, &region.start_key, &region.end_key),
+    }
+}
+
 /// Just odd numbers without an obvious pattern, from the golden ratio and the square root of 2.
 const SEED: u64 = 0x9e37_79b9_7f4a_7c15;
 const FACTOR: u64 = 0x6a09_e667_f3bc_c909;
@@ -169,7 +182,7 @@ pub(crate) fn hash(region: &Region, state: &dyn Read) -> u64 {
     let data = state.content().data(region.id);
     for cf in Cf::ALL {
         hash.number(u64::from(cf.number()));
-        for (key, value) in data.pairs(cf, &region.start_key, &region.end_key) {
+        for (key, value) in pairs_of(region, data, cf) {
             hash.bytes(key);
             hash.bytes(value);
         }
@@ -281,7 +294,7 @@ fn read_blocks(
     let state = state.ok_or_else(|| input.damaged("the region"))?;
     let mut strays = false;
     input.pairs(state.applied.index, &mut |cf, key, value| {
-        strays |= !state.region.contains(key);
+        strays |= cf != Cf::Session && !state.region.contains(key);
         visit(cf, key, value);
     })?;
     if strays { Err(input.damaged("keys of another region")) } else { Ok(state) }

@@ -1,21 +1,31 @@
 //! What the leader does with a request before it enters the log: admission and the time stamp.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use raftstore::codec::{self, CodecError, Reader};
 use raftstore::forward::{Host, Proposal, Protocol, Retry};
 use raftstore::store::RegionStatus;
-use raftstore::{Epoch, Refusal, RegionId, StoreChange};
+use raftstore::{Epoch, Refusal, RegionId, StoreChange, StoreId};
 
+use super::Router;
+use super::census::Census;
+use super::parts::is_voter;
 use crate::admission::Admission;
 use crate::answer::{Answer, Error};
 use crate::callback::KvCallback;
 use crate::clock::{Clocks, micros};
 use crate::command::admin::Admin;
-use crate::command::encoding::stamp;
-use crate::command::{OpResult, Response};
+use crate::command::encoding::{Ops, stamp};
+use crate::command::step::Step;
+use crate::command::{OpResult, Request, Response};
+use crate::directory::SPLIT_VERSION;
+use crate::ledger::Claim;
 use crate::machine::KvMachine;
+use crate::shared::Shared;
 
 /// Precedes the id of a region in a forwarded request, unless that is the first region.
 const IN_REGION: u8 = 6;
@@ -28,9 +38,57 @@ pub(crate) struct Leader {
     pub(crate) clocks: Arc<Clocks>,
     pub(crate) admission: Admission,
     pub(crate) list_stores: ListStores,
+    pub(crate) shared: Arc<Shared>,
+    /// Lock this after the directory.
+    pub(crate) census: Mutex<Census>,
+    /// Regions that the next tick should look at.
+    pub(crate) urgent: Mutex<BTreeSet<RegionId>>,
+    /// Counts the guesses at a leader.
+    pub(crate) guesses: AtomicUsize,
+    pub(crate) router: Weak<Router>,
 }
 
 impl Leader {
+    /// Returns the store to ask first about a region.
+    pub(super) fn first_store(&self, region: RegionId) -> Option<StoreId> {
+        let status = self.host.status(region);
+        if region == RegionId::FIRST || status.as_ref().is_some_and(is_voter) {
+            return status?.leader;
+        }
+        let hint = self.census.lock().leader(region);
+        hint.or_else(|| self.next_store(region))
+    }
+
+    /// Returns a different member of a region each time. It will name the leader.
+    fn guess(&self, region: RegionId) -> Option<StoreId> {
+        let directory = self.shared.directory.read();
+        let Some(row) = directory.row(region) else {
+            // This store says that there's no such region.
+            return Some(self.host.store());
+        };
+        // Consecutive numbers could give each of several calls the same peer every time.
+        let turn = crate::ledger::hash(&self.guesses.fetch_add(1, Ordering::Relaxed).to_le_bytes());
+        row.peers.get((turn as usize).checked_rem(row.peers.len())?).map(|peer| peer.store)
+    }
+
+    pub(crate) fn look_soon(&self, regions: &[RegionId]) {
+        self.urgent.lock().extend(regions);
+        self.host.wake();
+    }
+
+    /// Checks that all voters of a region have memory for a request.
+    fn check_memory(&self, status: &RegionStatus, request: &[u8]) -> Result<(), Error> {
+        let is_other_full = self.shared.has_directory() && {
+            let census = self.census.lock();
+            status.region.voters().any(|store| store != self.host.store() && census.is_full(store))
+        };
+        if is_other_full {
+            self.admission.check_when_full(request)
+        } else {
+            self.admission.check(request)
+        }
+    }
+
     /// Returns the time for a request, or `None` unless this store leads and has set its clock.
     pub(crate) fn stamp(&self, status: &RegionStatus) -> Option<u64> {
         status.leader.filter(|leader| *leader == self.host.store())?;
@@ -46,6 +104,14 @@ impl Leader {
         }
     }
 
+    /// Executes whatever the forwarder has brought to this store.
+    pub(super) fn serve(&self, region: RegionId, body: Bytes, callback: KvCallback) {
+        match self.shared.has_directory().then(|| self.router.upgrade()).flatten() {
+            Some(router) => router.serve_part(region, body, callback),
+            None => self.lead(region, &body, callback),
+        }
+    }
+
     /// Executes a command or a request that may come from another store. An invalid one must not
     /// get into the log, because all stores would get stuck on it.
     pub(super) fn lead(&self, region: RegionId, body: &[u8], callback: KvCallback) {
@@ -54,11 +120,25 @@ impl Leader {
         };
         let epoch = status.region.epoch;
 
+        match Step::decode(body) {
+            Ok(Some(step)) => return self.lead_step(&status, step, callback),
+            Ok(None) => {}
+            Err(why) => return reject(why, callback),
+        }
+
         match Admin::check(body) {
+            // The sender takes the first region for the only one.
+            Ok(None) if self.has_split(&status) && has_range(body) => {
+                let (asked, current) = (Epoch::default(), Box::new((*status.region).clone()));
+                callback.answer(Err(Refusal::EpochNotMatch { asked, current }.into()));
+            }
             Ok(None) => match self.stamp(&status) {
-                Some(time) => match stamp(body, time) {
-                    Ok(body) => self.admit(region, epoch, body, callback),
-                    Err(why) => reject(why, callback),
+                Some(time) => match (stamp(body, time), self.check_memory(&status, body)) {
+                    (Ok(body), Ok(())) => {
+                        self.host.propose(Proposal { region, epoch, body, callback })
+                    }
+                    (Ok(_), Err(why)) => callback.answer(Err(why)),
+                    (Err(why), _) => reject(why, callback),
                 },
                 None => self.redirect(&status, callback),
             },
@@ -77,13 +157,56 @@ impl Leader {
         }
     }
 
+    fn has_split(&self, status: &RegionStatus) -> bool {
+        let region = &status.region;
+        region.id == RegionId::FIRST && !region.end_key.is_empty() && self.shared.has_directory()
+    }
+
+    fn lead_step(&self, status: &RegionStatus, mut step: Step<'_>, callback: KvCallback) {
+        if status.leader != Some(self.host.store()) {
+            return self.redirect(status, callback);
+        }
+        if status.region.version < SPLIT_VERSION {
+            return callback.answer(Err(too_old()));
+        }
+        if step.needs_time() {
+            let Some(time) = self.stamp(status) else { return self.redirect(status, callback) };
+            step.set_time(time);
+        }
+
+        let callback = match &step {
+            Step::Lock(lock) => match self.check_memory(status, lock.share) {
+                Ok(()) => callback,
+                Err(why) => return callback.answer(Err(why)),
+            },
+            Step::Split { .. } => callback,
+            // The others are valid in any epoch, so the forwarder can simply send them again.
+            _ => KvCallback::new(move |answer| {
+                callback.answer(match answer {
+                    Err(Error::Refused(Refusal::EpochNotMatch { .. })) => Err(Error::StaleCommand),
+                    answer => answer,
+                });
+            }),
+        };
+        let (region, epoch) = (status.region.id, status.region.epoch);
+        self.host.propose(Proposal { region, epoch, body: step.encode(), callback });
+    }
+
     /// Names the leader. If this store is still setting its clock, it names none, so that the
     /// request is tried again a moment later.
     fn redirect(&self, status: &RegionStatus, callback: KvCallback) {
-        self.host.wake();
+        self.look_soon(&[status.region.id]);
         let leader = status.leader.filter(|leader| *leader != self.host.store());
         callback.answer(Err(Refusal::NotLeader { leader }.into()));
     }
+}
+
+fn has_range(request: &[u8]) -> bool {
+    Ops::read(request).is_ok_and(|ops| Claim::of(ops.flatten()).is_whole)
+}
+
+pub(super) fn too_old() -> Error {
+    Error::Rejected("regions need a newer version on some of the stores; upgrade them first".into())
 }
 
 pub(super) fn reject(why: CodecError, callback: KvCallback) {
@@ -109,7 +232,7 @@ impl Protocol for Leader {
     }
 
     fn propose(&self, region: RegionId, body: Bytes, done: impl FnOnce(Answer) + Send + 'static) {
-        self.lead(region, &body, KvCallback::new(done));
+        self.serve(region, body, KvCallback::new(done));
     }
 
     fn request(&self, region: RegionId, _: u64, body: Bytes) -> Bytes {
@@ -134,5 +257,29 @@ impl Protocol for Leader {
 
     fn answer(callback: KvCallback, answer: Answer) {
         callback.answer(answer);
+    }
+
+    fn next_store(&self, region: RegionId) -> Option<StoreId> {
+        let status = self.host.status(region);
+        match region == RegionId::FIRST || status.as_ref().is_some_and(is_voter) {
+            true => status?.leader,
+            false => self.guess(region),
+        }
+    }
+
+    /// Cuts a request again if the first region has turned out not to be the only one.
+    fn conclude(&self, body: Bytes, callback: KvCallback, answer: Answer) {
+        let why = match answer {
+            Err(
+                why @ (Error::Refused(Refusal::EpochNotMatch { .. })
+                | Error::KeyNotInRegion { .. }
+                | Error::Locked),
+            ) => why,
+            answer => return callback.answer(answer),
+        };
+        match self.router.upgrade().zip(Request::decode(&body).ok()) {
+            Some((router, request)) => router.retry(router.job(request, callback), why),
+            None => callback.answer(Err(why)),
+        }
     }
 }

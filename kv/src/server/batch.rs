@@ -219,11 +219,13 @@ impl Pipeline {
             );
         let may_be_full = !is_whole && self.values > VALUES_ALWAYS_FIT;
         let may_be_refused = !is_whole && self.has_writes && self.steps.len() > 1;
+        // Outside of a transaction, a range doesn't have to be read at one moment.
+        let is_loose = !is_whole && !self.has_writes && self.ops.iter().any(Op::is_range);
         let ops = match may_be_full || may_be_refused {
             true => self.ops.clone(),
             false => std::mem::take(&mut self.ops),
         };
-        Request { ops, session, time: 0, partial: may_be_full && self.has_writes }
+        Request { ops, session, time: 0, partial: (may_be_full && self.has_writes) || is_loose }
     }
 
     /// Writes the replies. Returns true if the results were incomplete, and we need to send another
@@ -688,7 +690,7 @@ pub(crate) fn error_text(error: &Error, is_write: bool) -> String {
         Error::Refused(Refusal::Timeout | Refusal::NotLeader { .. }) => {
             "TRYAGAIN no leader answered in time; nothing was done".into()
         }
-        Error::Refused(_) | Error::StaleCommand | Error::KeyNotInRegion { .. } => {
+        Error::Refused(_) | Error::StaleCommand | Error::KeyNotInRegion { .. } | Error::Locked => {
             format!("TRYAGAIN {error}; nothing was done")
         }
         Error::OutOfMemory => {

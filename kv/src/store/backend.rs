@@ -34,7 +34,7 @@ pub(super) fn list_stores(node: &NodeHandle<KvMachine>, region: RegionId) -> Str
 
 impl Backend for StoreBackend {
     fn submit(&self, batch: &mut Vec<(Request, KvCallback)>) {
-        self.service.submit(RegionId::FIRST, batch.drain(..));
+        self.service.execute(batch.drain(..));
     }
 
     fn snapshot(&self, callback: KvCallback<RegionSnapshot>) {

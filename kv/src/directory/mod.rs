@@ -1,0 +1,180 @@
+//! The directory: which regions exist, and which stores should have them.
+//!
+//! It is part of the first region, which is on every store, so Raft distributes it. The first
+//! split cuts at [`FIRST_END`], and leaves that region with nothing but the empty key.
+//!
+//! A region's own log is the truth about its range and members, and its leader
+//! [reports](Change::Report) them whenever its row differs. The directory is the truth about which
+//! replicas may exist:
+//!
+//! ```text
+//!  Reserve ─► Reserved ── the parent reports the split ──► Live ── the left neighbor reports
+//!                │                                                  the merge ─► Merged ── Remove ─►
+//!                └── the parent reports another epoch without it ─► gone
+//! ```
+//!
+//! Invariants:
+//! 1. The live rows cover every key exactly once.
+//! 2. Only a reservation creates a row, so a late report can't revive one. An id below the counter
+//!    that has no row is gone for good.
+//! 3. A peer only leaves a row after its region has applied the latest plan and removed it. A store
+//!    gets a peer with a new id only after that.
+//! 4. A row is merged before it is removed, and by then its region refuses all requests.
+
+mod change;
+mod row;
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use raftstore::codec::{self, CodecError, Reader};
+use raftstore::{RegionId, StoreId};
+
+pub(crate) use self::change::{Change, ChangeError};
+pub(crate) use self::row::{Row, Standing, child_of, put_peers, read_peers};
+
+/// The cluster version that added splits.
+pub(crate) const SPLIT_VERSION: u32 = 5;
+
+/// Where the first region ends after its split.
+pub(crate) const FIRST_END: &[u8] = b"\0";
+
+pub(crate) const REGIONS_MAX: usize = 65_536;
+
+/// For the key at which a region starts.
+pub(crate) const BOUND_BYTES_MAX: usize = 4096;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Header {
+    /// For regions and peers. 0 until the directory [begins](Change::Begin).
+    pub(crate) next_id: u64,
+    /// Larger regions are split, unless this is 0.
+    pub(crate) region_bytes: u64,
+}
+
+impl Header {
+    pub(crate) fn encode(self) -> Vec<u8> {
+        let mut out = Vec::new();
+        codec::put_number(&mut out, self.next_id);
+        codec::put_number(&mut out, self.region_bytes);
+        out
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Header, CodecError> {
+        const WHAT: &str = "header of the directory";
+        let mut from = Reader::new(bytes);
+        let header = Header { next_id: from.number(WHAT)?, region_bytes: from.number(WHAT)? };
+        from.end(WHAT)?;
+        Ok(header)
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Directory {
+    pub(crate) header: Header,
+    rows: BTreeMap<RegionId, Arc<Row>>,
+    /// The live rows.
+    by_start: BTreeMap<Vec<u8>, Arc<Row>>,
+    /// The reserved child of each parent.
+    reserved: BTreeMap<RegionId, RegionId>,
+    /// The number of peers on each store that has any.
+    peers_on: BTreeMap<StoreId, usize>,
+}
+
+impl Directory {
+    pub(crate) fn of(header: Header, rows: impl IntoIterator<Item = Row>) -> Directory {
+        let mut directory = Directory { header, ..Directory::default() };
+        rows.into_iter().for_each(|row| directory.put(row));
+        directory
+    }
+
+    pub(crate) fn has_begun(&self) -> bool {
+        self.header.next_id > 0
+    }
+
+    /// Returns whether a region has a row, or has had one.
+    pub(crate) fn knows(&self, id: RegionId) -> bool {
+        id.0 < self.header.next_id
+    }
+
+    /// Returns whether a region has ceased to exist, or never will.
+    pub(crate) fn is_gone(&self, id: RegionId) -> bool {
+        self.knows(id) && !self.rows.contains_key(&id)
+    }
+
+    pub(crate) fn row(&self, id: RegionId) -> Option<&Arc<Row>> {
+        self.rows.get(&id)
+    }
+
+    /// Returns all rows, ordered by id.
+    pub(crate) fn rows(&self) -> impl Iterator<Item = &Arc<Row>> {
+        self.rows.values()
+    }
+
+    /// Returns the live rows in the order of their keys.
+    pub(crate) fn live(&self) -> impl DoubleEndedIterator<Item = &Arc<Row>> {
+        self.by_start.values()
+    }
+
+    /// Returns the live row that contains a key, unless the directory hasn't begun.
+    pub(crate) fn find(&self, key: &[u8]) -> Option<&Arc<Row>> {
+        let up_to = (Bound::Unbounded, Bound::Included(key));
+        self.by_start.range::<[u8], _>(up_to).next_back().map(|(_, row)| row)
+    }
+
+    /// Returns the live row that contains `start`, and all others that begin before `end`. An empty
+    /// `end` means no limit.
+    pub(crate) fn overlapping<'a>(
+        &'a self,
+        start: &[u8],
+        end: &'a [u8],
+    ) -> impl Iterator<Item = &'a Arc<Row>> + use<'a> {
+        let later = self.by_start.range::<[u8], _>((Bound::Excluded(start), Bound::Unbounded));
+        let later = later.take_while(move |(first, _)| end.is_empty() || first.as_slice() < end);
+        self.find(start).into_iter().chain(later.map(|(_, row)| row))
+    }
+
+    /// Returns the live row that ends where this one starts.
+    pub(crate) fn left_of(&self, row: &Row) -> Option<&Arc<Row>> {
+        let before = (Bound::Unbounded, Bound::Excluded(row.region.start_key.as_slice()));
+        self.by_start.range::<[u8], _>(before).next_back().map(|(_, row)| row)
+    }
+
+    pub(crate) fn reservation_of(&self, parent: RegionId) -> Option<&Arc<Row>> {
+        self.rows.get(self.reserved.get(&parent)?)
+    }
+
+    /// Returns the stores that some row names.
+    pub(crate) fn stores_in_use(&self) -> impl Iterator<Item = StoreId> {
+        self.peers_on.keys().copied()
+    }
+
+    fn put(&mut self, row: Row) {
+        let row = Arc::new(row);
+        self.take(row.region.id);
+
+        match row.standing {
+            Standing::Live => _ = self.by_start.insert(row.region.start_key.clone(), row.clone()),
+            Standing::Reserved(_) => _ = self.reserved.insert(row.parent, row.region.id),
+            Standing::Merged => {}
+        }
+        row.peers.iter().for_each(|peer| *self.peers_on.entry(peer.store).or_default() += 1);
+        self.rows.insert(row.region.id, row);
+    }
+
+    fn take(&mut self, id: RegionId) -> Option<Row> {
+        let row = self.rows.remove(&id)?;
+        match row.standing {
+            Standing::Live => _ = self.by_start.remove(&row.region.start_key),
+            Standing::Reserved(_) => _ = self.reserved.remove(&row.parent),
+            Standing::Merged => {}
+        }
+
+        for peer in &row.peers {
+            self.peers_on.entry(peer.store).and_modify(|count| *count -= 1);
+        }
+        self.peers_on.retain(|_, count| *count > 0);
+        Some(Arc::unwrap_or_clone(row))
+    }
+}

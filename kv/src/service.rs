@@ -64,7 +64,7 @@ pub struct ServiceOptions {
     seed: u64,
     reader: MemReader,
     clocks: Arc<Clocks>,
-    shared: Arc<Shared>,
+    pub(crate) shared: Arc<Shared>,
 }
 
 impl ServiceOptions {

@@ -61,7 +61,7 @@ use raftstore::{Machine, RecoveredRegion, StoreId};
 
 use self::backend::{StoreBackend, list_stores};
 use crate::command::Cf;
-use crate::engine::{MemReader, Read};
+use crate::engine::MemReader;
 use crate::machine::{CheckpointOptions, KvMachine, OpenError};
 use crate::memory;
 use crate::metrics::{Figures, Recovery};
@@ -194,13 +194,16 @@ impl RunningStore {
             KvStartError::Server { store, source }
         };
 
-        let listed = node.clone();
-        service.list_stores = Arc::new(move |status| list_stores(&listed, status.region.id));
+        let shared = Arc::clone(&service.shared);
+        let listed = (node.clone(), Arc::clone(&shared));
+        service.list_stores =
+            Arc::new(move |status| list_stores(&listed.0, &listed.1, status.region.id));
         let (service, ticker) = node.serve(|host| KvService::new(host, service)).map_err(failed)?;
         let backend = Arc::new(StoreBackend {
             node: node.clone(),
             service,
             reader,
+            shared,
             advertised: Mutex::default(),
         });
 
@@ -228,6 +231,12 @@ impl RunningStore {
         &self.backend.node
     }
 
+    /// Returns the router of this store, which executes requests and manages regions.
+    #[must_use]
+    pub fn service(&self) -> &Arc<KvService> {
+        &self.backend.service
+    }
+
     /// Sets the address (`HOST:PORT`) that `SENTINEL` returns. By default, that is the address on
     /// which the client's connection was accepted.
     pub fn advertise(&self, address: &str) {
@@ -245,7 +254,7 @@ impl RunningStore {
             store: node.store(),
             node: metrics,
             regions: node.statuses(),
-            keys: reader.snapshot().count(Cf::Default, b"", b""),
+            keys: reader.read(|state| state.content().pair_count(Cf::Default)),
             state_bytes: state.live_bytes,
             memory_used: memory::used(),
             memory_max: self.memory_max,

@@ -42,7 +42,7 @@ pub enum CliCommand {
     Cluster(ClusterArgs),
     /// Start a single store, which can create a cluster with others or join an existing one
     Server(ServerArgs),
-    /// Show and manage the stores of a running cluster
+    /// Show and manage the stores and regions of a running cluster
     Ctl(CtlArgs),
     /// Measure the performance of a cluster
     Bench(BenchOptions),

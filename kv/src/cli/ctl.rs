@@ -41,6 +41,13 @@ const LOOK_PERIOD: Duration = Duration::from_millis(200);
 /// If a removal takes longer than this, `--wait` prints the reason.
 const EXPLAIN_AFTER: Duration = Duration::from_secs(3);
 
+/// A value of `change_waits_for` in the reply to `CTL STORES`, and the event that ends the wait.
+type Reason = (&'static str, &'static str);
+
+const RESPONSE: Reason = ("response", "this store is up and has caught up");
+const CATCH_UP: Reason = ("catch-up", RESPONSE.1);
+const REGIONS: Reason = ("regions", "the regions of this store have moved to others");
+
 pub(crate) fn run(args: &CtlArgs) -> Result<(), AskError> {
     if args.words[0].eq_ignore_ascii_case("help") {
         say(&after_help());
@@ -66,31 +73,53 @@ pub(crate) fn run(args: &CtlArgs) -> Result<(), AskError> {
                 Err(AskError::Lost { .. }) if is_own => break,
                 Err(error) if !error.is_passing() => return Err(error),
                 Ok(stores) if !has_explained && began.elapsed() > EXPLAIN_AFTER => {
-                    has_explained = explain(&stores, "response") | explain(&stores, "catch-up");
+                    has_explained = explain(&stores, &[RESPONSE, CATCH_UP, REGIONS]);
                 }
                 _ => {}
             }
             std::thread::sleep(LOOK_PERIOD);
         }
-    } else if ["remove", "set"].iter().any(|change| words[1].eq_ignore_ascii_case(change))
+    } else if ["remove", "set", "split"].iter().any(|change| words[1].eq_ignore_ascii_case(change))
         && let Ok(stores) = connection.ask(&["CTL", "STORES"])
     {
-        explain(&stores, "response");
+        let is_spreading = match words[1..] {
+            [_, name, size] => name.eq_ignore_ascii_case("region-bytes") && size != "0",
+            _ => words[1].eq_ignore_ascii_case("split"),
+        };
+        if is_spreading {
+            suggest_fewer_replicas(&own, &stores);
+        } else {
+            explain(&stores, &[RESPONSE, REGIONS]);
+        }
     }
     say(&text(&reply));
     Ok(())
 }
 
-/// Prints the stores in a reply to `CTL STORES` that hold up a change for this reason. Returns
-/// whether there are any.
-fn explain(stores: &[u8], reason: &str) -> bool {
-    let field = format!(" change_waits_for={reason}");
-    let stores = text(stores);
-    let awaited: Vec<_> = stores.lines().filter_map(|line| line.strip_suffix(&field)).collect();
-    for store in &awaited {
-        remark(&format!("the change waits until this store is up and has caught up: {store}"));
+/// Prints the stores in a reply to `CTL STORES` that hold up a change for one of these reasons.
+/// Returns whether there are any.
+fn explain(stores: &[u8], reasons: &[Reason]) -> bool {
+    let mut has_explained = false;
+    for line in text(stores).lines() {
+        if let Some((store, reason)) = line.split_once(" change_waits_for=")
+            && let Some((_, event)) = reasons.iter().find(|(known, _)| *known == reason)
+        {
+            remark(&format!("the change waits until {event}: {store}"));
+            has_explained = true;
+        }
     }
-    !awaited.is_empty()
+    has_explained
+}
+
+/// Points out that splits add no capacity while every store has every region, as in a new cluster.
+fn suggest_fewer_replicas(info: &[u8], stores: &[u8]) {
+    let count = text(stores).lines().count();
+    let replicas = format!("replicas:{count}");
+    if count > 3 && text(info).lines().any(|line| line.trim_end() == replicas) {
+        remark(&format!(
+            "all {count} stores have a replica of each region. To spread the data, run `raftkv ctl set replicas 3`"
+        ));
+    }
 }
 
 /// Converts a reply to text that ends with a newline.

@@ -150,6 +150,16 @@ impl Directory {
         self.peers_on.keys().copied()
     }
 
+    /// Returns the number of rows that name a store.
+    pub(crate) fn peers_on(&self, store: StoreId) -> usize {
+        self.peers_on.get(&store).copied().unwrap_or(0)
+    }
+
+    /// Returns the number of live regions. Before the directory begins, there is one.
+    pub(crate) fn region_count(&self) -> usize {
+        self.by_start.len().max(1)
+    }
+
     fn put(&mut self, row: Row) {
         let row = Arc::new(row);
         self.take(row.region.id);

@@ -27,6 +27,8 @@ pub struct Content {
     others: Arc<BTreeMap<RegionId, Arc<(RegionState, RegionData)>>>,
     /// The sum over `others`.
     others_stats: Stats,
+    /// The same for the number of pairs in each column family.
+    others_lens: [u64; Cf::ALL.len()],
 }
 
 impl Content {
@@ -71,6 +73,15 @@ impl Content {
         sum
     }
 
+    /// Returns the number of pairs in constant time. A key counts once for each region that has it.
+    pub(crate) fn pair_count(&self, cf: Cf) -> u64 {
+        self.others_lens[cf as usize] + self.current_data.tree(cf).stats().len
+    }
+
+    pub(crate) fn region_count(&self) -> usize {
+        self.others.len() + usize::from(self.current.is_some())
+    }
+
     /// Makes a region the current one, if it exists, and returns its state.
     #[inline]
     pub(super) fn select(&mut self, id: RegionId) -> Option<&mut RegionState> {
@@ -92,6 +103,9 @@ impl Content {
         let data = std::mem::replace(&mut self.current_data, data);
         if let Some(state) = self.current.replace(state) {
             self.others_stats.add(data.stats());
+            for cf in Cf::ALL {
+                self.others_lens[cf as usize] += data.tree(cf).stats().len;
+            }
             Arc::make_mut(&mut self.others).insert(state.region.id, Arc::new((state, data)));
         }
     }
@@ -113,6 +127,9 @@ impl Content {
     fn take_other(&mut self, id: RegionId) -> Option<(RegionState, RegionData)> {
         let (state, data) = Arc::unwrap_or_clone(Arc::make_mut(&mut self.others).remove(&id)?);
         self.others_stats.sub(data.stats());
+        for cf in Cf::ALL {
+            self.others_lens[cf as usize] -= data.tree(cf).stats().len;
+        }
         Some((state, data))
     }
 

@@ -8,6 +8,9 @@
 //! here, so metrics don't slow down commands. Names never change. They are in `docs/metrics.md`,
 //! which a test compares with the actual output.
 //!
+//! Only the first region has series of its own, since a store may have thousands. The others are in
+//! totals.
+//!
 //! We don't use a Prometheus library. Those want to own the counters (which would make updates more
 //! expensive), or only support OpenMetrics.
 //!
@@ -60,10 +63,11 @@ impl Figures {
     }
 
     /// Returns the page at this path. `/health` fails if the store must be restarted, and `/ready`
-    /// also fails if clients would have to wait.
+    /// also fails if the first region has no leader. Any other region is as unavailable on all other
+    /// stores, so it doesn't count.
     #[must_use]
     pub fn page(&self, path: &str) -> Option<Page> {
-        let leaderless = self.regions.iter().find(|region| region.leader.is_none());
+        let leaderless = first(self).filter(|region| region.leader.is_none());
         Some(match path {
             "/metrics" => Page::Text(self.to_text()),
             "/health" | "/ready" if self.node.is_failed => {
@@ -153,6 +157,11 @@ pub(super) fn page(metrics: &[Metric], figures: &Figures) -> String {
 
 const SECONDS: f64 = 1e9;
 
+/// Returns the region that every store has.
+fn first(from: &Figures) -> Option<&RegionStatus> {
+    from.regions.iter().min_by_key(|status| status.region.id)
+}
+
 fn sum(from: &Figures, value: fn(&RegionStatus) -> u64) -> u64 {
     from.regions.iter().map(value).sum()
 }
@@ -183,9 +192,9 @@ macro_rules! samples {
             }
         }
     };
-    (each |$region:ident| $value:expr) => {
+    (first |$region:ident| $value:expr) => {
         |from, to| {
-            for $region in &from.regions {
+            if let Some($region) = first(from) {
                 let value: u64 = $value;
                 to.labelled("region", $region.region.id.0, value);
             }
@@ -219,13 +228,13 @@ metrics! {
         label "version" |_from| env!("CARGO_PKG_VERSION");
     Gauge "raftkv_cluster_version"
         "Version of the log and network format that all stores support. Increases once the last store has been upgraded."
-        each |r| r.region.version.into();
+        first |r| r.region.version.into();
     Gauge "raftkv_server_is_failed" "1 if the store has failed and needs to be restarted."
         |from| u8::from(from.node.is_failed);
     Gauge "raftkv_server_has_leader" "1 if the region has a leader."
-        each |r| r.leader.is_some().into();
+        first |r| r.leader.is_some().into();
     Gauge "raftkv_server_is_leader" "1 if this store is the leader of the region."
-        each |r| (r.role == RoleKind::Leader).into();
+        first |r| (r.role == RoleKind::Leader).into();
     Counter "raftkv_server_leader_changes_seen_total"
         "Number of leader changes seen by this store, in all regions."
         |from| from.node.counters.store.leader_changes;
@@ -261,18 +270,23 @@ metrics! {
         |from| from.regions.len();
     Gauge "raftkv_raft_groups_led" "Number of regions for which this store is the leader."
         |from| sum(from, |r| (r.role == RoleKind::Leader).into());
+    Gauge "raftkv_raft_groups_without_leader" "Number of regions on this store whose leader it does not know."
+        |from| sum(from, |r| r.leader.is_none().into());
+    Gauge "raftkv_raft_groups_applied_index_lag"
+        "Number of committed entries that have not been applied yet, in all regions on this store."
+        |from| sum(from, |r| r.commit.saturating_sub(r.applied));
     Gauge "raftkv_raft_term" "Current Raft term."
-        each |r| r.term;
+        first |r| r.term;
     Gauge "raftkv_raft_commit_index" "Index of the last committed entry."
-        each |r| r.commit;
+        first |r| r.commit;
     Gauge "raftkv_raft_applied_index" "Index of the last applied entry."
-        each |r| r.applied;
+        first |r| r.applied;
     Gauge "raftkv_raft_applied_index_lag" "Number of committed entries that have not been applied yet."
-        each |r| r.commit.saturating_sub(r.applied);
+        first |r| r.commit.saturating_sub(r.applied);
     Gauge "raftkv_raft_last_index" "Index of the last entry in the log."
-        each |r| r.last;
+        first |r| r.last;
     Gauge "raftkv_raft_compacted_index" "Index of the last entry that was removed from the log."
-        each |r| r.compacted;
+        first |r| r.compacted;
     Counter "raftkv_raft_rounds_total" "Number of times that the main loop had something to write, send or apply."
         |from| from.node.counters.store.rounds;
     Counter "raftkv_network_messages_sent_total" "Number of Raft messages sent."
@@ -364,9 +378,9 @@ metrics! {
     Counter "raftkv_state_hashes_total"
         "Number of times the data was hashed to compare it with other stores."
         |from| from.node.counters.store.states_hashed;
-    Gauge "raftkv_state_keys" "Number of keys, including expired ones that have yet to be deleted."
+    Gauge "raftkv_state_keys" "Number of keys on this store, including expired ones that have yet to be deleted."
         |from| from.keys;
-    Gauge "raftkv_state_bytes" "Total size of all keys and values."
+    Gauge "raftkv_state_bytes" "Total size of all keys and values on this store."
         |from| from.state_bytes;
     Gauge "raftkv_memory_used_bytes" "Amount of memory allocated by the process."
         |from| from.memory_used;

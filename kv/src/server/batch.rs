@@ -26,6 +26,7 @@ use crate::answer::{Answer, Error};
 use crate::command::{OPS_MAX, Op, OpError, OpResult, Request, Response, Session};
 use crate::execute::returns_old;
 use crate::resp::{Output, Version};
+use crate::server::RegionCommand;
 use crate::server::commands::Failure;
 use crate::server::scan::Cursors;
 use crate::{limits, pattern};
@@ -69,6 +70,8 @@ pub(crate) struct Pipeline {
     ops: Vec<Op>,
     /// For commands that must only be executed once.
     session: Option<Session>,
+    /// Takes the place of the request.
+    region_command: Option<Box<RegionCommand>>,
     steps: Vec<ReplyStep>,
     bytes: usize,
     has_writes: bool,
@@ -107,7 +110,7 @@ impl Pipeline {
     }
 
     pub(crate) fn has_ops(&self) -> bool {
-        !self.ops.is_empty() || self.session.is_some()
+        !self.ops.is_empty() || self.session.is_some() || self.region_command.is_some()
     }
 
     /// Returns whether a command must wait for the next batch.
@@ -167,6 +170,16 @@ impl Pipeline {
         if session == Session::Open {
             self.steps.push(ReplyStep::Answer { shape: Shape::Integer, ops: 1, is_write: true });
         }
+    }
+
+    /// Makes a change to the regions the only command of the batch, which must still be empty.
+    pub(crate) fn change_regions(&mut self, command: RegionCommand) {
+        self.region_command = Some(Box::new(command));
+        self.steps.push(ReplyStep::Answer { shape: Shape::Done, ops: 1, is_write: true });
+    }
+
+    pub(crate) fn take_region_command(&mut self) -> Option<Box<RegionCommand>> {
+        self.region_command.take()
     }
 
     /// Uses an existing request, and returns the response as it is.
@@ -696,7 +709,8 @@ pub(crate) fn error_text(error: &Error, is_write: bool) -> String {
         Error::OutOfMemory => {
             format!("OOM {error} Delete keys, or start the stores with a larger --max-memory")
         }
-        Error::NotReadOnly | Error::Denied(_) | Error::Rejected(_) => format!("ERR {error}"),
+        Error::NotReadOnly | Error::Denied(_) => format!("ERR {error}"),
+        Error::Rejected(why) => format!("ERR {why}"),
         Error::ResponseForgotten => format!("APPLIED {error}"),
         Error::SessionExpired | Error::Superseded => format!("NOSESSION {error}"),
         Error::Unknown(why) if is_write => {

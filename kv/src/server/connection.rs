@@ -82,7 +82,7 @@ pub(crate) struct Connection {
     pub(crate) counted: usize,
     /// A command that has to wait for the next batch.
     held: Option<Vec<Bytes>>,
-    batch: Pipeline,
+    pub(crate) batch: Pipeline,
     output: Output,
 }
 

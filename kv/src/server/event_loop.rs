@@ -414,7 +414,11 @@ impl EventLoop {
         let callback = KvCallback::deferred(move |reply| {
             completions.push(Completion { slot, serial, reply });
         });
-        self.submissions.push((request, callback));
+        match connection.batch.take_region_command() {
+            Some(command) => self.world.backend.change_regions(*command, callback),
+            None => self.submissions.push((request, callback)),
+        }
+
         let at = self.world.now + self.world.options.answer_timeout;
         self.deadlines.push_back(Deadline { at, slot, serial });
     }

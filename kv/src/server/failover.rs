@@ -70,6 +70,10 @@ impl Failover {
         if status.leader == Some(status.store) {
             return Disconnect::None;
         }
+        // One region of several may be down, and then it is down for all stores.
+        if status.regions > 1 && status.leader.is_some() {
+            return Disconnect::None;
+        }
 
         let is_known = self.is_in_outage(&status, now);
         self.outage = Some(Outage { at: now, term: status.term, leader: status.leader });
@@ -110,6 +114,16 @@ mod tests {
         assert_eq!(failover.on_error(&timeout, || status(1, Some(1)), now), Disconnect::None);
         assert_eq!(failover.on_error(&timeout, || status(1, None), now), Disconnect::All);
         assert_eq!(failover.on_error(&timeout, || status(1, None), now), Disconnect::One);
+    }
+
+    #[test]
+    fn a_region_that_is_down_moves_no_clients_unless_the_store_is_cut_off() {
+        let (now, timeout) = (Instant::now(), Refusal::Timeout.into());
+        let split = |leader| StoreInfo { regions: 3, ..status(1, leader) };
+        let mut failover = Failover { has_named_itself: true, outage: None };
+        assert_eq!(failover.on_error(&timeout, || split(Some(2)), now), Disconnect::None);
+        assert!(failover.can_serve(&split(Some(2)), now));
+        assert_eq!(failover.on_error(&timeout, || split(None), now), Disconnect::All);
     }
 
     #[test]

@@ -12,6 +12,7 @@
 //! | `failover` | decides when Sentinel clients should move to another store |
 //! | `batch` | combines commands into requests, and turns results into replies |
 //! | `commands` | the individual commands |
+//! | `regions` | changes to regions, and the lines of `CTL REGIONS` |
 //! | `scan` | the cursors of `SCAN` |
 //! | `backup` | sends backups |
 //!
@@ -90,6 +91,7 @@ mod connection;
 mod event_loop;
 mod excess;
 mod failover;
+mod regions;
 mod scan;
 pub(crate) mod socket;
 
@@ -108,12 +110,15 @@ use raft::RoleKind;
 use raftstore::disk::WriteRoute;
 use raftstore::transport::tls::Tls;
 use raftstore::{StoreId, StoreStatus};
+pub use regions::RegionCommand;
 use subtle::ConstantTimeEq;
 
+use crate::answer::Error;
 use crate::callback::KvCallback;
 use crate::command::Request;
 use crate::memory;
 use crate::persist::snapshot::RegionSnapshot;
+use crate::service::RegionInfo;
 
 #[doc(hidden)]
 pub use crate::compat::server::*;
@@ -282,6 +287,18 @@ pub trait Backend: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Shown by `CTL REGIONS`, in the order of their keys.
+    fn regions(&self) -> Vec<RegionInfo> {
+        Vec::new()
+    }
+
+    /// Carries out a command without blocking, and answers with a single
+    /// [`OpResult::Count`](crate::OpResult::Count). By default, all of them are rejected.
+    fn change_regions(&self, command: RegionCommand, callback: KvCallback) {
+        let _ = command;
+        callback.answer(Err(Error::Rejected("this server has no regions".into())));
+    }
+
     /// Returns the initial record of the new store `id`, or `None` if it is unknown here. `start`
     /// is the number of its first start.
     fn invite(&self, id: StoreId, start: u64) -> Option<Vec<u8>> {
@@ -304,8 +321,13 @@ pub struct StoreInfo {
     pub commit: u64,
     pub applied: u64,
     pub last_index: u64,
+    /// Like `expiring`, this only counts the regions on this store.
     pub keys: Option<u64>,
     pub expiring: u64,
+    /// The number of regions in the cluster. The Raft state above is that of the first.
+    pub regions: u64,
+    /// The size above which a region splits, or 0 for never.
+    pub region_bytes: u64,
     pub wal_route: Option<WriteRoute>,
     /// The address (`HOST:PORT`) at which clients reach this store, if it is known.
     pub advertised: Option<String>,
@@ -328,6 +350,8 @@ impl StoreInfo {
             last_index: 0,
             keys: None,
             expiring: 0,
+            regions: 1,
+            region_bytes: 0,
             wal_route: None,
             advertised: None,
             counters: Vec::new(),

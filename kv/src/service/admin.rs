@@ -77,7 +77,7 @@ impl KvService {
     #[must_use]
     pub fn regions(&self) -> Vec<RegionInfo> {
         let leader = self.router.leader();
-        let first = leader.host.status(RegionId::FIRST).map(|status| {
+        let mut first = leader.host.status(RegionId::FIRST).map(|status| {
             let (bytes, keys) = self.size(RegionId::FIRST);
             RegionInfo {
                 region: Region::clone(&status.region),
@@ -96,6 +96,11 @@ impl KvService {
         });
 
         let directory = leader.shared.directory.read();
+        // The status is only updated on each tick, so it may not show the first split yet.
+        if let Some((first, row)) = first.as_mut().zip(directory.row(RegionId::FIRST)) {
+            first.region.end_key.clone_from(&row.region.end_key);
+        }
+
         let census = leader.census.lock();
         let info = |row: &Row| {
             let lead = census.regions.get(&row.region.id);

@@ -8,28 +8,46 @@ use raftstore::{RegionId, StoreId, StoreStatus};
 
 use crate::callback::KvCallback;
 use crate::command::{Cf, Request};
-use crate::engine::{MemReader, Read};
+use crate::engine::MemReader;
 use crate::machine::KvMachine;
 use crate::persist::snapshot::RegionSnapshot;
-use crate::server::{Backend, StoreInfo};
-use crate::service::KvService;
+use crate::server::{Backend, RegionCommand, StoreInfo};
+use crate::service::{KvService, RegionInfo};
+use crate::shared::Shared;
 
 pub(super) struct StoreBackend {
     pub(super) node: NodeHandle<KvMachine>,
     pub(super) service: Arc<KvService>,
     pub(super) reader: MemReader,
+    pub(super) shared: Arc<Shared>,
     pub(super) advertised: Mutex<Option<String>>,
 }
 
 /// Returns the leader's reply to `CTL STORES`.
-pub(super) fn list_stores(node: &NodeHandle<KvMachine>, region: RegionId) -> String {
+pub(super) fn list_stores(
+    node: &NodeHandle<KvMachine>,
+    shared: &Shared,
+    region: RegionId,
+) -> String {
     let awaited = node.awaited_stores(region);
-    let line = |store: &StoreStatus| match store.seen {
-        _ if !awaited.contains(&store.id) => format!("{store}\n"),
-        Some((_, false)) => format!("{store} change_waits_for=response\n"),
-        _ => format!("{store} change_waits_for=catch-up\n"),
+    let stores = node.stores(region);
+
+    let directory = shared.directory.read();
+    let line = |store: &StoreStatus| {
+        let rows = directory.peers_on(store.id);
+        let regions = match directory.region_count() {
+            1 => String::new(),
+            _ => format!(" regions={rows}"),
+        };
+        let wait = match store.seen {
+            _ if store.is_leaving && rows > 0 => " change_waits_for=regions",
+            _ if !awaited.contains(&store.id) => "",
+            Some((_, false)) => " change_waits_for=response",
+            _ => " change_waits_for=catch-up",
+        };
+        format!("{store}{regions}{wait}\n")
     };
-    node.stores(region).iter().map(line).collect()
+    stores.iter().map(line).collect()
 }
 
 impl Backend for StoreBackend {
@@ -45,11 +63,18 @@ impl Backend for StoreBackend {
         let StoreBackend { node, reader, .. } = self;
         let mut status = StoreInfo::starting(node.store().0);
         let memory = reader.memory();
-        let state = reader.snapshot();
         status.wal_route = node.write_route();
         status.advertised.clone_from(&self.advertised.lock());
-        status.keys = Some(state.count(Cf::Default, b"", b""));
-        status.expiring = state.count(Cf::Expiry, b"", b"");
+
+        status.regions = self.shared.directory.read().region_count() as u64;
+        status.region_bytes = self.service.region_bytes();
+        reader.read(|state| {
+            let content = state.content();
+            status.keys = Some(content.pair_count(Cf::Default));
+            status.expiring = content.pair_count(Cf::Expiry);
+            status.counters.push(("local_regions", content.region_count() as u64));
+        });
+
         if let Some(region) = node.status(RegionId::FIRST) {
             status.region = region.region.id.0;
             status.epoch = (region.region.epoch.version, region.region.epoch.conf_ver);
@@ -89,6 +114,19 @@ impl Backend for StoreBackend {
 
     fn stores(&self) -> Vec<StoreStatus> {
         self.node.stores(RegionId::FIRST)
+    }
+
+    fn regions(&self) -> Vec<RegionInfo> {
+        self.service.regions()
+    }
+
+    fn change_regions(&self, command: RegionCommand, callback: KvCallback) {
+        match command {
+            RegionCommand::Split(key) => self.service.split(key, callback),
+            RegionCommand::Merge(region) => self.service.merge(region, callback),
+            RegionCommand::Transfer(region, to) => self.service.transfer(region, to, callback),
+            RegionCommand::SetRegionBytes(bytes) => self.service.set_region_bytes(bytes, callback),
+        }
     }
 
     fn invite(&self, id: StoreId, start: u64) -> Option<Vec<u8>> {

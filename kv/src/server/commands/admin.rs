@@ -384,6 +384,8 @@ fn write_raft(line: &mut impl FnMut(&str, &dyn std::fmt::Display), status: &Stor
     line("commit", &status.commit);
     line("applied", &status.applied);
     line("last_index", &status.last_index);
+    line("regions", &status.regions);
+    line("region_bytes", &status.region_bytes);
     for (name, value) in &status.counters {
         line(name, value);
     }

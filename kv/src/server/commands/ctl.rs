@@ -1,25 +1,37 @@
-//! `CTL` manages the stores of a cluster, and is also what `raftkv ctl` uses.
+//! `CTL` manages the stores and regions of a cluster, and is also what `raftkv ctl` uses.
 
 use bytes::Bytes;
 use raftstore::{RegionId, StoreChange, StoreId};
 
 use crate::command::Op;
 use crate::options;
+use crate::server::RegionCommand;
 use crate::server::batch::Shape;
 use crate::server::commands::admin::help;
 use crate::server::commands::{Context, Failure, integer, is};
-use crate::text::excerpt;
+use crate::server::regions::describe;
+use crate::text::{self, excerpt};
 
 /// Printed by `CTL HELP` and `raftkv ctl --help`.
 pub(crate) const HELP: &[&str] = &[
     "stores                     list all stores with their role, state, number of missing entries, and address",
     "remove <store>             remove a store, even if it isn't running. If it's a voter, another store replaces it",
     "keep <store>               cancel `remove`",
-    "transfer <region> <store>  make a store the leader. The only region is 1",
-    "get replicas               show how many stores can vote",
-    "set replicas <number>      change how many stores can vote. The others are learners, which also have all data.",
-    "                           They replace a voter that was removed or hasn't responded for ten minutes",
+    "regions [<key>]            list all regions, or the one with this key: range, leader, members and size",
+    "split <key>                make this key the first one of a new region",
+    "merge <region>             merge a region of at most 4 MiB into the one before it",
+    "transfer <region> <store>  make a store the leader of a region",
+    "get replicas               show how many stores can vote in each region",
+    "set replicas <number>      change that. Until the first split, the other stores are learners, which also have all",
+    "                           data. They replace a voter that was removed or hasn't responded for ten minutes",
+    "get region-bytes           show the size above which a region splits by itself",
+    "set region-bytes <size>    change that, e.g. to 64MiB. At least 1KiB, or 0 for never, which is the default",
 ];
+
+/// A smaller size is probably a number without its unit, and would make a region of every key.
+const REGION_BYTES_MIN: u64 = 1 << 10;
+
+const UNKNOWN_SETTING: &str = "ERR unknown setting; use replicas or region-bytes";
 
 pub(super) fn ctl(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> {
     match &args[1..] {
@@ -35,38 +47,26 @@ pub(super) fn ctl(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> 
         [sub] if is(sub, "HELP") => ctx.answer(|w| help(w, HELP)),
         [sub, store] if is(sub, "REMOVE") => change(ctx, &StoreChange::Leave(id(store)?)),
         [sub, store] if is(sub, "KEEP") => change(ctx, &StoreChange::Keep(id(store)?)),
-        [sub, region, store] if is(sub, "TRANSFER") => {
-            if integer(region)? != RegionId::FIRST.0.cast_signed() {
-                let region = excerpt(region);
-                return Err(Failure::new(format!("ERR no region {region}")));
-            }
-            let store = id(store)?;
-            let stores = ctx.world.backend.stores();
-            if stores.iter().any(|other| other.id == store && other.is_connected == Some(false)) {
-                return Err(Failure::new(format!(
-                    "TRYAGAIN store {store} does not answer; nothing was done"
-                )));
-            }
-            change(ctx, &StoreChange::Lead(store));
+        [sub] if is(sub, "REGIONS") => {
+            let lines: String = ctx.world.backend.regions().iter().map(describe).collect();
+            ctx.answer(|w| w.text(&lines));
         }
-        [sub, name] if is(sub, "GET") && is(name, "REPLICAS") => {
-            let status = ctx.world.backend.status();
-            let replicas = status.counters.iter().find(|(name, _)| *name == "replicas");
-            let replicas = replicas.map_or(0, |(_, replicas)| replicas.cast_signed());
-            ctx.answer(|w| w.integer(replicas));
+        [sub, key] if is(sub, "REGIONS") => {
+            let regions = ctx.world.backend.regions();
+            let line = regions.iter().find(|info| info.region.contains(key)).map(describe);
+            ctx.answer(|w| w.text(&line.unwrap_or_default()));
         }
-        [sub, _] if is(sub, "GET") => {
-            return Err(Failure::new("ERR unknown setting; the only one is replicas"));
+        [sub, ..] if is(sub, "REGIONS") => return Err(Failure::arity("ctl|regions")),
+        // A copy, or it would keep the entire input buffer in memory.
+        [sub, key] if is(sub, "SPLIT") => {
+            ctx.batch.change_regions(RegionCommand::Split(Bytes::copy_from_slice(key)));
         }
-        [sub, name, value] if is(sub, "SET") => {
-            if !is(name, "REPLICAS") {
-                return Err(Failure::new("ERR unknown setting; the only one is replicas"));
-            }
-            match integer(value)? {
-                value @ 1.. => change(ctx, &StoreChange::Replicas(value.cast_unsigned())),
-                _ => return Err(Failure::new("ERR replicas must be at least 1")),
-            }
+        [sub, region] if is(sub, "MERGE") => {
+            ctx.batch.change_regions(RegionCommand::Merge(region_id(region)?));
         }
+        [sub, region, store] if is(sub, "TRANSFER") => return transfer(ctx, region, store),
+        [sub, name] if is(sub, "GET") => return get(ctx, name),
+        [sub, name, value] if is(sub, "SET") => return set(ctx, name, value),
         // The next two are for `raftkv server --join`.
         [sub, start, address] if is(sub, "JOIN") => return join(ctx, start, address),
         [sub, store, start] if is(sub, "INVITE") => {
@@ -79,6 +79,70 @@ pub(super) fn ctl(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> 
         _ => return Err(Failure::SYNTAX),
     }
     Ok(())
+}
+
+fn transfer(ctx: &mut Context<'_>, region: &Bytes, store: &Bytes) -> Result<(), Failure> {
+    let (region, store) = (region_id(region)?, id(store)?);
+    let stores = ctx.world.backend.stores();
+    if stores.iter().any(|other| other.id == store && other.is_connected == Some(false)) {
+        return Err(Failure::new(format!(
+            "TRYAGAIN store {store} does not answer; nothing was done"
+        )));
+    }
+
+    if region == RegionId::FIRST {
+        change(ctx, &StoreChange::Lead(store));
+        return Ok(());
+    }
+
+    // The region itself would say that there is no such store.
+    let info = ctx.world.backend.regions().into_iter().find(|info| info.region.id == region);
+    let is_elsewhere = info.is_some_and(|info| !info.region.has_member_on(store));
+    if is_elsewhere && stores.iter().any(|other| other.id == store) {
+        return Err(Failure::new(format!("ERR store {store} has no replica of region {region}")));
+    }
+    ctx.batch.change_regions(RegionCommand::Transfer(region, store));
+    Ok(())
+}
+
+fn get(ctx: &mut Context<'_>, name: &Bytes) -> Result<(), Failure> {
+    let status = ctx.world.backend.status();
+    let value = if is(name, "REPLICAS") {
+        let replicas = status.counters.iter().find(|(name, _)| *name == "replicas");
+        replicas.map_or(0, |(_, replicas)| *replicas)
+    } else if is(name, "REGION-BYTES") {
+        status.region_bytes
+    } else {
+        return Err(Failure::new(UNKNOWN_SETTING));
+    };
+    ctx.answer(|w| w.integer(i64::try_from(value).unwrap_or(i64::MAX)));
+    Ok(())
+}
+
+fn set(ctx: &mut Context<'_>, name: &Bytes, value: &Bytes) -> Result<(), Failure> {
+    if is(name, "REPLICAS") {
+        match integer(value)? {
+            value @ 1.. => change(ctx, &StoreChange::Replicas(value.cast_unsigned())),
+            _ => return Err(Failure::new("ERR replicas must be at least 1")),
+        }
+    } else if is(name, "REGION-BYTES") {
+        ctx.batch.change_regions(RegionCommand::SetRegionBytes(region_bytes(value)?));
+    } else {
+        return Err(Failure::new(UNKNOWN_SETTING));
+    }
+    Ok(())
+}
+
+fn region_bytes(arg: &Bytes) -> Result<u64, Failure> {
+    // No size is this long, and parsing takes time.
+    let size = if arg.len() > 64 { "".into() } else { String::from_utf8_lossy(arg) };
+    match text::size(&size) {
+        Ok(1..REGION_BYTES_MIN) => Err(Failure::new(
+            "ERR region-bytes must be at least 1KiB, or 0 for never; add a unit such as MiB",
+        )),
+        Ok(bytes) => Ok(bytes),
+        Err(why) => Err(Failure::new(format!("ERR region-bytes is {why}"))),
+    }
 }
 
 fn join(ctx: &mut Context<'_>, start: &Bytes, address: &Bytes) -> Result<(), Failure> {
@@ -111,6 +175,13 @@ fn id(arg: &Bytes) -> Result<StoreId, Failure> {
         let arg = excerpt(arg);
         Failure::new(format!("ERR no store {arg}"))
     })
+}
+
+fn region_id(arg: &Bytes) -> Result<RegionId, Failure> {
+    match integer(arg)? {
+        id @ 1.. => Ok(RegionId(id.cast_unsigned())),
+        region => Err(Failure::new(format!("ERR no region {region}"))),
+    }
 }
 
 fn number(arg: &Bytes) -> Result<u64, Failure> {

@@ -63,7 +63,7 @@ const LINES: &[(&str, &str)] = &[
     ("CTL KEEP 0", "ERR no store 0"),
     ("CTL REMOVE 1", "ERR only 0 stores would be left for 1 replicas; add a store first"),
     ("CTL TRANSFER 7 1", "ERR no region 7"),
-    ("CTL SET NOSUCH 1", "ERR unknown setting; the only one is replicas"),
+    ("CTL SET NOSUCH 1", "ERR unknown setting; use replicas or region-bytes"),
     ("CTL JOIN 7 junk", "ERR invalid address 'junk': not a valid address"),
     ("CTL SET REPLICAS 0", "ERR replicas must be at least 1"),
     ("CTL INVITE 2 7", "TRYAGAIN this store has not heard of the new one yet"),

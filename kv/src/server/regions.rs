@@ -1,0 +1,93 @@
+//! What `CTL` asks of a [`Backend`](super::Backend) about regions, and how it shows them.
+
+use std::fmt::Write as _;
+
+use bytes::Bytes;
+use raftstore::{RegionId, StoreId};
+
+use crate::service::RegionInfo;
+
+/// A change to the regions. [`KvService`](crate::service::KvService) has a method for each.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RegionCommand {
+    Split(Bytes),
+    Merge(RegionId),
+    Transfer(RegionId, StoreId),
+    SetRegionBytes(u64),
+}
+
+/// Returns a line of `CTL REGIONS`. Fields that are unknown or empty are left out.
+pub(super) fn describe(info: &RegionInfo) -> String {
+    let RegionInfo { region, wanted, leader, bytes, keys, pending } = info;
+    let (start, end) = (quoted(&region.start_key), quoted(&region.end_key));
+    let mut line = format!("id={} start={start} end={end}", region.id);
+
+    let (conf, stores) = (&region.conf, region.peers.iter());
+    let voters = stores
+        .clone()
+        .filter(|peer| conf.voters.contains(&peer.id) || conf.voters_outgoing.contains(&peer.id));
+    let voters = sorted(voters.map(|peer| peer.store));
+    let learners = stores.filter(|peer| conf.learners.contains(&peer.id));
+    let learners = sorted(learners.map(|peer| peer.store));
+    // The first region is on every store, so it never moves.
+    let wanted = sorted(wanted.iter().copied());
+    let is_moving = region.id != RegionId::FIRST && wanted != voters;
+
+    for (name, stores) in [
+        ("leader", leader.iter().copied().collect()),
+        ("voters", voters),
+        ("learners", learners),
+        ("moving_to", if is_moving { wanted } else { Vec::new() }),
+        ("pending", sorted(pending.iter().copied())),
+    ] {
+        if !stores.is_empty() {
+            let stores: Vec<String> = stores.iter().map(StoreId::to_string).collect();
+            let _ = write!(line, " {name}={}", stores.join(","));
+        }
+    }
+    if let Some((keys, bytes)) = keys.zip(*bytes) {
+        let _ = write!(line, " keys={keys} bytes={bytes}");
+    }
+    line + "\n"
+}
+
+fn sorted(stores: impl Iterator<Item = StoreId>) -> Vec<StoreId> {
+    let mut stores: Vec<_> = stores.collect();
+    stores.sort_unstable();
+    stores
+}
+
+/// Quotes a key so that `redis-cli` can read it. It has no spaces, since those separate the fields.
+fn quoted(key: &[u8]) -> String {
+    format!("\"{}\"", key.escape_ascii()).replace(' ', "\\x20")
+}
+
+#[cfg(test)]
+mod tests {
+    use raftstore::Region;
+
+    use super::*;
+
+    #[test]
+    fn a_region_is_one_line_whatever_its_keys() {
+        let mut region = Region::first(&[1, 2, 3].map(StoreId));
+        region.id = RegionId(7);
+        region.start_key = b"a \"b\"\n\x1b\xff\\".to_vec();
+        let mut info = RegionInfo {
+            region,
+            wanted: [3, 2, 1].map(StoreId).into(),
+            leader: None,
+            bytes: None,
+            keys: None,
+            pending: Vec::new(),
+        };
+        let range = r#"id=7 start="a\x20\"b\"\n\x1b\xff\\" end="""#;
+        assert_eq!(describe(&info), format!("{range} voters=1,2,3\n"));
+
+        (info.leader, info.keys, info.bytes) = (Some(StoreId(2)), Some(5), Some(400));
+        (info.wanted[0], info.pending) = (StoreId(4), vec![StoreId(3)]);
+        let rest = "leader=2 voters=1,2,3 moving_to=1,2,4 pending=3 keys=5 bytes=400";
+        assert_eq!(describe(&info), format!("{range} {rest}\n"));
+    }
+}

@@ -28,7 +28,7 @@ use crate::engine::{RegionData, WriteBatch};
 pub(crate) const START: &[u8] = b"\xff";
 
 const FACTS: &[u8] = b"\xfff";
-const HEADER: &[u8] = b"\xffh";
+pub(crate) const HEADER: &[u8] = b"\xffh";
 const LOCK: u8 = b'l';
 const KEY: u8 = b'k';
 const RECORD: u8 = b'r';
@@ -234,10 +234,13 @@ pub(crate) fn records(data: &RegionData) -> Vec<Index> {
 
 // ---- The directory ----
 
+pub(crate) fn read_header(first: &RegionData) -> Result<Header, CodecError> {
+    first.value(Cf::Session, HEADER).map_or(Ok(Header::default()), |bytes| Header::decode(bytes))
+}
+
 pub(crate) fn read_directory(first: &RegionData) -> Result<Directory, CodecError> {
-    let header = first.value(Cf::Session, HEADER).map(|bytes| Header::decode(bytes));
     let rows: Result<Vec<Row>, _> = rows(first, ROW).map(|(_, row)| Row::decode(row)).collect();
-    Ok(Directory::of(header.transpose()?.unwrap_or_default(), rows?))
+    Ok(Directory::of(read_header(first)?, rows?))
 }
 
 /// Writes the header, and writes or deletes the rows of these regions.

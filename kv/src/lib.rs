@@ -64,6 +64,7 @@ mod clock;
 mod coordinator;
 mod directory;
 mod execute;
+mod flatten;
 mod ledger;
 mod options;
 mod pattern;

@@ -42,6 +42,7 @@ use crate::machine::KvMachine;
 use crate::options::Reads;
 use crate::persist::snapshot::RegionSnapshot;
 use crate::router::Router;
+pub use crate::router::backup::Backup;
 use crate::router::census::Beat;
 use crate::router::leader::{Leader, ListStores};
 use crate::shared::Shared;
@@ -164,6 +165,12 @@ impl KvService {
     /// Creates a snapshot that includes all writes acknowledged before the call.
     pub fn snapshot(&self, region: RegionId, callback: KvCallback<RegionSnapshot>) {
         self.router.snapshot(region, callback);
+    }
+
+    /// Takes a backup: the data of all regions at one moment during the call. If there are several,
+    /// they are all locked for that moment, so each needs a leader.
+    pub fn backup(&self, callback: KvCallback<Backup>) {
+        self.router.backup(callback);
     }
 
     /// Returns the [time](Request::time) that a write would get now, if this store is the region's

@@ -19,6 +19,7 @@ use crate::command::Cf;
 use crate::options::{self, ConnectArgs};
 use crate::persist::blocks::BlockError;
 use crate::persist::snapshot::read_backup;
+use crate::server::backup::Extent;
 
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
 pub struct BackupArgs {
@@ -105,7 +106,7 @@ fn stream(args: &BackupArgs, mut out: File) -> Result<(), BackupError> {
     let mut connection = AdminConnection::open(&args.address, &args.connect)?;
 
     let mut bytes = 0;
-    download(&mut connection, |piece| {
+    download(&mut connection, Extent::All, |piece| {
         bytes += piece.len();
         out.write_all(piece).map_err(failed)
     })?;
@@ -121,7 +122,7 @@ fn stream(args: &BackupArgs, mut out: File) -> Result<(), BackupError> {
 fn write(args: &BackupArgs, file: &File) -> Result<String, BackupError> {
     let BackupArgs { address, file: path, connect } = args;
     let mut connection = AdminConnection::open(address, connect)?;
-    let bytes = fetch(&mut connection, file, path)?;
+    let bytes = fetch(&mut connection, Extent::All, file, path)?;
     let failed = |source| BackupError::File { path: path.clone(), source };
     let (again, mut keys) = (Box::new(file.try_clone().map_err(failed)?), 0_u64);
     let state = read_backup(again, path.display().to_string(), &mut |cf, _, _| {
@@ -135,13 +136,14 @@ fn write(args: &BackupArgs, file: &File) -> Result<String, BackupError> {
 /// Downloads the data from the store to `file`, and returns its size.
 pub(super) fn fetch(
     connection: &mut AdminConnection,
+    extent: Extent,
     file: &File,
     path: &Path,
 ) -> Result<u64, BackupError> {
     let failed = |source| BackupError::File { path: path.to_owned(), source };
     file.set_len(0).map_err(failed)?;
     let mut out = SteadyFile::new(Box::new(file.try_clone().map_err(failed)?));
-    download(connection, |piece| {
+    download(connection, extent, |piece| {
         out.append(piece).map_err(failed)?;
         if out.is_due() { out.sync().map_err(failed) } else { Ok(()) }
     })?;
@@ -152,9 +154,19 @@ pub(super) fn fetch(
 /// Asks for a backup, and passes each piece to `write`.
 fn download(
     connection: &mut AdminConnection,
+    extent: Extent,
     mut write: impl FnMut(&[u8]) -> Result<(), BackupError>,
 ) -> Result<(), BackupError> {
-    let mut piece = connection.ask(&["BACKUP"])?;
+    let mut piece = match extent {
+        Extent::All => connection.ask(&["BACKUP"])?,
+        Extent::FirstRegion => match connection.ask(&["BACKUP", "JOIN"]) {
+            // A store of an earlier release has no other regions.
+            Err(AskError::Refused { text, .. }) if text.starts_with("ERR wrong number of") => {
+                connection.ask(&["BACKUP"])?
+            }
+            piece => piece?,
+        },
+    };
     while !piece.is_empty() {
         write(&piece)?;
         piece = connection.next_reply()?;

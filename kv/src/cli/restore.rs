@@ -91,6 +91,10 @@ pub(crate) enum RestoreError {
     Directory(#[from] DirectoryError),
     #[error("{} is not the data directory of a store{}", .0.display(), wal::hint(.0))]
     NoStore(PathBuf),
+    #[error(
+        "{} only has the first region of its cluster. Take a backup with `raftkv backup`", .0.display()
+    )]
+    OnlyFirstRegion(PathBuf),
     #[error("cancelled; nothing was changed")]
     Declined,
     #[error(transparent)]
@@ -186,6 +190,9 @@ pub(super) fn restore(args: &RestoreArgs, invocation: &Invocation) -> Result<(),
     let RestoreArgs { file, data, id, peers, listen } = args;
     check_new(data)?;
     let state = load(file, data)?;
+    if state.has_ledger() {
+        return Err(RestoreError::OnlyFirstRegion(file.clone()));
+    }
     let cluster = ClusterId((state.state_hash() ^ state.applied().index) | GENERATED_ID_MIN);
     let state = state.with_founders(&peers.stores());
 

@@ -10,8 +10,10 @@
 //! ```text
 //! CTL JOIN start address    the cluster gives it an id, and adds it as a learner
 //! CTL INVITE id start       the founders, and what is known of all stores: the file `store`
-//! BACKUP                    the state, as of an entry after the one that made it a member
+//! BACKUP JOIN               the first region, as of an entry after the one that made it a member
 //! ```
+//!
+//! If there are other regions, the running store receives its share of them from their leaders.
 
 use std::fs::{self, OpenOptions};
 use std::io;
@@ -41,6 +43,7 @@ use super::supervise::{ProcessEvent, patiently, until_stopped, watch_signals};
 use super::system;
 use crate::client::connection::{AdminConnection, AskError};
 use crate::options::{ConnectArgs, has_host_name, reachable};
+use crate::server::backup::Extent;
 use crate::store::{RunningStore, StoreOptions, directory_opener};
 
 /// For the cluster to add a store that it has accepted.
@@ -279,7 +282,7 @@ fn is_not_up(error: &JoinError) -> bool {
     is_down || has_no_route || is_failed_lookup(source)
 }
 
-/// Downloads all data, once the store has become a member of the cluster.
+/// Downloads the first region, once the store has become a member of the cluster.
 fn take_state(
     connect: impl Fn() -> Result<AdminConnection, AskError>,
     data: &Path,
@@ -301,7 +304,7 @@ fn take_state(
         _ => false,
     };
     let taken = patiently("join", signals, is_passing, || {
-        fetch(&mut connect().map_err(BackupError::from)?, &file, &path)?;
+        fetch(&mut connect().map_err(BackupError::from)?, Extent::FirstRegion, &file, &path)?;
         // If the data is from before we became a member, the store would conclude that
         // it was removed.
         place(data, &path, record)?.then_some(()).ok_or(JoinError::NotAdded(record.store))

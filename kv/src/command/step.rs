@@ -276,12 +276,12 @@ impl<'a> Lock<'a> {
 }
 
 impl Ticket {
-    fn put(self, out: &mut Vec<u8>) {
+    pub(crate) fn put(self, out: &mut Vec<u8>) {
         codec::put_number(out, self.region.0);
         codec::put_number(out, self.index);
     }
 
-    fn read(from: &mut Reader<'_>) -> Result<Ticket, CodecError> {
+    pub(crate) fn read(from: &mut Reader<'_>) -> Result<Ticket, CodecError> {
         Ok(Ticket { region: RegionId(from.number(WHAT)?), index: from.number(WHAT)? })
     }
 }

@@ -88,6 +88,11 @@ impl RegionSnapshot {
         RegionState { region: Arc::clone(&self.region), applied, time }
     }
 
+    /// Returns whether the region's cluster has a directory.
+    pub(crate) fn has_ledger(&self) -> bool {
+        Facts::of(self.data()).is_some()
+    }
+
     pub(crate) fn pairs(&self, cf: Cf) -> impl Iterator<Item = (&[u8], &[u8])> {
         pairs_of(&self.region, self.data(), cf)
     }
@@ -218,6 +223,16 @@ fn seed(region: RegionId, last: LogId) -> Seed {
 
 fn backup_seed() -> Seed {
     Seed::new(b"raftkv backup 5\n", "not a backup", &[])
+}
+
+/// Begins a backup. The caller adds the pairs, and a trailer with the applied index.
+pub(crate) fn begin_backup<E, F: FnMut(&[u8]) -> Result<(), E>>(
+    state: &RegionState,
+    out: F,
+) -> Result<BlockWriter<F>, E> {
+    let mut blocks = BlockWriter::new(backup_seed(), out)?;
+    blocks.regions(std::slice::from_ref(state))?;
+    Ok(blocks)
 }
 
 impl RegionSnapshot {

@@ -20,7 +20,7 @@ use crate::callback::KvCallback;
 use crate::clock::{Clocks, micros};
 use crate::command::admin::Admin;
 use crate::command::encoding::{Ops, stamp};
-use crate::command::step::Step;
+use crate::command::step::{Scope, Step};
 use crate::command::{OpResult, Request, Response};
 use crate::directory::SPLIT_VERSION;
 use crate::ledger::Claim;
@@ -176,6 +176,10 @@ impl Leader {
 
         let callback = match &step {
             Step::Lock(lock) => match self.check_memory(status, lock.share) {
+                Ok(()) if lock.scope == Scope::Backup => match self.router.upgrade() {
+                    Some(router) => router.pinning(status.region.id, lock.home, callback),
+                    None => return callback.answer(Err(Refusal::ShuttingDown.into())),
+                },
                 Ok(()) => callback,
                 Err(why) => return callback.answer(Err(why)),
             },

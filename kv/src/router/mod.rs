@@ -15,6 +15,7 @@
 //! Forwarded requests look the same as in the log, and replies contain an encoded [`Answer`].
 
 pub(crate) mod admin;
+pub(crate) mod backup;
 pub(crate) mod census;
 mod cut;
 mod jobs;
@@ -23,6 +24,7 @@ mod older;
 mod parts;
 mod survey;
 mod transaction;
+mod views;
 mod waiting;
 
 use std::collections::BTreeMap;
@@ -37,6 +39,7 @@ use raftstore::{Refusal, RegionId, StoreId, Unknown};
 
 use self::leader::{Leader, region_of, reject};
 use self::parts::Resume;
+use self::views::Views;
 use self::waiting::Waiting;
 use crate::answer::{self, Answer};
 use crate::callback::{Ask, KvCallback, LogTime, Query, ReadTime};
@@ -66,6 +69,7 @@ pub(crate) struct Router {
     delayed: Mutex<Option<Vec<(Duration, Delayed)>>>,
     /// The records that can be forgotten.
     finished: Mutex<BTreeMap<RegionId, Vec<Index>>>,
+    views: Mutex<Views>,
 }
 
 /// Gets no router if the store has stopped.
@@ -80,6 +84,7 @@ impl Router {
             waiting: Mutex::default(),
             delayed: Mutex::new(Some(Vec::new())),
             finished: Mutex::default(),
+            views: Mutex::default(),
         }
     }
 
@@ -121,6 +126,7 @@ impl Router {
         let due: Vec<(Duration, Delayed)> =
             self.delayed.lock().as_mut().map(take_due).unwrap_or_default();
         due.into_iter().for_each(|(_, work)| work(Some(self)));
+        self.expire_views(now);
 
         let waiting = self.waiting.lock().regions();
         waiting.iter().for_each(|region| self.review_waiting(*region));

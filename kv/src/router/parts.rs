@@ -159,6 +159,9 @@ impl Router {
         if body.first() == Some(&READ) {
             return self.serve_read(region, &body, callback);
         }
+        if body.first() == Some(&super::views::VIEW) {
+            return self.serve_views(&body, callback);
+        }
 
         let must_queue = self.waiting.lock().has_any_in(region);
         match must_queue.then(|| Need::of(&body)).flatten() {

@@ -5,6 +5,9 @@
 //! the end. The snapshot itself is cheap, but it holds on to all data that is overwritten
 //! during the transfer. For this reason, there can only be a few backups at a time, and slow
 //! clients are disconnected.
+//!
+//! With several regions, the data comes from other stores, one page at a time. If one of them
+//! fails, an error takes the place of the next string.
 
 use std::io::{self, BufWriter, Write};
 use std::sync::Arc;
@@ -13,7 +16,10 @@ use std::time::Duration;
 
 use raftstore::Unknown;
 
+use crate::answer::Error;
 use crate::callback::KvCallback;
+use crate::persist::snapshot::begin_backup;
+use crate::router::backup::{Backup, Download, Page, Source};
 use crate::server::Backend;
 use crate::server::batch::error_text;
 use crate::server::connection::Connection;
@@ -23,6 +29,18 @@ const BACKUPS_MAX: usize = 4;
 
 /// Clients are disconnected if they don't read any data for this long.
 const STALL_MAX: Duration = Duration::from_secs(30);
+
+/// Locking all regions may take several attempts, so a backup gets this many times as long as a
+/// command.
+const ANSWER_TIMEOUTS: u32 = 4;
+
+/// What a client has asked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Extent {
+    All,
+    /// The first region exactly as it is, including the directory. A new store starts with that.
+    FirstRegion,
+}
 
 /// Counts the backups in progress (each thread holds a clone).
 #[derive(Clone, Debug, Default)]
@@ -55,30 +73,81 @@ fn send(
     timeout: Duration,
     stop: &AtomicBool,
 ) -> io::Result<()> {
+    let extent = connection.session.wants_backup;
     let (socket, unsent) = connection.into_parts();
     let stream = socket.into_blocking()?;
     stream.socket().set_write_timeout(Some(STALL_MAX))?;
     let mut out = BufWriter::new(&stream);
     out.write_all(&unsent)?;
-    let (callback, answer) = KvCallback::pair();
-    backend.snapshot(callback);
-    match answer.recv_timeout(timeout).unwrap_or(Err(Unknown::Deadline.into())) {
-        Ok(snapshot) => {
-            snapshot.write_backup(&mut |bytes| {
-                if stop.load(Ordering::Relaxed) {
-                    return Err(io::Error::other("the store stops"));
-                }
-                write!(out, "${}\r\n", bytes.len())?;
-                out.write_all(bytes)?;
-                out.write_all(b"\r\n")
-            })?;
-            out.write_all(b"$0\r\n\r\n")?;
-        }
-        Err(error) => write!(out, "-{}\r\n", error_text(&error, false))?,
+
+    let patience = Patience { timeout: ANSWER_TIMEOUTS * timeout, stop };
+    let backup = match extent {
+        Some(Extent::FirstRegion) => patience.wait(|it| backend.snapshot(it)).map(Backup::from),
+        _ => patience.wait(|it| backend.backup(it)),
+    };
+    let mut write_piece = |bytes: &[u8]| {
+        patience.check()?;
+        write!(out, "${}\r\n", bytes.len())?;
+        out.write_all(bytes)?;
+        out.write_all(b"\r\n")
+    };
+    let written = backup.and_then(|Backup(source)| match source {
+        Source::Snapshot(snapshot) => Ok(snapshot.write_backup(&mut write_piece)?),
+        Source::Views(download) => write_pages(download, &patience, write_piece),
+    });
+
+    match written {
+        Ok(()) => out.write_all(b"$0\r\n\r\n")?,
+        Err(Failure::Store(Error::Rejected(why))) => write!(out, "-TRYAGAIN {why}\r\n")?,
+        Err(Failure::Store(error)) => write!(out, "-{}\r\n", error_text(&error, false))?,
+        Err(Failure::Io(error)) => return Err(error),
     }
     out.flush()?;
 
     // The backup is complete, so the client may have closed the connection already.
     let _ = stream.finish();
     Ok(())
+}
+
+fn write_pages(
+    mut download: Box<Download>,
+    patience: &Patience<'_>,
+    out: impl FnMut(&[u8]) -> io::Result<()>,
+) -> Result<(), Failure> {
+    let mut blocks = begin_backup(download.state(), out)?;
+    while !download.is_done() {
+        let (rest, Page { cf, pairs }) = patience.wait(|callback| download.next(callback))?;
+        blocks.pairs(cf, pairs.iter().map(|(key, value)| (&key[..], &value[..])))?;
+        download = rest;
+    }
+    Ok(blocks.trailer(download.state().applied.index)?)
+}
+
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error(transparent)]
+    Store(#[from] Error),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+/// Says when to give up.
+struct Patience<'a> {
+    timeout: Duration,
+    stop: &'a AtomicBool,
+}
+
+impl Patience<'_> {
+    fn check(&self) -> io::Result<()> {
+        match self.stop.load(Ordering::Relaxed) {
+            true => Err(io::Error::other("the store stops")),
+            false => Ok(()),
+        }
+    }
+
+    fn wait<T: Send + 'static>(&self, ask: impl FnOnce(KvCallback<T>)) -> Result<T, Failure> {
+        let (callback, answer) = KvCallback::pair();
+        ask(callback);
+        Ok(answer.recv_timeout(self.timeout).unwrap_or(Err(Unknown::Deadline.into()))?)
+    }
 }

@@ -24,6 +24,7 @@ use crate::answer::Answer;
 use crate::command::{Request, Response};
 use crate::pattern::STEPS_MAX;
 use crate::resp::{Decoded, Decoder, Output, Version};
+use crate::server::backup::Extent;
 use crate::server::batch::{Effect, Names, Pipeline, ReplyContext, Watched};
 use crate::server::commands::{self, Context, Failure, InTransaction, Spec};
 use crate::server::event_loop::ServerState;
@@ -391,7 +392,7 @@ pub(crate) struct ClientState {
     /// Close the connection once all replies have been sent.
     pub(crate) closing: bool,
     /// The client has asked for a backup.
-    pub(crate) wants_backup: bool,
+    pub(crate) wants_backup: Option<Extent>,
 }
 
 #[derive(Debug, Default)]
@@ -428,7 +429,7 @@ impl ClientState {
             is_authenticated: false,
             is_denied: false,
             closing: false,
-            wants_backup: false,
+            wants_backup: None,
         }
     }
 

@@ -437,7 +437,8 @@ impl EventLoop {
         if let Err(e) = &served {
             log::debug!("client {}: {e}", connection.session.peer);
         }
-        if served.is_err() || connection.is_finished() || connection.session.wants_backup {
+        if served.is_err() || connection.is_finished() || connection.session.wants_backup.is_some()
+        {
             return self.close(slot, connection);
         }
         connection.settle(&mut self.world);
@@ -456,7 +457,7 @@ impl EventLoop {
         self.world.cursors.disown(connection.session.id);
         self.world.connected -= 1;
         self.free.push(slot);
-        if connection.session.wants_backup {
+        if connection.session.wants_backup.is_some() {
             self.world.backups.send(*connection, &self.world, &self.stop);
         } else {
             connection.socket.finish();

@@ -84,7 +84,7 @@
 //! the command was already executed, any store will return the original result. `CALL` does the
 //! same for the Rust client ([`crate::client`]).
 
-mod backup;
+pub(crate) mod backup;
 mod batch;
 mod commands;
 mod connection;
@@ -118,7 +118,7 @@ use crate::callback::KvCallback;
 use crate::command::Request;
 use crate::memory;
 use crate::persist::snapshot::RegionSnapshot;
-use crate::service::RegionInfo;
+use crate::service::{Backup, RegionInfo};
 
 #[doc(hidden)]
 pub use crate::compat::server::*;
@@ -277,6 +277,12 @@ pub trait Backend: Send + Sync + 'static {
     /// not block either. By default, there is no region to take one of, so backups fail.
     fn snapshot(&self, callback: KvCallback<RegionSnapshot>) {
         callback.answer(Err(raftstore::Refusal::RegionNotFound(raftstore::RegionId::FIRST).into()));
+    }
+
+    /// Takes a backup of all regions, without blocking. By default, that's the
+    /// [snapshot](Backend::snapshot), which only has the first one.
+    fn backup(&self, callback: KvCallback<Backup>) {
+        self.snapshot(KvCallback::new(|answer| callback.answer(answer.map(Backup::from))));
     }
 
     /// Shown by `INFO`.

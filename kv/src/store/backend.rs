@@ -12,7 +12,7 @@ use crate::engine::MemReader;
 use crate::machine::KvMachine;
 use crate::persist::snapshot::RegionSnapshot;
 use crate::server::{Backend, RegionCommand, StoreInfo};
-use crate::service::{KvService, RegionInfo};
+use crate::service::{Backup, KvService, RegionInfo};
 use crate::shared::Shared;
 
 pub(super) struct StoreBackend {
@@ -57,6 +57,10 @@ impl Backend for StoreBackend {
 
     fn snapshot(&self, callback: KvCallback<RegionSnapshot>) {
         self.service.snapshot(RegionId::FIRST, callback);
+    }
+
+    fn backup(&self, callback: KvCallback<Backup>) {
+        self.service.backup(callback);
     }
 
     fn status(&self) -> StoreInfo {

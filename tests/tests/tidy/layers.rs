@@ -10,7 +10,7 @@ const RAFTSTORE: &str = "platform ids mailbox codec disk region cluster command 
     replica testing";
 
 const KV: &str = "text directory command answer limits pattern clock memory http options resp engine \
-    ledger shared persist sessions execute admission callback machine router coordinator service \
+    ledger shared persist sessions execute flatten admission callback machine router coordinator service \
     client server metrics store bench cli";
 
 const HARNESS: &str = "time message_kind filter linearizability mutants record sim cluster clients \

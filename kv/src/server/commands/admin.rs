@@ -11,6 +11,7 @@ use crate::memory;
 use crate::pattern;
 use crate::resp::{Version, Writer};
 use crate::server::StoreInfo;
+use crate::server::backup::Extent;
 use crate::server::batch::Effect;
 use crate::server::commands::{COMMANDS, Context, Failure, Spec, find, integer, is};
 use crate::server::connection::ClientState;
@@ -45,13 +46,18 @@ pub(super) fn quit(ctx: &mut Context<'_>, _: &[Bytes]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// `BACKUP` hands the connection to another thread, which closes it at the end.
-pub(super) fn backup(ctx: &mut Context<'_>, _: &[Bytes]) -> Result<(), Failure> {
+/// `BACKUP [JOIN]` hands the connection to another thread, which closes it at the end.
+pub(super) fn backup(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> {
+    let extent = match &args[1..] {
+        [] => Extent::All,
+        [word] if word.eq_ignore_ascii_case(b"join") => Extent::FirstRegion,
+        _ => return Err(Failure::arity("backup")),
+    };
     if ctx.world.backups.is_full() {
         return Err(Failure::new("BUSY this store is sending other backups; nothing was done"));
     }
     ctx.session.closing = true;
-    ctx.session.wants_backup = true;
+    ctx.session.wants_backup = Some(extent);
     Ok(())
 }
 

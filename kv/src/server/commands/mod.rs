@@ -333,7 +333,7 @@ commands! {
     append     3 (1  1 1) Write Queued  strings::append,       string "Appends a string to the value of a key.";
     auth      -2 (0  0 0) Local Refused admin::auth,           connection
         "Authenticates the connection.";
-    backup     1 (0  0 0) Alone Refused admin::backup,         server
+    backup    -1 (0  0 0) Alone Refused admin::backup,         server
         "Returns a backup of all data in chunks, and closes the connection.";
     call       2 (0  0 0) Alone Refused transactions::call,    sessions
         "Executes a binary request of the Rust client.";

@@ -82,13 +82,16 @@ pub fn start<M: Machine>(
     let mut applier = Applier::new(machine, config.store, u64::from(config.read_deadline_ticks));
     // If we crash before writing the first checkpoint, we only have the log, and maybe snapshots.
     let has_first = recovered.iter().any(|it| it.region.id == bootstrap.id);
+    let mut created = None;
     if recovered.is_empty() || (M::CAN_SPLIT && !has_first && groups.contains_key(&bootstrap.id)) {
-        applier.create(bootstrap);
+        applier.create(bootstrap.clone());
+        created = Some(RecoveredRegion { region: bootstrap, applied: LogId::ZERO });
     }
 
     let replay = Replay { store: config.store, machine: applier.machine_mut(), groups, reader };
     let replicas = if M::CAN_SPLIT { replay.run()? } else { None };
-    let known = applier.machine().recovered().into_iter();
+    // A machine needn't list a region that it has only just created.
+    let known = created.into_iter().chain(applier.machine().recovered());
     let mut known: BTreeMap<_, _> = known.map(|it| (it.region.id, it)).collect();
 
     let store = Store::new(config, reader.clone(), applier.save_request());

@@ -1,7 +1,8 @@
 //! Decides where regions live and who leads them. The leader of the first region runs this pure
 //! function about twice per second. In order, it
 //!
-//! 1. replaces peers on dead or leaving stores, and follows the number of replicas;
+//! 1. replaces peers on dead or leaving stores, and follows the number of replicas, in each region
+//!    that has a majority;
 //! 2. moves a region to an emptier store, if the two differ by more than twice its size;
 //! 3. moves a leader to a store that leads at least two regions fewer;
 //! 4. merges neighbors if one of them has less than an eighth of the size at which regions split.
@@ -13,6 +14,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use raft::ConfState;
 use raftstore::{Region, RegionId, StoreId};
 
 use crate::directory::{Directory, Row};
@@ -151,6 +153,16 @@ impl<'a> Planner<'a> {
         self.stores.get(&store).is_some_and(what)
     }
 
+    /// Returns false for a region that can't follow any plan. Its moves would never end, so they
+    /// must not take the turn of others.
+    fn has_majority(&self, row: &Row) -> bool {
+        let ConfState { voters, voters_outgoing, .. } = &row.region.conf;
+        let is_up = |id| row.region.peer(id).is_some_and(|peer| self.is(peer.store, |it| it.is_up));
+        [voters, voters_outgoing].into_iter().all(|voters| {
+            voters.is_empty() || 2 * voters.iter().filter(|id| is_up(**id)).count() > voters.len()
+        })
+    }
+
     fn count(&mut self, row: &Row) {
         row.wanted().for_each(|store| self.add(row, store));
         if let Some(store) = self.lead(row).and_then(|(store, _)| self.stores.get_mut(store)) {
@@ -160,9 +172,10 @@ impl<'a> Planner<'a> {
 
     fn add(&mut self, row: &Row, id: StoreId) {
         let weight = self.weight(row);
+        let is_incoming = !has_vote(row, id) && self.has_majority(row);
         let Some(store) = self.stores.get_mut(&id) else { return };
         store.bytes += weight;
-        if !has_vote(row, id) {
+        if is_incoming {
             store.incoming += 1;
             store.incoming_bytes += weight;
         }
@@ -196,7 +209,7 @@ impl<'a> Planner<'a> {
         // A move to a silent store would be stuck.
         let is_good =
             |id: &StoreId| self.is(*id, |it| !it.is_lost && (it.is_up || has_vote(row, *id)));
-        if wanted == replicas && row.wanted().all(|id| is_good(&id)) {
+        if (wanted == replicas && row.wanted().all(|id| is_good(&id))) || !self.has_majority(row) {
             return;
         }
 
@@ -222,6 +235,7 @@ impl<'a> Planner<'a> {
     fn leader_if_free(&self, row: &Row) -> Option<StoreId> {
         let id = row.region.id;
         let is_free = row.is_settled()
+            && self.has_majority(row)
             && !self.taken.contains(&id)
             && !self.survey.resting.contains(&id)
             && self.survey.directory.reservation_of(id).is_none();
@@ -326,3 +340,6 @@ fn has_vote(row: &Row, store: StoreId) -> bool {
     let peer = row.peers.iter().find(|peer| peer.store == store);
     peer.is_some_and(|peer| row.region.conf.voters.contains(&peer.id))
 }
+
+#[cfg(test)]
+mod tests;

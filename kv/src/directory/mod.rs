@@ -188,3 +188,6 @@ impl Directory {
         Some(Arc::unwrap_or_clone(row))
     }
 }
+
+#[cfg(test)]
+pub(crate) mod tests;

@@ -128,3 +128,6 @@ impl Census {
         self.stores.get(&store).is_some_and(|(_, report)| report.is_full)
     }
 }
+
+#[cfg(test)]
+mod tests;

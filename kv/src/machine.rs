@@ -311,6 +311,14 @@ impl KvMachine {
         self.groups.values().map(|group| group.proposals.waiting()).sum()
     }
 
+    /// Counts the locks and the records of transactions across regions, in all replicas.
+    #[must_use]
+    pub fn open_transactions(&self) -> usize {
+        let count = |data: &RegionData| ledger::locks(data).len() + ledger::records(data).len();
+        self.engine
+            .read(|state| self.groups.keys().map(|id| count(state.content().data(*id))).sum())
+    }
+
     /// Returns the log positions of the commands whose clients are waiting, oldest first.
     pub fn proposals(&self, region: RegionId) -> impl Iterator<Item = LogId> + '_ {
         self.groups.get(&region).into_iter().flat_map(|group| group.proposals.positions())

@@ -20,6 +20,8 @@
 //! - no lock has expired early unless a majority of the clocks was wrong, none has returned, and
 //!   the time of day is right again within seconds;
 //! - an idle leader has no pending reads, batches or uncommitted bytes;
+//! - with several regions, all accounts hold the same sum in every read, and the regions come to
+//!   rest ([`REGION_SEEDS`]);
 //! - the size of each log is within its limits;
 //! - all of this still holds after a power failure of the entire cluster;
 //! - a store with a damaged disk either recovers all data, or refuses to start and names the
@@ -27,6 +29,7 @@
 
 mod expiry;
 pub mod faults;
+mod regions;
 mod resources;
 
 use std::cell::RefCell;
@@ -39,6 +42,8 @@ use kv::{Op, Request};
 use raftstore::{RegionId, StoreChange, StoreId, VERSION};
 
 use crate::chaos::faults::{Chaos, ChaosPlan};
+pub use crate::chaos::regions::REGION_SEEDS;
+use crate::clients::bank::BankClient;
 use crate::clients::locks::{LockClient, Locks};
 use crate::clients::{
     ClientDriver, CounterClient, CounterTally, ListClient, RequestCounts, SharedClient,
@@ -57,6 +62,10 @@ pub use crate::compat::chaos::*;
 /// The cluster has this long to recover. This should be enough for many elections
 /// and snapshot transfers.
 const CONVERGE: Time = ms(10_000);
+
+/// The same for all regions to finish their moves, and how long they must then stay where they are.
+const REGIONS_CONVERGE: Time = ms(60_000);
+const REGIONS_REST: Time = ms(700);
 
 /// A store has this long to notice that its state is different (enough for several checks).
 const DIVERGED: Time = ms(5_000);
@@ -141,6 +150,9 @@ impl ChaosRun {
         for _ in 0..plan.faults.resources.locks {
             driver.add(LockClient::new(Rc::clone(&locks), rng.u64(..)));
         }
+        for _ in 0..plan.faults.regions.bankers {
+            driver.add(BankClient::new(rng.u64(..)));
+        }
         let chaos = Chaos::new(plan.faults.clone(), cuts, rng.u64(..));
         let lost = plan.dead.iter().copied().collect();
         ChaosRun {
@@ -164,6 +176,7 @@ impl ChaosRun {
     }
 
     fn whole(&mut self) -> Result<(), String> {
+        self.split_early()?;
         self.work()?;
         self.tail_off()?;
         self.heal()?;
@@ -173,7 +186,58 @@ impl ChaosRun {
         self.power_off_and_on()?;
         self.converge()?;
         self.judge()?;
-        self.damage_state()
+        // This could cost a region its only replica.
+        if self.has_regions() { Ok(()) } else { self.damage_state() }
+    }
+
+    fn has_regions(&self) -> bool {
+        self.plan.faults.regions.is_on()
+    }
+
+    /// In most seeds with regions, splits before the first fault. Otherwise, a cluster that is
+    /// rarely available would rarely split.
+    fn split_early(&mut self) -> Result<(), String> {
+        let rounds = if self.has_regions() && self.rng.u8(..4) > 0 { 8 } else { 0 };
+        for _ in 0..rounds {
+            self.driver.run_for(&mut self.cluster, ms(80))?;
+            self.chaos.change_regions(self.cluster.sim_mut().ok_or("not a simulation")?);
+        }
+        Ok(())
+    }
+
+    fn converge(&mut self) -> Result<(), String> {
+        let mut late = BTreeSet::new();
+        self.converge_first(&mut late)?;
+        if self.has_regions() {
+            self.converge_regions(&mut late)?;
+            self.converge_first(&mut late)?;
+        }
+        Ok(())
+    }
+
+    fn converge_regions(&mut self, late: &mut BTreeSet<StoreId>) -> Result<(), String> {
+        let end = self.cluster.now() + REGIONS_CONVERGE;
+        let mut rest = None;
+        loop {
+            let now = self.cluster.now();
+            match (regions::layout(self.sim()?), rest.take()) {
+                (Ok(layout), Some((before, since))) if layout == before => {
+                    if now >= since + REGIONS_REST {
+                        return Ok(());
+                    }
+                    rest = Some((before, since));
+                }
+                (Ok(layout), _) if now < end => rest = Some((layout, now)),
+                (Ok(layout), _) => return Err(format!("the regions keep moving: {layout:?}")),
+                (Err(why), _) if now >= end => {
+                    return Err(format!("the regions don't settle: {why}"));
+                }
+                (Err(_), before) => rest = before,
+            }
+
+            self.restart_late(late)?;
+            self.driver.drain_or_idle(&mut self.cluster, ms(50))?;
+        }
     }
 
     /// Runs the clients while injecting faults.
@@ -268,7 +332,7 @@ impl ChaosRun {
         Ok(())
     }
 
-    fn converge(&mut self) -> Result<(), String> {
+    fn converge_first(&mut self, late: &mut BTreeSet<StoreId>) -> Result<(), String> {
         let end = self.cluster.now() + CONVERGE;
         let is_level = |run: &mut ChaosRun| -> Result<bool, String> {
             let sim = run.cluster.sim_mut().ok_or("not a simulation")?;
@@ -278,9 +342,8 @@ impl ChaosRun {
             let is_up = |id: &StoreId| run.lost.contains(id) || run.cluster.status(*id).is_some();
             Ok(settled && run.driver.unanswered() == 0 && run.cluster.stores().iter().all(is_up))
         };
-        let mut late = BTreeSet::new();
         while !is_level(self)? {
-            self.restart_late(&mut late)?;
+            self.restart_late(late)?;
             if self.cluster.now() >= end {
                 let unanswered = self.driver.unanswered();
                 let statuses = self.statuses();
@@ -405,6 +468,9 @@ impl ChaosRun {
         let sum = sum.ok_or("the sum is not a number")?;
         self.counter.borrow().check(sum)?;
         self.judge_shared()?;
+        if self.has_regions() {
+            BankClient::check(&self.cluster.request(BankClient::audit()))?;
+        }
         self.cluster.must_put("fresh", "write");
         self.cluster.must_get("fresh", "write");
         self.check_space()
@@ -428,8 +494,8 @@ impl ChaosRun {
             let response = self.cluster.request(request);
             self.shared.borrow_mut().answer(call, response);
         }
-        let log = self.sim()?.executed(RegionId::FIRST);
-        let judgement = store::check_with_log(&self.shared.borrow(), Some(&log), STEPS_MAX);
+        let log = self.cluster.executed();
+        let judgement = store::check_with_log(&self.shared.borrow(), log.as_deref(), STEPS_MAX);
         if let Judgement::Linearizable { steps, .. } = judgement {
             self.steps += steps;
         }
@@ -484,6 +550,10 @@ impl ChaosRun {
             report.net = world.net().counters();
             report.snapshots = world.installed();
             report.rot = world.rot().clone();
+            if world.oracles().splits() > 0 {
+                report.rot.insert("region split", world.oracles().splits());
+                report.rot.insert("replica dropped", world.oracles().replicas_dropped());
+            }
             report.rot.insert("store stopped after healing", self.late_restarts);
         }
         report

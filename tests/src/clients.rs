@@ -4,6 +4,7 @@
 //! and retries. It also checks that every request gets a response eventually, even if its client
 //! has given up.
 
+pub(crate) mod bank;
 pub(crate) mod locks;
 mod workloads;
 

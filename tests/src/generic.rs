@@ -19,7 +19,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use kv::{Answer, Op, Request};
+use kv::service::RegionInfo;
+use kv::{Answer, KvCallback, Op, Request};
 use raftstore::{StoreChange, StoreId};
 
 use crate::clients::{ClientDriver, ListClient, Mix, OwnKeys, SharedClient, TestClient};
@@ -78,7 +79,18 @@ impl Generic {
     }
 
     pub fn run(&self, cluster: &mut Cluster) -> GenericOutcome {
-        let mut test = GenericRun::new(*self);
+        self.run_with(cluster, false)
+    }
+
+    /// Like [`Generic::run`], but regions are so small that they split all the time. Changes then
+    /// add and remove the peers of random regions.
+    pub fn run_with_splits(&self, cluster: &mut Cluster) -> GenericOutcome {
+        cluster.set_region_bytes(REGION_BYTES);
+        self.run_with(cluster, true)
+    }
+
+    fn run_with(&self, cluster: &mut Cluster, splits: bool) -> GenericOutcome {
+        let mut test = GenericRun::new(*self, splits);
         // On a busy machine, it may take more rounds to get anything done.
         for round in 0..10 * self.rounds {
             if round >= self.rounds && test.is_enough(cluster) {
@@ -88,6 +100,7 @@ impl Generic {
                 panic!("round {round}: {why}");
             }
         }
+        assert!(!splits || test.has_split(cluster), "no region has split");
         test.judge(cluster);
         test.outcome
     }
@@ -98,7 +111,7 @@ impl Generic {
 pub struct GenericOutcome {
     /// The number of times a store was started with a compacted log.
     pub short_restarts: u64,
-    /// Stores that have joined.
+    /// Stores that have joined, or with splits, peers that were added or removed.
     pub joined: u64,
 }
 
@@ -124,7 +137,11 @@ struct GenericRun {
     shared: Rc<RefCell<RequestHistory>>,
     outcome: GenericOutcome,
     joining: Option<Joining>,
+    splits: bool,
 }
+
+/// About 15 keys, as in TinyKV.
+const REGION_BYTES: u64 = 1300;
 
 const STORES_MAX: usize = 7;
 
@@ -133,7 +150,7 @@ const SHARED_KEYS: usize = 3;
 const STEPS_MAX: u64 = 10_000_000;
 
 impl GenericRun {
-    fn new(options: Generic) -> GenericRun {
+    fn new(options: Generic, splits: bool) -> GenericRun {
         let mut rng = fastrand::Rng::with_seed(options.seed);
         let mut driver = ClientDriver::new(rng.u64(..), ms(1000), ms(5));
         if options.exactly_once {
@@ -152,7 +169,7 @@ impl GenericRun {
             driver.add(SharedClient::new(shared, number + 1, SHARED_KEYS, mix, rng.u64(..)));
         }
         let outcome = GenericOutcome::default();
-        GenericRun { options, rng, driver, own, lists, shared, outcome, joining: None }
+        GenericRun { options, rng, driver, own, lists, shared, outcome, joining: None, splits }
     }
 
     fn round(&mut self, cluster: &mut Cluster, round: u32) -> Result<(), String> {
@@ -161,8 +178,10 @@ impl GenericRun {
         self.driver.run_for(cluster, self.options.round / 16)?;
         while cluster.now() < end {
             cluster.heal();
-            if self.options.changes {
-                self.change_members(cluster);
+            match (self.options.changes, self.splits) {
+                (true, true) => self.change_peers(cluster),
+                (true, false) => self.change_members(cluster),
+                (false, _) => {}
             }
             if partitions {
                 let stores = cluster.stores().into_iter();
@@ -212,15 +231,41 @@ impl GenericRun {
         }
     }
 
+    /// Adds a peer to any region, or removes one, without waiting.
+    fn change_peers(&mut self, cluster: &mut Cluster) {
+        let stores = cluster.stores();
+        let [through, store] = [(); 2].map(|()| stores[self.rng.usize(..stores.len())]);
+        cluster.with_service(through, &mut |service| {
+            let regions = service.regions();
+            let changed = regions.iter().skip(1).filter(|it| it.region.epoch.conf_ver > 1).count();
+            self.outcome.joined = self.outcome.joined.max(changed as u64);
+
+            let Some(RegionInfo { region, wanted, .. }) = self.rng.choice(&regions[1..]) else {
+                return;
+            };
+            let mut next: Vec<StoreId> = wanted.iter().copied().filter(|it| *it != store).collect();
+            if next.len() == wanted.len() || next.is_empty() {
+                next.push(store);
+            }
+            service.place(region.id, next, KvCallback::new(drop));
+        });
+    }
+
+    /// Returns whether a region other than the first has split.
+    fn has_split(&self, cluster: &mut Cluster) -> bool {
+        cluster.get_regions().len() > 2
+    }
+
     /// Whether the run has appends, and with short logs, whether all of them were compacted, and a
     /// store was restarted with one.
-    fn is_enough(&self, cluster: &Cluster) -> bool {
+    fn is_enough(&self, cluster: &mut Cluster) -> bool {
         let is_compacted = |store| cluster.status(store).is_some_and(|status| status.compacted > 0);
         let has_short_restart = self.outcome.short_restarts > 0 || self.options.crash.is_none();
         let is_short = has_short_restart && cluster.stores().into_iter().all(is_compacted);
         self.lists.borrow().tally().appends > 0
             && (is_short || !self.options.is_short)
             && (self.outcome.joined > 0 || !self.options.changes)
+            && (!self.splits || self.has_split(cluster))
     }
 
     fn judge(&self, cluster: &mut Cluster) {
@@ -281,7 +326,7 @@ const fn named(name: &'static str, clients: usize) -> Named {
     Named { name, clients }
 }
 
-/// All tests of this kind in parts 2B, 2C and 3B, except for those with region splits.
+/// All tests of this kind in parts 2B, 2C and 3B, except for [`SPLIT_SUITE`].
 /// OnePartition2B, OneSnapshot2C, TransferLeader3B, BasicConfChange3B and ConfChangeRemoveLeader3B
 /// are somewhere else.
 pub const SUITE: [Named; 21] = [
@@ -308,8 +353,18 @@ pub const SUITE: [Named; 21] = [
     named("SnapshotUnreliableRecoverConcurrentPartition2C", 5),
 ];
 
+/// The tests of part 3B in which regions split. OneSplit3B is somewhere else.
+pub const SPLIT_SUITE: [Named; 6] = [
+    named("SplitRecover3B", 1),
+    named("SplitRecoverManyClients3B", 20),
+    named("SplitUnreliable3B", 5),
+    named("SplitUnreliableRecover3B", 5),
+    named("SplitConfChangeSnapshotUnreliableRecover3B", 5),
+    named("SplitConfChangeSnapshotUnreliableRecoverConcurrentPartition3B", 5),
+];
+
 pub fn test(name: &str) -> Named {
-    let found = SUITE.into_iter().find(|test| test.name == name);
+    let found = SUITE.into_iter().chain(SPLIT_SUITE).find(|test| test.name == name);
     found.unwrap_or_else(|| panic!("there is no test named {name}"))
 }
 
@@ -336,7 +391,7 @@ impl Named {
             options.checkpoint_bytes = 64;
         }
         let mut cluster = Cluster::simulated(options);
-        generic.run_and_judge(&mut cluster);
+        generic.run_and_judge(&mut cluster, self.name.contains("Split"));
         cluster.sim_mut().map_or(0, |sim| sim.world().installed())
     }
 
@@ -349,19 +404,22 @@ impl Named {
             options.log_gc_count_limit = SHORT;
             options.checkpoint_bytes = 64;
         }
-        generic.run_and_judge(&mut Cluster::threaded(options));
+        generic.run_and_judge(&mut Cluster::threaded(options), self.name.contains("Split"));
     }
 }
 
 impl Generic {
     /// Runs the test, and checks that everything it is about has happened.
-    fn run_and_judge(&self, cluster: &mut Cluster) {
-        let outcome = self.run(cluster);
+    fn run_and_judge(&self, cluster: &mut Cluster, splits: bool) {
+        let outcome = if splits { self.run_with_splits(cluster) } else { self.run(cluster) };
         assert!(!self.changes || outcome.joined > 0, "no store has joined");
         if !self.is_short {
             return;
         }
-        cluster.logs_are_bounded(SHORT);
+        for region in cluster.get_regions().into_iter().rev() {
+            cluster.turn_to(region.id);
+            cluster.logs_are_bounded(SHORT);
+        }
         for store in cluster.stores() {
             let status = cluster.status(store).expect("all run at the end");
             assert!(status.compacted > 0, "{store:?} has its whole log: {status:?}");

@@ -90,6 +90,12 @@ impl SnapshotSender {
         let Some(view) = self.view.as_ref().filter(|view| view.last() == last) else {
             return false;
         };
+        if !view.region().has_member_on(to) || view.region().peer(message.message.to).is_none() {
+            // It was taken before this peer joined, which would ignore it.
+            self.drop_view();
+            return false;
+        }
+
         let peer = message.message.to;
         let failing = self.failing.iter().find(|failing| failing.peer == peer);
         let state = StreamState::Waiting(failing.map_or(now, |failing| failing.until));

@@ -118,6 +118,11 @@ pub(crate) struct Opening {
 }
 
 impl<M: Machine> Store<M> {
+    /// Returns the regions of which this store has a replica, ordered by id.
+    pub fn regions(&self) -> impl Iterator<Item = RegionId> {
+        self.groups.keys().copied()
+    }
+
     pub(crate) fn open(&mut self, opening: Opening) -> Result<(), NewError> {
         let Opening { region, peer, log, applied, durable, has_promised } = opening;
         let id = region.id;

@@ -30,6 +30,9 @@ struct SimArgs {
     /// The first seed
     #[arg(long, default_value_t = 0)]
     first: u64,
+    /// Count from the first seed in which regions split, move and merge
+    #[arg(long, conflicts_with = "seed")]
+    regions: bool,
     /// Run only this seed
     #[arg(long, conflicts_with_all = ["seeds", "first"])]
     seed: Option<u64>,
@@ -130,7 +133,8 @@ fn run(seed: u64, cuts: &Cuts) -> Result<SeedReport, Box<FailedSeed>> {
 
 /// Runs all seeds in parallel, up to the first failure.
 fn run_all(args: &SimArgs, started: Instant) -> (Total, Vec<FailedSeed>) {
-    let (first, count) = args.seed.map_or((args.first, args.seeds), |seed| (seed, 1));
+    let first = args.first.saturating_add(if args.regions { chaos::REGION_SEEDS } else { 0 });
+    let (first, count) = args.seed.map_or((first, args.seeds), |seed| (seed, 1));
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let (jobs, cuts) = (args.jobs.unwrap_or(cores).max(1), args.less.cuts());
     let next = AtomicU64::new(first);

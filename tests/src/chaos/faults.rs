@@ -8,6 +8,7 @@ use raft::ReadMode;
 use raftstore::disk::sim::{Crash, Fault};
 use raftstore::{RegionId, StoreChange, StoreId};
 
+use crate::chaos::regions::RegionPlan;
 use crate::chaos::resources::ResourcePlan;
 use crate::chaos::{Cuts, Injected};
 use crate::clients::Mix;
@@ -151,6 +152,7 @@ impl Chaos {
     pub(super) fn act(&mut self, sim: &mut SimCluster) {
         self.go_on_joining(sim);
         self.strain(sim);
+        self.change_regions(sim);
         if let Some((store, left)) = self.flapping.take() {
             return self.bounce(sim, store, left);
         }
@@ -216,6 +218,17 @@ impl Chaos {
             && let Some(name) = plan.inject(fault, sim, &mut rng)
         {
             self.count(name, sim.now());
+        }
+    }
+
+    pub(super) fn change_regions(&mut self, sim: &mut SimCluster) {
+        for seed in self.faults.regions.draw_faults(&mut self.varieties) {
+            self.drawn += 1;
+            if self.cuts.keeps(self.drawn - 1)
+                && let Some(name) = self.faults.regions.inject(sim, seed)
+            {
+                self.count(name, sim.now());
+            }
         }
     }
 
@@ -492,6 +505,7 @@ pub struct FaultPlan {
     /// because they could be a majority of fewer voters.
     may_resize: bool,
     pub(super) resources: ResourcePlan,
+    pub(super) regions: RegionPlan,
     /// For a rough network.
     pub rough: NetOptions,
     /// How long a sync takes on a slow disk.
@@ -571,7 +585,7 @@ impl ChaosPlan {
             faults.may_resize = dead == 0 && faults.may_rot.is_empty();
             options.dead_ticks = more.u64(20..2000);
         }
-        ChaosPlan {
+        let mut plan = ChaosPlan {
             seed,
             faults,
             held_up,
@@ -590,7 +604,9 @@ impl ChaosPlan {
             persistence: rng.bool().then(|| ms(rng.u64(500..4000))),
             dead: all[..dead].to_vec(),
             options,
-        }
+        };
+        plan.faults.regions = RegionPlan::draw(&plan);
+        plan
     }
 }
 

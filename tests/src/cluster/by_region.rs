@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kv::{Cf, Op, OpResult, Request};
-use raftstore::{Region, RegionId, StoreChange, StoreId};
+use kv::service::{KvService, RegionInfo};
+use kv::{Answer, Cf, Error, KvCallback, Op, OpResult, Request};
+use raftstore::{Refusal, Region, RegionId, StoreChange, StoreId};
 
 use super::{Cluster, ClusterBackend};
 
@@ -42,11 +43,30 @@ impl Cluster {
     /// store knows.
     pub fn get_regions(&mut self) -> Vec<Region> {
         self.wait_for("a store that knows the regions", |cluster| {
-            let ids = (1..).map(RegionId);
-            let mut all: Vec<Region> = ids.map_while(|id| cluster.newest(id)).collect();
+            let mut all: Vec<Region> = match cluster.back.has_split() {
+                true => cluster
+                    .directory()
+                    .iter()
+                    .filter_map(|it| cluster.newest(it.region.id))
+                    .collect(),
+                false => (1..).map(RegionId).map_while(|id| cluster.newest(id)).collect(),
+            };
             all.sort_by(|a, b| a.start_key.cmp(&b.start_key));
-            all.last()?.end_key.is_empty().then_some(all)
+
+            // The directory lags behind a split or a merge for a moment.
+            let is_whole = all.windows(2).all(|two| two[0].end_key == two[1].start_key);
+            (is_whole && all.last()?.end_key.is_empty()).then_some(all)
         })
+    }
+
+    /// Returns the latest directory that a running store has.
+    fn directory(&mut self) -> Vec<RegionInfo> {
+        let applied = |id: &StoreId| self.back.status(*id, RegionId::FIRST).map(|it| it.applied);
+        let mut regions = Vec::new();
+        if let Some(store) = self.stores().into_iter().max_by_key(applied) {
+            self.back.with_service(store, &mut |service| regions = service.regions());
+        }
+        regions
     }
 
     /// Returns the region that contains a key.
@@ -80,7 +100,8 @@ impl Cluster {
     /// Returns a region as of the last entry that any running store has applied.
     fn newest(&self, id: RegionId) -> Option<Region> {
         let statuses = self.stores().into_iter().filter_map(|store| self.back.status(store, id));
-        let statuses = statuses.filter(|status| status.region.id == id);
+        let statuses =
+            statuses.filter(|status| status.region.id == id && status.region.epoch.version > 0);
         statuses.max_by_key(|status| status.applied).map(|status| Region::clone(&status.region))
     }
 
@@ -97,33 +118,39 @@ impl Cluster {
 
     /// Reads all data of a region linearizably, in one request. It must fit into a response.
     pub fn snap(&mut self, region: RegionId) -> Snap {
+        let region = self.region_by_id(region);
         let scan = |cf| Op::Scan {
             cf,
-            start: Bytes::new(),
-            end: Bytes::new(),
+            start: region.start_key.clone().into(),
+            end: region.end_key.clone().into(),
             limit: u32::MAX,
             reverse: false,
             keys_only: false,
         };
         let pairs = |result| match result {
             OpResult::Pairs { pairs, more: false } => pairs.into_iter().collect(),
-            OpResult::Pairs { .. } => panic!("region {region} is too large for one response"),
+            OpResult::Pairs { .. } => panic!("{region:?} is too large for one response"),
             other => panic!("scan gives {other:?}"),
         };
 
-        let region = self.region_by_id(region);
         let request = Request::new(Cf::OF_CLIENTS.map(scan).into());
-        let response = self.in_region(region.id, |cluster| cluster.request(request));
-        Snap { region, families: response.results.into_iter().map(pairs).collect() }
+        let to = if self.back.has_split() { RegionId::FIRST } else { region.id };
+        let response = self.in_region(to, |cluster| cluster.request(request));
+        let families = response.results.into_iter().map(pairs).collect();
+        Snap { region, families }
     }
 
-    /// Like [`Cluster::scan`], but through all regions. Each is read at a different moment.
+    /// Like [`Cluster::scan`], but also through fixed regions, each at a different moment.
     pub fn scan_regions(
         &mut self,
         start: impl Into<Bytes>,
         end: impl Into<Bytes>,
     ) -> Vec<(Bytes, Bytes)> {
         let (start, end) = (start.into(), end.into());
+        if self.back.has_split() {
+            return self.scan(start, end);
+        }
+
         let mut pairs = Vec::new();
         for region in self.get_regions() {
             let is_before = !region.end_key.is_empty() && region.end_key <= start;
@@ -145,6 +172,8 @@ impl Cluster {
     /// Returns the region to which an operation must go.
     pub(super) fn region_for(&mut self, op: &Op) -> RegionId {
         match (op.key(), self.newest(self.region)) {
+            // The router finds it.
+            _ if self.back.has_split() => RegionId::FIRST,
             (Some(key), Some(selected)) if !selected.contains(key) => self.get_region(key).id,
             _ => self.region,
         }
@@ -161,36 +190,98 @@ impl Cluster {
         result
     }
 
+    // ---- Splits and merges ----
+
+    /// Makes `key` the start of a region, and returns that region.
+    pub fn must_split(&mut self, key: impl Into<Bytes>) -> Region {
+        let key = key.into();
+        self.must_command(|service, callback| service.split(key.clone(), callback));
+        self.get_region(key)
+    }
+
+    /// Merges a region into its left neighbor.
+    pub fn must_merge(&mut self, region: RegionId) {
+        let start = self.region_by_id(region).start_key;
+        let is_merged = |cluster: &mut Cluster| cluster.get_region(&start).id != region;
+        let answer = self.command(|service, callback| service.merge(region, callback));
+        // A repeated attempt finds no such region.
+        assert!(is_merged(self), "merging region {region} gives {answer:?}");
+    }
+
+    /// Lets regions split above this size, like TinyKV's `RegionMaxSize`. Each key counts as 64
+    /// bytes more than it has with its value.
+    pub fn set_region_bytes(&mut self, bytes: u64) {
+        self.must_command(|service, callback| service.set_region_bytes(bytes, callback));
+    }
+
+    fn must_command(&mut self, call: impl Fn(&KvService, KvCallback)) {
+        self.command(call).unwrap_or_else(|why| panic!("{why}"));
+    }
+
+    /// Gives a command to one store after another, until it succeeds or is rejected.
+    fn command(&mut self, call: impl Fn(&KvService, KvCallback)) -> Answer {
+        let deadline = self.now() + self.patience.must;
+        loop {
+            let (ticket, callback) = self.ticket();
+            let mut callback = Some(callback);
+            self.back.with_service(self.hint, &mut |service| {
+                callback.take().into_iter().for_each(|callback| call(service, callback));
+            });
+            callback.into_iter().for_each(|it| it.answer(Err(Refusal::ShuttingDown.into())));
+
+            match self.answer_within(ticket, self.patience.request) {
+                // This store's directory may lag.
+                Err(why @ Error::Rejected(_))
+                    if self.leader_of(RegionId::FIRST) == Some(self.hint) =>
+                {
+                    return Err(why);
+                }
+                Err(why) if self.now() < deadline => self.look_elsewhere(&why),
+                answer => return answer,
+            }
+        }
+    }
+
     // ---- Peers ----
 
-    /// Adds a voter to a region, and waits until it has its vote. Any learners get one too.
+    /// Adds a voter to a region, and waits until it has its vote.
     ///
-    /// Every store has a peer of the only region, so this starts a new store. Since ids are never
-    /// reused, `store` must be the region's [`next_store`](Region::next_store).
+    /// Every store has a peer of the first region, so there, this starts a new store, and any
+    /// learners get a vote too. Since ids are never reused, `store` must then be the region's
+    /// [`next_store`](Region::next_store).
     #[doc(alias = "MustAddPeer")]
     pub fn must_add_peer(&mut self, region: RegionId, store: StoreId) {
-        let before = self.only_region(region);
-        assert_eq!(store.0, before.next_store, "the id of the next store");
-        assert_eq!(self.must_join(None), store, "another store has joined meanwhile");
+        let before = self.movable_region(region);
+        if region == RegionId::FIRST {
+            assert_eq!(store.0, before.next_store, "the id of the next store");
+            assert_eq!(self.must_join(None), store, "another store has joined meanwhile");
+            let staying = before.peers.iter().filter(|peer| !peer.is_leaving).count() as u64;
+            self.must_change(&StoreChange::Replicas(staying + 1));
+        } else {
+            self.must_place(&before, |stores| stores.push(store));
+        }
 
-        let staying = before.peers.iter().filter(|peer| !peer.is_leaving).count() as u64;
-        self.must_change(&StoreChange::Replicas(staying + 1));
         self.wait_for(&format!("{store:?} to get a vote"), |cluster| {
             cluster.newest(region)?.voters().find(|voter| *voter == store)
         });
     }
 
-    /// Removes a peer from a region, and waits until it is gone. That also stops its store.
+    /// Removes a peer from a region, and waits until it is gone. With the first region, that also
+    /// stops its store.
     #[doc(alias = "MustRemovePeer")]
     pub fn must_remove_peer(&mut self, region: RegionId, store: StoreId) {
-        let before = self.only_region(region);
+        let before = self.movable_region(region);
         assert!(before.peer_on(store).is_some(), "{store:?} has no peer of region {region}");
         let left =
             before.peers.iter().filter(|peer| peer.store != store && !peer.is_leaving).count();
         assert!(left > 0, "{store:?} has the last peer of region {region}");
 
-        self.must_change(&StoreChange::Replicas(before.replicas.min(left as u64)));
-        self.must_change(&StoreChange::Leave(store));
+        if region == RegionId::FIRST {
+            self.must_change(&StoreChange::Replicas(before.replicas.min(left as u64)));
+            self.must_change(&StoreChange::Leave(store));
+        } else {
+            self.must_place(&before, |stores| stores.retain(|other| *other != store));
+        }
         self.must_none_peer(region, store);
     }
 
@@ -210,9 +301,17 @@ impl Cluster {
         });
     }
 
-    fn only_region(&mut self, region: RegionId) -> Region {
-        assert_eq!(self.get_regions().len(), 1, "peers only change in a cluster with one region");
+    fn movable_region(&mut self, region: RegionId) -> Region {
+        let are_fixed = !self.back.has_split() && self.get_regions().len() > 1;
+        assert!(!are_fixed, "peers only change in a cluster that has begun with one region");
         self.region_by_id(region)
+    }
+
+    fn must_place(&mut self, region: &Region, change: impl FnOnce(&mut Vec<StoreId>)) {
+        let staying = region.peers.iter().filter(|peer| !peer.is_leaving);
+        let mut stores = staying.map(|peer| peer.store).collect();
+        change(&mut stores);
+        self.must_command(|service, callback| service.place(region.id, stores.clone(), callback));
     }
 
     fn must_change(&mut self, change: &StoreChange) {

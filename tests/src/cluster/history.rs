@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kv::service::KvService;
 use kv::{Answer, Cf, Error, KvCallback, RegionSnapshot, Request, Response, Session};
 use parking_lot::Mutex;
 use raft::Index;
@@ -71,16 +72,26 @@ impl Recorded {
     }
 
     pub(super) fn executed(&mut self, region: RegionId) -> Option<Vec<Request>> {
-        self.back.sim_mut().map(|sim| sim.executed(region))
+        let has_split = self.has_split();
+        self.back.sim_mut().filter(|_| !has_split).map(|sim| sim.executed(region))
     }
 
-    /// Checks each region on its own, since no key is in two of them.
+    pub(super) fn has_split(&self) -> bool {
+        let statuses = self.stores().into_iter().filter_map(|id| self.status(id, RegionId::FIRST));
+        statuses.into_iter().any(|status| status.region.epoch.version > 1)
+    }
+
+    /// Checks each fixed region on its own, since no key is in two of them.
     pub(super) fn check(&mut self) -> Result<(), String> {
         let attempts = self.attempts.clone().ok_or("the history is not recorded")?;
         let attempts = attempts.lock();
         let mut regions: BTreeMap<RegionId, Vec<&Attempt>> = BTreeMap::new();
+        let has_split = self.has_split();
         for attempt in &attempts.all {
-            regions.entry(attempt.region).or_default().push(attempt);
+            regions
+                .entry(if has_split { RegionId::FIRST } else { attempt.region })
+                .or_default()
+                .push(attempt);
         }
 
         for (region, attempts) in regions {
@@ -202,6 +213,10 @@ impl ClusterBackend for Recorded {
     fn route(&mut self, to: StoreId, region: RegionId, request: Request, callback: KvCallback) {
         let callback = self.record(to, region, &request, callback);
         self.back.route(to, region, request, callback);
+    }
+
+    fn with_service(&mut self, store: StoreId, call: &mut dyn FnMut(&KvService)) -> bool {
+        self.back.with_service(store, call)
     }
 
     fn sim_mut(&mut self) -> Option<&mut SimCluster> {

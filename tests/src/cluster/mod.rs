@@ -47,6 +47,7 @@ pub use by_region::Snap;
 use bytes::Bytes;
 use crossbeam::channel::{Receiver, Sender, unbounded};
 use kv::client::ClientLink;
+use kv::service::KvService;
 use kv::{Answer, Cf, Error, KvCallback, Op, OpResult, RegionSnapshot, Request, Response};
 use raft::{Index, RoleKind};
 use raftstore::disk::Disk;
@@ -146,7 +147,7 @@ impl Cluster {
         self.back.ignore_history();
     }
 
-    /// Returns the writes that the region has executed, if this is a simulation.
+    /// Returns the writes that the region has executed, if this is a simulation that hasn't split.
     pub(crate) fn executed(&mut self) -> Option<Vec<Request>> {
         self.back.executed(self.region)
     }
@@ -514,6 +515,12 @@ pub trait ClusterBackend {
         self.submit(to, region, request, callback);
     }
 
+    /// Calls the service of a store, e.g. to split a region. Returns false if it has none.
+    fn with_service(&mut self, store: StoreId, call: &mut dyn FnMut(&KvService)) -> bool {
+        let _ = (store, call);
+        false
+    }
+
     fn is_running(&self, store: StoreId) -> bool;
 
     fn stop(&mut self, store: StoreId, how: StopMode);
@@ -664,6 +671,21 @@ impl<'a> ClusterLink<'a> {
 fn needs_stamp(request: &Request) -> bool {
     let sets_deadline = |op: &Op| matches!(op, Op::PutExpiring { .. } | Op::Expire { .. });
     request.time == 0 && request.ops.iter().any(sets_deadline)
+}
+
+/// Gives a request to a service. With the first region, it finds the regions of its keys itself,
+/// unless the cluster has fixed [`regions`].
+fn route(
+    service: &KvService,
+    is_fixed: bool,
+    region: RegionId,
+    request: Request,
+    callback: KvCallback,
+) {
+    match region {
+        RegionId::FIRST if !is_fixed => service.execute([(request, callback)]),
+        _ => service.submit(region, [(request, callback)]),
+    }
 }
 
 fn time(duration: Duration) -> Time {

@@ -15,6 +15,7 @@ use raftstore::store::RegionStatus;
 use raftstore::{Refusal, RegionId, StoreId};
 
 use super::ROUTE_TIMEOUT;
+use crate::sim::SimOptions;
 use crate::sim::trace::Digest;
 
 #[derive(Default)]
@@ -24,10 +25,18 @@ pub(super) struct KvServices {
     pub(super) memory_limits: Mutex<BTreeMap<StoreId, u64>>,
     /// Hashes of the commands that were acknowledged since the last check.
     pub(super) acknowledged: Mutex<Vec<u64>>,
+    /// The latest version of a region that has acknowledged a write to each key.
+    writers: Mutex<BTreeMap<Bytes, u64>>,
+    dead_after: Option<Duration>,
     pub(super) violation: Mutex<Option<(StoreId, String)>>,
 }
 
 impl KvServices {
+    pub(super) fn new(options: &SimOptions) -> KvServices {
+        let dead_after = Some(Duration::from_micros(options.dead_ticks * options.tick));
+        KvServices { dead_after, ..KvServices::default() }
+    }
+
     pub(super) fn get(&self, store: StoreId) -> Option<Arc<KvService>> {
         self.running.lock().get(&store)?.upgrade()
     }
@@ -43,6 +52,7 @@ impl KvServices {
 
         let mut options = ServiceOptions::new(machine, seed);
         options.timeout = Duration::from_micros(ROUTE_TIMEOUT);
+        options.dead_after = self.dead_after.unwrap_or(options.dead_after);
         let limited = Arc::clone(&host);
         options.memory_used = Box::new(move || limited.excess_bytes());
         options.memory_max = 0;
@@ -50,6 +60,35 @@ impl KvServices {
         let service = KvService::new(host, options);
         self.running.lock().insert(store, Arc::downgrade(&service));
         service
+    }
+
+    /// Checks that a region doesn't write to keys that a newer one has already written.
+    fn watch_writer(
+        self: &Arc<Self>,
+        store: StoreId,
+        proposal: Proposal<KvCallback>,
+    ) -> Proposal<KvCallback> {
+        let Proposal { region, epoch, body, callback } = proposal;
+        let ops = Request::decode(&body).map(|request| request.ops).unwrap_or_default();
+        let keys: Vec<Bytes> = ops.iter().filter_map(Op::key).cloned().collect();
+        let newest = keys.iter().filter_map(|key| self.writers.lock().get(key).copied()).max();
+
+        let services = Arc::clone(self);
+        let callback = KvCallback::new(move |answer| {
+            if answer.is_ok() && newest > Some(epoch.version) {
+                let what = format!(
+                    "{region:?} serves {keys:?} in {epoch:?}, after version {newest:?} has"
+                );
+                services.violation.lock().get_or_insert((store, what));
+            }
+            for key in keys.into_iter().filter(|_| answer.is_ok()) {
+                let mut writers = services.writers.lock();
+                let version = writers.entry(key).or_default();
+                *version = epoch.version.max(*version);
+            }
+            callback.answer(answer);
+        });
+        Proposal { region, epoch, body, callback }
     }
 
     /// Remembers the command if its client gets an acknowledgement.
@@ -84,7 +123,10 @@ impl Judged {
 
 impl Host<KvMachine> for Judged {
     fn propose(&self, proposal: Proposal<KvCallback>) {
-        let Proposal { region, epoch, body, callback } = proposal;
+        let Proposal { region, epoch, body, callback } = match proposal.epoch.version {
+            1 => proposal,
+            _ => self.services.watch_writer(self.store(), proposal),
+        };
         if self.excess_bytes() > 0
             && let Ok(request) = Request::decode(&body)
             && request.ops.iter().any(|op| matches!(op, Op::Append { .. }))

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kv::engine::Read as _;
+use kv::service::KvService;
 use kv::store::take_over;
 use kv::{Background, Cf, CheckpointOptions, KvCallback, KvMachine, Op, OpenError, Query, Request};
 use kv::{RegionSnapshot, Session};
@@ -21,7 +22,7 @@ use raftstore::{Epoch, Machine, RegionId, StoreId};
 use crate::cluster::LogSight;
 use crate::cluster::recording::{describe_request, record_request};
 use crate::cluster::services::KvServices;
-use crate::cluster::{ClusterBackend, StopMode, needs_stamp};
+use crate::cluster::{ClusterBackend, StopMode, needs_stamp, route};
 use crate::filter::MessageFilter;
 use crate::sim::{SimFailure, SimOptions, SimWorld, StartFailure, Subject, Time};
 
@@ -91,8 +92,9 @@ impl SimCluster {
             log_percent_of_state: 0,
             background: Background::Inline,
         };
+        let services = Arc::new(KvServices::new(&options));
         let world = SimWorld::new(options, KvSubject { checkpoints })?;
-        Ok(SimCluster { world, failure: None, services: Arc::default() })
+        Ok(SimCluster { world, failure: None, services })
     }
 
     pub fn world(&self) -> &SimWorld<KvSubject> {
@@ -196,7 +198,10 @@ impl SimCluster {
     }
 
     fn epoch(&self, region: RegionId) -> Epoch {
-        let known = self.world.stores().into_iter().find_map(|id| self.world.status(id, region));
+        let statuses =
+            self.world.stores().into_iter().filter_map(|id| self.world.status(id, region));
+        // Of equal ones, `max_by_key` returns the last.
+        let known = statuses.rev().max_by_key(|status| status.region.epoch.version);
         known.map_or(Epoch { version: 1, conf_ver: 1 }, |status| status.region.epoch)
     }
 }
@@ -223,8 +228,17 @@ impl ClusterBackend for SimCluster {
             return self.submit(to, region, request, callback);
         };
         let callback = self.record(to, &request, callback);
-        let routed = self.world.call(to, || service.submit(region, [(request, callback)]));
+        let is_fixed = self.world.options().regions > 1;
+        let routed = self.world.call(to, || route(&service, is_fixed, region, request, callback));
         self.keep(routed);
+    }
+
+    fn with_service(&mut self, store: StoreId, call: &mut dyn FnMut(&KvService)) -> bool {
+        let Some(service) = self.services.get(store).filter(|_| self.is_running(store)) else {
+            return false;
+        };
+        let called = self.world.call(store, || call(&service));
+        self.keep(called).is_some()
     }
 
     fn submit(

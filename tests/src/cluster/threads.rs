@@ -35,7 +35,7 @@ use tempfile::TempDir;
 
 use crate::cluster::create_missing;
 use crate::cluster::{ClusterBackend, StopMode};
-use crate::cluster::{LogSight, ROUTE_TIMEOUT, ThreadOptions, needs_stamp};
+use crate::cluster::{LogSight, ROUTE_TIMEOUT, ThreadOptions, needs_stamp, route};
 use crate::filter::{MessageFilter, Partition, Passage};
 use crate::sim::Time;
 
@@ -207,9 +207,15 @@ impl ClusterBackend for ThreadCluster {
 
     fn route(&mut self, to: StoreId, region: RegionId, request: Request, callback: KvCallback) {
         match self.running.get(&to) {
-            Some(running) => running.service.submit(region, [(request, callback)]),
+            Some(running) => {
+                route(&running.service, self.options.regions > 1, region, request, callback)
+            }
             None => callback.refuse(Refusal::ShuttingDown),
         }
+    }
+
+    fn with_service(&mut self, store: StoreId, call: &mut dyn FnMut(&KvService)) -> bool {
+        self.running.get(&store).map(|running| call(&running.service)).is_some()
     }
 
     fn submit(
@@ -222,8 +228,11 @@ impl ClusterBackend for ThreadCluster {
         let Some(running) = self.running.get(&to) else {
             return callback.refuse(Refusal::ShuttingDown);
         };
+        let status = running.node.status(region);
+        let epoch =
+            status.map_or(EPOCH, |status| Epoch { version: status.region.epoch.version, ..EPOCH });
         if request.is_read_only() {
-            let query = Query::new(EPOCH, request, callback).with_reader(running.reader.clone());
+            let query = Query::new(epoch, request, callback).with_reader(running.reader.clone());
             return running.node.read(region, query);
         }
         if needs_stamp(&request) {
@@ -231,7 +240,7 @@ impl ClusterBackend for ThreadCluster {
         }
         match request.encode() {
             Ok(body) => {
-                running.node.propose(Proposal { region, epoch: EPOCH, body, callback });
+                running.node.propose(Proposal { region, epoch, body, callback });
             }
             Err(_) => {
                 let max = kv::command::REQUEST_BYTES_MAX;

@@ -89,7 +89,6 @@ pub(super) struct Rotten {
 
 pub struct Process<M: Machine> {
     pub store: Store<M>,
-    pub(super) regions: Vec<RegionId>,
     pub applier: Applier<M>,
     pub wal: Wal,
     pub(super) claim: Arc<Claim>,
@@ -210,15 +209,19 @@ impl<M: Machine> Host<M> {
         create_missing(&mut machine, &founders, options.regions);
         let started = directory.start(self.config(options), machine).map_err(|why| match why {
             DirectoryError::Store(StartError::NotAMember(_)) => StartFailure::HasLeft,
+            // An older checkpoint may lack a region whose split is no longer in any log.
+            DirectoryError::Store(why @ StartError::StateBehindLog { .. })
+                if self.rotten.is_some() =>
+            {
+                StartFailure::Damaged(why.to_string())
+            }
             DirectoryError::Store(why) => StartFailure::violated(why),
             why => StartFailure::Disk(why.to_string()),
         })?;
 
         let Started { store, applier, wal, claim, .. } = started;
-        let regions = store.statuses().map(|status| status.region.id).collect();
         let mut process = Process {
             store,
-            regions,
             applier,
             wal,
             claim: Arc::new(claim),

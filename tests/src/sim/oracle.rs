@@ -12,7 +12,7 @@
 //! | 8 | `compacted ≤ applied ≤ commit ≤ last` [^1] | | every event |
 //! | 9 | messages only promise durable data | P1; `shadow` | every message |
 //! | 10 | stores with the same applied index have the same state | State Machine Safety | every `state_every` indexes |
-//! | 11 | regions don't overlap, epochs increase, and each store has one peer | | as 10 |
+//! | 11 | epochs increase, and each store has one peer; fixed regions don't overlap | | as 10 |
 //! | 12 | each proposal receives one result, and success implies that it is committed | K1, K3 | every answer |
 //! | 13 | the clients' history is linearizable | [`crate::linearizability`] | at the end |
 //! | 14 | no acknowledged write is lost | the same, with final reads | at the end, twice |
@@ -23,6 +23,8 @@
 //! | 19 | a log has at most twice the size of its live data plus three segments | W13 | every sync |
 //! | 20 | live entries can be read back unchanged | W13 | every deleted segment |
 //! | 21 | stores are only excluded if they have lost promises | M12, K11 [^4] | every handshake |
+//! | 22 | a peer sends nothing after its replica was dropped | | every message |
+//! | 23 | once a region has written a key, no older one does | | every answer |
 //!
 //! [^1]: Until a received snapshot is installed, only `compacted ≤ commit` holds.
 //!
@@ -35,7 +37,7 @@
 //! Checks 13, 14, 17 and 18 require a cluster that has settled, and are
 //! implemented in [`crate::chaos`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -43,7 +45,7 @@ use raft::{
     Body, EntryKind, EntryRef, Index, LogId, Membership, Message, NodeId, RawNode, RoleKind, Term,
 };
 use raftstore::applier::Task;
-use raftstore::machine::Machine;
+use raftstore::machine::{Machine, SPLIT_START};
 use raftstore::store::Store;
 use raftstore::wal::WalStats;
 use raftstore::{Epoch, Region, RegionId, StoreId};
@@ -64,6 +66,7 @@ struct Committed {
 /// A region as last seen on a store, since that store was started.
 #[derive(Clone, Copy, Debug, Default)]
 struct SeenState {
+    peer: Option<NodeId>,
     term: Term,
     commit: Index,
     applied: Index,
@@ -83,6 +86,10 @@ pub struct Oracles {
     applied: BTreeMap<RegionId, Vec<Bytes>>,
     epochs: BTreeMap<(StoreId, RegionId), Epoch>,
     seen: BTreeMap<(StoreId, RegionId), SeenState>,
+    stores_of: BTreeMap<(RegionId, NodeId), StoreId>,
+    dropped: BTreeSet<(RegionId, NodeId)>,
+    /// Regions that a split has created.
+    children: BTreeSet<RegionId>,
     checks: u64,
 }
 
@@ -104,6 +111,30 @@ impl Oracles {
     pub(super) fn restarted(&mut self, store: StoreId) {
         self.seen.retain(|(of, _), _| *of != store);
         self.epochs.retain(|(of, _), _| *of != store);
+    }
+
+    /// Returns the number of regions that splits have created.
+    pub(crate) fn splits(&self) -> u64 {
+        self.children.len() as u64
+    }
+
+    pub(crate) fn replicas_dropped(&self) -> u64 {
+        self.dropped.len() as u64
+    }
+
+    pub(super) fn on_sender(&mut self, region: RegionId, peer: NodeId) -> Result<(), String> {
+        match self.dropped.contains(&(region, peer)) {
+            true => Err(format!("{peer:?} of {region:?} speaks after its replica was dropped")),
+            false => Ok(()),
+        }
+    }
+
+    /// Notes that a region's log begins with the data of a split.
+    fn on_split(&mut self, region: RegionId) {
+        if self.children.insert(region) {
+            let LogId { term, .. } = SPLIT_START;
+            self.committed.insert(region, vec![Committed { term, by: term, content: None }]);
+        }
     }
 
     pub(super) fn on_message(&mut self, region: RegionId, message: &Message) -> Result<(), String> {
@@ -134,14 +165,13 @@ impl Oracles {
         &mut self,
         id: StoreId,
         (store, can_read): (&Store<M>, bool),
-        regions: &[RegionId],
         disks: &[&Shadow],
     ) -> Result<(), String> {
         if let Some(halt) = store.halted() {
             return Err(format!("the state machine has halted: {halt}"));
         }
         let may_lag = store.counters().snapshots_taken > 0;
-        for &region in regions {
+        for region in store.regions() {
             let Some(raw) = store.raw(region) else { continue };
             self.checks += 1;
             if can_read && raw.has_ready() && !store.has_ready() {
@@ -161,12 +191,21 @@ impl Oracles {
         disks: &[&Shadow],
     ) -> Result<(), String> {
         let now = SeenState {
+            peer: Some(raw.id()),
             term: raw.term(),
             commit: raw.commit(),
             applied: raw.applied_index(),
             is_leader: raw.role() == RoleKind::Leader,
         };
-        let before = self.seen.insert((store, region), now);
+        let before =
+            self.seen.insert((store, region), now).filter(|before| before.peer == now.peer);
+        if before.is_none() {
+            self.stores_of.insert((region, raw.id()), store);
+            self.epochs.remove(&(store, region));
+        }
+        if raw.compacted() == SPLIT_START && !self.committed.contains_key(&region) {
+            self.on_split(region);
+        }
         let (compacted, last) = (raw.compacted().index, raw.last().index);
         let in_order = [compacted, now.applied, now.commit, last];
         // Until a received snapshot is installed, the start of the log is ahead of
@@ -216,6 +255,7 @@ impl Oracles {
     ) -> Result<(), String> {
         self.checks += 1;
         let log = self.committed.entry(region).or_default();
+        let stores_of = &self.stores_of;
         let next = log.len() as u64 + 1;
         if id.index < next {
             let first = log[(id.index - 1) as usize];
@@ -229,8 +269,9 @@ impl Oracles {
             return Err(format!("{id} is committed, but {next} never was"));
         }
         let has = |voter: &NodeId| {
-            let disk = usize::try_from(voter.get() - 1).ok().and_then(|at| disks.get(at));
-            disk.and_then(|disk| disk.synced(region)).is_some_and(|group| group.has(id))
+            let store = stores_of.get(&(region, *voter)).map_or(voter.get(), |store| store.0);
+            let disk = usize::try_from(store - 1).ok().and_then(|at| disks.get(at));
+            disk.is_some_and(|disk| disk.has_had(region, id))
         };
         // Use the membership known to the first store that considers the entry committed (i.e. the
         // leader). In a joint configuration, both halves need a majority.
@@ -270,7 +311,16 @@ impl Oracles {
     }
 
     /// Checks a task before it is applied.
-    pub(super) fn on_task<M: Machine>(&mut self, task: &Task<M>) -> Result<(), String> {
+    pub(super) fn on_task<M: Machine>(
+        &mut self,
+        store: StoreId,
+        task: &Task<M>,
+    ) -> Result<(), String> {
+        if let Task::Install { region, last: LogId::ZERO, .. } = task {
+            let peer = self.seen.remove(&(store, *region)).and_then(|seen| seen.peer);
+            self.dropped.extend(peer.map(|peer| (*region, peer)));
+            return Ok(());
+        }
         if let Task::Install { region, last, .. } = task {
             return self.on_snapshot(*region, *last);
         }
@@ -355,11 +405,13 @@ impl Oracles {
         &mut self,
         store: StoreId,
         regions: &[Arc<Region>],
+        are_fixed: bool,
     ) -> Result<(), String> {
         self.checks += 1;
         let mut sorted: Vec<&Region> = regions.iter().map(Arc::as_ref).collect();
         sorted.sort_unstable_by_key(|region| &region.start_key);
-        for two in sorted.windows(2) {
+        // Otherwise, a stale replica may exist next to those that have replaced it.
+        for two in sorted.windows(2).filter(|_| are_fixed) {
             if two[0].end_key.is_empty() || two[0].end_key > two[1].start_key {
                 return Err(format!("{:?} and {:?} overlap", two[0], two[1]));
             }

@@ -5,7 +5,7 @@
 //! order. There are no segments, checksums or sectors in this model, so it's independent of how the
 //! log is implemented. It also decides which promises a store may make.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 
 use raft::{AppendReply, Body, HardState, Index, LogId, Message, Term};
@@ -138,11 +138,14 @@ pub(super) struct Shadow {
     unsynced: VecDeque<(Lsn, Vec<ShadowChange>)>,
     /// Where the log of each group ended at the start of each term.
     reached: BTreeMap<(RegionId, Term), Index>,
+    /// Regions whose log this store has ever begun to remove.
+    removed: BTreeSet<RegionId>,
 }
 
 impl Shadow {
     /// Adds an appended record.
     pub(super) fn appended(&mut self, lsn: Lsn, records: &[GroupRecord<'_>]) {
+        self.removed.extend(records.iter().filter(|it| it.remove).map(|it| it.region));
         self.unsynced.push_back((lsn, records.iter().map(ShadowChange::of).collect()));
     }
 
@@ -153,6 +156,9 @@ impl Shadow {
                 let before = self.reach(change.region);
                 apply(&mut self.synced, std::slice::from_ref(change));
                 let after = self.reach(change.region);
+                if change.remove {
+                    self.reached.retain(|(region, _), _| *region != change.region);
+                }
                 if after.0 > before.0 {
                     // If the same write contains entries, they may replace earlier ones that were
                     // accepted but never written. We then don't know where the log ended before.
@@ -174,6 +180,12 @@ impl Shadow {
 
     pub(super) fn synced(&self, region: RegionId) -> Option<&ShadowGroup> {
         self.synced.get(&region)
+    }
+
+    /// Returns whether an entry is durable, or may have been until its region was removed. The
+    /// last replicas of a merged region can still commit while the others are being dropped.
+    pub(super) fn has_had(&self, region: RegionId, id: LogId) -> bool {
+        self.synced(region).map_or(self.removed.contains(&region), |group| group.has(id))
     }
 
     /// Checks the result of a recovery.

@@ -9,7 +9,8 @@ fn on_sim(name: &str) {
     let usual = if test(name).clients > 5 { 1 } else { 3 };
     let seeds = std::env::var("SUITE_SEEDS").ok().and_then(|n| n.parse().ok()).unwrap_or(usual);
     let snapshots: u64 = (0..seeds).map(|seed| test(name).on_sim(seed)).sum();
-    let is_hardest = name == "SnapshotUnreliableRecoverConcurrentPartition2C";
+    let is_hardest = name == "SnapshotUnreliableRecoverConcurrentPartition2C"
+        || name.starts_with("SplitConfChange");
     assert!(snapshots > 0 || !is_hardest, "no store was away for long enough");
 }
 
@@ -50,9 +51,18 @@ suite! { on_sim
     sim_conf_change_snapshot_unreliable_recover_3b "ConfChangeSnapshotUnreliableRecover3B"
     sim_conf_change_snapshot_unreliable_recover_concurrent_partition_3b
         "ConfChangeSnapshotUnreliableRecoverConcurrentPartition3B"
+    sim_split_recover_3b "SplitRecover3B"
+    sim_split_recover_many_clients_3b "SplitRecoverManyClients3B"
+    sim_split_unreliable_3b "SplitUnreliable3B"
+    sim_split_unreliable_recover_3b "SplitUnreliableRecover3B"
+    sim_split_conf_change_snapshot_unreliable_recover_3b "SplitConfChangeSnapshotUnreliableRecover3B"
+    sim_split_conf_change_snapshot_unreliable_recover_concurrent_partition_3b
+        "SplitConfChangeSnapshotUnreliableRecoverConcurrentPartition3B"
 }
 
 suite! { on_threads
+    threads_split_conf_change_snapshot_unreliable_recover_concurrent_partition_3b
+        "SplitConfChangeSnapshotUnreliableRecoverConcurrentPartition3B"
     threads_concurrent_2b "Concurrent2B"
     threads_persist_partition_unreliable_2b "PersistPartitionUnreliable2B"
     threads_snapshot_recover_many_clients_2c "SnapshotRecoverManyClients2C"

@@ -146,7 +146,8 @@ impl<S: Subject> SimWorld<S> {
             recording::record_entries(self.options.recorder.as_ref(), &self.subject, &batch);
             process.next_batches.extend(batch_to_write(&mut process.store, batch));
         }
-        checked = checked.and(ready.tasks.iter().try_for_each(|task| self.oracles.on_task(task)));
+        checked =
+            checked.and(ready.tasks.iter().try_for_each(|task| self.oracles.on_task(id, task)));
         process.next_tasks.append(&mut ready.tasks);
 
         let snapshots = mem::take(&mut ready.snapshots);

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use raftstore::command::{CommandKind, encode};
 use raftstore::forward::{Host, Proposal, TickedService};
 use raftstore::transport::Packet;
-use raftstore::{Callback, Machine, Refusal, RegionId, StoreId};
+use raftstore::{Callback, Machine, Refusal, StoreId};
 
 use super::identity::Sender;
 use super::{DueEvent, SimWorld, at};
@@ -207,11 +207,11 @@ impl<S: Subject> SimWorld<S> {
         };
 
         let mut seen = served.host.seen.lock();
-        seen.statuses.extend(process.store.statuses().map(|status| (status.region.id, status)));
+        seen.statuses = process.store.statuses().map(|status| (status.region.id, status)).collect();
         seen.next_version = process.claim.next_version();
         seen.connected = self.services.running.keys().copied().collect();
 
-        let is_outvoted = seen.statuses.get(&RegionId::FIRST).is_some_and(|status| {
+        let is_outvoted = seen.statuses.values().any(|status| {
             let is_wrong = |store: &StoreId| self.services.clock_errors.contains_key(store);
             let wrong = status.region.voters().filter(is_wrong).count();
             2 * wrong > status.region.conf.voters.len()

@@ -11,7 +11,7 @@ use raftstore::disk::sim::Crash;
 use raftstore::identity::Forgotten;
 use raftstore::node::control::Input;
 use raftstore::wal::WalStats;
-use raftstore::{RegionId, StoreId};
+use raftstore::{Machine, RegionId, StoreId};
 
 use super::identity::Sender;
 use super::{DueEvent, SimWorld, at};
@@ -140,6 +140,9 @@ impl<S: Subject> SimWorld<S> {
         let (region, message) = (message.region, &message.message);
         self.oracles.on_message(region, message)?;
         let host = &self.hosts[at(id)];
+        if !host.was_replaced {
+            self.oracles.on_sender(region, message.from)?;
+        }
         host.shadow.check_promise(region, message)?;
         if shadow::is_promise(message) {
             self.promises += 1;
@@ -181,7 +184,7 @@ impl<S: Subject> SimWorld<S> {
         let Some(process) = &mut host.process else { return Ok(()) };
         let (region, installs) = match &task {
             Task::Apply { region, .. } => (*region, false),
-            Task::Install { region, .. } => (*region, true),
+            Task::Install { region, file, .. } => (*region, !file.is_empty()),
             _ => (RegionId::FIRST, false),
         };
         let before = process.applied_index(region);
@@ -199,7 +202,7 @@ impl<S: Subject> SimWorld<S> {
         self.trace.note(self.now, Some(id), Happening::Applied { index, state });
         if is_due {
             let regions: Vec<_> = process.store.statuses().map(|status| status.region).collect();
-            let judged = self.oracles.on_regions(id, &regions);
+            let judged = self.oracles.on_regions(id, &regions, !machine.has_directory());
             judged.map_err(|why| self.failure(id, why))?;
         }
         let judged = state.map_or(Ok(()), |s| self.oracles.on_state(region, index, s));
@@ -238,7 +241,7 @@ impl<S: Subject> SimWorld<S> {
         let Some(process) = &self.hosts[at(id)].process else { return Ok(()) };
         let disks: Vec<_> = self.hosts.iter().map(Host::own_shadow).collect();
         let store = (&process.store, !self.hosts[at(id)].disk.is_powerless());
-        let judged = self.oracles.on_store(id, store, &process.regions, &disks);
+        let judged = self.oracles.on_store(id, store, &disks);
         judged.map_err(|why| self.failure(id, why))
     }
 }

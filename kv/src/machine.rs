@@ -911,6 +911,10 @@ impl Machine for KvMachine {
         self.keeper.as_ref().map_or(0, |keeper| keeper.durable(region))
     }
 
+    fn checkpoint_number(&self) -> Option<u64> {
+        Some(self.keeper.as_ref().map_or(0, Keeper::written))
+    }
+
     fn checkpoint_bytes(&self) -> u64 {
         self.keeper.as_ref().map_or(0, |keeper| keeper.bytes_needed(&self.engine))
     }

@@ -4,7 +4,7 @@
 //! that takes too long. This uses neither threads nor clocks: callers pass in tasks and ticks, and
 //! return the reports to the store.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -156,9 +156,13 @@ pub struct Applier<M: Machine> {
     now: u64,
     /// Pending reads in all regions.
     held: usize,
+    /// The regions that may have any.
+    holding: BTreeSet<RegionId>,
     is_halted: bool,
     /// Size of the log at the time of the last checkpoint.
     log_bytes_durable: u64,
+    /// [`Machine::checkpoint_number`] as of the last tick.
+    checkpoint_number: Option<u64>,
 }
 
 impl<M: Machine> Applier<M> {
@@ -171,8 +175,10 @@ impl<M: Machine> Applier<M> {
             hold_ticks,
             now: 0,
             held: 0,
+            holding: BTreeSet::new(),
             is_halted: false,
             log_bytes_durable: 0,
+            checkpoint_number: None,
         }
     }
 
@@ -325,6 +331,7 @@ impl<M: Machine> Applier<M> {
             Some(state) if index <= state.applied => self.machine.read(region, queries),
             Some(state) => {
                 self.held += queries.len();
+                self.holding.insert(region);
                 let deadline = self.now + self.hold_ticks;
                 state.held.entry(index).or_default().push(HeldReads { deadline, queries });
             }
@@ -338,7 +345,8 @@ impl<M: Machine> Applier<M> {
     /// `log_bytes` is the number of bytes ever written to the log.
     pub fn tick(&mut self, log_bytes: u64, reports: &mut Vec<AppliedReport>) {
         self.now += 1;
-        for state in self.regions.values_mut() {
+        self.holding.retain(|region| {
+            let Some(state) = self.regions.get_mut(region) else { return false };
             state.held.retain(|_, held| {
                 for late in held.extract_if(.., |reads| reads.deadline <= self.now) {
                     self.held -= late.queries.len();
@@ -346,7 +354,8 @@ impl<M: Machine> Applier<M> {
                 }
                 !held.is_empty()
             });
-        }
+            !state.held.is_empty()
+        });
         if self.is_halted {
             return;
         }
@@ -360,12 +369,21 @@ impl<M: Machine> Applier<M> {
             reports.push(AppliedReport { replicas, ..AppliedReport::new(RegionId::FIRST, 0) });
         }
 
+        let number = self.machine.checkpoint_number();
+        if std::mem::replace(&mut self.checkpoint_number, number) != number || number.is_none() {
+            self.report_durable(log_bytes, reports);
+        }
+    }
+
+    /// Reports the regions for which a new checkpoint covers more entries.
+    fn report_durable(&mut self, log_bytes: u64, reports: &mut Vec<AppliedReport>) {
+        let mut log_bytes_max = None;
         for (&region, state) in &mut self.regions {
             let durable = self.machine.durable(region);
             if durable != state.durable {
                 state.durable = durable;
                 self.log_bytes_durable = log_bytes;
-                let log_bytes_max = Some(self.machine.log_bytes_max());
+                log_bytes_max.get_or_insert_with(|| self.machine.log_bytes_max());
                 reports
                     .push(AppliedReport { log_bytes_max, ..AppliedReport::new(region, durable) });
             }

@@ -27,6 +27,9 @@ pub(crate) const STATE_CHECK_VERSION: u32 = 2;
 /// ([`PeerMessage::room`](crate::codec::message::PeerMessage)).
 pub(crate) const ROOM_VERSION: u32 = 3;
 
+/// Added quiet regions, and the beats between stores that they need.
+pub(crate) const QUIET_VERSION: u32 = 5;
+
 /// The oldest version that can still be read.
 pub const OLDEST_VERSION: u32 = 1;
 

@@ -241,6 +241,12 @@ pub trait Machine: Send + 'static {
     /// Returns the last entry covered by a checkpoint, up to which the log can be truncated.
     fn durable(&self, region: RegionId) -> Index;
 
+    /// Returns a number that changes whenever [`Machine::maintain`] changes [`Machine::durable`] for
+    /// any region. Without one, all regions are asked on each tick.
+    fn checkpoint_number(&self) -> Option<u64> {
+        None
+    }
+
     /// Returns the amount of log to retain for lagging followers. If the log is larger than the
     /// data, it's cheaper to send a snapshot.
     fn log_bytes_max(&self) -> u64 {

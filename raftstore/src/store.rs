@@ -22,6 +22,7 @@
 //! - A round writes a single record for all regions, so it only takes one sync.
 //! - Batches must be reported in the order in which they were returned.
 //! - Only regions with new events are visited, so an idle store takes no CPU time (P11).
+//!   Idle regions other than the first don't even get ticks ([`Store::is_quiet`]).
 //!
 //! The path of a batch to disk:
 //!
@@ -30,13 +31,16 @@
 //! Store::persisted
 //! ```
 
+mod check_queue;
 mod config;
 mod group;
 mod lifecycle;
+mod liveness;
 mod room;
 mod status;
+mod ticks;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use bytes::Bytes;
@@ -53,12 +57,15 @@ use crate::snapshot::{HashState, Received, SendSnapshot, SnapshotId};
 use crate::storage::LogRead;
 use crate::wal::{GroupRecord, LogReader, LogRoom};
 
+use check_queue::CheckQueue;
 pub use config::StoreConfig;
-use group::Group;
+use group::{Group, Notice};
 pub(crate) use lifecycle::Opening;
 use lifecycle::{Lifecycle, LogEvent};
+use liveness::{BEAT_REGION, Liveness};
 pub(crate) use room::DiskSpace;
 pub use status::{Counters, MemberStatus, RegionStatus, RoleChange};
+use ticks::WakeQueue;
 
 #[doc(hidden)]
 pub use crate::compat::store::*;
@@ -74,6 +81,13 @@ pub struct Store<M: Machine> {
     config: StoreConfig,
     groups: BTreeMap<RegionId, Group<M>>,
     lifecycle: Lifecycle,
+    /// The regions that get ticks.
+    awake: BTreeSet<RegionId>,
+    waking: WakeQueue,
+    liveness: Liveness,
+    checks: CheckQueue,
+    /// See [`Store::take_changes`].
+    changed: BTreeSet<RegionId>,
     dirty: Vec<RegionId>,
     unwritten: Vec<RegionId>,
     unwritten_since: u64,
@@ -105,6 +119,11 @@ impl<M: Machine> Store<M> {
         Store {
             groups: BTreeMap::new(),
             lifecycle: Lifecycle::new(reader, save),
+            awake: BTreeSet::new(),
+            waking: WakeQueue::new(),
+            liveness: Liveness::new(&config),
+            checks: CheckQueue::new(&config),
+            changed: BTreeSet::new(),
             round: raft::Ready::default(),
             dirty: Vec::new(),
             unwritten: Vec::new(),
@@ -145,6 +164,9 @@ impl<M: Machine> Store<M> {
     /// message, it is dropped.
     #[doc(alias = "onRaftMsg")]
     pub fn step(&mut self, from: StoreId, message: PeerMessage) {
+        if message.region == BEAT_REGION {
+            return self.on_beat(from, message.room, &message.message);
+        }
         let Some(PeerMessage { region, room, message, .. }) = self.hold(from, message) else {
             return;
         };
@@ -169,7 +191,12 @@ impl<M: Machine> Store<M> {
         }
         // Snapshots go through [`Store::snapshot_received`].
         let is_snapshot = matches!(message.body, Body::InstallSnapshot { .. });
-        match self.input(region).filter(|_| !is_snapshot).map(|r| r.step(from, message)) {
+        // Only a live leader can fall silent, which is what would wake this follower.
+        let notice = Notice::of(&message).filter(|_| self.liveness.is_live(from));
+        let step = |group: &mut Group<M>| {
+            group.step(from, message).map(|()| notice.into_iter().for_each(|it| group.heed(it)))
+        };
+        match self.input(region).filter(|_| !is_snapshot).map(step) {
             Some(Ok(())) => self.counters.messages_in += 1,
             Some(Err(why)) => self.refused(from, region, &why),
             None => self.counters.messages_refused += 1,
@@ -249,7 +276,7 @@ impl<M: Machine> Store<M> {
     pub(crate) fn refuses_writes(&self) -> bool {
         let refuses =
             |group: &Group<M>| self.space.refuses_writes(group.region(), group.is_leader());
-        self.space.is_full() || self.groups.values().any(refuses)
+        self.space.is_full() || (self.space.is_any_short() && self.groups.values().any(refuses))
     }
 
     /// Returns whether this disk is full, while another store still has space.
@@ -263,36 +290,13 @@ impl<M: Machine> Store<M> {
     pub fn read(&mut self, region: RegionId, query: M::Query) {
         let now = self.now;
         match self.input(region) {
-            Some(group) => group.reads.push(query, now),
+            Some(group) => {
+                group.wake();
+                group.reads.push(query, now);
+            }
             None => return query.refuse(Refusal::RegionNotFound(region)),
         }
         self.counters.reads += 1;
-    }
-
-    /// Advances the clock by one tick.
-    pub fn tick(&mut self) {
-        self.now += 1;
-        let groups = &self.groups;
-        self.space.forget_unless(|store| {
-            groups.values().any(|group| group.region().peer_on(store).is_some())
-        });
-        if !self.refuses_writes() {
-            self.space.forget_refused();
-        }
-
-        self.tick_replicas();
-        let regions: Vec<RegionId> = self.groups.keys().copied().collect();
-        for region in regions {
-            let Some(group) = self.groups.get_mut(&region) else { continue };
-            group.tick(self.now, &self.space, &mut self.early.messages);
-            if group.snapshots.wants_view() {
-                self.early.tasks.push(Task::Snapshot { region });
-            }
-            self.begin_snapshots(region);
-            if self.groups.get(&region).is_some_and(|group| group.has_ready(self.now)) {
-                self.input(region);
-            }
-        }
     }
 
     /// Starts sending a region's pending snapshots, within the limit on concurrent transfers.
@@ -316,7 +320,11 @@ impl<M: Machine> Store<M> {
         if let Some(group) = self.input(id.region) {
             group.snapshot_sent(now, id, arrived);
         }
-        self.begin_snapshots(id.region);
+
+        // The regions take turns. Any that has a snapshot to send is awake.
+        let (earlier, later): (Vec<_>, Vec<_>) =
+            self.awake.iter().partition(|it| **it <= id.region);
+        later.into_iter().chain(earlier).for_each(|region| self.begin_snapshots(region));
     }
 
     /// Processes a received snapshot. If it isn't needed, this returns false, and the file must
@@ -400,13 +408,24 @@ impl<M: Machine> Store<M> {
             self.halted = Some(halt.clone());
         }
         self.counters.snapshots_installed += u64::from(report.installed.is_some());
-        let now = self.now;
-        if let Some(group) = self.input(report.region) {
-            let state = group.applied(now, report);
-            let diverged = group.diverged();
-            self.early.hashes.extend(state);
-            self.diverged = self.diverged.or(diverged);
+        let (now, region) = (self.now, report.region);
+        self.input(region);
+        let Some(group) = self.groups.get_mut(&region) else { return };
+        if let Some(next) = &report.effects.region {
+            self.liveness.add(next);
+            self.liveness.remove(group.region());
+            group.note_change(&mut self.changed);
         }
+
+        match group.applied(now, report) {
+            Some(state) if self.checks.admits(now, region) => self.early.hashes.push(state),
+            Some(_) => group.hashed(now, None),
+            None => {}
+        }
+        if group.is_quiet() && (group.may_compact() || self.space.is_any_full()) {
+            group.wake();
+        }
+        self.diverged = self.diverged.or(group.diverged());
     }
 
     /// Processes the hash of a state, or `None` if hashing has failed. This must be called exactly
@@ -414,6 +433,7 @@ impl<M: Machine> Store<M> {
     pub fn hashed(&mut self, region: RegionId, hash: Option<u64>) {
         self.counters.states_hashed += 1;
         let now = self.now;
+        self.checks.hashed(now, region);
         if let Some(group) = self.input(region) {
             group.hashed(now, hash);
             let diverged = group.diverged();
@@ -477,7 +497,10 @@ impl<M: Machine> Store<M> {
 
     /// Messages to this store were lost.
     pub fn unreachable(&mut self, store: StoreId) {
-        self.groups.values_mut().for_each(|group| group.unreachable(store));
+        // Quiet regions have no messages in flight.
+        for region in &self.awake {
+            self.groups.get_mut(region).into_iter().for_each(|group| group.unreachable(store));
+        }
     }
 
     /// Returns true if [`Store::ready`] should be called.
@@ -525,7 +548,14 @@ impl<M: Machine> Store<M> {
             let before = ready.len();
             let write = group.ready(self.now, &mut self.round, ready);
             let has_moved = write.is_some() || ready.len() != before;
+            group.write_at = groups.len();
             groups.extend(write);
+            if !group.is_ticking && !group.is_quiet() {
+                group.is_ticking = true;
+                self.awake.insert(region);
+            }
+            group.note_change(&mut self.changed);
+            self.counters.proposals_failed += std::mem::take(&mut group.proposals_failed);
             let pending = group.pending();
             self.pending = self.pending - group.counted + pending;
             group.counted = pending;
@@ -561,7 +591,7 @@ impl<M: Machine> Store<M> {
                 let Some(group) = self.groups.get_mut(&region) else { continue };
                 let (hard_state, compact) = group.take_unwritten();
                 if hard_state.is_some() || compact.is_some() {
-                    batch.add(region, hard_state, compact);
+                    batch.add(region, group.write_at, hard_state, compact);
                 }
             }
         }
@@ -591,12 +621,7 @@ impl<M: Machine> Store<M> {
 
     #[must_use]
     pub fn counters(&self) -> Counters {
-        let mut counters = self.counters;
-        for group in self.groups.values() {
-            counters.proposals_failed += group.proposals_failed;
-            counters.reads_expired += group.reads_expired;
-        }
-        counters
+        self.counters
     }
 
     #[must_use]
@@ -609,6 +634,20 @@ impl<M: Machine> Store<M> {
         self.groups.values().map(Group::status)
     }
 
+    /// Returns the regions whose status may have changed since the last call, with that status, or
+    /// with `None` if the replica is gone.
+    pub(crate) fn take_changes(
+        &mut self,
+    ) -> impl Iterator<Item = (RegionId, Option<RegionStatus>)> {
+        std::mem::take(&mut self.changed).into_iter().map(|region| {
+            let status = self.groups.get_mut(&region).map(|group| {
+                group.is_changed = false;
+                group.status()
+            });
+            (region, status)
+        })
+    }
+
     /// Returns a region's Raft node, for tests.
     #[must_use]
     pub fn raw(&self, region: RegionId) -> Option<&RawNode> {
@@ -617,7 +656,10 @@ impl<M: Machine> Store<M> {
 
     /// Fails all commands and reads that haven't been started.
     pub fn shut_down(&mut self) {
-        self.groups.values_mut().for_each(Group::shut_down);
+        for group in self.groups.values_mut() {
+            group.shut_down();
+            group.note_change(&mut self.changed);
+        }
     }
 }
 
@@ -747,9 +789,16 @@ impl GroupWrite {
 }
 
 impl Batch {
-    /// Adds changes that were waiting for the next batch.
-    fn add(&mut self, region: RegionId, hard_state: Option<HardState>, compact: Option<LogId>) {
-        match self.groups.iter_mut().find(|g| g.region == region) {
+    /// Adds changes that were waiting for the next batch. If the region already has a part in it,
+    /// that is at position `at`.
+    fn add(
+        &mut self,
+        region: RegionId,
+        at: usize,
+        hard_state: Option<HardState>,
+        compact: Option<LogId>,
+    ) {
+        match self.groups.get_mut(at).filter(|g| g.region == region) {
             Some(group) => {
                 // The batch already contains newer changes.
                 group.hard_state = group.hard_state.or(hard_state);

@@ -132,7 +132,7 @@ pub(crate) struct Toy {
     waiting: VecDeque<(RegionId, LogId, Asker)>,
     checkpoint: ToyCheckpoint,
     /// The amount of log written between checkpoints.
-    checkpoint_bytes: u64,
+    pub(crate) checkpoint_bytes: u64,
 }
 
 impl Toy {
@@ -159,6 +159,8 @@ impl Toy {
 }
 
 impl Machine for Toy {
+    const IS_COMPARABLE: bool = true;
+
     type Callback = Asker;
     type Query = Asker;
 

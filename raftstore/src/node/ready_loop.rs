@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{self, Arc};
 use std::time::{Duration, Instant};
 
+use log::Level;
 use parking_lot::Mutex;
 use raft::ReadMode;
 
@@ -28,6 +29,7 @@ use crate::identity::Forgotten;
 use crate::machine::{Machine, Refusal};
 use crate::mailbox::{Queue, Woken};
 use crate::platform::boot_time;
+use crate::region::RegionId;
 use crate::snapshot::incoming;
 use crate::store::{Batch, Store, StoreReady};
 use crate::transport::Packet;
@@ -248,6 +250,7 @@ impl<M: Machine> RaftLoop<M> {
         self.log_disk_space(disk_change);
         self.node.counts.log.is_disk_full.store(self.store.refuses_writes(), Ordering::Relaxed);
         self.publish();
+        log_leaders(self.leaders.look_at_others());
         // Fails only if the thread has stopped with an error (this is reported separately).
         let _ = self.workers.apply.queue.push(ApplierInput::Tick);
         let is_disk_full = self.store.is_disk_full();
@@ -338,7 +341,10 @@ impl<M: Machine> RaftLoop<M> {
                 let _ = self.workers.read.queue.push(read);
             }
             if !self.ready.roles.is_empty() {
-                self.ready.roles.drain(..).for_each(|change| log::info!("{change}"));
+                for change in self.ready.roles.drain(..) {
+                    let is_first = change.region == RegionId::FIRST;
+                    log::log!(if is_first { Level::Info } else { Level::Debug }, "{change}");
+                }
                 self.publish();
             }
             if let Some(batch) = self.ready.batch.take()
@@ -370,14 +376,14 @@ impl<M: Machine> RaftLoop<M> {
     /// Updates what other threads can see, and logs if a region has lost its leader.
     fn publish(&mut self) {
         let mut published = self.node.published.lock();
-        published.regions.retain(|region, _| self.store.raw(*region).is_some());
-        for status in self.store.statuses() {
-            match self.leaders.look(&status) {
-                Some(Ok(good)) => log::info!("{good}"),
-                Some(Err(bad)) => log::warn!("{bad}"),
-                None => {}
+        for (region, status) in self.store.take_changes() {
+            if let Some(status) = status {
+                log_leaders(self.leaders.look(&status));
+                published.regions.insert(region, status);
+            } else {
+                self.leaders.forget(region);
+                published.regions.remove(&region);
             }
-            published.regions.insert(status.region.id, status);
         }
         published.counters = self.store.counters();
     }
@@ -394,6 +400,14 @@ impl<M: Machine> RaftLoop<M> {
         }
         self.apply();
         self.publish();
+    }
+}
+
+fn log_leaders(news: Option<Result<String, String>>) {
+    match news {
+        Some(Ok(good)) => log::info!("{good}"),
+        Some(Err(bad)) => log::warn!("{bad}"),
+        None => {}
     }
 }
 

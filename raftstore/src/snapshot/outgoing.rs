@@ -66,6 +66,11 @@ impl SnapshotSender {
         self.slot.wants_snapshot() && !std::mem::replace(&mut self.is_asked, true)
     }
 
+    /// Returns whether no snapshot is wanted, kept or being sent.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.streams.is_empty() && self.view.is_none() && !self.slot.wants_snapshot()
+    }
+
     /// Takes the requested snapshot, or `None` if the state machine has none. If it's already
     /// outdated, we drop it and request another one (S10).
     pub(crate) fn took(

@@ -143,6 +143,8 @@ impl<M: Machine> Store<M> {
             // The commit index may come from a checkpoint that isn't durable.
             group.note_written(log.hard_state);
         }
+        self.liveness.add(group.region());
+        self.awake.insert(id);
         self.groups.insert(id, group);
         self.input(id);
         Ok(())
@@ -250,8 +252,9 @@ impl<M: Machine> Store<M> {
         let Some(mut group) = self.groups.remove(&id) else { return };
         group.close();
         self.pending -= group.counted;
-        self.counters.proposals_failed += group.proposals_failed;
-        self.counters.reads_expired += group.reads_expired;
+        self.liveness.remove(group.region());
+        self.awake.remove(&id);
+        self.changed.insert(id);
     }
 
     /// Continues after the record of a closed replica has become durable.

@@ -158,6 +158,13 @@ impl DiskSpace {
         self.room() < self.refused || self.blocks_majority(region, self.refused.max(1)).is_some()
     }
 
+    /// Returns whether [`DiskSpace::refuses_writes`] can be true for any region.
+    pub(crate) fn is_any_short(&self) -> bool {
+        self.is_refusing
+            || self.room() < self.refused
+            || self.others.iter().any(|(_, room)| *room < self.refused.max(1))
+    }
+
     /// Forgets the last refused command, since it would fit now.
     pub(crate) fn forget_refused(&mut self) {
         self.refused = 0;

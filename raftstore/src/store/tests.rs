@@ -1,5 +1,7 @@
 //! Three stores in a single thread.
 
+mod quiet;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 

@@ -36,7 +36,7 @@ use crate::snapshot::HashState;
 use crate::store::StoreConfig;
 
 /// The pause between checks is at least this many times as long as the hashing took.
-const PAUSE_FACTOR: u64 = 100;
+pub(crate) const PAUSE_FACTOR: u64 = 100;
 
 /// The state checks of a region, as seen by one store.
 #[derive(Debug)]
@@ -132,6 +132,16 @@ impl StateChecks {
 
     pub(crate) fn is_hashing(&self) -> bool {
         self.hashing.is_some()
+    }
+
+    /// Returns whether this store has yet to compute or to send its hash.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.is_hashing() || (self.own.is_some() && !self.is_sent)
+    }
+
+    /// Returns the tick from which the next check may begin, or `None` if there's no need for one.
+    pub(crate) fn due(&self) -> Option<u64> {
+        (!self.is_idle).then_some(self.next_at)
     }
 
     /// Notes that the state may have changed.

@@ -131,6 +131,11 @@ impl Compaction {
         self.is_worthwhile(to, limits).then_some(to)
     }
 
+    /// Returns whether [`Compaction::target`] has anything to propose if no member lags.
+    pub(crate) fn may_be_due(&self, raw: &RawNode, limits: CompactionLimits) -> bool {
+        self.is_worthwhile(self.bound(raw, None, limits), limits)
+    }
+
     /// Returns true if truncating the log up to `to` frees enough space.
     fn is_worthwhile(&self, to: Index, limits: CompactionLimits) -> bool {
         let step = limits.step.min(limits.count_max / 2).max(1);

@@ -41,6 +41,15 @@ impl MemberWatch {
         }
     }
 
+    /// Continues after the region was quiet. The members that were active have been until now, or
+    /// the store would have woken the region earlier.
+    pub(crate) fn resume(&mut self, now: u64) {
+        self.last_look = None;
+        for member in self.members.iter().filter(|member| member.is_active) {
+            self.heard.entry(member.id).and_modify(|(at, _)| *at = now);
+        }
+    }
+
     /// Empty on followers.
     pub(crate) fn status(&self) -> Arc<[MemberStatus]> {
         Arc::clone(&self.members)

@@ -8,8 +8,9 @@ mod backlog;
 mod checks;
 mod compaction;
 mod members;
+mod quiet;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -25,16 +26,19 @@ use crate::codec::message::PeerMessage;
 use crate::command::{self, Command, CommandKind, StateCheck};
 use crate::machine::{Callback, LocalRead, Machine, Refusal, Unknown};
 use crate::reads::ReadQueue;
-use crate::region::{Epoch, MemberStep, Region, StoreId};
+use crate::region::{Epoch, MemberStep, Region, RegionId, StoreId};
 use crate::snapshot::{HashState, Received, SendSnapshot, SnapshotId, SnapshotSender};
 use crate::storage::{LogRead, Slot};
 use crate::store::{
     DiskSpace, GroupWrite, Outgoing, RegionStatus, RoleChange, StoreConfig, StoreReady,
 };
+pub(crate) use checks::PAUSE_FACTOR;
 use checks::StateChecks;
 use compaction::Compaction;
 pub(crate) use compaction::CompactionLimits;
 use members::MemberWatch;
+use quiet::Rest;
+pub(crate) use quiet::{Notice, may_be_quiet};
 
 /// The maximum number of unknown members to remember. New members may send messages before this
 /// store has learned about them, but we need a limit because ids can also be forged.
@@ -82,6 +86,9 @@ pub(crate) struct Group<M: Machine> {
     stalled: (Index, u64),
     backlog: backlog::Backlog,
     checks: StateChecks,
+    /// The store's budget allows the next check to begin.
+    is_check_allowed: bool,
+    rest: Rest,
     /// The election timeout, and the time until an unresponsive store is replaced.
     watch_ticks: (u64, u64),
     limits: CompactionLimits,
@@ -93,9 +100,9 @@ pub(crate) struct Group<M: Machine> {
     pub(crate) retained: Vec<StoreId>,
     pub(crate) snapshots: SnapshotSender,
     slot: Slot,
-    /// Commands whose proposal has failed.
+    /// Commands whose proposal has failed, until the store has counted them.
     pub(crate) proposals_failed: u64,
-    /// Reads that timed out before they were confirmed.
+    /// Reads that timed out before they were confirmed, until the store has counted them.
     pub(crate) reads_expired: u64,
     /// This group's share of the store's pending requests, see [`Group::pending`].
     pub(crate) counted: usize,
@@ -103,6 +110,14 @@ pub(crate) struct Group<M: Machine> {
     pub(crate) is_dirty: bool,
     /// The store knows that this group has deferred changes.
     pub(crate) is_noted: bool,
+    /// The store gives this group ticks.
+    pub(crate) is_ticking: bool,
+    /// The store knows that the status may have changed.
+    pub(crate) is_changed: bool,
+    /// The store knows that this group wants a state check.
+    pub(crate) is_check_queued: bool,
+    /// Where in its batch the write of the last round is, if there was one.
+    pub(crate) write_at: usize,
 }
 
 impl<M: Machine> Group<M> {
@@ -132,6 +147,8 @@ impl<M: Machine> Group<M> {
             stalled: (0, 0),
             backlog: backlog::Backlog::new(config),
             checks: StateChecks::new(config),
+            is_check_allowed: false,
+            rest: Rest::new(config),
             watch_ticks: (u64::from(config.election_ticks), config.dead_ticks),
             limits: config.compaction(),
             log_bytes_max: u64::MAX,
@@ -145,6 +162,10 @@ impl<M: Machine> Group<M> {
             counted: 0,
             is_dirty: false,
             is_noted: false,
+            is_ticking: true,
+            is_changed: false,
+            is_check_queued: false,
+            write_at: 0,
         }
     }
 
@@ -175,6 +196,14 @@ impl<M: Machine> Group<M> {
         self.written = hard_state;
     }
 
+    /// Adds this region to those whose status may have changed.
+    #[inline]
+    pub(crate) fn note_change(&mut self, changed: &mut BTreeSet<RegionId>) {
+        if !std::mem::replace(&mut self.is_changed, true) {
+            changed.insert(self.region.id);
+        }
+    }
+
     /// Returns the store of a member. If it isn't in the configuration yet, that's where its
     /// messages came from.
     fn store_of(&self, id: NodeId) -> Option<StoreId> {
@@ -182,7 +211,7 @@ impl<M: Machine> Group<M> {
         named.or_else(|| self.seen.iter().find(|(seen, _)| *seen == id).map(|(_, store)| *store))
     }
 
-    fn leader_store(&self) -> Option<StoreId> {
+    pub(crate) fn leader_store(&self) -> Option<StoreId> {
         self.store_of(self.raw.leader()?)
     }
 
@@ -212,6 +241,7 @@ impl<M: Machine> Group<M> {
         {
             Refusal::DiskFull(store)
         } else {
+            self.wake();
             self.pending_bytes += bytes;
             self.gathered_bytes += bytes;
             self.entries.push(Entry::normal(data));
@@ -279,7 +309,8 @@ impl<M: Machine> Group<M> {
     }
 
     /// Processes a message from another store.
-    pub(crate) fn step(&mut self, from: StoreId, message: Message) -> Result<(), StepError> {
+    pub(crate) fn step(&mut self, from: StoreId, mut message: Message) -> Result<(), StepError> {
+        self.wake_for(&mut message);
         if self.region.peer(message.from).is_none() {
             self.seen.retain(|(id, _)| *id != message.from);
             self.seen.truncate(SEEN_MAX - 1);
@@ -297,7 +328,8 @@ impl<M: Machine> Group<M> {
     /// Routes messages to their stores. Snapshots take much longer, so they have a queue
     /// of their own.
     fn route(&mut self, now: u64, messages: &mut Vec<Message>, out: &mut Outgoing) {
-        for message in messages.drain(..) {
+        for mut message in messages.drain(..) {
+            self.mark(&mut message.body);
             let (region, epoch, peer) = (self.region.id, self.region.epoch, message.to);
             let room = if self.region.version >= ROOM_VERSION { out.room } else { u64::MAX };
             let is_snapshot = matches!(message.body, Body::InstallSnapshot { .. });
@@ -401,6 +433,7 @@ impl<M: Machine> Group<M> {
     /// Advances the clock by one tick. The leader may propose a log compaction, and hurries if a
     /// disk is full.
     pub(crate) fn tick(&mut self, now: u64, space: &DiskSpace, out: &mut Outgoing) {
+        self.resume(now, out);
         self.raw.tick();
         let expired = self.reads.expired(now);
         self.reads_expired += expired.len() as u64;
@@ -417,16 +450,34 @@ impl<M: Machine> Group<M> {
             self.compaction.follow();
             self.members.reset();
         }
-        let Region { version, peers, .. } = &*self.region;
-        if M::IS_COMPARABLE && *version >= STATE_CHECK_VERSION && peers.len() > 1 {
+        if self.is_compared() {
             self.check_state(now, out);
         }
     }
 
+    /// Returns whether the members compare their states.
+    fn is_compared(&self) -> bool {
+        let Region { version, peers, .. } = &*self.region;
+        M::IS_COMPARABLE && *version >= STATE_CHECK_VERSION && peers.len() > 1
+    }
+
+    /// Returns the tick from which this leader wants a state check, if it needs the store's
+    /// permission for that.
+    pub(crate) fn check_due(&self) -> Option<u64> {
+        let asks = self.region.id != RegionId::FIRST && !self.is_check_allowed;
+        self.checks.due().filter(|_| asks && self.is_leader() && self.is_compared())
+    }
+
+    pub(crate) fn allow_check(&mut self) {
+        self.is_check_allowed = true;
+    }
+
     /// Proposes the next step of a state check.
     fn check_state(&mut self, now: u64, out: &mut Outgoing) {
+        let may_begin =
+            std::mem::take(&mut self.is_check_allowed) || self.region.id == RegionId::FIRST;
         let Some(leader) = self.raw.leader() else { return };
-        let Some(step) = self.checks.next(now, self.is_leader()) else { return };
+        let Some(step) = self.checks.next(now, may_begin && self.is_leader()) else { return };
         let entries = vec![Entry::normal(step.encode(self.region.id, self.region.epoch))];
         if self.is_leader() {
             _ = self.raw.propose_entries(entries);
@@ -456,6 +507,11 @@ impl<M: Machine> Group<M> {
         CompactionLimits { bytes_max, ..self.limits }
     }
 
+    /// Returns whether this leader may have a compaction to propose.
+    pub(crate) fn may_compact(&self) -> bool {
+        self.is_leader() && self.compaction.may_be_due(&self.raw, self.limits())
+    }
+
     fn propose_compaction(&mut self, space: &DiskSpace) {
         let mut limits = self.limits();
         if space.is_any_full() {
@@ -480,6 +536,7 @@ impl<M: Machine> Group<M> {
             return Err(self.not_leader());
         }
         if let Some(target) = to.and_then(|store| self.region.peer_on(store)).map(|peer| peer.id) {
+            self.wake();
             self.raw.transfer_leader(target);
         }
         Ok(())
@@ -497,6 +554,7 @@ impl<M: Machine> Group<M> {
     }
 
     pub(crate) fn campaign(&mut self) {
+        self.wake();
         self.raw.campaign();
     }
 

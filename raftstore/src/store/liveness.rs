@@ -1,0 +1,124 @@
+//! Tells which other stores are running, for the regions that send no heartbeats of their own.
+//!
+//! Stores that share a region which may go quiet send each other a *beat* at each heartbeat. It is
+//! a [`Body::Heartbeat`] for region 0, with the sender's incarnation in place of the commit index.
+//! A store is *live* until no beat has arrived for an election timeout.
+
+use std::collections::BTreeMap;
+
+use raft::{Body, Message, NodeId};
+
+use super::group::may_be_quiet;
+use super::{DiskSpace, Outgoing, StoreConfig};
+use crate::codec::message::PeerMessage;
+use crate::region::{Epoch, Region, RegionId, StoreId};
+
+/// The region of a beat. No real region has this id.
+pub(super) const BEAT_REGION: RegionId = RegionId(0);
+
+#[derive(Debug)]
+pub(crate) struct Liveness {
+    me: StoreId,
+    incarnation: u64,
+    silent_ticks: u64,
+    /// The stores that the local replicas name, including this one.
+    stores: BTreeMap<StoreId, KnownStore>,
+}
+
+#[derive(Debug, Default)]
+struct KnownStore {
+    /// The number of local replicas that name it.
+    regions: usize,
+    /// How many of these need beats.
+    beating: usize,
+    /// `None` unless the store is live.
+    last_beat: Option<Beat>,
+    is_full: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Beat {
+    at: u64,
+    incarnation: u64,
+}
+
+impl Liveness {
+    pub(super) fn new(config: &StoreConfig) -> Liveness {
+        Liveness {
+            me: config.store,
+            incarnation: config.incarnation,
+            silent_ticks: config.election_ticks.into(),
+            stores: BTreeMap::new(),
+        }
+    }
+
+    /// Counts the stores of a local replica.
+    pub(super) fn add(&mut self, region: &Region) {
+        for peer in &region.peers {
+            let known = self.stores.entry(peer.store).or_default();
+            known.regions += 1;
+            known.beating += usize::from(needs_beats(region));
+        }
+    }
+
+    /// Undoes [`Liveness::add`].
+    pub(super) fn remove(&mut self, region: &Region) {
+        for peer in &region.peers {
+            let known = self.stores.get_mut(&peer.store).expect("the region was added");
+            known.regions -= 1;
+            known.beating -= usize::from(needs_beats(region));
+        }
+        self.stores.retain(|_, known| known.regions > 0);
+    }
+
+    /// Returns whether any local replica names this store.
+    pub(super) fn knows(&self, store: StoreId) -> bool {
+        self.stores.contains_key(&store)
+    }
+
+    pub(crate) fn is_live(&self, store: StoreId) -> bool {
+        store == self.me || self.stores.get(&store).is_some_and(|known| known.last_beat.is_some())
+    }
+
+    /// Records a beat. Returns whether its sender has returned or restarted.
+    pub(super) fn hear(&mut self, now: u64, from: StoreId, beat: &Message) -> bool {
+        let Body::Heartbeat { commit: incarnation, .. } = beat.body else { return false };
+        let Some(known) = self.stores.get_mut(&from) else { return false };
+
+        let before = known.last_beat.replace(Beat { at: now, incarnation });
+        before.is_none_or(|before| before.incarnation != incarnation)
+    }
+
+    /// Returns the stores that have just fallen silent, or whose disk has filled up or has
+    /// space again.
+    pub(super) fn tick(&mut self, now: u64, space: &DiskSpace) -> Vec<StoreId> {
+        let mut changed = Vec::new();
+        for (&store, known) in &mut self.stores {
+            let expired = known.last_beat.take_if(|beat| now >= beat.at + self.silent_ticks);
+            let was_full = std::mem::replace(&mut known.is_full, space.is_full_on(store));
+            if expired.is_some() || was_full != known.is_full {
+                changed.push(store);
+            }
+        }
+        changed
+    }
+
+    /// Sends a beat to each store that needs one.
+    pub(super) fn beat(&self, room: u64, out: &mut Outgoing) {
+        let others = self.stores.iter().filter(|(id, known)| **id != self.me && known.beating > 0);
+        for (&store, _) in others {
+            let Some((from, to)) = NodeId::new(self.me.0).zip(NodeId::new(store.0)) else {
+                continue;
+            };
+            let body = Body::Heartbeat { commit: self.incarnation, read: 0 };
+            let message = Message { from, to, term: 0, body };
+            let epoch = Epoch::default();
+            out.push(store, PeerMessage { region: BEAT_REGION, epoch, room, message });
+        }
+    }
+}
+
+/// An empty replica doesn't know its region's version, and its leader may be quiet.
+fn needs_beats(region: &Region) -> bool {
+    may_be_quiet(region) || (region.id != RegionId::FIRST && region.conf.voters.is_empty())
+}

@@ -1,0 +1,114 @@
+//! Ticks the regions that are awake, and wakes those that another store's fate concerns.
+//!
+//! A tick costs nothing for a quiet region, see `group::quiet`.
+
+use std::collections::BTreeSet;
+
+use raft::Message;
+
+use super::Store;
+use super::group::{Group, may_be_quiet};
+use crate::applier::Task;
+use crate::machine::Machine;
+use crate::region::{RegionId, StoreId};
+
+/// A failed store can concern thousands of regions. At most this many of them wake per tick.
+pub(super) const WAKES_PER_TICK: usize = 256;
+
+/// The regions that have yet to be woken, each with whether this store leads it. Followers thus
+/// come first, since their regions may have no leader.
+pub(super) type WakeQueue = BTreeSet<(bool, RegionId)>;
+
+impl<M: Machine> Store<M> {
+    /// Advances the clock by one tick.
+    pub fn tick(&mut self) {
+        self.now += 1;
+        self.space.forget_unless(|store| self.liveness.knows(store));
+        if !self.refuses_writes() {
+            self.space.forget_refused();
+        }
+
+        self.tick_replicas();
+        self.tick_liveness();
+        self.begin_check();
+        let regions: Vec<RegionId> = self.awake.iter().copied().collect();
+        regions.into_iter().for_each(|region| self.tick_group(region));
+    }
+
+    /// Returns whether the local replica of a region has stopped its clock because it is idle. The
+    /// first region never does.
+    #[must_use]
+    pub fn is_quiet(&self, region: RegionId) -> bool {
+        self.groups.get(&region).is_some_and(Group::is_quiet)
+    }
+
+    fn tick_group(&mut self, region: RegionId) {
+        let Some(group) = self.groups.get_mut(&region) else { return };
+        group.tick(self.now, &self.space, &mut self.early.messages);
+        self.counters.reads_expired += std::mem::take(&mut group.reads_expired);
+        self.checks.offer(group);
+        if group.snapshots.wants_view() {
+            self.early.tasks.push(Task::Snapshot { region });
+        }
+
+        if may_be_quiet(group.region()) {
+            group.tick_rest(&self.space, &self.liveness);
+        }
+        if group.is_quiet() {
+            group.is_ticking = false;
+            self.awake.remove(&region);
+        }
+        group.note_change(&mut self.changed);
+
+        self.begin_snapshots(region);
+        if self.groups.get(&region).is_some_and(|group| group.has_ready(self.now)) {
+            self.input(region);
+        }
+    }
+
+    fn tick_liveness(&mut self) {
+        let is_disk_stalled = self.write_ticks() >= u64::from(self.config.election_ticks);
+        if self.now.is_multiple_of(self.config.heartbeat_ticks.into()) && !is_disk_stalled {
+            self.liveness.beat(self.space.room_for_others(), &mut self.early.messages);
+        }
+
+        for store in self.liveness.tick(self.now, &self.space) {
+            self.wake_regions_of(store);
+        }
+        for _ in 0..WAKES_PER_TICK {
+            let Some((_, region)) = self.waking.pop_first() else { break };
+            self.wake(region);
+        }
+    }
+
+    pub(super) fn on_beat(&mut self, from: StoreId, room: u64, beat: &Message) {
+        self.counters.messages_in += 1;
+        self.space.heard(from, room);
+        if self.liveness.hear(self.now, from, beat) {
+            self.wake_regions_of(from);
+        }
+    }
+
+    /// Queues the regions that went quiet relying on the state of this store.
+    fn wake_regions_of(&mut self, store: StoreId) {
+        let relies = |group: &Group<M>| match group.is_leader() {
+            true => group.region().peer_on(store).is_some(),
+            false => group.leader_store() == Some(store) || store == self.config.store,
+        };
+        let groups = self.groups.iter().filter(|(_, group)| !group.is_awake() && relies(group));
+        self.waking.extend(groups.map(|(id, group)| (group.is_leader(), *id)));
+    }
+
+    fn wake(&mut self, region: RegionId) {
+        if let Some(group) = self.input(region) {
+            group.wake();
+        }
+    }
+
+    /// Lets the next region check its state, if the budget allows.
+    fn begin_check(&mut self) {
+        if let Some(region) = self.checks.next(self.now, &mut self.groups) {
+            self.wake(region);
+        }
+    }
+}

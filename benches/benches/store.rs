@@ -5,18 +5,21 @@
 //! iteration. Their time ends when the client learns that the write was applied. A single write
 //! shows the latency, and larger numbers show the throughput. Each is measured on all routes.
 //!
-//! `store/regions` spreads the writes evenly over many regions, which share the log and its syncs.
+//! `store/regions` writes random keys through the router and the storage engine, in a cluster with
+//! one region and in one that has split into 100. There, `mset` and `transfer` span two regions.
 
 use std::time::Duration;
 
 use benches::cells::noise;
 use benches::store::e2e::Stores;
+use benches::store::regions::load::{Load, Shape};
 use benches::store::routes_in;
 use criterion::{
     AxisScale, BenchmarkId, Criterion, PlotConfiguration, Throughput, criterion_group,
     criterion_main,
 };
-use kv::store::{directory_opener, open_directory};
+use kv::bench::{LocalCluster, Sync};
+use kv::store::directory_opener;
 use raftstore::disk::WriteRoute;
 
 const PAYLOAD: usize = 256;
@@ -56,27 +59,43 @@ fn commit(c: &mut Criterion) {
 }
 
 fn regions(c: &mut Criterion) {
-    const WINDOW: usize = 512;
+    const KEYS: u64 = 100_000;
 
     let mut group = c.benchmark_group("store/regions");
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))
         .expect("the target directory is writable");
-    let payload = noise(PAYLOAD, 1);
-    let start = |count: u64| {
-        let mut stores =
-            Stores::with_regions(&dir.path().join(count.to_string()), open_directory, count);
-        stores.commit(WINDOW, &payload, RUN_IN_WRITES);
-        stores
+    let start = |count: u16| {
+        let dir = dir.path().join(count.to_string());
+        let cluster = LocalCluster::start(&dir, 3, Sync::Always, |_| {}).expect("a cluster starts");
+        cluster.split(count).expect("a healthy cluster splits");
+        Load::new(KEYS).fill(cluster.stores());
+        cluster
     };
 
-    group.throughput(Throughput::Elements(WINDOW as u64));
-    for count in [1, 10, 100] {
-        let mut stores = None;
-        group.bench_function(format!("r{count}/p{PAYLOAD}/w{WINDOW}"), |b| {
-            let stores = stores.get_or_insert_with(|| start(count));
-            b.iter_custom(|rounds| stores.commit(WINDOW, &payload, rounds * WINDOW as u64));
-        });
-        stores.into_iter().for_each(Stores::stop);
+    let mut load = Load::new(KEYS);
+    for count in [1, 100] {
+        let mut cluster = None;
+        for (name, shape, window, writes) in [
+            ("single/w512", Shape::Puts(1), 512, 512),
+            ("pipeline/b16/w32", Shape::Puts(16), 32, 512),
+            ("single/w1", Shape::Puts(1), 1, 1),
+            ("mset/w1", Shape::Pair, 1, 2),
+            ("transfer/w1", Shape::Transfer, 1, 2),
+        ] {
+            group.throughput(Throughput::Elements(writes));
+            group.bench_function(BenchmarkId::new(name, format!("r{count}")), |b| {
+                let leader = &cluster.get_or_insert_with(|| start(count)).stores()[..1];
+                b.iter_custom(|rounds| {
+                    let run =
+                        load.drive(leader, shape, window, |sent| sent < rounds * window as u64);
+                    if run.failed > 0 {
+                        eprintln!("warning: {} requests have failed", run.failed);
+                    }
+                    run.elapsed
+                });
+            });
+        }
+        cluster.iter().for_each(|cluster| cluster.stop().expect("no store has failed"));
     }
     group.finish();
 }

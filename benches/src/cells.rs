@@ -102,7 +102,7 @@ pub fn print(name: &str, metric: &str, value: f64, unit: &str) {
     println!("{name}\t{metric}\t{value:.digits$}\t{unit}");
 }
 
-fn median(sorted: &[f64]) -> f64 {
+pub(crate) fn median(sorted: &[f64]) -> f64 {
     let middle = sorted.len() / 2;
     if sorted.len() % 2 == 1 {
         sorted[middle]

@@ -85,13 +85,13 @@ pub struct FigureOptions {
     /// `core-fixed`: number of nodes per group. `memory`: total number of nodes
     #[arg(long)]
     nodes: Option<usize>,
-    /// `idle`: number of groups.
+    /// `idle` and `regions`: number of idle groups
     #[arg(long, default_value_t = 10_000)]
     pub groups: usize,
     /// `memory`: only measure this cell, in the current process
     #[arg(long)]
     pub only: Option<String>,
-    /// `catchup`: number of keys written.
+    /// `catchup` and `regions`: number of keys written
     #[arg(long, default_value_t = 300_000)]
     pub keys: u64,
     /// `catchup`: number of entries that the store is missing
@@ -103,6 +103,9 @@ pub struct FigureOptions {
     /// `recovery`: size of the log in MiB.
     #[arg(long, default_value_t = 1024)]
     pub mib: u64,
+    /// `regions`: use a tenth of the keys and groups, and less time
+    #[arg(long)]
+    pub quick: bool,
 }
 
 impl What {

@@ -12,6 +12,7 @@ pub mod device;
 pub mod e2e;
 pub mod floor;
 pub mod recovery;
+pub mod regions;
 pub mod wal;
 
 /// The measurements of a store.

@@ -3,12 +3,32 @@
 
 use std::process::ExitCode;
 
-use benches::options::{FiguresCli, What};
+use benches::options::What;
 use clap::Parser;
+
+/// Prints measurements, one per line, as tab-separated name, metric, value and unit.
+// Later measurements are listed here, since `What` can't get new variants.
+#[derive(Debug, Parser)]
+#[command(name = "figures")]
+enum Measurement {
+    #[command(flatten)]
+    Listed(What),
+    /// Clusters with many regions: capacity, throughput, transactions, growth and idle cost
+    #[cfg(feature = "store")]
+    Regions(benches::options::FigureOptions),
+}
 
 fn main() -> ExitCode {
     // If the arguments are invalid, this prints the usage and exits with code 2.
-    match run(&FiguresCli::parse().what) {
+    let measurement = Measurement::parse();
+    benches::cells::warn_if_busy();
+
+    let outcome = match measurement {
+        Measurement::Listed(what) => run(&what),
+        #[cfg(feature = "store")]
+        Measurement::Regions(options) => benches::store::regions::run(&options),
+    };
+    match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(why) => {
             eprintln!("error: {why}");
@@ -18,7 +38,6 @@ fn main() -> ExitCode {
 }
 
 fn run(what: &What) -> Result<(), String> {
-    benches::cells::warn_if_busy();
     let options = what.options();
     match what {
         What::Servers(_) => println!("{}", benches::against::servers(options)?),

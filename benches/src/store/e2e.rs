@@ -75,21 +75,11 @@ impl Callback for Waiter {
 
 /// A state machine that validates commands, but stores nothing.
 pub struct Sink {
-    /// Region `n` is at position `n - 1`.
-    regions: Vec<SinkRegion>,
-}
-
-#[derive(Default)]
-struct SinkRegion {
     applied: Index,
     waiting: VecDeque<(LogId, Waiter)>,
 }
 
-fn position(region: RegionId) -> usize {
-    region.0 as usize - 1
-}
-
-impl SinkRegion {
+impl Sink {
     /// Answers all writes proposed up to `at`.
     fn answer(&mut self, at: LogId) {
         let mut ids = Vec::new();
@@ -109,17 +99,13 @@ impl Machine for Sink {
     type Query = Waiter;
 
     fn recovered(&self) -> Vec<RecoveredRegion> {
-        let recovered = |id| RecoveredRegion {
-            region: Region { id: RegionId(id), ..Region::first(&STORES) },
-            applied: LogId::ZERO,
-        };
-        (1..=self.regions.len() as u64).map(recovered).collect()
+        Vec::new()
     }
 
     fn create(&mut self, _: Region) {}
 
-    fn proposed(&mut self, region: RegionId, at: LogId, waiter: Waiter) {
-        self.regions[position(region)].waiting.push_back((at, waiter));
+    fn proposed(&mut self, _: RegionId, at: LogId, waiter: Waiter) {
+        self.waiting.push_back((at, waiter));
     }
 
     fn apply(&mut self, region: RegionId, entries: &Entries) -> Effects {
@@ -138,9 +124,8 @@ impl Machine for Sink {
             }
         }
         if let Some(last) = entries.last() {
-            let region = &mut self.regions[position(region)];
-            region.applied = last.index;
-            region.answer(last);
+            self.applied = last.index;
+            self.answer(last);
         }
         effects
     }
@@ -149,21 +134,18 @@ impl Machine for Sink {
 
     fn maintain(&mut self, _: u64) {}
 
-    fn durable(&self, region: RegionId) -> Index {
-        self.regions[position(region)].applied
+    fn durable(&self, _: RegionId) -> Index {
+        self.applied
     }
 
     fn shut_down(&mut self) {
-        let waiting = self.regions.iter_mut().flat_map(|region| region.waiting.drain(..));
-        waiting.for_each(|(_, waiter)| waiter.unknown(Unknown::ShuttingDown));
+        self.waiting.drain(..).for_each(|(_, waiter)| waiter.unknown(Unknown::ShuttingDown));
     }
 }
 
 /// Three running stores, the first of which is the leader, and a client.
 pub struct Stores {
     nodes: Vec<NodeHandle<Sink>>,
-    /// Writes go to the regions in turn.
-    regions: u64,
     next: u64,
     sent: HashMap<u64, Instant>,
     answers: Receiver<SinkReply>,
@@ -175,37 +157,30 @@ impl Stores {
     /// Starts the stores with empty logs in `dir`.
     #[must_use]
     pub fn start(dir: &Path, open: OpenDisk) -> Stores {
-        Stores::with_regions(dir, open, 1)
-    }
-
-    /// Like [`Stores::start`], with this many regions on each store.
-    #[must_use]
-    pub fn with_regions(dir: &Path, open: OpenDisk, regions: u64) -> Stores {
         let network = Network::new();
         let start = |store: StoreId| {
             let directory = open_log(dir, open, store);
             let config = NodeConfig::new(StoreConfig::new(store));
-            let machine = Sink { regions: (0..regions).map(|_| SinkRegion::default()).collect() };
+            let machine = Sink { applied: 0, waiting: VecDeque::new() };
             let transport = network.transport(store);
             NodeHandle::open(config, machine, directory, transport).expect("an empty store starts")
         };
         let nodes: Vec<_> = STORES.into_iter().map(start).collect();
-        let leads = |region: &RegionId| {
-            nodes[0].status(*region).is_some_and(|status| status.role == RoleKind::Leader)
+        let leads = |node: &NodeHandle<Sink>| {
+            node.status(RegionId::FIRST).is_some_and(|status| status.role == RoleKind::Leader)
         };
-        let missing = || (1..=regions).map(RegionId).filter(|region| !leads(region));
         let deadline = Instant::now() + Duration::from_secs(20);
-        while missing().next().is_some() {
+        while !leads(&nodes[0]) {
             assert!(Instant::now() < deadline, "the first store is elected");
-            for region in missing() {
-                nodes[0].campaign(region);
-                nodes[1..].iter().for_each(|other| other.transfer_leader(region, Some(STORES[0])));
+            nodes[0].campaign(RegionId::FIRST);
+            for other in &nodes[1..] {
+                other.transfer_leader(RegionId::FIRST, Some(STORES[0]));
             }
             std::thread::sleep(Duration::from_millis(100));
         }
         let (answer_to, answers) = unbounded();
         let answer_to = Box::leak(Box::new(answer_to));
-        Stores { nodes, regions, next: 1, sent: HashMap::new(), answers, answer_to }
+        Stores { nodes, next: 1, sent: HashMap::new(), answers, answer_to }
     }
 
     fn submit(&mut self, payload: &[u8], now: Instant) {
@@ -213,7 +188,7 @@ impl Stores {
         self.next += 1;
         self.sent.insert(id, now);
         self.nodes[0].propose(Proposal {
-            region: RegionId(1 + id % self.regions),
+            region: RegionId::FIRST,
             epoch: Epoch { version: 1, conf_ver: 1 },
             body: payload,
             callback: Waiter { id, answers: self.answer_to },

@@ -9,7 +9,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use fastrand::Rng;
 
-use super::{PAYLOAD_MIN, Workload};
+use super::{PAYLOAD_MIN, Workload, spread_key};
 
 /// More keys are used if many requests are in flight.
 const SLOTS_MIN: usize = 64;
@@ -52,6 +52,8 @@ struct LoadSlot {
 #[derive(Clone, Debug)]
 pub(super) struct BenchClient {
     prefix: String,
+    /// If set, the keys are spread over all regions, and this is where the first one is.
+    spread: Option<u16>,
     slots: Vec<LoadSlot>,
     turn: usize,
     next: u64,
@@ -70,6 +72,7 @@ impl BenchClient {
         let slots = SLOTS_MIN.max(batch * SLOTS_PER_REQUEST);
         BenchClient {
             prefix: format!("bench:{run:x}:{number}"),
+            spread: None,
             slots: vec![LoadSlot::default(); slots],
             turn: 0,
             next: 1,
@@ -78,6 +81,11 @@ impl BenchClient {
             in_flight: 0,
             acknowledged: 0,
         }
+    }
+
+    /// Makes the client use keys in all regions.
+    pub(super) fn spread(&mut self) {
+        self.spread = Some(self.rng.u16(..));
     }
 
     /// Returns the keys that must exist, and which values they can have.
@@ -91,7 +99,14 @@ impl BenchClient {
     }
 
     pub(super) fn key(&self, slot: u32) -> Bytes {
-        format!("{}:{slot}", self.prefix).into()
+        /// 2^16 divided by the golden ratio, so that any series of slots is spread evenly.
+        const STRIDE: u16 = 40_503;
+
+        let name = format_args!("{}:{slot}", self.prefix);
+        match self.spread {
+            Some(first) => spread_key(first.wrapping_add(STRIDE.wrapping_mul(slot as u16)), name),
+            None => name.to_string().into(),
+        }
     }
 
     /// Returns a value that can't be compressed, with the number in hexadecimal at its start.

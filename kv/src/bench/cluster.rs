@@ -1,11 +1,11 @@
 //! A cluster in this process. Its stores have their own threads and logs, but no
 //! network between them.
 
-use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use std::{fmt, io};
 
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 use raft::RoleKind;
@@ -13,18 +13,19 @@ use raftstore::disk::{DirDisk, Disk, File, Lock, LockError, LogFile, LogView, Ro
 use raftstore::identity::ClusterId;
 use raftstore::node::{NodeError, NodeHandle, Proposal};
 use raftstore::transport::local::Network;
-use raftstore::{Epoch, RegionId, StoreId};
+use raftstore::{Epoch, RegionId, StoreChange, StoreId};
 
-use crate::answer::Answer;
+use crate::answer::{Answer, Error};
 use crate::bench::BenchError;
 use crate::bench::client::{BenchClient, JobResult, LoadJob};
 use crate::bench::driver::{Answered, Port};
 use crate::callback::KvCallback;
-use crate::command::{Op, Request};
+use crate::command::{Op, OpResult, Request};
 use crate::machine::KvMachine;
-use crate::store::{KvStartError, RunningStore, StoreOptions};
+use crate::service::KvService;
+use crate::store::{KvStartError, RunningStore, StoreOptions, take_over};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+pub(super) const PATIENCE: Duration = Duration::from_secs(20);
 const STEP: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -47,12 +48,24 @@ pub enum ClusterError {
     NoLeader,
     #[error("a store failed: {0}")]
     Failed(#[from] NodeError),
+    #[error("a request to the cluster failed: {0}")]
+    Request(#[from] Error),
+    #[error("the regions don't stop moving, or some have no leader")]
+    Restless,
+    #[error("the cluster has not added the new store")]
+    NotAdded,
 }
 
 /// A running cluster. The first store is the leader.
-#[derive(Debug)]
 pub struct LocalCluster {
     stores: Vec<RunningStore>,
+    network: Network,
+}
+
+impl fmt::Debug for LocalCluster {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LocalCluster").field("stores", &self.stores).finish_non_exhaustive()
+    }
 }
 
 impl LocalCluster {
@@ -67,7 +80,7 @@ impl LocalCluster {
     ) -> Result<LocalCluster, ClusterError> {
         let network = Network::new();
         let members: Vec<StoreId> = (1..=stores).map(StoreId).collect();
-        let mut cluster = LocalCluster { stores: Vec::new() };
+        let mut cluster = LocalCluster { stores: Vec::new(), network: network.clone() };
         for &store in &members {
             let data = dir.join(format!("store{store}"));
             let mut options = StoreOptions::new(store, ClusterId(1), members.clone(), data);
@@ -121,6 +134,46 @@ impl LocalCluster {
         self.stores[0].address()
     }
 
+    #[must_use]
+    pub fn stores(&self) -> &[RunningStore] {
+        &self.stores
+    }
+
+    /// Executes an operation through the first store, and waits for its result.
+    pub fn execute(&self, op: Op) -> Result<Option<OpResult>, ClusterError> {
+        let response = wait(|callback| self.stores[0].service().execute([(op.into(), callback)]))?;
+        Ok(response.results.into_iter().next())
+    }
+
+    /// Adds a store with default options, as `raftkv server --join` does.
+    pub fn join(&mut self, dir: &Path) -> Result<(), ClusterError> {
+        let start = fastrand::u64(1..);
+        let join = StoreChange::Join { start, address: format!("local-{start}:1"), replaces: None };
+        let store = match self.execute(Op::ChangeStores { change: join.encode().into() })? {
+            Some(OpResult::Count(id)) => StoreId(id),
+            _ => return Err(ClusterError::NotAdded),
+        };
+
+        let deadline = Instant::now() + PATIENCE;
+        let (record, state) = loop {
+            let state = wait(|it| self.stores[0].service().snapshot(RegionId::FIRST, it))?;
+            match self.leader().invite(store, start) {
+                Some(record) if state.region().has_member_on(store) => break (record, state),
+                _ if Instant::now() > deadline => return Err(ClusterError::NotAdded),
+                _ => std::thread::sleep(STEP),
+            }
+        };
+
+        let path = dir.join(format!("store{store}"));
+        let options = StoreOptions::new(store, ClusterId(1), record.founders(), path.clone());
+        let copied = (options.open_disk)(&path).and_then(|disk| take_over(&disk, &record, &state));
+        copied.map_err(|source| KvStartError::Directory { path, source })?;
+
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+        self.stores.push(RunningStore::start(options, self.network.transport(store), listener)?);
+        Ok(())
+    }
+
     /// Stops all stores, and returns the first error.
     pub fn stop(&self) -> Result<(), ClusterError> {
         let mut outcome = Ok(());
@@ -132,6 +185,13 @@ impl LocalCluster {
     }
 }
 
+/// Passes a callback to `ask`, and returns its answer.
+fn wait<T: Send + 'static>(ask: impl FnOnce(KvCallback<T>)) -> Answer<T> {
+    let (callback, answer) = KvCallback::pair();
+    ask(callback);
+    answer.recv().unwrap_or(Err(raftstore::Unknown::ShuttingDown.into()))
+}
+
 fn leads(node: &NodeHandle<KvMachine>) -> bool {
     node.status(RegionId::FIRST).is_some_and(|status| status.role == RoleKind::Leader)
 }
@@ -140,21 +200,24 @@ fn leads(node: &NodeHandle<KvMachine>) -> bool {
 pub(super) struct Direct<'a> {
     node: &'a NodeHandle<KvMachine>,
     epoch: Epoch,
+    /// If set, requests go through this router instead, and reach any region.
+    router: Option<&'a KvService>,
     answers: (Sender<Answered>, Receiver<Answered>),
 }
 
 impl Direct<'_> {
-    pub(super) fn new(node: &NodeHandle<KvMachine>) -> Direct<'_> {
+    pub(super) fn new(cluster: &LocalCluster, is_routed: bool) -> Direct<'_> {
+        let node = cluster.leader();
+        let router = is_routed.then(|| &**cluster.stores[0].service());
         let status = node.status(RegionId::FIRST);
         let epoch = status.map(|status| status.region.epoch).unwrap_or_default();
-        Direct { node, epoch, answers: unbounded() }
+        Direct { node, epoch, router, answers: unbounded() }
     }
 }
 
 impl Port for Direct<'_> {
     fn send(&mut self, who: usize, client: &BenchClient, job: LoadJob) -> Result<(), BenchError> {
         let put = Op::put(client.key(job.slot), client.value(job.number));
-        let body = Request::from(put).encode().map_err(|e| BenchError::Request(e.to_string()))?;
         let answers = self.answers.0.clone();
         let callback = KvCallback::new(move |answer: Answer| {
             let outcome = match answer {
@@ -164,6 +227,12 @@ impl Port for Direct<'_> {
             // The receiver is dropped after the measurement.
             let _ = answers.send(Answered { who, job, outcome });
         });
+        if let Some(router) = self.router {
+            router.execute([(put.into(), callback)]);
+            return Ok(());
+        }
+
+        let body = Request::from(put).encode().map_err(|e| BenchError::Request(e.to_string()))?;
         let (region, epoch) = (RegionId::FIRST, self.epoch);
         self.node.propose(Proposal { region, epoch, body, callback });
         Ok(())

@@ -30,6 +30,7 @@
 //! |---|---|
 //! | this one | options and the main procedure |
 //! | `cluster` | an in-process cluster |
+//! | `regions` | splitting it |
 //! | `client` | generating requests and checking the results |
 //! | `driver` | sending requests and measuring latencies |
 //! | `wire` | connections to a store, and the final verification |
@@ -41,6 +42,7 @@ mod cluster;
 mod driver;
 mod environment;
 mod page;
+mod regions;
 mod report;
 mod wire;
 
@@ -69,6 +71,8 @@ use crate::text;
 
 pub use client::Wrong;
 pub use cluster::{ClusterError, LocalCluster, Sync, open_unsynced};
+pub(crate) use regions::REGIONS_MAX;
+pub use regions::spread_key;
 
 /// There are no results, or they can't be trusted.
 #[derive(Debug, thiserror::Error)]
@@ -235,18 +239,19 @@ fn payload(text: &str) -> Result<u32, String> {
 /// Runs the benchmark and prints the results. If writes were lost, the results are complete, but
 /// this still returns an error.
 pub fn run(options: &BenchOptions) -> Result<(), BenchError> {
-    run_with(options, WriteRoute::default(), &ConnectArgs::default())
+    run_with(options, WriteRoute::default(), None, &ConnectArgs::default())
 }
 
-/// Like [`run`], with the route for synced logs in this process, and the password and
-/// authority for stores elsewhere.
+/// Like [`run`], with the route for synced logs and the number of regions in this process, and the
+/// password and authority for stores elsewhere.
 pub(crate) fn run_with(
     options: &BenchOptions,
     route: WriteRoute,
+    regions: Option<u16>,
     connect: &ConnectArgs,
 ) -> Result<(), BenchError> {
     let report = match &options.addr[..] {
-        [] => in_process(options, route)?,
+        [] => in_process(options, route, regions)?,
         addresses => elsewhere(options, addresses, connect)?,
     };
     write(options.json.as_deref(), || format!("{:#}\n", report.json()))?;
@@ -307,7 +312,11 @@ impl Drop for Data {
     }
 }
 
-fn in_process(options: &BenchOptions, route: WriteRoute) -> Result<BenchReport, BenchError> {
+fn in_process(
+    options: &BenchOptions,
+    route: WriteRoute,
+    regions: Option<u16>,
+) -> Result<BenchReport, BenchError> {
     let data = Data::create(&options.data)?;
     let environment = Environment::read(&data.0);
     let floor = floor(&data.0)?;
@@ -322,15 +331,21 @@ fn in_process(options: &BenchOptions, route: WriteRoute) -> Result<BenchReport, 
     let credentials = &Credentials::default();
     let mut connect = |clients| -> Result<Box<dyn Port + '_>, BenchError> {
         match options.workload {
-            Workload::Commit => Ok(Box::new(Direct::new(cluster.leader()))),
+            Workload::Commit => Ok(Box::new(Direct::new(&cluster, regions.is_some()))),
             _ => Ok(Box::new(Wire::connect(&address, credentials, clients)?)),
         }
     };
-    let measured = measure(options, &address, credentials, &mut connect);
+    let measured = (cluster.split(regions.unwrap_or(1)).map_err(BenchError::from))
+        .and_then(|()| measure(options, &address, credentials, regions.is_some(), &mut connect));
     let stopped = cluster.stop();
     let (points, verdict) = measured?;
     stopped?;
-    let subject = format!("{route} log, {}", options.subject());
+    let regions = match regions {
+        None => String::new(),
+        Some(1) => "1 region, ".to_owned(),
+        Some(count) => format!("{count} regions, "),
+    };
+    let subject = format!("{route} log, {regions}{}", options.subject());
     let options = options.clone();
     Ok(BenchReport { options, environment, subject, floor: Some(floor), points, verdict })
 }
@@ -357,7 +372,7 @@ fn elsewhere(
     let mut connect = |clients| -> Result<Box<dyn Port>, BenchError> {
         Ok(Box::new(Wire::connect(&addresses, credentials, clients)?))
     };
-    let (points, verdict) = measure(options, &addresses, credentials, &mut connect)?;
+    let (points, verdict) = measure(options, &addresses, credentials, false, &mut connect)?;
     let (subject, options) = (format!("{}, {synced}", options.subject()), options.clone());
     Ok(BenchReport { options, environment, subject, floor: None, points, verdict })
 }
@@ -375,6 +390,7 @@ fn measure(
     options: &BenchOptions,
     addresses: &[SocketAddr],
     credentials: &Credentials,
+    is_spread: bool,
     connect: Connect<'_, '_>,
 ) -> Result<(Vec<Point>, StoreCheck), BenchError> {
     let (mut points, mut verdict) = (Vec::new(), StoreCheck::default());
@@ -394,6 +410,9 @@ fn measure(
         let run = fastrand::u64(..);
         let client = |n| BenchClient::new(run, n, batch, payload as usize);
         let mut clients: Vec<BenchClient> = (0..count).map(client).collect();
+        if is_spread {
+            clients.iter_mut().for_each(BenchClient::spread);
+        }
         let mut port = connect(count)?;
         if matches!(options.workload, Workload::Get | Workload::Mixed) {
             driver::fill(&mut *port, &mut clients, batch)?;

@@ -19,7 +19,7 @@ use super::restore::{RecoverArgs, RestoreArgs};
 use super::saved::{Changes, REMEMBERED};
 use super::variables::{self, Variables};
 use super::wal::WalArgs;
-use crate::bench::{BenchOptions, Sync};
+use crate::bench::{BenchOptions, REGIONS_MAX, Sync};
 use crate::compat::args::explain_removed;
 use crate::options::{self, ConnectArgs, Reads};
 use crate::text;
@@ -164,6 +164,8 @@ pub(super) struct Invocation {
     pub(super) advertise_clients: Option<String>,
     /// For `bench --addr`.
     pub(super) connect: ConnectArgs,
+    /// Only for `bench`.
+    pub(super) regions: Option<u16>,
     pub(super) changes: Changes,
     /// Only for `restore`.
     pub(super) cluster_id: Option<u64>,
@@ -178,6 +180,7 @@ impl From<CliCommand> for Invocation {
             wal: None,
             advertise_clients: None,
             connect: ConnectArgs::default(),
+            regions: None,
             cluster_id: None,
             warnings: Vec::new(),
         }
@@ -202,6 +205,12 @@ pub(super) fn program() -> clap::Command {
          mapped port",
     );
 
+    let regions = Arg::new("regions").long("regions").value_name("N").conflicts_with("addr");
+    let regions = regions.value_parser(value_parser!(u16).range(1..=i64::from(REGIONS_MAX))).help(
+        "Split the cluster into this many regions first, and spread the keys evenly over them. \
+         `commit` then goes through the router, also with 1",
+    );
+
     let connect = <ConnectArgs as clap::Args>::augment_args(clap::Command::new("connect"));
     let unset = Arg::new("unset").long("unset").value_name("OPTION,...").action(ArgAction::Append);
     let unset = unset.value_delimiter(',').value_parser(REMEMBERED);
@@ -217,7 +226,10 @@ pub(super) fn program() -> clap::Command {
         "cluster" => command.arg(&served).arg(&unset),
         "restore" => command.args(&for_restore),
         "server" => command.arg(&served).arg(&advertised).arg(&unset),
-        "bench" => command.arg(wal.clone().conflicts_with("addr")).args(connect.get_arguments()),
+        "bench" => command
+            .arg(wal.clone().conflicts_with("addr"))
+            .arg(&regions)
+            .args(connect.get_arguments()),
         _ => command,
     });
     variables::declare(program)
@@ -273,8 +285,18 @@ impl Invocation {
             _ => ConnectArgs::default(),
         };
         let cluster_id = own.try_get_one("cluster_id").ok().flatten().copied();
+        let regions = own.try_get_one("regions").ok().flatten().copied();
         let changes = Changes::of_matches(own);
-        Ok(Invocation { command, wal, advertise_clients, connect, changes, cluster_id, warnings })
+        Ok(Invocation {
+            command,
+            wal,
+            advertise_clients,
+            connect,
+            regions,
+            changes,
+            cluster_id,
+            warnings,
+        })
     }
 }
 

@@ -49,10 +49,13 @@ fn carry_out(invocation: Invocation) -> ExitCode {
         CliCommand::Server(args) => super::server::run(&args.data, invocation),
         CliCommand::Ctl(ctl) => super::ctl::run(&ctl).map_err(RunError::Ctl),
         CliCommand::Cert(args) => super::cert::run(&args).map_err(RunError::Cert),
-        CliCommand::Bench(options) => {
-            bench::run_with(&options, wal.unwrap_or_default(), &invocation.connect)
-                .map_err(RunError::Bench)
-        }
+        CliCommand::Bench(options) => bench::run_with(
+            &options,
+            wal.unwrap_or_default(),
+            invocation.regions,
+            &invocation.connect,
+        )
+        .map_err(RunError::Bench),
         CliCommand::Backup(backup) => super::backup::run(&backup).map_err(RunError::Backup),
         CliCommand::Restore(args) => {
             super::restore::restore(&args, &invocation).map_err(RunError::Restore)

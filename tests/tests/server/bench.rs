@@ -23,6 +23,25 @@ fn bench(dir: &Path, args: &[&str]) -> (Option<i32>, String, String) {
 }
 
 #[test]
+fn a_split_cluster_is_measured_and_verified() {
+    let dir = TempDir::new().unwrap();
+    for workload in ["commit", "mixed"] {
+        let args = [workload, "--regions", "5", "--clients", "2", "--batch", "4"];
+        let (code, table, errors) = bench(dir.path(), &args);
+        assert_eq!(code, Some(0), "{errors}");
+        assert!(
+            table.contains("5 regions, 3 stores") && table.contains("none is missing"),
+            "{table}"
+        );
+    }
+
+    for args in [&["--regions", "0"][..], &["put", "--regions", "2", "--addr", "127.0.0.1:1"]] {
+        let (code, _, errors) = bench(dir.path(), args);
+        assert!(code == Some(2) && errors.contains("--regions"), "{errors}");
+    }
+}
+
+#[test]
 fn table_json_and_page_agree() {
     let dir = TempDir::new().unwrap();
     let files = ["--json", "figures.json", "--html", "figures.html"];

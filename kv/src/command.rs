@@ -44,11 +44,14 @@
 pub(crate) mod admin;
 pub mod encoding;
 pub(crate) mod step;
+mod summary;
 
 use std::cmp::Ordering;
 
 use bytes::Bytes;
 use raftstore::StoreChangeError;
+
+pub use self::summary::StepSummary;
 
 pub const KEY_BYTES_MAX: usize = 64 << 10;
 /// Also applies to the result of [`Op::Append`].

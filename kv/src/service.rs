@@ -130,6 +130,7 @@ impl KvService {
                 admission,
                 list_stores,
                 shared,
+                timeout,
                 census: Mutex::default(),
                 urgent: Mutex::default(),
                 guesses: 0.into(),

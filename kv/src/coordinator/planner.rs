@@ -204,8 +204,12 @@ impl<'a> Planner<'a> {
 
     fn repair(&mut self, row: &Row) {
         let wanted = row.wanted().count();
-        let replicas =
-            if row.is_placed_by_hand { wanted } else { self.survey.first.replicas as usize };
+        let staying = self.survey.first.peers.iter().filter(|peer| !peer.is_leaving).count();
+        let replicas = if row.is_placed_by_hand {
+            wanted.min(staying)
+        } else {
+            self.survey.first.replicas as usize
+        };
         // A move to a silent store would be stuck.
         let is_good =
             |id: &StoreId| self.is(*id, |it| !it.is_lost && (it.is_up || has_vote(row, *id)));

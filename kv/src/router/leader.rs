@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -39,6 +40,8 @@ pub(crate) struct Leader {
     pub(crate) admission: Admission,
     pub(crate) list_stores: ListStores,
     pub(crate) shared: Arc<Shared>,
+    /// See [`Router::timeout`].
+    pub(crate) timeout: Duration,
     /// Lock this after the directory.
     pub(crate) census: Mutex<Census>,
     /// Regions that the next tick should look at.
@@ -79,8 +82,11 @@ impl Leader {
     /// Checks that all voters of a region have memory for a request.
     fn check_memory(&self, status: &RegionStatus, request: &[u8]) -> Result<(), Error> {
         let is_other_full = self.shared.has_directory() && {
-            let census = self.census.lock();
-            status.region.voters().any(|store| store != self.host.store() && census.is_full(store))
+            // A store that is down may have been full for a long time.
+            let (census, now) = (self.census.lock(), self.host.now());
+            let is_full =
+                |store| census.is_full(store) && census.has_heard(store, self.timeout / 2, now);
+            status.region.voters().any(|store| store != self.host.store() && is_full(store))
         };
         if is_other_full {
             self.admission.check_when_full(request)

@@ -72,8 +72,7 @@ impl Recorded {
     }
 
     pub(super) fn executed(&mut self, region: RegionId) -> Option<Vec<Request>> {
-        let has_split = self.has_split();
-        self.back.sim_mut().filter(|_| !has_split).map(|sim| sim.executed(region))
+        self.back.sim_mut().map(|sim| sim.executed(region))
     }
 
     pub(super) fn has_split(&self) -> bool {
@@ -97,7 +96,7 @@ impl Recorded {
         for (region, attempts) in regions {
             let log = self.executed(region);
             let mut history = RequestHistory::new();
-            if let Some(log) = log.as_ref().filter(|_| self.may_be_bypassed) {
+            if let Some(log) = log.as_ref().filter(|_| self.may_be_bypassed && !has_split) {
                 add_unrecorded(&mut history, log, &attempts);
             }
             let checked = add_calls(&mut history, &attempts)

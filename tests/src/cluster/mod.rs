@@ -37,6 +37,7 @@ pub(crate) mod recording;
 mod services;
 pub mod sim;
 pub mod threads;
+mod witness;
 
 use std::fmt;
 use std::ops::{Deref, DerefMut};
@@ -147,7 +148,8 @@ impl Cluster {
         self.back.ignore_history();
     }
 
-    /// Returns the writes that the region has executed, if this is a simulation that hasn't split.
+    /// Returns the writes that the region has executed, if this is a simulation. After a split,
+    /// those of all regions.
     pub(crate) fn executed(&mut self) -> Option<Vec<Request>> {
         self.back.executed(self.region)
     }

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kv::command::StepSummary;
 use kv::engine::Read as _;
 use kv::service::KvService;
 use kv::store::take_over;
 use kv::{Background, Cf, CheckpointOptions, KvCallback, KvMachine, Op, OpenError, Query, Request};
 use kv::{RegionSnapshot, Session};
-use raft::{Entries, Entry, Index, LogId, Run};
+use raft::{Entries, Entry, EntryKind, Index, LogId, Run};
 use raftstore::command::{Command, CommandKind, encode};
 use raftstore::disk::sim::Crash;
 use raftstore::disk::{Disk, SimDisk};
@@ -17,12 +18,12 @@ use raftstore::identity::StoreFile;
 use raftstore::node::metrics::LogSizes;
 use raftstore::store::{Counters, RegionStatus};
 use raftstore::wal::GroupLog;
-use raftstore::{Epoch, Machine, RegionId, StoreId};
+use raftstore::{Epoch, Machine, Region, RegionId, StoreId};
 
 use crate::cluster::LogSight;
 use crate::cluster::recording::{describe_request, record_request};
 use crate::cluster::services::KvServices;
-use crate::cluster::{ClusterBackend, StopMode, needs_stamp, route};
+use crate::cluster::{ClusterBackend, StopMode, needs_stamp, route, witness};
 use crate::filter::MessageFilter;
 use crate::sim::{SimFailure, SimOptions, SimWorld, StartFailure, Subject, Time};
 
@@ -59,6 +60,9 @@ impl Subject for KvSubject {
             CommandKind::Application => {}
             CommandKind::CompactLog => return Some("drop old entries".to_owned()),
             CommandKind::CheckState => return Some("compare states".to_owned()),
+        }
+        if let Some(step) = StepSummary::of(command.body) {
+            return Some(step.to_string());
         }
         let request = Request::decode(&Bytes::copy_from_slice(command.body)).ok()?;
         Some(describe_request(&request))
@@ -142,13 +146,22 @@ impl SimCluster {
 
     /// Returns the writes that a region has executed, in order and without the retries in sessions.
     pub(crate) fn executed(&self, region: RegionId) -> Vec<Request> {
+        let oracles = self.world.oracles();
+        if oracles.splits() > 0 {
+            let founders: Vec<StoreId> = (1..=self.world.options().stores).map(StoreId).collect();
+            return witness::executed(Region::first(&founders), oracles.applied());
+        }
+
         let decode = |data: &Bytes| {
             let command = Command::decode(data).ok()?;
             let body = (command.kind == CommandKind::Application).then_some(command.body)?;
             Request::decode(&data.slice_ref(body)).ok()
         };
-        let mut requests: Vec<_> =
-            self.world.oracles().applied(region).iter().filter_map(decode).collect();
+        let own = oracles
+            .applied()
+            .iter()
+            .filter(|(of, _, entry)| *of == region && entry.kind == EntryKind::Normal);
+        let mut requests: Vec<_> = own.filter_map(|(.., entry)| decode(&entry.data)).collect();
 
         let mut sequences = BTreeMap::new();
         requests.retain(|request| {

@@ -5,7 +5,7 @@
 //! guess. Reads then go to the earliest place that fits. The order is only a hint: a wrong one
 //! can't make a history pass, it merely leaves the decision to the search.
 
-use kv::{Request, Response};
+use kv::{Op, Request, Response};
 
 use super::store::{KeyMap, RequestHistory, StoreModel};
 use super::{CallOutcome, Model, RecordedCall};
@@ -48,6 +48,16 @@ impl Pass<'_> {
     /// none of those calls.
     fn place_logged(&mut self, request: &Request) -> Option<()> {
         let calls = self.calls;
+        let mut waiting =
+            self.writes.iter().map(|(_, at)| at).chain(&self.unknown).map(|at| &calls[*at].op);
+        let request = match waiting.clone().any(|call| call.ops == request.ops) {
+            true => request,
+            // The log of a transaction across regions doesn't tell the order of its operations.
+            false => {
+                waiting.find(|call| is_permutation(&call.ops, &request.ops)).unwrap_or(request)
+            }
+        };
+
         let is_it = |at: usize| calls[at].op.ops == request.ops;
         let unknown = self.unknown.iter().position(|&at| is_it(at));
         if unknown.is_none() && !self.writes.iter().any(|&(_, at)| is_it(at)) {
@@ -102,6 +112,11 @@ impl Pass<'_> {
             self.next += 1;
         }
     }
+}
+
+fn is_permutation(one: &[Op], other: &[Op]) -> bool {
+    let count = |ops: &[Op], op: &Op| ops.iter().filter(|it| *it == op).count();
+    one.len() == other.len() && one.iter().all(|op| count(one, op) == count(other, op))
 }
 
 fn has_answer(call: &Call, response: &Response) -> bool {

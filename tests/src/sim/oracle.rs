@@ -42,7 +42,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use raft::{
-    Body, EntryKind, EntryRef, Index, LogId, Membership, Message, NodeId, RawNode, RoleKind, Term,
+    Body, Entry, EntryRef, Index, LogId, Membership, Message, NodeId, RawNode, RoleKind, Term,
 };
 use raftstore::applier::Task;
 use raftstore::machine::{Machine, SPLIT_START};
@@ -82,8 +82,7 @@ pub struct Oracles {
     states: BTreeMap<(RegionId, Index), u64>,
     /// The number of times each command was committed and acknowledged, by its hash.
     contents: BTreeMap<u64, (u64, u64)>,
-    /// The data of the applied entries of each region, in the order of its log.
-    applied: BTreeMap<RegionId, Vec<Bytes>>,
+    applied: Vec<(RegionId, LogId, Entry)>,
     epochs: BTreeMap<(StoreId, RegionId), Epoch>,
     seen: BTreeMap<(StoreId, RegionId), SeenState>,
     stores_of: BTreeMap<(RegionId, NodeId), StoreId>,
@@ -102,9 +101,9 @@ impl Oracles {
         self.committed.get(&region).map_or(0, |log| log.len() as u64)
     }
 
-    /// Returns the data of all entries that any store has applied, in the order of the log.
-    pub(crate) fn applied(&self, region: RegionId) -> &[Bytes] {
-        self.applied.get(&region).map_or(&[], Vec::as_slice)
+    /// Returns all entries in the order in which any store has first applied them.
+    pub(crate) fn applied(&self) -> &[(RegionId, LogId, Entry)] {
+        &self.applied
     }
 
     /// Forgets what was seen on a store, because it may only have what was on disk after a restart.
@@ -335,10 +334,8 @@ impl Oracles {
             };
             if committed.content.is_none() {
                 self.contents.entry(content).or_default().0 += 1;
-                if entry.entry.kind == EntryKind::Normal {
-                    let data = Bytes::copy_from_slice(&entry.entry.data);
-                    self.applied.entry(*region).or_default().push(data);
-                }
+                let data = Bytes::copy_from_slice(&entry.entry.data);
+                self.applied.push((*region, entry.id, Entry { data, ..entry.entry.clone() }));
             }
             let first = *committed.content.get_or_insert(content);
             if committed.term != entry.id.term || first != content {

@@ -1,0 +1,70 @@
+//! Tells tools what a log entry of a cluster with several regions is about.
+
+use std::fmt;
+
+use bytes::Bytes;
+use raft::Index;
+use raftstore::RegionId;
+
+use super::Request;
+use super::step::{Commit, Step};
+use crate::directory::Change;
+
+/// A step of a transaction across regions, or of a split, a move or a merge.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum StepSummary {
+    /// Locks a region's share of a request. A transaction is named after the region and the index
+    /// of its first lock, which itself has no `transaction`.
+    Lock { transaction: Option<(RegionId, Index)>, share: Request },
+    /// Commits the transaction whose first lock is at this index of the same log.
+    Commit { lock: Index },
+    /// Any other step, in a few words.
+    Other(String),
+}
+
+impl StepSummary {
+    /// Returns `None` unless the body of a command is a valid step.
+    #[must_use]
+    pub fn of(body: &[u8]) -> Option<StepSummary> {
+        let text = match Step::decode(body).ok()?? {
+            Step::Lock(lock) => {
+                let transaction = lock.home.map(|home| (home.region, home.index));
+                let share = Request::decode(&Bytes::copy_from_slice(lock.share)).ok()?;
+                return Some(StepSummary::Lock { transaction, share });
+            }
+            Step::Commit(Commit { lock, .. }) => return Some(StepSummary::Commit { lock }),
+            Step::Try { lock, .. } => format!("try lock {lock} again"),
+            Step::Finish { lock, verdict: Some(_) } => format!("finish lock {lock}"),
+            Step::Finish { lock, verdict: None } => format!("discard lock {lock}"),
+            Step::Resolve { lock, .. } => format!("resolve lock {lock}"),
+            Step::Forget(_) => "forget transactions".to_owned(),
+            Step::Split { at, .. } => format!("split at {}", at.escape_ascii()),
+            Step::SetPeers { plan, .. } => format!("take plan {plan}"),
+            Step::Directory(change) => describe(&change),
+        };
+        Some(StepSummary::Other(text))
+    }
+}
+
+fn describe(change: &Change) -> String {
+    match change {
+        Change::Begin => "begin the directory".to_owned(),
+        Change::SplitFirst => "split off all keys".to_owned(),
+        Change::Reserve { at, .. } => format!("reserve a region at {}", at.escape_ascii()),
+        Change::Report { region, .. } => format!("update region {}", region.id),
+        Change::Place { region, .. } => format!("move region {region}"),
+        Change::Remove(region) => format!("remove region {region}"),
+        Change::SetRegionBytes(bytes) => format!("split above {bytes} bytes"),
+    }
+}
+
+impl fmt::Display for StepSummary {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            StepSummary::Lock { .. } => f.write_str("lock"),
+            StepSummary::Commit { lock } => write!(f, "commit lock {lock}"),
+            StepSummary::Other(text) => f.write_str(text),
+        }
+    }
+}

@@ -150,7 +150,7 @@ impl LocalCluster {
         let start = fastrand::u64(1..);
         let join = StoreChange::Join { start, address: format!("local-{start}:1"), replaces: None };
         let store = match self.execute(Op::ChangeStores { change: join.encode().into() })? {
-            Some(OpResult::Count(id)) => StoreId(id),
+            Some(OpResult::Integer(id)) => StoreId(id.cast_unsigned()),
             _ => return Err(ClusterError::NotAdded),
         };
 

@@ -64,7 +64,7 @@ pub use crate::compat::chaos::*;
 const CONVERGE: Time = ms(10_000);
 
 /// The same for all regions to finish their moves, and how long they must then stay where they are.
-const REGIONS_CONVERGE: Time = ms(60_000);
+const REGIONS_CONVERGE: Time = ms(30_000);
 const REGIONS_REST: Time = ms(700);
 
 /// A store has this long to notice that its state is different (enough for several checks).
@@ -222,10 +222,13 @@ impl ChaosRun {
             let now = self.cluster.now();
             match (regions::layout(self.sim()?), rest.take()) {
                 (Ok(layout), Some((before, since))) if layout == before => {
-                    if now >= since + REGIONS_REST {
-                        return Ok(());
+                    match regions::awake(self.sim()?) {
+                        None if now >= since + REGIONS_REST => return Ok(()),
+                        Some(replica) if now >= end => {
+                            return Err(format!("{replica:?} stays awake"));
+                        }
+                        _ => rest = Some((before, since)),
                     }
-                    rest = Some((before, since));
                 }
                 (Ok(layout), _) if now < end => rest = Some((layout, now)),
                 (Ok(layout), _) => return Err(format!("the regions keep moving: {layout:?}")),
@@ -470,6 +473,7 @@ impl ChaosRun {
         self.judge_shared()?;
         if self.has_regions() {
             BankClient::check(&self.cluster.request(BankClient::audit()))?;
+            regions::judge_backups(&self.chaos.backups)?;
         }
         self.cluster.must_put("fresh", "write");
         self.cluster.must_get("fresh", "write");
@@ -551,6 +555,9 @@ impl ChaosRun {
             report.snapshots = world.installed();
             report.rot = world.rot().clone();
             if world.oracles().splits() > 0 {
+                let merges = world.oracles().merges();
+                report.rot.insert("backup complete", self.chaos.backups.lock().len() as u64);
+                report.rot.insert("region merged", merges);
                 report.rot.insert("region split", world.oracles().splits());
                 report.rot.insert("replica dropped", world.oracles().replicas_dropped());
             }

@@ -378,6 +378,10 @@ const KINDS: [&str; 40] = [
     "write lost by the drive",
 ];
 
+/// What must also occur in the seeds with regions.
+const REGION_KINDS: [&str; 4] =
+    ["backup complete", "region merged", "region split", "replica dropped"];
+
 /// With fewer seeds, a rare fault may be missing by chance.
 const SEEDS_MIN: u64 = 500;
 
@@ -385,6 +389,7 @@ const SEEDS_MIN: u64 = 500;
 #[derive(Debug, Default)]
 struct Total {
     seeds: u64,
+    region_seeds: u64,
     events: u64,
     checks: u64,
     virtual_ms: u64,
@@ -399,6 +404,7 @@ struct Total {
 impl Total {
     fn add(&mut self, report: &SeedReport, keep_line: bool) {
         self.seeds += 1;
+        self.region_seeds += u64::from(report.seed >= chaos::REGION_SEEDS);
         self.events += report.events;
         self.checks += report.checks;
         self.virtual_ms += report.time / 1000;
@@ -420,6 +426,9 @@ impl Total {
     fn floor(&self, kind: &str) -> u64 {
         match kind {
             _ if self.seeds < SEEDS_MIN => 0,
+            _ if REGION_KINDS.contains(&kind) => self.region_seeds / 5,
+            "state damaged in memory" => (self.seeds - self.region_seeds) / 5,
+            _ if !KINDS.contains(&kind) && self.region_seeds > 0 => 0,
             "store stopped gracefully" => self.seeds / 50,
             "snapshot broken off" | "disk mended" | "start refused over damage" => self.seeds / 50,
             "bit flipped at rest" | "sector unreadable" => self.seeds / 50,
@@ -432,7 +441,11 @@ impl Total {
     /// bugs, which could be mistaken for success.
     fn rare(&self) -> Vec<&'static str> {
         let count = |kind: &&str| self.faults.get(kind).copied().unwrap_or(0);
-        KINDS.into_iter().filter(|kind| count(kind) < self.floor(kind)).collect()
+        KINDS
+            .into_iter()
+            .chain(REGION_KINDS)
+            .filter(|kind| count(kind) < self.floor(kind))
+            .collect()
     }
 
     fn per_minute(&self, took: Duration) -> f64 {

@@ -8,7 +8,7 @@ use raft::ReadMode;
 use raftstore::disk::sim::{Crash, Fault};
 use raftstore::{RegionId, StoreChange, StoreId};
 
-use crate::chaos::regions::RegionPlan;
+use crate::chaos::regions::{Backups, RegionPlan};
 use crate::chaos::resources::ResourcePlan;
 use crate::chaos::{Cuts, Injected};
 use crate::clients::Mix;
@@ -103,6 +103,7 @@ pub(super) struct Chaos {
     /// A store that crashes repeatedly, and the number of crashes left.
     flapping: Option<(StoreId, u32)>,
     joining: Option<Joining>,
+    pub(super) backups: Backups,
 }
 
 const STORES_MAX: usize = 7;
@@ -121,6 +122,7 @@ impl Chaos {
             done: Vec::new(),
             flapping: None,
             joining: None,
+            backups: Backups::default(),
         }
     }
 
@@ -225,7 +227,7 @@ impl Chaos {
         for seed in self.faults.regions.draw_faults(&mut self.varieties) {
             self.drawn += 1;
             if self.cuts.keeps(self.drawn - 1)
-                && let Some(name) = self.faults.regions.inject(sim, seed)
+                && let Some(name) = self.faults.regions.inject(sim, seed, &self.backups)
             {
                 self.count(name, sim.now());
             }

@@ -1,17 +1,21 @@
 //! Splits, moves and merges, in the seeds from [`REGION_SEEDS`] on.
 //!
 //! Once such a cluster has healed, every region must have a leader and the replicas that the
-//! directory names, and no others. No lock or record may be left, and moves must cease.
+//! directory names, and no others. No lock or record may be left, moves must cease, and the regions
+//! must go quiet. The accounts must add up in every backup.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use kv::KvCallback;
-use kv::service::{KvService, RegionInfo};
+use kv::service::{Backup, KvService, RegionInfo};
+use kv::{Answer, Cf, KvCallback, RegionSnapshot};
+use parking_lot::Mutex;
 use raft::RoleKind;
 use raftstore::{RegionId, StoreChange, StoreId};
 
 use super::faults::ChaosPlan;
+use crate::clients::bank::{self, ACCOUNTS};
 use crate::cluster::members::change_stores;
 use crate::cluster::{ClusterBackend as _, SimCluster};
 
@@ -32,6 +36,7 @@ enum RegionFault {
     Transfer,
     Replicas,
     RegionBytes,
+    Backup,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -47,14 +52,15 @@ pub(super) struct RegionPlan {
 
 impl RegionPlan {
     pub(super) fn draw(plan: &ChaosPlan) -> RegionPlan {
-        use RegionFault::{Merge, Move, RegionBytes, Replicas, Split, Transfer};
+        use RegionFault::{Backup, Merge, Move, RegionBytes, Replicas, Split, Transfer};
         if plan.seed < REGION_SEEDS {
             return RegionPlan::default();
         }
 
         let mut rng = fastrand::Rng::with_seed(plan.seed.rotate_left(24));
         let mut faults = vec![Split; rng.usize(3..10)];
-        for (fault, most) in [(Merge, 6), (Move, 6), (Transfer, 3), (Replicas, 2), (RegionBytes, 1)]
+        for (fault, most) in
+            [(Merge, 6), (Move, 6), (Transfer, 3), (Replicas, 2), (RegionBytes, 1), (Backup, 2)]
         {
             faults.extend(vec![fault; if rng.u8(..4) > 0 { rng.usize(1..=most) } else { 0 }]);
         }
@@ -78,7 +84,12 @@ impl RegionPlan {
     }
 
     /// Asks any store for a change, and returns its name for the report.
-    pub(super) fn inject(&self, sim: &mut SimCluster, seed: u64) -> Option<&'static str> {
+    pub(super) fn inject(
+        &self,
+        sim: &mut SimCluster,
+        seed: u64,
+        backups: &Backups,
+    ) -> Option<&'static str> {
         let rng = &mut fastrand::Rng::with_seed(seed);
         let mut stores = sim.stores();
         rng.shuffle(&mut stores);
@@ -118,6 +129,10 @@ impl RegionPlan {
                 ask(format!("split at {bytes} bytes"), &|it| it.set_region_bytes(bytes, ignored()));
                 Some("size of regions set")
             }
+            RegionFault::Backup => {
+                ask("make a backup".to_owned(), &|it| back_up(it, Arc::clone(backups)));
+                Some("backup asked")
+            }
             RegionFault::Replicas if count >= self.replicas_min => {
                 sim.world_mut().note(format!("{count} replicas"));
                 change_stores(sim, &StoreChange::Replicas(count), ignored());
@@ -126,6 +141,35 @@ impl RegionPlan {
             RegionFault::Move | RegionFault::Replicas => None,
         }
     }
+}
+
+/// The sum of the accounts in each complete backup.
+pub(super) type Backups = Arc<Mutex<Vec<Result<i64, String>>>>;
+
+fn back_up(service: &KvService, backups: Backups) {
+    service.backup(KvCallback::new(move |answer: Answer<Backup>| {
+        let Ok(backup) = answer else { return };
+        backup.load(KvCallback::new(move |answer: Answer<RegionSnapshot>| {
+            let Ok(data) = answer else { return };
+            let balances = ACCOUNTS.map(|key| data.get(Cf::Default, key.as_bytes()));
+            backups.lock().push(bank::sum(balances.iter().map(Option::as_deref)));
+        }));
+    }));
+}
+
+pub(super) fn judge_backups(backups: &Backups) -> Result<(), String> {
+    match backups.lock().iter().find(|sum| **sum != Ok(0)) {
+        Some(sum) => Err(format!("the accounts in a backup hold {sum:?}")),
+        None => Ok(()),
+    }
+}
+
+/// Returns a replica other than those of the first region that isn't quiet.
+pub(super) fn awake(sim: &SimCluster) -> Option<(StoreId, RegionId)> {
+    sim.stores().into_iter().find_map(|id| {
+        let store = &sim.world().host(id).process.as_ref()?.store;
+        Some((id, store.regions().skip(1).find(|region| !store.is_quiet(*region))?))
+    })
 }
 
 fn regions_of(sim: &mut SimCluster, store: StoreId) -> Vec<RegionInfo> {
@@ -151,7 +195,7 @@ pub(super) fn layout(sim: &mut SimCluster) -> Result<Layout, String> {
             running.iter().filter_map(|store| world.status(*store, id)).collect();
         let leader = statuses.iter().find(|status| status.role == RoleKind::Leader);
         let leader = leader.ok_or_else(|| format!("{id:?} has no leader: {statuses:#?}"))?;
-        if *leader.region != *region && leader.region.epoch != region.epoch {
+        if leader.region.epoch != region.epoch {
             return Err(format!("the directory has {region:?}, but its leader {leader:?}"));
         }
         if let Some(status) = statuses.iter().find(|status| status.applied != leader.last) {

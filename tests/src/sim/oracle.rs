@@ -89,6 +89,10 @@ pub struct Oracles {
     dropped: BTreeSet<(RegionId, NodeId)>,
     /// Regions that a split has created.
     children: BTreeSet<RegionId>,
+    /// The latest version of each region, and where it ends.
+    ends: BTreeMap<RegionId, (u64, Vec<u8>)>,
+    /// The versions in which a region ended later than before.
+    grown: BTreeSet<(RegionId, u64)>,
     checks: u64,
 }
 
@@ -115,6 +119,11 @@ impl Oracles {
     /// Returns the number of regions that splits have created.
     pub(crate) fn splits(&self) -> u64 {
         self.children.len() as u64
+    }
+
+    /// Returns the number of times that a region was seen to have grown.
+    pub(crate) fn merges(&self) -> u64 {
+        self.grown.len() as u64
     }
 
     pub(crate) fn replicas_dropped(&self) -> u64 {
@@ -416,6 +425,7 @@ impl Oracles {
         for region in regions {
             let before = self.epochs.insert((store, region.id), region.epoch).unwrap_or_default();
             let now = region.epoch;
+            self.on_range(region);
             if now.version < before.version || now.conf_ver < before.conf_ver {
                 return Err(format!("{:?} went from {before:?} to {now:?}", region.id));
             }
@@ -426,6 +436,17 @@ impl Oracles {
             }
         }
         Ok(())
+    }
+
+    fn on_range(&mut self, region: &Region) {
+        let Region { id, epoch, end_key, .. } = region;
+        let (version, end) = self.ends.entry(*id).or_insert((epoch.version, end_key.clone()));
+        if *version < epoch.version {
+            if *version > 0 && !end.is_empty() && (end_key.is_empty() || *end_key > *end) {
+                self.grown.insert((*id, epoch.version));
+            }
+            (*version, *end) = (epoch.version, end_key.clone());
+        }
     }
 
     /// Compares the state of a store that has applied everything up to `index` with the others.

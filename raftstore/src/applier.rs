@@ -231,7 +231,7 @@ impl<M: Machine> Applier<M> {
     }
 
     /// Follows a log that now starts after a split, or that has been removed.
-    fn follow_log(&mut self, region: RegionId, last: LogId) -> Option<AppliedReport> {
+    pub(crate) fn follow_log(&mut self, region: RegionId, last: LogId) -> Option<AppliedReport> {
         if last != LogId::ZERO {
             self.open(region, last.index);
             return None;

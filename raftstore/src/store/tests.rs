@@ -1,5 +1,6 @@
 //! Three stores in a single thread.
 
+mod lifecycle;
 mod quiet;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -129,7 +130,15 @@ impl Node {
         let mut reports = Vec::new();
         self.tasks.append(&mut self.ready.tasks);
         if !self.is_apply_slow {
-            self.tasks.drain(..).for_each(|task| self.applier.run(task, &mut reports));
+            for task in self.tasks.drain(..) {
+                match task {
+                    // The toy can't split, so the tests do that for it.
+                    Task::Install { region, last, file } if file.is_empty() => {
+                        reports.extend(self.applier.follow_log(region, last));
+                    }
+                    task => self.applier.run(task, &mut reports),
+                }
+            }
         }
         reports.into_iter().for_each(|report| self.store.applied(report));
         messages

@@ -62,19 +62,29 @@ impl Cluster {
     }
 
     fn write(&mut self, to: StoreId) -> u64 {
+        let id = self.begin_write(to);
+        self.settle();
+        id
+    }
+
+    fn begin_write(&mut self, to: StoreId) -> u64 {
         self.asked += 1;
         let data = command::encode(R2, EPOCH, CommandKind::Application, b"x");
         let asker = self.answers.asker(self.asked);
         self[to].store.propose(R2, EPOCH, data, asker);
-        self.settle();
         self.asked
     }
 
     fn count(&mut self, from: StoreId) -> u64 {
+        let id = self.begin_count(from);
+        self.settle();
+        id
+    }
+
+    fn begin_count(&mut self, from: StoreId) -> u64 {
         self.asked += 1;
         let asker = self.answers.asker(self.asked);
         self[from].store.read(R2, asker);
-        self.settle();
         self.asked
     }
 
@@ -283,8 +293,7 @@ fn a_region_stays_awake_until_its_members_are_right() {
     spare.conf.voters.pop();
     spare.conf.learners.push(Peer::new(S3).id);
     spare.replicas = 2;
-    let mut short = spare.clone();
-    short.replicas = 3;
+    let short = Region { replicas: 3, ..spare.clone() };
 
     let mut cluster = Cluster::of_regions(&[spare], |_| {});
     cluster.calm_down(&STORES);
@@ -414,6 +423,65 @@ fn only_changed_and_removed_replicas_are_published() {
 
     cluster.write(S1);
     cluster[S2].store.change_replica(crate::machine::ReplicaChange::Revoke(RegionId(4)));
-    cluster[S2].is_apply_slow = true;
     assert_eq!(changes(&mut cluster), [(1, true), (2, true), (4, false)]);
+}
+
+/// Messages are lost, delayed and repeated, and links fail in one direction.
+#[test]
+fn reads_are_never_stale_on_a_bad_network_and_quiet_returns_with_a_good_one() {
+    let mut quiet_ticks = 0;
+    for seed in 0..24 {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let mode = if seed % 2 == 0 { ReadMode::Lease } else { ReadMode::Safe };
+        let mut cluster = Cluster::quiet(|config| config.read_mode = mode);
+        let (mut delayed, mut broken) = (Vec::new(), Vec::new());
+        let (mut writes, mut reads) = (Vec::new(), Vec::new());
+
+        for _ in 0..600 {
+            let mut any = || STORES[rng.usize(..3)];
+            let (store, other) = (any(), any());
+            match rng.u32(..200) {
+                0..2 => broken.push((store, other)),
+                2..4 => broken.clear(),
+                4..10 => writes.push(cluster.begin_write(store)),
+                10..14 => {
+                    let done = writes.iter().filter(|id| cluster.is_applied(**id)).count();
+                    reads.push((cluster.begin_count(store), done));
+                }
+                _ => {}
+            }
+
+            for (&from, node) in &mut cluster.nodes {
+                node.store.tick();
+                while node.store.has_ready() {
+                    delayed.extend(node.round().into_iter().map(|(to, it)| (from, to, it)));
+                }
+            }
+            for (from, to, message) in std::mem::take(&mut delayed) {
+                let fate = rng.u8(..20);
+                if fate < 3 {
+                    delayed.push((from, to, message.clone()));
+                }
+                if fate >= 2 && fate != 19 && !broken.contains(&(from, to)) {
+                    cluster[to].store.step(from, message);
+                }
+            }
+            quiet_ticks += usize::from(cluster.quiet_stores() == STORES);
+        }
+
+        cluster.tick(8 * ELECTION);
+        cluster.calm_down(&STORES);
+        let leader = cluster.status(S1).leader.expect("elected");
+        assert_eq!(cluster.status(leader).role, RoleKind::Leader, "seed {seed}");
+        for id in STORES {
+            let (own, leaders) = (cluster.status(id), cluster.status(leader));
+            assert_eq!((own.leader, own.applied), (Some(leader), leaders.last), "seed {seed}");
+        }
+        for (read, done) in reads {
+            let is_stale = matches!(cluster.answers.of(read), Some(Outcome::Read(n)) if n < done);
+            assert!(!is_stale, "seed {seed}");
+        }
+        cluster.finish();
+    }
+    assert!(quiet_ticks > 2000, "only {quiet_ticks} quiet ticks");
 }

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | members, log position, time | the first region, so that no session id is used again |
 //! | the families of clients | all regions, in the order of their keys |
-//! | [`Cf::Expiry`] | the same, with each deadline converted to the time of the first region |
+//! | [`Cf::Expiry`] | the same, with each deadline converted to the first region's time for the same time of day |
 //! | [`Cf::Session`] | the offset of that time, and `region-bytes`; no sessions, locks, records or rows |
 
 use std::borrow::Cow;
@@ -26,6 +26,19 @@ pub(crate) struct Head {
     pub(crate) state: RegionState,
     offset: WallOffset,
     region_bytes: u64,
+}
+
+/// What the deadlines of a region refer to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct RegionTime {
+    pub(crate) time: u64,
+    pub(crate) offset: WallOffset,
+}
+
+impl RegionTime {
+    pub(crate) fn of(state: &RegionState, data: &RegionData) -> RegionTime {
+        RegionTime { time: state.time, offset: expiry::wall_offset(data, &state.region) }
+    }
 }
 
 impl Head {
@@ -53,10 +66,10 @@ impl Head {
         pairs
     }
 
-    /// Converts a value of a region whose time was `then`.
-    pub(crate) fn convert<'a>(&self, cf: Cf, value: &'a [u8], then: u64) -> Cow<'a, [u8]> {
+    /// Converts a value of a region.
+    pub(crate) fn convert<'a>(&self, cf: Cf, value: &'a [u8], from: RegionTime) -> Cow<'a, [u8]> {
         match cf {
-            Cf::Expiry => expiry::moved_row(value, then, self.state.time, self.offset).into(),
+            Cf::Expiry => expiry::shifted_row(value, from.time, from.offset, self.offset).into(),
             _ => value.into(),
         }
     }

@@ -171,16 +171,8 @@ impl KvMachine {
         log: impl IntoIterator<Item = (RegionId, Index)>,
     ) -> Result<KvMachine, OpenError> {
         let (keeper, engine) = Keeper::open(disk, options, log.into_iter().collect())?;
-        let mut machine = KvMachine { keeper: Some(keeper), ..KvMachine::default() };
-        machine.engine = engine;
-        for state in machine.engine.read(|state| state.regions()) {
-            machine.load(&state).map_err(|what| OpenError::Damaged {
-                file: "the last checkpoint".to_owned(),
-                offset: 0,
-                what,
-                fallback: false,
-            })?;
-        }
+        let mut machine = KvMachine::of(engine)?;
+        machine.keeper = Some(keeper);
 
         // The checkpoint may not be durable, so that its splits would have to be replayed.
         if machine.has_directory() {
@@ -191,6 +183,20 @@ impl KvMachine {
                 .collect::<Vec<_>>()
                 .into_iter()
                 .for_each(|id| machine.pin(id));
+        }
+        Ok(machine)
+    }
+
+    /// Creates a state machine that starts with this data, and saves nothing.
+    pub(crate) fn of(engine: MemEngine) -> Result<KvMachine, OpenError> {
+        let mut machine = KvMachine { engine, ..KvMachine::default() };
+        for state in machine.engine.read(|state| state.regions()) {
+            machine.load(&state).map_err(|what| OpenError::Damaged {
+                file: "the last checkpoint".to_owned(),
+                offset: 0,
+                what,
+                fallback: false,
+            })?;
         }
         Ok(machine)
     }

@@ -16,6 +16,7 @@ use super::cluster::STORES_MAX;
 use super::ctl::CtlArgs;
 use super::peers::Peers;
 use super::restore::{RecoverArgs, RestoreArgs};
+use super::salvage::SalvageArgs;
 use super::saved::{Changes, REMEMBERED};
 use super::variables::{self, Variables};
 use super::wal::WalArgs;
@@ -52,7 +53,7 @@ pub enum CliCommand {
     Backup(BackupArgs),
     /// Restore a backup to a new cluster. Run this once for each store
     Restore(RestoreArgs),
-    /// Create a new cluster from a single store after losing most of the others
+    /// Create a new cluster, or a backup, from what is left after losing most stores
     Recover(RecoverArgs),
     /// Inspect the log of a stopped store
     Wal(WalArgs),
@@ -169,6 +170,8 @@ pub(super) struct Invocation {
     pub(super) changes: Changes,
     /// Only for `restore`.
     pub(super) cluster_id: Option<u64>,
+    /// For `recover --backup`.
+    pub(super) salvage: Option<SalvageArgs>,
     pub(super) warnings: Vec<String>,
 }
 
@@ -182,6 +185,7 @@ impl From<CliCommand> for Invocation {
             connect: ConnectArgs::default(),
             regions: None,
             cluster_id: None,
+            salvage: None,
             warnings: Vec::new(),
         }
     }
@@ -225,6 +229,7 @@ pub(super) fn program() -> clap::Command {
     let program = program.mut_subcommands(|command| match command.get_name() {
         "cluster" => command.arg(&served).arg(&unset),
         "restore" => command.args(&for_restore),
+        "recover" => command.args(SalvageArgs::declare()),
         "server" => command.arg(&served).arg(&advertised).arg(&unset),
         "bench" => command
             .arg(wal.clone().conflicts_with("addr"))
@@ -287,6 +292,7 @@ impl Invocation {
         let cluster_id = own.try_get_one("cluster_id").ok().flatten().copied();
         let regions = own.try_get_one("regions").ok().flatten().copied();
         let changes = Changes::of_matches(own);
+        let salvage = SalvageArgs::of(own);
         Ok(Invocation {
             command,
             wal,
@@ -295,6 +301,7 @@ impl Invocation {
             regions,
             changes,
             cluster_id,
+            salvage,
             warnings,
         })
     }

@@ -56,13 +56,28 @@ pub(crate) fn run(args: &BackupArgs) -> Result<(), BackupError> {
         return stream(args, out);
     }
 
+    let summary = create(path, |file| {
+        let mut connection = AdminConnection::open(&args.address, &args.connect)?;
+        fetch(&mut connection, Extent::All, file, path)?;
+        verify(file, path)
+    })?;
+    say(&summary);
+    Ok(())
+}
+
+/// Creates a file, which only gets its name once `write` has succeeded.
+pub(super) fn create<T, E: From<BackupError>>(
+    path: &Path,
+    write: impl FnOnce(&File) -> Result<T, E>,
+) -> Result<T, E> {
+    let failed = |source| BackupError::File { path: path.to_owned(), source };
     let check_free = || match fs::symlink_metadata(path) {
-        Ok(_) => Err(BackupError::Exists(path.clone())),
+        Ok(_) => Err(BackupError::Exists(path.to_owned())),
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(e) => Err(failed(e)),
     };
     check_free()?;
-    let mut partial = path.clone().into_os_string();
+    let mut partial = path.as_os_str().to_owned();
     partial.push(".partial");
     let partial = PathBuf::from(partial);
     let mut options = OpenOptions::new();
@@ -74,7 +89,7 @@ pub(crate) fn run(args: &BackupArgs) -> Result<(), BackupError> {
     })?;
     // In the meantime, another backup may have finished and renamed this very file.
     check_free()?;
-    let written = write(args, &file).and_then(|summary| {
+    let written = write(&file).and_then(|summary| {
         check_free()?;
         fs::rename(&partial, path).and_then(|()| sync_parent(path)).map_err(failed)?;
         Ok(summary)
@@ -83,8 +98,7 @@ pub(crate) fn run(args: &BackupArgs) -> Result<(), BackupError> {
         // If this fails, the next backup will overwrite it.
         let _ = fs::remove_file(&partial);
     }
-    say(&written?);
-    Ok(())
+    written
 }
 
 /// Opens the path if it names a pipe, a device or an open file of this process.
@@ -118,12 +132,10 @@ fn stream(args: &BackupArgs, mut out: File) -> Result<(), BackupError> {
     Ok(())
 }
 
-/// Writes and verifies the backup, and returns a message for the user.
-fn write(args: &BackupArgs, file: &File) -> Result<String, BackupError> {
-    let BackupArgs { address, file: path, connect } = args;
-    let mut connection = AdminConnection::open(address, connect)?;
-    let bytes = fetch(&mut connection, Extent::All, file, path)?;
-    let failed = |source| BackupError::File { path: path.clone(), source };
+/// Reads a backup back, and returns a message for the user.
+pub(super) fn verify(file: &File, path: &Path) -> Result<String, BackupError> {
+    let failed = |source| BackupError::File { path: path.to_owned(), source };
+    let bytes = file.metadata().map_err(failed)?.len();
     let (again, mut keys) = (Box::new(file.try_clone().map_err(failed)?), 0_u64);
     let state = read_backup(again, path.display().to_string(), &mut |cf, _, _| {
         keys += u64::from(cf == Cf::Default);
@@ -133,13 +145,13 @@ fn write(args: &BackupArgs, file: &File) -> Result<String, BackupError> {
     Ok(format!("{path}: {keys} keys, {bytes} bytes, up to entry {index} of term {term}\n"))
 }
 
-/// Downloads the data from the store to `file`, and returns its size.
+/// Downloads the data from the store to `file`.
 pub(super) fn fetch(
     connection: &mut AdminConnection,
     extent: Extent,
     file: &File,
     path: &Path,
-) -> Result<u64, BackupError> {
+) -> Result<(), BackupError> {
     let failed = |source| BackupError::File { path: path.to_owned(), source };
     file.set_len(0).map_err(failed)?;
     let mut out = SteadyFile::new(Box::new(file.try_clone().map_err(failed)?));
@@ -147,8 +159,7 @@ pub(super) fn fetch(
         out.append(piece).map_err(failed)?;
         if out.is_due() { out.sync().map_err(failed) } else { Ok(()) }
     })?;
-    out.sync().map_err(failed)?;
-    Ok(out.bytes())
+    out.sync().map_err(failed)
 }
 
 /// Asks for a backup, and passes each piece to `write`.

@@ -42,6 +42,7 @@ mod peers;
 mod reconcile;
 mod restore;
 mod run;
+mod salvage;
 mod saved;
 mod serve;
 mod server;

@@ -19,6 +19,8 @@
 //! whether or not they are known to be committed, since clients may have received an
 //! acknowledgement. This must happen before the members are replaced. Otherwise, the new cluster
 //! would repeat the membership changes in the log, and could then need the votes of lost stores.
+//!
+//! A cluster with several regions is recovered through a backup instead, see [`super::salvage`].
 
 use std::fmt;
 use std::fs;
@@ -35,6 +37,7 @@ use raftstore::wal::{Inspection, StartVerdict, WalError};
 use raftstore::{Machine, RecoveredRegion, Region, RegionId, StoreId};
 
 use super::args::Invocation;
+use super::backup::BackupError;
 use super::directory::{DirectoryError, check_new};
 use super::output::{remark, say};
 use super::peers::Peers;
@@ -50,7 +53,7 @@ use crate::persist::snapshot::{RegionSnapshot, read_backup};
 use crate::store::{KvStartError, fill, take_over};
 
 /// Read and apply this much of the log at a time.
-const READ_BYTES: u64 = 16 << 20;
+pub(super) const READ_BYTES: u64 = 16 << 20;
 
 /// A copy of the old `store` file.
 const OLD_IDENTITY_FILE: &str = "store.old";
@@ -95,6 +98,23 @@ pub(crate) enum RestoreError {
         "{} only has the first region of its cluster. Take a backup with `raftkv backup`", .0.display()
     )]
     OnlyFirstRegion(PathBuf),
+    #[error(
+        "{0} belongs to a cluster with regions, which can't continue from one store. Run `raftkv \
+         recover {0} [OTHER_DIR]... --backup FILE` with all directories that are left, and restore \
+         that file"
+    )]
+    HasRegions(PathBuf),
+    #[error("{0} belongs to another cluster than {1}")]
+    OtherCluster(PathBuf, PathBuf),
+    #[error("--backup needs the name of a file, and can't write to standard output")]
+    NeedsFile,
+    #[error(
+        "no backup was written, because it may lack data. Add the directories of more stores, or \
+         pass --accept-loss"
+    )]
+    Doubtful,
+    #[error(transparent)]
+    Output(#[from] BackupError),
     #[error("cancelled; nothing was changed")]
     Declined,
     #[error(transparent)]
@@ -161,9 +181,14 @@ impl<'a> Stopped<'a> {
         KvStartError::Log { path: self.path.to_owned(), source }
     }
 
-    /// Loads the latest checkpoint, and applies the entire log.
+    /// Loads the latest checkpoint, and applies the entire log. Fails if the cluster has regions.
     fn state(&self, founders: &[StoreId], log: &StartVerdict) -> Result<KvMachine, RestoreError> {
         let groups = &log.recovered.groups;
+        let has_regions = || RestoreError::HasRegions(self.path.to_owned());
+        if groups.keys().any(|region| *region != RegionId::FIRST) {
+            return Err(has_regions());
+        }
+
         let compacted = groups.iter().map(|(region, log)| (*region, log.compacted.index));
         let (disk, options) = (Arc::clone(&self.disk), CheckpointOptions::default());
         let mut machine = KvMachine::open(disk, options, compacted)
@@ -181,7 +206,7 @@ impl<'a> Stopped<'a> {
                 machine.apply(region.id, &entries).halt.map_or(Ok(()), Err)?;
             }
         }
-        Ok(machine)
+        if machine.has_directory() { Err(has_regions()) } else { Ok(machine) }
     }
 }
 

@@ -60,7 +60,10 @@ fn carry_out(invocation: Invocation) -> ExitCode {
         CliCommand::Restore(args) => {
             super::restore::restore(&args, &invocation).map_err(RunError::Restore)
         }
-        CliCommand::Recover(args) => super::restore::recover(&args).map_err(RunError::Restore),
+        CliCommand::Recover(args) => match &invocation.salvage {
+            Some(salvage) => super::salvage::run(&args, salvage).map_err(RunError::Restore),
+            None => super::restore::recover(&args).map_err(RunError::Restore),
+        },
         CliCommand::Wal(args) => {
             errors.finish();
             return super::wal::run(&args);

@@ -57,15 +57,6 @@ impl Deadline {
         Some(Deadline { time, wall: None })
     }
 
-    /// Returns the same deadline for a log whose time is `now` when that of its own is `then`.
-    fn moved(self, then: u64, now: u64, offset: WallOffset) -> Deadline {
-        match self.wall {
-            _ if self.time <= then => Deadline { time: 0, wall: None },
-            Some(wall) => Deadline::at(wall, offset),
-            None => Deadline { time: now.saturating_add(self.time - then), wall: None },
-        }
-    }
-
     /// Returns the time since 1970.
     pub(super) fn wall(self, data: &RegionData, region: &Region) -> u64 {
         self.wall.unwrap_or_else(|| self.time.saturating_sub_signed(wall_offset(data, region).ms))
@@ -131,15 +122,23 @@ pub(super) fn delete_expired(to: &mut WriteBatch<'_>, region: &Region, limit: us
 /// Sets the deadline of a key that comes from another region, where the time was `then`. A key
 /// keeps its remaining lifetime or its time of day, and one that had expired is deleted.
 pub(crate) fn adopt(to: &mut WriteBatch<'_>, region: &Region, key: &[u8], row: &[u8], then: u64) {
-    let offset = wall_offset(to.data(), region);
-    let deadline = Deadline::decode(row).map(|old| old.moved(then, to.time, offset));
+    let deadline = Deadline::decode(row).map(|old| match old.wall {
+        _ if old.time <= then => Deadline { time: 0, wall: None },
+        Some(wall) => Deadline::at(wall, wall_offset(to.data(), region)),
+        None => Deadline { time: to.time.saturating_add(old.time - then), wall: None },
+    });
     set_deadline(to, key, deadline);
 }
 
-/// Returns the row that [`adopt`] would write in a region with this time and offset.
-pub(crate) fn moved_row(row: &[u8], then: u64, now: u64, offset: WallOffset) -> Vec<u8> {
-    let Some(old) = Deadline::decode(row) else { return row.to_vec() };
-    let Deadline { time, wall } = old.moved(then, now, offset);
+/// Returns a row for a log with the offset `to`, given the time and offset of its own. The deadline
+/// keeps its time of day, and a key that had expired doesn't return.
+pub(crate) fn shifted_row(row: &[u8], then: u64, from: WallOffset, to: WallOffset) -> Vec<u8> {
+    let Some(Deadline { time, wall }) = Deadline::decode(row) else { return row.to_vec() };
+    if time <= then {
+        return 0_u64.to_be_bytes().to_vec();
+    }
+
+    let time = time.saturating_add_signed(to.ms.saturating_sub(from.ms));
     std::iter::once(time).chain(wall).flat_map(u64::to_be_bytes).collect()
 }
 

@@ -137,14 +137,14 @@ impl<E, F: FnMut(&[u8]) -> Result<(), E>> BlockWriter<F> {
     pub(crate) fn pairs<'a>(
         &mut self,
         cf: Cf,
-        pairs: impl Iterator<Item = (&'a [u8], &'a [u8])>,
+        pairs: impl Iterator<Item = (&'a [u8], impl AsRef<[u8]>)>,
     ) -> Result<(), E> {
         for (key, value) in pairs {
             if self.block.len() == HEAD_BYTES {
                 self.block.extend_from_slice(&[kind::PAIRS, cf.number()]);
             }
             codec::put_string(&mut self.block, key);
-            codec::put_string(&mut self.block, value);
+            codec::put_string(&mut self.block, value.as_ref());
             self.counts[cf as usize] += 1;
             if self.block.len() >= BLOCK_BYTES {
                 self.flush()?;

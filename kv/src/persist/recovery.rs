@@ -56,13 +56,21 @@ pub enum OpenError {
 /// Checks whether a store could start from this disk, without modifying anything. `log` contains
 /// the last entry removed from each region's log.
 pub(crate) fn check(disk: &dyn Disk, log: &BTreeMap<RegionId, Index>) -> Result<(), OpenError> {
+    inspect(disk, log).map(drop)
+}
+
+/// Like [`check`], and returns the data that the store would start with.
+pub(crate) fn inspect(
+    disk: &dyn Disk,
+    log: &BTreeMap<RegionId, Index>,
+) -> Result<MemEngine, OpenError> {
     let what = "cannot list the directory".to_owned();
     let files = disk.list().map_err(|source| OpenError::Io { what, source })?;
     let found: Vec<u64> = files.iter().filter_map(|file| number(file)).collect();
     let snapshots = files.iter().filter_map(|file| FileName::parse(file));
     let snapshots: Vec<_> =
         snapshots.filter(|name| log.get(&name.region) == Some(&name.last.index)).collect();
-    load(disk, &found, &snapshots, log).map(drop)
+    load(disk, &found, &snapshots, log).map(|(engine, _)| engine)
 }
 
 /// Loads the best checkpoint in `found`, and any snapshots that the log depends on. Returns an

@@ -25,10 +25,11 @@ use super::Router;
 use super::leader::reject;
 use crate::answer::{Answer, Error};
 use crate::callback::KvCallback;
+use crate::command::admin::WallOffset;
 use crate::command::step::Ticket;
 use crate::command::{Cf, KEY_BYTES_MAX, OpResult, Response};
 use crate::engine::RegionData;
-use crate::flatten::Head;
+use crate::flatten::{Head, RegionTime};
 
 pub(super) const VIEW: u8 = 9;
 
@@ -45,8 +46,7 @@ const WHAT: &str = "view of a region";
 pub(super) struct View {
     pub(super) store: StoreId,
     pub(super) lock: Ticket,
-    /// Of the region.
-    pub(super) time: u64,
+    pub(super) time: RegionTime,
     /// Whether each column family has any keys.
     pub(super) has_keys: [bool; Cf::ALL.len()],
     /// Only for the first region.
@@ -102,7 +102,7 @@ impl Router {
         let view = View {
             store: self.store(),
             lock,
-            time: state.time,
+            time: RegionTime::of(&state, &data),
             has_keys: Cf::ALL.map(|cf| data.count(cf, b"", b"") > 0),
             head: (region == RegionId::FIRST).then(|| Box::new(Head::of(&state, &data))),
         };
@@ -210,7 +210,8 @@ impl View {
         let mut out = Vec::new();
         codec::put_number(&mut out, self.store.0);
         self.lock.put(&mut out);
-        codec::put_number(&mut out, self.time);
+        codec::put_number(&mut out, self.time.time);
+        self.time.offset.put(&mut out);
         out.extend(self.has_keys.map(u8::from));
         self.head.iter().for_each(|head| head.put(&mut out));
         out.into()
@@ -220,7 +221,7 @@ impl View {
         let from = &mut Reader::new(bytes);
         let store = StoreId(from.number(WHAT)?);
         let lock = Ticket::read(from)?;
-        let time = from.number(WHAT)?;
+        let time = RegionTime { time: from.number(WHAT)?, offset: WallOffset::read(from)? };
         let mut has_keys = [false; Cf::ALL.len()];
         for flag in &mut has_keys {
             *flag = from.flag(WHAT)?;

@@ -13,6 +13,7 @@ mod misuse;
 mod nemesis;
 mod program;
 mod security;
+mod split_backup;
 mod upgrade;
 
 use std::path::Path;

@@ -272,3 +272,83 @@ impl ViewRequest {
         Ok((store, backup, request))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use raft::LogId;
+    use raftstore::Region;
+
+    use super::*;
+    use crate::engine::{MemEngine, RegionState};
+
+    fn ticket(region: u64, index: u64) -> Ticket {
+        Ticket { region: RegionId(region), index }
+    }
+
+    /// Returns the first region, with keys whose values have these sizes.
+    fn region_with(sizes: &[usize]) -> (RegionState, RegionData) {
+        let region = Arc::new(Region::first(&[StoreId(1)]));
+        let state = RegionState { region, applied: LogId::new(1, 1), time: 7 };
+        let mut engine = MemEngine::new();
+        engine.set_region(state.clone());
+
+        let data = engine.write(RegionId::FIRST, state.applied, |batch| {
+            for (size, key) in sizes.iter().zip(0..) {
+                batch.put(Cf::Default, &[key], &vec![0; *size]);
+            }
+            batch.data().clone()
+        });
+        (state, data)
+    }
+
+    #[test]
+    fn views_expire_unless_they_are_renewed() {
+        let (kept, abandoned, lock) = (ticket(1, 5), ticket(1, 6), ticket(2, 9));
+        let at = Duration::from_secs;
+        let mut views = Views::default();
+        views.add(kept, lock, RegionData::default(), at(10));
+        views.add(abandoned, lock, RegionData::default(), at(10));
+        views.renew(kept, at(20));
+
+        assert!(views.take_expired(at(9)).is_empty());
+        views.take_expired(at(10));
+        views.renew(abandoned, at(20));
+        assert_eq!([kept, abandoned].map(|id| views.get(id, lock).is_some()), [true, false]);
+    }
+
+    #[test]
+    fn a_page_has_at_least_one_pair_and_ends_when_it_is_full() {
+        let (_, data) = region_with(&[4 * PAGE_BYTES, 1, PAGE_BYTES, 1]);
+        let shape = |start: &[u8]| match page(&data, Cf::Default, start) {
+            OpResult::Pairs { pairs, more } => (pairs.len(), more),
+            other => panic!("{other:?}"),
+        };
+        assert_eq!(
+            [shape(&[]), shape(&[0, 0]), shape(&[2, 0])],
+            [(1, true), (2, true), (1, false)]
+        );
+    }
+
+    #[test]
+    fn a_view_or_request_is_decoded_whole_or_not_at_all() {
+        let (state, data) = region_with(&[1]);
+        let view = View {
+            store: StoreId(3),
+            lock: ticket(1, 5),
+            time: RegionTime::of(&state, &data),
+            has_keys: [true, false, false, true, false],
+            head: Some(Box::new(Head::of(&state, &data))),
+        };
+        let bytes = view.encode();
+        assert_eq!(View::decode(&bytes), Ok(view));
+        assert!((0..bytes.len()).all(|len| View::decode(&bytes[..len]).is_err()));
+
+        let start = vec![1; KEY_BYTES_MAX + 1];
+        let page = ViewRequest::Page { lock: ticket(2, 9), cf: Cf::Expiry, start };
+        for request in [ViewRequest::Renew, ViewRequest::Release, page] {
+            let bytes = request.encode(StoreId(3), ticket(1, 5));
+            assert!(ViewRequest::decode(&bytes[..bytes.len() - 1]).is_err());
+            assert_eq!(ViewRequest::decode(&bytes), Ok((StoreId(3), ticket(1, 5), request)));
+        }
+    }
+}

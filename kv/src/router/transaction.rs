@@ -250,7 +250,8 @@ impl Transaction {
     /// If the request fails as a whole, there is just one result.
     fn walk(&mut self) -> Option<Vec<OpResult>> {
         const FULL: OpResult = OpResult::Failed(OpError::ResponseTooLarge);
-        let Request { ops, partial, .. } = &self.request;
+        let Request { ops, partial, session, .. } = &self.request;
+        let partial = *partial && session.is_none();
         let joined = cut::join(ops, self.shares.iter().zip(self.results()));
         let must_be_whole = !partial && !ops.iter().all(Op::is_read_only);
 
@@ -276,7 +277,7 @@ impl Transaction {
                 self.skips = Skips(std::iter::once(0..ops.len() as u32).collect());
                 return Some(vec![result]);
             }
-            if *partial && result == FULL {
+            if partial && result == FULL {
                 (at..ops.len() as u32).for_each(|at| self.skips.push(at));
                 results.resize(ops.len(), FULL);
                 break;

@@ -941,4 +941,4 @@ impl Machine for KvMachine {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

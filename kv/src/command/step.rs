@@ -337,3 +337,6 @@ fn read_list<T>(
 ) -> Result<Vec<T>, CodecError> {
     (0..from.count(1, WHAT)?).map(|_| item(from)).collect()
 }
+
+#[cfg(test)]
+mod tests;

@@ -162,3 +162,6 @@ fn from_directory(
     (row.plan > facts.plan)
         .then(|| Step::SetPeers { plan: row.plan, peers: row.peers.clone() }.encode())
 }
+
+#[cfg(test)]
+mod tests;

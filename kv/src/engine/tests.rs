@@ -353,3 +353,41 @@ fn only_the_first_eight_bytes_of_an_expiry_are_indexed() {
     engine.write(REGION, NEXT, |batch| batch.delete(Cf::Default, b"k"));
     assert_eq!(engine.memory(), Memory::default());
 }
+
+#[test]
+fn each_half_of_a_split_equals_a_region_that_only_got_its_keys() {
+    let describe = |data: &RegionData| {
+        let pairs = Cf::ALL.map(|cf| data.pairs(cf, b"", b"").collect::<Vec<_>>());
+        let expired = [0, 10, 99].map(|time| data.expired(time).collect::<Vec<_>>());
+        format!("{pairs:?} {expired:?} {:?} {:?}", data.next_expiry(), data.stats())
+    };
+
+    for seed in 0..30 {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let at = [rng.u8(..)];
+        let [mut whole, mut left, mut right]: [RegionData; 3] = Default::default();
+        for _ in 0..rng.usize(..600) {
+            let (cf, key) = (rng.choice(Cf::ALL).unwrap(), [rng.u8(..)]);
+            let value = rng.u64(..20).to_be_bytes();
+            whole.insert(cf, &key, &value);
+            let half = if key < at || cf == Cf::Session { &mut left } else { &mut right };
+            half.insert(cf, &key, &value);
+        }
+
+        assert_eq!(describe(&whole.split_off(&at)), describe(&right), "seed {seed}");
+        assert_eq!(describe(&whole), describe(&left), "seed {seed}");
+    }
+}
+
+#[test]
+fn the_middle_key_halves_the_largest_family_and_leaves_no_half_empty() {
+    let mut data = RegionData::default();
+    data.insert(Cf::Write, b"a", &[0; 1000]);
+    assert_eq!(data.middle_key(), None);
+    data.insert(Cf::Write, b"b", b"");
+    assert_eq!(data.middle_key(), Some(&b"b"[..]));
+
+    data.insert(Cf::Session, b"", &[0; 9000]);
+    (0..10).for_each(|key| _ = data.insert(Cf::Default, &[key], &[0; 200]));
+    assert_eq!(data.middle_key(), Some(&[5][..]));
+}

@@ -1,3 +1,7 @@
+mod ranges;
+pub(crate) mod rig;
+mod transactions;
+
 use bytes::Bytes;
 use crossbeam::channel::Receiver;
 use proptest::prelude::*;

@@ -360,3 +360,6 @@ fn concatenated<'a>(results: impl Iterator<Item = &'a [OpResult]>) -> Vec<u8> {
     }
     all
 }
+
+#[cfg(test)]
+mod tests;

@@ -154,3 +154,6 @@ impl<R> Waiting<R> {
         decided
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -274,3 +274,52 @@ proptest! {
         assert_same(&tree, &model, &[0; 20], &[0; 100]);
     }
 }
+
+/// Both halves must also take further writes, and a copy from before must not change.
+#[test]
+fn a_split_equals_that_of_a_sorted_map() {
+    let name = |key: u32| format!("{key:05}").into_bytes();
+    for seed in 0..60 {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let keys = [1, 40, 400, 8000][seed as usize % 4];
+        let mut edit = |tree: &mut Tree, model: &mut Model, edits: u32| {
+            for _ in 0..edits {
+                let (key, value) = (name(rng.u32(..keys)), vec![b'v'; rng.usize(..20)]);
+                match rng.u8(..4) {
+                    0 => assert_eq!(tree.remove(&key).is_some(), model.remove(&key).is_some()),
+                    _ => assert_eq!(tree.put(&key, &value), model.insert(key, value)),
+                }
+            }
+        };
+        let (mut whole, mut all) = (Tree::default(), Model::new());
+        edit(&mut whole, &mut all, keys);
+
+        for at in [0, 1, seed as u32 * 131 % keys, keys - 1, keys].map(name) {
+            let (mut left, mut before) = (whole.clone(), all.clone());
+            let (right, after) = (left.split_off(&at), before.split_off(&at));
+            for (mut tree, mut model) in [(left, before), (right, after)] {
+                assert_same(&tree, &model, b"", &at);
+                edit(&mut tree, &mut model, keys.min(100));
+                assert_same(&tree, &model, &at, b"");
+            }
+        }
+        assert_same(&whole, &all, b"", b"");
+    }
+}
+
+#[test]
+fn each_byte_belongs_to_the_key_of_its_pair() {
+    let mut tree = Tree::default();
+    assert_eq!(tree.key_at(0), None);
+    for key in 0..5000 {
+        tree.put(format!("{:04}", key * 7 % 5000).as_bytes(), &vec![b'v'; key % 90]);
+    }
+
+    let mut first = 0;
+    for (key, value) in tree.range(b"", b"") {
+        let next = first + stats_of(key, value).bytes;
+        assert_eq!([first, next - 1].map(|byte| tree.key_at(byte)), [Some(key); 2]);
+        first = next;
+    }
+    assert_eq!(tree.key_at(first), None);
+}

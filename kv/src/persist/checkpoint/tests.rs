@@ -8,6 +8,7 @@ use raftstore::{Region, RegionId, StoreId};
 
 use super::*;
 use crate::command::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::directory::BOUND_BYTES_MAX;
 use crate::engine::tests::{fill, pairs_of, region};
 use crate::persist::blocks::{BLOCK_BYTES, HEAD_BYTES, kind, next_link};
 
@@ -275,5 +276,20 @@ proptest! {
     fn garbage_is_refused(garbage in prop::collection::vec(any::<u8>(), 0..200)) {
         assert_refused([MAGIC, &garbage[..]].concat(), "garbage");
         assert_refused(garbage, "garbage");
+    }
+}
+
+/// With the longest bounds, 600 regions are too large for one block.
+#[test]
+fn a_checkpoint_with_several_blocks_of_regions_round_trips() {
+    for (count, key_bytes) in [(256, 3), (257, 3), (512, 3), (600, BOUND_BYTES_MAX)] {
+        let key = |id: u64| format!("{id:0key_bytes$}");
+        let mut engine = MemEngine::new();
+        for id in 1..=count {
+            fill(&mut engine, region(id, &key(id), &key(id + 1), id), &[&key(id)], "v");
+        }
+
+        let loaded = read(&*written(&engine, 1).mount(), 1).expect("it is complete");
+        assert!(content(&loaded) == content(&engine), "{count} regions");
     }
 }

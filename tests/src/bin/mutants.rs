@@ -202,15 +202,16 @@ impl Suites {
             "scripts" => "conformance",
             "stories" => "lab",
             "sim" | "crashes" => suite,
-            "unit" => return self.build_core_test("--lib"),
-            _ => return self.build_core_test(&format!("--test={suite}")),
+            "unit" => return self.build_test("raft", "--lib"),
+            "kv" => return self.build_test("kv", "--lib"),
+            _ => return self.build_test("raft", &format!("--test={suite}")),
         };
         self.copy.cargo(&["build", "-p", "tests", "--bin", bin])?;
         Ok(self.copy.program(bin))
     }
 
-    fn build_core_test(&self, target: &str) -> Result<PathBuf, String> {
-        let says = self.copy.cargo(&["test", "-p", "raft", target, "--no-run"])?;
+    fn build_test(&self, package: &str, target: &str) -> Result<PathBuf, String> {
+        let says = self.copy.cargo(&["test", "-p", package, target, "--no-run"])?;
 
         // Looks for a line like `Executable tests/paper/main.rs (…/paper-0123456789abcdef)`.
         let line = says.lines().find(|line| line.contains("Executable"));
@@ -277,7 +278,7 @@ impl Suites {
             (_, None) => {}
         }
         if is_test {
-            dir.push("raft");
+            dir.push(if suite == "kv" { "kv" } else { "raft" });
         }
         let log = self.copy.workspace.join("output.txt");
         let out = File::create(&log).map_err(|e| e.to_string())?;

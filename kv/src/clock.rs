@@ -71,6 +71,8 @@ pub(crate) struct LogClock {
     pub(crate) track: Option<Track>,
     /// The latest monotonic time that any thread has passed in.
     latest: Micros,
+    /// Entries were applied since the last [`Clocks::take_changed`].
+    is_changed: bool,
 }
 
 impl LogClock {
@@ -122,12 +124,31 @@ impl Clocks {
 
     /// Called after applying entries.
     pub(crate) fn observe(&self, region: RegionId, applied: AppliedTime) {
-        let before = self.with(region, |clock| std::mem::replace(&mut clock.applied, applied));
+        let before = self.with(region, |clock| {
+            clock.is_changed = true;
+            std::mem::replace(&mut clock.applied, applied)
+        });
         match (before.next_expiry, applied.next_expiry) {
             (None, Some(_)) => _ = self.expiring.fetch_add(1, Ordering::Relaxed),
             (Some(_), None) => _ = self.expiring.fetch_sub(1, Ordering::Relaxed),
             _ => {}
         }
+    }
+
+    /// Returns the regions that have applied entries since the last call, and those in which this
+    /// store has keys to delete.
+    pub(crate) fn take_changed(&self, now: Micros) -> Vec<RegionId> {
+        let is_due = |clock: &mut LogClock| {
+            let is_leader = clock.track.is_some_and(|track| track.is_open);
+            let next_expiry = clock.applied.next_expiry.filter(|_| is_leader);
+            std::mem::take(&mut clock.is_changed)
+                || next_expiry.is_some_and(|at| Some(at) <= clock.time_ms(now))
+        };
+        self.regions
+            .lock()
+            .iter_mut()
+            .filter_map(|(id, clock)| is_due(clock).then_some(*id))
+            .collect()
     }
 
     /// Lets a new region continue the time of its parent, if this store knows that.
@@ -172,7 +193,7 @@ mod tests {
     fn the_time_continues_from_a_later_entry() {
         let track = Some(Track { term: 1, base: 0, is_open: true });
         let applied = AppliedTime { time: 1 << 40, ..AppliedTime::default() };
-        let mut clock = LogClock { applied, track, latest: 0 };
+        let mut clock = LogClock { applied, track, ..LogClock::default() };
 
         assert_eq!(clock.stamp(1, 0), Some(1 << 40));
         assert_eq!(clock.stamp(1, 7_000), Some((1 << 40) + 7));

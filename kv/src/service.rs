@@ -13,6 +13,7 @@
 //! runs it on a real [`Host`], and the test harness on a simulated one.
 
 mod admin;
+mod passes;
 mod regions;
 
 use std::collections::BTreeMap;
@@ -249,59 +250,6 @@ impl KvService {
     fn cluster_version(&self) -> Option<u32> {
         let has_directory = self.router.leader().shared.has_directory();
         has_directory.then(|| Some(self.host().status(RegionId::FIRST)?.region.version)).flatten()
-    }
-
-    /// Ticks the regions that need it, in a cluster with a directory. All of them are looked at
-    /// about twice per second. Returns whether any needs the next tick soon.
-    fn tick_regions(&self) -> bool {
-        let (leader, now) = (self.router.leader(), self.router.now());
-        let is_pass = self.is_pass_due(now);
-        let urgent = std::mem::take(&mut *leader.urgent.lock());
-        let regions =
-            if is_pass { self.host().regions() } else { urgent.iter().copied().collect() };
-
-        let statuses = regions.into_iter().filter_map(|region| self.host().status(region));
-        let led: Vec<_> = statuses.filter(|it| it.leader == Some(self.router.store())).collect();
-        let Some(first) = self.host().status(RegionId::FIRST) else { return false };
-
-        let mut busy = Vec::new();
-        for RegionStatus { region, term, .. } in &led {
-            let is_resting = region.id != RegionId::FIRST
-                && region.version >= first.region.version
-                && self.is_resting(region.id, *term, micros(now));
-            if !is_resting && self.coordinate(region.id, None, Input::Tick) {
-                busy.push(region.id);
-            }
-            self.keep_up(region.id);
-        }
-        leader.urgent.lock().extend(&busy);
-
-        if is_pass {
-            let is_led = |id: &RegionId| led.binary_search_by_key(id, |it| it.region.id).is_ok();
-            self.coordinators.lock().retain(|id, _| is_led(id));
-            self.work.lock().upkeep.retain(|id, _| is_led(id));
-            self.beat(&first.region, &led);
-            if is_led(&RegionId::FIRST) {
-                self.plan(&first.region);
-            }
-        }
-        !busy.is_empty()
-    }
-
-    fn is_pass_due(&self, now: Duration) -> bool {
-        let last_pass = &mut self.work.lock().last_pass;
-        let is_due = last_pass.is_none_or(|last| last + self.router.timeout / 8 <= now);
-        if is_due {
-            *last_pass = Some(now);
-        }
-        is_due
-    }
-
-    fn is_resting(&self, region: RegionId, term: Term, now: Micros) -> bool {
-        let coordinators = self.coordinators.lock();
-        coordinators.get(&region).filter(|it| it.term() == term).is_some_and(|coordinator| {
-            self.router.leader().clocks.with(region, |clock| coordinator.is_resting(clock, now))
-        })
     }
 
     fn carry_out(&self, status: &RegionStatus, action: Action) {

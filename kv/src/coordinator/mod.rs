@@ -124,7 +124,7 @@ pub(crate) struct Coordinator {
     poll: Turn,
     round: Option<Round>,
     /// The latest stamp in the log when the last round began.
-    polled_at: u64,
+    polled_at: Option<u64>,
     actions: Vec<Action>,
 }
 
@@ -137,7 +137,7 @@ impl Coordinator {
             sweep: turn,
             poll: turn,
             round: None,
-            polled_at: 0,
+            polled_at: None,
             actions: vec![],
         }
     }
@@ -157,7 +157,12 @@ impl Coordinator {
         let next_expiry = clock.applied.next_expiry;
         let has_expired =
             next_expiry.is_some_and(|at| clock.time_ms(now).is_none_or(|now| at <= now));
-        !self.is_busy(clock) && !has_expired && clock.applied.time == self.polled_at
+        !self.is_busy(clock) && !has_expired && Some(clock.applied.time) == self.polled_at
+    }
+
+    /// Ends a rest, because the wall clocks have changed.
+    pub(crate) fn poll_again(&mut self) {
+        self.polled_at = None;
     }
 
     pub(crate) fn step(
@@ -229,7 +234,7 @@ impl Coordinator {
         // The first writes should already be executed by the rules of the new version.
         let awaits_version = self.version.is_running && !self.is_open(clock);
         if !awaits_version && self.poll.begin(now) {
-            self.polled_at = clock.applied.time;
+            self.polled_at = Some(clock.applied.time);
             self.round = Some(Round { began: now, last_sent: now, samples: BTreeMap::new() });
             self.send_polls(sight, clock, |_| true);
         }

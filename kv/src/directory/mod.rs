@@ -108,7 +108,7 @@ impl Directory {
     }
 
     /// Returns all rows, ordered by id.
-    pub(crate) fn rows(&self) -> impl Iterator<Item = &Arc<Row>> {
+    pub(crate) fn rows(&self) -> impl ExactSizeIterator<Item = &Arc<Row>> {
         self.rows.values()
     }
 

@@ -39,7 +39,7 @@ pub(crate) struct StoreReport {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Beat {
     pub(crate) store: StoreReport,
-    /// Usually, only those that have changed since the last beat.
+    /// Those that may have changed since the last beat, and some of the others.
     pub(crate) leads: Vec<Lead>,
 }
 

@@ -12,6 +12,7 @@ use raftstore::store::RegionStatus;
 use raftstore::{Region, RegionId, StoreId};
 
 use super::KvService;
+use super::passes::Passes;
 use crate::answer::Answer;
 use crate::callback::KvCallback;
 use crate::command::step::{Skips, Step, Ticket};
@@ -22,19 +23,17 @@ use crate::directory::Change;
 use crate::ledger::{self, SavedLock};
 use crate::router::census::{Beat, Lead, StoreReport};
 
-/// One beat in this many has all regions that its store leads, in case a change was lost.
-const FULL_BEAT_EVERY: u64 = 16;
+/// After a plan without orders, the planner skips one pass for each this many regions.
+const REGIONS_PER_PAUSE: usize = 500;
 
 #[derive(Debug, Default)]
 pub(super) struct RegionWork {
     pub(super) upkeep: BTreeMap<RegionId, Upkeep>,
-    /// When all regions were last looked at.
-    pub(super) last_pass: Option<Duration>,
+    pub(super) passes: Passes,
     /// When the first beat was sent.
     began: Option<Duration>,
-    beats: u64,
-    /// What the other stores have been told.
-    told: BTreeMap<RegionId, Lead>,
+    /// The passes left until the planner runs again.
+    pause: usize,
     /// Until when the planner leaves a region alone, because its news may be outdated.
     resting: BTreeMap<RegionId, Duration>,
     /// Until when a leader that an operator has chosen stays.
@@ -114,29 +113,22 @@ impl KvService {
         self.send(home.region, &Step::Resolve { lock: home.index, asker }, finish);
     }
 
-    /// Tells all stores about this one, and about the regions that it leads.
+    /// Tells all stores about this one, and about some of the regions that it leads.
     pub(super) fn beat(&self, first: &Region, led: &[RegionStatus]) {
         let leader = self.router.leader();
-        let leads: BTreeMap<RegionId, Lead> =
-            led.iter().map(|it| (it.region.id, self.lead_of(it))).collect();
+        let leads = led.iter().map(|status| self.lead_of(status)).collect();
         let now = self.router.now();
 
         let mut work = self.work.lock();
         work.began.get_or_insert(now);
         work.transferred.retain(|_, until| now < *until);
-        work.beats += 1;
-        if work.beats.is_multiple_of(FULL_BEAT_EVERY) {
-            work.told.clear();
-        }
-        let changed = leads.values().filter(|lead| work.told.get(&lead.region) != Some(lead));
         let store = StoreReport {
             start: self.seed,
             memory_max: leader.admission.memory_max,
             is_full: leader.admission.is_full(),
             transferred: work.transferred.keys().copied().collect(),
         };
-        let beat = Beat { store, leads: changed.cloned().collect() };
-        work.told = leads;
+        let beat = Beat { store, leads };
         drop(work);
 
         let notice = beat.encode();
@@ -146,7 +138,9 @@ impl KvService {
         let directory = leader.shared.directory.read();
         let mut census = leader.census.lock();
         census.hear(self.router.store(), beat, now);
-        census.regions.retain(|id, _| !directory.is_gone(*id));
+        if census.regions.len() > directory.rows().len() {
+            census.regions.retain(|id, _| !directory.is_gone(*id));
+        }
         census.stores.retain(|id, _| !first.has_left(*id));
     }
 
@@ -169,13 +163,17 @@ impl KvService {
     pub(super) fn on_beat(&self, from: StoreId, beat: Beat) {
         let is_new = self.router.leader().census.lock().hear(from, beat, self.router.now());
         if is_new {
-            self.work.lock().told.clear();
+            self.work.lock().passes.wants_all = true;
         }
     }
 
     pub(super) fn plan(&self, first: &Region) {
         let (leader, now) = (self.router.leader(), self.router.now());
         let mut work = self.work.lock();
+        if let Some(pause) = work.pause.checked_sub(1) {
+            work.pause = pause;
+            return;
+        }
         work.resting.retain(|_, until| now < *until);
         let resting: BTreeSet<RegionId> = work.resting.keys().copied().collect();
 
@@ -192,6 +190,9 @@ impl KvService {
             dead_after: self.dead_after,
         });
 
+        if orders.is_empty() {
+            work.pause = directory.rows().len() / REGIONS_PER_PAUSE;
+        }
         let until = now + self.router.timeout;
         for order in &orders {
             match *order {

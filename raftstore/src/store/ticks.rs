@@ -43,7 +43,9 @@ impl<M: Machine> Store<M> {
     }
 
     fn tick_group(&mut self, region: RegionId) {
+        let regions = self.groups.len() as u64;
         let Some(group) = self.groups.get_mut(&region) else { return };
+        group.sharers = if may_be_quiet(group.region()) { regions } else { 1 };
         group.tick(self.now, &self.space, &mut self.early.messages);
         self.counters.reads_expired += std::mem::take(&mut group.reads_expired);
         self.checks.offer(group);

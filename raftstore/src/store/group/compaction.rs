@@ -42,6 +42,23 @@ pub(crate) struct CompactionLimits {
     pub(crate) away_ticks: u32,
 }
 
+impl CompactionLimits {
+    /// Returns one region's part of the limits. If each had all of them, the size of a store's log
+    /// would grow with the number of regions rather than with the data.
+    pub(crate) fn share(self, regions: u64) -> CompactionLimits {
+        if regions <= 1 {
+            return self;
+        }
+        let part = |whole: u64, least: u64| (whole / regions).max(whole.min(least));
+        CompactionLimits {
+            step: part(self.step, 64),
+            step_bytes: part(self.step_bytes, 32 << 10),
+            bytes_max: part(self.bytes_max, 4 << 20),
+            ..self
+        }
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Compaction {
     /// All members may remove the entries up to here.

@@ -92,6 +92,8 @@ pub(crate) struct Group<M: Machine> {
     /// The election timeout, and the time until an unresponsive store is replaced.
     watch_ticks: (u64, u64),
     limits: CompactionLimits,
+    /// The number of regions that share these limits.
+    pub(crate) sharers: u64,
     /// The amount of log that the state machine wants to retain.
     log_bytes_max: u64,
     /// No entry after this one that was handed to the state machine can be a split.
@@ -151,6 +153,7 @@ impl<M: Machine> Group<M> {
             rest: Rest::new(config),
             watch_ticks: (u64::from(config.election_ticks), config.dead_ticks),
             limits: config.compaction(),
+            sharers: 1,
             log_bytes_max: u64::MAX,
             split_by: 0,
             retained: Vec::new(),
@@ -504,7 +507,7 @@ impl<M: Machine> Group<M> {
 
     fn limits(&self) -> CompactionLimits {
         let bytes_max = self.limits.bytes_max.min(self.log_bytes_max);
-        CompactionLimits { bytes_max, ..self.limits }
+        CompactionLimits { bytes_max, ..self.limits }.share(self.sharers)
     }
 
     /// Returns whether this leader may have a compaction to propose.

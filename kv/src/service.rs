@@ -134,6 +134,7 @@ impl KvService {
                 timeout,
                 census: Mutex::default(),
                 urgent: Mutex::default(),
+                proposed: Arc::default(),
                 guesses: 0.into(),
                 router: router.clone(),
             };

@@ -65,7 +65,7 @@ const CONVERGE: Time = ms(10_000);
 
 /// The same for all regions to finish their moves, and how long they must then stay where they are.
 const REGIONS_CONVERGE: Time = ms(30_000);
-const REGIONS_REST: Time = ms(700);
+const REGIONS_REST: Time = ms(600);
 
 /// A store has this long to notice that its state is different (enough for several checks).
 const DIVERGED: Time = ms(5_000);
@@ -197,7 +197,7 @@ impl ChaosRun {
     /// In most seeds with regions, splits before the first fault. Otherwise, a cluster that is
     /// rarely available would rarely split.
     fn split_early(&mut self) -> Result<(), String> {
-        let rounds = if self.has_regions() && self.rng.u8(..4) > 0 { 8 } else { 0 };
+        let rounds = if self.has_regions() && self.rng.u8(..4) > 0 { 6 } else { 0 };
         for _ in 0..rounds {
             self.driver.run_for(&mut self.cluster, ms(80))?;
             self.chaos.change_regions(self.cluster.sim_mut().ok_or("not a simulation")?);

@@ -139,6 +139,14 @@ impl Step<'_> {
         matches!(self, Step::Lock(_) | Step::Commit(Commit { merged: Some(_), .. }))
     }
 
+    /// Returns whether a leader sends this step again and again, until it sees the effect.
+    pub(crate) fn is_repeated(&self) -> bool {
+        matches!(
+            self,
+            Step::Resolve { .. } | Step::Split { .. } | Step::SetPeers { .. } | Step::Directory(_)
+        )
+    }
+
     pub(crate) fn set_time(&mut self, now: u64) {
         if let Step::Lock(Lock { time, .. }) | Step::Commit(Commit { time, .. }) = self {
             *time = now;

@@ -46,6 +46,8 @@ pub(crate) struct Leader {
     pub(crate) census: Mutex<Census>,
     /// Regions that the next tick should look at.
     pub(crate) urgent: Mutex<BTreeSet<RegionId>>,
+    /// The repeatable steps that this store has proposed, until they are answered.
+    pub(crate) proposed: Arc<Mutex<BTreeSet<(RegionId, Bytes)>>>,
     /// Counts the guesses at a leader.
     pub(crate) guesses: AtomicUsize,
     pub(crate) router: Weak<Router>,
@@ -199,7 +201,25 @@ impl Leader {
             }),
         };
         let (region, epoch) = (status.region.id, status.region.epoch);
-        self.host.propose(Proposal { region, epoch, body: step.encode(), callback });
+        let proposal = Proposal { region, epoch, body: step.encode(), callback };
+        if step.is_repeated() { self.propose_once(proposal) } else { self.host.propose(proposal) }
+    }
+
+    /// Proposes a step unless an equal one is pending. Its sender repeats it after each timeout,
+    /// which would make a slow log slower and slower.
+    fn propose_once(&self, proposal: Proposal<KvCallback>) {
+        let Proposal { region, epoch, body, callback } = proposal;
+        let key = (region, body.clone());
+        if !self.proposed.lock().insert(key.clone()) {
+            return callback.answer(Err(Refusal::Busy.into()));
+        }
+
+        let proposed = Arc::clone(&self.proposed);
+        let callback = KvCallback::new(move |answer| {
+            proposed.lock().remove(&key);
+            callback.answer(answer);
+        });
+        self.host.propose(Proposal { region, epoch, body, callback });
     }
 
     /// Names the leader. If this store is still setting its clock, it names none, so that the

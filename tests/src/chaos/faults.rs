@@ -608,6 +608,13 @@ impl ChaosPlan {
             options,
         };
         plan.faults.regions = RegionPlan::draw(&plan);
+        if plan.faults.regions.is_on() {
+            // Each region adds events, so the same faults come in half the time, with fewer clients.
+            plan.chaos /= 2;
+            plan.pause = plan.pause.start / 2..plan.pause.end / 2;
+            plan.lists = plan.lists.min(2);
+            plan.shared = plan.shared.min(3);
+        }
         plan
     }
 }

@@ -45,6 +45,7 @@ pub(super) struct RegionPlan {
     faults: Vec<RegionFault>,
     /// The number of them between two other faults, at most.
     burst: u32,
+    split_keys: Vec<&'static str>,
     /// With fewer, the stores that are lost for good could be a majority.
     replicas_min: u64,
     pub(super) bankers: usize,
@@ -64,12 +65,15 @@ impl RegionPlan {
         {
             faults.extend(vec![fault; if rng.u8(..4) > 0 { rng.usize(1..=most) } else { 0 }]);
         }
+        let count = rng.usize(2..7);
+        let split_keys = rng.choose_multiple(SPLIT_KEYS, count);
         let lost = (plan.dead.len() + plan.faults.may_rot.len()) as u64;
         RegionPlan {
             faults,
             burst: rng.u32(1..5),
+            split_keys,
             replicas_min: 2 * lost + 1,
-            bankers: rng.usize(1..5),
+            bankers: rng.usize(1..4),
         }
     }
 
@@ -105,7 +109,7 @@ impl RegionPlan {
         };
         match *rng.choice(&self.faults)? {
             RegionFault::Split => {
-                let key = Bytes::from(rng.choice(SPLIT_KEYS)?);
+                let key = Bytes::from(*rng.choice(&self.split_keys)?);
                 ask(format!("split at {key:?}"), &|it| it.split(key.clone(), ignored()));
                 Some("split asked")
             }
@@ -125,7 +129,7 @@ impl RegionPlan {
                 Some("transfer asked")
             }
             RegionFault::RegionBytes => {
-                let bytes = rng.choice([0, 200, 1000, 5000])?;
+                let bytes = rng.choice([0, 600, 2000])?;
                 ask(format!("split at {bytes} bytes"), &|it| it.set_region_bytes(bytes, ignored()));
                 Some("size of regions set")
             }

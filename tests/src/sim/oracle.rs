@@ -205,13 +205,18 @@ impl Oracles {
             applied: raw.applied_index(),
             is_leader: raw.role() == RoleKind::Leader,
         };
-        let before =
-            self.seen.insert((store, region), now).filter(|before| before.peer == now.peer);
+        let before = match self.seen.get_mut(&(store, region)) {
+            Some(seen) => {
+                Some(std::mem::replace(seen, now)).filter(|before| before.peer == now.peer)
+            }
+            None => self.seen.insert((store, region), now),
+        };
         if before.is_none() {
             self.stores_of.insert((region, raw.id()), store);
             self.epochs.remove(&(store, region));
         }
-        if raw.compacted() == SPLIT_START && !self.committed.contains_key(&region) {
+        let was_empty = before.is_none_or(|before| before.commit == 0);
+        if was_empty && raw.compacted() == SPLIT_START && !self.committed.contains_key(&region) {
             self.on_split(region);
         }
         let (compacted, last) = (raw.compacted().index, raw.last().index);

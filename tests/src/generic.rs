@@ -270,6 +270,9 @@ impl GenericRun {
 
     fn judge(&self, cluster: &mut Cluster) {
         cluster.must_agree();
+        if self.splits {
+            cluster.must_agree_in_all_regions();
+        }
         for client in &self.own {
             let client = client.borrow();
             let (start, end) = client.range();

@@ -8,6 +8,7 @@ use kv::{Answer, Cf, Error, KvCallback, Op, OpResult, Request};
 use raftstore::{Refusal, Region, RegionId, StoreChange, StoreId};
 
 use super::{Cluster, ClusterBackend};
+use crate::sim::ms;
 
 /// The data of a region at one moment, like the response to TinyKV's `Snap` command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -169,6 +170,30 @@ impl Cluster {
         pairs
     }
 
+    /// Waits until the running peers of each region have applied the same entries, and compares
+    /// their data.
+    pub fn must_agree_in_all_regions(&mut self) {
+        let regions = self.wait_for("the peers of all regions to be level", |cluster| {
+            let regions = cluster.get_regions();
+            regions.iter().map(|it| Some((it.id, cluster.hashes(it)?))).collect::<Option<Vec<_>>>()
+        });
+        for (id, hashes) in regions {
+            let are_equal = hashes.windows(2).all(|two| two[0].1 == two[1].1);
+            assert!(are_equal, "the states of region {id} differ: {hashes:x?}");
+        }
+    }
+
+    /// Returns the hash of each running peer, if all have applied the leader's whole log.
+    fn hashes(&self, region: &Region) -> Option<Vec<(StoreId, u64)>> {
+        let last = self.back.status(self.leader_of(region.id)?, region.id)?.last;
+        let hash = |store| {
+            let (applied, hash) = self.back.state(store, region.id)?;
+            (applied == last).then_some((store, hash))
+        };
+        let stores = region.peers.iter().map(|peer| peer.store);
+        stores.filter(|it| region.has_member_on(*it) && self.is_running(*it)).map(hash).collect()
+    }
+
     /// Returns the region to which an operation must go.
     pub(super) fn region_for(&mut self, op: &Op) -> RegionId {
         match (op.key(), self.newest(self.region)) {
@@ -283,6 +308,19 @@ impl Cluster {
             self.must_place(&before, |stores| stores.retain(|other| *other != store));
         }
         self.must_none_peer(region, store);
+    }
+
+    /// Makes a voter the leader of a region. Unlike after [`Cluster::transfer_leader`], the cluster
+    /// doesn't undo this to balance its leaders.
+    #[doc(alias = "MustTransferLeader")]
+    pub fn must_transfer_leader(&mut self, region: RegionId, to: StoreId) {
+        self.wait_for(&format!("{to:?} to lead region {region}"), |cluster| {
+            // A transfer can fail, so try again.
+            let answer =
+                cluster.command(|service, callback| service.transfer(region, to, callback));
+            let leads = |it: &mut Cluster| (it.leader_of(region) == Some(to)).then_some(());
+            cluster.wait_at_most(ms(300), leads).filter(|()| answer.is_ok())
+        });
     }
 
     /// Waits until a store is a member of a region.

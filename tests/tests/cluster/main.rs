@@ -3,9 +3,12 @@
 /// Declares two tests for each scenario: on simulated clusters, and with real threads.
 macro_rules! on_both_backends {
     ($($scenario:ident: $sim:ident, $threads:ident;)*) => {
+        on_both_backends! { seeds = 20; $($scenario: $sim, $threads;)* }
+    };
+    (seeds = $seeds:literal; $($scenario:ident: $sim:ident, $threads:ident;)*) => {
         $(#[test]
         fn $sim() {
-            crate::basic::sim(20, $scenario);
+            crate::basic::sim($seeds, $scenario);
         }
 
         #[test]
@@ -26,6 +29,8 @@ mod sim;
 mod slow;
 mod snapshots;
 mod space;
+mod split_faults;
+mod splits;
 mod stop;
 mod suite;
 mod time;

@@ -168,6 +168,7 @@ fn every_answer_of_a_story_has_its_name_its_request_and_the_code_of_its_rule() {
     }
 
     let expected = [
+        "EpochNotMatch old-epoch-is-refused",
         "NotLeader only-leaders-propose",
         "StaleCommand replaced-is-stale",
         "done answer-when-applied",

@@ -82,6 +82,11 @@ pub(crate) fn name_answer(answer: &Answer, is_read: bool) -> (ClientAnswer, Stri
         }
         Error::Unknown(Unknown::ShuttingDown) => (ClientAnswer::Stopped, "the store has stopped"),
         Error::Unknown(why) => return (ClientAnswer::Unknown, why.to_string()),
+        Error::Refused(Refusal::EpochNotMatch { asked, current }) => {
+            let (asked, current) = (asked.version, current.epoch.version);
+            let detail = format!("it is for version {asked}, but the region has version {current}");
+            return (ClientAnswer::EpochNotMatch, detail);
+        }
         Error::Refused(refusal) => (ClientAnswer::Refused(variant(refusal)), ""),
         other if other.is_unknown() => return (ClientAnswer::Session, variant(other)),
         other => (ClientAnswer::Refused(variant(other)), ""),

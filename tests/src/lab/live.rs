@@ -56,7 +56,7 @@ pub fn run(title: &str, text: &str) -> Value {
 }
 
 /// The lab begins with these, in the order in which they fit the paper.
-const STORIES: [(&str, &str); 14] = [
+const STORIES: [(&str, &str); 15] = [
     ("An election, and the first write", "stories/election"),
     ("One write: propose, Ready, apply, notify", "stories/write"),
     ("The deposed leader whose write succeeds", "stories/deposed_leader"),
@@ -71,6 +71,7 @@ const STORIES: [(&str, &str); 14] = [
     ("The vote that was not yet on disk", "stories/unsynced_vote"),
     ("From three members to five", "scripts/membership/three_to_five"),
     ("The read that an old leader must not answer", "stories/stale_read"),
+    ("The write behind a split: EpochNotMatch", "stories/split"),
 ];
 
 /// Returns the title of a story, or just the name for other scripts.

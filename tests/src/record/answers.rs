@@ -19,6 +19,8 @@ pub enum ClientAnswer {
     /// Another entry was committed instead of the command.
     StaleCommand,
     NotLeader,
+    /// The region has split or merged since the request was made.
+    EpochNotMatch,
     /// The outcome is unknown, because a snapshot has replaced the log.
     Overtaken,
     /// The outcome is unknown, because the server has stopped.
@@ -39,6 +41,7 @@ impl ClientAnswer {
             ClientAnswer::Done | ClientAnswer::Read => "done",
             ClientAnswer::StaleCommand => "StaleCommand",
             ClientAnswer::NotLeader => "NotLeader",
+            ClientAnswer::EpochNotMatch => "EpochNotMatch",
             ClientAnswer::Overtaken
             | ClientAnswer::Stopped
             | ClientAnswer::Session
@@ -96,6 +99,12 @@ pub(super) fn reason(
         ClientAnswer::NotLeader => {
             conditions.push(not_leader(id, view));
             Some("only-leaders-propose")
+        }
+        ClientAnswer::EpochNotMatch => {
+            conditions.extend(at.map(|at| applied(id, at, view)));
+            conditions.push(("the region still has the version in the request".to_owned(), false));
+            conditions.push(("the request has no effect, so a retry is safe".to_owned(), true));
+            at.map(|_| "old-epoch-is-refused")
         }
         ClientAnswer::Overtaken => {
             let last = view.log.compacted;

@@ -26,7 +26,8 @@ pub(super) fn excerpt(source: &str, function: &str, text: &str) -> Option<Vec<Va
 fn find(source: &str, function: &str, text: &str) -> Option<(usize, usize)> {
     let squeeze = |text: &str| text.chars().filter(|c| !c.is_whitespace()).collect::<String>();
     let lines: Vec<String> = source.lines().map(squeeze).collect();
-    let start = lines.iter().position(|line| line.contains(&format!("fn{function}(")))?;
+    let heads = ['(', '<'].map(|next| format!("fn{function}{next}"));
+    let start = lines.iter().position(|line| heads.iter().any(|head| line.contains(head)))?;
     let text = squeeze(text);
     let contains = |from: usize, count: usize| {
         lines.get(from..from + count).is_some_and(|lines| lines.concat().contains(&text))

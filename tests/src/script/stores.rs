@@ -5,8 +5,11 @@
 //! | `stores N seed=1 tick=10ms delay=1ms sync=3ms` | starts N stores, with the minimum delay of the network and of disk syncs |
 //! | `stores N answers=named` | prints the answers to writes by name: `done`, `StaleCommand`, `NotLeader`, `unknown` |
 //! | `stores N compact=4` | keeps only this many applied entries for an unreachable store, which then needs a snapshot |
+//! | `stores N services=on` | also runs the services of a server, which add entries of their own; `split` needs them |
 //! | `run 30ms`, `run until=2s`, `run until=leader` | advances the time, in the last case until a store wins an election |
 //! | `set N KEY VALUE`, `get N KEY`, `del N KEY` | sends a client request to store N; the response is printed when it arrives |
+//! | `split N` | asks store N to split the first region, which keeps only the empty key |
+//! | `regions N` | prints the range and the version of each region on store N |
 //! | `campaign N`, `transfer N` | N starts an election, or receives the leadership |
 //! | `kill N`, `power-off N unsynced=kept`, `start N` | unsynced data is lost, unless `unsynced=kept` is given |
 //! | `slow-disk N 40ms` | delays each sync by this much |
@@ -15,11 +18,13 @@
 //! | `drop 1->3`, `copy 1->3` | drops or duplicates messages that are in flight or delayed |
 //! | `state` | prints term, role, log and cursors, one line per running store |
 //!
-//! `leader` can be used in place of a store's number.
+//! `leader` can be used in place of a store's number. Like `campaign`, `transfer` and `state`, it
+//! refers to the first region.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use kv::{Answer, KvCallback, Op, OpResult, Request};
 use parking_lot::Mutex;
 use raftstore::disk::sim::Crash;
@@ -37,6 +42,8 @@ use crate::record::Recorder;
 use crate::record::words::list;
 use crate::sim::{NetOptions, SimOptions, Time, ms};
 
+mod regions;
+
 /// For delayed messages.
 const NEVER: Time = 1 << 60;
 
@@ -48,7 +55,7 @@ const START_WORK: u64 = 10_000;
 
 type StoreCommand = fn(&mut StoreScript, &mut SimCluster, &Directive) -> Result<(), Fatal>;
 
-const COMMANDS: [(&str, StoreCommand); 18] = [
+const COMMANDS: [(&str, StoreCommand); 20] = [
     ("campaign", |_, cluster, directive| {
         cluster.campaign(store(cluster, directive)?);
         Ok(())
@@ -90,6 +97,7 @@ const COMMANDS: [(&str, StoreCommand); 18] = [
         cluster.world_mut().power_off(store, keeps_unsynced);
         Ok(())
     }),
+    ("regions", regions),
     ("release", release),
     ("run", run),
     ("set", ask),
@@ -105,6 +113,7 @@ const COMMANDS: [(&str, StoreCommand); 18] = [
         }
         Ok(())
     }),
+    ("split", split),
     ("start", |stores, cluster, directive| {
         stores.work.add(START_WORK)?;
         let store = store(cluster, directive)?;
@@ -201,7 +210,12 @@ impl StoreScript {
             options.checkpoint_bytes = 1;
         }
         options.recorder.clone_from(&self.recorder);
-        SimCluster::without_services(options).map_err(|failure| Fatal::new(failure.to_string()))
+        let cluster = match directive.value("services") {
+            Ok("on") => SimCluster::new(options),
+            Ok(other) => return Err(Fatal::new(format!("services={other} is not services=on"))),
+            Err(_) => SimCluster::without_services(options),
+        };
+        cluster.map_err(|failure| Fatal::new(failure.to_string()))
     }
 
     /// Prints all responses to clients. Fails if an invariant was violated.
@@ -269,6 +283,7 @@ fn ask(
     directive: &Directive,
 ) -> Result<(), Fatal> {
     let (store, key) = (store(cluster, directive)?, directive.word(1)?.to_owned());
+    let region = regions::containing(cluster, store, key.as_bytes());
     let (op, asked) = match directive.command.as_str() {
         "set" => {
             let value = directive.word(2)?.to_owned();
@@ -289,7 +304,44 @@ fn ask(
         let answer = if names_answers && !is_read { name(&answer) } else { describe(answer) };
         told.lock().push((store, format!("{asked}: {answer}")));
     });
-    cluster.submit(store, RegionId::FIRST, Request::from(op), callback);
+    if region != RegionId::FIRST {
+        stores.note(&format!("The next request is for region {region}, whose log is not shown"));
+    }
+    cluster.submit(store, region, Request::from(op), callback);
+    Ok(())
+}
+
+fn split(
+    stores: &mut StoreScript,
+    cluster: &mut SimCluster,
+    directive: &Directive,
+) -> Result<(), Fatal> {
+    let store = store(cluster, directive)?;
+    stores.note(&format!("An operator asks n{} to split region 1", store.0));
+    stores.work.add(stores.waiting)?;
+    stores.waiting += 1;
+
+    let is_asked = cluster.with_service(store, &mut |service| {
+        let told = Arc::clone(&stores.told);
+        let tell = move |answer| told.lock().push((store, format!("split: {}", describe(answer))));
+        service.split(Bytes::from_static(b"\0"), KvCallback::new(tell));
+    });
+    let missing = || Fatal::new("split needs a running store, and `stores 3 services=on`");
+    is_asked.then_some(()).ok_or_else(missing)
+}
+
+fn regions(
+    stores: &mut StoreScript,
+    cluster: &mut SimCluster,
+    directive: &Directive,
+) -> Result<(), Fatal> {
+    let store = store(cluster, directive)?;
+    for region in regions::on(cluster, store) {
+        let line = format!("n{} has {}", store.0, regions::describe(&region));
+        stores.note(&line);
+        stores.out += &line;
+        stores.out.push('\n');
+    }
     Ok(())
 }
 
@@ -385,6 +437,10 @@ fn release(
 }
 
 impl StoreScript {
+    fn note(&self, text: &str) {
+        self.recorder.iter().for_each(|recorder| recorder.note(text));
+    }
+
     fn note_fault(&self, text: &str) {
         self.recorder.iter().for_each(|recorder| recorder.fault(text));
     }

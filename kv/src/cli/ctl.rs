@@ -80,7 +80,7 @@ pub(crate) fn run(args: &CtlArgs) -> Result<(), AskError> {
             std::thread::sleep(LOOK_PERIOD);
         }
     } else if ["remove", "set", "split"].iter().any(|change| words[1].eq_ignore_ascii_case(change))
-        && let Ok(stores) = connection.ask(&["CTL", "STORES"])
+        && let Ok(stores) = stores_after(&mut connection, &words)
     {
         let is_spreading = match words[1..] {
             [_, name, size] => name.eq_ignore_ascii_case("region-bytes") && size != "0",
@@ -94,6 +94,26 @@ pub(crate) fn run(args: &CtlArgs) -> Result<(), AskError> {
     }
     say(&text(&reply));
     Ok(())
+}
+
+/// Returns the reply to `CTL STORES`. After a removal, it waits a moment until that shows, since the
+/// list lags behind the replies to commands.
+fn stores_after(connection: &mut AdminConnection, words: &[&str]) -> Result<Vec<u8>, AskError> {
+    let is_stale = |line: &str| match words {
+        [_, command, store] if command.eq_ignore_ascii_case("remove") => {
+            line.starts_with(&format!("id={store} ")) && !line.contains(" leaving=yes")
+        }
+        _ => false,
+    };
+
+    let began = Instant::now();
+    loop {
+        let stores = connection.ask(&["CTL", "STORES"])?;
+        if !text(&stores).lines().any(is_stale) || began.elapsed() > EXPLAIN_AFTER {
+            return Ok(stores);
+        }
+        std::thread::sleep(LOOK_PERIOD);
+    }
 }
 
 /// Prints the stores in a reply to `CTL STORES` that hold up a change for one of these reasons.

@@ -177,8 +177,9 @@ pub struct ProcessCluster {
     reads: Reads,
     /// `None` for a store that is down. These must be dropped before the ports.
     running: Vec<Option<ChildProcess>>,
-    /// The store has replaced another one.
+    /// The store has replaced another one, or was added later.
     joined: Vec<bool>,
+    founders: usize,
     ports: Ports,
     /// Set if all connections are encrypted.
     tls: Option<Arc<Tls>>,
@@ -214,6 +215,7 @@ impl ProcessCluster {
             ports: Ports::reserve()?,
             running: (0..count).map(|_| None).collect(),
             joined: vec![false; count],
+            founders: count,
             tls: None,
         })
     }
@@ -267,7 +269,7 @@ impl ProcessCluster {
 
     pub fn args(&self, store: usize) -> Vec<String> {
         let between = |store| self.peer_address(store);
-        let peers = (0..self.count()).map(|n| format!("{}={}", n + 1, between(n)));
+        let peers = (0..self.founders).map(|n| format!("{}={}", n + 1, between(n)));
         let peers = peers.collect::<Vec<_>>().join(",");
         let (id, listen) = ((store + 1).to_string(), self.address(store).to_string());
         let data = self.data(store).to_string_lossy().into_owned();
@@ -290,6 +292,14 @@ impl ProcessCluster {
         fs::remove_dir_all(self.data(store)).map_err(|e| format!("store {}: {e}", store + 1))?;
         self.joined[store] = true;
         self.start_one(store)
+    }
+
+    /// Starts a new store that joins through the first one, and returns its number.
+    pub fn add(&mut self) -> Result<usize, String> {
+        let store = self.count();
+        self.running.push(None);
+        self.joined.push(true);
+        self.start_one(store).map(|()| store)
     }
 
     /// Starts a store that is down.

@@ -84,14 +84,14 @@ fn with_transfers<R>(addresses: &[SocketAddr], work: impl FnOnce(&dyn Fn()) -> R
 }
 
 /// A single store from a backup.
-struct Restored {
-    address: SocketAddr,
+pub(crate) struct Restored {
+    pub(crate) address: SocketAddr,
     _process: ChildProcess,
     _ports: Ports,
     _dir: TempDir,
 }
 
-fn restore(file: &str) -> Restored {
+pub(crate) fn restore(file: &str) -> Restored {
     let (dir, ports) = (TempDir::new().unwrap(), Ports::reserve().unwrap());
     let data = path(&dir, "data");
     let address = SocketAddr::from(([127, 0, 0, 1], ports.at(0)));
@@ -105,11 +105,11 @@ fn restore(file: &str) -> Restored {
     Restored { address, _process: process, _ports: ports, _dir: dir }
 }
 
-fn path(dir: &TempDir, name: &str) -> String {
+pub(crate) fn path(dir: &TempDir, name: &str) -> String {
     dir.path().join(name).to_str().unwrap().to_owned()
 }
 
-fn back_up(address: SocketAddr, file: &str) {
+pub(crate) fn back_up(address: SocketAddr, file: &str) {
     let is_done = || {
         let (code, says) = run(&["backup", &address.to_string(), file]);
         assert!(code == 0 || says.contains("TRYAGAIN "), "{code}: {says}");

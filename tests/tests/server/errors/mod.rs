@@ -23,7 +23,12 @@ use harness::processes::RedisReply;
 /// Errors that clients can't get at the moment, and why.
 const UNSEEN: &[(&str, &str)] = &[
     ("access denied: {0}", "only the Rust client creates it"),
-    ("the request was rejected: {0}", "only the Rust client creates it"),
+    ("the request was rejected: {0}", "the server only passes on the reason"),
+    ("ERR store {store} has no replica of region {region}", "the tests of regions cause it"),
+    (
+        "a key is locked by a transaction across regions",
+        "these clusters don't split; the simulator causes it",
+    ),
     (
         "ERR unexpected result from the store; please report this bug",
         "the state machine returns the right kind of result for each operation, so only a bug can cause it",
@@ -32,15 +37,12 @@ const UNSEEN: &[(&str, &str)] = &[
         "not the leader (leader: {leader:?})",
         "a store looks for the leader, and eventually reports that none answered in time",
     ),
-    (
-        "no region {0} on this store",
-        "there is a single region, which every store has from its first start",
-    ),
+    ("no region {0} on this store", "a store looks for the region on the others"),
     (
         "the region's epoch is {:?}, not {asked:?}",
-        "nothing changes the region's range while a store runs",
+        "a store cuts the request again, and these clusters don't split",
     ),
-    ("key {:?} is not in region {}", "the only region has all keys"),
+    ("key {:?} is not in region {}", "the same"),
     (
         "a new leader has replaced the command in the log",
         "it is certain that it had no effect, so the store proposes it again",

@@ -849,7 +849,7 @@ impl Machine for KvMachine {
             let Some(query) = raftstore::LocalRead::confirmed(query, region) else { continue };
             match query.ask {
                 Ask::Request(..) if query.is_routed() => {
-                    query.run_routed(region, &self.engine.reader())
+                    query.run_routed(region, &self.engine.reader());
                 }
                 Ask::Request(request, callback) => {
                     let read =

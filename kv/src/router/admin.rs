@@ -130,7 +130,7 @@ impl Router {
         match next {
             Err(why) => command.callback.answer(Err(why)),
             Ok(Move::Done) => {
-                command.callback.answer(Ok(Response { results: vec![OpResult::Count(1)] }))
+                command.callback.answer(Ok(Response { results: vec![OpResult::Count(1)] }));
             }
             // In a new cluster, the version is about to be raised.
             _ if first.is_none_or(|first| first.region.version < SPLIT_VERSION) => {

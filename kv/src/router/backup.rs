@@ -40,7 +40,7 @@ pub struct Backup(pub(crate) Source);
 
 #[derive(Debug)]
 pub(crate) enum Source {
-    Snapshot(RegionSnapshot),
+    Snapshot(Box<RegionSnapshot>),
     Views(Box<Download>),
 }
 
@@ -72,7 +72,7 @@ struct ViewClaim {
 impl From<RegionSnapshot> for Backup {
     /// Takes the snapshot of a region with all keys.
     fn from(snapshot: RegionSnapshot) -> Backup {
-        Backup(Source::Snapshot(snapshot))
+        Backup(Source::Snapshot(Box::new(snapshot)))
     }
 }
 
@@ -81,7 +81,7 @@ impl Backup {
     /// it stops or can't be reached.
     pub fn load(self, callback: KvCallback<RegionSnapshot>) {
         match self.0 {
-            Source::Snapshot(snapshot) => callback.answer(Ok(snapshot)),
+            Source::Snapshot(snapshot) => callback.answer(Ok(*snapshot)),
             Source::Views(download) => download.load(Vec::new(), callback),
         }
     }

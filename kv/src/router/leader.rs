@@ -143,7 +143,7 @@ impl Leader {
             Ok(None) => match self.stamp(&status) {
                 Some(time) => match (stamp(body, time), self.check_memory(&status, body)) {
                     (Ok(body), Ok(())) => {
-                        self.host.propose(Proposal { region, epoch, body, callback })
+                        self.host.propose(Proposal { region, epoch, body, callback });
                     }
                     (Ok(_), Err(why)) => callback.answer(Err(why)),
                     (Err(why), _) => reject(why, callback),

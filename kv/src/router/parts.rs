@@ -110,7 +110,7 @@ impl Router {
         codec::put_number(&mut body, version);
         match request.encode() {
             Ok(request) => {
-                self.ask(region, [&body, &request[..]].concat().into(), deadline, callback)
+                self.ask(region, [&body, &request[..]].concat().into(), deadline, callback);
             }
             Err(why) => callback.answer(Err(too_large(why).into())),
         }
@@ -182,7 +182,7 @@ impl Router {
                 callback.answer(Err(Refusal::NotLeader { leader: status.leader }.into()));
             }
             (Ok((version, request)), _) => {
-                self.read_here((region, version), request, None, callback)
+                self.read_here((region, version), request, None, callback);
             }
         }
     }

@@ -105,7 +105,7 @@ impl KvService {
         let router = Arc::clone(&self.router);
         let finish = KvCallback::new(move |answer: Answer| match verdict_in(&answer) {
             Some(verdict) => {
-                router.ask(region, Step::Finish { lock, verdict }.encode(), router.now(), done)
+                router.ask(region, Step::Finish { lock, verdict }.encode(), router.now(), done);
             }
             None => done.answer(answer),
         });

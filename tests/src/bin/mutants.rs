@@ -202,6 +202,8 @@ impl Suites {
             "scripts" => "conformance",
             "stories" => "lab",
             "sim" | "crashes" => suite,
+            "regions" => "sim",
+            "raftstore" => return self.build_test("raftstore", "--lib"),
             "unit" => return self.build_test("raft", "--lib"),
             "kv" => return self.build_test("kv", "--lib"),
             _ => return self.build_test("raft", &format!("--test={suite}")),
@@ -264,12 +266,13 @@ impl Suites {
         let mut command = Command::new(&self.programs[suite]);
         let (mut dir, is_test) = (
             self.copy.workspace.clone(),
-            !matches!(suite, "scripts" | "stories" | "sim" | "crashes"),
+            !matches!(suite, "scripts" | "stories" | "sim" | "regions" | "crashes"),
         );
         match (suite, only) {
             ("scripts", only) => _ = command.arg(only.unwrap_or("tests/scripts")),
             ("stories", _) => _ = command.arg("--json"),
-            ("sim", _) => {
+            ("sim" | "regions", _) => {
+                command.args((suite == "regions").then_some("--regions"));
                 command.args(["--jobs", "1", "--seeds", "1000", "--shrink", "0s"]);
                 command.args(["--budget", "240s"]);
             }
@@ -278,21 +281,21 @@ impl Suites {
             (_, None) => {}
         }
         if is_test {
-            dir.push(if suite == "kv" { "kv" } else { "raft" });
+            dir.push(if matches!(suite, "kv" | "raftstore") { suite } else { "raft" });
         }
         let log = self.copy.workspace.join("output.txt");
         let out = File::create(&log).map_err(|e| e.to_string())?;
         let err = out.try_clone().map_err(|e| e.to_string())?;
         command.env("RAFTKV_MUTANT", mutant.number.to_string()).env("RUST_BACKTRACE", "0");
         command.current_dir(dir).stdin(Stdio::null()).stdout(out);
-        command.stderr(if suite == "sim" { err.into() } else { Stdio::null() });
+        command.stderr(if matches!(suite, "sim" | "regions") { err.into() } else { Stdio::null() });
         let mut child = command.spawn().map_err(|e| format!("{suite}: {e}"))?;
         let passes = wait(&mut child)?;
         let says = fs::read(&log).map_err(|e| e.to_string())?;
         let says = String::from_utf8_lossy(&says);
         let found = match suite {
             "stories" => return Ok(by_stories(&self.stories, &says, &mutant.name)),
-            "sim" => by_sim(&says),
+            "sim" | "regions" => by_sim(&says),
             "crashes" => by_crashes(&says),
             _ => by_tests(&says),
         };
@@ -352,7 +355,7 @@ fn by_sim(says: &str) -> Option<(u64, String)> {
     // The panic hook prints more than this.
     let panic = says.lines().skip_while(|line| !line.contains("panicked at")).nth(1);
     let what = if what.trim() == "a panic" { panic.unwrap_or(what) } else { what };
-    Some((seed.trim().parse::<u64>().ok()? + 1, what.to_owned()))
+    Some((seed.trim().parse::<u64>().ok()? % harness::chaos::REGION_SEEDS + 1, what.to_owned()))
 }
 
 /// Parses the number of disk images, and the failure of the last one.

@@ -90,7 +90,7 @@ impl BankClient {
             match result {
                 OpResult::Value(value) => balances.push(value.clone()),
                 OpResult::Pairs { pairs, .. } => {
-                    balances.extend(pairs.iter().map(|it| Some(it.1.clone())))
+                    balances.extend(pairs.iter().map(|it| Some(it.1.clone())));
                 }
                 _ => {}
             }

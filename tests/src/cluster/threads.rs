@@ -208,7 +208,7 @@ impl ClusterBackend for ThreadCluster {
     fn route(&mut self, to: StoreId, region: RegionId, request: Request, callback: KvCallback) {
         match self.running.get(&to) {
             Some(running) => {
-                route(&running.service, self.options.regions > 1, region, request, callback)
+                route(&running.service, self.options.regions > 1, region, request, callback);
             }
             None => callback.refuse(Refusal::ShuttingDown),
         }

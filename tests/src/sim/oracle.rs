@@ -489,7 +489,7 @@ mod tests {
             let (start_key, end_key) = (start.to_owned().into(), end.to_owned().into());
             Arc::new(Region { id: RegionId(id), start_key, end_key, ..whole.clone() })
         };
-        let judge = |regions: &[Arc<Region>]| Oracles::default().on_regions(store, regions);
+        let judge = |regions: &[Arc<Region>]| Oracles::default().on_regions(store, regions, true);
         assert_eq!(judge(&[part(2, "m", ""), part(1, "", "m")]), Ok(()));
         assert!(judge(&[part(2, "l", ""), part(1, "", "m")]).is_err());
         assert!(judge(&[part(1, "", ""), part(2, "m", "n")]).is_err());
@@ -500,10 +500,10 @@ mod tests {
         let mut oracles = Oracles::default();
         let mut newer = whole.clone();
         newer.epoch.version += 1;
-        assert_eq!(oracles.on_regions(store, &[newer.into()]), Ok(()));
+        assert_eq!(oracles.on_regions(store, &[newer.into()], true), Ok(()));
         let whole = [Arc::new(whole)];
-        assert!(oracles.on_regions(store, &whole).is_err());
+        assert!(oracles.on_regions(store, &whole, true).is_err());
         oracles.restarted(store);
-        assert_eq!(oracles.on_regions(store, &whole), Ok(()), "a restart may go back");
+        assert_eq!(oracles.on_regions(store, &whole, true), Ok(()), "a restart may go back");
     }
 }

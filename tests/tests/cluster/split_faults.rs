@@ -210,7 +210,8 @@ fn lose_coordinator(
     cluster.heal();
 
     // A commit turns the lock at the home into a record, which counts too.
-    cluster.wait_for("both regions to be locked", |c| (open_transactions(c, S1) == 2).then_some(()));
+    cluster
+        .wait_for("both regions to be locked", |c| (open_transactions(c, S1) == 2).then_some(()));
     let (_, answer) = std::iter::from_fn(|| cluster.poll()).find(|it| it.0 == ticket).expect("one");
     (cluster, answer)
 }

@@ -198,7 +198,7 @@ impl Candidates {
                 home.map(|home| ledger::record(&home.data, id.index)).unwrap_or_default();
             if let Some((_, skips)) = verdicts.iter().find(|(it, _)| *it == ticket) {
                 engine.write(region.id, *applied, |to| {
-                    execute::locked_writes(&lock, skips, region, to)
+                    execute::locked_writes(&lock, skips, region, to);
                 });
                 continue;
             }

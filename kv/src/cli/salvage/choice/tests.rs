@@ -210,7 +210,7 @@ fn a_deadline_keeps_its_time_of_day_however_long_its_region_was_idle() {
 proptest! {
     #[test]
     fn each_key_goes_to_the_first_range_that_has_it(bounds in prop::collection::vec((0..8_u8, 1..9_u8), 0..6)) {
-        let key = |at: u8| if at % 8 == 0 { Vec::new() } else { vec![at] };
+        let key = |at: u8| if at.is_multiple_of(8) { Vec::new() } else { vec![at] };
         let has = |range: &KeyRange, at| range.start <= key(at) && is_before(&key(at), &range.end);
         let bounds = bounds.into_iter().filter(|(start, end)| start < end);
         let ranges: Vec<_> = bounds.map(|(start, end)| KeyRange { start: key(start), end: key(end) }).collect();

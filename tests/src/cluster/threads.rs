@@ -7,7 +7,6 @@
 use std::cell::Cell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -15,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, unbounded};
-use kv::engine::{MemReader, Read as _, RegionState};
+use kv::engine::{MemReader, Read as _};
 use kv::service::{KvService, ServiceOptions};
 use kv::store::take_over;
 use kv::{Cf, CheckpointOptions, KvCallback, KvMachine, Query, RegionSnapshot, Request};
@@ -330,16 +329,8 @@ impl ClusterBackend for ThreadCluster {
     }
 
     fn state(&self, store: StoreId, region: RegionId) -> Option<(Index, u64)> {
-        let snapshot = self.running.get(&store)?.reader.snapshot();
-        let RegionState { region, applied, .. } = snapshot.region(region)?;
-        let mut hasher = DefaultHasher::new();
-        for cf in Cf::ALL {
-            snapshot.scan(cf, &region.start_key, &region.end_key, false, &mut |key, value| {
-                (key, value).hash(&mut hasher);
-                true
-            });
-        }
-        Some((applied.index, hasher.finish()))
+        let state = RegionSnapshot::of(&self.running.get(&store)?.reader, region)?;
+        Some((state.applied().index, state.state_hash()))
     }
 
     fn transfer(&mut self, region: RegionId, to: StoreId) {

@@ -130,8 +130,15 @@ impl Oracles {
         self.dropped.len() as u64
     }
 
-    pub(super) fn on_sender(&mut self, region: RegionId, peer: NodeId) -> Result<(), String> {
-        match self.dropped.contains(&(region, peer)) {
+    pub(super) fn on_sender(
+        &self,
+        store: StoreId,
+        region: RegionId,
+        peer: NodeId,
+    ) -> Result<(), String> {
+        // A message that another store passes on still names its first sender.
+        let is_own = || self.stores_of.get(&(region, peer)) == Some(&store);
+        match self.dropped.contains(&(region, peer)) && is_own() {
             true => Err(format!("{peer:?} of {region:?} speaks after its replica was dropped")),
             false => Ok(()),
         }

@@ -141,7 +141,7 @@ impl<S: Subject> SimWorld<S> {
         self.oracles.on_message(region, message)?;
         let host = &self.hosts[at(id)];
         if !host.was_replaced {
-            self.oracles.on_sender(region, message.from)?;
+            self.oracles.on_sender(id, region, message.from)?;
         }
         host.shadow.check_promise(region, message)?;
         if shadow::is_promise(message) {

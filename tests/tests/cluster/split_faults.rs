@@ -86,7 +86,7 @@ fn restart_without_power(cluster: &mut Cluster) {
     STORES.into_iter().for_each(|store| cluster.start_server(store));
 }
 
-/// The child has no majority without the votes of replicas that have no data.
+/// The child has no majority without the votes of replicas that have no data (S1, K8).
 #[test]
 fn two_of_three_stores_skip_a_split() {
     for seed in 0..SEEDS {
@@ -130,7 +130,7 @@ fn two_of_three_stores_skip_a_split() {
     }
 }
 
-/// The log of the child begins after data that only a replay of its ancestors' logs provides.
+/// The log of the child begins after data that only a replay of its ancestors' logs provides (P10).
 #[test]
 fn the_power_fails_before_a_split_is_in_any_checkpoint() {
     for seed in 0..SEEDS {

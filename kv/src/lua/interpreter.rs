@@ -1,0 +1,168 @@
+//! The Lua state of a thread, with its cache of compiled scripts.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use mlua::chunk::ChunkMode;
+use mlua::{Error, Function, Lua, LuaOptions, LuaString, StdLib, Table, Value};
+
+use super::context::{Context, Meter, VALUE_STEPS};
+use super::errors::{self, SCRIPT_NAME};
+use super::sandbox::Sandbox;
+use super::source::Source;
+use super::{Invocation, Store, redis, reply};
+
+/// An interpreter that exceeds either bound is replaced. This also empties its cache.
+const SCRIPTS_MAX: usize = 1024;
+const IDLE_BYTES_MAX: usize = 4 << 20;
+
+thread_local! {
+    static IDLE: Cell<Option<Interpreter>> = const { Cell::new(None) };
+}
+
+pub(super) struct Interpreter {
+    context: Rc<Context>,
+    sandbox: Sandbox,
+    /// Maps code to its function. A Rust map would use up mlua's 8000 references.
+    scripts: Table,
+    script_count: usize,
+    /// Lua's own `xpcall`, and a handler for it that sets `error_line`.
+    xpcall: Function,
+    on_error: Function,
+    error_line: Rc<Cell<Option<usize>>>,
+    /// Keeps the chunk name alive, which Lua's parser fails to do (CVE-2025-49844).
+    _script_name: LuaString,
+    lua: Lua,
+}
+
+impl Interpreter {
+    /// Lends out the thread's interpreter.
+    pub(super) fn with<T>(work: impl FnOnce(&mut Self) -> Result<T, String>) -> Result<T, String> {
+        let mut interpreter = match IDLE.take() {
+            Some(interpreter) => interpreter,
+            None => Self::new().map_err(|error| internal(&error))?,
+        };
+        let result = work(&mut interpreter);
+
+        if interpreter.is_reusable() {
+            IDLE.set(Some(interpreter));
+        }
+        result
+    }
+
+    fn new() -> mlua::Result<Self> {
+        let lua = Lua::new_with(StdLib::STRING | StdLib::TABLE | StdLib::MATH, LuaOptions::new())?;
+        let context = Rc::new(Context::new());
+        lua.set_app_data(Rc::clone(&context));
+
+        let error_line = Rc::new(Cell::new(None));
+        let line = Rc::clone(&error_line);
+        let on_error = lua.create_function(move |lua, error: Value| {
+            line.set(errors::script_line(lua));
+            Ok(error)
+        })?;
+
+        Ok(Self {
+            context,
+            xpcall: lua.globals().get("xpcall")?,
+            on_error,
+            error_line,
+            sandbox: Sandbox::new(&lua)?,
+            scripts: lua.create_table()?,
+            script_count: 0,
+            _script_name: lua.create_string(SCRIPT_NAME)?,
+            lua,
+        })
+    }
+
+    fn is_reusable(&self) -> bool {
+        self.context.stop_reason().is_none()
+            && self.script_count < SCRIPTS_MAX
+            && self.lua.used_memory() < IDLE_BYTES_MAX
+    }
+
+    /// Returns the script's function, from the cache if possible.
+    pub(super) fn compile(&mut self, source: &Source<'_>) -> Result<Function, String> {
+        let code = self.lua.create_string(source.code).map_err(|error| internal(&error))?;
+        if let Ok(Some(function)) = self.scripts.raw_get(&code) {
+            return Ok(function);
+        }
+        source.check()?;
+
+        let chunk = self.lua.load(source.code).set_name(SCRIPT_NAME).set_mode(ChunkMode::Text);
+        let compiled = chunk.set_environment(self.sandbox.environment.clone()).into_function();
+        let function = compiled.map_err(|error| match error {
+            Error::SyntaxError { message, .. } => {
+                let message = errors::printable(message.as_bytes());
+                format!("ERR Error compiling script (new function): {message}")
+            }
+            other => internal(&other),
+        })?;
+
+        self.scripts.raw_set(code, &function).map_err(|error| internal(&error))?;
+        self.script_count += 1;
+        Ok(function)
+    }
+
+    pub(super) fn run(
+        &mut self,
+        source: &Source<'_>,
+        invocation: &Invocation<'_>,
+        store: &mut dyn Store,
+    ) -> Result<Bytes, String> {
+        let function = self.compile(source)?;
+        let is_read_only = invocation.is_read_only || source.is_read_only;
+
+        let context = &*self.context;
+        let result = self.lua.scope(|scope| {
+            let serve = scope.create_function_mut(|_, ()| {
+                context.serve(store, is_read_only);
+                Ok(())
+            })?;
+            context.start(&self.lua, serve, invocation.seed)?;
+            self.execute(function, invocation)
+        });
+
+        if let Err(Error::MemoryError(_)) = result {
+            context.stop_for_memory();
+        }
+        match context.stop_reason() {
+            Some(reason) => Err(reason.into()),
+            None => result.map_err(|error| internal(&error))?,
+        }
+    }
+
+    /// Calls the script. The inner result is its reply, or the error that it raised.
+    fn execute(
+        &self,
+        function: Function,
+        invocation: &Invocation<'_>,
+    ) -> mlua::Result<Result<Bytes, String>> {
+        self.sandbox.globals.raw_set("KEYS", self.list(invocation.keys)?)?;
+        self.sandbox.globals.raw_set("ARGV", self.list(invocation.args)?)?;
+        self.error_line.set(None);
+
+        let (has_returned, value) = self.xpcall.call((function, &self.on_error))?;
+        if has_returned {
+            return reply::encode(&self.lua, &value, invocation.is_resp3).map(Ok);
+        }
+
+        let sha = redis::sha1_hex(invocation.source);
+        errors::describe(&self.lua, value, self.error_line.get(), &sha).map(Err)
+    }
+
+    fn list(&self, strings: &[Bytes]) -> mlua::Result<Table> {
+        let mut meter = Meter::new(&self.lua);
+        let table = self.lua.create_table_with_capacity(strings.len(), 0)?;
+        for (index, string) in strings.iter().enumerate() {
+            meter.spend(VALUE_STEPS + string.len())?;
+            table.raw_seti(index + 1, self.lua.create_string(string)?)?;
+        }
+        Ok(table)
+    }
+}
+
+fn internal(error: &Error) -> String {
+    format!("ERR the Lua interpreter failed: {}", errors::printable(error.to_string().as_bytes()))
+}

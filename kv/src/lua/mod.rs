@@ -1,0 +1,71 @@
+//! Runs one Lua 5.1 script against a [`Store`], with the API that Redis gives its scripts.
+//!
+//! Scripts come from clients, so this module keeps three invariants:
+//!
+//! - A run leaves nothing behind that a later run can read (`sandbox.lua`).
+//! - A run ends soon after [`Store::must_stop`] says so, and can't catch that (`context`).
+//! - A run uses a bounded amount of memory and stack, in Lua and in Rust.
+//!
+//! The module uses no clock, thread, file or socket, and nothing from the rest of the crate.
+
+mod arguments;
+mod bit;
+mod context;
+mod errors;
+mod interpreter;
+mod json_decode;
+mod json_encode;
+mod pattern;
+mod redis;
+mod reply;
+mod sandbox;
+mod source;
+mod strings;
+#[cfg(test)]
+mod tests;
+
+use bytes::Bytes;
+
+use self::interpreter::Interpreter;
+use self::source::Source;
+
+pub(crate) const SOURCE_BYTES_MAX: usize = 128 << 10;
+
+/// A script and its input.
+pub(crate) struct Invocation<'a> {
+    pub(crate) source: &'a Bytes,
+    pub(crate) keys: &'a [Bytes],
+    pub(crate) args: &'a [Bytes],
+    /// The seed of `math.random`. The same seed gives the same numbers.
+    pub(crate) seed: u64,
+    /// Whether the client speaks RESP3.
+    pub(crate) is_resp3: bool,
+    /// Set for `EVAL_RO`.
+    pub(crate) is_read_only: bool,
+}
+
+/// The data that a script works on.
+pub(crate) trait Store {
+    /// Executes a command (at least one argument), and returns its reply encoded in RESP2.
+    fn call(&mut self, args: &[Bytes], is_read_only: bool) -> Bytes;
+
+    /// Returns the complete error text once the script must stop. Must be cheap.
+    fn must_stop(&mut self) -> Option<&'static str>;
+}
+
+/// Runs a script, and returns its encoded reply, which may be an error reply.
+///
+/// # Errors
+///
+/// Fails if the script doesn't compile, raises an error or hits a limit. The text starts with its
+/// code and has no line break. The caller must undo the script's writes.
+pub(crate) fn run(invocation: &Invocation<'_>, store: &mut dyn Store) -> Result<Bytes, String> {
+    let source = Source::parse(invocation.source)?;
+    Interpreter::with(|interpreter| interpreter.run(&source, invocation, store))
+}
+
+/// Checks that a script compiles. The errors are those of [`run`].
+pub(crate) fn compile(source: &Bytes) -> Result<(), String> {
+    let source = Source::parse(source)?;
+    Interpreter::with(|interpreter| interpreter.compile(&source).map(drop))
+}

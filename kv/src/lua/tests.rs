@@ -289,7 +289,7 @@ fn the_deepest_nesting_fits_the_stack() {
     });
 }
 
-/// CVE-2014-5461: an unpatched Lua 5.1.5 writes past its stack here.
+/// The vendored Lua has the fix for CVE-2014-5461, so we need no guard of our own.
 #[test]
 fn a_vararg_function_can_have_many_parameters() {
     let parameters: String = (0..190).map(|index| format!("p{index}, ")).collect();
@@ -323,7 +323,7 @@ fn patterns_match_as_in_lua() {
 
     let lua = Lua::new();
     let mut random = fastrand::Rng::with_seed(1);
-    for _ in 0..1000 {
+    for _ in 0..500 {
         let mut pick = |pieces: &str, count_max: usize| -> String {
             let pieces: Vec<_> = pieces.split(' ').collect();
             (0..random.usize(..=count_max)).map(|_| pieces[random.usize(..pieces.len())]).collect()

@@ -75,7 +75,8 @@ pub(crate) fn never_adds(op: &Op<&[u8]>) -> bool {
         | Op::DeleteAll
         | Op::Check { .. }
         | Op::ChangeStores { .. } => true,
-        op => op.is_read_only(),
+        // The tokens of watched keys have a limit of their own.
+        op => op.is_read_only() || op.is_watch(),
     }
 }
 

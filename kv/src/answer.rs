@@ -8,6 +8,7 @@
 //! | | [`Error::StaleCommand`] | a new leader has replaced its log entry | safe |
 //! | | [`Error::KeyNotInRegion`] | the key belongs to another region | safe, in that region |
 //! | | [`Error::Locked`] | a transaction across regions has held one of the keys for too long | safe |
+//! | | [`Error::Contended`] | a script has waited too long for its keys to stop changing, or for other scripts | safe |
 //! | | [`Error::OutOfMemory`] | the leader is out of memory | safe, after deleting some keys |
 //! | | [`Error::NotReadOnly`] | only reads were allowed | does not help |
 //! | | [`Error::Denied`] | the password or the TLS settings are wrong | after correcting them |
@@ -63,6 +64,8 @@ pub enum Error {
     KeyNotInRegion { key: Vec<u8>, region: Box<Region> },
     #[error("a key is locked by a transaction across regions")]
     Locked,
+    #[error("the script has waited too long for other scripts, or for writes to its keys")]
+    Contended,
     #[error("command not allowed when used memory > 'maxmemory'.")]
     OutOfMemory,
     /// For [`crate::Query`].
@@ -112,6 +115,7 @@ impl Error {
             | Error::StaleCommand
             | Error::KeyNotInRegion { .. }
             | Error::Locked
+            | Error::Contended
             | Error::OutOfMemory
             | Error::NotReadOnly
             | Error::Denied(_)
@@ -137,6 +141,7 @@ mod tag {
     pub(super) const DENIED: u8 = 40;
     pub(super) const REJECTED: u8 = 41;
     pub(super) const LOCKED: u8 = 42;
+    pub(super) const CONTENDED: u8 = 43;
 }
 
 /// Encodes a result for the store that has forwarded the request: a version, a tag, and the
@@ -175,6 +180,7 @@ fn put_error(out: &mut Vec<u8>, error: &Error) {
         Error::Refused(refusal) => raftstore::machine::put_refusal(out, refusal),
         Error::StaleCommand => out.push(tag::STALE_COMMAND),
         Error::Locked => out.push(tag::LOCKED),
+        Error::Contended => out.push(tag::CONTENDED),
         Error::OutOfMemory => out.push(tag::OUT_OF_MEMORY),
         Error::NotReadOnly => out.push(tag::NOT_READ_ONLY),
         Error::ResponseForgotten => out.push(tag::RESPONSE_FORGOTTEN),
@@ -204,6 +210,7 @@ fn read_error(tag: u8, from: &mut Reader<'_>) -> Result<Error, CodecError> {
     Ok(match tag {
         tag::STALE_COMMAND => Error::StaleCommand,
         tag::LOCKED => Error::Locked,
+        tag::CONTENDED => Error::Contended,
         tag::OUT_OF_MEMORY => Error::OutOfMemory,
         tag::NOT_READ_ONLY => Error::NotReadOnly,
         tag::RESPONSE_FORGOTTEN => Error::ResponseForgotten,
@@ -249,6 +256,7 @@ mod tests {
             Refusal::ShuttingDown.into(),
             Error::StaleCommand,
             Error::Locked,
+            Error::Contended,
             Error::OutOfMemory,
             Error::NotReadOnly,
             Error::Denied("NOAUTH".to_owned()),

@@ -42,6 +42,7 @@
 //! See [`encoding`] for the format.
 
 pub(crate) mod admin;
+pub(crate) mod conditions;
 pub mod encoding;
 pub(crate) mod step;
 mod summary;

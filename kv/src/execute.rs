@@ -13,14 +13,15 @@ use raftstore::{Epoch, Refusal, Region, RegionId, StoreChange};
 
 use self::expiry::{Deadline, delete_expired, expire, set_deadline};
 use crate::answer::{Answer, Error};
+use crate::command::conditions::Test;
 use crate::command::step::{Lock, Skips};
 use crate::command::{
     Cf, Condition, Op, OpError, OpResult, RESPONSE_BYTES_MAX, Request, Response, VALUE_BYTES_MAX,
 };
 use crate::engine::{Read, RegionData, RegionState, Value, WriteBatch};
 use crate::ledger::{Claim, Facts};
-use crate::pattern;
 use crate::resp::SHARED_BYTES_MIN;
+use crate::{pattern, watches};
 
 /// Counted for each key and value in a response, or it could contain any number of empty ones.
 const PAIR_OVERHEAD_BYTES: usize = 16;
@@ -342,6 +343,41 @@ pub(crate) fn run(
     if reads.counts_old && !reads.takes(old_bytes(op, to)) {
         return OpResult::Failed(OpError::ResponseTooLarge);
     }
+
+    let result = dispatch(op, to, reads, wanted);
+    if to.data().has_private_rows()
+        && let Some(key) = written_key(op, &result)
+    {
+        watches::on_write(to, key);
+    }
+    result
+}
+
+/// Returns the key of the default column family that an operation has written, if only with the
+/// value that it had.
+pub(crate) fn written_key<'a>(op: &Op<&'a [u8]>, result: &OpResult) -> Option<&'a [u8]> {
+    let has_written = match (op, result) {
+        (Op::Add { .. }, OpResult::Integer(_)) | (Op::Append { .. }, OpResult::Length(_)) => true,
+        (Op::CompareAndSet { expected: None, new: None, .. }, _) => false,
+        (Op::Expire { .. }, OpResult::Exists(yes))
+        | (
+            _,
+            OpResult::Put { written: yes, .. }
+            | OpResult::Deleted { existed: yes, .. }
+            | OpResult::Swapped { swapped: yes, .. },
+        ) => *yes,
+        _ => false,
+    };
+    op.key().copied().filter(|_| has_written && op.cf() == Cf::Default)
+}
+
+#[inline]
+fn dispatch(
+    op: &Op<&[u8]>,
+    to: &mut WriteBatch<'_>,
+    reads: &mut ReadBudget<'_>,
+    wanted: bool,
+) -> OpResult {
     match *op {
         Op::Put { cf, key, value, condition, return_old } => {
             put(to, cf, key, value, condition, return_old && wanted)
@@ -368,9 +404,7 @@ pub(crate) fn run(
         }
         Op::DeleteAll => OpResult::Count(to.delete_all()),
         Op::Check { key, value, expires, .. } => {
-            let is_same = to.get(Cf::Default, key).as_deref() == value;
-            let expiry = Op::ExpiresAt { key, remaining: false };
-            OpResult::Exists(is_same && reads.run(&expiry, to.data()) == OpResult::Integer(expires))
+            OpResult::Exists(check(to.data(), reads, key, value, expires))
         }
         Op::ChangeStores { change } => match StoreChange::decode(change) {
             Ok(change) => change_stores(to, reads.region, change),
@@ -380,6 +414,9 @@ pub(crate) fn run(
         Op::Delete { cf, key, return_old } => {
             let old = if return_old && wanted { owned(to, cf, key) } else { None };
             OpResult::Deleted { existed: to.delete(cf, key), old }
+        }
+        Op::Add { key, delta: token, .. } if op.is_watch() => {
+            OpResult::Integer(watches::watch(to, reads.region, key, token))
         }
         Op::Add { cf, key, delta } => match add(to, cf, key, delta) {
             Ok(sum) => OpResult::Integer(sum),
@@ -391,6 +428,24 @@ pub(crate) fn run(
         }
         _ if !wanted => OpResult::Value(None),
         ref read => reads.run(read, to.data()),
+    }
+}
+
+fn check(
+    from: &RegionData,
+    reads: &mut ReadBudget<'_>,
+    key: &[u8],
+    value: Option<&[u8]>,
+    expires: i64,
+) -> bool {
+    let is_same = || from.get(Cf::Default, key).as_deref() == value;
+    match Test::of(expires) {
+        Test::Same => {
+            let expiry = Op::ExpiresAt { key, remaining: false };
+            is_same() && reads.run(&expiry, from) == OpResult::Integer(expires)
+        }
+        Test::Differs => !is_same(),
+        Test::Unwritten => watches::token(from, key).is_some_and(|it| Some(&it[..]) == value),
     }
 }
 

@@ -12,6 +12,7 @@
 //! | `r` index | the verdicts of the transaction with that id, until all are carried out |
 //! | `h` | the [`Header`] of the directory |
 //! | `d` region | a [`Row`] of the directory |
+//! | `w` CRC-32 of a key | the token of a [watched key](crate::watches), also without a directory |
 //!
 //! Keys with the same checksum share a lock, which only makes a request wait needlessly.
 

@@ -10,8 +10,10 @@
 //! | [`engine`] | the in-memory storage engine |
 //! | `pattern` | matching keys against wildcards |
 //! | `execute` | executing the operations of a request |
+//! | `lua`, `script` | the sandbox for scripts, and running them on a copy of their keys |
 //! | `clock` | time and key expiry |
 //! | `ledger` | the locks of transactions across regions |
+//! | `watches` | noticing writes to watched keys |
 //! | `shared` | what the state machine tells the service |
 //! | [`sessions`] | exactly-once semantics |
 //! | [`client`] | a client with safe retries |
@@ -66,19 +68,24 @@ mod directory;
 mod execute;
 mod flatten;
 mod ledger;
+#[cfg(feature = "lua")]
+mod lua;
 mod options;
 mod pattern;
 mod persist;
 mod resp;
 mod router;
+mod script;
 mod shared;
 mod text;
+mod watches;
 
 pub use answer::{Answer, Error};
 pub use callback::{KvCallback, Query};
 pub use client::Client;
 pub use command::{Cf, Condition, Expiry, Op, OpError, OpResult, Request, Response, Session};
 pub use machine::{Background, CheckpointOptions, KvMachine, OpenError, RegionSnapshot};
+pub use script::{Interpreter, Program};
 
 mod compat;
 

@@ -17,6 +17,9 @@ pub const WATCHED_MAX: usize = 1024;
 /// `EXEC` sends watched keys and their values as part of its request.
 pub const WATCHED_BYTES_MAX: usize = REQUEST_BYTES_MAX / 2;
 
+/// For the source of a script. Compiling it can't be interrupted.
+pub const SCRIPT_BYTES_MAX: usize = 128 << 10;
+
 /// For the names of a client and its library.
 pub const NAME_BYTES_MAX: usize = 256;
 

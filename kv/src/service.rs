@@ -45,7 +45,9 @@ use crate::persist::snapshot::RegionSnapshot;
 use crate::router::Router;
 pub use crate::router::backup::Backup;
 use crate::router::census::Beat;
+use crate::router::fences::Fences;
 use crate::router::leader::{Leader, ListStores};
+use crate::script::{Interpreter, Program};
 use crate::shared::Shared;
 
 /// A store warns if its wall clock differs from the cluster's time of day by more than this.
@@ -62,6 +64,8 @@ pub struct ServiceOptions {
     pub memory_used: Box<dyn Fn() -> u64 + Send + Sync>,
     /// A store that is silent for this long loses its regions to others.
     pub dead_after: Duration,
+    /// By default, all scripts fail. See [`Interpreter::lua`].
+    pub interpreter: Interpreter,
     pub(crate) list_stores: ListStores,
     seed: u64,
     reader: MemReader,
@@ -82,6 +86,7 @@ impl ServiceOptions {
             memory_max: u64::MAX,
             memory_used: Box::new(move || data.memory().live_bytes),
             dead_after: Duration::from_secs(600),
+            interpreter: Interpreter::default(),
             list_stores: Arc::new(list_stores),
             seed,
             reader: machine.reader(),
@@ -120,7 +125,8 @@ impl KvService {
     #[must_use]
     pub fn new(host: Arc<dyn Host<KvMachine>>, options: ServiceOptions) -> Arc<KvService> {
         let ServiceOptions { reads, timeout, memory_max, memory_used, reader, .. } = options;
-        let ServiceOptions { list_stores, seed, clocks, shared, dead_after, .. } = options;
+        let ServiceOptions { list_stores, seed, clocks, shared, dead_after, interpreter, .. } =
+            options;
         let admission = Admission { reader, memory_max, memory_used };
         shared.marks.lock().seed = seed;
 
@@ -135,10 +141,11 @@ impl KvService {
                 census: Mutex::default(),
                 urgent: Mutex::default(),
                 proposed: Arc::default(),
+                fences: Fences::default(),
                 guesses: 0.into(),
                 router: router.clone(),
             };
-            Router::new(leader, seed, reads, timeout)
+            Router::new(leader, seed, reads, timeout, interpreter)
         });
         router.leader().shared.listen(Arc::downgrade(&router) as Weak<_>);
 
@@ -159,10 +166,16 @@ impl KvService {
         self.router.execute(batch.into_iter());
     }
 
+    /// Executes scripts atomically, without blocking.
+    pub fn run_program(&self, program: Program, callback: KvCallback) {
+        self.router.run_program(program, callback);
+    }
+
     /// Executes requests on this store or on the region's leader, without blocking. The store must
     /// have a replica of the region.
     pub fn submit(&self, region: RegionId, batch: impl IntoIterator<Item = (Request, KvCallback)>) {
-        self.router.submit(Some(region), batch.into_iter());
+        let adapt = |(request, callback)| self.router.adapt(Some(region), request, callback);
+        self.router.submit(Some(region), batch.into_iter().filter_map(adapt));
     }
 
     /// Creates a snapshot that includes all writes acknowledged before the call.

@@ -38,6 +38,7 @@
 //! the store hands over its leadership and closes the log. There's a timeout for all of this.
 
 mod backend;
+mod workers;
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -68,6 +69,7 @@ use crate::metrics::{Figures, Recovery};
 pub use crate::options::Reads;
 use crate::persist::checkpoint;
 use crate::persist::snapshot::RegionSnapshot;
+use crate::script::Interpreter;
 use crate::server::{ClientLoad, RedisOptions, RedisServer, Stopper};
 use crate::service::{KvService, ServiceOptions};
 
@@ -338,6 +340,7 @@ fn open(options: StoreOptions, transport: Arc<dyn Transport>) -> Result<Opened, 
         node.tick.saturating_mul(node.store.dead_ticks.try_into().unwrap_or(u32::MAX));
     service.memory_max = options.server.memory_max;
     service.memory_used = Box::new(memory::used);
+    service.interpreter = Interpreter { spawn: workers::spawner(store), ..Interpreter::lua() };
 
     machine.limit_memory(service.memory_max, memory::used);
     limit_entries(&mut node.store, service.memory_max);

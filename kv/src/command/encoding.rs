@@ -14,8 +14,9 @@
 //! version, a tag and their fields.
 //!
 //! A first byte of 5 marks an admin command, 6 a request that is forwarded to another region than
-//! the first, 7 a step of a transaction or of a split, and 8 a forwarded read. A scan of column family 3 returns the keys that match a pattern, which takes the
-//! place of its start key.
+//! the first, 7 a step of a transaction or of a split, 8 a forwarded read, and 10 a forwarded script.
+//! A scan of column family 3 returns the keys that match a pattern, which takes the place of its
+//! start key. An addition in that family watches a key.
 //!
 //! New operations need a new tag, and new fields need a new version. Older stores will find them in
 //! the log, and must notice that they can't decode them.
@@ -26,6 +27,7 @@ use bytes::Bytes;
 use raftstore::codec::{self, CodecError, Reader};
 use raftstore::{StoreChange, StoreChangeError};
 
+use crate::command::conditions::{DIFFERS, Test, UNWRITTEN};
 use crate::command::{
     Cf, Condition, Expiry, KEY_BYTES_MAX, OPS_MAX, Op, OpError, OpResult, REQUEST_BYTES_MAX,
     Request, Response, Session, VALUE_BYTES_MAX,
@@ -62,6 +64,8 @@ mod tag {
     pub(super) const DELETE_ALL: u8 = 15;
     pub(super) const CHANGE_STORES: u8 = 16;
     pub(super) const CHECK: u8 = 17;
+    pub(super) const CHECK_DIFFERS: u8 = 18;
+    pub(super) const CHECK_UNWRITTEN: u8 = 19;
 
     pub(super) const VALUE: u8 = 1;
     pub(super) const EXISTING: u8 = 2;
@@ -153,7 +157,7 @@ pub(crate) fn stamp(request: &[u8], time: u64) -> Result<Bytes, CodecError> {
 }
 
 fn check(op: &Op) -> Result<(), LimitExceeded> {
-    if !Cf::OF_CLIENTS.contains(&op.cf()) {
+    if !Cf::OF_CLIENTS.contains(&op.cf()) && !op.is_watch() {
         return match op.pattern().map(Bytes::len) {
             None => Err(LimitExceeded::Family),
             Some(..=VALUE_BYTES_MAX) => Ok(()),
@@ -217,7 +221,11 @@ fn tag_of(op: &Op) -> u8 {
         Op::DeleteExpired { .. } => tag::DELETE_EXPIRED,
         Op::DeleteAll => tag::DELETE_ALL,
         Op::ChangeStores { .. } => tag::CHANGE_STORES,
-        Op::Check { .. } => tag::CHECK,
+        Op::Check { expires, .. } => match Test::of(*expires) {
+            Test::Same => tag::CHECK,
+            Test::Differs => tag::CHECK_DIFFERS,
+            Test::Unwritten => tag::CHECK_UNWRITTEN,
+        },
     }
 }
 
@@ -293,7 +301,9 @@ fn put_check(
 ) {
     codec::put_string(out, key);
     codec::put_optional(out, value);
-    codec::put_signed(out, expires);
+    if Test::of(expires) == Test::Same {
+        codec::put_signed(out, expires);
+    }
     codec::put_number(out, u64::from(dependent));
 }
 
@@ -406,6 +416,7 @@ fn read_op<'a>(from: &mut Reader<'a>) -> Result<Op<&'a [u8]>, CodecError> {
         1 => Cf::Lock,
         2 => Cf::Write,
         3 if tag == tag::SCAN => return read_matching(from),
+        3 if tag == tag::ADD => Cf::Session,
         _ => return Err(CodecError::Malformed { what: "column family" }),
     };
     let key = from.string(KEY_BYTES_MAX, "key")?;
@@ -494,10 +505,10 @@ fn read_expiring_op<'a>(
             StoreChange::decode(key)?;
             Op::ChangeStores { change: key }
         }
-        tag::CHECK => Op::Check {
+        tag::CHECK | tag::CHECK_DIFFERS | tag::CHECK_UNWRITTEN => Op::Check {
             key,
             value: from.optional(VALUE_BYTES_MAX, "expected value")?,
-            expires: from.signed("expiry")?,
+            expires: read_expires(from, tag)?,
             dependent: u32::try_from(from.number("dependent operations")?)
                 .map_err(|_| CodecError::Malformed { what: "dependent operations" })?,
         },
@@ -506,6 +517,19 @@ fn read_expiring_op<'a>(
                 .map_err(|_| CodecError::Malformed { what: "limit" })?,
         },
         _ => return Err(CodecError::Malformed { what: "operation" }),
+    })
+}
+
+/// Decodes the `expires` of an [`Op::Check`].
+fn read_expires(from: &mut Reader<'_>, tag: u8) -> Result<i64, CodecError> {
+    Ok(match tag {
+        tag::CHECK_DIFFERS => DIFFERS,
+        tag::CHECK_UNWRITTEN => UNWRITTEN,
+        _ => match from.signed("expiry")? {
+            // In an older log, these are times that no key has.
+            DIFFERS | UNWRITTEN => i64::MIN,
+            expires => expires,
+        },
     })
 }
 

@@ -69,6 +69,10 @@ impl RegionData {
         self.tree(cf).range(start, end).prefetching().map(|(key, value)| (key, &**value))
     }
 
+    pub(crate) fn has_private_rows(&self) -> bool {
+        self.tree(Cf::Session).stats().len > 0
+    }
+
     pub(crate) fn expiring(&self) -> u64 {
         self.tree(Cf::Expiry).stats().len
     }

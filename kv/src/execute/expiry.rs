@@ -18,15 +18,15 @@ use crate::{ledger, sessions};
 
 /// When a key expires, in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Deadline {
+pub(crate) struct Deadline {
     /// In the time of the log.
-    pub(super) time: u64,
+    pub(crate) time: u64,
     /// Since 1970, if that is how it was given.
-    wall: Option<u64>,
+    pub(crate) wall: Option<u64>,
 }
 
 impl Deadline {
-    pub(super) fn of(data: &RegionData, key: &[u8]) -> Option<Deadline> {
+    pub(crate) fn of(data: &RegionData, key: &[u8]) -> Option<Deadline> {
         Deadline::decode(data.value(Cf::Expiry, key)?)
     }
 
@@ -62,7 +62,7 @@ impl Deadline {
         self.wall.unwrap_or_else(|| self.time.saturating_sub_signed(wall_offset(data, region).ms))
     }
 
-    fn write(self, to: &mut WriteBatch<'_>, key: &[u8]) {
+    pub(crate) fn write(self, to: &mut WriteBatch<'_>, key: &[u8]) {
         let Some(wall) = self.wall else { return to.set_expiry(key, Some(self.time)) };
         to.put(Cf::Expiry, key, [self.time, wall].map(u64::to_be_bytes).as_flattened());
     }

@@ -6,7 +6,7 @@
 //! - A run ends soon after [`Store::must_stop`] says so, and can't catch that (`context`).
 //! - A run uses a bounded amount of memory and stack, in Lua and in Rust.
 //!
-//! The module uses no clock, thread, file or socket, and nothing from the rest of the crate.
+//! The module uses no clock, thread, file or socket, and nothing of the crate but a limit.
 
 mod arguments;
 mod bit;
@@ -28,8 +28,6 @@ use bytes::Bytes;
 
 use self::interpreter::Interpreter;
 use self::source::Source;
-
-pub(crate) const SOURCE_BYTES_MAX: usize = 128 << 10;
 
 /// A script and its input.
 pub(crate) struct Invocation<'a> {

@@ -1,7 +1,7 @@
 //! Checks a script's text before Lua compiles it, and reads its shebang.
 
-use super::SOURCE_BYTES_MAX;
 use super::errors::printable;
+use crate::limits::SCRIPT_BYTES_MAX;
 
 /// Lua compiles a chain of branches in quadratic time, and can't be interrupted while it does.
 const BRANCHES_MAX: usize = 4096;
@@ -14,8 +14,8 @@ pub(super) struct Source<'a> {
 
 impl<'a> Source<'a> {
     pub(super) fn parse(text: &'a [u8]) -> Result<Self, String> {
-        if text.len() > SOURCE_BYTES_MAX {
-            return Err(format!("ERR the script is longer than {} KiB", SOURCE_BYTES_MAX >> 10));
+        if text.len() > SCRIPT_BYTES_MAX {
+            return Err(format!("ERR the script is longer than {} KiB", SCRIPT_BYTES_MAX >> 10));
         }
         if !text.starts_with(b"#!") {
             return Ok(Self { code: text, is_read_only: false });

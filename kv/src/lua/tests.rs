@@ -5,7 +5,8 @@ use bytes::Bytes;
 use mlua::Lua;
 
 use super::redis::sha1_hex;
-use super::{Invocation, SOURCE_BYTES_MAX, Store, compile, run};
+use super::{Invocation, Store, compile, run};
+use crate::limits::SCRIPT_BYTES_MAX;
 
 const STOPPED: &str = "ERR stopped";
 const OUT_OF_MEMORY: &str = "ERR the script needs more than 64 MiB of memory";
@@ -133,7 +134,7 @@ fn unsafe_sources_are_refused() {
     assert!(compile(&bytecode.into()).unwrap_err().contains("is Lua bytecode"));
 
     for (source, problem) in [
-        (" ".repeat(SOURCE_BYTES_MAX + 1), "longer than 128 KiB"),
+        (" ".repeat(SCRIPT_BYTES_MAX + 1), "longer than 128 KiB"),
         (format!("return 1{}", " or 1".repeat(4097)), "more than 4096 of the words"),
         ("return (".into(), "Error compiling script"),
         ("#!js\n".into(), "Unexpected engine"),

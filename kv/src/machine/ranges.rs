@@ -23,7 +23,7 @@ use crate::directory::{Change, ChangeError, FIRST_END, child_of};
 use crate::engine::{RegionData, RegionState, WriteBatch};
 use crate::execute::expiry;
 use crate::ledger::{self, Facts};
-use crate::sessions;
+use crate::{sessions, watches};
 
 /// A larger region can't be merged into its left neighbor.
 pub(crate) const MERGE_BYTES_MAX: u64 = 4 << 20;
@@ -89,8 +89,8 @@ impl Applying<'_> {
         Ok(Response::default())
     }
 
-    /// Moves the keys from `at` on to a new region, which also gets the time and the sessions. The
-    /// records of transactions stay, so that a ticket never changes its region.
+    /// Moves the keys from `at` on to a new region, which also gets the time, the sessions and the
+    /// watches. The records of transactions stay, so that a ticket never changes its region.
     fn split_off(&mut self, at: &[u8], id: RegionId, batch: &mut WriteBatch<'_>) {
         let region = child_of(self.region, id, at);
         let floor = Facts::of(batch.data()).unwrap_or_default().floor;
@@ -98,6 +98,7 @@ impl Applying<'_> {
         let mut private = sessions::inherited(batch.data());
         let (key, facts) = Facts { floor, ..Facts::default() }.row();
         private.push((key.to_vec(), facts));
+        private.extend(watches::split_off(batch, at));
         let data = batch.split_off(at, &private);
 
         let epoch = Epoch { version: region.epoch.version, ..self.region.epoch };
@@ -148,6 +149,7 @@ impl Applying<'_> {
         }
         of(Cf::Expiry).for_each(|(key, row)| expiry::adopt(batch, left, key, row, right.time));
         sessions::merge(batch, of(Cf::Session), right.floor);
+        watches::clear(batch);
         self.shared.marks.lock().note_everything();
 
         let version = left.epoch.version.max(right.region.epoch.version) + 1;

@@ -1,6 +1,7 @@
 mod ranges;
 pub(crate) mod rig;
 mod transactions;
+mod watches;
 
 use bytes::Bytes;
 use crossbeam::channel::Receiver;

@@ -134,7 +134,7 @@ impl Router {
             }
             // In a new cluster, the version is about to be raised.
             _ if first.is_none_or(|first| first.region.version < SPLIT_VERSION) => {
-                self.pause(command, Duration::ZERO, super::leader::too_old());
+                self.pause(command, Duration::ZERO, super::older::too_old("regions need"));
             }
             Ok(Move::Wait) => self.pause(command, Duration::ZERO, Refusal::Busy.into()),
             Ok(Move::Change(change)) => {

@@ -14,6 +14,8 @@ use raftstore::{Epoch, Refusal, RegionId, StoreChange, StoreId};
 
 use super::Router;
 use super::census::Census;
+use super::fences::Fences;
+use super::older::too_old;
 use super::parts::is_voter;
 use crate::admission::Admission;
 use crate::answer::{Answer, Error};
@@ -26,6 +28,7 @@ use crate::command::{OpResult, Request, Response};
 use crate::directory::SPLIT_VERSION;
 use crate::ledger::Claim;
 use crate::machine::KvMachine;
+use crate::script::Program;
 use crate::shared::Shared;
 
 /// Precedes the id of a region in a forwarded request, unless that is the first region.
@@ -48,6 +51,7 @@ pub(crate) struct Leader {
     pub(crate) urgent: Mutex<BTreeSet<RegionId>>,
     /// The repeatable steps that this store has proposed, until they are answered.
     pub(crate) proposed: Arc<Mutex<BTreeSet<(RegionId, Bytes)>>>,
+    pub(crate) fences: Fences,
     /// Counts the guesses at a leader.
     pub(crate) guesses: AtomicUsize,
     pub(crate) router: Weak<Router>,
@@ -106,6 +110,7 @@ impl Leader {
 
     /// Proposes a stamped request, unless it is refused for lack of memory.
     pub(super) fn admit(&self, region: RegionId, epoch: Epoch, body: Bytes, callback: KvCallback) {
+        let Some(callback) = self.fences.pass(region, &body, callback) else { return };
         match self.admission.check(&body) {
             Ok(()) => self.host.propose(Proposal { region, epoch, body, callback }),
             Err(why) => callback.answer(Err(why)),
@@ -114,7 +119,9 @@ impl Leader {
 
     /// Executes whatever the forwarder has brought to this store.
     pub(super) fn serve(&self, region: RegionId, body: Bytes, callback: KvCallback) {
-        match self.shared.has_directory().then(|| self.router.upgrade()).flatten() {
+        let is_program = Program::is_program(&body);
+        match (is_program || self.shared.has_directory()).then(|| self.router.upgrade()).flatten() {
+            Some(router) if is_program => router.serve_program(region, &body, callback),
             Some(router) => router.serve_part(region, body, callback),
             None => self.lead(region, &body, callback),
         }
@@ -143,7 +150,9 @@ impl Leader {
             Ok(None) => match self.stamp(&status) {
                 Some(time) => match (stamp(body, time), self.check_memory(&status, body)) {
                     (Ok(body), Ok(())) => {
-                        self.host.propose(Proposal { region, epoch, body, callback });
+                        if let Some(callback) = self.fences.pass(region, &body, callback) {
+                            self.host.propose(Proposal { region, epoch, body, callback });
+                        }
                     }
                     (Ok(_), Err(why)) => callback.answer(Err(why)),
                     (Err(why), _) => reject(why, callback),
@@ -175,7 +184,7 @@ impl Leader {
             return self.redirect(status, callback);
         }
         if status.region.version < SPLIT_VERSION {
-            return callback.answer(Err(too_old()));
+            return callback.answer(Err(too_old("regions need")));
         }
         if step.needs_time() {
             let Some(time) = self.stamp(status) else { return self.redirect(status, callback) };
@@ -224,7 +233,7 @@ impl Leader {
 
     /// Names the leader. If this store is still setting its clock, it names none, so that the
     /// request is tried again a moment later.
-    fn redirect(&self, status: &RegionStatus, callback: KvCallback) {
+    pub(super) fn redirect(&self, status: &RegionStatus, callback: KvCallback) {
         self.look_soon(&[status.region.id]);
         let leader = status.leader.filter(|leader| *leader != self.host.store());
         callback.answer(Err(Refusal::NotLeader { leader }.into()));
@@ -233,10 +242,6 @@ impl Leader {
 
 fn has_range(request: &[u8]) -> bool {
     Ops::read(request).is_ok_and(|ops| Claim::of(ops.flatten()).is_whole)
-}
-
-pub(super) fn too_old() -> Error {
-    Error::Rejected("regions need a newer version on some of the stores; upgrade them first".into())
 }
 
 pub(super) fn reject(why: CodecError, callback: KvCallback) {

@@ -5,6 +5,7 @@
 //! | a read | this store, unless [`Reads::Log`] is set |
 //! | a write | the leader's log, through [`raftstore::forward`] and [`leader`] |
 //! | an [`Admin`] command | the leader, which needs neither memory nor a clock for it |
+//! | a script | the leader, which [runs it](scripts) and then makes a request of its writes |
 //!
 //! If a read finds a key that has expired since the last log entry, it first has the leader append
 //! another one, so that all stores agree that the key is gone.
@@ -18,10 +19,13 @@ pub(crate) mod admin;
 pub(crate) mod backup;
 pub(crate) mod census;
 mod cut;
+pub(crate) mod fences;
 mod jobs;
+mod lanes;
 pub(crate) mod leader;
 mod older;
 mod parts;
+mod scripts;
 mod survey;
 mod transaction;
 mod views;
@@ -37,8 +41,10 @@ use raft::Index;
 use raftstore::forward::{Call, Forwarder};
 use raftstore::{Refusal, RegionId, StoreId, Unknown};
 
+use self::lanes::Lanes;
 use self::leader::{Leader, region_of, reject};
 use self::parts::Resume;
+use self::scripts::ScriptJob;
 use self::views::Views;
 use self::waiting::Waiting;
 use crate::answer::{self, Answer};
@@ -51,6 +57,7 @@ use crate::command::{KEY_BYTES_MAX, OPS_MAX, Op, REQUEST_BYTES_MAX, Request, VAL
 use crate::engine::RegionData;
 use crate::options::Reads;
 use crate::persist::snapshot::RegionSnapshot;
+use crate::script::Interpreter;
 use crate::shared::Listener;
 
 /// Keys to delete at once. This takes about a millisecond on each replica.
@@ -70,13 +77,23 @@ pub(crate) struct Router {
     /// The records that can be forgotten.
     finished: Mutex<BTreeMap<RegionId, Vec<Index>>>,
     views: Mutex<Views>,
+    interpreter: Interpreter,
+    lanes: Mutex<Lanes<ScriptJob>>,
+    /// For the random numbers of scripts.
+    seeds: Mutex<fastrand::Rng>,
 }
 
 /// Gets no router if the store has stopped.
 type Delayed = Box<dyn FnOnce(Option<&Arc<Router>>) + Send>;
 
 impl Router {
-    pub(crate) fn new(leader: Leader, seed: u64, reads: Reads, timeout: Duration) -> Router {
+    pub(crate) fn new(
+        leader: Leader,
+        seed: u64,
+        reads: Reads,
+        timeout: Duration,
+        interpreter: Interpreter,
+    ) -> Router {
         Router {
             forwarder: Forwarder::new(leader, seed),
             reads,
@@ -85,6 +102,9 @@ impl Router {
             delayed: Mutex::new(Some(Vec::new())),
             finished: Mutex::default(),
             views: Mutex::default(),
+            interpreter,
+            lanes: Mutex::default(),
+            seeds: Mutex::new(fastrand::Rng::with_seed(seed)),
         }
     }
 
@@ -158,6 +178,10 @@ impl Router {
 
     /// Executes the requests of local clients, whichever regions they need.
     pub(crate) fn execute(self: &Arc<Self>, batch: impl Iterator<Item = (Request, KvCallback)>) {
+        self.dispatch(batch.filter_map(|(request, callback)| self.adapt(None, request, callback)));
+    }
+
+    fn dispatch(self: &Arc<Self>, batch: impl Iterator<Item = (Request, KvCallback)>) {
         if !self.leader().shared.has_directory() {
             return self.submit(None, batch);
         }

@@ -1,11 +1,93 @@
 //! Rewrites requests for a cluster in which some stores may be older.
 
-use bytes::Bytes;
+use std::sync::Arc;
+use std::time::Duration;
 
-use crate::answer::Answer;
+use bytes::Bytes;
+use raftstore::{Refusal, RegionId};
+
+use super::Router;
+use crate::answer::{Answer, Error};
 use crate::callback::KvCallback;
+use crate::command::conditions::SCRIPT_VERSION;
 use crate::command::{Cf, Op, OpError, OpResult, Request};
 use crate::pattern;
+
+impl Router {
+    /// Returns a request for [`Router::submit`] or all regions, unless some stores may be too old
+    /// for it. In that case, this takes care of it.
+    #[inline]
+    pub(crate) fn adapt(
+        self: &Arc<Self>,
+        region: Option<RegionId>,
+        request: Request,
+        callback: KvCallback,
+    ) -> Option<(Request, KvCallback)> {
+        if request.ops.iter().any(Op::needs_script_version)
+            && self.cluster_version() < SCRIPT_VERSION
+        {
+            self.await_version(region, request, self.now() + self.timeout, callback);
+            return None;
+        }
+        Some((request, callback))
+    }
+
+    /// Returns the version of the cluster, as far as this store has applied the log.
+    pub(super) fn cluster_version(&self) -> u32 {
+        let first = self.leader().admission.reader.read(|state| state.region(RegionId::FIRST));
+        first.map_or(0, |first| first.region.version)
+    }
+
+    /// Only rewrites a request if this store doesn't lag, and the version isn't about to be raised,
+    /// as it is in a new cluster.
+    #[cold]
+    fn await_version(
+        self: &Arc<Self>,
+        region: Option<RegionId>,
+        mut request: Request,
+        deadline: Duration,
+        callback: KvCallback,
+    ) {
+        let router = Arc::clone(self);
+        let caught_up = KvCallback::new(move |answer: Answer| {
+            let is_coming = router.leader().host.next_version() >= Some(SCRIPT_VERSION);
+            let adapted = match answer {
+                Err(why) if why.is_unknown() => Err(Refusal::Timeout.into()),
+                Err(why) => Err(why),
+                Ok(_) if router.cluster_version() >= SCRIPT_VERSION => Ok(()),
+                Ok(_) if is_coming && router.now() < deadline => {
+                    return router.later(Duration::ZERO, move |router| match router {
+                        Some(router) => router.await_version(region, request, deadline, callback),
+                        None => callback.answer(Err(Refusal::ShuttingDown.into())),
+                    });
+                }
+                Ok(_) => without_conditions(&mut request),
+            };
+
+            match (adapted, region) {
+                (Err(why), _) => callback.answer(Err(why)),
+                (Ok(()), None) => router.dispatch(std::iter::once((request, callback))),
+                (Ok(()), _) => router.submit(region, std::iter::once((request, callback))),
+            }
+        });
+        self.read_part((RegionId::FIRST, 0), Vec::new(), deadline, caught_up);
+    }
+}
+
+/// Replaces each [`Op::watch`] with a read that returns no token, so that `EXEC` only compares
+/// values. Fails if the request has another operation that older stores don't know.
+fn without_conditions(request: &mut Request) -> Result<(), Error> {
+    for op in request.ops.iter_mut().filter(|op| op.needs_script_version()) {
+        let key = op.key().filter(|_| op.is_watch()).ok_or_else(|| too_old("IFNE needs"))?;
+        *op = Op::exists(key.clone());
+    }
+    Ok(())
+}
+
+/// `what` is the subject of the message, and its verb.
+pub(super) fn too_old(what: &str) -> Error {
+    Error::Rejected(format!("{what} a newer version on some of the stores; upgrade them first"))
+}
 
 /// Replaces each [`Op::matching`] with a scan of its range, and returns a callback that picks the
 /// matching keys. The limit of a response then applies to all keys in that range.

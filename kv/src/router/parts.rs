@@ -268,7 +268,7 @@ impl Router {
     }
 
     /// Once the store has stopped, every wait is over.
-    fn waiting_time(&self) -> Duration {
+    pub(super) fn waiting_time(&self) -> Duration {
         if self.is_stopped() { Duration::MAX } else { self.now() }
     }
 }

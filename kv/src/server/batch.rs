@@ -26,13 +26,18 @@ use crate::answer::{Answer, Error};
 use crate::command::{OPS_MAX, Op, OpError, OpResult, Request, Response, Session};
 use crate::execute::returns_old;
 use crate::resp::{Output, Version};
+use crate::script::{Mode, Program, Script};
 use crate::server::RegionCommand;
 use crate::server::commands::Failure;
 use crate::server::scan::Cursors;
+use crate::server::script_cache::{ScriptCache, Sha};
 use crate::{limits, pattern};
 
 /// We don't add any more commands to a batch of this size.
 const BYTES_MAX: usize = 1 << 20;
+
+/// Nor any more scripts to a batch with this many.
+const SCRIPTS_MAX: usize = 128;
 
 /// Smaller replies of `ReplyStep::Ready` count as this many bytes, since they take time as well.
 const READY_BYTES_MIN: usize = 512;
@@ -47,6 +52,8 @@ pub(crate) enum Effect {
     Read,
     Scan,
     Write,
+    /// Only together with other scripts.
+    Script,
     /// Not together with any other command.
     Alone,
 }
@@ -76,6 +83,7 @@ pub(crate) struct Pipeline {
     bytes: usize,
     has_writes: bool,
     has_scans: bool,
+    has_scripts: bool,
     /// The number of operations that return an entire value. A scan counts as
     /// [`VALUES_ALWAYS_FIT`], since it can fill a response on its own.
     values: usize,
@@ -122,9 +130,11 @@ impl Pipeline {
             // A command never has more operations than arguments.
             || self.ops.len() + args > OPS_MAX;
         full || match effect {
-            Effect::Local | Effect::Read => false,
+            Effect::Local => false,
+            Effect::Read => self.has_scripts,
             Effect::Scan => self.has_writes,
-            Effect::Write => self.has_scans,
+            Effect::Write => self.has_scans || self.has_scripts,
+            Effect::Script => !self.has_scripts || self.ops.len() >= SCRIPTS_MAX,
             Effect::Alone => true,
         }
     }
@@ -160,7 +170,56 @@ impl Pipeline {
         }
         self.has_writes |= is_write;
         let ops = self.ops.len() - before;
+        // `WATCH` goes through the log, but can be repeated like a read.
+        let is_write = is_write && !matches!(shape, Shape::Watch { .. });
         self.steps.push(ReplyStep::Answer { shape, ops, is_write });
+    }
+
+    /// Adds an operation whose result goes to the client.
+    pub(crate) fn ask(&mut self, shape: Shape, op: Op) {
+        self.answer(shape, [op]);
+    }
+
+    pub(crate) fn script(&mut self, sha: Sha, script: Script) {
+        self.bytes += script.bytes();
+        self.has_scripts = true;
+        self.has_writes = true;
+
+        let is_write = script.mode == Mode::Run;
+        let shape = Shape::Script(Box::new((sha, script)));
+        self.steps.push(ReplyStep::Answer { shape, ops: 1, is_write });
+        self.ops.push(Script::PLACEHOLDER);
+    }
+
+    pub(crate) fn has_scripts(&self) -> bool {
+        self.has_scripts
+    }
+
+    /// Adds the batch's scripts to its [request](Pipeline::request).
+    pub(crate) fn program(&self, request: Request) -> Program {
+        let mut program = Program { ops: request.ops, ..Program::default() };
+        let mut at = 0;
+        for step in &self.steps {
+            match step {
+                ReplyStep::Transaction { checks, .. } => {
+                    program.is_transaction = true;
+                    at += checks;
+                }
+                ReplyStep::Answer { shape, ops, .. } => {
+                    if let Shape::Script(call) = shape {
+                        program.scripts.push((at, call.1.clone()));
+                    }
+                    at += ops;
+                }
+                ReplyStep::Ready(_) | ReplyStep::Encoded => {}
+            }
+        }
+        program
+    }
+
+    /// Returns true if scripts are combined with ranges, whose keys can't be checked at a commit.
+    pub(crate) fn has_scripts_and_ranges(&self) -> bool {
+        self.has_scripts && self.ops.iter().any(Op::is_range)
     }
 
     /// Makes the batch part of a session, so that it's only executed once. It must still be empty.
@@ -196,14 +255,15 @@ impl Pipeline {
         let begin = self.mark();
         self.steps.push(ReplyStep::Transaction {
             steps: 0,
-            checks: watched.len(),
+            checks: watched.len() + watched.iter().filter(|it| it.token.is_some()).count(),
             names: Box::default(),
         });
         self.has_writes |= !watched.is_empty();
-        self.ops.extend(watched.into_iter().map(|Watched { key, value, expires }| {
+        for Watched { key, value, expires, token } in watched {
             self.bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
-            Op::Check { key, value, expires, dependent: 0 }
-        }));
+            self.ops.push(Op::Check { key: key.clone(), value, expires, dependent: 0 });
+            self.ops.extend(token.map(|token| Op::unwritten(key, token)));
+        }
         begin
     }
 
@@ -246,7 +306,7 @@ impl Pipeline {
     pub(crate) fn finish(&mut self, answer: Answer, to: &mut ReplyContext<'_>) -> bool {
         let left = match answer {
             Ok(response) => self.write(response, to),
-            Err(Error::OutOfMemory | Error::Refused(Refusal::DiskFull(_))) if self.has_parts() => {
+            Err(why) if self.may_succeed_in_parts(&why) => {
                 self.later = (std::mem::take(&mut self.steps), std::mem::take(&mut self.ops));
                 None
             }
@@ -263,19 +323,30 @@ impl Pipeline {
         self.next_part()
     }
 
+    fn may_succeed_in_parts(&self, why: &Error) -> bool {
+        let is_limit = match why {
+            Error::OutOfMemory | Error::Refused(Refusal::DiskFull(_)) => true,
+            // The size of a script's request isn't known in advance.
+            Error::Rejected(_) | Error::Refused(Refusal::TooLarge { .. }) => self.has_scripts,
+            _ => false,
+        };
+        is_limit && self.has_parts()
+    }
+
     /// Returns whether the batch can be split into smaller requests.
     fn has_parts(&self) -> bool {
         let commands = self.steps.iter().filter(|step| matches!(step, ReplyStep::Answer { .. }));
         self.has_writes && !self.ops.is_empty() && commands.count() > 1
     }
 
-    /// Prepares the next smaller request, with either a single write or several reads.
+    /// Prepares the next smaller request, with a single write or script, or several reads.
     fn next_part(&mut self) -> bool {
         let (mut steps, mut ops) = std::mem::take(&mut self.later);
+        let has_scripts = self.has_scripts;
         let (mut has_writes, mut step_count, mut op_count) = (None, 0, 0);
         for step in &steps {
             if let ReplyStep::Answer { ops, is_write, .. } = step {
-                if has_writes.is_some_and(|has_writes| has_writes || *is_write) {
+                if has_writes.is_some_and(|has_writes| has_writes || *is_write || has_scripts) {
                     break;
                 }
                 has_writes = Some(*is_write);
@@ -289,6 +360,7 @@ impl Pipeline {
             self.steps = steps.drain(..step_count).collect();
             self.ops = ops.drain(..op_count).collect();
             (self.has_writes, self.values, self.later) = (has_writes, values, (steps, ops));
+            self.has_scripts = has_scripts;
         }
         has_writes.is_some()
     }
@@ -397,6 +469,7 @@ pub(crate) struct ReplyContext<'a> {
     /// The id of the client.
     pub(crate) client: u64,
     pub(crate) cursors: &'a mut Cursors,
+    pub(crate) scripts: &'a mut ScriptCache,
     /// A limit on the work for matching keys, see [`pattern::matches`].
     pub(crate) steps: usize,
     pub(crate) watched: &'a mut Vec<Watched>,
@@ -418,6 +491,9 @@ pub(crate) struct Watched {
     pub(crate) value: Option<Bytes>,
     /// See [`Op::ExpiresAt`].
     pub(crate) expires: i64,
+    /// Tells whether it was written ([`crate::watches`]), whereas the rest tells whether it has
+    /// expired or was flushed. `None` while some stores are too old.
+    pub(crate) token: Option<i64>,
 }
 
 impl Watched {
@@ -449,8 +525,12 @@ pub(crate) enum Shape {
     Integer,
     /// The number of operations that have found or changed a key.
     Sum,
+    /// 1 if every operation has found or changed a key, and otherwise 0.
+    All,
     Values,
-    /// `OK`, and remembers the values and expiry times.
+    /// Already encoded. The script is forgotten if it doesn't compile.
+    Script(Box<(Sha, Script)>),
+    /// `OK`, and remembers the values, expiry times and tokens.
     Watch {
         keys: Vec<Bytes>,
     },
@@ -478,6 +558,22 @@ const MISMATCH: &str = "ERR unexpected result from the store; please report this
 pub(crate) const REPLIES_TOO_LARGE: &str =
     "ERR the transaction's replies are too large; use several transactions";
 
+/// Writes the reply to the only command of a batch in RESP2, for a client without a connection.
+#[cfg(feature = "lua")]
+pub(crate) fn write_alone(mut command: Pipeline, response: Response, output: &mut Output) {
+    let mut to = ReplyContext {
+        output,
+        version: Version::V2,
+        client: 0,
+        cursors: &mut Cursors::new(),
+        scripts: &mut ScriptCache::default(),
+        steps: 0,
+        watched: &mut Vec::new(),
+        names: &mut Names::default(),
+    };
+    command.finish(Ok(response), &mut to);
+}
+
 /// Writes the reply to a command.
 pub(crate) fn write(
     shape: &Shape,
@@ -488,7 +584,7 @@ pub(crate) fn write(
     match shape {
         Shape::Values => values(results, count, to),
         Shape::Watch { keys } => watch(keys, results, to),
-        Shape::Ok | Shape::Sum => fold(shape, results, to),
+        Shape::Ok | Shape::Sum | Shape::All => fold(shape, results, to),
         Shape::NoPage => page(0, &[], to),
         Shape::Keys => keys(results.next(), to),
         _ => match (shape, results.next()) {
@@ -540,7 +636,11 @@ fn watch(keys: &[Bytes], mut results: impl Iterator<Item = OpResult>, to: &mut R
                 (Some(OpResult::Failed(e)), _) => return Err(format!("ERR {e}")),
                 _ => return Err(MISMATCH.to_owned()),
             };
-            to.watched.push(Watched { key: key.clone(), value, expires });
+            let token = match results.next() {
+                Some(OpResult::Integer(token)) => Some(token),
+                _ => None,
+            };
+            to.watched.push(Watched { key: key.clone(), value, expires, token });
         }
         if to.watched.iter().map(Watched::bytes).sum::<usize>() > limits::WATCHED_BYTES_MAX {
             let max = limits::WATCHED_BYTES_MAX;
@@ -580,6 +680,17 @@ fn single(shape: &Shape, result: Option<OpResult>, to: &mut ReplyContext<'_>) {
         },
         (Shape::Range { first, last }, Some(OpResult::Value(value))) => {
             writer.value(&part(&value.unwrap_or_default(), *first, *last));
+        }
+        (Shape::Script(call), Some(OpResult::Value(Some(reply)))) => {
+            let (sha, script) = &**call;
+            let is_load = script.mode == Mode::Compile;
+            if is_load && reply.is_empty() {
+                return writer.string(sha);
+            }
+            if is_load || reply.starts_with(b"-ERR Error compiling script") {
+                to.scripts.remove(sha);
+            }
+            writer.raw(&reply);
         }
         (Shape::Done, Some(OpResult::Count(_))) => writer.raw(b"+OK\r\n"),
         (Shape::Type, Some(OpResult::Exists(exists))) => {
@@ -642,6 +753,7 @@ fn fold(shape: &Shape, results: impl Iterator<Item = OpResult>, to: &mut ReplyCo
     match shape {
         Shape::Ok if all => writer.raw(b"+OK\r\n"),
         Shape::Ok => writer.null(),
+        Shape::All => writer.integer(all.into()),
         _ => writer.integer(sum),
     }
 }
@@ -703,7 +815,11 @@ pub(crate) fn error_text(error: &Error, is_write: bool) -> String {
         Error::Refused(Refusal::Timeout | Refusal::NotLeader { .. }) => {
             "TRYAGAIN no leader answered in time; nothing was done".into()
         }
-        Error::Refused(_) | Error::StaleCommand | Error::KeyNotInRegion { .. } | Error::Locked => {
+        Error::Refused(_)
+        | Error::StaleCommand
+        | Error::KeyNotInRegion { .. }
+        | Error::Locked
+        | Error::Contended => {
             format!("TRYAGAIN {error}; nothing was done")
         }
         Error::OutOfMemory => {

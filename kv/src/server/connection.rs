@@ -296,6 +296,7 @@ impl Connection {
             version: self.session.version,
             client: self.session.id,
             cursors: &mut world.cursors,
+            scripts: &mut world.scripts,
             steps: STEPS_MAX,
             watched: &mut self.session.watched,
             names: &mut self.session.names,

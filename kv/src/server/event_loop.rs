@@ -41,6 +41,7 @@ use crate::server::connection::{ClientState, Connection};
 use crate::server::excess::{ExcessClients, TOO_MANY_CLIENTS};
 use crate::server::failover::{Disconnect, Failover, is_administrative};
 use crate::server::scan::Cursors;
+use crate::server::script_cache::ScriptCache;
 use crate::server::socket::Socket;
 use crate::server::{Backend, ClientLoad, RedisOptions};
 
@@ -416,6 +417,9 @@ impl EventLoop {
         });
         match connection.batch.take_region_command() {
             Some(command) => self.world.backend.change_regions(*command, callback),
+            None if connection.batch.has_scripts() => {
+                self.world.backend.run_program(connection.batch.program(request), callback);
+            }
             None => self.submissions.push((request, callback)),
         }
 
@@ -589,6 +593,7 @@ pub(crate) struct ServerState {
     /// As of the last wakeup.
     pub(crate) now: Instant,
     pub(crate) cursors: Cursors,
+    pub(crate) scripts: ScriptCache,
     pub(crate) counters: ClientCounters,
     pub(crate) backups: Backups,
     pub(crate) failover: Failover,
@@ -642,6 +647,7 @@ impl ServerState {
             started: now,
             now,
             cursors: Cursors::new(),
+            scripts: ScriptCache::default(),
             counters: ClientCounters::default(),
             failover: Failover::default(),
             backups: Backups::default(),

@@ -14,6 +14,7 @@
 //! | `commands` | the individual commands |
 //! | `regions` | changes to regions, and the lines of `CTL REGIONS` |
 //! | `scan` | the cursors of `SCAN` |
+//! | `script_cache` | the scripts that `EVALSHA` can name |
 //! | `backup` | sends backups |
 //!
 //! ```
@@ -67,6 +68,8 @@
 //! | `BUSY` | the store is overloaded |
 //! | `OOM` | no space is left, but keys can still be deleted |
 //! | `EXECABORT` | a command of the transaction was invalid |
+//! | `NOSCRIPT` | this store doesn't know the script, so send it again |
+//! | `NOTBUSY` | `SCRIPT KILL` has stopped nothing |
 //! | `NOPROTO` | this version of the protocol is not supported |
 //! | `NOAUTH` | a password is required |
 //! | `WRONGPASS` | invalid password, or a user other than `default` |
@@ -93,6 +96,7 @@ mod excess;
 mod failover;
 mod regions;
 mod scan;
+mod script_cache;
 pub(crate) mod socket;
 
 use std::fmt;
@@ -118,6 +122,7 @@ use crate::callback::KvCallback;
 use crate::command::Request;
 use crate::memory;
 use crate::persist::snapshot::RegionSnapshot;
+use crate::script::{Interpreter, Program};
 use crate::service::{Backup, RegionInfo};
 
 #[doc(hidden)]
@@ -273,6 +278,12 @@ pub trait Backend: Send + Sync + 'static {
     /// from any thread.
     fn submit(&self, batch: &mut Vec<(Request, KvCallback)>);
 
+    /// Executes scripts without blocking. By default, all of them are rejected.
+    fn run_program(&self, program: Program, callback: KvCallback) {
+        let _ = program;
+        callback.answer(Err(Error::Rejected("this server has no scripts".into())));
+    }
+
     /// Creates a snapshot that includes all writes acknowledged before the call. This must
     /// not block either. By default, there is no region to take one of, so backups fail.
     fn snapshot(&self, callback: KvCallback<RegionSnapshot>) {
@@ -310,6 +321,19 @@ pub trait Backend: Send + Sync + 'static {
     fn invite(&self, id: StoreId, start: u64) -> Option<Vec<u8>> {
         let _ = (id, start);
         None
+    }
+}
+
+impl Interpreter {
+    /// Runs scripts in Lua, with this server's commands, on whichever thread has read their keys.
+    /// That suits a simulation. Without the feature `lua`, all scripts fail.
+    #[must_use]
+    pub fn lua() -> Interpreter {
+        Interpreter {
+            #[cfg(feature = "lua")]
+            evaluate: commands::evaluate,
+            ..Interpreter::default()
+        }
     }
 }
 

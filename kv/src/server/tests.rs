@@ -2,6 +2,8 @@
 
 mod commands;
 mod memory;
+#[cfg(feature = "lua")]
+mod scripts;
 mod tls;
 
 use std::io::{Read, Write};

@@ -83,7 +83,7 @@ impl Host<KvMachine> for Fake {
     }
 
     fn read(&self, _: RegionId, query: Query) {
-        assert_eq!(query.epoch, EPOCH);
+        assert!(query.epoch == EPOCH || query.is_routed());
         self.0.lock().queries.push(query);
     }
 
@@ -195,6 +195,43 @@ fn stamped(op: Op) -> Request {
 
 fn not_leader(leader: Option<StoreId>) -> Answer {
     Err(Refusal::NotLeader { leader }.into())
+}
+
+/// The cluster of a [`Scene`] has [`ADMIN_VERSION`].
+#[test]
+fn older_stores_get_no_operation_that_they_cannot_decode() {
+    let scene = Scene::new(Some(ME));
+    let confirm = || {
+        let query = only(&mut scene.host.0.lock().queries);
+        assert!(query.confirmed(RegionId::FIRST).is_none());
+    };
+
+    let watched = scene.submit(Op::watch("k".into(), 1));
+    confirm();
+    confirm();
+    assert_eq!(watched.try_recv().unwrap().unwrap().results, [OpResult::Exists(false)]);
+
+    let compared = scene.submit(Op::unless_equal("k".into(), "v".into()));
+    confirm();
+    assert!(
+        matches!(compared.try_recv(), Ok(Err(Error::Rejected(why))) if why.contains("upgrade"))
+    );
+    assert!(scene.is_quiet());
+}
+
+#[test]
+fn scripts_run_on_the_clients_store_while_others_are_older() {
+    let scene = Scene::with(Some(TWO), |options| {
+        options.interpreter.evaluate = |_, workspace| {
+            workspace.execute(&Op::put("k", "v"), &mut workspace.budget(), &mut 0);
+            Ok(Bytes::new())
+        };
+    });
+    scene.service.run_program(Program::eval("", Vec::new(), Vec::new()), KvCallback::new(drop));
+
+    let sent = Request::decode(&scene.host.0.lock().requests[0].2).unwrap();
+    assert!(matches!(sent.ops[..], [Op::PutExpiring { .. }]), "{sent:?}");
+    scene.answer_request(&done());
 }
 
 #[test]

@@ -11,6 +11,7 @@ use crate::command::{Cf, Request};
 use crate::engine::MemReader;
 use crate::machine::KvMachine;
 use crate::persist::snapshot::RegionSnapshot;
+use crate::script::Program;
 use crate::server::{Backend, RegionCommand, StoreInfo};
 use crate::service::{Backup, KvService, RegionInfo};
 use crate::shared::Shared;
@@ -53,6 +54,10 @@ pub(super) fn list_stores(
 impl Backend for StoreBackend {
     fn submit(&self, batch: &mut Vec<(Request, KvCallback)>) {
         self.service.execute(batch.drain(..));
+    }
+
+    fn run_program(&self, program: Program, callback: KvCallback) {
+        self.service.run_program(program, callback);
     }
 
     fn snapshot(&self, callback: KvCallback<RegionSnapshot>) {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv::engine::MemReader;
 use kv::service::{KvService, ServiceOptions};
-use kv::{KvCallback, KvMachine, Op, Query, Request};
+use kv::{Interpreter, KvCallback, KvMachine, Op, Query, Request};
 use parking_lot::Mutex;
 use raftstore::command::{CommandKind, encode};
 use raftstore::forward::{Host, Proposal};
@@ -56,6 +56,7 @@ impl KvServices {
         let limited = Arc::clone(&host);
         options.memory_used = Box::new(move || limited.excess_bytes());
         options.memory_max = 0;
+        options.interpreter = Interpreter::lua();
 
         let service = KvService::new(host, options);
         self.running.lock().insert(store, Arc::downgrade(&service));

@@ -9,8 +9,8 @@ const RAFTSTORE: &str = "platform ids mailbox codec disk region cluster command 
     storage proposals reads machine snapshot applier store forward start transport node state \
     replica testing";
 
-const KV: &str = "text directory command answer limits pattern clock memory http options resp engine \
-    ledger shared persist sessions execute flatten admission callback machine router coordinator service \
+const KV: &str = "text directory command answer limits lua pattern clock memory http options resp engine \
+    ledger watches shared persist sessions execute script flatten admission callback machine router coordinator service \
     client server metrics store bench cli";
 
 const HARNESS: &str = "time message_kind filter linearizability mutants record sim cluster clients \

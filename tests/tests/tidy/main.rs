@@ -157,7 +157,8 @@ fn the_step_function_of_a_store_is_pure() {
 fn the_service_of_the_key_value_store_is_pure() {
     let all = sources("kv/src");
     let mut deciding = Vec::new();
-    for module in ["admission", "clock", "coordinator", "execute", "router", "service"] {
+    for module in "admission clock coordinator execute lua router script service watches".split(' ')
+    {
         let before = deciding.len();
         let prefix = format!("kv/src/{module}");
         deciding.extend(all.iter().filter(|(path, _)| path.starts_with(&prefix)).cloned());

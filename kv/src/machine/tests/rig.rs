@@ -257,7 +257,11 @@ impl Rig {
 
             let facts = Facts::of(&data).unwrap_or_default();
             assert_eq!((facts.locks, facts.is_locked, facts.is_retired), (0, false, false));
-            assert_eq!(data.count(Cf::Session, b"\xffk", b""), 0, "a lock or a record is left");
+            assert_eq!(
+                data.count(Cf::Session, b"\xffk", b"\xffw"),
+                0,
+                "a lock or a record is left"
+            );
             assert_eq!(self.leader.state_hash(id), self.follower.state_hash(id));
         }
     }

@@ -509,6 +509,7 @@ fn write_info(w: &mut Writer<'_>, spec: &Spec) {
         Effect::Read => &["readonly", "fast"],
         Effect::Scan => &["readonly"],
         Effect::Write => &["write", "denyoom"],
+        Effect::Script => &["noscript", "stale", "movablekeys"],
         Effect::Local | Effect::Alone => &["noscript", "loading", "stale", "fast"],
     };
     w.list(10);

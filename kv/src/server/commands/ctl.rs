@@ -37,7 +37,8 @@ pub(super) fn ctl(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> 
     match &args[1..] {
         // The leader knows more than the others.
         [sub] if is(sub, "STORES") && ctx.world.backend.status().leader.is_some() => {
-            ctx.ask(Shape::Value, Op::ChangeStores { change: StoreChange::List.encode().into() });
+            ctx.batch
+                .ask(Shape::Value, Op::ChangeStores { change: StoreChange::List.encode().into() });
         }
         [sub] if is(sub, "STORES") => {
             let lines: String =
@@ -161,12 +162,12 @@ fn join(ctx: &mut Context<'_>, start: &Bytes, address: &Bytes) -> Result<(), Fai
     }
     let (start, replaces) = (number(start)?, old.map(|store| store.id));
     let change = StoreChange::Join { start, address, replaces };
-    ctx.ask(Shape::Integer, Op::ChangeStores { change: change.encode().into() });
+    ctx.batch.ask(Shape::Integer, Op::ChangeStores { change: change.encode().into() });
     Ok(())
 }
 
 fn change(ctx: &mut Context<'_>, change: &StoreChange) {
-    ctx.ask(Shape::Done, Op::ChangeStores { change: change.encode().into() });
+    ctx.batch.ask(Shape::Done, Op::ChangeStores { change: change.encode().into() });
 }
 
 fn id(arg: &Bytes) -> Result<StoreId, Failure> {

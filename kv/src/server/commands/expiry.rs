@@ -5,8 +5,8 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 
 use crate::command::{Condition, Expiry, Op};
-use crate::server::batch::Shape;
-use crate::server::commands::{Context, Failure, integer, is, key};
+use crate::server::batch::{Pipeline, Shape};
+use crate::server::commands::{Failure, integer, is, key};
 
 /// The same limit as in Redis, which adds the current time.
 const AFTER_MAX: i64 = i64::MAX - (1 << 42);
@@ -61,40 +61,40 @@ pub(super) fn lifetime<'a>(
     Ok((unit, time.ok_or(Failure::SYNTAX)?))
 }
 
-pub(super) fn setex(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> {
-    set(ctx, args, "setex", EX)
+pub(super) fn setex(batch: &mut Pipeline, args: &[Bytes]) -> Result<(), Failure> {
+    set(batch, args, "setex", EX)
 }
 
-pub(super) fn psetex(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> {
-    set(ctx, args, "psetex", PX)
+pub(super) fn psetex(batch: &mut Pipeline, args: &[Bytes]) -> Result<(), Failure> {
+    set(batch, args, "psetex", PX)
 }
 
-fn set(ctx: &mut Context<'_>, args: &[Bytes], name: &str, unit: Unit) -> Result<(), Failure> {
+fn set(batch: &mut Pipeline, args: &[Bytes], name: &str, unit: Unit) -> Result<(), Failure> {
     let expiry = parse_positive(name, &args[2], unit)?;
     let (key, value, condition) = (key(&args[1])?, args[3].clone(), Condition::None);
     let (expected, return_old) = (None, false);
-    ctx.ask(Shape::Ok, Op::PutExpiring { key, value, condition, expected, expiry, return_old });
+    batch.ask(Shape::Ok, Op::PutExpiring { key, value, condition, expected, expiry, return_old });
     Ok(())
 }
 
-pub(super) fn expire(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> {
-    change(ctx, args, "expire", EX)
+pub(super) fn expire(batch: &mut Pipeline, args: &[Bytes]) -> Result<(), Failure> {
+    change(batch, args, "expire", EX)
 }
 
-pub(super) fn pexpire(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> {
-    change(ctx, args, "pexpire", PX)
+pub(super) fn pexpire(batch: &mut Pipeline, args: &[Bytes]) -> Result<(), Failure> {
+    change(batch, args, "pexpire", PX)
 }
 
-pub(super) fn expireat(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> {
-    change(ctx, args, "expireat", EXAT)
+pub(super) fn expireat(batch: &mut Pipeline, args: &[Bytes]) -> Result<(), Failure> {
+    change(batch, args, "expireat", EXAT)
 }
 
-pub(super) fn pexpireat(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> {
-    change(ctx, args, "pexpireat", PXAT)
+pub(super) fn pexpireat(batch: &mut Pipeline, args: &[Bytes]) -> Result<(), Failure> {
+    change(batch, args, "pexpireat", PXAT)
 }
 
 /// `EXPIRE key time [NX | XX | GT | LT]` and the like.
-fn change(ctx: &mut Context<'_>, args: &[Bytes], name: &str, unit: Unit) -> Result<(), Failure> {
+fn change(batch: &mut Pipeline, args: &[Bytes], name: &str, unit: Unit) -> Result<(), Failure> {
     let options = &args[3..];
     let known = ["NX", "XX", "GT", "LT"];
     if let Some(o) = options.iter().find(|o| !known.iter().any(|name| is(o, name))) {
@@ -112,7 +112,7 @@ fn change(ctx: &mut Context<'_>, args: &[Bytes], name: &str, unit: Unit) -> Resu
         }
     };
     let expiry = parse(name, &args[2], unit)?;
-    ctx.ask(Shape::Integer, Op::Expire { key: key(&args[1])?, expiry, condition, order });
+    batch.ask(Shape::Integer, Op::Expire { key: key(&args[1])?, expiry, condition, order });
     Ok(())
 }
 
@@ -120,35 +120,35 @@ fn incompatible(options: &str) -> Failure {
     Failure::new(format!("ERR {options} options at the same time are not compatible"))
 }
 
-pub(super) fn persist(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> {
+pub(super) fn persist(batch: &mut Pipeline, args: &[Bytes]) -> Result<(), Failure> {
     let (condition, order) = (Condition::None, None);
     let key = key(&args[1])?;
-    ctx.ask(Shape::Integer, Op::Expire { key, expiry: Expiry::Never, condition, order });
+    batch.ask(Shape::Integer, Op::Expire { key, expiry: Expiry::Never, condition, order });
     Ok(())
 }
 
 fn tell(
-    ctx: &mut Context<'_>,
+    batch: &mut Pipeline,
     args: &[Bytes],
     shape: Shape,
     remaining: bool,
 ) -> Result<(), Failure> {
-    ctx.ask(shape, Op::ExpiresAt { key: key(&args[1])?, remaining });
+    batch.ask(shape, Op::ExpiresAt { key: key(&args[1])?, remaining });
     Ok(())
 }
 
-pub(super) fn ttl(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> {
-    tell(ctx, args, Shape::Seconds, true)
+pub(super) fn ttl(batch: &mut Pipeline, args: &[Bytes]) -> Result<(), Failure> {
+    tell(batch, args, Shape::Seconds, true)
 }
 
-pub(super) fn pttl(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> {
-    tell(ctx, args, Shape::Integer, true)
+pub(super) fn pttl(batch: &mut Pipeline, args: &[Bytes]) -> Result<(), Failure> {
+    tell(batch, args, Shape::Integer, true)
 }
 
-pub(super) fn expiretime(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> {
-    tell(ctx, args, Shape::Seconds, false)
+pub(super) fn expiretime(batch: &mut Pipeline, args: &[Bytes]) -> Result<(), Failure> {
+    tell(batch, args, Shape::Seconds, false)
 }
 
-pub(super) fn pexpiretime(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> {
-    tell(ctx, args, Shape::Integer, false)
+pub(super) fn pexpiretime(batch: &mut Pipeline, args: &[Bytes]) -> Result<(), Failure> {
+    tell(batch, args, Shape::Integer, false)
 }

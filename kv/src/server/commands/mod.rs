@@ -3,25 +3,34 @@
 mod admin;
 mod ctl;
 mod expiry;
+#[cfg(feature = "lua")]
+mod interpreter;
+mod scripts;
 mod sentinel;
 mod strings;
 mod transactions;
 
 pub(crate) use ctl::HELP as CTL_HELP;
+#[cfg(feature = "lua")]
+pub(crate) use interpreter::evaluate;
 
 use std::borrow::Cow;
 
 use bytes::Bytes;
 
-use crate::command::Op;
 use crate::limits;
 use crate::resp::{Output, Version, Writer};
-use crate::server::batch::{Effect, Pipeline, Shape};
+use crate::server::batch::{Effect, Pipeline};
 use crate::server::connection::{ClientState, Transaction};
 use crate::server::event_loop::{DENIED, ServerState};
 
 /// Executes a command, by adding operations to the batch or replying immediately.
-type Handler = fn(&mut Context<'_>, &[Bytes]) -> Result<(), Failure>;
+#[derive(Clone, Copy, Debug)]
+enum Handler {
+    /// Needs no connection, so scripts can call it.
+    Keys(fn(&mut Pipeline, &[Bytes]) -> Result<(), Failure>),
+    Client(fn(&mut Context<'_>, &[Bytes]) -> Result<(), Failure>),
+}
 
 #[derive(Debug)]
 pub(crate) struct Spec {
@@ -107,10 +116,8 @@ impl Failure {
     /// we don't, it contains the reason instead.
     fn unknown_command(args: &[Bytes]) -> Failure {
         let name = args.first().map_or(&b""[..], |n| &n[..n.len().min(128)]);
-        let is_among = |names: &str| names.split(' ').any(|other| is(name, other));
-        if let Some((_, why)) = UNSUPPORTED.iter().find(|(names, _)| is_among(names)) {
-            let name = String::from_utf8_lossy(name).to_ascii_uppercase();
-            return Failure(format!("ERR {name} is not supported: {why}").into());
+        if let Some(failure) = Failure::unsupported(name) {
+            return failure;
         }
         let mut begin = String::new();
         for arg in args.iter().skip(1) {
@@ -122,6 +129,13 @@ impl Failure {
         }
         let name = String::from_utf8_lossy(name);
         Failure(format!("ERR unknown command '{name}', with args beginning with: {begin}").into())
+    }
+
+    fn unsupported(name: &[u8]) -> Option<Failure> {
+        let is_among = |names: &str| names.split(' ').any(|other| is(name, other));
+        let (_, why) = UNSUPPORTED.iter().find(|(names, _)| is_among(names))?;
+        let name = String::from_utf8_lossy(name).to_ascii_uppercase();
+        Some(Failure(format!("ERR {name} is not supported: {why}").into()))
     }
 }
 
@@ -139,10 +153,8 @@ const UNSUPPORTED: &[(&str, &str)] = &[
          zunionstore",
         "values are strings",
     ),
-    (
-        "eval evalsha eval_ro evalsha_ro fcall fcall_ro function script",
-        "there are no scripts; use WATCH and MULTI",
-    ),
+    ("fcall fcall_ro function", "there are no functions; use EVAL"),
+    ("digest", "compare values with IFEQ or IFNE"),
     (
         "publish psubscribe pubsub punsubscribe spublish ssubscribe subscribe sunsubscribe unsubscribe",
         "there are no channels",
@@ -221,9 +233,16 @@ impl Context<'_> {
     /// Executes a command with a valid number of arguments.
     fn carry_out(&mut self, spec: &Spec, args: &[Bytes]) {
         let mark = self.batch.mark();
-        if let Err(failure) = (spec.run)(self, args) {
+        if let Err(failure) = self.handle(spec, args) {
             self.batch.go_back(mark);
             self.answer(|w| w.error(&failure.0));
+        }
+    }
+
+    fn handle(&mut self, spec: &Spec, args: &[Bytes]) -> Result<(), Failure> {
+        match spec.run {
+            Handler::Keys(run) => run(self.batch, args),
+            Handler::Client(run) => run(self, args),
         }
     }
 
@@ -238,11 +257,6 @@ impl Context<'_> {
 
     pub(crate) fn ok(&mut self) {
         self.answer(|w| w.raw(b"+OK\r\n"));
-    }
-
-    /// Adds an operation whose result goes to the client.
-    fn ask(&mut self, shape: Shape, op: Op) {
-        self.batch.answer(shape, [op]);
     }
 }
 
@@ -292,6 +306,19 @@ fn is(arg: &[u8], word: &str) -> bool {
     arg.eq_ignore_ascii_case(word.as_bytes())
 }
 
+/// Returns the kind of [`Handler`] for an [`Effect`].
+macro_rules! handler {
+    (Read) => {
+        Handler::Keys
+    };
+    (Write) => {
+        Handler::Keys
+    };
+    ($other:ident) => {
+        Handler::Client
+    };
+}
+
 /// Defines the table of commands. Each row has the name, arity, key positions, how the command can
 /// be combined with others, its behavior after `MULTI`, the function to call, the group and
 /// description for `COMMAND DOCS`, and any subcommands with their arity.
@@ -306,7 +333,7 @@ macro_rules! commands {
             keys: ($first, $last, $step),
             effect: Effect::$effect,
             in_transaction: InTransaction::$in_transaction,
-            run: $run,
+            run: handler!($effect)($run),
             group: stringify!($group),
             summary: $summary,
             subcommands: &[$($(($sub, $sub_arity)),*)?],
@@ -356,11 +383,20 @@ commands! {
         "Decrements the number stored at a key.";
     decrby     3 (1  1 1) Write Queued  strings::decrby,       string
         "Decrements the number stored at a key by a given amount.";
+    delex     -2 (1  1 1) Write Queued  strings::delex,        string
+        "Deletes a key, optionally depending on its value.";
     delifeq    3 (1  1 1) Write Queued  strings::delifeq,      string
         "Deletes a key if it has the given value.";
     discard    1 (0  0 0) Local Run     transactions::discard, transactions
         "Discards a transaction.";
     echo       2 (0  0 0) Local Queued  admin::echo,           connection "Returns the given message.";
+    eval      -3 (0  0 0) Script Queued scripts::eval,         scripting "Executes a Lua script.";
+    eval_ro   -3 (0  0 0) Script Queued scripts::eval_ro,      scripting
+        "Executes a Lua script that doesn't write.";
+    evalsha   -3 (0  0 0) Script Queued scripts::evalsha,      scripting
+        "Executes a Lua script, given its SHA-1.";
+    evalsha_ro -3 (0 0 0) Script Queued scripts::evalsha_ro,   scripting
+        "Executes a Lua script that doesn't write, given its SHA-1.";
     expire    -3 (1  1 1) Write Queued  expiry::expire,        generic
         "Sets the time to live of a key, in seconds.";
     expireat  -3 (1  1 1) Write Queued  expiry::expireat,      generic
@@ -404,6 +440,9 @@ commands! {
         "Returns the role of the store, which is always master.";
     scan      -2 (0  0 0) Scan  Queued  strings::scan,         generic
         "Iterates over all keys.";
+    script    -2 (0  0 0) Alone Queued  scripts::script,       scripting
+        "Manages the store's cache of scripts."
+        ["exists" -3, "flush" -2, "help" 2, "kill" 2, "load" 3];
     select     2 (0  0 0) Local Queued  admin::select,         connection
         "Selects a database, of which there is only 0.";
     sentinel  -2 (0  0 0) Local Queued  sentinel::sentinel,    server

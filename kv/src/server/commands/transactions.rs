@@ -44,6 +44,11 @@ pub(super) fn exec(ctx: &mut Context<'_>, _: &[Bytes]) -> Result<(), Failure> {
     if !fits {
         return Err(Failure::new(REPLIES_TOO_LARGE));
     }
+    if ctx.batch.has_scripts_and_ranges() {
+        return Err(Failure::new(
+            "ERR a transaction with a script can't have KEYS, SCAN, DBSIZE, FLUSHDB or FLUSHALL",
+        ));
+    }
     let ops = ctx.batch.ops_to_log();
     if ops > limits::OPS_MAX {
         let max = limits::OPS_MAX;
@@ -54,8 +59,8 @@ pub(super) fn exec(ctx: &mut Context<'_>, _: &[Bytes]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// `WATCH key ...` remembers the current values, and `EXEC` compares them. Unlike in Redis, a key
-/// that was changed and then changed back is unchanged.
+/// `WATCH key ...` remembers the current values and [tokens](crate::watches), and `EXEC` compares
+/// them.
 pub(super) fn watch(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> {
     if ctx.session.transaction.is_some() {
         return Err(Failure::new("ERR WATCH inside MULTI is not allowed"));
@@ -72,7 +77,8 @@ pub(super) fn watch(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure
     let ops: Vec<Op> = keys
         .iter()
         .flat_map(|key| {
-            [Op::get(key.clone()), Op::ExpiresAt { key: key.clone(), remaining: false }]
+            let expiry = Op::ExpiresAt { key: key.clone(), remaining: false };
+            [Op::get(key.clone()), expiry, Op::watch(key.clone(), fastrand::i64(..))]
         })
         .collect();
     ctx.batch.answer(Shape::Watch { keys }, ops);
@@ -103,7 +109,7 @@ pub(super) fn once(context: &mut Context<'_>, args: &[Bytes]) -> Result<(), Fail
         return Err(Failure::new(format!("ERR '{}' cannot be a session's command", spec.name)));
     }
     spec.check(&args[3..])?;
-    (spec.run)(context, &args[3..])?;
+    context.handle(spec, &args[3..])?;
     if context.batch.has_ops() {
         context.batch.within(Session::Command { id, sequence });
     }

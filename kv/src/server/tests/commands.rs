@@ -315,6 +315,49 @@ fn a_transaction_is_skipped_if_a_watched_key_has_changed() {
     ]);
 }
 
+#[test]
+fn watch_notices_every_write_and_nothing_else() {
+    let server = Running::start();
+    let (mut client, mut other) = (server.client(), server.client());
+    for (commands, replies, is_write) in [
+        ("SET k 1", "+OK", true),
+        ("INCR k\r\nDECR k", ":2 :1", true),
+        ("SET none 1 NX\r\nDEL none", "+OK :1", true),
+        ("APPEND k ''", ":1", true),
+        ("SET k 1 IFEQ 1", "+OK", true),
+        ("DELIFEQ k 1\r\nSET k 1", ":1 +OK", true),
+        ("EXPIRE k 100\r\nPERSIST k", ":1 :1", true),
+        ("FLUSHALL", "+OK", true),
+        ("SET k 2 NX\r\nSET k 2 IFNE 1\r\nPERSIST k", "$-1 $-1 :0", false),
+        ("DEL none\r\nDELEX k IFEQ 2\r\nSET other 1", ":0 :0 +OK", false),
+        ("WATCH k\r\nGET k", "+OK $1 1", false),
+    ] {
+        client.ask("SET k 1\r\nWATCH k none", "+OK +OK");
+        other.ask(commands, replies);
+        client.ask("MULTI\r\nEXEC", if is_write { "+OK *-1" } else { "+OK *0" });
+    }
+}
+
+#[test]
+fn writes_can_depend_on_a_value_being_different() {
+    check(&[
+        ("DELEX k IFNE a", ":0"),
+        ("SET k a IFNE a PX 9000", "+OK"),
+        ("SET k b IFNE a", "$-1"),
+        ("SET k b GET IFNE a", "$1 a"),
+        ("SET k b ifne x KEEPTTL GET", "$1 a"),
+        ("TTL k", ":9"),
+        ("DELEX k IFNE b\r\nDELEX k IFEQ a\r\nGET k", ":0 :0 $1 b"),
+        ("MULTI\r\nDELEX k IFNE b\r\nDELEX k IFNE a\r\nEXEC", "+OK +QUEUED +QUEUED *2 :0 :1"),
+        ("SET k a\r\nDELEX k IFEQ a\r\nSET k a\r\nDELEX k\r\nDELEX k", "+OK :1 +OK :1 :0"),
+        ("SET k a IFNE a NX", "-ERR~syntax~error"),
+        ("SET k a XX IFNE a", "-ERR~syntax~error"),
+        ("SET k a IFEQ a IFNE b", "-ERR~syntax~error"),
+        ("SET k a IFNE a IFEQ b", "-ERR~syntax~error"),
+        ("DELEX k IFEQ", "-ERR~wrong~number~of~arguments~for~'delex'~command"),
+    ]);
+}
+
 /// This is what Redis does (whereas Valkey 8 and later abort the transaction).
 #[test]
 fn a_nested_multi_does_not_break_the_transaction() {

@@ -54,6 +54,17 @@ const LINES: &[(&str, &str)] = &[
         "WAIT 1 0",
         "ERR WAIT is not supported: writes are on disk on a majority of the stores before they are acknowledged",
     ),
+    ("DELEX k IFDEQ 0", "ERR IFDEQ and IFDNE are not supported"),
+    ("DELEX k IF 0", "ERR Invalid condition"),
+    ("EVAL '' -1", "ERR Number of keys can't be negative"),
+    ("EVAL '' 1", "ERR Number of keys can't be greater than number of args"),
+    ("EVALSHA 0 0", "NOSCRIPT No matching script"),
+    ("SCRIPT FLUSH NOW", "ERR SCRIPT FLUSH only support"),
+    ("SCRIPT KILL", "NOTBUSY scripts can't be killed"),
+    ("EVAL 'return redis.pcall([[nosuch]])' 0", "ERR Unknown Redis command called from script"),
+    ("EVAL 'return redis.pcall([[get]])' 0", "ERR Wrong number of args calling Redis command"),
+    ("EVAL 'return redis.pcall([[multi]])' 0", "ERR This Redis command is not allowed from script"),
+    ("EVAL_RO 'return redis.pcall([[del]], 1)' 0", "ERR Write commands are not allowed"),
     ("ONCE 0 1 GET k", "ERR session and sequence must be numbers from 1"),
     ("ONCE 1 1 PING", "ERR 'ping' cannot be a session's command"),
     ("ONCE 123456789 1 GET k", "NOSESSION the session has expired"),
@@ -95,6 +106,8 @@ pub(crate) fn wrong_commands(told: &SeenErrors) {
     }
     let name = format!("CLIENT SETNAME {}", "n".repeat(NAME_BYTES_MAX + 1));
     told.note(&name, client.ask(&name), "ERR Client names cannot have more than 256 bytes");
+    let script = client.call(&[&b"EVAL"[..], &large, b"0"]).unwrap();
+    told.note("EVAL", script, "ERR script has 4194304 bytes, the limit is 131072");
     let op = Op::ChangeStores { change: StoreChange::List.encode().into() };
     let request = Request { ops: vec![op], ..Request::default() }.encode().expect("a small one");
     let answer = client.call(&[&b"CALL"[..], &request]).unwrap();
@@ -119,6 +132,10 @@ fn transactions(told: &SeenErrors, client: &mut RedisClient) {
     told.note("AUTH", client.ask("AUTH x"), "ERR Command not allowed inside a transaction");
     told.note("EXEC", client.ask("EXEC"), "EXECABORT Transaction discarded");
     assert_eq!(client.ask("GET never"), RedisReply::Bulk(None), "all of it was discarded");
+    for command in ["MULTI", "EVAL '' 0", "DBSIZE"] {
+        client.ask(command);
+    }
+    told.note("EXEC", client.ask("EXEC"), "ERR a transaction with a script can't have");
     // As in Redis, a command that fails during EXEC doesn't affect the others.
     assert_eq!(client.ask("MULTI").text(), "OK");
     assert_eq!(client.ask("INCR word").text(), "QUEUED");

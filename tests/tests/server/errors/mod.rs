@@ -30,6 +30,15 @@ const UNSEEN: &[(&str, &str)] = &[
         "these clusters don't split; the simulator causes it",
     ),
     (
+        "the script has waited too long for other scripts, or for writes to its keys",
+        "it depends on timing; the simulator causes it",
+    ),
+    (
+        "ERR Error compiling script",
+        "the server only looks for this start of the interpreter's error",
+    ),
+    ("ERR the interpreter has failed; please report this bug", "only a bug can cause it"),
+    (
         "ERR unexpected result from the store; please report this bug",
         "the state machine returns the right kind of result for each operation, so only a bug can cause it",
     ),

@@ -1,0 +1,242 @@
+//! Scripts on simulated clusters.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use crossbeam::channel::Receiver;
+use harness::cluster::Cluster;
+use harness::sim::{Time, ms};
+use kv::{Answer, KvCallback, Op, OpResult, Program, Request};
+use raftstore::{RegionId, StoreId};
+
+const STORES: [StoreId; 3] = [StoreId(1), StoreId(2), StoreId(3)];
+
+/// Moves 1 between two accounts, counts its own runs, and returns a ticket and the sum of all
+/// accounts. It only names the accounts that it changes, and uses no `INCR`.
+const TRANSFER: &str = "
+    local function add(key, delta)
+        local sum = (redis.call('get', key) or 0) + delta
+        redis.call('set', key, sum)
+        return sum
+    end
+    add(KEYS[1], -1)
+    add(KEYS[2], 1)
+    add('runs ' .. ARGV[1], 1)
+    local sum = 0
+    for _, balance in ipairs(redis.call('mget', 'a', 'h', 'p', 'x')) do sum = sum + (balance or 0) end
+    return {ok = add('tickets', 1) .. ' ' .. sum}";
+
+const INCREMENT: &str = "
+    local next = (redis.call('get', 'hot') or 0) + 1
+    redis.call('set', 'hot', next)
+    return {ok = next .. ''}";
+
+fn send(cluster: &mut Cluster, to: StoreId, program: &Program) -> Option<Receiver<Answer>> {
+    let mut receiver = None;
+    cluster.with_service(to, &mut |service| {
+        let (callback, answer) = KvCallback::pair();
+        service.run_program(program.clone(), callback);
+        receiver = Some(answer);
+    });
+    receiver
+}
+
+/// Returns the numbers in a script's status reply.
+fn numbers(results: &[OpResult]) -> Vec<i64> {
+    let [OpResult::Value(Some(reply))] = results else { panic!("{results:?}") };
+    let words = str::from_utf8(reply).unwrap().split_whitespace();
+    words.map(|word| word.parse().unwrap_or_else(|_| panic!("{reply:?}"))).collect()
+}
+
+fn number(cluster: &mut Cluster, key: impl Into<Bytes>) -> i64 {
+    cluster.get(key).map_or(0, |text| str::from_utf8(&text).unwrap().parse().unwrap())
+}
+
+fn ready_cluster(seed: u64) -> Cluster {
+    let mut cluster = Cluster::sim(3, seed);
+    // The history doesn't have the writes of scripts.
+    cluster.ignore_history();
+    cluster.must_put("ready", "yes");
+    cluster
+}
+
+/// Clients that send [`TRANSFER`], and what they were told.
+#[derive(Default)]
+struct Bank {
+    /// For each call in flight: its number, and the highest ticket before it was sent.
+    waiting: Vec<(u32, i64, Receiver<Answer>)>,
+    calls: u32,
+    tickets: BTreeSet<i64>,
+    /// How often each call must have run, unless its outcome is unknown.
+    runs: BTreeMap<u32, Option<i64>>,
+}
+
+impl Bank {
+    fn run_for(&mut self, cluster: &mut Cluster, rng: &mut fastrand::Rng, time: Time) {
+        let until = cluster.now() + time;
+        while cluster.now() < until {
+            if self.waiting.len() < 6 {
+                self.call(cluster, rng);
+            }
+            // Plain writes to the same accounts.
+            if rng.u8(..8) == 0 {
+                let transfer = Request::new(vec![Op::add("h", 1), Op::add("p", -1)]);
+                cluster.route(STORES[rng.usize(..3)], transfer);
+            }
+            cluster.run_for(rng.u64(..ms(20)));
+            self.collect();
+        }
+    }
+
+    fn call(&mut self, cluster: &mut Cluster, rng: &mut fastrand::Rng) {
+        self.calls += 1;
+        let keys = [(); 2].map(|()| ["a", "h", "p", "x"][rng.usize(..4)].into());
+        let program = Program::eval(TRANSFER, keys.into(), vec![self.calls.to_string().into()]);
+        let floor = self.tickets.last().copied().unwrap_or(0);
+        let answer = send(cluster, STORES[rng.usize(..3)], &program);
+        self.waiting.extend(answer.map(|answer| (self.calls, floor, answer)));
+    }
+
+    fn collect(&mut self) {
+        for (call, floor, answer) in self.waiting.extract_if(.., |it| !it.2.is_empty()) {
+            let runs = match answer.recv().unwrap() {
+                Ok(response) => {
+                    let [ticket, sum] = numbers(&response.results)[..] else { panic!("two") };
+                    assert_eq!(sum, 0, "call {call} has seen half a transfer");
+                    assert!(ticket > floor, "call {call} has read stale data");
+                    assert!(self.tickets.insert(ticket), "call {call} repeats a ticket");
+                    Some(1)
+                }
+                Err(why) => (!why.is_unknown()).then_some(0),
+            };
+            self.runs.insert(call, runs);
+        }
+    }
+}
+
+fn cause_fault(cluster: &mut Cluster, rng: &mut fastrand::Rng, store: StoreId) {
+    let key = ["c", "m", "s", "w"][rng.usize(..4)];
+    match rng.u8(..6) {
+        0 => cluster.crash_server(store),
+        1 => cluster.stop_server(store),
+        2 => cluster.isolate(store),
+        3 => {
+            let region = cluster.get_region(key).id;
+            cluster.with_service(store, &mut |it| it.merge(region, KvCallback::new(drop)));
+        }
+        4 if cluster.get_regions().len() > 1 => {
+            cluster.with_service(store, &mut |it| it.split(key.into(), KvCallback::new(drop)));
+        }
+        _ => {}
+    }
+}
+
+/// Odd seeds have several regions.
+#[test]
+fn scripts_are_atomic_and_run_at_most_once_under_faults() {
+    let seeds = std::env::var("RAFTKV_LUA_SEEDS").map_or(12, |seeds| seeds.parse().unwrap());
+    let mut outcomes = BTreeMap::<Option<i64>, u32>::new();
+    for seed in 0..seeds {
+        let mut cluster = ready_cluster(seed);
+        let rng = &mut fastrand::Rng::with_seed(seed);
+        if seed % 2 == 1 {
+            cluster.must_split("m");
+            cluster.must_split("s");
+        }
+
+        let mut bank = Bank::default();
+        for _ in 0..5 {
+            bank.run_for(&mut cluster, rng, ms(500));
+            let store = STORES[rng.usize(..3)];
+            cause_fault(&mut cluster, rng, store);
+            bank.run_for(&mut cluster, rng, ms(1000));
+
+            cluster.heal();
+            if !cluster.is_running(store) {
+                cluster.start_server(store);
+            }
+        }
+        cluster.wait_for("all calls to end", |_| {
+            bank.collect();
+            bank.waiting.is_empty().then_some(())
+        });
+        // A call whose outcome is unknown may still be on its way through a queue.
+        cluster.run_for(ms(10_000));
+
+        let mut total = 0;
+        for (call, expected) in bank.runs {
+            let runs = number(&mut cluster, format!("runs {call}"));
+            assert!(expected.map_or(runs <= 1, |it| it == runs), "seed {seed}: {call}, {runs}");
+            *outcomes.entry(expected).or_default() += 1;
+            total += runs;
+        }
+        assert_eq!(number(&mut cluster, "tickets"), total, "seed {seed}");
+        assert!(bank.tickets.len() > 10, "seed {seed}: {:?}", bank.tickets);
+        cluster.must_agree_in_all_regions();
+    }
+    println!("{outcomes:?}");
+    assert_eq!(outcomes.len(), 3, "calls must succeed, be refused and stay unknown: {outcomes:?}");
+}
+
+fn last_index(cluster: &mut Cluster) -> u64 {
+    let leader = cluster.wait_leader();
+    (**cluster).status(leader, RegionId::FIRST).unwrap().last
+}
+
+/// The key is their only one, or not their smallest, or one that they don't name.
+#[test]
+fn scripts_for_a_hot_key_share_their_log_entries() {
+    for (has_own, is_named) in [(false, true), (true, true), (false, false)] {
+        let mut cluster = ready_cluster(1);
+        let before = last_index(&mut cluster);
+        let call = |number: usize| {
+            let own = has_own.then(|| format!("a{number}").into());
+            let keys = is_named.then(|| "hot".into()).into_iter().chain(own).collect();
+            send(&mut cluster, STORES[number % 3], &Program::eval(INCREMENT, keys, Vec::new()))
+        };
+        let answers: Vec<_> = (0..60).flat_map(call).collect();
+
+        cluster.wait_for("the answers", |_| answers.iter().all(|it| it.is_full()).then_some(()));
+        let told = answers.iter().flat_map(|it| numbers(&it.recv().unwrap().unwrap().results));
+        assert_eq!(told.collect::<BTreeSet<_>>(), (1..=60).collect());
+        assert!(last_index(&mut cluster) - before <= 6);
+    }
+}
+
+#[test]
+fn a_script_gets_its_turn_in_a_stream_of_plain_writes() {
+    let mut cluster = ready_cluster(2);
+    let program = Program::eval(INCREMENT, vec!["hot".into()], Vec::new());
+    let mut increments = 0;
+    for store in STORES {
+        let answer = send(&mut cluster, store, &program).unwrap();
+        while answer.is_empty() {
+            cluster.route(STORES[increments % 3], Op::add("hot", 1).into());
+            cluster.run_for(50);
+            increments += 1;
+        }
+        answer.recv().unwrap().unwrap();
+    }
+
+    cluster.run_for(ms(1000));
+    assert_eq!(number(&mut cluster, "hot"), increments as i64 + 3);
+}
+
+#[test]
+fn the_leaders_wall_clock_does_not_decide_the_time_of_a_script() {
+    const HOUR: i64 = 3_600_000_000;
+    let source = "
+        redis.call('set', 'k', 'v', 'exat', ARGV[1] + 60)
+        return {ok = redis.call('time')[1] - ARGV[1] .. ' ' .. redis.call('ttl', 'k')}";
+    let mut cluster = ready_cluster(3);
+    let leader = cluster.wait_leader();
+    cluster.sim_mut().unwrap().world_mut().set_clock(leader, HOUR);
+    cluster.run_for(ms(3000));
+
+    let now = cluster.sim_mut().unwrap().world().wall_time() / 1_000_000;
+    let program = Program::eval(source, Vec::new(), vec![now.to_string().into()]);
+    let answer = send(&mut cluster, leader, &program).unwrap();
+    let response = cluster.wait_for("the answer", |_| answer.try_recv().ok()).unwrap();
+    assert!(matches!(numbers(&response.results)[..], [-1..=1, 59..=61]), "{response:?}");
+    cluster.must_get("k", "v");
+}

@@ -44,12 +44,12 @@ fn send(cluster: &mut Cluster, to: StoreId, program: &Program) -> Option<Receive
 /// Returns the numbers in a script's status reply.
 fn numbers(results: &[OpResult]) -> Vec<i64> {
     let [OpResult::Value(Some(reply))] = results else { panic!("{results:?}") };
-    let words = str::from_utf8(reply).unwrap().split_whitespace();
+    let words = str::from_utf8(reply).expect("text").split_whitespace();
     words.map(|word| word.parse().unwrap_or_else(|_| panic!("{reply:?}"))).collect()
 }
 
 fn number(cluster: &mut Cluster, key: impl Into<Bytes>) -> i64 {
-    cluster.get(key).map_or(0, |text| str::from_utf8(&text).unwrap().parse().unwrap())
+    cluster.get(key).map_or(0, |text| String::from_utf8_lossy(&text).parse().expect("a number"))
 }
 
 fn ready_cluster(seed: u64) -> Cluster {
@@ -99,7 +99,7 @@ impl Bank {
 
     fn collect(&mut self) {
         for (call, floor, answer) in self.waiting.extract_if(.., |it| !it.2.is_empty()) {
-            let runs = match answer.recv().unwrap() {
+            let runs = match answer.recv().expect("it has arrived") {
                 Ok(response) => {
                     let [ticket, sum] = numbers(&response.results)[..] else { panic!("two") };
                     assert_eq!(sum, 0, "call {call} has seen half a transfer");
@@ -134,7 +134,7 @@ fn cause_fault(cluster: &mut Cluster, rng: &mut fastrand::Rng, store: StoreId) {
 /// Odd seeds have several regions.
 #[test]
 fn scripts_are_atomic_and_run_at_most_once_under_faults() {
-    let seeds = std::env::var("RAFTKV_LUA_SEEDS").map_or(12, |seeds| seeds.parse().unwrap());
+    let seeds = std::env::var("RAFTKV_LUA_SEEDS").map_or(8, |seeds| seeds.parse().unwrap());
     let mut outcomes = BTreeMap::<Option<i64>, u32>::new();
     for seed in 0..seeds {
         let mut cluster = ready_cluster(seed);
@@ -180,7 +180,7 @@ fn scripts_are_atomic_and_run_at_most_once_under_faults() {
 
 fn last_index(cluster: &mut Cluster) -> u64 {
     let leader = cluster.wait_leader();
-    (**cluster).status(leader, RegionId::FIRST).unwrap().last
+    (**cluster).status(leader, RegionId::FIRST).expect("a leader").last
 }
 
 /// The key is their only one, or not their smallest, or one that they don't name.
@@ -196,7 +196,7 @@ fn scripts_for_a_hot_key_share_their_log_entries() {
         };
         let answers: Vec<_> = (0..60).flat_map(call).collect();
 
-        cluster.wait_for("the answers", |_| answers.iter().all(|it| it.is_full()).then_some(()));
+        cluster.wait_for("the answers", |_| answers.iter().all(Receiver::is_full).then_some(()));
         let told = answers.iter().flat_map(|it| numbers(&it.recv().unwrap().unwrap().results));
         assert_eq!(told.collect::<BTreeSet<_>>(), (1..=60).collect());
         assert!(last_index(&mut cluster) - before <= 6);

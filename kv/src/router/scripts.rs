@@ -31,9 +31,9 @@ use crate::command::conditions::SCRIPT_VERSION;
 use crate::command::{Op, OpResult, RESPONSE_BYTES_MAX, Request, Response};
 use crate::execute::expiry::wall_offset;
 use crate::ledger;
-use crate::script::Program;
 use crate::script::batch::{self, Input, Outcome, Task};
 use crate::script::workspace::{KEYS_MAX, TOO_MANY_KEYS};
+use crate::script::{Pace, Program};
 
 /// How often a batch reads further keys, before it has all that it needs.
 const READS_MAX: u32 = 256;
@@ -58,7 +58,7 @@ impl Queued for ScriptJob {
     }
 
     fn is_alone(&self) -> bool {
-        self.is_alone
+        self.is_alone || self.task.pace == Pace::Slow
     }
 }
 
@@ -134,7 +134,8 @@ impl Router {
 
     fn enqueue(self: &Arc<Self>, region: RegionId, program: Program, callback: KvCallback) {
         let is_alone = !program.guards().is_empty();
-        let task = Task { keys: program.keys(), seed: self.seeds.lock().u64(..), program };
+        let seed = self.seeds.lock().u64(..);
+        let task = Task { keys: program.keys(), seed, pace: Pace::Quick, program };
         // The client's store should learn that nothing was done before it gives up.
         let deadline = self.now() + self.timeout / 2;
 
@@ -212,8 +213,8 @@ impl Router {
         let time_of_day = *batch.time_of_day.get_or_insert(now);
         let input = Input { found, now: now / 1000, time_of_day };
 
-        let router = Arc::clone(self);
-        (self.interpreter.spawn)(Box::new(move || router.run_batch(batch, &input)));
+        let (router, pace) = (Arc::clone(self), batch.jobs[0].task.pace);
+        (self.interpreter.spawn)(pace, Box::new(move || router.run_batch(batch, &input)));
     }
 
     /// Returns the microseconds since 1970 on which the voters of a region agree, if they are known.

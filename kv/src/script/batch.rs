@@ -10,13 +10,14 @@ use raft::LogId;
 use raftstore::{Region, StoreId};
 
 use super::workspace::{Found, Workspace};
-use super::{Evaluate, Program, Script};
+use super::{Evaluate, Pace, Program, Script};
 use crate::command::{Op, OpError, OpResult, RESPONSE_BYTES_MAX, Request, Response};
 use crate::engine::{MemEngine, RegionState};
 use crate::execute::response_bytes;
 use crate::resp::{Output, Version};
 
-/// No further program, or script of a pipeline, runs after this time or this many bytes.
+/// No further program, or script of a pipeline, runs after this time or this many bytes. It's also
+/// the time of a [`Pace::Quick`] program.
 const TIME_MAX: Duration = Duration::from_millis(50);
 const BYTES_MAX: u64 = 1 << 20;
 
@@ -28,6 +29,7 @@ pub(crate) struct Task {
     pub(crate) program: Program,
     /// The same for each run, so that it asks for the same keys.
     pub(crate) seed: u64,
+    pub(crate) pace: Pace,
     /// The keys to read: those that it names, or those that its last run has asked for.
     pub(crate) keys: BTreeSet<Bytes>,
 }
@@ -47,7 +49,7 @@ pub(crate) enum Outcome {
     /// Read the keys of the tasks again, which have changed.
     Missed,
     Done {
-        /// For the first tasks. The others have not run.
+        /// For the first tasks, if any. The others have had no effect, and must run again.
         responses: Vec<Response>,
         /// The responses only hold if this succeeds. Without it, they held when the keys were read.
         commit: Option<Request>,
@@ -76,7 +78,8 @@ pub(crate) fn found(keys: BTreeSet<Bytes>, results: &[OpResult]) -> Option<BTree
     keys.into_iter().map(find).collect()
 }
 
-/// Runs at least the first task. One with [guards](Program::guards) must be alone.
+/// Runs tasks until one turns out to be slow, or the batch is full. A task with
+/// [guards](Program::guards) must be alone.
 pub(crate) fn run<'t>(
     tasks: impl IntoIterator<Item = &'t mut Task>,
     input: &Input,
@@ -99,13 +102,7 @@ pub(crate) fn run<'t>(
         let mut guards = Vec::new();
         let mut held = 0;
         for task in tasks {
-            workspace.begin(task.seed);
-            let response = match task.program.is_transaction {
-                true => run_transaction(&task.program, &mut workspace, evaluate),
-                false => run_pipeline(&task.program, &mut workspace, evaluate),
-            };
-            task.keys = workspace.end();
-
+            let Some(response) = run_task(task, &mut workspace, evaluate) else { break };
             held += task.keys.iter().map(Bytes::len).sum::<usize>();
             held += response.results.iter().map(response_bytes).sum::<usize>();
             guards.extend_from_slice(task.program.guards());
@@ -123,6 +120,33 @@ pub(crate) fn run<'t>(
     })
 }
 
+/// Returns `None` if the task must run again at a slow pace.
+fn run_task(
+    task: &mut Task,
+    workspace: &mut Workspace<'_, '_>,
+    evaluate: Evaluate,
+) -> Option<Response> {
+    workspace.begin(task.seed);
+    if task.pace == Pace::Quick {
+        workspace.shorten(TIME_MAX);
+    }
+
+    let start = workspace.mark();
+    let response = match task.program.is_transaction {
+        true => run_transaction(&task.program, workspace, evaluate),
+        false => run_pipeline(&task.program, workspace, evaluate),
+    };
+    if task.pace == Pace::Quick && workspace.was_too_slow() && !workspace.has_missed {
+        workspace.roll_back(start);
+        task.keys.extend(workspace.end());
+        task.pace = Pace::Slow;
+        return None;
+    }
+
+    task.keys = workspace.end();
+    Some(response)
+}
+
 /// Runs at least the first script. The others must not fail because they share its limits, so the
 /// first that reaches one is left for the client's next request, along with the rest.
 fn run_pipeline(
@@ -137,11 +161,17 @@ fn run_pipeline(
         let reply = run_script(script, workspace, evaluate);
 
         bytes += reply.len() as u64;
-        if !results.is_empty() && (bytes > BYTES_MAX || workspace.must_stop().is_some()) {
+        let is_full = bytes > BYTES_MAX || workspace.must_stop().is_some();
+        if is_full && !results.is_empty() {
             workspace.roll_back(start);
+            workspace.pardon();
             break;
         }
+
         results.push(OpResult::Value(Some(reply)));
+        if is_full {
+            break;
+        }
         workspace.shorten(TIME_MAX);
     }
 

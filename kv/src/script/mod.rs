@@ -177,18 +177,28 @@ pub(crate) type Evaluate = fn(&Script, &mut Workspace<'_, '_>) -> Result<Bytes, 
 
 pub(crate) type Work = Box<dyn FnOnce() + Send>;
 
+/// Does work in the background. Slow work must not hold up quick work.
+pub(crate) type Spawn = Box<dyn Fn(Pace, Work) + Send + Sync>;
+
+/// How much time a program gets. Each is tried as a quick one first, so that endless scripts only
+/// wait for each other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Pace {
+    Quick,
+    Slow,
+}
+
 /// How and where a store runs scripts. By default, all of them fail.
 pub struct Interpreter {
     pub(crate) evaluate: Evaluate,
-    /// Does work that may take a second.
-    pub(crate) spawn: Box<dyn Fn(Work) + Send + Sync>,
+    pub(crate) spawn: Spawn,
 }
 
 impl Default for Interpreter {
     fn default() -> Interpreter {
         let evaluate: Evaluate =
             |_, _| Err("ERR scripts are not supported: this store was built without Lua".into());
-        Interpreter { evaluate, spawn: Box::new(|work| work()) }
+        Interpreter { evaluate, spawn: Box::new(|_, work| work()) }
     }
 }
 

@@ -71,7 +71,8 @@ fn check(key: &'static str, dependent: u32) -> Op {
 
 fn tasks(sources: &[&'static str]) -> Vec<Task> {
     let program = |source| Program::eval(source, Vec::new(), Vec::new());
-    sources.iter().map(|it| Task { program: program(*it), seed: 0, keys: [].into() }).collect()
+    let task = |program| Task { program, seed: 0, pace: Pace::Quick, keys: [].into() };
+    sources.iter().map(|source| task(program(*source))).collect()
 }
 
 /// Returns the replies, and the operations to commit.
@@ -130,12 +131,47 @@ fn one_run_finds_all_keys_that_are_missing() {
     assert_eq!(tasks[1].keys, ["n".into()].into());
 }
 
+thread_local! {
+    static CLOCK: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+}
+
+/// Like [`evaluate`], but a script that ends with `slow` then takes 100 ms.
+fn evaluate_slowly(script: &Script, workspace: &mut Workspace<'_, '_>) -> Result<Bytes, String> {
+    let reply = evaluate(script, workspace)?;
+    if script.source.ends_with(b"slow") {
+        CLOCK.set(CLOCK.get() + Duration::from_millis(100));
+    }
+    workspace.must_stop().map_or(Ok(reply), |why| Err(why.to_owned()))
+}
+
+/// Returns the number of results that aren't left for later, and the operations to commit.
+fn run_slowly(tasks: &mut [Task]) -> (usize, Vec<Op>) {
+    let outcome = batch::run(tasks, &input(), evaluate_slowly, &|| CLOCK.get());
+    let Outcome::Done { responses, commit } = outcome else { panic!("keys are missing") };
+    let results = responses.iter().flat_map(|it| &it.results);
+    (results.filter(|it| it.exceeded().is_none()).count(), commit.unwrap_or_default().ops)
+}
+
 #[test]
-fn a_slow_script_ends_its_batch() {
-    let now = Cell::new(Duration::ZERO);
-    let clock = || now.replace(now.get() + Duration::from_millis(100));
-    let outcome = batch::run(&mut tasks(&["incr:n", "incr:n"]), &input(), evaluate, &clock);
-    assert!(matches!(outcome, Outcome::Done { responses, .. } if responses.len() == 1));
+fn a_slow_script_is_undone_and_gets_more_time_in_a_batch_of_its_own() {
+    let once = (1, vec![check("n", 1), put("n", "2", Expiry::Never)]);
+    let mut tasks = tasks(&["incr:n", "incr:n set:slow", "incr:n"]);
+    assert_eq!(run_slowly(&mut tasks), once);
+    assert!(tasks.iter().map(|it| it.pace).eq([Pace::Quick, Pace::Slow, Pace::Quick]));
+
+    let (results, ops) = run_slowly(&mut tasks[1..]);
+    assert_eq!((results, ops.last()), (1, Some(&put("slow", "set", Expiry::Never))));
+}
+
+#[test]
+fn a_pipeline_ends_before_a_slow_script() {
+    let mut tasks = tasks(&["incr:n", "incr:n set:slow"]);
+    let slow = tasks.remove(1).program.scripts.remove(0).1;
+    tasks[0].program.ops.push(Script::PLACEHOLDER);
+    tasks[0].program.scripts.push((1, slow));
+
+    assert_eq!(run_slowly(&mut tasks), (1, vec![check("n", 1), put("n", "2", Expiry::Never)]));
+    assert_eq!(tasks[0].pace, Pace::Quick);
 }
 
 #[test]

@@ -148,6 +148,15 @@ impl<'a, 'b> Workspace<'a, 'b> {
         usage.stop
     }
 
+    pub(crate) fn was_too_slow(&self) -> bool {
+        self.usage.stop == Some(TOO_SLOW)
+    }
+
+    /// Forgets that a limit was exceeded, once the script that did so has been rolled back.
+    pub(crate) fn pardon(&mut self) {
+        self.usage.stop = None;
+    }
+
     /// Leaves the program at most this much time.
     pub(crate) fn shorten(&mut self, time: Duration) {
         self.usage.until = self.usage.until.min((self.clock)() + time);

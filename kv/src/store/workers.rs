@@ -6,19 +6,20 @@ use std::thread;
 use crossbeam::channel::{SendError, Sender};
 use raftstore::StoreId;
 
-use crate::script::Work;
+use crate::script::{Pace, Spawn, Work};
 
-/// Enough that a few endless scripts don't hold up those for other keys.
-const THREADS: usize = 4;
+/// For each [`Pace`].
+const THREADS: usize = 2;
 
 /// For the deepest nesting that a script is allowed. Only what it uses takes memory.
 const STACK_BYTES: usize = 32 << 20;
 
-/// Returns a function that hands work to the threads. They start with the first script, and end
+/// Returns a function that hands work to the threads. They start when they are needed, and end
 /// when the function is dropped.
-pub(super) fn spawner(store: StoreId) -> Box<dyn Fn(Work) + Send + Sync> {
-    let queue = OnceLock::new();
-    Box::new(move |work| {
+pub(super) fn spawner(store: StoreId) -> Spawn {
+    let (quick, slow) = (OnceLock::new(), OnceLock::new());
+    Box::new(move |pace, work| {
+        let queue = if pace == Pace::Quick { &quick } else { &slow };
         if let Err(SendError(work)) = queue.get_or_init(|| start(store)).send(work) {
             work();
         }

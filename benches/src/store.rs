@@ -13,6 +13,7 @@ pub mod e2e;
 pub mod floor;
 pub mod recovery;
 pub mod regions;
+pub mod scripts;
 pub mod wal;
 
 /// The measurements of a store.

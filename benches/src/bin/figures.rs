@@ -16,6 +16,9 @@ enum Measurement {
     /// Clusters with many regions: capacity, throughput, transactions, growth and idle cost
     #[cfg(feature = "store")]
     Regions(benches::options::FigureOptions),
+    /// Clients that increment one key through three stores, by INCR and by a script
+    #[cfg(feature = "store")]
+    Scripts(benches::options::FigureOptions),
 }
 
 fn main() -> ExitCode {
@@ -27,6 +30,8 @@ fn main() -> ExitCode {
         Measurement::Listed(what) => run(&what),
         #[cfg(feature = "store")]
         Measurement::Regions(options) => benches::store::regions::run(&options),
+        #[cfg(feature = "store")]
+        Measurement::Scripts(options) => benches::store::scripts::run(&options),
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,

@@ -28,7 +28,7 @@ use crate::cells::{median, print};
 use crate::memory::heap_bytes;
 use crate::options::FigureOptions;
 
-type Outcome<T = ()> = Result<T, Box<dyn Error>>;
+pub(super) type Outcome<T = ()> = Result<T, Box<dyn Error>>;
 
 const REGIONS: u16 = 100;
 const IN_FLIGHT: usize = 512;
@@ -56,14 +56,14 @@ pub fn run(options: &FigureOptions) -> Result<(), String> {
 }
 
 /// A cluster that is stopped and deleted when dropped.
-struct Subject {
+pub(super) struct Subject {
     cluster: LocalCluster,
     dir: PathBuf,
 }
 
 impl Subject {
     /// Starts a cluster with three replicas.
-    fn start(options: &FigureOptions, name: &str, stores: u64) -> Outcome<Subject> {
+    pub(super) fn start(options: &FigureOptions, name: &str, stores: u64) -> Outcome<Subject> {
         let dir = options.dir.join(format!("regions-{name}"));
         let _ = std::fs::remove_dir_all(&dir);
         let cluster = LocalCluster::start(&dir, stores, Sync::Always, |_| {})?;
@@ -77,7 +77,7 @@ impl Subject {
         Ok(subject)
     }
 
-    fn stores(&self) -> &[RunningStore] {
+    pub(super) fn stores(&self) -> &[RunningStore] {
         self.cluster.stores()
     }
 }

@@ -14,6 +14,7 @@ pub mod forger;
 pub mod nemesis;
 pub mod recorders;
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -179,6 +180,8 @@ pub struct ProcessCluster {
     running: Vec<Option<ChildProcess>>,
     /// The store has replaced another one, or was added later.
     joined: Vec<bool>,
+    /// Additional environment variables of some stores, as `NAME=value`.
+    variables: BTreeMap<usize, Vec<String>>,
     founders: usize,
     ports: Ports,
     /// Set if all connections are encrypted.
@@ -215,6 +218,7 @@ impl ProcessCluster {
             ports: Ports::reserve()?,
             running: (0..count).map(|_| None).collect(),
             joined: vec![false; count],
+            variables: BTreeMap::new(),
             founders: count,
             tls: None,
         })
@@ -302,9 +306,22 @@ impl ProcessCluster {
         self.start_one(store).map(|()| store)
     }
 
+    /// Sets environment variables, given as `NAME=value`, for all later starts of a store.
+    pub fn set_variables(&mut self, store: usize, variables: Vec<String>) {
+        self.variables.insert(store, variables);
+    }
+
     /// Starts a store that is down.
     pub fn start_one(&mut self, store: usize) -> Result<(), String> {
-        let process = ChildProcess::start(&self.program, &self.args(store), &self.log_path(store))?;
+        let (args, log) = (self.args(store), self.log_path(store));
+        let process = match self.variables.get(&store) {
+            Some(variables) => {
+                let program = [self.program.to_string_lossy().into_owned()];
+                let args = [&variables[..], &program, &args].concat();
+                ChildProcess::start(Path::new("env"), &args, &log)?
+            }
+            None => ChildProcess::start(&self.program, &args, &log)?,
+        };
         self.running[store] = Some(process);
         Ok(())
     }

@@ -22,7 +22,7 @@ fn cluster() -> (ProcessCluster, Vec<usize>) {
 }
 
 /// Returns true if a program is installed, and prints a notice if it isn't.
-fn is_installed(program: &str, args: &[&str]) -> bool {
+pub(crate) fn is_installed(program: &str, args: &[&str]) -> bool {
     let tried = Command::new(program).args(args).output();
     let is_there = tried.is_ok_and(|output| output.status.success());
     if !is_there {

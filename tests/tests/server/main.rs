@@ -9,6 +9,7 @@ mod clients;
 mod embedded;
 mod errors;
 mod growth;
+mod locks;
 mod members;
 mod misuse;
 mod nemesis;

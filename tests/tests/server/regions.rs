@@ -61,7 +61,7 @@ fn words(line: &str) -> Vec<Bytes> {
 }
 
 /// Starts a cluster, and waits until it can split.
-fn start_current(count: usize) -> ProcessCluster {
+pub(crate) fn start_current(count: usize) -> ProcessCluster {
     let stores = start(count);
     let is_set = || ask(stores.address(0), "CTL SET REGION-BYTES 0").is_ok().then_some(());
     wait_for("the current version", LONG, is_set).unwrap();

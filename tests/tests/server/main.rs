@@ -6,6 +6,7 @@
 mod backup;
 mod bench;
 mod clients;
+mod differential;
 mod embedded;
 mod errors;
 mod growth;

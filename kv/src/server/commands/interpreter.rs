@@ -89,6 +89,7 @@ impl Commands<'_, '_, '_> {
             ("ping" | "echo", [message]) => w.value(message),
             ("ping", _) => return Err(Failure::arity("ping")),
             ("select", [index]) if index == "0" => w.status("OK"),
+            ("select", _) => return Err(Failure::new("ERR DB index is out of range")),
             ("time", _) => {
                 let micros = self.0.time_of_day;
                 w.list(2);

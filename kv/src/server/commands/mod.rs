@@ -161,7 +161,7 @@ const UNSUPPORTED: &[(&str, &str)] = &[
     ),
     ("bitcount bitfield bitfield_ro bitop bitpos getbit setbit", "there are no bit operations"),
     ("copy rename renamenx", "use GET and SET"),
-    ("incrbyfloat lcs msetnx setrange", "use WATCH and MULTI"),
+    ("incrbyfloat lcs msetnx setrange", "use GET and SET, in a script or with WATCH"),
     ("dump migrate restore", "use BACKUP"),
     ("wait waitaof", "writes are on disk on a majority of the stores before they are acknowledged"),
     ("move swapdb", "there is only one database"),

@@ -14,7 +14,8 @@
 //! version, a tag and their fields.
 //!
 //! A first byte of 5 marks an admin command, 6 a request that is forwarded to another region than
-//! the first, 7 a step of a transaction or of a split, 8 a forwarded read, and 10 a forwarded script.
+//! the first, 7 a step of a transaction or of a split, 8 a forwarded read, 10 a forwarded script,
+//! and 11 a fence for its keys.
 //! A scan of column family 3 returns the keys that match a pattern, which takes the place of its
 //! start key. An addition in that family watches a key.
 //!

@@ -59,6 +59,9 @@ pub(crate) trait Store {
 /// code and has no line break. The caller must undo the script's writes.
 pub(crate) fn run(invocation: &Invocation<'_>, store: &mut dyn Store) -> Result<Bytes, String> {
     let source = Source::parse(invocation.source)?;
+    if invocation.is_read_only && invocation.source.starts_with(b"#!") && !source.is_read_only {
+        return Err("ERR Can not execute a script with write flag using *_ro command.".into());
+    }
     Interpreter::with(|interpreter| interpreter.run(&source, invocation, store))
 }
 

@@ -14,7 +14,7 @@ use raftstore::{Epoch, Refusal, RegionId, StoreChange, StoreId};
 
 use super::Router;
 use super::census::Census;
-use super::fences::Fences;
+use super::fences::{FENCE, Fences};
 use super::older::too_old;
 use super::parts::is_voter;
 use crate::admission::Admission;
@@ -28,7 +28,7 @@ use crate::command::{OpResult, Request, Response};
 use crate::directory::SPLIT_VERSION;
 use crate::ledger::Claim;
 use crate::machine::KvMachine;
-use crate::script::Program;
+use crate::script::PROGRAM;
 use crate::shared::Shared;
 
 /// Precedes the id of a region in a forwarded request, unless that is the first region.
@@ -119,9 +119,11 @@ impl Leader {
 
     /// Executes whatever the forwarder has brought to this store.
     pub(super) fn serve(&self, region: RegionId, body: Bytes, callback: KvCallback) {
-        let is_program = Program::is_program(&body);
-        match (is_program || self.shared.has_directory()).then(|| self.router.upgrade()).flatten() {
-            Some(router) if is_program => router.serve_program(region, &body, callback),
+        let kind = body.first().copied();
+        let needs_router = matches!(kind, Some(PROGRAM | FENCE)) || self.shared.has_directory();
+        match needs_router.then(|| self.router.upgrade()).flatten() {
+            Some(router) if kind == Some(PROGRAM) => router.serve_program(region, &body, callback),
+            Some(router) if kind == Some(FENCE) => router.serve_fence(region, &body, callback),
             Some(router) => router.serve_part(region, body, callback),
             None => self.lead(region, &body, callback),
         }

@@ -79,7 +79,7 @@ pub(crate) struct Router {
     views: Mutex<Views>,
     interpreter: Interpreter,
     lanes: Mutex<Lanes<ScriptJob>>,
-    /// For the random numbers of scripts.
+    /// For the random numbers of scripts, and the ids of fences.
     seeds: Mutex<fastrand::Rng>,
 }
 

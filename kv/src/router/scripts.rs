@@ -71,6 +71,12 @@ struct Batch {
     time_of_day: Option<u64>,
 }
 
+impl Batch {
+    fn keys(&self) -> BTreeSet<Bytes> {
+        self.jobs.iter().flat_map(|job| job.task.keys.iter().cloned()).collect()
+    }
+}
+
 impl Router {
     /// Executes a local client's program.
     pub(crate) fn run_program(self: &Arc<Self>, program: Program, callback: KvCallback) {
@@ -99,7 +105,7 @@ impl Router {
         deadline: Duration,
         callback: KvCallback,
     ) {
-        let region = self.leader().shared.directory.read().find(&key).map(|row| row.region.id);
+        let region = self.region_of_key(&key);
 
         let (router, again) = (Arc::clone(self), body.clone());
         let callback = KvCallback::new(move |answer| match answer {
@@ -111,7 +117,11 @@ impl Router {
             }
             answer => callback.answer(answer),
         });
-        self.ask(region.unwrap_or(RegionId::FIRST), body, deadline, callback);
+        self.ask(region, body, deadline, callback);
+    }
+
+    pub(super) fn region_of_key(&self, key: &[u8]) -> RegionId {
+        self.leader().shared.directory.read().find(key).map_or(RegionId::FIRST, |row| row.region.id)
     }
 
     /// Executes a program that has been sent to this store.
@@ -157,12 +167,15 @@ impl Router {
             jobs = self.lanes.lock().next(lane, Vec::new());
         }
 
-        match jobs.first().map_or(0, |job| job.conflicts % (FENCED_ATTEMPTS + 1)) {
-            0 => self.lower_fence(lane),
-            _ => self.leader().fences.raise(lane, jobs.iter().flat_map(Queued::keys)),
+        let conflicts = jobs.first().map_or(0, |job| job.conflicts % (FENCED_ATTEMPTS + 1));
+        let batch = Batch { lane, jobs, reads: 0, time_of_day: None };
+        if conflicts > 0 && self.cluster_version() >= SCRIPT_VERSION {
+            return self.raise_fences(lane, &batch.keys(), |router| router.read_batch(batch));
         }
-        if !jobs.is_empty() {
-            self.read_batch(Batch { lane, jobs, reads: 0, time_of_day: None });
+
+        self.lower_fences(lane);
+        if !batch.jobs.is_empty() {
+            self.read_batch(batch);
         }
     }
 
@@ -173,15 +186,8 @@ impl Router {
         }
     }
 
-    fn lower_fence(&self, lane: LaneId) {
-        for (region, request, callback) in self.leader().fences.lower(lane) {
-            self.leader().lead(region, &request, callback);
-        }
-    }
-
     fn read_batch(self: &Arc<Self>, batch: Batch) {
-        let keys = batch.jobs.iter().flat_map(|job| job.task.keys.iter().cloned());
-        let keys: BTreeSet<Bytes> = keys.collect();
+        let keys = batch.keys();
         if keys.is_empty() {
             return self.on_read(batch, keys, Ok(Response::default()));
         }
@@ -272,8 +278,8 @@ impl Router {
     ) {
         let checks = request.ops.iter().take_while(|op| matches!(op, Op::Check { .. })).count();
         if checks == 0 {
-            // It would wait for its own fence.
-            self.lower_fence(batch.lane);
+            // It would wait for its own fences.
+            self.lower_fences(batch.lane);
         }
 
         let router = Arc::clone(self);

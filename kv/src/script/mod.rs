@@ -29,7 +29,7 @@ use crate::command::conditions::Test;
 use crate::command::encoding::LimitExceeded;
 use crate::command::{KEY_BYTES_MAX, Op, REQUEST_BYTES_MAX, Request};
 
-const PROGRAM: u8 = 10;
+pub(crate) const PROGRAM: u8 = 10;
 const WHAT: &str = "script";
 
 /// The scripts of a pipeline, or a transaction that contains scripts.
@@ -111,10 +111,6 @@ impl Program {
     pub(crate) fn only_compiles(&self) -> bool {
         self.ops.len() == self.scripts.len()
             && self.scripts.iter().all(|(_, script)| script.mode == Mode::Compile)
-    }
-
-    pub(crate) fn is_program(body: &[u8]) -> bool {
-        body.first() == Some(&PROGRAM)
     }
 
     pub(crate) fn encode(&self) -> Result<Bytes, LimitExceeded> {

@@ -203,23 +203,40 @@ fn scripts_for_a_hot_key_share_their_log_entries() {
     }
 }
 
+/// Sends a script while all stores increment `hot`, and returns their number and the answer.
+fn race(cluster: &mut Cluster, to: StoreId, keys: Vec<Bytes>) -> (i64, Answer) {
+    let answer = send(cluster, to, &Program::eval(INCREMENT, keys, Vec::new())).expect("it runs");
+    let mut increments = 0;
+    loop {
+        if let Ok(answer) = answer.try_recv() {
+            return (increments, answer);
+        }
+        cluster.route(STORES[increments as usize % 3], Op::add("hot", 1).into());
+        cluster.run_for(100);
+        increments += 1;
+    }
+}
+
+/// The second time, the script runs on another store than the leader of `hot`.
 #[test]
 fn a_script_gets_its_turn_in_a_stream_of_plain_writes() {
-    let mut cluster = ready_cluster(2);
-    let program = Program::eval(INCREMENT, vec!["hot".into()], Vec::new());
-    let mut increments = 0;
-    for store in STORES {
-        let answer = send(&mut cluster, store, &program).unwrap();
-        while answer.is_empty() {
-            cluster.route(STORES[increments % 3], Op::add("hot", 1).into());
-            cluster.run_for(50);
-            increments += 1;
+    for is_split in [false, true] {
+        let mut cluster = ready_cluster(2);
+        if is_split {
+            let (right, left) = (cluster.must_split("c").id, cluster.get_region("a").id);
+            cluster.must_transfer_leader(left, STORES[0]);
+            cluster.must_transfer_leader(right, STORES[1]);
         }
-        answer.recv().unwrap().unwrap();
-    }
 
-    cluster.run_for(ms(1000));
-    assert_eq!(number(&mut cluster, "hot"), increments as i64 + 3);
+        let mut total = 0;
+        for store in STORES {
+            let (increments, answer) = race(&mut cluster, store, vec!["a".into(), "hot".into()]);
+            answer.unwrap();
+            total += increments + 1;
+        }
+        cluster.run_for(ms(100));
+        assert_eq!(number(&mut cluster, "hot"), total);
+    }
 }
 
 #[test]

@@ -167,6 +167,9 @@ fn a_script_that_fails_or_exceeds_a_limit_writes_nothing() {
 
         client.send("EVAL_RO \"redis.call('del', 'large1')\" 0\r\n");
         assert!(client.line().starts_with("-ERR Write commands are not allowed"));
+        client.send("EVAL_RO \"#!lua\\nreturn 1\" 0\r\n");
+        assert!(client.line().starts_with("-ERR Can not execute a script with write flag"));
+
         let get = "EVAL \"return redis.call('get', 'large1')\" 0\r\n".repeat(5);
         client.ask(
             &format!("MULTI\r\nSET k 1\r\n{get}EXEC"),

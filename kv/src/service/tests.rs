@@ -219,16 +219,32 @@ fn older_stores_get_no_operation_that_they_cannot_decode() {
     assert!(scene.is_quiet());
 }
 
-#[test]
-fn scripts_run_on_the_clients_store_while_others_are_older() {
-    let scene = Scene::with(Some(TWO), |options| {
+/// Starts a script that writes without reading.
+fn run_script(leader: StoreId) -> (Scene, Receiver<Answer>) {
+    let scene = Scene::with(Some(leader), |options| {
         options.interpreter.evaluate = |_, workspace| {
             workspace.execute(&Op::put("k", "v"), &mut workspace.budget(), &mut 0);
             Ok(Bytes::new())
         };
     });
-    scene.service.run_program(Program::eval("", Vec::new(), Vec::new()), KvCallback::new(drop));
+    let (callback, receiver) = KvCallback::pair();
+    scene.service.run_program(Program::eval("", Vec::new(), Vec::new()), callback);
+    (scene, receiver)
+}
 
+#[test]
+fn a_script_never_runs_again_after_an_unknown_outcome() {
+    let (scene, answer) = run_script(ME);
+    scene.proposal().callback.answer(Err(Unknown::LeaderLost.into()));
+    scene.service.tick();
+
+    assert!(scene.is_quiet());
+    assert_eq!(answer.try_recv(), Ok(Err(Unknown::LeaderLost.into())));
+}
+
+#[test]
+fn scripts_run_on_the_clients_store_while_others_are_older() {
+    let (scene, _answer) = run_script(TWO);
     let sent = Request::decode(&scene.host.0.lock().requests[0].2).unwrap();
     assert!(matches!(sent.ops[..], [Op::PutExpiring { .. }]), "{sent:?}");
     scene.answer_request(&done());

@@ -125,6 +125,7 @@ const SHELLS: &[&str] = &[
     "node/",
     "platform/",
     "replica.rs",
+    "replica/tcp.rs",
     "start/directory.rs",
     "state/machine.rs",
     "testing.rs",

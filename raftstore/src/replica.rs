@@ -1,5 +1,6 @@
 //! Replicates a [`State`]. If you're new to this crate, start here.
 
+#[cfg(feature = "tcp")]
 mod tcp;
 
 use std::io;
@@ -35,7 +36,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 ///
 /// On startup, call [`Replica::resume`] if the directory already contains a store. If not,
 /// [`Replica::open`] creates a cluster together with other stores, and [`Replica::join`] joins
-/// an existing one.
+/// an existing one. These three need the default feature `tcp`.
 ///
 /// All stores must be running to create a cluster, but from then on, a majority is enough. A
 /// store that returns with an empty or outdated directory has lost acknowledged data. It therefore

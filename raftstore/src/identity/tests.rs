@@ -39,6 +39,7 @@ fn greet(a: &Claim, b: &Claim) -> [Result<(), Objection>; 2] {
 }
 
 /// Founds a cluster, which differs for each seed.
+#[cfg(feature = "tcp")]
 pub(crate) fn founded<const N: usize>(seed: u64, stores: [StoreId; N]) -> [Arc<Claim>; N] {
     found(&stores.map(|id| SimDisk::new(seed << 8 | id.0)), stores)
 }

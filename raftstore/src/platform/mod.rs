@@ -10,6 +10,7 @@
 //!
 //! Always sync through the standard library: on macOS, `fsync` and `O_DSYNC` leave the data in the
 //! drive's cache. The public items only exist for `kv`.
+#![cfg_attr(not(feature = "tcp"), allow(dead_code, reason = "some items are for sockets"))]
 
 #[cfg(not(any(target_os = "linux", target_os = "macos")))]
 compile_error!(

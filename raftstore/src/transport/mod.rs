@@ -18,11 +18,16 @@
 //! | [`tcp`] | TCP connections |
 //! | [`mixed`] | a combination of the two |
 //! | [`tls`] | encryption |
+//!
+//! The last three need the default feature `tcp`.
 
 pub mod frame;
 pub mod local;
+#[cfg(feature = "tcp")]
 pub mod mixed;
+#[cfg(feature = "tcp")]
 pub mod tcp;
+#[cfg(feature = "tcp")]
 pub mod tls;
 
 use std::io;

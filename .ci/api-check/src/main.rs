@@ -1,19 +1,20 @@
-//! `api-check JSON` lists the public items in rustdoc's JSON. `api-check JSON LISTING` fails if
-//! they break a program that was written against that listing.
+//! `api-check JSON` lists the public items in rustdoc's JSON. `api-check JSON LISTING...` fails if
+//! they break a program that was written against one of those listings.
 //!
 //! The lines come from the `public-api` crate, and all of them must remain. Further lines state
 //! what an addition can break: the members of exhaustive types, and the required items of traits.
 
+mod link;
+
 use std::collections::BTreeSet;
 use std::error::Error;
+use std::path::Path;
 use std::process::ExitCode;
 use std::{env, fs};
 
 use public_api::PublicItem;
 use public_api::tokens::Token;
-use rustdoc_types::{
-    Attribute, Crate, FORMAT_VERSION, Id, Item, ItemEnum, StructKind, VariantKind,
-};
+use rustdoc_types::{Attribute, Crate, Id, Item, ItemEnum, StructKind, VariantKind};
 
 /// Programs can't name these traits on a stable toolchain.
 const UNSTABLE: [&str; 4] = ["Freeze", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin"];
@@ -21,22 +22,30 @@ const UNSTABLE: [&str; 4] = ["Freeze", "StructuralPartialEq", "TrivialClone", "U
 /// Marks the lines whose list may shrink.
 const REQUIRES: &str = " requires only:";
 
-fn main() -> Result<ExitCode, Box<dyn Error>> {
-    let json = env::args().nth(1).ok_or("usage: api-check JSON [LISTING]")?;
-    let current = list(&json).map_err(|error| format!("{json}: {error}"))?;
-    let Some(path) = env::args().nth(2) else {
-        current.iter().for_each(|line| println!("{line}"));
-        return Ok(ExitCode::SUCCESS);
-    };
+/// A module of this name in the root of a crate promises nothing, except through re-exports.
+const INTERNAL: &str = "internal";
 
-    let released = fs::read_to_string(&path).map_err(|error| format!("{path}: {error}"))?;
-    if released.is_empty() {
-        return Err(format!("{path} is empty").into());
+fn main() -> Result<ExitCode, Box<dyn Error>> {
+    let json = env::args().nth(1).ok_or("usage: api-check JSON [LISTING...]")?;
+    let current = list(Path::new(&json)).map_err(|error| format!("{json}: {error}"))?;
+    if env::args().len() == 2 {
+        current.iter().for_each(|line| println!("{line}"));
     }
-    let broken: Vec<_> = released.lines().filter(|line| !holds(line, &current)).collect();
-    broken.iter().for_each(|line| println!("no longer true: {line}"));
-    println!("{path}: {} of {} lines broken", broken.len(), released.lines().count());
-    Ok(if broken.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+
+    let mut status = ExitCode::SUCCESS;
+    for path in env::args().skip(2) {
+        let released = fs::read_to_string(&path).map_err(|error| format!("{path}: {error}"))?;
+        if released.is_empty() {
+            return Err(format!("{path} is empty").into());
+        }
+        let broken: Vec<_> = released.lines().filter(|line| !holds(line, &current)).collect();
+        broken.iter().for_each(|line| println!("no longer true: {line}"));
+        println!("{path}: {} of {} lines broken", broken.len(), released.lines().count());
+        if !broken.is_empty() {
+            status = ExitCode::FAILURE;
+        }
+    }
+    Ok(status)
 }
 
 /// Returns whether a line of a release is still true.
@@ -50,15 +59,18 @@ fn holds(line: &str, current: &BTreeSet<String>) -> bool {
     traits.any(|(other, items)| other == name && items.split_whitespace().all(was_required))
 }
 
-fn list(json: &str) -> Result<BTreeSet<String>, Box<dyn Error>> {
-    let krate: Crate = serde_json::from_slice(&fs::read(json)?)?;
-    if krate.format_version != FORMAT_VERSION {
-        let found = krate.format_version;
-        return Err(
-            format!("format {found} is unknown; update the dependencies of api-check").into()
-        );
+fn list(json: &Path) -> Result<BTreeSet<String>, Box<dyn Error>> {
+    let mut krate = link::link(json)?;
+    let mut root = krate.index[&krate.root].clone();
+    if let ItemEnum::Module(module) = &mut root.inner {
+        module.items.retain(|id| krate.index[id].name.as_deref() != Some(INTERNAL));
     }
-    let api = public_api::Builder::from_rustdoc_json(json).omit_blanket_impls(true).build()?;
+    krate.index.insert(krate.root, root);
+
+    // `public-api` only reads files.
+    let linked = json.with_extension("linked");
+    fs::write(&linked, serde_json::to_vec(&krate)?)?;
+    let api = public_api::Builder::from_rustdoc_json(linked).omit_blanket_impls(true).build()?;
 
     let mut lines = BTreeSet::new();
     for public in api.items() {

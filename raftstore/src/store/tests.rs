@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use raft::{ConfState, NodeId, SnapshotMeta};
+use raft::{ConfState, Entries, HardState, LogId, NodeId, SnapshotMeta};
 
 use super::*;
 use crate::applier::Applier;

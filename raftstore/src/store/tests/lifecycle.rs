@@ -3,7 +3,7 @@
 use raft::Message;
 
 use super::*;
-use crate::machine::{Assignment, ReplicaChange};
+use crate::machine::{Assignment, ReplicaChange, SPLIT_START};
 
 const R2: RegionId = RegionId(2);
 

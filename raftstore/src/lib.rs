@@ -92,7 +92,6 @@ pub mod wal;
 
 mod ids;
 mod mailbox;
-mod reads;
 mod replica;
 #[cfg(test)]
 mod testing;

@@ -2,10 +2,9 @@
 
 use raft::{Index, NodeId};
 
-use super::group::CompactionLimits;
+use super::group::{CompactionLimits, ReadLimits};
 use crate::cluster::VERSION;
 use crate::machine::Machine;
-use crate::reads::ReadLimits;
 use crate::region::{RegionId, StoreId};
 
 #[derive(Clone, Debug)]

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use crate::{assert_none, sources};
 
 const RAFTSTORE: &str = "platform ids mailbox codec disk region cluster command wal identity \
-    storage proposals reads machine snapshot applier store forward start transport node state \
+    storage proposals machine snapshot applier store forward start transport node state \
     replica testing";
 
 const KV: &str = "text directory command answer limits lua pattern clock memory http options resp engine \

@@ -9,6 +9,7 @@ mod checks;
 mod compaction;
 mod members;
 mod quiet;
+mod reads;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -25,7 +26,6 @@ use crate::codec::ENTRY_BYTES_MAX;
 use crate::codec::message::PeerMessage;
 use crate::command::{self, Command, CommandKind, StateCheck};
 use crate::machine::{Callback, LocalRead, Machine, Refusal, Unknown};
-use crate::reads::ReadQueue;
 use crate::region::{Epoch, MemberStep, Region, RegionId, StoreId};
 use crate::snapshot::{HashState, Received, SendSnapshot, SnapshotId, SnapshotSender};
 use crate::storage::{LogRead, Slot};
@@ -39,6 +39,8 @@ pub(crate) use compaction::CompactionLimits;
 use members::MemberWatch;
 use quiet::Rest;
 pub(crate) use quiet::{Notice, may_be_quiet};
+pub(crate) use reads::ReadLimits;
+use reads::ReadQueue;
 
 /// The maximum number of unknown members to remember. New members may send messages before this
 /// store has learned about them, but we need a limit because ids can also be forged.

@@ -38,6 +38,7 @@ mod lifecycle;
 mod liveness;
 mod ready;
 mod room;
+mod signal;
 mod status;
 mod ticks;
 
@@ -60,10 +61,11 @@ pub use config::StoreConfig;
 use group::{Group, Notice};
 use lifecycle::Lifecycle;
 pub(crate) use lifecycle::Opening;
-use liveness::{BEAT_REGION, Liveness};
+use liveness::Liveness;
 pub use ready::{Batch, Outgoing, StoreReady, WrittenBatch};
 use ready::{GroupWrite, GroupWritten};
 pub(crate) use room::DiskSpace;
+use signal::Signal;
 pub use status::{Counters, MemberStatus, RegionStatus, RoleChange};
 use ticks::WakeQueue;
 
@@ -164,8 +166,9 @@ impl<M: Machine> Store<M> {
     /// message, it is dropped.
     #[doc(alias = "onRaftMsg")]
     pub fn step(&mut self, from: StoreId, message: PeerMessage) {
-        if message.region == BEAT_REGION {
-            return self.on_beat(from, message.room, &message.message);
+        let signal = Signal::of(message.region, &message.message.body);
+        if let Some(Signal::Beat { incarnation }) = signal {
+            return self.on_beat(from, message.room, incarnation);
         }
         let Some(PeerMessage { region, room, message, .. }) = self.hold(from, message) else {
             return;
@@ -192,7 +195,7 @@ impl<M: Machine> Store<M> {
         // Snapshots go through [`Store::snapshot_received`].
         let is_snapshot = matches!(message.body, Body::InstallSnapshot { .. });
         // Only a live leader can fall silent, which is what would wake this follower.
-        let notice = Notice::of(&message).filter(|_| self.liveness.is_live(from));
+        let notice = Notice::of(region, &message).filter(|_| self.liveness.is_live(from));
         let step = |group: &mut Group<M>| {
             group.step(from, message).map(|()| notice.into_iter().for_each(|it| group.heed(it)))
         };

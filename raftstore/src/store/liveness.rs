@@ -1,20 +1,14 @@
 //! Tells which other stores are running, for the regions that send no heartbeats of their own.
 //!
-//! Stores that share a region which may go quiet send each other a *beat* at each heartbeat. It is
-//! a [`Body::Heartbeat`] for region 0, with the sender's incarnation in place of the commit index.
-//! A store is *live* until no beat has arrived for an election timeout.
+//! Stores that share a region which may go quiet send each other a *beat* at each heartbeat,
+//! with the sender's incarnation (see [`signal`]). A store is *live* until no beat has arrived for
+//! an election timeout.
 
 use std::collections::BTreeMap;
 
-use raft::{Body, Message, NodeId};
-
 use super::group::may_be_quiet;
-use super::{DiskSpace, Outgoing, StoreConfig};
-use crate::codec::message::PeerMessage;
-use crate::region::{Epoch, Region, RegionId, StoreId};
-
-/// The region of a beat. No real region has this id.
-pub(super) const BEAT_REGION: RegionId = RegionId(0);
+use super::{DiskSpace, Outgoing, StoreConfig, signal};
+use crate::region::{Region, RegionId, StoreId};
 
 #[derive(Debug)]
 pub(crate) struct Liveness {
@@ -81,8 +75,7 @@ impl Liveness {
     }
 
     /// Records a beat. Returns whether its sender has returned or restarted.
-    pub(super) fn hear(&mut self, now: u64, from: StoreId, beat: &Message) -> bool {
-        let Body::Heartbeat { commit: incarnation, .. } = beat.body else { return false };
+    pub(super) fn hear(&mut self, now: u64, from: StoreId, incarnation: u64) -> bool {
         let Some(known) = self.stores.get_mut(&from) else { return false };
 
         let before = known.last_beat.replace(Beat { at: now, incarnation });
@@ -107,13 +100,9 @@ impl Liveness {
     pub(super) fn beat(&self, room: u64, out: &mut Outgoing) {
         let others = self.stores.iter().filter(|(id, known)| **id != self.me && known.beating > 0);
         for (&store, _) in others {
-            let Some((from, to)) = NodeId::new(self.me.0).zip(NodeId::new(store.0)) else {
-                continue;
-            };
-            let body = Body::Heartbeat { commit: self.incarnation, read: 0 };
-            let message = Message { from, to, term: 0, body };
-            let epoch = Epoch::default();
-            out.push(store, PeerMessage { region: BEAT_REGION, epoch, room, message });
+            if let Some(beat) = signal::beat(self.me, store, self.incarnation, room) {
+                out.push(store, beat);
+            }
         }
     }
 }

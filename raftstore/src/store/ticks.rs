@@ -4,8 +4,6 @@
 
 use std::collections::BTreeSet;
 
-use raft::Message;
-
 use super::Store;
 use super::group::{Group, may_be_quiet};
 use crate::applier::Task;
@@ -83,10 +81,10 @@ impl<M: Machine> Store<M> {
         }
     }
 
-    pub(super) fn on_beat(&mut self, from: StoreId, room: u64, beat: &Message) {
+    pub(super) fn on_beat(&mut self, from: StoreId, room: u64, incarnation: Option<u64>) {
         self.counters.messages_in += 1;
         self.space.heard(from, room);
-        if self.liveness.hear(self.now, from, beat) {
+        if incarnation.is_some_and(|it| self.liveness.hear(self.now, from, it)) {
             self.wake_regions_of(from);
         }
     }

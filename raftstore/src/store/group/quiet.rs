@@ -8,10 +8,10 @@
 //!  follower  awake ──────────────────────────▼─┴───────────────────────────► quiet
 //! ```
 //!
-//! A drowsy leader keeps ticking, but its heartbeats are *notices*: they carry [`NOTICE`] in place
-//! of a read's number. A follower that has applied the whole log goes quiet, and returns the same
-//! value. Any other message wakes a replica, and so does a request. The store wakes it when another
-//! store fails or returns, see [`crate::store::liveness`].
+//! A drowsy leader keeps ticking, but its heartbeats are *notices* (see [`signal`]). A follower
+//! that has applied the whole log goes quiet, and replies with its *consent*. Any other message
+//! wakes a replica, and so does a request. The store wakes it when another store fails or returns,
+//! see [`crate::store::liveness`].
 //!
 //! **Leases** count ticks, so a stopped clock would make one last for ever. Replies to notices
 //! don't extend the lease, and the leader stays drowsy until it has run out. A follower's promise
@@ -27,10 +27,8 @@ use crate::cluster::QUIET_VERSION;
 use crate::machine::Machine;
 use crate::region::{Health, Region, RegionId, next_step};
 use crate::store::liveness::Liveness;
+use crate::store::signal::{self, Signal};
 use crate::store::{DiskSpace, MemberStatus, Outgoing, StoreConfig};
-
-/// No read ever gets this number.
-const NOTICE: u64 = u64::MAX;
 
 pub(crate) fn may_be_quiet(region: &Region) -> bool {
     region.id != RegionId::FIRST && region.version >= QUIET_VERSION
@@ -45,9 +43,9 @@ pub(crate) struct Notice {
 }
 
 impl Notice {
-    pub(crate) fn of(message: &Message) -> Option<Notice> {
-        let Body::Heartbeat { commit, read: NOTICE } = message.body else { return None };
-        Some(Notice { leader: message.from, term: message.term, last: commit })
+    pub(crate) fn of(region: RegionId, message: &Message) -> Option<Notice> {
+        let Signal::Notice { last } = Signal::of(region, &message.body)? else { return None };
+        Some(Notice { leader: message.from, term: message.term, last })
     }
 }
 
@@ -110,21 +108,21 @@ impl<M: Machine> Group<M> {
         }
     }
 
-    /// Wakes the replica if a message calls for it. Raft must not take [`NOTICE`] for the number of
-    /// a read, so this removes it from replies.
+    /// Wakes the replica if a message calls for it. Raft must not take a consent for the
+    /// confirmation of a read, so this turns it into a plain reply.
     #[inline]
     pub(super) fn wake_for(&mut self, message: &mut Message) {
         let from = message.from;
-        let Body::HeartbeatReply { read, .. } = &mut message.body else {
+        let Body::HeartbeatReply { commit, .. } = message.body else {
             self.wake();
             if self.rest.has_woken && !self.is_leader() && self.raw.leader() == Some(from) {
                 self.rest.has_woken = false;
             }
             return;
         };
-        let is_quiet = *read == NOTICE;
+        let is_quiet = self.is_consent(&message.body);
         if is_quiet {
-            *read = 0;
+            message.body = Body::HeartbeatReply { read: 0, commit };
         }
 
         match self.rest.phase {
@@ -142,13 +140,23 @@ impl<M: Machine> Group<M> {
     /// follower is quiet.
     #[inline]
     pub(super) fn mark(&self, body: &mut Body) {
-        match body {
-            Body::Heartbeat { commit, read } if !self.is_awake() => {
-                *read = if *commit == self.raw.last().index { NOTICE } else { 0 };
+        match *body {
+            Body::Heartbeat { commit, .. } if !self.is_awake() => {
+                *body = match commit == self.raw.last().index {
+                    true => signal::notice(commit),
+                    false => Body::Heartbeat { commit, read: 0 },
+                };
             }
-            Body::HeartbeatReply { read: read @ NOTICE, .. } if !self.is_quiet() => *read = 0,
+            Body::HeartbeatReply { commit, .. } if self.is_consent(body) && !self.is_quiet() => {
+                *body = Body::HeartbeatReply { read: 0, commit };
+            }
             _ => {}
         }
+    }
+
+    #[inline]
+    fn is_consent(&self, body: &Body) -> bool {
+        Signal::of(self.region.id, body) == Some(Signal::Consent)
     }
 
     /// Goes quiet if possible, after Raft has processed a notice from a live store.

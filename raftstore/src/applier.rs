@@ -60,6 +60,13 @@ impl<M: Machine> Task<M> {
     }
 }
 
+/// A record that changes a log from outside of Raft.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LogEvent {
+    Split,
+    Removal,
+}
+
 /// The effects of a task, reported to the store.
 #[derive(Debug)]
 #[must_use = "the store waits for it"]

@@ -30,7 +30,7 @@ use raft::{RawNode, RoleKind};
 
 use super::group::Group;
 use super::{GroupWrite, Store};
-use crate::applier::{SaveRequest, Task};
+use crate::applier::{LogEvent, SaveRequest, Task};
 use crate::codec::message::PeerMessage;
 use crate::machine::{Assignment, Machine, ReplicaChange, SPLIT_START};
 use crate::region::{Region, RegionId, StoreId};
@@ -39,13 +39,6 @@ use crate::wal::{GroupLog, LogReader};
 
 /// The most recent messages that are kept for a replica until it has the data of a split.
 const HELD_MAX: usize = 16;
-
-/// A record that changes a log from outside of Raft.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LogEvent {
-    Split,
-    Removal,
-}
 
 pub(super) struct Lifecycle {
     reader: LogReader,

@@ -3,8 +3,7 @@
 use raft::{Entries, HardState, LogId, Snapshot, Write, Written};
 
 use super::RoleChange;
-use super::lifecycle::LogEvent;
-use crate::applier::Task;
+use crate::applier::{LogEvent, Task};
 use crate::codec::message::PeerMessage;
 use crate::machine::{Machine, SPLIT_START};
 use crate::region::{RegionId, StoreId};

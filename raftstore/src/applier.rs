@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use raft::{Applied, Apply, Entries, EntryRef, Index, LogId};
 
 use crate::command::{StateCheck, is_housekeeping};
-use crate::machine::{Callback, Effects, Machine, Refusal, ReplicaChange};
+use crate::machine::{Callback, Effects, Machine, Refusal, ReplicaChange, SPLIT_START};
 use crate::region::{Region, RegionId, StoreId};
 use crate::snapshot::SnapshotSource;
 
@@ -34,8 +34,8 @@ pub enum Task<M: Machine> {
     Snapshot { region: RegionId },
     /// A snapshot has replaced the log, and now needs to be loaded.
     ///
-    /// Without a file, the log either starts after the data of a split
-    /// ([`SPLIT_START`](crate::machine::SPLIT_START)), or it has been removed ([`LogId::ZERO`]).
+    /// Without a file, the log either starts after the data of a split ([`SPLIT_START`]), or it has
+    /// been removed ([`LogId::ZERO`]).
     Install {
         region: RegionId,
         last: LogId,
@@ -65,6 +65,24 @@ impl<M: Machine> Task<M> {
 pub(crate) enum LogEvent {
     Split,
     Removal,
+}
+
+impl LogEvent {
+    /// Returns the task that reports this event. [`Task`] can't get another variant, so it is a
+    /// [`Task::Install`] without a file.
+    pub(crate) fn to_task<M: Machine>(self, region: RegionId) -> Task<M> {
+        let last = match self {
+            LogEvent::Split => SPLIT_START,
+            LogEvent::Removal => LogId::ZERO,
+        };
+        Task::Install { region, last, file: String::new() }
+    }
+
+    /// Returns the event that a [`Task::Install`] reports, or `None` if it is a real snapshot.
+    pub(crate) fn of_install(last: LogId, file: &str) -> Option<LogEvent> {
+        let event = if last == LogId::ZERO { LogEvent::Removal } else { LogEvent::Split };
+        file.is_empty().then_some(event)
+    }
 }
 
 /// The effects of a task, reported to the store.
@@ -225,8 +243,11 @@ impl<M: Machine> Applier<M> {
             Task::Apply { region, apply } => self.apply(region, apply, reports),
             Task::Read { region, index, queries } => self.read(region, index, queries),
             Task::Snapshot { region } => reports.extend(self.view(region)),
-            Task::Install { region, last, file } if M::CAN_SPLIT && file.is_empty() => {
-                reports.extend(self.follow_log(region, last));
+            Task::Install { region, last, file }
+                if M::CAN_SPLIT
+                    && let Some(event) = LogEvent::of_install(last, &file) =>
+            {
+                reports.extend(self.follow_log(region, last, event));
             }
             Task::Install { region, last, file } => {
                 if M::CAN_SPLIT && !self.regions.contains_key(&region) {
@@ -238,8 +259,13 @@ impl<M: Machine> Applier<M> {
     }
 
     /// Follows a log that now starts after a split, or that has been removed.
-    pub(crate) fn follow_log(&mut self, region: RegionId, last: LogId) -> Option<AppliedReport> {
-        if last != LogId::ZERO {
+    pub(crate) fn follow_log(
+        &mut self,
+        region: RegionId,
+        last: LogId,
+        event: LogEvent,
+    ) -> Option<AppliedReport> {
+        if event == LogEvent::Split {
             self.open(region, last.index);
             return None;
         }

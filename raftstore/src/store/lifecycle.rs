@@ -30,7 +30,7 @@ use raft::{RawNode, RoleKind};
 
 use super::group::Group;
 use super::{GroupWrite, Store};
-use crate::applier::{LogEvent, SaveRequest, Task};
+use crate::applier::{LogEvent, SaveRequest};
 use crate::codec::message::PeerMessage;
 use crate::machine::{Assignment, Machine, ReplicaChange, SPLIT_START};
 use crate::region::{Region, RegionId, StoreId};
@@ -252,9 +252,9 @@ impl<M: Machine> Store<M> {
 
     /// Continues after the record of a closed replica has become durable.
     pub(super) fn event_persisted(&mut self, id: RegionId, event: LogEvent) {
-        let install = |last| Task::Install { region: id, last, file: String::new() };
+        self.early.tasks.push(event.to_task(id));
         if event == LogEvent::Removal {
-            return self.early.tasks.push(install(LogId::ZERO));
+            return;
         }
         let Some(Closed::Splitting { child, peer, hard_state, has_promised }) =
             self.lifecycle.closed.remove(&id)
@@ -262,7 +262,6 @@ impl<M: Machine> Store<M> {
             unreachable!("a replica stays closed until its record is durable");
         };
 
-        self.early.tasks.push(install(SPLIT_START));
         let (region, applied) = (child.region, SPLIT_START.index);
         let log = GroupLog { hard_state, compacted: SPLIT_START, terms: Vec::new(), last: applied };
         let opening = Opening { region, peer, log, applied, durable: applied, has_promised };

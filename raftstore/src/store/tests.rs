@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use raft::{ConfState, Entries, HardState, LogId, NodeId, SnapshotMeta};
 
 use super::*;
-use crate::applier::Applier;
+use crate::applier::{Applier, LogEvent};
 use crate::codec::ENTRY_BYTES_MAX;
 use crate::command::{self, CommandKind};
 use crate::disk::SimDisk;
@@ -133,8 +133,10 @@ impl Node {
             for task in self.tasks.drain(..) {
                 match task {
                     // The toy can't split, so the tests do that for it.
-                    Task::Install { region, last, file } if file.is_empty() => {
-                        reports.extend(self.applier.follow_log(region, last));
+                    Task::Install { region, last, file }
+                        if let Some(event) = LogEvent::of_install(last, &file) =>
+                    {
+                        reports.extend(self.applier.follow_log(region, last, event));
                     }
                     task => self.applier.run(task, &mut reports),
                 }

@@ -51,7 +51,6 @@ pub mod cli;
 pub mod client;
 pub mod command;
 pub mod engine;
-pub mod http;
 pub mod limits;
 pub mod machine;
 pub mod memory;
@@ -68,8 +67,6 @@ mod directory;
 mod execute;
 mod flatten;
 mod ledger;
-#[cfg(feature = "lua")]
-mod lua;
 mod options;
 mod pattern;
 mod persist;
@@ -84,6 +81,8 @@ pub use answer::{Answer, Error};
 pub use callback::{KvCallback, Query};
 pub use client::Client;
 pub use command::{Cf, Condition, Expiry, Op, OpError, OpResult, Request, Response, Session};
+#[doc(inline)]
+pub use kv_http as http;
 pub use machine::{Background, CheckpointOptions, KvMachine, OpenError, RegionSnapshot};
 pub use script::{Interpreter, Program};
 

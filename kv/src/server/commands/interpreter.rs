@@ -3,15 +3,17 @@
 use std::panic::{self, AssertUnwindSafe};
 
 use bytes::Bytes;
+use kv_lua::{self as lua, Invocation};
 
 use crate::command::{Op, Response};
-use crate::limits::VALUE_BYTES_MAX;
-use crate::lua::{self, Invocation};
+use crate::limits::{SCRIPT_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::resp::{Output, Oversized, Version};
 use crate::script::workspace::Workspace;
 use crate::script::{Mode, Script};
 use crate::server::batch::{self, Effect, Pipeline};
 use crate::server::commands::{Failure, Handler, Spec, find};
+
+const _: () = assert!(lua::SCRIPT_BYTES_MAX == SCRIPT_BYTES_MAX);
 
 /// See [`Evaluate`](crate::script::Evaluate).
 pub(crate) fn evaluate(

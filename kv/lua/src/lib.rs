@@ -6,7 +6,11 @@
 //! - A run ends soon after [`Store::must_stop`] says so, and can't catch that (`context`).
 //! - A run uses a bounded amount of memory and stack, in Lua and in Rust.
 //!
-//! The module uses no clock, thread, file or socket, and nothing of the crate but a limit.
+//! The crate uses no clock, thread, file or socket. It is a part of `kv`, and makes no promises of
+//! its own.
+
+#![forbid(unsafe_code)]
+#![allow(missing_docs)]
 
 mod arguments;
 mod bit;
@@ -29,21 +33,24 @@ use bytes::Bytes;
 use self::interpreter::Interpreter;
 use self::source::Source;
 
+/// For the source of a script. Compiling it can't be interrupted.
+pub const SCRIPT_BYTES_MAX: usize = 128 << 10;
+
 /// A script and its input.
-pub(crate) struct Invocation<'a> {
-    pub(crate) source: &'a Bytes,
-    pub(crate) keys: &'a [Bytes],
-    pub(crate) args: &'a [Bytes],
+pub struct Invocation<'a> {
+    pub source: &'a Bytes,
+    pub keys: &'a [Bytes],
+    pub args: &'a [Bytes],
     /// The seed of `math.random`. The same seed gives the same numbers.
-    pub(crate) seed: u64,
+    pub seed: u64,
     /// Whether the client speaks RESP3.
-    pub(crate) is_resp3: bool,
+    pub is_resp3: bool,
     /// Set for `EVAL_RO`.
-    pub(crate) is_read_only: bool,
+    pub is_read_only: bool,
 }
 
 /// The data that a script works on.
-pub(crate) trait Store {
+pub trait Store {
     /// Executes a command (at least one argument), and returns its reply encoded in RESP2.
     fn call(&mut self, args: &[Bytes], is_read_only: bool) -> Bytes;
 
@@ -57,7 +64,7 @@ pub(crate) trait Store {
 ///
 /// Fails if the script doesn't compile, raises an error or hits a limit. The text starts with its
 /// code and has no line break. The caller must undo the script's writes.
-pub(crate) fn run(invocation: &Invocation<'_>, store: &mut dyn Store) -> Result<Bytes, String> {
+pub fn run(invocation: &Invocation<'_>, store: &mut dyn Store) -> Result<Bytes, String> {
     let source = Source::parse(invocation.source)?;
     if invocation.is_read_only && invocation.source.starts_with(b"#!") && !source.is_read_only {
         return Err("ERR Can not execute a script with write flag using *_ro command.".into());
@@ -66,7 +73,7 @@ pub(crate) fn run(invocation: &Invocation<'_>, store: &mut dyn Store) -> Result<
 }
 
 /// Checks that a script compiles. The errors are those of [`run`].
-pub(crate) fn compile(source: &Bytes) -> Result<(), String> {
+pub fn compile(source: &Bytes) -> Result<(), String> {
     let source = Source::parse(source)?;
     Interpreter::with(|interpreter| interpreter.compile(&source).map(drop))
 }

@@ -4,6 +4,9 @@
 //! too large or too slow. There's also a limit on the number of connections: new ones replace the
 //! oldest, so that clients that don't send any requests can't keep others from reading `/health`.
 
+#![forbid(unsafe_code)]
+#![allow(missing_docs)]
+
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, TcpListener, TcpStream};

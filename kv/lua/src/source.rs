@@ -1,7 +1,7 @@
 //! Checks a script's text before Lua compiles it, and reads its shebang.
 
 use super::errors::printable;
-use crate::limits::SCRIPT_BYTES_MAX;
+use crate::SCRIPT_BYTES_MAX;
 
 /// Lua compiles a chain of branches in quadratic time, and can't be interrupted while it does.
 const BRANCHES_MAX: usize = 4096;

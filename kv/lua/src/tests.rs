@@ -6,7 +6,7 @@ use mlua::Lua;
 
 use super::redis::sha1_hex;
 use super::{Invocation, Store, compile, run};
-use crate::limits::SCRIPT_BYTES_MAX;
+use crate::SCRIPT_BYTES_MAX;
 
 const STOPPED: &str = "ERR stopped";
 const OUT_OF_MEMORY: &str = "ERR the script needs more than 64 MiB of memory";

@@ -65,6 +65,9 @@ pub const OPS_MAX: usize = 128 << 10;
 /// fits, and so does [`Op::Get`].
 pub const RESPONSE_BYTES_MAX: usize = 16 << 20;
 
+/// Responses and replies share larger values with the state. Copying is cheaper for smaller ones.
+pub(crate) const SHARED_BYTES_MIN: usize = 16 << 10;
+
 /// Requests that visit more keys (which takes up to 20 ms) are handed to a separate thread.
 const KEYS_SHORT: u64 = 16 << 10;
 

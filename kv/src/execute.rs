@@ -16,11 +16,11 @@ use crate::answer::{Answer, Error};
 use crate::command::conditions::Test;
 use crate::command::step::{Lock, Skips};
 use crate::command::{
-    Cf, Condition, Op, OpError, OpResult, RESPONSE_BYTES_MAX, Request, Response, VALUE_BYTES_MAX,
+    Cf, Condition, Op, OpError, OpResult, RESPONSE_BYTES_MAX, Request, Response, SHARED_BYTES_MIN,
+    VALUE_BYTES_MAX,
 };
 use crate::engine::{Read, RegionData, RegionState, Value, WriteBatch};
 use crate::ledger::{Claim, Facts};
-use crate::resp::SHARED_BYTES_MIN;
 use crate::{pattern, watches};
 
 /// Counted for each key and value in a response, or it could contain any number of empty ones.

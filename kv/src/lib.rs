@@ -70,9 +70,8 @@ mod ledger;
 mod options;
 mod pattern;
 mod persist;
-mod resp;
+mod redis;
 mod router;
-mod script;
 mod shared;
 mod text;
 mod watches;
@@ -84,7 +83,7 @@ pub use command::{Cf, Condition, Expiry, Op, OpError, OpResult, Request, Respons
 #[doc(inline)]
 pub use kv_http as http;
 pub use machine::{Background, CheckpointOptions, KvMachine, OpenError, RegionSnapshot};
-pub use script::{Interpreter, Program};
+pub use redis::script::{Interpreter, Program};
 
 mod compat;
 

@@ -42,12 +42,12 @@ use crate::execute::expiry::wall_offset;
 use crate::machine::KvMachine;
 use crate::options::Reads;
 use crate::persist::snapshot::RegionSnapshot;
+use crate::redis::script::{Interpreter, Program};
 use crate::router::Router;
 pub use crate::router::backup::Backup;
 use crate::router::census::Beat;
 use crate::router::fences::Fences;
 use crate::router::leader::{Leader, ListStores};
-use crate::script::{Interpreter, Program};
 use crate::shared::Shared;
 
 /// A store warns if its wall clock differs from the cluster's time of day by more than this.

@@ -69,7 +69,7 @@ use crate::metrics::{Figures, Recovery};
 pub use crate::options::Reads;
 use crate::persist::checkpoint;
 use crate::persist::snapshot::RegionSnapshot;
-use crate::script::Interpreter;
+use crate::redis::script::Interpreter;
 use crate::server::{ClientLoad, RedisOptions, RedisServer, Stopper};
 use crate::service::{KvService, ServiceOptions};
 

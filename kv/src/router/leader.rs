@@ -28,7 +28,7 @@ use crate::command::{OpResult, Request, Response};
 use crate::directory::SPLIT_VERSION;
 use crate::ledger::Claim;
 use crate::machine::KvMachine;
-use crate::script::PROGRAM;
+use crate::redis::script::PROGRAM;
 use crate::shared::Shared;
 
 /// Precedes the id of a region in a forwarded request, unless that is the first region.

@@ -57,7 +57,7 @@ use crate::command::{KEY_BYTES_MAX, OPS_MAX, Op, REQUEST_BYTES_MAX, Request, VAL
 use crate::engine::RegionData;
 use crate::options::Reads;
 use crate::persist::snapshot::RegionSnapshot;
-use crate::script::Interpreter;
+use crate::redis::script::Interpreter;
 use crate::shared::Listener;
 
 /// Keys to delete at once. This takes about a millisecond on each replica.

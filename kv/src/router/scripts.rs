@@ -1,4 +1,4 @@
-//! Executes [programs](crate::script) at the leader of their smallest key.
+//! Executes [programs](crate::redis::script) at the leader of their smallest key.
 //!
 //! ```text
 //!            ┌────────────── a check has failed ───────────────┐
@@ -31,9 +31,9 @@ use crate::command::conditions::SCRIPT_VERSION;
 use crate::command::{Op, OpResult, RESPONSE_BYTES_MAX, Request, Response};
 use crate::execute::expiry::wall_offset;
 use crate::ledger;
-use crate::script::batch::{self, Input, Outcome, Task};
-use crate::script::workspace::{KEYS_MAX, TOO_MANY_KEYS};
-use crate::script::{Pace, Program};
+use crate::redis::script::batch::{self, Input, Outcome, Task};
+use crate::redis::script::workspace::{KEYS_MAX, TOO_MANY_KEYS};
+use crate::redis::script::{Pace, Program};
 
 /// How often a batch reads further keys, before it has all that it needs.
 const READS_MAX: u32 = 256;

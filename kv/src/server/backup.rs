@@ -19,9 +19,9 @@ use raftstore::Unknown;
 use crate::answer::Error;
 use crate::callback::KvCallback;
 use crate::persist::snapshot::begin_backup;
+use crate::redis::reply::error_text;
 use crate::router::backup::{Backup, Download, Page, Source};
 use crate::server::Backend;
-use crate::server::batch::error_text;
 use crate::server::connection::Connection;
 use crate::server::event_loop::ServerState;
 

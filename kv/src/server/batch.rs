@@ -1,4 +1,4 @@
-//! Combines a client's commands into requests, and converts the results to replies.
+//! Combines a client's commands into requests, and hands each command its results.
 //!
 //! Each connection has at most one request in flight. Commands that arrive in the meantime go into
 //! the next one, so a long pipeline only takes a single log entry. This also keeps everything in
@@ -25,13 +25,14 @@ use raftstore::Refusal;
 use crate::answer::{Answer, Error};
 use crate::command::{OPS_MAX, Op, OpError, OpResult, Request, Response, Session};
 use crate::execute::returns_old;
-use crate::resp::{Output, Version};
-use crate::script::{Mode, Program, Script};
+use crate::limits;
+use crate::redis::arguments::Failure;
+use crate::redis::reply::Shape;
+use crate::redis::script::{Mode, Program, Script};
+use crate::redis::table::{Effect, Translate};
 use crate::server::RegionCommand;
-use crate::server::commands::Failure;
-use crate::server::scan::Cursors;
-use crate::server::script_cache::{ScriptCache, Sha};
-use crate::{limits, pattern};
+use crate::server::replies::{self, Names, Reply, ReplyContext, Watched};
+use crate::server::script_cache::Sha;
 
 /// We don't add any more commands to a batch of this size.
 const BYTES_MAX: usize = 1 << 20;
@@ -45,25 +46,12 @@ const READY_BYTES_MIN: usize = 512;
 /// This many values always fit into a response, even if all of them have the maximum size.
 const VALUES_ALWAYS_FIT: usize = crate::command::RESPONSE_BYTES_MAX / limits::VALUE_BYTES_MAX - 1;
 
-/// Decides which commands can be combined.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Effect {
-    Local,
-    Read,
-    Scan,
-    Write,
-    /// Only together with other scripts.
-    Script,
-    /// Not together with any other command.
-    Alone,
-}
-
 #[derive(Debug)]
 enum ReplyStep {
     /// The reply is already known.
     Ready(Bytes),
     /// Derived from the results of the next `ops` operations.
-    Answer { shape: Shape, ops: usize, is_write: bool },
+    Answer { shape: Reply, ops: usize, is_write: bool },
     /// The response as it is, for `CALL`.
     Encoded,
     /// A list of the next `steps` replies, preceded by results for `checks` watched keys. The client
@@ -154,10 +142,23 @@ impl Pipeline {
         self.steps.push(ReplyStep::Ready(answer));
     }
 
+    /// Adds a command that needs no connection.
+    pub(crate) fn translate(&mut self, command: Translate, args: &[Bytes]) -> Result<(), Failure> {
+        let before = self.ops.len();
+        let shape = command(&mut self.ops, args)?;
+        self.expect(shape.into(), before);
+        Ok(())
+    }
+
     /// Adds operations, and how to turn their results into a reply.
-    pub(crate) fn answer(&mut self, shape: Shape, ops: impl IntoIterator<Item = Op>) {
+    pub(crate) fn answer(&mut self, shape: impl Into<Reply>, ops: impl IntoIterator<Item = Op>) {
         let before = self.ops.len();
         self.ops.extend(ops);
+        self.expect(shape.into(), before);
+    }
+
+    /// Adds the reply for the operations from position `before` on.
+    fn expect(&mut self, shape: Reply, before: usize) {
         let mut is_write = false;
         for op in &self.ops[before..] {
             is_write |= !op.is_read_only();
@@ -171,12 +172,12 @@ impl Pipeline {
         self.has_writes |= is_write;
         let ops = self.ops.len() - before;
         // `WATCH` goes through the log, but can be repeated like a read.
-        let is_write = is_write && !matches!(shape, Shape::Watch { .. });
+        let is_write = is_write && !matches!(shape, Reply::Watch { .. });
         self.steps.push(ReplyStep::Answer { shape, ops, is_write });
     }
 
     /// Adds an operation whose result goes to the client.
-    pub(crate) fn ask(&mut self, shape: Shape, op: Op) {
+    pub(crate) fn ask(&mut self, shape: impl Into<Reply>, op: Op) {
         self.answer(shape, [op]);
     }
 
@@ -186,7 +187,7 @@ impl Pipeline {
         self.has_writes = true;
 
         let is_write = script.mode == Mode::Run;
-        let shape = Shape::Script(Box::new((sha, script)));
+        let shape = Reply::Script(Box::new((sha, script)));
         self.steps.push(ReplyStep::Answer { shape, ops: 1, is_write });
         self.ops.push(Script::PLACEHOLDER);
     }
@@ -206,7 +207,7 @@ impl Pipeline {
                     at += checks;
                 }
                 ReplyStep::Answer { shape, ops, .. } => {
-                    if let Shape::Script(call) = shape {
+                    if let Reply::Script(call) = shape {
                         program.scripts.push((at, call.1.clone()));
                     }
                     at += ops;
@@ -227,14 +228,18 @@ impl Pipeline {
         self.session = Some(session);
         self.has_writes = true;
         if session == Session::Open {
-            self.steps.push(ReplyStep::Answer { shape: Shape::Integer, ops: 1, is_write: true });
+            self.steps.push(ReplyStep::Answer {
+                shape: Shape::Integer.into(),
+                ops: 1,
+                is_write: true,
+            });
         }
     }
 
     /// Makes a change to the regions the only command of the batch, which must still be empty.
     pub(crate) fn change_regions(&mut self, command: RegionCommand) {
         self.region_command = Some(Box::new(command));
-        self.steps.push(ReplyStep::Answer { shape: Shape::Done, ops: 1, is_write: true });
+        self.steps.push(ReplyStep::Answer { shape: Shape::Done.into(), ops: 1, is_write: true });
     }
 
     pub(crate) fn take_region_command(&mut self) -> Option<Box<RegionCommand>> {
@@ -412,7 +417,7 @@ impl Pipeline {
                         return Some((i, done));
                     }
                     let mut own = results.by_ref().take(*ops);
-                    write(shape, &mut own, to);
+                    replies::write(shape, &mut own, to);
                     own.for_each(drop);
                     done += ops;
                 }
@@ -461,377 +466,5 @@ impl Pipeline {
     }
 }
 
-/// State for writing replies.
-#[derive(Debug)]
-pub(crate) struct ReplyContext<'a> {
-    pub(crate) output: &'a mut Output,
-    pub(crate) version: Version,
-    /// The id of the client.
-    pub(crate) client: u64,
-    pub(crate) cursors: &'a mut Cursors,
-    pub(crate) scripts: &'a mut ScriptCache,
-    /// A limit on the work for matching keys, see [`pattern::matches`].
-    pub(crate) steps: usize,
-    pub(crate) watched: &'a mut Vec<Watched>,
-    pub(crate) names: &'a mut Names,
-}
-
-/// What a client has said about itself. This is all that a transaction can change in a connection.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Names {
-    pub(crate) client: Bytes,
-    pub(crate) library: Bytes,
-    pub(crate) library_version: Bytes,
-}
-
-/// A watched key as it was at the time of the `WATCH`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Watched {
-    pub(crate) key: Bytes,
-    pub(crate) value: Option<Bytes>,
-    /// See [`Op::ExpiresAt`].
-    pub(crate) expires: i64,
-    /// Tells whether it was written ([`crate::watches`]), whereas the rest tells whether it has
-    /// expired or was flushed. `None` while some stores are too old.
-    pub(crate) token: Option<i64>,
-}
-
-impl Watched {
-    pub(crate) fn bytes(&self) -> usize {
-        128 + self.key.len() + self.value.as_ref().map_or(0, Bytes::len)
-    }
-}
-
-impl ReplyContext<'_> {
-    fn error(&mut self, error: &Error, is_write: bool) {
-        self.output.writer(self.version).error(&error_text(error, is_write));
-    }
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Shape {
-    /// `OK`, or nil if the condition wasn't met.
-    Ok,
-    /// Always `OK`.
-    Done,
-    Value,
-    /// Nil if the key doesn't exist, and this error if it does.
-    Refused(Failure),
-    /// Part of a value, including the byte at `last`. Negative positions count from the end.
-    Range {
-        first: i64,
-        last: i64,
-    },
-    Integer,
-    /// The number of operations that have found or changed a key.
-    Sum,
-    /// 1 if every operation has found or changed a key, and otherwise 0.
-    All,
-    Values,
-    /// Already encoded. The script is forgotten if it doesn't compile.
-    Script(Box<(Sha, Script)>),
-    /// `OK`, and remembers the values, expiry times and tokens.
-    Watch {
-        keys: Vec<Bytes>,
-    },
-    /// `string`, or `none` without a key.
-    Type,
-    /// The remaining time in seconds. Negative values have a special meaning and aren't converted.
-    Seconds,
-    /// A page of keys, and a cursor for the next one. The request asks for one more key, where the
-    /// next page will start.
-    Page {
-        pattern: Option<Bytes>,
-        /// The maximum number of keys to examine.
-        count: u32,
-        /// Where this page starts.
-        cursor: u64,
-    },
-    Keys,
-    /// Empty, because no key can match the pattern.
-    NoPage,
-}
-
-/// For a result of the wrong type (always a bug).
-const MISMATCH: &str = "ERR unexpected result from the store; please report this bug";
-
 pub(crate) const REPLIES_TOO_LARGE: &str =
     "ERR the transaction's replies are too large; use several transactions";
-
-/// Writes the reply to the only command of a batch in RESP2, for a client without a connection.
-#[cfg(feature = "lua")]
-pub(crate) fn write_alone(mut command: Pipeline, response: Response, output: &mut Output) {
-    let mut to = ReplyContext {
-        output,
-        version: Version::V2,
-        client: 0,
-        cursors: &mut Cursors::new(),
-        scripts: &mut ScriptCache::default(),
-        steps: 0,
-        watched: &mut Vec::new(),
-        names: &mut Names::default(),
-    };
-    command.finish(Ok(response), &mut to);
-}
-
-/// Writes the reply to a command.
-pub(crate) fn write(
-    shape: &Shape,
-    mut results: impl ExactSizeIterator<Item = OpResult>,
-    to: &mut ReplyContext<'_>,
-) {
-    let count = results.len();
-    match shape {
-        Shape::Values => values(results, count, to),
-        Shape::Watch { keys } => watch(keys, results, to),
-        Shape::Ok | Shape::Sum | Shape::All => fold(shape, results, to),
-        Shape::NoPage => page(0, &[], to),
-        Shape::Keys => keys(results.next(), to),
-        _ => match (shape, results.next()) {
-            (_, Some(OpResult::Failed(e))) => {
-                to.output.writer(to.version).error(&format!("ERR {e}"));
-            }
-            (Shape::Page { pattern, count, cursor }, Some(OpResult::Pairs { mut pairs, more })) => {
-                let has_next = more || pairs.len() > *count as usize;
-                let mut next = if has_next { pairs.pop().map(|(key, _)| key) } else { None };
-                let mut keys = Vec::new();
-                // If earlier commands have taken some of the steps, a retry may have enough.
-                let has_all_steps = to.steps == pattern::STEPS_MAX;
-                for (at, (key, _)) in pairs.into_iter().enumerate() {
-                    let pattern = pattern.as_deref().unwrap_or(b"*");
-                    match pattern::matches(pattern, &key, &mut to.steps) {
-                        Some(true) => keys.push(key),
-                        Some(false) => {}
-                        None if at == 0 && has_all_steps => {
-                            return to
-                                .output
-                                .writer(to.version)
-                                .error(&format!("ERR {}", OpError::PatternTooSlow));
-                        }
-                        // Other clients are waiting, so stop here and leave the rest for
-                        // the next page.
-                        None => {
-                            next = Some(key);
-                            break;
-                        }
-                    }
-                }
-                page(
-                    next.map_or(0, |key| to.cursors.remember(to.client, *cursor, &key)),
-                    &keys,
-                    to,
-                );
-            }
-            (shape, result) => single(shape, result, to),
-        },
-    }
-}
-
-fn watch(keys: &[Bytes], mut results: impl Iterator<Item = OpResult>, to: &mut ReplyContext<'_>) {
-    let before = to.watched.len();
-    let mut found = || {
-        for key in keys {
-            let (value, expires) = match (results.next(), results.next()) {
-                (Some(OpResult::Value(value)), Some(OpResult::Integer(at))) => (value, at),
-                (Some(OpResult::Failed(e)), _) => return Err(format!("ERR {e}")),
-                _ => return Err(MISMATCH.to_owned()),
-            };
-            let token = match results.next() {
-                Some(OpResult::Integer(token)) => Some(token),
-                _ => None,
-            };
-            to.watched.push(Watched { key: key.clone(), value, expires, token });
-        }
-        if to.watched.iter().map(Watched::bytes).sum::<usize>() > limits::WATCHED_BYTES_MAX {
-            let max = limits::WATCHED_BYTES_MAX;
-            return Err(format!("ERR watched keys and values have more than {max} bytes"));
-        }
-        Ok(())
-    };
-    let found = found();
-    let mut writer = to.output.writer(to.version);
-    match found {
-        Ok(()) => writer.raw(b"+OK\r\n"),
-        Err(why) => {
-            to.watched.truncate(before);
-            writer.error(&why);
-        }
-    }
-}
-
-/// Writes a reply that comes from a single result.
-fn single(shape: &Shape, result: Option<OpResult>, to: &mut ReplyContext<'_>) {
-    let mut writer = to.output.writer(to.version);
-    match (shape, result) {
-        (
-            Shape::Value,
-            Some(
-                OpResult::Value(value)
-                | OpResult::Put { old: value, .. }
-                | OpResult::Deleted { old: value, .. },
-            ),
-        ) => match value {
-            Some(value) => writer.value(&value),
-            None => writer.null(),
-        },
-        (Shape::Refused(why), Some(OpResult::Value(value))) => match value {
-            Some(_) => writer.error(&why.0),
-            None => writer.null(),
-        },
-        (Shape::Range { first, last }, Some(OpResult::Value(value))) => {
-            writer.value(&part(&value.unwrap_or_default(), *first, *last));
-        }
-        (Shape::Script(call), Some(OpResult::Value(Some(reply)))) => {
-            let (sha, script) = &**call;
-            let is_load = script.mode == Mode::Compile;
-            if is_load && reply.is_empty() {
-                return writer.string(sha);
-            }
-            if is_load || reply.starts_with(b"-ERR Error compiling script") {
-                to.scripts.remove(sha);
-            }
-            writer.raw(&reply);
-        }
-        (Shape::Done, Some(OpResult::Count(_))) => writer.raw(b"+OK\r\n"),
-        (Shape::Type, Some(OpResult::Exists(exists))) => {
-            writer.status(if exists { "string" } else { "none" });
-        }
-        (Shape::Seconds, Some(OpResult::Integer(time))) => {
-            // The same rounding as in Redis: directly after `EXPIRE key 1`, 1 second remains.
-            writer.integer(if time < 0 { time } else { time.saturating_add(500) / 1000 });
-        }
-        (Shape::Integer, Some(result)) => match number(&result) {
-            Some(value) => writer.integer(value),
-            None => writer.error(MISMATCH),
-        },
-        _ => writer.error(MISMATCH),
-    }
-}
-
-/// Returns the bytes from `first` to `last`. As in Redis, a `last` before the start of the value
-/// counts as 0.
-fn part(value: &Bytes, first: i64, last: i64) -> Bytes {
-    if first < 0 && last < first {
-        return Bytes::new();
-    }
-    let len = i64::try_from(value.len()).unwrap_or(i64::MAX);
-    let place = |at: i64| if at < 0 { at.saturating_add(len).max(0) } else { at };
-    let (first, end) = (place(first), place(last).saturating_add(1).min(len));
-    match (usize::try_from(first), usize::try_from(end)) {
-        (Ok(first), Ok(end)) if first < end => value.slice(first..end),
-        _ => Bytes::new(),
-    }
-}
-
-fn number(result: &OpResult) -> Option<i64> {
-    match result {
-        OpResult::Integer(value) => Some(*value),
-        OpResult::Length(n) | OpResult::Count(n) => Some(i64::try_from(*n).unwrap_or(i64::MAX)),
-        OpResult::Exists(yes)
-        | OpResult::Put { written: yes, .. }
-        | OpResult::Deleted { existed: yes, .. }
-        | OpResult::Swapped { swapped: yes, .. } => Some(i64::from(*yes)),
-        OpResult::Value(_) | OpResult::Pairs { .. } | OpResult::Failed(_) => None,
-    }
-}
-
-/// Adds up several results, or returns the first error.
-fn fold(shape: &Shape, results: impl Iterator<Item = OpResult>, to: &mut ReplyContext<'_>) {
-    let mut writer = to.output.writer(to.version);
-    let mut sum = 0;
-    let mut all = true;
-    for result in results {
-        match (number(&result), result) {
-            (Some(n), _) => {
-                sum += n;
-                all &= n > 0;
-            }
-            (None, OpResult::Failed(e)) => return writer.error(&format!("ERR {e}")),
-            (None, _) => return writer.error(MISMATCH),
-        }
-    }
-    match shape {
-        Shape::Ok if all => writer.raw(b"+OK\r\n"),
-        Shape::Ok => writer.null(),
-        Shape::All => writer.integer(all.into()),
-        _ => writer.integer(sum),
-    }
-}
-
-/// Writes a list of values. All results must be checked first, because it's too late for an error
-/// once the list has started.
-fn values(results: impl Iterator<Item = OpResult>, count: usize, to: &mut ReplyContext<'_>) {
-    let mut writer = to.output.writer(to.version);
-    let mut values = Vec::with_capacity(count);
-    for result in results {
-        match result {
-            OpResult::Value(value) => values.push(value),
-            OpResult::Failed(e) => return writer.error(&format!("ERR {e}")),
-            _ => return writer.error(MISMATCH),
-        }
-    }
-    writer.list(values.len());
-    for value in values {
-        match value {
-            Some(value) => writer.value(&value),
-            None => writer.null(),
-        }
-    }
-}
-
-fn page(next: u64, keys: &[Bytes], to: &mut ReplyContext<'_>) {
-    let mut writer = to.output.writer(to.version);
-    writer.list(2);
-    writer.string(next.to_string().as_bytes());
-    writer.list(keys.len());
-    for key in keys {
-        writer.string(key);
-    }
-}
-
-fn keys(result: Option<OpResult>, to: &mut ReplyContext<'_>) {
-    let mut writer = to.output.writer(to.version);
-    match result {
-        Some(OpResult::Pairs { pairs, more: false }) => {
-            writer.list(pairs.len());
-            pairs.iter().for_each(|(key, _)| writer.string(key));
-        }
-        Some(OpResult::Failed(OpError::ResponseTooLarge)) => {
-            writer.error("ERR too many keys for one answer; use SCAN");
-        }
-        Some(OpResult::Failed(e)) => writer.error(&format!("ERR {e}")),
-        _ => writer.error(MISMATCH),
-    }
-}
-
-/// Returns the message for an error. Note that reads can always be retried.
-pub(crate) fn error_text(error: &Error, is_write: bool) -> String {
-    match error {
-        Error::Refused(Refusal::Busy) => format!("BUSY {error}; nothing was done"),
-        Error::Refused(Refusal::DiskFull(_)) => {
-            format!("OOM {error}; nothing was done. Delete keys, or make room on the disk")
-        }
-        Error::Refused(Refusal::TooLarge { .. }) => format!("ERR {error}"),
-        Error::Refused(Refusal::Timeout | Refusal::NotLeader { .. }) => {
-            "TRYAGAIN no leader answered in time; nothing was done".into()
-        }
-        Error::Refused(_)
-        | Error::StaleCommand
-        | Error::KeyNotInRegion { .. }
-        | Error::Locked
-        | Error::Contended => {
-            format!("TRYAGAIN {error}; nothing was done")
-        }
-        Error::OutOfMemory => {
-            format!("OOM {error} Delete keys, or start the stores with a larger --max-memory")
-        }
-        Error::NotReadOnly | Error::Denied(_) => format!("ERR {error}"),
-        Error::Rejected(why) => format!("ERR {why}"),
-        Error::ResponseForgotten => format!("APPLIED {error}"),
-        Error::SessionExpired | Error::Superseded => format!("NOSESSION {error}"),
-        Error::Unknown(why) if is_write => {
-            format!("UNKNOWN {why}; the command may or may not take effect")
-        }
-        Error::Unknown(why) => format!("TRYAGAIN {why}"),
-    }
-}

@@ -23,11 +23,14 @@ use bytes::{Bytes, BytesMut};
 use crate::answer::Answer;
 use crate::command::{Request, Response};
 use crate::pattern::STEPS_MAX;
-use crate::resp::{Decoded, Decoder, Output, Version};
+use crate::redis::arguments::Failure;
+use crate::redis::resp::{Decoded, Decoder, Output, Version};
+use crate::redis::table::{self, Effect, InTransaction, Spec};
 use crate::server::backup::Extent;
-use crate::server::batch::{Effect, Names, Pipeline, ReplyContext, Watched};
-use crate::server::commands::{self, Context, Failure, InTransaction, Spec};
+use crate::server::batch::Pipeline;
+use crate::server::commands::Context;
 use crate::server::event_loop::ServerState;
+use crate::server::replies::{Names, ReplyContext, Watched};
 use crate::server::socket::{Received, Socket};
 
 /// Input buffered for a single connection.
@@ -214,7 +217,7 @@ impl Connection {
                 let bytes = args.iter().map(Bytes::len).sum();
                 left = left.saturating_sub(COMMAND_BYTES_MIN.max(bytes));
                 let Some(name) = args.first() else { continue };
-                let spec = commands::find(name);
+                let spec = table::find(name);
                 let queued = self.session.transaction.is_some()
                     && spec.is_some_and(|s| s.in_transaction == InTransaction::Queued);
                 let effect = match spec {

@@ -10,8 +10,9 @@
 //! | `socket` | reads and writes, with or without TLS |
 //! | `excess` | rejects encrypted clients beyond the limit |
 //! | `failover` | decides when Sentinel clients should move to another store |
-//! | `batch` | combines commands into requests, and turns results into replies |
-//! | `commands` | the individual commands |
+//! | `batch` | combines commands into requests |
+//! | `replies` | the replies that change the state of a connection or of the server |
+//! | `commands` | the commands that need a connection |
 //! | `regions` | changes to regions, and the lines of `CTL REGIONS` |
 //! | `scan` | the cursors of `SCAN` |
 //! | `script_cache` | the scripts that `EVALSHA` can name |
@@ -95,6 +96,7 @@ mod event_loop;
 mod excess;
 mod failover;
 mod regions;
+mod replies;
 mod scan;
 mod script_cache;
 pub(crate) mod socket;
@@ -122,7 +124,7 @@ use crate::callback::KvCallback;
 use crate::command::Request;
 use crate::memory;
 use crate::persist::snapshot::RegionSnapshot;
-use crate::script::{Interpreter, Program};
+use crate::redis::script::Program;
 use crate::service::{Backup, RegionInfo};
 
 #[doc(hidden)]
@@ -321,19 +323,6 @@ pub trait Backend: Send + Sync + 'static {
     fn invite(&self, id: StoreId, start: u64) -> Option<Vec<u8>> {
         let _ = (id, start);
         None
-    }
-}
-
-impl Interpreter {
-    /// Runs scripts in Lua, with this server's commands, on whichever thread has read their keys.
-    /// That suits a simulation. Without the feature `lua`, all scripts fail.
-    #[must_use]
-    pub fn lua() -> Interpreter {
-        Interpreter {
-            #[cfg(feature = "lua")]
-            evaluate: commands::evaluate,
-            ..Interpreter::default()
-        }
     }
 }
 

@@ -61,7 +61,7 @@ fn reads_and_deletes_succeed_while_the_store_is_short_of_room() {
     client.send("MSET a 1 b 2\r\n");
     client.expect("+OK\r\n");
     server.memory.fill();
-    let oom = format!("-{}\r\n", batch::error_text(&Error::OutOfMemory, true));
+    let oom = format!("-{}\r\n", crate::redis::reply::error_text(&Error::OutOfMemory, true));
     client.send(
         "PING\r\nGET a\r\nSET c 3\r\nPING\r\nDEL a\r\nGET a\r\nGET b\r\nSET a 4\r\nGET a\r\n",
     );

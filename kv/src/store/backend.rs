@@ -11,7 +11,7 @@ use crate::command::{Cf, Request};
 use crate::engine::MemReader;
 use crate::machine::KvMachine;
 use crate::persist::snapshot::RegionSnapshot;
-use crate::script::Program;
+use crate::redis::script::Program;
 use crate::server::{Backend, RegionCommand, StoreInfo};
 use crate::service::{Backup, KvService, RegionInfo};
 use crate::shared::Shared;

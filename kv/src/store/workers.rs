@@ -6,7 +6,7 @@ use std::thread;
 use crossbeam::channel::{SendError, Sender};
 use raftstore::StoreId;
 
-use crate::script::{Pace, Spawn, Work};
+use crate::redis::script::{Pace, Spawn, Work};
 
 /// For each [`Pace`].
 const THREADS: usize = 2;

@@ -9,11 +9,11 @@ use raft::RoleKind;
 use crate::limits;
 use crate::memory;
 use crate::pattern;
-use crate::resp::{Version, Writer};
+use crate::redis::resp::{Version, Writer};
+use crate::redis::table::{COMMANDS, Effect, Spec, find};
 use crate::server::StoreInfo;
 use crate::server::backup::Extent;
-use crate::server::batch::Effect;
-use crate::server::commands::{COMMANDS, Context, Failure, Spec, find, integer, is};
+use crate::server::commands::{Context, Failure, integer, is};
 use crate::server::connection::ClientState;
 use crate::server::event_loop::ServerState;
 

@@ -5,8 +5,8 @@ use raftstore::{RegionId, StoreChange, StoreId};
 
 use crate::command::Op;
 use crate::options;
+use crate::redis::reply::Shape;
 use crate::server::RegionCommand;
-use crate::server::batch::Shape;
 use crate::server::commands::admin::help;
 use crate::server::commands::{Context, Failure, integer, is};
 use crate::server::regions::describe;

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 
 use crate::limits::SCRIPT_BYTES_MAX;
-use crate::resp::Version;
-use crate::script::{Mode, Script};
+use crate::redis::resp::Version;
+use crate::redis::script::{Mode, Script};
 use crate::server::commands::{Context, Failure, admin, integer, is, key};
 use crate::server::script_cache::{ScriptCache, Sha};
 

@@ -4,9 +4,11 @@ use bytes::Bytes;
 
 use crate::command::{Op, Request, Session};
 use crate::limits;
-use crate::server::batch::{Effect, REPLIES_TOO_LARGE, Shape};
-use crate::server::commands::{Context, Failure, find, integer, key};
+use crate::redis::table::{Effect, find};
+use crate::server::batch::REPLIES_TOO_LARGE;
+use crate::server::commands::{Context, Failure, integer, key};
 use crate::server::connection::Transaction;
+use crate::server::replies::Reply;
 
 pub(super) fn multi(ctx: &mut Context<'_>, _: &[Bytes]) -> Result<(), Failure> {
     if ctx.session.transaction.is_some() {
@@ -81,7 +83,7 @@ pub(super) fn watch(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure
             [Op::get(key.clone()), expiry, Op::watch(key.clone(), fastrand::i64(..))]
         })
         .collect();
-    ctx.batch.answer(Shape::Watch { keys }, ops);
+    ctx.batch.answer(Reply::Watch { keys }, ops);
     Ok(())
 }
 

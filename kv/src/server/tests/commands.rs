@@ -7,7 +7,7 @@ use raftstore::{Epoch, Refusal, Region, RegionId, StoreId, Unknown};
 
 use crate::answer::{self, Error};
 use crate::command::{Op, OpResult, Request, Response, Session};
-use crate::server::commands::COMMANDS;
+use crate::redis::table::COMMANDS;
 use crate::server::tests::memory::{Client, Running};
 
 const NO_PASSWORDS: &str = "-ERR~AUTH~<password>~called~without~any~password~configured~for~the~\
@@ -539,7 +539,7 @@ fn what_the_server_says_about_itself() {
             summary.len()
         ),
     );
-    let count = super::super::commands::COMMANDS.len();
+    let count = COMMANDS.len();
     client.ask("COMMAND COUNT", &format!(":{count}"));
     client.send("COMMAND\r\n");
     client.expect(format!("*{count}\r\n*10\r\n"));

@@ -5,17 +5,18 @@ use std::panic::{self, AssertUnwindSafe};
 use bytes::Bytes;
 use kv_lua::{self as lua, Invocation};
 
-use crate::command::{Op, Response};
+use crate::command::Op;
 use crate::limits::{SCRIPT_BYTES_MAX, VALUE_BYTES_MAX};
-use crate::resp::{Output, Oversized, Version};
-use crate::script::workspace::Workspace;
-use crate::script::{Mode, Script};
-use crate::server::batch::{self, Effect, Pipeline};
-use crate::server::commands::{Failure, Handler, Spec, find};
+use crate::redis::arguments::Failure;
+use crate::redis::reply;
+use crate::redis::resp::{Output, Oversized, Version};
+use crate::redis::script::workspace::Workspace;
+use crate::redis::script::{Mode, Script};
+use crate::redis::table::{Effect, Handler, Spec, find};
 
 const _: () = assert!(lua::SCRIPT_BYTES_MAX == SCRIPT_BYTES_MAX);
 
-/// See [`Evaluate`](crate::script::Evaluate).
+/// See [`Evaluate`](crate::redis::script::Evaluate).
 pub(crate) fn evaluate(
     script: &Script,
     workspace: &mut Workspace<'_, '_>,
@@ -65,9 +66,8 @@ impl Commands<'_, '_, '_> {
         let spec = look_up(args, is_read_only)?;
         let Handler::Keys(run) = spec.run else { return self.answer_here(spec, args, output) };
 
-        let mut command = Pipeline::default();
-        run(&mut command, args)?;
-        let ops = command.request().ops;
+        let mut ops = Vec::new();
+        let shape = run(&mut ops, args)?;
         if ops.iter().any(Op::is_range) {
             return Err(not_allowed());
         }
@@ -79,7 +79,7 @@ impl Commands<'_, '_, '_> {
             results.push(self.0.execute(op, &mut budget, &mut skipped));
             self.0.must_stop().map_or(Ok(()), |why| Err(Failure::new(why)))?;
         }
-        batch::write_alone(command, Response { results }, output);
+        reply::write(&shape, results.into_iter(), &mut output.writer(Version::V2));
         Ok(())
     }
 

@@ -5,8 +5,8 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 
 use crate::command::{Condition, Expiry, Op};
-use crate::server::batch::{Pipeline, Shape};
-use crate::server::commands::{Failure, integer, is, key};
+use crate::redis::arguments::{Failure, integer, is, key};
+use crate::redis::reply::Shape;
 
 /// The same limit as in Redis, which adds the current time.
 const AFTER_MAX: i64 = i64::MAX - (1 << 42);
@@ -61,40 +61,40 @@ pub(super) fn lifetime<'a>(
     Ok((unit, time.ok_or(Failure::SYNTAX)?))
 }
 
-pub(super) fn setex(batch: &mut Pipeline, args: &[Bytes]) -> Result<(), Failure> {
-    set(batch, args, "setex", EX)
+pub(super) fn setex(ops: &mut Vec<Op>, args: &[Bytes]) -> Result<Shape, Failure> {
+    set(ops, args, "setex", EX)
 }
 
-pub(super) fn psetex(batch: &mut Pipeline, args: &[Bytes]) -> Result<(), Failure> {
-    set(batch, args, "psetex", PX)
+pub(super) fn psetex(ops: &mut Vec<Op>, args: &[Bytes]) -> Result<Shape, Failure> {
+    set(ops, args, "psetex", PX)
 }
 
-fn set(batch: &mut Pipeline, args: &[Bytes], name: &str, unit: Unit) -> Result<(), Failure> {
+fn set(ops: &mut Vec<Op>, args: &[Bytes], name: &str, unit: Unit) -> Result<Shape, Failure> {
     let expiry = parse_positive(name, &args[2], unit)?;
     let (key, value, condition) = (key(&args[1])?, args[3].clone(), Condition::None);
     let (expected, return_old) = (None, false);
-    batch.ask(Shape::Ok, Op::PutExpiring { key, value, condition, expected, expiry, return_old });
-    Ok(())
+    ops.push(Op::PutExpiring { key, value, condition, expected, expiry, return_old });
+    Ok(Shape::Ok)
 }
 
-pub(super) fn expire(batch: &mut Pipeline, args: &[Bytes]) -> Result<(), Failure> {
-    change(batch, args, "expire", EX)
+pub(super) fn expire(ops: &mut Vec<Op>, args: &[Bytes]) -> Result<Shape, Failure> {
+    change(ops, args, "expire", EX)
 }
 
-pub(super) fn pexpire(batch: &mut Pipeline, args: &[Bytes]) -> Result<(), Failure> {
-    change(batch, args, "pexpire", PX)
+pub(super) fn pexpire(ops: &mut Vec<Op>, args: &[Bytes]) -> Result<Shape, Failure> {
+    change(ops, args, "pexpire", PX)
 }
 
-pub(super) fn expireat(batch: &mut Pipeline, args: &[Bytes]) -> Result<(), Failure> {
-    change(batch, args, "expireat", EXAT)
+pub(super) fn expireat(ops: &mut Vec<Op>, args: &[Bytes]) -> Result<Shape, Failure> {
+    change(ops, args, "expireat", EXAT)
 }
 
-pub(super) fn pexpireat(batch: &mut Pipeline, args: &[Bytes]) -> Result<(), Failure> {
-    change(batch, args, "pexpireat", PXAT)
+pub(super) fn pexpireat(ops: &mut Vec<Op>, args: &[Bytes]) -> Result<Shape, Failure> {
+    change(ops, args, "pexpireat", PXAT)
 }
 
 /// `EXPIRE key time [NX | XX | GT | LT]` and the like.
-fn change(batch: &mut Pipeline, args: &[Bytes], name: &str, unit: Unit) -> Result<(), Failure> {
+fn change(ops: &mut Vec<Op>, args: &[Bytes], name: &str, unit: Unit) -> Result<Shape, Failure> {
     let options = &args[3..];
     let known = ["NX", "XX", "GT", "LT"];
     if let Some(o) = options.iter().find(|o| !known.iter().any(|name| is(o, name))) {
@@ -112,43 +112,43 @@ fn change(batch: &mut Pipeline, args: &[Bytes], name: &str, unit: Unit) -> Resul
         }
     };
     let expiry = parse(name, &args[2], unit)?;
-    batch.ask(Shape::Integer, Op::Expire { key: key(&args[1])?, expiry, condition, order });
-    Ok(())
+    ops.push(Op::Expire { key: key(&args[1])?, expiry, condition, order });
+    Ok(Shape::Integer)
 }
 
 fn incompatible(options: &str) -> Failure {
     Failure::new(format!("ERR {options} options at the same time are not compatible"))
 }
 
-pub(super) fn persist(batch: &mut Pipeline, args: &[Bytes]) -> Result<(), Failure> {
+pub(super) fn persist(ops: &mut Vec<Op>, args: &[Bytes]) -> Result<Shape, Failure> {
     let (condition, order) = (Condition::None, None);
     let key = key(&args[1])?;
-    batch.ask(Shape::Integer, Op::Expire { key, expiry: Expiry::Never, condition, order });
-    Ok(())
+    ops.push(Op::Expire { key, expiry: Expiry::Never, condition, order });
+    Ok(Shape::Integer)
 }
 
 fn tell(
-    batch: &mut Pipeline,
+    ops: &mut Vec<Op>,
     args: &[Bytes],
     shape: Shape,
     remaining: bool,
-) -> Result<(), Failure> {
-    batch.ask(shape, Op::ExpiresAt { key: key(&args[1])?, remaining });
-    Ok(())
+) -> Result<Shape, Failure> {
+    ops.push(Op::ExpiresAt { key: key(&args[1])?, remaining });
+    Ok(shape)
 }
 
-pub(super) fn ttl(batch: &mut Pipeline, args: &[Bytes]) -> Result<(), Failure> {
-    tell(batch, args, Shape::Seconds, true)
+pub(super) fn ttl(ops: &mut Vec<Op>, args: &[Bytes]) -> Result<Shape, Failure> {
+    tell(ops, args, Shape::Seconds, true)
 }
 
-pub(super) fn pttl(batch: &mut Pipeline, args: &[Bytes]) -> Result<(), Failure> {
-    tell(batch, args, Shape::Integer, true)
+pub(super) fn pttl(ops: &mut Vec<Op>, args: &[Bytes]) -> Result<Shape, Failure> {
+    tell(ops, args, Shape::Integer, true)
 }
 
-pub(super) fn expiretime(batch: &mut Pipeline, args: &[Bytes]) -> Result<(), Failure> {
-    tell(batch, args, Shape::Seconds, false)
+pub(super) fn expiretime(ops: &mut Vec<Op>, args: &[Bytes]) -> Result<Shape, Failure> {
+    tell(ops, args, Shape::Seconds, false)
 }
 
-pub(super) fn pexpiretime(batch: &mut Pipeline, args: &[Bytes]) -> Result<(), Failure> {
-    tell(batch, args, Shape::Integer, false)
+pub(super) fn pexpiretime(ops: &mut Vec<Op>, args: &[Bytes]) -> Result<Shape, Failure> {
+    tell(ops, args, Shape::Integer, false)
 }

@@ -8,7 +8,6 @@
 //! | `workspace` | the copy, and what was read from it and written to it |
 //! | `batch` | runs several programs on one copy |
 //! | `router::scripts` | queues programs at a leader, reads their keys, commits and retries |
-//! | `server::interpreter` | connects Lua to the commands |
 //!
 //! A forwarded [`Program`] is the byte 10, its operations as a string with an encoded request, and
 //! the number of scripts. Each has its position, mode, protocol, source, keys and arguments.

@@ -55,6 +55,7 @@ use std::slice::Iter;
 
 use bytes::{Buf, Bytes, BytesMut};
 
+use crate::command::SHARED_BYTES_MIN;
 use crate::limits;
 
 /// Enough for a 64-bit integer and a line break.
@@ -422,9 +423,6 @@ impl Version {
         }
     }
 }
-
-/// Copying is cheaper for smaller values.
-pub(crate) const SHARED_BYTES_MIN: usize = 16 << 10;
 
 const SLICES_MAX: usize = 64;
 

@@ -14,7 +14,7 @@ use super::{Evaluate, Pace, Program, Script};
 use crate::command::{Op, OpError, OpResult, RESPONSE_BYTES_MAX, Request, Response};
 use crate::engine::{MemEngine, RegionState};
 use crate::execute::response_bytes;
-use crate::resp::{Output, Version};
+use crate::redis::resp::{Output, Version};
 
 /// No further program, or script of a pipeline, runs after this time or this many bytes. It's also
 /// the time of a [`Pace::Quick`] program.

@@ -1,0 +1,196 @@
+//! Writes the replies that change the state of a connection or of the server.
+
+use bytes::Bytes;
+
+use crate::answer::Error;
+use crate::command::{OpError, OpResult};
+use crate::redis::reply::{self, MISMATCH, Shape, error_text};
+use crate::redis::resp::{Output, Version};
+use crate::redis::script::{Mode, Script};
+use crate::server::scan::Cursors;
+use crate::server::script_cache::{ScriptCache, Sha};
+use crate::{limits, pattern};
+
+/// State for writing replies.
+#[derive(Debug)]
+pub(crate) struct ReplyContext<'a> {
+    pub(crate) output: &'a mut Output,
+    pub(crate) version: Version,
+    /// The id of the client.
+    pub(crate) client: u64,
+    pub(crate) cursors: &'a mut Cursors,
+    pub(crate) scripts: &'a mut ScriptCache,
+    /// A limit on the work for matching keys, see [`pattern::matches`].
+    pub(crate) steps: usize,
+    pub(crate) watched: &'a mut Vec<Watched>,
+    pub(crate) names: &'a mut Names,
+}
+
+/// What a client has said about itself. This is all that a transaction can change in a connection.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Names {
+    pub(crate) client: Bytes,
+    pub(crate) library: Bytes,
+    pub(crate) library_version: Bytes,
+}
+
+/// A watched key as it was at the time of the `WATCH`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Watched {
+    pub(crate) key: Bytes,
+    pub(crate) value: Option<Bytes>,
+    /// See [`Op::ExpiresAt`].
+    pub(crate) expires: i64,
+    /// Tells whether it was written ([`crate::watches`]), whereas the rest tells whether it has
+    /// expired or was flushed. `None` while some stores are too old.
+    pub(crate) token: Option<i64>,
+}
+
+impl Watched {
+    pub(crate) fn bytes(&self) -> usize {
+        128 + self.key.len() + self.value.as_ref().map_or(0, Bytes::len)
+    }
+}
+
+impl ReplyContext<'_> {
+    pub(crate) fn error(&mut self, error: &Error, is_write: bool) {
+        self.output.writer(self.version).error(&error_text(error, is_write));
+    }
+}
+
+/// How the results of a command become its reply.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Reply {
+    Plain(Shape),
+    /// Already encoded. The script is forgotten if it doesn't compile.
+    Script(Box<(Sha, Script)>),
+    /// `OK`, and remembers the values, expiry times and tokens.
+    Watch {
+        keys: Vec<Bytes>,
+    },
+    /// A page of keys, and a cursor for the next one. The request asks for one more key, where the
+    /// next page will start.
+    Page {
+        pattern: Option<Bytes>,
+        /// The maximum number of keys to examine.
+        count: u32,
+        /// Where this page starts.
+        cursor: u64,
+    },
+    /// Empty, because no key can match the pattern.
+    NoPage,
+}
+
+impl From<Shape> for Reply {
+    fn from(shape: Shape) -> Reply {
+        Reply::Plain(shape)
+    }
+}
+
+/// Writes the reply to a command.
+pub(crate) fn write(
+    reply: &Reply,
+    mut results: impl ExactSizeIterator<Item = OpResult>,
+    to: &mut ReplyContext<'_>,
+) {
+    match reply {
+        Reply::Plain(shape) => reply::write(shape, results, &mut to.output.writer(to.version)),
+        Reply::Watch { keys } => watch(keys, results, to),
+        Reply::NoPage => page(0, &[], to),
+        _ => match (reply, results.next()) {
+            (_, Some(OpResult::Failed(e))) => {
+                to.output.writer(to.version).error(&format!("ERR {e}"));
+            }
+            (Reply::Script(call), Some(OpResult::Value(Some(reply)))) => script(call, &reply, to),
+            (Reply::Page { pattern, count, cursor }, Some(OpResult::Pairs { mut pairs, more })) => {
+                let has_next = more || pairs.len() > *count as usize;
+                let next = if has_next { pairs.pop().map(|(key, _)| key) } else { None };
+                scan(pattern.as_deref().unwrap_or(b"*"), *cursor, pairs, next, to);
+            }
+            _ => to.output.writer(to.version).error(MISMATCH),
+        },
+    }
+}
+
+fn script((sha, script): &(Sha, Script), reply: &Bytes, to: &mut ReplyContext<'_>) {
+    let mut writer = to.output.writer(to.version);
+    let is_load = script.mode == Mode::Compile;
+    if is_load && reply.is_empty() {
+        return writer.string(sha);
+    }
+    if is_load || reply.starts_with(b"-ERR Error compiling script") {
+        to.scripts.remove(sha);
+    }
+    writer.raw(reply);
+}
+
+fn watch(keys: &[Bytes], mut results: impl Iterator<Item = OpResult>, to: &mut ReplyContext<'_>) {
+    let before = to.watched.len();
+    let mut found = || {
+        for key in keys {
+            let (value, expires) = match (results.next(), results.next()) {
+                (Some(OpResult::Value(value)), Some(OpResult::Integer(at))) => (value, at),
+                (Some(OpResult::Failed(e)), _) => return Err(format!("ERR {e}")),
+                _ => return Err(MISMATCH.to_owned()),
+            };
+            let token = match results.next() {
+                Some(OpResult::Integer(token)) => Some(token),
+                _ => None,
+            };
+            to.watched.push(Watched { key: key.clone(), value, expires, token });
+        }
+        if to.watched.iter().map(Watched::bytes).sum::<usize>() > limits::WATCHED_BYTES_MAX {
+            let max = limits::WATCHED_BYTES_MAX;
+            return Err(format!("ERR watched keys and values have more than {max} bytes"));
+        }
+        Ok(())
+    };
+    let found = found();
+    let mut writer = to.output.writer(to.version);
+    match found {
+        Ok(()) => writer.raw(b"+OK\r\n"),
+        Err(why) => {
+            to.watched.truncate(before);
+            writer.error(&why);
+        }
+    }
+}
+
+/// Writes the keys that match, and a cursor for the key that comes `next`.
+fn scan(
+    pattern: &[u8],
+    cursor: u64,
+    pairs: Vec<(Bytes, Bytes)>,
+    mut next: Option<Bytes>,
+    to: &mut ReplyContext<'_>,
+) {
+    let mut keys = Vec::new();
+    // If earlier commands have taken some of the steps, a retry may have enough.
+    let has_all_steps = to.steps == pattern::STEPS_MAX;
+    for (at, (key, _)) in pairs.into_iter().enumerate() {
+        match pattern::matches(pattern, &key, &mut to.steps) {
+            Some(true) => keys.push(key),
+            Some(false) => {}
+            None if at == 0 && has_all_steps => {
+                let why = format!("ERR {}", OpError::PatternTooSlow);
+                return to.output.writer(to.version).error(&why);
+            }
+            // Other clients are waiting, so stop here and leave the rest for the next page.
+            None => {
+                next = Some(key);
+                break;
+            }
+        }
+    }
+    page(next.map_or(0, |key| to.cursors.remember(to.client, cursor, &key)), &keys, to);
+}
+
+fn page(next: u64, keys: &[Bytes], to: &mut ReplyContext<'_>) {
+    let mut writer = to.output.writer(to.version);
+    writer.list(2);
+    writer.string(next.to_string().as_bytes());
+    writer.list(keys.len());
+    for key in keys {
+        writer.string(key);
+    }
+}

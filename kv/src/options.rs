@@ -1,45 +1,11 @@
-//! Settings that the server, its clients and the program share: reads, addresses and the password.
+//! Settings that the server, its clients and the program share: addresses and the password.
 
 use std::fs::File;
 use std::io::{self, Read};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use raft::ReadMode;
-
 use crate::text;
-
-/// How reads are made linearizable. Must be the same on all stores.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
-pub enum Reads {
-    /// Asks a majority to confirm the leader, once for all reads that arrive together.
-    #[default]
-    Index,
-    /// Like `index`, but without asking if a majority has responded recently. This is faster, but
-    /// only safe if clocks are accurate to within 20 %
-    Lease,
-    /// Add every read to the log. This is slow and only meant for comparison
-    Log,
-}
-
-impl Reads {
-    pub(crate) fn mode(self) -> ReadMode {
-        match self {
-            Reads::Lease => ReadMode::Lease,
-            Reads::Index | Reads::Log => ReadMode::Safe,
-        }
-    }
-}
-
-impl std::fmt::Display for Reads {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Reads::Index => "index",
-            Reads::Lease => "lease",
-            Reads::Log => "log",
-        })
-    }
-}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
 pub struct ConnectArgs {

@@ -14,6 +14,7 @@
 
 mod admin;
 mod passes;
+mod reads;
 mod regions;
 
 use std::collections::BTreeMap;
@@ -30,6 +31,7 @@ use raftstore::store::RegionStatus;
 use raftstore::{RegionId, StoreId, Unknown};
 
 pub use self::admin::RegionInfo;
+pub use self::reads::Reads;
 use self::regions::RegionWork;
 use crate::admission::Admission;
 use crate::callback::KvCallback;
@@ -40,7 +42,6 @@ use crate::coordinator::{Action, Coordinator, Input, Sight, Task};
 use crate::engine::MemReader;
 use crate::execute::expiry::wall_offset;
 use crate::machine::KvMachine;
-use crate::options::Reads;
 use crate::persist::snapshot::RegionSnapshot;
 use crate::redis::script::{Interpreter, Program};
 use crate::router::Router;

@@ -22,7 +22,8 @@ use super::variables::{self, Variables};
 use super::wal::WalArgs;
 use crate::bench::{BenchOptions, REGIONS_MAX, Sync};
 use crate::compat::args::explain_removed;
-use crate::options::{self, ConnectArgs, Reads};
+use crate::options::{self, ConnectArgs};
+use crate::service::Reads;
 use crate::text;
 
 /// A replicated key-value store for Redis clients.

@@ -46,14 +46,13 @@ use super::saved::{Changes, SavedSettings};
 use super::wal;
 use crate::engine::MemEngine;
 use crate::machine::{CheckpointOptions, KvMachine};
+use crate::node::files::fill;
 use crate::options::{self, comes_with_volume};
 use crate::persist::blocks::BlockError;
 use crate::persist::checkpoint::WriteError;
 use crate::persist::snapshot::{RegionSnapshot, read_backup};
-use crate::store::{KvStartError, fill, take_over};
-
-/// Read and apply this much of the log at a time.
-pub(super) const READ_BYTES: u64 = 16 << 20;
+use crate::salvage::replay::READ_BYTES;
+use crate::store::{KvStartError, take_over};
 
 /// A copy of the old `store` file.
 const OLD_IDENTITY_FILE: &str = "store.old";

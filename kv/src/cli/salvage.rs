@@ -1,11 +1,7 @@
 //! `raftkv recover DIR... --backup FILE` makes a backup from the directories of stopped stores.
 //!
 //! A cluster with several regions can't continue from one store, since that may lack some of them.
-//! This command takes all directories that are left, and changes none of them. [`replay`] finds
-//! their replicas, and [`choice`] picks the newest one for each key.
-
-mod choice;
-mod replay;
+//! This command takes all directories that are left, and changes none of them.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
@@ -15,12 +11,11 @@ use clap::{Arg, ArgAction, ArgMatches, value_parser};
 use raftstore::disk::{DirDisk, LockError, Route};
 use raftstore::identity::{IDENTITY_FILE, IdentityError, Phase, StoreFile};
 
-use self::choice::{Candidates, Salvaged};
 use super::backup::{self, BackupError};
 use super::output::say;
 use super::restore::{RecoverArgs, RestoreError};
-use crate::command::Cf;
-use crate::persist::snapshot::begin_backup;
+use crate::salvage::choice::{Candidates, Salvaged};
+use crate::salvage::replay::{self, ReplayError};
 use crate::store::KvStartError;
 
 /// The options of `recover` that only go with `--backup`.
@@ -106,32 +101,24 @@ fn collect(first: &Path, others: &[PathBuf]) -> Result<Salvaged, RestoreError> {
             return Err(RestoreError::OtherCluster(path.to_owned(), first.to_owned()));
         }
 
-        let survivor = replay::read(&disk, path, &record)?;
-        let (store, regions) = (record.store, survivor.replicas.len());
+        let survivor = replay::read(&disk, &record).map_err(|error| match error {
+            ReplayError::Log(source) => KvStartError::Log { path: path.to_owned(), source }.into(),
+            ReplayError::Checkpoint(source) => {
+                KvStartError::Checkpoint { path: path.to_owned(), source }.into()
+            }
+            ReplayError::Halted(halt) => RestoreError::Halted(halt),
+        })?;
+        let (store, regions) = (record.store, survivor.region_count());
         say(&format!("{}: store {store}, with {regions} regions\n", path.display()));
         candidates.add(survivor);
     }
     Ok(candidates.choose())
 }
 
-fn write(Salvaged { head, parts, .. }: &Salvaged, file: &File) -> io::Result<()> {
+fn write(salvaged: &Salvaged, file: &File) -> io::Result<()> {
     file.set_len(0)?;
     let mut out = BufWriter::new(file);
-    let mut blocks = begin_backup(&head.state, |bytes| out.write_all(bytes))?;
-
-    for cf in Cf::ALL {
-        if cf == Cf::Session {
-            blocks.pairs(cf, head.private_pairs().into_iter())?;
-            continue;
-        }
-        let pairs = parts.iter().flat_map(|part| {
-            let pairs = part.data.pairs(cf, &part.range.start, &part.range.end);
-            pairs.map(move |(key, value)| (key, head.convert(cf, value, part.time)))
-        });
-        blocks.pairs(cf, pairs)?;
-    }
-
-    blocks.trailer(head.state.applied.index)?;
+    salvaged.write(|bytes| out.write_all(bytes))?;
     out.flush()?;
     file.sync_all()
 }

@@ -17,7 +17,7 @@
 //! The metrics themselves are at the end of this file, and the HTTP server is in [`crate::http`].
 
 use std::fmt::{Display, Write as _};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use raft::RoleKind;
 use raftstore::StoreId;
@@ -25,6 +25,7 @@ use raftstore::node::metrics::{HistogramView, NodeMetrics};
 use raftstore::store::RegionStatus;
 
 use crate::http::Page;
+pub use crate::node::Recovery;
 
 /// The raw values behind the metrics.
 #[derive(Clone, Debug)]
@@ -43,16 +44,6 @@ pub struct Figures {
     /// The other stores, and whether each is connected.
     pub links: Vec<(StoreId, bool)>,
     pub recovery: Recovery,
-}
-
-/// The state of the log on startup.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Recovery {
-    pub records: u64,
-    pub bytes: u64,
-    /// The size of an incomplete write that was discarded.
-    pub torn_bytes: u64,
-    pub took: Duration,
 }
 
 impl Figures {

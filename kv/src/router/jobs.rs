@@ -22,7 +22,7 @@ use crate::answer::{Answer, Error};
 use crate::callback::KvCallback;
 use crate::command::step::{Step, Ticket};
 use crate::command::{Op, OpResult, Request, Response, Session};
-use crate::options::Reads;
+use crate::service::Reads;
 
 /// If no two consecutive rounds of reads agree within this many, the request takes locks.
 const READ_ROUNDS_MAX: u32 = 3;

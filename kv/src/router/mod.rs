@@ -55,9 +55,9 @@ use crate::command::encoding::LimitExceeded;
 use crate::command::step::Step;
 use crate::command::{KEY_BYTES_MAX, OPS_MAX, Op, REQUEST_BYTES_MAX, Request, VALUE_BYTES_MAX};
 use crate::engine::RegionData;
-use crate::options::Reads;
 use crate::persist::snapshot::RegionSnapshot;
 use crate::redis::script::Interpreter;
+use crate::service::Reads;
 use crate::shared::Listener;
 
 /// Keys to delete at once. This takes about a millisecond on each replica.

@@ -24,7 +24,7 @@ use crate::ledger::{self, Facts, SavedLock};
 
 /// The replicas that may be needed, of the directories that were read so far.
 #[derive(Default)]
-pub(super) struct Candidates {
+pub(crate) struct Candidates {
     stores: BTreeSet<StoreId>,
     newest: BTreeMap<RegionId, Replica>,
     /// Older replicas that may have keys which the newest one has split off.
@@ -33,11 +33,11 @@ pub(super) struct Candidates {
     logs: BTreeMap<RegionId, LogId>,
 }
 
-pub(super) struct Salvaged {
+pub(crate) struct Salvaged {
     pub(super) head: Head,
     /// In the order of their keys.
     pub(super) parts: Vec<Part>,
-    pub(super) doubts: Vec<Doubt>,
+    pub(crate) doubts: Vec<Doubt>,
 }
 
 /// The keys that one replica provides.
@@ -49,14 +49,14 @@ pub(super) struct Part {
 
 /// An empty `end` means no limit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct KeyRange {
+pub(crate) struct KeyRange {
     pub(super) start: Vec<u8>,
     pub(super) end: Vec<u8>,
 }
 
 /// A reason why the backup may lack acknowledged writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Doubt {
+pub(crate) enum Doubt {
     Keys(KeyRange, Loss),
     /// The home of this lock can't tell whether it has committed. Holds the keys that it writes.
     Lock(RegionId, Vec<Vec<u8>>),
@@ -68,7 +68,7 @@ pub(super) enum Doubt {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Loss {
+pub(crate) enum Loss {
     Missing,
     /// The region is known to have gone on without the survivors.
     Outdated,
@@ -81,7 +81,7 @@ fn recency(last: LogId) -> (u64, u64) {
 }
 
 impl Candidates {
-    pub(super) fn add(&mut self, Survivor { store, replicas, logs }: Survivor) {
+    pub(crate) fn add(&mut self, Survivor { store, replicas, logs }: Survivor) {
         self.stores.insert(store);
         for (id, last) in logs {
             let known = self.logs.entry(id).or_insert(last);
@@ -103,7 +103,7 @@ impl Candidates {
     }
 
     /// Needs at least one survivor.
-    pub(super) fn choose(mut self) -> Salvaged {
+    pub(crate) fn choose(mut self) -> Salvaged {
         let heirs: Vec<Replica> = self.newest.values_mut().flat_map(take_heirs).collect();
         for heir in heirs {
             self.newest.entry(heir.state.region.id).or_insert(heir);

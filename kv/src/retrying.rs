@@ -17,28 +17,15 @@
 //! |---|---|
 //! | [`Attempt`] | the retry logic without any I/O, for use with a custom transport |
 //! | [`Client`] | sends requests over a [`ClientLink`] |
-//! | [`RespLink`] | connects to the stores using the Redis protocol, with password and TLS |
-
-pub(crate) mod connection;
 
 use std::collections::BTreeSet;
-use std::io::{self, BufRead, Read};
-use std::net::SocketAddr;
-use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
-use raftstore::transport::tls::{Tls, TlsError};
 use raftstore::{Refusal, StoreId, Unknown};
 
-use self::connection::{AdminConnection, AskError, Credentials};
-use crate::answer::{self, Answer, Error};
-use crate::command::{
-    Op, OpResult, REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX, Request, Response, Session,
-};
-
-#[doc(hidden)]
-pub use crate::compat::client::*;
+use crate::answer::{Answer, Error};
+use crate::command::{Op, OpResult, Request, Response, Session};
 
 /// A client's session, with one request at a time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -259,17 +246,6 @@ impl Default for ClientOptions {
 }
 
 /// Executes one request at a time.
-///
-/// ```no_run
-/// use kv::Client;
-/// use kv::client::RespLink;
-///
-/// let stores = ["127.0.0.1:7001".parse()?, "127.0.0.1:7002".parse()?];
-/// let mut client = Client::new(RespLink::new(stores));
-/// client.put("name", "kim")?;
-/// assert_eq!(client.add("visits", 1)?, Some(1));
-/// # Ok::<(), Box<dyn std::error::Error>>(())
-/// ```
 #[derive(Debug)]
 pub struct Client<L> {
     link: L,
@@ -401,164 +377,9 @@ impl Denials {
     }
 }
 
-const REPLY_BYTES_MAX: usize = RESPONSE_BYTES_MAX + REQUEST_BYTES_MAX;
-
-/// Connects to the stores over the network. Their ids are 1, 2 and so on, in the order
-/// of the addresses.
-///
-/// ```no_run
-/// use kv::Client;
-/// use kv::client::RespLink;
-///
-/// let link = RespLink::new(["127.0.0.1:7001".parse()?]);
-/// let mut client = Client::new(link.with_password("secret").with_tls("tls")?);
-/// client.put("name", "kim")?;
-/// # Ok::<(), Box<dyn std::error::Error>>(())
-/// ```
-#[derive(Debug)]
-pub struct RespLink {
-    addresses: Vec<SocketAddr>,
-    credentials: Credentials,
-    connection: Option<(StoreId, AdminConnection)>,
-    began: Instant,
-}
-
-// These are part of the interface. A connection is taken out while it is in use, so a panic can't
-// leave a broken one behind.
-impl std::panic::UnwindSafe for RespLink {}
-impl std::panic::RefUnwindSafe for RespLink {}
-
-impl RespLink {
-    /// Creates a link to one or more stores. It only connects to them when needed.
-    pub fn new(addresses: impl IntoIterator<Item = SocketAddr>) -> RespLink {
-        let addresses = addresses.into_iter().collect();
-        RespLink {
-            addresses,
-            credentials: Credentials::default(),
-            connection: None,
-            began: Instant::now(),
-        }
-    }
-
-    /// Authenticates each new connection with this password.
-    #[must_use]
-    pub fn with_password(mut self, password: impl AsRef<[u8]>) -> RespLink {
-        self.credentials.password = Some(password.as_ref().to_vec());
-        self.connection = None;
-        self
-    }
-
-    /// Encrypts all connections, and only trusts stores of the authority `ca.pem` in `dir`.
-    pub fn with_tls(mut self, dir: impl AsRef<Path>) -> Result<RespLink, TlsError> {
-        self.credentials.tls = Some(Tls::open_client(dir.as_ref())?);
-        self.connection = None;
-        Ok(self)
-    }
-
-    /// Connects to a store, or returns the existing connection. After an error, no request has
-    /// been sent.
-    fn connect(&mut self, store: StoreId, within: Duration) -> Result<AdminConnection, Error> {
-        let connected = match self.connection.take_if(|(of, _)| *of == store) {
-            Some((_, connection)) => connection.set_timeout(within).map(|()| connection),
-            None => {
-                let at = usize::try_from(store.0.saturating_sub(1)).ok();
-                let address = at.and_then(|at| self.addresses.get(at)).ok_or(Refusal::Timeout)?;
-                AdminConnection::open_within(&address.to_string(), &self.credentials, within)
-            }
-        };
-        connected.map_err(|error| match error_of(error) {
-            Error::Unknown(_) => Refusal::Timeout.into(),
-            error => error,
-        })
-    }
-}
-
-impl ClientLink for RespLink {
-    fn stores(&self) -> Vec<StoreId> {
-        (1..=self.addresses.len().max(1) as u64).map(StoreId).collect()
-    }
-
-    fn ask(&mut self, store: StoreId, request: &Request, within: Duration) -> Answer {
-        let body = match request.encode() {
-            Ok(body) => body,
-            Err(_) => {
-                let max = REQUEST_BYTES_MAX;
-                return Err(Refusal::TooLarge { bytes: max + 1, max }.into());
-            }
-        };
-        let mut connection = self.connect(store, within.max(Duration::from_millis(1)))?;
-
-        // An error closes the connection, or a late reply could be mistaken for that of the next
-        // request.
-        let reply = connection.ask(&[b"CALL", &body[..]]).map_err(error_of)?;
-        let answer = answer::decode(&reply.into()).map_err(|_| Unknown::LeaderLost)?;
-        self.connection = Some((store, connection));
-        answer
-    }
-
-    fn pause(&mut self, time: Duration) {
-        std::thread::sleep(time);
-    }
-
-    fn now(&self) -> Duration {
-        self.began.elapsed()
-    }
-}
-
-/// Appends a command in the Redis protocol.
-pub(crate) fn put_command(words: &[impl AsRef<[u8]>], out: &mut Vec<u8>) {
-    out.extend_from_slice(format!("*{}\r\n", words.len()).as_bytes());
-    for word in words.iter().map(AsRef::as_ref) {
-        out.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
-        out.extend_from_slice(word);
-        out.extend_from_slice(b"\r\n");
-    }
-}
-
-/// Reads a reply (i.e. a value or an error message). For a list, this is the number of elements,
-/// which follow as separate replies. Missing values are empty.
-pub(crate) fn read_reply(connection: &mut impl BufRead) -> io::Result<Result<Vec<u8>, String>> {
-    let mut line = Vec::new();
-    connection.by_ref().take(1024).read_until(b'\n', &mut line)?;
-    let line = line.strip_suffix(b"\r\n").ok_or(io::ErrorKind::UnexpectedEof)?;
-    match line.split_first() {
-        Some((b'$', b"-1")) => Ok(Ok(Vec::new())),
-        Some((b'$', digits)) => {
-            let len = std::str::from_utf8(digits).ok().and_then(|text| text.parse().ok());
-            let len =
-                len.filter(|len| *len <= REPLY_BYTES_MAX).ok_or(io::ErrorKind::InvalidData)?;
-            let mut reply = vec![0; len + 2];
-            connection.read_exact(&mut reply)?;
-            reply.truncate(len);
-            Ok(Ok(reply))
-        }
-        Some((b'+' | b':' | b'*', text)) => Ok(Ok(text.to_vec())),
-        Some((b'-', text)) => Ok(Err(String::from_utf8_lossy(text).into_owned())),
-        _ => Err(io::ErrorKind::InvalidData.into()),
-    }
-}
-
-/// Returns what the failure of a connection means for the request that it was carrying.
-fn error_of(error: AskError) -> Error {
-    let (is_passing, is_denial) = (error.is_passing(), error.is_denial());
-    match error {
-        AskError::Refused { text, .. } if text.starts_with("UNKNOWN") => Unknown::LeaderLost.into(),
-        // Another store may accept it.
-        AskError::Refused { .. } if is_passing => Refusal::Busy.into(),
-        AskError::Refused { text, .. } if is_denial => Error::Denied(text),
-        AskError::Refused { text, .. } => Error::Rejected(text),
-        AskError::Handshake { why, .. } => Error::Denied(why),
-        AskError::Lost { source, .. } if source.kind() == io::ErrorKind::TimedOut => {
-            Unknown::Deadline.into()
-        }
-        _ => Unknown::LeaderLost.into(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::VecDeque;
-    use std::io::Write;
 
     use raft::{Entries, Entry, LogId, Run};
     use raftstore::command::{CommandKind, encode};
@@ -703,22 +524,6 @@ mod tests {
         assert_eq!(client.put("k", "v4"), Ok(()));
         assert_eq!(client.compare_and_set("k", Some("v4".into()), None), Ok(true));
         assert_eq!(client.delete("k"), Ok(false));
-    }
-
-    #[test]
-    fn a_store_with_too_many_clients_is_no_permanent_error() {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let mut link = RespLink::new([listener.local_addr().expect("bound")]);
-        let full = std::thread::spawn(move || {
-            let (mut client, _) = listener.accept().expect("it connects");
-            client.write_all(b"-ERR max number of clients reached\r\n").expect("connected");
-            // Closing it with unread data could discard the reply.
-            client.read_exact(&mut [0; 4]).expect("a request");
-            client
-        });
-        let answer = link.ask(StoreId(1), &Op::put("k", "v").into(), Duration::from_secs(60));
-        assert_eq!(answer, Err(Refusal::Busy.into()));
-        full.join().expect("no panic");
     }
 
     #[test]

@@ -6,29 +6,45 @@
 //! splits off only counts as an *heir* of its replica.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::sync::Arc;
 
 use raft::{Index, LogId};
 use raftstore::disk::Disk;
 use raftstore::identity::StoreFile;
-use raftstore::machine::ReplicaChange;
-use raftstore::wal::{GroupLog, Inspection, StartVerdict};
+use raftstore::machine::{Halt, ReplicaChange};
+use raftstore::wal::{GroupLog, Inspection, StartVerdict, WalError};
 use raftstore::{Machine, Region, RegionId, StoreId};
 
-use crate::cli::restore::{READ_BYTES, RestoreError};
 use crate::engine::{RegionData, RegionState};
-use crate::machine::KvMachine;
+use crate::machine::{KvMachine, OpenError};
 use crate::persist::recovery;
-use crate::store::KvStartError;
+
+/// Read and apply this much of the log at a time.
+pub(crate) const READ_BYTES: u64 = 16 << 20;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReplayError {
+    #[error(transparent)]
+    Log(#[from] WalError),
+    #[error(transparent)]
+    Checkpoint(#[from] OpenError),
+    #[error(transparent)]
+    Halted(#[from] Halt),
+}
 
 /// What one directory holds.
-pub(super) struct Survivor {
+pub(crate) struct Survivor {
     pub(super) store: StoreId,
     /// Includes the first region.
     pub(super) replicas: Vec<Replica>,
     /// The last entry of each log, even if there is no data to apply it to.
     pub(super) logs: Vec<(RegionId, LogId)>,
+}
+
+impl Survivor {
+    pub(crate) fn region_count(&self) -> usize {
+        self.replicas.len()
+    }
 }
 
 /// A region after all entries of one store's log.
@@ -41,32 +57,24 @@ pub(super) struct Replica {
 }
 
 struct Replay<'a> {
-    path: &'a Path,
     store: StoreId,
     machine: KvMachine,
     log: &'a StartVerdict,
 }
 
-pub(super) fn read(
-    disk: &dyn Disk,
-    path: &Path,
-    record: &StoreFile,
-) -> Result<Survivor, RestoreError> {
-    let log = Inspection::open(disk, &record.identity()).and_then(|log| log.verdict());
-    let log = log.map_err(|source| KvStartError::Log { path: path.to_owned(), source })?;
+pub(crate) fn read(disk: &dyn Disk, record: &StoreFile) -> Result<Survivor, ReplayError> {
+    let log = Inspection::open(disk, &record.identity()).and_then(|log| log.verdict())?;
     let groups = &log.recovered.groups;
 
     let compacted: BTreeMap<_, _> =
         groups.iter().map(|(region, log)| (*region, log.compacted.index)).collect();
-    let mut machine = recovery::inspect(disk, &compacted)
-        .and_then(KvMachine::of)
-        .map_err(|source| KvStartError::Checkpoint { path: path.to_owned(), source })?;
+    let mut machine = recovery::inspect(disk, &compacted).and_then(KvMachine::of)?;
     if machine.applied(RegionId::FIRST).is_none() {
         machine.create(Region::first(&record.founders()));
     }
 
     let mut regions: Vec<RegionId> = machine.recovered().iter().map(|it| it.region.id).collect();
-    let mut replay = Replay { path, store: record.store, machine, log: &log };
+    let mut replay = Replay { store: record.store, machine, log: &log };
     let mut next = 0;
     while let Some(&region) = regions.get(next) {
         regions.extend(replay.apply(region, |log| log.hard_state.commit)?);
@@ -81,7 +89,7 @@ pub(super) fn read(
 
 impl Replay<'_> {
     /// Applies the rest of a region's log.
-    fn finish(&mut self, id: RegionId) -> Result<Replica, RestoreError> {
+    fn finish(&mut self, id: RegionId) -> Result<Replica, ReplayError> {
         let committed = self.current(id).0.region;
         let children = self.apply(id, |log| log.last)?;
         let heirs = children.into_iter().map(|id| self.finish(id)).collect::<Result<_, _>>()?;
@@ -102,7 +110,7 @@ impl Replay<'_> {
         &mut self,
         id: RegionId,
         until: fn(&GroupLog) -> Index,
-    ) -> Result<Vec<RegionId>, RestoreError> {
+    ) -> Result<Vec<RegionId>, ReplayError> {
         // A checkpoint may have the data of an earlier replica, which the log doesn't continue.
         let applied = self.current(id).0.applied;
         let continues = |log: &&GroupLog| {
@@ -114,9 +122,8 @@ impl Replay<'_> {
         let end = log.map_or(0, |log| until(log).min(log.last) + 1);
         let mut next = applied.index + 1;
         while next < end {
-            let entries = self.log.reader.entries(id, next..end, READ_BYTES).map_err(|error| {
-                KvStartError::Log { path: self.path.to_owned(), source: error.into() }
-            })?;
+            let entries =
+                self.log.reader.entries(id, next..end, READ_BYTES).map_err(WalError::from)?;
             next += entries.len() as Index;
             self.machine.apply(id, &entries).halt.map_or(Ok(()), Err)?;
         }

@@ -1,0 +1,64 @@
+//! Why a store doesn't start.
+
+use std::io;
+use std::path::PathBuf;
+
+use raftstore::StoreId;
+use raftstore::identity::IdentityError;
+use raftstore::node::NodeStartError;
+use raftstore::start;
+use raftstore::wal::WalError;
+
+use crate::machine::OpenError;
+
+/// Why a store hasn't started. Its data is unchanged.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum KvStartError {
+    #[error("{}: {source}", path.display())]
+    Directory { path: PathBuf, source: io::Error },
+    #[error("{}: {source}", path.display())]
+    Identity { path: PathBuf, source: IdentityError },
+    #[error("{}: {source}", path.display())]
+    Log { path: PathBuf, source: WalError },
+    #[error("{}: {source}", path.display())]
+    Checkpoint { path: PathBuf, source: OpenError },
+    #[error("{}: the recovery was interrupted. Run `raftkv recover` again", .path.display())]
+    HalfRecovered { path: PathBuf },
+    #[error("store {store}: {source}")]
+    Node { store: StoreId, source: NodeStartError },
+    #[error("store {store}: {source}")]
+    Server { store: StoreId, source: io::Error },
+}
+
+impl KvStartError {
+    /// Returns true if data is missing or damaged, so restarting the store won't help.
+    #[must_use]
+    pub fn is_damage(&self) -> bool {
+        match self {
+            KvStartError::Directory { .. }
+            | KvStartError::HalfRecovered { .. }
+            | KvStartError::Server { .. } => false,
+            KvStartError::Identity { source, .. } => {
+                use IdentityError::{Damaged, Diverged, Wiped};
+                matches!(source, Damaged(_) | Diverged(_) | Wiped(_))
+            }
+            KvStartError::Log { source, .. } => {
+                matches!(
+                    source,
+                    WalError::Corrupt { .. } | WalError::Gap { .. } | WalError::Lost { .. }
+                )
+            }
+            KvStartError::Checkpoint { source, .. } => {
+                matches!(source, OpenError::Damaged { .. } | OpenError::Gap { .. })
+            }
+            KvStartError::Node { source, .. } => match source {
+                NodeStartError::Store(source) => !matches!(
+                    source,
+                    start::StartError::NotAMember(_) | start::StartError::TooOld { .. }
+                ),
+                _ => false,
+            },
+        }
+    }
+}

@@ -46,6 +46,10 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use std::{fmt, io};
 
+pub use kv_db::node::{
+    ELECTION_TIMEOUT, KvStartError, LEADER_TIMEOUT, directory_opener, open_directory, take_over,
+};
+use kv_db::node::{KvNode, NodeOptions};
 use parking_lot::Mutex;
 use raftstore::StoreId;
 use raftstore::disk::Disk;
@@ -60,10 +64,6 @@ use self::backend::StoreBackend;
 use crate::machine::{CheckpointOptions, KvMachine};
 use crate::memory;
 use crate::metrics::Figures;
-pub use crate::node::{
-    ELECTION_TIMEOUT, KvStartError, LEADER_TIMEOUT, directory_opener, open_directory, take_over,
-};
-use crate::node::{KvNode, NodeOptions};
 use crate::server::{ClientLoad, RedisOptions, RedisServer, Stopper};
 use crate::service::KvService;
 pub use crate::service::Reads;

@@ -205,8 +205,13 @@ impl List {
 }
 
 /// The crates that can have bugs. The grader includes `raft/examples/peer.rs`.
-const CRATE_ROOTS: [&str; 4] =
-    ["raft/src/lib.rs", "raftstore/src/lib.rs", "kv/src/lib.rs", "tests/src/bin/grader/main.rs"];
+const CRATE_ROOTS: [&str; 5] = [
+    "raft/src/lib.rs",
+    "raftstore/src/lib.rs",
+    "kv/db/src/lib.rs",
+    "kv/src/lib.rs",
+    "tests/src/bin/grader/main.rs",
+];
 
 /// Added to each crate, in order to read from the environment which bug is enabled.
 pub(crate) const SWITCH: &str = r#"

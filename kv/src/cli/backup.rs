@@ -11,14 +11,13 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use kv_db::internal::{BlockError, read_backup};
 use raftstore::disk::SteadyFile;
 
 use super::output::{remark, say};
 use crate::client::connection::{AdminConnection, AskError};
 use crate::command::Cf;
 use crate::options::{self, ConnectArgs};
-use crate::persist::blocks::BlockError;
-use crate::persist::snapshot::read_backup;
 use crate::server::backup::Extent;
 
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]

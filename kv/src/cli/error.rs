@@ -187,6 +187,6 @@ fn is_wrong_directory(error: &KvStartError) -> bool {
             source,
             NodeStartError::Store(StartError::NotAMember(_) | StartError::TooOld { .. })
         ),
-        KvStartError::Server { .. } => false,
+        _ => false,
     }
 }

@@ -29,6 +29,8 @@ use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use kv_db::internal::salvage::replay::READ_BYTES;
+use kv_db::internal::{self, BlockError, WriteError, fill};
 use raft::{Index, LogId};
 use raftstore::disk::{self, DirDisk, Disk, Lock, LockError, WriteRoute};
 use raftstore::identity::{ClusterId, IDENTITY_FILE, IdentityError, StoreFile};
@@ -44,14 +46,9 @@ use super::peers::Peers;
 use super::reconcile::{GENERATED_ID_MIN, REPAIRED};
 use super::saved::{Changes, SavedSettings};
 use super::wal;
-use crate::engine::MemEngine;
+use crate::machine::RegionSnapshot;
 use crate::machine::{CheckpointOptions, KvMachine};
-use crate::node::files::fill;
 use crate::options::{self, comes_with_volume};
-use crate::persist::blocks::BlockError;
-use crate::persist::checkpoint::WriteError;
-use crate::persist::snapshot::{RegionSnapshot, read_backup};
-use crate::salvage::replay::READ_BYTES;
 use crate::store::{KvStartError, take_over};
 
 /// A copy of the old `store` file.
@@ -214,11 +211,11 @@ pub(super) fn restore(args: &RestoreArgs, invocation: &Invocation) -> Result<(),
     let RestoreArgs { file, data, id, peers, listen } = args;
     check_new(data)?;
     let state = load(file, data)?;
-    if state.has_ledger() {
+    if internal::has_ledger(&state) {
         return Err(RestoreError::OnlyFirstRegion(file.clone()));
     }
     let cluster = ClusterId((state.state_hash() ^ state.applied().index) | GENERATED_ID_MIN);
-    let state = state.with_founders(&peers.stores());
+    let state = internal::with_founders(state, &peers.stores());
 
     let mut note = SavedSettings::default();
     note.apply(&invocation.changes);
@@ -283,9 +280,7 @@ fn load(file: &Path, data: &Path) -> Result<RegionSnapshot, BlockError> {
         Ok(input) => Box::new(input),
         Err(source) => return Err(BlockError::Io { file: name, source }),
     };
-    let mut engine = MemEngine::new();
-    let state = engine.replace_region(RegionId::FIRST, |load| read_backup(input, name, load))?;
-    Ok(RegionSnapshot::new(engine.snapshot(), state))
+    internal::load_backup(input, name)
 }
 
 /// Opens a backup. Reading it requires its length, so a pipe is first copied to a nameless file,
@@ -349,7 +344,7 @@ pub(crate) fn recover(args: &RecoverArgs) -> Result<(), RestoreError> {
     new.addresses = record.addresses;
     new.addresses.retain(|known, _| *known == store);
     new.create(&*dir.disk).map_err(|e| dir.identity(e))?;
-    machine.change_founders(&founders)?;
+    internal::change_founders(&mut machine, &founders)?;
     say(&format!(
         "Done. When the new cluster works, you can delete the file {OLD_IDENTITY_FILE}.\n\
          Start the store: {}\n\

@@ -8,14 +8,14 @@ use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use clap::{Arg, ArgAction, ArgMatches, value_parser};
+use kv_db::internal::salvage::choice::{Candidates, Salvaged};
+use kv_db::internal::salvage::replay::{self, ReplayError};
 use raftstore::disk::{DirDisk, LockError, Route};
 use raftstore::identity::{IDENTITY_FILE, IdentityError, Phase, StoreFile};
 
 use super::backup::{self, BackupError};
 use super::output::say;
 use super::restore::{RecoverArgs, RestoreError};
-use crate::salvage::choice::{Candidates, Salvaged};
-use crate::salvage::replay::{self, ReplayError};
 use crate::store::KvStartError;
 
 /// The options of `recover` that only go with `--backup`.

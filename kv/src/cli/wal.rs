@@ -21,6 +21,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use kv_db::internal::check_checkpoints;
 use raft::{HardState, NodeId};
 use raftstore::disk::{DirDisk, LockError, Route};
 use raftstore::identity::{Identity, IdentityError, StoreFile};
@@ -29,8 +30,6 @@ use raftstore::wal::{
     Torn, WalError,
 };
 use serde_json::{Value, json};
-
-use crate::persist::recovery;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum WalAction {
@@ -118,7 +117,7 @@ fn show(args: &WalArgs, out: &mut dyn Write) -> Result<u8, Unread> {
             }
             let groups = verdict.recovered.groups.iter();
             let log = groups.map(|(region, log)| (*region, log.compacted.index)).collect();
-            recovery::check(&disk, &log).map(|()| verdict).map_err(|error| error.to_string())
+            check_checkpoints(&disk, &log).map(|()| verdict).map_err(|error| error.to_string())
         });
     if let (Ok(inspection), Ok(verdict), WalAction::Stats) = (&inspection, &verdict, args.action) {
         stats(&identity, inspection, verdict, &mut out)?;

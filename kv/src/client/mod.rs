@@ -27,13 +27,13 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+pub use kv_db::client::{Attempt, Client, ClientLink, ClientOptions, ClientSession, ClientStep};
 use raftstore::transport::tls::{Tls, TlsError};
 use raftstore::{Refusal, StoreId, Unknown};
 
 use self::connection::{AdminConnection, AskError, Credentials};
 use crate::answer::{self, Answer, Error};
 use crate::command::{REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX, Request};
-pub use crate::retrying::{Attempt, Client, ClientLink, ClientOptions, ClientSession, ClientStep};
 
 #[doc(hidden)]
 pub use crate::compat::client::*;

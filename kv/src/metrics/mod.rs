@@ -19,13 +19,13 @@
 use std::fmt::{Display, Write as _};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+pub use kv_db::node::Recovery;
 use raft::RoleKind;
 use raftstore::StoreId;
 use raftstore::node::metrics::{HistogramView, NodeMetrics};
 use raftstore::store::RegionStatus;
 
 use crate::http::Page;
-pub use crate::node::Recovery;
 
 /// The raw values behind the metrics.
 #[derive(Clone, Debug)]

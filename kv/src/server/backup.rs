@@ -14,16 +14,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use kv_db::internal::reply::error_text;
+use kv_db::internal::write_backup;
 use raftstore::Unknown;
 
 use crate::answer::Error;
 use crate::callback::KvCallback;
-use crate::persist::snapshot::begin_backup;
-use crate::redis::reply::error_text;
-use crate::router::backup::{Backup, Download, Page, Source};
 use crate::server::Backend;
 use crate::server::connection::Connection;
 use crate::server::event_loop::ServerState;
+use crate::service::Backup;
 
 const BACKUPS_MAX: usize = 4;
 
@@ -85,16 +85,14 @@ fn send(
         Some(Extent::FirstRegion) => patience.wait(|it| backend.snapshot(it)).map(Backup::from),
         _ => patience.wait(|it| backend.backup(it)),
     };
-    let mut write_piece = |bytes: &[u8]| {
+    let write_piece = |bytes: &[u8]| {
         patience.check()?;
         write!(out, "${}\r\n", bytes.len())?;
         out.write_all(bytes)?;
         out.write_all(b"\r\n")
     };
-    let written = backup.and_then(|Backup(source)| match source {
-        Source::Snapshot(snapshot) => Ok(snapshot.write_backup(&mut write_piece)?),
-        Source::Views(download) => write_pages(download, &patience, write_piece),
-    });
+    let wait = |next_page| patience.wait(next_page);
+    let written = backup.and_then(|backup| write_backup(backup, wait, write_piece));
 
     match written {
         Ok(()) => out.write_all(b"$0\r\n\r\n")?,
@@ -107,20 +105,6 @@ fn send(
     // The backup is complete, so the client may have closed the connection already.
     let _ = stream.finish();
     Ok(())
-}
-
-fn write_pages(
-    mut download: Box<Download>,
-    patience: &Patience<'_>,
-    out: impl FnMut(&[u8]) -> io::Result<()>,
-) -> Result<(), Failure> {
-    let mut blocks = begin_backup(download.state(), out)?;
-    while !download.is_done() {
-        let (rest, Page { cf, pairs }) = patience.wait(|callback| download.next(callback))?;
-        blocks.pairs(cf, pairs.iter().map(|(key, value)| (&key[..], &value[..])))?;
-        download = rest;
-    }
-    Ok(blocks.trailer(download.state().applied.index)?)
 }
 
 #[derive(Debug, thiserror::Error)]

@@ -20,16 +20,16 @@
 //! replicas would have to execute it.
 
 use bytes::Bytes;
+use kv_db::internal::arguments::Failure;
+use kv_db::internal::reply::Shape;
+use kv_db::internal::table::{Effect, Translate};
+use kv_db::internal::{self, Mode, Script, exceeded, is_range, meaning, op_bytes, returns_old};
 use raftstore::Refusal;
 
+use crate::Program;
 use crate::answer::{Answer, Error};
 use crate::command::{OPS_MAX, Op, OpError, OpResult, Request, Response, Session};
-use crate::execute::returns_old;
 use crate::limits;
-use crate::redis::arguments::Failure;
-use crate::redis::reply::Shape;
-use crate::redis::script::{Mode, Program, Script};
-use crate::redis::table::{Effect, Translate};
 use crate::server::RegionCommand;
 use crate::server::replies::{self, Names, Reply, ReplyContext, Watched};
 use crate::server::script_cache::Sha;
@@ -163,7 +163,7 @@ impl Pipeline {
         for op in &self.ops[before..] {
             is_write |= !op.is_read_only();
             self.has_scans |= matches!(op, Op::Scan { .. });
-            self.bytes += op.bytes();
+            self.bytes += op_bytes(op);
             self.values += match op {
                 Op::Scan { .. } => VALUES_ALWAYS_FIT,
                 op => usize::from(matches!(op, Op::Get { .. }) || returns_old(op)),
@@ -198,29 +198,29 @@ impl Pipeline {
 
     /// Adds the batch's scripts to its [request](Pipeline::request).
     pub(crate) fn program(&self, request: Request) -> Program {
-        let mut program = Program { ops: request.ops, ..Program::default() };
+        let (mut scripts, mut is_transaction) = (Vec::new(), false);
         let mut at = 0;
         for step in &self.steps {
             match step {
                 ReplyStep::Transaction { checks, .. } => {
-                    program.is_transaction = true;
+                    is_transaction = true;
                     at += checks;
                 }
                 ReplyStep::Answer { shape, ops, .. } => {
                     if let Reply::Script(call) = shape {
-                        program.scripts.push((at, call.1.clone()));
+                        scripts.push((at, call.1.clone()));
                     }
                     at += ops;
                 }
                 ReplyStep::Ready(_) | ReplyStep::Encoded => {}
             }
         }
-        program
+        internal::program(request.ops, scripts, is_transaction)
     }
 
     /// Returns true if scripts are combined with ranges, whose keys can't be checked at a commit.
     pub(crate) fn has_scripts_and_ranges(&self) -> bool {
-        self.has_scripts && self.ops.iter().any(Op::is_range)
+        self.has_scripts && self.ops.iter().any(is_range)
     }
 
     /// Makes the batch part of a session, so that it's only executed once. It must still be empty.
@@ -267,7 +267,7 @@ impl Pipeline {
         for Watched { key, value, expires, token } in watched {
             self.bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
             self.ops.push(Op::Check { key: key.clone(), value, expires, dependent: 0 });
-            self.ops.extend(token.map(|token| Op::unwritten(key, token)));
+            self.ops.extend(token.map(|token| meaning::unwritten(key, token)));
         }
         begin
     }
@@ -298,7 +298,7 @@ impl Pipeline {
         let may_be_full = !is_whole && self.values > VALUES_ALWAYS_FIT;
         let may_be_refused = !is_whole && self.has_writes && self.steps.len() > 1;
         // Outside of a transaction, a range doesn't have to be read at one moment.
-        let is_loose = !is_whole && !self.has_writes && self.ops.iter().any(Op::is_range);
+        let is_loose = !is_whole && !self.has_writes && self.ops.iter().any(is_range);
         let ops = match may_be_full || may_be_refused {
             true => self.ops.clone(),
             false => std::mem::take(&mut self.ops),
@@ -430,8 +430,8 @@ impl Pipeline {
     /// Returns the error for a transaction that has exceeded a limit, and has had no effect. That's
     /// not the case if an older cluster has executed some of its writes.
     fn why_aborted(&self, results: &[OpResult]) -> Option<String> {
-        let why = results.iter().find_map(OpResult::exceeded)?;
-        let is_undone = !self.has_writes || results.iter().all(|it| it.exceeded().is_some());
+        let why = results.iter().find_map(exceeded)?;
+        let is_undone = !self.has_writes || results.iter().all(|it| exceeded(it).is_some());
         is_undone.then(|| match why {
             OpError::ResponseTooLarge => REPLIES_TOO_LARGE.to_owned(),
             why => format!("ERR {why}"),
@@ -441,7 +441,7 @@ impl Pipeline {
     /// Returns true if the command has failed at a limit that it shares with earlier ones. It should
     /// then be retried.
     fn can_be_split_at(&self, done: usize, results: &[OpResult]) -> bool {
-        done < self.ops.len() && results.iter().any(|result| result.exceeded().is_some())
+        done < self.ops.len() && results.iter().any(|result| exceeded(result).is_some())
     }
 
     fn write_error(&self, error: &Error, to: &mut ReplyContext<'_>) {

@@ -19,13 +19,13 @@ use std::net::SocketAddr;
 use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
+use kv_db::internal::arguments::Failure;
+use kv_db::internal::pattern::STEPS_MAX;
+use kv_db::internal::resp::{Decoded, Decoder, Output, Version};
+use kv_db::internal::table::{self, Effect, InTransaction, Spec};
 
 use crate::answer::Answer;
 use crate::command::{Request, Response};
-use crate::pattern::STEPS_MAX;
-use crate::redis::arguments::Failure;
-use crate::redis::resp::{Decoded, Decoder, Output, Version};
-use crate::redis::table::{self, Effect, InTransaction, Spec};
 use crate::server::backup::Extent;
 use crate::server::batch::Pipeline;
 use crate::server::commands::Context;

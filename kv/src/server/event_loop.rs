@@ -26,6 +26,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use crossbeam::channel::{SendError, Sender};
 use crossbeam::queue::SegQueue;
+use kv_db::internal::{LazyAnswer, deferred};
 use mio::event::Event;
 use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Poll, Token, Waker};
@@ -34,7 +35,7 @@ use raftstore::transport::tcp::break_when_dead;
 use raftstore::transport::tls::Side;
 
 use crate::answer::{Answer, Error};
-use crate::callback::{KvCallback, LazyAnswer};
+use crate::callback::KvCallback;
 use crate::command::Request;
 use crate::server::backup::Backups;
 use crate::server::connection::{ClientState, Connection};
@@ -412,7 +413,7 @@ impl EventLoop {
         let serial = self.world.counters.requests;
         connection.in_flight = Some(serial);
         let completions = Arc::clone(&self.completions);
-        let callback = KvCallback::deferred(move |reply| {
+        let callback = deferred(move |reply| {
             completions.push(Completion { slot, serial, reply });
         });
         match connection.batch.take_region_command() {

@@ -119,12 +119,12 @@ use raftstore::{StoreId, StoreStatus};
 pub use regions::RegionCommand;
 use subtle::ConstantTimeEq;
 
+use crate::Program;
 use crate::answer::Error;
 use crate::callback::KvCallback;
 use crate::command::Request;
+use crate::machine::RegionSnapshot;
 use crate::memory;
-use crate::persist::snapshot::RegionSnapshot;
-use crate::redis::script::Program;
 use crate::service::{Backup, RegionInfo};
 
 #[doc(hidden)]

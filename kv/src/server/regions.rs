@@ -19,7 +19,7 @@ pub enum RegionCommand {
 
 /// Returns a line of `CTL REGIONS`. Fields that are unknown or empty are left out.
 pub(super) fn describe(info: &RegionInfo) -> String {
-    let RegionInfo { region, wanted, leader, bytes, keys, pending } = info;
+    let RegionInfo { region, wanted, leader, bytes, keys, pending, .. } = info;
     let (start, end) = (quoted(&region.start_key), quoted(&region.end_key));
     let mut line = format!("id={} start={start} end={end}", region.id);
 
@@ -74,14 +74,7 @@ mod tests {
         let mut region = Region::first(&[1, 2, 3].map(StoreId));
         region.id = RegionId(7);
         region.start_key = b"a \"b\"\n\x1b\xff\\".to_vec();
-        let mut info = RegionInfo {
-            region,
-            wanted: [3, 2, 1].map(StoreId).into(),
-            leader: None,
-            bytes: None,
-            keys: None,
-            pending: Vec::new(),
-        };
+        let mut info = kv_db::internal::region_info(region, [3, 2, 1].map(StoreId).into());
         let range = r#"id=7 start="a\x20\"b\"\n\x1b\xff\\" end="""#;
         assert_eq!(describe(&info), format!("{range} voters=1,2,3\n"));
 

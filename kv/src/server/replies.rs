@@ -1,15 +1,15 @@
 //! Writes the replies that change the state of a connection or of the server.
 
 use bytes::Bytes;
+use kv_db::internal::reply::{self, MISMATCH, Shape, error_text};
+use kv_db::internal::resp::{Output, Version};
+use kv_db::internal::{Mode, Script, pattern};
 
 use crate::answer::Error;
 use crate::command::{OpError, OpResult};
-use crate::redis::reply::{self, MISMATCH, Shape, error_text};
-use crate::redis::resp::{Output, Version};
-use crate::redis::script::{Mode, Script};
+use crate::limits;
 use crate::server::scan::Cursors;
 use crate::server::script_cache::{ScriptCache, Sha};
-use crate::{limits, pattern};
 
 /// State for writing replies.
 #[derive(Debug)]
@@ -41,7 +41,7 @@ pub(crate) struct Watched {
     pub(crate) value: Option<Bytes>,
     /// See [`Op::ExpiresAt`].
     pub(crate) expires: i64,
-    /// Tells whether it was written ([`crate::watches`]), whereas the rest tells whether it has
+    /// Tells whether it was written (`watches`), whereas the rest tells whether it has
     /// expired or was flushed. `None` while some stores are too old.
     pub(crate) token: Option<i64>,
 }

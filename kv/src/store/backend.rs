@@ -1,13 +1,13 @@
 //! Connects the server for Redis clients to a running store.
 
+use kv_db::node::KvNode;
 use parking_lot::Mutex;
 use raftstore::{RegionId, StoreId, StoreStatus};
 
+use crate::Program;
 use crate::callback::KvCallback;
 use crate::command::Request;
-use crate::node::KvNode;
-use crate::persist::snapshot::RegionSnapshot;
-use crate::redis::script::Program;
+use crate::machine::RegionSnapshot;
 use crate::server::{Backend, RegionCommand, StoreInfo};
 use crate::service::{Backup, RegionInfo};
 
@@ -97,10 +97,10 @@ impl Backend for StoreBackend {
             RegionCommand::Split(key) => self.node.service().split(key, callback),
             RegionCommand::Merge(region) => self.node.service().merge(region, callback),
             RegionCommand::Transfer(region, to) => {
-                self.node.service().transfer(region, to, callback)
+                self.node.service().transfer(region, to, callback);
             }
             RegionCommand::SetRegionBytes(bytes) => {
-                self.node.service().set_region_bytes(bytes, callback)
+                self.node.service().set_region_bytes(bytes, callback);
             }
         }
     }

@@ -205,7 +205,7 @@ impl Suites {
             "regions" => "sim",
             "raftstore" => return self.build_test("raftstore", "--lib"),
             "unit" => return self.build_test("raft", "--lib"),
-            "kv" => return self.build_test("kv", "--lib"),
+            "kv" => return self.build_test("kv-db", "--lib"),
             _ => return self.build_test("raft", &format!("--test={suite}")),
         };
         self.copy.cargo(&["build", "-p", "tests", "--bin", bin])?;
@@ -281,7 +281,11 @@ impl Suites {
             (_, None) => {}
         }
         if is_test {
-            dir.push(if matches!(suite, "kv" | "raftstore") { suite } else { "raft" });
+            dir.push(match suite {
+                "kv" => "kv/db",
+                "raftstore" => suite,
+                _ => "raft",
+            });
         }
         let log = self.copy.workspace.join("output.txt");
         let out = File::create(&log).map_err(|e| e.to_string())?;

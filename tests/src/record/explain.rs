@@ -18,7 +18,7 @@ const LISTS: [&str; 3] = [
 ];
 
 const SOURCES: [(&str, &str); 10] = [
-    ("kv/src/machine.rs", include_str!("../../../kv/src/machine.rs")),
+    ("kv/db/src/machine/mod.rs", include_str!("../../../kv/db/src/machine/mod.rs")),
     ("raft/src/election.rs", include_str!("../../../raft/src/election.rs")),
     ("raft/src/log.rs", include_str!("../../../raft/src/log.rs")),
     ("raft/src/read.rs", include_str!("../../../raft/src/read.rs")),

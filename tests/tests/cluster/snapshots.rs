@@ -10,7 +10,7 @@
 //! | S4 S7 S9 S12 S13 | this file |
 //! | S5 | `raft/tests/behaviour/snapshot.rs`; also checked in all simulations |
 //! | S6 | `raft/tests/behaviour/snapshot.rs`, `tests/scripts/snapshot/overtaken.txt` |
-//! | S8 | `kv/src/persist/snapshot/tests.rs`, `kv/src/persist/checkpoint` |
+//! | S8 | `kv/db/src/persist/snapshot/tests.rs`, `kv/db/src/persist/checkpoint` |
 //! | S10 | `tests/scripts/snapshot/compacted_again.txt` |
 //! | S11 | `raft/tests/behaviour/snapshot.rs` |
 //! | S14 | covered by simulations, where checkpoints and snapshots coincide at random |

@@ -9,9 +9,10 @@ const RAFTSTORE: &str = "platform ids mailbox codec disk region cluster command 
     storage proposals machine snapshot applier store forward start transport node state \
     replica testing";
 
-const KV: &str = "text directory command answer limits lua pattern clock memory http options resp engine \
-    ledger watches shared persist sessions execute script flatten admission callback machine router coordinator service \
-    client server metrics store bench cli";
+const DATABASE: &str =
+    "directory command engine persist machine redis service client node internal";
+
+const KV: &str = "kv_db kv_http callback text memory options client server metrics store bench cli";
 
 const HARNESS: &str = "time message_kind filter linearizability mutants record sim cluster clients \
     processes script chaos generic crashes fuzz trial torture lab";
@@ -19,7 +20,12 @@ const HARNESS: &str = "time message_kind filter linearizability mutants record s
 #[test]
 fn modules_only_import_from_the_layers_below_them() {
     let mut hits = Vec::new();
-    for (dir, order) in [("raftstore/src", RAFTSTORE), ("kv/src", KV), ("tests/src", HARNESS)] {
+    for (dir, order) in [
+        ("raftstore/src", RAFTSTORE),
+        ("kv/db/src", DATABASE),
+        ("kv/src", KV),
+        ("tests/src", HARNESS),
+    ] {
         let files = sources(dir);
         let files = files.iter().map(|(path, code)| (&path[dir.len() + 1..], code.as_str()));
         hits.extend(violations(order, &files.collect()).iter().map(|hit| format!("{dir}/{hit}")));

@@ -156,14 +156,9 @@ fn the_step_function_of_a_store_is_pure() {
 
 #[test]
 fn the_service_of_the_key_value_store_is_pure() {
-    let all = sources("kv/src");
-    let mut deciding = Vec::new();
-    for module in "admission clock coordinator execute lua router script service watches".split(' ')
-    {
-        let before = deciding.len();
-        let prefix = format!("kv/src/{module}");
-        deciding.extend(all.iter().filter(|(path, _)| path.starts_with(&prefix)).cloned());
-        assert!(deciding.len() > before, "there is no {module}");
+    let mut deciding = sources("kv/lua/src");
+    for module in ["machine", "redis", "service"] {
+        deciding.extend(sources(&format!("kv/db/src/{module}")));
     }
 
     let mut hits = lines_with(&deciding, &[OUTSIDE_WORLD, &["memory::", "RandomState"]].concat());
@@ -174,7 +169,7 @@ fn the_service_of_the_key_value_store_is_pure() {
 #[test]
 fn unsafe_code_is_confined() {
     let mut all = Vec::new();
-    for dir in ["raft/src", "raftstore/src", "kv/src", "tests/src"] {
+    for dir in ["raft/src", "raftstore/src", "kv", "tests/src"] {
         all.extend(sources(dir));
     }
     all.retain(|(path, _)| !path.contains("/mapping") && path != "raftstore/src/platform/macos.rs");
@@ -191,7 +186,7 @@ fn unsafe_code_is_confined() {
 #[test]
 fn one_line_of_the_libraries_confirms_a_sync() {
     let mut hits = Vec::new();
-    for dir in ["raftstore/src", "kv/src"] {
+    for dir in ["raftstore/src", "kv"] {
         let mut code = sources(dir);
         code.retain(|(path, _)| !path.ends_with("testing.rs"));
         hits.extend(lines_with(&code, &["write.synced()", "Write::synced"]));
@@ -202,7 +197,7 @@ fn one_line_of_the_libraries_confirms_a_sync() {
 /// `cargo bench` would also run libraries and programs, which don't accept criterion's options.
 #[test]
 fn only_benchmarks_are_benchmarks() {
-    for member in ["raft", "raftstore", "kv", "benches", "tests"] {
+    for member in ["raft", "raftstore", "kv", "kv/db", "kv/http", "kv/lua", "benches", "tests"] {
         let manifest = fs::read_to_string(root().join(member).join("Cargo.toml")).expect("text");
         let unmarked = |name: &str| {
             let mut sections = manifest.split("\n[").filter(|section| section.contains(name));

@@ -4,13 +4,13 @@ use std::fmt::Write as _;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
+use kv_db::internal::pattern;
+use kv_db::internal::resp::{Version, Writer};
+use kv_db::internal::table::{COMMANDS, Effect, Spec, find};
 use raft::RoleKind;
 
 use crate::limits;
 use crate::memory;
-use crate::pattern;
-use crate::redis::resp::{Version, Writer};
-use crate::redis::table::{COMMANDS, Effect, Spec, find};
 use crate::server::StoreInfo;
 use crate::server::backup::Extent;
 use crate::server::commands::{Context, Failure, integer, is};

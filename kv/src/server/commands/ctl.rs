@@ -1,11 +1,11 @@
 //! `CTL` manages the stores and regions of a cluster, and is also what `raftkv ctl` uses.
 
 use bytes::Bytes;
+use kv_db::internal::reply::Shape;
 use raftstore::{RegionId, StoreChange, StoreId};
 
 use crate::command::Op;
 use crate::options;
-use crate::redis::reply::Shape;
 use crate::server::RegionCommand;
 use crate::server::commands::admin::help;
 use crate::server::commands::{Context, Failure, integer, is};

@@ -10,11 +10,11 @@ mod transactions;
 pub(crate) use ctl::HELP as CTL_HELP;
 
 use bytes::Bytes;
+use kv_db::internal::arguments::{Failure, integer, is, key};
+use kv_db::internal::resp::{Output, Version, Writer};
+use kv_db::internal::table::{ClientCommand, Handler, InTransaction, Spec};
 
 use crate::limits;
-use crate::redis::arguments::{Failure, integer, is, key};
-use crate::redis::resp::{Output, Version, Writer};
-use crate::redis::table::{ClientCommand, Handler, InTransaction, Spec};
 use crate::server::batch::Pipeline;
 use crate::server::connection::{ClientState, Transaction};
 use crate::server::event_loop::{DENIED, ServerState};

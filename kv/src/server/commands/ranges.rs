@@ -1,10 +1,11 @@
 //! `SCAN` and `KEYS`.
 
 use bytes::Bytes;
+use kv_db::internal::meaning;
+use kv_db::internal::pattern::bounds;
+use kv_db::internal::reply::Shape;
 
 use crate::command::{Cf, Op};
-use crate::pattern::bounds;
-use crate::redis::reply::Shape;
 use crate::server::commands::{Context, Failure, integer, is};
 use crate::server::replies::Reply;
 
@@ -51,7 +52,7 @@ pub(super) fn scan(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure>
 }
 
 pub(super) fn keys(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> {
-    ctx.batch.ask(Shape::Keys, Op::matching(args[1].clone()));
+    ctx.batch.ask(Shape::Keys, meaning::matching(args[1].clone()));
     Ok(())
 }
 

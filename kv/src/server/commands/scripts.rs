@@ -1,10 +1,10 @@
 //! `EVAL` and its variants, and `SCRIPT`.
 
 use bytes::Bytes;
+use kv_db::internal::resp::Version;
+use kv_db::internal::{Mode, Script};
 
 use crate::limits::SCRIPT_BYTES_MAX;
-use crate::redis::resp::Version;
-use crate::redis::script::{Mode, Script};
 use crate::server::commands::{Context, Failure, admin, integer, is, key};
 use crate::server::script_cache::{ScriptCache, Sha};
 

@@ -1,10 +1,11 @@
 //! Transactions and sessions.
 
 use bytes::Bytes;
+use kv_db::internal::meaning;
+use kv_db::internal::table::{Effect, find};
 
 use crate::command::{Op, Request, Session};
 use crate::limits;
-use crate::redis::table::{Effect, find};
 use crate::server::batch::REPLIES_TOO_LARGE;
 use crate::server::commands::{Context, Failure, integer, key};
 use crate::server::connection::Transaction;
@@ -61,7 +62,7 @@ pub(super) fn exec(ctx: &mut Context<'_>, _: &[Bytes]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// `WATCH key ...` remembers the current values and [tokens](crate::watches), and `EXEC` compares
+/// `WATCH key ...` remembers the current values and tokens, and `EXEC` compares
 /// them.
 pub(super) fn watch(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> {
     if ctx.session.transaction.is_some() {
@@ -80,7 +81,7 @@ pub(super) fn watch(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure
         .iter()
         .flat_map(|key| {
             let expiry = Op::ExpiresAt { key: key.clone(), remaining: false };
-            [Op::get(key.clone()), expiry, Op::watch(key.clone(), fastrand::i64(..))]
+            [Op::get(key.clone()), expiry, meaning::watch(key.clone(), fastrand::i64(..))]
         })
         .collect();
     ctx.batch.answer(Reply::Watch { keys }, ops);

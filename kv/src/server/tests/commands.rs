@@ -3,11 +3,11 @@
 
 use std::collections::BTreeSet;
 
+use kv_db::internal::table::COMMANDS;
 use raftstore::{Epoch, Refusal, Region, RegionId, StoreId, Unknown};
 
 use crate::answer::{self, Error};
 use crate::command::{Op, OpResult, Request, Response, Session};
-use crate::redis::table::COMMANDS;
 use crate::server::tests::memory::{Client, Running};
 
 const NO_PASSWORDS: &str = "-ERR~AUTH~<password>~called~without~any~password~configured~for~the~\

@@ -132,7 +132,9 @@ fn said() -> Vec<ErrorPattern> {
         let is_usage = |(_, rest): (&str, &str)| rest.starts_with(['<', '[']);
         text.contains(" -- ") || text.split_once(' ').is_some_and(is_usage)
     };
-    let files = sources(&workspace().join("kv/src/server"));
+    let mut files = sources(&workspace().join("kv/src/server"));
+    let shared = ["arguments", "expiry", "interpreter", "reply", "strings", "table"];
+    files.extend(shared.map(|name| workspace().join(format!("kv/db/src/redis/{name}.rs"))));
     let texts = files.iter().flat_map(|path| literals(&source(path)));
     // Some are written out with their type and line end.
     let texts = texts.map(|t| t.trim_start_matches('-').trim_end_matches("\r\n").to_owned());
@@ -150,14 +152,14 @@ pub(crate) fn known() -> Vec<ErrorPattern> {
         "ERR {}",
     ];
     let mut known = said();
-    known.extend(displayed("kv/src/command.rs", "pub enum OpError {", &["ERR {}"]));
-    known.extend(displayed("kv/src/resp.rs", "enum ProtocolError {", &["ERR {}"]));
+    known.extend(displayed("kv/db/src/command/mod.rs", "pub enum OpError {", &["ERR {}"]));
+    known.extend(displayed("kv/db/src/redis/resp.rs", "enum ProtocolError {", &["ERR {}"]));
     known.extend(displayed("raftstore/src/machine.rs", "pub enum Refusal {", &refused));
     let frames = ["UNKNOWN {}; the command may or may not take effect"];
     known.extend(displayed("raftstore/src/machine.rs", "pub enum Unknown {", &frames));
     let frames = [&refused[..], &["APPLIED {}", "NOSESSION {}"]].concat();
-    known.extend(displayed("kv/src/answer.rs", "pub enum Error {", &frames));
-    let oversized = item("kv/src/resp.rs", "impl fmt::Display for Oversized {");
+    known.extend(displayed("kv/db/src/command/answer.rs", "pub enum Error {", &frames));
+    let oversized = item("kv/db/src/redis/resp.rs", "impl fmt::Display for Oversized {");
     known.extend(
         literals(&oversized).into_iter().map(|text| ErrorPattern::framed(text, &["ERR {}"])),
     );

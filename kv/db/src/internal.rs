@@ -1,0 +1,101 @@
+//! What only the crate `kv` needs. Any release may change or remove these items.
+//!
+//! The functions here stand for private methods of public types. As public methods, those would
+//! have to stay for ever.
+
+use raftstore::{Region, StoreId};
+
+use crate::command::{Op, OpError, OpResult};
+use crate::engine::{MemReader, Read};
+use crate::machine::callback::KvCallback;
+pub use crate::machine::callback::LazyAnswer;
+pub use crate::machine::execute::returns_old;
+use crate::machine::{KvMachine, RegionSnapshot};
+pub use crate::node::files::fill;
+pub use crate::persist::blocks::BlockError;
+pub use crate::persist::checkpoint::WriteError;
+pub use crate::persist::recovery::check as check_checkpoints;
+pub use crate::persist::snapshot::{load_backup, read_backup};
+use crate::redis::script::Program;
+pub use crate::redis::script::{Mode, Script};
+pub use crate::redis::{arguments, reply, resp, table};
+use crate::service::RegionInfo;
+pub use crate::service::backup::salvage;
+pub use crate::service::router::backup::{Download, NextPage, Page, write_backup};
+
+pub mod pattern {
+    pub use crate::command::pattern::{STEPS_MAX, bounds, matches};
+}
+
+pub mod meaning {
+    use bytes::Bytes;
+
+    use crate::command::Op;
+
+    #[must_use]
+    pub fn matching(pattern: Bytes) -> Op {
+        Op::matching(pattern)
+    }
+
+    #[must_use]
+    pub fn watch(key: Bytes, token: i64) -> Op {
+        Op::watch(key, token)
+    }
+
+    #[must_use]
+    pub fn unwritten(key: Bytes, token: i64) -> Op {
+        Op::unwritten(key, token)
+    }
+}
+
+#[inline]
+#[must_use]
+pub fn is_range(op: &Op) -> bool {
+    op.is_range()
+}
+
+#[inline]
+#[must_use]
+pub fn op_bytes(op: &Op) -> usize {
+    op.bytes()
+}
+
+#[inline]
+#[must_use]
+pub fn exceeded(result: &OpResult) -> Option<OpError> {
+    result.exceeded()
+}
+
+pub fn deferred(reply: impl FnOnce(LazyAnswer) + Send + 'static) -> KvCallback {
+    KvCallback::deferred(reply)
+}
+
+#[must_use]
+pub fn program(ops: Vec<Op>, scripts: Vec<(usize, Script)>, is_transaction: bool) -> Program {
+    Program { ops, scripts, is_transaction }
+}
+
+#[must_use]
+pub fn has_ledger(snapshot: &RegionSnapshot) -> bool {
+    snapshot.has_ledger()
+}
+
+#[must_use]
+pub fn with_founders(snapshot: RegionSnapshot, founders: &[StoreId]) -> RegionSnapshot {
+    snapshot.with_founders(founders)
+}
+
+pub fn change_founders(machine: &mut KvMachine, founders: &[StoreId]) -> Result<(), WriteError> {
+    machine.change_founders(founders)
+}
+
+/// For tests, which hold the lock of the data.
+pub fn read_locked<R>(reader: &MemReader, read: impl FnOnce(&dyn Read) -> R) -> R {
+    reader.read(read)
+}
+
+/// For tests: a region about which nothing else is known.
+#[must_use]
+pub fn region_info(region: Region, wanted: Vec<StoreId>) -> RegionInfo {
+    RegionInfo { region, wanted, leader: None, bytes: None, keys: None, pending: Vec::new() }
+}

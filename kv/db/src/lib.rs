@@ -1,0 +1,48 @@
+//! A replicated key-value database on [`raftstore`]. It applies commands and resolves proposals, and
+//! takes each request to the leader of its region. The crate `kv` puts a Redis server on top of it.
+//!
+//! **Start with [`machine`]**: `KvRegion::apply` in `machine/apply.rs` executes a committed entry and
+//! answers its proposal. `docs/write.md` follows a write there, and maps TinyKV's names to ours.
+//!
+//! Each module only uses those above it in this table:
+//!
+//! | module | job |
+//! |---|---|
+//! | `directory` | which regions exist, and which stores have them |
+//! | [`command`] | requests, answers, limits, and their encodings |
+//! | [`engine`] | the data in memory |
+//! | `persist` | checkpoints, snapshots and recovery |
+//! | [`machine`] | applies entries, answers proposals, and executes reads |
+//! | `redis` | Redis's commands and scripts, without a connection |
+//! | [`service`] | what a store decides outside of Raft: routing, admission, transactions, placement |
+//! | [`client`] | sessions and retries, over any link |
+//! | [`node`] | runs a store on threads |
+//!
+//! The crate has no sockets, TLS or allocator. Its features are off by default: `lua` runs scripts,
+//! and `clap` lets [`service::Reads`] be an option of a command line.
+
+#![forbid(unsafe_code)]
+// Not every field and getter needs a comment.
+#![allow(missing_docs)]
+
+pub mod client;
+pub mod command;
+pub mod engine;
+#[doc(hidden)]
+pub mod internal;
+pub mod machine;
+pub mod node;
+pub mod service;
+
+mod directory;
+mod persist;
+mod redis;
+
+pub use client::Client;
+pub use command::answer::{self, Answer, Error};
+pub use command::{
+    Cf, Condition, Expiry, Op, OpError, OpResult, Request, Response, Session, limits,
+};
+pub use machine::callback::{self, KvCallback, Query};
+pub use machine::{Background, CheckpointOptions, KvMachine, OpenError, RegionSnapshot, sessions};
+pub use redis::script::{Interpreter, Program};

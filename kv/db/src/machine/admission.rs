@@ -1,0 +1,129 @@
+//! Rejects writes that may add data when space runs out.
+//!
+//! | short of | accepted |
+//! |---|---|
+//! | memory | reads, deletes, changes of an expiry, smaller values, and extending a lock |
+//! | disk space | reads and deletes, see [`Machine::makes_room`](raftstore::Machine::makes_room) |
+//!
+//! This is only possible on the leader, before a write enters the log. After that, all replicas
+//! must execute it.
+
+use crate::command::answer::Error;
+use crate::command::encoding::Ops;
+use crate::command::{Condition, Op};
+use crate::engine::{MemReader, Read};
+
+pub(crate) struct Admission {
+    pub(crate) reader: MemReader,
+    pub(crate) memory_max: u64,
+    pub(crate) memory_used: Box<dyn Fn() -> u64 + Send + Sync>,
+}
+
+impl Admission {
+    /// Checks a request before it is proposed. Fails if memory is short and the request might need
+    /// more of it.
+    pub(crate) fn check(&self, request: &[u8]) -> Result<(), Error> {
+        if self.is_full() { self.check_when_full(request) } else { Ok(()) }
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        (self.memory_used)() > self.memory_max
+    }
+
+    /// Like [`Admission::check`], if this store or another replica's is short of memory.
+    pub(crate) fn check_when_full(&self, request: &[u8]) -> Result<(), Error> {
+        if self.makes_room(request) { Ok(()) } else { Err(Error::OutOfMemory) }
+    }
+
+    /// Returns true if the request adds no keys, and makes no value larger.
+    fn makes_room(&self, request: &[u8]) -> bool {
+        let Ok(ops) = Ops::read(request) else { return false };
+        let state = self.reader.snapshot();
+        ops.flatten().all(|op| needs_no_memory(&op, &state))
+    }
+}
+
+/// Returns true if the operation is accepted at the memory limit.
+///
+/// A deadline takes a little memory, but only once per key, and it's a way to free the key. Another
+/// value of the same size needs a condition, as locks have: during a checkpoint, the old value stays
+/// in memory, so a bulk of such writes has to wait.
+fn needs_no_memory(op: &Op<&[u8]>, state: &dyn Read) -> bool {
+    match *op {
+        Op::Expire { .. } => true,
+        Op::PutExpiring { value, expected: Some(old), .. }
+        | Op::CompareAndSet { new: Some(value), expected: Some(old), .. } => {
+            value.len() <= old.len()
+        }
+        Op::Put { key, value, condition, .. } | Op::PutExpiring { key, value, condition, .. } => {
+            let old = state.get(op.cf(), key);
+            match condition {
+                Condition::IfPresent => old.is_none_or(|old| value.len() <= old.len()),
+                _ => old.is_some_and(|old| value.len() < old.len() || *value == *old),
+            }
+        }
+        _ => never_adds(op),
+    }
+}
+
+/// Returns true if the operation can't add data, regardless of the state.
+pub(crate) fn never_adds(op: &Op<&[u8]>) -> bool {
+    match op {
+        Op::Delete { .. }
+        | Op::CompareAndSet { new: None, .. }
+        | Op::DeleteExpired { .. }
+        | Op::DeleteAll
+        | Op::Check { .. }
+        | Op::ChangeStores { .. } => true,
+        // The tokens of watched keys have a limit of their own.
+        op => op.is_read_only() || op.is_watch(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft::LogId;
+    use raftstore::{Region, RegionId, StoreId};
+
+    use super::*;
+    use crate::command::{Cf, Expiry, Request};
+    use crate::engine::{MemEngine, RegionState};
+
+    #[test]
+    fn locks_can_be_extended_and_keys_can_expire_at_the_memory_limit() {
+        let mut engine = MemEngine::new();
+        let region = Region::first(&[StoreId(1)]).into();
+        engine.set_region(RegionState { region, applied: LogId::ZERO, time: 0 });
+        engine.write(RegionId::FIRST, LogId::new(1, 1), |to| to.put(Cf::Default, b"lock", b"ann"));
+        let full =
+            Admission { reader: engine.reader(), memory_max: 1, memory_used: Box::new(|| 2) };
+
+        let expiry = Expiry::After(1000);
+        let expire =
+            Op::Expire { key: "lock".into(), expiry, condition: Condition::None, order: None };
+        let set =
+            |key: &'static str, value: &'static str, condition, expected: Option<&'static str>| {
+                let (key, value, expected) = (key.into(), value.into(), expected.map(Into::into));
+                Op::PutExpiring { key, value, condition, expected, expiry, return_old: false }
+            };
+        for (op, is_accepted) in [
+            (expire, true),
+            (set("lock", "ann", Condition::None, Some("ann")), true),
+            (set("lost", "ann", Condition::None, Some("ann")), true),
+            (set("lock", "anna", Condition::None, Some("ann")), false),
+            (set("lock", "bob", Condition::IfPresent, None), true),
+            (set("lost", "bob", Condition::IfPresent, None), true),
+            (set("lock", "bobby", Condition::IfPresent, None), false),
+            (set("lock", "ann", Condition::None, None), true),
+            (set("lock", "bob", Condition::None, None), false),
+            (set("new", "ann", Condition::IfAbsent, None), false),
+            (Op::compare_and_set("lock", Some("ann".into()), Some("bob".into())), true),
+            (Op::compare_and_set("new", None, Some("bob".into())), false),
+            (Op::put("lock", "al"), true),
+            (Op::put("new", ""), false),
+        ] {
+            let request = Request::from(op.clone()).encode().expect("within the limits");
+            assert_eq!(full.check(&request).is_ok(), is_accepted, "{op:?}");
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! Turns the regions of a cluster into a single one with all keys, which is what a backup holds.
+//!
+//! | of the result | comes from |
+//! |---|---|
+//! | members, log position, time | the first region, so that no session id is used again |
+//! | the families of clients | all regions, in the order of their keys |
+//! | [`Cf::Expiry`] | the same, with each deadline converted to the first region's time for the same time of day |
+//! | [`Cf::Session`] | the offset of that time, and `region-bytes`; no sessions, locks, records or rows |
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use raftstore::Region;
+use raftstore::codec::{self, CodecError, Reader};
+
+use crate::command::Cf;
+use crate::command::admin::WallOffset;
+use crate::directory::Header;
+use crate::engine::rows::ledger;
+use crate::engine::{RegionData, RegionState};
+use crate::machine::execute::expiry;
+
+/// What the result takes from the first region.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Head {
+    pub(crate) state: RegionState,
+    offset: WallOffset,
+    region_bytes: u64,
+}
+
+/// What the deadlines of a region refer to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct RegionTime {
+    pub(crate) time: u64,
+    pub(crate) offset: WallOffset,
+}
+
+impl RegionTime {
+    pub(crate) fn of(state: &RegionState, data: &RegionData) -> RegionTime {
+        RegionTime { time: state.time, offset: expiry::wall_offset(data, &state.region) }
+    }
+}
+
+impl Head {
+    pub(crate) fn of(first: &RegionState, data: &RegionData) -> Head {
+        let region = Arc::new(Region { end_key: Vec::new(), ..Region::clone(&first.region) });
+        Head {
+            state: RegionState { region, ..first.clone() },
+            offset: expiry::wall_offset(data, &first.region),
+            region_bytes: ledger::read_header(data).unwrap_or_default().region_bytes,
+        }
+    }
+
+    /// Returns all pairs of [`Cf::Session`], in order.
+    pub(crate) fn private_pairs(&self) -> Vec<(&'static [u8], Vec<u8>)> {
+        let mut pairs: Vec<(&[u8], Vec<u8>)> = Vec::new();
+        if self.offset != WallOffset::NONE {
+            let mut row = Vec::new();
+            self.offset.put(&mut row);
+            pairs.push((b"", row));
+        }
+        if self.region_bytes > 0 {
+            let header = Header { region_bytes: self.region_bytes, ..Header::default() };
+            pairs.push((ledger::HEADER, header.encode()));
+        }
+        pairs
+    }
+
+    /// Converts a value of a region.
+    pub(crate) fn convert<'a>(&self, cf: Cf, value: &'a [u8], from: RegionTime) -> Cow<'a, [u8]> {
+        match cf {
+            Cf::Expiry => expiry::shifted_row(value, from.time, from.offset, self.offset).into(),
+            _ => value.into(),
+        }
+    }
+
+    pub(crate) fn put(&self, out: &mut Vec<u8>) {
+        codec::put_region(out, &self.state.region);
+        codec::put_log_id(out, self.state.applied);
+        codec::put_number(out, self.state.time);
+        self.offset.put(out);
+        codec::put_number(out, self.region_bytes);
+    }
+
+    pub(crate) fn read(from: &mut Reader<'_>) -> Result<Head, CodecError> {
+        const WHAT: &str = "head of a backup";
+        let region = Arc::new(from.region()?);
+        Ok(Head {
+            state: RegionState { region, applied: from.log_id(WHAT)?, time: from.number(WHAT)? },
+            offset: WallOffset::read(from)?,
+            region_bytes: from.number(WHAT)?,
+        })
+    }
+}

@@ -1,0 +1,950 @@
+//! The replicated state machine. Applies committed entries and delivers the results
+//! to waiting clients.
+//!
+//! ```text
+//! entry ─► envelope ─► epoch and keys still right? ─► operations and applied index, atomically
+//!                              │ no                          │
+//!                              ▼                             ▼
+//!                          not applied                    response ─► callback at (index, term)
+//! ```
+//!
+//! **Validation.** A command's epoch was already checked when it was proposed, but the
+//! region may have changed since (K9). The state at the time of execution is what counts, because
+//! it's identical on all replicas. Commands that no longer match have no effect.
+//!
+//! **Atomicity.** An entry's changes are applied together with its log position. Reads, checkpoints
+//! and restarts thus always observe the exact state after some entry (P8, P9, K10).
+//!
+//! **Snapshots** replace all data of a region. We can't tell which of the pending commands are
+//! included, so we report their outcome as unknown (K2).
+//!
+//! **Several regions** bring steps of their own: see `transactions` and `ranges`. A request that
+//! meets a lock is refused, so the machine never waits.
+//!
+//! **Invalid entries** can come from faulty memory, a damaged log or a newer version. If one of
+//! them were skipped, this replica would differ from the others for good. The state machine
+//! therefore stops applying entries and serving reads, and sets [`Effects::halt`].
+
+pub(crate) mod admission;
+pub mod callback;
+pub(crate) mod clock;
+pub(crate) mod execute;
+pub(crate) mod flatten;
+mod ranges;
+mod replicas;
+pub mod sessions;
+pub(crate) mod shared;
+mod transactions;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use arrayvec::ArrayVec;
+use raft::{Entries, EntryRef, Index, LogId, SnapshotMeta, Term};
+use raftstore::command::{Command, Content, HEADER_BYTES};
+use raftstore::disk::Disk;
+use raftstore::machine::{Halt, ReplicaChange};
+use raftstore::proposals::{ProposalFate, Proposals};
+use raftstore::snapshot::SnapshotSource;
+use raftstore::{Effects, Machine, RecoveredRegion, Refusal, Region, RegionId, StoreId, Unknown};
+
+use self::admission::never_adds;
+use self::callback::{Ask, KvCallback, Query};
+use self::clock::{AppliedTime, Clocks};
+use self::execute::ReadBudget;
+pub(crate) use self::ranges::MERGE_BYTES_MAX;
+use self::replicas::Replicas;
+use self::shared::Shared;
+use crate::command::admin::{ADMIN_VERSION, Admin};
+use crate::command::answer::{Answer, Error};
+use crate::command::encoding::Ops;
+use crate::command::step::{Commit, Step};
+use crate::command::{Cf, Op, OpError, OpResult, RESPONSE_BYTES_MAX, Response, VALUE_BYTES_MAX};
+use crate::directory::Change;
+use crate::engine::rows::ledger::{self, Claim, Facts};
+use crate::engine::{MemEngine, MemReader, Read, RegionData, RegionState, WriteBatch};
+use crate::persist::checkpoint::WriteError;
+use crate::persist::keeper::Keeper;
+pub use crate::persist::keeper::{Background, CheckpointOptions};
+pub use crate::persist::recovery::OpenError;
+pub use crate::persist::snapshot::RegionSnapshot;
+use crate::persist::{format1, snapshot};
+
+/// The state machine of a store, for all of its regions.
+///
+/// Normally, the store calls it, but it also works on its own:
+///
+/// ```
+/// use kv_db::{KvCallback, KvMachine, Op, OpResult, Request};
+/// use raft::{Entries, Entry, LogId, Run};
+/// use raftstore::command::{CommandKind, encode};
+/// use raftstore::{Machine, Region, StoreId};
+///
+/// let region = Region::first(&[StoreId(1)]);
+/// let mut machine = KvMachine::in_memory();
+/// machine.create(region.clone());
+///
+/// let body = Request::from(Op::add("visits", 1)).encode()?;
+/// let entry = Entry::normal(encode(region.id, region.epoch, CommandKind::Application, &body));
+/// let (callback, answer) = KvCallback::pair();
+/// machine.proposed(region.id, LogId::new(1, 1), callback);
+/// let committed = Run::new(1, 1, vec![entry]).map(Entries::from).unwrap_or_default();
+/// machine.apply(region.id, &committed);
+///
+/// let response = answer.recv()??;
+/// assert_eq!(response.results, [OpResult::Integer(1)]);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Debug, Default)]
+pub struct KvMachine {
+    engine: MemEngine,
+    groups: BTreeMap<RegionId, KvRegion>,
+    /// `None` without a disk.
+    keeper: Option<Keeper>,
+    /// If data can't be saved anymore, this is the reason, and the store will stop at
+    /// the next entry.
+    broken: Option<String>,
+    halted: Option<Halt>,
+    stopped: bool,
+    /// `None` without a service.
+    clocks: Option<Arc<Clocks>>,
+    shared: Arc<Shared>,
+    replicas: Replicas,
+}
+
+/// An entry that is being applied.
+struct Applying<'a> {
+    region: &'a Region,
+    at: LogId,
+    /// Whether a client waits for the response.
+    wanted: bool,
+    shared: &'a Shared,
+    news: &'a mut News,
+}
+
+/// What entries have done beyond the data of their region.
+#[derive(Default)]
+struct News {
+    has_unlocked: bool,
+    /// Regions that have changed, or whose rows have.
+    changed: Vec<RegionId>,
+    /// The right half of a split.
+    child: Option<Box<(RegionState, RegionData)>>,
+}
+
+/// A region and its pending commands.
+#[derive(Debug)]
+struct KvRegion {
+    region: Arc<Region>,
+    proposals: Proposals<KvCallback>,
+    /// See [`AppliedTime::stamped_term`].
+    stamped_term: Term,
+    /// Whether it has [`Facts`], and may thus have locks.
+    has_ledger: bool,
+}
+
+/// How to apply an entry.
+enum Todo<'a> {
+    /// Empty, or of no interest to the state machine.
+    Nothing,
+    /// Save the region that an admin command has changed.
+    SetRegion(Box<Region>),
+    Run {
+        ops: Ops<'a>,
+        load: Load,
+    },
+    Admin(Admin),
+    Step(Box<Step<'a>>),
+    Refuse(Error),
+}
+
+impl KvMachine {
+    /// Creates a state machine that saves nothing, and has to apply the entire log again
+    /// after a restart.
+    #[must_use]
+    pub fn in_memory() -> KvMachine {
+        KvMachine::default()
+    }
+
+    /// Creates a state machine, using the latest checkpoint if one exists.
+    ///
+    /// `log` contains the last entry removed from each region's log, all of which the
+    /// checkpoint must cover. If there's no usable one, this fails without modifying anything
+    /// except temporary files.
+    pub fn open(
+        disk: Arc<dyn Disk>,
+        options: CheckpointOptions,
+        log: impl IntoIterator<Item = (RegionId, Index)>,
+    ) -> Result<KvMachine, OpenError> {
+        let (keeper, engine) = Keeper::open(disk, options, log.into_iter().collect())?;
+        let mut machine = KvMachine::of(engine)?;
+        machine.keeper = Some(keeper);
+
+        // The checkpoint may not be durable, so that its splits would have to be replayed.
+        if machine.has_directory() {
+            machine
+                .groups
+                .keys()
+                .copied()
+                .collect::<Vec<_>>()
+                .into_iter()
+                .for_each(|id| machine.pin(id));
+        }
+        Ok(machine)
+    }
+
+    /// Creates a state machine that starts with this data, and saves nothing.
+    pub(crate) fn of(engine: MemEngine) -> Result<KvMachine, OpenError> {
+        let mut machine = KvMachine { engine, ..KvMachine::default() };
+        for state in machine.engine.read(|state| state.regions()) {
+            machine.load(&state).map_err(|what| OpenError::Damaged {
+                file: "the last checkpoint".to_owned(),
+                offset: 0,
+                what,
+                fallback: false,
+            })?;
+        }
+        Ok(machine)
+    }
+
+    /// Takes over a region whose data has just been put into the engine.
+    fn load(&mut self, state: &RegionState) -> Result<(), &'static str> {
+        let id = state.region.id;
+        let data = self.engine.read(|state| state.content().data(id).clone());
+        let group = self.groups.entry(id).or_insert_with(|| KvRegion::new(state));
+        group.region = Arc::clone(&state.region);
+        group.stamped_term = state.applied.term;
+        group.has_ledger = Facts::of(&data).is_some();
+
+        self.replicas.review([id]);
+        if id == RegionId::FIRST {
+            let directory = ledger::read_directory(&data).map_err(|error| error.what())?;
+            self.replicas.review_all(&directory);
+            self.replicas.review(self.groups.keys().copied());
+            self.shared.change_directory(|old| *old = directory);
+        }
+        Ok(())
+    }
+
+    fn pin(&mut self, region: RegionId) {
+        if let Some(keeper) = &self.keeper {
+            self.replicas.pin(region, keeper.next_number());
+        }
+    }
+
+    /// Adds the right half of a split, unless a snapshot has already brought its data.
+    fn add_child(&mut self, parent: RegionId, (state, data): (RegionState, RegionData)) {
+        let id = state.region.id;
+        if self.groups.contains_key(&id) {
+            return;
+        }
+
+        self.pin(parent);
+        self.replicas.split(parent, Region::clone(&state.region));
+        self.groups.insert(id, KvRegion { has_ledger: true, ..KvRegion::new(&state) });
+        self.engine.add_region(state, data);
+
+        self.clocks.iter().for_each(|clocks| clocks.inherit(parent, id));
+        self.observe_time(id);
+    }
+
+    /// Passes on what entries of a region have done.
+    fn announce(&mut self, region: RegionId, news: &News) {
+        if !news.changed.is_empty() {
+            self.replicas.review(news.changed.iter().copied());
+            self.shared.tell(|listener| listener.on_change(&news.changed));
+        }
+        if news.has_unlocked {
+            self.shared.tell(|listener| listener.on_unlock(region));
+        }
+    }
+
+    pub(crate) fn shared(&self) -> Arc<Shared> {
+        Arc::clone(&self.shared)
+    }
+
+    /// See [`Keeper::change_founders`].
+    pub(crate) fn change_founders(&mut self, founders: &[StoreId]) -> Result<(), WriteError> {
+        let mut keeper = self.keeper.iter();
+        keeper.try_for_each(|keeper| keeper.change_founders(&mut self.engine, founders))
+    }
+
+    /// Keeps checkpoints from holding so many old values that `used` goes far beyond `max`.
+    pub(crate) fn limit_memory(&mut self, max: u64, used: fn() -> u64) {
+        if let Some(keeper) = &mut self.keeper {
+            keeper.limit_memory(max, used);
+        }
+    }
+
+    /// Returns the clocks of the regions, which the machine keeps up to date from now on.
+    pub(crate) fn clocks(&mut self) -> Arc<Clocks> {
+        let clocks = Arc::clone(self.clocks.get_or_insert_default());
+        self.groups.keys().for_each(|region| self.observe_time(*region));
+        clocks
+    }
+
+    fn observe_time(&self, region: RegionId) {
+        let (Some(clocks), Some(group)) = (&self.clocks, self.groups.get(&region)) else { return };
+        let applied = self.engine.read(|state| {
+            let RegionState { applied, time, .. } = state.region(region)?;
+            Some(AppliedTime {
+                time,
+                next_expiry: state.content().data(region).next_expiry(),
+                term: applied.term,
+                stamped_term: group.stamped_term,
+                version: group.region.version,
+            })
+        });
+        clocks.observe(region, applied.unwrap_or_default());
+    }
+
+    /// Returns a reader for any thread.
+    #[must_use]
+    pub fn reader(&self) -> MemReader {
+        self.engine.reader()
+    }
+
+    /// Returns a hash of a region's entire state, if there is such a region. After applying the
+    /// same entries, all replicas have the same hash. This takes a while for large regions.
+    #[must_use]
+    pub fn state_hash(&self, region: RegionId) -> Option<u64> {
+        let group = self.groups.get(&region)?;
+        Some(self.engine.read(|state| snapshot::hash(&group.region, state)))
+    }
+
+    /// Returns the last entry that was applied.
+    #[must_use]
+    pub fn applied(&self, region: RegionId) -> Option<LogId> {
+        self.engine.read(|state| state.region(region)).map(|state| state.applied)
+    }
+
+    #[must_use]
+    pub fn pending(&self) -> usize {
+        self.groups.values().map(|group| group.proposals.waiting()).sum()
+    }
+
+    /// Counts the locks and the records of transactions across regions, in all replicas.
+    #[must_use]
+    pub fn open_transactions(&self) -> usize {
+        let count = |data: &RegionData| ledger::locks(data).len() + ledger::records(data).len();
+        self.engine
+            .read(|state| self.groups.keys().map(|id| count(state.content().data(*id))).sum())
+    }
+
+    /// Returns the log positions of the commands whose clients are waiting, oldest first.
+    pub fn proposals(&self, region: RegionId) -> impl Iterator<Item = LogId> + '_ {
+        self.groups.get(&region).into_iter().flat_map(|group| group.proposals.positions())
+    }
+
+    /// After this, no more entries are applied.
+    fn halt(&mut self, halt: Halt) -> Effects {
+        let halt = self.halted.get_or_insert(halt).clone();
+        Effects { halt: Some(halt), ..Effects::default() }
+    }
+
+    fn add(&mut self, state: RegionState) {
+        self.groups.insert(state.region.id, KvRegion::new(&state));
+        self.engine.set_region(state);
+    }
+}
+
+impl KvRegion {
+    fn new(state: &RegionState) -> KvRegion {
+        let region = Arc::clone(&state.region);
+        let stamped_term = state.applied.term;
+        KvRegion { region, proposals: Proposals::default(), stamped_term, has_ledger: false }
+    }
+
+    /// Decides what to do with a command, after checking it against the current region.
+    fn judge<'a>(&self, command: &Command<'a>) -> Result<Todo<'a>, String> {
+        if let Some(admin) = Admin::decode(command.body).map_err(|error| error.to_string())? {
+            return Ok(Todo::Admin(admin));
+        }
+        if Step::is_step(command.body) {
+            let step = Step::decode(command.body).map_err(|error| error.to_string())?;
+            return Ok(step.map(Box::new).map_or(Todo::Nothing, Todo::Step));
+        }
+
+        let region = &self.region;
+        let ops = Ops::read(command.body).map_err(|error| error.to_string())?;
+        let mut outside = None;
+        let mut load = Load::default();
+        for op in ops.clone() {
+            let op = op.map_err(|error| error.to_string())?;
+            load.add(&op);
+            outside = outside.or_else(|| execute::first_outside(&op, region));
+        }
+        // Membership changes don't affect the keys.
+        if command.epoch.version != region.epoch.version {
+            let (asked, current) = (command.epoch, Box::new(Region::clone(region)));
+            return Ok(Todo::Refuse(Refusal::EpochNotMatch { asked, current }.into()));
+        }
+        Ok(match outside {
+            Some(key) => Todo::Refuse(Error::key_not_in(region, key)),
+            None => Todo::Run { ops, load },
+        })
+    }
+
+    /// Applies an entry, and gives the result to the client that is waiting for it. If the entry is
+    /// invalid, it has no effect, and there is no result.
+    fn apply(
+        &mut self,
+        engine: &mut MemEngine,
+        entry: EntryRef<'_>,
+        effects: &mut Effects,
+        shared: &Shared,
+        news: &mut News,
+    ) -> Result<(), Halt> {
+        let halt = |why: String| Halt { region: self.region.id, at: entry.id, why };
+        let content = Content::decode(entry.entry, self.region.id);
+        let todo = match content.map_err(|error| halt(error.to_string()))? {
+            Content::Application(command) => self.judge(&command).map_err(halt)?,
+            Content::Admin(admin) => {
+                let outcome = admin.apply(&self.region);
+                effects.add(&outcome);
+                outcome.region.map(Box::new).map_or(Todo::Nothing, Todo::SetRegion)
+            }
+            Content::Misplaced(command) => {
+                Todo::Refuse(Refusal::RegionNotFound(command.region).into())
+            }
+            _ => return Err(halt("unknown kind of entry".to_owned())),
+        };
+
+        if todo.has_stamp() {
+            self.stamped_term = entry.id.term;
+        }
+
+        let callback = self.proposals.applied(entry.id, decided);
+        let (region, wanted) = (&self.region, callback.is_some());
+        let at = entry.id;
+        let is_long = todo.is_long();
+        let mut changed = None;
+        let has_ledger = &mut self.has_ledger;
+        let change = |batch: &mut WriteBatch<'_>| {
+            let answer = if *has_ledger || matches!(todo, Todo::Step(_)) {
+                let answer = Applying { region, at, wanted, shared, news }.run(todo, batch);
+                *has_ledger = *has_ledger || Facts::of(batch.data()).is_some();
+                answer
+            } else {
+                todo.run(region, at, batch, wanted)
+            };
+            effects.lead = batch.lead.or(effects.lead);
+            changed.clone_from(&batch.region);
+            answer
+        };
+        let answer = if is_long {
+            engine.write_apart(region.id, at, change)
+        } else {
+            engine.write(region.id, at, change)
+        };
+        if let Some(region) = changed {
+            self.region = Arc::new(region.clone());
+            effects.region = Some(region);
+            news.changed.push(self.region.id);
+        }
+        if let Some(callback) = callback {
+            callback.answer(answer);
+        }
+        Ok(())
+    }
+}
+
+impl Applying<'_> {
+    /// Applies an entry in a region that may have locks.
+    #[inline(never)]
+    fn run(mut self, todo: Todo<'_>, batch: &mut WriteBatch<'_>) -> Answer {
+        let (region, data) = (self.region, batch.data());
+        match todo {
+            Todo::Step(step) => return self.step(*step, batch),
+            Todo::Run { ref ops, .. } => {
+                let facts = Facts::of(data).unwrap_or_default();
+                execute::check_locks(facts, ops.clone().flatten(), region, data)?;
+                let mut marks = self.shared.marks.lock();
+                ops.clone().flatten().for_each(|op| marks.note(&op));
+            }
+            // This moves deadlines, so a locked share might no longer do what it has promised.
+            Todo::Admin(Admin::SetOffset { .. }) if Claim::WHOLE.obstacle(data).is_some() => {
+                return Err(Error::Locked);
+            }
+            Todo::Admin(Admin::SetOffset { .. }) => {
+                self.shared.marks.lock().note_everything();
+                self.news.has_unlocked = true;
+            }
+            _ => {}
+        }
+        todo.run(region, self.at, batch, self.wanted)
+    }
+
+    fn step(&mut self, step: Step<'_>, batch: &mut WriteBatch<'_>) -> Answer {
+        match step {
+            Step::Lock(lock) => return self.lock(&lock, batch),
+            Step::Try { lock, skips } => return self.try_again(lock, &skips, batch),
+            Step::Commit(commit) => return self.commit(&commit, batch),
+            Step::Resolve { lock, asker } => return self.resolve(lock, asker, batch),
+            Step::Split { at, child, epoch } => return self.split(at, child, epoch, batch),
+            Step::Directory(change) => return self.change_directory(&change, batch),
+            Step::Finish { lock, verdict } => self.finish(lock, verdict.as_ref(), batch),
+            Step::Forget(records) => records.into_iter().for_each(|id| ledger::forget(batch, id)),
+            Step::SetPeers { plan, peers } => self.set_peers(plan, peers, batch),
+        }
+        Ok(Response::default())
+    }
+}
+
+/// With smaller batches, it's enough to check the memory on each tick.
+const LARGE_BATCH_BYTES: u64 = 256 << 10;
+
+/// Entries are prefetched together until they have this many keys.
+const PREFETCH_KEYS: usize = 32;
+
+/// Takes at least one of the entries, and prefetches their keys. A wrong key does no harm here, so
+/// the header and the checksum are left to [`KvRegion::apply`].
+fn prefetch<'a>(engine: &MemEngine, region: RegionId, entries: impl Iterator<Item = EntryRef<'a>>) {
+    let bodies = entries.filter_map(|entry| entry.entry.data.get(HEADER_BYTES..));
+
+    // Readers wait during a prefetch, so it has the same limit as a write.
+    let mut keys = ArrayVec::<&[u8], COST_SHORT>::new();
+    for ops in bodies.filter_map(|body| Ops::read(body).ok()) {
+        let ops = ops.map_while(Result::ok).take(keys.remaining_capacity());
+        keys.extend(ops.filter(|op| op.cf() == Cf::Default).filter_map(|op| op.key().copied()));
+        if keys.len() >= PREFETCH_KEYS {
+            break;
+        }
+    }
+    engine.prefetch(region, &keys);
+}
+
+/// Requests of this cost take about a millisecond. We execute longer ones on a copy, so as not
+/// to block readers.
+const COST_SHORT: usize = 1000;
+
+/// This many values of any size fit into a response.
+const VALUES_FIT: usize = RESPONSE_BYTES_MAX / VALUE_BYTES_MAX;
+
+/// What the operations of a request need.
+#[derive(Clone, Copy, Default)]
+struct Load {
+    /// See [`COST_SHORT`].
+    cost: usize,
+    /// The number of values in the response. A scan counts as more than [`VALUES_FIT`].
+    values: usize,
+    /// See [`execute::returns_old`].
+    returns_old: bool,
+}
+
+impl Load {
+    fn add(&mut self, op: &Op<&[u8]>) {
+        match op {
+            // On a copy, this would cost the size of the entire value.
+            Op::Append { .. } => {}
+            Op::Scan { .. } => {
+                self.cost += COST_SHORT + 1;
+                self.values += VALUES_FIT + 1;
+            }
+            Op::Get { .. } => {
+                self.cost += 1;
+                self.values += 1;
+            }
+            op if execute::returns_old(op) => {
+                self.cost += 1;
+                self.values += 1;
+                self.returns_old = true;
+            }
+            _ => self.cost += 1,
+        }
+    }
+}
+
+impl Todo<'_> {
+    fn is_long(&self) -> bool {
+        match self {
+            Todo::Run { load, .. } => load.cost > COST_SHORT,
+            Todo::Step(step) => matches!(
+                **step,
+                Step::Split { .. }
+                    | Step::Directory(Change::SplitFirst)
+                    | Step::Commit(Commit { merged: Some(_), .. })
+            ),
+            other => matches!(other, Todo::Admin(Admin::SetOffset { .. })),
+        }
+    }
+
+    fn has_stamp(&self) -> bool {
+        match self {
+            Todo::Run { ops, .. } => ops.time > 0,
+            Todo::Step(step) => step.needs_time(),
+            other => matches!(other, Todo::Admin(Admin::SetOffset { .. })),
+        }
+    }
+
+    /// Executes the operations. If the response isn't `wanted`, it remains empty.
+    fn run(self, region: &Region, at: LogId, batch: &mut WriteBatch<'_>, wanted: bool) -> Answer {
+        match self {
+            Todo::Nothing => Ok(Response::default()),
+            Todo::SetRegion(region) => {
+                batch.region = Some(*region);
+                Ok(Response::default())
+            }
+            Todo::Admin(Admin::Stores(change)) => {
+                Ok(Response { results: vec![execute::change_stores(batch, region, change)] })
+            }
+            Todo::Admin(Admin::SetOffset { time, offset }) => {
+                batch.time = batch.time.max(time);
+                execute::expiry::set_wall_offset(batch, region, offset);
+                Ok(Response::default())
+            }
+            Todo::Step(_) => unreachable!("steps are applied with the ledger"),
+            Todo::Refuse(error) => Err(error),
+            Todo::Run { ops, load } => {
+                batch.time = batch.time.max(ops.time);
+                if load.values > VALUES_FIT && must_be_whole(&ops, region) {
+                    return run_whole(&ops, load, at, region, batch);
+                }
+                match ops.session {
+                    None => Ok(carry_out(ops, load, region, batch, wanted)),
+                    Some(session) => sessions::run(session, at.index, region, batch, |batch| {
+                        carry_out(ops, load, region, batch, true)
+                    }),
+                }
+            }
+        }
+    }
+}
+
+/// Returns whether a request must have no effect unless all of its results fit. Entries from before
+/// [`ADMIN_VERSION`] were executed as far as possible, and have to be replayed that way.
+fn must_be_whole(ops: &Ops<'_>, region: &Region) -> bool {
+    region.version >= ADMIN_VERSION
+        && !ops.partial
+        && ops.clone().flatten().any(|op| !op.is_read_only())
+}
+
+/// Executes a request, and undoes it if it exceeds a limit. All operations then fail with that
+/// error. Every replica builds the response, since the outcome depends on it.
+#[inline(never)]
+fn run_whole(
+    ops: &Ops<'_>,
+    load: Load,
+    at: LogId,
+    region: &Region,
+    batch: &mut WriteBatch<'_>,
+) -> Answer {
+    let attempt = |batch: &mut WriteBatch<'_>| {
+        let before = batch.savepoint();
+        let mut ops = ops.clone();
+        // There's no point in going on once the response is full.
+        ops.partial = true;
+        let response = carry_out(ops, load, region, batch, /* wanted */ true);
+
+        let Some(why) = response.results.iter().find_map(OpResult::exceeded) else {
+            return response;
+        };
+        batch.roll_back(before);
+        // Just one result, so that a session can always keep it for a retry.
+        Response { results: vec![OpResult::Failed(why)] }
+    };
+    let mut response = match ops.session {
+        None => attempt(batch),
+        Some(session) => sessions::run(session, at.index, region, batch, attempt)?,
+    };
+
+    if let Some(why) = response.results.first().and_then(OpResult::exceeded) {
+        response.results.resize(ops.len(), OpResult::Failed(why));
+    }
+    Ok(response)
+}
+
+/// Executes the operations after they have been validated.
+fn carry_out(
+    ops: Ops<'_>,
+    load: Load,
+    region: &Region,
+    batch: &mut WriteBatch<'_>,
+    wanted: bool,
+) -> Response {
+    const FULL: OpResult = OpResult::Failed(OpError::ResponseTooLarge);
+    let mut response = Response::default();
+    // All replicas must stop at the same operation, whether or not they need the response.
+    let (partial, mut is_full) = (ops.partial, false);
+    // The same goes for writes that fail because earlier reads have filled the response.
+    let reads_matter = wanted || partial || load.returns_old;
+    let mut reads = ReadBudget::new(region, batch.time);
+    reads.counts_old = load.returns_old && !format1::is_format_of(&ops, region, batch.time);
+    if wanted {
+        response.results.reserve_exact(ops.len());
+    }
+    let mut left_out: u32 = 0;
+    for op in ops.flatten() {
+        let result = match left_out {
+            _ if is_full => FULL,
+            0 => execute::run(&op, batch, &mut reads, reads_matter),
+            _ => OpResult::Exists(false),
+        };
+        is_full |= partial && result == FULL;
+        left_out = match op {
+            Op::Check { dependent, .. } if left_out == 0 && result == OpResult::Exists(false) => {
+                dependent
+            }
+            _ => left_out.saturating_sub(1),
+        };
+        if wanted {
+            response.results.push(result);
+        }
+    }
+    response
+}
+
+/// The command will never be applied.
+fn decided(fate: ProposalFate, callback: KvCallback) {
+    callback.answer(Err(match fate {
+        ProposalFate::Stale => Error::StaleCommand,
+        ProposalFate::Overtaken => Unknown::Overtaken.into(),
+    }));
+}
+
+impl Machine for KvMachine {
+    const IS_COMPARABLE: bool = true;
+    const CAN_SPLIT: bool = true;
+
+    type Callback = KvCallback;
+    type Query = Query;
+
+    fn recovered(&self) -> Vec<RecoveredRegion> {
+        let regions = self.engine.read(|state| state.regions());
+        let recovered = |RegionState { region, applied, .. }| RecoveredRegion {
+            region: Arc::unwrap_or_clone(region),
+            applied,
+        };
+        regions.into_iter().map(recovered).collect()
+    }
+
+    fn create(&mut self, region: Region) {
+        self.add(RegionState { region: Arc::new(region), applied: LogId::ZERO, time: 0 });
+    }
+
+    fn check(command: &Command<'_>) -> Result<(), String> {
+        let checked = match Step::is_step(command.body) {
+            true => Step::decode(command.body).map(drop),
+            false => Admin::check(command.body).map(drop),
+        };
+        checked.map_err(|e| e.to_string())
+    }
+
+    fn makes_room(command: &Command<'_>) -> bool {
+        match Step::decode(command.body) {
+            Ok(Some(Step::Lock(lock))) => return lock.ops().all(|op| never_adds(&op)),
+            // A transaction must be able to end, and regions to move away.
+            Ok(Some(_)) => return true,
+            _ => {}
+        }
+        match Ops::read(command.body) {
+            Ok(ops) => ops.flatten().all(|op| never_adds(&op)),
+            Err(_) => Admin::decode(command.body).is_ok_and(|admin| admin.is_some()),
+        }
+    }
+
+    fn proposed(&mut self, region: RegionId, at: LogId, callback: KvCallback) {
+        match self.groups.get_mut(&region) {
+            Some(group) if !self.stopped => group.proposals.push(at, callback),
+            // The command is in the log, but its result won't be known until after the shutdown.
+            Some(_) => callback.answer(Err(Unknown::ShuttingDown.into())),
+            None => callback.answer(Err(Unknown::LeaderLost.into())),
+        }
+    }
+
+    fn apply(&mut self, region: RegionId, entries: &Entries) -> Effects {
+        if let (Some(why), Some(at)) = (&self.broken, entries.iter().next()) {
+            let why = why.clone();
+            return self.halt(Halt { region, at: at.id, why });
+        }
+        let mut effects = Effects { halt: self.halted.clone(), ..Effects::default() };
+        if effects.halt.is_some() {
+            return effects;
+        }
+        if let Some(keeper) = &mut self.keeper {
+            let bytes = entries.size();
+            keeper.grew(bytes);
+            if bytes >= LARGE_BATCH_BYTES {
+                keeper.shed_memory(&self.engine);
+            }
+        }
+
+        let mut news = News::default();
+        let mut ahead = self.engine.needs_prefetch(region).then(|| entries.iter().peekable());
+        for entry in entries.iter() {
+            if let Some(ahead) = &mut ahead
+                && ahead.peek().is_some_and(|next| next.id == entry.id)
+            {
+                prefetch(&self.engine, region, ahead);
+            }
+            let applied = match self.groups.get_mut(&region) {
+                Some(group) => {
+                    group.apply(&mut self.engine, entry, &mut effects, &self.shared, &mut news)
+                }
+                None => Err(Halt { region, at: entry.id, why: "no such region".to_owned() }),
+            };
+            if let Some(child) = news.child.take() {
+                self.add_child(region, *child);
+            }
+            if let Err(halt) = applied {
+                self.halted = Some(halt);
+                effects.halt = self.halted.clone();
+                break;
+            }
+        }
+        self.observe_time(region);
+        self.announce(region, &news);
+        effects
+    }
+
+    fn snapshot(&mut self, region: RegionId) -> Option<Arc<dyn SnapshotSource>> {
+        if self.stopped || self.halted.is_some() {
+            return None;
+        }
+        Some(Arc::new(RegionSnapshot::of(&self.engine.reader(), region)?))
+    }
+
+    fn verify(
+        disk: &dyn Disk,
+        file: &str,
+        region: RegionId,
+        meta: &SnapshotMeta,
+    ) -> Result<(), String> {
+        snapshot::verify(disk, file, region, meta)
+    }
+
+    fn install(&mut self, region: RegionId, last: LogId, file: &str) -> Effects {
+        // Abort the current checkpoint, or there would be two copies of the data in memory.
+        // With many regions, that's a small part of it, and moves could starve the checkpoints.
+        let keeper = self.keeper.as_mut().filter(|_| !self.shared.has_directory());
+        if let Some(Err(error)) = keeper.map(Keeper::break_off) {
+            return self.halt(Halt { region, at: last, why: error.to_string() });
+        }
+        self.shared.marks.lock().note_everything();
+        let installed = match (&mut self.keeper, &self.broken) {
+            (Some(keeper), None) => keeper.install(&mut self.engine, region, last, file),
+            (_, why) => {
+                let what = "the disk can no longer be trusted";
+                let why = why.clone().unwrap_or_else(|| what.to_owned());
+                return self.halt(Halt { region, at: last, why });
+            }
+        };
+        let state = match installed {
+            Ok(state) => state,
+            Err(error) => return self.halt(Halt { region, at: last, why: error.to_string() }),
+        };
+        if let Err(what) = self.load(&state) {
+            return self.halt(Halt { region, at: last, why: format!("{file}: invalid {what}") });
+        }
+
+        if let Some(group) = self.groups.get_mut(&region) {
+            group.proposals.overtaken(last, decided);
+        }
+        self.observe_time(region);
+        self.announce(region, &News { has_unlocked: true, changed: vec![region], child: None });
+        Effects { region: Some(Region::clone(&state.region)), ..Effects::default() }
+    }
+
+    fn read(&mut self, region: RegionId, queries: Vec<Query>) {
+        for query in queries {
+            // Some entries may be missing, and the data could be stale.
+            if self.stopped || self.halted.is_some() {
+                raftstore::Callback::refuse(query, Refusal::ShuttingDown);
+                continue;
+            }
+            let Some(query) = raftstore::LocalRead::confirmed(query, region) else { continue };
+            match query.ask {
+                Ask::Request(..) if query.is_routed() => {
+                    query.run_routed(region, &self.engine.reader());
+                }
+                Ask::Request(request, callback) => {
+                    let read =
+                        |state: &dyn Read| execute::query(&request, query.epoch, region, state, 0);
+                    callback.answer(self.engine.read(read));
+                }
+                Ask::Snapshot(callback) => {
+                    let state = self.engine.snapshot();
+                    let at = execute::region_of(query.epoch, region, &state);
+                    callback.answer(at.map(|at| RegionSnapshot::new(state, at)));
+                }
+            }
+        }
+    }
+
+    fn maintain(&mut self, log_bytes: u64) {
+        if self.stopped || self.broken.is_some() {
+            return;
+        }
+        if let Some(keeper) = &mut self.keeper
+            && let Err(error) = keeper.maintain(log_bytes, &self.engine)
+        {
+            log::error!("{error}");
+            self.broken = Some(error.to_string());
+        }
+        self.replicas.saved(self.keeper.as_ref().map_or(0, Keeper::written));
+    }
+
+    fn has_directory(&self) -> bool {
+        self.shared.has_directory()
+    }
+
+    fn replica_changes(&mut self, store: StoreId) -> Vec<ReplicaChange> {
+        if !self.replicas.has_changes() {
+            return Vec::new();
+        }
+        let has_data = |id| self.groups.contains_key(&id);
+        self.replicas.take_changes(store, &self.shared.directory.read(), has_data)
+    }
+
+    fn may_split(body: &[u8]) -> bool {
+        Step::may_split(body)
+    }
+
+    fn remove(&mut self, region: RegionId) {
+        self.engine.remove_region(region);
+        self.keeper.iter_mut().for_each(|keeper| keeper.remove(region));
+        self.clocks.iter().for_each(|clocks| clocks.remove(region));
+
+        if let Some(mut group) = self.groups.remove(&region) {
+            let waiting = group.proposals.drain();
+            waiting.for_each(|callback| callback.answer(Err(Unknown::LeaderLost.into())));
+        }
+        self.shared.tell(|listener| listener.on_unlock(region));
+    }
+
+    fn save_soon(&mut self) {
+        if let Some((keeper, number)) = self.keeper.as_mut().zip(self.replicas.awaited_checkpoint())
+        {
+            keeper.await_checkpoint(number);
+        }
+    }
+
+    fn durable(&self, region: RegionId) -> Index {
+        self.keeper.as_ref().map_or(0, |keeper| keeper.durable(region))
+    }
+
+    fn checkpoint_number(&self) -> Option<u64> {
+        Some(self.keeper.as_ref().map_or(0, Keeper::written))
+    }
+
+    fn checkpoint_bytes(&self) -> u64 {
+        self.keeper.as_ref().map_or(0, |keeper| keeper.bytes_needed(&self.engine))
+    }
+
+    fn log_bytes_max(&self) -> u64 {
+        self.keeper.as_ref().map_or(u64::MAX, |keeper| keeper.log_bytes_max(&self.engine))
+    }
+
+    fn shut_down(&mut self) {
+        self.stopped = true;
+        if let Some(keeper) = &mut self.keeper {
+            keeper.stop();
+        }
+        for callback in self.groups.values_mut().flat_map(|group| group.proposals.drain()) {
+            callback.answer(Err(Unknown::ShuttingDown.into()));
+        }
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

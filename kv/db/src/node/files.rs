@@ -1,0 +1,55 @@
+//! Opens the data directory of a store, and fills that of a new one.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use raftstore::disk::{DirDisk, Disk, WriteRoute};
+use raftstore::identity::StoreFile;
+use raftstore::snapshot::schedule::Pacer;
+use raftstore::start;
+
+use crate::persist::checkpoint;
+use crate::persist::snapshot::RegionSnapshot;
+
+/// Opens the data directory, and creates it if necessary.
+pub fn open_directory(path: &Path) -> io::Result<Arc<dyn Disk>> {
+    directory_opener(WriteRoute::default())(path)
+}
+
+/// Returns a function like [`open_directory`] whose log takes the given route, for
+/// [`NodeOptions::open_disk`](super::NodeOptions::open_disk).
+#[must_use]
+pub fn directory_opener(route: WriteRoute) -> fn(&Path) -> io::Result<Arc<dyn Disk>> {
+    fn open(path: &Path, route: WriteRoute) -> io::Result<Arc<dyn Disk>> {
+        Ok(Arc::new(DirDisk::open_with(path, route)?))
+    }
+    match route {
+        WriteRoute::Direct => |path| open(path, WriteRoute::Direct),
+        WriteRoute::Written => |path| open(path, WriteRoute::Written),
+        _ => |path| open(path, WriteRoute::Mapped),
+    }
+}
+
+/// Copies the data of a cluster to the directory of a new store. If the store isn't a member
+/// according to that data, this returns false and writes nothing. After an error, the
+/// directory is unusable.
+pub fn take_over(
+    disk: &Arc<dyn Disk>,
+    record: &StoreFile,
+    state: &RegionSnapshot,
+) -> io::Result<bool> {
+    let is_member = state.region().has_member_on(record.store);
+    if is_member {
+        fill(disk, record, state)?;
+    }
+    Ok(is_member)
+}
+
+/// Writes a checkpoint, an empty log and the `store` file. The store can't be started without that
+/// file, so write it last.
+pub fn fill(disk: &Arc<dyn Disk>, record: &StoreFile, state: &RegionSnapshot) -> io::Result<()> {
+    let (region, last) = (state.region().id, state.applied());
+    checkpoint::write(&**disk, 1, state.whole(), &Pacer::default()).map_err(io::Error::other)?;
+    start::begin_after(disk, record, region, last)
+}

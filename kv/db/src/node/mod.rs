@@ -1,0 +1,313 @@
+//! Runs a store on threads, without a server for its clients.
+//!
+//! This is the only module of the crate that knows the real world. Everything below it also runs in
+//! the simulator.
+//!
+//! ```
+//! use kv_db::node::{KvNode, NodeOptions};
+//! use kv_db::{KvCallback, Op, OpResult};
+//! use raftstore::StoreId;
+//! use raftstore::identity::ClusterId;
+//! use raftstore::transport::local::Network;
+//!
+//! let (dir, store) = (tempfile::tempdir()?, StoreId(1));
+//! let mut options = NodeOptions::new(store, ClusterId(7), vec![store], dir.path().to_owned());
+//! options.leader_timeout = std::time::Duration::from_secs(60);
+//! let node = KvNode::start(options, Network::new().transport(store))?;
+//!
+//! let (callback, answer) = KvCallback::pair();
+//! node.service().execute([(Op::add("visits", 1).into(), callback)]);
+//! assert_eq!(answer.recv()??.results, [OpResult::Integer(1)]);
+//! node.stop()?;
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! Nothing is modified before it's clear that the directory belongs to this store, its log is
+//! intact, and the log matches the data.
+
+mod error;
+pub(crate) mod files;
+mod workers;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, io};
+
+use parking_lot::Mutex;
+use raftstore::disk::Disk;
+use raftstore::identity::{Claim, ClusterId};
+use raftstore::node::{NodeConfig, NodeError, NodeHandle, Ticker};
+use raftstore::start::Directory;
+use raftstore::store::StoreConfig;
+use raftstore::transport::Transport;
+use raftstore::wal::{LogReader, WalOptions};
+use raftstore::{Machine, RecoveredRegion, RegionId, StoreId, StoreStatus};
+
+pub use self::error::KvStartError;
+pub use self::files::{directory_opener, open_directory, take_over};
+use crate::command::Cf;
+use crate::engine::MemReader;
+use crate::machine::shared::Shared;
+use crate::machine::{CheckpointOptions, KvMachine};
+use crate::redis::script::Interpreter;
+use crate::service::{KvService, Reads, ServiceOptions};
+
+pub const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// How long writes wait for a leader by default. This should be enough for three elections.
+pub const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
+
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct NodeOptions {
+    pub store: StoreId,
+    pub cluster: ClusterId,
+    /// The founding members of the cluster, in ascending order.
+    pub members: Vec<StoreId>,
+    pub data: PathBuf,
+    /// Some of these settings get random values on startup.
+    pub node: NodeConfig,
+    pub wal: WalOptions,
+    pub checkpoints: CheckpointOptions,
+    /// Replaces the setting in `node`.
+    pub reads: Reads,
+    pub leader_timeout: Duration,
+    /// Writes that add data are refused while `memory_used` returns more than this.
+    pub memory_max: u64,
+    /// Asks the program's allocator. By default, this returns 0, so there is no limit.
+    pub memory_used: fn() -> u64,
+    pub open_disk: fn(&Path) -> io::Result<Arc<dyn Disk>>,
+}
+
+impl NodeOptions {
+    #[must_use]
+    pub fn new(
+        store: StoreId,
+        cluster: ClusterId,
+        members: Vec<StoreId>,
+        data: PathBuf,
+    ) -> NodeOptions {
+        NodeOptions {
+            store,
+            cluster,
+            members,
+            data,
+            node: NodeConfig::new(StoreConfig::new(store)),
+            wal: WalOptions::default(),
+            checkpoints: CheckpointOptions::default(),
+            reads: Reads::default(),
+            leader_timeout: LEADER_TIMEOUT,
+            memory_max: u64::MAX,
+            memory_used: || 0,
+            open_disk: open_directory,
+        }
+    }
+}
+
+/// The state of the log on startup.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Recovery {
+    pub records: u64,
+    pub bytes: u64,
+    /// The size of an incomplete write that was discarded.
+    pub torn_bytes: u64,
+    pub took: Duration,
+}
+
+/// What a store holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Contents {
+    pub keys: u64,
+    /// The keys that have a deadline.
+    pub expiring: u64,
+    /// The regions of which this store has a replica.
+    pub replicas: u64,
+    /// The regions of the whole cluster.
+    pub regions: u64,
+}
+
+/// A running store. Stop it with [`KvNode::stop`].
+pub struct KvNode {
+    node: NodeHandle<KvMachine>,
+    service: Arc<KvService>,
+    reader: MemReader,
+    log: LogReader,
+    shared: Arc<Shared>,
+    recovery: Recovery,
+    ticker: Mutex<Option<Ticker>>,
+}
+
+impl fmt::Debug for KvNode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "KvNode({})", self.node.store())
+    }
+}
+
+impl KvNode {
+    /// Starts a store. `transport` connects it to the other stores.
+    pub fn start(
+        options: NodeOptions,
+        transport: Arc<dyn Transport>,
+    ) -> Result<KvNode, KvStartError> {
+        KvNode::start_with(options, transport, |_| {})
+    }
+
+    /// Like [`KvNode::start`], but passes the state machine to `prepare` before any entry is applied.
+    pub fn start_with(
+        options: NodeOptions,
+        transport: Arc<dyn Transport>,
+        prepare: impl FnOnce(&mut KvMachine),
+    ) -> Result<KvNode, KvStartError> {
+        let (directory, mut machine) = open(&options)?;
+        prepare(&mut machine);
+        machine.limit_memory(options.memory_max, options.memory_used);
+
+        let (reader, log, shared) = (machine.reader(), directory.reader(), machine.shared());
+        let recovery = recovery_of(&directory);
+        let mut service = service_options(&options, &mut machine, directory.disk().random());
+
+        let NodeOptions { store, node: mut config, reads, memory_max, .. } = options;
+        limit_entries(&mut config.store, memory_max);
+        config.store.read_mode = reads.mode();
+        let node = NodeHandle::open(config, machine, directory, transport)
+            .map_err(|source| KvStartError::Node { store, source })?;
+
+        let listed = (node.clone(), Arc::clone(&shared));
+        service.list_stores =
+            Arc::new(move |status| list_stores(&listed.0, &listed.1, status.region.id));
+        let (service, ticker) =
+            node.serve(|host| KvService::new(host, service)).map_err(|source| {
+                node.shutdown().unwrap_or_else(|e| log::error!("store {store}: {e}"));
+                KvStartError::Server { store, source }
+            })?;
+
+        let ticker = Mutex::new(Some(ticker));
+        Ok(KvNode { node, service, reader, log, shared, recovery, ticker })
+    }
+
+    /// Returns the ready loop of this store.
+    #[must_use]
+    pub fn node(&self) -> &NodeHandle<KvMachine> {
+        &self.node
+    }
+
+    /// Returns the service of this store, which executes requests and manages regions.
+    #[must_use]
+    pub fn service(&self) -> &Arc<KvService> {
+        &self.service
+    }
+
+    /// Returns the applied data, which may lag behind the leader's.
+    #[must_use]
+    pub fn reader(&self) -> &MemReader {
+        &self.reader
+    }
+
+    #[must_use]
+    pub fn log(&self) -> &LogReader {
+        &self.log
+    }
+
+    #[must_use]
+    pub fn recovery(&self) -> Recovery {
+        self.recovery
+    }
+
+    #[must_use]
+    pub fn contents(&self) -> Contents {
+        let regions = self.shared.directory.read().region_count() as u64;
+        self.reader.read(|state| Contents {
+            keys: state.content().pair_count(Cf::Default),
+            expiring: state.content().pair_count(Cf::Expiry),
+            replicas: state.content().region_count() as u64,
+            regions,
+        })
+    }
+
+    /// Hands over leadership and closes the log. If the store has failed (now or earlier), this
+    /// returns the error.
+    pub fn stop(&self) -> Result<(), NodeError> {
+        let ticker = self.ticker.lock().take();
+        let outcome = self.node.shutdown();
+        drop(ticker);
+        outcome
+    }
+}
+
+/// Opens the log and loads the latest checkpoint.
+fn open(options: &NodeOptions) -> Result<(Directory, KvMachine), KvStartError> {
+    let NodeOptions { store, cluster, members, data: path, .. } = options;
+    let disk = (options.open_disk)(path)
+        .map_err(|source| KvStartError::Directory { path: path.clone(), source })?;
+    let claim = Claim::new(disk, *store, *cluster, members)
+        .map_err(|source| KvStartError::Identity { path: path.clone(), source })?;
+    let directory = Directory::open(claim, options.wal)
+        .map_err(|source| KvStartError::Log { path: path.clone(), source })?;
+    let machine = KvMachine::open(directory.disk(), options.checkpoints, directory.compacted())
+        .map_err(|source| KvStartError::Checkpoint { path: path.clone(), source })?;
+
+    // Recovering a store replaces its identity first, and then the members in its data.
+    let is_founded = |state: &RecoveredRegion| {
+        state.region.peers.iter().map(|peer| peer.store).eq(members.iter().copied())
+    };
+    let is_first_start = directory.claim().start() == 0 && !directory.recovered().groups.is_empty();
+    if is_first_start && !machine.recovered().iter().any(is_founded) {
+        return Err(KvStartError::HalfRecovered { path: path.clone() });
+    }
+    Ok((directory, machine))
+}
+
+fn recovery_of(directory: &Directory) -> Recovery {
+    let recovered = directory.recovered();
+    Recovery {
+        records: recovered.records,
+        bytes: recovered.bytes,
+        torn_bytes: recovered.torn.as_ref().map_or(0, |torn| torn.bytes),
+        took: directory.took(),
+    }
+}
+
+fn service_options(options: &NodeOptions, machine: &mut KvMachine, seed: u64) -> ServiceOptions {
+    let NodeConfig { tick, store, .. } = &options.node;
+    let mut service = ServiceOptions::new(machine, seed);
+    service.reads = options.reads;
+    service.timeout = options.leader_timeout;
+    service.dead_after = tick.saturating_mul(store.dead_ticks.try_into().unwrap_or(u32::MAX));
+    service.memory_max = options.memory_max;
+    service.memory_used = Box::new(options.memory_used);
+    service.interpreter =
+        Interpreter { spawn: workers::spawner(options.store), ..Interpreter::lua() };
+    service
+}
+
+/// Reduces the entries that a follower holds while it catches up to about a tenth of the memory.
+fn limit_entries(config: &mut StoreConfig, memory_max: u64) {
+    let share = (memory_max / 32).max(config.append_bytes_max);
+    config.apply_bytes_max = config.apply_bytes_max.min(share);
+    config.inflight_bytes_max = config.inflight_bytes_max.min(share.saturating_mul(2));
+}
+
+/// Returns the leader's reply to `CTL STORES`.
+fn list_stores(node: &NodeHandle<KvMachine>, shared: &Shared, region: RegionId) -> String {
+    let awaited = node.awaited_stores(region);
+    let stores = node.stores(region);
+
+    let directory = shared.directory.read();
+    let line = |store: &StoreStatus| {
+        let rows = directory.peers_on(store.id);
+        let regions = match directory.region_count() {
+            1 => String::new(),
+            _ => format!(" regions={rows}"),
+        };
+        let wait = match store.seen {
+            _ if store.is_leaving && rows > 0 => " change_waits_for=regions",
+            _ if !awaited.contains(&store.id) => "",
+            Some((_, false)) => " change_waits_for=response",
+            _ => " change_waits_for=catch-up",
+        };
+        format!("{store}{regions}{wait}\n")
+    };
+    stores.iter().map(line).collect()
+}

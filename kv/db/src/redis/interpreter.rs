@@ -1,0 +1,126 @@
+//! Runs scripts in Lua, and executes the commands that they call on their [`Workspace`].
+
+use std::panic::{self, AssertUnwindSafe};
+
+use bytes::Bytes;
+use kv_lua::{self as lua, Invocation};
+
+use crate::command::Op;
+use crate::command::limits::{SCRIPT_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::redis::arguments::Failure;
+use crate::redis::reply;
+use crate::redis::resp::{Output, Oversized, Version};
+use crate::redis::script::workspace::Workspace;
+use crate::redis::script::{Mode, Script};
+use crate::redis::table::{Effect, Handler, Spec, find};
+
+const _: () = assert!(lua::SCRIPT_BYTES_MAX == SCRIPT_BYTES_MAX);
+
+/// See [`Evaluate`](crate::redis::script::Evaluate).
+pub(crate) fn evaluate(
+    script: &Script,
+    workspace: &mut Workspace<'_, '_>,
+) -> Result<Bytes, String> {
+    let Script { mode, is_resp3, source, keys, args } = script;
+    let invocation = Invocation {
+        source,
+        keys,
+        args,
+        seed: workspace.usage.seed,
+        is_resp3: *is_resp3,
+        is_read_only: *mode == Mode::ReadOnly,
+    };
+    let run = || match mode {
+        Mode::Compile => lua::compile(source).map(|()| Bytes::new()),
+        _ => lua::run(&invocation, &mut Commands(workspace)),
+    };
+
+    // A script only changes its workspace, and that is rolled back.
+    panic::catch_unwind(AssertUnwindSafe(run))
+        .unwrap_or_else(|_| Err("ERR the interpreter has failed; please report this bug".into()))
+}
+
+struct Commands<'w, 'a, 'b>(&'w mut Workspace<'a, 'b>);
+
+impl lua::Store for Commands<'_, '_, '_> {
+    fn call(&mut self, args: &[Bytes], is_read_only: bool) -> Bytes {
+        let mut output = Output::default();
+        if let Err(why) = self.execute(args, is_read_only, &mut output) {
+            output.writer(Version::V2).error(&why.0);
+        }
+        output.into_bytes()
+    }
+
+    fn must_stop(&mut self) -> Option<&'static str> {
+        self.0.must_stop()
+    }
+}
+
+impl Commands<'_, '_, '_> {
+    fn execute(
+        &mut self,
+        args: &[Bytes],
+        is_read_only: bool,
+        output: &mut Output,
+    ) -> Result<(), Failure> {
+        let spec = look_up(args, is_read_only)?;
+        let Handler::Keys(run) = spec.run else { return self.answer_here(spec, args, output) };
+
+        let mut ops = Vec::new();
+        let shape = run(&mut ops, args)?;
+        if ops.iter().any(Op::is_range) {
+            return Err(not_allowed());
+        }
+
+        let mut budget = self.0.budget();
+        let mut skipped = 0;
+        let mut results = Vec::with_capacity(ops.len());
+        for op in &ops {
+            results.push(self.0.execute(op, &mut budget, &mut skipped));
+            self.0.must_stop().map_or(Ok(()), |why| Err(Failure::new(why)))?;
+        }
+        reply::write(&shape, results.into_iter(), &mut output.writer(Version::V2));
+        Ok(())
+    }
+
+    /// Executes a command that needs no keys.
+    fn answer_here(&self, spec: &Spec, args: &[Bytes], output: &mut Output) -> Result<(), Failure> {
+        let mut w = output.writer(Version::V2);
+        match (spec.name, &args[1..]) {
+            ("ping", []) => w.status("PONG"),
+            ("ping" | "echo", [message]) => w.value(message),
+            ("ping", _) => return Err(Failure::arity("ping")),
+            ("select", [index]) if index == "0" => w.status("OK"),
+            ("select", _) => return Err(Failure::new("ERR DB index is out of range")),
+            ("time", _) => {
+                let micros = self.0.time_of_day;
+                w.list(2);
+                w.string((micros / 1_000_000).to_string().as_bytes());
+                w.string((micros % 1_000_000).to_string().as_bytes());
+            }
+            _ => return Err(not_allowed()),
+        }
+        Ok(())
+    }
+}
+
+/// Finds a command and checks its arguments. Where Redis has the same errors, so are the messages.
+fn look_up(args: &[Bytes], is_read_only: bool) -> Result<&'static Spec, Failure> {
+    let unknown = || Failure::new("ERR Unknown Redis command called from script");
+    let spec =
+        find(&args[0]).ok_or_else(|| Failure::unsupported(&args[0]).unwrap_or_else(unknown))?;
+    spec.check(args)
+        .map_err(|_| Failure::new("ERR Wrong number of args calling Redis command from script"))?;
+
+    if let Some(len) = args.iter().map(Bytes::len).find(|len| *len > VALUE_BYTES_MAX) {
+        return Err(Failure::new(format!("ERR {}", Oversized::Argument(len))));
+    }
+    if is_read_only && spec.effect == Effect::Write {
+        return Err(Failure::new("ERR Write commands are not allowed from read-only scripts."));
+    }
+    Ok(spec)
+}
+
+fn not_allowed() -> Failure {
+    Failure::new("ERR This Redis command is not allowed from script")
+}

@@ -1,0 +1,41 @@
+//! Redis's commands, as far as they need no connection. The server and scripts share them.
+//!
+//! ```text
+//! GET k ─► table ─► strings::get ─► Op::Get ─► … ─► OpResult::Value ─► reply ─► $1 v
+//!                        └─────────── Shape::Value ──────────────────────┘
+//! ```
+//!
+//! | module | job |
+//! |---|---|
+//! | `resp` | the protocol |
+//! | `arguments` | reading arguments, and their errors |
+//! | `reply` | results as replies |
+//! | `expiry`, `strings` | the operations of each command |
+//! | `table` | all commands |
+//! | `script` | running scripts on a copy of their keys |
+//! | `interpreter` | connects Lua to the commands |
+
+pub mod arguments;
+mod expiry;
+#[cfg(feature = "lua")]
+mod interpreter;
+pub mod reply;
+pub mod resp;
+pub(crate) mod script;
+mod strings;
+pub mod table;
+
+use self::script::Interpreter;
+
+impl Interpreter {
+    /// Runs scripts in Lua, with Redis's commands, on whichever thread has read their keys.
+    /// That suits a simulation. Without the feature `lua`, all scripts fail.
+    #[must_use]
+    pub fn lua() -> Interpreter {
+        Interpreter {
+            #[cfg(feature = "lua")]
+            evaluate: interpreter::evaluate,
+            ..Interpreter::default()
+        }
+    }
+}

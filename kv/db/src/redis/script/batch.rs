@@ -1,0 +1,239 @@
+//! Runs programs one after the other on the same [`Workspace`], so that they can share a read and
+//! a log entry.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use raft::LogId;
+use raftstore::{Region, StoreId};
+
+use super::workspace::{Found, Workspace};
+use super::{Evaluate, Pace, Program, Script};
+use crate::command::{Op, OpError, OpResult, RESPONSE_BYTES_MAX, Request, Response};
+use crate::engine::{MemEngine, RegionState};
+use crate::machine::execute::response_bytes;
+use crate::redis::resp::{Output, Version};
+
+/// No further program, or script of a pipeline, runs after this time or this many bytes. It's also
+/// the time of a [`Pace::Quick`] program.
+const TIME_MAX: Duration = Duration::from_millis(50);
+const BYTES_MAX: u64 = 1 << 20;
+
+const FULL: OpResult = OpResult::Failed(OpError::ResponseTooLarge);
+
+/// A program that may have to run several times.
+#[derive(Debug)]
+pub(crate) struct Task {
+    pub(crate) program: Program,
+    /// The same for each run, so that it asks for the same keys.
+    pub(crate) seed: u64,
+    pub(crate) pace: Pace,
+    /// The keys to read: those that it names, or those that its last run has asked for.
+    pub(crate) keys: BTreeSet<Bytes>,
+}
+
+/// The keys of a batch at one moment.
+#[derive(Debug)]
+pub(crate) struct Input {
+    pub(crate) found: BTreeMap<Bytes, Found>,
+    /// That moment, in milliseconds since 1970.
+    pub(crate) now: u64,
+    /// See [`Workspace::time_of_day`].
+    pub(crate) time_of_day: u64,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    /// Read the keys of the tasks again, which have changed.
+    Missed,
+    Done {
+        /// For the first tasks, if any. The others have had no effect, and must run again.
+        responses: Vec<Response>,
+        /// The responses only hold if this succeeds. Without it, they held when the keys were read.
+        commit: Option<Request>,
+    },
+}
+
+/// Returns the reads for these keys.
+pub(crate) fn reads(keys: &BTreeSet<Bytes>) -> Request {
+    let ops = keys.iter().flat_map(|key| {
+        let expiry = |remaining| Op::ExpiresAt { key: key.clone(), remaining };
+        [Op::get(key.clone()), expiry(false), expiry(true)]
+    });
+    Request::new(ops.collect())
+}
+
+/// Takes the results of [`reads`], or returns `None` if the values were too large.
+pub(crate) fn found(keys: BTreeSet<Bytes>, results: &[OpResult]) -> Option<BTreeMap<Bytes, Found>> {
+    use OpResult::{Integer, Value};
+    let mut results = results.chunks(3);
+    let find = |key| match *results.next()? {
+        [Value(ref value), Integer(expires), Integer(remaining)] => {
+            Some((key, Found { value: value.clone(), expires, remaining }))
+        }
+        _ => None,
+    };
+    keys.into_iter().map(find).collect()
+}
+
+/// Runs tasks until one turns out to be slow, or the batch is full. A task with
+/// [guards](Program::guards) must be alone.
+pub(crate) fn run<'t>(
+    tasks: impl IntoIterator<Item = &'t mut Task>,
+    input: &Input,
+    evaluate: Evaluate,
+    clock: &dyn Fn() -> Duration,
+) -> Outcome {
+    let region = Region { version: raftstore::VERSION, ..Region::first(&[StoreId(1)]) };
+    let region = Arc::new(region);
+    let state = RegionState { region: Arc::clone(&region), applied: LogId::ZERO, time: input.now };
+    let mut engine = MemEngine::new();
+    engine.set_region(state);
+
+    engine.write(region.id, LogId::ZERO, |data| {
+        let mut workspace = Workspace::new(data, &region, &input.found, clock);
+        workspace.time_of_day = input.time_of_day;
+        let until = clock() + TIME_MAX;
+        let bytes_max = workspace.bytes() + BYTES_MAX;
+
+        let mut responses = Vec::new();
+        let mut guards = Vec::new();
+        let mut held = 0;
+        for task in tasks {
+            let Some(response) = run_task(task, &mut workspace, evaluate) else { break };
+            held += task.keys.iter().map(Bytes::len).sum::<usize>();
+            held += response.results.iter().map(response_bytes).sum::<usize>();
+            guards.extend_from_slice(task.program.guards());
+            responses.push(response);
+            if clock() > until || workspace.bytes() + held as u64 > bytes_max {
+                break;
+            }
+        }
+
+        if workspace.has_missed {
+            return Outcome::Missed;
+        }
+        let must_commit = workspace.has_writes() || !guards.is_empty();
+        Outcome::Done { responses, commit: must_commit.then(|| commit(guards, &workspace)) }
+    })
+}
+
+/// Returns `None` if the task must run again at a slow pace.
+fn run_task(
+    task: &mut Task,
+    workspace: &mut Workspace<'_, '_>,
+    evaluate: Evaluate,
+) -> Option<Response> {
+    workspace.begin(task.seed);
+    if task.pace == Pace::Quick {
+        workspace.shorten(TIME_MAX);
+    }
+
+    let start = workspace.mark();
+    let response = match task.program.is_transaction {
+        true => run_transaction(&task.program, workspace, evaluate),
+        false => run_pipeline(&task.program, workspace, evaluate),
+    };
+    if task.pace == Pace::Quick && workspace.was_too_slow() && !workspace.has_missed {
+        workspace.roll_back(start);
+        task.keys.extend(workspace.end());
+        task.pace = Pace::Slow;
+        return None;
+    }
+
+    task.keys = workspace.end();
+    Some(response)
+}
+
+/// Runs at least the first script. The others must not fail because they share its limits, so the
+/// first that reaches one is left for the client's next request, along with the rest.
+fn run_pipeline(
+    program: &Program,
+    workspace: &mut Workspace<'_, '_>,
+    evaluate: Evaluate,
+) -> Response {
+    let mut results = Vec::with_capacity(program.ops.len());
+    let mut bytes = 0;
+    for (_, script) in &program.scripts {
+        let start = workspace.mark();
+        let reply = run_script(script, workspace, evaluate);
+
+        bytes += reply.len() as u64;
+        let is_full = bytes > BYTES_MAX || workspace.must_stop().is_some();
+        if is_full && !results.is_empty() {
+            workspace.roll_back(start);
+            workspace.pardon();
+            break;
+        }
+
+        results.push(OpResult::Value(Some(reply)));
+        if is_full {
+            break;
+        }
+        workspace.shorten(TIME_MAX);
+    }
+
+    results.resize(program.ops.len(), FULL);
+    Response { results }
+}
+
+/// Returns the results of a transaction, assuming that its guards hold.
+fn run_transaction(
+    program: &Program,
+    workspace: &mut Workspace<'_, '_>,
+    evaluate: Evaluate,
+) -> Response {
+    let start = workspace.mark();
+    let mut results = vec![OpResult::Exists(true); program.guards().len()];
+    let mut budget = workspace.budget();
+    let mut skipped = 0;
+    let mut bytes = 0;
+    for (op, script) in program.steps() {
+        let result = match script {
+            Some(script) => OpResult::Value(Some(run_script(script, workspace, evaluate))),
+            None => workspace.execute(op, &mut budget, &mut skipped),
+        };
+
+        bytes += response_bytes(&result);
+        if bytes > RESPONSE_BYTES_MAX || result.exceeded().is_some() {
+            workspace.roll_back(start);
+            return Response { results: vec![FULL; program.ops.len()] };
+        }
+        results.push(result);
+    }
+    Response { results }
+}
+
+/// Returns the encoded reply of a script. If it fails, it has written nothing.
+fn run_script(script: &Script, workspace: &mut Workspace<'_, '_>, evaluate: Evaluate) -> Bytes {
+    let error = |why: &str| {
+        let mut output = Output::default();
+        output.writer(Version::V2).error(why);
+        output.into_bytes()
+    };
+    if let Some(why) = workspace.must_stop() {
+        return error(why);
+    }
+
+    workspace.usage.seed = workspace.usage.seed.wrapping_add(1);
+    let start = workspace.mark();
+    evaluate(script, workspace).unwrap_or_else(|why| {
+        workspace.roll_back(start);
+        error(&why)
+    })
+}
+
+/// Returns a request that has no effect unless all of its checks succeed.
+fn commit(mut ops: Vec<Op>, workspace: &Workspace<'_, '_>) -> Request {
+    ops.extend(workspace.checks());
+    ops.extend(workspace.changes());
+
+    for (op, following) in ops.iter_mut().rev().zip(0..) {
+        if let Op::Check { dependent, .. } = op {
+            *dependent = following;
+        }
+    }
+    Request::new(ops)
+}

@@ -1,0 +1,206 @@
+//! Requests that contain scripts.
+//!
+//! A script never runs in the state machine. It runs on a copy of the keys that it needs, and what
+//! it writes becomes an ordinary [`Request`], which first checks that those keys are unchanged.
+//!
+//! | module | job |
+//! |---|---|
+//! | `workspace` | the copy, and what was read from it and written to it |
+//! | `batch` | runs several programs on one copy |
+//! | `router::scripts` | queues programs at a leader, reads their keys, commits and retries |
+//!
+//! A forwarded [`Program`] is the byte 10, its operations as a string with an encoded request, and
+//! the number of scripts. Each has its position, mode, protocol, source, keys and arguments.
+
+#![cfg_attr(not(feature = "lua"), allow(dead_code))]
+
+pub(crate) mod batch;
+pub(crate) mod workspace;
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use bytes::Bytes;
+use raftstore::codec::{self, CodecError, Reader};
+
+use self::workspace::Workspace;
+use crate::command::conditions::Test;
+use crate::command::encoding::LimitExceeded;
+use crate::command::{KEY_BYTES_MAX, Op, REQUEST_BYTES_MAX, Request};
+
+pub(crate) const PROGRAM: u8 = 10;
+const WHAT: &str = "script";
+
+/// The scripts of a pipeline, or a transaction that contains scripts.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Program {
+    /// Begins with the checks of watched keys, if any. Each script has a [`Script::PLACEHOLDER`].
+    pub(crate) ops: Vec<Op>,
+    /// By their positions in `ops`, in ascending order.
+    pub(crate) scripts: Vec<(usize, Script)>,
+    /// Otherwise, it only has scripts, and may be executed in part, like a [`Request::partial`].
+    pub(crate) is_transaction: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Script {
+    pub mode: Mode,
+    pub is_resp3: bool,
+    pub source: Bytes,
+    pub keys: Vec<Bytes>,
+    pub args: Vec<Bytes>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    Run,
+    ReadOnly,
+    /// Only checks the syntax.
+    Compile,
+}
+
+impl Script {
+    pub const PLACEHOLDER: Op = Op::Exists { cf: crate::command::Cf::Default, key: Bytes::new() };
+
+    pub fn bytes(&self) -> usize {
+        let words = self.keys.iter().chain(&self.args);
+        self.source.len() + words.map(Bytes::len).sum::<usize>()
+    }
+}
+
+impl Program {
+    /// Creates the program of an `EVAL`. Its only result is an
+    /// [`OpResult::Value`](crate::OpResult::Value) with the script's reply, encoded in RESP2.
+    #[must_use]
+    pub fn eval(source: impl Into<Bytes>, keys: Vec<Bytes>, args: Vec<Bytes>) -> Program {
+        let script = Script { mode: Mode::Run, is_resp3: false, source: source.into(), keys, args };
+        Program {
+            ops: vec![Script::PLACEHOLDER],
+            scripts: vec![(0, script)],
+            is_transaction: false,
+        }
+    }
+
+    /// Returns the checks of watched keys.
+    pub(crate) fn guards(&self) -> &[Op] {
+        let is_guard = |op: &&Op| op.test().is_some_and(|test| test != Test::Differs);
+        &self.ops[..self.ops.iter().take_while(is_guard).count()]
+    }
+
+    /// Returns the operations after the guards, each with the script that replaces it.
+    pub(crate) fn steps(&self) -> impl Iterator<Item = (&Op, Option<&Script>)> {
+        let mut scripts = self.scripts.iter().peekable();
+        let ops = self.ops.iter().enumerate().skip(self.guards().len());
+        ops.map(move |(at, op)| (op, scripts.next_if(|it| it.0 == at).map(|(_, script)| script)))
+    }
+
+    /// Returns the keys that are named. Scripts may use others as well.
+    pub(crate) fn keys(&self) -> BTreeSet<Bytes> {
+        let mut keys = BTreeSet::new();
+        for (op, script) in self.steps() {
+            match script {
+                Some(script) => keys.extend(script.keys.iter().cloned()),
+                None => keys.extend(op.key().cloned()),
+            }
+        }
+        keys
+    }
+
+    pub(crate) fn only_compiles(&self) -> bool {
+        self.ops.len() == self.scripts.len()
+            && self.scripts.iter().all(|(_, script)| script.mode == Mode::Compile)
+    }
+
+    pub(crate) fn encode(&self) -> Result<Bytes, LimitExceeded> {
+        let partial = !self.is_transaction;
+        let ops = Request { partial, ..Request::new(self.ops.clone()) }.encode()?;
+        // A transaction can name the same large script again and again.
+        let bytes = ops.len() + self.scripts.iter().map(|it| it.1.bytes()).sum::<usize>();
+        if bytes > REQUEST_BYTES_MAX {
+            return Err(LimitExceeded::Request(bytes));
+        }
+
+        let mut body = Vec::with_capacity(bytes + 64);
+        let out = &mut body;
+        out.push(PROGRAM);
+        codec::put_string(out, &ops);
+        codec::put_number(out, self.scripts.len() as u64);
+        for (at, Script { mode, is_resp3, source, keys, args }) in &self.scripts {
+            codec::put_number(out, *at as u64);
+            out.extend([*mode as u8, u8::from(*is_resp3)]);
+            codec::put_string(out, source);
+            for words in [keys, args] {
+                codec::put_number(out, words.len() as u64);
+                words.iter().for_each(|word| codec::put_string(out, word));
+            }
+        }
+        Ok(body.into())
+    }
+
+    pub(crate) fn decode(body: &Bytes) -> Result<Program, CodecError> {
+        const MALFORMED: CodecError = CodecError::Malformed { what: WHAT };
+        let word = |from: &mut Reader<'_>, max| Ok(body.slice_ref(from.string(max, WHAT)?));
+        let words = |from: &mut Reader<'_>, max| -> Result<Vec<Bytes>, CodecError> {
+            (0..from.count(1, WHAT)?).map(|_| word(from, max)).collect()
+        };
+
+        let from = &mut Reader::new(body);
+        from.u8(WHAT)?;
+        let Request { ops, partial, .. } = Request::decode(&word(from, usize::MAX)?)?;
+
+        let mut scripts = Vec::new();
+        for _ in 0..from.count(1, WHAT)? {
+            let at = usize::try_from(from.number(WHAT)?).map_err(|_| MALFORMED)?;
+            let modes = [Mode::Run, Mode::ReadOnly, Mode::Compile];
+            let script = Script {
+                mode: *modes.get(usize::from(from.u8(WHAT)?)).ok_or(MALFORMED)?,
+                is_resp3: from.flag(WHAT)?,
+                source: word(from, usize::MAX)?,
+                keys: words(from, KEY_BYTES_MAX)?,
+                args: words(from, usize::MAX)?,
+            };
+            scripts.push((at, script));
+        }
+        from.end(WHAT)?;
+        Ok(Program { ops, scripts, is_transaction: !partial })
+    }
+}
+
+/// Runs a script, and returns its encoded reply, or the text of the error with which it has failed.
+pub(crate) type Evaluate = fn(&Script, &mut Workspace<'_, '_>) -> Result<Bytes, String>;
+
+pub(crate) type Work = Box<dyn FnOnce() + Send>;
+
+/// Does work in the background. Slow work must not hold up quick work.
+pub(crate) type Spawn = Box<dyn Fn(Pace, Work) + Send + Sync>;
+
+/// How much time a program gets. Each is tried as a quick one first, so that endless scripts only
+/// wait for each other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Pace {
+    Quick,
+    Slow,
+}
+
+/// How and where a store runs scripts. By default, all of them fail.
+pub struct Interpreter {
+    pub(crate) evaluate: Evaluate,
+    pub(crate) spawn: Spawn,
+}
+
+impl Default for Interpreter {
+    fn default() -> Interpreter {
+        let evaluate: Evaluate =
+            |_, _| Err("ERR scripts are not supported: this store was built without Lua".into());
+        Interpreter { evaluate, spawn: Box::new(|_, work| work()) }
+    }
+}
+
+impl fmt::Debug for Interpreter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Interpreter")
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,318 @@
+//! The copy of some keys on which scripts run. Commands do the same here as in the state machine,
+//! since both use [`execute::run`].
+//!
+//! A key that wasn't copied seems not to exist, and is noted as *missing*. The run is then
+//! worthless, but it goes on for a moment to find further keys for the next one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use raftstore::Region;
+
+use crate::command::{Cf, Condition, Expiry, Op, OpResult, REQUEST_BYTES_MAX};
+use crate::engine::{Savepoint, WriteBatch};
+use crate::machine::execute::expiry::Deadline;
+use crate::machine::execute::{self, ReadBudget};
+
+/// How long a program may run.
+const TIME_MAX: Duration = Duration::from_secs(1);
+
+/// The same once it has missed a key.
+const TIME_AFTER_MISS: Duration = Duration::from_millis(20);
+
+/// Ends a program in a simulation, whose clock stands still meanwhile. Real time is up long before.
+const POLLS_MAX: u64 = 20_000_000;
+
+/// The keys that a program may name, read or write.
+pub(crate) const KEYS_MAX: usize = 16 << 10;
+
+pub(crate) const TOO_MANY_KEYS: &str = "ERR a script can use at most 16384 keys";
+const TOO_SLOW: &str = "ERR the script was stopped after running for 1 s";
+const TOO_LARGE: &str = "ERR the keys that a script uses and the values that it writes have more than \
+    8388608 bytes";
+
+/// The clocks of two regions count as equal if they differ by at most this many milliseconds.
+const SKEW_MAX: u64 = 100;
+
+/// A key as it was read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Found {
+    pub(crate) value: Option<Bytes>,
+    /// Both as in [`Op::ExpiresAt`].
+    pub(crate) expires: i64,
+    pub(crate) remaining: i64,
+}
+
+impl Found {
+    /// Returns the key's deadline for a copy whose time is `now`, in milliseconds since 1970.
+    fn deadline(&self, now: u64) -> Option<Deadline> {
+        let wall = u64::try_from(self.expires).ok()?;
+        let time = now.saturating_add_signed(self.remaining);
+        let time = if time.abs_diff(wall) <= SKEW_MAX { wall } else { time };
+        // The key existed when it was read, and the commit checks that it still does.
+        Some(Deadline { time: time.max(now + 1), wall: Some(wall) })
+    }
+}
+
+/// The keys that were written, and whether their values were, rather than only their deadlines.
+type Writes = BTreeMap<Bytes, bool>;
+
+/// What [`Workspace::roll_back`] returns to.
+pub(crate) struct Mark {
+    data: Savepoint,
+    writes: Writes,
+}
+
+pub(crate) struct Workspace<'a, 'b> {
+    data: &'a mut WriteBatch<'b>,
+    region: &'a Region,
+    found: &'a BTreeMap<Bytes, Found>,
+    clock: &'a dyn Fn() -> Duration,
+    /// What `TIME` returns, in microseconds since 1970.
+    pub(crate) time_of_day: u64,
+    /// The found keys on which any result depends.
+    checked: BTreeSet<&'a Bytes>,
+    /// Those of earlier programs.
+    writes: Writes,
+    pub(crate) has_missed: bool,
+    pub(crate) usage: Usage,
+}
+
+/// What the current program has done.
+#[derive(Default)]
+pub(crate) struct Usage {
+    /// For `math.random` in the current script.
+    pub(crate) seed: u64,
+    /// All keys but those that it has only overwritten.
+    pub(crate) reads: BTreeSet<Bytes>,
+    writes: Writes,
+    key_bytes: usize,
+    /// The size of the copy before it began.
+    bytes_before: u64,
+    until: Duration,
+    polls: u64,
+    stop: Option<&'static str>,
+}
+
+impl<'a, 'b> Workspace<'a, 'b> {
+    /// Copies the keys into an empty region, whose time must be the time of day.
+    pub(crate) fn new(
+        data: &'a mut WriteBatch<'b>,
+        region: &'a Region,
+        found: &'a BTreeMap<Bytes, Found>,
+        clock: &'a dyn Fn() -> Duration,
+    ) -> Workspace<'a, 'b> {
+        for (key, found) in found {
+            found.value.iter().for_each(|value| _ = data.put(Cf::Default, key, value));
+            found.deadline(data.time).iter().for_each(|deadline| deadline.write(data, key));
+        }
+        Workspace {
+            data,
+            region,
+            found,
+            clock,
+            time_of_day: 0,
+            checked: BTreeSet::new(),
+            writes: Writes::new(),
+            has_missed: false,
+            usage: Usage::default(),
+        }
+    }
+
+    pub(crate) fn begin(&mut self, seed: u64) {
+        let until = (self.clock)() + TIME_MAX;
+        self.usage = Usage { seed, until, bytes_before: self.bytes(), ..Usage::default() };
+    }
+
+    /// Ends a program, and returns the keys that it needs.
+    pub(crate) fn end(&mut self) -> BTreeSet<Bytes> {
+        let Usage { reads, writes, .. } = std::mem::take(&mut self.usage);
+        for (key, has_value) in writes {
+            *self.writes.entry(key).or_default() |= has_value;
+        }
+        reads
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.data.data().client_bytes()
+    }
+
+    /// Returns the error once the program has exceeded a limit.
+    pub(crate) fn must_stop(&mut self) -> Option<&'static str> {
+        let usage = &mut self.usage;
+        usage.polls += 1;
+        if usage.polls > POLLS_MAX || (self.clock)() > usage.until {
+            usage.stop.get_or_insert(TOO_SLOW);
+        }
+        usage.stop
+    }
+
+    pub(crate) fn was_too_slow(&self) -> bool {
+        self.usage.stop == Some(TOO_SLOW)
+    }
+
+    /// Forgets that a limit was exceeded, once the script that did so has been rolled back.
+    pub(crate) fn pardon(&mut self) {
+        self.usage.stop = None;
+    }
+
+    /// Leaves the program at most this much time.
+    pub(crate) fn shorten(&mut self, time: Duration) {
+        self.usage.until = self.usage.until.min((self.clock)() + time);
+    }
+
+    /// Returns a budget for the operations of one response.
+    pub(crate) fn budget(&self) -> ReadBudget<'a> {
+        ReadBudget::new(self.region, self.data.time)
+    }
+
+    /// Executes an operation on a key of the default column family. A failed check skips operations
+    /// as usual, which `skipped` counts down.
+    pub(crate) fn execute(
+        &mut self,
+        op: &Op,
+        budget: &mut ReadBudget<'_>,
+        skipped: &mut u32,
+    ) -> OpResult {
+        let Some(key) = op.key().filter(|_| *skipped == 0) else {
+            *skipped = skipped.saturating_sub(1);
+            return OpResult::Exists(false);
+        };
+        if !overwrites(op) {
+            self.note_read(key);
+        }
+
+        let borrowed = op.borrowed();
+        let result = execute::run(&borrowed, self.data, budget, /* wanted */ true);
+        if let (Op::Check { dependent, .. }, OpResult::Exists(false)) = (op, &result) {
+            *skipped = *dependent;
+        }
+        if execute::written_key(&borrowed, &result).is_some() {
+            self.note_write(key, !matches!(op, Op::Expire { .. }));
+        }
+        self.check_limits();
+        result
+    }
+
+    fn note_read(&mut self, key: &Bytes) {
+        if self.usage.reads.insert(key.clone()) {
+            self.usage.key_bytes += key.len();
+        }
+        // It was either read before it was written, or overwritten.
+        if self.usage.writes.contains_key(key) || self.writes.contains_key(key) {
+            return;
+        }
+
+        match self.found.get_key_value(key) {
+            Some((key, _)) => _ = self.checked.insert(key),
+            None => {
+                self.has_missed = true;
+                self.shorten(TIME_AFTER_MISS);
+            }
+        }
+    }
+
+    fn note_write(&mut self, key: &Bytes, has_value: bool) {
+        let Usage { writes, key_bytes, reads, .. } = &mut self.usage;
+        if !writes.contains_key(key) && !reads.contains(key) {
+            *key_bytes += key.len();
+        }
+        *writes.entry(key.clone()).or_default() |= has_value;
+    }
+
+    fn check_limits(&mut self) {
+        let added = self.bytes().saturating_sub(self.usage.bytes_before);
+        let usage = &mut self.usage;
+        if usage.reads.len().max(usage.writes.len()) > KEYS_MAX {
+            usage.stop.get_or_insert(TOO_MANY_KEYS);
+        }
+        if added.max(usage.key_bytes as u64) > REQUEST_BYTES_MAX as u64 {
+            usage.stop.get_or_insert(TOO_LARGE);
+        }
+    }
+
+    pub(crate) fn mark(&self) -> Mark {
+        Mark { data: self.data.savepoint(), writes: self.usage.writes.clone() }
+    }
+
+    /// Undoes the current program's writes since the mark. What it has read stays checked.
+    pub(crate) fn roll_back(&mut self, to: Mark) {
+        self.data.roll_back(to.data);
+        self.usage.writes = to.writes;
+    }
+
+    pub(crate) fn has_writes(&self) -> bool {
+        !self.writes.is_empty()
+    }
+
+    /// Returns the checks that the keys are still as they were found.
+    pub(crate) fn checks(&self) -> impl Iterator<Item = Op> {
+        self.checked.iter().map(|&key| {
+            let Found { value, expires, .. } = self.found[key].clone();
+            Op::Check { key: key.clone(), value, expires, dependent: 0 }
+        })
+    }
+
+    /// Returns operations that leave the written keys as they are here. Repeating the commands
+    /// wouldn't, since a deadline may pass between two of them.
+    pub(crate) fn changes(&self) -> Vec<Op> {
+        let mut ops = Vec::with_capacity(self.writes.len());
+        for (key, has_value) in &self.writes {
+            let (key, condition) = (key.clone(), Condition::None);
+            let expiry = self.expiry(&key);
+            match self.data.data().value(Cf::Default, &key) {
+                Some(_) if !has_value => {
+                    ops.push(Op::Expire { key, expiry, condition, order: None });
+                }
+                Some(value) => {
+                    let value = Bytes::copy_from_slice(value);
+                    let (expected, return_old) = (None, false);
+                    ops.push(Op::PutExpiring {
+                        key,
+                        value,
+                        condition,
+                        expected,
+                        expiry,
+                        return_old,
+                    });
+                }
+                // The key may have been created and deleted, which `WATCH` must notice.
+                None if self.checked(&key).is_none_or(|found| found.value.is_none()) => {
+                    ops.extend([Op::put(key.clone(), ""), Op::delete(key)]);
+                }
+                None => ops.push(Op::delete(key)),
+            }
+        }
+        ops
+    }
+
+    fn checked(&self, key: &Bytes) -> Option<&Found> {
+        self.found.get(key).filter(|_| self.checked.contains(key))
+    }
+
+    fn expiry(&self, key: &Bytes) -> Expiry {
+        let now = self.data.time;
+        match Deadline::of(self.data.data(), key) {
+            None => Expiry::Never,
+            same if same == self.checked(key).and_then(|found| found.deadline(now)) => Expiry::Keep,
+            Some(Deadline { wall: Some(wall), .. }) => Expiry::At(wall),
+            Some(Deadline { time, .. }) => Expiry::After(time - now),
+        }
+    }
+}
+
+/// Returns whether an operation does and returns the same, whatever its key holds.
+fn overwrites(op: &Op) -> bool {
+    match op {
+        Op::Put { condition: Condition::None, return_old: false, .. } => true,
+        Op::PutExpiring {
+            condition: Condition::None,
+            expected: None,
+            return_old: false,
+            expiry,
+            ..
+        } => *expiry != Expiry::Keep,
+        _ => false,
+    }
+}

@@ -1,0 +1,3 @@
+//! Backups of a cluster.
+
+pub mod salvage;

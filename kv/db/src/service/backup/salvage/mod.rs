@@ -1,0 +1,33 @@
+//! Makes a backup from the directories of stopped stores. [`replay`] finds their replicas, and
+//! [`choice`] picks the newest one for each key.
+
+pub mod choice;
+pub mod replay;
+
+use std::io;
+
+use self::choice::Salvaged;
+use crate::command::Cf;
+use crate::persist::snapshot::begin_backup;
+
+impl Salvaged {
+    /// Passes the bytes of a backup file to `out`.
+    pub fn write(&self, out: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
+        let Salvaged { head, parts, .. } = self;
+        let mut blocks = begin_backup(&head.state, out)?;
+
+        for cf in Cf::ALL {
+            if cf == Cf::Session {
+                blocks.pairs(cf, head.private_pairs().into_iter())?;
+                continue;
+            }
+            let pairs = parts.iter().flat_map(|part| {
+                let pairs = part.data.pairs(cf, &part.range.start, &part.range.end);
+                pairs.map(move |(key, value)| (key, head.convert(cf, value, part.time)))
+            });
+            blocks.pairs(cf, pairs)?;
+        }
+
+        blocks.trailer(head.state.applied.index)
+    }
+}

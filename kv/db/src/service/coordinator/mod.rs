@@ -1,0 +1,333 @@
+//! The periodic work of a region's leader, as a step function.
+//!
+//! | work | when |
+//! |---|---|
+//! | raise the [version](raftstore::Region::version) | once all stores support a newer one |
+//! | set the time of the log ([`time`]) | at the start of a term; writes wait for it |
+//! | tell the others the time, and compare their wall clocks | once per second |
+//! | delete expired keys | once per second, until none are left |
+//!
+//! With several regions, there is more: see [`upkeep`] and [`planner`].
+//!
+//! Clients can't see expired keys in the meantime: a read that finds one waits for another entry,
+//! so that all stores agree ([`crate::service::router`]).
+
+pub(crate) mod notice;
+pub(crate) mod planner;
+mod time;
+pub(crate) mod upkeep;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use raft::Term;
+use raftstore::{Region, StoreChange, StoreId};
+
+use self::notice::{Notice, NoticeBody, Reading};
+use self::time::{Sample, fit, majority};
+use crate::command::admin::{ADMIN_VERSION, Admin, WallOffset};
+use crate::command::answer::Answer;
+use crate::command::{OpResult, Request, Response};
+use crate::machine::clock::{LogClock, Micros, Track, from_ms};
+use crate::service::router::{DELETE_EXPIRED, SWEEP_KEYS};
+
+const PERIOD: Micros = 1_000_000;
+
+/// How long a poll waits for further voters if those that have answered disagree. It's repeated
+/// for the silent ones at the same interval.
+const GRACE: Micros = 100_000;
+
+/// Stores of earlier releases don't answer polls. While they may be a majority, a new leader waits
+/// this long, and then trusts its own wall clock as they do.
+const OLD_STORES_WAIT: Micros = 2 * GRACE;
+
+/// Older samples are dropped, so that two clocks that were wrong at different times don't count
+/// as a majority.
+const SAMPLE_AGE_MAX: Micros = PERIOD;
+
+/// What the leader knows at the time of an input.
+#[derive(Clone, Debug)]
+pub(crate) struct Sight {
+    pub(crate) me: StoreId,
+    /// Of the last applied entry.
+    pub(crate) applied_term: Term,
+    /// With the members and the version that have been applied.
+    pub(crate) region: Arc<Region>,
+    pub(crate) offset: WallOffset,
+    pub(crate) next_version: Option<u32>,
+    /// The monotonic clock, before and after the wall clock was read.
+    pub(crate) before: Micros,
+    pub(crate) now: Micros,
+    pub(crate) wall: Micros,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum Input {
+    Tick,
+    /// The reply to the poll that was sent at this time.
+    Reading {
+        from: StoreId,
+        sent: Micros,
+        reading: Reading,
+    },
+    Done(Task, Answer),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Action {
+    Send(StoreId, Notice),
+    /// Its answer must come back as [`Input::Done`].
+    Propose(Task, Bytes),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Task {
+    Version,
+    Offset,
+    Sweep,
+}
+
+/// A task that runs one entry at a time.
+#[derive(Clone, Copy, Debug, Default)]
+struct Turn {
+    due: Micros,
+    is_running: bool,
+}
+
+impl Turn {
+    /// Returns whether the task may begin, and if so, notes that it has.
+    fn begin(&mut self, now: Micros) -> bool {
+        let may_begin = !self.is_running && self.due <= now;
+        if may_begin {
+            *self = Turn { due: now + PERIOD, is_running: true };
+        }
+        may_begin
+    }
+}
+
+/// A poll of all clocks.
+#[derive(Debug)]
+struct Round {
+    began: Micros,
+    last_sent: Micros,
+    samples: BTreeMap<StoreId, Sample>,
+}
+
+/// The leader of a region in one term.
+#[derive(Debug)]
+pub(crate) struct Coordinator {
+    term: Term,
+    version: Turn,
+    sweep: Turn,
+    /// Runs from the start of a round until the offset that it has found is applied.
+    poll: Turn,
+    round: Option<Round>,
+    /// The latest stamp in the log when the last round began.
+    polled_at: Option<u64>,
+    actions: Vec<Action>,
+}
+
+impl Coordinator {
+    pub(crate) fn new(term: Term) -> Coordinator {
+        let turn = Turn::default();
+        Coordinator {
+            term,
+            version: turn,
+            sweep: turn,
+            poll: turn,
+            round: None,
+            polled_at: None,
+            actions: vec![],
+        }
+    }
+
+    pub(crate) fn term(&self) -> Term {
+        self.term
+    }
+
+    /// Returns whether the next tick should come soon.
+    pub(crate) fn is_busy(&self, clock: &LogClock) -> bool {
+        self.round.is_some() || !self.is_open(clock)
+    }
+
+    /// Returns whether the region has had no write since the last poll, and no key to delete. It
+    /// then needs no ticks, provided that its version is current.
+    pub(crate) fn is_resting(&self, clock: &mut LogClock, now: Micros) -> bool {
+        let next_expiry = clock.applied.next_expiry;
+        let has_expired =
+            next_expiry.is_some_and(|at| clock.time_ms(now).is_none_or(|now| at <= now));
+        !self.is_busy(clock) && !has_expired && Some(clock.applied.time) == self.polled_at
+    }
+
+    /// Ends a rest, because the wall clocks have changed.
+    pub(crate) fn poll_again(&mut self) {
+        self.polled_at = None;
+    }
+
+    pub(crate) fn step(
+        &mut self,
+        input: Input,
+        sight: &Sight,
+        clock: &mut LogClock,
+    ) -> Vec<Action> {
+        match input {
+            Input::Tick => {}
+            Input::Reading { from, sent, reading } => {
+                if let Some(round) = self.round.as_mut().filter(|round| round.began <= sent) {
+                    round.samples.insert(from, Sample { reading, sent, received: sight.now });
+                }
+            }
+            Input::Done(task, answer) => self.on_done(task, answer.ok(), clock),
+        }
+
+        // The entries of earlier terms may hold a later time, or another offset.
+        if sight.applied_term == self.term {
+            self.upgrade(sight);
+            self.read_clocks(sight, clock);
+            self.sweep(sight, clock);
+        }
+        std::mem::take(&mut self.actions)
+    }
+
+    fn is_set(&self, clock: &LogClock) -> bool {
+        clock.track.is_some_and(|track| track.term == self.term)
+    }
+
+    fn is_open(&self, clock: &LogClock) -> bool {
+        clock.track.is_some_and(|track| track.is_open && track.term == self.term)
+    }
+
+    fn on_done(&mut self, task: Task, response: Option<Response>, clock: &mut LogClock) {
+        match task {
+            Task::Version => self.version.is_running = false,
+            Task::Offset => self.end_poll(response.is_some(), clock),
+            Task::Sweep => {
+                self.sweep.is_running = false;
+                if response.is_some_and(|it| it.results == [OpResult::Count(SWEEP_KEYS.into())]) {
+                    self.sweep.due = 0;
+                }
+            }
+        }
+    }
+
+    fn upgrade(&mut self, sight: &Sight) {
+        let current = sight.region.version;
+        if let Some(version) = sight.next_version.filter(|version| *version > current)
+            && self.version.begin(sight.now)
+        {
+            let body = Admin::Stores(StoreChange::Version(version)).encode(current);
+            self.actions.push(Action::Propose(Task::Version, body));
+        }
+    }
+
+    fn sweep(&mut self, sight: &Sight, clock: &mut LogClock) {
+        let Some(time) = clock.stamp(self.term, sight.now) else { return };
+        if clock.applied.next_expiry.is_some_and(|at| at <= time) && self.sweep.begin(sight.now) {
+            let body = Request { time, ..DELETE_EXPIRED.into() }.encode();
+            self.actions.push(Action::Propose(Task::Sweep, body.expect("it has no keys")));
+        }
+    }
+
+    fn read_clocks(&mut self, sight: &Sight, clock: &mut LogClock) {
+        let now = sight.now;
+        // The first writes should already be executed by the rules of the new version.
+        let awaits_version = self.version.is_running && !self.is_open(clock);
+        if !awaits_version && self.poll.begin(now) {
+            self.polled_at = Some(clock.applied.time);
+            self.round = Some(Round { began: now, last_sent: now, samples: BTreeMap::new() });
+            self.send_polls(sight, clock, |_| true);
+        }
+        let Some(mut round) = self.round.take() else { return };
+
+        let reading = Reading::of(clock, now, sight.wall);
+        round.samples.insert(sight.me, Sample { reading, sent: sight.before, received: now });
+        round.samples.retain(|_, sample| now - sample.received <= SAMPLE_AGE_MAX);
+        if self.decide(&round, sight, clock) {
+            return;
+        }
+
+        if now - round.last_sent >= GRACE {
+            round.last_sent = now;
+            self.send_polls(sight, clock, |store| !round.samples.contains_key(&store));
+        }
+        self.round = Some(round);
+    }
+
+    fn send_polls(&mut self, sight: &Sight, clock: &mut LogClock, to: impl Fn(StoreId) -> bool) {
+        let body = NoticeBody::Poll(clock.time(sight.now).filter(|_| self.is_set(clock)));
+        let poll = Notice { region: sight.region.id, term: self.term, sent: sight.now, body };
+
+        let stores = sight.region.peers.iter().map(|peer| peer.store);
+        let stores = stores.filter(|store| *store != sight.me && to(*store));
+        self.actions.extend(stores.map(|store| Action::Send(store, poll)));
+    }
+
+    /// Sets the time and the offset. Returns false if the round needs more samples.
+    fn decide(&mut self, round: &Round, sight: &Sight, clock: &mut LogClock) -> bool {
+        let Sight { region, offset, now, .. } = sight;
+        let waited = now - round.began;
+        let walls = majority(region, &round.samples, Sample::wall);
+        let times = majority(region, &round.samples, |it| it.time(&clock.applied, *offset));
+
+        let Some((walls, times)) = walls.zip(times) else {
+            let is_mixed = sight.next_version.unwrap_or(region.version) < ADMIN_VERSION;
+            let gives_up = is_mixed && waited >= OLD_STORES_WAIT;
+            if gives_up {
+                self.set_time(sight.wall.saturating_sub(*now), sight, clock);
+                self.end_poll(true, clock);
+            }
+            return gives_up;
+        };
+
+        let is_complete = region.voters().all(|store| round.samples.contains_key(&store));
+        let is_clear = walls.is_narrow() && (self.is_set(clock) || times.is_narrow());
+        if !(is_complete || is_clear || waited >= GRACE) {
+            return false;
+        }
+
+        let is_new = !self.is_open(clock);
+        let base = self.set_time(times.low, sight, clock);
+        let fitted = fit(*offset, base, walls, is_new);
+        if fitted == *offset || region.version < ADMIN_VERSION {
+            self.end_poll(true, clock);
+            return true;
+        }
+
+        if fitted.ms != offset.ms {
+            let seconds = (offset.ms as f64 - fitted.ms as f64) / 1000.0;
+            log::info!(
+                "region {}: the time of day changes by {seconds:+.1} s, to follow the clocks of a majority",
+                region.id
+            );
+        }
+        let time = clock.time_ms(*now).unwrap_or(0);
+        let body = Admin::SetOffset { time, offset: fitted }.encode(region.version);
+        self.actions.push(Action::Propose(Task::Offset, body));
+        true
+    }
+
+    /// Starts the time of this term at `base`, unless it's already running. Returns its base.
+    fn set_time(&mut self, base: Micros, sight: &Sight, clock: &mut LogClock) -> Micros {
+        if let Some(track) = clock.track.filter(|track| track.term >= self.term) {
+            return track.base;
+        }
+
+        let base = base.max(from_ms(clock.applied.time).saturating_sub(sight.now));
+        clock.track = Some(Track { term: self.term, base, is_open: false });
+        self.send_polls(sight, clock, |_| true);
+        base
+    }
+
+    /// Allows writes if the offset fits. Otherwise, the next poll comes early.
+    fn end_poll(&mut self, is_fitting: bool, clock: &mut LogClock) {
+        self.poll.is_running = false;
+        match &mut clock.track {
+            Some(track) if is_fitting && track.term == self.term => track.is_open = true,
+            _ => self.poll.due = self.poll.due - PERIOD + GRACE,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

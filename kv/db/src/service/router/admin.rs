@@ -1,0 +1,193 @@
+//! Splits, merges and moves regions on request. A command ends once the local directory shows its
+//! effect, and is repeated until then or until its deadline.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use raftstore::{Refusal, RegionId, StoreChange, StoreId, Unknown};
+
+use super::Router;
+use super::cut::Share;
+use super::jobs::is_temporary;
+use super::transaction::{Purpose, Transaction};
+use crate::command::admin::Admin;
+use crate::command::answer::{Answer, Error};
+use crate::command::step::Step;
+use crate::command::{OpResult, Request, Response};
+use crate::directory::{BOUND_BYTES_MAX, Change, Directory, Row, SPLIT_VERSION, Standing};
+use crate::machine::callback::KvCallback;
+
+/// What an operator wants.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Goal {
+    /// A region starts at this key.
+    Split(Bytes),
+    /// This region is part of its left neighbor.
+    Merge(RegionId),
+    /// The region is planned for exactly these stores.
+    Place(RegionId, Vec<StoreId>),
+    RegionBytes(u64),
+}
+
+enum Move {
+    Done,
+    Wait,
+    Change(Change),
+    Merge(Vec<Share>),
+}
+
+struct Command {
+    goal: Goal,
+    callback: KvCallback,
+    deadline: Duration,
+    /// An attempt has had an effect, or may have.
+    has_begun: bool,
+}
+
+fn rejected<T>(why: String) -> Result<T, Error> {
+    Err(Error::Rejected(why))
+}
+
+fn live_row(directory: &Directory, id: RegionId) -> Result<&Row, Error> {
+    match directory.row(id).filter(|row| row.standing == Standing::Live) {
+        _ if id == RegionId::FIRST => {
+            rejected("region 1 is on every store, and stays there".into())
+        }
+        Some(row) => Ok(row),
+        None => rejected(format!("no region {id}")),
+    }
+}
+
+impl Goal {
+    fn next_move(&self, directory: &Directory, has_begun: bool) -> Result<Move, Error> {
+        Ok(match self {
+            Goal::Split(key) => return split_move(key, directory),
+            Goal::Merge(id) if has_begun && live_row(directory, *id).is_err() => Move::Done,
+            Goal::Merge(id) => {
+                let right = live_row(directory, *id)?;
+                match directory.left_of(right).filter(|left| left.region.id != RegionId::FIRST) {
+                    Some(left) => {
+                        Move::Merge([&**left, right].map(|it| Share::empty(&it.region)).into())
+                    }
+                    None => {
+                        return rejected(format!("region {id} has no left neighbor but region 1"));
+                    }
+                }
+            }
+            Goal::Place(id, stores) => {
+                let row = live_row(directory, *id)?;
+                let is_planned = row.wanted().all(|store| stores.contains(&store))
+                    && stores.iter().all(|store| row.wanted().any(|wanted| wanted == *store));
+                match is_planned && row.is_placed_by_hand {
+                    true => Move::Done,
+                    false => Move::Change(Change::Place {
+                        region: *id,
+                        plan: row.plan,
+                        stores: stores.clone(),
+                        is_by_hand: true,
+                    }),
+                }
+            }
+            Goal::RegionBytes(bytes) if has_begun && directory.header.region_bytes == *bytes => {
+                Move::Done
+            }
+            Goal::RegionBytes(bytes) => Move::Change(Change::SetRegionBytes(*bytes)),
+        })
+    }
+}
+
+fn split_move(key: &[u8], directory: &Directory) -> Result<Move, Error> {
+    if key.is_empty() || key.len() > BOUND_BYTES_MAX {
+        return rejected(format!("a region starts at a key of 1 to {BOUND_BYTES_MAX} bytes"));
+    }
+    let Some(Row { region, .. }) = directory.find(key).map(|row| &**row) else {
+        return Ok(Move::Change(Change::Begin));
+    };
+
+    Ok(match region.id {
+        _ if region.start_key == key => Move::Done,
+        RegionId::FIRST => Move::Change(Change::SplitFirst),
+        parent if directory.reservation_of(parent).is_some() => Move::Wait,
+        parent => {
+            let version = region.epoch.version;
+            Move::Change(Change::Reserve { parent, version, at: key.to_vec(), is_by_hand: true })
+        }
+    })
+}
+
+impl Router {
+    pub(crate) fn pursue(self: &Arc<Self>, goal: Goal, callback: KvCallback) {
+        let deadline = self.now() + self.timeout;
+        self.make_move(Command { goal, callback, deadline, has_begun: false });
+    }
+
+    fn make_move(self: &Arc<Self>, mut command: Command) {
+        let next =
+            command.goal.next_move(&self.leader().shared.directory.read(), command.has_begun);
+        let first = self.leader().host.status(RegionId::FIRST);
+        let deadline = command.deadline;
+        match next {
+            Err(why) => command.callback.answer(Err(why)),
+            Ok(Move::Done) => {
+                command.callback.answer(Ok(Response { results: vec![OpResult::Count(1)] }));
+            }
+            // In a new cluster, the version is about to be raised.
+            _ if first.is_none_or(|first| first.region.version < SPLIT_VERSION) => {
+                self.pause(command, Duration::ZERO, super::older::too_old("regions need"));
+            }
+            Ok(Move::Wait) => self.pause(command, Duration::ZERO, Refusal::Busy.into()),
+            Ok(Move::Change(change)) => {
+                // Other stores should notice the directory before any key leaves the first region.
+                let pause =
+                    if change == Change::Begin { self.lock_wait() / 2 } else { Duration::ZERO };
+                let is_goal = !matches!(change, Change::Begin | Change::SplitFirst);
+
+                let router = Arc::clone(self);
+                let callback = KvCallback::new(move |answer: Answer| {
+                    command.has_begun |= is_goal && may_have_happened(&answer);
+                    router.after_move(command, pause, answer);
+                });
+                self.ask(RegionId::FIRST, Step::Directory(change).encode(), deadline, callback);
+            }
+            Ok(Move::Merge(shares)) => {
+                let transaction = Transaction::new(Request::default(), Purpose::Merge, shares);
+                self.transact(transaction, deadline, move |router, outcome| {
+                    let answer = outcome.flatten();
+                    command.has_begun |= may_have_happened(&answer);
+                    router.after_move(command, Duration::ZERO, answer);
+                });
+            }
+        }
+    }
+
+    fn after_move(self: &Arc<Self>, command: Command, pause: Duration, answer: Answer) {
+        match answer {
+            Err(why @ Error::Refused(Refusal::Busy)) => self.pause(command, pause, why),
+            Err(why) if !is_temporary(&why) && !why.is_unknown() && !command.has_begun => {
+                command.callback.answer(Err(why));
+            }
+            _ => self.pause(command, pause, Refusal::Timeout.into()),
+        }
+    }
+
+    /// Makes the next move after a pause. If there's no time for that, fails with `why`.
+    fn pause(self: &Arc<Self>, command: Command, pause: Duration, why: Error) {
+        let is_late = command.deadline <= self.now();
+        self.later(pause, move |router| match router.filter(|_| !is_late) {
+            Some(router) => router.make_move(command),
+            None if command.has_begun => command.callback.answer(Err(Unknown::Deadline.into())),
+            None => command.callback.answer(Err(why)),
+        });
+    }
+
+    /// Asks the leader of a region to hand over to another voter.
+    pub(crate) fn transfer(&self, region: RegionId, to: StoreId, callback: KvCallback) {
+        let body = Admin::Stores(StoreChange::Lead(to)).encode(SPLIT_VERSION);
+        self.ask(region, body, self.now() + self.timeout, callback);
+    }
+}
+
+fn may_have_happened(answer: &Answer) -> bool {
+    answer.as_ref().err().is_none_or(Error::is_unknown)
+}

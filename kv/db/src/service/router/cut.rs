@@ -1,0 +1,202 @@
+//! Cuts a request into one share per region, and joins their results.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use raftstore::{Region, RegionId};
+
+use crate::command::pattern;
+use crate::command::step::Skips;
+use crate::command::{Op, OpError, OpResult, RESPONSE_BYTES_MAX};
+use crate::directory::Directory;
+use crate::machine::execute::{pair_bytes, response_bytes};
+
+/// From the first key up to the second. An empty one means no limit.
+pub(crate) type KeyRange = (Bytes, Bytes);
+
+/// The operations of a request that concern one region.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Share {
+    pub(crate) region: RegionId,
+    /// Of the region's epoch.
+    pub(crate) version: u64,
+    pub(crate) ops: Vec<Op>,
+    /// The position of each in the request.
+    places: Vec<u32>,
+}
+
+impl Share {
+    pub(crate) fn empty(region: &Region) -> Share {
+        let version = region.epoch.version;
+        Share { region: region.id, version, ops: Vec::new(), places: Vec::new() }
+    }
+
+    /// Returns its part of the request's skips.
+    pub(crate) fn skips(&self, all: &Skips) -> Skips {
+        let mut skips = Skips::default();
+        let skipped = self.places.iter().zip(0..).filter(|(place, _)| all.contains(**place));
+        skipped.for_each(|(_, at)| skips.push(at));
+        skips
+    }
+}
+
+/// Finds regions in a directory that has begun.
+pub(crate) struct Map<'a> {
+    pub(crate) directory: &'a Directory,
+    /// Assume that reserved splits have happened. That's the only way to reach a new region until
+    /// its parent has reported it.
+    pub(crate) trusts_reservations: bool,
+}
+
+impl<'a> Map<'a> {
+    fn region_of(&self, key: &[u8]) -> &'a Region {
+        let live = &self.directory.find(key).expect("the live rows cover all keys").region;
+        let child = self.trusts_reservations.then(|| self.directory.reservation_of(live.id));
+        child.flatten().map(|row| &row.region).filter(|child| child.contains(key)).unwrap_or(live)
+    }
+
+    /// Returns the region of the operations, if they have no ranges and only need one.
+    pub(crate) fn only_region(&self, ops: &[Op]) -> Option<RegionId> {
+        let region = |op: &Op| (!is_spread(op)).then(|| self.region_of(key_of(op)).id);
+        let first = ops.first().map_or(Some(RegionId::FIRST), region)?;
+        ops.iter().skip(1).all(|op| region(op) == Some(first)).then_some(first)
+    }
+
+    /// Returns the shares in the order of their keys. `within` restricts patterns.
+    pub(crate) fn cut(&self, ops: &[Op], within: Option<&KeyRange>) -> Vec<Share> {
+        let mut shares: BTreeMap<&[u8], Share> = BTreeMap::new();
+        let mut add = |region: &'a Region, op: Op, place: u32| {
+            let share = shares.entry(&region.start_key).or_insert_with(|| Share::empty(region));
+            share.ops.push(op);
+            share.places.push(place);
+        };
+
+        for (op, place) in ops.iter().zip(0..) {
+            if !is_spread(op) {
+                add(self.region_of(key_of(op)), op.clone(), place);
+                continue;
+            }
+            let (start, end) = within.cloned().unwrap_or_else(|| range_of(op));
+            let regions = self.directory.overlapping(&start, &end).map(|row| row.region.id);
+            for row in regions.filter_map(|id| self.directory.row(id)) {
+                add(&row.region, with_range(op, clip(&start, &end, &row.region)), place);
+            }
+        }
+        shares.into_values().collect()
+    }
+}
+
+/// Returns whether an operation may concern several regions.
+fn is_spread(op: &Op) -> bool {
+    op.is_range() || matches!(op, Op::DeleteExpired { .. })
+}
+
+/// A change of the stores belongs to the first region, like the empty key.
+fn key_of(op: &Op) -> &[u8] {
+    op.key().map_or(b"", |key| key)
+}
+
+pub(crate) fn range_of(op: &Op) -> KeyRange {
+    match (op.pattern(), op) {
+        (Some(pattern), _) => pattern::bounds(pattern),
+        (None, Op::Scan { start, end, .. } | Op::Count { start, end, .. }) => {
+            (start.clone(), end.clone())
+        }
+        _ => KeyRange::default(),
+    }
+}
+
+/// Returns the part of a range that lies in a region. The two must overlap, or else the range must
+/// start in the region and be empty.
+pub(crate) fn clip(start: &Bytes, end: &Bytes, region: &Region) -> KeyRange {
+    let first = start.clone().max(Bytes::copy_from_slice(&region.start_key));
+    let last = match end.is_empty() || !(region.end_key.is_empty() || *end < region.end_key) {
+        true => Bytes::copy_from_slice(&region.end_key),
+        false => end.clone().max(first.clone()),
+    };
+    (first, last)
+}
+
+/// Returns a scan or a count of another range. Any other operation stays as it is.
+pub(crate) fn with_range(op: &Op, range: KeyRange) -> Op {
+    let mut op = op.clone();
+    if op.pattern().is_none()
+        && let Op::Scan { start, end, .. } | Op::Count { start, end, .. } = &mut op
+    {
+        (*start, *end) = range;
+    }
+    op
+}
+
+/// Returns the results of `ops` from those of their shares.
+pub(crate) fn join<'a>(
+    ops: &[Op],
+    shares: impl Iterator<Item = (&'a Share, &'a [OpResult])>,
+) -> Vec<OpResult> {
+    let mut parts: Vec<Vec<OpResult>> = vec![Vec::new(); ops.len()];
+    for (share, results) in shares {
+        for (place, result) in share.places.iter().zip(results) {
+            parts[*place as usize].push(result.clone());
+        }
+    }
+
+    let join = |(op, mut parts): (&Op, Vec<OpResult>)| {
+        if matches!(op, Op::Scan { reverse: true, .. }) {
+            parts.reverse();
+        }
+        let joined = parts.into_iter().reduce(|so_far, next| append(op, so_far, next));
+        joined.expect("each operation has a result in at least one share")
+    };
+    ops.iter().zip(parts).map(join).collect()
+}
+
+/// Adds the result from the next region to that of a range so far.
+pub(crate) fn append(op: &Op, so_far: OpResult, next: OpResult) -> OpResult {
+    match (op, so_far, next) {
+        (_, OpResult::Count(so_far), OpResult::Count(next)) => OpResult::Count(so_far + next),
+        (_, done @ (OpResult::Pairs { more: true, .. } | OpResult::Failed(_)), _) => done,
+        (Op::Scan { limit, .. }, OpResult::Pairs { mut pairs, .. }, next) => match next {
+            OpResult::Pairs { pairs: further, more } => {
+                pairs.extend(further);
+                let more = more || pairs.len() > *limit as usize;
+                pairs.truncate(*limit as usize);
+                OpResult::Pairs { pairs, more }
+            }
+            // The next key hasn't fit.
+            _ if op.pattern().is_none() && !pairs.is_empty() => {
+                OpResult::Pairs { pairs, more: true }
+            }
+            failed => failed,
+        },
+        (_, _, next) => next,
+    }
+}
+
+/// The space that is left in a response. Each region only knows about its own share of it.
+pub(crate) struct Space(usize);
+
+impl Space {
+    pub(crate) fn new() -> Space {
+        Space(RESPONSE_BYTES_MAX)
+    }
+
+    /// Takes space for the next result. Returns what a single region would if it doesn't fit.
+    pub(crate) fn fit(&mut self, op: &Op, result: OpResult) -> OpResult {
+        if self.takes(response_bytes(&result)) {
+            return result;
+        }
+
+        if let (None, OpResult::Pairs { mut pairs, .. }) = (op.pattern(), result) {
+            let fitting = pairs.iter().take_while(|pair| self.takes(pair_bytes(pair))).count();
+            pairs.truncate(fitting);
+            if fitting > 0 {
+                return OpResult::Pairs { pairs, more: true };
+            }
+        }
+        OpResult::Failed(OpError::ResponseTooLarge)
+    }
+
+    fn takes(&mut self, bytes: usize) -> bool {
+        self.0.checked_sub(bytes).map(|left| self.0 = left).is_some()
+    }
+}

@@ -1,0 +1,288 @@
+//! Executes a client's request in a cluster with several regions.
+//!
+//! | the request | takes |
+//! |---|---|
+//! | keys of one region | one entry, or one read |
+//! | reads in several regions | two rounds of reads that agree, or else a transaction |
+//! | the same, if it's [partial](Request::partial) and has a range | one region at a time ([`super::survey`]) |
+//! | anything else | a [transaction](super::transaction) |
+//!
+//! If the local directory turns out to be outdated, the request is cut again at the next tick.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use raftstore::{Refusal, RegionId};
+
+use super::cut::{self, KeyRange, Map, Share, Space};
+use super::parts::gather;
+use super::transaction::{Next, Purpose, Release, Transaction, mismatch};
+use super::{Router, too_large};
+use crate::command::answer::{Answer, Error};
+use crate::command::step::{Step, Ticket};
+use crate::command::{Op, OpResult, Request, Response, Session};
+use crate::machine::callback::KvCallback;
+use crate::service::Reads;
+
+/// If no two consecutive rounds of reads agree within this many, the request takes locks.
+const READ_ROUNDS_MAX: u32 = 3;
+
+pub(super) struct Job {
+    pub(super) request: Request,
+    /// Restricts a pattern to the regions of this range.
+    pub(super) within: Option<KeyRange>,
+    pub(super) callback: KvCallback,
+    deadline: Duration,
+    attempts: u32,
+    must_lock: bool,
+}
+
+/// Returns whether a request that has failed this way may succeed on another attempt.
+pub(super) fn is_temporary(why: &Error) -> bool {
+    match why {
+        Error::Refused(Refusal::Busy | Refusal::DiskFull(_) | Refusal::TooLarge { .. }) => false,
+        Error::Refused(_) | Error::StaleCommand | Error::KeyNotInRegion { .. } | Error::Locked => {
+            true
+        }
+        _ => false,
+    }
+}
+
+impl Router {
+    pub(super) fn job(&self, request: Request, callback: KvCallback) -> Job {
+        let deadline = self.now() + self.timeout;
+        Job { request, within: None, callback, deadline, attempts: 0, must_lock: false }
+    }
+
+    pub(super) fn start(self: &Arc<Self>, request: Request, callback: KvCallback) {
+        if request.partial && request.is_read_only() && request.ops.iter().any(Op::is_range) {
+            return self.survey(request.ops, callback);
+        }
+
+        let job = self.job(request, callback);
+        if self.is_session_known(&job.request) {
+            return self.attempt(job);
+        }
+        // This store may lag. Once it has read from the first region, it knows all sessions.
+        let (router, deadline) = (Arc::clone(self), job.deadline);
+        let caught_up = KvCallback::new(move |answer| match answer {
+            Ok(_) if router.is_session_known(&job.request) => router.attempt(job),
+            Ok(_) => job.callback.answer(Err(Error::SessionExpired)),
+            Err(why) => job.callback.answer(Err(why)),
+        });
+        self.read_part((RegionId::FIRST, 0), Vec::new(), deadline, caught_up);
+    }
+
+    /// Returns false for an id that no session has had so far. A region would accept it, and on
+    /// evicting it, would raise its floor above all real ones.
+    fn is_session_known(&self, request: &Request) -> bool {
+        let Some(Session::Command { id, .. }) = request.session else { return true };
+        let first = self.leader().admission.reader.read(|state| state.region(RegionId::FIRST));
+        first.is_some_and(|first| id <= first.applied.index)
+    }
+
+    pub(super) fn attempt(self: &Arc<Self>, job: Job) {
+        let directory = self.leader().shared.directory.read();
+        if !directory.has_begun() {
+            drop(directory);
+            return self.retry(job, Refusal::Lagging.into());
+        }
+
+        let Request { ops, session, .. } = &job.request;
+        let map = Map { directory: &directory, trusts_reservations: job.attempts % 2 == 1 };
+        let only = match session {
+            Some(Session::Open) => Some(RegionId::FIRST),
+            _ => map.only_region(ops),
+        };
+        let shares = if only.is_none() { map.cut(ops, job.within.as_ref()) } else { Vec::new() };
+        drop(directory);
+
+        let is_read = job.request.is_read_only();
+        match only {
+            Some(region) if is_read && self.reads != Reads::Log => self.read_keys(region, job),
+            Some(region) => self.write(region, job),
+            None if is_read && !job.must_lock => self.read_round(job, shares, None, 1),
+            None => self.write_across(job, shares),
+        }
+    }
+
+    /// Tries again at the next tick if that may help, and otherwise fails.
+    pub(super) fn retry(self: &Arc<Self>, mut job: Job, why: Error) {
+        let is_safe = is_temporary(&why) || (why.is_unknown() && job.request.is_read_only());
+        if !is_safe || job.deadline <= self.now() {
+            return job.callback.answer(Err(why));
+        }
+
+        job.attempts += 1;
+        self.later(Duration::ZERO, move |router| match router {
+            Some(router) => router.attempt(job),
+            None => job.callback.answer(Err(Refusal::ShuttingDown.into())),
+        });
+    }
+
+    fn read_keys(self: &Arc<Self>, region: RegionId, job: Job) {
+        let (router, ops, deadline) = (Arc::clone(self), job.request.ops.clone(), job.deadline);
+        let callback = KvCallback::new(move |answer: Answer| match answer {
+            Ok(mut response) => {
+                response.results.pop();
+                job.callback.answer(Ok(response));
+            }
+            Err(why) => router.retry(job, why),
+        });
+        self.read_part((region, 0), ops, deadline, callback);
+    }
+
+    fn write(self: &Arc<Self>, region: RegionId, job: Job) {
+        let body = match job.request.encode() {
+            Ok(body) => body,
+            Err(why) => return job.callback.answer(Err(too_large(why).into())),
+        };
+
+        let (router, deadline) = (Arc::clone(self), job.deadline);
+        let callback = KvCallback::new(move |answer| match answer {
+            Ok(response) => job.callback.answer(Ok(response)),
+            Err(why) => router.retry(job, why),
+        });
+        self.ask(region, body, deadline, callback);
+    }
+
+    /// Reads all shares. If nothing has changed since the round `before`, there was a moment between
+    /// the two at which all regions had these results.
+    fn read_round(
+        self: &Arc<Self>,
+        job: Job,
+        shares: Vec<Share>,
+        before: Option<Vec<Response>>,
+        round: u32,
+    ) {
+        let (router, parts, deadline) = (Arc::clone(self), shares.clone(), job.deadline);
+        let callbacks = gather(parts.len(), move |answers| {
+            let is_whole =
+                |(share, it): (&Share, &Response)| it.results.len() == share.ops.len() + 1;
+            let responses = match answers.into_iter().collect::<Result<Vec<_>, _>>() {
+                Ok(responses) if shares.iter().zip(&responses).all(is_whole) => responses,
+                Ok(_) => return job.callback.answer(Err(mismatch())),
+                Err(Error::Locked) => return router.attempt(Job { must_lock: true, ..job }),
+                Err(why) => return router.retry(job, why),
+            };
+
+            if shares.len() == 1 || before.is_some_and(|before| agree(&shares, &before, &responses))
+            {
+                let response = joined(&job.request.ops, &shares, &responses);
+                job.callback.answer(Ok(response));
+            } else if round < READ_ROUNDS_MAX {
+                router.read_round(job, shares, Some(responses), round + 1);
+            } else {
+                router.attempt(Job { must_lock: true, ..job });
+            }
+        });
+
+        for (Share { region, version, ops, .. }, callback) in parts.into_iter().zip(callbacks) {
+            self.read_part((region, version), ops, deadline, callback);
+        }
+    }
+
+    fn write_across(self: &Arc<Self>, job: Job, shares: Vec<Share>) {
+        // The limits are the same as with one region.
+        if let Err(why) = job.request.encode() {
+            return job.callback.answer(Err(too_large(why).into()));
+        }
+        if job.request.ops.iter().any(|op| matches!(op, Op::ChangeStores { .. })) {
+            let why = "a change of the stores can't be combined with keys of other regions";
+            return job.callback.answer(Err(Error::Rejected(why.to_owned())));
+        }
+
+        let transaction = Transaction::new(job.request.clone(), Purpose::Request, shares);
+        self.transact(transaction, job.deadline, move |router, outcome| match outcome {
+            Ok(answer) => job.callback.answer(answer),
+            Err(why) => router.retry(job, why),
+        });
+    }
+
+    /// Runs a transaction. `then` gets its answer, or else the reason why it was aborted.
+    pub(super) fn transact(
+        self: &Arc<Self>,
+        transaction: Transaction,
+        deadline: Duration,
+        then: impl FnOnce(&Arc<Router>, Result<Answer, Error>) + Send + 'static,
+    ) {
+        self.continue_with(transaction, Vec::new(), deadline, Box::new(then));
+    }
+
+    fn continue_with(
+        self: &Arc<Self>,
+        mut transaction: Transaction,
+        answers: Vec<Answer>,
+        deadline: Duration,
+        then: Box<Concluded>,
+    ) {
+        let next = transaction.step(answers, deadline <= self.now());
+        let releases = transaction.take_releases();
+        if !releases.is_empty() {
+            let has_record = releases.iter().any(|(_, verdict)| verdict.is_some());
+            self.release(transaction.id().filter(|_| has_record), releases, KvCallback::new(drop));
+        }
+
+        let router = Arc::clone(self);
+        match next {
+            Next::Ask(steps) => self.ask_all(steps, deadline, move |answers| {
+                router.continue_with(transaction, answers, deadline, then);
+            }),
+            Next::Done(answer) => then(self, Ok(answer)),
+            Next::Aborted(why) => then(self, Err(why)),
+        }
+    }
+
+    /// Finishes locks, and then forgets their record if there is one. After a failure, the leaders
+    /// take over.
+    pub(crate) fn release(
+        self: &Arc<Self>,
+        record: Option<Ticket>,
+        releases: Vec<Release>,
+        done: KvCallback,
+    ) {
+        let finish = |(Ticket { region, index }, verdict): Release| {
+            (region, Step::Finish { lock: index, verdict }.encode())
+        };
+
+        let router = Arc::clone(self);
+        let steps = releases.into_iter().map(finish).collect();
+        self.ask_all(steps, self.now() + self.timeout, move |answers| {
+            if let Some(id) = record.filter(|_| answers.iter().all(Result::is_ok)) {
+                router.forget(id);
+            }
+            done.answer(Ok(Response::default()));
+        });
+    }
+
+    /// Deletes a record at the next tick, together with the others of its region.
+    fn forget(&self, id: Ticket) {
+        self.finished.lock().entry(id.region).or_default().push(id.index);
+        self.leader().host.wake();
+    }
+}
+
+type Concluded = dyn FnOnce(&Arc<Router>, Result<Answer, Error>) + Send;
+
+/// Returns whether two rounds have read the same, including the marks of writes.
+fn agree(shares: &[Share], before: &[Response], now: &[Response]) -> bool {
+    let is_same = |op: Option<&Op>, pair: (&OpResult, &OpResult)| match (op, pair) {
+        (
+            Some(Op::ExpiresAt { remaining: true, .. }),
+            (OpResult::Integer(0..), OpResult::Integer(0..)),
+        ) => true,
+        _ => pair.0 == pair.1,
+    };
+    shares.iter().zip(before.iter().zip(now)).all(|(share, (before, now))| {
+        let mut pairs = before.results.iter().zip(&now.results).enumerate();
+        pairs.all(|(at, pair)| is_same(share.ops.get(at), pair))
+    })
+}
+
+fn joined(ops: &[Op], shares: &[Share], responses: &[Response]) -> Response {
+    let results = cut::join(ops, shares.iter().zip(responses.iter().map(|it| &it.results[..])));
+    let mut space = Space::new();
+    Response {
+        results: ops.iter().zip(results).map(|(op, result)| space.fit(op, result)).collect(),
+    }
+}

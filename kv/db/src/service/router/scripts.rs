@@ -1,0 +1,350 @@
+//! Executes [programs](crate::redis::script) at the leader of their smallest key.
+//!
+//! ```text
+//!            ┌────────────── a check has failed ───────────────┐
+//!            ▼          ┌── keys are missing ──┐               │
+//! program ─► lane ─► read the keys ─► run on a worker ─► checks and writes ─► answer
+//! ```
+//!
+//! The read and the commit are ordinary requests, so they are atomic across regions. If the checks
+//! succeed, the scripts would have done the same at that point of the log. If the scripts write
+//! nothing, they take effect at the read. A program only runs again if its commit has certainly had
+//! no effect.
+//!
+//! While some stores are too old to understand a program, it runs on the client's store.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use raftstore::{Refusal, RegionId};
+
+use super::lanes::{LaneId, Queued};
+use super::leader::reject;
+use super::{Router, too_large};
+use crate::command::admin::ADMIN_VERSION;
+use crate::command::answer::{Answer, Error};
+use crate::command::conditions::SCRIPT_VERSION;
+use crate::command::{Op, OpResult, RESPONSE_BYTES_MAX, Request, Response};
+use crate::engine::rows::ledger;
+use crate::machine::callback::KvCallback;
+use crate::machine::clock::micros;
+use crate::machine::execute::expiry::wall_offset;
+use crate::redis::script::batch::{self, Input, Outcome, Task};
+use crate::redis::script::workspace::{KEYS_MAX, TOO_MANY_KEYS};
+use crate::redis::script::{Pace, Program};
+
+/// How often a batch reads further keys, before it has all that it needs.
+const READS_MAX: u32 = 256;
+
+/// After this many conflicts in a row, the writes behind a [fence](super::fences) get their turn.
+const FENCED_ATTEMPTS: u32 = 3;
+
+pub(super) struct ScriptJob {
+    task: Task,
+    /// Its clock gives the time of day.
+    region: RegionId,
+    callback: KvCallback,
+    /// No run begins after this.
+    deadline: Duration,
+    conflicts: u32,
+    is_alone: bool,
+}
+
+impl Queued for ScriptJob {
+    fn keys(&self) -> impl Iterator<Item = u32> {
+        self.task.keys.iter().map(|key| ledger::hash(key))
+    }
+
+    fn is_alone(&self) -> bool {
+        self.is_alone || self.task.pace == Pace::Slow
+    }
+}
+
+/// The jobs that a lane is running. There is at least one.
+struct Batch {
+    lane: LaneId,
+    jobs: Vec<ScriptJob>,
+    reads: u32,
+    /// Stays the same while keys are missing, since their names may depend on it.
+    time_of_day: Option<u64>,
+}
+
+impl Batch {
+    fn keys(&self) -> BTreeSet<Bytes> {
+        self.jobs.iter().flat_map(|job| job.task.keys.iter().cloned()).collect()
+    }
+}
+
+impl Router {
+    /// Executes a local client's program.
+    pub(crate) fn run_program(self: &Arc<Self>, program: Program, callback: KvCallback) {
+        let keys = program.keys();
+        if keys.len() > KEYS_MAX {
+            let why = TOO_MANY_KEYS.trim_start_matches("ERR ");
+            return callback.answer(Err(Error::Rejected(why.to_owned())));
+        }
+
+        match program.encode() {
+            Err(why) => callback.answer(Err(too_large(why).into())),
+            Ok(_) if program.only_compiles() || self.cluster_version() < SCRIPT_VERSION => {
+                self.enqueue(RegionId::FIRST, program, callback);
+            }
+            Ok(body) => {
+                let key = keys.into_iter().next().unwrap_or_default();
+                self.send_program(key, body, self.now() + self.timeout, callback);
+            }
+        }
+    }
+
+    fn send_program(
+        self: &Arc<Self>,
+        key: Bytes,
+        body: Bytes,
+        deadline: Duration,
+        callback: KvCallback,
+    ) {
+        let region = self.region_of_key(&key);
+
+        let (router, again) = (Arc::clone(self), body.clone());
+        let callback = KvCallback::new(move |answer| match answer {
+            Err(Error::Refused(Refusal::RegionNotFound(_))) if router.now() < deadline => {
+                router.later(Duration::ZERO, move |router| match router {
+                    Some(router) => router.send_program(key, again, deadline, callback),
+                    None => callback.answer(Err(Refusal::ShuttingDown.into())),
+                });
+            }
+            answer => callback.answer(answer),
+        });
+        self.ask(region, body, deadline, callback);
+    }
+
+    pub(super) fn region_of_key(&self, key: &[u8]) -> RegionId {
+        self.leader().shared.directory.read().find(key).map_or(RegionId::FIRST, |row| row.region.id)
+    }
+
+    /// Executes a program that has been sent to this store.
+    pub(super) fn serve_program(
+        self: &Arc<Self>,
+        region: RegionId,
+        body: &Bytes,
+        callback: KvCallback,
+    ) {
+        let leader = self.leader();
+        match (Program::decode(body), leader.host.status(region)) {
+            (Err(why), _) => reject(why, callback),
+            (_, None) => callback.answer(Err(Refusal::RegionNotFound(region).into())),
+            (_, Some(status)) if leader.stamp(&status).is_none() => {
+                leader.redirect(&status, callback);
+            }
+            (Ok(program), _) => self.enqueue(region, program, callback),
+        }
+    }
+
+    fn enqueue(self: &Arc<Self>, region: RegionId, program: Program, callback: KvCallback) {
+        let is_alone = !program.guards().is_empty();
+        let seed = self.seeds.lock().u64(..);
+        let task = Task { keys: program.keys(), seed, pace: Pace::Quick, program };
+        // The client's store should learn that nothing was done before it gives up.
+        let deadline = self.now() + self.timeout / 2;
+
+        let job = ScriptJob { task, region, callback, deadline, conflicts: 0, is_alone };
+        let started = self.lanes.lock().add(job);
+        if let Some((lane, jobs)) = started {
+            self.read_batch(Batch { lane, jobs, reads: 0, time_of_day: None });
+        }
+    }
+
+    /// Ends the batch of a lane, and starts the next.
+    fn next_batch(self: &Arc<Self>, lane: LaneId, again: Vec<ScriptJob>) {
+        let mut jobs = self.lanes.lock().next(lane, again);
+        while !jobs.is_empty() {
+            self.refuse_late(&mut jobs);
+            if !jobs.is_empty() {
+                break;
+            }
+            jobs = self.lanes.lock().next(lane, Vec::new());
+        }
+
+        let conflicts = jobs.first().map_or(0, |job| job.conflicts % (FENCED_ATTEMPTS + 1));
+        let batch = Batch { lane, jobs, reads: 0, time_of_day: None };
+        if conflicts > 0 && self.cluster_version() >= SCRIPT_VERSION {
+            return self.raise_fences(lane, &batch.keys(), |router| router.read_batch(batch));
+        }
+
+        self.lower_fences(lane);
+        if !batch.jobs.is_empty() {
+            self.read_batch(batch);
+        }
+    }
+
+    fn refuse_late(&self, jobs: &mut Vec<ScriptJob>) {
+        let now = self.waiting_time();
+        for job in jobs.extract_if(.., |job| job.deadline <= now) {
+            job.callback.answer(Err(Error::Contended));
+        }
+    }
+
+    fn read_batch(self: &Arc<Self>, batch: Batch) {
+        let keys = batch.keys();
+        if keys.is_empty() {
+            return self.on_read(batch, keys, Ok(Response::default()));
+        }
+
+        let (router, request) = (Arc::clone(self), batch::reads(&keys));
+        let callback = KvCallback::new(move |answer| router.on_read(batch, keys, answer));
+        self.execute(std::iter::once((request, callback)));
+    }
+
+    fn on_read(self: &Arc<Self>, mut batch: Batch, keys: BTreeSet<Bytes>, answer: Answer) {
+        let found = match answer.map(|response| batch::found(keys, &response.results)) {
+            Ok(Some(found)) => found,
+            Ok(None) => {
+                let why =
+                    format!("the values of a script's keys exceed {RESPONSE_BYTES_MAX} bytes");
+                return self.fail_batch(batch, &Error::Rejected(why));
+            }
+            Err(why) if why.is_unknown() => {
+                return self.fail_batch(batch, &Refusal::Timeout.into());
+            }
+            Err(why) => return self.fail_batch(batch, &why),
+        };
+
+        let ScriptJob { task, region, .. } = &batch.jobs[0];
+        let Some(now) = self.time_of_day(*region).or(task.program.only_compiles().then_some(0))
+        else {
+            return self.pause_lane(batch.lane, batch.jobs);
+        };
+        let time_of_day = *batch.time_of_day.get_or_insert(now);
+        let input = Input { found, now: now / 1000, time_of_day };
+
+        let (router, pace) = (Arc::clone(self), batch.jobs[0].task.pace);
+        (self.interpreter.spawn)(pace, Box::new(move || router.run_batch(batch, &input)));
+    }
+
+    /// Returns the microseconds since 1970 on which the voters of a region agree, if they are known.
+    fn time_of_day(&self, id: RegionId) -> Option<u64> {
+        let leader = self.leader();
+        let (version, offset) = leader.admission.reader.read(|state| {
+            let region = state.region(id)?.region;
+            Some((region.version, wall_offset(state.content().data(id), &region)))
+        })?;
+
+        let now = micros(self.now());
+        let time = match leader.clocks.with(id, |clock| clock.time(now)) {
+            Some(time) => time.saturating_sub(offset.ms.saturating_mul(1000)),
+            // The leader may be an older store, which never tells its time.
+            None if version < ADMIN_VERSION => micros(leader.host.wall_time()),
+            None => return None,
+        };
+        Some(time.max(0).cast_unsigned())
+    }
+
+    /// Runs on a worker.
+    fn run_batch(self: &Arc<Self>, mut batch: Batch, input: &Input) {
+        self.refuse_late(&mut batch.jobs);
+        if batch.jobs.is_empty() {
+            return self.next_batch(batch.lane, Vec::new());
+        }
+
+        let tasks = batch.jobs.iter_mut().map(|job| &mut job.task);
+        match batch::run(tasks, input, self.interpreter.evaluate, &|| self.now()) {
+            Outcome::Missed if batch.reads < READS_MAX => {
+                let is_claimed = self.lanes.lock().claim(batch.lane, &batch.jobs);
+                match is_claimed {
+                    true => self.read_batch(Batch { reads: batch.reads + 1, ..batch }),
+                    false => self.next_batch(batch.lane, batch.jobs),
+                }
+            }
+            Outcome::Missed => {
+                let why = format!(
+                    "the script has asked for further keys {READS_MAX} times; pass its keys in KEYS"
+                );
+                self.fail_batch(batch, &Error::Rejected(why));
+            }
+            Outcome::Done { responses, commit: None } => self.answer_batch(batch, responses),
+            Outcome::Done { responses, commit: Some(request) } => {
+                self.commit_batch(batch, request, responses);
+            }
+        }
+    }
+
+    fn commit_batch(
+        self: &Arc<Self>,
+        mut batch: Batch,
+        request: Request,
+        responses: Vec<Response>,
+    ) {
+        let checks = request.ops.iter().take_while(|op| matches!(op, Op::Check { .. })).count();
+        if checks == 0 {
+            // It would wait for its own fences.
+            self.lower_fences(batch.lane);
+        }
+
+        let router = Arc::clone(self);
+        let callback = KvCallback::new(move |answer: Answer| {
+            let results = match answer {
+                Ok(response) => response.results,
+                Err(why) => {
+                    let waiting = batch.jobs.split_off(responses.len());
+                    return router.fail_some(batch, &why, waiting);
+                }
+            };
+
+            let program = &batch.jobs[0].task.program;
+            match (0..checks).find(|at| results.get(*at) != Some(&OpResult::Exists(true))) {
+                None => router.answer_batch(batch, responses),
+                Some(at) if at < program.guards().len() => {
+                    let results = vec![OpResult::Exists(false); program.ops.len()];
+                    router.answer_batch(batch, vec![Response { results }]);
+                }
+                Some(_) => {
+                    batch.jobs.iter_mut().for_each(|job| job.conflicts += 1);
+                    router.next_batch(batch.lane, batch.jobs);
+                }
+            }
+        });
+        self.execute(std::iter::once((request, callback)));
+    }
+
+    fn answer_batch(self: &Arc<Self>, mut batch: Batch, responses: Vec<Response>) {
+        let mut waiting = batch.jobs.split_off(responses.len());
+        waiting.iter_mut().for_each(|job| job.conflicts = 0);
+
+        for (job, response) in batch.jobs.into_iter().zip(responses) {
+            job.callback.answer(Ok(response));
+        }
+        self.next_batch(batch.lane, waiting);
+    }
+
+    fn fail_batch(self: &Arc<Self>, batch: Batch, why: &Error) {
+        self.fail_some(batch, why, Vec::new());
+    }
+
+    /// Fails the jobs of a batch, unless the error may be due to just one of them. Those that are
+    /// `waiting` have not run.
+    fn fail_some(self: &Arc<Self>, batch: Batch, why: &Error, waiting: Vec<ScriptJob>) {
+        let Batch { lane, mut jobs, .. } = batch;
+        let is_limit = matches!(
+            why,
+            Error::OutOfMemory
+                | Error::Rejected(_)
+                | Error::Refused(Refusal::DiskFull(_) | Refusal::TooLarge { .. })
+        );
+        if is_limit && jobs.len() > 1 {
+            jobs.iter_mut().for_each(|job| job.is_alone = true);
+        } else {
+            jobs.drain(..).for_each(|job| job.callback.answer(Err(why.clone())));
+        }
+
+        jobs.extend(waiting);
+        self.pause_lane(lane, jobs);
+    }
+
+    /// Goes on at the next tick, so that errors that come at once can't cause a deep recursion.
+    fn pause_lane(self: &Arc<Self>, lane: LaneId, again: Vec<ScriptJob>) {
+        let router = Arc::clone(self);
+        self.later(Duration::ZERO, move |_| router.next_batch(lane, again));
+    }
+}

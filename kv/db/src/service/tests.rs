@@ -1,0 +1,458 @@
+//! Tests the router on a host that only records. Retries and deadlines are tested in
+//! `raftstore::forward`.
+
+use crossbeam::channel::Receiver;
+use raft::{Entries, Entry, NodeId, RoleKind, Run};
+use raftstore::command::{CommandKind, encode};
+use raftstore::{Epoch, LocalRead as _, Machine as _, Refusal, Region, StoreChange};
+
+use super::*;
+use crate::command::admin::{ADMIN_VERSION, Admin, WallOffset};
+use crate::command::answer::{self, Answer, Error};
+use crate::command::{Condition, Expiry, Op, OpResult, Response, VALUE_BYTES_MAX};
+use crate::machine::callback::{Ask, Query};
+use crate::machine::clock::Track;
+
+const ME: StoreId = StoreId(1);
+const TWO: StoreId = StoreId(2);
+const THREE: StoreId = StoreId(3);
+const EPOCH: Epoch = Epoch { version: 3, conf_ver: 4 };
+const TERM: Term = 2;
+/// The time of the log, in milliseconds.
+const TIME: u64 = 1000;
+
+type Sent = (StoreId, u64, Bytes);
+
+fn region(id: RegionId) -> Region {
+    Region { id, epoch: EPOCH, version: ADMIN_VERSION, ..Region::first(&[ME, TWO, THREE]) }
+}
+
+#[derive(Default)]
+struct Seen {
+    now: Duration,
+    leader: Option<StoreId>,
+    proposed: Vec<Proposal<KvCallback>>,
+    queries: Vec<Query>,
+    requests: Vec<Sent>,
+    replies: Vec<Sent>,
+}
+
+struct Fake(Mutex<Seen>);
+
+impl Host<KvMachine> for Fake {
+    fn store(&self) -> StoreId {
+        ME
+    }
+
+    fn now(&self) -> Duration {
+        self.0.lock().now
+    }
+
+    fn wall_time(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    fn regions(&self) -> Vec<RegionId> {
+        Vec::new()
+    }
+
+    fn status(&self, id: RegionId) -> Option<RegionStatus> {
+        Some(RegionStatus {
+            region: Arc::new(region(id)),
+            peer: NodeId::new(ME.0)?,
+            term: TERM,
+            role: RoleKind::Follower,
+            leader: self.0.lock().leader,
+            last: 0,
+            commit: 0,
+            applied: 0,
+            compacted: 0,
+            pending_proposals: 0,
+            pending_reads: 0,
+            members: Arc::default(),
+        })
+    }
+
+    fn next_version(&self) -> Option<u32> {
+        None
+    }
+
+    fn propose(&self, proposal: Proposal<KvCallback>) {
+        assert_eq!(proposal.epoch, EPOCH);
+        self.0.lock().proposed.push(proposal);
+    }
+
+    fn read(&self, _: RegionId, query: Query) {
+        assert!(query.epoch == EPOCH || query.is_routed());
+        self.0.lock().queries.push(query);
+    }
+
+    fn request(&self, to: StoreId, id: u64, body: Bytes) -> Result<(), Refusal> {
+        self.0.lock().requests.push((to, id, body));
+        Ok(())
+    }
+
+    fn reply(&self, to: StoreId, id: u64, body: Bytes) {
+        self.0.lock().replies.push((to, id, body));
+    }
+
+    fn wake(&self) {}
+}
+
+struct Scene {
+    host: Arc<Fake>,
+    machine: KvMachine,
+    service: Arc<KvService>,
+}
+
+fn only<T>(items: &mut Vec<T>) -> T {
+    assert_eq!(items.len(), 1);
+    items.remove(0)
+}
+
+impl Scene {
+    fn new(leader: Option<StoreId>) -> Scene {
+        Scene::with(leader, |_| {})
+    }
+
+    fn with(leader: Option<StoreId>, change: impl FnOnce(&mut ServiceOptions)) -> Scene {
+        let mut machine = KvMachine::in_memory();
+        machine.create(region(RegionId::FIRST));
+        let mut options = ServiceOptions::new(&mut machine, 7);
+        change(&mut options);
+
+        let host = Arc::new(Fake(Mutex::new(Seen { leader, ..Seen::default() })));
+        let scene = Scene { service: KvService::new(host.clone(), options), host, machine };
+        scene.set_clock(RegionId::FIRST, true);
+        scene
+    }
+
+    fn set_clock(&self, region: RegionId, is_set: bool) {
+        let track = is_set.then_some(Track { term: TERM, base: 1000 * TIME as i64, is_open: true });
+        self.service.router.leader().clocks.with(region, |clock| clock.track = track);
+    }
+
+    fn submit(&self, op: Op) -> Receiver<Answer> {
+        let (callback, receiver) = KvCallback::pair();
+        self.service.submit(RegionId::FIRST, [(op.into(), callback)]);
+        receiver
+    }
+
+    fn write(&self) -> Receiver<Answer> {
+        self.submit(Op::put("k", "v"))
+    }
+
+    fn proposal(&self) -> Proposal<KvCallback> {
+        only(&mut self.host.0.lock().proposed)
+    }
+
+    /// Returns the request that was proposed, and lets it succeed.
+    fn commit(&self) -> Request {
+        let Proposal { body, callback, .. } = self.proposal();
+        callback.answer(done());
+        Request::decode(&body).unwrap()
+    }
+
+    fn request(&self) -> Sent {
+        only(&mut self.host.0.lock().requests)
+    }
+
+    fn reply(&self) -> Answer {
+        answer::decode(&only(&mut self.host.0.lock().replies).2).unwrap()
+    }
+
+    fn answer_request(&self, answer: &Answer) {
+        let (from, id, _) = self.request();
+        self.service.on_reply(from, id, answer::encode(answer));
+    }
+
+    fn is_quiet(&self) -> bool {
+        let seen = self.host.0.lock();
+        seen.proposed.is_empty() && seen.requests.is_empty()
+    }
+
+    fn apply(&mut self, body: &Bytes) {
+        let index = self.machine.applied(RegionId::FIRST).unwrap().index + 1;
+        let entry = encode(RegionId::FIRST, EPOCH, CommandKind::Application, body);
+        let entries = Run::new(TERM, index, vec![Entry::normal(entry)]).map(Entries::from);
+        self.machine.apply(RegionId::FIRST, &entries.unwrap());
+    }
+
+    /// Executes a read as if all entries had been applied.
+    fn confirm(&self) {
+        let query = only(&mut self.host.0.lock().queries);
+        assert!(query.confirmed(RegionId::FIRST).is_none());
+    }
+}
+
+fn done() -> Answer {
+    Ok(Response { results: vec![OpResult::Integer(1)] })
+}
+
+fn stamped(op: Op) -> Request {
+    Request { time: TIME, ..op.into() }
+}
+
+fn not_leader(leader: Option<StoreId>) -> Answer {
+    Err(Refusal::NotLeader { leader }.into())
+}
+
+/// The cluster of a [`Scene`] has [`ADMIN_VERSION`].
+#[test]
+fn older_stores_get_no_operation_that_they_cannot_decode() {
+    let scene = Scene::new(Some(ME));
+    let confirm = || {
+        let query = only(&mut scene.host.0.lock().queries);
+        assert!(query.confirmed(RegionId::FIRST).is_none());
+    };
+
+    let watched = scene.submit(Op::watch("k".into(), 1));
+    confirm();
+    confirm();
+    assert_eq!(watched.try_recv().unwrap().unwrap().results, [OpResult::Exists(false)]);
+
+    let compared = scene.submit(Op::unless_equal("k".into(), "v".into()));
+    confirm();
+    assert!(
+        matches!(compared.try_recv(), Ok(Err(Error::Rejected(why))) if why.contains("upgrade"))
+    );
+    assert!(scene.is_quiet());
+}
+
+/// Starts a script that writes without reading.
+fn run_script(leader: StoreId) -> (Scene, Receiver<Answer>) {
+    let scene = Scene::with(Some(leader), |options| {
+        options.interpreter.evaluate = |_, workspace| {
+            workspace.execute(&Op::put("k", "v"), &mut workspace.budget(), &mut 0);
+            Ok(Bytes::new())
+        };
+    });
+    let (callback, receiver) = KvCallback::pair();
+    scene.service.run_program(Program::eval("", Vec::new(), Vec::new()), callback);
+    (scene, receiver)
+}
+
+#[test]
+fn a_script_never_runs_again_after_an_unknown_outcome() {
+    let (scene, answer) = run_script(ME);
+    scene.proposal().callback.answer(Err(Unknown::LeaderLost.into()));
+    scene.service.tick();
+
+    assert!(scene.is_quiet());
+    assert_eq!(answer.try_recv(), Ok(Err(Unknown::LeaderLost.into())));
+}
+
+#[test]
+fn scripts_run_on_the_clients_store_while_others_are_older() {
+    let (scene, _answer) = run_script(TWO);
+    let sent = Request::decode(&scene.host.0.lock().requests[0].2).unwrap();
+    assert!(matches!(sent.ops[..], [Op::PutExpiring { .. }]), "{sent:?}");
+    scene.answer_request(&done());
+}
+
+#[test]
+fn reads_stay_here_and_writes_go_to_the_log_of_the_leader() {
+    let scene = Scene::new(Some(ME));
+    let read = scene.submit(Op::get("k"));
+    let query = only(&mut scene.host.0.lock().queries);
+    let Ask::Request(request, callback) = query.ask else { panic!("a request is asked") };
+    assert_eq!(request, Op::get("k").into());
+    callback.answer(done());
+    assert_eq!(read.try_recv(), Ok(done()));
+
+    let write = scene.write();
+    assert_eq!(scene.commit(), stamped(Op::put("k", "v")));
+    assert_eq!(write.try_recv(), Ok(done()));
+}
+
+#[test]
+fn reads_can_be_configured_to_go_through_the_log() {
+    let scene = Scene::with(Some(ME), |options| options.reads = Reads::Log);
+    let read = scene.submit(Op::get("k"));
+    assert!(scene.host.0.lock().queries.is_empty());
+    assert_eq!(scene.commit(), stamped(Op::get("k")));
+    assert_eq!(read.try_recv(), Ok(done()));
+}
+
+#[test]
+fn the_leader_proposes_for_others_with_its_own_time() {
+    let scene = Scene::new(Some(ME));
+    // From an older store whose clock is far ahead.
+    let request = Request { time: u64::MAX, ..Op::put("k", "v").into() };
+    scene.service.on_request(THREE, 7, request.encode().unwrap());
+    assert_eq!(scene.commit(), stamped(Op::put("k", "v")));
+    assert_eq!(scene.reply(), done());
+}
+
+#[test]
+fn a_forwarded_request_reaches_its_region() {
+    let (follower, leader) = (Scene::new(Some(TWO)), Scene::new(Some(ME)));
+    let (callback, _write) = KvCallback::pair();
+    follower.service.submit(RegionId(300), [(Op::put("k", "v").into(), callback)]);
+    let (_, id, body) = follower.request();
+
+    leader.set_clock(RegionId(300), true);
+    leader.service.on_request(THREE, id, body);
+    let Proposal { region, callback, .. } = leader.proposal();
+    assert_eq!(region, RegionId(300));
+    callback.answer(done());
+    follower.service.stop();
+}
+
+#[test]
+fn invalid_requests_and_offsets_from_other_stores_are_never_proposed() {
+    let scene = Scene::new(Some(ME));
+    let offset = Admin::SetOffset { time: u64::MAX, offset: WallOffset::NONE };
+    for body in ["nonsense".into(), Bytes::new(), "\x06".into(), offset.encode(ADMIN_VERSION)] {
+        scene.service.on_request(THREE, 7, body);
+        assert!(scene.is_quiet());
+        assert!(matches!(scene.reply(), Err(Error::Refused(_))));
+    }
+}
+
+#[test]
+fn a_write_is_retried_after_any_answer_without_effect() {
+    for error in [not_leader(None), Err(Error::StaleCommand), Err(Refusal::ShuttingDown.into())] {
+        let scene = Scene::new(Some(TWO));
+        let write = scene.write();
+        scene.answer_request(&error);
+        assert!(write.try_recv().is_err() && scene.is_quiet(), "{error:?}");
+
+        scene.host.0.lock().leader = Some(ME);
+        scene.service.tick();
+        assert_eq!(scene.commit(), stamped(Op::put("k", "v")));
+        assert_eq!(write.try_recv(), Ok(done()));
+    }
+}
+
+#[test]
+fn other_errors_are_returned_to_the_client() {
+    let scene = Scene::new(Some(TWO));
+    let too_large = Refusal::TooLarge { bytes: 2, max: 1 }.into();
+    for error in [Refusal::Busy.into(), too_large, Error::OutOfMemory, Unknown::Overtaken.into()] {
+        let write = scene.write();
+        scene.answer_request(&Err(error.clone()));
+        assert_eq!(write.try_recv(), Ok(Err(error)));
+    }
+
+    let write = scene.write();
+    scene.service.on_reply(TWO, scene.request().1, "nonsense".into());
+    assert_eq!(write.try_recv(), Ok(Err(Unknown::LeaderLost.into())));
+
+    let large = scene.submit(Op::put("k", vec![0; VALUE_BYTES_MAX + 1]));
+    let (bytes, max) = (VALUE_BYTES_MAX + 1, VALUE_BYTES_MAX);
+    assert_eq!(large.try_recv(), Ok(Err(Refusal::TooLarge { bytes, max }.into())));
+    assert!(!scene.service.tick() && scene.is_quiet());
+}
+
+#[test]
+fn without_a_leader_a_write_is_refused_at_its_deadline() {
+    let scene = Scene::with(None, |options| options.timeout = Duration::from_secs(2));
+    let write = scene.write();
+    for (now, answer) in [(1, None), (2, Some(Err(Refusal::Timeout.into())))] {
+        scene.host.0.lock().now = Duration::from_secs(now);
+        scene.service.tick();
+        assert_eq!(write.try_recv().ok(), answer);
+    }
+    assert!(scene.is_quiet());
+}
+
+#[test]
+fn writes_wait_until_the_leader_has_set_its_clock() {
+    let scene = Scene::new(Some(ME));
+    scene.set_clock(RegionId::FIRST, false);
+    let write = scene.write();
+    scene.service.on_request(THREE, 7, stamped(Op::put("k", "v")).encode().unwrap());
+    assert_eq!(scene.reply(), not_leader(None));
+    assert!(scene.service.tick() && scene.is_quiet());
+
+    scene.set_clock(RegionId::FIRST, true);
+    scene.service.tick();
+    assert_eq!(scene.commit(), stamped(Op::put("k", "v")));
+    assert_eq!(write.try_recv(), Ok(done()));
+}
+
+#[test]
+fn admin_commands_need_neither_memory_nor_a_clock() {
+    let scene = Scene::with(Some(ME), |options| {
+        options.memory_max = 1;
+        options.memory_used = Box::new(|| 2);
+    });
+    assert_eq!(scene.write().try_recv(), Ok(Err(Error::OutOfMemory)));
+    scene.set_clock(RegionId::FIRST, false);
+    let change = |change: StoreChange| Op::ChangeStores { change: change.encode().into() };
+
+    let listed = scene.submit(change(StoreChange::List)).try_recv().unwrap().unwrap();
+    assert_eq!(listed.results, [OpResult::Value(Some("id=1\nid=2\nid=3\n".into()))]);
+    assert!(scene.is_quiet());
+
+    let _left = scene.submit(change(StoreChange::Leave(TWO)));
+    let Proposal { body, callback, .. } = scene.proposal();
+    assert_eq!(Admin::decode(&body), Ok(Some(Admin::Stores(StoreChange::Leave(TWO)))));
+    callback.answer(done());
+}
+
+/// One key never expires, one has expired since the last entry, and one expires much later.
+fn with_deadlines(leader: StoreId) -> Scene {
+    let put = |key: &'static str, expiry| Op::PutExpiring {
+        key: key.into(),
+        value: "v".into(),
+        condition: Condition::None,
+        expected: None,
+        expiry,
+        return_old: false,
+    };
+    let ops = vec![
+        put("always", Expiry::Never),
+        put("gone", Expiry::At(10)),
+        put("later", Expiry::At(u64::MAX)),
+    ];
+
+    let mut scene = Scene::new(Some(leader));
+    scene.apply(&Request { time: 5, ..Request::new(ops) }.encode().unwrap());
+    scene
+}
+
+/// Otherwise, a lock could be free on one store, while another still names its owner.
+#[test]
+fn a_key_expires_for_reads_only_by_an_entry() {
+    let pairs = |keys: [&'static str; 2]| OpResult::Pairs {
+        pairs: keys.map(|key| (key.into(), "v".into())).into(),
+        more: false,
+    };
+    for (op, waits, result) in [
+        (Op::get("always"), false, OpResult::Value(Some("v".into()))),
+        (Op::get("later"), false, OpResult::Value(Some("v".into()))),
+        (Op::get("gone"), true, OpResult::Value(None)),
+        (Op::exists("gone"), true, OpResult::Exists(false)),
+        (Op::count(), true, OpResult::Count(2)),
+        (Op::scan("", "", 9), true, pairs(["always", "later"])),
+    ] {
+        let mut scene = with_deadlines(ME);
+        let read = scene.submit(op.clone());
+        scene.confirm();
+        if waits {
+            let Proposal { body, callback, .. } = scene.proposal();
+            assert!(read.try_recv().is_err(), "{op:?}");
+            scene.apply(&body);
+            callback.answer(done());
+            scene.confirm();
+        }
+        assert_eq!(read.try_recv(), Ok(Ok(Response { results: vec![result] })), "{op:?}");
+    }
+}
+
+#[test]
+fn a_store_that_has_not_heard_the_time_asks_the_leader_about_any_deadline() {
+    let scene = with_deadlines(TWO);
+    scene.set_clock(RegionId::FIRST, false);
+    let always = scene.submit(Op::exists("always"));
+    scene.confirm();
+    assert!(always.try_recv().is_ok());
+
+    let later = scene.submit(Op::exists("later"));
+    scene.confirm();
+    scene.answer_request(&done());
+    scene.confirm();
+    assert_eq!(later.try_recv(), Ok(Ok(Response { results: vec![OpResult::Exists(true)] })));
+}

@@ -1,8 +1,9 @@
 //! A cluster in this process. Its stores have their own threads and logs, but no
 //! network between them.
 
+use std::hash::{BuildHasher, RandomState};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{fmt, io};
@@ -12,6 +13,7 @@ use raft::RoleKind;
 use raftstore::disk::{DirDisk, Disk, File, Lock, LockError, LogFile, LogView, Route, WriteRoute};
 use raftstore::identity::ClusterId;
 use raftstore::node::{NodeError, NodeHandle, Proposal};
+use raftstore::transport::Transport;
 use raftstore::transport::local::Network;
 use raftstore::{Epoch, RegionId, StoreChange, StoreId};
 
@@ -23,7 +25,7 @@ use crate::callback::KvCallback;
 use crate::command::{Op, OpResult, Request};
 use crate::machine::KvMachine;
 use crate::service::KvService;
-use crate::store::{KvStartError, RunningStore, StoreOptions, take_over};
+use crate::store::{KvStartError, RunningStore, StoreOptions, open_directory, take_over};
 
 pub(super) const PATIENCE: Duration = Duration::from_secs(20);
 const STEP: Duration = Duration::from_millis(20);
@@ -57,14 +59,11 @@ pub enum ClusterError {
 }
 
 /// A running cluster. The first store is the leader.
-pub struct LocalCluster {
-    stores: Vec<RunningStore>,
-    network: Network,
-}
+pub struct LocalCluster(Cluster<RunningStore>);
 
 impl fmt::Debug for LocalCluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("LocalCluster").field("stores", &self.stores).finish_non_exhaustive()
+        f.debug_struct("LocalCluster").field("stores", &self.stores()).finish_non_exhaustive()
     }
 }
 
@@ -78,33 +77,136 @@ impl LocalCluster {
         sync: Sync,
         configure: impl Fn(&mut StoreOptions),
     ) -> Result<LocalCluster, ClusterError> {
-        let network = Network::new();
-        let members: Vec<StoreId> = (1..=stores).map(StoreId).collect();
-        let mut cluster = LocalCluster { stores: Vec::new(), network: network.clone() };
-        for &store in &members {
-            let data = dir.join(format!("store{store}"));
-            let mut options = StoreOptions::new(store, ClusterId(1), members.clone(), data);
+        let cluster = Cluster::start(dir, stores, |options: &mut StoreOptions| {
             if sync == Sync::Never {
                 options.open_disk = open_unsynced;
             }
+            configure(options);
+        });
+        cluster.map(LocalCluster)
+    }
+
+    /// Returns the store that was made leader at the start.
+    #[must_use]
+    pub fn leader(&self) -> &NodeHandle<KvMachine> {
+        self.0.leader()
+    }
+
+    #[must_use]
+    pub fn address(&self) -> SocketAddr {
+        self.stores()[0].address()
+    }
+
+    #[must_use]
+    pub fn stores(&self) -> &[RunningStore] {
+        self.0.stores()
+    }
+
+    /// Executes an operation through the first store, and waits for its result.
+    pub fn execute(&self, op: Op) -> Result<Option<OpResult>, ClusterError> {
+        self.0.execute(op)
+    }
+
+    /// Adds a store with default options, as `raftkv server --join` does.
+    pub fn join(&mut self, dir: &Path) -> Result<(), ClusterError> {
+        self.0.join(dir)
+    }
+
+    /// Splits the [keys](super::spread_key) into this many equal regions, and waits until all have
+    /// leaders and nothing moves. With one region, the cluster stays as it is.
+    pub fn split(&self, regions: u16) -> Result<(), ClusterError> {
+        self.0.split(regions)
+    }
+
+    /// Waits until all regions have leaders and their planned members, and have kept them for
+    /// `still`. Returns the time of the last change.
+    pub fn settle(&self, still: Duration) -> Result<Instant, ClusterError> {
+        self.0.settle(still)
+    }
+
+    /// Stops all stores, and returns the first error.
+    pub fn stop(&self) -> Result<(), ClusterError> {
+        self.0.stop()
+    }
+}
+
+impl LocalStore for RunningStore {
+    type Options = StoreOptions;
+
+    fn options(store: StoreId, founders: Vec<StoreId>, data: PathBuf) -> StoreOptions {
+        StoreOptions::new(store, ClusterId(1), founders, data)
+    }
+
+    fn start(options: StoreOptions, transport: Arc<dyn Transport>) -> Result<Self, ClusterError> {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+        Ok(RunningStore::start(options, transport, listener)?)
+    }
+
+    fn node(&self) -> &NodeHandle<KvMachine> {
+        self.node()
+    }
+
+    fn service(&self) -> &KvService {
+        self.service()
+    }
+
+    fn stop(&self) -> Result<(), NodeError> {
+        self.stop()
+    }
+}
+
+/// What a [`Cluster`] is made of: a node, or a node with a server.
+pub trait LocalStore: Sized {
+    type Options;
+
+    /// Returns the default options of a store whose data is in `data`.
+    fn options(store: StoreId, founders: Vec<StoreId>, data: PathBuf) -> Self::Options;
+
+    fn start(options: Self::Options, transport: Arc<dyn Transport>) -> Result<Self, ClusterError>;
+
+    fn node(&self) -> &NodeHandle<KvMachine>;
+
+    fn service(&self) -> &KvService;
+
+    fn stop(&self) -> Result<(), NodeError>;
+}
+
+/// A running cluster. The first store is the leader.
+pub struct Cluster<S> {
+    stores: Vec<S>,
+    network: Network,
+}
+
+impl<S: LocalStore> Cluster<S> {
+    /// Starts the stores with their data in subdirectories of `dir`, and waits until the
+    /// first one is the leader. `configure` can modify the options. If anything fails, all
+    /// stores are stopped again.
+    pub fn start(
+        dir: &Path,
+        stores: u64,
+        configure: impl Fn(&mut S::Options),
+    ) -> Result<Cluster<S>, ClusterError> {
+        let members: Vec<StoreId> = (1..=stores).map(StoreId).collect();
+        let mut cluster = Cluster { stores: Vec::new(), network: Network::new() };
+
+        let started = members.iter().try_for_each(|&store| {
+            let mut options = S::options(store, members.clone(), dir.join(format!("store{store}")));
             configure(&mut options);
-            let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-            match RunningStore::start(options, network.transport(store), listener) {
-                Ok(running) => cluster.stores.push(running),
-                Err(error) => {
-                    // The first error is the interesting one.
-                    let _ = cluster.stop();
-                    return Err(error.into());
-                }
-            }
-        }
-        match cluster.elect_first() {
+            cluster.add(store, options)
+        });
+        match started.and_then(|()| cluster.elect_first()) {
             Ok(()) => Ok(cluster),
             Err(error) => {
+                // The first error is the interesting one.
                 let _ = cluster.stop();
                 Err(error)
             }
         }
+    }
+
+    fn add(&mut self, store: StoreId, options: S::Options) -> Result<(), ClusterError> {
+        self.stores.push(S::start(options, self.network.transport(store))?);
+        Ok(())
     }
 
     /// Makes the first store the leader, for reproducible results.
@@ -130,12 +232,7 @@ impl LocalCluster {
     }
 
     #[must_use]
-    pub fn address(&self) -> SocketAddr {
-        self.stores[0].address()
-    }
-
-    #[must_use]
-    pub fn stores(&self) -> &[RunningStore] {
+    pub fn stores(&self) -> &[S] {
         &self.stores
     }
 
@@ -147,7 +244,7 @@ impl LocalCluster {
 
     /// Adds a store with default options, as `raftkv server --join` does.
     pub fn join(&mut self, dir: &Path) -> Result<(), ClusterError> {
-        let start = fastrand::u64(1..);
+        let start = RandomState::new().hash_one(0).max(1);
         let join = StoreChange::Join { start, address: format!("local-{start}:1"), replaces: None };
         let store = match self.execute(Op::ChangeStores { change: join.encode().into() })? {
             Some(OpResult::Integer(id)) => StoreId(id.cast_unsigned()),
@@ -165,13 +262,10 @@ impl LocalCluster {
         };
 
         let path = dir.join(format!("store{store}"));
-        let options = StoreOptions::new(store, ClusterId(1), record.founders(), path.clone());
-        let copied = (options.open_disk)(&path).and_then(|disk| take_over(&disk, &record, &state));
-        copied.map_err(|source| KvStartError::Directory { path, source })?;
-
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-        self.stores.push(RunningStore::start(options, self.network.transport(store), listener)?);
-        Ok(())
+        if let Err(source) = open_directory(&path).and_then(|it| take_over(&it, &record, &state)) {
+            return Err(KvStartError::Directory { path, source }.into());
+        }
+        self.add(store, S::options(store, record.founders(), path))
     }
 
     /// Stops all stores, and returns the first error.
@@ -208,7 +302,7 @@ pub(super) struct Direct<'a> {
 impl Direct<'_> {
     pub(super) fn new(cluster: &LocalCluster, is_routed: bool) -> Direct<'_> {
         let node = cluster.leader();
-        let router = is_routed.then(|| &**cluster.stores[0].service());
+        let router = is_routed.then(|| &**cluster.stores()[0].service());
         let status = node.status(RegionId::FIRST);
         let epoch = status.map(|status| status.region.epoch).unwrap_or_default();
         Direct { node, epoch, router, answers: unbounded() }

@@ -1,4 +1,4 @@
-//! Splits a [`LocalCluster`] into regions, and spreads keys evenly over them.
+//! Splits a [`Cluster`] into regions, and spreads keys evenly over them.
 
 use std::time::{Duration, Instant};
 
@@ -6,7 +6,7 @@ use bytes::Bytes;
 use crossbeam::channel::unbounded;
 use raftstore::{RegionId, StoreId};
 
-use super::cluster::{ClusterError, LocalCluster, PATIENCE};
+use super::cluster::{Cluster, ClusterError, LocalStore, PATIENCE};
 use crate::answer::Answer;
 use crate::callback::KvCallback;
 use crate::service::RegionInfo;
@@ -21,8 +21,8 @@ const STILL: Duration = Duration::from_secs(1);
 const LOOK_PERIOD: Duration = Duration::from_millis(50);
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Returns a key that starts with `place`. Random places fall evenly into the regions of
-/// [`LocalCluster::split`].
+/// Returns a key that starts with `place`. Random places fall evenly into the regions that
+/// a local cluster's `split` creates.
 #[must_use]
 pub fn spread_key(place: u16, rest: impl std::fmt::Display) -> Bytes {
     format!("bench:{place:04x}:{rest}").into()
@@ -33,7 +33,7 @@ fn bound(number: usize, regions: usize) -> Bytes {
     spread_key(((number << 16) / regions) as u16, "")
 }
 
-impl LocalCluster {
+impl<S: LocalStore> Cluster<S> {
     /// Splits the [keys](spread_key) into this many equal regions, and waits until all have leaders
     /// and nothing moves. With one region, the cluster stays as it is.
     pub fn split(&self, regions: u16) -> Result<(), ClusterError> {

@@ -30,7 +30,6 @@
 //! |---|---|
 //! | this one | options and the main procedure |
 //! | `cluster` | an in-process cluster |
-//! | `regions` | splitting it |
 //! | `client` | generating requests and checking the results |
 //! | `driver` | sending requests and measuring latencies |
 //! | `wire` | connections to a store, and the final verification |
@@ -42,7 +41,6 @@ mod cluster;
 mod driver;
 mod environment;
 mod page;
-mod regions;
 mod report;
 mod wire;
 
@@ -70,9 +68,10 @@ use crate::store::directory_opener;
 use crate::text;
 
 pub use client::Wrong;
-pub use cluster::{ClusterError, LocalCluster, Sync, open_unsynced};
-pub(crate) use regions::REGIONS_MAX;
-pub use regions::spread_key;
+pub use cluster::{LocalCluster, Sync};
+pub(crate) use kv_db::internal::REGIONS_MAX;
+#[doc(inline)]
+pub use kv_db::internal::{ClusterError, open_unsynced, spread_key};
 
 /// There are no results, or they can't be trusted.
 #[derive(Debug, thiserror::Error)]

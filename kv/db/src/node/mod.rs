@@ -25,8 +25,11 @@
 //! Nothing is modified before it's clear that the directory belongs to this store, its log is
 //! intact, and the log matches the data.
 
+pub(crate) mod cluster;
 mod error;
 pub(crate) mod files;
+pub(crate) mod spread;
+pub(crate) mod unsynced;
 mod workers;
 
 use std::path::{Path, PathBuf};

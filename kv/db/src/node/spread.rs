@@ -7,12 +7,12 @@ use crossbeam::channel::unbounded;
 use raftstore::{RegionId, StoreId};
 
 use super::cluster::{Cluster, ClusterError, LocalStore, PATIENCE};
-use crate::answer::Answer;
-use crate::callback::KvCallback;
+use crate::command::answer::Answer;
+use crate::machine::callback::KvCallback;
 use crate::service::RegionInfo;
 
 /// More regions would have the same [`spread_key`] at their start.
-pub(crate) const REGIONS_MAX: u16 = 50_000;
+pub const REGIONS_MAX: u16 = 50_000;
 
 const SPLITS_IN_FLIGHT: usize = 256;
 

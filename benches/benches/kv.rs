@@ -12,9 +12,10 @@ use benches::cells::noise;
 use bytes::Bytes;
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use crossbeam::channel::unbounded;
-use kv::bench::{LocalCluster, Sync};
-use kv::store::Reads;
-use kv::{Cf, KvCallback, KvMachine, Op, Query, Request};
+use kv_db::internal::Cluster;
+use kv_db::node::KvNode;
+use kv_db::service::Reads;
+use kv_db::{Answer, Cf, KvCallback, KvMachine, Op, Query, Request};
 use raft::{Entries, Entry, LogId, Run};
 use raftstore::command::{CommandKind, encode};
 use raftstore::node::Proposal;
@@ -33,8 +34,8 @@ enum Way {
     Read,
 }
 
-fn cluster(dir: &Path, reads: Reads) -> LocalCluster {
-    let start = LocalCluster::start(dir, 3, Sync::Always, |options| {
+fn cluster(dir: &Path, reads: Reads) -> Cluster<KvNode> {
+    let start = Cluster::<KvNode>::start(dir, 3, |options| {
         options.reads = reads;
     });
     start.expect("an empty cluster starts")
@@ -50,7 +51,7 @@ fn put(n: u64, value: &Bytes) -> Request {
 
 /// The time for `count` requests, with at most `window` in flight.
 fn requests(
-    cluster: &LocalCluster,
+    cluster: &Cluster<KvNode>,
     way: Way,
     window: usize,
     count: u64,
@@ -60,7 +61,7 @@ fn requests(
     let node = cluster.leader();
     let submit = |n: u64| {
         let sender = sender.clone();
-        let callback = KvCallback::new(move |answer: kv::Answer| {
+        let callback = KvCallback::new(move |answer: Answer| {
             // The receiver outlives all requests.
             let _ = sender.send(answer.is_ok());
         });
@@ -95,7 +96,7 @@ fn puts_and_gets(c: &mut Criterion) {
         requests(&safe, Way::Log, window, rounds * window as u64, |n| put(n, &value))
     });
     let get = |n| Request::from(Op::get(key(n)));
-    let gets = |cluster: &LocalCluster, path, window: usize, rounds| {
+    let gets = |cluster: &Cluster<KvNode>, path, window: usize, rounds| {
         requests(cluster, path, window, rounds * window as u64, get)
     };
     measure(c, "kv/get", "log", |window, rounds| gets(&safe, Way::Log, window, rounds));

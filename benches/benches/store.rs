@@ -18,8 +18,8 @@ use criterion::{
     AxisScale, BenchmarkId, Criterion, PlotConfiguration, Throughput, criterion_group,
     criterion_main,
 };
-use kv::bench::{LocalCluster, Sync};
-use kv::store::directory_opener;
+use kv_db::internal::Cluster;
+use kv_db::node::{KvNode, directory_opener};
 use raftstore::disk::WriteRoute;
 
 const PAYLOAD: usize = 256;
@@ -66,7 +66,7 @@ fn regions(c: &mut Criterion) {
         .expect("the target directory is writable");
     let start = |count: u16| {
         let dir = dir.path().join(count.to_string());
-        let cluster = LocalCluster::start(&dir, 3, Sync::Always, |_| {}).expect("a cluster starts");
+        let cluster = Cluster::<KvNode>::start(&dir, 3, |_| {}).expect("a cluster starts");
         cluster.split(count).expect("a healthy cluster splits");
         Load::new(KEYS).fill(cluster.stores());
         cluster

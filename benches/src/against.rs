@@ -127,14 +127,9 @@ pub fn servers(options: &FigureOptions) -> Result<String, String> {
         ));
     }
     let client = build("etcd")?;
-    let mut cargo = Command::new("cargo");
-    cargo.args(["build", "--release", "--package", "kv", "--bin", "raftkv"]);
-    cargo.arg("--manifest-path").arg(concat!(env!("CARGO_MANIFEST_DIR"), "/../Cargo.toml"));
-    if !cargo.status().is_ok_and(|status| status.success()) {
-        return Err("the server does not build".to_owned());
-    }
+    let server = build_server()?;
     let mut command = Command::new(client);
-    command.arg("servers").arg("--raftkv").arg(target().join("release/raftkv")).arg("--no-range");
+    command.arg("servers").arg("--raftkv").arg(server).arg("--no-range");
     command.args(["--rounds", &options.rounds(3).to_string()]).args(arguments());
     let output = command.stderr(Stdio::inherit()).output().map_err(|e| e.to_string())?;
     if !output.status.success() {
@@ -163,6 +158,17 @@ fn arguments() -> Vec<String> {
 fn target() -> PathBuf {
     let default = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../target");
     std::env::var_os("CARGO_TARGET_DIR").map_or_else(default, PathBuf::from)
+}
+
+/// Builds `raftkv`, and returns its path.
+pub(crate) fn build_server() -> Result<PathBuf, String> {
+    let mut cargo = Command::new("cargo");
+    cargo.args(["build", "--release", "--package", "kv", "--bin", "raftkv"]);
+    cargo.arg("--manifest-path").arg(concat!(env!("CARGO_MANIFEST_DIR"), "/../Cargo.toml"));
+    if !cargo.status().is_ok_and(|status| status.success()) {
+        return Err("the server does not build".to_owned());
+    }
+    Ok(target().join("release/raftkv"))
 }
 
 /// Builds the other implementation, and returns the path of its program.

@@ -20,8 +20,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use crossbeam::channel::{Receiver, Sender, unbounded};
-use kv::engine::{MemReader, Read as _};
-use kv::{Cf, CheckpointOptions, KvCallback, KvMachine, Op, Request};
+use kv_db::engine::{MemReader, Read as _};
+use kv_db::{Cf, CheckpointOptions, KvCallback, KvMachine, Op, Request};
 use raft::RoleKind;
 use raftstore::disk::{DirDisk, WriteRoute};
 use raftstore::identity::{Claim, ClusterId};

@@ -14,8 +14,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crossbeam::channel::{Receiver, Sender, unbounded};
-use kv::bench::open_unsynced;
-use kv::store::{directory_opener, open_directory};
+use kv_db::internal::open_unsynced;
+use kv_db::node::{directory_opener, open_directory};
 use raft::{Entries, Index, LogId, RoleKind};
 use raftstore::command::{Command, CommandKind};
 use raftstore::disk::{Disk, WriteRoute};

@@ -18,9 +18,9 @@ use std::error::Error;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use kv::bench::{LocalCluster, Sync};
-use kv::store::RunningStore;
-use kv::{KvCallback, Op};
+use kv_db::internal::Cluster;
+use kv_db::node::KvNode;
+use kv_db::{KvCallback, Op};
 use raftstore::{RegionId, StoreChange};
 
 use self::load::{Load, PAYLOAD, Run, Shape};
@@ -56,17 +56,17 @@ pub fn run(options: &FigureOptions) -> Result<(), String> {
 }
 
 /// A cluster that is stopped and deleted when dropped.
-pub(super) struct Subject {
-    cluster: LocalCluster,
+struct Subject {
+    cluster: Cluster<KvNode>,
     dir: PathBuf,
 }
 
 impl Subject {
     /// Starts a cluster with three replicas.
-    pub(super) fn start(options: &FigureOptions, name: &str, stores: u64) -> Outcome<Subject> {
+    fn start(options: &FigureOptions, name: &str, stores: u64) -> Outcome<Subject> {
         let dir = options.dir.join(format!("regions-{name}"));
         let _ = std::fs::remove_dir_all(&dir);
-        let cluster = LocalCluster::start(&dir, stores, Sync::Always, |_| {})?;
+        let cluster = Cluster::start(&dir, stores, |_| {})?;
         let subject = Subject { cluster, dir };
 
         if stores > 3 {
@@ -77,7 +77,7 @@ impl Subject {
         Ok(subject)
     }
 
-    pub(super) fn stores(&self) -> &[RunningStore] {
+    fn stores(&self) -> &[KvNode] {
         self.cluster.stores()
     }
 }
@@ -113,11 +113,11 @@ fn share(options: &FigureOptions) -> Outcome {
 
     let regions = service.regions();
     let total: u64 = regions.iter().filter_map(|info| info.keys).sum();
-    let percent = |store: &RunningStore| 100.0 * store.figures().keys as f64 / total as f64;
+    let percent = |store: &KvNode| 100.0 * store.contents().keys as f64 / total as f64;
     let name = "regions/share/n6";
     print(name, "regions", regions.len() as f64, "count");
     for store in subject.stores() {
-        print(name, &format!("store{}", store.store()), percent(store), "%");
+        print(name, &format!("store{}", store.node().store()), percent(store), "%");
     }
     print(name, "largest", subject.stores().iter().map(percent).fold(0.0, f64::max), "%");
     Ok(())

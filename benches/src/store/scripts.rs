@@ -1,14 +1,17 @@
 //! `scripts`: a hot counter, incremented by `INCR` and by a script in alternating rounds.
 //!
-//! The three stores are those of [`regions`](super::regions). Each client is a thread with a TCP
-//! connection to one of them, and has one command in flight. Every round verifies that no increment
-//! was lost or repeated.
+//! The three stores are those of `raftkv cluster`: they share a process, and exchange messages
+//! through channels. Each client is a thread with a TCP connection to one of them, and has one
+//! command in flight. Every round verifies that no increment was lost or repeated.
+
+mod server;
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-use super::regions::{Outcome, Subject};
+use self::server::Server;
+use super::regions::Outcome;
 use crate::cells::{median, print};
 use crate::options::FigureOptions;
 
@@ -18,21 +21,21 @@ const SCRIPT: &str = "local n = redis.call('GET', KEYS[1]) + 1 \
 /// Runs the measurement. Fails if a command fails, or if the counter is wrong.
 pub fn run(options: &FigureOptions) -> Result<(), String> {
     let all = || -> Outcome {
-        let subject = Subject::start(options, "scripts", 3)?;
+        let server = Server::start(options.dir.join("scripts"))?;
         let counts = options.clients(&[50]);
-        counts.into_iter().try_for_each(|clients| compare(options, &subject, clients.max(1)))
+        counts.into_iter().try_for_each(|clients| compare(options, &server, clients.max(1)))
     };
     all().map_err(|error| error.to_string())
 }
 
-fn compare(options: &FigureOptions, subject: &Subject, clients: usize) -> Outcome {
+fn compare(options: &FigureOptions, server: &Server, clients: usize) -> Outcome {
     let name = format!("scripts/counter/c{clients}");
     if !options.wants(&name) {
         return Ok(());
     }
 
-    let stores = subject.stores().iter().cycle().take(clients);
-    let clients = stores.map(|store| Connection::open(store.address()));
+    let stores = server.addresses.iter().cycle().take(clients);
+    let clients = stores.map(|address| Connection::open(*address));
     let mut clients = clients.collect::<io::Result<Vec<_>>>()?;
 
     // Each store has its own cache.

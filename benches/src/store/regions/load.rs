@@ -5,9 +5,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use crossbeam::channel::unbounded;
-use kv::bench::spread_key;
-use kv::store::RunningStore;
-use kv::{Answer, KvCallback, Op, Request};
+use kv_db::internal::{LocalStore, spread_key};
+use kv_db::{Answer, KvCallback, Op, Request};
 
 use crate::cells::{Latencies, noise};
 
@@ -60,9 +59,11 @@ impl Load {
 
     /// Keeps `window` requests in flight, spread over `stores`, for as long as `goes_on` returns
     /// true for the number of requests sent. Then waits for the rest.
+    ///
+    /// The stores are `kv_db::node::KvNode`s or `kv::store::RunningStore`s.
     pub fn drive(
         &mut self,
-        stores: &[RunningStore],
+        stores: &[impl LocalStore],
         shape: Shape,
         window: usize,
         mut goes_on: impl FnMut(u64) -> bool,
@@ -106,7 +107,7 @@ impl Load {
     /// Like [`Load::drive`], for a given time.
     pub fn during(
         &mut self,
-        stores: &[RunningStore],
+        stores: &[impl LocalStore],
         shape: Shape,
         window: usize,
         time: Duration,
@@ -116,7 +117,7 @@ impl Load {
     }
 
     /// Writes each key once.
-    pub fn fill(&mut self, stores: &[RunningStore]) {
+    pub fn fill(&mut self, stores: &[impl LocalStore]) {
         let keys = self.keys;
         self.drive(stores, Shape::Fill, 512, |sent| sent < keys);
     }

@@ -8,12 +8,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use raft::RoleKind;
+use raftstore::identity::ClusterId;
 use raftstore::node::{NodeError, NodeHandle};
 use raftstore::transport::Transport;
 use raftstore::transport::local::Network;
 use raftstore::{RegionId, StoreChange, StoreId};
 
-use super::{KvStartError, open_directory, take_over};
+use super::{KvNode, KvStartError, NodeOptions, open_directory, take_over};
 use crate::command::answer::{Answer, Error};
 use crate::command::{Op, OpResult};
 use crate::machine::KvMachine;
@@ -56,6 +57,30 @@ pub trait LocalStore: Sized {
     fn service(&self) -> &KvService;
 
     fn stop(&self) -> Result<(), NodeError>;
+}
+
+impl LocalStore for KvNode {
+    type Options = NodeOptions;
+
+    fn options(store: StoreId, founders: Vec<StoreId>, data: PathBuf) -> NodeOptions {
+        NodeOptions::new(store, ClusterId(1), founders, data)
+    }
+
+    fn start(options: NodeOptions, transport: Arc<dyn Transport>) -> Result<Self, ClusterError> {
+        Ok(KvNode::start(options, transport)?)
+    }
+
+    fn node(&self) -> &NodeHandle<KvMachine> {
+        self.node()
+    }
+
+    fn service(&self) -> &KvService {
+        self.service()
+    }
+
+    fn stop(&self) -> Result<(), NodeError> {
+        self.stop()
+    }
 }
 
 /// A running cluster. The first store is the leader.
@@ -121,6 +146,12 @@ impl<S: LocalStore> Cluster<S> {
     #[must_use]
     pub fn stores(&self) -> &[S] {
         &self.stores
+    }
+
+    /// Returns the network between the stores, which can drop messages.
+    #[must_use]
+    pub fn network(&self) -> &Network {
+        &self.network
     }
 
     /// Executes an operation through the first store, and waits for its result.

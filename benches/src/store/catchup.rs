@@ -21,21 +21,14 @@ use std::time::{Duration, Instant};
 
 use crossbeam::channel::{Receiver, Sender, unbounded};
 use kv_db::engine::{MemReader, Read as _};
-use kv_db::{Cf, CheckpointOptions, KvCallback, KvMachine, Op, Request};
-use raft::RoleKind;
-use raftstore::disk::{DirDisk, WriteRoute};
-use raftstore::identity::{Claim, ClusterId};
-use raftstore::node::{NodeConfig, NodeHandle, Proposal};
-use raftstore::start::Directory;
-use raftstore::store::StoreConfig;
-use raftstore::transport::local::Network;
-use raftstore::wal::WalOptions;
-use raftstore::{Epoch, RegionId, StoreId};
+use kv_db::internal::Cluster;
+use kv_db::node::KvNode;
+use kv_db::{Cf, KvCallback, KvMachine, Op, Request};
+use raftstore::node::{NodeHandle, Proposal};
+use raftstore::{Epoch, RegionId};
 
 use crate::cells::{self, Cell, Figure, Latencies, figure};
 use crate::options::FigureOptions;
-
-const STORES: [StoreId; 3] = [StoreId(1), StoreId(2), StoreId(3)];
 
 /// Where the leader is.
 const LEADER: usize = 0;
@@ -56,9 +49,7 @@ const LOOK: Duration = Duration::from_millis(2);
 type SlotResult = (u64, bool);
 
 struct CatchupStores {
-    nodes: Vec<NodeHandle<KvMachine>>,
-    readers: Vec<MemReader>,
-    network: Network,
+    cluster: Cluster<KvNode>,
     answers: (Sender<SlotResult>, Receiver<SlotResult>),
     /// When the current write in each slot was sent.
     sent: Vec<Instant>,
@@ -70,45 +61,19 @@ struct CatchupStores {
 impl CatchupStores {
     /// Starts three stores with empty directories in `dir`.
     fn start(dir: &Path, options: &FigureOptions, window: usize, payload: usize) -> CatchupStores {
-        let network = Network::new();
-        let (mut nodes, mut readers) = (Vec::new(), Vec::new());
-        for store in STORES {
-            let path = dir.join(format!("store{}", store.0));
-            let disk =
-                DirDisk::open_with(path, WriteRoute::default()).expect("the directory is writable");
-            let claim = Claim::new(Arc::new(disk), store, ClusterId(1), &STORES);
-            let directory = Directory::open(claim.expect("a new directory"), WalOptions::default());
-            let directory = directory.expect("an empty log opens");
-            let machine = KvMachine::open(directory.disk(), CheckpointOptions::default(), []);
-            let machine = machine.expect("an empty state opens");
-            readers.push(machine.reader());
-            let mut config = NodeConfig::new(StoreConfig::new(store));
-            config.snapshot_bytes_per_second = options.limit_mib << 20;
-            let node = NodeHandle::open(config, machine, directory, network.transport(store));
-            nodes.push(node.expect("an empty store starts"));
-        }
+        let cluster = Cluster::<KvNode>::start(dir, 3, |store| {
+            store.node.snapshot_bytes_per_second = options.limit_mib << 20;
+        });
+        let cluster = cluster.expect("an empty cluster starts");
+
         let sent = vec![Instant::now(); window];
         let (rng, keys) = (fastrand::Rng::with_seed(17), options.keys.max(1));
         let value = cells::noise(payload, 17);
-        let mut stores =
-            CatchupStores { nodes, readers, network, answers: unbounded(), sent, rng, keys, value };
-        stores.elect();
-        stores
+        CatchupStores { cluster, answers: unbounded(), sent, rng, keys, value }
     }
 
-    fn elect(&mut self) {
-        let deadline = Instant::now() + LONG;
-        let leads = |node: &NodeHandle<KvMachine>| {
-            node.status(RegionId::FIRST).is_some_and(|status| status.role == RoleKind::Leader)
-        };
-        while !leads(&self.nodes[LEADER]) {
-            assert!(Instant::now() < deadline, "the first store is elected");
-            self.nodes[LEADER].campaign(RegionId::FIRST);
-            for other in &self.nodes[1..] {
-                other.transfer_leader(RegionId::FIRST, Some(STORES[LEADER]));
-            }
-            std::thread::sleep(Duration::from_millis(100));
-        }
+    fn node(&self, at: usize) -> &NodeHandle<KvMachine> {
+        self.cluster.stores()[at].node()
     }
 
     fn submit(&mut self, slot: u64) {
@@ -117,7 +82,7 @@ impl CatchupStores {
         let answers = self.answers.0.clone();
         let callback = KvCallback::new(move |answer| _ = answers.send((slot, answer.is_ok())));
         self.sent[slot as usize] = Instant::now();
-        self.nodes[LEADER].propose(Proposal {
+        self.node(LEADER).propose(Proposal {
             region: RegionId::FIRST,
             epoch: Epoch { version: 1, conf_ver: 1 },
             body: request.encode().expect("within the limits"),
@@ -162,22 +127,22 @@ impl CatchupStores {
 
     /// The number of entries that the isolated store is missing.
     fn behind(&self) -> u64 {
-        let status = |at: usize| self.nodes[at].status(RegionId::FIRST);
+        let status = |at: usize| self.node(at).status(RegionId::FIRST);
         let commit = status(LEADER).map_or(0, |status| status.commit);
         commit.saturating_sub(status(AWAY).map_or(0, |status| status.applied))
     }
 
     /// True if the log entries that the isolated store needs are compacted.
     fn is_left_behind(&self) -> bool {
-        let status = |at: usize| self.nodes[at].status(RegionId::FIRST);
+        let status = |at: usize| self.node(at).status(RegionId::FIRST);
         let needs = status(AWAY).map(|status| status.last);
         status(LEADER).zip(needs).is_some_and(|(leader, needs)| leader.compacted > needs)
     }
 
     /// Isolates the store in both directions.
     fn cut(&self) {
-        let away = STORES[AWAY];
-        self.network.add_filter(Arc::new(move |from, to, _| from != away && to != away));
+        let away = self.node(AWAY).store();
+        self.cluster.network().add_filter(Arc::new(move |from, to, _| from != away && to != away));
     }
 
     /// True if all stores have the same data, after the last write.
@@ -187,22 +152,20 @@ impl CatchupStores {
             node.status(RegionId::FIRST).map(|status| (status.last, status.applied))
         };
         let is_level = || {
-            let first = applied(&self.nodes[LEADER]);
+            let first = applied(self.node(LEADER));
             let is_done = first.is_some_and(|(last, applied)| last == applied);
-            is_done && self.nodes.iter().all(|node| applied(node) == first)
+            is_done && self.cluster.stores().iter().all(|store| applied(store.node()) == first)
         };
         while !is_level() && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(20));
         }
-        let hashes: Vec<u64> = self.readers.iter().map(hash).collect();
+        let hashes: Vec<u64> = self.cluster.stores().iter().map(KvNode::reader).map(hash).collect();
         hashes.iter().all(|hash| *hash == hashes[LEADER])
     }
 
     fn stop(self) {
-        for node in &self.nodes {
-            if let Err(error) = node.shutdown() {
-                eprintln!("store {}: {error}", node.store().0);
-            }
+        if let Err(error) = self.cluster.stop() {
+            eprintln!("warning: {error}");
         }
     }
 }
@@ -288,10 +251,10 @@ fn measure(dir: &Path, options: &FigureOptions, window: usize, payload: usize) -
     let away = stores.write_for(time);
     let lacked = stores.behind();
     let stop = AtomicBool::new(false);
-    let leader = stores.nodes[LEADER].clone();
+    let leader = stores.node(LEADER).clone();
     let (during, sent) = std::thread::scope(|scope| {
         let watcher = scope.spawn(|| watch(&leader, &stop));
-        stores.network.clear_filters();
+        stores.cluster.network().clear_filters();
         let during = stores.write(|stores, _| stores.behind() <= LEVEL);
         stop.store(true, Ordering::Relaxed);
         (during, watcher.join().expect("the watcher does not panic"))
@@ -299,7 +262,7 @@ fn measure(dir: &Path, options: &FigureOptions, window: usize, payload: usize) -
     let took = during.0;
     let after = stores.write_for(time);
     assert!(stores.are_equal(), "all stores hold the same data");
-    let installed = stores.nodes[AWAY].counters().store.snapshots_installed;
+    let installed = stores.node(AWAY).counters().store.snapshots_installed;
     assert!(installed > 0, "catching up needed a snapshot");
     for (phase, measured) in [before, away, during, after].into_iter().enumerate() {
         figures_of(phase, measured, &mut all);

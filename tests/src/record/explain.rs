@@ -17,7 +17,8 @@ const LISTS: [&str; 3] = [
     include_str!("../../mutants/store.txt"),
 ];
 
-const SOURCES: [(&str, &str); 10] = [
+const SOURCES: [(&str, &str); 11] = [
+    ("kv/db/src/machine/apply.rs", include_str!("../../../kv/db/src/machine/apply.rs")),
     ("kv/db/src/machine/mod.rs", include_str!("../../../kv/db/src/machine/mod.rs")),
     ("raft/src/election.rs", include_str!("../../../raft/src/election.rs")),
     ("raft/src/log.rs", include_str!("../../../raft/src/log.rs")),

@@ -1,5 +1,5 @@
 //! The replicated state machine. Applies committed entries and delivers the results
-//! to waiting clients.
+//! to waiting clients. `KvRegion::apply` in `apply.rs` does both for one entry.
 //!
 //! ```text
 //! entry ─► envelope ─► epoch and keys still right? ─► operations and applied index, atomically
@@ -26,10 +26,12 @@
 //! therefore stops applying entries and serving reads, and sets [`Effects::halt`].
 
 pub(crate) mod admission;
+mod apply;
 pub mod callback;
 pub(crate) mod clock;
 pub(crate) mod execute;
 pub(crate) mod flatten;
+pub(crate) mod query;
 mod ranges;
 mod replicas;
 pub mod sessions;
@@ -40,35 +42,33 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrayvec::ArrayVec;
-use raft::{Entries, EntryRef, Index, LogId, SnapshotMeta, Term};
-use raftstore::command::{Command, Content, HEADER_BYTES};
+use raft::{Entries, EntryRef, Index, LogId, SnapshotMeta};
+use raftstore::command::{Command, HEADER_BYTES};
 use raftstore::disk::Disk;
 use raftstore::machine::{Halt, ReplicaChange};
-use raftstore::proposals::{ProposalFate, Proposals};
 use raftstore::snapshot::SnapshotSource;
 use raftstore::{Effects, Machine, RecoveredRegion, Refusal, Region, RegionId, StoreId, Unknown};
 
 use self::admission::never_adds;
-use self::callback::{Ask, KvCallback, Query};
+use self::apply::{COST_SHORT, KvRegion, News, decided};
+use self::callback::KvCallback;
 use self::clock::{AppliedTime, Clocks};
-use self::execute::ReadBudget;
+use self::query::{Ask, Query};
 pub(crate) use self::ranges::MERGE_BYTES_MAX;
 use self::replicas::Replicas;
 use self::shared::Shared;
-use crate::command::admin::{ADMIN_VERSION, Admin};
-use crate::command::answer::{Answer, Error};
+use crate::command::Cf;
+use crate::command::admin::Admin;
 use crate::command::encoding::Ops;
-use crate::command::step::{Commit, Step};
-use crate::command::{Cf, Op, OpError, OpResult, RESPONSE_BYTES_MAX, Response, VALUE_BYTES_MAX};
-use crate::directory::Change;
-use crate::engine::rows::ledger::{self, Claim, Facts};
-use crate::engine::{MemEngine, MemReader, Read, RegionData, RegionState, WriteBatch};
+use crate::command::step::Step;
+use crate::engine::rows::ledger::{self, Facts};
+use crate::engine::{MemEngine, MemReader, Read, RegionData, RegionState};
 use crate::persist::checkpoint::WriteError;
 use crate::persist::keeper::Keeper;
 pub use crate::persist::keeper::{Background, CheckpointOptions};
 pub use crate::persist::recovery::OpenError;
+use crate::persist::snapshot;
 pub use crate::persist::snapshot::RegionSnapshot;
-use crate::persist::{format1, snapshot};
 
 /// The state machine of a store, for all of its regions.
 ///
@@ -110,52 +110,6 @@ pub struct KvMachine {
     clocks: Option<Arc<Clocks>>,
     shared: Arc<Shared>,
     replicas: Replicas,
-}
-
-/// An entry that is being applied.
-struct Applying<'a> {
-    region: &'a Region,
-    at: LogId,
-    /// Whether a client waits for the response.
-    wanted: bool,
-    shared: &'a Shared,
-    news: &'a mut News,
-}
-
-/// What entries have done beyond the data of their region.
-#[derive(Default)]
-struct News {
-    has_unlocked: bool,
-    /// Regions that have changed, or whose rows have.
-    changed: Vec<RegionId>,
-    /// The right half of a split.
-    child: Option<Box<(RegionState, RegionData)>>,
-}
-
-/// A region and its pending commands.
-#[derive(Debug)]
-struct KvRegion {
-    region: Arc<Region>,
-    proposals: Proposals<KvCallback>,
-    /// See [`AppliedTime::stamped_term`].
-    stamped_term: Term,
-    /// Whether it has [`Facts`], and may thus have locks.
-    has_ledger: bool,
-}
-
-/// How to apply an entry.
-enum Todo<'a> {
-    /// Empty, or of no interest to the state machine.
-    Nothing,
-    /// Save the region that an admin command has changed.
-    SetRegion(Box<Region>),
-    Run {
-        ops: Ops<'a>,
-        load: Load,
-    },
-    Admin(Admin),
-    Step(Box<Step<'a>>),
-    Refuse(Error),
 }
 
 impl KvMachine {
@@ -348,149 +302,6 @@ impl KvMachine {
     }
 }
 
-impl KvRegion {
-    fn new(state: &RegionState) -> KvRegion {
-        let region = Arc::clone(&state.region);
-        let stamped_term = state.applied.term;
-        KvRegion { region, proposals: Proposals::default(), stamped_term, has_ledger: false }
-    }
-
-    /// Decides what to do with a command, after checking it against the current region.
-    fn judge<'a>(&self, command: &Command<'a>) -> Result<Todo<'a>, String> {
-        if let Some(admin) = Admin::decode(command.body).map_err(|error| error.to_string())? {
-            return Ok(Todo::Admin(admin));
-        }
-        if Step::is_step(command.body) {
-            let step = Step::decode(command.body).map_err(|error| error.to_string())?;
-            return Ok(step.map(Box::new).map_or(Todo::Nothing, Todo::Step));
-        }
-
-        let region = &self.region;
-        let ops = Ops::read(command.body).map_err(|error| error.to_string())?;
-        let mut outside = None;
-        let mut load = Load::default();
-        for op in ops.clone() {
-            let op = op.map_err(|error| error.to_string())?;
-            load.add(&op);
-            outside = outside.or_else(|| execute::first_outside(&op, region));
-        }
-        // Membership changes don't affect the keys.
-        if command.epoch.version != region.epoch.version {
-            let (asked, current) = (command.epoch, Box::new(Region::clone(region)));
-            return Ok(Todo::Refuse(Refusal::EpochNotMatch { asked, current }.into()));
-        }
-        Ok(match outside {
-            Some(key) => Todo::Refuse(Error::key_not_in(region, key)),
-            None => Todo::Run { ops, load },
-        })
-    }
-
-    /// Applies an entry, and gives the result to the client that is waiting for it. If the entry is
-    /// invalid, it has no effect, and there is no result.
-    fn apply(
-        &mut self,
-        engine: &mut MemEngine,
-        entry: EntryRef<'_>,
-        effects: &mut Effects,
-        shared: &Shared,
-        news: &mut News,
-    ) -> Result<(), Halt> {
-        let halt = |why: String| Halt { region: self.region.id, at: entry.id, why };
-        let content = Content::decode(entry.entry, self.region.id);
-        let todo = match content.map_err(|error| halt(error.to_string()))? {
-            Content::Application(command) => self.judge(&command).map_err(halt)?,
-            Content::Admin(admin) => {
-                let outcome = admin.apply(&self.region);
-                effects.add(&outcome);
-                outcome.region.map(Box::new).map_or(Todo::Nothing, Todo::SetRegion)
-            }
-            Content::Misplaced(command) => {
-                Todo::Refuse(Refusal::RegionNotFound(command.region).into())
-            }
-            _ => return Err(halt("unknown kind of entry".to_owned())),
-        };
-
-        if todo.has_stamp() {
-            self.stamped_term = entry.id.term;
-        }
-
-        let callback = self.proposals.applied(entry.id, decided);
-        let (region, wanted) = (&self.region, callback.is_some());
-        let at = entry.id;
-        let is_long = todo.is_long();
-        let mut changed = None;
-        let has_ledger = &mut self.has_ledger;
-        let change = |batch: &mut WriteBatch<'_>| {
-            let answer = if *has_ledger || matches!(todo, Todo::Step(_)) {
-                let answer = Applying { region, at, wanted, shared, news }.run(todo, batch);
-                *has_ledger = *has_ledger || Facts::of(batch.data()).is_some();
-                answer
-            } else {
-                todo.run(region, at, batch, wanted)
-            };
-            effects.lead = batch.lead.or(effects.lead);
-            changed.clone_from(&batch.region);
-            answer
-        };
-        let answer = if is_long {
-            engine.write_apart(region.id, at, change)
-        } else {
-            engine.write(region.id, at, change)
-        };
-        if let Some(region) = changed {
-            self.region = Arc::new(region.clone());
-            effects.region = Some(region);
-            news.changed.push(self.region.id);
-        }
-        if let Some(callback) = callback {
-            callback.answer(answer);
-        }
-        Ok(())
-    }
-}
-
-impl Applying<'_> {
-    /// Applies an entry in a region that may have locks.
-    #[inline(never)]
-    fn run(mut self, todo: Todo<'_>, batch: &mut WriteBatch<'_>) -> Answer {
-        let (region, data) = (self.region, batch.data());
-        match todo {
-            Todo::Step(step) => return self.step(*step, batch),
-            Todo::Run { ref ops, .. } => {
-                let facts = Facts::of(data).unwrap_or_default();
-                execute::check_locks(facts, ops.clone().flatten(), region, data)?;
-                let mut marks = self.shared.marks.lock();
-                ops.clone().flatten().for_each(|op| marks.note(&op));
-            }
-            // This moves deadlines, so a locked share might no longer do what it has promised.
-            Todo::Admin(Admin::SetOffset { .. }) if Claim::WHOLE.obstacle(data).is_some() => {
-                return Err(Error::Locked);
-            }
-            Todo::Admin(Admin::SetOffset { .. }) => {
-                self.shared.marks.lock().note_everything();
-                self.news.has_unlocked = true;
-            }
-            _ => {}
-        }
-        todo.run(region, self.at, batch, self.wanted)
-    }
-
-    fn step(&mut self, step: Step<'_>, batch: &mut WriteBatch<'_>) -> Answer {
-        match step {
-            Step::Lock(lock) => return self.lock(&lock, batch),
-            Step::Try { lock, skips } => return self.try_again(lock, &skips, batch),
-            Step::Commit(commit) => return self.commit(&commit, batch),
-            Step::Resolve { lock, asker } => return self.resolve(lock, asker, batch),
-            Step::Split { at, child, epoch } => return self.split(at, child, epoch, batch),
-            Step::Directory(change) => return self.change_directory(&change, batch),
-            Step::Finish { lock, verdict } => self.finish(lock, verdict.as_ref(), batch),
-            Step::Forget(records) => records.into_iter().for_each(|id| ledger::forget(batch, id)),
-            Step::SetPeers { plan, peers } => self.set_peers(plan, peers, batch),
-        }
-        Ok(Response::default())
-    }
-}
-
 /// With smaller batches, it's enough to check the memory on each tick.
 const LARGE_BATCH_BYTES: u64 = 256 << 10;
 
@@ -512,194 +323,6 @@ fn prefetch<'a>(engine: &MemEngine, region: RegionId, entries: impl Iterator<Ite
         }
     }
     engine.prefetch(region, &keys);
-}
-
-/// Requests of this cost take about a millisecond. We execute longer ones on a copy, so as not
-/// to block readers.
-const COST_SHORT: usize = 1000;
-
-/// This many values of any size fit into a response.
-const VALUES_FIT: usize = RESPONSE_BYTES_MAX / VALUE_BYTES_MAX;
-
-/// What the operations of a request need.
-#[derive(Clone, Copy, Default)]
-struct Load {
-    /// See [`COST_SHORT`].
-    cost: usize,
-    /// The number of values in the response. A scan counts as more than [`VALUES_FIT`].
-    values: usize,
-    /// See [`execute::returns_old`].
-    returns_old: bool,
-}
-
-impl Load {
-    fn add(&mut self, op: &Op<&[u8]>) {
-        match op {
-            // On a copy, this would cost the size of the entire value.
-            Op::Append { .. } => {}
-            Op::Scan { .. } => {
-                self.cost += COST_SHORT + 1;
-                self.values += VALUES_FIT + 1;
-            }
-            Op::Get { .. } => {
-                self.cost += 1;
-                self.values += 1;
-            }
-            op if execute::returns_old(op) => {
-                self.cost += 1;
-                self.values += 1;
-                self.returns_old = true;
-            }
-            _ => self.cost += 1,
-        }
-    }
-}
-
-impl Todo<'_> {
-    fn is_long(&self) -> bool {
-        match self {
-            Todo::Run { load, .. } => load.cost > COST_SHORT,
-            Todo::Step(step) => matches!(
-                **step,
-                Step::Split { .. }
-                    | Step::Directory(Change::SplitFirst)
-                    | Step::Commit(Commit { merged: Some(_), .. })
-            ),
-            other => matches!(other, Todo::Admin(Admin::SetOffset { .. })),
-        }
-    }
-
-    fn has_stamp(&self) -> bool {
-        match self {
-            Todo::Run { ops, .. } => ops.time > 0,
-            Todo::Step(step) => step.needs_time(),
-            other => matches!(other, Todo::Admin(Admin::SetOffset { .. })),
-        }
-    }
-
-    /// Executes the operations. If the response isn't `wanted`, it remains empty.
-    fn run(self, region: &Region, at: LogId, batch: &mut WriteBatch<'_>, wanted: bool) -> Answer {
-        match self {
-            Todo::Nothing => Ok(Response::default()),
-            Todo::SetRegion(region) => {
-                batch.region = Some(*region);
-                Ok(Response::default())
-            }
-            Todo::Admin(Admin::Stores(change)) => {
-                Ok(Response { results: vec![execute::change_stores(batch, region, change)] })
-            }
-            Todo::Admin(Admin::SetOffset { time, offset }) => {
-                batch.time = batch.time.max(time);
-                execute::expiry::set_wall_offset(batch, region, offset);
-                Ok(Response::default())
-            }
-            Todo::Step(_) => unreachable!("steps are applied with the ledger"),
-            Todo::Refuse(error) => Err(error),
-            Todo::Run { ops, load } => {
-                batch.time = batch.time.max(ops.time);
-                if load.values > VALUES_FIT && must_be_whole(&ops, region) {
-                    return run_whole(&ops, load, at, region, batch);
-                }
-                match ops.session {
-                    None => Ok(carry_out(ops, load, region, batch, wanted)),
-                    Some(session) => sessions::run(session, at.index, region, batch, |batch| {
-                        carry_out(ops, load, region, batch, true)
-                    }),
-                }
-            }
-        }
-    }
-}
-
-/// Returns whether a request must have no effect unless all of its results fit. Entries from before
-/// [`ADMIN_VERSION`] were executed as far as possible, and have to be replayed that way.
-fn must_be_whole(ops: &Ops<'_>, region: &Region) -> bool {
-    region.version >= ADMIN_VERSION
-        && !ops.partial
-        && ops.clone().flatten().any(|op| !op.is_read_only())
-}
-
-/// Executes a request, and undoes it if it exceeds a limit. All operations then fail with that
-/// error. Every replica builds the response, since the outcome depends on it.
-#[inline(never)]
-fn run_whole(
-    ops: &Ops<'_>,
-    load: Load,
-    at: LogId,
-    region: &Region,
-    batch: &mut WriteBatch<'_>,
-) -> Answer {
-    let attempt = |batch: &mut WriteBatch<'_>| {
-        let before = batch.savepoint();
-        let mut ops = ops.clone();
-        // There's no point in going on once the response is full.
-        ops.partial = true;
-        let response = carry_out(ops, load, region, batch, /* wanted */ true);
-
-        let Some(why) = response.results.iter().find_map(OpResult::exceeded) else {
-            return response;
-        };
-        batch.roll_back(before);
-        // Just one result, so that a session can always keep it for a retry.
-        Response { results: vec![OpResult::Failed(why)] }
-    };
-    let mut response = match ops.session {
-        None => attempt(batch),
-        Some(session) => sessions::run(session, at.index, region, batch, attempt)?,
-    };
-
-    if let Some(why) = response.results.first().and_then(OpResult::exceeded) {
-        response.results.resize(ops.len(), OpResult::Failed(why));
-    }
-    Ok(response)
-}
-
-/// Executes the operations after they have been validated.
-fn carry_out(
-    ops: Ops<'_>,
-    load: Load,
-    region: &Region,
-    batch: &mut WriteBatch<'_>,
-    wanted: bool,
-) -> Response {
-    const FULL: OpResult = OpResult::Failed(OpError::ResponseTooLarge);
-    let mut response = Response::default();
-    // All replicas must stop at the same operation, whether or not they need the response.
-    let (partial, mut is_full) = (ops.partial, false);
-    // The same goes for writes that fail because earlier reads have filled the response.
-    let reads_matter = wanted || partial || load.returns_old;
-    let mut reads = ReadBudget::new(region, batch.time);
-    reads.counts_old = load.returns_old && !format1::is_format_of(&ops, region, batch.time);
-    if wanted {
-        response.results.reserve_exact(ops.len());
-    }
-    let mut left_out: u32 = 0;
-    for op in ops.flatten() {
-        let result = match left_out {
-            _ if is_full => FULL,
-            0 => execute::run(&op, batch, &mut reads, reads_matter),
-            _ => OpResult::Exists(false),
-        };
-        is_full |= partial && result == FULL;
-        left_out = match op {
-            Op::Check { dependent, .. } if left_out == 0 && result == OpResult::Exists(false) => {
-                dependent
-            }
-            _ => left_out.saturating_sub(1),
-        };
-        if wanted {
-            response.results.push(result);
-        }
-    }
-    response
-}
-
-/// The command will never be applied.
-fn decided(fate: ProposalFate, callback: KvCallback) {
-    callback.answer(Err(match fate {
-        ProposalFate::Stale => Error::StaleCommand,
-        ProposalFate::Overtaken => Unknown::Overtaken.into(),
-    }));
 }
 
 impl Machine for KvMachine {

@@ -16,7 +16,7 @@ use raftstore::codec::{self, CodecError, Reader};
 use raftstore::machine::SPLIT_START;
 use raftstore::{Epoch, Peer, Refusal, Region, RegionId};
 
-use super::Applying;
+use super::apply::Applying;
 use crate::command::answer::{Answer, Error};
 use crate::command::{Cf, KEY_BYTES_MAX, OpResult, Response, VALUE_BYTES_MAX};
 use crate::directory::{Change, ChangeError, FIRST_END, child_of};

@@ -13,6 +13,9 @@ use raftstore::disk::sim::{Crash, Fault};
 use raftstore::{Epoch, StoreId};
 
 use super::*;
+use crate::command::Response;
+use crate::command::admin::ADMIN_VERSION;
+use crate::command::answer::{Answer, Error};
 use crate::command::{Cf, Op, OpError, OpResult, Request, Session, VALUE_BYTES_MAX};
 
 const ID: RegionId = RegionId::FIRST;

@@ -7,7 +7,8 @@
 use raft::Index;
 use raftstore::{Epoch, Refusal, Region};
 
-use super::{Applying, ranges};
+use super::apply::Applying;
+use super::ranges;
 use crate::command::answer::{Answer, Error};
 use crate::command::step::{Commit, Lock, Scope, Skips, Ticket};
 use crate::command::{OpResult, Response};

@@ -10,8 +10,8 @@ use super::*;
 use crate::command::admin::{ADMIN_VERSION, Admin, WallOffset};
 use crate::command::answer::{self, Answer, Error};
 use crate::command::{Condition, Expiry, Op, OpResult, Response, VALUE_BYTES_MAX};
-use crate::machine::callback::{Ask, Query};
 use crate::machine::clock::Track;
+use crate::machine::query::{Ask, Query};
 
 const ME: StoreId = StoreId(1);
 const TWO: StoreId = StoreId(2);

@@ -16,7 +16,8 @@ use crate::directory::{Change, Directory, SPLIT_VERSION};
 use crate::engine::RegionData;
 use crate::engine::rows::ledger::{self, Facts, SavedLock};
 use crate::machine::KvMachine;
-use crate::machine::callback::{KvCallback, Query};
+use crate::machine::callback::KvCallback;
+use crate::machine::query::Query;
 use crate::service::coordinator::upkeep::{Applied, Chore, Upkeep};
 
 pub(crate) const FIRST: RegionId = RegionId::FIRST;

@@ -20,7 +20,8 @@ use super::{Router, too_large};
 use crate::command::answer::{Answer, Error};
 use crate::command::{Op, Request};
 use crate::engine::rows::ledger::Claim;
-use crate::machine::callback::{KvCallback, LogTime, Query};
+use crate::machine::callback::KvCallback;
+use crate::machine::query::{LogTime, Query};
 
 const READ: u8 = 8;
 

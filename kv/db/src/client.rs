@@ -127,7 +127,7 @@ impl Attempt {
                 ClientStep::Again(None)
             }
             Err(Error::Refused(Refusal::NotLeader { leader })) => ClientStep::Again(leader),
-            Err(why) if is_final(&why) && !self.unsure => ClientStep::Answered(Err(why)),
+            Err(why) if why.is_final() && !self.unsure => ClientStep::Answered(Err(why)),
             Err(_) => ClientStep::Again(None),
         }
     }
@@ -141,7 +141,7 @@ impl Attempt {
                 ClientStep::Again(None)
             }
             Err(Error::Refused(Refusal::NotLeader { leader })) => ClientStep::Again(*leader),
-            Err(why) if is_final(why) => ClientStep::Answered(Err(why.clone())),
+            Err(why) if why.is_final() => ClientStep::Answered(Err(why.clone())),
             // If the session is open after all, it just remains unused.
             Err(_) => ClientStep::Again(None),
         }
@@ -161,22 +161,9 @@ impl Attempt {
 fn of_read(answer: Answer) -> ClientStep {
     match answer {
         Err(Error::Refused(Refusal::NotLeader { leader })) => ClientStep::Again(leader),
-        Err(why) if !is_final(&why) => ClientStep::Again(None),
+        Err(why) if !why.is_final() => ClientStep::Again(None),
         answer => ClientStep::Answered(answer),
     }
-}
-
-/// Returns true if all stores would return the same error.
-fn is_final(why: &Error) -> bool {
-    matches!(
-        why,
-        Error::Refused(Refusal::TooLarge { .. } | Refusal::DiskFull(_))
-            | Error::KeyNotInRegion { .. }
-            | Error::OutOfMemory
-            | Error::NotReadOnly
-            | Error::Denied(_)
-            | Error::Rejected(_)
-    )
 }
 
 /// Sends requests to the stores. It also provides the time, so that simulations can use their own.

@@ -5,6 +5,7 @@
 
 use raftstore::{Region, StoreId};
 
+pub use crate::command::remedy::Remedy;
 use crate::command::{Op, OpError, OpResult};
 use crate::engine::{MemReader, Read};
 use crate::machine::callback::KvCallback;
@@ -23,8 +24,8 @@ use crate::redis::script::Program;
 pub use crate::redis::script::{Mode, Script};
 pub use crate::redis::{arguments, reply, resp, table};
 use crate::service::RegionInfo;
+pub use crate::service::backup::download::{Download, NextPage, Page, write_backup};
 pub use crate::service::backup::salvage;
-pub use crate::service::router::backup::{Download, NextPage, Page, write_backup};
 
 pub mod pattern {
     pub use crate::command::pattern::{STEPS_MAX, bounds, matches};

@@ -23,8 +23,9 @@ use bytes::Bytes;
 use kv_db::internal::arguments::Failure;
 use kv_db::internal::reply::Shape;
 use kv_db::internal::table::{Effect, Translate};
-use kv_db::internal::{self, Mode, Script, exceeded, is_range, meaning, op_bytes, returns_old};
-use raftstore::Refusal;
+use kv_db::internal::{
+    self, Mode, Remedy, Script, exceeded, is_range, meaning, op_bytes, returns_old,
+};
 
 use crate::Program;
 use crate::answer::{Answer, Error};
@@ -329,10 +330,10 @@ impl Pipeline {
     }
 
     fn may_succeed_in_parts(&self, why: &Error) -> bool {
-        let is_limit = match why {
-            Error::OutOfMemory | Error::Refused(Refusal::DiskFull(_)) => true,
+        let is_limit = match Remedy::of(why) {
+            Remedy::Room => true,
             // The size of a script's request isn't known in advance.
-            Error::Rejected(_) | Error::Refused(Refusal::TooLarge { .. }) => self.has_scripts,
+            Remedy::Hopeless => self.has_scripts,
             _ => false,
         };
         is_limit && self.has_parts()

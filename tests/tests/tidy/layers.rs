@@ -1,4 +1,4 @@
-//! Checks that each top-level module only imports from those before it, so that there are no
+//! Checks that each top-level module, and each part of the service, only imports from those before it, so that there are no
 //! circles. Unit tests, comments, programs and `compat` are exempt.
 
 use std::collections::BTreeMap;
@@ -11,6 +11,10 @@ const RAFTSTORE: &str = "platform ids mailbox codec disk region cluster command 
 
 const DATABASE: &str =
     "directory command engine persist machine redis service client node internal";
+
+/// The files after `KvService` are parts of that type.
+const SERVICE: &str =
+    "context leader router scripts backup coordinator KvService admin coordinating regions passes";
 
 const KV: &str = "kv_db kv_http callback text memory options client server metrics store bench cli";
 
@@ -31,6 +35,20 @@ fn modules_only_import_from_the_layers_below_them() {
         hits.extend(violations(order, &files.collect()).iter().map(|hit| format!("{dir}/{hit}")));
     }
     assert_none(&hits, "move the item down, or change the order in tidy/layers.rs");
+}
+
+#[test]
+fn the_parts_of_the_service_only_import_from_those_below_them() {
+    const DIR: &str = "kv/db/src/service";
+    // Makes the folder look like a crate, and the rest of the database like another one.
+    let as_crate = |(path, code): &(String, String)| {
+        let name = &path[DIR.len() + 1..];
+        let code = code.replace("crate::", "db::").replace("db::service::", "crate::");
+        (if name == "mod.rs" { "lib.rs" } else { name }.to_owned(), code)
+    };
+    let files: Vec<_> = sources(DIR).iter().map(as_crate).collect();
+    let files = files.iter().map(|(path, code)| (path.as_str(), code.as_str()));
+    assert_none(&violations(SERVICE, &files.collect()), "move the item down");
 }
 
 /// Returns the imports that point upwards, and the files of modules that `order` doesn't list.

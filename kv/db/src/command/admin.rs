@@ -13,13 +13,14 @@ use bytes::Bytes;
 use raftstore::StoreChange;
 use raftstore::codec::{self, CodecError, Reader};
 
+use crate::command::body::Body;
 use crate::command::encoding::Ops;
 use crate::command::{Op, Request};
 
 /// The cluster version that added these commands, and deadlines that follow the [`WallOffset`].
 pub(crate) const ADMIN_VERSION: u32 = 4;
 
-const ADMIN: u8 = 5;
+const ADMIN: u8 = Body::Admin as u8;
 const STORES: u8 = 0;
 const OFFSET: u8 = 1;
 

@@ -35,8 +35,9 @@ use bytes::Bytes;
 use raftstore::codec::{self, CodecError, Reader};
 use raftstore::{Refusal, Region, Unknown};
 
-use crate::command::Response;
-use crate::command::encoding::VERSION;
+use crate::command::encoding::{LimitExceeded, VERSION};
+use crate::command::remedy::Remedy;
+use crate::command::{KEY_BYTES_MAX, OPS_MAX, REQUEST_BYTES_MAX, Response, VALUE_BYTES_MAX};
 
 pub type Answer<T = Response> = Result<T, Error>;
 
@@ -106,21 +107,20 @@ impl Error {
     /// [`Error::ResponseForgotten`], it certainly was.
     #[must_use]
     pub fn is_unknown(&self) -> bool {
-        match self {
-            Error::Unknown(_)
-            | Error::SessionExpired
-            | Error::Superseded
-            | Error::ResponseForgotten => true,
-            Error::Refused(_)
-            | Error::StaleCommand
-            | Error::KeyNotInRegion { .. }
-            | Error::Locked
-            | Error::Contended
-            | Error::OutOfMemory
-            | Error::NotReadOnly
-            | Error::Denied(_)
-            | Error::Rejected(_) => false,
-        }
+        Remedy::of(self) == Remedy::Unknown
+    }
+}
+
+impl From<LimitExceeded> for Error {
+    fn from(why: LimitExceeded) -> Error {
+        let (bytes, max) = match why {
+            LimitExceeded::Key(bytes) => (bytes, KEY_BYTES_MAX),
+            LimitExceeded::Value(bytes) => (bytes, VALUE_BYTES_MAX),
+            LimitExceeded::Ops(count) => (count, OPS_MAX),
+            LimitExceeded::Family => (1, 0),
+            LimitExceeded::Request(bytes) => (bytes, REQUEST_BYTES_MAX),
+        };
+        Refusal::TooLarge { bytes, max }.into()
     }
 }
 

@@ -13,9 +13,8 @@
 //! bytes). Responses look the same with results in place of operations, and errors consist of a
 //! version, a tag and their fields.
 //!
-//! A first byte of 5 marks an admin command, 6 a request that is forwarded to another region than
-//! the first, 7 a step of a transaction or of a split, 8 a forwarded read, 10 a forwarded script,
-//! and 11 a fence for its keys.
+//! Any other first byte marks another kind of body, see `command/body.rs`.
+//!
 //! A scan of column family 3 returns the keys that match a pattern, which takes the place of its
 //! start key. An addition in that family watches a key.
 //!
@@ -28,6 +27,7 @@ use bytes::Bytes;
 use raftstore::codec::{self, CodecError, Reader};
 use raftstore::{StoreChange, StoreChangeError};
 
+use crate::command::body::Body;
 use crate::command::conditions::{DIFFERS, Test, UNWRITTEN};
 use crate::command::{
     Cf, Condition, Expiry, KEY_BYTES_MAX, OPS_MAX, Op, OpError, OpResult, REQUEST_BYTES_MAX,
@@ -35,16 +35,16 @@ use crate::command::{
 };
 
 /// Of requests without a session, responses and errors.
-pub const VERSION: u8 = 1;
+pub const VERSION: u8 = Body::Request as u8;
 
 /// Of requests with a session.
-pub const SESSION_VERSION: u8 = 2;
+pub const SESSION_VERSION: u8 = Body::SessionRequest as u8;
 
 /// Of requests that can be executed in part.
-pub const PARTIAL_VERSION: u8 = 4;
+pub const PARTIAL_VERSION: u8 = Body::PartialRequest as u8;
 
 /// Followed by the time, then the actual request including its own version.
-pub const TIMED: u8 = 3;
+pub const TIMED: u8 = Body::TimedRequest as u8;
 
 /// Tags of operations (results have their own).
 mod tag {

@@ -43,10 +43,12 @@
 
 pub(crate) mod admin;
 pub mod answer;
+pub(crate) mod body;
 pub(crate) mod conditions;
 pub mod encoding;
 pub mod limits;
 pub(crate) mod pattern;
+pub(crate) mod remedy;
 pub(crate) mod step;
 mod summary;
 

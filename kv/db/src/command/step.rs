@@ -16,11 +16,12 @@ use raft::Index;
 use raftstore::codec::{self, CodecError, Reader};
 use raftstore::{Epoch, Peer, RegionId};
 
+use crate::command::body::Body;
 use crate::command::encoding::Ops;
 use crate::command::{Op, Session};
 use crate::directory::{BOUND_BYTES_MAX, Change, put_peers, read_peers};
 
-const STEP: u8 = 7;
+const STEP: u8 = Body::Step as u8;
 const SPLIT: u8 = 6;
 const DIRECTORY: u8 = 8;
 const WHAT: &str = "step";
@@ -126,10 +127,6 @@ pub(crate) enum Step<'a> {
 }
 
 impl Step<'_> {
-    pub(crate) fn is_step(body: &[u8]) -> bool {
-        body.first() == Some(&STEP)
-    }
-
     pub(crate) fn may_split(body: &[u8]) -> bool {
         matches!(body, [STEP, SPLIT | DIRECTORY, ..])
     }

@@ -14,6 +14,7 @@ use super::sessions;
 use super::shared::Shared;
 use crate::command::admin::{ADMIN_VERSION, Admin};
 use crate::command::answer::{Answer, Error};
+use crate::command::body::Body;
 use crate::command::encoding::Ops;
 use crate::command::step::{Commit, Step};
 use crate::command::{Op, OpError, OpResult, RESPONSE_BYTES_MAX, Response, VALUE_BYTES_MAX};
@@ -143,7 +144,7 @@ impl KvRegion {
         if let Some(admin) = Admin::decode(command.body).map_err(|error| error.to_string())? {
             return Ok(Todo::Admin(admin));
         }
-        if Step::is_step(command.body) {
+        if Body::of(command.body) == Some(Body::Step) {
             let step = Step::decode(command.body).map_err(|error| error.to_string())?;
             return Ok(step.map(Box::new).map_or(Todo::Nothing, Todo::Step));
         }

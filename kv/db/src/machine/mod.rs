@@ -59,6 +59,7 @@ use self::replicas::Replicas;
 use self::shared::Shared;
 use crate::command::Cf;
 use crate::command::admin::Admin;
+use crate::command::body::Body;
 use crate::command::encoding::Ops;
 use crate::command::step::Step;
 use crate::engine::rows::ledger::{self, Facts};
@@ -346,7 +347,7 @@ impl Machine for KvMachine {
     }
 
     fn check(command: &Command<'_>) -> Result<(), String> {
-        let checked = match Step::is_step(command.body) {
+        let checked = match Body::of(command.body) == Some(Body::Step) {
             true => Step::decode(command.body).map(drop),
             false => Admin::check(command.body).map(drop),
         };

@@ -25,8 +25,8 @@ pub struct Query {
     reader: Option<MemReader>,
     /// Set for a part of a request that the router has cut.
     routed: Option<Arc<Shared>>,
-    /// See [`LogTime::reroute`].
-    is_movable: bool,
+    /// Set for a read that was meant for the only region.
+    reroute: Option<Arc<dyn Reroute>>,
     /// For remaining lifetimes, or 0 if unknown.
     now: u64,
 }
@@ -38,9 +38,12 @@ pub(crate) trait LogTime: Send + Sync {
 
     /// Proposes an entry with the current time, and executes the read after it.
     fn read_after_entry(self: Arc<Self>, region: RegionId, query: Query);
+}
 
-    /// Takes back a read that was meant for the only region, if there may be several by now.
-    fn reroute(&self, query: Query) -> Option<Query>;
+/// Takes back a read that was meant for the only region, if there may be several by now.
+pub(crate) trait Reroute: Send + Sync {
+    /// Returns the query if it can go ahead.
+    fn reroute(self: Arc<Self>, query: Query) -> Option<Query>;
 }
 
 /// This store's estimate of the time of the log.
@@ -55,6 +58,12 @@ pub(crate) struct ReadTime {
 impl fmt::Debug for dyn LogTime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("LogTime")
+    }
+}
+
+impl fmt::Debug for dyn Reroute {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Reroute")
     }
 }
 
@@ -73,7 +82,7 @@ impl Query {
     }
 
     fn of(epoch: Epoch, ask: Ask) -> Query {
-        Query { epoch, ask, log_time: None, reader: None, routed: None, is_movable: false, now: 0 }
+        Query { epoch, ask, log_time: None, reader: None, routed: None, reroute: None, now: 0 }
     }
 
     /// Makes this a part of a request. It is executed as soon as it is confirmed, since the router
@@ -83,8 +92,8 @@ impl Query {
         Query { routed: Some(shared), ..self }
     }
 
-    pub(crate) fn movable(self) -> Query {
-        Query { is_movable: true, ..self }
+    pub(crate) fn movable(self, router: Arc<dyn Reroute>) -> Query {
+        Query { reroute: Some(router), ..self }
     }
 
     pub(crate) fn is_routed(&self) -> bool {
@@ -147,8 +156,8 @@ impl Query {
 impl raftstore::LocalRead for Query {
     fn confirmed(mut self, region: RegionId) -> Option<Query> {
         let log_time = self.log_time.take();
-        if let Some(log_time) = log_time.as_ref().filter(|_| self.is_movable) {
-            self = log_time.reroute(self)?;
+        if let Some(router) = self.reroute.take() {
+            self = router.reroute(self)?;
         }
         let (Ask::Request(request, _), Some(reader)) = (&self.ask, &self.reader) else {
             return Some(self);

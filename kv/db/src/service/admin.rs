@@ -54,7 +54,7 @@ impl KvService {
 
     #[must_use]
     pub fn region_bytes(&self) -> u64 {
-        self.router.leader().shared.directory.read().header.region_bytes
+        self.context.shared.directory.read().header.region_bytes
     }
 
     /// Makes a voter the leader of a region, and keeps the planner from undoing that for
@@ -64,20 +64,20 @@ impl KvService {
             let change = StoreChange::Lead(to).encode().into();
             return self.submit(region, [(Op::ChangeStores { change }.into(), callback)]);
         }
-        let row = self.router.leader().shared.directory.read().row(region).cloned();
+        let row = self.context.shared.directory.read().row(region).cloned();
         if row.is_none_or(|row| row.standing != Standing::Live) {
             return callback.answer(Err(Error::Rejected(format!("no region {region}"))));
         }
 
-        self.work.lock().transferred.insert(region, self.router.now() + self.dead_after);
+        self.work.lock().transferred.insert(region, self.context.now() + self.dead_after);
         self.router.transfer(region, to, callback);
     }
 
     /// Returns all regions in the order of their keys, according to this store's directory.
     #[must_use]
     pub fn regions(&self) -> Vec<RegionInfo> {
-        let leader = self.router.leader();
-        let mut first = leader.host.status(RegionId::FIRST).map(|status| {
+        let context = &self.context;
+        let mut first = context.host.status(RegionId::FIRST).map(|status| {
             let (bytes, keys) = self.size(RegionId::FIRST);
             RegionInfo {
                 region: Region::clone(&status.region),
@@ -95,13 +95,13 @@ impl KvService {
             }
         });
 
-        let directory = leader.shared.directory.read();
+        let directory = context.shared.directory.read();
         // The status is only updated on each tick, so it may not show the first split yet.
         if let Some((first, row)) = first.as_mut().zip(directory.row(RegionId::FIRST)) {
             first.region.end_key.clone_from(&row.region.end_key);
         }
 
-        let census = leader.census.lock();
+        let census = context.census().lock();
         let info = |row: &Row| {
             let lead = census.regions.get(&row.region.id);
             RegionInfo {

@@ -1,61 +1,75 @@
 //! Everything that a store decides outside of Raft and the state machine: where a request goes,
-//! whether it is admitted, what time it is, and when to delete expired keys or raise the version.
+//! whether it is admitted, what time it is, and when regions split or move.
 //!
 //! ```text
-//! clients ──► router ──► admission, time stamp ──► Host: log, other stores, clocks
-//!               ▲                                    │ ▲
-//!               └── requests, replies, ticks ────────┤ │ entries, polls
-//!                                                    ▼ │
-//!                                                 coordinator
+//! clients ─► router ─► courier ─► KvService::deliver ─► leader ─► Host::propose
+//!            └─ on the client's store ─┘ └──── on the leader of the region ────┘
 //! ```
 //!
-//! None of it has a thread, a clock or a socket. A [`RunningStore`](crate::store::RunningStore)
-//! runs it on a real [`Host`], and the test harness on a simulated one.
+//! Each module only uses those above it in this table:
+//!
+//! | module | job |
+//! |---|---|
+//! | `context` | what the others share: the host, the clocks, the data, the courier, and the retry |
+//! | `leader` | what a store does for a region that it leads: admission, and waiting for locks |
+//! | `router` | what a store does for its clients: finding regions, and transactions across them |
+//! | `scripts` | runs scripts at a leader, and commits their writes |
+//! | `backup` | takes backups |
+//! | `coordinator` | the periodic decisions of a leader: the time, expiry, splits, moves and merges |
+//! | the other files | [`KvService`], which owns all of these, passes on what arrives, and ticks |
+//!
+//! None of it has a thread, a clock or a socket. A [`KvNode`](crate::node::KvNode) runs it on a real
+//! [`Host`], and the test harness on a simulated one.
 
 mod admin;
 pub(crate) mod backup;
+mod context;
+mod coordinating;
 pub(crate) mod coordinator;
+mod leader;
 mod passes;
-mod reads;
 mod regions;
-pub(crate) mod router;
+mod router;
+mod scripts;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use raft::Term;
-use raftstore::forward::{Host, NOTICE_ID, Proposal, Service, TickedService};
+use raftstore::codec::CodecError;
+use raftstore::forward::{Forwarder, Host, NOTICE_ID, Service, TickedService};
 use raftstore::store::RegionStatus;
 use raftstore::{RegionId, StoreId, Unknown};
 
 pub use self::admin::RegionInfo;
-pub use self::reads::Reads;
+pub use self::backup::Backup;
+use self::backup::Backups;
+use self::context::Context;
+use self::context::census::Beat;
+use self::context::courier::{Courier, Inbox, invalid, region_of};
+pub use self::context::reads::Reads;
+use self::context::timers::Timers;
+use self::coordinator::notice::Notice;
+use self::coordinator::{Coordinator, Input};
+use self::leader::{Leader, ListStores};
 use self::regions::RegionWork;
+use self::router::Router;
+use self::scripts::Scripts;
 use crate::command::Request;
+use crate::command::answer::{self, Error};
+use crate::command::body::Body;
 use crate::engine::MemReader;
 use crate::machine::KvMachine;
 use crate::machine::admission::Admission;
 use crate::machine::callback::KvCallback;
-use crate::machine::clock::{Clocks, Micros, micros};
-use crate::machine::execute::expiry::wall_offset;
-use crate::machine::shared::Shared;
+use crate::machine::clock::Clocks;
+use crate::machine::shared::{Listener, Shared};
 use crate::persist::snapshot::RegionSnapshot;
 use crate::redis::script::{Interpreter, Program};
-use crate::service::coordinator::notice::{Notice, NoticeBody, Reading};
-use crate::service::coordinator::{Action, Coordinator, Input, Sight, Task};
-use crate::service::router::Router;
-pub use crate::service::router::backup::Backup;
-use crate::service::router::census::Beat;
-use crate::service::router::fences::Fences;
-use crate::service::router::leader::{Leader, ListStores};
-
-/// A store warns if its wall clock differs from the cluster's time of day by more than this.
-const CLOCK_ERROR_MAX: Micros = 5_000_000;
 
 /// The settings of a [`KvService`], and its access to the state machine.
 pub struct ServiceOptions {
@@ -74,7 +88,7 @@ pub struct ServiceOptions {
     seed: u64,
     reader: MemReader,
     clocks: Arc<Clocks>,
-    pub(crate) shared: Arc<Shared>,
+    shared: Arc<Shared>,
 }
 
 impl ServiceOptions {
@@ -106,9 +120,13 @@ impl fmt::Debug for ServiceOptions {
     }
 }
 
-/// The router of a store, and the coordinators of the regions that it leads.
+/// Takes the requests of a store's clients, and those of other stores.
 pub struct KvService {
+    context: Arc<Context>,
+    leader: Arc<Leader>,
     router: Arc<Router>,
+    scripts: Arc<Scripts>,
+    backups: Arc<Backups>,
     /// Never locked while proposing or sending, since that may call back.
     coordinators: Mutex<BTreeMap<RegionId, Coordinator>>,
     /// The same goes for this.
@@ -131,37 +149,41 @@ impl KvService {
         let ServiceOptions { reads, timeout, memory_max, memory_used, reader, .. } = options;
         let ServiceOptions { list_stores, seed, clocks, shared, dead_after, interpreter, .. } =
             options;
-        let admission = Admission { reader, memory_max, memory_used };
         shared.marks.lock().seed = seed;
 
-        let router = Arc::new_cyclic(|router: &Weak<Router>| {
-            let leader = Leader {
+        let service = Arc::new_cyclic(|this: &Weak<KvService>| {
+            let courier = Courier::new(Arc::clone(&host), Arc::clone(&shared), this.clone());
+            let admission = Admission { reader: reader.clone(), memory_max, memory_used };
+            let context = Arc::new(Context {
                 host,
                 clocks,
-                admission,
-                list_stores,
+                reader,
                 shared,
+                reads,
                 timeout,
-                census: Mutex::default(),
+                forwarder: Forwarder::new(courier, seed),
+                timers: Timers::new(),
                 urgent: Mutex::default(),
-                proposed: Arc::default(),
-                fences: Fences::default(),
-                guesses: 0.into(),
-                router: router.clone(),
-            };
-            Router::new(leader, seed, reads, timeout, interpreter)
-        });
-        router.leader().shared.listen(Arc::downgrade(&router) as Weak<_>);
+            });
 
-        Arc::new_cyclic(|this| KvService {
-            router,
-            coordinators: Mutex::default(),
-            work: Mutex::default(),
-            dead_after,
-            seed,
-            is_clock_wrong: AtomicBool::new(false),
-            this: this.clone(),
-        })
+            let leader = Arc::new(Leader::new(Arc::clone(&context), admission, list_stores));
+            let router = Arc::new(Router::new(Arc::clone(&context), Arc::clone(&leader)));
+            KvService {
+                scripts: Arc::new(Scripts::new(Arc::clone(&router), interpreter, seed)),
+                backups: Arc::new(Backups::new(Arc::clone(&router))),
+                context,
+                leader,
+                router,
+                coordinators: Mutex::default(),
+                work: Mutex::default(),
+                dead_after,
+                seed,
+                is_clock_wrong: AtomicBool::new(false),
+                this: this.clone(),
+            }
+        });
+        service.context.shared.listen(service.this.clone());
+        service
     }
 
     /// Executes requests in whichever regions have their keys, without blocking. Each is atomic, even
@@ -172,7 +194,7 @@ impl KvService {
 
     /// Executes scripts atomically, without blocking.
     pub fn run_program(&self, program: Program, callback: KvCallback) {
-        self.router.run_program(program, callback);
+        self.scripts.run_program(program, callback);
     }
 
     /// Executes requests on this store or on the region's leader, without blocking. The store must
@@ -184,162 +206,84 @@ impl KvService {
 
     /// Creates a snapshot that includes all writes acknowledged before the call.
     pub fn snapshot(&self, region: RegionId, callback: KvCallback<RegionSnapshot>) {
-        self.router.snapshot(region, callback);
+        self.context.snapshot(region, callback);
     }
 
     /// Takes a backup: the data of all regions at one moment during the call. If there are several,
     /// they are all locked for that moment, so each needs a leader.
     pub fn backup(&self, callback: KvCallback<Backup>) {
-        self.router.backup(callback);
+        self.backups.take(callback);
     }
 
     /// Returns the [time](Request::time) that a write would get now, if this store is the region's
     /// leader and has set its clock.
     #[must_use]
     pub fn stamp(&self, region: RegionId) -> Option<u64> {
-        self.router.leader().stamp(&self.host().status(region)?)
+        self.leader.stamp(&self.host().status(region)?)
     }
 
     fn host(&self) -> &dyn Host<KvMachine> {
-        &*self.router.leader().host
+        &*self.context.host
     }
+}
 
-    /// Steps the coordinator of a region, if this store leads it (in `term`, if that is given).
-    /// Returns whether it needs the next tick soon.
-    fn coordinate(&self, region: RegionId, term: Option<Term>, input: Input) -> bool {
-        let mut coordinators = self.coordinators.lock();
-        let status = self.host().status(region);
-        let Some(status) = status.filter(|status| status.leader == Some(self.host().store()))
-        else {
-            coordinators.remove(&region);
-            return false;
-        };
-        if term.is_some_and(|term| term != status.term) {
-            return false;
-        }
-
-        let coordinator = coordinators.entry(region).or_insert(Coordinator::new(status.term));
-        if coordinator.term() != status.term {
-            *coordinator = Coordinator::new(status.term);
-        }
-
-        let Some(sight) = self.sight(region) else { return true };
-        let (actions, is_busy) = self.router.leader().clocks.with(region, |clock| {
-            (coordinator.step(input, &sight, clock), coordinator.is_busy(clock))
-        });
-        drop(coordinators);
-
-        actions.into_iter().for_each(|action| self.carry_out(&status, action));
-        is_busy
-    }
-
-    fn sight(&self, id: RegionId) -> Option<Sight> {
-        let Leader { host, clocks, admission, .. } = self.router.leader();
-
-        // The clock is updated after the data, so the data that is read next is at least as new.
-        let applied_term = clocks.with(id, |clock| clock.applied.term);
-        let (region, offset) = admission.reader.read(|state| {
-            let region = state.region(id)?.region;
-            let offset = wall_offset(state.content().data(id), &region);
-            Some((region, offset))
-        })?;
-        // The first region has the table of stores, and with it the version of the cluster.
-        let next_version = match id {
-            RegionId::FIRST => host.next_version(),
-            _ => self.cluster_version().filter(|version| *version > region.version),
-        };
-
-        let before = micros(host.now());
-        let wall = micros(host.wall_time());
-        let now = micros(host.now());
-        Some(Sight {
-            me: host.store(),
-            applied_term,
-            region,
-            offset,
-            next_version,
-            before,
-            now,
-            wall,
-        })
-    }
-
-    /// Returns the version that regions other than the first should have.
-    fn cluster_version(&self) -> Option<u32> {
-        let has_directory = self.router.leader().shared.has_directory();
-        has_directory.then(|| Some(self.host().status(RegionId::FIRST)?.region.version)).flatten()
-    }
-
-    fn carry_out(&self, status: &RegionStatus, action: Action) {
-        match action {
-            Action::Send(to, notice) => self.host().reply(to, NOTICE_ID, notice.encode()),
-            Action::Propose(task, body) => {
-                let (region, term) = (status.region.id, status.term);
-                let service = self.this.clone();
-                let callback = KvCallback::new(move |answer| {
-                    if let Some(service) = service.upgrade() {
-                        service.coordinate(region, Some(term), Input::Done(task, answer));
-                    }
-                });
-                let proposal = Proposal { region, epoch: status.region.epoch, body, callback };
-                match task {
-                    Task::Offset => self.router.propose_unlocked(proposal),
-                    _ => self.host().propose(proposal),
-                }
+impl Inbox for KvService {
+    fn deliver(&self, region: RegionId, body: Bytes, callback: KvCallback) {
+        match Body::of(&body) {
+            Some(
+                Body::Request
+                | Body::SessionRequest
+                | Body::TimedRequest
+                | Body::PartialRequest
+                | Body::Admin
+                | Body::Step,
+            ) => self.leader.serve(region, body, callback),
+            Some(Body::Read) => self.leader.serve_read(region, &body, callback),
+            Some(Body::View) => callback.answer(self.leader.serve_views(&body)),
+            Some(Body::Fence) => callback.answer(self.leader.serve_fence(region, &body)),
+            Some(Body::Program) => self.scripts.serve(region, &body, callback),
+            Some(Body::InRegion) | None => {
+                callback.answer(Err(invalid(CodecError::Malformed { what: "kind of request" })));
             }
         }
     }
 
-    fn on_notice(&self, from: StoreId, notice: Notice) {
-        let Notice { region, term, sent, body } = notice;
-        let host = self.host();
-        match body {
-            NoticeBody::Reading(reading) => {
-                self.coordinate(region, Some(term), Input::Reading { from, sent, reading });
-            }
-            NoticeBody::Poll(_) if host.status(region).is_none() => {}
-            NoticeBody::Poll(time) => {
-                let (now, wall) = (micros(host.now()), micros(host.wall_time()));
-                let reading = self.router.leader().clocks.with(region, |clock| {
-                    time.into_iter().for_each(|time| clock.follow(term, time, now));
-                    Reading::of(clock, now, wall)
-                });
-                let reply = Notice { body: NoticeBody::Reading(reading), ..notice };
-                host.reply(from, NOTICE_ID, reply.encode());
-            }
-        }
+    fn take_back(&self, request: &Bytes, why: Error, callback: KvCallback) {
+        self.router.take_back(request, why, callback);
+    }
+}
+
+impl Listener for KvService {
+    fn on_unlock(&self, region: RegionId) {
+        self.leader.review_waiting(region);
     }
 
-    /// Logs when this store's wall clock leaves the time of the cluster, and when it's back.
-    fn watch_clock(&self) {
-        let Some(Sight { me, offset, now, wall, .. }) = self.sight(RegionId::FIRST) else { return };
-        let time = self.router.leader().clocks.with(RegionId::FIRST, |clock| clock.time(now));
-        let Some(time) = time else { return };
-
-        let error = wall.saturating_sub(time).saturating_add(offset.ms.saturating_mul(1000));
-        let is_wrong = error.saturating_abs() > CLOCK_ERROR_MAX;
-        match (self.is_clock_wrong.swap(is_wrong, Ordering::Relaxed), is_wrong) {
-            (false, true) => log::warn!(
-                "the clock of store {me} is {} s {} the cluster's time of day, which follows a majority of the \
-                 voters. Check the time service of this machine",
-                error.saturating_abs() / 1_000_000,
-                if error > 0 { "ahead of" } else { "behind" }
-            ),
-            (true, false) => log::info!("the clock of store {me} agrees with the cluster again"),
-            _ => {}
+    fn on_change(&self, regions: &[RegionId]) {
+        if self.context.shared.has_directory() {
+            self.context.look_soon(regions);
         }
     }
 }
 
 impl Service for KvService {
     fn on_request(&self, from: StoreId, id: u64, body: Bytes) {
-        self.router.on_request(from, id, &body);
+        let host = Arc::clone(&self.context.host);
+        let callback = KvCallback::new(move |answer| host.reply(from, id, answer::encode(&answer)));
+        match region_of(&body) {
+            Ok((region, rest)) => self.deliver(region, body.slice_ref(rest), callback),
+            Err(why) => callback.answer(Err(invalid(why))),
+        }
     }
 
     fn on_reply(&self, from: StoreId, id: u64, body: Bytes) {
         if id != NOTICE_ID {
-            return self.router.on_reply(from, id, &body);
+            let answer = answer::decode(&body).unwrap_or_else(|why| {
+                log::warn!("invalid reply from store {from}: {why}");
+                Err(Unknown::LeaderLost.into())
+            });
+            return self.context.forwarder.on_outcome(Some(from), id, answer);
         }
+
         let heard = match Beat::is_beat(&body) {
             true => Beat::decode(&body).map(|beat| self.on_beat(from, beat)),
             false => Notice::decode(&body).map(|notice| self.on_notice(from, notice)),
@@ -350,14 +294,14 @@ impl Service for KvService {
     }
 
     fn on_lost(&self, store: StoreId) {
-        self.router.forwarder.give_up(Unknown::LeaderLost, |to| to == store);
+        self.context.forwarder.give_up(Unknown::LeaderLost, |to| to == store);
     }
 }
 
 impl TickedService for KvService {
     fn tick(&self) -> bool {
         let mut is_busy = false;
-        if self.router.leader().shared.has_directory() {
+        if self.context.shared.has_directory() {
             is_busy = self.tick_regions();
         } else {
             for region in self.host().regions() {
@@ -365,18 +309,26 @@ impl TickedService for KvService {
             }
             if self.region_bytes() > 0
                 && self.stamp(RegionId::FIRST).is_some()
-                && self.is_pass_due(self.router.now())
+                && self.is_pass_due(self.context.now())
             {
                 self.keep_up(RegionId::FIRST);
             }
         }
         self.watch_clock();
 
-        self.router.tick() || is_busy
+        let Context { timers, forwarder, .. } = &*self.context;
+        timers.tick(self.context.now());
+        is_busy |= self.leader.tick();
+        self.router.tick();
+        is_busy |= forwarder.tick();
+        is_busy || timers.has_work()
     }
 
     fn stop(&self) {
-        self.router.stop();
+        // From now on, every wait is over and no attempt is repeated.
+        self.context.timers.stop();
+        self.context.forwarder.stop();
+        self.leader.tick();
     }
 }
 

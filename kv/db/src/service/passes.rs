@@ -46,10 +46,10 @@ impl Passes {
 impl KvService {
     /// Ticks the regions that need it. Returns whether any needs the next tick soon.
     pub(super) fn tick_regions(&self) -> bool {
-        let (leader, now) = (self.router.leader(), self.router.now());
+        let (context, now) = (&self.context, self.context.now());
         let Some(first) = self.host().status(RegionId::FIRST) else { return false };
         let is_pass = self.is_pass_due(now);
-        let mut regions = std::mem::take(&mut *leader.urgent.lock());
+        let mut regions = std::mem::take(&mut *context.urgent.lock());
         if is_pass {
             regions.extend(self.regions_of_pass(now));
         }
@@ -69,11 +69,11 @@ impl KvService {
                 self.work.lock().passes.active.insert(region.id);
             }
         }
-        leader.urgent.lock().extend(&busy);
+        context.urgent.lock().extend(&busy);
 
         if is_pass {
             self.beat(&first.region, &led);
-            if first.leader == Some(self.router.store()) {
+            if first.leader == Some(self.context.store()) {
                 self.plan(&first.region);
             }
         }
@@ -82,7 +82,7 @@ impl KvService {
 
     pub(super) fn is_pass_due(&self, now: Duration) -> bool {
         let last = &mut self.work.lock().passes.last;
-        let is_due = last.is_none_or(|last| last + self.router.timeout / 8 <= now);
+        let is_due = last.is_none_or(|last| last + self.context.timeout / 8 <= now);
         if is_due {
             *last = Some(now);
         }
@@ -90,7 +90,7 @@ impl KvService {
     }
 
     fn regions_of_pass(&self, now: Duration) -> BTreeSet<RegionId> {
-        let changed = self.router.leader().clocks.take_changed(micros(now));
+        let changed = self.context.clocks.take_changed(micros(now));
         let all = self.host().regions();
 
         let offset = self.sight(RegionId::FIRST).map(|sight| sight.offset);
@@ -110,7 +110,7 @@ impl KvService {
 
     /// Returns the status of a region that this store leads. Otherwise, forgets that it ever did.
     fn status_if_led(&self, id: RegionId) -> Option<RegionStatus> {
-        let status = self.host().status(id).filter(|it| it.leader == Some(self.router.store()));
+        let status = self.host().status(id).filter(|it| it.leader == Some(self.context.store()));
         if status.is_none() {
             self.coordinators.lock().remove(&id);
             self.work.lock().upkeep.remove(&id);
@@ -121,7 +121,7 @@ impl KvService {
     fn is_resting(&self, region: RegionId, term: Term, now: Micros) -> bool {
         let coordinators = self.coordinators.lock();
         coordinators.get(&region).filter(|it| it.term() == term).is_some_and(|coordinator| {
-            self.router.leader().clocks.with(region, |clock| coordinator.is_resting(clock, now))
+            self.context.clocks.with(region, |clock| coordinator.is_resting(clock, now))
         })
     }
 }

@@ -19,9 +19,9 @@ use crate::command::{Cf, OpResult};
 use crate::directory::Change;
 use crate::engine::rows::ledger::{self, SavedLock};
 use crate::machine::callback::KvCallback;
+use crate::service::context::census::{Beat, Lead, StoreReport};
 use crate::service::coordinator::planner::{self, Order, Survey};
 use crate::service::coordinator::upkeep::{Applied, Chore, Upkeep};
-use crate::service::router::census::{Beat, Lead, StoreReport};
 
 /// After a plan without orders, the planner skips one pass for each this many regions.
 const REGIONS_PER_PAUSE: usize = 500;
@@ -44,12 +44,11 @@ impl KvService {
     /// Begins the chores of a region that this store leads.
     pub(super) fn keep_up(&self, id: RegionId) {
         let Some(applied) = self.applied(id) else { return };
-        let (now, patience) = (self.router.now(), self.router.timeout / 3);
+        let (now, patience) = (self.context.now(), self.context.timeout / 3);
 
         let mut work = self.work.lock();
         let upkeep = work.upkeep.entry(id).or_default();
-        let chores =
-            upkeep.step(&applied, &self.router.leader().shared.directory.read(), now, patience);
+        let chores = upkeep.step(&applied, &self.context.shared.directory.read(), now, patience);
         if upkeep.is_idle() {
             work.upkeep.remove(&id);
         }
@@ -59,7 +58,7 @@ impl KvService {
     }
 
     fn applied(&self, id: RegionId) -> Option<Applied> {
-        self.router.leader().admission.reader.read(|state| {
+        self.context.reader.read(|state| {
             let region = state.region(id)?.region;
             Some(Applied { region, data: state.content().data(id).clone() })
         })
@@ -74,7 +73,7 @@ impl KvService {
 
         match chore {
             Chore::Directory(change) => self.send(RegionId::FIRST, &Step::Directory(change), done),
-            Chore::Own(step) => self.router.ask(id, step, self.router.now(), done),
+            Chore::Own(step) => self.context.ask(id, step, self.context.now(), done),
             Chore::Resolve(index) => self.resolve(applied, index, done),
             Chore::Complete(index) => {
                 // A region that is gone has finished all its locks.
@@ -87,11 +86,11 @@ impl KvService {
     }
 
     fn is_gone(&self, region: RegionId) -> bool {
-        self.router.leader().shared.directory.read().is_gone(region)
+        self.context.shared.directory.read().is_gone(region)
     }
 
     fn send(&self, region: RegionId, step: &Step<'_>, callback: KvCallback) {
-        self.router.ask(region, step.encode(), self.router.now(), callback);
+        self.context.ask(region, step.encode(), self.context.now(), callback);
     }
 
     fn resolve(&self, applied: &Applied, lock: Index, done: KvCallback) {
@@ -102,10 +101,10 @@ impl KvService {
             return self.send(region, &Step::Finish { lock, verdict: None }, done);
         };
 
-        let router = Arc::clone(&self.router);
+        let context = Arc::clone(&self.context);
         let finish = KvCallback::new(move |answer: Answer| match verdict_in(&answer) {
             Some(verdict) => {
-                router.ask(region, Step::Finish { lock, verdict }.encode(), router.now(), done);
+                context.ask(region, Step::Finish { lock, verdict }.encode(), context.now(), done);
             }
             None => done.answer(answer),
         });
@@ -115,29 +114,29 @@ impl KvService {
 
     /// Tells all stores about this one, and about some of the regions that it leads.
     pub(super) fn beat(&self, first: &Region, led: &[RegionStatus]) {
-        let leader = self.router.leader();
+        let context = &self.context;
         let leads = led.iter().map(|status| self.lead_of(status)).collect();
-        let now = self.router.now();
+        let now = self.context.now();
 
         let mut work = self.work.lock();
         work.began.get_or_insert(now);
         work.transferred.retain(|_, until| now < *until);
         let store = StoreReport {
             start: self.seed,
-            memory_max: leader.admission.memory_max,
-            is_full: leader.admission.is_full(),
+            memory_max: self.leader.admission.memory_max,
+            is_full: self.leader.admission.is_full(),
             transferred: work.transferred.keys().copied().collect(),
         };
         let beat = Beat { store, leads };
         drop(work);
 
         let notice = beat.encode();
-        let others = first.peers.iter().filter(|peer| peer.store != self.router.store());
-        others.for_each(|peer| leader.host.reply(peer.store, NOTICE_ID, notice.clone()));
+        let others = first.peers.iter().filter(|peer| peer.store != self.context.store());
+        others.for_each(|peer| context.host.reply(peer.store, NOTICE_ID, notice.clone()));
 
-        let directory = leader.shared.directory.read();
-        let mut census = leader.census.lock();
-        census.hear(self.router.store(), beat, now);
+        let directory = context.shared.directory.read();
+        let mut census = context.census().lock();
+        census.hear(self.context.store(), beat, now);
         if census.regions.len() > directory.rows().len() {
             census.regions.retain(|id, _| !directory.is_gone(*id));
         }
@@ -156,19 +155,19 @@ impl KvService {
 
     /// Returns the bytes and the keys of the local replica.
     pub(super) fn size(&self, region: RegionId) -> (u64, u64) {
-        self.router
+        self.context
             .with_data(region, |data| (data.client_bytes(), data.count(Cf::Default, b"", b"")))
     }
 
     pub(super) fn on_beat(&self, from: StoreId, beat: Beat) {
-        let is_new = self.router.leader().census.lock().hear(from, beat, self.router.now());
+        let is_new = self.context.census().lock().hear(from, beat, self.context.now());
         if is_new {
             self.work.lock().passes.wants_all = true;
         }
     }
 
     pub(super) fn plan(&self, first: &Region) {
-        let (leader, now) = (self.router.leader(), self.router.now());
+        let (context, now) = (&self.context, self.context.now());
         let mut work = self.work.lock();
         if let Some(pause) = work.pause.checked_sub(1) {
             work.pause = pause;
@@ -177,8 +176,8 @@ impl KvService {
         work.resting.retain(|_, until| now < *until);
         let resting: BTreeSet<RegionId> = work.resting.keys().copied().collect();
 
-        let directory = leader.shared.directory.read();
-        let mut census = leader.census.lock();
+        let directory = context.shared.directory.read();
+        let mut census = context.census().lock();
         let orders = planner::plan(&Survey {
             directory: &directory,
             first,
@@ -186,14 +185,14 @@ impl KvService {
             resting: &resting,
             began: work.began.unwrap_or(now),
             now,
-            silent_after: self.router.timeout,
+            silent_after: self.context.timeout,
             dead_after: self.dead_after,
         });
 
         if orders.is_empty() {
             work.pause = directory.rows().len() / REGIONS_PER_PAUSE;
         }
-        let until = now + self.router.timeout;
+        let until = now + self.context.timeout;
         for order in &orders {
             match *order {
                 Order::Place { .. } => {}

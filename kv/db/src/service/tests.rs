@@ -2,8 +2,9 @@
 //! `raftstore::forward`.
 
 use crossbeam::channel::Receiver;
-use raft::{Entries, Entry, NodeId, RoleKind, Run};
+use raft::{Entries, Entry, NodeId, RoleKind, Run, Term};
 use raftstore::command::{CommandKind, encode};
+use raftstore::forward::Proposal;
 use raftstore::{Epoch, LocalRead as _, Machine as _, Refusal, Region, StoreChange};
 
 use super::*;
@@ -129,7 +130,7 @@ impl Scene {
 
     fn set_clock(&self, region: RegionId, is_set: bool) {
         let track = is_set.then_some(Track { term: TERM, base: 1000 * TIME as i64, is_open: true });
-        self.service.router.leader().clocks.with(region, |clock| clock.track = track);
+        self.service.context.clocks.with(region, |clock| clock.track = track);
     }
 
     fn submit(&self, op: Op) -> Receiver<Answer> {

@@ -57,7 +57,10 @@ fn steps_survive_their_encoding_and_damage_is_harmless() {
     for step in steps {
         let body = step.encode();
         let may_split = matches!(step, Step::Split { .. } | Step::Directory(_));
-        assert_eq!((Step::is_step(&body), Step::may_split(&body)), (true, may_split));
+        assert_eq!(
+            (Body::of(&body) == Some(Body::Step), Step::may_split(&body)),
+            (true, may_split)
+        );
         assert_eq!(Step::decode(&body), Ok(Some(step)));
         damage(&body, |bytes| matches!(Step::decode(bytes), Ok(Some(_))));
     }

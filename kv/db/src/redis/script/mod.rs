@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `workspace` | the copy, and what was read from it and written to it |
 //! | `batch` | runs several programs on one copy |
-//! | `router::scripts` | queues programs at a leader, reads their keys, commits and retries |
+//! | `service::scripts` | queues programs at a leader, reads their keys, commits and retries |
 //!
 //! A forwarded [`Program`] is the byte 10, its operations as a string with an encoded request, and
 //! the number of scripts. Each has its position, mode, protocol, source, keys and arguments.
@@ -24,11 +24,11 @@ use bytes::Bytes;
 use raftstore::codec::{self, CodecError, Reader};
 
 use self::workspace::Workspace;
+use crate::command::body::Body;
 use crate::command::conditions::Test;
 use crate::command::encoding::LimitExceeded;
 use crate::command::{KEY_BYTES_MAX, Op, REQUEST_BYTES_MAX, Request};
 
-pub(crate) const PROGRAM: u8 = 10;
 const WHAT: &str = "script";
 
 /// The scripts of a pipeline, or a transaction that contains scripts.
@@ -122,7 +122,7 @@ impl Program {
 
         let mut body = Vec::with_capacity(bytes + 64);
         let out = &mut body;
-        out.push(PROGRAM);
+        out.push(Body::Program as u8);
         codec::put_string(out, &ops);
         codec::put_number(out, self.scripts.len() as u64);
         for (at, Script { mode, is_resp3, source, keys, args }) in &self.scripts {

@@ -30,7 +30,7 @@ use crate::command::admin::{ADMIN_VERSION, Admin, WallOffset};
 use crate::command::answer::Answer;
 use crate::command::{OpResult, Request, Response};
 use crate::machine::clock::{LogClock, Micros, Track, from_ms};
-use crate::service::router::{DELETE_EXPIRED, SWEEP_KEYS};
+use crate::service::context::reads::{DELETE_EXPIRED, SWEEP_KEYS};
 
 const PERIOD: Micros = 1_000_000;
 

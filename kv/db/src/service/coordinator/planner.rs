@@ -19,7 +19,7 @@ use raftstore::{Region, RegionId, StoreId};
 
 use crate::directory::{Directory, Row};
 use crate::machine::MERGE_BYTES_MAX;
-use crate::service::router::census::{Census, Lead};
+use crate::service::context::census::{Census, Lead};
 
 /// Added to the size of each region, so that empty ones are spread too.
 const REGION_BYTES: u64 = 16 << 10;

@@ -9,14 +9,15 @@ use raftstore::{Refusal, RegionId, StoreChange, StoreId, Unknown};
 
 use super::Router;
 use super::cut::Share;
-use super::jobs::is_temporary;
 use super::transaction::{Purpose, Transaction};
 use crate::command::admin::Admin;
 use crate::command::answer::{Answer, Error};
+use crate::command::remedy::Remedy;
 use crate::command::step::Step;
 use crate::command::{OpResult, Request, Response};
 use crate::directory::{BOUND_BYTES_MAX, Change, Directory, Row, SPLIT_VERSION, Standing};
 use crate::machine::callback::KvCallback;
+use crate::service::leader::too_old;
 
 /// What an operator wants.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -118,14 +119,13 @@ fn split_move(key: &[u8], directory: &Directory) -> Result<Move, Error> {
 
 impl Router {
     pub(crate) fn pursue(self: &Arc<Self>, goal: Goal, callback: KvCallback) {
-        let deadline = self.now() + self.timeout;
+        let deadline = self.context.now() + self.context.timeout;
         self.make_move(Command { goal, callback, deadline, has_begun: false });
     }
 
     fn make_move(self: &Arc<Self>, mut command: Command) {
-        let next =
-            command.goal.next_move(&self.leader().shared.directory.read(), command.has_begun);
-        let first = self.leader().host.status(RegionId::FIRST);
+        let next = command.goal.next_move(&self.context.shared.directory.read(), command.has_begun);
+        let first = self.context.host.status(RegionId::FIRST);
         let deadline = command.deadline;
         match next {
             Err(why) => command.callback.answer(Err(why)),
@@ -134,13 +134,16 @@ impl Router {
             }
             // In a new cluster, the version is about to be raised.
             _ if first.is_none_or(|first| first.region.version < SPLIT_VERSION) => {
-                self.pause(command, Duration::ZERO, super::older::too_old("regions need"));
+                self.pause(command, Duration::ZERO, too_old("regions need"));
             }
             Ok(Move::Wait) => self.pause(command, Duration::ZERO, Refusal::Busy.into()),
             Ok(Move::Change(change)) => {
                 // Other stores should notice the directory before any key leaves the first region.
-                let pause =
-                    if change == Change::Begin { self.lock_wait() / 2 } else { Duration::ZERO };
+                let pause = if change == Change::Begin {
+                    self.context.lock_wait() / 2
+                } else {
+                    Duration::ZERO
+                };
                 let is_goal = !matches!(change, Change::Begin | Change::SplitFirst);
 
                 let router = Arc::clone(self);
@@ -148,7 +151,12 @@ impl Router {
                     command.has_begun |= is_goal && may_have_happened(&answer);
                     router.after_move(command, pause, answer);
                 });
-                self.ask(RegionId::FIRST, Step::Directory(change).encode(), deadline, callback);
+                self.context.ask(
+                    RegionId::FIRST,
+                    Step::Directory(change).encode(),
+                    deadline,
+                    callback,
+                );
             }
             Ok(Move::Merge(shares)) => {
                 let transaction = Transaction::new(Request::default(), Purpose::Merge, shares);
@@ -163,28 +171,25 @@ impl Router {
 
     fn after_move(self: &Arc<Self>, command: Command, pause: Duration, answer: Answer) {
         match answer {
-            Err(why @ Error::Refused(Refusal::Busy)) => self.pause(command, pause, why),
-            Err(why) if !is_temporary(&why) && !why.is_unknown() && !command.has_begun => {
-                command.callback.answer(Err(why));
-            }
+            Err(why) if Remedy::of(&why) == Remedy::BackOff => self.pause(command, pause, why),
+            Err(why) if why.is_final() && !command.has_begun => command.callback.answer(Err(why)),
             _ => self.pause(command, pause, Refusal::Timeout.into()),
         }
     }
 
     /// Makes the next move after a pause. If there's no time for that, fails with `why`.
     fn pause(self: &Arc<Self>, command: Command, pause: Duration, why: Error) {
-        let is_late = command.deadline <= self.now();
-        self.later(pause, move |router| match router.filter(|_| !is_late) {
-            Some(router) => router.make_move(command),
-            None if command.has_begun => command.callback.answer(Err(Unknown::Deadline.into())),
-            None => command.callback.answer(Err(why)),
+        let why = if command.has_begun { Unknown::Deadline.into() } else { why };
+        let router = Arc::clone(self);
+        self.context.retry(why, pause, command.deadline, command.callback, move |callback| {
+            router.make_move(Command { callback, ..command });
         });
     }
 
     /// Asks the leader of a region to hand over to another voter.
     pub(crate) fn transfer(&self, region: RegionId, to: StoreId, callback: KvCallback) {
         let body = Admin::Stores(StoreChange::Lead(to)).encode(SPLIT_VERSION);
-        self.ask(region, body, self.now() + self.timeout, callback);
+        self.context.ask(region, body, self.context.now() + self.context.timeout, callback);
     }
 }
 

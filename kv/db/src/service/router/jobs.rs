@@ -14,15 +14,16 @@ use std::time::Duration;
 
 use raftstore::{Refusal, RegionId};
 
+use super::Router;
 use super::cut::{self, KeyRange, Map, Share, Space};
-use super::parts::gather;
 use super::transaction::{Next, Purpose, Release, Transaction, mismatch};
-use super::{Router, too_large};
 use crate::command::answer::{Answer, Error};
 use crate::command::step::{Step, Ticket};
 use crate::command::{Op, OpResult, Request, Response, Session};
 use crate::machine::callback::KvCallback;
-use crate::service::Reads;
+use crate::service::context::courier::{gather, is_voter};
+use crate::service::context::reads::Reads;
+use crate::service::leader::parts::encode_read;
 
 /// If no two consecutive rounds of reads agree within this many, the request takes locks.
 const READ_ROUNDS_MAX: u32 = 3;
@@ -37,20 +38,9 @@ pub(super) struct Job {
     must_lock: bool,
 }
 
-/// Returns whether a request that has failed this way may succeed on another attempt.
-pub(super) fn is_temporary(why: &Error) -> bool {
-    match why {
-        Error::Refused(Refusal::Busy | Refusal::DiskFull(_) | Refusal::TooLarge { .. }) => false,
-        Error::Refused(_) | Error::StaleCommand | Error::KeyNotInRegion { .. } | Error::Locked => {
-            true
-        }
-        _ => false,
-    }
-}
-
 impl Router {
     pub(super) fn job(&self, request: Request, callback: KvCallback) -> Job {
-        let deadline = self.now() + self.timeout;
+        let deadline = self.context.now() + self.context.timeout;
         Job { request, within: None, callback, deadline, attempts: 0, must_lock: false }
     }
 
@@ -77,15 +67,15 @@ impl Router {
     /// evicting it, would raise its floor above all real ones.
     fn is_session_known(&self, request: &Request) -> bool {
         let Some(Session::Command { id, .. }) = request.session else { return true };
-        let first = self.leader().admission.reader.read(|state| state.region(RegionId::FIRST));
+        let first = self.context.reader.read(|state| state.region(RegionId::FIRST));
         first.is_some_and(|first| id <= first.applied.index)
     }
 
     pub(super) fn attempt(self: &Arc<Self>, job: Job) {
-        let directory = self.leader().shared.directory.read();
+        let directory = self.context.shared.directory.read();
         if !directory.has_begun() {
             drop(directory);
-            return self.retry(job, Refusal::Lagging.into());
+            return self.on_error(job, Refusal::Lagging.into());
         }
 
         let Request { ops, session, .. } = &job.request;
@@ -99,7 +89,9 @@ impl Router {
 
         let is_read = job.request.is_read_only();
         match only {
-            Some(region) if is_read && self.reads != Reads::Log => self.read_keys(region, job),
+            Some(region) if is_read && self.context.reads != Reads::Log => {
+                self.read_keys(region, job);
+            }
             Some(region) => self.write(region, job),
             None if is_read && !job.must_lock => self.read_round(job, shares, None, 1),
             None => self.write_across(job, shares),
@@ -107,17 +99,35 @@ impl Router {
     }
 
     /// Tries again at the next tick if that may help, and otherwise fails.
-    pub(super) fn retry(self: &Arc<Self>, mut job: Job, why: Error) {
-        let is_safe = is_temporary(&why) || (why.is_unknown() && job.request.is_read_only());
-        if !is_safe || job.deadline <= self.now() {
+    pub(super) fn on_error(self: &Arc<Self>, job: Job, why: Error) {
+        if !why.allows_retry(job.request.is_read_only()) {
             return job.callback.answer(Err(why));
         }
 
-        job.attempts += 1;
-        self.later(Duration::ZERO, move |router| match router {
-            Some(router) => router.attempt(job),
-            None => job.callback.answer(Err(Refusal::ShuttingDown.into())),
+        let router = Arc::clone(self);
+        self.context.retry(why, Duration::ZERO, job.deadline, job.callback, move |callback| {
+            router.attempt(Job { callback, attempts: job.attempts + 1, ..job });
         });
+    }
+
+    /// Reads from a region, on this store if it has a vote there.
+    pub(super) fn read_part(
+        &self,
+        (region, version): (RegionId, u64),
+        ops: Vec<Op>,
+        deadline: Duration,
+        callback: KvCallback,
+    ) {
+        let request = Request::new(ops);
+        let status = self.context.host.status(region);
+        if region == RegionId::FIRST || status.is_some_and(|status| is_voter(&status)) {
+            return self.leader.read_here((region, version), request, None, callback);
+        }
+
+        match encode_read(version, &request) {
+            Ok(body) => self.context.ask(region, body, deadline, callback),
+            Err(why) => callback.answer(Err(why)),
+        }
     }
 
     fn read_keys(self: &Arc<Self>, region: RegionId, job: Job) {
@@ -127,7 +137,7 @@ impl Router {
                 response.results.pop();
                 job.callback.answer(Ok(response));
             }
-            Err(why) => router.retry(job, why),
+            Err(why) => router.on_error(job, why),
         });
         self.read_part((region, 0), ops, deadline, callback);
     }
@@ -135,15 +145,15 @@ impl Router {
     fn write(self: &Arc<Self>, region: RegionId, job: Job) {
         let body = match job.request.encode() {
             Ok(body) => body,
-            Err(why) => return job.callback.answer(Err(too_large(why).into())),
+            Err(why) => return job.callback.answer(Err(why.into())),
         };
 
         let (router, deadline) = (Arc::clone(self), job.deadline);
         let callback = KvCallback::new(move |answer| match answer {
             Ok(response) => job.callback.answer(Ok(response)),
-            Err(why) => router.retry(job, why),
+            Err(why) => router.on_error(job, why),
         });
-        self.ask(region, body, deadline, callback);
+        self.context.ask(region, body, deadline, callback);
     }
 
     /// Reads all shares. If nothing has changed since the round `before`, there was a moment between
@@ -163,7 +173,7 @@ impl Router {
                 Ok(responses) if shares.iter().zip(&responses).all(is_whole) => responses,
                 Ok(_) => return job.callback.answer(Err(mismatch())),
                 Err(Error::Locked) => return router.attempt(Job { must_lock: true, ..job }),
-                Err(why) => return router.retry(job, why),
+                Err(why) => return router.on_error(job, why),
             };
 
             if shares.len() == 1 || before.is_some_and(|before| agree(&shares, &before, &responses))
@@ -185,7 +195,7 @@ impl Router {
     fn write_across(self: &Arc<Self>, job: Job, shares: Vec<Share>) {
         // The limits are the same as with one region.
         if let Err(why) = job.request.encode() {
-            return job.callback.answer(Err(too_large(why).into()));
+            return job.callback.answer(Err(why.into()));
         }
         if job.request.ops.iter().any(|op| matches!(op, Op::ChangeStores { .. })) {
             let why = "a change of the stores can't be combined with keys of other regions";
@@ -195,12 +205,12 @@ impl Router {
         let transaction = Transaction::new(job.request.clone(), Purpose::Request, shares);
         self.transact(transaction, job.deadline, move |router, outcome| match outcome {
             Ok(answer) => job.callback.answer(answer),
-            Err(why) => router.retry(job, why),
+            Err(why) => router.on_error(job, why),
         });
     }
 
     /// Runs a transaction. `then` gets its answer, or else the reason why it was aborted.
-    pub(super) fn transact(
+    pub(crate) fn transact(
         self: &Arc<Self>,
         transaction: Transaction,
         deadline: Duration,
@@ -216,7 +226,7 @@ impl Router {
         deadline: Duration,
         then: Box<Concluded>,
     ) {
-        let next = transaction.step(answers, deadline <= self.now());
+        let next = transaction.step(answers, deadline <= self.context.now());
         let releases = transaction.take_releases();
         if !releases.is_empty() {
             let has_record = releases.iter().any(|(_, verdict)| verdict.is_some());
@@ -225,7 +235,7 @@ impl Router {
 
         let router = Arc::clone(self);
         match next {
-            Next::Ask(steps) => self.ask_all(steps, deadline, move |answers| {
+            Next::Ask(steps) => self.context.ask_all(steps, deadline, move |answers| {
                 router.continue_with(transaction, answers, deadline, then);
             }),
             Next::Done(answer) => then(self, Ok(answer)),
@@ -247,7 +257,7 @@ impl Router {
 
         let router = Arc::clone(self);
         let steps = releases.into_iter().map(finish).collect();
-        self.ask_all(steps, self.now() + self.timeout, move |answers| {
+        self.context.ask_all(steps, self.context.now() + self.context.timeout, move |answers| {
             if let Some(id) = record.filter(|_| answers.iter().all(Result::is_ok)) {
                 router.forget(id);
             }
@@ -258,7 +268,7 @@ impl Router {
     /// Deletes a record at the next tick, together with the others of its region.
     fn forget(&self, id: Ticket) {
         self.finished.lock().entry(id.region).or_default().push(id.index);
-        self.leader().host.wake();
+        self.context.host.wake();
     }
 }
 

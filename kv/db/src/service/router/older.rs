@@ -12,6 +12,7 @@ use crate::command::conditions::SCRIPT_VERSION;
 use crate::command::pattern;
 use crate::command::{Cf, Op, OpError, OpResult, Request};
 use crate::machine::callback::KvCallback;
+use crate::service::leader::too_old;
 
 impl Router {
     /// Returns a request for [`Router::submit`] or all regions, unless some stores may be too old
@@ -24,18 +25,17 @@ impl Router {
         callback: KvCallback,
     ) -> Option<(Request, KvCallback)> {
         if request.ops.iter().any(Op::needs_script_version)
-            && self.cluster_version() < SCRIPT_VERSION
+            && self.context.cluster_version() < SCRIPT_VERSION
         {
-            self.await_version(region, request, self.now() + self.timeout, callback);
+            self.await_version(
+                region,
+                request,
+                self.context.now() + self.context.timeout,
+                callback,
+            );
             return None;
         }
         Some((request, callback))
-    }
-
-    /// Returns the version of the cluster, as far as this store has applied the log.
-    pub(super) fn cluster_version(&self) -> u32 {
-        let first = self.leader().admission.reader.read(|state| state.region(RegionId::FIRST));
-        first.map_or(0, |first| first.region.version)
     }
 
     /// Only rewrites a request if this store doesn't lag, and the version isn't about to be raised,
@@ -50,16 +50,22 @@ impl Router {
     ) {
         let router = Arc::clone(self);
         let caught_up = KvCallback::new(move |answer: Answer| {
-            let is_coming = router.leader().host.next_version() >= Some(SCRIPT_VERSION);
+            let is_coming = router.context.host.next_version() >= Some(SCRIPT_VERSION);
             let adapted = match answer {
                 Err(why) if why.is_unknown() => Err(Refusal::Timeout.into()),
                 Err(why) => Err(why),
-                Ok(_) if router.cluster_version() >= SCRIPT_VERSION => Ok(()),
-                Ok(_) if is_coming && router.now() < deadline => {
-                    return router.later(Duration::ZERO, move |router| match router {
-                        Some(router) => router.await_version(region, request, deadline, callback),
-                        None => callback.answer(Err(Refusal::ShuttingDown.into())),
-                    });
+                Ok(_) if router.context.cluster_version() >= SCRIPT_VERSION => Ok(()),
+                Ok(_) if is_coming && router.context.now() < deadline => {
+                    let (context, why) = (Arc::clone(&router.context), Refusal::Timeout.into());
+                    return context.retry(
+                        why,
+                        Duration::ZERO,
+                        deadline,
+                        callback,
+                        move |callback| {
+                            router.await_version(region, request, deadline, callback);
+                        },
+                    );
                 }
                 Ok(_) => without_conditions(&mut request),
             };
@@ -82,11 +88,6 @@ fn without_conditions(request: &mut Request) -> Result<(), Error> {
         *op = Op::exists(key.clone());
     }
     Ok(())
-}
-
-/// `what` is the subject of the message, and its verb.
-pub(super) fn too_old(what: &str) -> Error {
-    Error::Rejected(format!("{what} a newer version on some of the stores; upgrade them first"))
 }
 
 /// Replaces each [`Op::matching`] with a scan of its range, and returns a callback that picks the

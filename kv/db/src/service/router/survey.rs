@@ -9,11 +9,11 @@ use std::sync::Arc;
 use super::Router;
 use super::cut::{self, KeyRange, Space};
 use super::jobs::Job;
-use super::parts::gather;
 use crate::command::answer::Answer;
 use crate::command::{Op, OpResult, RESPONSE_BYTES_MAX, Request, Response};
 use crate::machine::callback::KvCallback;
 use crate::machine::execute::response_bytes;
+use crate::service::context::courier::gather;
 
 /// The most regions that are asked at once for their keys. Each may return a full response.
 const SCANS_MAX: usize = 16;
@@ -71,7 +71,7 @@ impl Router {
     fn survey_next(self: &Arc<Self>, mut survey: Survey) {
         if let Some(op) = survey.ops.pop_front_if(|op| op.is_range()) {
             let (start, end) = cut::range_of(&op);
-            let directory = self.leader().shared.directory.read();
+            let directory = self.context.shared.directory.read();
             let rows = directory.overlapping(&start, &end);
             let mut pieces: Vec<_> = rows.map(|row| cut::clip(&start, &end, &row.region)).collect();
             drop(directory);

@@ -27,7 +27,6 @@ use raft::Index;
 use raftstore::{Refusal, RegionId};
 
 use super::cut::{self, Share, Space};
-use super::too_large;
 use crate::command::answer::{Answer, Error};
 use crate::command::step::{Commit, Lock, OnConflict, Scope, Skips, Step, Ticket};
 use crate::command::{Op, OpError, OpResult, Request, Response};
@@ -196,7 +195,7 @@ impl Transaction {
         for Share { region, version, ops, .. } in missing.iter().map(|at| &self.shares[*at]) {
             let session = self.request.session.filter(|_| home.is_none());
             let share = Request { session, ..Request::new(ops.clone()) }.encode();
-            let share = &share.map_err(too_large)?;
+            let share = &share?;
             let lock = Lock { time: 0, home, version: *version, scope, on_conflict, share };
             steps.push((*region, Step::Lock(lock).encode()));
         }
@@ -347,7 +346,7 @@ fn read_held(Response { mut results }: Response) -> Result<Held, Error> {
     Ok(Held { index: index.cast_unsigned(), results })
 }
 
-pub(super) fn mismatch() -> Error {
+pub(crate) fn mismatch() -> Error {
     Error::Rejected("another store has sent an invalid reply".to_owned())
 }
 

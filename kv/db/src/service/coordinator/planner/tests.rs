@@ -5,7 +5,7 @@ use fastrand::Rng;
 use super::*;
 use crate::directory::Change;
 use crate::directory::tests::{Book, stores};
-use crate::service::router::census::StoreReport;
+use crate::service::context::census::StoreReport;
 
 const MIB: u64 = 1 << 20;
 const NOW: Duration = Duration::from_secs(1000);

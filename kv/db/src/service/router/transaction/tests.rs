@@ -11,7 +11,6 @@ use super::*;
 use crate::command::{Cf, Condition, Session, VALUE_BYTES_MAX};
 use crate::machine::tests::rig::{FIRST, Rig};
 use crate::service::router::cut::Map;
-use crate::service::router::jobs::is_temporary;
 
 /// A transaction, with the steps that it has asked for and the answers so far.
 struct Running {

@@ -5,7 +5,7 @@
 //! ends by itself. The steps of transactions across regions pass, and so do requests that begin
 //! with a check, as the commits of scripts do. Fences thus never wait for locks, or for each other.
 //!
-//! A request is the byte 11, the id of the fence, and a list with the [hash](ledger::hash) of each
+//! A request is [`Body::Fence`], the id of the fence, and a list with the [hash](ledger::hash) of each
 //! key, all as numbers. An empty list lowers the fence.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,22 +14,21 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use raftstore::RegionId;
 use raftstore::codec::{self, CodecError, Reader};
-use raftstore::{Refusal, RegionId};
 
-use super::Router;
-use super::lanes::LaneId;
-use super::leader::reject;
+use super::Leader;
 use crate::command::Response;
+use crate::command::answer::Answer;
+use crate::command::body::Body;
 use crate::command::conditions::Test;
 use crate::command::encoding::Ops;
 use crate::engine::rows::ledger;
 use crate::machine::callback::KvCallback;
-
-pub(super) const FENCE: u8 = 11;
+use crate::service::context::courier::invalid;
 
 /// A region, and a random number.
-type FenceId = (RegionId, u64);
+pub(crate) type FenceId = (RegionId, u64);
 
 struct Fence {
     keys: BTreeSet<u32>,
@@ -37,81 +36,35 @@ struct Fence {
 }
 
 #[derive(Default)]
-pub(crate) struct Fences {
+pub(super) struct Fences {
     /// The fences on this store.
     standing: Mutex<BTreeMap<FenceId, Fence>>,
     /// Saves all other writes the lock.
     has_any: AtomicBool,
-    /// The fences that the lanes of this store have asked for.
-    asked: Mutex<BTreeMap<LaneId, Vec<FenceId>>>,
 }
 
-impl Router {
-    /// Replaces the fences of a lane, and calls `then` once all leaders have answered or failed.
-    pub(super) fn raise_fences(
-        self: &Arc<Self>,
-        lane: LaneId,
-        keys: &BTreeSet<Bytes>,
-        then: impl FnOnce(&Arc<Router>) + Send + 'static,
-    ) {
-        let number = self.seeds.lock().u64(..);
-        let mut hashes: BTreeMap<RegionId, Vec<u32>> = BTreeMap::new();
-        for key in keys {
-            hashes.entry(self.region_of_key(key)).or_default().push(ledger::hash(key));
-        }
-        let ids = hashes.keys().map(|region| (*region, number)).collect();
-        let requests = hashes.iter().map(|(region, keys)| (*region, encode(number, keys)));
-
-        // Lowering the old ones first would let their writes slip through.
-        let router = Arc::clone(self);
-        self.ask_all(requests.collect(), self.now(), move |_| {
-            router.lower_fences(lane);
-            router.leader().fences.asked.lock().insert(lane, ids);
-            then(&router);
-        });
-    }
-
-    pub(super) fn lower_fences(&self, lane: LaneId) {
-        let ids = self.leader().fences.asked.lock().remove(&lane);
-        for (region, number) in ids.into_iter().flatten() {
-            self.ask(region, encode(number, &[]), self.now(), KvCallback::new(drop));
-        }
-    }
-
+impl Leader {
     /// Raises or lowers a fence on this store.
-    pub(super) fn serve_fence(
-        self: &Arc<Self>,
-        region: RegionId,
-        body: &[u8],
-        callback: KvCallback,
-    ) {
-        let leader = self.leader();
-        let (id, keys) = match (decode(body), leader.host.status(region)) {
-            (Err(why), _) => return reject(why, callback),
-            (_, None) => return callback.answer(Err(Refusal::RegionNotFound(region).into())),
-            (_, Some(status)) if status.leader != Some(self.store()) => {
-                return leader.redirect(&status, callback);
-            }
-            (Ok((number, keys)), _) => ((region, number), keys),
-        };
+    pub(crate) fn serve_fence(self: &Arc<Self>, region: RegionId, body: &[u8]) -> Answer {
+        let (number, keys) = decode(body).map_err(invalid)?;
+        self.check_leading(&self.context.status(region)?)?;
 
+        let id = (region, number);
         if keys.is_empty() {
             self.remove_fence(id);
         } else {
-            leader
-                .fences
-                .change(|all| _ = all.entry(id).or_insert(Fence { keys, held: Vec::new() }));
+            self.fences.change(|all| _ = all.entry(id).or_insert(Fence { keys, held: Vec::new() }));
             // The lane's store may fail, or find another leader.
-            let router = Arc::clone(self);
-            self.later(self.timeout / 2, move |_| router.remove_fence(id));
+            let leader = Arc::clone(self);
+            self.context.later(self.context.timeout / 2, move || leader.remove_fence(id));
         }
-        callback.answer(Ok(Response::default()));
+        Ok(Response::default())
     }
 
-    fn remove_fence(&self, id: FenceId) {
-        let fence = self.leader().fences.change(|all| all.remove(&id));
+    fn remove_fence(self: &Arc<Self>, id: FenceId) {
+        let fence = self.fences.change(|all| all.remove(&id));
         for (region, request, callback) in fence.into_iter().flat_map(|fence| fence.held) {
-            self.leader().lead(region, &request, callback);
+            self.lead(region, &request, callback);
         }
     }
 }
@@ -158,8 +111,8 @@ impl Fences {
     }
 }
 
-fn encode(number: u64, keys: &[u32]) -> Bytes {
-    let mut out = vec![FENCE];
+pub(crate) fn encode(number: u64, keys: &[u32]) -> Bytes {
+    let mut out = vec![Body::Fence as u8];
     codec::put_number(&mut out, number);
     codec::put_number(&mut out, keys.len() as u64);
     keys.iter().for_each(|key| codec::put_number(&mut out, (*key).into()));

@@ -1,13 +1,4 @@
-//! Takes a backup: the data of all regions at one moment.
-//!
-//! A cluster without a directory only needs a snapshot. Otherwise, a backup is a
-//! [transaction](super::transaction) that locks all regions and changes nothing:
-//!
-//! 1. Each leader pins a [view](super::views) of its region when it applies the lock. A lock needs
-//!    the version that the directory shows, so the views cover each key exactly once.
-//! 2. `Commit` proves that all locks were held together. No other transaction was half done then,
-//!    since it would have held a lock. Clients only wait until this point.
-//! 3. The views are fetched one page at a time, and [flattened](crate::machine::flatten).
+//! Fetches the views of a backup, one page at a time.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Weak};
@@ -15,34 +6,19 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use bytes::Bytes;
+use raftstore::forward::Call;
 use raftstore::{Refusal, RegionId, StoreId};
 
-use super::Router;
-use super::cut::Share;
-use super::jobs::is_temporary;
-use super::transaction::{Purpose, Transaction, mismatch};
-use super::views::{self, View, ViewRequest};
+use super::{Backup, Backups, Source};
 use crate::command::answer::{Answer, Error};
 use crate::command::step::Ticket;
-use crate::command::{Cf, OpResult, Request, Response};
+use crate::command::{Cf, OpResult, Response};
 use crate::engine::{MemEngine, RegionState};
 use crate::machine::callback::KvCallback;
 use crate::machine::flatten::Head;
 use crate::persist::snapshot::{RegionSnapshot, begin_backup};
-
-/// A backup tries to lock all regions for this many of the router's timeouts.
-const LOCK_TIMEOUTS: u32 = 3;
-
-/// The data of a cluster at one moment. Until it is dropped, the stores keep whatever has been
-/// overwritten since then.
-#[derive(Debug)]
-pub struct Backup(pub(crate) Source);
-
-#[derive(Debug)]
-pub(crate) enum Source {
-    Snapshot(Box<RegionSnapshot>),
-    Views(Box<Download>),
-}
+use crate::service::leader::views::{self, View, ViewRequest};
+use crate::service::router::transaction::mismatch;
 
 /// Consecutive pairs of a backup.
 #[derive(Debug)]
@@ -64,27 +40,9 @@ pub struct Download {
 
 /// Keeps the views of a backup on their stores for as long as it exists.
 struct ViewClaim {
-    router: Weak<Router>,
+    backups: Weak<Backups>,
     backup: Ticket,
     stores: BTreeSet<StoreId>,
-}
-
-impl From<RegionSnapshot> for Backup {
-    /// Takes the snapshot of a region with all keys.
-    fn from(snapshot: RegionSnapshot) -> Backup {
-        Backup(Source::Snapshot(Box::new(snapshot)))
-    }
-}
-
-impl Backup {
-    /// Fetches all data into memory, as a single region. This fails if a store that has a part of
-    /// it stops or can't be reached.
-    pub fn load(self, callback: KvCallback<RegionSnapshot>) {
-        match self.0 {
-            Source::Snapshot(snapshot) => callback.answer(Ok(*snapshot)),
-            Source::Views(download) => download.load(Vec::new(), callback),
-        }
-    }
 }
 
 /// Asks for the next page of a backup, and passes it to the callback.
@@ -110,57 +68,15 @@ pub fn write_backup<E: From<io::Error>>(
     Ok(blocks.trailer(download.state().applied.index)?)
 }
 
-impl Router {
-    pub(crate) fn backup(self: &Arc<Self>, callback: KvCallback<Backup>) {
-        self.try_backup(self.now() + LOCK_TIMEOUTS * self.timeout, callback);
-    }
-
-    /// Reads the first region, which also brings the local directory up to date.
-    fn try_backup(self: &Arc<Self>, deadline: Duration, callback: KvCallback<Backup>) {
-        let router = Arc::clone(self);
-        let read = KvCallback::new(move |first: Answer<RegionSnapshot>| match first {
-            Ok(first) if !first.has_ledger() => callback.answer(Ok(first.into())),
-            Ok(_) => router.lock_all(deadline, callback),
-            Err(why @ Error::Refused(Refusal::EpochNotMatch { .. })) => {
-                router.retry_backup(deadline, why, callback);
-            }
-            Err(why) => callback.answer(Err(why)),
-        });
-        self.snapshot(RegionId::FIRST, read);
-    }
-
-    fn lock_all(self: &Arc<Self>, deadline: Duration, callback: KvCallback<Backup>) {
-        let directory = self.leader().shared.directory.read();
-        let shares = directory.live().map(|row| Share::empty(&row.region)).collect();
-        drop(directory);
-
-        let transaction = Transaction::new(Request::default(), Purpose::Backup, shares);
-        self.transact(transaction, self.now() + self.timeout, move |router, outcome| match outcome
-            .flatten()
-            .and_then(|views| Download::new(router, &views))
-        {
-            Ok(download) => callback.answer(Ok(Backup(Source::Views(download)))),
-            Err(why) => router.retry_backup(deadline, why, callback),
-        });
-    }
-
-    fn retry_backup(&self, deadline: Duration, why: Error, callback: KvCallback<Backup>) {
-        if !(is_temporary(&why) || why.is_unknown()) || deadline <= self.now() {
-            return callback.answer(Err(why));
-        }
-
-        // Each attempt holds up the clients of all regions, so they get some time in between.
-        self.later(self.lock_wait() / 4, move |router| match router {
-            Some(router) => router.try_backup(deadline, callback),
-            None => callback.answer(Err(Refusal::ShuttingDown.into())),
-        });
-    }
-
+impl Backups {
     fn keep_renewing(&self, claim: Weak<ViewClaim>) {
-        self.later(self.timeout, move |router| {
-            if let Some((router, alive)) = router.zip(claim.upgrade()) {
-                alive.tell_stores(router, &ViewRequest::Renew);
-                router.keep_renewing(claim);
+        self.context.later(self.context.timeout, move || {
+            let Some(alive) = claim.upgrade() else { return };
+            if let Some(backups) =
+                alive.backups.upgrade().filter(|it| !it.context.timers.is_stopped())
+            {
+                alive.tell_stores(&backups, &ViewRequest::Renew);
+                backups.keep_renewing(claim);
             }
         });
     }
@@ -173,24 +89,41 @@ impl Router {
         deadline: Duration,
         callback: KvCallback,
     ) {
-        let (router, again) = (Arc::clone(self), request.clone());
+        let (backups, again) = (Arc::clone(self), request.clone());
         let callback = KvCallback::new(move |answer: Answer| match answer {
-            Err(Error::Unknown(_)) if router.now() < deadline => {
-                router.later(Duration::ZERO, move |router| match router {
-                    Some(router) => router.fetch_page(at, again, deadline, callback),
-                    None => callback.answer(Err(Refusal::ShuttingDown.into())),
+            Err(why) if why.is_unknown() => {
+                let context = Arc::clone(&backups.context);
+                context.retry(why, Duration::ZERO, deadline, callback, move |callback| {
+                    backups.fetch_page(at, again, deadline, callback);
                 });
             }
             answer => callback.answer(answer),
         });
         // A request that was lost must leave time for another one.
-        self.ask_views(at, &request, deadline.min(self.now() + self.timeout), callback);
+        self.ask_views(
+            at,
+            &request,
+            deadline.min(self.context.now() + self.context.timeout),
+            callback,
+        );
+    }
+
+    /// Sends a request to the store that has some of a backup's views.
+    fn ask_views(
+        &self,
+        (store, backup): (StoreId, Ticket),
+        request: &ViewRequest,
+        deadline: Duration,
+        callback: KvCallback,
+    ) {
+        let call = Call::new(RegionId::FIRST, request.encode(store, backup), callback, deadline);
+        self.context.forwarder.route(call, Some(store));
     }
 }
 
 impl Download {
     /// Takes the response of a backup's transaction.
-    fn new(router: &Arc<Router>, response: &Response) -> Result<Box<Download>, Error> {
+    pub(super) fn new(backups: &Arc<Backups>, response: &Response) -> Result<Box<Download>, Error> {
         let decode = |result: &OpResult| match result {
             OpResult::Value(Some(bytes)) => View::decode(bytes).ok(),
             _ => None,
@@ -207,29 +140,29 @@ impl Download {
         let parts = parts.filter(is_needed).collect();
 
         let claim = Arc::new(ViewClaim {
-            router: Arc::downgrade(router),
+            backups: Arc::downgrade(backups),
             backup: views[0].lock,
             stores: views.iter().map(|view| view.store).collect(),
         });
-        router.keep_renewing(Arc::downgrade(&claim));
+        backups.keep_renewing(Arc::downgrade(&claim));
         Ok(Box::new(Download { claim, head, views, parts, start: Vec::new() }))
     }
 
     /// Returns the region that the pages add up to.
-    pub(crate) fn state(&self) -> &RegionState {
+    fn state(&self) -> &RegionState {
         &self.head.state
     }
 
-    pub(crate) fn is_done(&self) -> bool {
+    fn is_done(&self) -> bool {
         self.parts.is_empty()
     }
 
     /// Fetches the next page, which must exist.
-    pub(crate) fn next(mut self: Box<Self>, callback: KvCallback<(Box<Download>, Page)>) {
-        let Some(router) = self.claim.router.upgrade() else {
+    fn next(mut self: Box<Self>, callback: KvCallback<(Box<Download>, Page)>) {
+        let Some(backups) = self.claim.backups.upgrade() else {
             return callback.answer(Err(Refusal::ShuttingDown.into()));
         };
-        if let Some(page) = self.next_here(&router) {
+        if let Some(page) = self.next_here(&backups) {
             return callback.answer(page.map(|page| (self, page)));
         }
 
@@ -238,11 +171,16 @@ impl Download {
         let fetched = KvCallback::new(move |answer| {
             callback.answer(self.advance(answer).map(|page| (self, page)));
         });
-        router.fetch_page(at, request, router.now() + 2 * router.timeout, fetched);
+        backups.fetch_page(
+            at,
+            request,
+            backups.context.now() + 2 * backups.context.timeout,
+            fetched,
+        );
     }
 
     /// Returns the next page if that takes no other store.
-    fn next_here(&mut self, router: &Router) -> Option<Answer<Page>> {
+    fn next_here(&mut self, backups: &Backups) -> Option<Answer<Page>> {
         if let (cf @ Cf::Session, _) = *self.parts.front()? {
             self.parts.pop_front();
             let pairs = self.head.private_pairs().into_iter();
@@ -251,8 +189,8 @@ impl Download {
         }
 
         let (store, request) = self.request();
-        (store == router.store())
-            .then(|| self.advance(router.use_views(self.claim.backup, &request)))
+        (store == backups.context.store())
+            .then(|| self.advance(backups.leader.use_views(self.claim.backup, &request)))
     }
 
     fn request(&self) -> (StoreId, ViewRequest) {
@@ -283,10 +221,14 @@ impl Download {
         Ok(Page { cf, pairs })
     }
 
-    fn load(mut self: Box<Self>, mut pages: Vec<Page>, callback: KvCallback<RegionSnapshot>) {
+    pub(super) fn load(
+        mut self: Box<Self>,
+        mut pages: Vec<Page>,
+        callback: KvCallback<RegionSnapshot>,
+    ) {
         // With callbacks, each local page would take more of the stack.
-        let router = self.claim.router.upgrade();
-        while let Some(page) = router.as_ref().and_then(|router| self.next_here(router)) {
+        let backups = self.claim.backups.upgrade();
+        while let Some(page) = backups.as_ref().and_then(|backups| self.next_here(backups)) {
             match page {
                 Ok(page) => pages.push(page),
                 Err(why) => return callback.answer(Err(why)),
@@ -324,18 +266,18 @@ fn assemble(state: &RegionState, pages: Vec<Page>) -> Answer<RegionSnapshot> {
 }
 
 impl ViewClaim {
-    fn tell_stores(&self, router: &Router, request: &ViewRequest) {
-        let deadline = router.now() + router.lock_wait();
+    fn tell_stores(&self, backups: &Backups, request: &ViewRequest) {
+        let deadline = backups.context.now() + backups.context.lock_wait();
         for store in &self.stores {
-            router.ask_views((*store, self.backup), request, deadline, KvCallback::new(drop));
+            backups.ask_views((*store, self.backup), request, deadline, KvCallback::new(drop));
         }
     }
 }
 
 impl Drop for ViewClaim {
     fn drop(&mut self) {
-        if let Some(router) = self.router.upgrade() {
-            self.tell_stores(&router, &ViewRequest::Release);
+        if let Some(backups) = self.backups.upgrade() {
+            self.tell_stores(&backups, &ViewRequest::Release);
         }
     }
 }

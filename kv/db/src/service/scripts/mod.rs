@@ -13,16 +13,22 @@
 //!
 //! While some stores are too old to understand a program, it runs on the client's store.
 
-use std::collections::BTreeSet;
+mod lanes;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use raftstore::{Refusal, RegionId};
 
-use super::lanes::{LaneId, Queued};
-use super::leader::reject;
-use super::{Router, too_large};
+use self::lanes::{LaneId, Lanes, Queued};
+use super::context::Context;
+use super::context::courier::invalid;
+use super::leader::Leader;
+use super::leader::fences::{self, FenceId};
+use super::router::Router;
 use crate::command::admin::ADMIN_VERSION;
 use crate::command::answer::{Answer, Error};
 use crate::command::conditions::SCRIPT_VERSION;
@@ -33,15 +39,27 @@ use crate::machine::clock::micros;
 use crate::machine::execute::expiry::wall_offset;
 use crate::redis::script::batch::{self, Input, Outcome, Task};
 use crate::redis::script::workspace::{KEYS_MAX, TOO_MANY_KEYS};
-use crate::redis::script::{Pace, Program};
+use crate::redis::script::{Interpreter, Pace, Program};
 
 /// How often a batch reads further keys, before it has all that it needs.
 const READS_MAX: u32 = 256;
 
-/// After this many conflicts in a row, the writes behind a [fence](super::fences) get their turn.
+/// After this many conflicts in a row, the writes behind a [fence](fences) get their turn.
 const FENCED_ATTEMPTS: u32 = 3;
 
-pub(super) struct ScriptJob {
+pub(crate) struct Scripts {
+    context: Arc<Context>,
+    leader: Arc<Leader>,
+    router: Arc<Router>,
+    interpreter: Interpreter,
+    lanes: Mutex<Lanes<ScriptJob>>,
+    /// The fences that each lane has asked for.
+    fences: Mutex<BTreeMap<LaneId, Vec<FenceId>>>,
+    /// For the random numbers of scripts, and the ids of fences.
+    seeds: Mutex<fastrand::Rng>,
+}
+
+struct ScriptJob {
     task: Task,
     /// Its clock gives the time of day.
     region: RegionId,
@@ -77,7 +95,19 @@ impl Batch {
     }
 }
 
-impl Router {
+impl Scripts {
+    pub(crate) fn new(router: Arc<Router>, interpreter: Interpreter, seed: u64) -> Scripts {
+        Scripts {
+            context: Arc::clone(&router.context),
+            leader: Arc::clone(&router.leader),
+            router,
+            interpreter,
+            lanes: Mutex::default(),
+            fences: Mutex::default(),
+            seeds: Mutex::new(fastrand::Rng::with_seed(seed)),
+        }
+    }
+
     /// Executes a local client's program.
     pub(crate) fn run_program(self: &Arc<Self>, program: Program, callback: KvCallback) {
         let keys = program.keys();
@@ -87,13 +117,13 @@ impl Router {
         }
 
         match program.encode() {
-            Err(why) => callback.answer(Err(too_large(why).into())),
-            Ok(_) if program.only_compiles() || self.cluster_version() < SCRIPT_VERSION => {
+            Err(why) => callback.answer(Err(why.into())),
+            Ok(_) if program.only_compiles() || self.context.cluster_version() < SCRIPT_VERSION => {
                 self.enqueue(RegionId::FIRST, program, callback);
             }
             Ok(body) => {
                 let key = keys.into_iter().next().unwrap_or_default();
-                self.send_program(key, body, self.now() + self.timeout, callback);
+                self.send_program(key, body, self.context.now() + self.context.timeout, callback);
             }
         }
     }
@@ -107,38 +137,34 @@ impl Router {
     ) {
         let region = self.region_of_key(&key);
 
-        let (router, again) = (Arc::clone(self), body.clone());
-        let callback = KvCallback::new(move |answer| match answer {
-            Err(Error::Refused(Refusal::RegionNotFound(_))) if router.now() < deadline => {
-                router.later(Duration::ZERO, move |router| match router {
-                    Some(router) => router.send_program(key, again, deadline, callback),
-                    None => callback.answer(Err(Refusal::ShuttingDown.into())),
+        let (scripts, again) = (Arc::clone(self), body.clone());
+        let callback = KvCallback::new(move |answer: Answer| match answer {
+            Err(why) if why.allows_retry(false) => {
+                let context = Arc::clone(&scripts.context);
+                context.retry(why, Duration::ZERO, deadline, callback, move |callback| {
+                    scripts.send_program(key, again, deadline, callback);
                 });
             }
             answer => callback.answer(answer),
         });
-        self.ask(region, body, deadline, callback);
+        self.context.ask(region, body, deadline, callback);
     }
 
-    pub(super) fn region_of_key(&self, key: &[u8]) -> RegionId {
-        self.leader().shared.directory.read().find(key).map_or(RegionId::FIRST, |row| row.region.id)
+    fn region_of_key(&self, key: &[u8]) -> RegionId {
+        self.context.shared.directory.read().find(key).map_or(RegionId::FIRST, |row| row.region.id)
     }
 
     /// Executes a program that has been sent to this store.
-    pub(super) fn serve_program(
-        self: &Arc<Self>,
-        region: RegionId,
-        body: &Bytes,
-        callback: KvCallback,
-    ) {
-        let leader = self.leader();
-        match (Program::decode(body), leader.host.status(region)) {
-            (Err(why), _) => reject(why, callback),
-            (_, None) => callback.answer(Err(Refusal::RegionNotFound(region).into())),
-            (_, Some(status)) if leader.stamp(&status).is_none() => {
-                leader.redirect(&status, callback);
-            }
-            (Ok(program), _) => self.enqueue(region, program, callback),
+    pub(crate) fn serve(self: &Arc<Self>, region: RegionId, body: &Bytes, callback: KvCallback) {
+        let accept = || {
+            let program = Program::decode(body).map_err(invalid)?;
+            let status = self.context.status(region)?;
+            self.leader.stamp(&status).ok_or_else(|| self.leader.redirect(&status))?;
+            Ok(program)
+        };
+        match accept() {
+            Ok(program) => self.enqueue(region, program, callback),
+            Err(why) => callback.answer(Err(why)),
         }
     }
 
@@ -147,7 +173,7 @@ impl Router {
         let seed = self.seeds.lock().u64(..);
         let task = Task { keys: program.keys(), seed, pace: Pace::Quick, program };
         // The client's store should learn that nothing was done before it gives up.
-        let deadline = self.now() + self.timeout / 2;
+        let deadline = self.context.now() + self.context.timeout / 2;
 
         let job = ScriptJob { task, region, callback, deadline, conflicts: 0, is_alone };
         let started = self.lanes.lock().add(job);
@@ -169,8 +195,8 @@ impl Router {
 
         let conflicts = jobs.first().map_or(0, |job| job.conflicts % (FENCED_ATTEMPTS + 1));
         let batch = Batch { lane, jobs, reads: 0, time_of_day: None };
-        if conflicts > 0 && self.cluster_version() >= SCRIPT_VERSION {
-            return self.raise_fences(lane, &batch.keys(), |router| router.read_batch(batch));
+        if conflicts > 0 && self.context.cluster_version() >= SCRIPT_VERSION {
+            return self.raise_fences(lane, &batch.keys(), |scripts| scripts.read_batch(batch));
         }
 
         self.lower_fences(lane);
@@ -180,7 +206,7 @@ impl Router {
     }
 
     fn refuse_late(&self, jobs: &mut Vec<ScriptJob>) {
-        let now = self.waiting_time();
+        let now = self.context.waiting_time();
         for job in jobs.extract_if(.., |job| job.deadline <= now) {
             job.callback.answer(Err(Error::Contended));
         }
@@ -192,9 +218,9 @@ impl Router {
             return self.on_read(batch, keys, Ok(Response::default()));
         }
 
-        let (router, request) = (Arc::clone(self), batch::reads(&keys));
-        let callback = KvCallback::new(move |answer| router.on_read(batch, keys, answer));
-        self.execute(std::iter::once((request, callback)));
+        let (scripts, request) = (Arc::clone(self), batch::reads(&keys));
+        let callback = KvCallback::new(move |answer| scripts.on_read(batch, keys, answer));
+        self.router.execute(std::iter::once((request, callback)));
     }
 
     fn on_read(self: &Arc<Self>, mut batch: Batch, keys: BTreeSet<Bytes>, answer: Answer) {
@@ -219,23 +245,23 @@ impl Router {
         let time_of_day = *batch.time_of_day.get_or_insert(now);
         let input = Input { found, now: now / 1000, time_of_day };
 
-        let (router, pace) = (Arc::clone(self), batch.jobs[0].task.pace);
-        (self.interpreter.spawn)(pace, Box::new(move || router.run_batch(batch, &input)));
+        let (scripts, pace) = (Arc::clone(self), batch.jobs[0].task.pace);
+        (self.interpreter.spawn)(pace, Box::new(move || scripts.run_batch(batch, &input)));
     }
 
     /// Returns the microseconds since 1970 on which the voters of a region agree, if they are known.
     fn time_of_day(&self, id: RegionId) -> Option<u64> {
-        let leader = self.leader();
-        let (version, offset) = leader.admission.reader.read(|state| {
+        let Context { host, clocks, reader, .. } = &*self.context;
+        let (version, offset) = reader.read(|state| {
             let region = state.region(id)?.region;
             Some((region.version, wall_offset(state.content().data(id), &region)))
         })?;
 
-        let now = micros(self.now());
-        let time = match leader.clocks.with(id, |clock| clock.time(now)) {
+        let now = micros(self.context.now());
+        let time = match clocks.with(id, |clock| clock.time(now)) {
             Some(time) => time.saturating_sub(offset.ms.saturating_mul(1000)),
             // The leader may be an older store, which never tells its time.
-            None if version < ADMIN_VERSION => micros(leader.host.wall_time()),
+            None if version < ADMIN_VERSION => micros(host.wall_time()),
             None => return None,
         };
         Some(time.max(0).cast_unsigned())
@@ -249,7 +275,7 @@ impl Router {
         }
 
         let tasks = batch.jobs.iter_mut().map(|job| &mut job.task);
-        match batch::run(tasks, input, self.interpreter.evaluate, &|| self.now()) {
+        match batch::run(tasks, input, self.interpreter.evaluate, &|| self.context.now()) {
             Outcome::Missed if batch.reads < READS_MAX => {
                 let is_claimed = self.lanes.lock().claim(batch.lane, &batch.jobs);
                 match is_claimed {
@@ -282,30 +308,30 @@ impl Router {
             self.lower_fences(batch.lane);
         }
 
-        let router = Arc::clone(self);
+        let scripts = Arc::clone(self);
         let callback = KvCallback::new(move |answer: Answer| {
             let results = match answer {
                 Ok(response) => response.results,
                 Err(why) => {
                     let waiting = batch.jobs.split_off(responses.len());
-                    return router.fail_some(batch, &why, waiting);
+                    return scripts.fail_some(batch, &why, waiting);
                 }
             };
 
             let program = &batch.jobs[0].task.program;
             match (0..checks).find(|at| results.get(*at) != Some(&OpResult::Exists(true))) {
-                None => router.answer_batch(batch, responses),
+                None => scripts.answer_batch(batch, responses),
                 Some(at) if at < program.guards().len() => {
                     let results = vec![OpResult::Exists(false); program.ops.len()];
-                    router.answer_batch(batch, vec![Response { results }]);
+                    scripts.answer_batch(batch, vec![Response { results }]);
                 }
                 Some(_) => {
                     batch.jobs.iter_mut().for_each(|job| job.conflicts += 1);
-                    router.next_batch(batch.lane, batch.jobs);
+                    scripts.next_batch(batch.lane, batch.jobs);
                 }
             }
         });
-        self.execute(std::iter::once((request, callback)));
+        self.router.execute(std::iter::once((request, callback)));
     }
 
     fn answer_batch(self: &Arc<Self>, mut batch: Batch, responses: Vec<Response>) {
@@ -326,13 +352,7 @@ impl Router {
     /// `waiting` have not run.
     fn fail_some(self: &Arc<Self>, batch: Batch, why: &Error, waiting: Vec<ScriptJob>) {
         let Batch { lane, mut jobs, .. } = batch;
-        let is_limit = matches!(
-            why,
-            Error::OutOfMemory
-                | Error::Rejected(_)
-                | Error::Refused(Refusal::DiskFull(_) | Refusal::TooLarge { .. })
-        );
-        if is_limit && jobs.len() > 1 {
+        if why.is_final() && jobs.len() > 1 {
             jobs.iter_mut().for_each(|job| job.is_alone = true);
         } else {
             jobs.drain(..).for_each(|job| job.callback.answer(Err(why.clone())));
@@ -344,7 +364,43 @@ impl Router {
 
     /// Goes on at the next tick, so that errors that come at once can't cause a deep recursion.
     fn pause_lane(self: &Arc<Self>, lane: LaneId, again: Vec<ScriptJob>) {
-        let router = Arc::clone(self);
-        self.later(Duration::ZERO, move |_| router.next_batch(lane, again));
+        let scripts = Arc::clone(self);
+        self.context.later(Duration::ZERO, move || scripts.next_batch(lane, again));
+    }
+
+    /// Replaces the fences of a lane, and calls `then` once all leaders have answered or failed.
+    fn raise_fences(
+        self: &Arc<Self>,
+        lane: LaneId,
+        keys: &BTreeSet<Bytes>,
+        then: impl FnOnce(&Arc<Scripts>) + Send + 'static,
+    ) {
+        let number = self.seeds.lock().u64(..);
+        let mut hashes: BTreeMap<RegionId, Vec<u32>> = BTreeMap::new();
+        for key in keys {
+            hashes.entry(self.region_of_key(key)).or_default().push(ledger::hash(key));
+        }
+        let ids = hashes.keys().map(|region| (*region, number)).collect();
+        let requests = hashes.iter().map(|(region, keys)| (*region, fences::encode(number, keys)));
+
+        // Lowering the old ones first would let their writes slip through.
+        let scripts = Arc::clone(self);
+        self.context.ask_all(requests.collect(), self.context.now(), move |_| {
+            scripts.lower_fences(lane);
+            scripts.fences.lock().insert(lane, ids);
+            then(&scripts);
+        });
+    }
+
+    fn lower_fences(&self, lane: LaneId) {
+        let ids = self.fences.lock().remove(&lane);
+        for (region, number) in ids.into_iter().flatten() {
+            self.context.ask(
+                region,
+                fences::encode(number, &[]),
+                self.context.now(),
+                KvCallback::new(drop),
+            );
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! The views of regions that a store keeps for [backups](super::backup).
+//! The views of regions that a store keeps for [backups](crate::service::backup).
 //!
 //! A leader pins a view when it applies a backup's lock. The view costs nothing at first, but keeps
 //! all data that is overwritten later. It is thus dropped when the backup ends, or when the store
@@ -6,7 +6,7 @@
 //!
 //! | bytes of a request | field |
 //! |---|---|
-//! | 1 | 9 |
+//! | 1 | [`Body::View`] |
 //! | number | the store that has the views |
 //! | 2 numbers | the id of the backup's transaction |
 //! | 1 | 0 to renew the views, 1 to release them, 2 for a page |
@@ -18,43 +18,41 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raftstore::codec::{self, CodecError, Reader};
-use raftstore::forward::Call;
 use raftstore::{Refusal, RegionId, StoreId};
 
-use super::Router;
-use super::leader::reject;
+use super::Leader;
 use crate::command::admin::WallOffset;
 use crate::command::answer::{Answer, Error};
+use crate::command::body::Body;
 use crate::command::step::Ticket;
 use crate::command::{Cf, KEY_BYTES_MAX, OpResult, Response};
 use crate::engine::RegionData;
 use crate::machine::callback::KvCallback;
 use crate::machine::flatten::{Head, RegionTime};
-
-pub(super) const VIEW: u8 = 9;
+use crate::service::context::courier::invalid;
 
 /// A page ends with the pair that takes it beyond this size.
 const PAGE_BYTES: usize = 256 << 10;
 
-/// Views are kept for this many of the router's timeouts, and renewed after each.
+/// Views are kept for this many of the service's timeouts, and renewed after each.
 const LEASE_TIMEOUTS: u32 = 4;
 
 const WHAT: &str = "view of a region";
 
 /// What a leader says about the view that it has pinned.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct View {
-    pub(super) store: StoreId,
-    pub(super) lock: Ticket,
-    pub(super) time: RegionTime,
+pub(crate) struct View {
+    pub(crate) store: StoreId,
+    pub(crate) lock: Ticket,
+    pub(crate) time: RegionTime,
     /// Whether each column family has any keys.
-    pub(super) has_keys: [bool; Cf::ALL.len()],
+    pub(crate) has_keys: [bool; Cf::ALL.len()],
     /// Only for the first region.
-    pub(super) head: Option<Box<Head>>,
+    pub(crate) head: Option<Box<Head>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum ViewRequest {
+pub(crate) enum ViewRequest {
     Renew,
     Release,
     /// Returns [`OpResult::Pairs`].
@@ -75,18 +73,19 @@ struct Lease {
     views: BTreeMap<Ticket, RegionData>,
 }
 
-impl Router {
+impl Leader {
     /// Wraps the callback of a backup's lock, so that it pins a view and adds that to the answer.
     pub(super) fn pinning(
-        self: Arc<Self>,
+        self: &Arc<Self>,
         region: RegionId,
         home: Option<Ticket>,
         callback: KvCallback,
     ) -> KvCallback {
+        let leader = Arc::clone(self);
         // This runs before the next entry is applied.
         KvCallback::new(move |answer: Answer| {
             callback.answer(answer.and_then(|mut response| {
-                let view = self.pin(region, home).ok_or(Refusal::RegionNotFound(region))?;
+                let view = leader.pin(region, home).ok_or(Refusal::RegionNotFound(region))?;
                 response.results.push(OpResult::Value(Some(view.encode())));
                 Ok(response)
             }));
@@ -94,13 +93,13 @@ impl Router {
     }
 
     fn pin(&self, region: RegionId, home: Option<Ticket>) -> Option<View> {
-        let (state, data) =
-            self.leader().admission.reader.read(|state| {
-                Some((state.region(region)?, state.content().data(region).clone()))
-            })?;
+        let (state, data) = self
+            .context
+            .reader
+            .read(|state| Some((state.region(region)?, state.content().data(region).clone())))?;
         let lock = Ticket { region, index: state.applied.index };
         let view = View {
-            store: self.store(),
+            store: self.context.store(),
             lock,
             time: RegionTime::of(&state, &data),
             has_keys: Cf::ALL.map(|cf| data.count(cf, b"", b"") > 0),
@@ -113,35 +112,19 @@ impl Router {
     }
 
     fn lease_end(&self) -> Duration {
-        self.now() + LEASE_TIMEOUTS * self.timeout
+        self.context.now() + LEASE_TIMEOUTS * self.context.timeout
     }
 
-    /// Sends a request to the store that has some of a backup's views.
-    pub(super) fn ask_views(
-        &self,
-        (store, backup): (StoreId, Ticket),
-        request: &ViewRequest,
-        deadline: Duration,
-        callback: KvCallback,
-    ) {
-        let call = Call::new(RegionId::FIRST, request.encode(store, backup), callback, deadline);
-        self.forwarder.route(call, Some(store));
-    }
-
-    pub(super) fn serve_views(&self, body: &[u8], callback: KvCallback) {
-        match ViewRequest::decode(body) {
-            Ok((store, backup, request)) if store == self.store() => {
-                callback.answer(self.use_views(backup, &request));
-            }
-            // If a store can't be reached, the forwarder tries the leader.
-            Ok((store, ..)) => {
-                callback.answer(Err(Refusal::NotLeader { leader: Some(store) }.into()));
-            }
-            Err(why) => reject(why, callback),
+    pub(crate) fn serve_views(&self, body: &[u8]) -> Answer {
+        let (store, backup, request) = ViewRequest::decode(body).map_err(invalid)?;
+        // If a store can't be reached, the forwarder tries the leader.
+        if store != self.context.store() {
+            return Err(Refusal::NotLeader { leader: Some(store) }.into());
         }
+        self.use_views(backup, &request)
     }
 
-    pub(super) fn use_views(&self, backup: Ticket, request: &ViewRequest) -> Answer {
+    pub(crate) fn use_views(&self, backup: Ticket, request: &ViewRequest) -> Answer {
         let until = self.lease_end();
         match request {
             ViewRequest::Renew => self.views.lock().renew(backup, until),
@@ -152,21 +135,21 @@ impl Router {
             }
             ViewRequest::Page { lock, cf, start } => {
                 let data = self.views.lock().get(backup, *lock);
-                let data = data.ok_or_else(|| lost(self.store(), lock.region))?;
+                let data = data.ok_or_else(|| lost(self.context.store(), lock.region))?;
                 return Ok(Response { results: vec![page(&data, *cf, start)] });
             }
         }
         Ok(Response::default())
     }
 
-    pub(super) fn expire_views(&self, now: Duration) {
-        let expired = self.views.lock().take_expired(now);
+    pub(super) fn expire_views(&self) {
+        let expired = self.views.lock().take_expired(self.context.now());
         drop(expired);
     }
 }
 
 /// Returns the error for a view that can't be read.
-pub(super) fn lost(store: StoreId, region: RegionId) -> Error {
+pub(crate) fn lost(store: StoreId, region: RegionId) -> Error {
     Error::Rejected(format!(
         "store {store} has stopped or become unreachable before it had sent region {region}. Take \
          the backup again"
@@ -217,7 +200,7 @@ impl View {
         out.into()
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Result<View, CodecError> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<View, CodecError> {
         let from = &mut Reader::new(bytes);
         let store = StoreId(from.number(WHAT)?);
         let lock = Ticket::read(from)?;
@@ -234,8 +217,8 @@ impl View {
 }
 
 impl ViewRequest {
-    fn encode(&self, store: StoreId, backup: Ticket) -> Bytes {
-        let mut out = vec![VIEW];
+    pub(crate) fn encode(&self, store: StoreId, backup: Ticket) -> Bytes {
+        let mut out = vec![Body::View as u8];
         codec::put_number(&mut out, store.0);
         backup.put(&mut out);
         match self {

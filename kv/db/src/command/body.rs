@@ -1,0 +1,61 @@
+//! The first byte of a body says what it is, in the log as well as between stores.
+//!
+//! A number is never used again for something else. A new kind needs a new cluster version, since
+//! older stores stop at an entry that they can't decode.
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub(crate) enum Body {
+    /// A client's operations. [`encoding`](super::encoding) describes this and the next three.
+    Request = 1,
+    SessionRequest = 2,
+    /// The leader's time, and then one of the other requests.
+    TimedRequest = 3,
+    PartialRequest = 4,
+    /// A change of the stores or of the clock, see [`admin`](super::admin).
+    Admin = 5,
+    /// Only between stores: the id of a region other than the first, and then another body.
+    InRegion = 6,
+    /// A step of a transaction across regions, or of a split, see [`step`](super::step).
+    Step = 7,
+    /// Only between stores: a read from a store that has no replica of the region.
+    Read = 8,
+    /// Only between stores: a request for the view of a backup.
+    View = 9,
+    /// Only between stores: scripts, see [`Program`](crate::Program).
+    Program = 10,
+    /// Only between stores: holds back writes to the keys of a script.
+    Fence = 11,
+}
+
+impl Body {
+    /// Returns `None` if the body is empty, or of a kind that this version doesn't know.
+    #[inline]
+    pub(crate) fn of(body: &[u8]) -> Option<Body> {
+        Some(match body.first()? {
+            1 => Body::Request,
+            2 => Body::SessionRequest,
+            3 => Body::TimedRequest,
+            4 => Body::PartialRequest,
+            5 => Body::Admin,
+            6 => Body::InRegion,
+            7 => Body::Step,
+            8 => Body::Read,
+            9 => Body::View,
+            10 => Body::Program,
+            11 => Body::Fence,
+            _ => return None,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_kind_is_found_by_its_own_byte() {
+        let found = (0..=u8::MAX).filter_map(|byte| Some((byte, Body::of(&[byte])? as u8)));
+        assert!(found.eq((1..=11).map(|byte| (byte, byte))));
+    }
+}

@@ -1,0 +1,211 @@
+//! Takes a body to the leader of a region, through [`raftstore::forward`].
+//!
+//! A forwarded body looks the same as in the log, and its reply is an encoded [`Answer`]. Wherever
+//! it arrives, even on the store that has sent it, it goes to the [`Inbox`].
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use raftstore::codec::{self, CodecError, Reader};
+use raftstore::forward::{Call, Host, Protocol, Retry};
+use raftstore::store::RegionStatus;
+use raftstore::{Refusal, RegionId, StoreId};
+
+use super::Context;
+use super::census::Census;
+use crate::command::answer::{Answer, Error};
+use crate::command::body::Body;
+use crate::command::remedy::Remedy;
+use crate::engine::rows::ledger;
+use crate::machine::KvMachine;
+use crate::machine::callback::KvCallback;
+use crate::machine::shared::Shared;
+
+/// The service of a store. This is the only way from a lower layer of it to a higher one.
+pub(crate) trait Inbox: Send + Sync {
+    /// Executes a body that has arrived on this store.
+    fn deliver(&self, region: RegionId, body: Bytes, callback: KvCallback);
+
+    /// Takes back a request that was sent to the first region as if that were the only one.
+    fn take_back(&self, request: &Bytes, why: Error, callback: KvCallback);
+}
+
+pub(crate) struct Courier {
+    host: Arc<dyn Host<KvMachine>>,
+    shared: Arc<Shared>,
+    pub(super) census: Mutex<Census>,
+    /// Counts the guesses at a leader.
+    guesses: AtomicUsize,
+    inbox: Weak<dyn Inbox>,
+}
+
+impl Context {
+    /// Sends a body to the leader of a region.
+    pub(crate) fn ask(
+        &self,
+        region: RegionId,
+        body: Bytes,
+        deadline: Duration,
+        callback: KvCallback,
+    ) {
+        // A part that is only waiting for a lock should end with a refusal, rather than as unknown.
+        let deadline = deadline.max(self.now() + 2 * self.lock_wait());
+        let store = self.forwarder.protocol().first_store(region);
+        self.forwarder.route(Call::new(region, body, callback, deadline), store);
+    }
+
+    pub(crate) fn ask_all(
+        &self,
+        commands: Vec<(RegionId, Bytes)>,
+        deadline: Duration,
+        then: impl FnOnce(Vec<Answer>) + Send + 'static,
+    ) {
+        let callbacks = gather(commands.len(), then);
+        for ((region, body), callback) in commands.into_iter().zip(callbacks) {
+            self.ask(region, body, deadline, callback);
+        }
+    }
+}
+
+impl Courier {
+    pub(crate) fn new(
+        host: Arc<dyn Host<KvMachine>>,
+        shared: Arc<Shared>,
+        inbox: Weak<dyn Inbox>,
+    ) -> Courier {
+        Courier { host, shared, census: Mutex::default(), guesses: 0.into(), inbox }
+    }
+
+    /// Returns the store to ask first about a region.
+    fn first_store(&self, region: RegionId) -> Option<StoreId> {
+        let status = self.host.status(region);
+        if region == RegionId::FIRST || status.as_ref().is_some_and(is_voter) {
+            return status?.leader;
+        }
+        let hint = self.census.lock().leader(region);
+        hint.or_else(|| self.next_store(region))
+    }
+
+    /// Returns a different member of a region each time. It will name the leader.
+    fn guess(&self, region: RegionId) -> Option<StoreId> {
+        let directory = self.shared.directory.read();
+        let Some(row) = directory.row(region) else {
+            // This store says that there's no such region.
+            return Some(self.host.store());
+        };
+        // Consecutive numbers could give each of several calls the same peer every time.
+        let turn = ledger::hash(&self.guesses.fetch_add(1, Ordering::Relaxed).to_le_bytes());
+        row.peers.get((turn as usize).checked_rem(row.peers.len())?).map(|peer| peer.store)
+    }
+}
+
+impl Protocol for Courier {
+    type Machine = KvMachine;
+    type Outcome = Answer;
+
+    const NO_LEADER: Refusal = Refusal::Timeout;
+
+    fn host(&self) -> &dyn Host<KvMachine> {
+        &*self.host
+    }
+
+    fn propose(&self, region: RegionId, body: Bytes, done: impl FnOnce(Answer) + Send + 'static) {
+        match self.inbox.upgrade() {
+            Some(inbox) => inbox.deliver(region, body, KvCallback::new(done)),
+            None => done(Err(Refusal::ShuttingDown.into())),
+        }
+    }
+
+    fn request(&self, region: RegionId, _: u64, body: Bytes) -> Bytes {
+        if region == RegionId::FIRST {
+            return body;
+        }
+
+        let mut out = vec![Body::InRegion as u8];
+        codec::put_number(&mut out, region.0);
+        out.extend_from_slice(&body);
+        out.into()
+    }
+
+    fn retry(answer: &Answer) -> Option<Retry> {
+        match Remedy::of(answer.as_ref().err()?) {
+            Remedy::Leader(Some(leader)) => Some(Retry::At(leader)),
+            Remedy::Leader(None) => Some(Retry::Later(None)),
+            _ => None,
+        }
+    }
+
+    fn answer(callback: KvCallback, answer: Answer) {
+        callback.answer(answer);
+    }
+
+    fn next_store(&self, region: RegionId) -> Option<StoreId> {
+        let status = self.host.status(region);
+        match region == RegionId::FIRST || status.as_ref().is_some_and(is_voter) {
+            true => status?.leader,
+            false => self.guess(region),
+        }
+    }
+
+    fn conclude(&self, body: Bytes, callback: KvCallback, answer: Answer) {
+        match answer {
+            Err(why) if Remedy::of(&why) == Remedy::Reroute => match self.inbox.upgrade() {
+                Some(inbox) => inbox.take_back(&body, why, callback),
+                None => callback.answer(Err(why)),
+            },
+            answer => callback.answer(answer),
+        }
+    }
+}
+
+/// Splits a forwarded request into its region and the rest.
+pub(crate) fn region_of(request: &[u8]) -> Result<(RegionId, &[u8]), CodecError> {
+    if Body::of(request) != Some(Body::InRegion) {
+        return Ok((RegionId::FIRST, request));
+    }
+    let mut from = Reader::new(&request[1..]);
+    Ok((RegionId(from.number("region")?), from.rest()))
+}
+
+/// Returns the answer to a body that can't be decoded.
+pub(crate) fn invalid(why: CodecError) -> Error {
+    log::warn!("rejected an invalid request from another store: {why}");
+    Refusal::Timeout.into()
+}
+
+/// Returns whether a replica is likely to have the latest data.
+pub(crate) fn is_voter(status: &RegionStatus) -> bool {
+    status.region.conf.voters.contains(&status.peer)
+}
+
+/// Returns `count` callbacks, and calls `then` with all their answers.
+pub(crate) fn gather(
+    count: usize,
+    then: impl FnOnce(Vec<Answer>) + Send + 'static,
+) -> Vec<KvCallback> {
+    if count == 0 {
+        then(Vec::new());
+        return Vec::new();
+    }
+
+    let shared = Arc::new(Mutex::new((vec![None; count], count, Some(then))));
+    let callback = |at: usize| {
+        let shared = Arc::clone(&shared);
+        KvCallback::new(move |answer| {
+            let mut state = shared.lock();
+            let (answers, missing, then) = &mut *state;
+            answers[at] = Some(answer);
+            *missing -= 1;
+
+            if let Some(then) = then.take_if(|_| *missing == 0) {
+                let answers = answers.drain(..).flatten().collect();
+                drop(state);
+                then(answers);
+            }
+        })
+    };
+    (0..count).map(callback).collect()
+}

@@ -1,0 +1,87 @@
+//! What all parts of a store's service share: its view of the world, and its ways to act on it.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`census`] | hints about who leads a region |
+//! | [`courier`] | takes a body to the leader of a region, on this store or another |
+//! | [`reads`] | reads from a local replica |
+//! | [`timers`] | work for a later tick, and the retry |
+
+pub(crate) mod census;
+pub(crate) mod courier;
+pub(crate) mod reads;
+pub(crate) mod timers;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use raftstore::forward::{Forwarder, Host};
+use raftstore::store::RegionStatus;
+use raftstore::{Refusal, RegionId, StoreId};
+
+use self::census::Census;
+use self::courier::Courier;
+use self::reads::Reads;
+use self::timers::Timers;
+use crate::command::answer::Answer;
+use crate::engine::{MemReader, RegionData};
+use crate::machine::KvMachine;
+use crate::machine::clock::Clocks;
+use crate::machine::shared::Shared;
+
+pub(crate) struct Context {
+    pub(crate) host: Arc<dyn Host<KvMachine>>,
+    pub(crate) clocks: Arc<Clocks>,
+    pub(crate) reader: MemReader,
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) reads: Reads,
+    /// How long a write waits for a leader, or for its reply.
+    pub(crate) timeout: Duration,
+    pub(crate) forwarder: Arc<Forwarder<Courier>>,
+    pub(crate) timers: Timers,
+    /// Regions that the next tick should look at.
+    pub(crate) urgent: Mutex<BTreeSet<RegionId>>,
+}
+
+impl Context {
+    pub(crate) fn now(&self) -> Duration {
+        self.host.now()
+    }
+
+    pub(crate) fn store(&self) -> StoreId {
+        self.host.store()
+    }
+
+    /// Returns the status of the local replica of a region.
+    pub(crate) fn status(&self, region: RegionId) -> Answer<RegionStatus> {
+        self.host.status(region).ok_or_else(|| Refusal::RegionNotFound(region).into())
+    }
+
+    /// Lock this after the directory.
+    pub(crate) fn census(&self) -> &Mutex<Census> {
+        &self.forwarder.protocol().census
+    }
+
+    /// Looks at the local data of a region, which is empty if there is none. Writes wait meanwhile.
+    pub(crate) fn with_data<R>(&self, region: RegionId, look: impl FnOnce(&RegionData) -> R) -> R {
+        self.reader.read(|state| look(state.content().data(region)))
+    }
+
+    /// Returns the version of the cluster, as far as this store has applied the log.
+    pub(crate) fn cluster_version(&self) -> u32 {
+        let first = self.reader.read(|state| state.region(RegionId::FIRST));
+        first.map_or(0, |first| first.region.version)
+    }
+
+    /// How long a part waits for a lock, before the store that has sent it decides whether to retry.
+    pub(crate) fn lock_wait(&self) -> Duration {
+        self.timeout / 6
+    }
+
+    pub(crate) fn look_soon(&self, regions: &[RegionId]) {
+        self.urgent.lock().extend(regions);
+        self.host.wake();
+    }
+}

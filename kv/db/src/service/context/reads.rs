@@ -1,0 +1,105 @@
+//! Reads from a local replica.
+//!
+//! If a read finds a key that has expired since the last log entry, it first has the leader append
+//! another one, so that all stores agree that the key is gone.
+
+use std::sync::Arc;
+
+use raft::ReadMode;
+use raftstore::RegionId;
+
+use super::Context;
+use crate::command::admin::ADMIN_VERSION;
+use crate::command::answer::Answer;
+use crate::command::{Op, Request};
+use crate::machine::RegionSnapshot;
+use crate::machine::callback::KvCallback;
+use crate::machine::clock::micros;
+use crate::machine::query::{LogTime, Query, ReadTime};
+
+/// Keys to delete at once. This takes about a millisecond on each replica.
+pub(crate) const SWEEP_KEYS: u32 = 1000;
+
+pub(crate) const DELETE_EXPIRED: Op = Op::DeleteExpired { limit: SWEEP_KEYS };
+
+/// How reads are made linearizable. Must be the same on all stores.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "clap", derive(clap::ValueEnum))]
+pub enum Reads {
+    /// Asks a majority to confirm the leader, once for all reads that arrive together.
+    #[default]
+    Index,
+    /// Like `index`, but without asking if a majority has responded recently. This is faster, but
+    /// only safe if clocks are accurate to within 20 %
+    Lease,
+    /// Add every read to the log. This is slow and only meant for comparison
+    Log,
+}
+
+impl Reads {
+    pub(crate) fn mode(self) -> ReadMode {
+        match self {
+            Reads::Lease => ReadMode::Lease,
+            Reads::Index | Reads::Log => ReadMode::Safe,
+        }
+    }
+}
+
+impl std::fmt::Display for Reads {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Reads::Index => "index",
+            Reads::Lease => "lease",
+            Reads::Log => "log",
+        })
+    }
+}
+
+impl Context {
+    /// Executes a read once the leader has confirmed that this store is up to date.
+    pub(crate) fn read(self: &Arc<Self>, region: RegionId, query: Query) {
+        self.read_as_applied(region, query.with_log_time(Arc::clone(self) as Arc<dyn LogTime>));
+    }
+
+    pub(crate) fn snapshot(&self, region: RegionId, callback: KvCallback<RegionSnapshot>) {
+        let status = self.host.status(region);
+        let epoch = status.map(|status| status.region.epoch).unwrap_or_default();
+        self.read_as_applied(region, Query::snapshot(epoch, callback));
+    }
+
+    /// Like [`Context::read`], but keys only expire by entries that are in the log already.
+    fn read_as_applied(&self, region: RegionId, query: Query) {
+        self.host.read(region, query.with_reader(self.reader.clone()));
+    }
+}
+
+impl LogTime for Context {
+    fn read_time(&self, region: RegionId) -> Option<ReadTime> {
+        let Context { host, clocks, .. } = self;
+        if !clocks.may_expire() {
+            return None;
+        }
+
+        let now = micros(host.now());
+        let (time, applied) = clocks.with(region, |clock| (clock.time_ms(now), clock.applied));
+        // The leader may be an older store, which never tells its time.
+        let is_mixed = applied.version < ADMIN_VERSION;
+        let time = time.or_else(|| is_mixed.then(|| host.wall_time().as_millis() as u64));
+
+        // Without a time, any key may have expired, and only the leader can tell.
+        let by = time.unwrap_or(u64::MAX);
+        let expired_by = (applied.next_expiry? <= by).then_some(by);
+        Some(ReadTime { now: time.unwrap_or(0), expired_by })
+    }
+
+    fn read_after_entry(self: Arc<Self>, region: RegionId, query: Query) {
+        let context = Arc::clone(&self);
+        let applied = KvCallback::new(move |answer: Answer| match answer {
+            Ok(_) => context.read_as_applied(region, query),
+            Err(why) => query.fail(why),
+        });
+
+        let body = Request::from(DELETE_EXPIRED).encode().expect("it has no keys");
+        self.ask(region, body, self.now() + self.timeout, applied);
+    }
+}

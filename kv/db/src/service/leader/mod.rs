@@ -1,0 +1,276 @@
+//! What a store does for a region that it leads, before a body enters the log.
+//!
+//! ```text
+//! body ─► wait for locks ─► decode ─► stamp ─► admit: memory, fences ─► Host::propose
+//! ```
+//!
+//! | module | job |
+//! |---|---|
+//! | [`parts`], [`waiting`] | requests that have met a lock. For reads, any voter does this |
+//! | [`fences`] | holds back writes for a script |
+//! | [`views`] | keeps the data of a moment for a backup |
+
+pub(crate) mod fences;
+pub(crate) mod parts;
+pub(crate) mod views;
+mod waiting;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use raftstore::codec::CodecError;
+use raftstore::forward::Proposal;
+use raftstore::store::RegionStatus;
+use raftstore::{Epoch, Refusal, RegionId, StoreChange};
+
+use self::fences::Fences;
+use self::parts::Resume;
+use self::views::Views;
+use self::waiting::Waiting;
+use super::context::Context;
+use super::context::courier::invalid;
+use crate::command::admin::Admin;
+use crate::command::answer::{Answer, Error};
+use crate::command::encoding::{Ops, stamp};
+use crate::command::step::{Scope, Step};
+use crate::command::{OpResult, Response};
+use crate::directory::SPLIT_VERSION;
+use crate::engine::rows::ledger::Claim;
+use crate::machine::admission::Admission;
+use crate::machine::callback::KvCallback;
+use crate::machine::clock::micros;
+
+/// Returns the leader's view of the stores of a region, one per line.
+pub(crate) type ListStores = Arc<dyn Fn(&RegionStatus) -> String + Send + Sync>;
+
+pub(crate) struct Leader {
+    context: Arc<Context>,
+    pub(crate) admission: Admission,
+    list_stores: ListStores,
+    /// The repeatable steps that this store has proposed, until they are answered.
+    proposed: Arc<Mutex<BTreeSet<(RegionId, Bytes)>>>,
+    /// Lock this before the engine.
+    waiting: Mutex<Waiting<Resume>>,
+    fences: Fences,
+    views: Mutex<Views>,
+}
+
+impl Leader {
+    pub(crate) fn new(
+        context: Arc<Context>,
+        admission: Admission,
+        list_stores: ListStores,
+    ) -> Leader {
+        Leader {
+            context,
+            admission,
+            list_stores,
+            proposed: Arc::default(),
+            waiting: Mutex::default(),
+            fences: Fences::default(),
+            views: Mutex::default(),
+        }
+    }
+
+    /// Ends the waits and the views whose time is up. Returns whether any request was waiting.
+    pub(crate) fn tick(&self) -> bool {
+        self.expire_views();
+
+        let waiting = self.waiting.lock().regions();
+        waiting.iter().for_each(|region| self.review_waiting(*region));
+        !waiting.is_empty()
+    }
+
+    /// Returns the time for a request, or `None` unless this store leads and has set its clock.
+    pub(crate) fn stamp(&self, status: &RegionStatus) -> Option<u64> {
+        let Context { host, clocks, .. } = &*self.context;
+        status.leader.filter(|leader| *leader == host.store())?;
+        let now = micros(host.now());
+        clocks.with(status.region.id, |clock| clock.stamp(status.term, now))
+    }
+
+    /// Proposes a stamped request, unless memory is short or a fence holds it back. The requests of
+    /// all stores' clients enter the log here.
+    pub(crate) fn admit(&self, status: &RegionStatus, body: Bytes, callback: KvCallback) {
+        if let Err(why) = self.check_memory(status, &body) {
+            return callback.answer(Err(why));
+        }
+
+        let (region, epoch) = (status.region.id, status.region.epoch);
+        if let Some(callback) = self.fences.pass(region, &body, callback) {
+            self.context.host.propose(Proposal { region, epoch, body, callback });
+        }
+    }
+
+    /// Checks that all voters of a region have memory for a request.
+    fn check_memory(&self, status: &RegionStatus, request: &[u8]) -> Result<(), Error> {
+        let context = &self.context;
+        let is_other_full = context.shared.has_directory() && {
+            // A store that is down may have been full for a long time.
+            let (census, now) = (context.census().lock(), context.now());
+            let is_full =
+                |store| census.is_full(store) && census.has_heard(store, context.timeout / 2, now);
+            status.region.voters().any(|store| store != context.store() && is_full(store))
+        };
+        if is_other_full {
+            self.admission.check_when_full(request)
+        } else {
+            self.admission.check(request)
+        }
+    }
+
+    /// Proposes a request, a command or a step that may come from another store. An invalid one must
+    /// not get into the log, because all stores would get stuck on it.
+    fn lead(self: &Arc<Self>, region: RegionId, body: &[u8], callback: KvCallback) {
+        let status = match self.context.status(region) {
+            Ok(status) => status,
+            Err(why) => return callback.answer(Err(why)),
+        };
+
+        match Step::decode(body) {
+            Ok(Some(step)) => return self.lead_step(&status, step, callback),
+            Ok(None) => {}
+            Err(why) => return callback.answer(Err(invalid(why))),
+        }
+
+        match Admin::check(body) {
+            Ok(None) => match self.stamped(&status, body) {
+                Ok(body) => self.admit(&status, body, callback),
+                Err(why) => callback.answer(Err(why)),
+            },
+            Ok(Some(admin)) => self.lead_admin(&status, &admin, callback),
+            Err(why) => callback.answer(Err(invalid(why))),
+        }
+    }
+
+    /// Replaces the time in a request with this store's.
+    fn stamped(&self, status: &RegionStatus, request: &[u8]) -> Answer<Bytes> {
+        // The sender takes the first region for the only one.
+        if self.has_split(status) && has_range(request) {
+            let (asked, current) = (Epoch::default(), Box::new((*status.region).clone()));
+            return Err(Refusal::EpochNotMatch { asked, current }.into());
+        }
+
+        let time = self.stamp(status).ok_or_else(|| self.redirect(status))?;
+        stamp(request, time).map_err(invalid)
+    }
+
+    fn has_split(&self, status: &RegionStatus) -> bool {
+        let region = &status.region;
+        region.id == RegionId::FIRST
+            && !region.end_key.is_empty()
+            && self.context.shared.has_directory()
+    }
+
+    /// Needs neither memory nor a clock.
+    fn lead_admin(&self, status: &RegionStatus, admin: &Admin, callback: KvCallback) {
+        match admin {
+            Admin::Stores(StoreChange::List) => {
+                let results = vec![OpResult::Value(Some((self.list_stores)(status).into()))];
+                callback.answer(Ok(Response { results }));
+            }
+            Admin::Stores(_) => {
+                let (region, epoch) = (status.region.id, status.region.epoch);
+                let body = admin.encode(status.region.version);
+                self.context.host.propose(Proposal { region, epoch, body, callback });
+            }
+            Admin::SetOffset { .. } => {
+                let why = CodecError::Malformed { what: "only the leader sets the time" };
+                callback.answer(Err(invalid(why)));
+            }
+        }
+    }
+
+    fn lead_step(
+        self: &Arc<Self>,
+        status: &RegionStatus,
+        mut step: Step<'_>,
+        callback: KvCallback,
+    ) {
+        if let Err(why) = self.prepare(status, &mut step) {
+            return callback.answer(Err(why));
+        }
+
+        let callback = match &step {
+            Step::Lock(lock) if lock.scope == Scope::Backup => {
+                self.pinning(status.region.id, lock.home, callback)
+            }
+            Step::Lock(_) | Step::Split { .. } => callback,
+            // The others are valid in any epoch, so the forwarder can simply send them again.
+            _ => KvCallback::new(move |answer| {
+                callback.answer(match answer {
+                    Err(Error::Refused(Refusal::EpochNotMatch { .. })) => Err(Error::StaleCommand),
+                    answer => answer,
+                });
+            }),
+        };
+
+        let (region, epoch) = (status.region.id, status.region.epoch);
+        let proposal = Proposal { region, epoch, body: step.encode(), callback };
+        if step.is_repeated() {
+            self.propose_once(proposal);
+        } else {
+            self.context.host.propose(proposal);
+        }
+    }
+
+    /// Stamps a step, and checks that it may enter the log.
+    fn prepare(&self, status: &RegionStatus, step: &mut Step<'_>) -> Answer<()> {
+        self.check_leading(status)?;
+        if status.region.version < SPLIT_VERSION {
+            return Err(too_old("regions need"));
+        }
+
+        if step.needs_time() {
+            step.set_time(self.stamp(status).ok_or_else(|| self.redirect(status))?);
+        }
+        match step {
+            Step::Lock(lock) => self.check_memory(status, lock.share),
+            _ => Ok(()),
+        }
+    }
+
+    /// Proposes a step unless an equal one is pending. Its sender repeats it after each timeout,
+    /// which would make a slow log slower and slower.
+    fn propose_once(&self, proposal: Proposal<KvCallback>) {
+        let Proposal { region, epoch, body, callback } = proposal;
+        let key = (region, body.clone());
+        if !self.proposed.lock().insert(key.clone()) {
+            return callback.answer(Err(Refusal::Busy.into()));
+        }
+
+        let proposed = Arc::clone(&self.proposed);
+        let callback = KvCallback::new(move |answer| {
+            proposed.lock().remove(&key);
+            callback.answer(answer);
+        });
+        self.context.host.propose(Proposal { region, epoch, body, callback });
+    }
+
+    fn check_leading(&self, status: &RegionStatus) -> Answer<()> {
+        if status.leader == Some(self.context.store()) {
+            Ok(())
+        } else {
+            Err(self.redirect(status))
+        }
+    }
+
+    /// Names the leader. If this store is still setting its clock, it names none, so that the
+    /// request is tried again a moment later.
+    pub(crate) fn redirect(&self, status: &RegionStatus) -> Error {
+        self.context.look_soon(&[status.region.id]);
+        let leader = status.leader.filter(|leader| *leader != self.context.store());
+        Refusal::NotLeader { leader }.into()
+    }
+}
+
+fn has_range(request: &[u8]) -> bool {
+    Ops::read(request).is_ok_and(|ops| Claim::of(ops.flatten()).is_whole)
+}
+
+/// `what` is the subject of the message, and its verb.
+pub(crate) fn too_old(what: &str) -> Error {
+    Error::Rejected(format!("{what} a newer version on some of the stores; upgrade them first"))
+}

@@ -1,0 +1,186 @@
+//! Executes the part of a request that has reached its region. A part that meets a lock waits for a
+//! while ([`super::waiting`]).
+//!
+//! A store without a replica forwards reads too: [`Body::Read`], the version of the region's epoch as
+//! a number, and the request.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use raftstore::codec::{self, CodecError, Reader};
+use raftstore::forward::Proposal;
+use raftstore::{Epoch, Refusal, RegionId};
+
+use super::Leader;
+use super::waiting::{Need, Verdict, Waiter};
+use crate::command::answer::{Answer, Error};
+use crate::command::body::Body;
+use crate::command::{Op, Request};
+use crate::engine::rows::ledger::Claim;
+use crate::machine::callback::KvCallback;
+use crate::machine::query::Query;
+use crate::service::context::courier::{invalid, is_voter};
+
+pub(super) type Resume = Box<dyn FnOnce(Verdict) + Send>;
+
+impl Leader {
+    /// Executes a request, a command or a step that has been sent to this store.
+    pub(crate) fn serve(self: &Arc<Self>, region: RegionId, body: Bytes, callback: KvCallback) {
+        if !self.context.shared.has_directory() {
+            return self.lead(region, &body, callback);
+        }
+
+        let must_queue = self.waiting.lock().has_any_in(region);
+        match must_queue.then(|| Need::of(&body)).flatten() {
+            Some(need) => self.lead_later(region, body, need, None, callback),
+            None => self.lead_part(region, body, None, callback),
+        }
+    }
+
+    /// Executes a read that has been sent to this store.
+    pub(crate) fn serve_read(
+        self: &Arc<Self>,
+        region: RegionId,
+        body: &Bytes,
+        callback: KvCallback,
+    ) {
+        let accept = || {
+            let read = decode_read(body).map_err(invalid)?;
+            let status = self.context.status(region)?;
+            match is_voter(&status) || status.leader == Some(self.context.store()) {
+                true => Answer::Ok(read),
+                false => Err(Refusal::NotLeader { leader: status.leader }.into()),
+            }
+        };
+        match accept() {
+            Ok((version, request)) => self.read_here((region, version), request, None, callback),
+            Err(why) => callback.answer(Err(why)),
+        }
+    }
+
+    /// Reads from the local replica, see [`Query::routed`].
+    pub(crate) fn read_here(
+        self: &Arc<Self>,
+        (region, version): (RegionId, u64),
+        request: Request,
+        until: Option<Duration>,
+        callback: KvCallback,
+    ) {
+        let (leader, again) = (Arc::clone(self), request.clone());
+        let callback = KvCallback::new(move |answer| {
+            if answer != Err(Error::Locked) {
+                return callback.answer(answer);
+            }
+
+            // A range is rarely free under load, so it soon takes a lock of its own.
+            let claim = Claim::of(again.ops.iter().map(Op::borrowed));
+            let wait = leader.context.lock_wait() / if claim.is_whole { 8 } else { 1 };
+            let until = until.unwrap_or_else(|| leader.context.now() + wait);
+            leader.wait(
+                region,
+                Need::of_request(claim),
+                until,
+                callback,
+                move |leader, callback| {
+                    leader.read_here((region, version), again, Some(until), callback);
+                },
+            );
+        });
+
+        let query = Query::new(Epoch { version, conf_ver: 0 }, request, callback);
+        self.context.read(region, query.routed(Arc::clone(&self.context.shared)));
+    }
+
+    fn lead_part(
+        self: &Arc<Self>,
+        region: RegionId,
+        body: Bytes,
+        until: Option<Duration>,
+        callback: KvCallback,
+    ) {
+        let (leader, again) = (Arc::clone(self), body.clone());
+        let callback = KvCallback::new(move |answer| {
+            match (answer == Err(Error::Locked)).then(|| Need::of(&again)).flatten() {
+                Some(need) => leader.lead_later(region, again, need, until, callback),
+                None => callback.answer(answer),
+            }
+        });
+        self.lead(region, &body, callback);
+    }
+
+    fn lead_later(
+        self: &Arc<Self>,
+        region: RegionId,
+        body: Bytes,
+        need: Need,
+        until: Option<Duration>,
+        callback: KvCallback,
+    ) {
+        let until = until.unwrap_or_else(|| self.context.now() + self.context.lock_wait());
+        self.wait(region, need, until, callback, move |leader, callback| {
+            leader.lead_part(region, body, Some(until), callback);
+        });
+    }
+
+    /// Proposes a command that needs a region without locks, once there are none.
+    pub(crate) fn propose_unlocked(self: &Arc<Self>, proposal: Proposal<KvCallback>) {
+        let Proposal { region, epoch, body, callback } = proposal;
+        let until = self.context.now() + self.context.lock_wait();
+        self.wait(region, Need::WHOLE_REGION, until, callback, move |leader, callback| {
+            leader.context.host.propose(Proposal { region, epoch, body, callback });
+        });
+    }
+
+    /// Calls `go` once no lock is in the way, or else fails with [`Error::Locked`].
+    fn wait(
+        self: &Arc<Self>,
+        region: RegionId,
+        need: Need,
+        until: Duration,
+        callback: KvCallback,
+        go: impl FnOnce(&Arc<Leader>, KvCallback) + Send + 'static,
+    ) {
+        let leader = Arc::clone(self);
+        let resume: Resume = Box::new(move |verdict| match verdict {
+            Verdict::Go => go(&leader, callback),
+            Verdict::GiveUp => callback.answer(Err(Error::Locked)),
+        });
+
+        // An unlock takes the same mutex, so it can't slip in between the look and the wait.
+        let mut waiting = self.waiting.lock();
+        let (waiter, now) = (Waiter { need, until, resume }, self.context.waiting_time());
+        let decided = self.context.with_data(region, |data| waiting.add(region, waiter, data, now));
+        drop(waiting);
+
+        match decided {
+            Some((resume, verdict)) => resume(verdict),
+            None => self.context.host.wake(),
+        }
+    }
+
+    /// Resumes the parts that no longer have to wait in a region.
+    pub(crate) fn review_waiting(&self, region: RegionId) {
+        let mut waiting = self.waiting.lock();
+        if !waiting.has_any_in(region) {
+            return;
+        }
+        let now = self.context.waiting_time();
+        let decided = self.context.with_data(region, |data| waiting.review(region, data, now));
+        drop(waiting);
+
+        decided.into_iter().for_each(|(resume, verdict)| resume(verdict));
+    }
+}
+
+pub(crate) fn encode_read(version: u64, request: &Request) -> Answer<Bytes> {
+    let mut body = vec![Body::Read as u8];
+    codec::put_number(&mut body, version);
+    body.extend_from_slice(&request.encode()?);
+    Ok(body.into())
+}
+
+fn decode_read(body: &Bytes) -> Result<(u64, Request), CodecError> {
+    let mut from = Reader::new(&body[1..]);
+    Ok((from.number("version")?, Request::decode(&body.slice_ref(from.rest()))?))
+}

@@ -96,7 +96,7 @@ impl Model {
 
         match &client.requests {
             None => self.note(if answer.is_ok() { "merge" } else { "failed merge" }),
-            Some(_) if answer.as_ref().is_err_and(is_temporary) => return false,
+            Some(_) if answer.as_ref().is_err_and(|why| why.allows_retry(false)) => return false,
             Some([_, twin]) => self.compare(twin, answer),
         }
         true

@@ -7,6 +7,7 @@
 #![allow(deprecated, reason = "old programs use old names")]
 
 mod examples;
+mod regions;
 mod split_batch;
 mod store_loop;
 mod stores;

@@ -33,11 +33,11 @@ use tempfile::TempDir;
 use crate::{copy, crash_everywhere, simulated};
 
 const RELEASES: [&str; 2] = ["5934fe6", "182da50"];
-const STORES: [StoreId; 3] = [StoreId(1), StoreId(2), StoreId(3)];
+pub(crate) const STORES: [StoreId; 3] = [StoreId(1), StoreId(2), StoreId(3)];
 const CLUSTER: ClusterId = ClusterId(7);
 const WAL: WalOptions = WalOptions { segment_bytes: 16 << 10 };
 
-fn unpack(release: &str) -> TempDir {
+pub(crate) fn unpack(release: &str) -> TempDir {
     let dir = TempDir::new().unwrap();
     for store in STORES {
         let disk = DirDisk::open(dir.path().join(format!("store{store}")), Route::Written).unwrap();
@@ -52,15 +52,14 @@ fn raftkv(dir: &Path, line: &str) -> Output {
 }
 
 /// Sends a command that is safe to repeat, and retries during elections.
-fn ask(store: &RunningStore, line: &str) -> String {
+pub(crate) fn ask(store: &RunningStore, line: &str) -> String {
     let mut client = RedisClient::open(store.address(), LONG).unwrap();
     let answer =
         || Some(client.ask(line)).filter(|reply| !reply.is_error("") || reply.is_error("ERR"));
     wait_for(line, LONG, answer).unwrap().text()
 }
 
-/// Starts the stores, checks all keys and sessions on each, and stops them.
-fn serves_everything(dir: &Path, stores: &[StoreId]) {
+pub(crate) fn start(dir: &Path, stores: &[StoreId]) -> Vec<RunningStore> {
     let network = Network::new();
     let start = |&store: &StoreId| {
         let data = dir.join(format!("store{store}"));
@@ -69,7 +68,12 @@ fn serves_everything(dir: &Path, stores: &[StoreId]) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         RunningStore::start(options, network.transport(store), listener).unwrap()
     };
-    let running: Vec<_> = stores.iter().map(start).collect();
+    stores.iter().map(start).collect()
+}
+
+/// Starts the stores, checks all keys and sessions on each, and stops them.
+fn serves_everything(dir: &Path, stores: &[StoreId]) {
+    let running = start(dir, stores);
 
     for store in &running {
         for (name, count) in [("checkpoint", "1"), ("tail", "2")] {

@@ -52,11 +52,19 @@ fn main() -> Result<ExitCode, Box<dyn Error>> {
 fn holds(line: &str, current: &BTreeSet<String>) -> bool {
     let Some((name, required)) = line.split_once(REQUIRES) else {
         return current.contains(line)
-            || current.contains(&line.replacen("pub fn ", "pub const fn ", 1));
+            || current.contains(&line.replacen("pub fn ", "pub const fn ", 1))
+            || current.iter().any(|other| without_private_tuple(other) == Some(line));
     };
     let was_required = |item| required.split_whitespace().any(|known| known == item);
     let mut traits = current.iter().filter_map(|line| line.split_once(REQUIRES));
     traits.any(|(other, items)| other == name && items.split_whitespace().all(was_required))
+}
+
+/// Returns the declaration of a tuple struct without its fields, if all of them are private.
+/// Programs can't tell it from a struct whose private fields have names.
+fn without_private_tuple(line: &str) -> Option<&str> {
+    let (head, fields) = line.strip_suffix(')')?.rsplit_once('(')?;
+    (head.contains("pub struct ") && fields.split(", ").all(|field| field == "_")).then_some(head)
 }
 
 fn list(json: &Path) -> Result<BTreeSet<String>, Box<dyn Error>> {

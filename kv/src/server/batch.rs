@@ -16,8 +16,8 @@
 //! request is rejected for lack of space, its writes are sent separately, so that reads and deletes
 //! can still succeed.
 //!
-//! Some commands can't be combined. For instance, a scan is never sent along with a write, or all
-//! replicas would have to execute it.
+//! Some commands can't be combined. For instance, a range is never sent along with a write, or all
+//! replicas would have to execute it, and the write would have to lock all regions.
 
 use bytes::Bytes;
 use kv_db::internal::arguments::Failure;
@@ -71,7 +71,7 @@ pub(crate) struct Pipeline {
     steps: Vec<ReplyStep>,
     bytes: usize,
     has_writes: bool,
-    has_scans: bool,
+    has_ranges: bool,
     has_scripts: bool,
     /// The number of operations that return an entire value. A scan counts as
     /// [`VALUES_ALWAYS_FIT`], since it can fill a response on its own.
@@ -122,7 +122,7 @@ impl Pipeline {
             Effect::Local => false,
             Effect::Read => self.has_scripts,
             Effect::Scan => self.has_writes,
-            Effect::Write => self.has_scans || self.has_scripts,
+            Effect::Write => self.has_ranges || self.has_scripts,
             Effect::Script => !self.has_scripts || self.ops.len() >= SCRIPTS_MAX,
             Effect::Alone => true,
         }
@@ -163,7 +163,7 @@ impl Pipeline {
         let mut is_write = false;
         for op in &self.ops[before..] {
             is_write |= !op.is_read_only();
-            self.has_scans |= matches!(op, Op::Scan { .. });
+            self.has_ranges |= is_range(op);
             self.bytes += op_bytes(op);
             self.values += match op {
                 Op::Scan { .. } => VALUES_ALWAYS_FIT,

@@ -221,7 +221,7 @@ impl Connection {
                 let queued = self.session.transaction.is_some()
                     && spec.is_some_and(|s| s.in_transaction == InTransaction::Queued);
                 let effect = match spec {
-                    Some(spec) if !queued => spec.effect,
+                    Some(spec) if !queued => spec.effect_in_pipeline(),
                     _ => Effect::Local,
                 };
                 if self.batch.is_closed_to(effect, args.len(), bytes) {

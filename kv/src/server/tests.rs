@@ -185,6 +185,36 @@ fn a_client_can_only_execute_a_limited_number_of_commands_at_a_time() {
     assert!(turns >= 4);
 }
 
+/// The write would have to lock all regions, and would fail if any of them were down.
+#[test]
+fn a_command_on_all_keys_shares_no_request_with_a_write() {
+    for (pipeline, expected) in [
+        ("SET a 1;DBSIZE;SET b 1", &[1, 1, 1][..]),
+        ("SET a 1;KEYS *;SET b 1", &[1, 1, 1]),
+        ("SET a 1;SCAN 0;SET b 1", &[1, 1, 1]),
+        ("SET a 1;GET a;FLUSHALL;GET a;SET b 1", &[2, 1, 2]),
+        ("GET a;FLUSHDB;SET b 1", &[1, 1, 1]),
+        ("GET a;DBSIZE;KEYS *;SET b 1;SET c 1", &[3, 2]),
+        ("MULTI;SET a 1;DBSIZE;FLUSHALL;EXEC", &[3]),
+        ("ONCE 1 1 DBSIZE;ONCE 1 2 FLUSHALL", &[1, 1]),
+    ] {
+        let (mut world, mut connection, mut client) = unserved_connection();
+        let text = pipeline.replace(';', "\r\n") + "\r\n";
+        client.write_all(text.as_bytes()).unwrap();
+        while world.counters.bytes_in < text.len() as u64 {
+            connection.can_read = true;
+            connection.read(&mut world, &mut [0; 1024]).unwrap();
+        }
+
+        let mut sizes = Vec::new();
+        while let Some(request) = connection.dispatch(&mut world, &mut Vec::new()) {
+            sizes.push(request.ops.len());
+            connection.complete(&mut world, Err(Error::StaleCommand));
+        }
+        assert_eq!(sizes, expected, "{pipeline}");
+    }
+}
+
 #[test]
 fn answers_of_several_connections_do_not_wait_for_each_other() {
     let server = Running::start();

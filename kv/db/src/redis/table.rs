@@ -98,6 +98,18 @@ impl Spec {
         ["auth", "hello", "quit", "reset"].contains(&self.name)
     }
 
+    /// Returns how the command combines with others in a pipeline. A command without keys concerns
+    /// all of them, so its request would lock every region if it had a write.
+    #[inline]
+    #[must_use]
+    pub fn effect_in_pipeline(&self) -> Effect {
+        match (self.effect, self.keys) {
+            (Effect::Read, (0, ..)) => Effect::Scan,
+            (Effect::Write, (0, ..)) => Effect::Alone,
+            (effect, _) => effect,
+        }
+    }
+
     /// Checks the number of arguments, and the subcommand if there is one.
     pub fn check(&self, args: &[Bytes]) -> Result<(), Failure> {
         if !takes(self.arity, args) {

@@ -22,7 +22,7 @@ pub use crate::persist::recovery::check as check_checkpoints;
 pub use crate::persist::snapshot::{load_backup, read_backup};
 use crate::redis::script::Program;
 pub use crate::redis::script::{Mode, Script};
-pub use crate::redis::{arguments, reply, resp, table};
+pub use crate::redis::{arguments, compiles, reply, resp, table};
 use crate::service::RegionInfo;
 pub use crate::service::backup::download::{Download, NextPage, Page, write_backup};
 pub use crate::service::backup::salvage;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kv_db::internal::reply::{self, MISMATCH, Shape, error_text};
 use kv_db::internal::resp::{Output, Version};
-use kv_db::internal::{Mode, Script, pattern};
+use kv_db::internal::{Mode, Script, compiles, pattern};
 
 use crate::answer::Error;
 use crate::command::{OpError, OpResult};
@@ -114,11 +114,12 @@ pub(crate) fn write(
 
 fn script((sha, script): &(Sha, Script), reply: &Bytes, to: &mut ReplyContext<'_>) {
     let mut writer = to.output.writer(to.version);
-    let is_load = script.mode == Mode::Compile;
-    if is_load && reply.is_empty() {
+    if script.mode == Mode::Compile && reply.is_empty() {
         return writer.string(sha);
     }
-    if is_load || reply.starts_with(b"-ERR Error compiling script") {
+
+    // A script can return any error, so the text doesn't tell whether it has compiled.
+    if reply.starts_with(b"-") && to.scripts.get(sha).is_some_and(|source| !compiles(&source)) {
         to.scripts.remove(sha);
     }
     writer.raw(reply);

@@ -40,6 +40,12 @@ pub(crate) fn evaluate(
         .unwrap_or_else(|_| Err("ERR the interpreter has failed; please report this bug".into()))
 }
 
+/// Returns whether a script is valid. The calling thread compiles it, unless it has already.
+#[must_use]
+pub fn compiles(source: &Bytes) -> bool {
+    panic::catch_unwind(AssertUnwindSafe(|| lua::compile(source).is_ok())).unwrap_or(false)
+}
+
 struct Commands<'w, 'a, 'b>(&'w mut Workspace<'a, 'b>);
 
 impl lua::Store for Commands<'_, '_, '_> {

@@ -39,3 +39,13 @@ impl Interpreter {
         }
     }
 }
+
+#[cfg(feature = "lua")]
+pub use self::interpreter::compiles;
+
+/// Without Lua, no script compiles.
+#[cfg(not(feature = "lua"))]
+#[must_use]
+pub fn compiles(_: &bytes::Bytes) -> bool {
+    false
+}

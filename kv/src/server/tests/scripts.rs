@@ -61,6 +61,25 @@ fn the_cache_only_has_scripts_that_compile() {
 }
 
 #[test]
+fn the_text_of_an_error_does_not_decide_whether_a_script_is_cached() {
+    const ERROR: &str = "ERR Error compiling script (new function): user_script:1: no";
+    with_client(|client| {
+        for (source, is_cached) in [
+            (format!("return redis.error_reply('{ERROR}')"), 1),
+            (format!("error({{err = '{ERROR}'}})"), 1),
+            ("#!python\nreturn 1".to_owned(), 0),
+            ("\x1bLua".to_owned(), 0),
+            // The thread that serves clients has a smaller stack than those for scripts.
+            ("return function() ".repeat(1000), 0),
+        ] {
+            must_fail(client, &source, "");
+            let sha = sha1_smol::Sha1::from(&source).digest();
+            client.ask(&format!("SCRIPT EXISTS {sha}"), &format!("*1 :{is_cached}"));
+        }
+    });
+}
+
+#[test]
 fn scripts_keep_their_place_in_pipelines_and_transactions() {
     const INCR: &str = "EVAL \"return redis.call('incr', KEYS[1])\" 1 n";
     const FAIL: &str = "EVAL \"redis.call('incr', 'n') error({err = 'NO'})\" 0";

@@ -90,6 +90,8 @@ pub(crate) struct EventLoop {
     deadlines: VecDeque<Deadline>,
     /// When to try again, if a connection couldn't be accepted.
     accept_at: Option<Instant>,
+    /// A failure to accept was logged, and not all waiting clients have been accepted since.
+    has_logged_failure: bool,
     /// The limit on clients was already logged.
     has_logged_limit: bool,
     excess: ExcessClients,
@@ -123,6 +125,7 @@ impl EventLoop {
             submissions: Vec::new(),
             deadlines: VecDeque::new(),
             accept_at: None,
+            has_logged_failure: false,
             has_logged_limit: false,
             excess: ExcessClients::default(),
             sweep_at,
@@ -153,10 +156,7 @@ impl EventLoop {
             if self.excess.deadline().is_some_and(|at| at <= self.world.now) {
                 self.serve_excess();
             }
-            if self.accept_at.is_some_and(|at| at <= self.world.now) {
-                self.accept_at = None;
-                self.accept();
-            }
+            self.resume_accepting();
             std::mem::swap(&mut self.runnable, &mut round);
             for slot in round.drain(..) {
                 self.serve(slot);
@@ -241,6 +241,12 @@ impl EventLoop {
         }
     }
 
+    fn resume_accepting(&mut self) {
+        if self.accept_at.take_if(|at| *at <= self.world.now).is_some() {
+            self.accept();
+        }
+    }
+
     /// Accepts all new connections.
     fn accept(&mut self) {
         if self.stop.load(Ordering::SeqCst) {
@@ -258,11 +264,14 @@ impl EventLoop {
                         log::debug!("client {peer}: {e}");
                     }
                 }
-                Err(e) if e.kind() == io::ErrorKind::WouldBlock => return,
+                Err(e) if e.kind() == io::ErrorKind::WouldBlock => {
+                    self.has_logged_failure = false;
+                    return;
+                }
                 Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
                 Err(e) if e.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(e) => {
-                    if self.accept_at.is_none() {
+                    if !std::mem::replace(&mut self.has_logged_failure, true) {
                         log::warn!("can't accept connections for now: {e}");
                     }
                     self.accept_at = Some(self.world.now + ACCEPT_PAUSE);
@@ -657,6 +666,69 @@ impl ServerState {
             client_bytes: 0,
             plaintext: Vec::new(),
             load: Arc::default(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::os::fd::OwnedFd;
+
+    use super::*;
+    use crate::server::{RedisServer, StoreInfo};
+
+    thread_local! {
+        static WARNINGS: Cell<usize> = const { Cell::new(0) };
+    }
+
+    struct CountWarnings;
+
+    impl log::Log for CountWarnings {
+        fn enabled(&self, _: &log::Metadata<'_>) -> bool {
+            true
+        }
+
+        fn log(&self, _: &log::Record<'_>) {
+            WARNINGS.set(WARNINGS.get() + 1);
+        }
+
+        fn flush(&self) {}
+    }
+
+    struct NoStore;
+
+    impl Backend for NoStore {
+        fn submit(&self, _: &mut Vec<(Request, KvCallback)>) {}
+
+        fn status(&self) -> StoreInfo {
+            StoreInfo::starting(1)
+        }
+    }
+
+    #[test]
+    fn a_failure_to_accept_is_logged_once_while_it_lasts() {
+        log::set_logger(&CountWarnings).unwrap();
+        log::set_max_level(log::LevelFilter::Warn);
+
+        // A connected socket can't accept anything.
+        let mut other = TcpListener::bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let broken = std::net::TcpStream::connect(other.local_addr().unwrap()).unwrap();
+        let broken = OwnedFd::from(broken).into();
+        let server = RedisServer::new(broken, Arc::new(NoStore), RedisOptions::default()).unwrap();
+        let mut event_loop = server.event_loop;
+
+        for outage in 1..=2 {
+            event_loop.accept();
+            for _ in 0..3 {
+                event_loop.world.now += ACCEPT_PAUSE;
+                event_loop.resume_accepting();
+            }
+            assert_eq!(WARNINGS.get(), outage);
+
+            std::mem::swap(&mut event_loop.listener, &mut other);
+            event_loop.accept();
+            std::mem::swap(&mut event_loop.listener, &mut other);
         }
     }
 }

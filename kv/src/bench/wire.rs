@@ -3,10 +3,10 @@
 use std::collections::VecDeque;
 use std::io::{ErrorKind, Write};
 use std::net::SocketAddr;
-use std::ops::Range;
 use std::time::Instant;
 
 use bytes::Bytes;
+use kv_db::internal::resp::{NoReply, Reply, parse_reply};
 use mio::{Events, Interest, Poll, Token};
 
 use crate::bench::BenchError;
@@ -130,10 +130,8 @@ impl BenchConnection {
     /// Returns the error for a connection that the store has closed, with its reason if it gave one.
     fn closed(&self, last: &[u8]) -> BenchError {
         let input = [&self.input, last].concat();
-        self.failed(match read_reply(&input) {
-            Ok(Some((Reply::Error(text), _))) => {
-                std::io::Error::other(input[text].escape_ascii().to_string())
-            }
+        self.failed(match parse_reply(&input) {
+            Ok((Reply::Error(text), _)) => std::io::Error::other(text.escape_ascii().to_string()),
             _ => ErrorKind::UnexpectedEof.into(),
         })
     }
@@ -172,18 +170,18 @@ impl BenchConnection {
     /// Calls `on` for each reply.
     fn answers(&mut self, mut on: impl FnMut(LoadJob, JobResult)) -> Result<(), BenchError> {
         let mut at = 0;
-        while let Some((reply, len)) =
-            read_reply(&self.input[at..]).map_err(BenchError::Protocol)?
-        {
-            let rest = &self.input[at..];
-            let outcome = match reply {
-                Reply::Fine => JobResult::Done,
-                Reply::Value(None) => JobResult::Found(None),
-                Reply::Value(Some(value)) => {
-                    JobResult::Found(Some(Bytes::copy_from_slice(&rest[value])))
+        loop {
+            let (outcome, len) = match parse_reply(&self.input[at..]) {
+                Ok((Reply::Line(_), len)) => (JobResult::Done, len),
+                Ok((Reply::Value(value), len)) => {
+                    (JobResult::Found(value.map(Bytes::copy_from_slice)), len)
                 }
-                Reply::Error(text) => {
-                    JobResult::Failed(String::from_utf8_lossy(&rest[text]).into_owned())
+                Ok((Reply::Error(text), len)) => {
+                    (JobResult::Failed(String::from_utf8_lossy(text).into_owned()), len)
+                }
+                Err(NoReply::PartialLine | NoReply::PartialValue(_)) => break,
+                Ok((Reply::List(_), _)) | Err(NoReply::Malformed) => {
+                    return Err(BenchError::Protocol(NOT_RESP.into()));
                 }
             };
             let Some(job) = self.sent.pop_front() else {
@@ -199,44 +197,7 @@ impl BenchConnection {
     }
 }
 
-/// Data is given as a position in the buffer.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Reply {
-    Fine,
-    Value(Option<Range<usize>>),
-    Error(Range<usize>),
-}
-
-/// Parses the next reply and returns its length as well, or `None` if it is incomplete.
-pub(super) fn read_reply(input: &[u8]) -> Result<Option<(Reply, usize)>, String> {
-    let Some(end) = input.windows(2).position(|pair| pair == b"\r\n") else { return Ok(None) };
-    let (head, after) = (input.get(1..end).ok_or(NOT_RESP)?, end + 2);
-    let reply = match input[0] {
-        b'+' | b':' => Reply::Fine,
-        b'-' => Reply::Error(1..end),
-        b'_' => Reply::Value(None),
-        b'$' => match number(head) {
-            Some(-1) => Reply::Value(None),
-            Some(len) => {
-                let value = after..after + usize::try_from(len).map_err(|_| NOT_RESP)?;
-                if input.len() < value.end + 2 {
-                    return Ok(None);
-                }
-                let end = value.end + 2;
-                return Ok(Some((Reply::Value(Some(value)), end)));
-            }
-            None => return Err(NOT_RESP.into()),
-        },
-        _ => return Err(NOT_RESP.into()),
-    };
-    Ok(Some((reply, after)))
-}
-
 const NOT_RESP: &str = "this is not a reply of a Redis server; check the address";
-
-fn number(text: &[u8]) -> Option<i64> {
-    std::str::from_utf8(text).ok()?.parse().ok()
-}
 
 /// Keys per command.
 const KEYS: usize = 256;
@@ -320,34 +281,4 @@ fn ask(store: &mut AdminConnection, command: &[u8], keys: &[Expected]) -> Result
 
 fn failed(error: AskError) -> BenchError {
     BenchError::Request(error.to_string())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_reply_is_parsed_once_it_is_complete() {
-        let cases: [(&[u8], Reply); 6] = [
-            (b"+OK\r\n", Reply::Fine),
-            (b":12\r\n", Reply::Fine),
-            (b"-ERR no\r\n", Reply::Error(1..7)),
-            (b"$3\r\na\r\n\r\n", Reply::Value(Some(4..7))),
-            (b"$-1\r\n", Reply::Value(None)),
-            (b"_\r\n", Reply::Value(None)),
-        ];
-        for (input, reply) in cases {
-            for cut in 0..input.len() {
-                assert_eq!(read_reply(&input[..cut]), Ok(None), "{cut} of {reply:?}");
-            }
-            assert_eq!(read_reply(&[input, b"more"].concat()), Ok(Some((reply, input.len()))));
-        }
-    }
-
-    #[test]
-    fn malformed_replies_are_errors() {
-        for input in [&b"HTTP/1.1 400\r\n"[..], b"$x\r\n", b"*-2\r\n", b"$-2\r\n", b"\r\n"] {
-            assert!(read_reply(input).is_err(), "{}", input.escape_ascii());
-        }
-    }
 }

@@ -28,6 +28,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 pub use kv_db::client::{Attempt, Client, ClientLink, ClientOptions, ClientSession, ClientStep};
+use kv_db::internal::resp::{NoReply, Reply, parse_reply};
 use raftstore::transport::tls::{Tls, TlsError};
 use raftstore::{Refusal, StoreId, Unknown};
 
@@ -155,23 +156,21 @@ pub(crate) fn put_command(words: &[impl AsRef<[u8]>], out: &mut Vec<u8>) {
 /// Reads a reply (i.e. a value or an error message). For a list, this is the number of elements,
 /// which follow as separate replies. Missing values are empty.
 pub(crate) fn read_reply(connection: &mut impl BufRead) -> io::Result<Result<Vec<u8>, String>> {
-    let mut line = Vec::new();
-    connection.by_ref().take(1024).read_until(b'\n', &mut line)?;
-    let line = line.strip_suffix(b"\r\n").ok_or(io::ErrorKind::UnexpectedEof)?;
-    match line.split_first() {
-        Some((b'$', b"-1")) => Ok(Ok(Vec::new())),
-        Some((b'$', digits)) => {
-            let len = std::str::from_utf8(digits).ok().and_then(|text| text.parse().ok());
-            let len =
-                len.filter(|len| *len <= REPLY_BYTES_MAX).ok_or(io::ErrorKind::InvalidData)?;
-            let mut reply = vec![0; len + 2];
-            connection.read_exact(&mut reply)?;
-            reply.truncate(len);
-            Ok(Ok(reply))
-        }
-        Some((b'+' | b':' | b'*', text)) => Ok(Ok(text.to_vec())),
-        Some((b'-', text)) => Ok(Err(String::from_utf8_lossy(text).into_owned())),
-        _ => Err(io::ErrorKind::InvalidData.into()),
+    let mut input = Vec::new();
+    connection.by_ref().take(1024).read_until(b'\n', &mut input)?;
+    if let Err(NoReply::PartialValue(missing @ ..=REPLY_BYTES_MAX)) = parse_reply(&input) {
+        let line = input.len();
+        input.resize(line + missing, 0);
+        connection.read_exact(&mut input[line..])?;
+    }
+
+    match parse_reply(&input).map(|(reply, _)| reply) {
+        Ok(Reply::Line(text)) => Ok(Ok(text.to_vec())),
+        Ok(Reply::Value(value)) => Ok(Ok(value.unwrap_or_default().to_vec())),
+        Ok(Reply::List(len)) => Ok(Ok(len.to_string().into())),
+        Ok(Reply::Error(text)) => Ok(Err(String::from_utf8_lossy(text).into_owned())),
+        Err(NoReply::PartialLine) => Err(io::ErrorKind::UnexpectedEof.into()),
+        Err(_) => Err(io::ErrorKind::InvalidData.into()),
     }
 }
 

@@ -47,6 +47,8 @@
 //! | map | `*<2n>` line | `%<n>` line |
 //! | set | `*<n>` line | `~<n>` line |
 
+mod reader;
+
 use std::collections::VecDeque;
 use std::fmt;
 use std::io::{self, IoSlice, Write};
@@ -55,6 +57,7 @@ use std::slice::Iter;
 
 use bytes::{Buf, Bytes, BytesMut};
 
+pub use self::reader::{NoReply, Reply, parse_reply};
 use crate::command::SHARED_BYTES_MIN;
 use crate::command::limits;
 

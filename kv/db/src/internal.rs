@@ -5,6 +5,7 @@
 
 use raftstore::{Region, StoreId};
 
+pub use crate::command::meaning::Meaning;
 pub use crate::command::remedy::Remedy;
 use crate::command::{Op, OpError, OpResult};
 use crate::engine::{MemReader, Read};
@@ -29,27 +30,6 @@ pub use crate::service::backup::salvage;
 
 pub mod pattern {
     pub use crate::command::pattern::{STEPS_MAX, bounds, matches};
-}
-
-pub mod meaning {
-    use bytes::Bytes;
-
-    use crate::command::Op;
-
-    #[must_use]
-    pub fn matching(pattern: Bytes) -> Op {
-        Op::matching(pattern)
-    }
-
-    #[must_use]
-    pub fn watch(key: Bytes, token: i64) -> Op {
-        Op::watch(key, token)
-    }
-
-    #[must_use]
-    pub fn unwritten(key: Bytes, token: i64) -> Op {
-        Op::unwritten(key, token)
-    }
 }
 
 #[inline]

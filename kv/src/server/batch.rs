@@ -24,7 +24,7 @@ use kv_db::internal::arguments::Failure;
 use kv_db::internal::reply::Shape;
 use kv_db::internal::table::{Effect, Translate};
 use kv_db::internal::{
-    self, Mode, Remedy, Script, exceeded, is_range, meaning, op_bytes, returns_old,
+    self, Meaning, Mode, Remedy, Script, exceeded, is_range, op_bytes, returns_old,
 };
 
 use crate::Program;
@@ -268,7 +268,7 @@ impl Pipeline {
         for Watched { key, value, expires, token } in watched {
             self.bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
             self.ops.push(Op::Check { key: key.clone(), value, expires, dependent: 0 });
-            self.ops.extend(token.map(|token| meaning::unwritten(key, token)));
+            self.ops.extend(token.map(|token| Meaning::unwritten(key, token).wrap()));
         }
         begin
     }

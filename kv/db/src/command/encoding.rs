@@ -28,7 +28,7 @@ use raftstore::codec::{self, CodecError, Reader};
 use raftstore::{StoreChange, StoreChangeError};
 
 use crate::command::body::Body;
-use crate::command::conditions::{DIFFERS, Test, UNWRITTEN};
+use crate::command::meaning::Meaning;
 use crate::command::{
     Cf, Condition, Expiry, KEY_BYTES_MAX, OPS_MAX, Op, OpError, OpResult, REQUEST_BYTES_MAX,
     Request, Response, Session, VALUE_BYTES_MAX,
@@ -158,13 +158,6 @@ pub(crate) fn stamp(request: &[u8], time: u64) -> Result<Bytes, CodecError> {
 }
 
 fn check(op: &Op) -> Result<(), LimitExceeded> {
-    if !Cf::OF_CLIENTS.contains(&op.cf()) && !op.is_watch() {
-        return match op.pattern().map(Bytes::len) {
-            None => Err(LimitExceeded::Family),
-            Some(..=VALUE_BYTES_MAX) => Ok(()),
-            Some(len) => Err(LimitExceeded::Value(len)),
-        };
-    }
     let key = |key: &Bytes| match key.len() {
         ..=KEY_BYTES_MAX => Ok(()),
         len => Err(LimitExceeded::Key(len)),
@@ -173,6 +166,13 @@ fn check(op: &Op) -> Result<(), LimitExceeded> {
         ..=VALUE_BYTES_MAX => Ok(()),
         len => Err(LimitExceeded::Value(len)),
     };
+    if !Cf::OF_CLIENTS.contains(&op.cf()) {
+        return match op.meaning() {
+            Some(Meaning::Keys { pattern }) => value(pattern),
+            Some(Meaning::Watch { key: k, .. }) => key(k),
+            _ => Err(LimitExceeded::Family),
+        };
+    }
     match op {
         Op::Get { key: k, .. }
         | Op::Exists { key: k, .. }
@@ -222,10 +222,10 @@ fn tag_of(op: &Op) -> u8 {
         Op::DeleteExpired { .. } => tag::DELETE_EXPIRED,
         Op::DeleteAll => tag::DELETE_ALL,
         Op::ChangeStores { .. } => tag::CHANGE_STORES,
-        Op::Check { expires, .. } => match Test::of(*expires) {
-            Test::Same => tag::CHECK,
-            Test::Differs => tag::CHECK_DIFFERS,
-            Test::Unwritten => tag::CHECK_UNWRITTEN,
+        Op::Check { .. } => match op.meaning() {
+            Some(Meaning::Differs { .. }) => tag::CHECK_DIFFERS,
+            Some(Meaning::Unwritten { .. }) => tag::CHECK_UNWRITTEN,
+            _ => tag::CHECK,
         },
     }
 }
@@ -288,7 +288,8 @@ fn put_op(out: &mut Vec<u8>, op: &Op) {
             codec::put_number(out, u64::from(*limit));
         }
         Op::Check { key, value, expires, dependent } => {
-            put_check(out, (key, value.as_deref()), *expires, *dependent);
+            let expires = op.meaning().is_none().then_some(*expires);
+            put_check(out, (key, value.as_deref()), expires, *dependent);
         }
         Op::DeleteAll => codec::put_string(out, b""),
     }
@@ -297,12 +298,12 @@ fn put_op(out: &mut Vec<u8>, op: &Op) {
 fn put_check(
     out: &mut Vec<u8>,
     (key, value): (&[u8], Option<&[u8]>),
-    expires: i64,
+    expires: Option<i64>,
     dependent: u32,
 ) {
     codec::put_string(out, key);
     codec::put_optional(out, value);
-    if Test::of(expires) == Test::Same {
+    if let Some(expires) = expires {
         codec::put_signed(out, expires);
     }
     codec::put_number(out, u64::from(dependent));
@@ -416,8 +417,7 @@ fn read_op<'a>(from: &mut Reader<'a>) -> Result<Op<&'a [u8]>, CodecError> {
         0 => Cf::Default,
         1 => Cf::Lock,
         2 => Cf::Write,
-        3 if tag == tag::SCAN => return read_matching(from),
-        3 if tag == tag::ADD => Cf::Session,
+        3 => return read_meaning(from, tag).map(Meaning::wrap),
         _ => return Err(CodecError::Malformed { what: "column family" }),
     };
     let key = from.string(KEY_BYTES_MAX, "key")?;
@@ -461,16 +461,26 @@ fn read_op<'a>(from: &mut Reader<'a>) -> Result<Op<&'a [u8]>, CodecError> {
     })
 }
 
-/// Decodes an [`Op::matching`], in which everything but the pattern is fixed.
+/// Decodes an operation in column family 3.
 #[cold]
-fn read_matching<'a>(from: &mut Reader<'a>) -> Result<Op<&'a [u8]>, CodecError> {
+fn read_meaning<'a>(from: &mut Reader<'a>, tag: u8) -> Result<Meaning<&'a [u8]>, CodecError> {
     const WHAT: &str = "pattern";
-    let pattern = from.string(VALUE_BYTES_MAX, WHAT)?;
-    from.string(0, WHAT)?;
-    if from.number(WHAT)? != u64::from(u32::MAX) || from.flag(WHAT)? || !from.flag(WHAT)? {
-        return Err(CodecError::Malformed { what: WHAT });
+    match tag {
+        tag::ADD => {
+            let key = from.string(KEY_BYTES_MAX, "key")?;
+            Ok(Meaning::Watch { key, token: from.signed("delta")? })
+        }
+        // Everything but the pattern is fixed.
+        tag::SCAN => {
+            let pattern = from.string(VALUE_BYTES_MAX, WHAT)?;
+            from.string(0, WHAT)?;
+            if from.number(WHAT)? != u64::from(u32::MAX) || from.flag(WHAT)? || !from.flag(WHAT)? {
+                return Err(CodecError::Malformed { what: WHAT });
+            }
+            Ok(Meaning::Keys { pattern })
+        }
+        _ => Err(CodecError::Malformed { what: "column family" }),
     }
-    Ok(Op::matching(pattern))
 }
 
 /// Decodes an operation without a column family, since it's about expiry.
@@ -506,13 +516,7 @@ fn read_expiring_op<'a>(
             StoreChange::decode(key)?;
             Op::ChangeStores { change: key }
         }
-        tag::CHECK | tag::CHECK_DIFFERS | tag::CHECK_UNWRITTEN => Op::Check {
-            key,
-            value: from.optional(VALUE_BYTES_MAX, "expected value")?,
-            expires: read_expires(from, tag)?,
-            dependent: u32::try_from(from.number("dependent operations")?)
-                .map_err(|_| CodecError::Malformed { what: "dependent operations" })?,
-        },
+        tag::CHECK | tag::CHECK_DIFFERS | tag::CHECK_UNWRITTEN => read_check(from, tag, key)?,
         tag::DELETE_EXPIRED if key.is_empty() => Op::DeleteExpired {
             limit: u32::try_from(from.number("limit")?)
                 .map_err(|_| CodecError::Malformed { what: "limit" })?,
@@ -521,16 +525,24 @@ fn read_expiring_op<'a>(
     })
 }
 
-/// Decodes the `expires` of an [`Op::Check`].
-fn read_expires(from: &mut Reader<'_>, tag: u8) -> Result<i64, CodecError> {
-    Ok(match tag {
-        tag::CHECK_DIFFERS => DIFFERS,
-        tag::CHECK_UNWRITTEN => UNWRITTEN,
-        _ => match from.signed("expiry")? {
-            // In an older log, these are times that no key has.
-            DIFFERS | UNWRITTEN => i64::MIN,
-            expires => expires,
-        },
+fn read_check<'a>(
+    from: &mut Reader<'a>,
+    tag: u8,
+    key: &'a [u8],
+) -> Result<Op<&'a [u8]>, CodecError> {
+    const WHAT: &str = "dependent operations";
+    let value = from.optional(VALUE_BYTES_MAX, "expected value")?;
+    let expires = (tag == tag::CHECK).then(|| from.signed("expiry")).transpose()?;
+    let dependent =
+        u32::try_from(from.number(WHAT)?).map_err(|_| CodecError::Malformed { what: WHAT })?;
+
+    let check = |expires| Op::Check { key, value, expires, dependent };
+    Ok(match expires {
+        None if tag == tag::CHECK_DIFFERS => Meaning::Differs { key, value, dependent }.wrap(),
+        None => Meaning::Unwritten { key, token: value, dependent }.wrap(),
+        // In an older log, this is just a time that no key has.
+        Some(expires) if check(expires).meaning().is_some() => check(i64::MIN),
+        Some(expires) => check(expires),
     })
 }
 

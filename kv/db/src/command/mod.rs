@@ -44,9 +44,9 @@
 pub(crate) mod admin;
 pub mod answer;
 pub(crate) mod body;
-pub(crate) mod conditions;
 pub mod encoding;
 pub mod limits;
+pub(crate) mod meaning;
 pub(crate) mod pattern;
 pub(crate) mod remedy;
 pub(crate) mod step;
@@ -345,32 +345,6 @@ impl<B> Op<B> {
             | Op::DeleteExpired { .. }
             | Op::DeleteAll
             | Op::ChangeStores { .. } => None,
-        }
-    }
-}
-
-impl<B: AsRef<[u8]> + Default> Op<B> {
-    /// Returns all keys that match a [pattern](crate::command::pattern) ([`OpResult::Pairs`]), or fails if
-    /// they don't fit. A log may only contain this from [`admin::ADMIN_VERSION`] on.
-    ///
-    /// [`Op`] can't get new variants, so this is a scan of a column family that clients can't use.
-    pub(crate) fn matching(pattern: B) -> Op<B> {
-        let (start, end) = (pattern, B::default());
-        Op::Scan { cf: Cf::Session, start, end, limit: u32::MAX, reverse: false, keys_only: true }
-    }
-
-    /// Returns the pattern of an [`Op::matching`].
-    pub(crate) fn pattern(&self) -> Option<&B> {
-        match self {
-            Op::Scan {
-                cf: Cf::Session,
-                start,
-                end,
-                limit: u32::MAX,
-                reverse: false,
-                keys_only: true,
-            } => end.as_ref().is_empty().then_some(start),
-            _ => None,
         }
     }
 }

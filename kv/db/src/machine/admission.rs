@@ -10,6 +10,7 @@
 
 use crate::command::answer::Error;
 use crate::command::encoding::Ops;
+use crate::command::meaning::Meaning;
 use crate::command::{Condition, Op};
 use crate::engine::{MemReader, Read};
 
@@ -76,7 +77,7 @@ pub(crate) fn never_adds(op: &Op<&[u8]>) -> bool {
         | Op::Check { .. }
         | Op::ChangeStores { .. } => true,
         // The tokens of watched keys have a limit of their own.
-        op => op.is_read_only() || op.is_watch(),
+        op => op.is_read_only() || matches!(op.meaning(), Some(Meaning::Watch { .. })),
     }
 }
 

@@ -10,6 +10,7 @@ use raftstore::{Epoch, LocalRead as _, Machine as _, Refusal, Region, StoreChang
 use super::*;
 use crate::command::admin::{ADMIN_VERSION, Admin, WallOffset};
 use crate::command::answer::{self, Answer, Error};
+use crate::command::meaning::Meaning;
 use crate::command::{Condition, Expiry, Op, OpResult, Response, VALUE_BYTES_MAX};
 use crate::machine::clock::Track;
 use crate::machine::query::{Ask, Query};
@@ -207,12 +208,12 @@ fn older_stores_get_no_operation_that_they_cannot_decode() {
         assert!(query.confirmed(RegionId::FIRST).is_none());
     };
 
-    let watched = scene.submit(Op::watch("k".into(), 1));
+    let watched = scene.submit(Meaning::Watch { key: "k".into(), token: 1 }.wrap());
     confirm();
     confirm();
     assert_eq!(watched.try_recv().unwrap().unwrap().results, [OpResult::Exists(false)]);
 
-    let compared = scene.submit(Op::unless_equal("k".into(), "v".into()));
+    let compared = scene.submit(Meaning::unless_equal("k".into(), "v".into()).wrap());
     confirm();
     assert!(
         matches!(compared.try_recv(), Ok(Err(Error::Rejected(why))) if why.contains("upgrade"))

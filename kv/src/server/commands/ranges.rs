@@ -1,7 +1,7 @@
 //! `SCAN` and `KEYS`.
 
 use bytes::Bytes;
-use kv_db::internal::meaning;
+use kv_db::internal::Meaning;
 use kv_db::internal::pattern::bounds;
 use kv_db::internal::reply::Shape;
 
@@ -52,7 +52,7 @@ pub(super) fn scan(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure>
 }
 
 pub(super) fn keys(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> {
-    ctx.batch.ask(Shape::Keys, meaning::matching(args[1].clone()));
+    ctx.batch.ask(Shape::Keys, Meaning::Keys { pattern: args[1].clone() }.wrap());
     Ok(())
 }
 

@@ -1,7 +1,7 @@
 //! Transactions and sessions.
 
 use bytes::Bytes;
-use kv_db::internal::meaning;
+use kv_db::internal::Meaning;
 use kv_db::internal::table::{Effect, find};
 
 use crate::command::{Op, Request, Session};
@@ -81,7 +81,11 @@ pub(super) fn watch(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure
         .iter()
         .flat_map(|key| {
             let expiry = Op::ExpiresAt { key: key.clone(), remaining: false };
-            [Op::get(key.clone()), expiry, meaning::watch(key.clone(), fastrand::i64(..))]
+            [
+                Op::get(key.clone()),
+                expiry,
+                Meaning::Watch { key: key.clone(), token: fastrand::i64(..) }.wrap(),
+            ]
         })
         .collect();
     ctx.batch.answer(Reply::Watch { keys }, ops);

@@ -13,7 +13,7 @@ use raftstore::{Epoch, Refusal, Region, RegionId, StoreChange};
 
 use self::expiry::{Deadline, delete_expired, expire, set_deadline};
 use crate::command::answer::{Answer, Error};
-use crate::command::conditions::Test;
+use crate::command::meaning::Meaning;
 use crate::command::pattern;
 use crate::command::step::{Lock, Skips};
 use crate::command::{
@@ -36,7 +36,7 @@ const STEPS_PER_BYTE: usize = 16;
 pub(crate) fn first_outside<'a>(op: &Op<&'a [u8]>, region: &Region) -> Option<&'a [u8]> {
     let outside = |key: &'a [u8]| (!region.contains(key)).then_some(key);
     match *op {
-        Op::Scan { .. } if op.pattern().is_some() => None,
+        Op::Scan { .. } if matches!(op.meaning(), Some(Meaning::Keys { .. })) => None,
         Op::Scan { start, end, .. } | Op::Count { start, end, .. } => {
             let is_end = end.is_empty() || end == region.end_key.as_slice();
             let start = if start.is_empty() { None } else { outside(start) };
@@ -65,7 +65,10 @@ pub(crate) fn finds_expired(
 ) -> bool {
     let time = state.region(region).map_or(0, |region| region.time);
     let content = state.content().data(region);
-    let mut ops = request.ops.iter().filter(|op| op.cf() == Cf::Default || op.pattern().is_some());
+    let mut ops = request
+        .ops
+        .iter()
+        .filter(|op| op.cf() == Cf::Default || matches!(op.meaning(), Some(Meaning::Keys { .. })));
     ops.any(|op| match op.key() {
         Some(key) => content.expiry(key).is_some_and(|at| time < at && at <= now),
         None => content.count_expired(now) > content.count_expired(time),
@@ -199,10 +202,10 @@ impl<'r> ReadBudget<'r> {
             Op::Length { cf, key } => {
                 OpResult::Length(self.get(from, cf, key).map_or(0, |value| value.len() as u64))
             }
-            Op::Scan { start, .. } if op.pattern().is_some() => {
-                self.matching(from, start).unwrap_or_else(OpResult::Failed)
-            }
             Op::Scan { cf, start, end, limit, reverse, keys_only } => {
+                if let Some(Meaning::Keys { pattern }) = op.meaning() {
+                    return self.matching(from, pattern).unwrap_or_else(OpResult::Failed);
+                }
                 let (start, end) = self.clip(start, end);
                 self.scan(from, cf, (start, end), limit, reverse, keys_only)
             }
@@ -405,7 +408,7 @@ fn dispatch(
         }
         Op::DeleteAll => OpResult::Count(to.delete_all()),
         Op::Check { key, value, expires, .. } => {
-            OpResult::Exists(check(to.data(), reads, key, value, expires))
+            OpResult::Exists(check(op, to.data(), reads, (key, value), expires))
         }
         Op::ChangeStores { change } => match StoreChange::decode(change) {
             Ok(change) => change_stores(to, reads.region, change),
@@ -416,12 +419,11 @@ fn dispatch(
             let old = if return_old && wanted { owned(to, cf, key) } else { None };
             OpResult::Deleted { existed: to.delete(cf, key), old }
         }
-        Op::Add { key, delta: token, .. } if op.is_watch() => {
-            OpResult::Integer(watches::watch(to, reads.region, key, token))
-        }
-        Op::Add { cf, key, delta } => match add(to, cf, key, delta) {
-            Ok(sum) => OpResult::Integer(sum),
-            Err(error) => OpResult::Failed(error),
+        Op::Add { cf, key, delta } => match op.meaning() {
+            Some(Meaning::Watch { key, token }) => {
+                OpResult::Integer(watches::watch(to, reads.region, key, token))
+            }
+            _ => add(to, cf, key, delta).map_or_else(OpResult::Failed, OpResult::Integer),
         },
         Op::Append { cf, key, value } => append(to, cf, key, value),
         Op::CompareAndSet { cf, key, expected, new } => {
@@ -433,20 +435,22 @@ fn dispatch(
 }
 
 fn check(
+    op: &Op<&[u8]>,
     from: &RegionData,
     reads: &mut ReadBudget<'_>,
-    key: &[u8],
-    value: Option<&[u8]>,
+    (key, value): (&[u8], Option<&[u8]>),
     expires: i64,
 ) -> bool {
     let is_same = || from.get(Cf::Default, key).as_deref() == value;
-    match Test::of(expires) {
-        Test::Same => {
+    match op.meaning() {
+        Some(Meaning::Differs { .. }) => !is_same(),
+        Some(Meaning::Unwritten { token, .. }) => {
+            watches::token(from, key).is_some_and(|it| token.is_some_and(|token| *token == it))
+        }
+        _ => {
             let expiry = Op::ExpiresAt { key, remaining: false };
             is_same() && reads.run(&expiry, from) == OpResult::Integer(expires)
         }
-        Test::Differs => !is_same(),
-        Test::Unwritten => watches::token(from, key).is_some_and(|it| Some(&it[..]) == value),
     }
 }
 
@@ -807,7 +811,7 @@ mod tests {
         store.now = 10;
         store.one(Op::DeleteExpired { limit: 0 });
 
-        let keys = |pattern: &'static str| Op::matching(Bytes::from(pattern));
+        let keys = |pattern: &'static str| Meaning::Keys { pattern: Bytes::from(pattern) }.wrap();
         let found = OpResult::Pairs { pairs: vec![("a:x".into(), Bytes::new())], more: false };
         assert_eq!(store.read(vec![keys("*:x")]).results, std::slice::from_ref(&found));
         assert_eq!(store.one(keys("*:x")), found, "the same in the log");
@@ -819,7 +823,7 @@ mod tests {
         let mut store = Fixture::new();
         store.run((0..100).map(|number| Op::put(format!("{number}"), "")).collect());
 
-        let op = Op::matching(&b"*x"[..]);
+        let op = Meaning::Keys { pattern: &b"*x"[..] }.wrap();
         let results = store.engine.read(|state| {
             let mut reads = ReadBudget { steps_left: 0, ..ReadBudget::new(&store.region, 0) };
             [(); 30].map(|()| reads.run(&op, state.content().data(RegionId::FIRST)))

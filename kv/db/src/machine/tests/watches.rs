@@ -3,18 +3,19 @@
 use bytes::Bytes;
 
 use super::rig::Rig;
+use crate::command::meaning::Meaning;
 use crate::command::{Cf, Op, OpResult, Request};
 use crate::engine::rows::watches::TOKENS_MAX;
 
 fn watch(rig: &mut Rig, key: impl Into<Bytes>, token: i64) -> i64 {
-    match rig.op(Op::watch(key.into(), token)) {
+    match rig.op(Meaning::Watch { key: key.into(), token }.wrap()) {
         OpResult::Integer(token) => token,
         other => panic!("{other:?}"),
     }
 }
 
 fn is_unwritten(rig: &mut Rig, key: impl Into<Bytes>, token: i64) -> bool {
-    rig.op(Op::unwritten(key.into(), token)) == OpResult::Exists(true)
+    rig.op(Meaning::unwritten(key.into(), token).wrap()) == OpResult::Exists(true)
 }
 
 #[test]
@@ -70,7 +71,8 @@ fn the_tokens_that_were_asked_for_last_are_kept() {
     watch(&mut rig, "renewed", 1);
 
     rig.now += 1;
-    let many = (3..TOKENS_MAX).map(|number| Op::watch(number.to_string().into(), 1));
+    let many = (3..TOKENS_MAX)
+        .map(|number| Meaning::Watch { key: number.to_string().into(), token: 1 }.wrap());
     rig.run(first, Request::new(many.collect())).unwrap();
     rig.now += 1;
     for key in ["renewed", "new", "newer"] {
@@ -87,9 +89,9 @@ fn the_tokens_that_were_asked_for_last_are_kept() {
 fn the_operations_keep_their_bytes_and_older_checks_their_meaning() {
     let key = || Bytes::from("k");
     for (op, bytes) in [
-        (Op::watch(key(), -1), &[6, 3, 1, b'k', 1][..]),
-        (Op::unless_equal(key(), "v".into()), &[18, 0, 1, b'k', 1, 1, b'v', 1]),
-        (Op::unwritten(key(), 7), &[19, 0, 1, b'k', 1, 8, 0, 0, 0, 0, 0, 0, 0, 7, 0]),
+        (Meaning::Watch { key: key(), token: -1 }.wrap(), &[6, 3, 1, b'k', 1][..]),
+        (Meaning::unless_equal(key(), "v".into()).wrap(), &[18, 0, 1, b'k', 1, 1, b'v', 1]),
+        (Meaning::unwritten(key(), 7).wrap(), &[19, 0, 1, b'k', 1, 8, 0, 0, 0, 0, 0, 0, 0, 7, 0]),
     ] {
         let request = Request::from(op);
         let encoded = request.encode().unwrap();
@@ -97,7 +99,9 @@ fn the_operations_keep_their_bytes_and_older_checks_their_meaning() {
         assert_eq!(Request::decode(&encoded), Ok(request));
     }
 
-    let Op::Check { expires, .. } = Op::unless_equal(key(), key()) else { panic!("no check") };
+    let Op::Check { expires, .. } = Meaning::unless_equal(key(), key()).wrap() else {
+        panic!("no check")
+    };
     let mut old = vec![1, 1, 17, 0, 1, b'k', 1, 1, b'v'];
     raftstore::codec::put_signed(&mut old, expires);
     old.push(0);

@@ -25,8 +25,8 @@ use raftstore::codec::{self, CodecError, Reader};
 
 use self::workspace::Workspace;
 use crate::command::body::Body;
-use crate::command::conditions::Test;
 use crate::command::encoding::LimitExceeded;
+use crate::command::meaning::Meaning;
 use crate::command::{KEY_BYTES_MAX, Op, REQUEST_BYTES_MAX, Request};
 
 const WHAT: &str = "script";
@@ -83,7 +83,9 @@ impl Program {
 
     /// Returns the checks of watched keys.
     pub(crate) fn guards(&self) -> &[Op] {
-        let is_guard = |op: &&Op| op.test().is_some_and(|test| test != Test::Differs);
+        let is_guard = |op: &&Op| {
+            matches!((op, op.meaning()), (Op::Check { .. }, None | Some(Meaning::Unwritten { .. })))
+        };
         &self.ops[..self.ops.iter().take_while(is_guard).count()]
     }
 

@@ -18,11 +18,12 @@ use raftstore::RegionId;
 use raftstore::codec::{self, CodecError, Reader};
 
 use super::Leader;
+use crate::command::Op;
 use crate::command::Response;
 use crate::command::answer::Answer;
 use crate::command::body::Body;
-use crate::command::conditions::Test;
 use crate::command::encoding::Ops;
+use crate::command::meaning::Meaning;
 use crate::engine::rows::ledger;
 use crate::machine::callback::KvCallback;
 use crate::service::context::courier::invalid;
@@ -94,10 +95,12 @@ impl Fences {
     #[cold]
     fn look(&self, region: RegionId, request: &[u8], callback: KvCallback) -> Option<KvCallback> {
         let mut ops = Ops::read(request).into_iter().flatten().flatten().peekable();
-        if ops.peek().is_some_and(|op| op.test() == Some(Test::Same)) {
+        if ops.peek().is_some_and(|op| matches!(op, Op::Check { .. }) && op.meaning().is_none()) {
             return Some(callback);
         }
-        let writes = ops.filter(|op| !op.is_read_only() && !op.is_watch());
+        let writes = ops.filter(|op| {
+            !op.is_read_only() && !matches!(op.meaning(), Some(Meaning::Watch { .. }))
+        });
         let keys: Vec<u32> = writes.filter_map(|op| Some(ledger::hash(op.key()?))).collect();
 
         let mut standing = self.standing.lock();

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use raftstore::{Region, RegionId};
 
+use crate::command::meaning::Meaning;
 use crate::command::pattern;
 use crate::command::step::Skips;
 use crate::command::{Op, OpError, OpResult, RESPONSE_BYTES_MAX};
@@ -97,8 +98,8 @@ fn key_of(op: &Op) -> &[u8] {
 }
 
 pub(crate) fn range_of(op: &Op) -> KeyRange {
-    match (op.pattern(), op) {
-        (Some(pattern), _) => pattern::bounds(pattern),
+    match (op.meaning(), op) {
+        (Some(Meaning::Keys { pattern }), _) => pattern::bounds(pattern),
         (None, Op::Scan { start, end, .. } | Op::Count { start, end, .. }) => {
             (start.clone(), end.clone())
         }
@@ -120,7 +121,7 @@ pub(crate) fn clip(start: &Bytes, end: &Bytes, region: &Region) -> KeyRange {
 /// Returns a scan or a count of another range. Any other operation stays as it is.
 pub(crate) fn with_range(op: &Op, range: KeyRange) -> Op {
     let mut op = op.clone();
-    if op.pattern().is_none()
+    if op.meaning().is_none()
         && let Op::Scan { start, end, .. } | Op::Count { start, end, .. } = &mut op
     {
         (*start, *end) = range;
@@ -163,7 +164,7 @@ pub(crate) fn append(op: &Op, so_far: OpResult, next: OpResult) -> OpResult {
                 OpResult::Pairs { pairs, more }
             }
             // The next key hasn't fit.
-            _ if op.pattern().is_none() && !pairs.is_empty() => {
+            _ if op.meaning().is_none() && !pairs.is_empty() => {
                 OpResult::Pairs { pairs, more: true }
             }
             failed => failed,
@@ -186,7 +187,7 @@ impl Space {
             return result;
         }
 
-        if let (None, OpResult::Pairs { mut pairs, .. }) = (op.pattern(), result) {
+        if let (None, OpResult::Pairs { mut pairs, .. }) = (op.meaning(), result) {
             let fitting = pairs.iter().take_while(|pair| self.takes(pair_bytes(pair))).count();
             pairs.truncate(fitting);
             if fitting > 0 {

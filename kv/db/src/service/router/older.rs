@@ -8,7 +8,7 @@ use raftstore::{Refusal, RegionId};
 
 use super::Router;
 use crate::command::answer::{Answer, Error};
-use crate::command::conditions::SCRIPT_VERSION;
+use crate::command::meaning::{Meaning, SCRIPT_VERSION};
 use crate::command::pattern;
 use crate::command::{Cf, Op, OpError, OpResult, Request};
 use crate::machine::callback::KvCallback;
@@ -80,22 +80,25 @@ impl Router {
     }
 }
 
-/// Replaces each [`Op::watch`] with a read that returns no token, so that `EXEC` only compares
+/// Replaces each [`Meaning::Watch`] with a read that returns no token, so that `EXEC` only compares
 /// values. Fails if the request has another operation that older stores don't know.
 fn without_conditions(request: &mut Request) -> Result<(), Error> {
     for op in request.ops.iter_mut().filter(|op| op.needs_script_version()) {
-        let key = op.key().filter(|_| op.is_watch()).ok_or_else(|| too_old("IFNE needs"))?;
+        let Some(Meaning::Watch { key, .. }) = op.meaning() else {
+            return Err(too_old("IFNE needs"));
+        };
         *op = Op::exists(key.clone());
     }
     Ok(())
 }
 
-/// Replaces each [`Op::matching`] with a scan of its range, and returns a callback that picks the
+/// Replaces each [`Meaning::Keys`] with a scan of its range, and returns a callback that picks the
 /// matching keys. The limit of a response then applies to all keys in that range.
 pub(super) fn match_here(request: &mut Request, callback: KvCallback) -> KvCallback {
     let mut patterns = Vec::new();
     for (at, op) in request.ops.iter_mut().enumerate() {
-        let Some(pattern) = op.pattern().cloned() else { continue };
+        let Some(Meaning::Keys { pattern }) = op.meaning() else { continue };
+        let pattern = pattern.clone();
         let (start, end) = pattern::bounds(&pattern);
         *op = Op::Scan {
             cf: Cf::Default,
@@ -147,7 +150,8 @@ mod tests {
 
     #[test]
     fn older_stores_get_a_plain_scan() {
-        let mut request = Request::new(vec![Op::delete("k"), Op::matching("a*x".into())]);
+        let mut request =
+            Request::new(vec![Op::delete("k"), Meaning::Keys { pattern: "a*x".into() }.wrap()]);
         let (callback, answer) = KvCallback::pair();
         let callback = match_here(&mut request, callback);
         assert!(

@@ -31,7 +31,7 @@ use super::leader::fences::{self, FenceId};
 use super::router::Router;
 use crate::command::admin::ADMIN_VERSION;
 use crate::command::answer::{Answer, Error};
-use crate::command::conditions::SCRIPT_VERSION;
+use crate::command::meaning::SCRIPT_VERSION;
 use crate::command::{Op, OpResult, RESPONSE_BYTES_MAX, Request, Response};
 use crate::engine::rows::ledger;
 use crate::machine::callback::KvCallback;

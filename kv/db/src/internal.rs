@@ -5,7 +5,7 @@
 
 use raftstore::{Region, StoreId};
 
-pub use crate::command::meaning::Meaning;
+pub use crate::command::meaning::{Meaning, allow_survey};
 pub use crate::command::remedy::Remedy;
 use crate::command::{Op, OpError, OpResult};
 use crate::engine::{MemReader, Read};

@@ -190,7 +190,7 @@ impl Pipeline {
         let is_write = script.mode == Mode::Run;
         let shape = Reply::Script(Box::new((sha, script)));
         self.steps.push(ReplyStep::Answer { shape, ops: 1, is_write });
-        self.ops.push(Script::PLACEHOLDER);
+        Script::add_slot(&mut self.ops);
     }
 
     pub(crate) fn has_scripts(&self) -> bool {
@@ -298,13 +298,17 @@ impl Pipeline {
             );
         let may_be_full = !is_whole && self.values > VALUES_ALWAYS_FIT;
         let may_be_refused = !is_whole && self.has_writes && self.steps.len() > 1;
-        // Outside of a transaction, a range doesn't have to be read at one moment.
-        let is_loose = !is_whole && !self.has_writes && self.ops.iter().any(is_range);
         let ops = match may_be_full || may_be_refused {
             true => self.ops.clone(),
             false => std::mem::take(&mut self.ops),
         };
-        Request { ops, session, time: 0, partial: (may_be_full && self.has_writes) || is_loose }
+        let mut request =
+            Request { ops, session, time: 0, partial: may_be_full && self.has_writes };
+        // Outside of a transaction, a range doesn't have to be read at one moment.
+        if self.has_ranges && !is_whole && !self.has_writes {
+            internal::allow_survey(&mut request);
+        }
+        request
     }
 
     /// Writes the replies. Returns true if the results were incomplete, and we need to send another

@@ -1,12 +1,12 @@
-//! The operations behind `KEYS`, `WATCH` and `IFNE`.
+//! What requests can mean beyond their public types: `KEYS`, `WATCH`, `IFNE`, and surveys.
 //!
-//! [`Op`] can't get new variants, so these are forms of existing ones that had no use. Only
-//! [`Meaning::wrap`] and [`Op::meaning`] know which. Other code may still treat them as a range, a
-//! write to a key, and checks with dependent operations.
+//! [`Op`] can't get new variants, so the operations are forms of existing ones that had no use.
+//! Only [`Meaning::wrap`] and [`Op::meaning`] know which. Other code may still treat them as a
+//! range, a write to a key, and checks with dependent operations.
 
 use bytes::Bytes;
 
-use crate::command::{Cf, Op};
+use crate::command::{Cf, Op, Request};
 
 /// The cluster version that added all meanings but [`Meaning::Keys`], and forwarding scripts.
 pub(crate) const SCRIPT_VERSION: u32 = 6;
@@ -95,4 +95,19 @@ impl Meaning {
         let token = Some(Bytes::copy_from_slice(&token.to_be_bytes()));
         Meaning::Unwritten { key, token, dependent: 0 }
     }
+}
+
+/// Allows the router to read a request's ranges one region at a time, unless it has a write.
+pub fn allow_survey(request: &mut Request) {
+    request.partial |= reads_ranges(request);
+}
+
+/// Returns whether [`allow_survey`] has had an effect.
+#[inline]
+pub(crate) fn is_survey(request: &Request) -> bool {
+    request.partial && reads_ranges(request)
+}
+
+fn reads_ranges(request: &Request) -> bool {
+    request.is_read_only() && request.ops.iter().any(Op::is_range)
 }

@@ -34,7 +34,7 @@ const WHAT: &str = "script";
 /// The scripts of a pipeline, or a transaction that contains scripts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Program {
-    /// Begins with the checks of watched keys, if any. Each script has a [`Script::PLACEHOLDER`].
+    /// Begins with the checks of watched keys, if any. Each script has a [slot](Script::add_slot).
     pub(crate) ops: Vec<Op>,
     /// By their positions in `ops`, in ascending order.
     pub(crate) scripts: Vec<(usize, Script)>,
@@ -60,7 +60,12 @@ pub enum Mode {
 }
 
 impl Script {
-    pub const PLACEHOLDER: Op = Op::Exists { cf: crate::command::Cf::Default, key: Bytes::new() };
+    /// Adds an operation that stands for a script, and returns its position. It is never executed:
+    /// `Program::steps` puts the script in its place.
+    pub fn add_slot(ops: &mut Vec<Op>) -> usize {
+        ops.push(Op::exists(Bytes::new()));
+        ops.len() - 1
+    }
 
     pub fn bytes(&self) -> usize {
         let words = self.keys.iter().chain(&self.args);
@@ -74,11 +79,9 @@ impl Program {
     #[must_use]
     pub fn eval(source: impl Into<Bytes>, keys: Vec<Bytes>, args: Vec<Bytes>) -> Program {
         let script = Script { mode: Mode::Run, is_resp3: false, source: source.into(), keys, args };
-        Program {
-            ops: vec![Script::PLACEHOLDER],
-            scripts: vec![(0, script)],
-            is_transaction: false,
-        }
+        let mut ops = Vec::new();
+        let scripts = vec![(Script::add_slot(&mut ops), script)];
+        Program { ops, scripts, is_transaction: false }
     }
 
     /// Returns the checks of watched keys.

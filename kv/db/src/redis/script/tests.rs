@@ -167,8 +167,8 @@ fn a_slow_script_is_undone_and_gets_more_time_in_a_batch_of_its_own() {
 fn a_pipeline_ends_before_a_slow_script() {
     let mut tasks = tasks(&["incr:n", "incr:n set:slow"]);
     let slow = tasks.remove(1).program.scripts.remove(0).1;
-    tasks[0].program.ops.push(Script::PLACEHOLDER);
-    tasks[0].program.scripts.push((1, slow));
+    let at = Script::add_slot(&mut tasks[0].program.ops);
+    tasks[0].program.scripts.push((at, slow));
 
     assert_eq!(run_slowly(&mut tasks), (1, vec![check("n", 1), put("n", "2", Expiry::Never)]));
     assert_eq!(tasks[0].pace, Pace::Quick);

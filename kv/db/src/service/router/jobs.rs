@@ -18,6 +18,7 @@ use super::Router;
 use super::cut::{self, KeyRange, Map, Share, Space};
 use super::transaction::{Next, Purpose, Release, Transaction, mismatch};
 use crate::command::answer::{Answer, Error};
+use crate::command::meaning::is_survey;
 use crate::command::step::{Step, Ticket};
 use crate::command::{Op, OpResult, Request, Response, Session};
 use crate::machine::callback::KvCallback;
@@ -45,7 +46,7 @@ impl Router {
     }
 
     pub(super) fn start(self: &Arc<Self>, request: Request, callback: KvCallback) {
-        if request.partial && request.is_read_only() && request.ops.iter().any(Op::is_range) {
+        if is_survey(&request) {
             return self.survey(request.ops, callback);
         }
 

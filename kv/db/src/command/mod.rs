@@ -49,6 +49,7 @@ pub mod limits;
 pub(crate) mod meaning;
 pub(crate) mod pattern;
 pub(crate) mod remedy;
+pub(crate) mod results;
 pub(crate) mod step;
 mod summary;
 

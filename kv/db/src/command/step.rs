@@ -89,8 +89,7 @@ pub(crate) struct Commit<'a> {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Step<'a> {
-    /// Returns the index of the lock, followed by the results that its share would have. If the
-    /// session has executed the request before, returns 0 and the earlier results instead.
+    /// Locks a share, and returns [`Locked`](super::results::Locked).
     Lock(Lock<'a>),
     /// Like the results of [`Step::Lock`], but with skips. Fails if the lock is gone.
     Try {

@@ -9,7 +9,8 @@ use super::callback::{KvCallback, LazyAnswer};
 use super::execute;
 use super::shared::Shared;
 use crate::command::answer::Error;
-use crate::command::{Op, OpResult, Request};
+use crate::command::results::Marked;
+use crate::command::{Op, Request};
 use crate::engine::{MemReader, Read};
 use crate::persist::snapshot::RegionSnapshot;
 
@@ -112,13 +113,12 @@ impl Query {
         let read = |state: &dyn Read| {
             let known = state.region(region).ok_or(Refusal::RegionNotFound(region))?;
             let epoch = if has_range { epoch } else { known.region.epoch };
-            let mut response = execute::query(&request, epoch, region, state, now)?;
+            let results = execute::query(&request, epoch, region, state, now)?.results;
 
             let keys = request.ops.iter().filter_map(|op| op.key().map(|key| &key[..]));
             let entries = if has_range { known.applied.index } else { 0 };
             let mark = shared.marks.lock().of(keys).wrapping_add(entries);
-            response.results.push(OpResult::Integer(mark.cast_signed()));
-            Ok(response)
+            Ok(Marked { results, mark }.wrap())
         };
         // Only the thread that applies entries runs a long read, so no write can come in between.
         let is_long =
@@ -215,7 +215,7 @@ mod tests {
     use raftstore::{Machine, Region, StoreId};
 
     use super::*;
-    use crate::command::{Condition, Expiry, Response};
+    use crate::command::{Condition, Expiry, OpResult, Response};
     use crate::machine::KvMachine;
 
     #[test]

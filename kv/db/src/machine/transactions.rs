@@ -10,6 +10,7 @@ use raftstore::{Epoch, Refusal, Region};
 use super::apply::Applying;
 use super::ranges;
 use crate::command::answer::{Answer, Error};
+use crate::command::results::Locked;
 use crate::command::step::{Commit, Lock, Scope, Skips, Ticket};
 use crate::command::{OpResult, Response};
 use crate::engine::WriteBatch;
@@ -36,7 +37,7 @@ impl Applying<'_> {
         }
         let earlier = lock.session().and_then(|it| sessions::earlier(it, region, batch.data()));
         if let Some(answer) = earlier {
-            return Ok(after_index(0, answer?.results));
+            return Ok(Locked::Executed(answer?.results).wrap());
         }
         if lock.scope == Scope::Merge {
             ranges::check_mergeable(region, batch.data())?;
@@ -51,7 +52,7 @@ impl Applying<'_> {
             Scope::Merge => ranges::export(region, batch),
             _ => rehearse(&lock, &Skips::default(), region, batch),
         };
-        Ok(after_index(self.at.index, results))
+        Ok(Locked::Held(self.at.index, results).wrap())
     }
 
     pub(super) fn try_again(
@@ -62,7 +63,7 @@ impl Applying<'_> {
     ) -> Answer {
         let saved = SavedLock::of(batch.data(), index).ok_or(Error::Locked)?;
         let results = self.wanted.then(|| rehearse(&saved.lock(), skips, self.region, batch));
-        Ok(after_index(index, results.unwrap_or_default()))
+        Ok(Locked::Held(index, results.unwrap_or_default()).wrap())
     }
 
     pub(super) fn commit(&mut self, commit: &Commit<'_>, batch: &mut WriteBatch<'_>) -> Answer {
@@ -166,9 +167,4 @@ fn rehearse(
     batch.time = now;
     batch.roll_back(before);
     results
-}
-
-fn after_index(index: Index, mut results: Vec<OpResult>) -> Response {
-    results.insert(0, OpResult::Integer(index.cast_signed()));
-    Response { results }
 }

@@ -19,6 +19,7 @@ use super::cut::{self, KeyRange, Map, Share, Space};
 use super::transaction::{Next, Purpose, Release, Transaction, mismatch};
 use crate::command::answer::{Answer, Error};
 use crate::command::meaning::is_survey;
+use crate::command::results::Marked;
 use crate::command::step::{Step, Ticket};
 use crate::command::{Op, OpResult, Request, Response, Session};
 use crate::machine::callback::KvCallback;
@@ -133,11 +134,9 @@ impl Router {
 
     fn read_keys(self: &Arc<Self>, region: RegionId, job: Job) {
         let (router, ops, deadline) = (Arc::clone(self), job.request.ops.clone(), job.deadline);
-        let callback = KvCallback::new(move |answer: Answer| match answer {
-            Ok(mut response) => {
-                response.results.pop();
-                job.callback.answer(Ok(response));
-            }
+        let callback = KvCallback::new(move |answer: Answer| match answer.map(Marked::of) {
+            Ok(Some(Marked { results, .. })) => job.callback.answer(Ok(Response { results })),
+            Ok(None) => job.callback.answer(Err(mismatch())),
             Err(why) => router.on_error(job, why),
         });
         self.read_part((region, 0), ops, deadline, callback);
@@ -163,19 +162,22 @@ impl Router {
         self: &Arc<Self>,
         job: Job,
         shares: Vec<Share>,
-        before: Option<Vec<Response>>,
+        before: Option<Vec<Marked>>,
         round: u32,
     ) {
         let (router, parts, deadline) = (Arc::clone(self), shares.clone(), job.deadline);
         let callbacks = gather(parts.len(), move |answers| {
-            let is_whole =
-                |(share, it): (&Share, &Response)| it.results.len() == share.ops.len() + 1;
-            let responses = match answers.into_iter().collect::<Result<Vec<_>, _>>() {
-                Ok(responses) if shares.iter().zip(&responses).all(is_whole) => responses,
-                Ok(_) => return job.callback.answer(Err(mismatch())),
-                Err(Error::Locked) => return router.attempt(Job { must_lock: true, ..job }),
-                Err(why) => return router.on_error(job, why),
+            let unwrap = |(share, response): (&Share, Response)| {
+                Marked::of(response).filter(|it| it.results.len() == share.ops.len())
             };
+            let answers = answers.into_iter().collect::<Result<Vec<_>, _>>();
+            let responses: Vec<Marked> =
+                match answers.map(|all| shares.iter().zip(all).map(unwrap).collect()) {
+                    Ok(Some(responses)) => responses,
+                    Ok(None) => return job.callback.answer(Err(mismatch())),
+                    Err(Error::Locked) => return router.attempt(Job { must_lock: true, ..job }),
+                    Err(why) => return router.on_error(job, why),
+                };
 
             if shares.len() == 1 || before.is_some_and(|before| agree(&shares, &before, &responses))
             {
@@ -276,21 +278,21 @@ impl Router {
 type Concluded = dyn FnOnce(&Arc<Router>, Result<Answer, Error>) + Send;
 
 /// Returns whether two rounds have read the same, including the marks of writes.
-fn agree(shares: &[Share], before: &[Response], now: &[Response]) -> bool {
-    let is_same = |op: Option<&Op>, pair: (&OpResult, &OpResult)| match (op, pair) {
+fn agree(shares: &[Share], before: &[Marked], now: &[Marked]) -> bool {
+    let is_same = |(op, pair): (&Op, (&OpResult, &OpResult))| match (op, pair) {
         (
-            Some(Op::ExpiresAt { remaining: true, .. }),
+            Op::ExpiresAt { remaining: true, .. },
             (OpResult::Integer(0..), OpResult::Integer(0..)),
         ) => true,
         _ => pair.0 == pair.1,
     };
     shares.iter().zip(before.iter().zip(now)).all(|(share, (before, now))| {
-        let mut pairs = before.results.iter().zip(&now.results).enumerate();
-        pairs.all(|(at, pair)| is_same(share.ops.get(at), pair))
+        let pairs = before.results.iter().zip(&now.results);
+        before.mark == now.mark && share.ops.iter().zip(pairs).all(is_same)
     })
 }
 
-fn joined(ops: &[Op], shares: &[Share], responses: &[Response]) -> Response {
+fn joined(ops: &[Op], shares: &[Share], responses: &[Marked]) -> Response {
     let results = cut::join(ops, shares.iter().zip(responses.iter().map(|it| &it.results[..])));
     let mut space = Space::new();
     Response {

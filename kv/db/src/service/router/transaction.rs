@@ -28,6 +28,7 @@ use raftstore::{Refusal, RegionId};
 
 use super::cut::{self, Share, Space};
 use crate::command::answer::{Answer, Error};
+use crate::command::results::Locked;
 use crate::command::step::{Commit, Lock, OnConflict, Scope, Skips, Step, Ticket};
 use crate::command::{Op, OpError, OpResult, Request, Response};
 use crate::machine::sessions::RESPONSE_BYTES_KEPT;
@@ -156,12 +157,12 @@ impl Transaction {
         let mut conflict = None;
         let mut failure = None;
         for (&at, answer) in asked.iter().zip(answers) {
-            match answer.and_then(read_held) {
-                Ok(Held { index: 0, results }) => return Ok(Next::Done(Ok(self.repeat(results)))),
-                Ok(held) if held.results.len() < self.shares[at].ops.len() => {
+            match answer.and_then(read_locked) {
+                Ok(Locked::Executed(results)) => return Ok(Next::Done(Ok(self.repeat(results)))),
+                Ok(Locked::Held(_, results)) if results.len() < self.shares[at].ops.len() => {
                     failure = Some(mismatch());
                 }
-                Ok(held) => self.held[at] = Some(held),
+                Ok(Locked::Held(index, results)) => self.held[at] = Some(Held { index, results }),
                 Err(Error::Locked) if on_conflict == OnConflict::Fail => {
                     conflict = conflict.or(Some(at));
                 }
@@ -213,11 +214,12 @@ impl Transaction {
 
     fn on_tries(&mut self, answers: Vec<Answer>) -> Result<Next, Error> {
         for (held, answer) in self.held.iter_mut().flatten().zip(answers) {
-            let results = answer.and_then(read_held)?.results;
-            if results.len() != held.results.len() {
-                return Err(mismatch());
+            match answer.and_then(read_locked)? {
+                Locked::Held(_, results) if results.len() == held.results.len() => {
+                    held.results = results;
+                }
+                _ => return Err(mismatch()),
             }
-            held.results = results;
         }
         Ok(self.conclude())
     }
@@ -340,10 +342,8 @@ impl Transaction {
     }
 }
 
-fn read_held(Response { mut results }: Response) -> Result<Held, Error> {
-    let Some(&OpResult::Integer(index)) = results.first() else { return Err(mismatch()) };
-    results.remove(0);
-    Ok(Held { index: index.cast_unsigned(), results })
+fn read_locked(response: Response) -> Result<Locked, Error> {
+    Locked::of(response).ok_or_else(mismatch)
 }
 
 pub(crate) fn mismatch() -> Error {

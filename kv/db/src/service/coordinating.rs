@@ -3,11 +3,12 @@
 use std::sync::atomic::Ordering;
 
 use raft::Term;
-use raftstore::forward::{NOTICE_ID, Proposal};
+use raftstore::forward::Proposal;
 use raftstore::store::RegionStatus;
 use raftstore::{RegionId, StoreId};
 
 use super::KvService;
+use super::bulletin::Bulletin;
 use super::context::Context;
 use super::coordinator::notice::{Notice, NoticeBody, Reading};
 use super::coordinator::{Action, Coordinator, Input, Sight, Task};
@@ -87,7 +88,7 @@ impl KvService {
 
     fn carry_out(&self, status: &RegionStatus, action: Action) {
         match action {
-            Action::Send(to, notice) => self.host().reply(to, NOTICE_ID, notice.encode()),
+            Action::Send(to, notice) => Bulletin::Clock(notice).send(&self.context, [to]),
             Action::Propose(task, body) => {
                 let (region, term) = (status.region.id, status.term);
                 let service = self.this.clone();
@@ -120,7 +121,7 @@ impl KvService {
                     Reading::of(clock, now, wall)
                 });
                 let reply = Notice { body: NoticeBody::Reading(reading), ..notice };
-                host.reply(from, NOTICE_ID, reply.encode());
+                Bulletin::Clock(reply).send(&self.context, [from]);
             }
         }
     }

@@ -16,6 +16,7 @@
 //! | `scripts` | runs scripts at a leader, and commits their writes |
 //! | `backup` | takes backups |
 //! | `coordinator` | the periodic decisions of a leader: the time, expiry, splits, moves and merges |
+//! | `bulletin` | what stores tell each other unasked |
 //! | the other files | [`KvService`], which owns all of these, passes on what arrives, and ticks |
 //!
 //! None of it has a thread, a clock or a socket. A [`KvNode`](crate::node::KvNode) runs it on a real
@@ -23,6 +24,7 @@
 
 mod admin;
 pub(crate) mod backup;
+mod bulletin;
 mod context;
 mod coordinating;
 pub(crate) mod coordinator;
@@ -41,19 +43,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use raftstore::codec::CodecError;
-use raftstore::forward::{Forwarder, Host, NOTICE_ID, Service, TickedService};
+use raftstore::forward::{Forwarder, Host, Service, TickedService};
 use raftstore::store::RegionStatus;
 use raftstore::{RegionId, StoreId, Unknown};
 
 pub use self::admin::RegionInfo;
 pub use self::backup::Backup;
 use self::backup::Backups;
+use self::bulletin::Bulletin;
 use self::context::Context;
-use self::context::census::Beat;
 use self::context::courier::{Courier, Inbox, invalid, region_of};
 pub use self::context::reads::Reads;
 use self::context::timers::Timers;
-use self::coordinator::notice::Notice;
 use self::coordinator::{Coordinator, Input};
 use self::leader::{Leader, ListStores};
 use self::regions::RegionWork;
@@ -276,20 +277,18 @@ impl Service for KvService {
     }
 
     fn on_reply(&self, from: StoreId, id: u64, body: Bytes) {
-        if id != NOTICE_ID {
+        let Some(bulletin) = Bulletin::of(id, &body) else {
             let answer = answer::decode(&body).unwrap_or_else(|why| {
                 log::warn!("invalid reply from store {from}: {why}");
                 Err(Unknown::LeaderLost.into())
             });
             return self.context.forwarder.on_outcome(Some(from), id, answer);
-        }
-
-        let heard = match Beat::is_beat(&body) {
-            true => Beat::decode(&body).map(|beat| self.on_beat(from, beat)),
-            false => Notice::decode(&body).map(|notice| self.on_notice(from, notice)),
         };
-        if let Err(why) = heard {
-            log::debug!("ignored a notice from store {from}: {why}");
+
+        match bulletin {
+            Ok(Bulletin::Census(beat)) => self.on_beat(from, beat),
+            Ok(Bulletin::Clock(notice)) => self.on_notice(from, notice),
+            Err(why) => log::debug!("ignored a notice from store {from}: {why}"),
         }
     }
 

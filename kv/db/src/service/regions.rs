@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use raft::Index;
 use raftstore::codec::Reader;
-use raftstore::forward::NOTICE_ID;
 use raftstore::store::RegionStatus;
 use raftstore::{Region, RegionId, StoreId};
 
 use super::KvService;
+use super::bulletin::Bulletin;
 use super::passes::Passes;
 use crate::command::answer::Answer;
 use crate::command::step::{Skips, Step, Ticket};
@@ -130,9 +130,8 @@ impl KvService {
         let beat = Beat { store, leads };
         drop(work);
 
-        let notice = beat.encode();
         let others = first.peers.iter().filter(|peer| peer.store != self.context.store());
-        others.for_each(|peer| context.host.reply(peer.store, NOTICE_ID, notice.clone()));
+        Bulletin::Census(beat.clone()).send(context, others.map(|peer| peer.store));
 
         let directory = context.shared.directory.read();
         let mut census = context.census().lock();

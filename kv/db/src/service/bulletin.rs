@@ -1,0 +1,35 @@
+//! What stores tell each other unasked. The transport only has requests and replies, so these are
+//! replies to a request that is never sent.
+
+use raftstore::StoreId;
+use raftstore::codec::CodecError;
+use raftstore::forward::NOTICE_ID;
+
+use super::context::Context;
+use super::context::census::Beat;
+use super::coordinator::notice::Notice;
+
+#[derive(Debug)]
+pub(super) enum Bulletin {
+    Census(Beat),
+    Clock(Notice),
+}
+
+impl Bulletin {
+    pub(super) fn send(&self, context: &Context, to: impl IntoIterator<Item = StoreId>) {
+        let body = match self {
+            Bulletin::Census(beat) => beat.encode(),
+            Bulletin::Clock(notice) => notice.encode(),
+        };
+        to.into_iter().for_each(|store| context.host.reply(store, NOTICE_ID, body.clone()));
+    }
+
+    /// Returns `None` for the reply to a real request.
+    #[inline]
+    pub(super) fn of(id: u64, body: &[u8]) -> Option<Result<Bulletin, CodecError>> {
+        (id == NOTICE_ID).then(|| match Beat::is_beat(body) {
+            true => Beat::decode(body).map(Bulletin::Census),
+            false => Notice::decode(body).map(Bulletin::Clock),
+        })
+    }
+}

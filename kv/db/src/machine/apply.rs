@@ -9,6 +9,7 @@ use raftstore::proposals::{ProposalFate, Proposals};
 use raftstore::{Effects, Refusal, Region, RegionId, Unknown};
 
 use super::callback::KvCallback;
+use super::execute::rules::{CANCELLED, Cancelled};
 use super::execute::{self, ReadBudget};
 use super::sessions;
 use super::shared::Shared;
@@ -371,20 +372,18 @@ fn carry_out(
     if wanted {
         response.results.reserve_exact(ops.len());
     }
-    let mut left_out: u32 = 0;
+    let mut cancelled = Cancelled::default();
     for op in ops.flatten() {
-        let result = match left_out {
-            _ if is_full => FULL,
-            0 => execute::run(&op, batch, &mut reads, reads_matter),
-            _ => OpResult::Exists(false),
+        let result = if is_full {
+            FULL
+        } else if cancelled.skips_next() {
+            CANCELLED
+        } else {
+            let result = execute::run(&op, batch, &mut reads, reads_matter);
+            cancelled.note(&op, &result);
+            result
         };
         is_full |= partial && result == FULL;
-        left_out = match op {
-            Op::Check { dependent, .. } if left_out == 0 && result == OpResult::Exists(false) => {
-                dependent
-            }
-            _ => left_out.saturating_sub(1),
-        };
         if wanted {
             response.results.push(result);
         }

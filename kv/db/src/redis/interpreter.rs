@@ -7,6 +7,7 @@ use kv_lua::{self as lua, Invocation};
 
 use crate::command::Op;
 use crate::command::limits::{SCRIPT_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::machine::execute::rules::Cancelled;
 use crate::redis::arguments::Failure;
 use crate::redis::reply;
 use crate::redis::resp::{Output, Oversized, Version};
@@ -79,10 +80,10 @@ impl Commands<'_, '_, '_> {
         }
 
         let mut budget = self.0.budget();
-        let mut skipped = 0;
+        let mut cancelled = Cancelled::default();
         let mut results = Vec::with_capacity(ops.len());
         for op in &ops {
-            results.push(self.0.execute(op, &mut budget, &mut skipped));
+            results.push(self.0.execute(op, &mut budget, &mut cancelled));
             self.0.must_stop().map_or(Ok(()), |why| Err(Failure::new(why)))?;
         }
         reply::write(&shape, results.into_iter(), &mut output.writer(Version::V2));

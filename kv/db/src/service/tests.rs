@@ -13,6 +13,7 @@ use crate::command::answer::{self, Answer, Error};
 use crate::command::meaning::Meaning;
 use crate::command::{Condition, Expiry, Op, OpResult, Response, VALUE_BYTES_MAX};
 use crate::machine::clock::Track;
+use crate::machine::execute::rules::Cancelled;
 use crate::machine::query::{Ask, Query};
 
 const ME: StoreId = StoreId(1);
@@ -225,7 +226,11 @@ fn older_stores_get_no_operation_that_they_cannot_decode() {
 fn run_script(leader: StoreId) -> (Scene, Receiver<Answer>) {
     let scene = Scene::with(Some(leader), |options| {
         options.interpreter.evaluate = |_, workspace| {
-            workspace.execute(&Op::put("k", "v"), &mut workspace.budget(), &mut 0);
+            workspace.execute(
+                &Op::put("k", "v"),
+                &mut workspace.budget(),
+                &mut Cancelled::default(),
+            );
             Ok(Bytes::new())
         };
     });

@@ -4,6 +4,7 @@
 //! depend on e.g. the clock. The keys must first be checked with [`first_outside`].
 
 pub(crate) mod expiry;
+pub(crate) mod rules;
 
 use std::io::Write as _;
 
@@ -12,20 +13,17 @@ use raftstore::command::AdminCommand;
 use raftstore::{Epoch, Refusal, Region, RegionId, StoreChange};
 
 use self::expiry::{Deadline, delete_expired, expire, set_deadline};
+use self::rules::{Space, pair_bytes};
 use crate::command::answer::{Answer, Error};
 use crate::command::meaning::Meaning;
 use crate::command::pattern;
 use crate::command::step::{Lock, Skips};
 use crate::command::{
-    Cf, Condition, Op, OpError, OpResult, RESPONSE_BYTES_MAX, Request, Response, SHARED_BYTES_MIN,
-    VALUE_BYTES_MAX,
+    Cf, Condition, Op, OpError, OpResult, Request, Response, SHARED_BYTES_MIN, VALUE_BYTES_MAX,
 };
 use crate::engine::rows::ledger::{Claim, Facts};
 use crate::engine::rows::watches;
 use crate::engine::{Read, RegionData, RegionState, Value, WriteBatch};
-
-/// Counted for each key and value in a response, or it could contain any number of empty ones.
-const PAIR_OVERHEAD_BYTES: usize = 16;
 
 /// Visiting a key counts as this many steps of [`pattern::matches`].
 const KEY_STEPS: usize = 16;
@@ -139,22 +137,6 @@ pub(crate) fn locked_writes(
     to.time = now;
 }
 
-/// Returns how much of a response's limit a result takes.
-pub(crate) fn response_bytes(result: &OpResult) -> usize {
-    match result {
-        OpResult::Value(value)
-        | OpResult::Put { old: value, .. }
-        | OpResult::Deleted { old: value, .. }
-        | OpResult::Swapped { current: value, .. } => value.as_ref().map_or(0, Bytes::len),
-        OpResult::Pairs { pairs, .. } => pairs.iter().map(pair_bytes).sum(),
-        _ => 0,
-    }
-}
-
-pub(crate) fn pair_bytes((key, value): &(Bytes, Bytes)) -> usize {
-    key.len() + value.len() + PAIR_OVERHEAD_BYTES
-}
-
 /// Reads that share a response.
 pub(crate) struct ReadBudget<'r> {
     region: &'r Region,
@@ -162,7 +144,7 @@ pub(crate) struct ReadBudget<'r> {
     time: u64,
     /// For remaining lifetimes.
     now: u64,
-    bytes_left: usize,
+    space: Space,
     /// For matching patterns.
     steps_left: usize,
     keys_matched: u64,
@@ -176,7 +158,7 @@ impl<'r> ReadBudget<'r> {
             region,
             time,
             now: time,
-            bytes_left: RESPONSE_BYTES_MAX,
+            space: Space::new(),
             steps_left: pattern::STEPS_MAX,
             keys_matched: 0,
             counts_old: true,
@@ -195,7 +177,7 @@ impl<'r> ReadBudget<'r> {
         match *op {
             Op::Get { cf, key } => match self.get(from, cf, key) {
                 None => OpResult::Value(None),
-                Some(value) if self.takes(value.len()) => OpResult::Value(Some(share(value))),
+                Some(value) if self.space.takes(value.len()) => OpResult::Value(Some(share(value))),
                 Some(_) => OpResult::Failed(OpError::ResponseTooLarge),
             },
             Op::Exists { cf, key } => OpResult::Exists(self.get(from, cf, key).is_some()),
@@ -273,8 +255,7 @@ impl<'r> ReadBudget<'r> {
                 return true;
             }
             let value = if keys_only { &[] } else { value };
-            more = pairs.len() >= limit as usize
-                || !self.takes(key.len() + value.len() + PAIR_OVERHEAD_BYTES);
+            more = pairs.len() >= limit as usize || !self.space.takes(pair_bytes(key, value));
             if !more {
                 pairs.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
             }
@@ -311,20 +292,13 @@ impl<'r> ReadBudget<'r> {
                 return Err(OpError::PatternTooSlow);
             };
             if is_match && !is_expired(from, key, self.time) {
-                if !self.takes(key.len() + PAIR_OVERHEAD_BYTES) {
+                if !self.space.takes(pair_bytes(key, b"")) {
                     return Err(OpError::ResponseTooLarge);
                 }
                 pairs.push((own(key), Bytes::new()));
             }
         }
         Ok(OpResult::Pairs { pairs, more: false })
-    }
-
-    /// Reserves space in the response, or returns false if it is already full.
-    fn takes(&mut self, bytes: usize) -> bool {
-        let left = self.bytes_left.checked_sub(bytes);
-        self.bytes_left = left.unwrap_or(self.bytes_left);
-        left.is_some()
     }
 }
 
@@ -344,7 +318,7 @@ pub(crate) fn run(
     {
         to.delete(Cf::Default, key);
     }
-    if reads.counts_old && !reads.takes(old_bytes(op, to)) {
+    if reads.counts_old && !reads.space.takes(old_bytes(op, to)) {
         return OpResult::Failed(OpError::ResponseTooLarge);
     }
 
@@ -600,6 +574,7 @@ mod tests {
     use raftstore::{RegionId, StoreId};
 
     use super::*;
+    use crate::command::RESPONSE_BYTES_MAX;
     use crate::command::encoding::Ops;
     use crate::command::{Expiry, Request};
     use crate::engine::{MemEngine, RegionState};

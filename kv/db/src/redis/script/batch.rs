@@ -13,7 +13,7 @@ use super::workspace::{Found, Workspace};
 use super::{Evaluate, Pace, Program, Script};
 use crate::command::{Op, OpError, OpResult, RESPONSE_BYTES_MAX, Request, Response};
 use crate::engine::{MemEngine, RegionState};
-use crate::machine::execute::response_bytes;
+use crate::machine::execute::rules::{Cancelled, response_bytes};
 use crate::redis::resp::{Output, Version};
 
 /// No further program, or script of a pipeline, runs after this time or this many bytes. It's also
@@ -188,12 +188,12 @@ fn run_transaction(
     let start = workspace.mark();
     let mut results = vec![OpResult::Exists(true); program.guards().len()];
     let mut budget = workspace.budget();
-    let mut skipped = 0;
+    let mut cancelled = Cancelled::default();
     let mut bytes = 0;
     for (op, script) in program.steps() {
         let result = match script {
             Some(script) => OpResult::Value(Some(run_script(script, workspace, evaluate))),
-            None => workspace.execute(op, &mut budget, &mut skipped),
+            None => workspace.execute(op, &mut budget, &mut cancelled),
         };
 
         bytes += response_bytes(&result);

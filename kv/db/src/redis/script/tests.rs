@@ -8,6 +8,7 @@ use super::batch::{self, Input, Outcome, Task};
 use super::workspace::Found;
 use super::*;
 use crate::command::{Condition, Expiry, OpResult};
+use crate::machine::execute::rules::Cancelled;
 
 const NOW: u64 = 5000;
 
@@ -15,7 +16,7 @@ const NOW: u64 = 5000;
 /// names.
 fn evaluate(script: &Script, workspace: &mut Workspace<'_, '_>) -> Result<Bytes, String> {
     let mut budget = workspace.budget();
-    let mut run = |op| workspace.execute(&op, &mut budget, &mut 0);
+    let mut run = |op| workspace.execute(&op, &mut budget, &mut Cancelled::default());
     let mut last = OpResult::Value(None);
     for word in str::from_utf8(&script.source).unwrap().split(' ') {
         let (verb, key) = word.split_once(':').ok_or("ERR failed")?;

@@ -13,6 +13,7 @@ use raftstore::Region;
 use crate::command::{Cf, Condition, Expiry, Op, OpResult, REQUEST_BYTES_MAX};
 use crate::engine::{Savepoint, WriteBatch};
 use crate::machine::execute::expiry::Deadline;
+use crate::machine::execute::rules::{CANCELLED, Cancelled};
 use crate::machine::execute::{self, ReadBudget};
 
 /// How long a program may run.
@@ -168,26 +169,21 @@ impl<'a, 'b> Workspace<'a, 'b> {
     }
 
     /// Executes an operation on a key of the default column family. A failed check skips operations
-    /// as usual, which `skipped` counts down.
+    /// as usual.
     pub(crate) fn execute(
         &mut self,
         op: &Op,
         budget: &mut ReadBudget<'_>,
-        skipped: &mut u32,
+        cancelled: &mut Cancelled,
     ) -> OpResult {
-        let Some(key) = op.key().filter(|_| *skipped == 0) else {
-            *skipped = skipped.saturating_sub(1);
-            return OpResult::Exists(false);
-        };
+        let (false, Some(key)) = (cancelled.skips_next(), op.key()) else { return CANCELLED };
         if !overwrites(op) {
             self.note_read(key);
         }
 
         let borrowed = op.borrowed();
         let result = execute::run(&borrowed, self.data, budget, /* wanted */ true);
-        if let (Op::Check { dependent, .. }, OpResult::Exists(false)) = (op, &result) {
-            *skipped = *dependent;
-        }
+        cancelled.note(op, &result);
         if execute::written_key(&borrowed, &result).is_some() {
             self.note_write(key, !matches!(op, Op::Expire { .. }));
         }

@@ -8,9 +8,8 @@ use raftstore::{Region, RegionId};
 use crate::command::meaning::Meaning;
 use crate::command::pattern;
 use crate::command::step::Skips;
-use crate::command::{Op, OpError, OpResult, RESPONSE_BYTES_MAX};
+use crate::command::{Op, OpResult};
 use crate::directory::Directory;
-use crate::machine::execute::{pair_bytes, response_bytes};
 
 /// From the first key up to the second. An empty one means no limit.
 pub(crate) type KeyRange = (Bytes, Bytes);
@@ -170,34 +169,5 @@ pub(crate) fn append(op: &Op, so_far: OpResult, next: OpResult) -> OpResult {
             failed => failed,
         },
         (_, _, next) => next,
-    }
-}
-
-/// The space that is left in a response. Each region only knows about its own share of it.
-pub(crate) struct Space(usize);
-
-impl Space {
-    pub(crate) fn new() -> Space {
-        Space(RESPONSE_BYTES_MAX)
-    }
-
-    /// Takes space for the next result. Returns what a single region would if it doesn't fit.
-    pub(crate) fn fit(&mut self, op: &Op, result: OpResult) -> OpResult {
-        if self.takes(response_bytes(&result)) {
-            return result;
-        }
-
-        if let (None, OpResult::Pairs { mut pairs, .. }) = (op.meaning(), result) {
-            let fitting = pairs.iter().take_while(|pair| self.takes(pair_bytes(pair))).count();
-            pairs.truncate(fitting);
-            if fitting > 0 {
-                return OpResult::Pairs { pairs, more: true };
-            }
-        }
-        OpResult::Failed(OpError::ResponseTooLarge)
-    }
-
-    fn takes(&mut self, bytes: usize) -> bool {
-        self.0.checked_sub(bytes).map(|left| self.0 = left).is_some()
     }
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use raftstore::{Refusal, RegionId};
 
 use super::Router;
-use super::cut::{self, KeyRange, Map, Share, Space};
+use super::cut::{self, KeyRange, Map, Share};
 use super::transaction::{Next, Purpose, Release, Transaction, mismatch};
 use crate::command::answer::{Answer, Error};
 use crate::command::meaning::is_survey;
@@ -23,6 +23,7 @@ use crate::command::results::Marked;
 use crate::command::step::{Step, Ticket};
 use crate::command::{Op, OpResult, Request, Response, Session};
 use crate::machine::callback::KvCallback;
+use crate::machine::execute::rules::Space;
 use crate::service::context::courier::{gather, is_voter};
 use crate::service::context::reads::Reads;
 use crate::service::leader::parts::encode_read;

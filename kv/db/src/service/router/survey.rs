@@ -7,12 +7,12 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::Router;
-use super::cut::{self, KeyRange, Space};
+use super::cut::{self, KeyRange};
 use super::jobs::Job;
 use crate::command::answer::Answer;
 use crate::command::{Op, OpResult, RESPONSE_BYTES_MAX, Request, Response};
 use crate::machine::callback::KvCallback;
-use crate::machine::execute::response_bytes;
+use crate::machine::execute::rules::{Space, response_bytes};
 use crate::service::context::courier::gather;
 
 /// The most regions that are asked at once for their keys. Each may return a full response.

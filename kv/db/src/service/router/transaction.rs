@@ -26,11 +26,12 @@ use bytes::Bytes;
 use raft::Index;
 use raftstore::{Refusal, RegionId};
 
-use super::cut::{self, Share, Space};
+use super::cut::{self, Share};
 use crate::command::answer::{Answer, Error};
 use crate::command::results::Locked;
 use crate::command::step::{Commit, Lock, OnConflict, Scope, Skips, Step, Ticket};
 use crate::command::{Op, OpError, OpResult, Request, Response};
+use crate::machine::execute::rules::{CANCELLED, Cancelled, Space};
 use crate::machine::sessions::RESPONSE_BYTES_KEPT;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -259,14 +260,13 @@ impl Transaction {
         let tried = std::mem::take(&mut self.skips);
         let mut results = Vec::with_capacity(ops.len());
         let mut space = Space::new();
-        let mut cancelled = 0;
+        let mut cancelled = Cancelled::default();
         let mut is_outdated = false;
         for ((op, result), at) in ops.iter().zip(joined).zip(0..) {
-            if cancelled > 0 {
-                cancelled -= 1;
+            if cancelled.skips_next() {
                 is_outdated |= !tried.contains(at);
                 self.skips.push(at);
-                results.push(OpResult::Exists(false));
+                results.push(CANCELLED);
                 continue;
             }
             if is_outdated {
@@ -283,9 +283,7 @@ impl Transaction {
                 results.resize(ops.len(), FULL);
                 break;
             }
-            if let (Op::Check { dependent, .. }, OpResult::Exists(false)) = (op, &result) {
-                cancelled = *dependent;
-            }
+            cancelled.note(op, &result);
             results.push(result);
         }
         Some(results)

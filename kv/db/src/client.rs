@@ -388,6 +388,10 @@ mod tests {
         Mute,
         /// The store wants another password.
         Denied,
+        /// The store is out of memory.
+        Full,
+        /// The store has not heard of a split yet.
+        Moved,
     }
 
     /// A store that follows a script.
@@ -431,6 +435,8 @@ mod tests {
                 Fate::Fine => self.carry_out(request),
                 Fate::Refused => Err(Refusal::NotLeader { leader: Some(StoreId(3)) }.into()),
                 Fate::Denied => Err(Error::Denied("WRONGPASS".to_owned())),
+                Fate::Full => Err(Error::OutOfMemory),
+                Fate::Moved => Err(Error::key_not_in(&Region::first(&[store]), b"k")),
                 Fate::Lost => {
                     self.now += within;
                     Err(Unknown::Deadline.into())
@@ -529,12 +535,14 @@ mod tests {
 
     #[test]
     fn permanent_errors_are_returned_at_once() {
-        let mut client = client([]);
-        client
-            .link_mut()
-            .machine
-            .create(Region { end_key: b"m".to_vec(), ..Region::first(&[StoreId(1)]) });
-        assert!(matches!(client.put("z", "v"), Err(Error::KeyNotInRegion { .. })));
-        assert_eq!(client.put("a", "v"), Ok(()));
+        let mut client = client([Fate::Fine, Fate::Full]);
+        assert_eq!(client.put("k", "v"), Err(Error::OutOfMemory));
+        assert_eq!(client.put("k", "v"), Ok(()));
+    }
+
+    #[test]
+    fn a_key_that_has_just_moved_to_another_region_is_tried_again() {
+        assert_eq!(client([Fate::Moved]).get("k"), Ok(None));
+        assert_eq!(client([Fate::Fine, Fate::Moved]).add("n", 1), Ok(Some(1)));
     }
 }

@@ -117,13 +117,7 @@ impl ClientLink for RespLink {
     }
 
     fn ask(&mut self, store: StoreId, request: &Request, within: Duration) -> Answer {
-        let body = match request.encode() {
-            Ok(body) => body,
-            Err(_) => {
-                let max = REQUEST_BYTES_MAX;
-                return Err(Refusal::TooLarge { bytes: max + 1, max }.into());
-            }
-        };
+        let body = request.encode()?;
         let mut connection = self.connect(store, within.max(Duration::from_millis(1)))?;
 
         // An error closes the connection, or a late reply could be mistaken for that of the next
@@ -196,7 +190,15 @@ mod tests {
     use std::io::Write;
 
     use super::*;
-    use crate::command::Op;
+    use crate::command::{KEY_BYTES_MAX, Op};
+
+    #[test]
+    fn a_request_beyond_a_limit_gets_its_true_size_and_is_not_sent() {
+        let (bytes, max) = (KEY_BYTES_MAX + 1024, KEY_BYTES_MAX);
+        let answer =
+            RespLink::new([]).ask(StoreId(1), &Op::get(vec![0; bytes]).into(), Duration::ZERO);
+        assert_eq!(answer, Err(Refusal::TooLarge { bytes, max }.into()));
+    }
 
     #[test]
     fn a_store_with_too_many_clients_is_no_permanent_error() {

@@ -6,13 +6,13 @@
 //! | | [`Error::ResponseForgotten`] | executed in an earlier attempt, whose response was discarded | – |
 //! | **never executed** | [`Error::Refused`] | it was not proposed, or the region has changed | safe, maybe on another store |
 //! | | [`Error::StaleCommand`] | a new leader has replaced its log entry | safe |
-//! | | [`Error::KeyNotInRegion`] | the key belongs to another region | safe, in that region |
+//! | | [`Error::KeyNotInRegion`] | the key belongs to another region by now | safe |
 //! | | [`Error::Locked`] | a transaction across regions has held one of the keys for too long | safe |
 //! | | [`Error::Contended`] | a script has waited too long for its keys to stop changing, or for other scripts | safe |
 //! | | [`Error::OutOfMemory`] | the leader is out of memory | safe, after deleting some keys |
 //! | | [`Error::NotReadOnly`] | only reads were allowed | does not help |
 //! | | [`Error::Denied`] | the password or the TLS settings are wrong | after correcting them |
-//! | | [`Error::Rejected`] | the server does not understand the request | does not help |
+//! | | [`Error::Rejected`] | the request is invalid or impossible, as its text says | does not help |
 //! | **unknown** | [`Error::Unknown`] | a snapshot, timeout or shutdown preceded the result | if it is idempotent |
 //! | | [`Error::SessionExpired`] | the session has expired, so earlier attempts are unknown | if it is idempotent |
 //! | | [`Error::Superseded`] | a later command was executed, so earlier attempts are unknown | if it is idempotent |
@@ -37,7 +37,7 @@ use raftstore::{Refusal, Region, Unknown};
 
 use crate::command::encoding::{LimitExceeded, VERSION};
 use crate::command::remedy::Remedy;
-use crate::command::{KEY_BYTES_MAX, OPS_MAX, REQUEST_BYTES_MAX, Response, VALUE_BYTES_MAX};
+use crate::command::{KEY_BYTES_MAX, REQUEST_BYTES_MAX, Response, VALUE_BYTES_MAX};
 
 pub type Answer<T = Response> = Result<T, Error>;
 
@@ -76,7 +76,7 @@ pub enum Error {
     /// `WRONGPASS` or `DENIED`), or says why TLS has failed.
     #[error("access denied: {0}")]
     Denied(String),
-    /// A [`Client`](crate::Client) has received this error, which has no other variant.
+    /// An error that has no other variant, with the reason as text.
     #[error("the request was rejected: {0}")]
     Rejected(String),
     /// An earlier attempt in the same session has succeeded, but its response was too large
@@ -116,9 +116,10 @@ impl From<LimitExceeded> for Error {
         let (bytes, max) = match why {
             LimitExceeded::Key(bytes) => (bytes, KEY_BYTES_MAX),
             LimitExceeded::Value(bytes) => (bytes, VALUE_BYTES_MAX),
-            LimitExceeded::Ops(count) => (count, OPS_MAX),
-            LimitExceeded::Family => (1, 0),
             LimitExceeded::Request(bytes) => (bytes, REQUEST_BYTES_MAX),
+            LimitExceeded::Ops(_) | LimitExceeded::Family => {
+                return Error::Rejected(why.to_string());
+            }
         };
         Refusal::TooLarge { bytes, max }.into()
     }

@@ -11,7 +11,7 @@ use super::*;
 use crate::command::admin::{ADMIN_VERSION, Admin, WallOffset};
 use crate::command::answer::{self, Answer, Error};
 use crate::command::meaning::Meaning;
-use crate::command::{Condition, Expiry, Op, OpResult, Response, VALUE_BYTES_MAX};
+use crate::command::{Cf, Condition, Expiry, OPS_MAX, Op, OpResult, Response, VALUE_BYTES_MAX};
 use crate::machine::clock::Track;
 use crate::machine::execute::rules::Cancelled;
 use crate::machine::query::{Ask, Query};
@@ -313,7 +313,7 @@ fn invalid_requests_and_offsets_from_other_stores_are_never_proposed() {
     for body in ["nonsense".into(), Bytes::new(), "\x06".into(), offset.encode(ADMIN_VERSION)] {
         scene.service.on_request(THREE, 7, body);
         assert!(scene.is_quiet());
-        assert!(matches!(scene.reply(), Err(Error::Refused(_))));
+        assert!(matches!(scene.reply(), Err(Error::Rejected(why)) if why.contains("decode")));
     }
 }
 
@@ -350,6 +350,48 @@ fn other_errors_are_returned_to_the_client() {
     let (bytes, max) = (VALUE_BYTES_MAX + 1, VALUE_BYTES_MAX);
     assert_eq!(large.try_recv(), Ok(Err(Refusal::TooLarge { bytes, max }.into())));
     assert!(!scene.service.tick() && scene.is_quiet());
+}
+
+#[test]
+fn a_limit_that_is_no_size_is_named() {
+    let scene = Scene::new(Some(ME));
+    let private = Op::Delete { cf: Cf::Session, key: "k".into(), return_old: false };
+    let many = Request::new(vec![Op::delete("k"); OPS_MAX + 1]);
+
+    for (request, text) in
+        [(private.into(), "sessions cannot be accessed"), (many, "131073 operations")]
+    {
+        let (callback, answer) = KvCallback::pair();
+        scene.service.execute([(request, callback)]);
+        let answer = answer.try_recv();
+        assert!(
+            matches!(&answer, Ok(Err(Error::Rejected(why))) if why.contains(text)),
+            "{answer:?}"
+        );
+    }
+    assert!(scene.is_quiet());
+}
+
+#[test]
+fn a_retry_ends_at_its_deadline_and_a_stop_hides_no_unknown_outcome() {
+    let unknown = Error::Unknown(Unknown::Deadline);
+    for (why, deadline, stops, expected) in [
+        (Error::Locked, 1, false, done()),
+        (Error::Locked, 0, false, Err(Error::Locked)),
+        (Error::Locked, 1, true, Err(Refusal::ShuttingDown.into())),
+        (unknown.clone(), 1, true, Err(unknown)),
+    ] {
+        let Scene { service, .. } = Scene::new(Some(ME));
+        let (callback, answer) = KvCallback::pair();
+        let again = |callback: KvCallback| callback.answer(done());
+        service.context.retry(why, Duration::ZERO, Duration::from_secs(deadline), callback, again);
+
+        match stops {
+            true => service.stop(),
+            false => _ = service.tick(),
+        }
+        assert_eq!(answer.try_recv(), Ok(expected));
+    }
 }
 
 #[test]

@@ -173,7 +173,7 @@ pub(crate) fn region_of(request: &[u8]) -> Result<(RegionId, &[u8]), CodecError>
 /// Returns the answer to a body that can't be decoded.
 pub(crate) fn invalid(why: CodecError) -> Error {
     log::warn!("rejected an invalid request from another store: {why}");
-    Refusal::Timeout.into()
+    Error::Rejected(format!("the leader could not decode it: {why}"))
 }
 
 /// Returns whether a replica is likely to have the latest data.

@@ -1,4 +1,4 @@
-//! What only the crate `kv` needs. Any release may change or remove these items.
+//! What only the server and the benchmarks need. Any release may change or remove these items.
 //!
 //! The functions here stand for private methods of public types. As public methods, those would
 //! have to stay for ever.
@@ -10,8 +10,8 @@ pub use crate::command::remedy::Remedy;
 use crate::command::{Op, OpError, OpResult};
 use crate::engine::{MemReader, Read};
 use crate::machine::callback::KvCallback;
-pub use crate::machine::callback::LazyAnswer;
 pub use crate::machine::execute::returns_old;
+pub use crate::machine::query::LazyAnswer;
 use crate::machine::{KvMachine, RegionSnapshot};
 pub use crate::node::cluster::{Cluster, ClusterError, LocalStore};
 pub use crate::node::files::fill;

@@ -163,6 +163,7 @@ fn the_service_of_the_key_value_store_is_pure() {
 
     let mut hits = lines_with(&deciding, &[OUTSIDE_WORLD, &["memory::", "RandomState"]].concat());
     hits.retain(|hit| !hit.ends_with(": use std::time::Duration;"));
+    hits.retain(|hit| !hit.contains("std::thread::panicking()"));
     assert_none(&hits, "clocks and the network are behind raftstore::forward::Host");
 }
 

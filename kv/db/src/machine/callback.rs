@@ -5,6 +5,7 @@ use std::fmt;
 use crossbeam::channel::Receiver;
 use raftstore::{Refusal, Unknown};
 
+use super::query::LazyAnswer;
 pub use super::query::Query;
 use crate::command::Response;
 use crate::command::answer::{Answer, Error};
@@ -23,34 +24,6 @@ use crate::command::answer::{Answer, Error};
 /// ```
 pub struct KvCallback<T = Response> {
     reply: Option<Box<dyn FnOnce(LazyAnswer<T>) + Send>>,
-}
-
-/// A result, or a read that has yet to be executed.
-pub enum LazyAnswer<T = Response> {
-    Ready(Answer<T>),
-    /// To be executed on the thread that receives this.
-    Read(Box<dyn FnOnce() -> Answer<T> + Send>),
-    /// To be executed where it doesn't keep others waiting.
-    LongRead(Box<dyn FnOnce() -> Answer<T> + Send>),
-}
-
-impl<T> fmt::Debug for LazyAnswer<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            LazyAnswer::Ready(_) => "Ready",
-            LazyAnswer::Read(_) => "Read",
-            LazyAnswer::LongRead(_) => "LongRead",
-        })
-    }
-}
-
-impl<T> LazyAnswer<T> {
-    pub fn get(self) -> Answer<T> {
-        match self {
-            LazyAnswer::Ready(answer) => answer,
-            LazyAnswer::Read(read) | LazyAnswer::LongRead(read) => read(),
-        }
-    }
 }
 
 impl<T> KvCallback<T> {

@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use raftstore::{Epoch, Refusal, RegionId, Unknown};
 
-use super::callback::{KvCallback, LazyAnswer};
+use super::callback::KvCallback;
 use super::execute;
 use super::shared::Shared;
-use crate::command::answer::Error;
+use crate::command::Response;
+use crate::command::answer::{Answer, Error};
 use crate::command::results::Marked;
 use crate::command::{Op, Request};
 use crate::engine::{MemReader, Read};
@@ -30,6 +31,34 @@ pub struct Query {
     reroute: Option<Arc<dyn Reroute>>,
     /// For remaining lifetimes, or 0 if unknown.
     now: u64,
+}
+
+/// A result, or a read that has yet to be executed.
+pub enum LazyAnswer<T = Response> {
+    Ready(Answer<T>),
+    /// To be executed on the thread that receives this.
+    Read(Box<dyn FnOnce() -> Answer<T> + Send>),
+    /// To be executed where it doesn't keep others waiting.
+    LongRead(Box<dyn FnOnce() -> Answer<T> + Send>),
+}
+
+impl<T> fmt::Debug for LazyAnswer<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            LazyAnswer::Ready(_) => "Ready",
+            LazyAnswer::Read(_) => "Read",
+            LazyAnswer::LongRead(_) => "LongRead",
+        })
+    }
+}
+
+impl<T> LazyAnswer<T> {
+    pub fn get(self) -> Answer<T> {
+        match self {
+            LazyAnswer::Ready(answer) => answer,
+            LazyAnswer::Read(read) | LazyAnswer::LongRead(read) => read(),
+        }
+    }
 }
 
 /// Moves the time of the log forward for a read.

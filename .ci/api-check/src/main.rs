@@ -25,6 +25,9 @@ const REQUIRES: &str = " requires only:";
 /// A module of this name in the root of a crate promises nothing, except through re-exports.
 const INTERNAL: &str = "internal";
 
+/// Parameters that have become generic. `kv/tests/signatures.rs` has the compiler check each use.
+const WIDENED: [(&str, &str); 1] = [("&[RunningStore]", "&[impl LocalStore]")];
+
 fn main() -> Result<ExitCode, Box<dyn Error>> {
     let json = env::args().nth(1).ok_or("usage: api-check JSON [LISTING...]")?;
     let current = list(Path::new(&json)).map_err(|error| format!("{json}: {error}"))?;
@@ -53,6 +56,9 @@ fn holds(line: &str, current: &BTreeSet<String>) -> bool {
     let Some((name, required)) = line.split_once(REQUIRES) else {
         return current.contains(line)
             || current.contains(&line.replacen("pub fn ", "pub const fn ", 1))
+            || WIDENED.iter().any(|(old, new)| {
+                line.starts_with("pub fn Load::") && current.contains(&line.replace(old, new))
+            })
             || current.iter().any(|other| without_private_tuple(other) == Some(line));
     };
     let was_required = |item| required.split_whitespace().any(|known| known == item);

@@ -4,6 +4,7 @@
 
 #![allow(deprecated, reason = "the deprecated items are defined here")]
 
+pub(crate) mod processes;
 mod wrappers;
 
 pub(crate) mod chaos {
@@ -96,43 +97,6 @@ pub(crate) mod linearizability {
 
 pub(crate) mod linearizability_store {
     pub use crate::linearizability::store::{RequestHistory as Requests, StoreModel as Store};
-}
-
-pub(crate) mod processes {
-    pub mod faults {
-        pub use crate::processes::nemesis::{
-            FaultStep as Step, KINDS, ProcessFault as Fault, ProcessFaults as Faults, Victim,
-        };
-    }
-
-    pub mod program {
-        pub use crate::processes::{ChildProcess as Process, build_program as raftkv};
-    }
-
-    pub mod report {
-        pub use crate::processes::nemesis::NemesisReport as Report;
-    }
-
-    pub mod resp {
-        pub use crate::processes::{RedisClient as Connection, RedisReply as Reply};
-    }
-
-    pub mod stores {
-        pub use crate::compat::wrappers::Stores;
-        pub use crate::processes::{LONG, wait_for};
-    }
-
-    pub mod words {
-        pub use crate::processes::recorders::{RequestFate as Fate, commands, fate};
-    }
-}
-
-pub(crate) mod processes_nemesis {
-    pub use super::wrappers::Options;
-}
-
-pub(crate) mod processes_recorders {
-    pub use crate::processes::recorders::{Recorded as Record, RecordedLoad as Workload};
 }
 
 pub(crate) mod script {

@@ -30,7 +30,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 #[doc(hidden)]
-pub use crate::compat::processes::*;
+pub use crate::compat::processes::root::*;
 
 /// If something takes this long, assume that it hangs.
 pub const LONG: Duration = Duration::from_secs(60);

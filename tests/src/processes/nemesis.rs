@@ -21,7 +21,7 @@ use crate::linearizability::store::{self, RequestHistory};
 use crate::linearizability::{CallOutcome, Judgement, Tally};
 
 #[doc(hidden)]
-pub use crate::compat::processes_nemesis::*;
+pub use crate::compat::processes::nemesis::*;
 
 /// For the linearizability checker.
 const STEPS_MAX: u64 = 1_000_000;

@@ -354,8 +354,6 @@ fn parse_list(text: &str) -> Option<(Vec<String>, &str)> {
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
-
     use super::*;
 
     fn one(text: &str) -> Directive {
@@ -488,30 +486,38 @@ mod tests {
     }
 
     /// Random text with a lot of special characters.
-    fn text() -> impl Strategy<Value = String> {
-        let piece = prop::sample::select(vec![
+    fn text(rng: &mut fastrand::Rng) -> String {
+        let pieces = [
             "----", "\n", "\n", "\n", " ", "#", "\\", "subtest", "end", "(", ")", ",", "=", "a",
             "é", "/",
-        ]);
-        prop::collection::vec(piece, 0..60).prop_map(|pieces| pieces.concat())
+        ];
+        (0..rng.usize(..60)).map(|_| pieces[rng.usize(..pieces.len())]).collect()
     }
 
-    proptest! {
-        #[test]
-        fn any_text_is_parsed_or_refused(text in text()) {
-            if let Ok(script) = Script::parse(&text) {
-                // Updating the output must not change the commands.
-                let answers = |d: &Directive| format!("{}\n\n----\nb\n", d.command);
-                let outputs: Vec<(usize, String)> =
-                    script.directives.iter().map(answers).enumerate().collect();
-                let again = Script::parse(&script.rewritten(&outputs));
-                let again = again.map_err(|e| TestCaseError::fail(e.to_string()))?;
-                prop_assert_eq!(again.directives.len(), script.directives.len());
-                for (before, after) in script.directives.iter().zip(&again.directives) {
-                    prop_assert_eq!((&before.command, &before.args), (&after.command, &after.args));
-                    prop_assert_eq!(&after.expected, &answers(before));
-                }
+    #[test]
+    fn any_text_is_parsed_or_refused() {
+        let mut compared = 0;
+        for seed in 0..5000 {
+            let text = text(&mut fastrand::Rng::with_seed(seed));
+            let Ok(script) = Script::parse(&text) else { continue };
+
+            // Updating the output must not change the commands.
+            let answers = |d: &Directive| format!("{}\n\n----\nb\n", d.command);
+            let outputs: Vec<(usize, String)> =
+                script.directives.iter().map(answers).enumerate().collect();
+            let again = Script::parse(&script.rewritten(&outputs));
+            let again = again.unwrap_or_else(|e| panic!("{text:?}: {e}"));
+            assert_eq!(again.directives.len(), script.directives.len(), "{text:?}");
+            for (before, after) in script.directives.iter().zip(&again.directives) {
+                assert_eq!(
+                    (&before.command, &before.args),
+                    (&after.command, &after.args),
+                    "{text:?}"
+                );
+                assert_eq!(after.expected, answers(before), "{text:?}");
+                compared += 1;
             }
         }
+        assert!(compared > 1000, "only {compared} directives");
     }
 }

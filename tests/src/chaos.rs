@@ -38,7 +38,7 @@ use std::fmt;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use kv::{Op, Request};
+use kv_db::{Op, Request};
 use raftstore::{RegionId, StoreChange, StoreId, VERSION};
 
 use crate::chaos::faults::{Chaos, ChaosPlan};

@@ -10,8 +10,8 @@ mod workloads;
 
 use std::collections::BTreeMap;
 
-use kv::client::{Attempt, ClientSession, ClientStep};
-use kv::{Answer, Error, Request, Session};
+use kv_db::client::{Attempt, ClientSession, ClientStep};
+use kv_db::{Answer, Error, Request, Session};
 use raftstore::{Refusal, StoreId, Unknown};
 
 use crate::cluster::{Cluster, Ticket};
@@ -109,7 +109,7 @@ impl ClientDriver {
         }
     }
 
-    /// Retries requests for up to `time` by means of sessions, as [`kv::client`] does.
+    /// Retries requests for up to `time` by means of sessions, as [`kv_db::client`] does.
     pub fn persist(&mut self, time: Time) {
         self.persistence = Some(time);
     }

@@ -4,6 +4,7 @@
 
 #![allow(deprecated, reason = "the deprecated items are defined here")]
 
+#[cfg(feature = "stores")]
 pub(crate) mod processes;
 mod wrappers;
 

@@ -19,8 +19,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use kv::service::RegionInfo;
-use kv::{Answer, KvCallback, Op, Request};
+use kv_db::service::RegionInfo;
+use kv_db::{Answer, KvCallback, Op, Request};
 use raftstore::{StoreChange, StoreId};
 
 use crate::clients::{ClientDriver, ListClient, Mix, OwnKeys, SharedClient, TestClient};
@@ -119,7 +119,7 @@ pub struct GenericOutcome {
 struct SharedOwnKeys(Rc<RefCell<OwnKeys>>);
 
 impl TestClient for SharedOwnKeys {
-    fn next(&mut self) -> Option<kv::Request> {
+    fn next(&mut self) -> Option<kv_db::Request> {
         self.0.borrow_mut().next()
     }
 

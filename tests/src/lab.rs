@@ -3,11 +3,11 @@
 //! The page is a single file that knows nothing about Raft, and only shows what was recorded. Its
 //! HTML, CSS and JavaScript are in `lab/page/`.
 
-#[cfg(feature = "stores")]
+#[cfg(feature = "sim")]
 pub mod course_page;
-#[cfg(feature = "stores")]
+#[cfg(feature = "sim")]
 pub mod live;
-#[cfg(feature = "stores")]
+#[cfg(feature = "sim")]
 pub mod seed;
 
 use serde_json::{Value, json};

@@ -304,6 +304,19 @@ impl PlantedCopy {
         if output.status.success() { Ok(says) } else { Err(says) }
     }
 
+    /// Builds a program of the harness that only needs the feature `sim`, and returns its path.
+    pub fn build(&self, bin: &str) -> Result<PathBuf, String> {
+        self.cargo(&[
+            "build",
+            "-p=tests",
+            "--no-default-features",
+            "--features=sim",
+            "--bin",
+            bin,
+        ])?;
+        Ok(self.program(bin))
+    }
+
     #[must_use]
     pub fn program(&self, bin: &str) -> PathBuf {
         self.target.join("debug").join(bin)

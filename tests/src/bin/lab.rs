@@ -108,9 +108,8 @@ fn broken(name: &str, script: Option<&PathBuf>) -> Result<String, String> {
     })?;
     eprintln!("Building a copy of the project without the rule …");
     let copy = PlantedCopy::new(root, &lists)?;
-    copy.cargo(&["build", "-p", "tests", "--bin", "lab", "--bin", "conformance"])?;
     let run = |program: &str, args: &[&OsStr]| {
-        let mut command = Command::new(copy.program(program));
+        let mut command = Command::new(copy.build(program)?);
         command.args(args).env("RAFTKV_MUTANT", rule.number.to_string());
         command.output().map_err(|e| format!("{program}: {e}"))
     };

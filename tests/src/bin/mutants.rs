@@ -208,8 +208,7 @@ impl Suites {
             "kv" => return self.build_test("kv-db", "--lib"),
             _ => return self.build_test("raft", &format!("--test={suite}")),
         };
-        self.copy.cargo(&["build", "-p", "tests", "--bin", bin])?;
-        Ok(self.copy.program(bin))
+        self.copy.build(bin)
     }
 
     fn build_test(&self, package: &str, target: &str) -> Result<PathBuf, String> {

@@ -1,6 +1,6 @@
 //! Checks expiry once the faults are over, and all clocks are right again.
 
-use kv::{Condition, Expiry, Op, OpResult, Request};
+use kv_db::{Condition, Expiry, Op, OpResult, Request};
 
 use crate::clients::locks::{LIFETIME_MAX, LOCK_KEYS, Locks};
 use crate::cluster::Cluster;

@@ -3,7 +3,7 @@
 use std::ops::{Index, IndexMut, Range};
 use std::sync::Arc;
 
-use kv::KvCallback;
+use kv_db::KvCallback;
 use raft::ReadMode;
 use raftstore::disk::sim::{Crash, Fault};
 use raftstore::{RegionId, StoreChange, StoreId};

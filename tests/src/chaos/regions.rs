@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv::service::{Backup, KvService, RegionInfo};
-use kv::{Answer, Cf, KvCallback, RegionSnapshot};
+use kv_db::service::{Backup, KvService, RegionInfo};
+use kv_db::{Answer, Cf, KvCallback, RegionSnapshot};
 use parking_lot::Mutex;
 use raft::RoleKind;
 use raftstore::{RegionId, StoreChange, StoreId};

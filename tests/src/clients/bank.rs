@@ -1,7 +1,7 @@
 //! Clients that move amounts between accounts. All accounts together always hold 0.
 
 use bytes::Bytes;
-use kv::{Answer, Op, OpResult, Request, Response};
+use kv_db::{Answer, Op, OpResult, Request, Response};
 
 use crate::clients::TestClient;
 

@@ -11,7 +11,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use kv::{Answer, Condition, Error, Expiry, Op, OpResult, Request};
+use kv_db::{Answer, Condition, Error, Expiry, Op, OpResult, Request};
 
 use super::TestClient;
 use crate::time::{Time, ms};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use kv::{Answer, Cf, Condition, Op, OpResult, Request, Response};
+use kv_db::{Answer, Cf, Condition, Op, OpResult, Request, Response};
 
 use crate::clients::{LateAnswer, TestClient};
 use crate::linearizability::CallId;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kv::service::{KvService, RegionInfo};
-use kv::{Answer, Cf, Error, KvCallback, Op, OpResult, Request};
+use kv_db::service::{KvService, RegionInfo};
+use kv_db::{Answer, Cf, Error, KvCallback, Op, OpResult, Request};
 use raftstore::{Refusal, Region, RegionId, StoreChange, StoreId};
 
 use super::{Cluster, ClusterBackend};

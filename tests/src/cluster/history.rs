@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv::service::KvService;
-use kv::{Answer, Cf, Error, KvCallback, RegionSnapshot, Request, Response, Session};
+use kv_db::service::KvService;
+use kv_db::{Answer, Cf, Error, KvCallback, RegionSnapshot, Request, Response, Session};
 use parking_lot::Mutex;
 use raft::Index;
 use raftstore::disk::Disk;

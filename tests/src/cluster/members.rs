@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kv::{Answer, KvCallback, Op, OpResult, Request};
+use kv_db::{Answer, KvCallback, Op, OpResult, Request};
 use parking_lot::Mutex;
 use raft::RoleKind;
 use raftstore::{RegionId, StoreChange, StoreId};

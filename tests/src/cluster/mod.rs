@@ -47,9 +47,9 @@ use std::time::Duration;
 pub use by_region::Snap;
 use bytes::Bytes;
 use crossbeam::channel::{Receiver, Sender, unbounded};
-use kv::client::ClientLink;
-use kv::service::KvService;
-use kv::{Answer, Cf, Error, KvCallback, Op, OpResult, RegionSnapshot, Request, Response};
+use kv_db::client::ClientLink;
+use kv_db::service::KvService;
+use kv_db::{Answer, Cf, Error, KvCallback, Op, OpResult, RegionSnapshot, Request, Response};
 use raft::{Index, RoleKind};
 use raftstore::disk::Disk;
 use raftstore::identity::StoreFile;
@@ -300,8 +300,8 @@ impl Cluster {
     }
 
     /// Returns a client that executes each request exactly once.
-    pub fn client(&mut self) -> kv::Client<ClusterLink<'_>> {
-        kv::Client::new(ClusterLink::new(self))
+    pub fn client(&mut self) -> kv_db::Client<ClusterLink<'_>> {
+        kv_db::Client::new(ClusterLink::new(self))
     }
 
     fn one(&mut self, op: Op) -> OpResult {
@@ -318,7 +318,7 @@ impl Cluster {
 
     pub fn must_put_cf(&mut self, cf: Cf, key: impl Into<Bytes>, value: impl Into<Bytes>) {
         let (key, value) = (key.into(), value.into());
-        let condition = kv::Condition::None;
+        let condition = kv_db::Condition::None;
         let result = self.one(Op::Put { cf, key, value, condition, return_old: false });
         assert!(matches!(result, OpResult::Put { written: true, .. }), "put gives {result:?}");
     }
@@ -652,7 +652,7 @@ impl fmt::Debug for LogSight {
     }
 }
 
-/// Allows a [`kv::Client`] to use the cluster.
+/// Allows a [`kv_db::Client`] to use the cluster.
 pub struct ClusterLink<'a> {
     cluster: &'a mut Cluster,
 }

@@ -1,7 +1,7 @@
 //! Describes the requests of a simulated cluster and their answers for the lab.
 
 use bytes::Bytes;
-use kv::{Answer, Error, KvCallback, Op, OpResult, Request};
+use kv_db::{Answer, Error, KvCallback, Op, OpResult, Request};
 use raft::NodeId;
 use raftstore::{Refusal, StoreId, Unknown};
 

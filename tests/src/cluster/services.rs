@@ -5,9 +5,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv::engine::MemReader;
-use kv::service::{KvService, ServiceOptions};
-use kv::{Interpreter, KvCallback, KvMachine, Op, Query, Request};
+use kv_db::engine::MemReader;
+use kv_db::service::{KvService, ServiceOptions};
+use kv_db::{Interpreter, KvCallback, KvMachine, Op, Query, Request};
 use parking_lot::Mutex;
 use raftstore::command::{CommandKind, encode};
 use raftstore::forward::{Host, Proposal};

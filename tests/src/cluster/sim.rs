@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv::command::StepSummary;
-use kv::engine::Read as _;
-use kv::service::KvService;
-use kv::store::take_over;
-use kv::{Background, Cf, CheckpointOptions, KvCallback, KvMachine, Op, OpenError, Query, Request};
-use kv::{RegionSnapshot, Session};
+use kv_db::command::StepSummary;
+use kv_db::engine::Read as _;
+use kv_db::node::take_over;
+use kv_db::service::KvService;
+use kv_db::{
+    Background, Cf, CheckpointOptions, KvCallback, KvMachine, Op, OpenError, Query, Request,
+};
+use kv_db::{RegionSnapshot, Session};
 use raft::{Entries, Entry, EntryKind, Index, LogId, Run};
 use raftstore::command::{Command, CommandKind, encode};
 use raftstore::disk::sim::Crash;
@@ -285,7 +287,7 @@ impl ClusterBackend for SimCluster {
                     self.world.propose(to, region, epoch, data, callback)
                 }
                 Err(_) => {
-                    let max = kv::command::REQUEST_BYTES_MAX;
+                    let max = kv_db::command::REQUEST_BYTES_MAX;
                     let refusal = raftstore::Refusal::TooLarge { bytes: max + 1, max };
                     callback.answer(Err(refusal.into()));
                     Ok(())

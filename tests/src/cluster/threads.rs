@@ -14,10 +14,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, unbounded};
-use kv::engine::{MemReader, Read as _};
-use kv::service::{KvService, ServiceOptions};
-use kv::store::take_over;
-use kv::{Cf, CheckpointOptions, KvCallback, KvMachine, Query, RegionSnapshot, Request};
+use kv_db::engine::{MemReader, Read as _};
+use kv_db::node::take_over;
+use kv_db::service::{KvService, ServiceOptions};
+use kv_db::{Cf, CheckpointOptions, KvCallback, KvMachine, Query, RegionSnapshot, Request};
 use parking_lot::RwLock;
 use raft::Index;
 use raftstore::codec::message::PeerMessage;
@@ -242,7 +242,7 @@ impl ClusterBackend for ThreadCluster {
                 running.node.propose(Proposal { region, epoch, body, callback });
             }
             Err(_) => {
-                let max = kv::command::REQUEST_BYTES_MAX;
+                let max = kv_db::command::REQUEST_BYTES_MAX;
                 callback.refuse(Refusal::TooLarge { bytes: max + 1, max });
             }
         }

@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv::command::StepSummary;
-use kv::{KvCallback, KvMachine, Op, OpResult, Request, Session};
+use kv_db::command::StepSummary;
+use kv_db::{KvCallback, KvMachine, Op, OpResult, Request, Session};
 use raft::{Entries, Entry, LogId, Run};
 use raftstore::command::Command;
 use raftstore::{Machine, Region, RegionId};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use kv::Cf;
+use kv_db::Cf;
 use raftstore::StoreId;
 
 use crate::cluster::{Cluster, StopMode, ThreadCluster, ThreadOptions};

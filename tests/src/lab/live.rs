@@ -11,7 +11,7 @@ use std::io;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 
-use kv::http::{Endpoint, EndpointLimits, Page};
+use kv_http::{Endpoint, EndpointLimits, Page};
 use serde_json::Value;
 
 use super::Recorder;

@@ -5,7 +5,7 @@
 //! guess. Reads then go to the earliest place that fits. The order is only a hint: a wrong one
 //! can't make a history pass, it merely leaves the decision to the search.
 
-use kv::{Op, Request, Response};
+use kv_db::{Op, Request, Response};
 
 use super::store::{KeyMap, RequestHistory, StoreModel};
 use super::{CallOutcome, Model, RecordedCall};

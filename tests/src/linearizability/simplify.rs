@@ -4,8 +4,8 @@
 //! gains an unanswered call that deletes the key, provided that it still has an expiry.
 
 use bytes::Bytes;
-use kv::command::{Expiry, RESPONSE_BYTES_MAX};
-use kv::{Cf, Condition, Op, OpError, OpResult, Request, Response};
+use kv_db::command::{Expiry, RESPONSE_BYTES_MAX};
+use kv_db::{Cf, Condition, Op, OpError, OpResult, Request, Response};
 
 use super::store::RequestHistory;
 use super::{CallOutcome, RecordedCall};

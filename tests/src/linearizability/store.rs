@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
-use kv::command::{Expiry, VALUE_BYTES_MAX};
-use kv::{Cf, Condition, Op, OpError, OpResult, Request, Response};
+use kv_db::command::{Expiry, VALUE_BYTES_MAX};
+use kv_db::{Cf, Condition, Op, OpError, OpResult, Request, Response};
 
 use crate::linearizability::{CallOutcome, History, Judgement, Model, order, simplify};
 

@@ -2,7 +2,7 @@
 //! in random histories.
 
 use bytes::Bytes;
-use kv::{Cf, Op, OpResult, Request, Response};
+use kv_db::{Cf, Op, OpResult, Request, Response};
 
 use super::store::{RequestHistory, StoreModel, check, check_with_log, parts};
 use super::{CallId, CallOutcome, Judgement, Model, RecordedCall};

@@ -18,7 +18,7 @@ pub(super) struct Requests {
     open: BTreeMap<u64, OpenRequest>,
     count: u64,
     /// Answers that wait for the event that has caused them.
-    #[cfg(feature = "stores")]
+    #[cfg(feature = "sim")]
     queued: Vec<(u64, ClientAnswer, String)>,
 }
 
@@ -86,7 +86,7 @@ impl Recorder {
     }
 }
 
-#[cfg(feature = "stores")]
+#[cfg(feature = "sim")]
 impl Recorder {
     /// Like [`Recorder::set_proposals`], for entries that [`Recorder::entries`] has described.
     pub(crate) fn set_proposed_entries(&self, id: NodeId, entries: Vec<LogId>) {

@@ -25,7 +25,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv::{Answer, KvCallback, Op, OpResult, Request};
+use kv_db::{Answer, KvCallback, Op, OpResult, Request};
 use parking_lot::Mutex;
 use raftstore::disk::sim::Crash;
 use raftstore::{Refusal, RegionId, StoreId};
@@ -358,7 +358,9 @@ fn describe(answer: Answer) -> String {
         Ok(Some(OpResult::Value(Some(value)))) => String::from_utf8_lossy(&value).into_owned(),
         Ok(Some(OpResult::Value(None))) => "no value".to_owned(),
         Ok(_) => "done".to_owned(),
-        Err(kv::Error::Refused(Refusal::NotLeader { .. })) => "refused, not the leader".to_owned(),
+        Err(kv_db::Error::Refused(Refusal::NotLeader { .. })) => {
+            "refused, not the leader".to_owned()
+        }
         Err(why) if why.is_unknown() => format!("unknown, {why}"),
         Err(why) => format!("refused, {why}"),
     }

@@ -4,7 +4,7 @@
 use harness::cluster::Cluster;
 use harness::filter::{Delay, Drop, Duplicate, MessageKind, Which};
 use harness::sim::ms;
-use kv::Op;
+use kv_db::Op;
 use raftstore::StoreId;
 
 /// Runs a test on simulated clusters of 3 and 5 stores, with different seeds.

@@ -8,7 +8,7 @@ use harness::cluster::Cluster;
 use harness::filter::{Drop, Which};
 use harness::generic::Generic;
 use harness::sim::{SimOptions, ms};
-use kv::{Op, OpResult};
+use kv_db::{Op, OpResult};
 use raftstore::{StoreId, Unknown};
 
 /// Three stores that retain almost no log for a stopped store.

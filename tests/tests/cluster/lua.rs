@@ -6,7 +6,7 @@ use bytes::Bytes;
 use crossbeam::channel::Receiver;
 use harness::cluster::Cluster;
 use harness::sim::{Time, ms};
-use kv::{Answer, KvCallback, Op, OpResult, Program, Request};
+use kv_db::{Answer, KvCallback, Op, OpResult, Program, Request};
 use raftstore::{RegionId, StoreId};
 
 const STORES: [StoreId; 3] = [StoreId(1), StoreId(2), StoreId(3)];

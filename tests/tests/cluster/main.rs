@@ -21,6 +21,7 @@ macro_rules! on_both_backends {
 mod basic;
 mod failures;
 mod history;
+#[cfg(feature = "stores")]
 mod lua;
 mod members;
 mod reads;

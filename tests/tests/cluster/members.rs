@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use harness::cluster::Cluster;
 use harness::filter::Lossy;
 use harness::sim::ms;
-use kv::{Op, OpResult};
+use kv_db::{Op, OpResult};
 use raft::{AppendReply, Body, EntryKind};
 use raftstore::codec::message::PeerMessage;
 use raftstore::{StoreChange, StoreId};

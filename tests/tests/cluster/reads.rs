@@ -6,7 +6,7 @@ use bytes::Bytes;
 use harness::cluster::Cluster;
 use harness::filter::{Delay, Drop, MessageKind, Which};
 use harness::sim::{SimOptions, ms};
-use kv::{Error, Op, OpResult, Request};
+use kv_db::{Error, Op, OpResult, Request};
 use raft::ReadMode;
 use raftstore::{RegionId, StoreId};
 

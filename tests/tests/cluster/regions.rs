@@ -6,7 +6,7 @@ use bytes::Bytes;
 use harness::cluster::{Cluster, ThreadOptions, key};
 use harness::filter::Lossy;
 use harness::sim::SimOptions;
-use kv::Cf;
+use kv_db::Cf;
 use raftstore::{RegionId, StoreId};
 
 const REGIONS: u64 = 4;

@@ -2,7 +2,7 @@
 
 use harness::cluster::Cluster;
 use harness::sim::ms;
-use kv::{Error, Op, OpResult};
+use kv_db::{Error, Op, OpResult};
 use raftstore::{Refusal, StoreId, VERSION};
 
 fn every_store_takes_writes(cluster: &mut Cluster) {

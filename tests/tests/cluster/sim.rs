@@ -70,6 +70,7 @@ fn contradictory_flags_are_refused() {
 }
 
 #[test]
+#[cfg(feature = "stores")]
 fn a_run_that_checks_nothing_fails() {
     let (sim, fuzz) = (env!("CARGO_BIN_EXE_sim"), env!("CARGO_BIN_EXE_fuzz"));
     for (program, option) in [(sim, "--seeds"), (sim, "--budget"), (fuzz, "--messages")] {

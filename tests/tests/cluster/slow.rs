@@ -3,7 +3,7 @@
 
 use harness::cluster::Cluster;
 use harness::sim::{SimOptions, ms};
-use kv::Op;
+use kv_db::Op;
 use raftstore::StoreId;
 
 /// The shortest election timeout (the longest is twice that).

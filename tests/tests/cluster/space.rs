@@ -4,7 +4,7 @@
 use harness::cluster::Cluster;
 use harness::sim::host::Process;
 use harness::sim::{SimOptions, ms};
-use kv::{Error, Op};
+use kv_db::{Error, Op};
 use raftstore::store::MemberStatus;
 use raftstore::{Refusal, StoreChange, StoreId, VERSION};
 

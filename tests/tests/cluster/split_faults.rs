@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use harness::cluster::Cluster;
 use harness::filter::{Drop, MessageFilter, Partition, Passage, Which};
 use harness::sim::{SimOptions, ms};
-use kv::command::StepSummary;
-use kv::{Answer, Background, CheckpointOptions, KvCallback, KvMachine, Op, Request};
+use kv_db::command::StepSummary;
+use kv_db::{Answer, Background, CheckpointOptions, KvCallback, KvMachine, Op, Request};
 use raft::Body;
 use raftstore::codec::message::PeerMessage;
 use raftstore::command::Command;
@@ -256,7 +256,7 @@ fn a_transaction_is_finished_if_its_coordinator_dies_after_the_commit() {
     for seed in 0..SEEDS {
         let is_commit = |it: &_| matches!(it, StepSummary::Commit { .. });
         let (mut cluster, answer) = lose_coordinator(seed, S2, is_commit);
-        assert!(answer.as_ref().is_err_and(kv::Error::is_unknown), "{answer:?}");
+        assert!(answer.as_ref().is_err_and(kv_db::Error::is_unknown), "{answer:?}");
         cluster.must_get_on(S1, "a", "after");
         cluster.must_get_on(S2, "z", "before");
         must_resolve_to(&mut cluster, "after", seed % 2 == 1);

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use harness::cluster::Cluster;
 use harness::sim::ms;
-use kv::{Cf, Error, Op};
+use kv_db::{Cf, Error, Op};
 use raftstore::codec::message::PeerMessage;
 use raftstore::{Region, RegionId, StoreChange, StoreId};
 

@@ -2,7 +2,7 @@
 
 use harness::cluster::Cluster;
 use harness::sim::ms;
-use kv::{Error, Op};
+use kv_db::{Error, Op};
 use raftstore::node::control::QUIET_MICROS;
 use raftstore::{Refusal, RegionId, StoreId};
 

@@ -2,7 +2,7 @@
 
 use harness::cluster::Cluster;
 use harness::sim::{Time, ms};
-use kv::{Cf, Condition, Expiry, Op, OpResult, Request};
+use kv_db::{Cf, Condition, Expiry, Op, OpResult, Request};
 use raftstore::StoreId;
 
 const SECOND: Time = ms(1000);

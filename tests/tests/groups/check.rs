@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use harness::cluster::Cluster;
 use harness::filter::MessageKind;
-use kv::{Cf, Op, Request};
+use kv_db::{Cf, Op, Request};
 use raft::{Entries, EntryKind, Index, LogId, Term};
 use raftstore::codec::message::PeerMessage;
 use raftstore::command::{Command, CommandKind};

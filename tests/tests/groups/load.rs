@@ -7,7 +7,7 @@ use bytes::Bytes;
 use harness::cluster::key;
 use harness::cluster::{Cluster, Ticket};
 use harness::sim::ms;
-use kv::{Answer, Error, Op, OpResult, Request};
+use kv_db::{Answer, Error, Op, OpResult, Request};
 use raftstore::command::{CommandKind, encode};
 use raftstore::{Epoch, RegionId};
 

@@ -5,7 +5,7 @@
 //! one that uses the lab's own address. The port may differ from the lab's, since it can be
 //! forwarded.
 
-use kv::http::RequestHead;
+use kv_http::RequestHead;
 
 /// Accepts a request from the lab's own page or from a program on this machine, and otherwise
 /// returns the reason for refusing it.

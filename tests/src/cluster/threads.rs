@@ -8,27 +8,27 @@ use std::cell::Cell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, unbounded};
-use kv_db::engine::{MemReader, Read as _};
-use kv_db::node::take_over;
-use kv_db::service::{KvService, ServiceOptions};
-use kv_db::{Cf, CheckpointOptions, KvCallback, KvMachine, Query, RegionSnapshot, Request};
+use kv_db::engine::Read as _;
+use kv_db::node::{KvNode, KvStartError, NodeOptions, open_directory, take_over};
+use kv_db::service::KvService;
+use kv_db::{Cf, KvCallback, Query, RegionSnapshot, Request};
 use parking_lot::RwLock;
 use raft::Index;
 use raftstore::codec::message::PeerMessage;
-use raftstore::disk::{DirDisk, Disk, WriteRoute};
-use raftstore::identity::{Claim, ClusterId, Forgotten, IdentityError, StoreFile};
-use raftstore::node::{NodeConfig, NodeError, NodeHandle, NodeStartError, Proposal, Ticker};
-use raftstore::start::{Directory, StartError};
-use raftstore::store::{Counters, RegionStatus, StoreConfig};
+use raftstore::disk::Disk;
+use raftstore::identity::{ClusterId, Forgotten, IdentityError, StoreFile};
+use raftstore::node::{NodeError, NodeStartError, Proposal};
+use raftstore::start::StartError;
+use raftstore::store::{Counters, RegionStatus};
 use raftstore::transport::Packet;
 use raftstore::transport::local::Network;
-use raftstore::wal::{LogReader, WalOptions};
 use raftstore::{Callback as _, Epoch, Refusal, RegionId, StoreId};
 use tempfile::TempDir;
 
@@ -68,21 +68,13 @@ fn arrives_now(
     passage.late == 0
 }
 
-struct RunningNode {
-    node: NodeHandle<KvMachine>,
-    reader: MemReader,
-    log: LogReader,
-    service: Arc<KvService>,
-    _ticker: Ticker,
-}
-
 /// Several nodes in this process.
 pub struct ThreadCluster {
     dir: TempDir,
     options: ThreadOptions,
     /// All members of the cluster, including stopped ones.
     stores: Vec<StoreId>,
-    running: BTreeMap<StoreId, RunningNode>,
+    running: BTreeMap<StoreId, KvNode>,
     network: Network,
     filters: Filters,
     /// Delivers delayed messages.
@@ -127,53 +119,44 @@ impl ThreadCluster {
         Ok(cluster)
     }
 
+    fn path(&self, store: StoreId) -> PathBuf {
+        self.dir.path().join(format!("store{store}"))
+    }
+
     fn directory(&self, store: StoreId) -> Result<Arc<dyn Disk>, String> {
-        let path = self.dir.path().join(format!("store{store}"));
-        let disk =
-            DirDisk::open_with(path, WriteRoute::default()).map_err(|error| error.to_string())?;
-        Ok(Arc::new(disk))
+        open_directory(&self.path(store)).map_err(|error| error.to_string())
     }
 
     /// Starts a store as `raftkv` does, or returns `None` if it was removed from the cluster.
-    fn open(&self, store: StoreId) -> Result<Option<RunningNode>, String> {
-        let disk = self.directory(store)?;
+    fn open(&self, store: StoreId) -> Result<Option<KvNode>, String> {
         let founders: Vec<StoreId> = (1..=self.options.stores).map(StoreId).collect();
-        let claim = match Claim::new(disk, store, ClusterId(1), &founders) {
-            Err(IdentityError::HasLeft(_)) => return Ok(None),
-            claim => claim.map_err(|error| error.to_string())?,
-        };
-        let options = WalOptions { segment_bytes: self.options.segment_bytes };
-        let directory = Directory::open(claim, options).map_err(|error| error.to_string())?;
-        let checkpoints = CheckpointOptions {
-            log_bytes_min: self.options.checkpoint_bytes,
-            ..CheckpointOptions::default()
-        };
-        let mut machine = KvMachine::open(directory.disk(), checkpoints, directory.compacted())
-            .map_err(|error| error.to_string())?;
-        create_missing(&mut machine, &founders, self.options.regions);
-        let reader = machine.reader();
-        let mut options = ServiceOptions::new(&mut machine, directory.disk().random());
-        options.timeout = Duration::from_micros(ROUTE_TIMEOUT);
-        let mut config = NodeConfig::new(StoreConfig::new(store));
-        config.tick = TICK;
+        let mut options = NodeOptions::new(store, ClusterId(1), founders.clone(), self.path(store));
+        options.wal.segment_bytes = self.options.segment_bytes;
+        options.checkpoints.log_bytes_min = self.options.checkpoint_bytes;
+        options.leader_timeout = Duration::from_micros(ROUTE_TIMEOUT);
+        options.node.tick = TICK;
         // A killed store doesn't wait for a successor.
-        config.stop_timeout = Duration::ZERO;
-        config.store.log_gc_count_limit = self.options.log_gc_count_limit;
-        let entries = directory.reader();
-        let transport = self.network.transport(store);
-        let node = match NodeHandle::open(config, machine, directory, transport) {
-            Err(NodeStartError::Store(StartError::NotAMember(_))) => return Ok(None),
-            node => node.map_err(|error| error.to_string())?,
-        };
+        options.node.stop_timeout = Duration::ZERO;
+        options.node.store.log_gc_count_limit = self.options.log_gc_count_limit;
 
-        let served = node.serve(|host| KvService::new(host, options));
-        let (service, _ticker) = served.map_err(|error| error.to_string())?;
-        Ok(Some(RunningNode { node, reader, log: entries, service, _ticker }))
+        let started = KvNode::start_with(options, self.network.transport(store), |machine| {
+            create_missing(machine, &founders, self.options.regions);
+        });
+        match started {
+            Ok(node) => Ok(Some(node)),
+            Err(
+                KvStartError::Identity { source: IdentityError::HasLeft(_), .. }
+                | KvStartError::Node {
+                    source: NodeStartError::Store(StartError::NotAMember(_)), ..
+                },
+            ) => Ok(None),
+            Err(error) => Err(error.to_string()),
+        }
     }
 
     /// Stops a store, and remembers the first error.
     fn end(&mut self, store: StoreId) {
-        let outcome = self.running.remove(&store).map_or(Ok(()), |it| it.node.shutdown());
+        let outcome = self.running.remove(&store).map_or(Ok(()), |it| it.stop());
         match outcome {
             Ok(()) | Err(NodeError::Forgotten(Forgotten::HasLeft)) => {}
             Err(why) => _ = self.failure.get_or_insert(format!("store {store} failed: {why}")),
@@ -191,10 +174,10 @@ impl ClusterBackend for ThreadCluster {
     }
 
     fn advance(&mut self, until: Time) {
-        let has_left = |running: &RunningNode| {
+        let has_left = |running: &KvNode| {
             let left =
-                || matches!(running.node.wait(), Err(NodeError::Forgotten(Forgotten::HasLeft)));
-            running.node.is_ended() && left()
+                || matches!(running.node().wait(), Err(NodeError::Forgotten(Forgotten::HasLeft)));
+            running.node().is_ended() && left()
         };
         for (store, _) in self.running.extract_if(.., |_, running| has_left(running)) {
             self.stores.retain(|of| *of != store);
@@ -207,14 +190,14 @@ impl ClusterBackend for ThreadCluster {
     fn route(&mut self, to: StoreId, region: RegionId, request: Request, callback: KvCallback) {
         match self.running.get(&to) {
             Some(running) => {
-                route(&running.service, self.options.regions > 1, region, request, callback);
+                route(running.service(), self.options.regions > 1, region, request, callback);
             }
             None => callback.refuse(Refusal::ShuttingDown),
         }
     }
 
     fn with_service(&mut self, store: StoreId, call: &mut dyn FnMut(&KvService)) -> bool {
-        self.running.get(&store).map(|running| call(&running.service)).is_some()
+        self.running.get(&store).map(|running| call(running.service())).is_some()
     }
 
     fn submit(
@@ -227,19 +210,19 @@ impl ClusterBackend for ThreadCluster {
         let Some(running) = self.running.get(&to) else {
             return callback.refuse(Refusal::ShuttingDown);
         };
-        let status = running.node.status(region);
+        let status = running.node().status(region);
         let epoch =
             status.map_or(EPOCH, |status| Epoch { version: status.region.epoch.version, ..EPOCH });
         if request.is_read_only() {
-            let query = Query::new(epoch, request, callback).with_reader(running.reader.clone());
-            return running.node.read(region, query);
+            let query = Query::new(epoch, request, callback).with_reader(running.reader().clone());
+            return running.node().read(region, query);
         }
         if needs_stamp(&request) {
-            request.time = running.service.stamp(region).unwrap_or(0);
+            request.time = running.service().stamp(region).unwrap_or(0);
         }
         match request.encode() {
             Ok(body) => {
-                running.node.propose(Proposal { region, epoch, body, callback });
+                running.node().propose(Proposal { region, epoch, body, callback });
             }
             Err(_) => {
                 let max = kv_db::command::REQUEST_BYTES_MAX;
@@ -278,11 +261,11 @@ impl ClusterBackend for ThreadCluster {
     }
 
     fn invite(&self, store: StoreId, new: StoreId, start: u64) -> Option<StoreFile> {
-        self.running.get(&store)?.node.invite(new, start)
+        self.running.get(&store)?.node().invite(new, start)
     }
 
     fn region_state(&self, store: StoreId) -> Option<RegionSnapshot> {
-        RegionSnapshot::of(&self.running.get(&store)?.reader, RegionId::FIRST)
+        RegionSnapshot::of(self.running.get(&store)?.reader(), RegionId::FIRST)
     }
 
     fn add_store(&mut self, record: &StoreFile, state: &RegionSnapshot) -> bool {
@@ -299,21 +282,21 @@ impl ClusterBackend for ThreadCluster {
     }
 
     fn status(&self, store: StoreId, region: RegionId) -> Option<RegionStatus> {
-        self.running.get(&store)?.node.status(region)
+        self.running.get(&store)?.node().status(region)
     }
 
     fn counters(&self, store: StoreId) -> Option<Counters> {
-        Some(self.running.get(&store)?.node.counters().store)
+        Some(self.running.get(&store)?.node().counters().store)
     }
 
     fn log(&self, store: StoreId) -> Option<LogSight> {
         let running = self.running.get(&store)?;
         // The sizes aren't updated atomically, so read them until they're stable.
-        let sizes = || running.node.metrics().log;
+        let sizes = || running.node().metrics().log;
         let mut last = sizes();
         let settled = std::iter::repeat_with(|| std::mem::replace(&mut last, sizes()) == last);
         let _ = settled.take(1000).any(|same| same);
-        Some(LogSight { reader: running.log.clone(), sizes: last })
+        Some(LogSight { reader: running.log().clone(), sizes: last })
     }
 
     fn disk(&self, store: StoreId) -> Result<Arc<dyn Disk>, String> {
@@ -324,17 +307,17 @@ impl ClusterBackend for ThreadCluster {
     }
 
     fn peek(&self, store: StoreId, cf: Cf, key: &[u8]) -> Option<Bytes> {
-        let snapshot = self.running.get(&store)?.reader.snapshot();
+        let snapshot = self.running.get(&store)?.reader().snapshot();
         snapshot.get(cf, key).map(|value| Bytes::copy_from_slice(&value))
     }
 
     fn state(&self, store: StoreId, region: RegionId) -> Option<(Index, u64)> {
-        let state = RegionSnapshot::of(&self.running.get(&store)?.reader, region)?;
+        let state = RegionSnapshot::of(self.running.get(&store)?.reader(), region)?;
         Some((state.applied().index, state.state_hash()))
     }
 
     fn transfer(&mut self, region: RegionId, to: StoreId) {
-        self.running.values().for_each(|running| running.node.transfer_leader(region, Some(to)));
+        self.running.values().for_each(|running| running.node().transfer_leader(region, Some(to)));
     }
 
     fn add_filter(&mut self, filter: Arc<dyn MessageFilter>) {
@@ -350,7 +333,7 @@ impl ClusterBackend for ThreadCluster {
     }
 
     fn describe(&self) -> String {
-        let statuses = self.running.values().filter_map(|r| r.node.status(RegionId::FIRST));
+        let statuses = self.running.values().filter_map(|r| r.node().status(RegionId::FIRST));
         let lines: Vec<String> = statuses.map(|status| format!("{status:?}")).collect();
         format!("{}\nreal threads, {} ms after the start", lines.join("\n"), self.now() / 1000)
     }

@@ -33,10 +33,6 @@ const UNSEEN: &[(&str, &str)] = &[
         "the script has waited too long for other scripts, or for writes to its keys",
         "it depends on timing; the simulator causes it",
     ),
-    (
-        "ERR Error compiling script",
-        "the server only looks for this start of the interpreter's error",
-    ),
     ("ERR the interpreter has failed; please report this bug", "only a bug can cause it"),
     (
         "ERR unexpected result from the store; please report this bug",

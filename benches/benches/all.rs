@@ -1,0 +1,28 @@
+//! All groups in one program, which is what `cargo bench` builds. Link-time optimization goes over
+//! all libraries again for each program, so six of them take much longer to build.
+
+#![allow(dead_code, unreachable_pub, reason = "each file is also a program, for `--bench NAME`")]
+
+#[cfg(feature = "store")]
+mod codec;
+mod core;
+#[cfg(feature = "store")]
+mod kv;
+#[cfg(feature = "store")]
+mod replica;
+#[cfg(feature = "store")]
+mod store;
+#[cfg(feature = "store")]
+mod wal;
+
+#[cfg(feature = "store")]
+criterion::criterion_main!(
+    core::core,
+    codec::codecs,
+    wal::wal,
+    store::store,
+    replica::replica,
+    kv::kvs
+);
+#[cfg(not(feature = "store"))]
+criterion::criterion_main!(core::core);

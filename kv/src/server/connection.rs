@@ -26,6 +26,7 @@ use kv_db::internal::table::{self, Effect, InTransaction, Spec};
 
 use crate::answer::Answer;
 use crate::command::{Request, Response};
+use crate::limits::SCRIPT_BYTES_MAX;
 use crate::server::backup::Extent;
 use crate::server::batch::Pipeline;
 use crate::server::commands::Context;
@@ -301,6 +302,7 @@ impl Connection {
             cursors: &mut world.cursors,
             scripts: &mut world.scripts,
             steps: STEPS_MAX,
+            compile_bytes: SCRIPT_BYTES_MAX,
             watched: &mut self.session.watched,
             names: &mut self.session.names,
         };

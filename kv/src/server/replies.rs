@@ -22,6 +22,8 @@ pub(crate) struct ReplyContext<'a> {
     pub(crate) scripts: &'a mut ScriptCache,
     /// A limit on the work for matching keys, see [`pattern::matches`].
     pub(crate) steps: usize,
+    /// How many more bytes of scripts may be compiled, while other clients wait.
+    pub(crate) compile_bytes: usize,
     pub(crate) watched: &'a mut Vec<Watched>,
     pub(crate) names: &'a mut Names,
 }
@@ -119,8 +121,13 @@ fn script((sha, script): &(Sha, Script), reply: &Bytes, to: &mut ReplyContext<'_
     }
 
     // A script can return any error, so the text doesn't tell whether it has compiled.
-    if reply.starts_with(b"-") && to.scripts.get(sha).is_some_and(|source| !compiles(&source)) {
-        to.scripts.remove(sha);
+    if reply.starts_with(b"-")
+        && let Some(left) = to.compile_bytes.checked_sub(script.source.len())
+    {
+        to.compile_bytes = left;
+        if !compiles(&script.source) {
+            to.scripts.remove(sha);
+        }
     }
     writer.raw(reply);
 }

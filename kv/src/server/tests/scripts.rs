@@ -79,6 +79,23 @@ fn the_text_of_an_error_does_not_decide_whether_a_script_is_cached() {
     });
 }
 
+/// A transaction can have hundreds of scripts that are slow to compile, and all clients would wait.
+#[test]
+fn only_a_limited_amount_of_failed_scripts_is_compiled_again() {
+    let sources = ["(", ")"].map(|text| text.repeat(SCRIPT_BYTES_MAX / 2 + 1));
+    with_client(|client| {
+        client.ask("MULTI", "+OK");
+        for source in &sources {
+            client.command(&[b"EVAL", source.as_bytes(), b"0"]);
+        }
+        client.ask("EXEC", "+QUEUED +QUEUED *2");
+        (0..2).for_each(|_| assert!(client.line().starts_with("-ERR ")));
+
+        let [first, second] = sources.each_ref().map(|it| sha1_smol::Sha1::from(it).digest());
+        client.ask(&format!("SCRIPT EXISTS {first} {second}"), "*2 :0 :1");
+    });
+}
+
 #[test]
 fn scripts_keep_their_place_in_pipelines_and_transactions() {
     const INCR: &str = "EVAL \"return redis.call('incr', KEYS[1])\" 1 n";

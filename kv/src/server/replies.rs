@@ -116,18 +116,23 @@ pub(crate) fn write(
 
 fn script((sha, script): &(Sha, Script), reply: &Bytes, to: &mut ReplyContext<'_>) {
     let mut writer = to.output.writer(to.version);
-    if script.mode == Mode::Compile && reply.is_empty() {
+    let is_load = script.mode == Mode::Compile;
+    if is_load && reply.is_empty() {
         return writer.string(sha);
     }
 
-    // A script can return any error, so the text doesn't tell whether it has compiled.
-    if reply.starts_with(b"-")
+    // A script that runs can return any error, so the text doesn't tell whether it has compiled.
+    let mut is_invalid = is_load;
+    if !is_load
+        && reply.starts_with(b"-")
         && let Some(left) = to.compile_bytes.checked_sub(script.source.len())
     {
         to.compile_bytes = left;
-        if !compiles(&script.source) {
-            to.scripts.remove(sha);
-        }
+        is_invalid = !compiles(&script.source);
+    }
+
+    if is_invalid {
+        to.scripts.remove(sha);
     }
     writer.raw(reply);
 }

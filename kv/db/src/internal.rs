@@ -1,12 +1,15 @@
-//! What only the server and the benchmarks need. Any release may change or remove these items.
+//! What only the server, the benchmarks and the test harness need. Any release may change or remove
+//! these items.
 //!
 //! The functions here stand for private methods of public types. As public methods, those would
 //! have to stay for ever.
 
 use raftstore::{Region, StoreId};
 
+use crate::command::admin::Admin;
 pub use crate::command::meaning::{Meaning, allow_survey};
 pub use crate::command::remedy::Remedy;
+use crate::command::step::Step;
 use crate::command::{Op, OpError, OpResult};
 use crate::engine::{MemReader, Read};
 use crate::machine::callback::KvCallback;
@@ -82,4 +85,19 @@ pub fn read_locked<R>(reader: &MemReader, read: impl FnOnce(&dyn Read) -> R) -> 
 #[must_use]
 pub fn region_info(region: Region, wanted: Vec<StoreId>) -> RegionInfo {
     RegionInfo { region, wanted, leader: None, bytes: None, keys: None, pending: Vec::new() }
+}
+
+/// For the simulator: returns true if a body is a valid change of the stores or of the clock.
+#[must_use]
+pub fn is_admin(body: &[u8]) -> bool {
+    matches!(Admin::decode(body), Ok(Some(_)))
+}
+
+/// For the simulator: returns the version of the region that a lock is for, if the body is one.
+#[must_use]
+pub fn lock_version(body: &[u8]) -> Option<u64> {
+    match Step::decode(body).ok()?? {
+        Step::Lock(lock) => Some(lock.version),
+        _ => None,
+    }
 }

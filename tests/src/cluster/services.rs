@@ -5,14 +5,17 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_db::command::StepSummary;
 use kv_db::engine::MemReader;
+use kv_db::internal::{is_admin, lock_version};
 use kv_db::service::{KvService, ServiceOptions};
 use kv_db::{Interpreter, KvCallback, KvMachine, Op, Query, Request};
 use parking_lot::Mutex;
+use raftstore::codec::CodecError;
 use raftstore::command::{CommandKind, encode};
 use raftstore::forward::{Host, Proposal};
 use raftstore::store::RegionStatus;
-use raftstore::{Refusal, RegionId, StoreId};
+use raftstore::{Epoch, Refusal, RegionId, StoreId};
 
 use super::ROUTE_TIMEOUT;
 use crate::sim::SimOptions;
@@ -67,29 +70,31 @@ impl KvServices {
     fn watch_writer(
         self: &Arc<Self>,
         store: StoreId,
-        proposal: Proposal<KvCallback>,
-    ) -> Proposal<KvCallback> {
-        let Proposal { region, epoch, body, callback } = proposal;
-        let ops = Request::decode(&body).map(|request| request.ops).unwrap_or_default();
-        let keys: Vec<Bytes> = ops.iter().filter_map(Op::key).cloned().collect();
+        region: RegionId,
+        work: &Work,
+        callback: KvCallback,
+    ) -> KvCallback {
+        let keys: Vec<Bytes> = work.ops.iter().filter_map(Op::key).cloned().collect();
         let newest = keys.iter().filter_map(|key| self.writers.lock().get(key).copied()).max();
 
-        let services = Arc::clone(self);
-        let callback = KvCallback::new(move |answer| {
-            if answer.is_ok() && newest > Some(epoch.version) {
-                let what = format!(
-                    "{region:?} serves {keys:?} in {epoch:?}, after version {newest:?} has"
-                );
-                services.violation.lock().get_or_insert((store, what));
+        let (services, own) = (Arc::clone(self), work.version);
+        KvCallback::new(move |answer| {
+            if answer.is_ok() && newest > Some(own) {
+                let what =
+                    format!("{region:?} serves {keys:?} in version {own}, after {newest:?} has");
+                services.report(store, what);
             }
             for key in keys.into_iter().filter(|_| answer.is_ok()) {
                 let mut writers = services.writers.lock();
                 let version = writers.entry(key).or_default();
-                *version = epoch.version.max(*version);
+                *version = own.max(*version);
             }
             callback.answer(answer);
-        });
-        Proposal { region, epoch, body, callback }
+        })
+    }
+
+    fn report(&self, store: StoreId, what: String) {
+        self.violation.lock().get_or_insert((store, what));
     }
 
     /// Remembers the command if its client gets an acknowledgement.
@@ -108,6 +113,30 @@ impl KvServices {
     }
 }
 
+/// What a proposal does to the keys of clients.
+#[derive(Debug, PartialEq, Eq)]
+struct Work {
+    /// Those of a request, or the region's share of a transaction across regions.
+    ops: Vec<Op>,
+    /// The version of the region in which they are valid.
+    version: u64,
+}
+
+impl Work {
+    /// Fails for a body of an unknown kind, which would otherwise pass all checks.
+    fn of(body: &Bytes, epoch: Epoch) -> Result<Work, CodecError> {
+        let ops = match StepSummary::of(body) {
+            Some(StepSummary::Lock { share, .. }) => share.ops,
+            Some(_) => Vec::new(),
+            None if is_admin(body) => Vec::new(),
+            None => Request::decode(body)?.ops,
+        };
+
+        // A lock has its version from the router, which may know more or less than the leader.
+        Ok(Work { ops, version: lock_version(body).unwrap_or(epoch.version) })
+    }
+}
+
 /// A host that checks each proposal.
 struct Judged {
     host: Arc<dyn Host<KvMachine>>,
@@ -120,20 +149,28 @@ impl Judged {
         let limit = self.services.memory_limits.lock().get(&self.store()).copied();
         limit.map_or(0, |limit| self.data.memory().live_bytes.saturating_sub(limit))
     }
+
+    /// Checks for the operations that are refused at the limit, whatever the state is.
+    fn check_memory(&self, work: &Work) {
+        let may_grow = |op: &Op| matches!(op, Op::Append { .. } | Op::Add { .. });
+        if self.excess_bytes() > 0 && work.ops.iter().any(may_grow) {
+            let what = format!("is over its memory limit, but proposes {:?}", work.ops);
+            self.services.report(self.store(), what);
+        }
+    }
 }
 
 impl Host<KvMachine> for Judged {
     fn propose(&self, proposal: Proposal<KvCallback>) {
-        let Proposal { region, epoch, body, callback } = match proposal.epoch.version {
-            1 => proposal,
-            _ => self.services.watch_writer(self.store(), proposal),
-        };
-        if self.excess_bytes() > 0
-            && let Ok(request) = Request::decode(&body)
-            && request.ops.iter().any(|op| matches!(op, Op::Append { .. }))
-        {
-            let what = format!("is over its memory limit, but proposes {request:?}");
-            self.services.violation.lock().get_or_insert((self.store(), what));
+        let Proposal { region, epoch, body, mut callback } = proposal;
+        match Work::of(&body, epoch) {
+            Ok(work) => {
+                self.check_memory(&work);
+                if work.version > 1 {
+                    callback = self.services.watch_writer(self.store(), region, &work, callback);
+                }
+            }
+            Err(why) => self.services.report(self.store(), format!("proposes {body:?}: {why}")),
         }
 
         let data = encode(region, epoch, CommandKind::Application, &body);
@@ -179,5 +216,24 @@ impl Host<KvMachine> for Judged {
 
     fn wake(&self) {
         self.host.wake();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_body_that_is_not_understood_is_an_error() {
+        let epoch = Epoch { version: 3, conf_ver: 1 };
+        let work = |body: &[u8]| Work::of(&Bytes::copy_from_slice(body), epoch).ok();
+
+        let ops = vec![Op::add("n", 1)];
+        let request = Request::new(ops.clone()).encode().expect("it is short");
+        assert_eq!(work(&request), Some(Work { ops, version: 3 }));
+        assert_eq!(work(&request[..request.len() - 1]), None);
+        for kind in 0..=u8::MAX {
+            assert_eq!(work(&[kind]), None, "{kind}");
+        }
     }
 }

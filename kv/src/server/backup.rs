@@ -22,7 +22,7 @@ use crate::answer::Error;
 use crate::callback::KvCallback;
 use crate::server::Backend;
 use crate::server::connection::Connection;
-use crate::server::event_loop::ServerState;
+use crate::server::state::ServerState;
 use crate::service::Backup;
 
 const BACKUPS_MAX: usize = 4;

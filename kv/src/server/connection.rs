@@ -15,24 +15,21 @@
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
-use std::net::SocketAddr;
-use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
 use kv_db::internal::arguments::Failure;
 use kv_db::internal::pattern::STEPS_MAX;
-use kv_db::internal::resp::{Decoded, Decoder, Output, Version};
-use kv_db::internal::table::{self, Effect, InTransaction, Spec};
+use kv_db::internal::resp::{Decoded, Decoder, Output};
+use kv_db::internal::table::{self, Effect, InTransaction};
 
 use crate::answer::Answer;
 use crate::command::{Request, Response};
 use crate::limits::SCRIPT_BYTES_MAX;
-use crate::server::backup::Extent;
-use crate::server::batch::Pipeline;
 use crate::server::commands::Context;
-use crate::server::event_loop::ServerState;
-use crate::server::replies::{Names, ReplyContext, Watched};
+use crate::server::pipeline::Pipeline;
+use crate::server::replies::{ReplyContext, Watched};
 use crate::server::socket::{Received, Socket};
+use crate::server::state::{ClientState, ServerState, Transaction};
 
 /// Input buffered for a single connection.
 const INPUT_BYTES_MAX: usize = 64 << 20;
@@ -370,107 +367,6 @@ impl InputBuffer {
             self.bytes = BytesMut::from(&self.bytes[..]);
             self.allocated = self.bytes.capacity();
         }
-    }
-}
-
-/// The part of a connection that commands can see.
-#[derive(Debug)]
-pub(crate) struct ClientState {
-    /// Unique until the server is restarted.
-    pub(crate) id: u64,
-    pub(crate) peer: SocketAddr,
-    /// This end of the connection.
-    pub(crate) local: SocketAddr,
-    /// The host that the client has asked for in its TLS handshake.
-    pub(crate) server_name: Option<Box<str>>,
-    pub(crate) since: Instant,
-    pub(crate) active: Instant,
-    pub(crate) last_command: &'static str,
-    pub(crate) version: Version,
-    pub(crate) names: Names,
-    pub(crate) transaction: Option<Transaction>,
-    pub(crate) watched: Vec<Watched>,
-    /// True if the client has authenticated, or if no password is required.
-    pub(crate) is_authenticated: bool,
-    /// True if the client needs a password but none is set. When using TLS, we can't say so before
-    /// the handshake, so we return the error in response to the first command.
-    pub(crate) is_denied: bool,
-    /// Close the connection once all replies have been sent.
-    pub(crate) closing: bool,
-    /// The client has asked for a backup.
-    pub(crate) wants_backup: Option<Extent>,
-}
-
-#[derive(Debug, Default)]
-pub(crate) struct Transaction {
-    pub(crate) queued: Vec<(&'static Spec, Vec<Bytes>)>,
-    /// Roughly the size of the request.
-    pub(crate) bytes: usize,
-    /// The memory of the arguments. For short commands, that's several times as much.
-    pub(crate) args_bytes: usize,
-    /// A command of the transaction was invalid, so `EXEC` will fail.
-    pub(crate) is_broken: bool,
-}
-
-impl Transaction {
-    fn held_bytes(&self) -> usize {
-        self.args_bytes + self.queued.capacity() * size_of::<(&Spec, Vec<Bytes>)>()
-    }
-}
-
-impl ClientState {
-    pub(crate) fn new(id: u64, [peer, local]: [SocketAddr; 2], now: Instant) -> ClientState {
-        ClientState {
-            id,
-            peer,
-            local,
-            server_name: None,
-            since: now,
-            active: now,
-            last_command: "NULL",
-            version: Version::V2,
-            names: Names::default(),
-            transaction: None,
-            watched: Vec::new(),
-            is_authenticated: false,
-            is_denied: false,
-            closing: false,
-            wants_backup: None,
-        }
-    }
-
-    /// Resets all settings of the client.
-    pub(crate) fn reset(&mut self) {
-        self.version = Version::V2;
-        self.names.client = Bytes::new();
-        self.transaction = None;
-        self.watched.clear();
-    }
-
-    /// A command was invalid, so any open transaction can no longer be executed.
-    pub(crate) fn break_transaction(&mut self) {
-        if let Some(transaction) = &mut self.transaction {
-            transaction.is_broken = true;
-        }
-    }
-
-    pub(crate) fn describe(&self, now: Instant) -> String {
-        let seconds = |since: Instant| now.saturating_duration_since(since).as_secs();
-        let multi = self.transaction.as_ref().map_or(-1, |t| t.queued.len() as i64);
-        format!(
-            "id={} addr={} name={} age={} idle={} flags={} db=0 multi={multi} cmd={} user=default \
-             lib-name={} lib-ver={} resp={}",
-            self.id,
-            self.peer,
-            self.names.client.escape_ascii(),
-            seconds(self.since),
-            seconds(self.active),
-            if self.transaction.is_some() { "x" } else { "N" },
-            self.last_command,
-            self.names.library.escape_ascii(),
-            self.names.library_version.escape_ascii(),
-            self.version.number(),
-        )
     }
 }
 

@@ -37,14 +37,11 @@ use raftstore::transport::tls::Side;
 use crate::answer::{Answer, Error};
 use crate::callback::KvCallback;
 use crate::command::Request;
-use crate::server::backup::Backups;
-use crate::server::connection::{ClientState, Connection};
+use crate::server::connection::Connection;
 use crate::server::excess::{ExcessClients, TOO_MANY_CLIENTS};
-use crate::server::failover::{Disconnect, Failover, is_administrative};
-use crate::server::scan::Cursors;
-use crate::server::script_cache::ScriptCache;
+use crate::server::failover::{Disconnect, is_administrative};
 use crate::server::socket::Socket;
-use crate::server::{Backend, ClientLoad, RedisOptions};
+use crate::server::state::{ClientState, DENIED, ServerState};
 
 pub(crate) const LISTENER: Token = Token(usize::MAX);
 pub(crate) const WAKER: Token = Token(usize::MAX - 1);
@@ -61,10 +58,6 @@ const DEAD_AFTER: Duration = Duration::from_secs(300);
 
 /// The interval at which we check for idle connections.
 const IDLE_SWEEP: Duration = Duration::from_secs(1);
-
-/// For remote clients, if there is no password.
-pub(crate) const DENIED: &[u8] = b"-DENIED this store has no password, so it serves only clients on its own machine. \
-    Start it with --password-file, or with --no-password if everyone on the network may read and write\r\n";
 
 /// When a request times out.
 #[derive(Clone, Copy)]
@@ -595,88 +588,13 @@ impl Completions {
     }
 }
 
-pub(crate) struct ServerState {
-    pub(crate) backend: Arc<dyn Backend>,
-    pub(crate) options: RedisOptions,
-    pub(crate) address: SocketAddr,
-    pub(crate) started: Instant,
-    /// As of the last wakeup.
-    pub(crate) now: Instant,
-    pub(crate) cursors: Cursors,
-    pub(crate) scripts: ScriptCache,
-    pub(crate) counters: ClientCounters,
-    pub(crate) backups: Backups,
-    pub(crate) failover: Failover,
-    /// All connections, except for the one whose commands are being executed.
-    pub(crate) connections: Vec<Option<Box<Connection>>>,
-    pub(crate) connected: usize,
-    /// Memory for the input, commands and replies of all clients.
-    pub(crate) client_bytes: usize,
-    /// The buffer into which all connections decrypt their input.
-    pub(crate) plaintext: Vec<u8>,
-    /// Shows these numbers to other threads.
-    pub(crate) load: Arc<ClientLoad>,
-}
-
-/// For `INFO`.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct ClientCounters {
-    pub(crate) accepted: u64,
-    pub(crate) rejected: u64,
-    pub(crate) commands: u64,
-    /// The number of requests sent to the store. This is lower than the number of commands, since a
-    /// request can contain several of them.
-    pub(crate) requests: u64,
-    pub(crate) failed: u64,
-    pub(crate) protocol_errors: u64,
-    pub(crate) bytes_in: u64,
-    pub(crate) bytes_out: u64,
-    pub(crate) wakeups: u64,
-}
-
-impl ServerState {
-    pub(crate) fn client_bytes_max(&self) -> usize {
-        usize::try_from(self.options.memory_max / 4).unwrap_or(usize::MAX)
-    }
-
-    fn publish_load(&self) {
-        self.load.connected.store(self.connected, Ordering::Relaxed);
-        self.load.bytes.store(self.client_bytes, Ordering::Relaxed);
-    }
-
-    pub(crate) fn new(
-        backend: Arc<dyn Backend>,
-        options: RedisOptions,
-        address: SocketAddr,
-    ) -> ServerState {
-        let now = Instant::now();
-        ServerState {
-            backend,
-            options,
-            address,
-            started: now,
-            now,
-            cursors: Cursors::new(),
-            scripts: ScriptCache::default(),
-            counters: ClientCounters::default(),
-            failover: Failover::default(),
-            backups: Backups::default(),
-            connections: Vec::new(),
-            connected: 0,
-            client_bytes: 0,
-            plaintext: Vec::new(),
-            load: Arc::default(),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::cell::Cell;
     use std::os::fd::OwnedFd;
 
     use super::*;
-    use crate::server::{RedisServer, StoreInfo};
+    use crate::server::{Backend, RedisOptions, RedisServer, StoreInfo};
 
     thread_local! {
         static WARNINGS: Cell<usize> = const { Cell::new(0) };

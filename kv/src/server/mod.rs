@@ -10,7 +10,8 @@
 //! | `socket` | reads and writes, with or without TLS |
 //! | `excess` | rejects encrypted clients beyond the limit |
 //! | `failover` | decides when Sentinel clients should move to another store |
-//! | `batch` | combines commands into requests |
+//! | `state` | what commands can see of their client and of the server |
+//! | `pipeline` | combines commands into requests |
 //! | `replies` | the replies that change the state of a connection or of the server |
 //! | `commands` | the commands that need a connection |
 //! | `regions` | changes to regions, and the lines of `CTL REGIONS` |
@@ -89,17 +90,18 @@
 //! same for the Rust client ([`crate::client`]).
 
 pub(crate) mod backup;
-mod batch;
 mod commands;
 mod connection;
 mod event_loop;
 mod excess;
 mod failover;
+mod pipeline;
 mod regions;
 mod replies;
 mod scan;
 mod script_cache;
 pub(crate) mod socket;
+mod state;
 
 use std::fmt;
 use std::io;
@@ -109,7 +111,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 pub(crate) use commands::CTL_HELP;
-use event_loop::{Completions, EventLoop, LISTENER, ServerState, WAKER};
+use event_loop::{Completions, EventLoop, LISTENER, WAKER};
 use mio::net::TcpListener;
 use mio::{Interest, Poll, Waker};
 use raft::RoleKind;
@@ -117,6 +119,7 @@ use raftstore::disk::WriteRoute;
 use raftstore::transport::tls::Tls;
 use raftstore::{StoreId, StoreStatus};
 pub use regions::RegionCommand;
+use state::ServerState;
 use subtle::ConstantTimeEq;
 
 use crate::Program;

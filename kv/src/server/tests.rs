@@ -15,7 +15,8 @@ use redis_protocol::{resp2, resp3};
 use super::*;
 use crate::answer::Error;
 use crate::limits;
-use crate::server::connection::{ClientState, Connection};
+use crate::server::connection::Connection;
+use crate::server::state::ClientState;
 use crate::server::tests::memory::{Client, Memory, Running, command};
 
 #[test]
@@ -88,7 +89,11 @@ fn large_answers_are_requested_in_parts() {
     client.send("GET large\r\n".repeat(4) + "SCAN 0\r\n");
     client.expect([&one.repeat(4)[..], b"*2\r\n$1\r\n0\r\n*1\r\n$5\r\nlarge\r\n"].concat());
     client.send(format!("MULTI\r\n{}SCAN 0\r\nEXEC\r\n", "GET large\r\n".repeat(4)));
-    client.expect(format!("+OK\r\n{}-{}\r\n", "+QUEUED\r\n".repeat(5), batch::REPLIES_TOO_LARGE));
+    client.expect(format!(
+        "+OK\r\n{}-{}\r\n",
+        "+QUEUED\r\n".repeat(5),
+        pipeline::REPLIES_TOO_LARGE
+    ));
 }
 
 #[test]
@@ -108,7 +113,7 @@ fn an_aborted_transaction_has_no_effect_on_the_store_or_the_connection() {
     };
 
     for commands in ["GET large\r\n".repeat(5), "GET large\r\n".repeat(4) + "KEYS *\r\n"] {
-        assert_eq!(exec(&mut client, &commands), format!("-{}", batch::REPLIES_TOO_LARGE));
+        assert_eq!(exec(&mut client, &commands), format!("-{}", pipeline::REPLIES_TOO_LARGE));
         check_unchanged(&mut client);
     }
 

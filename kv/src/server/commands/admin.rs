@@ -14,8 +14,7 @@ use crate::memory;
 use crate::server::StoreInfo;
 use crate::server::backup::Extent;
 use crate::server::commands::{Context, Failure, integer, is};
-use crate::server::connection::ClientState;
-use crate::server::event_loop::ServerState;
+use crate::server::state::{ClientState, ServerState};
 
 pub(super) fn ping(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> {
     match args {

@@ -15,9 +15,8 @@ use kv_db::internal::resp::{Output, Version, Writer};
 use kv_db::internal::table::{ClientCommand, Handler, InTransaction, Spec};
 
 use crate::limits;
-use crate::server::batch::Pipeline;
-use crate::server::connection::{ClientState, Transaction};
-use crate::server::event_loop::{DENIED, ServerState};
+use crate::server::pipeline::Pipeline;
+use crate::server::state::{ClientState, DENIED, ServerState, Transaction};
 
 pub(crate) struct Context<'a> {
     pub(crate) session: &'a mut ClientState,

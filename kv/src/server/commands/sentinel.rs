@@ -12,7 +12,7 @@ use crate::options::{host_of, port_of};
 use crate::server::StoreInfo;
 use crate::server::commands::admin::help;
 use crate::server::commands::{Context, Failure, is};
-use crate::server::connection::ClientState;
+use crate::server::state::ClientState;
 
 /// The service name that clients must ask for.
 const NAME: &str = "raftkv";

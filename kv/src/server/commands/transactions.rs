@@ -6,10 +6,10 @@ use kv_db::internal::table::{Effect, find};
 
 use crate::command::{Op, Request, Session};
 use crate::limits;
-use crate::server::batch::REPLIES_TOO_LARGE;
 use crate::server::commands::{Context, Failure, integer, key};
-use crate::server::connection::Transaction;
+use crate::server::pipeline::REPLIES_TOO_LARGE;
 use crate::server::replies::Reply;
+use crate::server::state::Transaction;
 
 pub(super) fn multi(ctx: &mut Context<'_>, _: &[Bytes]) -> Result<(), Failure> {
     if ctx.session.transaction.is_some() {

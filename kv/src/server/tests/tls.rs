@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use super::memory::{Client, Running, command};
 use crate::cli::{CertArgs, cert};
 use crate::client::RespLink;
-use crate::server::event_loop::DENIED;
+use crate::server::state::DENIED;
 use crate::server::{Password, RedisOptions};
 
 struct Encrypted {

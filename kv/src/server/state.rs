@@ -1,0 +1,198 @@
+//! What commands can see and change: the state of their client, and that of the server.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+use bytes::Bytes;
+use kv_db::internal::resp::Version;
+use kv_db::internal::table::Spec;
+
+use crate::server::backup::{Backups, Extent};
+use crate::server::connection::Connection;
+use crate::server::failover::Failover;
+use crate::server::replies::{Names, Watched};
+use crate::server::scan::Cursors;
+use crate::server::script_cache::ScriptCache;
+use crate::server::{Backend, ClientLoad, RedisOptions};
+
+/// For remote clients, if there is no password.
+pub(crate) const DENIED: &[u8] = b"-DENIED this store has no password, so it serves only clients on its own machine. \
+    Start it with --password-file, or with --no-password if everyone on the network may read and write\r\n";
+
+/// The part of a connection that commands can see.
+#[derive(Debug)]
+pub(crate) struct ClientState {
+    /// Unique until the server is restarted.
+    pub(crate) id: u64,
+    pub(crate) peer: SocketAddr,
+    /// This end of the connection.
+    pub(crate) local: SocketAddr,
+    /// The host that the client has asked for in its TLS handshake.
+    pub(crate) server_name: Option<Box<str>>,
+    pub(crate) since: Instant,
+    pub(crate) active: Instant,
+    pub(crate) last_command: &'static str,
+    pub(crate) version: Version,
+    pub(crate) names: Names,
+    pub(crate) transaction: Option<Transaction>,
+    pub(crate) watched: Vec<Watched>,
+    /// True if the client has authenticated, or if no password is required.
+    pub(crate) is_authenticated: bool,
+    /// True if the client needs a password but none is set. When using TLS, we can't say so before
+    /// the handshake, so we return the error in response to the first command.
+    pub(crate) is_denied: bool,
+    /// Close the connection once all replies have been sent.
+    pub(crate) closing: bool,
+    /// The client has asked for a backup.
+    pub(crate) wants_backup: Option<Extent>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Transaction {
+    pub(crate) queued: Vec<(&'static Spec, Vec<Bytes>)>,
+    /// Roughly the size of the request.
+    pub(crate) bytes: usize,
+    /// The memory of the arguments. For short commands, that's several times as much.
+    pub(crate) args_bytes: usize,
+    /// A command of the transaction was invalid, so `EXEC` will fail.
+    pub(crate) is_broken: bool,
+}
+
+impl Transaction {
+    pub(crate) fn held_bytes(&self) -> usize {
+        self.args_bytes + self.queued.capacity() * size_of::<(&Spec, Vec<Bytes>)>()
+    }
+}
+
+impl ClientState {
+    pub(crate) fn new(id: u64, [peer, local]: [SocketAddr; 2], now: Instant) -> ClientState {
+        ClientState {
+            id,
+            peer,
+            local,
+            server_name: None,
+            since: now,
+            active: now,
+            last_command: "NULL",
+            version: Version::V2,
+            names: Names::default(),
+            transaction: None,
+            watched: Vec::new(),
+            is_authenticated: false,
+            is_denied: false,
+            closing: false,
+            wants_backup: None,
+        }
+    }
+
+    /// Resets all settings of the client.
+    pub(crate) fn reset(&mut self) {
+        self.version = Version::V2;
+        self.names.client = Bytes::new();
+        self.transaction = None;
+        self.watched.clear();
+    }
+
+    /// A command was invalid, so any open transaction can no longer be executed.
+    pub(crate) fn break_transaction(&mut self) {
+        if let Some(transaction) = &mut self.transaction {
+            transaction.is_broken = true;
+        }
+    }
+
+    pub(crate) fn describe(&self, now: Instant) -> String {
+        let seconds = |since: Instant| now.saturating_duration_since(since).as_secs();
+        let multi = self.transaction.as_ref().map_or(-1, |t| t.queued.len() as i64);
+        format!(
+            "id={} addr={} name={} age={} idle={} flags={} db=0 multi={multi} cmd={} user=default \
+             lib-name={} lib-ver={} resp={}",
+            self.id,
+            self.peer,
+            self.names.client.escape_ascii(),
+            seconds(self.since),
+            seconds(self.active),
+            if self.transaction.is_some() { "x" } else { "N" },
+            self.last_command,
+            self.names.library.escape_ascii(),
+            self.names.library_version.escape_ascii(),
+            self.version.number(),
+        )
+    }
+}
+
+pub(crate) struct ServerState {
+    pub(crate) backend: Arc<dyn Backend>,
+    pub(crate) options: RedisOptions,
+    pub(crate) address: SocketAddr,
+    pub(crate) started: Instant,
+    /// As of the last wakeup.
+    pub(crate) now: Instant,
+    pub(crate) cursors: Cursors,
+    pub(crate) scripts: ScriptCache,
+    pub(crate) counters: ClientCounters,
+    pub(crate) backups: Backups,
+    pub(crate) failover: Failover,
+    /// All connections, except for the one whose commands are being executed.
+    pub(crate) connections: Vec<Option<Box<Connection>>>,
+    pub(crate) connected: usize,
+    /// Memory for the input, commands and replies of all clients.
+    pub(crate) client_bytes: usize,
+    /// The buffer into which all connections decrypt their input.
+    pub(crate) plaintext: Vec<u8>,
+    /// Shows these numbers to other threads.
+    pub(crate) load: Arc<ClientLoad>,
+}
+
+/// For `INFO`.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ClientCounters {
+    pub(crate) accepted: u64,
+    pub(crate) rejected: u64,
+    pub(crate) commands: u64,
+    /// The number of requests sent to the store. This is lower than the number of commands, since a
+    /// request can contain several of them.
+    pub(crate) requests: u64,
+    pub(crate) failed: u64,
+    pub(crate) protocol_errors: u64,
+    pub(crate) bytes_in: u64,
+    pub(crate) bytes_out: u64,
+    pub(crate) wakeups: u64,
+}
+
+impl ServerState {
+    pub(crate) fn client_bytes_max(&self) -> usize {
+        usize::try_from(self.options.memory_max / 4).unwrap_or(usize::MAX)
+    }
+
+    pub(crate) fn publish_load(&self) {
+        self.load.connected.store(self.connected, Ordering::Relaxed);
+        self.load.bytes.store(self.client_bytes, Ordering::Relaxed);
+    }
+
+    pub(crate) fn new(
+        backend: Arc<dyn Backend>,
+        options: RedisOptions,
+        address: SocketAddr,
+    ) -> ServerState {
+        let now = Instant::now();
+        ServerState {
+            backend,
+            options,
+            address,
+            started: now,
+            now,
+            cursors: Cursors::new(),
+            scripts: ScriptCache::default(),
+            counters: ClientCounters::default(),
+            failover: Failover::default(),
+            backups: Backups::default(),
+            connections: Vec::new(),
+            connected: 0,
+            client_bytes: 0,
+            plaintext: Vec::new(),
+            load: Arc::default(),
+        }
+    }
+}

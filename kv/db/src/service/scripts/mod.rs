@@ -141,7 +141,9 @@ impl Scripts {
         let callback = KvCallback::new(move |answer: Answer| match answer {
             Err(why) if why.allows_retry(false) => {
                 let context = Arc::clone(&scripts.context);
-                context.retry(why, Duration::ZERO, deadline, callback, move |callback| {
+                // The leader's time for the program must end before ours.
+                let last_try = deadline.saturating_sub(context.timeout / 2);
+                context.retry(why, Duration::ZERO, last_try, callback, move |callback| {
                     scripts.send_program(key, again, deadline, callback);
                 });
             }

@@ -34,7 +34,7 @@ mod text;
 pub use kv_db::{
     Answer, Background, Cf, CheckpointOptions, Client, Condition, Error, Expiry, Interpreter,
     KvCallback, KvMachine, Op, OpError, OpResult, OpenError, Program, Query, RegionSnapshot,
-    Request, Response, Session, answer, command, engine, limits, machine, service, sessions,
+    Request, Response, Session, answer, command, engine, limits, machine, node, service, sessions,
 };
 #[doc(inline)]
 pub use kv_http as http;

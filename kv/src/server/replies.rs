@@ -41,7 +41,7 @@ pub(crate) struct Names {
 pub(crate) struct Watched {
     pub(crate) key: Bytes,
     pub(crate) value: Option<Bytes>,
-    /// See [`Op::ExpiresAt`].
+    /// See [`crate::Op::ExpiresAt`].
     pub(crate) expires: i64,
     /// Tells whether it was written (`watches`), whereas the rest tells whether it has
     /// expired or was flushed. `None` while some stores are too old.

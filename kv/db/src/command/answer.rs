@@ -29,7 +29,7 @@
 //! applied entries is left to the student (project 2B). `docs/write.md` compares our rule with a
 //! solution that gives up too early.
 //!
-//! Redis clients find the outcome in the first word of an error, see [`crate::server`].
+//! Redis clients find the outcome in the first word of an error, see `kv::server`.
 
 use bytes::Bytes;
 use raftstore::codec::{self, CodecError, Reader};

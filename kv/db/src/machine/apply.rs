@@ -29,7 +29,7 @@ use crate::persist::format1;
 pub(super) struct KvRegion {
     pub(super) region: Arc<Region>,
     pub(super) proposals: Proposals<KvCallback>,
-    /// See [`AppliedTime::stamped_term`].
+    /// See [`super::clock::AppliedTime::stamped_term`].
     pub(super) stamped_term: Term,
     /// Whether it has [`Facts`], and may thus have locks.
     pub(super) has_ledger: bool,

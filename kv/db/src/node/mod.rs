@@ -1,7 +1,7 @@
 //! Runs a store on threads, without a server for its clients.
 //!
-//! This is the only module of the crate that knows the real world. Everything below it also runs in
-//! the simulator.
+//! Everything below this module also runs in the simulator. It only has threads of its own for
+//! writing checkpoints (see [`Background`](crate::Background)) and for freeing large trees.
 //!
 //! ```
 //! use kv_db::node::{KvNode, NodeOptions};

@@ -387,7 +387,12 @@ impl Named {
 
     /// Runs the test with five simulated stores, and returns the number of snapshots.
     pub fn on_sim(&self, seed: u64) -> u64 {
-        let (generic, mut options) = (self.generic(seed), SimOptions::new(5, seed));
+        self.on_sim_with(self.generic(seed))
+    }
+
+    /// Like [`Named::on_sim`], with other settings than [`Named::generic`] returns.
+    pub fn on_sim_with(&self, generic: Generic) -> u64 {
+        let mut options = SimOptions::new(5, generic.seed);
         if generic.is_short {
             options.log_gc_count_limit = SHORT;
             options.compact_entries = SHORT;

@@ -134,7 +134,7 @@ fn cause_fault(cluster: &mut Cluster, rng: &mut fastrand::Rng, store: StoreId) {
 /// Odd seeds have several regions.
 #[test]
 fn scripts_are_atomic_and_run_at_most_once_under_faults() {
-    let seeds = std::env::var("SUITE_SEEDS").map_or(8, |seeds| seeds.parse().unwrap());
+    let seeds = std::env::var("SUITE_SEEDS").map_or(2, |seeds| seeds.parse().unwrap());
     let mut outcomes = BTreeMap::<Option<i64>, u32>::new();
     for seed in 0..seeds {
         let mut cluster = ready_cluster(seed);

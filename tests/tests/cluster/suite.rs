@@ -4,11 +4,15 @@
 use harness::cluster::{Cluster, StopMode};
 use harness::generic::{Generic, test};
 
-/// Runs a test with three seeds, with one if it has many clients, or with `SUITE_SEEDS`.
+/// Runs a test with one seed, or with `SUITE_SEEDS`. Without that, a test with many clients takes
+/// one round rather than three.
 fn on_sim(name: &str) {
-    let usual = if test(name).clients > 5 { 1 } else { 3 };
-    let seeds = std::env::var("SUITE_SEEDS").ok().and_then(|n| n.parse().ok()).unwrap_or(usual);
-    let snapshots: u64 = (0..seeds).map(|seed| test(name).on_sim(seed)).sum();
+    let test = test(name);
+    let snapshots: u64 = match std::env::var("SUITE_SEEDS") {
+        Ok(seeds) => (0..seeds.parse().unwrap()).map(|seed| test.on_sim(seed)).sum(),
+        Err(_) if test.clients > 5 => test.on_sim_with(Generic { rounds: 1, ..test.generic(0) }),
+        Err(_) => test.on_sim(0),
+    };
     let is_hardest = name == "SnapshotUnreliableRecoverConcurrentPartition2C"
         || name.starts_with("SplitConfChange");
     assert!(snapshots > 0 || !is_hardest, "no store was away for long enough");

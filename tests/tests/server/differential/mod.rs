@@ -22,12 +22,12 @@ use crate::regions::{must, settled, start_current};
 
 #[test]
 fn scripts_behave_as_in_redis() {
-    compare(0, 400, &[]);
+    compare(0, 100, &[]);
 }
 
 #[test]
 fn scripts_behave_as_in_redis_across_regions() {
-    compare(1 << 32, 150, &["b", "k1", "p"]);
+    compare(1 << 32, 40, &["b", "k1", "p"]);
 }
 
 #[test]

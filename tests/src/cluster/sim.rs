@@ -286,10 +286,8 @@ impl ClusterBackend for SimCluster {
                     let callback = self.services.tell_judges(&data, callback);
                     self.world.propose(to, region, epoch, data, callback)
                 }
-                Err(_) => {
-                    let max = kv_db::command::REQUEST_BYTES_MAX;
-                    let refusal = raftstore::Refusal::TooLarge { bytes: max + 1, max };
-                    callback.answer(Err(refusal.into()));
+                Err(why) => {
+                    callback.answer(Err(why.into()));
                     Ok(())
                 }
             }

@@ -224,10 +224,7 @@ impl ClusterBackend for ThreadCluster {
             Ok(body) => {
                 running.node().propose(Proposal { region, epoch, body, callback });
             }
-            Err(_) => {
-                let max = kv_db::command::REQUEST_BYTES_MAX;
-                callback.refuse(Refusal::TooLarge { bytes: max + 1, max });
-            }
+            Err(why) => callback.answer(Err(why.into())),
         }
     }
 

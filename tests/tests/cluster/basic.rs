@@ -5,7 +5,8 @@ use harness::cluster::Cluster;
 use harness::filter::{Delay, Drop, Duplicate, MessageKind, Which};
 use harness::sim::ms;
 use kv_db::Op;
-use raftstore::StoreId;
+use kv_db::command::KEY_BYTES_MAX;
+use raftstore::{Refusal, StoreId};
 
 /// Runs a test on simulated clusters of 3 and 5 stores, with different seeds.
 pub(crate) fn sim(seeds: u64, test: impl Fn(&mut Cluster)) {
@@ -178,6 +179,17 @@ fn l1_additions_count_once(cluster: &mut Cluster) {
     }
     cluster.heal();
     cluster.must_get("n", "12");
+}
+
+fn a_long_key_gets_its_true_size(cluster: &mut Cluster) {
+    let (bytes, max) = (KEY_BYTES_MAX + 1024, KEY_BYTES_MAX);
+    let answer = cluster.call_command(StoreId(1), Op::put(vec![0; bytes], "v").into());
+    assert_eq!(answer, Err(Refusal::TooLarge { bytes, max }.into()));
+}
+
+on_both_backends! {
+    seeds = 1;
+    a_long_key_gets_its_true_size: sim_a_long_key_gets_its_true_size, threads_a_long_key_gets_its_true_size;
 }
 
 on_both_backends! {

@@ -144,6 +144,7 @@ impl Pipeline {
     }
 
     /// Adds a command that needs no connection.
+    #[inline]
     pub(crate) fn translate(&mut self, command: Translate, args: &[Bytes]) -> Result<(), Failure> {
         let before = self.ops.len();
         let shape = command(&mut self.ops, args)?;
@@ -159,6 +160,7 @@ impl Pipeline {
     }
 
     /// Adds the reply for the operations from position `before` on.
+    #[inline]
     fn expect(&mut self, shape: Reply, before: usize) {
         let mut is_write = false;
         for op in &self.ops[before..] {

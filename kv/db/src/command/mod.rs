@@ -498,6 +498,7 @@ impl Request {
     /// Returns true if the request can bypass the log, because it never modifies anything. In a
     /// session, that's not the case, since the number has to be recorded.
     #[must_use]
+    #[inline]
     pub fn is_read_only(&self) -> bool {
         self.session.is_none() && self.ops.iter().all(Op::is_read_only)
     }

@@ -40,6 +40,7 @@ pub enum Shape {
 pub const MISMATCH: &str = "ERR unexpected result from the store; please report this bug";
 
 /// Writes the reply to a command.
+#[inline]
 pub fn write(
     shape: &Shape,
     mut results: impl ExactSizeIterator<Item = OpResult>,
@@ -55,6 +56,7 @@ pub fn write(
 }
 
 /// Writes a reply that comes from a single result.
+#[inline]
 fn single(shape: &Shape, result: Option<OpResult>, writer: &mut Writer<'_>) {
     match (shape, result) {
         (_, Some(OpResult::Failed(e))) => writer.error(&format!("ERR {e}")),

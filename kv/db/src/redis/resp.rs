@@ -453,6 +453,7 @@ impl Output {
         self.len == 0
     }
 
+    #[inline]
     pub fn writer(&mut self, version: Version) -> Writer<'_> {
         Writer { output: self, version }
     }
@@ -584,6 +585,7 @@ impl Writer<'_> {
     }
 
     /// Appends a string without copying it if it's large.
+    #[inline]
     pub fn value(&mut self, bytes: &Bytes) {
         self.length(b'$', bytes.len());
         self.output.share(bytes);

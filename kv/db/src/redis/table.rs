@@ -111,6 +111,7 @@ impl Spec {
     }
 
     /// Checks the number of arguments, and the subcommand if there is one.
+    #[inline]
     pub fn check(&self, args: &[Bytes]) -> Result<(), Failure> {
         if !takes(self.arity, args) {
             return Err(Failure::arity(self.name));
@@ -131,6 +132,7 @@ impl Spec {
 }
 
 /// Returns true if a command accepts this many arguments, including its name.
+#[inline]
 fn takes(arity: i64, args: &[Bytes]) -> bool {
     let args = i64::try_from(args.len()).unwrap_or(i64::MAX);
     if arity < 0 { args >= -arity } else { args == arity }
@@ -139,6 +141,7 @@ fn takes(arity: i64, args: &[Bytes]) -> bool {
 /// Finds a command by its name, ignoring case. This is a linear search, so the most common commands
 /// should come first.
 #[must_use]
+#[inline]
 pub fn find(name: &[u8]) -> Option<&'static Spec> {
     COMMANDS.iter().find(|spec| spec.name.as_bytes().eq_ignore_ascii_case(name))
 }

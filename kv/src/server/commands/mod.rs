@@ -85,6 +85,7 @@ impl Context<'_> {
         }
     }
 
+    #[inline]
     fn handle(&mut self, spec: &Spec, args: &[Bytes]) -> Result<(), Failure> {
         match spec.run {
             Handler::Keys(translate) => self.batch.translate(translate, args),

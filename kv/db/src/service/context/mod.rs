@@ -55,6 +55,7 @@ impl Context {
     }
 
     /// Returns the status of the local replica of a region.
+    #[inline]
     pub(crate) fn status(&self, region: RegionId) -> Answer<RegionStatus> {
         self.host.status(region).ok_or_else(|| Refusal::RegionNotFound(region).into())
     }

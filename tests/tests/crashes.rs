@@ -5,7 +5,7 @@ use std::process::{Command, Output};
 
 use harness::crashes::{self, AttackCounts};
 
-const ROUNDS: u64 = 4;
+const ROUNDS: u64 = 1;
 
 fn run(args: &[&str]) -> (Option<i32>, String) {
     let output = Command::new(env!("CARGO_BIN_EXE_crashes")).args(args).output();

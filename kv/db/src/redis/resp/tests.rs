@@ -260,8 +260,8 @@ impl Write for Reluctant {
     }
 
     fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        let all: Vec<u8> = slices.iter().flat_map(|s| s.iter().copied()).collect();
-        self.write(&all)
+        let slices: Vec<&[u8]> = slices.iter().map(|slice| &slice[..]).collect();
+        self.write(&slices.concat())
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -9,7 +9,7 @@ use harness::generic::{Generic, test};
 fn on_sim(name: &str) {
     let test = test(name);
     let snapshots: u64 = match std::env::var("SUITE_SEEDS") {
-        Ok(seeds) => (0..seeds.parse().unwrap()).map(|seed| test.on_sim(seed)).sum(),
+        Ok(seeds) => (0..seeds.parse().expect("a number")).map(|seed| test.on_sim(seed)).sum(),
         Err(_) if test.clients > 5 => test.on_sim_with(Generic { rounds: 1, ..test.generic(0) }),
         Err(_) => test.on_sim(0),
     };

@@ -290,7 +290,7 @@ pub(crate) fn read(
     read_blocks(input, |state| state.region.id == region && state.applied == last, visit)
 }
 
-/// Like [`read`], but for a backup.
+/// Like `read`, but for a backup.
 pub fn read_backup(
     file: Box<dyn File>,
     name: String,

@@ -8,8 +8,8 @@
 //!
 //! Once the cluster has a directory, each request is a [job](jobs): it is [cut] into shares, one for
 //! each region. Until then, [`Router::submit`] takes a shortcut that keeps no copy of the request,
-//! and runs reads on the client's thread. What the first split catches on that way comes back as a
-//! job.
+//! and runs reads on the client's thread. Jobs would cost a seventh more instructions for a write, and
+//! two fifths for a read. What the first split catches on the shortcut comes back as a job.
 
 pub(crate) mod admin;
 pub(crate) mod cut;

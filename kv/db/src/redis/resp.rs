@@ -161,6 +161,7 @@ impl Default for Decoder {
 impl Decoder {
     /// Parses the next command and stores its arguments in `args`. After an error, the connection
     /// must be closed.
+    #[inline]
     pub fn next(
         &mut self,
         input: &mut BytesMut,
@@ -198,6 +199,7 @@ impl Decoder {
     }
 
     /// Parses the number of arguments (`*3\r\n`), where a negative one counts as 0.
+    #[inline]
     fn array(&mut self, input: &mut BytesMut) -> Result<bool, ProtocolError> {
         let Some((count, end)) = length(input, 0, ProtocolError::ArrayLength)? else {
             return Ok(false);
@@ -215,6 +217,7 @@ impl Decoder {
     }
 
     /// Parses the length of an argument (`$5\r\n`).
+    #[inline]
     fn header(&mut self, input: &mut BytesMut, left: usize) -> Result<bool, ProtocolError> {
         let Some(&kind) = input.get(self.done) else { return Ok(false) };
         if kind != b'$' {
@@ -242,6 +245,7 @@ impl Decoder {
     }
 
     /// Parses an argument, and the line break after it.
+    #[inline]
     fn body(
         &mut self,
         input: &mut BytesMut,
@@ -278,6 +282,7 @@ impl Decoder {
         self.done = 0;
     }
 
+    #[inline]
     fn line(
         &mut self,
         input: &mut BytesMut,
@@ -312,6 +317,7 @@ fn is_http(word: &[u8]) -> bool {
 }
 
 /// Parses a number and returns where it ends, or `None` if the line is incomplete.
+#[inline]
 fn length(
     input: &[u8],
     start: usize,
@@ -419,6 +425,7 @@ pub enum Version {
 
 impl Version {
     #[must_use]
+    #[inline]
     pub fn number(self) -> i64 {
         match self {
             Version::V2 => 2,
@@ -526,11 +533,13 @@ impl Output {
         all.into()
     }
 
+    #[inline]
     pub fn raw(&mut self, bytes: &[u8]) {
         self.tail.extend_from_slice(bytes);
         self.len += bytes.len();
     }
 
+    #[inline]
     fn share(&mut self, bytes: &Bytes) {
         if bytes.len() < SHARED_BYTES_MIN {
             self.raw(bytes);
@@ -560,6 +569,7 @@ impl Writer<'_> {
     }
 
     /// Appends a reply that is already encoded.
+    #[inline]
     pub fn raw(&mut self, bytes: &[u8]) {
         self.output.raw(bytes);
     }
@@ -578,6 +588,7 @@ impl Writer<'_> {
         self.number(b':', value);
     }
 
+    #[inline]
     pub fn string(&mut self, bytes: &[u8]) {
         self.length(b'$', bytes.len());
         self.output.raw(bytes);
@@ -643,6 +654,7 @@ impl Writer<'_> {
 
     /// Appends a line. We replace line breaks by spaces, since the text may contain
     /// input from clients.
+    #[inline]
     fn line(&mut self, kind: u8, text: &[u8]) {
         self.output.raw(&[kind]);
         let start = self.output.tail.len();
@@ -655,11 +667,13 @@ impl Writer<'_> {
         self.output.raw(b"\r\n");
     }
 
+    #[inline]
     fn length(&mut self, kind: u8, len: usize) {
         self.number(kind, i64::try_from(len).unwrap_or(i64::MAX));
     }
 
     /// Appends a number, a lot faster than `fmt` would.
+    #[inline]
     fn number(&mut self, kind: u8, value: i64) {
         let mut line = [0; 24];
         let mut at = line.len() - 2;

@@ -10,7 +10,7 @@ use raftstore::{Epoch, LocalRead as _, Machine as _, Refusal, Region, StoreChang
 use super::*;
 use crate::command::admin::{ADMIN_VERSION, Admin, WallOffset};
 use crate::command::answer::{self, Answer, Error};
-use crate::command::meaning::Meaning;
+use crate::command::meaning::{Meaning, SCRIPT_VERSION};
 use crate::command::{Cf, Condition, Expiry, OPS_MAX, Op, OpResult, Response, VALUE_BYTES_MAX};
 use crate::machine::clock::Track;
 use crate::machine::execute::rules::Cancelled;
@@ -247,6 +247,28 @@ fn a_script_never_runs_again_after_an_unknown_outcome() {
 
     assert!(scene.is_quiet());
     assert_eq!(answer.try_recv(), Ok(Err(Unknown::LeaderLost.into())));
+}
+
+#[test]
+fn a_script_is_only_sent_again_if_it_had_no_effect_and_the_leader_has_time_for_it() {
+    let moved = Error::from(Refusal::RegionNotFound(RegionId::FIRST));
+    for (why, seconds, is_sent_again) in
+        [(moved.clone(), 1, true), (moved, 2, false), (Unknown::LeaderLost.into(), 1, false)]
+    {
+        let mut scene = Scene::new(Some(TWO));
+        scene.machine.create(Region { version: SCRIPT_VERSION, ..region(RegionId::FIRST) });
+        let (callback, answer) = KvCallback::pair();
+        scene.service.run_program(Program::eval("", Vec::new(), Vec::new()), callback);
+
+        scene.host.0.lock().now = Duration::from_secs(seconds);
+        scene.answer_request(&Err(why.clone()));
+        scene.service.tick();
+
+        if is_sent_again {
+            scene.answer_request(&done());
+        }
+        assert_eq!(answer.try_recv(), Ok(if is_sent_again { done() } else { Err(why) }));
+    }
 }
 
 #[test]

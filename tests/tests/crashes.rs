@@ -3,9 +3,7 @@
 
 use std::process::{Command, Output};
 
-use harness::crashes::{self, AttackCounts};
-
-const ROUNDS: u64 = 1;
+use harness::crashes;
 
 fn run(args: &[&str]) -> (Option<i32>, String) {
     let output = Command::new(env!("CARGO_BIN_EXE_crashes")).args(args).output();
@@ -23,17 +21,10 @@ fn an_invalid_command_line_prints_the_usage() {
 }
 
 #[test]
-fn the_log_survives_a_few_rounds() {
-    let mut counts = AttackCounts::default();
-    let rounds = std::thread::scope(|scope| {
-        let run = |seed| scope.spawn(move || (seed, crashes::round(seed)));
-        let rounds: Vec<_> = (0..ROUNDS).map(run).collect();
-        rounds.into_iter().map(|round| round.join().expect("no panic")).collect::<Vec<_>>()
-    });
-    for (seed, (round, result)) in rounds {
-        counts.merge(round);
-        result.unwrap_or_else(|what| panic!("crashes --seed {seed}: {what}"));
-    }
+fn the_log_survives_a_round() {
+    let (mut counts, result) = crashes::round(0);
+    result.unwrap_or_else(|what| panic!("crashes --seed 0: {what}"));
+
     let (full, result) = crashes::full::attack();
     counts.merge(full);
     assert_eq!((result, counts.rare()), (Ok(()), Vec::new()));

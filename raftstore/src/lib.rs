@@ -93,6 +93,7 @@ pub mod wal;
 mod ids;
 mod mailbox;
 mod replica;
+mod task;
 #[cfg(test)]
 mod testing;
 
@@ -101,7 +102,7 @@ pub use machine::{Callback, Effects, LocalRead, Machine, RecoveredRegion, Refusa
 pub use node::StoreStatus;
 pub use region::{Epoch, Peer, Region, RegionId, StoreId};
 pub use replica::{Replica, ReplicaOpenError};
-pub use state::{ReplicaError, State};
+pub use state::{ReplicaError, ReplicaFuture, State};
 
 mod compat;
 

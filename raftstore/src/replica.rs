@@ -8,20 +8,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crossbeam::channel::bounded;
-use parking_lot::Mutex;
-
 use crate::cluster::{StoreChange, StoreChangeError};
 use crate::disk::{DirDisk, Disk, WriteRoute};
 use crate::identity::{Claim, ClusterId, IdentityError};
-use crate::machine::{Refusal, Unknown};
+use crate::machine::Unknown;
 use crate::node::{NodeConfig, NodeError, NodeHandle, NodeStartError, StoreStatus, Ticker};
 use crate::region::{RegionId, StoreId};
 use crate::start::Directory;
 use crate::state::{
-    Given, Look, Proposer, ReplicaError, State, StateMachine, StateOptions, StateService, StateView,
+    Caller, ReplicaError, ReplicaFuture, State, StateMachine, StateOptions, StateService,
 };
 use crate::store::StoreConfig;
+use crate::task::block_on;
 use crate::transport::Transport;
 use crate::transport::local::Network;
 use crate::wal::{WalError, WalOptions};
@@ -29,7 +27,7 @@ use crate::wal::{WalError, WalOptions};
 /// How long to look for a leader, and how long to wait for a result.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// The pause between the attempts of a read.
+/// The pause between two checks whether a new store has become a member.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// A replica of the state `S`, as run by every store of the cluster.
@@ -137,41 +135,41 @@ impl<S: State> Replica<S> {
     /// been executed, and after any other error, it was not. The `once` example shows how
     /// to retry safely.
     pub fn propose(&self, command: impl AsRef<[u8]>) -> Result<S::Answer, ReplicaError> {
-        match self.call(|waiter| self.service.propose(command.as_ref(), waiter))? {
-            Given::Answer(answer) => Ok(answer),
-            Given::Changed(_) => Err(ReplicaError::Unknown(Unknown::LeaderLost)),
-        }
+        block_on(self.service.start_command(Caller::Thread, command.as_ref()))
+    }
+
+    /// Like [`Replica::propose`], but returns at once. The command is submitted by this call, and
+    /// dropping the future doesn't cancel it. The future completes after about eleven seconds at
+    /// the latest.
+    ///
+    /// Commands that are in flight together may be applied in any order, because each is retried on
+    /// its own. Await a command before you submit a command or a read that depends on it.
+    ///
+    /// If this replica has [`IN_FLIGHT_MAX`](crate::state::IN_FLIGHT_MAX) commands and reads or
+    /// [`IN_FLIGHT_BYTES_MAX`](crate::state::IN_FLIGHT_BYTES_MAX) bytes in flight, the future fails
+    /// at once with [`Refusal::Busy`](crate::Refusal::Busy).
+    pub fn propose_async(&self, command: impl AsRef<[u8]>) -> ReplicaFuture<S::Answer> {
+        self.service.propose_async(command.as_ref())
     }
 
     /// Reads the state, on any store. This is linearizable, i.e. you see all commands that
     /// completed before the call. Commands have to wait while `look` runs, so clone the state for
     /// lengthy computations. Returns an error if there's no leader for ten seconds, or if this
-    /// store has stopped.
+    /// store has stopped. If `look` panics, so does this call, and the store keeps running.
     pub fn read<T: Send + 'static>(
         &self,
         look: impl FnOnce(&S) -> T + Send + 'static,
     ) -> Result<T, ReplicaError> {
-        self.view(move |view| look(&view.state))
+        block_on(self.service.start_read(Caller::Thread, move |view| look(&view.state)))
     }
 
-    fn view<T: Send + 'static>(
+    /// Like [`Replica::read`], but returns at once. `look` runs on one of the store's threads. The
+    /// limits of [`Replica::propose_async`] apply.
+    pub fn read_async<T: Send + 'static>(
         &self,
-        look: impl FnOnce(&StateView<S>) -> T + Send + 'static,
-    ) -> Result<T, ReplicaError> {
-        // Retries share the closure, so it runs at most once.
-        let look = Arc::new(Mutex::new(Some(look)));
-        self.retry(|deadline| {
-            let (told, answer) = bounded(1);
-            let look = Arc::clone(&look);
-            let seen = move |view: Result<&StateView<S>, ReplicaError>| {
-                let seen = view.map(|view| look.lock().take().map(|look| look(view)));
-                // It's fine if this fails, because the caller may have given up.
-                let _ = told.send(seen);
-            };
-            self.node.read(RegionId::FIRST, Look::new(seen));
-            let seen = answer.recv_deadline(deadline).unwrap_or(Ok(None))?;
-            seen.ok_or(ReplicaError::Refused(Refusal::Timeout))
-        })
+        look: impl FnOnce(&S) -> T + Send + 'static,
+    ) -> ReplicaFuture<T> {
+        self.service.read_async(look)
     }
 
     /// Removes a store, transfers leadership, or changes the number of voters. Returns
@@ -181,10 +179,7 @@ impl<S: State> Replica<S> {
             // Happens automatically.
             return Ok(0);
         }
-        match self.call(|waiter| self.service.change_stores(change, waiter))? {
-            Given::Changed(id) => Ok(id),
-            Given::Answer(_) => Err(ReplicaError::Unknown(Unknown::LeaderLost)),
-        }
+        block_on(self.service.start_change(Caller::Thread, change))
     }
 
     /// Lets a new store join the cluster. It will listen at `address`, and needs the returned
@@ -208,8 +203,8 @@ impl<S: State> Replica<S> {
         let deadline = Instant::now() + PATIENCE;
         loop {
             // The store is already part of the cluster, so it's too late for an error.
-            let view =
-                self.view(Clone::clone).map_err(|_| ReplicaError::Unknown(Unknown::Deadline))?;
+            let view = block_on(self.service.start_read(Caller::Thread, Clone::clone));
+            let view = view.map_err(|_| ReplicaError::Unknown(Unknown::Deadline))?;
             let invited = self.node.invite(store, start);
             if let Some(record) = invited.filter(|_| view.region.has_member_on(store)) {
                 if view.region.replicas == 1 {
@@ -267,53 +262,6 @@ impl<S: State> Replica<S> {
     pub fn stop(&self) -> Result<(), NodeError> {
         self.node.shutdown()
     }
-
-    /// Fails if the store has stopped.
-    fn check_running(&self) -> Result<(), ReplicaError> {
-        if !self.node.is_ended() {
-            return Ok(());
-        }
-        Err(ReplicaError::Stopped(match self.wait() {
-            Ok(()) => "the store was stopped".to_owned(),
-            Err(why) => format!("the store has stopped: {why}"),
-        }))
-    }
-
-    /// Repeats a read until the deadline, as long as it is refused.
-    fn retry<T>(
-        &self,
-        mut attempt: impl FnMut(Instant) -> Result<T, ReplicaError>,
-    ) -> Result<T, ReplicaError> {
-        let deadline = Instant::now() + PATIENCE;
-        loop {
-            self.check_running()?;
-            let outcome = attempt(deadline);
-            let may_help = matches!(outcome, Err(ReplicaError::Refused(_)));
-            if !may_help || Instant::now() + PAUSE >= deadline {
-                return outcome;
-            }
-            std::thread::sleep(PAUSE);
-        }
-    }
-
-    /// Submits a command to the service, and waits for its outcome.
-    fn call(
-        &self,
-        submit: impl FnOnce(Proposer<S::Answer>),
-    ) -> Result<Given<S::Answer>, ReplicaError> {
-        self.check_running()?;
-
-        let (told, answer) = bounded(1);
-        // It's fine if this fails, because the caller may have given up.
-        submit(Proposer::new(move |outcome| drop(told.send(outcome))));
-
-        // The service's own deadline comes first, since it may know that nothing was done.
-        match answer.recv_timeout(PATIENCE + PATIENCE / 10) {
-            Ok(Err(refused @ ReplicaError::Refused(_))) => self.check_running().and(Err(refused)),
-            Ok(outcome) => outcome,
-            Err(_) => Err(ReplicaError::Unknown(Unknown::Deadline)),
-        }
-    }
 }
 
 impl<S: State> Drop for Replica<S> {
@@ -337,6 +285,7 @@ mod tests {
     use crate::command::BODY_BYTES_MAX;
     use crate::disk::SimDisk;
     use crate::identity::Forgotten;
+    use crate::machine::Refusal;
 
     #[derive(Clone, Default)]
     struct Count(u64);

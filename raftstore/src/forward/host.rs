@@ -74,4 +74,9 @@ pub trait Host<M: Machine>: Send + Sync + 'static {
 
     /// Asks for a [`TickedService::tick`] soon.
     fn wake(&self);
+
+    /// Returns a text for clients once the store has stopped, if the host knows the reason.
+    fn why_stopped(&self) -> Option<String> {
+        None
+    }
 }

@@ -130,4 +130,11 @@ impl<M: Machine> Host<M> for NodeHost<M> {
     fn wake(&self) {
         self.waker.unpark();
     }
+
+    fn why_stopped(&self) -> Option<String> {
+        self.node.is_ended().then(|| match self.node.wait() {
+            Ok(()) => "the store was stopped".to_owned(),
+            Err(why) => format!("the store has stopped: {why}"),
+        })
+    }
 }

@@ -27,8 +27,10 @@
 //! | 4 | CRC-32 of the preceding bytes |
 
 mod file;
+mod future;
 mod machine;
 mod proposal;
+mod requests;
 mod service;
 
 use std::fmt;
@@ -39,8 +41,11 @@ use raft::LogId;
 
 use crate::region::Region;
 pub use file::STATE_FILE;
+pub use future::ReplicaFuture;
 pub use machine::{StateMachine, StateOptions};
 pub use proposal::{Given, Look, Proposer, ReplicaError, encode};
+pub(crate) use requests::Caller;
+pub use requests::{IN_FLIGHT_BYTES_MAX, IN_FLIGHT_MAX};
 pub use service::{Origin, StateService};
 
 /// A replicated data structure.

@@ -11,9 +11,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::State;
 use super::machine::StateMachine;
-use super::proposal::{Envelope, ProposalOutcome, Proposer, ReplicaError};
+use super::proposal::{Envelope, Given, ProposalOutcome, Proposer, ReplicaError};
+use super::requests::{Caller, Requests};
+use super::{ReplicaFuture, State, StateView};
 use crate::cluster::StoreChange;
 use crate::codec::Reader;
 use crate::forward::{Call, Forwarder, Host, Proposal, Protocol, Retry, Service, TickedService};
@@ -59,6 +60,7 @@ impl<S: State> Origin<S> {
 /// What a [`Replica`](crate::Replica) decides, without its threads and clocks.
 pub struct StateService<S: State> {
     forwarder: Arc<Forwarder<Commands<S>>>,
+    requests: Arc<Requests<S>>,
     timeout: Duration,
     upgrade_at: Mutex<Duration>,
 }
@@ -71,15 +73,16 @@ impl<S: State> fmt::Debug for StateService<S> {
 
 impl<S: State> StateService<S> {
     /// Creates the service for the machine that `origin` comes from ([`StateMachine::origin`]).
-    /// Commands are retried for at most `timeout`.
+    /// Commands and reads are retried for at most `timeout`.
     pub fn new(
         host: Arc<dyn Host<StateMachine<S>>>,
         origin: &Origin<S>,
         timeout: Duration,
     ) -> Arc<StateService<S>> {
+        let requests = Requests::new(Arc::clone(&host), timeout);
         let forwarder = Forwarder::new(Commands { host, number: origin.number }, 0);
         origin.forwarder.get_or_init(|| Arc::downgrade(&forwarder));
-        Arc::new(StateService { forwarder, timeout, upgrade_at: Mutex::default() })
+        Arc::new(StateService { forwarder, requests, timeout, upgrade_at: Mutex::default() })
     }
 
     /// Replicates a command, on any store and without blocking.
@@ -90,6 +93,49 @@ impl<S: State> StateService<S> {
     /// Like [`StateService::propose`], for a change of the stores.
     pub fn change_stores(&self, change: &StoreChange, waiter: Proposer<S::Answer>) {
         self.submit(Envelope { is_change: true, origin: (0, 0), body: &change.encode() }, waiter);
+    }
+
+    /// Like [`Replica::propose_async`](crate::Replica::propose_async). The future completes at the
+    /// latest with the first tick after 1.1 times the timeout, or when the service stops.
+    pub fn propose_async(&self, command: &[u8]) -> ReplicaFuture<S::Answer> {
+        self.start_command(Caller::Task, command)
+    }
+
+    /// Like [`Replica::read_async`](crate::Replica::read_async). The future completes at the latest
+    /// with the first tick after the timeout, or when the service stops.
+    pub fn read_async<T: Send + 'static>(
+        &self,
+        look: impl FnOnce(&S) -> T + Send + 'static,
+    ) -> ReplicaFuture<T> {
+        self.start_read(Caller::Task, move |view| look(&view.state))
+    }
+
+    pub(crate) fn start_command(&self, caller: Caller, command: &[u8]) -> ReplicaFuture<S::Answer> {
+        self.requests.command(caller, command.len(), |promise| {
+            let answer = |given| match given {
+                Given::Answer(answer) => Ok(answer),
+                Given::Changed(_) => Err(ReplicaError::Unknown(Unknown::LeaderLost)),
+            };
+            self.propose(command, Proposer::new(move |it| promise.resolve(it.and_then(answer))));
+        })
+    }
+
+    pub(crate) fn start_change(&self, caller: Caller, change: &StoreChange) -> ReplicaFuture<u64> {
+        self.requests.command(caller, 0, |promise| {
+            let id = |given| match given {
+                Given::Changed(id) => Ok(id),
+                Given::Answer(_) => Err(ReplicaError::Unknown(Unknown::LeaderLost)),
+            };
+            self.change_stores(change, Proposer::new(move |it| promise.resolve(it.and_then(id))));
+        })
+    }
+
+    pub(crate) fn start_read<T: Send + 'static>(
+        &self,
+        caller: Caller,
+        look: impl FnOnce(&StateView<S>) -> T + Send + 'static,
+    ) -> ReplicaFuture<T> {
+        self.requests.read(caller, look)
     }
 
     fn submit(&self, envelope: Envelope<'_>, waiter: Proposer<S::Answer>) {
@@ -165,11 +211,14 @@ impl<S: State> Service for StateService<S> {
 impl<S: State> TickedService for StateService<S> {
     fn tick(&self) -> bool {
         self.upgrade();
-        self.forwarder.tick()
+        let has_calls = self.forwarder.tick();
+        self.requests.tick() || has_calls
     }
 
     fn stop(&self) {
+        // The forwarder goes first, since it may know that nothing was done.
         self.forwarder.stop();
+        self.requests.stop();
     }
 }
 
@@ -203,8 +252,7 @@ impl<S: State> Protocol for Commands<S> {
         Envelope { origin: (self.number, id), ..envelope }.encode().into()
     }
 
-    /// The caller of a replica blocks, so it also waits while the leader is busy or its disk
-    /// is full.
+    /// The caller of a replica also waits while the leader is busy or its disk is full.
     fn retry(outcome: &Self::Outcome) -> Option<Retry> {
         match outcome.as_ref().err()? {
             ReplicaError::Refused(Refusal::TooLarge { .. }) => None,

@@ -1,8 +1,11 @@
-//! A toy state machine for tests.
+//! A toy state machine and a toy task for tests.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::io;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -242,5 +245,33 @@ impl Machine for Toy {
         for (_, _, asker) in self.waiting.drain(..) {
             asker.unknown(Unknown::ShuttingDown);
         }
+    }
+}
+
+/// A task that counts how often it is woken.
+pub(crate) struct CountedTask(AtomicUsize);
+
+impl CountedTask {
+    pub(crate) fn new() -> Arc<CountedTask> {
+        Arc::new(CountedTask(AtomicUsize::new(0)))
+    }
+
+    pub(crate) fn poll<F: Future>(self: &Arc<Self>, future: Pin<&mut F>) -> Poll<F::Output> {
+        future.poll(&mut Context::from_waker(&Waker::from(Arc::clone(self))))
+    }
+
+    pub(crate) fn wakes(&self) -> usize {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether any of its wakers still exists.
+    pub(crate) fn is_held(self: &Arc<Self>) -> bool {
+        Arc::strong_count(self) > 1
+    }
+}
+
+impl Wake for CountedTask {
+    fn wake(self: Arc<Self>) {
+        self.0.fetch_add(1, Ordering::Relaxed);
     }
 }

@@ -1,5 +1,7 @@
 //! Tests the forwarder through the service of a [`State`], on a host that only records.
 
+mod futures;
+
 use std::io::{self, Read, Write};
 use std::time::Duration;
 
@@ -51,7 +53,9 @@ struct Seen {
     leader: Option<StoreId>,
     next_version: Option<u32>,
     send_error: Option<Refusal>,
+    why_stopped: Option<String>,
     proposed: Vec<Proposal<Proposer<usize>>>,
+    reads: Vec<Look<Lengths>>,
     requests: Vec<Sent>,
     replies: Vec<Sent>,
 }
@@ -98,8 +102,8 @@ impl Host<StateMachine<Lengths>> for Mutex<Seen> {
         self.lock().proposed.push(proposal);
     }
 
-    fn read(&self, _: RegionId, _: Look<Lengths>) {
-        panic!("reads aren't forwarded")
+    fn read(&self, _: RegionId, look: Look<Lengths>) {
+        self.lock().reads.push(look);
     }
 
     fn request(&self, to: StoreId, id: u64, body: Bytes) -> Result<(), Refusal> {
@@ -114,6 +118,10 @@ impl Host<StateMachine<Lengths>> for Mutex<Seen> {
     }
 
     fn wake(&self) {}
+
+    fn why_stopped(&self) -> Option<String> {
+        self.lock().why_stopped.clone()
+    }
 }
 
 struct Scene {

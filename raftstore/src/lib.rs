@@ -99,7 +99,7 @@ mod testing;
 
 pub use cluster::{StoreChange, StoreChangeError, VERSION};
 pub use machine::{Callback, Effects, LocalRead, Machine, RecoveredRegion, Refusal, Unknown};
-pub use node::StoreStatus;
+pub use node::{ClusterView, ClusterWatch, StoreStatus};
 pub use region::{Epoch, Peer, Region, RegionId, StoreId};
 pub use replica::{Replica, ReplicaOpenError};
 pub use state::{ReplicaError, ReplicaFuture, State};

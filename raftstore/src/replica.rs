@@ -12,7 +12,9 @@ use crate::cluster::{StoreChange, StoreChangeError};
 use crate::disk::{DirDisk, Disk, WriteRoute};
 use crate::identity::{Claim, ClusterId, IdentityError};
 use crate::machine::Unknown;
-use crate::node::{NodeConfig, NodeError, NodeHandle, NodeStartError, StoreStatus, Ticker};
+use crate::node::{
+    ClusterWatch, NodeConfig, NodeError, NodeHandle, NodeStartError, StoreStatus, Ticker,
+};
 use crate::region::{RegionId, StoreId};
 use crate::start::Directory;
 use crate::state::{
@@ -245,6 +247,12 @@ impl<S: State> Replica<S> {
         self.node.stores(RegionId::FIRST)
     }
 
+    /// Returns a listener that is told when the leader or the members change.
+    #[must_use]
+    pub fn watch(&self) -> ClusterWatch {
+        self.node.watch()
+    }
+
     /// Returns the underlying node (e.g. for its metrics).
     #[must_use]
     pub fn node(&self) -> &NodeHandle<StateMachine<S>> {
@@ -279,6 +287,8 @@ fn open(dir: &Path) -> io::Result<Arc<dyn Disk>> {
 mod tests {
     use std::fs;
     use std::io::{Read, Write};
+    use std::pin::Pin;
+    use std::sync::Barrier;
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use super::*;
@@ -286,6 +296,8 @@ mod tests {
     use crate::disk::SimDisk;
     use crate::identity::Forgotten;
     use crate::machine::Refusal;
+    use crate::node::ClusterView;
+    use crate::testing::CountedTask;
 
     #[derive(Clone, Default)]
     struct Count(u64);
@@ -372,6 +384,148 @@ mod tests {
         let refused = stores[0].propose(&command);
         assert!(matches!(refused, Err(ReplicaError::Refused(Refusal::TooLarge { .. }))));
         assert_eq!(stores[1].propose(&command), refused);
+    }
+
+    #[test]
+    fn thousands_of_futures_are_in_flight_on_the_leader_and_on_a_follower() {
+        const EACH: u64 = 5000;
+        let stores = without_heartbeats(&Network::new());
+        let submit =
+            |store: &Replica<Count>| (0..EACH).map(|_| store.propose_async("")).collect::<Vec<_>>();
+        let writes = [submit(&stores[0]), submit(&stores[1])];
+        let mut counts: Vec<u64> =
+            writes.into_iter().flatten().map(|write| block_on(write).expect("a leader")).collect();
+        counts.sort_unstable();
+        assert!(counts.into_iter().eq(1..=2 * EACH));
+
+        let readers = stores.iter().cycle().take(EACH as usize);
+        let reads: Vec<_> = readers.map(|store| store.read_async(|count| count.0)).collect();
+        assert!(reads.into_iter().all(|read| block_on(read) == Ok(2 * EACH)));
+    }
+
+    #[test]
+    fn futures_and_listeners_outlive_their_replica_on_another_thread() {
+        let network = Network::new();
+        let [leader, _second, _third] = without_heartbeats(&network);
+        leader.propose("").expect("a majority");
+        network.add_filter(Arc::new(|_, _, _| false));
+        let (write, read) = (leader.propose_async(""), leader.read_async(|_| ()));
+        let mut watch = leader.watch();
+        assert_eq!(watch.next().and_then(|view| view.leader), Some(1));
+
+        let task = async move {
+            let mut leaders = Vec::new();
+            while let Some(view) = watch.next_async().await {
+                leaders.push(view.leader);
+            }
+            (write.await, read.await, leaders)
+        };
+        let thread = std::thread::spawn(move || block_on(task));
+        drop(leader);
+
+        let (write, read, leaders) = thread.join().expect("no panic");
+        assert_eq!(write, Err(ReplicaError::Unknown(Unknown::ShuttingDown)));
+        assert_eq!(read, Err(ReplicaError::Stopped("the store was stopped".to_owned())));
+        assert_eq!(leaders, [None]);
+    }
+
+    #[test]
+    fn submitting_and_polling_do_not_wait_for_a_state_machine_that_is_stuck() {
+        let stores = without_heartbeats(&Network::new());
+        let barrier = Arc::new(Barrier::new(2));
+        let stuck = Arc::clone(&barrier);
+        let mut read = stores[0].read_async(move |_| [stuck.wait(), stuck.wait()].len());
+        barrier.wait();
+
+        let (task, mut write) = (CountedTask::new(), stores[0].propose_async(""));
+        assert!(task.poll(Pin::new(&mut read)).is_pending());
+        assert!(task.poll(Pin::new(&mut write)).is_pending());
+        assert_eq!(stores[0].watch().next().and_then(|view| view.leader), Some(1));
+
+        barrier.wait();
+        assert_eq!((block_on(read), block_on(write)), (Ok(2), Ok(1)));
+    }
+
+    #[test]
+    fn a_store_survives_a_read_that_panics() {
+        let stores = without_heartbeats(&Network::new());
+        let read = || stores[0].read::<()>(|_| panic!("no such key"));
+        assert!(std::panic::catch_unwind(std::panic::AssertUnwindSafe(read)).is_err());
+        assert_eq!(stores[0].propose(""), Ok(1));
+    }
+
+    /// Blocks until each listener gets such a view.
+    fn all_see(watches: &mut [ClusterWatch], is_expected: impl Fn(&ClusterView) -> bool) {
+        for watch in watches {
+            watch.find(&is_expected).expect("the store is running");
+        }
+    }
+
+    #[test]
+    fn listeners_learn_of_each_leader_and_a_slow_one_holds_nothing_up() {
+        let stores = without_heartbeats(&Network::new());
+        let mut watches = stores.each_ref().map(Replica::watch);
+        let mut slow = stores[0].watch();
+        all_see(&mut watches, |view| view.leader == Some(1));
+        assert_eq!(slow.next().and_then(|view| view.leader), Some(1));
+
+        for leader in [2, 3] {
+            stores[0].change_stores(&StoreChange::Lead(StoreId(leader))).expect("a voter");
+            all_see(&mut watches, |view| view.leader == Some(leader));
+        }
+        assert_eq!(slow.next().and_then(|view| view.leader), Some(3));
+    }
+
+    /// Starts three stores with the default timeouts.
+    fn with_heartbeats(network: &Network) -> [Replica<Count>; 3] {
+        let ids = [1, 2, 3].map(StoreId);
+        ids.map(|id| {
+            let claim = Claim::new(SimDisk::new(id.0).mount(), id, ClusterId(0), &ids);
+            Replica::run(claim.expect("free"), StoreConfig::new(id), network.transport(id))
+                .expect("it opens")
+        })
+    }
+
+    #[test]
+    fn listeners_learn_that_the_leader_is_lost() {
+        let network = Network::new();
+        let stores = with_heartbeats(&network);
+        let mut watches = stores.each_ref().map(Replica::watch);
+        all_see(&mut watches, |view| view.leader.is_some());
+
+        network.add_filter(Arc::new(|_, _, _| false));
+        all_see(&mut watches, |view| view.leader.is_none());
+        network.clear_filters();
+        all_see(&mut watches, |view| view.leader.is_some());
+    }
+
+    #[test]
+    fn listeners_learn_of_members_that_join_leave_or_change_their_role() {
+        let stores = with_heartbeats(&Network::new());
+        let mut watches = stores.each_ref().map(Replica::watch);
+        // Repeating these changes does no harm.
+        let change = |change| loop {
+            match stores[0].change_stores(&change) {
+                Err(ReplicaError::Unknown(_)) => {}
+                outcome => break outcome.expect("it is possible"),
+            }
+        };
+
+        change(StoreChange::Join { start: 7, address: "four".to_owned(), replaces: None });
+        all_see(&mut watches, |view| view.voters == [1, 2, 3] && view.learners == [4]);
+        change(StoreChange::Leave(StoreId(4)));
+        all_see(&mut watches, |view| view.voters == [1, 2, 3] && view.learners.is_empty());
+        change(StoreChange::Replicas(1));
+        all_see(&mut watches, |view| view.voters.len() == 1 && view.learners.len() == 2);
+        change(StoreChange::Replicas(3));
+        all_see(&mut watches, |view| view.voters == [1, 2, 3] && view.learners.is_empty());
+
+        change(StoreChange::Replicas(2));
+        change(StoreChange::Leave(StoreId(3)));
+        let [remaining @ .., removed] = &mut watches;
+        all_see(remaining, |view| view.voters == [1, 2] && view.learners.is_empty());
+        removed.for_each(drop);
+        assert!(matches!(stores[2].wait(), Err(NodeError::Forgotten(Forgotten::HasLeft))));
     }
 
     /// A counter with a bug: the first store to apply `slip` gets it wrong.

@@ -12,6 +12,7 @@ use super::input::Input;
 use super::metrics::{Counts, NodeCounters, NodeMetrics};
 use super::snapshots::{self, RateLimit};
 use super::turns::Turns;
+use super::watch::{ClusterWatch, ViewFeed};
 use super::{NodeConfig, NodeError};
 use crate::codec::message::PeerMessage;
 use crate::command::{self, BODY_BYTES_MAX, CommandKind};
@@ -116,6 +117,10 @@ impl<M: Machine> NodeHandle<M> {
         self.0.published.lock().regions.values().cloned().collect()
     }
 
+    pub(crate) fn watch(&self) -> ClusterWatch {
+        self.0.views.watch()
+    }
+
     /// Returns the counters as of the last tick.
     #[must_use]
     pub fn counters(&self) -> NodeCounters {
@@ -212,6 +217,7 @@ pub(super) struct NodeInner<M: Machine> {
     /// Set by each request from another store, and cleared by the main loop.
     pub(super) has_request: AtomicBool,
     pub(super) published: Mutex<Published>,
+    pub(super) views: Arc<ViewFeed>,
     pub(super) counts: Counts,
     /// Commands and reads in the store.
     pub(super) pending: AtomicUsize,
@@ -238,7 +244,13 @@ impl<M: Machine> NodeInner<M> {
         disk: Arc<dyn Disk>,
         store: &Store<M>,
     ) -> Arc<NodeInner<M>> {
-        let regions = store.statuses().map(|status| (status.region.id, status)).collect();
+        let regions: BTreeMap<_, _> =
+            store.statuses().map(|status| (status.region.id, status)).collect();
+        let views = Arc::<ViewFeed>::default();
+        if let Some(first) = regions.get(&RegionId::FIRST) {
+            views.publish(first);
+        }
+
         Arc::new_cyclic(|this| NodeInner {
             store: config.store.store,
             claim: Arc::new(claim),
@@ -248,6 +260,7 @@ impl<M: Machine> NodeInner<M> {
             service: RwLock::default(),
             has_request: AtomicBool::new(false),
             published: Mutex::new(Published { regions, counters: Counters::default() }),
+            views,
             counts: Counts::default(),
             pending: AtomicUsize::new(0),
             reading: AtomicUsize::new(0),
@@ -315,6 +328,7 @@ impl<M: Machine> NodeInner<M> {
         drop(ended);
 
         drop(service);
+        self.views.close();
         self.ended.notify_all();
     }
 }

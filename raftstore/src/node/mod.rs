@@ -60,6 +60,7 @@ mod ready_loop;
 mod snapshots;
 mod stores;
 mod turns;
+mod watch;
 mod workers;
 
 use std::collections::BTreeMap;
@@ -82,6 +83,7 @@ pub use crate::forward::{Proposal, Service};
 pub use handle::NodeHandle;
 pub use host::Ticker;
 pub use stores::StoreStatus;
+pub use watch::{ClusterView, ClusterWatch};
 
 /// The interval at which we save [`crate::identity`].
 const SAVE_PERIOD: Duration = Duration::from_secs(5);

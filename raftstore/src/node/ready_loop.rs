@@ -376,8 +376,12 @@ impl<M: Machine> RaftLoop<M> {
     /// Updates what other threads can see, and logs if a region has lost its leader.
     fn publish(&mut self) {
         let mut published = self.node.published.lock();
+        let mut first = None;
         for (region, status) in self.store.take_changes() {
             if let Some(status) = status {
+                if region == RegionId::FIRST {
+                    first = Some(status.clone());
+                }
                 log_leaders(self.leaders.look(&status));
                 published.regions.insert(region, status);
             } else {
@@ -386,6 +390,12 @@ impl<M: Machine> RaftLoop<M> {
             }
         }
         published.counters = self.store.counters();
+        drop(published);
+
+        // A listener may ask for the status as soon as it is woken.
+        if let Some(first) = first {
+            self.node.views.publish(&first);
+        }
     }
 
     /// Fails all requests that haven't been started, as part of the shutdown. `is_well` tells

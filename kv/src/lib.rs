@@ -47,6 +47,11 @@ pub mod callback {
     pub use crate::compat::callback::*;
 }
 
+/// Compiles the code of the page on embedding, which uses both `raftstore` and this crate.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/embedding.md")]
+struct Embedding;
+
 mod compat;
 
 #[doc(hidden)]

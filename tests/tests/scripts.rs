@@ -1,4 +1,4 @@
-//! Runs all scripts, and tests the programs for running them.
+//! Runs all scripts, and tests the programs for running them and for writing traces.
 //!
 //! After an intended change of behavior, run `cargo run -p tests --bin conformance -- --rewrite
 //! tests/scripts`. Read the diff, and only commit it if you can explain it.
@@ -475,5 +475,89 @@ fn the_program_refuses_an_invalid_command_line() {
             .expect("the program runs");
         assert_eq!(told(&output), (Some(2), String::new()), "{arguments:?}");
         assert!(!output.stderr.is_empty(), "{arguments:?} is refused in silence");
+    }
+}
+
+/// Runs the program `traces` in a directory.
+fn traces(directory: &Path, arguments: &[&str]) -> Output {
+    let mut program = Command::new(env!("CARGO_BIN_EXE_traces"));
+    program.current_dir(directory).args(arguments).output().expect("the program runs")
+}
+
+/// TLC can't run here, so `tests/traces.txt` has the digests of the traces that it has checked.
+#[test]
+fn the_traces_that_tlc_has_checked_are_still_produced() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let output = traces(directory.path(), &[]);
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+
+    let printed = String::from_utf8(output.stdout).expect("text");
+    let checked = include_str!("../traces.txt");
+    let first = checked.lines().zip(printed.lines()).find(|(was, now)| was != now);
+    let first =
+        first.map_or("the number of traces".to_owned(), |(was, now)| format!("\n- {was}\n+ {now}"));
+    assert!(
+        printed == checked,
+        "The traces differ from those that TLC has checked: {first}\n\
+         If the change is intended, check the new traces with TLC as docs/traces.md describes. \
+         Only then renew the digests:\n\
+         cargo run -q -p tests --no-default-features --bin traces > tests/traces.txt"
+    );
+
+    for line in printed.lines() {
+        let (name, _) = line.split_once(' ').expect("a name");
+        let trace = fs::read_to_string(directory.path().join("target/traces").join(name));
+        let events = trace.expect("a trace").lines().count();
+        assert!(line.contains(&format!(" events={events} ")), "{line}");
+    }
+}
+
+#[test]
+fn every_checked_trace_has_elections_commits_and_faults() {
+    let checked = include_str!("../traces.txt");
+    assert!(checked.lines().count() >= 20, "{checked}");
+
+    for line in checked.lines() {
+        for count in ["leaders", "commits", "overwrites", "restarts", "lost", "reordered"] {
+            let (_, value) = line.split_once(&format!(" {count}=")).expect(count);
+            assert!(!value.starts_with('0'), "no {count} in {line}");
+        }
+    }
+}
+
+#[test]
+fn a_trace_only_depends_on_its_seed_and_length() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let seventh = |out: &str, [seed, seeds, steps]: [&str; 3]| {
+        let arguments = ["--out", out, "--seed", seed, "--seeds", seeds, "--steps", steps];
+        assert!(traces(directory.path(), &arguments).status.success(), "{arguments:?}");
+        fs::read_to_string(directory.path().join(out).join("07.ndjson")).expect("a trace")
+    };
+
+    let alone = seventh("alone", ["7", "1", "40"]);
+    assert_eq!(alone, seventh("with/others", ["5", "3", "40"]));
+    assert!(alone.len() < seventh("longer", ["7", "1", "80"]).len());
+}
+
+#[test]
+fn traces_refuses_an_invalid_command_line() {
+    let directory = tempfile::tempdir().expect("a directory");
+    fs::write(directory.path().join("file"), "").expect("written");
+    fs::create_dir_all(directory.path().join("taken/01.ndjson")).expect("made");
+
+    let calls: [(&[&str], &str); 7] = [
+        (&["--seeds", "0"], "0 is not in 1..=10000"),
+        (&["--steps", "0"], "0 is not in 1..=10000"),
+        (&["--steps", "10001"], "10001 is not in 1..=10000"),
+        (&["--seed", "x"], "invalid value 'x' for '--seed"),
+        (&["--seed", "18446744073709551615"], "lower --seed"),
+        (&["--out", "file"], "can't create the folder file"),
+        (&["--out", "taken"], "can't write taken/01.ndjson"),
+    ];
+    for (arguments, reason) in calls {
+        let output = traces(directory.path(), arguments);
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(told(&output), (Some(2), String::new()), "{arguments:?}");
+        assert!(error.contains(reason), "{arguments:?}: {error}");
     }
 }

@@ -1,7 +1,9 @@
 //! The interface to the log on disk, with an in-memory implementation for tests.
 //!
 //! Unapplied entries are kept in memory, as are the terms of all entries. The storage is thus only
-//! read after a restart or for lagging followers.
+//! read after a restart or for lagging followers. [`kit`] tests an implementation of your own.
+
+pub mod kit;
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -28,6 +30,29 @@ pub struct InitialState {
 
 /// Access to the log on disk. Everything reported as persisted must be available, unless
 /// it was compacted.
+///
+/// # Contract
+///
+/// [`kit::check`] tests these clauses, and names the one that is broken.
+///
+/// | clause | method | what it demands |
+/// |---|---|---|
+/// | `HardState` | `initial_state` | The hard state is the last one written. Only a commit index whose write [needed no sync](Write::must_sync) may be lost. |
+/// | `Members` | `initial_state` | The members are those of the saved state that the server continues from, or else the first ones, in any order. |
+/// | `Start` | `initial_state` | `compacted` has the index and term of the entry before the log. That is not before an installed snapshot, and not after the last compaction. So a compaction may be put off. |
+/// | `Last` | `initial_state` | `last` is where the last write of entries or of a snapshot has ended the log. |
+/// | `Terms` | `initial_state` | `terms` has the first entry after `compacted`, and the first of each later term. Other entries may be listed too. |
+/// | `Range` | `entries` | If the log has the range, the result starts at its start, has at least one entry, and doesn't go beyond its end. The log includes all that `initial_state` has reported, until the next compaction. |
+/// | `Content` | `entries` | Each entry has the term, kind and data that were last written at its index. |
+/// | `Limit` | `entries` | Several entries never exceed `bytes_max` together. Fewer than would fit are fine, since Raft asks for the rest. |
+/// | `Compacted` | `entries` | A range that starts at a removed entry fails with [`StorageError::Compacted`]. An installed snapshot removes all earlier entries at once. |
+/// | `Unavailable` | `entries` | A range that ends beyond the log fails with [`StorageError::Unavailable`]. Replaced entries and snapshots can shorten the log. |
+/// | `Later` | `entries` | After [`StorageError::Later`], the same call gets its answer once the entries are fetched. |
+/// | `Snapshot` | `snapshot` | The result is a snapshot as it was saved or installed, or else [`StorageError::SnapshotUnavailable`]. Once the log is compacted, repeated calls lead to one that covers all removed entries. |
+/// | `NoError` | all | Starting, writing and compacting succeed as long as the disk works. |
+/// | `NoPanic` | all | No call panics, not even for a range outside of the log. |
+///
+/// Raft never asks for an empty range, or for index 0.
 pub trait Storage {
     /// Returns the state to start from.
     ///
@@ -35,8 +60,8 @@ pub trait Storage {
     /// Fails if the state can't be read.
     fn initial_state(&self) -> Result<InitialState, StorageError>;
 
-    /// Returns as many entries in `range` as fit into `bytes_max`, but at least one. The limit
-    /// refers to [`Entry::size`](crate::Entry::size).
+    /// Returns the first entries in `range`: at least one, and at most as many as fit into
+    /// `bytes_max`. The limit refers to [`Entry::size`](crate::Entry::size).
     ///
     /// # Errors
     /// Returns [`StorageError::Compacted`] or [`StorageError::Unavailable`] if some of the entries

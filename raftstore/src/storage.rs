@@ -167,3 +167,6 @@ impl Storage for GroupStorage {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,11 +1,13 @@
-//! Compares the in-memory storage with a vector (etcd: the TestStorage… tests in storage_test.go).
+//! The contract for the in-memory storage, and what it promises beyond that (etcd: the TestStorage…
+//! tests in storage_test.go).
 
 use bytes::Bytes;
-use proptest::prelude::*;
 
+use super::kit::{self, Fallible, Subject, Violation};
 use super::{MemStorage, Storage};
 use crate::entry::{Entries, Entry, Run};
 use crate::error::StorageError;
+use crate::ready::Write;
 use crate::types::{ConfState, HardState, Index, LogId, NodeId, Snapshot, SnapshotMeta, Term};
 
 fn entries(first: Index, terms: &[Term]) -> Entries {
@@ -29,6 +31,28 @@ fn storage() -> MemStorage {
     storage
 }
 
+impl Subject for MemStorage {
+    fn open(&mut self) -> Fallible<Box<dyn Storage>> {
+        Ok(Box::new(self.clone()))
+    }
+
+    fn write(&mut self, write: &mut Write) -> Fallible {
+        Ok(MemStorage::write(self, write)?)
+    }
+
+    fn compact(&mut self, snapshot: &Snapshot, to: LogId) -> Fallible {
+        self.set_snapshot(snapshot.clone());
+        Ok(MemStorage::compact(self, to.index)?)
+    }
+}
+
+/// etcd: TestStorageTerm, TestStorageFirstIndex, TestStorageLastIndex. Replaced entries must not
+/// be returned (R10).
+#[test]
+fn the_memory_storage_keeps_the_contract() -> Result<(), Violation> {
+    kit::check(MemStorage::with_conf_state)
+}
+
 /// etcd: TestStorageEntries.
 #[test]
 fn entries_respect_range_and_limit() {
@@ -47,15 +71,6 @@ fn entries_respect_range_and_limit() {
     assert_eq!(ids(4..7, 2 * one), [4, 5]);
     assert_eq!(ids(4..7, 3 * one - 1), [4, 5]);
     assert_eq!(ids(4..7, 3 * one), [4, 5, 6]);
-}
-
-/// etcd: TestStorageTerm, TestStorageFirstIndex, TestStorageLastIndex.
-#[test]
-fn the_initial_state_has_every_term() {
-    let state = storage().initial_state().expect("in memory");
-    assert_eq!(state.compacted, LogId::new(3, 3));
-    assert_eq!(state.terms, [LogId::new(4, 4), LogId::new(5, 5), LogId::new(6, 6)]);
-    assert_eq!(state.last, 6);
 }
 
 /// etcd: TestStorageCompact.
@@ -128,62 +143,4 @@ fn a_clone_is_the_same_log() {
     other.append(&entries(7, &[7]));
     assert_eq!(storage.hard_state(), hard_state);
     assert_eq!(storage.last(), LogId::new(7, 7));
-}
-
-#[derive(Clone, Debug)]
-enum Op {
-    Append { back: u64, rise: Term, count: usize },
-    Compact { at: u64 },
-}
-
-fn op() -> impl Strategy<Value = Op> {
-    prop_oneof![
-        4 => (0u64..6, 0u64..3, 1usize..6)
-            .prop_map(|(back, rise, count)| Op::Append { back, rise, count }),
-        1 => (0u64..8).prop_map(|at| Op::Compact { at }),
-    ]
-}
-
-proptest! {
-    /// R10: random appends and compactions, followed by reads with random limits.
-    #[test]
-    fn storage_matches_a_vector(
-        ops in proptest::collection::vec(op(), 0..30),
-        bytes_max in 0u64..120,
-    ) {
-        let storage = MemStorage::default();
-        let (mut compacted, mut model) = (LogId::ZERO, Vec::<LogId>::new());
-        for op in ops {
-            match op {
-                Op::Append { back, rise, count } => {
-                    let keep = model.len().saturating_sub(back as usize);
-                    model.truncate(keep);
-                    let last = model.last().copied().unwrap_or(compacted);
-                    let term = (last.term + rise).max(1);
-                    storage.append(&entries(last.index + 1, &vec![term; count]));
-                    model.extend((1..=count as u64).map(|n| LogId::new(term, last.index + n)));
-                }
-                Op::Compact { at } => {
-                    let Some(id) = model.get(at as usize).copied() else { continue };
-                    storage.compact(id.index).expect("in the log");
-                    model.drain(..=at as usize);
-                    compacted = id;
-                }
-            }
-            let last = model.last().copied().unwrap_or(compacted);
-            prop_assert_eq!(storage.last(), last);
-            prop_assert_eq!(storage.compacted(), compacted);
-            if model.is_empty() {
-                continue;
-            }
-            let all = storage.entries(compacted.index + 1..last.index + 1, u64::MAX)?;
-            prop_assert_eq!(listed(&all), model.clone());
-            for e in all.iter() {
-                let expected = format!("{}@{}", e.id.index, e.id.term);
-                prop_assert_eq!(&e.entry.data[..], expected.as_bytes());
-            }
-            let page = storage.entries(compacted.index + 1..last.index + 1, bytes_max)?;
-            prop_assert_eq!(page, all.limit(bytes_max));
-        }
-    }
 }

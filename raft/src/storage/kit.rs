@@ -1,0 +1,167 @@
+//! Checks an implementation of [`Storage`] against [its contract](Storage#contract).
+//!
+//! Raft only reads from a storage, so the kit also needs your code that writes to it. Put that
+//! behind a [`Subject`], and call [`check`] in a test. This is a whole test, with
+//! [`MemStorage`](crate::MemStorage) in place of your storage:
+//!
+//! ```
+//! use raft::storage::kit::{self, Fallible, Subject};
+//! use raft::{LogId, MemStorage, Snapshot, Storage, Write};
+//!
+//! struct Mine(MemStorage);
+//!
+//! impl Subject for Mine {
+//!     fn open(&mut self) -> Fallible<Box<dyn Storage>> {
+//!         // With files, close them here and open them again.
+//!         Ok(Box::new(self.0.clone()))
+//!     }
+//!
+//!     fn write(&mut self, write: &mut Write) -> Fallible {
+//!         Ok(self.0.write(write)?)
+//!     }
+//!
+//!     fn compact(&mut self, snapshot: &Snapshot, to: LogId) -> Fallible {
+//!         self.0.set_snapshot(snapshot.clone());
+//!         Ok(self.0.compact(to.index)?)
+//!     }
+//! }
+//!
+//! # /*
+//! #[test]
+//! # */
+//! fn my_storage_keeps_the_contract() -> Result<(), kit::Violation> {
+//!     kit::check(|members| Mine(MemStorage::with_conf_state(members)))
+//! }
+//! # my_storage_keeps_the_contract().unwrap();
+//! ```
+//!
+//! A failure names the clause, and lists the calls that led to it:
+//!
+//! ```text
+//! the storage breaks the clause `Unavailable` in the contract of `raft::Storage`
+//!   called:   entries(3..4, u64::MAX)
+//!   expected: Err(Unavailable), since the last index is 2
+//!   got:      Ok([3@1])
+//! after these calls, in which 7@2 is the entry with index 7 and term 2:
+//!   open()
+//!   write(entries [1@1 to 4@1], term 1, vote None, commit 0)
+//!   write(entries [2@2], term 2, vote None, commit 0)
+//! ```
+//!
+//! # What it does
+//!
+//! The kit only writes what a server could: votes, appends, replaced tails, commit indexes,
+//! compactions and snapshots. After each step, it reads around all boundaries of the log, with
+//! various limits. It runs a few fixed scenarios and then seeded ones, so each check makes the same
+//! calls. They take fewer than 50 storages and 1,000 writes. Entries have up to 100 KiB, and
+//! indexes, terms and ids go beyond 32 bits.
+//!
+//! It doesn't damage a disk, interrupt a write or use threads, and it waits for a call that never
+//! returns. It only notices a missing sync if [`Subject::open`] discards what wasn't synced.
+
+mod model;
+mod run;
+#[cfg(test)]
+mod tests;
+
+use std::error::Error;
+use std::fmt;
+
+use super::Storage;
+use crate::ready::Write;
+use crate::types::{ConfState, LogId, Snapshot};
+
+/// The result of a call to a [`Subject`]. An error breaks [`Clause::NoError`].
+pub type Fallible<T = ()> = Result<T, Box<dyn Error>>;
+
+/// A storage under test, along with the part of the application that writes to it.
+pub trait Subject {
+    /// Returns the storage as a starting server would get it. Each further call is a restart, before
+    /// which the kit drops the previous storage. Until then, that one must see all changes.
+    fn open(&mut self) -> Fallible<Box<dyn Storage>>;
+
+    /// Stores a write, as the application does before it calls [`Write::synced`].
+    fn write(&mut self, write: &mut Write) -> Fallible;
+
+    /// Saves a snapshot of the server's own state machine, from which it continues after a restart.
+    /// The entries up to `to` may then be removed, now or later. `to` is what
+    /// [`RawNode::compact`](crate::RawNode::compact) has returned, and never after the snapshot.
+    fn compact(&mut self, snapshot: &Snapshot, to: LogId) -> Fallible;
+
+    /// Waits for the work that the storage has begun in the background, to fetch entries or to
+    /// create a snapshot. The kit then asks again, up to 100 times.
+    fn fetch(&mut self) -> Fallible {
+        Ok(())
+    }
+
+    /// Returns false if the application transfers the state by other means, so that
+    /// [`Storage::snapshot`] doesn't return the [`Snapshot::data`] that was saved.
+    fn keeps_snapshot_data(&self) -> bool {
+        true
+    }
+}
+
+/// A clause of [the contract](Storage#contract), which is where each one is stated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Clause {
+    HardState,
+    Members,
+    Start,
+    Last,
+    Terms,
+    Range,
+    Content,
+    Limit,
+    Compacted,
+    Unavailable,
+    Later,
+    Snapshot,
+    NoError,
+    NoPanic,
+}
+
+/// A call that broke the contract. `Debug` prints the same as `Display`, for the output of tests.
+#[derive(Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Violation {
+    pub clause: Clause,
+    pub called: String,
+    pub expected: String,
+    pub got: String,
+    /// The earlier calls that have opened or changed this storage.
+    pub steps: Vec<String>,
+}
+
+/// Checks a storage against [the contract](Storage#contract). `new` is called for each scenario, and
+/// creates an empty storage for a group with the given members.
+///
+/// # Errors
+/// Returns the first violation. That includes a panic, unless the program aborts on panics.
+pub fn check<S: Subject + 'static>(mut new: impl FnMut(ConfState) -> S) -> Result<(), Violation> {
+    run::all(&mut |members| Box::new(new(members)))
+}
+
+impl fmt::Display for Violation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Violation { clause, called, expected, got, steps } = self;
+        writeln!(
+            f,
+            "the storage breaks the clause `{clause:?}` in the contract of `raft::Storage`"
+        )?;
+        write!(f, "  called:   {called}\n  expected: {expected}\n  got:      {got}")?;
+
+        if !steps.is_empty() {
+            write!(f, "\nafter these calls, in which 7@2 is the entry with index 7 and term 2:")?;
+        }
+        steps.iter().try_for_each(|step| write!(f, "\n  {step}"))
+    }
+}
+
+impl fmt::Debug for Violation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl Error for Violation {}

@@ -24,6 +24,7 @@ mod history;
 #[cfg(feature = "stores")]
 mod lua;
 mod members;
+mod raw;
 mod reads;
 mod regions;
 mod routing;

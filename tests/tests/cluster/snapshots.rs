@@ -5,15 +5,15 @@
 //!
 //! | failure | test |
 //! |---|---|
-//! | S1 | not applicable, since regions are never split |
+//! | S1 | `split_faults.rs` |
 //! | S2 S3 | `raft/tests/paper/snapshots.rs`, `tests/scripts/snapshot` |
 //! | S4 S7 S9 S12 S13 | this file |
 //! | S5 | `raft/tests/behaviour/snapshot.rs`; also checked in all simulations |
 //! | S6 | `raft/tests/behaviour/snapshot.rs`, `tests/scripts/snapshot/overtaken.txt` |
 //! | S8 | `kv/db/src/persist/snapshot/tests.rs`, `kv/db/src/persist/checkpoint` |
-//! | S10 | `tests/scripts/snapshot/compacted_again.txt` |
+//! | S10 | `kv/db/src/persist/keeper/tests.rs`, `tests/scripts/snapshot/compacted_again.txt` |
 //! | S11 | `raft/tests/behaviour/snapshot.rs` |
-//! | S14 | covered by simulations, where checkpoints and snapshots coincide at random |
+//! | S14 | `kv/db/src/persist/keeper/tests.rs` |
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -62,7 +62,7 @@ fn every_listed_check_exists_and_cites_its_entry() {
     let mut wrong = Vec::new();
     for (id, entry) in entries(&list) {
         let line = entry.split("\n- ").find(|line| line.starts_with("Checked by:"));
-        if line.is_none() && !entry.contains("\n- No test yet") {
+        if line.is_none() {
             wrong.push(format!("{id} does not say what checks it"));
         }
         for name in line.unwrap_or("").split('`').skip(1).step_by(2) {

@@ -1,6 +1,6 @@
 //! The rules for splits and merges, and what they do to sessions.
 
-use raftstore::{Epoch, Refusal, RegionId};
+use raftstore::{Epoch, LocalRead, Refusal, RegionId};
 
 use super::rig::{FIRST, Rig};
 use super::transactions::expiring;
@@ -11,6 +11,8 @@ use crate::command::{Cf, Expiry, Op, OpResult, Request, Session};
 use crate::directory::{Change, SPLIT_VERSION};
 use crate::engine::rows::ledger;
 use crate::machine::MERGE_BYTES_MAX;
+use crate::machine::callback::KvCallback;
+use crate::machine::query::{LazyAnswer, Query};
 use crate::machine::sessions::{self, SESSIONS_MAX};
 
 /// Increments a key within a session.
@@ -50,6 +52,31 @@ fn a_split_waits_until_there_is_no_lock() {
     rig.settle();
     assert_eq!(rig.owner("x"), child);
     assert_eq!(rig.text(), "a=1 x=1");
+}
+
+/// I5: the reads are confirmed before the split, and executed after their key has left the region.
+#[test]
+fn i5_a_read_that_a_split_overtakes_is_refused() {
+    let (mut rig, _, right) = Rig::halves();
+    rig.op(Op::put("x", "1"));
+    let epoch = rig.region(right).epoch;
+    let reads = [Op::get("x"), Op::scan("m", "", 9)].map(|op| {
+        let (sender, replies) = crossbeam::channel::bounded(1);
+        let callback = KvCallback::deferred(move |reply| drop(sender.send(reply)));
+        let query = Query::new(epoch, op.into(), callback).with_reader(rig.reader());
+        assert!(query.confirmed(right).is_none());
+        replies.try_recv().unwrap()
+    });
+
+    rig.split("t");
+    for read in reads {
+        assert!(!matches!(read, LazyAnswer::Ready(_)), "it has been executed too early");
+        let answer = read.get();
+        assert!(matches!(answer, Err(Error::Refused(Refusal::EpochNotMatch { .. }))), "{answer:?}");
+    }
+
+    // The router's reads of keys have no epoch, so the range must stop them.
+    assert_eq!(rig.read(right, Op::get("x")), Err(Error::key_not_in(&rig.region(right), b"x")));
 }
 
 #[test]

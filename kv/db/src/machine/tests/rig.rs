@@ -13,8 +13,8 @@ use crate::command::answer::Answer;
 use crate::command::step::{Commit, Lock, OnConflict, Scope, Skips, Step, Ticket};
 use crate::command::{Cf, Op, OpResult, Request, Session};
 use crate::directory::{Change, Directory, SPLIT_VERSION};
-use crate::engine::RegionData;
 use crate::engine::rows::ledger::{self, Facts, SavedLock};
+use crate::engine::{MemReader, RegionData};
 use crate::machine::KvMachine;
 use crate::machine::callback::KvCallback;
 use crate::machine::query::Query;
@@ -70,6 +70,10 @@ impl Rig {
 
     pub(crate) fn data(&self, id: RegionId) -> RegionData {
         self.leader.engine.read(|state| state.content().data(id).clone())
+    }
+
+    pub(crate) fn reader(&self) -> MemReader {
+        self.leader.reader()
     }
 
     pub(crate) fn applied(&self, id: RegionId) -> Applied {

@@ -4,6 +4,7 @@ use proptest::prelude::*;
 use raft::LogId;
 use raftstore::disk::sim::{Crash, Fate, Fault, Operation, Unsynced};
 use raftstore::disk::{SimDisk, SteadyFile};
+use raftstore::snapshot::SnapshotSource;
 use raftstore::{Region, RegionId, StoreId};
 
 use super::*;
@@ -342,6 +343,53 @@ fn the_log_that_a_checkpoint_covers_does_not_cause_another() {
         keeper.maintain(5000, &engine).expect("fine");
     }
     assert_eq!(keeper.next, 2, "a second checkpoint has begun");
+}
+
+/// S10: no further entry arrives to make it due again.
+#[test]
+fn s10_a_checkpoint_that_becomes_due_during_another_follows_it() {
+    let (mut keeper, _) = open(&SimDisk::new(1), 0).expect("a new store");
+    let mut engine = engine();
+    apply(&mut engine, 1);
+    keeper.begin(&engine);
+    apply(&mut engine, 2);
+    keeper.grew(INLINE.log_bytes_min);
+
+    for durable in [1, 2] {
+        keeper.maintain(0, &engine).expect("fine");
+        assert_eq!(keeper.durable(ID), durable);
+    }
+}
+
+/// S14: the checkpoint has the state from before the snapshot, and ends after its installation.
+#[test]
+fn s14_a_snapshot_survives_the_checkpoint_that_it_overtakes() {
+    let disk = SimDisk::new(1);
+    let options = CheckpointOptions { background: Background::Thread, ..INLINE };
+    let (mut keeper, _) = Keeper::open(disk.mount(), options, BTreeMap::new()).expect("new");
+
+    let (mut leader, last) = (engine(), LogId::new(1, 50));
+    apply(&mut leader, last.index);
+    let source = snapshot::RegionSnapshot::of(&leader.reader(), ID).expect("it is there");
+    let received = FileName { region: ID, last, unique: 1 }.to_string();
+    let mut file = SteadyFile::new(disk.mount().create(&received).expect("the disk is fine"));
+    source.write(&mut |bytes| file.append(bytes)).expect("the disk is fine");
+    file.sync().expect("the disk is fine");
+
+    let mut engine = engine();
+    apply(&mut engine, 1);
+    keeper.begin(&engine);
+    keeper.install(&mut engine, ID, last, &received).expect("whole");
+    keeper.settle(true).expect("fine");
+
+    assert_eq!((keeper.written(), keeper.durable(ID), index_of(&engine)), (1, 50, 50));
+    assert_eq!(index_of(&open(&disk, 50).expect("whole").1), 50);
+
+    // Only a checkpoint that includes the snapshot replaces its file.
+    apply(&mut engine, 51);
+    keeper.begin(&engine);
+    keeper.settle(true).expect("fine");
+    assert_eq!(names(&disk), [name(1), name(2)]);
 }
 
 #[test]

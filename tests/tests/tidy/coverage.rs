@@ -21,13 +21,14 @@ struct Row {
 
 fn index() -> Vec<Row> {
     let text = fs::read_to_string(directory().join("README.md")).expect("the index");
-    let row = |line: &str| {
+    let rows = |line: &str| {
         let cells: Vec<&str> = line.split('|').map(|cell| cell.trim().trim_matches('`')).collect();
-        let [_, theirs, path, ours, _] = cells[..] else { return None };
+        let [_, theirs, path, ours, _] = cells[..] else { return Vec::new() };
         let ours = (ours != "the script").then(|| ours.to_owned());
-        is_name(theirs).then(|| Row { theirs: theirs.to_owned(), path: path.to_owned(), ours })
+        let row = |name: &str| Row { theirs: name.into(), path: path.into(), ours: ours.clone() };
+        names(theirs).into_iter().map(row).collect()
     };
-    text.lines().filter_map(row).collect()
+    text.lines().flat_map(rows).collect()
 }
 
 /// True if a word looks like the name of a test in another project: `TestX…` in Go, or

@@ -1,6 +1,6 @@
-//! Checks that the functions named by `docs/write.md` exist.
+//! Checks that the functions named by `docs/write.md` and `docs/tinykv.md` exist.
 //!
-//! The page names a function with a link to its file. The text of the link is `function`, or
+//! A page names a function with a link to its file. The text of the link is `function`, or
 //! `Type::function` for a method.
 
 use std::fs;
@@ -44,12 +44,11 @@ fn defines(code: &str, name: &str) -> bool {
     })
 }
 
-#[test]
-fn the_path_of_a_write_names_existing_functions() {
+/// Checks the functions of a page, which must include the `known` one.
+fn check_functions(page: &str, known: &str) {
     let docs = root().join("docs");
-    let page = fs::read_to_string(docs.join("write.md")).expect("the page");
-    let functions = named_functions(&page);
-    assert!(functions.iter().any(|(name, _)| name == "Store::propose"), "{functions:?}");
+    let functions = named_functions(&fs::read_to_string(docs.join(page)).expect("the page"));
+    assert!(functions.iter().any(|(name, _)| name == known), "{functions:?}");
 
     let mut hits = Vec::new();
     for (name, file) in functions {
@@ -57,7 +56,17 @@ fn the_path_of_a_write_names_existing_functions() {
             hits.push(format!("{name} in {file}"));
         }
     }
-    assert_none(&hits, "docs/write.md names functions that don't exist");
+    assert_none(&hits, &format!("docs/{page} names functions that don't exist"));
+}
+
+#[test]
+fn the_path_of_a_write_names_existing_functions() {
+    check_functions("write.md", "Store::propose");
+}
+
+#[test]
+fn the_page_on_tinykv_names_existing_functions() {
+    check_functions("tinykv.md", "Applying::lock");
 }
 
 #[test]

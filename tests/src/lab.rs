@@ -10,41 +10,11 @@ pub mod live;
 #[cfg(feature = "sim")]
 pub mod seed;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
+pub use crate::page::page;
 use crate::record::explain;
 pub use crate::record::{Recorder, Recording, Trigger, view};
-
-/// Creates a web page from recordings, starting with the first one. A live page can ask its server
-/// for more runs.
-pub fn page(runs: &[Value], is_live: bool) -> String {
-    // A string could contain `</script>`, so we escape every `<` (in JSON, they only
-    // occur in strings).
-    let data = json!({ "runs": runs, "live": is_live }).to_string().replace('<', "\\u003c");
-    let script = [
-        include_str!("lab/page/model.js"),
-        include_str!("lab/page/script.js"),
-        include_str!("lab/page/lanes.js"),
-        include_str!("lab/page/clients.js"),
-        include_str!("lab/page/peer.js"),
-        include_str!("lab/page/faults.js"),
-        include_str!("lab/page/panels.js"),
-        include_str!("lab/page/legend.js"),
-        include_str!("lab/page/live.js"),
-        include_str!("lab/page/editor.js"),
-        include_str!("lab/page/controls.js"),
-    ];
-    let style = [
-        include_str!("lab/page/style.css"),
-        include_str!("lab/page/peer.css"),
-        include_str!("lab/page/layout.css"),
-    ];
-    include_str!("lab/page/index.html")
-        .replace("/*style*/", &style.concat())
-        .replace("/*script*/", &script.concat())
-        .replace("{{connect}}", if is_live { "'self'" } else { "'none'" })
-        .replace("{{data}}", &data)
-}
 
 /// Creates a page that compares two runs of a script, with and without a certain rule.
 pub fn pair(says: &str, with: Value, mut without: Value) -> String {

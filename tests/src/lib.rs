@@ -49,6 +49,7 @@ pub mod readme {}
 mod compat;
 #[cfg_attr(not(feature = "sim"), allow(dead_code, unreachable_pub, reason = "`filter` exports it"))]
 mod message_kind;
+mod page;
 
 #[cfg(feature = "sim")]
 #[doc(hidden)]

@@ -1,0 +1,157 @@
+//! Sends requests to the stores of a cluster, and collects their answers.
+
+use std::time::Duration;
+
+use kv_db::client::ClientLink;
+use kv_db::{Answer, Error, KvCallback, Request, Response};
+use raftstore::{Refusal, StoreId, Unknown};
+
+use super::{Cluster, ClusterBackend, ROUTE_TIMEOUT};
+use crate::time::Time;
+
+/// A request in progress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Ticket(u64);
+
+impl Cluster {
+    /// Sends a request to any store without waiting, see [`Cluster::poll`] for the response. The
+    /// store forwards a write to the leader, and retries it while it certainly wasn't executed.
+    pub fn route(&mut self, to: StoreId, request: Request) -> Ticket {
+        let (ticket, callback) = self.ticket();
+        self.back.route(to, self.region, request, callback);
+        ticket
+    }
+
+    /// Like [`Cluster::route`], but the request goes straight to the store's own peer.
+    pub fn submit(&mut self, to: StoreId, request: Request) -> Ticket {
+        let (ticket, callback) = self.ticket();
+        self.back.submit(to, self.region, request, callback);
+        ticket
+    }
+
+    pub(super) fn ticket(&mut self) -> (Ticket, KvCallback) {
+        self.next_ticket += 1;
+        let ticket = Ticket(self.next_ticket);
+        let sender = self.sender.clone();
+        // The receiver always exists, so this can't fail.
+        (ticket, KvCallback::new(move |answer| drop(sender.send((ticket, answer)))))
+    }
+
+    pub fn poll(&mut self) -> Option<(Ticket, Answer)> {
+        self.answers.try_recv().ok()
+    }
+
+    /// Like [`Cluster::route`], but waits for the response.
+    pub fn route_within(&mut self, to: StoreId, request: Request, within: Time) -> Answer {
+        let ticket = self.route(to, request);
+        self.answer_within(ticket, within)
+    }
+
+    /// Gives a request to a store's own peer and waits for the response, without any retries.
+    pub fn call_command(&mut self, to: StoreId, request: Request) -> Answer {
+        self.call_within(to, request, self.patience.request)
+    }
+
+    /// Like [`Cluster::call_command`], with a timeout.
+    pub fn call_within(&mut self, to: StoreId, request: Request, within: Time) -> Answer {
+        let ticket = self.submit(to, request);
+        self.answer_within(ticket, within)
+    }
+
+    pub(super) fn answer_within(&mut self, ticket: Ticket, within: Time) -> Answer {
+        let answer = self.wait_at_most(within, |cluster| {
+            std::iter::from_fn(|| cluster.poll()).find(|(of, _)| *of == ticket)
+        });
+        answer.map_or(Err(Unknown::Deadline.into()), |(_, answer)| answer)
+    }
+
+    /// Sends a request to the leader, and only retries it if it certainly wasn't executed.
+    pub fn call_command_on_leader(&mut self, request: Request) -> Answer {
+        let deadline = self.now() + self.patience.must;
+        loop {
+            let answer = self.call_command(self.hint, request.clone());
+            match &answer {
+                Err(why @ Error::Refused(_)) if self.now() < deadline => self.look_elsewhere(why),
+                Err(Error::StaleCommand) if self.now() < deadline => {}
+                _ => return answer,
+            }
+        }
+    }
+
+    pub(super) fn look_elsewhere(&mut self, why: &Error) {
+        let named = match why {
+            Error::Refused(Refusal::NotLeader { leader }) => *leader,
+            _ => None,
+        };
+        match named.filter(|&id| id != self.hint && self.back.is_running(id)) {
+            Some(leader) => self.hint = leader,
+            None => {
+                let stores = self.back.stores();
+                let next = stores.iter().position(|&id| id == self.hint).map_or(0, |at| at + 1);
+                self.hint = stores[next % stores.len()];
+                // There is no leader yet.
+                self.run_for(self.patience.poll);
+            }
+        }
+    }
+
+    /// Retries a request on one store after another until it succeeds. Obviously, it needs to be idempotent.
+    pub fn request(&mut self, request: impl Into<Request>) -> Response {
+        let request = request.into();
+        let deadline = self.now() + self.patience.must;
+        loop {
+            // Giving up before the store does would let this attempt overtake a later request.
+            let within = self.patience.request.max(2 * ROUTE_TIMEOUT);
+            let why = match self.route_within(self.hint, request.clone(), within) {
+                Ok(response) => return response,
+                Err(why) => why,
+            };
+
+            assert!(self.now() < deadline, "{request:?} is not answered: {why}");
+            self.look_elsewhere(&why);
+        }
+    }
+
+    /// Returns a client that executes each request exactly once.
+    pub fn client(&mut self) -> kv_db::Client<ClusterLink<'_>> {
+        kv_db::Client::new(ClusterLink::new(self))
+    }
+}
+
+/// Allows a [`kv_db::Client`] to use the cluster.
+pub struct ClusterLink<'a> {
+    cluster: &'a mut Cluster,
+}
+
+impl<'a> ClusterLink<'a> {
+    pub(super) fn new(cluster: &'a mut Cluster) -> ClusterLink<'a> {
+        ClusterLink { cluster }
+    }
+
+    /// Returns the cluster (e.g. to inject faults between requests).
+    pub fn cluster(&mut self) -> &mut Cluster {
+        self.cluster
+    }
+}
+
+fn time(duration: Duration) -> Time {
+    Time::try_from(duration.as_micros()).unwrap_or(Time::MAX)
+}
+
+impl ClientLink for ClusterLink<'_> {
+    fn stores(&self) -> Vec<StoreId> {
+        self.cluster.stores()
+    }
+
+    fn ask(&mut self, store: StoreId, request: &Request, within: Duration) -> Answer {
+        self.cluster.route_within(store, request.clone(), time(within))
+    }
+
+    fn pause(&mut self, pause: Duration) {
+        self.cluster.run_for(time(pause));
+    }
+
+    fn now(&self) -> Duration {
+        Duration::from_micros(self.cluster.now())
+    }
+}

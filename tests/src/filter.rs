@@ -62,6 +62,7 @@ impl Passage {
 }
 
 /// Decides whether and when a message arrives.
+#[doc(alias = "Filter")]
 pub trait MessageFilter: Send + Sync {
     /// Returns what happens to a message. Always implement this: the default only serves filters
     /// that implement the deprecated `passes` instead.
@@ -74,6 +75,16 @@ pub trait MessageFilter: Send + Sync {
     /// forwarded requests.
     fn disconnects(&self, _from: StoreId, _to: StoreId) -> bool {
         false
+    }
+
+    /// Says what the filter does, for the report of a failed test.
+    fn describe(&self) -> String {
+        "a filter of the test decides which messages arrive".to_owned()
+    }
+
+    /// Returns the stores that the filter names. A cluster checks that it has them.
+    fn named_stores(&self) -> Vec<StoreId> {
+        Vec::new()
     }
 
     #[doc(hidden)]
@@ -94,6 +105,7 @@ where
 
 /// Cuts the connection between two groups of stores, but not to any others.
 #[derive(Clone, Debug)]
+#[doc(alias = "PartitionFilter")]
 pub struct Partition {
     pub one: Vec<StoreId>,
     pub other: Vec<StoreId>,
@@ -115,8 +127,19 @@ impl MessageFilter for Partition {
     fn disconnects(&self, from: StoreId, to: StoreId) -> bool {
         self.separates(from, to)
     }
+
+    fn describe(&self) -> String {
+        let verb = if self.one.len() == 1 { "is" } else { "are" };
+        format!("{} {verb} cut off from {}", name_stores(&self.one), name_stores(&self.other))
+    }
+
+    fn named_stores(&self) -> Vec<StoreId> {
+        [&self.one[..], &self.other].concat()
+    }
 }
 
+/// Drops messages at random.
+#[doc(alias = "DropFilter")]
 pub struct Lossy {
     percent: u8,
     rng: Mutex<fastrand::Rng>,
@@ -124,7 +147,9 @@ pub struct Lossy {
 
 impl Lossy {
     /// Drops a percentage of all messages.
+    #[track_caller]
     pub fn new(percent: u8, seed: u64) -> Lossy {
+        assert!(percent <= 100, "{percent} is more than 100 percent");
         Lossy { percent, rng: Mutex::new(fastrand::Rng::with_seed(seed)) }
     }
 }
@@ -133,8 +158,13 @@ impl MessageFilter for Lossy {
     fn passage(&self, _: StoreId, _: StoreId, _: &PeerMessage) -> Passage {
         Passage::lost_if(self.rng.lock().u8(..100) < self.percent)
     }
+
+    fn describe(&self) -> String {
+        format!("{}% of all messages are dropped", self.percent)
+    }
 }
 
+/// Drops the selected messages.
 #[derive(Debug)]
 pub struct Drop(pub Which);
 
@@ -142,8 +172,17 @@ impl MessageFilter for Drop {
     fn passage(&self, from: StoreId, to: StoreId, message: &PeerMessage) -> Passage {
         Passage::lost_if(self.0.picks(from, to, message))
     }
+
+    fn describe(&self) -> String {
+        format!("{} are dropped", self.0.describe())
+    }
+
+    fn named_stores(&self) -> Vec<StoreId> {
+        self.0.stores()
+    }
 }
 
+/// Delays the selected messages.
 #[derive(Debug)]
 pub struct Delay {
     which: Which,
@@ -153,7 +192,9 @@ pub struct Delay {
 
 impl Delay {
     /// `by` is the range of delays.
+    #[track_caller]
     pub fn new(which: Which, by: Range<Time>, seed: u64) -> Delay {
+        assert!(by.start <= by.end, "the range of delays {by:?} is reversed");
         Delay { which, by, rng: Mutex::new(fastrand::Rng::with_seed(seed)) }
     }
 }
@@ -163,6 +204,14 @@ impl MessageFilter for Delay {
         let picked = self.which.picks(from, to, message);
         let late = if picked { draw(&mut self.rng.lock(), &self.by) } else { 0 };
         Passage { late, ..Passage::default() }
+    }
+
+    fn describe(&self) -> String {
+        format!("{} are delayed by up to {} ms", self.which.describe(), self.by.end.div_ceil(1000))
+    }
+
+    fn named_stores(&self) -> Vec<StoreId> {
+        self.which.stores()
     }
 }
 
@@ -176,7 +225,9 @@ pub struct Duplicate {
 
 impl Duplicate {
     /// `after` is the range of delays before the second delivery.
+    #[track_caller]
     pub fn new(which: Which, after: Range<Time>, seed: u64) -> Duplicate {
+        assert!(after.start <= after.end, "the range of delays {after:?} is reversed");
         Duplicate { which, after, rng: Mutex::new(fastrand::Rng::with_seed(seed)) }
     }
 }
@@ -186,6 +237,14 @@ impl MessageFilter for Duplicate {
         let picked = self.which.picks(from, to, message);
         let again = picked.then(|| draw(&mut self.rng.lock(), &self.after));
         Passage { again, ..Passage::default() }
+    }
+
+    fn describe(&self) -> String {
+        format!("{} arrive twice", self.which.describe())
+    }
+
+    fn named_stores(&self) -> Vec<StoreId> {
+        self.which.stores()
     }
 }
 
@@ -269,6 +328,35 @@ impl Which {
         // Without a limit, there's nothing to count.
         let take = |left: u64| left.checked_sub(u64::from(left != u64::MAX));
         is_meant && self.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
+    }
+
+    fn stores(&self) -> Vec<StoreId> {
+        self.from.into_iter().chain(self.to).collect()
+    }
+
+    fn describe(&self) -> String {
+        let parts = [
+            match self.left.load(Ordering::Relaxed) {
+                u64::MAX => self.condition.as_ref().map(|_| "some".to_owned()),
+                left => Some(format!("{left} more")),
+            },
+            self.kind.map(|kind| format!("{kind:?}")),
+            Some("messages".to_owned()),
+            self.region.map(|region| format!("of region {region}")),
+            self.from.map(|store| format!("from store {store}")),
+            self.to.map(|store| format!("to store {store}")),
+        ];
+        parts.into_iter().flatten().collect::<Vec<_>>().join(" ")
+    }
+}
+
+/// Returns a text like "store 1" or "stores 1, 2 and 3".
+pub(crate) fn name_stores(stores: &[StoreId]) -> String {
+    let ids: Vec<String> = stores.iter().map(ToString::to_string).collect();
+    match &ids[..] {
+        [] => "no store".to_owned(),
+        [id] => format!("store {id}"),
+        [others @ .., last] => format!("stores {} and {last}", others.join(", ")),
     }
 }
 

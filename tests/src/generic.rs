@@ -35,6 +35,7 @@ use crate::sim::{SimOptions, Time, ms};
 pub use crate::compat::generic::*;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(alias = "GenericTest")]
 pub struct Generic {
     /// The number of clients with private keys. There are just as many with shared lists.
     pub clients: usize,
@@ -78,17 +79,20 @@ impl Generic {
         }
     }
 
+    #[track_caller]
     pub fn run(&self, cluster: &mut Cluster) -> GenericOutcome {
         self.run_with(cluster, false)
     }
 
     /// Like [`Generic::run`], but regions are so small that they split all the time. Changes then
     /// add and remove the peers of random regions.
+    #[track_caller]
     pub fn run_with_splits(&self, cluster: &mut Cluster) -> GenericOutcome {
         cluster.set_region_bytes(REGION_BYTES);
         self.run_with(cluster, true)
     }
 
+    #[track_caller]
     fn run_with(&self, cluster: &mut Cluster, splits: bool) -> GenericOutcome {
         let mut test = GenericRun::new(*self, splits);
         // On a busy machine, it may take more rounds to get anything done.
@@ -172,6 +176,7 @@ impl GenericRun {
         GenericRun { options, rng, driver, own, lists, shared, outcome, joining: None, splits }
     }
 
+    #[track_caller]
     fn round(&mut self, cluster: &mut Cluster, round: u32) -> Result<(), String> {
         let Generic { unreliable, partitions, .. } = self.options;
         let end = cluster.now() + self.options.round;
@@ -268,6 +273,7 @@ impl GenericRun {
             && (!self.splits || self.has_split(cluster))
     }
 
+    #[track_caller]
     fn judge(&self, cluster: &mut Cluster) {
         cluster.must_agree();
         if self.splits {
@@ -300,6 +306,7 @@ impl GenericRun {
     }
 
     /// Reads the shared keys one last time, and checks the history.
+    #[track_caller]
     fn judge_shared(&self, cluster: &mut Cluster) {
         let mut history = self.shared.borrow_mut();
         for key in SharedClient::keys(SHARED_KEYS) {
@@ -309,7 +316,9 @@ impl GenericRun {
         }
         let log = cluster.executed();
         let judgement = store::check_with_log(&history, log.as_deref(), STEPS_MAX);
-        judgement.into_result().unwrap_or_else(|why| panic!("{why}"));
+        if let Err(why) = judgement.into_result() {
+            panic!("{why}");
+        }
         assert!(history.tally().answered > 0, "nothing done");
     }
 }
@@ -386,11 +395,13 @@ impl Named {
     }
 
     /// Runs the test with five simulated stores, and returns the number of snapshots.
+    #[track_caller]
     pub fn on_sim(&self, seed: u64) -> u64 {
         self.on_sim_with(self.generic(seed))
     }
 
     /// Like [`Named::on_sim`], with other settings than [`Named::generic`] returns.
+    #[track_caller]
     pub fn on_sim_with(&self, generic: Generic) -> u64 {
         let mut options = SimOptions::new(5, generic.seed);
         if generic.is_short {
@@ -405,6 +416,7 @@ impl Named {
 
     /// Runs the test with five real nodes. We can't simulate power failures here, so they
     /// are killed instead.
+    #[track_caller]
     pub fn on_threads(&self, seed: u64) {
         let mut options = ThreadOptions::new(5);
         let generic = Generic { rounds: 2, round: ms(500), ..self.generic(seed) };
@@ -418,6 +430,7 @@ impl Named {
 
 impl Generic {
     /// Runs the test, and checks that everything it is about has happened.
+    #[track_caller]
     fn run_and_judge(&self, cluster: &mut Cluster, splits: bool) {
         let outcome = if splits { self.run_with_splits(cluster) } else { self.run(cluster) };
         assert!(!self.changes || outcome.joined > 0, "no store has joined");

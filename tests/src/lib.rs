@@ -1,11 +1,8 @@
-//! The test harness of the workspace.
-//!
-//! | feature | compiles | adds |
-//! |---|---|---|
-//! | none | `raft` | the recorder, its page, and planted bugs |
-//! | `sim` | `raftstore`, `kv-db` | clusters in simulation and on threads, scripts, `trial`, and the lab |
-//! | `stores` (default) | `kv`, with TCP, TLS and Lua | `processes` and `torture` |
-
+#![cfg_attr(feature = "sim", doc = include_str!("../README.md"))]
+#![cfg_attr(
+    not(feature = "sim"),
+    doc = "The recorder and its page. Clusters need the feature `sim`."
+)]
 #![allow(missing_docs, clippy::must_use_candidate, reason = "tests use it, not other projects")]
 
 #[cfg(feature = "sim")]
@@ -40,9 +37,28 @@ pub mod torture;
 #[cfg(feature = "sim")]
 pub mod trial;
 
-/// How to test your own store, with examples that are compiled and run.
+// What the signatures name, so that the harness is the only dependency of a test.
+#[cfg(feature = "stores")]
+#[doc(no_inline)]
+pub use kv;
 #[cfg(feature = "sim")]
-#[doc = include_str!("../README.md")]
+#[doc(no_inline)]
+pub use {
+    crate::cluster::{Cluster, Scenario},
+    crate::sim::{SimOptions, ms},
+    kv_db::{self, Cf, Op, OpResult, Request},
+    raftstore::{self, RegionId, ReplicaError, State, StoreId},
+};
+#[doc(no_inline)]
+pub use {
+    bytes::{self, Bytes},
+    raft::{self, RoleKind},
+    serde_json,
+};
+
+/// The manual is on the [front page](crate).
+#[cfg(feature = "sim")]
+#[doc(hidden)]
 pub mod readme {}
 
 #[cfg(feature = "sim")]

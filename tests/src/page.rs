@@ -2,6 +2,13 @@
 
 use serde_json::{Value, json};
 
+#[cfg(feature = "sim")]
+use crate::record::Recorder;
+
+/// Larger files are slow to open.
+#[cfg(feature = "sim")]
+pub(crate) const PAGE_BYTES_MAX: usize = 4 << 20;
+
 /// Creates a web page from recordings, starting with the first one. A live page can ask its server
 /// for more runs.
 pub fn page(runs: &[Value], is_live: bool) -> String {
@@ -31,4 +38,22 @@ pub fn page(runs: &[Value], is_live: bool) -> String {
         .replace("/*script*/", &script.concat())
         .replace("{{connect}}", if is_live { "'self'" } else { "'none'" })
         .replace("{{data}}", &data)
+}
+
+/// Returns a page with as much of the start and the end of a run as fits into `bytes_max`. `run`
+/// repeats the run with the given recorder, and returns its [data](Recorder::data).
+#[cfg(feature = "sim")]
+pub(crate) fn page_within(bytes_max: usize, run: impl Fn(&Recorder) -> Value) -> String {
+    let [mut first, mut last] = [2000, 10_000];
+    let counted = Recorder::without(first..usize::MAX);
+    let mut whole = Some(run(&counted)).filter(|_| counted.count() <= first);
+
+    loop {
+        let gap = first..counted.count().saturating_sub(last);
+        let page = page(&[whole.take().unwrap_or_else(|| run(&Recorder::without(gap)))], false);
+        if page.len() < bytes_max || last == 0 {
+            return page;
+        }
+        [first, last] = [first, last].map(|events| events * (bytes_max * 9 / 10) / page.len());
+    }
 }

@@ -8,6 +8,7 @@ use kv_db::service::KvService;
 use kv_db::{Cf, KvCallback, RegionSnapshot, Request};
 use raft::Index;
 use raftstore::disk::Disk;
+use raftstore::disk::sim::Crash;
 use raftstore::identity::StoreFile;
 use raftstore::node::metrics::LogSizes;
 use raftstore::store::{Counters, RegionStatus};
@@ -28,7 +29,21 @@ pub enum StopMode {
     PowerLoss,
 }
 
+impl StopMode {
+    pub(super) fn crash(self) -> Crash {
+        match self {
+            StopMode::Kill => Crash::Process,
+            StopMode::PowerLoss => Crash::Power,
+        }
+    }
+}
+
 /// The stores and the network of a cluster.
+///
+/// This is the seam between a [`Cluster`](super::Cluster) and its two kinds of stores, simulated
+/// and on threads. Implement it to wrap one of those, e.g. to observe requests or to falsify
+/// answers. It is no way to test another system, because its methods use raftkv's own logs, disks
+/// and statuses. For that, see [the other tools](crate#which-tool).
 pub trait ClusterBackend {
     fn stores(&self) -> Vec<StoreId>;
 
@@ -97,6 +112,11 @@ pub trait ClusterBackend {
     }
 
     fn failure(&self) -> Option<String>;
+
+    /// Describes the faults that are in effect, other than stores that are down.
+    fn obstacles(&self) -> Vec<String> {
+        Vec::new()
+    }
 
     /// Describes the latest events, and how to reproduce them.
     fn describe(&self) -> String;

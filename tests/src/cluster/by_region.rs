@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_db::service::{KvService, RegionInfo};
-use kv_db::{Answer, Cf, Error, KvCallback, Op, OpResult, Request};
-use raftstore::{Refusal, Region, RegionId, StoreChange, StoreId};
+use kv_db::{Answer, Cf, Error, KvCallback, Op, OpResult, Request, Response};
+use raftstore::{Region, RegionId, StoreChange, StoreId};
 
 use super::{Cluster, ClusterBackend};
+use crate::filter::name_stores;
 use crate::sim::ms;
 
 /// The data of a region at one moment, like the response to TinyKV's `Snap` command.
@@ -37,27 +38,45 @@ impl Snap {
     }
 }
 
+/// # Finding and reading regions
 impl Cluster {
-    // ---- Finding regions ----
+    /// Selects the region for all further calls.
+    #[track_caller]
+    pub fn turn_to(&mut self, region: RegionId) {
+        // A store that is down, or has only just started, may have any region.
+        let is_up = |store: &StoreId| self.back.status(*store, RegionId::FIRST).is_some();
+        let has_it = |store: &StoreId| self.back.status(*store, region).is_some();
+        let stores = self.stores();
+        assert!(
+            stores.iter().any(has_it) || !stores.iter().all(is_up),
+            "there is no region {region}"
+        );
+        self.region = region;
+    }
+
+    /// Returns the store that leads a region. If several believe so, the one with the highest term.
+    #[doc(alias = "LeaderOfRegion")]
+    pub fn leader_of(&self, region: RegionId) -> Option<StoreId> {
+        self.latest_leader(region)
+    }
 
     /// Returns all regions in the order of their keys, each with the newest epoch that a running
     /// store knows.
+    #[track_caller]
     pub fn get_regions(&mut self) -> Vec<Region> {
-        self.wait_for("a store that knows the regions", |cluster| {
-            let mut all: Vec<Region> = match cluster.back.has_split() {
-                true => cluster
-                    .directory()
-                    .iter()
-                    .filter_map(|it| cluster.newest(it.region.id))
-                    .collect(),
-                false => (1..).map(RegionId).map_while(|id| cluster.newest(id)).collect(),
-            };
-            all.sort_by(|a, b| a.start_key.cmp(&b.start_key));
+        self.wait_for("a store that knows the regions", Cluster::known_regions)
+    }
 
-            // The directory lags behind a split or a merge for a moment.
-            let is_whole = all.windows(2).all(|two| two[0].end_key == two[1].start_key);
-            (is_whole && all.last()?.end_key.is_empty()).then_some(all)
-        })
+    fn known_regions(&mut self) -> Option<Vec<Region>> {
+        let mut all: Vec<Region> = match self.back.has_split() {
+            true => self.directory().iter().filter_map(|it| self.newest(it.region.id)).collect(),
+            false => (1..).map(RegionId).map_while(|id| self.newest(id)).collect(),
+        };
+        all.sort_by(|a, b| a.start_key.cmp(&b.start_key));
+
+        // The directory lags behind a split or a merge for a moment.
+        let is_whole = all.windows(2).all(|two| two[0].end_key == two[1].start_key);
+        (is_whole && all.last()?.end_key.is_empty()).then_some(all)
     }
 
     /// Returns the latest directory that a running store has.
@@ -72,6 +91,7 @@ impl Cluster {
 
     /// Returns the region that contains a key.
     #[doc(alias = "GetRegion")]
+    #[track_caller]
     pub fn get_region(&mut self, key: impl AsRef<[u8]>) -> Region {
         let found = self.get_regions().into_iter().find(|region| region.contains(key.as_ref()));
         found.expect("the regions cover all keys")
@@ -79,6 +99,7 @@ impl Cluster {
 
     /// Returns any region. In a simulation, the same seed gives the same choices.
     #[doc(alias = "GetRandomRegion")]
+    #[track_caller]
     pub fn get_random_region(&mut self) -> Region {
         let mut all = self.get_regions();
         self.random.seed(self.random.get_seed() ^ self.back.now());
@@ -87,15 +108,18 @@ impl Cluster {
 
     /// Returns the stores that have a peer of a region, with or without a vote.
     #[doc(alias = "GetStoreIdsOfRegion")]
+    #[track_caller]
     pub fn get_stores_of_region(&mut self, region: RegionId) -> Vec<StoreId> {
         let region = self.region_by_id(region);
         let stores = region.peers.iter().map(|peer| peer.store);
         stores.filter(|store| region.has_member_on(*store)).collect()
     }
 
+    #[track_caller]
     fn region_by_id(&mut self, id: RegionId) -> Region {
         let found = self.get_regions().into_iter().find(|region| region.id == id);
-        found.unwrap_or_else(|| panic!("there is no region {id}"))
+        let Some(region) = found else { panic!("there is no region {id}") };
+        region
     }
 
     /// Returns a region as of the last entry that any running store has applied.
@@ -106,18 +130,9 @@ impl Cluster {
         statuses.max_by_key(|status| status.applied).map(|status| Region::clone(&status.region))
     }
 
-    // ---- Reading ----
-
-    /// Reads a key linearizably.
-    #[doc(alias = "GetCF")]
-    pub fn get_cf(&mut self, cf: Cf, key: impl Into<Bytes>) -> Option<Bytes> {
-        match self.one(Op::Get { cf, key: key.into() }) {
-            OpResult::Value(value) => value,
-            other => panic!("get gives {other:?}"),
-        }
-    }
-
     /// Reads all data of a region linearizably, in one request. It must fit into a response.
+    #[doc(alias = "NewSnapCmd")]
+    #[track_caller]
     pub fn snap(&mut self, region: RegionId) -> Snap {
         let region = self.region_by_id(region);
         let scan = |cf| Op::Scan {
@@ -136,12 +151,13 @@ impl Cluster {
 
         let request = Request::new(Cf::OF_CLIENTS.map(scan).into());
         let to = if self.back.has_split() { RegionId::FIRST } else { region.id };
-        let response = self.in_region(to, |cluster| cluster.request(request));
+        let response = self.request_in(to, request);
         let families = response.results.into_iter().map(pairs).collect();
         Snap { region, families }
     }
 
     /// Like [`Cluster::scan`], but also through fixed regions, each at a different moment.
+    #[track_caller]
     pub fn scan_regions(
         &mut self,
         start: impl Into<Bytes>,
@@ -163,20 +179,23 @@ impl Cluster {
             // An empty bound stands for that of the region.
             let within =
                 |key: &Bytes| if region.contains(key) { key.clone() } else { Bytes::new() };
-            pairs.extend(
-                self.in_region(region.id, |cluster| cluster.scan(within(&start), within(&end))),
-            );
+            pairs.extend(self.scan_in(region.id, within(&start), within(&end)));
         }
         pairs
     }
 
     /// Waits until the running peers of each region have applied the same entries, and compares
     /// their data.
+    #[track_caller]
     pub fn must_agree_in_all_regions(&mut self) {
-        let regions = self.wait_for("the peers of all regions to be level", |cluster| {
-            let regions = cluster.get_regions();
-            regions.iter().map(|it| Some((it.id, cluster.hashes(it)?))).collect::<Option<Vec<_>>>()
-        });
+        let regions =
+            self.wait_for("the peers of each region to apply the same entries", |cluster| {
+                let regions = cluster.known_regions()?;
+                regions
+                    .iter()
+                    .map(|it| Some((it.id, cluster.hashes(it)?)))
+                    .collect::<Option<Vec<_>>>()
+            });
         for (id, hashes) in regions {
             let are_equal = hashes.windows(2).all(|two| two[0].1 == two[1].1);
             assert!(are_equal, "the states of region {id} differ: {hashes:x?}");
@@ -195,6 +214,7 @@ impl Cluster {
     }
 
     /// Returns the region to which an operation must go.
+    #[track_caller]
     pub(super) fn region_for(&mut self, op: &Op) -> RegionId {
         match (op.key(), self.newest(self.region)) {
             // The router finds it.
@@ -204,57 +224,70 @@ impl Cluster {
         }
     }
 
-    pub(super) fn in_region<T>(
-        &mut self,
-        region: RegionId,
-        act: impl FnOnce(&mut Cluster) -> T,
-    ) -> T {
+    #[track_caller]
+    pub(super) fn request_in(&mut self, region: RegionId, request: Request) -> Response {
         let selected = std::mem::replace(&mut self.region, region);
-        let result = act(self);
+        let response = self.request(request);
         self.region = selected;
-        result
+        response
     }
+}
 
-    // ---- Splits and merges ----
-
+/// # Splits and merges
+///
+/// The first split leaves only the empty key in region 1.
+impl Cluster {
     /// Makes `key` the start of a region, and returns that region.
+    #[track_caller]
     pub fn must_split(&mut self, key: impl Into<Bytes>) -> Region {
-        let key = key.into();
-        self.must_command(|service, callback| service.split(key.clone(), callback));
+        let key: Bytes = key.into();
+        let (what, start) = (format!("a split at {key:?}"), key.clone());
+        self.must_command(&what, move |service, callback| service.split(start.clone(), callback));
         self.get_region(key)
     }
 
     /// Merges a region into its left neighbor.
+    #[track_caller]
     pub fn must_merge(&mut self, region: RegionId) {
         let start = self.region_by_id(region).start_key;
-        let is_merged = |cluster: &mut Cluster| cluster.get_region(&start).id != region;
-        let answer = self.command(|service, callback| service.merge(region, callback));
+        let answer = self.command(move |service, callback| service.merge(region, callback));
         // A repeated attempt finds no such region.
-        assert!(is_merged(self), "merging region {region} gives {answer:?}");
+        assert!(self.get_region(&start).id != region, "merging region {region} gives {answer:?}");
     }
 
     /// Lets regions split above this size, like TinyKV's `RegionMaxSize`. Each key counts as 64
     /// bytes more than it has with its value.
+    #[doc(alias = "RegionMaxSize")]
+    #[track_caller]
     pub fn set_region_bytes(&mut self, bytes: u64) {
-        self.must_command(|service, callback| service.set_region_bytes(bytes, callback));
+        self.must_command("the new size", move |service, callback| {
+            service.set_region_bytes(bytes, callback);
+        });
     }
 
-    fn must_command(&mut self, call: impl Fn(&KvService, KvCallback)) {
-        self.command(call).unwrap_or_else(|why| panic!("{why}"));
+    #[track_caller]
+    fn must_command(
+        &mut self,
+        what: &str,
+        call: impl Fn(&KvService, KvCallback) + Clone + 'static,
+    ) {
+        let since = self.now();
+        match self.command(call) {
+            Ok(_) => {}
+            Err(why @ Error::Rejected(_)) => panic!("{why}"),
+            Err(why) => self.give_up(what, since, &format!(". It is not answered: {why}")),
+        }
     }
 
     /// Gives a command to one store after another, until it succeeds or is rejected.
-    fn command(&mut self, call: impl Fn(&KvService, KvCallback)) -> Answer {
+    #[track_caller]
+    fn command(&mut self, call: impl Fn(&KvService, KvCallback) + Clone + 'static) -> Answer {
         let deadline = self.now() + self.patience.must;
         loop {
-            let (ticket, callback) = self.ticket();
-            let mut callback = Some(callback);
-            self.back.with_service(self.hint, &mut |service| {
-                callback.take().into_iter().for_each(|callback| call(service, callback));
-            });
-            callback.into_iter().for_each(|it| it.answer(Err(Refusal::ShuttingDown.into())));
+            let (callback, answer) = KvCallback::pair();
+            self.back.command(self.hint, call.clone(), callback);
 
-            match self.answer_within(ticket, self.patience.request) {
+            match self.answer_within(&answer, self.patience.request) {
                 // This store's directory may lag.
                 Err(why @ Error::Rejected(_))
                     if self.leader_of(RegionId::FIRST) == Some(self.hint) =>
@@ -266,15 +299,17 @@ impl Cluster {
             }
         }
     }
+}
 
-    // ---- Peers ----
-
+/// # Peers
+impl Cluster {
     /// Adds a voter to a region, and waits until it has its vote.
     ///
     /// Every store has a peer of the first region, so there, this starts a new store, and any
     /// learners get a vote too. Since ids are never reused, `store` must then be the region's
     /// [`next_store`](Region::next_store).
     #[doc(alias = "MustAddPeer")]
+    #[track_caller]
     pub fn must_add_peer(&mut self, region: RegionId, store: StoreId) {
         let before = self.movable_region(region);
         if region == RegionId::FIRST {
@@ -283,10 +318,11 @@ impl Cluster {
             let staying = before.peers.iter().filter(|peer| !peer.is_leaving).count() as u64;
             self.must_change(&StoreChange::Replicas(staying + 1));
         } else {
+            self.check_store(store);
             self.must_place(&before, |stores| stores.push(store));
         }
 
-        self.wait_for(&format!("{store:?} to get a vote"), |cluster| {
+        self.wait_for(&format!("store {store} to get a vote"), |cluster| {
             cluster.newest(region)?.voters().find(|voter| *voter == store)
         });
     }
@@ -294,12 +330,13 @@ impl Cluster {
     /// Removes a peer from a region, and waits until it is gone. With the first region, that also
     /// stops its store.
     #[doc(alias = "MustRemovePeer")]
+    #[track_caller]
     pub fn must_remove_peer(&mut self, region: RegionId, store: StoreId) {
         let before = self.movable_region(region);
-        assert!(before.peer_on(store).is_some(), "{store:?} has no peer of region {region}");
+        assert!(before.peer_on(store).is_some(), "store {store} has no peer of region {region}");
         let left =
             before.peers.iter().filter(|peer| peer.store != store && !peer.is_leaving).count();
-        assert!(left > 0, "{store:?} has the last peer of region {region}");
+        assert!(left > 0, "store {store} has the last peer of region {region}");
 
         if region == RegionId::FIRST {
             self.must_change(&StoreChange::Replicas(before.replicas.min(left as u64)));
@@ -313,45 +350,65 @@ impl Cluster {
     /// Makes a voter the leader of a region. Unlike after [`Cluster::transfer_leader`], the cluster
     /// doesn't undo this to balance its leaders.
     #[doc(alias = "MustTransferLeader")]
+    #[track_caller]
     pub fn must_transfer_leader(&mut self, region: RegionId, to: StoreId) {
-        self.wait_for(&format!("{to:?} to lead region {region}"), |cluster| {
-            // A transfer can fail, so try again.
+        self.check_store(to);
+        let since = self.now();
+        // A transfer can fail, so try again.
+        loop {
             let answer =
-                cluster.command(|service, callback| service.transfer(region, to, callback));
+                self.command(move |service, callback| service.transfer(region, to, callback));
             let leads = |it: &mut Cluster| (it.leader_of(region) == Some(to)).then_some(());
-            cluster.wait_at_most(ms(300), leads).filter(|()| answer.is_ok())
-        });
+            if self.wait_at_most(ms(300), leads).is_some() && answer.is_ok() {
+                return;
+            }
+            if self.now() >= since + self.patience.must {
+                let why = answer.err().map(|why| format!(". {why}")).unwrap_or_default();
+                self.give_up(&format!("store {to} to lead region {region}"), since, &why);
+            }
+        }
     }
 
     /// Waits until a store is a member of a region.
     #[doc(alias = "MustHavePeer")]
+    #[track_caller]
     pub fn must_have_peer(&mut self, region: RegionId, store: StoreId) {
-        self.wait_for(&format!("a peer of region {region} on {store:?}"), |cluster| {
+        self.wait_for(&format!("a peer of region {region} on store {store}"), |cluster| {
             cluster.newest(region)?.has_member_on(store).then_some(())
         });
     }
 
     /// Waits until a store is no member of a region.
     #[doc(alias = "MustNonePeer")]
+    #[track_caller]
     pub fn must_none_peer(&mut self, region: RegionId, store: StoreId) {
-        self.wait_for(&format!("no peer of region {region} on {store:?}"), |cluster| {
+        self.check_store(store);
+        self.wait_for(&format!("no peer of region {region} on store {store}"), |cluster| {
             (!cluster.newest(region)?.has_member_on(store)).then_some(())
         });
     }
 
+    #[track_caller]
     fn movable_region(&mut self, region: RegionId) -> Region {
         let are_fixed = !self.back.has_split() && self.get_regions().len() > 1;
         assert!(!are_fixed, "peers only change in a cluster that has begun with one region");
         self.region_by_id(region)
     }
 
+    #[track_caller]
     fn must_place(&mut self, region: &Region, change: impl FnOnce(&mut Vec<StoreId>)) {
         let staying = region.peers.iter().filter(|peer| !peer.is_leaving);
-        let mut stores = staying.map(|peer| peer.store).collect();
+        let mut stores: Vec<StoreId> = staying.map(|peer| peer.store).collect();
         change(&mut stores);
-        self.must_command(|service, callback| service.place(region.id, stores.clone(), callback));
+
+        let (id, what) =
+            (region.id, format!("region {} to move to {}", region.id, name_stores(&stores)));
+        self.must_command(&what, move |service, callback| {
+            service.place(id, stores.clone(), callback);
+        });
     }
 
+    #[track_caller]
     fn must_change(&mut self, change: &StoreChange) {
         let response = self.request(Op::ChangeStores { change: change.encode().into() });
         assert!(

@@ -1,12 +1,15 @@
-//! Waits, faults and leaders.
+//! The faults and waits that a [`Cluster`] and a [`Scenario`] have in common.
+
+use std::sync::Arc;
 
 use raft::RoleKind;
+use raftstore::store::RegionStatus;
 use raftstore::{RegionId, StoreId};
 
-use super::{Cluster, ClusterBackend, StopMode};
-use crate::filter::{MessageFilter, Partition};
+use super::report::Failure;
+use super::{Cluster, ClusterBackend, Scenario, StopMode, TestedState};
+use crate::filter::{MessageFilter, Partition, name_stores};
 use crate::time::{Time, ms};
-use std::sync::Arc;
 
 /// Timeouts for tests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,104 +28,109 @@ impl Default for Patience {
     }
 }
 
-impl Cluster {
-    pub fn run_for(&mut self, time: Time) {
-        let until = self.now() + time;
-        while self.now() < until {
-            self.back.advance(until);
-            self.check();
-        }
-    }
+/// Gives the same methods to both types. With a trait, each test would have to import it, and
+/// the methods of `Cluster` would move away from where programs expect them.
+macro_rules! impl_for_both {
+    ($(#[$subject:meta])* impl { $($methods:tt)* }) => {
+        $(#[$subject])*
+        impl Cluster { $($methods)* }
 
-    /// Waits until `look` returns a value, but panics if that takes too long.
-    pub fn wait_for<T>(&mut self, what: &str, look: impl FnMut(&mut Self) -> Option<T>) -> T {
-        let within = self.patience.must;
-        let found = self.wait_at_most(within, look);
-        found.unwrap_or_else(|| panic!("{what}: not within {} ms", within / 1000))
-    }
-
-    /// Waits until `look` returns a value, or returns `None` if that takes too long.
-    pub fn wait_at_most<T>(
-        &mut self,
-        time: Time,
-        mut look: impl FnMut(&mut Self) -> Option<T>,
-    ) -> Option<T> {
-        let deadline = self.now() + time;
-        loop {
-            if let Some(found) = look(self) {
-                return Some(found);
-            }
-            if self.now() >= deadline {
-                return None;
-            }
-            let next = deadline.min(self.now() + self.patience.poll);
-            while self.now() < next {
-                self.back.advance(next);
-                self.check();
-            }
-        }
-    }
-
-    pub(super) fn check(&self) {
-        if let Some(failure) = self.back.failure() {
-            panic!("{failure}");
-        }
-    }
+        $(#[$subject])*
+        impl<S: TestedState> Scenario<S> { $($methods)* }
+    };
 }
 
-impl Cluster {
+impl_for_both! {
+/// # Faults
+impl {
     /// Kills a store's process.
+    #[doc(alias = "StopServer")]
+    #[track_caller]
     pub fn stop_server(&mut self, store: StoreId) {
+        self.check_store(store);
         self.back.stop(store, StopMode::Kill);
     }
 
     /// Cuts a store's power, so unsynced data may be lost.
+    #[track_caller]
     pub fn crash_server(&mut self, store: StoreId) {
+        self.check_store(store);
         self.back.stop(store, StopMode::PowerLoss);
     }
 
     /// Starts a stopped store from its disk.
+    #[doc(alias = "StartServer")]
+    #[track_caller]
     pub fn start_server(&mut self, store: StoreId) {
+        self.check_store(store);
         let started = self.back.start(store);
         self.check();
         // The cluster may no longer have this store.
-        assert!(started || !self.stores().contains(&store), "{store:?} does not start");
+        assert!(started || !self.stores().contains(&store), "store {store} does not start");
     }
 
-    /// Cuts the connections between two groups of stores.
+    /// Cuts the connections between two groups of stores, in addition to earlier faults.
+    ///
+    /// No store may be in both groups. One may only be empty if the other has all stores, as can
+    /// happen when a test divides them at random.
+    #[track_caller]
     pub fn partition(&mut self, one: &[StoreId], other: &[StoreId]) {
         self.add_filter(Partition { one: one.to_vec(), other: other.to_vec() });
+
+        if let Some(store) = one.iter().find(|store| other.contains(store)) {
+            panic!("store {store} is on both sides of the partition");
+        }
+        let is_named = |store: &StoreId| one.contains(store) || other.contains(store);
+        let cuts_nothing = one.is_empty() || other.is_empty();
+        assert!(
+            !cuts_nothing || self.stores().iter().all(is_named),
+            "one side of the partition is empty. To cut a store off from all others, use `isolate`"
+        );
     }
 
     /// Cuts `store` off from all others.
+    #[track_caller]
     pub fn isolate(&mut self, store: StoreId) {
-        let others: Vec<_> = self.stores().into_iter().filter(|&id| id != store).collect();
-        self.partition(&[store], &others);
+        self.partition(&[store], &self.others(store));
     }
 
-    /// Removes all partitions and other filters.
+    /// Adds a [filter](crate::filter) for the messages between stores.
+    #[doc(alias = "AddFilter")]
+    #[track_caller]
+    pub fn add_filter(&mut self, filter: impl MessageFilter + 'static) {
+        for store in filter.named_stores() {
+            self.check_filtered_store(store);
+        }
+        self.back.add_filter(Arc::new(filter));
+    }
+
+    /// Removes all partitions and other filters. Stores that are down stay down.
+    #[doc(alias = "ClearFilters")]
     pub fn heal(&mut self) {
         self.back.clear_filters();
     }
-
-    pub fn add_filter(&mut self, filter: impl MessageFilter + 'static) {
-        self.back.add_filter(Arc::new(filter));
-    }
+}
 }
 
-impl Cluster {
-    pub fn leader_of(&self, region: RegionId) -> Option<StoreId> {
-        let led = |id: StoreId| {
-            let status = self.back.status(id, region)?;
-            (status.role == RoleKind::Leader).then_some((status.term, id))
-        };
-        self.stores().into_iter().filter_map(led).max().map(|(_, id)| id)
+impl_for_both! {
+/// # Stores and leaders
+impl {
+    /// Returns all stores but one, whether they are running or not.
+    pub fn others(&self, store: StoreId) -> Vec<StoreId> {
+        self.stores().into_iter().filter(|&id| id != store).collect()
     }
 
-    /// Waits until a majority agrees on a leader.
+    /// Returns a store's role, term and indexes, or `None` if it is down.
+    pub fn status(&self, store: StoreId) -> Option<RegionStatus> {
+        self.back.status(store, self.region())
+    }
+
+    /// Waits until a majority agrees on a leader. Right after a partition, that is still the old
+    /// one, so use [`Self::wait_leader_among`] to wait for its successor.
+    #[track_caller]
     pub fn wait_leader(&mut self) -> StoreId {
         self.wait_for("a leader", |cluster| {
-            let leader = cluster.leader_of(cluster.region)?;
+            let leader = cluster.latest_leader(cluster.region())?;
             let term = cluster.status(leader)?.term;
             let stores = cluster.stores();
             let statuses = stores.iter().filter_map(|&id| cluster.status(id));
@@ -132,25 +140,153 @@ impl Cluster {
     }
 
     /// Waits until one of these stores is the leader.
+    #[track_caller]
     pub fn wait_leader_among(&mut self, stores: &[StoreId]) -> StoreId {
-        self.wait_for("a leader among some", |cluster| {
-            cluster.leader_of(cluster.region).filter(|leader| stores.contains(leader))
+        self.wait_for(&format!("a leader among {}", name_stores(stores)), |cluster| {
+            cluster.latest_leader(cluster.region()).filter(|leader| stores.contains(leader))
         })
     }
 
-    /// Transfers leadership to `to`.
+    /// Transfers leadership to `to`, and waits until it leads.
+    #[doc(alias = "TransferLeader")]
+    #[track_caller]
     pub fn transfer_leader(&mut self, to: StoreId) {
-        let mut asked = None;
-        self.wait_for(&format!("{to:?} to lead"), |cluster| {
-            if cluster.leader_of(cluster.region) == Some(to) {
+        self.check_store(to);
+        let (region, mut asked) = (self.region(), None);
+        self.wait_for(&format!("store {to} to lead"), |cluster| {
+            if cluster.latest_leader(region) == Some(to) {
                 return Some(());
             }
             // A transfer can fail, so try again.
             if asked.is_none_or(|at| cluster.now() >= at + ms(300)) {
                 asked = Some(cluster.now());
-                cluster.back.transfer(cluster.region, to);
+                cluster.back.transfer(region, to);
             }
             None
         });
     }
+
+    /// Waits until a store has applied everything that is committed now.
+    #[track_caller]
+    pub fn barrier_on(&mut self, store: StoreId) {
+        self.check_store(store);
+        let leader = self.wait_leader();
+        let commit = self.status(leader).map_or(0, |status| status.commit);
+        self.wait_for(&format!("store {store} to apply entry {commit}"), |cluster| {
+            cluster.status(store).filter(|status| status.applied >= commit).map(drop)
+        });
+    }
+
+    /// Of the stores that believe they lead, returns the one with the highest term.
+    pub(super) fn latest_leader(&self, region: RegionId) -> Option<StoreId> {
+        let led = |id: StoreId| {
+            let status = self.back.status(id, region)?;
+            (status.role == RoleKind::Leader).then_some((status.term, id))
+        };
+        self.stores().into_iter().filter_map(led).max().map(|(_, id)| id)
+    }
+}
+}
+
+impl_for_both! {
+/// # Time
+///
+/// Times are in microseconds, so write `ms(100)`. Simulated time only passes in calls that wait.
+impl {
+    /// Lets time pass.
+    #[doc(alias = "SleepMS")]
+    #[track_caller]
+    pub fn run_for(&mut self, time: Time) {
+        self.run_until(self.now().saturating_add(time));
+    }
+
+    /// Waits until `look` returns a value, but panics if that takes too long. `what` completes the
+    /// words "waiting for" in the report.
+    #[track_caller]
+    pub fn wait_for<T>(&mut self, what: &str, look: impl FnMut(&mut Self) -> Option<T>) -> T {
+        let since = self.now();
+        match self.wait_at_most(self.patience.must, look) {
+            Some(found) => found,
+            None => self.give_up(what, since, ""),
+        }
+    }
+
+    /// Waits until `look` returns a value, or returns `None` if that takes too long.
+    #[track_caller]
+    pub fn wait_at_most<T>(
+        &mut self,
+        time: Time,
+        mut look: impl FnMut(&mut Self) -> Option<T>,
+    ) -> Option<T> {
+        let deadline = self.now().saturating_add(time);
+        loop {
+            if let Some(found) = look(self) {
+                return Some(found);
+            }
+            if self.now() >= deadline {
+                return None;
+            }
+            self.run_until(deadline.min(self.now() + self.patience.poll.max(1)));
+        }
+    }
+
+    /// Changes how long the methods wait before they fail.
+    pub fn set_patience(&mut self, patience: Patience) {
+        self.patience = patience;
+    }
+
+    #[track_caller]
+    fn run_until(&mut self, until: Time) {
+        while self.now() < until {
+            self.back.advance(until);
+            self.check();
+        }
+    }
+}
+}
+
+impl_for_both! {
+impl {
+    /// Fails the test if the stores have violated an invariant.
+    #[track_caller]
+    pub(super) fn check(&mut self) {
+        if let Some(what) = self.back.failure() {
+            self.fail(Failure::new(&what));
+        }
+    }
+
+    /// Fails the test if it names a store that the cluster has never had.
+    #[track_caller]
+    pub(super) fn check_store(&mut self, store: StoreId) {
+        if !self.back.known_stores().contains(&store) {
+            let stores = name_stores(&self.stores());
+            self.fail(Failure::new(&format!("there is no store {store}; the cluster has {stores}")));
+        }
+    }
+
+    /// Fails the test after a wait that began at `since`. `why` is empty or starts with a stop.
+    #[track_caller]
+    pub(super) fn give_up(&mut self, awaited: &str, since: Time, why: &str) -> ! {
+        let what = format!("waiting for {awaited}: not within {} ms{why}", self.patience.must / 1000);
+        self.fail(Failure { what: &what, waited_since: Some(since) })
+    }
+
+    #[track_caller]
+    pub(super) fn fail(&mut self, failure: Failure<'_>) -> ! {
+        self.is_explained = true;
+        panic!("{}", self.back.explain(failure, self.region()))
+    }
+
+    /// Explains a panic of the test itself, or else fails it with the result of `judge`.
+    pub(super) fn end(&mut self, judge: impl FnOnce(&mut Self) -> Result<(), String>) {
+        if std::thread::panicking() {
+            if !self.is_explained {
+                eprintln!("{}", self.back.explain(Failure::new(""), self.region()));
+            }
+        } else if let Err(why) = judge(self) {
+            let what = format!("at the end of the test at {}: {why}", self.created_at);
+            self.fail(Failure::new(&what));
+        }
+    }
+}
 }

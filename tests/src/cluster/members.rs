@@ -64,9 +64,14 @@ impl Joining {
     }
 }
 
+/// # Joining and leaving
 impl Cluster {
     /// Adds a store, and waits until it has started.
+    #[track_caller]
     pub fn must_join(&mut self, replaces: Option<StoreId>) -> StoreId {
+        if let Some(store) = replaces {
+            self.check_store(store);
+        }
         // Unique, but not random, so that runs can be reproduced.
         let start = self.stores().into_iter().map(|id| id.0).max().unwrap_or(0) << 32 | 1;
         let joining = Joining::new(start, replaces);
@@ -74,9 +79,11 @@ impl Cluster {
     }
 
     /// Removes a store, and waits until it has stopped.
+    #[track_caller]
     pub fn must_leave(&mut self, store: StoreId) {
+        self.check_store(store);
         self.request(Op::ChangeStores { change: StoreChange::Leave(store).encode().into() });
-        self.wait_for(&format!("{store:?} to leave"), |cluster| {
+        self.wait_for(&format!("store {store} to leave"), |cluster| {
             (!cluster.stores().contains(&store)).then_some(())
         });
     }
@@ -86,6 +93,7 @@ impl Cluster {
         joining.go_on(self.back.as_mut()).is_some()
     }
 
+    /// Asks for a change of the stores, without waiting for it.
     pub fn change_stores(&mut self, change: &StoreChange) {
         change_stores(self.back.as_mut(), change, KvCallback::new(drop));
     }

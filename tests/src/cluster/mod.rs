@@ -25,7 +25,7 @@
 //! particular peer ([`Cluster::call_command`], [`Cluster::submit`]).
 //!
 //! Tests never sleep for a fixed time. They wait for a condition. If that takes too long, they
-//! panic and print how to reproduce the run.
+//! fail with a [report](crate#when-a-test-fails).
 //!
 //! A cluster records all requests and answers. When it is dropped, it panics unless they are
 //! linearizable, see [`Cluster::check_history`].
@@ -34,10 +34,14 @@ mod backends;
 mod by_region;
 mod control;
 mod history;
+mod journal;
 mod keys;
 pub mod members;
+mod recorded;
 pub(crate) mod recording;
+pub(crate) mod report;
 mod requests;
+pub(crate) mod scenario;
 mod services;
 pub mod sim;
 pub mod threads;
@@ -45,6 +49,7 @@ mod witness;
 
 use std::fmt;
 use std::ops::{Deref, DerefMut};
+use std::panic::Location;
 
 pub use backends::{ClusterBackend, LogSight, StopMode};
 pub use by_region::Snap;
@@ -54,10 +59,11 @@ use kv_db::service::KvService;
 use kv_db::{Answer, KvCallback, Op, Request};
 use raftstore::{RegionId, StoreId};
 pub use requests::{ClusterLink, Ticket};
+pub use scenario::{Scenario, TestedState};
 pub use sim::SimCluster;
 pub use threads::ThreadCluster;
 
-use self::history::Recorded;
+use self::recorded::Recorded;
 pub use crate::sim::regions::{create_missing, key, regions};
 use crate::sim::{SimOptions, Time, ms};
 
@@ -67,9 +73,27 @@ pub use crate::compat::cluster::*;
 /// How long a store looks for a leader, or waits for its reply. This allows for a few elections.
 const ROUTE_TIMEOUT: Time = ms(500);
 
-/// A cluster and its clients. Methods refer to the first region, unless [`Cluster::turn_to`]
-/// selects another one, or they take a single key. Those of [`ClusterBackend`] are available
-/// as well.
+/// The key-value store as a cluster, and its clients. See the [front page](crate) for a whole test.
+///
+/// | subject | some of its methods |
+/// |---|---|
+/// | [starting](#starting) | [`sim`](Self::sim), [`threads`](Self::threads) |
+/// | [keys](#keys) | [`must_put`](Self::must_put), [`must_get`](Self::must_get), [`must_delete`](Self::must_delete), [`scan`](Self::scan) |
+/// | [the data of single stores](#the-data-of-single-stores) | [`must_get_on`](Self::must_get_on), [`must_agree`](Self::must_agree) |
+/// | [faults](#faults) | [`partition`](Self::partition), [`add_filter`](Self::add_filter), [`heal`](Self::heal), [`crash_server`](Self::crash_server) |
+/// | [stores and leaders](#stores-and-leaders) | [`wait_leader`](Self::wait_leader), [`others`](Self::others), [`status`](Self::status) |
+/// | [time](#time) | [`run_for`](Self::run_for), [`wait_for`](Self::wait_for) |
+/// | [requests](#requests) | [`request`](Self::request), [`call_command`](Self::call_command), [`submit`](Self::submit), [`poll`](Self::poll) |
+/// | [finding and reading regions](#finding-and-reading-regions) | [`get_region`](Self::get_region), [`leader_of`](Self::leader_of), [`snap`](Self::snap) |
+/// | [splits and merges](#splits-and-merges) | [`must_split`](Self::must_split), [`must_merge`](Self::must_merge) |
+/// | [peers](#peers) | [`must_add_peer`](Self::must_add_peer), [`must_remove_peer`](Self::must_remove_peer) |
+/// | [joining and leaving](#joining-and-leaving) | [`must_join`](Self::must_join), [`must_leave`](Self::must_leave) |
+/// | [history](#history) | [`check_history`](Self::check_history) |
+///
+/// Methods refer to the first region, unless [`Cluster::turn_to`] selects another one, or they take
+/// a single key. Those of [`ClusterBackend`] are available as well, such as
+/// [`stores`](ClusterBackend::stores) and [`now`](ClusterBackend::now).
+#[doc(alias = "Shutdown")]
 pub struct Cluster {
     back: Box<Recorded>,
     region: RegionId,
@@ -79,53 +103,97 @@ pub struct Cluster {
     next_ticket: u64,
     hint: StoreId,
     random: fastrand::Rng,
+    /// Stores that a filter has named before they have joined, and where.
+    expected: Vec<(StoreId, &'static Location<'static>)>,
+    created_at: &'static Location<'static>,
+    /// The message of a panic has had the report.
+    is_explained: bool,
 }
 
+/// # Starting
+///
+/// The stores have the ids 1, 2, 3 and so on. They stop when the cluster is dropped.
 impl Cluster {
-    /// Creates a simulated cluster, where the same seed always results in the same run.
+    /// Creates a simulated cluster of 1 to 7 stores. The same seed always results in the same run.
+    #[doc(alias = "NewTestCluster", alias = "NewCluster", alias = "Start")]
+    #[track_caller]
     pub fn sim(stores: u64, seed: u64) -> Cluster {
         Cluster::simulated(SimOptions::new(stores, seed))
     }
 
+    /// Like [`Cluster::sim`], with other timeouts, log limits, disks or networks.
+    #[track_caller]
     pub fn simulated(options: SimOptions) -> Cluster {
-        Cluster::started(SimCluster::new(options))
+        check_count(options.stores);
+        let mut cluster = Cluster::started(SimCluster::new(options));
+        cluster.back.keep_journal();
+        cluster
     }
 
     /// Creates a cluster of real nodes with temporary directories.
+    #[track_caller]
     pub fn threads(stores: u64) -> Cluster {
         Cluster::threaded(ThreadOptions::new(stores))
     }
 
+    /// Like [`Cluster::threads`], with other limits of the log.
+    #[track_caller]
     pub fn threaded(options: ThreadOptions) -> Cluster {
+        check_count(options.stores);
         Cluster::started(ThreadCluster::new(options))
     }
 
-    fn started<E: fmt::Display>(back: Result<impl ClusterBackend + 'static, E>) -> Cluster {
-        let back = back.unwrap_or_else(|why| panic!("the cluster does not start: {why}"));
-        Cluster::over(Box::new(back))
-    }
-
     /// Uses any backend. If it already has data, call [`Cluster::ignore_history`].
+    #[track_caller]
     pub fn over(back: Box<dyn ClusterBackend>) -> Cluster {
-        let back = Box::new(Recorded::new(back));
         let (sender, answers) = unbounded();
-        let hint = back.stores().first().copied().unwrap_or(StoreId(1));
-        let (region, patience) = (RegionId::FIRST, Patience::default());
-        let random = fastrand::Rng::with_seed(0);
-        Cluster { back, region, patience, sender, answers, next_ticket: 0, hint, random }
+        Cluster {
+            hint: back.stores().first().copied().unwrap_or(StoreId(1)),
+            back: Box::new(Recorded::new(back)),
+            region: RegionId::FIRST,
+            patience: Patience::default(),
+            sender,
+            answers,
+            next_ticket: 0,
+            random: fastrand::Rng::with_seed(0),
+            expected: Vec::new(),
+            created_at: Location::caller(),
+            is_explained: false,
+        }
     }
 
-    /// Selects the region for all further calls.
-    pub fn turn_to(&mut self, region: RegionId) {
-        self.region = region;
+    #[track_caller]
+    fn started<E: fmt::Display>(back: Result<impl ClusterBackend + 'static, E>) -> Cluster {
+        match back {
+            Ok(back) => Cluster::over(Box::new(back)),
+            Err(why) => panic!("the cluster does not start: {why}"),
+        }
     }
 
-    pub fn set_patience(&mut self, patience: Patience) {
-        self.patience = patience;
+    fn region(&self) -> RegionId {
+        self.region
     }
 
-    // ---- History ----
+    /// Like `check_store`, but also accepts the store that joins next, provided that it does.
+    #[track_caller]
+    fn check_filtered_store(&mut self, store: StoreId) {
+        match self.back.known_stores().last() {
+            Some(last) if store.0 == last.0 + 1 => self.expected.push((store, Location::caller())),
+            _ => self.check_store(store),
+        }
+    }
 
+    fn check_expected_stores(&mut self) -> Result<(), String> {
+        let known = self.back.known_stores();
+        match self.expected.iter().find(|(store, _)| !known.contains(store)) {
+            Some((store, at)) => Err(format!("there is no store {store}, which {at} names")),
+            None => Ok(()),
+        }
+    }
+}
+
+/// # History
+impl Cluster {
     /// Checks that all answers so far are linearizable. A history that the checker can't decide is
     /// an error too.
     ///
@@ -163,14 +231,16 @@ impl DerefMut for Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        if std::thread::panicking() {
-            eprintln!("{}", self.back.describe());
-        } else if self.back.is_judged()
-            && let Err(why) = self.check_history()
-        {
-            panic!("{}\n{why}", self.back.describe());
-        }
+        self.end(|cluster| {
+            cluster.check_expected_stores()?;
+            if cluster.back.is_judged() { cluster.check_history() } else { Ok(()) }
+        });
     }
+}
+
+#[track_caller]
+fn check_count(stores: u64) {
+    assert!(stores > 0, "a cluster needs at least one store");
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

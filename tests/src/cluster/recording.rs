@@ -44,18 +44,20 @@ fn describe_op(op: &Op) -> String {
         other => {
             let name = format!("{other:?}").to_lowercase();
             let name = name.split(' ').next().unwrap_or_default();
-            format!("{name} {}", other.key().map(text).unwrap_or_default()).trim_end().to_owned()
+            format!("{name} {}", other.key().map(|key| text(key)).unwrap_or_default())
+                .trim_end()
+                .to_owned()
         }
     }
 }
 
 /// Returns the start of a key or value, in hexadecimal unless it's text.
-fn text(bytes: &Bytes) -> String {
+pub(super) fn text(bytes: &[u8]) -> String {
     const CHARS_MAX: usize = 24;
 
     let text = match std::str::from_utf8(bytes) {
         Ok(text) if !text.contains(char::is_control) => text.to_owned(),
-        _ => format!("{:x}", bytes.slice(..bytes.len().min(CHARS_MAX))),
+        _ => format!("{:x}", Bytes::copy_from_slice(&bytes[..bytes.len().min(CHARS_MAX)])),
     };
     match text.char_indices().nth(CHARS_MAX) {
         Some((end, _)) => format!("{}…", &text[..end]),
@@ -103,6 +105,6 @@ fn value(result: Option<&OpResult>) -> String {
 }
 
 /// Returns the name of an enum's variant.
-fn variant(value: &impl std::fmt::Debug) -> String {
+pub(super) fn variant(value: &impl std::fmt::Debug) -> String {
     format!("{value:?}").chars().take_while(char::is_ascii_alphanumeric).collect()
 }

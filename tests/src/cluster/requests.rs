@@ -2,34 +2,41 @@
 
 use std::time::Duration;
 
+use crossbeam::channel::Receiver;
 use kv_db::client::ClientLink;
 use kv_db::{Answer, Error, KvCallback, Request, Response};
 use raftstore::{Refusal, StoreId, Unknown};
 
+use super::recording::describe_request;
 use super::{Cluster, ClusterBackend, ROUTE_TIMEOUT};
 use crate::time::Time;
 
 /// A request in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Ticket(u64);
+pub struct Ticket(pub(super) u64);
 
+/// # Requests
 impl Cluster {
     /// Sends a request to any store without waiting, see [`Cluster::poll`] for the response. The
     /// store forwards a write to the leader, and retries it while it certainly wasn't executed.
+    #[track_caller]
     pub fn route(&mut self, to: StoreId, request: Request) -> Ticket {
+        self.check_store(to);
         let (ticket, callback) = self.ticket();
         self.back.route(to, self.region, request, callback);
         ticket
     }
 
     /// Like [`Cluster::route`], but the request goes straight to the store's own peer.
+    #[track_caller]
     pub fn submit(&mut self, to: StoreId, request: Request) -> Ticket {
+        self.check_store(to);
         let (ticket, callback) = self.ticket();
         self.back.submit(to, self.region, request, callback);
         ticket
     }
 
-    pub(super) fn ticket(&mut self) -> (Ticket, KvCallback) {
+    fn ticket(&mut self) -> (Ticket, KvCallback) {
         self.next_ticket += 1;
         let ticket = Ticket(self.next_ticket);
         let sender = self.sender.clone();
@@ -37,35 +44,45 @@ impl Cluster {
         (ticket, KvCallback::new(move |answer| drop(sender.send((ticket, answer)))))
     }
 
+    /// Returns the next answer to [`Cluster::route`] or [`Cluster::submit`] that has arrived.
     pub fn poll(&mut self) -> Option<(Ticket, Answer)> {
         self.answers.try_recv().ok()
     }
 
     /// Like [`Cluster::route`], but waits for the response.
+    #[track_caller]
     pub fn route_within(&mut self, to: StoreId, request: Request, within: Time) -> Answer {
-        let ticket = self.route(to, request);
-        self.answer_within(ticket, within)
+        self.check_store(to);
+        let (callback, answer) = KvCallback::pair();
+        self.back.route(to, self.region, request, callback);
+        self.answer_within(&answer, within)
     }
 
     /// Gives a request to a store's own peer and waits for the response, without any retries.
+    #[doc(alias = "CallCommand")]
+    #[track_caller]
     pub fn call_command(&mut self, to: StoreId, request: Request) -> Answer {
         self.call_within(to, request, self.patience.request)
     }
 
     /// Like [`Cluster::call_command`], with a timeout.
+    #[track_caller]
     pub fn call_within(&mut self, to: StoreId, request: Request, within: Time) -> Answer {
-        let ticket = self.submit(to, request);
-        self.answer_within(ticket, within)
+        self.check_store(to);
+        let (callback, answer) = KvCallback::pair();
+        self.back.submit(to, self.region, request, callback);
+        self.answer_within(&answer, within)
     }
 
-    pub(super) fn answer_within(&mut self, ticket: Ticket, within: Time) -> Answer {
-        let answer = self.wait_at_most(within, |cluster| {
-            std::iter::from_fn(|| cluster.poll()).find(|(of, _)| *of == ticket)
-        });
-        answer.map_or(Err(Unknown::Deadline.into()), |(_, answer)| answer)
+    #[track_caller]
+    pub(super) fn answer_within(&mut self, answer: &Receiver<Answer>, within: Time) -> Answer {
+        let answer = self.wait_at_most(within, |_| answer.try_recv().ok());
+        answer.unwrap_or(Err(Unknown::Deadline.into()))
     }
 
     /// Sends a request to the leader, and only retries it if it certainly wasn't executed.
+    #[doc(alias = "CallCommandOnLeader")]
+    #[track_caller]
     pub fn call_command_on_leader(&mut self, request: Request) -> Answer {
         let deadline = self.now() + self.patience.must;
         loop {
@@ -78,6 +95,7 @@ impl Cluster {
         }
     }
 
+    #[track_caller]
     pub(super) fn look_elsewhere(&mut self, why: &Error) {
         let named = match why {
             Error::Refused(Refusal::NotLeader { leader }) => *leader,
@@ -96,9 +114,11 @@ impl Cluster {
     }
 
     /// Retries a request on one store after another until it succeeds. Obviously, it needs to be idempotent.
+    #[doc(alias = "Request")]
+    #[track_caller]
     pub fn request(&mut self, request: impl Into<Request>) -> Response {
         let request = request.into();
-        let deadline = self.now() + self.patience.must;
+        let since = self.now();
         loop {
             // Giving up before the store does would let this attempt overtake a later request.
             let within = self.patience.request.max(2 * ROUTE_TIMEOUT);
@@ -107,7 +127,10 @@ impl Cluster {
                 Err(why) => why,
             };
 
-            assert!(self.now() < deadline, "{request:?} is not answered: {why}");
+            if self.now() >= since + self.patience.must {
+                let why = format!(". It is not answered: {why}");
+                self.give_up(&format!("`{}`", describe_request(&request)), since, &why);
+            }
             self.look_elsewhere(&why);
         }
     }

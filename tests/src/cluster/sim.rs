@@ -14,7 +14,6 @@ use kv_db::{
 use kv_db::{RegionSnapshot, Session};
 use raft::{Entries, Entry, EntryKind, Index, LogId, Run};
 use raftstore::command::{Command, CommandKind, encode};
-use raftstore::disk::sim::Crash;
 use raftstore::disk::{Disk, SimDisk};
 use raftstore::identity::StoreFile;
 use raftstore::node::metrics::LogSizes;
@@ -23,6 +22,7 @@ use raftstore::wal::GroupLog;
 use raftstore::{Epoch, Machine, Region, RegionId, StoreId};
 
 use crate::cluster::LogSight;
+use crate::cluster::journal::Simulation;
 use crate::cluster::recording::{describe_request, record_request};
 use crate::cluster::services::KvServices;
 use crate::cluster::{ClusterBackend, StopMode, needs_stamp, route, witness};
@@ -221,6 +221,18 @@ impl SimCluster {
     }
 }
 
+impl Simulation for SimCluster {
+    type Subject = KvSubject;
+
+    fn simulated_world(&mut self) -> &mut SimWorld<KvSubject> {
+        &mut self.world
+    }
+
+    fn next_event(&mut self, until: Time) {
+        self.advance(until);
+    }
+}
+
 impl ClusterBackend for SimCluster {
     fn stores(&self) -> Vec<StoreId> {
         self.world.stores()
@@ -300,11 +312,7 @@ impl ClusterBackend for SimCluster {
     }
 
     fn stop(&mut self, store: StoreId, how: StopMode) {
-        let how = match how {
-            StopMode::Kill => Crash::Process,
-            StopMode::PowerLoss => Crash::Power,
-        };
-        self.world.crash(store, how);
+        self.world.crash(store, how.crash());
     }
 
     fn start(&mut self, store: StoreId) -> bool {
@@ -393,6 +401,10 @@ impl ClusterBackend for SimCluster {
 
     fn failure(&self) -> Option<String> {
         self.failure.as_ref().map(ToString::to_string)
+    }
+
+    fn obstacles(&self) -> Vec<String> {
+        self.world.obstacles()
     }
 
     fn describe(&self) -> String {

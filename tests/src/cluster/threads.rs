@@ -329,6 +329,10 @@ impl ClusterBackend for ThreadCluster {
         self.failure.clone()
     }
 
+    fn obstacles(&self) -> Vec<String> {
+        self.filters.read().iter().map(|filter| filter.describe()).collect()
+    }
+
     fn describe(&self) -> String {
         let statuses = self.running.values().filter_map(|r| r.node().status(RegionId::FIRST));
         let lines: Vec<String> = statuses.map(|status| format!("{status:?}")).collect();

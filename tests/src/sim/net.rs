@@ -1,6 +1,6 @@
 //! The simulated network. It can delay, drop, duplicate and reorder messages.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -116,6 +116,18 @@ impl SimNet {
         self.counters
     }
 
+    /// Describes the filters and cuts that are in effect.
+    pub(super) fn obstacles(&self) -> Vec<String> {
+        let cuts: BTreeSet<_> = self.cuts.iter().collect();
+        let cuts = cuts.iter().map(|(from, to)| format!("store {from} can't reach store {to}"));
+        self.filters.iter().map(|filter| filter.describe()).chain(cuts).collect()
+    }
+
+    pub(super) fn is_cut(&self, from: StoreId, to: StoreId) -> bool {
+        self.cuts.contains(&(from, to))
+            || self.filters.iter().any(|filter| filter.disconnects(from, to))
+    }
+
     /// When `message` arrives: once, twice or not at all.
     pub(super) fn send(
         &mut self,
@@ -147,9 +159,7 @@ impl SimNet {
 
     /// When a packet of a service arrives, if at all. Those are never duplicated.
     pub(super) fn send_packet(&mut self, now: Time, from: StoreId, to: StoreId) -> Option<Time> {
-        let is_cut = self.cuts.contains(&(from, to))
-            || self.filters.iter().any(|filter| filter.disconnects(from, to));
-        let is_lost = is_cut || self.rng.u16(..1000) < self.options.loss_permille;
+        let is_lost = self.is_cut(from, to) || self.rng.u16(..1000) < self.options.loss_permille;
         (!is_lost).then(|| self.arrival(now, from, to))
     }
 

@@ -2,6 +2,7 @@
 
 pub mod faults;
 pub mod identity;
+mod obstacles;
 mod ready_loop;
 mod recording;
 mod services;
@@ -162,6 +163,11 @@ impl<S: Subject> SimWorld<S> {
     /// Returns all members of the cluster, even if they aren't running.
     pub fn stores(&self) -> Vec<StoreId> {
         self.hosts.iter().filter(|host| !host.has_left).map(|host| host.id).collect()
+    }
+
+    /// Like [`SimWorld::stores`], but includes those that have left.
+    pub(crate) fn stores_ever(&self) -> impl Iterator<Item = StoreId> {
+        self.hosts.iter().map(|host| host.id)
     }
 
     pub fn trace(&self) -> &Trace {

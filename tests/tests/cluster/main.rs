@@ -24,10 +24,13 @@ mod history;
 #[cfg(feature = "stores")]
 mod lua;
 mod members;
+mod mistakes;
 mod raw;
 mod reads;
 mod regions;
+mod reports;
 mod routing;
+mod scenario;
 mod sim;
 mod slow;
 mod snapshots;

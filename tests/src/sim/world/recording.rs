@@ -139,6 +139,17 @@ impl<S: Subject> SimWorld<S> {
         }
     }
 
+    /// Records a change of the network, and which connections are cut from now on.
+    pub(crate) fn record_network(&self, what: &str) {
+        let Some(recorder) = &self.options.recorder else { return };
+        let stores = self.stores();
+        let links = stores.iter().flat_map(|from| stores.iter().map(move |to| (*from, *to)));
+        let cuts = links.filter(|(from, to)| self.net.is_cut(*from, *to));
+
+        recorder.set_time(self.now);
+        recorder.network(what, &cuts.map(|(from, to)| (from.0, to.0)).collect::<Vec<_>>());
+    }
+
     /// Records the answers that clients have got since the last event.
     pub(crate) fn record_answers(&self) {
         if let Some(recorder) = &self.options.recorder {

@@ -9,13 +9,13 @@ use std::io::{self, Read, Write};
 
 use raftstore::State;
 
-use super::TrialEvent;
+use super::answers::StateEvent;
 use crate::linearizability::{CallOutcome, History};
 
 /// A state whose commands begin with their position in the history, see [`numbered`].
 #[derive(Clone, Default, PartialEq)]
-pub(super) struct Ordered<S> {
-    state: S,
+pub(crate) struct Ordered<S> {
+    pub(super) state: S,
     pub(super) order: Vec<usize>,
 }
 
@@ -60,7 +60,7 @@ fn read_number(from: &mut dyn Read) -> io::Result<usize> {
 
 /// Returns whether applying the commands in this order respects real time and gives all answers.
 pub(super) fn is_valid_order<S: State<Answer: PartialEq>>(
-    history: &History<TrialEvent, Option<S::Answer>>,
+    history: &History<StateEvent, Option<S::Answer>>,
     order: &[usize],
 ) -> bool {
     let mut state = S::default();
@@ -68,7 +68,7 @@ pub(super) fn is_valid_order<S: State<Answer: PartialEq>>(
     let mut now = 0;
     for &position in order {
         let call = &history.calls()[position];
-        let TrialEvent::Command(command) = &call.op else { return false };
+        let StateEvent::Command(command) = &call.op else { return false };
         let expected = Some(state.apply(command));
         now = call.invoked.max(now);
 

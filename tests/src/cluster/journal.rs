@@ -1,0 +1,218 @@
+//! Repeats the simulation of a failed test, in order to show it in the lab.
+//!
+//! Recording a run takes far longer than simulating it, and most tests pass. So a test only keeps a
+//! journal of its inputs. Together with the seed, they determine the run. Each step also has the
+//! hash of the trace after it, so a page never shows something that didn't happen.
+
+use std::io::{self, Write};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use raftstore::StoreId;
+use raftstore::codec::message::PeerMessage;
+use serde_json::Value;
+
+use super::report::Failure;
+use crate::filter::{MessageFilter, Passage};
+use crate::page::{PAGE_BYTES_MAX, page_within};
+use crate::record::Recorder;
+use crate::sim::trace::Trace;
+use crate::sim::{SimFailure, SimOptions, SimWorld, Subject, Time};
+
+/// A page shows this many election timeouts of a wait that has failed. The rest is more of the same.
+const SHOWN_TIMEOUTS: u64 = 10;
+
+/// Simulated stores.
+pub(super) trait Simulation {
+    type Subject: Subject;
+
+    fn simulated_world(&mut self) -> &mut SimWorld<Self::Subject>;
+
+    /// See [`SimWorld::advance`].
+    fn next_event(&mut self, until: Time);
+}
+
+/// The inputs of a simulation.
+pub(super) struct Journal<B> {
+    create: Box<dyn Fn(SimOptions) -> Result<B, SimFailure>>,
+    /// Each with the hash of the trace after it.
+    steps: Vec<(Step<B>, u64)>,
+}
+
+enum Step<B> {
+    Input(Box<dyn Fn(&mut B)>),
+    /// Calls of [`Simulation::next_event`].
+    Events {
+        until: Time,
+        count: u64,
+    },
+}
+
+impl<B: Simulation> Journal<B> {
+    /// Creates the journal of a simulation that `create` has returned.
+    pub(super) fn new(
+        create: impl Fn(SimOptions) -> Result<B, SimFailure> + 'static,
+    ) -> Journal<B> {
+        Journal { create: Box::new(create), steps: Vec::new() }
+    }
+
+    /// Adds an input that has led to `trace`.
+    pub(super) fn push(&mut self, trace: &Trace, input: impl Fn(&mut B) + 'static) {
+        self.steps.push((Step::Input(Box::new(input)), trace.hash()));
+    }
+
+    /// Adds a call of [`Simulation::next_event`] that has led to `trace`.
+    pub(super) fn push_event(&mut self, trace: &Trace, until: Time) {
+        match self.steps.last_mut() {
+            Some((Step::Events { until: same, count }, hash)) if *same == until => {
+                (*count, *hash) = (*count + 1, trace.hash());
+            }
+            _ => self.steps.push((Step::Events { until, count: 1 }, trace.hash())),
+        }
+    }
+
+    /// Writes the page of a failed run. Returns two lines: the seed, and where the page is.
+    pub(super) fn conclude(&self, world: &SimWorld<B::Subject>, failure: Failure<'_>) -> String {
+        let options = world.options();
+        let what = failure.what.lines().next().unwrap_or("The test has failed");
+        let (page, note) = match &options.recorder {
+            Some(recorder) => {
+                recorder.violated(what);
+                (crate::page::page(&[data(recorder, options)], false), String::new())
+            }
+            None => self.page(options, what, failure.waited_since),
+        };
+
+        let place = match save(&page, options.seed) {
+            Ok(path) => format!("{}{note}", path.display()),
+            Err(why) => format!("it can't be written: {why}"),
+        };
+        let (seed, now) = (options.seed, world.now() / 1000);
+        format!("seed {seed}, at {now} ms of simulated time\npage: {place}")
+    }
+
+    /// Returns the page, and a note if it doesn't show the run up to the failure.
+    fn page(
+        &self,
+        options: &SimOptions,
+        what: &str,
+        waited_since: Option<Time>,
+    ) -> (String, String) {
+        let shown = SHOWN_TIMEOUTS * u64::from(options.election_ticks) * options.tick;
+        let end = waited_since.map_or(Time::MAX, |since| since + shown);
+        let is_shown = |(step, _): &&(Step<B>, u64)| !matches!(step, Step::Events { until, .. } if *until > end);
+        let wanted = self.steps.iter().take_while(is_shown).count();
+        let (same, parted_at) = self.replay(options.clone(), wanted);
+
+        let page = page_within(PAGE_BYTES_MAX, |recorder| {
+            self.replay(SimOptions { recorder: Some(recorder.clone()), ..options.clone() }, same);
+            if same < wanted {
+                recorder.note("The rest of the run can't be repeated, and is not shown");
+            } else if wanted < self.steps.len() {
+                recorder.note("The rest of the wait is not shown");
+            }
+            recorder.violated(what);
+            data(recorder, options)
+        });
+        let note = format!(
+            " (only up to {} ms, since the rest can't be repeated; `SimOptions::recorder` records all)",
+            parted_at / 1000
+        );
+        (page, if same < wanted { note } else { String::new() })
+    }
+
+    /// Repeats at most `steps` steps. Returns how many had the same effect as in the test, and the
+    /// time after those.
+    fn replay(&self, options: SimOptions, steps: usize) -> (usize, Time) {
+        let Ok(mut sim) = (self.create)(options) else { return (0, 0) };
+        let mut now = 0;
+        for (done, (step, hash)) in self.steps[..steps].iter().enumerate() {
+            // This may run while a test unwinds, where a second panic would abort the process.
+            let taken = catch_unwind(AssertUnwindSafe(|| match step {
+                Step::Input(input) => input(&mut sim),
+                Step::Events { until, count } => (0..*count).for_each(|_| sim.next_event(*until)),
+            }));
+            if taken.is_err() || sim.simulated_world().trace().hash() != *hash {
+                return (done, now);
+            }
+            now = sim.simulated_world().now();
+        }
+        (steps, now)
+    }
+}
+
+fn data(recorder: &Recorder, options: &SimOptions) -> Value {
+    let title = format!("{}, seed {}", test_name(), options.seed);
+    recorder.data(&title, "# The simulation of a test that has failed.")
+}
+
+/// Cargo's test runner names each thread after its test.
+fn test_name() -> String {
+    std::thread::current().name().unwrap_or("test").to_owned()
+}
+
+/// Puts a page into the directory for temporary files, in place of that of an earlier run.
+fn save(page: &str, seed: u64) -> io::Result<PathBuf> {
+    let name = test_name().replace("::", "-");
+    let name: String =
+        name.chars().filter(|c| c.is_ascii_alphanumeric() || "-_".contains(*c)).take(150).collect();
+    let path = std::env::temp_dir().join(format!("raftkv-{name}-seed-{seed}.html"));
+
+    let mut file = tempfile::NamedTempFile::new()?;
+    file.write_all(page.as_bytes())?;
+    file.persist(&path)?;
+    Ok(path)
+}
+
+/// Returns the input that adds a filter.
+pub(super) fn add_filter<B: Simulation>(filter: Arc<dyn MessageFilter>) -> impl Fn(&mut B) {
+    let what = format!("From now on, {}", filter.describe());
+    let taped = Arc::new(Taped { filter, tape: Mutex::default() });
+    move |sim| {
+        taped.tape.lock().played = 0;
+        let world = sim.simulated_world();
+        world.add_filter(Arc::clone(&taped) as Arc<_>);
+        world.record_network(&what);
+        world.mark_fault();
+    }
+}
+
+/// The input that removes all filters.
+pub(super) fn clear_filters<B: Simulation>(sim: &mut B) {
+    let world = sim.simulated_world();
+    world.clear_filters();
+    world.record_network("All partitions and filters are removed");
+}
+
+/// A filter whose decisions can be repeated, even if it counts or draws random numbers.
+struct Taped {
+    filter: Arc<dyn MessageFilter>,
+    tape: Mutex<Tape>,
+}
+
+#[derive(Default)]
+struct Tape {
+    passages: Vec<Passage>,
+    played: usize,
+}
+
+impl MessageFilter for Taped {
+    fn passage(&self, from: StoreId, to: StoreId, message: &PeerMessage) -> Passage {
+        let mut tape = self.tape.lock();
+        if tape.played == tape.passages.len() {
+            tape.passages.push(self.filter.passage(from, to, message));
+        }
+        tape.played += 1;
+        tape.passages[tape.played - 1]
+    }
+
+    fn disconnects(&self, from: StoreId, to: StoreId) -> bool {
+        self.filter.disconnects(from, to)
+    }
+
+    fn describe(&self) -> String {
+        self.filter.describe()
+    }
+}

@@ -1,0 +1,275 @@
+//! Notes all that a test does to a backend: the requests for its history, and every input for its
+//! journal.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kv_db::service::KvService;
+use kv_db::{Cf, KvCallback, RegionSnapshot, Request};
+use raft::Index;
+use raftstore::disk::Disk;
+use raftstore::identity::StoreFile;
+use raftstore::store::{Counters, RegionStatus};
+use raftstore::{Refusal, RegionId, StoreId};
+
+use super::history::AttemptHistory;
+use super::journal::{self, Journal};
+use super::report::{Failure, report};
+use super::{ClusterBackend, LogSight, SimCluster, StopMode};
+use crate::filter::MessageFilter;
+use crate::time::Time;
+
+/// A backend that records the calls to another one.
+pub(super) struct Recorded {
+    back: Box<dyn ClusterBackend>,
+    /// `None` if the history isn't judged.
+    history: Option<AttemptHistory>,
+    /// The test may have sent requests straight to the simulation.
+    may_be_bypassed: bool,
+    /// Only if `back` is a [`SimCluster`] that nothing else has used.
+    journal: Option<Journal<SimCluster>>,
+    /// Includes the stores that have left.
+    known: BTreeSet<StoreId>,
+}
+
+impl Recorded {
+    pub(super) fn new(mut back: Box<dyn ClusterBackend>) -> Recorded {
+        let has_proposed = |store| back.counters(store).is_some_and(|count| count.proposals > 0);
+        let is_used = back.stores().into_iter().any(has_proposed);
+        let has_run = back.sim_mut().map(|sim| sim.now() > 0);
+
+        // Only a simulation can tell what was written earlier.
+        let is_known = has_run.is_some() || !is_used;
+        if !is_known {
+            eprintln!("the history is not judged, because the cluster was used before");
+        }
+        let may_be_bypassed = is_used || has_run == Some(true);
+        let history = is_known.then(AttemptHistory::default);
+        let known = back.stores().into_iter().collect();
+        Recorded { back, history, may_be_bypassed, journal: None, known }
+    }
+
+    pub(super) fn keep_journal(&mut self) {
+        self.journal = Some(Journal::new(SimCluster::new));
+    }
+
+    pub(super) fn ignore_history(&mut self) {
+        self.history = None;
+    }
+
+    /// Returns false if there is no history, or if the test has damaged a state on purpose.
+    pub(super) fn is_judged(&mut self) -> bool {
+        let is_damaged = self.back.sim_mut().is_some_and(|sim| sim.world().is_any_state_damaged());
+        self.history.is_some() && !is_damaged
+    }
+
+    pub(super) fn check(&mut self) -> Result<(), String> {
+        let history = self.history.clone().ok_or("the history is not recorded")?;
+        history.check(self.has_split(), self.may_be_bypassed, |region| self.executed(region))
+    }
+
+    pub(super) fn executed(&mut self, region: RegionId) -> Option<Vec<Request>> {
+        self.back.sim_mut().map(|sim| sim.executed(region))
+    }
+
+    pub(super) fn has_split(&self) -> bool {
+        let statuses = self.stores().into_iter().filter_map(|id| self.status(id, RegionId::FIRST));
+        statuses.into_iter().any(|status| status.region.epoch.version > 1)
+    }
+
+    /// Returns the stores that the cluster has, or has had.
+    pub(super) fn known_stores(&mut self) -> &BTreeSet<StoreId> {
+        // Stores may have joined and left through `sim_mut`.
+        match self.back.sim_mut() {
+            Some(sim) => self.known.extend(sim.world().stores_ever()),
+            None => self.known.extend(self.back.stores()),
+        }
+        &self.known
+    }
+
+    /// Like [`ClusterBackend::with_service`], for a command that the journal can repeat.
+    pub(super) fn command(
+        &mut self,
+        store: StoreId,
+        command: impl Fn(&KvService, KvCallback) + 'static,
+        callback: KvCallback,
+    ) {
+        let mut callback = Some(callback);
+        self.back.with_service(store, &mut |service| {
+            callback.take().into_iter().for_each(|callback| command(service, callback));
+        });
+        callback.into_iter().for_each(|it| it.answer(Err(Refusal::ShuttingDown.into())));
+
+        self.remember(move |sim| {
+            sim.with_service(store, &mut |service| command(service, KvCallback::new(drop)));
+        });
+    }
+
+    /// Returns the report of a failed test.
+    pub(super) fn explain(&mut self, failure: Failure<'_>, region: RegionId) -> String {
+        let stores = self.stores().into_iter();
+        let stores: Vec<_> =
+            stores.map(|id| (id, self.is_running(id), self.status(id, region))).collect();
+        let obstacles = self.obstacles();
+        let run = match self.journal.as_ref().zip(self.back.sim_mut()) {
+            Some((journal, sim)) => journal.conclude(sim.world(), failure),
+            None => self.describe().lines().last().unwrap_or_default().to_owned(),
+        };
+        report(failure.what, &stores, obstacles, &run)
+    }
+
+    /// Adds a step that has just been taken to the journal.
+    fn remember(&mut self, step: impl Fn(&mut SimCluster) + 'static) {
+        if let Some((journal, sim)) = self.journal.as_mut().zip(self.back.sim_mut()) {
+            journal.push(sim.world().trace(), step);
+        }
+    }
+
+    /// Takes a step in the simulation, if there is a journal.
+    fn act(&mut self, step: impl Fn(&mut SimCluster) + 'static) {
+        self.back.sim_mut().into_iter().for_each(&step);
+        self.remember(step);
+    }
+
+    fn record(
+        &self,
+        to: StoreId,
+        region: RegionId,
+        request: &Request,
+        callback: KvCallback,
+    ) -> KvCallback {
+        match &self.history {
+            Some(history) => history.record(to, region, request, callback),
+            None => callback,
+        }
+    }
+}
+
+impl ClusterBackend for Recorded {
+    fn submit(&mut self, to: StoreId, region: RegionId, request: Request, callback: KvCallback) {
+        let callback = self.record(to, region, &request, callback);
+        self.back.submit(to, region, request.clone(), callback);
+        self.remember(move |sim| sim.submit(to, region, request.clone(), KvCallback::new(drop)));
+    }
+
+    fn route(&mut self, to: StoreId, region: RegionId, request: Request, callback: KvCallback) {
+        let callback = self.record(to, region, &request, callback);
+        self.back.route(to, region, request.clone(), callback);
+        self.remember(move |sim| sim.route(to, region, request.clone(), KvCallback::new(drop)));
+    }
+
+    fn with_service(&mut self, store: StoreId, call: &mut dyn FnMut(&KvService)) -> bool {
+        let has_service = self.back.with_service(store, call);
+        // `call` can't be kept. If it has only looked, this has the same effect.
+        self.remember(move |sim| _ = sim.with_service(store, &mut |_| ()));
+        has_service
+    }
+
+    fn sim_mut(&mut self) -> Option<&mut SimCluster> {
+        self.may_be_bypassed = true;
+        self.back.sim_mut()
+    }
+
+    fn advance(&mut self, until: Time) {
+        self.back.advance(until);
+        if let Some((journal, sim)) = self.journal.as_mut().zip(self.back.sim_mut()) {
+            journal.push_event(sim.world().trace(), until);
+        }
+    }
+
+    fn stop(&mut self, store: StoreId, how: StopMode) {
+        assert!(self.known_stores().contains(&store), "there is no store {store} to stop");
+        self.back.stop(store, how);
+        self.remember(move |sim| sim.stop(store, how));
+    }
+
+    fn start(&mut self, store: StoreId) -> bool {
+        let is_running = self.back.start(store);
+        self.remember(move |sim| _ = sim.start(store));
+        is_running
+    }
+
+    fn add_store(&mut self, record: &StoreFile, state: &RegionSnapshot) -> bool {
+        self.known.insert(record.store);
+        let is_running = self.back.add_store(record, state);
+        let (record, state) = (record.clone(), state.clone());
+        self.remember(move |sim| _ = sim.add_store(&record, &state));
+        is_running
+    }
+
+    fn transfer(&mut self, region: RegionId, to: StoreId) {
+        self.back.transfer(region, to);
+        self.remember(move |sim| sim.transfer(region, to));
+    }
+
+    fn add_filter(&mut self, filter: Arc<dyn MessageFilter>) {
+        match self.journal {
+            Some(_) => self.act(journal::add_filter(filter)),
+            None => self.back.add_filter(filter),
+        }
+    }
+
+    fn clear_filters(&mut self) {
+        match self.journal {
+            Some(_) => self.act(journal::clear_filters),
+            None => self.back.clear_filters(),
+        }
+    }
+
+    fn stores(&self) -> Vec<StoreId> {
+        self.back.stores()
+    }
+
+    fn now(&self) -> Time {
+        self.back.now()
+    }
+
+    fn is_running(&self, store: StoreId) -> bool {
+        self.back.is_running(store)
+    }
+
+    fn invite(&self, store: StoreId, new: StoreId, start: u64) -> Option<StoreFile> {
+        self.back.invite(store, new, start)
+    }
+
+    fn region_state(&self, store: StoreId) -> Option<RegionSnapshot> {
+        self.back.region_state(store)
+    }
+
+    fn status(&self, store: StoreId, region: RegionId) -> Option<RegionStatus> {
+        self.back.status(store, region)
+    }
+
+    fn counters(&self, store: StoreId) -> Option<Counters> {
+        self.back.counters(store)
+    }
+
+    fn log(&self, store: StoreId) -> Option<LogSight> {
+        self.back.log(store)
+    }
+
+    fn disk(&self, store: StoreId) -> Result<Arc<dyn Disk>, String> {
+        self.back.disk(store)
+    }
+
+    fn peek(&self, store: StoreId, cf: Cf, key: &[u8]) -> Option<Bytes> {
+        self.back.peek(store, cf, key)
+    }
+
+    fn state(&self, store: StoreId, region: RegionId) -> Option<(Index, u64)> {
+        self.back.state(store, region)
+    }
+
+    fn failure(&self) -> Option<String> {
+        self.back.failure()
+    }
+
+    fn obstacles(&self) -> Vec<String> {
+        self.back.obstacles()
+    }
+
+    fn describe(&self) -> String {
+        self.back.describe()
+    }
+}

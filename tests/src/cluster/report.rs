@@ -1,0 +1,96 @@
+//! Explains a failed test in a few lines.
+
+use raftstore::StoreId;
+use raftstore::store::RegionStatus;
+
+use crate::time::Time;
+
+/// With these, a report has at most 30 lines.
+const WHAT_LINES_MAX: usize = 18;
+const STORES_MAX: usize = 7;
+
+const OBSTACLES_MAX: usize = 8;
+const LINE_CHARS_MAX: usize = 400;
+
+#[derive(Clone, Copy)]
+pub(crate) struct Failure<'a> {
+    /// Empty if the test has panicked by itself, and has thus printed it.
+    pub(crate) what: &'a str,
+    /// The start of the wait that has failed, if any.
+    pub(crate) waited_since: Option<Time>,
+}
+
+impl Failure<'_> {
+    pub(crate) fn new(what: &str) -> Failure<'_> {
+        Failure { what, waited_since: None }
+    }
+}
+
+/// A store, whether it's running, and its status in the region that the test has selected.
+pub(super) type StoreSight = (StoreId, bool, Option<RegionStatus>);
+
+/// Returns what has failed, what was in the way, how far each store has come, and `run`, which says
+/// how to see more.
+pub(super) fn report(what: &str, stores: &[StoreSight], others: Vec<String>, run: &str) -> String {
+    let mut lines = shorten(what.lines().map(str::to_owned).collect(), WHAT_LINES_MAX, "lines");
+
+    let down = stores.iter().filter(|(_, is_running, _)| !is_running);
+    let obstacles = down.map(|(id, ..)| format!("store {id} is down")).chain(others).collect();
+    let obstacles = shorten(obstacles, OBSTACLES_MAX, "more");
+    lines.push(match obstacles.is_empty() {
+        true => "in the way: no store is down, and no fault is in effect".to_owned(),
+        false => format!("in the way: {}", obstacles.join("; ")),
+    });
+
+    let statuses =
+        stores.iter().filter_map(|(id, _, status)| Some(describe(*id, status.as_ref()?)));
+    lines.extend(shorten(statuses.collect(), STORES_MAX, "stores"));
+    lines.push(run.to_owned());
+    lines.join("\n")
+}
+
+fn describe(store: StoreId, status: &RegionStatus) -> String {
+    let RegionStatus { region, role, term, last, commit, applied, .. } = status;
+    let leader = status.leader.filter(|leader| *leader != store);
+    let of = leader.map(|leader| format!(" of store {leader}")).unwrap_or_default();
+    format!(
+        "  store {store}, region {}: {role}{of} in term {term}; log up to {last}, committed {commit}, applied {applied}",
+        region.id
+    )
+}
+
+/// Keeps the first and the last of too many items, and the start of each that is too long.
+fn shorten(mut items: Vec<String>, count_max: usize, unit: &str) -> Vec<String> {
+    if items.len() > count_max {
+        let (first, excess) = (count_max / 3, items.len() + 1 - count_max);
+        items.splice(first..first + excess, [format!("  … {excess} {unit}")]);
+    }
+    for item in &mut items {
+        if let Some((end, _)) = item.char_indices().nth(LINE_CHARS_MAX) {
+            item.replace_range(end.., "…");
+        }
+    }
+    items
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_report_stays_short_whatever_has_happened() {
+        let what: Vec<String> =
+            (0..500).map(|line| format!("{line} {}", "é".repeat(999))).collect();
+        let stores: Vec<StoreSight> = (1..50).map(|id| (StoreId(id), false, None)).collect();
+        let text = report(&what.join("\n"), &stores, vec!["the last one".to_owned()], "seed 1");
+
+        let lines: Vec<&str> = text.lines().collect();
+        assert_eq!(lines.len(), WHAT_LINES_MAX + 2, "{text}");
+        assert!(lines.iter().all(|line| line.chars().count() <= LINE_CHARS_MAX + 1), "{text}");
+        assert!(lines[0].starts_with("0 ") && lines[WHAT_LINES_MAX - 1].starts_with("499 "));
+        assert!(
+            text.contains("store 1 is down") && text.ends_with("the last one\nseed 1"),
+            "{text}"
+        );
+    }
+}

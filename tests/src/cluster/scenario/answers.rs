@@ -1,0 +1,146 @@
+//! Checks the answers to the commands of a scenario against a single copy of the state.
+
+use std::fmt::{self, Debug, Write as _};
+use std::hash::{Hash, Hasher};
+use std::marker::PhantomData;
+
+use super::ordered::is_valid_order;
+use super::{HINT, TestedState};
+use crate::linearizability::{CallOutcome, History, Judgement, Model, check};
+
+/// Events in a report.
+const EVENTS: usize = 12;
+
+/// A command or a fault.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) enum StateEvent {
+    Command(Vec<u8>),
+    Fault(String),
+}
+
+impl Debug for StateEvent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            StateEvent::Command(command) => match std::str::from_utf8(command) {
+                Ok(text) => f.write_str(text),
+                Err(_) => write!(f, "{}", command.escape_ascii()),
+            },
+            StateEvent::Fault(what) => write!(f, "--- {what} ---"),
+        }
+    }
+}
+
+/// For a state that doesn't implement `Hash`, e.g. because it contains a `HashMap`.
+#[derive(Clone, PartialEq)]
+struct Unhashed<S>(S);
+
+/// This is fine for floating-point numbers as well: a `NaN` just makes the checker
+/// repeat some work.
+impl<S: PartialEq> Eq for Unhashed<S> {}
+
+impl<S> Hash for Unhashed<S> {
+    fn hash<H: Hasher>(&self, _: &mut H) {}
+}
+
+impl<S: Debug> Debug for Unhashed<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// A single copy of the state, for checking the answers.
+struct Single<S>(PhantomData<S>);
+
+impl<S: TestedState> Model for Single<S> {
+    type Op = StateEvent;
+    type Answer = Option<S::Answer>;
+    type State = Unhashed<S>;
+
+    fn begin(&self) -> Unhashed<S> {
+        Unhashed(S::default())
+    }
+
+    fn apply(&self, state: &mut Unhashed<S>, event: &StateEvent) -> Option<S::Answer> {
+        match event {
+            StateEvent::Command(command) => Some(state.0.apply(command)),
+            StateEvent::Fault(_) => None,
+        }
+    }
+
+    fn is_read(&self, event: &StateEvent, _: &Option<S::Answer>) -> bool {
+        matches!(event, StateEvent::Fault(_))
+    }
+}
+
+/// Checks the answers against the order of the log, and searches for another if that doesn't fit.
+pub(super) fn judge<S: TestedState>(
+    history: &History<StateEvent, Option<S::Answer>>,
+    order: &[usize],
+    steps_max: u64,
+) -> Result<(), String> {
+    if is_valid_order::<S>(history, order) {
+        return Ok(());
+    }
+    match check(&Single::<S>(PhantomData), history, steps_max) {
+        Judgement::Violation(why) => Err(format!("an answer cannot be true; {HINT}:\n{why}")),
+        other => other
+            .into_result()
+            .map_err(|why| format!("replaying the log gives other answers, and {why}; {HINT}")),
+    }
+}
+
+/// One event per line, up to the latest.
+pub(super) fn last<A: Clone + PartialEq + Debug>(
+    history: &History<StateEvent, Option<A>>,
+) -> String {
+    let calls = history.calls();
+    let mut text = String::new();
+    for call in &calls[calls.len().saturating_sub(EVENTS)..] {
+        // Writing to a string always works.
+        let _ = match (&call.op, &call.outcome) {
+            (StateEvent::Fault(_), _) => writeln!(text, "  {:?}", call.op),
+            (op, CallOutcome::Answered { answer: Some(answer), .. }) => {
+                writeln!(text, "  {op:?} = {answer:?}")
+            }
+            (op, CallOutcome::Refused) => writeln!(text, "  {op:?}: never applied"),
+            (op, _) => writeln!(text, "  {op:?}: no answer; it may have been applied"),
+        };
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::scenario::sum::Sum;
+
+    #[test]
+    fn a_report_says_what_was_applied() {
+        let mut history = History::<_, Option<u8>>::new();
+        let [answered, refused, _] = [&b"a"[..], b"b", b"\xff"]
+            .map(|command| history.invoke(1, StateEvent::Command(command.to_vec())));
+        history.answer(answered, Some(7));
+        history.refuse(refused);
+        let fault = history.invoke(0, StateEvent::Fault("store 1 is killed".to_owned()));
+        history.answer(fault, None);
+        let report = "  a = 7\n  b: never applied\n  \\xff: no answer; it may have been applied\n  \
+                      --- store 1 is killed ---\n";
+        assert_eq!(last(&history), report);
+    }
+
+    #[test]
+    fn an_undecided_history_only_passes_with_a_valid_order() {
+        let mut history = History::new();
+        let command = |len| StateEvent::Command(vec![b'x'; len]);
+        let [_, _, refused, answered] = [2, 1, 2, 4].map(|len| history.invoke(1, command(len)));
+        history.refuse(refused);
+        history.answer(answered, Some(6.0));
+        history.invoke(1, command(2));
+        assert_eq!(judge::<Sum>(&history, &[0, 3], 0), Ok(()));
+
+        // A wrong answer, then a command that is lost, repeated, refused, or from the future.
+        for order in [&[3][..], &[0], &[1, 1, 3], &[2, 3], &[4, 3]] {
+            assert!(judge::<Sum>(&history, order, 0).unwrap_err().contains("undecided"));
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! A test that doesn't do what it says fails.
+
+use harness::filter::{Delay, Drop, Duplicate, Lossy, Which};
+use harness::{Cluster, Op, RegionId, StoreId, ms};
+
+use crate::reports::{Failed, fails, panic_of};
+
+const ONE: StoreId = StoreId(1);
+const TWO: StoreId = StoreId(2);
+const NEXT: StoreId = StoreId(4);
+
+#[test]
+fn a_store_must_exist() {
+    let calls: [fn(&mut Cluster, StoreId); 17] = [
+        |cluster, store| cluster.partition(&[ONE], &[TWO, store]),
+        |cluster, store| cluster.isolate(store),
+        |cluster, store| cluster.add_filter(Drop(Which::all().to(store))),
+        |cluster, store| cluster.add_filter(Delay::new(Which::all().from(store), 0..1, 1)),
+        |cluster, store| cluster.add_filter(Duplicate::new(Which::all().to(store), 0..1, 1)),
+        |cluster, store| cluster.stop_server(store),
+        |cluster, store| cluster.crash_server(store),
+        |cluster, store| cluster.start_server(store),
+        |cluster, store| cluster.transfer_leader(store),
+        |cluster, store| cluster.barrier_on(store),
+        |cluster, store| cluster.must_get_none_on(store, "k"),
+        |cluster, store| cluster.must_none_peer(RegionId::FIRST, store),
+        |cluster, store| cluster.must_leave(store),
+        |cluster, store| _ = cluster.submit(store, Op::get("k").into()),
+        |cluster, store| _ = cluster.route(store, Op::get("k").into()),
+        |cluster, store| _ = cluster.call_command(store, Op::get("k").into()),
+        |cluster, store| _ = cluster.route_within(store, Op::get("k").into(), ms(10)),
+    ];
+    for call in calls {
+        for store in [0, 9] {
+            fails(|| call(&mut Cluster::sim(3, 1), StoreId(store)))
+                .says(&[&format!("there is no store {store}; the cluster has stores 1, 2 and 3")]);
+        }
+    }
+}
+
+#[test]
+fn other_mistakes_say_what_is_wrong() {
+    let cluster = || Cluster::sim(3, 1);
+    let (stopped, mut without_one) = ("store 1 is down", cluster());
+    without_one.stop_server(ONE);
+
+    fails(|| without_one.must_get_none_on(ONE, "k")).says(&[stopped]);
+    fails(|| cluster().partition(&[ONE, TWO], &[TWO])).says(&["store 2 is on both sides"]);
+    fails(|| cluster().partition(&[ONE], &[])).says(&["one side of the partition is empty"]);
+    fails(|| cluster().turn_to(RegionId(5))).says(&["there is no region 5"]);
+    fails(|| _ = Cluster::sim(0, 1)).says(&["at least one store"]);
+    fails(|| _ = Lossy::new(101, 1)).says(&["more than 100 percent"]);
+    let (long, short) = (ms(9), ms(1));
+    fails(|| _ = Delay::new(Which::all(), long..short, 1)).says(&["reversed"]);
+}
+
+#[test]
+fn a_filter_can_name_the_next_store_only_if_that_joins() {
+    let (report, _) = panic_of(|| Cluster::sim(3, 1).isolate(NEXT));
+    Failed::of(report).says(&["there is no store 4, which tests/tests/cluster/mistakes.rs:"]);
+
+    let mut cluster = Cluster::sim(3, 1);
+    cluster.add_filter(Drop(Which::all().to(NEXT).times(1)));
+    assert_eq!(cluster.must_join(None), NEXT);
+}
+
+#[test]
+fn a_random_division_of_all_stores_can_leave_one_side_empty() {
+    let mut cluster = Cluster::sim(3, 1);
+    cluster.partition(&cluster.stores(), &[]);
+    cluster.must_put("k", "v");
+    cluster.must_agree();
+}
+
+#[test]
+fn waiting_for_one_answer_loses_no_other() {
+    let mut cluster = Cluster::sim(3, 1);
+    let leader = cluster.wait_leader();
+    let ticket = cluster.submit(leader, Op::put("k", "v").into());
+    cluster.must_put("other", "v");
+
+    assert!(matches!(cluster.poll(), Some((of, Ok(_))) if of == ticket));
+    assert_eq!(cluster.poll(), None);
+}

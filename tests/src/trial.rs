@@ -86,7 +86,7 @@ where
 
         let answers = match run.run(&draw, &mut report) {
             Ok(()) => run.stores.check_history(),
-            Err(why) => Err(format!("{why}\nWhat happened last:\n{}", run.stores.last_events())),
+            Err(why) => Err(format!("{why}\n{}", run.stores.last_events())),
         };
         report.answers += answers.map_err(|why| {
             let what = format!("seed {seed}: {why}");

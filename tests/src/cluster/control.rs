@@ -171,7 +171,7 @@ impl {
     pub fn barrier_on(&mut self, store: StoreId) {
         self.check_store(store);
         let leader = self.wait_leader();
-        let commit = self.status(leader).map_or(0, |status| status.commit);
+        let commit = self.commit_index(leader);
         self.wait_for(&format!("store {store} to apply entry {commit}"), |cluster| {
             cluster.status(store).filter(|status| status.applied >= commit).map(drop)
         });

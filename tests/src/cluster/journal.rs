@@ -76,7 +76,7 @@ impl<B: Simulation> Journal<B> {
     /// Writes the page of a failed run. Returns two lines: the seed, and where the page is.
     pub(super) fn conclude(&self, world: &SimWorld<B::Subject>, failure: Failure<'_>) -> String {
         let options = world.options();
-        let what = failure.what.lines().next().unwrap_or("The test has failed");
+        let what = &failure.headline();
         let (page, note) = match &options.recorder {
             Some(recorder) => {
                 recorder.violated(what);

@@ -57,6 +57,7 @@ pub use control::Patience;
 use crossbeam::channel::{Receiver, Sender, unbounded};
 use kv_db::service::KvService;
 use kv_db::{Answer, KvCallback, Op, Request};
+use raft::Index;
 use raftstore::{RegionId, StoreId};
 pub use requests::{ClusterLink, Ticket};
 pub use scenario::{Scenario, TestedState};
@@ -172,6 +173,12 @@ impl Cluster {
 
     fn region(&self) -> RegionId {
         self.region
+    }
+
+    /// On threads, a status is as of the last tick, and may lack writes that were acknowledged since.
+    fn commit_index(&self, leader: StoreId) -> Index {
+        let applied = self.back.state(leader, self.region).map_or(0, |(applied, _)| applied);
+        self.status(leader).map_or(0, |status| status.commit).max(applied)
     }
 
     /// Like `check_store`, but also accepts the store that joins next, provided that it does.

@@ -12,6 +12,9 @@ const STORES_MAX: usize = 7;
 const OBSTACLES_MAX: usize = 8;
 const LINE_CHARS_MAX: usize = 400;
 
+/// The line before a list of commands and faults.
+pub(super) const LAST_EVENTS: &str = "What happened last:";
+
 #[derive(Clone, Copy)]
 pub(crate) struct Failure<'a> {
     /// Empty if the test has panicked by itself, and has thus printed it.
@@ -23,6 +26,13 @@ pub(crate) struct Failure<'a> {
 impl Failure<'_> {
     pub(crate) fn new(what: &str) -> Failure<'_> {
         Failure { what, waited_since: None }
+    }
+
+    /// Returns the start of what has failed, for the last event of a page.
+    pub(super) fn headline(&self) -> String {
+        let lines = self.what.lines().take_while(|line| !line.starts_with(LAST_EVENTS));
+        let lines = shorten(lines.take(3).map(str::to_owned).collect(), 3, "lines");
+        if lines.is_empty() { "The test has panicked".to_owned() } else { lines.join(" ") }
     }
 }
 

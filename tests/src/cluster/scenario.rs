@@ -12,6 +12,7 @@ use std::fmt::Debug;
 use std::panic::Location;
 use std::time::Duration;
 
+use raft::Index;
 use raftstore::{RegionId, ReplicaError, State, StoreId};
 
 pub(crate) use self::clients::StateRequest;
@@ -90,6 +91,10 @@ impl<S: TestedState> Scenario<S> {
 
     pub(super) fn region(&self) -> RegionId {
         RegionId::FIRST
+    }
+
+    pub(super) fn commit_index(&self, leader: StoreId) -> Index {
+        self.status(leader).map_or(0, |status| status.commit)
     }
 
     #[track_caller]

@@ -43,6 +43,15 @@ fn put_get_delete_scan(cluster: &mut Cluster) {
     assert_eq!(cluster.scan("", "").len(), 19);
 }
 
+fn barrier_covers_acknowledged_writes(cluster: &mut Cluster) {
+    for round in 0..10 {
+        let (value, store) = (round.to_string(), StoreId(round % 3 + 1));
+        cluster.must_put("k", value.clone());
+        cluster.barrier_on(store);
+        assert_eq!(cluster.peek(store, kv_db::Cf::Default, b"k"), Some(value.into()));
+    }
+}
+
 /// TinyKV's OnePartition2B, first half: the leader is in the majority.
 fn leader_with_the_majority(cluster: &mut Cluster) {
     cluster.must_put("k1", "v1");
@@ -189,6 +198,7 @@ fn a_long_key_gets_its_true_size(cluster: &mut Cluster) {
 
 on_both_backends! {
     seeds = 1;
+    barrier_covers_acknowledged_writes: sim_barrier, threads_barrier;
     a_long_key_gets_its_true_size: sim_a_long_key_gets_its_true_size, threads_a_long_key_gets_its_true_size;
 }
 

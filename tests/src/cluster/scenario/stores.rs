@@ -15,7 +15,7 @@ use super::clients::{StateClients, StateRequest};
 use super::compared::Compared;
 use super::ordered::Ordered;
 use crate::cluster::journal::{self, Journal, Simulation};
-use crate::cluster::report::{Failure, report};
+use crate::cluster::report::{Failure, LAST_EVENTS, report};
 use crate::cluster::{StopMode, Ticket};
 use crate::filter::MessageFilter;
 use crate::sim::{SimFailure, SimOptions, SimWorld, Time};
@@ -94,7 +94,7 @@ impl<S: TestedState> StateStores<S> {
 
     /// Returns the last commands and notes, one per line.
     pub(crate) fn last_events(&self) -> String {
-        last(&self.clients.history)
+        format!("{LAST_EVENTS}\n{}", last(&self.clients.history))
     }
 
     /// Returns the report of a failed test.

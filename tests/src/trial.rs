@@ -207,10 +207,7 @@ impl<S: TestedState> TrialRun<S> {
 impl<S: TestedState> Drop for TrialRun<S> {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let what = format!(
-                "The trial has panicked. What happened last:\n{}",
-                self.stores.last_events()
-            );
+            let what = self.stores.last_events();
             eprintln!("{}", self.stores.explain(Failure::new(&what), RegionId::FIRST));
         }
     }

@@ -2,6 +2,7 @@
 //!
 //! * [`cluster`]: Raft nodes in a single thread, with direct message delivery.
 //! * [`cells`]: measuring workloads alternately, and printing the results.
+//! * [`delay`]: a network's delay between nodes in one process.
 //! * [`core`], [`idle`], [`memory`], and everything in `store`: the workloads. Each one is a subcommand of
 //!   `figures`. Without the feature `store`, only those of the core are built, which takes seconds.
 //!
@@ -13,6 +14,7 @@ pub mod against;
 pub mod cells;
 pub mod cluster;
 pub mod core;
+pub mod delay;
 pub mod idle;
 pub mod memory;
 pub mod options;

@@ -8,6 +8,7 @@ use clap::{Args, Parser, Subcommand};
 
 use crate::against::OtherRaft;
 use crate::cluster::Propose;
+use crate::delay::RoundTrip;
 
 #[doc(hidden)]
 pub use crate::compat::options::*;
@@ -61,6 +62,10 @@ pub struct FigureOptions {
     /// Numbers of writes in flight.
     #[arg(long, value_delimiter = ',')]
     clients: Vec<usize>,
+    /// `e2e`: round trips between the stores in milliseconds, such as 0,0.5,5
+    #[arg(long, value_name = "MS", value_delimiter = ',', default_value = "0")]
+    #[arg(allow_negative_numbers = true)]
+    round_trip: Vec<RoundTrip>,
     /// Directory for the logs being measured.
     #[arg(long, default_value = "figures-data")]
     pub dir: PathBuf,
@@ -157,6 +162,15 @@ impl FigureOptions {
     #[must_use]
     pub fn clients(&self, default: &[usize]) -> Vec<usize> {
         or(&self.clients, default)
+    }
+
+    /// Returns the round trips between the stores, in ascending order and without repetitions.
+    #[must_use]
+    pub fn round_trips(&self) -> Vec<RoundTrip> {
+        let mut round_trips = self.round_trip.clone();
+        round_trips.sort_unstable();
+        round_trips.dedup();
+        round_trips
     }
 
     /// The number of nodes.

@@ -11,6 +11,7 @@ pub mod catchup;
 pub mod device;
 pub mod e2e;
 pub mod floor;
+mod network;
 pub mod recovery;
 pub mod regions;
 pub mod scripts;

@@ -1,9 +1,9 @@
 //! `e2e`: three stores in one process, each with its own log. A single client thread keeps a
 //! constant number of writes in flight, and measures how long it takes until each is applied.
 //!
-//! The stores are complete, with all of their threads, but exchange messages through channels.
-//! Their state machine does nothing but validate commands, so the results cover everything except
-//! for the storage engine.
+//! The stores are complete, with all of their threads, but exchange messages through channels,
+//! with or without a [delay](crate::delay). Their state machine does nothing but validate commands,
+//! so the results cover everything except for the storage engine.
 
 use std::cell::RefCell;
 use std::collections::{HashMap, VecDeque};
@@ -24,7 +24,6 @@ use raftstore::machine::Halt;
 use raftstore::node::{NodeConfig, NodeHandle, Proposal};
 use raftstore::start::Directory;
 use raftstore::store::StoreConfig;
-use raftstore::transport::local::Network;
 use raftstore::wal::WalOptions;
 use raftstore::{
     Callback, Effects, Epoch, Machine, RecoveredRegion, Refusal, Region, RegionId, StoreId, Unknown,
@@ -32,8 +31,10 @@ use raftstore::{
 
 use crate::against::{DIRECT, UNSYNCED};
 use crate::cells::{self, Cell, Figure, Latencies, figure, noise};
+use crate::delay::RoundTrip;
 use crate::options::FigureOptions;
-use crate::store::device;
+use crate::store::network::DelayedNetwork;
+use crate::store::{device, floor};
 
 const STORES: [StoreId; 3] = [StoreId(1), StoreId(2), StoreId(3)];
 
@@ -157,7 +158,14 @@ impl Stores {
     /// Starts the stores with empty logs in `dir`.
     #[must_use]
     pub fn start(dir: &Path, open: OpenDisk) -> Stores {
-        let network = Network::new();
+        Stores::start_with_delay(dir, open, RoundTrip::ZERO)
+    }
+
+    /// Starts the stores like [`Stores::start`], a round trip apart from each other. The client has
+    /// no delay to the leader.
+    #[must_use]
+    pub fn start_with_delay(dir: &Path, open: OpenDisk, round_trip: RoundTrip) -> Stores {
+        let network = DelayedNetwork::new(round_trip);
         let start = |store: StoreId| {
             let directory = open_log(dir, open, store);
             let config = NodeConfig::new(StoreConfig::new(store));
@@ -176,7 +184,7 @@ impl Stores {
             for other in &nodes[1..] {
                 other.transfer_leader(RegionId::FIRST, Some(STORES[0]));
             }
-            std::thread::sleep(Duration::from_millis(100));
+            std::thread::sleep(Duration::from_millis(100) + 3 * round_trip.duration());
         }
         let (answer_to, answers) = unbounded();
         let answer_to = Box::leak(Box::new(answer_to));
@@ -271,47 +279,76 @@ fn fresh(base: &Path, name: &str) -> PathBuf {
     path
 }
 
-/// Runs the measurement for each number of writes in flight.
+/// Runs the measurement for each round trip and number of writes in flight.
 pub fn run(options: &FigureOptions) {
     let time = options.time(0.7);
     let mut cells = Vec::new();
-    let mut running = Vec::new();
+    let mut clusters = Vec::new();
     for (name, open) in variants() {
         // The kernel writes this log back later, which would disturb other measurements.
         if name == UNSYNCED && !options.filter.iter().any(|part| part.contains("unsynced")) {
             continue;
         }
-        // All rounds of a variant share a cluster (started by the first one).
-        let stores: Rc<RefCell<Option<Stores>>> = Rc::default();
-        running.push(Rc::clone(&stores));
-        let dir = fresh(&options.dir, &format!("e2e-{name}"));
-        for payload in options.payloads(&[256]) {
-            for window in options.clients(&[1, 64, 512, 4096]) {
-                let (stores, dir) = (Rc::clone(&stores), dir.clone());
-                let bytes = noise(payload, 17);
-                cells.push(Cell::new(format!("e2e/{name}/n3/p{payload}/c{window}"), move || {
-                    let mut stores = stores.borrow_mut();
-                    let stores = stores.get_or_insert_with(|| Stores::start(&dir, open));
-                    stores.drive(window, &bytes, time / 10);
-                    let before = device::bytes_written();
-                    let (writes, elapsed, latencies) = stores.drive(window, &bytes, time);
-                    let device = device::bytes_written() - before;
-                    let mut figures = figures(writes, elapsed, latencies);
-                    let per_byte = device as f64 / (writes * payload as u64) as f64;
-                    figures.push(figure("device_bytes_per_byte", per_byte, "ratio"));
-                    figures
-                }));
+        for round_trip in options.round_trips() {
+            let dir = fresh(&options.dir, &format!("e2e-{name}-{round_trip}"));
+            let is_synced = name != UNSYNCED;
+            let cluster = SharedStores { dir, open, round_trip, is_synced, stores: None };
+            let cluster = Rc::new(RefCell::new(cluster));
+            for payload in options.payloads(&[256]) {
+                for window in options.clients(&[1, 64, 512, 4096]) {
+                    let name = format!("e2e/{name}/n3/p{payload}/c{window}{}", round_trip.suffix());
+                    let cluster = Rc::clone(&cluster);
+                    let bytes = noise(payload, 17);
+                    let measure = move || cluster.borrow_mut().measure(window, &bytes, time);
+                    cells.push(Cell::new(name, measure));
+                }
             }
+            clusters.push(cluster);
         }
     }
+
     cells::run(cells, options.rounds(5), options);
-    for stores in running {
-        if let Some(stores) = stores.borrow_mut().take() {
+    for cluster in clusters {
+        cluster.borrow_mut().remove();
+    }
+}
+
+/// The cluster for all cells of a variant and a round trip. The first measurement starts it.
+struct SharedStores {
+    dir: PathBuf,
+    open: OpenDisk,
+    round_trip: RoundTrip,
+    is_synced: bool,
+    stores: Option<Stores>,
+}
+
+impl SharedStores {
+    fn measure(&mut self, window: usize, payload: &[u8], time: Duration) -> Vec<Figure> {
+        let SharedStores { dir, open, round_trip, is_synced, stores } = self;
+        // Before the start, since new stores keep the disk busy while they fill their segments.
+        let floor =
+            if *is_synced { floor::commit(dir, *round_trip) } else { round_trip.duration() };
+        let stores =
+            stores.get_or_insert_with(|| Stores::start_with_delay(dir, *open, *round_trip));
+        stores.drive(window, payload, time / 10);
+
+        let before = device::bytes_written();
+        let (writes, elapsed, latencies) = stores.drive(window, payload, time);
+        let device = device::bytes_written() - before;
+
+        let mut figures = figures(writes, elapsed, latencies);
+        figures.push(figure("floor", floor.as_secs_f64() * 1e6, "us"));
+        let per_byte = device as f64 / (writes * payload.len() as u64) as f64;
+        figures.push(figure("device_bytes_per_byte", per_byte, "ratio"));
+        figures
+    }
+
+    /// Stops the stores, and deletes their logs.
+    fn remove(&mut self) {
+        if let Some(stores) = self.stores.take() {
             stores.stop();
         }
-    }
-    for (name, _) in variants() {
-        fresh(&options.dir, &format!("e2e-{name}"));
+        let _ = std::fs::remove_dir_all(&self.dir);
     }
 }
 
@@ -334,6 +371,15 @@ mod tests {
         stores.commit(64, &[7; 256], 100);
         stores.commit(64, &[7; 256], 10);
         assert_eq!(stores.next - 1, writes + 110);
+        stores.stop();
+    }
+
+    #[test]
+    fn no_write_is_faster_than_the_round_trip() {
+        let dir = tempfile::tempdir().unwrap();
+        let round_trip = RoundTrip::from_micros(20_000);
+        let mut stores = Stores::start_with_delay(dir.path(), open_directory, round_trip);
+        assert!(stores.commit(1, &[7; 256], 3) >= 3 * round_trip.duration());
         stores.stop();
     }
 }

@@ -19,6 +19,7 @@ use crossbeam::channel::{Receiver, Sender, bounded, unbounded};
 use raftstore::disk::{DirDisk, Disk, LogFile, WriteRoute};
 
 use crate::cells::{self, Cell, Figure, Latencies};
+use crate::delay::RoundTrip;
 use crate::options::FigureOptions;
 
 const BLOCK: [u8; 4096] = [0x5a; 4096];
@@ -26,21 +27,21 @@ const BLOCK: [u8; 4096] = [0x5a; 4096];
 /// After this many syncs, the files are full.
 const SYNCS_MAX: usize = 8192;
 
-/// A log file that is written sequentially, like that of a store.
+/// A log file that is written sequentially, like that of a store. It takes the direct route, which
+/// is the fastest.
 struct FloorLog {
     file: Box<dyn LogFile>,
     left: usize,
 }
 
 impl FloorLog {
-    fn create(dir: &Path) -> FloorLog {
+    fn create(dir: &Path, syncs: usize) -> FloorLog {
         let _ = std::fs::remove_dir_all(dir);
-        let disk =
-            DirDisk::open_with(dir, WriteRoute::default()).expect("the directory is writable");
-        disk.create_log("log", (SYNCS_MAX * BLOCK.len()) as u64, &|_| true)
+        let disk = DirDisk::open_with(dir, WriteRoute::Direct).expect("the directory is writable");
+        disk.create_log("log", (syncs * BLOCK.len()) as u64, &|_| true)
             .expect("the disk has space");
         let file = disk.append_log("log").expect("the file was just created");
-        FloorLog { file, left: SYNCS_MAX }
+        FloorLog { file, left: syncs }
     }
 
     /// Appends and syncs a block. Returns false if the file is full.
@@ -74,10 +75,22 @@ impl FloorWriter {
     }
 }
 
+/// Returns the floor of a synced commit: the round trip, and the median time of a direct sync in
+/// `dir`, which it measures for at most 50 ms.
+#[must_use]
+pub fn commit(dir: &Path, round_trip: RoundTrip) -> Duration {
+    let dir = dir.join("floor");
+    let figures = one(&dir, Duration::from_millis(50), 256);
+    let _ = std::fs::remove_dir_all(&dir);
+
+    let median = figures.iter().find(|figure| figure.metric == "p50").expect("at least one sync");
+    round_trip.duration() + Duration::from_secs_f64(median.value / 1e6)
+}
+
 /// Measures one sync after the other on a single thread.
-fn one(dir: &Path, time: Duration) -> Vec<Figure> {
+fn one(dir: &Path, time: Duration, syncs_max: usize) -> Vec<Figure> {
     let (mut log, begin, mut latencies) =
-        (FloorLog::create(dir), Instant::now(), Latencies::default());
+        (FloorLog::create(dir, syncs_max), Instant::now(), Latencies::default());
     // At least one, even if it takes longer than `time`.
     loop {
         let start = Instant::now();
@@ -96,8 +109,9 @@ fn one(dir: &Path, time: Duration) -> Vec<Figure> {
 /// (i.e. a majority).
 fn second_of_three(dir: &Path, time: Duration) -> Vec<Figure> {
     let (done, reports) = unbounded();
-    let writer =
-        |n: usize| FloorWriter::start(FloorLog::create(&dir.join(n.to_string())), done.clone());
+    let writer = |n: usize| {
+        FloorWriter::start(FloorLog::create(&dir.join(n.to_string()), SYNCS_MAX), done.clone())
+    };
     let writers: Vec<FloorWriter> = (0..3).map(writer).collect();
     // Once all writers have stopped, receiving must fail.
     drop(done);
@@ -153,7 +167,7 @@ pub fn run(options: &FigureOptions) {
     let dir = options.dir.join("floor");
     let (one_dir, three_dir) = (dir.clone(), dir.clone());
     let cells = vec![
-        Cell::new("floor/raftkv/sync", move || one(&one_dir, time)),
+        Cell::new("floor/raftkv/sync", move || one(&one_dir, time, SYNCS_MAX)),
         Cell::new("floor/raftkv/second-of-three", move || second_of_three(&three_dir, time)),
         Cell::new("floor/raftkv/hand-over", move || hand_over(time)),
     ];
@@ -178,7 +192,9 @@ mod tests {
     fn every_cell_has_figures() {
         let dir = tempfile::tempdir().unwrap();
         let time = Duration::from_millis(20);
-        for figures in [one(dir.path(), time), second_of_three(dir.path(), time), hand_over(time)] {
+        for figures in
+            [one(dir.path(), time, 9), second_of_three(dir.path(), time), hand_over(time)]
+        {
             assert!(figures.iter().all(|figure| figure.value > 0.0) && figures.len() == 2);
         }
     }

@@ -1,12 +1,12 @@
 //! Log files that are written through their mapping.
 //!
 //! ```text
-//!  file  [ appended        | in the page cache | not in it     | as the last use left it ]
-//!                          end                 cached          evicted
+//!  file  [ synced | appended | prepared | not in the page cache, or in unknown folios ]
+//!                            end        cached
 //! ```
 //!
-//! A record is encoded straight into the mapping, and `fdatasync` makes it durable. The rest of
-//! this module decides which pages the record finds there.
+//! A record is encoded straight into the mapping, and `msync` makes it durable. The rest of this
+//! module decides which pages the record finds there.
 //!
 //! The kernel caches files in *folios* of 4 KiB to 2 MiB, and a store through a mapping makes an
 //! entire folio dirty. If the folio is larger than the record, the sync writes all of it, including
@@ -14,12 +14,15 @@
 //! small pieces of memory, which takes twice as long. So folios must fit the record:
 //!
 //! - Whatever the cache holds ahead of the writer is evicted, since its folios have unknown sizes.
-//! - While records are small, single pages are read ahead, and an append needs no system call.
-//! - Otherwise, zeros are written where the record will be. The kernel builds the largest folios
-//!   that fit a write, and reads nothing for it. The record replaces the zeros before the sync.
+//! - Zeros are written where the record will be. The kernel builds the largest folios that fit a
+//!   write, and reads nothing for it. The record replaces the zeros before the sync.
+//! - While records are small, single pages are *prepared* for several of them at once: they are
+//!   filled with zeros and made writable, so that an append needs neither a system call nor a page
+//!   fault. A sync does this while it waits for the device. It leaves the prepared pages dirty, and
+//!   if the kernel writes them early, that only costs a fault.
 //!
 //! A page fault can only report a full disk with a bus error (W16), but writing the zeros returns
-//! an error. So unless the file's blocks are certain to be its own, small records get zeros too.
+//! an error. So unless the file's blocks are certain to be its own, no pages are prepared.
 
 use std::fs;
 use std::io::{self, IoSlice};
@@ -30,16 +33,13 @@ use std::sync::Arc;
 use rustix::io::{pwritev, retry_on_intr};
 
 use super::file_system::FileSystem;
+use super::lookahead::Lookahead;
 use super::mapping::AppendMap;
 use super::{LogFile, LogView, check_whole_blocks};
 use crate::platform;
 
-/// From this size on, single pages cost more than a system call that avoids them.
-const LARGE_BYTES: usize = 16 << 10;
-/// Pages are read ahead after this many small records in a row.
-const SMALL_RUN: u32 = 8;
-/// A longer read delays the sync that follows it.
-const READ_AHEAD_BYTES: usize = 32 << 10;
+/// From this size on, it pays to release the pages of a sync.
+const RELEASE_BYTES: usize = 16 << 10;
 /// A folio is only evicted if all of it is in the range.
 const FOLIO_BYTES_MAX: usize = 2 << 20;
 
@@ -50,12 +50,10 @@ static ZEROS: [u8; 16 << 10] = [0; 16 << 10];
 pub(super) struct MappedLog {
     file: fs::File,
     map: AppendMap,
-    /// Overwriting the file needs no space.
-    is_allocated: bool,
-    /// The number of small records since the last large one.
-    small_run: u32,
-    /// Offsets, see the module.
+    lookahead: Lookahead,
+    /// The pages from the end of the records up to this offset are ready for more.
     cached: usize,
+    /// Whatever the cache held from `cached` up to this offset was evicted.
     evicted: usize,
     /// The pages before this offset have left the writer's page table.
     released: usize,
@@ -67,12 +65,12 @@ impl MappedLog {
         // Tools that copy a directory may turn the zeros of a spare file into holes.
         let metadata = file.metadata()?;
         let has_holes = metadata.blocks() * 512 < metadata.len();
+        let is_allocated = file_system == FileSystem::InPlace && !has_holes;
 
         Ok(MappedLog {
             map: AppendMap::new(&file)?,
             file,
-            is_allocated: file_system == FileSystem::InPlace && !has_holes,
-            small_run: SMALL_RUN,
+            lookahead: Lookahead::new(if is_allocated { metadata.len() as usize } else { 0 }),
             cached: 0,
             evicted: 0,
             released: 0,
@@ -81,26 +79,39 @@ impl MappedLog {
 
     /// Provides the pages for the next `len` bytes.
     fn populate(&mut self, len: usize) -> io::Result<()> {
-        let end = self.map.end() + len;
+        self.lookahead.note_record(len);
+        if let Some(pages) = self.lookahead.wanted(self.map.end()..self.cached, len) {
+            self.prepare(pages);
+        }
 
-        let horizon = (end + 2 * READ_AHEAD_BYTES).next_multiple_of(FOLIO_BYTES_MAX);
+        let end = self.map.end() + len;
+        if self.cached < end {
+            self.evict(end);
+            self.write_zeros(self.cached..end)?;
+            self.cached = end;
+        }
+        Ok(())
+    }
+
+    /// Stops at the first error. The append that needs that page tries again, and reports it.
+    fn prepare(&mut self, pages: Range<usize>) {
+        self.evict(pages.end);
+        self.cached = self.map.prepare(&self.file, pages);
+    }
+
+    /// Evicts the folios from `cached` up to `end`.
+    fn evict(&mut self, end: usize) {
+        let horizon = end.next_multiple_of(FOLIO_BYTES_MAX);
         if self.evicted < horizon {
             platform::evict(&self.file, self.evicted..horizon);
             self.evicted = horizon;
         }
+    }
 
-        if self.cached < end {
-            self.write_zeros(self.cached..end)?;
-            self.cached = end;
-        }
-
-        self.small_run = if len < LARGE_BYTES { self.small_run.saturating_add(1) } else { 0 };
-        let is_running_out = self.cached < end + 2 * LARGE_BYTES;
-        if self.is_allocated && self.small_run >= SMALL_RUN && is_running_out {
-            platform::prefetch(&self.file, self.cached..self.cached + READ_AHEAD_BYTES);
-            self.cached += READ_AHEAD_BYTES;
-        }
-        Ok(())
+    /// Takes the records' pages out of the writer's page table.
+    fn release(&mut self) {
+        self.map.release(self.released..self.map.end());
+        self.released = self.map.end();
     }
 
     fn write_zeros(&self, mut range: Range<usize>) -> io::Result<()> {
@@ -144,12 +155,18 @@ impl LogFile for MappedLog {
     }
 
     fn sync(&mut self) -> io::Result<()> {
+        let unsynced = self.map.unsynced();
+
         // Writeback protects each mapped page, and interrupts the other cores every time.
         // Releasing the pages first interrupts them once.
-        let end = self.map.end();
-        if end - self.released >= LARGE_BYTES {
-            self.map.release(self.released..end);
-            self.released = end;
+        if unsynced.len() >= RELEASE_BYTES {
+            self.release();
+        }
+
+        if let Some(pages) = self.lookahead.wanted(unsynced.end..self.cached, unsynced.len()) {
+            platform::start_writing(&self.file, unsynced)?;
+            self.release();
+            self.prepare(pages);
         }
 
         self.map.sync(&self.file)
@@ -163,7 +180,8 @@ impl LogFile for MappedLog {
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
     use super::*;
-    use crate::disk::{DirDisk, Disk, WriteRoute};
+    use crate::disk::lookahead::AHEAD_BYTES_MAX;
+    use crate::disk::{DirDisk, WriteRoute};
 
     const FILE_BYTES: usize = 8 << 20;
 
@@ -181,57 +199,127 @@ mod tests {
         (dir, disk)
     }
 
+    /// Opens the file of [`used_log`] as if it were on this kind of file system.
+    fn open(dir: &tempfile::TempDir, file_system: FileSystem) -> MappedLog {
+        let file = fs::File::options().read(true).write(true).open(dir.path().join("log"));
+        MappedLog::new(file.expect("opens"), file_system).expect("maps")
+    }
+
+    /// Appends and syncs a record several times, and checks how much that sends to the device.
+    fn assert_written_once(log: &mut MappedLog, record: &[u8], times: usize) {
+        let before = counter("write_bytes");
+        for _ in 0..times {
+            log.append(record).expect("fits");
+            log.sync().expect("syncs");
+        }
+
+        if let (Some(before), Some(now)) = (before, counter("write_bytes")) {
+            // Another process that syncs the disk can flush the zeros. The inode counts too, and so
+            // do pages that were prepared for later records.
+            let most = times * (2 * record.len() + 2 * 4096) + AHEAD_BYTES_MAX;
+            assert!(now - before <= most, "{} for {times} of {}", now - before, record.len());
+        }
+    }
+
+    /// Returns the kind of file system, unless the log isn't mapped there.
+    fn mapped_file_system(dir: &tempfile::TempDir) -> Option<FileSystem> {
+        let found = FileSystem::of(dir.path()).expect("it is there");
+        found.mapping_hazard().is_none().then_some(found)
+    }
+
     #[test]
     fn appends_of_changing_sizes_send_each_byte_to_the_device_once() {
-        let (_dir, disk) = used_log();
-        let mut log = disk.append_log("log").expect("opens");
+        let (dir, disk) = used_log();
+        let Some(file_system) = mapped_file_system(&dir) else { return };
+        let mut log = open(&dir, file_system);
         let mut rng = fastrand::Rng::with_seed(1);
         let mut content = Vec::new();
 
         for (blocks, times) in [(1, 40), (300, 1), (1, 3), (5, 9), (2, 40), (600, 1), (1, 20)] {
-            for _ in 0..times {
-                let mut record = vec![0; blocks * 4096];
-                rng.fill(&mut record);
-                let before = counter("write_bytes");
-                log.append(&record).expect("fits");
-                log.sync().expect("syncs");
-
-                let is_mapped = disk.write_route() == Some(WriteRoute::Mapped);
-                if let (true, Some(before), Some(now)) = (is_mapped, before, counter("write_bytes"))
-                {
-                    // Another process that syncs the disk can flush the zeros. The inode counts too.
-                    let most = 2 * record.len() + 2 * 4096;
-                    assert!(now - before <= most, "{} for {blocks} blocks", now - before);
-                }
-                content.extend(record);
-            }
+            let mut record = vec![0; blocks * 4096];
+            rng.fill(&mut record);
+            assert_written_once(&mut log, &record, times);
+            content.extend(record.repeat(times));
         }
 
         assert!(log.view().after(0).expect("appended") == content);
+        content.resize(log.cached, 0);
         content.resize(FILE_BYTES, 9);
         assert!(crate::disk::read(&disk, "log").expect("reads") == Some(content));
     }
 
+    /// Returns how much of the writer's mapping is dirty.
+    fn dirty_bytes(dir: &tempfile::TempDir) -> usize {
+        let maps = fs::read_to_string("/proc/self/smaps").expect("Linux has it");
+        let name = dir.path().file_name().and_then(|name| name.to_str()).expect("a plain name");
+        let lines = maps.lines().skip_while(|line| !line.contains(name) || !line.contains("rw-s"));
+        let sizes = lines.filter_map(|line| line.split_once("_Dirty:")?.1.strip_suffix(" kB"));
+        // Shared and private pages.
+        sizes.take(2).map(|size| size.trim().parse::<usize>().expect("a number") << 10).sum()
+    }
+
+    #[test]
+    fn a_sync_leaves_no_record_dirty() {
+        let (dir, _) = used_log();
+        let is_on_disk = counter("write_bytes").is_some_and(|bytes| bytes >= FILE_BYTES);
+        let Some(file_system) = mapped_file_system(&dir).filter(|_| is_on_disk) else { return };
+        let mut log = open(&dir, file_system);
+
+        for round in 0..60 {
+            (0..=round % 3).for_each(|_| log.append(&[1; 4096]).expect("fits"));
+            log.sync().expect("syncs");
+            assert!(dirty_bytes(&dir) <= log.cached - log.map.end(), "round {round}");
+        }
+    }
+
+    #[test]
+    fn small_appends_between_syncs_make_no_write_calls() {
+        let (dir, _) = used_log();
+        let mut log = open(&dir, FileSystem::InPlace);
+        log.append(&[1; 4096]).expect("fits");
+
+        for _ in 0..100 {
+            log.sync().expect("syncs");
+            let before = counter("syscw");
+            log.append(&[2; 4096]).expect("fits");
+            assert_eq!(counter("syscw"), before);
+        }
+    }
+
     /// Only a write call can report a full disk (W16).
     #[test]
-    fn small_appends_make_no_write_calls_unless_they_may_need_space() {
-        let write_calls = |file_system, has_holes| {
+    fn no_pages_are_prepared_if_they_may_need_space() {
+        let prepares = |file_system, has_holes| {
             let (dir, _) = used_log();
-            let file = fs::File::options().read(true).write(true).open(dir.path().join("log"));
-            let file = file.expect("opens");
             if has_holes {
-                file.set_len(2 * FILE_BYTES as u64).expect("grows");
+                let file = fs::File::options().write(true).open(dir.path().join("log"));
+                file.expect("opens").set_len(2 * FILE_BYTES as u64).expect("grows");
             }
-            let mut log = MappedLog::new(file, file_system).expect("maps");
+            let mut log = open(&dir, file_system);
             log.append(&[1; 4096]).expect("fits");
-
-            let before = counter("syscw")?;
-            (0..100).for_each(|_| log.append(&[2; 4096]).expect("fits"));
-            Some(counter("syscw")? - before)
+            let by_append = log.cached > 4096;
+            log.sync().expect("syncs");
+            (by_append, log.cached > 4096)
         };
-        let is_counted = counter("syscw").is_some();
-        assert_eq!(write_calls(FileSystem::InPlace, false), is_counted.then_some(0));
-        assert_eq!(write_calls(FileSystem::InPlace, true), is_counted.then_some(100));
-        assert_eq!(write_calls(FileSystem::Other, false), is_counted.then_some(100));
+        assert_eq!(prepares(FileSystem::InPlace, false), (true, true));
+        assert_eq!(prepares(FileSystem::InPlace, true), (false, false));
+        assert_eq!(prepares(FileSystem::Other, false), (false, false));
+    }
+
+    #[test]
+    fn the_append_that_needs_a_page_reports_why_it_could_not_be_prepared() {
+        let (dir, _) = used_log();
+        let mut log = open(&dir, FileSystem::InPlace);
+        log.append(&[1; 4096]).expect("fits");
+        let prepared = log.cached;
+        // Write calls fail from here on.
+        log.file = fs::File::open(dir.path().join("log")).expect("opens");
+
+        while log.map.end() < prepared {
+            log.append(&[2; 4096]).expect("has its page");
+            log.sync().expect("syncs");
+        }
+        log.append(&[3; 4096]).expect_err("has no page");
+        assert_eq!(log.map.end(), prepared);
     }
 }

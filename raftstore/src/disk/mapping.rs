@@ -1,4 +1,4 @@
-//! Reads and writes log files through `mmap`. On Linux, this is the crate's only unsafe code.
+//! Reads and writes log files through `mmap`.
 //!
 //! Safety relies on each file having a single owner, which writes it sequentially. Everything
 //! before `fixed` is complete and will never change again, and we only hand out bytes from that
@@ -136,12 +136,22 @@ impl AppendMap {
         self.readable.fix((end + len) as u64);
     }
 
+    /// Gets pages ready for appends, and returns up to which offset that has worked.
+    pub(super) fn prepare(&mut self, file: &File, pages: Range<usize>) -> usize {
+        assert!(self.end() <= pages.start, "records are never overwritten");
+        assert!(pages.end <= self.writable.len(), "the pages are within the file");
+        platform::prepare(file, &self.writable, pages)
+    }
+
+    pub(super) fn unsynced(&self) -> Range<usize> {
+        self.synced..self.end()
+    }
+
     /// Makes all appends durable. `file` must be the descriptor behind the mapping, because errors
     /// may not be reported on any other.
     pub(super) fn sync(&mut self, file: &File) -> io::Result<()> {
-        let end = self.end();
-        platform::sync_mapped(file, &self.writable, self.synced..end)?;
-        self.synced = end;
+        platform::sync_mapped(file, &self.writable, self.unsynced())?;
+        self.synced = self.end();
         Ok(())
     }
 

@@ -28,14 +28,15 @@
 //! |---|---|
 //! | [`dir`] | a directory on a real disk |
 //! | `route`, `file_system` | the ways to write a log, and where they are safe |
-//! | `mapped` | log files that are written through their mapping |
+//! | `mapped`, `lookahead` | log files that are written through their mapping, and when they prepare pages |
 //! | `direct` | log files that bypass the page cache |
-//! | `mapping` | the mappings themselves, including all unsafe code |
+//! | `mapping` | the mappings themselves |
 //! | [`sim`] | a simulated disk |
 
 pub mod dir;
 mod direct;
 mod file_system;
+mod lookahead;
 mod mapped;
 mod mapping;
 mod route;

@@ -1,12 +1,13 @@
 //! The system calls of Linux.
+#![allow(unsafe_code, reason = "rustix doesn't wrap all of these calls")]
 
 use std::ffi::c_int;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::num::NonZeroU64;
 use std::ops::Range;
-use std::os::fd::BorrowedFd;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::fd::{AsRawFd, BorrowedFd};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::Duration;
 
@@ -64,10 +65,39 @@ pub(crate) fn open_direct(path: &Path, flags: c_int) -> io::Result<File> {
     OpenOptions::new().read(true).write(true).custom_flags(libc::O_DIRECT | flags).open(path)
 }
 
-/// Makes what was written to a range of the file's mapping durable. Linux tracks such pages like
-/// any other dirty page of the file.
-pub(crate) fn sync_mapped(file: &File, _: &MmapRaw, _: Range<usize>) -> io::Result<()> {
-    file.sync_data()
+/// Makes what was written to a range of the file's mapping durable. This is `fdatasync` for only
+/// that range: it flushes the drive's cache, and reports the file's write errors.
+pub(crate) fn sync_mapped(_: &File, map: &MmapRaw, range: Range<usize>) -> io::Result<()> {
+    map.flush_range(range.start, range.len())
+}
+
+/// Passes a range of a file to the device without waiting. This makes nothing durable.
+pub(crate) fn start_writing(file: &File, range: Range<usize>) -> io::Result<()> {
+    let (start, len) = (range.start as i64, range.len() as i64);
+    // With a flag that waits, this call would consume a write error that the sync must report.
+    let flags = libc::SYNC_FILE_RANGE_WRITE;
+    // SAFETY: the borrow keeps the file open, and the call takes no pointers.
+    if unsafe { libc::sync_file_range(file.as_raw_fd(), start, len, flags) } == 0 {
+        return Ok(());
+    }
+
+    let error = io::Error::last_os_error();
+    // Some sandboxes lack the call. It has done nothing then, and the sync writes the range.
+    let is_missing = matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EPERM));
+    if is_missing { Ok(()) } else { Err(error) }
+}
+
+/// Gets a range of the file's mapping ready to be overwritten, and returns up to which offset that
+/// has worked. The range may lose its contents.
+pub(crate) fn prepare(file: &File, map: &MmapRaw, range: Range<usize>) -> usize {
+    // A single call for several pages would put them into one folio.
+    static PAGE: [u8; 4096] = [0; 4096];
+    let mut pages = range.clone().step_by(PAGE.len());
+    let end = pages.find(|&at| file.write_all_at(&PAGE, at as u64).is_err()).unwrap_or(range.end);
+
+    // If this fails, as it does before Linux 5.14, each page takes a fault when it is first used.
+    let _ = map.advise_range(memmap2::Advice::PopulateWrite, range.start, end - range.start);
+    end
 }
 
 /// Reads a range of a mapping into memory. Before Linux 5.14, this does nothing.
@@ -82,16 +112,8 @@ pub(crate) fn prefer_huge_pages(map: &MmapMut) {
 
 /// Asks the kernel to drop a range of a file from the page cache.
 pub(crate) fn evict(file: &File, range: Range<usize>) {
-    advise(file, range, Advice::DontNeed);
-}
-
-/// Asks the kernel to read a range of a file into the page cache.
-pub(crate) fn prefetch(file: &File, range: Range<usize>) {
-    advise(file, range, Advice::WillNeed);
-}
-
-fn advise(file: &File, range: Range<usize>, advice: Advice) {
-    let _ = fadvise(file, range.start as u64, NonZeroU64::new(range.len() as u64), advice);
+    let len = NonZeroU64::new(range.len() as u64);
+    let _ = fadvise(file, range.start as u64, len, Advice::DontNeed);
 }
 
 impl FileSystem {

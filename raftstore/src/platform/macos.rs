@@ -99,6 +99,17 @@ pub(crate) fn sync_mapped(file: &File, map: &MmapRaw, range: Range<usize>) -> io
     file.sync_data()
 }
 
+/// macOS has no such call, so the sync does all of the writing.
+pub(crate) fn start_writing(_: &File, _: Range<usize>) -> io::Result<()> {
+    Ok(())
+}
+
+/// Only reads the pages. `F_FULLFSYNC` covers the whole file, so it would write any zeros too.
+pub(crate) fn prepare(file: &File, _: &MmapRaw, range: Range<usize>) -> usize {
+    let _ = fcntl_rdadvise(file, range.start as u64, range.len() as u64);
+    range.end
+}
+
 pub(crate) fn populate(map: &MmapRaw, range: Range<usize>) {
     let _ = map.advise_range(Advice::WillNeed, range.start, range.len());
 }
@@ -108,10 +119,6 @@ pub(crate) fn prefer_huge_pages(_: &MmapMut) {}
 
 /// All cached pages have the same size, so the log gains nothing from evicting them.
 pub(crate) fn evict(_: &File, _: Range<usize>) {}
-
-pub(crate) fn prefetch(file: &File, range: Range<usize>) {
-    let _ = fcntl_rdadvise(file, range.start as u64, range.len() as u64);
-}
 
 impl FileSystem {
     pub(crate) fn of(path: &Path) -> io::Result<FileSystem> {

@@ -3,7 +3,8 @@
 //! | | Linux | macOS |
 //! |---|---|---|
 //! | `File::sync_data`, `sync_all` | `fdatasync`, `fsync` | `F_FULLFSYNC`, which flushes the drive's cache |
-//! | before syncing a mapping | nothing | `msync` |
+//! | syncing a mapping | `msync` | `msync`, then `F_FULLFSYNC` |
+//! | preparing pages of a mapping | zeros, then `MADV_POPULATE_WRITE` | `F_RDADVISE` |
 //! | direct writes | `O_DIRECT` | none, so the log uses the written route |
 //! | a clock that counts sleep | `CLOCK_BOOTTIME` | `CLOCK_MONOTONIC_RAW` |
 //! | giving up on a peer | `TCP_USER_TIMEOUT` | `TCP_RXT_CONNDROPTIME` |

@@ -173,7 +173,8 @@ fn unsafe_code_is_confined() {
     for dir in ["raft/src", "raftstore/src", "kv", "tests/src"] {
         all.extend(sources(dir));
     }
-    all.retain(|(path, _)| !path.contains("/mapping") && path != "raftstore/src/platform/macos.rs");
+    let systems = ["raftstore/src/platform/linux.rs", "raftstore/src/platform/macos.rs"];
+    all.retain(|(path, _)| !path.contains("/mapping") && !systems.contains(&path.as_str()));
     assert_none(&lines_with(&all, &["unsafe ", "unsafe{"]), "unsafe code in another file");
 
     let mut attributes = lines_with(&all, &["unsafe("]);

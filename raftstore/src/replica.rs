@@ -165,7 +165,8 @@ impl<S: State> Replica<S> {
         block_on(self.service.start_read(Caller::Thread, move |view| look(&view.state)))
     }
 
-    /// Like [`Replica::read`], but returns at once. `look` runs on one of the store's threads. The
+    /// Like [`Replica::read`], but returns at once. `look` runs on one of the store's threads. It
+    /// must not own the replica, since dropping that would wait for this very thread. The
     /// limits of [`Replica::propose_async`] apply.
     pub fn read_async<T: Send + 'static>(
         &self,
@@ -181,7 +182,7 @@ impl<S: State> Replica<S> {
             // Happens automatically.
             return Ok(0);
         }
-        block_on(self.service.start_change(Caller::Thread, change))
+        block_on(self.service.start_change(change))
     }
 
     /// Lets a new store join the cluster. It will listen at `address`, and needs the returned

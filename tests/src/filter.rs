@@ -87,6 +87,11 @@ pub trait MessageFilter: Send + Sync {
         Vec::new()
     }
 
+    /// Like [`MessageFilter::named_stores`], for a region.
+    fn named_region(&self) -> Option<RegionId> {
+        None
+    }
+
     #[doc(hidden)]
     #[deprecated(note = "use `passage`")]
     fn passes(&self, from: StoreId, to: StoreId, message: &PeerMessage) -> bool {
@@ -180,6 +185,10 @@ impl MessageFilter for Drop {
     fn named_stores(&self) -> Vec<StoreId> {
         self.0.stores()
     }
+
+    fn named_region(&self) -> Option<RegionId> {
+        self.0.region
+    }
 }
 
 /// Delays the selected messages.
@@ -213,6 +222,10 @@ impl MessageFilter for Delay {
     fn named_stores(&self) -> Vec<StoreId> {
         self.which.stores()
     }
+
+    fn named_region(&self) -> Option<RegionId> {
+        self.which.region
+    }
 }
 
 /// Delivers the selected messages twice.
@@ -245,6 +258,10 @@ impl MessageFilter for Duplicate {
 
     fn named_stores(&self) -> Vec<StoreId> {
         self.which.stores()
+    }
+
+    fn named_region(&self) -> Option<RegionId> {
+        self.which.region
     }
 }
 

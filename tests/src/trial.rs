@@ -63,7 +63,7 @@ impl Error for TrialFailure {}
 /// stores are killed or lose power, disks fail or hang, and connections are cut. We also keep the
 /// log very short, so that there are snapshots.
 ///
-/// A seed passes if the states never diverge, no read is stale, every future resolves exactly once,
+/// A seed passes if the states never diverge, no read is stale, every future resolves,
 /// and the answers are proven linearizable. Otherwise, this returns a
 /// [report](crate#when-a-test-fails) on the first seed that fails.
 pub fn trial<S>(

@@ -484,7 +484,7 @@ fn traces(directory: &Path, arguments: &[&str]) -> Output {
     program.current_dir(directory).args(arguments).output().expect("the program runs")
 }
 
-/// TLC can't run here, so `tests/traces.txt` has the digests of the traces that it has checked.
+/// TLC is no dependency, so `tests/traces.txt` has the digests of the traces that it has checked.
 #[test]
 fn the_traces_that_tlc_has_checked_are_still_produced() {
     let directory = tempfile::tempdir().expect("a directory");

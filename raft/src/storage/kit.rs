@@ -1,28 +1,86 @@
 //! Checks an implementation of [`Storage`] against [its contract](Storage#contract).
 //!
 //! Raft only reads from a storage, so the kit also needs your code that writes to it. Put that
-//! behind a [`Subject`], and call [`check`] in a test. This is a whole test, with
-//! [`MemStorage`](crate::MemStorage) in place of your storage:
+//! behind a [`Subject`], and call [`check`] in a test. This is a whole test, for a storage that
+//! keeps its entries in a `Vec`:
 //!
 //! ```
-//! use raft::storage::kit::{self, Fallible, Subject};
-//! use raft::{LogId, MemStorage, Snapshot, Storage, Write};
+//! use std::ops::Range;
+//! use std::sync::{Arc, Mutex};
 //!
-//! struct Mine(MemStorage);
+//! use raft::storage::kit::{self, Fallible, Subject};
+//! use raft::{ConfState, Entries, Entry, HardState, Index, InitialState, LogId, Run};
+//! use raft::{Snapshot, Storage, StorageError, Write};
+//!
+//! #[derive(Default)]
+//! struct Disk {
+//!     hard_state: HardState,
+//!     members: ConfState,
+//!     snapshot: Option<Snapshot>,
+//!     compacted: LogId,
+//!     entries: Vec<(LogId, Entry)>,
+//! }
+//!
+//! #[derive(Clone)]
+//! struct Mine(Arc<Mutex<Disk>>);
+//!
+//! impl Storage for Mine {
+//!     fn initial_state(&self) -> Result<InitialState, StorageError> {
+//!         let disk = self.0.lock().unwrap();
+//!         Ok(InitialState {
+//!             hard_state: disk.hard_state,
+//!             conf_state: disk.members.clone(),
+//!             compacted: disk.compacted,
+//!             terms: disk.entries.iter().map(|(id, _)| *id).collect(),
+//!             last: disk.compacted.index + disk.entries.len() as u64,
+//!         })
+//!     }
+//!
+//!     fn entries(&self, range: Range<Index>, bytes_max: u64) -> Result<Entries, StorageError> {
+//!         let disk = self.0.lock().unwrap();
+//!         let first = disk.compacted.index + 1;
+//!         let start = range.start.checked_sub(first).ok_or(StorageError::Compacted)?;
+//!         let found = disk.entries.get(start as usize..(range.end - first) as usize);
+//!
+//!         let mut entries = Entries::default();
+//!         for (id, entry) in found.ok_or(StorageError::Unavailable)? {
+//!             entries.push(Run::new(id.term, id.index, [entry.clone()]).unwrap()).unwrap();
+//!         }
+//!         Ok(entries.limit(bytes_max))
+//!     }
+//!
+//!     fn snapshot(&self) -> Result<Snapshot, StorageError> {
+//!         self.0.lock().unwrap().snapshot.clone().ok_or(StorageError::SnapshotUnavailable)
+//!     }
+//! }
 //!
 //! impl Subject for Mine {
 //!     fn open(&mut self) -> Fallible<Box<dyn Storage>> {
 //!         // With files, close them here and open them again.
-//!         Ok(Box::new(self.0.clone()))
+//!         Ok(Box::new(self.clone()))
 //!     }
 //!
 //!     fn write(&mut self, write: &mut Write) -> Fallible {
-//!         Ok(self.0.write(write)?)
+//!         if let Some(snapshot) = write.snapshot() {
+//!             self.0.lock().unwrap().entries.clear();
+//!             self.compact(snapshot, snapshot.meta.last)?;
+//!         }
+//!         let mut disk = self.0.lock().unwrap();
+//!         if let Some(first) = write.entries().first() {
+//!             disk.entries.retain(|(id, _)| id.index < first);
+//!         }
+//!         disk.entries.extend(write.entries().iter().map(|it| (it.id, it.entry.clone())));
+//!         disk.hard_state = write.hard_state().unwrap_or(disk.hard_state);
+//!         Ok(())
 //!     }
 //!
 //!     fn compact(&mut self, snapshot: &Snapshot, to: LogId) -> Fallible {
-//!         self.0.set_snapshot(snapshot.clone());
-//!         Ok(self.0.compact(to.index)?)
+//!         let mut disk = self.0.lock().unwrap();
+//!         disk.entries.retain(|(id, _)| id.index > to.index);
+//!         disk.compacted = to;
+//!         disk.members = snapshot.meta.conf_state.clone();
+//!         disk.snapshot = Some(snapshot.clone());
+//!         Ok(())
 //!     }
 //! }
 //!
@@ -30,7 +88,7 @@
 //! #[test]
 //! # */
 //! fn my_storage_keeps_the_contract() -> Result<(), kit::Violation> {
-//!     kit::check(|members| Mine(MemStorage::with_conf_state(members)))
+//!     kit::check(|members| Mine(Arc::new(Mutex::new(Disk { members, ..Disk::default() }))))
 //! }
 //! # my_storage_keeps_the_contract().unwrap();
 //! ```

@@ -120,8 +120,8 @@ impl<S: State> StateService<S> {
         })
     }
 
-    pub(crate) fn start_change(&self, caller: Caller, change: &StoreChange) -> ReplicaFuture<u64> {
-        self.requests.command(caller, 0, |promise| {
+    pub(crate) fn start_change(&self, change: &StoreChange) -> ReplicaFuture<u64> {
+        self.requests.command(Caller::Thread, 0, |promise| {
             let id = |given| match given {
                 Given::Changed(id) => Ok(id),
                 Given::Answer(_) => Err(ReplicaError::Unknown(Unknown::LeaderLost)),

@@ -43,14 +43,7 @@ impl Cluster {
     /// Selects the region for all further calls.
     #[track_caller]
     pub fn turn_to(&mut self, region: RegionId) {
-        // A store that is down, or has only just started, may have any region.
-        let is_up = |store: &StoreId| self.back.status(*store, RegionId::FIRST).is_some();
-        let has_it = |store: &StoreId| self.back.status(*store, region).is_some();
-        let stores = self.stores();
-        assert!(
-            stores.iter().any(has_it) || !stores.iter().all(is_up),
-            "there is no region {region}"
-        );
+        assert!(self.may_have_region(region), "there is no region {region}");
         self.region = region;
     }
 
@@ -77,6 +70,12 @@ impl Cluster {
         // The directory lags behind a split or a merge for a moment.
         let is_whole = all.windows(2).all(|two| two[0].end_key == two[1].start_key);
         (is_whole && all.last()?.end_key.is_empty()).then_some(all)
+    }
+
+    /// Selects the region of a key if it's known, so that the report of a failure shows its peers.
+    pub(super) fn select_region_of(&mut self, key: &[u8]) {
+        let region = self.known_regions().into_iter().flatten().find(|region| region.contains(key));
+        self.region = region.map_or(self.region, |region| region.id);
     }
 
     /// Returns the latest directory that a running store has.

@@ -91,16 +91,15 @@ impl {
     /// Cuts `store` off from all others.
     #[track_caller]
     pub fn isolate(&mut self, store: StoreId) {
-        self.partition(&[store], &self.others(store));
+        let others: Vec<StoreId> = self.stores().into_iter().filter(|&id| id != store).collect();
+        self.partition(&[store], &others);
     }
 
     /// Adds a [filter](crate::filter) for the messages between stores.
     #[doc(alias = "AddFilter")]
     #[track_caller]
     pub fn add_filter(&mut self, filter: impl MessageFilter + 'static) {
-        for store in filter.named_stores() {
-            self.check_filtered_store(store);
-        }
+        self.check_filter(&filter);
         self.back.add_filter(Arc::new(filter));
     }
 
@@ -116,11 +115,13 @@ impl_for_both! {
 /// # Stores and leaders
 impl {
     /// Returns all stores but one, whether they are running or not.
+    #[track_caller]
     pub fn others(&self, store: StoreId) -> Vec<StoreId> {
+        assert!(self.stores().contains(&store), "there is no store {store}");
         self.stores().into_iter().filter(|&id| id != store).collect()
     }
 
-    /// Returns a store's role, term and indexes, or `None` if it is down.
+    /// Returns a store's role, term and indexes, or `None` if it is down or doesn't exist.
     pub fn status(&self, store: StoreId) -> Option<RegionStatus> {
         self.back.status(store, self.region())
     }
@@ -142,6 +143,9 @@ impl {
     /// Waits until one of these stores is the leader.
     #[track_caller]
     pub fn wait_leader_among(&mut self, stores: &[StoreId]) -> StoreId {
+        for store in stores {
+            self.check_store(*store);
+        }
         self.wait_for(&format!("a leader among {}", name_stores(stores)), |cluster| {
             cluster.latest_leader(cluster.region()).filter(|leader| stores.contains(leader))
         })
@@ -166,11 +170,18 @@ impl {
         });
     }
 
-    /// Waits until a store has applied everything that is committed now.
+    /// Waits until a store has applied everything that is committed now. In a cluster that has
+    /// split, that covers only the selected region.
     #[track_caller]
     pub fn barrier_on(&mut self, store: StoreId) {
         self.check_store(store);
         let leader = self.wait_leader();
+
+        // A new leader only knows what is committed once an entry of its own is.
+        let last = self.status(leader).map_or(0, |status| status.last);
+        let knows = |cluster: &mut Self| cluster.status(leader).filter(|it| it.commit >= last);
+        self.wait_at_most(self.patience.request, knows);
+
         let commit = self.commit_index(leader);
         self.wait_for(&format!("store {store} to apply entry {commit}"), |cluster| {
             cluster.status(store).filter(|status| status.applied >= commit).map(drop)

@@ -2,7 +2,7 @@
 //!
 //! Recording a run takes far longer than simulating it, and most tests pass. So a test only keeps a
 //! journal of its inputs. Together with the seed, they determine the run. Each step also has the
-//! hash of the trace after it, so a page never shows something that didn't happen.
+//! hash of the run after it, so a page never shows something that didn't happen.
 
 use std::io::{self, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -18,7 +18,6 @@ use super::report::Failure;
 use crate::filter::{MessageFilter, Passage};
 use crate::page::{PAGE_BYTES_MAX, page_within};
 use crate::record::Recorder;
-use crate::sim::trace::Trace;
 use crate::sim::{SimFailure, SimOptions, SimWorld, Subject, Time};
 
 /// A page shows this many election timeouts of a wait that has failed. The rest is more of the same.
@@ -32,12 +31,15 @@ pub(super) trait Simulation {
 
     /// See [`SimWorld::advance`].
     fn next_event(&mut self, until: Time);
+
+    /// Returns a hash of all that has happened so far.
+    fn run_hash(&self) -> u64;
 }
 
 /// The inputs of a simulation.
 pub(super) struct Journal<B> {
     create: Box<dyn Fn(SimOptions) -> Result<B, SimFailure>>,
-    /// Each with the hash of the trace after it.
+    /// Each with the hash of the run after it.
     steps: Vec<(Step<B>, u64)>,
 }
 
@@ -58,18 +60,18 @@ impl<B: Simulation> Journal<B> {
         Journal { create: Box::new(create), steps: Vec::new() }
     }
 
-    /// Adds an input that has led to `trace`.
-    pub(super) fn push(&mut self, trace: &Trace, input: impl Fn(&mut B) + 'static) {
-        self.steps.push((Step::Input(Box::new(input)), trace.hash()));
+    /// Adds an input that has led to this hash.
+    pub(super) fn push(&mut self, hash: u64, input: impl Fn(&mut B) + 'static) {
+        self.steps.push((Step::Input(Box::new(input)), hash));
     }
 
-    /// Adds a call of [`Simulation::next_event`] that has led to `trace`.
-    pub(super) fn push_event(&mut self, trace: &Trace, until: Time) {
+    /// Adds a call of [`Simulation::next_event`] that has led to this hash.
+    pub(super) fn push_event(&mut self, hash: u64, until: Time) {
         match self.steps.last_mut() {
-            Some((Step::Events { until: same, count }, hash)) if *same == until => {
-                (*count, *hash) = (*count + 1, trace.hash());
+            Some((Step::Events { until: same, count }, last)) if *same == until => {
+                (*count, *last) = (*count + 1, hash);
             }
-            _ => self.steps.push((Step::Events { until, count: 1 }, trace.hash())),
+            _ => self.steps.push((Step::Events { until, count: 1 }, hash)),
         }
     }
 
@@ -134,7 +136,7 @@ impl<B: Simulation> Journal<B> {
                 Step::Input(input) => input(&mut sim),
                 Step::Events { until, count } => (0..*count).for_each(|_| sim.next_event(*until)),
             }));
-            if taken.is_err() || sim.simulated_world().trace().hash() != *hash {
+            if taken.is_err() || sim.run_hash() != *hash {
                 return (done, now);
             }
             now = sim.simulated_world().now();
@@ -144,8 +146,11 @@ impl<B: Simulation> Journal<B> {
 }
 
 fn data(recorder: &Recorder, options: &SimOptions) -> Value {
-    let title = format!("{}, seed {}", test_name(), options.seed);
-    recorder.data(&title, "# The simulation of a test that has failed.")
+    let title = format!("Seed {} of {}", options.seed, test_name());
+    recorder.data(
+        &title,
+        "# A test that has failed. Store 1 is n1, and so on. The logs are those of region 1.",
+    )
 }
 
 /// Cargo's test runner names each thread after its test.
@@ -153,17 +158,15 @@ fn test_name() -> String {
     std::thread::current().name().unwrap_or("test").to_owned()
 }
 
-/// Puts a page into the directory for temporary files, in place of that of an earlier run.
+/// Puts a page into a new temporary file, and keeps that.
 fn save(page: &str, seed: u64) -> io::Result<PathBuf> {
-    let name = test_name().replace("::", "-");
-    let name: String =
-        name.chars().filter(|c| c.is_ascii_alphanumeric() || "-_".contains(*c)).take(150).collect();
-    let path = std::env::temp_dir().join(format!("raftkv-{name}-seed-{seed}.html"));
+    let is_plain = |c: &char| c.is_ascii_alphanumeric() || "-_".contains(*c);
+    let name: String = test_name().replace("::", "-").chars().filter(is_plain).take(150).collect();
+    let prefix = format!("raftkv-{name}-seed-{seed}-");
 
-    let mut file = tempfile::NamedTempFile::new()?;
+    let mut file = tempfile::Builder::new().prefix(&prefix).suffix(".html").tempfile()?;
     file.write_all(page.as_bytes())?;
-    file.persist(&path)?;
-    Ok(path)
+    Ok(file.keep()?.1)
 }
 
 /// Returns the input that adds a filter.

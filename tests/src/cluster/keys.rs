@@ -132,12 +132,14 @@ impl Cluster {
         });
         if has_it.is_none() {
             let has = found.map(|other| format!(". It has {other:?}")).unwrap_or_default();
+            self.select_region_of(key.as_bytes());
             self.give_up(&format!("{key} = {value} on store {store}"), since, &has);
         }
     }
 
     /// The key must not exist on this store. After a delete, call [`Cluster::barrier_on`] first,
-    /// since the store may not have applied it yet.
+    /// since the store may not have applied it yet. After a split, [select](Cluster::turn_to) the key's
+    /// region for that.
     #[doc(alias = "MustGetNone")]
     #[track_caller]
     pub fn must_get_none_on(&mut self, store: StoreId, key: &str) {

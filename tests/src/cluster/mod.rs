@@ -65,6 +65,7 @@ pub use sim::SimCluster;
 pub use threads::ThreadCluster;
 
 use self::recorded::Recorded;
+use crate::filter::MessageFilter;
 pub use crate::sim::regions::{create_missing, key, regions};
 use crate::sim::{SimOptions, Time, ms};
 
@@ -104,8 +105,8 @@ pub struct Cluster {
     next_ticket: u64,
     hint: StoreId,
     random: fastrand::Rng,
-    /// Stores that a filter has named before they have joined, and where.
-    expected: Vec<(StoreId, &'static Location<'static>)>,
+    /// What filters have named before it existed, and where.
+    expected: Vec<(Named, &'static Location<'static>)>,
     created_at: &'static Location<'static>,
     /// The message of a panic has had the report.
     is_explained: bool,
@@ -181,22 +182,49 @@ impl Cluster {
         self.status(leader).map_or(0, |status| status.commit).max(applied)
     }
 
-    /// Like `check_store`, but also accepts the store that joins next, provided that it does.
+    /// Fails the test if a filter names what doesn't exist. The next store to join, and any region,
+    /// have until the end of the test to appear.
     #[track_caller]
-    fn check_filtered_store(&mut self, store: StoreId) {
-        match self.back.known_stores().last() {
-            Some(last) if store.0 == last.0 + 1 => self.expected.push((store, Location::caller())),
-            _ => self.check_store(store),
+    fn check_filter(&mut self, filter: &dyn MessageFilter) {
+        let next = self.back.known_stores().last().map(|last| StoreId(last.0 + 1));
+        for store in filter.named_stores() {
+            match Some(store) == next {
+                true => self.expected.push((Named::Store(store), Location::caller())),
+                false => self.check_store(store),
+            }
+        }
+        if let Some(region) = filter.named_region().filter(|id| !self.may_have_region(*id)) {
+            self.expected.push((Named::Region(region), Location::caller()));
         }
     }
 
-    fn check_expected_stores(&mut self) -> Result<(), String> {
-        let known = self.back.known_stores();
-        match self.expected.iter().find(|(store, _)| !known.contains(store)) {
-            Some((store, at)) => Err(format!("there is no store {store}, which {at} names")),
-            None => Ok(()),
+    fn check_expected(&mut self) -> Result<(), String> {
+        for (named, at) in std::mem::take(&mut self.expected) {
+            let missing = match named {
+                Named::Store(id) if !self.back.known_stores().contains(&id) => {
+                    format!("store {id}")
+                }
+                Named::Region(id) if !self.may_have_region(id) => format!("region {id}"),
+                _ => continue,
+            };
+            return Err(format!("there is no {missing}, which {at} names"));
         }
+        Ok(())
     }
+
+    fn may_have_region(&self, region: RegionId) -> bool {
+        // A store that is down, or has only just started, may have any region.
+        let lacks_it = |store: StoreId| {
+            self.back.status(store, RegionId::FIRST).is_some()
+                && self.back.status(store, region).is_none()
+        };
+        !self.stores().into_iter().all(lacks_it)
+    }
+}
+
+enum Named {
+    Store(StoreId),
+    Region(RegionId),
 }
 
 /// # History
@@ -239,7 +267,7 @@ impl DerefMut for Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         self.end(|cluster| {
-            cluster.check_expected_stores()?;
+            cluster.check_expected()?;
             if cluster.back.is_judged() { cluster.check_history() } else { Ok(()) }
         });
     }

@@ -14,7 +14,7 @@ use raftstore::store::{Counters, RegionStatus};
 use raftstore::{Refusal, RegionId, StoreId};
 
 use super::history::AttemptHistory;
-use super::journal::{self, Journal};
+use super::journal::{self, Journal, Simulation};
 use super::report::{Failure, report};
 use super::{ClusterBackend, LogSight, SimCluster, StopMode};
 use crate::filter::MessageFilter;
@@ -108,9 +108,8 @@ impl Recorded {
 
     /// Returns the report of a failed test.
     pub(super) fn explain(&mut self, failure: Failure<'_>, region: RegionId) -> String {
-        let stores = self.stores().into_iter();
-        let stores: Vec<_> =
-            stores.map(|id| (id, self.is_running(id), self.status(id, region))).collect();
+        let sight = |id| (id, self.is_running(id), self.status(id, region));
+        let stores: Vec<_> = self.stores().into_iter().map(sight).collect();
         let obstacles = self.obstacles();
         let run = match self.journal.as_ref().zip(self.back.sim_mut()) {
             Some((journal, sim)) => journal.conclude(sim.world(), failure),
@@ -122,7 +121,7 @@ impl Recorded {
     /// Adds a step that has just been taken to the journal.
     fn remember(&mut self, step: impl Fn(&mut SimCluster) + 'static) {
         if let Some((journal, sim)) = self.journal.as_mut().zip(self.back.sim_mut()) {
-            journal.push(sim.world().trace(), step);
+            journal.push(sim.run_hash(), step);
         }
     }
 
@@ -174,7 +173,7 @@ impl ClusterBackend for Recorded {
     fn advance(&mut self, until: Time) {
         self.back.advance(until);
         if let Some((journal, sim)) = self.journal.as_mut().zip(self.back.sim_mut()) {
-            journal.push_event(sim.world().trace(), until);
+            journal.push_event(sim.run_hash(), until);
         }
     }
 

@@ -47,10 +47,9 @@ pub(super) fn report(what: &str, stores: &[StoreSight], others: Vec<String>, run
     let down = stores.iter().filter(|(_, is_running, _)| !is_running);
     let obstacles = down.map(|(id, ..)| format!("store {id} is down")).chain(others).collect();
     let obstacles = shorten(obstacles, OBSTACLES_MAX, "more");
-    lines.push(match obstacles.is_empty() {
-        true => "in the way: no store is down, and no fault is in effect".to_owned(),
-        false => format!("in the way: {}", obstacles.join("; ")),
-    });
+    if !obstacles.is_empty() {
+        lines.push(format!("in the way: {}", obstacles.join("; ")));
+    }
 
     let statuses =
         stores.iter().filter_map(|(id, _, status)| Some(describe(*id, status.as_ref()?)));

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crossbeam::channel::Receiver;
 use kv_db::client::ClientLink;
-use kv_db::{Answer, Error, KvCallback, Request, Response};
+use kv_db::{Answer, Error, KvCallback, Op, Request, Response};
 use raftstore::{Refusal, StoreId, Unknown};
 
 use super::recording::describe_request;
@@ -129,6 +129,9 @@ impl Cluster {
 
             if self.now() >= since + self.patience.must {
                 let why = format!(". It is not answered: {why}");
+                if let Some(key) = request.ops.first().and_then(Op::key) {
+                    self.select_region_of(key);
+                }
                 self.give_up(&format!("`{}`", describe_request(&request)), since, &why);
             }
             self.look_elsewhere(&why);

@@ -21,10 +21,13 @@ pub(crate) use self::stores::{StateStores, StateWorld};
 use super::recording::text;
 use super::report::Failure;
 use super::{Patience, Ticket, check_count};
+use crate::filter::MessageFilter;
 use crate::sim::{SimOptions, Time};
 
 /// How long a store retries a request, like a [`Replica`](raftstore::Replica).
 const TIMEOUT: Duration = Duration::from_secs(10);
+
+const ONE_REGION: &str = "a `State` has only the first region";
 
 /// Why states or answers probably differ.
 const HINT: &str = "`apply` may depend on the order of a hash map, a clock or a random number";
@@ -70,7 +73,7 @@ impl<S: TestedState> Scenario<S> {
     #[track_caller]
     pub fn with_options(options: SimOptions) -> Scenario<S> {
         check_count(options.stores);
-        assert_eq!(options.regions, 1, "a `State` has one region");
+        assert_eq!(options.regions, 1, "{ONE_REGION}");
 
         let (patience, created_at) = (Patience::default(), Location::caller());
         match StateStores::new(options, TIMEOUT) {
@@ -98,8 +101,15 @@ impl<S: TestedState> Scenario<S> {
     }
 
     #[track_caller]
-    pub(super) fn check_filtered_store(&mut self, store: StoreId) {
-        self.check_store(store);
+    pub(super) fn check_filter(&mut self, filter: &dyn MessageFilter) {
+        for store in filter.named_stores() {
+            self.check_store(store);
+        }
+        assert_eq!(
+            filter.named_region().unwrap_or(RegionId::FIRST),
+            RegionId::FIRST,
+            "{ONE_REGION}"
+        );
     }
 }
 

@@ -231,6 +231,10 @@ impl Simulation for SimCluster {
     fn next_event(&mut self, until: Time) {
         self.advance(until);
     }
+
+    fn run_hash(&self) -> u64 {
+        self.world.trace().hash()
+    }
 }
 
 impl ClusterBackend for SimCluster {

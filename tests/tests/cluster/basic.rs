@@ -52,6 +52,20 @@ fn barrier_covers_acknowledged_writes(cluster: &mut Cluster) {
     }
 }
 
+#[test]
+fn a_barrier_covers_the_last_write_of_a_leader_that_has_crashed() {
+    for seed in 0..20 {
+        let mut cluster = Cluster::sim(3, seed);
+        let leader = cluster.wait_leader();
+        cluster.call_command(leader, Op::put("k", "v").into()).expect("it leads");
+        cluster.crash_server(leader);
+
+        let store = cluster.others(leader)[0];
+        cluster.barrier_on(store);
+        assert_eq!(cluster.peek(store, kv_db::Cf::Default, b"k"), Some("v".into()), "seed {seed}");
+    }
+}
+
 /// TinyKV's OnePartition2B, first half: the leader is in the majority.
 fn leader_with_the_majority(cluster: &mut Cluster) {
     cluster.must_put("k1", "v1");

@@ -11,7 +11,7 @@ const NEXT: StoreId = StoreId(4);
 
 #[test]
 fn a_store_must_exist() {
-    let calls: [fn(&mut Cluster, StoreId); 17] = [
+    let calls: [fn(&mut Cluster, StoreId); 18] = [
         |cluster, store| cluster.partition(&[ONE], &[TWO, store]),
         |cluster, store| cluster.isolate(store),
         |cluster, store| cluster.add_filter(Drop(Which::all().to(store))),
@@ -25,6 +25,7 @@ fn a_store_must_exist() {
         |cluster, store| cluster.must_get_none_on(store, "k"),
         |cluster, store| cluster.must_none_peer(RegionId::FIRST, store),
         |cluster, store| cluster.must_leave(store),
+        |cluster, store| _ = cluster.wait_leader_among(&[ONE, store]),
         |cluster, store| _ = cluster.submit(store, Op::get("k").into()),
         |cluster, store| _ = cluster.route(store, Op::get("k").into()),
         |cluster, store| _ = cluster.call_command(store, Op::get("k").into()),
@@ -48,6 +49,7 @@ fn other_mistakes_say_what_is_wrong() {
     fails(|| cluster().partition(&[ONE, TWO], &[TWO])).says(&["store 2 is on both sides"]);
     fails(|| cluster().partition(&[ONE], &[])).says(&["one side of the partition is empty"]);
     fails(|| cluster().turn_to(RegionId(5))).says(&["there is no region 5"]);
+    fails(|| _ = cluster().others(NEXT)).says(&["there is no store 4"]);
     fails(|| _ = Cluster::sim(0, 1)).says(&["at least one store"]);
     fails(|| _ = Lossy::new(101, 1)).says(&["more than 100 percent"]);
     let (long, short) = (ms(9), ms(1));
@@ -62,6 +64,17 @@ fn a_filter_can_name_the_next_store_only_if_that_joins() {
     let mut cluster = Cluster::sim(3, 1);
     cluster.add_filter(Drop(Which::all().to(NEXT).times(1)));
     assert_eq!(cluster.must_join(None), NEXT);
+}
+
+#[test]
+fn a_filter_can_name_a_later_region_only_if_that_appears() {
+    let filter = || Drop(Which::all().region(RegionId(2)).times(1));
+    let (report, _) = panic_of(|| Cluster::sim(3, 1).add_filter(filter()));
+    Failed::of(report).says(&["there is no region 2, which tests/tests/cluster/mistakes.rs:"]);
+
+    let mut cluster = Cluster::sim(3, 1);
+    cluster.add_filter(filter());
+    cluster.must_split("m");
 }
 
 #[test]

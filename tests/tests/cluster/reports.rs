@@ -110,6 +110,15 @@ fn a_wait_names_what_was_in_the_way() {
 }
 
 #[test]
+fn a_report_shows_the_region_of_the_key() {
+    let mut cluster = Cluster::sim(3, 1);
+    let region = cluster.must_split("m").id;
+    cluster.set_patience(Patience { must: ms(10), ..Default::default() });
+    fails(|| cluster.must_get_on(StoreId(1), "x", "v"))
+        .says(&[&format!("store 1, region {region}:")]);
+}
+
+#[test]
 fn every_wait_blames_the_test() {
     const ONE: StoreId = StoreId(1);
     let calls: [fn(&mut Cluster, RegionId); 14] = [

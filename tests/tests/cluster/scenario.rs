@@ -108,7 +108,9 @@ fn a_state_that_load_forgets_fails_at_the_restart() {
 #[test]
 fn an_impossible_answer_fails_a_scenario_that_asserts_nothing() {
     let (report, _) = panic_of(|| _ = Scenario::<Counter>::new(3, 1).must_propose("lie"));
-    Failed::of(report).says(&["cluster/scenario.rs:", "an answer cannot be true"]).shows(&["lie"]);
+    let failed = Failed::of(report);
+    failed.says(&["cluster/scenario.rs:", "an answer cannot be true", "only up to"]);
+    assert!(failed.page.contains(": lie"), "the request is shown");
 }
 
 #[test]
@@ -123,6 +125,6 @@ fn a_panic_in_apply_is_not_followed_by_a_second_one() {
 fn a_failed_trial_has_a_report_and_a_page() {
     let why = trial::<Counter<false>>(3..9, |_| "add".into()).expect_err("`load` is wrong");
     Failed::of(why.to_string())
-        .says(&["seed 3: ", "has lost something", "What happened last:", "in the way: "])
+        .says(&["seed 3: ", "has lost something", "What happened last:", "seed 3, at "])
         .shows(&[r#""fault":true"#, r#""answer":"done""#]);
 }

@@ -17,6 +17,7 @@ use crate::cluster::Ticket;
 use crate::cluster::recording::{text, variant};
 use crate::linearizability::{CallId, History};
 use crate::record::{ClientAnswer, Recorder};
+use crate::sim::trace::Digest;
 
 #[derive(Clone)]
 pub(crate) enum StateRequest {
@@ -54,6 +55,7 @@ impl Wake for Alarm {
 pub(super) struct StateClients<S: TestedState> {
     pub(super) history: History<StateEvent, Option<S::Answer>>,
     pub(super) outcomes: BTreeMap<Ticket, Outcome<S>>,
+    pub(super) answers: Digest,
     pending: BTreeMap<Ticket, Pending<S>>,
     woken: Arc<Mutex<Vec<Ticket>>>,
     /// The positions in the history of the commands that have an answer.
@@ -66,6 +68,7 @@ impl<S: TestedState> StateClients<S> {
         StateClients {
             history: History::new(),
             outcomes: BTreeMap::new(),
+            answers: Digest::new(),
             pending: BTreeMap::new(),
             woken: Arc::default(),
             answered: Vec::new(),
@@ -120,7 +123,8 @@ impl<S: TestedState> StateClients<S> {
     pub(super) fn poll(&mut self) -> Result<(), String> {
         let woken = std::mem::take(&mut *self.woken.lock());
         for ticket in woken {
-            let mut pending = self.pending.remove(&ticket).ok_or("a future has resolved twice")?;
+            let mut pending =
+                self.pending.remove(&ticket).ok_or("a future was woken after its end")?;
             let waker = Waker::from(Arc::new(Alarm(ticket, Arc::clone(&self.woken))));
             match pending.future.as_mut().poll(&mut Context::from_waker(&waker)) {
                 Poll::Pending => _ = self.pending.insert(ticket, pending),
@@ -140,6 +144,7 @@ impl<S: TestedState> StateClients<S> {
         match (outcome, pending.call) {
             (Ok(Reply::Answer(answer)), Some((call, position))) => {
                 self.history.answer(call, Some(answer.clone()));
+                self.answers.add(format!("{answer:?}").as_bytes());
                 self.answered.push(position);
             }
             (Ok(Reply::State(seen)), _) => {

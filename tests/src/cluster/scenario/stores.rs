@@ -1,6 +1,7 @@
 //! Simulated stores that replicate a [`State`](raftstore::State), for scenarios and trials.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::Hasher;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -109,7 +110,7 @@ impl<S: TestedState> StateStores<S> {
 
     pub(crate) fn advance(&mut self, until: Time) {
         self.next_event(until);
-        self.journal.push_event(self.world.trace(), until);
+        self.journal.push_event(self.run_hash(), until);
     }
 
     pub(crate) fn ask(&mut self, to: StoreId, request: StateRequest) -> Ticket {
@@ -181,7 +182,7 @@ impl<S: TestedState> StateStores<S> {
             result
         };
         let result = step(self);
-        self.journal.push(self.world.trace(), move |stores| _ = step(stores));
+        self.journal.push(self.run_hash(), move |stores| _ = step(stores));
         result
     }
 
@@ -214,5 +215,10 @@ impl<S: TestedState> Simulation for StateStores<S> {
             self.keep(advanced);
             self.poll();
         }
+    }
+
+    /// The trace lacks the answers, and those of a faulty state may differ in each run.
+    fn run_hash(&self) -> u64 {
+        self.world.trace().hash() ^ self.clients.answers.finish()
     }
 }

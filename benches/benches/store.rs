@@ -4,16 +4,20 @@
 //! In `store/commit`, there's always the same number of writes in flight, which make up one
 //! iteration. Their time ends when the client learns that the write was applied. A single write
 //! shows the latency, and larger numbers show the throughput. Each is measured on all routes.
+//! The default route is also measured with a network's delay, where `rtt` is the round trip in
+//! milliseconds. The floor after each result is the round trip and one direct sync.
 //!
 //! `store/regions` writes random keys through the router and the storage engine, in a cluster with
 //! one region and in one that has split into 100. There, `mset` and `transfer` span two regions.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use benches::cells::noise;
+use benches::delay::RoundTrip;
 use benches::store::e2e::Stores;
 use benches::store::regions::load::{Load, Shape};
-use benches::store::routes_in;
+use benches::store::{floor, routes_in};
 use criterion::{
     AxisScale, BenchmarkId, Criterion, PlotConfiguration, Throughput, criterion_group,
     criterion_main,
@@ -25,37 +29,52 @@ use raftstore::disk::WriteRoute;
 const PAYLOAD: usize = 256;
 /// After this many writes, a log recycles its segments instead of filling new ones.
 const RUN_IN_WRITES: u64 = 250_000;
+const ROUND_TRIPS: [RoundTrip; 3] =
+    [RoundTrip::ZERO, RoundTrip::from_micros(500), RoundTrip::from_micros(5000)];
 
-fn commit(c: &mut Criterion) {
+/// Returns the floor of each benchmark that has run, by its id.
+pub(crate) fn commit(c: &mut Criterion) -> BTreeMap<String, Duration> {
     let mut group = c.benchmark_group("store/commit");
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))
         .expect("the target directory is writable");
     let payload = noise(PAYLOAD, 1);
     let routes = routes_in(dir.path());
-    let mut clusters: Vec<_> = routes.into_iter().map(|route| (route, None)).collect();
-    let start = |route: WriteRoute| {
-        let mut stores = Stores::start(&dir.path().join(route.name()), directory_opener(route));
+    let start = |route: WriteRoute, round_trip: RoundTrip| {
+        let dir = dir.path().join(format!("{route}-{round_trip}"));
+        let mut stores = Stores::start_with_delay(&dir, directory_opener(route), round_trip);
         stores.commit(512, &payload, RUN_IN_WRITES);
         stores
     };
 
+    let mut floors = BTreeMap::new();
     group.plot_config(PlotConfiguration::default().summary_scale(AxisScale::Logarithmic));
-    for window in [1, 64, 512, 4096] {
-        group.throughput(Throughput::ElementsAndBytes {
-            elements: window as u64,
-            bytes: (window * PAYLOAD) as u64,
-        });
-        for (route, stores) in &mut clusters {
-            let id = BenchmarkId::new(route.name(), format!("p{PAYLOAD}/w{window}"));
-            group.bench_function(id, |b| {
-                let stores = stores.get_or_insert_with(|| start(*route));
-                b.iter_custom(|rounds| stores.commit(window, &payload, rounds * window as u64));
+    for round_trip in ROUND_TRIPS {
+        let routes = if round_trip == RoundTrip::ZERO { &routes[..] } else { &routes[..1] };
+        let mut clusters: Vec<_> = routes.iter().map(|&route| (route, None)).collect();
+        for window in [1, 64, 512, 4096] {
+            group.throughput(Throughput::ElementsAndBytes {
+                elements: window as u64,
+                bytes: (window * PAYLOAD) as u64,
             });
+            for (route, stores) in &mut clusters {
+                let parameter = format!("p{PAYLOAD}/w{window}{}", round_trip.suffix());
+                let mut floor = None;
+                group.bench_function(BenchmarkId::new(route.name(), &parameter), |b| {
+                    floor.get_or_insert_with(|| floor::commit(dir.path(), round_trip));
+                    let stores = stores.get_or_insert_with(|| start(*route, round_trip));
+                    b.iter_custom(|rounds| stores.commit(window, &payload, rounds * window as u64));
+                });
+                if let Some(floor) = floor {
+                    println!("{:24}floor:  {floor:.2?}\n", "");
+                    floors.insert(format!("store/commit/{route}/{parameter}"), floor);
+                }
+            }
         }
+        clusters.into_iter().filter_map(|(_, stores)| stores).for_each(Stores::stop);
     }
 
-    clusters.into_iter().filter_map(|(_, stores)| stores).for_each(Stores::stop);
     group.finish();
+    floors
 }
 
 fn regions(c: &mut Criterion) {

@@ -7,6 +7,8 @@
 mod codec;
 mod core;
 #[cfg(feature = "store")]
+mod headline;
+#[cfg(feature = "store")]
 mod kv;
 #[cfg(feature = "store")]
 mod replica;
@@ -16,13 +18,23 @@ mod store;
 mod wal;
 
 #[cfg(feature = "store")]
-criterion::criterion_main!(
-    core::core,
-    codec::codecs,
-    wal::wal,
-    store::store,
-    replica::replica,
-    kv::kvs
-);
+fn main() {
+    if std::env::args().any(|argument| argument == headline::FILTER) {
+        if let Err(why) = headline::run() {
+            eprintln!("error: {why}");
+            std::process::exit(1);
+        }
+        return;
+    }
+
+    core::core();
+    codec::codecs();
+    wal::wal();
+    store::store();
+    replica::replica();
+    kv::kvs();
+    criterion::Criterion::default().configure_from_args().final_summary();
+}
+
 #[cfg(not(feature = "store"))]
 criterion::criterion_main!(core::core);

@@ -11,7 +11,7 @@ use raft::NodeId;
 use raft::quorum::{Joint, Majority};
 
 /// From the proposal until all nodes have applied the entries.
-fn commit(c: &mut Criterion) {
+pub(crate) fn commit(c: &mut Criterion) {
     warn_if_busy();
     let mut group = c.benchmark_group("core/commit");
     for nodes in [1, 3, 5] {
@@ -32,7 +32,7 @@ fn commit(c: &mut Criterion) {
 
 /// Only measures the leader up to the point where the entry is in its log, not the rest
 /// of the round.
-fn propose(c: &mut Criterion) {
+pub(crate) fn propose(c: &mut Criterion) {
     let mut group = c.benchmark_group("core/propose");
     for payload in [16, 256, 4096] {
         for batch in [1, 64, 1024] {

@@ -3,6 +3,7 @@
 //! * [`cluster`]: Raft nodes in a single thread, with direct message delivery.
 //! * [`cells`]: measuring workloads alternately, and printing the results.
 //! * [`delay`]: a network's delay between nodes in one process.
+//! * [`headline`]: a table and a chart of criterion's results.
 //! * [`core`], [`idle`], [`memory`], and everything in `store`: the workloads. Each one is a subcommand of
 //!   `figures`. Without the feature `store`, only those of the core are built, which takes seconds.
 //!
@@ -15,6 +16,7 @@ pub mod cells;
 pub mod cluster;
 pub mod core;
 pub mod delay;
+pub mod headline;
 pub mod idle;
 pub mod memory;
 pub mod options;

@@ -1,0 +1,104 @@
+//! `cargo headline`: a few benchmarks of proposing and committing, for longer than `cargo bench`
+//! runs them. Their results become a table and a chart in `target/headline`.
+
+use std::error::Error;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use benches::headline::{Row, chart, table};
+use benches::store::routes_in;
+use criterion::Criterion;
+use serde_json::Value;
+
+use crate::{core, store};
+
+/// The filter that selects these benchmarks.
+pub const FILTER: &str = "headline";
+
+/// A benchmark's group, function and parameter.
+type Id = [&'static str; 3];
+
+/// Returns the benchmarks, with the stores on `route`.
+fn selection(route: &'static str) -> [Id; 10] {
+    [
+        ["core/propose", "p256", "b1"],
+        ["core/propose", "p256", "b64"],
+        ["core/commit", "n3", "p256/b1"],
+        ["core/commit", "n3", "p256/b64"],
+        ["store/commit", route, "p256/w1"],
+        ["store/commit", route, "p256/w512"],
+        ["store/commit", route, "p256/w1/rtt0.5"],
+        ["store/commit", route, "p256/w512/rtt0.5"],
+        ["store/commit", route, "p256/w1/rtt5"],
+        ["store/commit", route, "p256/w512/rtt5"],
+    ]
+}
+
+/// Runs the benchmarks, and prints the table.
+pub fn run() -> Result<(), Box<dyn Error>> {
+    let scratch = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
+    let ids = selection(routes_in(scratch.path())[0].name());
+    let home = home();
+    // An earlier run's results must not end up in the table.
+    for id in ids {
+        let _ = fs::remove_dir_all(results_of(&home, id));
+    }
+
+    let mut criterion = Criterion::default()
+        .warm_up_time(Duration::from_secs(1))
+        .measurement_time(Duration::from_secs(4))
+        .nresamples(10_000)
+        .sample_size(20)
+        .output_directory(&home)
+        .configure_from_args()
+        .with_filter(format!("^({})$", ids.map(|id| id.join("/")).join("|")))
+        .without_plots();
+    core::propose(&mut criterion);
+    core::commit(&mut criterion);
+    let floors = store::commit(&mut criterion);
+
+    let mut rows = Vec::new();
+    for id in ids {
+        let name = id.join("/");
+        let (entries, nanos) = read(&results_of(&home, id))
+            .map_err(|why| format!("criterion has saved no result for {name}: {why}"))?;
+        let floor = floors.get(&name).copied();
+        rows.push(Row::new(name, entries, nanos, floor));
+    }
+
+    let table = table(&rows);
+    fs::write(home.join("headline.md"), &table)?;
+    fs::write(home.join("headline.svg"), chart(&rows))?;
+    println!("\n{table}\nSaved as headline.md and headline.svg in {}", home.display());
+    Ok(())
+}
+
+/// Returns the directory for all results. They are kept apart from those of `cargo bench`.
+fn home() -> PathBuf {
+    let target = || Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("");
+    std::env::var_os("CRITERION_HOME").map_or_else(target, PathBuf::from).join("headline")
+}
+
+/// Returns the directory in which criterion saves a benchmark's latest results.
+fn results_of(home: &Path, id: Id) -> PathBuf {
+    home.join(id.map(|part| part.replace('/', "_")).join("/")).join("new")
+}
+
+/// Reads the entries per iteration, and the median time between the bounds of its interval.
+fn read(results: &Path) -> Result<(u64, [f64; 3]), Box<dyn Error>> {
+    let json = |file: &str| -> Result<Value, Box<dyn Error>> {
+        Ok(serde_json::from_slice(&fs::read(results.join(file))?)?)
+    };
+
+    let entries = json("benchmark.json")?["throughput"]["ElementsAndBytes"]["elements"].as_u64();
+    let median = &json("estimates.json")?["median"];
+    let interval = &median["confidence_interval"];
+    let nanos = [&interval["lower_bound"], &median["point_estimate"], &interval["upper_bound"]];
+    match (entries, nanos.map(Value::as_f64)) {
+        (Some(entries), [Some(low), Some(median), Some(high)]) => {
+            Ok((entries, [low, median, high]))
+        }
+        _ => Err("its files have an unknown format".into()),
+    }
+}

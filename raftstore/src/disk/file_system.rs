@@ -11,10 +11,16 @@ impl FileSystem {
                  the disk is full, the store will stop instead of rejecting writes",
             ),
             FileSystem::Remote => Some(
-                "this is a network file system. Acknowledged writes may be lost if its server \
-                 crashes, and a second store on another machine could use the same directory",
+                "this is a network or cluster file system. Acknowledged writes may be lost if its \
+                 server crashes, and a second store on another machine could use the same directory",
             ),
-            FileSystem::InPlace | FileSystem::Layered | FileSystem::Other => None,
+            FileSystem::Memory => Some(
+                "this file system is in memory, so a sync keeps nothing. All of this store's data \
+                 will be lost when the machine restarts",
+            ),
+            FileSystem::InPlace | FileSystem::Layered | FileSystem::Other | FileSystem::Unknown => {
+                None
+            }
         }
     }
 
@@ -30,7 +36,10 @@ impl FileSystem {
             FileSystem::Layered => {
                 Some("on an overlay or FUSE file system, a full disk could cause a bus error")
             }
-            FileSystem::InPlace | FileSystem::Other => None,
+            FileSystem::Unknown => {
+                Some("on an unknown file system, a full disk or a failure could cause a bus error")
+            }
+            FileSystem::InPlace | FileSystem::Memory | FileSystem::Other => None,
         }
     }
 }

@@ -65,7 +65,8 @@ impl MappedLog {
         // Tools that copy a directory may turn the zeros of a spare file into holes.
         let metadata = file.metadata()?;
         let has_holes = metadata.blocks() * 512 < metadata.len();
-        let is_allocated = file_system == FileSystem::InPlace && !has_holes;
+        let is_in_place = matches!(file_system, FileSystem::InPlace | FileSystem::Memory);
+        let is_allocated = is_in_place && !has_holes;
 
         Ok(MappedLog {
             map: AppendMap::new(&file)?,

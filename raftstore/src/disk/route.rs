@@ -9,7 +9,7 @@ use std::str::FromStr;
 #[non_exhaustive]
 pub enum WriteRoute {
     /// Encode records into the file's mapping, and sync the file. Falls back to
-    /// [`WriteRoute::Written`] on copy-on-write and network file systems.
+    /// [`WriteRoute::Written`] on copy-on-write, network, layered and unknown file systems.
     #[default]
     Mapped,
     /// Bypass the page cache. Falls back to [`WriteRoute::Written`] if the file system can't.

@@ -121,20 +121,34 @@ impl FileSystem {
         Ok(FileSystem::by_number(fstatfs(File::open(path)?)?.f_type as u32))
     }
 
-    /// See `statfs(2)` for the numbers.
+    /// The numbers are those of `statfs(2)`, or of the file system's own sources.
     fn by_number(number: u32) -> FileSystem {
         match number {
-            // ext2 to ext4, and tmpfs.
-            0xef53 | 0x0102_1994 => FileSystem::InPlace,
+            // ext2 to ext4.
+            0xef53 => FileSystem::InPlace,
+            // XFS, F2FS, JFS, FAT and exFAT.
+            0x5846_5342 | 0xf2f5_2010 | 0x3153_464a | 0x4d44 | 0x2011_bab0 => FileSystem::Other,
+            // tmpfs, ramfs and hugetlbfs.
+            0x0102_1994 | 0x8584_58f6 | 0x9584_58f6 => FileSystem::Memory,
             // Btrfs, ZFS, Bcachefs and NILFS.
             0x9123_683e | 0x2fc1_2fc1 | 0xca45_1a4e | 0x3434 => FileSystem::CopyOnWrite,
-            // NFS and three versions of SMB.
-            0x6969 | 0x517b | 0xff53_4d42 | 0xfe53_4d42 => FileSystem::Remote,
-            // Ceph, 9P and AFS.
-            0x00c3_6400 | 0x0102_1997 | 0x5346_414f => FileSystem::Remote,
-            // overlayfs, FUSE and eCryptfs.
-            0x794c_7630 | 0x6573_5546 | 0xf15f => FileSystem::Layered,
-            _ => FileSystem::Other,
+            // NFS, three versions of SMB, and NCP.
+            0x6969 | 0x517b | 0xff53_4d42 | 0xfe53_4d42 | 0x564c => FileSystem::Remote,
+            // Ceph, 9P, two clients of AFS, and Coda.
+            0x00c3_6400 | 0x0102_1997 | 0x5346_414f | 0x6b41_4653 | 0x7375_7245 => {
+                FileSystem::Remote
+            }
+            // Lustre, GPFS, BeeGFS and PanFS.
+            0x0bd0_0bd0 | 0x4750_4653 | 0x1983_0326 | 0xaad7_aaea => FileSystem::Remote,
+            // OrangeFS, WekaFS, IBRIX and StorNext.
+            0x2003_0528 | 0x1803_1977 | 0x0131_11a8 | 0xbeef_dead => FileSystem::Remote,
+            // GFS2, OCFS2, ACFS and VxFS.
+            0x0116_1970 | 0x7461_636f | 0x6163_6673 | 0xa501_fcf5 => FileSystem::Remote,
+            // The shared folders of VirtualBox, VMware and Parallels.
+            0x786f_4256 | 0xbacb_acbc | 0x7c7c_6673 => FileSystem::Remote,
+            // overlayfs, aufs, FUSE (which includes virtiofs) and eCryptfs.
+            0x794c_7630 | 0x6175_6673 | 0x6573_5546 | 0xf15f => FileSystem::Layered,
+            _ => FileSystem::Unknown,
         }
     }
 }
@@ -145,12 +159,24 @@ mod tests {
 
     #[test]
     fn weak_file_systems_are_recognized() {
-        // ext4, XFS, Btrfs, NFS and overlayfs.
-        let kinds =
-            [0xef53, 0x5846_5342, 0x9123_683e, 0x6969, 0x794c_7630].map(FileSystem::by_number);
-        assert_eq!(kinds.map(|kind| kind.weakness().is_some()), [false, false, true, true, false]);
-        let is_mapped = kinds.map(|kind| kind.mapping_hazard().is_none());
-        assert_eq!(is_mapped, [true, true, false, false, false]);
+        for (name, number, is_weak, is_mapped) in [
+            ("ext4", libc::EXT4_SUPER_MAGIC as u32, false, true),
+            ("XFS", u32::from_be_bytes(*b"XFSB"), false, true),
+            ("tmpfs", libc::TMPFS_MAGIC as u32, true, true),
+            ("ramfs", 0x8584_58f6, true, true),
+            ("Btrfs", libc::BTRFS_SUPER_MAGIC as u32, true, false),
+            ("NFS", libc::NFS_SUPER_MAGIC as u32, true, false),
+            ("OCFS2", libc::OCFS2_SUPER_MAGIC as u32, true, false),
+            ("Lustre", 0x0bd0_0bd0, true, false),
+            ("GPFS", u32::from_be_bytes(*b"GPFS"), true, false),
+            ("overlayfs", libc::OVERLAYFS_SUPER_MAGIC as u32, false, false),
+            ("FUSE", libc::FUSE_SUPER_MAGIC as u32, false, false),
+            ("an unknown one", 1, false, false),
+        ] {
+            let kind = FileSystem::by_number(number);
+            assert_eq!(kind.weakness().is_some(), is_weak, "{name}");
+            assert_eq!(kind.mapping_hazard().is_none(), is_mapped, "{name}");
+        }
     }
 
     #[test]
@@ -158,7 +184,7 @@ mod tests {
         let mounts = fs::read_to_string("/proc/mounts").unwrap_or_default();
         if mounts.lines().any(|line| line.contains(" /dev/shm tmpfs ")) {
             let found = FileSystem::of(Path::new("/dev/shm")).expect("it is mounted");
-            assert_eq!(found, FileSystem::InPlace);
+            assert_eq!(found, FileSystem::Memory);
         }
     }
 }

@@ -129,6 +129,7 @@ impl FileSystem {
         Ok(match &*name {
             "apfs" | "zfs" => FileSystem::CopyOnWrite,
             "hfs" => FileSystem::InPlace,
+            "tmpfs" => FileSystem::Memory,
             _ if name.contains("fuse") => FileSystem::Layered,
             _ if status.f_flags & libc::MNT_LOCAL as u32 == 0 => FileSystem::Remote,
             _ => FileSystem::Other,

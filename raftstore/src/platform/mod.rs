@@ -38,9 +38,14 @@ pub(crate) enum FileSystem {
     InPlace,
     /// Overwriting a block needs space.
     CopyOnWrite,
+    /// A network or cluster file system.
     Remote,
+    /// Nothing survives a restart of the machine.
+    Memory,
     /// A layer over another file system, which could be of any kind.
     Layered,
-    /// Overwriting a block may need space, e.g. on XFS if a copy of the file shares it.
+    /// A local one where overwriting a block may need space, e.g. XFS if a copy shares the block.
     Other,
+    #[cfg_attr(target_os = "macos", allow(dead_code, reason = "macOS says which ones are local"))]
+    Unknown,
 }

@@ -17,7 +17,7 @@ use rustix::io::Errno;
 use super::direct::{self, DirectLog, WriteBuffer};
 use super::file_system::FileSystem;
 use super::mapped::MappedLog;
-use super::mapping::FileMap;
+use super::mapping::{FileMap, Growing};
 pub use super::route::Route;
 use super::{BLOCK_BYTES, Disk, File, Lock, LockError, LogFile, LogView, WriteRoute, is_full};
 use crate::platform;
@@ -199,7 +199,8 @@ impl Disk for DirDisk {
             WriteRoute::Direct => Box::new(DirectLog::new(direct::open(&path)?)?),
             WriteRoute::Written => {
                 let file = open()?;
-                Box::new(CachedLog { map: FileMap::new(&file)?, file, end: 0 })
+                let map = FileMap::new(&file)?;
+                Box::new(CachedLog { file, _growing: map.grow()?, map, end: 0 })
             }
         })
     }
@@ -275,6 +276,7 @@ impl Disk for DirDisk {
 struct CachedLog {
     file: fs::File,
     map: FileMap,
+    _growing: Growing,
     end: u64,
 }
 

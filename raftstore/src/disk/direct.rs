@@ -26,7 +26,7 @@ use bytes::Bytes;
 use memmap2::MmapMut;
 use parking_lot::RwLock;
 
-use super::mapping::FileMap;
+use super::mapping::{FileMap, Growing};
 use super::{BLOCK_BYTES, LogFile, LogView};
 use crate::platform;
 
@@ -93,6 +93,7 @@ impl DerefMut for WriteBuffer {
 pub(super) struct DirectLog {
     file: fs::File,
     content: Arc<DirectContent>,
+    _growing: Growing,
     /// The size of the tail's buffer.
     capacity: usize,
 }
@@ -137,7 +138,7 @@ impl DirectLog {
         let capacity = map.file_bytes().min(APPENDED_BYTES_MAX) as usize;
         let tail = RwLock::new(DirectTail { buffer: Some(WriteBuffer::new(capacity)?), len: 0 });
         let content = Arc::new(DirectContent { map, tail });
-        Ok(DirectLog { file, content, capacity })
+        Ok(DirectLog { file, _growing: content.map.grow()?, content, capacity })
     }
 
     /// Checks an append of `len` bytes, and returns the size of the tail after it.

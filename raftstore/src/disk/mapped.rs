@@ -14,6 +14,7 @@
 //! small pieces of memory, which takes twice as long. So folios must fit the record:
 //!
 //! - Whatever the cache holds ahead of the writer is evicted, since its folios have unknown sizes.
+//!   This happens right before the pages are used, because any program may read the file.
 //! - Zeros are written where the record will be. The kernel builds the largest folios that fit a
 //!   write, and reads nothing for it. The record replaces the zeros before the sync.
 //! - While records are small, single pages are *prepared* for several of them at once: they are
@@ -50,11 +51,10 @@ static ZEROS: [u8; 16 << 10] = [0; 16 << 10];
 pub(super) struct MappedLog {
     file: fs::File,
     map: AppendMap,
+    file_system: FileSystem,
     lookahead: Lookahead,
     /// The pages from the end of the records up to this offset are ready for more.
     cached: usize,
-    /// Whatever the cache held from `cached` up to this offset was evicted.
-    evicted: usize,
     /// The pages before this offset have left the writer's page table.
     released: usize,
 }
@@ -71,9 +71,9 @@ impl MappedLog {
         Ok(MappedLog {
             map: AppendMap::new(&file)?,
             file,
+            file_system,
             lookahead: Lookahead::new(if is_allocated { metadata.len() as usize } else { 0 }),
             cached: 0,
-            evicted: 0,
             released: 0,
         })
     }
@@ -102,10 +102,17 @@ impl MappedLog {
 
     /// Evicts the folios from `cached` up to `end`.
     fn evict(&mut self, end: usize) {
+        if self.file_system == FileSystem::Memory {
+            return;
+        }
         let horizon = end.next_multiple_of(FOLIO_BYTES_MAX);
-        if self.evicted < horizon {
-            platform::evict(&self.file, self.evicted..horizon);
-            self.evicted = horizon;
+        platform::evict(&self.file, self.cached..horizon);
+
+        // A folio that is left begins among the records, and can only go if it isn't mapped.
+        if self.map.is_cached(self.cached) {
+            self.release();
+            self.map.readable().release();
+            platform::evict(&self.file, self.cached - self.cached % FOLIO_BYTES_MAX..horizon);
         }
     }
 
@@ -247,6 +254,29 @@ mod tests {
         content.resize(log.cached, 0);
         content.resize(FILE_BYTES, 9);
         assert!(crate::disk::read(&disk, "log").expect("reads") == Some(content));
+    }
+
+    #[test]
+    fn records_are_written_once_after_another_program_has_read_the_file() {
+        // Without prepared pages, a folio can hold both the last record and the next ones.
+        for kind in [FileSystem::InPlace, FileSystem::Other] {
+            let (dir, _) = used_log();
+            if mapped_file_system(&dir).is_none() {
+                return;
+            }
+            let mut log = open(&dir, kind);
+            for _ in 0..3 {
+                assert_written_once(&mut log, &[1; 4096], 350);
+
+                log.release();
+                platform::evict(&log.file, 0..FILE_BYTES);
+                // Only a series of reads makes the kernel use larger and larger folios.
+                let mut file = fs::File::open(dir.path().join("log")).expect("opens");
+                while io::Read::read(&mut file, &mut [0; 4096]).expect("reads") > 0 {}
+                let records = log.view().after(0).expect("appended");
+                assert!(records.iter().all(|byte| *byte == 1));
+            }
+        }
     }
 
     /// Returns how much of the writer's mapping is dirty.

@@ -10,13 +10,16 @@ use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use memmap2::{Advice, MmapOptions, MmapRaw, UncheckedAdvice};
 
 use super::LogView;
 use crate::platform;
+
+/// The kernel may ignore the part of a request to read ahead that exceeds this.
+const REQUEST_BYTES: usize = 128 << 10;
 
 /// A memory-mapped file, shared between all clones.
 #[derive(Clone, Debug)]
@@ -27,6 +30,8 @@ struct Mapping {
     map: MmapRaw,
     /// The data before this position won't change anymore.
     fixed: AtomicUsize,
+    /// See [`Growing`].
+    is_growing: AtomicBool,
 }
 
 /// Borrowed bytes. These keep the file mapped.
@@ -49,7 +54,15 @@ impl FileMap {
     /// The file must already have its final size.
     pub(super) fn new(file: &File) -> io::Result<FileMap> {
         let map = MmapOptions::new().map_raw_read_only(file)?;
-        Ok(FileMap(Arc::new(Mapping { map, fixed: AtomicUsize::new(0) })))
+        let (fixed, is_growing) = Default::default();
+        Ok(FileMap(Arc::new(Mapping { map, fixed, is_growing })))
+    }
+
+    /// Marks the file as being appended to, until the result is dropped.
+    pub(super) fn grow(&self) -> io::Result<Growing> {
+        self.0.map.advise(Advice::Random)?;
+        self.0.is_growing.store(true, Ordering::Relaxed);
+        Ok(Growing(self.clone()))
     }
 
     /// Returns the size of the file, including what isn't readable yet.
@@ -78,6 +91,13 @@ impl LogView for FileMap {
 
     fn read_ahead(&self, range: Range<u64>) {
         let range = range.start as usize..(range.end as usize).min(self.0.map.len());
+        if self.0.is_growing.load(Ordering::Relaxed) {
+            // Each fault would read a single page. If this fails, it does.
+            for at in range.clone().step_by(REQUEST_BYTES) {
+                let len = REQUEST_BYTES.min(range.end - at);
+                let _ = self.0.map.advise_range(Advice::WillNeed, at, len);
+            }
+        }
         platform::populate(&self.0.map, range);
     }
 
@@ -93,6 +113,21 @@ impl LogView for FileMap {
     }
 }
 
+/// Keeps the kernel from reading more of a file than its readers ask for. It would go past the last
+/// record and use large folios there, which each later append would make dirty as a whole.
+#[derive(Debug)]
+pub(super) struct Growing(FileMap);
+
+impl Drop for Growing {
+    fn drop(&mut self) {
+        let FileMap(mapping) = &self.0;
+        // If this fails, reading only takes longer.
+        if mapping.map.advise(Advice::Normal).is_ok() {
+            mapping.is_growing.store(false, Ordering::Relaxed);
+        }
+    }
+}
+
 /// The writer's own mapping of a file.
 ///
 /// Readers use a second one that is read-only. So a full segment has no writable mapping left for a
@@ -101,6 +136,7 @@ impl LogView for FileMap {
 pub(super) struct AppendMap {
     writable: MmapRaw,
     readable: FileMap,
+    _growing: Growing,
     /// The bytes before this offset are durable.
     synced: usize,
 }
@@ -111,7 +147,8 @@ impl AppendMap {
         let writable = MmapOptions::new().map_raw(file)?;
         // A fault must not read ahead, because the kernel would use large folios for that.
         writable.advise(Advice::Random)?;
-        Ok(AppendMap { writable, readable: FileMap::new(file)?, synced: 0 })
+        let readable = FileMap::new(file)?;
+        Ok(AppendMap { writable, _growing: readable.grow()?, readable, synced: 0 })
     }
 
     pub(super) fn readable(&self) -> &FileMap {
@@ -141,6 +178,11 @@ impl AppendMap {
         assert!(self.end() <= pages.start, "records are never overwritten");
         assert!(pages.end <= self.writable.len(), "the pages are within the file");
         platform::prepare(file, &self.writable, pages)
+    }
+
+    /// Returns whether the page at this offset is known to be in the page cache.
+    pub(super) fn is_cached(&self, offset: usize) -> bool {
+        platform::is_cached(&self.writable, offset)
     }
 
     pub(super) fn unsynced(&self) -> Range<usize> {

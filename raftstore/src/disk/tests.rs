@@ -112,6 +112,33 @@ fn a_released_log_file_takes_no_memory_until_it_is_read_again() {
     }
 }
 
+/// Cached pages ahead of the writer could share a folio, which every append would make dirty.
+#[test]
+#[cfg(target_os = "linux")]
+fn reading_a_growing_log_file_caches_nothing_beyond_its_end() {
+    const END: usize = 300 << 12;
+    for &route in WriteRoute::ALL {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let disk = DirDisk::open_with(dir.path(), route).expect("opens");
+        disk.create_log("log", 4 << 20, &|_| true).expect("creates");
+        let mut log = disk.append_log("log").expect("opens");
+        log.append(&vec![7; END]).expect("appends");
+        log.sync().expect("syncs");
+
+        let file = std::fs::File::open(dir.path().join("log")).expect("opens");
+        let map = memmap2::MmapOptions::new().map_raw_read_only(&file).expect("maps");
+        let is_cached = |at: &usize| crate::platform::is_cached(&map, *at);
+        let cached_beyond = || (END..map.len()).step_by(4096).filter(is_cached).count();
+        crate::platform::evict(&file, 0..map.len());
+        let before = cached_beyond();
+
+        let view = log.view();
+        view.read_ahead(0..END as u64 / 2);
+        assert!(view.after(0).expect("appended").iter().all(|byte| *byte == 7));
+        assert!(cached_beyond() <= before, "{route}: {} pages", cached_beyond());
+    }
+}
+
 /// The caller can abort the creation of a log file.
 #[test]
 fn a_log_file_is_filled_as_long_as_it_is_wanted() {

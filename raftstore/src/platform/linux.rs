@@ -105,6 +105,15 @@ pub(crate) fn populate(map: &MmapRaw, range: Range<usize>) {
     let _ = map.advise_range(memmap2::Advice::PopulateRead, range.start, range.len());
 }
 
+/// Returns whether a page starts at this offset of a file's mapping, and is in the page cache.
+pub(crate) fn is_cached(map: &MmapRaw, offset: usize) -> bool {
+    let page = map.as_mut_ptr().wrapping_add(offset).cast();
+    let mut state = 0;
+    // SAFETY: the call checks the address, and writes one byte for the one page to `state`.
+    let status = unsafe { libc::mincore(page, 1, &raw mut state) };
+    status == 0 && state & 1 == 1
+}
+
 /// Asks for huge pages. If they are unavailable, the memory gets ordinary ones.
 pub(crate) fn prefer_huge_pages(map: &MmapMut) {
     let _ = map.advise(memmap2::Advice::HugePage);

@@ -114,6 +114,11 @@ pub(crate) fn populate(map: &MmapRaw, range: Range<usize>) {
     let _ = map.advise_range(Advice::WillNeed, range.start, range.len());
 }
 
+/// The log only asks in order to evict the page.
+pub(crate) fn is_cached(_: &MmapRaw, _: usize) -> bool {
+    false
+}
+
 /// macOS has no transparent huge pages.
 pub(crate) fn prefer_huge_pages(_: &MmapMut) {}
 

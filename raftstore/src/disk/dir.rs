@@ -16,6 +16,7 @@ use rustix::io::Errno;
 
 use super::direct::{self, DirectLog, WriteBuffer};
 use super::file_system::FileSystem;
+use super::holes::{self, CopiedLog};
 use super::mapped::MappedLog;
 use super::mapping::{FileMap, Growing};
 pub use super::route::Route;
@@ -191,6 +192,18 @@ impl Disk for DirDisk {
         filled
     }
 
+    fn allocate(&self, name: &str) -> io::Result<()> {
+        // No space can be reserved there, and compression would turn the zeros into holes again.
+        if self.file_system == FileSystem::CopyOnWrite {
+            return Ok(());
+        }
+        let file = fs::OpenOptions::new().read(true).write(true).open(self.at(name))?;
+        holes::fill(&file)?;
+        platform::unshare(&file, file.metadata()?.len());
+        // The folios of a fresh copy can't be evicted while they are dirty.
+        file.sync_data()
+    }
+
     fn append_log(&self, name: &str) -> io::Result<Box<dyn LogFile>> {
         let path = self.at(name);
         let open = || fs::OpenOptions::new().read(true).write(true).open(&path);
@@ -206,7 +219,12 @@ impl Disk for DirDisk {
     }
 
     fn view_log(&self, name: &str) -> io::Result<Arc<dyn LogView>> {
-        let map = FileMap::new(&fs::File::open(self.at(name))?)?;
+        let file = fs::File::open(self.at(name))?;
+        if self.file_system == FileSystem::Memory && holes::next(&file, 0)?.is_some() {
+            return Ok(Arc::new(CopiedLog::new(&file)?));
+        }
+
+        let map = FileMap::new(&file)?;
         map.fix(u64::MAX);
         Ok(Arc::new(map))
     }

@@ -31,11 +31,13 @@
 //! | `mapped`, `lookahead` | log files that are written through their mapping, and when they prepare pages |
 //! | `direct` | log files that bypass the page cache |
 //! | `mapping` | the mappings themselves |
+//! | `holes` | files whose space was lost in a copy |
 //! | [`sim`] | a simulated disk |
 
 pub mod dir;
 mod direct;
 mod file_system;
+mod holes;
 mod lookahead;
 mod mapped;
 mod mapping;
@@ -89,6 +91,13 @@ pub trait Disk: Send + Sync + fmt::Debug {
     /// the disk is full.
     fn create_log(&self, name: &str, len: u64, is_wanted: &dyn Fn(u64) -> bool)
     -> io::Result<bool>;
+
+    /// Makes sure that overwriting an existing file needs no further disk space, and syncs it. Its
+    /// length doesn't prove that, because it may be a copy with holes. Fails like
+    /// [`Disk::create_log`] if the disk is full, but never changes the contents.
+    fn allocate(&self, _name: &str) -> io::Result<()> {
+        Ok(())
+    }
 
     /// Opens a log file for writing from the beginning.
     fn append_log(&self, name: &str) -> io::Result<Box<dyn LogFile>>;

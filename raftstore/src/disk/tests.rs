@@ -139,6 +139,45 @@ fn reading_a_growing_log_file_caches_nothing_beyond_its_end() {
     }
 }
 
+#[test]
+fn allocating_a_file_fills_its_holes_and_keeps_its_contents() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let disk = DirDisk::open_with(dir.path(), WriteRoute::Written).expect("opens");
+    replace_with(&disk, "log", &[(5000, b"first"), (1 << 20, b"second")]).expect("there is room");
+    let file = std::fs::File::options().write(true).open(dir.path().join("log")).expect("opens");
+    file.set_len((2 << 20) + 1).expect("grows");
+    let content = read(&disk, "log").expect("reads");
+
+    disk.allocate("log").expect("there is room");
+    assert!(read(&disk, "log").expect("reads") == content);
+    assert!(lacks_no_space(&file, dir.path()));
+}
+
+/// Returns false if the file has holes, on a file system that can reserve space.
+fn lacks_no_space(file: &std::fs::File, dir: &std::path::Path) -> bool {
+    use std::os::unix::fs::MetadataExt;
+
+    let metadata = file.metadata().expect("exists");
+    let file_system = file_system::FileSystem::of(dir).expect("exists");
+    file_system.mapping_hazard().is_some() || metadata.blocks() * 512 >= metadata.len()
+}
+
+#[test]
+fn a_claim_fills_the_holes_of_the_identity_file() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let claim = || {
+        let disk = DirDisk::open_with(dir.path(), WriteRoute::Written).expect("opens");
+        Claim::new(Arc::new(disk), StoreId(3), ClusterId(9), &[StoreId(3)]).expect("free")
+    };
+    drop(claim());
+    // At its usual size, the file only has holes where blocks are smaller than 4 KiB.
+    let file = std::fs::File::options().write(true).open(dir.path().join("store")).expect("opens");
+    file.set_len(64 << 10).expect("grows");
+
+    drop(claim());
+    assert!(lacks_no_space(&file, dir.path()));
+}
+
 /// The caller can abort the creation of a log file.
 #[test]
 fn a_log_file_is_filled_as_long_as_it_is_wanted() {

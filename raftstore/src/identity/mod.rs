@@ -362,6 +362,11 @@ impl Claim {
                 record
             }
         };
+        // The record may grow while the disk is full. If it already is, the store can still start.
+        match disk.allocate(IDENTITY_FILE) {
+            Err(error) if disk::is_full(&error) => {}
+            allocated => allocated?,
+        }
         Ok(Claim {
             disk,
             identity: record.identity(),

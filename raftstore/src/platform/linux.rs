@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use memmap2::{MmapMut, MmapRaw};
 use rustix::event::PollFlags;
-use rustix::fs::{Advice, fadvise, fstatfs};
+use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate, fstatfs};
 use rustix::net::{SendFlags, sockopt};
 use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
@@ -123,6 +123,12 @@ pub(crate) fn prefer_huge_pages(map: &MmapMut) {
 pub(crate) fn evict(file: &File, range: Range<usize>) {
     let len = NonZeroU64::new(range.len() as u64);
     let _ = fadvise(file, range.start as u64, len, Advice::DontNeed);
+}
+
+/// Gives a file blocks of its own if it shares them with a copy. A failure says nothing: most file
+/// systems never share blocks, and on a full disk, XFS also refuses this for a file that shares none.
+pub(crate) fn unshare(file: &File, len: u64) {
+    let _ = fallocate(file, FallocateFlags::UNSHARE_RANGE, 0, len);
 }
 
 impl FileSystem {

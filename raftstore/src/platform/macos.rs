@@ -125,6 +125,9 @@ pub(crate) fn prefer_huge_pages(_: &MmapMut) {}
 /// All cached pages have the same size, so the log gains nothing from evicting them.
 pub(crate) fn evict(_: &File, _: Range<usize>) {}
 
+/// Only copy-on-write file systems share blocks.
+pub(crate) fn unshare(_: &File, _: u64) {}
+
 impl FileSystem {
     pub(crate) fn of(path: &Path) -> io::Result<FileSystem> {
         let status = fstatfs(File::open(path)?)?;

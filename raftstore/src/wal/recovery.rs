@@ -25,7 +25,9 @@ use super::error::{Damage, WalError};
 use super::format::{FORMAT, HeaderError, RECORD_HEADER_BYTES, Record, Records, SegmentHeader};
 use super::format1::{self, Kind, Parts};
 use super::index::{GroupLog, LogIndex};
-use super::segment::{PREPARE, Preparer, RESERVE, SPARES, Spare, Spares, segment_id, segment_name};
+use super::segment::{
+    PREPARE, Preparer, RESERVE, SPARES, Spare, Spares, allocate, segment_id, segment_name,
+};
 use super::writer::Active;
 use super::{Lsn, Wal, WalOptions, WalStats};
 
@@ -158,21 +160,33 @@ fn load_one(disk: &dyn Disk, identity: &Identity, name: &str) -> Result<FoundSeg
     Ok(FoundSegment { header, name: name.to_owned(), view, content })
 }
 
-/// Returns all files that can be used for new segments, and deletes incomplete or obsolete ones.
+/// Returns all files that can be used for new segments. Deletes those that are incomplete or
+/// obsolete, and spare ones that can't get their space.
 fn spares(disk: &dyn Disk, names: &[String]) -> Result<Spares, WalError> {
-    let mut spares = Spares::default();
-    for name in names {
-        let bytes = || {
-            let view = disk.view_log(name).map_err(|error| WalError::io("open", name, error))?;
-            Ok::<u64, WalError>(view.len())
-        };
-        if name == PREPARE || format1::is_recycled(name) {
-            disk.remove(name).map_err(|error| WalError::io("remove", name, error))?;
-        } else if name == RESERVE {
-            spares.reserve = Some(bytes()?);
-        } else if let Some(&name) = SPARES.iter().find(|spare| **spare == name) {
-            spares.ready.push(Spare { name, bytes: bytes()?, used: true });
+    let exists = |name: &str| names.iter().any(|found| found == name);
+    let remove = |name: &str| disk.remove(name).map_err(|e| WalError::io("remove", name, e));
+    let allocated_bytes = |name: &str| {
+        if !exists(name) || !allocate(disk, name)? {
+            return Ok(None);
         }
+        let view = disk.view_log(name).map_err(|error| WalError::io("open", name, error))?;
+        Ok::<_, WalError>(Some(view.len()))
+    };
+
+    let mut obsolete = names.iter().filter(|name| *name == PREPARE || format1::is_recycled(name));
+    obsolete.try_for_each(|name| remove(name))?;
+
+    // The reserve has the first claim on free space, and another one on what deleting frees.
+    let mut spares = Spares::default();
+    spares.reserve = allocated_bytes(RESERVE)?;
+    for name in names.iter().filter_map(|name| SPARES.into_iter().find(|spare| spare == name)) {
+        match allocated_bytes(name)? {
+            Some(bytes) => spares.ready.push(Spare { name, bytes, used: true }),
+            None => remove(name)?,
+        }
+    }
+    if spares.reserve.is_none() {
+        spares.reserve = allocated_bytes(RESERVE)?;
     }
     Ok(spares)
 }

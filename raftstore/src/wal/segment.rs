@@ -74,6 +74,15 @@ pub fn segment_id(name: &str) -> Option<u64> {
     (segment_name(id) == name).then_some(id)
 }
 
+/// Makes sure that an existing file has its space. Returns false if the disk is too full for that.
+pub(super) fn allocate(disk: &dyn Disk, name: &str) -> Result<bool, WalError> {
+    match disk.allocate(name) {
+        Ok(()) => Ok(true),
+        Err(error) if is_full(&error) => Ok(false),
+        Err(error) => Err(WalError::io("allocate", name, error)),
+    }
+}
+
 /// A file for one of the next segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Spare {
@@ -307,10 +316,17 @@ impl Preparer {
         Ok(Spare { name: PREPARE, bytes, used: false })
     }
 
-    /// Keeps a file for reuse. Returns false if there are enough.
+    /// Keeps a file for reuse. Returns false if there are enough, or if it lacks its space.
     pub(crate) fn recycle(&self, name: &str, bytes: u64, room: usize) -> Result<bool, WalError> {
+        let is_wanted = |spares: &Spares| spares.ready.len() < room && bytes == self.segment_bytes;
+        if !is_wanted(&self.spares.lock()) {
+            return Ok(false);
+        }
+        let is_allocated = allocate(self.disk.as_ref(), name)?;
+
+        // Another file may have been created in the meantime.
         let mut spares = self.spares.lock();
-        if spares.ready.len() >= room || bytes != self.segment_bytes {
+        if !is_allocated || !is_wanted(&spares) {
             return Ok(false);
         }
         let kept = spares.add(self.disk.as_ref(), name, bytes, true)?;

@@ -2,11 +2,13 @@
 
 use std::fs;
 use std::io;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 
-use raftstore::disk::{DirDisk, Disk, WriteRoute};
+use raft::{Entries, Entry, Run};
+use raftstore::disk::{DirDisk, WriteRoute};
 use raftstore::wal::{Recovered, Wal, WalError};
 
 use super::counts::AttackCounts;
@@ -21,16 +23,20 @@ const FILLER: &str = "filler";
 /// Fills a small file system, and checks how the log copes.
 pub fn attack() -> (AttackCounts, Result<(), String>) {
     let mut counts = AttackCounts::default();
-    let result = WriteRoute::ALL.iter().try_for_each(|&route| match Mount::new() {
-        Err(why) => {
-            counts.excuse(CLASS, why);
-            Ok(())
+    let mut run = |route, case: &dyn Fn(&Path) -> Result<u64, String>| {
+        match Mount::new() {
+            Err(why) => counts.excuse(CLASS, why),
+            Ok(mount) => {
+                let times = case(mount.dir.path()).map_err(|what| format!("{route}: {what}"))?;
+                counts.add(CLASS, times);
+            }
         }
-        Ok(mount) => {
-            let times = fill(mount.dir.path(), route).map_err(|what| format!("{route}: {what}"))?;
-            counts.add(CLASS, times);
-            Ok::<(), String>(())
-        }
+        Ok::<(), String>(())
+    };
+    let result = WriteRoute::ALL.iter().try_for_each(|&route| {
+        run(route, &|dir| fill(dir, route))?;
+        run(route, &|dir| fill_a_copy(dir, route))?;
+        run(route, &|dir| start_a_copy(dir, route))
     });
     (counts, result.map_err(|what| format!("a full tmpfs: {what}")))
 }
@@ -70,11 +76,7 @@ impl Drop for Mount {
 /// Writes until the disk is full, frees some space and starts over. Sometimes, the log is opened
 /// again while the disk is full (W16, W17). Returns how often it was full.
 fn fill(dir: &Path, route: WriteRoute) -> Result<u64, String> {
-    let disk = || DirDisk::open_with(dir, route).map(|disk| Arc::new(disk) as Arc<dyn Disk>);
-    let start = || {
-        let disk = disk().map_err(|error| error.to_string())?;
-        open(disk).map_err(|error| format!("starting: {error}"))
-    };
+    let start = || start(dir, route);
     let mut wal = start()?.0;
     let mut model = ModelLog::default();
     let mut times = 0;
@@ -114,6 +116,76 @@ fn fill(dir: &Path, route: WriteRoute) -> Result<u64, String> {
     wal.close().map_err(wrong)?;
     check(&start()?, &model)?;
     if times == 0 { Err("the disk was never full".to_owned()) } else { Ok(times) }
+}
+
+/// Starts on a copy with holes while there is space, and then fills the disk. Neither its spare
+/// file, nor its reserve, nor its segments may turn out to lack space.
+fn fill_a_copy(dir: &Path, route: WriteRoute) -> Result<u64, String> {
+    let wrong = |error: WalError| format!("a copy with holes: {error}");
+    let mut model = copy_with_holes(dir, route)?;
+    let mut wal = restart_full(&|| start(dir, route), &model)?;
+
+    let step = [GroupUpdate { region: 1, compact: Some(model.last(1)), ..GroupUpdate::default() }];
+    append(&mut wal, &step).map_err(wrong)?;
+    model.apply(&step);
+    hog(dir)?;
+    while wal.collect().map_err(wrong)? {}
+    hog(dir)?;
+
+    loop {
+        let step = [GroupUpdate::append(1, filled(1, model.last(1).index + 1, 1, 1500))];
+        match append(&mut wal, &step) {
+            Ok(_) => model.apply(&step),
+            Err(WalError::Full { .. }) => break,
+            Err(error) => return Err(wrong(error)),
+        }
+        wal.sync().map_err(wrong)?;
+    }
+    drop(wal);
+    hog(dir)?;
+    restart_full(&|| start(dir, route), &model).map(|_| 1)
+}
+
+/// Starts on a copy with holes, with just enough space for its reserve.
+fn start_a_copy(dir: &Path, route: WriteRoute) -> Result<u64, String> {
+    let model = copy_with_holes(dir, route)?;
+
+    let room = dir.join("room");
+    fs::write(&room, [1; SEGMENT_BYTES as usize]).map_err(|error| error.to_string())?;
+    hog(dir)?;
+    fs::remove_file(room).map_err(|error| error.to_string())?;
+    restart_full(&|| start(dir, route), &model).map(|_| 1)
+}
+
+/// Writes a log with a spare file and a reserve, and turns all of its pages of zeros into holes.
+fn copy_with_holes(dir: &Path, route: WriteRoute) -> Result<ModelLog, String> {
+    let wrong = |error: WalError| error.to_string();
+    let mut wal = start(dir, route)?.0;
+    let mut model = ModelLog::default();
+    for index in 1..=3 {
+        let zeros = Run::new(1, index, vec![Entry::normal(vec![0; 6000].into())]);
+        let step = [GroupUpdate::append(1, zeros.map(Entries::from).unwrap_or_default())];
+        append(&mut wal, &step).map_err(wrong)?;
+        model.apply(&step);
+    }
+    wal.preparer().prepare().map_err(wrong)?;
+    wal.close().map_err(wrong)?;
+
+    let dig = |path: &Path| {
+        let content = fs::read(path)?;
+        let file = fs::File::create(path)?;
+        file.set_len(content.len() as u64)?;
+        let pages = (0..).step_by(4096).zip(content.chunks(4096));
+        let mut used = pages.filter(|(_, page)| page.iter().any(|byte| *byte != 0));
+        used.try_for_each(|(at, page)| file.write_all_at(page, at))
+    };
+    let dug = fs::read_dir(dir).and_then(|mut all| all.try_for_each(|file| dig(&file?.path())));
+    dug.map(|()| model).map_err(|error| error.to_string())
+}
+
+fn start(dir: &Path, route: WriteRoute) -> Result<OpenedLog, String> {
+    let disk = DirDisk::open_with(dir, route).map_err(|error| error.to_string())?;
+    open(Arc::new(disk)).map_err(|error| format!("starting: {error}"))
 }
 
 /// Opens the log without any free space, and makes sure that no data is lost (W17).

@@ -10,7 +10,7 @@
 //! | `damage` | flipped bits, and sectors replaced by zeros or other data |
 //! | `real` `seam` | power failures with real files |
 //! | `faults` | failing system calls |
-//! | `full` | full disks |
+//! | `full` | full disks, also under a copy with holes |
 //! | `counts` | fault statistics |
 //!
 //! After each crash, the recovered log must be as it was after some batch, no earlier than the last

@@ -246,6 +246,10 @@ impl Disk for Seam {
         Ok(is_there)
     }
 
+    fn allocate(&self, name: &str) -> io::Result<()> {
+        self.disk.allocate(name)
+    }
+
     fn append_log(&self, name: &str) -> io::Result<Box<dyn LogFile>> {
         self.whole(DiskCall::Open)?;
         self.whole(DiskCall::Mmap)?;

@@ -42,6 +42,10 @@ impl Disk for UnsyncedDisk {
         self.0.create_log(name, len, is_wanted)
     }
 
+    fn allocate(&self, name: &str) -> io::Result<()> {
+        self.0.allocate(name)
+    }
+
     fn append_log(&self, name: &str) -> io::Result<Box<dyn LogFile>> {
         Ok(Box::new(UnsyncedLog(self.0.append_log(name)?)))
     }

@@ -63,6 +63,13 @@ pub fn fdatasync(f: &File) {
     assert_eq!(unsafe { libc::fdatasync(f.as_raw_fd()) }, 0);
 }
 
+/// Writes all dirty pages of the file system that has `dir`, so that no measurement pays for them.
+pub fn settle(dir: &Path) {
+    let dir = File::open(dir).unwrap();
+    // SAFETY: an open file.
+    assert_eq!(unsafe { libc::syncfs(dir.as_raw_fd()) }, 0);
+}
+
 /// Returns the number of bytes written to all disks so far, not counting partitions.
 pub fn device_bytes() -> u64 {
     let text = std::fs::read_to_string("/proc/diskstats").unwrap();

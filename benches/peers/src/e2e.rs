@@ -1,41 +1,49 @@
-//! `e2e`: a whole cluster in one process. Three node threads are connected by channels, and
-//! each has its own durable log. A client keeps a fixed number of writes in flight and
-//! measures each one.
+//! `e2e`: a whole cluster in one process. Three node threads are connected by channels, with
+//! or without a delay, and each has its own durable log. A client keeps a fixed number of writes in
+//! flight and measures each one.
 
+use crate::delay::{DelayLine, RoundTrip};
 use crate::raftrs::{fast_config, logger, Lean, Store};
 use crate::subject::*;
 use crate::util::*;
-use raft::eraftpb::{Entry, EntryType, HardState, Message, MessageType};
+use raft::eraftpb::{Entry, HardState, Message, MessageType};
 use raft::{RawNode, StateRole};
+use raft_engine::ReadableSize;
 use std::cell::RefCell;
 use std::path::Path;
 use std::rc::Rc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{channel, Receiver, Sender};
+use std::sync::Arc;
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 /// The log on disk.
-pub trait NodeLog {
-    fn persist(&mut self, entries: &[Entry], hard: Option<&HardState>, sync: bool);
+pub trait NodeLog: Send {
+    fn stage(&mut self, entries: &[Entry]);
+    /// Writes the staged entries and the hard state, and waits for the disk.
+    fn sync(&mut self, hard: &HardState);
     fn trim(&mut self, to: u64);
 }
 
 /// No disk at all, so only the threads, the channels and raft-rs are left.
 struct NoLog;
 impl NodeLog for NoLog {
-    fn persist(&mut self, _: &[Entry], _: Option<&HardState>, _: bool) {}
+    fn stage(&mut self, _: &[Entry]) {}
+    fn sync(&mut self, _: &HardState) {}
     fn trim(&mut self, _: u64) {}
 }
 
 /// A minimal durable log, see `wal.rs`.
 struct FloorLog(crate::wal::Floor);
 impl NodeLog for FloorLog {
-    fn persist(&mut self, entries: &[Entry], _: Option<&HardState>, sync: bool) {
+    fn stage(&mut self, entries: &[Entry]) {
         for e in entries {
             self.0.stage(1, &e.data);
         }
-        if !entries.is_empty() {
-            self.0.flush(sync);
-        }
+    }
+    fn sync(&mut self, _: &HardState) {
+        self.0.flush(true);
     }
     fn trim(&mut self, _: u64) {}
 }
@@ -45,158 +53,19 @@ struct EngineLog {
     batch: raft_engine::LogBatch,
 }
 impl NodeLog for EngineLog {
-    fn persist(&mut self, entries: &[Entry], hard: Option<&HardState>, sync: bool) {
+    fn stage(&mut self, entries: &[Entry]) {
         if !entries.is_empty() {
             self.batch.add_entries::<crate::wal::engine::Ext>(1, entries).unwrap();
         }
-        if let Some(h) = hard {
-            self.batch.put_message(1, b"hs".to_vec(), h).unwrap();
-        }
-        if !self.batch.is_empty() {
-            self.e.write(&mut self.batch, sync).unwrap();
-        }
+    }
+    fn sync(&mut self, hard: &HardState) {
+        self.batch.put_message(1, b"hs".to_vec(), hard).unwrap();
+        self.e.write(&mut self.batch, true).unwrap();
     }
     fn trim(&mut self, to: u64) {
         self.e.compact_to(1, to);
         self.e.purge_expired_files().unwrap();
     }
-}
-
-enum In {
-    Msg(Message),
-    Put(u64, Vec<u8>),
-    Stop,
-}
-
-struct Peer {
-    id: u64,
-    rx: Receiver<In>,
-    peers: Vec<Sender<In>>,
-    done: Sender<Vec<u64>>,
-    ready: Option<Sender<()>>,
-}
-
-const MAX_PER_LOOP: usize = 4096;
-
-/// Runs a node. It proposes the contents of its queue as one batch, and then persists, sends and
-/// applies. Leaders send before they sync, and followers reply after that.
-fn node_loop(p: Peer, mut log: Box<dyn NodeLog>) {
-    let store = Lean::make(&[1, 2, 3]);
-    let mut node = RawNode::new(&fast_config(p.id), store.clone(), &logger()).unwrap();
-    if p.id == 1 {
-        node.campaign().unwrap();
-    }
-    let mut ready = p.ready;
-    let (mut trimmed, mut logged) = (0u64, 0u64);
-    let mut first = true;
-    loop {
-        let mut puts: Vec<Entry> = Vec::new();
-        let mut got = 0;
-        let mut handle = |m: In, node: &mut RawNode<Lean>| match m {
-            In::Msg(m) => {
-                node.step(m).unwrap();
-                true
-            }
-            In::Put(id, data) => {
-                let mut e = Entry::default();
-                e.set_context(id.to_le_bytes().to_vec().into());
-                e.data = data.into();
-                puts.push(e);
-                true
-            }
-            In::Stop => false,
-        };
-        if !first {
-            match p.rx.recv_timeout(Duration::from_millis(50)) {
-                Ok(m) => {
-                    if !handle(m, &mut node) {
-                        return;
-                    }
-                }
-                Err(std::sync::mpsc::RecvTimeoutError::Timeout) => {
-                    node.tick();
-                }
-                Err(_) => return,
-            }
-            while got < MAX_PER_LOOP {
-                let Ok(m) = p.rx.try_recv() else { break };
-                if !handle(m, &mut node) {
-                    return;
-                }
-                got += 1;
-            }
-        }
-        first = false;
-        if !puts.is_empty() {
-            let mut m = Message::default();
-            m.set_msg_type(MessageType::MsgPropose);
-            m.from = p.id;
-            m.entries = puts.into();
-            node.step(m).unwrap();
-        }
-        let send = |msgs: Vec<Message>| {
-            for m in msgs {
-                let _ = p.peers[m.to as usize - 1].send(In::Msg(m));
-            }
-        };
-        let leading = node.raft.state == StateRole::Leader;
-        let apply = |entries: Vec<Entry>| {
-            if leading && !entries.is_empty() {
-                let ids: Vec<u64> = entries
-                    .iter()
-                    .filter(|e| {
-                        e.get_entry_type() == EntryType::EntryNormal && !e.context.is_empty()
-                    })
-                    .map(|e| u64::from_le_bytes(e.context[..8].try_into().unwrap()))
-                    .collect();
-                if !ids.is_empty() {
-                    let _ = p.done.send(ids);
-                }
-            }
-        };
-        while node.has_ready() {
-            let mut rd = node.ready();
-            send(rd.take_messages());
-            apply(rd.take_committed_entries());
-            let must_sync = rd.must_sync();
-            let entries = rd.take_entries();
-            log.persist(&entries, rd.hs(), must_sync);
-            if !entries.is_empty() {
-                store.append(entries);
-            }
-            if let Some(hs) = rd.hs() {
-                store.set_hard_state(hs.clone());
-            }
-            send(rd.take_persisted_messages());
-            let mut light = node.advance_append(rd);
-            if let Some(c) = light.commit_index() {
-                store.set_commit(c);
-            }
-            send(light.take_messages());
-            apply(light.take_committed_entries());
-            node.advance_apply();
-        }
-        if ready.is_some() && leading && node.raft.raft_log.committed > 0 {
-            let _ = ready.take().unwrap().send(());
-        }
-        // Cut the entries in memory, and now and then the durable log, behind what all
-        // nodes certainly have.
-        let safe = node.raft.raft_log.applied.saturating_sub(20_000);
-        if safe > trimmed + 4096 {
-            store.compact(safe);
-            trimmed = safe;
-        }
-        if safe > logged + 1_000_000 {
-            log.trim(safe);
-            logged = safe;
-        }
-    }
-}
-
-pub struct Threads {
-    tx: Vec<Sender<In>>,
-    done: Receiver<Vec<u64>>,
-    handles: Vec<std::thread::JoinHandle<()>>,
 }
 
 #[derive(Clone, Copy)]
@@ -206,50 +75,297 @@ pub enum Kind {
     Engine,
 }
 
+fn open_log(kind: Kind, dir: &Path) -> Box<dyn NodeLog> {
+    match kind {
+        Kind::None => Box::new(NoLog),
+        Kind::Floor => Box::new(FloorLog(crate::wal::Floor::create(
+            &dir.join("log"),
+            96 << 20,
+            false,
+            crate::disk::Space::ZeroedSmall,
+        ))),
+        Kind::Engine => {
+            // Three prefilled files of the size of our segments, which are recycled from then on.
+            let mut config = crate::wal::engine::config(dir, true);
+            config.target_file_size = ReadableSize::mb(32);
+            config.purge_threshold = config.target_file_size * 2;
+            config.prefill_limit = Some(config.purge_threshold);
+            let e = raft_engine::Engine::open(config).unwrap();
+            Box::new(EngineLog { e, batch: raft_engine::LogBatch::default() })
+        }
+    }
+}
+
+enum In {
+    Msg(Message),
+    Put(u64, Vec<u8>),
+    /// The `Ready` with this number is on disk, and so are all earlier ones.
+    Persisted(u64),
+    Stop,
+}
+
+/// The links between the nodes.
+#[derive(Clone)]
+struct Network {
+    inboxes: Vec<Sender<In>>,
+    line: Option<DelayLine<Message>>,
+}
+
+impl Network {
+    fn new(inboxes: Vec<Sender<In>>, round_trip: RoundTrip) -> Network {
+        let direct = Network { inboxes: inboxes.clone(), line: None };
+        Network { inboxes, line: DelayLine::start(round_trip, move |m| direct.send([m])) }
+    }
+
+    fn send(&self, messages: impl IntoIterator<Item = Message>) {
+        for m in messages {
+            match &self.line {
+                Some(line) => line.send(m),
+                None => _ = self.inboxes[m.to as usize - 1].send(In::Msg(m)),
+            }
+        }
+    }
+}
+
+/// The thread that writes a node's log.
+#[derive(Clone, Copy)]
+pub enum Io {
+    /// The node's own, which waits for each sync.
+    Inline,
+    /// A second one, so that the node continues during a sync. TiKV can do either.
+    Async,
+}
+
+enum Writer {
+    Inline(Box<dyn NodeLog>),
+    Async(Sender<Job>, JoinHandle<()>),
+}
+
+enum Job {
+    /// A `Ready`, with the messages that have to wait for it. `hard` is set if it needs a sync.
+    Persist {
+        number: u64,
+        entries: Vec<Entry>,
+        hard: Option<HardState>,
+        replies: Vec<Message>,
+    },
+    Trim(u64),
+}
+
+/// Runs the thread of [`Io::Async`]. All jobs that arrive during a sync share the next one.
+fn write_loop(id: u64, jobs: Receiver<Job>, mut log: Box<dyn NodeLog>, network: Network) {
+    while let Ok(first) = jobs.recv() {
+        let (mut last, mut to_sync, mut waiting, mut trim) = (None, None, Vec::new(), None);
+        for job in [first].into_iter().chain(jobs.try_iter()) {
+            match job {
+                Job::Persist { number, entries, hard, replies } => {
+                    log.stage(&entries);
+                    last = Some(number);
+                    to_sync = hard.or(to_sync);
+                    waiting.extend(replies);
+                }
+                Job::Trim(to) => trim = Some(to),
+            }
+        }
+
+        if let Some(hard) = to_sync {
+            log.sync(&hard);
+        }
+        network.send(waiting);
+        if let Some(number) = last {
+            let _ = network.inboxes[id as usize - 1].send(In::Persisted(number));
+        }
+        if let Some(to) = trim {
+            log.trim(to);
+        }
+    }
+}
+
+const MAX_PER_LOOP: usize = 4096;
+
+struct Node {
+    raw: RawNode<Lean>,
+    writer: Writer,
+    network: Network,
+    done: Sender<Vec<u64>>,
+    /// The number of writes that this node has applied.
+    applied: Arc<AtomicU64>,
+    trimmed: u64,
+}
+
+impl Node {
+    /// Runs the node. It proposes the contents of its queue as one batch, and then persists, sends
+    /// and applies. `elected` is set for the node that is to lead.
+    fn run(mut self, inbox: Receiver<In>, mut elected: Option<Sender<()>>) {
+        if elected.is_some() {
+            self.raw.campaign().unwrap();
+        }
+        loop {
+            while self.raw.has_ready() {
+                self.on_ready();
+            }
+            if let Some(elected) = elected.take_if(|_| self.raw.raft.raft_log.committed > 0) {
+                elected.send(()).unwrap();
+            }
+            self.compact();
+            if !self.receive(&inbox) {
+                break;
+            }
+        }
+        if let Writer::Async(jobs, thread) = self.writer {
+            drop(jobs);
+            thread.join().unwrap();
+        }
+    }
+
+    /// Waits for input, and passes all of it to raft-rs. Returns false if the node is to stop.
+    fn receive(&mut self, inbox: &Receiver<In>) -> bool {
+        let Ok(first) = inbox.recv_timeout(Duration::from_millis(50)) else {
+            self.raw.tick();
+            return true;
+        };
+
+        let mut puts: Vec<Entry> = Vec::new();
+        for input in [first].into_iter().chain(inbox.try_iter().take(MAX_PER_LOOP)) {
+            match input {
+                In::Msg(m) => self.raw.step(m).unwrap(),
+                In::Put(id, data) => {
+                    let mut e = Entry::default();
+                    e.set_context(id.to_le_bytes().to_vec().into());
+                    e.data = data.into();
+                    puts.push(e);
+                }
+                In::Persisted(number) => self.raw.on_persist_ready(number),
+                In::Stop => return false,
+            }
+        }
+
+        if !puts.is_empty() {
+            let mut m = Message::default();
+            m.set_msg_type(MessageType::MsgPropose);
+            m.from = self.raw.raft.id;
+            m.entries = puts.into();
+            self.raw.step(m).unwrap();
+        }
+        true
+    }
+
+    /// Handles one `Ready`. Leaders send before they sync, and followers reply after that. A new
+    /// commit index alone isn't written, but waits for the next sync.
+    fn on_ready(&mut self) {
+        let mut rd = self.raw.ready();
+        self.network.send(rd.take_messages());
+        self.apply(rd.take_committed_entries());
+
+        let number = rd.number();
+        let hard = rd.must_sync().then(|| self.raw.raft.hard_state());
+        let entries = rd.take_entries();
+        let replies = rd.take_persisted_messages();
+        match &mut self.writer {
+            Writer::Inline(log) => {
+                if let Some(hard) = hard {
+                    log.stage(&entries);
+                    log.sync(&hard);
+                }
+                self.network.send(replies);
+            }
+            Writer::Async(..) if hard.is_none() && replies.is_empty() => {}
+            Writer::Async(jobs, _) => {
+                jobs.send(Job::Persist { number, entries: entries.clone(), hard, replies })
+                    .unwrap();
+            }
+        }
+
+        if !entries.is_empty() {
+            self.raw.store().append(entries);
+        }
+        self.raw.advance_append_async(rd);
+        if let Writer::Inline(_) = self.writer {
+            self.raw.on_persist_ready(number);
+        }
+        self.raw.advance_apply();
+    }
+
+    /// Counts the writes among these entries. The leader also answers them.
+    fn apply(&self, entries: Vec<Entry>) {
+        let writes = entries.iter().filter(|e| !e.context.is_empty());
+        let ids: Vec<u64> =
+            writes.map(|e| u64::from_le_bytes(e.context[..].try_into().unwrap())).collect();
+        self.applied.fetch_add(ids.len() as u64, Relaxed);
+        if self.raw.raft.state == StateRole::Leader && !ids.is_empty() {
+            let _ = self.done.send(ids);
+        }
+    }
+
+    /// Drops applied entries, except for those that a follower still needs.
+    fn compact(&mut self) {
+        let raft = &self.raw.raft;
+        let mut to = raft.raft_log.applied;
+        if raft.state == StateRole::Leader {
+            to = raft.prs().iter().fold(to, |to, (_, peer)| to.min(peer.matched));
+        }
+        if to < self.trimmed + COMPACT_ENTRIES {
+            return;
+        }
+
+        self.trimmed = to;
+        self.raw.store().compact(to);
+        match &mut self.writer {
+            Writer::Inline(log) => log.trim(to),
+            Writer::Async(jobs, _) => jobs.send(Job::Trim(to)).unwrap(),
+        }
+    }
+}
+
+pub struct Threads {
+    tx: Vec<Sender<In>>,
+    done: Receiver<Vec<u64>>,
+    handles: Vec<JoinHandle<()>>,
+    submitted: u64,
+    applied: [Arc<AtomicU64>; 3],
+}
+
 impl Threads {
-    pub fn start(dir: &Path, kind: Kind) -> Threads {
+    pub fn start(dir: &Path, kind: Kind, io: Io, round_trip: RoundTrip) -> Threads {
+        let logs = [1, 2, 3].map(|id| open_log(kind, &fresh_dir(dir, &format!("node{id}"))));
+        // raft-engine doesn't sync the files that it prefills.
+        crate::disk::settle(dir);
+
         let (done_tx, done) = channel();
-        let (ready_tx, ready) = channel();
-        let (tx, rx): (Vec<_>, Vec<_>) = (0..3).map(|_| channel::<In>()).unzip();
-        let handles = rx
-            .into_iter()
-            .enumerate()
-            .map(|(i, rx)| {
-                let id = i as u64 + 1;
-                let p = Peer {
-                    id,
-                    rx,
-                    peers: tx.clone(),
-                    done: done_tx.clone(),
-                    ready: (id == 1).then(|| ready_tx.clone()),
-                };
-                let dir = fresh_dir(dir, &format!("node{id}"));
-                std::thread::spawn(move || {
-                    let log: Box<dyn NodeLog> = match kind {
-                        Kind::None => Box::new(NoLog),
-                        Kind::Floor => Box::new(FloorLog(crate::wal::Floor::create(
-                            &dir.join("log"),
-                            128 << 20,
-                            false,
-                            crate::disk::Space::ZeroedSmall,
-                        ))),
-                        Kind::Engine => Box::new(EngineLog {
-                            e: raft_engine::Engine::open(crate::wal::engine::config(&dir, true))
-                                .unwrap(),
-                            batch: raft_engine::LogBatch::default(),
-                        }),
-                    };
-                    node_loop(p, log);
-                })
-            })
-            .collect();
-        ready.recv().unwrap();
-        Threads { tx, done, handles }
+        let (elected_tx, elected) = channel();
+        let (tx, inboxes): (Vec<_>, Vec<_>) = (0..3).map(|_| channel::<In>()).unzip();
+        let network = Network::new(tx.clone(), round_trip);
+        let applied: [Arc<AtomicU64>; 3] = Default::default();
+        let mut handles = Vec::new();
+        for (id, (inbox, log)) in (1u64..).zip(inboxes.into_iter().zip(logs)) {
+            let writer = match io {
+                Io::Inline => Writer::Inline(log),
+                Io::Async => {
+                    let ((jobs, queue), network) = (channel(), network.clone());
+                    Writer::Async(
+                        jobs,
+                        std::thread::spawn(move || write_loop(id, queue, log, network)),
+                    )
+                }
+            };
+            let (network, done) = (network.clone(), done_tx.clone());
+            let applied = applied[id as usize - 1].clone();
+            let elected = (id == 1).then(|| elected_tx.clone());
+            handles.push(std::thread::spawn(move || {
+                let raw =
+                    RawNode::new(&fast_config(id), Lean::make(&[1, 2, 3]), &logger()).unwrap();
+                Node { raw, writer, network, done, applied, trimmed: 0 }.run(inbox, elected);
+            }));
+        }
+
+        elected.recv().unwrap();
+        Threads { tx, done, handles, submitted: 0, applied }
     }
 }
 
 impl E2e for Threads {
     fn submit(&mut self, id: u64, payload: &[u8]) {
+        self.submitted += 1;
         self.tx[0].send(In::Put(id, payload.to_vec())).unwrap();
     }
     fn finished(&mut self, into: &mut Vec<u64>) {
@@ -259,6 +375,13 @@ impl E2e for Threads {
         }
     }
     fn stop(self: Box<Self>) {
+        let start = Instant::now();
+        while self.applied.iter().any(|applied| applied.load(Relaxed) != self.submitted) {
+            let (applied, submitted) = (&self.applied, self.submitted);
+            assert!(start.elapsed() < CATCH_UP_TIME, "applied {applied:?} of {submitted} writes");
+            std::thread::sleep(Duration::from_millis(10));
+        }
+
         for t in &self.tx {
             let _ = t.send(In::Stop);
         }
@@ -269,12 +392,16 @@ impl E2e for Threads {
 }
 
 pub fn register(r: &mut Registry) {
-    for (name, kind) in [
-        ("raft-rs+nodisk", Kind::None),
-        ("raft-rs+floor", Kind::Floor),
-        ("raft-rs+raft-engine", Kind::Engine),
+    for (name, kind, io) in [
+        ("raft-rs+nodisk", Kind::None, Io::Inline),
+        ("raft-rs+floor", Kind::Floor, Io::Inline),
+        ("raft-rs+floor-async", Kind::Floor, Io::Async),
+        ("raft-rs+raft-engine", Kind::Engine, Io::Inline),
+        ("raft-rs+raft-engine-async", Kind::Engine, Io::Async),
     ] {
-        r.e2es.push((name.into(), Box::new(move |dir| Box::new(Threads::start(dir, kind)))));
+        let start: MakeE2e =
+            Box::new(move |dir, round_trip| Box::new(Threads::start(dir, kind, io, round_trip)));
+        r.e2es.push((name.into(), start));
     }
 }
 
@@ -318,34 +445,38 @@ pub fn run(reg: Registry, opts: &Opts) {
     let mut cells = Vec::new();
     type Slot = Rc<RefCell<Option<(Box<dyn E2e>, u64)>>>;
     let mut slots: Vec<Slot> = Vec::new();
-    for (name, make) in reg.e2es {
-        // All rounds of a subject use the same cluster (started by the first one).
+    let makers: Vec<_> = reg.e2es.into_iter().map(|(name, make)| (name, Rc::new(make))).collect();
+    let round_trips = opts.round_trips();
+    for ((name, make), &rtt) in makers.iter().flat_map(|m| round_trips.iter().map(move |r| (m, r)))
+    {
+        // All rounds of a subject and round trip use the same cluster (started by the first one).
         let slot = Slot::default();
         slots.push(slot.clone());
-        let make = Rc::new(make);
         for p in opts.list("payload", &[256]) {
             for window in opts.list("clients", &[1, 64, 512, 4096]) {
-                let (slot, make, base, dname) =
-                    (slot.clone(), make.clone(), base.clone(), name.clone());
-                cells.push(cell(format!("e2e/{name}/n3/p{p}/c{window}"), move || {
-                    let mut slot = slot.borrow_mut();
-                    let (c, next) = slot.get_or_insert_with(|| {
-                        (make(&fresh_dir(&base, &format!("e2e-{dname}"))), 1)
-                    });
-                    let payload = noise(p, 17);
-                    drive(&mut **c, window, &payload, secs / 10, next);
-                    let before = crate::disk::device_bytes();
-                    let (n, t, mut lat) = drive(&mut **c, window, &payload, secs, next);
-                    let device = crate::disk::device_bytes() - before;
-                    let mut f = vec![fig("writes_per_s", n as f64 / t.as_secs_f64(), "1/s")];
-                    f.extend(lat.figures());
-                    f.push(fig(
-                        "device_bytes_per_byte",
-                        device as f64 / (n as usize * p) as f64,
-                        "ratio",
-                    ));
-                    f
-                }));
+                let (slot, make, base) = (slot.clone(), make.clone(), base.clone());
+                let dir = format!("e2e-{name}-{rtt}");
+                cells.push(cell(
+                    format!("e2e/{name}/n3/p{p}/c{window}{}", rtt.suffix()),
+                    move || {
+                        let mut slot = slot.borrow_mut();
+                        let (c, next) =
+                            slot.get_or_insert_with(|| (make(&fresh_dir(&base, &dir), rtt), 1));
+                        let payload = noise(p, 17);
+                        drive(&mut **c, window, &payload, secs / 10, next);
+                        let before = crate::disk::device_bytes();
+                        let (n, t, mut lat) = drive(&mut **c, window, &payload, secs, next);
+                        let device = crate::disk::device_bytes() - before;
+                        let mut f = vec![fig("writes_per_s", n as f64 / t.as_secs_f64(), "1/s")];
+                        f.extend(lat.figures());
+                        f.push(fig(
+                            "device_bytes_per_byte",
+                            device as f64 / (n as usize * p) as f64,
+                            "ratio",
+                        ));
+                        f
+                    },
+                ));
             }
         }
     }

@@ -3,6 +3,8 @@
 #![allow(dead_code, unused_imports, reason = "each feature uses a part")]
 
 mod core;
+#[path = "../../src/delay.rs"]
+mod delay;
 mod disk;
 #[cfg(feature = "engine")]
 mod e2e;

@@ -1,30 +1,31 @@
-//! openraft with an in-memory log and state machine, and function calls for a network, on tokio.
-//! This follows openraft's own benchmark: nothing is encoded, nothing touches a disk, and clients
-//! wait for each of their writes.
+//! openraft on tokio, with its log in memory or [on disk](synced). As on our side, messages
+//! aren't encoded, and the state machine stores nothing.
 
+mod network;
+mod synced;
+
+use crate::delay::RoundTrip;
 use crate::util::*;
 use bytes::Bytes;
-use futures::{Stream, TryStreamExt};
+use futures::{Stream, StreamExt, TryStreamExt};
+use network::Router;
 use openraft::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf, VoteOf};
 use openraft::entry::RaftEntry;
-use openraft::errors::{RPCError, RemoteError, ReplicationClosed, StreamingError, Unreachable};
-use openraft::network::RPCOption;
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
-};
 use openraft::storage::{EntryResponder, IOFlushed, RaftLogStorage, RaftStateMachine};
 use openraft::{
-    Config, EntryPayload, LogState, OptionalSend, Raft, RaftLogReader, RaftNetworkFactory,
-    RaftNetworkV2, RaftSnapshotBuilder, RaftTypeConfig,
+    Config, EntryPayload, LogState, OptionalSend, Raft, RaftLogReader, RaftSnapshotBuilder,
+    RaftTypeConfig, SnapshotPolicy,
 };
-use std::collections::{BTreeMap, VecDeque};
+use std::cell::RefCell;
+use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
-use std::future::Future;
 use std::io;
 use std::ops::{Bound, RangeBounds};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::path::PathBuf;
+use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
+use synced::SyncedLog;
 
 #[derive(Clone, Debug)]
 pub struct Put(Bytes);
@@ -66,6 +67,23 @@ impl RaftTypeConfig for T {
 
 type Entry = openraft::alias::EntryOf<T>;
 type Node = Raft<T, Machine>;
+/// Its data is the number of writes.
+type Snapshot = SnapshotOf<T, u64>;
+
+/// Returns the first index in a range, and the one after its last.
+fn indexes(range: &impl RangeBounds<u64>) -> (u64, u64) {
+    let lo = match range.start_bound() {
+        Bound::Included(&x) => x,
+        Bound::Excluded(&x) => x + 1,
+        Bound::Unbounded => 0,
+    };
+    let hi = match range.end_bound() {
+        Bound::Included(&x) => x + 1,
+        Bound::Excluded(&x) => x,
+        Bound::Unbounded => u64::MAX,
+    };
+    (lo, hi)
+}
 
 #[derive(Default)]
 struct LogCore {
@@ -85,16 +103,7 @@ impl RaftLogReader<T> for Log {
         R: RangeBounds<u64> + Clone + fmt::Debug + OptionalSend,
     {
         let c = self.0.lock().unwrap();
-        let lo = match range.start_bound() {
-            Bound::Included(&x) => x,
-            Bound::Excluded(&x) => x + 1,
-            Bound::Unbounded => 0,
-        };
-        let hi = match range.end_bound() {
-            Bound::Included(&x) => x + 1,
-            Bound::Excluded(&x) => x,
-            Bound::Unbounded => u64::MAX,
-        };
+        let (lo, hi) = indexes(&range);
         let end = c.first + c.entries.len() as u64;
         let (lo, hi) = (lo.clamp(c.first, end) - c.first, hi.clamp(c.first, end) - c.first);
         if lo >= hi {
@@ -158,28 +167,30 @@ impl RaftLogStorage<T> for Log {
 }
 
 #[derive(Clone, Default)]
-struct Machine(Arc<Mutex<MachineCore>>);
+pub struct Machine(Arc<Mutex<MachineCore>>);
 
 #[derive(Default)]
 struct MachineCore {
     applied: Option<LogIdOf<T>>,
     members: StoredMembershipOf<T>,
-    snapshot: Option<SnapshotMetaOf<T>>,
+    writes: u64,
+    snapshot: Option<Snapshot>,
 }
 
 impl RaftSnapshotBuilder<T> for Machine {
-    type SnapshotData = ();
-    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<T, ()>> {
+    type SnapshotData = u64;
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let mut c = self.0.lock().unwrap();
         let meta =
             SnapshotMetaOf::<T> { last_log_id: c.applied, last_membership: c.members.clone() };
-        c.snapshot = Some(meta.clone());
-        Ok(SnapshotOf::<T, ()> { meta, snapshot: () })
+        let snapshot = Snapshot { meta, snapshot: c.writes };
+        c.snapshot = Some(snapshot.clone());
+        Ok(snapshot)
     }
 }
 
 impl RaftStateMachine<T> for Machine {
-    type SnapshotData = ();
+    type SnapshotData = u64;
     type SnapshotBuilder = Self;
     async fn applied_state(&mut self) -> io::Result<(Option<LogIdOf<T>>, StoredMembershipOf<T>)> {
         let c = self.0.lock().unwrap();
@@ -189,94 +200,82 @@ impl RaftStateMachine<T> for Machine {
     where
         S: Stream<Item = io::Result<EntryResponder<T>>> + Unpin + OptionalSend,
     {
-        let mut applied = None;
+        let (mut applied, mut writes) = (None, 0);
         while let Some((entry, answer)) = entries.try_next().await? {
             applied = Some(entry.log_id);
-            if let EntryPayload::Membership(m) = entry.payload {
-                self.0.lock().unwrap().members =
-                    StoredMembershipOf::<T>::new(Some(entry.log_id), m);
+            match entry.payload {
+                EntryPayload::Blank => {}
+                EntryPayload::Normal(_) => writes += 1,
+                EntryPayload::Membership(m) => {
+                    self.0.lock().unwrap().members = StoredMembershipOf::<T>::new(applied, m);
+                }
             }
             if let Some(a) = answer {
                 a.send(Done);
             }
         }
-        if applied.is_some() {
-            self.0.lock().unwrap().applied = applied;
-        }
+        let mut c = self.0.lock().unwrap();
+        c.applied = applied.or(c.applied);
+        c.writes += writes;
         Ok(())
     }
     async fn get_snapshot_builder(&mut self) -> Self {
         self.clone()
     }
-    async fn install_snapshot(&mut self, meta: &SnapshotMetaOf<T>, _: ()) -> io::Result<()> {
+    async fn install_snapshot(&mut self, meta: &SnapshotMetaOf<T>, writes: u64) -> io::Result<()> {
         let mut c = self.0.lock().unwrap();
         (c.applied, c.members) = (meta.last_log_id, meta.last_membership.clone());
-        c.snapshot = Some(meta.clone());
+        c.writes = writes;
+        c.snapshot = Some(Snapshot { meta: meta.clone(), snapshot: writes });
         Ok(())
     }
-    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<T, ()>>> {
-        let c = self.0.lock().unwrap();
-        Ok(c.snapshot.clone().map(|meta| SnapshotOf::<T, ()> { meta, snapshot: () }))
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
+        Ok(self.0.lock().unwrap().snapshot.clone())
     }
 }
 
-#[derive(Clone, Default)]
-struct Router(Arc<Mutex<BTreeMap<u64, Node>>>);
-
-struct Link {
-    to: u64,
-    node: Node,
+/// A way to run openraft. None is the best in all cells.
+#[derive(Clone, Copy, PartialEq)]
+struct Variant {
+    name: &'static str,
+    /// tokio's workers. With 0, everything runs on the calling thread.
+    threads: usize,
+    /// How long `raft-log` collects appends for a sync. Its default of 1 ms would delay every write.
+    /// `None` keeps the log in memory.
+    sync_wait: Option<Duration>,
+    /// Sends writes on as early as possible, instead of in the largest batches.
+    eager: bool,
 }
 
-impl RaftNetworkFactory<T> for Router {
-    type Network = Link;
-    async fn new_client(&mut self, to: u64, _: &openraft::EmptyNode) -> Link {
-        Link { to, node: self.0.lock().unwrap()[&to].clone() }
-    }
-}
+const VARIANTS: [Variant; 4] = [
+    Variant { name: "openraft+memory-1thread", threads: 0, sync_wait: None, eager: true },
+    Variant { name: "openraft+memory-2threads", threads: 2, sync_wait: None, eager: false },
+    Variant {
+        name: "openraft+raft-log-1thread",
+        threads: 0,
+        sync_wait: Some(Duration::ZERO),
+        eager: false,
+    },
+    Variant {
+        name: "openraft+raft-log-2threads",
+        threads: 2,
+        sync_wait: Some(Duration::from_micros(10)),
+        eager: true,
+    },
+];
 
-impl RaftNetworkV2<T> for Link {
-    type SnapshotData = ();
-    async fn append_entries(
-        &mut self,
-        rpc: AppendEntriesRequest<T>,
-        _: RPCOption,
-    ) -> Result<AppendEntriesResponse<T>, RPCError<T>> {
-        self.node.append_entries(rpc).await.map_err(|e| {
-            RPCError::Unreachable(Unreachable::new(&RemoteError::<T, _>::new(self.to, e)))
-        })
-    }
-    async fn vote(
-        &mut self,
-        rpc: VoteRequest<T>,
-        _: RPCOption,
-    ) -> Result<VoteResponse<T>, RPCError<T>> {
-        self.node.vote(rpc).await.map_err(|e| {
-            RPCError::Unreachable(Unreachable::new(&RemoteError::<T, _>::new(self.to, e)))
-        })
-    }
-    async fn full_snapshot(
-        &mut self,
-        vote: VoteOf<T>,
-        snapshot: SnapshotOf<T, ()>,
-        _: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
-        _: RPCOption,
-    ) -> Result<SnapshotResponse<T>, StreamingError<T>> {
-        self.node
-            .install_full_snapshot(vote, snapshot)
-            .await
-            .map_err(|e| StreamingError::Unreachable(Unreachable::new(&e)))
-    }
-}
-
-fn config() -> Arc<Config> {
+fn config(variant: Variant) -> Arc<Config> {
     Arc::new(
         Config {
             election_timeout_min: 1000,
             election_timeout_max: 4000,
             heartbeat_interval: 250,
-            max_payload_entries: 1024,
+            max_payload_entries: 4096,
             purge_batch_size: 1024,
+            snapshot_policy: SnapshotPolicy::LogsSinceLast(COMPACT_ENTRIES),
+            max_in_snapshot_log_to_keep: COMPACT_ENTRIES,
+            // This overlaps replication with the sync, so it is of no use without a disk.
+            broadcast_submitted_on_append: Some(variant.eager && variant.sync_wait.is_some()),
             ..Default::default()
         }
         .validate()
@@ -284,80 +283,126 @@ fn config() -> Arc<Config> {
     )
 }
 
-async fn cluster(n: u64) -> Vec<Node> {
-    let router = Router::default();
-    let mut nodes = Vec::new();
-    for id in 1..=n {
-        let node = Raft::new(id, config(), router.clone(), Log::default(), Machine::default())
-            .await
-            .unwrap();
-        router.0.lock().unwrap().insert(id, node.clone());
-        nodes.push(node);
-    }
-    let members: BTreeMap<u64, openraft::EmptyNode> =
-        (1..=n).map(|i| (i, openraft::EmptyNode {})).collect();
-    nodes[0].initialize(members).await.unwrap();
-    nodes[0]
-        .wait(Some(Duration::from_secs(10)))
-        .state(openraft::ServerState::Leader, "elected")
-        .await
-        .unwrap();
-    // A new leader refuses writes until it has heard from a quorum once.
-    while nodes[0].client_write(Put(Bytes::new())).await.is_err() {
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
-    nodes
+/// Three running nodes, the first of which is the leader.
+struct Cluster {
+    variant: Variant,
+    round_trip: RoundTrip,
+    dir: PathBuf,
+    runtime: tokio::runtime::Runtime,
+    nodes: Vec<(Node, Machine)>,
+    /// The number of acknowledged writes.
+    writes: u64,
 }
 
-/// A closed loop: each client waits for its `batch` writes before sending the next ones.
-async fn drive(
-    leader: &Node,
-    clients: usize,
-    batch: usize,
-    payload: Bytes,
-    time: Duration,
-) -> Vec<Figure> {
-    let stop = Arc::new(AtomicBool::new(false));
-    let start = Instant::now();
-    let mut tasks = Vec::new();
-    for _ in 0..clients {
-        let (leader, stop, payload) = (leader.clone(), stop.clone(), payload.clone());
-        tasks.push(tokio::spawn(async move {
-            let mut lat = Lat::default();
-            let mut n = 0u64;
-            while !stop.load(Relaxed) {
-                let t = Instant::now();
-                if batch == 1 {
-                    leader.client_write(Put(Bytes::copy_from_slice(&payload))).await.unwrap();
-                } else {
-                    let puts: Vec<Put> =
-                        (0..batch).map(|_| Put(Bytes::copy_from_slice(&payload))).collect();
-                    let mut answers = leader.client_write_many(puts).await.unwrap();
-                    while let Some(a) = answers.try_next().await.unwrap() {
-                        a.unwrap();
-                    }
+impl Cluster {
+    fn start(variant: Variant, round_trip: RoundTrip, dir: PathBuf) -> Cluster {
+        let runtime = runtime(variant.threads);
+        let router = Router::new(round_trip);
+        let start = |id: u64| {
+            let (config, network, machine) = (config(variant), router.clone(), Machine::default());
+            let node = match variant.sync_wait {
+                None => runtime.block_on(Raft::new(
+                    id,
+                    config,
+                    network,
+                    Log::default(),
+                    machine.clone(),
+                )),
+                Some(wait) => {
+                    let log = SyncedLog::open(&fresh_dir(&dir, &format!("node{id}")), wait);
+                    runtime.block_on(Raft::new(id, config, network, log, machine.clone()))
                 }
-                lat.push(t.elapsed());
-                n += batch as u64;
+            };
+            let node = node.unwrap();
+            router.add(id, node.clone());
+            (node, machine)
+        };
+        let nodes: Vec<_> = (1..=3).map(start).collect();
+
+        runtime.block_on(async {
+            let leader = &nodes[0].0;
+            leader.initialize(BTreeSet::from([1, 2, 3])).await.unwrap();
+            let wait = leader.wait(Some(Duration::from_secs(10)));
+            wait.state(openraft::ServerState::Leader, "elected").await.unwrap();
+            // A new leader refuses writes until it has heard from a quorum once.
+            while leader.client_write(Put(Bytes::new())).await.is_err() {
+                tokio::time::sleep(Duration::from_millis(1)).await;
             }
-            (n, lat)
-        }));
+        });
+        Cluster { variant, round_trip, dir, runtime, nodes, writes: 1 }
     }
-    tokio::time::sleep(time).await;
-    stop.store(true, Relaxed);
-    let (mut n, mut lat) = (0, Lat::default());
-    for t in tasks {
-        let (k, l) = t.await.unwrap();
-        n += k;
-        lat.0.extend(l.0);
+
+    /// Keeps `window` writes in flight for this time.
+    fn drive(&mut self, window: usize, payload: &Bytes, time: Duration) -> Vec<Figure> {
+        let (leader, payload) = (self.nodes[0].0.clone(), payload.clone());
+        let start = Instant::now();
+        // With `spawn`, the client runs on the workers like all other tasks.
+        let client = self.runtime.spawn(client(leader, window, payload, time, self.variant.eager));
+        let mut lat = self.runtime.block_on(client).unwrap();
+        let rate = lat.0.len() as f64 / start.elapsed().as_secs_f64();
+
+        self.writes += lat.0.len() as u64;
+        let mut figures = vec![fig("writes_per_s", rate, "1/s")];
+        figures.extend(lat.figures());
+        figures
     }
-    let t = start.elapsed();
-    let mut f = vec![
-        fig("entries_per_s", n as f64 / t.as_secs_f64(), "1/s"),
-        fig("ns_per_entry", t.as_nanos() as f64 / n as f64, "ns"),
-    ];
-    f.extend(lat.figures());
-    f
+
+    /// Stops the nodes, and deletes their logs. Panics unless each has applied every write once.
+    fn stop(self) {
+        let (start, writes) = (Instant::now(), self.writes);
+        self.runtime.block_on(async {
+            for (_, machine) in &self.nodes {
+                let applied = || machine.0.lock().unwrap().writes;
+                while applied() != writes {
+                    assert!(
+                        start.elapsed() < CATCH_UP_TIME,
+                        "applied {} of {writes} writes",
+                        applied()
+                    );
+                    tokio::time::sleep(Duration::from_millis(1)).await;
+                }
+            }
+            for (node, _) in &self.nodes {
+                node.shutdown().await.unwrap();
+            }
+        });
+        self.runtime.shutdown_timeout(Duration::from_secs(2));
+        std::fs::remove_dir_all(self.dir).unwrap();
+    }
+}
+
+/// Takes the answers that are ready, and sends as many new writes in one call. That is faster than
+/// a task for each write in flight. Returns the latency of each write.
+async fn client(leader: Node, window: usize, payload: Bytes, time: Duration, eager: bool) -> Lat {
+    let end = Instant::now() + time;
+    let (in_flight, sent) = futures::channel::mpsc::unbounded();
+    let submit = async |writes: usize, now: Instant| {
+        let puts = (0..writes).map(|_| Put(Bytes::copy_from_slice(&payload)));
+        let answers = leader.client_write_many(puts).await.unwrap();
+        in_flight.unbounded_send(answers.map(move |answer| (now, answer))).unwrap();
+    };
+
+    // openraft answers in the order of the log.
+    let mut answers = sent.flatten().ready_chunks(window);
+    let (mut lat, mut waiting) = (Lat::default(), window);
+    submit(window, Instant::now()).await;
+    while waiting > 0 {
+        // tokio's budget for a task ends a batch after about a hundred answers.
+        let next = answers.next();
+        let answered = if eager { next.await } else { tokio::task::unconstrained(next).await };
+        let answered = answered.expect("writes are in flight");
+        let (writes, now) = (answered.len(), Instant::now());
+        for (sent, answer) in answered {
+            answer.unwrap().unwrap();
+            lat.push(now - sent);
+        }
+        if now < end {
+            submit(writes, now).await;
+        } else {
+            waiting -= writes;
+        }
+    }
+    lat
 }
 
 fn runtime(threads: usize) -> tokio::runtime::Runtime {
@@ -372,41 +417,38 @@ fn runtime(threads: usize) -> tokio::runtime::Runtime {
 }
 
 pub fn run(opts: &Opts) {
-    let secs = opts.secs(0.5);
+    let time = opts.secs(0.7);
+    // Consecutive cells of a variant and round trip share their cluster.
+    let running: Rc<RefCell<Option<Cluster>>> = Rc::default();
     let mut cells = Vec::new();
-    for (threads, label) in [(0, "1thread"), (2, "2threads")] {
-        for p in opts.list("payload", &[16, 256]) {
-            for (clients, batch) in
-                [(1, 1), (64, 1), (256, 1), (1024, 1), (4096, 1), (1, 64), (1, 1024), (64, 64)]
-            {
-                let payload = Bytes::from(noise(p, 1));
-                cells.push(cell(
-                    format!("openraft/{label}/n3/p{p}/c{clients}/b{batch}"),
-                    move || {
-                        let rt = runtime(threads);
-                        let payload = payload.clone();
-                        // With `spawn`, this task runs on the workers like all others.
-                        let f = rt.block_on(async move {
-                            tokio::spawn(async move {
-                                let nodes = cluster(3).await;
-                                drive(&nodes[0], clients, batch, payload.clone(), secs / 5).await;
-                                let f = drive(&nodes[0], clients, batch, payload, secs).await;
-                                for n in &nodes {
-                                    let _ = n.shutdown().await;
-                                }
-                                f
-                            })
-                            .await
-                            .unwrap()
-                        });
-                        rt.shutdown_timeout(Duration::from_secs(2));
-                        f
-                    },
-                ));
+    for variant in VARIANTS {
+        for rtt in opts.round_trips() {
+            for p in opts.list("payload", &[256]) {
+                for window in opts.list("clients", &[1, 64, 512, 4096]) {
+                    let name = format!("e2e/{}/n3/p{p}/c{window}{}", variant.name, rtt.suffix());
+                    let (running, base) = (running.clone(), opts.dir());
+                    let payload = Bytes::from(noise(p, 17));
+                    cells.push(cell(name, move || {
+                        let mut running = running.borrow_mut();
+                        if let Some(other) =
+                            running.take_if(|c| (c.variant, c.round_trip) != (variant, rtt))
+                        {
+                            other.stop();
+                        }
+                        let start = || Cluster::start(variant, rtt, fresh_dir(&base, "openraft"));
+                        let cluster = running.get_or_insert_with(start);
+                        cluster.drive(window, &payload, time / 10);
+                        cluster.drive(window, &payload, time)
+                    }));
+                }
             }
         }
     }
+
     interleave(cells, opts.rounds(5), opts);
+    if let Some(last) = running.take() {
+        last.stop();
+    }
 }
 
 /// Heap and resident memory of idle nodes that haven't been initialized.
@@ -418,7 +460,13 @@ pub fn run_memory(opts: &Opts) {
         let t = Instant::now();
         let mut keep = Vec::new();
         for id in 1..=n {
-            let r = Raft::new(id, config(), Router::default(), Log::default(), Machine::default());
+            let r = Raft::new(
+                id,
+                config(VARIANTS[0]),
+                Router::default(),
+                Log::default(),
+                Machine::default(),
+            );
             keep.push(r.await.unwrap());
         }
         let t = t.elapsed();

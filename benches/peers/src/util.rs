@@ -1,10 +1,11 @@
 //! Code that all subjects share.
 
+use crate::delay::RoundTrip;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// Options after the subcommand, either `--key value` or just `--key`.
+/// Options after the subcommand, as `--key value`, `--key=value` or just `--key`.
 pub struct Opts(BTreeMap<String, String>);
 
 impl Opts {
@@ -15,6 +16,11 @@ impl Opts {
             let Some(key) = args[i].strip_prefix("--") else {
                 panic!("expected --option, found {}", args[i]);
             };
+            if let Some((key, value)) = key.split_once('=') {
+                map.insert(key.to_string(), value.to_string());
+                i += 1;
+                continue;
+            }
             let value = args.get(i + 1).filter(|v| !v.starts_with("--"));
             i += if value.is_some() { 2 } else { 1 };
             map.insert(key.to_string(), value.cloned().unwrap_or_else(|| "1".into()));
@@ -46,10 +52,19 @@ impl Opts {
     pub fn secs(&self, default: f64) -> Duration {
         Duration::from_secs_f64(self.float("secs", default))
     }
+    pub fn round_trips(&self) -> Vec<RoundTrip> {
+        self.text("round-trip", "0").split(',').map(|ms| ms.parse().unwrap()).collect()
+    }
     pub fn dir(&self) -> PathBuf {
         PathBuf::from(self.text("dir", "peers-data"))
     }
 }
+
+/// A cluster compacts its logs once per this many entries, like raftkv.
+pub const COMPACT_ENTRIES: u64 = 16_384;
+
+/// How long the followers may take to apply the last write of a run.
+pub const CATCH_UP_TIME: Duration = Duration::from_secs(20);
 
 /// One result of one round.
 pub struct Figure {
@@ -74,7 +89,7 @@ pub fn cell(name: impl Into<String>, run: impl FnMut() -> Vec<Figure> + 'static)
 
 /// Runs the cells in turn, `rounds` times. Prints the median, minimum and maximum of each figure,
 /// with its name, metric and unit. Every other round goes backwards, so that a cell doesn't always
-/// follow the same one.
+/// follow the same one. With `--each-round`, it prints the values of all rounds instead.
 pub fn interleave(mut cells: Vec<Cell>, rounds: usize, opts: &Opts) {
     let only = opts.text("filter", "");
     cells.retain(|c| only.is_empty() || only.split(',').any(|o| c.name.contains(o)));
@@ -93,6 +108,10 @@ pub fn interleave(mut cells: Vec<Cell>, rounds: usize, opts: &Opts) {
     }
     for (c, figs) in cells.iter().zip(all) {
         for ((_, metric, unit), mut v) in figs {
+            if opts.has("each-round") {
+                v.iter().for_each(|x| println!("{}\t{metric}\t{}\t{unit}", c.name, num(*x)));
+                continue;
+            }
             v.sort_by(f64::total_cmp);
             let mid = if v.len() % 2 == 1 {
                 v[v.len() / 2]

@@ -4,11 +4,12 @@
 //! workspace, so they never become dependencies of this project. The implementations are measured
 //! in turn, with the same options and on the same disk.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write as _;
+mod table;
+
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use self::table::Results;
 use crate::options::FigureOptions;
 
 /// Our variant of `e2e` that doesn't wait for the disk.
@@ -23,7 +24,7 @@ pub enum OtherRaft {
     RaftRs,
     /// raft-rs with TiKV's log, raft-engine, for `e2e`
     RaftEngine,
-    /// openraft, for `e2e` without syncs
+    /// openraft, for `e2e`: with its log in memory, or in raft-log with `--synced`
     Openraft,
     /// etcd, for `servers`
     Etcd,
@@ -32,46 +33,51 @@ pub enum OtherRaft {
 impl OtherRaft {
     /// The corresponding workload in `benches/peers`, the feature it needs, and the prefix
     /// of its results.
-    fn workload(self, ours: &str) -> Option<[&'static str; 3]> {
+    fn workload(self, ours: &str, synced: bool) -> Option<[&'static str; 3]> {
         match (self, ours) {
             (OtherRaft::RaftRs, "core") => Some(["core", "raftrs", "raft-rs"]),
             (OtherRaft::RaftRs, "e2e") => Some(["e2e", "engine", "raft-rs+floor"]),
             (OtherRaft::RaftEngine, "e2e") => Some(["e2e", "engine", "raft-rs+raft-engine"]),
-            (OtherRaft::Openraft, "e2e") => Some(["openraft", "openraft", "2threads"]),
+            (OtherRaft::Openraft, "e2e") if synced => {
+                Some(["openraft", "openraft", "openraft+raft-log"])
+            }
+            (OtherRaft::Openraft, "e2e") => Some(["openraft", "openraft", "openraft+memory"]),
             _ => None,
         }
     }
 
     /// Returns our subjects with the same workload.
-    fn counterparts(self, workload: &str) -> &'static [&'static str] {
+    fn counterparts(self, workload: &str, synced: bool) -> &'static [&'static str] {
         match (self, workload) {
-            (OtherRaft::Openraft, _) => &[UNSYNCED],
+            (OtherRaft::Openraft, _) if !synced => &[UNSYNCED],
             (_, "e2e") => &["raftkv", DIRECT],
             _ => &["raftkv"],
         }
     }
 }
 
-/// For one implementation, by cell and metric.
-type Results = BTreeMap<(String, String), BTreeMap<String, Vec<f64>>>;
-
 /// The variants of other implementations.
-const VARIANTS: [(&str, &str); 8] = [
+const VARIANTS: &[(&str, &str)] = &[
     ("raft-rs", "one call per entry, with its MemStorage"),
     ("raft-rs-many", "one message with all entries of a round"),
     ("raft-rs-many-lean", "the same, with a storage that takes entries without cloning them"),
     ("raft-rs-tikv", "like raft-rs, with TiKV's limit on the size of messages"),
     ("raft-rs+floor", "raft-rs with a preallocated file and one fdatasync per batch"),
-    ("raft-rs+raft-engine", "raft-rs with TiKV's log"),
-    ("2threads", "openraft on two threads, with its log in memory. Ours is in a file, NOT SYNCED"),
+    ("raft-rs+floor-async", "the preallocated file, written by a second thread of each node"),
+    ("raft-rs+raft-engine", "raft-rs with TiKV's log, written by the thread of the node"),
+    ("raft-rs+raft-engine-async", "raft-rs with TiKV's log, written by a second thread"),
+    ("openraft+memory-1thread", "its log is in memory. Ours is in a file, NOT SYNCED"),
+    ("openraft+memory-2threads", "its log is in memory. Ours is in a file, NOT SYNCED"),
+    ("openraft+raft-log-1thread", "large batches of writes, and a sync for each append"),
+    ("openraft+raft-log-2threads", "small batches, and one sync for the appends of 10 µs"),
     ("etcd", "three servers, which sync each write as by default"),
 ];
 
-/// Runs this process's measurement and its counterpart in turn, and returns a table of the medians.
+/// Runs this process's measurement and its counterpart in turn, and returns tables of the medians.
 /// Fails if the other implementation doesn't have this workload, or can't be built.
 pub fn run(peer: OtherRaft, options: &FigureOptions) -> Result<String, String> {
     let subcommand = std::env::args().nth(1).unwrap_or_default();
-    let [theirs, feature, subject] = peer.workload(&subcommand).ok_or_else(|| {
+    let [theirs, feature, subject] = peer.workload(&subcommand, options.synced).ok_or_else(|| {
         format!(
             "{subcommand} can't be compared with this implementation. Use core with raft-rs, e2e with \
              raft-rs, raft-engine or openraft, or servers with etcd"
@@ -83,37 +89,44 @@ pub fn run(peer: OtherRaft, options: &FigureOptions) -> Result<String, String> {
                 .to_owned(),
         );
     }
-    let program = build(feature)?;
+    let program = peers_program(feature, options)?;
     let own = std::env::current_exe().map_err(|e| e.to_string())?;
     let rounds = options.rounds(3);
     let arguments = arguments();
-    let counterparts = peer.counterparts(&subcommand);
+    let counterparts = peer.counterparts(&subcommand, options.synced);
 
-    // Each subject has a process to itself, which skips all others.
+    // Each subject has a process to itself, which skips all others. The processes take turns for
+    // each round trip, so the two sides of a cell are only seconds apart.
     let ours = counterparts.iter().map(|name| (&own, &subcommand[..], format!("/{name}/")));
     let mut sides: Vec<_> = ours.chain([(&program, theirs, format!("/{subject}"))]).collect();
-    let mut results = Results::new();
+    let mut results = Results::default();
     for round in 1..=rounds {
         eprintln!("round {round} of {rounds}");
-        for (program, what, filter) in &sides {
-            let mut command = Command::new(program);
-            command.arg(what).args(["--rounds", "1", "--no-range", "--filter", filter]);
-            command.args(&arguments);
-            let output = command.output().map_err(|e| format!("{}: {e}", program.display()))?;
-            if !output.status.success() {
-                return Err(String::from_utf8_lossy(&output.stderr).into_owned());
+        for round_trip in options.round_trips() {
+            for (program, what, filter) in &sides {
+                let mut command = Command::new(program);
+                command.arg(what).args(["--rounds", "1", "--no-range", "--filter", filter]);
+                command.args(["--round-trip", &round_trip.to_string()]).args(&arguments);
+                results.add(&measure(command)?);
             }
-            collect(&String::from_utf8_lossy(&output.stdout), &mut results);
         }
         sides.rotate_left(1);
     }
+    results.tables(counterparts, subject)
+}
 
-    let tables = counterparts.iter().map(|own| table(&results, &results, own, subject));
-    Ok(tables.collect::<Result<Vec<_>, _>>()?.join("\n\n"))
+/// Runs one side, and returns its output. If it fails, the error has its messages.
+fn measure(mut command: Command) -> Result<String, String> {
+    let output = command.output();
+    let output = output.map_err(|e| format!("{}: {e}", command.get_program().display()))?;
+    if !output.status.success() {
+        return Err(String::from_utf8_lossy(&output.stderr).into_owned());
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 /// Starts three servers of raftkv and three of etcd, and measures them in turn with the same
-/// clients. Returns a table of the medians.
+/// clients. Returns tables of the medians.
 pub fn servers(options: &FigureOptions) -> Result<String, String> {
     if options.against != Some(OtherRaft::Etcd) {
         return Err("add --against etcd; `raftkv bench` measures raftkv alone".to_owned());
@@ -126,29 +139,30 @@ pub fn servers(options: &FigureOptions) -> Result<String, String> {
             options.etcd.display()
         ));
     }
-    let client = build("etcd")?;
+    let client = peers_program("etcd", options)?;
     let server = build_server()?;
     let mut command = Command::new(client);
-    command.arg("servers").arg("--raftkv").arg(server).arg("--no-range");
+    command.arg("servers").arg("--raftkv").arg(server).arg("--each-round");
     command.args(["--rounds", &options.rounds(3).to_string()]).args(arguments());
     let output = command.stderr(Stdio::inherit()).output().map_err(|e| e.to_string())?;
     if !output.status.success() {
         return Err("the measurement failed".to_owned());
     }
-    let mut results = Results::new();
-    collect(&String::from_utf8_lossy(&output.stdout), &mut results);
-    table(&results, &results, "raftkv", "etcd")
+    let mut results = Results::default();
+    results.add(&String::from_utf8_lossy(&output.stdout));
+    results.tables(&["raftkv"], "etcd")
 }
 
-/// The options of this process. They apply to both sides.
+/// The options of this process that apply to both sides as they are.
 fn arguments() -> Vec<String> {
+    let is_replaced = |name: &str| ["--against", "--rounds", "--round-trip"].contains(&name);
     let mut own = std::env::args().skip(2);
     let mut options = Vec::new();
     while let Some(option) = own.next() {
-        match option.as_str() {
-            "--against" | "--rounds" => _ = own.next(),
-            _ if option.starts_with("--against=") || option.starts_with("--rounds=") => {}
-            _ => options.push(option),
+        if is_replaced(&option) {
+            own.next();
+        } else if !option.split_once('=').is_some_and(|(name, _)| is_replaced(name)) {
+            options.push(option);
         }
     }
     options
@@ -171,8 +185,12 @@ pub(crate) fn build_server() -> Result<PathBuf, String> {
     Ok(target().join("release/raftkv"))
 }
 
-/// Builds the other implementation, and returns the path of its program.
-fn build(feature: &str) -> Result<PathBuf, String> {
+/// Returns the program of the other implementation. Builds it, unless the options name one.
+fn peers_program(feature: &str, options: &FigureOptions) -> Result<PathBuf, String> {
+    if let Some(program) = &options.peers {
+        return Ok(program.clone());
+    }
+
     let target = target().join("peers");
     let mut cargo = Command::new("cargo");
     cargo.args(["build", "--release", "--locked", "--no-default-features", "--features", feature]);
@@ -183,92 +201,5 @@ fn build(feature: &str) -> Result<PathBuf, String> {
         Ok(status) if status.success() => Ok(target.join("release/peers")),
         Ok(_) => Err("benches/peers does not build; raft-engine needs cmake".to_owned()),
         Err(error) => Err(format!("cargo: {error}")),
-    }
-}
-
-/// In entries or writes per second.
-const RATE: &str = "per_s";
-
-/// Parses lines with a name, metric, value and unit, separated by tabs.
-fn collect(text: &str, to: &mut Results) {
-    for line in text.lines() {
-        let [name, metric, value, _] = line.split('\t').collect::<Vec<_>>()[..] else { continue };
-        let mut parts = name.splitn(3, '/').skip(1);
-        if let (Some(subject), Some(cell), Ok(value)) = (parts.next(), parts.next(), value.parse())
-        {
-            // Like ours, Openraft's clients propose entries one at a time.
-            let cell =
-                cell.strip_suffix("/b1").filter(|_| name.starts_with("openraft/")).unwrap_or(cell);
-            let metric = if metric.ends_with("_per_s") { RATE } else { metric };
-            let of_cell = to.entry((cell.to_owned(), metric.to_owned())).or_default();
-            of_cell.entry(subject.to_owned()).or_default().push(value);
-        }
-    }
-}
-
-fn median(values: &[f64]) -> f64 {
-    let mut values = values.to_vec();
-    values.sort_by(f64::total_cmp);
-    values[values.len() / 2]
-}
-
-/// Compares each cell with the best result of the other implementation.
-fn table(ours: &Results, peers: &Results, own: &str, subject: &str) -> Result<String, String> {
-    let mut text = format!("{:<18} {own:>22} {:>12}  times  its variant", "cell", "peer");
-    let mut variants = BTreeSet::new();
-    for (key @ (cell, metric), subjects) in ours {
-        let is_rate = metric == RATE;
-        let unit = match metric.as_str() {
-            RATE => "a second",
-            "p99" => "p99 in us",
-            "server_cpu" => "CPU in us",
-            _ => continue,
-        };
-        let (Some(mine), Some(others)) = (subjects.get(own), peers.get(key)) else { continue };
-        let others = others.iter().filter(|(name, _)| name.starts_with(subject));
-        let others = others.map(|(name, values)| (median(values), name));
-        let best = if is_rate {
-            others.max_by(|a, b| a.0.total_cmp(&b.0))
-        } else {
-            others.min_by(|a, b| a.0.total_cmp(&b.0))
-        };
-        let Some((theirs, name)) = best else { continue };
-        let mine = median(mine);
-        let ratio = if is_rate { mine / theirs } else { theirs / mine };
-        variants.insert(name);
-        // Writing to a string always works.
-        let _ =
-            write!(text, "\n{cell:<18} {unit:>9} {mine:>12.0} {theirs:>12.0} {ratio:>6.2}  {name}");
-    }
-    if variants.is_empty() {
-        return Err(format!("{own} and {subject} have no cell in common; try without options"));
-    }
-    text += "\n\nEach cell has the peer's best variant. benches/peers/src has all settings.";
-    for (name, what) in VARIANTS.iter().filter(|(name, _)| variants.iter().any(|v| *v == name)) {
-        let _ = write!(text, "\n  {name}: {what}");
-    }
-    Ok(text)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_best_of_the_peer_counts() {
-        let (mut ours, mut peers) = (Results::new(), Results::new());
-        collect(
-            "core/raftkv/n3/p1/b1\tentries_per_s\t600\t1/s\ncore/raftkv/n3/p1/b1\tp99\t10\tus",
-            &mut ours,
-        );
-        for (name, rate, p99) in [("x", 100, 30), ("x-lean", 300, 40), ("floor", 900, 1)] {
-            let text = format!(
-                "core/{name}/n3/p1/b1\tentries_per_s\t{rate}\t1/s\ncore/{name}/n3/p1/b1\tp99\t{p99}\tus"
-            );
-            collect(&text, &mut peers);
-        }
-        table(&ours, &peers, "missing", "x").expect_err("an empty table is an error");
-        let table = table(&ours, &peers, "raftkv", "x").expect("a common cell");
-        assert!(table.contains("2.00  x-lean") && table.contains("3.00  x\n"), "{table}");
     }
 }

@@ -72,6 +72,12 @@ pub struct FigureOptions {
     /// `core`, `e2e` and `servers`: alternate with another implementation and print the ratios
     #[arg(long, value_enum)]
     pub against: Option<OtherRaft>,
+    /// `e2e --against openraft`: give openraft a log on disk, and sync each write on both sides
+    #[arg(long)]
+    pub(crate) synced: bool,
+    /// `--against`: use this build of benches/peers, instead of building it
+    #[arg(long, value_name = "PROGRAM")]
+    pub(crate) peers: Option<PathBuf>,
     /// `servers`: path of the program `etcd`
     #[arg(long, default_value = "etcd")]
     pub etcd: PathBuf,

@@ -1,0 +1,268 @@
+//! The results of a comparison, and their tables in Markdown: one per metric, with a row per cell.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+
+use super::VARIANTS;
+use crate::cells::median;
+
+/// In entries or writes per second.
+const RATE: &str = "per_s";
+/// The lowest possible latency. Only our subjects report it.
+const FLOOR: &str = "floor";
+
+/// The metrics that get a table: name, title, and the divisor for the title's unit.
+const METRICS: [(&str, &str, f64); 4] = [
+    (RATE, "per second", 1.0),
+    ("p50", "median latency in ms", 1e3),
+    ("p99", "p99 in ms", 1e3),
+    ("server_cpu", "CPU µs per request", 1.0),
+];
+
+/// The values of all rounds, for both sides.
+#[derive(Default)]
+pub(super) struct Results {
+    /// In the order of their measurement.
+    cells: Vec<String>,
+    /// By cell and metric, and then by subject. Each list is sorted.
+    values: BTreeMap<(String, String), BTreeMap<String, Vec<f64>>>,
+}
+
+impl Results {
+    /// Adds lines with a name, metric, value and unit, separated by tabs.
+    pub(super) fn add(&mut self, text: &str) {
+        for line in text.lines() {
+            let [name, metric, value, _] = line.split('\t').collect::<Vec<_>>()[..] else {
+                continue;
+            };
+            let [_, subject, cell] = name.splitn(3, '/').collect::<Vec<_>>()[..] else { continue };
+            let Ok(value) = value.parse() else { continue };
+            let metric = if metric.ends_with("_per_s") { RATE } else { metric };
+
+            if !self.cells.iter().any(|known| known == cell) {
+                self.cells.push(cell.to_owned());
+            }
+            let subjects = self.values.entry((cell.to_owned(), metric.to_owned())).or_default();
+            let values = subjects.entry(subject.to_owned()).or_default();
+            values.push(value);
+            values.sort_by(f64::total_cmp);
+        }
+    }
+
+    /// Compares each of our subjects with the best subject whose name starts with `peer`. Fails if
+    /// they have no cell in common.
+    pub(super) fn tables(&self, ours: &[&str], peer: &str) -> Result<String, String> {
+        let has_floor = self.values.keys().any(|(_, metric)| metric == FLOOR);
+        let mut variants = BTreeSet::new();
+        let mut text = String::new();
+        for (metric, title, divisor) in METRICS {
+            let mut header = vec![title.to_owned()];
+            header.extend(has_floor.then(|| "floor in ms".to_owned()));
+            header.extend([peer, "variant"].map(str::to_owned));
+            header.extend(ours.iter().flat_map(|own| [*own, "ratio"]).map(str::to_owned));
+
+            let mut rows = vec![header];
+            for cell in &self.cells {
+                let Some((variant, theirs)) = self.best(cell, metric, peer) else { continue };
+                let Some(compared) = self.compare(cell, metric, ours, theirs) else { continue };
+                variants.insert(variant);
+
+                let mut row = vec![self.label(cell)];
+                row.extend(has_floor.then(|| self.floor(cell)));
+                row.extend([with_spread(theirs, divisor), short_name(variant, peer).to_owned()]);
+                for (own, ratio) in compared {
+                    row.extend([with_spread(own, divisor), format!("{ratio:.2}")]);
+                }
+                rows.push(row);
+            }
+            if rows.len() > 1 {
+                text += &markdown(&rows);
+            }
+        }
+        if variants.is_empty() {
+            return Err(format!("raftkv and {peer} have no cell in common; try without options"));
+        }
+
+        text += "Medians, ± half the range of the rounds without their lowest and highest quarter.\n\
+                 A ratio above 1 means that raftkv is better. Each row has the peer's best variant, \
+                 and\nbenches/peers/src has all settings.";
+        for (name, what) in VARIANTS.iter().filter(|(name, _)| variants.contains(name)) {
+            // Writing to a string always works.
+            let _ = write!(text, "\n- {}: {what}", short_name(name, peer));
+        }
+        Ok(text)
+    }
+
+    fn subjects(&self, cell: &str, metric: &str) -> Option<&BTreeMap<String, Vec<f64>>> {
+        self.values.get(&(cell.to_owned(), metric.to_owned()))
+    }
+
+    /// Returns the name and the values of the peer's best variant.
+    fn best(&self, cell: &str, metric: &str, peer: &str) -> Option<(&str, &[f64])> {
+        let variants = self.subjects(cell, metric)?.iter().filter(|v| v.0.starts_with(peer));
+        let best = variants.max_by(|a, b| merit(metric, a.1).total_cmp(&merit(metric, b.1)));
+        best.map(|(name, values)| (&name[..], &values[..]))
+    }
+
+    /// Returns the values of each of our subjects, and how many times better they are than `theirs`.
+    fn compare(
+        &self,
+        cell: &str,
+        metric: &str,
+        ours: &[&str],
+        theirs: &[f64],
+    ) -> Option<Vec<(&[f64], f64)>> {
+        let subjects = self.subjects(cell, metric)?;
+        let compare = |own: &&str| {
+            let values = &subjects.get(*own)?[..];
+            Some((values, merit(metric, values) / merit(metric, theirs)))
+        };
+        ours.iter().map(compare).collect()
+    }
+
+    /// Returns the median of all floors that were measured for a cell, in milliseconds.
+    fn floor(&self, cell: &str) -> String {
+        let Some(subjects) = self.subjects(cell, FLOOR) else { return String::new() };
+        let mut floors: Vec<f64> = subjects.values().flatten().copied().collect();
+        floors.sort_by(f64::total_cmp);
+        rounded(median(&floors) / 1e3)
+    }
+
+    /// Puts a name like `n3/p256/c64/rtt5` into words. It leaves out the nodes and the payload if
+    /// all cells have the same.
+    fn label(&self, cell: &str) -> String {
+        let in_all = |part| self.cells.iter().all(|cell| cell.split('/').any(|own| own == part));
+        let words = cell.split('/').filter_map(|part| {
+            let digit = part.find(|c: char| c.is_ascii_digit()).unwrap_or(part.len());
+            Some(match part.split_at(digit) {
+                ("n" | "p", _) if in_all(part) => return None,
+                ("n", nodes) => format!("{nodes} nodes"),
+                ("p", bytes) => format!("{bytes} B"),
+                ("b", entries) => format!("batches of {entries}"),
+                ("c", requests) => format!("{requests} in flight"),
+                ("rtt", millis) => format!("round trip {millis} ms"),
+                _ => part.to_owned(),
+            })
+        });
+        words.collect::<Vec<_>>().join(", ")
+    }
+}
+
+/// Returns a number that is higher for better results.
+fn merit(metric: &str, sorted: &[f64]) -> f64 {
+    if metric == RATE { median(sorted) } else { 1.0 / median(sorted) }
+}
+
+/// Returns what a variant's name adds to that of the peer.
+fn short_name<'a>(variant: &'a str, peer: &str) -> &'a str {
+    variant.strip_prefix(peer).and_then(|rest| rest.strip_prefix('-')).unwrap_or("plain")
+}
+
+/// Returns the median with half the interquartile range, which a single stalled round doesn't move.
+fn with_spread(sorted: &[f64], divisor: f64) -> String {
+    let middle = median(sorted);
+    let figure = rounded(middle / divisor);
+    let quarter = sorted.len() / 4;
+    match sorted[quarter..sorted.len() - quarter] {
+        [low, .., high] => format!("{figure} ±{:.0} %", 50.0 * (high - low) / middle),
+        _ => figure,
+    }
+}
+
+/// Returns a positive number with three significant digits, and with commas between thousands.
+fn rounded(value: f64) -> String {
+    if value <= 0.0 || !value.is_finite() {
+        return value.to_string();
+    }
+
+    let last_digit = value.log10().floor() - 2.0;
+    if last_digit < 0.0 {
+        return format!("{value:.*}", -last_digit as usize);
+    }
+    let step = 10f64.powf(last_digit);
+    let mut digits = format!("{:.0}", (value / step).round() * step);
+    for at in (1..digits.len().saturating_sub(2)).rev().step_by(3) {
+        digits.insert(at, ',');
+    }
+    digits
+}
+
+/// Returns a table whose first row is its header, followed by an empty line. The columns are
+/// padded, so that it is also readable in a terminal.
+fn markdown(rows: &[Vec<String>]) -> String {
+    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max();
+    let widths: Vec<usize> = (0..rows[0].len()).filter_map(width).collect();
+    let rule = widths
+        .iter()
+        .enumerate()
+        .map(|(column, width)| "-".repeat(width - 1) + if column == 0 { "-" } else { ":" });
+    let rule: Vec<String> = rule.collect();
+
+    let mut text = String::new();
+    for row in [&rows[0], &rule].into_iter().chain(&rows[1..]) {
+        let _ = write!(text, "| {:<1$} |", row[0], widths[0]);
+        for (field, width) in row.iter().zip(&widths).skip(1) {
+            let _ = write!(text, " {field:>width$} |");
+        }
+        text.push('\n');
+    }
+    text + "\n"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the rows of all tables, without their padding.
+    fn rows(tables: &str) -> Vec<String> {
+        let rows = tables.lines().filter(|line| line.starts_with('|') && !line.contains("--"));
+        rows.map(|row| row.split_whitespace().collect::<Vec<_>>().join(" ")).collect()
+    }
+
+    #[test]
+    fn the_best_of_the_peer_counts() {
+        let mut results = Results::default();
+        for (name, rate, p99) in
+            [("raftkv", 600, 10), ("x", 100, 30), ("x-lean", 300, 40), ("floor", 900, 1)]
+        {
+            results.add(&format!("core/{name}/n3/p1/b1\tentries_per_s\t{rate}\t1/s"));
+            results.add(&format!("core/{name}/n3/p1/b1\tp99\t{p99}\tus"));
+        }
+
+        results.tables(&["missing"], "x").expect_err("an empty table is an error");
+        let expected = [
+            "| per second | x | variant | raftkv | ratio |",
+            "| batches of 1 | 300 | lean | 600 | 2.00 |",
+            "| p99 in ms | x | variant | raftkv | ratio |",
+            "| batches of 1 | 0.0300 | plain | 0.0100 | 3.00 |",
+        ];
+        assert_eq!(rows(&results.tables(&["raftkv"], "x").unwrap()), expected);
+    }
+
+    #[test]
+    fn a_row_has_its_floor_and_spreads() {
+        let mut results = Results::default();
+        for cell in ["n3/p1/c512", "n3/p1/c64/rtt5"] {
+            for p50 in [6600, 90_000, 6000, 5400, 5300] {
+                results
+                    .add(&format!("e2e/a/{cell}\tp50\t{p50}\tus\ne2e/a/{cell}\tfloor\t5100\tus"));
+                results.add(&format!("e2e/b/{cell}\tp50\t18000\tus\ne2e/x/{cell}\tp50\t9000\tus"));
+            }
+        }
+
+        let figures = "5.10 | 9.00 ±0 % | plain | 6.00 ±10 % | 1.50 | 18.0 ±0 % | 0.50 |";
+        let expected = [
+            "| median latency in ms | floor in ms | x | variant | a | ratio | b | ratio |",
+            &format!("| 512 in flight | {figures}"),
+            &format!("| 64 in flight, round trip 5 ms | {figures}"),
+        ];
+        assert_eq!(rows(&results.tables(&["a", "b"], "x").unwrap()), expected);
+    }
+
+    #[test]
+    fn figures_have_three_significant_digits() {
+        let values = [0.0, 0.12345, 12.34, 123.4, 3456.0, 129_499.0, 999_999.0, 24_949_000.0];
+        let expected = ["0", "0.123", "12.3", "123", "3,460", "129,000", "1,000,000", "24,900,000"];
+        assert_eq!(values.map(rounded), expected);
+    }
+}

@@ -6,8 +6,8 @@ use std::ops::Range;
 const SMALL_BYTES_MAX: usize = 32 << 10;
 /// Pages are prepared after this many small records in a row.
 const SMALL_RUN: u32 = 8;
-/// Pages are prepared for this many writes at a time. More would outlast the device's work.
-const AHEAD_WRITES: usize = 16;
+/// Pages are prepared for this many writes at a time. More would make that one sync much slower.
+const AHEAD_WRITES: usize = 32;
 pub(super) const AHEAD_BYTES_MAX: usize = 256 << 10;
 
 /// The sizes of a file's latest records.
@@ -46,8 +46,8 @@ mod tests {
     fn pages_are_prepared_when_the_next_write_would_not_fit() {
         let ahead = Lookahead::new(1000 * PAGE);
         assert_eq!(ahead.wanted(PAGE..2 * PAGE, PAGE), None);
-        assert_eq!(ahead.wanted(PAGE..PAGE, PAGE), Some(PAGE..17 * PAGE));
-        assert_eq!(ahead.wanted(PAGE..2 * PAGE, 2 * PAGE), Some(2 * PAGE..33 * PAGE));
+        assert_eq!(ahead.wanted(PAGE..PAGE, PAGE), Some(PAGE..33 * PAGE));
+        assert_eq!(ahead.wanted(PAGE..2 * PAGE, 2 * PAGE), Some(2 * PAGE..65 * PAGE));
         assert_eq!(ahead.wanted(PAGE..PAGE, 0), None);
     }
 

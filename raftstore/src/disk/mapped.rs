@@ -30,6 +30,7 @@ use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use rustix::io::{pwritev, retry_on_intr};
 
@@ -82,6 +83,7 @@ impl MappedLog {
     fn populate(&mut self, len: usize) -> io::Result<()> {
         self.lookahead.note_record(len);
         if let Some(pages) = self.lookahead.wanted(self.map.end()..self.cached, len) {
+            self.evict(pages.end);
             self.prepare(pages);
         }
 
@@ -96,7 +98,6 @@ impl MappedLog {
 
     /// Stops at the first error. The append that needs that page tries again, and reports it.
     fn prepare(&mut self, pages: Range<usize>) {
-        self.evict(pages.end);
         self.cached = self.map.prepare(&self.file, pages);
     }
 
@@ -174,7 +175,12 @@ impl LogFile for MappedLog {
         if let Some(pages) = self.lookahead.wanted(unsynced.end..self.cached, unsynced.len()) {
             platform::start_writing(&self.file, unsynced)?;
             self.release();
-            self.prepare(pages);
+            self.evict(pages.end);
+
+            // A folio that also has the record stays while it's written. The next append evicts it.
+            if self.file_system == FileSystem::Memory || !self.map.is_cached(self.cached) {
+                self.prepare(pages);
+            }
         }
 
         self.map.sync(&self.file)
@@ -182,6 +188,15 @@ impl LogFile for MappedLog {
 
     fn view(&self) -> Arc<dyn LogView> {
         Arc::new(self.map.readable().clone())
+    }
+}
+
+/// A record on a prepared page doesn't change the file's time, and a tool that copies only changed
+/// files would miss it.
+impl Drop for MappedLog {
+    fn drop(&mut self) {
+        // The log itself never looks at the time.
+        let _ = self.file.set_modified(SystemTime::now());
     }
 }
 
@@ -304,9 +319,24 @@ mod tests {
     }
 
     #[test]
-    fn small_appends_between_syncs_make_no_write_calls() {
+    fn a_file_counts_as_changed_after_records_on_prepared_pages() {
         let (dir, _) = used_log();
         let mut log = open(&dir, FileSystem::InPlace);
+        log.append(&[1; 4096]).expect("fits");
+        log.file.set_modified(SystemTime::UNIX_EPOCH).expect("it is ours");
+        log.append(&[2; 4096]).expect("fits");
+        drop(log);
+
+        let modified = fs::metadata(dir.path().join("log")).and_then(|file| file.modified());
+        assert!(modified.expect("exists") > SystemTime::UNIX_EPOCH);
+    }
+
+    #[test]
+    fn small_appends_between_syncs_make_no_write_calls() {
+        let (dir, _) = used_log();
+        let Some(file_system) = mapped_file_system(&dir) else { return };
+        let is_in_memory = file_system == FileSystem::Memory;
+        let mut log = open(&dir, if is_in_memory { file_system } else { FileSystem::InPlace });
         log.append(&[1; 4096]).expect("fits");
 
         for _ in 0..100 {

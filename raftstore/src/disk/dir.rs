@@ -200,8 +200,9 @@ impl Disk for DirDisk {
         let file = fs::OpenOptions::new().read(true).write(true).open(self.at(name))?;
         holes::fill(&file)?;
         platform::unshare(&file, file.metadata()?.len());
-        // The folios of a fresh copy can't be evicted while they are dirty.
-        file.sync_data()
+        // The folios of a fresh copy can't be evicted while they are dirty. A failed sync must not
+        // pass for a full disk, which callers try again.
+        file.sync_data().map_err(io::Error::other)
     }
 
     fn append_log(&self, name: &str) -> io::Result<Box<dyn LogFile>> {

@@ -159,7 +159,7 @@ fn lacks_no_space(file: &std::fs::File, dir: &std::path::Path) -> bool {
 
     let metadata = file.metadata().expect("exists");
     let file_system = file_system::FileSystem::of(dir).expect("exists");
-    file_system.mapping_hazard().is_some() || metadata.blocks() * 512 >= metadata.len()
+    file_system == file_system::FileSystem::CopyOnWrite || metadata.blocks() * 512 >= metadata.len()
 }
 
 #[test]

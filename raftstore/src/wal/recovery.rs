@@ -6,8 +6,8 @@
 //! 3. Start a new segment, with copies of any records that may not be durable.
 //! 4. Replay all records. Each segment stores the end of the previous one.
 //!
-//! Nothing is modified before the third step, which takes effect when a single file is renamed. If
-//! there's another crash, that step is either repeated or already complete (W20).
+//! No segment is modified before the third step, which takes effect when a single file is renamed.
+//! If there's another crash, that step is either repeated or already complete (W20).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -58,7 +58,7 @@ impl Wal {
     ///   and the store must not be started.
     /// - [`WalError::Foreign`], [`WalError::Version`]: the log belongs to another store or has
     ///   an unsupported version.
-    /// - [`WalError::Full`], [`WalError::Io`]: accessing the disk failed. Nothing was changed.
+    /// - [`WalError::Full`], [`WalError::Io`]: accessing the disk failed. No segment was changed.
     pub fn open(
         disk: Arc<dyn Disk>,
         identity: &Identity,

@@ -247,6 +247,7 @@ impl Disk for Seam {
     }
 
     fn allocate(&self, name: &str) -> io::Result<()> {
+        self.whole(DiskCall::Open)?;
         self.disk.allocate(name)
     }
 

@@ -4,7 +4,7 @@
 //! workspace, so they never become dependencies of this project. The implementations are measured
 //! in turn, with the same options and on the same disk.
 
-mod table;
+pub(crate) mod table;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crate::against::table::rounded;
+
 /// The result of one benchmark.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -65,21 +67,6 @@ fn unit_for(nanos: f64) -> (&'static str, f64) {
         ..1e6 => ("µs", 1e3),
         _ => ("ms", 1e6),
     }
-}
-
-/// Returns a positive number with three significant digits, and commas between the thousands.
-fn rounded(number: f64) -> String {
-    let number: f64 = format!("{number:.2e}").parse().expect("a number was just printed");
-    if number < 100.0 {
-        let decimals = (2.0 - number.log10().floor()).min(9.0) as usize;
-        return format!("{number:.decimals$}");
-    }
-
-    let mut digits = format!("{number:.0}");
-    for at in (1..digits.len().saturating_sub(2)).rev().step_by(3) {
-        digits.insert(at, ',');
-    }
-    digits
 }
 
 /// The chart's layout, in pixels.
@@ -169,13 +156,6 @@ mod tests {
             Row::new("core".to_owned(), 1, [98.04, 100.0, 1001.0], None),
             Row::new("store".to_owned(), 512, [5.9e6, 6.004e6, 6.25e6], floor),
         ]
-    }
-
-    #[test]
-    fn numbers_have_three_significant_digits() {
-        let numbers = [0.1234, 1.0, 9.996, 99.96, 999.6, 12_345.0, 123_456.0, 1_234_567.0];
-        let texts = ["0.123", "1.00", "10.0", "100", "1,000", "12,300", "123,000", "1,230,000"];
-        assert_eq!(numbers.map(rounded), texts);
     }
 
     #[test]

@@ -170,7 +170,7 @@ fn with_spread(sorted: &[f64], divisor: f64) -> String {
 }
 
 /// Returns a positive number with three significant digits, and with commas between thousands.
-fn rounded(value: f64) -> String {
+pub(crate) fn rounded(value: f64) -> String {
     if value <= 0.0 || !value.is_finite() {
         return value.to_string();
     }

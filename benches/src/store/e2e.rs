@@ -253,6 +253,16 @@ impl Stores {
         }
     }
 
+    /// Panics unless every store applies every write. One that has dropped out would save work.
+    fn assert_all_apply(&self) {
+        let applied = |node: &NodeHandle<Sink>| node.status(RegionId::FIRST).map(|it| it.applied);
+        let deadline = Instant::now() + Duration::from_secs(20);
+        while self.nodes.iter().any(|node| applied(node) < Some(self.next - 1)) {
+            assert!(Instant::now() < deadline, "a store has not applied all writes");
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    }
+
     /// Stops the stores.
     pub fn stop(self) {
         for node in &self.nodes {
@@ -319,17 +329,21 @@ struct SharedStores {
     open: OpenDisk,
     round_trip: RoundTrip,
     is_synced: bool,
-    stores: Option<Stores>,
+    /// With the floor of a commit.
+    stores: Option<(Stores, Duration)>,
 }
 
 impl SharedStores {
     fn measure(&mut self, window: usize, payload: &[u8], time: Duration) -> Vec<Figure> {
         let SharedStores { dir, open, round_trip, is_synced, stores } = self;
-        // Before the start, since new stores keep the disk busy while they fill their segments.
-        let floor =
-            if *is_synced { floor::commit(dir, *round_trip) } else { round_trip.duration() };
-        let stores =
-            stores.get_or_insert_with(|| Stores::start_with_delay(dir, *open, *round_trip));
+        let (stores, floor) = stores.get_or_insert_with(|| {
+            let floor =
+                if *is_synced { floor::commit(dir, *round_trip) } else { round_trip.duration() };
+            let stores = Stores::start_with_delay(dir, *open, *round_trip);
+            // New stores fill their segments, as other implementations do before they are measured.
+            device::wait_until_idle();
+            (stores, floor)
+        });
         stores.drive(window, payload, time / 10);
 
         let before = device::bytes_written();
@@ -345,7 +359,8 @@ impl SharedStores {
 
     /// Stops the stores, and deletes their logs.
     fn remove(&mut self) {
-        if let Some(stores) = self.stores.take() {
+        if let Some((stores, _)) = self.stores.take() {
+            stores.assert_all_apply();
             stores.stop();
         }
         let _ = std::fs::remove_dir_all(&self.dir);

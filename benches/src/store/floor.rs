@@ -9,7 +9,8 @@
 //!
 //! An entry is committed once two out of three stores have it on disk. If the logs share a disk,
 //! the second of three concurrent syncs may take longer than a single sync, whatever the
-//! implementation. `second-of-three` is therefore what commit latencies should be compared with.
+//! implementation. `second-of-three` shows what is possible then. The floor beside other figures,
+//! [`commit`], has a single sync, which only stores with a disk each can approach.
 
 use std::path::Path;
 use std::thread::{self, JoinHandle};

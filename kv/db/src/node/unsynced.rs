@@ -42,8 +42,9 @@ impl Disk for UnsyncedDisk {
         self.0.create_log(name, len, is_wanted)
     }
 
-    fn allocate(&self, name: &str) -> io::Result<()> {
-        self.0.allocate(name)
+    /// Does nothing, since allocating would sync each segment before it is used again.
+    fn allocate(&self, _: &str) -> io::Result<()> {
+        Ok(())
     }
 
     fn append_log(&self, name: &str) -> io::Result<Box<dyn LogFile>> {

@@ -18,7 +18,7 @@ use crate::ids::StoreId;
 use crate::region::{Peer, Region};
 
 /// Increase this when the format of messages or log entries changes.
-pub const VERSION: u32 = 6;
+pub const VERSION: u32 = 7;
 
 /// Added state checks ([`crate::command::StateCheck`]).
 pub(crate) const STATE_CHECK_VERSION: u32 = 2;

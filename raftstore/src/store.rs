@@ -66,7 +66,7 @@ pub use ready::{Batch, Outgoing, StoreReady, WrittenBatch};
 use ready::{GroupWrite, GroupWritten};
 pub(crate) use room::DiskSpace;
 use signal::Signal;
-pub use status::{Counters, MemberStatus, RegionStatus, RoleChange};
+pub use status::{Counters, DiskStatus, MemberStatus, RegionStatus, RoleChange};
 use ticks::WakeQueue;
 
 #[doc(hidden)]
@@ -275,6 +275,15 @@ impl<M: Machine> Store<M> {
         self.space.is_full()
     }
 
+    #[must_use]
+    pub fn disk_status(&self) -> DiskStatus {
+        DiskStatus {
+            is_full: self.space.is_full() || self.space.room_for_others() == 0,
+            is_hung: self.write_ticks() >= u64::from(self.config.election_ticks),
+            room: Some(self.space.room()).filter(|room| *room != u64::MAX),
+        }
+    }
+
     /// Returns true if writes are rejected for lack of space, on this disk or on those of followers.
     pub(crate) fn refuses_writes(&self) -> bool {
         let refuses =
@@ -472,6 +481,15 @@ impl<M: Machine> Store<M> {
         self.input(region);
         let group = self.groups.get_mut(&region).ok_or(Refusal::RegionNotFound(region))?;
         group.transfer(to.or_else(|| group.successor(&self.space)))
+    }
+
+    /// Gives the vote of one store to another, which is a learner, as soon as that has acknowledged a
+    /// fresh entry. Nothing happens unless this store leads the region, and keeps its vote.
+    pub fn move_vote(&mut self, region: RegionId, from: StoreId, to: StoreId) {
+        let now = self.now;
+        if let Some(group) = self.input(region) {
+            group.move_vote(now, from, to);
+        }
     }
 
     /// Hands over the leadership of all regions.

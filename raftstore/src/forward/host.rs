@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::ids::{Epoch, RegionId, StoreId};
 use crate::machine::{Machine, Refusal};
-use crate::store::RegionStatus;
+use crate::store::{DiskStatus, RegionStatus};
 
 pub struct Proposal<C, B = Bytes> {
     pub region: RegionId,
@@ -59,6 +59,16 @@ pub trait Host<M: Machine>: Send + Sync + 'static {
 
     /// Returns the latest version that all stores support, or `None` if it's already in use.
     fn next_version(&self) -> Option<u32>;
+
+    /// Returns the status of this store's disk as of the last tick. By default, it is fine.
+    fn disk_status(&self) -> DiskStatus {
+        DiskStatus::default()
+    }
+
+    /// Asks for [`Store::move_vote`](crate::store::Store::move_vote). By default, nothing happens.
+    fn move_vote(&self, region: RegionId, from: StoreId, to: StoreId) {
+        let _ = (region, from, to);
+    }
 
     /// Proposes a command. The callback may run before this returns.
     fn propose(&self, proposal: Proposal<M::Callback>);

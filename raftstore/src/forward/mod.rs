@@ -129,7 +129,13 @@ impl<P: Protocol> Forwarder<P> {
 
     /// Stops waiting for the replies of these stores.
     pub fn give_up(self: &Arc<Self>, why: Unknown, is_lost: impl Fn(StoreId) -> bool) {
-        let actions = self.calls.lock().give_up(why, |to, _| is_lost(to));
+        self.give_up_in(why, |store, _| is_lost(store));
+    }
+
+    /// Stops waiting for the replies of some stores about some regions. `is_lost` must not call the
+    /// forwarder.
+    pub fn give_up_in(self: &Arc<Self>, why: Unknown, is_lost: impl Fn(StoreId, RegionId) -> bool) {
+        let actions = self.calls.lock().give_up(why, |to, call| is_lost(to, call.region));
         self.carry_out(actions);
     }
 

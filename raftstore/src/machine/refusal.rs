@@ -43,10 +43,10 @@ pub fn put_refusal(out: &mut Vec<u8>, refusal: &Refusal) {
             out.push(tag::DISK_FULL);
             put_number(out, *store);
         }
-        Refusal::Timeout => out.push(tag::TIMEOUT),
+        // Lagging has no tag of its own. Like a timeout, it allows a retry.
+        Refusal::Timeout | Refusal::Lagging => out.push(tag::TIMEOUT),
         Refusal::ShuttingDown => out.push(tag::STORE_SHUTTING_DOWN),
-        // Only reads are refused for lagging, and they aren't forwarded.
-        Refusal::Busy | Refusal::Lagging => out.push(tag::BUSY),
+        Refusal::Busy => out.push(tag::BUSY),
     }
 }
 

@@ -22,7 +22,7 @@ use crate::identity::{Claim, StoreFile};
 use crate::machine::{Callback, Machine, Refusal};
 use crate::mailbox::{Queue, Refused};
 use crate::region::{RegionId, StoreId};
-use crate::store::{Counters, RegionStatus, Store};
+use crate::store::{Counters, DiskStatus, RegionStatus, Store};
 use crate::transport::{Packet, Receiver, SendError, SnapshotSink, Transport};
 
 /// A handle to a running store, which is cheap to clone. Dropping all of them doesn't stop the
@@ -203,6 +203,7 @@ const REQUEST_WEIGHT: usize = 256;
 pub(super) struct Published {
     pub(super) regions: BTreeMap<RegionId, RegionStatus>,
     pub(super) counters: Counters,
+    pub(super) disk: DiskStatus,
 }
 
 pub(super) struct NodeInner<M: Machine> {
@@ -259,7 +260,7 @@ impl<M: Machine> NodeInner<M> {
             transport,
             service: RwLock::default(),
             has_request: AtomicBool::new(false),
-            published: Mutex::new(Published { regions, counters: Counters::default() }),
+            published: Mutex::new(Published { regions, ..Published::default() }),
             views,
             counts: Counts::default(),
             pending: AtomicUsize::new(0),

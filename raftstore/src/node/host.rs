@@ -10,12 +10,13 @@ use bytes::Bytes;
 use crossbeam::sync::{Parker, Unparker};
 
 use super::NodeHandle;
+use super::input::Input;
 use crate::command::BODY_BYTES_MAX;
 use crate::forward::{Host, Proposal, TickedService};
 use crate::ids::{RegionId, StoreId};
 use crate::machine::{Machine, Refusal};
 use crate::platform::boot_time;
-use crate::store::RegionStatus;
+use crate::store::{DiskStatus, RegionStatus};
 use crate::transport::SendError;
 
 /// The shortest time between two ticks.
@@ -102,6 +103,14 @@ impl<M: Machine> Host<M> for NodeHost<M> {
 
     fn next_version(&self) -> Option<u32> {
         self.node.next_version()
+    }
+
+    fn disk_status(&self) -> DiskStatus {
+        self.node.0.published.lock().disk
+    }
+
+    fn move_vote(&self, region: RegionId, from: StoreId, to: StoreId) {
+        self.node.0.tell(Input::MoveVote { region, from, to });
     }
 
     fn propose(&self, proposal: Proposal<M::Callback>) {

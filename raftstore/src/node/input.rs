@@ -31,6 +31,12 @@ pub enum Input<M: Machine> {
         to: Option<StoreId>,
     },
     Campaign(RegionId),
+    /// See [`Store::move_vote`](crate::store::Store::move_vote).
+    MoveVote {
+        region: RegionId,
+        from: StoreId,
+        to: StoreId,
+    },
     /// Batches that are on disk now, in order.
     Written(Vec<WrittenBatch>),
     /// In order, too.
@@ -73,6 +79,7 @@ impl<M: Machine> Input<M> {
             Input::Raft(..)
             | Input::Transfer { .. }
             | Input::Campaign(_)
+            | Input::MoveVote { .. }
             | Input::Written(_)
             | Input::Applied(_)
             | Input::HasRead(_)

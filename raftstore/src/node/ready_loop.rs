@@ -390,6 +390,7 @@ impl<M: Machine> RaftLoop<M> {
             }
         }
         published.counters = self.store.counters();
+        published.disk = self.store.disk_status();
         drop(published);
 
         // A listener may ask for the status as soon as it is woken.

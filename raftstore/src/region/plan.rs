@@ -7,16 +7,20 @@
 //! No step leads to voters of which only a minority is ready. They could commit nothing, not even
 //! the change that would undo the step.
 
+use std::cmp::Ordering;
+
 use raft::{ConfChange, ConfChangeKind, ConfChangeSingle, NodeId};
 
-use super::{Region, StoreId};
+use super::Region;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Health {
     /// The store responds, and has almost all log entries.
     pub(crate) is_ready: bool,
     /// The store has been silent for so long that it may be replaced.
     pub(crate) is_dead: bool,
+    /// Other regions still need the store, so it must remain a member.
+    pub(crate) is_retained: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,6 +30,12 @@ pub(crate) enum MemberStep {
 }
 
 impl MemberStep {
+    pub(crate) fn change(changes: &[(ConfChangeKind, NodeId)]) -> MemberStep {
+        let single = |&(kind, node): &(ConfChangeKind, NodeId)| ConfChangeSingle { kind, node };
+        let changes = changes.iter().map(single).collect();
+        MemberStep::Change(ConfChange { changes, ..ConfChange::default() })
+    }
+
     /// Returns the members of which a majority must work after this step: the new voters, or the
     /// new leader. Returns `None` if the step only concerns learners.
     pub(crate) fn relies_on(&self, region: &Region) -> Option<Vec<NodeId>> {
@@ -46,20 +56,11 @@ impl MemberStep {
 
     /// Returns the learners that get a vote.
     pub(crate) fn promoted(&self) -> impl Iterator<Item = NodeId> {
-        self.members(ConfChangeKind::AddNode)
-    }
-
-    /// Returns the stores that leave the region.
-    pub(crate) fn removed(&self, region: &Region) -> impl Iterator<Item = StoreId> {
-        self.members(ConfChangeKind::RemoveNode).filter_map(|id| Some(region.peer(id)?.store))
-    }
-
-    fn members(&self, kind: ConfChangeKind) -> impl Iterator<Item = NodeId> {
         let changes = match self {
             MemberStep::Change(change) => &change.changes[..],
             MemberStep::Transfer(_) => &[],
         };
-        changes.iter().filter(move |it| it.kind == kind).map(|it| it.node)
+        changes.iter().filter(|it| it.kind == ConfChangeKind::AddNode).map(|it| it.node)
     }
 
     /// Returns whether the region can still commit after this step, if only the members for which
@@ -78,7 +79,7 @@ pub(crate) fn awaited(
 ) -> Vec<NodeId> {
     // Skip the steps that are possible without them.
     let mut region = region.clone();
-    let health = |id| Health { is_ready: is_ready(id), is_dead: false };
+    let health = |id| Health { is_ready: is_ready(id), ..Health::default() };
     loop {
         let change = match next_step(&region, leader, health) {
             Some(MemberStep::Transfer(to)) => {
@@ -94,14 +95,14 @@ pub(crate) fn awaited(
         }
     }
 
-    let wanted = next_step(&region, leader, |_| Health { is_ready: true, is_dead: false });
+    let wanted = next_step(&region, leader, |_| Health { is_ready: true, ..Health::default() });
     let mut members = wanted.and_then(|step| step.relies_on(&region)).unwrap_or_default();
     members.retain(|id| !is_ready(*id));
     members
 }
 
 /// Returns the next change for the leader (`me`), or `None` if the region is in its desired state
-/// or has to wait for a member.
+/// or has to wait for a member. A change that has to wait holds up no other.
 pub(crate) fn next_step(
     region: &Region,
     me: NodeId,
@@ -116,37 +117,35 @@ pub(crate) fn next_step(
     let stays = |id: &NodeId| region.peer(*id).is_some_and(|peer| !peer.is_leaving);
     let is_ready = |id: &NodeId| health(*id).is_ready;
     let change = |changes: &[(ConfChangeKind, NodeId)]| {
-        let single = |&(kind, node): &(ConfChangeKind, NodeId)| ConfChangeSingle { kind, node };
-        let changes = changes.iter().map(single).collect();
-        let step = MemberStep::Change(ConfChange { changes, ..ConfChange::default() });
+        let step = MemberStep::change(changes);
         step.keeps_quorum(region, |id| id == me || is_ready(&id)).then_some(step)
     };
+
     let is_member = |id: &NodeId| voters.contains(id) || learners.contains(id);
     let peers = || region.peers.iter().map(|peer| peer.id);
     if let Some(new) = peers().find(|id| stays(id) && !is_member(id)) {
         return change(&[(AddLearnerNode, new)]);
     }
+
     let spare = learners.iter().copied().find(|id| stays(id) && is_ready(id));
-    if !stays(&me) {
-        let next = voters.iter().copied().find(|id| *id != me && stays(id) && is_ready(id));
-        return next.map(MemberStep::Transfer).or_else(|| change(&[(AddNode, spare?)]));
-    }
     // Dead voters first, since losing another one could cost us the quorum.
     let others = || voters.iter().copied().filter(|id| *id != me);
-    let dead = others().find(|id| health(*id).is_dead);
-    let gone = dead.or_else(|| others().find(|id| !stays(id)));
-    let (count, replicas) = (voters.len() as u64, region.replicas);
-    if count > replicas {
-        let surplus = [gone, others().find(|id| !is_ready(id)), others().next_back()];
-        return surplus.into_iter().find_map(|id| change(&[(AddLearnerNode, id?)]));
-    }
-    match (gone, spare) {
-        (_, Some(spare)) if count < replicas => return change(&[(AddNode, spare)]),
-        (Some(gone), Some(spare)) => return change(&[(AddNode, spare), (AddLearnerNode, gone)]),
-        _ => {}
-    }
-    let left = peers().find(|id| !stays(id) && !voters.contains(id));
-    left.and_then(|id| change(&[(RemoveNode, id)]))
+    let mut gone = others().filter(|id| health(*id).is_dead).chain(others().filter(|id| !stays(id)));
+    let step = match (voters.len() as u64).cmp(&region.replicas) {
+        _ if !stays(&me) => {
+            let next = others().find(|id| stays(id) && is_ready(id));
+            next.map(MemberStep::Transfer).or_else(|| change(&[(AddNode, spare?)]))
+        }
+        Ordering::Greater => {
+            let mut surplus = gone.chain(others().find(|id| !is_ready(id))).chain(others().next_back());
+            surplus.find_map(|id| change(&[(AddLearnerNode, id)]))
+        }
+        Ordering::Less => spare.and_then(|spare| change(&[(AddNode, spare)])),
+        Ordering::Equal => gone.find_map(|id| change(&[(AddNode, spare?), (AddLearnerNode, id)])),
+    };
+
+    let may_leave = |id: &NodeId| !stays(id) && !voters.contains(id) && !health(*id).is_retained;
+    step.or_else(|| change(&[(RemoveNode, peers().find(may_leave)?)]))
 }
 
 #[cfg(test)]
@@ -176,7 +175,7 @@ mod tests {
 
     fn settle_with(region: &mut Region, mut leader: u64, dead: &[u64], may_replace: bool) -> u64 {
         let alive = |of: &NodeId| !dead.contains(&of.get());
-        let health = |of| Health { is_ready: alive(&of), is_dead: may_replace && !alive(&of) };
+        let health = |of| Health { is_ready: alive(&of), is_dead: may_replace && !alive(&of), is_retained: false };
         for _ in 0..50 {
             match next_step(region, id(leader), health) {
                 None if region.conf.voters_outgoing.is_empty() => return leader,
@@ -216,6 +215,27 @@ mod tests {
         join(&mut region, 7, Some(1));
         assert_eq!(settle(&mut region, 1, &[]), 2);
         assert_eq!((voters(&region), region.peers.len()), (vec![2, 3, 4], 3));
+    }
+
+    #[test]
+    fn a_store_that_must_stay_for_now_holds_up_no_other_removal() {
+        let mut region = region(3);
+        for (start, store) in [(7, 4), (8, 5)] {
+            join(&mut region, start, None);
+            settle(&mut region, 1, &[]);
+            assert!(region.has_member_on(StoreId(store)));
+        }
+        for store in [4, 5] {
+            region.change_stores(&StoreChange::Leave(StoreId(store))).expect("three stay");
+        }
+
+        let next = |retained: &[u64]| {
+            let is_retained = |of: NodeId| retained.contains(&of.get());
+            let health = |of| Health { is_ready: true, is_dead: false, is_retained: is_retained(of) };
+            next_step(&region, id(1), health)
+        };
+        assert_eq!(next(&[4]), Some(MemberStep::change(&[(ConfChangeKind::RemoveNode, id(5))])));
+        assert_eq!(next(&[4, 5]), None);
     }
 
     #[test]

@@ -31,8 +31,8 @@ pub(crate) struct DiskSpace {
     unwritten: u64,
     /// Once the disk is full, it remains so until this much is available beyond the reserve.
     wanted: Option<u64>,
-    /// The last entries received from the leader didn't fit.
-    is_refusing: bool,
+    /// The space that the last entries from a leader needed, if they didn't fit and still don't.
+    ignored: Option<u64>,
     /// The space that the last refused command needed, until there is that much.
     refused: u64,
 }
@@ -47,13 +47,14 @@ impl DiskSpace {
             accepted: 0,
             unwritten: 0,
             wanted: None,
-            is_refusing: false,
+            ignored: None,
             refused: 0,
         }
     }
 
     pub(crate) fn set_room(&mut self, room: LogRoom) {
         self.room = room;
+        self.ignored = self.ignored.filter(|needed| self.room() < *needed);
         self.wanted = match self.wanted {
             None if room.bytes < room.reserved => Some(0),
             wanted => wanted.filter(|wanted| room.bytes < room.reserved + wanted),
@@ -68,7 +69,7 @@ impl DiskSpace {
 
     /// Returns what to tell the other stores.
     pub(crate) fn room_for_others(&self) -> u64 {
-        if self.is_refusing { 0 } else { self.room() }
+        if self.ignored.is_some() { 0 } else { self.room() }
     }
 
     /// Returns whether less than the reserve is left, or a command was rejected for lack of space.
@@ -153,14 +154,14 @@ impl DiskSpace {
     /// any write), or whether a follower ignores entries.
     pub(crate) fn refuses_writes(&self, region: &Region, is_leader: bool) -> bool {
         if !is_leader {
-            return self.is_refusing;
+            return self.ignored.is_some();
         }
         self.room() < self.refused || self.blocks_majority(region, self.refused.max(1)).is_some()
     }
 
     /// Returns whether [`DiskSpace::refuses_writes`] can be true for any region.
     pub(crate) fn is_any_short(&self) -> bool {
-        self.is_refusing
+        self.ignored.is_some()
             || self.room() < self.refused
             || self.others.iter().any(|(_, room)| *room < self.refused.max(1))
     }
@@ -181,7 +182,7 @@ impl DiskSpace {
         if fits {
             self.accept(bytes);
         }
-        self.is_refusing = !fits;
+        self.ignored = (!fits).then_some(log_bytes(new) + new);
         fits
     }
 

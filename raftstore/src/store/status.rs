@@ -61,6 +61,18 @@ pub struct MemberStatus {
     pub is_full: bool,
 }
 
+/// Whether a store's disk can do its work. By default, it can.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DiskStatus {
+    /// Commands or entries are refused for lack of space.
+    pub is_full: bool,
+    /// A write has been taking an election timeout or longer.
+    pub is_hung: bool,
+    /// The bytes that are free beyond the reserve, or `None` if there are plenty.
+    pub room: Option<u64>,
+}
+
 /// Counters of a store, starting at 0 on each startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {

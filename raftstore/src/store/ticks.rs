@@ -67,7 +67,7 @@ impl<M: Machine> Store<M> {
     }
 
     fn tick_liveness(&mut self) {
-        let is_disk_stalled = self.write_ticks() >= u64::from(self.config.election_ticks);
+        let is_disk_stalled = self.disk_status().is_hung;
         if self.now.is_multiple_of(self.config.heartbeat_ticks.into()) && !is_disk_stalled {
             self.liveness.beat(self.space.room_for_others(), &mut self.early.messages);
         }

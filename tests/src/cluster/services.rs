@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use raftstore::codec::CodecError;
 use raftstore::command::{CommandKind, encode};
 use raftstore::forward::{Host, Proposal};
-use raftstore::store::RegionStatus;
+use raftstore::store::{DiskStatus, RegionStatus};
 use raftstore::{Epoch, Refusal, RegionId, StoreId};
 
 use super::ROUTE_TIMEOUT;
@@ -57,8 +57,8 @@ impl KvServices {
         options.timeout = Duration::from_micros(ROUTE_TIMEOUT);
         options.dead_after = self.dead_after.unwrap_or(options.dead_after);
         let limited = Arc::clone(&host);
-        options.memory_used = Box::new(move || limited.excess_bytes());
-        options.memory_max = 0;
+        options.memory_used = Box::new(move || u64::from(limited.excess_bytes() > 0) << 41);
+        options.memory_max = 1 << 40;
         options.interpreter = Interpreter::lua();
 
         let service = KvService::new(host, options);
@@ -200,6 +200,14 @@ impl Host<KvMachine> for Judged {
 
     fn next_version(&self) -> Option<u32> {
         self.host.next_version()
+    }
+
+    fn disk_status(&self) -> DiskStatus {
+        self.host.disk_status()
+    }
+
+    fn move_vote(&self, region: RegionId, from: StoreId, to: StoreId) {
+        self.host.move_vote(region, from, to);
     }
 
     fn read(&self, region: RegionId, query: Query) {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use raftstore::forward::{Host, Proposal, TickedService};
-use raftstore::store::RegionStatus;
+use raftstore::store::{DiskStatus, RegionStatus};
 use raftstore::transport::Packet;
 use raftstore::{Machine, Refusal, RegionId, StoreId};
 
@@ -21,6 +21,7 @@ pub(super) enum Order<M: Machine> {
     Propose(Proposal<M::Callback>),
     Read(RegionId, M::Query),
     Send(StoreId, Packet),
+    MoveVote { region: RegionId, from: StoreId, to: StoreId },
 }
 
 /// What a service can see, as of the last time the world has called it.
@@ -29,6 +30,7 @@ pub(super) struct Seen<M: Machine> {
     pub(super) wall_time: Duration,
     pub(super) statuses: BTreeMap<RegionId, RegionStatus>,
     pub(super) next_version: Option<u32>,
+    pub(super) disk: DiskStatus,
     /// The stores to which there is a connection.
     pub(super) connected: BTreeSet<StoreId>,
     pub(super) orders: Vec<Order<M>>,
@@ -47,6 +49,7 @@ impl<M: Machine> SimHost<M> {
             wall_time: Duration::ZERO,
             statuses: BTreeMap::new(),
             next_version: None,
+            disk: DiskStatus::default(),
             connected: BTreeSet::new(),
             orders: Vec::new(),
             is_woken: false,
@@ -82,6 +85,14 @@ impl<M: Machine> Host<M> for SimHost<M> {
 
     fn next_version(&self) -> Option<u32> {
         self.seen.lock().next_version
+    }
+
+    fn disk_status(&self) -> DiskStatus {
+        self.seen.lock().disk
+    }
+
+    fn move_vote(&self, region: RegionId, from: StoreId, to: StoreId) {
+        self.order(Order::MoveVote { region, from, to });
     }
 
     fn propose(&self, proposal: Proposal<M::Callback>) {

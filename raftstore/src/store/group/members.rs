@@ -3,15 +3,18 @@
 //!
 //! A store that failed a moment ago still looks healthy. Before it changes the voters, the leader
 //! therefore appends an empty entry, and waits until a majority of the new voters has written it,
-//! and so has any learner that gets a vote.
+//! and so has any learner that gets a vote. The same goes for a transfer of leadership, since the
+//! region accepts no commands while it waits for the next leader.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use raft::{Index, NodeId, Progress, Proposed, RawNode, Status};
+use raft::{ConfChangeKind, Index, NodeId, Progress, Proposed, RawNode, Status};
 
-use crate::region::{Health, MemberStep, Region, next_step};
+use super::Group;
+use crate::machine::Machine;
+use crate::region::{Health, MemberStep, Region, StoreId, next_step};
 use crate::store::{DiskSpace, MemberStatus};
 
 #[derive(Debug, Default)]
@@ -22,6 +25,8 @@ pub(crate) struct MemberWatch {
     commit: Index,
     members: Arc<[MemberStatus]>,
     probe: Option<Box<Probe>>,
+    /// A step that was asked for, and the tick at which it is given up.
+    wish: Option<Box<(MemberStep, u64)>>,
 }
 
 /// An empty entry that was appended after `step` became necessary.
@@ -50,6 +55,11 @@ impl MemberWatch {
         }
     }
 
+    /// Takes a step before any other, if the members that it relies on answer before `deadline`.
+    pub(crate) fn wish(&mut self, step: MemberStep, deadline: u64) {
+        self.wish = Some(Box::new((step, deadline)));
+    }
+
     /// Empty on followers.
     pub(crate) fn status(&self) -> Arc<[MemberStatus]> {
         Arc::clone(&self.members)
@@ -70,9 +80,11 @@ impl MemberWatch {
         region: &Region,
         raw: &mut RawNode,
         space: &DiskSpace,
+        retained: &[StoreId],
     ) -> Option<MemberStep> {
+        self.wish.take_if(|wish| now >= wish.1);
         let is_due = self.last_look.is_none_or(|at| now >= at + election_ticks / 2);
-        if !is_due && self.probe.is_none() {
+        if !is_due && self.probe.is_none() && self.wish.is_none() {
             return None;
         }
         let status = raw.status();
@@ -81,7 +93,7 @@ impl MemberWatch {
         }
 
         let probe = self.probe.take();
-        let step = self.wanted((election_ticks, dead_ticks), region, &status)?;
+        let step = self.wanted((election_ticks, dead_ticks), region, &status, retained)?;
         self.probe = probe.filter(|probe| probe.step == step && now < probe.deadline);
 
         let index = self.probe.as_ref().map_or(Index::MAX, |probe| probe.index);
@@ -89,6 +101,7 @@ impl MemberWatch {
             |id| status.progress.iter().any(|(of, pr)| *of == id && pr.matched >= index);
         if step.keeps_quorum(region, has_answered) && step.promoted().all(has_answered) {
             self.probe = None;
+            self.wish = None;
             return Some(step);
         }
 
@@ -138,6 +151,7 @@ impl MemberWatch {
         (election_ticks, dead_ticks): (u64, u64),
         region: &Region,
         status: &Status,
+        retained: &[StoreId],
     ) -> Option<MemberStep> {
         // One change at a time, and none during a leadership transfer.
         let is_pending = status.pending_conf_index.is_none_or(|at| at > status.applied);
@@ -145,13 +159,53 @@ impl MemberWatch {
             return None;
         }
 
+        if let Some(wish) = &self.wish {
+            return Some(wish.0.clone());
+        }
+
         let now = self.last_look?;
-        next_step(region, status.id, |id| match self.heard.get(&id) {
-            Some(&(at, is_ready)) => Health {
-                is_ready: is_ready && now - at < election_ticks,
-                is_dead: now - at >= dead_ticks,
-            },
-            None => Health { is_ready: false, is_dead: false },
+        next_step(region, status.id, |id| {
+            let heard = self.heard.get(&id);
+            Health {
+                is_ready: heard.is_some_and(|(at, is_ready)| *is_ready && now - at < election_ticks),
+                is_dead: heard.is_some_and(|(at, _)| now - at >= dead_ticks),
+                is_retained: region.peer(id).is_some_and(|peer| retained.contains(&peer.store)),
+            }
         })
+    }
+}
+
+impl<M: Machine> Group<M> {
+    /// Transfers leadership once the next leader has written all that this one has applied.
+    pub(super) fn hand_over(&mut self, now: u64, to: StoreId) {
+        let Some(to) = self.region.peer_on(to).map(|peer| peer.id) else { return };
+        if !self.is_leader() || to == self.raw.id() {
+            return;
+        }
+
+        self.wake();
+        let progress = self.raw.status().progress;
+        if progress.iter().any(|(id, it)| *id == to && it.matched >= self.applied) {
+            self.raw.transfer_leader(to);
+        } else {
+            self.members.wish(MemberStep::Transfer(to), now + 2 * self.watch_ticks.0);
+        }
+    }
+
+    /// See [`Store::move_vote`](crate::store::Store::move_vote).
+    pub(crate) fn move_vote(&mut self, now: u64, from: StoreId, to: StoreId) {
+        let (region, status) = (&self.region, self.raw.status());
+        let Some((from, to)) = region.peer_on(from).zip(region.peer_on(to)) else { return };
+        let is_possible = region.conf.voters_outgoing.is_empty()
+            && region.conf.voters.contains(&from.id)
+            && region.conf.learners.contains(&to.id);
+        // The wish must not outlive the members that it was made for.
+        let is_steady = status.pending_conf_index.is_some_and(|at| at <= self.applied);
+
+        if is_possible && is_steady && self.is_leader() && from.id != status.id {
+            let changes = [(ConfChangeKind::AddNode, to.id), (ConfChangeKind::AddLearnerNode, from.id)];
+            self.members.wish(MemberStep::change(&changes), now + 2 * self.watch_ticks.0);
+            self.wake();
+        }
     }
 }

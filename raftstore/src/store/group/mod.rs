@@ -83,6 +83,8 @@ pub(crate) struct Group<M: Machine> {
     written: HardState,
     compaction: Compaction,
     members: MemberWatch,
+    /// Ticks since the last message from the leader.
+    unheard_ticks: u64,
     /// The leader's commit index when entries last didn't fit on this disk, and the tick since
     /// which it has been waiting to commit the next one.
     stalled: (Index, u64),
@@ -148,6 +150,7 @@ impl<M: Machine> Group<M> {
             written: raw.hard_state(),
             compaction: Compaction::new(raw.compacted().index, durable),
             members: MemberWatch::default(),
+            unheard_ticks: 0,
             stalled: (0, 0),
             backlog: backlog::Backlog::new(config),
             checks: StateChecks::new(config),
@@ -220,8 +223,14 @@ impl<M: Machine> Group<M> {
         self.store_of(self.raw.leader()?)
     }
 
+    /// Returns the leader, unless it has been silent for longer than any voter would wait. A learner
+    /// never campaigns, so Raft would name its last leader for ever.
+    fn heard_leader(&self) -> Option<StoreId> {
+        self.leader_store().filter(|_| self.is_leader() || self.unheard_ticks <= 2 * self.watch_ticks.0)
+    }
+
     fn not_leader(&self) -> Refusal {
-        Refusal::NotLeader { leader: self.leader_store() }
+        Refusal::NotLeader { leader: self.heard_leader() }
     }
 
     /// Adds a command to the next batch. If this isn't possible, the callback gets the reason, and
@@ -321,7 +330,13 @@ impl<M: Machine> Group<M> {
             self.seen.truncate(SEEN_MAX - 1);
             self.seen.insert(0, (message.from, from));
         }
-        self.raw.step(message)
+
+        let sender = message.from;
+        let stepped = self.raw.step(message);
+        if self.raw.leader() == Some(sender) {
+            self.unheard_ticks = 0;
+        }
+        stepped
     }
 
     pub(crate) fn persisted(&mut self, now: u64, written: Written, out: &mut Outgoing) {
@@ -386,8 +401,7 @@ impl<M: Machine> Group<M> {
             self.region = Arc::new(region);
         }
         if let Some(store) = report.effects.lead {
-            // This fails if e.g. we've just lost leadership.
-            let _ = self.transfer(Some(store));
+            self.hand_over(now, store);
         }
         let applied = self.raw.applied_index();
         let compaction = &mut self.compaction;
@@ -440,6 +454,7 @@ impl<M: Machine> Group<M> {
     pub(crate) fn tick(&mut self, now: u64, space: &DiskSpace, out: &mut Outgoing) {
         self.resume(now, out);
         self.raw.tick();
+        self.unheard_ticks += 1;
         let expired = self.reads.expired(now);
         self.reads_expired += expired.len() as u64;
         refuse_all(expired, &Refusal::Timeout);
@@ -498,8 +513,8 @@ impl<M: Machine> Group<M> {
             // During the installation of a snapshot, we only know the members from before it.
             return;
         }
-        match self.members.tick(now, self.watch_ticks, &self.region, &mut self.raw, space) {
-            Some(step) if step.removed(&self.region).any(|it| self.retained.contains(&it)) => {}
+        let Group { members, watch_ticks, region, raw, retained, .. } = self;
+        match members.tick(now, *watch_ticks, region, raw, space, retained) {
             // Refused during a leadership transfer, but we'll be back.
             Some(MemberStep::Change(change)) => _ = self.raw.propose_conf_change(&change),
             Some(MemberStep::Transfer(to)) => self.raw.transfer_leader(to),
@@ -718,7 +733,7 @@ impl<M: Machine> Group<M> {
             peer: self.raw.id(),
             term: self.raw.term(),
             role: self.raw.role(),
-            leader: self.leader_store(),
+            leader: self.heard_leader(),
             last: self.raw.last().index,
             commit: self.raw.commit(),
             applied: self.applied,

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raftstore::command::{CommandKind, encode};
 use raftstore::forward::{Host, Proposal, TickedService};
+use raftstore::node::control::Input;
 use raftstore::transport::Packet;
 use raftstore::{Callback, Machine, Refusal, StoreId};
 
@@ -124,7 +125,7 @@ impl<S: Subject> SimWorld<S> {
             match order {
                 Order::Propose(proposal) => proposal.callback.refuse(Refusal::ShuttingDown),
                 Order::Read(_, query) => query.refuse(Refusal::ShuttingDown),
-                Order::Send(..) => {}
+                Order::Send(..) | Order::MoveVote { .. } => {}
             }
         }
 
@@ -182,6 +183,10 @@ impl<S: Subject> SimWorld<S> {
                 }
                 Some(Order::Read(region, query)) => self.read(id, region, query)?,
                 Some(Order::Send(to, packet)) => self.send_packet(id, to, packet),
+                Some(Order::MoveVote { region, from, to }) => {
+                    self.tell(id, Input::MoveVote { region, from, to })?;
+                    self.after(id)?;
+                }
                 None => break,
             }
         }
@@ -209,6 +214,7 @@ impl<S: Subject> SimWorld<S> {
         let mut seen = served.host.seen.lock();
         seen.statuses = process.store.statuses().map(|status| (status.region.id, status)).collect();
         seen.next_version = process.claim.next_version();
+        seen.disk = process.store.disk_status();
         seen.connected = self.services.running.keys().copied().collect();
 
         let is_outvoted = seen.statuses.values().any(|status| {

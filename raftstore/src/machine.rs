@@ -281,7 +281,7 @@ pub trait Machine: Send + 'static {
     }
 
     /// Drops the data of a replica whose log has been removed. Clients that are waiting for it must
-    /// receive an [`Unknown`].
+    /// receive an [`Unknown`], unless their commands can have no effect.
     fn remove(&mut self, region: RegionId) {
         let _ = region;
     }

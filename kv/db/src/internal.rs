@@ -4,17 +4,18 @@
 //! The functions here stand for private methods of public types. As public methods, those would
 //! have to stay for ever.
 
-use raftstore::{Region, StoreId};
+use raftstore::{Region, RegionId, StoreId};
 
 use crate::command::admin::Admin;
 pub use crate::command::meaning::{Meaning, allow_survey};
 pub use crate::command::remedy::Remedy;
 use crate::command::step::Step;
 use crate::command::{Op, OpError, OpResult};
+use crate::engine::rows::ledger::{self, SavedLock};
 use crate::engine::{MemReader, Read};
 use crate::machine::callback::KvCallback;
 pub use crate::machine::execute::returns_old;
-pub use crate::machine::query::LazyAnswer;
+pub use crate::machine::query::{Again, LazyAnswer, LazyRead};
 use crate::machine::{KvMachine, RegionSnapshot};
 pub use crate::node::cluster::{Cluster, ClusterError, LocalStore};
 pub use crate::node::files::fill;
@@ -30,6 +31,7 @@ pub use crate::redis::{arguments, compiles, reply, resp, table};
 use crate::service::RegionInfo;
 pub use crate::service::backup::download::{Download, NextPage, Page, write_backup};
 pub use crate::service::backup::salvage;
+pub use crate::service::coordinator::stores::REGION_BYTES;
 
 pub mod pattern {
     pub use crate::command::pattern::{STEPS_MAX, bounds, matches};
@@ -84,7 +86,7 @@ pub fn read_locked<R>(reader: &MemReader, read: impl FnOnce(&dyn Read) -> R) -> 
 /// For tests: a region about which nothing else is known.
 #[must_use]
 pub fn region_info(region: Region, wanted: Vec<StoreId>) -> RegionInfo {
-    RegionInfo { region, wanted, leader: None, bytes: None, keys: None, pending: Vec::new() }
+    RegionInfo::new(region, wanted)
 }
 
 /// For the simulator: returns true if a body is a valid change of the stores or of the clock.
@@ -100,4 +102,14 @@ pub fn lock_version(body: &[u8]) -> Option<u64> {
         Step::Lock(lock) => Some(lock.version),
         _ => None,
     }
+}
+
+/// For the simulator: returns the home of each lock that a replica holds.
+#[must_use]
+pub fn lock_homes(reader: &MemReader, region: RegionId) -> Vec<RegionId> {
+    reader.read(|state| {
+        let data = state.content().data(region);
+        let locks = ledger::locks(data).into_iter().filter_map(|index| SavedLock::of(data, index));
+        locks.map(|saved| saved.lock().home.map_or(region, |home| home.region)).collect()
+    })
 }

@@ -238,7 +238,7 @@ impl Connection {
                 Some(self.batch.request())
             } else {
                 // None of these commands need the store.
-                self.complete(world, Ok(Response::default()))
+                self.complete(world, Ok(Response::default()), None)
             };
         }
         self.input.shrink();
@@ -289,7 +289,12 @@ impl Connection {
 
     /// Writes the replies to the current batch, and returns another request if not everything fit
     /// into the response.
-    pub(crate) fn complete(&mut self, world: &mut ServerState, answer: Answer) -> Option<Request> {
+    pub(crate) fn complete(
+        &mut self,
+        world: &mut ServerState,
+        answer: Answer,
+        cause: Option<&str>,
+    ) -> Option<Request> {
         self.in_flight = None;
         world.counters.failed += u64::from(answer.is_err());
         let mut to = ReplyContext {
@@ -302,6 +307,7 @@ impl Connection {
             compile_bytes: SCRIPT_BYTES_MAX,
             watched: &mut self.session.watched,
             names: &mut self.session.names,
+            cause,
         };
         self.batch.finish(answer, &mut to).then(|| self.batch.request())
     }

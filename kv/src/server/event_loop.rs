@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use crossbeam::channel::{SendError, Sender};
 use crossbeam::queue::SegQueue;
-use kv_db::internal::{LazyAnswer, deferred};
+use kv_db::internal::{LazyAnswer, LazyRead, deferred};
 use mio::event::Event;
 use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Poll, Token, Waker};
@@ -34,7 +34,7 @@ use raftstore::Unknown;
 use raftstore::transport::tcp::break_when_dead;
 use raftstore::transport::tls::Side;
 
-use crate::answer::{Answer, Error};
+use crate::answer::Error;
 use crate::callback::KvCallback;
 use crate::command::Request;
 use crate::server::connection::Connection;
@@ -343,12 +343,18 @@ impl EventLoop {
         // A different serial number means that the request has timed out, or that another client
         // has this slot now.
         if connection.in_flight == Some(serial) {
-            let answer = reply.get();
+            let (answer, cause) = match reply.settle() {
+                Ok(settled) => settled,
+                Err(again) => {
+                    self.world.connections[slot] = Some(connection);
+                    return again(self.callback(slot, serial));
+                }
+            };
             match &answer {
                 Ok(_) => self.world.failover.on_success(),
                 Err(error) => self.fail_over(&mut connection, error),
             }
-            if let Some(rest) = connection.complete(&mut self.world, answer) {
+            if let Some(rest) = connection.complete(&mut self.world, answer, cause.as_deref()) {
                 self.expect(slot, &mut connection, rest);
             }
             connection.settle(&mut self.world);
@@ -384,10 +390,10 @@ impl EventLoop {
     }
 
     /// Executes a read that visits many keys on a separate thread.
-    fn read_apart(&mut self, slot: usize, serial: u64, read: Box<dyn FnOnce() -> Answer + Send>) {
+    fn read_apart(&mut self, slot: usize, serial: u64, read: LazyRead) {
         let completions = Arc::clone(&self.completions);
         let job = Box::new(move || {
-            completions.push(Completion { slot, serial, reply: LazyAnswer::Ready(read()) });
+            completions.push(Completion { slot, serial, reply: read() });
         });
         let reader = self.long_reads.get_or_insert_with(|| {
             let (sender, jobs) = crossbeam::channel::unbounded::<LongRead>();
@@ -414,10 +420,7 @@ impl EventLoop {
         self.world.counters.requests += 1;
         let serial = self.world.counters.requests;
         connection.in_flight = Some(serial);
-        let completions = Arc::clone(&self.completions);
-        let callback = deferred(move |reply| {
-            completions.push(Completion { slot, serial, reply });
-        });
+        let callback = self.callback(slot, serial);
         match connection.batch.take_region_command() {
             Some(command) => self.world.backend.change_regions(*command, callback),
             None if connection.batch.has_scripts() => {
@@ -428,6 +431,11 @@ impl EventLoop {
 
         let at = self.world.now + self.world.options.answer_timeout;
         self.deadlines.push_back(Deadline { at, slot, serial });
+    }
+
+    fn callback(&self, slot: usize, serial: u64) -> KvCallback {
+        let completions = Arc::clone(&self.completions);
+        deferred(move |reply| completions.push(Completion { slot, serial, reply }))
     }
 
     /// Reads, executes and writes as much as possible for one connection, and closes it
@@ -538,7 +546,7 @@ impl EventLoop {
             let Some(mut connection) = self.take_out(slot) else { continue };
             if connection.in_flight.is_some() {
                 let answer = Err(Error::Unknown(Unknown::ShuttingDown));
-                connection.complete(&mut self.world, answer);
+                connection.complete(&mut self.world, answer, None);
             }
             if let Err(e) = connection.flush(&mut self.world) {
                 log::debug!("client {}: {e}", connection.session.peer);

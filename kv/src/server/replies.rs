@@ -26,6 +26,8 @@ pub(crate) struct ReplyContext<'a> {
     pub(crate) compile_bytes: usize,
     pub(crate) watched: &'a mut Vec<Watched>,
     pub(crate) names: &'a mut Names,
+    /// A sentence about why the request has failed.
+    pub(crate) cause: Option<&'a str>,
 }
 
 /// What a client has said about itself. This is all that a transaction can change in a connection.
@@ -56,7 +58,9 @@ impl Watched {
 
 impl ReplyContext<'_> {
     pub(crate) fn error(&mut self, error: &Error, is_write: bool) {
-        self.output.writer(self.version).error(&error_text(error, is_write));
+        let text = error_text(error, is_write);
+        let text = self.cause.map_or(text.clone(), |cause| format!("{text}. {cause}"));
+        self.output.writer(self.version).error(&text);
     }
 }
 

@@ -130,14 +130,16 @@ pub(crate) fn next_step(
     let spare = learners.iter().copied().find(|id| stays(id) && is_ready(id));
     // Dead voters first, since losing another one could cost us the quorum.
     let others = || voters.iter().copied().filter(|id| *id != me);
-    let mut gone = others().filter(|id| health(*id).is_dead).chain(others().filter(|id| !stays(id)));
+    let mut gone =
+        others().filter(|id| health(*id).is_dead).chain(others().filter(|id| !stays(id)));
     let step = match (voters.len() as u64).cmp(&region.replicas) {
         _ if !stays(&me) => {
             let next = others().find(|id| stays(id) && is_ready(id));
             next.map(MemberStep::Transfer).or_else(|| change(&[(AddNode, spare?)]))
         }
         Ordering::Greater => {
-            let mut surplus = gone.chain(others().find(|id| !is_ready(id))).chain(others().next_back());
+            let mut surplus =
+                gone.chain(others().find(|id| !is_ready(id))).chain(others().next_back());
             surplus.find_map(|id| change(&[(AddLearnerNode, id)]))
         }
         Ordering::Less => spare.and_then(|spare| change(&[(AddNode, spare)])),
@@ -175,7 +177,11 @@ mod tests {
 
     fn settle_with(region: &mut Region, mut leader: u64, dead: &[u64], may_replace: bool) -> u64 {
         let alive = |of: &NodeId| !dead.contains(&of.get());
-        let health = |of| Health { is_ready: alive(&of), is_dead: may_replace && !alive(&of), is_retained: false };
+        let health = |of| Health {
+            is_ready: alive(&of),
+            is_dead: may_replace && !alive(&of),
+            is_retained: false,
+        };
         for _ in 0..50 {
             match next_step(region, id(leader), health) {
                 None if region.conf.voters_outgoing.is_empty() => return leader,
@@ -231,7 +237,8 @@ mod tests {
 
         let next = |retained: &[u64]| {
             let is_retained = |of: NodeId| retained.contains(&of.get());
-            let health = |of| Health { is_ready: true, is_dead: false, is_retained: is_retained(of) };
+            let health =
+                |of| Health { is_ready: true, is_dead: false, is_retained: is_retained(of) };
             next_step(&region, id(1), health)
         };
         assert_eq!(next(&[4]), Some(MemberStep::change(&[(ConfChangeKind::RemoveNode, id(5))])));

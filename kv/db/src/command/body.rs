@@ -26,6 +26,8 @@ pub(crate) enum Body {
     Program = 10,
     /// Only between stores: holds back writes to the keys of a script.
     Fence = 11,
+    /// Only between stores: a client's request that its own store can't serve.
+    Relay = 12,
 }
 
 impl Body {
@@ -44,6 +46,7 @@ impl Body {
             9 => Body::View,
             10 => Body::Program,
             11 => Body::Fence,
+            12 => Body::Relay,
             _ => return None,
         })
     }
@@ -56,6 +59,6 @@ mod tests {
     #[test]
     fn every_kind_is_found_by_its_own_byte() {
         let found = (0..=u8::MAX).filter_map(|byte| Some((byte, Body::of(&[byte])? as u8)));
-        assert!(found.eq((1..=11).map(|byte| (byte, byte))));
+        assert!(found.eq((1..=12).map(|byte| (byte, byte))));
     }
 }

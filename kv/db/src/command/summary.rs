@@ -56,6 +56,9 @@ fn describe(change: &Change) -> String {
         Change::Place { region, .. } => format!("move region {region}"),
         Change::Remove(region) => format!("remove region {region}"),
         Change::SetRegionBytes(bytes) => format!("split above {bytes} bytes"),
+        Change::KeepStart(region) => format!("never merge region {region}"),
+        Change::SetZone { store, .. } => format!("set the zone of store {store}"),
+        Change::SetLeaderZone(_) => "set the zone for leaders".to_owned(),
     }
 }
 

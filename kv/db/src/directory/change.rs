@@ -2,10 +2,14 @@
 
 use raft::NodeId;
 use raftstore::codec::{self, CodecError, Reader};
-use raftstore::{Region, RegionId, StoreId};
+use raftstore::{Peer, Region, RegionId, StoreId};
 
 use super::row::new_peer;
-use super::{BOUND_BYTES_MAX, Directory, FIRST_END, REGIONS_MAX, Row, Standing, child_of};
+use super::zones::{put_zone, read_zone};
+use super::{
+    BOUND_BYTES_MAX, Directory, FIRST_END, HEALTH_VERSION, REGIONS_MAX, Row, SPLIT_VERSION,
+    Standing, Zone, child_of,
+};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
@@ -37,6 +41,13 @@ pub(crate) enum Change {
     /// Deletes the row of a merged region that has retired.
     Remove(RegionId),
     SetRegionBytes(u64),
+    /// Marks the start of a region as set by hand.
+    KeepStart(RegionId),
+    SetZone {
+        store: StoreId,
+        zone: Option<Zone>,
+    },
+    SetLeaderZone(Option<Zone>),
 }
 
 /// Why the directory hasn't changed.
@@ -50,6 +61,8 @@ pub(crate) enum ChangeError {
     NoStore(StoreId),
     #[error("a region needs at least one store")]
     NoStores,
+    #[error("no store is in that zone; `ctl stores` shows the zones")]
+    NoZone,
 }
 
 impl Directory {
@@ -83,6 +96,25 @@ impl Directory {
             }
             Change::SetRegionBytes(bytes) => {
                 self.header.region_bytes = *bytes;
+                Ok(Vec::new())
+            }
+            Change::KeepStart(id) => {
+                self.put(Row { is_split_by_hand: true, ..self.live_row(*id)?.clone() });
+                Ok(vec![*id])
+            }
+            Change::SetZone { store, zone } => {
+                first.peer_on(*store).ok_or(ChangeError::NoStore(*store))?;
+                let stores = &mut self.zones.stores;
+                stores.retain(|other, _| other != store && first.peer_on(*other).is_some());
+                stores.extend(zone.clone().map(|zone| (*store, zone)));
+                Ok(Vec::new())
+            }
+            Change::SetLeaderZone(zone) => {
+                let is_there = |peer: &Peer| self.zones.of(peer.store) == zone.as_ref();
+                if zone.is_some() && !first.peers.iter().any(is_there) {
+                    return Err(ChangeError::NoZone);
+                }
+                self.zones.leaders.clone_from(zone);
                 Ok(Vec::new())
             }
         }
@@ -200,15 +232,14 @@ impl Directory {
         if stores.is_empty() {
             return Err(ChangeError::NoStores);
         }
-        let has_peer = |row: &Row, store| row.peers.iter().any(|peer| peer.store == store);
         let stays = |store| first.peer_on(store).is_some_and(|peer| !peer.is_leaving);
-        if let Some(store) = stores.iter().find(|it| !has_peer(&row, **it) && !stays(**it)) {
+        if let Some(store) = stores.iter().find(|it| !row.names(**it) && !stays(**it)) {
             return Err(ChangeError::NoStore(*store));
         }
 
         row.peers.iter_mut().for_each(|peer| peer.is_leaving = !stores.contains(&peer.store));
         for &store in stores {
-            if !has_peer(&row, store) {
+            if !row.names(store) {
                 let id = NodeId::new(self.take_id()).expect("ids start above zero");
                 row.peers.push(new_peer(id, store));
             }
@@ -222,6 +253,16 @@ impl Directory {
 }
 
 impl Change {
+    /// Returns the cluster version that it needs.
+    pub(crate) fn version(&self) -> u32 {
+        match self {
+            Change::KeepStart(_) | Change::SetZone { .. } | Change::SetLeaderZone(_) => {
+                HEALTH_VERSION
+            }
+            _ => SPLIT_VERSION,
+        }
+    }
+
     pub(crate) fn put(&self, out: &mut Vec<u8>) {
         let numbers = |out: &mut Vec<u8>, tag: u8, numbers: &[u64]| {
             out.push(tag);
@@ -248,6 +289,15 @@ impl Change {
             }
             Change::Remove(region) => numbers(out, 5, &[region.0]),
             Change::SetRegionBytes(bytes) => numbers(out, 6, &[*bytes]),
+            Change::KeepStart(region) => numbers(out, 7, &[region.0]),
+            Change::SetZone { store, zone } => {
+                numbers(out, 8, &[store.0]);
+                put_zone(out, zone.as_ref());
+            }
+            Change::SetLeaderZone(zone) => {
+                out.push(9);
+                put_zone(out, zone.as_ref());
+            }
         }
     }
 
@@ -277,6 +327,9 @@ impl Change {
             },
             5 => Change::Remove(RegionId(from.number(WHAT)?)),
             6 => Change::SetRegionBytes(from.number(WHAT)?),
+            7 => Change::KeepStart(RegionId(from.number(WHAT)?)),
+            8 => Change::SetZone { store: StoreId(from.number(WHAT)?), zone: read_zone(from)? },
+            9 => Change::SetLeaderZone(read_zone(from)?),
             _ => return Err(CodecError::Malformed { what: WHAT }),
         })
     }

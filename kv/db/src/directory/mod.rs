@@ -23,6 +23,7 @@
 
 mod change;
 mod row;
+mod zones;
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -33,9 +34,15 @@ use raftstore::{RegionId, StoreId};
 
 pub(crate) use self::change::{Change, ChangeError};
 pub(crate) use self::row::{Row, Standing, child_of, put_peers, read_peers};
+pub(crate) use self::zones::{Crowding, Zones};
+pub use self::zones::{Zone, ZoneError};
 
 /// The cluster version that added splits.
 pub(crate) const SPLIT_VERSION: u32 = 5;
+
+/// The cluster version that added zones, [`Change::KeepStart`], the health of stores in their beats,
+/// and relayed requests.
+pub(crate) const HEALTH_VERSION: u32 = 7;
 
 /// Where the first region ends after its split.
 pub(crate) const FIRST_END: &[u8] = b"\0";
@@ -73,6 +80,7 @@ impl Header {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Directory {
     pub(crate) header: Header,
+    pub(crate) zones: Zones,
     rows: BTreeMap<RegionId, Arc<Row>>,
     /// The live rows.
     by_start: BTreeMap<Vec<u8>, Arc<Row>>,

@@ -51,6 +51,16 @@ impl Row {
         self.peers.iter().filter(|peer| !peer.is_leaving).map(|peer| peer.store)
     }
 
+    /// Returns whether a store has a replica, or is about to get or to lose one.
+    pub(crate) fn names(&self, store: StoreId) -> bool {
+        self.peers.iter().any(|peer| peer.store == store)
+    }
+
+    pub(crate) fn has_vote(&self, store: StoreId) -> bool {
+        let peer = self.peers.iter().find(|peer| peer.store == store);
+        peer.is_some_and(|peer| self.region.conf.voters.contains(&peer.id))
+    }
+
     /// Returns whether the wanted peers are voters, and there are no others.
     pub(crate) fn is_settled(&self) -> bool {
         let ConfState { voters, voters_outgoing, .. } = &self.region.conf;

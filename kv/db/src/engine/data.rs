@@ -101,6 +101,10 @@ impl RegionData {
         self.by_expiry.range(b"", &after(time)).map(|(key, _)| &key[size_of::<u64>()..])
     }
 
+    pub(crate) fn bytes(&self) -> u64 {
+        self.stats().bytes
+    }
+
     /// Returns the size of everything but the sessions and the ledger.
     pub(crate) fn client_bytes(&self) -> u64 {
         self.stats().bytes - self.tree(Cf::Session).stats().bytes

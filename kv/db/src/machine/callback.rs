@@ -28,7 +28,10 @@ pub struct KvCallback<T = Response> {
 
 impl<T> KvCallback<T> {
     pub fn new(reply: impl FnOnce(Answer<T>) + Send + 'static) -> KvCallback<T> {
-        KvCallback::deferred(move |answer| reply(answer.get()))
+        KvCallback::deferred(move |answer| match answer.settle() {
+            Ok((answer, _)) => reply(answer),
+            Err(again) => again(KvCallback::new(reply)),
+        })
     }
 
     /// Creates a callback that may have to execute a read itself.
@@ -39,6 +42,14 @@ impl<T> KvCallback<T> {
     #[doc(alias = "Done")]
     pub fn answer(self, answer: Answer<T>) {
         self.reply(LazyAnswer::Ready(answer));
+    }
+
+    /// Answers with an error. Only Redis clients learn its `cause`.
+    pub(crate) fn fail(self, why: Error, cause: Option<String>) {
+        match cause {
+            Some(cause) => self.reply(LazyAnswer::Explained(why, cause)),
+            None => self.answer(Err(why)),
+        }
     }
 
     pub(super) fn reply(mut self, answer: LazyAnswer<T>) {

@@ -59,6 +59,7 @@ use self::replicas::Replicas;
 use self::shared::Shared;
 use crate::command::Cf;
 use crate::command::admin::Admin;
+use crate::command::answer::Error;
 use crate::command::body::Body;
 use crate::command::encoding::Ops;
 use crate::command::step::Step;
@@ -525,13 +526,19 @@ impl Machine for KvMachine {
     }
 
     fn remove(&mut self, region: RegionId) {
+        // A region that was merged away would refuse all further entries.
+        let facts = self.engine.read(|state| Facts::of(state.content().data(region)));
+        let why: Error = match facts.is_some_and(|facts| facts.is_retired) {
+            true => Refusal::RegionNotFound(region).into(),
+            false => Unknown::LeaderLost.into(),
+        };
+
         self.engine.remove_region(region);
         self.keeper.iter_mut().for_each(|keeper| keeper.remove(region));
         self.clocks.iter().for_each(|clocks| clocks.remove(region));
 
         if let Some(mut group) = self.groups.remove(&region) {
-            let waiting = group.proposals.drain();
-            waiting.for_each(|callback| callback.answer(Err(Unknown::LeaderLost.into())));
+            group.proposals.drain().for_each(|callback| callback.answer(Err(why.clone())));
         }
         self.shared.tell(|listener| listener.on_unlock(region));
     }

@@ -10,6 +10,7 @@ use super::execute;
 use super::shared::Shared;
 use crate::command::Response;
 use crate::command::answer::{Answer, Error};
+use crate::command::remedy::Remedy;
 use crate::command::results::Marked;
 use crate::command::{Op, Request};
 use crate::engine::{MemReader, Read};
@@ -36,16 +37,27 @@ pub struct Query {
 /// A result, or a read that has yet to be executed.
 pub enum LazyAnswer<T = Response> {
     Ready(Answer<T>),
+    /// An error, with a sentence about its cause.
+    Explained(Error, String),
     /// To be executed on the thread that receives this.
-    Read(Box<dyn FnOnce() -> Answer<T> + Send>),
+    Read(LazyRead<T>),
     /// To be executed where it doesn't keep others waiting.
-    LongRead(Box<dyn FnOnce() -> Answer<T> + Send>),
+    LongRead(LazyRead<T>),
+    /// The regions have changed before a read was executed.
+    Again(Again<T>),
 }
+
+pub type LazyRead<T = Response> = Box<dyn FnOnce() -> LazyAnswer<T> + Send>;
+
+/// Starts a request again, with a new callback.
+pub type Again<T = Response> = Box<dyn FnOnce(KvCallback<T>) + Send>;
 
 impl<T> fmt::Debug for LazyAnswer<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             LazyAnswer::Ready(_) => "Ready",
+            LazyAnswer::Explained(..) => "Explained",
+            LazyAnswer::Again(_) => "Again",
             LazyAnswer::Read(_) => "Read",
             LazyAnswer::LongRead(_) => "LongRead",
         })
@@ -53,10 +65,13 @@ impl<T> fmt::Debug for LazyAnswer<T> {
 }
 
 impl<T> LazyAnswer<T> {
-    pub fn get(self) -> Answer<T> {
+    /// Executes a read. Returns the answer with the cause of its error, unless there is none yet.
+    pub fn settle(self) -> Result<(Answer<T>, Option<String>), Again<T>> {
         match self {
-            LazyAnswer::Ready(answer) => answer,
-            LazyAnswer::Read(read) | LazyAnswer::LongRead(read) => read(),
+            LazyAnswer::Ready(answer) => Ok((answer, None)),
+            LazyAnswer::Explained(why, cause) => Ok((Err(why), Some(cause))),
+            LazyAnswer::Read(read) | LazyAnswer::LongRead(read) => read().settle(),
+            LazyAnswer::Again(again) => Err(again),
         }
     }
 }
@@ -72,8 +87,19 @@ pub(crate) trait LogTime: Send + Sync {
 
 /// Takes back a read that was meant for the only region, if there may be several by now.
 pub(crate) trait Reroute: Send + Sync {
-    /// Returns the query if it can go ahead.
-    fn reroute(self: Arc<Self>, query: Query) -> Option<Query>;
+    fn has_regions(&self) -> bool;
+
+    fn reroute(self: Arc<Self>, request: Request, callback: KvCallback);
+}
+
+/// Returns the answer to a read, unless the first split has come before it and `router` can help.
+fn or_again(answer: Answer, request: Request, router: Option<Arc<dyn Reroute>>) -> LazyAnswer {
+    match (answer, router) {
+        (Err(why), Some(router)) if Remedy::of(&why) == Remedy::Reroute => {
+            LazyAnswer::Again(Box::new(move |callback| router.reroute(request, callback)))
+        }
+        (answer, _) => LazyAnswer::Ready(answer),
+    }
 }
 
 /// This store's estimate of the time of the log.
@@ -157,7 +183,9 @@ impl Query {
 
     pub(crate) fn fail(self, why: Error) {
         match self.ask {
-            Ask::Request(_, callback) => callback.answer(Err(why)),
+            Ask::Request(request, callback) => {
+                callback.reply(or_again(Err(why), request, self.reroute));
+            }
             Ask::Snapshot(callback) => callback.answer(Err(why)),
         }
     }
@@ -185,8 +213,11 @@ impl Query {
 impl raftstore::LocalRead for Query {
     fn confirmed(mut self, region: RegionId) -> Option<Query> {
         let log_time = self.log_time.take();
-        if let Some(router) = self.reroute.take() {
-            self = router.reroute(self)?;
+        if let Some(router) = self.reroute.take_if(|router| router.has_regions())
+            && let Ask::Request(request, callback) = self.ask
+        {
+            router.reroute(request, callback);
+            return None;
         }
         let (Ask::Request(request, _), Some(reader)) = (&self.ask, &self.reader) else {
             return Some(self);
@@ -210,14 +241,19 @@ impl raftstore::LocalRead for Query {
         match self {
             query if query.is_routed() && is_long => return Some(Query { now, ..query }),
             query if query.is_routed() => Query { now, ..query }.run_routed(region, &reader),
-            Query { epoch, ask: Ask::Request(request, callback), .. } if is_long => {
-                // A snapshot, because reading the state directly would block writes.
-                let read = move || execute::query(&request, epoch, region, &reader.snapshot(), now);
+            Query { epoch, ask: Ask::Request(request, callback), reroute, .. } if is_long => {
+                let read = move || {
+                    // A snapshot, because reading the state directly would block writes.
+                    let answer = execute::query(&request, epoch, region, &reader.snapshot(), now);
+                    or_again(answer, request, reroute)
+                };
                 callback.reply(LazyAnswer::LongRead(Box::new(read)));
             }
-            Query { epoch, ask: Ask::Request(request, callback), .. } => {
+            Query { epoch, ask: Ask::Request(request, callback), reroute, .. } => {
                 let read = move || {
-                    reader.read(|state| execute::query(&request, epoch, region, state, now))
+                    let answer =
+                        reader.read(|state| execute::query(&request, epoch, region, state, now));
+                    or_again(answer, request, reroute)
                 };
                 callback.reply(LazyAnswer::Read(Box::new(read)));
             }
@@ -262,7 +298,10 @@ mod tests {
         );
         let reply = replies.try_recv().expect("answered without another thread");
         assert!(matches!(reply, LazyAnswer::Read(_)));
-        assert_eq!(reply.get(), Ok(Response { results: vec![OpResult::Exists(false)] }));
+        assert_eq!(
+            reply.settle().ok(),
+            Some((Ok(Response { results: vec![OpResult::Exists(false)] }), None))
+        );
     }
 
     /// When many keys expire at the same time, a scan has to skip all of them.
@@ -296,6 +335,6 @@ mod tests {
         assert!(matches!(after, LazyAnswer::LongRead(_)));
         let pairs = vec![("k".into(), "v".into())];
         let found = OpResult::Pairs { pairs, more: false };
-        assert_eq!(after.get(), Ok(Response { results: vec![found] }));
+        assert_eq!(after.settle().ok(), Some((Ok(Response { results: vec![found] }), None)));
     }
 }

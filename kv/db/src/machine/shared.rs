@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::sync::Weak;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use raftstore::RegionId;
@@ -27,6 +27,7 @@ pub(crate) struct Shared {
     /// The local copy, which may lag. Don't lock the engine while holding this.
     pub(crate) directory: RwLock<Directory>,
     has_directory: AtomicBool,
+    directory_changes: AtomicU64,
     pub(crate) marks: Mutex<WriteMarks>,
     listener: Mutex<Option<Weak<dyn Listener>>>,
 }
@@ -43,9 +44,15 @@ impl Shared {
         self.has_directory.load(Ordering::Acquire)
     }
 
+    /// Counts the changes of the directory. Hold its lock while you call this.
+    pub(crate) fn directory_changes(&self) -> u64 {
+        self.directory_changes.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn change_directory<R>(&self, change: impl FnOnce(&mut Directory) -> R) -> R {
         let mut directory = self.directory.write();
         let result = change(&mut directory);
+        self.directory_changes.fetch_add(1, Ordering::Relaxed);
         self.has_directory.store(directory.has_begun(), Ordering::Release);
         result
     }

@@ -28,6 +28,7 @@
 pub(crate) mod cluster;
 mod error;
 pub(crate) mod files;
+mod list;
 pub(crate) mod spread;
 pub(crate) mod unsynced;
 mod workers;
@@ -45,10 +46,11 @@ use raftstore::start::Directory;
 use raftstore::store::StoreConfig;
 use raftstore::transport::Transport;
 use raftstore::wal::{LogReader, WalOptions};
-use raftstore::{Machine, RecoveredRegion, RegionId, StoreId, StoreStatus};
+use raftstore::{Machine, RecoveredRegion, RegionId, StoreId};
 
 pub use self::error::KvStartError;
 pub use self::files::{directory_opener, open_directory, take_over};
+use self::list::list_stores;
 use crate::command::Cf;
 use crate::engine::MemReader;
 use crate::machine::shared::Shared;
@@ -178,8 +180,9 @@ impl KvNode {
             .map_err(|source| KvStartError::Node { store, source })?;
 
         let listed = (node.clone(), Arc::clone(&shared));
-        service.list_stores =
-            Arc::new(move |status| list_stores(&listed.0, &listed.1, status.region.id));
+        service.list_stores = Box::new(move |status, health| {
+            list_stores(&listed.0, &listed.1, status.region.id, health)
+        });
         let (service, ticker) =
             node.serve(|host| KvService::new(host, service)).map_err(|source| {
                 node.shutdown().unwrap_or_else(|e| log::error!("store {store}: {e}"));
@@ -227,6 +230,12 @@ impl KvNode {
             replicas: state.content().region_count() as u64,
             regions,
         })
+    }
+
+    /// Returns the lines of `CTL STORES` as this store sees them, without asking the leader.
+    #[must_use]
+    pub fn list_stores(&self) -> String {
+        list_stores(&self.node, &self.shared, RegionId::FIRST, &self.service.stores())
     }
 
     /// Hands over leadership and closes the log. If the store has failed (now or earlier), this
@@ -290,27 +299,4 @@ fn limit_entries(config: &mut StoreConfig, memory_max: u64) {
     let share = (memory_max / 32).max(config.append_bytes_max);
     config.apply_bytes_max = config.apply_bytes_max.min(share);
     config.inflight_bytes_max = config.inflight_bytes_max.min(share.saturating_mul(2));
-}
-
-/// Returns the leader's reply to `CTL STORES`.
-fn list_stores(node: &NodeHandle<KvMachine>, shared: &Shared, region: RegionId) -> String {
-    let awaited = node.awaited_stores(region);
-    let stores = node.stores(region);
-
-    let directory = shared.directory.read();
-    let line = |store: &StoreStatus| {
-        let rows = directory.peers_on(store.id);
-        let regions = match directory.region_count() {
-            1 => String::new(),
-            _ => format!(" regions={rows}"),
-        };
-        let wait = match store.seen {
-            _ if store.is_leaving && rows > 0 => " change_waits_for=regions",
-            _ if !awaited.contains(&store.id) => "",
-            Some((_, false)) => " change_waits_for=response",
-            _ => " change_waits_for=catch-up",
-        };
-        format!("{store}{regions}{wait}\n")
-    };
-    stores.iter().map(line).collect()
 }

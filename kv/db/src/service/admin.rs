@@ -1,34 +1,17 @@
-//! What operators and tests can ask about regions.
+//! What operators and tests can change about regions.
 //!
 //! A command answers with [`OpResult::Count`](crate::OpResult::Count) once this store's directory
 //! shows its effect. If it can't be carried out, it fails with [`Error::Rejected`], which says why.
 
 use bytes::Bytes;
-use raftstore::{Region, RegionId, StoreChange, StoreId};
+use raftstore::{RegionId, StoreChange, StoreId};
 
 use super::KvService;
 use crate::command::Op;
 use crate::command::answer::Error;
-use crate::directory::{Row, Standing};
+use crate::directory::{Standing, Zone};
 use crate::machine::callback::KvCallback;
 use crate::service::router::admin::Goal;
-
-/// A region as one store knows it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct RegionInfo {
-    /// With the members that its leader has last reported.
-    pub region: Region,
-    /// The stores that should have it. They differ from its members during a move.
-    pub wanted: Vec<StoreId>,
-    /// Like the following fields, this is a hint that may be a second old.
-    pub leader: Option<StoreId>,
-    /// The memory that its keys and values take.
-    pub bytes: Option<u64>,
-    pub keys: Option<u64>,
-    /// Members that don't respond to the leader, or have no data yet.
-    pub pending: Vec<StoreId>,
-}
 
 impl KvService {
     /// Makes `key` the first key of a region, which is never merged automatically.
@@ -38,13 +21,25 @@ impl KvService {
 
     /// Merges a region of at most 4 MiB into its left neighbor.
     pub fn merge(&self, region: RegionId, callback: KvCallback) {
-        self.router.pursue(Goal::Merge(region), callback);
+        let admitted = self.admit(region, |stores, survey, right| {
+            survey
+                .directory
+                .left_of(right)
+                .map_or(Ok(()), |left| stores.admit_merge(survey, left, right))
+        });
+        match admitted {
+            Ok(()) => self.router.pursue(Goal::Merge { region, is_by_hand: true }, callback),
+            Err(why) => callback.answer(Err(why)),
+        }
     }
 
     /// Begins to move a region to exactly these stores. From then on, it only moves by itself if one
     /// of them dies or leaves.
     pub fn place(&self, region: RegionId, stores: Vec<StoreId>, callback: KvCallback) {
-        self.router.pursue(Goal::Place(region, stores), callback);
+        match self.admit(region, |all, survey, row| all.admit_move(survey, row, &stores)) {
+            Ok(()) => self.router.pursue(Goal::Place(region, stores), callback),
+            Err(why) => callback.answer(Err(why)),
+        }
     }
 
     /// Sets the size above which a region splits. With 0, none splits or merges by itself.
@@ -69,50 +64,23 @@ impl KvService {
             return callback.answer(Err(Error::Rejected(format!("no region {region}"))));
         }
 
-        self.work.lock().transferred.insert(region, self.context.now() + self.dead_after);
+        self.context.transferred.lock().insert(region, self.context.now());
         self.router.transfer(region, to, callback);
     }
 
-    /// Returns all regions in the order of their keys, according to this store's directory.
+    /// Sets the zone of this store, or with `None`, clears it. The cluster remembers it once all
+    /// stores are new enough, and spreads the voters of each region over the zones.
+    pub fn set_zone(&self, zone: Option<Zone>) {
+        *self.zone.lock() = Some(zone);
+    }
+
+    /// Keeps the leaders in a zone, as long as its stores are well.
+    pub fn set_leader_zone(&self, zone: Option<Zone>, callback: KvCallback) {
+        self.router.pursue(Goal::LeaderZone(zone), callback);
+    }
+
     #[must_use]
-    pub fn regions(&self) -> Vec<RegionInfo> {
-        let context = &self.context;
-        let mut first = context.host.status(RegionId::FIRST).map(|status| {
-            let (bytes, keys) = self.size(RegionId::FIRST);
-            RegionInfo {
-                region: Region::clone(&status.region),
-                wanted: status
-                    .region
-                    .peers
-                    .iter()
-                    .filter(|it| !it.is_leaving)
-                    .map(|it| it.store)
-                    .collect(),
-                leader: status.leader,
-                bytes: Some(bytes),
-                keys: Some(keys),
-                pending: Vec::new(),
-            }
-        });
-
-        let directory = context.shared.directory.read();
-        // The status is only updated on each tick, so it may not show the first split yet.
-        if let Some((first, row)) = first.as_mut().zip(directory.row(RegionId::FIRST)) {
-            first.region.end_key.clone_from(&row.region.end_key);
-        }
-
-        let census = context.census().lock();
-        let info = |row: &Row| {
-            let lead = census.regions.get(&row.region.id);
-            RegionInfo {
-                region: row.region.clone(),
-                wanted: row.wanted().collect(),
-                leader: lead.map(|(store, _)| *store),
-                bytes: lead.map(|(_, lead)| lead.bytes),
-                keys: lead.map(|(_, lead)| lead.keys),
-                pending: lead.map(|(_, lead)| lead.pending.clone()).unwrap_or_default(),
-            }
-        };
-        first.into_iter().chain(directory.live().skip(1).map(|row| info(row))).collect()
+    pub fn leader_zone(&self) -> Option<Zone> {
+        self.context.shared.directory.read().zones.leaders.clone()
     }
 }

@@ -6,7 +6,7 @@ use raftstore::codec::CodecError;
 use raftstore::forward::NOTICE_ID;
 
 use super::context::Context;
-use super::context::census::Beat;
+use super::context::beat::Beat;
 use super::coordinator::notice::Notice;
 
 #[derive(Debug)]
@@ -18,7 +18,7 @@ pub(super) enum Bulletin {
 impl Bulletin {
     pub(super) fn send(&self, context: &Context, to: impl IntoIterator<Item = StoreId>) {
         let body = match self {
-            Bulletin::Census(beat) => beat.encode(),
+            Bulletin::Census(beat) => beat.encode(context.cluster_version()),
             Bulletin::Clock(notice) => notice.encode(),
         };
         to.into_iter().for_each(|store| context.host.reply(store, NOTICE_ID, body.clone()));

@@ -24,13 +24,16 @@
 
 mod admin;
 pub(crate) mod backup;
+mod beating;
 mod bulletin;
 mod context;
 mod coordinating;
 pub(crate) mod coordinator;
 mod leader;
 mod passes;
+mod placing;
 mod regions;
+mod reports;
 mod router;
 mod scripts;
 
@@ -41,28 +44,32 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use raftstore::codec::CodecError;
 use raftstore::forward::{Forwarder, Host, Service, TickedService};
 use raftstore::store::RegionStatus;
 use raftstore::{RegionId, StoreId, Unknown};
 
-pub use self::admin::RegionInfo;
 pub use self::backup::Backup;
 use self::backup::Backups;
 use self::bulletin::Bulletin;
 use self::context::Context;
+pub use self::context::census::Trouble;
 use self::context::courier::{Courier, Inbox, invalid, region_of};
 pub use self::context::reads::Reads;
 use self::context::timers::Timers;
-use self::coordinator::{Coordinator, Input};
-use self::leader::{Leader, ListStores};
+use self::coordinator::Coordinator;
+pub use self::coordinator::stores::Shortage;
+use self::leader::Leader;
+use self::placing::Placing;
 use self::regions::RegionWork;
+pub use self::reports::{RegionInfo, StoreHealth};
 use self::router::Router;
 use self::scripts::Scripts;
 use crate::command::Request;
 use crate::command::answer::{self, Error};
 use crate::command::body::Body;
+pub use crate::directory::{Zone, ZoneError};
 use crate::engine::MemReader;
 use crate::machine::KvMachine;
 use crate::machine::admission::Admission;
@@ -71,6 +78,9 @@ use crate::machine::clock::Clocks;
 use crate::machine::shared::{Listener, Shared};
 use crate::persist::snapshot::RegionSnapshot;
 use crate::redis::script::{Interpreter, Program};
+
+/// Returns a line about each store of a region.
+type ListStores = Box<dyn Fn(&RegionStatus, &[StoreHealth]) -> String + Send + Sync>;
 
 /// The settings of a [`KvService`], and its access to the state machine.
 pub struct ServiceOptions {
@@ -96,7 +106,7 @@ impl ServiceOptions {
     /// Prepares a state machine for a service. `seed` must be different on each start of the store.
     pub fn new(machine: &mut KvMachine, seed: u64) -> ServiceOptions {
         let data = machine.reader();
-        let list_stores = |status: &RegionStatus| {
+        let list_stores = |status: &RegionStatus, _: &[StoreHealth]| {
             status.region.peers.iter().map(|peer| format!("id={}\n", peer.store)).collect()
         };
         ServiceOptions {
@@ -106,7 +116,7 @@ impl ServiceOptions {
             memory_used: Box::new(move || data.memory().live_bytes),
             dead_after: Duration::from_secs(600),
             interpreter: Interpreter::default(),
-            list_stores: Arc::new(list_stores),
+            list_stores: Box::new(list_stores),
             seed,
             reader: machine.reader(),
             clocks: machine.clocks(),
@@ -132,6 +142,10 @@ pub struct KvService {
     coordinators: Mutex<BTreeMap<RegionId, Coordinator>>,
     /// The same goes for this.
     work: Mutex<RegionWork>,
+    /// And for this. Lock it after `work`, and before the directory.
+    placing: Mutex<Placing>,
+    /// `None` until the program has said whether this store has a zone.
+    zone: Mutex<Option<Option<Zone>>>,
     dead_after: Duration,
     seed: u64,
     is_clock_wrong: AtomicBool,
@@ -153,7 +167,8 @@ impl KvService {
         shared.marks.lock().seed = seed;
 
         let service = Arc::new_cyclic(|this: &Weak<KvService>| {
-            let courier = Courier::new(Arc::clone(&host), Arc::clone(&shared), this.clone());
+            let courier =
+                Courier::new(Arc::clone(&host), Arc::clone(&shared), this.clone(), timeout);
             let admission = Admission { reader: reader.clone(), memory_max, memory_used };
             let context = Arc::new(Context {
                 host,
@@ -165,8 +180,15 @@ impl KvService {
                 forwarder: Forwarder::new(courier, seed),
                 timers: Timers::new(),
                 urgent: Mutex::default(),
+                transferred: Mutex::default(),
+                amended: RwLock::default(),
+                deputy: 0.into(),
             });
 
+            let service = this.clone();
+            let list_stores = Arc::new(move |status: &RegionStatus| {
+                list_stores(status, &service.upgrade().map(|it| it.stores()).unwrap_or_default())
+            });
             let leader = Arc::new(Leader::new(Arc::clone(&context), admission, list_stores));
             let router = Arc::new(Router::new(Arc::clone(&context), Arc::clone(&leader)));
             KvService {
@@ -177,6 +199,8 @@ impl KvService {
                 router,
                 coordinators: Mutex::default(),
                 work: Mutex::default(),
+                placing: Mutex::default(),
+                zone: Mutex::default(),
                 dead_after,
                 seed,
                 is_clock_wrong: AtomicBool::new(false),
@@ -231,6 +255,10 @@ impl KvService {
 impl Inbox for KvService {
     fn deliver(&self, region: RegionId, body: Bytes, callback: KvCallback) {
         match Body::of(&body) {
+            Some(Body::Step) if region == RegionId::FIRST => match self.admit_step(&body) {
+                Ok(()) => self.leader.serve(region, body, callback),
+                Err(why) => callback.answer(Err(why)),
+            },
             Some(
                 Body::Request
                 | Body::SessionRequest
@@ -243,6 +271,7 @@ impl Inbox for KvService {
             Some(Body::View) => callback.answer(self.leader.serve_views(&body)),
             Some(Body::Fence) => callback.answer(self.leader.serve_fence(region, &body)),
             Some(Body::Program) => self.scripts.serve(region, &body, callback),
+            Some(Body::Relay) => self.router.serve_relayed(&body, callback),
             Some(Body::InRegion) | None => {
                 callback.answer(Err(invalid(CodecError::Malformed { what: "kind of request" })));
             }
@@ -299,20 +328,10 @@ impl Service for KvService {
 
 impl TickedService for KvService {
     fn tick(&self) -> bool {
-        let mut is_busy = false;
-        if self.context.shared.has_directory() {
-            is_busy = self.tick_regions();
-        } else {
-            for region in self.host().regions() {
-                is_busy |= self.coordinate(region, None, Input::Tick);
-            }
-            if self.region_bytes() > 0
-                && self.stamp(RegionId::FIRST).is_some()
-                && self.is_pass_due(self.context.now())
-            {
-                self.keep_up(RegionId::FIRST);
-            }
-        }
+        let mut is_busy = match self.context.shared.has_directory() {
+            true => self.tick_regions(),
+            false => self.tick_unsplit(),
+        };
         self.watch_clock();
 
         let Context { timers, forwarder, .. } = &*self.context;

@@ -1,19 +1,20 @@
-//! Decides which regions a tick looks at, in a cluster with a directory.
+//! Decides which regions a tick looks at.
 //!
-//! Each tick takes the urgent ones. About twice per second, a *pass* adds those with new entries,
-//! expired keys or unfinished work, and a slice of all others. Idle regions thus cost next to
-//! nothing, and a change without an entry is noticed when its slice comes up.
+//! In a cluster with a directory, each tick takes the urgent ones. About twice per second, a *pass*
+//! adds those with new entries, expired keys or unfinished work, and a slice of all others. Idle
+//! regions thus cost next to nothing, and a change without an entry is noticed when its slice comes up.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use raft::Term;
-use raftstore::RegionId;
-use raftstore::store::RegionStatus;
+use raftstore::store::{DiskStatus, RegionStatus};
+use raftstore::{Region, RegionId, StoreId};
 
 use super::KvService;
 use crate::command::admin::WallOffset;
-use crate::machine::clock::{Micros, micros};
+use crate::directory::HEALTH_VERSION;
+use crate::machine::clock::micros;
 use crate::service::coordinator::{Coordinator, Input};
 
 const SLICE_REGIONS: usize = 256;
@@ -24,11 +25,14 @@ pub(super) struct Passes {
     /// The next slice begins after this region.
     after: Option<RegionId>,
     /// Regions that the next pass has to look at again.
-    active: BTreeSet<RegionId>,
-    /// The next pass takes all regions, because a store knows nothing about them.
-    pub(super) wants_all: bool,
-    /// Of the first region, whose leader compares the wall clocks even if it's idle.
+    pub(super) active: BTreeSet<RegionId>,
+    /// A store has started or returned, or its clock has stepped. All leaders must read the clocks.
+    pub(super) has_news: bool,
+    /// The next pass takes all regions.
+    wants_all: bool,
+    /// Of the first region. Only that tells of a step while some stores are too old to report theirs.
     offset: Option<WallOffset>,
+    was_disk_well: bool,
 }
 
 impl Passes {
@@ -60,7 +64,7 @@ impl KvService {
         for RegionStatus { region, term, .. } in &led {
             let is_resting = region.id != RegionId::FIRST
                 && region.version >= first.region.version
-                && self.is_resting(region.id, *term, micros(now));
+                && self.is_resting(region, *term, now);
             if !is_resting && self.coordinate(region.id, None, Input::Tick) {
                 busy.push(region.id);
             }
@@ -72,15 +76,39 @@ impl KvService {
         context.urgent.lock().extend(&busy);
 
         if is_pass {
-            self.beat(&first.region, &led);
-            if first.leader == Some(self.context.store()) {
-                self.plan(&first.region);
-            }
+            self.end_pass(&first, &led);
         }
         !busy.is_empty()
     }
 
-    pub(super) fn is_pass_due(&self, now: Duration) -> bool {
+    /// Ticks all regions of a cluster without a directory, and returns the same.
+    pub(super) fn tick_unsplit(&self) -> bool {
+        let mut is_busy = false;
+        for region in self.host().regions() {
+            is_busy |= self.coordinate(region, None, Input::Tick);
+        }
+
+        let Some(first) = self.host().status(RegionId::FIRST) else { return is_busy };
+        if self.is_pass_due(self.context.now()) {
+            if self.region_bytes() > 0 && self.stamp(RegionId::FIRST).is_some() {
+                self.keep_up(RegionId::FIRST);
+            }
+            if first.region.version >= HEALTH_VERSION {
+                self.end_pass(&first, self.status_if_led(RegionId::FIRST).as_slice());
+            }
+        }
+        is_busy
+    }
+
+    fn end_pass(&self, first: &RegionStatus, led: &[RegionStatus]) {
+        self.beat(&first.region, led);
+        self.announce_zone(&first.region);
+        if first.leader == Some(self.context.store()) {
+            self.plan(&first.region);
+        }
+    }
+
+    fn is_pass_due(&self, now: Duration) -> bool {
         let last = &mut self.work.lock().passes.last;
         let is_due = last.is_none_or(|last| last + self.context.timeout / 8 <= now);
         if is_due {
@@ -95,12 +123,17 @@ impl KvService {
 
         let offset = self.sight(RegionId::FIRST).map(|sight| sight.offset);
         let has_stepped = std::mem::replace(&mut self.work.lock().passes.offset, offset) != offset;
-        if has_stepped {
+        let has_news = std::mem::take(&mut self.work.lock().passes.has_news) || has_stepped;
+        if has_news {
             self.coordinators.lock().values_mut().for_each(Coordinator::poll_again);
         }
 
+        // A store whose disk fails has to find all regions that it leads.
+        let DiskStatus { is_full, is_hung, .. } = self.host().disk_status();
+        let is_well = !is_full && !is_hung;
         let mut work = self.work.lock();
-        work.passes.wants_all |= has_stepped;
+        let has_failed = std::mem::replace(&mut work.passes.was_disk_well, is_well) && !is_well;
+        work.passes.wants_all |= has_news || has_failed;
         let mut regions = std::mem::take(&mut work.passes.active);
         regions.extend(changed.into_iter().chain([RegionId::FIRST]));
         regions.extend(work.upkeep.keys());
@@ -110,18 +143,37 @@ impl KvService {
 
     /// Returns the status of a region that this store leads. Otherwise, forgets that it ever did.
     fn status_if_led(&self, id: RegionId) -> Option<RegionStatus> {
-        let status = self.host().status(id).filter(|it| it.leader == Some(self.context.store()));
-        if status.is_none() {
-            self.coordinators.lock().remove(&id);
-            self.work.lock().upkeep.remove(&id);
+        let (status, me) = (self.host().status(id), self.context.store());
+        let leader = status.as_ref().and_then(|status| status.leader);
+        if leader == Some(me) {
+            return status;
         }
-        status
+
+        // If there is another leader, it says so itself.
+        let known =
+            self.context.census().lock().regions.get(&id).map(|(store, lead)| (*store, lead.term));
+        let resigned = known.filter(|(store, _)| *store == me && leader.is_none());
+        self.coordinators.lock().remove(&id);
+        let mut work = self.work.lock();
+        work.upkeep.remove(&id);
+        work.pulse.resigned.extend(resigned.map(|(_, term)| (id, term)));
+        None
     }
 
-    fn is_resting(&self, region: RegionId, term: Term, now: Micros) -> bool {
+    fn is_resting(&self, region: &Region, term: Term, now: Duration) -> bool {
+        // A voter that has been away for this long is news when it returns.
+        let (context, census) = (&self.context, self.context.census().lock());
+        let is_there = |store: &StoreId| {
+            *store != context.store() && census.silence(*store, now) < context.timeout
+        };
+        let voters: Vec<StoreId> = region.voters().filter(is_there).collect();
+        drop(census);
+
         let coordinators = self.coordinators.lock();
-        coordinators.get(&region).filter(|it| it.term() == term).is_some_and(|coordinator| {
-            self.context.clocks.with(region, |clock| coordinator.is_resting(clock, now))
+        coordinators.get(&region.id).filter(|it| it.term() == term).is_some_and(|coordinator| {
+            context.clocks.with(region.id, |clock| {
+                coordinator.is_resting(voters.into_iter(), clock, micros(now))
+            })
         })
     }
 }

@@ -167,7 +167,8 @@ impl MemberWatch {
         next_step(region, status.id, |id| {
             let heard = self.heard.get(&id);
             Health {
-                is_ready: heard.is_some_and(|(at, is_ready)| *is_ready && now - at < election_ticks),
+                is_ready: heard
+                    .is_some_and(|(at, is_ready)| *is_ready && now - at < election_ticks),
                 is_dead: heard.is_some_and(|(at, _)| now - at >= dead_ticks),
                 is_retained: region.peer(id).is_some_and(|peer| retained.contains(&peer.store)),
             }
@@ -203,7 +204,8 @@ impl<M: Machine> Group<M> {
         let is_steady = status.pending_conf_index.is_some_and(|at| at <= self.applied);
 
         if is_possible && is_steady && self.is_leader() && from.id != status.id {
-            let changes = [(ConfChangeKind::AddNode, to.id), (ConfChangeKind::AddLearnerNode, from.id)];
+            let changes =
+                [(ConfChangeKind::AddNode, to.id), (ConfChangeKind::AddLearnerNode, from.id)];
             self.members.wish(MemberStep::change(&changes), now + 2 * self.watch_ticks.0);
             self.wake();
         }

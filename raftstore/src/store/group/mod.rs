@@ -226,7 +226,8 @@ impl<M: Machine> Group<M> {
     /// Returns the leader, unless it has been silent for longer than any voter would wait. A learner
     /// never campaigns, so Raft would name its last leader for ever.
     fn heard_leader(&self) -> Option<StoreId> {
-        self.leader_store().filter(|_| self.is_leader() || self.unheard_ticks <= 2 * self.watch_ticks.0)
+        self.leader_store()
+            .filter(|_| self.is_leader() || self.unheard_ticks <= 2 * self.watch_ticks.0)
     }
 
     fn not_leader(&self) -> Refusal {

@@ -228,7 +228,8 @@ impl<M: Machine> Group<M> {
                 && (id == status.id || !is_live(id) || (is_quiet && matched == status.last.index))
         };
         let conf = &self.region.conf;
-        let health = |id| Health { is_ready: is_live(id), is_dead: !is_live(id), is_retained: false };
+        let health =
+            |id| Health { is_ready: is_live(id), is_dead: !is_live(id), is_retained: false };
 
         seen.len() == status.progress.len()
             && status.progress.iter().zip(seen.iter()).all(is_settled)

@@ -12,6 +12,7 @@
 //! | `r` index | the verdicts of the transaction with that id, until all are carried out |
 //! | `h` | the [`Header`] of the directory |
 //! | `d` region | a [`Row`] of the directory |
+//! | `z` | the [`Zones`] of the directory, if there are any |
 //! | `w` CRC-32 of a key | the token of a [watched key](crate::engine::rows::watches), also without a directory |
 //!
 //! Keys with the same checksum share a lock, which only makes a request wait needlessly.
@@ -22,7 +23,7 @@ use raftstore::codec::{self, CodecError, Reader};
 
 use crate::command::step::{Lock, Scope, Skips, Ticket, put_verdicts, read_verdicts};
 use crate::command::{Cf, Op, VALUE_BYTES_MAX};
-use crate::directory::{Directory, Header, Row};
+use crate::directory::{Directory, Header, Row, Zones};
 use crate::engine::{RegionData, WriteBatch};
 
 /// All keys of the ledger are greater than this, and all those of sessions are less.
@@ -30,6 +31,7 @@ pub(crate) const START: &[u8] = b"\xff";
 
 const FACTS: &[u8] = b"\xfff";
 pub(crate) const HEADER: &[u8] = b"\xffh";
+const ZONES: &[u8] = b"\xffz";
 const LOCK: u8 = b'l';
 const KEY: u8 = b'k';
 const RECORD: u8 = b'r';
@@ -241,12 +243,20 @@ pub(crate) fn read_header(first: &RegionData) -> Result<Header, CodecError> {
 
 pub(crate) fn read_directory(first: &RegionData) -> Result<Directory, CodecError> {
     let rows: Result<Vec<Row>, _> = rows(first, ROW).map(|(_, row)| Row::decode(row)).collect();
-    Ok(Directory::of(read_header(first)?, rows?))
+    let mut directory = Directory::of(read_header(first)?, rows?);
+    if let Some(zones) = first.get(Cf::Session, ZONES) {
+        directory.zones = Zones::decode(&zones)?;
+    }
+    Ok(directory)
 }
 
-/// Writes the header, and writes or deletes the rows of these regions.
+/// Writes the header and the zones, and writes or deletes the rows of these regions.
 pub(crate) fn write_directory(batch: &mut WriteBatch<'_>, directory: &Directory, ids: &[RegionId]) {
     batch.put(Cf::Session, HEADER, &directory.header.encode());
+    match directory.zones == Zones::default() {
+        true => batch.delete(Cf::Session, ZONES),
+        false => batch.put(Cf::Session, ZONES, &directory.zones.encode()),
+    };
     for id in ids {
         match directory.row(*id) {
             Some(row) => batch.put(Cf::Session, &key(ROW, id.0), &row.encode()),

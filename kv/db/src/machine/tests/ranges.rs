@@ -71,7 +71,7 @@ fn i5_a_read_that_a_split_overtakes_is_refused() {
     rig.split("t");
     for read in reads {
         assert!(!matches!(read, LazyAnswer::Ready(_)), "it has been executed too early");
-        let answer = read.get();
+        let (answer, _) = read.settle().ok().unwrap();
         assert!(matches!(answer, Err(Error::Refused(Refusal::EpochNotMatch { .. }))), "{answer:?}");
     }
 

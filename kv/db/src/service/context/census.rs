@@ -1,131 +1,217 @@
-//! What the stores tell each other outside of any log: who leads a region, and how large it is.
-//! These are only hints, for finding leaders and for planning.
+//! What a store has gathered from the [beats](super::beat) of all stores: how they are, who leads a
+//! region, and how large it is. These are only hints, for routing, planning and reporting.
 //!
-//! Each store sends a [`Beat`] to all others about twice per second, once the cluster has a
-//! directory. It travels as a notice: the byte 2, and then the fields in order, with a length before
-//! each list.
+//! A store is *silent* after half of the service's timeout without a beat. Whatever it has said is
+//! old from then on.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::Bytes;
-use raft::Term;
-use raftstore::codec::{self, CodecError, Reader};
-use raftstore::{RegionId, StoreId};
+use raft::ConfState;
+use raftstore::{Region, RegionId, StoreId};
 
-const BEAT: u8 = 2;
+use super::beat::{Beat, Lead, StoreReport};
+use crate::directory::Change;
 
-/// A region as its leader sees it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Lead {
-    pub(crate) region: RegionId,
-    pub(crate) term: Term,
-    pub(crate) bytes: u64,
-    pub(crate) keys: u64,
-    /// The members that don't respond, or have no data yet.
-    pub(crate) pending: Vec<StoreId>,
+/// What keeps a store from doing its share of the work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Trouble {
+    /// It has sent no beat for a while.
+    Silent,
+    DiskHung,
+    DiskFull,
+    MemoryFull,
+    /// It lacks entries in the first region, or in most of those in which it votes.
+    Lagging,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct StoreReport {
-    /// Different on each start of the store.
-    pub(crate) start: u64,
-    pub(crate) memory_max: u64,
-    pub(crate) is_full: bool,
-    /// Regions whose leaders were recently chosen through this store.
-    pub(crate) transferred: Vec<RegionId>,
+impl Trouble {
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Trouble::Silent => "silent",
+            Trouble::DiskHung => "disk-hung",
+            Trouble::DiskFull => "disk-full",
+            Trouble::MemoryFull => "memory-full",
+            Trouble::Lagging => "lagging",
+        }
+    }
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Beat {
-    pub(crate) store: StoreReport,
-    /// Those that may have changed since the last beat, and some of the others.
-    pub(crate) leads: Vec<Lead>,
-}
-
-impl Beat {
-    pub(crate) fn is_beat(notice: &[u8]) -> bool {
-        notice.first() == Some(&BEAT)
-    }
-
-    pub(crate) fn encode(&self) -> Bytes {
-        let StoreReport { start, memory_max, is_full, transferred } = &self.store;
-        let mut numbers = vec![*start, *memory_max, u64::from(*is_full), transferred.len() as u64];
-        numbers.extend(transferred.iter().map(|region| region.0));
-
-        numbers.push(self.leads.len() as u64);
-        for Lead { region, term, bytes, keys, pending } in &self.leads {
-            numbers.extend([region.0, *term, *bytes, *keys, pending.len() as u64]);
-            numbers.extend(pending.iter().map(|store| store.0));
-        }
-
-        let mut out = vec![BEAT];
-        numbers.into_iter().for_each(|number| codec::put_number(&mut out, number));
-        out.into()
-    }
-
-    pub(crate) fn decode(notice: &[u8]) -> Result<Beat, CodecError> {
-        const WHAT: &str = "beat";
-        fn list<T>(from: &mut Reader<'_>, id: fn(u64) -> T) -> Result<Vec<T>, CodecError> {
-            (0..from.count(1, WHAT)?).map(|_| from.number(WHAT).map(id)).collect()
-        }
-
-        let from = &mut Reader::new(notice);
-        from.u8(WHAT)?;
-        let store = StoreReport {
-            start: from.number(WHAT)?,
-            memory_max: from.number(WHAT)?,
-            is_full: from.flag(WHAT)?,
-            transferred: list(from, RegionId)?,
-        };
-        let mut leads = Vec::new();
-        for _ in 0..from.count(5, WHAT)? {
-            leads.push(Lead {
-                region: RegionId(from.number(WHAT)?),
-                term: from.number(WHAT)?,
-                bytes: from.number(WHAT)?,
-                keys: from.number(WHAT)?,
-                pending: list(from, StoreId)?,
-            });
-        }
-        from.end(WHAT)?;
-        Ok(Beat { store, leads })
-    }
+/// A time during which a store could not serve, with no break as long as the timeout.
+#[derive(Clone, Copy, Debug)]
+struct Spell {
+    first: Duration,
+    last: Duration,
 }
 
 /// The latest news from all stores, including this one.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(crate) struct Census {
+    /// Of the service.
+    pub(crate) timeout: Duration,
+    /// When this store sent its first beat. A store that was never heard is silent since then.
+    pub(crate) began: Option<Duration>,
     /// With the time of the last beat.
     pub(crate) stores: BTreeMap<StoreId, (Duration, StoreReport)>,
-    /// With the leader.
+    spells: BTreeMap<StoreId, Spell>,
+    /// With the last known leader.
     pub(crate) regions: BTreeMap<RegionId, (StoreId, Lead)>,
+    /// The regions whose last known leader has resigned or restarted, and when.
+    vacant: BTreeMap<RegionId, Duration>,
+    /// The reports of leaders that the local directory may lack.
+    pub(crate) reports: BTreeMap<RegionId, Change>,
 }
 
 impl Census {
-    /// Processes a beat, and returns whether it is the first since that store's start.
+    pub(crate) fn new(timeout: Duration) -> Census {
+        Census {
+            timeout,
+            began: None,
+            stores: BTreeMap::new(),
+            spells: BTreeMap::new(),
+            regions: BTreeMap::new(),
+            vacant: BTreeMap::new(),
+            reports: BTreeMap::new(),
+        }
+    }
+
+    /// Processes a beat. Returns whether the store's time may differ from what the leaders think:
+    /// it has started, or was away for the whole timeout, or its wall clock has stepped.
     pub(crate) fn hear(&mut self, from: StoreId, beat: Beat, now: Duration) -> bool {
-        for lead in beat.leads {
+        let Beat { store, leads, resigned, reports } = beat;
+        let (start, steps) = (store.start, store.vitals.clock_steps);
+        let (silence, was_silent) = (self.silence(from, now), self.is_silent(from, now));
+        let before = self.stores.insert(from, (now, store)).map(|(_, report)| report);
+
+        if (was_silent && before.is_some()) || !self.can_serve(from, now) {
+            let earlier = self.spells.get(&from).filter(|_| self.is_convalescent(from, now));
+            let first = earlier.map_or(now, |spell| spell.first);
+            self.spells.insert(from, Spell { first, last: now });
+        }
+
+        if before.as_ref().is_some_and(|before| before.start != start) {
+            for (region, _) in self.regions.iter().filter(|(_, (leader, _))| *leader == from) {
+                self.vacant.entry(*region).or_insert(now);
+            }
+        }
+        for (region, term) in resigned {
+            if self.regions.get(&region).is_some_and(|(_, known)| known.term == term) {
+                self.vacant.entry(region).or_insert(now);
+            }
+        }
+        for lead in leads {
             if self.regions.get(&lead.region).is_none_or(|(_, known)| known.term <= lead.term) {
+                self.vacant.remove(&lead.region);
                 self.regions.insert(lead.region, (from, lead));
             }
         }
+        for report in reports {
+            if let Change::Report { region, .. } = &report {
+                self.reports.insert(region.id, report);
+            }
+        }
 
-        let start = beat.store.start;
-        self.stores.insert(from, (now, beat.store)).is_none_or(|(_, old)| old.start != start)
+        silence >= self.timeout
+            || before.is_none_or(|it| (it.start, it.vitals.clock_steps) != (start, steps))
     }
 
-    pub(crate) fn leader(&self, region: RegionId) -> Option<StoreId> {
-        self.regions.get(&region).map(|(store, _)| *store)
+    pub(crate) fn forget_regions(&mut self, is_gone: impl Fn(RegionId) -> bool) {
+        self.regions.retain(|id, _| !is_gone(*id));
+        self.vacant.retain(|id, _| !is_gone(*id));
     }
 
-    /// Returns whether a store has sent a beat within this time before `now`.
-    pub(crate) fn has_heard(&self, store: StoreId, within: Duration, now: Duration) -> bool {
-        self.stores.get(&store).is_some_and(|(heard, _)| now.saturating_sub(*heard) < within)
+    pub(crate) fn report(&self, store: StoreId) -> Option<&StoreReport> {
+        self.stores.get(&store).map(|(_, report)| report)
     }
 
-    pub(crate) fn is_full(&self, store: StoreId) -> bool {
-        self.stores.get(&store).is_some_and(|(_, report)| report.is_full)
+    /// Returns the time since a store's last beat.
+    pub(crate) fn silence(&self, store: StoreId, now: Duration) -> Duration {
+        let heard = self.stores.get(&store).map(|(heard, _)| *heard).or(self.began);
+        now.saturating_sub(heard.unwrap_or(now))
+    }
+
+    pub(crate) fn is_silent(&self, store: StoreId, now: Duration) -> bool {
+        self.silence(store, now) >= self.timeout / 2
+    }
+
+    /// Returns whether a store is at its memory limit. A silent one may have been long ago.
+    pub(crate) fn is_full(&self, store: StoreId, now: Duration) -> bool {
+        !self.is_silent(store, now) && self.report(store).is_some_and(|report| report.is_full)
+    }
+
+    /// Returns the worst trouble that the beats of a store show, which is never lag.
+    pub(crate) fn trouble(&self, store: StoreId, now: Duration) -> Option<Trouble> {
+        match self.report(store) {
+            _ if self.is_silent(store, now) => Some(Trouble::Silent),
+            Some(report) if report.vitals.is_disk_hung => Some(Trouble::DiskHung),
+            Some(report) if report.vitals.is_disk_full => Some(Trouble::DiskFull),
+            Some(report) if report.is_full => Some(Trouble::MemoryFull),
+            _ => None,
+        }
+    }
+
+    /// Returns whether a store can follow a log. One at its memory limit does.
+    pub(crate) fn can_serve(&self, store: StoreId, now: Duration) -> bool {
+        matches!(self.trouble(store, now), None | Some(Trouble::MemoryFull))
+    }
+
+    /// Returns whether a store answers and writes. One with a full disk still writes deletes.
+    pub(crate) fn responds(&self, store: StoreId, now: Duration) -> bool {
+        !matches!(self.trouble(store, now), Some(Trouble::Silent | Trouble::DiskHung))
+    }
+
+    /// Returns for how long a store has been unable to serve, unless it can.
+    pub(crate) fn outage(&self, store: StoreId, now: Duration) -> Option<Duration> {
+        match self.spells.get(&store) {
+            _ if self.can_serve(store, now) => None,
+            Some(spell) if !self.is_silent(store, now) => Some(now.saturating_sub(spell.first)),
+            _ => Some(self.silence(store, now)),
+        }
+    }
+
+    /// Returns whether a store was unable to serve within the last timeout.
+    pub(crate) fn is_convalescent(&self, store: StoreId, now: Duration) -> bool {
+        self.spells.get(&store).is_some_and(|spell| now < spell.last + self.timeout)
+    }
+
+    /// Returns the leader of a region and its news, unless they are old.
+    pub(crate) fn lead(&self, region: RegionId, now: Duration) -> Option<(StoreId, &Lead)> {
+        let (store, lead) = self.regions.get(&region)?;
+        self.age(region, now).is_none().then_some((*store, lead))
+    }
+
+    pub(crate) fn leader(&self, region: RegionId, now: Duration) -> Option<StoreId> {
+        self.lead(region, now).map(|(store, _)| store)
+    }
+
+    /// Returns the age of the news about a region, if its leader has resigned or is silent.
+    pub(crate) fn age(&self, region: RegionId, now: Duration) -> Option<Duration> {
+        let (store, _) = self.regions.get(&region)?;
+        let silence = self.is_silent(*store, now).then(|| self.silence(*store, now));
+        silence.max(self.vacant.get(&region).map(|since| now.saturating_sub(*since)))
+    }
+
+    pub(crate) fn is_pending(&self, store: StoreId, region: RegionId, now: Duration) -> bool {
+        self.lead(region, now).is_some_and(|(_, lead)| lead.pending.contains(&store))
+    }
+
+    /// Returns whether a majority of the voters [responds](Census::responds).
+    pub(crate) fn has_majority(&self, region: &Region, now: Duration) -> bool {
+        let ConfState { voters, voters_outgoing, .. } = &region.conf;
+        let responds = |id| region.peer(id).is_some_and(|peer| self.responds(peer.store, now));
+        [voters, voters_outgoing].into_iter().all(|voters| {
+            voters.is_empty()
+                || 2 * voters.iter().filter(|id| responds(**id)).count() > voters.len()
+        })
+    }
+
+    /// Returns whether a region has no majority, or has had no leader for longer than an election.
+    pub(crate) fn is_down(&self, region: &Region, now: Duration) -> bool {
+        let vacant = self.vacant.get(&region.id);
+        vacant.is_some_and(|since| *since + self.timeout / 2 <= now)
+            || !self.has_majority(region, now)
     }
 }
 

@@ -75,8 +75,9 @@ impl Courier {
         host: Arc<dyn Host<KvMachine>>,
         shared: Arc<Shared>,
         inbox: Weak<dyn Inbox>,
+        timeout: Duration,
     ) -> Courier {
-        Courier { host, shared, census: Mutex::default(), guesses: 0.into(), inbox }
+        Courier { host, shared, census: Mutex::new(Census::new(timeout)), guesses: 0.into(), inbox }
     }
 
     /// Returns the store to ask first about a region.
@@ -85,20 +86,24 @@ impl Courier {
         if region == RegionId::FIRST || status.as_ref().is_some_and(is_voter) {
             return status?.leader;
         }
-        let hint = self.census.lock().leader(region);
+        let hint = self.census.lock().leader(region, self.host.now());
         hint.or_else(|| self.next_store(region))
     }
 
-    /// Returns a different member of a region each time. It will name the leader.
+    /// Returns a different member of a region each time, but no silent one. It will name the leader.
     fn guess(&self, region: RegionId) -> Option<StoreId> {
         let directory = self.shared.directory.read();
         let Some(row) = directory.row(region) else {
             // This store says that there's no such region.
             return Some(self.host.store());
         };
+        let (census, now) = (self.census.lock(), self.host.now());
+        let stores = row.peers.iter().map(|peer| peer.store);
+        let heard: Vec<StoreId> = stores.filter(|store| !census.is_silent(*store, now)).collect();
+
         // Consecutive numbers could give each of several calls the same peer every time.
         let turn = ledger::hash(&self.guesses.fetch_add(1, Ordering::Relaxed).to_le_bytes());
-        row.peers.get((turn as usize).checked_rem(row.peers.len())?).map(|peer| peer.store)
+        heard.get((turn as usize).checked_rem(heard.len())?).copied()
     }
 }
 
@@ -176,8 +181,7 @@ pub(crate) fn invalid(why: CodecError) -> Error {
     Error::Rejected(format!("the leader could not decode it: {why}"))
 }
 
-/// Returns whether a replica is likely to have the latest data.
-pub(crate) fn is_voter(status: &RegionStatus) -> bool {
+pub(super) fn is_voter(status: &RegionStatus) -> bool {
     status.region.conf.voters.contains(&status.peer)
 }
 

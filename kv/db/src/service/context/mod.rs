@@ -2,27 +2,32 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | [`census`] | hints about who leads a region |
+//! | [`beat`], [`census`] | hints about the health of the stores, and about who leads a region |
 //! | [`courier`] | takes a body to the leader of a region, on this store or another |
+//! | [`outages`] | the regions while the first one is down, and which of them a request waits for |
 //! | [`reads`] | reads from a local replica |
 //! | [`timers`] | work for a later tick, and the retry |
 
+pub(crate) mod beat;
 pub(crate) mod census;
 pub(crate) mod courier;
+pub(crate) mod outages;
 pub(crate) mod reads;
 pub(crate) mod timers;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use raftstore::forward::{Forwarder, Host};
 use raftstore::store::RegionStatus;
 use raftstore::{Refusal, RegionId, StoreId};
 
 use self::census::Census;
-use self::courier::Courier;
+use self::courier::{Courier, is_voter};
+use self::outages::Amended;
 use self::reads::Reads;
 use self::timers::Timers;
 use crate::command::answer::Answer;
@@ -43,6 +48,12 @@ pub(crate) struct Context {
     pub(crate) timers: Timers,
     /// Regions that the next tick should look at.
     pub(crate) urgent: Mutex<BTreeSet<RegionId>>,
+    /// When an operator has last chosen the leader of each region through this store.
+    pub(crate) transferred: Mutex<BTreeMap<RegionId, Duration>>,
+    /// Lock this after the directory, and before the census.
+    pub(crate) amended: RwLock<Option<Amended>>,
+    /// See [`Context::deputy`], or 0.
+    pub(crate) deputy: AtomicU64,
 }
 
 impl Context {
@@ -63,6 +74,25 @@ impl Context {
     /// Lock this after the directory.
     pub(crate) fn census(&self) -> &Mutex<Census> {
         &self.forwarder.protocol().census
+    }
+
+    /// Returns the store that serves this one's clients, while this one can't keep up with its logs.
+    #[inline]
+    pub(crate) fn deputy(&self) -> Option<StoreId> {
+        Some(StoreId(self.deputy.load(Ordering::Relaxed))).filter(|store| store.0 != 0)
+    }
+
+    pub(crate) fn set_deputy(&self, store: Option<StoreId>) {
+        self.deputy.store(store.map_or(0, |store| store.0), Ordering::Relaxed);
+    }
+
+    /// Returns whether the local replica of a region is likely to have the latest data.
+    pub(crate) fn is_current(&self, status: &RegionStatus) -> bool {
+        let (me, now) = (self.store(), self.now());
+        let census = self.census().lock();
+        let keeps_up = census.can_serve(me, now) && !census.is_pending(me, status.region.id, now);
+        let is_full_member = status.region.id == RegionId::FIRST || is_voter(status);
+        status.leader == Some(me) || (is_full_member && keeps_up)
     }
 
     /// Looks at the local data of a region, which is empty if there is none. Writes wait meanwhile.

@@ -14,10 +14,11 @@
 
 pub(crate) mod notice;
 pub(crate) mod planner;
+pub(crate) mod stores;
 mod time;
 pub(crate) mod upkeep;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -25,6 +26,7 @@ use raft::Term;
 use raftstore::{Region, StoreChange, StoreId};
 
 use self::notice::{Notice, NoticeBody, Reading};
+pub(crate) use self::time::TOLERANCE;
 use self::time::{Sample, fit, majority};
 use crate::command::admin::{ADMIN_VERSION, Admin, WallOffset};
 use crate::command::answer::Answer;
@@ -125,6 +127,10 @@ pub(crate) struct Coordinator {
     round: Option<Round>,
     /// The latest stamp in the log when the last round began.
     polled_at: Option<u64>,
+    /// When it began, unless it has ended without a clear result.
+    counts_since: Option<Micros>,
+    /// The stores that have answered since then, and know the time of this term.
+    informed: BTreeSet<StoreId>,
     actions: Vec<Action>,
 }
 
@@ -138,6 +144,8 @@ impl Coordinator {
             poll: turn,
             round: None,
             polled_at: None,
+            counts_since: None,
+            informed: BTreeSet::new(),
             actions: vec![],
         }
     }
@@ -151,16 +159,23 @@ impl Coordinator {
         self.round.is_some() || !self.is_open(clock)
     }
 
-    /// Returns whether the region has had no write since the last poll, and no key to delete. It
-    /// then needs no ticks, provided that its version is current.
-    pub(crate) fn is_resting(&self, clock: &mut LogClock, now: Micros) -> bool {
+    /// Returns whether the region has had no write since the last poll, which these other voters have
+    /// answered, and no key to delete. It then needs no ticks, provided that its version is current.
+    pub(crate) fn is_resting(
+        &self,
+        mut voters: impl Iterator<Item = StoreId>,
+        clock: &mut LogClock,
+        now: Micros,
+    ) -> bool {
         let next_expiry = clock.applied.next_expiry;
         let has_expired =
             next_expiry.is_some_and(|at| clock.time_ms(now).is_none_or(|now| at <= now));
-        !self.is_busy(clock) && !has_expired && Some(clock.applied.time) == self.polled_at
+        let is_polled = Some(clock.applied.time) == self.polled_at
+            && voters.all(|store| self.informed.contains(&store));
+        !self.is_busy(clock) && !has_expired && is_polled
     }
 
-    /// Ends a rest, because the wall clocks have changed.
+    /// Ends a rest, because a wall clock has changed, or a store has forgotten the time.
     pub(crate) fn poll_again(&mut self) {
         self.polled_at = None;
     }
@@ -174,6 +189,10 @@ impl Coordinator {
         match input {
             Input::Tick => {}
             Input::Reading { from, sent, reading } => {
+                let is_current = self.counts_since.is_some_and(|since| since <= sent);
+                if is_current && reading.track.is_some_and(|(term, _)| term == self.term) {
+                    self.informed.insert(from);
+                }
                 if let Some(round) = self.round.as_mut().filter(|round| round.began <= sent) {
                     round.samples.insert(from, Sample { reading, sent, received: sight.now });
                 }
@@ -235,6 +254,8 @@ impl Coordinator {
         let awaits_version = self.version.is_running && !self.is_open(clock);
         if !awaits_version && self.poll.begin(now) {
             self.polled_at = Some(clock.applied.time);
+            self.counts_since = Some(now);
+            self.informed.clear();
             self.round = Some(Round { began: now, last_sent: now, samples: BTreeMap::new() });
             self.send_polls(sight, clock, |_| true);
         }
@@ -286,6 +307,11 @@ impl Coordinator {
             return false;
         }
 
+        if !(is_complete || is_clear) {
+            // An answer that comes later might have changed the result.
+            self.counts_since = None;
+        }
+
         let is_new = !self.is_open(clock);
         let base = self.set_time(times.low, sight, clock);
         let fitted = fit(*offset, base, walls, is_new);
@@ -324,7 +350,10 @@ impl Coordinator {
         self.poll.is_running = false;
         match &mut clock.track {
             Some(track) if is_fitting && track.term == self.term => track.is_open = true,
-            _ => self.poll.due = self.poll.due - PERIOD + GRACE,
+            _ => {
+                self.poll.due = self.poll.due - PERIOD + GRACE;
+                self.poll_again();
+            }
         }
     }
 }

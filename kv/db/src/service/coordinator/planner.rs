@@ -1,52 +1,37 @@
 //! Decides where regions live and who leads them. The leader of the first region runs this pure
 //! function about twice per second. In order, it
 //!
-//! 1. replaces peers on dead or leaving stores, and follows the number of replicas, in each region
-//!    that has a majority;
-//! 2. moves a region to an emptier store, if the two differ by more than twice its size;
-//! 3. moves a leader to a store that leads at least two regions fewer;
-//! 4. merges neighbors if one of them has less than an eighth of the size at which regions split.
+//! 1. [repairs](repair) regions: replaces peers on dead or leaving stores, and follows the number of
+//!    replicas;
+//! 2. moves a replica, or a vote of the first region, if fewer voters then share a zone;
+//! 3. moves a region to another store, if that stays the emptier one relative to its memory;
+//! 4. moves a leader into the zone for leaders, or to a store that leads at least two regions fewer;
+//! 5. merges neighbors if one of them has less than an eighth of the size at which regions split.
 //!
-//! Moves under way count as done. Nothing changes while half of the stores are silent, since this
-//! store may be the one that is cut off.
+//! Only a store that is well and has room gets any of this work, see [`super::stores`]. The planner
+//! comes to rest, because steps 2 and 3 each lower a sum: that of the [`Crowding`], or else that of
+//! the squared loads. While half of the stores are silent, it only carries out removals, since the
+//! rest would have to take all data.
+
+mod repair;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
-use raft::ConfState;
-use raftstore::{Region, RegionId, StoreId};
+use raftstore::{RegionId, StoreId};
 
-use crate::directory::{Directory, Row};
+pub(crate) use self::repair::shortages;
+use super::stores::{REGION_BYTES, Store, Stores, Survey};
+use crate::directory::{Crowding, Row, Zones};
 use crate::machine::MERGE_BYTES_MAX;
-use crate::service::context::census::{Census, Lead};
-
-/// Added to the size of each region, so that empty ones are spread too.
-const REGION_BYTES: u64 = 16 << 10;
-
-/// A store receives two regions at a time, or up to [`SMALL_MOVES_MAX`] while they add up to less
-/// than [`SMALL_MOVES_BYTES`].
-const MOVES_MAX: usize = 2;
-const SMALL_MOVES_MAX: usize = 32;
-const SMALL_MOVES_BYTES: u64 = 1 << 20;
+use crate::service::context::census::Trouble;
 
 /// In one call.
 const TRANSFERS_MAX: usize = 64;
 const MERGES_MAX: usize = 16;
 
-pub(crate) struct Survey<'a> {
-    pub(crate) directory: &'a Directory,
-    /// With the table of stores.
-    pub(crate) first: &'a Region,
-    pub(crate) census: &'a Census,
-    /// Regions whose leaders and sizes may be outdated by an earlier order.
-    pub(crate) resting: &'a BTreeSet<RegionId>,
-    /// When this store began to listen to beats.
-    pub(crate) began: Duration,
-    pub(crate) now: Duration,
-    pub(crate) silent_after: Duration,
-    pub(crate) dead_after: Duration,
-}
+/// Regions whose news may be outdated by an earlier order, each with the leader that it should get.
+pub(crate) type Resting = BTreeMap<RegionId, Option<StoreId>>;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Order {
@@ -56,6 +41,11 @@ pub(crate) enum Order {
         plan: u64,
         stores: Vec<StoreId>,
     },
+    /// In the first region, which is on all stores.
+    MoveVote {
+        from: StoreId,
+        to: StoreId,
+    },
     Transfer {
         region: RegionId,
         to: StoreId,
@@ -64,48 +54,34 @@ pub(crate) enum Order {
     Merge(RegionId, RegionId),
 }
 
-#[derive(Debug, Default)]
-struct Store {
-    is_up: bool,
-    /// Dead or leaving.
-    is_lost: bool,
-    is_full: bool,
-    memory_max: u64,
-    bytes: u64,
-    leaders: usize,
-    incoming: usize,
-    incoming_bytes: u64,
-}
-
-impl Store {
-    fn can_receive(&self, bytes: u64) -> bool {
-        let is_small =
-            self.incoming < SMALL_MOVES_MAX && self.incoming_bytes + bytes < SMALL_MOVES_BYTES;
-        self.is_up && !self.is_lost && !self.is_full && (self.incoming < MOVES_MAX || is_small)
-    }
-}
-
+#[derive(Clone)]
 struct Planner<'a> {
     survey: &'a Survey<'a>,
-    stores: BTreeMap<StoreId, Store>,
-    /// Of the smallest store that is up.
-    memory_min: u64,
-    /// Regions that have got an order.
+    zones: &'a Zones,
+    stores: Stores,
+    /// Regions that rest, or have got an order.
     taken: BTreeSet<RegionId>,
     orders: Vec<Order>,
+    /// Asks where the regions would end up, however many moves that takes.
+    is_trial: bool,
 }
 
-pub(crate) fn plan(survey: &Survey<'_>) -> Vec<Order> {
-    let mut planner = Planner::new(survey);
-    if 2 * planner.stores.values().filter(|store| store.is_up).count() <= planner.stores.len() {
-        return Vec::new();
+pub(crate) fn plan(survey: &Survey<'_>, resting: &Resting) -> Vec<Order> {
+    let (mut planner, rows) = (Planner::new(survey), survey.rows());
+    planner.taken.extend(resting.keys());
+    for (region, next) in resting {
+        if let Some((from, to)) = survey.census.leader(*region, survey.now).zip(*next) {
+            planner.count_transfer(*region, from, to);
+        }
     }
 
-    let rows = survey.directory.live().map(|row| &**row);
-    let rows: Vec<&Row> = rows.filter(|row| row.region.id != RegionId::FIRST).collect();
-    rows.iter().for_each(|row| planner.count(row));
+    planner.repair_all(&rows);
+    if planner.is_half_silent() {
+        return planner.orders;
+    }
 
-    rows.iter().for_each(|row| planner.repair(row));
+    planner.spread_first();
+    rows.iter().for_each(|row| _ = planner.spread(row));
     while planner.move_region(&rows).is_some() {}
     planner.move_leaders(&rows);
     planner.merge(&rows);
@@ -114,162 +90,172 @@ pub(crate) fn plan(survey: &Survey<'_>) -> Vec<Order> {
 
 impl<'a> Planner<'a> {
     fn new(survey: &'a Survey<'a>) -> Planner<'a> {
-        let Survey { first, census, began, now, .. } = survey;
-        let mut stores = BTreeMap::new();
-        for peer in &first.peers {
-            let report = census.stores.get(&peer.store);
-            let silence = now.saturating_sub(report.map_or(*began, |(heard, _)| *heard));
-            let store = Store {
-                is_up: census.has_heard(peer.store, survey.silent_after, *now),
-                is_lost: peer.is_leaving || silence >= survey.dead_after,
-                is_full: census.is_full(peer.store),
-                memory_max: report.map_or(u64::MAX, |(_, report)| report.memory_max.max(1)),
-                ..Store::default()
-            };
-            stores.insert(peer.store, store);
-        }
-
-        let memory_min = stores.values().filter(|it| it.is_up).map(|it| it.memory_max).min();
-        let memory_min = memory_min.unwrap_or(1);
-        Planner { survey, stores, memory_min, taken: BTreeSet::new(), orders: Vec::new() }
-    }
-
-    fn lead(&self, row: &Row) -> Option<&'a (StoreId, Lead)> {
-        self.survey.census.regions.get(&row.region.id)
-    }
-
-    fn weight(&self, row: &Row) -> u64 {
-        REGION_BYTES + self.lead(row).map_or(0, |(_, lead)| lead.bytes)
-    }
-
-    /// Returns the share of its memory that a store uses, as bytes of the smallest store.
-    fn load(&self, store: StoreId) -> u64 {
-        let Some(Store { bytes, memory_max, .. }) = self.stores.get(&store) else { return 0 };
-        let scaled = u128::from(*bytes) * u128::from(self.memory_min) / u128::from(*memory_max);
-        u64::try_from(scaled).unwrap_or(u64::MAX)
-    }
-
-    fn is(&self, store: StoreId, what: impl Fn(&Store) -> bool) -> bool {
-        self.stores.get(&store).is_some_and(what)
-    }
-
-    /// Returns false for a region that can't follow any plan. Its moves would never end, so they
-    /// must not take the turn of others.
-    fn has_majority(&self, row: &Row) -> bool {
-        let ConfState { voters, voters_outgoing, .. } = &row.region.conf;
-        let is_up = |id| row.region.peer(id).is_some_and(|peer| self.is(peer.store, |it| it.is_up));
-        [voters, voters_outgoing].into_iter().all(|voters| {
-            voters.is_empty() || 2 * voters.iter().filter(|id| is_up(**id)).count() > voters.len()
-        })
-    }
-
-    fn count(&mut self, row: &Row) {
-        row.wanted().for_each(|store| self.add(row, store));
-        if let Some(store) = self.lead(row).and_then(|(store, _)| self.stores.get_mut(store)) {
-            store.leaders += 1;
+        Planner {
+            survey,
+            zones: &survey.directory.zones,
+            stores: Stores::of(survey),
+            taken: BTreeSet::new(),
+            orders: Vec::new(),
+            is_trial: false,
         }
     }
 
-    fn add(&mut self, row: &Row, id: StoreId) {
-        let weight = self.weight(row);
-        let is_incoming = !has_vote(row, id) && self.has_majority(row);
-        let Some(store) = self.stores.get_mut(&id) else { return };
-        store.bytes += weight;
-        if is_incoming {
-            store.incoming += 1;
-            store.incoming_bytes += weight;
+    fn is_half_silent(&self) -> bool {
+        let staying = || self.stores.0.values().filter(|store| !store.is_leaving);
+        2 * staying().filter(|it| it.trouble == Some(Trouble::Silent)).count() >= staying().count()
+    }
+
+    /// Returns the share of its memory that a store would use with this many further bytes.
+    fn load(&self, store: StoreId, more: u64) -> u128 {
+        self.stores.0.get(&store).map_or(0, |it| it.share(it.bytes.saturating_add(more)))
+    }
+
+    fn crowding_with(&self, others: &[StoreId], store: StoreId) -> Crowding {
+        match self.zones.stores.is_empty() {
+            true => self.zones.crowding(&[]),
+            false => self.zones.crowding(&[others, &[store]].concat()),
         }
     }
 
-    /// Returns the emptiest store that can take a region, other than those in `except`.
-    fn target(&self, row: &Row, except: &[StoreId]) -> Option<StoreId> {
-        let weight = self.weight(row);
+    /// Returns the best of the stores that `may_take` a region next to `others`: the emptiest of
+    /// those in the best zones. If these are busy with other moves, the region waits for them.
+    fn target(
+        &self,
+        row: &Row,
+        others: &[StoreId],
+        may_take: impl Fn(StoreId, &Store) -> bool,
+    ) -> Option<StoreId> {
+        let weight = self.survey.weight(row);
         let able =
-            self.stores.iter().filter(|(id, it)| !except.contains(id) && it.can_receive(weight));
-        able.map(|(id, _)| *id).min_by_key(|id| (!has_vote(row, *id), self.load(*id)))
+            self.stores.0.iter().filter(|(id, it)| !others.contains(id) && may_take(**id, it));
+        let ranked = able.map(|(&id, store)| {
+            let is_new = !row.has_vote(id);
+            let must_wait = is_new && !self.is_trial && !store.has_turn(weight);
+            (self.crowding_with(others, id), must_wait, is_new, self.load(id, weight), id)
+        });
+        ranked.min().and_then(|(_, must_wait, .., id)| (!must_wait).then_some(id))
+    }
+
+    /// Returns the store to which the replica on `from` would move, and the crowding after that.
+    fn target_instead(&self, row: &Row, from: StoreId) -> Option<(StoreId, Crowding)> {
+        let others: Vec<StoreId> = row.wanted().filter(|id| *id != from).collect();
+        let weight = self.survey.weight(row);
+        let to = self.target(row, &others, |id, store| id != from && store.can_hold(weight))?;
+        Some((to, self.crowding_with(&others, to)))
     }
 
     fn place(&mut self, row: &Row, stores: Vec<StoreId>) {
-        let weight = self.weight(row);
+        let weight = self.survey.weight(row);
         for old in row.wanted().filter(|old| !stores.contains(old)) {
-            self.stores.entry(old).and_modify(|store| store.bytes -= weight);
+            self.stores.change(old, |store| store.bytes = store.bytes.saturating_sub(weight));
         }
-        for new in stores.iter().filter(|new| row.wanted().all(|old| old != **new)) {
-            self.add(row, *new);
+        for &new in stores.iter().filter(|new| row.wanted().all(|old| old != **new)) {
+            self.stores.change(new, |store| {
+                store.bytes = store.bytes.saturating_add(weight);
+                if !row.has_vote(new) {
+                    store.expect(weight);
+                    store.reserve(weight);
+                }
+            });
         }
 
         self.taken.insert(row.region.id);
         self.orders.push(Order::Place { region: row.region.id, plan: row.plan, stores });
     }
 
-    fn repair(&mut self, row: &Row) {
-        let wanted = row.wanted().count();
-        let staying = self.survey.first.peers.iter().filter(|peer| !peer.is_leaving).count();
-        let replicas = if row.is_placed_by_hand {
-            wanted.min(staying)
-        } else {
-            self.survey.first.replicas as usize
-        };
-        // A move to a silent store would be stuck.
-        let is_good =
-            |id: &StoreId| self.is(*id, |it| !it.is_lost && (it.is_up || has_vote(row, *id)));
-        if (wanted == replicas && row.wanted().all(|id| is_good(&id))) || !self.has_majority(row) {
-            return;
-        }
-
-        let (mut stores, bad): (Vec<StoreId>, Vec<StoreId>) = row.wanted().partition(is_good);
-        let leader = self.lead(row).map(|(store, _)| *store);
-        stores
-            .sort_by_key(|id| (!self.is(*id, |it| it.is_up), Some(*id) != leader, self.load(*id)));
-        stores.truncate(replicas);
-        while stores.len() < replicas
-            && let Some(store) = self.target(row, &stores)
-        {
-            stores.push(store);
-        }
-        // Without a replacement, a lost store is better than none.
-        stores.extend(bad.into_iter().take(replicas - stores.len()));
-
-        if stores.len() != wanted || row.wanted().any(|id| !stores.contains(&id)) {
-            self.place(row, stores);
-        }
+    fn replace(&mut self, row: &Row, from: StoreId, to: StoreId) {
+        self.place(row, row.wanted().map(|id| if id == from { to } else { id }).collect());
     }
 
     /// Returns the leader of a region that can take another order.
     fn leader_if_free(&self, row: &Row) -> Option<StoreId> {
         let id = row.region.id;
         let is_free = row.is_settled()
-            && self.has_majority(row)
+            && self.survey.has_majority(row)
             && !self.taken.contains(&id)
-            && !self.survey.resting.contains(&id)
             && self.survey.directory.reservation_of(id).is_none();
-        self.lead(row)
-            .map(|(store, _)| *store)
-            .filter(|store| is_free && self.is(*store, |it| it.is_up))
+        self.survey.census.leader(id, self.survey.now).filter(|_| is_free)
     }
 
-    fn pending(&self, row: &Row) -> &'a [StoreId] {
-        self.lead(row).map_or(&[], |(_, lead)| &lead.pending)
+    fn is_pending(&self, store: StoreId, region: RegionId) -> bool {
+        self.survey.census.is_pending(store, region, self.survey.now)
+    }
+
+    /// Returns the leader of a region that can do without the replica on `from` for a while.
+    fn leader_if_movable(&self, row: &Row, from: StoreId) -> Option<StoreId> {
+        let is_needed = row.wanted().any(|id| id != from && self.is_pending(id, row.region.id));
+        self.leader_if_free(row).filter(|_| !row.is_placed_by_hand && !is_needed)
+    }
+
+    /// Moves a vote of the first region to a better zone, or away from a store whose disk has failed.
+    fn spread_first(&mut self) {
+        let Survey { first, census, now, .. } = *self.survey;
+        let voters: Vec<StoreId> = first.voters().collect();
+        let leader = census.leader(first.id, now);
+
+        let mut moves = Vec::new();
+        for &from in voters.iter().filter(|from| Some(**from) != leader) {
+            let others: Vec<StoreId> = voters.iter().copied().filter(|id| *id != from).collect();
+            let is_dead = self.stores.is(from, |store| store.is_dead);
+            for (&to, store) in self.stores.0.iter().filter(|(id, _)| !voters.contains(id)) {
+                let crowding = self.crowding_with(&others, to);
+                if store.can_lead
+                    && !store.is_lost()
+                    && (is_dead || crowding < self.zones.crowding(&voters))
+                {
+                    moves.push((!is_dead, crowding, from, to));
+                }
+            }
+        }
+
+        let best = moves.into_iter().min().filter(|_| first.conf.voters_outgoing.is_empty());
+        self.orders.extend(best.map(|(.., from, to)| Order::MoveVote { from, to }));
+    }
+
+    /// Moves one replica of a region to a better zone.
+    fn spread(&mut self, row: &Row) -> Option<()> {
+        let before = self.zones.crowding(&row.wanted().collect::<Vec<_>>());
+        let movable = |from: &StoreId| {
+            before != Crowding::default() && self.leader_if_movable(row, *from).is_some()
+        };
+        let moves = row.wanted().filter(movable).filter_map(|from| {
+            let (to, crowding) = self.target_instead(row, from)?;
+            (crowding < before).then(|| (crowding, Reverse(self.load(from, 0)), from, to))
+        });
+
+        let (.., from, to) = moves.min()?;
+        self.replace(row, from, to);
+        Some(())
+    }
+
+    /// Returns whether `from` would still be the fuller store after a move of this weight.
+    fn is_worthwhile(&self, from: StoreId, to: StoreId, weight: u64) -> bool {
+        self.stores.is(from, |it| it.share(it.bytes.saturating_sub(weight)) > self.load(to, weight))
     }
 
     /// Moves one region from the fullest store that has a suitable one.
     fn move_region(&mut self, rows: &[&Row]) -> Option<()> {
-        let up = self.stores.iter().filter(|(_, store)| store.is_up && !store.is_lost);
-        let mut sources: Vec<StoreId> = up.map(|(id, _)| *id).collect();
-        sources.sort_by_key(|id| Reverse(self.load(*id)));
-        let receivers = sources.iter().filter(|id| self.is(**id, |it| it.can_receive(0)));
-        let least = receivers.map(|id| self.load(*id)).min()?;
+        let with = |what: fn(&Store) -> bool| {
+            self.stores.0.iter().filter(move |(_, store)| what(store)).map(|(id, _)| *id)
+        };
+        let receivers = with(|it| it.can_hold(REGION_BYTES) && it.has_turn(REGION_BYTES));
+        let receivers: Vec<StoreId> = receivers.collect();
+        let may_move =
+            |from, weight| receivers.iter().any(|to| self.is_worthwhile(from, *to, weight));
+
+        let sources = with(|it| it.trouble != Some(Trouble::Silent) && !it.is_lost());
+        let mut sources: Vec<StoreId> = sources.filter(|id| may_move(*id, REGION_BYTES)).collect();
+        sources.sort_by_key(|id| Reverse(self.load(*id, 0)));
 
         let (row, from, to) = sources.into_iter().find_map(|from| {
-            let gap = self.load(from).checked_sub(least).filter(|gap| *gap > 2 * REGION_BYTES)?;
             let here = rows.iter().filter(|row| row.wanted().any(|id| id == from));
             let moves = here
-                .filter(|row| 2 * self.weight(row) < gap)
+                .filter(|row| may_move(from, self.survey.weight(row)))
                 .filter_map(|row| self.move_of(row, from));
             moves.max_by_key(|(rank, ..)| *rank).map(|(_, row, to)| (row, from, to))
         })?;
 
-        self.place(row, row.wanted().map(|id| if id == from { to } else { id }).collect());
+        self.replace(row, from, to);
         Some(())
     }
 
@@ -280,42 +266,67 @@ impl<'a> Planner<'a> {
         row: &'r Row,
         from: StoreId,
     ) -> Option<((bool, bool, u64), &'r Row, StoreId)> {
-        let leader = self.leader_if_free(row).filter(|_| !row.is_placed_by_hand)?;
-        let (pending, weight) = (self.pending(row), self.weight(row));
-        let to = self.target(row, &row.wanted().collect::<Vec<_>>())?;
+        let leader = self.leader_if_movable(row, from)?;
+        let (to, crowding) = self.target_instead(row, from)?;
+        let weight = self.survey.weight(row);
 
-        let is_worthwhile = self.load(from).saturating_sub(self.load(to)) > 2 * weight;
-        let rank = (pending.contains(&from), leader != from, weight);
-        (is_worthwhile && pending.iter().all(|id| *id == from)).then_some((rank, row, to))
+        let is_better = self.is_worthwhile(from, to, weight)
+            && crowding <= self.zones.crowding(&row.wanted().collect::<Vec<_>>());
+        is_better.then_some((
+            (self.is_pending(from, row.region.id), leader != from, weight),
+            row,
+            to,
+        ))
     }
 
     fn move_leaders(&mut self, rows: &[&Row]) {
-        let reports = self.survey.census.stores.values();
+        let Survey { first, census, now, .. } = *self.survey;
+        let reports = census.stores.values();
         let by_hand: BTreeSet<_> = reports.flat_map(|(_, report)| &report.transferred).collect();
-        let leaders = |planner: &Self, id| planner.stores.get(&id).map_or(0, |store| store.leaders);
 
-        let mut transfers = 0;
-        for row in
-            rows.iter().filter(|row| !row.is_placed_by_hand && !by_hand.contains(&row.region.id))
-        {
-            let Some(from) = self.leader_if_free(row) else { continue };
-            let is_fit = |id: &StoreId| {
-                self.is(*id, |it| it.is_up && !it.is_lost) && !self.pending(row).contains(id)
-            };
-            let to = row.wanted().filter(is_fit).min_by_key(|id| leaders(self, *id));
-            let Some(to) = to.filter(|to| leaders(self, *to) + 2 <= leaders(self, from)) else {
-                continue;
-            };
+        let leader = census.leader(first.id, now).filter(|_| !self.taken.contains(&first.id));
+        if let Some(from) = leader.filter(|_| !by_hand.contains(&first.id)) {
+            self.move_leader(first.id, from, first.voters(), /* may_balance */ false);
+        }
 
-            self.stores.entry(from).and_modify(|store| store.leaders -= 1);
-            self.stores.entry(to).and_modify(|store| store.leaders += 1);
-            self.taken.insert(row.region.id);
-            self.orders.push(Order::Transfer { region: row.region.id, to });
-
-            transfers += 1;
-            if transfers == TRANSFERS_MAX {
-                return;
+        let orders_max = self.orders.len() + TRANSFERS_MAX;
+        for row in rows.iter().filter(|row| !by_hand.contains(&row.region.id)) {
+            if let Some(from) = self.leader_if_free(row).filter(|_| self.orders.len() < orders_max)
+            {
+                self.move_leader(row.region.id, from, row.wanted(), !row.is_placed_by_hand);
             }
+        }
+    }
+
+    fn move_leader(
+        &mut self,
+        region: RegionId,
+        from: StoreId,
+        voters: impl Iterator<Item = StoreId>,
+        may_balance: bool,
+    ) {
+        let is_far = |id| !self.zones.is_for_leaders(id);
+        let leaders = |id| self.stores.0.get(&id).map_or(0, |store| store.leaders);
+        let is_fit = |id: &StoreId| {
+            self.stores.is(*id, |it| it.can_lead && !it.is_lost()) && !self.is_pending(*id, region)
+        };
+        let Some(to) = voters.filter(is_fit).min_by_key(|id| (is_far(*id), leaders(*id))) else {
+            return;
+        };
+
+        let is_nearer = is_far(from) && !is_far(to);
+        let is_fairer = is_far(from) == is_far(to) && leaders(to) + 2 <= leaders(from);
+        if is_nearer || (is_fairer && may_balance) {
+            self.count_transfer(region, from, to);
+            self.taken.insert(region);
+            self.orders.push(Order::Transfer { region, to });
+        }
+    }
+
+    fn count_transfer(&mut self, region: RegionId, from: StoreId, to: StoreId) {
+        if region != RegionId::FIRST {
+            self.stores.change(from, |store| store.leaders = store.leaders.saturating_sub(1));
+            self.stores.change(to, |store| store.leaders += 1);
         }
     }
 
@@ -323,26 +334,25 @@ impl<'a> Planner<'a> {
         let limit = self.survey.directory.header.region_bytes;
         let mut merges = 0;
         for (left, right) in rows.iter().zip(rows.iter().skip(1)) {
-            let bytes =
-                |row: &Row| self.leader_if_free(row).map(|_| self.weight(row) - REGION_BYTES);
+            let bytes = |row: &Row| self.leader_if_free(row).map(|_| self.survey.bytes(row));
             let Some((left_bytes, right_bytes)) = bytes(left).zip(bytes(right)) else { continue };
             // The result must be far from its next split.
             let is_small = left_bytes.min(right_bytes) < limit / 8
-                && left_bytes + right_bytes < limit / 4 * 3
+                && left_bytes.saturating_add(right_bytes) < limit / 4 * 3
                 && right_bytes <= MERGE_BYTES_MAX;
+            let can_take = |id| right.names(id) || self.stores.is(id, |store| store.can_lead);
 
-            if is_small && !right.is_split_by_hand && merges < MERGES_MAX {
+            let is_due = is_small && !right.is_split_by_hand && left.wanted().all(can_take);
+            if is_due
+                && merges < MERGES_MAX
+                && self.stores.admit_merge(self.survey, left, right).is_ok()
+            {
                 merges += 1;
                 self.taken.extend([left.region.id, right.region.id]);
                 self.orders.push(Order::Merge(left.region.id, right.region.id));
             }
         }
     }
-}
-
-fn has_vote(row: &Row, store: StoreId) -> bool {
-    let peer = row.peers.iter().find(|peer| peer.store == store);
-    peer.is_some_and(|peer| row.region.conf.voters.contains(&peer.id))
 }
 
 #[cfg(test)]

@@ -23,7 +23,7 @@ use crate::command::admin::WallOffset;
 use crate::machine::clock::{AppliedTime, Micros, from_ms};
 
 /// Wall clocks that differ by no more than this count as equal.
-pub(super) const TOLERANCE: Micros = 250_000;
+pub(crate) const TOLERANCE: Micros = 250_000;
 
 /// Bounds for a clock minus the leader's monotonic clock. Unlike the clock, this doesn't change as
 /// time passes.

@@ -108,11 +108,11 @@ impl Leader {
     fn check_memory(&self, status: &RegionStatus, request: &[u8]) -> Result<(), Error> {
         let context = &self.context;
         let is_other_full = context.shared.has_directory() && {
-            // A store that is down may have been full for a long time.
             let (census, now) = (context.census().lock(), context.now());
-            let is_full =
-                |store| census.is_full(store) && census.has_heard(store, context.timeout / 2, now);
-            status.region.voters().any(|store| store != context.store() && is_full(store))
+            status
+                .region
+                .voters()
+                .any(|store| store != context.store() && census.is_full(store, now))
         };
         if is_other_full {
             self.admission.check_when_full(request)
@@ -219,8 +219,12 @@ impl Leader {
     /// Stamps a step, and checks that it may enter the log.
     fn prepare(&self, status: &RegionStatus, step: &mut Step<'_>) -> Answer<()> {
         self.check_leading(status)?;
-        if status.region.version < SPLIT_VERSION {
+        let version = status.region.version;
+        if version < SPLIT_VERSION {
             return Err(too_old("regions need"));
+        }
+        if matches!(step, Step::Directory(change) if version < change.version()) {
+            return Err(too_old("that needs"));
         }
 
         if step.needs_time() {

@@ -20,7 +20,7 @@ use crate::command::{Op, Request};
 use crate::engine::rows::ledger::Claim;
 use crate::machine::callback::KvCallback;
 use crate::machine::query::Query;
-use crate::service::context::courier::{invalid, is_voter};
+use crate::service::context::courier::invalid;
 
 pub(super) type Resume = Box<dyn FnOnce(Verdict) + Send>;
 
@@ -48,7 +48,7 @@ impl Leader {
         let accept = || {
             let read = decode_read(body).map_err(invalid)?;
             let status = self.context.status(region)?;
-            match is_voter(&status) || status.leader == Some(self.context.store()) {
+            match self.context.is_current(&status) {
                 true => Answer::Ok(read),
                 false => Err(Refusal::NotLeader { leader: status.leader }.into()),
             }

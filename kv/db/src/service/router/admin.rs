@@ -14,8 +14,8 @@ use crate::command::admin::Admin;
 use crate::command::answer::{Answer, Error};
 use crate::command::remedy::Remedy;
 use crate::command::step::Step;
-use crate::command::{OpResult, Request, Response};
-use crate::directory::{BOUND_BYTES_MAX, Change, Directory, Row, SPLIT_VERSION, Standing};
+use crate::command::{Cf, Op, OpResult, Request, Response};
+use crate::directory::{BOUND_BYTES_MAX, Change, Directory, Row, SPLIT_VERSION, Standing, Zone};
 use crate::machine::callback::KvCallback;
 use crate::service::leader::too_old;
 
@@ -25,17 +25,23 @@ pub(crate) enum Goal {
     /// A region starts at this key.
     Split(Bytes),
     /// This region is part of its left neighbor.
-    Merge(RegionId),
+    Merge {
+        region: RegionId,
+        is_by_hand: bool,
+    },
     /// The region is planned for exactly these stores.
     Place(RegionId, Vec<StoreId>),
     RegionBytes(u64),
+    LeaderZone(Option<Zone>),
 }
 
 enum Move {
     Done,
     Wait,
     Change(Change),
-    Merge(Vec<Share>),
+    Merge(Purpose, Vec<Share>),
+    /// Done, unless a merge of the region that starts at this key is under way.
+    Confirm(Share, Bytes),
 }
 
 struct Command {
@@ -44,6 +50,10 @@ struct Command {
     deadline: Duration,
     /// An attempt has had an effect, or may have.
     has_begun: bool,
+}
+
+fn done() -> Response {
+    Response { results: vec![OpResult::Count(1)] }
 }
 
 fn rejected<T>(why: String) -> Result<T, Error> {
@@ -64,13 +74,20 @@ impl Goal {
     fn next_move(&self, directory: &Directory, has_begun: bool) -> Result<Move, Error> {
         Ok(match self {
             Goal::Split(key) => return split_move(key, directory),
-            Goal::Merge(id) if has_begun && live_row(directory, *id).is_err() => Move::Done,
-            Goal::Merge(id) => {
+            Goal::Merge { region, .. } if has_begun && live_row(directory, *region).is_err() => {
+                Move::Done
+            }
+            Goal::Merge { region: id, is_by_hand } => {
                 let right = live_row(directory, *id)?;
+                if right.is_split_by_hand && !is_by_hand {
+                    return Ok(Move::Done);
+                }
+                let purpose = if *is_by_hand { Purpose::Merge } else { Purpose::AutomaticMerge };
                 match directory.left_of(right).filter(|left| left.region.id != RegionId::FIRST) {
-                    Some(left) => {
-                        Move::Merge([&**left, right].map(|it| Share::empty(&it.region)).into())
-                    }
+                    Some(left) => Move::Merge(
+                        purpose,
+                        [&**left, right].map(|it| Share::empty(&it.region)).into(),
+                    ),
                     None => {
                         return rejected(format!("region {id} has no left neighbor but region 1"));
                     }
@@ -94,6 +111,8 @@ impl Goal {
                 Move::Done
             }
             Goal::RegionBytes(bytes) => Move::Change(Change::SetRegionBytes(*bytes)),
+            Goal::LeaderZone(zone) if has_begun && directory.zones.leaders == *zone => Move::Done,
+            Goal::LeaderZone(zone) => Move::Change(Change::SetLeaderZone(zone.clone())),
         })
     }
 }
@@ -102,12 +121,15 @@ fn split_move(key: &[u8], directory: &Directory) -> Result<Move, Error> {
     if key.is_empty() || key.len() > BOUND_BYTES_MAX {
         return rejected(format!("a region starts at a key of 1 to {BOUND_BYTES_MAX} bytes"));
     }
-    let Some(Row { region, .. }) = directory.find(key).map(|row| &**row) else {
+    let Some(Row { region, is_split_by_hand, .. }) = directory.find(key).map(|row| &**row) else {
         return Ok(Move::Change(Change::Begin));
     };
 
     Ok(match region.id {
-        _ if region.start_key == key => Move::Done,
+        _ if region.start_key == key && *is_split_by_hand => {
+            Move::Confirm(Share::empty(region), Bytes::copy_from_slice(key))
+        }
+        id if region.start_key == key => Move::Change(Change::KeepStart(id)),
         RegionId::FIRST => Move::Change(Change::SplitFirst),
         parent if directory.reservation_of(parent).is_some() => Move::Wait,
         parent => {
@@ -126,15 +148,27 @@ impl Router {
     fn make_move(self: &Arc<Self>, mut command: Command) {
         let next = command.goal.next_move(&self.context.shared.directory.read(), command.has_begun);
         let first = self.context.host.status(RegionId::FIRST);
-        let deadline = command.deadline;
+        let (version, deadline) = (first.map_or(0, |first| first.region.version), command.deadline);
         match next {
             Err(why) => command.callback.answer(Err(why)),
-            Ok(Move::Done) => {
-                command.callback.answer(Ok(Response { results: vec![OpResult::Count(1)] }));
-            }
+            Ok(Move::Done) => command.callback.answer(Ok(done())),
             // In a new cluster, the version is about to be raised.
-            _ if first.is_none_or(|first| first.region.version < SPLIT_VERSION) => {
+            _ if version < SPLIT_VERSION => {
                 self.pause(command, Duration::ZERO, too_old("regions need"));
+            }
+            Ok(Move::Change(change)) if version < change.version() => {
+                self.pause(command, Duration::ZERO, too_old("that needs"));
+            }
+            Ok(Move::Confirm(Share { region, version, .. }, start)) => {
+                // A read of a range waits for the lock of a merge, and fails after the merge.
+                let nothing = Op::Count { cf: Cf::Default, start: start.clone(), end: start };
+
+                let router = Arc::clone(self);
+                let callback = KvCallback::new(move |answer: Answer| match answer {
+                    Ok(_) => command.callback.answer(Ok(done())),
+                    Err(why) => router.after_move(command, Duration::ZERO, Err(why)),
+                });
+                self.read_part((region, version), vec![nothing], deadline, callback);
             }
             Ok(Move::Wait) => self.pause(command, Duration::ZERO, Refusal::Busy.into()),
             Ok(Move::Change(change)) => {
@@ -158,15 +192,26 @@ impl Router {
                     callback,
                 );
             }
-            Ok(Move::Merge(shares)) => {
-                let transaction = Transaction::new(Request::default(), Purpose::Merge, shares);
-                self.transact(transaction, deadline, move |router, outcome| {
-                    let answer = outcome.flatten();
-                    command.has_begun |= may_have_happened(&answer);
-                    router.after_move(command, Duration::ZERO, answer);
-                });
+            Ok(Move::Merge(purpose, shares)) => {
+                // While the directory can't hear of a merge, the stores only find its result by hints.
+                let router = Arc::clone(self);
+                self.catch_up(KvCallback::new(move |answer: Answer| match answer {
+                    Ok(_) => {
+                        router
+                            .merge(command, Transaction::new(Request::default(), purpose, shares));
+                    }
+                    Err(why) => router.after_move(command, Duration::ZERO, Err(why)),
+                }));
             }
         }
+    }
+
+    fn merge(self: &Arc<Self>, mut command: Command, transaction: Transaction) {
+        self.transact(transaction, command.deadline, move |router, outcome| {
+            let answer = outcome.flatten();
+            command.has_begun |= may_have_happened(&answer);
+            router.after_move(command, Duration::ZERO, answer);
+        });
     }
 
     fn after_move(self: &Arc<Self>, command: Command, pause: Duration, answer: Answer) {
@@ -180,6 +225,10 @@ impl Router {
     /// Makes the next move after a pause. If there's no time for that, fails with `why`.
     fn pause(self: &Arc<Self>, command: Command, pause: Duration, why: Error) {
         let why = if command.has_begun { Unknown::Deadline.into() } else { why };
+        if command.deadline <= self.context.now() {
+            return self.fail(command.callback, why, &[], None);
+        }
+
         let router = Arc::clone(self);
         self.context.retry(why, pause, command.deadline, command.callback, move |callback| {
             router.make_move(Command { callback, ..command });

@@ -41,18 +41,11 @@ impl Share {
 }
 
 /// Finds regions in a directory that has begun.
-pub(crate) struct Map<'a> {
-    pub(crate) directory: &'a Directory,
-    /// Assume that reserved splits have happened. That's the only way to reach a new region until
-    /// its parent has reported it.
-    pub(crate) trusts_reservations: bool,
-}
+pub(crate) struct Map<'a>(pub(crate) &'a Directory);
 
 impl<'a> Map<'a> {
     fn region_of(&self, key: &[u8]) -> &'a Region {
-        let live = &self.directory.find(key).expect("the live rows cover all keys").region;
-        let child = self.trusts_reservations.then(|| self.directory.reservation_of(live.id));
-        child.flatten().map(|row| &row.region).filter(|child| child.contains(key)).unwrap_or(live)
+        &self.0.find(key).expect("the live rows cover all keys").region
     }
 
     /// Returns the region of the operations, if they have no ranges and only need one.
@@ -77,8 +70,8 @@ impl<'a> Map<'a> {
                 continue;
             }
             let (start, end) = within.cloned().unwrap_or_else(|| range_of(op));
-            let regions = self.directory.overlapping(&start, &end).map(|row| row.region.id);
-            for row in regions.filter_map(|id| self.directory.row(id)) {
+            let regions = self.0.overlapping(&start, &end).map(|row| row.region.id);
+            for row in regions.filter_map(|id| self.0.row(id)) {
                 add(&row.region, with_range(op, clip(&start, &end, &row.region)), place);
             }
         }

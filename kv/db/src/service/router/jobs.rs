@@ -7,7 +7,8 @@
 //! | the same, if it's [partial](Request::partial) and has a range | one region at a time ([`super::survey`]) |
 //! | anything else | a [transaction](super::transaction) |
 //!
-//! If the local directory turns out to be outdated, the request is cut again at the next tick.
+//! If the local directory turns out to be outdated, the request is cut again at the next tick, and then
+//! also follows the splits and merges that the directory has yet to hear of.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,9 +23,10 @@ use crate::command::meaning::is_survey;
 use crate::command::results::Marked;
 use crate::command::step::{Step, Ticket};
 use crate::command::{Op, OpResult, Request, Response, Session};
+use crate::directory::Directory;
 use crate::machine::callback::KvCallback;
 use crate::machine::execute::rules::Space;
-use crate::service::context::courier::{gather, is_voter};
+use crate::service::context::courier::gather;
 use crate::service::context::reads::Reads;
 use crate::service::leader::parts::encode_read;
 
@@ -36,34 +38,59 @@ pub(super) struct Job {
     /// Restricts a pattern to the regions of this range.
     pub(super) within: Option<KeyRange>,
     pub(super) callback: KvCallback,
-    deadline: Duration,
-    attempts: u32,
+    pub(super) deadline: Duration,
+    /// It has come from another store, see [`super::relay`].
+    pub(super) is_relayed: bool,
+    is_retry: bool,
     must_lock: bool,
+}
+
+impl Job {
+    pub(super) fn relayed(self) -> Job {
+        Job { is_relayed: true, ..self }
+    }
 }
 
 impl Router {
     pub(super) fn job(&self, request: Request, callback: KvCallback) -> Job {
         let deadline = self.context.now() + self.context.timeout;
-        Job { request, within: None, callback, deadline, attempts: 0, must_lock: false }
+        Job {
+            request,
+            within: None,
+            callback,
+            deadline,
+            is_relayed: false,
+            is_retry: false,
+            must_lock: false,
+        }
     }
 
     pub(super) fn start(self: &Arc<Self>, request: Request, callback: KvCallback) {
-        if is_survey(&request) {
-            return self.survey(request.ops, callback);
+        self.begin(self.job(request, callback));
+    }
+
+    pub(super) fn begin(self: &Arc<Self>, job: Job) {
+        let Some(job) = self.relay(job) else { return };
+        if is_survey(&job.request) {
+            return self.survey(job.request.ops, job.callback);
         }
 
-        let job = self.job(request, callback);
         if self.is_session_known(&job.request) {
             return self.attempt(job);
         }
         // This store may lag. Once it has read from the first region, it knows all sessions.
-        let (router, deadline) = (Arc::clone(self), job.deadline);
+        let router = Arc::clone(self);
         let caught_up = KvCallback::new(move |answer| match answer {
             Ok(_) if router.is_session_known(&job.request) => router.attempt(job),
             Ok(_) => job.callback.answer(Err(Error::SessionExpired)),
-            Err(why) => job.callback.answer(Err(why)),
+            Err(why) => router.fail(job.callback, why, &[], None),
         });
-        self.read_part((RegionId::FIRST, 0), Vec::new(), deadline, caught_up);
+        self.catch_up(caught_up);
+    }
+
+    /// Answers once this store has applied all that the first region has committed so far.
+    pub(super) fn catch_up(&self, callback: KvCallback) {
+        self.leader.read_here((RegionId::FIRST, 0), Request::default(), None, callback);
     }
 
     /// Returns false for an id that no session has had so far. A region would accept it, and on
@@ -75,20 +102,23 @@ impl Router {
     }
 
     pub(super) fn attempt(self: &Arc<Self>, job: Job) {
-        let directory = self.context.shared.directory.read();
-        if !directory.has_begun() {
-            drop(directory);
+        let Some(job) = self.relay(job) else { return };
+        if !self.context.shared.has_directory() {
             return self.on_error(job, Refusal::Lagging.into());
         }
 
-        let Request { ops, session, .. } = &job.request;
-        let map = Map { directory: &directory, trusts_reservations: job.attempts % 2 == 1 };
-        let only = match session {
-            Some(Session::Open) => Some(RegionId::FIRST),
-            _ => map.only_region(ops),
+        let cut = |directory: &Directory| {
+            let (Request { ops, session, .. }, map) = (&job.request, Map(directory));
+            let only = match session {
+                Some(Session::Open) => Some(RegionId::FIRST),
+                _ => map.only_region(ops),
+            };
+            (only, if only.is_none() { map.cut(ops, job.within.as_ref()) } else { Vec::new() })
         };
-        let shares = if only.is_none() { map.cut(ops, job.within.as_ref()) } else { Vec::new() };
-        drop(directory);
+        let (only, shares) = match job.is_retry {
+            true => self.context.with_latest(cut),
+            false => cut(&self.context.shared.directory.read()),
+        };
 
         let is_read = job.request.is_read_only();
         match only {
@@ -103,17 +133,42 @@ impl Router {
 
     /// Tries again at the next tick if that may help, and otherwise fails.
     pub(super) fn on_error(self: &Arc<Self>, job: Job, why: Error) {
-        if !why.allows_retry(job.request.is_read_only()) {
-            return job.callback.answer(Err(why));
+        self.retry(job, why, Router::attempt);
+    }
+
+    pub(super) fn retry(self: &Arc<Self>, job: Job, why: Error, again: fn(&Arc<Router>, Job)) {
+        if !why.allows_retry(job.request.is_read_only()) || job.deadline <= self.context.now() {
+            return self.fail(job.callback, why, &job.request.ops, job.within.as_ref());
         }
 
         let router = Arc::clone(self);
         self.context.retry(why, Duration::ZERO, job.deadline, job.callback, move |callback| {
-            router.attempt(Job { callback, attempts: job.attempts + 1, ..job });
+            again(&router, Job { callback, is_retry: true, ..job });
         });
     }
 
-    /// Reads from a region, on this store if it has a vote there.
+    /// Answers with an error, and names the region that is down if the operations need one. Without
+    /// any, that is the first region.
+    pub(crate) fn fail(
+        &self,
+        callback: KvCallback,
+        why: Error,
+        ops: &[Op],
+        within: Option<&KeyRange>,
+    ) {
+        if !why.allows_retry(true) || !self.context.shared.has_directory() {
+            return callback.answer(Err(why));
+        }
+
+        let shares = Map(&self.context.shared.directory.read()).cut(ops, within);
+        let regions = shares.iter().map(|share| share.region);
+        callback.fail(
+            why,
+            self.context.explain(regions.chain(ops.is_empty().then_some(RegionId::FIRST))),
+        );
+    }
+
+    /// Reads from a region, on this store if its replica is up to date.
     pub(super) fn read_part(
         &self,
         (region, version): (RegionId, u64),
@@ -123,7 +178,7 @@ impl Router {
     ) {
         let request = Request::new(ops);
         let status = self.context.host.status(region);
-        if region == RegionId::FIRST || status.is_some_and(|status| is_voter(&status)) {
+        if status.is_some_and(|status| self.context.is_current(&status)) {
             return self.leader.read_here((region, version), request, None, callback);
         }
 
@@ -220,6 +275,10 @@ impl Router {
         deadline: Duration,
         then: impl FnOnce(&Arc<Router>, Result<Answer, Error>) + Send + 'static,
     ) {
+        // Its locks would keep the keys of healthy regions waiting too.
+        if self.context.find_down(transaction.regions()).is_some() {
+            return then(self, Err(Refusal::Timeout.into()));
+        }
         self.continue_with(transaction, Vec::new(), deadline, Box::new(then));
     }
 
@@ -242,6 +301,12 @@ impl Router {
             Next::Ask(steps) => self.context.ask_all(steps, deadline, move |answers| {
                 router.continue_with(transaction, answers, deadline, then);
             }),
+            Next::Consent(region) => self.catch_up(KvCallback::new(move |answer: Answer| {
+                let row = router.context.shared.directory.read().row(region).cloned();
+                let is_kept = row.is_none_or(|row| row.is_split_by_hand);
+                let answer = if is_kept { Err(Refusal::Busy.into()) } else { answer };
+                router.continue_with(transaction, vec![answer], deadline, then);
+            })),
             Next::Done(answer) => then(self, Ok(answer)),
             Next::Aborted(why) => then(self, Err(why)),
         }

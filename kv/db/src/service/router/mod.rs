@@ -5,6 +5,7 @@
 //! | a read | this store, unless [`Reads::Log`] is set |
 //! | a write | the [leader](super::leader) of its region, on this store or another |
 //! | an [`Admin`] command | the leader of the first region |
+//! | any other, while this store can't keep up | another store, see [`relay`] |
 //!
 //! Once the cluster has a directory, each request is a [job](jobs): it is [cut] into shares, one for
 //! each region. Until then, [`Router::submit`] takes a shortcut that keeps no copy of the request,
@@ -15,6 +16,7 @@ pub(crate) mod admin;
 pub(crate) mod cut;
 mod jobs;
 mod older;
+mod relay;
 mod survey;
 pub(crate) mod transaction;
 
@@ -24,8 +26,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use raft::Index;
-use raftstore::RegionId;
 use raftstore::forward::Call;
+use raftstore::{RegionId, StoreChange};
 
 use super::context::Context;
 use super::context::reads::Reads;
@@ -35,7 +37,7 @@ use crate::command::admin::{ADMIN_VERSION, Admin};
 use crate::command::answer::Error;
 use crate::command::step::Step;
 use crate::machine::callback::KvCallback;
-use crate::machine::query::{Ask, Query, Reroute};
+use crate::machine::query::{Query, Reroute};
 
 pub(crate) struct Router {
     pub(crate) context: Arc<Context>,
@@ -55,7 +57,7 @@ impl Router {
     }
 
     fn dispatch(self: &Arc<Self>, batch: impl Iterator<Item = (Request, KvCallback)>) {
-        if !self.context.shared.has_directory() {
+        if !self.context.shared.has_directory() && self.context.deputy().is_none() {
             return self.submit(None, batch);
         }
         batch.for_each(|(request, callback)| match Admin::of(&request) {
@@ -96,6 +98,9 @@ impl Router {
             let (deadline, stamp) = *times
                 .get_or_insert_with(|| (context.now() + context.timeout, leader.stamp(&status)));
             if let Some(admin) = Admin::of(&request) {
+                if matches!(admin, Admin::Stores(StoreChange::Lead(_))) {
+                    context.transferred.lock().insert(region, context.now());
+                }
                 let body = admin.encode(status.region.version);
                 context.forwarder.route(Call::new(region, body, callback, deadline), status.leader);
                 continue;
@@ -141,15 +146,11 @@ impl Router {
 }
 
 impl Reroute for Router {
-    fn reroute(self: Arc<Self>, query: Query) -> Option<Query> {
-        match query {
-            Query { ask: Ask::Request(request, callback), .. }
-                if self.context.shared.has_directory() =>
-            {
-                self.start(request, callback);
-                None
-            }
-            query => Some(query),
-        }
+    fn has_regions(&self) -> bool {
+        self.context.shared.has_directory()
+    }
+
+    fn reroute(self: Arc<Self>, request: Request, callback: KvCallback) {
+        self.start(request, callback);
     }
 }

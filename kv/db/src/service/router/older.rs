@@ -76,7 +76,7 @@ impl Router {
                 (Ok(()), _) => router.submit(region, std::iter::once((request, callback))),
             }
         });
-        self.read_part((RegionId::FIRST, 0), Vec::new(), deadline, caught_up);
+        self.catch_up(caught_up);
     }
 }
 

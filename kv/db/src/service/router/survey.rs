@@ -99,7 +99,7 @@ impl Router {
                 survey.results.extend(fitted);
                 router.survey_next(survey);
             }
-            Err(why) => survey.callback.answer(Err(why)),
+            Err(why) => router.fail(survey.callback, why, &ops, None),
         });
         self.attempt(self.job(request, callback));
     }
@@ -114,7 +114,7 @@ impl Router {
             for (piece, answer) in asked.iter().zip(answers) {
                 match answer {
                     Ok(response) => response.results.into_iter().for_each(|it| walk.add(piece, it)),
-                    Err(why) => return survey.callback.answer(Err(why)),
+                    Err(why) => return router.fail(survey.callback, why, &[walk.op], Some(piece)),
                 }
             }
 

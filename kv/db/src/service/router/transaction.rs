@@ -39,6 +39,8 @@ pub(crate) enum Purpose {
     Request,
     /// Of the second share's region into that of the first.
     Merge,
+    /// The same, unless an operator has chosen where the second region starts.
+    AutomaticMerge,
     /// Returns the results of all locks, one after the other.
     Backup,
 }
@@ -47,6 +49,9 @@ pub(crate) enum Purpose {
 pub(crate) enum Next {
     /// Send these steps, and pass their answers to [`Transaction::step`] in the same order.
     Ask(Vec<(RegionId, Bytes)>),
+    /// Ask the latest directory whether this region may be merged automatically, and pass any error
+    /// to [`Transaction::step`]. The region is locked, so a later `split` finds out about the merge.
+    Consent(RegionId),
     Done(Answer),
     /// Nothing was done, and nothing will be.
     Aborted(Error),
@@ -66,6 +71,7 @@ enum Phase {
     /// Waits for the locks of these shares.
     Locking(Vec<usize>, OnConflict),
     Trying,
+    Consenting,
     Committing(Response),
 }
 
@@ -103,6 +109,10 @@ impl Transaction {
         self.ticket(0)
     }
 
+    pub(crate) fn regions(&self) -> impl Iterator<Item = RegionId> {
+        self.shares.iter().map(|share| share.region)
+    }
+
     /// Returns the locks that are no longer needed.
     pub(crate) fn take_releases(&mut self) -> Vec<Release> {
         std::mem::take(&mut self.releases)
@@ -113,6 +123,9 @@ impl Transaction {
         let next = match std::mem::replace(&mut self.phase, Phase::Trying) {
             Phase::Locking(asked, on_conflict) => self.on_locks(&asked, on_conflict, answers),
             Phase::Trying => self.on_tries(answers),
+            Phase::Consenting => {
+                answers.into_iter().collect::<Result<Vec<_>, _>>().map(|_| self.commit(Vec::new()))
+            }
             Phase::Committing(response) => self.on_commit(response, answers),
         };
         match next {
@@ -142,7 +155,7 @@ impl Transaction {
 
     fn scope(&self, at: usize) -> Scope {
         match self.purpose {
-            Purpose::Merge if at > 0 => Scope::Merge,
+            Purpose::Merge | Purpose::AutomaticMerge if at > 0 => Scope::Merge,
             Purpose::Backup => Scope::Backup,
             Purpose::Request if !self.request.ops.iter().any(Op::is_range) => Scope::Keys,
             _ => Scope::Region,
@@ -234,6 +247,10 @@ impl Transaction {
         let results = match self.purpose {
             Purpose::Request => self.walk(),
             Purpose::Merge => Some(Vec::new()),
+            Purpose::AutomaticMerge => {
+                (self.purpose, self.phase) = (Purpose::Merge, Phase::Consenting);
+                return Next::Consent(self.shares[1].region);
+            }
             Purpose::Backup => Some(self.results().flatten().cloned().collect()),
         };
         if let Some(results) = results {

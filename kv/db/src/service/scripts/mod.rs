@@ -135,17 +135,28 @@ impl Scripts {
         deadline: Duration,
         callback: KvCallback,
     ) {
-        let region = self.region_of_key(&key);
+        // A store that can't keep up may not know the regions.
+        let region = if self.context.deputy().is_some() {
+            RegionId::FIRST
+        } else {
+            self.region_of_key(&key)
+        };
+        // The leader's time for the program must end before ours.
+        let last_try = deadline.saturating_sub(self.context.timeout / 2);
 
         let (scripts, again) = (Arc::clone(self), body.clone());
         let callback = KvCallback::new(move |answer: Answer| match answer {
-            Err(why) if why.allows_retry(false) => {
+            Err(why) if why.allows_retry(false) && scripts.context.now() < last_try => {
                 let context = Arc::clone(&scripts.context);
-                // The leader's time for the program must end before ours.
-                let last_try = deadline.saturating_sub(context.timeout / 2);
                 context.retry(why, Duration::ZERO, last_try, callback, move |callback| {
                     scripts.send_program(key, again, deadline, callback);
                 });
+            }
+            Err(why) => {
+                let keys =
+                    Program::decode(&again).map(|program| program.keys()).unwrap_or_default();
+                let reads: Vec<Op> = keys.into_iter().map(Op::exists).collect();
+                scripts.router.fail(callback, why, &reads, None);
             }
             answer => callback.answer(answer),
         });

@@ -1,9 +1,12 @@
 //! Tests that end in `_3c` have the names of TinyKV's.
 
 use super::*;
-use crate::directory::tests::damage;
+use crate::directory::HEALTH_VERSION;
+use crate::directory::tests::stores;
+use crate::service::context::beat::Vitals;
 
 const SECOND: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Three regions, each led by another of three stores.
 struct Scene {
@@ -13,17 +16,16 @@ struct Scene {
 
 impl Scene {
     fn new() -> Scene {
-        let mut scene = Scene { census: Census::default(), expected: BTreeMap::new() };
+        let mut scene = Scene { census: Census::new(TIMEOUT), expected: BTreeMap::new() };
         for store in 1..=3 {
             let region = RegionId(10 + store);
-            scene
-                .tell(StoreId(store), Lead { region, term: 5, bytes: 9, keys: 1, pending: vec![] });
+            scene.tell(StoreId(store), Lead::new(region, 5, 9, 1));
         }
         scene
     }
 
     fn hear(&mut self, from: StoreId, lead: Lead) {
-        let notice = Beat { leads: vec![lead], ..Beat::default() }.encode();
+        let notice = Beat { leads: vec![lead], ..Beat::default() }.encode(HEALTH_VERSION);
         self.census.hear(from, Beat::decode(&notice).unwrap(), SECOND);
         assert_eq!(self.census.regions, self.expected);
     }
@@ -67,9 +69,9 @@ fn region_change_leader_3c() {
     for (old, lead) in scene.leads() {
         scene.tell(next(old), Lead { term: lead.term + 1, ..lead.clone() });
         scene.hear(old, lead.clone());
-        assert_eq!(scene.census.leader(lead.region), Some(next(old)));
+        assert_eq!(scene.census.leader(lead.region, SECOND), Some(next(old)));
     }
-    assert_eq!(scene.census.leader(RegionId(99)), None);
+    assert_eq!(scene.census.leader(RegionId(99), SECOND), None);
 }
 
 #[test]
@@ -81,35 +83,90 @@ fn region_change_approximate_size_3c() {
     }
 }
 
-#[test]
-fn the_last_beat_tells_whether_a_store_is_new_silent_or_full() {
-    let beat = |start, is_full| Beat {
-        store: StoreReport { start, is_full, ..StoreReport::default() },
-        leads: Vec::new(),
-    };
-    let (mut census, store) = (Census::default(), StoreId(1));
-    assert!(!census.has_heard(store, SECOND, Duration::ZERO));
-
-    assert!(census.hear(store, beat(7, false), SECOND));
-    assert!(!census.hear(store, beat(7, true), 2 * SECOND));
-    assert!(census.is_full(store));
-    assert!(census.has_heard(store, 2 * SECOND, 3 * SECOND));
-    assert!(!census.has_heard(store, 2 * SECOND, 4 * SECOND));
-
-    assert!(census.hear(store, beat(3, false), 5 * SECOND));
-    assert!(!census.is_full(store));
+fn beat(start: u64, vitals: Vitals) -> Beat {
+    Beat { store: StoreReport { start, vitals, ..StoreReport::default() }, ..Beat::default() }
 }
 
 #[test]
-fn beats_survive_their_encoding_and_damage_is_harmless() {
-    let mut leads: Vec<Lead> = Scene::new().leads().into_iter().map(|(_, lead)| lead).collect();
-    leads[1].pending = vec![StoreId(2), StoreId(300)];
-    let transferred = vec![RegionId(4), RegionId(70_000)];
-    let store = StoreReport { start: u64::MAX, memory_max: 1 << 40, is_full: true, transferred };
+fn a_start_a_return_and_a_step_of_the_clock_are_news() {
+    let mut census = Census::new(TIMEOUT);
+    for (second, start, clock_steps, is_news) in [
+        (1, 7, 0, true),
+        (2, 7, 0, false),
+        (3, 7, 1, true),
+        (6, 7, 1, false),
+        (10, 7, 1, true),
+        (11, 3, 1, true),
+    ] {
+        let beat = beat(start, Vitals { clock_steps, ..Vitals::default() });
+        assert_eq!(census.hear(StoreId(1), beat, second * SECOND), is_news, "at {second} s");
+    }
+}
 
-    for beat in [Beat::default(), Beat { store, leads }] {
-        assert!(Beat::is_beat(&beat.encode()));
-        assert_eq!(Beat::decode(&beat.encode()).as_ref(), Ok(&beat));
-        damage(&beat.encode(), |bytes| Beat::decode(bytes).is_ok());
+#[test]
+fn a_silent_store_is_no_longer_full() {
+    let (mut census, store) = (Census::new(TIMEOUT), StoreId(1));
+    let mut full = beat(7, Vitals::default());
+    full.store.is_full = true;
+    census.hear(store, full, SECOND);
+
+    let seen = |now| (census.is_full(store, now), census.trouble(store, now));
+    assert_eq!(seen(2 * SECOND), (true, Some(Trouble::MemoryFull)));
+    assert_eq!(seen(3 * SECOND), (false, Some(Trouble::Silent)));
+}
+
+#[test]
+fn short_breaks_do_not_end_an_outage() {
+    let (mut census, store) = (Census::new(TIMEOUT), StoreId(1));
+    let mut hear = |second: u32, is_disk_hung| {
+        let now = second * SECOND;
+        census.hear(store, beat(7, Vitals { is_disk_hung, ..Vitals::default() }), now);
+        (census.outage(store, now).map(|it| it.as_secs()), census.is_convalescent(store, now))
+    };
+
+    assert_eq!(hear(1, false), (None, false));
+    assert_eq!(hear(2, true), (Some(0), true));
+    assert_eq!(hear(3, false), (None, true));
+    assert_eq!(hear(4, true), (Some(2), true));
+    (5..8).for_each(|second| assert_eq!(hear(second, false), (None, true)));
+    assert_eq!(hear(8, false), (None, false));
+    assert_eq!(hear(9, true), (Some(0), true));
+}
+
+#[test]
+fn a_leader_that_resigns_restarts_or_falls_silent_is_old_news() {
+    let (store, region) = (StoreId(1), RegionId(11));
+    let resigned = |term| Beat { resigned: vec![(region, term)], ..Beat::default() };
+    for (beat, age) in [
+        (Some(resigned(4)), None),
+        (Some(resigned(5)), Some(SECOND)),
+        (Some(beat(1, Vitals::default())), Some(SECOND)),
+        (None, Some(2 * SECOND)),
+    ] {
+        let Scene { mut census, .. } = Scene::new();
+        if let Some(beat) = beat {
+            census.hear(store, beat, 2 * SECOND);
+        }
+        assert_eq!(census.age(region, 3 * SECOND), age);
+        assert_eq!(census.leader(region, 3 * SECOND), age.is_none().then_some(store));
+
+        let leads = vec![Lead::new(region, 6, 0, 0)];
+        census.hear(StoreId(2), Beat { leads, ..Beat::default() }, 3 * SECOND);
+        assert_eq!(census.leader(region, 3 * SECOND), Some(StoreId(2)));
+    }
+}
+
+#[test]
+fn a_region_is_down_if_most_voters_are_silent_or_hang() {
+    let region = Region::first(&stores(&[1, 2, 3]));
+    let full = Vitals { is_disk_full: true, ..Vitals::default() };
+    let hung = Vitals { is_disk_hung: true, ..Vitals::default() };
+    for (second, is_down) in [(Some(full), false), (Some(hung), true), (None, true)] {
+        let Scene { mut census, .. } = Scene::new();
+        census.hear(StoreId(1), Beat::default(), TIMEOUT);
+        if let Some(vitals) = second {
+            census.hear(StoreId(2), beat(0, vitals), TIMEOUT);
+        }
+        assert_eq!(census.is_down(&region, TIMEOUT), is_down, "{second:?}");
     }
 }

@@ -1,11 +1,18 @@
 //! Tests that end in `_3c` have the names of TinyKV's.
 
+use std::time::Duration;
+
 use fastrand::Rng;
 
 use super::*;
 use crate::directory::Change;
 use crate::directory::tests::{Book, stores};
-use crate::service::context::census::StoreReport;
+use crate::service::context::beat::{Beat, Lead, StoreReport, Vitals};
+use crate::service::context::census::Census;
+use crate::service::coordinator::stores::{MOVES_MAX, NoRoom, SMALL_MOVES_MAX, Shortage};
+
+mod trouble;
+mod zones;
 
 const MIB: u64 = 1 << 20;
 const NOW: Duration = Duration::from_secs(1000);
@@ -15,8 +22,7 @@ const DEAD: Duration = Duration::from_secs(60);
 struct Cluster {
     book: Book,
     census: Census,
-    resting: BTreeSet<RegionId>,
-    began: Duration,
+    resting: Resting,
     added: u16,
 }
 
@@ -25,9 +31,10 @@ impl Cluster {
         let mut book = Book::new(count);
         book.first.replicas = replicas;
         let report = StoreReport { memory_max: 1 << 40, ..StoreReport::default() };
-        let stores = (1..=count).map(|id| (StoreId(id), (NOW, report.clone()))).collect();
-        let census = Census { stores, ..Census::default() };
-        Cluster { book, census, resting: BTreeSet::new(), began: Duration::ZERO, added: 0 }
+        let mut census = Census::new(SILENT);
+        census.began = Some(Duration::ZERO);
+        census.stores = (1..=count).map(|id| (StoreId(id), (NOW, report.clone()))).collect();
+        Cluster { book, census, resting: Resting::new(), added: 0 }
     }
 
     /// Returns a cluster whose stores already hold this many MiB, in regions that can't move.
@@ -46,7 +53,7 @@ impl Cluster {
         let region = if self.added == 0 { self.book.ids()[0] } else { self.book.split(&key) };
         self.added += 1;
 
-        let lead = Lead { region, term: 1, bytes, keys: 1, pending: Vec::new() };
+        let lead = Lead::new(region, 1, bytes, 1);
         self.census.regions.insert(region, (StoreId(on[0]), lead));
         self.put(region, on, false);
         region
@@ -85,16 +92,13 @@ impl Cluster {
             directory: &self.book.directory,
             first: &self.book.first,
             census: &self.census,
-            resting: &self.resting,
-            began: self.began,
             now: NOW,
-            silent_after: SILENT,
             dead_after: DEAD,
         }
     }
 
     fn orders(&self) -> Vec<Order> {
-        plan(&self.survey())
+        plan(&self.survey(), &self.resting)
     }
 
     /// Returns the new plans, each with its stores in ascending order.
@@ -116,6 +120,13 @@ impl Cluster {
                     self.book.must(&Change::Place { region, plan, stores, is_by_hand: false });
                 }
                 Order::Transfer { region, to } => self.lead(region).0 = to,
+                Order::MoveVote { from, to } => {
+                    let [from, to] =
+                        [from, to].map(|store| self.book.first.peer_on(store).unwrap().id);
+                    let voters = &mut self.book.first.conf.voters;
+                    voters.retain(|id| *id != from);
+                    voters.push(to);
+                }
                 Order::Merge(left, right) => {
                     self.lead(left).1.bytes += self.lead(right).1.bytes;
                     self.book.merge(right);
@@ -237,11 +248,9 @@ fn region_get_stores_info_3c() {
         cluster.add(&on, bytes);
     }
 
-    let survey = cluster.survey();
-    let mut planner = Planner::new(&survey);
-    cluster.book.ids().into_iter().for_each(|id| planner.count(&cluster.book.row(id)));
+    let stores = Stores::of(&cluster.survey());
     let expected = [(2, 103, 1), (3, 123, 2), (2, 120, 0), (2, 23, 0)];
-    for ((id, store), (regions, bytes, leaders)) in planner.stores.iter().zip(expected) {
+    for ((id, store), (regions, bytes, leaders)) in stores.0.iter().zip(expected) {
         assert_eq!(cluster.totals(id.0), (regions, bytes, leaders));
         assert_eq!((store.bytes, store.leaders), (bytes + regions * REGION_BYTES, leaders));
         assert_eq!(store.incoming, 0);
@@ -278,10 +287,10 @@ fn a_store_that_was_never_heard_is_silent_since_the_planner_began_to_listen() {
     let mut cluster = Cluster::new(4, 3);
     let region = cluster.add(&[1, 2, 3], MIB);
     cluster.census.stores.remove(&StoreId(3));
-    cluster.began = NOW - SILENT;
+    cluster.census.began = Some(NOW - SILENT);
     assert_eq!(cluster.plans(), []);
 
-    cluster.began = NOW - DEAD;
+    cluster.census.began = Some(NOW - DEAD);
     assert_eq!(cluster.plans(), [(region, vec![1, 2, 4])]);
 }
 
@@ -295,7 +304,7 @@ fn a_leaving_store_loses_its_regions_if_another_can_take_them() {
     assert_eq!(cluster.plans(), [(free, vec![1, 2, 4]), (by_hand, vec![1, 2])]);
 
     cluster.report(4).is_full = true;
-    assert_eq!(cluster.plans(), [(by_hand, vec![1, 2])]);
+    assert_eq!(cluster.plans(), [], "the removal could not end");
 }
 
 #[test]
@@ -393,7 +402,7 @@ fn a_leader_moves_to_a_store_that_leads_two_fewer() {
     assert_eq!(cluster.orders(), transfer(other, 2));
     cluster.silence(&[2], SILENT);
     assert_eq!(cluster.orders(), transfer(other, 3));
-    cluster.resting.insert(other);
+    cluster.resting.insert(other, None);
     assert_eq!(cluster.orders(), []);
 }
 

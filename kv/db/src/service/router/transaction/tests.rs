@@ -104,7 +104,7 @@ impl Model {
 
     fn begin(&mut self, request: &Request, running: &mut Option<Running>) -> Option<Answer> {
         let directory = self.many.directory();
-        let map = Map { directory: &directory, trusts_reservations: self.rng.bool() };
+        let map = Map(&directory);
         let only = if directory.has_begun() { map.only_region(&request.ops) } else { Some(FIRST) };
         if let Some(region) = only {
             let answer = self.many.run(region, request.clone());
@@ -139,6 +139,7 @@ impl Model {
 
         match next {
             Next::Ask(steps) => *asked = steps,
+            Next::Consent(_) => unreachable!("no merge is automatic here"),
             Next::Done(answer) => {
                 self.note(if transaction.is_ordered { "ordered" } else { "parallel" });
                 return Some(answer);
@@ -331,7 +332,7 @@ fn many_regions_fill_a_response_like_one() {
 fn transfer(rig: &mut Rig, asks: usize) -> Transaction {
     let request = Request::new(vec![Op::add("a", -1), Op::add("x", 1)]);
     let directory = rig.directory();
-    let shares = Map { directory: &directory, trusts_reservations: false }.cut(&request.ops, None);
+    let shares = Map(&directory).cut(&request.ops, None);
 
     let mut transaction = Transaction::new(request, Purpose::Request, shares);
     let mut next = transaction.step(Vec::new(), false);

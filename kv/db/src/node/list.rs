@@ -1,0 +1,68 @@
+//! The reply to `CTL STORES`.
+
+use std::fmt::Write as _;
+
+use raftstore::node::NodeHandle;
+use raftstore::{RegionId, StoreStatus};
+
+use crate::machine::KvMachine;
+use crate::machine::shared::Shared;
+use crate::service::{StoreHealth, Trouble};
+
+/// Returns a line for each store. The leader of the region knows the most.
+pub(super) fn list_stores(
+    node: &NodeHandle<KvMachine>,
+    shared: &Shared,
+    region: RegionId,
+    health: &[StoreHealth],
+) -> String {
+    let awaited = node.awaited_stores(region);
+    let is_split = shared.directory.read().region_count() > 1;
+
+    let line = |store: StoreStatus| {
+        let health = health.iter().find(|health| health.id == store.id);
+        let wait = match store.seen {
+            _ if store.is_leaving && health.is_some_and(|it| it.regions > 0) => {
+                " change_waits_for=regions"
+            }
+            _ if !awaited.contains(&store.id) => "",
+            Some((_, false)) => " change_waits_for=response",
+            _ => " change_waits_for=catch-up",
+        };
+        let text =
+            health.map_or_else(|| store.to_string(), |it| describe(store.clone(), it, is_split));
+        format!("{text}{wait}\n")
+    };
+    node.stores(region).into_iter().map(line).collect()
+}
+
+fn describe(mut store: StoreStatus, health: &StoreHealth, is_split: bool) -> String {
+    if let Some((behind, _)) = &mut store.seen {
+        *behind = behind.saturating_add(health.behind);
+    }
+    store.is_full |= health.trouble == Some(Trouble::DiskFull);
+    if store.seen.is_none() && health.trouble == Some(Trouble::Silent) {
+        store.is_connected = Some(false);
+    }
+
+    let mut line = store.to_string();
+    let mut add = |field: std::fmt::Arguments<'_>| _ = write!(line, " {field}");
+    if let Some(zone) = &health.zone {
+        add(format_args!("zone={zone}"));
+    }
+    if is_split {
+        add(format_args!("regions={}", health.regions));
+    }
+    match health.memory.filter(|_| is_split) {
+        Some((used, u64::MAX)) => add(format_args!("memory={used}")),
+        Some((used, max)) => add(format_args!("memory={used}/{max}")),
+        None => {}
+    }
+    if let Some(trouble) = health.trouble.filter(|it| *it != Trouble::Silent) {
+        add(format_args!("trouble={}", trouble.name()));
+    }
+    if let Some(shortage) = &health.shortage {
+        add(format_args!("{shortage}"));
+    }
+    line
+}

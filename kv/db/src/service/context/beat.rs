@@ -1,0 +1,216 @@
+//! What a store tells all others about itself, and about the regions that it leads.
+//!
+//! Each store sends a [`Beat`] about twice per second, once the cluster has a directory or
+//! [`HEALTH_VERSION`]. It travels as a notice, in which a list has its length before it:
+//!
+//! | since | fields |
+//! |---|---|
+//! | version 5 | the byte 2; `start`, `memory_max`, `is_full`, `transferred`; for each lead, its fields up to `pending` |
+//! | version 7 | the [`Vitals`]; for each lead, `private_bytes` and `behind`; `resigned`; `reports` |
+
+use bytes::Bytes;
+use raft::Term;
+use raftstore::codec::{self, CodecError, Reader};
+use raftstore::{RegionId, StoreId};
+
+use crate::directory::{Change, HEALTH_VERSION};
+
+const BEAT: u8 = 2;
+const WHAT: &str = "beat";
+
+/// A region as its leader sees it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Lead {
+    pub(crate) region: RegionId,
+    pub(crate) term: Term,
+    pub(crate) bytes: u64,
+    pub(crate) keys: u64,
+    /// The members that don't respond, have no data yet, or lag.
+    pub(crate) pending: Vec<StoreId>,
+    /// The size of its sessions and its ledger.
+    pub(crate) private_bytes: u64,
+    /// The members that lack entries, and how many.
+    pub(crate) behind: Vec<(StoreId, u64)>,
+}
+
+impl Lead {
+    pub(crate) fn new(region: RegionId, term: Term, bytes: u64, keys: u64) -> Lead {
+        let (pending, behind) = (Vec::new(), Vec::new());
+        Lead { region, term, bytes, keys, pending, private_bytes: 0, behind }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct StoreReport {
+    /// Different on each start of the store.
+    pub(crate) start: u64,
+    pub(crate) memory_max: u64,
+    /// It has exceeded `memory_max`.
+    pub(crate) is_full: bool,
+    /// Regions whose leaders were recently chosen through this store.
+    pub(crate) transferred: Vec<RegionId>,
+    pub(crate) vitals: Vitals,
+}
+
+/// A store of an earlier version seems to have the default: no trouble, and nothing in its memory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Vitals {
+    pub(crate) memory_used: u64,
+    /// How much of that its regions account for, as the planner weighs them.
+    pub(crate) weight: u64,
+    /// Counts the steps of its wall clock.
+    pub(crate) clock_steps: u64,
+    pub(crate) is_disk_full: bool,
+    pub(crate) is_disk_hung: bool,
+    /// `None` if there is plenty.
+    pub(crate) disk_room: Option<u64>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Beat {
+    pub(crate) store: StoreReport,
+    /// Those that may have changed since the last beat, and some of the others.
+    pub(crate) leads: Vec<Lead>,
+    /// Regions that the store has led in this term, and of which it knows no leader now.
+    pub(crate) resigned: Vec<(RegionId, Term)>,
+    /// Each is a [`Change::Report`] that the directory has yet to accept.
+    pub(crate) reports: Vec<Change>,
+}
+
+impl Beat {
+    pub(crate) fn is_beat(notice: &[u8]) -> bool {
+        notice.first() == Some(&BEAT)
+    }
+
+    /// Encodes what a cluster with this version understands.
+    pub(crate) fn encode(&self, version: u32) -> Bytes {
+        let mut out = vec![BEAT];
+        let StoreReport { start, memory_max, is_full, transferred, vitals } = &self.store;
+        put(&mut out, [*start, *memory_max, u64::from(*is_full)]);
+        put_list(&mut out, transferred, |out, region| put(out, [region.0]));
+        put_list(&mut out, &self.leads, |out, lead| {
+            put(out, [lead.region.0, lead.term, lead.bytes, lead.keys]);
+            put_list(out, &lead.pending, |out, store| put(out, [store.0]));
+        });
+        if version < HEALTH_VERSION {
+            return out.into();
+        }
+
+        put(&mut out, [vitals.memory_used, vitals.weight, vitals.clock_steps]);
+        put(&mut out, [vitals.is_disk_full, vitals.is_disk_hung].map(u64::from));
+        put(&mut out, [vitals.disk_room.unwrap_or(u64::MAX)]);
+        for lead in &self.leads {
+            put(&mut out, [lead.private_bytes]);
+            put_list(&mut out, &lead.behind, |out, (store, entries)| put(out, [store.0, *entries]));
+        }
+        put_list(&mut out, &self.resigned, |out, (region, term)| put(out, [region.0, *term]));
+        put_list(&mut out, &self.reports, |out, report| report.put(out));
+        out.into()
+    }
+
+    pub(crate) fn decode(notice: &[u8]) -> Result<Beat, CodecError> {
+        let from = &mut Reader::new(notice);
+        from.u8(WHAT)?;
+        let store = StoreReport {
+            start: from.number(WHAT)?,
+            memory_max: from.number(WHAT)?,
+            is_full: from.flag(WHAT)?,
+            transferred: list(from, |from| from.number(WHAT).map(RegionId))?,
+            vitals: Vitals::default(),
+        };
+        let leads = list(from, |from| {
+            let (region, term) = (RegionId(from.number(WHAT)?), from.number(WHAT)?);
+            let lead = Lead::new(region, term, from.number(WHAT)?, from.number(WHAT)?);
+            Ok(Lead { pending: list(from, |from| from.number(WHAT).map(StoreId))?, ..lead })
+        })?;
+        let mut beat = Beat { store, leads, ..Beat::default() };
+        if from.rest().is_empty() {
+            return Ok(beat);
+        }
+
+        beat.store.vitals = Vitals {
+            memory_used: from.number(WHAT)?,
+            weight: from.number(WHAT)?,
+            clock_steps: from.number(WHAT)?,
+            is_disk_full: from.flag(WHAT)?,
+            is_disk_hung: from.flag(WHAT)?,
+            disk_room: Some(from.number(WHAT)?).filter(|room| *room != u64::MAX),
+        };
+        for lead in &mut beat.leads {
+            lead.private_bytes = from.number(WHAT)?;
+            lead.behind = list(from, |from| Ok((StoreId(from.number(WHAT)?), from.number(WHAT)?)))?;
+        }
+        beat.resigned = list(from, |from| Ok((RegionId(from.number(WHAT)?), from.number(WHAT)?)))?;
+        beat.reports = list(from, Change::read)?;
+        from.end(WHAT)?;
+        Ok(beat)
+    }
+}
+
+fn put<const N: usize>(out: &mut Vec<u8>, numbers: [u64; N]) {
+    numbers.into_iter().for_each(|number| codec::put_number(out, number));
+}
+
+fn put_list<T>(out: &mut Vec<u8>, items: &[T], put_item: impl Fn(&mut Vec<u8>, &T)) {
+    put(out, [items.len() as u64]);
+    items.iter().for_each(|item| put_item(out, item));
+}
+
+fn list<T>(
+    from: &mut Reader<'_>,
+    item: impl Fn(&mut Reader<'_>) -> Result<T, CodecError>,
+) -> Result<Vec<T>, CodecError> {
+    (0..from.count(1, WHAT)?).map(|_| item(from)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use raftstore::Region;
+
+    use super::*;
+    use crate::directory::tests::{damage, stores};
+
+    /// Returns a beat that has only what version 6 can carry.
+    fn old_beat() -> Beat {
+        let transferred = vec![RegionId(4)];
+        let store =
+            StoreReport { start: 9, memory_max: 8, is_full: true, transferred, ..<_>::default() };
+        let lead = Lead { pending: stores(&[2, 3]), ..Lead::new(RegionId(7), 5, 100, 6) };
+        Beat { store, leads: vec![lead], ..Beat::default() }
+    }
+
+    fn new_beat() -> Beat {
+        let mut beat = old_beat();
+        beat.store.vitals = Vitals {
+            memory_used: 1 << 40,
+            weight: 300,
+            clock_steps: 2,
+            is_disk_full: true,
+            is_disk_hung: false,
+            disk_room: Some(0),
+        };
+        (beat.leads[0].private_bytes, beat.leads[0].behind) = (40, vec![(StoreId(2), 70_000)]);
+        beat.resigned = vec![(RegionId(8), 3)];
+        let region = Box::new(Region::first(&stores(&[1])));
+        beat.reports = vec![Change::Report { region, plan: 1, last_child: RegionId(9) }];
+        beat
+    }
+
+    #[test]
+    fn older_stores_get_the_bytes_that_they_send() {
+        let bytes = [2, 9, 8, 1, 1, 4, 1, 7, 5, 100, 6, 2, 2, 3];
+        assert_eq!(new_beat().encode(HEALTH_VERSION - 1), bytes[..]);
+        assert_eq!(Beat::decode(&bytes), Ok(old_beat()));
+        damage(&bytes, |bytes| Beat::decode(bytes).is_ok());
+    }
+
+    #[test]
+    fn beats_survive_their_encoding_and_damage_is_harmless() {
+        for beat in [Beat::default(), new_beat()] {
+            let (bytes, old) = (beat.encode(HEALTH_VERSION), beat.encode(HEALTH_VERSION - 1));
+            assert!(Beat::is_beat(&bytes));
+            assert_eq!(Beat::decode(&bytes), Ok(beat));
+            damage(&bytes, |bytes| bytes != old && Beat::decode(bytes).is_ok());
+        }
+    }
+}

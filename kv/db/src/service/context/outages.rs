@@ -1,0 +1,92 @@
+//! Finds regions while the first one is down, and says which region a request has waited for.
+
+use std::fmt::Write as _;
+
+use raftstore::{Region, RegionId, StoreId};
+
+use super::Context;
+use crate::directory::{Change, Directory};
+
+/// An error shows at most this much of the key at which a region starts or ends.
+const BOUND_BYTES_SHOWN: usize = 64;
+
+/// A copy of the directory, with the splits and merges that it has yet to hear of.
+#[derive(Debug)]
+pub(crate) struct Amended {
+    /// Of the original, see [`Shared::directory_changes`](crate::machine::shared::Shared::directory_changes).
+    changes: u64,
+    directory: Directory,
+}
+
+impl Context {
+    /// Applies the reports in the beats to a copy of the directory, if that still lacks any.
+    pub(crate) fn amend_directory(&self, first: &Region) {
+        let directory = self.shared.directory.read();
+        let is_news = |report: &Change| {
+            let Change::Report { region, plan, .. } = report else { return false };
+            directory.row(region.id).is_some_and(|row| row.is_older_than(region.epoch, *plan))
+        };
+        let mut census = self.census().lock();
+        census.reports.retain(|_, report| is_news(report));
+        let reports: Vec<Change> = census.reports.values().cloned().collect();
+        drop(census);
+
+        let amended = (!reports.is_empty()).then(|| {
+            let mut copy = directory.clone();
+            // A report fails if another has merged its region away.
+            reports.iter().for_each(|report| drop(copy.apply(report, first)));
+            Amended { changes: self.shared.directory_changes(), directory: copy }
+        });
+        *self.amended.write() = amended;
+    }
+
+    /// Looks at the latest regions that this store knows. Only routing and reports may rely on them.
+    pub(crate) fn with_latest<R>(&self, look: impl FnOnce(&Directory) -> R) -> R {
+        let directory = self.shared.directory.read();
+        match &*self.amended.read() {
+            Some(it) if it.changes == self.shared.directory_changes() => look(&it.directory),
+            _ => look(&directory),
+        }
+    }
+
+    /// Returns the first of these regions that is [down](super::census::Census::is_down).
+    pub(crate) fn find_down(&self, regions: impl IntoIterator<Item = RegionId>) -> Option<Region> {
+        let (directory, now) = (self.shared.directory.read(), self.now());
+        let census = self.census().lock();
+        let if_down = |region: &Region| census.is_down(region, now).then(|| region.clone());
+        regions.into_iter().find_map(|id| match id {
+            // Its row has no members.
+            RegionId::FIRST => if_down(&self.host.status(id)?.region),
+            _ => if_down(&directory.row(id)?.region),
+        })
+    }
+
+    /// Returns a sentence about the first of these regions that is down.
+    pub(crate) fn explain(&self, regions: impl IntoIterator<Item = RegionId>) -> Option<String> {
+        let region = self.find_down(regions)?;
+        let (start, end) = (bound(&region.start_key, "start"), bound(&region.end_key, "end"));
+        let mut text = format!("Region {} (from {start} to {end}) ", region.id);
+
+        let (census, now) = (self.census().lock(), self.now());
+        let (mut voters, mut awaited): (Vec<StoreId>, Vec<StoreId>) =
+            region.voters().partition(|store| census.responds(*store, now));
+        let (words, stores) = match awaited.len() {
+            0 => ("has no leader among stores", &mut voters),
+            1 => ("waits for store", &mut awaited),
+            _ => ("waits for stores", &mut awaited),
+        };
+
+        stores.sort_unstable();
+        let stores: Vec<String> = stores.iter().map(StoreId::to_string).collect();
+        let _ = write!(text, "{words} {}", stores.join(", "));
+        Some(text)
+    }
+}
+
+fn bound(key: &[u8], side: &str) -> String {
+    match key.split_at_checked(BOUND_BYTES_SHOWN) {
+        _ if key.is_empty() => format!("the {side}"),
+        Some((shown, [_, ..])) => format!("\"{}\"...", shown.escape_ascii()),
+        _ => format!("\"{}\"", key.escape_ascii()),
+    }
+}

@@ -1,0 +1,176 @@
+//! What a store tells operators about the cluster. It is true, or marked as old.
+
+use std::time::Duration;
+
+use raftstore::store::RegionStatus;
+use raftstore::{Region, RegionId, StoreId};
+
+use super::KvService;
+use crate::command::Cf;
+use crate::directory::{Directory, Zone};
+use crate::service::context::census::{Census, Trouble};
+use crate::service::coordinator::planner;
+use crate::service::coordinator::stores::{Shortage, Stores};
+
+/// A region as one store knows it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RegionInfo {
+    /// With the members that its leader has last reported.
+    pub region: Region,
+    /// The stores that should have it. They differ from its members during a move.
+    pub wanted: Vec<StoreId>,
+    /// `None` if it has none, or none that this store hears. Like the following fields, this is a
+    /// hint that may be two seconds old.
+    pub leader: Option<StoreId>,
+    /// The memory that its keys and values take.
+    pub bytes: Option<u64>,
+    pub keys: Option<u64>,
+    /// Members that don't respond, have no data yet, or lag.
+    pub pending: Vec<StoreId>,
+    /// Set if the range, the members or the size may be outdated: for this long, the region has had
+    /// no leader, or this store has been unable to follow the directory.
+    pub age: Option<Duration>,
+    /// Of the voters, in the order of their stores. Empty if no store has a zone.
+    pub zones: Vec<Option<Zone>>,
+    /// A zone with several voters, if the others are no majority, or if another zone has none.
+    pub crowded: Option<Zone>,
+}
+
+impl RegionInfo {
+    pub(crate) fn new(region: Region, wanted: Vec<StoreId>) -> RegionInfo {
+        RegionInfo {
+            region,
+            wanted,
+            leader: None,
+            bytes: None,
+            keys: None,
+            pending: Vec::new(),
+            age: None,
+            zones: Vec::new(),
+            crowded: None,
+        }
+    }
+}
+
+/// A store as another one knows it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StoreHealth {
+    pub id: StoreId,
+    pub zone: Option<Zone>,
+    pub trouble: Option<Trouble>,
+    /// The memory that it uses, and its limit. `None` if it is silent, or too old to tell.
+    pub memory: Option<(u64, u64)>,
+    /// The entries that it lacks in regions other than the first.
+    pub behind: u64,
+    /// The regions other than the first that name it.
+    pub regions: usize,
+    /// What keeps a store that is leaving or dead from losing its regions. For any other, what it
+    /// lacks for a replica or a split that is due.
+    pub shortage: Option<Shortage>,
+}
+
+impl KvService {
+    /// Returns all regions in the order of their keys, according to this store's directory.
+    #[must_use]
+    pub fn regions(&self) -> Vec<RegionInfo> {
+        let Some(first) = self.host().status(RegionId::FIRST) else { return Vec::new() };
+        let size = self.context.with_data(RegionId::FIRST, |data| {
+            (Some(data.client_bytes()), Some(data.count(Cf::Default, b"", b"")))
+        });
+        let staying = first.region.peers.iter().filter(|peer| !peer.is_leaving);
+        let staying: Vec<StoreId> = staying.map(|peer| peer.store).collect();
+
+        self.context.with_latest(|directory| {
+            let census = self.context.census().lock();
+            let describe = |info| self.describe(info, &staying, directory, &census);
+
+            let mut head = describe(RegionInfo::new(Region::clone(&first.region), staying.clone()));
+            (head.leader, (head.bytes, head.keys)) = (first.leader, size);
+            // The status is only updated on each tick, so it may not show the first split yet.
+            if let Some(row) = directory.row(RegionId::FIRST) {
+                head.region.end_key.clone_from(&row.region.end_key);
+            }
+
+            let rows = directory.live().skip(1);
+            let rest = rows.map(|row| RegionInfo::new(row.region.clone(), row.wanted().collect()));
+            std::iter::once(head).chain(rest.map(describe)).collect()
+        })
+    }
+
+    fn describe(
+        &self,
+        info: RegionInfo,
+        stores: &[StoreId],
+        directory: &Directory,
+        census: &Census,
+    ) -> RegionInfo {
+        let (region, zones, now) = (&info.region, &directory.zones, self.context.now());
+        let news = census.regions.get(&region.id).map(|(_, lead)| lead);
+        let is_pending = |store: &StoreId| {
+            !census.responds(*store, now) || census.is_pending(*store, region.id, now)
+        };
+
+        let mut voters: Vec<StoreId> = region.voters().collect();
+        voters.sort_unstable();
+        let zoned = voters.iter().filter(|_| !zones.stores.is_empty());
+        RegionInfo {
+            leader: leader_of(region, census, now),
+            bytes: news.map(|lead| lead.bytes),
+            keys: news.map(|lead| lead.keys),
+            pending: region.peers.iter().map(|peer| peer.store).filter(is_pending).collect(),
+            age: census.age(region.id, now).max(census.outage(self.context.store(), now)),
+            zones: zoned.map(|store| zones.of(*store).cloned()).collect(),
+            crowded: zones.crowded(&voters, stores).cloned(),
+            ..info
+        }
+    }
+
+    /// Returns all stores, ordered by id. There are none while the stores send no beats, because
+    /// some are too old and there is only one region.
+    #[must_use]
+    pub fn stores(&self) -> Vec<StoreHealth> {
+        let Some(first) = self.host().status(RegionId::FIRST) else { return Vec::new() };
+        self.survey(&first.region, |survey| {
+            let (directory, census) = (survey.directory, survey.census);
+            let mut shortages = planner::shortages(survey);
+
+            let stores = Stores::of(survey).0.into_iter().filter(|_| census.began.is_some());
+            let stores = stores.map(|(id, store)| {
+                let report = census.report(id).filter(|_| !census.is_silent(id, survey.now));
+                let memory = report.map(|report| (report.vitals.memory_used, report.memory_max));
+                StoreHealth {
+                    id,
+                    zone: directory.zones.of(id).cloned(),
+                    trouble: store.trouble,
+                    memory: memory.filter(|(used, _)| *used > 0),
+                    behind: store.behind,
+                    regions: directory.peers_on(id),
+                    shortage: shortages.remove(&id),
+                }
+            });
+            stores.collect()
+        })
+    }
+
+    /// Returns whether this store hears a leader of the first region, or of most regions. If not,
+    /// its clients are better off with another store.
+    #[must_use]
+    pub fn is_in_touch(&self) -> bool {
+        let first = self.host().status(RegionId::FIRST);
+        if matches!(first, Some(RegionStatus { leader: Some(_), .. })) {
+            return true;
+        }
+
+        let (directory, now) = (self.context.shared.directory.read(), self.context.now());
+        let census = self.context.census().lock();
+        let led = directory.live().skip(1).filter_map(|row| leader_of(&row.region, &census, now));
+        2 * led.count() > directory.region_count()
+    }
+}
+
+/// A leader that has lost its majority may not have noticed yet.
+fn leader_of(region: &Region, census: &Census, now: Duration) -> Option<StoreId> {
+    census.leader(region.id, now).filter(|_| census.has_majority(region, now))
+}

@@ -61,9 +61,10 @@ use raftstore::transport::tls::Tls;
 use raftstore::wal::WalOptions;
 
 use self::backend::StoreBackend;
+use crate::http::Page;
 use crate::machine::{CheckpointOptions, KvMachine};
 use crate::memory;
-use crate::metrics::Figures;
+use crate::metrics::{ClusterView, Figures};
 use crate::server::{ClientLoad, RedisOptions, RedisServer, Stopper};
 use crate::service::KvService;
 pub use crate::service::Reads;
@@ -205,7 +206,7 @@ impl RunningStore {
         *self.backend.advertised.lock() = Some(address.to_owned());
     }
 
-    /// Returns all metrics, even if the store has failed.
+    /// Returns the metrics of this store, even if it has failed.
     #[must_use]
     pub fn figures(&self) -> Figures {
         let (node, store) = (self.node(), &self.backend.node);
@@ -223,6 +224,19 @@ impl RunningStore {
             client_bytes: self.clients.bytes.load(Ordering::Relaxed),
             links: node.links(),
             recovery: store.recovery(),
+        }
+    }
+
+    /// Returns the page at this path of the port for metrics. Unlike in [`Figures::page`],
+    /// `/metrics` and `/ready` cover all regions and stores of the cluster.
+    #[must_use]
+    pub fn page(&self, path: &str) -> Option<Page> {
+        let figures = self.figures();
+        let cluster = || ClusterView::of(self.service());
+        match path {
+            "/metrics" => Some(Page::Text(figures.to_text() + &cluster().to_text())),
+            "/ready" if !figures.node.is_failed => Some(cluster().readiness()),
+            _ => figures.page(path),
         }
     }
 

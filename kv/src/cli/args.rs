@@ -23,7 +23,7 @@ use super::wal::WalArgs;
 use crate::bench::{BenchOptions, REGIONS_MAX, Sync};
 use crate::compat::args::explain_removed;
 use crate::options::{self, ConnectArgs};
-use crate::service::Reads;
+use crate::service::{Reads, Zone};
 use crate::text;
 
 /// A replicated key-value store for Redis clients.
@@ -164,6 +164,7 @@ pub(super) struct Invocation {
     pub(super) command: CliCommand,
     pub(super) wal: Option<WriteRoute>,
     pub(super) advertise_clients: Option<String>,
+    pub(super) zone: Option<Zone>,
     /// For `bench --addr`.
     pub(super) connect: ConnectArgs,
     /// Only for `bench`.
@@ -183,6 +184,7 @@ impl From<CliCommand> for Invocation {
             command,
             wal: None,
             advertise_clients: None,
+            zone: None,
             connect: ConnectArgs::default(),
             regions: None,
             cluster_id: None,
@@ -209,6 +211,11 @@ pub(super) fn program() -> clap::Command {
         "Address that Sentinel clients are sent to, if different from --listen, e.g. behind a \
          mapped port",
     );
+    let zone = Arg::new("zone").long("zone").env("RAFTKV_ZONE").value_name("NAME");
+    let zone = zone.value_parser(value_parser!(Zone)).help(
+        "Name of the rack or data center that this store can fail with. The voters of each region \
+         are spread over as many zones as possible",
+    );
 
     let regions = Arg::new("regions").long("regions").value_name("N").conflicts_with("addr");
     let regions = regions.value_parser(value_parser!(u16).range(1..=i64::from(REGIONS_MAX))).help(
@@ -231,7 +238,7 @@ pub(super) fn program() -> clap::Command {
         "cluster" => command.arg(&served).arg(&unset),
         "restore" => command.args(&for_restore),
         "recover" => command.args(SalvageArgs::declare()),
-        "server" => command.arg(&served).arg(&advertised).arg(&unset),
+        "server" => command.arg(&served).arg(&advertised).arg(&zone).arg(&unset),
         "bench" => command
             .arg(wal.clone().conflicts_with("addr"))
             .arg(&regions)
@@ -286,6 +293,7 @@ impl Invocation {
             return Err(conflict(name, "--sync never only works with --wal written".to_owned()));
         }
         let advertise_clients = own.try_get_one("advertise_clients").ok().flatten().cloned();
+        let zone = own.try_get_one("zone").ok().flatten().cloned();
         let connect = match &command {
             CliCommand::Bench(bench) => bench_connect(bench, own)?,
             _ => ConnectArgs::default(),
@@ -298,6 +306,7 @@ impl Invocation {
             command,
             wal,
             advertise_clients,
+            zone,
             connect,
             regions,
             changes,

@@ -87,6 +87,8 @@ pub(super) fn run(data: &Path, invocation: Invocation) -> Result<(), RunError> {
     // directories are created after an error.
     let together = if is_restart { starts.len() } else { 1 };
     let running = start_stores(starts, together, stores.len())?;
+    // Stores in one process fail together, whatever zones they had on their own.
+    running.iter().for_each(|store| store.service().set_zone(None));
     running.iter().for_each(|store| remember(store, &notes[&store.store()]));
     // The port of a store that doesn't run is closed, or it would pass for healthy.
     let mut ids = stores.iter();

@@ -1,8 +1,10 @@
 //! `raftkv ctl` passes its arguments to a store as a `CTL` command, and prints the reply.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use super::output::{remark, say};
+use super::shortage;
 use crate::client::connection::{AdminConnection, AskError};
 use crate::options::{self, ConnectArgs};
 use crate::server::CTL_HELP;
@@ -65,15 +67,15 @@ pub(crate) fn run(args: &CtlArgs) -> Result<(), AskError> {
         let (line, own_line) = (format!("id={store} "), format!("store:{store}"));
         let is_own = text(&own).lines().any(|line| line.trim_end() == own_line);
         let began = Instant::now();
-        let mut has_explained = false;
+        let mut explained = BTreeSet::new();
         loop {
             match connection.ask(&["CTL", "STORES"]) {
                 Ok(stores) if !text(&stores).lines().any(|other| other.starts_with(&line)) => break,
                 // It was this very store that we removed, and it has stopped.
                 Err(AskError::Lost { .. }) if is_own => break,
                 Err(error) if !error.is_passing() => return Err(error),
-                Ok(stores) if !has_explained && began.elapsed() > EXPLAIN_AFTER => {
-                    has_explained = explain(&stores, &[RESPONSE, CATCH_UP, REGIONS]);
+                Ok(stores) if began.elapsed() > EXPLAIN_AFTER => {
+                    explain(&stores, &[RESPONSE, CATCH_UP, REGIONS], &mut explained);
                 }
                 _ => {}
             }
@@ -88,9 +90,9 @@ pub(crate) fn run(args: &CtlArgs) -> Result<(), AskError> {
         };
         if is_spreading {
             suggest_fewer_replicas(&own, &stores);
-        } else {
-            explain(&stores, &[RESPONSE, REGIONS]);
         }
+        let reasons: &[Reason] = if is_spreading { &[] } else { &[RESPONSE, REGIONS] };
+        explain(&stores, reasons, &mut BTreeSet::new());
     }
     say(&text(&reply));
     Ok(())
@@ -116,19 +118,25 @@ fn stores_after(connection: &mut AdminConnection, words: &[&str]) -> Result<Vec<
     }
 }
 
-/// Prints the stores in a reply to `CTL STORES` that hold up a change for one of these reasons.
-/// Returns whether there are any.
-fn explain(stores: &[u8], reasons: &[Reason]) -> bool {
-    let mut has_explained = false;
+/// Prints the stores in a reply to `CTL STORES` that hold up a change for one of these reasons, and
+/// those with a shortage. `explained` has the stores and causes that were printed before.
+fn explain(stores: &[u8], reasons: &[Reason], explained: &mut BTreeSet<(String, &'static str)>) {
     for line in text(stores).lines() {
+        let id = line.split(' ').next().unwrap_or_default();
+        let mut is_new = |cause| explained.insert((id.to_owned(), cause));
+
         if let Some((store, reason)) = line.split_once(" change_waits_for=")
             && let Some((_, event)) = reasons.iter().find(|(known, _)| *known == reason)
+            && is_new(*event)
         {
             remark(&format!("the change waits until {event}: {store}"));
-            has_explained = true;
+        }
+        if let Some((kind, sentence)) = shortage::explain(line)
+            && is_new(kind)
+        {
+            remark(&sentence);
         }
     }
-    has_explained
 }
 
 /// Points out that splits add no capacity while every store has every region, as in a new cluster.

@@ -46,6 +46,7 @@ mod salvage;
 mod saved;
 mod serve;
 mod server;
+mod shortage;
 mod supervise;
 mod system;
 mod variables;

@@ -17,11 +17,12 @@ use super::variables::flag;
 use crate::text::one_line;
 
 /// All options of `server` and `cluster`, except those that say which store this is.
-pub(super) const REMEMBERED: [&str; 16] = [
+pub(super) const REMEMBERED: [&str; 17] = [
     "listen",
     "listen-peers",
     "advertise",
     "advertise-clients",
+    "zone",
     "port",
     "max-clients",
     "max-memory",
@@ -124,9 +125,9 @@ impl SavedSettings {
 
     /// Takes the options of another store in this process, but keeps what describes this one.
     pub(super) fn with_options_of(mut self, other: &SavedSettings) -> SavedSettings {
-        let is_shared = |name: &str| {
-            REMEMBERED.contains(&name) && !BOUND.contains(&name) && !name.starts_with("advertise")
-        };
+        let is_own =
+            |name: &str| BOUND.contains(&name) || name.starts_with("advertise") || name == "zone";
+        let is_shared = |name: &str| REMEMBERED.contains(&name) && !is_own(name);
         self.0.retain(|name, _| !is_shared(name));
         self.0.extend(other.0.clone().into_iter().filter(|(name, _)| is_shared(name)));
         self
@@ -250,6 +251,16 @@ mod tests {
         runs_as(&["--tls /t", "--no-tls", ""], "");
         runs_as(&["--password-file /p", "--no-password", ""], "--no-password");
         runs_as(&["--no-password", "--password-file /p", "--unset password-file"], "");
+    }
+
+    #[test]
+    fn a_zone_is_remembered_and_belongs_to_one_store() {
+        let zone = |starts: &[&str]| after(starts.iter().copied().map(parse)).zone;
+        assert_eq!(zone(&["--zone a", "--zone b.1", ""]), "b.1".parse().ok());
+        assert_eq!(zone(&["--zone a", "--unset zone", ""]), None);
+
+        let [own, other] = ["zone=a\n", "log=off\nzone=b\n"].map(SavedSettings::parse);
+        assert_eq!(own.with_options_of(&other).to_string(), "log=off\nzone=a\n");
     }
 
     #[test]

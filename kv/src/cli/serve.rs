@@ -122,7 +122,7 @@ impl Probes {
             let store = Arc::new(OnceLock::<Arc<RunningStore>>::new());
             let shown = Arc::clone(&store);
             let pages = move |path: &str| match shown.get() {
-                Some(store) => store.figures().page(path),
+                Some(store) => store.page(path),
                 None => page_while_starting(path),
             };
             let endpoint = Endpoint::start(listener, "metrics", EndpointLimits::default(), pages)?;

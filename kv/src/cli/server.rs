@@ -73,7 +73,8 @@ pub(super) fn run(data: &Path, invocation: Invocation) -> Result<(), RunError> {
     check_store(data)?;
     let known = record(data)?;
     let mut note = SavedSettings::parse(known.as_ref().map_or("", |record| &record.note));
-    let Invocation { command, wal, advertise_clients, changes, .. } = note.resume(invocation)?;
+    let Invocation { command, wal, advertise_clients, zone, changes, .. } =
+        note.resume(invocation)?;
     let CliCommand::Server(args) = &command else { unreachable!("`resume` keeps the command") };
     let serve = &args.serve;
     let server = serve.options()?;
@@ -111,6 +112,7 @@ pub(super) fn run(data: &Path, invocation: Invocation) -> Result<(), RunError> {
     options.set_election_timeout(serve.election_timeout);
     options.server.clients_max = system::clients_for(options.server.clients_max, 1);
     let running = [Arc::new(RunningStore::start(options, Arc::new(transport), clients)?)];
+    running[0].service().set_zone(zone);
     let named = note.get("listen").filter(|listen| has_host_name(listen));
     if let Some(address) = advertise_clients.as_deref().or(named) {
         running[0].advertise(address);

@@ -1,7 +1,8 @@
 //! Metrics for Prometheus, with the same names as in etcd where possible.
 //!
 //! ```text
-//!  node, state machine ─► Figures ─► text ─► http ─► GET /metrics
+//!  node, state machine ─► Figures ─────┬─► text ─► http ─► GET /metrics
+//!  service ─────────────► ClusterView ─┘
 //! ```
 //!
 //! The store counts all of this anyway ([`raftstore::node::metrics`]), and the values are only read
@@ -16,6 +17,8 @@
 //!
 //! The metrics themselves are at the end of this file, and the HTTP server is in [`crate::http`].
 
+mod cluster;
+
 use std::fmt::{Display, Write as _};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -25,7 +28,9 @@ use raftstore::StoreId;
 use raftstore::node::metrics::{HistogramView, NodeMetrics};
 use raftstore::store::RegionStatus;
 
+pub(crate) use self::cluster::ClusterView;
 use crate::http::Page;
+use crate::server::is_moving;
 
 /// The raw values behind the metrics.
 #[derive(Clone, Debug)]
@@ -54,8 +59,8 @@ impl Figures {
     }
 
     /// Returns the page at this path. `/health` fails if the store must be restarted, and `/ready`
-    /// also fails if the first region has no leader. Any other region is as unavailable on all other
-    /// stores, so it doesn't count.
+    /// also fails if the first region has no leader. These figures only describe one store, so the
+    /// program serves [`RunningStore::page`](crate::store::RunningStore::page) instead.
     #[must_use]
     pub fn page(&self, path: &str) -> Option<Page> {
         let leaderless = first(self).filter(|region| region.leader.is_none());
@@ -96,11 +101,11 @@ impl MetricKind {
     }
 }
 
-pub(super) struct Metric {
+pub(super) struct Metric<From> {
     pub(super) name: &'static str,
     pub(super) kind: MetricKind,
     pub(super) help: &'static str,
-    pub(super) samples: fn(&Figures, &mut Samples<'_>),
+    pub(super) samples: fn(&From, &mut Samples<'_>),
 }
 
 /// Writes the values of one metric.
@@ -137,7 +142,7 @@ impl Samples<'_> {
     }
 }
 
-pub(super) fn page(metrics: &[Metric], figures: &Figures) -> String {
+pub(super) fn page<From>(metrics: &[Metric<From>], figures: &From) -> String {
     let mut text = String::with_capacity(32 << 10);
     for Metric { name, kind, help, samples } in metrics {
         let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {}", kind.name());
@@ -183,6 +188,16 @@ macro_rules! samples {
             }
         }
     };
+    (stores |$store:ident| $value:expr) => {
+        |from, to| {
+            for $store in &from.stores {
+                to.labelled("store", $store.id, $value);
+            }
+        }
+    };
+    (troubles |$from:ident| $stores:expr) => {
+        |$from, to| cluster::troubles(&$stores, to)
+    };
     (first |$region:ident| $value:expr) => {
         |from, to| {
             if let Some($region) = first(from) {
@@ -199,11 +214,11 @@ macro_rules! samples {
     };
 }
 
-/// Defines all metrics. We use nanoseconds here, but report times in seconds. Note that some values
+/// Defines a list of metrics. We use nanoseconds here, but report times in seconds. Note that some values
 /// are only updated on each tick.
 macro_rules! metrics {
-    ($($kind:ident $name:literal $help:literal $($how:ident $($label:literal)?)? |$from:ident| $value:expr;)*) => {
-        pub(super) const METRICS: &[Metric] = &[$(Metric {
+    ($list:ident of $source:ty: $($kind:ident $name:literal $help:literal $($how:ident $($label:literal)?)? |$from:ident| $value:expr;)*) => {
+        pub(super) const $list: &[Metric<$source>] = &[$(Metric {
             name: $name,
             kind: MetricKind::$kind,
             help: $help,
@@ -213,6 +228,7 @@ macro_rules! metrics {
 }
 
 metrics! {
+    METRICS of Figures:
     Gauge "raftkv_server_id" "Always 1. The label has the id of the store."
         label "store" |from| from.store;
     Gauge "raftkv_server_version" "Always 1. The label has the version of the program."
@@ -384,6 +400,32 @@ metrics! {
     Gauge "raftkv_tls_certificate_expiry_timestamp_seconds"
         "Time at which the certificate in use or its authority expires, in seconds since 1970. +Inf without TLS."
         |from| timestamp(from.node.certificate_expiry);
+}
+
+metrics! {
+    CLUSTER_METRICS of ClusterView:
+    Gauge "raftkv_server_is_in_touch"
+        "1 if this store knows a live leader of region 1, or of more than half of all regions."
+        |from| u8::from(from.is_in_touch);
+    Gauge "raftkv_regions" "Number of regions in the cluster."
+        |from| from.regions.len();
+    Gauge "raftkv_regions_without_leader" "Number of regions in the cluster that have no leader, as far as this store knows."
+        |from| from.without_leader();
+    Gauge "raftkv_regions_pending" "Number of regions with a member that is silent, is lagging or has no data yet."
+        |from| from.count(|info| !info.pending.is_empty());
+    Gauge "raftkv_regions_moving" "Number of regions that are moving to other stores."
+        |from| from.count(is_moving);
+    Gauge "raftkv_regions_crowded" "Number of regions with too many voters in one zone."
+        |from| from.count(|info| info.crowded.is_some());
+    Gauge "raftkv_store_trouble" "1 if the store has this kind of trouble."
+        troubles |from| from.stores;
+    Gauge "raftkv_store_regions" "Number of regions on the store, other than region 1."
+        stores |store| store.regions;
+    Gauge "raftkv_store_entries_behind" "Number of log entries that the store is missing, in all regions that have a leader."
+        stores |store| store.behind.saturating_add(store.behind_in_first);
+    Gauge "raftkv_store_has_shortage"
+        "1 if the store can't hand over its regions, or holds up a replica or a split, for lack of memory, disk space, healthy stores or a majority."
+        stores |store| u8::from(store.shortage.is_some());
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use raftstore::disk::Disk;
 use raftstore::disk::sim::{Fault, SimDisk};
 use raftstore::identity::ClusterId;
 use raftstore::transport::local::Network;
+use raftstore::{Region, RegionId};
 use tempfile::TempDir;
 
 use super::*;
@@ -17,6 +18,11 @@ use crate::store::{RunningStore, StoreOptions};
 
 /// If something takes this long, assume that it's stuck.
 const PATIENCE: Duration = Duration::from_secs(30);
+
+const DOCUMENTATION: &str = include_str!("../../../docs/metrics.md");
+
+/// A series that appears once store 1 has sent a beat.
+const OWN_REGIONS: &str = "raftkv_store_regions{store=\"1\"}";
 
 fn listener() -> TcpListener {
     TcpListener::bind("127.0.0.1:0").expect("a free port")
@@ -33,7 +39,7 @@ impl Watched {
         let store = RunningStore::start(options, transport, listener()).expect("it starts");
         let store = Arc::new(store);
         let of = Arc::clone(&store);
-        let page = move |path: &str| of.figures().page(path);
+        let page = move |path: &str| of.page(path);
         let endpoint = Endpoint::start(listener(), "metrics", EndpointLimits::default(), page);
         Watched { store, endpoint: endpoint.expect("a thread") }
     }
@@ -151,8 +157,8 @@ impl Scrape {
 fn the_documentation_lists_all_names() {
     let dir = TempDir::new().expect("a directory");
     let watched = alone(&dir);
-    let scrape = watched.scrape();
-    let documented: BTreeMap<String, String> = include_str!("../../../docs/metrics.md")
+    let scrape = watched.wait("a beat", |now| now.samples.contains_key(OWN_REGIONS));
+    let documented: BTreeMap<String, String> = DOCUMENTATION
         .lines()
         .filter_map(|line| {
             let cells: Vec<&str> = line.split('|').map(str::trim).collect();
@@ -162,14 +168,15 @@ fn the_documentation_lists_all_names() {
         .collect();
     assert!(documented.len() > 50, "{documented:?}");
     assert_eq!(scrape.kinds, documented);
-    for metric in METRICS {
-        let row = format!("| `{}` | {} | {} |", metric.name, metric.kind.name(), metric.help);
-        assert!(include_str!("../../../docs/metrics.md").contains(&row), "{row}");
-        let is_total = metric.name.ends_with("_total");
-        assert_eq!(is_total, metric.kind == MetricKind::Counter, "{}", metric.name);
+    let own = METRICS.iter().map(|metric| (metric.name, metric.kind, metric.help));
+    let cluster = CLUSTER_METRICS.iter().map(|metric| (metric.name, metric.kind, metric.help));
+    let mut names = BTreeSet::new();
+    for (name, kind, help) in own.chain(cluster) {
+        let row = format!("| `{name}` | {} | {help} |", kind.name());
+        assert!(DOCUMENTATION.contains(&row), "{row}");
+        assert_eq!(name.ends_with("_total"), kind == MetricKind::Counter, "{name}");
+        assert!(names.insert(name), "{name} is there twice");
     }
-    let names: BTreeSet<&str> = METRICS.iter().map(|metric| metric.name).collect();
-    assert_eq!(names.len(), METRICS.len(), "each once");
     let with_samples = |name: &&str| {
         let is_of = |series: &String| series.starts_with(*name);
         scrape.samples.keys().any(is_of)
@@ -178,6 +185,55 @@ fn the_documentation_lists_all_names() {
     let without: Vec<_> = names.iter().filter(|name| !with_samples(name)).collect();
     assert_eq!(without, [&"raftkv_network_store_is_connected"]);
     watched.store.stop().expect("in good order");
+}
+
+#[test]
+fn the_alert_rules_only_use_series_that_exist() {
+    let dir = TempDir::new().expect("a directory");
+    let watched = alone(&dir);
+    let scrape = watched.wait("a beat", |now| now.samples.contains_key(OWN_REGIONS));
+    let names: BTreeSet<_> = scrape.samples.keys().filter_map(|it| it.split('{').next()).collect();
+
+    let (_, rest) = DOCUMENTATION.split_once("```yaml\n").expect("the rules");
+    let (rules, _) = rest.split_once("```").expect("their end");
+    let rules: Vec<&str> = rules.split("- alert: ").skip(1).collect();
+    assert!(rules.len() > 10, "{rules:?}");
+    for rule in rules {
+        let words = rule.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+        let used: BTreeSet<&str> = words.filter(|word| word.starts_with("raftkv_")).collect();
+        assert!(!used.is_empty() || rule.contains("up{"), "{rule}");
+        assert!(used.is_subset(&names), "{rule}");
+    }
+    watched.store.stop().expect("in good order");
+}
+
+#[test]
+fn regions_are_counted_and_only_a_store_that_is_out_of_touch_is_not_ready() {
+    let region = |id| {
+        let stores = [1, 2, 3].map(StoreId);
+        let region = Region { id: RegionId(id), ..Region::first(&stores) };
+        let mut info = kv_db::internal::region_info(region, stores.into());
+        info.leader = Some(StoreId(1));
+        info
+    };
+    let regions = (1..=10).map(region).collect();
+    let mut view = ClusterView { is_in_touch: true, regions, stores: Vec::new() };
+    assert!(matches!(view.readiness(), Page::Text(text) if text == "ready\n"));
+
+    view.regions[..2].iter_mut().for_each(|info| info.leader = None);
+    view.regions[..3].iter_mut().for_each(|info| info.pending = vec![StoreId(3)]);
+    // The first region never moves.
+    view.regions[..5].iter_mut().for_each(|info| info.wanted[0] = StoreId(4));
+    view.regions[9].crowded = "a".parse().ok();
+    let scrape = Scrape::parse(&view.to_text());
+    let count = |name: &str| scrape.value(&format!("regions{name}"));
+    let counts = ["", "_without_leader", "_pending", "_moving", "_crowded"].map(count);
+    assert_eq!(counts, [10.0, 2.0, 3.0, 4.0, 1.0]);
+
+    let outage = "2 of 10 regions have no leader";
+    assert!(matches!(view.readiness(), Page::Text(text) if text == format!("ready; {outage}\n")));
+    view.is_in_touch = false;
+    assert!(matches!(view.readiness(), Page::Unavailable(text) if text.ends_with(outage)));
 }
 
 #[test]

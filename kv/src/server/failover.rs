@@ -1,7 +1,7 @@
 //! Decides when the clients of Sentinel should move to another store.
 //!
 //! They only ask for another address after losing their connection. So a store that is cut off
-//! from the leader has to close it, and must not name itself again. A store that was never used as
+//! from the cluster has to close it, and must not name itself again. A store that was never used as
 //! a sentinel keeps its connections, since its clients have no other address.
 
 use std::time::{Duration, Instant};
@@ -43,7 +43,7 @@ pub(crate) enum Disconnect {
 impl Failover {
     /// Returns whether clients should be sent to this store.
     pub(crate) fn can_serve(&self, status: &StoreInfo, now: Instant) -> bool {
-        status.leader.is_some() && !self.is_in_outage(status, now)
+        status.is_in_touch() && !self.is_in_outage(status, now)
     }
 
     pub(crate) fn on_success(&mut self) {
@@ -71,7 +71,7 @@ impl Failover {
             return Disconnect::None;
         }
         // One region of several may be down, and then it is down for all stores.
-        if status.regions > 1 && status.leader.is_some() {
+        if status.regions > 1 && status.is_in_touch() {
             return Disconnect::None;
         }
 
@@ -124,6 +124,20 @@ mod tests {
         assert_eq!(failover.on_error(&timeout, || split(Some(2)), now), Disconnect::None);
         assert!(failover.can_serve(&split(Some(2)), now));
         assert_eq!(failover.on_error(&timeout, || split(None), now), Disconnect::All);
+    }
+
+    #[test]
+    fn the_leader_of_the_first_region_does_not_decide_alone() {
+        let (now, timeout) = (Instant::now(), Refusal::Timeout.into());
+        let split =
+            |leader, is_in_touch| StoreInfo { regions: 3, is_in_touch, ..status(1, leader) };
+        let mut failover = Failover { has_named_itself: true, outage: None };
+        assert_eq!(failover.on_error(&timeout, || split(None, Some(true)), now), Disconnect::None);
+        assert!(failover.can_serve(&split(None, Some(true)), now));
+
+        let cut_off = split(Some(2), Some(false));
+        assert!(!failover.can_serve(&cut_off, now));
+        assert_eq!(failover.on_error(&timeout, || cut_off, now), Disconnect::All);
     }
 
     #[test]

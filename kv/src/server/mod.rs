@@ -119,6 +119,7 @@ use raftstore::disk::WriteRoute;
 use raftstore::transport::tls::Tls;
 use raftstore::{StoreId, StoreStatus};
 pub use regions::RegionCommand;
+pub(crate) use regions::is_moving;
 use state::ServerState;
 use subtle::ConstantTimeEq;
 
@@ -128,7 +129,7 @@ use crate::callback::KvCallback;
 use crate::command::Request;
 use crate::machine::RegionSnapshot;
 use crate::memory;
-use crate::service::{Backup, RegionInfo};
+use crate::service::{Backup, RegionInfo, Zone};
 
 #[doc(hidden)]
 pub use crate::compat::server::*;
@@ -304,9 +305,15 @@ pub trait Backend: Send + Sync + 'static {
     /// Shown by `INFO`.
     fn status(&self) -> StoreInfo;
 
-    /// Shown by `CTL STORES`.
+    /// Returns the stores of the cluster, as this one sees them.
     fn stores(&self) -> Vec<StoreStatus> {
         Vec::new()
+    }
+
+    /// Returns the reply to `CTL STORES` while there is no leader to ask. By default, that's a line
+    /// for each of the [stores](Backend::stores).
+    fn list_stores(&self) -> String {
+        self.stores().iter().map(|store| format!("{store}\n")).collect()
     }
 
     /// Shown by `CTL REGIONS`, in the order of their keys.
@@ -350,10 +357,15 @@ pub struct StoreInfo {
     pub regions: u64,
     /// The size above which a region splits, or 0 for never.
     pub region_bytes: u64,
+    pub zone: Option<Zone>,
+    /// The zone in which the cluster keeps its leaders.
+    pub leader_zone: Option<Zone>,
     pub wal_route: Option<WriteRoute>,
     /// The address (`HOST:PORT`) at which clients reach this store, if it is known.
     pub advertised: Option<String>,
     pub counters: Vec<(&'static str, u64)>,
+    /// `None` for a backend that only reports its `leader`.
+    pub(crate) is_in_touch: Option<bool>,
 }
 
 impl StoreInfo {
@@ -374,10 +386,18 @@ impl StoreInfo {
             expiring: 0,
             regions: 1,
             region_bytes: 0,
+            zone: None,
+            leader_zone: None,
             wal_route: None,
             advertised: None,
             counters: Vec::new(),
+            is_in_touch: None,
         }
+    }
+
+    /// See [`KvService::is_in_touch`](crate::service::KvService::is_in_touch).
+    pub(crate) fn is_in_touch(&self) -> bool {
+        self.is_in_touch.unwrap_or(self.leader.is_some())
     }
 }
 

@@ -3,9 +3,9 @@
 use std::fmt::Write as _;
 
 use bytes::Bytes;
-use raftstore::{RegionId, StoreId};
+use raftstore::{Region, RegionId, StoreId};
 
-use crate::service::RegionInfo;
+use crate::service::{RegionInfo, Zone};
 
 /// A change to the regions. [`KvService`](crate::service::KvService) has a method for each.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -15,30 +15,23 @@ pub enum RegionCommand {
     Merge(RegionId),
     Transfer(RegionId, StoreId),
     SetRegionBytes(u64),
+    SetLeaderZone(Option<Zone>),
 }
 
 /// Returns a line of `CTL REGIONS`. Fields that are unknown or empty are left out.
 pub(super) fn describe(info: &RegionInfo) -> String {
-    let RegionInfo { region, wanted, leader, bytes, keys, pending, .. } = info;
+    let RegionInfo { region, wanted, leader, bytes, keys, pending, age, zones, crowded, .. } = info;
     let (start, end) = (quoted(&region.start_key), quoted(&region.end_key));
     let mut line = format!("id={} start={start} end={end}", region.id);
 
-    let (conf, stores) = (&region.conf, region.peers.iter());
-    let voters = stores
-        .clone()
-        .filter(|peer| conf.voters.contains(&peer.id) || conf.voters_outgoing.contains(&peer.id));
-    let voters = sorted(voters.map(|peer| peer.store));
-    let learners = stores.filter(|peer| conf.learners.contains(&peer.id));
+    let learners = region.peers.iter().filter(|peer| region.conf.learners.contains(&peer.id));
     let learners = sorted(learners.map(|peer| peer.store));
-    // The first region is on every store, so it never moves.
-    let wanted = sorted(wanted.iter().copied());
-    let is_moving = region.id != RegionId::FIRST && wanted != voters;
 
     for (name, stores) in [
         ("leader", leader.iter().copied().collect()),
-        ("voters", voters),
+        ("voters", voters(region)),
         ("learners", learners),
-        ("moving_to", if is_moving { wanted } else { Vec::new() }),
+        ("moving_to", if is_moving(info) { sorted(wanted.iter().copied()) } else { Vec::new() }),
         ("pending", sorted(pending.iter().copied())),
     ] {
         if !stores.is_empty() {
@@ -49,7 +42,35 @@ pub(super) fn describe(info: &RegionInfo) -> String {
     if let Some((keys, bytes)) = keys.zip(*bytes) {
         let _ = write!(line, " keys={keys} bytes={bytes}");
     }
+    if let Some(age) = age {
+        let _ = write!(line, " age={}s", age.as_secs());
+    }
+
+    if !zones.is_empty() {
+        let name = |zone: &Option<Zone>| zone.as_ref().map_or("-".to_owned(), Zone::to_string);
+        let _ = write!(line, " zones={}", zones.iter().map(name).collect::<Vec<_>>().join(","));
+    }
+    if let Some(zone) = crowded {
+        let _ = write!(line, " crowded={zone}");
+    }
     line + "\n"
+}
+
+/// Returns whether a region has other voters than it should have.
+pub(crate) fn is_moving(info: &RegionInfo) -> bool {
+    // The first region is on every store, so it never moves.
+    info.region.id != RegionId::FIRST && sorted(info.wanted.iter().copied()) != voters(&info.region)
+}
+
+/// Returns the value of a setting that may have no zone.
+pub(super) fn zone_name(zone: Option<&Zone>) -> String {
+    zone.map_or("none".to_owned(), Zone::to_string)
+}
+
+/// Returns the stores with a vote, in either half of a joint configuration.
+fn voters(Region { conf, peers, .. }: &Region) -> Vec<StoreId> {
+    let votes = |id| conf.voters.contains(id) || conf.voters_outgoing.contains(id);
+    sorted(peers.iter().filter(|peer| votes(&peer.id)).map(|peer| peer.store))
 }
 
 fn sorted(stores: impl Iterator<Item = StoreId>) -> Vec<StoreId> {
@@ -65,7 +86,7 @@ fn quoted(key: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use raftstore::Region;
+    use std::time::Duration;
 
     use super::*;
 
@@ -81,6 +102,12 @@ mod tests {
         (info.leader, info.keys, info.bytes) = (Some(StoreId(2)), Some(5), Some(400));
         (info.wanted[0], info.pending) = (StoreId(4), vec![StoreId(3)]);
         let rest = "leader=2 voters=1,2,3 moving_to=1,2,4 pending=3 keys=5 bytes=400";
+        assert_eq!(describe(&info), format!("{range} {rest}\n"));
+
+        let zone = "a".parse::<Zone>().ok();
+        (info.leader, info.age) = (None, Some(Duration::from_millis(12_300)));
+        (info.zones, info.crowded) = (vec![zone.clone(), None, zone.clone()], zone);
+        let rest = rest.replace("leader=2 ", "") + " age=12s zones=a,-,a crowded=a";
         assert_eq!(describe(&info), format!("{range} {rest}\n"));
     }
 }

@@ -43,6 +43,9 @@ impl Backend for StoreBackend {
         let contents = self.node.contents();
         status.regions = contents.regions;
         status.region_bytes = self.node.service().region_bytes();
+        status.zone = self.node.service().zone();
+        status.leader_zone = self.node.service().leader_zone();
+        status.is_in_touch = Some(self.node.service().is_in_touch());
         status.keys = Some(contents.keys);
         status.expiring = contents.expiring;
         status.counters.push(("local_regions", contents.replicas));
@@ -88,6 +91,10 @@ impl Backend for StoreBackend {
         self.node.node().stores(RegionId::FIRST)
     }
 
+    fn list_stores(&self) -> String {
+        self.node.list_stores()
+    }
+
     fn regions(&self) -> Vec<RegionInfo> {
         self.node.service().regions()
     }
@@ -101,6 +108,9 @@ impl Backend for StoreBackend {
             }
             RegionCommand::SetRegionBytes(bytes) => {
                 self.node.service().set_region_bytes(bytes, callback);
+            }
+            RegionCommand::SetLeaderZone(zone) => {
+                self.node.service().set_leader_zone(zone, callback);
             }
         }
     }

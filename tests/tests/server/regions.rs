@@ -141,7 +141,7 @@ fn a_command_that_cannot_be_carried_out_says_why_and_changes_nothing() {
         ("SET REGION-BYTES 0.1", "less than a byte"),
         ("SET REGION-BYTES -1", "not a valid size"),
         ("SET REGION-BYTES 99999999999gb", "not a valid size"),
-        ("GET REGION-SIZE", "use replicas or region-bytes"),
+        ("GET REGION-SIZE", "use replicas, region-bytes or leader-zone"),
     ] {
         let reply = ask(at, &format!("CTL {line}"));
         assert!(reply.is_error("ERR ") && reply.text().contains(why), "{line:.40}: {reply:?}");
@@ -253,7 +253,11 @@ fn a_store_reports_totals_and_stays_ready_while_one_region_has_no_leader() {
     let dir = TempDir::new().unwrap();
     let cluster = LocalCluster::start(dir.path(), 1, Sync::Always, |_| {}).unwrap();
     let store = &cluster.stores()[0];
-    let series = || store.figures().to_text().lines().count();
+    let series = || match store.page("/metrics") {
+        Some(Page::Text(text)) => text.lines().count(),
+        _ => panic!("there are no metrics"),
+    };
+    wait_for("a beat", LONG, || store.service().stores().pop()).unwrap();
     let before = series();
 
     cluster.split(8).unwrap();

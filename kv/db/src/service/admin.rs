@@ -74,6 +74,12 @@ impl KvService {
         *self.zone.lock() = Some(zone);
     }
 
+    /// Returns what [`KvService::set_zone`] has set, even if the cluster has yet to hear of it.
+    #[must_use]
+    pub fn zone(&self) -> Option<Zone> {
+        self.zone.lock().clone().flatten()
+    }
+
     /// Keeps the leaders in a zone, as long as its stores are well.
     pub fn set_leader_zone(&self, zone: Option<Zone>, callback: KvCallback) {
         self.router.pursue(Goal::LeaderZone(zone), callback);

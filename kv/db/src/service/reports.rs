@@ -64,6 +64,8 @@ pub struct StoreHealth {
     pub memory: Option<(u64, u64)>,
     /// The entries that it lacks in regions other than the first.
     pub behind: u64,
+    /// The same for the first region, as of its leader's last beat.
+    pub behind_in_first: u64,
     /// The regions other than the first that name it.
     pub regions: usize,
     /// What keeps a store that is leaving or dead from losing its regions. For any other, what it
@@ -135,6 +137,8 @@ impl KvService {
         self.survey(&first.region, |survey| {
             let (directory, census) = (survey.directory, survey.census);
             let mut shortages = planner::shortages(survey);
+            let lead = census.lead(RegionId::FIRST, survey.now);
+            let lags = lead.map_or(&[][..], |(_, lead)| &lead.behind);
 
             let stores = Stores::of(survey).0.into_iter().filter(|_| census.began.is_some());
             let stores = stores.map(|(id, store)| {
@@ -146,6 +150,7 @@ impl KvService {
                     trouble: store.trouble,
                     memory: memory.filter(|(used, _)| *used > 0),
                     behind: store.behind,
+                    behind_in_first: lags.iter().find(|it| it.0 == id).map_or(0, |it| it.1),
                     regions: directory.peers_on(id),
                     shortage: shortages.remove(&id),
                 }

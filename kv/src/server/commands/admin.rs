@@ -14,6 +14,7 @@ use crate::memory;
 use crate::server::StoreInfo;
 use crate::server::backup::Extent;
 use crate::server::commands::{Context, Failure, integer, is};
+use crate::server::regions::zone_name;
 use crate::server::state::{ClientState, ServerState};
 
 pub(super) fn ping(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> {
@@ -391,6 +392,8 @@ fn write_raft(line: &mut impl FnMut(&str, &dyn std::fmt::Display), status: &Stor
     line("last_index", &status.last_index);
     line("regions", &status.regions);
     line("region_bytes", &status.region_bytes);
+    line("zone", &zone_name(status.zone.as_ref()));
+    line("leader_zone", &zone_name(status.leader_zone.as_ref()));
     for (name, value) in &status.counters {
         line(name, value);
     }

@@ -9,15 +9,16 @@ use crate::options;
 use crate::server::RegionCommand;
 use crate::server::commands::admin::help;
 use crate::server::commands::{Context, Failure, integer, is};
-use crate::server::regions::describe;
+use crate::server::regions::{describe, zone_name};
+use crate::service::Zone;
 use crate::text::{self, excerpt};
 
 /// Printed by `CTL HELP` and `raftkv ctl --help`.
 pub(crate) const HELP: &[&str] = &[
-    "stores                     list all stores with their role, state, number of missing entries, and address",
+    "stores                     list all stores with their role, state, number of missing entries, address, zone and trouble",
     "remove <store>             remove a store, even if it isn't running. If it's a voter, another store replaces it",
     "keep <store>               cancel `remove`",
-    "regions [<key>]            list all regions, or the one with this key: range, leader, members and size",
+    "regions [<key>]            list all regions, or the one with this key: range, leader, members, size and zones",
     "split <key>                make this key the first one of a new region",
     "merge <region>             merge a region of at most 4 MiB into the one before it",
     "transfer <region> <store>  make a store the leader of a region",
@@ -26,12 +27,14 @@ pub(crate) const HELP: &[&str] = &[
     "                           data. They replace a voter that was removed or hasn't responded for ten minutes",
     "get region-bytes           show the size above which a region splits by itself",
     "set region-bytes <size>    change that, e.g. to 64MiB. At least 1KiB, or 0 for never, which is the default",
+    "get leader-zone            show the zone in which the leaders are kept",
+    "set leader-zone <zone>     keep them in this zone while it is healthy, e.g. near the clients. The default is none",
 ];
 
 /// A smaller size is probably a number without its unit, and would make a region of every key.
 const REGION_BYTES_MIN: u64 = 1 << 10;
 
-const UNKNOWN_SETTING: &str = "ERR unknown setting; use replicas or region-bytes";
+const UNKNOWN_SETTING: &str = "ERR unknown setting; use replicas, region-bytes or leader-zone";
 
 pub(super) fn ctl(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> {
     match &args[1..] {
@@ -41,8 +44,7 @@ pub(super) fn ctl(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> 
                 .ask(Shape::Value, Op::ChangeStores { change: StoreChange::List.encode().into() });
         }
         [sub] if is(sub, "STORES") => {
-            let lines: String =
-                ctx.world.backend.stores().iter().map(|store| format!("{store}\n")).collect();
+            let lines = ctx.world.backend.list_stores();
             ctx.answer(|w| w.text(&lines));
         }
         [sub] if is(sub, "HELP") => ctx.answer(|w| help(w, HELP)),
@@ -108,6 +110,11 @@ fn transfer(ctx: &mut Context<'_>, region: &Bytes, store: &Bytes) -> Result<(), 
 
 fn get(ctx: &mut Context<'_>, name: &Bytes) -> Result<(), Failure> {
     let status = ctx.world.backend.status();
+    if is(name, "LEADER-ZONE") {
+        ctx.answer(|w| w.string(zone_name(status.leader_zone.as_ref()).as_bytes()));
+        return Ok(());
+    }
+
     let value = if is(name, "REPLICAS") {
         let replicas = status.counters.iter().find(|(name, _)| *name == "replicas");
         replicas.map_or(0, |(_, replicas)| *replicas)
@@ -128,6 +135,8 @@ fn set(ctx: &mut Context<'_>, name: &Bytes, value: &Bytes) -> Result<(), Failure
         }
     } else if is(name, "REGION-BYTES") {
         ctx.batch.change_regions(RegionCommand::SetRegionBytes(region_bytes(value)?));
+    } else if is(name, "LEADER-ZONE") {
+        ctx.batch.change_regions(RegionCommand::SetLeaderZone(leader_zone(value)?));
     } else {
         return Err(Failure::new(UNKNOWN_SETTING));
     }
@@ -144,6 +153,14 @@ fn region_bytes(arg: &Bytes) -> Result<u64, Failure> {
         Ok(bytes) => Ok(bytes),
         Err(why) => Err(Failure::new(format!("ERR region-bytes is {why}"))),
     }
+}
+
+fn leader_zone(arg: &Bytes) -> Result<Option<Zone>, Failure> {
+    if is(arg, "NONE") {
+        return Ok(None);
+    }
+    let zone = String::from_utf8_lossy(arg).parse().map(Some);
+    zone.map_err(|why| Failure::new(format!("ERR invalid zone '{}': {why}", excerpt(arg))))
 }
 
 fn join(ctx: &mut Context<'_>, start: &Bytes, address: &Bytes) -> Result<(), Failure> {

@@ -2,8 +2,8 @@
 //!
 //! Many client libraries support Redis Sentinel: they ask a sentinel for the server's address,
 //! and do so again when they lose the connection. Every store acts as a sentinel and returns
-//! its own address, as long as it can reach a leader. If not, clients with a list of all stores try
-//! the next one. `server/failover` makes them ask again.
+//! its own address, as long as it is in touch with the cluster. If not, clients with a list of all
+//! stores try the next one. `server/failover` makes them ask again.
 
 use bytes::Bytes;
 use raftstore::transport::tls;

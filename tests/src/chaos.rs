@@ -26,11 +26,15 @@
 //! - all of this still holds after a power failure of the entire cluster;
 //! - a store with a damaged disk either recovers all data, or refuses to start and names the
 //!   damaged file ([`crate::sim::world::faults`]).
+//!
+//! Half of the seeds with regions have ordinary trouble in place of the chaos, and also check that
+//! the cluster serves meanwhile ([`is_trouble_seed`]).
 
 mod expiry;
 pub mod faults;
 mod regions;
 mod resources;
+mod trouble;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,6 +47,8 @@ use raftstore::{RegionId, StoreChange, StoreId, VERSION};
 
 use crate::chaos::faults::{Chaos, ChaosPlan};
 pub use crate::chaos::regions::REGION_SEEDS;
+use crate::chaos::trouble::TroubleRun;
+pub use crate::chaos::trouble::is_trouble_seed;
 use crate::clients::bank::BankClient;
 use crate::clients::locks::{LockClient, Locks};
 use crate::clients::{
@@ -93,7 +99,8 @@ pub(crate) fn run_recorded(
     let found = |what: String, script: Vec<String>, recent: String| {
         Box::new(FailedSeed { seed, cuts: cuts.clone(), what, script, recent })
     };
-    let sim = SimCluster::new(plan.options.clone());
+    let profiles = plan.faults.trouble.as_ref().map(|trouble| trouble.stores.clone());
+    let sim = SimCluster::with_profiles(plan.options.clone(), profiles.unwrap_or_default());
     let sim = sim.map_err(|failure| found(failure.to_string(), Vec::new(), String::new()))?;
     let mut cluster = Cluster::over(Box::new(sim));
     // A run judges its own histories, and reports a violation instead of panicking.
@@ -176,13 +183,20 @@ impl ChaosRun {
     }
 
     fn whole(&mut self) -> Result<(), String> {
-        self.split_early()?;
-        self.work()?;
-        self.tail_off()?;
+        if let Some(plan) = self.plan.faults.trouble.clone() {
+            TroubleRun::new(self, plan).whole()?;
+        } else {
+            self.split_early()?;
+            self.work()?;
+            self.tail_off()?;
+        }
         self.heal()?;
         self.converge()?;
         self.judge()?;
         self.judge_expiry()?;
+        if self.plan.faults.trouble.is_some() {
+            return Ok(());
+        }
         self.power_off_and_on()?;
         self.converge()?;
         self.judge()?;

@@ -85,6 +85,7 @@ pub struct ClientDriver {
     patience: Time,
     think: Time,
     requests: RequestCounts,
+    first_error: Option<Error>,
     /// How long to retry a request, or `None` to send it only once.
     persistence: Option<Time>,
     /// No client may send or retry anything.
@@ -104,6 +105,7 @@ impl ClientDriver {
             patience,
             think,
             requests: RequestCounts::default(),
+            first_error: None,
             persistence: None,
             is_draining: false,
         }
@@ -137,6 +139,11 @@ impl ClientDriver {
 
     pub fn requests(&self) -> RequestCounts {
         self.requests
+    }
+
+    /// Returns the first error of any request, even if a retry has hidden it from the client.
+    pub(crate) fn first_error(&self) -> Option<&Error> {
+        self.first_error.as_ref()
     }
 
     /// Counts the requests without a response, including those that have timed out.
@@ -296,6 +303,9 @@ impl ClientDriver {
         number: usize,
         answer: &Answer,
     ) -> Result<(), String> {
+        if let Err(why) = answer {
+            self.first_error.get_or_insert_with(|| why.clone());
+        }
         let slot = &mut self.slots[number];
         slot.waits = None;
         if let (Some(held_up), Some(asked)) = (&mut self.held_up, slot.asked.take())

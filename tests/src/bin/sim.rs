@@ -382,6 +382,29 @@ const KINDS: [&str; 40] = [
 const REGION_KINDS: [&str; 4] =
     ["backup complete", "region merged", "region split", "replica dropped"];
 
+/// What must occur in the seeds with ordinary trouble: each episode, and a case for each oracle.
+const TROUBLE_KINDS: [&str; 19] = [
+    "judged: balance of a region",
+    "judged: boundary set by hand",
+    "judged: current report",
+    "judged: lifetime in an idle region",
+    "judged: memory of a store",
+    "judged: old report",
+    "judged: planner at rest",
+    "judged: removal that has ended",
+    "judged: request to healthy regions",
+    "judged: request without a fault",
+    "judged: zone of a leader",
+    "judged: zones of a region",
+    "trouble: clocks step",
+    "trouble: full disk",
+    "trouble: hung disk",
+    "trouble: outage",
+    "trouble: removal",
+    "trouble: store joins",
+    "trouble: zone lost",
+];
+
 /// With fewer seeds, a rare fault may be missing by chance.
 const SEEDS_MIN: u64 = 500;
 
@@ -390,6 +413,7 @@ const SEEDS_MIN: u64 = 500;
 struct Total {
     seeds: u64,
     region_seeds: u64,
+    trouble_seeds: u64,
     events: u64,
     checks: u64,
     virtual_ms: u64,
@@ -405,6 +429,7 @@ impl Total {
     fn add(&mut self, report: &SeedReport, keep_line: bool) {
         self.seeds += 1;
         self.region_seeds += u64::from(report.seed >= chaos::REGION_SEEDS);
+        self.trouble_seeds += u64::from(chaos::is_trouble_seed(report.seed));
         self.events += report.events;
         self.checks += report.checks;
         self.virtual_ms += report.time / 1000;
@@ -424,16 +449,20 @@ impl Total {
     /// seeds. On average, a kind is enabled in half of them, but some are rarer, e.g. losing the
     /// connection during a snapshot transfer.
     fn floor(&self, kind: &str) -> u64 {
+        let seeds = self.seeds - self.trouble_seeds;
         match kind {
-            _ if self.seeds < SEEDS_MIN => 0,
-            _ if REGION_KINDS.contains(&kind) => self.region_seeds / 5,
+            _ if TROUBLE_KINDS.contains(&kind) && self.seeds >= SEEDS_MIN => {
+                self.trouble_seeds / 50
+            }
+            _ if seeds < SEEDS_MIN => 0,
+            _ if REGION_KINDS.contains(&kind) => (self.region_seeds - self.trouble_seeds) / 5,
             "state damaged in memory" => (self.seeds - self.region_seeds) / 5,
             _ if !KINDS.contains(&kind) && self.region_seeds > 0 => 0,
-            "store stopped gracefully" => self.seeds / 50,
-            "snapshot broken off" | "disk mended" | "start refused over damage" => self.seeds / 50,
-            "bit flipped at rest" | "sector unreadable" => self.seeds / 50,
-            "write gone astray" | "write lost by the drive" => self.seeds / 50,
-            _ => self.seeds / 5,
+            "store stopped gracefully" => seeds / 50,
+            "snapshot broken off" | "disk mended" | "start refused over damage" => seeds / 50,
+            "bit flipped at rest" | "sector unreadable" => seeds / 50,
+            "write gone astray" | "write lost by the drive" => seeds / 50,
+            _ => seeds / 5,
         }
     }
 
@@ -444,6 +473,7 @@ impl Total {
         KINDS
             .into_iter()
             .chain(REGION_KINDS)
+            .chain(TROUBLE_KINDS)
             .filter(|kind| count(kind) < self.floor(kind))
             .collect()
     }

@@ -10,6 +10,7 @@ use raftstore::{RegionId, StoreChange, StoreId};
 
 use crate::chaos::regions::{Backups, RegionPlan};
 use crate::chaos::resources::ResourcePlan;
+use crate::chaos::trouble::{TroublePlan, is_trouble_seed};
 use crate::chaos::{Cuts, Injected};
 use crate::clients::Mix;
 use crate::cluster::members::{Joining, change_stores};
@@ -95,14 +96,14 @@ pub(super) struct Chaos {
     varieties: fastrand::Rng,
     is_rough: bool,
     is_slow: bool,
-    injected: Injected,
+    pub(super) injected: Injected,
     cuts: Cuts,
     /// Faults so far, including skipped ones.
     drawn: u32,
     done: Vec<(u32, Time, &'static str)>,
     /// A store that crashes repeatedly, and the number of crashes left.
     flapping: Option<(StoreId, u32)>,
-    joining: Option<Joining>,
+    pub(super) joining: Option<Joining>,
     pub(super) backups: Backups,
 }
 
@@ -159,8 +160,7 @@ impl Chaos {
             return self.bounce(sim, store, left);
         }
         let Some((kind, name)) = self.draw() else { return };
-        self.drawn += 1;
-        if !self.cuts.keeps(self.drawn - 1) {
+        if !self.keeps_next() {
             return;
         }
         let stores = sim.stores();
@@ -215,8 +215,7 @@ impl Chaos {
         let Some(fault) = plan.draw_fault(&mut self.varieties) else { return };
         let mut rng = self.varieties.fork();
 
-        self.drawn += 1;
-        if self.cuts.keeps(self.drawn - 1)
+        if self.keeps_next()
             && let Some(name) = plan.inject(fault, sim, &mut rng)
         {
             self.count(name, sim.now());
@@ -225,8 +224,7 @@ impl Chaos {
 
     pub(super) fn change_regions(&mut self, sim: &mut SimCluster) {
         for seed in self.faults.regions.draw_faults(&mut self.varieties) {
-            self.drawn += 1;
-            if self.cuts.keeps(self.drawn - 1)
+            if self.keeps_next()
                 && let Some(name) = self.faults.regions.inject(sim, seed, &self.backups)
             {
                 self.count(name, sim.now());
@@ -234,7 +232,13 @@ impl Chaos {
         }
     }
 
-    fn count(&mut self, name: &'static str, at: Time) {
+    /// Numbers the next fault, and returns whether to inject it.
+    pub(super) fn keeps_next(&mut self) -> bool {
+        self.drawn += 1;
+        self.cuts.keeps(self.drawn - 1)
+    }
+
+    pub(super) fn count(&mut self, name: &'static str, at: Time) {
         *self.injected.entry(name).or_default() += 1;
         self.done.push((self.drawn - 1, at, name));
     }
@@ -508,6 +512,8 @@ pub struct FaultPlan {
     may_resize: bool,
     pub(super) resources: ResourcePlan,
     pub(super) regions: RegionPlan,
+    /// Takes the place of all other faults.
+    pub(super) trouble: Option<TroublePlan>,
     /// For a rough network.
     pub rough: NetOptions,
     /// How long a sync takes on a slow disk.
@@ -608,7 +614,9 @@ impl ChaosPlan {
             options,
         };
         plan.faults.regions = RegionPlan::draw(&plan);
-        if plan.faults.regions.is_on() {
+        if is_trouble_seed(seed) {
+            TroublePlan::soften(&mut plan);
+        } else if plan.faults.regions.is_on() {
             // Each region adds events, so the same faults come in half the time, with fewer clients.
             plan.chaos /= 2;
             plan.pause = plan.pause.start / 2..plan.pause.end / 2;

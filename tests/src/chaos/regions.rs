@@ -23,7 +23,7 @@ use crate::cluster::{ClusterBackend as _, SimCluster};
 pub const REGION_SEEDS: u64 = 1 << 32;
 
 /// Between the keys of each kind of client.
-const SPLIT_KEYS: [&str; 16] = [
+pub(super) const SPLIT_KEYS: [&str; 16] = [
     "bank 1", "bank 2", "bank 3", "bank 4", "f", "list 1", "list 2", "lock 1", "lock 2",
     "shared 1", "shared 2", "shared 3", "shared 5", "sum", "time", "z",
 ];

@@ -65,6 +65,7 @@ pub use sim::SimCluster;
 pub use threads::ThreadCluster;
 
 use self::recorded::Recorded;
+pub(crate) use self::services::StoreProfile;
 use crate::filter::MessageFilter;
 pub use crate::sim::regions::{create_missing, key, regions};
 use crate::sim::{SimOptions, Time, ms};

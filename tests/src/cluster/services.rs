@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_db::command::StepSummary;
 use kv_db::engine::MemReader;
-use kv_db::internal::{is_admin, lock_version};
-use kv_db::service::{KvService, ServiceOptions};
+use kv_db::internal::{REGION_BYTES, is_admin, lock_version};
+use kv_db::service::{KvService, ServiceOptions, Zone};
 use kv_db::{Interpreter, KvCallback, KvMachine, Op, Query, Request};
 use parking_lot::Mutex;
 use raftstore::codec::CodecError;
@@ -21,8 +21,24 @@ use super::ROUTE_TIMEOUT;
 use crate::sim::SimOptions;
 use crate::sim::trace::Digest;
 
+/// The memory of a store that has no limit of its own.
+const MEMORY_MAX: u64 = 1 << 40;
+
+/// The flags with which a store is started.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct StoreProfile {
+    pub(crate) memory_max: Option<u64>,
+    pub(crate) zone: Option<Zone>,
+}
+
+/// Returns the memory of a store with this data and this many replicas.
+pub(super) fn memory_used(data: &MemReader, replicas: usize) -> u64 {
+    data.memory().live_bytes + REGION_BYTES * replicas as u64
+}
+
 #[derive(Default)]
 pub(super) struct KvServices {
+    pub(super) profiles: Mutex<BTreeMap<StoreId, StoreProfile>>,
     running: Mutex<BTreeMap<StoreId, Weak<KvService>>>,
     /// For the size of the data. They last across restarts.
     pub(super) memory_limits: Mutex<BTreeMap<StoreId, u64>>,
@@ -44,6 +60,10 @@ impl KvServices {
         self.running.lock().get(&store)?.upgrade()
     }
 
+    pub(super) fn profile(&self, store: StoreId) -> StoreProfile {
+        self.profiles.lock().get(&store).cloned().unwrap_or_default()
+    }
+
     pub(super) fn start(
         self: &Arc<Self>,
         host: Arc<dyn Host<KvMachine>>,
@@ -56,12 +76,17 @@ impl KvServices {
         let mut options = ServiceOptions::new(machine, seed);
         options.timeout = Duration::from_micros(ROUTE_TIMEOUT);
         options.dead_after = self.dead_after.unwrap_or(options.dead_after);
-        let limited = Arc::clone(&host);
-        options.memory_used = Box::new(move || u64::from(limited.excess_bytes() > 0) << 41);
-        options.memory_max = 1 << 40;
+        let StoreProfile { memory_max, zone } = self.profile(store);
+        let (limited, memory_max) = (Arc::clone(&host), memory_max.unwrap_or(MEMORY_MAX));
+        options.memory_used = Box::new(move || match limited.excess_bytes() {
+            0 => memory_used(&limited.data, limited.regions().len()),
+            excess => memory_max + excess,
+        });
+        options.memory_max = memory_max;
         options.interpreter = Interpreter::lua();
 
         let service = KvService::new(host, options);
+        service.set_zone(zone);
         self.running.lock().insert(store, Arc::downgrade(&service));
         service
     }

@@ -24,7 +24,7 @@ use raftstore::{Epoch, Machine, Region, RegionId, StoreId};
 use crate::cluster::LogSight;
 use crate::cluster::journal::Simulation;
 use crate::cluster::recording::{describe_request, record_request};
-use crate::cluster::services::KvServices;
+use crate::cluster::services::{KvServices, StoreProfile, memory_used};
 use crate::cluster::{ClusterBackend, StopMode, needs_stamp, route, witness};
 use crate::filter::MessageFilter;
 use crate::sim::{SimFailure, SimOptions, SimWorld, StartFailure, Subject, Time};
@@ -84,7 +84,16 @@ pub struct SimCluster {
 
 impl SimCluster {
     pub fn new(options: SimOptions) -> Result<SimCluster, SimFailure> {
+        SimCluster::with_profiles(options, BTreeMap::new())
+    }
+
+    /// Creates stores that differ in their memory or their zones.
+    pub(crate) fn with_profiles(
+        options: SimOptions,
+        profiles: BTreeMap<StoreId, StoreProfile>,
+    ) -> Result<SimCluster, SimFailure> {
         let mut cluster = SimCluster::without_services(options)?;
+        *cluster.services.profiles.lock() = profiles;
         let services = Arc::clone(&cluster.services);
         cluster.world.serve_with(move |host, machine, seed| services.start(host, machine, seed));
         Ok(cluster)
@@ -133,6 +142,16 @@ impl SimCluster {
             Some(bytes) => limits.insert(store, bytes),
             None => limits.remove(&store),
         };
+    }
+
+    pub(crate) fn profile(&self, store: StoreId) -> StoreProfile {
+        self.services.profile(store)
+    }
+
+    /// Returns the memory that a running store uses.
+    pub(crate) fn memory_used(&self, store: StoreId) -> Option<u64> {
+        let process = self.world.host(store).process.as_ref()?;
+        Some(memory_used(&process.applier.machine().reader(), process.store.regions().count()))
     }
 
     pub fn campaign(&mut self, store: StoreId) {

@@ -19,6 +19,9 @@ use crate::sim::net::NetOptions;
 use crate::sim::trace::Happening;
 use crate::sim::{SimFailure, Subject, Time};
 
+/// The end of a pause or of a hanging disk that lasts until [`SimWorld::release`].
+pub(crate) const UNTIL_RELEASED: Time = Time::MAX / 2;
+
 impl<S: Subject> SimWorld<S> {
     /// Makes the `n`th disk operation from now fail, counting from 0.
     pub fn fail_disk(&mut self, id: StoreId, n: u64, fault: Fault) {
@@ -141,6 +144,18 @@ impl<S: Subject> SimWorld<S> {
     /// Any write that a store begins before `until` takes until then.
     pub fn hang_disk(&mut self, id: StoreId, until: Time) {
         self.hosts[at(id)].hangs_until = until;
+    }
+
+    /// Ends a pause or a hang that was to last [`UNTIL_RELEASED`].
+    pub(crate) fn release(&mut self, id: StoreId) {
+        self.pause(id, 0);
+        self.hang_disk(id, 0);
+        for Reverse(mut event) in std::mem::take(&mut self.scheduled) {
+            if event.store == id && event.at == UNTIL_RELEASED {
+                event.at = self.now;
+            }
+            self.scheduled.push(Reverse(event));
+        }
     }
 
     /// From now on, each sync of a store takes this much longer.

@@ -1,0 +1,197 @@
+//! Checks that a split cluster serves during ordinary trouble, in the odd seeds with regions.
+//!
+//! ```text
+//! calm ──────────────────► trouble ──► rest, judge ──► recover ──► rest, judge ──► heal, as any run
+//! splits, moves, merges    └───────── one or two episodes ───┘
+//! ```
+//!
+//! Random faults come too fast to tell whether a request should have succeeded. Here, each kind of
+//! trouble lasts until the cluster has had time to cope with it.
+//!
+//! | file | job |
+//! |---|---|
+//! | [`plan`] | what a seed determines |
+//! | [`changes`] | asks for splits, merges, moves and other leaders |
+//! | [`episodes`] | begins and ends the trouble |
+//! | [`truth`] | the real state of stores and regions, against which the following judge |
+//! | [`probes`] | requests must succeed without a fault, and if their regions have a healthy majority |
+//! | [`placement`] | memory must suffice, removals must end, and the planner must come to rest |
+//! | [`reports`] | what a store reports must be true, or marked as old |
+//! | [`expiry`] | idle regions must follow the clocks |
+
+mod changes;
+mod episodes;
+mod expiry;
+mod placement;
+mod plan;
+mod probes;
+mod reports;
+mod truth;
+
+use kv_db::service::KvService;
+use kv_db::{KvCallback, Op};
+use raftstore::{RegionId, StoreChange, StoreId, VERSION};
+
+use self::changes::Changes;
+use self::placement::Placement;
+pub(super) use self::plan::TroublePlan;
+pub use self::plan::is_trouble_seed;
+use self::probes::Probes;
+use self::truth::Truth;
+use super::ChaosRun;
+use crate::cluster::ClusterBackend as _;
+use crate::time::{Time, ms};
+
+/// How long trouble may affect the requests that it touches: five election timeouts.
+const GRACE: Time = ms(500);
+
+/// The oracles look at the cluster this often.
+const STEP: Time = ms(10);
+
+/// The planner is at rest if nothing has changed for this long. That exceeds its own pauses.
+const REST: Time = ms(700);
+const REST_WITHIN: Time = ms(15_000);
+
+pub(super) struct TroubleRun<'a> {
+    run: &'a mut ChaosRun,
+    plan: TroublePlan,
+    rng: fastrand::Rng,
+    truth: Truth,
+    changes: Changes,
+    probes: Probes,
+    placement: Placement,
+    /// Neither clients nor probes send requests.
+    is_idle: bool,
+}
+
+impl<'a> TroubleRun<'a> {
+    pub(super) fn new(run: &'a mut ChaosRun, plan: TroublePlan) -> TroubleRun<'a> {
+        let mut rng = run.rng.fork();
+        TroubleRun {
+            run,
+            plan,
+            truth: Truth::default(),
+            changes: Changes::default(),
+            probes: Probes::new(rng.u64(..)),
+            placement: Placement::default(),
+            is_idle: false,
+            rng,
+        }
+    }
+
+    pub(super) fn whole(mut self) -> Result<(), String> {
+        self.set_up()?;
+        self.calm()?;
+        for (episode, seed) in self.plan.episodes.clone() {
+            if self.run.chaos.keeps_next() {
+                self.rng = fastrand::Rng::with_seed(seed);
+                self.run.chaos.count(episode.name(), self.run.cluster.now());
+                self.episode(episode)?;
+            }
+        }
+        self.rest()?;
+
+        self.is_idle = true;
+        while self.probes.is_waiting() {
+            self.step()?;
+        }
+        Ok(())
+    }
+
+    /// Waits until the cluster has its version, its voters and its data.
+    fn set_up(&mut self) -> Result<(), String> {
+        let cluster = &mut self.run.cluster;
+        for (key, bytes) in &self.plan.ballast {
+            cluster.must_put(format!("{key}~ballast"), vec![b'x'; *bytes]);
+        }
+        cluster.change_stores(&StoreChange::Replicas(self.plan.replicas));
+        cluster.wait_for("the version and the voters", |cluster| {
+            let is_ready = |store| {
+                cluster.status(store).is_some_and(|it| {
+                    it.region.version == VERSION
+                        && it.region.voters().count() as u64 == self.plan.replicas
+                })
+            };
+            cluster.stores().into_iter().all(is_ready).then_some(())
+        });
+        self.truth.look(self.run.sim()?);
+        Ok(())
+    }
+
+    /// Changes the regions without any fault.
+    fn calm(&mut self) -> Result<(), String> {
+        let end = self.run.cluster.now() + self.run.plan.chaos;
+        while self.run.cluster.now() < end {
+            let pause = self.rng.u64(self.run.plan.pause.clone());
+            self.run_for(pause)?;
+            self.change_regions()?;
+        }
+        if self.plan.rests_first { self.rest() } else { Ok(()) }
+    }
+
+    /// Runs until neither the regions nor the trouble change, and judges the result.
+    fn rest(&mut self) -> Result<(), String> {
+        let began = self.run.cluster.now();
+        while self.truth.now < self.truth.last_change.0.max(self.changes.last) + REST
+            || self.placement.awaits_removal()
+        {
+            if self.truth.now > began + REST_WITHIN {
+                return Err(format!("the planner doesn't rest: {}", self.truth.last_change.1));
+            }
+            self.step()?;
+        }
+
+        let sim = self.run.cluster.sim_mut().ok_or("not a simulation")?;
+        let judged = &mut self.run.chaos.injected;
+        placement::judge_rest(sim, &self.truth, &self.plan, &self.changes, judged)?;
+        reports::judge(sim, &self.truth, judged)
+    }
+
+    fn run_for(&mut self, time: Time) -> Result<(), String> {
+        (0..time.div_ceil(STEP)).try_for_each(|_| self.step())
+    }
+
+    fn step(&mut self) -> Result<(), String> {
+        let ChaosRun { cluster, driver, chaos, .. } = &mut *self.run;
+        match self.is_idle {
+            true => driver.drain_or_idle(cluster, STEP)?,
+            false => driver.run_for(cluster, STEP)?,
+        }
+        let sim = cluster.sim_mut().ok_or("not a simulation")?;
+        chaos.go_on_joining(sim);
+        self.truth.look(sim);
+
+        if let Some(why) = driver.first_error().filter(|_| self.truth.is_calm()) {
+            return Err(format!("without a fault, a client gets {why:?}"));
+        }
+        self.placement.judge(sim, &self.truth, &mut chaos.injected)?;
+        self.probes.judge(sim, &self.truth, &mut chaos.injected)?;
+        if !self.is_idle {
+            self.probes.send(sim, &self.truth);
+        }
+        Ok(())
+    }
+
+    /// Calls the service of a healthy store, as an operator would.
+    fn ask(&mut self, what: &str, call: impl Fn(&KvService)) -> Result<(), String> {
+        let healthy: Vec<StoreId> = self.truth.healthy_stores().collect();
+        let Some(through) = self.rng.choice(healthy) else { return Ok(()) };
+
+        let sim = self.run.sim()?;
+        sim.world_mut().note(format!("{through:?} is asked to {what}"));
+        sim.with_service(through, &mut |service| call(service));
+        Ok(())
+    }
+
+    fn change_stores(&mut self, change: &StoreChange) -> Result<(), String> {
+        let op = Op::ChangeStores { change: change.encode().into() };
+        self.ask(&format!("{change:?}"), |service| {
+            service.submit(RegionId::FIRST, [(op.clone().into(), KvCallback::new(drop))]);
+        })
+    }
+}
+
+/// Adds to the number of cases that an oracle has judged.
+fn count(judged: &mut super::Injected, what: &'static str) {
+    *judged.entry(what).or_default() += 1;
+}

@@ -1,0 +1,236 @@
+//! Judges where the planner puts regions and leaders.
+//!
+//! The checks know less than the planner, and only demand a move that fits with [`MARGIN`] to spare.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use kv_db::Cf;
+use kv_db::engine::Read as _;
+use kv_db::internal::REGION_BYTES;
+use raftstore::{Region, RegionId, StoreId};
+
+use super::changes::Changes;
+use super::plan::TroublePlan;
+use super::truth::Truth;
+use super::{GRACE, count};
+use crate::chaos::Injected;
+use crate::cluster::{ClusterBackend as _, SimCluster};
+use crate::time::{Time, ms};
+
+/// How long a removal may take once it is possible.
+const REMOVAL: Time = ms(5000);
+
+/// For sessions, locks, and what was written since a store's last beat.
+const MARGIN: u64 = 4 << 10;
+
+/// The checks that run all the time.
+#[derive(Debug, Default)]
+pub(super) struct Placement {
+    /// The leaving stores, and since when their removal has been possible.
+    leaving: BTreeMap<StoreId, Option<Time>>,
+    /// As of the last check.
+    regions: Vec<Arc<Region>>,
+}
+
+impl Placement {
+    pub(super) fn awaits_removal(&self) -> bool {
+        self.leaving.values().any(Option::is_some)
+    }
+
+    pub(super) fn judge(
+        &mut self,
+        sim: &SimCluster,
+        truth: &Truth,
+        judged: &mut Injected,
+    ) -> Result<(), String> {
+        for store in sim.stores() {
+            if let Some((used, max)) = sim.memory_used(store).zip(sim.profile(store).memory_max) {
+                count(judged, "judged: memory of a store");
+                if used > max {
+                    return Err(format!(
+                        "a store exceeds its memory: {store:?} uses {used} of {max}"
+                    ));
+                }
+            }
+        }
+        self.judge_new_members(truth)?;
+        self.judge_removals(&Cluster { sim, truth }, judged)
+    }
+
+    fn judge_new_members(&mut self, truth: &Truth) -> Result<(), String> {
+        let before = std::mem::replace(&mut self.regions, truth.regions.clone());
+        for old in before.iter().filter(|old| old.id != RegionId::FIRST) {
+            let Some(new) = truth.region(old.id) else { continue };
+            let is_sick = |store: &StoreId| {
+                !truth.is_healthy(*store)
+                    && truth.changed_at(*store).is_some_and(|at| at + 2 * GRACE < truth.now)
+            };
+            let mut added =
+                new.peers.iter().map(|peer| peer.store).filter(|id| old.peer_on(*id).is_none());
+            if let Some(store) = added.find(is_sick) {
+                return Err(format!("a sick store gets a region: {store:?} joins {new:?}"));
+            }
+        }
+        Ok(())
+    }
+
+    fn judge_removals(
+        &mut self,
+        cluster: &Cluster<'_>,
+        judged: &mut Injected,
+    ) -> Result<(), String> {
+        let Cluster { truth, .. } = cluster;
+        let before = std::mem::take(&mut self.leaving);
+        for _ in before.keys().filter(|store| truth.first().has_left(**store)) {
+            count(judged, "judged: removal that has ended");
+        }
+
+        for store in truth.leaving_stores() {
+            let since = before.get(&store).copied().flatten().unwrap_or(truth.now);
+            let since = cluster.can_remove(store).then_some(since);
+            if since.is_some_and(|since| since + REMOVAL < truth.now) {
+                return Err(format!(
+                    "a possible removal doesn't end: {store:?} in {:?}",
+                    truth.regions
+                ));
+            }
+            self.leaving.insert(store, since);
+        }
+        Ok(())
+    }
+}
+
+/// Judges a cluster in which nothing moves any more.
+pub(super) fn judge_rest(
+    sim: &SimCluster,
+    truth: &Truth,
+    plan: &TroublePlan,
+    changes: &Changes,
+    judged: &mut Injected,
+) -> Result<(), String> {
+    count(judged, "judged: planner at rest");
+    for key in changes.boundaries.lock().iter() {
+        count(judged, "judged: boundary set by hand");
+        if truth.regions.iter().all(|region| region.start_key != key[..]) {
+            return Err(format!("a boundary set by hand is gone: {key:?}"));
+        }
+    }
+
+    let cluster = Cluster { sim, truth };
+    let is_whole = truth.injected.is_empty() && truth.leaving_stores().next().is_none();
+    for region in truth.regions.iter().filter(|region| truth.is_healthy_region(region)) {
+        let leader = truth.leader(region.id).filter(|store| truth.is_healthy(*store));
+        let leader = leader.ok_or_else(|| format!("no healthy store leads {region:?}"))?;
+        if !is_whole {
+            continue;
+        }
+
+        if sim.profile(leader).zone.is_some() {
+            count(judged, "judged: zones of a region");
+            cluster.judge_zones(region)?;
+        } else if !plan.moves_by_hand && region.id != RegionId::FIRST {
+            count(judged, "judged: balance of a region");
+            cluster.judge_balance(region)?;
+        }
+
+        let is_near = |store: StoreId| sim.profile(store).zone == plan.leader_zone;
+        if *changes.has_leader_zone.lock() {
+            count(judged, "judged: zone of a leader");
+            if !is_near(leader) && region.voters().chain(cluster.targets(region)).any(is_near) {
+                return Err(format!("a leader is outside of its zone: {leader:?} of {region:?}"));
+            }
+        }
+    }
+    Ok(())
+}
+
+struct Cluster<'a> {
+    sim: &'a SimCluster,
+    truth: &'a Truth,
+}
+
+impl Cluster<'_> {
+    fn can_remove(&self, store: StoreId) -> bool {
+        let regions = || self.truth.regions.iter().filter(|region| region.peer_on(store).is_some());
+        // Whichever store the planner chooses may have to take all of them.
+        let has_room = |to: &StoreId| {
+            let new = regions().filter(|region| region.peer_on(*to).is_none());
+            self.has_room(*to, new.map(|region| self.weight(region)).sum())
+        };
+
+        regions().all(|region| {
+            let leaving = self.truth.leaving_stores().filter(|id| has_vote(region, *id)).count();
+            self.truth.is_healthy_region(region)
+                && (!has_vote(region, store)
+                    || self.targets(region).filter(has_room).count() >= leaving)
+        })
+    }
+
+    fn judge_zones(&self, region: &Region) -> Result<(), String> {
+        let sharing = |store: StoreId| {
+            let zone = self.sim.profile(store).zone;
+            region.voters().filter(|voter| self.sim.profile(*voter).zone == zone).count()
+        };
+        let most = region.voters().map(sharing).max().unwrap_or(0);
+        match self.targets(region).find(|to| sharing(*to) + 2 <= most) {
+            Some(to) => Err(format!("voters share a zone, although {to:?} is free: {region:?}")),
+            None => Ok(()),
+        }
+    }
+
+    /// Stores of the same size must not differ by much more than a region that could move.
+    fn judge_balance(&self, region: &Region) -> Result<(), String> {
+        let used = |store| self.sim.memory_used(store).unwrap_or(0);
+        for from in region.voters() {
+            let is_emptier = |to: &StoreId| {
+                self.sim.profile(*to) == self.sim.profile(from)
+                    && used(*to) + 2 * self.weight(region) + MARGIN < used(from)
+            };
+            if let Some(to) = self.targets(region).find(is_emptier) {
+                return Err(format!(
+                    "stores are out of balance: {from:?} and {to:?}, with {region:?}"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the stores that could become voters of a region.
+    fn targets(&self, region: &Region) -> impl Iterator<Item = StoreId> {
+        self.truth.healthy_stores().filter(move |store| {
+            !has_vote(region, *store)
+                && (region.peer_on(*store).is_some() || self.has_room(*store, self.weight(region)))
+        })
+    }
+
+    fn has_room(&self, store: StoreId, bytes: u64) -> bool {
+        let max = self.sim.profile(store).memory_max.unwrap_or(u64::MAX);
+        self.sim
+            .memory_used(store)
+            .is_some_and(|used| bytes == 0 || used + bytes + MARGIN < max / 8 * 7)
+    }
+
+    /// Returns the memory that a replica takes.
+    fn weight(&self, region: &Region) -> u64 {
+        let mut bytes = REGION_BYTES;
+        if let Some(machine) = region.voters().find_map(|store| self.sim.world().machine(store)) {
+            let Region { start_key, end_key, .. } = region;
+            machine.reader().snapshot().scan(
+                Cf::Default,
+                start_key,
+                end_key,
+                false,
+                &mut |key, value| {
+                    bytes += (key.len() + value.len() + 64) as u64;
+                    true
+                },
+            );
+        }
+        bytes
+    }
+}
+
+fn has_vote(region: &Region, store: StoreId) -> bool {
+    region.voters().any(|voter| voter == store)
+}

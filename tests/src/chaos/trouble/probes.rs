@@ -1,0 +1,208 @@
+//! Sends requests without a session through any store, and checks that they succeed if they must.
+//!
+//! A probe is *owed* an answer within [`LIMIT`], unless one of these was so while it ran, or within
+//! [`GRACE`] before:
+//!
+//! - one of its regions lacked a healthy majority, or held a lock whose home did;
+//! - its store, or a member of one of its regions, fell ill or recovered;
+//! - its store had a sick disk, and the first region lacked a healthy majority.
+//!
+//! Trouble elsewhere is no excuse at any time. Each probe has keys of its own and leaves no data, so
+//! that it is the other clients that check the results.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use kv_db::internal::{LazyAnswer, allow_survey, deferred};
+use kv_db::{Error, KvCallback, Op, Request};
+use parking_lot::Mutex;
+use raftstore::{Region, RegionId, StoreId, Unknown};
+
+use super::truth::Truth;
+use super::{GRACE, count};
+use crate::chaos::Injected;
+use crate::chaos::regions::SPLIT_KEYS;
+use crate::cluster::{ClusterBackend as _, SimCluster};
+use crate::time::{Time, ms};
+
+/// The timeout of the service: five election timeouts.
+const LIMIT: Time = ms(500);
+
+/// A busy server may take this long to execute a read that was confirmed.
+const READ_DELAY_MAX: Time = ms(150);
+
+struct Probe {
+    request: Request,
+    through: StoreId,
+    sent: Time,
+    deadline: Time,
+    /// As they were at any time since it was sent.
+    regions: Vec<Arc<Region>>,
+    /// A read that has yet to be executed, and when.
+    delayed: Option<(Time, LazyAnswer)>,
+}
+
+type Replies = Arc<Mutex<BTreeMap<u64, LazyAnswer>>>;
+
+pub(super) struct Probes {
+    rng: fastrand::Rng,
+    sent: u64,
+    waiting: BTreeMap<u64, Probe>,
+    replies: Replies,
+}
+
+impl Probes {
+    pub(super) fn new(seed: u64) -> Probes {
+        let rng = fastrand::Rng::with_seed(seed);
+        Probes { rng, sent: 0, waiting: BTreeMap::new(), replies: Replies::default() }
+    }
+
+    pub(super) fn is_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    /// Sends a probe in every third call, on average.
+    pub(super) fn send(&mut self, sim: &mut SimCluster, truth: &Truth) {
+        let mut stores = sim.stores();
+        stores.retain(|id| truth.is_connected(*id) && truth.first().has_member_on(*id));
+        let Some(through) = self.rng.choice(stores).filter(|_| self.rng.u8(..3) == 0) else {
+            return;
+        };
+
+        self.sent += 1;
+        let request = self.draw_request(truth.regions.len() > 1);
+        sim.with_service(through, &mut |service| {
+            service.execute([(request.clone(), callback(&self.replies, self.sent))]);
+        });
+
+        let (sent, deadline) = (truth.now, truth.now + LIMIT);
+        let mut probe =
+            Probe { request, through, sent, deadline, regions: Vec::new(), delayed: None };
+        probe.note_regions(truth);
+        self.waiting.insert(self.sent, probe);
+    }
+
+    fn draw_request(&mut self, is_split: bool) -> Request {
+        let mut key =
+            || format!("{}~{}", SPLIT_KEYS[self.rng.usize(..SPLIT_KEYS.len())], self.sent);
+        let (one, other) = (key(), key());
+        let write = |key: String| [Op::put(key.clone(), "probe"), Op::delete(key)];
+
+        let mut request = Request::new(match self.rng.u8(..if is_split { 12 } else { 24 }) {
+            0..4 => vec![Op::get(one)],
+            4..9 => write(one).into(),
+            9 => vec![Op::get(one), Op::get(other)],
+            10 => [write(one), write(other)].concat(),
+            _ if self.rng.bool() => vec![Op::count()],
+            _ => vec![Op::scan("", "", u32::MAX)],
+        });
+        allow_survey(&mut request);
+        request
+    }
+
+    /// Takes the replies, as a server does, and judges the probes that have ended.
+    pub(super) fn judge(
+        &mut self,
+        sim: &mut SimCluster,
+        truth: &Truth,
+        judged: &mut Injected,
+    ) -> Result<(), String> {
+        let mut replies = std::mem::take(&mut *self.replies.lock());
+        for (id, mut probe) in std::mem::take(&mut self.waiting) {
+            // The store may be gone, or unable to run.
+            if truth.changed_at(probe.through) >= Some(probe.sent) {
+                continue;
+            }
+            probe.note_regions(truth);
+
+            let due = probe.delayed.take_if(|(at, _)| *at <= truth.now);
+            let reply = replies.remove(&id).or(due.map(|(_, read)| match read {
+                LazyAnswer::Read(read) | LazyAnswer::LongRead(read) => read(),
+                other => other,
+            }));
+            match self.outcome(sim, id, &mut probe, reply) {
+                Some(outcome) => probe.judge(outcome, truth, judged)?,
+                None => _ = self.waiting.insert(id, probe),
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns how a probe has ended, or else takes its next step.
+    fn outcome(
+        &mut self,
+        sim: &mut SimCluster,
+        id: u64,
+        probe: &mut Probe,
+        reply: Option<LazyAnswer>,
+    ) -> Option<Result<(), Error>> {
+        match reply {
+            Some(LazyAnswer::Ready(answer)) => return Some(answer.map(drop)),
+            Some(LazyAnswer::Explained(why, _)) => return Some(Err(why)),
+            Some(read @ (LazyAnswer::Read(_) | LazyAnswer::LongRead(_))) => {
+                let delay = self.rng.u64(..READ_DELAY_MAX);
+                probe.deadline += delay + 2 * super::STEP;
+                probe.delayed = Some((sim.now() + delay, read));
+            }
+            Some(LazyAnswer::Again(again)) => {
+                let mut again = Some(again);
+                sim.with_service(probe.through, &mut |_| {
+                    again.take().into_iter().for_each(|again| again(callback(&self.replies, id)));
+                });
+            }
+            None if sim.now() > probe.deadline => return Some(Err(Unknown::Deadline.into())),
+            None => {}
+        }
+        None
+    }
+}
+
+fn callback(replies: &Replies, id: u64) -> KvCallback {
+    let replies = Arc::clone(replies);
+    deferred(move |reply| drop(replies.lock().insert(id, reply)))
+}
+
+impl Probe {
+    fn note_regions(&mut self, truth: &Truth) {
+        for region in &truth.regions {
+            let touches = |op: &Op| op.key().is_none_or(|key| region.contains(key));
+            if self.request.ops.iter().any(touches) && !self.regions.contains(region) {
+                self.regions.push(Arc::clone(region));
+            }
+        }
+    }
+
+    fn judge(
+        &self,
+        outcome: Result<(), Error>,
+        truth: &Truth,
+        judged: &mut Injected,
+    ) -> Result<(), String> {
+        if !self.is_owed(truth) {
+            return Ok(());
+        }
+        let (name, although) = match truth.is_calm() {
+            true => ("judged: request without a fault", "without a fault"),
+            false => ("judged: request to healthy regions", "with healthy majorities"),
+        };
+        count(judged, name);
+
+        let Probe { request, through, sent, .. } = self;
+        let regions: Vec<RegionId> = self.regions.iter().map(|region| region.id).collect();
+        outcome.map_err(|why| {
+            let ops = &request.ops;
+            format!("{although}, a request gets {why:?}: {ops:?} for {regions:?} through {through:?} at {sent} us")
+        })
+    }
+
+    fn is_owed(&self, truth: &Truth) -> bool {
+        let relays = (!truth.is_healthy(self.through)).then(|| truth.first());
+        let regions = || self.regions.iter().map(|region| &**region).chain(relays);
+        let stores = regions().flat_map(|region| &region.peers).map(|peer| peer.store);
+
+        let blocked = regions().map(|region| truth.blocked_at(region.id));
+        let changed = stores.chain([self.through]).map(|store| truth.changed_at(store));
+        truth.first().has_member_on(self.through)
+            && blocked.chain(changed).flatten().all(|at| at + GRACE <= self.sent)
+    }
+}

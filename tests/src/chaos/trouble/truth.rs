@@ -1,0 +1,191 @@
+//! The real state of the stores and regions. It comes from the injected faults and from the
+//! replicas themselves, never from a directory, a beat or the planner.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use kv_db::internal::lock_homes;
+use raft::{ConfState, Index, NodeId, RoleKind};
+use raftstore::store::RegionStatus;
+use raftstore::{Region, RegionId, StoreId};
+
+use crate::cluster::{ClusterBackend as _, SimCluster};
+use crate::time::Time;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Ailment {
+    Dead,
+    Frozen,
+    /// From all other stores.
+    CutOff,
+    DiskFull,
+    DiskHung,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Truth {
+    pub(super) now: Time,
+    pub(super) injected: BTreeMap<StoreId, Ailment>,
+    /// The ailments that have taken effect. A disk only hangs once it is written to.
+    ailments: BTreeMap<StoreId, Ailment>,
+    /// When each store has last fallen ill or recovered.
+    changed_at: BTreeMap<StoreId, Time>,
+    /// In the order of their keys, each as its most advanced replica has ever had it.
+    pub(super) regions: Vec<Arc<Region>>,
+    applied: BTreeMap<RegionId, Index>,
+    /// Those that a majority can reach.
+    leaders: BTreeMap<RegionId, StoreId>,
+    /// When each region last lacked a healthy majority, or held a lock whose home did.
+    blocked_at: BTreeMap<RegionId, Time>,
+    /// Of any store, region or leader.
+    pub(super) last_change: (Time, String),
+    has_had_fault: bool,
+}
+
+impl Truth {
+    pub(super) fn look(&mut self, sim: &SimCluster) {
+        self.now = sim.now();
+        self.has_had_fault |= !self.injected.is_empty();
+        self.look_at_stores(sim);
+        self.look_at_regions(sim);
+
+        let is_down =
+            |id: &RegionId| self.region(*id).is_some_and(|region| !self.is_healthy_region(region));
+        let is_blocked = |id: &RegionId| {
+            let machine = self.leader(*id).and_then(|store| sim.world().machine(store));
+            is_down(id)
+                || machine.is_some_and(|it| lock_homes(&it.reader(), *id).iter().any(is_down))
+        };
+        let blocked: Vec<RegionId> =
+            self.regions.iter().map(|it| it.id).filter(is_blocked).collect();
+        self.blocked_at.extend(blocked.into_iter().map(|id| (id, self.now)));
+    }
+
+    fn look_at_stores(&mut self, sim: &SimCluster) {
+        for store in sim.world().stores_ever() {
+            let ailment = match (&sim.world().host(store).process, self.injected.get(&store)) {
+                (None, _) => Some(Ailment::Dead),
+                (Some(process), Some(Ailment::DiskHung)) if process.is_idle() => None,
+                (Some(process), Some(Ailment::DiskFull)) if !process.store.is_disk_full() => None,
+                (Some(_), injected) => injected.copied(),
+            };
+            if ailment != self.ailment(store) {
+                self.ailments.remove(&store);
+                self.ailments.extend(ailment.map(|ailment| (store, ailment)));
+                self.changed_at.insert(store, self.now);
+                self.last_change = (self.now, format!("{store:?} is {ailment:?}"));
+                self.has_had_fault = true;
+            }
+        }
+    }
+
+    fn look_at_regions(&mut self, sim: &SimCluster) {
+        let processes = sim
+            .stores()
+            .into_iter()
+            .filter_map(|store| Some((store, sim.world().host(store).process.as_ref()?)));
+        let mut leaders = BTreeMap::new();
+        for (store, process) in processes {
+            // An empty replica only shows a reservation.
+            for status in process.store.statuses().filter(|status| status.applied > 0) {
+                self.learn(&status);
+                if status.role == RoleKind::Leader && self.is_connected(store) {
+                    let newest = leaders.entry(status.region.id).or_insert((status.term, store));
+                    *newest = (status.term, store).max(*newest);
+                }
+            }
+        }
+
+        let is_reachable = |region: &&Arc<Region>| has_majority(region, |id| self.is_connected(id));
+        let leader = |region: &Arc<Region>| Some((region.id, leaders.get(&region.id)?.1));
+        let leaders = self.regions.iter().filter(is_reachable).filter_map(leader).collect();
+        if leaders != self.leaders {
+            self.last_change = (self.now, format!("from {:?} to {leaders:?}", self.leaders));
+            self.leaders = leaders;
+        }
+    }
+
+    /// Replaces the regions that a replica supersedes, unless it is itself outdated.
+    fn learn(&mut self, RegionStatus { region: new, applied, .. }: &RegionStatus) {
+        let known = self.applied.entry(new.id).or_default();
+        if *applied <= *known {
+            return;
+        }
+        *known = *applied;
+
+        let reaches = |a: &Region, b: &Region| a.end_key.is_empty() || a.end_key > b.start_key;
+        let overlaps = |old: &Region| reaches(old, new) && reaches(new, old);
+        let is_newer = |old: &Region| overlaps(old) && old.epoch.version > new.epoch.version;
+        if self.regions.iter().any(|old| old == new || is_newer(old)) {
+            return;
+        }
+
+        self.regions.retain(|old| !overlaps(old));
+        self.regions.push(Arc::clone(new));
+        self.regions.sort_by(|a, b| a.start_key.cmp(&b.start_key));
+        self.last_change = (self.now, format!("{new:?}"));
+    }
+
+    /// Returns true until the first fault.
+    pub(super) fn is_calm(&self) -> bool {
+        !self.has_had_fault
+    }
+
+    pub(super) fn ailment(&self, store: StoreId) -> Option<Ailment> {
+        self.ailments.get(&store).copied()
+    }
+
+    pub(super) fn changed_at(&self, store: StoreId) -> Option<Time> {
+        self.changed_at.get(&store).copied()
+    }
+
+    pub(super) fn is_healthy(&self, store: StoreId) -> bool {
+        self.ailment(store).is_none()
+    }
+
+    /// Returns whether a store runs, and can talk to others.
+    pub(super) fn is_connected(&self, store: StoreId) -> bool {
+        matches!(self.ailment(store), None | Some(Ailment::DiskFull | Ailment::DiskHung))
+    }
+
+    pub(super) fn first(&self) -> &Region {
+        self.regions.first().expect("a cluster has a region")
+    }
+
+    /// Returns the members of the cluster that aren't leaving, and have no trouble.
+    pub(super) fn healthy_stores(&self) -> impl Iterator<Item = StoreId> {
+        let staying = self.first().peers.iter().filter(|peer| !peer.is_leaving);
+        staying
+            .map(|peer| peer.store)
+            .filter(|id| self.is_healthy(*id) && !self.injected.contains_key(id))
+    }
+
+    pub(super) fn leaving_stores(&self) -> impl Iterator<Item = StoreId> {
+        self.first().peers.iter().filter(|peer| peer.is_leaving).map(|peer| peer.store)
+    }
+
+    pub(super) fn region(&self, id: RegionId) -> Option<&Arc<Region>> {
+        self.regions.iter().find(|region| region.id == id)
+    }
+
+    pub(super) fn leader(&self, region: RegionId) -> Option<StoreId> {
+        self.leaders.get(&region).copied()
+    }
+
+    pub(super) fn blocked_at(&self, region: RegionId) -> Option<Time> {
+        self.blocked_at.get(&region).copied()
+    }
+
+    /// Returns whether a majority of a region's voters has no trouble.
+    pub(super) fn is_healthy_region(&self, region: &Region) -> bool {
+        has_majority(region, |store| self.is_healthy(store))
+    }
+}
+
+fn has_majority(region: &Region, counts: impl Fn(StoreId) -> bool) -> bool {
+    let ConfState { voters, voters_outgoing, .. } = &region.conf;
+    let counts = |id: &&NodeId| region.peer(**id).is_some_and(|peer| counts(peer.store));
+    [voters, voters_outgoing]
+        .into_iter()
+        .all(|half| half.is_empty() || 2 * half.iter().filter(counts).count() > half.len())
+}

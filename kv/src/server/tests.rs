@@ -214,7 +214,7 @@ fn a_command_on_all_keys_shares_no_request_with_a_write() {
         let mut sizes = Vec::new();
         while let Some(request) = connection.dispatch(&mut world, &mut Vec::new()) {
             sizes.push(request.ops.len());
-            connection.complete(&mut world, Err(Error::StaleCommand));
+            connection.complete(&mut world, Err(Error::StaleCommand), None);
         }
         assert_eq!(sizes, expected, "{pipeline}");
     }

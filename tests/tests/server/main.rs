@@ -10,6 +10,7 @@ mod differential;
 mod embedded;
 mod errors;
 mod growth;
+mod health;
 mod locks;
 mod members;
 mod misuse;
@@ -19,6 +20,7 @@ mod regions;
 mod security;
 mod split_backup;
 mod upgrade;
+mod zones;
 
 use std::path::Path;
 

@@ -158,7 +158,8 @@ fn the_documentation_lists_all_names() {
     let dir = TempDir::new().expect("a directory");
     let watched = alone(&dir);
     let scrape = watched.wait("a beat", |now| now.samples.contains_key(OWN_REGIONS));
-    let documented: BTreeMap<String, String> = DOCUMENTATION
+    let (_, table) = DOCUMENTATION.split_once("## All metrics").expect("the table");
+    let documented: BTreeMap<String, String> = table
         .lines()
         .filter_map(|line| {
             let cells: Vec<&str> = line.split('|').map(str::trim).collect();

@@ -109,6 +109,7 @@ pub struct Store<M: Machine> {
     /// Commands and reads in all regions.
     pending: usize,
     space: DiskSpace,
+    free_bytes: u64,
     counters: Counters,
     /// Stores that have sent messages no correct store would send.
     implausible: Vec<StoreId>,
@@ -139,6 +140,7 @@ impl<M: Machine> Store<M> {
             oldest_since: 0,
             pending: 0,
             space: DiskSpace::new(config.store),
+            free_bytes: u64::MAX,
             counters: Counters::default(),
             implausible: Vec::new(),
             halted: None,
@@ -269,6 +271,12 @@ impl<M: Machine> Store<M> {
         self.early.messages.room = self.space.room_for_others();
     }
 
+    /// Updates the space that is free for new files. The log's room also includes its spare ones,
+    /// which are of no use to a snapshot.
+    pub fn set_free_bytes(&mut self, bytes: u64) {
+        self.free_bytes = bytes;
+    }
+
     /// Returns true if some commands are rejected because the disk is too full.
     #[must_use]
     pub fn is_disk_full(&self) -> bool {
@@ -280,7 +288,7 @@ impl<M: Machine> Store<M> {
         DiskStatus {
             is_full: self.space.is_full() || self.space.room_for_others() == 0,
             is_hung: self.write_ticks() >= u64::from(self.config.election_ticks),
-            room: Some(self.space.room()).filter(|room| *room != u64::MAX),
+            room: Some(self.space.room().min(self.free_bytes)).filter(|room| *room != u64::MAX),
         }
     }
 

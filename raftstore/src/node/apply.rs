@@ -40,6 +40,7 @@ pub(super) fn apply<M: Machine>(
                     let log = &node.counts.log;
                     applier.tick(log.bytes.load(Ordering::Relaxed), &mut reports);
                     *log.room.lock() = preparer.room(|| applier.machine().checkpoint_bytes());
+                    log.free_bytes.store(node.disk.free_bytes(), Ordering::Relaxed);
                 }
             }
         }

@@ -123,6 +123,7 @@ pub(crate) struct LogCounts {
     /// A spare log file should be created.
     pub(crate) wants_segment: AtomicBool,
     pub(crate) room: Mutex<LogRoom>,
+    pub(crate) free_bytes: AtomicU64,
     pub(crate) is_disk_full: AtomicBool,
     /// How long the oldest unfinished write has been waiting.
     pub(crate) oldest_write_millis: AtomicU64,
@@ -142,6 +143,7 @@ impl Default for LogCounts {
             bytes: AtomicU64::default(),
             wants_segment: AtomicBool::default(),
             room: Mutex::new(LogRoom::UNLIMITED),
+            free_bytes: AtomicU64::new(u64::MAX),
             is_disk_full: AtomicBool::default(),
             oldest_write_millis: AtomicU64::default(),
             sync_times: Histogram::of_times(),

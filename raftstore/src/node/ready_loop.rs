@@ -243,6 +243,7 @@ impl<M: Machine> RaftLoop<M> {
         if self.next_tick <= now {
             self.next_tick = now + self.config.tick;
         }
+        self.store.set_free_bytes(self.node.counts.log.free_bytes.load(Ordering::Relaxed));
         let disk_change = self.control.tick(&mut self.store);
         self.leaders.tick();
         self.watch_requests(now);

@@ -69,7 +69,7 @@ pub struct DiskStatus {
     pub is_full: bool,
     /// A write has been taking an election timeout or longer.
     pub is_hung: bool,
-    /// The bytes that are free beyond the reserve, or `None` if there are plenty.
+    /// The bytes that a new file may take, or `None` if no limit is known.
     pub room: Option<u64>,
 }
 

@@ -412,6 +412,7 @@ impl<M: Machine> Process<M> {
 
     /// Tells the store about the space available for the log.
     pub(super) fn watch_disk_space(&mut self) {
+        self.store.set_free_bytes(self.snapshots.free_bytes());
         let room = self.wal.preparer().room(|| self.applier.machine().checkpoint_bytes());
         self.set_room(room);
     }

@@ -66,7 +66,7 @@ impl KvService {
         census.stores.retain(|id, _| !first.has_left(*id));
         drop((census, directory));
 
-        self.abandon_silent_leaders(first);
+        self.abandon_lost_leaders(first);
         if first.version >= HEALTH_VERSION {
             self.choose_deputy(first);
             self.evacuate(led);
@@ -152,17 +152,22 @@ impl KvService {
         lead
     }
 
-    /// Stops waiting for a silent store, once another one leads the region in question.
-    fn abandon_silent_leaders(&self, first: &Region) {
+    /// Stops waiting for a store that is silent or whose disk hangs, once another one leads the region
+    /// in question. A disk that only stalls for a moment still lets its store answer.
+    fn abandon_lost_leaders(&self, first: &Region) {
         let (context, now) = (&self.context, self.context.now());
         let census = context.census().lock();
-        let stores = first.peers.iter().map(|peer| peer.store);
-        let silent: Vec<StoreId> = stores.filter(|store| census.is_silent(*store, now)).collect();
+        let is_lost = |store: &StoreId| {
+            !census.responds(*store, now) && census.outage(*store, now) >= Some(context.lock_wait())
+        };
+        let lost: Vec<StoreId> =
+            first.peers.iter().map(|peer| peer.store).filter(is_lost).collect();
         drop(census);
 
-        if !silent.is_empty() {
+        if !lost.is_empty() {
             context.forwarder.give_up_in(Unknown::LeaderLost, |store, region| {
-                silent.contains(&store) && context.census().lock().leader(region, now).is_some()
+                let leader = || context.census().lock().leader(region, now);
+                lost.contains(&store) && leader().is_some_and(|leader| leader != store)
             });
         }
     }

@@ -62,7 +62,7 @@ pub(crate) struct Vitals {
     pub(crate) clock_steps: u64,
     pub(crate) is_disk_full: bool,
     pub(crate) is_disk_hung: bool,
-    /// `None` if there is plenty.
+    /// `None` if no limit is known.
     pub(crate) disk_room: Option<u64>,
 }
 

@@ -1,10 +1,12 @@
 //! Finds regions while the first one is down, and says which region a request has waited for.
 
 use std::fmt::Write as _;
+use std::time::Duration;
 
 use raftstore::{Region, RegionId, StoreId};
 
 use super::Context;
+use super::census::Census;
 use crate::directory::{Change, Directory};
 
 /// An error shows at most this much of the key at which a region starts or ends.
@@ -49,21 +51,31 @@ impl Context {
         }
     }
 
-    /// Returns the first of these regions that is [down](super::census::Census::is_down).
-    pub(crate) fn find_down(&self, regions: impl IntoIterator<Item = RegionId>) -> Option<Region> {
+    /// Returns whether any of these regions is [down](Census::is_down).
+    pub(crate) fn is_any_down(&self, regions: impl IntoIterator<Item = RegionId>) -> bool {
+        self.find(regions, Census::is_down).is_some()
+    }
+
+    fn find(
+        &self,
+        regions: impl IntoIterator<Item = RegionId>,
+        is_it: impl Fn(&Census, &Region, Duration) -> bool,
+    ) -> Option<Region> {
         let (directory, now) = (self.shared.directory.read(), self.now());
         let census = self.census().lock();
-        let if_down = |region: &Region| census.is_down(region, now).then(|| region.clone());
+        let check = |region: &Region| is_it(&census, region, now).then(|| region.clone());
         regions.into_iter().find_map(|id| match id {
             // Its row has no members.
-            RegionId::FIRST => if_down(&self.host.status(id)?.region),
-            _ => if_down(&directory.row(id)?.region),
+            RegionId::FIRST => check(&self.host.status(id)?.region),
+            _ => check(&directory.row(id)?.region),
         })
     }
 
-    /// Returns a sentence about the first of these regions that is down.
+    /// Returns a sentence about the first of these regions that has lost its majority or its leader.
     pub(crate) fn explain(&self, regions: impl IntoIterator<Item = RegionId>) -> Option<String> {
-        let region = self.find_down(regions)?;
+        let region = self.find(regions, |census, region, now| {
+            !census.has_majority(region, now) || census.age(region.id, now).is_some()
+        })?;
         let (start, end) = (bound(&region.start_key, "start"), bound(&region.end_key, "end"));
         let mut text = format!("Region {} (from {start} to {end}) ", region.id);
 

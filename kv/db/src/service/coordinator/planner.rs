@@ -4,13 +4,14 @@
 //! 1. [repairs](repair) regions: replaces peers on dead or leaving stores, and follows the number of
 //!    replicas;
 //! 2. moves a replica, or a vote of the first region, if fewer voters then share a zone;
-//! 3. moves a region to another store, if that stays the emptier one relative to its memory;
+//! 3. moves a region to another store, if that stays the emptier one relative to its memory, or if
+//!    its own store is full;
 //! 4. moves a leader into the zone for leaders, or to a store that leads at least two regions fewer;
 //! 5. merges neighbors if one of them has less than an eighth of the size at which regions split.
 //!
 //! Only a store that is well and has room gets any of this work, see [`super::stores`]. The planner
 //! comes to rest, because steps 2 and 3 each lower a sum: that of the [`Crowding`], or else that of
-//! the squared loads. While half of the stores are silent, it only carries out removals, since the
+//! the squared loads. A store that was full has no room to take anything back. While half of the stores are silent, it only carries out removals, since the
 //! rest would have to take all data.
 
 mod repair;
@@ -147,7 +148,10 @@ impl<'a> Planner<'a> {
     fn place(&mut self, row: &Row, stores: Vec<StoreId>) {
         let weight = self.survey.weight(row);
         for old in row.wanted().filter(|old| !stores.contains(old)) {
-            self.stores.change(old, |store| store.bytes = store.bytes.saturating_sub(weight));
+            self.stores.change(old, |store| {
+                store.bytes = store.bytes.saturating_sub(weight);
+                store.outgoing_bytes = store.outgoing_bytes.saturating_add(weight);
+            });
         }
         for &new in stores.iter().filter(|new| row.wanted().all(|old| old != **new)) {
             self.stores.change(new, |store| {
@@ -228,9 +232,11 @@ impl<'a> Planner<'a> {
         Some(())
     }
 
-    /// Returns whether `from` would still be the fuller store after a move of this weight.
+    /// Returns whether `from` is full, or would still be the fuller store after a move of this weight.
     fn is_worthwhile(&self, from: StoreId, to: StoreId, weight: u64) -> bool {
-        self.stores.is(from, |it| it.share(it.bytes.saturating_sub(weight)) > self.load(to, weight))
+        let stays_fuller =
+            |it: &Store| it.share(it.bytes.saturating_sub(weight)) > self.load(to, weight);
+        self.stores.is(from, |store| store.needs_relief() || stays_fuller(store))
     }
 
     /// Moves one region from the fullest store that has a suitable one.
@@ -270,8 +276,10 @@ impl<'a> Planner<'a> {
         let (to, crowding) = self.target_instead(row, from)?;
         let weight = self.survey.weight(row);
 
+        // A region that refuses writes is worse off than one in too few zones.
+        let may_crowd = self.stores.is(from, Store::needs_relief);
         let is_better = self.is_worthwhile(from, to, weight)
-            && crowding <= self.zones.crowding(&row.wanted().collect::<Vec<_>>());
+            && (may_crowd || crowding <= self.zones.crowding(&row.wanted().collect::<Vec<_>>()));
         is_better.then_some((
             (self.is_pending(from, row.region.id), leader != from, weight),
             row,

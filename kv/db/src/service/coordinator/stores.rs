@@ -131,6 +131,8 @@ pub(crate) struct Store {
     pub(super) leaders: usize,
     pub(super) incoming: usize,
     incoming_bytes: u64,
+    /// The weight of the regions that it is about to lose.
+    pub(super) outgoing_bytes: u64,
 }
 
 impl Store {
@@ -148,6 +150,12 @@ impl Store {
         let is_full = self.trouble == Some(Trouble::MemoryFull);
         let memory = if is_full { self.memory.max(self.memory_max) } else { self.memory };
         memory.saturating_add(bytes).saturating_sub(self.memory_max / 8 * 7)
+    }
+
+    /// Returns whether it refuses writes, and would soon do so again after the planned moves.
+    pub(super) fn needs_relief(&self) -> bool {
+        let memory = self.memory.max(self.memory_max).saturating_sub(self.outgoing_bytes);
+        self.trouble == Some(Trouble::MemoryFull) && memory > self.memory_max / 16 * 15
     }
 
     pub(super) fn lacks_disk(&self, bytes: u64) -> bool {
@@ -235,9 +243,8 @@ impl Stores {
             let Some(store) = self.0.get_mut(&peer.store).filter(|_| is_live) else { continue };
 
             let has_vote = row.has_vote(peer.store);
-            if !peer.is_leaving {
-                store.bytes = store.bytes.saturating_add(weight);
-            }
+            let total = if peer.is_leaving { &mut store.outgoing_bytes } else { &mut store.bytes };
+            *total = total.saturating_add(weight);
             // The moves of a region without a majority never end, so they must not take a turn.
             if !peer.is_leaving && !has_vote && survey.has_majority(row) {
                 store.expect(weight);

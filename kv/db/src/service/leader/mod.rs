@@ -23,13 +23,14 @@ use parking_lot::Mutex;
 use raftstore::codec::CodecError;
 use raftstore::forward::Proposal;
 use raftstore::store::RegionStatus;
-use raftstore::{Epoch, Refusal, RegionId, StoreChange};
+use raftstore::{Epoch, Refusal, RegionId, StoreChange, StoreId};
 
 use self::fences::Fences;
 use self::parts::Resume;
 use self::views::Views;
 use self::waiting::Waiting;
 use super::context::Context;
+use super::context::census::Trouble;
 use super::context::courier::invalid;
 use crate::command::admin::Admin;
 use crate::command::answer::{Answer, Error};
@@ -171,6 +172,10 @@ impl Leader {
                 let results = vec![OpResult::Value(Some((self.list_stores)(status).into()))];
                 callback.answer(Ok(Response { results }));
             }
+            Admin::Stores(StoreChange::Lead(to)) if self.has_sick_disk(*to) => {
+                let why = format!("the disk of store {to} is full or hangs, so it cannot lead");
+                callback.answer(Err(Error::Rejected(why)));
+            }
             Admin::Stores(_) => {
                 let (region, epoch) = (status.region.id, status.region.epoch);
                 let body = admin.encode(status.region.version);
@@ -181,6 +186,11 @@ impl Leader {
                 callback.answer(Err(invalid(why)));
             }
         }
+    }
+
+    fn has_sick_disk(&self, store: StoreId) -> bool {
+        let trouble = self.context.census().lock().trouble(store, self.context.now());
+        matches!(trouble, Some(Trouble::DiskFull | Trouble::DiskHung))
     }
 
     fn lead_step(

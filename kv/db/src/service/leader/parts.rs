@@ -17,6 +17,7 @@ use super::waiting::{Need, Verdict, Waiter};
 use crate::command::answer::{Answer, Error};
 use crate::command::body::Body;
 use crate::command::{Op, Request};
+use crate::directory::HEALTH_VERSION;
 use crate::engine::rows::ledger::Claim;
 use crate::machine::callback::KvCallback;
 use crate::machine::query::Query;
@@ -103,10 +104,28 @@ impl Leader {
         let callback = KvCallback::new(move |answer| {
             match (answer == Err(Error::Locked)).then(|| Need::of(&again)).flatten() {
                 Some(need) => leader.lead_later(region, again, need, until, callback),
-                None => callback.answer(answer),
+                None => callback.answer(answer.map_err(|why| leader.unless_resigning(region, why))),
             }
         });
         self.lead(region, &body, callback);
+    }
+
+    /// Lets a request wait for the next leader, if only this one's disk is full.
+    fn unless_resigning(&self, region: RegionId, why: Error) -> Error {
+        let (context, me) = (&self.context, self.context.store());
+        let is_own_disk = why == Refusal::DiskFull(me).into();
+        let status = is_own_disk.then(|| context.host.status(region)).flatten();
+        let Some(region) = status.map(|it| it.region).filter(|it| it.version >= HEALTH_VERSION)
+        else {
+            return why;
+        };
+
+        let (census, now) = (context.census().lock(), context.now());
+        let others = region.voters().filter(|store| *store != me && census.can_serve(*store, now));
+        match 2 * others.count() > region.voters().count() {
+            true => Refusal::NotLeader { leader: None }.into(),
+            false => why,
+        }
     }
 
     fn lead_later(

@@ -71,6 +71,15 @@ fn live_row(directory: &Directory, id: RegionId) -> Result<&Row, Error> {
 }
 
 impl Goal {
+    /// Returns the region that has to take part, besides the first.
+    fn region(&self, directory: &Directory) -> Option<RegionId> {
+        match self {
+            Goal::Split(key) => directory.find(key).map(|row| row.region.id),
+            Goal::Merge { region, .. } => Some(*region),
+            Goal::Place(..) | Goal::RegionBytes(_) | Goal::LeaderZone(_) => None,
+        }
+    }
+
     fn next_move(&self, directory: &Directory, has_begun: bool) -> Result<Move, Error> {
         Ok(match self {
             Goal::Split(key) => return split_move(key, directory),
@@ -226,7 +235,9 @@ impl Router {
     fn pause(self: &Arc<Self>, command: Command, pause: Duration, why: Error) {
         let why = if command.has_begun { Unknown::Deadline.into() } else { why };
         if command.deadline <= self.context.now() {
-            return self.fail(command.callback, why, &[], None);
+            let region = command.goal.region(&self.context.shared.directory.read());
+            let cause = self.context.explain([RegionId::FIRST].into_iter().chain(region));
+            return command.callback.fail(why, cause);
         }
 
         let router = Arc::clone(self);

@@ -276,7 +276,7 @@ impl Router {
         then: impl FnOnce(&Arc<Router>, Result<Answer, Error>) + Send + 'static,
     ) {
         // Its locks would keep the keys of healthy regions waiting too.
-        if self.context.find_down(transaction.regions()).is_some() {
+        if self.context.is_any_down(transaction.regions()) {
             return then(self, Err(Refusal::Timeout.into()));
         }
         self.continue_with(transaction, Vec::new(), deadline, Box::new(then));

@@ -171,6 +171,21 @@ fn a_small_store_does_not_stop_the_balance_of_the_others() {
 }
 
 #[test]
+fn a_full_store_loses_regions_until_it_accepts_writes_even_if_the_shares_are_even() {
+    let mut cluster = Cluster::new(2, 1);
+    cluster.limit(&[16, 16]);
+    for store in [1, 2] {
+        cluster.add_many(4, &[store], 2 * MIB);
+    }
+    assert_eq!(cluster.plans(), []);
+
+    cluster.report(1).is_full = true;
+    assert_eq!(cluster.plans().len(), 1);
+    cluster.obey();
+    assert_eq!(cluster.plans(), [], "one is enough");
+}
+
+#[test]
 fn splits_stop_before_a_store_is_full_unless_they_let_data_move_away() {
     let mut cluster = Cluster::new(2, 1);
     cluster.book.must(&Change::SetRegionBytes(1024));

@@ -14,7 +14,7 @@ use std::thread::Builder;
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes, BytesMut};
-use parking_lot::Mutex;
+use parking_lot::{Condvar, Mutex};
 
 use super::TcpConfig;
 use super::socket::{Until, break_when_dead};
@@ -43,6 +43,8 @@ pub(super) struct Link {
     is_down: AtomicBool,
     /// For closing the connection from other threads (`None` if it's already closed).
     stream: Mutex<Option<TcpStream>>,
+    /// Notified when `is_down` is cleared.
+    raised: Condvar,
     pipe: Mutex<Option<Pipe>>,
 }
 
@@ -57,7 +59,15 @@ impl Link {
     pub(super) fn new(config: Arc<TcpConfig>, to: StoreId) -> Link {
         let queue = Queue::new([config.queue_bytes_max, 0]);
         let (stream, pipe) = (Mutex::new(None), Mutex::new(None));
-        Link { config, to, queue, is_down: AtomicBool::new(false), stream, pipe }
+        Link {
+            config,
+            to,
+            queue,
+            is_down: AtomicBool::new(false),
+            stream,
+            raised: Condvar::new(),
+            pipe,
+        }
     }
 
     pub(super) fn is_up(&self) -> bool {
@@ -95,6 +105,16 @@ impl Link {
         None
     }
 
+    /// Ends the pause of a link that is down, and waits a moment for it to connect. Call this before
+    /// serving a store that has just returned, or the reply would be dropped.
+    pub(super) fn reconnect(&self) {
+        let is_down = |_: &mut _| self.is_down.load(Ordering::Relaxed);
+        let mut stream = self.stream.lock();
+        if is_down(&mut *stream) && self.queue.push(Packet::Raft(Vec::new())).is_ok() {
+            self.raised.wait_while_for(&mut stream, is_down, self.config.retry_max);
+        }
+    }
+
     /// Accepts no more messages, but still sends what is in the queue.
     pub(super) fn close(&self) {
         self.queue.close();
@@ -114,6 +134,7 @@ impl Link {
     fn raise(&self) -> Result<(), Lost> {
         let stream = self.stream.lock();
         self.is_down.store(stream.is_none(), Ordering::Relaxed);
+        self.raised.notify_all();
         stream.as_ref().map(|_| ()).ok_or(Lost::broken())
     }
 
@@ -135,14 +156,15 @@ impl Link {
             };
             outage.note(self, lost);
             self.cut();
+            // Drop messages from before the connection was lost.
+            self.queue.take_more(&mut Vec::new());
             receiver.lost(self.to);
-            if self.queue.sleep(Instant::now() + pause) {
+
+            // A link that is down refuses messages, but `reconnect` queues one.
+            if self.queue.take(&mut Vec::new(), Some(Instant::now() + pause)) == Woken::Closed {
                 return;
             }
             pause = (2 * pause).min(self.config.retry_max);
-            // Drop messages from before the connection was lost.
-            let mut stale = Vec::new();
-            let _ = self.queue.take(&mut stale, Some(Instant::now()));
         }
     }
 

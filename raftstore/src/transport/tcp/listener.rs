@@ -153,6 +153,7 @@ impl Listener {
     ) -> bool {
         let answering = Answering::new(stream, self.config.silence_max / 8);
         let mut frames = BufReader::with_capacity(READ_BYTES, answering);
+        let mut is_first_request = true;
         loop {
             let packet = match read_frame(&mut frames, FRAME_BYTES_MAX) {
                 Ok(Frame::Raft(_, messages)) if messages.is_empty() => {
@@ -168,7 +169,14 @@ impl Listener {
                     }
                     Packet::Raft(messages)
                 }
-                Ok(Frame::Request { id, body }) => Packet::Request { id, body },
+                Ok(Frame::Request { id, body }) => {
+                    if std::mem::take(&mut is_first_request)
+                        && let Ok(link) = self.links.get(from)
+                    {
+                        link.reconnect();
+                    }
+                    Packet::Request { id, body }
+                }
                 Ok(Frame::Reply { id, body }) => Packet::Reply { id, body },
                 Ok(Frame::Snapshot(message)) => {
                     let timeout = self.config.io_timeout;

@@ -227,6 +227,25 @@ fn packets_travel_both_ways_in_order() {
 }
 
 #[test]
+fn a_store_that_has_just_returned_gets_its_reply() {
+    let (one, two) = (listener(), listener());
+    let (to_one, to_two) = (address(&one), address(&two));
+    let [first, second] = founded(1, [S1, S2]);
+    let two = station_with(&second, two, (S1, to_one), |config| {
+        (config.retry_min, config.retry_max) = (10 * LONG, 10 * LONG);
+    });
+    drop(one.accept().expect("the first attempt"));
+    two.mailbox.wait("its failure", |seen| seen.lost > 0);
+
+    let one = station(&first, one, (S2, to_two));
+    one.transport.send(S2, request(1)).expect("taken");
+    two.mailbox.wait_for(&request(1));
+    let reply = Packet::Reply { id: 1, body: Bytes::from_static(b"done") };
+    two.transport.send(S1, reply.clone()).expect("connected again");
+    one.mailbox.wait_for(&reply);
+}
+
+#[test]
 fn garbage_closes_its_own_connection_only() {
     let [one, two] = pair();
     one.transport.send(S2, request(1)).expect("taken");

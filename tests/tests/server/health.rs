@@ -9,7 +9,8 @@ use harness::processes::{ChildProcess, LONG, Ports, ProcessCluster, RedisReply, 
 use kv::KvCallback;
 use kv::bench::{LocalCluster, Sync};
 use kv::http::Page;
-use raftstore::RegionId;
+use kv::store::RunningStore;
+use raftstore::{RegionId, StoreId};
 use tempfile::TempDir;
 
 use crate::PROGRAM;
@@ -95,7 +96,7 @@ fn a_store_without_replicas_reports_lost_regions_and_stays_ready_without_the_fir
     let [lost, holder, observer] = [2, 0, 1].map(|k| &cluster.stores()[(voter + k) % 3]);
 
     // Region 1 and its neighbor are on one store, and all others on a second one.
-    let homes = || [lost, lost].into_iter().chain([holder; 7]).map(|it| it.store());
+    let homes = || [lost, lost].into_iter().chain([holder; 7]).map(RunningStore::store);
     for (region, home) in all.iter().zip(homes()).skip(1) {
         let place = || {
             let (callback, answer) = KvCallback::pair();
@@ -104,7 +105,7 @@ fn a_store_without_replicas_reports_lost_regions_and_stays_ready_without_the_fir
         };
         wait_for("a move", LONG, place).unwrap();
     }
-    let is_home = |(it, home): (&Fields, raftstore::StoreId)| {
+    let is_home = |(it, home): (&Fields, StoreId)| {
         let is_there = |name: &str| it.get(name) == Some(&home.to_string());
         is_there("voters") && is_there("leader") && !it.contains_key("moving_to")
     };

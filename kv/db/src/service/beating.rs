@@ -63,7 +63,7 @@ impl KvService {
         if census.regions.len() > directory.rows().len() {
             census.forget_regions(|id| directory.is_gone(id));
         }
-        census.stores.retain(|id, _| !first.has_left(*id));
+        census.forget_stores(|id| first.has_left(id), context.now());
         drop((census, directory));
 
         self.abandon_lost_leaders(first);

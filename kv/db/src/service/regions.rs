@@ -29,7 +29,10 @@ impl KvService {
     /// Begins the chores of a region that this store leads.
     pub(super) fn keep_up(&self, id: RegionId) {
         let Some(applied) = self.applied(id) else { return };
-        let (now, patience) = (self.context.now(), self.context.timeout / 3);
+        let (now, timeout) = (self.context.now(), self.context.timeout);
+        // A lock on a whole region may take long, but it also outlasts the requests that wait for it.
+        let is_suspect = self.context.census().lock().has_lost_store(now);
+        let patience = (timeout / 3, if is_suspect { timeout / 3 } else { timeout });
 
         let mut work = self.work.lock();
         let upkeep = work.upkeep.entry(id).or_default();

@@ -214,7 +214,8 @@ impl Rig {
         }
         let patience = Duration::from_secs(u64::from(!overdue));
         let (applied, directory) = (self.applied(id), self.directory());
-        let chores = Upkeep::default().step(&applied, &directory, Duration::ZERO, patience);
+        let chores =
+            Upkeep::default().step(&applied, &directory, Duration::ZERO, (patience, patience));
 
         for chore in chores.clone() {
             match chore {

@@ -56,6 +56,8 @@ pub(crate) struct Census {
     /// With the time of the last beat.
     pub(crate) stores: BTreeMap<StoreId, (Duration, StoreReport)>,
     spells: BTreeMap<StoreId, Spell>,
+    /// When a store was last found to have restarted or left.
+    ended_at: Option<Duration>,
     /// With the last known leader.
     pub(crate) regions: BTreeMap<RegionId, (StoreId, Lead)>,
     /// The regions whose last known leader has resigned or restarted, and when.
@@ -71,6 +73,7 @@ impl Census {
             began: None,
             stores: BTreeMap::new(),
             spells: BTreeMap::new(),
+            ended_at: None,
             regions: BTreeMap::new(),
             vacant: BTreeMap::new(),
             reports: BTreeMap::new(),
@@ -92,6 +95,7 @@ impl Census {
         }
 
         if before.as_ref().is_some_and(|before| before.start != start) {
+            self.ended_at = Some(now);
             for (region, _) in self.regions.iter().filter(|(_, (leader, _))| *leader == from) {
                 self.vacant.entry(*region).or_insert(now);
             }
@@ -122,6 +126,20 @@ impl Census {
         self.vacant.retain(|id, _| !is_gone(*id));
     }
 
+    pub(crate) fn forget_stores(&mut self, has_left: impl Fn(StoreId) -> bool, now: Duration) {
+        if self.stores.extract_if(.., |id, _| has_left(*id)).count() > 0 {
+            self.ended_at = Some(now);
+        }
+    }
+
+    /// Returns whether a store has fallen silent, restarted or left within the last timeout. Its
+    /// transactions may have been cut short.
+    pub(crate) fn has_lost_store(&self, now: Duration) -> bool {
+        let newly_silent = self.timeout / 2..self.timeout * 3 / 2;
+        self.ended_at.is_some_and(|at| now < at + self.timeout)
+            || self.stores.keys().any(|store| newly_silent.contains(&self.silence(*store, now)))
+    }
+
     pub(crate) fn report(&self, store: StoreId) -> Option<&StoreReport> {
         self.stores.get(&store).map(|(_, report)| report)
     }
@@ -145,8 +163,9 @@ impl Census {
     pub(crate) fn trouble(&self, store: StoreId, now: Duration) -> Option<Trouble> {
         match self.report(store) {
             _ if self.is_silent(store, now) => Some(Trouble::Silent),
-            Some(report) if report.vitals.is_disk_hung => Some(Trouble::DiskHung),
+            // A write that waits for space hangs too.
             Some(report) if report.vitals.is_disk_full => Some(Trouble::DiskFull),
+            Some(report) if report.vitals.is_disk_hung => Some(Trouble::DiskHung),
             Some(report) if report.is_full => Some(Trouble::MemoryFull),
             _ => None,
         }
@@ -159,7 +178,7 @@ impl Census {
 
     /// Returns whether a store answers and writes. One with a full disk still writes deletes.
     pub(crate) fn responds(&self, store: StoreId, now: Duration) -> bool {
-        !matches!(self.trouble(store, now), Some(Trouble::Silent | Trouble::DiskHung))
+        !self.is_silent(store, now) && self.report(store).is_none_or(|it| !it.vitals.is_disk_hung)
     }
 
     /// Returns for how long a store has been unable to serve, unless it can.

@@ -65,18 +65,18 @@ impl Upkeep {
         self.running.is_empty() && self.since.is_empty()
     }
 
-    /// Returns the chores to begin. Each must end with [`Upkeep::done`]. Coordinators get `patience`
-    /// to release their locks, and three times that for a whole region.
+    /// Returns the chores to begin. Each must end with [`Upkeep::done`]. Coordinators get the first
+    /// `patience` to release a lock on keys, and the second for a whole region.
     pub(crate) fn step(
         &mut self,
         applied: &Applied,
         directory: &Directory,
         now: Duration,
-        patience: Duration,
+        patience: (Duration, Duration),
     ) -> Vec<Chore> {
         let facts = Facts::of(&applied.data).unwrap_or_default();
         let mut chores =
-            self.overdue(applied, now, if facts.is_locked { 3 * patience } else { patience });
+            self.overdue(applied, now, if facts.is_locked { patience.1 } else { patience.0 });
 
         match directory.row(applied.region.id) {
             _ if applied.region.id == RegionId::FIRST => {

@@ -170,3 +170,33 @@ fn a_region_is_down_if_most_voters_are_silent_or_hang() {
         assert_eq!(census.is_down(&region, TIMEOUT), is_down, "{second:?}");
     }
 }
+
+#[test]
+fn a_store_counts_as_lost_for_one_timeout() {
+    let heard = || {
+        let mut census = Census::new(TIMEOUT);
+        census.hear(StoreId(1), Beat::default(), SECOND);
+        census
+    };
+    let is_lost = |census: &Census| [2, 3, 5, 7].map(|at| census.has_lost_store(at * SECOND));
+    assert_eq!(is_lost(&heard()), [false, true, true, false]);
+
+    let mut left = heard();
+    left.forget_stores(|_| true, 2 * SECOND);
+    assert_eq!(is_lost(&left), [true, true, true, false]);
+
+    let mut restarted = heard();
+    let store = StoreReport { start: 1, ..StoreReport::default() };
+    restarted.hear(StoreId(1), Beat { store, ..Beat::default() }, 2 * SECOND);
+    assert!(restarted.has_lost_store(2 * SECOND));
+}
+
+#[test]
+fn a_write_that_waits_for_space_shows_a_full_disk() {
+    let mut census = Census::new(TIMEOUT);
+    let vitals = Vitals { is_disk_full: true, is_disk_hung: true, ..Vitals::default() };
+    let store = StoreReport { vitals, ..StoreReport::default() };
+    census.hear(StoreId(1), Beat { store, ..Beat::default() }, SECOND);
+    assert_eq!(census.trouble(StoreId(1), SECOND), Some(Trouble::DiskFull));
+    assert!(!census.responds(StoreId(1), SECOND));
+}

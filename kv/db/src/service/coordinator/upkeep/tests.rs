@@ -9,7 +9,7 @@ const PATIENCE: u64 = 10;
 
 fn step(upkeep: &mut Upkeep, rig: &Rig, id: RegionId, seconds: u64) -> Vec<Chore> {
     let [now, patience] = [seconds, PATIENCE].map(Duration::from_secs);
-    upkeep.step(&rig.applied(id), &rig.directory(), now, patience)
+    upkeep.step(&rig.applied(id), &rig.directory(), now, (patience, 3 * patience))
 }
 
 /// Returns what a new leader would do at once.

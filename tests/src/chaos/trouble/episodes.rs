@@ -67,7 +67,7 @@ impl TroubleRun<'_> {
                 stores.retain(|id| self.plan.stores[id].zone == self.plan.stores[&first].zone);
                 self.afflict(&stores, outage)?;
             }
-            Episode::Removal => self.remove_some(&stores, outage)?,
+            Episode::Removal => self.remove_some(stores, outage)?,
             Episode::Join => self.join(),
         }
         self.run_for(GRACE)?;
@@ -112,11 +112,14 @@ impl TroubleRun<'_> {
         Ok(())
     }
 
-    fn remove_some(&mut self, stores: &[StoreId], outage: Ailment) -> Result<(), String> {
+    fn remove_some(&mut self, mut stores: Vec<StoreId>, outage: Ailment) -> Result<(), String> {
+        // No store can leave unless the first region keeps its majority.
+        if self.rng.bool() {
+            stores.sort_by_key(|store| self.truth.first().voters().any(|voter| voter == *store));
+        }
         let spare = stores.len().saturating_sub(self.plan.replicas as usize);
-        let leaving = self.rng.usize(spare.min(1)..=spare);
-        // One more than those that leave may be down.
-        let down = if self.rng.bool() { self.rng.usize(..=leaving + 1) } else { 0 };
+        let leaving = self.rng.usize(1..=2 * spare + 1).min(spare);
+        let down = [0, 0, 1, leaving, leaving, leaving + 1][self.rng.usize(..6)];
         if down > 0 {
             self.afflict(&stores[..down], outage)?;
             self.run_for(GRACE)?;

@@ -11,7 +11,7 @@ use super::{GRACE, TroubleRun, count};
 use crate::time::{Time, ms};
 
 const LONG_MS: u64 = 1_800_000;
-const SHORT_MS: u64 = 1000;
+const SHORT_MS: u64 = 200;
 const CLOCK_STEP: i64 = 3_600_000_000;
 
 /// The time of day follows a majority within this time.
@@ -31,12 +31,18 @@ impl TroubleRun<'_> {
         self.run
             .cluster
             .request(Request::new(vec![expiring(&long, LONG_MS), expiring(&short, SHORT_MS)]));
-        // In some seeds, the region is at rest by the time of the step, and has nothing left to do.
-        let pause = self.rng.u64(..2 * ms(SHORT_MS));
+        // In most seeds, the region has nothing left to do by the time of the step.
+        let pause = self.rng.u64(ms(500)..ms(2000));
         self.run_for(pause)?;
 
         let mut voters: Vec<StoreId> = region.voters().collect();
         self.rng.shuffle(&mut voters);
+        // The hardest case: neither the first region nor the leader has a clock that steps, and the
+        // leader is the last to forget the time.
+        if self.rng.u8(..4) > 0 {
+            let is_in_first = |store| self.truth.first().voters().any(|voter| voter == store);
+            voters.sort_by_key(|id| (Some(*id) == self.truth.leader(region.id), is_in_first(*id)));
+        }
         let majority = voters.len() / 2 + 1;
         let stepping = [1, majority, majority, voters.len()][self.rng.usize(..4)];
         for store in &voters[..stepping] {

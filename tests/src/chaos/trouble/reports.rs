@@ -86,10 +86,16 @@ impl View<'_> {
         if !self.is_current() {
             return Ok(());
         }
-        let listed: Vec<_> = regions.iter().map(|it| (it.region.id, it.region.epoch)).collect();
-        let real: Vec<_> = self.truth.regions.iter().map(|it| (it.id, it.epoch)).collect();
-        if listed != real {
-            return Err(format!("it lists {listed:?} instead of {real:?}"));
+        for real in &self.truth.regions {
+            // A region may have lost its majority before it could tell of its last change.
+            let listed = regions.iter().find(|info| info.region.contains(&real.start_key));
+            let is_true = listed.is_some_and(|info| {
+                (info.region.id, info.region.epoch) == (real.id, real.epoch)
+                    || (info.age.is_some() && !self.truth.is_healthy_region(real))
+            });
+            if !is_true {
+                return Err(format!("it lists {listed:?} instead of {real:?}"));
+            }
         }
 
         let members = self.truth.first().peers.iter().map(|peer| peer.store);
@@ -100,10 +106,18 @@ impl View<'_> {
     }
 
     fn judge_region(&self, info: &RegionInfo) -> Result<(), String> {
-        let real = self.truth.region(info.region.id);
+        let Some(real) = self.truth.region(info.region.id) else {
+            // It was merged into a region that has yet to say so.
+            let heir = self.truth.regions.iter().find(|it| it.contains(&info.region.start_key));
+            return match self.is_current()
+                && heir.is_some_and(|it| self.truth.is_healthy_region(it))
+            {
+                true => Err(format!("there is no such region: {info:?}")),
+                false => Ok(()),
+            };
+        };
         let leader = self.leader(info.region.id);
-        let must_know = self.truth.is_healthy(self.store)
-            && real.is_some_and(|region| self.truth.is_healthy_region(region));
+        let must_know = self.truth.is_healthy(self.store) && self.truth.is_healthy_region(real);
         if info.leader != leader && (info.leader.is_some() || must_know) {
             return Err(format!("the leader is {leader:?}: {info:?}"));
         }
@@ -114,7 +128,9 @@ impl View<'_> {
             return Err(format!("news without a leader aren't marked as old: {info:?}"));
         }
 
-        let Some(real) = real.filter(|_| info.leader.is_some()) else { return Ok(()) };
+        if info.leader.is_none() {
+            return Ok(());
+        }
         let is_wrong = |store: &StoreId| match info.pending.contains(store) {
             true => self.truth.is_healthy(*store) && real.voters().any(|voter| voter == *store),
             false => !self.truth.is_connected(*store) && info.region.has_member_on(*store),

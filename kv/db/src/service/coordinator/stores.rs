@@ -270,17 +270,17 @@ impl Stores {
     /// Reserves the memory for a split, if there is enough.
     pub(crate) fn admit_split(&mut self, survey: &Survey<'_>, row: &Row) -> Result<(), NoRoom> {
         let is_large = survey.bytes(row) >= LARGE_BYTES;
-        let cost = |id| match row.has_vote(id) {
+        let cost = |id, store: &Store| match row.has_vote(id) {
             true => survey.split_cost(row),
-            // A small store must not keep the regions of the others from splitting.
-            false if is_large => 0,
+            // A small or silent store must not keep the regions of the others from splitting.
+            false if is_large || store.trouble == Some(Trouble::Silent) => 0,
             false => ROW_BYTES,
         };
 
         // A full store can only get rid of data in pieces that another one has room for.
         let is_way_out =
             |(id, store): (&StoreId, &Store)| !row.has_vote(*id) && store.can_hold(LARGE_BYTES);
-        if is_large && self.0.iter().any(is_way_out) { Ok(()) } else { self.admit(cost) }
+        if is_large && self.0.iter().any(is_way_out) { Ok(()) } else { self.admit(cost, |_| false) }
     }
 
     /// The same for a move to these stores.
@@ -290,28 +290,39 @@ impl Stores {
         row: &Row,
         to: &[StoreId],
     ) -> Result<(), NoRoom> {
-        self.admit(|id| if to.contains(&id) && !row.names(id) { survey.weight(row) } else { 0 })
+        let is_new = |id| to.contains(&id) && !row.names(id);
+        self.admit(|id, _| if is_new(id) { survey.weight(row) } else { 0 }, |_| false)
     }
 
     /// The same for a merge, which takes the data of the right region to the stores of the left one.
+    /// A store with both regions has that data twice, until the right one is dropped.
     pub(crate) fn admit_merge(
         &mut self,
         survey: &Survey<'_>,
         left: &Row,
         right: &Row,
     ) -> Result<(), NoRoom> {
-        self.admit(|id| if left.names(id) && !right.names(id) { survey.bytes(right) } else { 0 })
+        self.admit(
+            |id, _| if left.names(id) { survey.bytes(right) } else { 0 },
+            |id| right.names(id),
+        )
     }
 
-    /// Reserves memory on all stores, or on none. What a silent one has said doesn't count.
-    fn admit(&mut self, cost: impl Fn(StoreId) -> u64) -> Result<(), NoRoom> {
-        for (&id, store) in self.0.iter().filter(|(_, it)| it.trouble != Some(Trouble::Silent)) {
-            let bytes = store.lacks_memory(cost(id));
-            if bytes > 0 && cost(id) > 0 {
+    /// Reserves memory on all stores, or on none. A silent one counts, since it catches up when it
+    /// returns. A cost that `is_brief` may take half of the last eighth.
+    fn admit(
+        &mut self,
+        cost: impl Fn(StoreId, &Store) -> u64,
+        is_brief: impl Fn(StoreId) -> bool,
+    ) -> Result<(), NoRoom> {
+        for (&id, store) in &self.0 {
+            let spare = if is_brief(id) { store.memory_max / 16 } else { 0 };
+            let bytes = store.lacks_memory(cost(id, store)).saturating_sub(spare);
+            if bytes > 0 && cost(id, store) > 0 {
                 return Err(NoRoom { store: id, bytes });
             }
         }
-        self.0.iter_mut().for_each(|(id, store)| store.reserve(cost(*id)));
+        self.0.iter_mut().for_each(|(id, store)| store.reserve(cost(*id, store)));
         Ok(())
     }
 }

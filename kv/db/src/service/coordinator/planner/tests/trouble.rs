@@ -224,3 +224,29 @@ fn a_merge_waits_for_memory_on_the_stores_that_lack_the_right_half() {
     cluster.lead(right).1.bytes = 4 * MIB;
     assert_eq!(cluster.orders(), []);
 }
+
+#[test]
+fn a_merge_waits_until_a_store_with_both_halves_can_hold_the_right_one_twice() {
+    let mut cluster = Cluster::new(1, 1);
+    cluster.book.must(&Change::SetRegionBytes(64 * MIB));
+    cluster.limit(&[8]);
+    let [left, right] = [5 * MIB, 9 * MIB / 8].map(|bytes| cluster.add(&[1], bytes));
+    assert_eq!(cluster.orders(), [Order::Merge(left, right)]);
+
+    cluster.lead(right).1.bytes = 3 * MIB / 2;
+    assert_eq!(cluster.orders(), []);
+}
+
+#[test]
+fn a_split_must_fit_on_a_silent_voter() {
+    let mut cluster = Cluster::new(4, 3);
+    cluster.limit(&[8; 4]);
+    let regions = [[1, 2, 3], [1, 2, 4]].map(|on| cluster.add(&on, 0));
+    cluster.report(4).vitals.memory_used = 7 * MIB;
+    cluster.silence(&[4], SILENT);
+
+    let survey = cluster.survey();
+    let admit = |region| Stores::of(&survey).admit_split(&survey, &cluster.book.row(region));
+    let lacking = regions.map(|region| admit(region).err().map(|lack| lack.store));
+    assert_eq!(lacking, [None, Some(StoreId(4))]);
+}

@@ -202,7 +202,9 @@ impl Probe {
 
         let blocked = regions().map(|region| truth.blocked_at(region.id));
         let changed = stores.chain([self.through]).map(|store| truth.changed_at(store));
+        let is_covered = |op: &Op| truth.is_calm() || truth.covers(op.key().map(|key| &key[..]));
         truth.first().has_member_on(self.through)
+            && self.request.ops.iter().all(is_covered)
             && blocked.chain(changed).flatten().all(|at| at + GRACE <= self.sent)
     }
 }

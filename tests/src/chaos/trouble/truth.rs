@@ -168,6 +168,13 @@ impl Truth {
         self.regions.iter().find(|region| region.id == id)
     }
 
+    /// Returns whether the region of a key is known, or without one, those of all keys. A store may
+    /// have stopped in the middle of a split, before its replica of the right half had any data.
+    pub(super) fn covers(&self, key: Option<&[u8]>) -> bool {
+        let is_known = |key: &[u8]| self.regions.iter().any(|region| region.contains(key));
+        key.map_or_else(|| self.regions.iter().all(|region| is_known(&region.end_key)), is_known)
+    }
+
     pub(super) fn leader(&self, region: RegionId) -> Option<StoreId> {
         self.leaders.get(&region).copied()
     }

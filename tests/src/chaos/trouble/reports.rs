@@ -23,7 +23,7 @@ pub(super) fn judge(
         }
         let mut report = None;
         sim.with_service(store, &mut |it| {
-            report = Some((it.regions(), it.stores(), it.is_in_touch()))
+            report = Some((it.regions(), it.stores(), it.is_in_touch()));
         });
         let Some((regions, stores, is_in_touch)) = report else { continue };
 

@@ -55,7 +55,7 @@ pub fn exceeded(result: &OpResult) -> Option<OpError> {
     result.exceeded()
 }
 
-pub fn deferred(reply: impl FnOnce(LazyAnswer) + Send + 'static) -> KvCallback {
+pub fn deferred<T>(reply: impl FnOnce(LazyAnswer<T>) + Send + 'static) -> KvCallback<T> {
     KvCallback::deferred(reply)
 }
 

@@ -18,6 +18,8 @@ use kv_db::internal::reply::error_text;
 use kv_db::internal::write_backup;
 use raftstore::Unknown;
 
+use kv_db::internal::deferred;
+
 use crate::answer::Error;
 use crate::callback::KvCallback;
 use crate::server::Backend;
@@ -97,6 +99,9 @@ fn send(
     match written {
         Ok(()) => out.write_all(b"$0\r\n\r\n")?,
         Err(Failure::Store(Error::Rejected(why))) => write!(out, "-TRYAGAIN {why}\r\n")?,
+        Err(Failure::Explained(error, cause)) => {
+            write!(out, "-{}. {cause}\r\n", error_text(&error, false))?;
+        }
         Err(Failure::Store(error)) => write!(out, "-{}\r\n", error_text(&error, false))?,
         Err(Failure::Io(error)) => return Err(error),
     }
@@ -111,6 +116,8 @@ fn send(
 enum Failure {
     #[error(transparent)]
     Store(#[from] Error),
+    #[error("{0}. {1}")]
+    Explained(Error, String),
     #[error(transparent)]
     Io(#[from] io::Error),
 }
@@ -130,8 +137,14 @@ impl Patience<'_> {
     }
 
     fn wait<T: Send + 'static>(&self, ask: impl FnOnce(KvCallback<T>)) -> Result<T, Failure> {
-        let (callback, answer) = KvCallback::pair();
-        ask(callback);
-        Ok(answer.recv_timeout(self.timeout).unwrap_or(Err(Unknown::Deadline.into()))?)
+        let (sender, answer) = crossbeam::channel::bounded(1);
+        ask(deferred(move |answer| drop(sender.send(answer))));
+
+        let answer = answer.recv_timeout(self.timeout).map_err(|_| Error::from(Unknown::Deadline));
+        match answer?.settle() {
+            Ok((Err(why), Some(cause))) => Err(Failure::Explained(why, cause)),
+            Ok((answer, _)) => Ok(answer?),
+            Err(again) => self.wait(again),
+        }
     }
 }

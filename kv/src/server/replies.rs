@@ -58,8 +58,10 @@ impl Watched {
 
 impl ReplyContext<'_> {
     pub(crate) fn error(&mut self, error: &Error, is_write: bool) {
-        let text = error_text(error, is_write);
-        let text = self.cause.map_or(text.clone(), |cause| format!("{text}. {cause}"));
+        let mut text = error_text(error, is_write);
+        if let Some(cause) = self.cause {
+            text = format!("{text}. {cause}");
+        }
         self.output.writer(self.version).error(&text);
     }
 }

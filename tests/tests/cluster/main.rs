@@ -25,6 +25,7 @@ mod history;
 mod lua;
 mod members;
 mod mistakes;
+mod outages;
 mod raw;
 mod reads;
 mod regions;

@@ -153,6 +153,13 @@ impl Directory {
         self.rows.get(self.reserved.get(&parent)?)
     }
 
+    /// Returns a number that grows with each reservation, split and merge. Of two copies of the
+    /// directory, the one with the lower number lacks some.
+    pub(crate) fn range_changes(&self) -> u64 {
+        let rows = 2 * self.reserved.len() + self.by_start.len();
+        self.header.next_id.saturating_mul(3).saturating_sub(rows as u64)
+    }
+
     /// Returns the stores that some row names.
     pub(crate) fn stores_in_use(&self) -> impl Iterator<Item = StoreId> {
         self.peers_on.keys().copied()

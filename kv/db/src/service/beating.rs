@@ -3,6 +3,7 @@
 //! None of this needs the first region, so it goes on while that is down.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use raft::{Index, Term};
 use raftstore::store::{MemberStatus, RegionStatus};
@@ -21,7 +22,7 @@ use crate::service::coordinator::stores::REGION_BYTES;
 
 /// What a store remembers from one beat to the next.
 #[derive(Debug, Default)]
-pub(super) struct Pulse {
+pub(super) struct BeatState {
     /// The wall clock minus the monotonic one, as of its last step.
     wall_base: Option<Micros>,
     clock_steps: u64,
@@ -31,6 +32,8 @@ pub(super) struct Pulse {
     pub(super) resigned: Vec<(RegionId, Term)>,
     /// The reports that are in flight to the directory.
     pub(super) reports: BTreeMap<RegionId, Change>,
+    /// Whether most regions had a leader, at some recent time.
+    pub(super) are_most_led: Option<(Duration, bool)>,
 }
 
 impl KvService {
@@ -39,17 +42,17 @@ impl KvService {
         let (context, me) = (&self.context, self.context.store());
         context.amend_directory(first);
 
-        let ends = std::mem::take(&mut self.work.lock().pulse.ends);
+        let ends = std::mem::take(&mut self.work.lock().beats.ends);
         let leads =
             led.iter().map(|it| self.lead_of(it, ends.get(&it.region.id).copied())).collect();
         let store = self.store_report();
         let mut work = self.work.lock();
-        let resigned = std::mem::take(&mut work.pulse.resigned);
+        let resigned = std::mem::take(&mut work.beats.resigned);
         let beat = Beat {
             store,
             leads,
             resigned,
-            reports: work.pulse.reports.values().cloned().collect(),
+            reports: work.beats.reports.values().cloned().collect(),
         };
         drop(work);
 
@@ -88,10 +91,12 @@ impl KvService {
             (state.content().region_count() as u64, state.content().data(RegionId::FIRST).bytes())
         });
         let data = context.reader.memory().live_bytes.saturating_sub(first_bytes);
+        let range_changes = context.shared.directory.read().range_changes();
         let vitals = Vitals {
             memory_used: (admission.memory_used)(),
             weight: data + regions.saturating_sub(1) * REGION_BYTES,
             clock_steps: self.count_clock_steps(),
+            range_changes,
             is_disk_full: disk.is_full,
             is_disk_hung: disk.is_hung,
             disk_room: disk.room,
@@ -111,12 +116,12 @@ impl KvService {
     /// A slow drift counts too, once it has added up.
     fn count_clock_steps(&self) -> u64 {
         let base = micros(self.host().wall_time()).saturating_sub(micros(self.context.now()));
-        let pulse = &mut self.work.lock().pulse;
-        if pulse.wall_base.is_none_or(|last| last.abs_diff(base) > TOLERANCE.cast_unsigned() / 2) {
-            pulse.wall_base = Some(base);
-            pulse.clock_steps += 1;
+        let beats = &mut self.work.lock().beats;
+        if beats.wall_base.is_none_or(|last| last.abs_diff(base) > TOLERANCE.cast_unsigned() / 2) {
+            beats.wall_base = Some(base);
+            beats.clock_steps += 1;
         }
-        pulse.clock_steps
+        beats.clock_steps
     }
 
     /// A member lags if it still lacks an entry from before the last beat, when the log ended at
@@ -146,7 +151,7 @@ impl KvService {
 
         if is_catching_up {
             let mut work = self.work.lock();
-            work.pulse.ends.insert(region, end);
+            work.beats.ends.insert(region, end);
             work.passes.active.insert(region);
         }
         lead
@@ -176,10 +181,15 @@ impl KvService {
     fn choose_deputy(&self, first: &Region) {
         let (context, now) = (&self.context, self.context.now());
         let census = context.census().lock();
-        let is_fit = |store| {
-            census.report(store).is_some()
-                && census.can_serve(store, now)
-                && !census.is_pending(store, first.id, now)
+        let known = |store| {
+            let report = census.report(store).filter(|_| census.can_serve(store, now));
+            report.map(|report| report.vitals.range_changes)
+        };
+        // Without a leader in the first region, nobody reports lag there, and nobody catches up.
+        let latest = first.peers.iter().filter_map(|peer| known(peer.store)).max();
+        let is_fit = |store| match census.leader(first.id, now) {
+            Some(_) => known(store).is_some() && !census.is_pending(store, first.id, now),
+            None => known(store).is_some() && known(store) == latest,
         };
 
         // The directory of this store may be older than the first split.

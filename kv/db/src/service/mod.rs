@@ -271,7 +271,12 @@ impl Inbox for KvService {
             Some(Body::View) => callback.answer(self.leader.serve_views(&body)),
             Some(Body::Fence) => callback.answer(self.leader.serve_fence(region, &body)),
             Some(Body::Program) => self.scripts.serve(region, &body, callback),
-            Some(Body::Relay) => self.router.serve_relayed(&body, callback),
+            Some(Body::Relay) => match body.slice(1..) {
+                program if Body::of(&program) == Some(Body::Program) => {
+                    self.scripts.serve_relayed(program, callback);
+                }
+                request => self.router.serve_relayed(&request, callback),
+            },
             Some(Body::InRegion) | None => {
                 callback.answer(Err(invalid(CodecError::Malformed { what: "kind of request" })));
             }

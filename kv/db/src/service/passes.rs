@@ -156,7 +156,7 @@ impl KvService {
         self.coordinators.lock().remove(&id);
         let mut work = self.work.lock();
         work.upkeep.remove(&id);
-        work.pulse.resigned.extend(resigned.map(|(_, term)| (id, term)));
+        work.beats.resigned.extend(resigned.map(|(_, term)| (id, term)));
         None
     }
 

@@ -8,8 +8,9 @@ use raftstore::{Region, RegionId, StoreId};
 use super::KvService;
 use crate::command::answer::Error;
 use crate::command::step::Step;
-use crate::directory::{Change, HEALTH_VERSION, Row};
+use crate::directory::{Change, Directory, HEALTH_VERSION, Row};
 use crate::machine::callback::KvCallback;
+use crate::service::context::census::Census;
 use crate::service::coordinator::planner::{self, Order};
 use crate::service::coordinator::stores::{NoRoom, Stores, Survey};
 use crate::service::router::admin::Goal;
@@ -28,16 +29,20 @@ pub(super) struct Placing {
 }
 
 impl KvService {
+    /// Looks at copies, since requests need the originals and planning takes much longer than copying.
     pub(super) fn survey<R>(&self, first: &Region, look: impl FnOnce(&Survey<'_>) -> R) -> R {
-        let directory = &*self.context.shared.directory.read();
-        let census = &*self.context.census().lock();
-        look(&Survey {
-            directory,
-            first,
-            census,
-            now: self.context.now(),
-            dead_after: self.dead_after,
-        })
+        let directory = self.context.shared.directory.read().clone();
+        let census = self.context.census().lock().clone();
+        look(&self.survey_of(first, &directory, &census))
+    }
+
+    fn survey_of<'a>(
+        &self,
+        first: &'a Region,
+        directory: &'a Directory,
+        census: &'a Census,
+    ) -> Survey<'a> {
+        Survey { directory, first, census, now: self.context.now(), dead_after: self.dead_after }
     }
 
     pub(super) fn plan(&self, first: &Region) {
@@ -96,7 +101,7 @@ impl KvService {
         }
     }
 
-    /// Tells the directory this store's zone, if it has another.
+    /// Tells the directory this store's zone, unless it has it already.
     pub(super) fn announce_zone(&self, first: &Region) {
         let Some(zone) = self.zone.lock().clone().filter(|_| first.version >= HEALTH_VERSION)
         else {
@@ -113,13 +118,16 @@ impl KvService {
     /// the leader of that region, so two of them can't count on the same memory.
     pub(super) fn admit_step(&self, body: &[u8]) -> Result<(), Error> {
         match Step::decode(body) {
-            Ok(Some(Step::Directory(Change::Reserve { parent, .. }))) => self.admit_split(parent),
+            Ok(Some(Step::Directory(Change::Reserve { parent, .. }))) => {
+                self.admit(parent, Stores::admit_split)
+            }
             _ => Ok(()),
         }
     }
 
-    pub(super) fn admit_split(&self, region: RegionId) -> Result<(), Error> {
-        self.admit(region, Stores::admit_split)
+    /// Returns whether a split seems to fit, without reserving anything.
+    pub(super) fn has_room_to_split(&self, region: RegionId) -> bool {
+        self.admit(region, |stores, survey, row| stores.clone().admit_split(survey, row)).is_ok()
     }
 
     /// Reserves the memory for a change of a region. If there's no such region, the change will fail
@@ -131,12 +139,15 @@ impl KvService {
     ) -> Result<(), Error> {
         let first = self.context.status(RegionId::FIRST)?.region;
         let admitted = &mut self.placing.lock().admitted;
-        self.survey(&first, |survey| {
-            let Some(row) = survey.directory.row(region) else { return Ok(()) };
-            // A new picture takes a look at every region.
-            admitted.take_if(|(at, _)| *at + self.context.timeout / 8 <= survey.now);
-            let (_, stores) = admitted.get_or_insert_with(|| (survey.now, Stores::of(survey)));
-            admit(stores, survey, row).map_err(|lack| Error::Rejected(lack.to_string()))
-        })
+        // A new picture takes a look at every region.
+        admitted.take_if(|(at, _)| *at + self.context.timeout / 8 <= self.context.now());
+        let (_, stores) =
+            admitted.get_or_insert_with(|| self.survey(&first, |it| (it.now, Stores::of(it))));
+
+        let directory = self.context.shared.directory.read();
+        let census = self.context.census().lock();
+        let Some(row) = directory.row(region) else { return Ok(()) };
+        admit(stores, &self.survey_of(&first, &directory, &census), row)
+            .map_err(|lack| Error::Rejected(lack.to_string()))
     }
 }

@@ -8,7 +8,7 @@ use raftstore::RegionId;
 use raftstore::codec::Reader;
 
 use super::KvService;
-use super::beating::Pulse;
+use super::beating::BeatState;
 use super::passes::Passes;
 use crate::command::OpResult;
 use crate::command::answer::Answer;
@@ -22,7 +22,7 @@ use crate::service::coordinator::upkeep::{Applied, Chore, Kind, Upkeep};
 pub(super) struct RegionWork {
     pub(super) upkeep: BTreeMap<RegionId, Upkeep>,
     pub(super) passes: Passes,
-    pub(super) pulse: Pulse,
+    pub(super) beats: BeatState,
 }
 
 impl KvService {
@@ -40,7 +40,7 @@ impl KvService {
             upkeep.step(&applied, &self.context.shared.directory.read(), now, patience);
         // The first region would refuse it again at each pass.
         let is_split = |chore: &Chore| matches!(chore, Chore::Directory(Change::Reserve { .. }));
-        if chores.iter().any(is_split) && self.admit_split(id).is_err() {
+        if chores.iter().any(is_split) && !self.has_room_to_split(id) {
             chores.retain(|chore| !is_split(chore));
             upkeep.done(Kind::Directory);
         }
@@ -66,11 +66,11 @@ impl KvService {
             let mut work = service.work.lock();
             work.upkeep.entry(id).and_modify(|upkeep| upkeep.done(kind));
             if kind == Kind::Directory {
-                work.pulse.reports.remove(&id);
+                work.beats.reports.remove(&id);
             }
         });
         if let Chore::Directory(report @ Change::Report { .. }) = &chore {
-            self.work.lock().pulse.reports.insert(id, report.clone());
+            self.work.lock().beats.reports.insert(id, report.clone());
         }
 
         match chore {

@@ -21,7 +21,7 @@ pub struct RegionInfo {
     /// The stores that should have it. They differ from its members during a move.
     pub wanted: Vec<StoreId>,
     /// `None` if it has none, or none that this store hears. Like the following fields, this is a
-    /// hint that may be two seconds old.
+    /// hint from the beats, and may be some seconds old.
     pub leader: Option<StoreId>,
     /// The memory that its keys and values take.
     pub bytes: Option<u64>,
@@ -85,7 +85,8 @@ impl KvService {
         let staying: Vec<StoreId> = staying.map(|peer| peer.store).collect();
 
         self.context.with_latest(|directory| {
-            let census = self.context.census().lock();
+            // Requests need the original.
+            let census = self.context.census().lock().clone();
             let describe = |info| self.describe(info, &staying, directory, &census);
 
             let mut head = describe(RegionInfo::new(Region::clone(&first.region), staying.clone()));
@@ -168,7 +169,14 @@ impl KvService {
             return true;
         }
 
-        let (directory, now) = (self.context.shared.directory.read(), self.context.now());
+        // Many clients may ask at once, and this takes a look at every region.
+        let (now, is_led) = (self.context.now(), &mut self.work.lock().beats.are_most_led);
+        is_led.take_if(|(at, _)| *at + self.context.timeout / 16 <= now);
+        is_led.get_or_insert_with(|| (now, self.are_most_led(now))).1
+    }
+
+    fn are_most_led(&self, now: Duration) -> bool {
+        let directory = self.context.shared.directory.read();
         let census = self.context.census().lock();
         let led = directory.live().skip(1).filter_map(|row| leader_of(&row.region, &census, now));
         2 * led.count() > directory.region_count()

@@ -112,12 +112,7 @@ impl Backups {
     fn try_again(self: Arc<Self>, why: Error, deadline: Duration, callback: KvCallback<Backup>) {
         let context = Arc::clone(&self.context);
         if deadline <= context.now() {
-            let directory = context.shared.directory.read();
-            let regions: Vec<RegionId> = directory.live().map(|row| row.region.id).collect();
-            drop(directory);
-
-            let cause = context.explain(regions).map(|cause| format!("{why}. {cause}"));
-            return callback.answer(Err(cause.map_or(why, Error::Rejected)));
+            return callback.fail(why, context.explain_any());
         }
         context.retry(why, context.lock_wait() / 4, deadline, callback, move |callback| {
             self.attempt(deadline, callback);

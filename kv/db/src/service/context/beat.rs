@@ -60,6 +60,8 @@ pub(crate) struct Vitals {
     pub(crate) weight: u64,
     /// Counts the steps of its wall clock.
     pub(crate) clock_steps: u64,
+    /// See [`Directory::range_changes`](crate::directory::Directory::range_changes).
+    pub(crate) range_changes: u64,
     pub(crate) is_disk_full: bool,
     pub(crate) is_disk_hung: bool,
     /// `None` if no limit is known.
@@ -96,7 +98,10 @@ impl Beat {
             return out.into();
         }
 
-        put(&mut out, [vitals.memory_used, vitals.weight, vitals.clock_steps]);
+        put(
+            &mut out,
+            [vitals.memory_used, vitals.weight, vitals.clock_steps, vitals.range_changes],
+        );
         put(&mut out, [vitals.is_disk_full, vitals.is_disk_hung].map(u64::from));
         put(&mut out, [vitals.disk_room.unwrap_or(u64::MAX)]);
         for lead in &self.leads {
@@ -132,6 +137,7 @@ impl Beat {
             memory_used: from.number(WHAT)?,
             weight: from.number(WHAT)?,
             clock_steps: from.number(WHAT)?,
+            range_changes: from.number(WHAT)?,
             is_disk_full: from.flag(WHAT)?,
             is_disk_hung: from.flag(WHAT)?,
             disk_room: Some(from.number(WHAT)?).filter(|room| *room != u64::MAX),
@@ -185,6 +191,7 @@ mod tests {
             memory_used: 1 << 40,
             weight: 300,
             clock_steps: 2,
+            range_changes: 11,
             is_disk_full: true,
             is_disk_hung: false,
             disk_room: Some(0),

@@ -41,7 +41,7 @@ impl Trouble {
 
 /// A time during which a store could not serve, with no break as long as the timeout.
 #[derive(Clone, Copy, Debug)]
-struct Spell {
+struct Outage {
     first: Duration,
     last: Duration,
 }
@@ -55,7 +55,7 @@ pub(crate) struct Census {
     pub(crate) began: Option<Duration>,
     /// With the time of the last beat.
     pub(crate) stores: BTreeMap<StoreId, (Duration, StoreReport)>,
-    spells: BTreeMap<StoreId, Spell>,
+    outages: BTreeMap<StoreId, Outage>,
     /// When a store was last found to have restarted or left.
     ended_at: Option<Duration>,
     /// With the last known leader.
@@ -72,7 +72,7 @@ impl Census {
             timeout,
             began: None,
             stores: BTreeMap::new(),
-            spells: BTreeMap::new(),
+            outages: BTreeMap::new(),
             ended_at: None,
             regions: BTreeMap::new(),
             vacant: BTreeMap::new(),
@@ -89,9 +89,9 @@ impl Census {
         let before = self.stores.insert(from, (now, store)).map(|(_, report)| report);
 
         if (was_silent && before.is_some()) || !self.can_serve(from, now) {
-            let earlier = self.spells.get(&from).filter(|_| self.is_convalescent(from, now));
-            let first = earlier.map_or(now, |spell| spell.first);
-            self.spells.insert(from, Spell { first, last: now });
+            let earlier = self.outages.get(&from).filter(|_| self.is_recovering(from, now));
+            let first = earlier.map_or(now, |outage| outage.first);
+            self.outages.insert(from, Outage { first, last: now });
         }
 
         if before.as_ref().is_some_and(|before| before.start != start) {
@@ -183,16 +183,16 @@ impl Census {
 
     /// Returns for how long a store has been unable to serve, unless it can.
     pub(crate) fn outage(&self, store: StoreId, now: Duration) -> Option<Duration> {
-        match self.spells.get(&store) {
+        match self.outages.get(&store) {
             _ if self.can_serve(store, now) => None,
-            Some(spell) if !self.is_silent(store, now) => Some(now.saturating_sub(spell.first)),
+            Some(outage) if !self.is_silent(store, now) => Some(now.saturating_sub(outage.first)),
             _ => Some(self.silence(store, now)),
         }
     }
 
     /// Returns whether a store was unable to serve within the last timeout.
-    pub(crate) fn is_convalescent(&self, store: StoreId, now: Duration) -> bool {
-        self.spells.get(&store).is_some_and(|spell| now < spell.last + self.timeout)
+    pub(crate) fn is_recovering(&self, store: StoreId, now: Duration) -> bool {
+        self.outages.get(&store).is_some_and(|outage| now < outage.last + self.timeout)
     }
 
     /// Returns the leader of a region and its news, unless they are old.

@@ -88,11 +88,13 @@ impl Context {
 
     /// Returns whether the local replica of a region is likely to have the latest data.
     pub(crate) fn is_current(&self, status: &RegionStatus) -> bool {
-        let (me, now) = (self.store(), self.now());
-        let census = self.census().lock();
-        let keeps_up = census.can_serve(me, now) && !census.is_pending(me, status.region.id, now);
-        let is_full_member = status.region.id == RegionId::FIRST || is_voter(status);
-        status.leader == Some(me) || (is_full_member && keeps_up)
+        let (me, region) = (self.store(), status.region.id);
+        let keeps_up = || {
+            let (now, census) = (self.now(), self.census().lock());
+            census.can_serve(me, now) && !census.is_pending(me, region, now)
+        };
+        let is_full_member = region == RegionId::FIRST || is_voter(status);
+        status.leader == Some(me) || (is_full_member && keeps_up())
     }
 
     /// Looks at the local data of a region, which is empty if there is none. Writes wait meanwhile.

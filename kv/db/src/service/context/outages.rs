@@ -71,6 +71,13 @@ impl Context {
         })
     }
 
+    /// Like [`Context::explain`], for all regions.
+    pub(crate) fn explain_any(&self) -> Option<String> {
+        let regions: Vec<RegionId> =
+            self.shared.directory.read().live().map(|row| row.region.id).collect();
+        self.explain(regions)
+    }
+
     /// Returns a sentence about the first of these regions that has lost its majority or its leader.
     pub(crate) fn explain(&self, regions: impl IntoIterator<Item = RegionId>) -> Option<String> {
         let region = self.find(regions, |census, region, now| {

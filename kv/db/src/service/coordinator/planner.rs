@@ -11,8 +11,10 @@
 //!
 //! Only a store that is well and has room gets any of this work, see [`super::stores`]. The planner
 //! comes to rest, because steps 2 and 3 each lower a sum: that of the [`Crowding`], or else that of
-//! the squared loads. A store that was full has no room to take anything back. While half of the stores are silent, it only carries out removals, since the
-//! rest would have to take all data.
+//! the squared loads. A store that was full has no room to take anything back.
+//!
+//! While half of the stores are silent, the planner only carries out removals, since the rest would
+//! have to take all data.
 
 mod repair;
 
@@ -27,7 +29,7 @@ use crate::directory::{Crowding, Row, Zones};
 use crate::machine::MERGE_BYTES_MAX;
 use crate::service::context::census::Trouble;
 
-/// In one call.
+/// The most orders of each kind in one plan.
 const TRANSFERS_MAX: usize = 64;
 const MERGES_MAX: usize = 16;
 

@@ -59,12 +59,15 @@ impl fmt::Display for Shortage {
     }
 }
 
-/// A store that has too little memory for a change.
+/// A store that has too little room for a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("store {store} lacks {bytes} bytes of memory for that; add a store, or raise --max-memory")]
-pub(crate) struct NoRoom {
-    pub(crate) store: StoreId,
-    pub(crate) bytes: u64,
+pub(crate) enum NoRoom {
+    #[error(
+        "store {store} lacks {bytes} bytes of memory for that; add a store, or raise --max-memory"
+    )]
+    Memory { store: StoreId, bytes: u64 },
+    #[error("store {store} lacks the disk space for that")]
+    Disk { store: StoreId },
 }
 
 /// What a store knows about the cluster.
@@ -214,7 +217,7 @@ impl Stores {
             let Tally { weight, votes, lagging_votes } = tallies.remove(&id).unwrap_or_default();
             let is_lagging = 2 * lagging_votes > votes || census.is_pending(id, first.id, now);
             let outage = census.outage(id, now);
-            let is_steady = outage.is_none() && !census.is_convalescent(id, now);
+            let is_steady = outage.is_none() && !census.is_recovering(id, now);
 
             // The store's own figure may be older or newer than those of the leaders.
             let vitals = report.map(|report| report.vitals).unwrap_or_default();
@@ -291,6 +294,7 @@ impl Stores {
         to: &[StoreId],
     ) -> Result<(), NoRoom> {
         let is_new = |id| to.contains(&id) && !row.names(id);
+        self.check_disks(is_new, survey.weight(row))?;
         self.admit(|id, _| if is_new(id) { survey.weight(row) } else { 0 }, |_| false)
     }
 
@@ -302,10 +306,16 @@ impl Stores {
         left: &Row,
         right: &Row,
     ) -> Result<(), NoRoom> {
+        self.check_disks(|id| left.names(id) && !right.names(id), survey.bytes(right))?;
         self.admit(
             |id, _| if left.names(id) { survey.bytes(right) } else { 0 },
             |id| right.names(id),
         )
+    }
+
+    fn check_disks(&self, gets_data: impl Fn(StoreId) -> bool, bytes: u64) -> Result<(), NoRoom> {
+        let lacking = self.0.iter().find(|(id, store)| gets_data(**id) && store.lacks_disk(bytes));
+        lacking.map_or(Ok(()), |(&store, _)| Err(NoRoom::Disk { store }))
     }
 
     /// Reserves memory on all stores, or on none. A silent one counts, since it catches up when it
@@ -319,7 +329,7 @@ impl Stores {
             let spare = if is_brief(id) { store.memory_max / 16 } else { 0 };
             let bytes = store.lacks_memory(cost(id, store)).saturating_sub(spare);
             if bytes > 0 && cost(id, store) > 0 {
-                return Err(NoRoom { store: id, bytes });
+                return Err(NoRoom::Memory { store: id, bytes });
             }
         }
         self.0.iter_mut().for_each(|(id, store)| store.reserve(cost(*id, store)));

@@ -162,10 +162,10 @@ impl Router {
 
         let shares = Map(&self.context.shared.directory.read()).cut(ops, within);
         let regions = shares.iter().map(|share| share.region);
-        callback.fail(
-            why,
-            self.context.explain(regions.chain(ops.is_empty().then_some(RegionId::FIRST))),
-        );
+        let cause = self.context.explain(regions.chain(ops.is_empty().then_some(RegionId::FIRST)));
+        // The transaction that holds a lock may be waiting for any region.
+        let cause = cause.or_else(|| (why == Error::Locked).then(|| self.context.explain_any())?);
+        callback.fail(why, cause);
     }
 
     /// Reads from a region, on this store if its replica is up to date.

@@ -2,13 +2,14 @@
 //!
 //! Such a store could forward writes, but its own reads would wait, and its directory may be
 //! outdated. So it sends each request as a whole: [`Body::Relay`], and then the request. The other
-//! store executes that as if it came from a client of its own.
+//! store executes that as if it came from a client of its own. Scripts travel the same way.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use raftstore::RegionId;
 use raftstore::forward::Call;
+use raftstore::{RegionId, StoreId};
 
 use super::Router;
 use super::jobs::Job;
@@ -22,27 +23,37 @@ impl Router {
     /// Returns the job if this store should do it itself.
     #[inline]
     pub(super) fn relay(self: &Arc<Self>, job: Job) -> Option<Job> {
-        let Some(store) = self.context.deputy().filter(|_| !job.is_relayed) else {
-            return Some(job);
-        };
+        // A piece of a survey would lose its range.
+        let may_go = |_: &StoreId| !job.is_relayed && job.within.is_none();
+        let Some(store) = self.context.deputy().filter(may_go) else { return Some(job) };
         let Ok(request) = job.request.encode() else { return Some(job) };
-        let body = [&[Body::Relay as u8], &request[..]].concat().into();
 
-        // The other store should say that nothing was done, before this one gives up.
-        let deadline = job.deadline + 2 * self.context.lock_wait();
-        let router = Arc::clone(self);
+        let (router, deadline) = (Arc::clone(self), job.deadline);
         let callback = KvCallback::new(move |answer: Answer| match answer {
             Ok(response) => job.callback.answer(Ok(response)),
             Err(why) => router.retry(job, why, Router::begin),
         });
-        self.context
-            .forwarder
-            .route(Call::new(RegionId::FIRST, body, callback, deadline), Some(store));
+        self.send_relayed(store, &request, deadline, callback);
         None
     }
 
-    pub(crate) fn serve_relayed(self: &Arc<Self>, body: &Bytes, callback: KvCallback) {
-        match Request::decode(&body.slice(1..)) {
+    pub(crate) fn send_relayed(
+        &self,
+        to: StoreId,
+        body: &[u8],
+        deadline: Duration,
+        callback: KvCallback,
+    ) {
+        let body = [&[Body::Relay as u8], body].concat().into();
+        // The other store should say that nothing was done, before this one gives up.
+        let deadline = deadline + 2 * self.context.lock_wait();
+        self.context
+            .forwarder
+            .route(Call::new(RegionId::FIRST, body, callback, deadline), Some(to));
+    }
+
+    pub(crate) fn serve_relayed(self: &Arc<Self>, request: &Bytes, callback: KvCallback) {
+        match Request::decode(request) {
             Ok(request) => self.begin(self.job(request, callback).relayed()),
             Err(why) => callback.answer(Err(invalid(why))),
         }

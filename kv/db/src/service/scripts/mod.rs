@@ -95,6 +95,21 @@ impl Batch {
     }
 }
 
+/// A program on its way to the leader of its first key.
+struct Outgoing {
+    keys: BTreeSet<Bytes>,
+    body: Bytes,
+    deadline: Duration,
+    /// It has come from another store, which makes this one its last stop before the leader.
+    is_relayed: bool,
+}
+
+impl Outgoing {
+    fn new(keys: BTreeSet<Bytes>, body: Bytes, context: &Context) -> Outgoing {
+        Outgoing { keys, body, deadline: context.now() + context.timeout, is_relayed: false }
+    }
+}
+
 impl Scripts {
     pub(crate) fn new(router: Arc<Router>, interpreter: Interpreter, seed: u64) -> Scripts {
         Scripts {
@@ -122,45 +137,47 @@ impl Scripts {
                 self.enqueue(RegionId::FIRST, program, callback);
             }
             Ok(body) => {
-                let key = keys.into_iter().next().unwrap_or_default();
-                self.send_program(key, body, self.context.now() + self.context.timeout, callback);
+                self.send_program(Outgoing::new(keys, body, &self.context), callback);
             }
         }
     }
 
-    fn send_program(
-        self: &Arc<Self>,
-        key: Bytes,
-        body: Bytes,
-        deadline: Duration,
-        callback: KvCallback,
-    ) {
-        // A store that can't keep up may not know the regions.
-        let region = if self.context.deputy().is_some() {
-            RegionId::FIRST
-        } else {
-            self.region_of_key(&key)
-        };
+    /// Executes a program for the client of a store that can't keep up with its logs.
+    pub(crate) fn serve_relayed(self: &Arc<Self>, body: Bytes, callback: KvCallback) {
+        match Program::decode(&body) {
+            Ok(program) => {
+                let outgoing = Outgoing::new(program.keys(), body, &self.context);
+                self.send_program(Outgoing { is_relayed: true, ..outgoing }, callback);
+            }
+            Err(why) => callback.answer(Err(invalid(why))),
+        }
+    }
+
+    fn send_program(self: &Arc<Self>, outgoing: Outgoing, callback: KvCallback) {
+        let (body, deadline) = (outgoing.body.clone(), outgoing.deadline);
+        let deputy = self.context.deputy().filter(|_| !outgoing.is_relayed);
+        let region = self.region_of_key(outgoing.keys.first().map_or(&[], |key| key));
         // The leader's time for the program must end before ours.
         let last_try = deadline.saturating_sub(self.context.timeout / 2);
 
-        let (scripts, again) = (Arc::clone(self), body.clone());
+        let scripts = Arc::clone(self);
         let callback = KvCallback::new(move |answer: Answer| match answer {
             Err(why) if why.allows_retry(false) && scripts.context.now() < last_try => {
                 let context = Arc::clone(&scripts.context);
                 context.retry(why, Duration::ZERO, last_try, callback, move |callback| {
-                    scripts.send_program(key, again, deadline, callback);
+                    scripts.send_program(outgoing, callback);
                 });
             }
             Err(why) => {
-                let keys =
-                    Program::decode(&again).map(|program| program.keys()).unwrap_or_default();
-                let reads: Vec<Op> = keys.into_iter().map(Op::exists).collect();
+                let reads: Vec<Op> = outgoing.keys.into_iter().map(Op::exists).collect();
                 scripts.router.fail(callback, why, &reads, None);
             }
             answer => callback.answer(answer),
         });
-        self.context.ask(region, body, deadline, callback);
+        match deputy {
+            Some(store) => self.router.send_relayed(store, &body, deadline, callback),
+            None => self.context.ask(region, body, deadline, callback),
+        }
     }
 
     fn region_of_key(&self, key: &[u8]) -> RegionId {

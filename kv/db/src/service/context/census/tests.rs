@@ -121,7 +121,7 @@ fn short_breaks_do_not_end_an_outage() {
     let mut hear = |second: u32, is_disk_hung| {
         let now = second * SECOND;
         census.hear(store, beat(7, Vitals { is_disk_hung, ..Vitals::default() }), now);
-        (census.outage(store, now).map(|it| it.as_secs()), census.is_convalescent(store, now))
+        (census.outage(store, now).map(|it| it.as_secs()), census.is_recovering(store, now))
     };
 
     assert_eq!(hear(1, false), (None, false));

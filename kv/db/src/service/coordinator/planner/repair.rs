@@ -11,7 +11,7 @@ use raftstore::StoreId;
 use super::Planner;
 use crate::directory::Row;
 use crate::service::context::census::Trouble;
-use crate::service::coordinator::stores::{Shortage, Store, Survey};
+use crate::service::coordinator::stores::{NoRoom, Shortage, Store, Survey};
 
 /// Returns what keeps each store from losing its regions, or else what it lacks itself for a
 /// replica or a split that is due.
@@ -22,9 +22,8 @@ pub(crate) fn shortages(survey: &Survey<'_>) -> BTreeMap<StoreId, Shortage> {
 
     let limit = survey.directory.header.region_bytes;
     for row in rows.iter().filter(|row| (1..survey.bytes(row)).contains(&limit)) {
-        if let Err(lack) = planner.stores.admit_split(survey, row) {
-            let shortage = Shortage::Memory { bytes: lack.bytes, on: vec![lack.store] };
-            found.entry(lack.store).or_insert(shortage);
+        if let Err(NoRoom::Memory { store, bytes }) = planner.stores.admit_split(survey, row) {
+            found.entry(store).or_insert(Shortage::Memory { bytes, on: vec![store] });
         }
     }
     found

@@ -6,6 +6,7 @@ const FULL: Vitals = Vitals {
     memory_used: 0,
     weight: 0,
     clock_steps: 0,
+    range_changes: 0,
     is_disk_full: true,
     is_disk_hung: false,
     disk_room: Some(0),
@@ -199,7 +200,7 @@ fn splits_stop_before_a_store_is_full_unless_they_let_data_move_away() {
 
     let memory_used = 7 * MIB - 2 * REGION_BYTES;
     cluster.report(1).vitals = Vitals { memory_used, weight: 3 * MIB, ..Vitals::default() };
-    let lack = Err(NoRoom { store: StoreId(1), bytes: REGION_BYTES });
+    let lack = Err(NoRoom::Memory { store: StoreId(1), bytes: REGION_BYTES });
     assert_eq!(admitted(&cluster, small), [Ok(()), Ok(()), lack]);
     assert_eq!(admitted(&cluster, large), [Ok(()); 3]);
     assert_eq!(cluster.shortage(1), None);
@@ -247,6 +248,19 @@ fn a_split_must_fit_on_a_silent_voter() {
 
     let survey = cluster.survey();
     let admit = |region| Stores::of(&survey).admit_split(&survey, &cluster.book.row(region));
-    let lacking = regions.map(|region| admit(region).err().map(|lack| lack.store));
-    assert_eq!(lacking, [None, Some(StoreId(4))]);
+    let answers = regions.map(admit);
+    assert!(matches!(answers, [Ok(()), Err(NoRoom::Memory { store: StoreId(4), .. })]));
+}
+
+#[test]
+fn a_move_or_a_merge_by_hand_must_fit_on_disk() {
+    let mut cluster = Cluster::new(2, 1);
+    let [left, right] = [1, 2].map(|store| cluster.add(&[store], MIB));
+    cluster.report(1).vitals = FULL;
+
+    let (survey, [left, right]) = (cluster.survey(), [left, right].map(|id| cluster.book.row(id)));
+    let (mut all, lack) = (Stores::of(&survey), Err(NoRoom::Disk { store: StoreId(1) }));
+    assert_eq!(all.admit_move(&survey, &right, &stores(&[1])), lack);
+    assert_eq!(all.admit_merge(&survey, &left, &right), lack);
+    assert_eq!(all.admit_move(&survey, &left, &stores(&[1, 2])), Ok(()));
 }

@@ -1,0 +1,114 @@
+//! What clients of a split cluster get while a region is down or a disk is full.
+
+use crossbeam::channel::bounded;
+use harness::cluster::Cluster;
+use harness::filter::{Drop, Which};
+use harness::sim::ms;
+use kv_db::internal::deferred;
+use kv_db::service::{KvService, Trouble};
+use kv_db::{Answer, Error, KvCallback, Op, OpResult, Request};
+use raftstore::{RegionId, StoreId};
+
+const S1: StoreId = StoreId(1);
+const S2: StoreId = StoreId(2);
+const S3: StoreId = StoreId(3);
+
+/// Returns the answer of a store's service, and the cause of an error.
+fn ask(
+    cluster: &mut Cluster,
+    store: StoreId,
+    call: impl Fn(&KvService, KvCallback),
+) -> (Answer, Option<String>) {
+    let (sender, receiver) = bounded(1);
+    cluster.with_service(store, &mut |service| {
+        let sender = sender.clone();
+        call(service, deferred(move |answer| drop(sender.send(answer.settle().ok()))));
+    });
+    cluster.wait_for("an answer", |_| receiver.try_recv().ok()).expect("no region changes")
+}
+
+#[test]
+fn a_store_that_has_missed_splits_and_merges_serves_without_the_first_region() {
+    for seed in 0..5 {
+        let mut cluster = Cluster::sim(3, seed);
+        cluster.ignore_history();
+        let [_, merged] = ["a", "h"].map(|key| cluster.must_split(key).id);
+        cluster.must_agree_in_all_regions();
+        cluster.stop_server(S3);
+        cluster.must_merge(merged);
+        cluster.must_split("p");
+        cluster.run_for(ms(1000));
+
+        cluster.add_filter(Drop(Which::all().region(RegionId::FIRST)));
+        cluster.start_server(S3);
+        cluster.run_for(ms(3000));
+        for key in ["b", "i", "q"] {
+            let answer = cluster.route_within(S3, Op::add(key, 1).into(), ms(20_000));
+            assert_eq!(answer.map(|it| it.results), Ok(vec![OpResult::Integer(1)]), "seed {seed}");
+        }
+
+        #[cfg(feature = "stores")]
+        {
+            let text = "return redis.call('incr', KEYS[1])";
+            let program = kv_db::Program::eval(text, vec!["q".into()], Vec::new());
+            let (answer, _) =
+                ask(&mut cluster, S3, |it, done| it.run_program(program.clone(), done));
+            assert!(answer.is_ok(), "seed {seed}: {answer:?}");
+            cluster.must_get_on(S1, "q", "2");
+        }
+        cluster.heal();
+    }
+}
+
+#[test]
+fn a_key_that_stays_locked_names_the_region_that_is_down() {
+    let mut locked = 0;
+    for delay in 0..12 {
+        let mut cluster = Cluster::sim(3, 1);
+        cluster.ignore_history();
+        let [home, _] = ["a", "m"].map(|key| cluster.must_split(key).id);
+        [S1, S2].into_iter().for_each(|store| cluster.must_remove_peer(home, store));
+        let other = cluster.get_region("m").id;
+        cluster.must_transfer_leader(other, S1);
+        cluster.run_for(ms(1000));
+
+        cluster.route(S1, Request::new(vec![Op::put("b", "1"), Op::put("z", "1")]));
+        cluster.run_for(ms(delay));
+        cluster.crash_server(S3);
+        cluster.run_for(ms(5000));
+
+        let write = |it: &KvService, done| it.execute([(Op::put("z", "2").into(), done)]);
+        if let (Err(why), cause) = ask(&mut cluster, S1, write) {
+            let expected = format!("Region {home} (from \"a\" to \"m\") waits for store 3");
+            assert_eq!(cause, Some(expected), "after {delay} ms: {why}");
+            locked += 1;
+        }
+    }
+    assert!(locked > 0, "no crash has left a lock in doubt");
+}
+
+#[test]
+fn writes_go_on_while_a_leader_with_a_full_disk_hands_over() {
+    for seed in 0..5 {
+        let mut cluster = Cluster::sim(3, seed);
+        let region = cluster.must_split("a").id;
+        cluster.must_transfer_leader(region, S1);
+        cluster.run_for(ms(1000));
+        cluster.sim_mut().unwrap().world_mut().limit_disk(S1, Some(300_000));
+
+        for key in 0..60 {
+            let write = Op::put(format!("k{key}"), vec![b'x'; 10_000]);
+            let answer = cluster.route_within(S2, write.into(), ms(20_000));
+            assert!(answer.is_ok(), "seed {seed}, key {key}: {answer:?}");
+        }
+        cluster.wait_for("the news", |cluster| {
+            let mut trouble = None;
+            cluster.with_service(S2, &mut |it| trouble = it.stores()[0].trouble);
+            (trouble == Some(Trouble::DiskFull)).then_some(())
+        });
+
+        let (answer, _) = ask(&mut cluster, S2, |it, done| it.transfer(region, S1, done));
+        let why = "the disk of store 1 is full or hangs, so it cannot lead";
+        assert_eq!(answer, Err(Error::Rejected(why.to_owned())), "seed {seed}");
+    }
+}

@@ -148,6 +148,12 @@ impl SimCluster {
         self.services.profile(store)
     }
 
+    /// Returns the regions that should be on a store, according to the directory of `viewer`.
+    pub(crate) fn planned_for(&self, store: StoreId, viewer: StoreId) -> Vec<RegionId> {
+        let regions = self.services.get(viewer).map(|it| it.regions()).unwrap_or_default();
+        regions.iter().filter(|it| it.wanted.contains(&store)).map(|it| it.region.id).collect()
+    }
+
     /// Returns the memory that a running store uses.
     pub(crate) fn memory_used(&self, store: StoreId) -> Option<u64> {
         let process = self.world.host(store).process.as_ref()?;

@@ -152,6 +152,14 @@ struct Cluster<'a> {
 
 impl Cluster<'_> {
     fn can_remove(&self, store: StoreId) -> bool {
+        // Only a region itself can tell whether it has carried out a move that was planned.
+        let Some(viewer) = self.truth.leader(RegionId::FIRST) else { return false };
+        let planned = self.sim.planned_for(store, viewer);
+        let mut planned = planned.iter().filter_map(|id| self.truth.region(*id));
+        if planned.any(|region| !self.truth.is_healthy_region(region)) {
+            return false;
+        }
+
         let regions = || self.truth.regions.iter().filter(|region| region.peer_on(store).is_some());
         // Whichever store the planner chooses may have to take all of them.
         let has_room = |to: &StoreId| {

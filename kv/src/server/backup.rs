@@ -15,10 +15,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kv_db::internal::reply::error_text;
-use kv_db::internal::write_backup;
+use kv_db::internal::{deferred, write_backup};
 use raftstore::Unknown;
-
-use kv_db::internal::deferred;
 
 use crate::answer::Error;
 use crate::callback::KvCallback;

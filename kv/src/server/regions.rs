@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use bytes::Bytes;
-use raftstore::{Region, RegionId, StoreId};
+use raftstore::{RegionId, StoreId};
 
 use crate::service::{RegionInfo, Zone};
 
@@ -29,7 +29,7 @@ pub(super) fn describe(info: &RegionInfo) -> String {
 
     for (name, stores) in [
         ("leader", leader.iter().copied().collect()),
-        ("voters", voters(region)),
+        ("voters", sorted(region.voters())),
         ("learners", learners),
         ("moving_to", if is_moving(info) { sorted(wanted.iter().copied()) } else { Vec::new() }),
         ("pending", sorted(pending.iter().copied())),
@@ -59,18 +59,13 @@ pub(super) fn describe(info: &RegionInfo) -> String {
 /// Returns whether a region has other voters than it should have.
 pub(crate) fn is_moving(info: &RegionInfo) -> bool {
     // The first region is on every store, so it never moves.
-    info.region.id != RegionId::FIRST && sorted(info.wanted.iter().copied()) != voters(&info.region)
+    info.region.id != RegionId::FIRST
+        && sorted(info.wanted.iter().copied()) != sorted(info.region.voters())
 }
 
 /// Returns the value of a setting that may have no zone.
 pub(super) fn zone_name(zone: Option<&Zone>) -> String {
     zone.map_or("none".to_owned(), Zone::to_string)
-}
-
-/// Returns the stores with a vote, in either half of a joint configuration.
-fn voters(Region { conf, peers, .. }: &Region) -> Vec<StoreId> {
-    let votes = |id| conf.voters.contains(id) || conf.voters_outgoing.contains(id);
-    sorted(peers.iter().filter(|peer| votes(&peer.id)).map(|peer| peer.store))
 }
 
 fn sorted(stores: impl Iterator<Item = StoreId>) -> Vec<StoreId> {

@@ -81,7 +81,7 @@ fn write(at: SocketAddr, region: usize, count: &AtomicU64, is_over: &AtomicBool)
 }
 
 /// Stops the writers, also if the test fails.
-struct StopOnDrop<'a>(&'a AtomicBool);
+pub(crate) struct StopOnDrop<'a>(pub(crate) &'a AtomicBool);
 
 impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {

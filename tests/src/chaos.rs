@@ -48,7 +48,7 @@ use raftstore::{RegionId, StoreChange, StoreId, VERSION};
 use crate::chaos::faults::{Chaos, ChaosPlan};
 pub use crate::chaos::regions::REGION_SEEDS;
 use crate::chaos::trouble::TroubleRun;
-pub use crate::chaos::trouble::is_trouble_seed;
+pub use crate::chaos::trouble::{TROUBLE_KINDS, is_trouble_seed};
 use crate::clients::bank::BankClient;
 use crate::clients::locks::{LockClient, Locks};
 use crate::clients::{

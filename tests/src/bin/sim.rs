@@ -382,29 +382,6 @@ const KINDS: [&str; 40] = [
 const REGION_KINDS: [&str; 4] =
     ["backup complete", "region merged", "region split", "replica dropped"];
 
-/// What must occur in the seeds with ordinary trouble: each episode, and a case for each oracle.
-const TROUBLE_KINDS: [&str; 19] = [
-    "judged: balance of a region",
-    "judged: boundary set by hand",
-    "judged: current report",
-    "judged: lifetime in an idle region",
-    "judged: memory of a store",
-    "judged: old report",
-    "judged: planner at rest",
-    "judged: removal that has ended",
-    "judged: request to healthy regions",
-    "judged: request without a fault",
-    "judged: zone of a leader",
-    "judged: zones of a region",
-    "trouble: clocks step",
-    "trouble: full disk",
-    "trouble: hung disk",
-    "trouble: outage",
-    "trouble: removal",
-    "trouble: store joins",
-    "trouble: zone lost",
-];
-
 /// With fewer seeds, a rare fault may be missing by chance.
 const SEEDS_MIN: u64 = 500;
 
@@ -451,7 +428,7 @@ impl Total {
     fn floor(&self, kind: &str) -> u64 {
         let seeds = self.seeds - self.trouble_seeds;
         match kind {
-            _ if TROUBLE_KINDS.contains(&kind) && self.seeds >= SEEDS_MIN => {
+            _ if chaos::TROUBLE_KINDS.contains(&kind) && self.seeds >= SEEDS_MIN => {
                 self.trouble_seeds / 50
             }
             _ if seeds < SEEDS_MIN => 0,
@@ -473,7 +450,7 @@ impl Total {
         KINDS
             .into_iter()
             .chain(REGION_KINDS)
-            .chain(TROUBLE_KINDS)
+            .chain(chaos::TROUBLE_KINDS.iter().copied())
             .filter(|kind| count(kind) < self.floor(kind))
             .collect()
     }

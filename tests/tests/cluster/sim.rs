@@ -1,9 +1,6 @@
 //! Simulates entire clusters, as a short version of the `sim` program. The same seed must always
 //! result in the same run, even in another process.
 
-use std::collections::BTreeSet;
-use std::process::Command;
-
 use harness::chaos;
 
 #[test]
@@ -38,16 +35,15 @@ fn seeds() {
 /// An oracle that never finds a case to judge would pass every seed.
 #[test]
 fn ordinary_trouble_has_cases_for_every_oracle() {
-    let mut kinds = BTreeSet::new();
+    let mut missing = chaos::TROUBLE_KINDS.to_vec();
     for seed in (chaos::REGION_SEEDS..).filter(|seed| chaos::is_trouble_seed(*seed)).take(100) {
         let report = chaos::run(seed).unwrap_or_else(|found| fail(seed, &found));
-        let is_own = |kind: &&str| kind.starts_with("judged: ") || kind.starts_with("trouble: ");
-        kinds.extend(report.injected.into_keys().filter(is_own));
-        if kinds.len() == 19 {
+        missing.retain(|kind| !report.injected.contains_key(kind));
+        if missing.is_empty() {
             return;
         }
     }
-    panic!("only these oracles and episodes had a case: {kinds:?}");
+    panic!("these oracles and episodes had no case: {missing:?}");
 }
 
 fn fail(seed: u64, found: &chaos::FailedSeed) -> ! {

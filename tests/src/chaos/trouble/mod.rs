@@ -35,7 +35,7 @@ use raftstore::{RegionId, StoreChange, StoreId, VERSION};
 use self::changes::Changes;
 use self::placement::Placement;
 pub(super) use self::plan::TroublePlan;
-pub use self::plan::is_trouble_seed;
+pub use self::plan::{TROUBLE_KINDS, is_trouble_seed};
 use self::probes::Probes;
 use self::truth::Truth;
 use super::ChaosRun;

@@ -54,22 +54,28 @@ impl Placement {
                 }
             }
         }
-        self.judge_new_members(truth)?;
+        self.judge_new_members(truth, judged)?;
         self.judge_removals(&Cluster { sim, truth }, judged)
     }
 
-    fn judge_new_members(&mut self, truth: &Truth) -> Result<(), String> {
+    fn judge_new_members(&mut self, truth: &Truth, judged: &mut Injected) -> Result<(), String> {
         let before = std::mem::replace(&mut self.regions, truth.regions.clone());
+        let is_sick = |store: StoreId| {
+            !truth.is_healthy(store)
+                && truth.changed_at(store).is_some_and(|at| at + 2 * GRACE < truth.now)
+        };
+        if !truth.first().peers.iter().any(|peer| is_sick(peer.store)) {
+            return Ok(());
+        }
+
         for old in before.iter().filter(|old| old.id != RegionId::FIRST) {
             let Some(new) = truth.region(old.id) else { continue };
-            let is_sick = |store: &StoreId| {
-                !truth.is_healthy(*store)
-                    && truth.changed_at(*store).is_some_and(|at| at + 2 * GRACE < truth.now)
-            };
-            let mut added =
-                new.peers.iter().map(|peer| peer.store).filter(|id| old.peer_on(*id).is_none());
-            if let Some(store) = added.find(is_sick) {
-                return Err(format!("a sick store gets a region: {store:?} joins {new:?}"));
+            let stores = new.peers.iter().map(|peer| peer.store);
+            for store in stores.filter(|id| old.peer_on(*id).is_none()) {
+                count(judged, "judged: new member beside a sick store");
+                if is_sick(store) {
+                    return Err(format!("a sick store gets a region: {store:?} joins {new:?}"));
+                }
             }
         }
         Ok(())
@@ -130,8 +136,7 @@ pub(super) fn judge_rest(
             count(judged, "judged: zones of a region");
             cluster.judge_zones(region)?;
         } else if !plan.moves_by_hand && region.id != RegionId::FIRST {
-            count(judged, "judged: balance of a region");
-            cluster.judge_balance(region)?;
+            cluster.judge_balance(region, judged)?;
         }
 
         let is_near = |store: StoreId| sim.profile(store).zone == plan.leader_zone;
@@ -188,17 +193,18 @@ impl Cluster<'_> {
     }
 
     /// Stores of the same size must not differ by much more than a region that could move.
-    fn judge_balance(&self, region: &Region) -> Result<(), String> {
+    fn judge_balance(&self, region: &Region, judged: &mut Injected) -> Result<(), String> {
         let used = |store| self.sim.memory_used(store).unwrap_or(0);
         for from in region.voters() {
-            let is_emptier = |to: &StoreId| {
-                self.sim.profile(*to) == self.sim.profile(from)
-                    && used(*to) + 2 * self.weight(region) + MARGIN < used(from)
-            };
-            if let Some(to) = self.targets(region).find(is_emptier) {
-                return Err(format!(
-                    "stores are out of balance: {from:?} and {to:?}, with {region:?}"
-                ));
+            for to in
+                self.targets(region).filter(|to| self.sim.profile(*to) == self.sim.profile(from))
+            {
+                count(judged, "judged: balance of a region");
+                if used(to) + 2 * self.weight(region) + MARGIN < used(from) {
+                    return Err(format!(
+                        "stores are out of balance: {from:?} and {to:?}, with {region:?}"
+                    ));
+                }
             }
         }
         Ok(())

@@ -20,6 +20,30 @@ const STORES_MAX: u64 = 9;
 /// Prefixes among the split keys, outside of the ranges that clients scan.
 pub(super) const SPARE_KEYS: [&str; 6] = ["a", "c", "g", "m", "u", "zz"];
 
+/// What must occur in the seeds with ordinary trouble: each episode, and a case for each oracle.
+pub const TROUBLE_KINDS: &[&str] = &[
+    "judged: balance of a region",
+    "judged: boundary set by hand",
+    "judged: current report",
+    "judged: lifetime in an idle region",
+    "judged: memory of a store",
+    "judged: new member beside a sick store",
+    "judged: old report",
+    "judged: planner at rest",
+    "judged: removal that has ended",
+    "judged: request to healthy regions",
+    "judged: request without a fault",
+    "judged: zone of a leader",
+    "judged: zones of a region",
+    "trouble: clocks step",
+    "trouble: full disk",
+    "trouble: hung disk",
+    "trouble: outage",
+    "trouble: removal",
+    "trouble: store joins",
+    "trouble: zone lost",
+];
+
 /// Returns whether a seed has ordinary trouble instead of random faults.
 pub fn is_trouble_seed(seed: u64) -> bool {
     seed >= REGION_SEEDS && seed % 2 == 1

@@ -5,7 +5,7 @@
 //!
 //! - one of its regions lacked a healthy majority, or held a lock whose home did;
 //! - its store, or a member of one of its regions, fell ill or recovered;
-//! - its store had a sick disk, and the first region lacked a healthy majority.
+//! - a store stopped in the middle of a split, so that no running one has a region for its key.
 //!
 //! Trouble elsewhere is no excuse at any time. Each probe has keys of its own and leaves no data, so
 //! that it is the other clients that check the results.
@@ -196,8 +196,7 @@ impl Probe {
     }
 
     fn is_owed(&self, truth: &Truth) -> bool {
-        let relays = (!truth.is_healthy(self.through)).then(|| truth.first());
-        let regions = || self.regions.iter().map(|region| &**region).chain(relays);
+        let regions = || self.regions.iter().map(|region| &**region);
         let stores = regions().flat_map(|region| &region.peers).map(|peer| peer.store);
 
         let blocked = regions().map(|region| truth.blocked_at(region.id));

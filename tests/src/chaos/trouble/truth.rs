@@ -37,7 +37,9 @@ pub(super) struct Truth {
     leaders: BTreeMap<RegionId, StoreId>,
     /// When each region last lacked a healthy majority, or held a lock whose home did.
     blocked_at: BTreeMap<RegionId, Time>,
-    /// Of any store, region or leader.
+    /// How many replicas each store has. A split or a move begins with an empty one.
+    replicas: BTreeMap<StoreId, usize>,
+    /// Of any store, region, replica or leader.
     pub(super) last_change: (Time, String),
     has_had_fault: bool,
 }
@@ -86,6 +88,11 @@ impl Truth {
             .filter_map(|store| Some((store, sim.world().host(store).process.as_ref()?)));
         let mut leaders = BTreeMap::new();
         for (store, process) in processes {
+            let replicas = process.store.regions().count();
+            if self.replicas.insert(store, replicas) != Some(replicas) {
+                self.last_change = (self.now, format!("{store:?} has {replicas} replicas"));
+            }
+
             // An empty replica only shows a reservation.
             for status in process.store.statuses().filter(|status| status.applied > 0) {
                 self.learn(&status);

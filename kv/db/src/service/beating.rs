@@ -18,7 +18,6 @@ use crate::machine::callback::KvCallback;
 use crate::machine::clock::{Micros, micros};
 use crate::service::context::beat::{Beat, Lead, StoreReport, Vitals};
 use crate::service::coordinator::TOLERANCE;
-use crate::service::coordinator::stores::REGION_BYTES;
 
 /// What a store remembers from one beat to the next.
 #[derive(Debug, Default)]
@@ -87,14 +86,12 @@ impl KvService {
         let (context, admission) = (&self.context, &self.leader.admission);
         let (now, disk) = (context.now(), context.host.disk_status());
 
-        let (regions, first_bytes) = context.reader.read(|state| {
-            (state.content().region_count() as u64, state.content().data(RegionId::FIRST).bytes())
-        });
-        let data = context.reader.memory().live_bytes.saturating_sub(first_bytes);
+        let first_bytes = context.with_data(RegionId::FIRST, RegionData::bytes);
         let range_changes = context.shared.directory.read().range_changes();
         let vitals = Vitals {
             memory_used: (admission.memory_used)(),
-            weight: data + regions.saturating_sub(1) * REGION_BYTES,
+            replicas: context.host.regions().len().saturating_sub(1) as u64,
+            data_bytes: context.reader.memory().live_bytes.saturating_sub(first_bytes),
             clock_steps: self.count_clock_steps(),
             range_changes,
             is_disk_full: disk.is_full,

@@ -56,8 +56,9 @@ pub(crate) struct StoreReport {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Vitals {
     pub(crate) memory_used: u64,
-    /// How much of that its regions account for, as the planner weighs them.
-    pub(crate) weight: u64,
+    /// What that includes of the regions other than the first.
+    pub(crate) replicas: u64,
+    pub(crate) data_bytes: u64,
     /// Counts the steps of its wall clock.
     pub(crate) clock_steps: u64,
     /// See [`Directory::range_changes`](crate::directory::Directory::range_changes).
@@ -98,10 +99,8 @@ impl Beat {
             return out.into();
         }
 
-        put(
-            &mut out,
-            [vitals.memory_used, vitals.weight, vitals.clock_steps, vitals.range_changes],
-        );
+        put(&mut out, [vitals.memory_used, vitals.replicas, vitals.data_bytes]);
+        put(&mut out, [vitals.clock_steps, vitals.range_changes]);
         put(&mut out, [vitals.is_disk_full, vitals.is_disk_hung].map(u64::from));
         put(&mut out, [vitals.disk_room.unwrap_or(u64::MAX)]);
         for lead in &self.leads {
@@ -135,7 +134,8 @@ impl Beat {
 
         beat.store.vitals = Vitals {
             memory_used: from.number(WHAT)?,
-            weight: from.number(WHAT)?,
+            replicas: from.number(WHAT)?,
+            data_bytes: from.number(WHAT)?,
             clock_steps: from.number(WHAT)?,
             range_changes: from.number(WHAT)?,
             is_disk_full: from.flag(WHAT)?,
@@ -189,7 +189,8 @@ mod tests {
         let mut beat = old_beat();
         beat.store.vitals = Vitals {
             memory_used: 1 << 40,
-            weight: 300,
+            replicas: 3,
+            data_bytes: 300,
             clock_steps: 2,
             range_changes: 11,
             is_disk_full: true,

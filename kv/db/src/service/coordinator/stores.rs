@@ -195,8 +195,9 @@ impl Store {
 /// What the rows of the directory say about a store.
 #[derive(Default)]
 struct Tally {
-    /// The weight of all replicas that it has or is about to get.
-    weight: u64,
+    /// All that it has or is about to get, and their data.
+    replicas: u64,
+    data_bytes: u64,
     votes: usize,
     lagging_votes: usize,
 }
@@ -214,14 +215,18 @@ impl Stores {
 
         for (&id, store) in &mut stores.0 {
             let report = census.report(id);
-            let Tally { weight, votes, lagging_votes } = tallies.remove(&id).unwrap_or_default();
+            let Tally { replicas, data_bytes, votes, lagging_votes } =
+                tallies.remove(&id).unwrap_or_default();
             let is_lagging = 2 * lagging_votes > votes || census.is_pending(id, first.id, now);
             let outage = census.outage(id, now);
             let is_steady = outage.is_none() && !census.is_recovering(id, now);
 
-            // The store's own figure may be older or newer than those of the leaders.
+            // The store's own figures may be older or newer than those of the leaders. A region that
+            // is too new to have a size must still count as a replica.
             let vitals = report.map(|report| report.vitals).unwrap_or_default();
-            let growth = weight.saturating_sub(vitals.weight).max(store.incoming_bytes);
+            let growth = (replicas.saturating_sub(vitals.replicas) * REGION_BYTES)
+                .saturating_add(data_bytes.saturating_sub(vitals.data_bytes))
+                .max(store.incoming_bytes);
             *store = Store {
                 trouble: census.trouble(id, now).or(is_lagging.then_some(Trouble::Lagging)),
                 outage: outage.unwrap_or_default(),
@@ -242,7 +247,8 @@ impl Stores {
         let lead = survey.census.lead(row.region.id, survey.now);
         for peer in &row.peers {
             let tally = tallies.entry(peer.store).or_default();
-            tally.weight = tally.weight.saturating_add(weight);
+            tally.replicas += 1;
+            tally.data_bytes = tally.data_bytes.saturating_add(weight - REGION_BYTES);
             let Some(store) = self.0.get_mut(&peer.store).filter(|_| is_live) else { continue };
 
             let has_vote = row.has_vote(peer.store);

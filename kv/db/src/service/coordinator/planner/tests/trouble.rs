@@ -4,7 +4,8 @@ use super::*;
 
 const FULL: Vitals = Vitals {
     memory_used: 0,
-    weight: 0,
+    replicas: 0,
+    data_bytes: 0,
     clock_steps: 0,
     range_changes: 0,
     is_disk_full: true,
@@ -199,7 +200,8 @@ fn splits_stop_before_a_store_is_full_unless_they_let_data_move_away() {
     };
 
     let memory_used = 7 * MIB - 2 * REGION_BYTES;
-    cluster.report(1).vitals = Vitals { memory_used, weight: 3 * MIB, ..Vitals::default() };
+    cluster.report(1).vitals =
+        Vitals { memory_used, replicas: 2, data_bytes: 2 * MIB, ..Vitals::default() };
     let lack = Err(NoRoom::Memory { store: StoreId(1), bytes: REGION_BYTES });
     assert_eq!(admitted(&cluster, small), [Ok(()), Ok(()), lack]);
     assert_eq!(admitted(&cluster, large), [Ok(()); 3]);
@@ -263,4 +265,18 @@ fn a_move_or_a_merge_by_hand_must_fit_on_disk() {
     assert_eq!(all.admit_move(&survey, &right, &stores(&[1])), lack);
     assert_eq!(all.admit_merge(&survey, &left, &right), lack);
     assert_eq!(all.admit_move(&survey, &left, &stores(&[1, 2])), Ok(()));
+}
+
+#[test]
+fn regions_that_are_too_new_to_have_a_size_count_as_replicas() {
+    let mut cluster = Cluster::new(1, 1);
+    cluster.limit(&[8]);
+    let [parent, ..] = [0; 3].map(|bytes| cluster.add(&[1], bytes));
+    let memory_used = 7 * MIB - 2 * REGION_BYTES;
+    cluster.report(1).vitals =
+        Vitals { memory_used, replicas: 1, data_bytes: MIB, ..<_>::default() };
+
+    let survey = cluster.survey();
+    let answer = Stores::of(&survey).admit_split(&survey, &cluster.book.row(parent));
+    assert_eq!(answer, Err(NoRoom::Memory { store: StoreId(1), bytes: REGION_BYTES }));
 }

@@ -22,7 +22,7 @@ pub struct Call<W> {
     pub(super) region: RegionId,
     pub(super) body: Bytes,
     pub(super) waiter: W,
-    deadline: Duration,
+    pub(super) deadline: Duration,
     hops: u32,
     pub(super) is_movable: bool,
     /// What the client is told if no attempt succeeds.

@@ -19,6 +19,7 @@ mod calls;
 mod host;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -129,13 +130,18 @@ impl<P: Protocol> Forwarder<P> {
 
     /// Stops waiting for the replies of these stores.
     pub fn give_up(self: &Arc<Self>, why: Unknown, is_lost: impl Fn(StoreId) -> bool) {
-        self.give_up_in(why, |store, _| is_lost(store));
+        self.give_up_in(why, |store, _, _| is_lost(store));
     }
 
-    /// Stops waiting for the replies of some stores about some regions. `is_lost` must not call the
-    /// forwarder.
-    pub fn give_up_in(self: &Arc<Self>, why: Unknown, is_lost: impl Fn(StoreId, RegionId) -> bool) {
-        let actions = self.calls.lock().give_up(why, |to, call| is_lost(to, call.region));
+    /// Stops waiting for some replies. `is_lost` gets the store, the region and the deadline of each
+    /// call, and must not call the forwarder.
+    pub fn give_up_in(
+        self: &Arc<Self>,
+        why: Unknown,
+        is_lost: impl Fn(StoreId, RegionId, Duration) -> bool,
+    ) {
+        let actions =
+            self.calls.lock().give_up(why, |to, call| is_lost(to, call.region, call.deadline));
         self.carry_out(actions);
     }
 

@@ -155,7 +155,8 @@ impl KvService {
     }
 
     /// Stops waiting for a store that is silent or whose disk hangs, once another one leads the region
-    /// in question. A disk that only stalls for a moment still lets its store answer.
+    /// in question. Recent calls are spared: a store that has just restarted answers them before it is
+    /// heard, and so does one whose disk only stalls for a moment.
     fn abandon_lost_leaders(&self, first: &Region) {
         let (context, now) = (&self.context, self.context.now());
         let census = context.census().lock();
@@ -167,9 +168,12 @@ impl KvService {
         drop(census);
 
         if !lost.is_empty() {
-            context.forwarder.give_up_in(Unknown::LeaderLost, |store, region| {
+            context.forwarder.give_up_in(Unknown::LeaderLost, |store, region, deadline| {
+                let has_waited = deadline + context.lock_wait() <= now + context.timeout;
                 let leader = || context.census().lock().leader(region, now);
-                lost.contains(&store) && leader().is_some_and(|leader| leader != store)
+                lost.contains(&store)
+                    && has_waited
+                    && leader().is_some_and(|leader| leader != store)
             });
         }
     }

@@ -482,7 +482,9 @@ fn with_tips(mut error: clap::Error, variables: &Variables, warnings: &[String])
     {
         tips.extend(variables.source_of(flag, value).map(|name| format!("it comes from {name}")));
         let name = flag.trim_start_matches('-').split(' ').next().unwrap_or_default();
-        if REMEMBERED.contains(&name) && ["", "off", "none", "false"].contains(&value.as_str()) {
+        if REMEMBERED.contains(&name)
+            && ["", "off", "none", "false"].contains(&&*value.to_lowercase())
+        {
             tips.push(format!("to turn it off after an earlier start, use --unset {name}"));
         }
     }

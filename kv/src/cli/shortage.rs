@@ -27,7 +27,7 @@ pub(super) fn explain(line: &str) -> Option<(&'static str, String)> {
         ("majority", _) => (
             "majority",
             format!("region {} can't move without a majority of its voters", field("in")?),
-            "Start the stores that `raftkv ctl regions` lists for it",
+            "Start the stores that `raftkv ctl regions` lists for it, see docs/recovery.md if they are lost",
         ),
         // A newer store may know other kinds.
         _ => ("other", format!("it lacks {lacks}"), "Add a store"),

@@ -81,6 +81,8 @@ fn quoted(key: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use raftstore::Region;
+
     use std::time::Duration;
 
     use super::*;

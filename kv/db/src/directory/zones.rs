@@ -11,7 +11,7 @@ use raftstore::codec::{self, CodecError, Reader};
 const NAME_BYTES_MAX: usize = 64;
 const WHAT: &str = "zone";
 
-/// The name of stores that may fail together, e.g. those in one data center.
+/// The name of stores that may fail together, e.g. those in one data center. It is kept in lower case.
 ///
 /// ```
 /// use kv_db::service::Zone;
@@ -39,7 +39,7 @@ impl FromStr for Zone {
             && name.starts_with(|it: char| it.is_ascii_alphanumeric())
             && name.chars().all(|it| it.is_ascii_alphanumeric() || "._-".contains(it))
             && !name.eq_ignore_ascii_case("none");
-        is_valid.then(|| Zone(name.into())).ok_or(ZoneError)
+        is_valid.then(|| Zone(name.to_ascii_lowercase().into())).ok_or(ZoneError)
     }
 }
 
@@ -146,9 +146,10 @@ mod tests {
 
     #[test]
     fn a_name_is_one_field_of_a_list() {
-        for name in ["a", "eu-west-1a", "Rack_7.b", &"z".repeat(64)] {
+        for name in ["a", "eu-west-1a", "rack_7.b", &"z".repeat(64)] {
             assert_eq!(name.parse::<Zone>().map(|zone| zone.to_string()).as_deref(), Ok(name));
         }
+        assert_eq!("Rack-A".parse::<Zone>(), "rack-a".parse());
         for name in ["", "-", "None", "a b", "a,b", "a=b", "a\n", "zürich", &"z".repeat(65)] {
             assert_eq!(name.parse::<Zone>(), Err(ZoneError), "{name:?}");
         }

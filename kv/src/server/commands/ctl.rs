@@ -156,7 +156,7 @@ fn region_bytes(arg: &Bytes) -> Result<u64, Failure> {
 }
 
 fn leader_zone(arg: &Bytes) -> Result<Option<Zone>, Failure> {
-    if is(arg, "NONE") {
+    if arg.is_empty() || is(arg, "NONE") {
         return Ok(None);
     }
     let zone = String::from_utf8_lossy(arg).parse().map(Some);

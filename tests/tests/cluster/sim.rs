@@ -1,6 +1,8 @@
 //! Simulates entire clusters, as a short version of the `sim` program. The same seed must always
 //! result in the same run, even in another process.
 
+use std::process::Command;
+
 use harness::chaos;
 
 #[test]

@@ -112,3 +112,29 @@ fn writes_go_on_while_a_leader_with_a_full_disk_hands_over() {
         assert_eq!(answer, Err(Error::Rejected(why.to_owned())), "seed {seed}");
     }
 }
+
+#[test]
+fn both_halves_are_served_if_the_first_region_and_a_leader_fail_during_a_split() {
+    let mut splits = 0;
+    for delay in 0..20 {
+        let mut cluster = Cluster::sim(3, 1);
+        cluster.ignore_history();
+        let parent = cluster.must_split("a").id;
+        [RegionId::FIRST, parent].into_iter().for_each(|id| cluster.must_transfer_leader(id, S1));
+        cluster.run_for(ms(1000));
+
+        cluster.with_service(S1, &mut |it| it.split("m".into(), KvCallback::new(drop)));
+        cluster.run_for(ms(delay));
+        cluster.add_filter(Drop(Which::all().region(RegionId::FIRST)));
+        cluster.run_for(ms(100));
+        cluster.crash_server(S1);
+        cluster.run_for(ms(2000));
+
+        for key in ["b", "z"] {
+            let answer = cluster.route_within(S2, Op::put(key, "v").into(), ms(20_000));
+            assert!(answer.is_ok(), "{key} after {delay} ms: {answer:?}");
+        }
+        splits += u32::from((*cluster).status(S2, parent).unwrap().region.end_key == b"m");
+    }
+    assert!((1..20).contains(&splits), "the fault must come before some splits, and after others");
+}

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use raft::Index;
-use raftstore::RegionId;
 use raftstore::codec::Reader;
+use raftstore::{Region, RegionId, StoreId};
 
 use super::KvService;
 use super::beating::BeatState;
@@ -13,9 +14,10 @@ use super::passes::Passes;
 use crate::command::OpResult;
 use crate::command::answer::Answer;
 use crate::command::step::{Skips, Step, Ticket};
-use crate::directory::Change;
+use crate::directory::{Change, HEALTH_VERSION};
 use crate::engine::rows::ledger::{self, SavedLock};
 use crate::machine::callback::KvCallback;
+use crate::service::context::courier::gather;
 use crate::service::coordinator::upkeep::{Applied, Chore, Kind, Upkeep};
 
 #[derive(Debug, Default)]
@@ -75,6 +77,9 @@ impl KvService {
 
         match chore {
             Chore::Directory(change) => self.send(RegionId::FIRST, &Step::Directory(change), done),
+            Chore::Own(step) if Step::may_split(&step) => {
+                self.split_when_known(&applied.region, step, done)
+            }
             Chore::Own(step) => self.context.ask(id, step, self.context.now(), done),
             Chore::Resolve(index) => self.resolve(applied, index, done),
             Chore::Complete(index) => {
@@ -84,6 +89,30 @@ impl KvService {
                 let releases = verdicts.into_iter().map(|(ticket, skips)| (ticket, Some(skips)));
                 self.router.release(Some(Ticket { region: id, index }), releases.collect(), done);
             }
+        }
+    }
+
+    /// Proposes a split once the healthy voters have applied its reservation. They can't open the new
+    /// region without that, and would never learn of it if the first region failed in between.
+    fn split_when_known(&self, parent: &Region, step: Bytes, done: KvCallback) {
+        let (context, id, now) = (Arc::clone(&self.context), parent.id, self.context.now());
+        let census = self.context.census().lock();
+        let is_asked = |store: &StoreId| {
+            parent.version >= HEALTH_VERSION
+                && *store != context.store()
+                && census.can_serve(*store, now)
+                && !census.is_pending(*store, RegionId::FIRST, now)
+        };
+        let voters: Vec<StoreId> = parent.voters().filter(is_asked).collect();
+        drop(census);
+
+        let callbacks =
+            gather(voters.len(), move |answers| match answers.into_iter().find(Result::is_err) {
+                Some(failure) => done.answer(failure),
+                None => context.ask(id, step, context.now(), done),
+            });
+        for (store, callback) in voters.into_iter().zip(callbacks) {
+            self.router.send_relayed(store, &[], now, callback);
         }
     }
 

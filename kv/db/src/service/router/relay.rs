@@ -3,6 +3,7 @@
 //! Such a store could forward writes, but its own reads would wait, and its directory may be
 //! outdated. So it sends each request as a whole: [`Body::Relay`], and then the request. The other
 //! store executes that as if it came from a client of its own. Scripts travel the same way.
+//! Without a request, the other store answers once its directory is up to date.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,6 +54,9 @@ impl Router {
     }
 
     pub(crate) fn serve_relayed(self: &Arc<Self>, request: &Bytes, callback: KvCallback) {
+        if request.is_empty() {
+            return self.catch_up(callback);
+        }
         match Request::decode(request) {
             Ok(request) => self.begin(self.job(request, callback).relayed()),
             Err(why) => callback.answer(Err(invalid(why))),

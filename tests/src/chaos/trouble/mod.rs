@@ -48,8 +48,9 @@ const GRACE: Time = ms(500);
 /// The oracles look at the cluster this often.
 const STEP: Time = ms(10);
 
-/// The planner is at rest if nothing has changed for this long. That exceeds its own pauses.
-const REST: Time = ms(700);
+/// The planner is at rest if nothing has changed for this long. That exceeds its longest pause:
+/// for a store that returns, it waits for a beat (150 ms), the timeout (500 ms) and a pass (150 ms).
+const REST: Time = ms(900);
 const REST_WITHIN: Time = ms(15_000);
 
 pub(super) struct TroubleRun<'a> {

@@ -106,6 +106,9 @@ pub struct Store<M: Machine> {
     next_written: u64,
     /// When the oldest outstanding batch was started, in ticks.
     oldest_since: u64,
+    /// How long the last writes have taken. Those that end in the same tick count as one.
+    recent_writes: [u64; 8],
+    written_at: u64,
     /// Commands and reads in all regions.
     pending: usize,
     space: DiskSpace,
@@ -138,6 +141,8 @@ impl<M: Machine> Store<M> {
             next_batch: 1,
             next_written: 1,
             oldest_since: 0,
+            recent_writes: [0; 8],
+            written_at: 0,
             pending: 0,
             space: DiskSpace::new(config.store),
             free_bytes: u64::MAX,
@@ -285,9 +290,14 @@ impl<M: Machine> Store<M> {
 
     #[must_use]
     pub fn disk_status(&self) -> DiskStatus {
+        // A disk that is always slow doesn't hang, or all stores might count as sick at once.
+        // The longest write may have been a stall, and short ones may have had nothing to sync.
+        let mut recent = self.recent_writes;
+        recent.sort_unstable();
+        let [.., usual, _] = recent;
         DiskStatus {
             is_full: self.space.is_full() || self.space.room_for_others() == 0,
-            is_hung: self.write_ticks() >= u64::from(self.config.election_ticks),
+            is_hung: self.write_ticks() >= u64::from(self.config.election_ticks).max(2 * usual),
             room: Some(self.space.room().min(self.free_bytes)).filter(|room| *room != u64::MAX),
         }
     }
@@ -380,6 +390,10 @@ impl<M: Machine> Store<M> {
         self.next_written += 1;
         self.space.written(batch.accepted);
         let now = self.now;
+        if std::mem::replace(&mut self.written_at, now) != now {
+            self.recent_writes.rotate_right(1);
+            self.recent_writes[0] = now - self.oldest_since;
+        }
         self.oldest_since = now;
         for GroupWritten { region, written, snapshot } in batch.written {
             if let Some(Snapshot { meta, data }) = snapshot {

@@ -67,7 +67,7 @@ pub struct MemberStatus {
 pub struct DiskStatus {
     /// Commands or entries are refused for lack of space.
     pub is_full: bool,
-    /// A write has been taking an election timeout or longer.
+    /// A write has been taking an election timeout or longer, and twice as long as usual.
     pub is_hung: bool,
     /// The bytes that a new file may take, or `None` if no limit is known.
     pub room: Option<u64>,

@@ -4,6 +4,7 @@
 use harness::cluster::Cluster;
 use harness::sim::{SimOptions, ms};
 use kv_db::Op;
+use kv_db::service::{StoreHealth, Trouble};
 use raftstore::StoreId;
 
 /// The shortest election timeout (the longest is twice that).
@@ -82,5 +83,20 @@ fn a_long_round_trip_elects_a_leader_and_keeps_it() {
         let mut cluster = Cluster::simulated(options);
         cluster.must_put("k", "1");
         assert_eq!(write_for(&mut cluster, 3000).len(), 1, "seed {seed}");
+    }
+}
+
+#[test]
+fn equally_slow_disks_do_not_count_as_hung() {
+    let sync = ms(2 * ELECTION)..ms(2 * ELECTION + 20);
+    let mut cluster = Cluster::simulated(SimOptions { sync, ..SimOptions::new(3, 0) });
+    write_for(&mut cluster, 2000);
+    for _ in 0..20 {
+        cluster.must_put("k", "v");
+        cluster.with_service(StoreId(1), &mut |service| {
+            let stores = service.stores();
+            let is_hung = |store: &StoreHealth| store.trouble == Some(Trouble::DiskHung);
+            assert!(stores.len() == 3 && !stores.iter().any(is_hung), "{stores:?}");
+        });
     }
 }

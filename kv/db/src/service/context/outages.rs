@@ -33,13 +33,9 @@ impl Context {
         let reports: Vec<Change> = census.reports.values().cloned().collect();
         drop(census);
 
-        let amended = (!reports.is_empty()).then(|| {
-            let mut copy = directory.clone();
-            // A report fails if another has merged its region away.
-            reports.iter().for_each(|report| drop(copy.apply(report, first)));
-            Amended { changes: self.shared.directory_changes(), directory: copy }
-        });
-        *self.amended.write() = amended;
+        let copy = (!reports.is_empty()).then(|| amend(&directory, &reports, first)).flatten();
+        let changes = self.shared.directory_changes();
+        *self.amended.write() = copy.map(|directory| Amended { changes, directory });
     }
 
     /// Looks at the latest regions that this store knows. Only routing and reports may rely on them.
@@ -102,10 +98,46 @@ impl Context {
     }
 }
 
+/// Returns a directory with the reports applied, unless it is too old for one of them. That would
+/// leave keys without a region, which a scan would skip.
+fn amend(directory: &Directory, reports: &[Change], first: &Region) -> Option<Directory> {
+    let mut copy = directory.clone();
+    // A report fails if another has merged its region away.
+    reports.iter().for_each(|report| drop(copy.apply(report, first)));
+
+    let ends = copy.live().map(|row| &row.region.end_key[..]);
+    let starts = copy.live().skip(1).map(|row| &row.region.start_key[..]);
+    ends.eq(starts.chain([&[][..]])).then_some(copy)
+}
+
 fn bound(key: &[u8], side: &str) -> String {
     match key.split_at_checked(BOUND_BYTES_SHOWN) {
         _ if key.is_empty() => format!("the {side}"),
         Some((shown, [_, ..])) => format!("\"{}\"...", shown.escape_ascii()),
         _ => format!("\"{}\"", key.escape_ascii()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::directory::tests::{Book, stores};
+
+    #[test]
+    fn a_split_is_only_followed_with_its_reservation() {
+        for at in [b"d", b"t"] {
+            let mut book = Book::new(3);
+            book.split(b"m");
+            let (parent, outdated) = (book.owner(at), book.directory.clone());
+            let child = book.reserve(at, false);
+            let current = book.directory.clone();
+            book.deliver(child);
+
+            let region = Box::new(book.row(parent).region);
+            let reports = [Change::Report { region, plan: 0, last_child: child }];
+            let first = Region::first(&stores(&[1, 2, 3]));
+            assert_eq!(amend(&current, &reports, &first), Some(book.directory));
+            assert_eq!(amend(&outdated, &reports, &first), None);
+        }
     }
 }

@@ -147,17 +147,18 @@ fn a_silent_store_loses_the_regions_that_fit() {
 
 #[test]
 fn removals_go_on_while_half_of_the_stores_are_silent_and_say_what_they_lack() {
-    let mut cluster = Cluster::new(7, 3);
+    let mut cluster = Cluster::new(8, 3);
     let free = cluster.add(&[1, 2, 4], MIB);
     let lost = cluster.add(&[1, 5, 6], MIB);
-    cluster.silence(&[4, 5, 6, 7], DEAD);
+    cluster.add(&[1, 2, 8], MIB);
+    cluster.silence(&[4, 5, 6, 7, 8], DEAD);
     cluster.leave(4);
     cluster.leave(5);
     assert_eq!(cluster.plans(), [(free, vec![1, 2, 3])]);
     assert_eq!(cluster.shortage(5), Some(Shortage::Majority { region: lost }));
 
     cluster.sicken(3, HUNG, Duration::ZERO);
-    assert_eq!(cluster.shortage(4), Some(Shortage::Health { on: stores(&[3, 6, 7]) }));
+    assert_eq!(cluster.shortage(4), Some(Shortage::Health { on: stores(&[3, 6, 7, 8]) }));
     cluster.sicken(3, FULL, Duration::ZERO);
     let bytes = MIB + REGION_BYTES;
     assert_eq!(cluster.shortage(4), Some(Shortage::Disk { bytes, on: stores(&[3]) }));

@@ -78,7 +78,7 @@ impl KvService {
         match chore {
             Chore::Directory(change) => self.send(RegionId::FIRST, &Step::Directory(change), done),
             Chore::Own(step) if Step::may_split(&step) => {
-                self.split_when_known(&applied.region, step, done)
+                self.split_when_known(&applied.region, step, done);
             }
             Chore::Own(step) => self.context.ask(id, step, self.context.now(), done),
             Chore::Resolve(index) => self.resolve(applied, index, done),

@@ -138,3 +138,28 @@ fn both_halves_are_served_if_the_first_region_and_a_leader_fail_during_a_split()
     }
     assert!((1..20).contains(&splits), "the fault must come before some splits, and after others");
 }
+
+#[test]
+fn a_merged_key_is_served_although_the_directory_and_its_old_region_are_down() {
+    let mut merges = 0;
+    for delay in 0..20 {
+        let mut cluster = Cluster::sim(3, 1);
+        cluster.ignore_history();
+        let [left, right] = ["a", "m"].map(|key| cluster.must_split(key).id);
+        cluster.run_for(ms(1000));
+
+        cluster.with_service(S1, &mut |it| it.merge(right, KvCallback::new(drop)));
+        cluster.run_for(ms(delay));
+        for region in [RegionId::FIRST, right] {
+            cluster.add_filter(Drop(Which::all().region(region)));
+        }
+        cluster.run_for(ms(2000));
+
+        if (*cluster).status(S2, left).unwrap().region.end_key.is_empty() {
+            let answer = cluster.route_within(S2, Op::put("z", "v").into(), ms(20_000));
+            assert!(answer.is_ok(), "after {delay} ms: {answer:?}");
+            merges += 1;
+        }
+    }
+    assert!(merges > 0, "the fault has come before every merge");
+}

@@ -7,8 +7,8 @@
 //! | the same, if it's [partial](Request::partial) and has a range | one region at a time ([`super::survey`]) |
 //! | anything else | a [transaction](super::transaction) |
 //!
-//! If the local directory turns out to be outdated, the request is cut again at the next tick, and then
-//! also follows the splits and merges that the directory has yet to hear of.
+//! The cut follows the splits and merges that the directory has yet to hear of. If it still turns out
+//! to be outdated, the request is cut again at the next tick.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,6 @@ use crate::command::meaning::is_survey;
 use crate::command::results::Marked;
 use crate::command::step::{Step, Ticket};
 use crate::command::{Op, OpResult, Request, Response, Session};
-use crate::directory::Directory;
 use crate::machine::callback::KvCallback;
 use crate::machine::execute::rules::Space;
 use crate::service::context::courier::gather;
@@ -41,7 +40,6 @@ pub(super) struct Job {
     pub(super) deadline: Duration,
     /// It has come from another store, see [`super::relay`].
     pub(super) is_relayed: bool,
-    is_retry: bool,
     must_lock: bool,
 }
 
@@ -54,15 +52,7 @@ impl Job {
 impl Router {
     pub(super) fn job(&self, request: Request, callback: KvCallback) -> Job {
         let deadline = self.context.now() + self.context.timeout;
-        Job {
-            request,
-            within: None,
-            callback,
-            deadline,
-            is_relayed: false,
-            is_retry: false,
-            must_lock: false,
-        }
+        Job { request, within: None, callback, deadline, is_relayed: false, must_lock: false }
     }
 
     pub(super) fn start(self: &Arc<Self>, request: Request, callback: KvCallback) {
@@ -107,18 +97,14 @@ impl Router {
             return self.on_error(job, Refusal::Lagging.into());
         }
 
-        let cut = |directory: &Directory| {
+        let (only, shares) = self.context.with_latest(|directory| {
             let (Request { ops, session, .. }, map) = (&job.request, Map(directory));
             let only = match session {
                 Some(Session::Open) => Some(RegionId::FIRST),
                 _ => map.only_region(ops),
             };
             (only, if only.is_none() { map.cut(ops, job.within.as_ref()) } else { Vec::new() })
-        };
-        let (only, shares) = match job.is_retry {
-            true => self.context.with_latest(cut),
-            false => cut(&self.context.shared.directory.read()),
-        };
+        });
 
         let is_read = job.request.is_read_only();
         match only {
@@ -143,7 +129,7 @@ impl Router {
 
         let router = Arc::clone(self);
         self.context.retry(why, Duration::ZERO, job.deadline, job.callback, move |callback| {
-            again(&router, Job { callback, is_retry: true, ..job });
+            again(&router, Job { callback, ..job });
         });
     }
 
@@ -160,7 +146,7 @@ impl Router {
             return callback.answer(Err(why));
         }
 
-        let shares = Map(&self.context.shared.directory.read()).cut(ops, within);
+        let shares = self.context.with_latest(|directory| Map(directory).cut(ops, within));
         let regions = shares.iter().map(|share| share.region);
         let cause = self.context.explain(regions.chain(ops.is_empty().then_some(RegionId::FIRST)));
         // The transaction that holds a lock may be waiting for any region.

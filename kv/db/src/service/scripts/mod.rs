@@ -181,7 +181,7 @@ impl Scripts {
     }
 
     fn region_of_key(&self, key: &[u8]) -> RegionId {
-        self.context.shared.directory.read().find(key).map_or(RegionId::FIRST, |row| row.region.id)
+        self.context.with_latest(|it| it.find(key).map_or(RegionId::FIRST, |row| row.region.id))
     }
 
     /// Executes a program that has been sent to this store.

@@ -90,7 +90,7 @@ impl Book {
     }
 
     /// Reports that the left neighbor has taken over a region.
-    fn absorb(&mut self, right: RegionId) {
+    pub(crate) fn absorb(&mut self, right: RegionId) {
         let right = self.row(right);
         let mut left = self.directory.left_of(&right).unwrap().region.clone();
         left.epoch.version = left.epoch.version.max(right.region.epoch.version) + 1;

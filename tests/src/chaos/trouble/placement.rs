@@ -165,6 +165,10 @@ impl Cluster<'_> {
             return false;
         }
 
+        if self.is_in_stuck_merge(store) {
+            return false;
+        }
+
         let regions = || self.truth.regions.iter().filter(|region| region.peer_on(store).is_some());
         // Whichever store the planner chooses may have to take all of them.
         let has_room = |to: &StoreId| {
@@ -177,6 +181,18 @@ impl Cluster<'_> {
             self.truth.is_healthy_region(region)
                 && (!has_vote(region, store)
                     || self.targets(region).filter(has_room).count() >= leaving)
+        })
+    }
+
+    /// Returns whether a store is in a region that was merged, and has no majority left to retire.
+    fn is_in_stuck_merge(&self, store: StoreId) -> bool {
+        let healthy = self.truth.healthy_stores();
+        let processes = healthy.filter_map(|id| self.sim.world().host(id).process.as_ref());
+        processes.flat_map(|process| process.store.statuses()).any(|status| {
+            status.applied > 0
+                && self.truth.region(status.region.id).is_none()
+                && status.region.peer_on(store).is_some()
+                && !self.truth.is_healthy_region(&status.region)
         })
     }
 

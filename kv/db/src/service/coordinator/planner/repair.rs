@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use raftstore::StoreId;
 
 use super::Planner;
-use crate::directory::Row;
+use crate::directory::{Row, Standing};
 use crate::service::context::census::Trouble;
 use crate::service::coordinator::stores::{NoRoom, Shortage, Store, Survey};
 
@@ -19,6 +19,15 @@ pub(crate) fn shortages(survey: &Survey<'_>) -> BTreeMap<StoreId, Shortage> {
     let (mut planner, rows) = (Planner::new(survey), survey.rows());
     planner.is_trial = true;
     let mut found = planner.repair_all(&rows);
+
+    // A merged region keeps its stores until it has retired, or it could return and serve again.
+    let merged = survey.directory.rows().filter(|row| row.standing == Standing::Merged);
+    for row in merged.filter(|row| !survey.has_majority(row)) {
+        let stores = row.peers.iter().map(|peer| peer.store);
+        for store in stores.filter(|id| planner.stores.is(*id, |it| it.is_leaving)) {
+            found.entry(store).or_insert(Shortage::Majority { region: row.region.id });
+        }
+    }
 
     let limit = survey.directory.header.region_bytes;
     for row in rows.iter().filter(|row| (1..survey.bytes(row)).contains(&limit)) {

@@ -281,3 +281,13 @@ fn regions_that_are_too_new_to_have_a_size_count_as_replicas() {
     let answer = Stores::of(&survey).admit_split(&survey, &cluster.book.row(parent));
     assert_eq!(answer, Err(NoRoom::Memory { store: StoreId(1), bytes: REGION_BYTES }));
 }
+
+#[test]
+fn a_removal_names_a_merged_region_that_cannot_retire() {
+    let mut cluster = Cluster::new(6, 3);
+    let [_, right] = [[1, 2, 3], [1, 5, 6]].map(|on| cluster.add(&on, MIB));
+    cluster.book.absorb(right);
+    cluster.silence(&[5, 6], DEAD);
+    cluster.leave(5);
+    assert_eq!(cluster.shortage(5), Some(Shortage::Majority { region: right }));
+}

@@ -1,12 +1,13 @@
 //! What clients of a split cluster get while a region is down or a disk is full.
 
+use bytes::Bytes;
 use crossbeam::channel::bounded;
 use harness::cluster::Cluster;
 use harness::filter::{Drop, Which};
 use harness::sim::ms;
 use kv_db::internal::deferred;
 use kv_db::service::{KvService, Trouble};
-use kv_db::{Answer, Error, KvCallback, Op, OpResult, Request};
+use kv_db::{Answer, Cf, Error, KvCallback, Op, OpResult, Request};
 use raftstore::{RegionId, StoreId};
 
 const S1: StoreId = StoreId(1);
@@ -162,4 +163,31 @@ fn a_merged_key_is_served_although_the_directory_and_its_old_region_are_down() {
         }
     }
     assert!(merges > 0, "the fault has come before every merge");
+}
+
+#[test]
+fn a_request_for_all_keys_is_not_outrun_by_splits() {
+    let (cf, start, end) = (Cf::Default, Bytes::new(), Bytes::new());
+    let scan = Op::Scan { cf, start, end, limit: u32::MAX, reverse: false, keys_only: true };
+    for op in [scan, Op::DeleteAll] {
+        let mut cluster = Cluster::sim(3, 1);
+        cluster.ignore_history();
+        cluster.must_split("k");
+
+        let (sender, answers) = bounded(1);
+        for n in 1..200 {
+            let key = Bytes::from(format!("k{:03}", n * 227 % 600));
+            cluster.with_service(S2, &mut |it| it.split(key.clone(), KvCallback::new(drop)));
+            cluster.run_for(ms(4));
+            if n == 40 {
+                cluster.with_service(S1, &mut |it| {
+                    let sender = sender.clone();
+                    let callback = KvCallback::new(move |answer| drop(sender.send(answer)));
+                    it.execute([(op.clone().into(), callback)]);
+                });
+            }
+        }
+        let answer = answers.try_recv();
+        assert!(matches!(answer, Ok(Ok(_))), "{op:?} gets {answer:?}");
+    }
 }

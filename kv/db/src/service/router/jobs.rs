@@ -20,6 +20,7 @@ use super::cut::{self, KeyRange, Map, Share};
 use super::transaction::{Next, Purpose, Release, Transaction, mismatch};
 use crate::command::answer::{Answer, Error};
 use crate::command::meaning::is_survey;
+use crate::command::remedy::Remedy;
 use crate::command::results::Marked;
 use crate::command::step::{Step, Ticket};
 use crate::command::{Op, OpResult, Request, Response, Session};
@@ -218,7 +219,7 @@ impl Router {
                     Ok(Some(responses)) => responses,
                     Ok(None) => return job.callback.answer(Err(mismatch())),
                     Err(Error::Locked) => return router.attempt(Job { must_lock: true, ..job }),
-                    Err(why) => return router.on_error(job, why),
+                    Err(why) => return router.on_error(router.outrun(job, &why), why),
                 };
 
             if shares.len() == 1 || before.is_some_and(|before| agree(&shares, &before, &responses))
@@ -237,6 +238,13 @@ impl Router {
         }
     }
 
+    /// Lets a read take locks once splits have kept it from finishing for a while.
+    fn outrun(&self, job: Job, why: &Error) -> Job {
+        let age = (self.context.now() + self.context.timeout).saturating_sub(job.deadline);
+        let must_lock = Remedy::of(why) == Remedy::Reroute && age > self.context.lock_wait();
+        Job { must_lock, ..job }
+    }
+
     fn write_across(self: &Arc<Self>, job: Job, shares: Vec<Share>) {
         // The limits are the same as with one region.
         if let Err(why) = job.request.encode() {
@@ -247,7 +255,10 @@ impl Router {
             return job.callback.answer(Err(Error::Rejected(why.to_owned())));
         }
 
-        let transaction = Transaction::new(job.request.clone(), Purpose::Request, shares);
+        let mut transaction = Transaction::new(job.request.clone(), Purpose::Request, shares);
+        if job.within.is_none() {
+            transaction = transaction.following_splits();
+        }
         self.transact(transaction, job.deadline, move |router, outcome| match outcome {
             Ok(answer) => job.callback.answer(answer),
             Err(why) => router.on_error(job, why),
@@ -293,6 +304,10 @@ impl Router {
                 let answer = if is_kept { Err(Refusal::Busy.into()) } else { answer };
                 router.continue_with(transaction, vec![answer], deadline, then);
             })),
+            Next::Cut => self.context.later(Duration::ZERO, move || {
+                router.context.with_latest(|directory| transaction.cut_again(&Map(directory)));
+                router.continue_with(transaction, Vec::new(), deadline, then);
+            }),
             Next::Done(answer) => then(self, Ok(answer)),
             Next::Aborted(why) => then(self, Err(why)),
         }

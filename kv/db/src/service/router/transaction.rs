@@ -21,18 +21,25 @@
 //! **Deadlocks.** Parallel locks on keys never wait. After a conflict, the coordinator releases the
 //! locks beyond it, and takes the rest in the order of their keys, now waiting. Locks on whole
 //! regions do wait in parallel, but no lock waits for one of those while it holds another.
+//!
+//! **Splits.** If a region refuses its share as outdated, the other locks are kept while the request
+//! is cut again. They hold back further splits, which could otherwise outrun a wide request for good.
 
 use bytes::Bytes;
 use raft::Index;
 use raftstore::{Refusal, RegionId};
 
-use super::cut::{self, Share};
+use super::cut::{self, Map, Share};
 use crate::command::answer::{Answer, Error};
+use crate::command::remedy::Remedy;
 use crate::command::results::Locked;
 use crate::command::step::{Commit, Lock, OnConflict, Scope, Skips, Step, Ticket};
 use crate::command::{Op, OpError, OpResult, Request, Response};
 use crate::machine::execute::rules::{CANCELLED, Cancelled, Space};
 use crate::machine::sessions::RESPONSE_BYTES_KEPT;
+
+/// How often a transaction waits for the directory, before it lets its locks go.
+const CUTS_MAX: u32 = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
@@ -52,6 +59,8 @@ pub(crate) enum Next {
     /// Ask the latest directory whether this region may be merged automatically, and pass any error
     /// to [`Transaction::step`]. The region is locked, so a later `split` finds out about the merge.
     Consent(RegionId),
+    /// Pass the latest directory to [`Transaction::cut_again`] in a moment, and go on without answers.
+    Cut,
     Done(Answer),
     /// Nothing was done, and nothing will be.
     Aborted(Error),
@@ -85,6 +94,7 @@ pub(crate) struct Transaction {
     /// The operations that the held results have skipped.
     skips: Skips,
     is_ordered: bool,
+    cuts_left: u32,
     phase: Phase,
     releases: Vec<Release>,
 }
@@ -99,9 +109,33 @@ impl Transaction {
             shares,
             skips: Skips::default(),
             is_ordered: false,
+            cuts_left: 0,
             phase: Phase::Locking(Vec::new(), OnConflict::Wait),
             releases: Vec::new(),
         }
+    }
+
+    /// Allows [`Next::Cut`]. The shares must be those of the whole request.
+    pub(crate) fn following_splits(self) -> Transaction {
+        Transaction { cuts_left: CUTS_MAX, ..self }
+    }
+
+    /// Replaces the shares, and keeps the locks of those that stay the same. The others' locks name
+    /// the home's, so they go with it.
+    pub(crate) fn cut_again(&mut self, map: &Map<'_>) {
+        let shares = map.cut(&self.request.ops, None);
+        if shares.first() != self.shares.first() {
+            self.release_from(0);
+        }
+
+        let mut held: Vec<Option<Held>> = shares.iter().map(|_| None).collect();
+        for (share, lock) in self.shares.iter().zip(&mut self.held) {
+            if let Some(at) = shares.iter().position(|it| it == share) {
+                held[at] = lock.take();
+            }
+        }
+        self.release_from(0);
+        (self.shares, self.held) = (shares, held);
     }
 
     /// Returns the ticket at the home, for as long as that lock is held or committed.
@@ -129,7 +163,7 @@ impl Transaction {
             Phase::Committing(response) => self.on_commit(response, answers),
         };
         match next {
-            Ok(Next::Ask(_)) if is_late => self.abort(Refusal::Timeout.into()),
+            Ok(Next::Ask(_) | Next::Cut) if is_late => self.abort(Refusal::Timeout.into()),
             Ok(next) => next,
             Err(why) => self.abort(why),
         }
@@ -170,6 +204,7 @@ impl Transaction {
     ) -> Result<Next, Error> {
         let mut conflict = None;
         let mut failure = None;
+        let mut is_outdated = false;
         for (&at, answer) in asked.iter().zip(answers) {
             match answer.and_then(read_locked) {
                 Ok(Locked::Executed(results)) => return Ok(Next::Done(Ok(self.repeat(results)))),
@@ -180,6 +215,7 @@ impl Transaction {
                 Err(Error::Locked) if on_conflict == OnConflict::Fail => {
                     conflict = conflict.or(Some(at));
                 }
+                Err(why) if self.may_cut_again(&why) => is_outdated = true,
                 Err(why) => failure = failure.or(Some(why)),
             }
         }
@@ -189,9 +225,20 @@ impl Transaction {
             self.release_from(at);
             self.is_ordered = true;
         }
+        if is_outdated {
+            self.cuts_left -= 1;
+            self.phase = Phase::Locking(Vec::new(), on_conflict);
+            return Ok(Next::Cut);
+        }
         let missing: Vec<usize> =
             (0..self.held.len()).filter(|at| self.held[*at].is_none()).collect();
         if missing.is_empty() { Ok(self.conclude()) } else { self.lock(missing) }
+    }
+
+    fn may_cut_again(&self, why: &Error) -> bool {
+        let is_gone = matches!(why, Error::Refused(Refusal::RegionNotFound(_)));
+        let has_changed = is_gone || (Remedy::of(why) == Remedy::Reroute && *why != Error::Locked);
+        has_changed && self.cuts_left > 0 && self.id().is_some()
     }
 
     fn lock(&mut self, mut missing: Vec<usize>) -> Result<Next, Error> {
@@ -202,7 +249,9 @@ impl Transaction {
         let scope = self.scope(missing[0]);
         let on_conflict = match home {
             None => OnConflict::Wait,
-            Some(_) if missing.len() > 1 && scope == Scope::Keys => OnConflict::Fail,
+            Some(_) if scope == Scope::Keys && !self.is_ordered && self.shares.len() > 2 => {
+                OnConflict::Fail
+            }
             Some(_) => OnConflict::WaitForKeys,
         };
 

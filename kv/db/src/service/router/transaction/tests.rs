@@ -39,6 +39,10 @@ struct Model {
 impl Running {
     fn new(request: Request, purpose: Purpose, shares: Vec<Share>) -> Running {
         let transaction = Transaction::new(request, purpose, shares);
+        let transaction = match purpose {
+            Purpose::Request => transaction.following_splits(),
+            _ => transaction,
+        };
         Running { transaction, asked: Vec::new(), answers: Vec::new() }
     }
 }
@@ -140,6 +144,11 @@ impl Model {
         match next {
             Next::Ask(steps) => *asked = steps,
             Next::Consent(_) => unreachable!("no merge is automatic here"),
+            Next::Cut => {
+                self.note("cut again");
+                transaction.cut_again(&Map(&self.many.directory()));
+                asked.clear();
+            }
             Next::Done(answer) => {
                 self.note(if transaction.is_ordered { "ordered" } else { "parallel" });
                 return Some(answer);
@@ -275,8 +284,8 @@ fn many_regions_answer_like_one() {
         *seen.entry(what).or_default() += count;
     }
 
-    for what in ["parallel", "ordered", "try", "merge", "failed merge", "stale cut", "lost release"]
-    {
+    let ways = ["parallel", "ordered", "try", "merge", "failed merge", "stale cut", "cut again"];
+    for what in ways.into_iter().chain(["lost release"]) {
         assert!(seen.get(what).is_some_and(|count| *count >= 10), "{what} is too rare: {seen:?}");
     }
 }

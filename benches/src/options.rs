@@ -117,6 +117,15 @@ pub struct FigureOptions {
     /// `regions`: use a tenth of the keys and groups, and less time
     #[arg(long)]
     pub quick: bool,
+    /// `regions`: measure this build of `raftkv`, instead of building it
+    #[arg(long, value_name = "PROGRAM")]
+    pub(crate) program: Option<PathBuf>,
+    /// `regions`: also compare with one region of this other build of `raftkv`
+    #[arg(long, value_name = "PROGRAM")]
+    pub(crate) baseline: Option<PathBuf>,
+    /// `regions`: also compare with a Redis Cluster of this `redis-server`, version 7 or later
+    #[arg(long, value_name = "PROGRAM")]
+    pub(crate) redis: Option<PathBuf>,
 }
 
 impl What {

@@ -8,6 +8,7 @@ use raftstore::disk::{DirDisk, Disk, WriteRoute};
 use crate::options::FigureOptions;
 
 pub mod catchup;
+mod connection;
 pub mod device;
 pub mod e2e;
 pub mod floor;

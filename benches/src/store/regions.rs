@@ -8,14 +8,17 @@
 //! | `transaction` | 3 | the latency of a transaction over two regions, and of a single write |
 //! | `fill` | 3 + 1 | latencies while a new store receives its regions, and before |
 //! | `idle` | 5 | processor time and memory of many regions without clients |
+//! | `cost` | 3 | processor time per key. Only these stores are processes of their own, with sockets |
 //!
 //! `via1` sends everything through the store that leads the unsplit cluster, and `via3` uses all
 //! three stores.
 
+mod cost;
 pub mod load;
 
 use std::error::Error;
 use std::path::PathBuf;
+use std::process;
 use std::time::{Duration, Instant};
 
 use kv_db::internal::Cluster;
@@ -50,7 +53,7 @@ pub fn run(options: &FigureOptions) -> Result<(), String> {
         if options.wants("regions/fill") {
             fill(options)?;
         }
-        Ok(())
+        cost::run(options)
     };
     all().map_err(|error| error.to_string())
 }
@@ -269,9 +272,9 @@ fn idle(options: &FigureOptions) -> Outcome {
     let end = subject.cluster.settle(STILL)?;
     print(&name, "splitting", (end - start).as_secs_f64(), "s");
 
-    let (before, start) = (processor_time(), Instant::now());
+    let (before, start) = (processor_time(process::id()), Instant::now());
     std::thread::sleep(seconds(options, 10.0));
-    if let Some((before, after)) = before.zip(processor_time()) {
+    if let Some((before, after)) = before.zip(processor_time(process::id())) {
         let cores = (after - before).as_secs_f64() / start.elapsed().as_secs_f64();
         print(&name, "core_per_store", 100.0 * cores / subject.stores().len() as f64, "%");
     }
@@ -287,14 +290,14 @@ fn idle(options: &FigureOptions) -> Outcome {
     Ok(())
 }
 
-/// Returns how long the threads of this process have run. This needs Linux.
-fn processor_time() -> Option<Duration> {
+/// Returns how long a process and its finished children have run. This needs Linux.
+fn processor_time(process: u32) -> Option<Duration> {
     /// The kernel reports this many ticks per second, whatever its own clock is.
     const TICKS: u32 = 100;
 
-    let text = std::fs::read_to_string("/proc/self/stat").ok()?;
-    // Fields 14 and 15 are the times in user and kernel mode. The name is the second.
-    let times = text.rsplit_once(')')?.1.split_whitespace().skip(11).take(2);
+    let text = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
+    // Fields 14 to 17 are the times in user and kernel mode. The name is the second.
+    let times = text.rsplit_once(')')?.1.split_whitespace().skip(11).take(4);
     let ticks: Option<u64> = times.map(|ticks| ticks.parse::<u64>().ok()).sum();
     Some(Duration::from_secs(ticks?) / TICKS)
 }

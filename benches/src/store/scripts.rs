@@ -6,11 +6,11 @@
 
 mod server;
 
-use std::io::{self, BufRead, BufReader, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::io;
 use std::time::{Duration, Instant};
 
 use self::server::Server;
+use super::connection::{Connection, encode};
 use super::regions::Outcome;
 use crate::cells::{median, print};
 use crate::options::FigureOptions;
@@ -94,35 +94,4 @@ fn count(client: &mut Connection, command: &[u8], end: Instant) -> io::Result<Ve
         replies.push(client.call(command)?.parse().map_err(io::Error::other)?);
     }
     Ok(replies)
-}
-
-/// A Redis client for replies that are a number, or a string without line breaks.
-struct Connection(BufReader<TcpStream>);
-
-impl Connection {
-    fn open(address: SocketAddr) -> io::Result<Connection> {
-        let stream = TcpStream::connect(address)?;
-        stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(Duration::from_secs(60)))?;
-        Ok(Connection(BufReader::new(stream)))
-    }
-
-    fn call(&mut self, command: &[u8]) -> io::Result<String> {
-        self.0.get_mut().write_all(command)?;
-        let line = self.line()?;
-        match line.split_at_checked(1) {
-            Some(("+" | ":", text)) => Ok(text.to_owned()),
-            Some(("$", length)) if length != "-1" => self.line(),
-            _ => Err(io::Error::other(format!("a store replied {line:?}"))),
-        }
-    }
-
-    fn line(&mut self) -> io::Result<String> {
-        (&mut self.0).lines().next().unwrap_or_else(|| Err(io::ErrorKind::UnexpectedEof.into()))
-    }
-}
-
-fn encode(words: &[&str]) -> Vec<u8> {
-    let strings = words.iter().map(|word| format!("${}\r\n{word}\r\n", word.len()));
-    format!("*{}\r\n{}", words.len(), strings.collect::<String>()).into_bytes()
 }

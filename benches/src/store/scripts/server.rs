@@ -3,9 +3,10 @@
 use std::io::{self, BufRead, BufReader};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 
 use crate::against::build_server;
+use crate::store::connection::server_command;
 use crate::store::regions::Outcome;
 
 const STORES: u16 = 3;
@@ -21,15 +22,9 @@ pub(super) struct Server {
 impl Server {
     /// Builds the program, starts it with an empty `dir`, and waits until it accepts clients.
     pub(super) fn start(dir: PathBuf) -> Outcome<Server> {
-        let mut command = Command::new(build_server()?);
+        let mut command = server_command(&build_server()?);
         command.args(["cluster", "--log", "error", "--stores", &STORES.to_string()]);
         command.args(["--port", &free_ports()?.to_string(), "--data"]).arg(&dir);
-        // These variables are options, which would change what is measured.
-        for (name, _) in std::env::vars_os() {
-            if name.as_encoded_bytes().starts_with(b"RAFTKV_") {
-                command.env_remove(name);
-            }
-        }
 
         let _ = std::fs::remove_dir_all(&dir);
         let process = command.stdout(Stdio::piped()).spawn()?;

@@ -1,0 +1,66 @@
+//! Starts real servers, and talks to them one command at a time.
+
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+/// How long a server may take to start, or to answer.
+pub(super) const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Returns a command for `raftkv` without the options in the environment, which would change what
+/// is measured.
+pub(super) fn server_command(program: &Path) -> Command {
+    let mut command = Command::new(program);
+    for (name, _) in std::env::vars_os() {
+        if name.as_encoded_bytes().starts_with(b"RAFTKV_") {
+            command.env_remove(name);
+        }
+    }
+    command
+}
+
+/// A Redis client for replies that are a number or text.
+pub(super) struct Connection(BufReader<TcpStream>);
+
+impl Connection {
+    pub(super) fn open(address: SocketAddr) -> io::Result<Connection> {
+        let stream = TcpStream::connect(address)?;
+        stream.set_nodelay(true)?;
+        stream.set_read_timeout(Some(PATIENCE))?;
+        Ok(Connection(BufReader::new(stream)))
+    }
+
+    pub(super) fn call(&mut self, command: &[u8]) -> io::Result<String> {
+        self.0.get_mut().write_all(command)?;
+        let line = self.line()?;
+        match line.split_at_checked(1) {
+            Some(("+" | ":", text)) => Ok(text.to_owned()),
+            Some(("$", length)) if let Ok(length) = length.parse() => {
+                let text = io::read_to_string((&mut self.0).take(length))?;
+                self.line().map(|_| text)
+            }
+            _ => Err(io::Error::other(format!("a store replied {line:?}"))),
+        }
+    }
+
+    fn line(&mut self) -> io::Result<String> {
+        (&mut self.0).lines().next().unwrap_or_else(|| Err(io::ErrorKind::UnexpectedEof.into()))
+    }
+}
+
+pub(super) fn encode(words: &[&str]) -> Vec<u8> {
+    let mut out = Vec::new();
+    put_command(&mut out, &Vec::from_iter(words.iter().map(|word| word.as_bytes())));
+    out
+}
+
+pub(super) fn put_command(out: &mut Vec<u8>, words: &[&[u8]]) {
+    let _ = write!(out, "*{}\r\n", words.len());
+    for word in words {
+        let _ = write!(out, "${}\r\n", word.len());
+        out.extend_from_slice(word);
+        out.extend_from_slice(b"\r\n");
+    }
+}

@@ -92,6 +92,7 @@ pub mod wal;
 
 mod ids;
 mod mailbox;
+mod pass;
 mod replica;
 mod task;
 #[cfg(test)]

@@ -7,6 +7,7 @@
 
 use std::convert::Infallible;
 use std::iter;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
@@ -14,6 +15,8 @@ use crossbeam::channel::{self, Receiver, RecvTimeoutError, Sender};
 use crossbeam::queue::SegQueue;
 use crossbeam::sync::{Parker, Unparker};
 use parking_lot::{Mutex, RwLock};
+
+use crate::pass::{Flush, flush_soon};
 
 /// An item that wasn't added.
 #[derive(Debug, PartialEq, Eq)]
@@ -50,7 +53,13 @@ pub(crate) struct Queue<T> {
     closed: Receiver<Infallible>,
     /// Consumers can take turns, and the one that waits holds this lock.
     parker: Mutex<Parker>,
-    unparker: Unparker,
+    unparker: Arc<Unparker>,
+}
+
+impl Flush for Unparker {
+    fn flush(&self) {
+        self.unpark();
+    }
 }
 
 impl<T> Queue<T> {
@@ -63,7 +72,7 @@ impl<T> Queue<T> {
             limits,
             open: RwLock::new(Some(open)),
             closed,
-            unparker: parker.unparker().clone(),
+            unparker: Arc::new(parker.unparker().clone()),
             parker: Mutex::new(parker),
         }
     }
@@ -89,7 +98,7 @@ impl<T> Queue<T> {
 
         self.items.push(Queued { item, lane, weight });
         drop(open);
-        self.unparker.unpark();
+        flush_soon(&self.unparker);
         Ok(())
     }
 
@@ -163,7 +172,6 @@ impl<T> Queue<T> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
     use std::time::Duration;
 
     use super::*;

@@ -2,6 +2,7 @@
 
 use kv_db::node::KvNode;
 use parking_lot::Mutex;
+use raftstore::node::Pass;
 use raftstore::{RegionId, StoreId, StoreStatus};
 
 use crate::Program;
@@ -18,6 +19,7 @@ pub(super) struct StoreBackend {
 
 impl Backend for StoreBackend {
     fn submit(&self, batch: &mut Vec<(Request, KvCallback)>) {
+        let _pass = Pass::begin();
         self.node.service().execute(batch.drain(..));
     }
 

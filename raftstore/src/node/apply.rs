@@ -12,6 +12,7 @@ use super::input::Input;
 use crate::applier::{AppliedReport, Applier, Task};
 use crate::machine::Machine;
 use crate::mailbox::{Queue, Woken};
+use crate::pass::Pass;
 use crate::wal::Preparer;
 
 /// Input for the apply thread.
@@ -71,6 +72,7 @@ pub(super) fn run_tasks<M: Machine>(
 ) {
     let (held, began) = (applier.held(), Instant::now());
     let (mut reads, mut entries) = (0, 0);
+    let _pass = tasks.iter().all(|task| task.size().is_some()).then(Pass::begin);
     for task in tasks {
         reads += task.reads();
         entries += task.entries();

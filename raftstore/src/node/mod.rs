@@ -80,6 +80,7 @@ use crate::transport::Transport;
 use crate::wal::{GroupLog, Wal, WalError};
 
 pub use crate::forward::{Proposal, Service};
+pub use crate::pass::Pass;
 pub use handle::NodeHandle;
 pub use host::Ticker;
 pub use stores::StoreStatus;

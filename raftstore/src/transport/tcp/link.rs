@@ -3,7 +3,7 @@
 //! If the queue is empty, the calling thread sends small messages itself, as far as the socket
 //! accepts them without blocking. That's faster than waking up the sender thread. To keep messages
 //! in order, the sender thread holds the lock on the [`Pipe`] from before it takes messages off the
-//! queue until they have been written.
+//! queue until they have been written. The messages of a [pass](crate::pass) share one write.
 
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -21,6 +21,7 @@ use super::socket::{Until, break_when_dead};
 use super::stream::SILENCE_FACTOR;
 use crate::identity::{Objection, Phase};
 use crate::mailbox::{Queue, Refused, Woken};
+use crate::pass::{Flush, flush_soon};
 use crate::region::StoreId;
 use crate::transport::frame::{self, FRAME_HEADER_BYTES, Frame, HELLO_BYTES_MAX};
 use crate::transport::tls::{MaybeTlsStream, Side, Wait};
@@ -51,7 +52,7 @@ pub(super) struct Link {
 /// The sending half of a connection.
 struct Pipe {
     stream: Arc<MaybeTlsStream>,
-    /// Left over from before, and must be sent first.
+    /// Must be sent before the queue.
     out: BytesMut,
 }
 
@@ -74,7 +75,7 @@ impl Link {
         self.stream.lock().is_some() && !self.is_down.load(Ordering::Relaxed)
     }
 
-    pub(super) fn send(&self, packet: Packet) -> Result<(), SendError> {
+    pub(super) fn send(self: &Arc<Self>, packet: Packet) -> Result<(), SendError> {
         if self.is_down.load(Ordering::Relaxed) {
             return Err(SendError::Unreachable);
         }
@@ -92,16 +93,14 @@ impl Link {
     }
 
     /// Sends a message if that's possible without blocking, or returns it for the queue otherwise.
-    fn send_at_once(&self, packet: Packet) -> Option<Packet> {
-        let Some(mut pipe) = self.pipe.try_lock() else { return Some(packet) };
-        let is_free = |pipe: &&mut Pipe| pipe.is_empty() && self.queue.is_idle();
-        let Some(pipe) = pipe.as_mut().filter(is_free) else { return Some(packet) };
+    fn send_at_once(self: &Arc<Self>, packet: Packet) -> Option<Packet> {
+        let Some(mut guard) = self.pipe.try_lock() else { return Some(packet) };
+        let is_free = |pipe: &&mut Pipe| pipe.out.len() < WRITE_BYTES && self.queue.is_idle();
+        let Some(pipe) = guard.as_mut().filter(is_free) else { return Some(packet) };
         encode(packet, self.config.claim().durable(), &mut pipe.out);
-        if !pipe.write_some() {
-            // Wake up the sender thread for the rest. It checks for that even after the
-            // queue is closed.
-            let _ = self.queue.push(Packet::Raft(Vec::new()));
-        }
+        drop(guard);
+
+        flush_soon(self);
         None
     }
 
@@ -269,6 +268,18 @@ impl Link {
         }
         *self.pipe.lock() = None;
         outcome
+    }
+}
+
+impl Flush for Link {
+    fn flush(&self) {
+        // A thread that has taken the lock since will see to it that everything is written.
+        let Some(mut pipe) = self.pipe.try_lock() else { return };
+        if pipe.as_mut().is_some_and(|pipe| !pipe.is_empty() && !pipe.write_some()) {
+            // Wake up the sender thread for the rest. It checks for that even after the
+            // queue is closed.
+            let _ = self.queue.push(Packet::Raft(Vec::new()));
+        }
     }
 }
 
@@ -490,7 +501,7 @@ mod tests {
     }
 
     /// Returns a link, and the stream at the other end of its connection.
-    fn connected() -> (Link, MaybeTlsStream, TcpStream) {
+    fn connected() -> (Arc<Link>, MaybeTlsStream, TcpStream) {
         let (me, other) = (StoreId(1), StoreId(2));
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("bound").to_string();
@@ -500,7 +511,7 @@ mod tests {
         config.silence_max = Duration::from_secs(3600);
         mine.set_addresses(&config.peers);
         config.claim.set(mine).expect("new");
-        let link = Link::new(Arc::new(config), other);
+        let link = Arc::new(Link::new(Arc::new(config), other));
         let greets = std::thread::spawn(move || welcome(&listener, &theirs, me));
         let Ok(made) = link.connect() else { panic!("the handshake fails") };
         (link, made, greets.join().expect("no panic"))

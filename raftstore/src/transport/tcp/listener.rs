@@ -16,6 +16,7 @@ use super::socket::{Answering, Until, break_when_dead};
 use super::stream;
 use super::{Links, TcpConfig};
 use crate::identity::{Hello, Objection};
+use crate::pass::Pass;
 use crate::region::StoreId;
 use crate::transport::frame::{self, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, Frame, HELLO_BYTES_MAX};
 use crate::transport::tls::{MaybeTlsStream, Side};
@@ -154,7 +155,11 @@ impl Listener {
         let answering = Answering::new(stream, self.config.silence_max / 8);
         let mut frames = BufReader::with_capacity(READ_BYTES, answering);
         let mut is_first_request = true;
+        let mut pass = None;
         loop {
+            if !has_frame(frames.buffer()) {
+                pass = None;
+            }
             let packet = match read_frame(&mut frames, FRAME_BYTES_MAX) {
                 Ok(Frame::Raft(_, messages)) if messages.is_empty() => {
                     if self.config.claim().has_left(from) {
@@ -173,12 +178,14 @@ impl Listener {
                     if std::mem::take(&mut is_first_request)
                         && let Ok(link) = self.links.get(from)
                     {
+                        pass = None;
                         link.reconnect();
                     }
                     Packet::Request { id, body }
                 }
                 Ok(Frame::Reply { id, body }) => Packet::Reply { id, body },
                 Ok(Frame::Snapshot(message)) => {
+                    drop(pass);
                     let timeout = self.config.io_timeout;
                     // Only the snapshot is affected, and the error was already reported.
                     let _ = stream::receive(stream, &mut frames, timeout, from, message, receiver);
@@ -200,6 +207,7 @@ impl Listener {
                 }
                 Err(_) => return true,
             };
+            pass.get_or_insert_with(Pass::begin);
             // Raft can handle lost messages, so it's fine to drop this if we're overloaded.
             let _ = receiver.receive(from, packet);
         }
@@ -313,6 +321,13 @@ impl Listener {
         };
         connections.into_values().map(end).collect()
     }
+}
+
+/// Returns whether the next frame can be read without waiting.
+fn has_frame(buffer: &[u8]) -> bool {
+    buffer
+        .split_first_chunk()
+        .is_some_and(|(header, rest)| frame::decode_header(*header, rest.len()).is_ok())
 }
 
 /// If a store already has `max` connections, closes the oldest one. Peers that haven't been

@@ -18,7 +18,7 @@ use crate::ids::StoreId;
 use crate::region::{Peer, Region};
 
 /// Increase this when the format of messages or log entries changes.
-pub const VERSION: u32 = 7;
+pub const VERSION: u32 = 8;
 
 /// Added state checks ([`crate::command::StateCheck`]).
 pub(crate) const STATE_CHECK_VERSION: u32 = 2;
@@ -29,6 +29,9 @@ pub(crate) const ROOM_VERSION: u32 = 3;
 
 /// Added quiet regions, and the beats between stores that they need.
 pub(crate) const QUIET_VERSION: u32 = 5;
+
+/// Added roll calls, which confirm the reads of many regions together.
+pub(crate) const ROLL_CALL_VERSION: u32 = 8;
 
 /// The oldest version that can still be read.
 pub const OLDEST_VERSION: u32 = 1;

@@ -201,6 +201,12 @@ pub trait Machine: Send + 'static {
     /// Applies committed entries, starting where the previous call ended.
     fn apply(&mut self, region: RegionId, entries: &Entries) -> Effects;
 
+    /// Announces the next few calls of [`Machine::apply`], so that the data of several regions can be
+    /// loaded into the processor's cache together. By default, nothing happens.
+    fn prefetch(&self, upcoming: &[(RegionId, &Entries)]) {
+        let _ = upcoming;
+    }
+
     /// Returns a snapshot for another store, or `None` if the region has no data. This must be
     /// cheap, and must not block writes.
     fn snapshot(&mut self, region: RegionId) -> Option<Arc<dyn SnapshotSource>> {

@@ -37,6 +37,7 @@ mod group;
 mod lifecycle;
 mod liveness;
 mod ready;
+mod roll_call;
 mod room;
 mod signal;
 mod status;
@@ -48,7 +49,7 @@ use std::fmt;
 use bytes::Bytes;
 use raft::{Body, Index, Message, RawNode, RoleKind, Snapshot, StepError};
 
-use crate::applier::{AppliedReport, SaveRequest, Task};
+use crate::applier::{AppliedReport, SaveRequest, Task, refuse_all};
 use crate::codec::message::PeerMessage;
 use crate::machine::{Callback, Halt, Machine, Refusal};
 use crate::region::{Epoch, RegionId, StoreId};
@@ -64,6 +65,7 @@ pub(crate) use lifecycle::Opening;
 use liveness::Liveness;
 pub use ready::{Batch, Outgoing, StoreReady, WrittenBatch};
 use ready::{GroupWrite, GroupWritten};
+use roll_call::RollCalls;
 pub(crate) use room::DiskSpace;
 use signal::Signal;
 pub use status::{Counters, DiskStatus, MemberStatus, RegionStatus, RoleChange};
@@ -87,6 +89,7 @@ pub struct Store<M: Machine> {
     awake: BTreeSet<RegionId>,
     waking: WakeQueue,
     liveness: Liveness,
+    roll_calls: RollCalls<M::Query>,
     checks: CheckQueue,
     /// See [`Store::take_changes`].
     changed: BTreeSet<RegionId>,
@@ -128,6 +131,7 @@ impl<M: Machine> Store<M> {
             awake: BTreeSet::new(),
             waking: WakeQueue::new(),
             liveness: Liveness::new(&config),
+            roll_calls: RollCalls::new(),
             checks: CheckQueue::new(&config),
             changed: BTreeSet::new(),
             round: raft::Ready::default(),
@@ -173,9 +177,15 @@ impl<M: Machine> Store<M> {
     /// message, it is dropped.
     #[doc(alias = "onRaftMsg")]
     pub fn step(&mut self, from: StoreId, message: PeerMessage) {
-        let signal = Signal::of(message.region, &message.message.body);
-        if let Some(Signal::Beat { incarnation }) = signal {
-            return self.on_beat(from, message.room, incarnation);
+        match Signal::of(message.region, &message.message.body) {
+            Some(Signal::Beat { incarnation }) => {
+                return self.on_beat(from, message.room, incarnation);
+            }
+            Some(Signal::Call) => return self.on_call(from, message),
+            Some(Signal::Response { id, commit }) => {
+                return self.on_response(from, &message, id, commit);
+            }
+            Some(Signal::Notice { .. } | Signal::Consent) | None => {}
         }
         let Some(PeerMessage { region, room, message, .. }) = self.hold(from, message) else {
             return;
@@ -319,12 +329,12 @@ impl<M: Machine> Store<M> {
     /// the current commit index has been applied.
     pub fn read(&mut self, region: RegionId, query: M::Query) {
         let now = self.now;
-        match self.input(region) {
-            Some(group) => {
-                group.wake();
-                group.reads.push(query, now);
-            }
-            None => return query.refuse(Refusal::RegionNotFound(region)),
+        if self.uses_roll_calls(region) {
+            self.roll_calls.push(region, query);
+        } else if let Some(group) = self.input(region) {
+            group.read(query, now);
+        } else {
+            return query.refuse(Refusal::RegionNotFound(region));
         }
         self.counters.reads += 1;
     }
@@ -494,7 +504,7 @@ impl<M: Machine> Store<M> {
     /// Returns the number of pending commands and reads, as of the last [`Store::ready`].
     #[must_use]
     pub fn pending(&self) -> usize {
-        self.pending
+        self.pending + self.roll_calls.len()
     }
 
     /// Hands leadership to another store, or without `to`, to the one with the longest log. If that
@@ -553,6 +563,7 @@ impl<M: Machine> Store<M> {
             || self.early.len() > 0
             || self.is_flush_due()
             || self.lifecycle.is_due()
+            || self.roll_calls.is_due()
     }
 
     fn is_flush_due(&self) -> bool {
@@ -570,6 +581,9 @@ impl<M: Machine> Store<M> {
     pub fn ready(&mut self, ready: &mut StoreReady<M>) {
         debug_assert!(ready.batch.is_none(), "the last round's batch was taken");
         let is_for_old_loop = std::mem::take(&mut ready.messages.is_for_old_loop);
+        if self.roll_calls.is_due() {
+            self.call_roll();
+        }
         // These must come first, because the rest may depend on them.
         std::mem::swap(&mut self.early.messages, &mut ready.messages);
         self.early.messages.room = ready.messages.room;
@@ -699,6 +713,7 @@ impl<M: Machine> Store<M> {
 
     /// Fails all commands and reads that haven't been started.
     pub fn shut_down(&mut self) {
+        refuse_all(self.roll_calls.take_all(), &Refusal::ShuttingDown);
         for group in self.groups.values_mut() {
             group.shut_down();
             group.note_change(&mut self.changed);

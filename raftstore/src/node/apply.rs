@@ -13,7 +13,11 @@ use crate::applier::{AppliedReport, Applier, Task};
 use crate::machine::Machine;
 use crate::mailbox::{Queue, Woken};
 use crate::pass::Pass;
+use crate::region::RegionId;
 use crate::wal::Preparer;
+
+/// The machine hears about this many tasks at a time.
+const PREFETCH_TASKS: usize = 24;
 
 /// Input for the apply thread.
 pub(super) enum ApplierInput<M: Machine> {
@@ -73,10 +77,14 @@ pub(super) fn run_tasks<M: Machine>(
     let (held, began) = (applier.held(), Instant::now());
     let (mut reads, mut entries) = (0, 0);
     let _pass = tasks.iter().all(|task| task.size().is_some()).then(Pass::begin);
-    for task in tasks {
-        reads += task.reads();
-        entries += task.entries();
-        applier.run(task, &mut reports);
+    let mut tasks = tasks.into_iter();
+    while let Some(next) = tasks.as_slice().chunks(PREFETCH_TASKS).next() {
+        prefetch(applier.machine(), next);
+        for task in tasks.by_ref().take(PREFETCH_TASKS) {
+            reads += task.reads();
+            entries += task.entries();
+            applier.run(task, &mut reports);
+        }
     }
     // Some of these reads still have to wait for entries to be applied.
     node.reading.fetch_sub(held + reads - applier.held(), Ordering::Relaxed);
@@ -88,10 +96,22 @@ pub(super) fn run_tasks<M: Machine>(
     }
 }
 
+fn prefetch<M: Machine>(machine: &M, tasks: &[Task<M>]) {
+    let upcoming = tasks.iter().filter_map(|task| match task {
+        Task::Apply { region, apply } if *region != RegionId::FIRST => {
+            Some((*region, apply.entries()))
+        }
+        _ => None,
+    });
+    let upcoming: Vec<_> = upcoming.collect();
+    if !upcoming.is_empty() {
+        machine.prefetch(&upcoming);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::region::RegionId;
     use crate::testing::{Toy, ToyCheckpoint};
 
     #[test]

@@ -1,12 +1,15 @@
-//! Signals between stores, which travel as Raft's heartbeats because the wire format has no
-//! messages for them. Only this file knows how they are encoded.
+//! Signals between stores, which travel as Raft's messages because the wire format has none
+//! for them. Only this file knows how they are encoded.
 //!
 //! | signal | region | body |
 //! |---|---|---|
 //! | beat | 0 | `Heartbeat`, with the sender's incarnation as `commit` |
 //! | notice | any other | `Heartbeat`, with `u64::MAX` as `read` |
 //! | consent | any other | `HeartbeatReply`, in which Raft returns the `read` of a notice |
+//! | call | any other | `ReadIndex`, whose context is the [`CallId`] in 16 bytes |
+//! | response | any other | `ReadIndexReply` with that context, and with 0 as `index` if it has none |
 
+use bytes::Bytes;
 use raft::{Body, Index, Message, NodeId};
 
 use crate::codec::message::PeerMessage;
@@ -26,6 +29,25 @@ pub(super) enum Signal {
     Notice { last: Index },
     /// The follower has gone quiet.
     Consent,
+    /// Asks for the term and the epoch of a replica, see [`super::roll_call`].
+    Call,
+    /// Its message has both. A leader that has committed in its term adds its commit index.
+    Response { id: CallId, commit: Option<Index> },
+}
+
+/// Unique across the restarts of the calling store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct CallId(u128);
+
+impl CallId {
+    pub(super) fn new(incarnation: u64, round: u64) -> CallId {
+        CallId(u128::from(incarnation) << 64 | u128::from(round))
+    }
+
+    /// The marks of Raft's reads are longer.
+    fn of(context: &[u8]) -> Option<CallId> {
+        Some(CallId(u128::from_le_bytes(context.try_into().ok()?)))
+    }
 }
 
 impl Signal {
@@ -39,6 +61,11 @@ impl Signal {
             (BEAT_REGION, _) => Some(Signal::Beat { incarnation: None }),
             (_, &Body::Heartbeat { commit, read: NOTICE }) => Some(Signal::Notice { last: commit }),
             (_, Body::HeartbeatReply { read: NOTICE, .. }) => Some(Signal::Consent),
+            (_, Body::ReadIndex { context }) => CallId::of(context).map(|_| Signal::Call),
+            (_, Body::ReadIndexReply { index, context }) => {
+                let commit = Some(*index).filter(|index| *index > 0);
+                CallId::of(context).map(|id| Signal::Response { id, commit })
+            }
             _ => None,
         }
     }
@@ -55,6 +82,17 @@ pub(super) fn beat(from: StoreId, to: StoreId, incarnation: u64, room: u64) -> O
 #[inline]
 pub(super) fn notice(last: Index) -> Body {
     Body::Heartbeat { commit: last, read: NOTICE }
+}
+
+/// Returns a [`Signal::Call`].
+pub(super) fn call(id: CallId) -> Body {
+    Body::ReadIndex { context: Bytes::copy_from_slice(&id.0.to_le_bytes()) }
+}
+
+/// Returns the [`Signal::Response`] to a call.
+pub(super) fn response(call: Body, commit: Option<Index>) -> Body {
+    let Body::ReadIndex { context } = call else { unreachable!("only calls get a response") };
+    Body::ReadIndexReply { index: commit.unwrap_or(0), context }
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 mod lifecycle;
 mod quiet;
+mod roll_call;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

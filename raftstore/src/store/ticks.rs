@@ -28,6 +28,7 @@ impl<M: Machine> Store<M> {
 
         self.tick_replicas();
         self.tick_liveness();
+        self.tick_roll_calls();
         self.begin_check();
         let regions: Vec<RegionId> = self.awake.iter().copied().collect();
         regions.into_iter().for_each(|region| self.tick_group(region));

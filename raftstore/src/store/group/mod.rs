@@ -593,7 +593,39 @@ impl<M: Machine> Group<M> {
             || self.pending() != self.counted
     }
 
-    fn may_read(&self, now: u64) -> bool {
+    /// Has Raft confirm a read.
+    pub(crate) fn read(&mut self, query: M::Query, now: u64) {
+        self.wake();
+        self.reads.push(query, now);
+    }
+
+    /// Executes confirmed reads once the entries up to `index` are applied.
+    pub(crate) fn read_at(
+        &self,
+        index: Index,
+        mut queries: Vec<M::Query>,
+        tasks: &mut Vec<Task<M>>,
+    ) {
+        let region = self.region.id;
+        if index <= self.applied {
+            queries = queries.into_iter().filter_map(|query| query.confirmed(region)).collect();
+        }
+        if !queries.is_empty() {
+            tasks.push(Task::Read { region, index, queries });
+        }
+    }
+
+    /// Returns the commit index of a leader that has committed an entry in its term (§8), and
+    /// isn't installing a snapshot with other members.
+    pub(crate) fn leaders_commit(&self) -> Option<Index> {
+        let raw = &self.raw;
+        let is_known = self.is_leader()
+            && raw.term_at(raw.commit()) == Some(raw.term())
+            && self.applied >= raw.applied_index();
+        is_known.then(|| raw.commit())
+    }
+
+    pub(crate) fn may_read(&self, now: u64) -> bool {
         self.raw.leader().is_some() && now >= self.contradicted_until
     }
 
@@ -648,13 +680,8 @@ impl<M: Machine> Group<M> {
 
         let is_contradicted = now < self.contradicted_until;
         for ReadState { index, context } in round.reads.drain(..).filter(|_| !is_contradicted) {
-            let Some(mut queries) = self.reads.confirmed(&context) else { continue };
-            if index <= self.applied {
-                let confirmed = |query: M::Query| query.confirmed(region);
-                queries = queries.into_iter().filter_map(confirmed).collect();
-            }
-            if !queries.is_empty() {
-                ready.tasks.push(Task::Read { region, index, queries });
+            if let Some(queries) = self.reads.confirmed(&context) {
+                self.read_at(index, queries, &mut ready.tasks);
             }
         }
 

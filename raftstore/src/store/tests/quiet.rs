@@ -7,7 +7,7 @@ use crate::cluster::QUIET_VERSION;
 use crate::region::Peer;
 use crate::store::ticks::WAKES_PER_TICK;
 
-const R2: RegionId = RegionId(2);
+pub(super) const R2: RegionId = RegionId(2);
 const ELECTION: u32 = 10;
 
 fn region(id: RegionId) -> Region {
@@ -16,7 +16,7 @@ fn region(id: RegionId) -> Region {
 
 impl Cluster {
     /// S1 leads the first region and these.
-    fn of_regions(regions: &[Region], set: impl Fn(&mut StoreConfig)) -> Cluster {
+    pub(super) fn of_regions(regions: &[Region], set: impl Fn(&mut StoreConfig)) -> Cluster {
         let mut cluster = Cluster::new();
         let all = || regions.iter().cloned().chain([region(R1)]);
         for id in STORES {
@@ -44,16 +44,16 @@ impl Cluster {
         cluster
     }
 
-    fn calm_down(&mut self, stores: &[StoreId]) {
+    pub(super) fn calm_down(&mut self, stores: &[StoreId]) {
         self.tick(4 * ELECTION);
         assert!(stores.iter().all(|id| self[*id].store.is_quiet(R2)), "{:?}", self.quiet_stores());
     }
 
-    fn quiet_stores(&self) -> Vec<StoreId> {
+    pub(super) fn quiet_stores(&self) -> Vec<StoreId> {
         self.nodes.iter().filter(|(_, node)| node.store.is_quiet(R2)).map(|(id, _)| *id).collect()
     }
 
-    fn status(&self, id: StoreId) -> RegionStatus {
+    pub(super) fn status(&self, id: StoreId) -> RegionStatus {
         self[id].store.status(R2).expect("there")
     }
 
@@ -61,7 +61,7 @@ impl Cluster {
         self.status(leader).members.iter().map(|member| member.is_active).collect()
     }
 
-    fn write(&mut self, to: StoreId) -> u64 {
+    pub(super) fn write(&mut self, to: StoreId) -> u64 {
         let id = self.begin_write(to);
         self.settle();
         id
@@ -75,13 +75,13 @@ impl Cluster {
         self.asked
     }
 
-    fn count(&mut self, from: StoreId) -> u64 {
+    pub(super) fn count(&mut self, from: StoreId) -> u64 {
         let id = self.begin_count(from);
         self.settle();
         id
     }
 
-    fn begin_count(&mut self, from: StoreId) -> u64 {
+    pub(super) fn begin_count(&mut self, from: StoreId) -> u64 {
         self.asked += 1;
         let asker = self.answers.asker(self.asked);
         self[from].store.read(R2, asker);
@@ -89,7 +89,7 @@ impl Cluster {
     }
 
     /// Delivers a beat, even across a cut.
-    fn beat(&mut self, from: StoreId, to: StoreId) {
+    pub(super) fn beat(&mut self, from: StoreId, to: StoreId) {
         let mut out = Outgoing::default();
         self[from].store.liveness.beat(u64::MAX, &mut out);
         let (_, mut beats) = out.drain().find(|(store, _)| *store == to).expect("needs beats");

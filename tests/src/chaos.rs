@@ -35,6 +35,7 @@ pub mod faults;
 mod regions;
 mod resources;
 mod trouble;
+mod upgrade;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,8 +50,10 @@ use crate::chaos::faults::{Chaos, ChaosPlan};
 pub use crate::chaos::regions::REGION_SEEDS;
 use crate::chaos::trouble::TroubleRun;
 pub use crate::chaos::trouble::{TROUBLE_KINDS, is_trouble_seed};
+use crate::chaos::upgrade::Upgrade;
 use crate::clients::bank::BankClient;
 use crate::clients::locks::{LockClient, Locks};
+use crate::clients::pipelines::PipelineClient;
 use crate::clients::{
     ClientDriver, CounterClient, CounterTally, ListClient, RequestCounts, SharedClient,
 };
@@ -117,6 +120,7 @@ struct ChaosRun {
     cluster: Cluster,
     driver: ClientDriver,
     chaos: Chaos,
+    upgrade: Upgrade,
     lists: Rc<RefCell<Lists>>,
     shared: Rc<RefCell<RequestHistory>>,
     counter: Rc<RefCell<CounterTally>>,
@@ -160,9 +164,14 @@ impl ChaosRun {
         for _ in 0..plan.faults.regions.bankers {
             driver.add(BankClient::new(rng.u64(..)));
         }
+        let highest = Rc::default();
+        for number in 0..plan.faults.regions.pipelines {
+            driver.add_plain(PipelineClient::new(number, Rc::clone(&highest), rng.u64(..)));
+        }
         let chaos = Chaos::new(plan.faults.clone(), cuts, rng.u64(..));
         let lost = plan.dead.iter().copied().collect();
         ChaosRun {
+            upgrade: Upgrade::draw(&plan),
             plan,
             cluster,
             driver,
@@ -183,6 +192,7 @@ impl ChaosRun {
     }
 
     fn whole(&mut self) -> Result<(), String> {
+        self.begin_older()?;
         if let Some(plan) = self.plan.faults.trouble.clone() {
             TroubleRun::new(self, plan).whole()?;
         } else {
@@ -268,6 +278,7 @@ impl ChaosRun {
             } else {
                 self.driver.run_for(&mut self.cluster, pause)?;
             }
+            self.upgrade_next()?;
             let sim = self.cluster.sim_mut().ok_or("not a simulation")?;
             self.chaos.act(sim);
         }

@@ -6,12 +6,13 @@
 
 pub(crate) mod bank;
 pub(crate) mod locks;
+pub(crate) mod pipelines;
 mod workloads;
 
 use std::collections::BTreeMap;
 
 use kv_db::client::{Attempt, ClientSession, ClientStep};
-use kv_db::{Answer, Error, Request, Session};
+use kv_db::{Answer, Error, Program, Request, Session};
 use raftstore::{Refusal, StoreId, Unknown};
 
 use crate::cluster::{Cluster, Ticket};
@@ -28,6 +29,11 @@ pub use crate::compat::clients::*;
 pub trait TestClient {
     /// Returns the next request, or `None` if the client is idle.
     fn next(&mut self) -> Option<Request>;
+
+    /// Returns a script to run in place of a request that has no session. By default, there is none.
+    fn as_program(&mut self, _request: &Request) -> Option<Program> {
+        None
+    }
 
     fn told(&mut self, answer: &Answer) -> Result<(), String>;
 
@@ -62,6 +68,8 @@ struct ClientSlot {
     asked: Option<Request>,
     next: Time,
     store: StoreId,
+    /// It sends each request once, even if the others persist.
+    is_plain: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -134,7 +142,14 @@ impl ClientDriver {
             asked: None,
             next: 0,
             store,
+            is_plain: false,
         });
+    }
+
+    /// Adds a client that never uses a session.
+    pub(crate) fn add_plain(&mut self, client: impl TestClient + 'static) {
+        self.add(client);
+        self.slots.last_mut().expect("it was just added").is_plain = true;
     }
 
     pub fn requests(&self) -> RequestCounts {
@@ -242,7 +257,10 @@ impl ClientDriver {
             if self.held_up.is_some() {
                 slot.asked = Some(request.clone());
             }
-            let ticket = cluster.route(slot.store, request);
+            let ticket = match slot.client.as_program(&request).filter(|_| slot.attempt.is_none()) {
+                Some(program) => cluster.run_program(slot.store, &program),
+                None => cluster.route(slot.store, request),
+            };
             slot.waits = Some((ticket, cluster.now() + self.patience));
             self.waiting.insert(ticket, number);
             self.requests.asked += 1;
@@ -259,7 +277,9 @@ impl ClientDriver {
                 slot.next = cluster.now() + self.think.max(1000);
                 return None;
             };
-            let Some(persistence) = self.persistence else { return Some(request) };
+            let Some(persistence) = self.persistence.filter(|_| !slot.is_plain) else {
+                return Some(request);
+            };
             slot.attempt = Some((Attempt::begin(request), cluster.now() + persistence));
         }
         let (attempt, _) = slot.attempt.as_mut()?;

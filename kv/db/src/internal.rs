@@ -7,10 +7,12 @@
 use raftstore::{Region, RegionId, StoreId};
 
 use crate::command::admin::Admin;
+use crate::command::body::Body;
 pub use crate::command::meaning::{Meaning, allow_survey};
 pub use crate::command::remedy::Remedy;
-use crate::command::step::Step;
+use crate::command::step::{Home, Lock, Step};
 use crate::command::{Op, OpError, OpResult};
+use crate::directory::BATCH_VERSION;
 use crate::engine::rows::ledger::{self, SavedLock};
 use crate::engine::{MemReader, Read};
 use crate::machine::callback::KvCallback;
@@ -31,6 +33,7 @@ pub use crate::redis::{arguments, compiles, reply, resp, table};
 use crate::service::RegionInfo;
 pub use crate::service::backup::download::{Download, NextPage, Page, write_backup};
 pub use crate::service::backup::salvage;
+use crate::service::context::courier::region_of;
 pub use crate::service::coordinator::stores::REGION_BYTES;
 
 pub mod pattern {
@@ -110,6 +113,28 @@ pub fn lock_homes(reader: &MemReader, region: RegionId) -> Vec<RegionId> {
     reader.read(|state| {
         let data = state.content().data(region);
         let locks = ledger::locks(data).into_iter().filter_map(|index| SavedLock::of(data, index));
-        locks.map(|saved| saved.lock().home.map_or(region, |home| home.region)).collect()
+        locks.map(|saved| saved.lock().home.region().unwrap_or(region)).collect()
     })
+}
+
+/// For the simulator: returns the locks in other regions whose shares a commit executes.
+#[must_use]
+pub fn committed_locks(body: &[u8]) -> Vec<(RegionId, raft::Index)> {
+    let Ok(Some(Step::Commit(commit))) = Step::decode(body) else { return Vec::new() };
+    commit.others.iter().map(|(lock, _)| (lock.region, lock.index)).collect()
+}
+
+/// For the simulator: returns the latest cluster version if a body needs it, and otherwise 0.
+#[must_use]
+pub fn version_needed(body: &[u8]) -> u32 {
+    let body = region_of(body).map_or(body, |(_, rest)| rest);
+    match Step::decode(body).ok().flatten() {
+        Some(
+            Step::Lock(Lock { home: Home::Here { .. } | Home::In { .. }, .. })
+            | Step::ResolveGeneration { .. },
+        ) => BATCH_VERSION,
+        Some(Step::Directory(change)) if change.version() == BATCH_VERSION => BATCH_VERSION,
+        None if Body::of(body) == Some(Body::ForBatch) => BATCH_VERSION,
+        _ => 0,
+    }
 }

@@ -81,6 +81,8 @@ pub(crate) struct EventLoop {
     submissions: Vec<(Request, KvCallback)>,
     /// In order, since all requests have the same timeout.
     deadlines: VecDeque<Deadline>,
+    /// The first of them is extended by this, because the store has a queue.
+    extension: Duration,
     /// When to try again, if a connection couldn't be accepted.
     accept_at: Option<Instant>,
     /// A failure to accept was logged, and not all waiting clients have been accepted since.
@@ -117,6 +119,7 @@ impl EventLoop {
             runnable: Vec::new(),
             submissions: Vec::new(),
             deadlines: VecDeque::new(),
+            extension: Duration::ZERO,
             accept_at: None,
             has_logged_failure: false,
             has_logged_limit: false,
@@ -182,7 +185,8 @@ impl EventLoop {
     }
 
     fn wait(&mut self, events: &mut Events, stop_by: Option<Instant>) -> io::Result<()> {
-        let next = [self.deadlines.front().map(|d| d.at), self.accept_at, self.sweep_at, stop_by];
+        let deadline = self.deadlines.front().map(|d| d.at + self.extension);
+        let next = [deadline, self.accept_at, self.sweep_at, stop_by];
         let next = next.into_iter().flatten().chain(self.excess.deadline()).min();
         let may_sleep = self.runnable.is_empty() && {
             // From now on, responses and shutdowns will wake us up.
@@ -501,7 +505,10 @@ impl EventLoop {
         while let Some(&Deadline { at, slot, serial }) = self.deadlines.front() {
             let connection = self.world.connections.get(slot).and_then(Option::as_ref);
             let waits = connection.is_some_and(|c| c.in_flight == Some(serial));
-            if waits && at > self.world.now {
+            let is_due = waits && at <= self.world.now;
+            self.extension =
+                if is_due { self.world.backend.queueing_delay() } else { Duration::ZERO };
+            if waits && at + self.extension > self.world.now {
                 return;
             }
             self.deadlines.pop_front();

@@ -302,6 +302,12 @@ pub trait Backend: Send + Sync + 'static {
         self.snapshot(KvCallback::new(|answer| callback.answer(answer.map(Backup::from))));
     }
 
+    /// Returns how long requests have lately waited for their turn under overload. That is added to
+    /// [`RedisOptions::answer_timeout`]. By default, none waits.
+    fn queueing_delay(&self) -> Duration {
+        Duration::ZERO
+    }
+
     /// Shown by `INFO`.
     fn status(&self) -> StoreInfo;
 
@@ -357,6 +363,8 @@ pub struct StoreInfo {
     pub regions: u64,
     /// The size above which a region splits, or 0 for never.
     pub region_bytes: u64,
+    /// The cluster chooses that size.
+    pub has_auto_region_bytes: bool,
     pub zone: Option<Zone>,
     /// The zone in which the cluster keeps its leaders.
     pub leader_zone: Option<Zone>,
@@ -386,6 +394,7 @@ impl StoreInfo {
             expiring: 0,
             regions: 1,
             region_bytes: 0,
+            has_auto_region_bytes: false,
             zone: None,
             leader_zone: None,
             wal_route: None,

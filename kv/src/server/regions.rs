@@ -16,6 +16,7 @@ pub enum RegionCommand {
     Transfer(RegionId, StoreId),
     SetRegionBytes(u64),
     SetLeaderZone(Option<Zone>),
+    SetAutoRegionBytes,
 }
 
 /// Returns a line of `CTL REGIONS`. Fields that are unknown or empty are left out.

@@ -1,5 +1,7 @@
 //! Connects the server for Redis clients to a running store.
 
+use std::time::Duration;
+
 use kv_db::node::KvNode;
 use parking_lot::Mutex;
 use raftstore::node::Pass;
@@ -35,6 +37,10 @@ impl Backend for StoreBackend {
         self.node.service().backup(callback);
     }
 
+    fn queueing_delay(&self) -> Duration {
+        self.node.service().queueing_delay()
+    }
+
     fn status(&self) -> StoreInfo {
         let node = self.node.node();
         let mut status = StoreInfo::starting(node.store().0);
@@ -45,6 +51,7 @@ impl Backend for StoreBackend {
         let contents = self.node.contents();
         status.regions = contents.regions;
         status.region_bytes = self.node.service().region_bytes();
+        status.has_auto_region_bytes = self.node.service().has_auto_region_bytes();
         status.zone = self.node.service().zone();
         status.leader_zone = self.node.service().leader_zone();
         status.is_in_touch = Some(self.node.service().is_in_touch());
@@ -110,6 +117,9 @@ impl Backend for StoreBackend {
             }
             RegionCommand::SetRegionBytes(bytes) => {
                 self.node.service().set_region_bytes(bytes, callback);
+            }
+            RegionCommand::SetAutoRegionBytes => {
+                self.node.service().set_auto_region_bytes(callback);
             }
             RegionCommand::SetLeaderZone(zone) => {
                 self.node.service().set_leader_zone(zone, callback);

@@ -379,8 +379,8 @@ const KINDS: [&str; 40] = [
 ];
 
 /// What must also occur in the seeds with regions.
-const REGION_KINDS: [&str; 4] =
-    ["backup complete", "region merged", "region split", "replica dropped"];
+const REGION_KINDS: [&str; 5] =
+    ["backup complete", "region merged", "region split", "replica dropped", "store upgraded"];
 
 /// With fewer seeds, a rare fault may be missing by chance.
 const SEEDS_MIN: u64 = 500;

@@ -49,6 +49,7 @@ pub(super) struct RegionPlan {
     /// With fewer, the stores that are lost for good could be a majority.
     replicas_min: u64,
     pub(super) bankers: usize,
+    pub(super) pipelines: usize,
 }
 
 impl RegionPlan {
@@ -74,6 +75,7 @@ impl RegionPlan {
             split_keys,
             replicas_min: 2 * lost + 1,
             bankers: rng.usize(1..4),
+            pipelines: rng.usize(..5),
         }
     }
 
@@ -127,6 +129,12 @@ impl RegionPlan {
                 let (id, to) = (region?.region.id, *rng.choice(&stores)?);
                 ask(format!("let {to:?} lead {id:?}"), &|it| it.transfer(id, to, ignored()));
                 Some("transfer asked")
+            }
+            RegionFault::RegionBytes if rng.u8(..4) == 0 => {
+                ask("choose the size of regions".to_owned(), &|it| {
+                    it.set_auto_region_bytes(ignored());
+                });
+                Some("size of regions set")
             }
             RegionFault::RegionBytes => {
                 let bytes = rng.choice([0, 600, 2000])?;

@@ -36,6 +36,17 @@ impl Cluster {
         ticket
     }
 
+    /// Like [`Cluster::route`], for a script. The history doesn't record it.
+    pub(crate) fn run_program(&mut self, to: StoreId, program: &kv_db::Program) -> Ticket {
+        let (ticket, callback) = self.ticket();
+        let mut callback = Some(callback);
+        self.back.with_service(to, &mut |service| {
+            callback.take().into_iter().for_each(|it| service.run_program(program.clone(), it));
+        });
+        callback.into_iter().for_each(|it| it.answer(Err(raftstore::Refusal::ShuttingDown.into())));
+        ticket
+    }
+
     fn ticket(&mut self) -> (Ticket, KvCallback) {
         self.next_ticket += 1;
         let ticket = Ticket(self.next_ticket);

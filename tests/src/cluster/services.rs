@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_db::command::StepSummary;
 use kv_db::engine::MemReader;
-use kv_db::internal::{REGION_BYTES, is_admin, lock_version};
+use kv_db::internal::{REGION_BYTES, is_admin, lock_version, read_locked, version_needed};
 use kv_db::service::{KvService, ServiceOptions, Zone};
 use kv_db::{Interpreter, KvCallback, KvMachine, Op, Query, Request};
 use parking_lot::Mutex;
@@ -46,6 +46,8 @@ pub(super) struct KvServices {
     pub(super) acknowledged: Mutex<Vec<u64>>,
     /// The latest version of a region that has acknowledged a write to each key.
     writers: Mutex<BTreeMap<Bytes, u64>>,
+    /// The latest version of the cluster that any store is known to have applied.
+    version: Mutex<u32>,
     dead_after: Option<Duration>,
     pub(super) violation: Mutex<Option<(StoreId, String)>>,
 }
@@ -175,6 +177,19 @@ impl Judged {
         limit.map_or(0, |limit| self.data.memory().live_bytes.saturating_sub(limit))
     }
 
+    /// Checks that all stores can decode a body.
+    fn check_version(&self, body: &Bytes) {
+        let (needed, mut known) = (version_needed(body), self.services.version.lock());
+        if needed > *known {
+            let first = read_locked(&self.data, |state| state.region(RegionId::FIRST));
+            *known = first.map_or(0, |first| first.region.version).max(*known);
+        }
+        if needed > *known {
+            let what = format!("uses version {needed} among stores of version {known}: {body:?}");
+            self.services.report(self.store(), what);
+        }
+    }
+
     /// Checks for the operations that are refused at the limit, whatever the state is.
     fn check_memory(&self, work: &Work) {
         let may_grow = |op: &Op| matches!(op, Op::Append { .. } | Op::Add { .. });
@@ -188,6 +203,7 @@ impl Judged {
 impl Host<KvMachine> for Judged {
     fn propose(&self, proposal: Proposal<KvCallback>) {
         let Proposal { region, epoch, body, mut callback } = proposal;
+        self.check_version(&body);
         match Work::of(&body, epoch) {
             Ok(work) => {
                 self.check_memory(&work);
@@ -240,6 +256,7 @@ impl Host<KvMachine> for Judged {
     }
 
     fn request(&self, to: StoreId, id: u64, body: Bytes) -> Result<(), Refusal> {
+        self.check_version(&body);
         self.host.request(to, id, body)
     }
 

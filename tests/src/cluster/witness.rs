@@ -6,13 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kv_db::command::StepSummary;
+use kv_db::internal::committed_locks;
 use kv_db::{KvCallback, KvMachine, Op, OpResult, Request, Session};
 use raft::{Entries, Entry, LogId, Run};
 use raftstore::command::Command;
 use raftstore::{Machine, Region, RegionId};
 
-/// Returns the writes without the retries in sessions. The operations of a transaction across
-/// regions are in no particular order.
+/// Returns the writes without the retries in sessions. A transaction across regions has the
+/// writes of its whole batch, in order only for each key.
 pub(super) fn executed(first: Region, entries: &[(RegionId, LogId, Entry)]) -> Vec<Request> {
     let mut machine = KvMachine::in_memory();
     machine.create(first);
@@ -25,15 +26,14 @@ pub(super) fn executed(first: Region, entries: &[(RegionId, LogId, Entry)]) -> V
         let Ok(command) = Command::decode(&entry.data) else { continue };
 
         match StepSummary::of(command.body) {
-            Some(StepSummary::Lock { transaction, share }) => {
-                // After a conflict, a region is locked again.
-                let id = transaction.unwrap_or((*region, at.index));
-                shares.insert((id, *region), share.ops);
+            Some(StepSummary::Lock { share, .. }) => {
+                _ = shares.insert((*region, at.index), share.ops);
             }
             Some(StepSummary::Commit { lock }) if results == [OpResult::Exists(true)] => {
-                let id = (*region, lock);
-                let own = shares.range((id, RegionId(0))..=(id, RegionId(u64::MAX)));
-                requests.push(Request::new(own.flat_map(|(_, ops)| ops.clone()).collect()));
+                let locks = committed_locks(command.body).into_iter().chain([(*region, lock)]);
+                requests.push(Request::new(
+                    locks.filter_map(|it| shares.remove(&it)).flatten().collect(),
+                ));
             }
             Some(_) => {}
             None => {

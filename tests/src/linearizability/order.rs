@@ -12,6 +12,9 @@ use super::{CallOutcome, Model, RecordedCall};
 
 type Call = RecordedCall<Request, Response>;
 
+/// For finding the calls of one batch.
+const TRIES_MAX: u32 = 1000;
+
 /// Returns a valid order with the writes in the order of `log`, or else in that of their answers.
 /// The log may also contain requests that aren't in the history.
 pub(super) fn follow(history: &RequestHistory, log: Option<&[&Request]>) -> Option<Vec<usize>> {
@@ -22,7 +25,7 @@ pub(super) fn follow(history: &RequestHistory, log: Option<&[&Request]>) -> Opti
         Some(log) => log.iter().try_for_each(|request| pass.place_logged(request))?,
         None => {
             while let Some(&(_, at)) = pass.writes.iter().min() {
-                pass.place_logged(&history.calls()[at].op)?;
+                pass.place(&history.calls()[at].op)?;
             }
         }
     }
@@ -44,25 +47,31 @@ struct Pass<'a> {
 }
 
 impl Pass<'_> {
-    /// Places a call with the operations of `request`, if there is one. Fails if the result fits
-    /// none of those calls.
+    /// Places the calls that a request in the log stands for, if there are any.
     fn place_logged(&mut self, request: &Request) -> Option<()> {
         let calls = self.calls;
-        let mut waiting =
-            self.writes.iter().map(|(_, at)| at).chain(&self.unknown).map(|at| &calls[*at].op);
-        let request = match waiting.clone().any(|call| call.ops == request.ops) {
-            true => request,
-            // The log of a transaction across regions doesn't tell the order of its operations.
-            false => {
-                waiting.find(|call| is_permutation(&call.ops, &request.ops)).unwrap_or(request)
-            }
-        };
+        let waiting: Vec<&Call> = self
+            .writes
+            .iter()
+            .map(|(_, at)| at)
+            .chain(&self.unknown)
+            .map(|at| &calls[*at])
+            .collect();
+        if waiting.iter().any(|call| call.op.ops == request.ops) {
+            return self.place(request);
+        }
 
+        let is_awaited = |op: &&Op| waiting.iter().any(|call| call.op.ops.contains(op));
+        let logged: Vec<&Op> = writes(request).filter(is_awaited).collect();
+        let members = members(&logged, &waiting, &self.state, &mut { TRIES_MAX });
+        members.into_iter().flatten().rev().try_for_each(|call| self.place(&call.op))
+    }
+
+    /// Places a call with the operations of `request`. Fails if the result fits none of those.
+    fn place(&mut self, request: &Request) -> Option<()> {
+        let calls = self.calls;
         let is_it = |at: usize| calls[at].op.ops == request.ops;
         let unknown = self.unknown.iter().position(|&at| is_it(at));
-        if unknown.is_none() && !self.writes.iter().any(|&(_, at)| is_it(at)) {
-            return Some(());
-        }
 
         // Of equal calls, the most urgent one leaves the most room for the others.
         let response = StoreModel.apply(&mut self.state, request);
@@ -114,9 +123,39 @@ impl Pass<'_> {
     }
 }
 
-fn is_permutation(one: &[Op], other: &[Op]) -> bool {
-    let count = |ops: &[Op], op: &Op| ops.iter().filter(|it| *it == op).count();
-    one.len() == other.len() && one.iter().all(|op| count(one, op) == count(other, op))
+fn writes(request: &Request) -> impl Iterator<Item = &Op> {
+    request.ops.iter().filter(|op| !op.is_read_only() && !matches!(op, Op::Check { .. }))
+}
+
+/// Returns calls, last to first, whose answers fit and whose writes are those of a batch.
+fn members<'a>(
+    logged: &[&Op],
+    waiting: &[&'a Call],
+    state: &KeyMap,
+    tries: &mut u32,
+) -> Option<Vec<&'a Call>> {
+    if logged.is_empty() {
+        return Some(Vec::new());
+    }
+
+    waiting.iter().enumerate().find_map(|(at, call)| {
+        let mut rest = logged.to_vec();
+        for op in writes(&call.op) {
+            let first = rest.iter().position(|other| other.key() == op.key())?;
+            (rest.remove(first) == op).then_some(())?;
+        }
+
+        *tries = tries.checked_sub(1)?;
+        let mut state = state.clone();
+        let response = StoreModel.apply(&mut state, &call.op);
+        (matches!(call.outcome, CallOutcome::Unknown) || has_answer(call, &response))
+            .then_some(())?;
+
+        let others = [&waiting[..at], &waiting[at + 1..]].concat();
+        let mut found = members(&rest, &others, &state, tries)?;
+        found.push(*call);
+        Some(found)
+    })
 }
 
 fn has_answer(call: &Call, response: &Response) -> bool {

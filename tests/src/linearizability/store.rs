@@ -8,7 +8,7 @@
 //! to check each key separately. Only the keys of a single request need to be checked together,
 //! including all keys in a range.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use bytes::Bytes;
@@ -75,9 +75,9 @@ fn logs_of<'a>(
 
     let mut logs = vec![Vec::new(); parts.len()];
     for request in log {
-        if let Some(&part) = request.ops.iter().find_map(key_of).and_then(|key| part_of.get(&key)) {
-            logs[part].push(request);
-        }
+        let keys = request.ops.iter().filter_map(key_of);
+        let parts: BTreeSet<usize> = keys.filter_map(|key| part_of.get(&key).copied()).collect();
+        parts.into_iter().for_each(|part| logs[part].push(request));
     }
     logs
 }

@@ -10,7 +10,7 @@ use raft::{Index, LogId};
 use raftstore::applier::{Applier, Task};
 use raftstore::disk::sim::{Crash, Fate};
 use raftstore::disk::{Disk, SimDisk};
-use raftstore::identity::{Claim, ClusterId, IDENTITY_FILE, IdentityError, StoreFile};
+use raftstore::identity::{Claim, ClusterId, IDENTITY_FILE, IdentityError, Settings, StoreFile};
 use raftstore::machine::{Callback, Machine, Refusal, Unknown};
 use raftstore::node::NodeConfig;
 use raftstore::node::control::{Input, LoopControl};
@@ -63,6 +63,8 @@ pub struct Host<M: Machine> {
     pub(super) was_replaced: bool,
     /// The state was damaged in memory.
     pub(super) is_state_damaged: bool,
+    /// What it tells other stores, including the latest version that it supports.
+    pub(super) settings: Settings,
 }
 
 /// A copy of the disk, as a power failure would have left it at some earlier point.
@@ -177,6 +179,7 @@ impl<M: Machine> Host<M> {
             is_removed: false,
             was_replaced: false,
             is_state_damaged: false,
+            settings: Settings::default(),
         }
     }
 
@@ -197,6 +200,7 @@ impl<M: Machine> Host<M> {
         }
         let claim = Claim::new(Arc::clone(&disk), self.id, CLUSTER, &founders);
         let claim = claim.map_err(StartFailure::of_identity)?;
+        claim.set_settings(self.settings);
         let wal_options = WalOptions { segment_bytes: options.segment_bytes };
         let directory = Directory::open(claim, wal_options).map_err(StartFailure::of_log)?;
         let recovered = directory.recovered().clone();

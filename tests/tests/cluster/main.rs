@@ -19,6 +19,7 @@ macro_rules! on_both_backends {
 }
 
 mod basic;
+mod batches;
 mod failures;
 mod history;
 #[cfg(feature = "stores")]

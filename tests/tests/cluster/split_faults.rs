@@ -198,6 +198,7 @@ fn lose_coordinator(
     let (mut cluster, _) = with_parent(seed);
     let right = cluster.must_split("m").id;
     cluster.must_transfer_leader(right, S2);
+    cluster.must_transfer_leader(RegionId::FIRST, S3);
     cluster.must_put("a", "before");
 
     let has_passed = Arc::new(AtomicBool::new(false));

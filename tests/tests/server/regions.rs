@@ -166,6 +166,8 @@ fn changes_to_the_regions_keep_their_place_in_a_pipeline() {
         ("MSET a 2 z 3", "OK"),
         ("CTL SET REGION-BYTES 64MiB", "OK"),
         ("CTL GET REGION-BYTES", "67108864"),
+        ("CTL SET REGION-BYTES Auto", "OK"),
+        ("CTL GET REGION-BYTES", "auto"),
         ("CTL SET REGION-BYTES 1.5gb", "OK"),
         ("CTL GET REGION-BYTES", "1610612736"),
         ("GET a", "2"),

@@ -298,3 +298,13 @@ fn the_directories_of_killed_stores_make_a_backup() {
     assert_eq!(run(&["wal", "verify", &one]).0, 0);
     assert!(contents(&one) == before, "the directory has changed");
 }
+
+#[test]
+fn a_restored_cluster_still_chooses_the_size_of_its_regions() {
+    let (stores, dir) = (start_split(3), TempDir::new().unwrap());
+    ask(stores.address(0), &["CTL", "SET", "REGION-BYTES", "auto"]);
+    back_up(stores.address(1), &path(&dir, "backup"));
+
+    let restored = restore(&path(&dir, "backup"));
+    assert_eq!(ask(restored.address, &["CTL", "GET", "REGION-BYTES"]).text(), "auto");
+}

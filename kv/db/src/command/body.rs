@@ -28,6 +28,8 @@ pub(crate) enum Body {
     Fence = 11,
     /// Only between stores: a client's request that its own store can't serve.
     Relay = 12,
+    /// Only between stores: a client's request across regions, for the store that batches them.
+    ForBatch = 13,
 }
 
 impl Body {
@@ -47,6 +49,7 @@ impl Body {
             10 => Body::Program,
             11 => Body::Fence,
             12 => Body::Relay,
+            13 => Body::ForBatch,
             _ => return None,
         })
     }
@@ -59,6 +62,6 @@ mod tests {
     #[test]
     fn every_kind_is_found_by_its_own_byte() {
         let found = (0..=u8::MAX).filter_map(|byte| Some((byte, Body::of(&[byte])? as u8)));
-        assert!(found.eq((1..=12).map(|byte| (byte, byte))));
+        assert!(found.eq((1..=13).map(|byte| (byte, byte))));
     }
 }

@@ -108,6 +108,18 @@ pub(crate) fn is_survey(request: &Request) -> bool {
     request.partial && reads_ranges(request)
 }
 
+/// Returns whether a request is a `WATCH`: it only reads each key, and then gives it a token.
+pub(crate) fn is_watch(request: &Request) -> bool {
+    let is_of_key = |ops: &[Op]| match ops {
+        [Op::Get { key, .. }, expiry @ Op::ExpiresAt { .. }, watch] => {
+            matches!(watch.meaning(), Some(Meaning::Watch { .. }))
+                && [expiry.key(), watch.key()] == [Some(key); 2]
+        }
+        _ => false,
+    };
+    request.session.is_none() && request.ops.chunks(3).all(is_of_key)
+}
+
 fn reads_ranges(request: &Request) -> bool {
     request.is_read_only() && request.ops.iter().any(Op::is_range)
 }

@@ -13,13 +13,19 @@ pub(crate) enum Locked {
     Held(Index, Vec<OpResult>),
     /// The session has executed the request before, with these results. Nothing was locked.
     Executed(Vec<OpResult>),
+    /// The home has this other generation. Nothing was locked.
+    Outdated(u64),
 }
+
+/// No lock has this index.
+const OUTDATED: Index = Index::MAX;
 
 impl Locked {
     pub(crate) fn wrap(self) -> Response {
         let (index, mut results) = match self {
             Locked::Held(index, results) => (index, results),
             Locked::Executed(results) => (0, results),
+            Locked::Outdated(generation) => (OUTDATED, vec![OpResult::Count(generation)]),
         };
         results.insert(0, OpResult::Integer(index.cast_signed()));
         Response { results }
@@ -30,6 +36,10 @@ impl Locked {
         results.remove(0);
         Some(match index.cast_unsigned() {
             0 => Locked::Executed(results),
+            OUTDATED => match results[..] {
+                [OpResult::Count(generation)] => Locked::Outdated(generation),
+                _ => return None,
+            },
             index => Locked::Held(index, results),
         })
     }

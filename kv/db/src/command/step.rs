@@ -6,8 +6,8 @@
 //! | 1 | the kind of step, in the order of [`Step`] |
 //! | … | its fields, in the order in which they are declared |
 //!
-//! A list starts with its length, and an optional field with a flag. `router/transaction` explains
-//! how the steps make up a transaction.
+//! A list starts with its length, an optional field with a flag, and an enum with its kind.
+//! `router/transaction` explains how the steps make up a transaction.
 
 use std::ops::Range;
 
@@ -22,6 +22,7 @@ use crate::command::{Op, Session};
 use crate::directory::{BOUND_BYTES_MAX, Change, put_peers, read_peers};
 
 const STEP: u8 = Body::Step as u8;
+const FINISH: u8 = 3;
 const SPLIT: u8 = 6;
 const DIRECTORY: u8 = 8;
 const WHAT: &str = "step";
@@ -31,6 +32,19 @@ const WHAT: &str = "step";
 pub(crate) struct Ticket {
     pub(crate) region: RegionId,
     pub(crate) index: Index,
+}
+
+/// What a lock knows about the region that decides its transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Home {
+    /// This is the home's lock, and the others follow it.
+    First,
+    /// The home's lock, which was taken first.
+    Locked(Ticket),
+    /// This is the home's lock, and the others are taken at the same time.
+    Here { generation: u64 },
+    /// The home, whose lock is taken at the same time.
+    In { region: RegionId, generation: u64 },
 }
 
 /// The positions of the operations in a share that must not be executed, in ascending order.
@@ -63,8 +77,7 @@ pub(crate) enum OnConflict {
 pub(crate) struct Lock<'a> {
     /// Set by the leader. The share is executed at this time.
     pub(crate) time: u64,
-    /// `None` at the home itself.
-    pub(crate) home: Option<Ticket>,
+    pub(crate) home: Home,
     /// The version of the region for which the request was cut.
     pub(crate) version: u64,
     pub(crate) scope: Scope,
@@ -123,11 +136,22 @@ pub(crate) enum Step<'a> {
         peers: Vec<Peer>,
     },
     Directory(Change),
+    /// Returns the verdict for the lock `asker` if a record has one. Otherwise, aborts all
+    /// transactions of this generation.
+    ResolveGeneration {
+        generation: u64,
+        asker: Ticket,
+    },
 }
 
 impl Step<'_> {
     pub(crate) fn may_split(body: &[u8]) -> bool {
         matches!(body, [STEP, SPLIT | DIRECTORY, ..])
+    }
+
+    /// Returns the lock of a [`Step::Finish`], without decoding any other step.
+    pub(crate) fn finished_lock(body: &[u8]) -> Option<Index> {
+        Reader::new(body.strip_prefix(&[STEP, FINISH])?).number(WHAT).ok()
     }
 
     /// Returns whether the leader must put its time into this step.
@@ -139,7 +163,11 @@ impl Step<'_> {
     pub(crate) fn is_repeated(&self) -> bool {
         matches!(
             self,
-            Step::Resolve { .. } | Step::Split { .. } | Step::SetPeers { .. } | Step::Directory(_)
+            Step::Resolve { .. }
+                | Step::ResolveGeneration { .. }
+                | Step::Split { .. }
+                | Step::SetPeers { .. }
+                | Step::Directory(_)
         )
     }
 
@@ -150,8 +178,10 @@ impl Step<'_> {
     }
 
     pub(crate) fn encode(&self) -> Bytes {
-        let mut body = vec![STEP];
+        let share_bytes = if let Step::Lock(lock) = self { lock.share.len() } else { 0 };
+        let mut body = Vec::with_capacity(32 + share_bytes);
         let out = &mut body;
+        out.push(STEP);
         match self {
             Step::Lock(lock) => {
                 out.push(0);
@@ -172,7 +202,7 @@ impl Step<'_> {
                 codec::put_optional(out, *merged);
             }
             Step::Finish { lock, verdict } => {
-                out.push(3);
+                out.push(FINISH);
                 codec::put_number(out, *lock);
                 out.push(u8::from(verdict.is_some()));
                 verdict.iter().for_each(|skips| skips.put(out));
@@ -202,6 +232,11 @@ impl Step<'_> {
                 out.push(DIRECTORY);
                 change.put(out);
             }
+            Step::ResolveGeneration { generation, asker } => {
+                out.push(9);
+                codec::put_number(out, *generation);
+                asker.put(out);
+            }
         }
         body.into()
     }
@@ -225,7 +260,7 @@ impl Step<'_> {
                 response: from.optional(usize::MAX, WHAT)?,
                 merged: from.optional(usize::MAX, WHAT)?,
             }),
-            3 => Step::Finish {
+            FINISH => Step::Finish {
                 lock: from.number(WHAT)?,
                 verdict: from.flag(WHAT)?.then(|| Skips::read(from)).transpose()?,
             },
@@ -238,6 +273,10 @@ impl Step<'_> {
             },
             7 => Step::SetPeers { plan: from.number(WHAT)?, peers: read_peers(from)? },
             DIRECTORY => Step::Directory(Change::read(from)?),
+            9 => Step::ResolveGeneration {
+                generation: from.number(WHAT)?,
+                asker: Ticket::read(from)?,
+            },
             _ => return Err(CodecError::Malformed { what: WHAT }),
         };
         from.end(WHAT)?;
@@ -256,8 +295,7 @@ impl<'a> Lock<'a> {
 
     pub(crate) fn put(&self, out: &mut Vec<u8>) {
         codec::put_number(out, self.time);
-        out.push(u8::from(self.home.is_some()));
-        self.home.iter().for_each(|home| home.put(out));
+        self.home.put(out);
         codec::put_number(out, self.version);
         out.extend([self.scope as u8, self.on_conflict as u8]);
         codec::put_string(out, self.share);
@@ -270,11 +308,57 @@ impl<'a> Lock<'a> {
         let malformed = CodecError::Malformed { what: WHAT };
         Ok(Lock {
             time: from.number(WHAT)?,
-            home: from.flag(WHAT)?.then(|| Ticket::read(from)).transpose()?,
+            home: Home::read(from)?,
             version: from.number(WHAT)?,
             scope: *SCOPES.get(usize::from(from.u8(WHAT)?)).ok_or(malformed)?,
             on_conflict: *CONFLICTS.get(usize::from(from.u8(WHAT)?)).ok_or(malformed)?,
             share: from.string(usize::MAX, WHAT)?,
+        })
+    }
+}
+
+impl Home {
+    /// Returns the home, unless that is the lock's own region.
+    pub(crate) fn region(self) -> Option<RegionId> {
+        match self {
+            Home::First | Home::Here { .. } => None,
+            Home::Locked(Ticket { region, .. }) | Home::In { region, .. } => Some(region),
+        }
+    }
+
+    pub(crate) fn ticket(self) -> Option<Ticket> {
+        if let Home::Locked(ticket) = self { Some(ticket) } else { None }
+    }
+
+    /// Returns the step that asks the home for its verdict on a lock in another region.
+    pub(crate) fn question(self, asker: Ticket) -> Option<(RegionId, Step<'static>)> {
+        match self {
+            Home::First | Home::Here { .. } => None,
+            Home::Locked(home) => Some((home.region, Step::Resolve { lock: home.index, asker })),
+            Home::In { region, generation } => {
+                Some((region, Step::ResolveGeneration { generation, asker }))
+            }
+        }
+    }
+
+    fn put(self, out: &mut Vec<u8>) {
+        let (kind, numbers): (u8, &[u64]) = match self {
+            Home::First => (0, &[]),
+            Home::Locked(Ticket { region, index }) => (1, &[region.0, index]),
+            Home::Here { generation } => (2, &[generation]),
+            Home::In { region, generation } => (3, &[region.0, generation]),
+        };
+        out.push(kind);
+        numbers.iter().for_each(|number| codec::put_number(out, *number));
+    }
+
+    fn read(from: &mut Reader<'_>) -> Result<Home, CodecError> {
+        Ok(match from.u8(WHAT)? {
+            0 => Home::First,
+            1 => Home::Locked(Ticket::read(from)?),
+            2 => Home::Here { generation: from.number(WHAT)? },
+            3 => Home::In { region: RegionId(from.number(WHAT)?), generation: from.number(WHAT)? },
+            _ => return Err(CodecError::Malformed { what: WHAT }),
         })
     }
 }

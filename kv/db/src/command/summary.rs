@@ -15,7 +15,8 @@ use crate::directory::Change;
 #[non_exhaustive]
 pub enum StepSummary {
     /// Locks a region's share of a request. A transaction is named after the region and the index
-    /// of its first lock, which itself has no `transaction`.
+    /// of its first lock, which itself has no `transaction`. If all locks are taken at once, the
+    /// others only know that region, and give 0 as the index.
     Lock { transaction: Option<(RegionId, Index)>, share: Request },
     /// Commits the transaction whose first lock is at this index of the same log.
     Commit { lock: Index },
@@ -29,7 +30,8 @@ impl StepSummary {
     pub fn of(body: &[u8]) -> Option<StepSummary> {
         let text = match Step::decode(body).ok()?? {
             Step::Lock(lock) => {
-                let transaction = lock.home.map(|home| (home.region, home.index));
+                let index = lock.home.ticket().map_or(0, |home| home.index);
+                let transaction = lock.home.region().map(|region| (region, index));
                 let share = Request::decode(&Bytes::copy_from_slice(lock.share)).ok()?;
                 return Some(StepSummary::Lock { transaction, share });
             }
@@ -38,6 +40,9 @@ impl StepSummary {
             Step::Finish { lock, verdict: Some(_) } => format!("finish lock {lock}"),
             Step::Finish { lock, verdict: None } => format!("discard lock {lock}"),
             Step::Resolve { lock, .. } => format!("resolve lock {lock}"),
+            Step::ResolveGeneration { asker, .. } => {
+                format!("resolve lock {} of region {}", asker.index, asker.region)
+            }
             Step::Forget(_) => "forget transactions".to_owned(),
             Step::Split { at, .. } => format!("split at {}", at.escape_ascii()),
             Step::SetPeers { plan, .. } => format!("take plan {plan}"),
@@ -55,7 +60,10 @@ fn describe(change: &Change) -> String {
         Change::Report { region, .. } => format!("update region {}", region.id),
         Change::Place { region, .. } => format!("move region {region}"),
         Change::Remove(region) => format!("remove region {region}"),
-        Change::SetRegionBytes(bytes) => format!("split above {bytes} bytes"),
+        Change::AutoRegionBytes => "choose the size of regions".to_owned(),
+        Change::SetRegionBytes(bytes) | Change::FitRegionBytes(bytes) => {
+            format!("split above {bytes} bytes")
+        }
         Change::KeepStart(region) => format!("never merge region {region}"),
         Change::SetZone { store, .. } => format!("set the zone of store {store}"),
         Change::SetLeaderZone(_) => "set the zone for leaders".to_owned(),

@@ -7,8 +7,8 @@ use raftstore::{Peer, Region, RegionId, StoreId};
 use super::row::new_peer;
 use super::zones::{put_zone, read_zone};
 use super::{
-    BOUND_BYTES_MAX, Directory, FIRST_END, HEALTH_VERSION, REGIONS_MAX, Row, SPLIT_VERSION,
-    Standing, Zone, child_of,
+    BATCH_VERSION, BOUND_BYTES_MAX, Directory, FIRST_END, HEALTH_VERSION, Header, REGIONS_MAX, Row,
+    SPLIT_VERSION, Standing, Zone, child_of,
 };
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,6 +48,10 @@ pub(crate) enum Change {
         zone: Option<Zone>,
     },
     SetLeaderZone(Option<Zone>),
+    /// Leaves the size of regions to the planner, until an operator sets one.
+    AutoRegionBytes,
+    /// The planner's choice.
+    FitRegionBytes(u64),
 }
 
 /// Why the directory hasn't changed.
@@ -95,6 +99,15 @@ impl Directory {
                 Ok(vec![*id])
             }
             Change::SetRegionBytes(bytes) => {
+                self.header = Header { region_bytes: *bytes, is_auto: false, ..self.header };
+                Ok(Vec::new())
+            }
+            Change::AutoRegionBytes => {
+                self.header = Header { region_bytes: 0, is_auto: true, ..self.header };
+                Ok(Vec::new())
+            }
+            Change::FitRegionBytes(_) if !self.header.is_auto => Err(ChangeError::Outdated),
+            Change::FitRegionBytes(bytes) => {
                 self.header.region_bytes = *bytes;
                 Ok(Vec::new())
             }
@@ -259,6 +272,7 @@ impl Change {
             Change::KeepStart(_) | Change::SetZone { .. } | Change::SetLeaderZone(_) => {
                 HEALTH_VERSION
             }
+            Change::AutoRegionBytes | Change::FitRegionBytes(_) => BATCH_VERSION,
             _ => SPLIT_VERSION,
         }
     }
@@ -298,6 +312,8 @@ impl Change {
                 out.push(9);
                 put_zone(out, zone.as_ref());
             }
+            Change::AutoRegionBytes => out.push(10),
+            Change::FitRegionBytes(bytes) => numbers(out, 11, &[*bytes]),
         }
     }
 
@@ -330,6 +346,8 @@ impl Change {
             7 => Change::KeepStart(RegionId(from.number(WHAT)?)),
             8 => Change::SetZone { store: StoreId(from.number(WHAT)?), zone: read_zone(from)? },
             9 => Change::SetLeaderZone(read_zone(from)?),
+            10 => Change::AutoRegionBytes,
+            11 => Change::FitRegionBytes(from.number(WHAT)?),
             _ => return Err(CodecError::Malformed { what: WHAT }),
         })
     }

@@ -44,6 +44,9 @@ pub(crate) const SPLIT_VERSION: u32 = 5;
 /// and relayed requests.
 pub(crate) const HEALTH_VERSION: u32 = 7;
 
+/// The cluster version that added batches, locks with a generation, and an automatic size of regions.
+pub(crate) const BATCH_VERSION: u32 = 8;
+
 /// Where the first region ends after its split.
 pub(crate) const FIRST_END: &[u8] = b"\0";
 
@@ -58,6 +61,8 @@ pub(crate) struct Header {
     pub(crate) next_id: u64,
     /// Larger regions are split, unless this is 0.
     pub(crate) region_bytes: u64,
+    /// The planner chooses that size. Only encoded if it is set.
+    pub(crate) is_auto: bool,
 }
 
 impl Header {
@@ -65,13 +70,18 @@ impl Header {
         let mut out = Vec::new();
         codec::put_number(&mut out, self.next_id);
         codec::put_number(&mut out, self.region_bytes);
+        out.extend(self.is_auto.then_some(1));
         out
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Header, CodecError> {
         const WHAT: &str = "header of the directory";
         let mut from = Reader::new(bytes);
-        let header = Header { next_id: from.number(WHAT)?, region_bytes: from.number(WHAT)? };
+        let header = Header {
+            next_id: from.number(WHAT)?,
+            region_bytes: from.number(WHAT)?,
+            is_auto: !from.rest().is_empty() && from.flag(WHAT)?,
+        };
         from.end(WHAT)?;
         Ok(header)
     }
@@ -145,8 +155,14 @@ impl Directory {
 
     /// Returns the live row that ends where this one starts.
     pub(crate) fn left_of(&self, row: &Row) -> Option<&Arc<Row>> {
-        let before = (Bound::Unbounded, Bound::Excluded(row.region.start_key.as_slice()));
-        self.by_start.range::<[u8], _>(before).next_back().map(|(_, row)| row)
+        let start = &row.region.start_key;
+        self.last_before(start).filter(|_| !start.is_empty())
+    }
+
+    /// Returns the last live row that starts before `end`. An empty `end` means no limit.
+    pub(crate) fn last_before(&self, end: &[u8]) -> Option<&Arc<Row>> {
+        let end = if end.is_empty() { Bound::Unbounded } else { Bound::Excluded(end) };
+        self.by_start.range::<[u8], _>((Bound::Unbounded, end)).next_back().map(|(_, row)| row)
     }
 
     pub(crate) fn reservation_of(&self, parent: RegionId) -> Option<&Arc<Row>> {

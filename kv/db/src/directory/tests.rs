@@ -503,7 +503,7 @@ fn rows_survive_their_encoding_and_damage_is_harmless() {
         assert_eq!(Row::decode(&row.encode()).as_ref(), Ok(&**row));
         damage(&row.encode(), |bytes| Row::decode(bytes).is_ok());
     }
-    let header = Header { next_id: 300, region_bytes: u64::MAX };
+    let header = Header { next_id: 300, region_bytes: u64::MAX, is_auto: false };
     assert_eq!(Header::decode(&header.encode()), Ok(header));
     damage(&header.encode(), |bytes| Header::decode(bytes).is_ok());
 }

@@ -11,10 +11,10 @@ use std::sync::{Arc, LazyLock};
 use raftstore::{Region, RegionId};
 
 use crate::command::Cf;
-use crate::engine::RegionState;
 use crate::engine::data::{DataBuilder, RegionData};
-use crate::engine::tree::Stats;
+use crate::engine::tree::{Stats, Tree};
 use crate::engine::value::Value;
+use crate::engine::{PREFETCH_KEYS_MIN, RegionState};
 
 /// The regions and their data, cheap to clone.
 #[derive(Clone, Default)]
@@ -54,7 +54,7 @@ impl Content {
         is_assignable.then(|| all.into_iter().map(|(_, data)| data).collect())
     }
 
-    pub(super) fn find(&self, id: RegionId) -> Option<(&RegionState, &RegionData)> {
+    pub(crate) fn find(&self, id: RegionId) -> Option<(&RegionState, &RegionData)> {
         match &self.current {
             Some(state) if state.region.id == id => Some((state, &self.current_data)),
             _ => self.others.get(&id).map(|other| (&other.0, &other.1)),
@@ -76,6 +76,14 @@ impl Content {
     /// Returns the number of pairs in constant time. A key counts once for each region that has it.
     pub(crate) fn pair_count(&self, cf: Cf) -> u64 {
         self.others_lens[cf as usize] + self.current_data.tree(cf).stats().len
+    }
+
+    /// Speeds up the next reads and writes of these keys of the default column family.
+    pub(crate) fn prefetch<'a>(&self, keys: impl Iterator<Item = (RegionId, &'a [u8])>) {
+        if self.pair_count(Cf::Default) >= PREFETCH_KEYS_MIN {
+            let keys = keys.map(|(region, key)| (self.data(region).tree(Cf::Default), key));
+            Tree::prefetch(&keys.collect::<Vec<_>>());
+        }
     }
 
     pub(crate) fn region_count(&self) -> usize {

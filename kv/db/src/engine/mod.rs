@@ -280,14 +280,6 @@ impl MemEngine {
         self.shared.lock().content.data(region).tree(Cf::Default).stats().len >= PREFETCH_KEYS_MIN
     }
 
-    /// Speeds up the next writes to these keys of the default column family.
-    pub(crate) fn prefetch(&self, region: RegionId, keys: &[&[u8]]) {
-        // A single key has no cache misses that could overlap.
-        if keys.len() > 1 {
-            self.shared.lock().content.data(region).tree(Cf::Default).prefetch(keys);
-        }
-    }
-
     /// Replaces all data of a region with the output of `load`. To save memory, the old data is
     /// deleted first, so the region doesn't exist while loading. If `load` fails, it remains empty.
     pub(crate) fn replace_region<E>(

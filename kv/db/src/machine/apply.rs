@@ -11,8 +11,8 @@ use raftstore::{Effects, Refusal, Region, RegionId, Unknown};
 use super::callback::KvCallback;
 use super::execute::rules::{CANCELLED, Cancelled};
 use super::execute::{self, ReadBudget};
-use super::sessions;
 use super::shared::Shared;
+use super::{sessions, transactions};
 use crate::command::admin::{ADMIN_VERSION, Admin};
 use crate::command::answer::{Answer, Error};
 use crate::command::body::Body;
@@ -203,6 +203,9 @@ impl Applying<'_> {
             Step::Try { lock, skips } => return self.try_again(lock, &skips, batch),
             Step::Commit(commit) => return self.commit(&commit, batch),
             Step::Resolve { lock, asker } => return self.resolve(lock, asker, batch),
+            Step::ResolveGeneration { generation, asker } => {
+                return Ok(transactions::resolve_generation(generation, asker, batch));
+            }
             Step::Split { at, child, epoch } => return self.split(at, child, epoch, batch),
             Step::Directory(change) => return self.change_directory(&change, batch),
             Step::Finish { lock, verdict } => self.finish(lock, verdict.as_ref(), batch),

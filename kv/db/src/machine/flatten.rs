@@ -26,6 +26,7 @@ pub(crate) struct Head {
     pub(crate) state: RegionState,
     offset: WallOffset,
     region_bytes: u64,
+    is_auto: bool,
 }
 
 /// What the deadlines of a region refer to.
@@ -44,10 +45,13 @@ impl RegionTime {
 impl Head {
     pub(crate) fn of(first: &RegionState, data: &RegionData) -> Head {
         let region = Arc::new(Region { end_key: Vec::new(), ..Region::clone(&first.region) });
+        let Header { region_bytes, is_auto, .. } = ledger::read_header(data).unwrap_or_default();
         Head {
             state: RegionState { region, ..first.clone() },
             offset: expiry::wall_offset(data, &first.region),
-            region_bytes: ledger::read_header(data).unwrap_or_default().region_bytes,
+            // The restored cluster has other stores, and may not need to split.
+            region_bytes: if is_auto { 0 } else { region_bytes },
+            is_auto,
         }
     }
 
@@ -59,8 +63,8 @@ impl Head {
             self.offset.put(&mut row);
             pairs.push((b"", row));
         }
-        if self.region_bytes > 0 {
-            let header = Header { region_bytes: self.region_bytes, ..Header::default() };
+        let header = Header { next_id: 0, region_bytes: self.region_bytes, is_auto: self.is_auto };
+        if header != Header::default() {
             pairs.push((ledger::HEADER, header.encode()));
         }
         pairs
@@ -80,6 +84,7 @@ impl Head {
         codec::put_number(out, self.state.time);
         self.offset.put(out);
         codec::put_number(out, self.region_bytes);
+        out.extend(self.is_auto.then_some(1));
     }
 
     pub(crate) fn read(from: &mut Reader<'_>) -> Result<Head, CodecError> {
@@ -89,6 +94,7 @@ impl Head {
             state: RegionState { region, applied: from.log_id(WHAT)?, time: from.number(WHAT)? },
             offset: WallOffset::read(from)?,
             region_bytes: from.number(WHAT)?,
+            is_auto: !from.rest().is_empty() && from.flag(WHAT)?,
         })
     }
 }

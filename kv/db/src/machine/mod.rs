@@ -31,6 +31,7 @@ pub mod callback;
 pub(crate) mod clock;
 pub(crate) mod execute;
 pub(crate) mod flatten;
+mod prefetch;
 pub(crate) mod query;
 mod ranges;
 mod replicas;
@@ -41,23 +42,21 @@ mod transactions;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use arrayvec::ArrayVec;
-use raft::{Entries, EntryRef, Index, LogId, SnapshotMeta};
-use raftstore::command::{Command, HEADER_BYTES};
+use raft::{Entries, Index, LogId, SnapshotMeta};
+use raftstore::command::Command;
 use raftstore::disk::Disk;
 use raftstore::machine::{Halt, ReplicaChange};
 use raftstore::snapshot::SnapshotSource;
 use raftstore::{Effects, Machine, RecoveredRegion, Refusal, Region, RegionId, StoreId, Unknown};
 
 use self::admission::never_adds;
-use self::apply::{COST_SHORT, KvRegion, News, decided};
+use self::apply::{KvRegion, News, decided};
 use self::callback::KvCallback;
 use self::clock::{AppliedTime, Clocks};
 use self::query::{Ask, Query};
 pub(crate) use self::ranges::MERGE_BYTES_MAX;
 use self::replicas::Replicas;
 use self::shared::Shared;
-use crate::command::Cf;
 use crate::command::admin::Admin;
 use crate::command::answer::Error;
 use crate::command::body::Body;
@@ -307,26 +306,6 @@ impl KvMachine {
 /// With smaller batches, it's enough to check the memory on each tick.
 const LARGE_BATCH_BYTES: u64 = 256 << 10;
 
-/// Entries are prefetched together until they have this many keys.
-const PREFETCH_KEYS: usize = 32;
-
-/// Takes at least one of the entries, and prefetches their keys. A wrong key does no harm here, so
-/// the header and the checksum are left to [`KvRegion::apply`].
-fn prefetch<'a>(engine: &MemEngine, region: RegionId, entries: impl Iterator<Item = EntryRef<'a>>) {
-    let bodies = entries.filter_map(|entry| entry.entry.data.get(HEADER_BYTES..));
-
-    // Readers wait during a prefetch, so it has the same limit as a write.
-    let mut keys = ArrayVec::<&[u8], COST_SHORT>::new();
-    for ops in bodies.filter_map(|body| Ops::read(body).ok()) {
-        let ops = ops.map_while(Result::ok).take(keys.remaining_capacity());
-        keys.extend(ops.filter(|op| op.cf() == Cf::Default).filter_map(|op| op.key().copied()));
-        if keys.len() >= PREFETCH_KEYS {
-            break;
-        }
-    }
-    engine.prefetch(region, &keys);
-}
-
 impl Machine for KvMachine {
     const IS_COMPARABLE: bool = true;
     const CAN_SPLIT: bool = true;
@@ -377,6 +356,11 @@ impl Machine for KvMachine {
         }
     }
 
+    fn prefetch(&self, upcoming: &[(RegionId, &Entries)]) {
+        let entries = upcoming.iter().flat_map(|(id, entries)| entries.iter().map(|it| (*id, it)));
+        prefetch::some(&self.engine, entries, prefetch::KEYS * upcoming.len());
+    }
+
     fn apply(&mut self, region: RegionId, entries: &Entries) -> Effects {
         if let (Some(why), Some(at)) = (&self.broken, entries.iter().next()) {
             let why = why.clone();
@@ -400,7 +384,7 @@ impl Machine for KvMachine {
             if let Some(ahead) = &mut ahead
                 && ahead.peek().is_some_and(|next| next.id == entry.id)
             {
-                prefetch(&self.engine, region, ahead);
+                prefetch::some(&self.engine, ahead.map(|entry| (region, entry)), prefetch::KEYS);
             }
             let applied = match self.groups.get_mut(&region) {
                 Some(group) => {
@@ -487,6 +471,7 @@ impl Machine for KvMachine {
                         |state: &dyn Read| execute::query(&request, query.epoch, region, state, 0);
                     callback.answer(self.engine.read(read));
                 }
+                Ask::Barrier(_) => unreachable!("its confirmation has answered it"),
                 Ask::Snapshot(callback) => {
                     let state = self.engine.snapshot();
                     let at = execute::region_of(query.epoch, region, &state);

@@ -128,6 +128,7 @@ pub(crate) enum Ask {
     /// Must be read-only, see [`Request::is_read_only`].
     Request(Request, KvCallback),
     Snapshot(KvCallback<RegionSnapshot>),
+    Barrier(KvCallback),
 }
 
 impl Query {
@@ -146,6 +147,11 @@ impl Query {
     /// with an [`OpResult::Integer`] that changes whenever one of its keys is written.
     pub(crate) fn routed(self, shared: Arc<Shared>) -> Query {
         Query { routed: Some(shared), ..self }
+    }
+
+    /// Creates a query that reads nothing. Its answer says that the local replica is up to date.
+    pub(crate) fn barrier(callback: KvCallback) -> Query {
+        Query::of(Epoch::default(), Ask::Barrier(callback))
     }
 
     pub(crate) fn movable(self, router: Arc<dyn Reroute>) -> Query {
@@ -187,6 +193,7 @@ impl Query {
                 callback.reply(or_again(Err(why), request, self.reroute));
             }
             Ask::Snapshot(callback) => callback.answer(Err(why)),
+            Ask::Barrier(callback) => callback.answer(Err(why)),
         }
     }
 
@@ -212,6 +219,11 @@ impl Query {
 
 impl raftstore::LocalRead for Query {
     fn confirmed(mut self, region: RegionId) -> Option<Query> {
+        if let Ask::Barrier(callback) = self.ask {
+            callback.answer(Ok(Response::default()));
+            return None;
+        }
+
         let log_time = self.log_time.take();
         if let Some(router) = self.reroute.take_if(|router| router.has_regions())
             && let Ask::Request(request, callback) = self.ask

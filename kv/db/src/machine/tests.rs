@@ -1,3 +1,4 @@
+mod generations;
 mod ranges;
 pub(crate) mod rig;
 mod transactions;
@@ -367,7 +368,7 @@ fn prefetching_skips_no_entry_and_hides_no_damage() {
     let add = |ops| envelope(EPOCH, vec![Op::add("n", 1); ops]);
     let mut batch = vec![add(1); 40];
     batch.extend([Bytes::new(), encode_compact_log(ID, EPOCH, 1), add(1024), add(2)]);
-    batch.extend([add(3).slice(..HEADER_BYTES + 9), add(1)]);
+    batch.extend([add(3).slice(..raftstore::command::HEADER_BYTES + 9), add(1)]);
     let halt = store.apply(1, batch).halt.expect("an entry is cut short");
 
     assert_eq!(halt.at.index, store.index - 1);

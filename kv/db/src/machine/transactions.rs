@@ -11,8 +11,8 @@ use super::apply::Applying;
 use super::ranges;
 use crate::command::answer::{Answer, Error};
 use crate::command::results::Locked;
-use crate::command::step::{Commit, Lock, Scope, Skips, Ticket};
-use crate::command::{OpResult, Response};
+use crate::command::step::{Commit, Home, Lock, Scope, Skips, Ticket};
+use crate::command::{Condition, Op, OpResult, Response};
 use crate::engine::WriteBatch;
 use crate::engine::rows::ledger::{self, Claim, Facts, SavedLock};
 use crate::machine::execute::{self, ReadBudget};
@@ -22,13 +22,17 @@ impl Applying<'_> {
     pub(super) fn lock(&mut self, lock: &Lock<'_>, batch: &mut WriteBatch<'_>) -> Answer {
         let region = self.region;
         let facts = Facts::of(batch.data()).filter(|facts| !facts.is_retired);
-        facts.ok_or(Refusal::RegionNotFound(region.id))?;
+        let facts = facts.ok_or(Refusal::RegionNotFound(region.id))?;
         if lock.version != region.epoch.version {
             let asked = Epoch { version: lock.version, ..region.epoch };
             return Err(Refusal::EpochNotMatch { asked, current: Box::new(region.clone()) }.into());
         }
         if let Some(key) = lock.ops().find_map(|op| execute::first_outside(&op, region)) {
             return Err(Error::key_not_in(region, key));
+        }
+
+        if is_outdated(lock, facts) {
+            return Ok(Locked::Outdated(facts.generation).wrap());
         }
 
         let claim = Claim::of_lock(lock);
@@ -74,6 +78,9 @@ impl Applying<'_> {
     fn commit_if_locked(&mut self, commit: &Commit<'_>, batch: &mut WriteBatch<'_>) -> bool {
         let Some(saved) = self.unlock(commit.lock, batch) else { return false };
         let lock = saved.lock();
+        if is_outdated(&lock, Facts::of(batch.data()).unwrap_or_default()) {
+            return false;
+        }
 
         // A later command of the session may have overtaken this one.
         let session = lock.session();
@@ -124,12 +131,7 @@ impl Applying<'_> {
 
         // A repeated lock has another ticket, and isn't part of the transaction.
         let verdict = ledger::record(batch.data(), id).into_iter().find(|(it, _)| *it == asker);
-        let encoded = verdict.map(|(_, skips)| {
-            let mut out = Vec::new();
-            skips.put(&mut out);
-            out.into()
-        });
-        Ok(Response { results: vec![OpResult::Value(encoded)] })
+        Ok(encode_verdict(verdict.map(|(_, skips)| skips)))
     }
 
     fn unlock(&mut self, index: Index, batch: &mut WriteBatch<'_>) -> Option<SavedLock> {
@@ -147,6 +149,34 @@ impl Applying<'_> {
     }
 }
 
+/// Like [`Applying::resolve`]. The home's lock may have yet to arrive, so removing it wouldn't do.
+pub(super) fn resolve_generation(
+    generation: u64,
+    asker: Ticket,
+    batch: &mut WriteBatch<'_>,
+) -> Response {
+    let verdict = ledger::verdict(batch.data(), asker);
+    let is_current = Facts::of(batch.data()).is_some_and(|facts| facts.generation <= generation);
+    if verdict.is_none() && is_current {
+        Facts::update(batch, |facts| facts.generation = generation.saturating_add(1));
+    }
+    encode_verdict(verdict)
+}
+
+fn encode_verdict(verdict: Option<Skips>) -> Response {
+    let encoded = verdict.map(|skips| {
+        let mut out = Vec::new();
+        skips.put(&mut out);
+        out.into()
+    });
+    Response { results: vec![OpResult::Value(encoded)] }
+}
+
+/// Returns whether this is a home's lock, whose other locks may have been resolved as aborted.
+fn is_outdated(lock: &Lock<'_>, facts: Facts) -> bool {
+    matches!(lock.home, Home::Here { generation } if generation != facts.generation)
+}
+
 /// Returns the results that a share would have.
 fn rehearse(
     lock: &Lock<'_>,
@@ -154,6 +184,15 @@ fn rehearse(
     region: &Region,
     batch: &mut WriteBatch<'_>,
 ) -> Vec<OpResult> {
+    // These don't depend on the data, and a write to a copy would copy its path in the tree.
+    let plain = |op| {
+        matches!(op, Op::Put { condition: Condition::None, return_old: false, .. })
+            .then_some(OpResult::Put { written: true, old: None })
+    };
+    if let Some(results) = lock.ops().map(plain).collect() {
+        return results;
+    }
+
     let before = batch.savepoint();
     let now = std::mem::replace(&mut batch.time, lock.time);
 

@@ -47,6 +47,16 @@ impl KvService {
         self.router.pursue(Goal::RegionBytes(bytes), callback);
     }
 
+    /// Lets the cluster choose that size, so that it has just enough regions to use all stores.
+    pub fn set_auto_region_bytes(&self, callback: KvCallback) {
+        self.router.pursue(Goal::AutoRegionBytes, callback);
+    }
+
+    #[must_use]
+    pub fn has_auto_region_bytes(&self) -> bool {
+        self.context.shared.directory.read().header.is_auto
+    }
+
     #[must_use]
     pub fn region_bytes(&self) -> u64 {
         self.context.shared.directory.read().header.region_bytes

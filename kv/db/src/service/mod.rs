@@ -26,7 +26,7 @@ mod admin;
 pub(crate) mod backup;
 mod beating;
 mod bulletin;
-mod context;
+pub(crate) mod context;
 mod coordinating;
 pub(crate) mod coordinator;
 mod leader;
@@ -247,6 +247,13 @@ impl KvService {
         self.leader.stamp(&self.host().status(region)?)
     }
 
+    /// Returns how long requests have lately waited for their turn, because there were too many.
+    /// That comes on top of their timeout.
+    #[must_use]
+    pub fn queueing_delay(&self) -> Duration {
+        self.router.queueing_delay()
+    }
+
     fn host(&self) -> &dyn Host<KvMachine> {
         &*self.context.host
     }
@@ -277,6 +284,7 @@ impl Inbox for KvService {
                 }
                 request => self.router.serve_relayed(&request, callback),
             },
+            Some(Body::ForBatch) => self.router.serve_for_batch(&body, callback),
             Some(Body::InRegion) | None => {
                 callback.answer(Err(invalid(CodecError::Malformed { what: "kind of request" })));
             }
@@ -342,7 +350,7 @@ impl TickedService for KvService {
         let Context { timers, forwarder, .. } = &*self.context;
         timers.tick(self.context.now());
         is_busy |= self.leader.tick();
-        self.router.tick();
+        is_busy |= self.router.tick();
         is_busy |= forwarder.tick();
         is_busy || timers.has_work()
     }
@@ -352,6 +360,7 @@ impl TickedService for KvService {
         self.context.timers.stop();
         self.context.forwarder.stop();
         self.leader.tick();
+        self.router.tick_batches();
     }
 }
 

@@ -64,7 +64,7 @@ impl KvService {
         let until = now + self.context.timeout;
         for order in &orders {
             match *order {
-                Order::Place { .. } | Order::MoveVote { .. } => {}
+                Order::Place { .. } | Order::MoveVote { .. } | Order::RegionBytes(_) => {}
                 Order::Transfer { region, to } => {
                     _ = placing.resting.insert(region, (until, Some(to)));
                 }
@@ -95,6 +95,13 @@ impl KvService {
                 self.host().move_vote(RegionId::FIRST, from, to);
             }
             Order::Transfer { region, to } => self.router.transfer(region, to, ignored()),
+            Order::RegionBytes(bytes) => {
+                self.send(
+                    RegionId::FIRST,
+                    &Step::Directory(Change::FitRegionBytes(bytes)),
+                    ignored(),
+                );
+            }
             Order::Merge(_, region) => {
                 self.router.pursue(Goal::Merge { region, is_by_hand: false }, ignored());
             }

@@ -126,9 +126,11 @@ impl KvService {
 
     fn resolve(&self, applied: &Applied, lock: Index, done: KvCallback) {
         let region = applied.region.id;
-        let home = SavedLock::of(&applied.data, lock).and_then(|saved| saved.lock().home);
+        let asker = Ticket { region, index: lock };
+        let question =
+            SavedLock::of(&applied.data, lock).and_then(|it| it.lock().home.question(asker));
         // A region is only merged while it has no records.
-        let Some(home) = home.filter(|home| !self.is_gone(home.region)) else {
+        let Some((home, question)) = question.filter(|(home, _)| !self.is_gone(*home)) else {
             return self.send(region, &Step::Finish { lock, verdict: None }, done);
         };
 
@@ -139,8 +141,7 @@ impl KvService {
             }
             None => done.answer(answer),
         });
-        let asker = Ticket { region, index: lock };
-        self.send(home.region, &Step::Resolve { lock: home.index, asker }, finish);
+        self.send(home, &question, finish);
     }
 }
 

@@ -26,7 +26,7 @@ pub(crate) const HELP: &[&str] = &[
     "set replicas <number>      change that. Until the first split, the other stores are learners, which also have all",
     "                           data. They replace a voter that was removed or hasn't responded for ten minutes",
     "get region-bytes           show the size above which a region splits by itself",
-    "set region-bytes <size>    change that, e.g. to 64MiB. At least 1KiB, or 0 for never, which is the default",
+    "set region-bytes <size>    change that to auto (recommended), to at least 1KiB, or to 0 for never, the default",
     "get leader-zone            show the zone in which the leaders are kept",
     "set leader-zone <zone>     keep them in this zone while it is healthy, e.g. near the clients. The default is none",
 ];
@@ -114,6 +114,10 @@ fn get(ctx: &mut Context<'_>, name: &Bytes) -> Result<(), Failure> {
         ctx.answer(|w| w.string(zone_name(status.leader_zone.as_ref()).as_bytes()));
         return Ok(());
     }
+    if is(name, "REGION-BYTES") && status.has_auto_region_bytes {
+        ctx.answer(|w| w.string(b"auto"));
+        return Ok(());
+    }
 
     let value = if is(name, "REPLICAS") {
         let replicas = status.counters.iter().find(|(name, _)| *name == "replicas");
@@ -133,6 +137,8 @@ fn set(ctx: &mut Context<'_>, name: &Bytes, value: &Bytes) -> Result<(), Failure
             value @ 1.. => change(ctx, &StoreChange::Replicas(value.cast_unsigned())),
             _ => return Err(Failure::new("ERR replicas must be at least 1")),
         }
+    } else if is(name, "REGION-BYTES") && is(value, "AUTO") {
+        ctx.batch.change_regions(RegionCommand::SetAutoRegionBytes);
     } else if is(name, "REGION-BYTES") {
         ctx.batch.change_regions(RegionCommand::SetRegionBytes(region_bytes(value)?));
     } else if is(name, "LEADER-ZONE") {
@@ -151,7 +157,7 @@ fn region_bytes(arg: &Bytes) -> Result<u64, Failure> {
             "ERR region-bytes must be at least 1KiB, or 0 for never; add a unit such as MiB",
         )),
         Ok(bytes) => Ok(bytes),
-        Err(why) => Err(Failure::new(format!("ERR region-bytes is {why}"))),
+        Err(why) => Err(Failure::new(format!("ERR region-bytes is {why}; or use auto"))),
     }
 }
 

@@ -46,6 +46,10 @@ impl TroubleRun<'_> {
         let ignored = || KvCallback::new(drop);
 
         Ok(Some(match (self.rng.u8(..16), region) {
+            (0, _) if self.rng.bool() => {
+                self.ask("choose the size of regions", |it| it.set_auto_region_bytes(ignored()))?;
+                "size of regions set"
+            }
             (0 | 1, _) => {
                 let bytes = [0, 4000, 4000, 1 << 20][self.rng.usize(..4)];
                 let what = format!("split at {bytes} bytes");

@@ -30,7 +30,7 @@ mod truth;
 
 use kv_db::service::KvService;
 use kv_db::{KvCallback, Op};
-use raftstore::{RegionId, StoreChange, StoreId, VERSION};
+use raftstore::{RegionId, StoreChange, StoreId};
 
 use self::changes::Changes;
 use self::placement::Placement;
@@ -109,7 +109,7 @@ impl<'a> TroubleRun<'a> {
         cluster.wait_for("the version and the voters", |cluster| {
             let is_ready = |store| {
                 cluster.status(store).is_some_and(|it| {
-                    it.region.version == VERSION
+                    it.region.version == self.run.upgrade.from
                         && it.region.voters().count() as u64 == self.plan.replicas
                 })
             };
@@ -126,6 +126,7 @@ impl<'a> TroubleRun<'a> {
             let pause = self.rng.u64(self.run.plan.pause.clone());
             self.run_for(pause)?;
             self.change_regions()?;
+            self.run.upgrade_next()?;
         }
         if self.plan.rests_first { self.rest() } else { Ok(()) }
     }

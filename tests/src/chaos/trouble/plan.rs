@@ -95,6 +95,7 @@ impl TroublePlan {
         let sets_clocks = trouble.episodes.iter().any(|(episode, _)| *episode == Episode::Clocks);
         plan.faults.resources.locks = usize::from(!sets_clocks && rng.u8(..8) == 0);
         plan.faults.regions.bankers = 1;
+        plan.faults.regions.pipelines /= 2;
         plan.faults.trouble = Some(trouble);
     }
 

@@ -31,6 +31,9 @@ const LIMIT: Time = ms(500);
 /// A busy server may take this long to execute a read that was confirmed.
 const READ_DELAY_MAX: Time = ms(150);
 
+/// The kind of request that writes two keys.
+const ACROSS: u8 = 10;
+
 struct Probe {
     request: Request,
     through: StoreId,
@@ -61,16 +64,24 @@ impl Probes {
         !self.waiting.is_empty()
     }
 
-    /// Sends a probe in every third call, on average.
+    /// Sends probes in every third call, on average. Some are several writes across regions at once,
+    /// which then share a batch.
     pub(super) fn send(&mut self, sim: &mut SimCluster, truth: &Truth) {
+        match self.rng.u8(..36) {
+            0 => (0..4).for_each(|_| self.send_one(sim, truth, Some(ACROSS))),
+            1..12 => self.send_one(sim, truth, None),
+            _ => {}
+        }
+    }
+
+    fn send_one(&mut self, sim: &mut SimCluster, truth: &Truth, kind: Option<u8>) {
         let mut stores = sim.stores();
         stores.retain(|id| truth.is_connected(*id) && truth.first().has_member_on(*id));
-        let Some(through) = self.rng.choice(stores).filter(|_| self.rng.u8(..3) == 0) else {
-            return;
-        };
+        let Some(through) = self.rng.choice(stores) else { return };
 
         self.sent += 1;
-        let request = self.draw_request(truth.regions.len() > 1);
+        let kind = kind.unwrap_or(self.rng.u8(..if truth.regions.len() > 1 { 12 } else { 24 }));
+        let request = self.draw_request(kind);
         sim.with_service(through, &mut |service| {
             service.execute([(request.clone(), callback(&self.replies, self.sent))]);
         });
@@ -82,17 +93,17 @@ impl Probes {
         self.waiting.insert(self.sent, probe);
     }
 
-    fn draw_request(&mut self, is_split: bool) -> Request {
+    fn draw_request(&mut self, kind: u8) -> Request {
         let mut key =
             || format!("{}~{}", SPLIT_KEYS[self.rng.usize(..SPLIT_KEYS.len())], self.sent);
         let (one, other) = (key(), key());
         let write = |key: String| [Op::put(key.clone(), "probe"), Op::delete(key)];
 
-        let mut request = Request::new(match self.rng.u8(..if is_split { 12 } else { 24 }) {
+        let mut request = Request::new(match kind {
             0..4 => vec![Op::get(one)],
             4..9 => write(one).into(),
             9 => vec![Op::get(one), Op::get(other)],
-            10 => [write(one), write(other)].concat(),
+            ACROSS => [write(one), write(other)].concat(),
             _ if self.rng.bool() => vec![Op::count()],
             _ => vec![Op::scan("", "", u32::MAX)],
         });

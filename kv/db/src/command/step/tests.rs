@@ -14,6 +14,8 @@ fn changes(region: &Region) -> Vec<Change> {
         Change::Place { region: id, plan: 6, stores, is_by_hand: true },
         Change::Remove(id),
         Change::SetRegionBytes(u64::MAX),
+        Change::AutoRegionBytes,
+        Change::FitRegionBytes(1 << 30),
     ]
 }
 
@@ -41,15 +43,18 @@ fn steps_survive_their_encoding_and_damage_is_harmless() {
         Step::Finish { lock: 2, verdict: None },
         Step::Finish { lock: 2, verdict: Some(skips) },
         Step::Resolve { lock: 3, asker: ticket },
+        Step::ResolveGeneration { generation: 3, asker: ticket },
         Step::Forget(vec![4, 500]),
         Step::Split { at: b"key", child: RegionId(5), epoch: Epoch { version: 6, conf_ver: 7 } },
         Step::SetPeers { plan: 8, peers: region.peers.clone() },
     ];
     steps.extend(changes(&region).into_iter().map(Step::Directory));
     for (home, scope, on_conflict) in [
-        (None, Scope::Keys, OnConflict::Wait),
-        (Some(ticket), Scope::Region, OnConflict::Fail),
-        (Some(ticket), Scope::Merge, OnConflict::WaitForKeys),
+        (Home::Here { generation: 300 }, Scope::Keys, OnConflict::Fail),
+        (Home::In { region: ticket.region, generation: 2 }, Scope::Keys, OnConflict::Fail),
+        (Home::First, Scope::Keys, OnConflict::Wait),
+        (Home::Locked(ticket), Scope::Region, OnConflict::Fail),
+        (Home::Locked(ticket), Scope::Merge, OnConflict::WaitForKeys),
     ] {
         steps.push(Step::Lock(Lock { time: 1 << 41, home, version: 2, scope, on_conflict, share }));
     }
@@ -72,7 +77,7 @@ fn a_step_with_invalid_content_is_refused() {
     let share = Request::from(Op::put("k", "v")).encode().unwrap();
     let (scope, on_conflict, share) = (Scope::Keys, OnConflict::Wait, &share[..share.len() - 1]);
     for step in [
-        Step::Lock(Lock { time: 0, home: None, version: 1, scope, on_conflict, share }),
+        Step::Lock(Lock { time: 0, home: Home::First, version: 1, scope, on_conflict, share }),
         Step::Try { lock: 1, skips: Skips(vec![4..6, 1..2]) },
         Step::Split { at: &[1; BOUND_BYTES_MAX + 1], child: RegionId(2), epoch: Epoch::default() },
     ] {

@@ -62,6 +62,8 @@ pub(crate) struct Facts {
     pub(crate) is_locked: bool,
     /// Another region has taken over the keys.
     pub(crate) is_retired: bool,
+    /// Transactions that name an earlier one can't commit here. Left out of the row while it is 0.
+    pub(crate) generation: u64,
 }
 
 impl Facts {
@@ -76,6 +78,7 @@ impl Facts {
             locks: from.number(WHAT).ok()?,
             is_locked: from.flag(WHAT).ok()?,
             is_retired: from.flag(WHAT).ok()?,
+            generation: if from.rest().is_empty() { 0 } else { from.number(WHAT).ok()? },
         })
     }
 
@@ -93,6 +96,9 @@ impl Facts {
             codec::put_number(&mut out, number);
         }
         out.extend([self.is_locked, self.is_retired].map(u8::from));
+        if self.generation > 0 {
+            codec::put_number(&mut out, self.generation);
+        }
         (FACTS, out)
     }
 }
@@ -151,8 +157,10 @@ pub(crate) fn is_locked(data: &RegionData, hash: u32) -> bool {
 
 // ---- Locks ----
 
-fn part_key(index: Index, part: u8) -> Vec<u8> {
-    [&key(LOCK, index)[..], &[part]].concat()
+fn part_key(index: Index, part: u8) -> [u8; 11] {
+    let mut whole = [part; 11];
+    whole[..10].copy_from_slice(&key(LOCK, index));
+    whole
 }
 
 /// Adds a lock. Nothing may be in the way of its claim.
@@ -205,6 +213,12 @@ impl SavedLock {
     }
 }
 
+/// Returns the share of a lock that is saved in one part.
+pub(crate) fn short_share(data: &RegionData, index: Index) -> Option<&[u8]> {
+    let saved = data.value(Cf::Session, &part_key(index, 0))?;
+    Some(Lock::read(&mut Reader::new(saved)).ok()?.share)
+}
+
 /// Returns the indexes of all locks, in ascending order.
 pub(crate) fn locks(data: &RegionData) -> Vec<Index> {
     let mut all: Vec<Index> = rows(data, LOCK).map(|(index, _)| index).collect();
@@ -224,6 +238,12 @@ pub(crate) fn add_record(batch: &mut WriteBatch<'_>, id: Index, verdicts: &[(Tic
 pub(crate) fn record(data: &RegionData, id: Index) -> Vec<(Ticket, Skips)> {
     let saved = data.value(Cf::Session, &key(RECORD, id));
     saved.and_then(|saved| read_verdicts(&mut Reader::new(saved)).ok()).unwrap_or_default()
+}
+
+/// Returns the verdict on a lock of another region, if any record has one.
+pub(crate) fn verdict(data: &RegionData, lock: Ticket) -> Option<Skips> {
+    let mut verdicts = rows(data, RECORD).flat_map(|(id, _)| record(data, id));
+    verdicts.find(|(ticket, _)| *ticket == lock).map(|(_, skips)| skips)
 }
 
 pub(crate) fn forget(batch: &mut WriteBatch<'_>, id: Index) {

@@ -19,24 +19,28 @@ const GROUP_KEYS: usize = 32;
 const VALUE_LINES_MAX: usize = 8;
 
 impl Tree {
-    /// Reads the nodes and values that writes to `keys` will need.
-    pub(crate) fn prefetch(&self, keys: &[&[u8]]) {
-        keys.chunks(GROUP_KEYS).for_each(|group| self.prefetch_group(group));
+    /// Reads the nodes and values of these keys, each in its own tree.
+    pub(crate) fn prefetch(keys: &[(&Tree, &[u8])]) {
+        // A single key has no cache misses that could overlap.
+        keys.chunks(GROUP_KEYS).filter(|group| group.len() > 1).for_each(Tree::prefetch_group);
     }
 
-    fn prefetch_group(&self, keys: &[&[u8]]) {
-        let mut nodes: ArrayVec<_, GROUP_KEYS> = keys.iter().map(|_| &self.root).collect();
-        while let Some(TreeNode::Inner(_)) = nodes.first() {
-            for (node, key) in nodes.iter_mut().zip(keys) {
+    fn prefetch_group(keys: &[(&Tree, &[u8])]) {
+        let mut nodes: ArrayVec<_, GROUP_KEYS> = keys.iter().map(|(tree, _)| &tree.root).collect();
+        loop {
+            touch(nodes.iter().map(|node| node.references() as u64));
+            touch(nodes.iter().map(|node| node.keys().touch()));
+            if nodes.iter().all(|node| matches!(node, TreeNode::Leaf(_))) {
+                break;
+            }
+            for (node, (_, key)) in nodes.iter_mut().zip(keys) {
                 if let TreeNode::Inner(inner) = node {
                     *node = &inner.children[inner.child_for(key)].node;
                 }
             }
-            touch(nodes.iter().map(|node| node.references() as u64));
-            touch(nodes.iter().map(|node| node.keys().touch()));
         }
 
-        let values = nodes.iter().zip(keys).filter_map(|(node, key)| match node {
+        let values = nodes.iter().zip(keys).filter_map(|(node, (_, key))| match node {
             TreeNode::Leaf(leaf) => leaf.values.get(leaf.keys.search(key).ok()?),
             TreeNode::Inner(_) => None,
         });

@@ -62,7 +62,13 @@ impl Tree {
 /// Compares the entire tree, its totals, and a range in both directions.
 fn assert_same(tree: &Tree, model: &Model, start: &[u8], end: &[u8]) {
     tree.check();
-    tree.prefetch(&[b"", start, end, &[255; 9]]);
+    Tree::prefetch(&[
+        (&Tree::default(), start),
+        (tree, b""),
+        (tree, start),
+        (tree, end),
+        (tree, &[255; 9]),
+    ]);
     let all: Vec<_> = tree.range(b"", b"").prefetching().map(|(k, v)| (k, &**v)).collect();
     let expected: Vec<_> = model.iter().map(|(k, v)| (&k[..], &v[..])).collect();
     assert_eq!(all, expected);

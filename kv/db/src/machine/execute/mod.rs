@@ -3,6 +3,7 @@
 //! All replicas execute the same operations and must end up with the same data, so this must not
 //! depend on e.g. the clock. The keys must first be checked with [`first_outside`].
 
+pub(crate) mod across;
 pub(crate) mod expiry;
 pub(crate) mod rules;
 

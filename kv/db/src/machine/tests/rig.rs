@@ -10,7 +10,8 @@ use raftstore::{Machine, Refusal, Region, RegionId, StoreId};
 
 use super::entries;
 use crate::command::answer::Answer;
-use crate::command::step::{Commit, Lock, OnConflict, Scope, Skips, Step, Ticket};
+use crate::command::results::Locked;
+use crate::command::step::{Commit, Home, Lock, OnConflict, Scope, Skips, Step, Ticket};
 use crate::command::{Cf, Op, OpResult, Request, Session};
 use crate::directory::{Change, Directory, SPLIT_VERSION};
 use crate::engine::rows::ledger::{self, Facts, SavedLock};
@@ -134,14 +135,25 @@ impl Rig {
         scope: Scope,
         request: impl Into<Request>,
     ) -> Answer<(Ticket, Vec<OpResult>)> {
+        match self.ask_lock(region, home.map_or(Home::First, Home::Locked), scope, request)? {
+            Locked::Held(index, results) => Ok((Ticket { region, index }, results)),
+            Locked::Executed(results) => Ok((Ticket { region, index: 0 }, results)),
+            other @ Locked::Outdated(_) => panic!("{other:?}"),
+        }
+    }
+
+    pub(crate) fn ask_lock(
+        &mut self,
+        region: RegionId,
+        home: Home,
+        scope: Scope,
+        request: impl Into<Request>,
+    ) -> Answer<Locked> {
         let (version, share) =
             (self.region(region).epoch.version, request.into().encode().unwrap());
         let on_conflict = OnConflict::Fail;
         let lock = Lock { time: 0, home, version, scope, on_conflict, share: &share };
-
-        let mut results = self.step(region, Step::Lock(lock))?.results;
-        let OpResult::Integer(index) = results.remove(0) else { panic!("no index") };
-        Ok((Ticket { region, index: index as u64 }, results))
+        Ok(Locked::of(self.step(region, Step::Lock(lock))?).unwrap())
     }
 
     /// Locks the key of an operation.
@@ -167,7 +179,12 @@ impl Rig {
     }
 
     pub(crate) fn resolve(&mut self, home: Ticket, asker: Ticket) -> Option<Skips> {
-        match &self.step(home.region, Step::Resolve { lock: home.index, asker }).ok()?.results[..] {
+        self.ask_home(Home::Locked(home), asker)
+    }
+
+    pub(crate) fn ask_home(&mut self, home: Home, asker: Ticket) -> Option<Skips> {
+        let (region, question) = home.question(asker)?;
+        match &self.step(region, question).ok()?.results[..] {
             [OpResult::Value(skips)] => Skips::read(&mut Reader::new(skips.as_ref()?)).ok(),
             other => panic!("{other:?}"),
         }
@@ -240,7 +257,7 @@ impl Rig {
     fn settle_lock(&mut self, applied: &Applied, index: Index) {
         let asker = Ticket { region: applied.region.id, index };
         let home = SavedLock::of(&applied.data, index).unwrap().lock().home;
-        let verdict = home.and_then(|home| self.resolve(home, asker));
+        let verdict = self.ask_home(home, asker);
         self.finish(asker, verdict);
     }
 

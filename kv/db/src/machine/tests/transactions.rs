@@ -6,7 +6,7 @@ use super::rig::Rig;
 use crate::command::admin::{Admin, WallOffset};
 use crate::command::answer::Error;
 use crate::command::meaning::Meaning;
-use crate::command::step::{Lock, OnConflict, Scope, Skips, Step};
+use crate::command::step::{Home, Lock, OnConflict, Scope, Skips, Step};
 use crate::command::{Condition, Expiry, Op, OpResult, Request, Session, VALUE_BYTES_MAX};
 use crate::directory::SPLIT_VERSION;
 use crate::engine::rows::ledger;
@@ -130,7 +130,7 @@ fn a_lock_needs_the_version_for_which_it_was_cut_and_keys_of_the_region() {
     rig.split("f");
     let share = &Request::from(Op::DeleteAll).encode().unwrap();
     let (scope, on_conflict) = (Scope::Region, OnConflict::Wait);
-    let lock = Lock { time: 0, home: None, version, scope, on_conflict, share };
+    let lock = Lock { time: 0, home: Home::First, version, scope, on_conflict, share };
     let stale = rig.step(left, Step::Lock(lock));
     assert!(matches!(stale, Err(Error::Refused(Refusal::EpochNotMatch { .. }))), "{stale:?}");
 }

@@ -80,6 +80,14 @@ impl Courier {
         Courier { host, shared, census: Mutex::new(Census::new(timeout)), guesses: 0.into(), inbox }
     }
 
+    /// Executes a body on this store.
+    pub(crate) fn deliver(&self, region: RegionId, body: Bytes, callback: KvCallback) {
+        match self.inbox.upgrade() {
+            Some(inbox) => inbox.deliver(region, body, callback),
+            None => callback.answer(Err(Refusal::ShuttingDown.into())),
+        }
+    }
+
     /// Returns the store to ask first about a region.
     fn first_store(&self, region: RegionId) -> Option<StoreId> {
         let status = self.host.status(region);
@@ -118,10 +126,7 @@ impl Protocol for Courier {
     }
 
     fn propose(&self, region: RegionId, body: Bytes, done: impl FnOnce(Answer) + Send + 'static) {
-        match self.inbox.upgrade() {
-            Some(inbox) => inbox.deliver(region, body, KvCallback::new(done)),
-            None => done(Err(Refusal::ShuttingDown.into())),
-        }
+        self.deliver(region, body, KvCallback::new(done));
     }
 
     fn request(&self, region: RegionId, _: u64, body: Bytes) -> Bytes {
@@ -129,7 +134,8 @@ impl Protocol for Courier {
             return body;
         }
 
-        let mut out = vec![Body::InRegion as u8];
+        let mut out = Vec::with_capacity(16 + body.len());
+        out.push(Body::InRegion as u8);
         codec::put_number(&mut out, region.0);
         out.extend_from_slice(&body);
         out.into()

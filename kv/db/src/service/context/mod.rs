@@ -97,6 +97,10 @@ impl Context {
         status.leader == Some(me) || (is_full_member && keeps_up())
     }
 
+    pub(crate) fn are_current(&self, regions: &[RegionId]) -> bool {
+        regions.iter().all(|id| self.host.status(*id).is_some_and(|it| self.is_current(&it)))
+    }
+
     /// Looks at the local data of a region, which is empty if there is none. Writes wait meanwhile.
     pub(crate) fn with_data<R>(&self, region: RegionId, look: impl FnOnce(&RegionData) -> R) -> R {
         self.reader.read(|state| look(state.content().data(region)))

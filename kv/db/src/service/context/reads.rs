@@ -15,6 +15,7 @@ use crate::command::{Op, Request};
 use crate::machine::RegionSnapshot;
 use crate::machine::callback::KvCallback;
 use crate::machine::clock::micros;
+use crate::machine::execute::across::{Found, KeyRead};
 use crate::machine::query::{LogTime, Query, ReadTime};
 
 /// Keys to delete at once. This takes about a millisecond on each replica.
@@ -55,10 +56,45 @@ impl std::fmt::Display for Reads {
     }
 }
 
+/// The results of a read that has yet to be confirmed.
+pub(crate) struct Look {
+    pub(crate) found: Found,
+    /// Changes with every write to its keys.
+    mark: u64,
+}
+
 impl Context {
     /// Executes a read once the leader has confirmed that this store is up to date.
     pub(crate) fn read(self: &Arc<Self>, region: RegionId, query: Query) {
         self.read_as_applied(region, query.with_log_time(Arc::clone(self) as Arc<dyn LogTime>));
+    }
+
+    /// Reads each key from the local replica of the region at its position, however old that is.
+    /// See [`Found::of`] for when this fails.
+    pub(crate) fn look(&self, ops: &[Op], regions: &[RegionId]) -> Option<Look> {
+        let reads = self.with_times(ops, regions);
+        self.reader.read(|state| {
+            Some(Look { found: Found::of(&reads, state.content())?, mark: self.mark(ops) })
+        })
+    }
+
+    /// Returns whether the local replicas have had the same results ever since that look.
+    pub(crate) fn is_unchanged(&self, look: &Look, ops: &[Op], regions: &[RegionId]) -> bool {
+        let reads = self.with_times(ops, regions);
+        self.reader.read(|state| {
+            look.mark == self.mark(ops) && look.found.still_holds(&reads, state.content())
+        })
+    }
+
+    fn with_times<'a>(&self, ops: &'a [Op], regions: &[RegionId]) -> Vec<KeyRead<'a>> {
+        ops.iter()
+            .zip(regions)
+            .map(|(op, id)| (op, *id, self.read_time(*id).unwrap_or_default()))
+            .collect()
+    }
+
+    fn mark(&self, ops: &[Op]) -> u64 {
+        self.shared.marks.lock().of(ops.iter().filter_map(|op| op.key().map(|key| &key[..])))
     }
 
     pub(crate) fn snapshot(&self, region: RegionId, callback: KvCallback<RegionSnapshot>) {

@@ -17,6 +17,7 @@
 //! have to take all data.
 
 mod repair;
+mod size;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -55,6 +56,8 @@ pub(crate) enum Order {
     },
     /// Merge the second region into the first.
     Merge(RegionId, RegionId),
+    /// Split regions above this size from now on.
+    RegionBytes(u64),
 }
 
 #[derive(Clone)]
@@ -88,6 +91,7 @@ pub(crate) fn plan(survey: &Survey<'_>, resting: &Resting) -> Vec<Order> {
     while planner.move_region(&rows).is_some() {}
     planner.move_leaders(&rows);
     planner.merge(&rows);
+    planner.orders.extend(size::refit(survey).map(Order::RegionBytes));
     planner.orders
 }
 
@@ -341,7 +345,7 @@ impl<'a> Planner<'a> {
     }
 
     fn merge(&mut self, rows: &[&Row]) {
-        let limit = self.survey.directory.header.region_bytes;
+        let limit = size::for_merges(self.survey.directory.header);
         let mut merges = 0;
         for (left, right) in rows.iter().zip(rows.iter().skip(1)) {
             let bytes = |row: &Row| self.leader_if_free(row).map(|_| self.survey.bytes(row));

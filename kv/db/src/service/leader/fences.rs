@@ -4,6 +4,8 @@
 //! A lane asks the leader of each key for a *fence*, which only lives in that store's memory and
 //! ends by itself. The steps of transactions across regions pass, and so do requests that begin
 //! with a check, as the commits of scripts do. Fences thus never wait for locks, or for each other.
+//! Writes across regions are held back before they join a batch, so the first region's leader gets
+//! a fence for all keys.
 //!
 //! A request is [`Body::Fence`], the id of the fence, and a list with the [hash](ledger::hash) of each
 //! key, all as numbers. An empty list lowers the fence.
@@ -65,8 +67,13 @@ impl Leader {
     fn remove_fence(self: &Arc<Self>, id: FenceId) {
         let fence = self.fences.change(|all| all.remove(&id));
         for (region, request, callback) in fence.into_iter().flat_map(|fence| fence.held) {
-            self.lead(region, &request, callback);
+            self.context.forwarder.protocol().deliver(region, request, callback);
         }
+    }
+
+    /// Like [`Fences::pass`], for a [`Body::ForBatch`].
+    pub(crate) fn pass_fences(&self, body: &[u8], callback: KvCallback) -> Option<KvCallback> {
+        self.fences.pass(RegionId::FIRST, body, callback)
     }
 }
 
@@ -94,7 +101,8 @@ impl Fences {
 
     #[cold]
     fn look(&self, region: RegionId, request: &[u8], callback: KvCallback) -> Option<KvCallback> {
-        let mut ops = Ops::read(request).into_iter().flatten().flatten().peekable();
+        let ops = request.strip_prefix(&[Body::ForBatch as u8]).unwrap_or(request);
+        let mut ops = Ops::read(ops).into_iter().flatten().flatten().peekable();
         if ops.peek().is_some_and(|op| matches!(op, Op::Check { .. }) && op.meaning().is_none()) {
             return Some(callback);
         }

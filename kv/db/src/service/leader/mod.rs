@@ -205,7 +205,7 @@ impl Leader {
 
         let callback = match &step {
             Step::Lock(lock) if lock.scope == Scope::Backup => {
-                self.pinning(status.region.id, lock.home, callback)
+                self.pinning(status.region.id, lock.home.ticket(), callback)
             }
             Step::Lock(_) | Step::Split { .. } => callback,
             // The others are valid in any epoch, so the forwarder can simply send them again.

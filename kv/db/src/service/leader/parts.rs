@@ -55,7 +55,7 @@ impl Leader {
             }
         };
         match accept() {
-            Ok((version, request)) => self.read_here((region, version), request, None, callback),
+            Ok((version, request)) => self.read_here((region, version), request, false, callback),
             Err(why) => callback.answer(Err(why)),
         }
     }
@@ -65,26 +65,27 @@ impl Leader {
         self: &Arc<Self>,
         (region, version): (RegionId, u64),
         request: Request,
-        until: Option<Duration>,
+        has_waited: bool,
         callback: KvCallback,
     ) {
         let (leader, again) = (Arc::clone(self), request.clone());
         let callback = KvCallback::new(move |answer| {
-            if answer != Err(Error::Locked) {
+            // A key that is locked again may hardly ever be free, so the read needs a turn of its own.
+            if answer != Err(Error::Locked) || has_waited {
                 return callback.answer(answer);
             }
 
             // A range is rarely free under load, so it soon takes a lock of its own.
             let claim = Claim::of(again.ops.iter().map(Op::borrowed));
             let wait = leader.context.lock_wait() / if claim.is_whole { 8 } else { 1 };
-            let until = until.unwrap_or_else(|| leader.context.now() + wait);
+            let until = leader.context.now() + wait;
             leader.wait(
                 region,
                 Need::of_request(claim),
                 until,
                 callback,
                 move |leader, callback| {
-                    leader.read_here((region, version), again, Some(until), callback);
+                    leader.read_here((region, version), again, true, callback);
                 },
             );
         });

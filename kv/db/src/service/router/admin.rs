@@ -32,6 +32,7 @@ pub(crate) enum Goal {
     /// The region is planned for exactly these stores.
     Place(RegionId, Vec<StoreId>),
     RegionBytes(u64),
+    AutoRegionBytes,
     LeaderZone(Option<Zone>),
 }
 
@@ -76,11 +77,15 @@ impl Goal {
         match self {
             Goal::Split(key) => directory.find(key).map(|row| row.region.id),
             Goal::Merge { region, .. } => Some(*region),
-            Goal::Place(..) | Goal::RegionBytes(_) | Goal::LeaderZone(_) => None,
+            Goal::Place(..)
+            | Goal::RegionBytes(_)
+            | Goal::AutoRegionBytes
+            | Goal::LeaderZone(_) => None,
         }
     }
 
     fn next_move(&self, directory: &Directory, has_begun: bool) -> Result<Move, Error> {
+        let header = directory.header;
         Ok(match self {
             Goal::Split(key) => return split_move(key, directory),
             Goal::Merge { region, .. } if has_begun && live_row(directory, *region).is_err() => {
@@ -116,10 +121,14 @@ impl Goal {
                     }),
                 }
             }
-            Goal::RegionBytes(bytes) if has_begun && directory.header.region_bytes == *bytes => {
+            Goal::RegionBytes(bytes)
+                if has_begun && header.region_bytes == *bytes && !header.is_auto =>
+            {
                 Move::Done
             }
             Goal::RegionBytes(bytes) => Move::Change(Change::SetRegionBytes(*bytes)),
+            Goal::AutoRegionBytes if has_begun && header.is_auto => Move::Done,
+            Goal::AutoRegionBytes => Move::Change(Change::AutoRegionBytes),
             Goal::LeaderZone(zone) if has_begun && directory.zones.leaders == *zone => Move::Done,
             Goal::LeaderZone(zone) => Move::Change(Change::SetLeaderZone(zone.clone())),
         })

@@ -8,8 +8,9 @@ use raftstore::{Region, RegionId};
 use crate::command::meaning::Meaning;
 use crate::command::pattern;
 use crate::command::step::Skips;
-use crate::command::{Op, OpResult};
+use crate::command::{Op, OpResult, Response};
 use crate::directory::Directory;
+use crate::machine::execute::rules::Space;
 
 /// From the first key up to the second. An empty one means no limit.
 pub(crate) type KeyRange = (Bytes, Bytes);
@@ -44,15 +45,18 @@ impl Share {
 pub(crate) struct Map<'a>(pub(crate) &'a Directory);
 
 impl<'a> Map<'a> {
-    fn region_of(&self, key: &[u8]) -> &'a Region {
+    pub(crate) fn region_of(&self, key: &[u8]) -> &'a Region {
         &self.0.find(key).expect("the live rows cover all keys").region
     }
 
-    /// Returns the region of the operations, if they have no ranges and only need one.
-    pub(crate) fn only_region(&self, ops: &[Op]) -> Option<RegionId> {
-        let region = |op: &Op| (!is_spread(op)).then(|| self.region_of(key_of(op)).id);
-        let first = ops.first().map_or(Some(RegionId::FIRST), region)?;
-        ops.iter().skip(1).all(|op| region(op) == Some(first)).then_some(first)
+    /// Returns the region of each operation, unless one may concern several. Without any
+    /// operations, that is just the first region.
+    pub(crate) fn regions(&self, ops: &[Op]) -> Option<Vec<RegionId>> {
+        let region = |op: &Op| self.region_of(key_of(op)).id;
+        match ops {
+            [] => Some(vec![RegionId::FIRST]),
+            _ => (!ops.iter().any(is_spread)).then(|| ops.iter().map(region).collect()),
+        }
     }
 
     /// Returns the shares in the order of their keys. `within` restricts patterns.
@@ -79,6 +83,11 @@ impl<'a> Map<'a> {
     }
 }
 
+/// Returns the region, if all are the same.
+pub(crate) fn only_region(regions: &[RegionId]) -> Option<RegionId> {
+    regions.first().copied().filter(|first| regions.iter().all(|region| region == first))
+}
+
 /// Returns whether an operation may concern several regions.
 fn is_spread(op: &Op) -> bool {
     op.is_range() || matches!(op, Op::DeleteExpired { .. })
@@ -101,7 +110,7 @@ pub(crate) fn range_of(op: &Op) -> KeyRange {
 
 /// Returns the part of a range that lies in a region. The two must overlap, or else the range must
 /// start in the region and be empty.
-pub(crate) fn clip(start: &Bytes, end: &Bytes, region: &Region) -> KeyRange {
+fn clip(start: &Bytes, end: &Bytes, region: &Region) -> KeyRange {
     let first = start.clone().max(Bytes::copy_from_slice(&region.start_key));
     let last = match end.is_empty() || !(region.end_key.is_empty() || *end < region.end_key) {
         true => Bytes::copy_from_slice(&region.end_key),
@@ -126,21 +135,35 @@ pub(crate) fn join<'a>(
     ops: &[Op],
     shares: impl Iterator<Item = (&'a Share, &'a [OpResult])>,
 ) -> Vec<OpResult> {
-    let mut parts: Vec<Vec<OpResult>> = vec![Vec::new(); ops.len()];
+    let mut joined: Vec<Option<OpResult>> = vec![None; ops.len()];
+    let mut backwards = Vec::new();
+    let mut add = |place: usize, next: &OpResult| {
+        joined[place] = Some(match joined[place].take() {
+            Some(so_far) => append(&ops[place], so_far, next.clone()),
+            None => next.clone(),
+        });
+    };
     for (share, results) in shares {
-        for (place, result) in share.places.iter().zip(results) {
-            parts[*place as usize].push(result.clone());
+        for (&place, result) in share.places.iter().zip(results) {
+            match ops[place as usize] {
+                Op::Scan { reverse: true, .. } => backwards.push((place as usize, result)),
+                _ => add(place as usize, result),
+            }
         }
     }
+    backwards.into_iter().rev().for_each(|(place, result)| add(place, result));
 
-    let join = |(op, mut parts): (&Op, Vec<OpResult>)| {
-        if matches!(op, Op::Scan { reverse: true, .. }) {
-            parts.reverse();
-        }
-        let joined = parts.into_iter().reduce(|so_far, next| append(op, so_far, next));
-        joined.expect("each operation has a result in at least one share")
-    };
-    ops.iter().zip(parts).map(join).collect()
+    joined.into_iter().map(|it| it.expect("each operation is in at least one share")).collect()
+}
+
+/// Like [`join`], within the limit of one response.
+pub(crate) fn respond<'a>(
+    ops: &[Op],
+    shares: impl Iterator<Item = (&'a Share, &'a [OpResult])>,
+) -> Response {
+    let mut space = Space::new();
+    let results = ops.iter().zip(join(ops, shares)).map(|(op, result)| space.fit(op, result));
+    Response { results: results.collect() }
 }
 
 /// Adds the result from the next region to that of a range so far.

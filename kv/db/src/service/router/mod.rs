@@ -13,9 +13,12 @@
 //! two fifths for a read. What the first split catches on the shortcut comes back as a job.
 
 pub(crate) mod admin;
+mod batching;
 pub(crate) mod cut;
+mod driver;
 mod jobs;
 mod older;
+mod reads;
 mod relay;
 mod survey;
 pub(crate) mod transaction;
@@ -29,6 +32,7 @@ use raft::Index;
 use raftstore::forward::Call;
 use raftstore::{RegionId, StoreChange};
 
+use self::batching::Batching;
 use super::context::Context;
 use super::context::reads::Reads;
 use super::leader::Leader;
@@ -44,11 +48,22 @@ pub(crate) struct Router {
     pub(crate) leader: Arc<Leader>,
     /// The records of transactions that can be forgotten.
     finished: Mutex<BTreeMap<RegionId, Vec<Index>>>,
+    /// Those of the homes that have moved on from 0, as last heard.
+    generations: Mutex<BTreeMap<RegionId, u64>>,
+    /// Never locked while starting or answering a request, since that may call back.
+    batching: Mutex<Batching>,
 }
 
 impl Router {
     pub(crate) fn new(context: Arc<Context>, leader: Arc<Leader>) -> Router {
-        Router { context, leader, finished: Mutex::default() }
+        let batching = Mutex::new(Batching::new(&context));
+        Router {
+            context,
+            leader,
+            finished: Mutex::default(),
+            generations: Mutex::default(),
+            batching,
+        }
     }
 
     /// Executes the requests of local clients, whichever regions they need.
@@ -135,13 +150,15 @@ impl Router {
         }
     }
 
-    /// Deletes the records of finished transactions, with one entry for each region.
-    pub(crate) fn tick(&self) {
+    /// Deletes the records of finished transactions, with one entry for each region. Returns whether
+    /// any request waits for its turn.
+    pub(crate) fn tick(self: &Arc<Self>) -> bool {
         let finished = std::mem::take(&mut *self.finished.lock());
         for (region, records) in finished {
             let step = Step::Forget(records).encode();
             self.context.ask(region, step, self.context.now(), KvCallback::new(drop));
         }
+        self.tick_batches()
     }
 }
 

@@ -6,11 +6,14 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::Router;
 use super::cut::{self, KeyRange};
 use super::jobs::Job;
 use crate::command::answer::Answer;
 use crate::command::{Op, OpResult, RESPONSE_BYTES_MAX, Request, Response};
+use crate::directory::Directory;
 use crate::machine::callback::KvCallback;
 use crate::machine::execute::rules::{Space, response_bytes};
 use crate::service::context::courier::gather;
@@ -29,14 +32,35 @@ struct Survey {
 /// A range that is being read.
 struct Walk {
     op: Op,
-    /// The pieces that are left, as the regions were at the start.
-    pieces: VecDeque<KeyRange>,
+    /// What is left of its range.
+    rest: Option<KeyRange>,
     so_far: Option<OpResult>,
     /// How many pieces to read next. A scan usually ends in the first.
     width: usize,
 }
 
 impl Walk {
+    /// Takes what the next region has of the rest.
+    fn next_piece(&mut self, directory: &Directory) -> Option<KeyRange> {
+        let (start, end) = self.rest.take()?;
+        let is_reverse = matches!(self.op, Op::Scan { reverse: true, .. });
+        let bound = match is_reverse {
+            true => directory.last_before(&end).map(|row| &row.region.start_key),
+            false => directory.find(&start).map(|row| &row.region.end_key),
+        };
+        let Some(bound) =
+            bound.filter(|bound| start < **bound && (end.is_empty() || **bound < end))
+        else {
+            return Some((start, end));
+        };
+
+        let bound = Bytes::copy_from_slice(bound);
+        let (left, right) = ((start, bound.clone()), (bound, end));
+        let (piece, rest) = if is_reverse { (right, left) } else { (left, right) };
+        self.rest = Some(rest);
+        Some(piece)
+    }
+
     fn add(&mut self, (start, end): &KeyRange, mut result: OpResult) {
         // After a merge, a pattern also finds the keys of other pieces.
         if let OpResult::Pairs { pairs, .. } = &mut result {
@@ -51,7 +75,7 @@ impl Walk {
     /// Returns the result once no other piece can change it.
     fn take_result(&mut self) -> Option<OpResult> {
         self.so_far.take_if(|result| {
-            self.pieces.is_empty()
+            self.rest.is_none()
                 || matches!(result, OpResult::Failed(_) | OpResult::Pairs { more: true, .. })
                 || response_bytes(result) > RESPONSE_BYTES_MAX
         })
@@ -70,20 +94,9 @@ impl Router {
 
     fn survey_next(self: &Arc<Self>, mut survey: Survey) {
         if let Some(op) = survey.ops.pop_front_if(|op| op.is_range()) {
-            let (start, end) = cut::range_of(&op);
-            let directory = self.context.shared.directory.read();
-            let rows = directory.overlapping(&start, &end);
-            let mut pieces: Vec<_> = rows.map(|row| cut::clip(&start, &end, &row.region)).collect();
-            drop(directory);
-
-            if pieces.is_empty() {
-                pieces.push((start, end));
-            }
-            if matches!(op, Op::Scan { reverse: true, .. }) {
-                pieces.reverse();
-            }
             let width = if matches!(op, Op::Count { .. }) { COUNTS_MAX } else { 1 };
-            return self.walk(survey, Walk { op, pieces: pieces.into(), so_far: None, width });
+            return self
+                .walk(survey, Walk { rest: Some(cut::range_of(&op)), op, so_far: None, width });
         }
 
         let ops: Vec<Op> =
@@ -105,8 +118,10 @@ impl Router {
     }
 
     fn walk(self: &Arc<Self>, mut survey: Survey, mut walk: Walk) {
+        let directory = self.context.shared.directory.read();
         let pieces: Vec<KeyRange> =
-            walk.pieces.drain(..walk.width.min(walk.pieces.len())).collect();
+            (0..walk.width).map_while(|_| walk.next_piece(&directory)).collect();
+        drop(directory);
         walk.width = walk.width.max(SCANS_MAX.min(2 * walk.width));
 
         let (router, op, asked) = (Arc::clone(self), walk.op.clone(), pieces.clone());

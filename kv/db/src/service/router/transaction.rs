@@ -1,41 +1,47 @@
 //! Coordinates a request that spans regions, as a step function. It saves nothing.
 //!
 //! This is a two-phase commit with the locks in the replicated state. Every request names its keys
-//! in advance, so it needs no versions of values. The *home* is the region of the smallest key.
+//! in advance, so it needs no versions of values. The *home* is the region of the smallest key, or
+//! in a batch, that of its first request.
 //!
 //! | step | where | effect |
 //! |---|---|---|
-//! | `Lock` | home | Checks the session, locks, and returns what the share would return. Its ticket is the transaction's id. |
-//! | `Lock` | all others | The same, in parallel. |
+//! | `Lock` | all, in parallel | Locks, and returns what the share would return. The home also checks the session. |
 //! | `Try` | all | Only if a failed check cancels operations that later results may depend on. |
 //! | `Commit` | home | If its lock is still there: executes its share, and keeps a *record* of the verdicts. **The client is answered.** |
 //! | `Finish` | all others | Executes the share, and unlocks. |
 //! | `Forget` | home | Deletes the record, once every `Finish` is applied. |
 //!
-//! **If the coordinator dies**, the leader of a region with an old lock sends `Resolve` to the home.
-//! That removes the home's lock, so that a late `Commit` fails. The verdict is to commit only if a
-//! record names the very ticket. Clocks thus decide when a lock is resolved, but never how. The
-//! coordinator itself only discards locks before it sends `Commit`, or once that has certainly
-//! failed.
+//! **If the coordinator dies**, the leader of a region with an old lock asks the home to resolve it.
+//! The verdict is to commit only if a record names the very ticket. Otherwise, the home must rule
+//! out a late `Commit`, although its own lock may have yet to arrive. So each lock names the home's
+//! *generation*, the home moves on to the next one, and `Commit` needs the current one. Clocks thus
+//! decide when a lock is resolved, but never how. The coordinator itself only discards locks before
+//! it sends `Commit`, or once that has certainly failed.
+//!
+//! **The home goes first** if whole regions are locked, or if some stores know no generations. The
+//! other locks then name its ticket, and resolving one removes the home's lock.
 //!
 //! **Deadlocks.** Parallel locks on keys never wait. After a conflict, the coordinator releases the
-//! locks beyond it, and takes the rest in the order of their keys, now waiting. Locks on whole
+//! locks beyond it, waits for that one lock, and then asks for the rest again. Locks on whole
 //! regions do wait in parallel, but no lock waits for one of those while it holds another.
 //!
 //! **Splits.** If a region refuses its share as outdated, the other locks are kept while the request
 //! is cut again. They hold back further splits, which could otherwise outrun a wide request for good.
 
+mod walk;
+
 use bytes::Bytes;
 use raft::Index;
 use raftstore::{Refusal, RegionId};
 
+use self::walk::walk;
 use super::cut::{self, Map, Share};
 use crate::command::answer::{Answer, Error};
 use crate::command::remedy::Remedy;
 use crate::command::results::Locked;
-use crate::command::step::{Commit, Lock, OnConflict, Scope, Skips, Step, Ticket};
-use crate::command::{Op, OpError, OpResult, Request, Response};
-use crate::machine::execute::rules::{CANCELLED, Cancelled, Space};
+use crate::command::step::{Commit, Home, Lock, OnConflict, Scope, Skips, Step, Ticket};
+use crate::command::{Op, OpResult, Request, Response};
 use crate::machine::sessions::RESPONSE_BYTES_KEPT;
 
 /// How often a transaction waits for the directory, before it lets its locks go.
@@ -93,7 +99,12 @@ pub(crate) struct Transaction {
     held: Vec<Option<Held>>,
     /// The operations that the held results have skipped.
     skips: Skips,
-    is_ordered: bool,
+    /// The position of the home's share.
+    home: usize,
+    /// The home's generation as far as it is known, or `None` if the home goes first.
+    generation: Option<u64>,
+    /// The last locks have met another one.
+    has_conflict: bool,
     cuts_left: u32,
     phase: Phase,
     releases: Vec<Release>,
@@ -108,7 +119,9 @@ impl Transaction {
             held: shares.iter().map(|_| None).collect(),
             shares,
             skips: Skips::default(),
-            is_ordered: false,
+            home: 0,
+            generation: None,
+            has_conflict: false,
             cuts_left: 0,
             phase: Phase::Locking(Vec::new(), OnConflict::Wait),
             releases: Vec::new(),
@@ -120,13 +133,27 @@ impl Transaction {
         Transaction { cuts_left: CUTS_MAX, ..self }
     }
 
+    /// Takes all locks at once. The request must have no range.
+    pub(crate) fn at_once(self, home: RegionId, generation: u64) -> Transaction {
+        let home = self.regions().position(|region| region == home).expect("the home has a share");
+        Transaction { home, generation: Some(generation), ..self }
+    }
+
+    /// Returns the home and the last that it has said about its generation.
+    pub(crate) fn generation(&self) -> Option<(RegionId, u64)> {
+        Some((self.shares[self.home].region, self.generation?))
+    }
+
     /// Replaces the shares, and keeps the locks of those that stay the same. The others' locks name
     /// the home's, so they go with it.
     pub(crate) fn cut_again(&mut self, map: &Map<'_>) {
         let shares = map.cut(&self.request.ops, None);
-        if shares.first() != self.shares.first() {
+        let home = shares.iter().position(|share| *share == self.shares[self.home]);
+        if home.is_none() {
             self.release_from(0);
+            self.generation = self.generation.and(Some(0));
         }
+        self.home = home.unwrap_or(0);
 
         let mut held: Vec<Option<Held>> = shares.iter().map(|_| None).collect();
         for (share, lock) in self.shares.iter().zip(&mut self.held) {
@@ -140,11 +167,21 @@ impl Transaction {
 
     /// Returns the ticket at the home, for as long as that lock is held or committed.
     pub(crate) fn id(&self) -> Option<Ticket> {
-        self.ticket(0)
+        self.ticket(self.home)
     }
 
     pub(crate) fn regions(&self) -> impl Iterator<Item = RegionId> {
         self.shares.iter().map(|share| share.region)
+    }
+
+    /// Returns whether it has asked for the commit, and can thus no longer abort at will.
+    pub(crate) fn is_committing(&self) -> bool {
+        matches!(self.phase, Phase::Committing(_))
+    }
+
+    /// Returns whether it will hold up all requests to its regions.
+    pub(crate) fn locks_regions(&self) -> bool {
+        self.scope(0) != Scope::Keys
     }
 
     /// Returns the locks that are no longer needed.
@@ -174,6 +211,11 @@ impl Transaction {
         Some(Ticket { region: self.shares[at].region, index: held.index })
     }
 
+    /// Returns the positions of all shares but the home's.
+    fn others(&self) -> impl Iterator<Item = usize> {
+        (0..self.shares.len()).filter(|at| *at != self.home)
+    }
+
     fn release_from(&mut self, first: usize) {
         for at in first..self.shares.len() {
             self.releases.extend(self.ticket(at).map(|ticket| (ticket, None)));
@@ -183,8 +225,12 @@ impl Transaction {
 
     fn abort(&mut self, why: Error) -> Next {
         self.release_from(0);
-        // A lock whose outcome is unknown will be resolved as aborted.
-        Next::Aborted(if matches!(why, Error::Unknown(_)) { Refusal::Timeout.into() } else { why })
+        Next::Aborted(match why {
+            Error::Refused(Refusal::Timeout) if self.has_conflict => Error::Locked,
+            // A lock whose outcome is unknown will be resolved as aborted.
+            Error::Unknown(_) => Refusal::Timeout.into(),
+            why => why,
+        })
     }
 
     fn scope(&self, at: usize) -> Scope {
@@ -202,12 +248,12 @@ impl Transaction {
         on_conflict: OnConflict,
         answers: Vec<Answer>,
     ) -> Result<Next, Error> {
-        let mut conflict = None;
-        let mut failure = None;
-        let mut is_outdated = false;
+        let (mut conflict, mut failure, mut moved, mut executed) = (None, None, None, None);
+        let generation = self.generation;
         for (&at, answer) in asked.iter().zip(answers) {
             match answer.and_then(read_locked) {
-                Ok(Locked::Executed(results)) => return Ok(Next::Done(Ok(self.repeat(results)))),
+                Ok(Locked::Executed(results)) => executed = Some(results),
+                Ok(Locked::Outdated(current)) => self.generation = Some(current),
                 Ok(Locked::Held(_, results)) if results.len() < self.shares[at].ops.len() => {
                     failure = Some(mismatch());
                 }
@@ -215,18 +261,26 @@ impl Transaction {
                 Err(Error::Locked) if on_conflict == OnConflict::Fail => {
                     conflict = conflict.or(Some(at));
                 }
-                Err(why) if self.may_cut_again(&why) => is_outdated = true,
+                Err(why) if has_moved(&why) => moved = Some(why),
                 Err(why) => failure = failure.or(Some(why)),
             }
         }
+
+        if let Some(results) = executed {
+            self.release_from(0);
+            return Ok(Next::Done(Ok(self.repeat(results))));
+        }
         failure.map_or(Ok(()), Err)?;
 
-        if let Some(at) = conflict {
+        if self.generation != generation {
+            self.release_from(0);
+        } else if let Some(at) = conflict {
             self.release_from(at);
-            self.is_ordered = true;
         }
-        if is_outdated {
-            self.cuts_left -= 1;
+        self.has_conflict = conflict.is_some();
+
+        if let Some(why) = moved {
+            self.cuts_left = self.id().and(self.cuts_left.checked_sub(1)).ok_or(why)?;
             self.phase = Phase::Locking(Vec::new(), on_conflict);
             return Ok(Next::Cut);
         }
@@ -235,36 +289,38 @@ impl Transaction {
         if missing.is_empty() { Ok(self.conclude()) } else { self.lock(missing) }
     }
 
-    fn may_cut_again(&self, why: &Error) -> bool {
-        let is_gone = matches!(why, Error::Refused(Refusal::RegionNotFound(_)));
-        let has_changed = is_gone || (Remedy::of(why) == Remedy::Reroute && *why != Error::Locked);
-        has_changed && self.cuts_left > 0 && self.id().is_some()
-    }
-
     fn lock(&mut self, mut missing: Vec<usize>) -> Result<Next, Error> {
-        let home = self.id();
-        if home.is_none() || self.is_ordered {
+        let is_in_turn = self.has_conflict || (self.generation.is_none() && self.id().is_none());
+        if is_in_turn {
             missing.truncate(1);
         }
         let scope = self.scope(missing[0]);
-        let on_conflict = match home {
-            None => OnConflict::Wait,
-            Some(_) if scope == Scope::Keys && !self.is_ordered && self.shares.len() > 2 => {
-                OnConflict::Fail
-            }
-            Some(_) => OnConflict::WaitForKeys,
+        let on_conflict = match missing[..] {
+            [0] if is_in_turn => OnConflict::Wait,
+            [at] if is_in_turn || at + 1 == self.shares.len() => OnConflict::WaitForKeys,
+            _ if scope == Scope::Keys => OnConflict::Fail,
+            _ => OnConflict::WaitForKeys,
         };
 
         let mut steps = Vec::with_capacity(missing.len());
-        for Share { region, version, ops, .. } in missing.iter().map(|at| &self.shares[*at]) {
-            let session = self.request.session.filter(|_| home.is_none());
-            let share = Request { session, ..Request::new(ops.clone()) }.encode();
-            let share = &share?;
-            let lock = Lock { time: 0, home, version: *version, scope, on_conflict, share };
-            steps.push((*region, Step::Lock(lock).encode()));
+        for &at in &missing {
+            let Share { region, version, ref ops, .. } = self.shares[at];
+            let session = self.request.session.filter(|_| at == self.home);
+            let share = &Request { session, ..Request::new(ops.clone()) }.encode()?;
+            let lock =
+                Lock { time: 0, home: self.home_for(at), version, scope, on_conflict, share };
+            steps.push((region, Step::Lock(lock).encode()));
         }
         self.phase = Phase::Locking(missing, on_conflict);
         Ok(Next::Ask(steps))
+    }
+
+    fn home_for(&self, at: usize) -> Home {
+        match self.generation() {
+            Some((_, generation)) if at == self.home => Home::Here { generation },
+            Some((region, generation)) => Home::In { region, generation },
+            None => self.id().map_or(Home::First, Home::Locked),
+        }
     }
 
     /// Returns the response that the session has kept.
@@ -294,7 +350,10 @@ impl Transaction {
     /// Commits if the results are final, and otherwise tries the shares again.
     fn conclude(&mut self) -> Next {
         let results = match self.purpose {
-            Purpose::Request => self.walk(),
+            Purpose::Request => {
+                let joined = cut::join(&self.request.ops, self.shares.iter().zip(self.results()));
+                walk(&self.request, joined, &mut self.skips)
+            }
             Purpose::Merge => Some(Vec::new()),
             Purpose::AutomaticMerge => {
                 (self.purpose, self.phase) = (Purpose::Merge, Phase::Consenting);
@@ -312,49 +371,6 @@ impl Transaction {
         Next::Ask(self.shares.iter().zip(self.held.iter().flatten()).map(try_again).collect())
     }
 
-    /// Goes through the results in order as a single region would, and updates the skips. Returns
-    /// `None` if a result may depend on an operation that wasn't skipped, but should have been.
-    ///
-    /// If the request fails as a whole, there is just one result.
-    fn walk(&mut self) -> Option<Vec<OpResult>> {
-        const FULL: OpResult = OpResult::Failed(OpError::ResponseTooLarge);
-        let Request { ops, partial, session, .. } = &self.request;
-        let partial = *partial && session.is_none();
-        let joined = cut::join(ops, self.shares.iter().zip(self.results()));
-        let must_be_whole = !partial && !ops.iter().all(Op::is_read_only);
-
-        let tried = std::mem::take(&mut self.skips);
-        let mut results = Vec::with_capacity(ops.len());
-        let mut space = Space::new();
-        let mut cancelled = Cancelled::default();
-        let mut is_outdated = false;
-        for ((op, result), at) in ops.iter().zip(joined).zip(0..) {
-            if cancelled.skips_next() {
-                is_outdated |= !tried.contains(at);
-                self.skips.push(at);
-                results.push(CANCELLED);
-                continue;
-            }
-            if is_outdated {
-                return None;
-            }
-
-            let result = space.fit(op, result);
-            if must_be_whole && result.exceeded().is_some() {
-                self.skips = Skips(std::iter::once(0..ops.len() as u32).collect());
-                return Some(vec![result]);
-            }
-            if partial && result == FULL {
-                (at..ops.len() as u32).for_each(|at| self.skips.push(at));
-                results.resize(ops.len(), FULL);
-                break;
-            }
-            cancelled.note(op, &result);
-            results.push(result);
-        }
-        Some(results)
-    }
-
     /// Returns the verdict for a share other than the home's, unless it has nothing to execute.
     fn verdict(&self, at: usize) -> Option<Skips> {
         let share = &self.shares[at];
@@ -367,7 +383,7 @@ impl Transaction {
 
     fn commit(&mut self, results: Vec<OpResult>) -> Next {
         let home = self.id().expect("all locks are held");
-        let others = (1..self.shares.len()).filter_map(|at| self.ticket(at).zip(self.verdict(at)));
+        let others = self.others().filter_map(|at| self.ticket(at).zip(self.verdict(at)));
         let response = Response { results };
         let kept = self.request.session.map(|_| response.encode());
         let merged = (self.purpose == Purpose::Merge).then(|| concatenated(self.results()));
@@ -375,7 +391,7 @@ impl Transaction {
         let commit = Commit {
             time: 0,
             lock: home.index,
-            skips: self.shares[0].skips(&self.skips),
+            skips: self.shares[self.home].skips(&self.skips),
             others: others.collect(),
             response: kept.as_deref().filter(|bytes| bytes.len() <= RESPONSE_BYTES_KEPT),
             merged: merged.as_deref(),
@@ -395,15 +411,20 @@ impl Transaction {
             Err(why) => return Err(why),
         }
 
-        let others = 1..self.shares.len();
         let releases: Vec<_> =
-            others.filter_map(|at| Some((self.ticket(at)?, self.verdict(at)))).collect();
+            self.others().filter_map(|at| Some((self.ticket(at)?, self.verdict(at)))).collect();
         self.releases.extend(releases);
         Ok(Next::Done(Ok(match self.purpose {
             Purpose::Request => self.repeat(response.results),
             _ => response,
         })))
     }
+}
+
+/// Returns whether a region has split or merged since the request was cut.
+fn has_moved(why: &Error) -> bool {
+    matches!(why, Error::Refused(Refusal::RegionNotFound(_)))
+        || (Remedy::of(why) == Remedy::Reroute && *why != Error::Locked)
 }
 
 fn read_locked(response: Response) -> Result<Locked, Error> {

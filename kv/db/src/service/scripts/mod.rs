@@ -410,7 +410,15 @@ impl Scripts {
         for key in keys {
             hashes.entry(self.region_of_key(key)).or_default().push(ledger::hash(key));
         }
-        let ids = hashes.keys().map(|region| (*region, number)).collect();
+        let mut ids: Vec<FenceId> = hashes.keys().map(|region| (*region, number)).collect();
+
+        // This one is for the batcher. Scripts must not depend on the first region, so it isn't awaited.
+        if self.context.shared.has_directory() {
+            let all: Vec<u32> = hashes.values().flatten().copied().collect();
+            let fence = fences::encode(!number, &all);
+            self.context.ask(RegionId::FIRST, fence, self.context.now(), KvCallback::new(drop));
+            ids.push((RegionId::FIRST, !number));
+        }
         let requests = hashes.iter().map(|(region, keys)| (*region, fences::encode(number, keys)));
 
         // Lowering the old ones first would let their writes slip through.

@@ -191,21 +191,20 @@ impl Candidates {
             let Some(saved) = SavedLock::of(&replica.data, index) else { continue };
             let lock = saved.lock();
             let ticket = Ticket { region: region.id, index };
-            let id = lock.home.unwrap_or(ticket);
-            let home = self.newest.get(&id.region);
+            let home_id = lock.home.region().unwrap_or(region.id);
+            let home = self.newest.get(&home_id);
 
-            let verdicts =
-                home.map(|home| ledger::record(&home.data, id.index)).unwrap_or_default();
-            if let Some((_, skips)) = verdicts.iter().find(|(it, _)| *it == ticket) {
+            if let Some(skips) = &home.and_then(|home| ledger::verdict(&home.data, ticket)) {
                 engine.write(region.id, *applied, |to| {
                     execute::locked_writes(&lock, skips, region, to);
                 });
                 continue;
             }
 
+            let record = |(home, id): (&Replica, Ticket)| ledger::record(&home.data, id.index);
             // A region is only merged while it has no records.
-            let is_aborted = directory.is_gone(id.region)
-                || !verdicts.is_empty()
+            let is_aborted = directory.is_gone(home_id)
+                || home.zip(lock.home.ticket()).is_some_and(|it| !record(it).is_empty())
                 || home.is_some_and(|home| self.loss(home, directory).is_none());
             let writes =
                 lock.ops().filter(|op| !op.is_read_only() && !matches!(op, Op::Check { .. }));

@@ -11,6 +11,7 @@ use crate::service::context::beat::{Beat, Lead, StoreReport, Vitals};
 use crate::service::context::census::Census;
 use crate::service::coordinator::stores::{MOVES_MAX, NoRoom, SMALL_MOVES_MAX, Shortage};
 
+mod size;
 mod trouble;
 mod zones;
 
@@ -119,6 +120,7 @@ impl Cluster {
                 Order::Place { region, plan, stores } => {
                     self.book.must(&Change::Place { region, plan, stores, is_by_hand: false });
                 }
+                Order::RegionBytes(bytes) => _ = self.book.must(&Change::FitRegionBytes(bytes)),
                 Order::Transfer { region, to } => self.lead(region).0 = to,
                 Order::MoveVote { from, to } => {
                     let [from, to] =

@@ -1,5 +1,5 @@
 use super::*;
-use crate::command::step::{Lock, Scope};
+use crate::command::step::{Home, Lock, Scope};
 use crate::command::{Op, Request};
 use crate::machine::tests::rig::Rig;
 
@@ -35,7 +35,8 @@ fn request(op: Op) -> Need {
 
 fn lock(key: &'static str, on_conflict: OnConflict) -> Need {
     let share = &Request::from(Op::get(key)).encode().unwrap();
-    let lock = Lock { time: 0, home: None, version: 1, scope: Scope::Keys, on_conflict, share };
+    let lock =
+        Lock { time: 0, home: Home::First, version: 1, scope: Scope::Keys, on_conflict, share };
     Need::of(&Step::Lock(lock).encode()).unwrap()
 }
 

@@ -109,14 +109,26 @@ impl Model {
     fn begin(&mut self, request: &Request, running: &mut Option<Running>) -> Option<Answer> {
         let directory = self.many.directory();
         let map = Map(&directory);
-        let only = if directory.has_begun() { map.only_region(&request.ops) } else { Some(FIRST) };
+        let regions = directory.has_begun().then(|| map.regions(&request.ops)).flatten();
+        let only = if directory.has_begun() {
+            regions.as_deref().and_then(cut::only_region)
+        } else {
+            Some(FIRST)
+        };
         if let Some(region) = only {
             let answer = self.many.run(region, request.clone());
             return Some(self.after(region, answer));
         }
 
         let shares = map.cut(&request.ops, None);
-        *running = Some(Running::new(request.clone(), Purpose::Request, shares));
+        // Only a session needs a certain home.
+        let homes = if request.session.is_some() { 1 } else { shares.len() };
+        let home = shares[self.rng.usize(..homes)].region;
+        let mut new = Running::new(request.clone(), Purpose::Request, shares);
+        if regions.is_some() && self.rng.u8(..4) > 0 {
+            new.transaction = new.transaction.at_once(home, 0);
+        }
+        *running = Some(new);
         None
     }
 
@@ -135,6 +147,9 @@ impl Model {
         }
 
         let next = transaction.step(std::mem::take(answers), self.rng.u8(..50) == 0);
+        if transaction.has_conflict {
+            self.note("ordered");
+        }
         let releases = transaction.take_releases();
         match self.rng.u8(..5) {
             0 if !releases.is_empty() => self.note("lost release"),
@@ -150,7 +165,11 @@ impl Model {
                 asked.clear();
             }
             Next::Done(answer) => {
-                self.note(if transaction.is_ordered { "ordered" } else { "parallel" });
+                self.note(match transaction.generation {
+                    None => "home first",
+                    Some(0) => "parallel",
+                    Some(_) => "later generation",
+                });
                 return Some(answer);
             }
             Next::Aborted(why) => return Some(Err(why)),
@@ -285,7 +304,7 @@ fn many_regions_answer_like_one() {
     }
 
     let ways = ["parallel", "ordered", "try", "merge", "failed merge", "stale cut", "cut again"];
-    for what in ways.into_iter().chain(["lost release"]) {
+    for what in ways.into_iter().chain(["lost release", "home first", "later generation"]) {
         assert!(seen.get(what).is_some_and(|count| *count >= 10), "{what} is too rare: {seen:?}");
     }
 }
@@ -386,4 +405,31 @@ fn an_unknown_or_invalid_answer_to_a_lock_aborts() {
         assert_eq!(transaction.step(vec![answer], false), Next::Aborted(why));
         assert_eq!(transaction.take_releases(), [(home, None)]);
     }
+}
+
+/// Runs a request with all locks at once, and returns how many commits it has waited for.
+fn commits_in_a_row(rig: &mut Rig, ops: Vec<Op>) -> usize {
+    let shares = Map(&rig.directory()).cut(&ops, None);
+    let home = shares[0].region;
+    let mut transaction =
+        Transaction::new(Request::new(ops), Purpose::Request, shares).at_once(home, 0);
+
+    let (mut answers, mut commits) = (Vec::new(), 0);
+    while let Next::Ask(steps) = transaction.step(answers, false) {
+        answers = steps.iter().map(|(region, body)| rig.apply(*region, body)).collect();
+        commits += 1;
+    }
+    rig.settle();
+    commits
+}
+
+#[test]
+fn a_transaction_takes_two_commits_and_one_more_for_all_failed_checks() {
+    let (mut rig, ..) = Rig::halves();
+    assert_eq!(commits_in_a_row(&mut rig, vec![Op::add("a", 1), Op::add("x", 1)]), 2);
+
+    let check = Op::Check { key: "a".into(), value: Some("1".into()), expires: -1, dependent: 2 };
+    let rivals = vec![[check, Op::add("a", 1), Op::add("x", 1)]; 20];
+    assert_eq!(commits_in_a_row(&mut rig, rivals.concat()), 3);
+    assert_eq!(rig.text(), "a=2 x=2");
 }

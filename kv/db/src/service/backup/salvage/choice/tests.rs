@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::command::admin::WallOffset;
-use crate::command::step::{Lock, OnConflict, Scope, Skips};
+use crate::command::step::{Home, Lock, OnConflict, Scope, Skips};
 use crate::command::{Cf, Request};
 use crate::engine::WriteBatch;
 use crate::engine::rows::ledger::Claim;
@@ -142,10 +142,14 @@ const HOME: Ticket = Ticket { region: RegionId(2), index: 4 };
 const OTHER: Ticket = Ticket { region: RegionId(3), index: 5 };
 
 fn locked() -> Replica {
+    locked_for(Home::Locked(HOME))
+}
+
+fn locked_for(home: Home) -> Replica {
     let share =
         &Request::new(vec![Op::put("n", "written"), Op::put("z", "skipped")]).encode().unwrap();
     let (scope, on_conflict) = (Scope::Keys, OnConflict::Fail);
-    let lock = Lock { time: 0, home: Some(HOME), version: 3, scope, on_conflict, share };
+    let lock = Lock { time: 0, home, version: 3, scope, on_conflict, share };
     changed(right((2, OTHER.index), "v"), |batch| {
         ledger::add_lock(batch, OTHER.index, &lock, &Claim::of_lock(&lock));
     })
@@ -160,13 +164,15 @@ fn committed(ticket: Ticket) -> Replica {
 #[test]
 fn a_lock_is_only_executed_if_a_record_names_it() {
     let earlier = Ticket { index: OTHER.index - 1, ..OTHER };
-    for (home, expected) in [
-        (committed(OTHER), "a=v n=written z=v"),
-        (committed(earlier), "a=v n=v z=v"),
-        (left((2, 6), "v"), "a=v n=v z=v"),
-    ] {
-        let salvaged = choose([vec![home], vec![locked()]]);
-        assert_eq!((pairs(&salvaged), salvaged.doubts), (expected.into(), vec![]));
+    for named in [Home::Locked(HOME), Home::In { region: HOME.region, generation: 0 }] {
+        for (home, expected) in [
+            (committed(OTHER), "a=v n=written z=v"),
+            (committed(earlier), "a=v n=v z=v"),
+            (left((2, 6), "v"), "a=v n=v z=v"),
+        ] {
+            let salvaged = choose([vec![home], vec![locked_for(named)]]);
+            assert_eq!((pairs(&salvaged), salvaged.doubts), (expected.into(), vec![]));
+        }
     }
 }
 

@@ -1,0 +1,67 @@
+//! Starts some stores of a split cluster with an earlier version, and upgrades them one at a time.
+//!
+//! They run today's code, but the cluster has to keep to their version. `cluster::services` checks
+//! that it does.
+
+use raftstore::{StoreId, VERSION};
+
+use super::faults::ChaosPlan;
+use super::{ChaosRun, REGION_SEEDS};
+use crate::cluster::{ClusterBackend as _, StopMode};
+
+/// That of the first release with regions.
+const OLDEST: u32 = 6;
+
+/// The first one that serves during ordinary trouble.
+const OLDEST_IN_TROUBLE: u32 = 7;
+
+pub(super) struct Upgrade {
+    /// The version at which the cluster begins.
+    pub(super) from: u32,
+    older: Vec<StoreId>,
+    /// The chance of the next step, after each fault or change. Some upgrades never end.
+    percent: u8,
+    rng: fastrand::Rng,
+}
+
+impl Upgrade {
+    /// A quarter of the seeds with regions have older stores.
+    pub(super) fn draw(plan: &ChaosPlan) -> Upgrade {
+        let mut rng = fastrand::Rng::with_seed(plan.seed.rotate_left(12));
+        if plan.seed < REGION_SEEDS || rng.u8(..4) > 0 {
+            return Upgrade { from: VERSION, older: Vec::new(), percent: 0, rng };
+        }
+
+        let oldest = if plan.faults.trouble.is_some() { OLDEST_IN_TROUBLE } else { OLDEST };
+        let count = rng.usize(1..=3);
+        let older = rng.choose_multiple((1..=plan.options.stores).map(StoreId), count);
+        Upgrade { from: rng.u32(oldest..VERSION), older, percent: rng.u8(..50), rng }
+    }
+}
+
+impl ChaosRun {
+    pub(super) fn begin_older(&mut self) -> Result<(), String> {
+        let version = self.upgrade.from;
+        for store in self.upgrade.older.clone() {
+            self.sim()?.world_mut().set_version(store, version);
+        }
+        Ok(())
+    }
+
+    /// Sometimes upgrades the next store. With ordinary trouble, a restart would count as a fault
+    /// and excuse errors, so the store keeps running.
+    pub(super) fn upgrade_next(&mut self) -> Result<(), String> {
+        let Upgrade { older, percent, rng, .. } = &mut self.upgrade;
+        let Some(store) = older.pop_if(|_| rng.u8(..100) < *percent) else { return Ok(()) };
+        self.chaos.count("store upgraded", self.cluster.now());
+
+        let must_restart = self.plan.faults.trouble.is_none();
+        let sim = self.sim()?;
+        sim.world_mut().set_version(store, VERSION);
+        if must_restart && sim.is_running(store) {
+            sim.stop(store, StopMode::Kill);
+            sim.start(store);
+        }
+        Ok(())
+    }
+}

@@ -103,7 +103,8 @@ pub(crate) fn run_recorded(
         Box::new(FailedSeed { seed, cuts: cuts.clone(), what, script, recent })
     };
     let profiles = plan.faults.trouble.as_ref().map(|trouble| trouble.stores.clone());
-    let sim = SimCluster::with_profiles(plan.options.clone(), profiles.unwrap_or_default());
+    let older = Upgrade::draw(&plan).versions();
+    let sim = SimCluster::with_profiles(plan.options.clone(), profiles.unwrap_or_default(), &older);
     let sim = sim.map_err(|failure| found(failure.to_string(), Vec::new(), String::new()))?;
     let mut cluster = Cluster::over(Box::new(sim));
     // A run judges its own histories, and reports a violation instead of panicking.
@@ -192,7 +193,6 @@ impl ChaosRun {
     }
 
     fn whole(&mut self) -> Result<(), String> {
-        self.begin_older()?;
         if let Some(plan) = self.plan.faults.trouble.clone() {
             TroubleRun::new(self, plan).whole()?;
         } else {

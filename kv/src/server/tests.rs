@@ -468,6 +468,14 @@ fn the_server_answers_when_the_store_does_not() {
 }
 
 #[test]
+fn the_time_in_a_queue_of_the_store_does_not_count() {
+    let server =
+        Running::with(RedisOptions { answer_timeout: Duration::ZERO, ..RedisOptions::default() });
+    *server.memory.queueing_delay.lock() = Duration::from_secs(3600);
+    server.client().ask("SET k v", "+OK");
+}
+
+#[test]
 fn one_client_too_many_gets_an_error() {
     let server = Running::with(RedisOptions { clients_max: 2, ..RedisOptions::default() });
     let mut first = server.client();

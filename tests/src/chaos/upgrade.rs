@@ -3,6 +3,8 @@
 //! They run today's code, but the cluster has to keep to their version. `cluster::services` checks
 //! that it does.
 
+use std::collections::BTreeMap;
+
 use raftstore::{StoreId, VERSION};
 
 use super::faults::ChaosPlan;
@@ -37,17 +39,13 @@ impl Upgrade {
         let older = rng.choose_multiple((1..=plan.options.stores).map(StoreId), count);
         Upgrade { from: rng.u32(oldest..VERSION), older, percent: rng.u8(..50), rng }
     }
+
+    pub(super) fn versions(&self) -> BTreeMap<StoreId, u32> {
+        self.older.iter().map(|store| (*store, self.from)).collect()
+    }
 }
 
 impl ChaosRun {
-    pub(super) fn begin_older(&mut self) -> Result<(), String> {
-        let version = self.upgrade.from;
-        for store in self.upgrade.older.clone() {
-            self.sim()?.world_mut().set_version(store, version);
-        }
-        Ok(())
-    }
-
     /// Sometimes upgrades the next store. With ordinary trouble, a restart would count as a fault
     /// and excuse errors, so the store keeps running.
     pub(super) fn upgrade_next(&mut self) -> Result<(), String> {

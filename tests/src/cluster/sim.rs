@@ -84,15 +84,16 @@ pub struct SimCluster {
 
 impl SimCluster {
     pub fn new(options: SimOptions) -> Result<SimCluster, SimFailure> {
-        SimCluster::with_profiles(options, BTreeMap::new())
+        SimCluster::with_profiles(options, BTreeMap::new(), &BTreeMap::new())
     }
 
-    /// Creates stores that differ in their memory or their zones.
+    /// Creates stores that differ in their memory, their zones or their versions.
     pub(crate) fn with_profiles(
         options: SimOptions,
         profiles: BTreeMap<StoreId, StoreProfile>,
+        older: &BTreeMap<StoreId, u32>,
     ) -> Result<SimCluster, SimFailure> {
-        let mut cluster = SimCluster::without_services(options)?;
+        let mut cluster = SimCluster::bare(options, older)?;
         *cluster.services.profiles.lock() = profiles;
         let services = Arc::clone(&cluster.services);
         cluster.world.serve_with(move |host, machine, seed| services.start(host, machine, seed));
@@ -102,13 +103,17 @@ impl SimCluster {
     /// Creates stores that only run Raft and the state machine, so that their logs hold nothing but
     /// what is submitted.
     pub(crate) fn without_services(options: SimOptions) -> Result<SimCluster, SimFailure> {
+        SimCluster::bare(options, &BTreeMap::new())
+    }
+
+    fn bare(options: SimOptions, older: &BTreeMap<StoreId, u32>) -> Result<SimCluster, SimFailure> {
         let checkpoints = CheckpointOptions {
             log_bytes_min: options.checkpoint_bytes,
             log_percent_of_state: 0,
             background: Background::Inline,
         };
         let services = Arc::new(KvServices::new(&options));
-        let world = SimWorld::new(options, KvSubject { checkpoints })?;
+        let world = SimWorld::with_older(options, KvSubject { checkpoints }, older)?;
         Ok(SimCluster { world, failure: None, services })
     }
 

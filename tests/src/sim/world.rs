@@ -115,6 +115,15 @@ pub struct SimWorld<S: Subject> {
 impl<S: Subject> SimWorld<S> {
     /// Creates a cluster with empty disks, and starts all stores.
     pub fn new(options: SimOptions, subject: S) -> Result<SimWorld<S>, SimFailure> {
+        SimWorld::with_older(options, subject, &BTreeMap::new())
+    }
+
+    /// Like [`SimWorld::new`], but these stores only support these versions.
+    pub(crate) fn with_older(
+        options: SimOptions,
+        subject: S,
+        older: &BTreeMap<StoreId, u32>,
+    ) -> Result<SimWorld<S>, SimFailure> {
         let mut rng = fastrand::Rng::with_seed(options.seed);
         let mut hosts = Vec::new();
         for id in (1..=options.stores).map(StoreId) {
@@ -144,6 +153,7 @@ impl<S: Subject> SimWorld<S> {
             installed: 0,
             rot: BTreeMap::new(),
         };
+        older.iter().for_each(|(id, version)| world.set_version(*id, *version));
         for id in world.stores() {
             world.start(id)?;
         }

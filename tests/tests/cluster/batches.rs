@@ -183,25 +183,74 @@ fn overload_makes_requests_wait_for_longer_than_their_timeout() {
     cluster.must_get("z", (50 * 1024).to_string());
 }
 
-#[test]
-fn a_watch_takes_one_entry_in_each_region() {
-    let (mut cluster, [left, _, right]) = split(1);
-    let watch = |(key, token): (&'static str, i64)| {
+fn watch(keys: &[&'static str], token: i64) -> Request {
+    let ops = |&key: &&'static str| {
         let expiry = Op::ExpiresAt { key: key.into(), remaining: false };
         [Op::get(key), expiry, Meaning::Watch { key: key.into(), token }.wrap()]
     };
-    let watched = [("z", 1), ("a", 2)];
+    Request::new(keys.iter().flat_map(ops).collect())
+}
 
+/// Watches keys, and returns the checks of an `EXEC`.
+fn checks(cluster: &mut Cluster, keys: &[&'static str]) -> Request {
+    let results = cluster.route_within(S2, watch(keys, 1), TIMEOUT).expect("it succeeds").results;
+    let check = |(&key, results): (&&'static str, &[OpResult])| match results[2] {
+        OpResult::Integer(token) => Meaning::unwritten(key.into(), token).wrap(),
+        _ => panic!("{results:?}"),
+    };
+    Request::new(keys.iter().zip(results.chunks(3)).map(check).collect())
+}
+
+#[test]
+fn a_watch_takes_one_entry_in_each_region() {
+    let (mut cluster, [left, _, right]) = split(1);
     let expected = [left, right].map(|region| entries(&cluster, region) + 1);
-    let answer = cluster.route_within(S2, Request::new(watched.map(watch).concat()), TIMEOUT);
-    let results = answer.unwrap().results;
-    assert_eq!([&results[2], &results[5]], [&OpResult::Integer(1), &OpResult::Integer(2)]);
+    let checks = checks(&mut cluster, &["z", "a"]);
     assert_eq!([left, right].map(|region| entries(&cluster, region)), expected);
 
     cluster.must_put("a", "written");
-    let checks = watched.map(|(key, token)| Meaning::unwritten(key.into(), token).wrap());
-    let answer = cluster.route_within(S2, Request::new(checks.into()), TIMEOUT);
-    assert_eq!(answer.unwrap().results, [true, false].map(OpResult::Exists));
+    assert_eq!(cluster.request(checks).results, [true, false].map(OpResult::Exists));
+}
+
+/// Returns a cluster in which `h` and `z` stay locked, because the region of `a` is lost.
+fn with_stuck_locks() -> Cluster {
+    let (mut cluster, [home, h, p]) = split(1);
+    [S1, S2].into_iter().for_each(|store| cluster.must_remove_peer(home, store));
+    [h, p].into_iter().for_each(|region| cluster.must_transfer_leader(region, S1));
+    cluster.run_for(ms(1000));
+
+    let committed = entries(&cluster, home) + 2;
+    cluster.route(S1, Request::new([pair("a", "h"), pair("a", "z")].concat()));
+    cluster.wait_for("the commit", |it| (entries(it, home) >= committed).then_some(()));
+    cluster.crash_server(S3);
+    cluster.run_for(4 * TIMEOUT);
+    assert!(cluster.poll().is_some_and(|(_, answer)| answer.is_err()));
+    cluster
+}
+
+#[test]
+fn a_key_that_stays_locked_only_fails_the_requests_that_need_it() {
+    let innocent = vec![pair("i", "q"); 40];
+    let requests = [vec![pair("h", "y"), pair("j", "z")], innocent].concat();
+    for (at, (answer, time)) in together(&mut with_stuck_locks(), requests).into_iter().enumerate()
+    {
+        match at {
+            0 | 1 => assert_eq!(answer, Err(Error::Locked)),
+            _ => assert!(answer.is_ok() && time < TIMEOUT / 3, "{answer:?} after {time} us"),
+        }
+    }
+}
+
+#[test]
+fn a_watch_that_is_retried_hides_no_write_from_another() {
+    let mut cluster = with_stuck_locks();
+    cluster.route(S1, watch(&["i", "z"], 2));
+    cluster.run_for(ms(20));
+
+    let checks = checks(&mut cluster, &["i"]);
+    cluster.must_put("i", "written");
+    cluster.run_for(TIMEOUT);
+    assert_eq!(cluster.request(checks).results, [OpResult::Exists(false)]);
 }
 
 #[test]

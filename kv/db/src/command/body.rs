@@ -3,6 +3,11 @@
 //! A number is never used again for something else. A new kind needs a new cluster version, since
 //! older stores stop at an entry that they can't decode.
 
+use std::time::Duration;
+
+use bytes::Bytes;
+use raftstore::codec::{self, CodecError, Reader};
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Body {
@@ -52,6 +57,30 @@ impl Body {
             13 => Body::ForBatch,
             _ => return None,
         })
+    }
+}
+
+/// What follows [`Body::ForBatch`].
+pub(crate) struct ForBatch<'a> {
+    /// Until the request times out, as a number of microseconds.
+    pub(crate) time_left: Duration,
+    pub(crate) request: &'a [u8],
+}
+
+impl ForBatch<'_> {
+    pub(crate) fn encode(&self) -> Bytes {
+        let mut out = Vec::with_capacity(16 + self.request.len());
+        out.push(Body::ForBatch as u8);
+        codec::put_number(&mut out, u64::try_from(self.time_left.as_micros()).unwrap_or(u64::MAX));
+        out.extend_from_slice(self.request);
+        out.into()
+    }
+
+    pub(crate) fn decode(body: &[u8]) -> Result<ForBatch<'_>, CodecError> {
+        const WHAT: &str = "request for a batch";
+        let rest = body.strip_prefix(&[Body::ForBatch as u8]);
+        let mut from = Reader::new(rest.ok_or(CodecError::Malformed { what: WHAT })?);
+        Ok(ForBatch { time_left: Duration::from_micros(from.number(WHAT)?), request: from.rest() })
     }
 }
 

@@ -129,6 +129,10 @@ impl KvRegion {
         } else {
             engine.write(region.id, at, change)
         };
+        if is_long && self.has_ledger {
+            // Until now, a read could find the old values with the new marks.
+            shared.marks.lock().note_everything();
+        }
         if let Some(region) = changed {
             self.region = Arc::new(region.clone());
             effects.region = Some(region);

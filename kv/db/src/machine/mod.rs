@@ -63,7 +63,7 @@ use crate::command::body::Body;
 use crate::command::encoding::Ops;
 use crate::command::step::Step;
 use crate::engine::rows::ledger::{self, Facts};
-use crate::engine::{MemEngine, MemReader, Read, RegionData, RegionState};
+use crate::engine::{MemEngine, MemReader, PREFETCH_KEYS_MIN, Read, RegionData, RegionState};
 use crate::persist::checkpoint::WriteError;
 use crate::persist::keeper::Keeper;
 pub use crate::persist::keeper::{Background, CheckpointOptions};
@@ -357,6 +357,9 @@ impl Machine for KvMachine {
     }
 
     fn prefetch(&self, upcoming: &[(RegionId, &Entries)]) {
+        if self.engine.memory().keys < PREFETCH_KEYS_MIN {
+            return;
+        }
         let entries = upcoming.iter().flat_map(|(id, entries)| entries.iter().map(|it| (*id, it)));
         prefetch::some(&self.engine, entries, prefetch::KEYS * upcoming.len());
     }
@@ -438,6 +441,8 @@ impl Machine for KvMachine {
                 return self.halt(Halt { region, at: last, why });
             }
         };
+        // A read may have found the old data with the new marks.
+        self.shared.marks.lock().note_everything();
         let state = match installed {
             Ok(state) => state,
             Err(error) => return self.halt(Halt { region, at: last, why: error.to_string() }),

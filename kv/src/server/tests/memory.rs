@@ -23,6 +23,7 @@ const EPOCH: Epoch = Epoch { version: 1, conf_ver: 1 };
 /// Executes requests immediately, but can hold back the responses.
 pub(super) struct Memory {
     state: Mutex<State>,
+    pub(super) queueing_delay: Mutex<Duration>,
 }
 
 struct State {
@@ -46,7 +47,7 @@ impl Default for Memory {
         let (requests, held) = (Vec::new(), Vec::new());
         let (failure, is_full, holds) = (None, false, false);
         let state = State { machine, index: 0, requests, failure, is_full, holds, held };
-        Memory { state: Mutex::new(state) }
+        Memory { state: Mutex::new(state), queueing_delay: Mutex::default() }
     }
 }
 
@@ -117,6 +118,10 @@ impl Backend for Memory {
     fn snapshot(&self, callback: KvCallback<RegionSnapshot>) {
         let query = Query::snapshot(EPOCH, callback);
         self.state.lock().machine.read(RegionId::FIRST, vec![query]);
+    }
+
+    fn queueing_delay(&self) -> Duration {
+        *self.queueing_delay.lock()
     }
 
     fn status(&self) -> StoreInfo {

@@ -616,7 +616,7 @@ impl<M: Machine> Group<M> {
     }
 
     /// Returns the commit index of a leader that has committed an entry in its term (§8), and
-    /// isn't installing a snapshot with other members.
+    /// isn't installing a snapshot, which may have other members.
     pub(crate) fn leaders_commit(&self) -> Option<Index> {
         let raw = &self.raw;
         let is_known = self.is_leader()

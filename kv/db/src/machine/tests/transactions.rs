@@ -243,3 +243,16 @@ fn the_mark_of_a_read_changes_with_every_kind_of_write() {
     rig.run(right, Request::new(vec![Op::put("x", "B"), Op::delete("x")])).unwrap();
     assert_ne!(rig.read(right, Op::count()), range);
 }
+
+/// It is executed on a copy, so a read can get the marks of its keys along with their old values.
+#[test]
+fn a_long_write_changes_the_marks_again_once_it_is_visible() {
+    let (mut rig, left, _) = Rig::halves();
+    let mark = |rig: &Rig| rig.leader.shared.marks.lock().of([&b"a"[..]].into_iter());
+    rig.op(Op::put("a", "short"));
+
+    let writes = crate::machine::apply::COST_SHORT + 1;
+    let meanwhile = mark(&rig) + writes as u64;
+    rig.run(left, Request::new(vec![Op::put("a", "long"); writes])).unwrap();
+    assert!(mark(&rig) > meanwhile);
+}

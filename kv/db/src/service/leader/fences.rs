@@ -23,7 +23,7 @@ use super::Leader;
 use crate::command::Op;
 use crate::command::Response;
 use crate::command::answer::Answer;
-use crate::command::body::Body;
+use crate::command::body::{Body, ForBatch};
 use crate::command::encoding::Ops;
 use crate::command::meaning::Meaning;
 use crate::engine::rows::ledger;
@@ -101,7 +101,7 @@ impl Fences {
 
     #[cold]
     fn look(&self, region: RegionId, request: &[u8], callback: KvCallback) -> Option<KvCallback> {
-        let ops = request.strip_prefix(&[Body::ForBatch as u8]).unwrap_or(request);
+        let ops = ForBatch::decode(request).map_or(request, |it| it.request);
         let mut ops = Ops::read(ops).into_iter().flatten().flatten().peekable();
         if ops.peek().is_some_and(|op| matches!(op, Op::Check { .. }) && op.meaning().is_none()) {
             return Some(callback);
@@ -112,8 +112,11 @@ impl Fences {
         let keys: Vec<u32> = writes.filter_map(|op| Some(ledger::hash(op.key()?))).collect();
 
         let mut standing = self.standing.lock();
-        match standing.values_mut().find(|fence| keys.iter().any(|key| fence.keys.contains(key))) {
-            Some(fence) => {
+        // The batcher's fences may be left over from a time when this store led the first region.
+        let mut fences =
+            standing.iter_mut().filter(|((of, _), _)| *of == region || *of != RegionId::FIRST);
+        match fences.find(|(_, fence)| keys.iter().any(|key| fence.keys.contains(key))) {
+            Some((_, fence)) => {
                 fence.held.push((region, Bytes::copy_from_slice(request), callback));
                 None
             }

@@ -1,5 +1,6 @@
 //! Sends the steps that a [`Transaction`] asks for, and brings it their answers.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use parking_lot::Mutex;
 use raftstore::{Refusal, RegionId};
 
 use super::Router;
+use super::batching::BatchId;
 use super::cut::Map;
 use super::transaction::{Next, Release, Transaction};
 use crate::command::Response;
@@ -23,15 +25,24 @@ pub(crate) type Outcome = Result<Answer, Error>;
 type Concluded = dyn FnOnce(&Arc<Router>, Outcome) + Send;
 
 pub(super) struct Run {
-    pub(super) transaction: Transaction,
-    pub(super) began: Duration,
-    /// It aborts if it is still waiting for a lock then.
-    pub(super) patience: Duration,
+    transaction: Transaction,
     /// Its steps wait for a leader until then, and the commit for its answer.
-    pub(super) deadline: Duration,
-    pub(super) then: Box<Concluded>,
-    /// Is called once the last locks have been released.
-    pub(super) released: KvCallback,
+    deadline: Duration,
+    /// Its batch, and whether several requests share that. It then gives up on a slow lock sooner.
+    pub(super) batch: Option<(BatchId, bool)>,
+    /// The regions that have refused a lock, or not answered.
+    failed: BTreeSet<RegionId>,
+    then: Box<Concluded>,
+}
+
+impl Run {
+    pub(super) fn new(
+        transaction: Transaction,
+        deadline: Duration,
+        then: impl FnOnce(&Arc<Router>, Outcome) + Send + 'static,
+    ) -> Run {
+        Run { transaction, deadline, batch: None, failed: BTreeSet::new(), then: Box::new(then) }
+    }
 }
 
 impl Router {
@@ -55,12 +66,7 @@ impl Router {
             if answers.iter().any(is_silence) {
                 return then(&router, Err(Refusal::Timeout.into()));
             }
-            let (began, then, released) =
-                (router.context.now(), Box::new(then), KvCallback::new(drop));
-            router.advance(
-                Run { transaction, began, patience: deadline, deadline, then, released },
-                Vec::new(),
-            );
+            router.advance(Run::new(transaction, deadline, then), Vec::new());
         });
         for (region, callback) in probed.into_iter().zip(callbacks) {
             self.read_part((region, 0), Vec::new(), deadline, callback);
@@ -98,17 +104,20 @@ impl Router {
         }
     }
 
-    /// Sends locks or tries. Those without an answer time out when the run's patience ends, and are
-    /// released if they succeed after all.
-    fn ask_locks(self: &Arc<Self>, run: Run, steps: Vec<(RegionId, Bytes)>) {
-        let (pause, deadline) = (run.patience.saturating_sub(self.context.now()), run.patience);
+    /// Sends locks or tries. Those without an answer time out, and are released if they succeed after all.
+    fn ask_locks(self: &Arc<Self>, mut run: Run, steps: Vec<(RegionId, Bytes)>) {
+        let now = self.context.now();
+        let slow_at = now + self.context.lock_wait();
+        let deadline = if matches!(run.batch, Some((_, true))) { slow_at } else { run.deadline };
+        let held_up = run.batch.filter(|_| run.transaction.has_conflict());
         let regions: Vec<RegionId> = steps.iter().map(|(region, _)| *region).collect();
 
         let router = Arc::clone(self);
         let callbacks = gather(steps.len(), move |answers| {
-            if run.began + router.context.lock_wait() <= router.context.now() {
-                let failed = regions.into_iter().zip(&answers).filter(|(_, it)| it.is_err());
-                router.suspect(failed.map(|(region, _)| region));
+            let failed = regions.into_iter().zip(&answers).filter(|(_, it)| it.is_err());
+            run.failed.extend(failed.map(|(region, _)| region));
+            if slow_at <= router.context.now() {
+                router.suspect(run.failed.iter().copied());
             }
             router.advance(run, answers);
         });
@@ -131,8 +140,12 @@ impl Router {
             self.context.ask(region, body, deadline, callback);
         }
 
+        if let Some((batch, _)) = held_up {
+            self.set_aside(batch);
+        }
+
         let waiting = Arc::downgrade(&waiting);
-        self.context.later(pause, move || {
+        self.context.later(deadline.saturating_sub(now), move || {
             let late = waiting.upgrade().map(|it| std::mem::take(&mut *it.lock()));
             for callback in late.into_iter().flatten().flatten() {
                 callback.answer(Err(Refusal::Timeout.into()));
@@ -141,9 +154,12 @@ impl Router {
     }
 
     fn conclude(self: &Arc<Self>, run: Run, outcome: Outcome) {
-        let Run { mut transaction, then, released, .. } = run;
+        let Run { mut transaction, then, batch, .. } = run;
         self.generations.lock().extend(transaction.generation().filter(|(_, it)| *it > 0));
 
+        let router = Arc::clone(self);
+        let released =
+            KvCallback::new(move |_| batch.into_iter().for_each(|(id, _)| router.on_released(id)));
         let releases = transaction.take_releases();
         let has_record = releases.iter().any(|(_, verdict)| verdict.is_some());
         self.release(transaction.id().filter(|_| has_record), releases, released);

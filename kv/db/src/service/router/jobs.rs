@@ -21,10 +21,11 @@ use super::Router;
 use super::cut::{self, KeyRange, Map, Share};
 use super::transaction::{Purpose, Transaction, mismatch};
 use crate::command::answer::{Answer, Error};
-use crate::command::meaning::{is_survey, is_watch};
+use crate::command::meaning::{Meaning, is_survey, is_watch};
 use crate::command::{Op, Request, Session};
 use crate::directory::BATCH_VERSION;
 use crate::machine::callback::KvCallback;
+use crate::machine::clock::micros;
 use crate::service::context::reads::Reads;
 
 const NONE_DOWN: &str = "No region is known to be down, so the stores may be overloaded";
@@ -194,7 +195,14 @@ impl Router {
     /// Needs no locks. If `EXEC` finds all tokens, no key was written after the last share, and the
     /// `WATCH` counts from there. Otherwise, it counts from the first.
     fn watch(self: &Arc<Self>, job: Job) {
-        let shares = self.shares(&job);
+        // A retry must not bring back a token that another client has seen, and a write has removed.
+        let (mut shares, attempt) = (self.shares(&job), micros(self.context.now()));
+        for op in shares.iter_mut().flat_map(|share| &mut share.ops) {
+            if let Some(Meaning::Watch { key, token }) = op.meaning() {
+                *op = Meaning::Watch { key: key.clone(), token: token ^ attempt }.wrap();
+            }
+        }
+
         let encode = |share: &Share| Ok((share.region, Request::new(share.ops.clone()).encode()?));
         let bodies = match shares.iter().map(encode).collect() {
             Ok(bodies) => bodies,

@@ -4,8 +4,8 @@
 //! [marks](Marked) agree and no key is locked, all regions had these results at the same time.
 //!
 //! If this store has all the regions, the first look needn't be linearizable. It only shows what
-//! was committed by then, and once all regions are confirmed, the marks show that it has missed
-//! nothing. That takes one round.
+//! was committed by then, and once all regions are confirmed, the marks alone show that it has
+//! missed nothing. That takes one round.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +34,9 @@ impl Router {
         let mut distinct = regions.clone();
         distinct.sort_unstable();
         distinct.dedup();
-        if job.request.is_long(|| 0) || !self.context.are_current(&distinct) {
+        // A request without keys has no shares, but must still wait for the first region.
+        let is_local = job.request.ops.is_empty() || self.context.are_current(&distinct);
+        if !is_local || job.request.is_long(|| 0) {
             return self.read_shares(job);
         }
 

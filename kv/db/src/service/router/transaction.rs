@@ -179,6 +179,11 @@ impl Transaction {
         matches!(self.phase, Phase::Committing(_))
     }
 
+    /// Returns whether it has asked for a lock that another transaction holds.
+    pub(crate) fn has_conflict(&self) -> bool {
+        self.has_conflict
+    }
+
     /// Returns whether it will hold up all requests to its regions.
     pub(crate) fn locks_regions(&self) -> bool {
         self.scope(0) != Scope::Keys

@@ -9,7 +9,7 @@
 //!
 //! No two batches have a key in common, so such a request may have to wait for the next round. That
 //! begins once the locks are released, or earlier if all clients of this round are back. It waits
-//! neither for suspect regions, nor for longer than its patience.
+//! neither for a batch that has met a lock or needs a suspect region, nor for longer than its patience.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
@@ -24,7 +24,7 @@ const KEYS_MAX: usize = 4096;
 const BYTES_MAX: usize = 2 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct BatchId(u64);
+pub(crate) struct BatchId(u64);
 
 pub(super) struct Member<T> {
     pub(super) request: T,
@@ -46,7 +46,8 @@ pub(super) struct Batch<T> {
 struct Running {
     until: Duration,
     requests: usize,
-    is_suspect: bool,
+    /// The next round doesn't wait for it.
+    is_aside: bool,
     is_answered: bool,
 }
 
@@ -101,6 +102,10 @@ impl<T> Batcher<T> {
         }
     }
 
+    pub(super) fn set_aside(&mut self, id: BatchId) {
+        self.running.entry(id).and_modify(|batch| batch.is_aside = true);
+    }
+
     pub(super) fn on_released(&mut self, id: BatchId) {
         self.running.remove(&id);
     }
@@ -118,7 +123,7 @@ impl<T> Batcher<T> {
     /// Begins the next round if it is due, and returns its batches.
     pub(super) fn next_round(&mut self, now: Duration) -> Vec<Batch<T>> {
         let is_over = |batch: &Running| {
-            batch.is_suspect || batch.until <= now || (batch.is_answered && self.expected == 0)
+            batch.is_aside || batch.until <= now || (batch.is_answered && self.expected == 0)
         };
         if self.queue.is_empty() || !self.running.values().all(is_over) {
             return Vec::new();
@@ -161,7 +166,7 @@ impl<T> Batcher<T> {
         }
 
         let suspect_keys = self.suspect_keys(member);
-        let is_suspect = !suspect_keys.is_empty();
+        let is_aside = !suspect_keys.is_empty();
         let company = (!member.is_alone).then_some(suspect_keys);
         let rows = || member.keys.iter().map(|(_, row)| row);
         let fits = |batch: &Batch<T>| {
@@ -178,7 +183,7 @@ impl<T> Batcher<T> {
         let (id, until) = (BatchId(self.next_id), now + self.patience);
         let home = Arc::clone(rows().min_by_key(|row| &row.region.start_key)?);
         self.next_id += 1;
-        self.running.insert(id, Running { until, requests: 0, is_suspect, is_answered: false });
+        self.running.insert(id, Running { until, requests: 0, is_aside, is_answered: false });
         batches.push(Batch { id, requests: Vec::new(), home, company });
         Some(batches.len() - 1)
     }

@@ -22,6 +22,7 @@ use bytes::Bytes;
 use raftstore::forward::Call;
 use raftstore::{Refusal, RegionId, StoreId};
 
+pub(super) use self::batcher::BatchId;
 use self::batcher::{Batch, Batcher, Member};
 use self::window::{Slot, Window};
 use super::Router;
@@ -30,7 +31,7 @@ use super::driver::{Outcome, Run};
 use super::jobs::Job;
 use super::transaction::{Purpose, Transaction};
 use crate::command::answer::{Answer, Error};
-use crate::command::body::Body;
+use crate::command::body::ForBatch;
 use crate::command::{Op, Request, Response};
 use crate::engine::rows::ledger;
 use crate::machine::callback::KvCallback;
@@ -44,9 +45,12 @@ const BATCHES_MAX: u8 = 2;
 const REGION_KEYS: usize = 3;
 const KEY_BYTES: usize = 2048;
 
+/// A request of up to this weight doesn't wait behind long pipelines.
+const LIGHT_KEYS: usize = 128;
+
 pub(super) struct Batching {
-    /// Each with its regions.
-    window: Window<(Job, Vec<RegionId>)>,
+    /// For light requests and for heavy ones, each with its regions.
+    windows: [Window<(Job, Vec<RegionId>)>; 2],
     batcher: Batcher<Job>,
     /// A thread is in [`Router::take_turns`], and will look again before it leaves.
     is_attended: bool,
@@ -54,12 +58,12 @@ pub(super) struct Batching {
 
 impl Batching {
     pub(super) fn new(context: &Context) -> Batching {
-        let (window, batcher) = (Window::new(context.timeout), Batcher::new(context.lock_wait()));
-        Batching { window, batcher, is_attended: false }
+        let windows = [context.timeout; 2].map(Window::new);
+        Batching { windows, batcher: Batcher::new(context.lock_wait()), is_attended: false }
     }
 
     fn has_waiting(&self) -> bool {
-        self.window.has_waiting() || self.batcher.has_waiting()
+        self.windows.iter().any(Window::has_waiting) || self.batcher.has_waiting()
     }
 }
 
@@ -77,9 +81,13 @@ impl Router {
         let Request { ops, session, .. } = &job.request;
         let bytes: usize = ops.iter().map(Op::bytes).sum();
         let Some(batches_left) = job.batches_left else {
+            // The timeout of the store that has relayed it is running already.
+            if job.is_relayed {
+                return self.send_to_batcher(None, job, &distinct);
+            }
             let weight = ops.len() + REGION_KEYS * distinct.len() + bytes / KEY_BYTES;
-            let now = self.context.now();
-            return self.take_turns(|it| it.window.add((job, distinct), weight, now));
+            let (at, now) = (usize::from(weight > LIGHT_KEYS), self.context.now());
+            return self.take_turns(|it| it.windows[at].add((job, distinct), weight, now));
         };
 
         let keys = self.context.with_latest(|directory| {
@@ -98,13 +106,16 @@ impl Router {
     /// Executes a request that has been sent to this store as its batcher.
     pub(crate) fn serve_for_batch(self: &Arc<Self>, body: &Bytes, callback: KvCallback) {
         let Some(callback) = self.leader.pass_fences(body, callback) else { return };
-        match Request::decode(&body.slice(1..)) {
-            Ok(request) => {
-                let job = self.job(request, callback).relayed();
-                self.attempt(Job { must_lock: true, batches_left: Some(BATCHES_MAX), ..job });
-            }
-            Err(why) => callback.answer(Err(invalid(why))),
-        }
+        let decode =
+            |it: ForBatch<'_>| Ok((it.time_left, Request::decode(&body.slice_ref(it.request))?));
+        let (time_left, request) = match ForBatch::decode(body).and_then(decode) {
+            Ok(decoded) => decoded,
+            Err(why) => return callback.answer(Err(invalid(why))),
+        };
+
+        let job = self.job(request, callback).relayed();
+        let deadline = job.deadline.min(self.context.now() + time_left);
+        self.attempt(Job { deadline, must_lock: true, batches_left: Some(BATCHES_MAX), ..job });
     }
 
     /// Ends the waits whose time is up. Returns whether any request still waits.
@@ -120,13 +131,23 @@ impl Router {
     }
 
     pub(crate) fn queueing_delay(&self) -> Duration {
-        self.batching.lock().window.delay(self.context.now())
+        let (now, [light, heavy]) = (self.context.now(), &self.batching.lock().windows);
+        light.delay(now).max(heavy.delay(now))
     }
 
     /// Notes that locks in these regions have failed, and have been slow about it.
     pub(super) fn suspect(&self, regions: impl Iterator<Item = RegionId>) {
         let (now, mut batching) = (self.context.now(), self.batching.lock());
         regions.for_each(|region| batching.batcher.suspect(region, now));
+    }
+
+    /// Lets the next round begin without a batch that waits for another's lock.
+    pub(super) fn set_aside(self: &Arc<Self>, id: BatchId) {
+        self.take_turns(|it| it.batcher.set_aside(id));
+    }
+
+    pub(super) fn on_released(self: &Arc<Self>, id: BatchId) {
+        self.take_turns(|it| it.batcher.on_released(id));
     }
 
     /// Makes a change, and starts whatever may start then. A request can fail at once, so this must
@@ -140,7 +161,8 @@ impl Router {
 
         loop {
             let now = self.context.now();
-            let sent = batching.window.next(now);
+            let mut windows = batching.windows.iter_mut().enumerate();
+            let sent = windows.find_map(|(at, window)| Some((at, window.next(now)?)));
             let batches =
                 if sent.is_none() { batching.batcher.next_round(now) } else { Vec::new() };
             if sent.is_none() && batches.is_empty() {
@@ -148,12 +170,9 @@ impl Router {
             }
 
             drop(batching);
-            if let Some((slot, (job, regions), waited)) = sent {
-                self.send_to_batcher(
-                    slot,
-                    Job { deadline: job.deadline + waited, ..job },
-                    &regions,
-                );
+            if let Some((at, (slot, (job, regions), waited))) = sent {
+                let job = Job { deadline: job.deadline + waited, ..job };
+                self.send_to_batcher(Some((at, slot)), job, &regions);
             }
             batches.into_iter().for_each(|batch| self.run_batch(batch));
             batching = self.batching.lock();
@@ -165,24 +184,32 @@ impl Router {
         }
     }
 
-    fn send_to_batcher(self: &Arc<Self>, slot: Slot, job: Job, regions: &[RegionId]) {
+    fn send_to_batcher(
+        self: &Arc<Self>,
+        slot: Option<(usize, Slot)>,
+        job: Job,
+        regions: &[RegionId],
+    ) {
         let (router, request) = (Arc::clone(self), job.request.encode());
+        let time_left = job.deadline.saturating_sub(self.context.now());
         let callback = KvCallback::new(move |answer: Answer| {
-            router.take_turns(|it| it.window.free(slot));
+            if let Some((at, slot)) = slot {
+                router.take_turns(|it| it.windows[at].free(slot));
+            }
             match answer {
                 Ok(response) => job.callback.answer(Ok(response)),
                 Err(why) => router.on_error(job, why),
             }
         });
         let body = match request {
-            Ok(request) => [&[Body::ForBatch as u8], &request[..]].concat().into(),
+            Ok(request) => ForBatch { time_left, request: &request }.encode(),
             Err(why) => return callback.answer(Err(why.into())),
         };
 
         // The batcher should say that nothing was done, before this store gives up. If it can't be
         // reached, the call goes to the leader of its region instead.
         let context = &self.context;
-        let deadline = context.now() + context.timeout + 2 * context.lock_wait();
+        let deadline = context.now() + time_left + 2 * context.lock_wait();
         let batcher = self.batcher_for(regions).unwrap_or(context.store());
         context.forwarder.route(Call::new(regions[0], body, callback, deadline), Some(batcher));
     }
@@ -215,15 +242,13 @@ impl Router {
         let transaction = Transaction::new(request, Purpose::Request, shares);
         let transaction = transaction.following_splits().at_once(home, generation);
 
-        let (began, deadline) = (self.context.now(), jobs[jobs.len() - 1].deadline);
-        let patience = if jobs.len() > 1 { began + self.context.lock_wait() } else { deadline };
-        let then = Box::new(move |router: &Arc<Router>, outcome| {
+        let (deadline, is_shared) = (jobs[jobs.len() - 1].deadline, jobs.len() > 1);
+        let mut run = Run::new(transaction, deadline, move |router, outcome| {
             router.take_turns(|it| it.batcher.on_answered(id));
             router.answer_batch(jobs, outcome);
         });
-        let router = Arc::clone(self);
-        let released = KvCallback::new(move |_| router.take_turns(|it| it.batcher.on_released(id)));
-        self.advance(Run { transaction, began, patience, deadline, then, released }, Vec::new());
+        run.batch = Some((id, is_shared));
+        self.advance(run, Vec::new());
     }
 
     fn answer_batch(self: &Arc<Self>, jobs: Vec<Job>, outcome: Outcome) {

@@ -1,7 +1,7 @@
 //! Limits the work that a store has sent to batchers, as a step function.
 //!
 //! Under overload, requests wait here, where no timeout runs, instead of at a batcher, where they
-//! would expire. A request only counts for a while, so those for a lost region can't fill the window.
+//! would expire. A request only counts for a while, since it may be waiting for a lost region.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

@@ -80,7 +80,7 @@ impl Header {
         let header = Header {
             next_id: from.number(WHAT)?,
             region_bytes: from.number(WHAT)?,
-            is_auto: !from.rest().is_empty() && from.flag(WHAT)?,
+            is_auto: from.rest() == [1] && from.flag(WHAT)?,
         };
         from.end(WHAT)?;
         Ok(header)

@@ -94,7 +94,7 @@ impl Head {
             state: RegionState { region, applied: from.log_id(WHAT)?, time: from.number(WHAT)? },
             offset: WallOffset::read(from)?,
             region_bytes: from.number(WHAT)?,
-            is_auto: !from.rest().is_empty() && from.flag(WHAT)?,
+            is_auto: from.rest() == [1] && from.flag(WHAT)?,
         })
     }
 }

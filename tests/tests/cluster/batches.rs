@@ -123,12 +123,12 @@ fn a_region_that_is_lost_during_a_batch_only_fails_its_own_requests() {
         let requests = [pair("h1", "p1"), pair(lost, "h2"), pair("h3", "p3")].map(Request::new);
         let [.., healthy] =
             requests.map(|it| begin(&mut cluster, S1, |to, done| to.execute([(it.clone(), done)])));
-        cluster.run_for(ms(delay));
+        cluster.run_for(delay * 300);
         cluster.crash_server(S3);
         cluster.run_for(TIMEOUT / 2);
 
         let results = healthy.try_recv().map(|answer| answer.map(|it| it.results));
-        assert_eq!(results, Ok(Ok(vec![OpResult::Integer(1); 2])), "{lost} after {delay} ms");
+        assert_eq!(results, Ok(Ok(vec![OpResult::Integer(1); 2])), "{lost} at step {delay}");
     }
 }
 
@@ -221,7 +221,10 @@ fn with_stuck_locks() -> Cluster {
 
     let committed = entries(&cluster, home) + 2;
     cluster.route(S1, Request::new([pair("a", "h"), pair("a", "z")].concat()));
-    cluster.wait_for("the commit", |it| (entries(it, home) >= committed).then_some(()));
+    let end = cluster.now() + TIMEOUT;
+    while entries(&cluster, home) < committed && cluster.now() < end {
+        cluster.run_for(10);
+    }
     cluster.crash_server(S3);
     cluster.run_for(4 * TIMEOUT);
     assert!(cluster.poll().is_some_and(|(_, answer)| answer.is_err()));

@@ -64,7 +64,7 @@ fn a_store_that_has_missed_splits_and_merges_serves_without_the_first_region() {
 #[test]
 fn a_key_that_stays_locked_names_the_region_that_is_down() {
     let mut locked = 0;
-    for delay in 0..12 {
+    for delay in 0..30 {
         let mut cluster = Cluster::sim(3, 1);
         cluster.ignore_history();
         let [home, _] = ["a", "m"].map(|key| cluster.must_split(key).id);

@@ -56,7 +56,7 @@ impl TestClient for PipelineClient {
         // Without Lua, a program of plain commands has the same reads, checks and writes.
         (self.is_write && self.rng.u8(..6) == 0).then(|| match cfg!(feature = "stores") {
             true => Program::eval(SCRIPT, self.keys.to_vec(), Vec::new()),
-            false => program(request.ops.clone(), Vec::new(), false),
+            false => program(request.ops.clone(), Vec::new(), true),
         })
     }
 

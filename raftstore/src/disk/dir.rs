@@ -7,7 +7,7 @@
 
 use std::fs;
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -19,6 +19,7 @@ use super::file_system::FileSystem;
 use super::holes::{self, CopiedLog};
 use super::mapped::MappedLog;
 use super::mapping::{FileMap, Growing};
+use super::owner;
 pub use super::route::Route;
 use super::{BLOCK_BYTES, Disk, File, Lock, LockError, LogFile, LogView, WriteRoute, is_full};
 use crate::platform;
@@ -48,7 +49,7 @@ impl DirDisk {
     pub fn open_with(path: impl Into<PathBuf>, route: WriteRoute) -> io::Result<DirDisk> {
         let path = path.into();
         if !path.is_dir() {
-            fs::DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
+            owner::create_dir(&path)?;
             if let Some(parent) = path.parent().filter(|p| !p.as_os_str().is_empty()) {
                 fs::File::open(parent)?.sync_all()?;
             }
@@ -151,7 +152,8 @@ impl DirDisk {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => {
                 let mut options = fs::OpenOptions::new();
-                options.read(true).write(true).create_new(true).mode(0o600).open(path)
+                let file = options.read(true).write(true).create_new(true).mode(0o600).open(path);
+                file.inspect(|file| owner::inherit(file, &self.path))
             }
         }
     }
@@ -278,9 +280,7 @@ impl Disk for DirDisk {
             log::warn!("{}: {weakness}", self.path.display());
         }
 
-        let mut options = fs::OpenOptions::new();
-        let file = options.write(true).create(true).truncate(true).mode(0o600);
-        let file = file.open(self.at(LOCK_FILE));
+        let file = self.create_new(LOCK_FILE);
         match file.and_then(|mut file| file.write_all(format!("{owner}\n").as_bytes())) {
             // The content only shows up in error messages, so a full disk is no reason
             // not to start.

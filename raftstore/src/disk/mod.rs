@@ -41,6 +41,7 @@ mod holes;
 mod lookahead;
 mod mapped;
 mod mapping;
+mod owner;
 mod route;
 pub mod sim;
 #[cfg(test)]

@@ -122,6 +122,7 @@ const SHELLS: &[&str] = &[
     "disk/mapped.rs",
     "disk/mapping.rs",
     "disk/mod.rs",
+    "disk/owner.rs",
     "mailbox.rs",
     "node/",
     "platform/",

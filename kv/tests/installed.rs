@@ -75,3 +75,15 @@ fn the_package_only_sets_variables_that_exist() {
         }
     }
 }
+
+#[test]
+fn the_unit_needs_no_recent_systemd_and_keeps_trying() {
+    let unit = include_str!("../package/raftkv.service");
+    assert!(!unit.contains("%d"), "systemd before 251 drops such a setting");
+    assert!(!unit.contains("/kill"), "that program is in procps");
+    assert!(!unit.contains("RAFTKV_METRICS"), "it would replace the port that a store remembers");
+
+    let (general, service) = unit.split_once("[Service]").unwrap();
+    assert!(general.contains("\nStartLimitIntervalSec=0\n") && service.contains("\nRestartSec="));
+    assert!(service.contains("\nEnvironment=RAFTKV_PASSWORD_FILE=/run/credentials/%n/password\n"));
+}

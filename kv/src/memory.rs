@@ -3,6 +3,9 @@
 //! As with `maxmemory` in Redis, the limit applies to everything on the heap. It defaults to three
 //! quarters of the available memory, which leaves some for the allocator, for the write buffer of
 //! the log (up to 8 MiB), and for writing checkpoints.
+//!
+//! `ulimit -v` and `-d` count what is reserved, whether or not it is in use, and an allocation
+//! beyond them ends the process. They leave much less for the heap.
 
 use std::fs;
 use std::path::Path;
@@ -10,12 +13,22 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
+use kv_db::internal::script_stacks_bytes;
 use raftstore::platform::machine_memory;
 use rustix::process::{Resource, getrlimit};
 use tikv_jemalloc_ctl::{epoch, stats};
 
 /// It's expensive to find out, so readings are reused for this long.
 const READING_MS: u64 = 10;
+
+/// The lowest limit. Even an empty store uses a few megabytes.
+pub(crate) const MEMORY_LEAST: u64 = 16 << 20;
+
+/// What a store reserves for its buffers, and for the stacks of threads that run no scripts.
+const THREADS_BYTES: u64 = 64 << 20;
+
+/// What a store maps even with little data: the program, and a few segments of the log.
+const FILES_BYTES: u64 = 160 << 20;
 
 static READ_AT: AtomicU64 = AtomicU64::new(u64::MAX);
 static USED: AtomicU64 = AtomicU64::new(0);
@@ -30,18 +43,61 @@ pub fn used() -> u64 {
     let is_stale = last == u64::MAX || now >= last + READING_MS;
     if is_stale && READ_AT.compare_exchange(last, now, Ordering::Relaxed, Ordering::Relaxed).is_ok()
     {
-        let read = epoch::advance().and_then(|_| stats::allocated::read());
-        USED.store(read.map_or(0, |bytes| bytes as u64), Ordering::Relaxed);
+        refresh();
     }
     USED.load(Ordering::Relaxed)
 }
 
-/// Returns three quarters of the available memory, or `u64::MAX` if that's unknown.
+/// Takes a new reading for [`used`].
+pub(crate) fn refresh() {
+    let read = epoch::advance().and_then(|_| stats::allocated::read());
+    USED.store(read.map_or(0, |bytes| bytes as u64), Ordering::Relaxed);
+}
+
+/// Returns three quarters of the available memory, or `u64::MAX` if that's unknown. Under
+/// `ulimit -v` or `-d`, it is at most what they leave for one store.
 #[must_use]
 pub fn default_max() -> u64 {
-    let limits = [Resource::Data, Resource::As].map(|resource| getrlimit(resource).current);
-    let known = limits.into_iter().chain([machine_memory(), control_group()]).flatten();
-    known.min().map_or(u64::MAX, |bytes| bytes / 4 * 3)
+    let known = [machine_memory(), control_group()].into_iter().flatten();
+    let allowed = ProcessLimit::tightest(1).map(|limit| limit.heap_bytes().max(MEMORY_LEAST));
+    known.map(|bytes| bytes / 4 * 3).chain(allowed).min().unwrap_or(u64::MAX)
+}
+
+/// A limit on the address space that the process may reserve.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ProcessLimit {
+    /// The command that sets it.
+    pub(crate) name: &'static str,
+    pub(crate) bytes: u64,
+    /// What the stores need regardless of their data.
+    fixed_bytes: u64,
+    /// How many bytes they may reserve for each byte of the memory limit.
+    factor: u64,
+}
+
+impl ProcessLimit {
+    /// Returns the limit that leaves the least heap to this many stores in one process.
+    pub(crate) fn tightest(stores: usize) -> Option<ProcessLimit> {
+        // The heap exceeds its limit at times, has gaps, and grows in large steps. The mapped log
+        // can take twice the size of the data on top.
+        let kinds =
+            [(Resource::Data, "ulimit -d", 0, 2), (Resource::As, "ulimit -v", FILES_BYTES, 4)];
+        let limits = kinds.into_iter().filter_map(|(resource, name, files_bytes, factor)| {
+            let fixed_bytes = stores as u64 * (script_stacks_bytes() + THREADS_BYTES + files_bytes);
+            Some(ProcessLimit { name, bytes: getrlimit(resource).current?, fixed_bytes, factor })
+        });
+        limits.min_by_key(ProcessLimit::heap_bytes)
+    }
+
+    /// Returns the highest memory limit that fits.
+    pub(crate) fn heap_bytes(&self) -> u64 {
+        self.bytes.saturating_sub(self.fixed_bytes) / self.factor
+    }
+
+    /// Returns how high this limit must be for the stores to start.
+    pub(crate) fn bytes_min(&self) -> u64 {
+        self.fixed_bytes + MEMORY_LEAST * self.factor
+    }
 }
 
 /// Returns the memory limit of our control group (its parents may have lower ones).

@@ -133,6 +133,7 @@ impl StoreOptions {
         options.leader_timeout = self.leader_timeout;
         options.memory_max = self.server.memory_max;
         options.memory_used = memory::used;
+        options.refresh_memory = memory::refresh;
         options.open_disk = self.open_disk;
         options
     }

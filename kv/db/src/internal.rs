@@ -23,6 +23,7 @@ pub use crate::node::cluster::{Cluster, ClusterError, LocalStore};
 pub use crate::node::files::fill;
 pub use crate::node::spread::{REGIONS_MAX, spread_key};
 pub use crate::node::unsynced::open_unsynced;
+pub use crate::node::workers::script_stacks_bytes;
 pub use crate::persist::blocks::BlockError;
 pub use crate::persist::checkpoint::WriteError;
 pub use crate::persist::recovery::check as check_checkpoints;

@@ -9,10 +9,14 @@ use std::rc::Rc;
 use bytes::Bytes;
 use mlua::{Error, Function, HookTriggers, Lua, Result, VmState};
 
-use super::Store;
+use super::{Invocation, Store};
 
 /// What a run may allocate in Lua. Also bounds each string and command that Rust builds for it.
 pub(super) const MEMORY_BYTES_MAX: usize = 64 << 20;
+
+/// The reason for a stop at a lower limit than that.
+pub(super) const MEMORY_SHORTAGE: &str =
+    "OOM the script needs more memory than the store can spare; raise --max-memory or delete keys";
 
 /// The interval of the hook while Lua holds less than `SMALL_HEAP_BYTES`.
 const HOOK_INSTRUCTIONS: u32 = 100;
@@ -35,6 +39,7 @@ pub(super) struct Context {
     command: Cell<Vec<Bytes>>,
     reply: Cell<Bytes>,
     hook_instructions: Cell<u32>,
+    memory_max: Cell<usize>,
     /// Never cleared: an interpreter that was stopped is not used again.
     stop_reason: OnceCell<String>,
 }
@@ -48,6 +53,7 @@ impl Context {
             command: Cell::default(),
             reply: Cell::default(),
             hook_instructions: Cell::new(0),
+            memory_max: Cell::new(MEMORY_BYTES_MAX),
             stop_reason: OnceCell::new(),
         }
     }
@@ -57,12 +63,18 @@ impl Context {
     }
 
     /// Resets the state for a new run. `store` must call [`Context::serve`].
-    pub(super) fn start(&self, lua: &Lua, store: Function, seed: u64) -> Result<()> {
-        self.random.borrow_mut().seed(seed);
+    pub(super) fn start(
+        &self,
+        lua: &Lua,
+        store: Function,
+        invocation: &Invocation<'_>,
+    ) -> Result<()> {
+        self.random.borrow_mut().seed(invocation.seed);
         self.is_resp3.set(false);
         self.store.replace(Some(store));
 
-        lua.set_memory_limit(lua.used_memory() + MEMORY_BYTES_MAX)?;
+        self.memory_max.set(invocation.memory_max.min(MEMORY_BYTES_MAX));
+        lua.set_memory_limit(lua.used_memory() + self.memory_max.get())?;
         self.set_hook(lua, HOOK_INSTRUCTIONS)
     }
 
@@ -118,6 +130,9 @@ impl Context {
     }
 
     pub(super) fn stop_for_memory(&self) -> Error {
+        if self.memory_max.get() < MEMORY_BYTES_MAX {
+            return self.stop(MEMORY_SHORTAGE.into());
+        }
         self.stop(format!(
             "ERR the script needs more than {} MiB of memory",
             MEMORY_BYTES_MAX >> 20
@@ -135,11 +150,12 @@ impl Context {
 pub(super) struct Meter<'a> {
     lua: &'a Lua,
     steps: usize,
+    memory_max: usize,
 }
 
 impl<'a> Meter<'a> {
     pub(super) fn new(lua: &'a Lua) -> Self {
-        Self { lua, steps: 0 }
+        Self { lua, steps: 0, memory_max: Context::of(lua).memory_max.get() }
     }
 
     /// Counts work, and checks the run once enough has added up.
@@ -156,7 +172,7 @@ impl<'a> Meter<'a> {
 
     /// Stops the run if a buffer of this size would exceed the memory limit.
     pub(super) fn fit(&self, bytes: usize) -> Result<()> {
-        if bytes > MEMORY_BYTES_MAX {
+        if bytes > self.memory_max {
             return Err(Context::of(self.lua).stop_for_memory());
         }
         Ok(())

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use mlua::chunk::ChunkMode;
 use mlua::{Error, Function, Lua, LuaOptions, LuaString, StdLib, Table, Value};
 
-use super::context::{Context, Meter, VALUE_STEPS};
+use super::context::{Context, MEMORY_BYTES_MAX, MEMORY_SHORTAGE, Meter, VALUE_STEPS};
 use super::errors::{self, SCRIPT_NAME};
 use super::sandbox::Sandbox;
 use super::source::Source;
@@ -31,22 +31,30 @@ pub(super) struct Interpreter {
     xpcall: Function,
     on_error: Function,
     error_line: Rc<Cell<Option<usize>>>,
-    /// Keeps the chunk name alive, which Lua's parser fails to do (CVE-2025-49844).
+    /// Guards against CVE-2025-49844: Lua's parser doesn't protect the chunk's name from the
+    /// collector, and may use it after it was freed. This reference keeps it alive.
     _script_name: LuaString,
     lua: Lua,
 }
 
 impl Interpreter {
-    /// Lends out the thread's interpreter.
-    pub(super) fn with<T>(work: impl FnOnce(&mut Self) -> Result<T, String>) -> Result<T, String> {
+    /// Lends out the thread's interpreter. Afterwards, that holds less than `memory_max` bytes.
+    pub(super) fn with<T>(
+        memory_max: usize,
+        work: impl FnOnce(&mut Self) -> Result<T, String>,
+    ) -> Result<T, String> {
         let mut interpreter = match IDLE.take() {
             Some(interpreter) => interpreter,
             None => Self::new().map_err(|error| internal(&error))?,
         };
         let result = work(&mut interpreter);
 
-        if interpreter.is_reusable() {
+        if interpreter.is_reusable(memory_max) {
             IDLE.set(Some(interpreter));
+        } else {
+            // Replacing it later would count against the time of the next script.
+            drop(interpreter);
+            IDLE.set(Self::new().ok());
         }
         result
     }
@@ -76,14 +84,17 @@ impl Interpreter {
         })
     }
 
-    fn is_reusable(&self) -> bool {
+    fn is_reusable(&self, memory_max: usize) -> bool {
         self.context.stop_reason().is_none()
             && self.script_count < SCRIPTS_MAX
-            && self.lua.used_memory() < IDLE_BYTES_MAX
+            && self.lua.used_memory() < IDLE_BYTES_MAX.min(memory_max)
     }
 
     /// Returns the script's function, from the cache if possible.
     pub(super) fn compile(&mut self, source: &Source<'_>) -> Result<Function, String> {
+        // The limit of the last run may be too low. The size of the source bounds what this takes.
+        self.lua.set_memory_limit(MEMORY_BYTES_MAX).map_err(|error| internal(&error))?;
+
         let code = self.lua.create_string(source.code).map_err(|error| internal(&error))?;
         if let Ok(Some(function)) = self.scripts.raw_get(&code) {
             return Ok(function);
@@ -120,12 +131,15 @@ impl Interpreter {
                 context.serve(store, is_read_only);
                 Ok(())
             })?;
-            context.start(&self.lua, serve, invocation.seed)?;
+            context.start(&self.lua, serve, invocation)?;
             self.execute(function, invocation)
         });
 
         if let Err(Error::MemoryError(_)) = result {
             context.stop_for_memory();
+        }
+        if context.stop_reason() == Some(MEMORY_SHORTAGE) {
+            store.on_memory_shortage();
         }
         match context.stop_reason() {
             Some(reason) => Err(reason.into()),
@@ -165,4 +179,27 @@ impl Interpreter {
 
 fn internal(error: &Error) -> String {
     format!("ERR the Lua interpreter failed: {}", errors::printable(error.to_string().as_bytes()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A use after free needn't show, so this checks that the name exists before the parser runs.
+    #[test]
+    fn cve_2025_49844_the_name_of_a_chunk_is_never_collected() {
+        let mut interpreter = Interpreter::new().unwrap();
+        let lua = interpreter.lua.clone();
+        (0..2).for_each(|_| lua.gc_collect().unwrap());
+        lua.gc_stop();
+
+        // The first call may grow Lua's stack.
+        lua.create_string("another").unwrap();
+        let before = lua.used_memory();
+        lua.create_string(SCRIPT_NAME).unwrap();
+        assert_eq!(lua.used_memory(), before);
+
+        let function = interpreter.compile(&Source::parse(b"return").unwrap()).unwrap();
+        assert_eq!(function.info().source.as_deref(), Some(SCRIPT_NAME));
+    }
 }

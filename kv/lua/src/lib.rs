@@ -43,6 +43,8 @@ pub struct Invocation<'a> {
     pub args: &'a [Bytes],
     /// The seed of `math.random`. The same seed gives the same numbers.
     pub seed: u64,
+    /// The bytes that the store can spare. No run gets more than 64 MiB.
+    pub memory_max: usize,
     /// Whether the client speaks RESP3.
     pub is_resp3: bool,
     /// Set for `EVAL_RO`.
@@ -56,6 +58,9 @@ pub trait Store {
 
     /// Returns the complete error text once the script must stop. Must be cheap.
     fn must_stop(&mut self) -> Option<&'static str>;
+
+    /// Reports that the run has failed, but might succeed with a larger [`Invocation::memory_max`].
+    fn on_memory_shortage(&mut self);
 }
 
 /// Runs a script, and returns its encoded reply, which may be an error reply.
@@ -69,11 +74,13 @@ pub fn run(invocation: &Invocation<'_>, store: &mut dyn Store) -> Result<Bytes, 
     if invocation.is_read_only && invocation.source.starts_with(b"#!") && !source.is_read_only {
         return Err("ERR Can not execute a script with write flag using *_ro command.".into());
     }
-    Interpreter::with(|interpreter| interpreter.run(&source, invocation, store))
+    Interpreter::with(invocation.memory_max, |interpreter| {
+        interpreter.run(&source, invocation, store)
+    })
 }
 
 /// Checks that a script compiles. The errors are those of [`run`].
 pub fn compile(source: &Bytes) -> Result<(), String> {
     let source = Source::parse(source)?;
-    Interpreter::with(|interpreter| interpreter.compile(&source).map(drop))
+    Interpreter::with(usize::MAX, |interpreter| interpreter.compile(&source).map(drop))
 }

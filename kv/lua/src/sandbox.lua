@@ -16,6 +16,8 @@ local concat, foreach, foreachi = table.concat, table.foreach, table.foreachi
 local insert, remove, sort = table.insert, table.remove, table.sort
 local gsub, sub = string.gsub, string.sub
 
+-- Leaving out `load` and `loadstring` guards against CVE-2025-49844 and CVE-2025-46819. With them,
+-- a script could compile code past the guards in `interpreter.rs` and `source.rs`.
 local globals = {}
 for _, name in ipairs {
   "_VERSION", "assert", "error", "gcinfo", "getmetatable", "ipairs", "next", "pairs", "rawequal",
@@ -107,7 +109,8 @@ local function to_integer(value)
   return number and (modf(number))
 end
 
--- Larger positions can overflow the arithmetic in `unpack` (CVE-2025-46817).
+-- Guards against CVE-2025-46817: with larger positions, the count of results overflows an `int` in
+-- Lua's `unpack`, which then writes past the end of the stack.
 local POSITION_MAX = 2 ^ 30 - 1
 
 function globals.unpack(t, first, last)

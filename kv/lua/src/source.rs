@@ -14,6 +14,8 @@ pub(super) struct Source<'a> {
 
 impl<'a> Source<'a> {
     pub(super) fn parse(text: &'a [u8]) -> Result<Self, String> {
+        // Also guards against CVE-2025-46819: a delimiter like `[==[` with a billion `=` overflows
+        // an `int` in Lua's lexer, which then reads out of bounds.
         if text.len() > SCRIPT_BYTES_MAX {
             return Err(format!("ERR the script is longer than {} KiB", SCRIPT_BYTES_MAX >> 10));
         }

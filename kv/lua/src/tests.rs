@@ -24,11 +24,12 @@ struct Mock {
     stop_at_check: usize,
     checks: usize,
     calls: usize,
+    shortages: usize,
 }
 
 impl Mock {
     fn stopping_at(check: usize) -> Self {
-        Self { stop_at_check: check, checks: 0, calls: 0 }
+        Self { stop_at_check: check, checks: 0, calls: 0, shortages: 0 }
     }
 }
 
@@ -53,6 +54,10 @@ impl Store for Mock {
         self.checks += 1;
         (self.checks == self.stop_at_check).then_some(STOPPED)
     }
+
+    fn on_memory_shortage(&mut self) {
+        self.shortages += 1;
+    }
 }
 
 fn run_with(
@@ -65,6 +70,7 @@ fn run_with(
         keys: &["k".into()],
         args: &["a1".into(), "2".into()],
         seed: 1,
+        memory_max: usize::MAX,
         is_resp3: false,
         is_read_only: false,
     };
@@ -262,12 +268,79 @@ fn limits_end_the_run() {
 }
 
 #[test]
+fn a_run_only_gets_the_memory_that_the_store_can_spare() {
+    for source in [
+        "local t = {} for i = 1, 1e5 do t[i] = {} end",
+        "pcall(string.rep, 'x', 2^21)",
+        "local s = ('x'):rep(2^19) redis.pcall('del', s, s, s)",
+        "local s = ('x'):rep(2^19) return {s, s, s}",
+    ] {
+        let store = &mut Mock::stopping_at(usize::MAX);
+        let error = run_with(source, store, |run| run.memory_max = 1 << 20).unwrap_err();
+        assert!(error.starts_with("OOM "), "{source}: {error}");
+        assert!(run_with(source, store, |run| run.memory_max = 32 << 20).is_ok(), "{source}");
+        assert_eq!(store.shortages, 1, "{source}");
+    }
+}
+
+#[test]
 fn huge_counts_are_harmless() {
     assert_eq!(eval("return string.rep('', 2^53)").unwrap(), "$0\r\n\r\n");
-    for range in ["0, 2^31 - 1", "-2^31, 2^31 - 1", "2^31 - 1, 2^31 - 1", "0/0, 1"] {
+}
+
+/// Whether the overflow does harm depends on the C compiler. Lua itself accepts the first range.
+#[test]
+fn cve_2025_46817_unpack_refuses_positions_that_could_overflow() {
+    for range in ["2^30, 2^30", "0, 2^31 - 1", "-2^31, 2^31 - 1", "2^31 - 1, 2^31 - 1", "0/0, 1"] {
         let error = eval(&format!("unpack({{}}, {range})")).unwrap_err();
         assert!(error.contains("too many results to unpack"), "{range}");
     }
+}
+
+#[test]
+fn cve_2025_46819_a_huge_delimiter_never_reaches_the_lexer() {
+    let source = format!("return [{0}[text]{0}]", "=".repeat(1 << 20));
+    let error = eval(&source).unwrap_err();
+    assert!(error.starts_with("ERR the script is longer than"), "{error}");
+    assert_eq!(compile(&source.into()), Err(error));
+}
+
+#[test]
+fn cve_2025_46819_and_49844_a_script_cannot_call_the_compiler() {
+    assert_eq!(eval("return type(rawget(_G, 'load'))").unwrap(), "$3\r\nnil\r\n");
+    assert_eq!(eval("return type(rawget(_G, 'loadstring'))").unwrap(), "$3\r\nnil\r\n");
+}
+
+/// If the keys of a table all have one hash, their order doesn't depend on their bytes.
+#[test]
+fn every_byte_of_a_string_changes_its_hash() {
+    let source = "
+        local function order(len, at, base)
+          local keys, order = {}, ''
+          for i = 1, 16 do
+            keys[('x'):rep(at - 1) .. string.char(base + i) .. ('x'):rep(len - at)] = i
+          end
+          for _, i in pairs(keys) do order = order .. ' ' .. i end
+          return order
+        end
+        for _, len in ipairs {32, 33, 63, 64, 65, 500} do
+          for at = 1, len do
+            if order(len, at, 0) == order(len, at, 100) then return {len, at} end
+          end
+        end";
+    assert_eq!(eval(source).unwrap(), "$-1\r\n");
+}
+
+#[test]
+fn equal_long_strings_stay_identical_while_the_collector_runs() {
+    let source = "
+        local prefix, kept = ('x'):rep(40), {}
+        for i = 1, 1e5 do
+          local before = kept[i % 97]
+          if before and before ~= prefix .. (i - 97) % 1999 then return i end
+          kept[i % 97] = prefix .. i % 1999
+        end";
+    assert_eq!(eval(source).unwrap(), "$-1\r\n");
 }
 
 #[test]

@@ -6,5 +6,6 @@ mod allocator;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
+    raftstore::platform::share_malloc_arena();
     kv::cli::main(std::env::args_os())
 }

@@ -22,6 +22,7 @@ use super::variables::{self, Variables};
 use super::wal::WalArgs;
 use crate::bench::{BenchOptions, REGIONS_MAX, Sync};
 use crate::compat::args::explain_removed;
+use crate::memory::MEMORY_LEAST;
 use crate::options::{self, ConnectArgs};
 use crate::service::{Reads, Zone};
 use crate::text;
@@ -434,9 +435,6 @@ fn idle_timeout(text: &str) -> Result<u64, String> {
     let timeout = text::duration(text, Duration::from_secs(1))?;
     Ok(timeout.as_secs().saturating_add(u64::from(timeout.subsec_nanos() > 0)))
 }
-
-/// Even an empty store uses a few megabytes.
-const MEMORY_LEAST: u64 = 16 << 20;
 
 fn memory_size(text: &str) -> Result<u64, String> {
     let bytes = text::size(text)?;

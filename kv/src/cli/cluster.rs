@@ -42,12 +42,12 @@ pub(super) fn run(data: &Path, invocation: Invocation) -> Result<(), RunError> {
     let Invocation { command, wal, .. } = note.resume(invocation)?;
     let CliCommand::Cluster(args) = &command else { unreachable!("`resume` keeps the command") };
     let serve = &args.serve;
-    let mut server = serve.options()?;
 
     let asked = args.stores.map(|n| (1..=u64::from(n)).map(StoreId).collect());
     let default = || (1..=u64::from(STORES_DEFAULT)).map(StoreId).collect();
     let stores: Vec<_> =
         asked.or_else(|| known.as_ref().map(StoreFile::founders)).unwrap_or_else(default);
+    let mut server = serve.options(stores.len())?;
     // The standard library doesn't have random numbers, but `RandomState` is seeded with some.
     let new = || ClusterId(RandomState::new().hash_one(0));
     let cluster = known.map_or_else(new, |record| record.standing.cluster);

@@ -18,6 +18,7 @@ use super::server::JoinError;
 use crate::bench::BenchError;
 use crate::client::connection::AskError;
 use crate::machine::OpenError;
+use crate::memory::ProcessLimit;
 use crate::store::KvStartError;
 
 #[derive(Debug, thiserror::Error)]
@@ -28,6 +29,11 @@ pub(crate) enum RunError {
     Listen { address: String, source: io::Error },
     #[error("port {first} is too high: there are not enough ports after it for all stores")]
     Ports { first: u16 },
+    #[error(
+        "`{}` is {} KiB, which is too little memory. Raise it to at least {}, or remove it and use --max-memory",
+        .0.name, .0.bytes >> 10, .0.bytes_min() >> 10
+    )]
+    ProcessLimit(ProcessLimit),
     #[error(transparent)]
     Directory(#[from] DirectoryError),
     #[error("{source}{}", hint(source))]
@@ -98,6 +104,10 @@ fn hint(error: &KvStartError) -> String {
         } => {
             format!(". You need to {REPLACE}")
         }
+        error if is_denied(error) => {
+            ". The directory and its files must belong to the store's user; `chown -R` gives them to it"
+                .to_owned()
+        }
         error if error.is_damage() => format!(". If you can't restore the files, {REPLACE}"),
         _ => String::new(),
     }
@@ -141,6 +151,7 @@ impl RunError {
         match self {
             RunError::Password { .. }
             | RunError::Ports { .. }
+            | RunError::ProcessLimit(_)
             | RunError::Tls(_)
             | RunError::NoCertificate(_)
             | RunError::NewStore(_)
@@ -150,7 +161,7 @@ impl RunError {
             RunError::Directory(DirectoryError::InUse { .. }) => false,
             RunError::Directory(DirectoryError::Io { source, .. }) => is_wrong_setting(source),
             RunError::Directory(_) => true,
-            RunError::Start { source } => is_wrong_directory(source),
+            RunError::Start { source } => is_denied(source) || is_wrong_directory(source),
             RunError::Join(JoinError::Store(error)) if error.is_denial() => true,
             RunError::Join(JoinError::Store(AskError::Refused { text, .. })) => {
                 text.starts_with("ERR this port ")
@@ -168,6 +179,19 @@ impl RunError {
 fn is_wrong_setting(error: &io::Error) -> bool {
     use io::ErrorKind::{InvalidFilename, InvalidInput, NotADirectory, PermissionDenied};
     matches!(error.kind(), PermissionDenied | NotADirectory | InvalidFilename | InvalidInput)
+}
+
+/// Returns true if this user may not open the directory or one of its files.
+fn is_denied(error: &KvStartError) -> bool {
+    match error {
+        KvStartError::Directory { source, .. }
+        | KvStartError::Identity { source: IdentityError::Io(source), .. }
+        | KvStartError::Log { source: WalError::Io { source, .. }, .. }
+        | KvStartError::Checkpoint { source: OpenError::Io { source, .. }, .. } => {
+            source.kind() == io::ErrorKind::PermissionDenied
+        }
+        _ => false,
+    }
 }
 
 /// Returns true if the directory doesn't go with the options, the user or this version.

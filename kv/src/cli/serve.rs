@@ -17,20 +17,21 @@ use super::error::RunError;
 use super::saved::SavedSettings;
 use super::supervise::{ProcessEvent, patiently};
 use crate::http::{Endpoint, EndpointLimits, Page};
-use crate::memory;
+use crate::memory::{self, ProcessLimit};
 use crate::options::{self, read_password};
 use crate::server::{Password, RedisOptions, is_same_machine};
 use crate::store::{KvStartError, RunningStore};
 
 impl ServeArgs {
     /// Returns the options for serving clients, after reading the password and certificates.
-    pub(super) fn options(&self) -> Result<RedisOptions, RunError> {
+    /// `stores` is the number of stores in this process.
+    pub(super) fn options(&self, stores: usize) -> Result<RedisOptions, RunError> {
         let idle = Duration::from_secs(self.idle_timeout);
         let mut options = RedisOptions {
             clients_max: self.max_clients,
             idle_timeout: (!idle.is_zero()).then_some(idle),
             trusts: if self.no_password { |_, _| true } else { is_same_machine },
-            memory_max: self.max_memory.unwrap_or_else(memory::default_max),
+            memory_max: self.memory_max(stores)?,
             ..RedisOptions::default()
         };
         if let Some(path) = &self.password_file {
@@ -46,6 +47,21 @@ impl ServeArgs {
             options.tls = Some(tls);
         }
         Ok(options)
+    }
+
+    /// Returns `--max-memory`, or as much of it as the limits of the process allow.
+    fn memory_max(&self, stores: usize) -> Result<u64, RunError> {
+        let wanted = self.max_memory.unwrap_or_else(memory::default_max);
+        let Some(limit) = ProcessLimit::tightest(stores) else { return Ok(wanted) };
+        if limit.bytes < limit.bytes_min() {
+            return Err(RunError::ProcessLimit(limit));
+        }
+
+        let allowed = limit.heap_bytes();
+        if allowed <= wanted {
+            log::warn!("`{}` limits --max-memory to {} MiB", limit.name, allowed >> 20);
+        }
+        Ok(wanted.min(allowed))
     }
 }
 

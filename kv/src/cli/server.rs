@@ -77,7 +77,7 @@ pub(super) fn run(data: &Path, invocation: Invocation) -> Result<(), RunError> {
         note.resume(invocation)?;
     let CliCommand::Server(args) = &command else { unreachable!("`resume` keeps the command") };
     let serve = &args.serve;
-    let server = serve.options()?;
+    let server = serve.options(1)?;
 
     if known.is_some() {
         // We may have been interrupted right after joining. The file is as large as all data.
@@ -292,6 +292,8 @@ fn take_state(
     signals: &Receiver<ProcessEvent>,
 ) -> Result<(), RunError> {
     let path = data.join(JOIN_FILE);
+    // An interrupted attempt may have left it, and under another user.
+    let _ = fs::remove_file(&path);
     let mut options = OpenOptions::new();
     let file = options.read(true).write(true).create(true).truncate(true).mode(0o600).open(&path);
     let file =

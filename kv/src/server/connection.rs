@@ -15,6 +15,7 @@
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
+use std::os::fd::AsRawFd;
 
 use bytes::{Bytes, BytesMut};
 use kv_db::internal::arguments::Failure;
@@ -29,7 +30,7 @@ use crate::server::commands::Context;
 use crate::server::pipeline::Pipeline;
 use crate::server::replies::{ReplyContext, Watched};
 use crate::server::socket::{Received, Socket};
-use crate::server::state::{ClientState, ServerState, Transaction};
+use crate::server::state::{Buffers, ClientState, ServerState, Transaction};
 
 /// Input buffered for a single connection.
 const INPUT_BYTES_MAX: usize = 64 << 20;
@@ -91,8 +92,8 @@ pub(crate) struct Connection {
 impl Connection {
     pub(crate) fn new(socket: Socket, session: ClientState) -> Connection {
         Connection {
+            session: ClientState { fd: socket.tcp.as_raw_fd(), ..session },
             socket,
-            session,
             can_read: true,
             can_write: true,
             is_listed: false,
@@ -140,7 +141,14 @@ impl Connection {
         let watched = self.session.watched.iter().map(Watched::bytes);
         let input = self.input.bytes.capacity() + self.ahead_bytes;
         let buffers = input + self.output.len() + self.socket.held_bytes() + watched.sum::<usize>();
-        self.count(world, buffers + transaction + held + self.batch.held_bytes());
+        let args = held + self.batch.held_bytes();
+        let total = buffers + transaction + args;
+        self.count(world, total);
+
+        let input_free = self.input.bytes.capacity() - self.input.bytes.len();
+        let output = self.output.len();
+        self.session.buffers =
+            Buffers { input: input - input_free, input_free, args, output, total };
     }
 
     /// Updates `ServerState::client_bytes` with the memory of this connection.

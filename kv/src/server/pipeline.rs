@@ -41,6 +41,10 @@ const BYTES_MAX: usize = 1 << 20;
 /// Nor any more scripts to a batch with this many.
 const SCRIPTS_MAX: usize = 128;
 
+/// Nor any more writes to one with this many checks. Across regions, each check that depends on an
+/// earlier one can take another round, so a long chain of `MSETNX` would never finish in time.
+const CHECKS_MAX: usize = 64;
+
 /// Smaller replies of `ReplyStep::Ready` count as this many bytes, since they take time as well.
 const READY_BYTES_MIN: usize = 512;
 
@@ -76,6 +80,7 @@ pub(crate) struct Pipeline {
     /// The number of operations that return an entire value. A scan counts as
     /// [`VALUES_ALWAYS_FIT`], since it can fill a response on its own.
     values: usize,
+    checks: usize,
     ready_bytes: usize,
     /// The rest of a request that had to be split for lack of space.
     later: (Vec<ReplyStep>, Vec<Op>),
@@ -122,7 +127,7 @@ impl Pipeline {
             Effect::Local => false,
             Effect::Read => self.has_scripts,
             Effect::Scan => self.has_writes,
-            Effect::Write => self.has_ranges || self.has_scripts,
+            Effect::Write => self.has_ranges || self.has_scripts || self.checks >= CHECKS_MAX,
             Effect::Script => !self.has_scripts || self.ops.len() >= SCRIPTS_MAX,
             Effect::Alone => true,
         }
@@ -167,6 +172,7 @@ impl Pipeline {
             is_write |= !op.is_read_only();
             self.has_ranges |= is_range(op);
             self.bytes += op_bytes(op);
+            self.checks += usize::from(matches!(op, Op::Check { .. }));
             self.values += match op {
                 Op::Scan { .. } => VALUES_ALWAYS_FIT,
                 op => usize::from(matches!(op, Op::Get { .. }) || returns_old(op)),
@@ -185,12 +191,19 @@ impl Pipeline {
     }
 
     pub(crate) fn script(&mut self, sha: Sha, script: Script) {
-        self.bytes += script.bytes();
+        let is_write = script.mode == Mode::Run;
+        self.expect_script(Reply::Script(Box::new((sha, script))), is_write);
+    }
+
+    pub(crate) fn compute(&mut self, command: Script) {
+        self.expect_script(Reply::Computed(Box::new(command)), /* is_write */ true);
+    }
+
+    fn expect_script(&mut self, shape: Reply, is_write: bool) {
+        self.bytes += shape.script().map_or(0, Script::bytes);
         self.has_scripts = true;
         self.has_writes = true;
 
-        let is_write = script.mode == Mode::Run;
-        let shape = Reply::Script(Box::new((sha, script)));
         self.steps.push(ReplyStep::Answer { shape, ops: 1, is_write });
         Script::add_slot(&mut self.ops);
     }
@@ -210,9 +223,7 @@ impl Pipeline {
                     at += checks;
                 }
                 ReplyStep::Answer { shape, ops, .. } => {
-                    if let Reply::Script(call) = shape {
-                        scripts.push((at, call.1.clone()));
-                    }
+                    scripts.extend(shape.script().map(|script| (at, script.clone())));
                     at += ops;
                 }
                 ReplyStep::Ready(_) | ReplyStep::Encoded => {}

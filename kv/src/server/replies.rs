@@ -72,6 +72,8 @@ pub(crate) enum Reply {
     Plain(Shape),
     /// Already encoded. The script is forgotten if it doesn't compile.
     Script(Box<(Sha, Script)>),
+    /// Already encoded, for a [`Script::command`].
+    Computed(Box<Script>),
     /// `OK`, and remembers the values, expiry times and tokens.
     Watch {
         keys: Vec<Bytes>,
@@ -87,6 +89,16 @@ pub(crate) enum Reply {
     },
     /// Empty, because no key can match the pattern.
     NoPage,
+}
+
+impl Reply {
+    pub(crate) fn script(&self) -> Option<&Script> {
+        match self {
+            Reply::Script(call) => Some(&call.1),
+            Reply::Computed(command) => Some(command),
+            _ => None,
+        }
+    }
 }
 
 impl From<Shape> for Reply {
@@ -110,6 +122,7 @@ pub(crate) fn write(
                 to.output.writer(to.version).error(&format!("ERR {e}"));
             }
             (Reply::Script(call), Some(OpResult::Value(Some(reply)))) => script(call, &reply, to),
+            (Reply::Computed(_), Some(OpResult::Value(Some(reply)))) => to.output.raw(&reply),
             (Reply::Page { pattern, count, cursor }, Some(OpResult::Pairs { mut pairs, more })) => {
                 let has_next = more || pairs.len() > *count as usize;
                 let next = if has_next { pairs.pop().map(|(key, _)| key) } else { None };

@@ -1,6 +1,7 @@
 //! What commands can see and change: the state of their client, and that of the server.
 
 use std::net::SocketAddr;
+use std::os::fd::RawFd;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
@@ -34,6 +35,9 @@ pub(crate) struct ClientState {
     pub(crate) since: Instant,
     pub(crate) active: Instant,
     pub(crate) last_command: &'static str,
+    pub(crate) last_subcommand: Option<&'static str>,
+    pub(crate) fd: RawFd,
+    pub(crate) buffers: Buffers,
     pub(crate) version: Version,
     pub(crate) names: Names,
     pub(crate) transaction: Option<Transaction>,
@@ -47,6 +51,17 @@ pub(crate) struct ClientState {
     pub(crate) closing: bool,
     /// The client has asked for a backup.
     pub(crate) wants_backup: Option<Extent>,
+}
+
+/// The bytes that a connection held at the end of its last turn.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Buffers {
+    pub(crate) input: usize,
+    pub(crate) input_free: usize,
+    /// Of the commands that have been read, but not answered.
+    pub(crate) args: usize,
+    pub(crate) output: usize,
+    pub(crate) total: usize,
 }
 
 #[derive(Debug, Default)]
@@ -76,6 +91,9 @@ impl ClientState {
             since: now,
             active: now,
             last_command: "NULL",
+            last_subcommand: None,
+            fd: -1,
+            buffers: Buffers::default(),
             version: Version::V2,
             names: Names::default(),
             transaction: None,
@@ -105,11 +123,21 @@ impl ClientState {
     pub(crate) fn describe(&self, now: Instant) -> String {
         let seconds = |since: Instant| now.saturating_duration_since(since).as_secs();
         let multi = self.transaction.as_ref().map_or(-1, |t| t.queued.len() as i64);
+        let queued = self.transaction.as_ref().map_or(0, Transaction::held_bytes);
+        let subcommand = self.last_subcommand.map(|name| format!("|{name}")).unwrap_or_default();
+        let Buffers { input, input_free, args, output, total } = self.buffers;
+        let total = total + size_of::<Connection>();
+        let events = if output > 0 { "rw" } else { "r" };
+
         format!(
-            "id={} addr={} name={} age={} idle={} flags={} db=0 multi={multi} cmd={} user=default \
-             lib-name={} lib-ver={} resp={}",
+            "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} db=0 sub=0 psub=0 ssub=0 \
+             multi={multi} qbuf={input} qbuf-free={input_free} argv-mem={args} multi-mem={queued} \
+             obl={output} oll=0 omem={output} tot-mem={total} events={events} cmd={}{subcommand} \
+             user=default redir=-1 lib-name={} lib-ver={} resp={}",
             self.id,
             self.peer,
+            self.local,
+            self.fd,
             self.names.client.escape_ascii(),
             seconds(self.since),
             seconds(self.active),
@@ -127,6 +155,8 @@ pub(crate) struct ServerState {
     pub(crate) options: RedisOptions,
     pub(crate) address: SocketAddr,
     pub(crate) started: Instant,
+    /// Random, so that tools can notice a restart.
+    pub(crate) run_id: u128,
     /// As of the last wakeup.
     pub(crate) now: Instant,
     pub(crate) cursors: Cursors,
@@ -182,6 +212,7 @@ impl ServerState {
             options,
             address,
             started: now,
+            run_id: fastrand::u128(..),
             now,
             cursors: Cursors::new(),
             scripts: ScriptCache::default(),

@@ -34,6 +34,16 @@ pub fn machine_memory() -> Option<u64> {
     Some(line.split_whitespace().next()?.parse::<u64>().ok()? << 10)
 }
 
+/// Makes all threads share one arena of the C library. Otherwise, glibc reserves 64 MiB of address
+/// space for each, even in a program with another allocator. Call this before starting threads.
+pub fn share_malloc_arena() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: the call takes no pointers, and only sets a number under the allocator's lock.
+    unsafe {
+        libc::mallopt(libc::M_ARENA_MAX, 1);
+    }
+}
+
 /// Returns how far this process can raise its limit on open files.
 #[must_use]
 pub fn open_files_max() -> Option<u64> {

@@ -35,6 +35,9 @@ pub fn machine_memory() -> Option<u64> {
     sysctl(c"hw.memsize")
 }
 
+/// Only glibc needs this.
+pub fn share_malloc_arena() {}
+
 /// The hard limit is usually infinite, but the kernel has one of its own.
 #[must_use]
 pub fn open_files_max() -> Option<u64> {

@@ -31,6 +31,13 @@ pub use linux::*;
 #[cfg(target_os = "macos")]
 pub use macos::*;
 
+/// Returns the CPU time that the calling thread has used.
+#[must_use]
+pub fn thread_time() -> std::time::Duration {
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
+    std::time::Duration::new(time.tv_sec.cast_unsigned(), time.tv_nsec as u32)
+}
+
 /// The kinds of file systems that the log tells apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FileSystem {

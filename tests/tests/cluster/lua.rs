@@ -6,6 +6,7 @@ use bytes::Bytes;
 use crossbeam::channel::Receiver;
 use harness::cluster::Cluster;
 use harness::sim::{Time, ms};
+use kv_db::internal::{Script, program};
 use kv_db::{Answer, KvCallback, Op, OpResult, Program, Request};
 use raftstore::{RegionId, StoreId};
 
@@ -201,6 +202,67 @@ fn scripts_for_a_hot_key_share_their_log_entries() {
         assert_eq!(told.collect::<BTreeSet<_>>(), (1..=60).collect());
         assert!(last_index(&mut cluster) - before <= 6);
     }
+}
+
+/// Returns the program of a computed command whose first arguments are this many keys.
+fn computed(line: &'static str, keys: usize) -> Program {
+    let args: Vec<Bytes> = line.split(' ').map(Bytes::from).collect();
+    let mut ops = Vec::new();
+    let scripts = vec![(Script::add_slot(&mut ops), Script::command(args[1..=keys].into(), args))];
+    program(ops, scripts, /* is_transaction */ false)
+}
+
+#[test]
+fn a_counter_can_be_renamed_while_another_store_keeps_adding_to_it() {
+    let mut cluster = ready_cluster(1);
+    let (right, left) = (cluster.must_split("c").id, cluster.get_region("a").id);
+    cluster.must_transfer_leader(left, STORES[0]);
+    cluster.must_transfer_leader(right, STORES[1]);
+    cluster.must_put("hot", "0");
+    let (add, rename) = (computed("INCRBYFLOAT hot 1", 1), computed("RENAME hot a", 2));
+
+    let mut answers = Vec::new();
+    while !answers.get(20).is_some_and(Receiver::is_full) {
+        let program = if answers.len() == 20 { &rename } else { &add };
+        answers.push(send(&mut cluster, STORES[1], program).expect("it runs"));
+        cluster.run_for(200);
+    }
+
+    cluster.wait_for("the answers", |_| answers.iter().all(Receiver::is_full).then_some(()));
+    answers.iter().for_each(|it| drop(it.recv().unwrap().unwrap()));
+    assert_eq!(number(&mut cluster, "a") + number(&mut cluster, "hot"), answers.len() as i64 - 1);
+}
+
+#[test]
+fn computed_commands_from_all_stores_share_their_log_entries() {
+    let add = computed("INCRBYFLOAT hot 0.5", 1);
+    let mut cluster = ready_cluster(1);
+    let before = last_index(&mut cluster);
+    let answers: Vec<_> = (0..50).flat_map(|n| send(&mut cluster, STORES[n % 3], &add)).collect();
+    cluster.wait_for("the answers", |_| answers.iter().all(Receiver::is_full).then_some(()));
+
+    assert!(answers.iter().all(|it| it.recv().unwrap().is_ok()));
+    assert!(last_index(&mut cluster) - before <= 6);
+    assert_eq!(number(&mut cluster, "hot"), 25);
+}
+
+/// The long one leaves the lane of the others, loses a conflict with them, and must return to it.
+#[test]
+fn a_long_script_gets_its_turn_in_a_stream_of_short_ones() {
+    let mut cluster = ready_cluster(3);
+    let [short, long] = [INCREMENT.to_owned(), format!("for i = 1, 3e6 do end {INCREMENT}")]
+        .map(|source| Program::eval(source, vec!["hot".into()], Vec::new()));
+
+    let mut answers = Vec::new();
+    while !answers.get(20).is_some_and(Receiver::is_full) {
+        let program = if answers.len() == 20 { &long } else { &short };
+        answers.push(send(&mut cluster, STORES[0], program).expect("it runs"));
+        cluster.run_for(100);
+    }
+
+    cluster.wait_for("the answers", |_| answers.iter().all(Receiver::is_full).then_some(()));
+    let told = answers.iter().flat_map(|it| numbers(&it.recv().unwrap().unwrap().results));
+    assert_eq!(told.collect::<BTreeSet<_>>(), (1..=answers.len() as i64).collect());
 }
 
 /// Sends a script while all stores increment `hot`, and returns their number and the answer.

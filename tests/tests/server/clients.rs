@@ -82,6 +82,26 @@ fn redis_cli() {
     assert_eq!(typed, "OK\nQUEUED\nQUEUED\nOK\n46\nlee\n");
 }
 
+/// For a missing field of `INFO`, it prints the smallest integer.
+#[test]
+fn redis_cli_finds_its_statistics() {
+    if !is_installed("redis-cli", &["--version"]) {
+        return;
+    }
+    let (stores, _) = cluster();
+    let port = stores.address(0).port().to_string();
+    let mut command = Command::new("redis-cli");
+    // It only flushes its output when the buffer is full.
+    command.args(["-p", &port, "--stat", "-i", "0.001"]).stdout(Stdio::piped());
+    let mut cli = command.spawn().unwrap();
+    let row = BufReader::new(cli.stdout.take().unwrap()).lines().nth(2);
+    cli.kill().unwrap();
+    cli.wait().unwrap();
+
+    let row = row.unwrap().unwrap();
+    assert!(!row.contains('-') && row.split_whitespace().count() == 7, "{row}");
+}
+
 #[test]
 fn redis_benchmark() {
     if !is_installed("redis-benchmark", &["--version"]) {

@@ -18,6 +18,8 @@ mod nemesis;
 mod program;
 mod regions;
 mod security;
+#[cfg(target_os = "linux")]
+mod service;
 mod split_backup;
 mod upgrade;
 mod zones;

@@ -31,7 +31,7 @@ pub(crate) mod files;
 mod list;
 pub(crate) mod spread;
 pub(crate) mod unsynced;
-mod workers;
+pub(crate) mod workers;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -82,6 +82,8 @@ pub struct NodeOptions {
     pub memory_max: u64,
     /// Asks the program's allocator. By default, this returns 0, so there is no limit.
     pub memory_used: fn() -> u64,
+    /// If `memory_used` reuses its readings, this must make it take a new one.
+    pub refresh_memory: fn(),
     pub open_disk: fn(&Path) -> io::Result<Arc<dyn Disk>>,
 }
 
@@ -105,6 +107,7 @@ impl NodeOptions {
             leader_timeout: LEADER_TIMEOUT,
             memory_max: u64::MAX,
             memory_used: || 0,
+            refresh_memory: || {},
             open_disk: open_directory,
         }
     }
@@ -289,8 +292,12 @@ fn service_options(options: &NodeOptions, machine: &mut KvMachine, seed: u64) ->
     service.dead_after = tick.saturating_mul(store.dead_ticks.try_into().unwrap_or(u32::MAX));
     service.memory_max = options.memory_max;
     service.memory_used = Box::new(options.memory_used);
-    service.interpreter =
-        Interpreter { spawn: workers::spawner(options.store), ..Interpreter::lua() };
+    service.interpreter = Interpreter {
+        spawn: workers::spawner(options.store),
+        cpu_time: Some(workers::cpu_time),
+        refresh_memory: options.refresh_memory,
+        ..Interpreter::lua()
+    };
     service
 }
 

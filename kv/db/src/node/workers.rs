@@ -1,40 +1,139 @@
 //! The threads on which a store runs scripts.
 
-use std::sync::OnceLock;
+use std::cell::Cell;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, OnceLock};
 use std::thread;
+use std::time::{Duration, Instant};
 
-use crossbeam::channel::{SendError, Sender};
-use raftstore::StoreId;
+use crossbeam::channel::Sender;
+use parking_lot::Mutex;
+use raftstore::{StoreId, platform};
 
-use crate::redis::script::{Pace, Spawn, Work};
-
-/// For each [`Pace`].
-const THREADS: usize = 2;
+use crate::redis::script::{Pace, SourceHash, Spawn, Work};
 
 /// For the deepest nesting that a script is allowed. Only what it uses takes memory.
 const STACK_BYTES: usize = 32 << 20;
 
+/// Reading a thread's CPU time is a system call, so a reading is reused for this long.
+const READING_AGE_MAX: Duration = Duration::from_micros(100);
+
+/// Returns the address space that the stacks of a store's threads for scripts reserve.
+#[must_use]
+pub fn script_stacks_bytes() -> u64 {
+    let paces: [Pace; Pace::COUNT] = [Pace::Brief, Pace::Quick, Pace::Slow, Pace::Large];
+    paces.iter().map(|pace| (pace.workers() * STACK_BYTES) as u64).sum()
+}
+
 /// Returns a function that hands work to the threads. They start when they are needed, and end
 /// when the function is dropped.
 pub(super) fn spawner(store: StoreId) -> Spawn {
-    let (quick, slow) = (OnceLock::new(), OnceLock::new());
-    Box::new(move |pace, work| {
-        let queue = if pace == Pace::Quick { &quick } else { &slow };
-        if let Err(SendError(work)) = queue.get_or_init(|| start(store)).send(work) {
-            work();
+    let pools: [OnceLock<Pool>; Pace::COUNT] = Default::default();
+    Box::new(move |pace, source, work| {
+        let pool = pools[pace as usize].get_or_init(|| Pool::start(store, pace.workers()));
+        pool.queue.lock().push(source, work);
+        if pool.wake.send(()).is_err() {
+            run_next(&pool.queue);
         }
     })
 }
 
-fn start(store: StoreId) -> Sender<Work> {
-    let (sender, queue) = crossbeam::channel::unbounded::<Work>();
-    for _ in 0..THREADS {
-        let queue = queue.clone();
-        let thread = thread::Builder::new().name(format!("s{store}-scripts"));
-        let run = move || queue.into_iter().for_each(|work| work());
-        if let Err(e) = thread.stack_size(STACK_BYTES).spawn(run) {
-            log::warn!("could not start a thread for scripts, which may block the store: {e}");
-        }
+/// Returns the CPU time of the calling thread. It's cheap enough to ask every microsecond.
+pub(super) fn cpu_time() -> Duration {
+    thread_local! {
+        static READING: Cell<Option<(Instant, Duration)>> = const { Cell::new(None) };
     }
-    sender
+
+    let now = Instant::now();
+    let recent = READING.get().filter(|(expires, _)| now < *expires);
+    let reading = recent.unwrap_or_else(|| (now + READING_AGE_MAX, platform::thread_time()));
+    READING.set(Some(reading));
+    reading.1
+}
+
+struct Pool {
+    queue: Arc<Mutex<FairQueue<Work>>>,
+    /// Gets a message for each item in the queue.
+    wake: Sender<()>,
+}
+
+impl Pool {
+    fn start(store: StoreId, threads: usize) -> Pool {
+        let queue = Arc::new(Mutex::new(FairQueue::new()));
+        let (wake, woken) = crossbeam::channel::unbounded();
+        for _ in 0..threads {
+            let (queue, woken) = (Arc::clone(&queue), woken.clone());
+            let thread = thread::Builder::new().name(format!("s{store}-scripts"));
+            let run = move || woken.into_iter().for_each(|()| run_next(&queue));
+            if let Err(e) = thread.stack_size(STACK_BYTES).spawn(run) {
+                log::warn!("could not start a thread for scripts, which may block the store: {e}");
+            }
+        }
+        Pool { queue, wake }
+    }
+}
+
+fn run_next(queue: &Mutex<FairQueue<Work>>) {
+    let work = queue.lock().pop().expect("each message has its item");
+    work();
+}
+
+/// A queue in which sources take turns. Many calls of one script delay another like a single call.
+struct FairQueue<T> {
+    turns: VecDeque<SourceHash>,
+    /// None of these is empty.
+    waiting: BTreeMap<SourceHash, VecDeque<T>>,
+}
+
+impl<T> FairQueue<T> {
+    fn new() -> FairQueue<T> {
+        FairQueue { turns: VecDeque::new(), waiting: BTreeMap::new() }
+    }
+
+    fn push(&mut self, source: SourceHash, item: T) {
+        let items = self.waiting.entry(source).or_default();
+        if items.is_empty() {
+            self.turns.push_back(source);
+        }
+        items.push_back(item);
+    }
+
+    fn pop(&mut self) -> Option<T> {
+        let source = self.turns.pop_front()?;
+        let mut items = self.waiting.remove(&source)?;
+        let item = items.pop_front();
+
+        if !items.is_empty() {
+            self.turns.push_back(source);
+            self.waiting.insert(source, items);
+        }
+        item
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sources_take_turns() {
+        let mut queue = FairQueue::new();
+        for item in [11, 12, 13, 21, 22, 31] {
+            queue.push(SourceHash(item / 10), item);
+        }
+        assert!(std::iter::from_fn(|| queue.pop()).eq([11, 21, 31, 12, 22, 13]));
+        assert!(queue.waiting.is_empty());
+    }
+
+    #[test]
+    fn a_thread_is_not_charged_while_it_waits_for_another() {
+        const WORK: Duration = Duration::from_millis(200);
+        let before = cpu_time();
+        let work = || {
+            let until = cpu_time() + WORK;
+            while cpu_time() < until {}
+        };
+        thread::spawn(work).join().unwrap();
+        assert!(cpu_time() - before < WORK);
+    }
 }

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 
 use crate::command::limits;
+use crate::redis::unsupported;
 
 /// An error for the client. The command isn't executed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,7 +29,7 @@ impl Failure {
     /// we don't, it contains the reason instead.
     pub fn unknown_command(args: &[Bytes]) -> Failure {
         let name = args.first().map_or(&b""[..], |n| &n[..n.len().min(128)]);
-        if let Some(failure) = Failure::unsupported(name) {
+        if let Some(failure) = Failure::unsupported(args) {
             return failure;
         }
         let mut begin = String::new();
@@ -43,47 +44,14 @@ impl Failure {
         Failure(format!("ERR unknown command '{name}', with args beginning with: {begin}").into())
     }
 
-    #[must_use]
-    pub fn unsupported(name: &[u8]) -> Option<Failure> {
-        let is_among = |names: &str| names.split(' ').any(|other| is(name, other));
-        let (_, why) = UNSUPPORTED.iter().find(|(names, _)| is_among(names))?;
-        let name = String::from_utf8_lossy(name).to_ascii_uppercase();
+    /// Returns the error for a command or a subcommand that Redis has, but we don't.
+    pub(crate) fn unsupported(args: &[Bytes]) -> Option<Failure> {
+        let (words, why) = unsupported::find(args)?;
+        let name = words.join(&b' ');
+        let name = String::from_utf8_lossy(&name[..name.len().min(128)]).to_ascii_uppercase();
         Some(Failure(format!("ERR {name} is not supported: {why}").into()))
     }
 }
-
-/// Redis commands that aren't supported, and why.
-const UNSUPPORTED: &[(&str, &str)] = &[
-    (
-        "geoadd geodist geohash geopos geosearch hdel hexists hget hgetall hincrby hincrbyfloat hkeys hlen hmget \
-         hmset hrandfield hscan hset hsetnx hstrlen hvals blpop brpop blmove blmpop brpoplpush lindex linsert llen \
-         lmove lmpop lpop lpos lpush lpushx lrange lrem lset ltrim rpop rpoplpush rpush rpushx pfadd pfcount \
-         pfmerge sadd scard sdiff sdiffstore sinter sintercard sinterstore sismember smembers smismember smove \
-         sort spop srandmember srem sscan sunion sunionstore xack xadd xautoclaim xclaim xdel xgroup xinfo xlen \
-         xpending xrange xread xreadgroup xrevrange xtrim bzmpop bzpopmax bzpopmin zadd zcard zcount zdiff zincrby \
-         zinter zlexcount zmpop zmscore zpopmax zpopmin zrandmember zrange zrangebylex zrangebyscore zrangestore \
-         zrank zrem zremrangebyrank zremrangebyscore zrevrange zrevrangebyscore zrevrank zscan zscore zunion \
-         zunionstore",
-        "values are strings",
-    ),
-    ("fcall fcall_ro function", "there are no functions; use EVAL"),
-    ("digest", "compare values with IFEQ or IFNE"),
-    (
-        "publish psubscribe pubsub punsubscribe spublish ssubscribe subscribe sunsubscribe unsubscribe",
-        "there are no channels",
-    ),
-    ("bitcount bitfield bitfield_ro bitop bitpos getbit setbit", "there are no bit operations"),
-    ("copy rename renamenx", "use GET and SET"),
-    ("incrbyfloat lcs msetnx setrange", "use GET and SET, in a script or with WATCH"),
-    ("dump migrate restore", "use BACKUP"),
-    ("wait waitaof", "writes are on disk on a majority of the stores before they are acknowledged"),
-    ("move swapdb", "there is only one database"),
-    (
-        "cluster readonly readwrite replicaof slaveof",
-        "all stores accept all commands; see CTL HELP",
-    ),
-    ("bgrewriteaof bgsave lastsave save", "writes are on disk before they are acknowledged"),
-];
 
 pub fn key(arg: &Bytes) -> Result<Bytes, Failure> {
     if arg.len() > limits::KEY_BYTES_MAX {
@@ -101,6 +69,11 @@ pub fn integer(arg: &[u8]) -> Result<i64, Failure> {
         (value.to_string() == text).then_some(value)
     };
     parse().ok_or(Failure::NOT_AN_INTEGER)
+}
+
+/// Checks the number of a database, of which there is only 0.
+pub fn database(arg: &[u8]) -> Result<(), Failure> {
+    if integer(arg)? == 0 { Ok(()) } else { Err(Failure::new("ERR DB index is out of range")) }
 }
 
 #[must_use]

@@ -5,14 +5,13 @@ use std::panic::{self, AssertUnwindSafe};
 use bytes::Bytes;
 use kv_lua::{self as lua, Invocation};
 
-use crate::command::Op;
 use crate::command::limits::{SCRIPT_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::machine::execute::rules::Cancelled;
 use crate::redis::arguments::Failure;
 use crate::redis::reply;
 use crate::redis::resp::{Output, Oversized, Version};
 use crate::redis::script::workspace::Workspace;
-use crate::redis::script::{Mode, Script};
+use crate::redis::script::{Mode, Script, computed};
 use crate::redis::table::{Effect, Handler, Spec, find};
 
 const _: () = assert!(lua::SCRIPT_BYTES_MAX == SCRIPT_BYTES_MAX);
@@ -28,6 +27,7 @@ pub(crate) fn evaluate(
         keys,
         args,
         seed: workspace.usage.seed,
+        memory_max: workspace.usage.memory_max.try_into().unwrap_or(usize::MAX),
         is_resp3: *is_resp3,
         is_read_only: *mode == Mode::ReadOnly,
     };
@@ -61,6 +61,10 @@ impl lua::Store for Commands<'_, '_, '_> {
     fn must_stop(&mut self) -> Option<&'static str> {
         self.0.must_stop()
     }
+
+    fn on_memory_shortage(&mut self) {
+        self.0.ask_for_memory();
+    }
 }
 
 impl Commands<'_, '_, '_> {
@@ -71,13 +75,20 @@ impl Commands<'_, '_, '_> {
         output: &mut Output,
     ) -> Result<(), Failure> {
         let spec = look_up(args, is_read_only)?;
-        let Handler::Keys(run) = spec.run else { return self.answer_here(spec, args, output) };
+        let run = match spec.run {
+            Handler::Keys(run) => run,
+            Handler::Computed(command) => {
+                let mut reply = Output::default();
+                computed::run(command, args, self.0, &mut reply.writer(Version::V2))?;
+                self.0.must_stop().map_or(Ok(()), |why| Err(Failure::new(why)))?;
+                *output = reply;
+                return Ok(());
+            }
+            Handler::Client(_) => return self.answer_here(spec, args, output),
+        };
 
         let mut ops = Vec::new();
         let shape = run(&mut ops, args)?;
-        if ops.iter().any(Op::is_range) {
-            return Err(not_allowed());
-        }
 
         let mut budget = self.0.budget();
         let mut cancelled = Cancelled::default();
@@ -113,11 +124,11 @@ impl Commands<'_, '_, '_> {
 
 /// Finds a command and checks its arguments. Where Redis has the same errors, so are the messages.
 fn look_up(args: &[Bytes], is_read_only: bool) -> Result<&'static Spec, Failure> {
-    let unknown = || Failure::new("ERR Unknown Redis command called from script");
+    let refuse = |why: &'static str| Failure::unsupported(args).unwrap_or(Failure::new(why));
     let spec =
-        find(&args[0]).ok_or_else(|| Failure::unsupported(&args[0]).unwrap_or_else(unknown))?;
+        find(&args[0]).ok_or_else(|| refuse("ERR Unknown Redis command called from script"))?;
     spec.check(args)
-        .map_err(|_| Failure::new("ERR Wrong number of args calling Redis command from script"))?;
+        .map_err(|_| refuse("ERR Wrong number of args calling Redis command from script"))?;
 
     if let Some(len) = args.iter().map(Bytes::len).find(|len| *len > VALUE_BYTES_MAX) {
         return Err(Failure::new(format!("ERR {}", Oversized::Argument(len))));
@@ -125,7 +136,7 @@ fn look_up(args: &[Bytes], is_read_only: bool) -> Result<&'static Spec, Failure>
     if is_read_only && spec.effect == Effect::Write {
         return Err(Failure::new("ERR Write commands are not allowed from read-only scripts."));
     }
-    Ok(spec)
+    if spec.is_for_scripts() { Ok(spec) } else { Err(not_allowed()) }
 }
 
 fn not_allowed() -> Failure {

@@ -8,7 +8,9 @@
 //! | module | job |
 //! |---|---|
 //! | `resp` | the protocol |
+//! | `unsupported` | the commands that only Redis has, and why |
 //! | `arguments` | reading arguments, and their errors |
+//! | `float` | the arithmetic of `INCRBYFLOAT` |
 //! | `reply` | results as replies |
 //! | `expiry`, `strings` | the operations of each command |
 //! | `table` | all commands |
@@ -17,6 +19,7 @@
 
 pub mod arguments;
 mod expiry;
+mod float;
 #[cfg(feature = "lua")]
 mod interpreter;
 pub mod reply;
@@ -24,6 +27,7 @@ pub mod resp;
 pub(crate) mod script;
 mod strings;
 pub mod table;
+mod unsupported;
 
 use self::script::Interpreter;
 

@@ -28,6 +28,8 @@ pub enum Shape {
     Sum,
     /// 1 if every operation has found or changed a key, and otherwise 0.
     All,
+    /// Like `Integer`, for the last operation.
+    Last,
     Values,
     /// `string`, or `none` without a key.
     Type,
@@ -50,6 +52,7 @@ pub fn write(
     match shape {
         Shape::Values => values(results, count, writer),
         Shape::Ok | Shape::Sum | Shape::All => fold(shape, results, writer),
+        Shape::Last => single(&Shape::Integer, results.last(), writer),
         Shape::Keys => keys(results.next(), writer),
         _ => single(shape, results.next(), writer),
     }

@@ -151,6 +151,22 @@ pub(super) fn mset(ops: &mut Vec<Op>, args: &[Bytes]) -> Result<Shape, Failure> 
     Ok(Shape::Ok)
 }
 
+pub(super) fn msetnx(ops: &mut Vec<Op>, args: &[Bytes]) -> Result<Shape, Failure> {
+    if args.len().is_multiple_of(2) {
+        return Err(Failure::arity("msetnx"));
+    }
+
+    // Checks at the very start of a request would be taken for those of `WATCH`.
+    ops.push(Op::exists(args[1].clone()));
+    let end = ops.len() + args[1..].len();
+    for key in args[1..].iter().step_by(2).cloned() {
+        let dependent = (end - ops.len() - 1) as u32;
+        ops.push(Op::Check { key, value: None, expires: -2, dependent });
+    }
+    mset(ops, args)?;
+    Ok(Shape::Last)
+}
+
 fn add(ops: &mut Vec<Op>, arg: &Bytes, delta: i64) -> Result<Shape, Failure> {
     ops.push(Op::add(key(arg)?, delta));
     Ok(Shape::Integer)

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::command::Op;
-use crate::redis::arguments::{Failure, is};
+use crate::redis::arguments::{Failure, integer, is};
 use crate::redis::reply::Shape;
 use crate::redis::{expiry, strings};
 
@@ -14,7 +14,19 @@ pub type Translate = fn(&mut Vec<Op>, &[Bytes]) -> Result<Shape, Failure>;
 pub enum Handler {
     /// Needs no connection, so scripts and sessions can call it.
     Keys(Translate),
+    Computed(Computed),
     Client(ClientCommand),
+}
+
+/// A command that computes its writes from values, for which the log has no operation. It runs like
+/// a script, and scripts can call it.
+#[derive(Clone, Copy, Debug)]
+pub enum Computed {
+    Copy,
+    Incrbyfloat,
+    Rename,
+    Renamenx,
+    Setrange,
 }
 
 /// A command that the server executes, because it needs the state of a connection or of the server.
@@ -79,7 +91,7 @@ pub struct Spec {
     pub group: &'static str,
     pub summary: &'static str,
     /// Subcommands and their arity, which includes the command name.
-    subcommands: &'static [(&'static str, i64)],
+    pub subcommands: &'static [(&'static str, i64)],
     pub run: Handler,
 }
 
@@ -98,6 +110,31 @@ impl Spec {
         ["auth", "hello", "quit", "reset"].contains(&self.name)
     }
 
+    /// Returns whether scripts can call it. They can't use ranges, which a commit couldn't check.
+    #[must_use]
+    pub fn is_for_scripts(&self) -> bool {
+        use ClientCommand::{Echo, Ping, Select, Time};
+        match self.run {
+            Handler::Keys(_) | Handler::Computed(_) => self.keys.0 > 0,
+            Handler::Client(command) => matches!(command, Echo | Ping | Select | Time),
+        }
+    }
+
+    /// Returns the keys among the arguments, or `None` if they aren't all there.
+    #[must_use]
+    pub fn keys_in<'a>(&self, args: &'a [Bytes]) -> Option<Vec<&'a Bytes>> {
+        let (first, last, step) = match self.keys {
+            _ if self.effect == Effect::Script => {
+                (3, integer(args.get(2)?).ok()?.checked_add(2)?, 1)
+            }
+            (0, ..) => return Some(Vec::new()),
+            (first, last @ ..0, step) => (first, args.len() as i64 + last, step),
+            keys => keys,
+        };
+        let keys = args.get(first as usize..=usize::try_from(last).ok()?)?;
+        Some(keys.iter().step_by(step as usize).collect())
+    }
+
     /// Returns how the command combines with others in a pipeline. A command without keys concerns
     /// all of them, so its request would lock every region if it had a write.
     #[inline]
@@ -106,27 +143,28 @@ impl Spec {
         match (self.effect, self.keys) {
             (Effect::Read, (0, ..)) => Effect::Scan,
             (Effect::Write, (0, ..)) => Effect::Alone,
+            _ if matches!(self.run, Handler::Computed(_)) => Effect::Script,
             (effect, _) => effect,
         }
     }
 
-    /// Checks the number of arguments, and the subcommand if there is one.
+    /// Checks the number of arguments, and returns the subcommand if there is one.
     #[inline]
-    pub fn check(&self, args: &[Bytes]) -> Result<(), Failure> {
+    pub fn check(&self, args: &[Bytes]) -> Result<Option<&'static str>, Failure> {
         if !takes(self.arity, args) {
             return Err(Failure::arity(self.name));
         }
         let Some(name) = args.get(1).filter(|_| !self.subcommands.is_empty()) else {
-            return Ok(());
+            return Ok(None);
         };
         match self.subcommands.iter().find(|(known, _)| is(name, known)) {
-            Some((_, arity)) if takes(*arity, args) => Ok(()),
+            Some((known, arity)) if takes(*arity, args) => Ok(Some(known)),
             Some((known, _)) => Err(Failure::arity(&format!("{}|{known}", self.name))),
-            None => {
+            None => Err(Failure::unsupported(args).unwrap_or_else(|| {
                 let name = String::from_utf8_lossy(&name[..name.len().min(128)]);
                 let command = self.name.to_ascii_uppercase();
-                Err(Failure::new(format!("ERR unknown subcommand '{name}'. Try {command} HELP.")))
-            }
+                Failure::new(format!("ERR unknown subcommand '{name}'. Try {command} HELP."))
+            })),
         }
     }
 }
@@ -149,6 +187,9 @@ pub fn find(name: &[u8]) -> Option<&'static Spec> {
 macro_rules! handler {
     (Keys $translate:path) => {
         Handler::Keys($translate)
+    };
+    (Computed $command:ident) => {
+        Handler::Computed(Computed::$command)
     };
     (Client $command:ident) => {
         Handler::Client(ClientCommand::$command)
@@ -206,10 +247,12 @@ commands! {
          "setinfo" 4, "setname" 3];
     command   -1 (0  0 0) Local Queued  Client(Command),           server
         "Returns information about commands."
-        ["count" 2, "docs" -2, "help" 2, "info" -2, "list" 2];
+        ["count" 2, "docs" -2, "getkeys" -3, "help" 2, "info" -2, "list" -2];
     config    -2 (0  0 0) Local Queued  Client(Config),            server
         "Returns the server's configuration."
         ["get" -3, "help" 2, "rewrite" 2, "set" -4];
+    copy      -3 (1  2 1) Write Queued  Computed(Copy),            generic
+        "Copies the value and the expiry of a key to another.";
     ctl       -2 (0  0 0) Alone Refused Client(Ctl),               server
         "Shows and manages the stores and regions of the cluster."
         ["get" 3, "help" 2, "invite" 4, "join" 4, "keep" 3, "merge" 3, "regions" -2, "remove" 3,
@@ -252,9 +295,13 @@ commands! {
         "Selects the protocol version.";
     incrby     3 (1  1 1) Write Queued  Keys(strings::incrby),     string
         "Increments the number stored at a key by a given amount.";
+    incrbyfloat 3 (1 1 1) Write Queued  Computed(Incrbyfloat),     string
+        "Adds a floating-point number to the one stored at a key.";
     info      -1 (0  0 0) Local Queued  Client(Info),              server "Returns information and statistics about the store.";
     keys       2 (0  0 0) Scan  Queued  Client(Keys),              generic
         "Returns all keys that match a pattern.";
+    msetnx    -3 (1 -1 2) Write Queued  Keys(strings::msetnx),     string
+        "Sets the values of multiple keys if none of them exists.";
     once      -4 (0  0 0) Alone Refused Client(Once),              sessions
         "Executes a command unless its session has already done so.";
     persist    2 (1  1 1) Write Queued  Keys(expiry::persist),     generic
@@ -270,6 +317,10 @@ commands! {
     pttl       2 (1  1 1) Read  Queued  Keys(expiry::pttl),        generic
         "Returns the remaining time to live of a key, in milliseconds.";
     quit      -1 (0  0 0) Alone Run     Client(Quit),              connection "Closes the connection.";
+    rename     3 (1  2 1) Write Queued  Computed(Rename),          generic
+        "Moves the value and the expiry of a key to another.";
+    renamenx   3 (1  2 1) Write Queued  Computed(Renamenx),        generic
+        "Renames a key if the new name is free.";
     reset      1 (0  0 0) Alone Run     Client(Reset),             connection
         "Resets the state of the connection.";
     role       1 (0  0 0) Local Queued  Client(Role),              server
@@ -291,6 +342,7 @@ commands! {
         "Sets the value and the time to live of a key, in seconds.";
     setnx      3 (1  1 1) Write Queued  Keys(strings::setnx),      string
         "Sets the value of a key if it doesn't exist.";
+    setrange   4 (1  1 1) Write Queued  Computed(Setrange),        string "Replaces part of a value.";
     strlen     2 (1  1 1) Read  Queued  Keys(strings::strlen),     string "Returns the length of a value.";
     time       1 (0  0 0) Local Queued  Client(Time),              server
         "Returns the server's time.";

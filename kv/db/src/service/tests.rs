@@ -1,6 +1,8 @@
 //! Tests the router on a host that only records. Retries and deadlines are tested in
 //! `raftstore::forward`.
 
+mod scripts;
+
 use crossbeam::channel::Receiver;
 use raft::{Entries, Entry, NodeId, RoleKind, Run, Term};
 use raftstore::command::{CommandKind, encode};
@@ -12,9 +14,11 @@ use crate::command::admin::{ADMIN_VERSION, Admin, WallOffset};
 use crate::command::answer::{self, Answer, Error};
 use crate::command::meaning::{Meaning, SCRIPT_VERSION};
 use crate::command::{Cf, Condition, Expiry, OPS_MAX, Op, OpResult, Response, VALUE_BYTES_MAX};
+use crate::directory::BATCH_VERSION;
 use crate::machine::clock::Track;
 use crate::machine::execute::rules::Cancelled;
 use crate::machine::query::{Ask, Query};
+use crate::redis::script::Script;
 
 const ME: StoreId = StoreId(1);
 const TWO: StoreId = StoreId(2);
@@ -268,6 +272,20 @@ fn a_script_is_only_sent_again_if_it_had_no_effect_and_the_leader_has_time_for_i
             scene.answer_request(&done());
         }
         assert_eq!(answer.try_recv(), Ok(if is_sent_again { done() } else { Err(why) }));
+    }
+}
+
+#[test]
+fn computed_commands_are_not_sent_to_older_stores() {
+    for (version, sent) in [(BATCH_VERSION - 1, 0), (BATCH_VERSION, 1)] {
+        let mut scene = Scene::new(Some(TWO));
+        scene.machine.create(Region { version, ..region(RegionId::FIRST) });
+        let mut program = Program::eval("", Vec::new(), Vec::new());
+        program.scripts[0].1 = Script::command(vec!["k".into()], Vec::new());
+
+        scene.service.run_program(program, KvCallback::new(drop));
+        let seen = scene.host.0.lock();
+        assert_eq!((seen.requests.len(), seen.queries.len()), (sent, 1 - sent));
     }
 }
 

@@ -1,20 +1,15 @@
 //! Commands about the connection, or about the server itself.
 
-use std::fmt::Write as _;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
+use kv_db::internal::arguments::database;
 use kv_db::internal::pattern;
 use kv_db::internal::resp::{Version, Writer};
-use kv_db::internal::table::{COMMANDS, Effect, Spec, find};
-use raft::RoleKind;
 
 use crate::limits;
-use crate::memory;
-use crate::server::StoreInfo;
 use crate::server::backup::Extent;
 use crate::server::commands::{Context, Failure, integer, is};
-use crate::server::regions::zone_name;
 use crate::server::state::{ClientState, ServerState};
 
 pub(super) fn ping(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> {
@@ -33,9 +28,7 @@ pub(super) fn echo(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure>
 
 /// `SELECT index`, where only 0 is valid.
 pub(super) fn select(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> {
-    if integer(&args[1])? != 0 {
-        return Err(Failure::new("ERR DB index is out of range"));
-    }
+    database(&args[1])?;
     ctx.ok();
     Ok(())
 }
@@ -271,138 +264,6 @@ fn list(ctx: &mut Context<'_>, filter: &[Bytes]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The version of Redis with the same commands, since some clients check this.
-const REDIS_VERSION: &str = "7.2.0";
-
-const SECTIONS: [&str; 9] = [
-    "server",
-    "clients",
-    "memory",
-    "persistence",
-    "stats",
-    "replication",
-    "cluster",
-    "raft",
-    "keyspace",
-];
-
-/// `INFO [section ...]`.
-pub(super) fn info(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> {
-    let all = |arg: &Bytes| ["all", "default", "everything"].iter().any(|a| is(arg, a));
-    let wanted =
-        |section: &str| args.len() == 1 || args[1..].iter().any(|arg| is(arg, section) || all(arg));
-    let status = ctx.world.backend.status();
-    let mut text = String::new();
-    for section in SECTIONS.into_iter().filter(|s| wanted(s)) {
-        if !text.is_empty() {
-            text.push_str("\r\n");
-        }
-        write_section(&mut text, section, ctx.world, &status);
-        // Scripts read this from `INFO raft`. A reply never has two, since clients use the last.
-        if section == "raft" && !wanted("replication") {
-            let _ = write!(text, "role:{}\r\n", raft_role(status.role));
-        }
-    }
-    ctx.answer(|w| w.text(&text));
-    Ok(())
-}
-
-fn write_section(text: &mut String, section: &str, world: &ServerState, status: &StoreInfo) {
-    let mut title = section.to_owned();
-    title[..1].make_ascii_uppercase();
-    let mut lines = vec![format!("# {title}")];
-    let mut line = |name: &str, value: &dyn std::fmt::Display| {
-        lines.push(format!("{name}:{value}"));
-    };
-    match section {
-        "server" => {
-            let uptime = world.now.saturating_duration_since(world.started).as_secs();
-            line("redis_version", &REDIS_VERSION);
-            line("raftkv_version", &env!("CARGO_PKG_VERSION"));
-            line("redis_mode", &"standalone");
-            line("os", &format!("{} {}", std::env::consts::OS, std::env::consts::ARCH));
-            line("process_id", &std::process::id());
-            line("tcp_port", &world.address.port());
-            line("uptime_in_seconds", &uptime);
-            line("uptime_in_days", &(uptime / 86_400));
-        }
-        "clients" => {
-            line("connected_clients", &world.connected);
-            line("maxclients", &world.options.clients_max);
-        }
-        "memory" => {
-            line("used_memory", &memory::used());
-            line(
-                "used_memory_human",
-                &format!("{:.2}M", memory::used() as f64 / f64::from(1 << 20)),
-            );
-            line("used_memory_clients", &world.client_bytes);
-            line("maxmemory", &memory_max(world));
-            line("maxmemory_policy", &"noeviction");
-        }
-        "persistence" => {
-            line("loading", &0);
-            if let Some(route) = status.wal_route {
-                line("wal_route", &route);
-            }
-        }
-        // Every store is a master, since they all accept writes.
-        "replication" => {
-            line("role", &"master");
-            line("connected_slaves", &0);
-        }
-        "cluster" => line("cluster_enabled", &0),
-        "stats" => {
-            let counters = &world.counters;
-            line("total_connections_received", &counters.accepted);
-            line("rejected_connections", &counters.rejected);
-            line("total_commands_processed", &counters.commands);
-            line("total_requests", &counters.requests);
-            line("failed_requests", &counters.failed);
-            line("protocol_errors", &counters.protocol_errors);
-            line("total_net_input_bytes", &counters.bytes_in);
-            line("total_net_output_bytes", &counters.bytes_out);
-            line("event_loop_wakeups", &counters.wakeups);
-        }
-        "raft" => write_raft(&mut line, status),
-        _ => {
-            if let Some(keys) = status.keys.filter(|n| *n > 0) {
-                line("db0", &format_args!("keys={keys},expires={},avg_ttl=0", status.expiring));
-            }
-        }
-    }
-    for line in lines {
-        let _ = write!(text, "{line}\r\n");
-    }
-}
-
-fn write_raft(line: &mut impl FnMut(&str, &dyn std::fmt::Display), status: &StoreInfo) {
-    line("store", &status.store);
-    line("region", &status.region);
-    line("epoch_version", &status.epoch.0);
-    line("epoch_conf_ver", &status.epoch.1);
-    line("raft_role", &raft_role(status.role));
-    line("term", &status.term);
-    match status.leader {
-        Some(leader) => line("leader", &leader),
-        None => line("leader", &"none"),
-    }
-    line("commit", &status.commit);
-    line("applied", &status.applied);
-    line("last_index", &status.last_index);
-    line("regions", &status.regions);
-    line("region_bytes", &status.region_bytes);
-    line("zone", &zone_name(status.zone.as_ref()));
-    line("leader_zone", &zone_name(status.leader_zone.as_ref()));
-    for (name, value) in &status.counters {
-        line(name, value);
-    }
-}
-
-fn raft_role(role: RoleKind) -> String {
-    format!("{role:?}").to_ascii_lowercase()
-}
-
 /// `CONFIG GET pattern ...`. There's no way to change parameters using `CONFIG SET`.
 pub(super) fn config(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> {
     match &args[1..] {
@@ -433,7 +294,7 @@ pub(super) fn config(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failur
             Ok(())
         }
         [sub, ..] if is(sub, "SET") || is(sub, "REWRITE") => Err(Failure::new(format!(
-            "ERR CONFIG {} failed - parameters are set on the command line, not while it runs",
+            "ERR CONFIG {} failed - parameters are set on the command line; changing them is not supported",
             String::from_utf8_lossy(sub).to_ascii_uppercase()
         ))),
         _ => Err(Failure::SYNTAX),
@@ -441,7 +302,7 @@ pub(super) fn config(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failur
 }
 
 /// Returns the memory limit, or 0 if there is none, as in Redis.
-fn memory_max(world: &ServerState) -> u64 {
+pub(super) fn memory_max(world: &ServerState) -> u64 {
     Some(world.options.memory_max).filter(|max| *max < u64::MAX).unwrap_or(0)
 }
 
@@ -463,85 +324,6 @@ fn parameters(world: &ServerState) -> Vec<(&'static str, String)> {
         ("save", String::new()),
         ("timeout", idle.to_string()),
     ]
-}
-
-/// `COMMAND [COUNT | LIST | INFO [name ...] | DOCS [name ...] | HELP]`.
-pub(super) fn command(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> {
-    let named = |names: &[Bytes]| -> Vec<Option<&'static Spec>> {
-        if names.is_empty() {
-            return COMMANDS.iter().map(Some).collect();
-        }
-        names.iter().map(|name| find(name)).collect()
-    };
-    match &args[1..] {
-        [] => ctx.answer(|w| write_infos(w, &named(&[]))),
-        [sub] if is(sub, "COUNT") => {
-            ctx.answer(|w| w.integer(i64::try_from(COMMANDS.len()).unwrap_or(i64::MAX)));
-        }
-        [sub] if is(sub, "LIST") => ctx.answer(|w| {
-            w.list(COMMANDS.len());
-            for spec in COMMANDS {
-                w.string(spec.name.as_bytes());
-            }
-        }),
-        [sub, names @ ..] if is(sub, "INFO") => ctx.answer(|w| write_infos(w, &named(names))),
-        [sub, names @ ..] if is(sub, "DOCS") => ctx.answer(|w| write_docs(w, &named(names))),
-        [sub] if is(sub, "HELP") => ctx.answer(|w| {
-            help(w, &["COMMAND [COUNT | LIST | INFO [<name> ...] | DOCS [<name> ...]]"]);
-        }),
-        _ => return Err(Failure::SYNTAX),
-    }
-    Ok(())
-}
-
-fn write_infos(w: &mut Writer<'_>, specs: &[Option<&'static Spec>]) {
-    w.list(specs.len());
-    for spec in specs {
-        match spec {
-            Some(spec) => write_info(w, spec),
-            None => w.null(),
-        }
-    }
-}
-
-/// Writes ten fields about a command: its name, arity, flags, first key, last key and step, and
-/// four that are unused (categories, tips, key specifications and subcommands).
-fn write_info(w: &mut Writer<'_>, spec: &Spec) {
-    let flags: &[&str] = match spec.effect {
-        Effect::Read => &["readonly", "fast"],
-        Effect::Scan => &["readonly"],
-        Effect::Write => &["write", "denyoom"],
-        Effect::Script => &["noscript", "stale", "movablekeys"],
-        Effect::Local | Effect::Alone => &["noscript", "loading", "stale", "fast"],
-    };
-    w.list(10);
-    w.string(spec.name.as_bytes());
-    w.integer(spec.arity);
-    w.set(flags.len());
-    for flag in flags {
-        w.status(flag);
-    }
-    w.integer(spec.keys.0);
-    w.integer(spec.keys.1);
-    w.integer(spec.keys.2);
-    w.set(0);
-    w.set(0);
-    w.set(0);
-    w.list(0);
-}
-
-fn write_docs(w: &mut Writer<'_>, specs: &[Option<&'static Spec>]) {
-    w.map(specs.iter().flatten().count());
-    for spec in specs.iter().flatten() {
-        w.string(spec.name.as_bytes());
-        w.map(3);
-        w.string(b"summary");
-        w.string(spec.summary.as_bytes());
-        w.string(b"since");
-        w.string(b"1.0.0");
-        w.string(b"group");
-        w.string(spec.group.as_bytes());
-    }
 }
 
 /// `TIME`, in seconds and microseconds. This is only for clients; the store itself uses

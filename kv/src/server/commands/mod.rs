@@ -1,7 +1,9 @@
 //! Executes the commands of a client. Those that need a connection are in the modules below.
 
 mod admin;
+mod catalog;
 mod ctl;
+mod info;
 mod ranges;
 mod scripts;
 mod sentinel;
@@ -52,11 +54,12 @@ impl Context<'_> {
                 "EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command",
             ));
         }
-        spec.check(args)?;
+        let subcommand = spec.check(args)?;
         if !self.session.is_authenticated && !spec.is_public() {
             return Err(Failure::new("NOAUTH Authentication required."));
         }
         self.session.last_command = spec.name;
+        self.session.last_subcommand = subcommand;
         match (&mut self.session.transaction, spec.in_transaction) {
             (Some(transaction), InTransaction::Queued) => {
                 queue(transaction, spec, args)?;
@@ -89,6 +92,7 @@ impl Context<'_> {
     fn handle(&mut self, spec: &Spec, args: &[Bytes]) -> Result<(), Failure> {
         match spec.run {
             Handler::Keys(translate) => self.batch.translate(translate, args),
+            Handler::Computed(_) => scripts::compute(self, spec, args),
             Handler::Client(command) => handler(command)(self, args),
         }
     }
@@ -113,7 +117,7 @@ fn handler(command: ClientCommand) -> fn(&mut Context<'_>, &[Bytes]) -> Result<(
         ClientCommand::Backup => admin::backup,
         ClientCommand::Call => transactions::call,
         ClientCommand::Client => admin::client,
-        ClientCommand::Command => admin::command,
+        ClientCommand::Command => catalog::command,
         ClientCommand::Config => admin::config,
         ClientCommand::Ctl => ctl::ctl,
         ClientCommand::Discard => transactions::discard,
@@ -124,7 +128,7 @@ fn handler(command: ClientCommand) -> fn(&mut Context<'_>, &[Bytes]) -> Result<(
         ClientCommand::EvalshaRo => scripts::evalsha_ro,
         ClientCommand::Exec => transactions::exec,
         ClientCommand::Hello => admin::hello,
-        ClientCommand::Info => admin::info,
+        ClientCommand::Info => info::info,
         ClientCommand::Keys => ranges::keys,
         ClientCommand::Multi => transactions::multi,
         ClientCommand::Once => transactions::once,

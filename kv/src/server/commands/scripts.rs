@@ -1,7 +1,8 @@
-//! `EVAL` and its variants, and `SCRIPT`.
+//! `EVAL` and its variants, `SCRIPT`, and the commands that run like scripts.
 
 use bytes::Bytes;
 use kv_db::internal::resp::Version;
+use kv_db::internal::table::Spec;
 use kv_db::internal::{Mode, Script};
 
 use crate::limits::SCRIPT_BYTES_MAX;
@@ -30,6 +31,12 @@ pub(super) fn evalsha(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failu
 
 pub(super) fn evalsha_ro(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> {
     run(ctx, args, Mode::ReadOnly, find)
+}
+
+pub(super) fn compute(ctx: &mut Context<'_>, spec: &Spec, args: &[Bytes]) -> Result<(), Failure> {
+    let keys = spec.keys_in(args).into_iter().flatten().map(key).collect::<Result<_, _>>()?;
+    ctx.batch.compute(Script::command(keys, args.to_vec()));
+    Ok(())
 }
 
 /// Turns the first argument of a command into a script's name and source.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kv_db::internal::Meaning;
-use kv_db::internal::table::{Effect, find};
+use kv_db::internal::table::{Handler, find};
 
 use crate::command::{Op, Request, Session};
 use crate::limits;
@@ -49,7 +49,8 @@ pub(super) fn exec(ctx: &mut Context<'_>, _: &[Bytes]) -> Result<(), Failure> {
     }
     if ctx.batch.has_scripts_and_ranges() {
         return Err(Failure::new(
-            "ERR a transaction with a script can't have KEYS, SCAN, DBSIZE, FLUSHDB or FLUSHALL",
+            "ERR a transaction with a script can't have KEYS, SCAN, DBSIZE, FLUSHDB or FLUSHALL; \
+             nor can one with COPY, INCRBYFLOAT, RENAME, RENAMENX or SETRANGE",
         ));
     }
     let ops = ctx.batch.ops_to_log();
@@ -112,7 +113,8 @@ pub(super) fn once(context: &mut Context<'_>, args: &[Bytes]) -> Result<(), Fail
     };
     let (id, sequence) = (number(&args[1])?, number(&args[2])?);
     let spec = find(&args[3]).ok_or_else(|| Failure::unknown_command(&args[3..]))?;
-    if !matches!(spec.effect, Effect::Read | Effect::Write) {
+    // Scripts and computed commands may need several commits, and the first would use up the number.
+    if !matches!(spec.run, Handler::Keys(_)) {
         return Err(Failure::new(format!("ERR '{}' cannot be a session's command", spec.name)));
     }
     spec.check(&args[3..])?;

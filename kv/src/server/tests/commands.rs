@@ -379,6 +379,15 @@ fn a_transaction_is_one_request() {
 }
 
 #[test]
+fn a_request_has_a_limited_number_of_checks() {
+    let server = Running::start();
+    let mut client = server.client();
+    client.send("MSETNX a 1 b 2\r\n".repeat(40));
+    client.expect(format!(":1\r\n{}", ":0\r\n".repeat(39)));
+    assert!(server.memory.requests().iter().all(|(ops, _)| *ops <= 32 * 5));
+}
+
+#[test]
 fn connections() {
     check(&[
         ("PING", "+PONG"),
@@ -525,7 +534,7 @@ fn what_the_server_says_about_itself() {
     client.ask("CONFIG GET none", "*0");
     client.ask(
         "CONFIG SET save x",
-        "-ERR~CONFIG~SET~failed~-~parameters~are~set~on~the~command~line,~not~while~it~runs",
+        "-ERR~CONFIG~SET~failed~-~parameters~are~set~on~the~command~line;~changing~them~is~not~supported",
     );
     client.ask(
         "COMMAND INFO get none",
@@ -557,7 +566,8 @@ fn every_connection_is_listed() {
     let lines: Vec<&str> = list.lines().collect();
     assert_eq!(lines.len(), 2, "{list}");
     assert!(lines[0].starts_with("id=1 ") && lines[0].contains(" name=first "), "{list}");
-    assert!(lines[1].starts_with("id=2 ") && lines[1].contains(" cmd=client "), "{list}");
+    assert!(lines[1].starts_with("id=2 ") && lines[1].contains(" cmd=client|list "), "{list}");
+    assert!(lines[1].contains(&format!(" laddr={} ", server.address)), "{list}");
 }
 
 /// All keys, along with the number of pages needed to retrieve them.
@@ -620,6 +630,8 @@ fn a_command_of_a_session_is_executed_once() {
     other.ask("ONCE 1 2 SET k v NX", "+OK");
     other.ask("ONCE 1 2 SET k v NX", "+OK");
     other.ask("ONCE 1 3 GET n", "$1 1");
+    other.ask("ONCE 1 4 MSETNX a 1 b 2\r\nONCE 1 4 MSETNX a 1 b 2", ":1 :1");
+    other.ask("ONCE 1 5 RENAME n m", "-ERR~'rename'~cannot~be~a~session's~command");
     other.send("GET n\r\n");
     other.expect("$1\r\n1\r\n");
 }

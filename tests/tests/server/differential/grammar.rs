@@ -1,7 +1,8 @@
 //! Random texts from the rules in `grammar.txt`.
 //!
 //! A rule is a line `name:`, followed by one indented line for each alternative. `3* ` at the start
-//! of an alternative makes it three times as likely. `$name` stands for a text from that rule.
+//! of an alternative makes it three times as likely. `$name` stands for a text from that rule,
+//! and `$nothing` for an empty one.
 
 use std::collections::BTreeMap;
 
@@ -43,6 +44,7 @@ impl Grammar {
             let rest = part.trim_start_matches(|it: char| it.is_ascii_lowercase());
             match &part[..part.len() - rest.len()] {
                 "" => out.push('$'),
+                "nothing" => {}
                 name => {
                     let choices = &self.rules[name];
                     let at = if depth < DEPTH_MAX { rng.usize(..choices.len()) } else { 0 };

@@ -1,10 +1,11 @@
-//! Generated scripts get the same replies from raftkv as from `redis-server`, and leave the same
-//! keys. Set `SCRIPT_SEEDS` for more cases.
+//! Generated scripts and commands get the same replies from raftkv as from `redis-server`, and leave
+//! the same keys. Set `SCRIPT_SEEDS` for more cases.
 //!
 //! A case is a pipeline of scripts and other commands that starts without any keys. Errors are
 //! compared in full. [`expected`] accounts for one deliberate difference. The grammar avoids the
 //! others, which have a test of their own.
 
+mod commands;
 mod grammar;
 mod wire;
 
@@ -22,12 +23,12 @@ use crate::regions::{must, settled, start_current};
 
 #[test]
 fn scripts_behave_as_in_redis() {
-    compare(0, 100, &[]);
+    compare(0, 100, &[], generate);
 }
 
 #[test]
 fn scripts_behave_as_in_redis_across_regions() {
-    compare(1 << 32, 40, &["b", "k1", "p"]);
+    compare(1 << 32, 40, &["b", "k1", "p"], generate);
 }
 
 #[test]
@@ -63,8 +64,10 @@ fn scripts_differ_from_redis_on_purpose() {
     assert!(reply.error().is_some_and(|it| it.starts_with("NOSCRIPT ")), "{reply:?}");
 }
 
+type Generate = fn(&Grammar, &mut Rng, &mut Connection) -> Vec<Words>;
+
 /// Runs one case for each seed through a follower, in a cluster that is split at these keys.
-fn compare(first_seed: u64, seeds: u64, splits: &[&str]) {
+fn compare(first_seed: u64, seeds: u64, splits: &[&str], generate: Generate) {
     let Some(server) = Redis::start() else { return };
     let mut stores = start_current(3);
     splits.iter().for_each(|key| must(stores.address(0), &format!("CTL SPLIT {key}")));
@@ -99,7 +102,7 @@ fn compare(first_seed: u64, seeds: u64, splits: &[&str]) {
 
     eprintln!("{seeds} cases with {scripts} scripts, of which {raised} raised an error");
     assert!(differences.is_empty(), "{} differ:\n{}", differences.len(), differences.join("\n\n"));
-    assert!(raised > 0 && raised < scripts / 2, "the grammar is lopsided");
+    assert!(scripts == 0 || (1..scripts / 2).contains(&raised), "the grammar is lopsided");
     stores.check().unwrap();
 }
 
@@ -131,15 +134,20 @@ fn generate(grammar: &Grammar, rng: &mut Rng, redis: &mut Connection) -> Vec<Wor
         steps.push([vec![name.into(), source], line("2 $name $name $word $word", rng)].concat());
     }
 
+    [commands, with_transaction(steps, grammar, rng)].concat()
+}
+
+/// Sometimes puts some of the steps into a transaction. There must be at least three.
+fn with_transaction(mut steps: Vec<Words>, grammar: &Grammar, rng: &mut Rng) -> Vec<Words> {
     if rng.u8(..3) == 0 {
         let start = rng.usize(..3);
         steps.insert(start, words("MULTI"));
         steps.insert(rng.usize(start + 2..=steps.len()), words("EXEC"));
         if rng.bool() {
-            steps.insert(rng.usize(..=start), line("WATCH $name $name", rng));
+            steps.insert(rng.usize(..=start), words(&grammar.expand("WATCH $name $name", rng)));
         }
     }
-    [commands, steps].concat()
+    steps
 }
 
 fn is_script(command: &Words) -> bool {

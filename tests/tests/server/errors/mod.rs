@@ -82,6 +82,20 @@ impl SeenErrors {
 }
 
 #[test]
+fn fifty_clients_add_floats_to_one_key_without_an_error_or_a_loss() {
+    let cluster = cluster::ServerCluster::start(1, faults::patient);
+    let store = cluster.leader();
+    let clients = (0..50).map(|_| {
+        let mut client = cluster.client(store);
+        std::thread::spawn(move || [(); 20].map(|()| client.ask("INCRBYFLOAT sum 0.25").text()))
+    });
+    let clients: Vec<_> = clients.collect();
+
+    let sums: BTreeSet<_> = clients.into_iter().flat_map(|it| it.join().unwrap()).collect();
+    assert_eq!(sums, (1..=1000).map(|n| (f64::from(n) / 4.0).to_string()).collect());
+}
+
+#[test]
 fn every_error_that_clients_can_see_is_caused() {
     let told = SeenErrors::default();
     let scenarios: [fn(&SeenErrors); 10] = [

@@ -133,7 +133,16 @@ fn said() -> Vec<ErrorPattern> {
         text.contains(" -- ") || text.split_once(' ').is_some_and(is_usage)
     };
     let mut files = sources(&workspace().join("kv/src/server"));
-    let shared = ["arguments", "expiry", "interpreter", "reply", "strings", "table"];
+    let shared = [
+        "arguments",
+        "expiry",
+        "float",
+        "interpreter",
+        "reply",
+        "script/computed",
+        "strings",
+        "table",
+    ];
     files.extend(shared.map(|name| workspace().join(format!("kv/db/src/redis/{name}.rs"))));
     let texts = files.iter().flat_map(|path| literals(&source(path)));
     // Some are written out with their type and line end.

@@ -10,16 +10,19 @@ use raft::LogId;
 use raftstore::{Region, StoreId};
 
 use super::workspace::{Found, Workspace};
-use super::{Evaluate, Pace, Program, Script};
+use super::{Evaluate, Mode, Pace, Program, Script, SourceHash, computed};
 use crate::command::{Op, OpError, OpResult, RESPONSE_BYTES_MAX, Request, Response};
 use crate::engine::{MemEngine, RegionState};
 use crate::machine::execute::rules::{Cancelled, response_bytes};
 use crate::redis::resp::{Output, Version};
 
-/// No further program, or script of a pipeline, runs after this time or this many bytes. It's also
-/// the time of a [`Pace::Quick`] program.
-const TIME_MAX: Duration = Duration::from_millis(50);
+/// No further program, or script of a pipeline, runs after this time or this many bytes.
+const TIME_MAX: Duration = Pace::Quick.time();
 const BYTES_MAX: u64 = 1 << 20;
+
+/// Once this many calls of a script in a batch have been too slow for [`Pace::Brief`], its other calls
+/// aren't tried at that pace. A single one may have been unlucky.
+const OVERRUNS_MAX: usize = 2;
 
 const FULL: OpResult = OpResult::Failed(OpError::ResponseTooLarge);
 
@@ -42,6 +45,8 @@ pub(crate) struct Input {
     pub(crate) now: u64,
     /// See [`Workspace::time_of_day`].
     pub(crate) time_of_day: u64,
+    /// See [`Pace::memory`].
+    pub(crate) memory_max: u64,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -49,7 +54,8 @@ pub(crate) enum Outcome {
     /// Read the keys of the tasks again, which have changed.
     Missed,
     Done {
-        /// For the first tasks, if any. The others have had no effect, and must run again.
+        /// For the first tasks that have kept their pace. The others have had no effect, and must
+        /// run again.
         responses: Vec<Response>,
         /// The responses only hold if this succeeds. Without it, they held when the keys were read.
         commit: Option<Request>,
@@ -78,8 +84,7 @@ pub(crate) fn found(keys: BTreeSet<Bytes>, results: &[OpResult]) -> Option<BTree
     keys.into_iter().map(find).collect()
 }
 
-/// Runs tasks until one turns out to be slow, or the batch is full. A task with
-/// [guards](Program::guards) must be alone.
+/// Runs tasks until the batch is full. A task with [guards](Program::guards) must be alone.
 pub(crate) fn run<'t>(
     tasks: impl IntoIterator<Item = &'t mut Task>,
     input: &Input,
@@ -101,12 +106,27 @@ pub(crate) fn run<'t>(
         let mut responses = Vec::new();
         let mut guards = Vec::new();
         let mut held = 0;
+        let mut overruns = Vec::new();
         for task in tasks {
-            let Some(response) = run_task(task, &mut workspace, evaluate) else { break };
-            held += task.keys.iter().map(Bytes::len).sum::<usize>();
-            held += response.results.iter().map(response_bytes).sum::<usize>();
-            guards.extend_from_slice(task.program.guards());
-            responses.push(response);
+            if task.pace == Pace::Brief && keeps_overrunning(&task.program, &overruns) {
+                task.pace = Pace::Quick;
+                continue;
+            }
+
+            // Commands are bounded, so they needn't wait behind scripts that may not be.
+            match task.program.has_lua() {
+                true => workspace.begin(task.seed, task.pace, input.memory_max),
+                false => workspace.begin(task.seed, task.pace.max(Pace::Quick), u64::MAX),
+            }
+
+            if let Some(response) = run_task(task, &mut workspace, evaluate) {
+                held += task.keys.iter().map(Bytes::len).sum::<usize>();
+                held += response.results.iter().map(response_bytes).sum::<usize>();
+                guards.extend_from_slice(task.program.guards());
+                responses.push(response);
+            } else if task.pace == Pace::Quick {
+                overruns.push(task.program.source_hash());
+            }
             if clock() > until || workspace.bytes() + held as u64 > bytes_max {
                 break;
             }
@@ -120,26 +140,29 @@ pub(crate) fn run<'t>(
     })
 }
 
-/// Returns `None` if the task must run again at a slow pace.
+fn keeps_overrunning(program: &Program, overruns: &[SourceHash]) -> bool {
+    if overruns.is_empty() {
+        return false;
+    }
+    let source = program.source_hash();
+    overruns.iter().filter(|it| **it == source).count() >= OVERRUNS_MAX
+}
+
+/// Returns `None` if the task must run again at another pace.
 fn run_task(
     task: &mut Task,
     workspace: &mut Workspace<'_, '_>,
     evaluate: Evaluate,
 ) -> Option<Response> {
-    workspace.begin(task.seed);
-    if task.pace == Pace::Quick {
-        workspace.shorten(TIME_MAX);
-    }
-
     let start = workspace.mark();
     let response = match task.program.is_transaction {
         true => run_transaction(&task.program, workspace, evaluate),
         false => run_pipeline(&task.program, workspace, evaluate),
     };
-    if task.pace == Pace::Quick && workspace.was_too_slow() && !workspace.has_missed {
+    if let Some(pace) = workspace.next_pace() {
         workspace.roll_back(start);
         task.keys.extend(workspace.end());
-        task.pace = Pace::Slow;
+        task.pace = pace;
         return None;
     }
 
@@ -173,6 +196,7 @@ fn run_pipeline(
             break;
         }
         workspace.shorten(TIME_MAX);
+        workspace.renew();
     }
 
     results.resize(program.ops.len(), FULL);
@@ -192,6 +216,11 @@ fn run_transaction(
     let mut bytes = 0;
     for (op, script) in program.steps() {
         let result = match script {
+            // Unlike a script, a command must not be left out of its transaction.
+            Some(command) if command.mode == Mode::Command => match workspace.must_stop() {
+                Some(_) => FULL,
+                None => OpResult::Value(Some(computed::evaluate(command, workspace))),
+            },
             Some(script) => OpResult::Value(Some(run_script(script, workspace, evaluate))),
             None => workspace.execute(op, &mut budget, &mut cancelled),
         };
@@ -215,6 +244,9 @@ fn run_script(script: &Script, workspace: &mut Workspace<'_, '_>, evaluate: Eval
     };
     if let Some(why) = workspace.must_stop() {
         return error(why);
+    }
+    if script.mode == Mode::Command {
+        return computed::evaluate(script, workspace);
     }
 
     workspace.usage.seed = workspace.usage.seed.wrapping_add(1);

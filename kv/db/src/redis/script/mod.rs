@@ -5,7 +5,9 @@
 //!
 //! | module | job |
 //! |---|---|
+//! | `pace` | how much time and memory a program gets |
 //! | `workspace` | the copy, and what was read from it and written to it |
+//! | `computed` | commands that run like scripts, but without Lua |
 //! | `batch` | runs several programs on one copy |
 //! | `service::scripts` | queues programs at a leader, reads their keys, commits and retries |
 //!
@@ -15,19 +17,24 @@
 #![cfg_attr(not(feature = "lua"), allow(dead_code))]
 
 pub(crate) mod batch;
+pub(crate) mod computed;
+mod pace;
 pub(crate) mod workspace;
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::time::Duration;
 
 use bytes::Bytes;
 use raftstore::codec::{self, CodecError, Reader};
 
+pub(crate) use self::pace::Pace;
 use self::workspace::Workspace;
 use crate::command::body::Body;
 use crate::command::encoding::LimitExceeded;
-use crate::command::meaning::Meaning;
+use crate::command::meaning::{Meaning, SCRIPT_VERSION};
 use crate::command::{KEY_BYTES_MAX, Op, REQUEST_BYTES_MAX, Request};
+use crate::directory::BATCH_VERSION;
 
 const WHAT: &str = "script";
 
@@ -57,9 +64,17 @@ pub enum Mode {
     ReadOnly,
     /// Only checks the syntax.
     Compile,
+    /// See [`Script::command`].
+    Command,
 }
 
 impl Script {
+    /// Wraps a [computed](crate::redis::table::Computed) command. `args` begin with its name.
+    #[must_use]
+    pub fn command(keys: Vec<Bytes>, args: Vec<Bytes>) -> Script {
+        Script { mode: Mode::Command, is_resp3: false, source: Bytes::new(), keys, args }
+    }
+
     /// Adds an operation that stands for a script, and returns its position. It is never executed:
     /// `Program::steps` puts the script in its place.
     pub fn add_slot(ops: &mut Vec<Op>) -> usize {
@@ -111,9 +126,28 @@ impl Program {
         keys
     }
 
+    pub(crate) fn source_hash(&self) -> SourceHash {
+        let mut hasher = crc32fast::Hasher::new();
+        self.scripts.iter().for_each(|(_, script)| hasher.update(&script.source));
+        SourceHash(hasher.finalize())
+    }
+
+    pub(crate) fn has_lua(&self) -> bool {
+        self.scripts.iter().any(|(_, script)| script.mode != Mode::Command)
+    }
+
     pub(crate) fn only_compiles(&self) -> bool {
         self.ops.len() == self.scripts.len()
             && self.scripts.iter().all(|(_, script)| script.mode == Mode::Compile)
+    }
+
+    pub(crate) fn has_commands(&self) -> bool {
+        self.scripts.iter().any(|(_, script)| script.mode == Mode::Command)
+    }
+
+    /// Returns the cluster version from which all stores can decode it.
+    pub(crate) fn version(&self) -> u32 {
+        if self.has_commands() { BATCH_VERSION } else { SCRIPT_VERSION }
     }
 
     pub(crate) fn encode(&self) -> Result<Bytes, LimitExceeded> {
@@ -156,7 +190,7 @@ impl Program {
         let mut scripts = Vec::new();
         for _ in 0..from.count(1, WHAT)? {
             let at = usize::try_from(from.number(WHAT)?).map_err(|_| MALFORMED)?;
-            let modes = [Mode::Run, Mode::ReadOnly, Mode::Compile];
+            let modes = [Mode::Run, Mode::ReadOnly, Mode::Compile, Mode::Command];
             let script = Script {
                 mode: *modes.get(usize::from(from.u8(WHAT)?)).ok_or(MALFORMED)?,
                 is_resp3: from.flag(WHAT)?,
@@ -176,28 +210,34 @@ pub(crate) type Evaluate = fn(&Script, &mut Workspace<'_, '_>) -> Result<Bytes, 
 
 pub(crate) type Work = Box<dyn FnOnce() + Send>;
 
-/// Does work in the background. Slow work must not hold up quick work.
-pub(crate) type Spawn = Box<dyn Fn(Pace, Work) + Send + Sync>;
+/// Does work in the background. Each pace has its own [workers](Pace::workers), at which the
+/// sources take turns.
+pub(crate) type Spawn = Box<dyn Fn(Pace, SourceHash, Work) + Send + Sync>;
 
-/// How much time a program gets. Each is tried as a quick one first, so that endless scripts only
-/// wait for each other.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Pace {
-    Quick,
-    Slow,
-}
+/// The hash of a program's scripts, without their keys and arguments.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct SourceHash(pub(crate) u32);
 
 /// How and where a store runs scripts. By default, all of them fail.
 pub struct Interpreter {
     pub(crate) evaluate: Evaluate,
     pub(crate) spawn: Spawn,
+    /// Returns the CPU time of the calling worker. Without it, the host's clock times scripts.
+    pub(crate) cpu_time: Option<fn() -> Duration>,
+    /// Brings the store's reading of its memory up to date.
+    pub(crate) refresh_memory: fn(),
 }
 
 impl Default for Interpreter {
     fn default() -> Interpreter {
         let evaluate: Evaluate =
             |_, _| Err("ERR scripts are not supported: this store was built without Lua".into());
-        Interpreter { evaluate, spawn: Box::new(|_, work| work()) }
+        Interpreter {
+            evaluate,
+            spawn: Box::new(|_, _, work| work()),
+            cpu_time: None,
+            refresh_memory: || {},
+        }
     }
 }
 

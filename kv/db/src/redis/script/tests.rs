@@ -62,7 +62,7 @@ fn input() -> Input {
         ("p".into(), found(Some("x"), -1, -1)),
         ("none".into(), found(None, -2, -2)),
     ]);
-    Input { found, now: NOW, time_of_day: 0 }
+    Input { found, now: NOW, time_of_day: 0, memory_max: u64::MAX }
 }
 
 fn check(key: &'static str, dependent: u32) -> Op {
@@ -165,6 +165,21 @@ fn a_slow_script_is_undone_and_gets_more_time_in_a_batch_of_its_own() {
 }
 
 #[test]
+fn a_command_keeps_its_pace_where_a_script_would_lose_it() {
+    let mut tasks = tasks(&["", "set:a", "get:n"]);
+    let args = ["setrange", "n", "9", "x"].map(Bytes::from).into();
+    tasks[0].program.scripts[0].1 = Script::command(vec!["n".into()], args);
+
+    let input = Input { memory_max: 1, ..input() };
+    for (task, step_ms) in tasks.iter_mut().zip([2, 0, 2]) {
+        let clock = || CLOCK.replace(CLOCK.get() + Duration::from_millis(step_ms));
+        task.pace = Pace::Brief;
+        batch::run([task], &input, evaluate, &clock);
+    }
+    assert!(tasks.iter().map(|it| it.pace).eq([Pace::Brief, Pace::Large, Pace::Quick]));
+}
+
+#[test]
 fn a_pipeline_ends_before_a_slow_script() {
     let mut tasks = tasks(&["incr:n", "incr:n set:slow"]);
     let slow = tasks.remove(1).program.scripts.remove(0).1;
@@ -184,4 +199,37 @@ fn a_program_is_decoded_whole_or_not_at_all() {
     let bytes = program.encode().unwrap();
     assert_eq!(Program::decode(&bytes), Ok(program));
     assert!((0..bytes.len()).all(|len| Program::decode(&bytes.slice(..len)).is_err()));
+}
+
+/// Runs a transaction of computed commands without an interpreter, and returns its commit.
+fn compute(lines: &[&'static str], clock: &dyn Fn() -> Duration) -> Vec<Op> {
+    let mut program = Program { is_transaction: true, ..Program::default() };
+    for line in lines {
+        let command = Script::command(Vec::new(), line.split(' ').map(Bytes::from).collect());
+        program.scripts.push((Script::add_slot(&mut program.ops), command));
+    }
+
+    let mut task = Task { program, pace: Pace::Slow, ..tasks(&[""]).remove(0) };
+    let outcome = batch::run([&mut task], &input(), Interpreter::default().evaluate, clock);
+    let Outcome::Done { commit, .. } = outcome else { panic!("keys are missing") };
+    commit.unwrap_or_default().ops
+}
+
+#[test]
+fn a_copy_expires_with_its_source_even_if_the_clocks_of_their_regions_differ() {
+    for (line, source, expiry) in [
+        ("COPY n x REPLACE", "n", Expiry::Never),
+        ("COPY t x REPLACE", "t", Expiry::At(6000)),
+        ("COPY far x REPLACE", "far", Expiry::After(3_601_000)),
+    ] {
+        assert_eq!(compute(&[line], &|| Duration::ZERO), [check(source, 1), put("x", "1", expiry)]);
+    }
+}
+
+#[test]
+fn a_transaction_has_no_effect_if_its_commands_run_out_of_time() {
+    let now = Cell::new(Duration::ZERO);
+    let clock = || now.replace(now.get() + Duration::from_millis(100));
+    assert_ne!(compute(&["INCRBYFLOAT n 1"; 2], &clock), []);
+    assert_eq!(compute(&["INCRBYFLOAT n 1"; 20], &clock), []);
 }

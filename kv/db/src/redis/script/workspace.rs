@@ -10,26 +10,26 @@ use std::time::Duration;
 use bytes::Bytes;
 use raftstore::Region;
 
+use super::Pace;
 use crate::command::{Cf, Condition, Expiry, Op, OpResult, REQUEST_BYTES_MAX};
 use crate::engine::{Savepoint, WriteBatch};
 use crate::machine::execute::expiry::Deadline;
 use crate::machine::execute::rules::{CANCELLED, Cancelled};
 use crate::machine::execute::{self, ReadBudget};
 
-/// How long a program may run.
-const TIME_MAX: Duration = Duration::from_secs(1);
-
-/// The same once it has missed a key.
+/// How long a program may go on once it has missed a key.
 const TIME_AFTER_MISS: Duration = Duration::from_millis(20);
 
 /// Ends a program in a simulation, whose clock stands still meanwhile. Real time is up long before.
-const POLLS_MAX: u64 = 20_000_000;
+const POLLS_PER_MS_MAX: u128 = 20_000;
 
 /// The keys that a program may name, read or write.
 pub(crate) const KEYS_MAX: usize = 16 << 10;
 
 pub(crate) const TOO_MANY_KEYS: &str = "ERR a script can use at most 16384 keys";
 const TOO_SLOW: &str = "ERR the script was stopped after running for 1 s";
+/// No client sees this, since the program starts over at [`Pace::Large`].
+const NEEDS_MEMORY: &str = "ERR the script needs more memory";
 const TOO_LARGE: &str = "ERR the keys that a script uses and the values that it writes have more than \
     8388608 bytes";
 
@@ -91,8 +91,14 @@ pub(crate) struct Usage {
     key_bytes: usize,
     /// The size of the copy before it began.
     bytes_before: u64,
+    pace: Pace,
+    /// See [`Pace::memory`].
+    pub(crate) memory_max: u64,
+    /// When the time of its pace is up.
     until: Duration,
-    polls: u64,
+    /// Set by [`Workspace::shorten`].
+    cutoff: Option<Duration>,
+    polls_left: u128,
     stop: Option<&'static str>,
 }
 
@@ -121,9 +127,17 @@ impl<'a, 'b> Workspace<'a, 'b> {
         }
     }
 
-    pub(crate) fn begin(&mut self, seed: u64) {
-        let until = (self.clock)() + TIME_MAX;
-        self.usage = Usage { seed, until, bytes_before: self.bytes(), ..Usage::default() };
+    pub(crate) fn begin(&mut self, seed: u64, pace: Pace, memory_max: u64) {
+        self.usage =
+            Usage { seed, pace, memory_max, bytes_before: self.bytes(), ..Usage::default() };
+        self.renew();
+    }
+
+    /// Gives the program the full time of its pace, unless it has been [shortened](Self::shorten).
+    pub(crate) fn renew(&mut self) {
+        let time = self.usage.pace.time();
+        self.usage.until = (self.clock)() + time;
+        self.usage.polls_left = time.as_millis() * POLLS_PER_MS_MAX;
     }
 
     /// Ends a program, and returns the keys that it needs.
@@ -142,15 +156,29 @@ impl<'a, 'b> Workspace<'a, 'b> {
     /// Returns the error once the program has exceeded a limit.
     pub(crate) fn must_stop(&mut self) -> Option<&'static str> {
         let usage = &mut self.usage;
-        usage.polls += 1;
-        if usage.polls > POLLS_MAX || (self.clock)() > usage.until {
+        let now = (self.clock)();
+        usage.polls_left = usage.polls_left.saturating_sub(1);
+        if usage.polls_left == 0 || now > usage.until || usage.cutoff.is_some_and(|at| now > at) {
             usage.stop.get_or_insert(TOO_SLOW);
         }
         usage.stop
     }
 
-    pub(crate) fn was_too_slow(&self) -> bool {
-        self.usage.stop == Some(TOO_SLOW)
+    /// Stops a program that has exceeded `memory_max`, if another pace would give it more.
+    pub(crate) fn ask_for_memory(&mut self) {
+        if self.usage.pace != Pace::Large {
+            self.usage.stop.get_or_insert(NEEDS_MEMORY);
+        }
+    }
+
+    /// Returns the pace at which the program must start over, if it has exceeded its own.
+    pub(crate) fn next_pace(&self) -> Option<Pace> {
+        match (self.usage.stop?, self.usage.pace) {
+            (NEEDS_MEMORY, _) => Some(Pace::Large),
+            (TOO_SLOW, Pace::Brief) => Some(Pace::Quick),
+            (TOO_SLOW, Pace::Quick) if !self.has_missed => Some(Pace::Slow),
+            _ => None,
+        }
     }
 
     /// Forgets that a limit was exceeded, once the script that did so has been rolled back.
@@ -160,7 +188,8 @@ impl<'a, 'b> Workspace<'a, 'b> {
 
     /// Leaves the program at most this much time.
     pub(crate) fn shorten(&mut self, time: Duration) {
-        self.usage.until = self.usage.until.min((self.clock)() + time);
+        let cutoff = (self.clock)() + time;
+        self.usage.cutoff = Some(self.usage.cutoff.map_or(cutoff, |earlier| earlier.min(cutoff)));
     }
 
     /// Returns a budget for the operations of one response.
@@ -226,6 +255,9 @@ impl<'a, 'b> Workspace<'a, 'b> {
         if added.max(usage.key_bytes as u64) > REQUEST_BYTES_MAX as u64 {
             usage.stop.get_or_insert(TOO_LARGE);
         }
+        if added > usage.memory_max {
+            self.ask_for_memory();
+        }
     }
 
     pub(crate) fn mark(&self) -> Mark {
@@ -281,6 +313,16 @@ impl<'a, 'b> Workspace<'a, 'b> {
             }
         }
         ops
+    }
+
+    /// Returns what makes another key expire together with this one. A time of day is exact, whereas
+    /// a duration only starts with the commit. But it needs the clocks of the regions to agree.
+    pub(crate) fn lifetime(&self, key: &[u8]) -> Expiry {
+        match Deadline::of(self.data.data(), key) {
+            None => Expiry::Never,
+            Some(Deadline { time, wall }) if wall == Some(time) => Expiry::At(time),
+            Some(Deadline { time, .. }) => Expiry::After(time - self.data.time),
+        }
     }
 
     fn checked(&self, key: &Bytes) -> Option<&Found> {

@@ -67,16 +67,21 @@ struct ScriptJob {
     /// No run begins after this.
     deadline: Duration,
     conflicts: u32,
+    /// The reads of the batch that it has left for another pace. They count for its next one.
+    reads: u32,
     is_alone: bool,
+    /// It only shares lanes with jobs for which this is the same. A job that has exceeded a pace may
+    /// never end, so it keeps out of the way of shorter ones until it has lost a conflict.
+    lane_pace: Pace,
 }
 
 impl Queued for ScriptJob {
     fn keys(&self) -> impl Iterator<Item = u32> {
-        self.task.keys.iter().map(|key| ledger::hash(key))
+        self.task.keys.iter().map(|key| ledger::hash(key) ^ self.lane_pace as u32)
     }
 
     fn is_alone(&self) -> bool {
-        self.is_alone || self.task.pace == Pace::Slow
+        self.is_alone || self.task.pace >= Pace::Slow
     }
 }
 
@@ -92,6 +97,10 @@ struct Batch {
 impl Batch {
     fn keys(&self) -> BTreeSet<Bytes> {
         self.jobs.iter().flat_map(|job| job.task.keys.iter().cloned()).collect()
+    }
+
+    fn pace(&self) -> Pace {
+        self.jobs.iter().map(|job| job.task.pace).max().unwrap_or_default()
     }
 }
 
@@ -133,7 +142,10 @@ impl Scripts {
 
         match program.encode() {
             Err(why) => callback.answer(Err(why.into())),
-            Ok(_) if program.only_compiles() || self.context.cluster_version() < SCRIPT_VERSION => {
+            Ok(_)
+                if program.only_compiles()
+                    || self.context.cluster_version() < program.version() =>
+            {
                 self.enqueue(RegionId::FIRST, program, callback);
             }
             Ok(body) => {
@@ -201,14 +213,27 @@ impl Scripts {
     fn enqueue(self: &Arc<Self>, region: RegionId, program: Program, callback: KvCallback) {
         let is_alone = !program.guards().is_empty();
         let seed = self.seeds.lock().u64(..);
-        let task = Task { keys: program.keys(), seed, pace: Pace::Quick, program };
+        let task = Task { keys: program.keys(), seed, pace: Pace::Brief, program };
         // The client's store should learn that nothing was done before it gives up.
         let deadline = self.context.now() + self.context.timeout / 2;
 
-        let job = ScriptJob { task, region, callback, deadline, conflicts: 0, is_alone };
+        let lane_pace = task.pace;
+        self.add_job(ScriptJob {
+            task,
+            region,
+            callback,
+            deadline,
+            conflicts: 0,
+            reads: 0,
+            is_alone,
+            lane_pace,
+        });
+    }
+
+    fn add_job(self: &Arc<Self>, job: ScriptJob) {
         let started = self.lanes.lock().add(job);
         if let Some((lane, jobs)) = started {
-            self.read_batch(Batch { lane, jobs, reads: 0, time_of_day: None });
+            self.start_batch(lane, jobs);
         }
     }
 
@@ -222,9 +247,14 @@ impl Scripts {
             }
             jobs = self.lanes.lock().next(lane, Vec::new());
         }
+        self.start_batch(lane, jobs);
+    }
 
+    /// Starts a batch, or cleans up after a lane that has no more jobs.
+    fn start_batch(self: &Arc<Self>, lane: LaneId, mut jobs: Vec<ScriptJob>) {
         let conflicts = jobs.first().map_or(0, |job| job.conflicts % (FENCED_ATTEMPTS + 1));
-        let batch = Batch { lane, jobs, reads: 0, time_of_day: None };
+        let reads = jobs.iter_mut().map(|job| std::mem::take(&mut job.reads)).max().unwrap_or(0);
+        let batch = Batch { lane, jobs, reads, time_of_day: None };
         if conflicts > 0 && self.context.cluster_version() >= SCRIPT_VERSION {
             return self.raise_fences(lane, &batch.keys(), |scripts| scripts.read_batch(batch));
         }
@@ -273,10 +303,19 @@ impl Scripts {
             return self.pause_lane(batch.lane, batch.jobs);
         };
         let time_of_day = *batch.time_of_day.get_or_insert(now);
-        let input = Input { found, now: now / 1000, time_of_day };
 
-        let (scripts, pace) = (Arc::clone(self), batch.jobs[0].task.pace);
-        (self.interpreter.spawn)(pace, Box::new(move || scripts.run_batch(batch, &input)));
+        let (pace, source) = (batch.pace(), task.program.source_hash());
+        let scripts = Arc::clone(self);
+        let work = move || {
+            let memory_max = scripts.memory_for(pace);
+            scripts.run_batch(batch, &Input { found, now: now / 1000, time_of_day, memory_max });
+        };
+        (self.interpreter.spawn)(pace, source, Box::new(work));
+    }
+
+    fn memory_for(&self, pace: Pace) -> u64 {
+        let admission = &self.leader.admission;
+        pace.memory(admission.memory_max, &admission.memory_used)
     }
 
     /// Returns the microseconds since 1970 on which the voters of a region agree, if they are known.
@@ -304,8 +343,8 @@ impl Scripts {
             return self.next_batch(batch.lane, Vec::new());
         }
 
-        let tasks = batch.jobs.iter_mut().map(|job| &mut job.task);
-        match batch::run(tasks, input, self.interpreter.evaluate, &|| self.context.now()) {
+        match self.run_jobs(&mut batch, input) {
+            _ if batch.jobs.is_empty() => self.next_batch(batch.lane, Vec::new()),
             Outcome::Missed if batch.reads < READS_MAX => {
                 let is_claimed = self.lanes.lock().claim(batch.lane, &batch.jobs);
                 match is_claimed {
@@ -326,13 +365,52 @@ impl Scripts {
         }
     }
 
+    /// Runs the jobs of a batch. One that exceeds its pace moves to another lane.
+    fn run_jobs(self: &Arc<Self>, batch: &mut Batch, input: &Input) -> Outcome {
+        let Interpreter { evaluate, cpu_time, refresh_memory, .. } = self.interpreter;
+        let paces: Vec<Pace> = batch.jobs.iter().map(|job| job.task.pace).collect();
+
+        // On a busy host, a second of CPU time can outlast the clients. The clock then jumps, which
+        // ends the run, and the jobs are refused as late.
+        let deadline = batch.jobs.iter().map(|job| job.deadline).max().unwrap_or_default();
+        let give_up = deadline + self.context.timeout;
+        let clock = || {
+            let now = self.context.now();
+            let jump = if now > give_up { Pace::Slow.time() } else { Duration::ZERO };
+            cpu_time.map_or(now, |read| read()) + jump
+        };
+
+        let tasks = batch.jobs.iter_mut().map(|job| &mut job.task);
+        let outcome = batch::run(tasks, input, evaluate, &clock);
+        if paces.contains(&Pace::Large) {
+            // What it has freed must not count against its commit, or against the next script.
+            refresh_memory();
+        }
+        if self.context.now() > give_up {
+            return Outcome::Done { responses: Vec::new(), commit: None };
+        }
+
+        let mut paces = paces.into_iter();
+        for job in batch.jobs.extract_if(.., |job| paces.next() != Some(job.task.pace)) {
+            self.add_job(ScriptJob {
+                lane_pace: job.task.pace,
+                conflicts: 0,
+                reads: batch.reads,
+                ..job
+            });
+        }
+        outcome
+    }
+
     fn commit_batch(
         self: &Arc<Self>,
         mut batch: Batch,
         request: Request,
         responses: Vec<Response>,
     ) {
-        let checks = request.ops.iter().take_while(|op| matches!(op, Op::Check { .. })).count();
+        let checked = request.ops.iter().take_while(|op| matches!(op, Op::Check { .. }));
+        let checked: Vec<Bytes> = checked.filter_map(Op::key).cloned().collect();
+        let checks = checked.len();
         if checks == 0 {
             // It would wait for its own fences.
             self.lower_fences(batch.lane);
@@ -355,13 +433,49 @@ impl Scripts {
                     let results = vec![OpResult::Exists(false); program.ops.len()];
                     scripts.answer_batch(batch, vec![Response { results }]);
                 }
-                Some(_) => {
-                    batch.jobs.iter_mut().for_each(|job| job.conflicts += 1);
-                    scripts.next_batch(batch.lane, batch.jobs);
+                Some(at) => {
+                    let moved = scripts.join_rivals(&mut batch, responses.len(), &checked[at]);
+                    scripts.on_conflict(batch, responses.len() - moved);
                 }
             }
         });
         self.router.execute(std::iter::once((request, callback)));
+    }
+
+    /// Sends computed commands among the first `finished` jobs to the leader of a key that has changed
+    /// despite a fence, and returns their number. A stream of programs there would always win, but
+    /// shares its lane. Each job only moves once.
+    fn join_rivals(&self, batch: &mut Batch, finished: usize, key: &Bytes) -> usize {
+        let (to, now) = (self.region_of_key(key), self.context.now());
+        let must_move = |job: &mut ScriptJob| {
+            let Task { program, keys, .. } = &job.task;
+            let home = || program.keys().first().map(|first| self.region_of_key(first));
+            let has_lost = job.conflicts > 0 && keys.contains(key) && now < job.deadline;
+            let is_known = self.context.cluster_version() >= program.version();
+            has_lost
+                && program.has_commands()
+                && is_known
+                && job.region != to
+                && home() == Some(job.region)
+        };
+
+        let before = batch.jobs.len();
+        for job in batch.jobs.extract_if(..finished, must_move) {
+            match job.task.program.encode() {
+                Ok(body) => self.context.ask(to, body, now + self.context.timeout, job.callback),
+                Err(why) => job.callback.answer(Err(why.into())),
+            }
+        }
+        before - batch.jobs.len()
+    }
+
+    /// Runs a batch again, of which the first `finished` jobs have lost their commit.
+    fn on_conflict(self: &Arc<Self>, mut batch: Batch, finished: usize) {
+        batch.jobs[..finished].iter_mut().for_each(|job| job.conflicts += 1);
+        for job in batch.jobs.extract_if(..finished, |job| job.lane_pace != Pace::Brief) {
+            self.add_job(ScriptJob { lane_pace: Pace::Brief, ..job });
+        }
+        self.next_batch(batch.lane, batch.jobs);
     }
 
     fn answer_batch(self: &Arc<Self>, mut batch: Batch, responses: Vec<Response>) {

@@ -1,0 +1,151 @@
+//! A store as a service: with a user of its own, and with limits on its process.
+
+use std::fs::{self, Permissions};
+use std::io::{self, Write};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+use std::path::{Path, PathBuf};
+
+use harness::processes::{ChildProcess, LONG, Ports, RedisClient, RedisReply, wait_for};
+use tempfile::TempDir;
+
+use crate::PROGRAM;
+use crate::program::run;
+
+const USER: u32 = 61234;
+const AS_USER: &str = "exec setpriv --reuid 61234 --regid 61234 --clear-groups raftkv server";
+const AS_ROOT: &str = "exec raftkv server";
+const IN_IMAGE: &str = concat!("exec '", env!("CARGO_MANIFEST_DIR"), "/../kv/package/entrypoint'");
+
+/// A place for one store, with a copy of the program that every user can run.
+struct Machine {
+    dir: TempDir,
+    ports: Ports,
+}
+
+impl Machine {
+    fn new() -> Machine {
+        let dir = TempDir::new().unwrap();
+        fs::set_permissions(&dir, Permissions::from_mode(0o755)).unwrap();
+        fs::create_dir(dir.path().join("data")).unwrap();
+        Machine { dir, ports: Ports::reserve().unwrap() }
+    }
+
+    /// Returns a machine whose data belongs to `owner`, if this process may give files away.
+    fn with_owner(owner: u32) -> Option<Machine> {
+        let machine = Machine::new();
+        let give = |id| chown(machine.at("data"), Some(id), Some(id));
+        if give(USER).and_then(|()| give(owner)).is_err() {
+            io::stderr().write_all(b"NOT INSTALLED: other users (needs root): test skipped\n").ok();
+            return None;
+        }
+        Some(machine)
+    }
+
+    fn at(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    fn address(&self, number: u16) -> String {
+        format!("127.0.0.1:{}", self.ports.at(number))
+    }
+
+    fn start(&self, command: &str) -> ChildProcess {
+        let (dir, listen, peer) = (self.dir.path().display(), self.address(0), self.address(1));
+        let script = format!(
+            "cd '{dir}'; install '{PROGRAM}' raftkv; PATH=$PWD:$PATH; \
+             {command} --data data --id 1 --peers 1={peer} --listen {listen}"
+        );
+        ChildProcess::start(Path::new("/bin/sh"), &["-c".into(), script], &self.at("log")).unwrap()
+    }
+
+    /// Starts the store, and waits until it serves.
+    fn serve(&self, command: &str) -> (ChildProcess, RedisClient) {
+        let mut process = self.start(command);
+        let client = wait_for("service", LONG, || {
+            assert_eq!(process.ended(), None, "{}", self.log());
+            let mut client = RedisClient::open(self.address(0).parse().unwrap(), LONG).ok()?;
+            client.call(&["AUTH", "secret"]).ok()?;
+            client.call(&["SET", "probe", "1"]).ok()?.is_ok().then_some(client)
+        });
+        (process, client.unwrap())
+    }
+
+    /// Runs the store for one increment. Returns the count and the store's user.
+    fn count(&self, command: &str) -> (i64, u32) {
+        let (mut process, mut client) = self.serve(command);
+        let RedisReply::Integer(count) = client.ask("INCR starts") else { panic!("no count") };
+        let user = fs::metadata(format!("/proc/{}", process.id())).unwrap().uid();
+        process.stop().unwrap();
+        (count, user)
+    }
+
+    fn refuses(&self, command: &str, reason: &str) {
+        fs::write(self.at("log"), "").unwrap();
+        let mut process = self.start(command);
+        let status = wait_for("the refusal", LONG, || process.ended()).unwrap();
+        assert!(status.code() == Some(2) && self.log().contains(reason), "{}", self.log());
+    }
+
+    fn log(&self) -> String {
+        fs::read_to_string(self.at("log")).unwrap()
+    }
+}
+
+#[test]
+fn the_service_starts_after_root_has_used_its_directory() {
+    let Some(machine) = Machine::with_owner(USER) else { return };
+    let [data, backup] = ["data", "backup"].map(|name| machine.at(name).display().to_string());
+    assert_eq!(machine.count(AS_ROOT), (1, 0));
+    assert_eq!(machine.count(AS_USER), (2, USER));
+
+    assert_eq!(run(&["recover", &data, "--yes"]).0, 0);
+    assert_eq!(machine.count(AS_USER), (3, USER));
+
+    assert_eq!(run(&["recover", &data, "--backup", &backup]).0, 0);
+    fs::remove_dir_all(&data).unwrap();
+    chown(&machine.dir, Some(USER), Some(USER)).unwrap();
+    let peers = format!("1={}", machine.address(1));
+    assert_eq!(run(&["restore", &backup, &data, "--id", "1", "--peers", &peers]).0, 0);
+    assert_eq!(machine.count(AS_USER), (4, USER));
+
+    for kind in ["checkpoint-", "wal-0", "store"] {
+        for file in fs::read_dir(&data).unwrap().map(Result::unwrap) {
+            let is_foreign = file.file_name().to_str().unwrap().starts_with(kind);
+            chown(file.path(), Some(if is_foreign { 0 } else { USER }), None).unwrap();
+        }
+        machine.refuses(AS_USER, "chown -R");
+    }
+}
+
+#[test]
+fn the_image_gives_up_root_once_its_user_can_read_the_remembered_password() {
+    let Some(machine) = Machine::with_owner(0) else { return };
+    let password = machine.at("password");
+    fs::write(&password, "secret").unwrap();
+    fs::set_permissions(&password, Permissions::from_mode(0o600)).unwrap();
+    assert_eq!(machine.count(&format!("{IN_IMAGE} --password-file password")), (1, 0));
+    assert_eq!(machine.count(IN_IMAGE), (2, 0));
+    assert!(machine.log().contains("running as root instead of user 7001: it can't read /"));
+
+    chown(&password, Some(7001), None).unwrap();
+    assert_eq!(machine.count(IN_IMAGE), (3, 7001));
+}
+
+#[test]
+fn under_a_limit_of_the_process_a_store_refuses_writes_or_its_start() {
+    for (limit, kib, options) in [("-v", 640 << 10, ""), ("-d", 400 << 10, "--max-memory 1gb")] {
+        let machine = Machine::new();
+        let within = |kib| format!("ulimit {limit} {kib}; exec raftkv server {options}");
+        machine.refuses(&within(kib / 5), &format!("`ulimit {limit}`"));
+
+        let (mut process, mut client) = machine.serve(&within(kib));
+        let value = "x".repeat(250_000);
+        let mut replies = (0..).map(|n| client.call(&["SET", &format!("k{n}"), &value]).unwrap());
+        assert!(replies.any(|reply| reply.is_error("OOM command")));
+
+        let greedy = "for i = 1, 2e7 do end return #string.rep('x', 6e7)";
+        client.call(&["EVAL", greedy, "0"]).unwrap();
+        assert_eq!(client.ask("STRLEN k0"), RedisReply::Integer(250_000));
+        process.stop().unwrap();
+    }
+}

@@ -51,7 +51,7 @@ impl ChaosRun {
     pub(super) fn upgrade_next(&mut self) -> Result<(), String> {
         let Upgrade { older, percent, rng, .. } = &mut self.upgrade;
         let Some(store) = older.pop_if(|_| rng.u8(..100) < *percent) else { return Ok(()) };
-        self.chaos.count("store upgraded", self.cluster.now());
+        *self.chaos.injected.entry("store upgraded").or_default() += 1;
 
         let must_restart = self.plan.faults.trouble.is_none();
         let sim = self.sim()?;

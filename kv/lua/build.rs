@@ -1,7 +1,10 @@
 //! Compiles the Lua of the crate `lua-src`, with the string hash of `src/string_hash.h`.
+//!
+//! The linker sees this library first, and so takes nothing from the one that mlua compiles.
+//! Turning that one off would break programs that ask for mlua's feature `vendored` themselves.
 
-use std::env;
 use std::process::{Command, ExitCode};
+use std::{env, fs};
 
 /// `lua.h` includes the file that `LUA_USER_H` names. The path is relative, since flags are split
 /// at spaces.
@@ -20,8 +23,10 @@ fn main() -> std::io::Result<ExitCode> {
     println!("cargo::rerun-if-changed=src/string_hash.h");
     println!("cargo::rustc-link-search=native={}", lua.lib_dir().display());
     for library in lua.libs() {
-        // The linker sees it before mlua, and would drop the functions that only mlua calls.
-        println!("cargo::rustc-link-lib=static:+whole-archive={library}");
+        // mlua's has the same name, and is on the search path too.
+        let path = |prefix: &str| lua.lib_dir().join(format!("lib{prefix}{library}.a"));
+        fs::rename(path(""), path("kv-"))?;
+        println!("cargo::rustc-link-lib=static:+whole-archive=kv-{library}");
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -451,6 +451,7 @@ impl Pipeline {
         let why = results.iter().find_map(exceeded)?;
         let is_undone = !self.has_writes || results.iter().all(|it| exceeded(it).is_some());
         is_undone.then(|| match why {
+            OpError::ResponseTooLarge if self.has_scripts => SCRIPTS_AT_LIMIT.to_owned(),
             OpError::ResponseTooLarge => REPLIES_TOO_LARGE.to_owned(),
             why => format!("ERR {why}"),
         })
@@ -483,6 +484,9 @@ impl Pipeline {
         }
     }
 }
+
+pub(crate) const SCRIPTS_AT_LIMIT: &str = "ERR the transaction's replies are too large, or it has reached a \
+    limit for scripts; use several transactions";
 
 pub(crate) const REPLIES_TOO_LARGE: &str =
     "ERR the transaction's replies are too large; use several transactions";

@@ -214,12 +214,18 @@ fn computed(line: &'static str, keys: usize) -> Program {
 
 #[test]
 fn a_counter_can_be_renamed_while_another_store_keeps_adding_to_it() {
+    rename_busy_counter(computed("RENAME hot a", 2));
+    let source = "return redis.call('RENAME', KEYS[1], KEYS[2])";
+    rename_busy_counter(Program::eval(source, vec!["hot".into(), "a".into()], Vec::new()));
+}
+
+fn rename_busy_counter(rename: Program) {
     let mut cluster = ready_cluster(1);
     let (right, left) = (cluster.must_split("c").id, cluster.get_region("a").id);
     cluster.must_transfer_leader(left, STORES[0]);
     cluster.must_transfer_leader(right, STORES[1]);
     cluster.must_put("hot", "0");
-    let (add, rename) = (computed("INCRBYFLOAT hot 1", 1), computed("RENAME hot a", 2));
+    let add = computed("INCRBYFLOAT hot 1", 1);
 
     let mut answers = Vec::new();
     while !answers.get(20).is_some_and(Receiver::is_full) {
@@ -229,8 +235,27 @@ fn a_counter_can_be_renamed_while_another_store_keeps_adding_to_it() {
     }
 
     cluster.wait_for("the answers", |_| answers.iter().all(Receiver::is_full).then_some(()));
-    answers.iter().for_each(|it| drop(it.recv().unwrap().unwrap()));
+    answers.iter().for_each(|it| drop(it.recv().expect("it has ended").expect("it has succeeded")));
     assert_eq!(number(&mut cluster, "a") + number(&mut cluster, "hot"), answers.len() as i64 - 1);
+}
+
+#[test]
+fn waiting_scripts_follow_their_keys_through_a_merge() {
+    let mut cluster = ready_cluster(1);
+    let [_, right] = ["a", "c"].map(|key| cluster.must_split(key).id);
+    let increment = Program::eval(INCREMENT, vec!["hot".into()], Vec::new());
+    cluster.with_service(STORES[0], &mut |it| it.merge(right, KvCallback::new(drop)));
+
+    let mut answers = Vec::new();
+    for _ in 0..1000 {
+        answers.push(send(&mut cluster, STORES[0], &increment).expect("it runs"));
+        cluster.run_for(500);
+    }
+    assert_ne!(cluster.get_region("hot").id, right);
+
+    cluster.wait_for("the answers", |_| answers.iter().all(Receiver::is_full).then_some(()));
+    answers.iter().for_each(|it| drop(it.recv().unwrap().unwrap()));
+    assert_eq!(number(&mut cluster, "hot"), 1000);
 }
 
 #[test]

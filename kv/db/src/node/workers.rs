@@ -21,14 +21,13 @@ const READING_AGE_MAX: Duration = Duration::from_micros(100);
 /// Returns the address space that the stacks of a store's threads for scripts reserve.
 #[must_use]
 pub fn script_stacks_bytes() -> u64 {
-    let paces: [Pace; Pace::COUNT] = [Pace::Brief, Pace::Quick, Pace::Slow, Pace::Large];
-    paces.iter().map(|pace| (pace.workers() * STACK_BYTES) as u64).sum()
+    Pace::ALL.iter().map(|pace| (pace.workers() * STACK_BYTES) as u64).sum()
 }
 
 /// Returns a function that hands work to the threads. They start when they are needed, and end
 /// when the function is dropped.
 pub(super) fn spawner(store: StoreId) -> Spawn {
-    let pools: [OnceLock<Pool>; Pace::COUNT] = Default::default();
+    let pools: [OnceLock<Pool>; Pace::ALL.len()] = Default::default();
     Box::new(move |pace, source, work| {
         let pool = pools[pace as usize].get_or_init(|| Pool::start(store, pace.workers()));
         pool.queue.lock().push(source, work);
@@ -83,11 +82,13 @@ struct FairQueue<T> {
     turns: VecDeque<SourceHash>,
     /// None of these is empty.
     waiting: BTreeMap<SourceHash, VecDeque<T>>,
+    /// Its item may still be running, so a source that has arrived since then goes first.
+    latest: Option<SourceHash>,
 }
 
 impl<T> FairQueue<T> {
     fn new() -> FairQueue<T> {
-        FairQueue { turns: VecDeque::new(), waiting: BTreeMap::new() }
+        FairQueue { turns: VecDeque::new(), waiting: BTreeMap::new(), latest: None }
     }
 
     fn push(&mut self, source: SourceHash, item: T) {
@@ -99,7 +100,10 @@ impl<T> FairQueue<T> {
     }
 
     fn pop(&mut self) -> Option<T> {
-        let source = self.turns.pop_front()?;
+        if self.latest == Some(*self.turns.front()?) {
+            self.turns.rotate_left(1);
+        }
+        let source = *self.latest.insert(self.turns.pop_front()?);
         let mut items = self.waiting.remove(&source)?;
         let item = items.pop_front();
 
@@ -123,6 +127,16 @@ mod tests {
         }
         assert!(std::iter::from_fn(|| queue.pop()).eq([11, 21, 31, 12, 22, 13]));
         assert!(queue.waiting.is_empty());
+    }
+
+    #[test]
+    fn a_new_source_only_waits_for_the_item_that_is_running() {
+        let mut queue = FairQueue::new();
+        [11, 12].into_iter().for_each(|item| queue.push(SourceHash(1), item));
+        assert_eq!(queue.pop(), Some(11));
+
+        queue.push(SourceHash(2), 21);
+        assert!(std::iter::from_fn(|| queue.pop()).eq([21, 12]));
     }
 
     #[test]

@@ -19,6 +19,9 @@ const OVERFLOW: i64 = 16384;
 /// Below 2 to this power, a number would become 0.
 const UNDERFLOW: i64 = -16446;
 
+/// From this power of ten on, no digits bring a number back into range. Higher ones only cost time.
+const FIVES_MAX: i64 = 10_100;
+
 /// Both as in Redis.
 const TEXT_BYTES_MAX: usize = (5 << 10) - 1;
 const DECIMALS: usize = 17;
@@ -62,7 +65,7 @@ impl Float {
 
         let (fives, twos) =
             if radix == 10 { (power - places, power - places) } else { (0, power - 4 * places) };
-        let five_to = |power: i64| BigUint::from(5_u8).pow(power.max(0) as u32);
+        let five_to = |power: i64| BigUint::from(5_u8).pow(power.clamp(0, FIVES_MAX) as u32);
         let float = Float::nearest(sign, &(digits * five_to(fives)), &five_to(-fives), twos);
         (UNDERFLOW..OVERFLOW).contains(&float.log2()).then_some(float)
     }

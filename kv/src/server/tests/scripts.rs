@@ -211,7 +211,7 @@ fn a_script_that_fails_or_exceeds_a_limit_writes_nothing() {
             &format!("MULTI\r\nSET k 1\r\n{get}EXEC"),
             &format!("+OK{}", " +QUEUED".repeat(6)),
         );
-        assert_eq!(client.line()[1..], *crate::server::pipeline::REPLIES_TOO_LARGE);
+        assert_eq!(client.line()[1..], *crate::server::pipeline::SCRIPTS_AT_LIMIT);
         client.ask("DBSIZE", ":5");
     });
 }

@@ -1,6 +1,7 @@
 //! Commands outside of scripts, and what the two servers say about them.
 
 use std::collections::BTreeSet;
+use std::io::{self, Write};
 
 use fastrand::Rng;
 
@@ -37,6 +38,15 @@ fn every_command_of_redis_is_described_or_called_unsupported() {
     let stores = start_current(1);
     let mut redis = Connection::open(server.address, 2);
     let mut ours = Connection::open(stores.address(0), 2);
+
+    let version = redis.call(words("INFO server")).body;
+    if !["7.0.", "7.2."]
+        .iter()
+        .any(|it| String::from_utf8_lossy(&version).contains(&format!("redis_version:{it}")))
+    {
+        io::stderr().write_all(b"NOT INSTALLED: Redis 7.0 or 7.2: list of commands skipped\n").ok();
+        return;
+    }
 
     let mut differences = BTreeSet::new();
     for name in redis.call(words("COMMAND LIST")).items {

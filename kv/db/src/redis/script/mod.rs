@@ -141,13 +141,10 @@ impl Program {
             && self.scripts.iter().all(|(_, script)| script.mode == Mode::Compile)
     }
 
-    pub(crate) fn has_commands(&self) -> bool {
-        self.scripts.iter().any(|(_, script)| script.mode == Mode::Command)
-    }
-
     /// Returns the cluster version from which all stores can decode it.
     pub(crate) fn version(&self) -> u32 {
-        if self.has_commands() { BATCH_VERSION } else { SCRIPT_VERSION }
+        let has_commands = self.scripts.iter().any(|(_, script)| script.mode == Mode::Command);
+        if has_commands { BATCH_VERSION } else { SCRIPT_VERSION }
     }
 
     pub(crate) fn encode(&self) -> Result<Bytes, LimitExceeded> {

@@ -25,7 +25,7 @@ pub(crate) enum Pace {
 }
 
 impl Pace {
-    pub(crate) const COUNT: usize = Pace::Large as usize + 1;
+    pub(crate) const ALL: [Pace; 4] = [Pace::Brief, Pace::Quick, Pace::Slow, Pace::Large];
 
     /// Returns how many batches may run at once.
     pub(crate) fn workers(self) -> usize {
@@ -62,8 +62,7 @@ mod tests {
     fn all_workers_together_stay_within_the_headroom_of_a_store() {
         for max in [64 << 20, 150_000_000, 1 << 30] {
             for used in [0, max / 2, max] {
-                let paces = [Pace::Brief, Pace::Quick, Pace::Slow, Pace::Large];
-                let peaks = paces.map(|it| 2 * it.workers() as u64 * it.memory(max, || used));
+                let peaks = Pace::ALL.map(|it| 2 * it.workers() as u64 * it.memory(max, || used));
                 assert!(used + peaks.iter().sum::<u64>() <= max + max / 4, "{used} of {max}");
             }
         }

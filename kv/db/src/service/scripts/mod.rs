@@ -300,6 +300,13 @@ impl Scripts {
         let ScriptJob { task, region, .. } = &batch.jobs[0];
         let Some(now) = self.time_of_day(*region).or(task.program.only_compiles().then_some(0))
         else {
+            // If the region has been merged or moved, the client's store must find the new leader.
+            if let Err(why) = self.context.status(*region) {
+                let gone = *region;
+                for job in batch.jobs.extract_if(.., |job| job.region == gone) {
+                    job.callback.answer(Err(why.clone()));
+                }
+            }
             return self.pause_lane(batch.lane, batch.jobs);
         };
         let time_of_day = *batch.time_of_day.get_or_insert(now);
@@ -442,8 +449,8 @@ impl Scripts {
         self.router.execute(std::iter::once((request, callback)));
     }
 
-    /// Sends computed commands among the first `finished` jobs to the leader of a key that has changed
-    /// despite a fence, and returns their number. A stream of programs there would always win, but
+    /// Sends those of the first `finished` jobs that have lost a key despite a fence to its
+    /// leader, and returns their number. A stream of programs there would always win, but
     /// shares its lane. Each job only moves once.
     fn join_rivals(&self, batch: &mut Batch, finished: usize, key: &Bytes) -> usize {
         let (to, now) = (self.region_of_key(key), self.context.now());
@@ -452,11 +459,7 @@ impl Scripts {
             let home = || program.keys().first().map(|first| self.region_of_key(first));
             let has_lost = job.conflicts > 0 && keys.contains(key) && now < job.deadline;
             let is_known = self.context.cluster_version() >= program.version();
-            has_lost
-                && program.has_commands()
-                && is_known
-                && job.region != to
-                && home() == Some(job.region)
+            has_lost && is_known && job.region != to && home() == Some(job.region)
         };
 
         let before = batch.jobs.len();

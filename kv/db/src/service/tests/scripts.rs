@@ -10,8 +10,8 @@ const MIB: u64 = 1 << 20;
 
 thread_local! {
     static CPU_TIME: Cell<Duration> = const { Cell::new(Duration::ZERO) };
-/// A host whose clock advances by this much during the next run.
-static STALL: Cell<Option<(Arc<Fake>, Duration)>> = const { Cell::new(None) };
+    /// A host whose clock advances by this much during the next run.
+    static STALL: Cell<Option<(Arc<Fake>, Duration)>> = const { Cell::new(None) };
 }
 
 /// A script is the milliseconds and the MiB that it needs.

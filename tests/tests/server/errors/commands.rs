@@ -164,6 +164,13 @@ fn transactions(told: &SeenErrors, client: &mut RedisClient) {
     client.send(&b"COMMAND\r\n".repeat(commands)).unwrap();
     (0..commands).for_each(|_| assert_eq!(client.reply().unwrap().text(), "QUEUED"));
     told.note("EXEC", client.ask("EXEC"), "ERR the transaction's replies are too large");
+
+    assert_eq!(client.ask("MULTI").text(), "OK");
+    for key in 0..12 {
+        assert_eq!(client.ask(&format!("SETRANGE padded{key} 1000000 x")).text(), "QUEUED");
+    }
+    told.note("EXEC", client.ask("EXEC"), "ERR the transaction's replies are too large, or it");
+    assert_eq!(client.ask("EXISTS padded0").text(), "0");
 }
 
 fn sessions(told: &SeenErrors, client: &mut RedisClient) {

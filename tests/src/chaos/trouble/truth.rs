@@ -68,7 +68,11 @@ impl Truth {
             let ailment = match (&sim.world().host(store).process, self.injected.get(&store)) {
                 (None, _) => Some(Ailment::Dead),
                 (Some(process), Some(Ailment::DiskHung)) if process.is_idle() => None,
-                (Some(process), Some(Ailment::DiskFull)) if !process.store.is_disk_full() => None,
+                (Some(process), Some(Ailment::DiskFull))
+                    if !process.store.disk_status().is_full =>
+                {
+                    None
+                }
                 (Some(_), injected) => injected.copied(),
             };
             if ailment != self.ailment(store) {

@@ -36,6 +36,11 @@ pub trait TickedService: Service {
     /// milliseconds. Otherwise, that may take half a second, unless it calls [`Host::wake`].
     fn tick(&self) -> bool;
 
+    /// Returns how long the service can go without a tick while it is idle.
+    fn idle_max(&self) -> Duration {
+        Duration::MAX
+    }
+
     /// Fails all pending requests, because the store has stopped.
     fn stop(&self);
 }

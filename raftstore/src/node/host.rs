@@ -69,7 +69,7 @@ fn run(service: &dyn TickedService, parker: &Parker, is_over: impl Fn() -> bool)
         let is_busy = service.tick();
         thread::sleep(TICK);
         if !is_busy {
-            parker.park_timeout(IDLE_TICK - TICK);
+            parker.park_timeout(IDLE_TICK.min(service.idle_max()).saturating_sub(TICK));
         }
     }
     service.stop();

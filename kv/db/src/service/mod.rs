@@ -355,6 +355,11 @@ impl TickedService for KvService {
         is_busy || timers.has_work()
     }
 
+    /// A store counts as silent after half a timeout without a beat.
+    fn idle_max(&self) -> Duration {
+        self.context.timeout / 6
+    }
+
     fn stop(&self) {
         // From now on, every wait is over and no attempt is repeated.
         self.context.timers.stop();

@@ -1,4 +1,15 @@
-//! The stages of the course, as `tests/course/stages.md` lists them.
+//! The stages of the course, as the texts in `tests/course/stages` describe them.
+
+/// In the order of the course.
+const TEXTS: &[&str] = &[
+    include_str!("../stages/election.md"),
+    include_str!("../stages/log.md"),
+    include_str!("../stages/commit.md"),
+    include_str!("../stages/peer.md"),
+    include_str!("../stages/snapshots.md"),
+    include_str!("../stages/reads.md"),
+    include_str!("../stages/members.md"),
+];
 
 const STORIES: &str = "- Stories: ";
 const BROKEN_RULE: &str = "- Broken rule: ";
@@ -57,7 +68,7 @@ impl Stage {
 /// Returns all stages in order.
 #[must_use]
 pub fn all() -> Vec<Stage> {
-    include_str!("../stages.md").split("\n## ").skip(1).map(parse).collect()
+    TEXTS.iter().map(|text| parse(text.trim_start_matches("# "))).collect()
 }
 
 /// Returns the stage with this name, in any case.
@@ -114,7 +125,8 @@ mod tests {
     #[test]
     fn every_stage_names_code_and_stories_that_exist() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-        assert_eq!(all().len(), 7);
+        let texts = std::fs::read_dir(root.join("tests/course/stages")).expect("a directory");
+        assert_eq!(all().len(), texts.count());
 
         for stage in all() {
             let name = stage.name;

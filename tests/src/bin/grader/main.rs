@@ -1,6 +1,6 @@
 //! The grader of the course. `cargo course` builds it, and runs it in the root of the workspace.
 //!
-//! It checks properties, never the exact output of the shipped code. `tests/course/stages.md` says
+//! It checks properties, never the exact output of the shipped code. `tests/course/stages` says
 //! which checks a stage has, and `mutants --suite course` tests the grader itself. Exits with 0 if the
 //! code passes, 1 if it fails, and 2 after any other error.
 //!

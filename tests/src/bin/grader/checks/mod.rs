@@ -1,4 +1,4 @@
-//! The checks of the stages of the core. `tests/course/stages.md` says what each one requires.
+//! The checks of the stages of the core. `tests/course/stages` says what each one requires.
 //!
 //! A check must accept every solution that the paper and the text of the stage allow. So it runs
 //! real servers, gives them time, and never compares their messages with ours.

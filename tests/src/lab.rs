@@ -7,6 +7,7 @@
 pub mod course_page;
 #[cfg(feature = "sim")]
 pub mod live;
+pub mod rules;
 #[cfg(feature = "sim")]
 pub mod seed;
 

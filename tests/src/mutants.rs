@@ -16,6 +16,9 @@ use course::source;
 /// As the code to replace, this stands for the entire body of the function.
 const WHOLE_BODY: &str = "*";
 
+/// The lines that [`crate::lab::rules`] reads.
+const LAB_KEYS: [&str; 2] = ["topic", "shown"];
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Mutant {
     /// Counted from 1 over all lists.
@@ -104,7 +107,7 @@ pub fn parse(text: &str) -> Result<Vec<Mutant>, String> {
         if matches!(key, "rule" | "mutant" | "variant") {
             let (number, is_rule, name) = (mutants.len() + 1, key == "rule", value.to_owned());
             mutants.push(Mutant { number, is_rule, name, ..Mutant::default() });
-        } else {
+        } else if !LAB_KEYS.contains(&key) {
             let mutant = mutants.last_mut();
             let taken = mutant.and_then(|mutant| mutant.take(key, value, key == before));
             taken.ok_or_else(|| format!("{line:?} is not part of a mutant"))?;

@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
 use fastrand::Rng;
-use harness::lab::{Recorder, live};
-use harness::mutants::{broken_rules, lists};
+use harness::lab::{Recorder, live, rules};
+use harness::mutants::{List, broken_rules, lists, parse};
 use harness::script::{ElectionTimeout, Options, find, run_file, run_recorded, run_text};
 use serde_json::{Map, Value, json};
 
@@ -127,6 +127,36 @@ fn every_rule_that_a_story_names_is_proven() {
     let proven = rules.filter(|rule| rule.caught.iter().any(|caught| caught.suite == "stories"));
     let proven = proven.map(|rule| rule.name.clone()).collect::<BTreeSet<_>>();
     assert_eq!(named.collect::<BTreeSet<_>>(), proven);
+}
+
+#[test]
+fn every_rule_says_what_it_is_for_and_names_an_existing_script() {
+    let tests = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let rules = rules::all(&lists(&tests.join("..")).expect("lists")).expect("rules");
+    assert!(rules.len() > 100, "{}", rules.len());
+
+    for rule in rules {
+        let exists = |script: &String| tests.join(script).with_extension("txt").is_file();
+        assert!(rule.script.as_ref().is_none_or(exists), "{rule:?}");
+        assert!(rule.without.ends_with('.'), "{rule:?}");
+    }
+}
+
+#[test]
+fn a_rule_without_a_topic_a_kind_or_a_run_is_refused() {
+    for (topic, shown, reason) in [
+        ("", "shown time - Slow.", "`topic TEXT`"),
+        ("topic T", "", "`shown KIND SCRIPT TEXT`"),
+        ("topic T", "shown time -", "`shown KIND SCRIPT TEXT`"),
+        ("topic T", "shown speed - Slow.", "one of the kinds"),
+        ("topic T", "shown safety - Wrong.", "needs a script"),
+    ] {
+        let text = format!("{topic}\nrule a\nsays a\n{shown}\nfile x.rs\n- a\n+ b\n");
+        let mutants = parse(&text).expect("a list");
+        let list = List { name: "list".into(), path: PathBuf::new(), text, mutants };
+        let error = rules::all(&[list]).expect_err(shown);
+        assert!(error.contains(reason), "{error}");
+    }
 }
 
 #[test]

@@ -1,0 +1,77 @@
+//! The rules that the lab can switch off, each with the run that shows what it is for.
+//!
+//! This reads the lines `topic` and `shown`, whose format is at the top of `tests/rules.txt`.
+
+use crate::mutants::{List, Mutant};
+
+/// A rule of Raft or of the store.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Rule {
+    /// The change that switches it off.
+    pub mutant: Mutant,
+    pub kind: RuleKind,
+    /// Relative to `tests`, without the extension. Only a rule that saves time may have none.
+    pub script: Option<String>,
+    /// What goes wrong without the rule.
+    pub without: String,
+    /// The heading of its group.
+    pub topic: String,
+}
+
+/// What a rule protects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RuleKind {
+    /// Without it, its script ends in a violation or a failed assertion.
+    Safety,
+    /// Without it, the group can get stuck or is disrupted.
+    Progress,
+    /// It only saves time, messages or memory.
+    Time,
+}
+
+impl RuleKind {
+    const ALL: [RuleKind; 3] = [RuleKind::Safety, RuleKind::Progress, RuleKind::Time];
+
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            RuleKind::Safety => "safety",
+            RuleKind::Progress => "progress",
+            RuleKind::Time => "time",
+        }
+    }
+}
+
+/// Returns the rules of all lists, in order. Fails if one lacks a topic or a valid `shown` line.
+pub fn all(lists: &[List]) -> Result<Vec<Rule>, String> {
+    let mut rules = Vec::new();
+    for list in lists {
+        for mutant in list.mutants.iter().filter(|mutant| mutant.is_rule) {
+            let rule = read(&list.text, mutant);
+            rules.push(rule.map_err(|why| format!("{}: {} {why}", list.name, mutant.name))?);
+        }
+    }
+    Ok(rules)
+}
+
+fn read(list: &str, mutant: &Mutant) -> Result<Rule, &'static str> {
+    const MISSING: &str = "needs a line `shown KIND SCRIPT TEXT` directly after `says`";
+
+    let mut lines = list.lines();
+    let before = lines.by_ref().take_while(|line| line.strip_prefix("rule ") != Some(&mutant.name));
+    let topic = before.filter_map(|line| line.strip_prefix("topic ")).last();
+    let topic = topic.ok_or("needs a line `topic TEXT` somewhere before it")?;
+
+    let words: Vec<&str> = lines.nth(1).ok_or(MISSING)?.trim_end().splitn(4, ' ').collect();
+    let ["shown", kind, script, without] = words[..] else { return Err(MISSING) };
+    let kind = RuleKind::ALL.into_iter().find(|known| known.name() == kind);
+    let kind = kind.ok_or("needs one of the kinds safety, progress and time")?;
+
+    let script = (script != "-").then(|| script.to_owned());
+    if script.is_none() && kind != RuleKind::Time {
+        return Err("needs a script, unless it only saves time");
+    }
+    Ok(Rule { mutant: mutant.clone(), kind, script, without: without.into(), topic: topic.into() })
+}

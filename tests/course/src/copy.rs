@@ -244,7 +244,10 @@ mod tests {
 
         let copy = StudentCopy::open(dir.path()).expect("readable").expect("a copy");
         let order: Vec<&str> = copy.started().iter().map(|stage| stage.name).collect();
-        assert_eq!(order, ["reads", "members", "election", "log", "commit", "peer", "snapshots"]);
+        let all: Vec<&str> = stages::all().iter().map(|stage| stage.name).collect();
+        let (before, after) =
+            all.split_at(all.iter().position(|it| *it == "reads").expect("reads"));
+        assert_eq!(order, [after, before].concat());
     }
 
     #[test]

@@ -29,7 +29,12 @@ enum Action {
     /// Grade a stage [default: all that you have started]
     Check { stage: Option<String> },
     /// Print the text of a stage [default: the current one]
-    Show { stage: Option<String> },
+    Show {
+        stage: Option<String>,
+        /// Add the hints, which give away the solution
+        #[arg(long)]
+        hints: bool,
+    },
     /// List the stages
     List,
 }
@@ -82,9 +87,11 @@ fn run(args: CourseArgs) -> Result<bool, String> {
             }
             return Ok(has_passed);
         }
-        (Some(Action::Show { stage: Some(stage) }), _) => show(&stages::by_name(&stage)?),
-        (Some(Action::Show { stage: None }), Some(copy)) => {
-            copy.started().last().into_iter().for_each(show);
+        (Some(Action::Show { stage: Some(stage), hints }), _) => {
+            show(&stages::by_name(&stage)?, hints)
+        }
+        (Some(Action::Show { stage: None, hints }), Some(copy)) => {
+            copy.started().last().into_iter().for_each(|stage| show(stage, hints));
         }
         (Some(Action::List), Some(copy)) => list(copy.started()),
         (None | Some(Action::List), None) => {
@@ -156,14 +163,20 @@ fn list(started: &[Stage]) {
     }
 }
 
-fn show(stage: &Stage) {
-    println!("# {}\n\n{}\n", stage.name, stage.prose());
+fn show(stage: &Stage, with_hints: bool) {
+    let (prose, hints) = stage.split_hints();
+    println!("# {}\n\n{prose}\n", stage.name);
+    if with_hints {
+        println!("## Hints\n\n{hints}\n");
+    } else {
+        println!("If you are stuck: `cargo course show {} --hints`.", stage.name);
+    }
     println!("docs/course.html has this text too, with stories to watch and a broken rule.\n");
 }
 
 /// Prints the text of a stage, and where its functions are.
 fn introduce(stage: &Stage, root: &Path) {
-    show(stage);
+    show(stage, false);
     for function in &stage.functions {
         let text = std::fs::read_to_string(root.join(function.file)).unwrap_or_default();
         if let Some(found) = course::source::find(&text, function.name) {
@@ -184,7 +197,7 @@ fn grade_copy(root: &Path, copy: &StudentCopy, thorough: bool) -> Result<bool, S
 
 /// Grades these stages, the last one first, and returns whether all of them pass.
 fn grade(root: &Path, stages: &[Stage], thorough: bool) -> Result<bool, String> {
-    let Some(grader) = build(root)? else {
+    let Some(grader) = build(root, stages)? else {
         println!("FAILED  the code doesn't compile");
         return Ok(false);
     };
@@ -201,13 +214,14 @@ fn grade(root: &Path, stages: &[Stage], thorough: bool) -> Result<bool, String> 
 
 /// Builds the grader and returns its path, or prints the compiler's errors. Warnings are left out,
 /// since empty functions cause dozens of them.
-fn build(root: &Path) -> Result<Option<PathBuf>, String> {
+fn build(root: &Path, stages: &[Stage]) -> Result<Option<PathBuf>, String> {
     let failed = |error| format!("cargo: {error}");
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo.args(["build", "--profile=course", "--message-format=json"]);
     // Only the first build takes long enough to need a sign of progress.
     cargo.args(root.join("target/course/grader").exists().then_some("--quiet"));
     cargo.args(["--package=tests", "--no-default-features", "--bin=grader"]);
+    cargo.args(stages.iter().any(Stage::needs_stores).then_some("--features=sim"));
     // In a shared directory, cargo could take another copy's grader for an up-to-date one.
     cargo.arg("--target-dir").arg(root.join("target"));
     let mut child = cargo.current_dir(root).stdout(Stdio::piped()).spawn().map_err(failed)?;

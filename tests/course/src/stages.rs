@@ -13,6 +13,7 @@ const TEXTS: &[&str] = &[
 
 const STORIES: &str = "- Stories: ";
 const BROKEN_RULE: &str = "- Broken rule: ";
+const CHECKS: &str = "| check |";
 
 /// A part of the code for the student to write.
 #[derive(Clone, Debug, Default)]
@@ -63,6 +64,38 @@ impl Stage {
         let is_prose = |line: &&str| !line.starts_with(STORIES) && !line.starts_with(BROKEN_RULE);
         self.text.lines().filter(is_prose).collect::<Vec<_>>().join("\n")
     }
+
+    /// Returns the prose without the hints, and the hints without the tags that fold them.
+    #[must_use]
+    pub fn split_hints(&self) -> (String, String) {
+        let (mut prose, mut hints) = (self.prose(), String::new());
+        while let Some((before, rest)) = prose.split_once("<details>")
+            && let Some((_, rest)) = rest.split_once("</summary>")
+            && let Some((folded, after)) = rest.split_once("</details>")
+        {
+            hints += folded;
+            prose = format!("{}\n\n{}", before.trim_end(), after.trim_start());
+        }
+        (prose, hints.trim().to_owned())
+    }
+
+    /// Returns whether the checks run whole stores, for which the grader needs the feature `sim`.
+    #[must_use]
+    pub fn needs_stores(&self) -> bool {
+        self.functions.iter().any(|function| !function.file.starts_with("raft/"))
+    }
+
+    /// Returns the check with this name, in any case.
+    ///
+    /// # Errors
+    /// Lists the checks if there is no such one.
+    pub fn check(&self, name: &str) -> Result<Requirement, String> {
+        let found = self.checks.iter().find(|row| row.check.eq_ignore_ascii_case(name.trim()));
+        found.copied().ok_or_else(|| {
+            let names: Vec<&str> = self.checks.iter().map(|row| row.check).collect();
+            format!("{} has no check {name:?}. Its checks are: {}", self.name, names.join(", "))
+        })
+    }
 }
 
 /// Returns all stages in order.
@@ -96,14 +129,15 @@ fn parse(section: &'static str) -> Stage {
             stage.stories.extend(quoted);
         } else if line.starts_with(BROKEN_RULE) {
             stage.broken_rule = quoted.next().unwrap_or_default();
-        } else if line.starts_with("| `") {
-            stage.checks.extend(requirement(line));
         }
     }
+
+    let table = text.lines().skip_while(|line| !line.starts_with(CHECKS));
+    stage.checks = table.filter(|line| line.starts_with("| `")).filter_map(requirement).collect();
     stage
 }
 
-/// Parses a row with four columns. Other tables must have a different number.
+/// Parses a row of the table of checks.
 fn requirement(row: &'static str) -> Option<Requirement> {
     let cells: Vec<&str> = row.trim().trim_matches('|').split('|').map(str::trim).collect();
     let [check, says, read, function] = cells[..] else { return None };
@@ -121,6 +155,18 @@ mod tests {
 
     use super::*;
     use crate::source;
+
+    #[test]
+    fn hints_and_other_tables_are_told_from_the_checks() {
+        let calls = "| `count(\\|id\\| vote)` | counts |";
+        let checks = "| check | requires | read | look at |\n| `one` | One vote. | §5.2 | `f` |";
+        let hints = "<details>\n<summary>Hints</summary>\n\nCall it.\n\n</details>";
+        let stage = parse(format!("votes\n{calls}\n\n{hints}\n\n{checks}").leak());
+
+        assert_eq!(stage.split_hints(), (format!("{calls}\n\n{checks}"), "Call it.".to_owned()));
+        assert_eq!(stage.check("One").map(|row| row.function), Ok("f"));
+        assert!(stage.check("two").is_err_and(|why| why.ends_with("Its checks are: one")));
+    }
 
     #[test]
     fn every_stage_names_code_and_stories_that_exist() {

@@ -16,7 +16,7 @@ use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use course::stages;
+use course::stages::{self, Stage};
 use harness::lab::live;
 use harness::mutants::grader::{PlantedGrader, stage_of};
 use harness::mutants::{Caught, List, Mutant, PlantedCopy, lists};
@@ -69,13 +69,11 @@ fn run(args: &MutantsArgs) -> Result<bool, String> {
     let mut lists = lists(root)?;
     check_names(args, &lists)?;
 
-    let mut suites = Suites::new(root, &lists)?;
+    let mut suites = Suites::new(root, &lists, graded_stages(root, args, &lists))?;
     let (mut count, mut survivors) = (0, Vec::new());
     let variants = variants(&lists);
     let (mut variant_count, mut rejected) = (0, Vec::new());
     for list in &mut lists {
-        let is_selected =
-            |wanted: &[String], name: &String| wanted.is_empty() || wanted.contains(name);
         if !is_selected(&args.list, &list.name) {
             continue;
         }
@@ -125,6 +123,20 @@ fn run(args: &MutantsArgs) -> Result<bool, String> {
     Ok(survivors.is_empty() && rejected.is_empty())
 }
 
+fn is_selected(wanted: &[String], name: &String) -> bool {
+    wanted.is_empty() || wanted.contains(name)
+}
+
+/// Returns the stages of the course, but those with stores only if a selected change is in one.
+fn graded_stages(root: &Path, args: &MutantsArgs, lists: &[List]) -> Vec<Stage> {
+    let lists = lists.iter().filter(|list| is_selected(&args.list, &list.name));
+    let has_stores = lists
+        .flat_map(|list| &list.mutants)
+        .filter(|mutant| is_selected(&args.only, &mutant.name))
+        .any(|mutant| stage_of(root, mutant).is_some_and(|stage| stage.needs_stores()));
+    stages::all().into_iter().filter(|stage| has_stores || !stage.needs_stores()).collect()
+}
+
 fn variants(lists: &[List]) -> Vec<Mutant> {
     let of = |list: &List| -> Vec<Mutant> {
         list.mutants.iter().filter(|mutant| list.is_variant(&mutant.name)).cloned().collect()
@@ -151,6 +163,8 @@ struct Suites {
     copy: PlantedCopy,
     /// Compiled on first use.
     grader: Option<PlantedGrader>,
+    /// The stages that the grader is built for.
+    stages: Vec<Stage>,
     /// The test programs that have been compiled so far.
     programs: BTreeMap<String, PathBuf>,
     /// The stories of the lab without any bugs.
@@ -159,10 +173,10 @@ struct Suites {
 
 impl Suites {
     /// Copies the workspace, and adds all bugs to the copy.
-    fn new(root: &Path, lists: &[List]) -> Result<Suites, String> {
+    fn new(root: &Path, lists: &[List], stages: Vec<Stage>) -> Result<Suites, String> {
         let copy = PlantedCopy::new(root, lists)?;
         let (root, stories) = (root.to_owned(), live::stories()?);
-        Ok(Suites { root, copy, grader: None, programs: BTreeMap::new(), stories })
+        Ok(Suites { root, copy, grader: None, stages, programs: BTreeMap::new(), stories })
     }
 
     /// Returns the course's grader, after checking that it accepts the shipped code.
@@ -170,8 +184,8 @@ impl Suites {
         let grader = match self.grader.take() {
             Some(grader) => grader,
             None => {
-                let grader = PlantedGrader::build(&self.copy)?;
-                if let Some(rejection) = grader.grade(&stages::all(), &Mutant::default())? {
+                let grader = PlantedGrader::build_for(&self.copy, &self.stages)?;
+                if let Some(rejection) = grader.grade(&self.stages, &Mutant::default())? {
                     return Err(format!("without a bug, the course fails:\n{}", rejection.text));
                 }
                 grader
@@ -182,7 +196,8 @@ impl Suites {
 
     /// Grades a variant in all stages, since a student keeps it for the rest of the course.
     fn is_rejected(&mut self, variant: &Mutant) -> Result<bool, String> {
-        let rejection = self.grader()?.grade(&stages::all(), variant)?;
+        let stages = self.stages.clone();
+        let rejection = self.grader()?.grade(&stages, variant)?;
         let verdict = rejection.as_ref().map_or("accepted", |rejection| &rejection.text);
         println!("{}:\n  {verdict}", variant.name);
         Ok(rejection.is_some())

@@ -30,12 +30,19 @@ pub struct Rejection {
 }
 
 impl PlantedGrader {
+    /// Builds a grader for all stages.
     pub fn build(copy: &PlantedCopy) -> Result<PlantedGrader, String> {
+        PlantedGrader::build_for(copy, &stages::all())
+    }
+
+    /// Builds a grader for these stages, which is much quicker if none of them needs stores.
+    pub fn build_for(copy: &PlantedCopy, stages: &[Stage]) -> Result<PlantedGrader, String> {
         copy.cargo(&[
             "build",
             "--profile=course",
             "-p=tests",
             "--no-default-features",
+            if stages.iter().any(Stage::needs_stores) { "--features=sim" } else { "--features=" },
             "--bin=grader",
         ])?;
         Ok(PlantedGrader {

@@ -3,7 +3,7 @@
 use raft::{AppendReply, Body, LogId};
 
 use super::named;
-use crate::common::{Kind, append, heartbeat};
+use crate::common::{Kind, append, heartbeat, id};
 use crate::group::{Group, TIMEOUT, is, to};
 use crate::scene::say;
 use crate::verdict::ensure;
@@ -16,6 +16,7 @@ named![
     figure_7,
     old_appends,
     entries_on_disk,
+    compacted_prev,
     only_what_matches,
     old_rejections,
     lost_data,
@@ -138,19 +139,72 @@ fn entries_on_disk() {
     say("The disk of n2 completes its writes.");
     group.sync(2);
     group.catch_up(1);
+
+    say("n3 returns. n2 learns that y is committed before its own disk has y.");
+    group.heal();
+    group.slow_disk(2);
+    group.propose(1, "y");
+    let again = group.copy(to(2));
+    group.beat(1, 5);
+    group.propose(1, "z");
+    group.deliver_all();
+
+    say("A copy of the append of y arrives.");
+    group.receive_all(again);
+    group.sync(2);
+    group.catch_up(1);
+}
+
+fn compacted_prev() {
+    for append_bytes_max in [1 << 20, 1] {
+        let mut group = Group::tuned(3, |config| config.append_bytes_max = append_bytes_max);
+        group.elect(1);
+        group.catch_up(1);
+        say("n3 receives four writes and compacts its log, but all of its replies are lost.");
+        for command in ["a", "b", "c", "d"] {
+            group.propose(1, command);
+            group.deliver(|message| message.from != id(3));
+            group.lose(|_| true);
+        }
+        group.compact(3);
+
+        say("n1 starts over after the last entry that n3 has acknowledged. n3 has compacted that.");
+        group.act(1, |node| node.raw.report_unreachable(id(3)));
+        group.propose(1, "x");
+        // The network may never become empty, since each rejection can cause another append.
+        for hop in 1..=60 {
+            let messages = group.take(|_| true);
+            group.receive_all(messages);
+            if hop % 6 == 0 {
+                group.tick(1, 1);
+            }
+        }
+        ensure!(
+            group.has_applied(3, "x"),
+            "n3 never gets x: n1 doesn't get past an append whose prev n3 has compacted"
+        );
+    }
 }
 
 fn only_what_matches() {
     for (prev, terms) in [((1, 1), &[1][..]), ((1, 2), &[])] {
-        let mut group = Group::with_logs(3, &[&[1, 1, 3], &[1, 1, 2, 2], &[1, 1, 3]], |_| {});
-        group.isolate([2]);
-        group.elect(1);
-        group.catch_up(1);
+        for (commit, compacts) in [(0, false), (2, false), (2, true)] {
+            let mut group = Group::prepared(3, |n, setup| match n {
+                2 => setup.log(&[1, 1, 2, 2]).term(3).commit(commit),
+                _ => setup.log(&[1, 1, 3]).term(3),
+            });
+            if compacts {
+                group.compact(2);
+            }
+            group.isolate([2]);
+            group.elect(1);
+            group.catch_up(1);
 
-        say("An append to n2 ends at entry 2, with commit index 4. Its entries 3 and 4 are stale.");
-        group.heal();
-        group.forge(append(1, 2, 4, prev, terms, 4));
-        group.catch_up(1);
+            say("An append ends at entry 2, with commit index 4. n2's entries 3 and 4 are stale.");
+            group.heal();
+            group.forge(append(1, 2, 4, prev, terms, 4));
+            group.catch_up(1);
+        }
     }
 }
 

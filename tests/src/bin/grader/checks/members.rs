@@ -201,6 +201,11 @@ fn transfer_ends() {
     });
     ensure!(has_ended, "n1 still refuses proposals after {TIMEOUT} ticks");
 
+    say("A transfer to the leader itself cancels the current one.");
+    group.transfer(1, 3);
+    group.transfer(1, 1);
+    ensure!(group.propose(1, "w"), "n1 refuses a proposal after its transfer was cancelled");
+
     say("A transfer to another server replaces the current one.");
     group.catch_up(1);
     group.transfer(1, 3);

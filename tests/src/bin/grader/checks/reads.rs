@@ -21,6 +21,8 @@ fn must_answer(group: &mut Group, leader: u64, reads: &[(u64, Bytes)]) {
     group.beat(leader, 3);
     for (n, read) in reads {
         ensure!(group.has_answered(*n, read), "a read on n{n} has no answer after 3 heartbeats");
+        let answers = group.node(*n).reads.iter().filter(|it| it.context == read).count();
+        ensure!(answers == 1, "a read on n{n} is answered {answers} times");
     }
 }
 
@@ -120,5 +122,9 @@ fn early_reads() {
     group.deliver(is_prompt);
 
     say("The appends arrive, and n2 commits its first entry.");
+    must_answer(&mut group, 2, &reads);
+
+    say("The next commit must not start these reads again.");
+    group.put(2, "y");
     must_answer(&mut group, 2, &reads);
 }

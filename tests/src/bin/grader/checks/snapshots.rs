@@ -118,6 +118,8 @@ fn old_snapshot() {
 
         say("A copy of the snapshot arrives, although n3 has committed more.");
         group.receive_all(late);
+        let has_replied = group.wire.iter().any(is(Kind::AppendReply));
+        ensure!(has_replied, "n3 doesn't reply to a snapshot that it doesn't need");
         group.put(1, "later");
     }
 }

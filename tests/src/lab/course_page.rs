@@ -5,7 +5,7 @@ use std::path::Path;
 
 use course::source;
 use course::stages::{self, Stage};
-use pulldown_cmark::{Options, Parser, html};
+use pulldown_cmark::{Event, HeadingLevel, Options, Parser, Tag, TagEnd, html};
 use serde_json::{Value, json};
 
 use super::live;
@@ -28,10 +28,9 @@ pub fn create(root: &Path) -> Result<String, String> {
 
         links += &format!("<a href=\"#{0}\">{0}</a>\n", stage.name);
         sections += &format!(
-            "<section id=\"{0}\">\n<h2>{0}</h2>\n{1}{2}{3}</section>\n",
+            "<section id=\"{0}\">\n<h2>{0}</h2>\n{1}{2}</section>\n",
             stage.name,
-            stories(root, &stage)?,
-            text(&stage),
+            text(&stage, &stories(root, &stage)?)?,
             broken_rule(root, &stage, bug, &grader)?,
         );
     }
@@ -45,28 +44,31 @@ pub fn create(root: &Path) -> Result<String, String> {
 }
 
 fn stories(root: &Path, stage: &Stage) -> Result<String, String> {
-    let mut buttons = String::new();
+    let mut rows = String::from("<h3>Watch it</h3>\n");
     for story in &stage.stories {
         let path = root.join("tests").join(story).with_extension("txt");
         let title = live::title(&path);
-        buttons += &button(&title, &live::watch(&title, &path)?);
+        let link = format!("<a href=\"lab.html#story={story}\">Interfere in the lab</a>");
+        rows += &row(&title, live::watch(&title, &path)?, &link);
     }
-    Ok(format!("<h3>Watch it</h3>\n<div class=\"runs\">\n{buttons}</div>\n"))
+    Ok(rows)
 }
 
-/// Returns the text of a stage, with its table of checks folded.
-fn text(stage: &Stage) -> String {
-    let markdown = stage.prose();
-    let (prose, checks) = markdown.split_at(markdown.find("| check |").unwrap_or(markdown.len()));
+/// Returns the text of a stage, with `stories` after the idea, and its table of checks folded.
+fn text(stage: &Stage, stories: &str) -> Result<String, String> {
+    let (name, markdown) = (stage.name, stage.prose());
+    let lacks = |heading: &str| format!("the text of {name} lacks the heading \"## {heading}\"");
+    let (list, rest) = markdown.split_once("\n## The idea\n").ok_or_else(|| lacks("The idea"))?;
+    let (idea, rest) = rest.split_once("\n## Your task\n").ok_or_else(|| lacks("Your task"))?;
+    let (task, checks) = rest.split_once("\n## Checks\n").ok_or_else(|| lacks("Checks"))?;
 
-    format!(
-        "<h3>Write it</h3>\n<pre>cargo course start {} ../mine</pre>\n{}\
-         <details><summary>The {} checks of the grader</summary>\n{}</details>\n",
-        stage.name,
-        render(prose),
+    let [list, idea, task, checks] = [list, idea, task, checks].map(render);
+    Ok(format!(
+        "<h3>The idea</h3>\n{idea}{stories}\
+         <h3>Your task</h3>\n<pre>cargo course start {name} ../mine</pre>\n{list}{task}\
+         <details class=\"checks\"><summary>The {} checks of the grader</summary>\n{checks}</details>\n",
         stage.checks.len(),
-        render(checks),
-    )
+    ))
 }
 
 fn broken_rule(
@@ -94,13 +96,15 @@ fn broken_rule(
 
     let says =
         bug.says.split_once(": ").filter(|_| bug.is_rule).map_or(&*bug.says, |(_, says)| says);
+    let link = format!("<a href=\"lab.html#off={}\">Switch the rule off in the lab</a>", bug.name);
     Ok(format!(
-        "<h3>Break it</h3>\n<p>{} {}.</p>\n{}<pre class=\"verdict\">{}</pre>\n<div class=\"runs\">\n{}</div>\n",
-        if bug.is_rule { "This change breaks the rule that" } else { "With this change," },
+        "<h3>Break it</h3>\n<p>{} {}. The grader then says:</p>\n<pre class=\"verdict\">{}</pre>\n{}\
+         <details><summary>The change: this gives away part of the solution</summary>\n{}</details>\n",
+        if bug.is_rule { "A small change breaks the rule that" } else { "After a small change," },
         escape(says),
-        changes.iter().map(|change| difference(change)).collect::<String>(),
         escape(&rejection.text.replace("\n        ", "\n")),
-        button("The run that fails", &run),
+        row("The run that fails", run, if bug.is_rule { &link } else { "" }),
+        changes.iter().map(|change| difference(change)).collect::<String>(),
     ))
 }
 
@@ -134,12 +138,14 @@ fn changed_function(root: &Path, change: &TextChange) -> Result<Value, String> {
     Ok(lines.map(|(number, line)| json!([number, line, changed.contains(&number)])).collect())
 }
 
-/// Returns a button that opens a run in the lab, followed by that run.
-fn button(title: &str, run: &Value) -> String {
+/// Returns a button that replays a run, followed by that run and a link to the live page.
+fn row(title: &str, mut run: Value, link: &str) -> String {
+    run["folds_code"] = true.into();
     format!(
-        "<button type=\"button\" class=\"run\"><span>{}</span></button>\n<script type=\"application/json\">{}</script>\n",
+        "<p class=\"runs\"><button type=\"button\" class=\"run\"><span>{}</span></button>\n\
+         <script type=\"application/json\">{}</script>\n{link}</p>\n",
         escape(title),
-        embedded(run),
+        embedded(&run),
     )
 }
 
@@ -148,11 +154,36 @@ fn embedded(value: &Value) -> String {
     value.to_string().replace('<', "\\u003c")
 }
 
+/// Renders a part of a stage's text, with its headings one level lower.
 fn render(markdown: &str) -> String {
+    let events = Parser::new_ext(markdown, Options::ENABLE_TABLES).map(|mut event| {
+        match &mut event {
+            Event::Start(Tag::Heading { level, .. }) | Event::End(TagEnd::Heading(level)) => {
+                *level = HeadingLevel::try_from(*level as usize + 1).unwrap_or(*level);
+            }
+            Event::Start(Tag::Link { dest_url, .. }) => *dest_url = relocated(dest_url).into(),
+            _ => {}
+        }
+        event
+    });
+
     let mut rendered = String::new();
-    html::push_html(&mut rendered, Parser::new_ext(markdown, Options::ENABLE_TABLES));
-    // Links are relative to `tests/course`, and the page is in `docs`.
-    rendered.replace("href=\"../../", "href=\"../")
+    html::push_html(&mut rendered, events);
+    rendered
+}
+
+/// Turns a link in `tests/course/stages` into one for the page, which is in `docs`.
+fn relocated(link: &str) -> String {
+    let file = link.split_once('#').map_or(link, |(file, _)| file);
+    if let Some(Ok(stage)) = file.strip_suffix(".md").map(stages::by_name) {
+        format!("#{}", stage.name)
+    } else if let Some(beside) = link.strip_prefix("../../../docs/") {
+        beside.to_owned()
+    } else if file.is_empty() || file.contains("://") {
+        link.to_owned()
+    } else {
+        format!("../tests/course/stages/{link}")
+    }
 }
 
 fn escape(text: &str) -> String {

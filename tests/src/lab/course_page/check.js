@@ -1,17 +1,27 @@
 // Tests for the page of the course. `tests/page.sh` adds this script and `check_tools.js` to it.
+const page = () => viewer.querySelector('iframe').contentDocument;
+const closeRun = () => travel(() => document.getElementById('close').click());
+const showsCode = () => [...page().querySelectorAll('#event pre')].some(code => code.checkVisibility());
+
+async function openRun(button) {
+  button.click();
+  await until(() => page().getElementById('say')?.textContent, `${button.textContent} is not shown`);
+}
+
 async function checkOpens(button) {
   const title = button.textContent;
   const { events } = JSON.parse(button.nextElementSibling.textContent);
-  button.click();
-  const page = () => viewer.querySelector('iframe').contentDocument;
-  await until(() => page().getElementById('say')?.textContent, `${title} is not shown`);
+  await openRun(button);
 
   const first = events.find(event => event.violation) ?? events[0];
   expect(page().getElementById('say').textContent === first.text, `${title} opens at another event`);
   expect(page().documentElement.scrollWidth <= innerWidth, `${title} is wider than the window`);
   expect(!first.violation || page().getElementById('event').textContent.includes('fn '), `${title} shows no function`);
+  expect(!showsCode(), `${title} opens with a solution`);
+  page().defaultView.show(Math.max(0, events.findIndex(event => event.why)));
+  expect(!showsCode(), `${title} shows a solution beside a rule`);
 
-  await travel(() => document.getElementById('close').click());
+  await closeRun();
   expect(!viewer.open, `${title} stays open`);
   return first.violation === true;
 }
@@ -35,17 +45,49 @@ async function checkHistory(button) {
   expect(!viewer.open, 'Back does not close a run');
   await travel(() => history.forward());
   expect(viewer.open && viewer.querySelector('iframe').title === button.textContent, 'Forward does not open the run again');
-  await travel(() => document.getElementById('close').click());
+  await closeRun();
   expect(!viewer.open && history.state === null, 'a closed run stays in the history');
 }
 
+// Unfolds the code of a run, and folds it again. The next run must remember each choice.
+async function checkRemembers(button) {
+  await openRun(button);
+  for (const isWanted of [true, false]) {
+    page().querySelector('.solution summary').click();
+    await closeRun();
+    await openRun(button);
+    expect(showsCode() === isWanted, `the code does not stay ${isWanted ? 'open' : 'folded'}`);
+  }
+  await closeRun();
+}
+
+function checkText(section) {
+  const all = selector => [...section.querySelectorAll(selector)];
+  const headings = all('h3').map(heading => heading.textContent).join(', ');
+  expect(/^The idea, Watch it, Your task, What you can call, .*Break it$/.test(headings), `${section.id} has the headings ${headings}`);
+  expect(all('details:not([open]) > summary').some(summary => summary.textContent.startsWith('Hints')), `${section.id} has no folded hints`);
+  expect(all('del').length && !all('del, ins').some(line => line.checkVisibility()), `${section.id} does not fold its change`);
+  expect(all('.language-text').every(drawing => getComputedStyle(drawing).whiteSpace === 'pre'), `a drawing of ${section.id} wraps`);
+  expect(all('a[href^="lab.html#story="]').length === all('.run').length - 1, `a story of ${section.id} has no link to the lab`);
+
+  // The page is one level below the root of the repository.
+  for (const link of all('a').map(a => a.getAttribute('href'))) {
+    expect(link.startsWith('#') ? document.getElementById(link.slice(1)) : !link.startsWith('../../'), `${link} leads nowhere`);
+  }
+}
+
 (async () => {
+  const sections = [...document.querySelectorAll('section')];
+  sections.forEach(checkText);
+  const [play, start] = [...document.querySelectorAll('main a')].map(a => a.getAttribute('href'));
+  expect(play === 'lab.html' && start === `#${sections[0].id}`, `the page suggests ${play}, and then ${start}`);
+  expect(document.querySelector('#commit a[href="lab.html#off=commit-own-term-only"]'), 'no link switches the commit rule off');
+
   for (const details of document.querySelectorAll('details')) details.open = true;
   expect(document.documentElement.scrollWidth <= innerWidth, 'wider than the window');
   checkContrasts();
 
-  const sections = [...document.querySelectorAll('section')];
-  expect(sections.length === 7, `${sections.length} stages`);
+  expect(sections.length === 12, `${sections.length} stages`);
   for (const section of sections) {
     expect(document.querySelector(`nav a[href="#${section.id}"]`), `no link to ${section.id}`);
     const buttons = [...section.querySelectorAll('.run')];
@@ -55,5 +97,6 @@ async function checkHistory(button) {
     }
   }
   await checkHistory(buttons[1]);
+  await checkRemembers(buttons.at(-1));
   report(wrong.size ? `FAILED: ${[...wrong].slice(0, 8).join('; ')}` : `PASSED the course, ${innerWidth}×${innerHeight}`);
 })().catch(error => report(`FAILED: ${error.stack}`));

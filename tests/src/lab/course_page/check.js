@@ -61,6 +61,22 @@ async function checkRemembers(button) {
   await closeRun();
 }
 
+// Without the course's mark, a failing run is a page of the grader, and a story is one of the lab.
+async function checkOtherPages(section) {
+  const runs = [...section.querySelectorAll('.run')];
+  for (const [button, isGraded] of [[runs[0], false], [runs.at(-1), true]]) {
+    const data = button.nextElementSibling;
+    const run = { ...JSON.parse(data.textContent), folds_code: undefined };
+    data.textContent = JSON.stringify(run).replaceAll('<', '\\u003c');
+    await openRun(button);
+    expect(!isGraded || showsCode(), "the grader's page folds the student's own code");
+
+    page().defaultView.show(run.events.findIndex(event => event.why));
+    expect(showsCode() !== isGraded, isGraded ? "the grader's page shows a solution" : 'the lab folds its code');
+    await closeRun();
+  }
+}
+
 function checkText(section) {
   const all = selector => [...section.querySelectorAll(selector)];
   const headings = all('h3').map(heading => heading.textContent).join(', ');
@@ -98,5 +114,6 @@ function checkText(section) {
   }
   await checkHistory(buttons[1]);
   await checkRemembers(buttons.at(-1));
+  await checkOtherPages(document.getElementById('commit'));
   report(wrong.size ? `FAILED: ${[...wrong].slice(0, 8).join('; ')}` : `PASSED the course, ${innerWidth}×${innerHeight}`);
 })().catch(error => report(`FAILED: ${error.stack}`));

@@ -112,7 +112,24 @@ function reason(why, isViolation) {
   const broken = isViolation ? '' : `<p class="broken">What if this rule were broken?<code>cargo lab --broken ${escape(why.rule)}</code></p>`;
 
   return section(isViolation ? 'Where to look' : 'Why', says + (conditions ? `<ul class="conditions">${conditions}</ul>` : ''), 'reason')
-    + (code ? `<div class="code"><h2>The code</h2><pre tabindex="0">${code}</pre>${broken}</div>` : '');
+    + (code ? `<div class="code"><h2>The code</h2>${folded(`<pre tabindex="0">${code}</pre>`, why)}${broken}</div>` : '');
+}
+
+// Whether the reader has unfolded a solution. The runs of the course are separate pages, so the browser's tab keeps this too.
+const SHOWS_SOLUTIONS = 'raftkv shows solutions';
+let showsSolutions = false;
+try { showsSolutions = sessionStorage[SHOWS_SOLUTIONS] === 'true'; } catch { /* The browser may forbid storage. */ }
+
+addEventListener('click', ({ target }) => {
+  if (!target.matches?.('.solution > summary')) return;
+  showsSolutions = !target.parentElement.open;
+  try { sessionStorage[SHOWS_SOLUTIONS] = showsSolutions; } catch { /* Then only this page remembers. */ }
+});
+
+// Puts code behind a warning: all of it on the course's page, and all but the student's own on a page of the grader.
+function folded(code, why) {
+  const isSolution = run.folds_code || run.rules.course && why.rule !== 'course';
+  return isSolution ? `<details class="solution"${showsSolutions ? ' open' : ''}><summary>The code: this may give away a solution</summary>${code}</details>` : code;
 }
 
 function drawEvent(now) {

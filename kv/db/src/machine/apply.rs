@@ -144,6 +144,13 @@ impl KvRegion {
         Ok(())
     }
 
+    /// Answers all clients that are still waiting when the store stops.
+    pub(super) fn shut_down(&mut self) {
+        for callback in self.proposals.drain() {
+            callback.answer(Err(Unknown::ShuttingDown.into()));
+        }
+    }
+
     /// Decides what to do with a command, after checking it against the current region.
     pub(super) fn judge<'a>(&self, command: &Command<'a>) -> Result<Todo<'a>, String> {
         if let Some(admin) = Admin::decode(command.body).map_err(|error| error.to_string())? {
@@ -398,7 +405,7 @@ fn carry_out(
     response
 }
 
-/// The command will never be applied.
+/// Answers a client whose command this store will never apply.
 pub(super) fn decided(fate: ProposalFate, callback: KvCallback) {
     callback.answer(Err(match fate {
         ProposalFate::Stale => Error::StaleCommand,

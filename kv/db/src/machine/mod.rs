@@ -561,9 +561,7 @@ impl Machine for KvMachine {
         if let Some(keeper) = &mut self.keeper {
             keeper.stop();
         }
-        for callback in self.groups.values_mut().flat_map(|group| group.proposals.drain()) {
-            callback.answer(Err(Unknown::ShuttingDown.into()));
-        }
+        self.groups.values_mut().for_each(KvRegion::shut_down);
     }
 }
 

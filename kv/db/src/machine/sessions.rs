@@ -146,16 +146,21 @@ fn save(id: u64, entry: &SessionEntry, region: &Region, batch: &mut WriteBatch<'
 /// Deletes the least recently used sessions, by looking at all of them.
 fn evict(count: u64, (start, end): (&[u8], &[u8]), batch: &mut WriteBatch<'_>) {
     for _ in 0..count {
-        let used = |value: &[u8]| SessionEntry::decode(value).map_or(0, |entry| entry.used);
-        let oldest =
-            batch.data().pairs(Cf::Session, start, end).min_by_key(|(_, value)| used(value));
-        let Some(key) = oldest.map(|(key, _)| key.to_vec()) else { return };
+        let decode = |value| SessionEntry::decode(value).unwrap_or_default();
+        let rows = batch.data().pairs(Cf::Session, start, end);
+        let sessions = rows.map(|(key, value)| (key, decode(value)));
+        let Some(key) = victim(sessions).map(<[u8]>::to_vec) else { return };
 
         batch.delete(Cf::Session, &key);
         if Facts::of(batch.data()).is_some() {
             Facts::update(batch, |facts| facts.floor = facts.floor.max(id_of(&key)));
         }
     }
+}
+
+/// Returns the key of the session to evict.
+fn victim<'a>(sessions: impl Iterator<Item = (&'a [u8], SessionEntry)>) -> Option<&'a [u8]> {
+    sessions.min_by_key(|(_, entry)| entry.used).map(|(key, _)| key)
 }
 
 fn id_of(key: &[u8]) -> u64 {

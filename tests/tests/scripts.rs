@@ -436,7 +436,9 @@ fn mangled(scripts: &[Vec<String>], random: &mut Rng) -> String {
 #[test]
 fn mangled_scripts_never_panic_or_break_safety() {
     let read = |path: PathBuf| commands(&fs::read_to_string(path).expect("a readable script"));
-    let scripts: Vec<Vec<String>> = scripts().into_iter().map(read).collect();
+    let mut scripts: Vec<Vec<String>> = scripts().into_iter().map(read).collect();
+    // Raft is only safe if messages arrive intact.
+    scripts.iter_mut().for_each(|script| script.retain(|it| !it.starts_with("damage-msgs")));
     let options = Options::default();
     let mut refused = 0;
     for seed in 0..1000 {

@@ -1,10 +1,13 @@
 //! The commands for scripts with several servers, see [`COMMANDS`]. Most are from etcd, except for
-//! `copy-msgs`, `crash`, `delay-entries`, `entries-fetched`, `hold-msgs`, `members`, `read-index`,
-//! `release-msgs`, `report-snapshot`, `restart`, `state` and `tick`.
+//! `copy-msgs`, `crash`, `damage-msgs`, `delay-entries`, `entries-fetched`, `hold-msgs`, `members`,
+//! `read-index`, `release-msgs`, `report-snapshot`, `restart`, `state`, `tick` and `tick-all`.
 //!
 //! `add-nodes` also has a few options of its own, which are named after fields of [`Config`]:
 //! `append-bytes-max`, `disable-proposal-forwarding`, `eager-appends` (enabled by default, as in
-//! etcd), `inflight-bytes-max`, `uncommitted-bytes-max`, `write-ticks-max`.
+//! etcd), `election-ticks`, `inflight-bytes-max`, `uncommitted-bytes-max`, `write-ticks-max`. With
+//! `unordered-writes=true`, the append thread first completes the writes that store nothing.
+
+use std::num::NonZeroU32;
 
 use raft::trace::At;
 use raft::{Body, Config, Entry, EntryKind, Message, NodeId, ReadMode, RoleKind, Snapshot};
@@ -17,7 +20,7 @@ use super::env::{Env, Stop};
 use super::golang;
 use super::grammar::{Arg, Directive};
 use super::limits;
-use super::network::{copy_msgs, deliver_msgs, hold_msgs};
+use super::network::{copy_msgs, damage_msgs, deliver_msgs, hold_msgs};
 use super::node::{ScriptNode, Template};
 use super::suite::Fatal;
 use crate::record::Trigger;
@@ -29,6 +32,7 @@ campaign N                                     Starts an election on server N.
 compact N INDEX                                Compacts the log of server N up to INDEX.
 copy-msgs IDS                                  Duplicates messages to these servers. `release-msgs` sends the copies.
 crash N                                        Stops server N until `restart N`. Messages that reach it are lost.
+damage-msgs IDS index=N                        Changes the index in messages to these servers. Raft does not tolerate this fault.
 delay-entries N                                Makes server N read log entries from a slow disk.
 deliver-msgs IDS                               Delivers messages to these servers. Options: type=AppendEntries, from=(IDS), drop=(IDS).
 entries-fetched N                              Completes the reads of the slow disk.
@@ -54,6 +58,7 @@ stabilize [IDS]                                Runs these servers (default: all)
 state [IDS]                                    Prints the term, role, log and cursors of each server.
 status N                                       Prints the progress of all followers according to leader N.
 tick N COUNT                                   Advances the clock of server N.
+tick-all COUNT                                 Advances the clocks of all running servers together, as leases require.
 tick-election N                                Advances the clock of server N by an election timeout.
 tick-heartbeat N                               Advances the clock of server N by a heartbeat interval.
 transfer-leadership from=A to=B                Transfers leadership from A to B.
@@ -73,8 +78,8 @@ pub(super) fn run(env: &mut Env, directive: &Directive) -> Result<String, Fatal>
 
     for id in env.ids() {
         env.add_work(id, 1)?;
-        env.observe(id)?;
         env.record(id, Trigger::Command);
+        env.observe(id)?;
     }
     if let (Err(Stop::Error(error)), Some(recorder)) = (&result, &env.recorder) {
         recorder.note(&format!("{}: {error}", directive.command));
@@ -100,6 +105,7 @@ fn execute(env: &mut Env, directive: &Directive) -> Result<(), Stop> {
         }
         "copy-msgs" => copy_msgs(env, directive)?,
         "crash" => env.crash(directive.node(0)?)?,
+        "damage-msgs" => damage_msgs(env, directive)?,
         "delay-entries" => server(env, directive)?.delay_entries(),
         "deliver-msgs" => deliver_msgs(env, directive)?,
         "entries-fetched" => server(env, directive)?.entries_fetched(),
@@ -129,6 +135,7 @@ fn execute(env: &mut Env, directive: &Directive) -> Result<(), Stop> {
         "state" => state(env, directive)?,
         "status" => status(env, directive)?,
         "tick" => tick(env, directive, |_| directive.number(1))?,
+        "tick-all" => tick_all(env, directive)?,
         "tick-election" => tick(env, directive, |config| Ok(config.election_ticks.into()))?,
         "tick-heartbeat" => tick(env, directive, |config| Ok(config.heartbeat_ticks.into()))?,
         "transfer-leadership" => transfer_leadership(env, directive)?,
@@ -188,6 +195,11 @@ fn set(template: &mut Template, key: &str, value: &str) -> Result<(), Stop> {
         "commit-hints" => config.commit_hints = flag()?,
         "lazy-commits" => config.lazy_commits = flag()?,
         "eager-appends" => config.eager_appends = flag()?,
+        "election-ticks" => {
+            config.election_ticks = number::<NonZeroU32>(value)?.get();
+            limits::TICKS.check(config.election_ticks)?;
+        }
+        "unordered-writes" => template.has_unordered_writes = flag()?,
         "inflight-bytes-max" => config.inflight_bytes_max = number(value)?,
         "uncommitted-bytes-max" => config.uncommitted_bytes_max = number(value)?,
         "write-ticks-max" => config.write_ticks_max = number(value)?,
@@ -330,8 +342,7 @@ fn raft_state(env: &mut Env) -> Result<(), Stop> {
 
 fn read_index(env: &mut Env, directive: &Directive) -> Result<(), Stop> {
     let context = directive.word(1)?.to_owned().into_bytes().into();
-    let asked = server(env, directive)?.raw.read_index(context);
-    asked.map_err(|e| Stop::Error(e.to_string()))
+    env.read_index(directive.node(0)?, context)
 }
 
 fn report_snapshot(env: &mut Env, directive: &Directive) -> Result<(), Stop> {
@@ -430,6 +441,21 @@ fn tick(
 ) -> Result<(), Stop> {
     let id = directive.node(0)?;
     let ticks = ticks(&env.node(id)?.config)?;
+    env.safety.drifted();
+    advance_clock(env, id, ticks)
+}
+
+fn tick_all(env: &mut Env, directive: &Directive) -> Result<(), Stop> {
+    let ticks = directive.number(0)?;
+    for id in env.ids() {
+        if !env.is_stopped(id) {
+            advance_clock(env, id, ticks)?;
+        }
+    }
+    Ok(())
+}
+
+fn advance_clock(env: &mut Env, id: NodeId, ticks: u64) -> Result<(), Stop> {
     limits::TICKS.check(ticks)?;
 
     for _ in 0..ticks {

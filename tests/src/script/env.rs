@@ -12,7 +12,8 @@
 //! In asynchronous mode, the storage threads use messages as well, and a script can deliver those
 //! in any order.
 
-use raft::{Config, Message, NodeId, Write};
+use bytes::Bytes;
+use raft::{AppendReply, Body, Config, Index, Message, NodeId, Write};
 
 use super::describe::{EtcdMessage, MessageType, Target};
 use super::limits::{self, STEP_WORK, Work};
@@ -70,6 +71,20 @@ impl Flight {
             _ => None,
         }
     }
+
+    /// Returns the message with a wrong index, or `None` for a kind that can't be damaged.
+    fn damaged(&self, wrong: Index) -> Option<Message> {
+        let Cargo::Message(message) = &self.cargo else { return None };
+        let mut message = message.clone();
+        match &mut message.body {
+            Body::RequestVote { last, .. } => last.index = wrong,
+            Body::AppendEntries { prev, .. } => prev.index = wrong,
+            Body::AppendEntriesReply(AppendReply::Accepted { index, .. }) => *index = wrong,
+            Body::Heartbeat { commit, .. } => *commit = wrong,
+            _ => return None,
+        }
+        Some(message)
+    }
 }
 
 /// Selects messages to deliver (by default, all of them).
@@ -118,7 +133,7 @@ pub(super) struct Env {
     /// Messages held back until they are released.
     held: Vec<Flight>,
     pub(super) out: Transcript,
-    safety: Safety,
+    pub(super) safety: Safety,
     work: Work,
     election_timeout: ElectionTimeout,
     pub(super) recorder: Option<Recorder>,
@@ -150,6 +165,7 @@ impl Env {
             let id = NodeId::new(number).ok_or_else(|| Fatal::new("there is no node 0"))?;
             let mut config = Config { id, seed: number, ..template.config.clone() };
             config.election_ticks_range = self.election_timeout.range(config.election_ticks);
+            self.safety.added(config.read_mode);
             self.nodes.push(ScriptNode::new(config, template)?);
             self.add_work(id, STEP_WORK)?;
             self.observe(id)?;
@@ -267,6 +283,13 @@ impl Env {
         node.observe(&mut self.safety)
     }
 
+    pub(super) fn read_index(&mut self, id: NodeId, context: Bytes) -> Result<(), Stop> {
+        let at = self.running(id)?;
+        let raw = &mut self.nodes[at].raw;
+        raw.read_index(context.clone()).map_err(|e| Stop::Error(e.to_string()))?;
+        Ok(self.safety.read_began(raw, context)?)
+    }
+
     pub(super) fn process_ready(&mut self, id: NodeId) -> Result<(), Stop> {
         let at = self.running(id)?;
         self.add_work(id, STEP_WORK)?;
@@ -332,6 +355,9 @@ impl Env {
                     continue;
                 }
                 self.add_work(recipient.id, STEP_WORK)?;
+                if let Cargo::Message(message) = &flight.cargo {
+                    self.safety.delivered(message);
+                }
                 let refused = self.node_mut(recipient.id)?.receive(flight.cargo);
                 self.record(
                     recipient.id,
@@ -339,6 +365,8 @@ impl Env {
                 );
                 if let Err(error) = refused {
                     self.out.line(&error);
+                    let note = format!("{:?} refuses the message: {error}", recipient.id);
+                    self.recorder.iter().for_each(|recorder| recorder.note(&note));
                 }
                 self.observe(recipient.id)?;
             }
@@ -387,6 +415,35 @@ impl Env {
         self.record_fault(&copies, "duplicated");
         self.held.extend(copies);
         Ok(count)
+    }
+
+    /// Replaces messages with ones that name another index, and returns their number.
+    pub(super) fn damage(
+        &mut self,
+        filter: &DeliveryFilter,
+        ids: &[NodeId],
+        index: Index,
+    ) -> Result<usize, Fatal> {
+        self.work.add((self.flights.len() * ids.len()) as u64 / 32)?;
+        let taken = self.take_out(|flight| {
+            is_between(flight, ids)
+                && filter.lets_through(flight)
+                && flight.damaged(index).is_some()
+        });
+        if let Some(recorder) = &self.recorder {
+            taken
+                .iter()
+                .filter_map(|flight| flight.recorded)
+                .for_each(|it| recorder.lost_at_once(it));
+        }
+        self.record_fault(&taken, &format!("damaged, and sent with index {index} instead"));
+
+        for message in taken.iter().filter_map(|flight| flight.damaged(index)) {
+            self.add_work(message.from, STEP_WORK)?;
+            self.out.line(&format!("damaged: {}", EtcdMessage::of(&message).describe("")));
+            self.send(message)?;
+        }
+        Ok(taken.len())
     }
 
     fn record_fault(&self, flights: &[Flight], fate: &str) {

@@ -6,6 +6,7 @@
 //! | `deliver-msgs drop=(IDS)` | drops them instead |
 //! | `hold-msgs IDS` | delays messages |
 //! | `copy-msgs IDS` | duplicates messages, delaying the copies |
+//! | `damage-msgs IDS index=N` | changes the index in vote requests, appends, acknowledgements and heartbeats |
 //! | `release-msgs` | moves all delayed messages to the end of the queue |
 //!
 //! `type=T` selects messages of one kind. `from=(IDS)`, which etcd doesn't have, selects those of
@@ -14,10 +15,11 @@
 
 use raft::NodeId;
 
-use super::args::node;
+use super::args::{node, number};
 use super::describe::MessageType;
 use super::env::{DeliveryFilter, Env, Recipient, Stop};
 use super::grammar::Directive;
+use super::limits;
 use super::suite::Fatal;
 
 pub(super) fn deliver_msgs(env: &mut Env, directive: &Directive) -> Result<(), Stop> {
@@ -48,6 +50,15 @@ pub(super) fn hold_msgs(env: &mut Env, directive: &Directive) -> Result<(), Stop
 
 pub(super) fn copy_msgs(env: &mut Env, directive: &Directive) -> Result<(), Stop> {
     let count = env.copy(&filter(directive)?, &directive.nodes()?)?;
+    say_if_none(env, count);
+    Ok(())
+}
+
+pub(super) fn damage_msgs(env: &mut Env, directive: &Directive) -> Result<(), Stop> {
+    let index = number(directive.value("index")?)?;
+    limits::INDEX.check(index)?;
+
+    let count = env.damage(&filter(directive)?, &directive.nodes()?, index)?;
     say_if_none(env, count);
     Ok(())
 }

@@ -9,8 +9,9 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use raft::progress::Window;
 use raft::{
-    Applied, Apply, Config, Entries, EntryKind, HardState, Index, Inspect, Message, NodeId,
-    RawNode, ReadMode, Ready, Report, RoleKind, Snapshot, Storage, StorageError, Write, Written,
+    Applied, Apply, CompactError, Config, Entries, EntryKind, HardState, Index, Inspect, Message,
+    NodeId, RawNode, ReadMode, Ready, Report, RoleKind, Snapshot, Storage, StorageError, Write,
+    Written,
 };
 
 use super::describe::EtcdMessage;
@@ -18,7 +19,7 @@ use super::disk::ScriptStorage;
 use super::env::{Flight, Stop};
 use super::output::Transcript;
 use super::ready::{Shown, append_note, apply_note};
-use super::safety::{Observed, Safety, promised};
+use super::safety::{Observed, Safety, compacted, promised};
 use super::suite::Fatal;
 use crate::record::view::{ServerView, TermsView, TickClock};
 
@@ -30,6 +31,7 @@ pub(super) struct Template {
     /// The initial state of the node (an empty log by default).
     pub(super) snapshot: Snapshot,
     pub(super) is_async: bool,
+    pub(super) has_unordered_writes: bool,
 }
 
 /// Replaced by the id of each node.
@@ -56,7 +58,12 @@ impl Default for Template {
             read_mode: ReadMode::Safe,
             ..Config::new(FIRST)
         };
-        Template { config, snapshot: Snapshot::default(), is_async: false }
+        Template {
+            config,
+            snapshot: Snapshot::default(),
+            is_async: false,
+            has_unordered_writes: false,
+        }
     }
 }
 
@@ -80,6 +87,8 @@ pub(super) struct ScriptNode {
     pub(super) config: Config,
     disk: ScriptStorage,
     is_async: bool,
+    /// Writes that store nothing overtake the others, and the core has to restore the order.
+    has_unordered_writes: bool,
     /// The last hard state that was returned, to notice changes.
     handed: HardState,
     append_work: VecDeque<StorageWork<Write>>,
@@ -101,6 +110,7 @@ impl ScriptNode {
             config,
             disk,
             is_async: template.is_async,
+            has_unordered_writes: template.has_unordered_writes,
             append_work: VecDeque::new(),
             apply_work: VecDeque::new(),
             ticks: 0,
@@ -144,6 +154,7 @@ impl ScriptNode {
     /// Restarts the server with only what was stored and applied.
     pub(super) fn restart(&mut self) -> Result<(), Stop> {
         self.config.applied = self.disk.last_applied().last.index;
+        self.config.is_restarted = true;
         self.raw = RawNode::new(self.config.clone(), Box::new(self.disk.clone())).map_err(error)?;
         self.handed = self.raw.hard_state();
         self.append_work.clear();
@@ -208,14 +219,19 @@ impl ScriptNode {
             let reason = format!("{to} is not in the stored log, whose last index is {stable}");
             return Err(Fatal::new(reason).into());
         }
+
+        let allowed = self.raw.compact(to);
+        if let Err(refusal @ CompactError::NotApplied) = allowed {
+            return Err(error(refusal));
+        }
         match self.disk.log.compact(to) {
             Ok(()) => {}
             Err(StorageError::Compacted) => return Err(error(StorageError::Compacted)),
             // The script wants to compact entries that don't exist.
             Err(e) => return Err(Fatal::new(e.to_string()).into()),
         }
-        self.raw.compact(to).map_err(|e| Fatal::new(e.to_string()))?;
-        Ok(())
+        allowed.map_err(|e| Fatal::new(e.to_string()))?;
+        Ok(compacted(self.id(), to, self.raw.applied_index())?)
     }
 
     /// Compares the server with the history of all servers.
@@ -275,6 +291,7 @@ impl ScriptNode {
         if let Some(apply) = &ready.apply {
             safety.committed(self.id(), apply.entries())?;
         }
+        ready.reads.iter().try_for_each(|read| safety.read_served(self.id(), read))?;
         if !self.is_async {
             return self.finish(ready, flights);
         }
@@ -355,7 +372,11 @@ impl ScriptNode {
         out: &mut Transcript,
         flights: &mut Vec<Flight>,
     ) -> Result<(), Stop> {
-        let Some(StorageWork { mut note, item: write }) = self.append_work.pop_front() else {
+        let is_next = |StorageWork { item, .. }: &StorageWork<Write>| {
+            !self.has_unordered_writes || (!item.must_sync() && item.hard_state().is_none())
+        };
+        let next = self.append_work.iter().position(is_next).unwrap_or(0);
+        let Some(StorageWork { mut note, item: write }) = self.append_work.remove(next) else {
             out.push("no append work to perform");
             return Ok(());
         };
@@ -363,6 +384,14 @@ impl ScriptNode {
         print_request(out, &note);
         let written = self.disk.store(write).map_err(error)?;
         print_responses(out, &responses);
+
+        if self.has_unordered_writes {
+            for message in self.raw.persisted(written) {
+                promised(&message, self.disk.log.hard_state(), self.last())?;
+                flights.push(Flight::of(message));
+            }
+            return Ok(());
+        }
         for (note, report) in responses.into_iter().zip(written.reports()) {
             self.check_promise(&report)?;
             if self.is_for_others(&report) {

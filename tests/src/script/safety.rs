@@ -6,14 +6,21 @@
 //! * *State Machine Safety*: servers never commit different entries at the same index.
 //! * Terms and commit indexes never decrease.
 //! * Votes and acknowledgements are only sent once the data they depend on has been stored.
+//! * A read sees all entries that were applied anywhere before it began. With leases, that only
+//!   holds while all clocks advance together.
+//! * Only a leader that a majority of its voters has replied to can have a lease.
+//! * Only applied entries are compacted.
 //!
 //! These checks look at the stored data and at messages. In addition, the core checks
 //! its own invariants.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
+use raft::quorum::VoteResult;
 use raft::{
-    AppendReply, Body, Entries, Entry, HardState, Index, LogId, Message, NodeId, RoleKind, Term,
+    AppendReply, Body, Entries, Entry, HardState, Index, LogId, Message, NodeId, RawNode, ReadMode,
+    ReadState, RoleKind, Term,
 };
 
 use super::suite::Fatal;
@@ -25,6 +32,13 @@ pub(super) struct Safety {
     entries: BTreeMap<LogId, (Option<Term>, Entry)>,
     committed: BTreeMap<Index, Term>,
     cursors: BTreeMap<NodeId, (Term, Index)>,
+    /// The entry that a read must see, by server and context. If a context is used again, the
+    /// answer may still be for the first read.
+    reads: BTreeMap<(NodeId, Bytes), Index>,
+    /// The servers whose reply to a heartbeat has reached the leader of a term.
+    replied: BTreeSet<(Term, NodeId)>,
+    has_leases: bool,
+    has_clock_drift: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -99,6 +113,57 @@ impl Safety {
         }
         Ok(())
     }
+
+    /// Notes how a new server confirms reads.
+    pub(super) fn added(&mut self, mode: ReadMode) {
+        self.has_leases |= mode == ReadMode::Lease;
+    }
+
+    /// Notes that one clock has advanced without the others.
+    pub(super) fn drifted(&mut self) {
+        self.has_clock_drift = true;
+    }
+
+    pub(super) fn delivered(&mut self, message: &Message) {
+        if let Body::HeartbeatReply { .. } = message.body {
+            self.replied.insert((message.term, message.from));
+        }
+    }
+
+    /// Checks a server that has just accepted a read.
+    pub(super) fn read_began(&mut self, raw: &RawNode, context: Bytes) -> Result<(), Fatal> {
+        let id = raw.id();
+        let last = self.committed.last_key_value().map_or(0, |(index, _)| *index);
+        self.reads.entry((id, context)).or_insert(last);
+
+        let is_answered = raw.role() == RoleKind::Leader && raw.status().pending_reads == 0;
+        let has_replied = |voter| Some(voter == id || self.replied.contains(&(raw.term(), voter)));
+        if is_answered && raw.membership().voters.vote_result(has_replied) != VoteResult::Won {
+            return broken(format!(
+                "{id:?} serves a read, but no majority of its voters has replied to a heartbeat"
+            ));
+        }
+        Ok(())
+    }
+
+    pub(super) fn read_served(&self, id: NodeId, read: &ReadState) -> Result<(), Fatal> {
+        let may_be_stale = self.has_leases && self.has_clock_drift;
+        match self.reads.get(&(id, read.context.clone())) {
+            Some(&due) if read.index < due && !may_be_stale => broken(format!(
+                "{id:?} serves a stale read at entry {}, but entry {due} was committed before the read began",
+                read.index
+            )),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Checks a compaction up to `to` that the core has allowed.
+pub(super) fn compacted(id: NodeId, to: Index, applied: Index) -> Result<(), Fatal> {
+    if to > applied {
+        return broken(format!("{id:?} discards entry {to}, but has only applied {applied}"));
+    }
+    Ok(())
 }
 
 /// Before a promise is sent, compares it with the sender's disk.

@@ -4,7 +4,7 @@
 //!
 //! * Followers: "if election timeout elapses … convert to candidate": [`tick`].
 //! * Candidates: "increment currentTerm, vote for self, reset election timer, send RequestVote to
-//!   all other servers": [`request_votes`], with what `state.rs` does on becoming one.
+//!   all other servers": `Raft::become_candidate` and [`request_votes`].
 //! * RequestVote, receiver: "grant if votedFor is null or candidateId, and the candidate's log is
 //!   at least as up to date": [`on_request_vote`].
 //! * Candidates: "if votes received from majority of servers: become leader": [`on_vote`].
@@ -60,12 +60,17 @@ pub(crate) enum VoteKind {
 
 /// Advances the election timer of a follower or candidate, and campaigns when it runs out.
 pub(crate) fn tick(server: &mut Server) -> Next {
-    let elapsed = server.clock.now - server.election_since;
-    if elapsed < u64::from(server.election_timeout) || !server.is_promotable() {
+    if !has_timed_out(server) || !server.is_promotable() {
         return Next::Stay;
     }
     server.election_since = server.clock.now;
     campaign(server, false)
+}
+
+/// Returns whether the election timer has run out (§5.2).
+fn has_timed_out(server: &Server) -> bool {
+    let elapsed = server.clock.now - server.election_since;
+    elapsed >= u64::from(server.election_timeout)
 }
 
 /// Sends heartbeats every heartbeat timeout. Once per election timeout, also checks for a quorum
@@ -196,29 +201,51 @@ pub(crate) fn is_within_lease(server: &Server, leader: Option<NodeId>) -> bool {
             && elapsed < u64::from(server.config.election_ticks)
 }
 
-/// Processes a vote request, or a pre-vote for the term after the sender's (Figure 2,
-/// RequestVote, receiver). Learners vote as well, because they may have been promoted by an entry
-/// they haven't received yet.
+/// Processes a vote request for the current `term` (Figure 2, RequestVote, receiver). Learners vote
+/// as well, because they may have been promoted by an entry they haven't received yet.
 #[cold]
 pub(crate) fn on_request_vote(
     server: &mut Server,
     leader: Option<NodeId>,
     from: NodeId,
     term: Term,
-    pre: bool,
     last: LogId,
 ) {
-    let may_vote = server.vote == Some(from)
-        || (server.vote.is_none() && leader.is_none())
-        || (pre && term > server.term);
-    let granted = may_vote && last >= server.log.terms.last;
-    // Granted pre-votes carry the requested term, and everything else our own.
-    let term = if granted { term } else { server.term };
-    server.promise(from, term, Body::RequestVoteReply { pre, granted, commit: LogId::ZERO });
-    if granted && !pre {
-        server.election_since = server.clock.now;
+    let granted = is_free_to_vote(server, leader, from) && is_up_to_date(server, last);
+    if granted {
         server.vote = Some(from);
+        server.election_since = server.clock.now;
     }
+
+    let reply = Body::RequestVoteReply { pre: false, granted, commit: LogId::ZERO };
+    server.promise(from, term, reply);
+}
+
+/// Tells `from` whether it would get our vote in `term`, the one after its own (T§9.6).
+#[cold]
+pub(crate) fn on_request_pre_vote(
+    server: &mut Server,
+    leader: Option<NodeId>,
+    from: NodeId,
+    term: Term,
+    last: LogId,
+) {
+    let is_free = term > server.term || is_free_to_vote(server, leader, from);
+    let granted = is_free && is_up_to_date(server, last);
+
+    // The sender enters the term of a refusal, so that must be a term that has really begun.
+    let term = if granted { term } else { server.term };
+    server.promise(from, term, Body::RequestVoteReply { pre: true, granted, commit: LogId::ZERO });
+}
+
+/// Returns whether our vote in the current term is available to `from` (§5.2).
+fn is_free_to_vote(server: &Server, leader: Option<NodeId>, from: NodeId) -> bool {
+    server.vote == Some(from) || (server.vote.is_none() && leader.is_none())
+}
+
+/// Returns whether a log that ends at `last` is at least as up to date as ours (§5.4.1).
+fn is_up_to_date(server: &Server, last: LogId) -> bool {
+    last >= server.log.terms.last
 }
 
 // ---- Counting votes ----

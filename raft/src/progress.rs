@@ -221,25 +221,27 @@ impl Progress {
     /// Moves `next` back after the follower has rejected the append following `rejected`, given
     /// that the logs can't match beyond `hint`. Returns false if the rejection is stale.
     pub fn reject(&mut self, rejected: Index, hint: Index) -> bool {
+        let Some(next) = self.next_after_rejection(rejected, hint) else { return false };
+        self.next = next;
+        self.sent_commit = self.sent_commit.min(next - 1);
+        if !matches!(self.flow, Flow::Replicate { .. }) {
+            self.resume();
+        }
+        true
+    }
+
+    /// Returns the new `next` for [`Progress::reject`], or `None` if the rejection is stale.
+    fn next_after_rejection(&self, rejected: Index, hint: Index) -> Option<Index> {
         match self.flow {
-            Flow::Replicate { .. } => {
-                if rejected <= self.matched {
-                    return false;
-                }
-                self.next = self.matched + 1;
-            }
+            Flow::Replicate { .. } if rejected <= self.matched => None,
+            Flow::Replicate { .. } => Some(self.matched + 1),
             // We only send one probe or snapshot at a time, so this rejection must be for an
             // earlier one if the index differs.
+            Flow::Probe | Flow::Snapshot { .. } if self.next - 1 != rejected => None,
             Flow::Probe | Flow::Snapshot { .. } => {
-                if self.next - 1 != rejected {
-                    return false;
-                }
-                self.next = rejected.min(hint.saturating_add(1)).max(self.matched + 1);
-                self.resume();
+                Some(rejected.min(hint.saturating_add(1)).max(self.matched + 1))
             }
         }
-        self.sent_commit = self.sent_commit.min(self.next - 1);
-        true
     }
 
     /// Records an append that ends at index `last`, or `None` for an empty one.

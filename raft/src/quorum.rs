@@ -111,25 +111,28 @@ impl Majority {
     /// Counts the votes, where `vote` returns `None` for those still missing.
     #[must_use]
     pub fn vote_result(&self, vote: impl Fn(NodeId) -> Option<bool>) -> VoteResult {
-        if self.0.is_empty() {
-            return VoteResult::Won;
+        if self.0.is_empty() { VoteResult::Won } else { count_votes(&self.0, vote) }
+    }
+}
+
+/// Decides an election among one or more `voters` (§5.2).
+fn count_votes(voters: &[NodeId], vote: impl Fn(NodeId) -> Option<bool>) -> VoteResult {
+    let (mut yes, mut missing) = (0, 0);
+    for id in voters {
+        match vote(*id) {
+            Some(true) => yes += 1,
+            Some(false) => {}
+            None => missing += 1,
         }
-        let (mut yes, mut missing) = (0, 0);
-        for id in &*self.0 {
-            match vote(*id) {
-                Some(true) => yes += 1,
-                Some(false) => {}
-                None => missing += 1,
-            }
-        }
-        let quorum = self.0.len() / 2 + 1;
-        if yes >= quorum {
-            VoteResult::Won
-        } else if yes + missing >= quorum {
-            VoteResult::Pending
-        } else {
-            VoteResult::Lost
-        }
+    }
+
+    let quorum = voters.len() / 2 + 1;
+    if yes >= quorum {
+        VoteResult::Won
+    } else if yes + missing >= quorum {
+        VoteResult::Pending
+    } else {
+        VoteResult::Lost
     }
 }
 
@@ -182,11 +185,16 @@ impl Joint {
     /// Counts the votes, see [`Majority::vote_result`].
     #[must_use]
     pub fn vote_result(&self, vote: impl Fn(NodeId) -> Option<bool>) -> VoteResult {
-        match (self.incoming.vote_result(&vote), self.outgoing.vote_result(&vote)) {
-            (a, b) if a == b => a,
-            (VoteResult::Lost, _) | (_, VoteResult::Lost) => VoteResult::Lost,
-            _ => VoteResult::Pending,
-        }
+        joint_result(self.incoming.vote_result(&vote), self.outgoing.vote_result(&vote))
+    }
+}
+
+/// Decides an election from its state in each set of voters (§6).
+fn joint_result(incoming: VoteResult, outgoing: VoteResult) -> VoteResult {
+    match (incoming, outgoing) {
+        (VoteResult::Won, VoteResult::Won) => VoteResult::Won,
+        (VoteResult::Lost, _) | (_, VoteResult::Lost) => VoteResult::Lost,
+        _ => VoteResult::Pending,
     }
 }
 

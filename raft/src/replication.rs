@@ -39,6 +39,8 @@
 //! * A server doesn't campaign if the missing entries could contain a membership change. It retries
 //!   after the next election timeout.
 
+use std::ops::Range;
+
 use crate::entry::{Entries, Entry, EntryKind};
 use crate::error::{ProposeError, StepError, StorageError};
 use crate::message::{AppendReply, Body};
@@ -171,35 +173,49 @@ fn send(server: &mut Server, to: NodeId, pr: &mut Progress, may_be_empty: bool) 
     if pr.is_paused() {
         return false;
     }
+
     let index = pr.next - 1;
     let Some(term) = server.log.terms.get(index) else { return snapshot::send(server, pr, to) };
-    let window = server.config.window();
-    // With a full window, still send an empty append now and then, to find out if the others were
-    // lost.
-    let entries = if matches!(&pr.flow, Flow::Replicate { inflights } if inflights.is_full(window))
-    {
-        Entries::default()
-    } else {
-        let range = pr.next..server.log.terms.last.index + 1;
-        match server.log.entries(range, server.config.append_bytes_max) {
-            Ok(entries) => entries,
-            // Leave these entries for later. If the storage notifies us when they're available,
-            // don't even retry before that.
-            Err(error) => {
-                pr.awaits_entries = matches!(error, StorageError::Later);
-                return false;
-            }
-        }
-    };
-    let last = entries.last();
-    if last.is_none() && !may_be_empty {
+    let unsent = pr.next..server.log.terms.last.index + 1;
+    let Some(entries) = entries_for(server, pr, unsent) else { return false };
+    if entries.is_empty() && !may_be_empty {
         return false;
     }
-    pr.sent(window, last.map(|id| id.index), entries.payload_bytes());
+
+    record_append(server, pr, &entries);
     let commit = server.log.committed;
-    pr.sent_commit = commit;
     server.send(to, Body::AppendEntries { prev: LogId { term, index }, entries, commit });
     true
+}
+
+/// Returns as many entries from the start of `range` as one append to this follower may carry, or
+/// `None` if the storage can't provide them now.
+#[inline(always)]
+fn entries_for(server: &Server, pr: &mut Progress, range: Range<Index>) -> Option<Entries> {
+    // With a full window, still send an empty append now and then, to find out if the others were
+    // lost.
+    let window = server.config.window();
+    if matches!(&pr.flow, Flow::Replicate { inflights } if inflights.is_full(window)) {
+        return Some(Entries::new());
+    }
+
+    match server.log.entries(range, server.config.append_bytes_max) {
+        Ok(entries) => Some(entries),
+        // Leave these entries for later. If the storage notifies us when they're available, don't
+        // even retry before that.
+        Err(error) => {
+            pr.awaits_entries = matches!(error, StorageError::Later);
+            None
+        }
+    }
+}
+
+/// Records that an append with `entries` and the current commit index is in flight.
+#[inline(always)]
+fn record_append(server: &Server, pr: &mut Progress, entries: &Entries) {
+    let last = entries.last().map(|id| id.index);
+    pr.sent(server.config.window(), last, entries.payload_bytes());
+    pr.sent_commit = server.log.committed;
 }
 
 // ---- Follower ----
@@ -347,11 +363,16 @@ pub(crate) fn broadcast_heartbeat(server: &mut Server, leader: &mut Leader) {
     let commit = server.log.committed;
     for (to, pr) in &mut leader.progress.0 {
         if *to != server.config.id {
-            // Beyond `matched`, the follower may have different entries.
-            pr.sent_commit = commit.min(pr.matched);
+            pr.sent_commit = heartbeat_commit(commit, pr);
             server.send(*to, Body::Heartbeat { commit: pr.sent_commit, read });
         }
     }
+}
+
+/// Returns how far a heartbeat may tell a follower to commit, given the leader's commit index.
+fn heartbeat_commit(commit: Index, pr: &Progress) -> Index {
+    // Beyond `matched`, the follower may have different entries.
+    commit.min(pr.matched)
 }
 
 pub(crate) fn on_heartbeat(
@@ -380,13 +401,22 @@ pub(crate) fn on_heartbeat_reply(
     let Some(at) = leader.progress.place(from) else { return };
     let (_, pr) = &mut leader.progress.0[at];
     pr.recent_active = true;
-    pr.resume();
     pr.read_acked = pr.read_acked.max(read);
+    retry_append(server, leader, at);
+    read::extend_lease(server, leader);
+    read::confirm(server, leader);
+}
+
+/// Recovers from lost appends and replies, after the member at position `at` has answered a
+/// heartbeat (§5.3).
+#[inline]
+fn retry_append(server: &mut Server, leader: &mut Leader, at: usize) {
+    let (_, pr) = &mut leader.progress.0[at];
+    pr.resume();
+    // If everything was sent already, the reply to an empty append tells us whether it has arrived.
     if pr.matched < server.log.terms.last.index || pr.is_probing() {
         request_append(server, leader, at, true);
     }
-    read::extend_lease(server, leader);
-    read::confirm(server, leader);
 }
 
 /// Sends an append to every member that is not up to date, including the first probe

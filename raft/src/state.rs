@@ -105,15 +105,8 @@ impl Server {
         self.out.promises.push(Message { from: self.config.id, to, term, body });
     }
 
-    /// Enters a new term without a vote, or another role in the same term. Either way, the election
-    /// timer restarts with a new random timeout (§5.2).
-    pub(crate) fn enter_term(&mut self, term: Term) {
-        assert!(term >= self.term, "the term never falls");
-        if term > self.term {
-            self.term = term;
-            self.vote = None;
-            self.leaderless_terms = self.leaderless_terms.saturating_add(1);
-        }
+    /// Restarts the election timer with a new random timeout (§5.2).
+    pub(crate) fn restart_election_timer(&mut self) {
         let from = self.config.election_ticks;
         let mut range = self.config.election_ticks_range.clone().unwrap_or(from..2 * from);
         if self.config.patient_elections {
@@ -216,14 +209,14 @@ impl Raft {
         match next {
             Next::Stay => {}
             Next::Follow { term, leader } => {
+                assert!(term >= server.term, "the term never falls");
                 if leads {
                     server.log.seal();
                 }
-                server.enter_term(term);
-                if leader.is_some() {
-                    server.leaderless_terms = 0;
+                if term > server.term {
+                    server.leaderless_terms = server.leaderless_terms.saturating_add(1);
                 }
-                self.role = Role::Follower(Follower { leader });
+                self.become_follower(term, leader);
             }
             // A pre-vote must not have side effects, so leave the term, the vote and the election
             // timer alone (T§9.6).
@@ -231,42 +224,74 @@ impl Raft {
                 self.role = Role::PreCandidate(Candidate::default());
                 election::request_votes(server, election::VoteKind::Pre);
             }
-            // Start a new term and vote for ourselves (§5.2).
             Next::Campaign { transfer } => {
-                server.enter_term(server.term + 1);
-                server.vote = Some(server.config.id);
-                self.role = Role::Candidate(Candidate::default());
-                election::request_votes(server, election::VoteKind::Real { transfer });
+                server.leaderless_terms = server.leaderless_terms.saturating_add(1);
+                self.become_candidate();
+                election::request_votes(&mut self.server, election::VoteKind::Real { transfer });
             }
-            Next::Lead => self.become_leader(),
+            Next::Lead => {
+                server.leaderless_terms = 0;
+                server.restart_election_timer();
+                self.become_leader();
+            }
         }
+    }
+
+    /// Becomes a follower in `term`, which is the current term or a later one (§5.1).
+    fn become_follower(&mut self, term: Term, leader: Option<NodeId>) {
+        let server = &mut self.server;
+        if term > server.term {
+            server.term = term;
+            server.vote = None;
+        }
+        server.restart_election_timer();
+        self.role = Role::Follower(Follower { leader });
+    }
+
+    /// Starts an election (§5.2). The caller requests the votes.
+    fn become_candidate(&mut self) {
+        let server = &mut self.server;
+        server.term += 1;
+        server.vote = Some(server.config.id);
+        server.restart_election_timer();
+        self.role = Role::Candidate(Candidate::default());
     }
 
     /// Becomes leader and appends an empty entry. Committing it also commits any entries left
     /// behind by previous leaders (§5.2, §8).
     fn become_leader(&mut self) {
-        let Role::Candidate(Candidate { votes }) = &self.role else {
+        // We guess that the followers have our entire log, but know nothing yet (§5.3).
+        let next = self.server.log.terms.last.index + 1;
+        let mut leader = self.leader_state(next, 0);
+
+        replication::append(&mut self.server, &mut leader, [Entry::default()]);
+        self.role = Role::Leader(leader);
+    }
+
+    /// Returns the state with which this candidate starts to lead, given nextIndex and matchIndex
+    /// for the other members.
+    fn leader_state(&self, next: Index, matched: Index) -> Box<Leader> {
+        let Raft { server, role: Role::Candidate(Candidate { votes }) } = self else {
             panic!("only a candidate wins an election")
         };
-        let server = &mut self.server;
-        server.leaderless_terms = 0;
-        server.enter_term(server.term);
+
         let last = server.log.terms.last.index;
         let Membership { voters, learners, .. } = &server.membership;
         let voters = voters.voters().map(|id| (id, false));
         let mut progress = ProgressMap::default();
         for (id, is_learner) in voters.chain(learners.iter().map(|id| (*id, true))) {
-            let mut pr = Progress::new(last + 1, is_learner);
+            let mut pr = Progress { matched, ..Progress::new(next, is_learner) };
             pr.recent_active = server.config.patient_elections && votes.contains(&(id, true));
             if id == server.config.id {
                 // Our own log counts towards the quorum too, but only once it's on disk.
-                pr.matched = last;
+                (pr.matched, pr.next) = (last, last + 1);
                 pr.flow = Flow::Replicate { inflights: Default::default() };
                 pr.recent_active = true;
             }
             progress.insert(id, pr);
         }
-        let mut leader = Box::new(Leader {
+
+        Box::new(Leader {
             progress,
             heartbeat_since: server.clock.now,
             transferee: None,
@@ -278,9 +303,7 @@ impl Raft {
             wants_flush: false,
             wants_broadcast: false,
             wants_heartbeat: false,
-        });
-        replication::append(server, &mut leader, [Entry::default()]);
-        self.role = Role::Leader(leader);
+        })
     }
 }
 

@@ -34,11 +34,9 @@ pub(crate) struct Raft {
 }
 
 impl Raft {
-    pub(crate) fn new(server: Server) -> Raft {
-        let follow = Next::Follow { term: server.term, leader: None };
-        let mut raft = Raft { server, role: Role::Follower(Follower { leader: None }) };
-        raft.become_next(follow);
-        raft
+    pub(crate) fn new(mut server: Server) -> Raft {
+        server.restart_election_timer();
+        Raft { server, role: Role::Follower(Follower { leader: None }) }
     }
 
     pub(crate) fn soft_state(&self) -> SoftState {
@@ -170,13 +168,8 @@ impl Raft {
     #[inline(always)]
     pub(crate) fn step(&mut self, message: Message) -> Result<(), StepError> {
         let Message { from, term, ref body, .. } = message;
-        // Never true for forwarded client requests, because their term is 0.
-        if term > self.server.term {
-            if !self.enter_newer_term(from, term, body) {
-                return Ok(());
-            }
-        } else if term < self.server.term && term != 0 {
-            self.answer_older_term(from, body);
+        // Forwarded client requests have term 0, and are valid in any term.
+        if term != self.server.term && term != 0 && !self.on_other_term(from, term, body) {
             return Ok(());
         }
         let hints = self.server.config.commit_hints;
@@ -186,7 +179,9 @@ impl Raft {
             (_, &Body::RequestVote { pre, last, transfer, .. }) => {
                 let SoftState { leader, .. } = self.soft_state();
                 if self.server.clock.now >= self.server.promised_until || transfer {
-                    election::on_request_vote(&mut self.server, leader, from, term, pre, last);
+                    let answer =
+                        if pre { election::on_request_pre_vote } else { election::on_request_vote };
+                    answer(&mut self.server, leader, from, term, last);
                 }
                 Next::Stay
             }
@@ -205,27 +200,38 @@ impl Raft {
         Ok(())
     }
 
-    /// Adopts a newer term if the message calls for it, and returns false if the message needs
-    /// no further processing.
+    /// Applies the term rule to a message from another term, unless it is one of the exceptions
+    /// (T§4.2.3, T§9.6). Returns whether to process the message.
     #[cold]
-    fn enter_newer_term(&mut self, from: NodeId, term: Term, body: &Body) -> bool {
-        let leader = match body {
-            Body::RequestVote { transfer: false, .. }
-                if election::is_within_lease(&self.server, self.soft_state().leader) =>
-            {
-                return false;
+    fn on_other_term(&mut self, from: NodeId, term: Term, body: &Body) -> bool {
+        if term > self.server.term {
+            match body {
+                Body::RequestVote { transfer: false, .. }
+                    if election::is_within_lease(&self.server, self.soft_state().leader) =>
+                {
+                    return false;
+                }
+                // A pre-vote doesn't mean that any server has entered the new term, and neither
+                // does a reply that grants it. If our pre-vote was rejected, however, the reply
+                // contains the other server's actual term.
+                Body::RequestVote { pre: true, .. }
+                | Body::RequestVoteReply { pre: true, granted: true, .. } => return true,
+                _ => {}
             }
-            // A pre-vote doesn't mean that any server has entered the new term, and neither does a
-            // reply that grants it. If our pre-vote was rejected, however, the reply contains the
-            // other server's actual term.
-            Body::RequestVote { pre: true, .. }
-            | Body::RequestVoteReply { pre: true, granted: true, .. } => return true,
-            Body::AppendEntries { .. } | Body::Heartbeat { .. } | Body::InstallSnapshot { .. } => {
-                Some(from)
-            }
-            _ => None,
-        };
-        self.become_next(Next::Follow { term, leader });
+        }
+        self.apply_term_rule(from, term, body)
+    }
+
+    /// Reacts to the term of a message as all servers must (Figure 2, §5.1). Returns whether to
+    /// process the message.
+    fn apply_term_rule(&mut self, from: NodeId, term: Term, body: &Body) -> bool {
+        if term < self.server.term {
+            self.answer_older_term(from, body);
+            return false;
+        }
+        if term > self.server.term {
+            self.become_next(Next::Follow { term, leader: None });
+        }
         true
     }
 
@@ -248,6 +254,18 @@ impl Raft {
             _ => return,
         };
         server.promise(from, server.term, reply);
+    }
+
+    /// Reacts to hearing from the leader of the current term, in any other role (§5.2).
+    #[inline(always)]
+    fn recognize_leader(&mut self, from: NodeId) {
+        if let Role::Follower(follower) = &mut self.role {
+            // The leader is alive, so we don't need an election.
+            follower.leader = Some(from);
+            self.server.election_since = self.server.clock.now;
+        } else {
+            self.become_next(Next::Follow { term: self.server.term, leader: Some(from) });
+        }
     }
 
     #[inline(always)]
@@ -297,7 +315,7 @@ impl Raft {
             },
             // Another server has won the election (§5.2).
             Body::AppendEntries { .. } | Body::Heartbeat { .. } | Body::InstallSnapshot { .. } => {
-                self.become_next(Next::Follow { term: self.server.term, leader: Some(from) });
+                self.recognize_leader(from);
                 self.step_follower(from, body)
             }
             Body::Propose { .. } => {
@@ -318,17 +336,17 @@ impl Raft {
     // longer to commit an entry.
     #[inline(always)]
     fn step_follower(&mut self, from: NodeId, body: Body) -> Result<Next, StepError> {
-        let Role::Follower(follower) = &mut self.role else { return Ok(Next::Stay) };
-        let server = &mut self.server;
+        let Role::Follower(Follower { leader }) = self.role else { return Ok(Next::Stay) };
         if let Body::AppendEntries { .. } | Body::Heartbeat { .. } | Body::InstallSnapshot { .. } =
             body
         {
-            // The leader is alive, so we don't need an election (§5.2).
-            follower.leader = Some(from);
+            self.recognize_leader(from);
+            let server = &mut self.server;
             server.leaderless_terms = 0;
-            server.election_since = server.clock.now;
             server.promised_until = server.clock.now + u64::from(server.promise_ticks);
         }
+
+        let server = &mut self.server;
         match body {
             Body::AppendEntries { prev, entries, commit } => {
                 replication::on_append(server, from, prev, entries, commit)?;
@@ -342,7 +360,7 @@ impl Raft {
                 self.propose(from, entries).map_err(StepError::Dropped)?;
             }
             Body::TransferLeader => {
-                if let Some(leader) = follower.leader {
+                if let Some(leader) = leader {
                     election::forward_transfer(server, leader, from);
                 }
             }

@@ -1,24 +1,48 @@
 //! A whole peer: propose a command, handle each `Ready`, apply the entry, and notify the client.
 //!
 //! This is TinyKV's project 2B on the `raft` crate alone. `cargo run -p raft --example peer` shows
-//! each of the four answers, and `docs/write.md` follows the same steps through the real store.
+//! each command and each answer. With the argument `-`, you type the commands. `docs/write.md`
+//! follows the same steps through the real store.
 
 #![allow(missing_docs, clippy::must_use_candidate, reason = "this is not a library")]
 
 use std::collections::BTreeMap;
+use std::io::BufRead;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use bytes::Bytes;
 use raft::{
-    ConfState, Config, LogId, MemStorage, Message, NodeId, Proposed, RawNode, Snapshot,
-    SnapshotMeta, Storage, Write,
+    Body, ConfState, Config, Index, LogId, MemStorage, Message, NodeId, Proposed, RawNode,
+    Snapshot, SnapshotMeta, Storage, Write,
 };
 
-/// The outcome of a command. After `NotLeader` or `StaleCommand`, the client may safely retry.
+/// A client's request. Reads go through the log too, since a leader may have been deposed (§8).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Command {
+    Get(char),
+    Put(char, u64),
+    Delete(char),
+    /// Reads all keys at one moment. It has nothing to do with Raft's snapshots.
+    Snap,
+    /// Discards every peer's log up to this index, but not beyond the command's own entry.
+    CompactLog(Index),
+}
+
+/// The result of the command with the same name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Response {
+    Get(Option<u64>),
+    Put,
+    Delete,
+    Snap(State),
+    CompactLog,
+}
+
+/// The outcome of a command. After `NotLeader` or `StaleCommand`, the client may safely retry.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// It was applied, and `old` is the value that it replaced.
-    Done { old: Option<u64> },
+    /// It was applied.
+    Done(Response),
     /// It was not proposed, because this peer doesn't lead.
     NotLeader { leader: Option<NodeId> },
     /// It was proposed, but will never be applied.
@@ -37,9 +61,8 @@ struct Proposal {
 }
 
 /// What has advanced the state machine.
-#[derive(Clone, Copy)]
 enum Source {
-    Entry { old: Option<u64> },
+    Entry(Option<Response>),
     Snapshot,
 }
 
@@ -49,8 +72,8 @@ pub trait Io {
     fn write(&mut self, write: &mut Write);
     /// Makes all earlier writes durable.
     fn sync(&mut self);
-    /// Durably replaces the log up to the snapshot's last entry with the snapshot.
-    fn compact(&mut self, snapshot: Snapshot);
+    /// Stores a snapshot and discards the log up to `to`, in one durable step.
+    fn compact(&mut self, to: Index, snapshot: Snapshot);
     /// Sends messages, any of which may be lost.
     fn send(&mut self, messages: Vec<Message>);
 }
@@ -61,11 +84,13 @@ pub struct Peer {
     pub raw: RawNode,
     pub state: State,
     proposals: Vec<Proposal>,
+    /// How far the applied commands have asked to discard the log.
+    compact_to: Index,
     io: Box<dyn Io>,
 }
 
 impl Peer {
-    /// Starts a peer from the log in `storage`, which `io` writes to.
+    /// Starts a peer from the snapshot and the log in `storage`, which `io` writes to.
     pub fn new(id: NodeId, storage: MemStorage, io: Box<dyn Io>) -> Peer {
         let snapshot = storage.snapshot().unwrap_or_default();
         let applied = snapshot.meta.last.index;
@@ -73,7 +98,7 @@ impl Peer {
         // A follower that forwarded a command would never learn the position of its entry.
         let config = Config { applied, disable_proposal_forwarding: true, ..Config::new(id) };
         let raw = RawNode::new(config, Box::new(storage)).expect("the log is consistent");
-        Peer { raw, state: State::decode(&snapshot.data), proposals: Vec::new(), io }
+        Peer { raw, state: State::decode(&snapshot.data), proposals: Vec::new(), compact_to: 0, io }
     }
 
     /// Appends a command to the log and keeps its callback, or refuses it if this peer doesn't lead.
@@ -114,10 +139,37 @@ impl Peer {
 
         if let Some(apply) = ready.apply {
             for entry in apply.entries().iter() {
-                let old = self.state.apply(&entry.entry.data);
-                self.notify(entry.id, Source::Entry { old });
+                // A new leader's empty entry has no command, but it decides proposals too.
+                let command = Command::decode(&entry.entry.data);
+                let response = command.map(|command| self.apply_command(entry.id, command));
+                self.notify(entry.id, Source::Entry(response));
             }
+
+            let last = apply.entries().last().expect("there is at least one entry");
             self.raw.applied(apply.done()).expect("the members never change");
+            self.compact_log(last);
+        }
+    }
+
+    /// Executes the command of the committed entry `at`.
+    ///
+    /// Shipped: `KvRegion::apply` in `kv/db/src/machine/apply.rs`.
+    fn apply_command(&mut self, at: LogId, command: Command) -> Response {
+        match command {
+            Command::Get(key) => Response::Get(self.state.0.get(&key).copied()),
+            Command::Put(key, value) => {
+                self.state.0.insert(key, value);
+                Response::Put
+            }
+            Command::Delete(key) => {
+                self.state.0.remove(&key);
+                Response::Delete
+            }
+            Command::Snap => Response::Snap(self.state.clone()),
+            Command::CompactLog(index) => {
+                self.compact_to = self.compact_to.max(index.min(at.index));
+                Response::CompactLog
+            }
         }
     }
 
@@ -131,100 +183,120 @@ impl Peer {
         let is_decided = |at: LogId| at.index <= last.index || at.term < last.term;
 
         for Proposal { at, callback } in self.proposals.extract_if(.., |it| is_decided(it.at)) {
-            callback(match source {
-                Source::Entry { old } if at == last => Answer::Done { old },
+            callback(match &source {
+                Source::Entry(Some(response)) if at == last => Answer::Done(response.clone()),
                 Source::Snapshot if at.index <= last.index => Answer::Unknown,
                 _ => Answer::StaleCommand,
             });
         }
     }
 
-    /// Replaces the applied entries, if any, with a snapshot (§7).
-    pub fn compact(&mut self) {
-        let Ok(last) = self.raw.compact(self.raw.applied_index()) else { return };
-        let meta = SnapshotMeta { last, conf_state: self.raw.membership().conf_state() };
-        self.io.compact(Snapshot { meta, data: self.state.encode() });
+    /// Discards the log up to `compact_to`, once Raft knows that the state has reached `last` (§7).
+    fn compact_log(&mut self, last: LogId) {
+        if self.raw.compact(self.compact_to).is_ok() {
+            // A restart and a lagging follower need a snapshot in place of these entries.
+            let meta = SnapshotMeta { last, conf_state: self.raw.membership().conf_state() };
+            self.io.compact(self.compact_to, Snapshot { meta, data: self.state.encode() });
+        }
     }
-}
-
-/// The only command, which sets a key. In the log, it looks like `set x 2`.
-pub struct Command {
-    pub key: char,
-    pub value: u64,
 }
 
 impl Command {
     pub fn encode(&self) -> Bytes {
-        format!("set {} {}", self.key, self.value).into()
+        match self {
+            Command::Get(key) => format!("get {key}").into(),
+            Command::Put(key, value) => format!("put {key} {value}").into(),
+            Command::Delete(key) => format!("delete {key}").into(),
+            Command::Snap => "snap".into(),
+            Command::CompactLog(index) => format!("compact {index}").into(),
+        }
     }
 
     pub fn decode(data: &[u8]) -> Option<Command> {
-        let (key, value) = str::from_utf8(data).ok()?.strip_prefix("set ")?.split_once(' ')?;
-        Some(Command { key: key.parse().ok()?, value: value.parse().ok()? })
+        match str::from_utf8(data).ok()?.split_whitespace().collect::<Vec<_>>()[..] {
+            ["get", key] => Some(Command::Get(key.parse().ok()?)),
+            ["put", key, value] => Some(Command::Put(key.parse().ok()?, value.parse().ok()?)),
+            ["delete", key] => Some(Command::Delete(key.parse().ok()?)),
+            ["snap"] => Some(Command::Snap),
+            ["compact", index] => Some(Command::CompactLog(index.parse().ok()?)),
+            _ => None,
+        }
     }
 }
 
-/// The state machine. Its snapshot has one command a line.
+/// The state machine. Its snapshot has a line such as `x 2` for each key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct State(pub BTreeMap<char, u64>);
 
 impl State {
-    /// Applies an entry, and returns the key's old value. A new leader's empty entry does nothing.
-    pub fn apply(&mut self, data: &[u8]) -> Option<u64> {
-        let Command { key, value } = Command::decode(data)?;
-        self.0.insert(key, value)
-    }
-
     fn encode(&self) -> Bytes {
-        let lines = self.0.iter().map(|(&key, &value)| Command { key, value }.encode());
-        lines.collect::<Vec<_>>().join(&b'\n').into()
+        self.0.iter().flat_map(|(key, value)| format!("{key} {value}\n").into_bytes()).collect()
     }
 
-    fn decode(data: &[u8]) -> State {
-        let commands = data.split(|byte| *byte == b'\n').filter_map(Command::decode);
-        State(commands.map(|Command { key, value }| (key, value)).collect())
+    pub fn decode(data: &[u8]) -> State {
+        let text = String::from_utf8_lossy(data);
+        let pairs = text.lines().filter_map(|line| line.split_once(' '));
+        State(pairs.filter_map(|(key, value)| key.parse().ok().zip(value.parse().ok())).collect())
     }
 }
 
-// ---- A run with three peers ----
+// ---- Three peers and a client ----
+
+const HELP: &str = "Commands: get K, put K N, delete K, snap, compact N (K is a letter, N a number)
+Faults: cut (isolates the peer that was asked last), heal, restart (all peers)";
+
+const TOUR: &str = "put x 1, put y 2, snap, delete x, get x, cut, put y 3, heal, get y, \
+                    cut, put y 4, compact 9, heal, restart, snap";
 
 fn main() {
+    let lines: Box<dyn Iterator<Item = Vec<u8>>> = match std::env::args_os().nth(1) {
+        Some(_) => Box::new(std::io::stdin().lock().split(b'\n').map_while(Result::ok)),
+        None => Box::new(TOUR.split(", ").inspect(|line| println!("{line}")).map(Vec::from)),
+    };
+    println!("{HELP}\n");
+
     let (network, inbox) = channel();
     let ids = [1, 2, 3].map(|id| NodeId::new(id).expect("not zero"));
-    let mut peers = ids.map(|id| {
-        let storage = MemStorage::with_conf_state(ConfState::of_voters(ids));
-        Peer::new(id, storage.clone(), Box::new(InMemory(storage, network.clone())))
+    let disks = ids.map(|id| (id, MemStorage::with_conf_state(ConfState::of_voters(ids))));
+    let start = |(id, disk): &(NodeId, MemStorage)| {
+        Peer::new(*id, disk.clone(), Box::new(InMemory(disk.clone(), network.clone())))
+    };
+    let mut peers = disks.each_ref().map(start);
+    let (mut asked, mut cut_off) = (0, None);
+    run(&mut peers, &inbox, cut_off);
+
+    for line in lines {
+        match (String::from_utf8_lossy(&line).trim(), Command::decode(&line)) {
+            (_, Some(command)) => asked = ask(&mut peers, asked, command),
+            ("cut", _) => {
+                // No time passes, so a leader still takes the next command.
+                cut_off = Some(ids[asked]);
+                continue;
+            }
+            ("heal", _) => cut_off = None,
+            ("restart", _) => peers = disks.each_ref().map(start),
+            (text, None) => eprintln!("{text:?} is not a command.\n{HELP}"),
+        }
+        run(&mut peers, &inbox, cut_off);
+    }
+}
+
+/// Offers a command to the peers in turn, and returns the one that takes it. Prints each answer.
+fn ask(peers: &mut [Peer], first: usize, command: Command) -> usize {
+    let taker = (first..peers.len()).chain(0..first).find(|&at| {
+        let (id, (client, answers)) = (peers[at].raw.id(), channel());
+        let callback = move |answer| {
+            println!("    {id:?} answers {command:?}: {answer:?}");
+            _ = client.send(answer);
+        };
+        peers[at].propose_raft_command(&command, Box::new(callback));
+        !matches!(answers.try_recv(), Ok(Answer::NotLeader { .. }))
     });
-
-    let first = run(&mut peers, &inbox, None);
-    println!("{first:?} leads.");
-    set(&mut peers, first, 1);
-    run(&mut peers, &inbox, None);
-    set(&mut peers, ids[first.get() as usize % 3], 2);
-
-    println!("\n{first:?} is cut off, but doesn't know it yet.");
-    set(&mut peers, first, 3);
-    let second = run(&mut peers, &inbox, Some(first));
-    println!("{second:?} leads, and commits another entry at that index. {first:?} returns.");
-    run(&mut peers, &inbox, None);
-
-    println!("\n{second:?} is cut off.");
-    set(&mut peers, second, 4);
-    let third = run(&mut peers, &inbox, Some(second));
-    peers.iter_mut().for_each(Peer::compact);
-    println!("{third:?} leads, and compacts its log. {second:?} returns, and gets a snapshot.");
-    run(&mut peers, &inbox, None);
+    taker.unwrap_or(first)
 }
 
-/// Asks a peer to set `x`, and prints the answer when it comes.
-fn set(peers: &mut [Peer], id: NodeId, value: u64) {
-    println!("  set x {value} -> {id:?}");
-    let callback = Box::new(move |answer| println!("  set x {value} <- {id:?}: {answer:?}"));
-    peers[id.get() as usize - 1].propose_raft_command(&Command { key: 'x', value }, callback);
-}
-
-/// Runs for several election timeouts, without the messages of `cut_off`. Returns the leader.
-fn run(peers: &mut [Peer], inbox: &Receiver<Message>, cut_off: Option<NodeId>) -> NodeId {
+/// Runs for several election timeouts, without the messages of `cut_off`.
+fn run(peers: &mut [Peer], inbox: &Receiver<Message>, cut_off: Option<NodeId>) {
     for _ in 0..100 {
         for peer in peers.iter_mut() {
             peer.raw.tick();
@@ -232,13 +304,17 @@ fn run(peers: &mut [Peer], inbox: &Receiver<Message>, cut_off: Option<NodeId>) -
                 peer.handle_raft_ready();
             }
         }
-        for message in
-            inbox.try_iter().filter(|it| ![Some(it.from), Some(it.to)].contains(&cut_off))
-        {
-            peers[message.to.get() as usize - 1].raw.step(message).expect("a valid message");
+
+        for message @ Message { from, to, .. } in inbox.try_iter() {
+            let arrives = cut_off != Some(from) && cut_off != Some(to);
+            if matches!(message.body, Body::InstallSnapshot { .. }) {
+                peers[from.get() as usize - 1].raw.report_snapshot(to, arrives);
+            }
+            if arrives {
+                peers[to.get() as usize - 1].raw.step(message).expect("a valid message");
+            }
         }
     }
-    peers.iter().find_map(|peer| peer.raw.leader()).expect("a majority is connected")
 }
 
 /// A disk that never crashes, and a network.
@@ -251,8 +327,8 @@ impl Io for InMemory {
 
     fn sync(&mut self) {}
 
-    fn compact(&mut self, snapshot: Snapshot) {
-        self.0.compact(snapshot.meta.last.index).expect("applied entries are in the log");
+    fn compact(&mut self, to: Index, snapshot: Snapshot) {
+        _ = self.0.compact(to); // The entries may be gone already.
         self.0.set_snapshot(snapshot);
     }
 

@@ -3,12 +3,12 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use harness::record::Trigger;
-use raft::{Body, ConfState, Entries, Index, MemStorage, Message, NodeId, RawNode, RoleKind};
+use raft::{Body, ConfState, Index, MemStorage, Message, NodeId, RawNode, RoleKind};
 
 use super::disk::Durable;
-use super::example::Peer;
+use super::example::{Command, Peer, State};
 use super::film::Film;
-use super::history::{History, Request};
+use super::history::{Committed, History, Request};
 use super::probe::{Effect, Power, Probe};
 use crate::scene;
 
@@ -23,7 +23,7 @@ pub(super) struct Server {
     pub(super) peer: Option<Peer>,
     pub(super) probe: Probe,
     pub(super) ticks: u64,
-    /// The last index of the snapshots that it has received.
+    /// Where its log began when it last started or received a snapshot.
     installed: Index,
 }
 
@@ -83,8 +83,8 @@ impl Cluster {
     // ---- Inputs. The peer's work waits until `drive`. ----
 
     /// Gives a command to a running peer.
-    pub(super) fn propose(&mut self, id: NodeId, key: char) -> Result<Request, String> {
-        let request = self.history.ask(id, key);
+    pub(super) fn propose(&mut self, id: NodeId, command: Command) -> Result<Request, String> {
+        let request = self.history.ask(id, command);
         self.film.asked(id, request);
         scene::step();
 
@@ -92,7 +92,7 @@ impl Cluster {
         let callback = server.probe.callback(request);
         let peer = server.peer.as_mut().expect("clients only ask running peers");
         let before = peer.raw.last();
-        peer.propose_raft_command(&request.command(), callback);
+        peer.propose_raft_command(&command, callback);
 
         let last = peer.raw.last();
         if last != before {
@@ -184,13 +184,6 @@ impl Cluster {
         self.flush_until(|_| false)
     }
 
-    pub(super) fn compact(&mut self, id: NodeId) -> Result<(), String> {
-        self.drive(id)?;
-        let Some(peer) = &mut self.server_mut(id).peer else { return Ok(()) };
-        peer.compact();
-        self.observe(id, Trigger::Command)
-    }
-
     // ---- Faults ----
 
     /// Loses all messages from now on, except those for which `passes(from, to)` holds.
@@ -252,7 +245,9 @@ impl Cluster {
                     let number = self.film.sent(message);
                     self.flights.push_back(Flight { message: message.clone(), number });
                 }
-                Effect::Wrote(entries) => self.on_wrote(entries),
+                Effect::Wrote(entries) => {
+                    entries.iter().for_each(|entry| self.history.on_wrote(id, entry));
+                }
                 _ => {}
             }
         }
@@ -267,15 +262,6 @@ impl Cluster {
         Ok(())
     }
 
-    /// Finds the positions of commands that a peer has only proposed in `handle_raft_ready`.
-    fn on_wrote(&mut self, entries: &Entries) {
-        for entry in entries.iter() {
-            if let Some(request) = self.history.request_in(entry) {
-                self.history.on_proposed(request, entry.id);
-            }
-        }
-    }
-
     fn check(&mut self, id: NodeId, effect: Effect) -> Result<(), String> {
         match effect {
             Effect::Sent(_) | Effect::Wrote(_) => Ok(()),
@@ -286,7 +272,7 @@ impl Cluster {
                 .try_for_each(|index| self.on_committed(id, index)),
             Effect::Applied(last) => self.history.on_applied(id, last),
             Effect::Answered(request, answer) => {
-                self.film.answered(request, answer);
+                self.film.answered(request, &answer);
                 self.history.on_answer(request, answer, self.server(id).installed)
             }
             Effect::Dropped(request) => {
@@ -314,7 +300,9 @@ impl Cluster {
 
     /// Checks that a peer without a `Ready` has done all the work of the earlier ones.
     fn check_idle(&self, id: NodeId) -> Result<(), String> {
-        let Server { peer: Some(peer), probe, .. } = self.server(id) else { return Ok(()) };
+        let Server { peer: Some(peer), probe, installed, .. } = self.server(id) else {
+            return Ok(());
+        };
         let (status, observed) = (peer.raw.status(), probe.lock());
         let (now, written) = (status.hard_state, observed.storage.hard_state());
         let (last, commit) = (status.last.index, now.commit);
@@ -330,15 +318,57 @@ impl Cluster {
             )
         } else if status.stable < last {
             format!("has written entry {last}, but does not report that write to Raft")
-        } else if peer.state != *self.history.state_at(commit) {
-            let (has, real) = (&peer.state.0, &self.history.state_at(commit).0);
+        } else if peer.state != self.history.committed(commit).state {
+            let (has, real) = (&peer.state.0, &self.history.committed(commit).state.0);
             format!("has the state {has:?}, but the entries up to {commit} lead to {real:?}")
         } else if status.applied < commit {
             format!("does not report to Raft that it has applied entry {commit}")
+        } else if let Some(wrong) = self.wrong_compaction(&peer.raw, &observed.durable, *installed)
+        {
+            wrong
+        } else if let Some(wrong) = self.wrong_snapshot(&observed.durable, commit) {
+            wrong
         } else {
-            return Ok(());
+            return self.history.check_waiting(id, commit);
         };
         Err(format!("{id:?} {wrong}"))
+    }
+
+    /// Describes how a peer has discarded more or less of its log than the commands ask for.
+    fn wrong_compaction(&self, raw: &RawNode, disk: &Durable, installed: Index) -> Option<String> {
+        let due = self.history.committed(raw.commit()).compacted.max(installed);
+        let logs = [("in Raft", raw.compacted().index), ("on its disk", disk.compacted.index)];
+        let (place, compacted) = logs.into_iter().find(|(_, compacted)| *compacted != due)?;
+
+        Some(if compacted < due {
+            format!("keeps entry {due} {place}, although it has applied a CompactLog up to there")
+        } else {
+            format!("discards entry {compacted} {place}, but no applied CompactLog goes that far")
+        })
+    }
+
+    /// Describes why the snapshot on a disk would not do for a restart or a lagging follower.
+    fn wrong_snapshot(&self, disk: &Durable, applied: Index) -> Option<String> {
+        let compacted = disk.compacted.index;
+        let Some(snapshot) = disk.snapshot.as_ref().filter(|it| it.meta.last.index >= compacted)
+        else {
+            return (compacted > 0)
+                .then(|| format!("discards entry {compacted} without a snapshot that covers it"));
+        };
+
+        let (last, has) = (snapshot.meta.last, State::decode(&snapshot.data).0);
+        let Committed { id, state: State(real), .. } =
+            self.history.committed(last.index.min(applied));
+        let wrong = if last != *id {
+            format!("but the entry that it has applied is {id}")
+        } else if has != *real {
+            format!("with the state {has:?}, but the entries up to there lead to {real:?}")
+        } else if snapshot.meta.conf_state != ConfState::of_voters(self.ids.clone()) {
+            "but without the group's members".to_owned()
+        } else {
+            return None;
+        };
+        Some(format!("stores a snapshot that ends at {last}, {wrong}"))
     }
 }
 
@@ -347,6 +377,7 @@ impl Server {
         let probe = Probe::new(storage.clone(), film.readies(id));
         let mut peer = Peer::new(id, storage, Box::new(probe.clone()));
         peer.raw.set_tracer(Box::new(probe.clone()));
-        Server { peer: Some(peer), probe, ticks: 0, installed: 0 }
+        let installed = peer.raw.compacted().index;
+        Server { peer: Some(peer), probe, ticks: 0, installed }
     }
 }

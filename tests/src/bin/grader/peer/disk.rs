@@ -9,7 +9,9 @@ use raft::{
 #[derive(Clone, Default)]
 pub(super) struct Durable {
     pub(super) hard_state: HardState,
-    snapshot: Option<Snapshot>,
+    pub(super) snapshot: Option<Snapshot>,
+    /// The last discarded entry. The snapshot may end later.
+    pub(super) compacted: LogId,
     entries: Entries,
 }
 
@@ -20,6 +22,7 @@ impl Durable {
         Durable {
             hard_state: storage.hard_state(),
             snapshot: storage.snapshot().ok(),
+            compacted: storage.compacted(),
             entries: storage.entries(range, u64::MAX).expect("a log has no gaps"),
         }
     }
@@ -28,19 +31,18 @@ impl Durable {
     pub(super) fn recover(&self, members: ConfState) -> MemStorage {
         let storage = MemStorage::with_conf_state(members);
         if let Some(snapshot) = &self.snapshot {
-            storage.apply_snapshot(snapshot.clone()).expect("the storage is empty");
+            let mut start_of_log = snapshot.clone();
+            start_of_log.meta.last = self.compacted;
+            storage.apply_snapshot(start_of_log).expect("the storage is empty");
+            storage.set_snapshot(snapshot.clone());
         }
         storage.append(&self.entries);
         storage.set_hard_state(self.hard_state);
         storage
     }
 
-    pub(super) fn compacted(&self) -> LogId {
-        self.snapshot.as_ref().map_or(LogId::ZERO, |snapshot| snapshot.meta.last)
-    }
-
     pub(super) fn last(&self) -> LogId {
-        self.entries.last().unwrap_or(self.compacted())
+        self.entries.last().unwrap_or(self.compacted)
     }
 
     pub(super) fn entry(&self, index: Index) -> Option<EntryRef<'_>> {

@@ -8,7 +8,7 @@ use harness::record::{ClientAnswer, ReadyParts, Recorder, Trigger};
 use raft::{Entry, EntryRef, Index, LogId, MemStorage, Message, NodeId, Storage, Write};
 
 use super::cluster::Server;
-use super::example::Answer;
+use super::example::{Answer, Response};
 use super::history::{History, Request};
 use super::probe::Effect;
 
@@ -30,12 +30,12 @@ impl Film {
     pub(super) fn asked(&self, id: NodeId, request: Request) {
         let Some(recorder) = &self.0 else { return };
         let number = recorder.asked(id, &request.to_string());
-        assert_eq!(number, request.number(), "both count the requests from 1");
+        assert_eq!(number, request.number, "both count the requests from 1");
     }
 
     pub(super) fn proposed(&self, request: Request, at: LogId) {
         let Some(recorder) = &self.0 else { return };
-        let entry = Entry::normal(request.command().encode());
+        let entry = Entry::normal(request.command.encode());
         recorder.entries([EntryRef { id: at, entry: &entry }].into_iter(), describe);
     }
 
@@ -68,17 +68,20 @@ impl Film {
         recorder.step(id, trigger, view);
     }
 
-    pub(super) fn answered(&self, request: Request, answer: Answer) {
+    pub(super) fn answered(&self, request: Request, answer: &Answer) {
         let Some(recorder) = &self.0 else { return };
         let (answer, detail) = match answer {
-            Answer::Done { old } => (ClientAnswer::Done, old.map(|old| format!("it was {old}"))),
+            Answer::Done(read @ (Response::Get(_) | Response::Snap(_))) => {
+                (ClientAnswer::Done, Some(format!("{read:?}")))
+            }
+            Answer::Done(_) => (ClientAnswer::Done, None),
             Answer::NotLeader { leader } => {
                 (ClientAnswer::NotLeader, leader.map(|leader| format!("try {leader:?}")))
             }
             Answer::StaleCommand => (ClientAnswer::StaleCommand, None),
             Answer::Unknown => (ClientAnswer::Overtaken, None),
         };
-        recorder.answered(request.number(), &answer, &detail.unwrap_or_default());
+        recorder.answered(request.number, &answer, &detail.unwrap_or_default());
     }
 
     pub(super) fn idle(&self, id: NodeId) {
@@ -157,7 +160,7 @@ fn view(server: &Server) -> Option<(NodeId, ServerView)> {
     let raw = &server.peer.as_ref()?.raw;
     let durable = server.probe.lock().durable.clone();
     let term_at = |index| durable.entry(index).map(|entry| entry.id.term);
-    let disk = TermsView::new(durable.compacted(), durable.last().index, term_at);
+    let disk = TermsView::new(durable.compacted, durable.last().index, term_at);
     let clock = TickClock { next: server.ticks + 1, period: 1 };
     Some((raw.id(), ServerView::new(raw, durable.hard_state, disk, clock)))
 }

@@ -4,28 +4,25 @@ use std::fmt;
 
 use raft::{EntryRef, Index, LogId, NodeId};
 
-use super::example::{Answer, Command, State};
+use super::example::{Answer, Command, Response, State};
 
-/// A client's command. Each has a value of its own, counting from 1.
+/// A client's command.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Request {
-    key: char,
-    value: u64,
+    /// Counted from 1.
+    pub(super) number: u64,
+    pub(super) command: Command,
 }
 
 impl Request {
-    pub(super) fn number(self) -> u64 {
-        self.value
-    }
-
-    pub(super) fn command(self) -> Command {
-        Command { key: self.key, value: self.value }
+    fn is_in(self, entry: EntryRef<'_>) -> bool {
+        Command::decode(&entry.entry.data) == Some(self.command)
     }
 }
 
 impl fmt::Display for Request {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "set {} {}", self.key, self.value)
+        f.write_str(&String::from_utf8_lossy(&self.command.encode()))
     }
 }
 
@@ -42,7 +39,7 @@ pub(super) struct Fate {
     applied_by: Option<NodeId>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(PartialEq, Eq)]
 pub(super) enum ClientState {
     Waiting,
     Answered(Answer),
@@ -50,10 +47,14 @@ pub(super) enum ClientState {
     Disconnected,
 }
 
-/// A committed entry, and the state after it.
-struct Committed {
+/// A committed entry, and what the log up to it leads to.
+#[derive(Clone, Default)]
+pub(super) struct Committed {
+    pub(super) id: LogId,
     request: Option<Request>,
-    state: State,
+    pub(super) state: State,
+    /// The last index that a `CompactLog` has discarded.
+    pub(super) compacted: Index,
 }
 
 pub(super) struct History {
@@ -66,12 +67,15 @@ pub(super) struct History {
 
 impl History {
     pub(super) fn new() -> History {
-        let start = Committed { request: None, state: State::default() };
-        History { fates: Vec::new(), log: vec![start], applied: 0 }
+        History { fates: Vec::new(), log: vec![Committed::default()], applied: 0 }
     }
 
-    pub(super) fn ask(&mut self, peer: NodeId, key: char) -> Request {
-        let request = Request { key, value: self.fates.len() as u64 + 1 };
+    pub(super) fn next_number(&self) -> u64 {
+        self.fates.len() as u64 + 1
+    }
+
+    pub(super) fn ask(&mut self, peer: NodeId, command: Command) -> Request {
+        let request = Request { number: self.next_number(), command };
         let client = ClientState::Waiting;
         self.fates.push(Fate {
             request,
@@ -85,11 +89,11 @@ impl History {
     }
 
     pub(super) fn fate(&self, request: Request) -> &Fate {
-        &self.fates[request.value as usize - 1]
+        &self.fates[request.number as usize - 1]
     }
 
     fn fate_mut(&mut self, request: Request) -> &mut Fate {
-        &mut self.fates[request.value as usize - 1]
+        &mut self.fates[request.number as usize - 1]
     }
 
     pub(super) fn waiting(&self) -> impl Iterator<Item = &Fate> {
@@ -100,20 +104,25 @@ impl History {
         self.log.len() as Index - 1
     }
 
-    /// Returns the state after a committed entry.
-    pub(super) fn state_at(&self, index: Index) -> &State {
-        &self.log[index as usize].state
+    pub(super) fn committed(&self, index: Index) -> &Committed {
+        &self.log[index as usize]
     }
 
-    /// Returns the request whose command an entry contains.
-    pub(super) fn request_in(&self, entry: EntryRef<'_>) -> Option<Request> {
-        let command = Command::decode(&entry.entry.data)?;
-        let fate = self.fates.get((command.value as usize).checked_sub(1)?)?;
-        (fate.request.key == command.key).then_some(fate.request)
+    fn request_at(&self, at: LogId) -> Option<Request> {
+        self.fates.iter().find(|fate| fate.proposed == Some(at)).map(|fate| fate.request)
     }
 
     pub(super) fn on_proposed(&mut self, request: Request, at: LogId) {
-        self.fate_mut(request).proposed.get_or_insert(at);
+        self.fate_mut(request).proposed = Some(at);
+    }
+
+    /// Finds the position of a command that a peer has only proposed in `handle_raft_ready`.
+    pub(super) fn on_wrote(&mut self, peer: NodeId, entry: EntryRef<'_>) {
+        let unplaced = self.waiting().filter(|fate| fate.peer == peer && fate.proposed.is_none());
+        let request = unplaced.map(|fate| fate.request).find(|request| request.is_in(entry));
+        if let Some(request) = request.filter(|_| self.request_at(entry.id).is_none()) {
+            self.on_proposed(request, entry.id);
+        }
     }
 
     pub(super) fn on_crash(&mut self, peer: NodeId) {
@@ -127,21 +136,24 @@ impl History {
     /// Adds the next committed entry.
     pub(super) fn on_committed(&mut self, entry: EntryRef<'_>) -> Result<(), String> {
         let index = entry.id.index;
-        let request = self.request_in(entry);
-        if request.is_none() && !entry.entry.data.is_empty() {
-            return Err(format!("entry {index} is not the `encode()` of any client's command"));
+        let request = self.request_at(entry.id);
+        if !request.map_or(entry.entry.data.is_empty(), |request| request.is_in(entry)) {
+            return Err(format!(
+                "entry {index} is not the `encode()` of a client's command, or repeats a command"
+            ));
         }
 
-        let mut state = self.state_at(index - 1).clone();
+        let mut next = Committed { id: entry.id, request, ..self.committed(index - 1).clone() };
         if let Some(request) = request {
-            if let Some(first) = self.fate_mut(request).committed.replace(index) {
-                return Err(format!(
-                    "{request} is committed twice, as entries {first} and {index}"
-                ));
+            self.fate_mut(request).committed = Some(index);
+            match request.command {
+                Command::Put(key, value) => _ = next.state.0.insert(key, value),
+                Command::Delete(key) => _ = next.state.0.remove(&key),
+                Command::CompactLog(to) => next.compacted = to.clamp(next.compacted, index),
+                Command::Get(_) | Command::Snap => {}
             }
-            state.0.insert(request.key, request.value);
         }
-        self.log.push(Committed { request, state });
+        self.log.push(next);
         Ok(())
     }
 
@@ -163,11 +175,11 @@ impl History {
         answer: Answer,
         installed: Index,
     ) -> Result<(), String> {
-        self.fate_mut(request).client = ClientState::Answered(answer);
+        self.fate_mut(request).client = ClientState::Answered(answer.clone());
 
         let Fate { peer, proposed, .. } = *self.fate(request);
         match answer {
-            Answer::Done { old } => self.check_done(request, old),
+            Answer::Done(response) => self.check_done(request, &response),
             Answer::NotLeader { .. } | Answer::StaleCommand => self.check_refusal(request),
             Answer::Unknown if proposed.is_some_and(|at| at.index <= installed) => Ok(()),
             Answer::Unknown => Err(format!(
@@ -176,27 +188,60 @@ impl History {
         }
     }
 
-    fn check_done(&self, request: Request, old: Option<u64>) -> Result<(), String> {
+    /// Checks that no client of an idle peer waits for an outcome that the peer can know.
+    pub(super) fn check_waiting(&self, peer: NodeId, applied: Index) -> Result<(), String> {
+        let last = self.committed(applied).id;
+        for Fate { request, proposed, .. } in self.waiting().filter(|fate| fate.peer == peer) {
+            let Some(at) = proposed else {
+                return Err(format!("{peer:?} neither proposes {request} nor answers it"));
+            };
+
+            let why = if at.index <= last.index {
+                ""
+            } else if at.term < last.term {
+                ", which no entry of an earlier term can follow"
+            } else {
+                continue;
+            };
+            return Err(format!(
+                "{peer:?} leaves the client of {request} waiting, although it proposed that as \
+                 {at} and its state has reached {last}{why}"
+            ));
+        }
+        Ok(())
+    }
+
+    fn check_done(&self, request: Request, response: &Response) -> Result<(), String> {
         let Fate { peer, proposed, committed, .. } = *self.fate(request);
         let Some(index) = committed else {
             let why = match proposed.filter(|at| at.index <= self.commit()) {
                 Some(at) => format!("another entry was committed at index {}", at.index),
+                None if proposed.is_none() => {
+                    "has not proposed it, and so can't know that it still leads".to_owned()
+                }
                 None => "that command is not committed".to_owned(),
             };
             return Err(format!("{peer:?} answers Done to {request}, but {why}"));
         };
 
-        let real = self.state_at(index - 1).0.get(&request.key).copied();
-        if old != real {
+        let state = &self.committed(index).state;
+        let real = match request.command {
+            Command::Get(key) => Response::Get(state.0.get(&key).copied()),
+            Command::Put(..) => Response::Put,
+            Command::Delete(_) => Response::Delete,
+            Command::Snap => Response::Snap(state.clone()),
+            Command::CompactLog(_) => Response::CompactLog,
+        };
+        if *response != real {
             return Err(format!(
-                "{peer:?} answers Done to {request} with the old value {old:?}, but it was {real:?}"
+                "{peer:?} answers {request} with {response:?}, but as entry {index} it gives {real:?}"
             ));
         }
         Ok(())
     }
 
     fn check_refusal(&self, request: Request) -> Result<(), String> {
-        let Fate { peer, client, committed, applied_by, .. } = *self.fate(request);
+        let Fate { peer, ref client, committed, applied_by, .. } = *self.fate(request);
         let ClientState::Answered(answer @ (Answer::NotLeader { .. } | Answer::StaleCommand)) =
             client
         else {
@@ -211,9 +256,9 @@ impl History {
     }
 }
 
-pub(super) fn name(answer: Answer) -> &'static str {
+pub(super) fn name(answer: &Answer) -> &'static str {
     match answer {
-        Answer::Done { .. } => "Done",
+        Answer::Done(_) => "Done",
         Answer::NotLeader { .. } => "NotLeader",
         Answer::StaleCommand => "StaleCommand",
         Answer::Unknown => "Unknown",

@@ -94,9 +94,10 @@ impl Io for Probe {
         self.lock().sync();
     }
 
-    fn compact(&mut self, snapshot: Snapshot) {
+    fn compact(&mut self, to: Index, snapshot: Snapshot) {
         let mut observed = self.lock();
-        observed.storage.compact(snapshot.meta.last.index).expect("applied entries are in the log");
+        // A wrong index shows when the disk is checked.
+        _ = observed.storage.compact(to);
         observed.storage.set_snapshot(snapshot);
         observed.sync();
     }
@@ -149,7 +150,7 @@ impl Client {
 
 impl Drop for Client {
     fn drop(&mut self) {
-        self.probe.lock().add(match self.answer {
+        self.probe.lock().add(match self.answer.take() {
             Some(answer) => Effect::Answered(self.request, answer),
             None => Effect::Dropped(self.request),
         });

@@ -4,6 +4,7 @@ use fastrand::Rng;
 use raft::{NodeId, RawNode};
 
 use super::cluster::Cluster;
+use super::example::Command;
 use crate::scene::say;
 
 const ROUNDS: usize = 40;
@@ -15,7 +16,7 @@ pub(super) fn run(cluster: &mut Cluster, seed: u64) -> Result<(), String> {
     let mut rng = Rng::with_seed(seed);
     cluster.elect(cluster.ids[0])?;
 
-    say("Clients write, while messages are lost, leaders change and peers crash.");
+    say("Clients read and write, while messages are lost, leaders change and peers crash.");
     for _ in 0..ROUNDS {
         act(cluster, &mut rng)?;
         exchange(cluster, &mut rng)?;
@@ -44,7 +45,7 @@ fn act(cluster: &mut Cluster, rng: &mut Rng) -> Result<(), String> {
         50..58 => cluster.heal(),
         58..74 => cluster.campaign(any)?,
         74..82 => heartbeat(cluster, leader)?,
-        82..90 => cluster.compact(cluster.leader().unwrap_or(any))?,
+        82..90 => compact(cluster, cluster.leader().unwrap_or(leader), rng)?,
         90..92 => cluster.crash(any, "it crashes"),
         92..94 => cluster.crash_at_next_sync(any),
         _ => cluster.ids.clone().into_iter().try_for_each(|id| cluster.restart(id))?,
@@ -54,10 +55,24 @@ fn act(cluster: &mut Cluster, rng: &mut Rng) -> Result<(), String> {
 
 fn ask(cluster: &mut Cluster, id: NodeId, rng: &mut Rng) -> Result<(), String> {
     cluster.restart(id)?;
-    for _ in 0..rng.u32(1..=2) {
-        cluster.propose(id, rng.char('x'..='y'))?;
+    for _ in 0..rng.u32(1..=3) {
+        let key = rng.char('x'..='y');
+        let command = match rng.u32(..10) {
+            0..5 => cluster.next_put(key),
+            5..7 => Command::Get(key),
+            7 => Command::Delete(key),
+            8 => Command::Snap,
+            _ => Command::CompactLog(rng.u64(..=cluster.history.commit())),
+        };
+        cluster.propose(id, command)?;
     }
     cluster.drive(id)
+}
+
+/// Asks to discard about the whole log, so that a lagging peer will need a snapshot.
+fn compact(cluster: &mut Cluster, id: NodeId, rng: &mut Rng) -> Result<(), String> {
+    let index = cluster.history.commit() + rng.u64(..8);
+    cluster.ask(id, Command::CompactLog(index)).map(drop)
 }
 
 fn heartbeat(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {

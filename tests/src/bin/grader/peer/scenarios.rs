@@ -5,6 +5,7 @@ use raft::NodeId;
 
 use super::cluster::Cluster;
 use super::example::Answer;
+use super::example::Command::{self, CompactLog, Delete, Get, Put, Snap};
 use super::history::ClientState;
 use crate::scene::say;
 
@@ -18,22 +19,29 @@ const fn node(id: u64) -> NodeId {
 
 pub(super) fn one_write(cluster: &mut Cluster) -> Result<(), String> {
     cluster.elect(N1)?;
-    cluster.must_set(N1, 'x')?;
-    cluster.must_set(N1, 'x')
+    cluster.must_put(N1, 'x')?;
+    cluster.must_put(N1, 'x')
 }
 
 pub(super) fn follower_refuses(cluster: &mut Cluster) -> Result<(), String> {
-    must_refuse(cluster, N2, None)?;
+    must_refuse(cluster, N2, Put('x', 1), None)?;
     cluster.elect(N1)?;
 
     say("A client asks a follower.");
-    must_refuse(cluster, N2, Some(N1))?;
+    for command in [Put('x', 2), Get('x'), Delete('x'), Snap, CompactLog(1)] {
+        must_refuse(cluster, N2, command, Some(N1))?;
+    }
     cluster.finish(N1)
 }
 
 /// Checks that a peer answers `NotLeader`, and names no other leader than the real one.
-fn must_refuse(cluster: &mut Cluster, id: NodeId, real: Option<NodeId>) -> Result<(), String> {
-    let request = cluster.set(id, 'x')?;
+fn must_refuse(
+    cluster: &mut Cluster,
+    id: NodeId,
+    command: Command,
+    real: Option<NodeId>,
+) -> Result<(), String> {
+    let request = cluster.ask(id, command)?;
     match cluster.history.fate(request).client {
         ClientState::Answered(Answer::NotLeader { leader: Some(named) }) if Some(named) != real => {
             Err(format!(
@@ -45,16 +53,26 @@ fn must_refuse(cluster: &mut Cluster, id: NodeId, real: Option<NodeId>) -> Resul
     }
 }
 
+pub(super) fn reads_and_deletes(cluster: &mut Cluster) -> Result<(), String> {
+    cluster.elect(N1)?;
+
+    say("A client writes two keys, reads them, and deletes one.");
+    for command in [Put('x', 1), Put('y', 0), Get('x'), Get('y'), Snap, Delete('x')] {
+        cluster.must_run(N1, &[command])?;
+    }
+
+    say("It reads and deletes the key that is gone.");
+    for command in [Get('x'), Delete('x'), Snap] {
+        cluster.must_run(N1, &[command])?;
+    }
+    Ok(())
+}
+
 pub(super) fn several_in_one_ready(cluster: &mut Cluster) -> Result<(), String> {
     cluster.win(N1)?;
 
-    say("n1 gets three commands before its next Ready. Its own empty entry comes before them.");
-    let requests =
-        [cluster.propose(N1, 'x')?, cluster.propose(N1, 'y')?, cluster.propose(N1, 'x')?];
-    cluster.drive(N1)?;
-
-    cluster.settle(N1)?;
-    requests.into_iter().try_for_each(|request| cluster.must_be_done(request))
+    say("n1 gets six commands before its next Ready. Its own empty entry comes before them.");
+    cluster.must_run(N1, &[Put('x', 1), Get('x'), Snap, Put('x', 2), Get('x'), Delete('x')])
 }
 
 pub(super) fn replaced_command(cluster: &mut Cluster) -> Result<(), String> {
@@ -62,12 +80,12 @@ pub(super) fn replaced_command(cluster: &mut Cluster) -> Result<(), String> {
 
     say("n1 is cut off, and proposes 2@1 and 3@1.");
     cluster.isolate(&[N1]);
-    cluster.set(N1, 'x')?;
-    cluster.set(N1, 'x')?;
+    cluster.put(N1, 'x')?;
+    cluster.put(N1, 'x')?;
 
     say("n2 leads, and commits its empty entry and another client's command at these indexes.");
     cluster.elect(N2)?;
-    cluster.must_set(N2, 'x')?;
+    cluster.must_put(N2, 'x')?;
 
     say("n1 returns, and applies the entries of n2.");
     cluster.heal();
@@ -76,11 +94,11 @@ pub(super) fn replaced_command(cluster: &mut Cluster) -> Result<(), String> {
 
 pub(super) fn deposed_leader(cluster: &mut Cluster) -> Result<(), String> {
     cluster.elect(N1)?;
-    cluster.must_set(N1, 'x')?;
+    cluster.must_put(N1, 'x')?;
 
     say("The followers get 3@1, but their acknowledgements are lost.");
     cluster.deafen(N1);
-    let request = cluster.set(N1, 'x')?;
+    let request = cluster.put(N1, 'x')?;
     cluster.flush()?;
 
     say("n2 leads, and commits 3@1 along with its own empty entry.");
@@ -93,13 +111,26 @@ pub(super) fn deposed_leader(cluster: &mut Cluster) -> Result<(), String> {
     cluster.must_be_done(request)
 }
 
+pub(super) fn no_further_write(cluster: &mut Cluster) -> Result<(), String> {
+    cluster.elect(N1)?;
+
+    say("n1 is cut off, and proposes 2@1.");
+    cluster.isolate(&[N1]);
+    cluster.put(N1, 'x')?;
+
+    say("n2 leads, and n1 returns. The empty entry 2@2 is the last one for a long time.");
+    cluster.elect(N2)?;
+    cluster.heal();
+    cluster.finish(N2)
+}
+
 pub(super) fn beyond_the_log(cluster: &mut Cluster) -> Result<(), String> {
     cluster.elect(N1)?;
 
     say("n1 is cut off, and proposes 2@1 to 4@1.");
     cluster.isolate(&[N1]);
     for key in ['x', 'y', 'x'] {
-        cluster.set(N1, key)?;
+        cluster.put(N1, key)?;
     }
 
     say("n2 leads, and n1 returns. The log now ends with 2@2, before two of its proposals.");
@@ -114,7 +145,7 @@ pub(super) fn same_index_twice(cluster: &mut Cluster) -> Result<(), String> {
     say("n1 is cut off, and proposes 2@1 to 5@1.");
     cluster.isolate(&[N1]);
     for key in ['x', 'y', 'x', 'y'] {
-        cluster.set(N1, key)?;
+        cluster.put(N1, key)?;
     }
 
     say("n2 leads. 2@2 replaces these entries, but isn't committed, so all four clients wait.");
@@ -125,7 +156,7 @@ pub(super) fn same_index_twice(cluster: &mut Cluster) -> Result<(), String> {
     say("n1 leads again. After its empty entry, it proposes 4@3, while 4@1 is still waiting.");
     cluster.isolate(&[N2]);
     cluster.win(N1)?;
-    cluster.must_set(N1, 'x')?;
+    cluster.must_put(N1, 'x')?;
 
     cluster.heal();
     cluster.finish(N1)
@@ -135,17 +166,19 @@ pub(super) fn same_index_twice(cluster: &mut Cluster) -> Result<(), String> {
 pub(super) fn overwritten_entry_returns(cluster: &mut Cluster) -> Result<(), String> {
     cluster.elect(N1)?;
 
-    say("n1 proposes 2@1, which only n2 gets.");
+    say("n1 proposes 2@1 and 3@1, which only n2 gets.");
     cluster.isolate(&[N1, N2]);
-    let request = cluster.set(N1, 'x')?;
+    cluster.put(N1, 'y')?;
+    let request = cluster.put(N1, 'x')?;
     cluster.flush()?;
 
-    say("n3 leads. 2@2 replaces 2@1 on n1, but not on n2.");
+    say("n3 leads, and proposes 3@2. Its entries replace those on n1, but not on n2.");
     cluster.win(N3)?;
+    cluster.put(N3, 'x')?;
     cluster.connect("Only messages from n3 to n1 arrive", |from, to| (from, to) == (N3, N1));
     cluster.flush()?;
 
-    say("n2 leads, and commits 2@1 after all.");
+    say("n2 leads, and commits 2@1 and 3@1 after all.");
     cluster.isolate(&[N1, N3]);
     cluster.elect(N2)?;
 
@@ -154,22 +187,60 @@ pub(super) fn overwritten_entry_returns(cluster: &mut Cluster) -> Result<(), Str
     cluster.must_be_done(request)
 }
 
+pub(super) fn log_is_compacted(cluster: &mut Cluster) -> Result<(), String> {
+    cluster.elect(N1)?;
+    cluster.must_run(N1, &[Put('x', 1), Put('x', 2)])?;
+
+    say("The peers discard their logs up to entry 2. Their state is already beyond it.");
+    cluster.must_run(N1, &[CompactLog(2)])?;
+
+    say("Three commands name entries that are gone.");
+    cluster.must_run(N1, &[CompactLog(2), CompactLog(1), CompactLog(0)])?;
+
+    say("One Ready has entry 8, a command to discard it, one with a lower index, and a write.");
+    cluster.must_run(N1, &[Put('y', 3), CompactLog(8), CompactLog(4), Delete('x')])?;
+
+    say("Entry 12 names an index beyond itself.");
+    cluster.must_run(N1, &[CompactLog(99), Put('x', 4)])?;
+    cluster.finish(N1)
+}
+
+pub(super) fn lagging_follower(cluster: &mut Cluster) -> Result<(), String> {
+    cluster.elect(N1)?;
+    cluster.must_put(N1, 'x')?;
+
+    say("n3 is cut off. The others delete x, write y, and discard both entries.");
+    cluster.isolate(&[N3]);
+    cluster.must_run(N1, &[Delete('x'), Put('y', 2), CompactLog(4)])?;
+
+    say("n2 leads, and can't commit anything until n3 has its snapshot.");
+    cluster.crash(N1, "it crashes");
+    cluster.heal();
+    cluster.elect(N2)?;
+    cluster.must_run(N2, &[CompactLog(5)])?;
+
+    say("n3 leads. n1 needs no snapshot, but applies the CompactLog of term 2 in term 3.");
+    cluster.isolate(&[N2]);
+    cluster.restart(N1)?;
+    cluster.elect(N3)?;
+    cluster.must_run(N3, &[Get('x'), Snap])
+}
+
 pub(super) fn snapshot_overtakes(cluster: &mut Cluster) -> Result<(), String> {
     cluster.elect(N1)?;
 
     say("n1 proposes 2@1 to 5@1. The followers only get the first, and n1 hears nothing.");
     cluster.deafen(N1);
-    cluster.set(N1, 'x')?;
+    cluster.put(N1, 'x')?;
     cluster.flush()?;
     cluster.isolate(&[N1]);
     for key in ['y', 'x', 'y'] {
-        cluster.set(N1, key)?;
+        cluster.put(N1, key)?;
     }
 
     say("n2 leads, commits 2@1 to 4@2, and replaces them with a snapshot.");
     cluster.elect(N2)?;
-    cluster.must_set(N2, 'y')?;
-    cluster.compact(N2)?;
+    cluster.must_run(N2, &[CompactLog(4)])?;
 
     say("n1 returns, and gets that snapshot. It contains one proposal, and ends before the last.");
     cluster.heal();
@@ -178,21 +249,20 @@ pub(super) fn snapshot_overtakes(cluster: &mut Cluster) -> Result<(), String> {
 
 pub(super) fn peers_crash(cluster: &mut Cluster) -> Result<(), String> {
     cluster.elect(N1)?;
-    cluster.must_set(N1, 'x')?;
-    cluster.compact(N3)?;
+    cluster.must_put(N1, 'x')?;
 
     say("A follower loses an entry that it has written, and the other two commit it.");
     cluster.crash_at_next_sync(N2);
-    cluster.must_set(N1, 'y')?;
+    cluster.must_put(N1, 'y')?;
     cluster.restart(N2)?;
     cluster.settle(N1)?;
 
     say("The leader loses an entry, which it may have sent already.");
     cluster.crash_at_next_sync(N1);
-    cluster.set(N1, 'x')?;
+    cluster.put(N1, 'x')?;
     cluster.crash(N1, "it crashes");
     cluster.elect(N2)?;
-    cluster.must_set(N2, 'x')?;
+    cluster.must_put(N2, 'x')?;
 
     say("Whatever was answered with Done must survive a power failure.");
     for id in [N2, N3] {
@@ -202,6 +272,29 @@ pub(super) fn peers_crash(cluster: &mut Cluster) -> Result<(), String> {
         cluster.restart(id)?;
     }
     cluster.elect(N3)?;
-    cluster.must_set(N3, 'x')?;
-    cluster.must_set(N3, 'y')
+    cluster.must_put(N3, 'x')?;
+    cluster.must_put(N3, 'y')
+}
+
+pub(super) fn restart_from_snapshot(cluster: &mut Cluster) -> Result<(), String> {
+    cluster.elect(N1)?;
+    cluster.must_run(N1, &[Put('x', 1), Put('y', 2), Put('z', 3)])?;
+
+    say("n3 crashes while it compacts its log. The others go on, and delete x.");
+    let before = cluster.history.commit();
+    cluster.ask(N1, CompactLog(3))?;
+    cluster.flush_until(|cluster| cluster.history.commit() > before)?;
+    cluster.crash_at_next_sync(N3);
+    cluster.settle(N1)?;
+    cluster.must_run(N1, &[Delete('x')])?;
+
+    say("All peers start again, from their snapshots and the rest of their logs.");
+    for id in [N1, N2, N3] {
+        cluster.crash(id, "the power fails");
+        cluster.restart(id)?;
+    }
+    cluster.elect(N2)?;
+
+    say("A command names an entry that was discarded before the restart.");
+    cluster.must_run(N2, &[CompactLog(2), Get('x'), Snap])
 }

@@ -3,8 +3,8 @@
 use raft::{NodeId, RawNode};
 
 use super::cluster::Cluster;
-use super::example::Answer;
-use super::history::{ClientState, Fate, Request, name};
+use super::example::{Answer, Command};
+use super::history::{ClientState, Request, name};
 
 /// Enough ticks for a leader to bring all connected peers up to date.
 const TICKS_MAX: usize = 60;
@@ -14,29 +14,43 @@ const CAMPAIGNS_MAX: usize = 3;
 
 impl Cluster {
     /// Gives a command to a peer, and lets it do its own work. Its messages stay in flight.
-    pub(super) fn set(&mut self, id: NodeId, key: char) -> Result<Request, String> {
-        let request = self.propose(id, key)?;
+    pub(super) fn ask(&mut self, id: NodeId, command: Command) -> Result<Request, String> {
+        let request = self.propose(id, command)?;
         self.drive(id)?;
         Ok(request)
     }
 
-    /// Runs a command on a leader with a majority, where it must succeed.
-    pub(super) fn must_set(&mut self, id: NodeId, key: char) -> Result<(), String> {
-        let request = self.set(id, key)?;
+    /// Returns a `Put` whose value is the number of the next request.
+    pub(super) fn next_put(&self, key: char) -> Command {
+        Command::Put(key, self.history.next_number())
+    }
+
+    pub(super) fn put(&mut self, id: NodeId, key: char) -> Result<Request, String> {
+        self.ask(id, self.next_put(key))
+    }
+
+    /// Gives commands to a leader with a majority, all before its next `Ready`. They must succeed.
+    pub(super) fn must_run(&mut self, id: NodeId, commands: &[Command]) -> Result<(), String> {
+        let requests = commands.iter().map(|command| self.propose(id, *command));
+        let requests: Vec<Request> = requests.collect::<Result<_, _>>()?;
+        self.drive(id)?;
+
         self.settle(id)?;
-        self.must_be_done(request)
+        requests.into_iter().try_for_each(|request| self.must_be_done(request))
+    }
+
+    pub(super) fn must_put(&mut self, id: NodeId, key: char) -> Result<(), String> {
+        self.must_run(id, &[self.next_put(key)])
     }
 
     pub(super) fn must_be_done(&self, request: Request) -> Result<(), String> {
         let fate = self.history.fate(request);
-        match fate.client {
-            ClientState::Answered(Answer::Done { .. }) => Ok(()),
-            ClientState::Answered(answer) => {
-                let (peer, answer) = (fate.peer, name(answer));
-                Err(format!("{peer:?} answers {answer} to {request}, which should have succeeded"))
-            }
-            ClientState::Waiting | ClientState::Disconnected => Err(self.no_answer(fate)),
-        }
+        let answer = match &fate.client {
+            ClientState::Answered(Answer::Done(_)) => return Ok(()),
+            ClientState::Answered(answer) => name(answer),
+            ClientState::Waiting | ClientState::Disconnected => "nothing",
+        };
+        Err(format!("{:?} answers {answer} to {request}, which should have succeeded", fate.peer))
     }
 
     /// Starts an election as if the timers of the candidate and its voters had run out.
@@ -105,31 +119,9 @@ impl Cluster {
         self.connect("The network heals", |_, _| true);
     }
 
-    /// Writes until the log has passed all waiting proposals, and checks that they were answered.
-    /// Any solution must know their outcome by then.
+    /// Brings all peers up to date, which decides every proposal, and checks that they still serve.
     pub(super) fn finish(&mut self, leader: NodeId) -> Result<(), String> {
         self.settle(leader)?;
-
-        let indexes = self.history.waiting().filter_map(|fate| Some(fate.proposed?.index));
-        let missing = indexes.max().unwrap_or(0).saturating_sub(self.history.commit());
-        for _ in 0..=missing {
-            self.must_set(leader, 'z')?;
-        }
-
-        self.history.waiting().next().map_or(Ok(()), |fate| Err(self.no_answer(fate)))
-    }
-
-    fn no_answer(&self, fate: &Fate) -> String {
-        let Fate { peer, request, proposed, .. } = fate;
-        let Some(at) = proposed else {
-            return format!("{peer:?} neither proposes {request} nor answers it");
-        };
-
-        let applied = self.raw(*peer).map_or(0, RawNode::applied_index);
-        format!(
-            "{peer:?} never answers {request}, although it proposed it as entry {} and has applied \
-             entry {applied}",
-            at.index
-        )
+        self.must_put(leader, 'z')
     }
 }

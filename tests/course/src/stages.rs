@@ -3,12 +3,15 @@
 /// In the order of the course.
 const TEXTS: &[&str] = &[
     include_str!("../stages/election.md"),
+    include_str!("../stages/terms.md"),
     include_str!("../stages/log.md"),
+    include_str!("../stages/replication.md"),
     include_str!("../stages/commit.md"),
     include_str!("../stages/peer.md"),
     include_str!("../stages/snapshots.md"),
     include_str!("../stages/reads.md"),
     include_str!("../stages/members.md"),
+    include_str!("../stages/prevote.md"),
 ];
 
 const STORIES: &str = "- Stories: ";

@@ -122,6 +122,11 @@ impl Group {
         }
     }
 
+    /// Replaces the election timeout that a server has drawn, without restarting its timer.
+    pub(crate) fn set_timeout(&mut self, n: u64, ticks: u32) {
+        self.act(n, |node| node.raw.set_election_timeout(ticks));
+    }
+
     /// Proposes a command, and returns whether it was accepted.
     pub(crate) fn propose(&mut self, n: u64, text: &str) -> bool {
         self.act(n, |node| node.raw.propose(Bytes::copy_from_slice(text.as_bytes())).is_ok())

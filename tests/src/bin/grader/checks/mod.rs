@@ -7,9 +7,12 @@ mod commit;
 mod election;
 mod log;
 mod members;
+mod prevote;
 mod random;
 mod reads;
+mod replication;
 mod snapshots;
+mod terms;
 
 use raft::ConfState;
 
@@ -31,12 +34,15 @@ use named;
 pub(crate) fn by_name(name: &str) -> Option<Check> {
     let tables = [
         election::CHECKS,
+        terms::CHECKS,
         log::CHECKS,
+        replication::CHECKS,
         commit::CHECKS,
         peer::CHECKS,
         snapshots::CHECKS,
         reads::CHECKS,
         members::CHECKS,
+        prevote::CHECKS,
         random::CHECKS,
     ];
     tables.into_iter().flatten().find(|(known, _)| *known == name).map(|(_, check)| *check)

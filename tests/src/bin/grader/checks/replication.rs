@@ -1,0 +1,248 @@
+//! The checks of the replication stage.
+
+use std::cell::Cell;
+use std::ops::Range;
+
+use raft::{
+    Body, Entries, Index, InitialState, MemStorage, Message, RawNode, Snapshot, Storage,
+    StorageError,
+};
+
+use super::named;
+use crate::common::{Kind, id};
+use crate::group::{Group, is, is_vote, to};
+use crate::scene::say;
+use crate::verdict::ensure;
+
+named![
+    only_what_arrived,
+    late_acknowledgements,
+    going_back,
+    late_rejections,
+    any_order,
+    lost_appends,
+    stale_follower,
+    flow_control,
+    missing_on_the_leader
+];
+
+/// Lets n1 lead with entry 1 on all servers, and cuts off n3, so that every commit depends on n2.
+fn settled(mut group: Group) -> Group {
+    group.elect(1);
+    group.catch_up(1);
+    group.isolate([3]);
+    group
+}
+
+/// Proposes x, y and z, and takes their appends to n2 out of the network.
+fn three_appends(group: &mut Group) -> [Vec<Message>; 3] {
+    ["x", "y", "z"].map(|command| {
+        group.propose(1, command);
+        group.take(to(2))
+    })
+}
+
+/// Delivers messages to n2, and takes its replies out of the network.
+fn replies(group: &mut Group, messages: Vec<Message>) -> Vec<Message> {
+    group.receive_all(messages);
+    group.take(to(1))
+}
+
+fn only_what_arrived() {
+    let mut group = settled(Group::new(3));
+    say("x, y and z are in flight, but only x arrives.");
+    let [x, ..] = three_appends(&mut group);
+    let reply = replies(&mut group, x);
+    group.receive_all(reply);
+
+    let matched = group.node(1).progress(2).matched;
+    ensure!(matched == 2, "n2 acknowledges entry 2, but its matchIndex on n1 is {matched}");
+}
+
+fn late_acknowledgements() {
+    let mut group = settled(Group::new(3));
+    say("The acknowledgement of z overtakes that of x.");
+    let [x, _, z] = three_appends(&mut group).map(|append| replies(&mut group, append));
+    group.receive_all([z, x].concat());
+
+    let mut progress = group.node(1).progress(2);
+    let matched = progress.matched;
+    ensure!(matched == 4, "n2 has acknowledged entry 4, but its matchIndex on n1 is {matched}");
+    ensure!(!progress.acknowledge(4), "n1 would take a repeated acknowledgement for news");
+
+    let mut group = settled(Group::new(3));
+    say(
+        "n1 gives x, y and z up for lost, and goes back. Then all acknowledgements arrive at once.",
+    );
+    let late = three_appends(&mut group).map(|append| replies(&mut group, append));
+    group.act(1, |node| {
+        node.raw.report_unreachable(id(2));
+        late.into_iter().flatten().for_each(|message| node.take(message));
+    });
+    group.catch_up(1);
+}
+
+fn going_back() {
+    let mut group = Group::with_logs(2, &[&[1, 2, 2], &[1, 1, 1], &[]], |_| {});
+    say("n1 guesses that the others have its log, and both will reject its first append.");
+    group.campaign(1);
+    group.deliver(is_vote);
+    group.must_lead(1);
+
+    // The hints of other solutions to the log stage are less exact than ours.
+    let rejected = group.node(1).progress(2).next - 1;
+    for hint in [0, rejected, Index::MAX] {
+        let mut progress = group.node(1).progress(2);
+        progress.reject(rejected, hint);
+        let next = progress.next;
+        ensure!(
+            (1..=rejected).contains(&next),
+            "if n2 lacks entry {rejected} and the hint is {hint}, n1 continues with entry {next}"
+        );
+    }
+    group.catch_up(1);
+}
+
+fn late_rejections() {
+    let mut group = settled(Group::new(3));
+    say("n2 rejects y, since x is missing. The rejection is delayed until n2 has caught up.");
+    let [_, y, _] = three_appends(&mut group);
+    let late = replies(&mut group, y);
+    group.catch_up(1);
+
+    say("Another entry is in flight when the rejection arrives.");
+    group.propose(1, "later");
+    let in_flight = group.wire.len();
+    let next = group.node(1).progress(2).next;
+    group.receive_all(late);
+    ensure!(
+        (group.node(1).progress(2).next, group.wire.len()) == (next, in_flight),
+        "n1 goes back because n2 once lacked entry 2, although n2 has since acknowledged entry 4"
+    );
+}
+
+fn any_order() {
+    const ORDERS: [[usize; 3]; 6] =
+        [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
+
+    for there in ORDERS {
+        for back in ORDERS {
+            let mut group = settled(Group::new(3));
+            say("Three appends and their replies are reordered, and each reply arrives twice.");
+            let appends = three_appends(&mut group);
+            let answers = there.map(|at| {
+                group.receive_all(appends[at].clone());
+                [group.copy(to(1)), group.take(to(1))].concat()
+            });
+
+            back.into_iter().for_each(|at| group.receive_all(answers[at].clone()));
+            group.catch_up(1);
+        }
+    }
+}
+
+fn lost_appends() {
+    for (kind, what) in [(Kind::Append, "append"), (Kind::AppendReply, "acknowledgement")] {
+        for inflight_max in [256, 1] {
+            let mut group = Group::tuned(2, |config| config.inflight_max = inflight_max);
+            let lose_and_recover = |group: &mut Group| {
+                group.deliver(|message| !is(kind)(message));
+                group.lose(is(kind));
+                group.must_lead(1);
+                group.catch_up(1);
+            };
+
+            say(&format!("The first {what} of the term is lost, and no client writes."));
+            group.campaign(1);
+            lose_and_recover(&mut group);
+
+            say(&format!("The {what} of x is lost, and no client writes again."));
+            group.propose(1, "x");
+            lose_and_recover(&mut group);
+        }
+    }
+}
+
+fn stale_follower() {
+    let mut group = Group::with_logs(3, &[&[1, 3], &[1, 2, 2], &[1, 3]], |_| {});
+    group.isolate([2]);
+    group.elect(1);
+    group.catch_up(1);
+
+    say("n1 has committed entry 3. A heartbeat reaches n2, whose entries 2 and 3 are stale.");
+    group.heal();
+    group.catch_up(1);
+}
+
+fn flow_control() {
+    for eager_appends in [false, true] {
+        let mut group = Group::tuned(2, |config| {
+            config.inflight_max = 2;
+            config.append_bytes_max = 1;
+            config.eager_appends = eager_appends;
+        });
+        group.campaign(1);
+        group.deliver(is_vote);
+
+        for (limit, state) in [(1, "has yet to answer a probe"), (2, "has a window of two appends")]
+        {
+            say(&format!("n2 {state}, and clients keep writing."));
+            for command in ["a", "b", "c", "d", "e"] {
+                group.propose(1, command);
+            }
+            let count = group.wire.iter().filter(|message| is(Kind::Append)(message)).count();
+            ensure!(count <= limit, "n2 {state}, but {count} appends are in flight");
+
+            say("Each acknowledgement makes room for another append, without a heartbeat.");
+            group.deliver(|message| {
+                !matches!(&message.body, Body::AppendEntries { entries, .. } if entries.len() > 1)
+            });
+            ensure!(group.wire.is_empty(), "an append of n1 exceeds the configured size");
+            let has_all = group.node(2).raw.last() == group.node(1).raw.last();
+            ensure!(has_all, "n2 has answered every append, but n1 doesn't send the rest");
+            group.catch_up(1);
+        }
+    }
+}
+
+fn missing_on_the_leader() {
+    let mut group = settled(Group::new(3));
+    group.put(1, "x");
+    group.put(1, "y");
+    group.compact(1);
+    say("n3 returns, and needs entries that n1 no longer has.");
+    group.heal();
+    group.put(1, "z");
+
+    let mut group = Group::with_logs(1, &[&[1, 1], &[]], |_| {});
+    say("n2 needs old entries, which the disk of n1 can't deliver at the first attempt.");
+    group.act(1, |node| {
+        let storage = ColdStorage { storage: node.storage.clone(), is_warm: Cell::new(false) };
+        node.raw = RawNode::new(node.config.clone(), Box::new(storage)).expect("a valid disk");
+    });
+    group.elect(1);
+    group.catch_up(1);
+}
+
+/// A storage that postpones its first read of entries.
+struct ColdStorage {
+    storage: MemStorage,
+    is_warm: Cell<bool>,
+}
+
+impl Storage for ColdStorage {
+    fn initial_state(&self) -> Result<InitialState, StorageError> {
+        self.storage.initial_state()
+    }
+
+    fn entries(&self, range: Range<Index>, bytes_max: u64) -> Result<Entries, StorageError> {
+        if !self.is_warm.replace(true) {
+            return Err(StorageError::Later);
+        }
+        self.storage.entries(range, bytes_max)
+    }
+
+    fn snapshot(&self) -> Result<Snapshot, StorageError> {
+        self.storage.snapshot()
+    }
+}

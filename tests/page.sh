@@ -11,7 +11,7 @@ dir=$(mktemp -d)
 served=
 trap 'kill $served 2>/dev/null || true; rm -rf "$dir"' EXIT
 check=$dir/check.js
-cat src/lab/page/check{_tools,_views,_actions,_editor,}.js >"$check"
+cat src/lab/page/check{_tools,_views,_regions,_actions,_editor,}.js >"$check"
 sandbox=()
 [ "$(id -u)" != 0 ] || sandbox=(--no-sandbox) # Chromium refuses to start as root without this.
 
@@ -26,7 +26,7 @@ script 'stores 3' 'run until=leader' $'# <u>A caption</u>.\nset leader <u>x "&am
 
 "$lab" --check "$check" --page "$dir/stories.html" >/dev/null
 [ "$(stat -c %s "$dir/stories.html")" -lt $((2 << 20)) ]
-for page in core=scripts/commit/figure_8_overwritten.txt stores=stories/stale_read.txt failed="$dir/failed.txt" long="$dir/long.txt" markup="$dir/markup.txt"; do
+for page in core=scripts/commit/figure_8_overwritten.txt stores=stories/stale_read.txt regions=stories/transaction.txt failed="$dir/failed.txt" long="$dir/long.txt" markup="$dir/markup.txt"; do
     "$lab" "${page#*=}" --check "$check" --page "$dir/${page%%=*}.html" >/dev/null 2>&1 &
 done
 "$sim" --seed 9 --page "$dir/sim.html" >/dev/null
@@ -78,6 +78,7 @@ frames() { # SCHEME: a page with the other pages in all widths
 }
 {
     frames light
+    for size in 390x844 1440x900; do frame regions $size light run,done,regions; done
     for size in 320x568 1280x720; do frame stories $size light stories; done
 } >"$dir/light.html"
 {
@@ -86,7 +87,7 @@ frames() { # SCHEME: a page with the other pages in all widths
     for size in 390x844 1440x900; do inline markup $size dark views,done,proposal,stopped; done
 } >"$dir/dark.html"
 
-open_page "file://$dir/light.html" 20 &
+open_page "file://$dir/light.html" 22 &
 light=$!
 failed=0
 open_page "file://$dir/dark.html" 21 || failed=1

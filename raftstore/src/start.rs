@@ -78,6 +78,17 @@ pub fn start<M: Machine>(
     groups: &BTreeMap<RegionId, GroupLog>,
     reader: &LogReader,
 ) -> Result<(Store<M>, Applier<M>), StartError> {
+    start_adjusted(config, |_| {}, machine, bootstrap, groups, reader)
+}
+
+fn start_adjusted<M: Machine>(
+    config: StoreConfig,
+    adjust_raft: fn(&mut raft::Config),
+    machine: M,
+    bootstrap: Region,
+    groups: &BTreeMap<RegionId, GroupLog>,
+    reader: &LogReader,
+) -> Result<(Store<M>, Applier<M>), StartError> {
     let recovered = machine.recovered();
     let mut applier = Applier::new(machine, config.store, u64::from(config.read_deadline_ticks));
     // If we crash before writing the first checkpoint, we only have the log, and maybe snapshots.
@@ -94,7 +105,7 @@ pub fn start<M: Machine>(
     let known = created.into_iter().chain(applier.machine().recovered());
     let mut known: BTreeMap<_, _> = known.map(|it| (it.region.id, it)).collect();
 
-    let store = Store::new(config, reader.clone(), applier.save_request());
+    let store = Store::new(config, adjust_raft, reader.clone(), applier.save_request());
     let mut starting = Starting { store, applier, groups };
     if let Some(replicas) = replicas {
         let first = known.remove(&RegionId::FIRST).ok_or(StartError::UnknownGroup(RegionId::FIRST));

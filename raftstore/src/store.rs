@@ -83,6 +83,8 @@ const BATCHES_MAX: u64 = 4096;
 
 pub struct Store<M: Machine> {
     config: StoreConfig,
+    /// Does nothing, except in the lab.
+    adjust_raft: fn(&mut raft::Config),
     groups: BTreeMap<RegionId, Group<M>>,
     lifecycle: Lifecycle,
     /// The regions that get ticks.
@@ -124,7 +126,12 @@ pub struct Store<M: Machine> {
 }
 
 impl<M: Machine> Store<M> {
-    pub(crate) fn new(config: StoreConfig, reader: LogReader, save: SaveRequest) -> Store<M> {
+    pub(crate) fn new(
+        config: StoreConfig,
+        adjust_raft: fn(&mut raft::Config),
+        reader: LogReader,
+        save: SaveRequest,
+    ) -> Store<M> {
         Store {
             groups: BTreeMap::new(),
             lifecycle: Lifecycle::new(reader, save),
@@ -155,6 +162,7 @@ impl<M: Machine> Store<M> {
             halted: None,
             diverged: None,
             config,
+            adjust_raft,
         }
     }
 

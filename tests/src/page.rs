@@ -23,6 +23,7 @@ pub fn page(runs: &[Value], is_live: bool) -> String {
         include_str!("lab/page/peer.js"),
         include_str!("lab/page/faults.js"),
         include_str!("lab/page/panels.js"),
+        include_str!("lab/page/regions.js"),
         include_str!("lab/page/legend.js"),
         include_str!("lab/page/live.js"),
         include_str!("lab/page/editor.js"),
@@ -32,6 +33,7 @@ pub fn page(runs: &[Value], is_live: bool) -> String {
         include_str!("lab/page/style.css"),
         include_str!("lab/page/peer.css"),
         include_str!("lab/page/layout.css"),
+        include_str!("lab/page/regions.css"),
     ];
     include_str!("lab/page/index.html")
         .replace("/*style*/", &style.concat())

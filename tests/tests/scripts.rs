@@ -15,6 +15,9 @@ use harness::mutants::{List, broken_rules, lists, parse};
 use harness::script::{ElectionTimeout, Options, find, run_file, run_recorded, run_text};
 use serde_json::{Map, Value, json};
 
+#[path = "scripts/regions.rs"]
+mod regions;
+
 fn scripts() -> Vec<PathBuf> {
     let found = find(&Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts")).expect("our scripts");
     assert!(found.len() >= 75, "only {} scripts were found", found.len());

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use raft::Index;
 
-use super::{StartError, start};
+use super::{StartError, start_adjusted};
 use crate::applier::Applier;
 use crate::disk::Disk;
 use crate::identity::Claim;
@@ -124,7 +124,19 @@ impl Directory {
     /// this start.
     pub fn start<M: Machine>(
         self,
+        config: StoreConfig,
+        machine: M,
+    ) -> Result<Started<M>, DirectoryError> {
+        self.start_adjusted(config, |_| {}, machine)
+    }
+
+    /// For the lab: like [`Directory::start`], but changes Raft's settings for each replica. Any
+    /// release may remove this.
+    #[doc(hidden)]
+    pub fn start_adjusted<M: Machine>(
+        self,
         mut config: StoreConfig,
+        adjust_raft: fn(&mut raft::Config),
         machine: M,
     ) -> Result<Started<M>, DirectoryError> {
         let Directory { claim, wal, recovered, .. } = self;
@@ -136,7 +148,14 @@ impl Directory {
         incoming::remove_unfinished(&**wal.disk()).map_err(DirectoryError::Snapshots)?;
 
         let bootstrap = Region::first(&claim.founders());
-        let (store, applier) = start(config, machine, bootstrap, &recovered.groups, &wal.reader())?;
+        let (store, applier) = start_adjusted(
+            config,
+            adjust_raft,
+            machine,
+            bootstrap,
+            &recovered.groups,
+            &wal.reader(),
+        )?;
 
         for status in store.statuses().take(1) {
             let (region, store) = (status.region.id, store.config().store);

@@ -127,7 +127,8 @@ impl<M: Machine> Store<M> {
             last: log.last,
         };
         let config = self.config.raft::<M>(peer, id, applied);
-        let config = raft::Config { is_restarted: has_promised, ..config };
+        let mut config = raft::Config { is_restarted: has_promised, ..config };
+        (self.adjust_raft)(&mut config);
 
         let slot = Slot::default();
         let raw = RawNode::new(config, slot.storage(id, initial, self.lifecycle.reader.clone()))?;

@@ -147,10 +147,7 @@ impl<B: Simulation> Journal<B> {
 
 fn data(recorder: &Recorder, options: &SimOptions) -> Value {
     let title = format!("Seed {} of {}", options.seed, test_name());
-    recorder.data(
-        &title,
-        "# A test that has failed. Store 1 is n1, and so on. The logs are those of region 1.",
-    )
+    recorder.data(&title, "# A test that has failed. Store 1 is n1, and so on.")
 }
 
 /// Cargo's test runner names each thread after its test.

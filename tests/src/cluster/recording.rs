@@ -1,11 +1,12 @@
 //! Describes the requests of a simulated cluster and their answers for the lab.
 
 use bytes::Bytes;
+use kv_db::command::StepSummary;
 use kv_db::{Answer, Error, KvCallback, Op, OpResult, Request};
 use raft::NodeId;
 use raftstore::{Refusal, StoreId, Unknown};
 
-use crate::record::{ClientAnswer, Recorder};
+use crate::record::{ClientAnswer, LOCK, Recorder};
 
 /// Records a request, and returns a callback that also records its answer.
 pub(super) fn record_request(
@@ -33,6 +34,13 @@ pub(super) fn describe_request(request: &Request) -> String {
     request.ops.iter().map(describe_op).collect::<Vec<_>>().join(", ")
 }
 
+pub(super) fn describe_step(step: &StepSummary) -> String {
+    match step {
+        StepSummary::Lock { share, .. } => format!("{LOCK}{}", describe_request(share)),
+        step => step.to_string(),
+    }
+}
+
 fn describe_op(op: &Op) -> String {
     match op {
         Op::Put { key, value, .. } => format!("set {} {}", text(key), text(value)),
@@ -41,6 +49,7 @@ fn describe_op(op: &Op) -> String {
         }
         Op::Append { key, value, .. } => format!("append {} {}", text(key), text(value)),
         Op::Delete { key, .. } => format!("del {}", text(key)),
+        Op::ChangeStores { .. } => "admin command".to_owned(),
         other => {
             let name = format!("{other:?}").to_lowercase();
             let name = name.split(' ').next().unwrap_or_default();

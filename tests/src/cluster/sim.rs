@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kv_db::command::StepSummary;
 use kv_db::engine::Read as _;
+use kv_db::internal::{committed_locks, is_admin};
 use kv_db::node::take_over;
 use kv_db::service::KvService;
 use kv_db::{
@@ -23,7 +24,7 @@ use raftstore::{Epoch, Machine, Region, RegionId, StoreId};
 
 use crate::cluster::LogSight;
 use crate::cluster::journal::Simulation;
-use crate::cluster::recording::{describe_request, record_request};
+use crate::cluster::recording::{describe_request, describe_step, record_request};
 use crate::cluster::services::{KvServices, StoreProfile, memory_used};
 use crate::cluster::{ClusterBackend, StopMode, needs_stamp, route, witness};
 use crate::filter::MessageFilter;
@@ -33,6 +34,7 @@ use crate::sim::{SimFailure, SimOptions, SimWorld, StartFailure, Subject, Time};
 #[derive(Clone, Copy, Debug)]
 pub struct KvSubject {
     checkpoints: CheckpointOptions,
+    adjust_raft: fn(&mut raft::Config),
 }
 
 impl Subject for KvSubject {
@@ -64,7 +66,10 @@ impl Subject for KvSubject {
             CommandKind::CheckState => return Some("compare states".to_owned()),
         }
         if let Some(step) = StepSummary::of(command.body) {
-            return Some(step.to_string());
+            return Some(describe_step(&step));
+        }
+        if is_admin(command.body) {
+            return Some("admin command".to_owned());
         }
         let request = Request::decode(&Bytes::copy_from_slice(command.body)).ok()?;
         Some(describe_request(&request))
@@ -72,6 +77,20 @@ impl Subject for KvSubject {
 
     fn proposals(&self, machine: &KvMachine, region: RegionId) -> Vec<LogId> {
         machine.proposals(region).collect()
+    }
+
+    fn committed_locks(&self, data: &[u8]) -> Vec<(RegionId, Index)> {
+        let Ok(Command { kind: CommandKind::Application, region, body, .. }) =
+            Command::decode(data)
+        else {
+            return Vec::new();
+        };
+        let Some(StepSummary::Commit { lock }) = StepSummary::of(body) else { return Vec::new() };
+        [(region, lock)].into_iter().chain(committed_locks(body)).collect()
+    }
+
+    fn adjust_raft(&self) -> fn(&mut raft::Config) {
+        self.adjust_raft
     }
 }
 
@@ -93,27 +112,32 @@ impl SimCluster {
         profiles: BTreeMap<StoreId, StoreProfile>,
         older: &BTreeMap<StoreId, u32>,
     ) -> Result<SimCluster, SimFailure> {
-        let mut cluster = SimCluster::bare(options, older)?;
+        let cluster = SimCluster::bare(options, older, |_| {})?;
         *cluster.services.profiles.lock() = profiles;
-        let services = Arc::clone(&cluster.services);
-        cluster.world.serve_with(move |host, machine, seed| services.start(host, machine, seed));
-        Ok(cluster)
+        Ok(cluster.with_services())
+    }
+
+    /// Adds the services to a [bare](SimCluster::bare) cluster.
+    pub(crate) fn with_services(mut self) -> SimCluster {
+        let services = Arc::clone(&self.services);
+        self.world.serve_with(move |host, machine, seed| services.start(host, machine, seed));
+        self
     }
 
     /// Creates stores that only run Raft and the state machine, so that their logs hold nothing but
     /// what is submitted.
-    pub(crate) fn without_services(options: SimOptions) -> Result<SimCluster, SimFailure> {
-        SimCluster::bare(options, &BTreeMap::new())
-    }
-
-    fn bare(options: SimOptions, older: &BTreeMap<StoreId, u32>) -> Result<SimCluster, SimFailure> {
+    pub(crate) fn bare(
+        options: SimOptions,
+        older: &BTreeMap<StoreId, u32>,
+        adjust_raft: fn(&mut raft::Config),
+    ) -> Result<SimCluster, SimFailure> {
         let checkpoints = CheckpointOptions {
             log_bytes_min: options.checkpoint_bytes,
             log_percent_of_state: 0,
             background: Background::Inline,
         };
         let services = Arc::new(KvServices::new(&options));
-        let world = SimWorld::with_older(options, KvSubject { checkpoints }, older)?;
+        let world = SimWorld::with_older(options, KvSubject { checkpoints, adjust_raft }, older)?;
         Ok(SimCluster { world, failure: None, services })
     }
 
@@ -166,7 +190,11 @@ impl SimCluster {
     }
 
     pub fn campaign(&mut self, store: StoreId) {
-        let done = self.world.campaign(store, RegionId::FIRST);
+        self.campaign_in(store, RegionId::FIRST);
+    }
+
+    pub(crate) fn campaign_in(&mut self, store: StoreId, region: RegionId) {
+        let done = self.world.campaign(store, region);
         self.keep(done);
     }
 
@@ -225,10 +253,24 @@ impl SimCluster {
     }
 
     /// Records a request if the run is recorded, and returns the callback to use for it.
-    fn record(&self, to: StoreId, request: &Request, callback: KvCallback) -> KvCallback {
+    fn record(
+        &self,
+        to: StoreId,
+        region: impl FnOnce() -> RegionId,
+        request: &Request,
+        callback: KvCallback,
+    ) -> KvCallback {
         let Some(recorder) = &self.world.options().recorder else { return callback };
         recorder.set_time(self.world.now());
-        record_request(recorder, to, request, callback)
+        record_request(&recorder.of_region(region().0), to, request, callback)
+    }
+
+    /// Returns the latest version of the region with this key that any running store has.
+    pub(crate) fn region_of(&self, key: &[u8]) -> Option<Arc<Region>> {
+        let processes =
+            self.stores().into_iter().filter_map(|id| self.world.host(id).process.as_ref());
+        let regions = processes.flat_map(|it| it.store.statuses()).map(|status| status.region);
+        regions.filter(|it| it.contains(key)).max_by_key(|it| (it.epoch.version, it.epoch.conf_ver))
     }
 
     fn keep<T>(&mut self, result: Result<T, SimFailure>) -> Option<T> {
@@ -288,7 +330,9 @@ impl ClusterBackend for SimCluster {
         let Some(service) = self.services.get(to) else {
             return self.submit(to, region, request, callback);
         };
-        let callback = self.record(to, &request, callback);
+        let first_key = request.ops.iter().find_map(Op::key);
+        let owner = || first_key.and_then(|key| self.region_of(key)).map_or(region, |it| it.id);
+        let callback = self.record(to, owner, &request, callback);
         let is_fixed = self.world.options().regions > 1;
         let routed = self.world.call(to, || route(&service, is_fixed, region, request, callback));
         self.keep(routed);
@@ -309,7 +353,7 @@ impl ClusterBackend for SimCluster {
         mut request: Request,
         callback: KvCallback,
     ) {
-        let callback = self.record(to, &request, callback);
+        let callback = self.record(to, || region, &request, callback);
         if let Some(service) = self.services.get(to).filter(|_| needs_stamp(&request)) {
             let stamped = self.world.call(to, || request.time = service.stamp(region).unwrap_or(0));
             self.keep(stamped);

@@ -56,7 +56,7 @@ pub fn run(title: &str, text: &str) -> Value {
 }
 
 /// The lab begins with these, in the order in which they fit the paper.
-const STORIES: [(&str, &str); 15] = [
+const STORIES: [(&str, &str); 17] = [
     ("An election, and the first write", "stories/election"),
     ("One write: propose, Ready, apply, notify", "stories/write"),
     ("The deposed leader whose write succeeds", "stories/deposed_leader"),
@@ -72,6 +72,8 @@ const STORIES: [(&str, &str); 15] = [
     ("From three members to five", "scripts/membership/three_to_five"),
     ("The read that an old leader must not answer", "stories/stale_read"),
     ("The write behind a split: EpochNotMatch", "stories/split"),
+    ("A region moves to another store", "stories/move"),
+    ("A transaction across two regions", "stories/transaction"),
 ];
 
 /// Returns the title of a story, or just the name for other scripts.

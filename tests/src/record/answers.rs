@@ -3,10 +3,11 @@
 //! Each condition is checked against the recorded state of the server. So the page of a wrong
 //! answer shows which one is not met.
 
-use raft::{LogId, NodeId, RoleKind};
+use raft::{Index, LogId, NodeId, RoleKind};
 
 use super::explain::{Reason, place};
 use super::view::ServerView;
+use super::words::list;
 
 /// What a client is told.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,6 +56,7 @@ impl ClientAnswer {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Placed {
     pub(super) server: NodeId,
+    pub(super) region: u64,
     pub(super) at: LogId,
 }
 
@@ -67,14 +69,16 @@ pub(super) fn reason(
     view: &ServerView,
 ) -> Reason {
     let mut conditions = Vec::new();
-    if let Some(Placed { server, at }) = placed {
+    if let Some(Placed { server, region, at }) = placed {
         if server != asked {
             conditions.push((format!("{asked:?} has forwarded the command to {server:?}"), true));
         }
         if matches!(answer, ClientAnswer::NotLeader | ClientAnswer::Refused(_)) {
             conditions.push(never_applied(server, at, view));
         } else {
-            conditions.push((format!("{server:?} has proposed it as entry {}", place(at)), true));
+            let log = if region == 1 { String::new() } else { format!(" in region {region}") };
+            conditions
+                .push((format!("{server:?} has proposed it{log} as entry {}", place(at)), true));
         }
     }
 
@@ -135,6 +139,23 @@ pub(super) fn reason(
         conditions.push((format!("the request {fate}, so a retry is safe"), true));
     }
     Reason::of(rule, conditions)
+}
+
+/// Explains why a transaction is done. `commit` is its entry in the home, and `view` its server.
+pub(super) fn transaction(commit: Placed, locks: &[(u64, Index)], view: &ServerView) -> Reason {
+    let Placed { server, region, at } = commit;
+    let locks = locks.iter().map(|(region, index)| format!("entry {index} of region {region}"));
+    let conditions = vec![
+        (format!("its locks are {}", list(&locks.collect::<Vec<_>>())), true),
+        (format!("entry {} of region {region} commits it for all regions", at.index), true),
+        applied(server, at, view),
+    ];
+    Reason::of(Some("answer-when-applied"), conditions)
+}
+
+/// Explains why no log is behind an answer.
+pub(super) fn no_replica(id: NodeId, region: u64) -> Reason {
+    Reason::of(None, vec![(format!("{id:?} has no replica of region {region}"), true)])
 }
 
 /// Explains why a server that has stepped down doesn't answer its oldest proposal.

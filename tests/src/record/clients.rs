@@ -2,15 +2,19 @@
 //!
 //! A proposal belongs to the oldest open request with the same text. If several servers have
 //! such a request, any of them may have been forwarded, so the recording names no entry for them.
+//! The commit of a transaction belongs to the requests whose operations are in its locks.
 
 use std::collections::BTreeMap;
 
-use raft::{LogId, NodeId, RoleKind};
+use raft::{Index, LogId, NodeId, RoleKind};
 use serde_json::json;
 
 use super::answers::{self, ClientAnswer, Placed};
 use super::explain::Reason;
-use super::{Recorder, Recording};
+use super::{Recorder, Recording, Replica, entry_name, name_in};
+
+/// The text of an entry that locks keys begins with this, and goes on like that of a request.
+pub(crate) const LOCK: &str = "lock: ";
 
 /// The requests that have no answer yet.
 #[derive(Debug, Default)]
@@ -25,6 +29,8 @@ pub(super) struct Requests {
 #[derive(Debug)]
 struct OpenRequest {
     server: NodeId,
+    /// The region of its first key.
+    region: u64,
     text: String,
     placed: Option<Placed>,
     /// It can't be told from a request to another server.
@@ -34,37 +40,48 @@ struct OpenRequest {
 impl Recorder {
     /// Records a client's request, such as `set x 1`, and returns its number.
     pub fn asked(&self, server: NodeId, text: &str) -> u64 {
-        let mut recording = self.0.lock();
+        let mut recording = self.recording.lock();
         let requests = &mut recording.requests;
         requests.count += 1;
         let request = requests.count;
-        let open = OpenRequest { server, text: text.to_owned(), placed: None, is_ambiguous: false };
+        let open = OpenRequest {
+            server,
+            region: self.region,
+            text: text.to_owned(),
+            placed: None,
+            is_ambiguous: false,
+        };
         requests.open.insert(request, open);
 
         let more = json!({ "client": "asks", "request": request });
-        recording.push(Some(server), &format!("A client asks {server:?}: {text}"), more);
+        recording.push_in(
+            self.region,
+            Some(server),
+            &format!("A client asks {server:?}: {text}"),
+            more,
+        );
         request
     }
 
     /// Sets the proposals that wait on a server, oldest first. Each has the text of its request,
     /// and they are shown from the server's next [`Recorder::step`] on.
     pub fn set_proposals(&self, id: NodeId, proposals: impl IntoIterator<Item = (LogId, String)>) {
-        self.0.lock().set_proposals(id, proposals.into_iter().collect());
+        self.recording.lock().set_proposals(self.replica(id), proposals.into_iter().collect());
     }
 
     /// Records the answer to a request, and the rule behind it. `detail` may be empty. Record the
     /// server's step first, since its state explains the answer.
     pub fn answered(&self, request: u64, answer: &ClientAnswer, detail: &str) {
-        self.0.lock().answer(request, answer, detail);
+        self.recording.lock().answer(request, answer, detail);
     }
 
     /// Notes that a server has done all its work. If it has stepped down and its proposals are
     /// still waiting, this records why, once.
     pub fn idle(&self, id: NodeId) {
-        let mut recording = self.0.lock();
-        let Some(view) = recording.servers.get(&id) else { return };
+        let mut recording = self.recording.lock();
+        let Some(view) = recording.servers.get(&self.replica(id)) else { return };
         let is_leader = view.role == Some(RoleKind::Leader);
-        let details = recording.details.entry(id).or_default();
+        let details = recording.details.entry(self.replica(id)).or_default();
         let (Some((oldest, text)), Some((newest, _))) =
             (details.proposals.first(), details.proposals.last())
         else {
@@ -82,7 +99,7 @@ impl Recorder {
         };
         let reason = answers::still_waiting(id, *oldest);
         let why = recording.because(&reason);
-        recording.push(Some(id), &text, json!({ "why": why }));
+        recording.push_in(self.region, Some(id), &text, json!({ "why": why }));
     }
 }
 
@@ -90,20 +107,20 @@ impl Recorder {
 impl Recorder {
     /// Like [`Recorder::set_proposals`], for entries that [`Recorder::entries`] has described.
     pub(crate) fn set_proposed_entries(&self, id: NodeId, entries: Vec<LogId>) {
-        let mut recording = self.0.lock();
-        let text = |at: LogId| recording.entries.get(&super::entry_name(at)).cloned();
+        let mut recording = self.recording.lock();
+        let text = |at: LogId| recording.entries.get(&entry_name(self.region, at)).cloned();
         let proposals = entries.into_iter().map(|at| (at, text(at).unwrap_or_default())).collect();
-        recording.set_proposals(id, proposals);
+        recording.set_proposals(self.replica(id), proposals);
     }
 
     /// Keeps an answer until [`Recorder::flush_answers`]. A callback runs in the middle of an
     /// event, when the state that explains it hasn't been recorded yet.
     pub(crate) fn queue_answer(&self, request: u64, answer: ClientAnswer, detail: String) {
-        self.0.lock().requests.queued.push((request, answer, detail));
+        self.recording.lock().requests.queued.push((request, answer, detail));
     }
 
     pub(crate) fn flush_answers(&self) {
-        let mut recording = self.0.lock();
+        let mut recording = self.recording.lock();
         for (request, answer, detail) in std::mem::take(&mut recording.requests.queued) {
             recording.answer(request, &answer, &detail);
         }
@@ -130,25 +147,69 @@ impl Requests {
 }
 
 impl Recording {
-    fn set_proposals(&mut self, server: NodeId, proposals: Vec<(LogId, String)>) {
-        let known = &mut self.details.entry(server).or_default().proposals;
+    fn set_proposals(&mut self, replica: Replica, proposals: Vec<(LogId, String)>) {
+        let Replica { region, store: server } = replica;
+        let known = std::mem::take(&mut self.details.entry(replica).or_default().proposals);
         let is_new = |at: &LogId| known.iter().all(|(known, _)| known != at);
+
         for (at, text) in proposals.iter().filter(|(at, _)| is_new(at)) {
-            self.requests.place(text, Placed { server, at: *at });
+            let locks = self.commits.get(&(region, *at));
+            for text in locks.map_or_else(|| vec![text.clone()], |it| self.locked_requests(it)) {
+                self.requests.place(&text, Placed { server, region, at: *at });
+            }
         }
-        *known = proposals;
+        self.details.entry(replica).or_default().proposals = proposals;
+    }
+
+    /// Returns the texts of the open requests that make up these locks, oldest first.
+    fn locked_requests(&self, locks: &[(u64, Index)]) -> Vec<String> {
+        let shares = locks.iter().filter_map(|(region, index)| self.committed(*region, *index));
+        let mut locked: Vec<&str> = shares
+            .filter_map(|text| text.strip_prefix(LOCK))
+            .flat_map(|ops| ops.split(", "))
+            .collect();
+
+        let mut requests = Vec::new();
+        for OpenRequest { text, .. } in self.requests.open.values() {
+            if text.contains(", ") && text.split(", ").all(|op| locked.contains(&op)) {
+                for op in text.split(", ") {
+                    if let Some(at) = locked.iter().position(|it| *it == op) {
+                        locked.swap_remove(at);
+                    }
+                }
+                requests.push(text.clone());
+            }
+        }
+        requests
+    }
+
+    /// Returns the text of an entry that some replica knows to be committed.
+    fn committed(&self, region: u64, index: Index) -> Option<&String> {
+        let mut views =
+            self.servers.iter().filter(|(it, view)| it.region == region && view.commit >= index);
+        let term = views.find_map(|(_, view)| view.log.term_at(index))?;
+        self.entries.get(&entry_name(region, LogId::new(term, index)))
     }
 
     fn answer(&mut self, request: u64, answer: &ClientAnswer, detail: &str) {
-        let Some(OpenRequest { server, text, placed, .. }) = self.requests.open.remove(&request)
+        let Some(OpenRequest { server, region, text, placed, .. }) =
+            self.requests.open.remove(&request)
         else {
             let text = format!("Request {request} gets a second answer: {}", answer.name());
             return self.push(None, &text, json!({}));
         };
 
-        let decider = placed.map_or(server, |placed| placed.server);
-        let view = self.servers.get(&decider).cloned().unwrap_or_default();
-        let why = self.because(&answers::reason(answer, server, placed, &view));
+        // A commit that has found its lock gone is applied too, so it only explains a success.
+        let locks = placed.and_then(|placed| self.commits.get(&(placed.region, placed.at)));
+        let placed = placed.filter(|_| locks.is_none() || *answer == ClientAnswer::Done);
+        let (region, store) = placed.map_or((region, server), |it| (it.region, it.server));
+        let view = self.servers.get(&Replica { region, store });
+        let reason = match (placed.zip(locks), view) {
+            (Some((placed, locks)), Some(view)) => answers::transaction(placed, locks, view),
+            (_, None) if region != 1 => answers::no_replica(store, region),
+            _ => answers::reason(answer, server, placed, &view.cloned().unwrap_or_default()),
+        };
+        let why = self.because(&reason);
 
         let name = answer.name();
         let told = match (answer, detail) {
@@ -159,12 +220,13 @@ impl Recording {
         let mut more = json!({ "client": "told", "request": request, "answer": name, "why": why });
 
         // After a snapshot, the proposal may be all that has changed on the server.
-        let (id, states) = (server.to_string(), self.states([server]));
+        let (id, states) =
+            (name_in(region, server), self.states([Replica { region, store: server }]));
         let shown = self.shown.get(&id).and_then(|state| state.get("proposals"));
         if shown.is_some_and(|shown| *shown != states[&id]["proposals"]) {
             more["states"] = states;
         }
-        self.push(Some(server), &format!("{server:?} answers {text}: {told}"), more);
+        self.push_in(region, Some(server), &format!("{server:?} answers {text}: {told}"), more);
     }
 
     /// Returns a reason as the page gets it, and adds its rule to the page.

@@ -10,8 +10,8 @@ use super::words::{self, ServerAction, Weight, list};
 pub(super) struct Details {
     /// On a leader: the next entry to send to each server.
     next: Vec<(NodeId, Index)>,
-    /// How `next` has fallen since the server's last event.
-    pub(super) fallen: Vec<ServerAction>,
+    /// How these details have changed since the server's last event.
+    pub(super) changes: Vec<ServerAction>,
     /// The commands whose clients are waiting, oldest first.
     pub(super) proposals: Vec<(LogId, String)>,
     /// The last proposal for which an event has explained why it's still waiting.
@@ -20,16 +20,38 @@ pub(super) struct Details {
     pub(super) ready: Vec<(&'static str, String)>,
     /// The hard state of the last write, if there was one since the start.
     pub(super) handed: Option<HardState>,
+    /// Only on stores.
+    pub(super) range: Option<RangeView>,
+}
+
+/// A region, as one of its replicas knows it.
+#[derive(Debug, PartialEq, Eq)]
+#[cfg_attr(not(feature = "sim"), allow(dead_code, reason = "only stores have regions"))]
+pub(super) struct RangeView {
+    /// Its first key, and the one after its last.
+    pub(super) bounds: [String; 2],
+    /// The same in words.
+    pub(super) keys: String,
+    /// 0 until the replica has data.
+    pub(super) version: u64,
+    pub(super) members: String,
+    pub(super) is_quiet: bool,
 }
 
 impl Details {
+    /// Forgets what a stopped server no longer has.
+    pub(super) fn stop(&mut self) {
+        let range = self.range.take().map(|range| RangeView { is_quiet: false, ..range });
+        *self = Details { range, ..Details::default() };
+    }
+
     pub(super) fn set_next(&mut self, next: Vec<(NodeId, Index)>) {
         let known = std::mem::replace(&mut self.next, next);
         for (id, index) in &self.next {
             let before = known.binary_search_by_key(id, |(id, _)| *id).map(|at| known[at].1);
             if let Some(before) = before.ok().filter(|before| before > index) {
                 let text = format!("lowers nextIndex of {id:?} from {before} to {index}");
-                self.fallen.push(ServerAction::new(Weight::Send, text));
+                self.changes.push(ServerAction::new(Weight::Send, text));
             }
         }
     }
@@ -42,6 +64,15 @@ impl Details {
         let mut json = view.json();
         json["next"] = next.collect();
         json["proposals"] = proposals.collect();
+        if let Some(RangeView { bounds, keys, version, members, is_quiet }) = &self.range {
+            json["range"] =
+                json!({ "bounds": bounds, "keys": keys, "version": version, "members": members });
+            if *version == 0 {
+                json["waits"] = "its data".into();
+            } else if *is_quiet {
+                json["waits"] = "nothing: it is quiet".into();
+            }
+        }
         if let Some((at, _)) = self.proposals.first()
             && view.role != Some(RoleKind::Leader)
         {

@@ -13,6 +13,7 @@
 //! | [`view`] | captures the state of a server, both in memory and on disk |
 //! | `details` | adds nextIndex and the waiting proposals to that state |
 //! | `ready` | describes the contents of a `Ready` |
+//! | `regions` | follows the range and the members of each region, and where its replicas are |
 //! | `clients` | follows each request from its proposal to its answer |
 //! | `answers` | finds the reason for each answer |
 //! | `explain` | finds the reason for each decision: the rule, the code and the values involved |
@@ -24,6 +25,8 @@ mod clients;
 mod details;
 pub(crate) mod explain;
 pub(crate) mod ready;
+#[cfg(feature = "sim")]
+mod regions;
 mod source;
 pub mod view;
 pub(crate) mod words;
@@ -33,11 +36,13 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use raft::{Entry, EntryRef, LogId, Message, NodeId, RawNode, Ready};
+use raft::{Entry, EntryRef, Index, LogId, Message, NodeId, RawNode, Ready, RoleKind};
 use serde_json::{Map, Value, json};
 
 use crate::message_kind::MessageKind;
 pub use answers::ClientAnswer;
+#[cfg(feature = "sim")]
+pub(crate) use clients::LOCK;
 use clients::Requests;
 use details::Details;
 pub use ready::ReadyParts;
@@ -59,6 +64,13 @@ pub enum Trigger {
     Storage,
 }
 
+/// A region's server on one store. Without regions, all servers are in region 1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Replica {
+    region: u64,
+    store: NodeId,
+}
+
 /// A run, event by event.
 #[derive(Debug, Default)]
 pub struct Recording {
@@ -71,19 +83,25 @@ pub struct Recording {
     bodies: Vec<Message>,
     /// For each kind of message, its type in scripts.
     types: BTreeMap<&'static str, String>,
-    /// The contents of each entry, by term and index.
+    /// The contents of each entry, by [`entry_name`].
     entries: BTreeMap<String, String>,
     /// All rules that were involved in a decision.
     rules: BTreeSet<&'static str>,
-    servers: BTreeMap<NodeId, ServerView>,
-    details: BTreeMap<NodeId, Details>,
+    /// The regions besides the first.
+    regions: BTreeSet<u64>,
+    /// The store of each peer of a region. The page calls a peer by the name of its store.
+    stores: BTreeMap<(u64, NodeId), NodeId>,
+    /// For each entry that commits a transaction, the region and the index of its locks.
+    commits: BTreeMap<(u64, LogId), Vec<(u64, Index)>>,
+    servers: BTreeMap<Replica, ServerView>,
+    details: BTreeMap<Replica, Details>,
     requests: Requests,
     /// Servers whose last event was a write.
-    writers: BTreeSet<NodeId>,
+    writers: BTreeSet<Replica>,
     /// Each server after the last event, as sent to the page.
     shown: BTreeMap<String, Map<String, Value>>,
-    /// Messages to be sent with the next event.
-    sent: Vec<usize>,
+    /// Messages to be sent with the next event of each region.
+    sent: BTreeMap<u64, Vec<usize>>,
     /// Messages in flight.
     flying: Vec<usize>,
     next_message: usize,
@@ -102,31 +120,42 @@ pub struct Recording {
 }
 
 /// Records a run. All clones write to the same recording.
-#[derive(Clone, Debug, Default)]
-pub struct Recorder(Arc<Mutex<Recording>>);
+#[derive(Clone, Debug)]
+pub struct Recorder {
+    recording: Arc<Mutex<Recording>>,
+    /// The region of the servers, messages and entries that this clone records.
+    region: u64,
+}
+
+impl Default for Recorder {
+    fn default() -> Recorder {
+        Recorder::without(0..0)
+    }
+}
 
 impl Recorder {
     pub fn set_line(&self, line: usize) {
-        self.0.lock().line = line;
+        self.recording.lock().line = line;
     }
 
     /// Creates a recorder that leaves out some of the events, counted from 0.
     pub fn without(gap: Range<usize>) -> Recorder {
-        Recorder(Arc::new(Mutex::new(Recording { gap, ..Recording::default() })))
+        let recording = Recording { gap, ..Recording::default() };
+        Recorder { recording: Arc::new(Mutex::new(recording)), region: 1 }
     }
 
     pub fn set_time(&self, time: u64) {
-        self.0.lock().time = Some(time);
+        self.recording.lock().time = Some(time);
     }
 
     /// Sets the ticks of the server that acts next.
     pub fn set_ticks(&self, ticks: u64) {
-        self.0.lock().ticks = Some(ticks);
+        self.recording.lock().ticks = Some(ticks);
     }
 
     /// Records a command that affects the entire cluster.
     pub fn command(&self, time: u64, text: &str) {
-        let mut recording = self.0.lock();
+        let mut recording = self.recording.lock();
         recording.time = Some(time);
         recording.script.push(text.to_owned());
         recording.line = recording.script.len() + 1;
@@ -135,79 +164,95 @@ impl Recorder {
 
     /// Records a violation.
     pub fn violated(&self, what: &str) {
-        self.0.lock().push(None, what, json!({ "violation": true }));
+        self.recording.lock().push(None, what, json!({ "violation": true }));
     }
 
     pub fn stopped(&self, id: NodeId, how: &str) {
-        let mut recording = self.0.lock();
-        let Some(server) = recording.servers.get_mut(&id) else { return };
-        server.stop();
-        recording.details.remove(&id);
-        let states = json!({ "states": recording.states([id]) });
+        let mut recording = self.recording.lock();
+        let mut stopped = Vec::new();
+        for (replica, server) in recording.servers.iter_mut().filter(|(it, _)| it.store == id) {
+            server.stop();
+            stopped.push(*replica);
+        }
+        if stopped.is_empty() {
+            return;
+        }
+
+        for replica in &stopped {
+            recording.details.entry(*replica).and_modify(Details::stop);
+        }
+        let states = json!({ "states": recording.states(stopped) });
         recording.push(Some(id), &format!("{id:?} stops: {how}"), states);
     }
 
     /// Adds a message that is sent with the next event, and returns its number.
     pub fn sent(&self, message: &Message) -> usize {
-        let mut recording = self.0.lock();
+        let mut recording = self.recording.lock();
         let text = words::message(message);
         let (from, to) = (message.from.get(), message.to.get());
         let (kind, sent) = (words::kind(&message.body), recording.events.len());
         recording.messages.push(json!({
             "from": from, "to": to, "term": message.term, "kind": kind, "text": text, "sent": sent,
+            "region": (self.region != 1).then_some(self.region),
         }));
         recording.types.insert(kind, MessageKind::of(&message.body).name());
         recording.bodies.push(message.clone());
         let number = recording.take_off();
-        recording.sent.push(number);
+        recording.sent.entry(self.region).or_default().push(number);
         number
     }
 
     /// Adds a copy of a message, and returns its number.
     pub fn copied(&self, message: usize) -> usize {
-        let mut recording = self.0.lock();
+        let mut recording = self.recording.lock();
         let at = recording.place(message);
         let (copy, body) = (recording.messages[at].clone(), recording.bodies[at].clone());
         recording.messages.push(copy);
         recording.bodies.push(body);
-        recording.take_off()
+
+        let number = recording.take_off();
+        if let Some(sent) = recording.sent.values_mut().find(|sent| sent.contains(&message)) {
+            sent.push(number);
+        }
+        number
     }
 
     /// Marks a message as lost.
     pub fn lost_at_once(&self, message: usize) {
-        self.0.lock().end(message)["lost"] = true.into();
+        self.recording.lock().end(message)["lost"] = true.into();
     }
 
     /// Records that the network loses a message.
     pub fn lost(&self, message: usize) {
-        let mut recording = self.0.lock();
+        let mut recording = self.recording.lock();
         let lost = recording.end(message);
         lost["lost"] = true.into();
         let text = words::lost(lost);
         let place = recording.place(message);
-        recording.push(None, &text, json!({ "message": place }));
+        let region = recording.region_of(message);
+        recording.push_in(region, None, &text, json!({ "message": place }));
     }
 
     /// Records a client's request to a server, or the response.
     pub fn client(&self, server: NodeId, text: &str, is_told: bool) {
         let client = if is_told { "told" } else { "asks" };
-        self.0.lock().push(Some(server), text, json!({ "client": client }));
+        self.recording.lock().push(Some(server), text, json!({ "client": client }));
     }
 
     /// Records a change in the network. `cuts` contains all directions in which messages are
     /// dropped from now on.
     pub fn network(&self, text: &str, cuts: &[(u64, u64)]) {
-        self.0.lock().push(None, text, json!({ "cuts": cuts }));
+        self.recording.lock().push(None, text, json!({ "cuts": cuts }));
     }
 
     /// Adds a note that isn't about any particular server.
     pub fn note(&self, text: &str) {
-        self.0.lock().push(None, text, json!({}));
+        self.recording.lock().push(None, text, json!({}));
     }
 
     /// Marks the last event as an injected fault.
     pub fn mark_fault(&self) {
-        let mut recording = self.0.lock();
+        let mut recording = self.recording.lock();
         let is_shown = !recording.gap.contains(&recording.count.wrapping_sub(1));
         if let Some(event) = recording.events.last_mut().filter(|_| is_shown) {
             event["fault"] = true.into();
@@ -216,15 +261,20 @@ impl Recorder {
 
     /// Records an injected fault that has no other event.
     pub fn fault(&self, text: &str) {
-        self.0.lock().push(None, text, json!({ "fault": true }));
+        self.recording.lock().push(None, text, json!({ "fault": true }));
     }
 
     /// Notes a server's nextIndex for each member, to be shown from its next [`Recorder::step`] on.
     /// Only a leader has any.
     pub fn set_next(&self, raw: &RawNode) {
         let progress = raw.status().progress;
-        let next = progress.iter().map(|(id, pr)| (*id, pr.next)).collect();
-        self.0.lock().details.entry(raw.id()).or_default().set_next(next);
+        let mut recording = self.recording.lock();
+        let store = |peer| recording.store_of(self.region, peer);
+        let mut next: Vec<_> = progress.iter().map(|(id, pr)| (store(*id), pr.next)).collect();
+        next.sort_unstable();
+
+        let replica = self.replica(store(raw.id()));
+        recording.details.entry(replica).or_default().set_next(next);
     }
 
     /// Notes the contents of a `Ready`, to be shown with the server's next [`Recorder::step`].
@@ -234,11 +284,17 @@ impl Recorder {
 
     /// Like [`Recorder::ready`], for callers that only see its parts. Several calls add up.
     pub fn ready_parts(&self, id: NodeId, parts: &ReadyParts<'_>) {
-        let mut recording = self.0.lock();
-        let on_disk = recording.servers.get(&id).map(|view| view.promised).unwrap_or_default();
-        let details = recording.details.entry(id).or_default();
-        details.ready.extend(parts.describe(id, details.handed.unwrap_or(on_disk)));
-        details.handed = parts.write.and_then(raft::Write::hard_state).or(details.handed);
+        let mut recording = self.recording.lock();
+        let replica = self.replica(id);
+        let store = |peer| recording.store_of(self.region, peer);
+        let on_disk = recording.servers.get(&replica).map(|view| view.promised).unwrap_or_default();
+        let handed = recording.details.get(&replica).and_then(|details| details.handed);
+        let described = parts.describe(id, handed.unwrap_or(on_disk), &store);
+        let handed = parts.write.and_then(|write| ready::hard_state(write, &store)).or(handed);
+
+        let details = recording.details.entry(replica).or_default();
+        details.ready.extend(described);
+        details.handed = handed;
     }
 
     /// Records the contents of entries, as formatted by `describe`.
@@ -247,54 +303,60 @@ impl Recorder {
         entries: impl Iterator<Item = EntryRef<'a>>,
         describe: impl Fn(&Entry) -> String,
     ) {
-        let mut recording = self.0.lock();
+        let mut recording = self.recording.lock();
         for entry in entries {
-            let name = entry_name(entry.id);
+            let name = entry_name(self.region, entry.id);
             recording.entries.entry(name).or_insert_with(|| describe(entry.entry));
         }
     }
 
     /// Records all servers as they are at the start.
     pub fn started(&self, views: Vec<(NodeId, ServerView)>) {
-        let mut recording = self.0.lock();
+        let mut recording = self.recording.lock();
         let text = match &views[..] {
             [(id, _)] => format!("{id:?} starts"),
             _ => format!("{} servers start", views.len()),
         };
-        let ids: Vec<NodeId> = views.iter().map(|(id, _)| *id).collect();
-        recording.servers.extend(views);
+        let ids: Vec<Replica> = views.iter().map(|(id, _)| self.replica(*id)).collect();
+        recording.servers.extend(views.into_iter().map(|(id, view)| (self.replica(id), view)));
         let states = recording.states(ids);
         recording.push(None, &text, json!({ "states": states }));
     }
 
     /// Records an event, with the state of the server after it.
     pub fn step(&self, id: NodeId, input: Trigger, view: ServerView) {
-        let mut recording = self.0.lock();
-        let known = recording.servers.insert(id, view.clone());
+        let mut recording = self.recording.lock();
+        let replica = self.replica(id);
+        let known = recording.servers.insert(replica, view.clone());
         let is_new = known.is_none();
         let before = known.unwrap_or_default();
-        let sent = std::mem::take(&mut recording.sent);
-        let details = recording.details.entry(id).or_default();
+        let sent = recording.take_sent(self.region);
+        let details = recording.details.entry(replica).or_default();
         details.handed = details.handed.filter(|_| input != Trigger::Restart);
         let ready_title = details.ready_title();
         let ready = std::mem::take(&mut details.ready);
-        let fallen = std::mem::take(&mut details.fallen);
+        let changes = std::mem::take(&mut details.changes);
+        let is_empty = details.range.as_ref().is_some_and(|range| range.version == 0);
         let is_unchanged =
-            view == before && sent.is_empty() && ready.is_empty() && fallen.is_empty();
+            view == before && sent.is_empty() && ready.is_empty() && changes.is_empty();
         if is_unchanged && matches!(input, Trigger::Command | Trigger::Ready) {
             return;
         }
+        // A new replica has done nothing to get its state.
+        let is_opened = is_new && input != Trigger::Restart && self.region != 1;
+        let opened = || ServerView { role: Some(RoleKind::Follower), ..view.clone() };
+        let before = if is_opened { opened() } else { before };
         let mut effects = words::changes(id, &before, &view);
-        effects.extend(fallen);
-        let has_written = recording.writers.remove(&id);
+        effects.extend(changes);
+        let has_written = recording.writers.remove(&replica);
         if let Some(written) = words::written(&before, &view) {
-            recording.writers.insert(id);
+            recording.writers.insert(replica);
             effects.push(written);
         }
         effects.extend(words::sends(
             sent.iter().map(|number| &recording.messages[recording.place(*number)]),
         ));
-        let mut more = json!({ "states": recording.states([id]) });
+        let mut more = json!({ "states": recording.states([replica]) });
         if !ready.is_empty() {
             more["ready"] = json!(ready);
         }
@@ -327,8 +389,11 @@ impl Recorder {
         let released = sent.iter().filter(|_| has_written);
         let released: Vec<_> =
             released.map(|number| &recording.bodies[recording.place(*number)]).collect();
+        // An empty replica may keep an append back, since a split is about to bring its data.
+        let message =
+            message.filter(|it| !is_empty || MessageKind::of(&it.body) != MessageKind::Append);
         let reason = explain::reason(id, &before, &view, message, waited, &released);
-        if let Some(reason) = reason.filter(|_| input != Trigger::Restart) {
+        if let Some(reason) = reason.filter(|_| input != Trigger::Restart && !is_opened) {
             more["why"] = reason.json();
             effects.extend(reason.decision);
             recording.rules.extend(reason.rule);
@@ -341,19 +406,39 @@ impl Recorder {
         if effects.len() > 1 {
             more["effects"] = effects.iter().map(|effect| effect.text.as_str()).collect();
         }
-        recording.push(Some(id), &text, more);
+        recording.push_in(self.region, Some(id), &text, more);
+    }
+
+    /// Drops all events so far, unless the recording has a gap. `cuts` is as in
+    /// [`Recorder::network`].
+    #[cfg(feature = "sim")]
+    pub(crate) fn clear(&self, cuts: &[(u64, u64)]) {
+        let mut recording = self.recording.lock();
+        if !recording.gap.is_empty() {
+            return;
+        }
+
+        recording.messages_before_gap = 0;
+        recording.forget_arrived();
+        recording.messages.iter_mut().for_each(|message| message["sent"] = 0.into());
+        recording.events.clear();
+        recording.shown.clear();
+        recording.rules.clear();
+
+        let states = recording.states(recording.servers.keys().copied());
+        recording.push(None, "The stores are set up", json!({ "states": states, "cuts": cuts }));
     }
 
     pub fn count(&self) -> usize {
-        self.0.lock().count
+        self.recording.lock().count
     }
 
     /// Returns the recording as JSON, including the script (`text`).
     pub fn data(&self, title: &str, text: &str) -> Value {
-        let recording = self.0.lock();
+        let recording = self.recording.lock();
         let rules: BTreeMap<_, _> =
             recording.rules.iter().map(|name| (*name, explain::rule(name))).collect();
-        json!({
+        let mut data = json!({
             "title": title,
             "rules": rules,
             "script": text.lines().chain(recording.script.iter().map(String::as_str)).collect::<Vec<_>>(),
@@ -361,19 +446,52 @@ impl Recorder {
             "types": recording.types,
             "messages": recording.messages.iter().map(row).collect::<Vec<_>>(),
             "entries": recording.entries,
-        })
+        });
+        if !recording.regions.is_empty() {
+            data["meanings"] = json!(words::MEANINGS);
+        }
+        data
+    }
+
+    fn replica(&self, store: NodeId) -> Replica {
+        Replica { region: self.region, store }
     }
 }
 
 impl Recording {
-    /// Returns the states of these servers, as the page gets them.
-    fn states(&self, ids: impl IntoIterator<Item = NodeId>) -> Value {
+    /// Returns the states of these servers, as the page gets them. A closed replica has `null`.
+    fn states(&self, ids: impl IntoIterator<Item = Replica>) -> Value {
         let none = Details::default();
-        let state = |id: NodeId| {
+        let state = |id: Replica| {
             let details = self.details.get(&id).unwrap_or(&none);
-            Some((id.to_string(), details.json(self.servers.get(&id)?)))
+            let state = self.servers.get(&id).map_or(Value::Null, |view| details.json(view));
+            (name_in(id.region, id.store), state)
         };
-        ids.into_iter().filter_map(state).collect()
+        ids.into_iter().map(state).collect()
+    }
+
+    fn store_of(&self, region: u64, peer: NodeId) -> NodeId {
+        self.stores.get(&(region, peer)).copied().unwrap_or(peer)
+    }
+
+    fn region_of(&self, message: usize) -> u64 {
+        self.messages[self.place(message)]["region"].as_u64().unwrap_or(1)
+    }
+
+    /// Returns the messages that leave with the next event, which belongs to this region.
+    fn take_sent(&mut self, region: u64) -> Vec<usize> {
+        let sent = self.sent.remove(&region).unwrap_or_default();
+
+        // A store sends for all regions at once, so the events of others may have come in between.
+        for number in sent.iter().filter(|_| !self.regions.is_empty()) {
+            let place = self.place(*number);
+            for field in ["sent", "end"] {
+                if let Some(event) = self.messages[place].get_mut(field) {
+                    *event = self.events.len().into();
+                }
+            }
+        }
+        sent
     }
 
     fn take_off(&mut self) -> usize {
@@ -389,7 +507,7 @@ impl Recording {
 
     /// Drops all messages that were both sent and delivered in the gap.
     fn forget_arrived(&mut self) {
-        let flying = self.flying.iter().chain(&self.sent).copied();
+        let flying = self.flying.iter().chain(self.sent.values().flatten()).copied();
         let kept: BTreeSet<usize> = (0..self.messages_before_gap).chain(flying).collect();
         let places: Vec<usize> = kept.iter().map(|number| self.place(*number)).collect();
         self.messages = places.iter().map(|place| self.messages[*place].clone()).collect();
@@ -406,6 +524,14 @@ impl Recording {
         message
     }
 
+    /// Adds an event of a region, and names that unless it is the only one.
+    fn push_in(&mut self, region: u64, server: Option<NodeId>, text: &str, mut more: Value) {
+        if !self.regions.is_empty() {
+            more["region"] = region.into();
+        }
+        self.push(server, text, more);
+    }
+
     fn push(&mut self, server: Option<NodeId>, text: &str, more: Value) {
         let number = self.count;
         self.count += 1;
@@ -417,7 +543,13 @@ impl Recording {
         }
         if self.count == self.gap.end {
             self.forget_arrived();
-            let states = self.states(self.servers.keys().copied());
+            let mut states = self.states(self.servers.keys().copied());
+            for name in self.shown.keys() {
+                // A replica may have been closed in the gap.
+                if states.get(name).is_none() {
+                    states[name] = Value::Null;
+                }
+            }
             let text = format!("{} events are not shown", self.gap.len());
             self.add(None, &text, json!({ "states": states }));
         }
@@ -427,7 +559,10 @@ impl Recording {
         let states = more.get_mut("states").and_then(Value::as_object_mut);
         // A state only contains what is different from the previous one.
         for (id, state) in states.into_iter().flatten() {
-            let Some(state) = state.as_object_mut() else { continue };
+            let Some(state) = state.as_object_mut() else {
+                self.shown.remove(id);
+                continue;
+            };
             let known = self.shown.entry(id.clone()).or_default();
             state.retain(|name, value| known.get(name) != Some(value));
             known.extend(state.clone());
@@ -446,15 +581,20 @@ impl Recording {
     }
 }
 
-fn entry_name(at: LogId) -> String {
-    format!("{}@{}", at.index, at.term)
+fn entry_name(region: u64, at: LogId) -> String {
+    name_in(region, format_args!("{}@{}", at.index, at.term))
+}
+
+/// Returns the page's key for a server or an entry: `3` in the first region, and `3/2` in region 2.
+fn name_in(region: u64, name: impl std::fmt::Display) -> String {
+    if region == 1 { name.to_string() } else { format!("{name}/{region}") }
 }
 
 /// A message without the names of its fields. They would be a third of the page.
 fn row(message: &Value) -> Vec<&Value> {
-    let fields = ["from", "to", "term", "sent", "end", "kind", "text", "lost"];
+    let fields = ["from", "to", "term", "sent", "end", "kind", "text", "lost", "region"];
     let mut row: Vec<_> = fields.iter().map(|field| &message[field]).collect();
-    row.truncate(row.len() - usize::from(row.last() == Some(&&Value::Null)));
+    while row.pop_if(|field| field.is_null()).is_some() {}
     row
 }
 

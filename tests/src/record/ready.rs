@@ -4,6 +4,9 @@ use raft::{Entries, HardState, Index, Inspect, Message, NodeId, Ready, SoftState
 
 use super::words::{self, list};
 
+/// Returns the store of a peer.
+type StoreOf<'a> = &'a dyn Fn(NodeId) -> NodeId;
+
 /// The parts of a `Ready`. A store hands them out in a type of its own.
 #[derive(Debug, Default)]
 #[non_exhaustive]
@@ -29,27 +32,42 @@ impl<'a> ReadyParts<'a> {
 
     /// Returns the name and the contents of each part that isn't empty. `handed` is the hard state
     /// of the server's previous write.
-    pub(super) fn describe(&self, id: NodeId, handed: HardState) -> Vec<(&'static str, String)> {
-        let messages = self.messages.iter().map(|message| (words::kind(&message.body), message.to));
+    pub(super) fn describe(
+        &self,
+        id: NodeId,
+        handed: HardState,
+        store: StoreOf<'_>,
+    ) -> Vec<(&'static str, String)> {
+        let messages =
+            self.messages.iter().map(|message| (words::kind(&message.body), store(message.to)));
         let parts = [
             ("messages", addressed(id, messages)),
-            ("write", self.write.map(|it| write(id, it, handed)).unwrap_or_default()),
+            ("write", self.write.map(|it| write(id, it, handed, store)).unwrap_or_default()),
             ("apply", self.apply.map(entries).unwrap_or_default()),
             ("reads", reads(&self.reads)),
-            ("role", self.role.map(|it| role(id, it)).unwrap_or_default()),
+            (
+                "role",
+                self.role
+                    .map(|it| role(id, SoftState { leader: it.leader.map(store), ..it }))
+                    .unwrap_or_default(),
+            ),
         ];
         parts.into_iter().filter(|(_, text)| !text.is_empty()).collect()
     }
 }
 
-fn write(id: NodeId, write: &Write, handed: HardState) -> String {
+pub(super) fn hard_state(write: &Write, store: StoreOf<'_>) -> Option<HardState> {
+    write.hard_state().map(|state| HardState { vote: state.vote.map(store), ..state })
+}
+
+fn write(id: NodeId, write: &Write, handed: HardState, store: StoreOf<'_>) -> String {
     let mut data = Vec::new();
     data.extend(
         write.snapshot().map(|it| format!("a snapshot up to entry {}", it.meta.last.index)),
     );
     data.extend(Some(entries(write.entries())).filter(|text| !text.is_empty()));
 
-    let HardState { term, vote, commit } = write.hard_state().unwrap_or(handed);
+    let HardState { term, vote, commit } = hard_state(write, store).unwrap_or(handed);
     if term != handed.term {
         data.push(format!("term {term}"));
     }
@@ -63,7 +81,7 @@ fn write(id: NodeId, write: &Write, handed: HardState) -> String {
     let mut promises = Vec::new();
     write.inspect(|part| {
         if let Inspect::Promise(message) = part {
-            promises.push((words::kind(&message.body), message.to));
+            promises.push((words::kind(&message.body), store(message.to)));
         }
     });
 

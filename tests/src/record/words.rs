@@ -9,6 +9,46 @@ use serde_json::Value;
 
 use super::view::{ServerView, TermsView};
 
+/// What the entries of a cluster with regions mean, by a pattern for the start of their text.
+pub(super) const MEANINGS: [(&str, &str); 21] = [
+    (
+        "no-op",
+        "An empty entry. It begins a term, or shows which members can write before the voters change.",
+    ),
+    ("compare states", "The replicas compare checksums of their data."),
+    ("admin command", "Changes the stores, their version, the leader or the clock, but no key."),
+    ("begin the directory", "From now on, region 1 lists the range and the stores of each region."),
+    ("split off all keys", "Region 1 keeps the directory, and a new region gets the keys."),
+    ("reserve a region", "The directory names a new region, and its stores open empty replicas."),
+    ("split at", "Each replica hands the keys from this one on to the new region."),
+    ("never merge", "An operator has chosen where this region starts, so that stays."),
+    ("update region", "The directory learns the range and the members that the region has now."),
+    ("move region", "The directory notes a plan: the stores that should have the region."),
+    ("take plan", "The region copies its plan from the directory. No vote changes yet."),
+    ("learner n", "This member gets the log, but has no vote."),
+    (
+        r"voter n\d+, ",
+        "One member takes the vote of another. Until that ends, both the old and the new voters must agree.",
+    ),
+    ("voter n", "This member counts for majorities."),
+    ("new voters only", "Ends the joint configuration: the old voters need no longer agree."),
+    ("remove n", "This member leaves the region."),
+    ("lock: ", "Locks this region's keys of a transaction, and keeps the writes for later."),
+    (
+        "commit lock",
+        "Decides the whole transaction: if the lock in that entry still holds, it is committed, and this region writes its keys.",
+    ),
+    (
+        "finish lock",
+        "The transaction is committed. Writes the keys of the lock in that entry, and unlocks them.",
+    ),
+    (
+        "(resolve|discard) lock",
+        "A transaction has failed or stalled. Unless it is committed, its locks are dropped without a write.",
+    ),
+    ("forget transactions", "All regions have finished, so the record of the decision can go."),
+];
+
 /// How important a change is. We use the most important one as the title of the event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Weight {

@@ -26,6 +26,7 @@ pub(super) const TICKS: Limit = Limit { max: 10_000, what: "ticks in a command" 
 pub(super) const MESSAGES: Limit = Limit { max: 10_000, what: "messages in flight or held back" };
 /// Each one adds to the arrival time of a message, which has 64 bits.
 pub(super) const HOLDS: Limit = Limit { max: 15, what: "holds on a link without a release" };
+pub(super) const SPLITS: Limit = Limit { max: 6, what: "splits at a key" };
 pub(super) const SECONDS: Limit = Limit { max: 1_000_000, what: "seconds in a time" };
 pub(super) const EVENTS: Limit = Limit { max: 200_000, what: "simulated events" };
 const WORK: Limit = Limit { max: 5_000_000, what: "units of work in a script" };

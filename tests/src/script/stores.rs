@@ -5,10 +5,15 @@
 //! | `stores N seed=1 tick=10ms delay=1ms sync=3ms` | starts N stores, with the minimum delay of the network and of disk syncs |
 //! | `stores N answers=named` | prints the answers to writes by name: `done`, `StaleCommand`, `NotLeader`, `unknown` |
 //! | `stores N compact=4` | keeps only this many applied entries for an unreachable store, which then needs a snapshot |
-//! | `stores N services=on` | also runs the services of a server, which add entries of their own; `split` needs them |
+//! | `stores N services=on` | also runs the services of a server, which add entries of their own; `split` and `move` need them |
+//! | `stores N compare=off` | the replicas don't compare their states, which would add entries twice per second |
+//! | `stores N raft=plain` | elects as in Figure 2: no pre-votes, and only a newer term deposes a leader |
 //! | `run 30ms`, `run until=2s`, `run until=leader` | advances the time, in the last case until a store wins an election |
 //! | `set N KEY VALUE`, `get N KEY`, `del N KEY` | sends a client request to store N; the response is printed when it arrives |
+//! | `mset N KEY VALUE KEY VALUE …` | writes all keys in one transaction, whichever regions they are in |
 //! | `split N` | asks store N to split the first region, which keeps only the empty key |
+//! | `split N at=KEY` | asks store N to begin a new region at this key |
+//! | `move N region=2 to=(1,2,4)` | asks store N to move a region to exactly these stores |
 //! | `regions N` | prints the range and the version of each region on store N |
 //! | `campaign N`, `transfer N` | N starts an election, or receives the leadership |
 //! | `kill N`, `power-off N unsynced=kept`, `start N` | unsynced data is lost, unless `unsynced=kept` is given |
@@ -17,14 +22,15 @@
 //! | `hold 1->3 type=append`, `release` | delays messages, including those in flight |
 //! | `drop 1->3`, `copy 1->3` | drops or duplicates messages that are in flight or delayed |
 //! | `state` | prints term, role, log and cursors, one line per running store |
+//! | `clear` | lets the lab's page begin here, without the events so far |
 //!
 //! `leader` can be used in place of a store's number. Like `campaign`, `transfer` and `state`, it
-//! refers to the first region.
+//! refers to the first region, unless the command has a `region=`. That also limits `hold`, `drop`
+//! and `copy` to the messages of one region.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use kv_db::{Answer, KvCallback, Op, OpResult, Request};
 use parking_lot::Mutex;
 use raftstore::disk::sim::Crash;
@@ -53,11 +59,20 @@ const PATIENCE: Time = ms(10_000);
 /// The work for starting a store, which recovers its log.
 const START_WORK: u64 = 10_000;
 
+/// The work that each further region adds to an event, after which a recording looks at all of them.
+const SPLIT_WORK: u64 = 20;
+
 type StoreCommand = fn(&mut StoreScript, &mut SimCluster, &Directive) -> Result<(), Fatal>;
 
-const COMMANDS: [(&str, StoreCommand); 20] = [
+const COMMANDS: [(&str, StoreCommand); 23] = [
     ("campaign", |_, cluster, directive| {
-        cluster.campaign(store(cluster, directive)?);
+        let (store, region) = regions::replica(cluster, directive)?;
+        cluster.campaign_in(store, region);
+        Ok(())
+    }),
+    ("clear", |stores, _, _| {
+        stores.work.add(START_WORK)?;
+        stores.recorder.iter().for_each(|recorder| recorder.clear(&stores.cuts));
         Ok(())
     }),
     ("copy", |stores, cluster, directive| {
@@ -91,13 +106,15 @@ const COMMANDS: [(&str, StoreCommand); 20] = [
         cluster.world_mut().crash(store, Crash::Process);
         Ok(())
     }),
+    ("move", regions::place),
+    ("mset", set_all),
     ("power-off", |_, cluster, directive| {
         let keeps_unsynced = directive.value("unsynced").is_ok_and(|fate| fate == "kept");
         let store = store(cluster, directive)?;
         cluster.world_mut().power_off(store, keeps_unsynced);
         Ok(())
     }),
-    ("regions", regions),
+    ("regions", regions::print),
     ("release", release),
     ("run", run),
     ("set", ask),
@@ -113,7 +130,7 @@ const COMMANDS: [(&str, StoreCommand); 20] = [
         }
         Ok(())
     }),
-    ("split", split),
+    ("split", regions::split),
     ("start", |stores, cluster, directive| {
         stores.work.add(START_WORK)?;
         let store = store(cluster, directive)?;
@@ -122,15 +139,18 @@ const COMMANDS: [(&str, StoreCommand); 20] = [
     }),
     ("state", state),
     ("stores", |_, _, _| Err(Fatal::new("the stores have started already"))),
-    ("transfer", |_, cluster, directive| {
-        let store = store(cluster, directive)?;
-        cluster.transfer(RegionId::FIRST, store);
-        Ok(())
-    }),
+    ("transfer", regions::transfer),
 ];
 
 /// Responses that haven't been printed yet, and the stores they came from.
-type ToldClients = Arc<Mutex<Vec<(StoreId, String)>>>;
+type ToldClients = Arc<Mutex<Vec<(StoreId, String, Asker)>>>;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Asker {
+    /// The cluster records its answer.
+    Client,
+    Operator,
+}
 
 /// A simulated cluster, controlled by a script.
 #[derive(Default)]
@@ -146,6 +166,8 @@ pub(super) struct StoreScript {
     waiting: u64,
     /// The size of all requests so far.
     request_bytes: u64,
+    /// The splits at a key so far.
+    splits: u64,
     work: Work,
     names_answers: bool,
     out: String,
@@ -187,11 +209,7 @@ impl StoreScript {
         if !(1..=7).contains(&count) {
             return Err(Fatal::new("a cluster has 1 to 7 stores"));
         }
-        self.names_answers = match directive.value("answers") {
-            Ok("named") => true,
-            Ok(other) => return Err(Fatal::new(format!("answers={other} is not answers=named"))),
-            Err(_) => false,
-        };
+        self.names_answers = has_option(directive, "answers", "named")?;
 
         let set = |key, usual| directive.value(key).map_or(Ok(usual), time);
         let at_least = |time: Time| time..time + time / 4 + 1;
@@ -209,21 +227,28 @@ impl StoreScript {
             }
             options.checkpoint_bytes = 1;
         }
+        if has_option(directive, "compare", "off")? {
+            options.state_check_ticks = u32::MAX.into();
+        }
         options.recorder.clone_from(&self.recorder);
-        let cluster = match directive.value("services") {
-            Ok("on") => SimCluster::new(options),
-            Ok(other) => return Err(Fatal::new(format!("services={other} is not services=on"))),
-            Err(_) => SimCluster::without_services(options),
-        };
-        cluster.map_err(|failure| Fatal::new(failure.to_string()))
+
+        let has_services = has_option(directive, "services", "on")?;
+        let adjust_raft =
+            if has_option(directive, "raft", "plain")? { make_plain } else { |_: &mut _| {} };
+        let cluster = SimCluster::bare(options, &BTreeMap::new(), adjust_raft);
+        let cluster = cluster.map_err(|failure| Fatal::new(failure.to_string()))?;
+        Ok(if has_services { cluster.with_services() } else { cluster })
     }
 
     /// Prints all responses to clients. Fails if an invariant was violated.
     fn look(&mut self, cluster: &mut SimCluster) -> Result<(), Fatal> {
         self.recorder.iter().for_each(|recorder| recorder.set_time(cluster.now()));
-        for (store, text) in std::mem::take(&mut *self.told.lock()) {
+        for (store, text, asker) in std::mem::take(&mut *self.told.lock()) {
             self.waiting -= 1;
             let text = format!("n{} answers {text}", store.0);
+            if asker == Asker::Operator {
+                self.note(&text);
+            }
             self.out += &text;
             self.out.push('\n');
         }
@@ -247,10 +272,28 @@ impl StoreScript {
                 return Ok(false);
             }
             limits::EVENTS.check(cluster.world().trace().count())?;
-            self.work.add(1 + self.waiting)?;
+            self.work.add(1 + self.waiting + self.splits * SPLIT_WORK)?;
         }
         Ok(true)
     }
+}
+
+/// Returns whether a command has an option with only one possible value.
+fn has_option(directive: &Directive, key: &str, value: &str) -> Result<bool, Fatal> {
+    match directive.value(key) {
+        Ok(other) if other != value => {
+            Err(Fatal::new(format!("{key}={other} is not {key}={value}")))
+        }
+        found => Ok(found.is_ok()),
+    }
+}
+
+/// Turns off what a store adds to the elections of Figure 2.
+fn make_plain(config: &mut raft::Config) {
+    config.pre_vote = false;
+    config.check_quorum = false;
+    config.patient_elections = false;
+    config.write_ticks_max = 0;
 }
 
 fn run(
@@ -261,8 +304,9 @@ fn run(
     let now = cluster.now();
     match directive.value("until") {
         Ok("leader") => {
-            let before = led_term(cluster);
-            let is_led = |cluster: &SimCluster| led_term(cluster) > before;
+            let region = regions::named(cluster, directive)?;
+            let before = led_term(cluster, region);
+            let is_led = |cluster: &SimCluster| led_term(cluster, region) > before;
             let has_leader = stores.advance(cluster, now + PATIENCE, is_led)?;
             has_leader.then_some(()).ok_or_else(|| Fatal::new("no store wins an election in 10 s"))
         }
@@ -272,9 +316,9 @@ fn run(
 }
 
 /// The highest term that has a leader.
-fn led_term(cluster: &SimCluster) -> Option<u64> {
-    let leader = cluster.world().leader(RegionId::FIRST)?;
-    cluster.status(leader, RegionId::FIRST).map(|status| status.term)
+fn led_term(cluster: &SimCluster, region: RegionId) -> Option<u64> {
+    let leader = cluster.world().leader(region)?;
+    cluster.status(leader, region).map(|status| status.term)
 }
 
 fn ask(
@@ -293,55 +337,29 @@ fn ask(
         "get" => (Op::get(key.clone()), format!("get {key}")),
         _ => (Op::delete(key.clone()), format!("del {key}")),
     };
-    // A request can cause a checkpoint on each store, with the data of all earlier ones.
-    stores.request_bytes += asked.len() as u64;
-    stores.work.add(stores.waiting + stores.request_bytes * cluster.stores().len() as u64 / 8)?;
-    stores.waiting += 1;
-
-    let (told, names_answers) = (Arc::clone(&stores.told), stores.names_answers);
-    let is_read = op.is_read_only();
-    let callback = KvCallback::new(move |answer| {
-        let answer = if names_answers && !is_read { name(&answer) } else { describe(answer) };
-        told.lock().push((store, format!("{asked}: {answer}")));
-    });
-    if region != RegionId::FIRST {
-        stores.note(&format!("The next request is for region {region}, whose log is not shown"));
-    }
+    let callback = stores.await_answer(cluster, store, asked, op.is_read_only())?;
     cluster.submit(store, region, Request::from(op), callback);
     Ok(())
 }
 
-fn split(
+/// Sends several writes through the store's router, which makes a transaction of them if it must.
+fn set_all(
     stores: &mut StoreScript,
     cluster: &mut SimCluster,
     directive: &Directive,
 ) -> Result<(), Fatal> {
     let store = store(cluster, directive)?;
-    stores.note(&format!("An operator asks n{} to split region 1", store.0));
-    stores.work.add(stores.waiting)?;
-    stores.waiting += 1;
-
-    let is_asked = cluster.with_service(store, &mut |service| {
-        let told = Arc::clone(&stores.told);
-        let tell = move |answer| told.lock().push((store, format!("split: {}", describe(answer))));
-        service.split(Bytes::from_static(b"\0"), KvCallback::new(tell));
-    });
-    let missing = || Fatal::new("split needs a running store, and `stores 3 services=on`");
-    is_asked.then_some(()).ok_or_else(missing)
-}
-
-fn regions(
-    stores: &mut StoreScript,
-    cluster: &mut SimCluster,
-    directive: &Directive,
-) -> Result<(), Fatal> {
-    let store = store(cluster, directive)?;
-    for region in regions::on(cluster, store) {
-        let line = format!("n{} has {}", store.0, regions::describe(&region));
-        stores.note(&line);
-        stores.out += &line;
-        stores.out.push('\n');
+    let args: Vec<_> =
+        directive.args[1..].iter().filter(|it| it.is_bare() || it.key != "region").collect();
+    if args.is_empty() || args.len() % 2 == 1 || args.iter().any(|arg| !arg.is_bare()) {
+        return Err(Fatal::new("give each key a value, as in `mset 1 a 5 x 7`"));
     }
+
+    let words: Vec<String> = args.iter().map(|arg| arg.key.clone()).collect();
+    let ops = words.chunks(2).map(|pair| Op::put(pair[0].clone(), pair[1].clone())).collect();
+    let callback =
+        stores.await_answer(cluster, store, format!("mset {}", words.join(" ")), false)?;
+    cluster.route(store, RegionId::FIRST, Request::new(ops), callback);
     Ok(())
 }
 
@@ -378,8 +396,8 @@ fn cut(
     } else {
         let one = store(cluster, directive)?.0;
         let mut others = Vec::new();
-        for arg in &directive.args[1..] {
-            let other = known(cluster, &arg.key)?.0;
+        for arg in directive.args[1..].iter().filter(|arg| arg.is_bare() || arg.key != "region") {
+            let other = known(cluster, directive, &arg.key)?.0;
             links.extend([(one, other), (other, one)]);
             others.push(format!("n{other}"));
         }
@@ -439,6 +457,26 @@ fn release(
 }
 
 impl StoreScript {
+    /// Counts a client's request, and returns the callback that prints its answer.
+    fn await_answer(
+        &mut self,
+        cluster: &SimCluster,
+        store: StoreId,
+        asked: String,
+        is_read: bool,
+    ) -> Result<KvCallback, Fatal> {
+        // A request can cause a checkpoint on each store, with the data of all earlier ones.
+        self.request_bytes += asked.len() as u64;
+        self.work.add(self.waiting + self.request_bytes * cluster.stores().len() as u64 / 8)?;
+        self.waiting += 1;
+
+        let (told, names_answers) = (Arc::clone(&self.told), self.names_answers);
+        Ok(KvCallback::new(move |answer| {
+            let answer = if names_answers && !is_read { name(&answer) } else { describe(answer) };
+            told.lock().push((store, format!("{asked}: {answer}"), Asker::Client));
+        }))
+    }
+
     fn note(&self, text: &str) {
         self.recorder.iter().for_each(|recorder| recorder.note(text));
     }
@@ -452,23 +490,36 @@ impl StoreScript {
     }
 }
 
-fn state(stores: &mut StoreScript, cluster: &mut SimCluster, _: &Directive) -> Result<(), Fatal> {
+fn state(
+    stores: &mut StoreScript,
+    cluster: &mut SimCluster,
+    directive: &Directive,
+) -> Result<(), Fatal> {
+    let region = regions::named(cluster, directive)?;
     for id in cluster.stores() {
         let process = cluster.world().host(id).process.as_ref();
-        let raw = process.and_then(|process| process.store.raw(RegionId::FIRST));
-        stores.out += &raw.map_or(format!("n{} is stopped", id.0), |raw| state_line(&raw.status()));
+        stores.out += &match process.map(|process| process.store.raw(region)) {
+            None => format!("n{} is stopped", id.0),
+            Some(None) => format!("n{} has no replica", id.0),
+            Some(Some(raw)) => {
+                // After a move, a replica's id in Raft is not that of its store.
+                let mut status = raw.status();
+                status.id = raft::NodeId::new(id.0).unwrap_or(status.id);
+                state_line(&status)
+            }
+        };
         stores.out.push('\n');
     }
     Ok(())
 }
 
 fn store(cluster: &SimCluster, directive: &Directive) -> Result<StoreId, Fatal> {
-    known(cluster, directive.word(0)?)
+    known(cluster, directive, directive.word(0)?)
 }
 
-fn known(cluster: &SimCluster, name: &str) -> Result<StoreId, Fatal> {
+fn known(cluster: &SimCluster, directive: &Directive, name: &str) -> Result<StoreId, Fatal> {
     if name == "leader" {
-        let leader = cluster.world().leader(RegionId::FIRST);
+        let leader = cluster.world().leader(regions::named(cluster, directive)?);
         return leader.ok_or_else(|| Fatal::new("no store leads"));
     }
     let id = StoreId(number(name)?);
@@ -482,7 +533,7 @@ fn link(cluster: &SimCluster, directive: &Directive) -> Result<(u64, u64), Fatal
     let (from, to) = word
         .split_once("->")
         .ok_or_else(|| Fatal::new(format!("{word} is not a link such as 1->2")))?;
-    Ok((known(cluster, from)?.0, known(cluster, to)?.0))
+    Ok((known(cluster, directive, from)?.0, known(cluster, directive, to)?.0))
 }
 
 /// Selects the messages on a connection, possibly only those of a certain type.
@@ -497,6 +548,10 @@ fn which(cluster: &SimCluster, directive: &Directive) -> Result<Which, Fatal> {
                 kind.ok_or_else(|| Fatal::new(format!("type={name} is none of {}", names())))?,
             )
         }
+    };
+    let all = match directive.value("region") {
+        Ok(_) => all.region(regions::named(cluster, directive)?),
+        Err(_) => all,
     };
     Ok(all.from(StoreId(from)).to(StoreId(to)))
 }

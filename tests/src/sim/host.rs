@@ -211,7 +211,9 @@ impl<M: Machine> Host<M> {
 
         let mut machine = subject.open(self.id, Arc::clone(&disk), &recovered.groups)?;
         create_missing(&mut machine, &founders, options.regions);
-        let started = directory.start(self.config(options), machine).map_err(|why| match why {
+        let started =
+            directory.start_adjusted(self.config(options), subject.adjust_raft(), machine);
+        let started = started.map_err(|why| match why {
             DirectoryError::Store(StartError::NotAMember(_)) => StartFailure::HasLeft,
             // An older checkpoint may lack a region whose split is no longer in any log.
             DirectoryError::Store(why @ StartError::StateBehindLog { .. })

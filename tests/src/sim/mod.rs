@@ -45,7 +45,7 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
-use raft::{LogId, ReadMode};
+use raft::{Index, LogId, ReadMode};
 use raftstore::disk::Disk;
 use raftstore::wal::GroupLog;
 use raftstore::{Machine, RegionId, StoreId};
@@ -82,6 +82,16 @@ pub trait Subject {
     /// Returns the log positions of a region's commands whose clients are waiting, for the lab.
     fn proposals(&self, _machine: &Self::Machine, _region: RegionId) -> Vec<LogId> {
         Vec::new()
+    }
+
+    /// Returns the entries with the locks of the transaction that a command commits, for the lab.
+    fn committed_locks(&self, _data: &[u8]) -> Vec<(RegionId, Index)> {
+        Vec::new()
+    }
+
+    /// Returns a function that changes the settings that a store gives to Raft, for the lab.
+    fn adjust_raft(&self) -> fn(&mut raft::Config) {
+        |_| {}
     }
 }
 

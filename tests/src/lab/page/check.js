@@ -13,12 +13,13 @@ async function checkRun() {
     const arrows = [...document.querySelectorAll('#lanes line.m.bright')];
     expect(arrows.length === own.length, `event ${e} has ${own.length} messages, but ${arrows.length} bright arrows`);
     expect(arrows.filter(arrow => arrow.matches('.lost')).length === own.filter(m => m.lost).length, `a lost message is not crossed out at event ${e}`);
+    const log = $('logs').querySelector('.focused') ?? $('logs');
     const unsaved = servers.flatMap(id => {
       const state = stateAt(id, e);
-      const columns = [...$('logs').querySelectorAll('th')].map(th => +th.textContent);
+      const columns = [...log.querySelectorAll('th')].map(th => +th.textContent);
       return state ? columns.filter(index => termAt(state.log, index) && termAt(state.disk, index) !== termAt(state.log, index)) : [];
     });
-    expect($('logs').querySelectorAll('.open').length === unsaved.length, `event ${e} has ${unsaved.length} entries that are not on disk`);
+    expect(log.querySelectorAll('.open').length === unsaved.length, `event ${e} has ${unsaved.length} entries that are not on disk`);
   }
 
   const failure = events.findIndex(event => event.violation);
@@ -93,7 +94,7 @@ async function checkRun() {
   for (const { dataset: { hide } } of document.querySelectorAll('[data-hide]')) {
     const click = () => document.querySelector(`[data-hide="${hide}"]`).click();
     click();
-    const isThere = lanes.some(id => hide === `n${id}`) || messages.some(m => isShown(m) && [m.type, `term ${m.term}`].includes(hide));
+    const isThere = lanes.some(id => hide === `n${id}`) || messages.some(m => isShown(m) && [m.type, `term ${m.term}`, `region ${m.region}`].includes(hide));
     expect(!isThere && columns.length < events.length, `a click does not hide ${hide}`);
     if (position < columns.at(-1)) press('ArrowRight');
     expect(position === shownAt || columns.includes(position), `→ leads to an event that is hidden with ${hide}`);
@@ -113,6 +114,7 @@ async function checkRun() {
 
   if (live) await checkLive();
   if (live) await checkActions();
+  if (live) await checkRegionActions();
   if (live) await checkEditor();
   const loaded = performance.getEntriesByType('resource').filter(({ name }) => !live || !name.includes('/run/'));
   expect(!loaded.length, `it loads ${loaded[0]?.name}`);

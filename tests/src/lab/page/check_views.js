@@ -23,6 +23,7 @@ function checkStories() {
   });
   expectMet('3 servers', '5 servers', '7 servers', 'done', 'value', 'StaleCommand', 'NotLeader', 'unknown', 'Ready', 'proposal', 'nextIndex', 'fault', 'stopped', 'crash and restart');
   checkSteps();
+  checkRegionStories();
 }
 
 // Both buttons for the steps of a story, and its captions, must stop on the events that the captions are about.
@@ -54,7 +55,7 @@ function expectMet(...names) {
 // Checks the first event of each kind that no earlier story has, and some from all over the run.
 function checkViews() {
   const kindOf = ({ client, answer, ready, fault, why, states, violation, text }) =>
-    [client, answer, !!ready, fault, why?.rule, violation, isStores(), text.match(/ stops: | restarts /), Object.values(states ?? {}).some(state => state.proposals?.length)].join();
+    [client, answer, !!ready, fault, why?.rule, violation, isStores(), hasRegions(), text.match(/ stops: | restarts /), Object.values(states ?? {}).some(state => state?.proposals?.length)].join();
   const kinds = [...Map.groupBy(events.keys(), e => kindOf(events[e]))].filter(([kind]) => !met.has(kind));
   const firsts = kinds.map(([, list]) => list[0]);
   kinds.forEach(([kind]) => met.add(kind));
@@ -65,7 +66,7 @@ function checkViews() {
   for (const e of new Set([...firsts, ...spread])) {
     show(e);
     const check = (is, what) => expect(is, `${run.title}, event ${e}, ${innerWidth}×${innerHeight}: ${what}`);
-    [checkLayout, checkServers, checkLeaders, checkReady, checkReason, checkRequest].forEach(part => part(e, check));
+    [checkLayout, checkServers, checkLeaders, checkReady, checkReason, checkRequest, checkRegions].forEach(part => part(e, check));
     if (firsts.includes(e)) checkContrasts();
   }
   checkFaults();
@@ -100,13 +101,13 @@ function checkLayout(e, check) {
 function checkServers(e, check) {
   for (const id of servers.filter(id => stateAt(id, e))) {
     const { role, applied, proposals = [] } = stateAt(id, e);
-    const [row, node] = [$('logs'), $('ring')].map(view => view.querySelector(`[data-server="${id}"]`));
+    const [row, node] = [$('logs').querySelector('.focused') ?? $('logs'), $('ring')].map(view => view.querySelector(`[data-server="${id}"]`));
     const isOff = role === 'stopped';
     check(row.querySelector('.applied').innerText === (isOff ? '–' : `${applied}`), `n${id} has applied ${applied}`);
     check(row.querySelector('.who').innerText.includes('stopped') === isOff && node.textContent.includes('stopped') === isOff, `n${id} is ${role}`);
 
     const names = proposals.map(([index, term, text]) => `${index}@${term} ${text}`);
-    for (const place of [$('event').querySelector(`[data-proposals="${id}"]`), row.querySelector('.proposals')]) {
+    for (const place of [$('event').querySelector(`[data-proposals="${id}"]`), ...hasRegions() ? [] : [row.querySelector('.proposals')]]) {
       const listed = place ? textsOf('.proposal', place) : [];
       const more = Number(place?.querySelector('.more')?.textContent.match(/\d+/) ?? 0);
       check(isEqual(listed, names.slice(0, names.length - more)) && listed.length >= Math.min(1, names.length), `n${id} has the proposals ${names}`);

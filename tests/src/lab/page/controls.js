@@ -6,6 +6,7 @@ const isCompact = () => innerWidth <= 1180 || document.body.matches('.long-code'
 
 function show(e) {
   position = Math.max(0, Math.min(last, e));
+  focusOn(events[position].focus);
   document.body.classList.toggle('compact', isCompact());
   $('time').value = position;
   $('count').textContent = `${position} / ${last}`;
@@ -106,7 +107,7 @@ document.querySelectorAll('[data-go]').forEach(button => { button.onclick = MOVE
 $('time').oninput = () => go(+$('time').value);
 $('steps').onscroll = markMore;
 $('lanes').onclick = event => go(eventAt(event));
-$('logs').onclick = event => go(nextOf(+event.target.closest('[data-server]')?.dataset.server));
+$('logs').onclick = ({ target }) => go(hasRegions() ? nextInRegion(target) : nextOf(+target.closest('[data-server]')?.dataset.server));
 // In an `<iframe srcdoc>`, the browser would follow a link to an event by loading the outer page.
 addEventListener('click', event => {
   const link = event.target.closest?.('a[href^="#e"]');

@@ -8,8 +8,8 @@ const [LANE_MIN, LANE_MAX] = [28, 132];
 // Without the story's column, the current caption is right above the lanes.
 const hasChapters = () => steps.length > 0 && !isCompact();
 
-// Returns the room that is not for the servers' lanes: captions, clients, and the clock.
-const margins = () => ({ top: hasChapters() ? 32 : 14, clients: clientsRoom(), bottom: 22 });
+// Returns the room that is not for the servers' lanes: captions, clients, regions, and the clock.
+const margins = () => ({ top: hasChapters() ? 32 : 14, clients: clientsRoom(), bottom: hasRegions() ? 40 : 22 });
 
 // Tells the layout how much height the lanes can use.
 function reserveLanes() {
@@ -52,7 +52,7 @@ const rampOf = ax => Math.min(26, ax.lane * .26);
 // Draws the election timer of a server as a ramp. It rises until the timer is restarted, or runs out at the top.
 function drawTimer(ax, id) {
   const list = changes.get(id);
-  const timer = n => events[list[n]]?.states[id].timer;
+  const timer = n => stateAt(id, list[n])?.timer;
   const points = [];
   const add = (e, share) => points.push(ax.place(e, id, -1 - share * rampOf(ax)));
   for (let n = Math.max(0, before(columns, ax.first)); columns[n] <= ax.until; n++) {
@@ -115,7 +115,7 @@ function drawBands(ax, id) {
 }
 
 function drawMessage(ax, number, now) {
-  const { from, to, term, sent, end, lost, kind } = messages[number];
+  const { from, to, term, sent, end, lost, kind, region } = messages[number];
   const arrived = end ?? last + 1;
   if (arrived < ax.first || sent > ax.until || !isShown(messages[number])) return '';
   const way = Math.sign(to - from);
@@ -130,7 +130,7 @@ function drawMessage(ax, number, now) {
   const dashed = /vote/i.test(kind) ? ' vote' : '';
   const head = lost || end === undefined ? '' : ` marker-end="url(#head-${tint(term)})"`;
   const cross = lost ? `<path class="x ${tint(term)}" d="M${x2 - 3} ${y2 - 3}l6 6m0 -6l-6 6"/>` : '';
-  return `<line class="m ${tint(term)}${dashed}${bright}${lost ? ' lost' : ''}" x1="${x1}" y1="${y1}" x2="${x2}" y2="${y2}"${head}/>${cross}`;
+  return `<line class="m ${tint(term)}${dashed}${bright}${lost ? ' lost' : ''}${region === focused ? '' : ' other'}" x1="${x1}" y1="${y1}" x2="${x2}" y2="${y2}"${head}/>${cross}`;
 }
 
 // Draws the periods without any events.
@@ -165,14 +165,14 @@ const heads = [0, 1, 2, 3, 4, 5, 6].map(t => `<marker id="head-t${t}" class="t${
 
 const hatch = '<pattern id="hatch" width="5" height="5" patternUnits="userSpaceOnUse" patternTransform="rotate(45)"><path d="M1 0v5"/></pattern>';
 // The roles, for columns that are too narrow for their names.
-const SHORT = { follower: 'foll.', 'pre-candidate': 'pre.', candidate: 'cand.', leader: 'lead', stopped: 'stop' };
+const SHORT = { follower: 'foll.', 'pre-candidate': 'pre.', candidate: 'cand.', leader: 'lead', stopped: 'stop', 'no replica': '–' };
 
 function drawLanes(now) {
   reserveLanes();
   const ax = axes(now);
   const [width, height] = ax.size;
   const labels = lanes.map(id => {
-    const full = stateAt(id, now)?.role ?? '';
+    const full = stateAt(id, now)?.role ?? (focused === 1 ? '' : 'no replica');
     const role = ax.narrow && ax.lane < full.length * 5.4 ? SHORT[full] ?? full : full;
     const sub = full === 'stopped' ? 'sub off' : 'sub';
     return ax.narrow
@@ -195,6 +195,7 @@ function drawLanes(now) {
     + `<g clip-path="url(#view)">${drawClock(ax, now)}${drawSteps(ax, now)}${messages.map((_, n) => drawMessage(ax, n, now)).join('')}`
     + `${lanes.map(id => drawTimer(ax, id) + drawBands(ax, id)).join('')}${drawFaults(ax)}<rect class="future" ${future}/></g>`
     + `<line class="cursor" ${line}/><g clip-path="url(#view)">${lanes.map(id => drawReadies(ax, id, now)).join('')}${drawClients(ax, now)}</g>${spot ? `<circle class="here${crashAt(now) === now ? ' around' : ''}" cx="${spot[0]}" cy="${spot[1]}" r="${crashAt(now) === now ? 11 : 6.5}"/>` : ''}`
+    + drawRegionMarks(ax, now)
     + `<g class="flag"><rect x="${fx - half}" y="${fy - 9}" width="${2 * half}" height="18" rx="9"/><text x="${fx}" y="${fy + 4}">${flag}</text></g>${labels}`;
   return ax;
 }
@@ -209,6 +210,7 @@ function eventAt(pointer) {
 
 // Draws an overview of the entire run behind the slider.
 function drawOverview() {
+  const { bands } = histories.get(1);
   const height = servers.length * 5;
   $('over').setAttribute('viewBox', `0 0 ${last + 1} ${height}`);
   $('over').innerHTML = servers.flatMap((id, lane) => bands.get(id).filter(band => band.state.role !== 'stopped').map(({ from, to, state }) => {

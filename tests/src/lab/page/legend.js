@@ -1,4 +1,4 @@
-// The legend. A click on a server, a type of message or a term hides it, together with its events.
+// The legend. A click on a server, a region, a type of message or a term hides it, together with its events.
 const TYPES = {
   vote: 'votes', append: 'entries', appendreply: 'acknowledgements', heartbeat: 'heartbeats',
   snapshot: 'snapshots', transfer: 'transfers', read: 'reads', propose: 'proposals',
@@ -10,11 +10,12 @@ const hidden = new Set();
 let lanes, columns, spots;
 
 const isShown = message => changes.has(message.from) && changes.has(message.to)
-  && ![`n${message.from}`, `n${message.to}`, message.type, `term ${message.term}`].some(name => hidden.has(name));
+  && ![`n${message.from}`, `n${message.to}`, message.type, `term ${message.term}`, `region ${message.region}`].some(name => hidden.has(name));
 
 // Returns true if an event is only about something hidden.
-function isHidden({ server, message, text }, e) {
-  if (server && (hidden.has(`n${server}`) || hidden.has(`term ${stateAt(server, e)?.term}`))) return true;
+function isHidden({ server, message, text, region, focus }, e) {
+  if (hidden.has(`region ${region}`)) return true;
+  if (server && (hidden.has(`n${server}`) || hidden.has(`term ${stateAt(server, e, focus)?.term}`))) return true;
   if (server && !/^n\d+ (receives|sends) /.test(text)) return false;
   const involved = [...sentAt.get(e) ?? [], ...message === undefined ? [] : [messages[message]]];
   return involved.length > 0 && !involved.some(isShown);
@@ -56,6 +57,7 @@ function drawLegend(now) {
   const types = Object.keys(TYPES).filter(type => messages.some(message => message.type === type));
   $('filters').innerHTML = [
     ['servers', servers.map(id => chip(`n${id}`, `n${id}`))],
+    ['regions', hasRegions() ? listedRegions(now).map(region => chip(`region ${region}`, region)) : []],
     ['messages', types.map(type => chip(type, TYPES[type]))],
     ['terms', terms.slice(from, from + TERMS_MAX).map(term => chip(`term ${term}`, term, tint(term)))],
   ].filter(([, chips]) => chips.length).map(([title, chips]) => `<span role="group" aria-label="Show ${title}"><b>${title}</b>${chips.join('')}</span>`).join('');

@@ -7,7 +7,7 @@ const PAUSE = 30; // The pause after each action, in milliseconds.
 const server = () => servers.find(id => id === chosen) ?? events[position].server ?? servers[0];
 const others = id => servers.filter(other => other !== id).join(' ');
 const writesSoFar = () => commands.filter(command => command.text.startsWith('set ')).length;
-const isStopped = id => stateAt(id, position)?.role === 'stopped';
+const isStopped = id => stateAt(id, position, 1)?.role === 'stopped';
 
 // The actions for entire stores, and for just the core. Each has a key, a name and a line of script.
 const ACTIONS = {
@@ -32,7 +32,7 @@ const ACTIONS = {
     ['d', 'Deliver all', () => 'stabilize'],
   ],
 };
-const actions = () => ACTIONS[isStores() ? 'stores' : 'core'];
+const actions = () => isStores() ? withRegions(ACTIONS.stores) : ACTIONS.core;
 
 // Returns the parts of the script up to event `e`. If this is during a pause, the pause is shortened.
 function scriptUntil(e) {
@@ -113,7 +113,8 @@ function drawActions() {
   const id = server();
   const isPossible = key => !isStores() || (key === 's' ? isStopped(id) : !(isStopped(id) && /[wretdkp]/.test(key)));
   $('acts').innerHTML = servers.map(other => `<label class="btn"><input class="hidden" type="radio" name="server" value="${other}"${other === id ? ' checked' : ''}>n${other}</label>`).join('')
-    + actions().map(([key, name]) => `<button type="button" class="btn" data-act="${key}"${isPossible(key) ? '' : ' disabled'}>${name} <kbd>${key}</kbd></button>`).join('');
+    + regionChoice()
+    + actions().map(([key, name, line]) => `<button type="button" class="btn" data-act="${key}"${isPossible(key) && line(id) ? '' : ' disabled'}>${name} <kbd>${key}</kbd></button>`).join('');
   $('acts').dataset.when = clock(position) ? `At ${clock(position)}, on` : `After line ${commands.findLast(({ line }) => line <= events[position].line)?.number ?? 1}, on`;
 }
 

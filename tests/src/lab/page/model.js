@@ -7,7 +7,9 @@ const tint = term => term ? `t${(term - 1) % 6 + 1}` : 't0';
 
 // The current run.
 let run, events, messages, last;
-// For each server: the events that changed it, the events that involve it, the periods with the same role and term, and its writes.
+// The history of each region, and the one in the lanes. Without a split, all servers are in region 1.
+let histories, focused;
+// For each server in that region: the events that changed it, those that involve it, the periods with the same role and term, and its writes.
 let servers, changes, turns, bands, writes;
 // The comments in the script, each with its first event and its main one, and the lines that are executed.
 let about, steps, commands;
@@ -19,28 +21,14 @@ let hasProposals;
 function read(next) {
   run = next;
   ({ events } = run);
-  messages = run.messages.map(([from, to, term, sent, end, kind, text, lost]) =>
-    ({ from, to, term, sent, end: end ?? undefined, kind, text, lost, type: run.types[kind] }));
+  messages = run.messages.map(([from, to, term, sent, end, kind, text, lost, region = 1]) =>
+    ({ from, to, term, sent, end: end ?? undefined, kind, text, lost, region, type: run.types[kind] }));
   last = events.length - 1;
-  [changes, turns] = [new Map(), new Map()];
-  const add = (to, id, e) => to.get(+id)?.push(e) ?? to.set(+id, [e]);
-  events.forEach((event, e) => {
-    event.line ??= events[e - 1]?.line ?? 0;
-    for (const id in event.states ?? {}) {
-      // The recording only contains the differences from the previous state.
-      event.states[id] = { ...events[changes.get(+id)?.at(-1)]?.states[id], ...event.states[id] };
-      add(changes, id, e);
-      add(turns, id, e);
-    }
-    if (event.client) add(turns, event.server, e);
-  });
-  servers = [...changes.keys()].sort((a, b) => a - b);
-  bands = new Map(servers.map(id => [id, stretches(id, s => `${s.role} ${s.term}`)]));
-  writes = new Map(servers.map(id => [id, stretches(id, isUnsaved).filter(stretch => stretch.now)]));
+  readHistories();
 
   sentAt = Map.groupBy(messages, message => message.sent);
 
-  hasProposals = events.some(({ states }) => Object.values(states ?? {}).some(state => state.proposals?.length));
+  hasProposals = events.some(({ states }) => Object.values(states ?? {}).some(state => state?.proposals?.length));
   readRequests();
 
   const story = [];
@@ -67,22 +55,64 @@ function read(next) {
   commands = numberedCommands();
 }
 
+// Returns the recording's name for a server or an entry of a region.
+const nameIn = (region, name) => region === 1 ? name : `${name}/${region}`;
+const replicaOf = name => `${name}/1`.split('/', 2).map(Number);
+
+function readHistories() {
+  const replicas = [...new Set(events.flatMap(({ states }) => Object.keys(states ?? {})))].map(replicaOf);
+  const sorted = ids => [...new Set(ids)].sort((a, b) => a - b);
+  servers = sorted(replicas.map(([id]) => id));
+  const perServer = make => new Map(servers.map(id => [id, make(id)]));
+  histories = new Map(sorted([1, ...replicas.map(([, region]) => region)]).map(region => [region, { changes: perServer(() => []), turns: perServer(() => []) }]));
+
+  events.forEach((event, e) => {
+    event.line ??= events[e - 1]?.line ?? 0;
+    // An event of a whole store or of the network leaves the lanes as they are.
+    event.focus = histories.has(event.region) ? event.region : events[e - 1]?.focus ?? 1;
+    for (const name in event.states ?? {}) {
+      const [id, region] = replicaOf(name);
+      const { changes, turns } = histories.get(region);
+      // The recording only contains the differences from the previous state, or null for a replica that is gone.
+      event.states[name] &&= { ...events[changes.get(id).at(-1)]?.states[name], ...event.states[name] };
+      changes.get(id).push(e);
+      turns.get(id).push(e);
+    }
+    if (event.client) histories.get(event.focus).turns.get(event.server)?.push(e);
+  });
+
+  for (const [region, history] of histories) {
+    history.bands = perServer(id => stretches(id, region, s => `${s.role} ${s.term}`));
+    history.writes = perServer(id => stretches(id, region, isUnsaved));
+  }
+  focusOn(1);
+}
+
+function focusOn(region) {
+  focused = region;
+  ({ changes, turns, bands, writes } = histories.get(region));
+}
+
 // These rules only delay something, and apply in many steps that are about something else.
 const ROUTINE_RULES = ['consistency-check', 'reads-take-a-quorum'];
 
 // Returns the event from `from` up to `to` that a caption is most likely about.
 function mainEvent(from, to) {
-  const isChanged = (e, field) => Object.entries(events[e].states ?? {})
-    .some(([id, state]) => state[field] !== (stateAt(+id, e - 1) ?? state)[field]);
+  const isChanged = (e, field) => Object.entries(events[e].states ?? {}).some(([name, state]) => {
+    const [id, region] = replicaOf(name);
+    return state && state[field] !== (stateAt(id, e - 1, region) ?? state)[field];
+  });
   const isRefusal = ({ why }) => why?.conditions?.some(([, holds]) => !holds) && !ROUTINE_RULES.includes(why.rule);
 
   // The most telling kind comes first. An election that is won matters more than the votes that it didn't get.
   const kinds = [
     e => events[e].client === 'told' && requestAt.get(e).value === undefined,
     e => events[e].violation,
-    e => isChanged(e, 'role') && stateAt(events[e].server, e)?.role === 'leader',
+    e => isChanged(e, 'role') && stateAt(events[e].server, e, events[e].focus)?.role === 'leader',
     e => isRefusal(events[e]),
     e => events[e].client === 'told',
+    e => events[e].region && / (now holds|now counts on|takes a snapshot|deletes its) /.test(events[e].text),
+    e => events[e].region && isChanged(e, 'commit') && events[e].why,
     e => isChanged(e, 'commit'),
     e => isChanged(e, 'role'),
   ];
@@ -100,10 +130,10 @@ function before(list, e) {
   return low - 1;
 }
 
-// Returns the state of a server after event `e`, or undefined if it hasn't started yet.
-function stateAt(id, e) {
-  const list = changes.get(id) ?? [];
-  return events[list[before(list, e)]]?.states[id];
+// Returns the state of a server after event `e`, or undefined if it hasn't started yet or has no replica of the region.
+function stateAt(id, e, region = focused) {
+  const list = histories.get(region).changes.get(id) ?? [];
+  return events[list[before(list, e)]]?.states[nameIn(region, id)] ?? undefined;
 }
 
 // Returns the term of an entry, or undefined if it's not in the log.
@@ -118,18 +148,18 @@ const isUnsaved = state => state.disk.term !== state.term || state.disk.vote !==
 // The two logs may be compacted up to different entries, so only their last ones can be compared.
 const isSameEnd = (log, disk) => log.last < log.first || termAt(log, log.last) === termAt(disk, log.last);
 
-// Returns the periods during which `key` of a server doesn't change.
-function stretches(id, key) {
+// Returns the periods during which `key` of a server is set and doesn't change.
+function stretches(id, region, key) {
   const found = [];
-  for (const e of changes.get(id)) {
-    const state = events[e].states[id];
-    const now = key(state);
+  for (const e of histories.get(region).changes.get(id)) {
+    const state = events[e].states[nameIn(region, id)];
+    const now = state && key(state);
     const open = found.at(-1);
     if (open && open.now === now) continue;
     if (open) open.to = e;
     found.push({ from: e, to: last + 1, now, state });
   }
-  return found;
+  return found.filter(stretch => stretch.now);
 }
 
 // Returns the time of a server's clock at event `e`: microseconds, or ticks in scripts of the core.
@@ -147,10 +177,10 @@ function elapsed(id, e, timer) {
 // Returns the moment of the crash, if the server of event `e` crashes. In scripts of the core, a crash
 // takes no time and only the restart is an event, so it's just before that.
 function crashAt(e) {
-  const { server, text, states } = events[e];
+  const { server, text } = events[e];
   const earlier = stateAt(server, e - 1);
   if (!earlier || earlier.role === 'stopped') return undefined;
-  return states?.[server]?.role === 'stopped' ? e : /^n\d+ restarts /.test(text) ? e - .6 : undefined;
+  return stateAt(server, e)?.role === 'stopped' ? e : /^n\d+ restarts /.test(text) ? e - .6 : undefined;
 }
 
 const stepAt = e => steps.findLastIndex(step => step.from <= e);
@@ -163,7 +193,7 @@ function causeOf(e) {
   if (violation) return e - 1;
   if (message !== undefined) return messages[message].sent;
   if (!server) return undefined;
-  const list = turns.get(server) ?? [];
+  const list = histories.get(events[e].focus).turns.get(server) ?? [];
   return list[before(list, e - 1)];
 }
 const effectOf = e => {

@@ -4,6 +4,9 @@
 const ENTRY_WIDTH = 90;
 
 function drawLogs(now, room = innerWidth < 500 ? 3 : 8) {
+  $('logs').classList.toggle('regions', hasRegions());
+  if (hasRegions()) return drawRegions(now);
+
   const states = lanes.map(id => [id, stateAt(id, now)]);
   const present = states.filter(([, state]) => state);
   const end = Math.max(1, ...present.map(([, s]) => Math.max(s.log.last, s.disk.last)));
@@ -37,13 +40,13 @@ function waiting(id, { waits, role, leader, timer }, now) {
   return `${what}; campaigns in ${clock(now) ? `${Math.ceil(left / 1000)} ms` : left === 1 ? '1 tick' : `${left} ticks`}`;
 }
 
-function cell(state, index) {
+function cell(state, index, region = 1) {
   const term = termAt(state.log, index);
   if (index < state.log.first) return `<span class="e compacted" title="entry ${index} is in the snapshot">snapshot</span>`;
   if (term === undefined) return '';
   const saved = termAt(state.disk, index) === term;
   const kind = (saved ? '' : ' open') + (index <= state.commit ? ' fixed' : '');
-  const command = escape(run.entries[`${index}@${term}`] ?? '');
+  const command = escape(run.entries[nameIn(region, `${index}@${term}`)] ?? '');
   const words = `entry ${index}, term ${term}, ${saved ? 'on disk' : 'in memory only'}${index <= state.commit ? ', committed' : ''}`;
   return `<span class="e ${tint(term)}${kind}" title="${words}${command && `: ${command}`}"><i><small>@</small>${term}</i><span>${command}</span></span>`;
 }
@@ -61,7 +64,7 @@ function drawRing(now) {
     const isCut = cuts.some(([from, to]) => from === a && to === b || from === b && to === a);
     return `<line class="link${isCut ? ' cut' : ''}" x1="${x1}" y1="${y1}" x2="${x2}" y2="${y2}"/>`;
   }));
-  const flying = inFlight(now).filter(m => changes.has(m.from) && changes.has(m.to)).map(({ from, to, term, sent }) => {
+  const flying = inFlight(now).filter(m => m.region === focused && changes.has(m.from) && changes.has(m.to)).map(({ from, to, term, sent }) => {
     const [[x1, y1], [x2, y2]] = [spot(from), spot(to)];
     const share = Math.min(.72, .36 + (now - sent) * .04);
     return `<circle class="fly ${tint(term)}" cx="${x1 + (x2 - x1) * share}" cy="${y1 + (y2 - y1) * share}" r="4.5"/>`;
@@ -77,21 +80,21 @@ function drawRing(now) {
     return `<g class="${tint(isOff ? 0 : state?.term)}" data-server="${id}"><circle class="node${state && !isOff ? '' : ' gone'}" cx="${x}" cy="${y}" r="20"/>${leads}${clock}${stopped}`
       + `<text class="name c" x="${x}" y="${y + 1}">n${id}</text><text class="sub c${isOff ? ' off' : ''}" x="${x}" y="${y + 13}">${isOff ? 'stopped' : state ? `t${state.term}` : ''}</text></g>`;
   });
-  $('ring').innerHTML = [...links, ...flying, ...nodes].join('');
-  $('ring').setAttribute('aria-label', servers.map(id => `n${id} ${stateAt(id, now) ? role(stateAt(id, now)) : 'not started'}`).join('; '));
+  $('ring').innerHTML = [...links, ...flying, ...nodes, hasRegions() ? `<text class="sub" x="0" y="12">region ${focused}</text>` : ''].join('');
+  $('ring').setAttribute('aria-label', servers.map(id => `n${id} ${stateAt(id, now) ? role(stateAt(id, now)) : focused === 1 ? 'not started' : 'no replica'}`).join('; '));
 }
 
 const section = (title, content, kind = '') => content ? `<section class="${kind}"><h2>${title}</h2>${content}</section>` : '';
 const jump = (e, text) => `<li><a href="#e${e}"><span>${e}</span><b>${escape(text)}</b></a></li>`;
-const letter = (m, actions = '') => `<div class="letter ${tint(m.term)}"><span>n${m.from} → n${m.to} · ${m.kind}${m.term ? ` · term ${m.term}` : ''}</span>“${escape(m.text)}”${actions}</div>`;
+const letter = (m, actions = '') => `<div class="letter ${tint(m.term)}"><span>n${m.from} → n${m.to}${hasRegions() ? ` · region ${m.region}` : ''} · ${m.kind}${m.term ? ` · term ${m.term}` : ''}</span>“${escape(m.text)}”${actions}</div>`;
 // In the live lab, what can be done with a message in flight.
-const fates = m => live && isStores() ? `<div class="acts">${['drop', 'copy', 'hold'].map(fate => `<button type="button" class="btn" data-line="${fate} ${m.from}->${m.to} type=${m.type}">${fate}</button>`).join('')}</div>` : '';
+const fates = m => live && isStores() ? `<div class="acts">${['drop', 'copy', 'hold'].map(fate => `<button type="button" class="btn" data-line="${fate} ${m.from}->${m.to} type=${m.type}${hasRegions() ? ` region=${m.region}` : ''}">${fate}</button>`).join('')}</div>` : '';
 
 // Shows what a candidate knows about each vote.
 function known(state, id) {
   const tile = (peer, yes, text) => `<span${yes ? ` class="yes ${tint(state.term)}"` : ''}><b>n${peer}</b>${text}</span>`;
   if (!state?.role?.endsWith('candidate')) return '';
-  return section(`Votes for n${id}`, `<div class="quorum">${servers.map(peer => {
+  return section(`Votes for n${id}`, `<div class="quorum">${servers.filter(peer => focused === 1 || stateAt(peer, position)).map(peer => {
     const vote = state.votes.find(([voter]) => voter === peer);
     return tile(peer, vote?.[1], vote ? vote[1] ? 'yes' : 'no' : '?');
   }).join('')}</div>`);
@@ -133,15 +136,16 @@ function folded(code, why) {
 }
 
 function drawEvent(now) {
-  const { text, effects = [], server, message, why, time, violation } = events[now];
+  const { text, effects = [], server, message, why, time, violation, region } = events[now];
   const also = effects.filter(effect => !text.endsWith(effect));
   const chain = [];
   // Anything before the first recorded event doesn't have its own event.
   for (let e = now, cause; (cause = causeOf(e)) >= 0 && cause < e && chain.length < 4; e = cause) chain.unshift(jump(cause, events[cause].text));
   const flying = inFlight(now);
-  $('event').innerHTML = `<div class="what"><p class="at">Event ${now} of ${last}${server ? ` · n${server}` : ''}${time === undefined ? '' : ` · ${clock(now)}`}</p><h3${violation ? ' class="violation"' : ''}>${escape(text)}</h3>`
+  $('event').innerHTML = `<div class="what"><p class="at">Event ${now} of ${last}${server ? ` · n${server}` : ''}${time === undefined ? '' : ` · ${clock(now)}`}${region ? ` ${regionTag(region)}` : ''}</p><h3${violation ? ' class="violation"' : ''}>${escape(text)}</h3>`
     + (also.length ? `<ul class="also">${also.map(effect => `<li>${escape(effect)}</li>`).join('')}</ul>` : '') + exchange(now) + '</div>'
     + (message === undefined ? '' : `<div class="early">${letter(messages[message])}</div>`)
+    + entryMeanings(now)
     + readyContents(events[now])
     + reason(why, violation)
     + waitingProposals(now)

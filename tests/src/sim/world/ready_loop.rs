@@ -126,7 +126,7 @@ impl<S: Subject> SimWorld<S> {
         process.store.ready(&mut ready);
         let messages: Vec<_> = ready.messages.drain().collect();
         if let Some((recorder, reads)) = recorder.zip(reads) {
-            recording::record_ready(recorder, &process.store, &ready, &messages, reads);
+            recording::record_ready(recorder, &process.store, &ready, &messages, &reads);
         }
 
         let round = Happening::Round {

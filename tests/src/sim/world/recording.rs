@@ -1,6 +1,8 @@
-//! Records a simulation for the lab (i.e. what happens on each store in the first region).
+//! Records a simulation for the lab (i.e. what happens on each store in each region).
 
-use raft::{NodeId, SoftState};
+use std::collections::{BTreeMap, BTreeSet};
+
+use raft::{Message, NodeId, SoftState};
 use raftstore::applier::Task;
 use raftstore::codec::message::PeerMessage;
 use raftstore::store::{Batch, Store, StoreReady};
@@ -12,6 +14,7 @@ use crate::record::view::{ServerView, TickClock};
 use crate::record::words::describe_entry;
 use crate::record::{Recorder, Trigger};
 use crate::sim::Subject;
+use crate::sim::host::Process;
 use crate::sim::shadow::ShadowGroup;
 
 pub(super) fn input_of(due: &DueEvent) -> Trigger {
@@ -24,16 +27,22 @@ pub(super) fn input_of(due: &DueEvent) -> Trigger {
 /// Records the contents of all entries that a store is about to write.
 pub(super) fn record_entries(recorder: Option<&Recorder>, subject: &impl Subject, batch: &Batch) {
     let Some(recorder) = recorder else { return };
-    for record in batch.records().iter().filter(|record| record.region == RegionId::FIRST) {
-        recorder.entries(record.entries.iter(), |entry| {
-            subject.describe(&entry.data).unwrap_or_else(|| describe_entry(entry))
-        });
+    for record in batch.records() {
+        let recorder = recorder.of_region(record.region.0);
+        for entry in record.entries.iter() {
+            let change = recorder.describe_change(entry.entry);
+            recorder.set_locks(entry.id, &subject.committed_locks(&entry.entry.data));
+            recorder.entries(std::iter::once(entry), |entry| {
+                let text = change.clone().or_else(|| subject.describe(&entry.data));
+                text.unwrap_or_else(|| describe_entry(entry))
+            });
+        }
     }
 }
 
-/// Returns the number of reads that wait for their confirmation.
-pub(super) fn pending_reads<M: Machine>(store: &Store<M>) -> usize {
-    store.status(RegionId::FIRST).map_or(0, |status| status.pending_reads)
+/// Returns the number of reads that wait for their confirmation in each region.
+pub(super) fn pending_reads<M: Machine>(store: &Store<M>) -> BTreeMap<RegionId, usize> {
+    store.statuses().map(|status| (status.region.id, status.pending_reads)).collect()
 }
 
 /// Records the contents of a store's `Ready`, whose `messages` were taken out. `reads_before` is
@@ -43,66 +52,110 @@ pub(super) fn record_ready<M: Machine>(
     store: &Store<M>,
     ready: &StoreReady<M>,
     messages: &[(StoreId, Vec<PeerMessage>)],
-    reads_before: usize,
+    reads_before: &BTreeMap<RegionId, usize>,
 ) {
-    let Some(raw) = store.raw(RegionId::FIRST) else { return };
-    let messages = messages.iter().flat_map(|(_, messages)| messages);
-    let messages = messages.chain(ready.snapshots.iter().map(|send| &send.message));
-    let role = ready.roles.iter().rfind(|change| change.region == RegionId::FIRST);
-    let mut parts = ReadyParts {
-        messages: messages
-            .filter(|it| it.region == RegionId::FIRST)
-            .map(|it| &it.message)
-            .collect(),
-        write: ready.batch.as_ref().and_then(|batch| batch.write_of(RegionId::FIRST)),
-        role: role.map(|change| SoftState { role: change.role, leader: change.leader }),
-        ..ReadyParts::default()
-    };
+    for (id, reads) in pending_reads(store) {
+        let Some(raw) = store.raw(id) else { continue };
+        let messages = messages.iter().flat_map(|(_, messages)| messages);
+        let messages = messages.chain(ready.snapshots.iter().map(|send| &send.message));
+        let role = ready.roles.iter().rfind(|change| change.region == id);
+        let mut parts = ReadyParts {
+            messages: messages.filter(|it| it.region == id).map(|it| &it.message).collect(),
+            write: ready.batch.as_ref().and_then(|batch| batch.write_of(id)),
+            role: role.map(|change| SoftState { role: change.role, leader: change.leader }),
+            ..ReadyParts::default()
+        };
 
-    for task in &ready.tasks {
-        match task {
-            Task::Apply { region: RegionId::FIRST, apply } => parts.apply = Some(apply.entries()),
-            Task::Read { region: RegionId::FIRST, index, queries } => {
-                parts.reads.extend(queries.iter().map(|_| *index));
+        for task in &ready.tasks {
+            match task {
+                Task::Apply { region, apply } if *region == id => {
+                    parts.apply = Some(apply.entries())
+                }
+                Task::Read { region, index, queries } if *region == id => {
+                    parts.reads.extend(queries.iter().map(|_| *index));
+                }
+                _ => {}
             }
-            _ => {}
         }
-    }
-    // The store has executed the other confirmed reads right away.
-    parts.reads.resize(reads_before.saturating_sub(pending_reads(store)), raw.applied_index());
+        // The store has executed the other confirmed reads right away.
+        let confirmed = reads_before.get(&id).map_or(0, |before| before.saturating_sub(reads));
+        parts.reads.resize(confirmed, raw.applied_index());
 
-    recorder.ready_parts(raw.id(), &parts);
+        recorder.of_region(id.0).ready_parts(name(store.config().store), &parts);
+    }
+}
+
+/// Returns the name of a store in a recording.
+fn name(store: StoreId) -> NodeId {
+    NodeId::new(store.0).expect("store ids are not zero")
 }
 
 impl<S: Subject> SimWorld<S> {
     /// Records all changes on a store since the last call.
     pub(super) fn record(&self, id: StoreId, input: Trigger) {
         let Some(recorder) = &self.options.recorder else { return };
-        let process = self.process(id);
-        let raw = process.and_then(|process| process.store.raw(RegionId::FIRST));
-        let disk = self.hosts[at(id)].shadow.synced(RegionId::FIRST);
-        if let Some((process, raw)) = process.zip(raw) {
-            let (promised, log) = disk.map(ShadowGroup::view).unwrap_or_default();
-            recorder.set_time(self.now);
-            let host = &self.hosts[at(id)];
-            let clock = TickClock { next: host.next_tick, period: host.tick };
-            let mut view = ServerView::new(raw, promised, log, clock);
-            // The state machine answers its clients before Raft learns how far it has come.
-            view.applied = view.applied.max(process.applied_index(RegionId::FIRST));
-
-            let mut proposals = self.subject.proposals(process.applier.machine(), RegionId::FIRST);
-            proposals.extend(process.queued_proposals(RegionId::FIRST));
-            recorder.set_proposed_entries(raw.id(), proposals);
-            recorder.set_next(raw);
-            recorder.step(raw.id(), input, view);
-            recorder.flush_answers();
-            if process.is_idle() {
-                recorder.idle(raw.id());
+        let Some(process) = self.process(id) else {
+            if let Trigger::Message(number) = input {
+                // The message has stopped the store, or arrived before it was ready.
+                recorder.lost(number);
             }
-        } else if let Trigger::Message(number) = input {
-            // The message has stopped the store, or arrived before it was ready.
-            recorder.lost(number);
+            return;
+        };
+
+        recorder.set_time(self.now);
+        let mut regions: BTreeSet<_> =
+            process.store.regions().chain(recorder.regions_on(name(id))).collect();
+        let input = if let Trigger::Message(number) = input {
+            let region = recorder.region_of(number);
+            regions.remove(&region);
+            self.record_replica(recorder, process, region, input);
+            Trigger::Command
+        } else {
+            input
+        };
+        for region in regions {
+            self.record_replica(recorder, process, region, input);
         }
+
+        recorder.flush_answers();
+        if process.is_idle() {
+            process.store.regions().for_each(|region| recorder.of_region(region.0).idle(name(id)));
+        }
+    }
+
+    fn record_replica(
+        &self,
+        recorder: &Recorder,
+        process: &Process<S::Machine>,
+        region: RegionId,
+        input: Trigger,
+    ) {
+        let recorder = recorder.of_region(region.0);
+        let id = process.store.config().store;
+        let Some((raw, status)) = process.store.raw(region).zip(process.store.status(region))
+        else {
+            return recorder.step_closed(name(id), input);
+        };
+
+        let is_quiet = process.store.is_quiet(region);
+        recorder.set_store(raw.id(), name(id));
+        status.region.peers.iter().for_each(|peer| recorder.set_store(peer.id, name(peer.store)));
+        recorder.set_range(name(id), &status.region, is_quiet);
+
+        let host = &self.hosts[at(id)];
+        let (promised, log) = host.shadow.synced(region).map(ShadowGroup::view).unwrap_or_default();
+        let clock = TickClock { next: host.next_tick, period: host.tick };
+        let mut view = ServerView::new(raw, promised, log, clock);
+        // The state machine answers its clients before Raft learns how far it has come.
+        view.applied = view.applied.max(process.applied_index(region));
+        view.timer = view.timer.filter(|_| !is_quiet);
+        recorder.name_stores(&mut view);
+
+        let mut proposals = self.subject.proposals(process.applier.machine(), region);
+        proposals.extend(process.queued_proposals(region));
+        recorder.set_proposed_entries(name(id), proposals);
+        recorder.set_next(raw);
+        recorder.step(name(id), input, view);
     }
 
     /// Records the loss of all messages in the inbox of a store that is about to stop.
@@ -159,12 +212,20 @@ impl<S: Subject> SimWorld<S> {
     }
 
     /// Records a message, and returns a number for each copy that will arrive.
-    pub(super) fn record_message(&self, message: &PeerMessage, copies: usize) -> Vec<usize> {
+    pub(super) fn record_message(
+        &self,
+        from: StoreId,
+        to: StoreId,
+        message: &PeerMessage,
+        copies: usize,
+    ) -> Vec<usize> {
         let recorder = self.options.recorder.as_ref();
-        let Some(recorder) = recorder.filter(|_| message.region == RegionId::FIRST) else {
+        // The beats between stores belong to no region.
+        let Some(recorder) = recorder.filter(|_| message.region >= RegionId::FIRST) else {
             return Vec::new();
         };
-        let number = recorder.sent(&message.message);
+        let named = Message { from: name(from), to: name(to), ..message.message.clone() };
+        let number = recorder.of_region(message.region.0).sent(&named);
         if copies == 0 {
             recorder.lost_at_once(number);
         }

@@ -28,7 +28,7 @@ impl<S: Subject> SimWorld<S> {
     pub(super) fn begin_stream(&mut self, id: StoreId, send: SendSnapshot) {
         self.streams += 1;
         let stream = self.streams;
-        if let Some(number) = self.record_message(&send.message, 1).pop() {
+        if let Some(number) = self.record_message(id, send.to, &send.message, 1).pop() {
             self.recorded_streams.insert(stream, number);
         }
 

@@ -124,7 +124,7 @@ impl<S: Subject> SimWorld<S> {
         encode_message(message, &mut bytes);
         let bytes = bytes.freeze();
         let arrivals = self.net.send(self.now, id, to, message);
-        let recorded = self.record_message(message, arrivals.len());
+        let recorded = self.record_message(id, to, message, arrivals.len());
         let sent = Happening::Sent { to, bytes: bytes.clone(), copies: arrivals.len() };
         self.trace.note(self.now, Some(id), sent);
         let Some(claim) = self.process(id).map(|process| &process.claim) else { return Ok(()) };

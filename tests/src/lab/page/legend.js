@@ -51,7 +51,7 @@ const beside = (e, way) => columns[before(columns, way > 0 ? e : e - 1) + Math.m
 
 function drawLegend(now) {
   const chip = (name, label, kind = '') => `<button type="button" class="chip ${kind}" data-hide="${name}" aria-pressed="${!hidden.has(name)}">${label}</button>`;
-  const terms = [...new Set(servers.flatMap(id => bands.get(id).map(band => band.state.term)))].filter(Boolean).sort((a, b) => a - b);
+  const terms = [...new Set([...histories.values()].flatMap(({ bands }) => [...bands.values()].flat()).map(band => band.state.term))].filter(Boolean).sort((a, b) => a - b);
   const at = terms.findLastIndex(term => servers.some(id => stateAt(id, now)?.term === term));
   const from = Math.max(0, Math.min(at - TERMS_MAX / 2, terms.length - TERMS_MAX));
   const types = Object.keys(TYPES).filter(type => messages.some(message => message.type === type));

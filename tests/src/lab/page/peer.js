@@ -24,7 +24,7 @@ function readyContents({ ready }) {
 // Marks the events at which a server hands out a `Ready`. Its writes begin there.
 function drawReadies(ax, id, now) {
   const list = columns.slice(Math.max(0, before(columns, ax.first)), before(columns, ax.until) + 1);
-  return list.filter(e => events[e].server === id && events[e].ready?.length).map(e => {
+  return list.filter(e => events[e].server === id && events[e].focus === focused && events[e].ready?.length).map(e => {
     const [x, y] = ax.place(e, id, 14);
     return `<path class="handed${e === now ? ' bright' : later(e, now)}" d="M${x} ${y - 4}l4 4l-4 4l-4 -4z"/>`;
   }).join('');

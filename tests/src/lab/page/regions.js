@@ -37,9 +37,6 @@ function drawRegions(now) {
   // Without room for all logs, the other regions only keep their titles, beginning with the directory.
   reserveLanes();
   for (const log of $('logs').querySelectorAll('tbody:not(.focused)')) {
-    if (hidden.has(`region ${log.dataset.region}`)) log.classList.add('folded');
-  }
-  for (const log of $('logs').querySelectorAll('tbody:not(.focused)')) {
     if ($('views').scrollHeight > $('views').clientHeight) log.classList.add('folded');
   }
 }
@@ -64,7 +61,8 @@ function regionLog(region, now, count, isWide) {
       + indexes.map(index => `<td>${cell(state, index, region)}</td>`).join('')
       + `<td class="applied">${isOff ? '–' : state.applied}</td>${isWide ? `<td class="waits" title="${waits}">${waits}</td>` : ''}</tr>`;
   });
-  return `<tbody data-region="${region}"${region === focused ? ' class="focused"' : ''}>${title}${head}${rows.join('')}</tbody>`;
+  const kind = region === focused ? 'focused' : hidden.has(`region ${region}`) ? 'folded' : '';
+  return `<tbody data-region="${region}" class="${kind}">${title}${head}${rows.join('')}</tbody>`;
 }
 
 // Returns the next event of the region or the replica that a part of the logs stands for.

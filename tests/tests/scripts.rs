@@ -162,6 +162,37 @@ fn a_rule_without_a_topic_a_kind_or_a_run_is_refused() {
     }
 }
 
+/// Runs commands that are separated by `;`.
+fn run_commands(commands: &str) -> Value {
+    live::run("", &commands.split(';').map(|it| format!("{it}\n----\n\n")).collect::<String>())
+}
+
+#[test]
+fn a_stale_lease_read_is_no_violation_if_clocks_have_drifted() {
+    let run = run_commands(
+        "add-nodes 3 voters=(1,2,3) index=10 checkquorum=true read-only=lease-based;campaign 1;\
+         stabilize;tick-all 1;stabilize;set-randomized-election-timeout 3 timeout=20;tick 3 5;\
+         tick 2 5;stabilize 2 3;state 2;read-index 1 r;process-ready 1",
+    );
+    let outputs = run["outputs"].as_str().expect("outputs");
+    assert!(outputs.contains("applied=12") && outputs.contains("ReadStates [{11 "), "{outputs}");
+    assert_eq!(run["wrong"], Value::Null);
+}
+
+#[test]
+fn invalid_ticks_and_damage_are_refused() {
+    for (commands, reason) in [
+        ("add-nodes 1 election-ticks=0", "zero"),
+        ("add-nodes 1 election-ticks=4000000000", "at most 10000 ticks"),
+        ("add-nodes 1;tick-all 10001", "at most 10000 ticks"),
+        ("add-nodes 1;damage-msgs 1", "index= is missing"),
+        ("add-nodes 1;damage-msgs 1 index=18446744073709551615", "at most"),
+    ] {
+        let wrong = run_commands(commands)["wrong"].to_string();
+        assert!(wrong.contains(reason), "{commands}: {wrong}");
+    }
+}
+
 #[test]
 fn the_lab_names_the_rule_that_decided() {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/election/prevote_without.txt");
@@ -265,8 +296,7 @@ fn every_ready_that_a_script_prints_is_on_its_page() {
 #[test]
 fn faults_are_marked_and_repairs_are_not() {
     let faults = |commands: &str| {
-        let script: String = commands.split(';').map(|it| format!("{it}\n----\n\n")).collect();
-        let run = live::run("", &script);
+        let run = run_commands(commands);
         let faults = events(&run).filter(|event| event["fault"] == true);
         faults.map(|event| event["text"].as_str().expect("a text").to_owned()).collect::<Vec<_>>()
     };

@@ -48,6 +48,7 @@ use crate::record::Recorder;
 use crate::record::words::list;
 use crate::sim::{NetOptions, SimOptions, Time, ms};
 
+mod history;
 mod regions;
 
 /// For delayed messages.
@@ -158,6 +159,7 @@ pub(super) struct StoreScript {
     recorder: Option<Recorder>,
     cluster: Option<SimCluster>,
     told: ToldClients,
+    history: history::ClientHistory,
     /// In these directions, all messages are dropped.
     cuts: Vec<(u64, u64)>,
     /// The number of `hold` commands in effect, for each direction.
@@ -253,7 +255,7 @@ impl StoreScript {
             self.out.push('\n');
         }
         let broken = |what| Err(Fatal::violation(format!("safety is broken: {what}")));
-        cluster.failure().map_or(Ok(()), broken)
+        cluster.failure().or_else(|| self.history.violation()).map_or(Ok(()), broken)
     }
 
     /// Processes all events up to the given time, or until `is_done` returns true. Returns
@@ -337,8 +339,9 @@ fn ask(
         "get" => (Op::get(key.clone()), format!("get {key}")),
         _ => (Op::delete(key.clone()), format!("del {key}")),
     };
-    let callback = stores.await_answer(cluster, store, asked, op.is_read_only())?;
-    cluster.submit(store, region, Request::from(op), callback);
+    let request = Request::from(op);
+    let callback = stores.await_answer(cluster, store, asked, &request)?;
+    cluster.submit(store, region, request, callback);
     Ok(())
 }
 
@@ -357,9 +360,10 @@ fn set_all(
 
     let words: Vec<String> = args.iter().map(|arg| arg.key.clone()).collect();
     let ops = words.chunks(2).map(|pair| Op::put(pair[0].clone(), pair[1].clone())).collect();
+    let request = Request::new(ops);
     let callback =
-        stores.await_answer(cluster, store, format!("mset {}", words.join(" ")), false)?;
-    cluster.route(store, RegionId::FIRST, Request::new(ops), callback);
+        stores.await_answer(cluster, store, format!("mset {}", words.join(" ")), &request)?;
+    cluster.route(store, RegionId::FIRST, request, callback);
     Ok(())
 }
 
@@ -457,13 +461,13 @@ fn release(
 }
 
 impl StoreScript {
-    /// Counts a client's request, and returns the callback that prints its answer.
+    /// Counts a client's request, and returns the callback that checks and prints its answer.
     fn await_answer(
         &mut self,
         cluster: &SimCluster,
         store: StoreId,
         asked: String,
-        is_read: bool,
+        request: &Request,
     ) -> Result<KvCallback, Fatal> {
         // A request can cause a checkpoint on each store, with the data of all earlier ones.
         self.request_bytes += asked.len() as u64;
@@ -471,10 +475,12 @@ impl StoreScript {
         self.waiting += 1;
 
         let (told, names_answers) = (Arc::clone(&self.told), self.names_answers);
-        Ok(KvCallback::new(move |answer| {
+        let (text, is_read) = (asked.clone(), request.is_read_only());
+        let print = KvCallback::new(move |answer| {
             let answer = if names_answers && !is_read { name(&answer) } else { describe(answer) };
-            told.lock().push((store, format!("{asked}: {answer}"), Asker::Client));
-        }))
+            told.lock().push((store, format!("{text}: {answer}"), Asker::Client));
+        });
+        Ok(self.history.record(asked, request, print))
     }
 
     fn note(&self, text: &str) {

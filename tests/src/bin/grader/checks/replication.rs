@@ -183,25 +183,32 @@ fn flow_control() {
         });
         group.campaign(1);
         group.deliver(is_vote);
+        flood(&mut group, 1, "has yet to answer a probe");
+        group.catch_up(1);
+        flood(&mut group, 2, "has a window of two appends");
 
-        for (limit, state) in [(1, "has yet to answer a probe"), (2, "has a window of two appends")]
-        {
-            say(&format!("n2 {state}, and clients keep writing."));
-            for command in ["a", "b", "c", "d", "e"] {
-                group.propose(1, command);
-            }
-            let count = group.wire.iter().filter(|message| is(Kind::Append)(message)).count();
-            ensure!(count <= limit, "n2 {state}, but {count} appends are in flight");
+        say("Each acknowledgement makes room for another append, without a heartbeat.");
+        group.deliver(|message| entry_count(message) <= 1);
+        ensure!(group.wire.is_empty(), "an append of n1 exceeds the configured size");
+        let has_all = group.node(2).raw.last() == group.node(1).raw.last();
+        ensure!(has_all, "n2 has answered every append, but n1 doesn't send the rest");
+    }
+}
 
-            say("Each acknowledgement makes room for another append, without a heartbeat.");
-            group.deliver(|message| {
-                !matches!(&message.body, Body::AppendEntries { entries, .. } if entries.len() > 1)
-            });
-            ensure!(group.wire.is_empty(), "an append of n1 exceeds the configured size");
-            let has_all = group.node(2).raw.last() == group.node(1).raw.last();
-            ensure!(has_all, "n2 has answered every append, but n1 doesn't send the rest");
-            group.catch_up(1);
-        }
+/// Proposes five commands, and requires that at most `limit` appends with entries are in flight.
+fn flood(group: &mut Group, limit: usize, state: &str) {
+    say(&format!("n2 {state}, and clients keep writing."));
+    for command in ["a", "b", "c", "d", "e"] {
+        group.propose(1, command);
+    }
+    let count = group.wire.iter().filter(|message| entry_count(message) > 0).count();
+    ensure!(count <= limit, "n2 {state}, but {count} appends are in flight");
+}
+
+fn entry_count(message: &Message) -> usize {
+    match &message.body {
+        Body::AppendEntries { entries, .. } => entries.len(),
+        _ => 0,
     }
 }
 

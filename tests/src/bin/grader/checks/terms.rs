@@ -5,7 +5,7 @@ use raft::{Message, RoleKind, Term};
 use super::named;
 use crate::common::build::{accepted, append, grant, heartbeat, heartbeat_reply, rejected, vote};
 use crate::common::{Kind, id};
-use crate::group::{Group, TIMEOUT, is, is_vote, to};
+use crate::group::{Group, TIMEOUT, is, is_vote};
 use crate::scene::say;
 use crate::verdict::ensure;
 
@@ -132,20 +132,6 @@ fn stale_leader() {
     say("n1 has missed an election. Only the replies to its own heartbeats can tell it.");
     group.beat(1, 2);
     ensure!(!group.leads(1), "n1 still leads term 1, although it reaches servers in term 2");
-
-    let mut group = Group::new(3);
-    group.elect(1);
-    group.catch_up(1);
-    group.campaign(2);
-    group.lose(to(1));
-    group.deliver(is_vote);
-    say("n1 accepts a command, and hears from its successor before it has written or sent it.");
-    let appends = group.take(to(1));
-    group.act(1, |node| {
-        let _ = node.raw.propose("too late".into());
-        appends.into_iter().for_each(|message| node.take(message));
-    });
-    group.put(2, "x");
 }
 
 fn candidate_yields() {

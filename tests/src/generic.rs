@@ -14,6 +14,8 @@
 //! 4. In a simulation, the seed determines everything.
 //! 5. Clients only retry idempotent requests, unless they have sessions (`exactly_once`).
 
+mod one_partition;
+
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -30,6 +32,8 @@ use crate::filter::Lossy;
 use crate::linearizability::lists::Lists;
 use crate::linearizability::store::{self, RequestHistory};
 use crate::sim::{SimOptions, Time, ms};
+
+pub use one_partition::{leader_with_the_majority, leader_with_the_minority};
 
 #[doc(hidden)]
 pub use crate::compat::generic::*;

@@ -168,14 +168,13 @@ fn save(page: &str, seed: u64) -> io::Result<PathBuf> {
 
 /// Returns the input that adds a filter.
 pub(super) fn add_filter<B: Simulation>(filter: Arc<dyn MessageFilter>) -> impl Fn(&mut B) {
-    let what = format!("From now on, {}", filter.describe());
+    let what = filter.describe();
     let taped = Arc::new(Taped { filter, tape: Mutex::default() });
     move |sim| {
         taped.tape.lock().played = 0;
         let world = sim.simulated_world();
         world.add_filter(Arc::clone(&taped) as Arc<_>);
-        world.record_network(&what);
-        world.mark_fault();
+        record_filter(world, &what);
     }
 }
 
@@ -183,6 +182,15 @@ pub(super) fn add_filter<B: Simulation>(filter: Arc<dyn MessageFilter>) -> impl 
 pub(super) fn clear_filters<B: Simulation>(sim: &mut B) {
     let world = sim.simulated_world();
     world.clear_filters();
+    record_no_filters(world);
+}
+
+pub(super) fn record_filter(world: &SimWorld<impl Subject>, what: &str) {
+    world.record_network(&format!("From now on, {what}"));
+    world.mark_fault();
+}
+
+pub(super) fn record_no_filters(world: &SimWorld<impl Subject>) {
     world.record_network("All partitions and filters are removed");
 }
 

@@ -205,14 +205,22 @@ impl ClusterBackend for Recorded {
     fn add_filter(&mut self, filter: Arc<dyn MessageFilter>) {
         match self.journal {
             Some(_) => self.act(journal::add_filter(filter)),
-            None => self.back.add_filter(filter),
+            None => {
+                self.back.add_filter(Arc::clone(&filter));
+                self.back
+                    .sim_mut()
+                    .inspect(|sim| journal::record_filter(sim.world(), &filter.describe()));
+            }
         }
     }
 
     fn clear_filters(&mut self) {
         match self.journal {
             Some(_) => self.act(journal::clear_filters),
-            None => self.back.clear_filters(),
+            None => {
+                self.back.clear_filters();
+                self.back.sim_mut().inspect(|sim| journal::record_no_filters(sim.world()));
+            }
         }
     }
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kv_db::command::StepSummary;
-use kv_db::{Answer, Error, KvCallback, Op, OpResult, Request};
+use kv_db::{Answer, Error, KvCallback, Op, OpResult, Request, Session};
 use raft::NodeId;
 use raftstore::{Refusal, StoreId, Unknown};
 
@@ -28,10 +28,13 @@ pub(super) fn record_request(
 
 /// Describes a request. Its entry in the log has the same text.
 pub(super) fn describe_request(request: &Request) -> String {
-    if request.ops.is_empty() {
-        return "no operation".to_owned();
+    let ops = request.ops.iter().map(describe_op).collect::<Vec<_>>().join(", ");
+    match request.session {
+        Some(Session::Open) => "open a session".to_owned(),
+        _ if ops.is_empty() => "no operation".to_owned(),
+        Some(Session::Command { id, sequence }) => format!("{ops} (#{sequence} of session {id})"),
+        None => ops,
     }
-    request.ops.iter().map(describe_op).collect::<Vec<_>>().join(", ")
 }
 
 pub(super) fn describe_step(step: &StepSummary) -> String {
@@ -48,6 +51,7 @@ fn describe_op(op: &Op) -> String {
             format!("set {} {} with expiry", text(key), text(value))
         }
         Op::Append { key, value, .. } => format!("append {} {}", text(key), text(value)),
+        Op::Add { key, delta, .. } => format!("add {} {delta}", text(key)),
         Op::Delete { key, .. } => format!("del {}", text(key)),
         Op::ChangeStores { .. } => "admin command".to_owned(),
         other => {
@@ -78,6 +82,9 @@ pub(super) fn text(bytes: &[u8]) -> String {
 pub(crate) fn name_answer(answer: &Answer, is_read: bool) -> (ClientAnswer, String) {
     let error = match answer {
         Ok(response) if is_read => return (ClientAnswer::Read, value(response.results.first())),
+        Ok(response) if let [OpResult::Integer(result)] = response.results[..] => {
+            return (ClientAnswer::Done, result.to_string());
+        }
         Ok(_) => return (ClientAnswer::Done, String::new()),
         Err(error) => error,
     };

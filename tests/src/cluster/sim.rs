@@ -99,6 +99,7 @@ pub struct SimCluster {
     world: SimWorld<KvSubject>,
     failure: Option<SimFailure>,
     services: Arc<KvServices>,
+    before_event: Option<fn(&SimCluster)>,
 }
 
 impl SimCluster {
@@ -126,6 +127,11 @@ impl SimCluster {
 
     /// Creates stores that only run Raft and the state machine, so that their logs hold nothing but
     /// what is submitted.
+    pub fn without_services(options: SimOptions) -> Result<SimCluster, SimFailure> {
+        SimCluster::bare(options, &BTreeMap::new(), |_| {})
+    }
+
+    /// Like [`SimCluster::without_services`], with older stores or other settings of Raft.
     pub(crate) fn bare(
         options: SimOptions,
         older: &BTreeMap<StoreId, u32>,
@@ -138,7 +144,7 @@ impl SimCluster {
         };
         let services = Arc::new(KvServices::new(&options));
         let world = SimWorld::with_older(options, KvSubject { checkpoints, adjust_raft }, older)?;
-        Ok(SimCluster { world, failure: None, services })
+        Ok(SimCluster { world, failure: None, services, before_event: None })
     }
 
     pub fn world(&self) -> &SimWorld<KvSubject> {
@@ -148,6 +154,11 @@ impl SimCluster {
     /// For injecting faults.
     pub fn world_mut(&mut self) -> &mut SimWorld<KvSubject> {
         &mut self.world
+    }
+
+    /// Calls `watch` before each event, e.g. to show that the run makes progress.
+    pub fn before_each_event(&mut self, watch: fn(&SimCluster)) {
+        self.before_event = Some(watch);
     }
 
     /// Silently modifies a key in the memory of a running store.
@@ -320,6 +331,7 @@ impl ClusterBackend for SimCluster {
 
     fn advance(&mut self, until: Time) {
         if self.failure.is_none() {
+            self.before_event.inspect(|watch| watch(self));
             let advanced = self.world.advance(until);
             self.keep(advanced);
             self.judge_answers();

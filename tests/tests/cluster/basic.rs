@@ -3,6 +3,7 @@
 
 use harness::cluster::Cluster;
 use harness::filter::{Delay, Drop, Duplicate, MessageKind, Which};
+use harness::generic::{leader_with_the_majority, leader_with_the_minority};
 use harness::sim::ms;
 use kv_db::Op;
 use kv_db::command::KEY_BYTES_MAX;
@@ -63,51 +64,6 @@ fn a_barrier_covers_the_last_write_of_a_leader_that_has_crashed() {
         let store = cluster.others(leader)[0];
         cluster.barrier_on(store);
         assert_eq!(cluster.peek(store, kv_db::Cf::Default, b"k"), Some("v".into()), "seed {seed}");
-    }
-}
-
-/// TinyKV's OnePartition2B, first half: the leader is in the majority.
-fn leader_with_the_majority(cluster: &mut Cluster) {
-    cluster.must_put("k1", "v1");
-    let leader = cluster.wait_leader();
-    let others: Vec<StoreId> = cluster.stores().into_iter().filter(|&id| id != leader).collect();
-    let (with, without) = others.split_at(others.len() / 2);
-    without.iter().for_each(|&id| cluster.must_get_on(id, "k1", "v1"));
-    let majority: Vec<_> = with.iter().copied().chain([leader]).collect();
-    cluster.partition(&majority, without);
-    cluster.must_put("k1", "v2");
-    cluster.must_put("k2", "v2");
-    for &id in without {
-        cluster.must_get_on(id, "k1", "v1");
-        cluster.must_get_none_on(id, "k2");
-    }
-    cluster.heal();
-    for &id in without {
-        cluster.must_get_on(id, "k1", "v2");
-    }
-}
-
-/// TinyKV's OnePartition2B, second half: the leader is in the minority.
-fn leader_with_the_minority(cluster: &mut Cluster) {
-    cluster.must_put("k1", "v1");
-    let leader = cluster.wait_leader();
-    let others: Vec<StoreId> = cluster.stores().into_iter().filter(|&id| id != leader).collect();
-    let (with, without) = others.split_at(others.len() / 2 - 1);
-    let minority: Vec<_> = with.iter().copied().chain([leader]).collect();
-    minority.iter().for_each(|&id| cluster.must_get_on(id, "k1", "v1"));
-    cluster.partition(&minority, without);
-    cluster.wait_leader_among(without);
-    cluster.must_get("k1", "v1");
-    cluster.must_put("k1", "changed");
-    cluster.must_put("k2", "new");
-    for &id in &minority {
-        cluster.must_get_on(id, "k1", "v1");
-        cluster.must_get_none_on(id, "k2");
-    }
-    cluster.heal();
-    for &id in &minority {
-        cluster.must_get_on(id, "k1", "changed");
-        cluster.must_get_on(id, "k2", "new");
     }
 }
 

@@ -8,6 +8,8 @@ const TEXTS: &[&str] = &[
     include_str!("../stages/replication.md"),
     include_str!("../stages/commit.md"),
     include_str!("../stages/peer.md"),
+    include_str!("../stages/proposals.md"),
+    include_str!("../stages/duplicates.md"),
     include_str!("../stages/snapshots.md"),
     include_str!("../stages/reads.md"),
     include_str!("../stages/members.md"),

@@ -26,6 +26,8 @@ mod group;
 mod peer;
 mod report;
 mod scene;
+#[cfg(feature = "sim")]
+mod store;
 mod supervisor;
 mod verdict;
 mod worker;

@@ -39,6 +39,8 @@ pub(crate) fn by_name(name: &str) -> Option<Check> {
         replication::CHECKS,
         commit::CHECKS,
         peer::CHECKS,
+        #[cfg(feature = "sim")]
+        crate::store::CHECKS,
         snapshots::CHECKS,
         reads::CHECKS,
         members::CHECKS,

@@ -294,6 +294,27 @@ fn every_ready_that_a_script_prints_is_on_its_page() {
 }
 
 #[test]
+fn a_script_may_misuse_a_session_but_not_its_arguments() {
+    let run = |commands: &str| {
+        let commands = format!("stores 1;run 300ms;session 1;{commands};run 50ms");
+        let script: String = commands.split(';').map(|it| format!("{it}\n----\n\n")).collect();
+        live::run("", &script).to_string()
+    };
+
+    for (commands, expected) in [
+        ("add 1 x 5 session=2 sequence=1;add 1 x 7 session=2 sequence=1", "add x 7: 5"),
+        ("set 1 x 5 session=9 sequence=1", "the session has expired"),
+        ("set 1 x text;add 1 x 1", "add x 1: value is not an integer"),
+        ("add 1 x 5 session=2", "go together"),
+        ("get 1 x session=2 sequence=1", "only with a write"),
+        ("add 1 x many", "many is not a 64-bit integer"),
+    ] {
+        let run = run(commands);
+        assert!(run.contains(expected) && !run.contains("safety is broken"), "{commands}");
+    }
+}
+
+#[test]
 fn faults_are_marked_and_repairs_are_not() {
     let faults = |commands: &str| {
         let run = run_commands(commands);

@@ -7,15 +7,15 @@ use kv_db::{Answer, Error, KvCallback, Request, Response, Session};
 use parking_lot::Mutex;
 use raftstore::{RegionId, StoreId};
 
-use crate::linearizability::store::{RequestHistory, check_with_log};
-use crate::linearizability::{CallOutcome, RecordedCall};
+use crate::linearizability::store::{RequestHistory, check, check_with_log};
+use crate::linearizability::{CallOutcome, Judgement, RecordedCall};
 
 /// For each group of keys that needs a search.
 const STEPS_MAX: u64 = 10_000_000;
 
 /// All clones share the same requests.
 #[derive(Clone, Default)]
-pub(super) struct AttemptHistory(Arc<Mutex<Attempts>>);
+pub(crate) struct AttemptHistory(Arc<Mutex<Attempts>>);
 
 #[derive(Default)]
 struct Attempts {
@@ -63,8 +63,15 @@ impl AttemptHistory {
         Ok(())
     }
 
+    /// Returns whether a search of at most this many steps proves an answer wrong.
+    pub(crate) fn has_violation(&self, steps_max: u64) -> bool {
+        let mut history = RequestHistory::new();
+        let added = add_calls(&mut history, &self.0.lock().all.iter().collect::<Vec<_>>());
+        added.is_err() || matches!(check(&history, steps_max), Judgement::Violation(_))
+    }
+
     /// Records a request, and returns a callback that records its answer.
-    pub(super) fn record(
+    pub(crate) fn record(
         &self,
         to: StoreId,
         region: RegionId,

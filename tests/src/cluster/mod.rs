@@ -33,7 +33,7 @@
 mod backends;
 mod by_region;
 mod control;
-mod history;
+pub(crate) mod history;
 mod journal;
 mod keys;
 pub mod members;

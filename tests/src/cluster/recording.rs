@@ -82,10 +82,7 @@ pub(super) fn text(bytes: &[u8]) -> String {
 pub(crate) fn name_answer(answer: &Answer, is_read: bool) -> (ClientAnswer, String) {
     let error = match answer {
         Ok(response) if is_read => return (ClientAnswer::Read, value(response.results.first())),
-        Ok(response) if let [OpResult::Integer(result)] = response.results[..] => {
-            return (ClientAnswer::Done, result.to_string());
-        }
-        Ok(_) => return (ClientAnswer::Done, String::new()),
+        Ok(response) => return (ClientAnswer::Done, outcome(&response.results)),
         Err(error) => error,
     };
 
@@ -110,6 +107,15 @@ pub(crate) fn name_answer(answer: &Answer, is_read: bool) -> (ClientAnswer, Stri
         other => (ClientAnswer::Refused(variant(other)), ""),
     };
     (name, detail.to_owned())
+}
+
+/// Returns the number or the failure that a single write has resulted in.
+fn outcome(results: &[OpResult]) -> String {
+    match results {
+        [OpResult::Integer(number)] => number.to_string(),
+        [OpResult::Failed(why)] => why.to_string(),
+        _ => String::new(),
+    }
 }
 
 fn value(result: Option<&OpResult>) -> String {

@@ -56,12 +56,13 @@ pub fn run(title: &str, text: &str) -> Value {
 }
 
 /// The lab begins with these, in the order in which they fit the paper.
-const STORIES: [(&str, &str); 17] = [
+const STORIES: [(&str, &str); 18] = [
     ("An election, and the first write", "stories/election"),
     ("One write: propose, Ready, apply, notify", "stories/write"),
     ("The deposed leader whose write succeeds", "stories/deposed_leader"),
     ("The command that was replaced: StaleCommand", "stories/replaced_command"),
     ("The snapshot that overtakes a proposal: unknown", "stories/overtaken"),
+    ("The retry that is executed only once", "stories/duplicate"),
     ("The split vote", "scripts/election/split_vote"),
     ("Figure 7: six logs become one", "scripts/log/figure_7"),
     ("Figure 8: a majority is not enough", "scripts/commit/figure_8_overwritten"),

@@ -10,6 +10,8 @@
 //! | `stores N raft=plain` | elects as in Figure 2: no pre-votes, and only a newer term deposes a leader |
 //! | `run 30ms`, `run until=2s`, `run until=leader` | advances the time, in the last case until a store wins an election |
 //! | `set N KEY VALUE`, `get N KEY`, `del N KEY` | sends a client request to store N; the response is printed when it arrives |
+//! | `add N KEY 5` | adds to a number, and answers with the sum |
+//! | `session N`, `add N KEY 5 session=2 sequence=1` | opens a session and answers with its id; sends an `add`, `set` or `del` in it |
 //! | `mset N KEY VALUE KEY VALUE …` | writes all keys in one transaction, whichever regions they are in |
 //! | `split N` | asks store N to split the first region, which keeps only the empty key |
 //! | `split N at=KEY` | asks store N to begin a new region at this key |
@@ -31,7 +33,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kv_db::{Answer, KvCallback, Op, OpResult, Request};
+use kv_db::{Answer, KvCallback, Op, OpResult, Request, Session};
 use parking_lot::Mutex;
 use raftstore::disk::sim::Crash;
 use raftstore::{Refusal, RegionId, StoreId};
@@ -65,7 +67,8 @@ const SPLIT_WORK: u64 = 20;
 
 type StoreCommand = fn(&mut StoreScript, &mut SimCluster, &Directive) -> Result<(), Fatal>;
 
-const COMMANDS: [(&str, StoreCommand); 23] = [
+const COMMANDS: [(&str, StoreCommand); 25] = [
+    ("add", ask),
     ("campaign", |_, cluster, directive| {
         let (store, region) = regions::replica(cluster, directive)?;
         cluster.campaign_in(store, region);
@@ -118,6 +121,7 @@ const COMMANDS: [(&str, StoreCommand); 23] = [
     ("regions", regions::print),
     ("release", release),
     ("run", run),
+    ("session", open_session),
     ("set", ask),
     ("slow-disk", |stores, cluster, directive| {
         let (store, delay) = (store(cluster, directive)?, time(directive.word(1)?)?);
@@ -336,12 +340,37 @@ fn ask(
             let asked = format!("set {key} {value}");
             (Op::put(key, value), asked)
         }
+        "add" => {
+            let amount = directive.word(2)?;
+            let wrong = |_| Fatal::new(format!("{amount} is not a 64-bit integer"));
+            (Op::add(key.clone(), amount.parse().map_err(wrong)?), format!("add {key} {amount}"))
+        }
         "get" => (Op::get(key.clone()), format!("get {key}")),
         _ => (Op::delete(key.clone()), format!("del {key}")),
     };
-    let request = Request::from(op);
+    let session = match (directive.value("session"), directive.value("sequence")) {
+        (Err(_), Err(_)) => None,
+        (Ok(id), Ok(sequence)) if !op.is_read_only() => {
+            Some(Session::Command { id: number(id)?, sequence: number(sequence)? })
+        }
+        _ => return Err(Fatal::new("session= and sequence= go together, and only with a write")),
+    };
+
+    let request = Request { session, ..Request::from(op) };
     let callback = stores.await_answer(cluster, store, asked, &request)?;
     cluster.submit(store, region, request, callback);
+    Ok(())
+}
+
+fn open_session(
+    stores: &mut StoreScript,
+    cluster: &mut SimCluster,
+    directive: &Directive,
+) -> Result<(), Fatal> {
+    let store = store(cluster, directive)?;
+    let request = Request::default().within(Session::Open);
+    let callback = stores.await_answer(cluster, store, "session".to_owned(), &request)?;
+    cluster.submit(store, RegionId::FIRST, request, callback);
     Ok(())
 }
 
@@ -379,6 +408,8 @@ fn describe(answer: Answer) -> String {
     match answer.map(|response| response.results.into_iter().next()) {
         Ok(Some(OpResult::Value(Some(value)))) => String::from_utf8_lossy(&value).into_owned(),
         Ok(Some(OpResult::Value(None))) => "no value".to_owned(),
+        Ok(Some(OpResult::Integer(result))) => result.to_string(),
+        Ok(Some(OpResult::Failed(why))) => why.to_string(),
         Ok(_) => "done".to_owned(),
         Err(kv_db::Error::Refused(Refusal::NotLeader { .. })) => {
             "refused, not the leader".to_owned()
@@ -480,7 +511,7 @@ impl StoreScript {
             let answer = if names_answers && !is_read { name(&answer) } else { describe(answer) };
             told.lock().push((store, format!("{text}: {answer}"), Asker::Client));
         });
-        Ok(self.history.record(asked, request, print))
+        Ok(self.history.record(store, asked, request, print))
     }
 
     fn note(&self, text: &str) {

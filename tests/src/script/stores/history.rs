@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use kv_db::{Answer, KvCallback, Request};
 use parking_lot::Mutex;
+use raftstore::{RegionId, StoreId};
 
-use crate::linearizability::Judgement;
-use crate::linearizability::store::{RequestHistory, check};
+use crate::cluster::history::AttemptHistory;
 
 /// Each answer causes a new search, so the checks end once the requests have this much text.
 const REQUEST_BYTES_MAX: usize = 1_000;
@@ -20,7 +20,7 @@ pub(super) struct ClientHistory(Arc<Mutex<Calls>>);
 
 #[derive(Default)]
 struct Calls {
-    history: RequestHistory,
+    history: AttemptHistory,
     request_bytes: usize,
     violation: Option<String>,
 }
@@ -29,23 +29,17 @@ impl ClientHistory {
     /// Records a request with the text `asked`, and returns a callback that checks its answer.
     pub(super) fn record(
         &self,
+        to: StoreId,
         asked: String,
         request: &Request,
         callback: KvCallback,
     ) -> KvCallback {
         let mut calls = self.0.lock();
         calls.request_bytes += asked.len();
-        let call = calls.history.invoke(0, request.clone());
 
         let shared = Arc::clone(&self.0);
-        KvCallback::new(move |answer: Answer| {
+        let judge = KvCallback::new(move |answer: Answer| {
             let mut calls = shared.lock();
-            match &answer {
-                Ok(response) => calls.history.answer(call, response.clone()),
-                Err(why) if why.is_unknown() => {}
-                Err(_) => calls.history.refuse(call),
-            }
-
             if calls.violation.is_none() && calls.contradict() {
                 let told = super::describe(answer.clone());
                 calls.violation = Some(format!(
@@ -54,7 +48,8 @@ impl ClientHistory {
             }
             drop(calls);
             callback.answer(answer);
-        })
+        });
+        calls.history.record(to, RegionId::FIRST, request, judge)
     }
 
     pub(super) fn violation(&self) -> Option<String> {
@@ -64,7 +59,6 @@ impl ClientHistory {
 
 impl Calls {
     fn contradict(&self) -> bool {
-        self.request_bytes <= REQUEST_BYTES_MAX
-            && matches!(check(&self.history, STEPS_MAX), Judgement::Violation(_))
+        self.request_bytes <= REQUEST_BYTES_MAX && self.history.has_violation(STEPS_MAX)
     }
 }

@@ -6,11 +6,12 @@
 
 pub mod grader;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use course::files::Sources;
 use course::source;
 
 /// As the code to replace, this stands for the entire body of the function.
@@ -282,6 +283,8 @@ fn replace_whole(source: &str, find: &str, replace: &str) -> String {
 pub struct PlantedCopy {
     pub workspace: PathBuf,
     target: PathBuf,
+    /// The workspace without the bugs.
+    root: PathBuf,
 }
 
 impl PlantedCopy {
@@ -289,11 +292,9 @@ impl PlantedCopy {
     pub fn new(root: &Path, lists: &[List]) -> Result<PlantedCopy, String> {
         let target = std::env::var_os("CARGO_TARGET_DIR").map_or(root.join("target"), Into::into);
         let dir = target.join("mutants");
-        let copied = PlantedCopy { workspace: dir.join("workspace"), target: dir.join("target") };
-        for part in ["raft", "raftstore", "kv", "benches", "tests", "Cargo.toml", "Cargo.lock"] {
-            copy(&root.join(part), &copied.workspace.join(part), lists)?;
-        }
-        Ok(copied)
+        let workspace = dir.join("workspace");
+        planted(root, lists)?.mirror(&workspace)?;
+        Ok(PlantedCopy { workspace, target: dir.join("target"), root: root.to_owned() })
     }
 
     /// Runs cargo in the copy, and returns its output.
@@ -326,30 +327,23 @@ impl PlantedCopy {
     }
 }
 
-/// Copies a file or directory, and adds the bugs. Unchanged files are left alone, so they don't
-/// have to be compiled again.
-fn copy(from: &Path, to: &Path, lists: &[List]) -> Result<(), String> {
-    let wrong = |e: std::io::Error| format!("{}: {e}", from.display());
-    if from.is_dir() {
-        fs::create_dir_all(to).map_err(wrong)?;
-        let mut entries = fs::read_dir(from).map_err(wrong)?.flatten();
-        return entries
-            .try_for_each(|entry| copy(&entry.path(), &to.join(entry.file_name()), lists));
+/// Returns the sources of the workspace at `root` with all bugs.
+fn planted(root: &Path, lists: &[List]) -> Result<Sources, String> {
+    let mut files = BTreeMap::<&str, Vec<_>>::new();
+    for mutant in lists.iter().flat_map(|list| &list.mutants) {
+        for change in &mutant.changes {
+            files.entry(&change.file).or_default().push((mutant.number, change));
+        }
     }
-    let mut bytes = fs::read(from).map_err(wrong)?;
-    let mutants = lists.iter().flat_map(|list| &list.mutants);
-    let changes = mutants.flat_map(|m| m.changes.iter().map(|change| (m.number, change)));
-    let changes: Vec<_> = changes.filter(|(_, change)| from.ends_with(&change.file)).collect();
-    if !changes.is_empty() {
-        bytes = plant(&String::from_utf8_lossy(&bytes), changes)?.into_bytes();
+
+    let mut sources = Sources::read(root)?;
+    for (file, changes) in files {
+        sources.set(file, plant(&sources.text(file)?, changes)?);
     }
-    if CRATE_ROOTS.iter().any(|root| from.ends_with(root)) {
-        bytes.extend_from_slice(SWITCH.as_bytes());
+    for file in CRATE_ROOTS {
+        sources.set(file, sources.text(file)? + SWITCH);
     }
-    match fs::read(to) {
-        Ok(there) if there == bytes => Ok(()),
-        _ => fs::write(to, bytes).map_err(wrong),
-    }
+    Ok(sources)
 }
 
 #[cfg(test)]

@@ -7,11 +7,13 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
+use crate::files::{at, list};
 use crate::source;
 use crate::stages::{self, Function, Stage};
 
-const STARTED: &str = ".course/stages";
+pub(crate) const STARTED: &str = ".course/stages";
 const ORIGINAL: &str = ".course/original";
 
 /// What is copied. Builds, data and the history of Git are not.
@@ -56,14 +58,10 @@ impl StudentCopy {
         }
 
         // Listed first, since `to` may be inside one of the parts.
-        let mut files = Vec::new();
-        for part in PARTS {
-            list(from, Path::new(part), &mut files)?;
-        }
-        for file in files {
+        for file in list(from, &PARTS)? {
             copy(&from.join(&file), &to.join(&file))?;
         }
-        for function in stages::all().iter().flat_map(|stage| &stage.functions) {
+        for function in stages::functions() {
             copy(&from.join(function.file), &to.join(ORIGINAL).join(function.file))?;
         }
 
@@ -166,22 +164,19 @@ impl StudentCopy {
     fn is_shipped(&self, function: Function, text: &str) -> Result<bool, String> {
         let original = self.root.join(ORIGINAL).join(function.file);
         let shipped = fs::read_to_string(&original).map_err(at(&original))?;
-        let words = |text| source::body(text, function.name).map(str::split_whitespace);
-        Ok(words(text).zip(words(&shipped)).is_some_and(|(own, shipped)| own.eq(shipped)))
+        Ok(source::has_same_body(text, &shipped, function.name))
     }
 }
 
-/// Adds all files at or below `part`, relative to `root`.
-fn list(root: &Path, part: &Path, files: &mut Vec<PathBuf>) -> Result<(), String> {
-    let path = root.join(part);
-    if path.is_file() {
-        files.push(part.to_owned());
-    } else if path.is_dir() && !part.ends_with("target") && !path.join(STARTED).exists() {
-        for entry in fs::read_dir(&path).map_err(at(&path))? {
-            list(root, &part.join(entry.map_err(at(&path))?.file_name()), files)?;
-        }
+/// Returns the shipped text of a stage's file. In the project itself, that is its last commit.
+#[must_use]
+pub fn shipped(root: &Path, file: &str) -> Option<String> {
+    if root.join(STARTED).exists() {
+        return fs::read_to_string(root.join(ORIGINAL).join(file)).ok();
     }
-    Ok(())
+    let git =
+        Command::new("git").args(["show", &format!("HEAD:./{file}")]).current_dir(root).output();
+    String::from_utf8(git.ok().filter(|git| git.status.success())?.stdout).ok()
 }
 
 fn copy(from: &Path, to: &Path) -> Result<(), String> {
@@ -197,10 +192,6 @@ fn replace(path: &Path, text: &str) -> Result<(), String> {
     fs::write(&new, text).map_err(at(&new))?;
     fs::File::open(&new).and_then(|file| file.sync_all()).map_err(at(&new))?;
     fs::rename(&new, path).map_err(at(path))
-}
-
-fn at(path: &Path) -> impl Fn(io::Error) -> String + '_ {
-    move |error| format!("{}: {error}", path.display())
 }
 
 #[cfg(test)]

@@ -3,6 +3,10 @@
 //! This crate doesn't depend on the code that students edit. The checks do, and are in
 //! `tests/src/bin/grader`.
 
+pub mod blame;
+pub mod build;
 pub mod copy;
+pub mod files;
 pub mod source;
 pub mod stages;
+pub mod switch;

@@ -1,13 +1,14 @@
 //! `cargo course`: starts the stages of the course, and builds and runs their grader.
 
-use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode, Stdio};
+use std::process::ExitCode;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
 
 use clap::{Parser, Subcommand};
-use course::copy::StudentCopy;
+use course::build::{Compiled, Grader};
+use course::copy::{StudentCopy, shipped};
 use course::stages::{self, Stage};
-use serde_json::Value;
 
 /// Write Raft yourself, stage by stage. In your copy, `cargo course` alone grades your code
 #[derive(Parser)]
@@ -26,8 +27,13 @@ enum Action {
     Start { stage: String, directory: PathBuf },
     /// Once your code passes, keep it and empty the functions of the next stage, or of this one
     Next { stage: Option<String> },
-    /// Grade a stage [default: all that you have started]
-    Check { stage: Option<String> },
+    /// Grade a stage, or run one of its checks alone
+    Check {
+        /// A stage, or a check of the current stage [default: all stages that you have started]
+        stage: Option<String>,
+        /// A check of that stage [default: all of them]
+        check: Option<String>,
+    },
     /// Print the text of a stage [default: the current one]
     Show {
         stage: Option<String>,
@@ -65,8 +71,9 @@ fn run(args: CourseArgs) -> Result<bool, String> {
             introduce(&stage, &directory);
             println!(
                 "Your copy is in {}. Run `cargo course` there after each edit.\n\
-                 The first run takes about a minute to compile.",
-                directory.display()
+                 The first run takes {} to compile.",
+                directory.display(),
+                if stage.needs_stores() { "a few minutes" } else { "about a minute" },
             );
         }
         (Some(Action::Start { .. }), Some(_)) => {
@@ -77,10 +84,12 @@ fn run(args: CourseArgs) -> Result<bool, String> {
         (Some(Action::Next { stage }), Some(mut copy)) => {
             return next(&root, &mut copy, stage.as_deref(), args.thorough);
         }
-        (Some(Action::Check { stage: Some(stage) }), _) => {
-            return grade(&root, &[stages::by_name(&stage)?], args.thorough);
+        (Some(Action::Check { stage: Some(name), check }), copy) => {
+            let current = copy.as_ref().and_then(|copy| copy.started().last());
+            let (stage, check) = select(&name, check.as_deref(), current)?;
+            return grade(&root, &[stage], check, args.thorough);
         }
-        (None | Some(Action::Check { stage: None }), Some(copy)) => {
+        (None | Some(Action::Check { stage: None, .. }), Some(copy)) => {
             let has_passed = grade_copy(&root, &copy, args.thorough)?;
             if has_passed {
                 println!("{}", outlook(&copy));
@@ -111,6 +120,23 @@ fn workspace() -> Result<PathBuf, String> {
     let package = std::env::var_os("CARGO_MANIFEST_DIR").ok_or("run this as `cargo course`")?;
     let root = Path::new(&package).ancestors().find(|dir| dir.join("tests/course").is_dir());
     root.map(Path::to_owned).ok_or_else(|| "run this as `cargo course`".to_owned())
+}
+
+/// Resolves `STAGE`, `STAGE CHECK`, or a `CHECK` of the current stage.
+fn select(
+    name: &str,
+    check: Option<&str>,
+    current: Option<&Stage>,
+) -> Result<(Stage, Option<&'static str>), String> {
+    let (row, stage) = match (stages::by_name(name), check, current) {
+        (Ok(stage), ..) => (check.map(|check| stage.check(check)).transpose()?, stage),
+        (Err(no_stage), None, Some(current)) => {
+            let row = current.check(name).map_err(|why| format!("{why}.\nAlso, {no_stage}"))?;
+            (Some(row), current.clone())
+        }
+        (Err(no_stage), ..) => return Err(no_stage),
+    };
+    Ok((stage, row.map(|row| row.check)))
 }
 
 fn next(
@@ -159,7 +185,7 @@ fn list(started: &[Stage]) {
             None => "",
         };
         let functions: Vec<&str> = stage.functions.iter().map(|function| function.name).collect();
-        println!("{:<10} {}{state}", stage.name, functions.join(", "));
+        println!("{:<12} {}{state}", stage.name, functions.join(", "));
     }
 }
 
@@ -188,22 +214,36 @@ fn introduce(stage: &Stage, root: &Path) {
 
 /// Grades all stages that were started, and returns whether they pass.
 fn grade_copy(root: &Path, copy: &StudentCopy, thorough: bool) -> Result<bool, String> {
-    let has_passed = grade(root, copy.started(), thorough)?;
+    // Stores take longer to compile, so a stage of the core gets its verdict before they do.
+    let is_in_store = copy.started().last().is_some_and(Stage::needs_stores);
+    let (first, later): (Vec<Stage>, Vec<Stage>) =
+        copy.started().iter().rev().cloned().partition(|it| is_in_store || !it.needs_stores());
+    let has_passed = grade(root, &first, None, thorough)?
+        && (later.is_empty() || grade(root, &later, None, thorough)?);
+
     for function in copy.changed_early().iter().filter(|_| !has_passed) {
         println!("        You have also changed {}, from a later stage.", function.name);
     }
     Ok(has_passed)
 }
 
-/// Grades these stages, the last one first, and returns whether all of them pass.
-fn grade(root: &Path, stages: &[Stage], thorough: bool) -> Result<bool, String> {
-    let Some(grader) = build(root, stages)? else {
-        println!("FAILED  the code doesn't compile");
-        return Ok(false);
+/// Grades these stages in order, or only one check, and returns whether the code passes.
+fn grade(
+    root: &Path,
+    stages: &[Stage],
+    check: Option<&str>,
+    thorough: bool,
+) -> Result<bool, String> {
+    let mut command = match build(root, stages)? {
+        Ok(grader) => grader.command(stages),
+        Err(errors) => {
+            eprint!("{errors}");
+            println!("FAILED  the code doesn't compile");
+            return Ok(false);
+        }
     };
 
-    let mut command = Command::new(grader);
-    command.current_dir(root).args(stages.iter().rev().map(|stage| stage.name));
+    command.args(check.map(|check| format!("--check={check}")));
     command.args(thorough.then_some("--thorough"));
     match command.status().map_err(|error| format!("the grader: {error}"))?.code() {
         Some(0) => Ok(true),
@@ -212,34 +252,17 @@ fn grade(root: &Path, stages: &[Stage], thorough: bool) -> Result<bool, String> 
     }
 }
 
-/// Builds the grader and returns its path, or prints the compiler's errors. Warnings are left out,
-/// since empty functions cause dozens of them.
-fn build(root: &Path, stages: &[Stage]) -> Result<Option<PathBuf>, String> {
-    let failed = |error| format!("cargo: {error}");
-    let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    cargo.args(["build", "--profile=course", "--message-format=json"]);
-    // Only the first build takes long enough to need a sign of progress.
-    cargo.args(root.join("target/course/grader").exists().then_some("--quiet"));
-    cargo.args(["--package=tests", "--no-default-features", "--bin=grader"]);
-    cargo.args(stages.iter().any(Stage::needs_stores).then_some("--features=sim"));
-    // In a shared directory, cargo could take another copy's grader for an up-to-date one.
-    cargo.arg("--target-dir").arg(root.join("target"));
-    let mut child = cargo.current_dir(root).stdout(Stdio::piped()).spawn().map_err(failed)?;
-
-    let mut program = None;
-    let mut has_errors = false;
-    for line in child.stdout.take().into_iter().flat_map(|out| BufReader::new(out).lines()) {
-        let report: Value = serde_json::from_str(&line.map_err(failed)?).unwrap_or_default();
-        if report["message"]["level"] == "error" {
-            eprint!("{}", report["message"]["rendered"].as_str().unwrap_or_default());
-            has_errors = true;
+/// Builds the grader, and explains the wait if it is long.
+fn build(root: &Path, stages: &[Stage]) -> Result<Compiled<Grader>, String> {
+    let (_building, end) = mpsc::channel::<()>();
+    std::thread::spawn(move || {
+        if end.recv_timeout(Duration::from_secs(10)) == Err(RecvTimeoutError::Timeout) {
+            eprintln!(
+                "Still compiling. The first build takes a minute, or a few with whole stores."
+            );
         }
-        program = report["executable"].as_str().map(PathBuf::from).or(program);
-    }
+    });
 
-    match child.wait().map_err(failed)?.success() {
-        true => Ok(program),
-        false if has_errors => Ok(None),
-        false => Err("cargo could not build the grader".to_owned()),
-    }
+    // In a shared directory, cargo could take another copy's grader for an up-to-date one.
+    Grader::build(root, &root.join("target"), stages, |file| shipped(root, file))
 }

@@ -1,5 +1,7 @@
 //! The stages of the course, as the texts in `tests/course/stages` describe them.
 
+use std::fmt;
+
 /// In the order of the course.
 const TEXTS: &[&str] = &[
     include_str!("../stages/election.md"),
@@ -103,6 +105,17 @@ impl Stage {
     }
 }
 
+impl fmt::Display for Function {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", self.file, self.name)
+    }
+}
+
+/// Returns the functions of all stages.
+pub fn functions() -> impl Iterator<Item = Function> {
+    all().into_iter().flat_map(|stage| stage.functions)
+}
+
 /// Returns all stages in order.
 #[must_use]
 pub fn all() -> Vec<Stage> {
@@ -186,6 +199,7 @@ mod tests {
             for function in &stage.functions {
                 let text = std::fs::read_to_string(root.join(function.file)).expect("a file");
                 assert!(source::find(&text, function.name).is_some(), "{name}: {function:?}");
+                assert_eq!(functions().filter(|it| it == function).count(), 1, "{function}");
             }
             for row in &stage.checks {
                 let is_own = stage.functions.iter().any(|own| own.name == row.function);

@@ -7,19 +7,21 @@
 //! 2 after any other error.
 //!
 //! `--suite course` tests the course's grader. It must accept every variant, and reject every other
-//! change to the functions of a stage.
+//! change to the functions of a stage. It must also find the changed function, and name no other.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, Stdio};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
 use course::stages::{self, Stage};
 use harness::lab::live;
-use harness::mutants::grader::{PlantedGrader, stage_of};
+use harness::mutants::grader::{PlantedGrader, changes, stage_of};
 use harness::mutants::{Caught, List, Mutant, PlantedCopy, lists};
+use parking_lot::Mutex;
 use serde_json::Value;
 
 /// Add bugs to the source code and check that the tests find them
@@ -72,7 +74,7 @@ fn run(args: &MutantsArgs) -> Result<bool, String> {
     let mut suites = Suites::new(root, &lists, graded_stages(root, args, &lists))?;
     let (mut count, mut survivors) = (0, Vec::new());
     let variants = variants(&lists);
-    let (mut variant_count, mut rejected) = (0, Vec::new());
+    let mut graded = Vec::new();
     for list in &mut lists {
         if !is_selected(&args.list, &list.name) {
             continue;
@@ -82,8 +84,7 @@ fn run(args: &MutantsArgs) -> Result<bool, String> {
                 let is_graded =
                     args.caught_by.is_empty() && is_selected(&args.suite, &"course".into());
                 if is_graded && is_selected(&args.only, &mutant.name) {
-                    variant_count += 1;
-                    rejected.extend(suites.is_rejected(&mutant)?.then_some(mutant.name));
+                    graded.push(mutant);
                 }
                 continue;
             }
@@ -113,6 +114,9 @@ fn run(args: &MutantsArgs) -> Result<bool, String> {
             }
         }
     }
+
+    let variant_count = graded.len();
+    let rejected = suites.rejected(&graded)?;
     if count + variant_count == 0 {
         return Err("no bug matches all options".to_owned());
     }
@@ -120,7 +124,10 @@ fn run(args: &MutantsArgs) -> Result<bool, String> {
     if variant_count > 0 {
         println!("{variant_count} variants, {} rejected: {}", rejected.len(), rejected.join(" "));
     }
-    Ok(survivors.is_empty() && rejected.is_empty())
+    if !suites.misplaced.is_empty() {
+        println!("The grader misses the changed function of: {}", suites.misplaced.join(" "));
+    }
+    Ok(survivors.is_empty() && rejected.is_empty() && suites.misplaced.is_empty())
 }
 
 fn is_selected(wanted: &[String], name: &String) -> bool {
@@ -165,6 +172,8 @@ struct Suites {
     grader: Option<PlantedGrader>,
     /// The stages that the grader is built for.
     stages: Vec<Stage>,
+    /// The bugs for which the grader has named no function, or a wrong one.
+    misplaced: Vec<String>,
     /// The test programs that have been compiled so far.
     programs: BTreeMap<String, PathBuf>,
     /// The stories of the lab without any bugs.
@@ -176,7 +185,15 @@ impl Suites {
     fn new(root: &Path, lists: &[List], stages: Vec<Stage>) -> Result<Suites, String> {
         let copy = PlantedCopy::new(root, lists)?;
         let (root, stories) = (root.to_owned(), live::stories()?);
-        Ok(Suites { root, copy, grader: None, stages, programs: BTreeMap::new(), stories })
+        Ok(Suites {
+            root,
+            copy,
+            grader: None,
+            stages,
+            misplaced: Vec::new(),
+            programs: BTreeMap::new(),
+            stories,
+        })
     }
 
     /// Returns the course's grader, after checking that it accepts the shipped code.
@@ -194,21 +211,60 @@ impl Suites {
         Ok(self.grader.insert(grader))
     }
 
-    /// Grades a variant in all stages, since a student keeps it for the rest of the course.
-    fn is_rejected(&mut self, variant: &Mutant) -> Result<bool, String> {
-        let stages = self.stages.clone();
-        let rejection = self.grader()?.grade(&stages, variant)?;
-        let verdict = rejection.as_ref().map_or("accepted", |rejection| &rejection.text);
-        println!("{}:\n  {verdict}", variant.name);
-        Ok(rejection.is_some())
+    /// Grades variants on all cores, and returns the names of those that fail.
+    fn rejected(&mut self, variants: &[Mutant]) -> Result<Vec<String>, String> {
+        if variants.is_empty() {
+            return Ok(Vec::new());
+        }
+        let jobs: Vec<_> = variants.iter().map(|it| (it, self.stages_that_run(it))).collect();
+        let jobs = Mutex::new(jobs.into_iter());
+        let grader = self.grader()?;
+
+        let work = || {
+            let mut rejected = Vec::new();
+            for (variant, stages) in std::iter::from_fn(|| jobs.lock().next()) {
+                let rejection = grader.grade(&stages, variant)?;
+                println!(
+                    "{}:\n  {}",
+                    variant.name,
+                    rejection.as_ref().map_or("accepted", |it| &it.text)
+                );
+                rejected.extend(rejection.map(|_| variant.name.clone()));
+            }
+            Ok(rejected)
+        };
+        let rejected: Result<Vec<_>, String> = thread::scope(|scope| {
+            let cores = thread::available_parallelism().map_or(1, usize::from);
+            let threads: Vec<_> = (0..cores).map(|_| scope.spawn(work)).collect();
+            threads.into_iter().map(|it| it.join().expect("grading doesn't panic")).collect()
+        });
+        Ok(rejected?.concat())
+    }
+
+    /// Returns the stages that run a variant, since a student keeps it for the rest of the course.
+    fn stages_that_run(&self, variant: &Mutant) -> Vec<Stage> {
+        let is_in_core = variant.changes.iter().any(|it| it.file.starts_with("raft/src/"));
+        let own = stage_of(&self.root, variant).filter(|_| !is_in_core);
+        let runs_it = |stage: &&Stage| {
+            own.as_ref().is_none_or(|own| {
+                own.name == stage.name || own.needs_stores() && stage.needs_stores()
+            })
+        };
+        self.stages.iter().filter(runs_it).cloned().collect()
     }
 
     /// Grades a bug in its own stage.
     fn grade(&mut self, mutant: &Mutant) -> Result<Option<Caught>, String> {
         let stage = stage_of(&self.root, mutant);
         let stage = stage.ok_or_else(|| format!("{} is in no stage of the course", mutant.name))?;
-        let rejection = self.grader()?.grade(&[stage], mutant)?;
-        Ok(rejection.map(|it| Caught { suite: "course".to_owned(), count: 1, what: it.check }))
+        let Some(rejection) = self.grader()?.grade(&[stage], mutant)? else { return Ok(None) };
+
+        let guilty = rejection.guilty;
+        if guilty.is_empty() || !guilty.iter().all(|it| changes(&self.root, mutant, *it)) {
+            let names: Vec<&str> = guilty.iter().map(|it| it.name).collect();
+            self.misplaced.push(format!("{} (it names {names:?})", mutant.name));
+        }
+        Ok(Some(Caught { suite: "course".to_owned(), count: 1, what: rejection.check }))
     }
 
     /// Compiles a suite, and returns its program.
@@ -395,7 +451,7 @@ fn wait(child: &mut Child) -> Result<Option<bool>, String> {
         if let Some(status) = child.try_wait().map_err(|e| e.to_string())? {
             return Ok(Some(status.success()));
         }
-        std::thread::sleep(Duration::from_millis(20));
+        thread::sleep(Duration::from_millis(20));
     }
     let _ = child.kill();
     child.wait().map(|_| None).map_err(|e| e.to_string())

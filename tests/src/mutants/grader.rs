@@ -1,20 +1,19 @@
 //! Runs the course's grader on planted bugs and variants.
 
 use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::Path;
 
+use course::build::Grader;
 use course::source;
-use course::stages::{self, Stage};
+use course::stages::{self, Function, Stage};
 use serde_json::Value;
 
-use super::{Mutant, PlantedCopy, TextChange};
+use super::{Mutant, PlantedCopy};
 
 /// The grader of a [`PlantedCopy`].
 #[derive(Debug)]
 pub struct PlantedGrader {
-    program: PathBuf,
-    workspace: PathBuf,
+    grader: Grader,
 }
 
 /// The grader's verdict on code that fails.
@@ -25,6 +24,8 @@ pub struct Rejection {
     pub check: String,
     /// What the student is told.
     pub text: String,
+    /// The functions that the search has found. Guesses are left out.
+    pub guilty: Vec<Function>,
     /// The recording for the page.
     pub run: Value,
 }
@@ -37,26 +38,18 @@ impl PlantedGrader {
 
     /// Builds a grader for these stages, which is much quicker if none of them needs stores.
     pub fn build_for(copy: &PlantedCopy, stages: &[Stage]) -> Result<PlantedGrader, String> {
-        copy.cargo(&[
-            "build",
-            "--profile=course",
-            "-p=tests",
-            "--no-default-features",
-            if stages.iter().any(Stage::needs_stores) { "--features=sim" } else { "--features=" },
-            "--bin=grader",
-        ])?;
+        // To the grader, each function with a planted change is a student's, even while that is off.
+        let shipped = |file: &str| fs::read_to_string(copy.root.join(file)).ok();
         Ok(PlantedGrader {
-            program: copy.target.join("course/grader"),
-            workspace: copy.workspace.clone(),
+            grader: Grader::build(&copy.workspace, &copy.target, stages, shipped)??,
         })
     }
 
     /// Grades stages with a bug or variant enabled. It is an error if they fail without a page that
     /// leads up to the failure.
     pub fn grade(&self, stages: &[Stage], mutant: &Mutant) -> Result<Option<Rejection>, String> {
-        let mut command = Command::new(&self.program);
-        command.arg("--json").args(stages.iter().map(|stage| stage.name));
-        command.env("RAFTKV_MUTANT", mutant.number.to_string()).current_dir(&self.workspace);
+        let mut command = self.grader.command(stages);
+        command.arg("--json").env("RAFTKV_MUTANT", mutant.number.to_string());
         let output = command.output().map_err(|e| format!("grader: {e}"))?;
         let mut verdict: Value = serde_json::from_slice(&output.stdout)
             .map_err(|_| String::from_utf8_lossy(&output.stderr).into_owned())?;
@@ -66,9 +59,15 @@ impl PlantedGrader {
 
         let field = |name: &str| verdict[name].as_str().unwrap_or_default().to_owned();
         let (check, text) = (field("check"), field("text"));
+        let named = verdict["guilty"].as_array().cloned().unwrap_or_default();
+        let guilty =
+            stages::functions().filter(|it| named.contains(&it.to_string().into())).collect();
+
+        // The other functions are the shipped solution, full of planted changes.
+        verdict["run"]["rules"]["course"]["others"].take();
         match verdict["run"]["events"].as_array().map(Vec::as_slice) {
             Some([_, .., last]) if last["violation"] == true => {
-                Ok(Some(Rejection { check, text, run: verdict["run"].take() }))
+                Ok(Some(Rejection { check, text, guilty, run: verdict["run"].take() }))
             }
             _ => Err(format!("{} fails without a page: {text}", mutant.name)),
         }
@@ -78,16 +77,18 @@ impl PlantedGrader {
 /// Returns the stage in which a student could write this bug or variant.
 #[must_use]
 pub fn stage_of(root: &Path, mutant: &Mutant) -> Option<Stage> {
-    let contains = |stage: &Stage, change: &TextChange| {
-        let text = fs::read_to_string(root.join(&change.file)).unwrap_or_default();
-        stage.functions.iter().any(|function| {
-            function.file == change.file
-                && ["", function.name].contains(&change.function.as_str())
-                && source::body(&text, function.name)
-                    .is_some_and(|body| body.contains(&change.find))
-        })
-    };
     stages::all()
         .into_iter()
-        .find(|stage| mutant.changes.iter().any(|change| contains(stage, change)))
+        .find(|stage| stage.functions.iter().any(|it| changes(root, mutant, *it)))
+}
+
+/// Returns whether a bug or variant changes this function.
+#[must_use]
+pub fn changes(root: &Path, mutant: &Mutant, function: Function) -> bool {
+    let text = || fs::read_to_string(root.join(function.file)).unwrap_or_default();
+    mutant.changes.iter().any(|change| {
+        function.file == change.file
+            && ["", function.name].contains(&change.function.as_str())
+            && source::body(&text(), function.name).is_some_and(|body| body.contains(&change.find))
+    })
 }

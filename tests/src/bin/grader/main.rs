@@ -21,6 +21,7 @@ mod search;
 mod world;
 
 mod camera;
+mod cause;
 mod checks;
 mod group;
 mod peer;
@@ -36,9 +37,10 @@ use std::fs;
 use std::process::ExitCode;
 
 use clap::Parser;
-use course::stages::{self, Stage};
+use course::stages::{self, Function, Requirement, Stage};
 use serde_json::json;
 
+use cause::Cause;
 use report::Finding;
 use worker::Place;
 
@@ -49,6 +51,12 @@ struct GraderArgs {
     /// The stages, in the order in which to grade them
     #[arg(required = true)]
     names: Vec<String>,
+    /// Run only this check
+    #[arg(long)]
+    check: Option<String>,
+    /// A function that differs from the shipped one, but has no switch
+    #[arg(long, hide = true)]
+    unswitched: Vec<String>,
     /// Search many more runs for failures
     #[arg(long)]
     thorough: bool,
@@ -86,40 +94,79 @@ fn grade(args: &GraderArgs) -> Result<bool, String> {
     let stages: Result<Vec<Stage>, String> =
         args.names.iter().map(|name| stages::by_name(name)).collect();
     let stages = stages?;
-    let finding = first_finding(&stages, args.thorough)?;
+    let finding = first_finding(&stages, args)?;
+    let cause_of =
+        |finding| Cause::of(finding, &args.unswitched, args.thorough).map_err(|e| e.to_string());
 
-    if args.json {
-        let failure = finding
-            .as_ref()
-            .map(|it| json!({ "check": it.failed.check, "text": it.text(), "run": it.run() }));
-        println!("{}", json!(failure));
-    } else if let Some(finding) = &finding {
-        println!("{}", finding.text());
-        let look =
-            finding.function().map(|it| format!("Look at {}. ", it.name)).unwrap_or_default();
-        println!("        {look}Read {}. {}", finding.requirement.read, write_page(finding)?);
-    } else {
-        for stage in stages.iter().rev() {
-            // It would show a failure that no longer exists.
-            let _ = fs::remove_file(page_of(stage));
-            println!("PASSED  {}: {} checks", stage.name, stage.checks.len());
+    match &finding {
+        None if args.json => println!("null"),
+        Some(finding) if args.json => {
+            let cause = cause_of(finding)?;
+            let guilty = if let Cause::Found(guilty) = &cause { &guilty[..] } else { &[] };
+            let failure = json!({
+                "check": finding.failed.check,
+                "text": finding.text(),
+                "guilty": guilty.iter().map(Function::to_string).collect::<Vec<_>>(),
+                "run": finding.run(&cause),
+            });
+            println!("{failure}");
+        }
+        None => match &args.check {
+            Some(check) => println!("passed  {check}"),
+            None => stages.iter().rev().for_each(pass),
+        },
+        Some(finding @ Finding { stage, requirement: Requirement { check, read, .. }, .. }) => {
+            if args.check.is_none() {
+                stages.iter().take_while(|it| it.name != stage.name).for_each(pass);
+                list("passed", stage.checks.iter().take_while(|row| row.check != *check));
+            }
+            println!("{}", finding.text());
+
+            let cause = cause_of(finding)?;
+            println!("        {}", finding.advice(&cause));
+            println!("        Read {read}. {}", write_page(finding, &cause)?);
+            let thorough = if args.thorough { " --thorough" } else { "" };
+            println!("        Run it alone: cargo course check {} {check}{thorough}", stage.name);
         }
     }
     Ok(finding.is_none())
 }
 
-fn first_finding(stages: &[Stage], is_thorough: bool) -> Result<Option<Finding<'_>>, String> {
-    let rows = || stages.iter().flat_map(|stage| stage.checks.iter().map(move |row| (stage, *row)));
+/// Says that a stage has passed, and removes the page of its last failure.
+fn pass(stage: &Stage) {
+    let _ = fs::remove_file(page_of(stage));
+    println!("PASSED  {}: {} checks", stage.name, stage.checks.len());
+    list("", stage.checks.iter());
+}
+
+/// Prints the names of checks, a few to a line.
+fn list<'a>(label: &str, checks: impl Iterator<Item = &'a Requirement>) {
+    for line in checks.map(|row| row.check).collect::<Vec<_>>().chunks(5) {
+        println!("{label:<8}{}", line.join(", "));
+    }
+}
+
+fn first_finding<'a>(
+    stages: &'a [Stage],
+    args: &GraderArgs,
+) -> Result<Option<Finding<'a>>, String> {
+    let mut rows = Vec::new();
+    for stage in stages {
+        match &args.check {
+            Some(check) => rows.push((stage, stage.check(check)?)),
+            None => rows.extend(stage.checks.iter().map(|row| (stage, *row))),
+        }
+    }
     let mut checks = Vec::new();
-    for (_, row) in rows() {
+    for (_, row) in &rows {
         if !checks.contains(&row.check) {
             checks.push(row.check);
         }
     }
 
-    let failed = supervisor::first_failure(&checks, is_thorough).map_err(|e| e.to_string())?;
+    let failed = supervisor::first_failure(&checks, args.thorough).map_err(|e| e.to_string())?;
     let Some(failed) = failed else { return Ok(None) };
-    let row = rows().find(|(_, row)| row.check == failed.check);
+    let row = rows.into_iter().find(|(_, row)| row.check == failed.check);
     let (stage, requirement) = row.ok_or_else(|| format!("no stage has {}", failed.check))?;
     Ok(Some(Finding { stage, requirement, failed }))
 }
@@ -129,8 +176,8 @@ fn page_of(stage: &Stage) -> String {
 }
 
 /// Writes the page of a failure, and returns a sentence about it.
-fn write_page(finding: &Finding<'_>) -> Result<String, String> {
-    let Some(run) = finding.run() else {
+fn write_page(finding: &Finding<'_>, cause: &Cause) -> Result<String, String> {
+    let Some(run) = finding.run(cause) else {
         return Ok("There is no page, since a second run was different. The order of a HashMap, \
                    a clock or a global variable can cause this."
             .to_owned());

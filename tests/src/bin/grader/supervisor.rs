@@ -6,6 +6,9 @@ use std::process::{Command, Stdio};
 use std::sync::mpsc::{self, RecvTimeoutError, SyncSender};
 use std::time::Duration;
 
+use course::blame::Outcome;
+use course::stages::Function;
+use course::switch::{CALLED, KEPT};
 use serde_json::Value;
 
 use crate::worker::{Fault, Place, Report};
@@ -32,16 +35,28 @@ pub(crate) struct Failed {
     pub(crate) recording: Option<Value>,
     /// The end of what the student's code has printed in that scene.
     pub(crate) printed: Vec<String>,
+    /// The functions with a switch that have run.
+    pub(crate) called: Vec<String>,
     /// The scene, and the first step after which the worker may not have reported its failure.
     place: Place,
     is_stuck: bool,
 }
 
+/// What a worker is started for.
+#[derive(Clone, Copy)]
+enum Job<'a> {
+    Grade,
+    /// Records the scene that has failed before.
+    Record(&'a Failed),
+    /// Runs the shipped version of all functions but these.
+    Keep(&'a [Function]),
+}
+
 /// Runs checks up to the first failure, and returns it with its recording.
 pub(crate) fn first_failure(checks: &[&str], is_thorough: bool) -> io::Result<Option<Failed>> {
     let mut left = checks;
-    while let Some(first) = work(left, None, is_thorough)? {
-        match work(&[&first.check], Some(&first), is_thorough)? {
+    while let Some(first) = work(left, Job::Grade, is_thorough)? {
+        match work(&[&first.check], Job::Record(&first), is_thorough)? {
             Some(again) => return Ok(Some(again)),
             // The machine was busy. The check has passed now, so we continue after it.
             None if first.is_stuck => {
@@ -54,22 +69,45 @@ pub(crate) fn first_failure(checks: &[&str], is_thorough: bool) -> io::Result<Op
     Ok(None)
 }
 
-/// Runs checks in a new process, which records the scene that has `failed` before.
-fn work(checks: &[&str], failed: Option<&Failed>, is_thorough: bool) -> io::Result<Option<Failed>> {
+/// Runs checks with only these of the student's functions, and compares the result with a failure.
+pub(crate) fn trial(
+    checks: &[&str],
+    kept: &[Function],
+    failed: &Failed,
+    is_thorough: bool,
+) -> io::Result<Outcome> {
+    let mut result = work(checks, Job::Keep(kept), is_thorough)?;
+    if result.as_ref().is_some_and(|it| it.is_stuck) {
+        result = work(checks, Job::Keep(kept), is_thorough)?;
+    }
+
+    let symptom = |it: &Failed| (it.check.clone(), it.place.scene, it.fault.clone());
+    Ok(match result {
+        None => Outcome::Passes,
+        Some(again) if symptom(&again) == symptom(failed) => Outcome::FailsAlike,
+        Some(_) => Outcome::FailsOtherwise,
+    })
+}
+
+/// Runs checks in a new process.
+fn work(checks: &[&str], job: Job<'_>, is_thorough: bool) -> io::Result<Option<Failed>> {
     let (output, input) = io::pipe()?;
     let mut command = Command::new(std::env::current_exe()?);
     command.arg("--worker").args(checks).args(is_thorough.then_some("--thorough"));
-    command.args(
-        failed
-            .map(|failed| failed.place)
-            .iter()
-            .flat_map(|at| ["--record".to_owned(), at.scene.to_string(), at.step.to_string()]),
-    );
+    match job {
+        Job::Grade => {}
+        Job::Record(Failed { place, .. }) => {
+            command.arg("--record").args([place.scene, place.step].map(|n| n.to_string()));
+        }
+        Job::Keep(kept) => {
+            command.env(KEPT, kept.iter().map(Function::to_string).collect::<Vec<_>>().join(","));
+        }
+    }
     let mut child =
         command.stdin(Stdio::null()).stdout(input.try_clone()?).stderr(input).spawn()?;
     drop(command);
 
-    let may_hang = failed.is_none_or(|failed| failed.is_stuck);
+    let may_hang = !matches!(job, Job::Record(Failed { is_stuck: false, .. }));
     let patience = if may_hang { PATIENCE } else { RECORDING_PATIENCE };
     let (sender, reports) = mpsc::sync_channel(16);
     let reader = std::thread::spawn(move || read(output, &sender));
@@ -90,7 +128,7 @@ fn work(checks: &[&str], failed: Option<&Failed>, is_thorough: bool) -> io::Resu
     drop(reports);
     child.kill()?;
     child.wait()?;
-    let mut printed = reader.join().unwrap_or_default();
+    let (mut printed, called) = reader.join().unwrap_or_default();
 
     let is_stuck = matches!(end, Err(RecvTimeoutError::Timeout));
     let fault = match end {
@@ -102,17 +140,23 @@ fn work(checks: &[&str], failed: Option<&Failed>, is_thorough: bool) -> io::Resu
         Err(_) => Fault { what: cause_of_death(is_stuck, &mut printed).to_owned(), panic: None },
     };
     let check = check.ok_or_else(|| io::Error::other(printed.join("\n")))?;
-    Ok(Some(Failed { check, fault, recording, printed, place, is_stuck }))
+    Ok(Some(Failed { check, fault, recording, printed, called, place, is_stuck }))
 }
 
-/// Passes on the reports of a worker, and returns the other lines of its last scene.
-fn read(output: PipeReader, reports: &SyncSender<Report>) -> Vec<String> {
+/// Passes on the reports of a worker. Returns the other lines of its last scene, and the functions
+/// that have run.
+fn read(output: PipeReader, reports: &SyncSender<Report>) -> (Vec<String>, Vec<String>) {
     let mut output = BufReader::new(output);
     let mut printed = VecDeque::new();
+    let mut called = Vec::new();
     let mut line = Vec::new();
     while output.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line).is_ok_and(|n| n > 0) {
         let text = String::from_utf8_lossy(&line);
-        let (own, report) = Report::parse(&text);
+        let (mut own, report) = Report::parse(&text);
+        if let Some((before, function)) = own.split_once(CALLED) {
+            called.push(function.trim_end().to_owned());
+            own = before;
+        }
         if !own.trim().is_empty() {
             printed.push_back(own.trim_end().chars().take(PRINTED_CHARS_MAX).collect());
         }
@@ -128,7 +172,7 @@ fn read(output: PipeReader, reports: &SyncSender<Report>) -> Vec<String> {
         }
         line.clear();
     }
-    printed.into()
+    (printed.into(), called)
 }
 
 /// Says why a worker has ended without a result, and removes the runtime's own words for it.

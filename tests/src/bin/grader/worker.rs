@@ -31,7 +31,7 @@ pub(crate) struct Place {
 }
 
 /// Why a check has failed.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Fault {
     pub(crate) what: String,
     /// The file and line of a panic.

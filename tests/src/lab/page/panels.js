@@ -111,11 +111,13 @@ function reason(why, isViolation) {
   // A line that wraps continues below its own indentation.
   const hang = text => Math.min(14, Math.max(0, text.search(/\S/)) + 2);
   const breakable = text => escape(text).replace(/\S{32,}/g, long => long.replace(/(?<=\w)(?=\.\w|::)|(?<=\()(?!\))/g, '<wbr>'));
-  const code = rule?.code?.map(([n, text, hit]) => `<span data-n="${n}" style="--hang: ${hang(text)}ch"${hit ? ' class="hit"' : ''}>${breakable(text)}</span>`).join('');
+  const numbered = lines => lines?.map(([n, text, hit]) => `<span data-n="${n}" style="--hang: ${hang(text)}ch"${hit ? ' class="hit"' : ''}>${breakable(text)}</span>`).join('');
+  const code = numbered(rule?.code);
+  const others = rule?.others?.map(other => `<p class="at">${escape(other.place)}</p><pre tabindex="0">${numbered(other.code)}</pre>`).join('') ?? '';
   const broken = isViolation ? '' : `<p class="broken">What if this rule were broken?<code>cargo lab --broken ${escape(why.rule)}</code></p>`;
 
   return section(isViolation ? 'Where to look' : 'Why', says + (conditions ? `<ul class="conditions">${conditions}</ul>` : ''), 'reason')
-    + (code ? `<div class="code"><h2>The code</h2>${folded(`<pre tabindex="0">${code}</pre>`, why)}${broken}</div>` : '');
+    + (code ? `<div class="code"><h2>The code</h2>${folded(`<pre tabindex="0">${code}</pre>${others}`, why)}${broken}</div>` : '');
 }
 
 // Whether the reader has unfolded a solution. The runs of the course are separate pages, so the browser's tab keeps this too.

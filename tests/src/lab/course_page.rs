@@ -62,10 +62,16 @@ fn text(stage: &Stage, stories: &str) -> Result<String, String> {
     let (idea, rest) = rest.split_once("\n## Your task\n").ok_or_else(|| lacks("Your task"))?;
     let (task, checks) = rest.split_once("\n## Checks\n").ok_or_else(|| lacks("Checks"))?;
 
+    let mut commands = format!("cargo course start {name} ../mine");
+    if stages::all()[0].name != name {
+        commands =
+            format!("cargo course next {name}<i># Or, if you have no copy yet:</i>{commands}");
+    }
+
     let [list, idea, task, checks] = [list, idea, task, checks].map(render);
     Ok(format!(
         "<h3>The idea</h3>\n{idea}{stories}\
-         <h3>Your task</h3>\n<pre>cargo course start {name} ../mine</pre>\n{list}{task}\
+         <h3>Your task</h3>\n<pre>{commands}</pre>\n{list}{task}\
          <details class=\"checks\"><summary>The {} checks of the grader</summary>\n{checks}</details>\n",
         stage.checks.len(),
     ))

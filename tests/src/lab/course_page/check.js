@@ -18,7 +18,7 @@ async function checkOpens(button) {
   expect(page().documentElement.scrollWidth <= innerWidth, `${title} is wider than the window`);
   expect(!first.violation || page().getElementById('event').textContent.includes('fn '), `${title} shows no function`);
   expect(!showsCode(), `${title} opens with a solution`);
-  page().defaultView.show(Math.max(0, events.findIndex(event => event.why)));
+  page().defaultView.show(Math.max(0, events.findIndex(event => event.why?.rule)));
   expect(!showsCode(), `${title} shows a solution beside a rule`);
 
   await closeRun();
@@ -71,7 +71,7 @@ async function checkOtherPages(section) {
     await openRun(button);
     expect(!isGraded || showsCode(), "the grader's page folds the student's own code");
 
-    page().defaultView.show(run.events.findIndex(event => event.why));
+    page().defaultView.show(run.events.findIndex(event => event.why?.rule));
     expect(showsCode() !== isGraded, isGraded ? "the grader's page shows a solution" : 'the lab folds its code');
     await closeRun();
   }

@@ -20,6 +20,7 @@ const TEXTS: &[&str] = &[
 
 const STORIES: &str = "- Stories: ";
 const BROKEN_RULE: &str = "- Broken rule: ";
+const ONCE_IT_PASSES: &str = "- Once it passes: ";
 const CHECKS: &str = "| check |";
 
 /// A part of the code for the student to write.
@@ -84,6 +85,12 @@ impl Stage {
             prose = format!("{}\n\n{}", before.trim_end(), after.trim_start());
         }
         (prose, hints.trim().to_owned())
+    }
+
+    /// Returns what the student can try with code that passes.
+    #[must_use]
+    pub fn once_it_passes(&self) -> Option<&'static str> {
+        self.text.lines().find_map(|line| line.strip_prefix(ONCE_IT_PASSES))
     }
 
     /// Returns whether the checks run whole stores, for which the grader needs the feature `sim`.

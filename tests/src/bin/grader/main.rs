@@ -113,7 +113,10 @@ fn grade(args: &GraderArgs) -> Result<bool, String> {
         }
         None => match &args.check {
             Some(check) => println!("passed  {check}"),
-            None => stages.iter().rev().for_each(pass),
+            None => {
+                stages.iter().rev().for_each(pass);
+                stages.first().and_then(Stage::once_it_passes).inspect(|next| println!("{next}"));
+            }
         },
         Some(finding @ Finding { stage, requirement: Requirement { check, read, .. }, .. }) => {
             if args.check.is_none() {

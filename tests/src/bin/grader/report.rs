@@ -124,6 +124,8 @@ impl Finding<'_> {
             Some(function) => {
                 format!("{} is not written yet ({file}:{line})", function.name)
             }
+            // A test of the harness fails by panicking.
+            _ if file.starts_with("tests/src/") => what.clone(),
             _ if file.ends_with("invariants.rs") => {
                 format!("a server breaks an invariant of the core: {what} ({file}:{line})")
             }

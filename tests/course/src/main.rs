@@ -97,7 +97,7 @@ fn run(args: CourseArgs) -> Result<bool, String> {
             return Ok(has_passed);
         }
         (Some(Action::Show { stage: Some(stage), hints }), _) => {
-            show(&stages::by_name(&stage)?, hints)
+            show(&stages::by_name(&stage)?, hints);
         }
         (Some(Action::Show { stage: None, hints }), Some(copy)) => {
             copy.started().last().into_iter().for_each(|stage| show(stage, hints));

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use course::stages::{self, Stage};
 use harness::lab::live;
-use harness::mutants::grader::{PlantedGrader, changes, stage_of};
+use harness::mutants::grader::{PlantedGrader, stage_of};
 use harness::mutants::{Caught, List, Mutant, PlantedCopy, lists};
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -259,9 +259,8 @@ impl Suites {
         let stage = stage.ok_or_else(|| format!("{} is in no stage of the course", mutant.name))?;
         let Some(rejection) = self.grader()?.grade(&[stage], mutant)? else { return Ok(None) };
 
-        let guilty = rejection.guilty;
-        if guilty.is_empty() || !guilty.iter().all(|it| changes(&self.root, mutant, *it)) {
-            let names: Vec<&str> = guilty.iter().map(|it| it.name).collect();
+        if !rejection.locates(&self.root, mutant) {
+            let names: Vec<&str> = rejection.guilty.iter().map(|it| it.name).collect();
             self.misplaced.push(format!("{} (it names {names:?})", mutant.name));
         }
         Ok(Some(Caught { suite: "course".to_owned(), count: 1, what: rejection.check }))

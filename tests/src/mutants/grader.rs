@@ -8,7 +8,7 @@ use course::source;
 use course::stages::{self, Function, Stage};
 use serde_json::Value;
 
-use super::{Mutant, PlantedCopy};
+use super::{Mutant, PlantedCopy, TextChange};
 
 /// The grader of a [`PlantedCopy`].
 #[derive(Debug)]
@@ -28,6 +28,19 @@ pub struct Rejection {
     pub guilty: Vec<Function>,
     /// The recording for the page.
     pub run: Value,
+}
+
+impl Rejection {
+    /// Returns whether the grader names only functions that the bug changes. It may name none if a
+    /// part of the bug is outside of all stages.
+    #[must_use]
+    pub fn locates(&self, root: &Path, bug: &Mutant) -> bool {
+        let is_outside = |change| !stages::functions().any(|it| contains(root, it, change));
+        if self.guilty.is_empty() {
+            return bug.changes.iter().any(is_outside);
+        }
+        self.guilty.iter().all(|function| changes(root, bug, *function))
+    }
 }
 
 impl PlantedGrader {
@@ -82,13 +95,13 @@ pub fn stage_of(root: &Path, mutant: &Mutant) -> Option<Stage> {
         .find(|stage| stage.functions.iter().any(|it| changes(root, mutant, *it)))
 }
 
-/// Returns whether a bug or variant changes this function.
-#[must_use]
-pub fn changes(root: &Path, mutant: &Mutant, function: Function) -> bool {
+fn changes(root: &Path, mutant: &Mutant, function: Function) -> bool {
+    mutant.changes.iter().any(|change| contains(root, function, change))
+}
+
+fn contains(root: &Path, function: Function, change: &TextChange) -> bool {
     let text = || fs::read_to_string(root.join(function.file)).unwrap_or_default();
-    mutant.changes.iter().any(|change| {
-        function.file == change.file
-            && ["", function.name].contains(&change.function.as_str())
-            && source::body(&text(), function.name).is_some_and(|body| body.contains(&change.find))
-    })
+    function.file == change.file
+        && ["", function.name].contains(&change.function.as_str())
+        && source::body(&text(), function.name).is_some_and(|body| body.contains(&change.find))
 }

@@ -50,6 +50,10 @@ impl Cause {
         match trial(&checks, &[])? {
             Outcome::Passes if !called.is_empty() => {}
             _ if unswitched.is_empty() => return Ok(Cause::Elsewhere),
+            Outcome::FailsOtherwise => {
+                let guilty = blame::search(&called, |kept| trial(&checks, kept))?;
+                return Ok(Cause::Guessed([guilty, among(unswitched)].concat()));
+            }
             _ => return Ok(Cause::Guessed(among(unswitched))),
         }
         let guilty = blame::search(&called, |kept| trial(&checks, kept))?;

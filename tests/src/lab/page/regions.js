@@ -106,7 +106,7 @@ function entryMeanings(now) {
 // The region that the actions of the live lab are for. By default, that is the region of x.
 let chosenRegion;
 
-const liveRegions = () => regionsAt(position).filter(region => rangeAt(region, position)?.version);
+const liveRegions = () => hasRegions() ? regionsAt(position).filter(region => rangeAt(region, position).version) : [];
 const targetRegion = () => liveRegions().find(region => region === chosenRegion) ?? liveRegions().find(region => keyIn(region) === 'x') ?? 1;
 
 // Returns a key of a region that a script can name, if there is one.

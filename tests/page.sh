@@ -30,7 +30,8 @@ for page in core=scripts/commit/figure_8_overwritten.txt stores=stories/stale_re
     "$lab" "${page#*=}" --check "$check" --page "$dir/${page%%=*}.html" >/dev/null 2>&1 &
 done
 "$sim" --seed 9 --page "$dir/sim.html" >/dev/null
-{ echo '<script>'; cat "$check"; echo '</script>'; } >>"$dir/sim.html"
+"$sim" --seed $((1 << 32 | 1)) --chaos-ms 800 --tail 0 --page "$dir/sim_regions.html" >/dev/null
+{ echo '<script>'; cat "$check"; echo '</script>'; } | tee -a "$dir/sim.html" >>"$dir/sim_regions.html"
 wait
 # The stories are checked with the controls of the live lab, which take the most room.
 sed -i 's/"live":false/"live":true/' "$dir/stories.html"
@@ -78,6 +79,7 @@ frames() { # SCHEME: a page with the other pages in all widths
 }
 {
     frames light
+    frame sim_regions 1440x900 light views,regions
     for size in 390x844 1440x900; do frame regions $size light run,done,regions; done
     for size in 320x568 1280x720; do frame stories $size light stories; done
 } >"$dir/light.html"
@@ -87,7 +89,7 @@ frames() { # SCHEME: a page with the other pages in all widths
     for size in 390x844 1440x900; do inline markup $size dark views,done,proposal,stopped; done
 } >"$dir/dark.html"
 
-open_page "file://$dir/light.html" 22 &
+open_page "file://$dir/light.html" 23 &
 light=$!
 failed=0
 open_page "file://$dir/dark.html" 21 || failed=1

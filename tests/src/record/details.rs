@@ -22,6 +22,9 @@ pub(super) struct Details {
     pub(super) handed: Option<HardState>,
     /// Only on stores.
     pub(super) range: Option<RangeView>,
+    /// The source of `range`, which rarely changes.
+    #[cfg(feature = "sim")]
+    pub(super) region: Option<std::sync::Arc<raftstore::Region>>,
 }
 
 /// A region, as one of its replicas knows it.
@@ -39,6 +42,10 @@ pub(super) struct RangeView {
 }
 
 impl Details {
+    pub(super) fn is_quiet(&self) -> bool {
+        self.range.as_ref().is_some_and(|range| range.is_quiet)
+    }
+
     /// Forgets what a stopped server no longer has.
     pub(super) fn stop(&mut self) {
         let range = self.range.take().map(|range| RangeView { is_quiet: false, ..range });
@@ -64,12 +71,12 @@ impl Details {
         let mut json = view.json();
         json["next"] = next.collect();
         json["proposals"] = proposals.collect();
-        if let Some(RangeView { bounds, keys, version, members, is_quiet }) = &self.range {
+        if let Some(RangeView { bounds, keys, version, members, .. }) = &self.range {
             json["range"] =
                 json!({ "bounds": bounds, "keys": keys, "version": version, "members": members });
             if *version == 0 {
                 json["waits"] = "its data".into();
-            } else if *is_quiet {
+            } else if self.is_quiet() {
                 json["waits"] = "nothing: it is quiet".into();
             }
         }

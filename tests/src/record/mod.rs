@@ -327,9 +327,6 @@ impl Recorder {
     pub fn step(&self, id: NodeId, input: Trigger, view: ServerView) {
         let mut recording = self.recording.lock();
         let replica = self.replica(id);
-        let known = recording.servers.insert(replica, view.clone());
-        let is_new = known.is_none();
-        let before = known.unwrap_or_default();
         let sent = recording.take_sent(self.region);
         let details = recording.details.entry(replica).or_default();
         details.handed = details.handed.filter(|_| input != Trigger::Restart);
@@ -337,11 +334,16 @@ impl Recorder {
         let ready = std::mem::take(&mut details.ready);
         let changes = std::mem::take(&mut details.changes);
         let is_empty = details.range.as_ref().is_some_and(|range| range.version == 0);
+        let has_news = !(sent.is_empty() && ready.is_empty() && changes.is_empty());
         let is_unchanged =
-            view == before && sent.is_empty() && ready.is_empty() && changes.is_empty();
+            !has_news && *recording.servers.get(&replica).unwrap_or(&ServerView::default()) == view;
         if is_unchanged && matches!(input, Trigger::Command | Trigger::Ready) {
             return;
         }
+
+        let known = recording.servers.insert(replica, view.clone());
+        let is_new = known.is_none();
+        let before = known.unwrap_or_default();
         // A new replica has done nothing to get its state.
         let is_opened = is_new && input != Trigger::Restart && self.region != 1;
         let opened = || ServerView { role: Some(RoleKind::Follower), ..view.clone() };

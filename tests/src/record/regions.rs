@@ -3,6 +3,8 @@
 //! A replica that a region gets in a move has an id of its own in Raft. The page calls each one by
 //! the name of its store instead, so that `n4` is the same lane in all regions.
 
+use std::sync::Arc;
+
 use raft::{ConfChange, ConfChangeKind, ConfState, Entry, EntryKind, Index, LogId, NodeId};
 use raftstore::{Region, RegionId};
 use serde_json::json;
@@ -29,8 +31,10 @@ impl Recorder {
         RegionId(self.recording.lock().region_of(message))
     }
 
-    pub(crate) fn set_store(&self, peer: NodeId, store: NodeId) {
-        self.recording.lock().stores.insert((self.region, peer), store);
+    /// Returns whether a replica was quiet at its last step, and has handed out nothing since.
+    pub(crate) fn is_at_rest(&self, store: NodeId) -> bool {
+        let details = &self.recording.lock().details;
+        details.get(&self.replica(store)).is_some_and(|it| it.is_quiet() && it.ready.is_empty())
     }
 
     /// Notes that an entry commits the transaction with these locks.
@@ -42,8 +46,24 @@ impl Recorder {
     }
 
     /// Notes the region as a store knows it, to be shown from its next [`Recorder::step`] on.
-    pub(crate) fn set_range(&self, store: NodeId, region: &Region, is_quiet: bool) {
+    pub(crate) fn set_range(
+        &self,
+        store: NodeId,
+        peer: NodeId,
+        region: &Arc<Region>,
+        is_quiet: bool,
+    ) {
         let mut recording = self.recording.lock();
+        let details = recording.details.entry(self.replica(store)).or_default();
+        let known = details.region.replace(Arc::clone(region));
+        if known.as_ref() == Some(region) && details.is_quiet() == is_quiet {
+            return;
+        }
+
+        let peers = region.peers.iter().filter_map(|it| Some((it.id, NodeId::new(it.store.0)?)));
+        for (peer, store) in peers.chain([(peer, store)]) {
+            recording.stores.insert((self.region, peer), store);
+        }
         let is_first = region.id == RegionId::FIRST;
         recording.regions.extend((!is_first).then_some(self.region));
 
@@ -60,8 +80,12 @@ impl Recorder {
         details.range = Some(now);
     }
 
-    /// Replaces the peers in a view by their stores.
+    /// Replaces the peers in a view by their stores. In the first region, both have the same ids.
     pub(crate) fn name_stores(&self, view: &mut ServerView) {
+        if self.region == 1 {
+            return;
+        }
+
         let recording = self.recording.lock();
         let single = [&mut view.vote, &mut view.leader, &mut view.promised.vote];
         let matched = view.matched.iter_mut().map(|(peer, _)| peer);
@@ -70,11 +94,8 @@ impl Recorder {
             *peer = recording.store_of(self.region, *peer);
         }
         view.matched.sort_unstable();
-
-        if self.region != 1 {
-            // The range has them by their stores.
-            view.members.clear();
-        }
+        // The range has them by their stores.
+        view.members.clear();
     }
 
     /// Describes an entry if it changes the members.

@@ -30,7 +30,6 @@ use crate::sim::oracle::Oracles;
 use crate::sim::trace::Digest;
 use crate::sim::trace::{Happening, Trace};
 use crate::sim::world::identity::Sender;
-use crate::sim::world::recording::input_of;
 use crate::sim::world::services::{ServiceEvent, Services};
 use crate::sim::world::snapshots::StreamEvent;
 use crate::sim::{SimFailure, SimOptions, StartFailure, Subject, Time};
@@ -492,10 +491,8 @@ impl<S: Subject> SimWorld<S> {
         }
         self.show_time(next.store);
         self.catch_up(next.store);
-        let input = input_of(&next.due);
         let done = self.carry_out(next.store, next.due);
-        self.record(next.store, input);
-        done?;
+        done.inspect_err(|_| self.record(next.store, Trigger::Command))?;
         self.after(next.store)?;
         self.serve(next.store)
     }

@@ -26,13 +26,13 @@ function listedRegions(now) {
 function drawRegions(now) {
   const width = $('canvas').offsetWidth;
   const isWide = width >= 760;
-  const count = Math.max(1, Math.floor((width - (isWide ? 350 : 92)) / (width < 500 ? 120 : 146)));
+  const count = Math.max(2, Math.floor((width - (isWide ? 350 : 92)) / (width < 500 ? 120 : 146)));
   const listed = listedRegions(now);
   const omitted = regionsAt(now).length - listed.length;
 
   $('logs').innerHTML = `<colgroup><col width="${isWide ? 150 : 42}"><col span="${count}"><col width="50">${isWide ? '<col width="150">' : ''}</colgroup>`
     + listed.map(region => regionLog(region, now, count, isWide)).join('')
-    + (omitted ? `<tfoot><tr><th colspan="${count + 2}" class="title">and ${omitted} more</th></tr></tfoot>` : '');
+    + (omitted ? `<tfoot><tr><th colspan="${count + 2 + isWide}" class="title">and ${omitted} more</th></tr></tfoot>` : '');
 
   // Without room for all logs, the other regions only keep their titles, beginning with the directory.
   reserveLanes();

@@ -17,13 +17,6 @@ use crate::sim::Subject;
 use crate::sim::host::Process;
 use crate::sim::shadow::ShadowGroup;
 
-pub(super) fn input_of(due: &DueEvent) -> Trigger {
-    match due {
-        DueEvent::Round | DueEvent::Written => Trigger::Ready,
-        _ => Trigger::Command,
-    }
-}
-
 /// Records the contents of all entries that a store is about to write.
 pub(super) fn record_entries(recorder: Option<&Recorder>, subject: &impl Subject, batch: &Batch) {
     let Some(recorder) = recorder else { return };
@@ -132,15 +125,17 @@ impl<S: Subject> SimWorld<S> {
     ) {
         let recorder = recorder.of_region(region.0);
         let id = process.store.config().store;
+        let is_quiet = process.store.is_quiet(region);
+        if is_quiet && !matches!(input, Trigger::Message(_)) && recorder.is_at_rest(name(id)) {
+            return;
+        }
+
         let Some((raw, status)) = process.store.raw(region).zip(process.store.status(region))
         else {
             return recorder.step_closed(name(id), input);
         };
 
-        let is_quiet = process.store.is_quiet(region);
-        recorder.set_store(raw.id(), name(id));
-        status.region.peers.iter().for_each(|peer| recorder.set_store(peer.id, name(peer.store)));
-        recorder.set_range(name(id), &status.region, is_quiet);
+        recorder.set_range(name(id), raw.id(), &status.region, is_quiet);
 
         let host = &self.hosts[at(id)];
         let (promised, log) = host.shadow.synced(region).map(ShadowGroup::view).unwrap_or_default();

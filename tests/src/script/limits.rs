@@ -184,6 +184,7 @@ mod tests {
             TICKS,
             MESSAGES,
             HOLDS,
+            SPLITS,
             SECONDS,
             EVENTS,
             WORK,

@@ -62,7 +62,7 @@ pub(super) fn record_ready<M: Machine>(
         for task in &ready.tasks {
             match task {
                 Task::Apply { region, apply } if *region == id => {
-                    parts.apply = Some(apply.entries())
+                    parts.apply = Some(apply.entries());
                 }
                 Task::Read { region, index, queries } if *region == id => {
                     parts.reads.extend(queries.iter().map(|_| *index));

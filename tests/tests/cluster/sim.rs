@@ -48,6 +48,13 @@ fn ordinary_trouble_has_cases_for_every_oracle() {
     panic!("these oracles and episodes had no case: {missing:?}");
 }
 
+/// In this run, the store that would have served the requests is cut off just then.
+#[test]
+fn a_store_that_lags_for_one_beat_serves_its_own_clients() {
+    let seed = chaos::REGION_SEEDS + 3621;
+    chaos::run(seed).unwrap_or_else(|found| fail(seed, &found));
+}
+
 fn fail(seed: u64, found: &chaos::FailedSeed) -> ! {
     let again = format!("cargo run --release -p tests --bin sim -- --seed {seed}");
     panic!("{}\n{found}\nagain: {again}", found.recent);

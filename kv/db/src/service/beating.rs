@@ -27,6 +27,8 @@ pub(super) struct BeatState {
     clock_steps: u64,
     /// Where the logs ended in which some member was behind.
     ends: BTreeMap<RegionId, Index>,
+    /// Since when this store has been unfit to serve its clients.
+    unfit_since: Option<Duration>,
     /// For the next beat.
     pub(super) resigned: Vec<(RegionId, Term)>,
     /// The reports that are in flight to the directory.
@@ -197,7 +199,15 @@ impl KvService {
         let has_regions = census.regions.len() > 1;
         let others = first.peers.iter().filter(|peer| !peer.is_leaving && is_fit(peer.store));
         let next = others.map(|peer| peer.store).min_by_key(|store| *store < context.store());
-        context.set_deputy(next.filter(|_| has_regions && !is_fit(context.store())));
+        let is_unfit = has_regions && !is_fit(context.store());
+        let only_lags = known(context.store()) == latest;
+        drop(census);
+
+        // A relayed request also fails with the deputy, so one report of lag isn't reason enough.
+        let patience = if only_lags { context.timeout / 4 } else { Duration::ZERO };
+        let since = &mut self.work.lock().beats.unfit_since;
+        *since = is_unfit.then(|| since.unwrap_or(now));
+        context.set_deputy(next.filter(|_| since.is_some_and(|since| since + patience <= now)));
     }
 
     /// Hands these regions to other voters while this store's disk is full or hangs.

@@ -21,6 +21,7 @@ pub(crate) mod disk {
         pub use crate::identity::{Claim, ClusterId, IDENTITY_FILE, Identity, IdentityError};
     }
 
+    #[cfg(unix)]
     pub use crate::disk::explain_bus_errors as tell_bus_errors;
     pub use crate::identity::{Claim, ClusterId, IDENTITY_FILE, Identity, IdentityError};
 

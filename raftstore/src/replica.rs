@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::cluster::{StoreChange, StoreChangeError};
-use crate::disk::{DirDisk, Disk, WriteRoute};
+use crate::disk::{Disk, WriteRoute, open_dir};
 use crate::identity::{Claim, ClusterId, IdentityError};
 use crate::machine::Unknown;
 use crate::node::{
@@ -281,7 +281,7 @@ impl<S: State> Drop for Replica<S> {
 }
 
 fn open(dir: &Path) -> io::Result<Arc<dyn Disk>> {
-    Ok(Arc::new(DirDisk::open_with(dir, WriteRoute::default())?))
+    open_dir(dir, WriteRoute::default())
 }
 
 #[cfg(test)]

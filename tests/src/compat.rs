@@ -40,6 +40,7 @@ pub(crate) mod cluster {
     }
 }
 
+#[cfg(unix)]
 pub(crate) mod crashes {
     pub use crate::crashes::AttackCounts as Counts;
 }

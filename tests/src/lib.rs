@@ -11,7 +11,7 @@ pub mod chaos;
 pub mod clients;
 #[cfg(feature = "sim")]
 pub mod cluster;
-#[cfg(feature = "sim")]
+#[cfg(all(feature = "sim", unix))]
 pub mod crashes;
 #[cfg(feature = "sim")]
 pub mod filter;

@@ -34,13 +34,21 @@
 //! | `holes` | files whose space was lost in a copy |
 //! | [`sim`] | a simulated disk |
 
+#[cfg(unix)]
 pub mod dir;
+#[cfg(unix)]
 mod direct;
+#[cfg(unix)]
 mod file_system;
+#[cfg(unix)]
 mod holes;
+#[cfg(unix)]
 mod lookahead;
+#[cfg(unix)]
 mod mapped;
+#[cfg(unix)]
 mod mapping;
+#[cfg(unix)]
 mod owner;
 mod route;
 pub mod sim;
@@ -50,15 +58,18 @@ mod tests;
 use std::fmt;
 use std::io;
 use std::ops::Range;
+use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use crate::ids::StoreId;
 
-pub use dir::{DirDisk, Route};
+#[cfg(unix)]
+pub use dir::DirDisk;
+#[cfg(unix)]
 pub use mapping::explain_bus_errors;
-pub use route::{UnknownRoute, WriteRoute};
+pub use route::{Route, UnknownRoute, WriteRoute};
 pub use sim::SimDisk;
 
 #[doc(hidden)]
@@ -137,9 +148,19 @@ pub trait Disk: Send + Sync + fmt::Debug {
     fn lock(&self, owner: &str) -> Result<Box<dyn Lock>, LockError>;
 }
 
+/// Opens a real directory, and creates it if necessary.
+#[doc(hidden)]
+pub fn open_dir(path: &Path, route: WriteRoute) -> io::Result<Arc<dyn Disk>> {
+    #[cfg(unix)]
+    return Ok(Arc::new(DirDisk::open_with(path, route)?));
+    #[cfg(not(unix))]
+    Err(io::ErrorKind::Unsupported.into())
+}
+
 /// Describes this process for [`Disk::lock`].
 pub(crate) fn owner(store: StoreId) -> String {
-    format!("process {} (store {store})", std::process::id())
+    let process = if cfg!(unix) { std::process::id() } else { 0 };
+    format!("process {process} (store {store})")
 }
 
 /// Unlocks the directory when dropped.

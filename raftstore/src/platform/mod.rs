@@ -11,9 +11,11 @@
 //!
 //! Always sync through the standard library: on macOS, `fsync` and `O_DSYNC` leave the data in the
 //! drive's cache. The public items only exist for `kv`.
+//!
+//! WebAssembly only runs simulated stores, for the lab's page. It has no real disks.
 #![cfg_attr(not(feature = "tcp"), allow(dead_code, reason = "some items are for sockets"))]
 
-#[cfg(not(any(target_os = "linux", target_os = "macos")))]
+#[cfg(not(any(target_os = "linux", target_os = "macos", target_os = "wasi")))]
 compile_error!(
     "raftkv needs Linux or macOS. On Windows, build it inside WSL 2 (`wsl --install`). \
      Only the crate `raft` builds everywhere: `cargo test -p raft`."
@@ -25,13 +27,18 @@ mod linux;
 mod macos;
 #[cfg(test)]
 mod tests;
+#[cfg(target_os = "wasi")]
+mod wasi;
 
 #[cfg(target_os = "linux")]
 pub use linux::*;
 #[cfg(target_os = "macos")]
 pub use macos::*;
+#[cfg(target_os = "wasi")]
+pub use wasi::*;
 
 /// Returns the CPU time that the calling thread has used.
+#[cfg(unix)]
 #[must_use]
 pub fn thread_time() -> std::time::Duration {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);

@@ -45,8 +45,13 @@ pub fn reply(path: &str, index: &str) -> Page {
 /// errors in `wrong`.
 #[must_use]
 pub fn run(title: &str, text: &str) -> Value {
+    record(title, text, &Recorder::default())
+}
+
+/// Like [`run`], with a new recorder that the caller provides.
+#[must_use]
+pub fn record(title: &str, text: &str, recorder: &Recorder) -> Value {
     let text = without_outputs(text);
-    let recorder = Recorder::default();
     let options = Options { rewrite: true, ..Options::default() };
     let outcome = run_recorded(&text, &options, Some(recorder.clone()));
     let mut data = recorder.data(title, &text);

@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use raftstore::disk::{DirDisk, Disk, WriteRoute};
+use raftstore::disk::{Disk, WriteRoute, open_dir};
 use raftstore::identity::StoreFile;
 use raftstore::snapshot::schedule::Pacer;
 use raftstore::start;
@@ -21,13 +21,10 @@ pub fn open_directory(path: &Path) -> io::Result<Arc<dyn Disk>> {
 /// [`NodeOptions::open_disk`](super::NodeOptions::open_disk).
 #[must_use]
 pub fn directory_opener(route: WriteRoute) -> fn(&Path) -> io::Result<Arc<dyn Disk>> {
-    fn open(path: &Path, route: WriteRoute) -> io::Result<Arc<dyn Disk>> {
-        Ok(Arc::new(DirDisk::open_with(path, route)?))
-    }
     match route {
-        WriteRoute::Direct => |path| open(path, WriteRoute::Direct),
-        WriteRoute::Written => |path| open(path, WriteRoute::Written),
-        _ => |path| open(path, WriteRoute::Mapped),
+        WriteRoute::Direct => |path| open_dir(path, WriteRoute::Direct),
+        WriteRoute::Written => |path| open_dir(path, WriteRoute::Written),
+        _ => |path| open_dir(path, WriteRoute::Mapped),
     }
 }
 

@@ -4,16 +4,16 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use raftstore::disk::{DirDisk, Disk, File, Lock, LockError, LogFile, LogView, Route, WriteRoute};
+use raftstore::disk::{Disk, File, Lock, LockError, LogFile, LogView, WriteRoute, open_dir};
 
 /// A directory where syncing does nothing.
 #[derive(Debug)]
-struct UnsyncedDisk(DirDisk);
+struct UnsyncedDisk(Arc<dyn Disk>);
 
 /// Opens a directory whose log is never synced. A power failure can lose acknowledged writes.
 pub fn open_unsynced(path: &Path) -> io::Result<Arc<dyn Disk>> {
     // With this route, data is written to the page cache, so we only need to skip the sync.
-    Ok(Arc::new(UnsyncedDisk(DirDisk::open(path, Route::Written)?)))
+    Ok(Arc::new(UnsyncedDisk(open_dir(path, WriteRoute::Written)?)))
 }
 
 impl Disk for UnsyncedDisk {

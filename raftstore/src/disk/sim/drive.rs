@@ -173,7 +173,7 @@ impl Drive {
         let fault = self.begin(epoch, Operation::Write, &name)?;
         let len = match fault {
             None => bytes.len(),
-            Some(Fault::Error) => self.rng.usize(..=bytes.len()),
+            Some(Fault::Error) => pick(&mut self.rng, 0..bytes.len() + 1),
             Some(fault) => return Err(error(fault)),
         };
         let grown = (offset + len as u64).saturating_sub(self.inodes[&inode].cache.len() as u64);
@@ -314,7 +314,7 @@ impl Inode {
             set_len(&mut self.disk, self.cache.len());
         }
         for (sector, versions) in self.take_dirty(sectors) {
-            if let Some(kept) = rng.usize(..=versions.len()).checked_sub(1) {
+            if let Some(kept) = pick(rng, 0..versions.len() + 1).checked_sub(1) {
                 put_sector(&mut self.disk, sector, &versions[kept]);
             }
         }
@@ -379,7 +379,7 @@ fn put_sector(content: &mut [u8], sector: usize, from: &Sector) {
 fn tear(old: &Sector, new: &Sector, rng: &mut fastrand::Rng) -> Sector {
     let mut out = *new;
     let changed = old.iter().zip(new).position(|(old, new)| old != new);
-    let at = rng.usize(changed.unwrap_or(SECTOR_BYTES - 1)..SECTOR_BYTES);
+    let at = pick(rng, changed.unwrap_or(SECTOR_BYTES - 1)..SECTOR_BYTES);
     if rng.bool() {
         out[at..].copy_from_slice(&old[at..]);
     } else {
@@ -393,4 +393,9 @@ pub(super) fn error(fault: Fault) -> io::Error {
         Fault::Full => io::ErrorKind::StorageFull.into(),
         Fault::Error | Fault::PowerCut => io::Error::other("simulated failure"),
     }
+}
+
+/// Unlike `Rng::usize`, this gives the same numbers on machines with 32 and 64 bits.
+pub(super) fn pick(rng: &mut fastrand::Rng, range: Range<usize>) -> usize {
+    rng.u64(range.start as u64..range.end as u64) as usize
 }

@@ -127,10 +127,12 @@ impl SimDisk {
                 let mut rng = self.state.lock().rng.fork();
                 self.lose_power(&mut |unsynced| match unsynced {
                     Unsynced::Sector { .. } if rng.u8(..8) == 0 => Fate::Torn,
-                    Unsynced::Sector { versions, .. } => match rng.usize(..=versions) {
-                        0 => Fate::Lost,
-                        n => Fate::Kept(n - 1),
-                    },
+                    Unsynced::Sector { versions, .. } => {
+                        match drive::pick(&mut rng, 0..versions + 1) {
+                            0 => Fate::Lost,
+                            n => Fate::Kept(n - 1),
+                        }
+                    }
                     _ if rng.bool() => Fate::Kept(0),
                     _ => Fate::Lost,
                 });

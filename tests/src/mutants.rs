@@ -282,7 +282,7 @@ fn replace_whole(source: &str, find: &str, replace: &str) -> String {
 /// A copy of the workspace with all bugs in it, each of which can be enabled.
 pub struct PlantedCopy {
     pub workspace: PathBuf,
-    target: PathBuf,
+    pub(crate) target: PathBuf,
     /// The workspace without the bugs.
     root: PathBuf,
 }
@@ -290,8 +290,13 @@ pub struct PlantedCopy {
 impl PlantedCopy {
     /// Copies the workspace at `root` to `target/mutants`, or updates the copy.
     pub fn new(root: &Path, lists: &[List]) -> Result<PlantedCopy, String> {
+        PlantedCopy::named("mutants", root, lists)
+    }
+
+    /// The same with another directory in `target`.
+    pub(crate) fn named(name: &str, root: &Path, lists: &[List]) -> Result<PlantedCopy, String> {
         let target = std::env::var_os("CARGO_TARGET_DIR").map_or(root.join("target"), Into::into);
-        let dir = target.join("mutants");
+        let dir = target.join(name);
         let workspace = dir.join("workspace");
         planted(root, lists)?.mirror(&workspace)?;
         Ok(PlantedCopy { workspace, target: dir.join("target"), root: root.to_owned() })

@@ -12,9 +12,15 @@ pub(crate) const PAGE_BYTES_MAX: usize = 4 << 20;
 /// Creates a web page from recordings, starting with the first one. A live page can ask its server
 /// for more runs.
 pub fn page(runs: &[Value], is_live: bool) -> String {
+    page_of(&json!({ "runs": runs, "live": is_live }), "")
+}
+
+/// A live page with a `module` runs scripts itself. See `lab::offline`.
+pub(crate) fn page_of(data: &Value, module: &str) -> String {
+    let has_server = data["live"] == true && module.is_empty();
     // A string could contain `</script>`, so we escape every `<` (in JSON, they only
     // occur in strings).
-    let data = json!({ "runs": runs, "live": is_live }).to_string().replace('<', "\\u003c");
+    let data = data.to_string().replace('<', "\\u003c");
     let script = [
         include_str!("lab/page/model.js"),
         include_str!("lab/page/script.js"),
@@ -25,7 +31,11 @@ pub fn page(runs: &[Value], is_live: bool) -> String {
         include_str!("lab/page/panels.js"),
         include_str!("lab/page/regions.js"),
         include_str!("lab/page/legend.js"),
+        include_str!("lab/page/engine.js"),
+        include_str!("lab/page/address.js"),
         include_str!("lab/page/live.js"),
+        include_str!("lab/page/pair.js"),
+        include_str!("lab/page/switches.js"),
         include_str!("lab/page/editor.js"),
         include_str!("lab/page/controls.js"),
     ];
@@ -34,11 +44,13 @@ pub fn page(runs: &[Value], is_live: bool) -> String {
         include_str!("lab/page/peer.css"),
         include_str!("lab/page/layout.css"),
         include_str!("lab/page/regions.css"),
+        include_str!("lab/page/switches.css"),
     ];
     include_str!("lab/page/index.html")
         .replace("/*style*/", &style.concat())
         .replace("/*script*/", &script.concat())
-        .replace("{{connect}}", if is_live { "'self'" } else { "'none'" })
+        .replace("{{connect}}", if has_server { "'self'" } else { "'none'" })
+        .replace("{{module}}", module)
         .replace("{{data}}", &data)
 }
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 use clap::Parser;
-use harness::lab::{self, live};
+use harness::lab::{self, live, offline};
 use harness::mutants::{self, PlantedCopy};
 use harness::script;
 use serde_json::Value;
@@ -33,6 +33,12 @@ struct LabArgs {
     /// Write the page of the course to this file. The first use builds a copy of the core
     #[arg(long, value_name = "FILE", exclusive = true)]
     course: Option<PathBuf>,
+    /// Write the live lab to this file, with the code as WebAssembly. This takes a few minutes
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["scripts", "page", "port", "broken"])]
+    offline: Option<PathBuf>,
+    /// Keep the WebAssembly that this file already contains
+    #[arg(long, requires = "offline")]
+    keep_module: bool,
     /// Print all runs as JSON
     #[arg(long, hide = true)]
     json: bool,
@@ -54,6 +60,13 @@ fn main() -> ExitCode {
 fn run(args: LabArgs) -> Result<(), String> {
     if let Some(path) = &args.course {
         return write(path, &lab::course_page::create(workspace()?)?);
+    }
+    if let Some(path) = &args.offline {
+        let module = match args.keep_module {
+            true => offline::module_of(path)?,
+            false => offline::build_module(workspace()?)?,
+        };
+        return write(path, &offline::create(workspace()?, &module)?);
     }
     if let Some(rule) = &args.broken {
         let page = broken(rule, args.scripts.first())?;
@@ -113,7 +126,11 @@ fn broken(name: &str, script: Option<&PathBuf>) -> Result<String, String> {
         command.args(args).env("RAFTKV_MUTANT", rule.number.to_string());
         command.output().map_err(|e| format!("{program}: {e}"))
     };
-    let script = match script.map(|name| script::by_name(name)).or_else(|| live::story_of(rule)) {
+    let shown = lab::rules::all(&lists)?.into_iter().find(|shown| shown.mutant == *rule);
+    let shown =
+        shown.and_then(|it| Some(root.join("tests").join(it.script?).with_extension("txt")));
+    let script = script.map(|name| script::by_name(name)).or(shown);
+    let script = match script.or_else(|| live::story_of(rule)) {
         Some(script) => script,
         None => {
             let checked = run("conformance", &[root.join("tests/scripts").as_os_str()])?;

@@ -61,7 +61,7 @@ pub fn record(title: &str, text: &str, recorder: &Recorder) -> Value {
 }
 
 /// The lab begins with these, in the order in which they fit the paper.
-const STORIES: [(&str, &str); 18] = [
+pub(super) const STORIES: [(&str, &str); 18] = [
     ("An election, and the first write", "stories/election"),
     ("One write: propose, Ready, apply, notify", "stories/write"),
     ("The deposed leader whose write succeeds", "stories/deposed_leader"),

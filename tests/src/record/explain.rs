@@ -294,6 +294,11 @@ fn rules() -> impl Iterator<Item = mutants::Mutant> {
 
 /// A rule with its description, source and code.
 pub(crate) fn rule(name: &str) -> Option<Value> {
+    // The module's code is full of switches, so its page brings the shipped code along.
+    if cfg!(target_os = "wasi") {
+        return None;
+    }
+
     let rule = rules().find(|rule| rule.name == name)?;
     let change = rule.changes.first()?;
     let (_, source) = SOURCES.iter().find(|(path, _)| *path == change.file)?;

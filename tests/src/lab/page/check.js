@@ -116,7 +116,7 @@ async function checkRun() {
   if (live) await checkActions();
   if (live) await checkRegionActions();
   if (live) await checkEditor();
-  const loaded = performance.getEntriesByType('resource').filter(({ name }) => !live || !name.includes('/run/'));
+  const loaded = performance.getEntriesByType('resource').filter(({ name }) => !live || !/^blob:|\/run\//.test(name));
   expect(!loaded.length, `it loads ${loaded[0]?.name}`);
 
   // Actions must take effect. Going back and doing something else must not change the first branch.
@@ -125,7 +125,7 @@ async function checkRun() {
     const lines = () => commands.map(command => command.text);
     const does = async (key, line, text) => {
       press(key);
-      await until(() => lines().at(-2)?.startsWith(line) && !isBusy, `${key} does not run ${line}: ${$('wrong').textContent}`);
+      await until(() => lines().at(-2)?.startsWith(line) && !running, `${key} does not run ${line}: ${$('wrong').textContent}`);
       expect(events[position].text.includes(text), `after ${line}: ${events[position].text}`);
     };
     await does('w', 'set ', 'A client asks');
@@ -141,7 +141,7 @@ async function checkRun() {
     show(last);
     press('ArrowRight');
     await until(() => position > before, 'time does not go on');
-    const again = await (await fetch(`/run/${encodeURIComponent(run.outputs)}`)).json();
+    const again = await execute(run.outputs);
     const course = run => run.events.map(({ time, text }) => `${time} ${text}`).join('\n');
     expect(course(again) === course(run), 'what is saved runs differently');
   }
@@ -151,7 +151,7 @@ async function checkRun() {
   await until(() => events, 'no run is shown');
   // The name of the page's frame says which checks to run, and what they must meet.
   const [kind, ...needed] = window.name.split(',');
-  await ({ stories: checkStories, views: checkViews }[kind] ?? checkRun)();
+  await ({ stories: checkStories, views: checkViews }[kind] ?? (MODULE ? checkOffline : checkRun))();
   expectMet(...needed);
   report(wrong.size ? `FAILED: ${[...wrong].slice(0, 8).join('; ')}` : `PASSED ${kind === 'stories' ? 'all stories' : run.title}, ${innerWidth}×${innerHeight}, ${matchMedia('(prefers-color-scheme: dark)').matches ? 'dark' : 'light'}`);
 })().catch(error => report(`FAILED: ${error.stack}`));

@@ -6,7 +6,7 @@ async function checkActions() {
     button.scrollIntoView({ block: 'center' });
     expect(!isNarrow() || scrollY > boxOf($('lanes')).height, 'the actions of a narrow page are on its first screen, so nothing has to scroll');
     button.click();
-    await until(() => run !== before && !isBusy, `${button.textContent} does not run: ${$('wrong').textContent}`);
+    await until(() => run !== before && !running, `${button.textContent} does not run: ${$('wrong').textContent}`);
 
     const { top, bottom } = boxOf($('event').querySelector('h3'));
     const end = isNarrow() ? boxOf(document.querySelector('.transport')).top : innerHeight;

@@ -1,7 +1,7 @@
 // Tests for the editor of the live lab, and for the captions of a story that the user leaves.
 async function checkEditor() {
   const story = runs.find(story => story.title.startsWith('The read that an old leader'));
-  const settle = what => until(() => !isBusy, `${what} does not end`);
+  const settle = what => until(() => !running, `${what} does not end`);
   const type = text => {
     $('text').value = text;
     $('text').dispatchEvent(new Event('input'));
@@ -86,7 +86,7 @@ async function checkEditor() {
 
   // The editor's form of a script must mean the same as its file.
   for (const story of runs) {
-    const again = await (await fetch(`/run/${encodeURIComponent(asFile(partsOf(asText(partsOf(story.outputs)))))}`)).json();
+    const again = await execute(asFile(partsOf(asText(partsOf(story.outputs)))));
     expect(isEqual(again.events.map(event => event.text), story.events.map(event => event.text)), `${story.title} runs differently from the editor`);
   }
 }

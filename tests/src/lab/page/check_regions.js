@@ -60,7 +60,7 @@ async function checkRegionActions() {
     const [earlier, from] = [run, position];
     choose(id);
     button(key).click();
-    await until(() => run !== earlier && !isBusy, `${key} does not run: ${$('wrong').textContent}`);
+    await until(() => run !== earlier && !running, `${key} does not run: ${$('wrong').textContent}`);
     expect(events.slice(from).some(event => event.region === region && event.text.startsWith(sentence)), `${key} does not lead to: ${sentence}`);
     show(last);
   };

@@ -3,7 +3,7 @@ const wrong = new Set();
 const expect = (is, what) => { if (!is) wrong.add(what); };
 const press = (key, more) => (document.activeElement ?? document.body).dispatchEvent(new KeyboardEvent('keydown', { key, bubbles: true, cancelable: true, ...more }));
 const until = async (is, what) => {
-  for (let n = 0; n < 200 && !is(); n++) await new Promise(done => setTimeout(done, 20));
+  for (let n = 0; n < 3000 && !is(); n++) await new Promise(done => setTimeout(done, 20));
   expect(is(), what);
 };
 addEventListener('error', ({ message }) => expect(false, message));
@@ -38,5 +38,6 @@ function checkContrasts() {
 }
 
 function report(text) {
+  console.log(`\n${text}\n`);
   if (parent === window) document.body.append(`\n${text}\n`); else parent.postMessage(text, '*');
 }

@@ -1,4 +1,4 @@
-// Navigation: buttons, keys, the slider and the address.
+// Navigation: buttons, keys, the slider and the list of stories.
 let position = 0;
 let timer;
 
@@ -11,11 +11,13 @@ function show(e) {
   $('time').value = position;
   $('count').textContent = `${position} / ${last}`;
   $('say').textContent = events[position].text;
+  drawScript(position);
+  drawActions();
+  if (run.beside) return showPair(position);
+
   drawRing(position);
   drawEvent(position);
-  drawScript(position);
   drawLegend(position);
-  drawActions();
   drawStory(position);
 
   // These measure the page, so they come last. The lanes take the height that is left.
@@ -23,25 +25,17 @@ function show(e) {
   scrollStory();
   markFault(position);
   drawLanes(position);
-  window.onShow?.(position);
 }
 
 function go(e) {
   if (e === undefined || e === position) return;
   show(e);
-  setAddress('replaceState', `#e${position}`);
+  rememberRun('replaceState');
+  window.onGo?.(position);
 }
 
 // Scrolls to the sentence of the current event, which may be far above the link or button that has led to it.
 const revealEvent = () => (isNarrow() ? window : $('event')).scrollTo(0, 0);
-
-function setAddress(how, address) {
-  try {
-    history[how](null, '', address);
-  } catch {
-    // A page in an `<iframe srcdoc>` has no address, and works without one.
-  }
-}
 
 // Goes to the next event. In the live lab, this continues the run after the last event.
 const canGoOn = () => position < columns.at(-1) || live && isStores();
@@ -92,8 +86,9 @@ const KEYS = [
   ['Shift E', 'edit the whole script', openEditor, 'E'],
 ].filter(key => live || !['/', 'E'].includes(key[3]));
 
-addEventListener('keydown', event => {
-  if (event.ctrlKey || event.metaKey || event.altKey || document.querySelector('dialog[open]') || event.target === $('line')) return;
+addEventListener('keydown', onKey);
+function onKey(event) {
+  if (!run || event.ctrlKey || event.metaKey || event.altKey || document.querySelector('dialog[open]') || event.target === $('line')) return;
   if (event.key === ' ' && event.target.closest?.('button, select, summary')) return;
   const name = event.shiftKey && event.key.startsWith('Arrow') ? `Shift+${event.key}` : event.key;
   const server = servers.find(id => String(id) === event.key);
@@ -102,7 +97,7 @@ addEventListener('keydown', event => {
   if (!move && !button) return;
   event.preventDefault();
   move ? move() : button.click();
-});
+}
 document.querySelectorAll('[data-go]').forEach(button => { button.onclick = MOVES[button.dataset.go]; });
 $('time').oninput = () => go(+$('time').value);
 $('steps').onscroll = markMore;
@@ -111,13 +106,23 @@ $('logs').onclick = ({ target }) => go(hasRegions() ? nextInRegion(target) : nex
 // In an `<iframe srcdoc>`, the browser would follow a link to an event by loading the outer page.
 addEventListener('click', event => {
   const link = event.target.closest?.('a[href^="#e"]');
-  if (!link || event.ctrlKey || event.metaKey || event.shiftKey) return;
+  if (!link) return;
+  const e = +link.getAttribute('href').slice(2);
   event.preventDefault();
-  go(+link.getAttribute('href').slice(2));
+  if (event.ctrlKey || event.metaKey || event.shiftKey) return open(addressOf(e));
+  go(e);
   revealEvent();
 });
 $('help').onclick = () => $('keys').showModal();
 $('keys').innerHTML = `<h2>Keys</h2><dl>${KEYS.filter(key => key[0]).map(([key, does]) => `<dt><kbd>${key}</kbd></dt><dd>${does}</dd>`).join('')}</dl><form method="dialog"><button class="btn">Close</button></form>`;
+
+function setRun(next, ofStory) {
+  story = ofStory;
+  $('wrong').textContent = live && !next.beside && next.wrong || '';
+  read(next);
+  drawPair();
+  drawRun();
+}
 
 // Draws everything that doesn't depend on the current event.
 function drawRun() {
@@ -136,31 +141,40 @@ function drawRun() {
   $('handed').hidden = !events.some(event => event.ready?.length);
 }
 
-// Shows the run and event in the address. By default, a failed run opens at its failure.
-async function openAddress() {
-  const address = new URLSearchParams(location.search);
-  const story = Number(address.get('story')) || 0;
-  if (!live || !address.has('script') || !await tryScript(partsOf(address.get('script')))) read(runs[story] ?? runs[0]);
-  drawRun();
-  show(fromAddress());
+// A failed run opens at its failure, and two runs where they first differ.
+function firstShown() {
+  const failure = events.findIndex(event => event.violation);
+  return failure < 0 ? firstDifference() ?? 0 : failure;
 }
-const firstShown = () => Math.max(0, events.findIndex(event => event.violation));
-const fromAddress = () => Number(location.hash.match(/^#e(\d+)$/)?.[1] ?? firstShown());
-addEventListener('hashchange', () => show(fromAddress()));
-addEventListener('resize', () => show(position));
-$('runs').hidden = runs.length < 2;
-$('runs').innerHTML = '<option hidden selected>Stories</option>' + runs.map(({ title }, n) => `<option value="${n}">${escape(title)}</option>`).join('');
+
+// Shows a run that was requested, from its beginning. A recorded story needs no waiting.
+function begin(outcome) {
+  if (outcome instanceof Promise) return outcome.then(begin);
+  if (outcome) return showWrong(outcome);
+
+  play(false);
+  show(firstShown());
+  revealEvent();
+  return rememberRun('pushState');
+}
+
+function drawStoryList() {
+  const options = list => list.map(known => `<option value="${runs.indexOf(known)}">${escape(known.title)}</option>`).join('');
+  const groups = Map.groupBy(runs, ({ isExtra, name }) => isExtra ? `tests/${name.replace(/\/[^/]*$/, '')}` : '');
+  $('runs').hidden = runs.length < 2;
+  $('runs').innerHTML = '<option hidden selected>Stories</option>'
+    + [...groups].map(([label, list]) => label ? `<optgroup label="${escape(label)}">${options(list)}</optgroup>` : options(list)).join('');
+}
+
 $('runs').onchange = () => {
-  const story = $('runs').value;
+  const next = runs[$('runs').value];
   $('runs').selectedIndex = 0;
   $('runs').blur();
-  $('wrong').textContent = '';
-  setAddress('pushState', `?story=${story}`);
-  play(false);
   hidden.clear();
-  read(runs[story]);
-  drawRun();
-  show(firstShown());
+  begin(requestStory(next, run?.off));
 };
+addEventListener('popstate', openAddress);
+addEventListener('resize', () => run && show(position));
+drawStoryList();
 startLive();
-openAddress();
+if (runs.length) openAddress();

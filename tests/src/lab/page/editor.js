@@ -52,7 +52,7 @@ async function runDraft() {
   const parts = edited(partsOf(text));
   const old = commands;
   $('run-text').textContent = 'Running…';
-  const error = await request(parts);
+  const error = await request(parts, run.off);
   $('run-text').textContent = 'Run';
   if (error) {
     if ($('text').value === text) showError(error);

@@ -1,7 +1,8 @@
-// The live lab. Each action is added to the script at the current event, and the server runs the script again.
-// The address contains the script, so the browser's Back button returns to the previous run.
+// The live lab. Each action is added to the script at the current event, and the whole script runs again.
 let chosen;
-let isBusy = false;
+// Stops the script that is running, if there is one.
+let running;
+const STOP_OFFER = 500; // After this many milliseconds, the page offers to stop a script.
 const PAUSE = 30; // The pause after each action, in milliseconds.
 
 const server = () => servers.find(id => id === chosen) ?? events[position].server ?? servers[0];
@@ -73,38 +74,52 @@ async function goOn() {
   rememberRun(isOwn ? 'replaceState' : 'pushState');
 }
 
-const rememberRun = how => setAddress(how, `?script=${encodeURIComponent(asFile(partsOfRun(run)))}#e${position}`);
-
 // Runs a script, and shows any error below the actions. Returns true if there is a new run to show.
 async function tryScript(parts) {
-  if (isBusy) return false;
-  const error = await request(parts);
-  if (!error) return true;
-
-  $('wrong').textContent = error.text;
-  $('wrong').scrollIntoView({ block: 'nearest' });
-  return false;
+  if (running) return false;
+  const error = await request(parts, run.off);
+  if (error) showWrong(error);
+  return !error;
 }
 
-// Asks the server to run a script, and makes that the current run. Returns an error if it can't.
-async function request(parts) {
-  if (isBusy) return { text: 'Another script is still running. Try again in a moment.' };
-  isBusy = true;
+function showWrong(error) {
+  if (error.isReplaced) return;
+  play(false);
+  $('wrong').textContent = error.text;
+  $('wrong').scrollIntoView({ block: 'nearest' });
+}
+
+// Makes a story the current run. The first time, a page with a module has to run it.
+function requestStory(next, off) {
+  if (off || !next.events) return request(partsOfRun(next), off, next);
+  running?.abort('replaced');
+  return setRun(next, next);
+}
+
+// Runs a script, and makes that the current run. Returns an error if it can't. With a rule `off`, the run without the
+// rule is the current one, and has the other one `beside` it.
+async function request(parts, off, ofStory) {
+  running?.abort('replaced');
+  const { signal } = running = new AbortController();
+  const offer = setTimeout(() => $('running').showModal(), STOP_OFFER);
   try {
-    const response = await fetch(`/run/${encodeURIComponent(asFile(parts).toWellFormed())}`);
-    if (!response.ok) return { text: `The lab refuses this script: ${response.status} ${response.statusText}.` };
-    const next = await response.json();
-    const error = errorOf(next, parts);
+    const text = ofStory ? `${ofStory.script.join('\n')}\n` : asFile(parts);
+    const shipped = await execute(text, undefined, signal);
+    const next = off ? { ...await execute(text, off, signal), off, beside: shipped } : shipped;
+    // A command that only fails in one of two runs is a result.
+    const error = errorOf(shipped, parts) && errorOf(next, parts);
     if (error) return error;
 
-    $('wrong').textContent = next.wrong ?? '';
-    read(next);
-    drawRun();
-    return undefined;
+    next.title = ofStory?.title ?? next.title;
+    return setRun(ofStory && !off ? Object.assign(ofStory, next) : next, ofStory);
   } catch (error) {
-    return { text: `The lab does not answer: ${error.message}. Is it still running?` };
+    return { text: signal.aborted ? 'The script was stopped.' : error.message, isReplaced: signal.reason === 'replaced' };
   } finally {
-    isBusy = false;
+    clearTimeout(offer);
+    if (running?.signal === signal) {
+      running = undefined;
+      $('running').close();
+    }
   }
 }
 
@@ -133,22 +148,10 @@ function startLive() {
   };
   $('event').addEventListener('click', ({ target }) => { if (target.dataset.line) doNow(target.dataset.line); });
   $('ring').onclick = ({ target }) => choose(+target.closest('[data-server]')?.dataset.server);
-  $('save').onclick = () => download('txt', run.outputs);
-  $('save-page').onclick = async () => {
-    const page = await (await fetch('/')).text();
-    const data = JSON.stringify({ runs: [run], live: false }).replaceAll('<', '\\u003c');
-    download('html', page.replace(/(<script type="application\/json" id="run">)[^<]*/, (_, tag) => tag + data));
-  };
+  $('running').onsubmit = $('running').oncancel = () => running?.abort();
   startEditor();
-  addEventListener('popstate', openAddress);
-}
-
-function download(type, text) {
-  const link = document.createElement('a');
-  link.href = URL.createObjectURL(new Blob([text]));
-  link.download = `${run.title.replace(/\W+/g, '_').toLowerCase()}.${type}`;
-  link.click();
-  URL.revokeObjectURL(link.href);
+  startSharing();
+  startSwitches();
 }
 
 function choose(id) {

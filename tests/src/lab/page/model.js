@@ -1,6 +1,6 @@
 // The recording and functions for looking things up. None of this implements any part of Raft.
 'use strict';
-const { runs, live } = JSON.parse(document.getElementById('run').textContent);
+const { runs, live, switches = [], code: codeOfRules } = JSON.parse(document.getElementById('run').textContent);
 const $ = id => document.getElementById(id);
 const escape = text => String(text).replace(/[&<>"]/g, c => `&#${c.charCodeAt(0)};`);
 const tint = term => term ? `t${(term - 1) % 6 + 1}` : 't0';

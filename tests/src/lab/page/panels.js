@@ -114,7 +114,7 @@ function reason(why, isViolation) {
   const numbered = lines => lines?.map(([n, text, hit]) => `<span data-n="${n}" style="--hang: ${hang(text)}ch"${hit ? ' class="hit"' : ''}>${breakable(text)}</span>`).join('');
   const code = numbered(rule?.code);
   const others = rule?.others?.map(other => `<p class="at">${escape(other.place)}</p><pre tabindex="0">${numbered(other.code)}</pre>`).join('') ?? '';
-  const broken = isViolation ? '' : `<p class="broken">What if this rule were broken?<code>cargo lab --broken ${escape(why.rule)}</code></p>`;
+  const broken = isViolation ? '' : `<p class="broken">What if this rule were broken?${howToBreak(why.rule)}</p>`;
 
   return section(isViolation ? 'Where to look' : 'Why', says + (conditions ? `<ul class="conditions">${conditions}</ul>` : ''), 'reason')
     + (code ? `<div class="code"><h2>The code</h2>${folded(`<pre tabindex="0">${code}</pre>${others}`, why)}${broken}</div>` : '');
@@ -122,6 +122,7 @@ function reason(why, isViolation) {
 
 // Whether the reader has unfolded a solution. The runs of the course are separate pages, so the browser's tab keeps this too.
 const SHOWS_SOLUTIONS = 'raftkv shows solutions';
+const foldsCode = switches.length > 0;
 let showsSolutions = false;
 try { showsSolutions = sessionStorage[SHOWS_SOLUTIONS] === 'true'; } catch { /* The browser may forbid storage. */ }
 
@@ -131,9 +132,9 @@ addEventListener('click', ({ target }) => {
   try { sessionStorage[SHOWS_SOLUTIONS] = showsSolutions; } catch { /* Then only this page remembers. */ }
 });
 
-// Puts code behind a warning: all of it on the course's page, and all but the student's own on a page of the grader.
+// Puts code behind a warning: all of it on the pages in docs, and all but the student's own on a page of the grader.
 function folded(code, why) {
-  const isSolution = run.folds_code || run.rules.course && why.rule !== 'course';
+  const isSolution = run.folds_code || foldsCode || run.rules.course && why.rule !== 'course';
   return isSolution ? `<details class="solution"${showsSolutions ? ' open' : ''}><summary>The code: this may give away a solution</summary>${code}</details>` : code;
 }
 

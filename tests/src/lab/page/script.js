@@ -13,8 +13,8 @@ function partsOf(text) {
       // An output ends at a blank line, unless it's between two pairs of separators.
       const isLong = lines[n + 1] === '----';
       const isEnd = at => isLong ? at > n + 3 && lines[at - 1] === '----' && lines[at - 2] === '----' : at > n && !lines[at];
-      const found = lines.findIndex((_, at) => isEnd(at));
-      const end = found < 0 ? lines.length : found;
+      let end = n;
+      while (end < lines.length && !isEnd(end)) end++;
       previous.output = lines.slice(n + 1, end).join('\n');
       n = end - 1;
     } else if (isOpen && (previous.text.endsWith('\\') || isInput(previous, lines[n]))) {
@@ -33,7 +33,7 @@ const isInput = (command, line) => command.text.startsWith('propose-conf-change'
 
 const partsOfRun = ({ script }) => partsOf(script.join('\n'));
 const commandsIn = parts => parts.filter(part => part.isCommand);
-const asFile = parts => parts.map(({ text, isCommand }) => isCommand ? `${text.replace(/[\\\s]+$/, '')}\n----` : text).join('\n\n');
+const asFile = parts => parts.map(({ text, isCommand }) => isCommand ? `${text.replace(/(?<![\\\s])[\\\s]+$/, '')}\n----` : text).join('\n\n');
 const asText = parts => parts.map(({ text, isCommand }, n) => isCommand || !n ? text : `\n${text}`).join('\n');
 
 // Returns the commands of the current run, each with its `line` in the recording and its `number` in the editor.
@@ -43,7 +43,8 @@ function numberedCommands() {
   return commandsIn(parts.map((part, n) => ({ ...part, number: shown[n].line })));
 }
 
-const storyOf = comment => runs.find(story => partsOfRun(story).some(part => part.text === comment.text));
+let storiesByPart;
+const storyOf = comment => (storiesByPart ??= new Map(runs.toReversed().flatMap(story => partsOfRun(story).map(part => [part.text, story])))).get(comment.text);
 const isFromStory = part => !part.isCommand && part.text !== OWN_ACTIONS && storyOf(part) !== undefined;
 
 // Joins the parts that are kept from the current run and the user's own parts. The story's captions end

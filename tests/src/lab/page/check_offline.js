@@ -1,0 +1,124 @@
+// Tests for `docs/lab.html`. `tests/offline.sh` adds them to it, and fills `native` with the runs of the native build.
+const native = [];
+
+const settled = () => until(() => !running, 'a script does not end');
+const clickOn = selector => { document.querySelector(selector).click(); return settled(); };
+
+async function openLink(address) {
+  history.pushState(null, '', address);
+  await openAddress();
+}
+
+async function checkOffline() {
+  expect(!messages.some(message => /pre-?vote/i.test(message.text + message.kind)), 'the first story has pre-votes');
+  await checkFigure8();
+  await checkDeposedLeader();
+  await checkLinks();
+  await checkSameAsNative();
+  await checkSwitches();
+
+  // The checks of the served lab expect that its stories are recorded.
+  for (const known of runs) expect(!await requestStory(known), `${known.name} does not open`);
+  await openLink('#');
+  await checkRun();
+}
+
+async function checkFigure8() {
+  await clickOn('#open-rules');
+  checkContrasts();
+  await clickOn('#switches [data-off=commit-own-term-only]');
+  await until(() => sides.every(frame => frame.contentWindow.source), 'the two runs are not shown');
+
+  const [kept, broken] = sides.map(frame => frame.contentDocument);
+  expect(run.title.startsWith('Figure 8') && /committed/.test($('outcome').textContent), `${run.title}: ${$('outcome').textContent}`);
+  expect(broken.querySelector('#event .violation')?.checkVisibility(), 'Figure 8 does not break without the rule');
+  expect(kept.querySelector('#logs .e') && !run.beside.wrong, 'Figure 8 does not hold with the rule');
+  expect(document.documentElement.scrollWidth <= innerWidth, 'two runs are wider than the window');
+  checkContrasts();
+
+  await clickOn('#verdict a');
+  expect(/commits/.test(broken.querySelector('#event').textContent) && position < last, `the runs first differ at: ${events[position].text}`);
+  kept.querySelector('[data-go=back]').click();
+  expect(position < firstDifference() && kept.querySelector('#say').textContent === broken.querySelector('#say').textContent, 'the two runs do not move together');
+
+  await clickOn('#verdict [data-off]');
+  expect(!run.wrong && $('lanes').checkVisibility() && !$('pair').checkVisibility(), 'the rule does not switch on again');
+}
+
+async function checkDeposedLeader() {
+  await openLink('#story=stories/write');
+  show(last);
+  const leader = servers.find(id => stateAt(id, last).role === 'leader');
+  choose(leader);
+  for (const key of 'cwmm') await clickOn(`[data-act=${key}]`);
+  expect(stateAt(leader, last).role !== 'leader' && stateAt(leader, last).proposals.length === 1, 'a deposed leader has no waiting write');
+
+  for (const key of 'hm') await clickOn(`[data-act=${key}]`);
+  const answer = () => events.findLastIndex(event => event.client === 'told');
+  go(answer());
+  expect($('event').querySelector('h3').textContent.includes('StaleCommand'), `a deposed leader's answer is: ${events[position].text}`);
+
+  // A switch applies to the user's own run, and a link restores all of that.
+  await switchOff('deposed-keeps-waiting');
+  go(answer());
+  expect(events[position].answer === 'NotLeader', `without the rule, the answer is: ${events[position].text}`);
+  const state = () => JSON.stringify([position, run.off?.name, events]);
+  const sent = state();
+  await clickOn('#share');
+  await openLink('#story=0');
+  $('link').value = $('link').value.replace(/^[^#]*/, 'file:///another/lab.html');
+  $('link-form').requestSubmit();
+  await until(() => !running && state() === sent, 'a link does not restore the run');
+}
+
+async function checkLinks() {
+  const linkTo = (...lines) => `#script=${encodeURIComponent(lines.join('\n'))}`;
+
+  const markup = linkTo('# </script><u>', 'stores 3', '# (a) <u>', 'run until=leader', 'set leader <u>x "><u>', 'run 30ms', 'get leader <u>x', 'run 30ms');
+  for (const address of [markup, `${markup}&off=answer-when-applied`]) {
+    await openLink(address);
+    expect(about.endsWith('<u>') && !$('wrong').textContent, `a link with markup does not open: ${$('wrong').textContent}`);
+    for (let e = 0; e <= last; e++) {
+      show(e);
+      expect(![document, ...sides.map(frame => frame.contentDocument)].some(page => page.querySelector('u')), 'the text of a link becomes markup');
+    }
+  }
+
+  const before = run;
+  const refusals = [
+    ['#off=<u>', 'no switch “<u>”'],
+    ['#story=nothing', 'no story'],
+    ['#script=', 'starts no servers'],
+    [linkTo('add-nodes 5000'), 'at most 1000 nodes'],
+    [linkTo('stores 3', ...Array(50_000).fill('heal\n----\n')), 'at most 10000 commands'],
+  ];
+  for (const [address, reason] of refusals) {
+    await openLink(address);
+    expect($('wrong').textContent.includes(reason) && run === before, `instead of “${reason}”: ${$('wrong').textContent}`);
+  }
+
+  // A worker that never answers stands for a run that is too long on any machine.
+  worker.postMessage = () => {};
+  const stopped = openLink(linkTo('stores 3'));
+  await until(() => $('running').open, 'a long run cannot be stopped');
+  await clickOn('#running button');
+  await stopped;
+  expect($('wrong').textContent.includes('stopped') && run === before && !worker, 'Stop does not stop');
+}
+
+async function checkSameAsNative() {
+  expect(native.length > runs.length, `only ${native.length} native runs`);
+  for (const [file, expected] of native) {
+    const actual = await execute(`${expected.script.join('\n')}\n`);
+    const field = Object.keys({ ...expected, ...actual }).find(key => JSON.stringify(actual[key]) !== JSON.stringify(expected[key]));
+    expect(!field, `the module is outdated: ${file} has other ${field}`);
+  }
+}
+
+async function checkSwitches() {
+  for (const { name, kind } of switches.filter(rule => rule.script)) {
+    await openLink(`#off=${name}`);
+    expect(run.off?.name === name && !run.beside.wrong, `the run for ${name} does not pass with the rule: ${$('wrong').textContent}`);
+    expect(kind === 'safety' ? events[last].violation : firstDifference() !== undefined, `${name}: ${$('outcome').textContent}`);
+  }
+}

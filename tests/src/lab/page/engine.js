@@ -1,0 +1,96 @@
+// Runs scripts: in the page's own WebAssembly if it has any, and otherwise on the lab's server.
+const MODULE = $('module').textContent;
+let worker;
+
+// Returns the run of a script, without the rule `off` if there is one.
+async function execute(text, off, signal) {
+  if (!MODULE) return askServer(text, signal);
+
+  const next = JSON.parse(await askWorker({ text, rule: off?.number ?? 0 }, signal));
+  for (const name in next.rules) next.rules[name] = codeOfRules[name] ?? null;
+  return next;
+}
+
+async function askServer(text, signal) {
+  const response = await fetch(`/run/${encodeURIComponent(text.toWellFormed())}`, { signal })
+    .catch(error => { throw new Error(`The lab does not answer: ${error.message}. Is it still running?`); });
+  if (!response.ok) throw new Error(`The lab refuses this script: ${response.status} ${response.statusText}.`);
+  return response.json();
+}
+
+function askWorker(job, signal) {
+  const packed = worker ? undefined : MODULE;
+  worker ??= new Worker(URL.createObjectURL(new Blob([`(${serveRuns})()`], { type: 'text/javascript' })));
+
+  return new Promise((resolve, reject) => {
+    const fail = why => {
+      worker?.terminate();
+      worker = undefined;
+      reject(new Error(`The script could not run: ${why}`));
+    };
+    worker.onmessage = ({ data }) => data.run ? resolve(data.run) : fail(data.error);
+    worker.onerror = () => fail('this browser starts no worker.');
+    if (signal) signal.onabort = fail;
+    worker.postMessage({ ...job, packed });
+  });
+}
+
+// The code of the worker. Each run gets a new instance of the program `recording`, whose operating system is below.
+function serveRuns() {
+  let module;
+
+  onmessage = async ({ data: { text, rule, packed } }) => {
+    const printed = { 1: [], 2: [] };
+    let trap;
+    try {
+      module ??= await WebAssembly.compile(await unpack(packed));
+      start(text, `RAFTKV_MUTANT=${rule}`, printed);
+    } catch (error) {
+      trap = error.message;
+    }
+
+    // After a failed assertion, the program prints its run before it traps.
+    const [run, complaint] = [printed[1].join(''), printed[2].join('')];
+    postMessage(run.endsWith('\n') ? { run } : { error: complaint.split('\n')[0] || trap });
+  };
+
+  function unpack(base64) {
+    const text = atob(base64);
+    const bytes = new Uint8Array(text.length).map((_, n) => text.charCodeAt(n));
+    return new Response(new Response(bytes).body.pipeThrough(new DecompressionStream('gzip'))).arrayBuffer();
+  }
+
+  function start(text, variable, printed) {
+    let input = new TextEncoder().encode(text);
+    const environment = new TextEncoder().encode(`${variable}\0`);
+    const decoder = new TextDecoder();
+    const bytes = (at, count) => new Uint8Array(exports.memory.buffer, at, count);
+    const words = (at, count) => new Uint32Array(exports.memory.buffer, at, count);
+    const put = (at, ...values) => words(at, values.length).set(values);
+
+    // The calls of WASI. A read or write may be short, so they only use the first of their buffers.
+    const calls = {
+      fd_read(_file, buffers, _count, result) {
+        const [at, length] = words(buffers, 2);
+        bytes(at, length).set(input.subarray(0, length));
+        put(result, Math.min(length, input.length));
+        input = input.subarray(length);
+      },
+      fd_write(file, buffers, _count, result) {
+        const [at, length] = words(buffers, 2);
+        printed[file].push(decoder.decode(bytes(at, length), { stream: true }));
+        put(result, length);
+      },
+      environ_sizes_get(count, size) { put(count, 1); put(size, environment.length); },
+      environ_get(list, at) { put(list, at); bytes(at, environment.length).set(environment); },
+      random_get(at, length) { crypto.getRandomValues(bytes(at, length)); },
+      // Simulated stores only read the real clock for their statistics.
+      clock_time_get(_clock, _precision, at) { put(at, 0, 0); },
+    };
+    const NOT_SUPPORTED = 52;
+    const system = new Proxy(calls, { get: (known, name) => known[name] ?? (() => NOT_SUPPORTED) });
+
+    const { exports } = new WebAssembly.Instance(module, { wasi_snapshot_preview1: system });
+    exports._start();
+  }
+}

@@ -1,7 +1,7 @@
 //! The limits of a script, so that a typo can't use up all memory or run for hours.
 //!
 //! None of them depends on a clock or on a recorder. So a script that is within its limits in a
-//! test is also within them in the lab, and on any machine. `docs/lab.md` lists them.
+//! test is also within them in the lab, and on any machine. `docs/lab-scripts.md` lists them.
 
 use raft::{Body, Message};
 
@@ -173,7 +173,7 @@ mod tests {
 
     #[test]
     fn the_manual_names_every_limit() {
-        let manual = include_str!("../../../docs/lab.md").replace(',', "");
+        let manual = include_str!("../../../docs/lab-scripts.md").replace(',', "");
         let limits = [
             COMMANDS,
             COMMAND_BYTES,

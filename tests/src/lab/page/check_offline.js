@@ -120,5 +120,7 @@ async function checkSwitches() {
     await openLink(`#off=${name}`);
     expect(run.off?.name === name && !run.beside.wrong, `the run for ${name} does not pass with the rule: ${$('wrong').textContent}`);
     expect(kind === 'safety' ? events[last].violation : firstDifference() !== undefined, `${name}: ${$('outcome').textContent}`);
+    // An assertion may also guard a bound on memory.
+    expect(kind === 'safety' || !events[last].text.startsWith('safety is broken'), `${name} is a rule of safety`);
   }
 }

@@ -29,10 +29,10 @@ async function openAddress() {
   const event = location.hash.match(/[#&]e(\d+)$/)?.[1];
   const error = await openRunIn(address);
   if (error?.isReplaced) return;
+  if (!error) return show(event ? +event : firstShown());
 
-  if (error && !run) await requestStory(runs[0]);
-  if (run) show(error || !event ? firstShown() : +event);
-  if (error) showWrong({ text: `This link does not open. ${error.text}` });
+  if (!run && !await requestStory(runs[0])) show(0);
+  showWrong({ text: `This link does not open. ${error.text}` });
 }
 
 function openRunIn(address) {
@@ -47,6 +47,7 @@ function openRunIn(address) {
 
 function startSharing() {
   $('share').onclick = () => {
+    if (!run) return;
     $('link').value = new URL(location.pathname + addressOf(position), location);
     $('copy').textContent = 'Copy';
     $('sharing').showModal();
@@ -63,7 +64,7 @@ function startSharing() {
   };
   // A test must pass with the shipped code.
   $('save').onclick = () => download('txt', (run.beside ?? run).outputs);
-  $('save-page').onclick = () => download('html', pageOf([run]));
+  $('save-page').onclick = () => download('html', pageOf([{ ...run, folds_code: foldsCode }]));
 }
 
 function download(type, text) {

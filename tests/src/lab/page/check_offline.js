@@ -75,7 +75,8 @@ async function checkLinks() {
   const linkTo = (...lines) => `#script=${encodeURIComponent(lines.join('\n'))}`;
 
   const markup = linkTo('# </script><u>', 'stores 3', '# (a) <u>', 'run until=leader', 'set leader <u>x "><u>', 'run 30ms', 'get leader <u>x', 'run 30ms');
-  for (const address of [markup, `${markup}&off=answer-when-applied`]) {
+  const regions = linkTo('# <u>', 'stores 3 services=on compare=off', 'run 500ms', 'split 1', 'run 500ms', 'split 1 at=<u>', 'run 500ms', 'clear', 'mset 1 0<u> <u> x<u> <u>', 'run 20ms');
+  for (const address of [markup, regions, `${markup}&off=answer-when-applied`]) {
     await openLink(address);
     expect(about.endsWith('<u>') && !$('wrong').textContent, `a link with markup does not open: ${$('wrong').textContent}`);
     for (let e = 0; e <= last; e++) {
@@ -116,6 +117,9 @@ async function checkSameAsNative() {
 }
 
 async function checkSwitches() {
+  await openLink('#story=stories/move&off=overtaken-is-unknown');
+  expect(story?.name === 'stories/move' && !$('wrong').textContent && firstDifference() === undefined, 'a rule changes a run that does not need it');
+
   for (const { name, kind } of switches.filter(rule => rule.script)) {
     await openLink(`#off=${name}`);
     expect(run.off?.name === name && !run.beside.wrong, `the run for ${name} does not pass with the rule: ${$('wrong').textContent}`);

@@ -88,7 +88,7 @@ const KEYS = [
 
 addEventListener('keydown', onKey);
 function onKey(event) {
-  if (!run || event.ctrlKey || event.metaKey || event.altKey || document.querySelector('dialog[open]') || event.target === $('line')) return;
+  if (!run || event.defaultPrevented || event.ctrlKey || event.metaKey || event.altKey || document.querySelector('dialog[open]') || event.target === $('line')) return;
   if (event.key === ' ' && event.target.closest?.('button, select, summary')) return;
   const name = event.shiftKey && event.key.startsWith('Arrow') ? `Shift+${event.key}` : event.key;
   const server = servers.find(id => String(id) === event.key);

@@ -61,7 +61,7 @@ async function runDraft() {
 
   const changed = commands.find((command, n) => command.text !== old[n]?.text);
   const first = changed ? events.findIndex(event => event.line >= changed.line) : position;
-  show(firstShown() || (first < 0 ? last : first));
+  show(events[last].violation || first < 0 ? last : first);
   rememberRun('pushState');
 
   // The user may have typed on while the script ran.

@@ -6,7 +6,7 @@ function firstDifference() {
   if (!run.beside) return undefined;
   // `read` completes the states of a run, so this compares the fields that both events have.
   const isSame = (a, b) => a.text === b?.text && `${a.effects}` === `${b.effects}` && Object.entries(b.states ?? {})
-    .every(([id, state]) => Object.keys(state).every(key => JSON.stringify(state[key]) === JSON.stringify(a.states?.[id]?.[key])));
+    .every(([id, state]) => Object.keys(state ?? {}).every(key => JSON.stringify(state[key]) === JSON.stringify(a.states?.[id]?.[key])));
   const first = events.findIndex((event, e) => !isSame(event, run.beside.events[e]));
   return first >= 0 ? first : run.beside.events.length > events.length ? last : undefined;
 }
@@ -35,7 +35,8 @@ function loadSides() {
     frame.onload = () => {
       frame.contentDocument.body.classList.add('side');
       frame.contentWindow.onGo = e => follow(frame, e);
-      frame.contentWindow.addEventListener('keydown', event => event.defaultPrevented || onKey(event));
+      // Actions, and the choice of their server, belong to this page.
+      frame.contentWindow.addEventListener('keydown', event => live && /^[\w/]$/.test(event.key) && onKey(event), true);
       if (run?.beside) showPair(position);
     };
     sides.push(frame);
@@ -44,6 +45,7 @@ function loadSides() {
 }
 
 function drawPair() {
+  for (const { contentWindow: side } of sides) if (side.source) side.play(false);
   document.body.classList.toggle('pair', Boolean(run.beside));
   if (!run.beside) return;
 
@@ -60,7 +62,7 @@ function showPair(e) {
   if (!sides.every(frame => frame.contentWindow.onGo)) return;
   [run.beside, run].forEach((own, n) => {
     const { contentWindow: side, title } = sides[n];
-    if (side.source !== own) side.setRun({ ...own, title, beside: undefined, folds_code: foldsCode });
+    if (side.source !== own) side.setRun({ ...own, title, beside: undefined, folds_code: foldsCode || run.folds_code });
     side.source = own;
     side.show(own === run ? e : counterpart(e, events, own.events));
   });

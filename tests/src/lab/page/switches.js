@@ -48,7 +48,7 @@ function startSwitches() {
   if (!MODULE) return;
   document.body.classList.add('module');
   loadSides();
-  $('open-rules').onclick = () => { drawSwitches(); $('rules').showModal(); };
+  $('open-rules').onclick = () => { drawSwitches(); if (run) $('rules').showModal(); };
   $('close-rules').onclick = () => $('rules').close();
   $('rule-filter').oninput = drawSwitches;
   $('rules').onsubmit = event => event.preventDefault();

@@ -74,7 +74,7 @@ async function checkDeposedLeader() {
 async function checkLinks() {
   const linkTo = (...lines) => `#script=${encodeURIComponent(lines.join('\n'))}`;
 
-  const markup = linkTo('# </script><u>', 'stores 3', '# (a) <u>', 'run until=leader', 'set leader <u>x "><u>', 'run 30ms', 'get leader <u>x', 'run 30ms');
+  const markup = linkTo('# <\/script><u>', 'stores 3', '# (a) <u>', 'run until=leader', 'set leader <u>x "><u>', 'run 30ms', 'get leader <u>x', 'run 30ms');
   const regions = linkTo('# <u>', 'stores 3 services=on compare=off', 'run 500ms', 'split 1', 'run 500ms', 'split 1 at=<u>', 'run 500ms', 'clear', 'mset 1 0<u> <u> x<u> <u>', 'run 20ms');
   for (const address of [markup, regions, `${markup}&off=answer-when-applied`]) {
     await openLink(address);

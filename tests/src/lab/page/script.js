@@ -28,8 +28,8 @@ function partsOf(text) {
   return parts;
 }
 
-// Only a change of members has input, in lines such as `v4 r1`.
-const isInput = (command, line) => command.text.startsWith('propose-conf-change') && /^[vlru]\d/.test(line);
+// Only a change of members has input, in lines such as `v4 r1`. No command has a name of one letter.
+const isInput = (command, line) => command.text.startsWith('propose-conf-change') && /^[a-z](\d|$)/.test(line);
 
 const partsOfRun = ({ script }) => partsOf(script.join('\n'));
 const commandsIn = parts => parts.filter(part => part.isCommand);

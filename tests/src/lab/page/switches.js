@@ -1,7 +1,7 @@
 // The rules as switches. One can be off at a time, and it stays off for other stories and for the user's actions.
 const KINDS = { safety: 'safety', progress: 'progress', time: 'only saves time' };
 
-const kindOf = ({ kind }) => kind ? ` <span class="kind ${kind}">${KINDS[kind]}</span>` : '';
+const kindOf = ({ kind }) => kind ? ` <span class="kind for-${kind}">${KINDS[kind]}</span>` : '';
 const describeRule = rule => `<h3>Switched off: ${escape(rule.says)}${kindOf(rule)}</h3><p>${escape(rule.without ?? '')}</p>`;
 
 function describeChanges({ changes }) {

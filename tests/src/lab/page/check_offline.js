@@ -99,12 +99,12 @@ async function checkLinks() {
   }
 
   // A worker that never answers stands for a run that is too long on any machine.
-  worker.postMessage = () => {};
+  workers[0].postMessage = () => {};
   const stopped = openLink(linkTo('stores 3'));
   await until(() => $('running').open, 'a long run cannot be stopped');
   await clickOn('#running button');
   await stopped;
-  expect($('wrong').textContent.includes('stopped') && run === before && !worker, 'Stop does not stop');
+  expect($('wrong').textContent.includes('stopped') && run === before && !workers.length, 'Stop does not stop');
 }
 
 async function checkSameAsNative() {

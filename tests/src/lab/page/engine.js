@@ -1,6 +1,7 @@
 // Runs scripts: in the page's own WebAssembly if it has any, and otherwise on the lab's server.
 const MODULE = $('module').textContent;
-let worker;
+// The runs with and without a rule each have a worker, so they take no longer than one.
+const workers = [];
 
 // Returns the run of a script, without the rule `off` if there is one.
 async function execute(text, off, signal) {
@@ -19,39 +20,40 @@ async function askServer(text, signal) {
 }
 
 function askWorker(job, signal) {
-  const packed = worker ? undefined : MODULE;
-  worker ??= new Worker(URL.createObjectURL(new Blob([`(${serveRuns})()`], { type: 'text/javascript' })));
+  const n = job.rule ? 1 : 0;
+  const packed = workers[n] ? undefined : MODULE;
+  const worker = workers[n] ??= new Worker(URL.createObjectURL(new Blob([`(${serveRuns})()`], { type: 'text/javascript' })));
+  const { port1, port2 } = new MessageChannel();
 
   return new Promise((resolve, reject) => {
     const fail = why => {
-      worker?.terminate();
-      worker = undefined;
+      workers.splice(0).forEach(each => each.terminate());
       reject(new Error(`The script could not run: ${why}`));
     };
-    worker.onmessage = ({ data }) => data.run ? resolve(data.run) : fail(data.error);
+    port1.onmessage = ({ data }) => data.run ? resolve(data.run) : fail(data.error);
     worker.onerror = () => fail('this browser starts no worker.');
-    if (signal) signal.onabort = fail;
-    worker.postMessage({ ...job, packed });
-  });
+    signal?.addEventListener('abort', fail);
+    worker.postMessage({ ...job, packed }, [port2]);
+  }).finally(() => port1.close());
 }
 
 // The code of the worker. Each run gets a new instance of the program `recording`, whose operating system is below.
 function serveRuns() {
-  let module;
+  let compiled;
 
-  onmessage = async ({ data: { text, rule, packed } }) => {
+  onmessage = async ({ data: { text, rule, packed }, ports: [port] }) => {
     const printed = { 1: [], 2: [] };
     let trap;
     try {
-      module ??= await WebAssembly.compile(await unpack(packed));
-      start(text, `RAFTKV_MUTANT=${rule}`, printed);
+      compiled ??= unpack(packed).then(WebAssembly.compile);
+      start(await compiled, text, `RAFTKV_MUTANT=${rule}`, printed);
     } catch (error) {
       trap = error.message;
     }
 
     // After a failed assertion, the program prints its run before it traps.
     const [run, complaint] = [printed[1].join(''), printed[2].join('')];
-    postMessage(run.endsWith('\n') ? { run } : { error: complaint.split('\n')[0] || trap });
+    port.postMessage(run.endsWith('\n') ? { run } : { error: complaint.split('\n')[0] || trap });
   };
 
   function unpack(base64) {
@@ -60,7 +62,7 @@ function serveRuns() {
     return new Response(new Response(bytes).body.pipeThrough(new DecompressionStream('gzip'))).arrayBuffer();
   }
 
-  function start(text, variable, printed) {
+  function start(module, text, variable, printed) {
     let input = new TextEncoder().encode(text);
     const environment = new TextEncoder().encode(`${variable}\0`);
     const decoder = new TextDecoder();

@@ -104,8 +104,8 @@ async function request(parts, off, ofStory) {
   const offer = setTimeout(() => $('running').showModal(), STOP_OFFER);
   try {
     const text = ofStory ? `${ofStory.script.join('\n')}\n` : asFile(parts);
-    const shipped = await execute(text, undefined, signal);
-    const next = off ? { ...await execute(text, off, signal), off, beside: shipped } : shipped;
+    const [shipped, broken] = await Promise.all([execute(text, undefined, signal), off && execute(text, off, signal)]);
+    const next = off ? { ...broken, off, beside: shipped } : shipped;
     // A command that only fails in one of two runs is a result.
     const error = errorOf(shipped, parts) && errorOf(next, parts);
     if (error) return error;

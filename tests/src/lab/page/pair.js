@@ -7,7 +7,7 @@ function firstDifference() {
   // `read` completes the states of a run, so this compares the fields that both events have.
   const isSame = (a, b) => a.text === b?.text && `${a.effects}` === `${b.effects}` && Object.entries(b.states ?? {})
     .every(([id, state]) => Object.keys(state ?? {}).every(key => JSON.stringify(state[key]) === JSON.stringify(a.states?.[id]?.[key])));
-  const first = events.findIndex((event, e) => !isSame(event, run.beside.events[e]));
+  const first = run.differsAt ??= events.findIndex((event, e) => !isSame(event, run.beside.events[e]));
   return first >= 0 ? first : run.beside.events.length > events.length ? last : undefined;
 }
 

@@ -47,7 +47,9 @@ function drawSwitches() {
 function startSwitches() {
   if (!MODULE) return;
   document.body.classList.add('module');
+  // The first switch shouldn't have to wait for its frames and its worker.
   loadSides();
+  execute('', switches[0]);
   $('open-rules').onclick = () => { drawSwitches(); if (run) $('rules').showModal(); };
   $('close-rules').onclick = () => $('rules').close();
   $('rule-filter').oninput = drawSwitches;

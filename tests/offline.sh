@@ -7,7 +7,7 @@ recording=$(realpath "$2")
 cd "$(dirname "$0")"
 dir=$(mktemp -d)
 opened=
-trap '[ -z "$opened" ] || { kill $opened; wait; }; rm -rf "$dir" || true' EXIT
+trap '[ -z "$opened" ] || { kill $opened 2>/dev/null || true; wait; }; rm -rf "$dir" || true' EXIT
 
 # The module is judged by its behaviour, and the rest of the page by its bytes.
 cp ../docs/lab.html "$dir"

@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use crate::worker::{Fault, Place, Report};
 
-/// A worker reports every few milliseconds. It counts as stuck after two runs with a silence this long.
+/// A worker reports every few milliseconds. It counts as stuck after repeated runs with a silence this long.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// For a worker that records a failure after which it is known to go on.
@@ -55,7 +55,7 @@ enum Job<'a> {
 /// Runs checks up to the first failure, and returns it with its recording.
 pub(crate) fn first_failure(checks: &[&str], is_thorough: bool) -> io::Result<Option<Failed>> {
     let mut left = checks;
-    while let Some(first) = work(left, Job::Grade, is_thorough)? {
+    while let Some(first) = work_patiently(left, Job::Grade, is_thorough)? {
         match work(&[&first.check], Job::Record(&first), is_thorough)? {
             Some(again) => return Ok(Some(again)),
             // The machine was busy. The check has passed now, so we continue after it.
@@ -76,10 +76,7 @@ pub(crate) fn trial(
     failed: &Failed,
     is_thorough: bool,
 ) -> io::Result<Outcome> {
-    let mut result = work(checks, Job::Keep(kept), is_thorough)?;
-    if result.as_ref().is_some_and(|it| it.is_stuck) {
-        result = work(checks, Job::Keep(kept), is_thorough)?;
-    }
+    let result = work_patiently(checks, Job::Keep(kept), is_thorough)?;
 
     let symptom = |it: &Failed| (it.check.clone(), it.place.scene, it.fault.clone());
     Ok(match result {
@@ -87,6 +84,14 @@ pub(crate) fn trial(
         Some(again) if symptom(&again) == symptom(failed) => Outcome::FailsAlike,
         Some(_) => Outcome::FailsOtherwise,
     })
+}
+
+/// Tries again after a silence, which may only mean that the machine was busy.
+fn work_patiently(checks: &[&str], job: Job<'_>, is_thorough: bool) -> io::Result<Option<Failed>> {
+    match work(checks, job, is_thorough)? {
+        Some(Failed { is_stuck: true, .. }) => work(checks, job, is_thorough),
+        result => Ok(result),
+    }
 }
 
 /// Runs checks in a new process.

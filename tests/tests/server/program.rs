@@ -113,7 +113,7 @@ fn a_cluster_keeps_its_data_across_restarts() {
     let running = scene.start(&scene.cluster(0, &[]));
     let says = running.says();
     for line in [
-        "raftkv 0.3.0: 3 stores running, data in ",
+        concat!("raftkv ", env!("CARGO_PKG_VERSION"), ": 3 stores running, data in "),
         &format!("  store 1  127.0.0.1:{port}"),
         &format!("  store 2  127.0.0.1:{}", port + 1),
         &format!("  store 3  127.0.0.1:{}", port + 2),

@@ -5,6 +5,7 @@
 //! | file | what's in it |
 //! |---|---|
 //! | `grammar` | parsing and updating scripts |
+//! | `mistakes` | commands that would be ignored or deleted |
 //! | `run` `diff` | running scripts and comparing the output |
 //! | `play` | running commands interactively |
 //! | `suite` | choosing one of the four kinds of scripts |
@@ -51,6 +52,7 @@ mod files;
 mod golang;
 mod grammar;
 mod limits;
+mod mistakes;
 mod network;
 mod node;
 mod output;

@@ -15,6 +15,8 @@ use harness::mutants::{List, broken_rules, lists, parse};
 use harness::script::{ElectionTimeout, Options, find, run_file, run_recorded, run_text};
 use serde_json::{Map, Value, json};
 
+#[path = "scripts/handwritten.rs"]
+mod handwritten;
 #[path = "scripts/regions.rs"]
 mod regions;
 

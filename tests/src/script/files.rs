@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use super::Options;
 use super::grammar::{SEPARATOR, split_lines};
+use super::mistakes::check_rewrite;
 use super::run::{ScriptFailure, ScriptOutcome, run_text};
 
 /// Returns the path of a script. A name as in `tests/scripts` is
@@ -96,21 +97,31 @@ fn has_separator(path: &Path) -> io::Result<bool> {
 }
 
 /// Runs the script in a file. If the file can't be read or updated, that's an error, whereas
-/// invalid UTF-8 or a file without commands counts as a failed test.
+/// invalid UTF-8 or a file without commands counts as a failed test. A script that fails is never
+/// rewritten.
 pub fn run_file(path: &Path, options: &Options) -> io::Result<FileReport> {
-    let outcome = match String::from_utf8(fs::read(path)?) {
-        Ok(text) => run_text(&text, options),
-        Err(e) => not_utf8(&e),
-    };
-    let verdict = match outcome {
-        // After updating the file, an invalid command is still an error.
-        ScriptOutcome { rewritten: Some(text), .. } if options.rewrite => {
-            fs::write(path, &text)?;
-            verdict(run_text(&text, options), FileVerdict::Rewritten)
-        }
-        outcome => verdict(outcome, FileVerdict::Passed),
+    let verdict = match String::from_utf8(fs::read(path)?) {
+        Ok(text) if options.rewrite => rewrite(path, &text, options)?,
+        Ok(text) => verdict(run_text(&text, options), FileVerdict::Passed),
+        Err(e) => verdict(not_utf8(&e), FileVerdict::Passed),
     };
     Ok(FileReport { path: path.to_owned(), verdict })
+}
+
+fn rewrite(path: &Path, text: &str, options: &Options) -> io::Result<FileVerdict> {
+    let mut outcome = run_text(text, options);
+    let Some(new) = outcome.rewritten.take() else {
+        return Ok(verdict(outcome, FileVerdict::Passed));
+    };
+
+    // Such a mistake precedes any other failure, and may have caused it.
+    if let Err(mistake) = check_rewrite(text, &new) {
+        outcome = ScriptOutcome::malformed(mistake);
+    }
+    if outcome.passed() {
+        fs::write(path, new)?;
+    }
+    Ok(verdict(outcome, FileVerdict::Rewritten))
 }
 
 fn verdict(outcome: ScriptOutcome, passed: FileVerdict) -> FileVerdict {

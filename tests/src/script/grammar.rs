@@ -23,7 +23,7 @@ pub(crate) struct Script {
     /// The commands of the script (subtests have no special meaning).
     pub(crate) directives: Vec<Directive>,
     /// The file, for [`Script::rewritten`].
-    lines: Vec<String>,
+    pub(super) lines: Vec<String>,
 }
 
 /// A command, its input, and the output it should have.
@@ -38,7 +38,7 @@ pub(crate) struct Directive {
     /// Always ends with a newline.
     pub(crate) expected: String,
     /// The lines of the output including the separators, or empty if there is none.
-    block: Range<usize>,
+    pub(super) block: Range<usize>,
 }
 
 /// An argument: `key`, `key=value` or `key=(values)`.
@@ -77,26 +77,6 @@ impl Script {
             return Err(Malformed { line, reason: format!("subtest {name} has no end") });
         }
         Ok(Script { directives, lines })
-    }
-
-    /// Fails if a separator is mistyped, or missing at the end. The lines after it would count as
-    /// input, which most commands ignore, so a wrong script could pass.
-    pub(super) fn check_separators(&self) -> Result<(), Malformed> {
-        let is_dashes = |line: &str| line.starts_with("--") && line.chars().all(|c| c == '-');
-        for Directive { line, command, input, block, .. } in &self.directives {
-            if let Some(at) = (*line..block.start).find(|&at| is_dashes(self.lines[at].trim())) {
-                let found = &self.lines[at];
-                let reason = format!("{found:?} is not a separator. Write ---- without spaces");
-                return Err(Malformed { line: at + 1, reason });
-            }
-
-            let has_input = input.lines().any(|line| !line.is_empty() && !line.starts_with('#'));
-            if block.is_empty() && has_input {
-                let reason = format!("{command} has no separator. Write ---- before its output");
-                return Err(Malformed { line: *line, reason });
-            }
-        }
-        Ok(())
     }
 
     /// Splits the script into its commands, including their comments, input and output.

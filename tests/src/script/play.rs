@@ -5,6 +5,7 @@
 
 use super::Options;
 use super::grammar::{SEPARATOR, Script};
+use super::mistakes::parse_checked;
 use super::run::run_text;
 
 /// An interactive script. It can follow an existing one, which is then executed step by step.
@@ -26,7 +27,7 @@ pub struct PlayReply {
 impl Play {
     /// Prepares to follow an existing (valid) script.
     pub fn of(script: &str) -> Result<Play, String> {
-        let mut rest = Script::parse(script).map_err(|e| e.to_string())?.blocks();
+        let mut rest = parse_checked(script).map_err(|e| e.to_string())?.blocks();
         rest.reverse();
         Ok(Play { text: String::new(), rest })
     }

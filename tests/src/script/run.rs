@@ -13,8 +13,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use super::Options;
 use super::describe::in_words_of_etcd;
 use super::diff::diff;
-use super::grammar::{Directive, Script};
+use super::grammar::{Directive, Malformed};
 use super::limits;
+use super::mistakes::parse_checked;
 use super::suite::{Fatal, Suite};
 use crate::record::Recorder;
 
@@ -44,6 +45,11 @@ impl ScriptOutcome {
         self.first.is_none()
     }
 
+    pub(super) fn malformed(Malformed { line, reason }: Malformed) -> ScriptOutcome {
+        let failure = ScriptFailure { line, what: reason, diff: None };
+        ScriptOutcome { first: Some(failure), ..ScriptOutcome::default() }
+    }
+
     fn fail(&mut self, failure: ScriptFailure) {
         if self.first.is_none() {
             self.first = Some(failure);
@@ -56,7 +62,7 @@ impl ScriptOutcome {
 /// Removes the outputs from a (valid) script.
 #[must_use]
 pub fn without_outputs(text: &str) -> String {
-    Script::parse(text).map_or(text.to_owned(), |script| {
+    parse_checked(text).map_or(text.to_owned(), |script| {
         let outputs: Vec<_> = (0..script.directives.len()).map(|at| (at, String::new())).collect();
         script.rewritten(&outputs)
     })
@@ -71,13 +77,9 @@ pub fn run_text(text: &str, options: &Options) -> ScriptOutcome {
 /// The same, and reports all events to `recorder`.
 #[must_use]
 pub fn run_recorded(text: &str, options: &Options, recorder: Option<Recorder>) -> ScriptOutcome {
-    let parsed = Script::parse(text).and_then(|script| script.check_separators().map(|()| script));
-    let script = match parsed {
+    let script = match parse_checked(text) {
         Ok(script) => script,
-        Err(e) => {
-            let failure = ScriptFailure { line: e.line, what: e.reason, diff: None };
-            return ScriptOutcome { first: Some(failure), ..ScriptOutcome::default() };
-        }
+        Err(mistake) => return ScriptOutcome::malformed(mistake),
     };
     if let (Err(limit), Some(last)) =
         (limits::COMMANDS.check(script.directives.len()), script.directives.last())

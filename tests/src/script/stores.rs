@@ -147,6 +147,10 @@ const COMMANDS: [(&str, StoreCommand); 25] = [
     ("transfer", regions::transfer),
 ];
 
+pub(super) fn is_command(word: &str) -> bool {
+    COMMANDS.iter().any(|(name, _)| *name == word)
+}
+
 /// Responses that haven't been printed yet, and the stores they came from.
 type ToldClients = Arc<Mutex<Vec<(StoreId, String, Asker)>>>;
 

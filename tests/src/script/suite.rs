@@ -8,8 +8,19 @@ use super::env::Env;
 use super::grammar::{Directive, Script};
 use super::limits::{self, Work};
 use super::stores::StoreScript;
-use super::{commands, quorum};
+use super::{commands, quorum, stores};
 use crate::record::Recorder;
+
+const QUORUM_COMMANDS: [&str; 2] = ["committed", "vote"];
+const CONF_CHANGE_COMMANDS: [&str; 3] = ["simple", "enter-joint", "leave-joint"];
+
+/// Returns whether any kind of script has this command.
+pub(super) fn is_command(word: &str) -> bool {
+    commands::COMMANDS.lines().any(|help| help.split(' ').next() == Some(word))
+        || stores::is_command(word)
+        || QUORUM_COMMANDS.contains(&word)
+        || CONF_CHANGE_COMMANDS.contains(&word)
+}
 
 /// Ends the script, because it's invalid or violates a safety check. Note that errors from the core
 /// are normal output.
@@ -53,9 +64,9 @@ impl Suite {
     /// counts as an interaction, which reports it.
     pub(super) fn of(script: &Script, options: &Options, recorder: Option<Recorder>) -> Suite {
         match script.directives.first().map_or("", |first| &first.command) {
-            "committed" | "vote" => Suite::Quorum(Work::default()),
+            first if QUORUM_COMMANDS.contains(&first) => Suite::Quorum(Work::default()),
             "stores" => Suite::Stores(Box::new(StoreScript::new(recorder))),
-            "simple" | "enter-joint" | "leave-joint" => Suite::ConfChange(Changer::default()),
+            first if CONF_CHANGE_COMMANDS.contains(&first) => Suite::ConfChange(Changer::default()),
             _ => Suite::Interaction(Env::boxed(options, recorder)),
         }
     }

@@ -258,9 +258,9 @@ fn a_rejection_moves_next_back_until_the_logs_match() {
 }
 
 /// A former leader hears of the new term, and replies with an acknowledgement for index 0. That
-/// says nothing about the follower's log, and must not override an earlier rejection. This used to
-/// be a bug: if the entries had been compacted, the follower had to wait for an unnecessary
-/// snapshot, or forever if there was none. (Found by the simulator, seed 645.)
+/// says nothing about the follower's log, and must not override an earlier rejection. Otherwise,
+/// if the entries were compacted, the follower would wait for an unnecessary snapshot, or forever
+/// if there is none.
 #[test]
 fn an_answer_to_an_old_leader_does_not_end_a_probe() {
     let setup = server(1, &[1, 2, 3]).after((1, 5)).log(&[1, 1]).term(1).commit(5);

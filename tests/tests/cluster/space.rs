@@ -105,8 +105,8 @@ fn assert_all_running(cluster: &mut Cluster) {
     assert!(!has_any_waited, "{}\na write didn't fit", cluster.describe());
 }
 
-/// Compactions and state checks used to cause each other, and a stopped store whose disk had been
-/// full caused a compaction for each compaction.
+/// Compactions and state checks must not cause each other. Nor may one compaction cause the next
+/// while a store with a full disk is stopped.
 #[test]
 fn an_idle_cluster_stops_writing_to_its_log() {
     for has_full_store in [false, true] {

@@ -199,7 +199,7 @@ fn peers_program(feature: &str, options: &FigureOptions) -> Result<PathBuf, Stri
     eprintln!("building the other side, which takes some minutes the first time");
     match cargo.status() {
         Ok(status) if status.success() => Ok(target.join("release/peers")),
-        Ok(_) => Err("benches/peers does not build; raft-engine needs cmake".to_owned()),
+        Ok(_) => Err("benches/peers does not build; raft-engine needs a C compiler".to_owned()),
         Err(error) => Err(format!("cargo: {error}")),
     }
 }

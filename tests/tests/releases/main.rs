@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used, reason = "panicking fails the test")]
 #![allow(deprecated, reason = "old programs use old names")]
 
+mod batches;
 mod examples;
 mod regions;
 mod split_batch;

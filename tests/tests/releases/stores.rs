@@ -60,11 +60,19 @@ pub(crate) fn ask(store: &RunningStore, line: &str) -> String {
 }
 
 pub(crate) fn start(dir: &Path, stores: &[StoreId]) -> Vec<RunningStore> {
+    start_cluster(dir, CLUSTER, stores)
+}
+
+pub(crate) fn start_cluster(
+    dir: &Path,
+    cluster: ClusterId,
+    stores: &[StoreId],
+) -> Vec<RunningStore> {
     let network = Network::new();
     let start = |&store: &StoreId| {
         let data = dir.join(format!("store{store}"));
         let options =
-            StoreOptions { wal: WAL, ..StoreOptions::new(store, CLUSTER, stores.to_vec(), data) };
+            StoreOptions { wal: WAL, ..StoreOptions::new(store, cluster, stores.to_vec(), data) };
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         RunningStore::start(options, network.transport(store), listener).unwrap()
     };

@@ -63,6 +63,9 @@ pub mod readme {}
 
 #[cfg(feature = "sim")]
 mod compat;
+#[cfg(all(feature = "sim", unix))]
+#[cfg_attr(not(feature = "stores"), allow(dead_code, unreachable_pub, reason = "for `processes`"))]
+mod loopback;
 #[cfg_attr(not(feature = "sim"), allow(dead_code, unreachable_pub, reason = "`filter` exports it"))]
 mod message_kind;
 mod page;

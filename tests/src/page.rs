@@ -1,5 +1,8 @@
 //! Puts recordings into the lab's web page.
 
+use std::io::{self, Write};
+use std::path::PathBuf;
+
 use serde_json::{Value, json};
 
 #[cfg(feature = "sim")]
@@ -70,4 +73,20 @@ pub(crate) fn page_within(bytes_max: usize, run: impl Fn(&Recorder) -> Value) ->
         }
         [first, last] = [first, last].map(|events| events * (bytes_max * 9 / 10) / page.len());
     }
+}
+
+/// Cargo's test runner names each thread after its test.
+pub(crate) fn test_name() -> String {
+    std::thread::current().name().unwrap_or("test").to_owned()
+}
+
+/// Puts a page into a new temporary file, and keeps that.
+pub(crate) fn save(page: &str, seed: u64) -> io::Result<PathBuf> {
+    let is_plain = |c: &char| c.is_ascii_alphanumeric() || "-_".contains(*c);
+    let name: String = test_name().replace("::", "-").chars().filter(is_plain).take(150).collect();
+    let prefix = format!("raftkv-{name}-seed-{seed}-");
+
+    let mut file = tempfile::Builder::new().prefix(&prefix).suffix(".html").tempfile()?;
+    file.write_all(page.as_bytes())?;
+    Ok(file.keep()?.1)
 }

@@ -4,9 +4,7 @@
 //! journal of its inputs. Together with the seed, they determine the run. Each step also has the
 //! hash of the run after it, so a page never shows something that didn't happen.
 
-use std::io::{self, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -16,7 +14,7 @@ use serde_json::Value;
 
 use super::report::Failure;
 use crate::filter::{MessageFilter, Passage};
-use crate::page::{PAGE_BYTES_MAX, page_within};
+use crate::page::{PAGE_BYTES_MAX, page_within, save, test_name};
 use crate::record::Recorder;
 use crate::sim::{SimFailure, SimOptions, SimWorld, Subject, Time};
 
@@ -148,22 +146,6 @@ impl<B: Simulation> Journal<B> {
 fn data(recorder: &Recorder, options: &SimOptions) -> Value {
     let title = format!("Seed {} of {}", options.seed, test_name());
     recorder.data(&title, "# A test that has failed. Store 1 is n1, and so on.")
-}
-
-/// Cargo's test runner names each thread after its test.
-fn test_name() -> String {
-    std::thread::current().name().unwrap_or("test").to_owned()
-}
-
-/// Puts a page into a new temporary file, and keeps that.
-fn save(page: &str, seed: u64) -> io::Result<PathBuf> {
-    let is_plain = |c: &char| c.is_ascii_alphanumeric() || "-_".contains(*c);
-    let name: String = test_name().replace("::", "-").chars().filter(is_plain).take(150).collect();
-    let prefix = format!("raftkv-{name}-seed-{seed}-");
-
-    let mut file = tempfile::Builder::new().prefix(&prefix).suffix(".html").tempfile()?;
-    file.write_all(page.as_bytes())?;
-    Ok(file.keep()?.1)
 }
 
 /// Returns the input that adds a filter.

@@ -3,6 +3,7 @@
 use raftstore::StoreId;
 use raftstore::store::RegionStatus;
 
+use crate::record::words::shorten;
 use crate::time::Time;
 
 /// With these, a report has at most 30 lines.
@@ -10,7 +11,6 @@ const WHAT_LINES_MAX: usize = 18;
 const STORES_MAX: usize = 7;
 
 const OBSTACLES_MAX: usize = 8;
-const LINE_CHARS_MAX: usize = 400;
 
 /// The line before a list of commands and faults.
 pub(super) const LAST_EVENTS: &str = "What happened last:";
@@ -68,23 +68,10 @@ fn describe(store: StoreId, status: &RegionStatus) -> String {
     )
 }
 
-/// Keeps the first and the last of too many items, and the start of each that is too long.
-fn shorten(mut items: Vec<String>, count_max: usize, unit: &str) -> Vec<String> {
-    if items.len() > count_max {
-        let (first, excess) = (count_max / 3, items.len() + 1 - count_max);
-        items.splice(first..first + excess, [format!("  … {excess} {unit}")]);
-    }
-    for item in &mut items {
-        if let Some((end, _)) = item.char_indices().nth(LINE_CHARS_MAX) {
-            item.replace_range(end.., "…");
-        }
-    }
-    items
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::record::words::LINE_CHARS_MAX;
 
     #[test]
     fn a_report_stays_short_whatever_has_happened() {

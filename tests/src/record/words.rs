@@ -9,6 +9,8 @@ use serde_json::Value;
 
 use super::view::{ServerView, TermsView};
 
+pub(crate) const LINE_CHARS_MAX: usize = 400;
+
 /// What the entries of a cluster with regions mean, by a pattern for the start of their text.
 pub(super) const MEANINGS: [(&str, &str); 21] = [
     (
@@ -220,6 +222,23 @@ pub(crate) fn list(words: &[String]) -> String {
         [word] => word.clone(),
         [first @ .., last] => format!("{} and {last}", first.join(", ")),
     }
+}
+
+/// Keeps the first and the last of too many items, and the start of each that is too long.
+pub(crate) fn shorten(mut items: Vec<String>, count_max: usize, unit: &str) -> Vec<String> {
+    if items.len() > count_max {
+        let (first, excess) = (count_max / 3, items.len() + 1 - count_max);
+        items.splice(first..first + excess, [format!("  … {excess} {unit}")]);
+    }
+    items.into_iter().map(clip).collect()
+}
+
+/// Keeps the start of a line that is too long.
+pub(super) fn clip(mut line: String) -> String {
+    if let Some((end, _)) = line.char_indices().nth(LINE_CHARS_MAX) {
+        line.replace_range(end.., "…");
+    }
+    line
 }
 
 /// Describes the messages being sent, combining those of the same kind.

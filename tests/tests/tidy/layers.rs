@@ -18,7 +18,7 @@ const SERVICE: &str = "context leader router scripts backup coordinator bulletin
 const KV: &str = "kv_db kv_http callback text memory options client server metrics store bench cli";
 
 const HARNESS: &str = "time message_kind filter linearizability mutants record page sim cluster \
-    clients processes script chaos generic crashes fuzz trial torture lab";
+    clients loopback processes script chaos generic crashes fuzz trial torture lab";
 
 #[test]
 fn modules_only_import_from_the_layers_below_them() {

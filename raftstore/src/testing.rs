@@ -1,7 +1,7 @@
-//! A toy state machine and a toy task for tests.
+//! A toy state machine and a toy task for tests, and their notice of a skipped check.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::io;
+use std::io::{self, Write as _};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -18,6 +18,17 @@ use crate::machine::{
 };
 use crate::region::{Region, RegionId};
 use crate::snapshot::SnapshotSource;
+
+/// Returns `is_there`. If it is false, reports that a check is skipped for lack of `what`.
+/// `.ci/run` lists these notices.
+pub(crate) fn require(is_there: bool, what: &str) -> bool {
+    if !is_there {
+        let test = std::thread::current().name().unwrap_or("a test").to_owned();
+        // Unlike `eprintln`, this is visible even if the test passes.
+        let _ = io::stderr().write_all(format!("NOT INSTALLED: {what}, for {test}\n").as_bytes());
+    }
+    is_there
+}
 
 /// The outcome of a command or read.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,7 +1,9 @@
 //! A short version of the crash tests for the log, since CI runs far more
 //! rounds anyway (`.ci/run`).
 
+use std::io::{self, Write};
 use std::process::{Command, Output};
+use std::time::Duration;
 
 use harness::crashes;
 
@@ -28,4 +30,11 @@ fn the_log_survives_a_round() {
     let (full, result) = crashes::full::attack();
     counts.merge(full);
     assert_eq!((result, counts.rare()), (Ok(()), Vec::new()));
+
+    let mut report = Vec::new();
+    counts.print(&mut report, Duration::from_secs(1)).expect("it is in memory");
+    for skipped in String::from_utf8_lossy(&report).lines().filter(|it| it.contains("(not here")) {
+        // Unlike `eprintln`, this is visible even if the test passes.
+        let _ = io::stderr().write_all(format!("{skipped}\n").as_bytes());
+    }
 }

@@ -200,11 +200,13 @@ impl Drop for MappedLog {
     }
 }
 
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(target_os = "linux")]
+#[cfg(test)]
 mod tests {
     use super::*;
     use crate::disk::lookahead::AHEAD_BYTES_MAX;
     use crate::disk::{DirDisk, WriteRoute};
+    use crate::testing::require;
 
     const FILE_BYTES: usize = 8 << 20;
 
@@ -212,6 +214,12 @@ mod tests {
     fn counter(name: &str) -> Option<usize> {
         let text = fs::read_to_string("/proc/thread-self/io").ok()?;
         text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": ")?.parse().ok())
+    }
+
+    /// Returns whether the kernel has counted the writes of [`used_log`]. It doesn't on a tmpfs.
+    fn require_counted_writes() -> bool {
+        let are_counted = counter("write_bytes").is_some_and(|bytes| bytes >= FILE_BYTES);
+        require(are_counted, "a temporary directory on a disk whose writes are counted")
     }
 
     /// Returns a directory with a log file that is cached in the largest folios.
@@ -247,13 +255,15 @@ mod tests {
     /// Returns the kind of file system, unless the log isn't mapped there.
     fn mapped_file_system(dir: &tempfile::TempDir) -> Option<FileSystem> {
         let found = FileSystem::of(dir.path()).expect("it is there");
-        found.mapping_hazard().is_none().then_some(found)
+        require(found.mapping_hazard().is_none(), "a temporary directory with mapped appends")
+            .then_some(found)
     }
 
     #[test]
     fn appends_of_changing_sizes_send_each_byte_to_the_device_once() {
         let (dir, disk) = used_log();
         let Some(file_system) = mapped_file_system(&dir) else { return };
+        require_counted_writes();
         let mut log = open(&dir, file_system);
         let mut rng = fastrand::Rng::with_seed(1);
         let mut content = Vec::new();
@@ -279,6 +289,7 @@ mod tests {
             if mapped_file_system(&dir).is_none() {
                 return;
             }
+            require_counted_writes();
             let mut log = open(&dir, kind);
             for _ in 0..3 {
                 assert_written_once(&mut log, &[1; 4096], 350);
@@ -307,7 +318,7 @@ mod tests {
     #[test]
     fn a_sync_leaves_no_record_dirty() {
         let (dir, _) = used_log();
-        let is_on_disk = counter("write_bytes").is_some_and(|bytes| bytes >= FILE_BYTES);
+        let is_on_disk = require_counted_writes();
         let Some(file_system) = mapped_file_system(&dir).filter(|_| is_on_disk) else { return };
         let mut log = open(&dir, file_system);
 
@@ -335,6 +346,7 @@ mod tests {
     fn small_appends_between_syncs_make_no_write_calls() {
         let (dir, _) = used_log();
         let Some(file_system) = mapped_file_system(&dir) else { return };
+        require(counter("syscw").is_some(), "a kernel that counts write calls");
         let is_in_memory = file_system == FileSystem::Memory;
         let mut log = open(&dir, if is_in_memory { file_system } else { FileSystem::InPlace });
         log.append(&[1; 4096]).expect("fits");

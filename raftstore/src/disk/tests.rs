@@ -7,6 +7,17 @@ use super::sim::{Crash, Fate, Fault, Unsynced};
 use super::*;
 use crate::identity::{Claim, ClusterId, IdentityError};
 use crate::region::StoreId;
+use crate::testing::require;
+
+/// Opens a directory, and reports it if the test gets another route than the one it is about.
+fn open_dir(path: &std::path::Path, route: WriteRoute) -> DirDisk {
+    let disk = DirDisk::open_with(path, route).expect("opens");
+    require(
+        disk.write_route() == Some(route),
+        &format!("a temporary directory with {route} appends"),
+    );
+    disk
+}
 
 fn disks() -> Vec<(Option<tempfile::TempDir>, Arc<dyn Disk>)> {
     let direct = SimDisk::new(1);
@@ -15,7 +26,7 @@ fn disks() -> Vec<(Option<tempfile::TempDir>, Arc<dyn Disk>)> {
         vec![(None, SimDisk::new(1).mount()), (None, direct.mount())];
     for &route in WriteRoute::ALL {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let disk = DirDisk::open_with(dir.path().join("a/b"), route).expect("makes it");
+        let disk = open_dir(&dir.path().join("a/b"), route);
         disks.push((Some(dir), Arc::new(disk)));
     }
     disks
@@ -96,7 +107,7 @@ fn resident(path: &std::path::Path) -> u64 {
 fn a_released_log_file_takes_no_memory_until_it_is_read_again() {
     for &route in WriteRoute::ALL {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let disk = DirDisk::open_with(dir.path(), route).expect("opens");
+        let disk = open_dir(dir.path(), route);
         disk.create_log("log", 16_384, &|_| true).expect("creates");
         let mut log = disk.append_log("log").expect("opens");
         log.append(&[7; 16_384]).expect("appends");
@@ -119,7 +130,7 @@ fn reading_a_growing_log_file_caches_nothing_beyond_its_end() {
     const END: usize = 300 << 12;
     for &route in WriteRoute::ALL {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let disk = DirDisk::open_with(dir.path(), route).expect("opens");
+        let disk = open_dir(dir.path(), route);
         disk.create_log("log", 4 << 20, &|_| true).expect("creates");
         let mut log = disk.append_log("log").expect("opens");
         log.append(&vec![7; END]).expect("appends");
@@ -159,7 +170,9 @@ fn lacks_no_space(file: &std::fs::File, dir: &std::path::Path) -> bool {
 
     let metadata = file.metadata().expect("exists");
     let file_system = file_system::FileSystem::of(dir).expect("exists");
-    file_system == file_system::FileSystem::CopyOnWrite || metadata.blocks() * 512 >= metadata.len()
+    let can_allocate = file_system != file_system::FileSystem::CopyOnWrite;
+    !require(can_allocate, "a temporary directory without copy-on-write")
+        || metadata.blocks() * 512 >= metadata.len()
 }
 
 #[test]
@@ -183,7 +196,7 @@ fn a_claim_fills_the_holes_of_the_identity_file() {
 fn a_log_file_is_filled_as_long_as_it_is_wanted() {
     for &route in WriteRoute::ALL {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let disk = DirDisk::open_with(dir.path(), route).expect("opens");
+        let disk = open_dir(dir.path(), route);
         let told = std::cell::RefCell::new(Vec::new());
         let tell = |written, until| {
             told.borrow_mut().push(written);
@@ -241,7 +254,7 @@ fn direct_appends_of_any_size_can_be_read_before_and_after_a_sync() {
     let mut content = vec![0; sizes.iter().sum()];
     fastrand::Rng::with_seed(1).fill(&mut content);
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let disk = DirDisk::open_with(dir.path(), WriteRoute::Direct).expect("it is there");
+    let disk = open_dir(dir.path(), WriteRoute::Direct);
     disk.create_log("log", content.len() as u64, &|_| true).expect("there is room");
     let mut file = disk.append_log("log").expect("opens");
     let (view, mut end) = (file.view(), 0);

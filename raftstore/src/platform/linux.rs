@@ -207,7 +207,7 @@ mod tests {
     #[test]
     fn statfs_returns_the_number_of_tmpfs() {
         let mounts = fs::read_to_string("/proc/mounts").unwrap_or_default();
-        if mounts.lines().any(|line| line.contains(" /dev/shm tmpfs ")) {
+        if crate::testing::require(mounts.contains(" /dev/shm tmpfs "), "a tmpfs at /dev/shm") {
             let found = FileSystem::of(Path::new("/dev/shm")).expect("it is mounted");
             assert_eq!(found, FileSystem::Memory);
         }

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use harness::processes::{LONG, ProcessCluster, RedisReply, wait_for};
 
-use crate::start;
+use crate::{report_missing, start};
 
 /// Starts three stores. Returns them, and their order beginning with the leader.
 fn cluster() -> (ProcessCluster, Vec<usize>) {
@@ -26,9 +26,7 @@ pub(crate) fn is_installed(program: &str, args: &[&str]) -> bool {
     let tried = Command::new(program).args(args).output();
     let is_there = tried.is_ok_and(|output| output.status.success());
     if !is_there {
-        // (Unlike `println`, this is visible even if the test passes.)
-        let line = format!("NOT INSTALLED: {program} {}: test skipped\n", args.join(" "));
-        std::io::stderr().write_all(line.as_bytes()).unwrap();
+        report_missing(&format!("{program} {}", args.join(" ")));
     }
     is_there
 }

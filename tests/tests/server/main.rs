@@ -24,6 +24,7 @@ mod split_backup;
 mod upgrade;
 mod zones;
 
+use std::io::{self, Write};
 use std::path::Path;
 
 use harness::processes::ProcessCluster;
@@ -35,6 +36,13 @@ const PROGRAM: &str = env!("CARGO_BIN_EXE_raftkv-tested");
 /// Starts this many stores, one process each.
 fn start(stores: usize) -> ProcessCluster {
     ProcessCluster::start(Path::new(PROGRAM), stores, Reads::default()).unwrap()
+}
+
+/// Reports that a check is skipped for lack of `what`. `.ci/run` lists these notices.
+fn report_missing(what: &str) {
+    let test = std::thread::current().name().unwrap_or("a test").to_owned();
+    // Unlike `eprintln`, this is visible even if the test passes.
+    io::stderr().write_all(format!("NOT INSTALLED: {what}, for {test}\n").as_bytes()).unwrap();
 }
 
 /// The same as in the program, so that stores in this process know their memory usage.

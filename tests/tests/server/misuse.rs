@@ -12,7 +12,7 @@ use harness::processes::{
 };
 
 use crate::program::run;
-use crate::{PROGRAM, start};
+use crate::{PROGRAM, report_missing, start};
 
 fn alone() -> ProcessCluster {
     let stores = start(1);
@@ -183,7 +183,7 @@ fn connect_too_many(mut stores: ProcessCluster) {
 fn ten_thousand_clients_are_served_and_one_more_is_refused() {
     let (soft, stores) = (raise_open_files(), alone());
     if soft < 10_100 {
-        eprintln!("NOT SHOWN: only {soft} open files are allowed here, not 10 100");
+        report_missing(&format!("a limit of 10,100 open files instead of {soft}"));
         return;
     }
     // If connections arrive faster than they're accepted, the system refuses some of them.
@@ -220,7 +220,7 @@ fn mounted(dir: &Path, options: &str) -> Option<()> {
     };
     let done = mount(options).is_ok_and(|output| output.status.success());
     if !done {
-        eprintln!("NOT SHOWN: this process may not mount a tmpfs");
+        report_missing("the right to mount a tmpfs");
     }
     done.then_some(())
 }

@@ -9,6 +9,7 @@ use harness::processes::{ChildProcess, LONG, Ports, RedisClient, wait_for};
 use tempfile::TempDir;
 
 use crate::PROGRAM;
+use crate::clients::is_installed;
 use crate::program::run;
 
 #[test]
@@ -49,7 +50,7 @@ fn an_encrypted_cluster_serves_who_knows_its_authority() {
     fs::remove_dir_all(path("data3")).unwrap();
 
     let _third = start(3, &tls);
-    if Command::new("redis-cli").arg("--version").output().is_err() {
+    if !is_installed("redis-cli", &["--version"]) {
         return;
     }
     let (port, authority) = (ports.at(2).to_string(), path("tls/ca.pem"));
@@ -97,7 +98,8 @@ fn tools_and_sentinel_work_with_a_password_and_tls() {
     let mut cli = Command::new("redis-cli");
     cli.args(["--tls", "--cacert", &path("tls/ca.pem"), "-p", &ports.at(1).to_string()]);
     cli.args(["-a", "secret", "sentinel", "get-master-addr-by-name", "raftkv"]);
-    if let Ok(output) = cli.output() {
+    if is_installed("redis-cli", &["--version"]) {
+        let output = cli.output().unwrap();
         assert_eq!(String::from_utf8_lossy(&output.stdout), "localhost\n6379\n");
     }
 }

@@ -1,15 +1,14 @@
 //! A store as a service: with a user of its own, and with limits on its process.
 
 use std::fs::{self, Permissions};
-use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
 use harness::processes::{ChildProcess, LONG, Ports, RedisClient, RedisReply, wait_for};
 use tempfile::TempDir;
 
-use crate::PROGRAM;
 use crate::program::run;
+use crate::{PROGRAM, report_missing};
 
 const USER: u32 = 61234;
 const AS_USER: &str = "exec setpriv --reuid 61234 --regid 61234 --clear-groups raftkv server";
@@ -35,7 +34,7 @@ impl Machine {
         let machine = Machine::new();
         let give = |id| chown(machine.at("data"), Some(id), Some(id));
         if give(USER).and_then(|()| give(owner)).is_err() {
-            io::stderr().write_all(b"NOT INSTALLED: other users (needs root): test skipped\n").ok();
+            report_missing("other users (needs root)");
             return None;
         }
         Some(machine)

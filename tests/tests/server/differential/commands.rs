@@ -1,7 +1,6 @@
 //! Commands outside of scripts, and what the two servers say about them.
 
 use std::collections::BTreeSet;
-use std::io::{self, Write};
 
 use fastrand::Rng;
 
@@ -9,6 +8,7 @@ use super::grammar::Grammar;
 use super::wire::{Connection, Reply, Words, words};
 use super::{Redis, compare, with_transaction};
 use crate::regions::start_current;
+use crate::report_missing;
 
 #[test]
 fn commands_behave_as_in_redis() {
@@ -44,7 +44,7 @@ fn every_command_of_redis_is_described_or_called_unsupported() {
         .iter()
         .any(|it| String::from_utf8_lossy(&version).contains(&format!("redis_version:{it}")))
     {
-        io::stderr().write_all(b"NOT INSTALLED: Redis 7.0 or 7.2: list of commands skipped\n").ok();
+        report_missing("Redis 7.0 or 7.2");
         return;
     }
 

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use harness::mutants::lists;
 
-use crate::root;
+use crate::{root, texts};
 
 #[test]
 fn every_planted_bug_quotes_existing_code_and_names_a_suite() {
@@ -29,6 +29,24 @@ fn every_planted_bug_quotes_existing_code_and_names_a_suite() {
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     assert!(suites.is_superset(&["scripts", "stories", "sim", "crashes"].into()), "{suites:?}");
+}
+
+/// `.ci/run` only plants a slice, so a renamed test would otherwise fail some later commit.
+#[test]
+fn the_tests_that_catch_planted_bugs_exist() {
+    let texts = texts();
+    let after_fn = texts.values().flat_map(|text| text.split("fn ").skip(1));
+    let functions: BTreeSet<_> = after_fn.filter_map(|rest| rest.split('(').next()).collect();
+
+    let lists = lists(&root()).expect("lists of planted bugs");
+    for caught in lists.iter().flat_map(|list| &list.mutants).flat_map(|bug| &bug.caught) {
+        let exists = match caught.suite.as_str() {
+            "sim" | "regions" | "crashes" | "stories" | "course" => continue,
+            "scripts" => texts.contains_key(&caught.what),
+            _ => caught.what.rsplit("::").next().is_some_and(|name| functions.contains(name)),
+        };
+        assert!(exists, "{} has no test {}", caught.suite, caught.what);
+    }
 }
 
 #[test]

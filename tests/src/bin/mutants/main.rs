@@ -9,7 +9,11 @@
 //! `--suite course` tests the course's grader. It must accept every variant, and reject every other
 //! change to the functions of a stage. It must also find the changed function, and name no other.
 
-use std::collections::BTreeMap;
+mod runs;
+mod slice;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, Stdio};
@@ -23,6 +27,8 @@ use harness::mutants::grader::{PlantedGrader, stage_of};
 use harness::mutants::{Caught, List, Mutant, PlantedCopy, lists};
 use parking_lot::Mutex;
 use serde_json::Value;
+
+use crate::runs::runs;
 
 /// Add bugs to the source code and check that the tests find them
 #[derive(Parser)]
@@ -42,6 +48,13 @@ struct MutantsArgs {
     /// Run all test suites and update the results in the lists
     #[arg(long)]
     rewrite: bool,
+    /// Only use the few bugs that this commit chooses, e.g. HEAD, for two minutes after the build
+    #[arg(long, value_name = "COMMIT")]
+    #[arg(conflicts_with_all = ["only", "list", "caught_by", "suite", "rewrite"])]
+    slice: Option<String>,
+    /// Print the bugs of the slice, and run nothing
+    #[arg(long, requires = "slice")]
+    show: bool,
     /// Accepted for older scripts, and ignored
     #[arg(long, hide = true, alias = "budget")]
     seeds: Vec<String>,
@@ -49,6 +62,32 @@ struct MutantsArgs {
 
 /// Some of the bugs result in infinite loops.
 const PATIENCE: Duration = Duration::from_secs(300);
+
+/// The package whose suites are programs rather than tests.
+const HARNESS: &str = "tests";
+
+/// The result of checking one bug with one suite.
+enum Verdict {
+    Caught(Caught),
+    /// The bug has survived the whole check.
+    Missed,
+    /// The bug has survived, but this machine can't run all of the check.
+    Incomplete,
+    OutOfTime,
+}
+
+impl fmt::Display for Verdict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Verdict::Caught(Caught { suite, count, what }) => write!(f, "{suite} {count} {what}"),
+            Verdict::Missed => f.write_str("NOTHING notices it"),
+            Verdict::Incomplete => {
+                f.write_str("UNDECIDED, since a part of its check can't run here")
+            }
+            Verdict::OutOfTime => f.write_str("UNDECIDED, since the time ran out"),
+        }
+    }
+}
 
 fn main() -> ExitCode {
     match run(&MutantsArgs::parse()) {
@@ -71,6 +110,15 @@ fn run(args: &MutantsArgs) -> Result<bool, String> {
     let mut lists = lists(root)?;
     check_names(args, &lists)?;
 
+    if let Some(commit) = &args.slice {
+        let bugs = slice::choose(root, &lists, commit)?;
+        if args.show {
+            bugs.iter().for_each(|bug| println!("{} ({})", bug.name, bug.caught[0].suite));
+            return Ok(true);
+        }
+        return slice::check(&mut Suites::new(root, &lists, Vec::new())?, &bugs);
+    }
+
     let mut suites = Suites::new(root, &lists, graded_stages(root, args, &lists))?;
     let (mut count, mut survivors) = (0, Vec::new());
     let variants = variants(&lists);
@@ -90,8 +138,7 @@ fn run(args: &MutantsArgs) -> Result<bool, String> {
             }
 
             let is_applicable = if args.suite == ["course"] {
-                let is_harmless = variants.iter().any(|variant| variant.changes == mutant.changes);
-                !is_harmless && stage_of(root, &mutant).is_some()
+                is_graded(root, &variants, &mutant)
             } else {
                 args.suite != ["stories"] || suites.is_told(&mutant.name)
             };
@@ -132,6 +179,21 @@ fn run(args: &MutantsArgs) -> Result<bool, String> {
 
 fn is_selected(wanted: &[String], name: &String) -> bool {
     wanted.is_empty() || wanted.contains(name)
+}
+
+/// Returns whether the course's grader must reject this bug.
+fn is_graded(root: &Path, variants: &[Mutant], bug: &Mutant) -> bool {
+    let is_harmless = variants.iter().any(|variant| variant.changes == bug.changes);
+    !is_harmless && stage_of(root, bug).is_some()
+}
+
+fn package(suite: &str) -> &'static str {
+    match suite {
+        "scripts" | "stories" | "sim" | "regions" | "crashes" => HARNESS,
+        "raftstore" => "raftstore",
+        "kv" => "kv-db",
+        _ => "raft",
+    }
 }
 
 /// Returns the stages of the course, but those with stores only if a selected change is in one.
@@ -176,6 +238,8 @@ struct Suites {
     misplaced: Vec<String>,
     /// The test programs that have been compiled so far.
     programs: BTreeMap<String, PathBuf>,
+    /// The runs that have passed without a bug, as suite and arguments.
+    controls: BTreeSet<(String, String)>,
     /// The stories of the lab without any bugs.
     stories: Vec<Value>,
 }
@@ -192,6 +256,7 @@ impl Suites {
             stages,
             misplaced: Vec::new(),
             programs: BTreeMap::new(),
+            controls: BTreeSet::new(),
             stories,
         })
     }
@@ -266,19 +331,21 @@ impl Suites {
         Ok(Some(Caught { suite: "course".to_owned(), count: 1, what: rejection.check }))
     }
 
-    /// Compiles a suite, and returns its program.
-    fn build(&self, suite: &str) -> Result<PathBuf, String> {
-        let bin = match suite {
-            "scripts" => "conformance",
-            "stories" => "lab",
-            "sim" | "crashes" => suite,
-            "regions" => "sim",
-            "raftstore" => return self.build_test("raftstore", "--lib"),
-            "unit" => return self.build_test("raft", "--lib"),
-            "kv" => return self.build_test("kv-db", "--lib"),
-            _ => return self.build_test("raft", &format!("--test={suite}")),
+    /// Compiles a suite, unless that has been done.
+    fn prepare(&mut self, suite: &str) -> Result<(), String> {
+        if self.programs.contains_key(suite) {
+            return Ok(());
+        }
+        let program = match suite {
+            "scripts" => self.copy.build("conformance"),
+            "stories" => self.copy.build("lab"),
+            "sim" | "regions" => self.copy.build("sim"),
+            "crashes" => self.copy.build(suite),
+            "raftstore" | "unit" | "kv" => self.build_test(package(suite), "--lib"),
+            _ => self.build_test(package(suite), &format!("--test={suite}")),
         };
-        self.copy.build(bin)
+        self.programs.insert(suite.to_owned(), program?);
+        Ok(())
     }
 
     fn build_test(&self, package: &str, target: &str) -> Result<PathBuf, String> {
@@ -313,42 +380,75 @@ impl Suites {
                 continue;
             }
             let known = mutant.caught.iter().find(|caught| caught.suite == *suite);
-            let only = known.filter(|_| !args.rewrite).map(|caught| caught.what.as_str());
-            if !self.programs.contains_key(suite) {
-                self.programs.insert(suite.clone(), self.build(suite)?);
-                if let Some(Caught { what, .. }) = self.run(suite, &Mutant::default(), None)? {
-                    return Err(format!("without a bug, {suite} fails: {what}"));
-                }
+            let known = known.filter(|_| !args.rewrite);
+            self.prepare(suite)?;
+            match self.check(suite, mutant, known, PATIENCE)? {
+                Verdict::Caught(found) => caught.push(found),
+                Verdict::Missed => {}
+                undecided => println!("{}: {undecided}", mutant.name),
             }
-            caught.extend(self.run(suite, mutant, only)?);
         }
         Ok(caught)
     }
 
-    /// Runs a test suite, or a single test, with this bug. Returns the failure, if there is one.
+    /// Tries the [runs] of a prepared suite until one fails, for at most `limit`.
+    fn check(
+        &mut self,
+        suite: &str,
+        mutant: &Mutant,
+        known: Option<&Caught>,
+        limit: Duration,
+    ) -> Result<Verdict, String> {
+        let deadline = Instant::now() + limit;
+        let mut survival = Verdict::Missed;
+        for arguments in runs(suite, known) {
+            let caught = match self.run(suite, mutant, &arguments, deadline)? {
+                Verdict::Caught(caught) => caught,
+                // Such a run stops by itself, long before the limit.
+                Verdict::OutOfTime if known.is_none() => {
+                    Caught { suite: suite.to_owned(), count: 1, what: "(never ends)".to_owned() }
+                }
+                Verdict::OutOfTime => return Ok(Verdict::OutOfTime),
+                Verdict::Missed => continue,
+                Verdict::Incomplete => {
+                    survival = Verdict::Incomplete;
+                    continue;
+                }
+            };
+
+            let failing_run = match suite {
+                "sim" | "regions" => runs(suite, Some(&caught)).remove(0),
+                _ => arguments,
+            };
+            self.control(suite, &failing_run)?;
+            return Ok(Verdict::Caught(caught));
+        }
+        Ok(survival)
+    }
+
+    /// Fails unless a run passes without any bug. Otherwise, its failure would prove nothing.
+    fn control(&mut self, suite: &str, arguments: &str) -> Result<(), String> {
+        if !self.controls.insert((suite.to_owned(), arguments.to_owned())) {
+            return Ok(());
+        }
+        match self.run(suite, &Mutant::default(), arguments, Instant::now() + PATIENCE)? {
+            Verdict::Missed | Verdict::Incomplete => Ok(()),
+            failure => Err(format!("without a bug, {suite} {arguments} fails: {failure}")),
+        }
+    }
+
+    /// Runs the program of a suite once, with this bug.
     fn run(
         &self,
         suite: &str,
         mutant: &Mutant,
-        only: Option<&str>,
-    ) -> Result<Option<Caught>, String> {
+        arguments: &str,
+        deadline: Instant,
+    ) -> Result<Verdict, String> {
         let mut command = Command::new(&self.programs[suite]);
-        let (mut dir, is_test) = (
-            self.copy.workspace.clone(),
-            !matches!(suite, "scripts" | "stories" | "sim" | "regions" | "crashes"),
-        );
-        match (suite, only) {
-            ("scripts", only) => _ = command.arg(only.unwrap_or("tests/scripts")),
-            ("stories", _) => _ = command.arg("--json"),
-            ("sim" | "regions", _) => {
-                command.args((suite == "regions").then_some("--regions"));
-                command.args(["--jobs", "1", "--seeds", "1000", "--shrink", "0s"]);
-                command.args(["--budget", "240s"]);
-            }
-            ("crashes", _) => _ = command.args(["--jobs", "1", "--json", "--budget", "240s"]),
-            (_, Some(test)) => _ = command.args(["--exact", test]),
-            (_, None) => {}
-        }
+        command.args(arguments.split_whitespace());
+        let mut dir = self.copy.workspace.clone();
+        let is_test = package(suite) != HARNESS;
         if is_test {
             dir.push(match suite {
                 "kv" => "kv/db",
@@ -363,26 +463,28 @@ impl Suites {
         command.current_dir(dir).stdin(Stdio::null()).stdout(out);
         command.stderr(if matches!(suite, "sim" | "regions") { err.into() } else { Stdio::null() });
         let mut child = command.spawn().map_err(|e| format!("{suite}: {e}"))?;
-        let passes = wait(&mut child)?;
+        let Some(passes) = wait(&mut child, deadline)? else { return Ok(Verdict::OutOfTime) };
+
         let says = fs::read(&log).map_err(|e| e.to_string())?;
         let says = String::from_utf8_lossy(&says);
         let found = match suite {
-            "stories" => return Ok(by_stories(&self.stories, &says, &mutant.name)),
+            "stories" => {
+                let caught = by_stories(&self.stories, &says, &mutant.name);
+                return Ok(caught.map_or(Verdict::Missed, Verdict::Caught));
+            }
             "sim" | "regions" => by_sim(&says),
             "crashes" => by_crashes(&says),
             _ => by_tests(&says),
         };
-        let found = found.or_else(|| match passes {
-            Some(true) => None,
+        let (count, what) = match found {
+            Some(found) => found,
             // `sim` also fails if there weren't enough faults of some kind, but that doesn't count.
-            Some(false) if says.contains("TOO RARE") => None,
-            Some(false) => Some((1, "(dies)".to_owned())),
-            None => Some((1, "(never ends)".to_owned())),
-        });
-        Ok(found.map(|(count, what)| {
-            let what = if is_test { what } else { what.trim().chars().take(100).collect() };
-            Caught { suite: suite.to_owned(), count, what }
-        }))
+            None if !passes && !says.contains("TOO RARE") => (1, "(dies)".to_owned()),
+            None if says.contains("\"not_here\"") => return Ok(Verdict::Incomplete),
+            None => return Ok(Verdict::Missed),
+        };
+        let what = if is_test { what } else { what.trim().chars().take(100).collect() };
+        Ok(Verdict::Caught(Caught { suite: suite.to_owned(), count, what }))
     }
 }
 
@@ -444,9 +546,8 @@ fn by_crashes(says: &str) -> Option<(u64, String)> {
 }
 
 /// Waits for a process. Returns whether it was successful, or `None` if it timed out.
-fn wait(child: &mut Child) -> Result<Option<bool>, String> {
-    let started = Instant::now();
-    while started.elapsed() < PATIENCE {
+fn wait(child: &mut Child, deadline: Instant) -> Result<Option<bool>, String> {
+    while Instant::now() < deadline {
         if let Some(status) = child.try_wait().map_err(|e| e.to_string())? {
             return Ok(Some(status.success()));
         }

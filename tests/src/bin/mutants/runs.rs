@@ -1,0 +1,41 @@
+//! The runs of a suite that make up the check of one bug.
+
+use std::iter;
+
+use harness::mutants::Caught;
+
+/// A change of timing makes each seed another run, so a recorded count is only an estimate. A bug
+/// has survived once it has passed this many times that count.
+const MARGIN: u64 = 100;
+const SEEDS_MIN: u64 = 1000;
+
+/// A round of `crashes` checks several times this many images.
+const ROUND_IMAGES: u64 = 10_000;
+const ROUNDS_MIN: u64 = 8;
+
+/// Returns the arguments of each run, the cheapest first. `known` is what has caught the bug
+/// before. With it, no run depends on the speed of the machine.
+pub(crate) fn runs(suite: &str, known: Option<&Caught>) -> Vec<String> {
+    let sim = if suite == "regions" { "--regions --shrink 0s" } else { "--shrink 0s" };
+    match (suite, known) {
+        ("sim" | "regions", Some(Caught { count, .. })) => vec![
+            format!("{sim} --first {} --seeds 1", count.saturating_sub(1)),
+            format!("{sim} --seeds {}", SEEDS_MIN.max(MARGIN * count)),
+        ],
+        ("sim" | "regions", None) => {
+            vec![format!("{sim} --jobs 1 --seeds {SEEDS_MIN} --budget 240s")]
+        }
+        ("crashes", Some(Caught { count, .. })) => {
+            let full_disks_and_first_round = "--json --jobs 1 --budget 0s".to_owned();
+            let seeds = 1..ROUNDS_MIN.max(count / ROUND_IMAGES);
+            let rounds = seeds.map(|seed| format!("--json --seed {seed}"));
+            iter::once(full_disks_and_first_round).chain(rounds).collect()
+        }
+        ("crashes", None) => vec!["--json --jobs 1 --budget 240s".to_owned()],
+        ("stories", _) => vec!["--json".to_owned()],
+        ("scripts", Some(script)) => vec![script.what.clone()],
+        ("scripts", None) => vec!["tests/scripts".to_owned()],
+        (_, Some(test)) => vec![format!("--exact {}", test.what)],
+        (_, None) => vec![String::new()],
+    }
+}

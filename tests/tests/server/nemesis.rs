@@ -57,4 +57,6 @@ fn torture_accounts_for_every_test() {
         let result = if partitions > 0 { "skipped" } else { "passed" };
         assert!(printed.contains(&format!("{result} {name}: ")), "{printed}");
     }
+    let untested = "Not tested: pauses, partitions, message loss, power loss.\n";
+    assert!(printed.ends_with(untested), "{printed}");
 }

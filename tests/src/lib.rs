@@ -1,7 +1,7 @@
 #![cfg_attr(feature = "sim", doc = include_str!("../README.md"))]
 #![cfg_attr(
     not(feature = "sim"),
-    doc = "The recorder and its page. Clusters need the feature `sim`."
+    doc = "Tests of your own Raft are in [`node`]. Clusters of stores need the feature `sim`."
 )]
 #![allow(missing_docs, clippy::must_use_candidate, reason = "tests use it, not other projects")]
 
@@ -20,9 +20,9 @@ pub mod fuzz;
 #[cfg(feature = "sim")]
 pub mod generic;
 pub mod lab;
-#[cfg(feature = "sim")]
 pub mod linearizability;
 pub mod mutants;
+pub mod node;
 #[cfg(feature = "stores")]
 pub mod processes;
 pub mod record;
@@ -30,9 +30,8 @@ pub mod record;
 pub mod script;
 #[cfg(feature = "sim")]
 pub mod sim;
-#[cfg(feature = "sim")]
 pub mod time;
-#[cfg(feature = "stores")]
+#[cfg(all(feature = "sim", unix))]
 pub mod torture;
 #[cfg(feature = "sim")]
 pub mod trial;
@@ -45,12 +44,13 @@ pub use kv;
 #[doc(no_inline)]
 pub use {
     crate::cluster::{Cluster, Scenario},
-    crate::sim::{SimOptions, ms},
+    crate::sim::SimOptions,
     kv_db::{self, Cf, Op, OpResult, Request},
     raftstore::{self, RegionId, ReplicaError, State, StoreId},
 };
 #[doc(no_inline)]
 pub use {
+    crate::time::ms,
     bytes::{self, Bytes},
     raft::{self, RoleKind},
     serde_json,

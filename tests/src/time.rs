@@ -1,5 +1,6 @@
 //! The time of a test run, and time limits on the command line.
 
+#[cfg(feature = "sim")]
 use std::ops::Range;
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ pub const fn ms(milliseconds: u64) -> Time {
 }
 
 /// A random number in `range`, or its start if the range is empty.
+#[cfg(feature = "sim")]
 pub(crate) fn draw(rng: &mut fastrand::Rng, range: &Range<Time>) -> Time {
     if range.is_empty() { range.start } else { rng.u64(range.clone()) }
 }

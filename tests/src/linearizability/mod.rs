@@ -19,15 +19,20 @@
 //! | file | what's in it |
 //! |---|---|
 //! | this one | histories and the algorithm |
-//! | [`store`] | the model of the key-value store |
+//! | `store` | the model of the key-value store |
 //! | `simplify` | reduces a history of the store to what the model can decide |
 //! | `order` | verifies a likely order in one pass, which usually saves the search |
-//! | [`lists`] | a faster algorithm for lists |
+//! | `lists` | a faster algorithm for lists |
 
+#[cfg(feature = "sim")]
 pub mod lists;
+#[cfg(feature = "sim")]
 mod order;
+#[cfg(feature = "sim")]
 mod simplify;
+#[cfg(feature = "sim")]
 pub mod store;
+#[cfg(feature = "sim")]
 #[cfg(test)]
 mod tests;
 
@@ -36,6 +41,7 @@ use std::collections::HashMap;
 use std::fmt::{self, Debug};
 use std::hash::Hash;
 
+#[cfg(feature = "sim")]
 #[doc(hidden)]
 pub use crate::compat::linearizability::*;
 
@@ -177,6 +183,7 @@ pub enum Judgement {
     },
 }
 
+#[cfg(feature = "sim")]
 impl Judgement {
     /// Succeeds only if the history is known to be linearizable.
     pub(crate) fn into_result(self) -> Result<(), String> {

@@ -17,6 +17,7 @@
 //! | `clients` | follows each request from its proposal to its answer |
 //! | `answers` | finds the reason for each answer |
 //! | `explain` | finds the reason for each decision: the rule, the code and the values involved |
+//! | `foreign` | records another implementation of Raft |
 //! | `source` | finds the lines of code that enforce a rule |
 //! | `words` | describes messages and changes in plain English |
 
@@ -24,6 +25,7 @@ mod answers;
 mod clients;
 mod details;
 pub(crate) mod explain;
+mod foreign;
 pub(crate) mod ready;
 #[cfg(feature = "sim")]
 mod regions;

@@ -1,6 +1,6 @@
 // The timeline, with a lane for each server. Time runs to the right, or down on narrow screens.
 const isNarrow = () => matchMedia('(max-width: 760px)').matches;
-const BAND = { follower: 3, 'pre-candidate': 12, candidate: 12, leader: 17, stopped: 13 };
+const BAND = { running: 3, follower: 3, 'pre-candidate': 12, candidate: 12, leader: 17, stopped: 13 };
 
 // The least and the most height of a lane on a wide screen.
 const [LANE_MIN, LANE_MAX] = [28, 132];

@@ -21,7 +21,7 @@ function drawLogs(now, room = innerWidth < 500 ? 3 : 8) {
     if (!state) return `<tr>${name}</tr>`;
     const older = base ? `<td><span class="e done">${state.commit >= base ? 'committed' : state.commit ? `to ${state.commit}` : '–'}</span></td>` : '';
     const cells = columns.map(index => `<td>${cell(state, index)}</td>`).join('');
-    const applied = `<td class="applied">${state.role === 'stopped' ? '–' : state.applied}</td>`;
+    const applied = `<td class="applied">${state.role === 'stopped' ? '–' : state.applied ?? '–'}</td>`;
     const proposals = hasProposals ? `<td class="proposals">${proposalLines(state.proposals ?? [], 2)}</td>` : '';
     const kinds = [events[now].server === id && 'sel', state.role === 'stopped' && 'stopped'].filter(Boolean).join(' ');
     return `<tr class="${kinds}" data-server="${id}">${name}${older}${cells}${applied}${proposals}<td class="wide">${escape(waiting(id, state, now))}</td></tr>`;
@@ -51,7 +51,7 @@ function cell(state, index, region = 1) {
   return `<span class="e ${tint(term)}${kind}" title="${words}${command && `: ${command}`}"><i><small>@</small>${term}</i><span>${command}</span></span>`;
 }
 
-const role = state => state.role === 'stopped' ? 'stopped'
+const role = state => ['stopped', 'running'].includes(state.role) ? state.role
   : state.role === 'leader' ? `leads term ${state.term}`
   : state.role === 'follower' && state.leader ? `follows n${state.leader}` : `${state.role}, term ${state.term}`;
 
@@ -78,7 +78,7 @@ function drawRing(now) {
     const isOff = state?.role === 'stopped';
     const stopped = isOff ? `<circle class="node stopped gone" cx="${x}" cy="${y}" r="20"/>${crashMark(x + 15, y - 15)}` : '';
     return `<g class="${tint(isOff ? 0 : state?.term)}" data-server="${id}"><circle class="node${state && !isOff ? '' : ' gone'}" cx="${x}" cy="${y}" r="20"/>${leads}${clock}${stopped}`
-      + `<text class="name c" x="${x}" y="${y + 1}">n${id}</text><text class="sub c${isOff ? ' off' : ''}" x="${x}" y="${y + 13}">${isOff ? 'stopped' : state ? `t${state.term}` : ''}</text></g>`;
+      + `<text class="name c" x="${x}" y="${y + 1}">n${id}</text><text class="sub c${isOff ? ' off' : ''}" x="${x}" y="${y + 13}">${isOff ? 'stopped' : state && state.role !== 'running' ? `t${state.term}` : ''}</text></g>`;
   });
   $('ring').innerHTML = [...links, ...flying, ...nodes, hasRegions() ? `<text class="sub" x="0" y="12">region ${focused}</text>` : ''].join('');
   $('ring').setAttribute('aria-label', servers.map(id => `n${id} ${stateAt(id, now) ? role(stateAt(id, now)) : focused === 1 ? 'not started' : 'no replica'}`).join('; '));
@@ -86,14 +86,14 @@ function drawRing(now) {
 
 const section = (title, content, kind = '') => content ? `<section class="${kind}"><h2>${title}</h2>${content}</section>` : '';
 const jump = (e, text) => `<li><a href="#e${e}"><span>${e}</span><b>${escape(text)}</b></a></li>`;
-const letter = (m, actions = '') => `<div class="letter ${tint(m.term)}"><span>n${m.from} → n${m.to}${hasRegions() ? ` · region ${m.region}` : ''} · ${m.kind}${m.term ? ` · term ${m.term}` : ''}</span>“${escape(m.text)}”${actions}</div>`;
+const letter = (m, actions = '') => `<div class="letter ${tint(m.term)}"><span>n${m.from} → n${m.to}${hasRegions() ? ` · region ${m.region}` : ''} · ${escape(m.kind)}${m.term ? ` · term ${m.term}` : ''}</span>“${escape(m.text)}”${actions}</div>`;
 // In the live lab, what can be done with a message in flight.
 const fates = m => live && isStores() ? `<div class="acts">${['drop', 'copy', 'hold'].map(fate => `<button type="button" class="btn" data-line="${fate} ${m.from}->${m.to} type=${m.type}${hasRegions() ? ` region=${m.region}` : ''}">${fate}</button>`).join('')}</div>` : '';
 
 // Shows what a candidate knows about each vote.
 function known(state, id) {
   const tile = (peer, yes, text) => `<span${yes ? ` class="yes ${tint(state.term)}"` : ''}><b>n${peer}</b>${text}</span>`;
-  if (!state?.role?.endsWith('candidate')) return '';
+  if (!state?.role?.endsWith('candidate') || !state.votes) return '';
   return section(`Votes for n${id}`, `<div class="quorum">${servers.filter(peer => focused === 1 || stateAt(peer, position)).map(peer => {
     const vote = state.votes.find(([voter]) => voter === peer);
     return tile(peer, vote?.[1], vote ? vote[1] ? 'yes' : 'no' : '?');

@@ -32,7 +32,7 @@ function drawReadies(ax, id, now) {
 
 // Shows what each leader knows about the logs of its followers. A deposed leader has its own table until it steps down.
 function progress(now) {
-  return lanes.filter(id => stateAt(id, now)?.role === 'leader').map(id => {
+  return lanes.filter(id => stateAt(id, now)?.role === 'leader' && stateAt(id, now).matched.length).map(id => {
     const { matched, next, term, commit } = stateAt(id, now);
     const nextOf = new Map(next ?? []);
     const row = (name, cell) => `<tr><th scope="row">${name}</th>${matched.map(cell).join('')}</tr>`;

@@ -1,0 +1,414 @@
+//! Draws the plan of each test from a seed. No plan knows anything about a node's messages.
+
+use fastrand::Rng;
+
+use super::io::Outage;
+use super::net::Rates;
+use super::plan::{Plan, Step};
+
+const UNRELIABLE: Rates = Rates { lost: 10, duplicated: 10, delayed: 10 };
+const HEAL: Step = Step::Partition(Vec::new());
+
+pub(super) const SAME_RUN: &str = "same_seed_same_run";
+
+/// A test of the suite.
+pub(super) struct Case {
+    pub(super) name: &'static str,
+    /// How many seeds it runs by default.
+    pub(super) seeds: u64,
+    draw: fn(&mut Draft),
+}
+
+const fn case(name: &'static str, seeds: u64, draw: fn(&mut Draft)) -> Case {
+    Case { name, seeds, draw }
+}
+
+pub(super) const CASES: &[Case] = &[
+    case("basic_2b", 2, |it| it.generic(1)),
+    case("concurrent_2b", 2, |it| it.generic(5)),
+    case("unreliable_2b", 2, |it| it.generic(5)),
+    case("one_partition_2b", 2, Draft::one_partition),
+    case("many_partitions_one_client_2b", 2, |it| it.generic(1)),
+    case("many_partitions_many_clients_2b", 2, |it| it.generic(5)),
+    case("persist_one_client_2b", 2, |it| it.generic(1)),
+    case("persist_concurrent_2b", 2, |it| it.generic(5)),
+    case("persist_concurrent_unreliable_2b", 2, |it| it.generic(5)),
+    case("persist_partition_2b", 2, |it| it.generic(5)),
+    case("persist_partition_unreliable_2b", 2, |it| it.generic(5)),
+    case("deposed_leader", 20, Draft::deposed_leader),
+    case("figure_8", 200, Draft::figure_8),
+    case("figure_8_unreliable", 100, Draft::figure_8),
+    case("rival_candidates", 150, Draft::rival_candidates),
+    case("acknowledged_writes", 100, Draft::acknowledged_writes),
+    case("returning_leader", 40, Draft::returning_leader),
+    case("old_replies", 20, Draft::old_replies),
+    case("churn", 40, Draft::churn),
+    case("few_messages_while_idle", 2, |it| it.add([Step::Idle])),
+    case(SAME_RUN, 4, Draft::churn),
+    case("one_snapshot_2c", 2, Draft::one_snapshot),
+    case("snapshot_recover_2c", 1, |it| it.generic(1)),
+    case("snapshot_recover_many_clients_2c", 1, |it| it.generic(20)),
+    case("snapshot_unreliable_2c", 1, |it| it.generic(5)),
+    case("snapshot_unreliable_recover_2c", 1, |it| it.generic(5)),
+    case("snapshot_unreliable_recover_concurrent_partition_2c", 2, |it| it.generic(5)),
+    case("snapshot_acknowledged_writes", 40, Draft::acknowledged_writes),
+    case("snapshot_churn", 40, Draft::churn),
+];
+
+impl Case {
+    pub(super) fn plan(&self, seed: u64) -> Plan {
+        let name = self.name;
+        let mut rng =
+            Rng::with_seed(name.bytes().fold(seed, |it, byte| it.rotate_left(7) ^ u64::from(byte)))
+                .fork();
+        // With three nodes, a mistake of one is enough. Wrong counting only shows with five.
+        let nodes = if rng.u8(..3) == 0 { 5 } else { 3 };
+        let log_limit = name
+            .contains("snapshot")
+            .then(|| if name.ends_with("2c") { 10 } else { rng.u64(2..8) });
+
+        let plan =
+            Plan { seed, nodes, keys: 1, log_limit, ignores_status: false, steps: Vec::new() };
+        let mut draft = Draft { name, plan, rng };
+        (self.draw)(&mut draft);
+
+        // Answers only show the leader's state, so another node has to lead too.
+        let minority = draft.majority() - 1;
+        draft.add([Step::Serve, HEAL, Step::Serve, Step::PartitionLeader(minority), Step::Serve]);
+        draft.plan
+    }
+}
+
+struct Draft {
+    name: &'static str,
+    plan: Plan,
+    rng: Rng,
+}
+
+/// # TinyKV's tests
+impl Draft {
+    /// Adds three rounds of clients, with the faults that the test's name lists.
+    fn generic(&mut self, clients: usize) {
+        (self.plan.nodes, self.plan.keys) = (5, clients.div_ceil(2));
+        self.add([Step::Clients(clients)]);
+
+        for _ in 0..3 {
+            self.network_by_name();
+            for _ in 0..3 {
+                if self.name.contains("partition") {
+                    self.random_partition();
+                }
+                self.wait(200);
+            }
+            if self.name.contains("persist") || self.name.contains("recover") {
+                self.restart_all();
+            }
+            self.add([HEAL, Step::Serve]);
+        }
+        self.add(self.plan.log_limit.map(|_| Step::Fill));
+    }
+
+    /// Puts the leader into the majority, and then into the minority.
+    fn one_partition(&mut self) {
+        self.plan.nodes = 5;
+        for size in [3, 2] {
+            self.add([HEAL, Step::Serve, Step::PartitionLeader(size), Step::Serve]);
+            self.add([Step::Read(self.all()), Step::Write(self.all()), Step::Wait(200)]);
+        }
+    }
+
+    /// Leaves a node behind the others' logs, and then makes the majority depend on it.
+    fn one_snapshot(&mut self) {
+        self.plan.nodes = 3;
+        self.add([Step::Serve, Step::Partition(vec![1]), Step::Fill]);
+        for other in [2, 3] {
+            self.add([Step::Partition(vec![other]), Step::Serve]);
+            self.restart_all();
+            self.add([Step::Hurry(1), Step::Serve]);
+        }
+    }
+}
+
+/// # The hard cases
+impl Draft {
+    /// Cuts off a leader with waiting clients. Their entries may have reached other nodes.
+    fn deposed_leader(&mut self) {
+        for _ in 0..3 {
+            self.add([Step::Serve, Step::Write(self.all())]);
+            self.wait_messages(1);
+            let size = self.rng.usize(1..self.majority());
+            self.add([
+                Step::PartitionLeader(size),
+                Step::Write(self.all()),
+                Step::Write(self.all()),
+            ]);
+            self.add([Step::Serve, Step::Read(self.all())]);
+            self.wait(50);
+            self.add([HEAL]);
+            self.wait(100);
+        }
+    }
+
+    /// Lets changing majorities elect leaders, and cuts each off before it has finished its work.
+    /// Logs then differ in many ways, and old entries spread in later terms.
+    fn figure_8(&mut self) {
+        self.network_by_name();
+        let mut nodes = self.shuffled();
+        let (burst, patience) = (1 << self.rng.u8(..4), self.rng.usize(3..10));
+
+        for _ in 0..12 {
+            // Mostly, the two ends of the list take turns, and compete for the nodes between them.
+            nodes.reverse();
+            if self.chance(15) {
+                nodes = self.shuffled();
+            }
+            let leader = nodes[0];
+            self.add([Step::Partition(nodes[..self.majority()].to_vec())]);
+
+            // The first campaign may only tell the candidate the current term.
+            self.add([Step::Hurry(leader), Step::WaitMessages(2 * (self.majority() - 1))]);
+            if self.chance(70) {
+                self.add([Step::Hurry(leader), Step::WaitMessages(2 * (self.majority() - 1))]);
+            }
+            self.maybe(15, Step::Read(self.all()));
+            self.maybe(20, Step::Write(self.all()));
+            if self.chance(60) {
+                self.wait_messages(patience);
+            }
+
+            if self.chance(60) {
+                let count = self.rng.usize(1..=burst);
+                self.add([Step::Partition(vec![leader]), Step::Write(vec![leader; count])]);
+            }
+            if self.chance(15) {
+                self.random_fault();
+            }
+        }
+    }
+
+    /// Lets two nodes that can't hear each other campaign at once, while their voters restart.
+    fn rival_candidates(&mut self) {
+        self.random_network();
+        for _ in 0..3 {
+            let nodes = self.shuffled();
+            let (a, b, voters) = (nodes[0], nodes[1], &nodes[2..]);
+            self.add([Step::Cut { from: a, to: b }, Step::Cut { from: b, to: a }]);
+            for &voter in voters {
+                let outage = if self.chance(50) { Outage::AfterResponse } else { self.outage() };
+                self.maybe(80, Step::Outage(voter, outage));
+            }
+            self.add([Step::Hurry(a), Step::Hurry(b)]);
+
+            for _ in 0..3 {
+                self.wait_messages(6);
+                if self.chance(30) {
+                    self.restart(voters);
+                }
+                let rivals = if self.chance(50) { [a, b] } else { [b, a] };
+                self.add([Step::Write(rivals.to_vec())]);
+            }
+
+            self.add([Step::WaitDone, HEAL]);
+            self.wait(100);
+            // A node that remembers a leader may refuse to vote.
+            if self.chance(50) {
+                self.restart_all();
+            }
+        }
+    }
+
+    /// Has a bare majority acknowledge writes, tempts it to forget them, and removes the leader.
+    fn acknowledged_writes(&mut self) {
+        for _ in 0..3 {
+            self.add([HEAL, Step::Serve]);
+            self.maybe(80, Step::PartitionLeader(self.majority()));
+            for _ in 0..self.rng.u8(1..4) {
+                for id in self.all() {
+                    let outage = self.outage();
+                    self.maybe(15, Step::Outage(id, outage));
+                }
+                self.add([Step::Write(self.all()), Step::WaitDone]);
+            }
+
+            match self.rng.u8(..4) {
+                0 => {
+                    self.restart_all();
+                    self.random_partition();
+                }
+                1 => self.add([Step::PartitionLeader(1)]),
+                _ => {
+                    self.add([Step::PartitionLeader(1)]);
+                    self.repeat_messages();
+                }
+            }
+
+            // A new leader doesn't know yet what is committed.
+            for _ in 0..self.rng.u8(..5) {
+                self.wait_messages(2);
+                self.add([Step::Read(self.all())]);
+            }
+            let age = self.rng.usize(..12);
+            self.add([Step::Serve, Step::RepeatRequest(age), Step::Read(self.all())]);
+            self.repeat_messages();
+        }
+    }
+
+    /// Lets a deposed leader reach nodes that have restarted since they learned of its successor.
+    fn returning_leader(&mut self) {
+        let (mut nodes, majority) = (self.shuffled(), self.majority());
+        let (old, pair) = (nodes[0], nodes[..2].to_vec());
+        self.add([Step::Hurry(old), Step::Serve]);
+        self.add([Step::Partition(nodes[..majority - 1].to_vec()), Step::Wait(200)]);
+
+        // Of five nodes, the successor's majority now has one that took no part in the election.
+        nodes[1..majority].reverse();
+        self.add([Step::Partition(nodes[..majority - 1].to_vec())]);
+        self.add([Step::Cut { from: nodes[1], to: old }, Step::Wait(20)]);
+        self.add([Step::Write(nodes[majority - 1..].to_vec()), Step::WaitDone]);
+
+        self.restart(&nodes[1..]);
+        self.add([Step::Partition(pair), Step::Write(vec![old]), Step::WaitDone]);
+        self.add([Step::Partition(nodes[..majority].to_vec())]);
+    }
+
+    /// Gives a candidate, and then a leader, all the replies from its earlier terms.
+    fn old_replies(&mut self) {
+        self.plan.nodes = 5;
+        let nodes = self.shuffled();
+        let (old, all_messages) = (nodes[0], Step::RepeatMessages(nodes[0], 0..200));
+
+        // It leads, and gets entries to a minority. The others then go on without it.
+        self.add([Step::Hurry(old), Step::Serve, Step::Partition(nodes[..2].to_vec())]);
+        self.add([Step::Write(vec![old; 8]), Step::WaitDone, Step::Serve]);
+        if self.chance(50) {
+            self.restart(&[old]);
+            self.add([Step::Hurry(old), Step::Hurry(old), Step::Hurry(old), all_messages.clone()]);
+            self.add([Step::Write(vec![old])]);
+        }
+
+        // It leads again, and gets other entries to another minority.
+        self.add([HEAL, Step::Wait(100)]);
+        self.restart_all();
+        self.add([Step::Hurry(old), Step::Wait(40), Step::Partition(vec![old, nodes[2]])]);
+        self.add([Step::Write(vec![old; 8]), Step::WaitDone, all_messages]);
+    }
+
+    /// Mixes all faults under load.
+    fn churn(&mut self) {
+        self.plan.keys = 2;
+        self.add([Step::Clients(3)]);
+        self.random_network();
+        for _ in 0..40 {
+            self.random_fault();
+            self.maybe(15, Step::Write(self.all()));
+            self.maybe(15, Step::Read(self.all()));
+            match self.rng.u8(..3) {
+                0 => self.wait(80),
+                1 => self.wait_messages(4),
+                _ => self.add([Step::WaitDone]),
+            }
+        }
+    }
+}
+
+/// # Parts of plans
+impl Draft {
+    fn random_fault(&mut self) {
+        let nodes = self.shuffled();
+        let id = nodes[0];
+        let step = match self.rng.u8(..18) {
+            0 | 1 => return self.random_partition(),
+            2 => return self.restart(&[id]),
+            3 | 4 => return self.repeat_messages(),
+            5 | 6 => return self.add(nodes.into_iter().map(Step::Start).chain([HEAL])),
+            7 => return self.restart_all(),
+            8 => Step::Crash(id),
+            9 => Step::PartitionLeader(self.rng.usize(1..=self.majority())),
+            10 => Step::Cut { from: id, to: nodes[1] },
+            11 | 12 => Step::Hurry(id),
+            13 => Step::Stall(id, self.rng.u64(50..400)),
+            14 => Step::RepeatRequest(self.rng.usize(..20)),
+            _ => Step::Outage(id, self.outage()),
+        };
+        self.add([step]);
+    }
+
+    fn outage(&mut self) -> Outage {
+        match self.rng.u8(..5) {
+            0 => Outage::AfterResponse,
+            1 => Outage::BeforeSync(0),
+            2 => Outage::BeforeSync(self.rng.u8(..4)),
+            _ => Outage::AfterCalls(self.rng.u8(..12)),
+        }
+    }
+
+    fn repeat_messages(&mut self) {
+        let age_max = 4 << self.rng.u8(..4);
+        for id in self.all() {
+            let age = self.rng.usize(..age_max);
+            self.add([Step::RepeatMessages(id, age..age + 1)]);
+        }
+    }
+
+    fn random_partition(&mut self) {
+        let side = self.all().into_iter().filter(|_| self.rng.bool()).collect();
+        self.add([Step::Partition(side)]);
+    }
+
+    /// Leaves out each kind of trouble half of the time, since one kind can hide another's effect.
+    fn random_network(&mut self) {
+        let [lost, duplicated, delayed] = [10, 40, 20].map(|rate| rate * self.rng.u8(..2));
+        self.add([Step::Network(Rates { lost, duplicated, delayed })]);
+    }
+
+    fn network_by_name(&mut self) {
+        self.add(self.name.contains("unreliable").then_some(Step::Network(UNRELIABLE)));
+    }
+
+    fn restart_all(&mut self) {
+        self.restart(&self.all());
+    }
+
+    fn restart(&mut self, nodes: &[u64]) {
+        self.add(nodes.iter().copied().map(Step::Crash));
+        self.add(nodes.iter().copied().map(Step::Start));
+    }
+
+    fn wait(&mut self, percent_max: u64) {
+        self.plan.steps.push(Step::Wait(self.rng.u64(percent_max / 4..=percent_max)));
+    }
+
+    /// Waits for up to this many messages for each node of a majority.
+    fn wait_messages(&mut self, each: usize) {
+        let count = self.rng.usize(..=each * self.majority());
+        self.add([Step::WaitMessages(count)]);
+    }
+
+    fn add(&mut self, steps: impl IntoIterator<Item = Step>) {
+        self.plan.steps.extend(steps);
+    }
+
+    fn maybe(&mut self, percent: u8, step: Step) {
+        if self.chance(percent) {
+            self.add([step]);
+        }
+    }
+
+    fn chance(&mut self, percent: u8) -> bool {
+        self.rng.u8(..100) < percent
+    }
+
+    fn all(&self) -> Vec<u64> {
+        (1..=self.plan.nodes).collect()
+    }
+
+    fn shuffled(&mut self) -> Vec<u64> {
+        let mut nodes = self.all();
+        self.rng.shuffle(&mut nodes);
+        nodes
+    }
+
+    fn majority(&self) -> usize {
+        self.plan.nodes as usize / 2 + 1
+    }
+}

@@ -1,0 +1,148 @@
+//! What a user is told about a wrong node or a wrong test.
+
+use std::collections::BTreeMap;
+use std::panic::{UnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use harness::node::{Answer, Cluster, Io, Node, Op, Request, check};
+
+use crate::example::{Message, Raft};
+
+const FORGETS: u8 = 0;
+const PANICS: u8 = 1;
+const ECHOES: u8 = 2;
+const HAS_A_STATIC: u8 = 3;
+const IS_SILENT: u8 = 4;
+
+/// Node 1 serves all requests from its memory.
+struct Flawed<const FLAW: u8>(BTreeMap<String, String>);
+
+impl<const FLAW: u8> Node for Flawed<FLAW> {
+    type Message = &'static str;
+
+    fn start(io: &mut Io<Self>) -> Self {
+        static STARTS: AtomicU64 = AtomicU64::new(0);
+        if FLAW == ECHOES || FLAW == HAS_A_STATIC && STARTS.fetch_add(1, Ordering::Relaxed) == 0 {
+            io.send(2, "</script><b>");
+        }
+        Flawed(BTreeMap::new())
+    }
+
+    fn tick(&mut self, io: &mut Io<Self>) {
+        assert!(FLAW != PANICS || io.id() != 2, "out of luck");
+    }
+
+    fn receive(&mut self, _: u64, message: &'static str, io: &mut Io<Self>) {
+        if FLAW == ECHOES {
+            io.peers().into_iter().for_each(|peer| io.send(peer, message));
+        }
+    }
+
+    fn request(&mut self, request: Request, io: &mut Io<Self>) {
+        match io.id() {
+            _ if FLAW == IS_SILENT => {}
+            1 => io.reply(request.id, Answer::Done(request.op.apply(&mut self.0))),
+            _ => io.reply(request.id, Answer::NotApplied { leader: Some(1) }),
+        }
+    }
+}
+
+/// Checks the words and the length of a report, and its page.
+#[track_caller]
+fn assert_says(report: &str, words: &[&str]) {
+    let (_, path) = report.rsplit_once("\npage: ").expect(report);
+    let page = std::fs::read_to_string(path).expect("a page");
+    std::fs::remove_file(path).expect("it is ours");
+
+    assert!(page.contains(r#""violation":true"#) && !page.contains("</script><b>"));
+    assert!(words.iter().all(|word| report.contains(word)), "{report}");
+    assert!(report.contains("\nseed ") && report.lines().count() <= 30, "{report}");
+}
+
+fn panic_of(test: impl FnOnce() + UnwindSafe) -> String {
+    *catch_unwind(test).expect_err("the test fails").downcast().expect("a message")
+}
+
+#[test]
+fn a_lost_write_is_shrunk_to_the_crash_that_matters() {
+    let report = check::<Flawed<FORGETS>>("persist_partition_2b").unwrap_err();
+    assert_says(
+        &report,
+        &["linearizable", "n1 answers `", "n1 stops: power loss", "RAFTKV_SEEDS="],
+    );
+    assert!(report.matches(" stops: ").count() == 1 && !report.contains("separates"), "{report}");
+}
+
+#[test]
+fn each_kind_of_trouble_has_its_own_sentence() {
+    for (checked, words) in [
+        (check::<Flawed<PANICS>>("basic_2b"), ["n2 panics in `tick`, at ", ": out of luck"]),
+        (check::<Flawed<ECHOES>>("basic_2b"), ["Messages come to an end", "sends the most"]),
+        (
+            check::<Flawed<HAS_A_STATIC>>("same_seed_same_run"),
+            ["in another, at 0 ms, n1", "HashMap"],
+        ),
+        (check::<Flawed<IS_SILENT>>("basic_2b"), ["makes progress", "not read a clock"]),
+        (check::<Flawed<FORGETS>>("unreliable_2b"), ["takes effect once", "was executed"]),
+        (check::<Raft>("one_snapshot_2c"), ["keep the log short", "have grown by"]),
+    ] {
+        assert_says(&checked.expect_err(words[0]), &words);
+    }
+    assert!(check::<Raft>("basic").unwrap_err().contains("The tests are: basic_2b, "));
+}
+
+/// This is the example in `docs/own-raft.md`.
+#[test]
+fn a_deposed_leader_refuses_a_lost_write() {
+    let mut cluster = Cluster::<Raft>::sim(3, 42);
+    cluster.must_put("k", "old");
+
+    let old = cluster.wait_leader();
+    cluster.add_filter(move |from, _to, it| {
+        from != old || !matches!(it, Message::AppendEntries { .. })
+    });
+    let ticket = cluster.submit(old, Op::Delete { key: "k".into() });
+    cluster.isolate(old);
+    cluster.wait_leader_among(&cluster.others(old));
+    cluster.must_get("k", "old");
+
+    cluster.heal();
+    let answer = cluster.wait_for("an answer", |it| it.result(ticket));
+    assert!(matches!(answer, Answer::NotApplied { .. }));
+}
+
+#[test]
+fn a_script_fails_on_a_wrong_answer_that_it_ignores() {
+    let report = panic_of(|| {
+        let mut cluster = Cluster::<Flawed<FORGETS>>::sim(1, 0);
+        cluster.must_put("k", "v");
+        cluster.crash_server(1);
+        cluster.start_server(1);
+        cluster.get("k");
+    });
+    assert_says(&report, &["n1 answers `get k` with no value", "`put k v` with Done", file!()]);
+}
+
+#[test]
+fn a_failed_wait_says_what_is_in_the_way() {
+    let report = panic_of(|| {
+        let mut cluster = Cluster::<Raft>::sim(3, 0);
+        cluster.stop_server(2);
+        cluster.isolate(1);
+        cluster.must_put("k", "v");
+    });
+    assert_says(&report, &["`put k v`", "n2: down", "cut off from n2 and n3"]);
+}
+
+#[test]
+fn mistakes_in_a_script_are_refused() {
+    let mut cluster = Cluster::<Raft>::sim(3, 0);
+    let mut refuses = |mistake: fn(&mut Cluster<Raft>), words| {
+        let message = panic_of(std::panic::AssertUnwindSafe(|| mistake(&mut cluster)));
+        assert!(message.contains(words), "{message}");
+    };
+    refuses(|it| it.isolate(0), "there is no node 0");
+    refuses(|it| it.partition(&[1, 2], &[2]), "on both sides");
+    refuses(|it| it.start_server(1), "already running");
+    refuses(|it| it.must_put("a b", "v"), "white space");
+}

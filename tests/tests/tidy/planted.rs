@@ -42,6 +42,8 @@ fn the_tests_that_catch_planted_bugs_exist() {
     for caught in lists.iter().flat_map(|list| &list.mutants).flat_map(|bug| &bug.caught) {
         let exists = match caught.suite.as_str() {
             "sim" | "regions" | "crashes" | "stories" | "course" => continue,
+            // A macro names these, and `.ci/run` plants all of their bugs.
+            "node" | "blind" => continue,
             "scripts" => texts.contains_key(&caught.what),
             _ => caught.what.rsplit("::").next().is_some_and(|name| functions.contains(name)),
         };

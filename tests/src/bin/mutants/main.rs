@@ -8,6 +8,8 @@
 //!
 //! `--suite course` tests the course's grader. It must accept every variant, and reject every other
 //! change to the functions of a stage. It must also find the changed function, and name no other.
+//!
+//! The suites `node` and `blind` test `harness::node`, with and without the nodes' statuses.
 
 mod runs;
 mod slice;
@@ -66,6 +68,9 @@ const PATIENCE: Duration = Duration::from_secs(300);
 /// The package whose suites are programs rather than tests.
 const HARNESS: &str = "tests";
 
+/// The list whose variants belong to the suite `node`, not to the course.
+const OWN_RAFT: &str = "own";
+
 /// The result of checking one bug with one suite.
 enum Verdict {
     Caught(Caught),
@@ -122,17 +127,21 @@ fn run(args: &MutantsArgs) -> Result<bool, String> {
     let mut suites = Suites::new(root, &lists, graded_stages(root, args, &lists))?;
     let (mut count, mut survivors) = (0, Vec::new());
     let variants = variants(&lists);
-    let mut graded = Vec::new();
+    let (mut graded, mut nodes) = (Vec::new(), Vec::new());
     for list in &mut lists {
         if !is_selected(&args.list, &list.name) {
             continue;
         }
         for mutant in std::mem::take(&mut list.mutants) {
             if list.is_variant(&mutant.name) {
+                let (suite, waiting) = match list.name == OWN_RAFT {
+                    true => ("node", &mut nodes),
+                    false => ("course", &mut graded),
+                };
                 let is_graded =
-                    args.caught_by.is_empty() && is_selected(&args.suite, &"course".into());
+                    args.caught_by.is_empty() && is_selected(&args.suite, &suite.into());
                 if is_graded && is_selected(&args.only, &mutant.name) {
-                    graded.push(mutant);
+                    waiting.push(mutant);
                 }
                 continue;
             }
@@ -162,8 +171,8 @@ fn run(args: &MutantsArgs) -> Result<bool, String> {
         }
     }
 
-    let variant_count = graded.len();
-    let rejected = suites.rejected(&graded)?;
+    let variant_count = graded.len() + nodes.len();
+    let rejected = [suites.rejected(&graded)?, suites.rejected_nodes(&nodes)?].concat();
     if count + variant_count == 0 {
         return Err("no bug matches all options".to_owned());
     }
@@ -189,7 +198,7 @@ fn is_graded(root: &Path, variants: &[Mutant], bug: &Mutant) -> bool {
 
 fn package(suite: &str) -> &'static str {
     match suite {
-        "scripts" | "stories" | "sim" | "regions" | "crashes" => HARNESS,
+        "scripts" | "stories" | "sim" | "regions" | "crashes" | "node" | "blind" => HARNESS,
         "raftstore" => "raftstore",
         "kv" => "kv-db",
         _ => "raft",
@@ -242,6 +251,7 @@ struct Suites {
     controls: BTreeSet<(String, String)>,
     /// The stories of the lab without any bugs.
     stories: Vec<Value>,
+    pages: tempfile::TempDir,
 }
 
 impl Suites {
@@ -258,6 +268,7 @@ impl Suites {
             programs: BTreeMap::new(),
             controls: BTreeSet::new(),
             stories,
+            pages: tempfile::tempdir().map_err(|e| e.to_string())?,
         })
     }
 
@@ -306,6 +317,19 @@ impl Suites {
         Ok(rejected?.concat())
     }
 
+    /// Returns the names of the variants of the example Raft that fail its suite.
+    fn rejected_nodes(&mut self, variants: &[Mutant]) -> Result<Vec<String>, String> {
+        let mut rejected = Vec::new();
+        for variant in variants {
+            self.prepare("node")?;
+            match self.run("node", variant, "example::", Instant::now() + PATIENCE)? {
+                Verdict::Missed => println!("{}:\n  accepted", variant.name),
+                verdict => rejected.push(format!("{} ({verdict})", variant.name)),
+            }
+        }
+        Ok(rejected)
+    }
+
     /// Returns the stages that run a variant, since a student keeps it for the rest of the course.
     fn stages_that_run(&self, variant: &Mutant) -> Vec<Stage> {
         let is_in_core = variant.changes.iter().any(|it| it.file.starts_with("raft/src/"));
@@ -341,6 +365,7 @@ impl Suites {
             "stories" => self.copy.build("lab"),
             "sim" | "regions" => self.copy.build("sim"),
             "crashes" => self.copy.build(suite),
+            "node" | "blind" => self.build_test(HARNESS, "--no-default-features --test=node"),
             "raftstore" | "unit" | "kv" => self.build_test(package(suite), "--lib"),
             _ => self.build_test(package(suite), &format!("--test={suite}")),
         };
@@ -349,7 +374,8 @@ impl Suites {
     }
 
     fn build_test(&self, package: &str, target: &str) -> Result<PathBuf, String> {
-        let says = self.copy.cargo(&["test", "-p", package, target, "--no-run"])?;
+        let args = ["test", "-p", package, "--no-run"].into_iter().chain(target.split(' '));
+        let says = self.copy.cargo(&args.collect::<Vec<_>>())?;
 
         // Looks for a line like `Executable tests/paper/main.rs (…/paper-0123456789abcdef)`.
         let line = says.lines().find(|line| line.contains("Executable"));
@@ -460,6 +486,11 @@ impl Suites {
         let out = File::create(&log).map_err(|e| e.to_string())?;
         let err = out.try_clone().map_err(|e| e.to_string())?;
         command.env("RAFTKV_MUTANT", mutant.number.to_string()).env("RUST_BACKTRACE", "0");
+        if matches!(suite, "node" | "blind") {
+            // Each failure leaves a page.
+            command.env("TMPDIR", self.pages.path()).env_remove("RAFTKV_SEEDS");
+            command.env("RAFTKV_NO_STATUS", if suite == "blind" { "1" } else { "0" });
+        }
         command.current_dir(dir).stdin(Stdio::null()).stdout(out);
         command.stderr(if matches!(suite, "sim" | "regions") { err.into() } else { Stdio::null() });
         let mut child = command.spawn().map_err(|e| format!("{suite}: {e}"))?;

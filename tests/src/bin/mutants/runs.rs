@@ -7,7 +7,7 @@ use harness::mutants::Caught;
 /// A change of timing makes each seed another run, so a recorded count is only an estimate. A bug
 /// has survived once it has passed this many times that count.
 const MARGIN: u64 = 100;
-const SEEDS_MIN: u64 = 1000;
+const SEEDS_MIN: u64 = 300;
 
 /// A round of `crashes` checks several times this many images.
 const ROUND_IMAGES: u64 = 10_000;
@@ -23,7 +23,7 @@ pub(crate) fn runs(suite: &str, known: Option<&Caught>) -> Vec<String> {
             format!("{sim} --seeds {}", SEEDS_MIN.max(MARGIN * count)),
         ],
         ("sim" | "regions", None) => {
-            vec![format!("{sim} --jobs 1 --seeds {SEEDS_MIN} --budget 240s")]
+            vec![format!("{sim} --jobs 1 --seeds 1000 --budget 240s")]
         }
         ("crashes", Some(Caught { count, .. })) => {
             let full_disks_and_first_round = "--json --jobs 1 --budget 0s".to_owned();
@@ -36,6 +36,7 @@ pub(crate) fn runs(suite: &str, known: Option<&Caught>) -> Vec<String> {
         ("scripts", Some(script)) => vec![script.what.clone()],
         ("scripts", None) => vec!["tests/scripts".to_owned()],
         (_, Some(test)) => vec![format!("--exact {}", test.what)],
+        ("node" | "blind", None) => vec!["example:: wrapped::".to_owned()],
         (_, None) => vec![String::new()],
     }
 }

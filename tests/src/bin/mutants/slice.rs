@@ -18,7 +18,7 @@ const BUGS_MAX: usize = 10;
 /// For all checks together. Builds don't count, or they could leave no time to check anything.
 const BUDGET: Duration = Duration::from_secs(120);
 
-/// Chooses among the bugs that neither `--caught-by paper` nor `--suite course` plants. Their
+/// Chooses among the bugs that no other step of `.ci/run` plants. Their
 /// suites are in one package, because building one takes about as long as the checks.
 pub(crate) fn choose<'a>(
     root: &Path,
@@ -28,7 +28,7 @@ pub(crate) fn choose<'a>(
     let variants = variants(lists);
     let mut bugs: Vec<&Mutant> = lists.iter().flat_map(|list| &list.mutants).collect();
     bugs.retain(|bug| {
-        bug.caught.first().is_some_and(|it| !matches!(&*it.suite, "paper" | "course"))
+        bug.caught.first().is_some_and(|it| !matches!(&*it.suite, "paper" | "course" | "node"))
     });
     bugs.retain(|bug| !is_graded(root, &variants, bug));
     Rng::with_seed(seed(root, commit)?).shuffle(&mut bugs);

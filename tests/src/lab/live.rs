@@ -103,7 +103,8 @@ pub fn stories() -> Result<Vec<Value>, String> {
 #[must_use]
 pub fn story_of(rule: &Mutant) -> Option<PathBuf> {
     let caught_by = |suite: &str| rule.caught.iter().find(|caught| caught.suite == suite);
-    let title = &caught_by("stories").filter(|_| caught_by("scripts").is_none())?.what;
+    let has_script = caught_by("scripts").is_some_and(|it| it.what.starts_with("tests/scripts"));
+    let title = &caught_by("stories").filter(|_| !has_script)?.what;
     let (_, name) = STORIES.iter().find(|(known, _)| known == title)?;
     Some(Path::new(env!("CARGO_MANIFEST_DIR")).join(name).with_extension("txt"))
 }

@@ -4,7 +4,7 @@
 use std::error::Error;
 use std::fmt::{self, Debug, Display};
 use std::ops::{Deref, Range};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 pub use fastrand::Rng;
 use raftstore::disk::sim::Fault;
@@ -20,6 +20,9 @@ const TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A future resolves within this time: the timeout, the longest pause of its store, and some ticks.
 const RESOLVED_WITHIN: Time = ms(1500);
+
+/// After this much real time, even a clock that counts whole seconds has moved on.
+const CLOCK_STEP: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TrialReport {
@@ -66,6 +69,9 @@ impl Error for TrialFailure {}
 /// A seed passes if the states never diverge, no read is stale, every future resolves,
 /// and the answers are proven linearizable. Otherwise, this returns a
 /// [report](crate#when-a-test-fails) on the first seed that fails.
+///
+/// To find a state that reads the clock, the first seed's commands are applied again after a real
+/// second. A trial thus takes at least that long.
 pub fn trial<S>(
     seeds: Range<u64>,
     draw: impl Fn(&mut Rng) -> Vec<u8>,
@@ -79,6 +85,7 @@ where
     }
 
     let mut report = TrialReport::default();
+    let mut first = None;
     for seed in seeds {
         let stores = StateStores::<S>::new(Scenario::<S>::options(3, seed), TIMEOUT);
         let stores = stores.map_err(|why| TrialFailure(format!("seed {seed}: {why}")))?;
@@ -94,6 +101,16 @@ where
         })?;
         report.seeds += 1;
         report.snapshots += run.stores.world().installed();
+        first.get_or_insert_with(|| (seed, Instant::now(), run.stores.replay()));
+    }
+
+    let (seed, ended, repeats) = first.expect("there is a seed");
+    std::thread::sleep(CLOCK_STEP.saturating_sub(ended.elapsed()));
+    if !repeats() {
+        return Err(TrialFailure(format!(
+            "seed {seed}: a second later, the same commands give another state or other answers; \
+             `apply` may depend on a clock"
+        )));
     }
     Ok(report)
 }
@@ -288,6 +305,33 @@ mod tests {
         let why = trial::<Dice>(0..10, |_| "roll".into()).expect_err("no order gives its answers");
         let hint = "an answer cannot be true; `apply` may depend on the order of a hash map, a clock or a random number";
         assert!(why.contains(hint), "{why}");
+        assert!(!why.contains("Some(") && !why.contains("= None"), "{why}");
+    }
+
+    /// Remembers the second of its last command.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    struct Stamp(u64);
+
+    impl State for Stamp {
+        type Answer = ();
+
+        fn apply(&mut self, _: &[u8]) {
+            self.0 = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
+        }
+
+        fn save(&self, out: &mut dyn Write) -> io::Result<()> {
+            write!(out, "{}", self.0)
+        }
+
+        fn load(saved: &mut dyn Read) -> io::Result<Stamp> {
+            io::read_to_string(saved)?.parse().map(Stamp).map_err(io::Error::other)
+        }
+    }
+
+    #[test]
+    fn a_wall_clock_is_found_however_fast_the_run_is() {
+        let why = trial::<Stamp>(0..1, |_| "stamp".into()).expect_err("time passes");
+        assert!(why.contains("a clock"), "{why}");
     }
 
     /// The search alone would have to try the subsets of the unanswered commands.

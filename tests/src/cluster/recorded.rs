@@ -115,7 +115,7 @@ impl Recorded {
             Some((journal, sim)) => journal.conclude(sim.world(), failure),
             None => self.describe().lines().last().unwrap_or_default().to_owned(),
         };
-        report(failure.what, &stores, obstacles, &run)
+        report(failure, &stores, obstacles, &run)
     }
 
     /// Adds a step that has just been taken to the journal.

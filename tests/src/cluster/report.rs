@@ -41,14 +41,22 @@ pub(super) type StoreSight = (StoreId, bool, Option<RegionStatus>);
 
 /// Returns what has failed, what was in the way, how far each store has come, and `run`, which says
 /// how to see more.
-pub(super) fn report(what: &str, stores: &[StoreSight], others: Vec<String>, run: &str) -> String {
-    let mut lines = shorten(what.lines().map(str::to_owned).collect(), WHAT_LINES_MAX, "lines");
+pub(super) fn report(
+    failure: Failure<'_>,
+    stores: &[StoreSight],
+    others: Vec<String>,
+    run: &str,
+) -> String {
+    let mut lines =
+        shorten(failure.what.lines().map(str::to_owned).collect(), WHAT_LINES_MAX, "lines");
 
     let down = stores.iter().filter(|(_, is_running, _)| !is_running);
     let obstacles = down.map(|(id, ..)| format!("store {id} is down")).chain(others).collect();
     let obstacles = shorten(obstacles, OBSTACLES_MAX, "more");
     if !obstacles.is_empty() {
-        lines.push(format!("in the way: {}", obstacles.join("; ")));
+        // A fault explains a wait, but no wrong state or answer.
+        let label = if failure.waited_since.is_some() { "in the way" } else { "at that moment" };
+        lines.push(format!("{label}: {}", obstacles.join("; ")));
     }
 
     let statuses =
@@ -78,14 +86,20 @@ mod tests {
         let what: Vec<String> =
             (0..500).map(|line| format!("{line} {}", "é".repeat(999))).collect();
         let stores: Vec<StoreSight> = (1..50).map(|id| (StoreId(id), false, None)).collect();
-        let text = report(&what.join("\n"), &stores, vec!["the last one".to_owned()], "seed 1");
+        let text = report(
+            Failure::new(&what.join("\n")),
+            &stores,
+            vec!["the last one".to_owned()],
+            "seed 1",
+        );
 
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines.len(), WHAT_LINES_MAX + 2, "{text}");
         assert!(lines.iter().all(|line| line.chars().count() <= LINE_CHARS_MAX + 1), "{text}");
         assert!(lines[0].starts_with("0 ") && lines[WHAT_LINES_MAX - 1].starts_with("499 "));
         assert!(
-            text.contains("store 1 is down") && text.ends_with("the last one\nseed 1"),
+            text.contains("at that moment: store 1 is down")
+                && text.ends_with("the last one\nseed 1"),
             "{text}"
         );
     }

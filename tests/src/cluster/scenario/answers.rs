@@ -4,9 +4,9 @@ use std::fmt::{self, Debug, Write as _};
 use std::hash::{Hash, Hasher};
 use std::marker::PhantomData;
 
-use super::ordered::is_valid_order;
+use super::ordered::replay;
 use super::{HINT, TestedState};
-use crate::linearizability::{CallOutcome, History, Judgement, Model, check};
+use crate::linearizability::{CallOutcome, History, Judgement, Model, RecordedCall, check};
 
 /// Events in a report.
 const EVENTS: usize = 12;
@@ -53,22 +53,20 @@ struct Single<S>(PhantomData<S>);
 
 impl<S: TestedState> Model for Single<S> {
     type Op = StateEvent;
-    type Answer = Option<S::Answer>;
+    type Answer = S::Answer;
     type State = Unhashed<S>;
 
     fn begin(&self) -> Unhashed<S> {
         Unhashed(S::default())
     }
 
-    fn apply(&self, state: &mut Unhashed<S>, event: &StateEvent) -> Option<S::Answer> {
-        match event {
-            StateEvent::Command(command) => Some(state.0.apply(command)),
-            StateEvent::Fault(_) => None,
-        }
+    fn apply(&self, state: &mut Unhashed<S>, event: &StateEvent) -> S::Answer {
+        let StateEvent::Command(command) = event else { unreachable!("faults are left out") };
+        state.0.apply(command)
     }
 
-    fn is_read(&self, event: &StateEvent, _: &Option<S::Answer>) -> bool {
-        matches!(event, StateEvent::Fault(_))
+    fn is_read(&self, _: &StateEvent, _: &S::Answer) -> bool {
+        false
     }
 }
 
@@ -78,15 +76,31 @@ pub(super) fn judge<S: TestedState>(
     order: &[usize],
     steps_max: u64,
 ) -> Result<(), String> {
-    if is_valid_order::<S>(history, order) {
+    if replay::<S>(history, order).is_some() {
         return Ok(());
     }
-    match check(&Single::<S>(PhantomData), history, steps_max) {
+    match check(&Single::<S>(PhantomData), &commands(history), steps_max) {
         Judgement::Violation(why) => Err(format!("an answer cannot be true; {HINT}:\n{why}")),
         other => other
             .into_result()
             .map_err(|why| format!("replaying the log gives other answers, and {why}; {HINT}")),
     }
+}
+
+/// Returns the history without its faults, and with the answers as the state has given them.
+fn commands<A: Clone>(history: &History<StateEvent, Option<A>>) -> History<StateEvent, A> {
+    let mut commands = History::new();
+    for RecordedCall { client, op, invoked, outcome } in history.calls().iter().cloned() {
+        let outcome = match (&op, outcome) {
+            (StateEvent::Fault(_), _) | (_, CallOutcome::Refused) => continue,
+            (_, CallOutcome::Answered { at, answer: Some(answer) }) => {
+                CallOutcome::Answered { at, answer }
+            }
+            _ => CallOutcome::Unknown,
+        };
+        commands.push(RecordedCall { client, op, invoked, outcome });
+    }
+    commands
 }
 
 /// One event per line, up to the latest.

@@ -1,6 +1,7 @@
 //! Creates the state machines of a scenario, and checks that they agree after every entry.
 
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -15,6 +16,9 @@ use super::ordered::numbered;
 use super::{HINT, TestedState};
 use crate::cluster::recording::text;
 use crate::sim::{StartFailure, Subject};
+
+/// Of a longer state, a report only shows what differs.
+const WHOLE_BYTES_MAX: usize = 100;
 
 /// The state of all stores after each entry.
 struct KnownStates<S> {
@@ -54,9 +58,9 @@ impl<S: TestedState> Compared<S> {
             return Ok(());
         }
         // The cause has its own line, since a report shortens those of large states.
-        let state = &view.state;
+        let [other, state] = contrast([other, &view.state]);
         let why =
-            format!("after entry {index} the state was {other:?}.\n{at} it is {state:?}:\n{cause}");
+            format!("after entry {index} the state was {other}.\n{at} it is {state}:\n{cause}");
         known.difference = Some(why.clone());
         Err(why)
     }
@@ -92,5 +96,54 @@ impl<S: TestedState> Subject for Compared<S> {
         let ours = command.body.get(state::encode(&numbered(0, b"")).len()..);
         let is_ours = command.kind == CommandKind::Application && command.body.first() == Some(&0);
         Some(ours.filter(|_| is_ours).map_or("housekeeping".to_owned(), text))
+    }
+}
+
+/// Prints two states. Of large ones, this leaves out the items that both have, in whatever order.
+fn contrast<S: Debug>(states: [&S; 2]) -> [String; 2] {
+    let texts = states.map(|state| format!("{state:?}"));
+    if texts.iter().all(|text| text.len() <= WHOLE_BYTES_MAX) {
+        return texts;
+    }
+
+    let [a, b] = texts.each_ref().map(|text| {
+        let items = text.split([',', '{', '}', '[', ']']).map(str::trim);
+        items.filter(|item| !item.is_empty()).collect::<Vec<_>>()
+    });
+    let mut shown = [surplus(&a, &b), surplus(&b, &a)];
+    if shown.iter().all(Vec::is_empty) {
+        // Only the order differs.
+        let Some(first) = a.iter().zip(&b).position(|(a, b)| a != b) else { return texts };
+        shown = [&a, &b].map(|items| items[first..].iter().take(4).copied().collect());
+    }
+    shown.map(|items| match items.is_empty() {
+        true => "… (only what both have)".to_owned(),
+        false => format!("… {} …", items.join(" … ")),
+    })
+}
+
+/// Returns the items that `other` lacks, or has less often.
+fn surplus<'a>(own: &[&'a str], other: &[&'a str]) -> Vec<&'a str> {
+    let mut counts = BTreeMap::<&str, isize>::new();
+    other.iter().for_each(|item| *counts.entry(item).or_default() += 1);
+    let is_surplus =
+        |item: &&'a str| *counts.entry(item).and_modify(|it| *it -= 1).or_insert(-1) < 0;
+    own.iter().copied().filter(is_surplus).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashMap;
+
+    use super::*;
+
+    #[test]
+    fn large_states_are_shown_by_their_difference() {
+        let map = |odd| (0..99).map(|key| (key, key == odd)).collect::<HashMap<_, _>>();
+        assert_eq!(contrast([&map(70), &map(100)]), ["… 70: true …", "… 70: false …"]);
+
+        let list = |end: [u8; 2]| (0..99).chain(end).collect::<Vec<_>>();
+        assert_eq!(contrast([&list([1, 2]), &list([2, 1])]), ["… 1 … 2 …", "… 2 … 1 …"]);
+        assert_eq!(contrast([&[1, 2], &[1, 3]]), ["[1, 2]", "[1, 3]"]);
     }
 }

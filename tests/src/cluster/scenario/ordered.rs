@@ -58,17 +58,18 @@ fn read_number(from: &mut dyn Read) -> io::Result<usize> {
     Ok(usize::from_le_bytes(bytes))
 }
 
-/// Returns whether applying the commands in this order respects real time and gives all answers.
-pub(super) fn is_valid_order<S: State<Answer: PartialEq>>(
+/// Applies the commands in this order. Returns the state, if that respects real time and gives all
+/// answers.
+pub(super) fn replay<S: State<Answer: PartialEq>>(
     history: &History<StateEvent, Option<S::Answer>>,
     order: &[usize],
-) -> bool {
+) -> Option<S> {
     let mut state = S::default();
     let mut applied = BTreeSet::new();
     let mut now = 0;
     for &position in order {
         let call = &history.calls()[position];
-        let StateEvent::Command(command) = &call.op else { return false };
+        let StateEvent::Command(command) = &call.op else { return None };
         let expected = Some(state.apply(command));
         now = call.invoked.max(now);
 
@@ -78,10 +79,12 @@ pub(super) fn is_valid_order<S: State<Answer: PartialEq>>(
             CallOutcome::Refused => false,
         };
         if !fits || !applied.insert(position) {
-            return false;
+            return None;
         }
     }
 
     let mut others = history.calls().iter().enumerate().filter(|(at, _)| !applied.contains(at));
-    !others.any(|(_, call)| matches!(call.outcome, CallOutcome::Answered { answer: Some(_), .. }))
+    let is_incomplete = others
+        .any(|(_, call)| matches!(call.outcome, CallOutcome::Answered { answer: Some(_), .. }));
+    (!is_incomplete).then_some(state)
 }

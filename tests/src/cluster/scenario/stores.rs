@@ -93,6 +93,12 @@ impl<S: TestedState> StateStores<S> {
         Ok(history.tally().answered - notes.count() as u64)
     }
 
+    /// Returns a check that applies all commands again, and expects the same state and answers.
+    pub(crate) fn replay(&self) -> impl Fn() -> bool + use<S> {
+        let (history, latest) = (self.clients.history.clone(), self.compared.latest());
+        move || super::ordered::replay::<S>(&history, &latest.order).as_ref() == Some(&latest.state)
+    }
+
     /// Returns the last commands and notes, one per line.
     pub(crate) fn last_events(&self) -> String {
         format!("{LAST_EVENTS}\n{}", last(&self.clients.history))
@@ -103,7 +109,7 @@ impl<S: TestedState> StateStores<S> {
         let sight = |id| (id, self.world.is_running(id), self.status(id, region));
         let stores: Vec<_> = self.world.stores().into_iter().map(sight).collect();
         let run = self.journal.conclude(&self.world, failure);
-        report(failure.what, &stores, self.world.obstacles(), &run)
+        report(failure, &stores, self.world.obstacles(), &run)
     }
 
     // ---- Doing ----

@@ -208,13 +208,15 @@ impl List {
     }
 }
 
-/// The crates that can have bugs. The grader includes `raft/examples/peer.rs`.
-const CRATE_ROOTS: [&str; 5] = [
+/// The crates that can have bugs. The grader includes `raft/examples/peer.rs`, and the test `node`
+/// includes `tests/examples/figure_2.rs`.
+const CRATE_ROOTS: [&str; 6] = [
     "raft/src/lib.rs",
     "raftstore/src/lib.rs",
     "kv/db/src/lib.rs",
     "kv/src/lib.rs",
     "tests/src/bin/grader/main.rs",
+    "tests/tests/node/main.rs",
 ];
 
 /// Added to each crate, in order to read from the environment which bug is enabled.

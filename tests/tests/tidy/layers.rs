@@ -17,7 +17,8 @@ const SERVICE: &str = "context leader router scripts backup coordinator bulletin
 
 const KV: &str = "kv_db kv_http callback text memory options client server metrics store bench cli";
 
-const HARNESS: &str = "time message_kind filter linearizability mutants record page node sim cluster \
+/// `suite` is the macro of `node`, which calls itself through the crate root.
+const HARNESS: &str = "time message_kind filter linearizability mutants record page suite node sim cluster \
     clients loopback processes script chaos generic crashes fuzz trial torture lab";
 
 #[test]

@@ -61,8 +61,9 @@ impl StudentCopy {
         for file in list(from, &PARTS)? {
             copy(&from.join(&file), &to.join(&file))?;
         }
-        for function in stages::functions() {
-            copy(&from.join(function.file), &to.join(ORIGINAL).join(function.file))?;
+        for file in stages::functions().map(|function| function.file).chain([stages::SCRATCH_FILE])
+        {
+            copy(&from.join(file), &to.join(ORIGINAL).join(file))?;
         }
 
         let mut created = StudentCopy { root: to.to_owned(), started: Vec::new() };
@@ -108,7 +109,7 @@ impl StudentCopy {
     pub fn next_stage(&self) -> Option<Stage> {
         let mut all = stages::all();
         let current = self.started.last()?.name;
-        let position = all.iter().position(|stage| stage.name == current)?;
+        let position = all.iter().position(|stage| stage.name == current).unwrap_or(0);
         all.rotate_left(position);
         all.into_iter().find(|stage| !self.has_started(stage))
     }
@@ -121,6 +122,14 @@ impl StudentCopy {
     pub fn start(&mut self, stage: &Stage) -> Result<Vec<Function>, String> {
         if self.has_started(stage) {
             return Err(format!("{} was started before, and your code stays as it is", stage.name));
+        }
+
+        if let Some(file) = stage.file {
+            let path = self.root.join(file);
+            if shipped_copy(&self.root, file) == Some(fs::read_to_string(&path).map_err(at(&path))?)
+            {
+                replace(&path, include_str!("../scratch.rs.in"))?;
+            }
         }
 
         let mut kept = Vec::new();
@@ -172,11 +181,15 @@ impl StudentCopy {
 #[must_use]
 pub fn shipped(root: &Path, file: &str) -> Option<String> {
     if root.join(STARTED).exists() {
-        return fs::read_to_string(root.join(ORIGINAL).join(file)).ok();
+        return shipped_copy(root, file);
     }
     let git =
         Command::new("git").args(["show", &format!("HEAD:./{file}")]).current_dir(root).output();
     String::from_utf8(git.ok().filter(|git| git.status.success())?.stdout).ok()
+}
+
+fn shipped_copy(root: &Path, file: &str) -> Option<String> {
+    fs::read_to_string(root.join(ORIGINAL).join(file)).ok()
 }
 
 fn copy(from: &Path, to: &Path) -> Result<(), String> {
@@ -239,6 +252,19 @@ mod tests {
         let (before, after) =
             all.split_at(all.iter().position(|it| *it == "reads").expect("reads"));
         assert_eq!(order, [after, before].concat());
+    }
+
+    #[test]
+    fn the_optional_stage_empties_its_file_unless_that_was_changed() {
+        let read = |dir: &TempDir| fs::read_to_string(dir.path().join(stages::SCRATCH_FILE));
+        let (dir, copy) = started("scratch");
+        assert_eq!(read(&dir).expect("a file").matches(PLACEHOLDER).count(), 4);
+        assert_eq!(copy.next_stage().map(|stage| stage.name), Some("election"));
+
+        let (dir, mut copy) = started("commit");
+        fs::write(dir.path().join(stages::SCRATCH_FILE), "// Mine.").expect("written");
+        copy.start(&stage("scratch")).expect("started");
+        assert_eq!(read(&dir).expect("a file"), "// Mine.");
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! `cargo course`: starts the stages of the course, and builds and runs their grader.
 
+mod scratch;
+
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -169,23 +171,29 @@ fn next(
 }
 
 fn outlook(copy: &StudentCopy) -> String {
+    let optional = match copy.started().iter().any(|stage| stage.file.is_some()) {
+        true => "",
+        false => "\nIf you like, write a whole Raft in an empty file: `cargo course next scratch`.",
+    };
     match copy.next_stage() {
         Some(stage) => format!("`cargo course next` keeps your code, and starts {}.", stage.name),
         None => "You have completed all stages. `cargo run --release` starts a store on your Raft, and\n\
                  `cargo run --release -p tests --bin sim -- --seeds 100` runs it under random faults."
-            .to_owned(),
+            .to_owned() + optional,
     }
 }
 
 fn list(started: &[Stage]) {
-    for stage in stages::all() {
+    for stage in stages::with_optional() {
         let state = match started.iter().position(|other| other.name == stage.name) {
             Some(at) if at + 1 == started.len() => "  (current)",
             Some(_) => "  (done)",
             None => "",
         };
         let functions: Vec<&str> = stage.functions.iter().map(|function| function.name).collect();
-        println!("{:<12} {}{state}", stage.name, functions.join(", "));
+        let task =
+            stage.file.map_or(functions.join(", "), |file| format!("optional: all of {file}"));
+        println!("{:<12} {task}{state}", stage.name);
     }
 }
 
@@ -197,7 +205,9 @@ fn show(stage: &Stage, with_hints: bool) {
     } else {
         println!("If you are stuck: `cargo course show {} --hints`.", stage.name);
     }
-    println!("docs/course.html has this text too, with stories to watch and a broken rule.\n");
+    if stage.file.is_none() {
+        println!("docs/course.html has this text too, with stories to watch and a broken rule.\n");
+    }
 }
 
 /// Prints the text of a stage, and where its functions are.
@@ -234,6 +244,13 @@ fn grade(
     check: Option<&str>,
     thorough: bool,
 ) -> Result<bool, String> {
+    if let Some(at) = stages.iter().position(|stage| stage.file.is_some()) {
+        let (before, after) = (&stages[..at], &stages[at + 1..]);
+        return Ok((before.is_empty() || grade(root, before, check, thorough)?)
+            && scratch::grade(root, thorough)?
+            && (after.is_empty() || grade(root, after, check, thorough)?));
+    }
+
     let mut command = match build(root, stages)? {
         Ok(grader) => grader.command(stages),
         Err(errors) => {

@@ -18,6 +18,10 @@ const TEXTS: &[&str] = &[
     include_str!("../stages/prevote.md"),
 ];
 
+/// The optional last stage. It empties a whole file, and has no functions and no checks of the grader.
+const SCRATCH: &str = include_str!("../scratch.md");
+pub(crate) const SCRATCH_FILE: &str = "tests/examples/figure_2.rs";
+
 const STORIES: &str = "- Stories: ";
 const BROKEN_RULE: &str = "- Broken rule: ";
 const ONCE_IT_PASSES: &str = "- Once it passes: ";
@@ -33,6 +37,8 @@ pub struct Stage {
     pub text: &'static str,
     /// The functions that are emptied.
     pub functions: Vec<Function>,
+    /// The file that is emptied as a whole, in the optional last stage.
+    pub file: Option<&'static str>,
     /// Scripts that show the subject, relative to `tests` and without extension.
     pub stories: Vec<&'static str>,
     /// The name of a planted bug that shows what the subject is for.
@@ -104,6 +110,9 @@ impl Stage {
     /// # Errors
     /// Lists the checks if there is no such one.
     pub fn check(&self, name: &str) -> Result<Requirement, String> {
+        if self.file.is_some() {
+            return Err(format!("to run one test of {}, use `cargo own-raft {name}`", self.name));
+        }
         let found = self.checks.iter().find(|row| row.check.eq_ignore_ascii_case(name.trim()));
         found.copied().ok_or_else(|| {
             let names: Vec<&str> = self.checks.iter().map(|row| row.check).collect();
@@ -123,10 +132,16 @@ pub fn functions() -> impl Iterator<Item = Function> {
     all().into_iter().flat_map(|stage| stage.functions)
 }
 
-/// Returns all stages in order.
+/// Returns all stages in order, except for the optional one.
 #[must_use]
 pub fn all() -> Vec<Stage> {
     TEXTS.iter().map(|text| parse(text.trim_start_matches("# "))).collect()
+}
+
+/// Returns all stages in order, with the optional one last.
+pub fn with_optional() -> impl Iterator<Item = Stage> {
+    let scratch = Stage { file: Some(SCRATCH_FILE), ..parse(SCRATCH.trim_start_matches("# ")) };
+    all().into_iter().chain([scratch])
 }
 
 /// Returns the stage with this name, in any case.
@@ -134,9 +149,9 @@ pub fn all() -> Vec<Stage> {
 /// # Errors
 /// Lists the stages if there is no such one.
 pub fn by_name(name: &str) -> Result<Stage, String> {
-    let found = all().into_iter().find(|stage| stage.name.eq_ignore_ascii_case(name.trim()));
+    let found = with_optional().find(|stage| stage.name.eq_ignore_ascii_case(name.trim()));
     found.ok_or_else(|| {
-        let names: Vec<&str> = all().iter().map(|stage| stage.name).collect();
+        let names: Vec<&str> = with_optional().map(|stage| stage.name).collect();
         format!("there is no stage {name:?}. The stages are: {}", names.join(", "))
     })
 }

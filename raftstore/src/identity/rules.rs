@@ -319,7 +319,9 @@ impl StoreFile {
         let (remembered, has_left) = (self.peers.get(&to).copied(), self.has_left(to));
         let standing = self.standing.clone();
         let address = self.addresses.get(&self.store).cloned().unwrap_or_default();
-        let (settings, oldest) = (self.settings, self.version());
+        // Programs up to 0.3.0 stop reading at a version that they lack, and would miss their removal.
+        let oldest = if has_left { OLDEST_VERSION } else { self.version() };
+        let settings = self.settings;
         let (from, others) = (self.store, BTreeMap::new());
         Hello { settings, oldest, from, to, standing, remembered, has_left, address, others }
     }
@@ -342,6 +344,10 @@ impl StoreFile {
     /// Returns an objection if the versions are incompatible or the settings differ.
     pub(super) fn difference(&self, hello: &Hello) -> Option<Objection> {
         let (own, theirs, peer) = (self.settings, hello.settings, hello.from);
+        // A removed store has nothing to agree on, and must get to hear of its removal.
+        if hello.has_left || self.has_left(peer) {
+            return None;
+        }
         if theirs.newest < self.version() {
             let (newest, needed) = (theirs.newest, self.version());
             return Some(Objection::TooOld { peer, newest, needed });

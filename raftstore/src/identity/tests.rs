@@ -324,6 +324,24 @@ fn k7_stores_join_and_a_store_that_has_left_is_told_so() {
     assert!(matches!(again, Err(IdentityError::HasLeft(C))), "{again:?}");
 }
 
+/// The removal of the last old store is often what lets the cluster raise its version.
+#[test]
+fn a_removed_store_is_told_so_whatever_its_version_and_settings() {
+    let older = Settings { newest: VERSION - 1, ..Settings::default() };
+    for settings in [older, Settings { has_leases: true, ..Settings::default() }] {
+        let (_, [a, _, c]) = cluster();
+        c.set_settings(settings);
+
+        let mut region = Region::first(&ALL);
+        region.peers.retain(|peer| peer.store != C);
+        region.version = VERSION;
+        a.set_region(&Arc::new(region));
+
+        assert_eq!(greet(&c, &a), [Err(Forgotten::HasLeft.into()), Err(Objection::HasLeft(C))]);
+        assert!(a.hello(C).oldest <= settings.newest, "a released program would stop at that");
+    }
+}
+
 /// The cluster switches to a new version once all stores support it, and rejects older ones
 /// from then on.
 #[test]

@@ -18,7 +18,7 @@ use raft::{Entries, Index};
 use crate::region::RegionId;
 
 use super::Wal;
-use super::batch::GroupRecord;
+use super::batch::{GroupRecord, encoded_len};
 use super::error::WalError;
 use super::index::{IndexedGroup, LogIndex};
 use super::segment::segment_name;
@@ -100,10 +100,36 @@ impl Wal {
         if groups.is_empty() {
             return Ok(());
         }
-        let carried = self.write(&groups, true)?;
+        let carried = self.write_copies(&groups)?;
         self.stats.carried_bytes += carried;
         self.credit = self.credit.saturating_sub(carried);
         Ok(())
+    }
+
+    /// Writes copies, and returns their size. They fill the active segment before they start the next
+    /// one, or the gaps could take as much space as copying frees.
+    fn write_copies(&mut self, groups: &[GroupRecord<'_>]) -> Result<u64, WalError> {
+        let fits = |groups: &[GroupRecord<'_>]| {
+            self.active.end.padded(encoded_len(groups)) as u64 <= self.active.room()
+        };
+        // Without a next file, the disk may be full. New records then need that room.
+        if fits(groups) || self.preparer.has_none() {
+            return self.write(groups, true);
+        }
+
+        let (whole, rest) = groups.split_at(most(groups.len(), |count| fits(&groups[..count])));
+        let GroupRecord { region, entries, .. } = rest[0];
+        let index = |count: usize| entries.first().unwrap_or(0) + count as Index;
+        let count = most(entries.len(), |count| {
+            fits(&[whole, &[GroupRecord::new(region, &entries.slice(0..index(count)))]].concat())
+        });
+
+        let (head, tail) =
+            (entries.slice(0..index(count)), entries.slice(index(count)..Index::MAX));
+        let here =
+            [whole, (count > 0).then(|| GroupRecord::new(region, &head)).as_slice()].concat();
+        let next = [&[GroupRecord { entries: &tail, ..rest[0] }], &rest[1..]].concat();
+        [here, next].iter().filter(|it| !it.is_empty()).map(|it| self.write(it, true)).sum()
     }
 
     /// Removes a segment from the log, but may keep its file for reuse.
@@ -147,6 +173,11 @@ struct Space {
     is_exceeded: bool,
     /// The number of files to keep for reuse, at least one.
     spares: usize,
+}
+
+/// Returns the largest count up to `max` that fits, or 0.
+fn most(max: usize, fits: impl Fn(usize) -> bool) -> usize {
+    Vec::from_iter(1..=max).partition_point(|count| fits(*count))
 }
 
 fn needed(index: &LogIndex, segment: u64) -> BTreeMap<RegionId, IndexedGroup> {

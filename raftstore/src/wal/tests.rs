@@ -294,6 +294,34 @@ fn w13_collecting_terminates() {
     assert!(stats.file_bytes <= 2 * stats.live_bytes + 3 * SEGMENT_BYTES, "{stats:?}");
 }
 
+/// Idle groups hold a little more than half of each segment, so no two of them fit into one.
+#[test]
+fn copies_leave_no_gaps_that_keep_the_log_above_its_bound() {
+    let disk = SimDisk::new(1);
+    let segment = 16 << 10;
+    disk.set_direct(true);
+    let mut wal = open_with(disk.mount(), segment).expect("opens").0;
+    let busy =
+        |index| OwnedRecord { compact: Some(LogId::new(1, index)), ..one(1, 1, index, 1, 9) };
+
+    let idle = (2..30).map(|region| one(region, 1, 1, 60, 100));
+    idle.for_each(|record| put(&mut wal, record));
+    for index in 1..200 {
+        put(&mut wal, busy(index));
+        wal.sync().expect("syncs");
+        wal.preparer().prepare().expect("prepares");
+        while wal.collect().expect("collects") {}
+        let stats = wal.stats();
+        assert!(stats.file_bytes <= 2 * stats.live_bytes + 3 * segment, "{index}: {stats:?}");
+    }
+
+    disk.crash(Crash::Power);
+    let reader = open_with(disk.mount(), segment).expect("opens").0.reader();
+    for region in (2..30).map(RegionId) {
+        assert_eq!(reader.entries(region, 1..61, u64::MAX), Ok(filled(1, 1, 60, 100)));
+    }
+}
+
 /// One of a hundred groups is idle while the others fill many segments (W13).
 #[test]
 fn w13_an_idle_group_neither_loses_its_log_nor_pins_it() {

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use crossbeam::channel::bounded;
 use harness::cluster::Cluster;
-use harness::filter::{Drop, Which};
-use harness::sim::ms;
+use harness::filter::{Drop, MessageKind, Which};
+use harness::sim::{Time, ms};
 use kv_db::internal::deferred;
 use kv_db::service::{KvService, Trouble};
 use kv_db::{Answer, Cf, Error, KvCallback, Op, OpResult, Request};
@@ -13,6 +13,9 @@ use raftstore::{RegionId, StoreId};
 const S1: StoreId = StoreId(1);
 const S2: StoreId = StoreId(2);
 const S3: StoreId = StoreId(3);
+
+/// Of the services.
+const TIMEOUT: Time = ms(500);
 
 /// Returns the answer of a store's service, and the cause of an error.
 fn ask(
@@ -59,6 +62,61 @@ fn a_store_that_has_missed_splits_and_merges_serves_without_the_first_region() {
         }
         cluster.heal();
     }
+}
+
+/// If S3 relayed its requests, they would go to S1, and be lost with it.
+#[test]
+fn a_store_that_lags_for_one_beat_serves_its_own_clients() {
+    for seed in 0..5 {
+        let mut cluster = Cluster::sim(3, seed);
+        let region = cluster.must_split("a").id;
+        [RegionId::FIRST, region].into_iter().for_each(|id| cluster.must_transfer_leader(id, S2));
+        cluster.run_for(ms(1000));
+
+        cluster.add_filter(Drop(Which::kind(MessageKind::Append).region(RegionId::FIRST).to(S3)));
+        cluster.route(S2, Op::put("", "in the first region").into());
+        cluster.wait_for("a report of lag", |cluster| {
+            let mut trouble = None;
+            cluster.with_service(S3, &mut |it| trouble = it.stores()[2].trouble);
+            (trouble == Some(Trouble::Lagging)).then_some(())
+        });
+
+        cluster.heal();
+        cluster.isolate(S1);
+        let end = cluster.now() + TIMEOUT;
+        while cluster.now() < end {
+            let answer = cluster.route_within(S3, Op::put("b", "v").into(), ms(20_000));
+            assert!(answer.is_ok(), "seed {seed}: {answer:?}");
+        }
+    }
+}
+
+/// No store is lost, and none leads for as long as a lock on a whole region may be held.
+#[test]
+fn an_abandoned_lock_ends_although_the_leader_keeps_changing() {
+    let mut cluster = Cluster::sim(3, 1);
+    let [left, right] = ["a", "m"].map(|key| cluster.must_split(key).id);
+    cluster.must_transfer_leader(left, S1);
+    cluster.run_for(ms(1000));
+    let last = |cluster: &Cluster| (**cluster).status(S1, left).unwrap().last;
+    let locks = |cluster: &mut Cluster| {
+        cluster.sim_mut().unwrap().world().machine(S1).unwrap().open_transactions()
+    };
+
+    // S3 never hears that it has got its lock.
+    let before = last(&cluster);
+    cluster.with_service(S3, &mut |it| it.merge(right, KvCallback::new(drop)));
+    cluster.wait_for("the lock", |cluster| (last(cluster) > before).then_some(()));
+    cluster.isolate(S3);
+    cluster.run_for(ms(20));
+    cluster.heal();
+
+    for leader in [S2, S1] {
+        assert_eq!(locks(&mut cluster), 1, "before {leader:?} leads");
+        cluster.must_transfer_leader(left, leader);
+        cluster.run_for(TIMEOUT * 4 / 5);
+    }
+    assert_eq!(locks(&mut cluster), 0);
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use raft::Index;
@@ -33,7 +34,8 @@ impl KvService {
         let Some(applied) = self.applied(id) else { return };
         let (now, timeout) = (self.context.now(), self.context.timeout);
         // A lock on a whole region may take long, but it also outlasts the requests that wait for it.
-        let is_suspect = self.context.census().lock().has_lost_store(now);
+        let is_suspect =
+            self.has_old_lock(&applied) || self.context.census().lock().has_lost_store(now);
         let patience = (timeout / 3, if is_suspect { timeout / 3 } else { timeout });
 
         let mut work = self.work.lock();
@@ -52,6 +54,14 @@ impl KvService {
         drop(work);
 
         chores.into_iter().for_each(|chore| self.begin_chore(&applied, chore));
+    }
+
+    /// Returns whether a lock has outlasted the timeout of its request. This goes by the time of the
+    /// log, so that a new leader doesn't wait for the whole timeout again.
+    fn has_old_lock(&self, Applied { region, data }: &Applied) -> bool {
+        let oldest = ledger::locks(data).into_iter().min().and_then(|it| SavedLock::of(data, it));
+        let age = oldest.and_then(|it| self.stamp(region.id)?.checked_sub(it.lock().time));
+        age.is_some_and(|ms| Duration::from_millis(ms) >= self.context.timeout)
     }
 
     fn applied(&self, id: RegionId) -> Option<Applied> {

@@ -56,7 +56,7 @@ pub(crate) struct Census {
     /// With the time of the last beat.
     pub(crate) stores: BTreeMap<StoreId, (Duration, StoreReport)>,
     outages: BTreeMap<StoreId, Outage>,
-    /// When a store was last found to have restarted or left.
+    /// When a store was last found to have restarted, returned or left.
     ended_at: Option<Duration>,
     /// With the last known leader.
     pub(crate) regions: BTreeMap<RegionId, (StoreId, Lead)>,
@@ -88,7 +88,11 @@ impl Census {
         let (silence, was_silent) = (self.silence(from, now), self.is_silent(from, now));
         let before = self.stores.insert(from, (now, store)).map(|(_, report)| report);
 
-        if (was_silent && before.is_some()) || !self.can_serve(from, now) {
+        let has_returned = was_silent && before.is_some();
+        if has_returned {
+            self.ended_at = Some(now);
+        }
+        if has_returned || !self.can_serve(from, now) {
             let earlier = self.outages.get(&from).filter(|_| self.is_recovering(from, now));
             let first = earlier.map_or(now, |outage| outage.first);
             self.outages.insert(from, Outage { first, last: now });
@@ -132,8 +136,8 @@ impl Census {
         }
     }
 
-    /// Returns whether a store has fallen silent, restarted or left within the last timeout. Its
-    /// transactions may have been cut short.
+    /// Returns whether a store has fallen silent, returned, restarted or left within the last timeout.
+    /// Its transactions may have been cut short.
     pub(crate) fn has_lost_store(&self, now: Duration) -> bool {
         let newly_silent = self.timeout / 2..self.timeout * 3 / 2;
         self.ended_at.is_some_and(|at| now < at + self.timeout)

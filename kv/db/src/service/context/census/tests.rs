@@ -189,6 +189,10 @@ fn a_store_counts_as_lost_for_one_timeout() {
     let store = StoreReport { start: 1, ..StoreReport::default() };
     restarted.hear(StoreId(1), Beat { store, ..Beat::default() }, 2 * SECOND);
     assert!(restarted.has_lost_store(2 * SECOND));
+
+    let mut returned = heard();
+    returned.hear(StoreId(1), Beat::default(), 20 * SECOND);
+    assert!(returned.has_lost_store(20 * SECOND));
 }
 
 #[test]

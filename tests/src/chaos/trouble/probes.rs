@@ -4,7 +4,7 @@
 //! [`GRACE`] before:
 //!
 //! - one of its regions lacked a healthy majority, or held a lock whose home did;
-//! - its store, or a member of one of its regions, fell ill or recovered;
+//! - its store, or one that was a member of one of its regions in that time, fell ill or recovered;
 //! - a store stopped in the middle of a split, so that no running one has a region for its key.
 //!
 //! Trouble elsewhere is no excuse at any time. Each probe has keys of its own and leaves no data, so
@@ -41,6 +41,8 @@ struct Probe {
     deadline: Time,
     /// As they were at any time since it was sent.
     regions: Vec<Arc<Region>>,
+    /// Their stores shortly before that. It may still be sent to one of these.
+    former_members: Vec<StoreId>,
     /// A read that has yet to be executed, and when.
     delayed: Option<(Time, LazyAnswer)>,
 }
@@ -86,11 +88,7 @@ impl Probes {
             service.execute([(request.clone(), callback(&self.replies, self.sent))]);
         });
 
-        let (sent, deadline) = (truth.now, truth.now + LIMIT);
-        let mut probe =
-            Probe { request, through, sent, deadline, regions: Vec::new(), delayed: None };
-        probe.note_regions(truth);
-        self.waiting.insert(self.sent, probe);
+        self.waiting.insert(self.sent, Probe::new(request, through, truth));
     }
 
     fn draw_request(&mut self, kind: u8) -> Request {
@@ -173,11 +171,25 @@ fn callback(replies: &Replies, id: u64) -> KvCallback {
     deferred(move |reply| drop(replies.lock().insert(id, reply)))
 }
 
+fn touches(request: &Request, region: &Region) -> bool {
+    request.ops.iter().any(|op| op.key().is_none_or(|key| region.contains(key)))
+}
+
 impl Probe {
+    fn new(request: Request, through: StoreId, truth: &Truth) -> Probe {
+        let former = truth.superseded().filter(|region| touches(&request, region));
+        let former_members = former.flat_map(|it| &it.peers).map(|peer| peer.store).collect();
+
+        let (sent, deadline, regions) = (truth.now, truth.now + LIMIT, Vec::new());
+        let mut probe =
+            Probe { request, through, sent, deadline, regions, former_members, delayed: None };
+        probe.note_regions(truth);
+        probe
+    }
+
     fn note_regions(&mut self, truth: &Truth) {
         for region in &truth.regions {
-            let touches = |op: &Op| op.key().is_none_or(|key| region.contains(key));
-            if self.request.ops.iter().any(touches) && !self.regions.contains(region) {
+            if touches(&self.request, region) && !self.regions.contains(region) {
                 self.regions.push(Arc::clone(region));
             }
         }
@@ -209,6 +221,7 @@ impl Probe {
     fn is_owed(&self, truth: &Truth) -> bool {
         let regions = || self.regions.iter().map(|region| &**region);
         let stores = regions().flat_map(|region| &region.peers).map(|peer| peer.store);
+        let stores = stores.chain(self.former_members.iter().copied());
 
         let blocked = regions().map(|region| truth.blocked_at(region.id));
         let changed = stores.chain([self.through]).map(|store| truth.changed_at(store));
@@ -216,5 +229,29 @@ impl Probe {
         truth.first().has_member_on(self.through)
             && self.request.ops.iter().all(is_covered)
             && blocked.chain(changed).flatten().all(|at| at + GRACE <= self.sent)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::Cluster;
+
+    /// The other stores may still take it for a voter, and choose it to batch a request.
+    #[test]
+    fn the_crash_of_a_former_member_is_only_an_excuse_for_a_moment() {
+        for (pause, is_owed) in [(0, false), (GRACE, true)] {
+            let (mut cluster, mut truth) = (Cluster::sim(3, 1), Truth::default());
+            let region = cluster.must_split("a").id;
+            truth.look(cluster.sim_mut().expect("a simulation"));
+            cluster.must_remove_peer(region, StoreId(3));
+            truth.look(cluster.sim_mut().expect("a simulation"));
+
+            cluster.run_for(pause);
+            cluster.crash_server(StoreId(3));
+            truth.look(cluster.sim_mut().expect("a simulation"));
+            let probe = Probe::new(Op::put("b", "v").into(), StoreId(1), &truth);
+            assert_eq!(probe.is_owed(&truth), is_owed, "after {pause} us");
+        }
     }
 }

@@ -9,6 +9,7 @@ use raft::{ConfState, Index, NodeId, RoleKind};
 use raftstore::store::RegionStatus;
 use raftstore::{Region, RegionId, StoreId};
 
+use super::GRACE;
 use crate::cluster::{ClusterBackend as _, SimCluster};
 use crate::time::Time;
 
@@ -32,6 +33,8 @@ pub(super) struct Truth {
     changed_at: BTreeMap<StoreId, Time>,
     /// In the order of their keys, each as its most advanced replica has ever had it.
     pub(super) regions: Vec<Arc<Region>>,
+    /// What they have replaced within the last [`GRACE`], and when.
+    superseded: Vec<(Time, Arc<Region>)>,
     applied: BTreeMap<RegionId, Index>,
     /// Those that a majority can reach.
     leaders: BTreeMap<RegionId, StoreId>,
@@ -48,6 +51,7 @@ impl Truth {
     pub(super) fn look(&mut self, sim: &SimCluster) {
         self.now = sim.now();
         self.has_had_fault |= !self.injected.is_empty();
+        self.superseded.retain(|(at, _)| self.now < at + GRACE);
         self.look_at_stores(sim);
         self.look_at_regions(sim);
 
@@ -131,7 +135,8 @@ impl Truth {
             return;
         }
 
-        self.regions.retain(|old| !overlaps(old));
+        let superseded = self.regions.extract_if(.., |old| overlaps(old));
+        self.superseded.extend(superseded.map(|old| (self.now, old)));
         self.regions.push(Arc::clone(new));
         self.regions.sort_by(|a, b| a.start_key.cmp(&b.start_key));
         self.last_change = (self.now, format!("{new:?}"));
@@ -177,6 +182,11 @@ impl Truth {
 
     pub(super) fn region(&self, id: RegionId) -> Option<&Arc<Region>> {
         self.regions.iter().find(|region| region.id == id)
+    }
+
+    /// Returns the regions as they were within the last [`GRACE`]. A directory may still have these.
+    pub(super) fn superseded(&self) -> impl Iterator<Item = &Region> {
+        self.superseded.iter().map(|(_, region)| &**region)
     }
 
     /// Returns whether the region of a key is known, or without one, those of all keys. A store may

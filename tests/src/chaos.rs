@@ -665,6 +665,17 @@ pub struct FailedSeed {
     pub recent: String,
 }
 
+impl FailedSeed {
+    /// Returns the message without its numbers and data, so that failures can be grouped.
+    pub fn kind(&self) -> String {
+        let words = self.what.split(['\n', '[', '{', '"']).next().unwrap_or_default();
+        let mut kind: Vec<char> =
+            words.chars().map(|it| if it.is_ascii_digit() { '#' } else { it }).collect();
+        kind.dedup_by(|next, last| (*last, *next) == ('#', '#'));
+        String::from_iter(kind).trim_end_matches([' ', ':']).to_owned()
+    }
+}
+
 impl fmt::Display for FailedSeed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "seed {}{}: {}", self.seed, self.cuts, self.what)
@@ -746,6 +757,21 @@ mod tests {
         let recorded = run_recorded(3, &cuts, 0, Some(recorder.clone())).expect("it passes");
         assert_eq!(recorded, run_less(3, &cuts, 0).expect("it passes"));
         assert!(recorder.count() > 100, "{} events", recorder.count());
+    }
+
+    #[test]
+    fn the_kind_of_a_failure_has_no_numbers_or_data() {
+        for (what, kind) in [
+            ("at 2719 us on s3: too long: Stats { a: 1 }", "at # us on s#: too long: Stats"),
+            ("a request gets Unknown(Deadline): [Get] at 5", "a request gets Unknown(Deadline)"),
+            ("not linearizable:\n1 get", "not linearizable"),
+        ] {
+            let (cuts, script, recent) = Default::default();
+            assert_eq!(
+                FailedSeed { seed: 1, cuts, what: what.into(), script, recent }.kind(),
+                kind
+            );
+        }
     }
 
     #[test]

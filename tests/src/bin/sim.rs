@@ -3,11 +3,12 @@
 //!
 //! Each seed simulates an entire cluster with random faults (see `harness::chaos`). If one of them
 //! fails, this prints the latest events, a minimized script of the faults, and how to reproduce it,
-//! and exits with 1.
+//! and exits with 1. With `--keep-going`, it runs all seeds and lists the failures by kind instead.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::panic::{set_hook, take_hook};
+use std::hash::{BuildHasher as _, RandomState};
+use std::panic::{catch_unwind, set_hook, take_hook};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 use std::sync::Mutex;
@@ -27,9 +28,12 @@ struct SimArgs {
     /// Number of seeds
     #[arg(long, default_value_t = 100)]
     seeds: u64,
-    /// The first seed
-    #[arg(long, default_value_t = 0)]
+    /// The first seed, or "random"
+    #[arg(long, value_parser = first_seed, default_value = "0")]
     first: u64,
+    /// Go on after a failure, and list the failed seeds by kind
+    #[arg(long, conflicts_with = "seed")]
+    keep_going: bool,
     /// Count from the first seed in which regions split, move and merge
     #[arg(long, conflicts_with = "seed")]
     regions: bool,
@@ -62,6 +66,21 @@ struct SimArgs {
     shrink: Duration,
     #[command(flatten)]
     less: Less,
+}
+
+impl SimArgs {
+    fn first_seed(&self) -> u64 {
+        let offset = if self.regions { chaos::REGION_SEEDS } else { 0 };
+        self.seed.unwrap_or(self.first.saturating_add(offset))
+    }
+}
+
+fn first_seed(text: &str) -> Result<u64, String> {
+    match text {
+        // Far enough below the seeds with regions that no run reaches them.
+        "random" => Ok(RandomState::new().hash_one(()) % (chaos::REGION_SEEDS / 2)),
+        _ => text.parse().map_err(|_| "expected a number or \"random\"".to_owned()),
+    }
 }
 
 /// For minimizing a failure (set automatically).
@@ -131,10 +150,19 @@ fn run(seed: u64, cuts: &Cuts) -> Result<SeedReport, Box<FailedSeed>> {
     ran
 }
 
-/// Runs all seeds in parallel, up to the first failure.
+/// Like [`run`], but a panic is a failure like any other.
+fn run_caught(seed: u64, cuts: &Cuts) -> Result<SeedReport, Box<FailedSeed>> {
+    catch_unwind(|| chaos::run_less(seed, cuts, 0)).unwrap_or_else(|panic| {
+        let text = panic.downcast_ref::<String>().map(String::as_str);
+        let what = format!("a panic: {}", text.or(panic.downcast_ref().copied()).unwrap_or(""));
+        let (script, recent) = Default::default();
+        Err(Box::new(FailedSeed { seed, cuts: cuts.clone(), what, script, recent }))
+    })
+}
+
+/// Runs all seeds in parallel, by default up to the first failure.
 fn run_all(args: &SimArgs, started: Instant) -> (Total, Vec<FailedSeed>) {
-    let first = args.first.saturating_add(if args.regions { chaos::REGION_SEEDS } else { 0 });
-    let (first, count) = args.seed.map_or((first, args.seeds), |seed| (seed, 1));
+    let (first, count) = (args.first_seed(), if args.seed.is_some() { 1 } else { args.seeds });
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let (jobs, cuts) = (args.jobs.unwrap_or(cores).max(1), args.less.cuts());
     let next = AtomicU64::new(first);
@@ -148,10 +176,14 @@ fn run_all(args: &SimArgs, started: Instant) -> (Total, Vec<FailedSeed>) {
             if seed >= first.saturating_add(count) {
                 return;
             }
-            let ran = run(seed, &cuts);
+            let ran = if args.keep_going { run_caught(seed, &cuts) } else { run(seed, &cuts) };
             let mut results = lock(&results);
             match ran {
                 Ok(report) => results.0.add(&report, args.hashes || args.seed.is_some()),
+                Err(what) if args.keep_going => {
+                    eprintln!("seed {seed} fails: {}", what.kind());
+                    results.1.push(*what);
+                }
                 Err(what) => {
                     failed.store(true, Ordering::Relaxed);
                     results.1.push(*what);
@@ -204,6 +236,25 @@ fn tell(what: &FailedSeed, args: &SimArgs, out: &mut impl io::Write) -> io::Resu
     }
 }
 
+/// The failed seeds of each kind.
+type Failures = BTreeMap<String, BTreeSet<u64>>;
+
+fn by_kind(found: &[FailedSeed]) -> Failures {
+    let mut kinds = Failures::new();
+    for failure in found {
+        kinds.entry(failure.kind()).or_default().insert(failure.seed);
+    }
+    kinds
+}
+
+fn tell_kinds(kinds: &Failures, out: &mut impl io::Write) -> io::Result<()> {
+    for (kind, seeds) in kinds {
+        writeln!(out, "FAILED {} of the seeds: {kind}", seeds.len())?;
+        seeds.iter().try_for_each(|seed| writeln!(out, "  {}", again(*seed, &Cuts::default())))?;
+    }
+    Ok(())
+}
+
 fn write_page(path: &Path, seed: u64, cuts: &Cuts, out: &mut impl io::Write) -> io::Result<()> {
     match fs::write(path, harness::lab::seed::page(seed, cuts)) {
         Ok(()) => writeln!(out, "step through it in a browser: {}", path.display()),
@@ -214,13 +265,23 @@ fn write_page(path: &Path, seed: u64, cuts: &Cuts, out: &mut impl io::Write) -> 
 fn main() -> ExitCode {
     let args = SimArgs::parse();
     tell_seeds_of_panics();
+    if args.seed.is_none() && !args.json {
+        println!("from seed {} (--first {})", args.first_seed(), args.first);
+    }
     let started = Instant::now();
     let (total, found) = run_all(&args, started);
     let took = started.elapsed();
     let mut out = io::stdout().lock();
-    let told =
-        if args.json { total.print_json(&mut out, took) } else { total.print(&mut out, took) };
-    let told = found.iter().fold(told, |told, what| told.and(tell(what, &args, &mut out)));
+    let kinds = by_kind(&found);
+    let told = match args.json {
+        true => total.print_json(&mut out, took, args.first_seed(), &kinds),
+        false => total.print(&mut out, took),
+    };
+    let told = match args.keep_going {
+        true if args.json => told,
+        true => told.and(tell_kinds(&kinds, &mut out)),
+        false => found.iter().fold(told, |told, what| told.and(tell(what, &args, &mut out))),
+    };
     let told = match (&args.page, args.seed) {
         (Some(path), Some(seed)) if found.is_empty() || args.shrink.is_zero() => {
             told.and(write_page(path, seed, &args.less.cuts(), &mut out))
@@ -497,8 +558,16 @@ impl Total {
         )
     }
 
-    fn print_json(&self, out: &mut impl io::Write, took: Duration) -> io::Result<()> {
+    fn print_json(
+        &self,
+        out: &mut impl io::Write,
+        took: Duration,
+        first_seed: u64,
+        failures: &Failures,
+    ) -> io::Result<()> {
         let json = serde_json::json!({
+            "first_seed": first_seed,
+            "failures": failures,
             "seeds": self.seeds,
             "virtual_ms": self.virtual_ms,
             "events": self.events,

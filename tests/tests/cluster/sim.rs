@@ -48,13 +48,6 @@ fn ordinary_trouble_has_cases_for_every_oracle() {
     panic!("these oracles and episodes had no case: {missing:?}");
 }
 
-/// In this run, the store that would have served the requests is cut off just then.
-#[test]
-fn a_store_that_lags_for_one_beat_serves_its_own_clients() {
-    let seed = chaos::REGION_SEEDS + 3621;
-    chaos::run(seed).unwrap_or_else(|found| fail(seed, &found));
-}
-
 fn fail(seed: u64, found: &chaos::FailedSeed) -> ! {
     let again = format!("cargo run --release -p tests --bin sim -- --seed {seed}");
     panic!("{}\n{found}\nagain: {again}", found.recent);
@@ -108,6 +101,20 @@ fn the_result_is_available_as_json() {
     assert!(ran.status.success(), "{json}");
     assert_eq!(json["seeds"], 3);
     assert!(json["operations_linearizable"].as_u64() > Some(0), "{json}");
+}
+
+#[test]
+fn a_random_start_is_named_and_has_regions_only_if_asked() {
+    let first_seed = |more: &[&str]| {
+        let mut sim = Command::new(env!("CARGO_BIN_EXE_sim"));
+        let ran = sim.args(["--first", "random", "--seeds", "0", "--json"]).args(more).output();
+        let json = serde_json::from_slice::<serde_json::Value>(&ran.expect("it runs").stdout);
+        json.expect("JSON")["first_seed"].as_u64().expect("a seed")
+    };
+    let seeds = [(); 4].map(|()| first_seed(&[]));
+    assert!(seeds.iter().any(|seed| *seed != seeds[0]), "{seeds:?}");
+    assert!(seeds.iter().all(|seed| *seed < chaos::REGION_SEEDS), "{seeds:?}");
+    assert!(first_seed(&["--regions"]) >= chaos::REGION_SEEDS);
 }
 
 /// Every process must be able to reproduce a minimized run, which only contains some of

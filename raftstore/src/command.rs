@@ -20,7 +20,11 @@
 
 mod admin;
 
+use std::sync::LazyLock;
+
 use bytes::{BufMut, Bytes, BytesMut};
+use crc32fast::Hasher;
+use parking_lot::Mutex;
 use raft::{Entry, EntryKind, Index};
 
 use crate::codec::{CodecError, ENTRY_BYTES_MAX};
@@ -158,6 +162,38 @@ fn numbers(bytes: &[u8; 24]) -> [u64; 3] {
 #[must_use]
 pub fn encode(region: RegionId, epoch: Epoch, kind: CommandKind, body: &[u8]) -> Bytes {
     let mut out = BytesMut::with_capacity(HEADER_BYTES + body.len());
+    encode_into(&mut out, region, epoch, kind, body);
+    out.freeze()
+}
+
+/// Memory that small commands share, which saves an allocation for each.
+///
+/// Any of them keeps all of it alive. So only the first region uses it: its entries are freed in
+/// order, whereas a stuck region could pin a chunk with each entry.
+#[derive(Debug, Default)]
+pub(crate) struct Chunk(Mutex<BytesMut>);
+
+impl Chunk {
+    const BYTES: usize = 16 << 10;
+
+    /// Encodes a command for the state machine.
+    pub(crate) fn encode(&self, region: RegionId, epoch: Epoch, body: &[u8]) -> Bytes {
+        let (kind, len) = (CommandKind::Application, HEADER_BYTES + body.len());
+        let may_share = region == RegionId::FIRST && len <= Chunk::BYTES / 16;
+        let Some(mut chunk) = may_share.then(|| self.0.try_lock()).flatten() else {
+            return encode(region, epoch, kind, body);
+        };
+
+        if chunk.capacity() < len {
+            *chunk = BytesMut::with_capacity(Chunk::BYTES);
+        }
+        encode_into(&mut chunk, region, epoch, kind, body);
+        chunk.split().freeze()
+    }
+}
+
+/// `out` must be empty.
+fn encode_into(out: &mut BytesMut, region: RegionId, epoch: Epoch, kind: CommandKind, body: &[u8]) {
     let kind = match kind {
         CommandKind::Application => 0,
         CommandKind::CompactLog => COMPACT_LOG,
@@ -170,7 +206,6 @@ pub fn encode(region: RegionId, epoch: Epoch, kind: CommandKind, body: &[u8]) ->
     out.put_slice(body);
     let sum = checksum(&out[..4], &out[8..]);
     out[4..8].copy_from_slice(&sum.to_le_bytes());
-    out.freeze()
 }
 
 /// Encodes a command that lets all stores truncate their logs up to `index`.
@@ -180,8 +215,16 @@ pub fn encode_compact_log(region: RegionId, epoch: Epoch, index: Index) -> Bytes
 }
 
 fn checksum(before: &[u8], after: &[u8]) -> u32 {
-    let mut hasher = crc32fast::Hasher::new();
-    hasher.update(before);
+    // Nearly all commands begin like this, and a hasher takes a while to set up.
+    const USUAL: [u8; 4] = [COMMAND_FORMAT, 0, 0, 0];
+    static AFTER_USUAL: LazyLock<Hasher> = LazyLock::new(|| begin(&USUAL));
+    fn begin(bytes: &[u8]) -> Hasher {
+        let mut hasher = Hasher::new();
+        hasher.update(bytes);
+        hasher
+    }
+
+    let mut hasher = if before == USUAL { AFTER_USUAL.clone() } else { begin(before) };
     hasher.update(after);
     hasher.finalize()
 }
@@ -205,6 +248,19 @@ mod tests {
         expected.extend([2, 0, 0, 0, 0, 0, 0, 0, 5, 0, 0, 0, 0, 0, 0, 0]);
         expected.extend(b"body");
         assert_eq!(example(), expected);
+    }
+
+    #[test]
+    fn only_small_commands_of_the_first_region_share_a_chunk() {
+        for (region, len, shares) in [(1, 256, true), (1, 2000, false), (2, 256, false)] {
+            let (chunk, region, body) = (Chunk::default(), RegionId(region), vec![7; len]);
+            let all: Vec<Bytes> = (0..100).map(|_| chunk.encode(region, EPOCH, &body)).collect();
+            let alone = encode(region, EPOCH, CommandKind::Application, &body);
+            assert!(
+                all.iter().all(|it| *it == alone && it.is_unique() != shares),
+                "{region} {len}"
+            );
+        }
     }
 
     #[test]

@@ -15,7 +15,7 @@ use super::turns::Turns;
 use super::watch::{ClusterWatch, ViewFeed};
 use super::{NodeConfig, NodeError};
 use crate::codec::message::PeerMessage;
-use crate::command::{self, BODY_BYTES_MAX, CommandKind};
+use crate::command::{BODY_BYTES_MAX, Chunk};
 use crate::disk::{Disk, WriteRoute};
 use crate::forward::{Proposal, Service};
 use crate::identity::{Claim, StoreFile};
@@ -50,7 +50,7 @@ impl<M: Machine> NodeHandle<M> {
             return callback.refuse(Refusal::TooLarge { bytes, max: BODY_BYTES_MAX });
         }
         // Encode this here, on the caller's thread, since the main loop has enough to do.
-        let data = command::encode(region, epoch, CommandKind::Application, body);
+        let data = self.0.chunk.encode(region, epoch, body);
         self.0.offer(Input::Propose { region, epoch, data, callback }, bytes);
     }
 
@@ -210,6 +210,7 @@ pub(super) struct NodeInner<M: Machine> {
     pub(super) store: StoreId,
     pub(super) claim: Arc<Claim>,
     pub(super) inbox: Queue<Input<M>>,
+    chunk: Chunk,
     pub(super) turns: Turns,
     pub(super) transport: Arc<dyn Transport>,
     /// Removed when the node has stopped, since the node and the service could otherwise keep each
@@ -256,6 +257,7 @@ impl<M: Machine> NodeInner<M> {
             store: config.store.store,
             claim: Arc::new(claim),
             inbox: Queue::new([config.messages_bytes_max, config.requests_bytes_max]),
+            chunk: Chunk::default(),
             turns: Turns::default(),
             transport,
             service: RwLock::default(),

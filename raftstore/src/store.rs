@@ -33,6 +33,7 @@
 
 mod check_queue;
 mod config;
+mod gathered;
 mod group;
 mod lifecycle;
 mod liveness;
@@ -59,6 +60,8 @@ use crate::wal::{LogReader, LogRoom};
 
 use check_queue::CheckQueue;
 pub use config::StoreConfig;
+use gathered::Gathered;
+pub(crate) use gathered::Load;
 use group::{Group, Notice};
 use lifecycle::Lifecycle;
 pub(crate) use lifecycle::Opening;
@@ -96,6 +99,7 @@ pub struct Store<M: Machine> {
     /// See [`Store::take_changes`].
     changed: BTreeSet<RegionId>,
     dirty: Vec<RegionId>,
+    gathered: Gathered,
     unwritten: Vec<RegionId>,
     unwritten_since: u64,
     /// Deferred changes must be written with the next batch.
@@ -143,6 +147,7 @@ impl<M: Machine> Store<M> {
             changed: BTreeSet::new(),
             round: raft::Ready::default(),
             dirty: Vec::new(),
+            gathered: Gathered::default(),
             unwritten: Vec::new(),
             unwritten_since: 0,
             flush: false,
@@ -216,6 +221,7 @@ impl<M: Machine> Store<M> {
                 self.counters.messages_refused += 1;
                 return;
             }
+            self.gathered.on_append(!entries.is_empty());
         }
         // Snapshots go through [`Store::snapshot_received`].
         let is_snapshot = matches!(message.body, Body::InstallSnapshot { .. });
@@ -275,6 +281,7 @@ impl<M: Machine> Store<M> {
     #[doc(alias = "proposeRaftCommand")]
     pub fn propose(&mut self, region: RegionId, epoch: Epoch, data: Bytes, callback: M::Callback) {
         self.input(region);
+        let bytes = data.len();
         let is_taken = match self.groups.get_mut(&region) {
             Some(group) => group.propose(epoch, data, callback, &mut self.space),
             None => {
@@ -282,6 +289,9 @@ impl<M: Machine> Store<M> {
                 false
             }
         };
+        if is_taken {
+            self.gathered.on_proposal(region, bytes);
+        }
         let counters = &mut self.counters;
         *(if is_taken { &mut counters.proposals } else { &mut counters.proposals_failed }) += 1;
     }
@@ -520,6 +530,10 @@ impl<M: Machine> Store<M> {
     pub fn transfer(&mut self, region: RegionId, to: Option<StoreId>) -> Result<(), Refusal> {
         self.input(region);
         let group = self.groups.get_mut(&region).ok_or(Refusal::RegionNotFound(region))?;
+        if self.gathered.is_held {
+            // They came first, and a leader that hands over accepts none.
+            group.propose_gathered(&mut self.early.tasks);
+        }
         group.transfer(to.or_else(|| group.successor(&self.space)))
     }
 
@@ -611,6 +625,9 @@ impl<M: Machine> Store<M> {
             let Some(group) = self.groups.get_mut(&region) else { continue };
             group.is_dirty = false;
             let before = ready.len();
+            if !self.gathered.is_held {
+                group.propose_gathered(&mut ready.tasks);
+            }
             let write = group.ready(self.now, &mut self.round, ready);
             let has_moved = write.is_some() || ready.len() != before;
             group.write_at = groups.len();
@@ -638,6 +655,7 @@ impl<M: Machine> Store<M> {
             }
         }
         self.dirty.drain(..queued);
+        self.gathered.on_ready();
 
         ready.batch = self.batch(groups);
         self.count(ready);
@@ -660,7 +678,10 @@ impl<M: Machine> Store<M> {
                 }
             }
         }
-        batch.accepted = self.space.take_accepted();
+        // Held proposals keep their share of the disk.
+        if !self.gathered.is_held {
+            batch.accepted = self.space.take_accepted();
+        }
         if batch.groups.is_empty() {
             self.space.written(batch.accepted);
             return None;

@@ -1,4 +1,5 @@
-//! The decisions of the main loop: which work it does itself, when it resigns, and when it stops.
+//! The decisions of the main loop: which work it does itself, when proposals enter the log, when it
+//! resigns, and when it stops.
 //!
 //! There are no threads or clocks here, so the simulator runs the same code as a real node. All
 //! times are in microseconds since any fixed point.
@@ -15,6 +16,7 @@ use std::mem;
 
 use super::NodeError;
 pub use super::input::Input;
+use super::pacing::{LogState, Pacing};
 use crate::applier::{AppliedReport, Task};
 use crate::codec::message::PeerMessage;
 use crate::machine::{Machine, Refusal};
@@ -80,6 +82,8 @@ pub struct LoopControl {
     quiet_at: u64,
     /// As of the last tick.
     was_disk_full: bool,
+    pacing: Pacing,
+    holds_until: Option<u64>,
 }
 
 impl LoopControl {
@@ -126,6 +130,40 @@ impl LoopControl {
             Input::Stop => return Taken::Stop,
         }
         Taken::Bytes(0)
+    }
+
+    /// Notes how long a write with a sync has taken.
+    pub fn synced(&mut self, time: u64) {
+        self.pacing.synced(time);
+    }
+
+    /// Returns whether the stand-in should take [replies](Input::has_reply) at once during the write
+    /// that begins now. They may commit an earlier batch, whose clients needn't wait for this sync.
+    #[must_use]
+    pub fn is_reply_urgent<M: Machine>(&self, store: &Store<M>) -> bool {
+        self.pacing.is_sync_slow() && store.pending() > 1
+    }
+
+    /// Holds the store's proposals for a larger write, or lets them go. Call this before the rounds
+    /// of each turn. `is_working` tells whether it is the stand-in's turn.
+    pub fn pace<M: Machine>(&mut self, store: &mut Store<M>, is_working: bool, now: u64) {
+        let (load, has_batch) = (store.look_at_load(), store.batches_in_flight() > 0);
+        let log = if has_batch && is_working {
+            LogState::Writing
+        } else if has_batch || load.has_appends {
+            LogState::Due
+        } else {
+            LogState::Idle
+        };
+
+        self.holds_until = self.pacing.hold_until(load, log, now);
+        store.hold_proposals(self.holds_until.is_some());
+    }
+
+    /// Returns when [`LoopControl::pace`] is due even without input, if it holds any proposals.
+    #[must_use]
+    pub fn holds_until(&self) -> Option<u64> {
+        self.holds_until
     }
 
     /// Resigns if another store should lead. Call this after each tick of the store. If the disk

@@ -344,8 +344,9 @@ impl<M: Machine> Receiver for NodeInner<M> {
                 let count = messages.len() as u64;
                 let weight = messages.iter().map(PeerMessage::size_hint).sum();
                 let input = Input::Raft(from, messages);
-                let can_wait = input.can_wait();
+                let (can_wait, has_reply) = (input.can_wait(), input.has_reply());
                 match self.inbox.offer(input, RAFT, weight) {
+                    Ok(()) if can_wait && has_reply => self.turns.call_for_reply(),
                     Ok(()) if can_wait => {}
                     Ok(()) => self.turns.call(),
                     Err(Refused::Closed(_)) => return Err(SendError::Unreachable),

@@ -70,6 +70,13 @@ impl<M: Machine> Input<M> {
         }
     }
 
+    /// Returns true if this has a reply to an append, which may commit entries.
+    #[must_use]
+    pub fn has_reply(&self) -> bool {
+        let is_reply = |it: &PeerMessage| matches!(it.message.body, Body::AppendEntriesReply(_));
+        matches!(self, Input::Raft(_, messages) if messages.iter().any(is_reply))
+    }
+
     /// Tells the client that the main loop has stopped.
     pub fn refuse(self, why: Refusal) {
         match self {

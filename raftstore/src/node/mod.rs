@@ -55,6 +55,7 @@ mod lifecycle;
 mod log_writer;
 
 pub mod metrics;
+mod pacing;
 mod polling;
 mod ready_loop;
 mod snapshots;

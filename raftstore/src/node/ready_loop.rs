@@ -35,9 +35,6 @@ use crate::store::{Batch, Store, StoreReady};
 use crate::transport::Packet;
 use crate::wal::Wal;
 
-/// Less than a write to a fast disk.
-const GATHER_TIME_MAX: Duration = Duration::from_micros(50);
-
 /// Two clocks, only one of which advances while the machine is suspended.
 struct Clocks {
     boot_time: Duration,
@@ -81,8 +78,6 @@ pub(super) struct RaftLoop<M: Machine> {
     pub(super) batches: Vec<Batch>,
     /// Tasks to be run next.
     tasks: Vec<Task<M>>,
-    /// The number of entries that were last committed together.
-    last_committed: usize,
     /// Set when the node must end.
     pub(super) outcome: Option<Result<(), NodeError>>,
 }
@@ -111,7 +106,6 @@ impl<M: Machine> RaftLoop<M> {
             started,
             batches: Vec::new(),
             tasks: Vec::new(),
-            last_committed: 0,
             outcome: None,
         }
     }
@@ -135,14 +129,11 @@ impl<M: Machine> RaftLoop<M> {
         while !is_done(self) {
             self.poll();
             let wake_at = match self.control.is_stopping() {
-                true => self.next_tick.min(Instant::now() + Duration::from_micros(QUIET_MICROS)),
-                false => self.next_tick,
+                true => self.next_turn().min(Instant::now() + Duration::from_micros(QUIET_MICROS)),
+                false => self.next_turn(),
             };
             if self.node.inbox.take(&mut queued, Some(wake_at)) == Woken::Closed {
                 return Ok(false);
-            }
-            if self.last_committed > 1 && matches!(queued.last(), Some(Input::Propose { .. })) {
-                self.gather(&mut queued);
             }
             // Read the clock after receiving the input. If that took long, the lease may have
             // expired, and these reads must not rely on it.
@@ -187,6 +178,12 @@ impl<M: Machine> RaftLoop<M> {
         Ok(true)
     }
 
+    /// Returns when the loop has to run even without input.
+    fn next_turn(&self) -> Instant {
+        let release = self.control.holds_until().map(|at| self.started + Duration::from_micros(at));
+        release.map_or(self.next_tick, |release| release.min(self.next_tick))
+    }
+
     fn may_stop(&mut self, now: Instant) -> bool {
         self.watch_requests(now);
         self.control.may_stop(&self.store, self.micros(now))
@@ -209,21 +206,6 @@ impl<M: Machine> RaftLoop<M> {
                 std::thread::yield_now();
                 Instant::now()
             });
-        }
-    }
-
-    /// Waits until no more requests arrive, for a moment at most. Clients often send them at about
-    /// the same time, because they all received their results together. This way, the
-    /// requests also share the next write.
-    ///
-    /// On a busy machine, yielding can cost an entire time slice. We therefore skip this if entries
-    /// are committed one at a time.
-    fn gather(&self, queued: &mut Vec<Input<M>>) {
-        let (began, mut len) = (Instant::now(), 0);
-        while queued.len() > len && began.elapsed() < GATHER_TIME_MAX {
-            len = queued.len();
-            std::thread::yield_now();
-            self.node.inbox.take_more(queued);
         }
     }
 
@@ -323,6 +305,8 @@ impl<M: Machine> RaftLoop<M> {
 
     /// Repeats until there's no more work.
     fn rounds(&mut self) {
+        let now = self.micros(Instant::now());
+        self.control.pace(&mut self.store, self.node.turns.is_working(), now);
         while self.store.has_ready() {
             self.store.ready(&mut self.ready);
             for (to, messages) in self.ready.messages.drain() {
@@ -352,9 +336,6 @@ impl<M: Machine> RaftLoop<M> {
                 && let Some(batch) = batch_to_write(&mut self.store, batch)
             {
                 self.batches.push(batch);
-            }
-            if let committed @ 1.. = self.ready.tasks.iter().map(Task::entries).sum() {
-                self.last_committed = committed;
             }
             let reads = self.ready.tasks.iter().map(Task::reads).sum();
             self.node.reading.fetch_add(reads, Ordering::Relaxed);
@@ -442,7 +423,7 @@ impl<M: Machine> SharedLoop<M> {
         node: &NodeInner<M>,
     ) -> Result<(), NodeError> {
         let mut has_written = false;
-        let mut write_time = Duration::MAX;
+        let mut write_time = None;
         while queue.wait(None) == Woken::Items {
             let (mut is_first, inbox) = (true, &node.inbox);
             let is_done = |raft_loop: &RaftLoop<M>| {
@@ -454,7 +435,10 @@ impl<M: Machine> SharedLoop<M> {
                 !is_behind && (has_work || has_written && inbox.is_idle())
             };
             let mut raft_loop = self.raft_loop.lock();
-            raft_loop.polling.wrote(write_time);
+            if let Some(time) = write_time.take() {
+                raft_loop.polling.wrote(time);
+                raft_loop.control.synced(time.as_micros() as u64);
+            }
             if !raft_loop.turn(is_done) {
                 break;
             }
@@ -465,8 +449,14 @@ impl<M: Machine> SharedLoop<M> {
                 raft_loop.apply();
             }
             let tasks = mem::take(&mut raft_loop.tasks);
+            let must_sync = batches.iter().any(Batch::must_sync);
+            let is_reply_urgent = must_sync && raft_loop.control.is_reply_urgent(&raft_loop.store);
             drop(raft_loop);
-            node.turns.begin_work();
+            node.turns.begin_work(is_reply_urgent);
+            if is_reply_urgent && !inbox.is_idle() {
+                // A reply may have arrived since the turn ended.
+                node.turns.call();
+            }
             if let Some(mut applier) = applier {
                 run_tasks(&mut applier, tasks, Vec::new(), node);
             }
@@ -477,15 +467,15 @@ impl<M: Machine> SharedLoop<M> {
             has_written = !batches.is_empty();
             let mut wal = self.wal.lock();
             collect(&mut wal, &node.counts.log)?;
-            let began = batches.iter().any(Batch::must_sync).then(Instant::now);
+            let began = must_sync.then(Instant::now);
             let written = write(&mut wal, batches, node, |deadline| queue.sleep(deadline))?;
-            write_time = began.map_or(write_time, |began| began.elapsed());
+            write_time = began.map(|began| began.elapsed());
             drop(wal);
             node.turns.end_work();
             node.tell(Input::Written(written));
         }
         // The stand-in completes the shutdown.
-        node.turns.begin_work();
+        node.turns.begin_work(false);
         node.turns.call();
         Ok(())
     }
@@ -493,7 +483,7 @@ impl<M: Machine> SharedLoop<M> {
     /// Processes urgent input and ticks during writes, until the node must end.
     pub(super) fn stand_in(&self, node: &NodeInner<M>, tick: Duration) {
         let is_done = |raft_loop: &RaftLoop<M>| {
-            let is_idle = || node.inbox.is_idle() && Instant::now() < raft_loop.next_tick;
+            let is_idle = || node.inbox.is_idle() && Instant::now() < raft_loop.next_turn();
             !node.turns.is_working() || is_idle()
         };
         loop {

@@ -9,7 +9,8 @@
 //! passing it to another thread and back would often take longer than the work. Most input can wait
 //! until the work is done, where it forms the next batch. Meanwhile, the stand-in runs the loop
 //! every few milliseconds, and whenever there is input that doesn't depend on the disk. This way,
-//! reads, heartbeats and elections continue even if the disk hangs.
+//! reads, heartbeats and elections continue even if the disk hangs. During a slow sync, it also takes
+//! the replies that commit earlier batches.
 
 use std::mem;
 use std::time::{Duration, Instant};
@@ -27,6 +28,8 @@ pub(super) struct Turns {
 #[derive(Default)]
 struct TurnState {
     is_working: bool,
+    /// True if replies should not wait for this work.
+    is_reply_urgent: bool,
     /// True if there was any work since the stand-in last waited.
     is_busy: bool,
     /// True if the stand-in should run the loop during this work, or the next.
@@ -35,8 +38,10 @@ struct TurnState {
 
 impl Turns {
     /// Allows the stand-in to run the loop.
-    pub(super) fn begin_work(&self) {
-        self.change(|state| (state.is_working, state.is_busy) = (true, true));
+    pub(super) fn begin_work(&self, is_reply_urgent: bool) {
+        self.change(|state| {
+            *state = TurnState { is_working: true, is_busy: true, is_reply_urgent, ..*state };
+        });
     }
 
     pub(super) fn end_work(&self) {
@@ -50,6 +55,11 @@ impl Turns {
     /// Calls the stand-in, because there is input that should not wait for the disk.
     pub(super) fn call(&self) {
         self.change(|state| state.is_called = true);
+    }
+
+    /// Calls the stand-in if replies should not wait for the current work.
+    pub(super) fn call_for_reply(&self) {
+        self.change(|state| state.is_called |= state.is_working && state.is_reply_urgent);
     }
 
     fn change(&self, change: impl FnOnce(&mut TurnState)) {

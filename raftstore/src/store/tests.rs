@@ -1,5 +1,6 @@
 //! Three stores in a single thread.
 
+mod gathered;
 mod lifecycle;
 mod quiet;
 mod roll_call;

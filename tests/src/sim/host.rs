@@ -135,6 +135,9 @@ pub(super) struct Work<M: Machine> {
     batches: Vec<Batch>,
     /// This many of the batches are in the log.
     appended: usize,
+    /// When its sync has begun, if it has one.
+    pub(super) syncs_since: Option<Time>,
+    pub(super) is_reply_urgent: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -384,7 +387,13 @@ impl<M: Machine> Host<M> {
 
 impl<M: Machine> Work<M> {
     pub(super) fn new(tasks: Vec<Task<M>>, batches: Vec<Batch>) -> Work<M> {
-        Work { tasks: tasks.into(), batches, appended: 0 }
+        Work {
+            tasks: tasks.into(),
+            batches,
+            appended: 0,
+            syncs_since: None,
+            is_reply_urgent: false,
+        }
     }
 }
 
@@ -452,6 +461,7 @@ impl<M: Machine> Process<M> {
             && self.next_batches.is_empty()
             && self.next_tasks.is_empty()
             && !self.control.is_stopping()
+            && self.control.holds_until().is_none()
             && self.tasks.is_empty()
             && !self.store.has_ready()
     }

@@ -43,6 +43,8 @@ enum DueEvent {
     Tick,
     Round,
     StandIn,
+    /// Held proposals may have waited long enough.
+    Release,
     /// The loop's thread has run its tasks, or retries a write that didn't fit.
     Write,
     Written,
@@ -286,6 +288,7 @@ impl<S: Subject> SimWorld<S> {
             DueEvent::Tick
             | DueEvent::Round
             | DueEvent::StandIn
+            | DueEvent::Release
             | DueEvent::Write
             | DueEvent::Written
             | DueEvent::Hashed(..)

@@ -22,6 +22,7 @@ mod basic;
 mod batches;
 mod failures;
 mod history;
+mod latency;
 #[cfg(feature = "stores")]
 mod lua;
 mod members;

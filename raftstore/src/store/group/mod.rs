@@ -70,6 +70,8 @@ pub(crate) struct Group<M: Machine> {
     /// The size of `entries`.
     gathered_bytes: u64,
     proposed: VecDeque<ProposedBatch>,
+    /// The commit index at the last [`Group::count_committed`].
+    counted_commit: Index,
     pending_proposals: usize,
     /// The size of all commands in `entries` and `proposed`.
     pending_bytes: u64,
@@ -143,6 +145,7 @@ impl<M: Machine> Group<M> {
             callbacks: Vec::new(),
             gathered_bytes: 0,
             proposed: VecDeque::new(),
+            counted_commit: 0,
             pending_proposals: 0,
             pending_bytes: 0,
             reads: ReadQueue::new(config.read_limits(), config.store, config.incarnation),
@@ -633,6 +636,23 @@ impl<M: Machine> Group<M> {
         self.pending_proposals + self.callbacks.len() + self.reads.len()
     }
 
+    /// Returns how many of this store's proposals were committed since the last call.
+    pub(crate) fn count_committed(&mut self) -> usize {
+        let commit = self.raw.commit();
+        let before = std::mem::replace(&mut self.counted_commit, commit);
+        let spans =
+            self.proposed.iter().map(|it| (it.last.index - it.count as Index, it.last.index));
+        let begun = spans.take_while(|(after, _)| *after < commit);
+        begun.map(|(after, last)| last.min(commit).saturating_sub(after.max(before)) as usize).sum()
+    }
+
+    /// Returns whether one or two batches of proposals are uncommitted. A region with more is stuck,
+    /// or its followers are far away.
+    pub(crate) fn commits_soon(&self) -> bool {
+        let latest = self.proposed.iter().rev().take(3);
+        matches!(latest.filter(|batch| batch.last.index > self.raw.commit()).count(), 1 | 2)
+    }
+
     pub(crate) fn is_settled(&self) -> bool {
         self.proposed.is_empty() && self.entries.is_empty()
     }
@@ -645,9 +665,6 @@ impl<M: Machine> Group<M> {
         round: &mut Ready,
         ready: &mut StoreReady<M>,
     ) -> Option<GroupWrite> {
-        if !self.entries.is_empty() {
-            self.propose_gathered(&mut ready.tasks);
-        }
         if self.reads.len() > 0 && self.may_read(now) {
             let raw = &mut self.raw;
             // This fails if we don't have a leader, in which case we'll repeat the request later.
@@ -694,7 +711,11 @@ impl<M: Machine> Group<M> {
         Some(GroupWrite { region, hard_state, compact: None, write: Some(write), event: None })
     }
 
-    fn propose_gathered(&mut self, tasks: &mut Vec<Task<M>>) {
+    /// Appends the commands that were proposed since the last call.
+    pub(crate) fn propose_gathered(&mut self, tasks: &mut Vec<Task<M>>) {
+        if self.entries.is_empty() {
+            return;
+        }
         let callbacks = std::mem::take(&mut self.callbacks);
         let (count, bytes) = (callbacks.len(), std::mem::take(&mut self.gathered_bytes));
         match self.raw.propose_entries(std::mem::take(&mut self.entries)) {

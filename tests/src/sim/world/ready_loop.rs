@@ -46,7 +46,9 @@ impl<S: Subject> SimWorld<S> {
             return Ok(());
         };
 
-        let waits = host.paused_until > self.now || (process.work.is_some() && input.can_wait());
+        let waits_for =
+            |it: &Work<_>| input.can_wait() && !(it.is_reply_urgent && input.has_reply());
+        let waits = host.paused_until > self.now || process.work.as_ref().is_some_and(waits_for);
         process.inbox.push_back((input, trigger));
         if !waits {
             return self.take_inbox(id);
@@ -102,8 +104,23 @@ impl<S: Subject> SimWorld<S> {
         self.rounds(id)
     }
 
+    pub(super) fn end_hold(&mut self, id: StoreId) -> Result<(), SimFailure> {
+        let until = self.process(id).and_then(|process| process.control.holds_until());
+        if until.is_some_and(|until| until <= self.now) { self.rounds(id) } else { Ok(()) }
+    }
+
+    fn pace(&mut self, id: StoreId) {
+        let Some(process) = &mut self.hosts[at(id)].process else { return };
+        let before = process.control.holds_until();
+        process.control.pace(&mut process.store, process.work.is_some(), self.now);
+        if let Some(until) = process.control.holds_until().filter(|until| Some(*until) != before) {
+            self.schedule(until, id, DueEvent::Release);
+        }
+    }
+
     /// Carries out what the store returns, until there's no more.
     fn rounds(&mut self, id: StoreId) -> Result<(), SimFailure> {
+        self.pace(id);
         while self.process(id).is_some_and(|process| process.store.has_ready()) {
             self.ready(id)?;
             self.check(id, Trigger::Ready)?;
@@ -256,6 +273,10 @@ impl<S: Subject> SimWorld<S> {
                     true => draw(&mut self.rng, &self.options.sync) + host.sync_delay,
                     false => 1,
                 };
+                if let Some(Process { work: Some(work), control, store, .. }) = &mut host.process {
+                    work.syncs_since = begun.must_sync.then_some(self.now);
+                    work.is_reply_urgent = begun.must_sync && control.is_reply_urgent(store);
+                }
                 let end = host.hangs_until.max(self.now + time);
                 if begun.appended {
                     let lsn = self.process(id).map_or(0, |process| process.wal.appended().0);
@@ -276,6 +297,12 @@ impl<S: Subject> SimWorld<S> {
     }
 
     pub(super) fn written(&mut self, id: StoreId) -> Result<(), SimFailure> {
+        if let Some(process) = &mut self.hosts[at(id)].process
+            && let Some(since) = process.work.as_ref().and_then(|work| work.syncs_since)
+        {
+            process.control.synced(self.now - since);
+        }
+
         let (batches, collected) = match self.hosts[at(id)].end_write() {
             Ok(written) => written,
             Err(why) => {

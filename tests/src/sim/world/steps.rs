@@ -37,6 +37,7 @@ impl<S: Subject> SimWorld<S> {
             }
             DueEvent::Round => self.round(id),
             DueEvent::StandIn => self.stand_in(id),
+            DueEvent::Release => self.end_hold(id),
             DueEvent::Write => self.write(id),
             DueEvent::Written => self.written(id),
             DueEvent::Task => self.task(id),

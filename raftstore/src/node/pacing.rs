@@ -1,0 +1,171 @@
+//! Decides how long proposals wait, so that clients that were answered together share a write.
+//!
+//! ```text
+//!  at once   A [ sync ]··· ok   [ sync ]··· ok       each waits for the other's sync
+//!            B   ·····[ sync ]··· ok ···[ sync ]
+//!
+//!  paced     A [ sync ]··· ok [ sync ]··· ok [ sync ]
+//!            B   ············ [      ]··· ok [      ]  B waits once, and then they stay together
+//! ```
+//!
+//! Proposals wait while others are *expected*: one for each that has just been committed, and those
+//! of the last write, once they are. A lone client is the only one expected, so it never waits.
+//! Independent clients don't come back because they were answered. Waiting for them is in vain, and
+//! each time that happens, more writes go without a wait.
+//!
+//! All times are in microseconds.
+
+use crate::store::Load;
+
+/// A larger batch gains less from one sync than it loses by leaving the disk and the CPU idle.
+const BATCH_PROPOSALS_MAX: usize = 256;
+const BATCH_BYTES_MAX: usize = 256 << 10;
+
+/// A shorter sync counts as this long, since clients need about half of that to come back.
+const SYNC_MICROS_MIN: u64 = 100;
+/// A longer one counts as this long, so that a stall doesn't lead to long waits.
+const SYNC_MICROS_MAX: u64 = 10_000;
+/// From here on, the rest of a sync costs a reply more than waking two threads for it does.
+const SLOW_SYNC_MICROS: u64 = 500;
+
+/// Each wait in vain multiplies the writes until the next one, up to the maximum.
+const REST_FACTOR: u32 = 4;
+const REST_WRITES_MAX: u32 = 128;
+
+#[derive(Debug, Default)]
+pub(super) struct Pacing {
+    /// A moving average.
+    sync_time: u64,
+    /// Clients that were answered, and have yet to propose again.
+    returning: usize,
+    committed_at: u64,
+    released_at: u64,
+    /// Since when the disk has been idle for the sake of a larger batch.
+    waits_since: Option<u64>,
+    /// The writes that go without a wait after the next one in vain, and those that are left now.
+    next_rest: u32,
+    rest: u32,
+}
+
+/// What the log is doing, apart from the proposals that wait.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LogState {
+    Idle,
+    /// A write begins in any case.
+    Due,
+    Writing,
+}
+
+impl Pacing {
+    pub(super) fn synced(&mut self, time: u64) {
+        self.sync_time = (7 * self.sync_time + time.clamp(SYNC_MICROS_MIN, SYNC_MICROS_MAX)) / 8;
+    }
+
+    pub(super) fn is_sync_slow(&self) -> bool {
+        self.sync_time >= SLOW_SYNC_MICROS
+    }
+
+    /// Returns until when to hold the proposals, or `None` if they enter the log now.
+    pub(super) fn hold_until(&mut self, load: Load, log: LogState, now: u64) -> Option<u64> {
+        self.count_returning(load, now);
+        if load.gathered == 0 {
+            return None;
+        }
+
+        // After two syncs, it's the network or another store that keeps a commit waiting.
+        let commit_by = self.released_at + 2 * self.sync_time;
+        let awaits_commit = load.awaits_commit && now < commit_by;
+        let expects_more = (self.returning > 0 || awaits_commit) && load.bytes < BATCH_BYTES_MAX;
+        let is_complete = !expects_more || load.gathered >= BATCH_PROPOSALS_MAX;
+        let until = match log {
+            LogState::Writing if expects_more => Some(commit_by),
+            LogState::Idle if !is_complete => {
+                Some(*self.waits_since.get_or_insert(now) + self.patience(awaits_commit))
+            }
+            _ => None,
+        };
+
+        let until = until.filter(|until| now < *until);
+        if until.is_none() {
+            self.release(is_complete, now);
+        }
+        until
+    }
+
+    /// Returns how long the disk may be idle.
+    fn patience(&self, awaits_commit: bool) -> u64 {
+        match self.rest {
+            0 => self.sync_time / 2,
+            // Without any pause, a follower that is late for one sync stays late for all that follow.
+            _ if awaits_commit && self.is_sync_slow() => self.sync_time / 16,
+            _ => 0,
+        }
+    }
+
+    fn count_returning(&mut self, load: Load, now: u64) {
+        if self.committed_at + 2 * self.sync_time <= now {
+            self.returning = 0;
+        }
+        self.returning = self.returning.saturating_sub(load.arrived) + load.committed;
+        if load.committed > 0 {
+            self.committed_at = now;
+        }
+    }
+
+    fn release(&mut self, is_complete: bool, now: u64) {
+        self.released_at = now;
+        if !is_complete {
+            self.returning = 0;
+        }
+
+        match self.waits_since.take() {
+            _ if self.rest > 0 => self.rest -= 1,
+            None => {}
+            Some(_) if is_complete => self.next_rest /= REST_FACTOR,
+            Some(_) => {
+                self.rest = self.next_rest;
+                self.next_rest = (self.next_rest * REST_FACTOR).clamp(1, REST_WRITES_MAX);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: u64 = 1_000_000;
+
+    /// Returns until when these proposals are held, just after some clients were answered.
+    fn held(answered: usize, gathered: usize, bytes: usize, log: LogState) -> Option<u64> {
+        let mut pacing = Pacing { sync_time: 1000, released_at: NOW, ..Pacing::default() };
+        pacing.hold_until(Load { committed: answered, ..Load::default() }, log, NOW);
+        pacing.hold_until(Load { gathered, arrived: gathered, bytes, ..Load::default() }, log, NOW)
+    }
+
+    #[test]
+    fn proposals_wait_for_half_a_sync_unless_the_batch_is_complete_or_large() {
+        assert_eq!(held(8, 7, 0, LogState::Idle), Some(NOW + 500));
+        assert_eq!(held(8, 8, 0, LogState::Idle), None);
+        assert_eq!(held(1000, BATCH_PROPOSALS_MAX, 0, LogState::Idle), None);
+        assert_eq!(held(8, 7, BATCH_BYTES_MAX, LogState::Idle), None);
+    }
+
+    #[test]
+    fn they_join_a_write_that_is_due_and_do_not_wait_for_one_that_hangs() {
+        assert_eq!(held(8, 7, 0, LogState::Due), None);
+        assert_eq!(held(8, 7, 0, LogState::Writing), Some(NOW + 2000));
+        assert_eq!(held(1, 1, 0, LogState::Writing), None);
+    }
+
+    #[test]
+    fn waits_in_vain_become_rare() {
+        let mut pacing = Pacing { sync_time: 1000, ..Pacing::default() };
+        let load = Load { gathered: 1, committed: 2, ..Load::default() };
+        let waits = (0..400).filter(|write| {
+            let until = pacing.hold_until(load, LogState::Idle, write * 1500);
+            until.is_some_and(|until| pacing.hold_until(load, LogState::Idle, until).is_none())
+        });
+        assert_eq!(waits.collect::<Vec<_>>(), [0, 1, 3, 8, 25, 90, 219, 348]);
+    }
+}

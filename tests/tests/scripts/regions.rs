@@ -35,7 +35,9 @@ fn replicas(run: &Value) -> BTreeMap<&str, Map<String, Value>> {
 fn an_answer_is_explained_by_the_log_of_its_region() {
     let run = story("split");
     let [_, refused, done] = answers(&run)[..] else { panic!("three answers") };
-    assert_eq!([&refused["region"], &done["region"]], [1, 2]);
+    let proposed = "n1 has proposed it as entry 6 from term 1";
+    assert_eq!(refused["why"]["conditions"][0], json!([proposed, true]));
+    assert_eq!(done["region"], 2);
 
     let proposed = "n1 has proposed it in region 2 as entry 3 from term 2";
     assert_eq!(done["why"]["conditions"][0], json!([proposed, true]));

@@ -5,50 +5,70 @@
 //! iteration. Their time ends when the client learns that the write was applied. A single write
 //! shows the latency, and larger numbers show the throughput. Each is measured on all routes.
 //! The default route is also measured with a network's delay, where `rtt` is the round trip in
-//! milliseconds. The floor after each result is the round trip and one direct sync.
+//! milliseconds, and on the other disks of `BENCH_DISKS`. `docs/performance.md` explains those, and
+//! the floor and the limit after each result.
 //!
 //! `store/regions` writes random keys through the router and the storage engine, in a cluster with
 //! one region and in one that has split into 100. There, `mset` and `transfer` span two regions.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::Duration;
 
 use benches::cells::noise;
 use benches::delay::RoundTrip;
-use benches::store::e2e::Stores;
+use benches::headline::Cost;
+use benches::store::commit::{Disks, WarmStores, routes_on};
 use benches::store::regions::load::{Load, Shape};
-use benches::store::{floor, routes_in};
 use criterion::{
     AxisScale, BenchmarkId, Criterion, PlotConfiguration, Throughput, criterion_group,
     criterion_main,
 };
 use kv_db::internal::Cluster;
-use kv_db::node::{KvNode, directory_opener};
+use kv_db::node::KvNode;
 use raftstore::disk::WriteRoute;
 
 const PAYLOAD: usize = 256;
-/// After this many writes, a log recycles its segments instead of filling new ones.
-const RUN_IN_WRITES: u64 = 250_000;
 const ROUND_TRIPS: [RoundTrip; 3] =
     [RoundTrip::ZERO, RoundTrip::from_micros(500), RoundTrip::from_micros(5000)];
 
-/// Returns the floor of each benchmark that has run, by its id.
-pub(crate) fn commit(c: &mut Criterion) -> BTreeMap<String, Duration> {
-    let mut group = c.benchmark_group("store/commit");
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))
-        .expect("the target directory is writable");
-    let payload = noise(PAYLOAD, 1);
-    let routes = routes_in(dir.path());
-    let start = |route: WriteRoute, round_trip: RoundTrip| {
-        let dir = dir.path().join(format!("{route}-{round_trip}"));
-        let mut stores = Stores::start_with_delay(&dir, directory_opener(route), round_trip);
-        stores.commit(512, &payload, RUN_IN_WRITES);
-        stores
+/// Returns the disks to measure, each with its routes. Exits if `BENCH_DISKS` is invalid.
+pub(crate) fn disks(dir: &Path) -> Vec<(Disks, Vec<WriteRoute>)> {
+    let check = |list: &str| -> Result<Vec<_>, String> {
+        let disks = list.split(',').map(str::parse).collect::<Result<Vec<Disks>, _>>()?;
+        let routes = routes_on(dir, &disks)?;
+        Ok(disks.into_iter().zip(routes).collect())
     };
 
-    let mut floors = BTreeMap::new();
+    let disks = match std::env::var_os("BENCH_DISKS") {
+        Some(list) => check(&list.to_string_lossy()),
+        None => check("shared,1").or_else(|why| {
+            eprintln!("warning: only the shared disk is measured: {why}");
+            check("shared")
+        }),
+    };
+    disks.unwrap_or_else(|why| {
+        eprintln!("error: BENCH_DISKS: {why}");
+        std::process::exit(2)
+    })
+}
+
+/// Returns the cost of each benchmark that has run, by its id.
+pub(crate) fn commit(c: &mut Criterion) -> BTreeMap<String, Cost> {
+    let mut group = c.benchmark_group("store/commit");
+    let dir = Path::new(env!("CARGO_TARGET_TMPDIR"));
+    let disks = disks(dir);
+    let settings = disks.iter().flat_map(|(disks, routes)| {
+        let round_trips =
+            if *disks == Disks::Shared { &ROUND_TRIPS[..] } else { &ROUND_TRIPS[1..2] };
+        round_trips.iter().map(move |&round_trip| (disks, routes, round_trip))
+    });
+
+    let mut costs = BTreeMap::new();
     group.plot_config(PlotConfiguration::default().summary_scale(AxisScale::Logarithmic));
-    for round_trip in ROUND_TRIPS {
+    for (disks, routes, round_trip) in settings {
+        let start = |route| WarmStores::start(dir, disks, route, round_trip, noise(PAYLOAD, 1));
+        let suffix = round_trip.suffix() + &disks.suffix();
         let routes = if round_trip == RoundTrip::ZERO { &routes[..] } else { &routes[..1] };
         let mut clusters: Vec<_> = routes.iter().map(|&route| (route, None)).collect();
         for window in [1, 64, 512, 4096] {
@@ -57,24 +77,24 @@ pub(crate) fn commit(c: &mut Criterion) -> BTreeMap<String, Duration> {
                 bytes: (window * PAYLOAD) as u64,
             });
             for (route, stores) in &mut clusters {
-                let parameter = format!("p{PAYLOAD}/w{window}{}", round_trip.suffix());
-                let mut floor = None;
+                let parameter = format!("p{PAYLOAD}/w{window}{suffix}");
                 group.bench_function(BenchmarkId::new(route.name(), &parameter), |b| {
-                    floor.get_or_insert_with(|| floor::commit(dir.path(), round_trip));
-                    let stores = stores.get_or_insert_with(|| start(*route, round_trip));
-                    b.iter_custom(|rounds| stores.commit(window, &payload, rounds * window as u64));
+                    let stores = stores.get_or_insert_with(|| start(*route));
+                    b.iter_custom(|rounds| stores.commit(window, rounds * window as u64));
                 });
-                if let Some(floor) = floor {
-                    println!("{:24}floor:  {floor:.2?}\n", "");
-                    floors.insert(format!("store/commit/{route}/{parameter}"), floor);
+                if let Some(cost) = stores.as_mut().and_then(|stores| stores.take_cost(window)) {
+                    println!("{:24}floor:  {:.2?}", "", cost.floor);
+                    println!("{:24}limit:  {:.0} writes per second", "", cost.limit);
+                    println!("{:24}CPU:    {:.2?} per write\n", "", cost.cpu_per_write);
+                    costs.insert(format!("store/commit/{route}/{parameter}"), cost);
                 }
             }
         }
-        clusters.into_iter().filter_map(|(_, stores)| stores).for_each(Stores::stop);
+        clusters.into_iter().filter_map(|(_, stores)| stores).for_each(WarmStores::stop);
     }
 
     group.finish();
-    floors
+    costs
 }
 
 fn regions(c: &mut Criterion) {

@@ -4,6 +4,7 @@
 //! workspace, so they never become dependencies of this project. The implementations are measured
 //! in turn, with the same options and on the same disk.
 
+mod chart;
 pub(crate) mod table;
 
 use std::path::{Path, PathBuf};
@@ -16,6 +17,9 @@ use crate::options::FigureOptions;
 pub(crate) const UNSYNCED: &str = "raftkv-unsynced";
 /// Our variant of `e2e` that bypasses the page cache.
 pub(crate) const DIRECT: &str = "raftkv-direct";
+
+/// The subject `raftkv` of another build.
+const BASELINE: &str = "baseline";
 
 /// The library to compare with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -76,8 +80,27 @@ const VARIANTS: &[(&str, &str)] = &[
 /// Runs this process's measurement and its counterpart in turn, and returns tables of the medians.
 /// Fails if the other implementation doesn't have this workload, or can't be built.
 pub fn run(peer: OtherRaft, options: &FigureOptions) -> Result<String, String> {
+    compare(Some(peer), options)
+}
+
+/// A process that measures one of our subjects, or all variants of a peer.
+struct Side<'a> {
+    name: &'a str,
+    program: PathBuf,
+    workload: &'a str,
+    filter: String,
+}
+
+/// Like [`run`], and also compares with the sides that `--chart` and `--baseline` add to `e2e`.
+pub(crate) fn compare(peer: Option<OtherRaft>, options: &FigureOptions) -> Result<String, String> {
     let subcommand = std::env::args().nth(1).unwrap_or_default();
-    let [theirs, feature, subject] = peer.workload(&subcommand, options.synced).ok_or_else(|| {
+    let (peers, synced) = match options.chart {
+        Some(_) => (vec![OtherRaft::RaftEngine, OtherRaft::Openraft], true),
+        None => (Vec::from_iter(peer), options.synced),
+    };
+    let workloads: Option<Vec<_>> =
+        peers.iter().map(|it| it.workload(&subcommand, synced)).collect();
+    let workloads = workloads.ok_or_else(|| {
         format!(
             "{subcommand} can't be compared with this implementation. Use core with raft-rs, e2e with \
              raft-rs, raft-engine or openraft, or servers with etcd"
@@ -89,30 +112,74 @@ pub fn run(peer: OtherRaft, options: &FigureOptions) -> Result<String, String> {
                 .to_owned(),
         );
     }
-    let program = peers_program(feature, options)?;
-    let own = std::env::current_exe().map_err(|e| e.to_string())?;
-    let rounds = options.rounds(3);
-    let arguments = arguments();
-    let counterparts = peer.counterparts(&subcommand, options.synced);
+    if let Some(path) = &options.chart
+        && (path.is_dir() || !path.with_file_name(".").is_dir())
+    {
+        return Err(format!(
+            "--chart {}: expected a file in an existing directory",
+            path.display()
+        ));
+    }
 
-    // Each subject has a process to itself, which skips all others. The processes take turns for
-    // each round trip, so the two sides of a cell are only seconds apart.
-    let ours = counterparts.iter().map(|name| (&own, &subcommand[..], format!("/{name}/")));
-    let mut sides: Vec<_> = ours.chain([(&program, theirs, format!("/{subject}"))]).collect();
+    let own = std::env::current_exe().map_err(|e| e.to_string())?;
+    let ours = peer.map_or(&["raftkv"][..], |peer| peer.counterparts(&subcommand, synced));
+    let our_side = |name| Side {
+        name,
+        program: own.clone(),
+        workload: &subcommand,
+        filter: format!("/{name}/"),
+    };
+    let mut sides: Vec<_> = ours.iter().copied().map(our_side).collect();
+    let features: Vec<_> = workloads.iter().map(|[_, feature, _]| *feature).collect();
+    if !features.is_empty() {
+        let program = peers_program(&features.join(","), options)?;
+        for [workload, _, name] in workloads {
+            sides.push(Side {
+                name,
+                program: program.clone(),
+                workload,
+                filter: format!("/{name}"),
+            });
+        }
+    }
+    if let Some(program) = options.baseline.clone().filter(|_| subcommand == "e2e") {
+        sides.push(Side { name: BASELINE, program, ..our_side("raftkv") });
+    }
+
+    let names: Vec<_> = sides.iter().map(|side| side.name).collect();
+    let results = alternate(sides, options)?;
+    let tables = names[ours.len()..].iter().map(|other| results.tables(ours, other));
+    let tables = tables.collect::<Result<Vec<_>, _>>()?.join("\n\n");
+    if let Some(path) = &options.chart {
+        let written =
+            std::fs::write(path, chart::chart(&results, &names[..ours.len() + peers.len()]));
+        written.map_err(|error| format!("{}: {error}\n\n{tables}", path.display()))?;
+    }
+    Ok(tables)
+}
+
+/// Measures all rounds. The sides take turns for each disk and round trip, so their figures for a
+/// cell are only seconds apart.
+fn alternate(mut sides: Vec<Side<'_>>, options: &FigureOptions) -> Result<Results, String> {
+    let rounds = options.rounds(3);
     let mut results = Results::default();
     for round in 1..=rounds {
         eprintln!("round {round} of {rounds}");
-        for round_trip in options.round_trips() {
-            for (program, what, filter) in &sides {
-                let mut command = Command::new(program);
-                command.arg(what).args(["--rounds", "1", "--no-range", "--filter", filter]);
-                command.args(["--round-trip", &round_trip.to_string()]).args(&arguments);
-                results.add(&measure(command)?);
+        for disks in &options.disk {
+            for round_trip in options.round_trips() {
+                for Side { name, program, workload, filter } in &sides {
+                    let mut command = Command::new(program);
+                    command.args([*workload, "--rounds", "1", "--no-range", "--filter", filter]);
+                    command.args([format!("--disk={disks}"), format!("--round-trip={round_trip}")]);
+                    command.args(arguments());
+                    // A baseline calls itself raftkv, too.
+                    results.add(&measure(command)?.replace("/raftkv/", &format!("/{name}/")));
+                }
             }
         }
         sides.rotate_left(1);
     }
-    results.tables(counterparts, subject)
+    Ok(results)
 }
 
 /// Runs one side, and returns its output. If it fails, the error has its messages.
@@ -155,7 +222,8 @@ pub fn servers(options: &FigureOptions) -> Result<String, String> {
 
 /// The options of this process that apply to both sides as they are.
 fn arguments() -> Vec<String> {
-    let is_replaced = |name: &str| ["--against", "--rounds", "--round-trip"].contains(&name);
+    let replaced = ["--against", "--baseline", "--chart", "--disk", "--rounds", "--round-trip"];
+    let is_replaced = |name: &str| replaced.contains(&name);
     let mut own = std::env::args().skip(2);
     let mut options = Vec::new();
     while let Some(option) = own.next() {

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use crate::options::FigureOptions;
+pub use crate::rig::noise;
 
 /// One result of one round.
 #[derive(Clone, Copy, Debug)]
@@ -154,14 +155,6 @@ pub fn during(time: Duration, mut step: impl FnMut() -> u64) -> (u64, Duration) 
             return (done, elapsed);
         }
     }
-}
-
-/// Returns random (i.e. incompressible) bytes.
-#[must_use]
-pub fn noise(len: usize, seed: u64) -> Vec<u8> {
-    let mut bytes = vec![0; len];
-    fastrand::Rng::with_seed(seed).fill(&mut bytes);
-    bytes
 }
 
 #[cfg(test)]

@@ -110,7 +110,7 @@ impl<M> Clone for DelayLine<M> {
 }
 
 /// Makes this thread's sleeps end on time. By default, Linux extends each one by up to 50 µs.
-fn remove_timer_slack() {
+pub(crate) fn remove_timer_slack() {
     if !cfg!(target_os = "linux") {
         return;
     }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::against::table::rounded;
+use crate::rig::micros;
 
 /// The result of one benchmark.
 #[derive(Clone, Debug)]
@@ -17,18 +18,36 @@ pub struct Row {
     pub nanos: [f64; 3],
     /// The lowest possible time of an iteration that waits for the disk.
     pub floor: Option<Duration>,
+    /// Only for benchmarks of stores.
+    pub cost: Option<Cost>,
+}
+
+/// What a benchmark of stores shows beside its time.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Cost {
+    /// Of the three stores, the network and the client.
+    pub cpu_per_write: Duration,
+    /// A round trip and a sync.
+    pub floor: Duration,
+    /// The writes per second that the floor and the disks' bandwidth allow.
+    pub limit: f64,
 }
 
 impl Row {
     /// Returns a row with these fields.
     #[must_use]
     pub fn new(id: String, entries: u64, nanos: [f64; 3], floor: Option<Duration>) -> Row {
-        Row { id, entries, nanos, floor }
+        Row { id, entries, nanos, floor, cost: None }
     }
 
     /// Returns the entries per second if an iteration takes this long.
     fn rate(&self, nanos: f64) -> f64 {
         self.entries as f64 * 1e9 / nanos
+    }
+
+    fn limit(&self) -> Option<f64> {
+        self.cost.map(|cost| cost.limit).or(self.floor_nanos().map(|nanos| self.rate(nanos)))
     }
 
     fn floor_nanos(&self) -> Option<f64> {
@@ -40,9 +59,10 @@ impl Row {
 #[must_use]
 pub fn table(rows: &[Row]) -> String {
     let mut lines = vec![
-        "| benchmark | entries per second | median time | 95 % confidence interval | floor |"
+        "| benchmark | entries per second | median time | 95 % confidence interval | floor | \
+         limit per second | CPU µs per write |"
             .into(),
-        "|---|--:|--:|--:|--:|".to_owned(),
+        "|---|--:|--:|--:|--:|--:|--:|".to_owned(),
     ];
     for row in rows {
         let [low, median, high] = row.nanos;
@@ -54,6 +74,8 @@ pub fn table(rows: &[Row]) -> String {
             time(median),
             format!("{} to {}", rounded(low / size), time(high)),
             row.floor_nanos().map_or("-".to_owned(), time),
+            row.limit().map_or("-".to_owned(), rounded),
+            row.cost.map_or("-".to_owned(), |cost| rounded(micros(cost.cpu_per_write))),
         ];
         lines.push(format!("| {} |", cells.join(" | ")));
     }
@@ -70,9 +92,9 @@ fn unit_for(nanos: f64) -> (&'static str, f64) {
 }
 
 /// The chart's layout, in pixels.
-const WIDTH: f64 = 800.0;
-const AXIS_LEFT: f64 = 390.0;
-const AXIS_RIGHT: f64 = 770.0;
+const WIDTH: f64 = 840.0;
+const AXIS_LEFT: f64 = 430.0;
+const AXIS_RIGHT: f64 = 810.0;
 const TOP: f64 = 40.0;
 const ROW_HEIGHT: f64 = 24.0;
 
@@ -81,7 +103,7 @@ const ROW_HEIGHT: f64 = 24.0;
 #[must_use]
 pub fn chart(rows: &[Row]) -> String {
     let rates = rows.iter().flat_map(|row| {
-        row.nanos.into_iter().chain(row.floor_nanos()).map(|nanos| row.rate(nanos).log10())
+        row.nanos.into_iter().map(|nanos| row.rate(nanos)).chain(row.limit()).map(f64::log10)
     });
     let first = rates.clone().fold(2.0, f64::min).floor();
     let last = rates.fold(3.0, f64::max).ceil();
@@ -120,7 +142,7 @@ pub fn chart(rows: &[Row]) -> String {
 
     svg.push(format!(
         "<text x='16' y='{}'><tspan fill='#0969da'>● median and its 95 % confidence interval</tspan>\
-         <tspan dx='24' fill='#bc4c00'>| the limit that the floor sets: a round trip and a sync</tspan></text>",
+         <tspan dx='24' fill='#bc4c00'>| the limit: a round trip and a sync, or the bandwidth of the disk</tspan></text>",
         bottom + 44.0
     ));
     svg.join("\n") + "\n</svg>\n"
@@ -139,8 +161,7 @@ fn draw(row: &Row, y: f64, x: impl Fn(f64) -> f64) -> Vec<String> {
         format!("<path d='M{left} {y}H{right}' stroke='#0969da' stroke-width='3'/>"),
         format!("<circle cx='{median}' cy='{y}' r='4' fill='#0969da'/>"),
     ];
-    shapes.extend(row.floor_nanos().map(|nanos| {
-        let limit = x(row.rate(nanos));
+    shapes.extend(row.limit().map(x).map(|limit| {
         format!("<path d='M{limit} {}v16' stroke='#bc4c00' stroke-width='2'/>", y - 8.0)
     }));
     shapes
@@ -162,8 +183,11 @@ mod tests {
     fn a_row_has_all_times_in_the_unit_of_its_median() {
         let table = table(&rows());
         let lines: Vec<&str> = table.lines().skip(2).collect();
-        assert_eq!(lines[0], "| `core` | 10,000,000 | 100 ns | 98.0 to 1,000 ns | - |");
-        assert_eq!(lines[1], "| `store` | 85,300 | 6.00 ms | 5.90 to 6.25 ms | 5.12 ms |");
+        assert_eq!(lines[0], "| `core` | 10,000,000 | 100 ns | 98.0 to 1,000 ns | - | - | - |");
+        assert_eq!(
+            lines[1],
+            "| `store` | 85,300 | 6.00 ms | 5.90 to 6.25 ms | 5.12 ms | 100,000 | - |"
+        );
     }
 
     #[test]
@@ -171,7 +195,7 @@ mod tests {
         // From 100 to 100 million, so the floor's 100,000 is in the middle.
         let chart = chart(&rows());
         assert!(chart.contains(">100</text>") && chart.contains(">100M</text>"), "{chart}");
-        assert!(chart.contains("<circle cx='707' cy='52'"), "{chart}");
-        assert!(chart.contains("<path d='M580 68v16'"), "{chart}");
+        assert!(chart.contains("<circle cx='747' cy='52'"), "{chart}");
+        assert!(chart.contains("<path d='M620 68v16'"), "{chart}");
     }
 }

@@ -3,6 +3,7 @@
 //! * [`cluster`]: Raft nodes in a single thread, with direct message delivery.
 //! * [`cells`]: measuring workloads alternately, and printing the results.
 //! * [`delay`]: a network's delay between nodes in one process.
+//! * `rig`: the client, the disks and the warm-up that all sides of `e2e` share.
 //! * [`headline`]: a table and a chart of criterion's results.
 //! * [`core`], [`idle`], [`memory`], and everything in `store`: the workloads. Each one is a subcommand of
 //!   `figures`. Without the feature `store`, only those of the core are built, which takes seconds.
@@ -24,6 +25,8 @@ pub mod options;
 pub mod store;
 
 mod compat;
+#[cfg_attr(not(feature = "store"), allow(dead_code, unreachable_pub))]
+mod rig;
 
 #[cfg(feature = "store")]
 #[doc(hidden)]

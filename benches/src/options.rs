@@ -4,11 +4,13 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::builder::RangedI64ValueParser;
 use clap::{Args, Parser, Subcommand};
 
 use crate::against::OtherRaft;
 use crate::cluster::Propose;
 use crate::delay::RoundTrip;
+use crate::rig::disks::Disks;
 
 #[doc(hidden)]
 pub use crate::compat::options::*;
@@ -66,6 +68,17 @@ pub struct FigureOptions {
     #[arg(long, value_name = "MS", value_delimiter = ',', default_value = "0")]
     #[arg(allow_negative_numbers = true)]
     round_trip: Vec<RoundTrip>,
+    /// `e2e`: fixed numbers of writes per second, which start at random times
+    #[arg(long, value_delimiter = ',', allow_negative_numbers = true)]
+    #[arg(value_parser = RangedI64ValueParser::<usize>::new().range(1..=10_000_000))]
+    pub(crate) rate: Vec<usize>,
+    /// `e2e`: `shared` for the disk of --dir, milliseconds per sync for a model of a disk for each
+    /// store, or a directory for each store as A:B:C
+    #[arg(long, value_delimiter = ',', default_value = "shared", allow_negative_numbers = true)]
+    pub(crate) disk: Vec<Disks>,
+    /// `e2e`: compare with both raft-engine and openraft, and draw latency over throughput
+    #[arg(long, value_name = "SVG", conflicts_with = "against")]
+    pub(crate) chart: Option<PathBuf>,
     /// Directory for the logs being measured.
     #[arg(long, default_value = "figures-data")]
     pub dir: PathBuf,
@@ -120,7 +133,8 @@ pub struct FigureOptions {
     /// `regions`: measure this build of `raftkv`, instead of building it
     #[arg(long, value_name = "PROGRAM")]
     pub(crate) program: Option<PathBuf>,
-    /// `regions`: also compare with one region of this other build of `raftkv`
+    /// `regions`: also compare with one region of this other build of `raftkv`. `e2e`: compare
+    /// with this other build of `figures`
     #[arg(long, value_name = "PROGRAM")]
     pub(crate) baseline: Option<PathBuf>,
     /// `regions`: also compare with a Redis Cluster of this `redis-server`, version 7 or later
@@ -149,6 +163,24 @@ fn or(given: &[usize], default: &[usize]) -> Vec<usize> {
 }
 
 impl FigureOptions {
+    /// Fails if `e2e` could measure nothing with these options.
+    #[cfg(feature = "store")]
+    pub(crate) fn check_e2e(&self) -> Result<(), &'static str> {
+        let settings = self.disk.len() * self.round_trips().len() * self.payload.len().max(1);
+        let is_unsynced = self.against == Some(OtherRaft::Openraft) && !self.synced;
+        if self.rounds == Some(0) || self.clients.contains(&0) {
+            Err("--rounds and --clients must be at least 1")
+        } else if self.secs.is_some_and(|secs| !(0.0..=86_400.0).contains(&secs)) {
+            Err("--secs must be between 0 and 86400")
+        } else if self.chart.is_some() && settings > 1 {
+            Err("a chart shows one --disk, one --round-trip and one --payload")
+        } else if is_unsynced && (self.disk != [Disks::Shared] || self.baseline.is_some()) {
+            Err("add --synced to compare with openraft on other disks, or beside a baseline")
+        } else {
+            Ok(())
+        }
+    }
+
     /// The number of rounds.
     #[must_use]
     pub fn rounds(&self, default: usize) -> usize {

@@ -8,10 +8,12 @@ use raftstore::disk::{DirDisk, Disk, WriteRoute};
 use crate::options::FigureOptions;
 
 pub mod catchup;
+pub mod commit;
 mod connection;
 pub mod device;
 pub mod e2e;
 pub mod floor;
+mod model;
 mod network;
 pub mod recovery;
 pub mod regions;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use benches::headline::{Row, chart, table};
-use benches::store::routes_in;
+use benches::store::commit::Disks;
 use criterion::Criterion;
 use serde_json::Value;
 
@@ -17,31 +17,38 @@ use crate::{core, store};
 pub const FILTER: &str = "headline";
 
 /// A benchmark's group, function and parameter.
-type Id = [&'static str; 3];
+type Id = [String; 3];
 
-/// Returns the benchmarks, with the stores on `route`.
-fn selection(route: &'static str) -> [Id; 10] {
-    [
+/// Returns the benchmarks, with the stores on the first route that works on their disks.
+fn selection() -> Vec<Id> {
+    let core = [
         ["core/propose", "p256", "b1"],
         ["core/propose", "p256", "b64"],
         ["core/commit", "n3", "p256/b1"],
         ["core/commit", "n3", "p256/b64"],
-        ["store/commit", route, "p256/w1"],
-        ["store/commit", route, "p256/w512"],
-        ["store/commit", route, "p256/w1/rtt0.5"],
-        ["store/commit", route, "p256/w512/rtt0.5"],
-        ["store/commit", route, "p256/w1/rtt5"],
-        ["store/commit", route, "p256/w512/rtt5"],
-    ]
+    ];
+
+    let mut ids = core.map(|id| id.map(str::to_owned)).to_vec();
+    for (disks, routes) in store::disks(Path::new(env!("CARGO_TARGET_TMPDIR"))) {
+        let cells: &[&str] = match disks {
+            Disks::Shared => &["w1", "w512", "w1/rtt0.5", "w512/rtt0.5", "w1/rtt5", "w512/rtt5"],
+            _ => &["w1/rtt0.5", "w64/rtt0.5", "w512/rtt0.5"],
+        };
+        for cell in cells {
+            let parameter = format!("p256/{cell}{}", disks.suffix());
+            ids.push(["store/commit", routes[0].name(), &parameter].map(str::to_owned));
+        }
+    }
+    ids
 }
 
 /// Runs the benchmarks, and prints the table.
 pub fn run() -> Result<(), Box<dyn Error>> {
-    let scratch = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
-    let ids = selection(routes_in(scratch.path())[0].name());
+    let ids = selection();
+    let names: Vec<_> = ids.iter().map(|id| id.join("/")).collect();
     let home = home();
     // An earlier run's results must not end up in the table.
-    for id in ids {
+    for id in &ids {
         let _ = fs::remove_dir_all(results_of(&home, id));
     }
 
@@ -52,19 +59,20 @@ pub fn run() -> Result<(), Box<dyn Error>> {
         .sample_size(20)
         .output_directory(&home)
         .configure_from_args()
-        .with_filter(format!("^({})$", ids.map(|id| id.join("/")).join("|")))
+        .with_filter(format!("^({})$", names.join("|")))
         .without_plots();
     core::propose(&mut criterion);
     core::commit(&mut criterion);
-    let floors = store::commit(&mut criterion);
+    let costs = store::commit(&mut criterion);
 
     let mut rows = Vec::new();
-    for id in ids {
-        let name = id.join("/");
+    for (id, name) in ids.iter().zip(names) {
         let (entries, nanos) = read(&results_of(&home, id))
             .map_err(|why| format!("criterion has saved no result for {name}: {why}"))?;
-        let floor = floors.get(&name).copied();
-        rows.push(Row::new(name, entries, nanos, floor));
+        let cost = costs.get(&name).copied();
+        let mut row = Row::new(name, entries, nanos, cost.map(|cost| cost.floor));
+        row.cost = cost;
+        rows.push(row);
     }
 
     let table = table(&rows);
@@ -81,8 +89,8 @@ fn home() -> PathBuf {
 }
 
 /// Returns the directory in which criterion saves a benchmark's latest results.
-fn results_of(home: &Path, id: Id) -> PathBuf {
-    home.join(id.map(|part| part.replace('/', "_")).join("/")).join("new")
+fn results_of(home: &Path, id: &Id) -> PathBuf {
+    home.join(id.each_ref().map(|part| part.replace('/', "_")).join("/")).join("new")
 }
 
 /// Reads the entries per iteration, and the median time between the bounds of its interval.

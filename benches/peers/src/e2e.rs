@@ -1,17 +1,16 @@
 //! `e2e`: a whole cluster in one process. Three node threads are connected by channels, with
-//! or without a delay, and each has its own durable log. A client keeps a fixed number of writes in
-//! flight and measures each one.
+//! or without a delay, and each has its own durable log.
 
 use crate::delay::{DelayLine, RoundTrip};
 use crate::raftrs::{fast_config, logger, Lean, Store};
-use crate::subject::*;
+use crate::rig::client::{Client, Leader};
+use crate::rig::disks::Site;
+use crate::rig::{self, Subject};
 use crate::util::*;
 use raft::eraftpb::{Entry, HardState, Message, MessageType};
 use raft::{RawNode, StateRole};
 use raft_engine::ReadableSize;
-use std::cell::RefCell;
 use std::path::Path;
-use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{channel, Receiver, Sender};
 use std::sync::Arc;
@@ -322,19 +321,21 @@ pub struct Threads {
     done: Receiver<Vec<u64>>,
     handles: Vec<JoinHandle<()>>,
     submitted: u64,
+    answered: u64,
     applied: [Arc<AtomicU64>; 3],
 }
 
 impl Threads {
-    pub fn start(dir: &Path, kind: Kind, io: Io, round_trip: RoundTrip) -> Threads {
-        let logs = [1, 2, 3].map(|id| open_log(kind, &fresh_dir(dir, &format!("node{id}"))));
+    pub fn start(site: &Site, kind: Kind, io: Io) -> Threads {
+        crate::model::enter(site);
+        let logs: Vec<_> = site.dirs.iter().map(|dir| open_log(kind, dir)).collect();
         // raft-engine doesn't sync the files that it prefills.
-        crate::disk::settle(dir);
+        site.dirs.iter().for_each(|dir| crate::disk::settle(dir));
 
         let (done_tx, done) = channel();
         let (elected_tx, elected) = channel();
         let (tx, inboxes): (Vec<_>, Vec<_>) = (0..3).map(|_| channel::<In>()).unzip();
-        let network = Network::new(tx.clone(), round_trip);
+        let network = Network::new(tx.clone(), site.round_trip);
         let applied: [Arc<AtomicU64>; 3] = Default::default();
         let mut handles = Vec::new();
         for (id, (inbox, log)) in (1u64..).zip(inboxes.into_iter().zip(logs)) {
@@ -359,22 +360,31 @@ impl Threads {
         }
 
         elected.recv().unwrap();
-        Threads { tx, done, handles, submitted: 0, applied }
+        Threads { tx, done, handles, submitted: 0, answered: 0, applied }
     }
 }
 
-impl E2e for Threads {
-    fn submit(&mut self, id: u64, payload: &[u8]) {
+impl Leader for Threads {
+    fn submit(&mut self, payload: &[u8]) {
         self.submitted += 1;
-        self.tx[0].send(In::Put(id, payload.to_vec())).unwrap();
+        self.tx[0].send(In::Put(self.submitted, payload.to_vec())).unwrap();
     }
-    fn finished(&mut self, into: &mut Vec<u64>) {
-        into.extend(self.done.recv().unwrap());
-        while let Ok(more) = self.done.try_recv() {
-            into.extend(more);
+    fn answers(&mut self, timeout: Duration) -> usize {
+        let before = self.answered;
+        let first = self.done.recv_timeout(timeout);
+        for id in first.into_iter().chain(self.done.try_iter()).flatten() {
+            self.answered += 1;
+            assert_eq!(id, self.answered, "each write is answered once, and in order");
         }
+        (self.answered - before) as usize
     }
-    fn stop(self: Box<Self>) {
+}
+
+impl rig::Cluster for Threads {
+    fn serve(&mut self, client: Client, payload: &[u8]) -> Client {
+        client.run(self, payload)
+    }
+    fn finish(self: Box<Self>) {
         let start = Instant::now();
         while self.applied.iter().any(|applied| applied.load(Relaxed) != self.submitted) {
             let (applied, submitted) = (&self.applied, self.submitted);
@@ -391,102 +401,19 @@ impl E2e for Threads {
     }
 }
 
-pub fn register(r: &mut Registry) {
-    for (name, kind, io) in [
+pub fn run(opts: &Opts) {
+    let variants = [
         ("raft-rs+nodisk", Kind::None, Io::Inline),
         ("raft-rs+floor", Kind::Floor, Io::Inline),
         ("raft-rs+floor-async", Kind::Floor, Io::Async),
         ("raft-rs+raft-engine", Kind::Engine, Io::Inline),
         ("raft-rs+raft-engine-async", Kind::Engine, Io::Async),
-    ] {
-        let start: MakeE2e =
-            Box::new(move |dir, round_trip| Box::new(Threads::start(dir, kind, io, round_trip)));
-        r.e2es.push((name.into(), start));
-    }
-}
-
-/// Keeps `window` writes in flight for this time.
-fn drive(
-    c: &mut dyn E2e,
-    window: usize,
-    payload: &[u8],
-    time: Duration,
-    next: &mut u64,
-) -> (u64, Duration, Lat) {
-    let mut sent = std::collections::HashMap::with_capacity(window * 2);
-    let (mut lat, mut ids, mut n) = (Lat::default(), Vec::new(), 0u64);
-    let start = Instant::now();
-    for _ in 0..window {
-        sent.insert(*next, Instant::now());
-        c.submit(*next, payload);
-        *next += 1;
-    }
-    while !sent.is_empty() {
-        ids.clear();
-        c.finished(&mut ids);
-        let now = Instant::now();
-        let go_on = now - start < time;
-        for id in &ids {
-            lat.push(now - sent.remove(id).expect("an answer to a write in flight"));
-            n += 1;
-            if go_on {
-                sent.insert(*next, now);
-                c.submit(*next, payload);
-                *next += 1;
-            }
-        }
-    }
-    (n, start.elapsed(), lat)
-}
-
-pub fn run(reg: Registry, opts: &Opts) {
-    let base = opts.dir();
-    let secs = opts.secs(0.7);
-    let mut cells = Vec::new();
-    type Slot = Rc<RefCell<Option<(Box<dyn E2e>, u64)>>>;
-    let mut slots: Vec<Slot> = Vec::new();
-    let makers: Vec<_> = reg.e2es.into_iter().map(|(name, make)| (name, Rc::new(make))).collect();
-    let round_trips = opts.round_trips();
-    for ((name, make), &rtt) in makers.iter().flat_map(|m| round_trips.iter().map(move |r| (m, r)))
-    {
-        // All rounds of a subject and round trip use the same cluster (started by the first one).
-        let slot = Slot::default();
-        slots.push(slot.clone());
-        for p in opts.list("payload", &[256]) {
-            for window in opts.list("clients", &[1, 64, 512, 4096]) {
-                let (slot, make, base) = (slot.clone(), make.clone(), base.clone());
-                let dir = format!("e2e-{name}-{rtt}");
-                cells.push(cell(
-                    format!("e2e/{name}/n3/p{p}/c{window}{}", rtt.suffix()),
-                    move || {
-                        let mut slot = slot.borrow_mut();
-                        let (c, next) =
-                            slot.get_or_insert_with(|| (make(&fresh_dir(&base, &dir), rtt), 1));
-                        let payload = noise(p, 17);
-                        drive(&mut **c, window, &payload, secs / 10, next);
-                        let before = crate::disk::device_bytes();
-                        let (n, t, mut lat) = drive(&mut **c, window, &payload, secs, next);
-                        let device = crate::disk::device_bytes() - before;
-                        let mut f = vec![fig("writes_per_s", n as f64 / t.as_secs_f64(), "1/s")];
-                        f.extend(lat.figures());
-                        f.push(fig(
-                            "device_bytes_per_byte",
-                            device as f64 / (n as usize * p) as f64,
-                            "ratio",
-                        ));
-                        f
-                    },
-                ));
-            }
-        }
-    }
-    interleave(cells, opts.rounds(5), opts);
-    for (cluster, _) in slots.iter().filter_map(|s| s.borrow_mut().take()) {
-        cluster.stop();
-    }
-    for name in std::fs::read_dir(&base).into_iter().flatten().flatten() {
-        if name.file_name().to_string_lossy().starts_with("e2e-") {
-            let _ = std::fs::remove_dir_all(name.path());
-        }
-    }
+    ];
+    let subjects = variants.map(|(name, kind, io)| Subject {
+        name,
+        is_synced: !matches!(kind, Kind::None),
+        reuses_files: !matches!(kind, Kind::None),
+        start: Box::new(move |site| Box::new(Threads::start(site, kind, io))),
+    });
+    run_e2e(subjects.into(), opts);
 }

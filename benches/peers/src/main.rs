@@ -9,10 +9,14 @@ mod disk;
 #[cfg(feature = "engine")]
 mod e2e;
 mod floor;
+mod model;
 #[cfg(feature = "openraft")]
 mod oraft;
 #[cfg(feature = "raftrs")]
 mod raftrs;
+#[path = "../../src/rig/mod.rs"]
+#[rustfmt::skip]
+mod rig;
 #[cfg(feature = "etcd")]
 mod servers;
 mod subject;
@@ -33,8 +37,6 @@ fn registry() -> subject::Registry {
     raftrs::register(&mut r);
     floor::register(&mut r);
     wal::register(&mut r);
-    #[cfg(feature = "engine")]
-    e2e::register(&mut r);
     r
 }
 
@@ -57,7 +59,7 @@ fn main() {
         #[cfg(feature = "engine")]
         "recovery" => wal::run_recovery(&opts),
         #[cfg(feature = "engine")]
-        "e2e" => e2e::run(registry(), &opts),
+        "e2e" => e2e::run(&opts),
         #[cfg(feature = "etcd")]
         "servers" => servers::run(&opts),
         _ => eprintln!("see docs/performance.md"),

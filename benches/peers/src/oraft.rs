@@ -4,7 +4,9 @@
 mod network;
 mod synced;
 
-use crate::delay::RoundTrip;
+use crate::rig::client::{Client, Leader};
+use crate::rig::disks::Site;
+use crate::rig::{self, Subject};
 use crate::util::*;
 use bytes::Bytes;
 use futures::{Stream, StreamExt, TryStreamExt};
@@ -16,16 +18,14 @@ use openraft::{
     Config, EntryPayload, LogState, OptionalSend, Raft, RaftLogReader, RaftSnapshotBuilder,
     RaftTypeConfig, SnapshotPolicy,
 };
-use std::cell::RefCell;
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 use std::io;
 use std::ops::{Bound, RangeBounds};
-use std::path::PathBuf;
-use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use synced::SyncedLog;
+use tokio::sync::Notify;
 
 #[derive(Clone, Debug)]
 pub struct Put(Bytes);
@@ -286,8 +286,6 @@ fn config(variant: Variant) -> Arc<Config> {
 /// Three running nodes, the first of which is the leader.
 struct Cluster {
     variant: Variant,
-    round_trip: RoundTrip,
-    dir: PathBuf,
     runtime: tokio::runtime::Runtime,
     nodes: Vec<(Node, Machine)>,
     /// The number of acknowledged writes.
@@ -295,9 +293,10 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn start(variant: Variant, round_trip: RoundTrip, dir: PathBuf) -> Cluster {
+    fn start(variant: Variant, site: &Site) -> Cluster {
+        crate::model::enter(site);
         let runtime = runtime(variant.threads);
-        let router = Router::new(round_trip);
+        let router = Router::new(site.round_trip);
         let start = |id: u64| {
             let (config, network, machine) = (config(variant), router.clone(), Machine::default());
             let node = match variant.sync_wait {
@@ -309,7 +308,7 @@ impl Cluster {
                     machine.clone(),
                 )),
                 Some(wait) => {
-                    let log = SyncedLog::open(&fresh_dir(&dir, &format!("node{id}")), wait);
+                    let log = SyncedLog::open(&site.dirs[id as usize - 1], wait);
                     runtime.block_on(Raft::new(id, config, network, log, machine.clone()))
                 }
             };
@@ -329,26 +328,33 @@ impl Cluster {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         });
-        Cluster { variant, round_trip, dir, runtime, nodes, writes: 1 }
+        Cluster { variant, runtime, nodes, writes: 1 }
     }
+}
 
-    /// Keeps `window` writes in flight for this time.
-    fn drive(&mut self, window: usize, payload: &Bytes, time: Duration) -> Vec<Figure> {
-        let (leader, payload) = (self.nodes[0].0.clone(), payload.clone());
-        let start = Instant::now();
+impl rig::Cluster for Cluster {
+    fn serve(&mut self, client: Client, payload: &[u8]) -> Client {
+        let due = Arc::new(Notify::new());
+        let alarm = client.has_fixed_rate().then(|| {
+            let (twin, mut alarm) = (client.clone(), Alarm { due: due.clone(), writes: 0 });
+            std::thread::spawn(move || {
+                twin.run(&mut alarm, &[]);
+                alarm.due.notify_one();
+            })
+        });
+
         // With `spawn`, the client runs on the workers like all other tasks.
-        let client = self.runtime.spawn(client(leader, window, payload, time, self.variant.eager));
-        let mut lat = self.runtime.block_on(client).unwrap();
-        let rate = lat.0.len() as f64 / start.elapsed().as_secs_f64();
-
-        self.writes += lat.0.len() as u64;
-        let mut figures = vec![fig("writes_per_s", rate, "1/s")];
-        figures.extend(lat.figures());
-        figures
+        let leader = self.nodes[0].0.clone();
+        let task = drive(leader, client, payload.to_vec(), due, self.variant.eager);
+        let client = self.runtime.block_on(self.runtime.spawn(task)).unwrap();
+        if let Some(alarm) = alarm {
+            alarm.join().unwrap();
+        }
+        self.writes += client.latencies.len() as u64;
+        client
     }
 
-    /// Stops the nodes, and deletes their logs. Panics unless each has applied every write once.
-    fn stop(self) {
+    fn finish(self: Box<Self>) {
         let (start, writes) = (Instant::now(), self.writes);
         self.runtime.block_on(async {
             for (_, machine) in &self.nodes {
@@ -367,42 +373,71 @@ impl Cluster {
             }
         });
         self.runtime.shutdown_timeout(Duration::from_secs(2));
-        std::fs::remove_dir_all(self.dir).unwrap();
     }
 }
 
-/// Takes the answers that are ready, and sends as many new writes in one call. That is faster than
-/// a task for each write in flight. Returns the latency of each write.
-async fn client(leader: Node, window: usize, payload: Bytes, time: Duration, eager: bool) -> Lat {
-    let end = Instant::now() + time;
+/// Wakes the client's task whenever a twin of the client starts writes. tokio's own timers would
+/// be up to a millisecond late.
+struct Alarm {
+    due: Arc<Notify>,
+    writes: usize,
+}
+
+impl Leader for Alarm {
+    fn submit(&mut self, _: &[u8]) {
+        self.writes += 1;
+    }
+
+    fn answers(&mut self, timeout: Duration) -> usize {
+        if self.writes > 0 {
+            self.due.notify_one();
+        }
+        if timeout < Duration::MAX {
+            std::thread::sleep(timeout);
+        }
+        std::mem::take(&mut self.writes)
+    }
+}
+
+/// Takes the answers that are ready, and sends all writes that are due in one call. That is faster
+/// than a task for each write in flight.
+async fn drive(
+    leader: Node,
+    mut client: Client,
+    payload: Vec<u8>,
+    due: Arc<Notify>,
+    eager: bool,
+) -> Client {
+    // openraft answers in the order of the log.
     let (in_flight, sent) = futures::channel::mpsc::unbounded();
-    let submit = async |writes: usize, now: Instant| {
+    let submit = async |writes: usize| {
         let puts = (0..writes).map(|_| Put(Bytes::copy_from_slice(&payload)));
-        let answers = leader.client_write_many(puts).await.unwrap();
-        in_flight.unbounded_send(answers.map(move |answer| (now, answer))).unwrap();
+        in_flight.unbounded_send(leader.client_write_many(puts).await.unwrap()).unwrap();
     };
 
-    // openraft answers in the order of the log.
-    let mut answers = sent.flatten().ready_chunks(window);
-    let (mut lat, mut waiting) = (Lat::default(), window);
-    submit(window, Instant::now()).await;
-    while waiting > 0 {
-        // tokio's budget for a task ends a batch after about a hundred answers.
-        let next = answers.next();
-        let answered = if eager { next.await } else { tokio::task::unconstrained(next).await };
-        let answered = answered.expect("writes are in flight");
-        let (writes, now) = (answered.len(), Instant::now());
-        for (sent, answer) in answered {
-            answer.unwrap().unwrap();
-            lat.push(now - sent);
+    let mut answers = sent.flatten().ready_chunks(client.window);
+    loop {
+        match client.take_due() {
+            0 if client.is_done() => return client,
+            0 => {}
+            writes => submit(writes).await,
         }
-        if now < end {
-            submit(writes, now).await;
-        } else {
-            waiting -= writes;
+
+        let has_fixed_rate = client.has_fixed_rate();
+        let next = async {
+            tokio::select! {
+                biased;
+                answered = answers.next() => answered.expect("the sender is alive"),
+                () = due.notified(), if has_fixed_rate => Vec::new(),
+            }
+        };
+        // tokio's budget for a task ends a batch after about a hundred answers.
+        let answered = if eager { next.await } else { tokio::task::unconstrained(next).await };
+        client.advance(answered.len(), Instant::now());
+        for answer in answered {
+            answer.unwrap().unwrap();
         }
     }
-    lat
 }
 
 fn runtime(threads: usize) -> tokio::runtime::Runtime {
@@ -417,38 +452,13 @@ fn runtime(threads: usize) -> tokio::runtime::Runtime {
 }
 
 pub fn run(opts: &Opts) {
-    let time = opts.secs(0.7);
-    // Consecutive cells of a variant and round trip share their cluster.
-    let running: Rc<RefCell<Option<Cluster>>> = Rc::default();
-    let mut cells = Vec::new();
-    for variant in VARIANTS {
-        for rtt in opts.round_trips() {
-            for p in opts.list("payload", &[256]) {
-                for window in opts.list("clients", &[1, 64, 512, 4096]) {
-                    let name = format!("e2e/{}/n3/p{p}/c{window}{}", variant.name, rtt.suffix());
-                    let (running, base) = (running.clone(), opts.dir());
-                    let payload = Bytes::from(noise(p, 17));
-                    cells.push(cell(name, move || {
-                        let mut running = running.borrow_mut();
-                        if let Some(other) =
-                            running.take_if(|c| (c.variant, c.round_trip) != (variant, rtt))
-                        {
-                            other.stop();
-                        }
-                        let start = || Cluster::start(variant, rtt, fresh_dir(&base, "openraft"));
-                        let cluster = running.get_or_insert_with(start);
-                        cluster.drive(window, &payload, time / 10);
-                        cluster.drive(window, &payload, time)
-                    }));
-                }
-            }
-        }
-    }
-
-    interleave(cells, opts.rounds(5), opts);
-    if let Some(last) = running.take() {
-        last.stop();
-    }
+    let subjects = VARIANTS.map(|variant| Subject {
+        name: variant.name,
+        is_synced: variant.sync_wait.is_some(),
+        reuses_files: false,
+        start: Box::new(move |site| Box::new(Cluster::start(variant, site))),
+    });
+    run_e2e(subjects.into(), opts);
 }
 
 /// Heap and resident memory of idle nodes that haven't been initialized.

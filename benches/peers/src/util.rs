@@ -1,6 +1,9 @@
 //! Code that all subjects share.
 
 use crate::delay::RoundTrip;
+use crate::rig::client::Load;
+pub use crate::rig::noise;
+use crate::rig::{Plan, Subject};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -127,6 +130,33 @@ pub fn interleave(mut cells: Vec<Cell>, rounds: usize, opts: &Opts) {
     }
 }
 
+/// Measures whole clusters, as `figures e2e` does.
+pub fn run_e2e(subjects: Vec<Subject>, opts: &Opts) {
+    let plan = Plan {
+        dir: opts.dir(),
+        disks: opts.text("disk", "shared").split(',').map(|it| it.parse().unwrap()).collect(),
+        round_trips: opts.round_trips(),
+        payloads: opts.list("payload", &[256]),
+        loads: Load::list(&opts.list("clients", &[]), &opts.list("rate", &[])),
+        time: opts.secs(0.7),
+        cpu_time,
+        device_bytes: crate::disk::device_bytes,
+    };
+    let cells = plan.trials(subjects).into_iter().map(|(name, mut measure)| {
+        let convert = |(metric, value, unit)| fig(metric, value, unit);
+        cell(name, move || measure().into_iter().map(convert).collect())
+    });
+    interleave(cells.collect(), opts.rounds(5), opts);
+}
+
+/// Returns the CPU time of all threads of this process so far.
+fn cpu_time() -> Duration {
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: `time` outlives the call.
+    assert_eq!(unsafe { libc::clock_gettime(libc::CLOCK_PROCESS_CPUTIME_ID, &mut time) }, 0);
+    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+}
+
 fn num(x: f64) -> String {
     if x.abs() >= 1000.0 {
         format!("{x:.0}")
@@ -189,20 +219,6 @@ pub fn fresh_dir(base: &Path, name: &str) -> PathBuf {
     let _ = std::fs::remove_dir_all(&p);
     std::fs::create_dir_all(&p).unwrap();
     p
-}
-
-/// Returns random bytes, so that compression doesn't help any of the subjects.
-pub fn noise(len: usize, seed: u64) -> Vec<u8> {
-    let mut x = seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1;
-    let mut v = Vec::with_capacity(len + 8);
-    while v.len() < len {
-        x ^= x << 13;
-        x ^= x >> 7;
-        x ^= x << 17;
-        v.extend_from_slice(&x.to_le_bytes());
-    }
-    v.truncate(len);
-    v
 }
 
 #[cfg(feature = "count-allocs")]

@@ -10,13 +10,21 @@ use crate::cells::median;
 const RATE: &str = "per_s";
 /// The lowest possible latency. Only our subjects report it.
 const FLOOR: &str = "floor";
+/// The highest possible rate, likewise.
+const LIMIT: &str = "limit";
+
+/// The writes per second and the median latency in ms, by the size of the load.
+pub(super) type Curve = BTreeMap<usize, (f64, f64)>;
 
 /// The metrics that get a table: name, title, and the divisor for the title's unit.
-const METRICS: [(&str, &str, f64); 4] = [
+const METRICS: [(&str, &str, f64); 7] = [
     (RATE, "per second", 1.0),
     ("p50", "median latency in ms", 1e3),
     ("p99", "p99 in ms", 1e3),
     ("server_cpu", "CPU µs per request", 1.0),
+    ("cpu_per_write", "CPU µs per write", 1.0),
+    ("syncs_per_write", "delayed syncs per write", 1.0),
+    ("sync", "median delay of a sync in ms", 1e3),
 ];
 
 /// The values of all rounds, for both sides.
@@ -52,14 +60,21 @@ impl Results {
     /// Compares each of our subjects with the best subject whose name starts with `peer`. Fails if
     /// they have no cell in common.
     pub(super) fn tables(&self, ours: &[&str], peer: &str) -> Result<String, String> {
-        let has_floor = self.values.keys().any(|(_, metric)| metric == FLOOR);
+        let has = |wanted| self.values.keys().any(|(_, metric)| metric == wanted);
         let mut variants = BTreeSet::new();
         let mut text = String::new();
         for (metric, title, divisor) in METRICS {
+            let has_floor = has(FLOOR) && [RATE, "p50", "p99"].contains(&metric);
+            let has_limit = has(LIMIT) && metric == RATE;
+            let slowdown = |cell: &str| self.slowdown(cell, ours[0]).filter(|_| metric == "p50");
+            let has_slowdown = self.cells.iter().any(|cell| slowdown(cell).is_some());
+
             let mut header = vec![title.to_owned()];
             header.extend(has_floor.then(|| "floor in ms".to_owned()));
+            header.extend(has_limit.then(|| LIMIT.to_owned()));
             header.extend([peer, "variant"].map(str::to_owned));
             header.extend(ours.iter().flat_map(|own| [*own, "ratio"]).map(str::to_owned));
+            header.extend(has_slowdown.then(|| format!("{} against 1 in flight", ours[0])));
 
             let mut rows = vec![header];
             for cell in &self.cells {
@@ -68,11 +83,13 @@ impl Results {
                 variants.insert(variant);
 
                 let mut row = vec![self.label(cell)];
-                row.extend(has_floor.then(|| self.floor(cell)));
+                row.extend(has_floor.then(|| rounded(self.pooled(cell, FLOOR) / 1e3)));
+                row.extend(has_limit.then(|| rounded(self.pooled(cell, LIMIT))));
                 row.extend([with_spread(theirs, divisor), short_name(variant, peer).to_owned()]);
                 for (own, ratio) in compared {
                     row.extend([with_spread(own, divisor), format!("{ratio:.2}")]);
                 }
+                row.extend(has_slowdown.then(|| slowdown(cell).map(rounded).unwrap_or_default()));
                 rows.push(row);
             }
             if rows.len() > 1 {
@@ -91,6 +108,35 @@ impl Results {
             let _ = write!(text, "\n- {}: {what}", short_name(name, peer));
         }
         Ok(text)
+    }
+
+    /// Returns a side's points on used logs, for the loads of one kind: `c` or `rate`. Each is from
+    /// the variant with the highest rate, or with the lowest latency if the rate is fixed.
+    pub(super) fn curve(&self, side: &str, kind: &str) -> Curve {
+        let point = |cell: &String| {
+            let load = load_of(cell)?.strip_prefix(kind)?.parse().ok()?;
+            let (variant, _) = self.best(cell, if kind == "c" { RATE } else { "p50" }, side)?;
+            let value = |metric| self.median(cell, metric, variant);
+            Some((load, (value(RATE)?, value("p50")? / 1e3)))
+        };
+        self.cells.iter().filter(|cell| !cell.ends_with("/new")).filter_map(point).collect()
+    }
+
+    /// Returns the first cell's network and disks in words, and its floor in ms.
+    pub(super) fn setting(&self) -> (String, f64) {
+        let cell = &self.cells[0];
+        let parts: Vec<_> = cell.split('/').skip(3).filter(|part| *part != "new").collect();
+        (self.label(&parts.join("/")), self.pooled(cell, FLOOR) / 1e3)
+    }
+
+    /// Returns a subject's median latency, as a multiple of that with one write in flight.
+    fn slowdown(&self, cell: &str, subject: &str) -> Option<f64> {
+        let alone = cell.replacen(load_of(cell)?, "c1", 1);
+        Some(self.median(cell, "p50", subject)? / self.median(&alone, "p50", subject)?)
+    }
+
+    fn median(&self, cell: &str, metric: &str, subject: &str) -> Option<f64> {
+        Some(median(self.subjects(cell, metric)?.get(subject)?))
     }
 
     fn subjects(&self, cell: &str, metric: &str) -> Option<&BTreeMap<String, Vec<f64>>> {
@@ -120,12 +166,12 @@ impl Results {
         ours.iter().map(compare).collect()
     }
 
-    /// Returns the median of all floors that were measured for a cell, in milliseconds.
-    fn floor(&self, cell: &str) -> String {
-        let Some(subjects) = self.subjects(cell, FLOOR) else { return String::new() };
-        let mut floors: Vec<f64> = subjects.values().flatten().copied().collect();
-        floors.sort_by(f64::total_cmp);
-        rounded(median(&floors) / 1e3)
+    /// Returns the median of a cell's floors or limits, whichever subject has measured them.
+    fn pooled(&self, cell: &str, metric: &str) -> f64 {
+        let Some(subjects) = self.subjects(cell, metric) else { return f64::INFINITY };
+        let mut values: Vec<f64> = subjects.values().flatten().copied().collect();
+        values.sort_by(f64::total_cmp);
+        median(&values)
     }
 
     /// Puts a name like `n3/p256/c64/rtt5` into words. It leaves out the nodes and the payload if
@@ -141,11 +187,20 @@ impl Results {
                 ("b", entries) => format!("batches of {entries}"),
                 ("c", requests) => format!("{requests} in flight"),
                 ("rtt", millis) => format!("round trip {millis} ms"),
+                ("rate", writes) => format!("{writes} per second"),
+                ("model", millis) => format!("model with syncs of {millis} ms"),
+                ("own", _) => "a directory each".to_owned(),
+                ("new", _) => "new logs".to_owned(),
                 _ => part.to_owned(),
             })
         });
         words.collect::<Vec<_>>().join(", ")
     }
+}
+
+/// Returns the `c64` of `n3/p256/c64/rtt5`.
+fn load_of(cell: &str) -> Option<&str> {
+    cell.split('/').nth(2)
 }
 
 /// Returns a number that is higher for better results.

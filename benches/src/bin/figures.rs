@@ -46,6 +46,10 @@ fn run(what: &What) -> Result<(), String> {
     let options = what.options();
     match what {
         What::Servers(_) => println!("{}", benches::against::servers(options)?),
+        #[cfg(feature = "store")]
+        What::Store(benches::store::StoreWorkload::E2e(_)) => {
+            benches::store::e2e::try_run(options)?;
+        }
         _ if let Some(peer) = options.against => {
             println!("{}", benches::against::run(peer, options)?);
         }

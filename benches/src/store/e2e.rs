@@ -1,19 +1,18 @@
 //! `e2e`: three stores in one process, each with its own log. A single client thread keeps a
-//! constant number of writes in flight, and measures how long it takes until each is applied.
+//! constant number of writes in flight, or starts them at a fixed rate, and measures how long it
+//! takes until each is applied.
 //!
 //! The stores are complete, with all of their threads, but exchange messages through channels,
 //! with or without a [delay](crate::delay). Their state machine does nothing but validate commands,
 //! so the results cover everything except for the storage engine.
 
-use std::cell::RefCell;
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use crossbeam::channel::{Receiver, Sender, unbounded};
 use kv_db::internal::open_unsynced;
 use kv_db::node::{directory_opener, open_directory};
 use raft::{Entries, Index, LogId, RoleKind};
@@ -29,12 +28,17 @@ use raftstore::{
     Callback, Effects, Epoch, Machine, RecoveredRegion, Refusal, Region, RegionId, StoreId, Unknown,
 };
 
-use crate::against::{DIRECT, UNSYNCED};
-use crate::cells::{self, Cell, Figure, Latencies, figure, noise};
+use crate::against::{self, DIRECT, UNSYNCED};
+use crate::cells::{self, Cell, Latencies, figure};
 use crate::delay::RoundTrip;
 use crate::options::FigureOptions;
+use crate::rig::client::{Client, Leader, Load};
+use crate::rig::disks::Model;
+use crate::rig::{Plan, Start, Subject};
+use crate::store::commit::{Contender, cpu_time, routes_on};
+use crate::store::device;
+use crate::store::model::slowed;
 use crate::store::network::DelayedNetwork;
-use crate::store::{device, floor};
 
 const STORES: [StoreId; 3] = [StoreId(1), StoreId(2), StoreId(3)];
 
@@ -148,8 +152,9 @@ impl Machine for Sink {
 pub struct Stores {
     nodes: Vec<NodeHandle<Sink>>,
     next: u64,
-    sent: HashMap<u64, Instant>,
-    answers: Receiver<SinkReply>,
+    answered: u64,
+    /// The same channel as in the peers' client. The mutex only keeps this type `Sync`.
+    answers: Mutex<Receiver<SinkReply>>,
     /// Leaked, which saves counting references for each write.
     answer_to: &'static Sender<SinkReply>,
 }
@@ -165,18 +170,31 @@ impl Stores {
     /// no delay to the leader.
     #[must_use]
     pub fn start_with_delay(dir: &Path, open: OpenDisk, round_trip: RoundTrip) -> Stores {
+        let dirs = STORES.map(|store| dir.join(format!("store{}", store.0)));
+        Stores::start_in(&dirs, open, round_trip, None)
+    }
+
+    /// Starts a store in each of three directories.
+    pub(super) fn start_in(
+        dirs: &[PathBuf],
+        open: OpenDisk,
+        round_trip: RoundTrip,
+        model: Option<&Arc<Model>>,
+    ) -> Stores {
         let network = DelayedNetwork::new(round_trip);
-        let start = |store: StoreId| {
-            let directory = open_log(dir, open, store);
+        let start = |(store, dir): (StoreId, &PathBuf)| {
+            let disk = open(dir).expect("a directory can be made");
+            let directory = open_log(slowed(disk, model), store);
             let config = NodeConfig::new(StoreConfig::new(store));
             let machine = Sink { applied: 0, waiting: VecDeque::new() };
             let transport = network.transport(store);
             NodeHandle::open(config, machine, directory, transport).expect("an empty store starts")
         };
-        let nodes: Vec<_> = STORES.into_iter().map(start).collect();
+        let nodes: Vec<_> = STORES.into_iter().zip(dirs).map(start).collect();
         let leads = |node: &NodeHandle<Sink>| {
             node.status(RegionId::FIRST).is_some_and(|status| status.role == RoleKind::Leader)
         };
+        let exchange = round_trip.duration() + model.map_or(Duration::ZERO, |model| 2 * model.sync);
         let deadline = Instant::now() + Duration::from_secs(20);
         while !leads(&nodes[0]) {
             assert!(Instant::now() < deadline, "the first store is elected");
@@ -184,23 +202,11 @@ impl Stores {
             for other in &nodes[1..] {
                 other.transfer_leader(RegionId::FIRST, Some(STORES[0]));
             }
-            std::thread::sleep(Duration::from_millis(100) + 3 * round_trip.duration());
+            std::thread::sleep(Duration::from_millis(100) + 3 * exchange);
         }
-        let (answer_to, answers) = unbounded();
+        let (answer_to, answers) = channel();
         let answer_to = Box::leak(Box::new(answer_to));
-        Stores { nodes, next: 1, sent: HashMap::new(), answers, answer_to }
-    }
-
-    fn submit(&mut self, payload: &[u8], now: Instant) {
-        let id = self.next;
-        self.next += 1;
-        self.sent.insert(id, now);
-        self.nodes[0].propose(Proposal {
-            region: RegionId::FIRST,
-            epoch: Epoch { version: 1, conf_ver: 1 },
-            body: payload,
-            callback: Waiter { id, answers: self.answer_to },
-        });
+        Stores { nodes, next: 1, answered: 0, answers: Mutex::new(answers), answer_to }
     }
 
     /// Keeps `window` writes in flight for the given time, and then waits for the rest. Returns the
@@ -211,50 +217,19 @@ impl Stores {
         payload: &[u8],
         time: Duration,
     ) -> (u64, Duration, Latencies) {
-        let (mut latencies, start) = (Latencies::default(), Instant::now());
-        (0..window).for_each(|_| self.submit(payload, Instant::now()));
-        self.take_answers(|stores, sent, now| {
-            latencies.push(now - sent);
-            if now - start < time {
-                stores.submit(payload, now);
-            }
-        });
-        (latencies.count(), start.elapsed(), latencies)
+        let client = Client::timed(Load::InFlight(window), time).run(self, payload);
+        let mut latencies = Latencies::default();
+        client.latencies.iter().for_each(|latency| latencies.push(*latency));
+        (latencies.count(), client.elapsed(), latencies)
     }
 
     /// Does `writes` writes with at most `window` in flight, and returns how long that took.
     pub fn commit(&mut self, window: usize, payload: &[u8], writes: u64) -> Duration {
-        let start = Instant::now();
-        let end = self.next + writes;
-        let first = writes.min(window as u64);
-        (0..first).for_each(|_| self.submit(payload, start));
-        self.take_answers(|stores, _, now| {
-            if stores.next < end {
-                stores.submit(payload, now);
-            }
-        });
-        start.elapsed()
-    }
-
-    /// Receives results until no more writes are in flight. For each, calls `on` with the time it
-    /// was sent and the current time. It may send more writes.
-    fn take_answers(&mut self, mut on: impl FnMut(&mut Stores, Instant, Instant)) {
-        while !self.sent.is_empty() {
-            let answer = self.answers.recv().expect("the client holds a sender");
-            let now = Instant::now();
-            let ids = match answer {
-                SinkReply::Applied(ids) => ids,
-                SinkReply::Failed(why) => panic!("a write failed: {why}"),
-            };
-            for id in ids {
-                let sent = self.sent.remove(&id).expect("the write was in flight");
-                on(self, sent, now);
-            }
-        }
+        Client::counted(window, writes).run(self, payload).elapsed()
     }
 
     /// Panics unless every store applies every write. One that has dropped out would save work.
-    fn assert_all_apply(&self) {
+    pub(super) fn assert_all_apply(&self) {
         let applied = |node: &NodeHandle<Sink>| node.status(RegionId::FIRST).map(|it| it.applied);
         let deadline = Instant::now() + Duration::from_secs(20);
         while self.nodes.iter().any(|node| applied(node) < Some(self.next - 1)) {
@@ -273,104 +248,84 @@ impl Stores {
     }
 }
 
-/// Creates the log of a new store in `dir`.
-fn open_log(dir: &Path, open: OpenDisk, store: StoreId) -> Directory {
-    let path = dir.join(format!("store{}", store.0));
-    let disk = open(&path).expect("a directory can be made");
+impl Leader for Stores {
+    fn submit(&mut self, payload: &[u8]) {
+        self.nodes[0].propose(Proposal {
+            region: RegionId::FIRST,
+            epoch: Epoch { version: 1, conf_ver: 1 },
+            body: payload,
+            callback: Waiter { id: self.next, answers: self.answer_to },
+        });
+        self.next += 1;
+    }
+
+    fn answers(&mut self, timeout: Duration) -> usize {
+        let answers = self.answers.get_mut().expect("it is never locked");
+        let ids = match answers.recv_timeout(timeout) {
+            Ok(SinkReply::Applied(ids)) => ids,
+            Ok(SinkReply::Failed(why)) => panic!("a write failed: {why}"),
+            Err(_) => return 0,
+        };
+        for &id in &ids {
+            self.answered += 1;
+            assert_eq!(id, self.answered, "each write is answered once, and in order");
+        }
+        ids.len()
+    }
+}
+
+/// Creates the log of a new store.
+fn open_log(disk: Arc<dyn Disk>, store: StoreId) -> Directory {
     let claim = Claim::new(disk, store, ClusterId(1), &STORES);
     let claim = claim.expect("a new directory");
     Directory::open(claim, WalOptions::default()).expect("an empty log opens")
 }
 
-/// Creates an empty directory in `base`.
-fn fresh(base: &Path, name: &str) -> PathBuf {
-    let path = base.join(name);
-    let _ = std::fs::remove_dir_all(&path);
-    path
+/// Checks the options, and then runs the measurement or the comparison that they ask for.
+pub fn try_run(options: &FigureOptions) -> Result<(), String> {
+    options.check_e2e()?;
+    routes_on(&options.dir, &options.disk)?;
+
+    if options.against.is_some() || options.chart.is_some() || options.baseline.is_some() {
+        println!("{}", against::compare(options.against, options)?);
+    } else {
+        run(options);
+    }
+    Ok(())
 }
 
-/// Runs the measurement for each round trip and number of writes in flight.
+/// Runs the measurement for each disk, round trip and load.
 pub fn run(options: &FigureOptions) {
-    let time = options.time(0.7);
-    let mut cells = Vec::new();
-    let mut clusters = Vec::new();
-    for (name, open) in variants() {
-        // The kernel writes this log back later, which would disturb other measurements.
-        if name == UNSYNCED && !options.filter.iter().any(|part| part.contains("unsynced")) {
-            continue;
-        }
-        for round_trip in options.round_trips() {
-            let dir = fresh(&options.dir, &format!("e2e-{name}-{round_trip}"));
-            let is_synced = name != UNSYNCED;
-            let cluster = SharedStores { dir, open, round_trip, is_synced, stores: None };
-            let cluster = Rc::new(RefCell::new(cluster));
-            for payload in options.payloads(&[256]) {
-                for window in options.clients(&[1, 64, 512, 4096]) {
-                    let name = format!("e2e/{name}/n3/p{payload}/c{window}{}", round_trip.suffix());
-                    let cluster = Rc::clone(&cluster);
-                    let bytes = noise(payload, 17);
-                    let measure = move || cluster.borrow_mut().measure(window, &bytes, time);
-                    cells.push(Cell::new(name, measure));
-                }
-            }
-            clusters.push(cluster);
-        }
-    }
+    let plan = Plan {
+        dir: options.dir.clone(),
+        disks: options.disk.clone(),
+        round_trips: options.round_trips(),
+        payloads: options.payloads(&[256]),
+        loads: Load::list(&options.clients(&[]), &options.rate),
+        time: options.time(0.7),
+        cpu_time,
+        device_bytes: device::bytes_written,
+    };
 
-    cells::run(cells, options.rounds(5), options);
-    for cluster in clusters {
-        cluster.borrow_mut().remove();
-    }
+    // The kernel writes an unsynced log back later, which would disturb other measurements.
+    let wants_unsynced = options.filter.iter().any(|part| part.contains("unsynced"));
+    let subjects = variants().into_iter().map(subject).filter(|it| it.is_synced || wants_unsynced);
+    let cells = plan.trials(subjects.collect()).into_iter().map(|(name, mut measure)| {
+        let convert = |(metric, value, unit)| figure(metric, value, unit);
+        Cell::new(name, move || measure().into_iter().map(convert).collect())
+    });
+    cells::run(cells.collect(), options.rounds(5), options);
 }
 
-/// The cluster for all cells of a variant and a round trip. The first measurement starts it.
-struct SharedStores {
-    dir: PathBuf,
-    open: OpenDisk,
-    round_trip: RoundTrip,
-    is_synced: bool,
-    /// With the floor of a commit.
-    stores: Option<(Stores, Duration)>,
-}
-
-impl SharedStores {
-    fn measure(&mut self, window: usize, payload: &[u8], time: Duration) -> Vec<Figure> {
-        let SharedStores { dir, open, round_trip, is_synced, stores } = self;
-        let (stores, floor) = stores.get_or_insert_with(|| {
-            let floor =
-                if *is_synced { floor::commit(dir, *round_trip) } else { round_trip.duration() };
-            let stores = Stores::start_with_delay(dir, *open, *round_trip);
-            // New stores fill their segments, as other implementations do before they are measured.
-            device::wait_until_idle();
-            (stores, floor)
-        });
-        stores.drive(window, payload, time / 10);
-
-        let before = device::bytes_written();
-        let (writes, elapsed, latencies) = stores.drive(window, payload, time);
-        let device = device::bytes_written() - before;
-
-        let mut figures = figures(writes, elapsed, latencies);
-        figures.push(figure("floor", floor.as_secs_f64() * 1e6, "us"));
-        let per_byte = device as f64 / (writes * payload.len() as u64) as f64;
-        figures.push(figure("device_bytes_per_byte", per_byte, "ratio"));
-        figures
-    }
-
-    /// Stops the stores, and deletes their logs.
-    fn remove(&mut self) {
-        if let Some((stores, _)) = self.stores.take() {
-            stores.assert_all_apply();
-            stores.stop();
-        }
-        let _ = std::fs::remove_dir_all(&self.dir);
-    }
-}
-
-fn figures(writes: u64, elapsed: Duration, latencies: Latencies) -> Vec<Figure> {
-    let mut figures = vec![figure("writes_per_s", writes as f64 / elapsed.as_secs_f64(), "1/s")];
-    figures.extend(latencies.figures());
-    figures
+fn subject((name, open): (&'static str, OpenDisk)) -> Subject {
+    let is_synced = name != UNSYNCED;
+    let start: Start = Box::new(move |site| {
+        let contender = Contender::start(site, open, is_synced);
+        // New stores fill their segments, as other implementations do before they are measured.
+        device::wait_until_idle();
+        Box::new(contender)
+    });
+    Subject { name, is_synced, reuses_files: true, start }
 }
 
 #[cfg(test)]

@@ -154,6 +154,8 @@ impl<'scope, 'env> Schedule<'scope, 'env> {
 
         let mut faults = self.plan.faults.clone();
         self.rng.shuffle(&mut faults);
+        // The other faults measure the election timeout, which a split vote needs.
+        faults.sort_by_key(|fault| *fault == Fault::SplitVote);
         let mut judged = 0;
         for fault in faults {
             match fault {

@@ -160,6 +160,8 @@ impl SuiteRun {
             match verdict {
                 TestVerdict::Passed { answers } => {
                     passed += 1;
+                    // A test that fails may have ended before its first fault.
+                    untested.retain(|&(hazard, _)| !test.has(hazard));
                     println!("passed {name}: {answers} answers, and all of them can be true");
                 }
                 TestVerdict::Failed(why) => {
@@ -176,13 +178,13 @@ impl SuiteRun {
                 }
             }
 
-            untested.retain(|&(hazard, _)| !test.has(hazard));
             self.is_broken |= position == 0 && failed > 0;
         }
 
         let untested: String = untested.iter().flat_map(|(_, name)| [name, ", "]).collect();
+        let label = if failed > 0 { "Not tested to the end" } else { "Not tested" };
         println!(
-            "{passed} passed, {failed} failed, {skipped} skipped. Not tested: {untested}power loss."
+            "{passed} passed, {failed} failed, {skipped} skipped. {label}: {untested}power loss."
         );
         Ok(if failed > 0 { ExitCode::FAILURE } else { ExitCode::SUCCESS })
     }

@@ -21,18 +21,18 @@ pub(super) fn check(calls: &[Call]) -> Checked {
 }
 
 fn check_key(calls: &[&Call]) -> Checked {
-    let is_valid = |until| matches!(judge(calls, until), Judgement::Linearizable { .. });
-    if is_valid(u64::MAX) {
+    if matches!(judge(calls, u64::MAX), Judgement::Linearizable { .. }) {
         return Ok(());
     }
 
     let mut answered: Vec<_> =
         calls.iter().filter_map(|it| Some((it.done()?.0.moment, *it))).collect();
     answered.sort_by_key(|(moment, _)| *moment);
-    let valid = answered.partition_point(|(moment, _)| is_valid(*moment));
+    let is_violated = |until| matches!(judge(calls, until), Judgement::Violation(_));
+    let valid = answered.partition_point(|(moment, _)| !is_violated(*moment));
     let (moment, wrong) = answered[valid.min(answered.len() - 1)];
 
-    if !matches!(judge(calls, moment), Judgement::Violation(_)) {
+    if !is_violated(moment) {
         let how = format!("too many requests overlap to decide this: {}", describe(wrong));
         return Err(Broken::new("The answers can be checked", how));
     }

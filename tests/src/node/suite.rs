@@ -93,8 +93,9 @@ fn explain<N: Node>(test: &str, plan: Plan, world: World<N>, broken: Broken) -> 
         return report(&world, &broken, &advice);
     }
 
-    let advice =
-        format!(". To repeat it with all its faults: {SEEDS}={} cargo test {test}", plan.seed);
+    let blind = if plan.ignores_status { format!("{NO_STATUS}=1 ") } else { String::new() };
+    let command = format!("{blind}{SEEDS}={} cargo test {test}", plan.seed);
+    let advice = format!(". To repeat it with all its faults: {command}");
     let (world, broken) = shrink(plan, world, broken);
     report(&world, &broken, &advice)
 }

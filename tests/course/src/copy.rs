@@ -130,6 +130,12 @@ impl StudentCopy {
             {
                 replace(&path, include_str!("../scratch.rs.in"))?;
             }
+
+            // The harness's own tests name the messages of the shipped file.
+            let tests = self.root.join("tests/tests/node/main.rs");
+            let text = fs::read_to_string(&tests).map_err(at(&tests))?;
+            let shipped = format!("../../../{ORIGINAL}/{file}");
+            replace(&tests, &text.replace("../../examples/figure_2.rs", &shipped))?;
         }
 
         let mut kept = Vec::new();

@@ -25,6 +25,8 @@ pub(crate) fn grade(root: &Path, thorough: bool) -> Result<bool, String> {
     tests.sort_by_key(|test| (!test.ends_with("_2b"), test.starts_with("persist"), test.len()));
 
     for test in &tests {
+        // A call that never returns hangs its test, so the name comes first.
+        eprint!("        {test}\r");
         let output = run(root, &["--exact", test, "--nocapture"], thorough)?;
         if !output.status.success() {
             let said = String::from_utf8_lossy(&output.stderr);
@@ -43,5 +45,6 @@ fn run(root: &Path, args: &[&str], thorough: bool) -> Result<Output, String> {
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo.args(["own-raft", "--quiet", "--target-dir=target", "--"]).args(args);
     cargo.env_remove("RAFTKV_SEEDS").envs(thorough.then_some(("RAFTKV_SEEDS", THOROUGH_SEEDS)));
+    cargo.env_remove("RAFTKV_NO_STATUS");
     cargo.env("RUST_BACKTRACE", "0").current_dir(root).output().map_err(|it| format!("cargo: {it}"))
 }

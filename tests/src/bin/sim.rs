@@ -127,7 +127,7 @@ thread_local! {
     static SEED: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
-/// Prints the seed of a panic, because in release builds, nothing else happens after that.
+/// Prints the seed of a panic.
 fn tell_seeds_of_panics() {
     let usual = take_hook();
     set_hook(Box::new(move |info| {

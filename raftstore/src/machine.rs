@@ -198,7 +198,8 @@ pub trait Machine: Send + 'static {
         false
     }
 
-    /// Applies committed entries, starting where the previous call ended.
+    /// Applies committed entries, starting where the previous call ended. Entries share their
+    /// memory, so copy any bytes that you keep.
     fn apply(&mut self, region: RegionId, entries: &Entries) -> Effects;
 
     /// Announces the next few calls of [`Machine::apply`], so that the data of several regions can be

@@ -145,10 +145,10 @@ impl LoopControl {
     }
 
     /// Holds the store's proposals for a larger write, or lets them go. Call this before the rounds
-    /// of each turn. `is_working` tells whether it is the stand-in's turn.
-    pub fn pace<M: Machine>(&mut self, store: &mut Store<M>, is_working: bool, now: u64) {
+    /// of each turn, and again if they have made a batch that held proposals could join.
+    pub fn pace<M: Machine>(&mut self, store: &mut Store<M>, is_writing: bool, now: u64) {
         let (load, has_batch) = (store.look_at_load(), store.batches_in_flight() > 0);
-        let log = if has_batch && is_working {
+        let log = if is_writing {
             LogState::Writing
         } else if has_batch || load.has_appends {
             LogState::Due

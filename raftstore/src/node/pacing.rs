@@ -1,12 +1,5 @@
 //! Decides how long proposals wait, so that clients that were answered together share a write.
-//!
-//! ```text
-//!  at once   A [ sync ]··· ok   [ sync ]··· ok       each waits for the other's sync
-//!            B   ·····[ sync ]··· ok ···[ sync ]
-//!
-//!  paced     A [ sync ]··· ok [ sync ]··· ok [ sync ]
-//!            B   ············ [      ]··· ok [      ]  B waits once, and then they stay together
-//! ```
+//! `docs/write.md` has a timeline.
 //!
 //! Proposals wait while others are *expected*: one for each that has just been committed, and those
 //! of the last write, once they are. A lone client is the only one expected, so it never waits.
@@ -28,7 +21,7 @@ const SYNC_MICROS_MAX: u64 = 10_000;
 /// From here on, the rest of a sync costs a reply more than waking two threads for it does.
 const SLOW_SYNC_MICROS: u64 = 500;
 
-/// Each wait in vain multiplies the writes until the next one, up to the maximum.
+/// Each wait in vain multiplies the writes until the next one. A success only halves them.
 const REST_FACTOR: u32 = 4;
 const REST_WRITES_MAX: u32 = 128;
 
@@ -121,10 +114,10 @@ impl Pacing {
         match self.waits_since.take() {
             _ if self.rest > 0 => self.rest -= 1,
             None => {}
-            Some(_) if is_complete => self.next_rest /= REST_FACTOR,
+            Some(_) if is_complete => self.next_rest /= 2,
             Some(_) => {
                 self.rest = self.next_rest;
-                self.next_rest = (self.next_rest * REST_FACTOR).clamp(1, REST_WRITES_MAX);
+                self.next_rest = (self.next_rest * REST_FACTOR).clamp(2, REST_WRITES_MAX);
             }
         }
     }
@@ -166,6 +159,16 @@ mod tests {
             let until = pacing.hold_until(load, LogState::Idle, write * 1500);
             until.is_some_and(|until| pacing.hold_until(load, LogState::Idle, until).is_none())
         });
-        assert_eq!(waits.collect::<Vec<_>>(), [0, 1, 3, 8, 25, 90, 219, 348]);
+        assert_eq!(waits.collect::<Vec<_>>(), [0, 1, 4, 13, 46, 175, 304]);
+    }
+
+    #[test]
+    fn they_also_do_if_every_other_wait_succeeds() {
+        let mut pacing = Pacing::default();
+        for wait in 0..21 {
+            (pacing.waits_since, pacing.rest) = (Some(NOW), 0);
+            pacing.release(wait % 2 == 1, NOW);
+        }
+        assert_eq!(pacing.rest, REST_WRITES_MAX / 2);
     }
 }

@@ -303,10 +303,16 @@ impl<M: Machine> RaftLoop<M> {
         Ok(0)
     }
 
+    fn pace(&mut self) {
+        // A write lasts until the store has heard of its end.
+        let is_writing = self.store.batches_in_flight() > self.batches.len() as u64;
+        let now = self.micros(Instant::now());
+        self.control.pace(&mut self.store, is_writing, now);
+    }
+
     /// Repeats until there's no more work.
     fn rounds(&mut self) {
-        let now = self.micros(Instant::now());
-        self.control.pace(&mut self.store, self.node.turns.is_working(), now);
+        self.pace();
         while self.store.has_ready() {
             self.store.ready(&mut self.ready);
             for (to, messages) in self.ready.messages.drain() {
@@ -340,6 +346,9 @@ impl<M: Machine> RaftLoop<M> {
             let reads = self.ready.tasks.iter().map(Task::reads).sum();
             self.node.reading.fetch_add(reads, Ordering::Relaxed);
             self.tasks.append(&mut self.ready.tasks);
+            if self.control.holds_until().is_some() && !self.batches.is_empty() {
+                self.pace();
+            }
         }
         // If the loop's own thread is busy, it can't run them.
         if self.node.turns.is_working() {

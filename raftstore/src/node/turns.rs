@@ -91,3 +91,21 @@ impl Turns {
         state.is_called = false;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reply_only_calls_the_stand_in_during_work_that_makes_it_urgent() {
+        for (is_urgent, has_ended) in [(true, false), (true, true), (false, false)] {
+            let turns = Turns::default();
+            turns.begin_work(is_urgent);
+            if has_ended {
+                turns.end_work();
+            }
+            turns.call_for_reply();
+            assert_eq!(turns.state.lock().is_called, is_urgent && !has_ended);
+        }
+    }
+}

@@ -112,9 +112,12 @@ impl<S: Subject> SimWorld<S> {
     fn pace(&mut self, id: StoreId) {
         let Some(process) = &mut self.hosts[at(id)].process else { return };
         let before = process.control.holds_until();
-        process.control.pace(&mut process.store, process.work.is_some(), self.now);
+        let is_writing = process.store.batches_in_flight() > process.next_batches.len() as u64;
+        process.control.pace(&mut process.store, is_writing, self.now);
         if let Some(until) = process.control.holds_until().filter(|until| Some(*until) != before) {
-            self.schedule(until, id, DueEvent::Release);
+            // During a write, it takes the stand-in's timer.
+            let delay = if is_writing { LONG_WORK_MICROS } else { 0 };
+            self.schedule(until + delay, id, DueEvent::Release);
         }
     }
 
@@ -124,6 +127,9 @@ impl<S: Subject> SimWorld<S> {
         while self.process(id).is_some_and(|process| process.store.has_ready()) {
             self.ready(id)?;
             self.check(id, Trigger::Ready)?;
+            if self.process(id).is_some_and(|process| !process.next_batches.is_empty()) {
+                self.pace(id);
+            }
         }
 
         // If the loop's own thread is busy, it can't run the tasks.

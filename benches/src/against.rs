@@ -170,7 +170,8 @@ fn alternate(mut sides: Vec<Side<'_>>, options: &FigureOptions) -> Result<Result
                 for Side { name, program, workload, filter } in &sides {
                     let mut command = Command::new(program);
                     command.args([*workload, "--rounds", "1", "--no-range", "--filter", filter]);
-                    command.args([format!("--disk={disks}"), format!("--round-trip={round_trip}")]);
+                    command.arg(format!("--round-trip={round_trip}"));
+                    command.args((*workload != "core").then(|| format!("--disk={disks}")));
                     command.args(arguments());
                     // A baseline calls itself raftkv, too.
                     results.add(&measure(command)?.replace("/raftkv/", &format!("/{name}/")));

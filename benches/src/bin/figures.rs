@@ -4,7 +4,9 @@
 use std::process::ExitCode;
 
 use benches::options::What;
-use clap::Parser;
+use clap::error::ErrorKind;
+use clap::parser::ValueSource;
+use clap::{CommandFactory, Parser};
 
 /// Prints measurements, one per line, as tab-separated name, metric, value and unit.
 // Later measurements are listed here, since `What` can't get new variants.
@@ -24,6 +26,7 @@ enum Measurement {
 fn main() -> ExitCode {
     // If the arguments are invalid, this prints the usage and exits with code 2.
     let measurement = Measurement::parse();
+    refuse_options_of_e2e();
     benches::cells::warn_if_busy();
 
     let outcome = match measurement {
@@ -38,6 +41,18 @@ fn main() -> ExitCode {
         Err(why) => {
             eprintln!("error: {why}");
             ExitCode::FAILURE
+        }
+    }
+}
+
+/// All measurements share their options, but these would have no effect on the others.
+fn refuse_options_of_e2e() {
+    let matches = Measurement::command().get_matches();
+    let Some((name, given)) = matches.subcommand() else { return };
+    for option in ["disk", "rate", "chart"] {
+        if name != "e2e" && given.value_source(option) == Some(ValueSource::CommandLine) {
+            let why = format!("--{option} only applies to e2e");
+            Measurement::command().error(ErrorKind::ArgumentConflict, why).exit();
         }
     }
 }

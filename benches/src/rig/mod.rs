@@ -169,9 +169,13 @@ impl Drop for Rig {
 
 impl Running {
     fn measure(&mut self, plan: &Plan, load: Load) -> Vec<Reading> {
-        let Running { setup, cluster, site, .. } = self;
+        let Running { setup, cluster, site, logs, .. } = self;
         let payload = &setup.payload;
-        let settling = cluster.serve(Client::timed(load, plan.time / 10), payload);
+        let settling = match logs {
+            // Their first writes are what this row is about.
+            Logs::New => cluster.serve(Client::counted(1, 1), payload),
+            Logs::Used => cluster.serve(Client::timed(load, plan.time / 10), payload),
+        };
         site.audit(&settling);
 
         let device_before = (plan.device_bytes)();

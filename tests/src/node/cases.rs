@@ -42,6 +42,8 @@ pub(super) const CASES: &[Case] = &[
     case("acknowledged_writes", 100, Draft::acknowledged_writes),
     case("returning_leader", 40, Draft::returning_leader),
     case("old_replies", 20, Draft::old_replies),
+    case("old_read_replies", 20, Draft::old_read_replies),
+    case("vote_in_known_term", 20, Draft::vote_in_known_term),
     case("churn", 40, Draft::churn),
     case("few_messages_while_idle", 2, |it| it.add([Step::Idle])),
     case(SAME_RUN, 4, Draft::churn),
@@ -52,6 +54,9 @@ pub(super) const CASES: &[Case] = &[
     case("snapshot_unreliable_recover_2c", 1, |it| it.generic(5)),
     case("snapshot_unreliable_recover_concurrent_partition_2c", 2, |it| it.generic(5)),
     case("snapshot_acknowledged_writes", 40, Draft::acknowledged_writes),
+    case("snapshot_after_vote", 30, Draft::snapshot_after_vote),
+    case("snapshot_lost", 30, Draft::snapshot_lost),
+    case("snapshot_power_loss", 10, Draft::snapshot_power_loss),
     case("snapshot_churn", 40, Draft::churn),
 ];
 
@@ -293,6 +298,72 @@ impl Draft {
         self.add([Step::Write(vec![old; 8]), Step::WaitDone, all_messages]);
     }
 
+    /// Asks a node to read before and after a restart, and gives it the same replies both times.
+    fn old_read_replies(&mut self) {
+        let nodes = self.shuffled();
+        let (leader, reader) = (nodes[0], nodes[1]);
+        self.add([Step::Hurry(leader), Step::Serve]);
+        self.restart(&[reader]);
+        self.add([Step::Wait(50), Step::Read(vec![reader]), Step::Wait(100)]);
+        self.leave_behind(reader, leader);
+
+        // The latest messages would tell it what it has missed.
+        let old = Step::RepeatMessages(reader, self.rng.usize(1..10)..50);
+        self.add([Step::Start(reader), old.clone(), Step::Read(vec![reader]), old]);
+    }
+
+    /// Lets voters learn a term from a candidate that they refuse, so a vote is all they then save.
+    fn vote_in_known_term(&mut self) {
+        self.plan.nodes = 5;
+        let nodes = self.shuffled();
+        let (a, b, stale, voters) = (nodes[0], nodes[1], nodes[2], &nodes[3..]);
+        self.add([Step::Hurry(a), Step::Serve]);
+        self.leave_behind(stale, a);
+        self.restart_all();
+
+        self.add([group(stale, voters), Step::Hurry(stale), Step::WaitMessages(4)]);
+        self.add([group(a, voters), Step::Hurry(a), Step::WaitMessages(4)]);
+        self.vote_again(voters, a, b);
+    }
+
+    /// Has a voter install its new leader's snapshot, before a rival asks for the same vote.
+    fn snapshot_after_vote(&mut self) {
+        self.plan.nodes = 3;
+        let nodes = self.shuffled();
+        let (a, b, voter) = (nodes[0], nodes[1], nodes[2]);
+        self.add([Step::Hurry(a), Step::Serve]);
+        self.leave_behind(voter, a);
+        self.restart_all();
+
+        self.add([group(a, &[voter]), Step::Hurry(a), Step::WaitMessages(3)]);
+        self.wait_messages(2);
+        self.vote_again(&[voter], a, b);
+    }
+
+    /// Interrupts a follower that is catching up, and whose leader has no majority without it.
+    fn snapshot_lost(&mut self) {
+        let nodes = self.shuffled();
+        let (leader, follower) = (nodes[0], nodes[1]);
+        self.add([Step::Hurry(leader), Step::Serve]);
+        self.leave_behind(follower, leader);
+
+        self.add([Step::Partition(nodes[..self.majority()].to_vec()), Step::Start(follower)]);
+        self.wait_messages(3);
+        self.add([Step::Crash(follower), Step::Wait(10)]);
+    }
+
+    /// Cuts the power while nodes replace their files, to take a snapshot or to install one.
+    fn snapshot_power_loss(&mut self) {
+        for rewrites in [0, 1, 2] {
+            let nodes = self.shuffled();
+            self.restart_all();
+            self.add([Step::Hurry(nodes[0]), Step::Serve]);
+            self.add(nodes.iter().map(|id| Step::Outage(*id, Outage::AfterRewrite(rewrites))));
+            self.leave_behind(nodes[1], nodes[0]);
+            self.add([Step::Start(nodes[1]), Step::Wait(100)]);
+        }
+    }
+
     /// Mixes all faults under load.
     fn churn(&mut self) {
         self.plan.keys = 2;
@@ -313,6 +384,24 @@ impl Draft {
 
 /// # Parts of plans
 impl Draft {
+    /// Keeps a node down during a write, or during so many that it needs a snapshot.
+    fn leave_behind(&mut self, id: u64, leader: u64) {
+        self.add([Step::Crash(id)]);
+        for _ in 0..=2 * self.plan.log_limit.unwrap_or(0) {
+            self.add([Step::Write(vec![leader]), Step::WaitDone]);
+        }
+        self.add([Step::Wait(5)]);
+    }
+
+    /// Restarts a leader's voters, lets a rival campaign among them, and asks both to write.
+    fn vote_again(&mut self, voters: &[u64], leader: u64, rival: u64) {
+        self.restart(voters);
+        self.add([group(rival, voters), Step::Hurry(rival), Step::Wait(10)]);
+        for id in [rival, leader] {
+            self.add([group(id, voters), Step::Write(vec![id]), Step::WaitDone]);
+        }
+    }
+
     fn random_fault(&mut self) {
         let nodes = self.shuffled();
         let id = nodes[0];
@@ -411,4 +500,9 @@ impl Draft {
     fn majority(&self) -> usize {
         self.plan.nodes as usize / 2 + 1
     }
+}
+
+/// Separates a candidate and its voters from the others.
+fn group(candidate: u64, voters: &[u64]) -> Step {
+    Step::Partition([&[candidate], voters].concat())
 }

@@ -34,6 +34,8 @@ pub(super) enum Outage {
     BeforeSync(u8),
     /// As soon as the node has responded to a message.
     AfterResponse,
+    /// Just after a `write` or a `remove` that happens to reach the disk, once this many have passed.
+    AfterRewrite(u8),
 }
 
 impl<N: Node> Io<N> {
@@ -115,7 +117,17 @@ impl<N: Node> Io<N> {
 
     fn change(&mut self, file: &str, change: Change) {
         self.spend_call();
+        let is_rewrite = !matches!(change, Change::Append(_));
         self.disk.change(file, change);
+
+        match &mut self.outage {
+            Some(Outage::AfterRewrite(0)) if is_rewrite => {
+                self.disk.sync(file);
+                self.cut_power();
+            }
+            Some(Outage::AfterRewrite(left)) if is_rewrite => *left -= 1,
+            _ => {}
+        }
     }
 
     /// Counts a call towards the next outage, and returns whether the power is still on.

@@ -112,7 +112,7 @@ impl<N: Node> Run<N> {
 
             Step::Clients(count) => self.load.clients = count,
             Step::Write(ref nodes) => {
-                self.ask(nodes, |world| Op::Append { key: key(0), value: token(world) })?
+                self.ask(nodes, |world| Op::Append { key: key(0), value: token(world) })?;
             }
             Step::Read(ref nodes) => self.ask(nodes, |_| Op::Get { key: key(0) })?,
             Step::RepeatRequest(age) => self.repeat_request(age)?,

@@ -4,8 +4,8 @@ use super::trace::Event;
 use super::world::World;
 use super::{Broken, Node, names};
 use crate::page;
-use crate::record::Recorder;
 use crate::record::words::shorten;
+use crate::record::{Recorder, Trigger};
 
 pub(super) const PROGRESS: &str = "A connected majority makes progress";
 
@@ -32,10 +32,19 @@ pub(super) fn report<N: Node>(world: &World<N>, broken: &Broken, advice: &str) -
         lines.extend(world.ids().into_iter().map(|id| describe(world, id)));
     }
 
-    let events = world.trace.until(end).iter();
-    let faults =
-        events.filter(|(_, event)| matches!(event, Event::Fault { .. } | Event::Stopped { .. }));
-    let faults: Vec<_> = faults.map(|event| format!("  {}", world.trace.describe(event))).collect();
+    let mut faults = Vec::new();
+    for event in world.trace.until(end) {
+        match event {
+            (_, Event::Fault { .. } | Event::Stopped { .. }) => {
+                faults.push(format!("  {}", world.trace.describe(event)));
+            }
+            // All nodes have their first start before any fault.
+            (time, Event::Step { node, trigger: Trigger::Restart, .. }) if !faults.is_empty() => {
+                faults.push(format!("  at {} ms, n{node} restarts", time / 1000));
+            }
+            _ => {}
+        }
+    }
     lines.push(if faults.is_empty() { "faults: none" } else { "faults:" }.to_owned());
     lines.extend(shorten(faults, FAULTS_MAX, "more"));
 

@@ -32,7 +32,8 @@ macro_rules! suite {
             many_partitions_many_clients_2b persist_one_client_2b persist_concurrent_2b
             persist_concurrent_unreliable_2b persist_partition_2b persist_partition_unreliable_2b
             deposed_leader figure_8 figure_8_unreliable rival_candidates acknowledged_writes
-            returning_leader old_replies churn few_messages_while_idle same_seed_same_run
+            returning_leader old_replies old_read_replies vote_in_known_term churn
+            few_messages_while_idle same_seed_same_run
         }
     };
     ($node:ty, snapshots) => {
@@ -41,7 +42,7 @@ macro_rules! suite {
             one_snapshot_2c snapshot_recover_2c snapshot_recover_many_clients_2c
             snapshot_unreliable_2c snapshot_unreliable_recover_2c
             snapshot_unreliable_recover_concurrent_partition_2c snapshot_acknowledged_writes
-            snapshot_churn
+            snapshot_after_vote snapshot_lost snapshot_power_loss snapshot_churn
         }
     };
 }

@@ -38,10 +38,13 @@ pub(super) enum Event {
 }
 
 impl<M: Debug> Envelope<M> {
-    /// Returns the first word of the message, which is the variant of an enum.
+    /// Returns the first word of the message, which is the variant of an enum. If it begins with
+    /// `field: Value`, as protobuf's messages do, returns the value.
     pub(super) fn kind(&self) -> String {
         let text = format!("{:?}", self.message);
-        let word = text.split(|c: char| !c.is_alphanumeric() && c != '_').next();
+        let is_in_word = |c: char| c.is_alphanumeric() || c == '_';
+        let value = text.trim_start_matches(is_in_word).strip_prefix(": ");
+        let word = value.unwrap_or(&text).split(|c| !is_in_word(c)).next();
         word.filter(|it| it.starts_with(char::is_alphabetic)).unwrap_or("message").to_owned()
     }
 }
@@ -112,10 +115,10 @@ impl<M: Debug> Trace<M> {
                     recorder.foreign_step(id(*node), trigger, &sent, status.as_deref().map(view));
                 }
                 Event::Lost { message } => {
-                    numbers.remove(message).into_iter().for_each(|it| recorder.lost(it))
+                    numbers.remove(message).into_iter().for_each(|it| recorder.lost(it));
                 }
                 Event::Asked { node, id: request, call } => {
-                    recorder.foreign_asked(id(*node), *request, &calls[*call].op.to_string())
+                    recorder.foreign_asked(id(*node), *request, &calls[*call].op.to_string());
                 }
                 Event::Answered { node, id: request, call, answer } => {
                     let (name, result) = match answer {

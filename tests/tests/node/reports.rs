@@ -1,6 +1,7 @@
 //! What a user is told about a wrong node or a wrong test.
 
 use std::collections::BTreeMap;
+use std::fmt::Arguments;
 use std::panic::{UnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -18,12 +19,12 @@ const IS_SILENT: u8 = 4;
 struct Flawed<const FLAW: u8>(BTreeMap<String, String>);
 
 impl<const FLAW: u8> Node for Flawed<FLAW> {
-    type Message = &'static str;
+    type Message = Arguments<'static>;
 
     fn start(io: &mut Io<Self>) -> Self {
         static STARTS: AtomicU64 = AtomicU64::new(0);
         if FLAW == ECHOES || FLAW == HAS_A_STATIC && STARTS.fetch_add(1, Ordering::Relaxed) == 0 {
-            io.send(2, "</script><b>");
+            io.send(2, format_args!("msg_type: Hello </script><b>"));
         }
         Flawed(BTreeMap::new())
     }
@@ -32,7 +33,7 @@ impl<const FLAW: u8> Node for Flawed<FLAW> {
         assert!(FLAW != PANICS || io.id() != 2, "out of luck");
     }
 
-    fn receive(&mut self, _: u64, message: &'static str, io: &mut Io<Self>) {
+    fn receive(&mut self, _: u64, message: Self::Message, io: &mut Io<Self>) {
         if FLAW == ECHOES {
             io.peers().into_iter().for_each(|peer| io.send(peer, message));
         }
@@ -71,6 +72,7 @@ fn a_lost_write_is_shrunk_to_the_crash_that_matters() {
         &["linearizable", "n1 answers `", "n1 stops: power loss", "RAFTKV_SEEDS="],
     );
     assert!(report.matches(" stops: ").count() == 1 && !report.contains("separates"), "{report}");
+    assert_eq!(report.matches(" restarts\n").count(), 1, "{report}");
 }
 
 #[test]
@@ -80,7 +82,7 @@ fn each_kind_of_trouble_has_its_own_sentence() {
         (check::<Flawed<ECHOES>>("basic_2b"), ["Messages come to an end", "sends the most"]),
         (
             check::<Flawed<HAS_A_STATIC>>("same_seed_same_run"),
-            ["in another, at 0 ms, n1", "HashMap"],
+            ["n1 sends Hello to n2\n  in another, at 0 ms, n1", "HashMap"],
         ),
         (check::<Flawed<IS_SILENT>>("basic_2b"), ["makes progress", "not read a clock"]),
         (check::<Flawed<FORGETS>>("unreliable_2b"), ["takes effect once", "was executed"]),

@@ -114,7 +114,7 @@ impl Node for Raft {
         let is_stale = term < self.term;
         match message {
             RequestVote { .. } if is_stale => {
-                io.send(from, Vote { term: self.term, granted: false })
+                io.send(from, Vote { term: self.term, granted: false });
             }
             AppendEntries { prev, .. } if is_stale => self.reject(from, prev, io),
             _ if is_stale => {}
@@ -122,7 +122,7 @@ impl Node for Raft {
             Vote { granted: true, .. } => self.on_vote(from, io),
             Vote { granted: false, .. } => {}
             AppendEntries { prev, commit, entries, .. } => {
-                self.on_append_entries(from, prev, commit, entries, io)
+                self.on_append_entries(from, prev, commit, entries, io);
             }
             Accepted { matched, .. } => self.on_accepted(from, matched, io),
             Rejected { next, .. } => self.on_rejected(from, next, io),

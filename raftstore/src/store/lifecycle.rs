@@ -78,6 +78,15 @@ struct Expecting {
     held: Vec<(StoreId, PeerMessage)>,
 }
 
+impl Expecting {
+    fn keep(&mut self, from: StoreId, message: PeerMessage) {
+        if self.held.len() == HELD_MAX {
+            self.held.remove(0);
+        }
+        self.held.push((from, message));
+    }
+}
+
 impl Lifecycle {
     pub(super) fn new(reader: LogReader, save: SaveRequest) -> Lifecycle {
         Lifecycle {
@@ -304,6 +313,10 @@ impl<M: Machine> Store<M> {
                 self.lifecycle.expecting.remove(&id);
                 return Some(message);
             }
+            // If the replica is closed before its vote is durable, it has to answer again afterwards.
+            if matches!(message.message.body, Body::RequestVote { pre: false, .. }) {
+                expecting.keep(from, message.clone());
+            }
             if !matches!(message.message.body, Body::AppendEntries { .. }) {
                 return Some(message);
             }
@@ -319,10 +332,7 @@ impl<M: Machine> Store<M> {
             }
         }
 
-        if expecting.held.len() == HELD_MAX {
-            expecting.held.remove(0);
-        }
-        expecting.held.push((from, message));
+        expecting.keep(from, message);
         None
     }
 

@@ -81,6 +81,21 @@ fn empty_replicas_elect_the_heir_and_keep_their_votes_through_the_split() {
 }
 
 #[test]
+fn a_vote_that_is_not_durable_at_the_split_still_elects_the_heir() {
+    let mut cluster = reserved();
+    cluster.cut.insert(S3);
+    cluster[S2].is_disk_slow = true;
+    split(&mut cluster, S1);
+    split(&mut cluster, S2);
+    assert_eq!(status(&cluster, S1).role, RoleKind::Candidate);
+
+    cluster[S2].is_disk_slow = false;
+    cluster[S2].sync();
+    cluster.settle();
+    assert_eq!(status(&cluster, S1).role, RoleKind::Leader, "without a tick");
+}
+
+#[test]
 fn a_replica_that_waits_too_long_for_the_split_gets_a_snapshot() {
     let mut cluster = reserved();
     split(&mut cluster, S1);

@@ -88,7 +88,8 @@ impl Pacing {
     /// Returns how long the disk may be idle.
     fn patience(&self, awaits_commit: bool) -> u64 {
         match self.rest {
-            0 => self.sync_time / 2,
+            // Enough to join the last write's clients if a round trip takes half a sync.
+            0 => self.sync_time * 3 / 4,
             // Without any pause, a follower that is late for one sync stays late for all that follow.
             _ if awaits_commit && self.is_sync_slow() => self.sync_time / 16,
             _ => 0,
@@ -137,8 +138,8 @@ mod tests {
     }
 
     #[test]
-    fn proposals_wait_for_half_a_sync_unless_the_batch_is_complete_or_large() {
-        assert_eq!(held(8, 7, 0, LogState::Idle), Some(NOW + 500));
+    fn proposals_wait_for_part_of_a_sync_unless_the_batch_is_complete_or_large() {
+        assert_eq!(held(8, 7, 0, LogState::Idle), Some(NOW + 750));
         assert_eq!(held(8, 8, 0, LogState::Idle), None);
         assert_eq!(held(1000, BATCH_PROPOSALS_MAX, 0, LogState::Idle), None);
         assert_eq!(held(8, 7, BATCH_BYTES_MAX, LogState::Idle), None);

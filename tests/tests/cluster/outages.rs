@@ -122,7 +122,7 @@ fn an_abandoned_lock_ends_although_the_leader_keeps_changing() {
 #[test]
 fn a_key_that_stays_locked_names_the_region_that_is_down() {
     let mut locked = 0;
-    for delay in 0..30 {
+    for delay in (0..ms(8)).step_by(150) {
         let mut cluster = Cluster::sim(3, 1);
         cluster.ignore_history();
         let [home, _] = ["a", "m"].map(|key| cluster.must_split(key).id);
@@ -132,14 +132,14 @@ fn a_key_that_stays_locked_names_the_region_that_is_down() {
         cluster.run_for(ms(1000));
 
         cluster.route(S1, Request::new(vec![Op::put("b", "1"), Op::put("z", "1")]));
-        cluster.run_for(ms(delay));
+        cluster.run_for(delay);
         cluster.crash_server(S3);
         cluster.run_for(ms(5000));
 
         let write = |it: &KvService, done| it.execute([(Op::put("z", "2").into(), done)]);
         if let (Err(why), cause) = ask(&mut cluster, S1, write) {
             let expected = format!("Region {home} (from \"a\" to \"m\") waits for store 3");
-            assert_eq!(cause, Some(expected), "after {delay} ms: {why}");
+            assert_eq!(cause, Some(expected), "after {delay} us: {why}");
             locked += 1;
         }
     }

@@ -417,7 +417,7 @@ impl Suites {
         Ok(caught)
     }
 
-    /// Tries the [runs] of a prepared suite until one fails, for at most `limit`.
+    /// Tries the [runs()] of a prepared suite until one fails, for at most `limit`.
     fn check(
         &mut self,
         suite: &str,

@@ -86,6 +86,9 @@ fn a_vote_that_is_not_durable_at_the_split_still_elects_the_heir() {
     cluster.cut.insert(S3);
     cluster[S2].is_disk_slow = true;
     split(&mut cluster, S1);
+    // This only lets the pre-vote through.
+    cluster[S2].sync();
+    cluster.settle();
     split(&mut cluster, S2);
     assert_eq!(status(&cluster, S1).role, RoleKind::Candidate);
 

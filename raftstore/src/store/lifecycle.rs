@@ -75,6 +75,8 @@ struct Expecting {
     parent: Option<RegionId>,
     /// When the first append has arrived.
     since: Option<u64>,
+    /// Something other than a request for its vote has arrived, so a lease may rest on this replica.
+    may_know_leader: bool,
     held: Vec<(StoreId, PeerMessage)>,
 }
 
@@ -243,7 +245,9 @@ impl<M: Machine> Store<M> {
 
         let term = raw.term().max(SPLIT_START.term);
         let hard_state = HardState { term, commit: SPLIT_START.index, ..raw.hard_state() };
-        let (peer, has_promised) = (raw.id(), raw.term() > 0);
+        let may_know_leader = raw.leader().is_some()
+            || self.lifecycle.expecting.get(&id).is_none_or(|it| it.may_know_leader);
+        let (peer, has_promised) = (raw.id(), raw.term() > 0 && may_know_leader);
         self.close(id);
 
         let closed = Closed::Splitting { child, peer, hard_state, has_promised };
@@ -313,9 +317,11 @@ impl<M: Machine> Store<M> {
                 self.lifecycle.expecting.remove(&id);
                 return Some(message);
             }
-            // If the replica is closed before its vote is durable, it has to answer again afterwards.
-            if matches!(message.message.body, Body::RequestVote { pre: false, .. }) {
-                expecting.keep(from, message.clone());
+            match message.message.body {
+                // If the replica is closed before its vote is durable, it must answer again afterwards.
+                Body::RequestVote { pre: false, .. } => expecting.keep(from, message.clone()),
+                Body::RequestVote { .. } => {}
+                _ => expecting.may_know_leader = true,
             }
             if !matches!(message.message.body, Body::AppendEntries { .. }) {
                 return Some(message);

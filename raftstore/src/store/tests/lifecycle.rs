@@ -1,6 +1,6 @@
 //! Replicas are opened, split off and removed while their stores run.
 
-use raft::Message;
+use raft::{Message, ReadMode};
 
 use super::*;
 use crate::machine::{Assignment, ReplicaChange, SPLIT_START};
@@ -17,7 +17,11 @@ fn peer(store: StoreId) -> NodeId {
 
 /// S1 leads the first region, and all stores have an empty replica of its child.
 fn reserved() -> Cluster {
-    let mut cluster = Cluster::led_by_s1(|_| {});
+    reserved_with(ReadMode::Safe)
+}
+
+fn reserved_with(read_mode: ReadMode) -> Cluster {
+    let mut cluster = Cluster::led_by_s1(|config| config.read_mode = read_mode);
     for id in STORES {
         let assignment = Assignment::new(&child(), peer(id), Some(R1));
         change(&mut cluster, id, ReplicaChange::Assign(assignment));
@@ -82,20 +86,38 @@ fn empty_replicas_elect_the_heir_and_keep_their_votes_through_the_split() {
 
 #[test]
 fn a_vote_that_is_not_durable_at_the_split_still_elects_the_heir() {
-    let mut cluster = reserved();
-    cluster.cut.insert(S3);
-    cluster[S2].is_disk_slow = true;
-    split(&mut cluster, S1);
-    // This only lets the pre-vote through.
-    cluster[S2].sync();
-    cluster.settle();
-    split(&mut cluster, S2);
-    assert_eq!(status(&cluster, S1).role, RoleKind::Candidate);
+    for mut cluster in [ReadMode::Safe, ReadMode::Lease].map(reserved_with) {
+        cluster.cut.insert(S3);
+        cluster[S2].is_disk_slow = true;
+        split(&mut cluster, S1);
+        // This only lets the pre-vote through.
+        cluster[S2].sync();
+        cluster.settle();
+        split(&mut cluster, S2);
+        assert_eq!(status(&cluster, S1).role, RoleKind::Candidate);
 
-    cluster[S2].is_disk_slow = false;
-    cluster[S2].sync();
-    cluster.settle();
-    assert_eq!(status(&cluster, S1).role, RoleKind::Leader, "without a tick");
+        cluster[S2].is_disk_slow = false;
+        cluster[S2].sync();
+        cluster.settle();
+        assert_eq!(status(&cluster, S1).role, RoleKind::Leader, "without a tick");
+    }
+}
+
+#[test]
+fn a_promise_to_a_leader_outlasts_the_split() {
+    let mut cluster = reserved_with(ReadMode::Lease);
+    let step = |cluster: &mut Cluster, from, term, body| {
+        let message = Message { from: peer(from), to: peer(S2), term, body };
+        cluster[S2]
+            .store
+            .step(from, PeerMessage { region: R2, epoch: EPOCH, room: u64::MAX, message });
+    };
+    step(&mut cluster, S1, 2, Body::Heartbeat { commit: 0, read: 0 });
+    split(&mut cluster, S2);
+
+    let (last, commit) = (SPLIT_START, SPLIT_START);
+    step(&mut cluster, S3, 3, Body::RequestVote { pre: false, last, transfer: false, commit });
+    assert_eq!(status(&cluster, S2).term, 2);
 }
 
 #[test]

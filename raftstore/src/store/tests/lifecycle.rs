@@ -21,7 +21,13 @@ fn reserved() -> Cluster {
 }
 
 fn reserved_with(read_mode: ReadMode) -> Cluster {
-    let mut cluster = Cluster::led_by_s1(|config| config.read_mode = read_mode);
+    let mut cluster = Cluster::with(|config| config.read_mode = read_mode);
+    // With leases, a store that has just started doesn't vote.
+    cluster.tick(60);
+    let leader = cluster.leader().expect("elected");
+    cluster[leader].store.transfer(R1, Some(S1)).expect("it leads");
+    cluster.tick(2);
+
     for id in STORES {
         let assignment = Assignment::new(&child(), peer(id), Some(R1));
         change(&mut cluster, id, ReplicaChange::Assign(assignment));

@@ -119,6 +119,8 @@ pub struct Process<M: Machine> {
     /// The end of a task on the apply thread is scheduled.
     pub(super) is_applying: bool,
     has_waited_for_space: bool,
+    /// The last cleanup of the log has ended on a full disk, so the log may exceed its bound.
+    pub(super) lacks_room_to_copy: bool,
     /// The space for the log. As in a real node, it is measured on ticks and estimated in between.
     room: LogRoom,
     pub(super) snapshots: Arc<dyn Disk>,
@@ -250,6 +252,7 @@ impl<M: Machine> Host<M> {
             stand_in_is_due: false,
             is_applying: false,
             has_waited_for_space: false,
+            lacks_room_to_copy: false,
             room: LogRoom::UNLIMITED,
             snapshots: disk,
             sending: BTreeMap::new(),
@@ -353,10 +356,14 @@ impl<M: Machine> Host<M> {
         if batches.iter().any(Batch::has_record) {
             // If we don't have enough space to copy live records, a real store would
             // try again later.
-            while match process.wal.collect() {
-                Err(WalError::Full { .. }) => false,
-                collected => collected?,
-            } {}
+            process.lacks_room_to_copy = loop {
+                match process.wal.collect() {
+                    Ok(true) => {}
+                    Ok(false) => break false,
+                    Err(WalError::Full { .. }) => break true,
+                    Err(why) => return Err(why),
+                }
+            };
             self.shadow.durable(process.wal.durable());
             collected = Some(process.wal.stats());
         }

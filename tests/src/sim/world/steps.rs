@@ -250,9 +250,11 @@ impl<S: Subject> SimWorld<S> {
 impl<S: Subject> SimWorld<S> {
     /// Checks a log after a sync and garbage collection.
     pub(super) fn judge_log(&mut self, id: StoreId, stats: WalStats) -> Result<(), SimFailure> {
-        let longest = || self.hosts[at(id)].longest_log_file();
-        let judged = self.oracles.on_space(&stats, self.options.segment_bytes, longest);
-        judged.map_err(|why| self.failure(id, why))?;
+        if self.process(id).is_none_or(|process| !process.lacks_room_to_copy) {
+            let longest = || self.hosts[at(id)].longest_log_file();
+            let judged = self.oracles.on_space(&stats, self.options.segment_bytes, longest);
+            judged.map_err(|why| self.failure(id, why))?;
+        }
         let host = &mut self.hosts[at(id)];
         // A damaged disk may lose entries.
         let Some(process) = host.process.as_mut().filter(|_| host.rotten.is_none()) else {

@@ -35,7 +35,7 @@ use crate::service::RegionInfo;
 pub use crate::service::backup::download::{Download, NextPage, Page, write_backup};
 pub use crate::service::backup::salvage;
 use crate::service::context::courier::region_of;
-pub use crate::service::coordinator::stores::REGION_BYTES;
+pub use crate::service::placement::stores::REGION_BYTES;
 
 pub mod pattern {
     pub use crate::command::pattern::{STEPS_MAX, bounds, matches};

@@ -13,7 +13,8 @@ const DATABASE: &str =
     "directory command engine persist machine redis service client node internal";
 
 /// The files after `KvService` are parts of that type.
-const SERVICE: &str = "context leader router scripts backup coordinator bulletin KvService admin coordinating passes beating regions placing reports";
+const SERVICE: &str =
+    "context leader router scripts backup upkeep placement bulletin KvService admin";
 
 const KV: &str = "kv_db kv_http callback text memory options client server metrics store bench cli";
 

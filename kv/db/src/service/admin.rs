@@ -1,4 +1,4 @@
-//! What operators and tests can change about regions.
+//! What operators and tests can see and change about regions.
 //!
 //! A command answers with [`OpResult::Count`](crate::OpResult::Count) once this store's directory
 //! shows its effect. If it can't be carried out, it fails with [`Error::Rejected`], which says why.
@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use raftstore::{RegionId, StoreChange, StoreId};
 
-use super::KvService;
+use super::{KvService, RegionInfo, StoreHealth};
 use crate::command::Op;
 use crate::command::answer::Error;
 use crate::directory::{Standing, Zone};
@@ -14,6 +14,26 @@ use crate::machine::callback::KvCallback;
 use crate::service::router::admin::Goal;
 
 impl KvService {
+    /// Returns all regions in the order of their keys, according to this store's directory.
+    #[must_use]
+    pub fn regions(&self) -> Vec<RegionInfo> {
+        self.placement.regions()
+    }
+
+    /// Returns all stores, ordered by id. There are none while the stores send no beats, because
+    /// some are too old and there is only one region.
+    #[must_use]
+    pub fn stores(&self) -> Vec<StoreHealth> {
+        self.placement.stores()
+    }
+
+    /// Returns whether this store hears a leader of the first region, or of most regions. If not,
+    /// its clients are better off with another store.
+    #[must_use]
+    pub fn is_in_touch(&self) -> bool {
+        self.placement.is_in_touch()
+    }
+
     /// Makes `key` the first key of a region, which is never merged automatically.
     pub fn split(&self, key: Bytes, callback: KvCallback) {
         self.router.pursue(Goal::Split(key), callback);
@@ -21,11 +41,11 @@ impl KvService {
 
     /// Merges a region of at most 4 MiB into its left neighbor.
     pub fn merge(&self, region: RegionId, callback: KvCallback) {
-        let admitted = self.admit(region, |stores, survey, right| {
-            survey
+        let admitted = self.placement.admit(region, |stores, overview, right| {
+            overview
                 .directory
                 .left_of(right)
-                .map_or(Ok(()), |left| stores.admit_merge(survey, left, right))
+                .map_or(Ok(()), |left| stores.admit_merge(overview, left, right))
         });
         match admitted {
             Ok(()) => self.router.pursue(Goal::Merge { region, is_by_hand: true }, callback),
@@ -36,7 +56,10 @@ impl KvService {
     /// Begins to move a region to exactly these stores. From then on, it only moves by itself if one
     /// of them dies or leaves.
     pub fn place(&self, region: RegionId, stores: Vec<StoreId>, callback: KvCallback) {
-        match self.admit(region, |all, survey, row| all.admit_move(survey, row, &stores)) {
+        match self
+            .placement
+            .admit(region, |all, overview, row| all.admit_move(overview, row, &stores))
+        {
             Ok(()) => self.router.pursue(Goal::Place(region, stores), callback),
             Err(why) => callback.answer(Err(why)),
         }
@@ -81,13 +104,13 @@ impl KvService {
     /// Sets the zone of this store, or with `None`, clears it. The cluster remembers it once all
     /// stores are new enough, and spreads the voters of each region over the zones.
     pub fn set_zone(&self, zone: Option<Zone>) {
-        *self.zone.lock() = Some(zone);
+        self.placement.set_zone(zone);
     }
 
     /// Returns what [`KvService::set_zone`] has set, even if the cluster has yet to hear of it.
     #[must_use]
     pub fn zone(&self) -> Option<Zone> {
-        self.zone.lock().clone().flatten()
+        self.placement.zone()
     }
 
     /// Keeps the leaders in a zone, as long as its stores are well.

@@ -1,13 +1,11 @@
 //! What stores tell each other unasked. The transport only has requests and replies, so these are
 //! replies to a request that is never sent.
 
-use raftstore::StoreId;
 use raftstore::codec::CodecError;
 use raftstore::forward::NOTICE_ID;
 
-use super::context::Context;
 use super::context::beat::Beat;
-use super::coordinator::notice::Notice;
+use super::upkeep::timekeeper::notice::Notice;
 
 #[derive(Debug)]
 pub(super) enum Bulletin {
@@ -16,14 +14,6 @@ pub(super) enum Bulletin {
 }
 
 impl Bulletin {
-    pub(super) fn send(&self, context: &Context, to: impl IntoIterator<Item = StoreId>) {
-        let body = match self {
-            Bulletin::Census(beat) => beat.encode(context.cluster_version()),
-            Bulletin::Clock(notice) => notice.encode(),
-        };
-        to.into_iter().for_each(|store| context.host.reply(store, NOTICE_ID, body.clone()));
-    }
-
     /// Returns `None` for the reply to a real request.
     #[inline]
     pub(super) fn of(id: u64, body: &[u8]) -> Option<Result<Bulletin, CodecError>> {

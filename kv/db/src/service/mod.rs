@@ -15,31 +15,25 @@
 //! | `router` | what a store does for its clients: finding regions, and transactions across them |
 //! | `scripts` | runs scripts at a leader, and commits their writes |
 //! | `backup` | takes backups |
-//! | `coordinator` | the periodic decisions of a leader: the time, expiry, splits, moves and merges |
+//! | `upkeep` | the periodic work of a leader: the time, expiry, splits, abandoned transactions |
+//! | `placement` | the health and room of the stores, and where regions and leaders should be |
 //! | `bulletin` | what stores tell each other unasked |
-//! | the other files | [`KvService`], which owns all of these, passes on what arrives, and ticks |
+//! | this file, `admin` | [`KvService`], which owns all of these, passes on what arrives, and ticks |
 //!
 //! None of it has a thread, a clock or a socket. A [`KvNode`](crate::node::KvNode) runs it on a real
 //! [`Host`], and the test harness on a simulated one.
 
 mod admin;
 pub(crate) mod backup;
-mod beating;
 mod bulletin;
 pub(crate) mod context;
-mod coordinating;
-pub(crate) mod coordinator;
 mod leader;
-mod passes;
-mod placing;
-mod regions;
-mod reports;
+pub(crate) mod placement;
 mod router;
 mod scripts;
+pub(crate) mod upkeep;
 
-use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -58,14 +52,13 @@ pub use self::context::census::Trouble;
 use self::context::courier::{Courier, Inbox, invalid, region_of};
 pub use self::context::reads::Reads;
 use self::context::timers::Timers;
-use self::coordinator::Coordinator;
-pub use self::coordinator::stores::Shortage;
 use self::leader::Leader;
-use self::placing::Placing;
-use self::regions::RegionWork;
-pub use self::reports::{RegionInfo, StoreHealth};
+use self::placement::Placement;
+pub use self::placement::reports::{RegionInfo, StoreHealth};
+pub use self::placement::stores::Shortage;
 use self::router::Router;
 use self::scripts::Scripts;
+use self::upkeep::{Ticked, Upkeep};
 use crate::command::Request;
 use crate::command::answer::{self, Error};
 use crate::command::body::Body;
@@ -138,18 +131,8 @@ pub struct KvService {
     router: Arc<Router>,
     scripts: Arc<Scripts>,
     backups: Arc<Backups>,
-    /// Never locked while proposing or sending, since that may call back.
-    coordinators: Mutex<BTreeMap<RegionId, Coordinator>>,
-    /// The same goes for this.
-    work: Mutex<RegionWork>,
-    /// And for this. Lock it after `work`, and before the directory.
-    placing: Mutex<Placing>,
-    /// `None` until the program has said whether this store has a zone.
-    zone: Mutex<Option<Option<Zone>>>,
-    dead_after: Duration,
-    seed: u64,
-    is_clock_wrong: AtomicBool,
-    this: Weak<KvService>,
+    upkeep: Arc<Upkeep>,
+    placement: Placement,
 }
 
 impl fmt::Debug for KvService {
@@ -191,23 +174,23 @@ impl KvService {
             });
             let leader = Arc::new(Leader::new(Arc::clone(&context), admission, list_stores));
             let router = Arc::new(Router::new(Arc::clone(&context), Arc::clone(&leader)));
+            let upkeep = Upkeep::new(Arc::clone(&router));
             KvService {
+                placement: Placement::new(
+                    Arc::clone(&router),
+                    Arc::clone(&upkeep),
+                    dead_after,
+                    seed,
+                ),
                 scripts: Arc::new(Scripts::new(Arc::clone(&router), interpreter, seed)),
                 backups: Arc::new(Backups::new(Arc::clone(&router))),
                 context,
                 leader,
                 router,
-                coordinators: Mutex::default(),
-                work: Mutex::default(),
-                placing: Mutex::default(),
-                zone: Mutex::default(),
-                dead_after,
-                seed,
-                is_clock_wrong: AtomicBool::new(false),
-                this: this.clone(),
+                upkeep,
             }
         });
-        service.context.shared.listen(service.this.clone());
+        service.context.shared.listen(Arc::downgrade(&service) as Weak<_>);
         service
     }
 
@@ -262,7 +245,8 @@ impl KvService {
 impl Inbox for KvService {
     fn deliver(&self, region: RegionId, body: Bytes, callback: KvCallback) {
         match Body::of(&body) {
-            Some(Body::Step) if region == RegionId::FIRST => match self.admit_step(&body) {
+            Some(Body::Step) if region == RegionId::FIRST => match self.placement.admit_step(&body)
+            {
                 Ok(()) => self.leader.serve(region, body, callback),
                 Err(why) => callback.answer(Err(why)),
             },
@@ -328,8 +312,8 @@ impl Service for KvService {
         };
 
         match bulletin {
-            Ok(Bulletin::Census(beat)) => self.on_beat(from, beat),
-            Ok(Bulletin::Clock(notice)) => self.on_notice(from, notice),
+            Ok(Bulletin::Census(beat)) => self.placement.on_beat(from, beat),
+            Ok(Bulletin::Clock(notice)) => self.upkeep.on_notice(from, notice),
             Err(why) => log::debug!("ignored a notice from store {from}: {why}"),
         }
     }
@@ -341,11 +325,10 @@ impl Service for KvService {
 
 impl TickedService for KvService {
     fn tick(&self) -> bool {
-        let mut is_busy = match self.context.shared.has_directory() {
-            true => self.tick_regions(),
-            false => self.tick_unsplit(),
-        };
-        self.watch_clock();
+        let Ticked { mut is_busy, pass } =
+            self.upkeep.tick(&|region| self.placement.has_room_to_split(region));
+        pass.iter().for_each(|pass| self.placement.on_pass(pass));
+        self.upkeep.watch_clock();
 
         let Context { timers, forwarder, .. } = &*self.context;
         timers.tick(self.context.now());

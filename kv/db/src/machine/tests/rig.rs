@@ -19,7 +19,7 @@ use crate::engine::{MemReader, RegionData};
 use crate::machine::KvMachine;
 use crate::machine::callback::KvCallback;
 use crate::machine::query::Query;
-use crate::service::coordinator::upkeep::{Applied, Chore, Upkeep};
+use crate::service::upkeep::chores::{Applied, Chore, Chores};
 
 pub(crate) const FIRST: RegionId = RegionId::FIRST;
 
@@ -232,7 +232,7 @@ impl Rig {
         let patience = Duration::from_secs(u64::from(!overdue));
         let (applied, directory) = (self.applied(id), self.directory());
         let chores =
-            Upkeep::default().step(&applied, &directory, Duration::ZERO, (patience, patience));
+            Chores::default().step(&applied, &directory, Duration::ZERO, (patience, patience));
 
         for chore in chores.clone() {
             match chore {

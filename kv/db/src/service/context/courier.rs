@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use raftstore::codec::{self, CodecError, Reader};
-use raftstore::forward::{Call, Host, Protocol, Retry};
+use raftstore::forward::{Call, Host, NOTICE_ID, Protocol, Retry};
 use raftstore::store::RegionStatus;
 use raftstore::{Refusal, RegionId, StoreId};
 
@@ -19,6 +19,7 @@ use super::census::Census;
 use crate::command::answer::{Answer, Error};
 use crate::command::body::Body;
 use crate::command::remedy::Remedy;
+use crate::command::step::Step;
 use crate::engine::rows::ledger;
 use crate::machine::KvMachine;
 use crate::machine::callback::KvCallback;
@@ -55,6 +56,16 @@ impl Context {
         let deadline = deadline.max(self.now() + 2 * self.lock_wait());
         let store = self.forwarder.protocol().first_store(region);
         self.forwarder.route(Call::new(region, body, callback, deadline), store);
+    }
+
+    /// Sends a step that its sender repeats if it fails, so it only waits briefly for a leader.
+    pub(crate) fn send_step(&self, region: RegionId, step: &Step<'_>, callback: KvCallback) {
+        self.ask(region, step.encode(), self.now(), callback);
+    }
+
+    /// Tells another store something unasked.
+    pub(crate) fn notify(&self, to: StoreId, bulletin: Bytes) {
+        self.host.reply(to, NOTICE_ID, bulletin);
     }
 
     pub(crate) fn ask_all(

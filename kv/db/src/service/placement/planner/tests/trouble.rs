@@ -33,7 +33,7 @@ impl Cluster {
     }
 
     fn shortage(&self, store: u64) -> Option<Shortage> {
-        shortages(&self.survey()).remove(&StoreId(store))
+        shortages(&self.overview()).remove(&StoreId(store))
     }
 }
 
@@ -195,9 +195,9 @@ fn splits_stop_before_a_store_is_full_unless_they_let_data_move_away() {
     cluster.limit(&[8, 8]);
     let [small, large] = [MIB - 1, MIB].map(|bytes| cluster.add(&[1], bytes));
     let admitted = |cluster: &Cluster, region| {
-        let (survey, row) = (cluster.survey(), cluster.book.row(region));
-        let mut stores = Stores::of(&survey);
-        [(); 3].map(|()| stores.admit_split(&survey, &row))
+        let (overview, row) = (cluster.overview(), cluster.book.row(region));
+        let mut stores = Stores::of(&overview);
+        [(); 3].map(|()| stores.admit_split(&overview, &row))
     };
 
     let memory_used = 7 * MIB - 2 * REGION_BYTES;
@@ -249,8 +249,8 @@ fn a_split_must_fit_on_a_silent_voter() {
     cluster.report(4).vitals.memory_used = 7 * MIB;
     cluster.silence(&[4], SILENT);
 
-    let survey = cluster.survey();
-    let admit = |region| Stores::of(&survey).admit_split(&survey, &cluster.book.row(region));
+    let overview = cluster.overview();
+    let admit = |region| Stores::of(&overview).admit_split(&overview, &cluster.book.row(region));
     let answers = regions.map(admit);
     assert!(matches!(answers, [Ok(()), Err(NoRoom::Memory { store: StoreId(4), .. })]));
 }
@@ -261,11 +261,12 @@ fn a_move_or_a_merge_by_hand_must_fit_on_disk() {
     let [left, right] = [1, 2].map(|store| cluster.add(&[store], MIB));
     cluster.report(1).vitals = FULL;
 
-    let (survey, [left, right]) = (cluster.survey(), [left, right].map(|id| cluster.book.row(id)));
-    let (mut all, lack) = (Stores::of(&survey), Err(NoRoom::Disk { store: StoreId(1) }));
-    assert_eq!(all.admit_move(&survey, &right, &stores(&[1])), lack);
-    assert_eq!(all.admit_merge(&survey, &left, &right), lack);
-    assert_eq!(all.admit_move(&survey, &left, &stores(&[1, 2])), Ok(()));
+    let (overview, [left, right]) =
+        (cluster.overview(), [left, right].map(|id| cluster.book.row(id)));
+    let (mut all, lack) = (Stores::of(&overview), Err(NoRoom::Disk { store: StoreId(1) }));
+    assert_eq!(all.admit_move(&overview, &right, &stores(&[1])), lack);
+    assert_eq!(all.admit_merge(&overview, &left, &right), lack);
+    assert_eq!(all.admit_move(&overview, &left, &stores(&[1, 2])), Ok(()));
 }
 
 #[test]
@@ -277,8 +278,8 @@ fn regions_that_are_too_new_to_have_a_size_count_as_replicas() {
     cluster.report(1).vitals =
         Vitals { memory_used, replicas: 1, data_bytes: MIB, ..<_>::default() };
 
-    let survey = cluster.survey();
-    let answer = Stores::of(&survey).admit_split(&survey, &cluster.book.row(parent));
+    let overview = cluster.overview();
+    let answer = Stores::of(&overview).admit_split(&overview, &cluster.book.row(parent));
     assert_eq!(answer, Err(NoRoom::Memory { store: StoreId(1), bytes: REGION_BYTES }));
 }
 

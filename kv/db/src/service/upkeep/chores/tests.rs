@@ -7,20 +7,20 @@ use crate::machine::tests::rig::{FIRST, Rig};
 
 const PATIENCE: u64 = 10;
 
-fn step(upkeep: &mut Upkeep, rig: &Rig, id: RegionId, seconds: u64) -> Vec<Chore> {
+fn step(upkeep: &mut Chores, rig: &Rig, id: RegionId, seconds: u64) -> Vec<Chore> {
     let [now, patience] = [seconds, PATIENCE].map(Duration::from_secs);
     upkeep.step(&rig.applied(id), &rig.directory(), now, (patience, 3 * patience))
 }
 
 /// Returns what a new leader would do at once.
 fn chores(rig: &Rig, id: RegionId) -> Vec<Chore> {
-    step(&mut Upkeep::default(), rig, id, 0)
+    step(&mut Chores::default(), rig, id, 0)
 }
 
 #[test]
 fn locks_and_records_are_left_to_their_coordinator_for_a_while() {
     let (mut rig, left, _) = Rig::halves();
-    let mut upkeep = Upkeep::default();
+    let mut upkeep = Chores::default();
     let home = rig.lock(None, Op::add("a", 1));
     let other = rig.lock(Some(home), Op::add("x", 1));
     assert!(rig.commit(home, &[other]));
@@ -44,7 +44,7 @@ fn locks_and_records_are_left_to_their_coordinator_for_a_while() {
 #[test]
 fn a_lock_on_a_whole_region_gets_three_times_as_long() {
     let (mut rig, left, _) = Rig::halves();
-    let mut upkeep = Upkeep::default();
+    let mut upkeep = Chores::default();
     let (lock, _) = rig.try_lock(left, None, Scope::Region, Request::default()).unwrap();
     for seconds in [0, 3 * PATIENCE - 1] {
         assert_eq!(step(&mut upkeep, &rig, left, seconds), []);

@@ -1,6 +1,5 @@
-//! Carries out each leader's [`Upkeep`], in a cluster with several regions.
+//! Carries out each leader's [`Chores`](super::chores::Chores), in a cluster with several regions.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,9 +8,7 @@ use raft::Index;
 use raftstore::codec::Reader;
 use raftstore::{Region, RegionId, StoreId};
 
-use super::KvService;
-use super::beating::BeatState;
-use super::passes::Passes;
+use super::{MaySplit, Upkeep};
 use crate::command::OpResult;
 use crate::command::answer::Answer;
 use crate::command::step::{Skips, Step, Ticket};
@@ -19,18 +16,11 @@ use crate::directory::{Change, HEALTH_VERSION};
 use crate::engine::rows::ledger::{self, SavedLock};
 use crate::machine::callback::KvCallback;
 use crate::service::context::courier::gather;
-use crate::service::coordinator::upkeep::{Applied, Chore, Kind, Upkeep};
+use crate::service::upkeep::chores::{Applied, Chore, Kind};
 
-#[derive(Debug, Default)]
-pub(super) struct RegionWork {
-    pub(super) upkeep: BTreeMap<RegionId, Upkeep>,
-    pub(super) passes: Passes,
-    pub(super) beats: BeatState,
-}
-
-impl KvService {
+impl Upkeep {
     /// Begins the chores of a region that this store leads.
-    pub(super) fn keep_up(&self, id: RegionId) {
+    pub(super) fn keep_up(&self, id: RegionId, may_split: MaySplit<'_>) {
         let Some(applied) = self.applied(id) else { return };
         let (now, timeout) = (self.context.now(), self.context.timeout);
         // A lock on a whole region may take long, but it also outlasts the requests that wait for it.
@@ -39,17 +29,16 @@ impl KvService {
         let patience = (timeout / 3, if is_suspect { timeout / 3 } else { timeout });
 
         let mut work = self.work.lock();
-        let upkeep = work.upkeep.entry(id).or_default();
-        let mut chores =
-            upkeep.step(&applied, &self.context.shared.directory.read(), now, patience);
+        let state = work.chores.entry(id).or_default();
+        let mut chores = state.step(&applied, &self.context.shared.directory.read(), now, patience);
         // The first region would refuse it again at each pass.
         let is_split = |chore: &Chore| matches!(chore, Chore::Directory(Change::Reserve { .. }));
-        if chores.iter().any(is_split) && !self.has_room_to_split(id) {
+        if chores.iter().any(is_split) && !may_split(id) {
             chores.retain(|chore| !is_split(chore));
-            upkeep.done(Kind::Directory);
+            state.done(Kind::Directory);
         }
-        if upkeep.is_idle() {
-            work.upkeep.remove(&id);
+        if state.is_idle() {
+            work.chores.remove(&id);
         }
         drop(work);
 
@@ -60,7 +49,8 @@ impl KvService {
     /// log, so that a new leader doesn't wait for the whole timeout again.
     fn has_old_lock(&self, Applied { region, data }: &Applied) -> bool {
         let oldest = ledger::locks(data).into_iter().min().and_then(|it| SavedLock::of(data, it));
-        let age = oldest.and_then(|it| self.stamp(region.id)?.checked_sub(it.lock().time));
+        let stamp = || self.leader.stamp(&self.context.host.status(region.id)?);
+        let age = oldest.and_then(|it| stamp()?.checked_sub(it.lock().time));
         age.is_some_and(|ms| Duration::from_millis(ms) >= self.context.timeout)
     }
 
@@ -72,21 +62,23 @@ impl KvService {
     }
 
     fn begin_chore(&self, applied: &Applied, chore: Chore) {
-        let (id, kind, service) = (applied.region.id, chore.kind(), self.this.clone());
+        let (id, kind, upkeep) = (applied.region.id, chore.kind(), self.this.clone());
         let done = KvCallback::new(move |_| {
-            let Some(service) = service.upgrade() else { return };
-            let mut work = service.work.lock();
-            work.upkeep.entry(id).and_modify(|upkeep| upkeep.done(kind));
+            let Some(upkeep) = upkeep.upgrade() else { return };
+            let mut work = upkeep.work.lock();
+            work.chores.entry(id).and_modify(|state| state.done(kind));
             if kind == Kind::Directory {
-                work.beats.reports.remove(&id);
+                work.reports.remove(&id);
             }
         });
         if let Chore::Directory(report @ Change::Report { .. }) = &chore {
-            self.work.lock().beats.reports.insert(id, report.clone());
+            self.work.lock().reports.insert(id, report.clone());
         }
 
         match chore {
-            Chore::Directory(change) => self.send(RegionId::FIRST, &Step::Directory(change), done),
+            Chore::Directory(change) => {
+                self.context.send_step(RegionId::FIRST, &Step::Directory(change), done)
+            }
             Chore::Own(step) if Step::may_split(&step) => {
                 self.split_when_known(&applied.region, step, done);
             }
@@ -130,10 +122,6 @@ impl KvService {
         self.context.shared.directory.read().is_gone(region)
     }
 
-    pub(super) fn send(&self, region: RegionId, step: &Step<'_>, callback: KvCallback) {
-        self.context.ask(region, step.encode(), self.context.now(), callback);
-    }
-
     fn resolve(&self, applied: &Applied, lock: Index, done: KvCallback) {
         let region = applied.region.id;
         let asker = Ticket { region, index: lock };
@@ -141,7 +129,7 @@ impl KvService {
             SavedLock::of(&applied.data, lock).and_then(|it| it.lock().home.question(asker));
         // A region is only merged while it has no records.
         let Some((home, question)) = question.filter(|(home, _)| !self.is_gone(*home)) else {
-            return self.send(region, &Step::Finish { lock, verdict: None }, done);
+            return self.context.send_step(region, &Step::Finish { lock, verdict: None }, done);
         };
 
         let context = Arc::clone(&self.context);
@@ -151,7 +139,7 @@ impl KvService {
             }
             None => done.answer(answer),
         });
-        self.send(home, &question, finish);
+        self.context.send_step(home, &question, finish);
     }
 }
 

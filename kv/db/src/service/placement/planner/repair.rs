@@ -11,27 +11,27 @@ use raftstore::StoreId;
 use super::Planner;
 use crate::directory::{Row, Standing};
 use crate::service::context::census::Trouble;
-use crate::service::coordinator::stores::{NoRoom, Shortage, Store, Survey};
+use crate::service::placement::stores::{NoRoom, Overview, Shortage, Store};
 
 /// Returns what keeps each store from losing its regions, or else what it lacks itself for a
 /// replica or a split that is due.
-pub(crate) fn shortages(survey: &Survey<'_>) -> BTreeMap<StoreId, Shortage> {
-    let (mut planner, rows) = (Planner::new(survey), survey.rows());
+pub(crate) fn shortages(overview: &Overview<'_>) -> BTreeMap<StoreId, Shortage> {
+    let (mut planner, rows) = (Planner::new(overview), overview.rows());
     planner.is_trial = true;
     let mut found = planner.repair_all(&rows);
 
     // A merged region keeps its stores until it has retired, or it could return and serve again.
-    let merged = survey.directory.rows().filter(|row| row.standing == Standing::Merged);
-    for row in merged.filter(|row| !survey.has_majority(row)) {
+    let merged = overview.directory.rows().filter(|row| row.standing == Standing::Merged);
+    for row in merged.filter(|row| !overview.has_majority(row)) {
         let stores = row.peers.iter().map(|peer| peer.store);
         for store in stores.filter(|id| planner.stores.is(*id, |it| it.is_leaving)) {
             found.entry(store).or_insert(Shortage::Majority { region: row.region.id });
         }
     }
 
-    let limit = survey.directory.header.region_bytes;
-    for row in rows.iter().filter(|row| (1..survey.bytes(row)).contains(&limit)) {
-        if let Err(NoRoom::Memory { store, bytes }) = planner.stores.admit_split(survey, row) {
+    let limit = overview.directory.header.region_bytes;
+    for row in rows.iter().filter(|row| (1..overview.bytes(row)).contains(&limit)) {
+        if let Err(NoRoom::Memory { store, bytes }) = planner.stores.admit_split(overview, row) {
             found.entry(store).or_insert(Shortage::Memory { bytes, on: vec![store] });
         }
     }
@@ -44,7 +44,7 @@ impl Planner<'_> {
     pub(super) fn repair_all(&mut self, rows: &[&Row]) -> BTreeMap<StoreId, Shortage> {
         let mut rows: Vec<&Row> =
             rows.iter().copied().filter(|row| self.needs_repair(row)).collect();
-        rows.sort_by_key(|row| Reverse(self.survey.weight(row)));
+        rows.sort_by_key(|row| Reverse(self.overview.weight(row)));
 
         let serving = self.stores.0.iter().filter(|(_, it)| it.is_leaving && it.outage.is_zero());
         let serving: Vec<StoreId> = serving.map(|(id, _)| *id).collect();
@@ -71,14 +71,15 @@ impl Planner<'_> {
         let staying = self.stores.0.values().filter(|store| !store.is_leaving).count();
         match row.is_placed_by_hand {
             true => row.wanted().count().min(staying),
-            false => self.survey.first.replicas as usize,
+            false => self.overview.first.replicas as usize,
         }
     }
 
     /// Returns whether a store should keep a region that is planned for it.
     fn may_keep(&self, row: &Row, id: StoreId) -> bool {
         let is_stuck = |store: &Store| {
-            store.outage >= self.survey.census.timeout || store.trouble == Some(Trouble::MemoryFull)
+            store.outage >= self.overview.census.timeout
+                || store.trouble == Some(Trouble::MemoryFull)
         };
         self.stores.is(id, |store| !store.is_lost() && (row.has_vote(id) || !is_stuck(store)))
     }
@@ -88,7 +89,7 @@ impl Planner<'_> {
         let is_sound = row.wanted().count() == self.replicas(row)
             && row.wanted().all(|id| self.may_keep(row, id));
         // The size of a region is unknown until its leader has been heard.
-        let is_known = || self.survey.news(row).is_some() || !self.survey.has_majority(row);
+        let is_known = || self.overview.news(row).is_some() || !self.overview.has_majority(row);
         !is_sound && is_known() && (!self.is_half_silent() || is_removal())
     }
 
@@ -103,7 +104,7 @@ impl Planner<'_> {
             let stays =
                 |id: &StoreId| self.may_keep(row, *id) || (held.contains(id) && row.has_vote(*id));
             let (good, bad): (Vec<StoreId>, Vec<StoreId>) = row.wanted().partition(stays);
-            if !self.survey.has_majority(row) {
+            if !self.overview.has_majority(row) {
                 for store in bad {
                     shortages.entry(store).or_insert(Shortage::Majority { region: row.region.id });
                 }
@@ -128,8 +129,8 @@ impl Planner<'_> {
 
     /// Returns at most as many stores as the region should have, and as many of `good` as possible.
     fn choose(&self, row: &Row, mut good: Vec<StoreId>) -> Vec<StoreId> {
-        let (replicas, weight) = (self.replicas(row), self.survey.weight(row));
-        let leader = self.survey.census.leader(row.region.id, self.survey.now);
+        let (replicas, weight) = (self.replicas(row), self.overview.weight(row));
+        let leader = self.overview.census.leader(row.region.id, self.overview.now);
 
         let mut stores = Vec::new();
         while stores.len() < replicas {
@@ -163,7 +164,7 @@ impl Planner<'_> {
         bad: &[StoreId],
         shortages: &mut BTreeMap<StoreId, Shortage>,
     ) {
-        let bytes = self.survey.weight(row);
+        let bytes = self.overview.weight(row);
         let others = |what: &dyn Fn(&Store) -> bool| -> Vec<StoreId> {
             let others =
                 self.stores.0.iter().filter(|(id, it)| !chosen.contains(id) && !it.is_leaving);

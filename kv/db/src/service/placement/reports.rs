@@ -5,12 +5,12 @@ use std::time::Duration;
 use raftstore::store::RegionStatus;
 use raftstore::{Region, RegionId, StoreId};
 
-use super::KvService;
+use super::Placement;
 use crate::command::Cf;
 use crate::directory::{Directory, Zone};
 use crate::service::context::census::{Census, Trouble};
-use crate::service::coordinator::planner;
-use crate::service::coordinator::stores::{Shortage, Stores};
+use crate::service::placement::planner;
+use crate::service::placement::stores::{Shortage, Stores};
 
 /// A region as one store knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,11 +73,9 @@ pub struct StoreHealth {
     pub shortage: Option<Shortage>,
 }
 
-impl KvService {
-    /// Returns all regions in the order of their keys, according to this store's directory.
-    #[must_use]
-    pub fn regions(&self) -> Vec<RegionInfo> {
-        let Some(first) = self.host().status(RegionId::FIRST) else { return Vec::new() };
+impl Placement {
+    pub(crate) fn regions(&self) -> Vec<RegionInfo> {
+        let Some(first) = self.context.host.status(RegionId::FIRST) else { return Vec::new() };
         let size = self.context.with_data(RegionId::FIRST, |data| {
             (Some(data.client_bytes()), Some(data.count(Cf::Default, b"", b"")))
         });
@@ -130,20 +128,17 @@ impl KvService {
         }
     }
 
-    /// Returns all stores, ordered by id. There are none while the stores send no beats, because
-    /// some are too old and there is only one region.
-    #[must_use]
-    pub fn stores(&self) -> Vec<StoreHealth> {
-        let Some(first) = self.host().status(RegionId::FIRST) else { return Vec::new() };
-        self.survey(&first.region, |survey| {
-            let (directory, census) = (survey.directory, survey.census);
-            let mut shortages = planner::shortages(survey);
-            let lead = census.lead(RegionId::FIRST, survey.now);
+    pub(crate) fn stores(&self) -> Vec<StoreHealth> {
+        let Some(first) = self.context.host.status(RegionId::FIRST) else { return Vec::new() };
+        self.overview(&first.region, |overview| {
+            let (directory, census) = (overview.directory, overview.census);
+            let mut shortages = planner::shortages(overview);
+            let lead = census.lead(RegionId::FIRST, overview.now);
             let lags = lead.map_or(&[][..], |(_, lead)| &lead.behind);
 
-            let stores = Stores::of(survey).0.into_iter().filter(|_| census.began.is_some());
+            let stores = Stores::of(overview).0.into_iter().filter(|_| census.began.is_some());
             let stores = stores.map(|(id, store)| {
-                let report = census.report(id).filter(|_| !census.is_silent(id, survey.now));
+                let report = census.report(id).filter(|_| !census.is_silent(id, overview.now));
                 let memory = report.map(|report| (report.vitals.memory_used, report.memory_max));
                 StoreHealth {
                     id,
@@ -160,17 +155,14 @@ impl KvService {
         })
     }
 
-    /// Returns whether this store hears a leader of the first region, or of most regions. If not,
-    /// its clients are better off with another store.
-    #[must_use]
-    pub fn is_in_touch(&self) -> bool {
-        let first = self.host().status(RegionId::FIRST);
+    pub(crate) fn is_in_touch(&self) -> bool {
+        let first = self.context.host.status(RegionId::FIRST);
         if matches!(first, Some(RegionStatus { leader: Some(_), .. })) {
             return true;
         }
 
         // Many clients may ask at once, and this takes a look at every region.
-        let (now, is_led) = (self.context.now(), &mut self.work.lock().beats.are_most_led);
+        let (now, is_led) = (self.context.now(), &mut *self.are_most_led.lock());
         is_led.take_if(|(at, _)| *at + self.context.timeout / 16 <= now);
         is_led.get_or_insert_with(|| (now, self.are_most_led(now))).1
     }

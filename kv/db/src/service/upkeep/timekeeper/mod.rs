@@ -7,16 +7,11 @@
 //! | tell the others the time, and compare their wall clocks | once per second |
 //! | delete expired keys | once per second, until none are left |
 //!
-//! With several regions, there is more: see [`upkeep`] and [`planner`].
-//!
 //! Clients can't see expired keys in the meantime: a read that finds one waits for another entry,
 //! so that all stores agree ([`crate::service::router`]).
 
 pub(crate) mod notice;
-pub(crate) mod planner;
-pub(crate) mod stores;
 mod time;
-pub(crate) mod upkeep;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -118,7 +113,7 @@ struct Round {
 
 /// The leader of a region in one term.
 #[derive(Debug)]
-pub(crate) struct Coordinator {
+pub(crate) struct Timekeeper {
     term: Term,
     version: Turn,
     sweep: Turn,
@@ -134,10 +129,10 @@ pub(crate) struct Coordinator {
     actions: Vec<Action>,
 }
 
-impl Coordinator {
-    pub(crate) fn new(term: Term) -> Coordinator {
+impl Timekeeper {
+    pub(crate) fn new(term: Term) -> Timekeeper {
         let turn = Turn::default();
-        Coordinator {
+        Timekeeper {
             term,
             version: turn,
             sweep: turn,

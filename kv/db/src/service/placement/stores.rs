@@ -71,7 +71,7 @@ pub(crate) enum NoRoom {
 }
 
 /// What a store knows about the cluster.
-pub(crate) struct Survey<'a> {
+pub(crate) struct Overview<'a> {
     pub(crate) directory: &'a Directory,
     /// With the table of stores.
     pub(crate) first: &'a Region,
@@ -80,7 +80,7 @@ pub(crate) struct Survey<'a> {
     pub(crate) dead_after: Duration,
 }
 
-impl<'a> Survey<'a> {
+impl<'a> Overview<'a> {
     /// Returns the live rows other than that of the first region, in the order of their keys.
     pub(super) fn rows(&self) -> Vec<&'a Row> {
         let rows = self.directory.live().map(|row| &**row);
@@ -206,12 +206,12 @@ struct Tally {
 pub(crate) struct Stores(pub(crate) BTreeMap<StoreId, Store>);
 
 impl Stores {
-    pub(crate) fn of(survey: &Survey<'_>) -> Stores {
-        let Survey { directory, first, census, now, dead_after } = *survey;
+    pub(crate) fn of(overview: &Overview<'_>) -> Stores {
+        let Overview { directory, first, census, now, dead_after } = *overview;
         let mut stores =
             Stores(first.peers.iter().map(|it| (it.store, Store::default())).collect());
         let mut tallies = BTreeMap::new();
-        directory.rows().for_each(|row| stores.count(survey, row, &mut tallies));
+        directory.rows().for_each(|row| stores.count(overview, row, &mut tallies));
 
         for (&id, store) in &mut stores.0 {
             let report = census.report(id);
@@ -242,9 +242,14 @@ impl Stores {
         stores
     }
 
-    fn count(&mut self, survey: &Survey<'_>, row: &Row, tallies: &mut BTreeMap<StoreId, Tally>) {
-        let (weight, is_live) = (survey.weight(row), row.standing == Standing::Live);
-        let lead = survey.census.lead(row.region.id, survey.now);
+    fn count(
+        &mut self,
+        overview: &Overview<'_>,
+        row: &Row,
+        tallies: &mut BTreeMap<StoreId, Tally>,
+    ) {
+        let (weight, is_live) = (overview.weight(row), row.standing == Standing::Live);
+        let lead = overview.census.lead(row.region.id, overview.now);
         for peer in &row.peers {
             let tally = tallies.entry(peer.store).or_default();
             tally.replicas += 1;
@@ -255,7 +260,7 @@ impl Stores {
             let total = if peer.is_leaving { &mut store.outgoing_bytes } else { &mut store.bytes };
             *total = total.saturating_add(weight);
             // The moves of a region without a majority never end, so they must not take a turn.
-            if !peer.is_leaving && !has_vote && survey.has_majority(row) {
+            if !peer.is_leaving && !has_vote && overview.has_majority(row) {
                 store.expect(weight);
             }
 
@@ -277,10 +282,10 @@ impl Stores {
     }
 
     /// Reserves the memory for a split, if there is enough.
-    pub(crate) fn admit_split(&mut self, survey: &Survey<'_>, row: &Row) -> Result<(), NoRoom> {
-        let is_large = survey.bytes(row) >= LARGE_BYTES;
+    pub(crate) fn admit_split(&mut self, overview: &Overview<'_>, row: &Row) -> Result<(), NoRoom> {
+        let is_large = overview.bytes(row) >= LARGE_BYTES;
         let cost = |id, store: &Store| match row.has_vote(id) {
-            true => survey.split_cost(row),
+            true => overview.split_cost(row),
             // A small or silent store must not keep the regions of the others from splitting.
             false if is_large || store.trouble == Some(Trouble::Silent) => 0,
             false => ROW_BYTES,
@@ -295,26 +300,26 @@ impl Stores {
     /// The same for a move to these stores.
     pub(crate) fn admit_move(
         &mut self,
-        survey: &Survey<'_>,
+        overview: &Overview<'_>,
         row: &Row,
         to: &[StoreId],
     ) -> Result<(), NoRoom> {
         let is_new = |id| to.contains(&id) && !row.names(id);
-        self.check_disks(is_new, survey.weight(row))?;
-        self.admit(|id, _| if is_new(id) { survey.weight(row) } else { 0 }, |_| false)
+        self.check_disks(is_new, overview.weight(row))?;
+        self.admit(|id, _| if is_new(id) { overview.weight(row) } else { 0 }, |_| false)
     }
 
     /// The same for a merge, which takes the data of the right region to the stores of the left one.
     /// A store with both regions has that data twice, until the right one is dropped.
     pub(crate) fn admit_merge(
         &mut self,
-        survey: &Survey<'_>,
+        overview: &Overview<'_>,
         left: &Row,
         right: &Row,
     ) -> Result<(), NoRoom> {
-        self.check_disks(|id| left.names(id) && !right.names(id), survey.bytes(right))?;
+        self.check_disks(|id| left.names(id) && !right.names(id), overview.bytes(right))?;
         self.admit(
-            |id, _| if left.names(id) { survey.bytes(right) } else { 0 },
+            |id, _| if left.names(id) { overview.bytes(right) } else { 0 },
             |id| right.names(id),
         )
     }

@@ -11,11 +11,11 @@ use raft::Term;
 use raftstore::store::{DiskStatus, RegionStatus};
 use raftstore::{Region, RegionId, StoreId};
 
-use super::KvService;
+use super::{MaySplit, Pass, Ticked, Upkeep};
 use crate::command::admin::WallOffset;
 use crate::directory::HEALTH_VERSION;
 use crate::machine::clock::micros;
-use crate::service::coordinator::{Coordinator, Input};
+use crate::service::upkeep::timekeeper::{Input, Timekeeper};
 
 const SLICE_REGIONS: usize = 256;
 
@@ -47,11 +47,13 @@ impl Passes {
     }
 }
 
-impl KvService {
-    /// Ticks the regions that need it. Returns whether any needs the next tick soon.
-    pub(super) fn tick_regions(&self) -> bool {
+impl Upkeep {
+    /// Ticks the regions that need it.
+    pub(super) fn tick_regions(&self, may_split: MaySplit<'_>) -> Ticked {
         let (context, now) = (&self.context, self.context.now());
-        let Some(first) = self.host().status(RegionId::FIRST) else { return false };
+        let Some(first) = self.context.host.status(RegionId::FIRST) else {
+            return Ticked::default();
+        };
         let is_pass = self.is_pass_due(now);
         let mut regions = std::mem::take(&mut *context.urgent.lock());
         if is_pass {
@@ -65,47 +67,44 @@ impl KvService {
             let is_resting = region.id != RegionId::FIRST
                 && region.version >= first.region.version
                 && self.is_resting(region, *term, now);
-            if !is_resting && self.coordinate(region.id, None, Input::Tick) {
+            if !is_resting && self.keep_time(region.id, None, Input::Tick) {
                 busy.push(region.id);
             }
-            self.keep_up(region.id);
+            self.keep_up(region.id, may_split);
             if !is_resting || !is_pass {
                 self.work.lock().passes.active.insert(region.id);
             }
         }
         context.urgent.lock().extend(&busy);
 
-        if is_pass {
-            self.end_pass(&first, &led);
-        }
-        !busy.is_empty()
+        Ticked { is_busy: !busy.is_empty(), pass: is_pass.then(|| self.end_pass(first, led)) }
     }
 
-    /// Ticks all regions of a cluster without a directory, and returns the same.
-    pub(super) fn tick_unsplit(&self) -> bool {
+    /// Ticks all regions of a cluster without a directory.
+    pub(super) fn tick_unsplit(&self, may_split: MaySplit<'_>) -> Ticked {
         let mut is_busy = false;
-        for region in self.host().regions() {
-            is_busy |= self.coordinate(region, None, Input::Tick);
+        for region in self.context.host.regions() {
+            is_busy |= self.keep_time(region, None, Input::Tick);
         }
 
-        let Some(first) = self.host().status(RegionId::FIRST) else { return is_busy };
-        if self.is_pass_due(self.context.now()) {
-            if self.region_bytes() > 0 && self.stamp(RegionId::FIRST).is_some() {
-                self.keep_up(RegionId::FIRST);
-            }
-            if first.region.version >= HEALTH_VERSION {
-                self.end_pass(&first, self.status_if_led(RegionId::FIRST).as_slice());
-            }
+        let first = self.context.host.status(RegionId::FIRST);
+        let Some(first) = first.filter(|_| self.is_pass_due(self.context.now())) else {
+            return Ticked { is_busy, pass: None };
+        };
+        let region_bytes = self.context.shared.directory.read().header.region_bytes;
+        if region_bytes > 0 && self.leader.stamp(&first).is_some() {
+            self.keep_up(RegionId::FIRST, may_split);
         }
-        is_busy
+
+        let led = || Vec::from_iter(self.status_if_led(RegionId::FIRST));
+        let has_beats = first.region.version >= HEALTH_VERSION;
+        Ticked { is_busy, pass: has_beats.then(|| self.end_pass(first, led())) }
     }
 
-    fn end_pass(&self, first: &RegionStatus, led: &[RegionStatus]) {
-        self.beat(&first.region, led);
-        self.announce_zone(&first.region);
-        if first.leader == Some(self.context.store()) {
-            self.plan(&first.region);
-        }
+    fn end_pass(&self, first: RegionStatus, led: Vec<RegionStatus>) -> Pass {
+        let mut work = self.work.lock();
+        let reports = work.reports.values().cloned().collect();
+        Pass { first, led, resigned: std::mem::take(&mut work.resigned), reports }
     }
 
     fn is_pass_due(&self, now: Duration) -> bool {
@@ -119,31 +118,31 @@ impl KvService {
 
     fn regions_of_pass(&self, now: Duration) -> BTreeSet<RegionId> {
         let changed = self.context.clocks.take_changed(micros(now));
-        let all = self.host().regions();
+        let all = self.context.host.regions();
 
         let offset = self.sight(RegionId::FIRST).map(|sight| sight.offset);
         let has_stepped = std::mem::replace(&mut self.work.lock().passes.offset, offset) != offset;
         let has_news = std::mem::take(&mut self.work.lock().passes.has_news) || has_stepped;
         if has_news {
-            self.coordinators.lock().values_mut().for_each(Coordinator::poll_again);
+            self.timekeepers.lock().values_mut().for_each(Timekeeper::poll_again);
         }
 
         // A store whose disk fails has to find all regions that it leads.
-        let DiskStatus { is_full, is_hung, .. } = self.host().disk_status();
+        let DiskStatus { is_full, is_hung, .. } = self.context.host.disk_status();
         let is_well = !is_full && !is_hung;
         let mut work = self.work.lock();
         let has_failed = std::mem::replace(&mut work.passes.was_disk_well, is_well) && !is_well;
         work.passes.wants_all |= has_news || has_failed;
         let mut regions = std::mem::take(&mut work.passes.active);
         regions.extend(changed.into_iter().chain([RegionId::FIRST]));
-        regions.extend(work.upkeep.keys());
+        regions.extend(work.chores.keys());
         regions.extend(work.passes.slice(&all));
         regions
     }
 
     /// Returns the status of a region that this store leads. Otherwise, forgets that it ever did.
     fn status_if_led(&self, id: RegionId) -> Option<RegionStatus> {
-        let (status, me) = (self.host().status(id), self.context.store());
+        let (status, me) = (self.context.host.status(id), self.context.store());
         let leader = status.as_ref().and_then(|status| status.leader);
         if leader == Some(me) {
             return status;
@@ -153,10 +152,10 @@ impl KvService {
         let known =
             self.context.census().lock().regions.get(&id).map(|(store, lead)| (*store, lead.term));
         let resigned = known.filter(|(store, _)| *store == me && leader.is_none());
-        self.coordinators.lock().remove(&id);
+        self.timekeepers.lock().remove(&id);
         let mut work = self.work.lock();
-        work.upkeep.remove(&id);
-        work.beats.resigned.extend(resigned.map(|(_, term)| (id, term)));
+        work.chores.remove(&id);
+        work.resigned.extend(resigned.map(|(_, term)| (id, term)));
         None
     }
 
@@ -169,10 +168,10 @@ impl KvService {
         let voters: Vec<StoreId> = region.voters().filter(is_there).collect();
         drop(census);
 
-        let coordinators = self.coordinators.lock();
-        coordinators.get(&region.id).filter(|it| it.term() == term).is_some_and(|coordinator| {
+        let timekeepers = self.timekeepers.lock();
+        timekeepers.get(&region.id).filter(|it| it.term() == term).is_some_and(|timekeeper| {
             context.clocks.with(region.id, |clock| {
-                coordinator.is_resting(voters.into_iter(), clock, micros(now))
+                timekeeper.is_resting(voters.into_iter(), clock, micros(now))
             })
         })
     }

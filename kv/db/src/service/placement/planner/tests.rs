@@ -9,7 +9,7 @@ use crate::directory::Change;
 use crate::directory::tests::{Book, stores};
 use crate::service::context::beat::{Beat, Lead, StoreReport, Vitals};
 use crate::service::context::census::Census;
-use crate::service::coordinator::stores::{MOVES_MAX, NoRoom, SMALL_MOVES_MAX, Shortage};
+use crate::service::placement::stores::{MOVES_MAX, NoRoom, SMALL_MOVES_MAX, Shortage};
 
 mod size;
 mod trouble;
@@ -88,8 +88,8 @@ impl Cluster {
         self.book.first.peers[store as usize - 1].is_leaving = true;
     }
 
-    fn survey(&self) -> Survey<'_> {
-        Survey {
+    fn overview(&self) -> Overview<'_> {
+        Overview {
             directory: &self.book.directory,
             first: &self.book.first,
             census: &self.census,
@@ -99,7 +99,7 @@ impl Cluster {
     }
 
     fn orders(&self) -> Vec<Order> {
-        plan(&self.survey(), &self.resting)
+        plan(&self.overview(), &self.resting)
     }
 
     /// Returns the new plans, each with its stores in ascending order.
@@ -250,7 +250,7 @@ fn region_get_stores_info_3c() {
         cluster.add(&on, bytes);
     }
 
-    let stores = Stores::of(&cluster.survey());
+    let stores = Stores::of(&cluster.overview());
     let expected = [(2, 103, 1), (3, 123, 2), (2, 120, 0), (2, 23, 0)];
     for ((id, store), (regions, bytes, leaders)) in stores.0.iter().zip(expected) {
         assert_eq!(cluster.totals(id.0), (regions, bytes, leaders));

@@ -25,7 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use raftstore::{RegionId, StoreId};
 
 pub(crate) use self::repair::shortages;
-use super::stores::{REGION_BYTES, Store, Stores, Survey};
+use super::stores::{Overview, REGION_BYTES, Store, Stores};
 use crate::directory::{Crowding, Row, Zones};
 use crate::machine::MERGE_BYTES_MAX;
 use crate::service::context::census::Trouble;
@@ -62,7 +62,7 @@ pub(crate) enum Order {
 
 #[derive(Clone)]
 struct Planner<'a> {
-    survey: &'a Survey<'a>,
+    overview: &'a Overview<'a>,
     zones: &'a Zones,
     stores: Stores,
     /// Regions that rest, or have got an order.
@@ -72,11 +72,11 @@ struct Planner<'a> {
     is_trial: bool,
 }
 
-pub(crate) fn plan(survey: &Survey<'_>, resting: &Resting) -> Vec<Order> {
-    let (mut planner, rows) = (Planner::new(survey), survey.rows());
+pub(crate) fn plan(overview: &Overview<'_>, resting: &Resting) -> Vec<Order> {
+    let (mut planner, rows) = (Planner::new(overview), overview.rows());
     planner.taken.extend(resting.keys());
     for (region, next) in resting {
-        if let Some((from, to)) = survey.census.leader(*region, survey.now).zip(*next) {
+        if let Some((from, to)) = overview.census.leader(*region, overview.now).zip(*next) {
             planner.count_transfer(*region, from, to);
         }
     }
@@ -91,16 +91,16 @@ pub(crate) fn plan(survey: &Survey<'_>, resting: &Resting) -> Vec<Order> {
     while planner.move_region(&rows).is_some() {}
     planner.move_leaders(&rows);
     planner.merge(&rows);
-    planner.orders.extend(size::refit(survey).map(Order::RegionBytes));
+    planner.orders.extend(size::refit(overview).map(Order::RegionBytes));
     planner.orders
 }
 
 impl<'a> Planner<'a> {
-    fn new(survey: &'a Survey<'a>) -> Planner<'a> {
+    fn new(overview: &'a Overview<'a>) -> Planner<'a> {
         Planner {
-            survey,
-            zones: &survey.directory.zones,
-            stores: Stores::of(survey),
+            overview,
+            zones: &overview.directory.zones,
+            stores: Stores::of(overview),
             taken: BTreeSet::new(),
             orders: Vec::new(),
             is_trial: false,
@@ -132,7 +132,7 @@ impl<'a> Planner<'a> {
         others: &[StoreId],
         may_take: impl Fn(StoreId, &Store) -> bool,
     ) -> Option<StoreId> {
-        let weight = self.survey.weight(row);
+        let weight = self.overview.weight(row);
         let able =
             self.stores.0.iter().filter(|(id, it)| !others.contains(id) && may_take(**id, it));
         let ranked = able.map(|(&id, store)| {
@@ -146,13 +146,13 @@ impl<'a> Planner<'a> {
     /// Returns the store to which the replica on `from` would move, and the crowding after that.
     fn target_instead(&self, row: &Row, from: StoreId) -> Option<(StoreId, Crowding)> {
         let others: Vec<StoreId> = row.wanted().filter(|id| *id != from).collect();
-        let weight = self.survey.weight(row);
+        let weight = self.overview.weight(row);
         let to = self.target(row, &others, |id, store| id != from && store.can_hold(weight))?;
         Some((to, self.crowding_with(&others, to)))
     }
 
     fn place(&mut self, row: &Row, stores: Vec<StoreId>) {
-        let weight = self.survey.weight(row);
+        let weight = self.overview.weight(row);
         for old in row.wanted().filter(|old| !stores.contains(old)) {
             self.stores.change(old, |store| {
                 store.bytes = store.bytes.saturating_sub(weight);
@@ -181,14 +181,14 @@ impl<'a> Planner<'a> {
     fn leader_if_free(&self, row: &Row) -> Option<StoreId> {
         let id = row.region.id;
         let is_free = row.is_settled()
-            && self.survey.has_majority(row)
+            && self.overview.has_majority(row)
             && !self.taken.contains(&id)
-            && self.survey.directory.reservation_of(id).is_none();
-        self.survey.census.leader(id, self.survey.now).filter(|_| is_free)
+            && self.overview.directory.reservation_of(id).is_none();
+        self.overview.census.leader(id, self.overview.now).filter(|_| is_free)
     }
 
     fn is_pending(&self, store: StoreId, region: RegionId) -> bool {
-        self.survey.census.is_pending(store, region, self.survey.now)
+        self.overview.census.is_pending(store, region, self.overview.now)
     }
 
     /// Returns the leader of a region that can do without the replica on `from` for a while.
@@ -199,7 +199,7 @@ impl<'a> Planner<'a> {
 
     /// Moves a vote of the first region to a better zone, or away from a store whose disk has failed.
     fn spread_first(&mut self) {
-        let Survey { first, census, now, .. } = *self.survey;
+        let Overview { first, census, now, .. } = *self.overview;
         let voters: Vec<StoreId> = first.voters().collect();
         let leader = census.leader(first.id, now);
 
@@ -262,7 +262,7 @@ impl<'a> Planner<'a> {
         let (row, from, to) = sources.into_iter().find_map(|from| {
             let here = rows.iter().filter(|row| row.wanted().any(|id| id == from));
             let moves = here
-                .filter(|row| may_move(from, self.survey.weight(row)))
+                .filter(|row| may_move(from, self.overview.weight(row)))
                 .filter_map(|row| self.move_of(row, from));
             moves.max_by_key(|(rank, ..)| *rank).map(|(_, row, to)| (row, from, to))
         })?;
@@ -280,7 +280,7 @@ impl<'a> Planner<'a> {
     ) -> Option<((bool, bool, u64), &'r Row, StoreId)> {
         let leader = self.leader_if_movable(row, from)?;
         let (to, crowding) = self.target_instead(row, from)?;
-        let weight = self.survey.weight(row);
+        let weight = self.overview.weight(row);
 
         // A region that refuses writes is worse off than one in too few zones.
         let may_crowd = self.stores.is(from, Store::needs_relief);
@@ -294,7 +294,7 @@ impl<'a> Planner<'a> {
     }
 
     fn move_leaders(&mut self, rows: &[&Row]) {
-        let Survey { first, census, now, .. } = *self.survey;
+        let Overview { first, census, now, .. } = *self.overview;
         let reports = census.stores.values();
         let by_hand: BTreeSet<_> = reports.flat_map(|(_, report)| &report.transferred).collect();
 
@@ -345,10 +345,10 @@ impl<'a> Planner<'a> {
     }
 
     fn merge(&mut self, rows: &[&Row]) {
-        let limit = size::for_merges(self.survey.directory.header);
+        let limit = size::for_merges(self.overview.directory.header);
         let mut merges = 0;
         for (left, right) in rows.iter().zip(rows.iter().skip(1)) {
-            let bytes = |row: &Row| self.leader_if_free(row).map(|_| self.survey.bytes(row));
+            let bytes = |row: &Row| self.leader_if_free(row).map(|_| self.overview.bytes(row));
             let Some((left_bytes, right_bytes)) = bytes(left).zip(bytes(right)) else { continue };
             // The result must be far from its next split.
             let is_small = left_bytes.min(right_bytes) < limit / 8
@@ -359,7 +359,7 @@ impl<'a> Planner<'a> {
             let is_due = is_small && !right.is_split_by_hand && left.wanted().all(can_take);
             if is_due
                 && merges < MERGES_MAX
-                && self.stores.admit_merge(self.survey, left, right).is_ok()
+                && self.stores.admit_merge(self.overview, left, right).is_ok()
             {
                 merges += 1;
                 self.taken.extend([left.region.id, right.region.id]);

@@ -54,18 +54,18 @@ impl Chore {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Upkeep {
+pub(crate) struct Chores {
     running: BTreeSet<Kind>,
     /// When each lock and record was first seen.
     since: BTreeMap<Kind, Duration>,
 }
 
-impl Upkeep {
+impl Chores {
     pub(crate) fn is_idle(&self) -> bool {
         self.running.is_empty() && self.since.is_empty()
     }
 
-    /// Returns the chores to begin. Each must end with [`Upkeep::done`]. Coordinators get the first
+    /// Returns the chores to begin. Each must end with [`Chores::done`]. Coordinators get the first
     /// `patience` to release a lock on keys, and the second for a whole region.
     pub(crate) fn step(
         &mut self,

@@ -14,7 +14,7 @@ const TERM: Term = 5;
 
 /// Store 1, which has just become the leader of three. The last entry is a day old.
 struct Scene {
-    coordinator: Coordinator,
+    timekeeper: Timekeeper,
     clock: LogClock,
     sight: Sight,
     /// Of the leader's wall clock.
@@ -42,14 +42,14 @@ impl Scene {
         };
         let mut clock = LogClock::default();
         clock.applied = applied;
-        Scene { coordinator: Coordinator::new(TERM), clock, sight, error: 0 }
+        Scene { timekeeper: Timekeeper::new(TERM), clock, sight, error: 0 }
     }
 
     /// Returns what is proposed.
     fn step(&mut self, input: Input) -> Vec<(Task, Bytes)> {
         self.sight.before = self.sight.now;
         self.sight.wall = START + self.sight.now + self.error;
-        let actions = self.coordinator.step(input, &self.sight, &mut self.clock);
+        let actions = self.timekeeper.step(input, &self.sight, &mut self.clock);
         let proposed = actions.into_iter().filter_map(|action| match action {
             Action::Propose(task, body) => Some((task, body)),
             Action::Send(..) => None,
@@ -201,7 +201,7 @@ fn a_late_reply_is_no_evidence_of_a_slow_clock() {
     scene.wait(10 * SECOND);
     let reading = Reading { wall: START + sent, track: None };
     assert_eq!(scene.step(Input::Reading { from: StoreId(2), sent, reading }), []);
-    assert!(!scene.coordinator.is_busy(&scene.clock), "the round is over");
+    assert!(!scene.timekeeper.is_busy(&scene.clock), "the round is over");
 }
 
 #[test]

@@ -6,7 +6,7 @@
 use raftstore::RegionId;
 
 use crate::directory::Header;
-use crate::service::coordinator::stores::Survey;
+use crate::service::placement::stores::Overview;
 
 const BYTES_MIN: u64 = 64 << 20;
 
@@ -14,8 +14,8 @@ const BYTES_MIN: u64 = 64 << 20;
 const REPLICAS_PER_STORE: u64 = 6;
 
 /// Returns the size above which regions should split, if it differs enough from the current one.
-pub(super) fn refit(survey: &Survey<'_>) -> Option<u64> {
-    let Survey { directory, first, census, .. } = survey;
+pub(super) fn refit(overview: &Overview<'_>) -> Option<u64> {
+    let Overview { directory, first, census, .. } = overview;
     let Header { region_bytes, is_auto: true, .. } = directory.header else { return None };
     let stores = first.peers.iter().filter(|peer| !peer.is_leaving).count() as u64;
     if stores <= first.replicas {
@@ -25,7 +25,7 @@ pub(super) fn refit(survey: &Survey<'_>) -> Option<u64> {
     // During a split, the right half is missing from the sum. A lower size would cause more splits.
     let is_splitting =
         directory.live().any(|row| directory.reservation_of(row.region.id).is_some());
-    let ids = survey.rows().into_iter().map(|row| row.region.id).chain([RegionId::FIRST]);
+    let ids = overview.rows().into_iter().map(|row| row.region.id).chain([RegionId::FIRST]);
     let mut sizes = ids.map(|id| census.regions.get(&id).map(|(_, lead)| lead.bytes));
     let data = sizes.try_fold(0, |sum: u64, bytes| Some(sum.saturating_add(bytes?)))?;
 

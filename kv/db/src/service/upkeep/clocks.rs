@@ -1,4 +1,4 @@
-//! Steps the [`Coordinator`] of each region that this store leads, and carries out its actions.
+//! Steps the [`Timekeeper`] of each region that this store leads, and carries out its actions.
 
 use std::sync::atomic::Ordering;
 
@@ -7,43 +7,42 @@ use raftstore::forward::Proposal;
 use raftstore::store::RegionStatus;
 use raftstore::{RegionId, StoreId};
 
-use super::KvService;
-use super::bulletin::Bulletin;
-use super::context::Context;
-use super::coordinator::notice::{Notice, NoticeBody, Reading};
-use super::coordinator::{Action, Coordinator, Input, Sight, Task};
+use super::Upkeep;
+use super::timekeeper::notice::{Notice, NoticeBody, Reading};
+use super::timekeeper::{Action, Input, Sight, Task, Timekeeper};
 use crate::machine::callback::KvCallback;
 use crate::machine::clock::{Micros, micros};
 use crate::machine::execute::expiry::wall_offset;
+use crate::service::context::Context;
 
 /// A store warns if its wall clock differs from the cluster's time of day by more than this.
 const CLOCK_ERROR_MAX: Micros = 5_000_000;
 
-impl KvService {
-    /// Steps the coordinator of a region, if this store leads it (in `term`, if that is given).
+impl Upkeep {
+    /// Steps the timekeeper of a region, if this store leads it (in `term`, if that is given).
     /// Returns whether it needs the next tick soon.
-    pub(super) fn coordinate(&self, region: RegionId, term: Option<Term>, input: Input) -> bool {
-        let mut coordinators = self.coordinators.lock();
-        let status = self.host().status(region);
-        let Some(status) = status.filter(|status| status.leader == Some(self.host().store()))
+    pub(super) fn keep_time(&self, region: RegionId, term: Option<Term>, input: Input) -> bool {
+        let mut timekeepers = self.timekeepers.lock();
+        let status = self.context.host.status(region);
+        let Some(status) = status.filter(|status| status.leader == Some(self.context.host.store()))
         else {
-            coordinators.remove(&region);
+            timekeepers.remove(&region);
             return false;
         };
         if term.is_some_and(|term| term != status.term) {
             return false;
         }
 
-        let coordinator = coordinators.entry(region).or_insert(Coordinator::new(status.term));
-        if coordinator.term() != status.term {
-            *coordinator = Coordinator::new(status.term);
+        let timekeeper = timekeepers.entry(region).or_insert(Timekeeper::new(status.term));
+        if timekeeper.term() != status.term {
+            *timekeeper = Timekeeper::new(status.term);
         }
 
         let Some(sight) = self.sight(region) else { return true };
         let (actions, is_busy) = self.context.clocks.with(region, |clock| {
-            (coordinator.step(input, &sight, clock), coordinator.is_busy(clock))
+            (timekeeper.step(input, &sight, clock), timekeeper.is_busy(clock))
         });
-        drop(coordinators);
+        drop(timekeepers);
 
         actions.into_iter().for_each(|action| self.carry_out(&status, action));
         is_busy
@@ -83,35 +82,37 @@ impl KvService {
     /// Returns the version that regions other than the first should have.
     fn cluster_version(&self) -> Option<u32> {
         let has_directory = self.context.shared.has_directory();
-        has_directory.then(|| Some(self.host().status(RegionId::FIRST)?.region.version)).flatten()
+        has_directory
+            .then(|| Some(self.context.host.status(RegionId::FIRST)?.region.version))
+            .flatten()
     }
 
     fn carry_out(&self, status: &RegionStatus, action: Action) {
         match action {
-            Action::Send(to, notice) => Bulletin::Clock(notice).send(&self.context, [to]),
+            Action::Send(to, notice) => self.context.notify(to, notice.encode()),
             Action::Propose(task, body) => {
                 let (region, term) = (status.region.id, status.term);
-                let service = self.this.clone();
+                let upkeep = self.this.clone();
                 let callback = KvCallback::new(move |answer| {
-                    if let Some(service) = service.upgrade() {
-                        service.coordinate(region, Some(term), Input::Done(task, answer));
+                    if let Some(upkeep) = upkeep.upgrade() {
+                        upkeep.keep_time(region, Some(term), Input::Done(task, answer));
                     }
                 });
                 let proposal = Proposal { region, epoch: status.region.epoch, body, callback };
                 match task {
                     Task::Offset => self.leader.propose_unlocked(proposal),
-                    _ => self.host().propose(proposal),
+                    _ => self.context.host.propose(proposal),
                 }
             }
         }
     }
 
-    pub(super) fn on_notice(&self, from: StoreId, notice: Notice) {
+    pub(crate) fn on_notice(&self, from: StoreId, notice: Notice) {
         let Notice { region, term, sent, body } = notice;
-        let host = self.host();
+        let host = &self.context.host;
         match body {
             NoticeBody::Reading(reading) => {
-                self.coordinate(region, Some(term), Input::Reading { from, sent, reading });
+                self.keep_time(region, Some(term), Input::Reading { from, sent, reading });
             }
             NoticeBody::Poll(_) if host.status(region).is_none() => {}
             NoticeBody::Poll(time) => {
@@ -121,13 +122,13 @@ impl KvService {
                     Reading::of(clock, now, wall)
                 });
                 let reply = Notice { body: NoticeBody::Reading(reading), ..notice };
-                Bulletin::Clock(reply).send(&self.context, [from]);
+                self.context.notify(from, reply.encode());
             }
         }
     }
 
     /// Logs when this store's wall clock leaves the time of the cluster, and when it's back.
-    pub(super) fn watch_clock(&self) {
+    pub(crate) fn watch_clock(&self) {
         let Some(Sight { me, offset, now, wall, .. }) = self.sight(RegionId::FIRST) else { return };
         let time = self.context.clocks.with(RegionId::FIRST, |clock| clock.time(now));
         let Some(time) = time else { return };

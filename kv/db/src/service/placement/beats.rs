@@ -1,0 +1,132 @@
+//! Sends this store's [`Beat`], and takes those of the others.
+
+use std::collections::BTreeMap;
+
+use raft::Index;
+use raftstore::store::{MemberStatus, RegionStatus};
+use raftstore::{RegionId, StoreId};
+
+use super::Placement;
+use crate::command::Cf;
+use crate::engine::RegionData;
+use crate::machine::clock::{Micros, micros};
+use crate::service::context::beat::{Beat, Lead, StoreReport, Vitals};
+use crate::service::upkeep::Pass;
+use crate::service::upkeep::timekeeper::TOLERANCE;
+
+/// What a store remembers from one beat to the next.
+#[derive(Debug, Default)]
+pub(super) struct BeatState {
+    /// The wall clock minus the monotonic one, as of its last step.
+    wall_base: Option<Micros>,
+    clock_steps: u64,
+    /// Where the logs ended in which some member was behind.
+    ends: BTreeMap<RegionId, Index>,
+}
+
+impl Placement {
+    /// Tells all stores about this one, and about some of the regions that it leads.
+    pub(super) fn beat(&self, pass: &Pass) {
+        let (first, led) = (&pass.first.region, &pass.led);
+        let (context, me) = (&self.context, self.context.store());
+        context.amend_directory(first);
+
+        let ends = std::mem::take(&mut self.beats.lock().ends);
+        let leads =
+            led.iter().map(|it| self.lead_of(it, ends.get(&it.region.id).copied())).collect();
+        let store = self.store_report();
+        let beat =
+            Beat { store, leads, resigned: pass.resigned.clone(), reports: pass.reports.clone() };
+
+        let others = first.peers.iter().map(|peer| peer.store).filter(|store| *store != me);
+        let body = beat.encode(context.cluster_version());
+        others.for_each(|store| context.notify(store, body.clone()));
+        context.census().lock().began.get_or_insert(context.now());
+        self.on_beat(me, beat);
+
+        let directory = context.shared.directory.read();
+        let mut census = context.census().lock();
+        if census.regions.len() > directory.rows().len() {
+            census.forget_regions(|id| directory.is_gone(id));
+        }
+        census.forget_stores(|id| first.has_left(id), context.now());
+    }
+
+    pub(crate) fn on_beat(&self, from: StoreId, beat: Beat) {
+        let is_news = self.context.census().lock().hear(from, beat, self.context.now());
+        if is_news {
+            self.upkeep.look_at_all();
+        }
+    }
+
+    fn store_report(&self) -> StoreReport {
+        let (context, admission) = (&self.context, &self.router.leader.admission);
+        let (now, disk) = (context.now(), context.host.disk_status());
+
+        let first_bytes = context.with_data(RegionId::FIRST, RegionData::bytes);
+        let range_changes = context.shared.directory.read().range_changes();
+        let vitals = Vitals {
+            memory_used: (admission.memory_used)(),
+            replicas: context.host.regions().len().saturating_sub(1) as u64,
+            data_bytes: context.reader.memory().live_bytes.saturating_sub(first_bytes),
+            clock_steps: self.count_clock_steps(),
+            range_changes,
+            is_disk_full: disk.is_full,
+            is_disk_hung: disk.is_hung,
+            disk_room: disk.room,
+        };
+
+        let mut transferred = context.transferred.lock();
+        transferred.retain(|_, at| now < *at + self.dead_after);
+        StoreReport {
+            start: self.seed,
+            memory_max: admission.memory_max,
+            is_full: vitals.memory_used > admission.memory_max,
+            transferred: transferred.keys().copied().collect(),
+            vitals,
+        }
+    }
+
+    /// A slow drift counts too, once it has added up.
+    fn count_clock_steps(&self) -> u64 {
+        let base = micros(self.context.host.wall_time()).saturating_sub(micros(self.context.now()));
+        let beats = &mut self.beats.lock();
+        if beats.wall_base.is_none_or(|last| last.abs_diff(base) > TOLERANCE.cast_unsigned() / 2) {
+            beats.wall_base = Some(base);
+            beats.clock_steps += 1;
+        }
+        beats.clock_steps
+    }
+
+    /// A member lags if it still lacks an entry from before the last beat, when the log ended at
+    /// `earlier_end`.
+    fn lead_of(&self, status: &RegionStatus, earlier_end: Option<Index>) -> Lead {
+        let region = status.region.id;
+        let end = status.members.iter().map(|member| member.matched).max().unwrap_or(0);
+        let size = |data: &RegionData| {
+            let lead = Lead::new(
+                region,
+                status.term,
+                data.client_bytes(),
+                data.count(Cf::Default, b"", b""),
+            );
+            Lead { private_bytes: data.bytes() - lead.bytes, ..lead }
+        };
+        let mut lead = self.context.with_data(region, size);
+
+        let mut is_catching_up = false;
+        for &MemberStatus { id, matched, is_active, .. } in status.members.iter() {
+            let Some(store) = status.region.peer(id).map(|peer| peer.store) else { continue };
+            lead.pending
+                .extend((!is_active || matched < earlier_end.unwrap_or(1)).then_some(store));
+            lead.behind.extend((matched < end).then_some((store, end - matched)));
+            is_catching_up |= is_active && matched < end;
+        }
+
+        if is_catching_up {
+            self.beats.lock().ends.insert(region, end);
+            self.upkeep.look_again(region);
+        }
+        lead
+    }
+}

@@ -1,0 +1,92 @@
+//! What a store does about its own trouble, and about that of others. None of this needs the first
+//! region, so it goes on while that is down.
+
+use std::time::Duration;
+
+use raftstore::store::RegionStatus;
+use raftstore::{Region, StoreId, Unknown};
+
+use super::Placement;
+use crate::machine::callback::KvCallback;
+
+impl Placement {
+    /// Stops waiting for a store that is silent or whose disk hangs, once another one leads the region
+    /// in question. Recent calls are spared: a store that has just restarted answers them before it is
+    /// heard, and so does one whose disk only stalls for a moment.
+    pub(super) fn abandon_lost_leaders(&self, first: &Region) {
+        let (context, now) = (&self.context, self.context.now());
+        let census = context.census().lock();
+        let is_lost = |store: &StoreId| {
+            !census.responds(*store, now) && census.outage(*store, now) >= Some(context.lock_wait())
+        };
+        let lost: Vec<StoreId> =
+            first.peers.iter().map(|peer| peer.store).filter(is_lost).collect();
+        drop(census);
+
+        if !lost.is_empty() {
+            context.forwarder.give_up_in(Unknown::LeaderLost, |store, region, deadline| {
+                let has_waited = deadline + context.lock_wait() <= now + context.timeout;
+                let leader = || context.census().lock().leader(region, now);
+                lost.contains(&store)
+                    && has_waited
+                    && leader().is_some_and(|leader| leader != store)
+            });
+        }
+    }
+
+    /// Chooses the store that serves this one's clients, if this one can't keep up with its logs.
+    pub(super) fn choose_deputy(&self, first: &Region) {
+        let (context, now) = (&self.context, self.context.now());
+        let census = context.census().lock();
+        let known = |store| {
+            let report = census.report(store).filter(|_| census.can_serve(store, now));
+            report.map(|report| report.vitals.range_changes)
+        };
+        // Without a leader in the first region, nobody reports lag there, and nobody catches up.
+        let latest = first.peers.iter().filter_map(|peer| known(peer.store)).max();
+        let is_fit = |store| match census.leader(first.id, now) {
+            Some(_) => known(store).is_some() && !census.is_pending(store, first.id, now),
+            None => known(store).is_some() && known(store) == latest,
+        };
+
+        // The directory of this store may be older than the first split.
+        let has_regions = census.regions.len() > 1;
+        let others = first.peers.iter().filter(|peer| !peer.is_leaving && is_fit(peer.store));
+        let next = others.map(|peer| peer.store).min_by_key(|store| *store < context.store());
+        let is_unfit = has_regions && !is_fit(context.store());
+        let only_lags = known(context.store()) == latest;
+        drop(census);
+
+        // A relayed request also fails with the deputy, so one report of lag isn't reason enough.
+        let patience = if only_lags { context.timeout / 4 } else { Duration::ZERO };
+        let since = &mut *self.unfit_since.lock();
+        *since = is_unfit.then(|| since.unwrap_or(now));
+        context.set_deputy(next.filter(|_| since.is_some_and(|since| since + patience <= now)));
+    }
+
+    /// Hands these regions to other voters while this store's disk is full or hangs.
+    pub(super) fn evacuate(&self, led: &[RegionStatus]) {
+        let (context, now) = (&self.context, self.context.now());
+        let directory = context.shared.directory.read();
+        let census = context.census().lock();
+        if census.can_serve(context.store(), now) {
+            return;
+        }
+
+        let transfer = |status: &RegionStatus| {
+            let region = status.region.id;
+            let is_fit = |store: &StoreId| {
+                census.can_serve(*store, now) && !census.is_pending(*store, region, now)
+            };
+            let voters = status.region.voters().filter(is_fit);
+            Some((region, voters.min_by_key(|store| !directory.zones.is_for_leaders(*store))?))
+        };
+        let transfers: Vec<_> = led.iter().filter_map(transfer).collect();
+        drop((census, directory));
+
+        for (region, to) in transfers {
+            self.upkeep.look_again(region);
+            self.router.transfer(region, to, KvCallback::new(drop));
+        }
+    }
+}

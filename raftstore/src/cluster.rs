@@ -17,21 +17,9 @@ use crate::codec::{self, CodecError, Reader};
 use crate::ids::StoreId;
 use crate::region::{Peer, Region};
 
-/// Increase this when the format of messages or log entries changes.
+/// Increase this when the format of messages or log entries changes, and list the change in
+/// `internal/versions.rs`.
 pub const VERSION: u32 = 8;
-
-/// Added state checks ([`crate::command::StateCheck`]).
-pub(crate) const STATE_CHECK_VERSION: u32 = 2;
-
-/// Added the sender's disk space to messages
-/// ([`PeerMessage::room`](crate::codec::message::PeerMessage)).
-pub(crate) const ROOM_VERSION: u32 = 3;
-
-/// Added quiet regions, and the beats between stores that they need.
-pub(crate) const QUIET_VERSION: u32 = 5;
-
-/// Added roll calls, which confirm the reads of many regions together.
-pub(crate) const ROLL_CALL_VERSION: u32 = 8;
 
 /// The oldest version that can still be read.
 pub const OLDEST_VERSION: u32 = 1;

@@ -76,6 +76,8 @@ pub mod command;
 pub mod disk;
 pub mod forward;
 pub mod identity;
+#[doc(hidden)]
+pub mod internal;
 pub mod machine;
 pub mod node;
 #[doc(hidden)]

@@ -4,6 +4,7 @@
 //! The functions here stand for private methods of public types. As public methods, those would
 //! have to stay for ever.
 
+use raftstore::internal::versions::BATCH_VERSION;
 use raftstore::{Region, RegionId, StoreId};
 
 use crate::command::admin::Admin;
@@ -12,7 +13,6 @@ pub use crate::command::meaning::{Meaning, allow_survey};
 pub use crate::command::remedy::Remedy;
 use crate::command::step::{Home, Lock, Step};
 use crate::command::{Op, OpError, OpResult};
-use crate::directory::BATCH_VERSION;
 use crate::engine::rows::ledger::{self, SavedLock};
 use crate::engine::{MemReader, Read};
 use crate::machine::callback::KvCallback;

@@ -21,8 +21,8 @@ use super::Store;
 use super::group::Group;
 use super::signal::{self, CallId};
 use crate::applier::refuse_all;
-use crate::cluster::ROLL_CALL_VERSION;
 use crate::codec::message::PeerMessage;
+use crate::internal::versions::ROLL_CALL_VERSION;
 use crate::machine::{Machine, Refusal};
 use crate::region::{Epoch, RegionId, StoreId};
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use crate::{assert_none, sources};
 
-const RAFTSTORE: &str = "platform ids pass mailbox task codec disk region cluster command wal identity \
+const RAFTSTORE: &str = "internal platform ids pass mailbox task codec disk region cluster command wal identity \
     storage proposals machine snapshot applier store forward start transport node state \
     replica testing";
 

@@ -12,13 +12,11 @@
 use bytes::Bytes;
 use raftstore::StoreChange;
 use raftstore::codec::{self, CodecError, Reader};
+use raftstore::internal::versions::ADMIN_VERSION;
 
 use crate::command::body::Body;
 use crate::command::encoding::Ops;
 use crate::command::{Op, Request};
-
-/// The cluster version that added these commands, and deadlines that follow the [`WallOffset`].
-pub(crate) const ADMIN_VERSION: u32 = 4;
 
 const ADMIN: u8 = Body::Admin as u8;
 const STORES: u8 = 0;

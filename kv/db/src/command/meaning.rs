@@ -8,9 +8,6 @@ use bytes::Bytes;
 
 use crate::command::{Cf, Op, Request};
 
-/// The cluster version that added all meanings but [`Meaning::Keys`], and forwarding scripts.
-pub(crate) const SCRIPT_VERSION: u32 = 6;
-
 /// Expiry times that no key has.
 const DIFFERS: i64 = i64::MIN + 18;
 const UNWRITTEN: i64 = i64::MIN + 19;
@@ -77,7 +74,7 @@ impl<B: AsRef<[u8]>> Op<B> {
         })
     }
 
-    /// Returns whether only stores with [`SCRIPT_VERSION`] can decode the operation.
+    /// Returns whether only stores with `SCRIPT_VERSION` can decode the operation.
     pub(crate) fn needs_script_version(&self) -> bool {
         !matches!(self.meaning(), None | Some(Meaning::Keys { .. }))
     }

@@ -2,13 +2,13 @@
 
 use raft::NodeId;
 use raftstore::codec::{self, CodecError, Reader};
+use raftstore::internal::versions::{BATCH_VERSION, HEALTH_VERSION, SPLIT_VERSION};
 use raftstore::{Peer, Region, RegionId, StoreId};
 
 use super::row::new_peer;
 use super::zones::{put_zone, read_zone};
 use super::{
-    BATCH_VERSION, BOUND_BYTES_MAX, Directory, FIRST_END, HEALTH_VERSION, Header, REGIONS_MAX, Row,
-    SPLIT_VERSION, Standing, Zone, child_of,
+    BOUND_BYTES_MAX, Directory, FIRST_END, Header, REGIONS_MAX, Row, Standing, Zone, child_of,
 };
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -37,16 +37,6 @@ pub(crate) use self::row::{Row, Standing, child_of, put_peers, read_peers};
 pub(crate) use self::zones::{Crowding, Zones};
 pub use self::zones::{Zone, ZoneError};
 
-/// The cluster version that added splits.
-pub(crate) const SPLIT_VERSION: u32 = 5;
-
-/// The cluster version that added zones, [`Change::KeepStart`], the health of stores in their beats,
-/// and relayed requests.
-pub(crate) const HEALTH_VERSION: u32 = 7;
-
-/// The cluster version that added batches, locks with a generation, and an automatic size of regions.
-pub(crate) const BATCH_VERSION: u32 = 8;
-
 /// Where the first region ends after its split.
 pub(crate) const FIRST_END: &[u8] = b"\0";
 

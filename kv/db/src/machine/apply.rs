@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use raft::{EntryRef, LogId, Term};
 use raftstore::command::{Command, Content};
+use raftstore::internal::versions::ADMIN_VERSION;
 use raftstore::machine::Halt;
 use raftstore::proposals::{ProposalFate, Proposals};
 use raftstore::{Effects, Refusal, Region, RegionId, Unknown};
@@ -13,7 +14,7 @@ use super::execute::rules::{CANCELLED, Cancelled};
 use super::execute::{self, ReadBudget};
 use super::shared::Shared;
 use super::{sessions, transactions};
-use crate::command::admin::{ADMIN_VERSION, Admin};
+use crate::command::admin::Admin;
 use crate::command::answer::{Answer, Error};
 use crate::command::body::Body;
 use crate::command::encoding::Ops;

@@ -11,11 +11,11 @@ use raft::{Entry, Run};
 use raftstore::command::{CommandKind, encode, encode_compact_log};
 use raftstore::disk::SimDisk;
 use raftstore::disk::sim::{Crash, Fault};
+use raftstore::internal::versions::ADMIN_VERSION;
 use raftstore::{Epoch, StoreId};
 
 use super::*;
 use crate::command::Response;
-use crate::command::admin::ADMIN_VERSION;
 use crate::command::answer::{Answer, Error};
 use crate::command::{Cf, Op, OpError, OpResult, Request, Session, VALUE_BYTES_MAX};
 

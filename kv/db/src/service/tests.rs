@@ -7,14 +7,14 @@ use crossbeam::channel::Receiver;
 use raft::{Entries, Entry, NodeId, RoleKind, Run, Term};
 use raftstore::command::{CommandKind, encode};
 use raftstore::forward::Proposal;
+use raftstore::internal::versions::{ADMIN_VERSION, BATCH_VERSION, SCRIPT_VERSION};
 use raftstore::{Epoch, LocalRead as _, Machine as _, Refusal, Region, StoreChange};
 
 use super::*;
-use crate::command::admin::{ADMIN_VERSION, Admin, WallOffset};
+use crate::command::admin::{Admin, WallOffset};
 use crate::command::answer::{self, Answer, Error};
-use crate::command::meaning::{Meaning, SCRIPT_VERSION};
+use crate::command::meaning::Meaning;
 use crate::command::{Cf, Condition, Expiry, OPS_MAX, Op, OpResult, Response, VALUE_BYTES_MAX};
-use crate::directory::BATCH_VERSION;
 use crate::machine::clock::Track;
 use crate::machine::execute::rules::Cancelled;
 use crate::machine::query::{Ask, Query};

@@ -21,10 +21,10 @@ use raft::{
 };
 
 use crate::applier::{AppliedReport, Task, refuse_all};
-use crate::cluster::{ROOM_VERSION, STATE_CHECK_VERSION};
 use crate::codec::ENTRY_BYTES_MAX;
 use crate::codec::message::PeerMessage;
 use crate::command::{self, Command, CommandKind, StateCheck};
+use crate::internal::versions::{ROOM_VERSION, STATE_CHECK_VERSION};
 use crate::machine::{Callback, LocalRead, Machine, Refusal, Unknown};
 use crate::region::{Epoch, MemberStep, Region, RegionId, StoreId};
 use crate::snapshot::{HashState, Received, SendSnapshot, SnapshotId, SnapshotSender};

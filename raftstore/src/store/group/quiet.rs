@@ -23,7 +23,7 @@
 use raft::{Body, Index, Message, NodeId, Progress, ReadMode, RoleKind, Term};
 
 use super::Group;
-use crate::cluster::QUIET_VERSION;
+use crate::internal::versions::QUIET_VERSION;
 use crate::machine::Machine;
 use crate::region::{Health, Region, RegionId, next_step};
 use crate::store::liveness::Liveness;

@@ -3,7 +3,7 @@
 use raft::ReadMode;
 
 use super::*;
-use crate::cluster::QUIET_VERSION;
+use crate::internal::versions::QUIET_VERSION;
 use crate::region::Peer;
 use crate::store::ticks::WAKES_PER_TICK;
 

@@ -2,7 +2,7 @@
 
 use super::quiet::R2;
 use super::*;
-use crate::cluster::ROLL_CALL_VERSION;
+use crate::internal::versions::ROLL_CALL_VERSION;
 
 /// S1 leads region 2, which is quiet and has one command.
 fn cluster_of(version: u32) -> Cluster {

@@ -10,8 +10,9 @@ use std::cmp::Ordering;
 
 use raftstore::Region;
 use raftstore::codec::Reader;
+use raftstore::internal::versions::ADMIN_VERSION;
 
-use crate::command::admin::{ADMIN_VERSION, WallOffset};
+use crate::command::admin::WallOffset;
 use crate::command::{Cf, Condition, Expiry};
 use crate::engine::rows::ledger;
 use crate::engine::{Read, RegionData, WriteBatch};

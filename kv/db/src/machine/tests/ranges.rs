@@ -1,5 +1,6 @@
 //! The rules for splits and merges, and what they do to sessions.
 
+use raftstore::internal::versions::SPLIT_VERSION;
 use raftstore::{Epoch, LocalRead, Refusal, RegionId};
 
 use super::rig::{FIRST, Rig};
@@ -8,7 +9,7 @@ use crate::command::admin::{Admin, WallOffset};
 use crate::command::answer::{Answer, Error};
 use crate::command::step::{Scope, Skips, Step};
 use crate::command::{Cf, Expiry, Op, OpResult, Request, Session};
-use crate::directory::{Change, SPLIT_VERSION};
+use crate::directory::Change;
 use crate::engine::rows::ledger;
 use crate::machine::MERGE_BYTES_MAX;
 use crate::machine::callback::KvCallback;

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use raft::{Index, LogId};
 use raftstore::codec::Reader;
 use raftstore::command::{CommandKind, encode};
+use raftstore::internal::versions::SPLIT_VERSION;
 use raftstore::{Machine, Refusal, Region, RegionId, StoreId};
 
 use super::entries;
@@ -13,7 +14,7 @@ use crate::command::answer::Answer;
 use crate::command::results::Locked;
 use crate::command::step::{Commit, Home, Lock, OnConflict, Scope, Skips, Step, Ticket};
 use crate::command::{Cf, Op, OpResult, Request, Session};
-use crate::directory::{Change, Directory, SPLIT_VERSION};
+use crate::directory::{Change, Directory};
 use crate::engine::rows::ledger::{self, Facts, SavedLock};
 use crate::engine::{MemReader, RegionData};
 use crate::machine::KvMachine;

@@ -1,6 +1,7 @@
 //! The rules for locks, commits and verdicts.
 
 use raftstore::Refusal;
+use raftstore::internal::versions::SPLIT_VERSION;
 
 use super::rig::Rig;
 use crate::command::admin::{Admin, WallOffset};
@@ -8,7 +9,6 @@ use crate::command::answer::Error;
 use crate::command::meaning::Meaning;
 use crate::command::step::{Home, Lock, OnConflict, Scope, Skips, Step};
 use crate::command::{Condition, Expiry, Op, OpResult, Request, Session, VALUE_BYTES_MAX};
-use crate::directory::SPLIT_VERSION;
 use crate::engine::rows::ledger;
 
 pub(super) fn expiring(key: &'static str, value: &'static str, expiry: Expiry) -> Op {

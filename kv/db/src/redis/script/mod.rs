@@ -27,14 +27,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raftstore::codec::{self, CodecError, Reader};
+use raftstore::internal::versions::{BATCH_VERSION, SCRIPT_VERSION};
 
 pub(crate) use self::pace::Pace;
 use self::workspace::Workspace;
 use crate::command::body::Body;
 use crate::command::encoding::LimitExceeded;
-use crate::command::meaning::{Meaning, SCRIPT_VERSION};
+use crate::command::meaning::Meaning;
 use crate::command::{KEY_BYTES_MAX, Op, REQUEST_BYTES_MAX, Request};
-use crate::directory::BATCH_VERSION;
 
 const WHAT: &str = "script";
 

@@ -11,9 +11,10 @@
 use bytes::Bytes;
 use raft::Term;
 use raftstore::codec::{self, CodecError, Reader};
+use raftstore::internal::versions::HEALTH_VERSION;
 use raftstore::{RegionId, StoreId};
 
-use crate::directory::{Change, HEALTH_VERSION};
+use crate::directory::Change;
 
 const BEAT: u8 = 2;
 const WHAT: &str = "beat";

@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use raft::ReadMode;
 use raftstore::RegionId;
+use raftstore::internal::versions::ADMIN_VERSION;
 
 use super::Context;
-use crate::command::admin::ADMIN_VERSION;
 use crate::command::answer::Answer;
 use crate::command::{Op, Request};
 use crate::machine::RegionSnapshot;

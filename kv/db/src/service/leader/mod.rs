@@ -22,6 +22,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use raftstore::codec::CodecError;
 use raftstore::forward::Proposal;
+use raftstore::internal::versions::SPLIT_VERSION;
 use raftstore::store::RegionStatus;
 use raftstore::{Epoch, Refusal, RegionId, StoreChange, StoreId};
 
@@ -37,7 +38,6 @@ use crate::command::answer::{Answer, Error};
 use crate::command::encoding::{Ops, stamp};
 use crate::command::step::{Scope, Step};
 use crate::command::{OpResult, Response};
-use crate::directory::SPLIT_VERSION;
 use crate::engine::rows::ledger::Claim;
 use crate::machine::admission::Admission;
 use crate::machine::callback::KvCallback;

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raftstore::codec::{self, CodecError, Reader};
 use raftstore::forward::Proposal;
+use raftstore::internal::versions::HEALTH_VERSION;
 use raftstore::{Epoch, Refusal, RegionId};
 
 use super::Leader;
@@ -17,7 +18,6 @@ use super::waiting::{Need, Verdict, Waiter};
 use crate::command::answer::{Answer, Error};
 use crate::command::body::Body;
 use crate::command::{Op, Request};
-use crate::directory::HEALTH_VERSION;
 use crate::engine::rows::ledger::Claim;
 use crate::machine::callback::KvCallback;
 use crate::machine::query::Query;

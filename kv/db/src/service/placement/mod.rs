@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use raftstore::Region;
+use raftstore::internal::versions::HEALTH_VERSION;
 
 use self::beats::BeatState;
 use self::orders::Placing;
@@ -31,7 +32,7 @@ use super::context::Context;
 use super::context::census::Census;
 use super::router::Router;
 use super::upkeep::{Pass, Upkeep};
-use crate::directory::{Directory, HEALTH_VERSION, Zone};
+use crate::directory::{Directory, Zone};
 
 /// Its locks come before that of the directory. None is held while sending, since that may call back.
 pub(crate) struct Placement {

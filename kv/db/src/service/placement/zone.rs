@@ -1,10 +1,11 @@
 //! The zone of this store.
 
 use raftstore::Region;
+use raftstore::internal::versions::HEALTH_VERSION;
 
 use super::Placement;
 use crate::command::step::Step;
-use crate::directory::{Change, HEALTH_VERSION, Zone};
+use crate::directory::{Change, Zone};
 use crate::machine::callback::KvCallback;
 
 impl Placement {

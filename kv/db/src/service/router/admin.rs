@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftstore::internal::versions::SPLIT_VERSION;
 use raftstore::{Refusal, RegionId, StoreChange, StoreId, Unknown};
 
 use super::Router;
@@ -15,7 +16,7 @@ use crate::command::answer::{Answer, Error};
 use crate::command::remedy::Remedy;
 use crate::command::step::Step;
 use crate::command::{Cf, Op, OpResult, Request, Response};
-use crate::directory::{BOUND_BYTES_MAX, Change, Directory, Row, SPLIT_VERSION, Standing, Zone};
+use crate::directory::{BOUND_BYTES_MAX, Change, Directory, Row, Standing, Zone};
 use crate::machine::callback::KvCallback;
 use crate::service::leader::too_old;
 

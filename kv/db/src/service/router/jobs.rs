@@ -15,6 +15,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftstore::internal::versions::BATCH_VERSION;
 use raftstore::{Refusal, RegionId};
 
 use super::Router;
@@ -23,7 +24,6 @@ use super::transaction::{Purpose, Transaction, mismatch};
 use crate::command::answer::{Answer, Error};
 use crate::command::meaning::{Meaning, is_survey, is_watch};
 use crate::command::{Op, Request, Session};
-use crate::directory::BATCH_VERSION;
 use crate::machine::callback::KvCallback;
 use crate::machine::clock::micros;
 use crate::service::context::reads::Reads;

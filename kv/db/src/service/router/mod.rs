@@ -30,6 +30,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use raft::Index;
 use raftstore::forward::Call;
+use raftstore::internal::versions::ADMIN_VERSION;
 use raftstore::{RegionId, StoreChange};
 
 use self::batching::Batching;
@@ -37,7 +38,7 @@ use super::context::Context;
 use super::context::reads::Reads;
 use super::leader::Leader;
 use crate::command::Request;
-use crate::command::admin::{ADMIN_VERSION, Admin};
+use crate::command::admin::Admin;
 use crate::command::answer::Error;
 use crate::command::step::Step;
 use crate::machine::callback::KvCallback;

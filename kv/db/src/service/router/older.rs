@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftstore::internal::versions::SCRIPT_VERSION;
 use raftstore::{Refusal, RegionId};
 
 use super::Router;
 use crate::command::answer::{Answer, Error};
-use crate::command::meaning::{Meaning, SCRIPT_VERSION};
+use crate::command::meaning::Meaning;
 use crate::command::pattern;
 use crate::command::{Cf, Op, OpError, OpResult, Request};
 use crate::machine::callback::KvCallback;

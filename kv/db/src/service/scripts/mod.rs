@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use raftstore::internal::versions::{ADMIN_VERSION, SCRIPT_VERSION};
 use raftstore::{Refusal, RegionId};
 
 use self::lanes::{LaneId, Lanes, Queued};
@@ -29,9 +30,7 @@ use super::context::courier::invalid;
 use super::leader::Leader;
 use super::leader::fences::{self, FenceId};
 use super::router::Router;
-use crate::command::admin::ADMIN_VERSION;
 use crate::command::answer::{Answer, Error};
-use crate::command::meaning::SCRIPT_VERSION;
 use crate::command::{Op, OpResult, RESPONSE_BYTES_MAX, Request, Response};
 use crate::engine::rows::ledger;
 use crate::machine::callback::KvCallback;

@@ -8,12 +8,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use raft::Term;
+use raftstore::internal::versions::HEALTH_VERSION;
 use raftstore::store::{DiskStatus, RegionStatus};
 use raftstore::{Region, RegionId, StoreId};
 
 use super::{MaySplit, Pass, Ticked, Upkeep};
 use crate::command::admin::WallOffset;
-use crate::directory::HEALTH_VERSION;
 use crate::machine::clock::micros;
 use crate::service::upkeep::timekeeper::{Input, Timekeeper};
 

@@ -6,13 +6,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft::Index;
 use raftstore::codec::Reader;
+use raftstore::internal::versions::HEALTH_VERSION;
 use raftstore::{Region, RegionId, StoreId};
 
 use super::{MaySplit, Upkeep};
 use crate::command::OpResult;
 use crate::command::answer::Answer;
 use crate::command::step::{Skips, Step, Ticket};
-use crate::directory::{Change, HEALTH_VERSION};
+use crate::directory::Change;
 use crate::engine::rows::ledger::{self, SavedLock};
 use crate::machine::callback::KvCallback;
 use crate::service::context::courier::gather;

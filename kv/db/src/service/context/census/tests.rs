@@ -1,7 +1,8 @@
 //! Tests that end in `_3c` have the names of TinyKV's.
 
+use raftstore::internal::versions::HEALTH_VERSION;
+
 use super::*;
-use crate::directory::HEALTH_VERSION;
 use crate::directory::tests::stores;
 use crate::service::context::beat::Vitals;
 

@@ -18,12 +18,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use raft::Term;
+use raftstore::internal::versions::ADMIN_VERSION;
 use raftstore::{Region, StoreChange, StoreId};
 
 use self::notice::{Notice, NoticeBody, Reading};
 pub(crate) use self::time::TOLERANCE;
 use self::time::{Sample, fit, majority};
-use crate::command::admin::{ADMIN_VERSION, Admin, WallOffset};
+use crate::command::admin::{Admin, WallOffset};
 use crate::command::answer::Answer;
 use crate::command::{OpResult, Request, Response};
 use crate::machine::clock::{LogClock, Micros, Track, from_ms};

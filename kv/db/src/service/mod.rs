@@ -52,6 +52,7 @@ pub use self::context::census::Trouble;
 use self::context::courier::{Courier, Inbox, invalid, region_of};
 pub use self::context::reads::Reads;
 use self::context::timers::Timers;
+use self::context::timing::Timing;
 use self::leader::Leader;
 use self::placement::Placement;
 pub use self::placement::reports::{RegionInfo, StoreHealth};
@@ -159,7 +160,7 @@ impl KvService {
                 reader,
                 shared,
                 reads,
-                timeout,
+                timing: Timing::of(timeout),
                 forwarder: Forwarder::new(courier, seed),
                 timers: Timers::new(),
                 urgent: Mutex::default(),
@@ -338,9 +339,8 @@ impl TickedService for KvService {
         is_busy || timers.has_work()
     }
 
-    /// A store counts as silent after half a timeout without a beat.
     fn idle_max(&self) -> Duration {
-        self.context.timeout / 6
+        self.context.timing.idle_tick
     }
 
     fn stop(&self) {

@@ -70,7 +70,7 @@ pub fn write_backup<E: From<io::Error>>(
 
 impl Backups {
     fn keep_renewing(&self, claim: Weak<ViewClaim>) {
-        self.context.later(self.context.timeout, move || {
+        self.context.later(self.context.timing.timeout, move || {
             let Some(alive) = claim.upgrade() else { return };
             if let Some(backups) =
                 alive.backups.upgrade().filter(|it| !it.context.timers.is_stopped())
@@ -103,7 +103,7 @@ impl Backups {
         self.ask_views(
             at,
             &request,
-            deadline.min(self.context.now() + self.context.timeout),
+            deadline.min(self.context.now() + self.context.timing.timeout),
             callback,
         );
     }
@@ -174,7 +174,7 @@ impl Download {
         backups.fetch_page(
             at,
             request,
-            backups.context.now() + 2 * backups.context.timeout,
+            backups.context.now() + backups.context.timing.backup_page,
             fetched,
         );
     }
@@ -267,7 +267,7 @@ fn assemble(state: &RegionState, pages: Vec<Page>) -> Answer<RegionSnapshot> {
 
 impl ViewClaim {
     fn tell_stores(&self, backups: &Backups, request: &ViewRequest) {
-        let deadline = backups.context.now() + backups.context.lock_wait();
+        let deadline = backups.context.now() + backups.context.timing.lock;
         for store in &self.stores {
             backups.ask_views((*store, self.backup), request, deadline, KvCallback::new(drop));
         }

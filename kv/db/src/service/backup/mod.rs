@@ -31,9 +31,6 @@ use crate::command::remedy::Remedy;
 use crate::machine::callback::KvCallback;
 use crate::persist::snapshot::RegionSnapshot;
 
-/// A backup tries to lock all regions for this many of the service's timeouts.
-const LOCK_TIMEOUTS: u32 = 3;
-
 /// The data of a cluster at one moment. Until it is dropped, the stores keep whatever has been
 /// overwritten since then.
 #[derive(Debug)]
@@ -75,7 +72,7 @@ impl Backups {
     }
 
     pub(crate) fn take(self: &Arc<Self>, callback: KvCallback<Backup>) {
-        self.attempt(self.context.now() + LOCK_TIMEOUTS * self.context.timeout, callback);
+        self.attempt(self.context.now() + self.context.timing.backup, callback);
     }
 
     /// Reads the first region, which also brings the local directory up to date.
@@ -98,7 +95,8 @@ impl Backups {
         drop(directory);
 
         let transaction = Transaction::new(Request::default(), Purpose::Backup, shares);
-        let (router, until) = (Arc::clone(&self.router), self.context.now() + self.context.timeout);
+        let (router, until) =
+            (Arc::clone(&self.router), self.context.now() + self.context.timing.timeout);
         router.transact(transaction, until, move |_, outcome| {
             match outcome.flatten().and_then(|views| Download::new(&self, &views)) {
                 Ok(download) => callback.answer(Ok(Backup(Source::Views(download)))),
@@ -114,7 +112,7 @@ impl Backups {
         if deadline <= context.now() {
             return callback.fail(why, context.explain_any());
         }
-        context.retry(why, context.lock_wait() / 4, deadline, callback, move |callback| {
+        context.retry(why, context.timing.backup_pause, deadline, callback, move |callback| {
             self.attempt(deadline, callback);
         });
     }

@@ -11,6 +11,7 @@ use raft::ConfState;
 use raftstore::{Region, RegionId, StoreId};
 
 use super::beat::{Beat, Lead, StoreReport};
+use super::timing::Timing;
 use crate::directory::Change;
 
 /// What keeps a store from doing its share of the work.
@@ -49,8 +50,7 @@ struct Outage {
 /// The latest news from all stores, including this one.
 #[derive(Clone, Debug)]
 pub(crate) struct Census {
-    /// Of the service.
-    pub(crate) timeout: Duration,
+    pub(crate) timing: Timing,
     /// When this store sent its first beat. A store that was never heard is silent since then.
     pub(crate) began: Option<Duration>,
     /// With the time of the last beat.
@@ -69,7 +69,7 @@ pub(crate) struct Census {
 impl Census {
     pub(crate) fn new(timeout: Duration) -> Census {
         Census {
-            timeout,
+            timing: Timing::of(timeout),
             began: None,
             stores: BTreeMap::new(),
             outages: BTreeMap::new(),
@@ -121,7 +121,7 @@ impl Census {
             }
         }
 
-        silence >= self.timeout
+        silence >= self.timing.timeout
             || before.is_none_or(|it| (it.start, it.vitals.clock_steps) != (start, steps))
     }
 
@@ -139,8 +139,8 @@ impl Census {
     /// Returns whether a store has fallen silent, returned, restarted or left within the last timeout.
     /// Its transactions may have been cut short.
     pub(crate) fn has_lost_store(&self, now: Duration) -> bool {
-        let newly_silent = self.timeout / 2..self.timeout * 3 / 2;
-        self.ended_at.is_some_and(|at| now < at + self.timeout)
+        let newly_silent = self.timing.silence..self.timing.silence + self.timing.timeout;
+        self.ended_at.is_some_and(|at| now < at + self.timing.timeout)
             || self.stores.keys().any(|store| newly_silent.contains(&self.silence(*store, now)))
     }
 
@@ -155,7 +155,7 @@ impl Census {
     }
 
     pub(crate) fn is_silent(&self, store: StoreId, now: Duration) -> bool {
-        self.silence(store, now) >= self.timeout / 2
+        self.silence(store, now) >= self.timing.silence
     }
 
     /// Returns whether a store is at its memory limit. A silent one may have been long ago.
@@ -196,7 +196,7 @@ impl Census {
 
     /// Returns whether a store was unable to serve within the last timeout.
     pub(crate) fn is_recovering(&self, store: StoreId, now: Duration) -> bool {
-        self.outages.get(&store).is_some_and(|outage| now < outage.last + self.timeout)
+        self.outages.get(&store).is_some_and(|outage| now < outage.last + self.timing.timeout)
     }
 
     /// Returns the leader of a region and its news, unless they are old.
@@ -233,7 +233,7 @@ impl Census {
     /// Returns whether a region has no majority, or has had no leader for longer than an election.
     pub(crate) fn is_down(&self, region: &Region, now: Duration) -> bool {
         let vacant = self.vacant.get(&region.id);
-        vacant.is_some_and(|since| *since + self.timeout / 2 <= now)
+        vacant.is_some_and(|since| *since + self.timing.silence <= now)
             || !self.has_majority(region, now)
     }
 }

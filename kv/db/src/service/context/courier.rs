@@ -53,7 +53,7 @@ impl Context {
         callback: KvCallback,
     ) {
         // A part that is only waiting for a lock should end with a refusal, rather than as unknown.
-        let deadline = deadline.max(self.now() + 2 * self.lock_wait());
+        let deadline = deadline.max(self.now() + self.timing.reply);
         let store = self.forwarder.protocol().first_store(region);
         self.forwarder.route(Call::new(region, body, callback, deadline), store);
     }

@@ -7,6 +7,7 @@
 //! | [`outages`] | the regions while the first one is down, and which of them a request waits for |
 //! | [`reads`] | reads from a local replica |
 //! | [`timers`] | work for a later tick, and the retry |
+//! | [`timing`] | how long each wait is |
 
 pub(crate) mod beat;
 pub(crate) mod census;
@@ -14,6 +15,7 @@ pub(crate) mod courier;
 pub(crate) mod outages;
 pub(crate) mod reads;
 pub(crate) mod timers;
+pub(crate) mod timing;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,6 +32,7 @@ use self::courier::{Courier, is_voter};
 use self::outages::Amended;
 use self::reads::Reads;
 use self::timers::Timers;
+use self::timing::Timing;
 use crate::command::answer::Answer;
 use crate::engine::{MemReader, RegionData};
 use crate::machine::KvMachine;
@@ -42,8 +45,7 @@ pub(crate) struct Context {
     pub(crate) reader: MemReader,
     pub(crate) shared: Arc<Shared>,
     pub(crate) reads: Reads,
-    /// How long a write waits for a leader, or for its reply.
-    pub(crate) timeout: Duration,
+    pub(crate) timing: Timing,
     pub(crate) forwarder: Arc<Forwarder<Courier>>,
     pub(crate) timers: Timers,
     /// Regions that the next tick should look at.
@@ -110,11 +112,6 @@ impl Context {
     pub(crate) fn cluster_version(&self) -> u32 {
         let first = self.reader.read(|state| state.region(RegionId::FIRST));
         first.map_or(0, |first| first.region.version)
-    }
-
-    /// How long a part waits for a lock, before the store that has sent it decides whether to retry.
-    pub(crate) fn lock_wait(&self) -> Duration {
-        self.timeout / 6
     }
 
     pub(crate) fn look_soon(&self, regions: &[RegionId]) {

@@ -136,6 +136,6 @@ impl LogTime for Context {
         });
 
         let body = Request::from(DELETE_EXPIRED).encode().expect("it has no keys");
-        self.ask(region, body, self.now() + self.timeout, applied);
+        self.ask(region, body, self.now() + self.timing.timeout, applied);
     }
 }

@@ -59,7 +59,7 @@ impl Leader {
             self.fences.change(|all| _ = all.entry(id).or_insert(Fence { keys, held: Vec::new() }));
             // The lane's store may fail, or find another leader.
             let leader = Arc::clone(self);
-            self.context.later(self.context.timeout / 2, move || leader.remove_fence(id));
+            self.context.later(self.context.timing.fence, move || leader.remove_fence(id));
         }
         Ok(Response::default())
     }

@@ -77,7 +77,8 @@ impl Leader {
 
             // A range is rarely free under load, so it soon takes a lock of its own.
             let claim = Claim::of(again.ops.iter().map(Op::borrowed));
-            let wait = leader.context.lock_wait() / if claim.is_whole { 8 } else { 1 };
+            let timing = &leader.context.timing;
+            let wait = if claim.is_whole { timing.range_lock } else { timing.lock };
             let until = leader.context.now() + wait;
             leader.wait(
                 region,
@@ -137,7 +138,7 @@ impl Leader {
         until: Option<Duration>,
         callback: KvCallback,
     ) {
-        let until = until.unwrap_or_else(|| self.context.now() + self.context.lock_wait());
+        let until = until.unwrap_or_else(|| self.context.now() + self.context.timing.lock);
         self.wait(region, need, until, callback, move |leader, callback| {
             leader.lead_part(region, body, Some(until), callback);
         });
@@ -146,7 +147,7 @@ impl Leader {
     /// Proposes a command that needs a region without locks, once there are none.
     pub(crate) fn propose_unlocked(self: &Arc<Self>, proposal: Proposal<KvCallback>) {
         let Proposal { region, epoch, body, callback } = proposal;
-        let until = self.context.now() + self.context.lock_wait();
+        let until = self.context.now() + self.context.timing.lock;
         self.wait(region, Need::WHOLE_REGION, until, callback, move |leader, callback| {
             leader.context.host.propose(Proposal { region, epoch, body, callback });
         });

@@ -34,9 +34,6 @@ use crate::service::context::courier::invalid;
 /// A page ends with the pair that takes it beyond this size.
 const PAGE_BYTES: usize = 256 << 10;
 
-/// Views are kept for this many of the service's timeouts, and renewed after each.
-const LEASE_TIMEOUTS: u32 = 4;
-
 const WHAT: &str = "view of a region";
 
 /// What a leader says about the view that it has pinned.
@@ -112,7 +109,7 @@ impl Leader {
     }
 
     fn lease_end(&self) -> Duration {
-        self.context.now() + LEASE_TIMEOUTS * self.context.timeout
+        self.context.now() + self.context.timing.backup_view
     }
 
     pub(crate) fn serve_views(&self, body: &[u8]) -> Answer {

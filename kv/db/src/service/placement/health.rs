@@ -17,7 +17,7 @@ impl Placement {
         let (context, now) = (&self.context, self.context.now());
         let census = context.census().lock();
         let is_lost = |store: &StoreId| {
-            !census.responds(*store, now) && census.outage(*store, now) >= Some(context.lock_wait())
+            !census.responds(*store, now) && census.outage(*store, now) >= Some(context.timing.lock)
         };
         let lost: Vec<StoreId> =
             first.peers.iter().map(|peer| peer.store).filter(is_lost).collect();
@@ -25,7 +25,7 @@ impl Placement {
 
         if !lost.is_empty() {
             context.forwarder.give_up_in(Unknown::LeaderLost, |store, region, deadline| {
-                let has_waited = deadline + context.lock_wait() <= now + context.timeout;
+                let has_waited = deadline + context.timing.lock <= now + context.timing.timeout;
                 let leader = || context.census().lock().leader(region, now);
                 lost.contains(&store)
                     && has_waited
@@ -58,7 +58,7 @@ impl Placement {
         drop(census);
 
         // A relayed request also fails with the deputy, so one report of lag isn't reason enough.
-        let patience = if only_lags { context.timeout / 4 } else { Duration::ZERO };
+        let patience = if only_lags { context.timing.lag } else { Duration::ZERO };
         let since = &mut *self.unfit_since.lock();
         *since = is_unfit.then(|| since.unwrap_or(now));
         context.set_deputy(next.filter(|_| since.is_some_and(|since| since + patience <= now)));

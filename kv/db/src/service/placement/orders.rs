@@ -40,7 +40,7 @@ impl Placement {
             placing.pause = regions / REGIONS_PER_PAUSE;
         }
 
-        let until = now + self.context.timeout;
+        let until = now + self.context.timing.timeout;
         for order in &orders {
             match *order {
                 Order::Place { .. } | Order::MoveVote { .. } | Order::RegionBytes(_) => {}

@@ -163,7 +163,7 @@ impl Placement {
 
         // Many clients may ask at once, and this takes a look at every region.
         let (now, is_led) = (self.context.now(), &mut *self.are_most_led.lock());
-        is_led.take_if(|(at, _)| *at + self.context.timeout / 16 <= now);
+        is_led.take_if(|(at, _)| *at + self.context.timing.readiness <= now);
         is_led.get_or_insert_with(|| (now, self.are_most_led(now))).1
     }
 

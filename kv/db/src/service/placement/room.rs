@@ -36,7 +36,7 @@ impl Placement {
         let first = self.context.status(RegionId::FIRST)?.region;
         let admitted = &mut *self.admitted.lock();
         // A new picture takes a look at every region.
-        admitted.take_if(|(at, _)| *at + self.context.timeout / 8 <= self.context.now());
+        admitted.take_if(|(at, _)| *at + self.context.timing.pass <= self.context.now());
         let (_, stores) =
             admitted.get_or_insert_with(|| self.overview(&first, |it| (it.now, Stores::of(it))));
 

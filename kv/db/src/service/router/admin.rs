@@ -160,7 +160,7 @@ fn split_move(key: &[u8], directory: &Directory) -> Result<Move, Error> {
 
 impl Router {
     pub(crate) fn pursue(self: &Arc<Self>, goal: Goal, callback: KvCallback) {
-        let deadline = self.context.now() + self.context.timeout;
+        let deadline = self.context.now() + self.context.timing.timeout;
         self.make_move(Command { goal, callback, deadline, has_begun: false });
     }
 
@@ -193,7 +193,7 @@ impl Router {
             Ok(Move::Change(change)) => {
                 // Other stores should notice the directory before any key leaves the first region.
                 let pause = if change == Change::Begin {
-                    self.context.lock_wait() / 2
+                    self.context.timing.first_split
                 } else {
                     Duration::ZERO
                 };
@@ -259,7 +259,7 @@ impl Router {
     /// Asks the leader of a region to hand over to another voter.
     pub(crate) fn transfer(&self, region: RegionId, to: StoreId, callback: KvCallback) {
         let body = Admin::Stores(StoreChange::Lead(to)).encode(SPLIT_VERSION);
-        self.context.ask(region, body, self.context.now() + self.context.timeout, callback);
+        self.context.ask(region, body, self.context.now() + self.context.timing.timeout, callback);
     }
 }
 

@@ -107,7 +107,7 @@ impl Router {
     /// Sends locks or tries. Those without an answer time out, and are released if they succeed after all.
     fn ask_locks(self: &Arc<Self>, mut run: Run, steps: Vec<(RegionId, Bytes)>) {
         let now = self.context.now();
-        let slow_at = now + self.context.lock_wait();
+        let slow_at = now + self.context.timing.lock;
         let deadline = if matches!(run.batch, Some((_, true))) { slow_at } else { run.deadline };
         let held_up = run.batch.filter(|_| run.transaction.has_conflict());
         let regions: Vec<RegionId> = steps.iter().map(|(region, _)| *region).collect();
@@ -180,12 +180,16 @@ impl Router {
 
         let router = Arc::clone(self);
         let steps = releases.into_iter().map(finish).collect();
-        self.context.ask_all(steps, self.context.now() + self.context.timeout, move |answers| {
-            if let Some(id) = record.filter(|_| answers.iter().all(Result::is_ok)) {
-                router.forget(id);
-            }
-            done.answer(Ok(Response::default()));
-        });
+        self.context.ask_all(
+            steps,
+            self.context.now() + self.context.timing.timeout,
+            move |answers| {
+                if let Some(id) = record.filter(|_| answers.iter().all(Result::is_ok)) {
+                    router.forget(id);
+                }
+                done.answer(Ok(Response::default()));
+            },
+        );
     }
 
     /// Deletes a record at the next tick, together with the others of its region.

@@ -52,7 +52,7 @@ impl Job {
 
 impl Router {
     pub(super) fn job(&self, request: Request, callback: KvCallback) -> Job {
-        let deadline = self.context.now() + self.context.timeout;
+        let deadline = self.context.now() + self.context.timing.timeout;
         Job {
             request,
             within: None,

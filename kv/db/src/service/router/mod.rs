@@ -111,8 +111,9 @@ impl Router {
                 continue;
             }
 
-            let (deadline, stamp) = *times
-                .get_or_insert_with(|| (context.now() + context.timeout, leader.stamp(&status)));
+            let (deadline, stamp) = *times.get_or_insert_with(|| {
+                (context.now() + context.timing.timeout, leader.stamp(&status))
+            });
             if let Some(admin) = Admin::of(&request) {
                 if matches!(admin, Admin::Stores(StoreChange::Lead(_))) {
                     context.transferred.lock().insert(region, context.now());

@@ -31,7 +31,7 @@ impl Router {
             self.await_version(
                 region,
                 request,
-                self.context.now() + self.context.timeout,
+                self.context.now() + self.context.timing.timeout,
                 callback,
             );
             return None;

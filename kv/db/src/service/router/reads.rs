@@ -139,8 +139,8 @@ impl Router {
 
     /// Lets a read take locks once splits have kept it from finishing for a while.
     fn outrun(&self, job: Job, why: &Error) -> Job {
-        let age = (self.context.now() + self.context.timeout).saturating_sub(job.deadline);
-        let must_lock = Remedy::of(why) == Remedy::Reroute && age > self.context.lock_wait();
+        let age = (self.context.now() + self.context.timing.timeout).saturating_sub(job.deadline);
+        let must_lock = Remedy::of(why) == Remedy::Reroute && age > self.context.timing.lock;
         Job { must_lock, ..job }
     }
 }

@@ -47,7 +47,7 @@ impl Router {
     ) {
         let body = [&[Body::Relay as u8], body].concat().into();
         // The other store should say that nothing was done, before this one gives up.
-        let deadline = deadline + 2 * self.context.lock_wait();
+        let deadline = deadline + self.context.timing.reply;
         self.context
             .forwarder
             .route(Call::new(RegionId::FIRST, body, callback, deadline), Some(to));

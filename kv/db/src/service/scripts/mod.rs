@@ -114,7 +114,7 @@ struct Outgoing {
 
 impl Outgoing {
     fn new(keys: BTreeSet<Bytes>, body: Bytes, context: &Context) -> Outgoing {
-        Outgoing { keys, body, deadline: context.now() + context.timeout, is_relayed: false }
+        Outgoing { keys, body, deadline: context.now() + context.timing.timeout, is_relayed: false }
     }
 }
 
@@ -169,7 +169,7 @@ impl Scripts {
         let deputy = self.context.deputy().filter(|_| !outgoing.is_relayed);
         let region = self.region_of_key(outgoing.keys.first().map_or(&[], |key| key));
         // The leader's time for the program must end before ours.
-        let last_try = deadline.saturating_sub(self.context.timeout / 2);
+        let last_try = deadline.saturating_sub(self.context.timing.script);
 
         let scripts = Arc::clone(self);
         let callback = KvCallback::new(move |answer: Answer| match answer {
@@ -214,7 +214,7 @@ impl Scripts {
         let seed = self.seeds.lock().u64(..);
         let task = Task { keys: program.keys(), seed, pace: Pace::Brief, program };
         // The client's store should learn that nothing was done before it gives up.
-        let deadline = self.context.now() + self.context.timeout / 2;
+        let deadline = self.context.now() + self.context.timing.script;
 
         let lane_pace = task.pace;
         self.add_job(ScriptJob {
@@ -379,7 +379,7 @@ impl Scripts {
         // On a busy host, a second of CPU time can outlast the clients. The clock then jumps, which
         // ends the run, and the jobs are refused as late.
         let deadline = batch.jobs.iter().map(|job| job.deadline).max().unwrap_or_default();
-        let give_up = deadline + self.context.timeout;
+        let give_up = deadline + self.context.timing.timeout;
         let clock = || {
             let now = self.context.now();
             let jump = if now > give_up { Pace::Slow.time() } else { Duration::ZERO };
@@ -464,7 +464,9 @@ impl Scripts {
         let before = batch.jobs.len();
         for job in batch.jobs.extract_if(..finished, must_move) {
             match job.task.program.encode() {
-                Ok(body) => self.context.ask(to, body, now + self.context.timeout, job.callback),
+                Ok(body) => {
+                    self.context.ask(to, body, now + self.context.timing.timeout, job.callback)
+                }
                 Err(why) => job.callback.answer(Err(why.into())),
             }
         }

@@ -120,7 +120,7 @@ fn a_batch_only_tries_a_few_calls_of_a_script_that_overruns() {
 fn a_stalled_script_goes_on_until_its_client_is_about_to_give_up() {
     let store = Store::new();
     let [stalled, abandoned] = [1, 2].map(|timeouts| {
-        let time = timeouts * store.scene.service.context.timeout;
+        let time = timeouts * store.scene.service.context.timing.timeout;
         STALL.set(Some((Arc::clone(&store.scene.host), time)));
         let answer = store.send(0, 0);
         store.work(Pace::Brief);

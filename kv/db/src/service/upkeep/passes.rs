@@ -109,7 +109,7 @@ impl Upkeep {
 
     fn is_pass_due(&self, now: Duration) -> bool {
         let last = &mut self.work.lock().passes.last;
-        let is_due = last.is_none_or(|last| last + self.context.timeout / 8 <= now);
+        let is_due = last.is_none_or(|last| last + self.context.timing.pass <= now);
         if is_due {
             *last = Some(now);
         }
@@ -163,7 +163,7 @@ impl Upkeep {
         // A voter that has been away for this long is news when it returns.
         let (context, census) = (&self.context, self.context.census().lock());
         let is_there = |store: &StoreId| {
-            *store != context.store() && census.silence(*store, now) < context.timeout
+            *store != context.store() && census.silence(*store, now) < context.timing.timeout
         };
         let voters: Vec<StoreId> = region.voters().filter(is_there).collect();
         drop(census);

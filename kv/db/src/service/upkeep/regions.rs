@@ -17,17 +17,19 @@ use crate::directory::Change;
 use crate::engine::rows::ledger::{self, SavedLock};
 use crate::machine::callback::KvCallback;
 use crate::service::context::courier::gather;
+use crate::service::context::timing::Timing;
 use crate::service::upkeep::chores::{Applied, Chore, Kind};
 
 impl Upkeep {
     /// Begins the chores of a region that this store leads.
     pub(super) fn keep_up(&self, id: RegionId, may_split: MaySplit<'_>) {
         let Some(applied) = self.applied(id) else { return };
-        let (now, timeout) = (self.context.now(), self.context.timeout);
+        let (now, Timing { timeout, abandoned_lock, .. }) =
+            (self.context.now(), self.context.timing);
         // A lock on a whole region may take long, but it also outlasts the requests that wait for it.
         let is_suspect =
             self.has_old_lock(&applied) || self.context.census().lock().has_lost_store(now);
-        let patience = (timeout / 3, if is_suspect { timeout / 3 } else { timeout });
+        let patience = (abandoned_lock, if is_suspect { abandoned_lock } else { timeout });
 
         let mut work = self.work.lock();
         let state = work.chores.entry(id).or_default();
@@ -52,7 +54,7 @@ impl Upkeep {
         let oldest = ledger::locks(data).into_iter().min().and_then(|it| SavedLock::of(data, it));
         let stamp = || self.leader.stamp(&self.context.host.status(region.id)?);
         let age = oldest.and_then(|it| stamp()?.checked_sub(it.lock().time));
-        age.is_some_and(|ms| Duration::from_millis(ms) >= self.context.timeout)
+        age.is_some_and(|ms| Duration::from_millis(ms) >= self.context.timing.timeout)
     }
 
     fn applied(&self, id: RegionId) -> Option<Applied> {

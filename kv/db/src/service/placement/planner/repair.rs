@@ -78,7 +78,7 @@ impl Planner<'_> {
     /// Returns whether a store should keep a region that is planned for it.
     fn may_keep(&self, row: &Row, id: StoreId) -> bool {
         let is_stuck = |store: &Store| {
-            store.outage >= self.overview.census.timeout
+            store.outage >= self.overview.census.timing.timeout
                 || store.trouble == Some(Trouble::MemoryFull)
         };
         self.stores.is(id, |store| !store.is_lost() && (row.has_vote(id) || !is_stuck(store)))

@@ -18,6 +18,7 @@ use std::time::Duration;
 use raftstore::RegionId;
 
 use crate::directory::Row;
+use crate::service::context::timing::Timing;
 
 /// A round ends with the request that takes it beyond one of these.
 const KEYS_MAX: usize = 4096;
@@ -52,7 +53,7 @@ struct Running {
 }
 
 pub(super) struct Batcher<T> {
-    patience: Duration,
+    timing: Timing,
     /// In the order of their deadlines.
     queue: VecDeque<Member<T>>,
     running: BTreeMap<BatchId, Running>,
@@ -66,9 +67,9 @@ pub(super) struct Batcher<T> {
 }
 
 impl<T> Batcher<T> {
-    pub(super) fn new(patience: Duration) -> Batcher<T> {
+    pub(super) fn new(timing: Timing) -> Batcher<T> {
         Batcher {
-            patience,
+            timing,
             queue: VecDeque::new(),
             running: BTreeMap::new(),
             taken: HashMap::new(),
@@ -91,7 +92,7 @@ impl<T> Batcher<T> {
     }
 
     pub(super) fn suspect(&mut self, region: RegionId, now: Duration) {
-        self.suspects.insert(region, now + 3 * self.patience);
+        self.suspects.insert(region, now + self.timing.suspect);
     }
 
     /// Notes that a batch has its outcome, and has begun to release its locks.
@@ -180,7 +181,7 @@ impl<T> Batcher<T> {
             return found;
         }
 
-        let (id, until) = (BatchId(self.next_id), now + self.patience);
+        let (id, until) = (BatchId(self.next_id), now + self.timing.lock);
         let home = Arc::clone(rows().min_by_key(|row| &row.region.start_key)?);
         self.next_id += 1;
         self.running.insert(id, Running { until, requests: 0, is_aside, is_answered: false });

@@ -58,8 +58,8 @@ pub(super) struct Batching {
 
 impl Batching {
     pub(super) fn new(context: &Context) -> Batching {
-        let windows = [context.timeout; 2].map(Window::new);
-        Batching { windows, batcher: Batcher::new(context.lock_wait()), is_attended: false }
+        let windows = [context.timing; 2].map(Window::new);
+        Batching { windows, batcher: Batcher::new(context.timing), is_attended: false }
     }
 
     fn has_waiting(&self) -> bool {
@@ -209,7 +209,7 @@ impl Router {
         // The batcher should say that nothing was done, before this store gives up. If it can't be
         // reached, the call goes to the leader of its region instead.
         let context = &self.context;
-        let deadline = context.now() + time_left + 2 * context.lock_wait();
+        let deadline = context.now() + time_left + context.timing.reply;
         let batcher = self.batcher_for(regions).unwrap_or(context.store());
         context.forwarder.route(Call::new(regions[0], body, callback, deadline), Some(batcher));
     }

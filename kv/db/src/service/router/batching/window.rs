@@ -6,6 +6,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use crate::service::context::timing::Timing;
+
 /// In keys. That is enough to fill a batch, and takes a fraction of a second.
 const WEIGHT_MAX: usize = 8192;
 
@@ -13,8 +15,7 @@ const WEIGHT_MAX: usize = 8192;
 pub(super) struct Slot(u64);
 
 pub(super) struct Window<T> {
-    /// Of the service.
-    timeout: Duration,
+    timing: Timing,
     /// Each with its arrival and its weight.
     waiting: VecDeque<(Duration, usize, T)>,
     /// When each was sent, and its weight.
@@ -26,9 +27,9 @@ pub(super) struct Window<T> {
 }
 
 impl<T> Window<T> {
-    pub(super) fn new(timeout: Duration) -> Window<T> {
+    pub(super) fn new(timing: Timing) -> Window<T> {
         Window {
-            timeout,
+            timing,
             waiting: VecDeque::new(),
             sent: BTreeMap::new(),
             sent_weight: 0,
@@ -48,7 +49,7 @@ impl<T> Window<T> {
     /// Returns the next request if there is room for it, and how long it has waited.
     pub(super) fn next(&mut self, now: Duration) -> Option<(Slot, T, Duration)> {
         while let Some((&slot, (at, _))) = self.sent.first_key_value()
-            && *at + self.timeout / 3 <= now
+            && *at + self.timing.slot <= now
         {
             self.free(slot);
         }
@@ -61,8 +62,8 @@ impl<T> Window<T> {
         self.sent_weight += weight;
 
         let waited = now.saturating_sub(since);
-        if waited > self.timeout / 6 {
-            self.longest = (self.delay(now).max(waited), now + 2 * self.timeout);
+        if waited > self.timing.lock {
+            self.longest = (self.delay(now).max(waited), now + self.timing.queueing);
         }
         Some((slot, request, waited))
     }
@@ -86,7 +87,7 @@ mod tests {
     #[test]
     fn requests_wait_for_an_answer_or_for_a_third_of_the_timeout() {
         let ms = Duration::from_millis;
-        let mut window = Window::new(ms(3000));
+        let mut window = Window::new(Timing::of(ms(3000)));
         "abcde".chars().for_each(|name| window.add(name, WEIGHT_MAX / 2, ms(0)));
         let take = |window: &mut Window<char>, now| {
             std::iter::from_fn(|| window.next(ms(now))).map(|(_, name, _)| name).collect::<String>()

@@ -36,32 +36,26 @@ pub(super) struct Job {
     pub(super) within: Option<KeyRange>,
     pub(super) callback: KvCallback,
     pub(super) deadline: Duration,
-    /// It has come from another store, see [`super::relay`].
-    pub(super) is_relayed: bool,
+    pub(super) stage: Stage,
     /// Reading without locks has failed.
     pub(super) must_lock: bool,
-    /// How many more batches it may share with others. `None` until it has reached its batcher.
-    pub(super) batches_left: Option<u8>,
 }
 
-impl Job {
-    pub(super) fn relayed(self) -> Job {
-        Job { is_relayed: true, ..self }
-    }
+/// Which store a job has reached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Stage {
+    /// That of its client.
+    Origin,
+    /// One that serves that store's clients, see [`super::relay`].
+    Deputy,
+    /// Its batcher, where it may share this many more batches with others.
+    Batcher { batches_left: u8 },
 }
 
 impl Router {
     pub(super) fn job(&self, request: Request, callback: KvCallback) -> Job {
         let deadline = self.context.now() + self.context.timing.timeout;
-        Job {
-            request,
-            within: None,
-            callback,
-            deadline,
-            is_relayed: false,
-            must_lock: false,
-            batches_left: None,
-        }
+        Job { request, within: None, callback, deadline, stage: Stage::Origin, must_lock: false }
     }
 
     pub(super) fn start(self: &Arc<Self>, request: Request, callback: KvCallback) {
@@ -125,7 +119,12 @@ impl Router {
             }
             _ if is_watch(&job.request) => self.watch(job),
             (Some(regions), _) if self.context.cluster_version() >= BATCH_VERSION => {
-                self.batch(job, &regions);
+                match job.stage {
+                    Stage::Origin | Stage::Deputy => self.queue_for_batcher(job, regions),
+                    Stage::Batcher { batches_left } => {
+                        self.add_to_batch(job, &regions, batches_left)
+                    }
+                }
             }
             _ => self.write_across(job),
         }

@@ -13,7 +13,7 @@ use raftstore::forward::Call;
 use raftstore::{RegionId, StoreId};
 
 use super::Router;
-use super::jobs::Job;
+use super::jobs::{Job, Stage};
 use crate::command::Request;
 use crate::command::answer::Answer;
 use crate::command::body::Body;
@@ -25,7 +25,7 @@ impl Router {
     #[inline]
     pub(super) fn relay(self: &Arc<Self>, job: Job) -> Option<Job> {
         // A piece of a survey would lose its range.
-        let may_go = |_: &StoreId| !job.is_relayed && job.within.is_none();
+        let may_go = |_: &StoreId| job.stage == Stage::Origin && job.within.is_none();
         let Some(store) = self.context.deputy().filter(may_go) else { return Some(job) };
         let Ok(request) = job.request.encode() else { return Some(job) };
 
@@ -58,7 +58,7 @@ impl Router {
             return self.catch_up(callback);
         }
         match Request::decode(request) {
-            Ok(request) => self.begin(self.job(request, callback).relayed()),
+            Ok(request) => self.begin(Job { stage: Stage::Deputy, ..self.job(request, callback) }),
             Err(why) => callback.answer(Err(invalid(why))),
         }
     }

@@ -1,0 +1,98 @@
+//! The client's side of a batch: a request waits for room in a window, and goes to a batcher.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use raftstore::forward::Call;
+use raftstore::{Refusal, RegionId, StoreId};
+
+use super::window::Slot;
+use crate::command::Op;
+use crate::command::answer::Answer;
+use crate::command::body::ForBatch;
+use crate::machine::callback::KvCallback;
+use crate::service::router::Router;
+use crate::service::router::jobs::{Job, Stage};
+
+/// A visit to a region costs about as much as this many keys, and a key as this many bytes.
+const REGION_KEYS: usize = 3;
+const KEY_BYTES: usize = 2048;
+
+/// A request of up to this weight doesn't wait behind long pipelines.
+const LIGHT_KEYS: usize = 128;
+
+impl Router {
+    pub(in crate::service::router) fn queue_for_batcher(
+        self: &Arc<Self>,
+        job: Job,
+        mut regions: Vec<RegionId>,
+    ) {
+        regions.sort_unstable();
+        regions.dedup();
+        // Its locks would keep the keys of healthy regions waiting too.
+        if self.context.is_any_down(regions.iter().copied()) {
+            return self.on_error(job, Refusal::Timeout.into());
+        }
+        // The timeout of the store that has relayed it is running already.
+        if job.stage == Stage::Deputy {
+            return self.send_to_batcher(None, job, &regions);
+        }
+
+        let bytes: usize = job.request.ops.iter().map(Op::bytes).sum();
+        let weight = job.request.ops.len() + REGION_KEYS * regions.len() + bytes / KEY_BYTES;
+        let (at, now) = (usize::from(weight > LIGHT_KEYS), self.context.now());
+        self.take_turns(|it| it.windows[at].add((job, regions), weight, now));
+    }
+
+    pub(crate) fn queueing_delay(&self) -> Duration {
+        let (now, [light, heavy]) = (self.context.now(), &self.batching.lock().windows);
+        light.delay(now).max(heavy.delay(now))
+    }
+
+    pub(super) fn send_to_batcher(
+        self: &Arc<Self>,
+        slot: Option<(usize, Slot)>,
+        job: Job,
+        regions: &[RegionId],
+    ) {
+        let (router, request) = (Arc::clone(self), job.request.encode());
+        let time_left = job.deadline.saturating_sub(self.context.now());
+        let callback = KvCallback::new(move |answer: Answer| {
+            if let Some((at, slot)) = slot {
+                router.take_turns(|it| it.windows[at].free(slot));
+            }
+            match answer {
+                Ok(response) => job.callback.answer(Ok(response)),
+                Err(why) => router.on_error(job, why),
+            }
+        });
+        let body = match request {
+            Ok(request) => ForBatch { time_left, request: &request }.encode(),
+            Err(why) => return callback.answer(Err(why.into())),
+        };
+
+        // The batcher should say that nothing was done, before this store gives up. If it can't be
+        // reached, the call goes to the leader of its region instead.
+        let context = &self.context;
+        let deadline = context.now() + time_left + context.timing.reply;
+        let batcher = self.batcher_for(regions).unwrap_or(context.store());
+        context.forwarder.route(Call::new(regions[0], body, callback, deadline), Some(batcher));
+    }
+
+    /// Returns the leader of the first region, or else that of one of these. A request must not
+    /// depend on a store that has no vote in any of its regions, or whose directory is outdated.
+    fn batcher_for(&self, regions: &[RegionId]) -> Option<StoreId> {
+        let (context, now) = (&self.context, self.context.now());
+        let preferred = context.host.status(RegionId::FIRST)?.leader?;
+        let has_vote = context.with_latest(|directory| {
+            let mut rows = regions.iter().filter_map(|id| directory.row(*id));
+            rows.any(|row| row.region.voters().any(|store| store == preferred))
+        });
+
+        let census = context.census().lock();
+        let store = if has_vote { preferred } else { census.leader(regions[0], now)? };
+        let is_fit =
+            census.can_serve(store, now) && !census.is_pending(store, RegionId::FIRST, now);
+        is_fit.then_some(store)
+    }
+}

@@ -33,6 +33,7 @@
 
 mod check_queue;
 mod config;
+mod delays;
 mod gathered;
 mod group;
 mod lifecycle;
@@ -60,6 +61,7 @@ use crate::wal::{LogReader, LogRoom};
 
 use check_queue::CheckQueue;
 pub use config::StoreConfig;
+use delays::Delays;
 use gathered::Gathered;
 pub(crate) use gathered::Load;
 use group::{Group, Notice};
@@ -94,6 +96,7 @@ pub struct Store<M: Machine> {
     awake: BTreeSet<RegionId>,
     waking: WakeQueue,
     liveness: Liveness,
+    delays: Delays,
     roll_calls: RollCalls<M::Query>,
     checks: CheckQueue,
     /// See [`Store::take_changes`].
@@ -159,6 +162,7 @@ impl<M: Machine> Store<M> {
             oldest_since: 0,
             recent_writes: [0; 8],
             written_at: 0,
+            delays: Delays::default(),
             pending: 0,
             space: DiskSpace::new(config.store),
             free_bytes: u64::MAX,
@@ -327,6 +331,8 @@ impl<M: Machine> Store<M> {
             is_full: self.space.is_full() || self.space.room_for_others() == 0,
             is_hung: self.write_ticks() >= u64::from(self.config.election_ticks).max(2 * usual),
             room: Some(self.space.room().min(self.free_bytes)).filter(|room| *room != u64::MAX),
+            sync_micros: self.delays.sync,
+            pause_micros: self.delays.pause,
         }
     }
 

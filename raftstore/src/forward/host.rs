@@ -28,6 +28,12 @@ pub trait Service: Send + Sync + 'static {
     /// The connection was lost. Any pending requests may or may not have been processed, and might
     /// never get a reply.
     fn on_lost(&self, store: StoreId);
+
+    /// Asks the service to finish or hand back its work, again and again during a graceful stop.
+    /// Returns whether it still owes another store a reply, which the stop then waits for.
+    fn wind_down(&self) -> bool {
+        false
+    }
 }
 
 /// A service with deadlines or periodic work. It has no thread of its own: its [`Host`] ticks it.

@@ -51,6 +51,11 @@ pub trait Protocol: Send + Sync + 'static {
     /// Returns the request that carries a command to another store.
     fn request(&self, region: RegionId, id: u64, body: Bytes) -> Bytes;
 
+    /// Sends such a request as [`Host::request`] does, and by default with it.
+    fn send(&self, to: StoreId, id: u64, request: Bytes) -> Result<(), Refusal> {
+        self.host().request(to, id, request)
+    }
+
     /// Returns how to retry after an outcome. This must be `None` if the command may have
     /// been executed.
     fn retry(outcome: &Self::Outcome) -> Option<Retry>;
@@ -198,7 +203,7 @@ impl<P: Protocol> Forwarder<P> {
         };
 
         host.wake();
-        let Err(why) = host.request(to, id, self.protocol.request(region, id, body)) else {
+        let Err(why) = self.protocol.send(to, id, self.protocol.request(region, id, body)) else {
             return;
         };
 

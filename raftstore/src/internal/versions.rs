@@ -27,3 +27,6 @@ pub const BATCH_VERSION: u32 = 8;
 
 /// Roll calls, which confirm the reads of many regions together.
 pub const ROLL_CALL_VERSION: u32 = 8;
+
+/// Detours, the links and delays of stores in their beats, shared pins, and relayed deadlines.
+pub const DETOUR_VERSION: u32 = 9;

@@ -10,7 +10,7 @@
 //! 2. The store hands over the regions that it leads, and its pending commands complete.
 //! 3. Other stores forward requests until they learn of the next leader. They can retry one that
 //!    is refused, but not one that gets no reply. So the store waits until it has heard from that
-//!    leader, and then until no request has arrived for [`QUIET_MICROS`].
+//!    leader, and then until no request has arrived or been unanswered for [`QUIET_MICROS`].
 
 use std::mem;
 
@@ -179,8 +179,8 @@ impl LoopControl {
         has_changed.then_some(is_full)
     }
 
-    /// Notes whether another store has forwarded a request since the last call. Call this on each
-    /// tick, and before [`LoopControl::may_stop`].
+    /// Notes whether another store has forwarded a request since the last call, or during a stop,
+    /// still waits for a reply. Call this on each tick, and before [`LoopControl::may_stop`].
     pub fn watch_requests(&mut self, now: u64, has_request: bool) {
         if has_request || self.awaits_successor {
             self.quiet_at = now + QUIET_MICROS;

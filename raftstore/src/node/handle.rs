@@ -314,6 +314,11 @@ impl<M: Machine> NodeInner<M> {
         self.service.read().is_some()
     }
 
+    /// See [`Service::wind_down`].
+    pub(super) fn wind_down(&self) -> bool {
+        self.service.read().as_ref().is_some_and(|service| service.wind_down())
+    }
+
     /// Tells the other threads that the list of stores has changed.
     pub(super) fn stores_changed(&self) {
         let first = self.published.lock().regions.get(&RegionId::FIRST).cloned();

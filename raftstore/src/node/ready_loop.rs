@@ -191,7 +191,8 @@ impl<M: Machine> RaftLoop<M> {
 
     fn watch_requests(&mut self, now: Instant) {
         let has_request = self.node.has_request.swap(false, Ordering::Relaxed);
-        self.control.watch_requests(self.micros(now), has_request);
+        let owes_reply = self.control.is_stopping() && self.node.wind_down();
+        self.control.watch_requests(self.micros(now), has_request || owes_reply);
     }
 
     fn micros(&self, time: Instant) -> u64 {
@@ -210,6 +211,7 @@ impl<M: Machine> RaftLoop<M> {
     }
 
     fn tick(&mut self, now: Instant) {
+        self.store.time_tick((now - self.next_tick).as_micros() as u64);
         self.next_tick += self.config.tick;
         self.store.tick();
         // The machine was suspended, or it's overloaded. Missed ticks are normally ignored, but
@@ -447,6 +449,7 @@ impl<M: Machine> SharedLoop<M> {
             if let Some(time) = write_time.take() {
                 raft_loop.polling.wrote(time);
                 raft_loop.control.synced(time.as_micros() as u64);
+                raft_loop.store.time_sync(time.as_micros() as u64);
             }
             if !raft_loop.turn(is_done) {
                 break;

@@ -71,6 +71,12 @@ pub struct DiskStatus {
     pub is_hung: bool,
     /// The bytes that a new file may take, or `None` if no limit is known.
     pub room: Option<u64>,
+    /// How long a sync usually takes, or `None` if there have been too few lately.
+    #[doc(hidden)]
+    pub sync_micros: Option<u64>,
+    /// The whole store has lately stood still for this long more than once.
+    #[doc(hidden)]
+    pub pause_micros: u64,
 }
 
 /// Counters of a store, starting at 0 on each startup.

@@ -48,7 +48,7 @@ pub struct Host<M: Machine> {
     pub(super) tick: Time,
     pub(super) next_tick: Time,
     /// The machine is suspended until then.
-    pub(super) paused_until: Time,
+    pub(crate) paused_until: Time,
     /// The disk hangs until then, so no writes complete.
     pub(super) hangs_until: Time,
     /// Added to the time of each sync.
@@ -107,6 +107,7 @@ pub struct Process<M: Machine> {
     pub(super) voters: VoterWatch,
     /// Another store has forwarded a request since the loop last looked.
     has_request: bool,
+    pub(super) ticked_at: Option<Time>,
     /// For the loop's next work.
     pub(super) next_batches: Vec<Batch>,
     pub(super) next_tasks: Vec<Task<M>>,
@@ -244,6 +245,7 @@ impl<M: Machine> Host<M> {
             has_service: false,
             voters: VoterWatch::default(),
             has_request: false,
+            ticked_at: None,
             next_batches: Vec::new(),
             next_tasks: Vec::new(),
             work: None,

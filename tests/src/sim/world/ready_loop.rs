@@ -205,6 +205,9 @@ impl<S: Subject> SimWorld<S> {
             }
         } else if host.paused_until <= self.now {
             if process.control.is_stopping() {
+                if self.services.wind_down(id) {
+                    process.on_forwarded_request();
+                }
                 process.watch_requests(self.now);
                 if process.control.may_stop(&process.store, self.now) {
                     return self.finish_stop(id);
@@ -307,6 +310,7 @@ impl<S: Subject> SimWorld<S> {
             && let Some(since) = process.work.as_ref().and_then(|work| work.syncs_since)
         {
             process.control.synced(self.now - since);
+            process.store.time_sync(self.now - since);
         }
 
         let (batches, collected) = match self.hosts[at(id)].end_write() {

@@ -50,6 +50,10 @@ impl<M: Machine> Services<M> {
             rng: fastrand::Rng::with_seed(seed.rotate_left(8)),
         }
     }
+
+    pub(super) fn wind_down(&self, id: StoreId) -> bool {
+        self.running.get(&id).is_some_and(|served| served.service.wind_down())
+    }
 }
 
 impl<S: Subject> SimWorld<S> {

@@ -78,6 +78,8 @@ impl<S: Subject> SimWorld<S> {
                 return false;
             }
         }
+        let last = process.ticked_at.replace(self.now).unwrap_or(self.now);
+        process.store.time_tick(self.now.saturating_sub(last + host.tick));
         process.store.tick();
         process.control.tick(&mut process.store);
         process.voters.tick();

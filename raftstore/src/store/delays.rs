@@ -1,0 +1,68 @@
+//! Measures how long this store keeps its clients waiting. Only a comparison with other stores can
+//! tell whether that is slow. Times are in microseconds.
+
+use std::collections::VecDeque;
+
+use super::Store;
+use crate::machine::Machine;
+
+/// The usual sync is the median of the last few, once there are enough.
+const SYNCS_MIN: usize = 3;
+const SYNCS_MAX: usize = 9;
+
+/// Any disk may take this long for the data itself, or a busy store would look slow: 50 MB/s.
+const BYTES_PER_MICRO: u64 = 50;
+
+/// A tick that is less late has only waited for a processor.
+const PAUSE_MICROS_MIN: u64 = 10_000;
+
+/// In election timeouts: how long an idle log remembers its syncs, and how long a pause counts.
+const SYNC_MEMORY: u64 = 6;
+const PAUSE_MEMORY: u64 = 40;
+
+#[derive(Debug, Default)]
+pub(super) struct Delays {
+    syncs: VecDeque<u64>,
+    synced_at: u64,
+    /// Each with its tick.
+    pauses: VecDeque<(u64, u64)>,
+    /// As of the last tick, see [`DiskStatus`](super::DiskStatus).
+    pub(super) sync: Option<u64>,
+    pub(super) pause: u64,
+}
+
+impl<M: Machine> Store<M> {
+    /// Notes how long a write with a sync has taken. Call this before [`Store::persisted`].
+    #[doc(hidden)]
+    pub fn time_sync(&mut self, time: u64) {
+        let Delays { syncs, synced_at, .. } = &mut self.delays;
+        syncs.push_front(time.saturating_sub(self.space.unwritten() / BYTES_PER_MICRO));
+        syncs.truncate(SYNCS_MAX);
+        *synced_at = self.now;
+    }
+
+    /// Notes how late the next [`Store::tick`] is.
+    #[doc(hidden)]
+    pub fn time_tick(&mut self, late: u64) {
+        let (now, election) = (self.now, u64::from(self.config.election_ticks));
+        let is_idle = self.batches_in_flight() == 0;
+        let Delays { syncs, synced_at, pauses, sync, pause } = &mut self.delays;
+
+        if is_idle && *synced_at + SYNC_MEMORY * election <= now {
+            syncs.clear();
+        }
+        let median = longest(syncs.iter().copied(), syncs.len() / 2);
+        *sync = median.filter(|_| syncs.len() >= SYNCS_MIN);
+
+        pauses.extend((late >= PAUSE_MICROS_MIN).then_some((now, late)));
+        pauses.retain(|(at, _)| now < at + PAUSE_MEMORY * election);
+        *pause = longest(pauses.iter().map(|(_, late)| *late), 1).unwrap_or(0);
+    }
+}
+
+/// Returns the longest time after leaving out this many longer ones.
+fn longest(times: impl Iterator<Item = u64>, left_out: usize) -> Option<u64> {
+    let mut times: Vec<u64> = times.collect();
+    times.sort_unstable();
+    times.into_iter().nth_back(left_out)
+}

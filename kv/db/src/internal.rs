@@ -4,7 +4,7 @@
 //! The functions here stand for private methods of public types. As public methods, those would
 //! have to stay for ever.
 
-use raftstore::internal::versions::BATCH_VERSION;
+use raftstore::internal::versions::{BATCH_VERSION, DETOUR_VERSION};
 use raftstore::{Region, RegionId, StoreId};
 
 use crate::command::admin::Admin;
@@ -125,7 +125,7 @@ pub fn committed_locks(body: &[u8]) -> Vec<(RegionId, raft::Index)> {
     commit.others.iter().map(|(lock, _)| (lock.region, lock.index)).collect()
 }
 
-/// For the simulator: returns the latest cluster version if a body needs it, and otherwise 0.
+/// For the simulator: returns the cluster version that a body needs if that is a recent one, and otherwise 0.
 #[must_use]
 pub fn version_needed(body: &[u8]) -> u32 {
     let body = region_of(body).map_or(body, |(_, rest)| rest);
@@ -136,6 +136,7 @@ pub fn version_needed(body: &[u8]) -> u32 {
         ) => BATCH_VERSION,
         Some(Step::Directory(change)) if change.version() == BATCH_VERSION => BATCH_VERSION,
         None if Body::of(body) == Some(Body::ForBatch) => BATCH_VERSION,
+        None if matches!(Body::of(body), Some(Body::TimedRelay | Body::Detour)) => DETOUR_VERSION,
         _ => 0,
     }
 }

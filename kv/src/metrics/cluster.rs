@@ -4,8 +4,14 @@ use super::{CLUSTER_METRICS, Samples, page};
 use crate::http::Page;
 use crate::service::{KvService, RegionInfo, StoreHealth, Trouble};
 
-const TROUBLES: [Trouble; 5] =
-    [Trouble::Silent, Trouble::DiskHung, Trouble::DiskFull, Trouble::MemoryFull, Trouble::Lagging];
+const TROUBLES: [Trouble; 6] = [
+    Trouble::Silent,
+    Trouble::DiskHung,
+    Trouble::DiskFull,
+    Trouble::MemoryFull,
+    Trouble::Lagging,
+    Trouble::Slow,
+];
 
 /// The cluster as one store sees it. To a store that is cut off, all others look silent.
 pub(crate) struct ClusterView {

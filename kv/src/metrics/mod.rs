@@ -419,6 +419,8 @@ metrics! {
         |from| from.count(|info| info.crowded.is_some());
     Gauge "raftkv_store_trouble" "1 if the store has this kind of trouble."
         troubles |from| from.stores;
+    Gauge "raftkv_store_lacks_zone" "1 if the store has no zone, although others do."
+        stores |store| u8::from(store.lacks_zone);
     Gauge "raftkv_store_regions" "Number of regions on the store, other than region 1."
         stores |store| store.regions;
     Gauge "raftkv_store_entries_behind" "Number of log entries that the store is missing, in all regions that have a leader."

@@ -14,7 +14,7 @@ const DATABASE: &str =
 
 /// The files after `KvService` are parts of that type.
 const SERVICE: &str =
-    "context leader router scripts backup upkeep placement bulletin KvService admin";
+    "context leader router scripts backup upkeep placement bulletin KvService admin peers";
 
 const KV: &str = "kv_db kv_http callback text memory options client server metrics store bench cli";
 

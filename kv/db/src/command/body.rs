@@ -35,6 +35,10 @@ pub(crate) enum Body {
     Relay = 12,
     /// Only between stores: a client's request across regions, for the store that batches them.
     ForBatch = 13,
+    /// Only between stores: like `Relay`, with the time that the request has left.
+    TimedRelay = 14,
+    /// Only between stores: a request or a reply on its way round a cut link.
+    Detour = 15,
 }
 
 impl Body {
@@ -55,32 +59,34 @@ impl Body {
             11 => Body::Fence,
             12 => Body::Relay,
             13 => Body::ForBatch,
+            14 => Body::TimedRelay,
+            15 => Body::Detour,
             _ => return None,
         })
     }
 }
 
-/// What follows [`Body::ForBatch`].
-pub(crate) struct ForBatch<'a> {
+/// A client's whole request for another store: what follows [`Body::ForBatch`] or [`Body::TimedRelay`].
+pub(crate) struct Delegated<'a> {
     /// Until the request times out, as a number of microseconds.
     pub(crate) time_left: Duration,
     pub(crate) request: &'a [u8],
 }
 
-impl ForBatch<'_> {
-    pub(crate) fn encode(&self) -> Bytes {
+impl Delegated<'_> {
+    pub(crate) fn encode(&self, kind: Body) -> Bytes {
         let mut out = Vec::with_capacity(16 + self.request.len());
-        out.push(Body::ForBatch as u8);
+        out.push(kind as u8);
         codec::put_number(&mut out, u64::try_from(self.time_left.as_micros()).unwrap_or(u64::MAX));
         out.extend_from_slice(self.request);
         out.into()
     }
 
-    pub(crate) fn decode(body: &[u8]) -> Result<ForBatch<'_>, CodecError> {
-        const WHAT: &str = "request for a batch";
-        let rest = body.strip_prefix(&[Body::ForBatch as u8]);
+    pub(crate) fn decode(kind: Body, body: &[u8]) -> Result<Delegated<'_>, CodecError> {
+        const WHAT: &str = "delegated request";
+        let rest = body.strip_prefix(&[kind as u8]);
         let mut from = Reader::new(rest.ok_or(CodecError::Malformed { what: WHAT })?);
-        Ok(ForBatch { time_left: Duration::from_micros(from.number(WHAT)?), request: from.rest() })
+        Ok(Delegated { time_left: Duration::from_micros(from.number(WHAT)?), request: from.rest() })
     }
 }
 
@@ -91,6 +97,6 @@ mod tests {
     #[test]
     fn every_kind_is_found_by_its_own_byte() {
         let found = (0..=u8::MAX).filter_map(|byte| Some((byte, Body::of(&[byte])? as u8)));
-        assert!(found.eq((1..=13).map(|byte| (byte, byte))));
+        assert!(found.eq((1..=15).map(|byte| (byte, byte))));
     }
 }

@@ -33,7 +33,7 @@ pub(crate) struct Row {
 }
 
 impl Row {
-    pub(super) fn new(region: Region, standing: Standing, parent: RegionId) -> Row {
+    pub(crate) fn new(region: Region, standing: Standing, parent: RegionId) -> Row {
         Row {
             peers: region.peers.clone(),
             region,

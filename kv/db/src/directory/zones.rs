@@ -5,8 +5,8 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use raftstore::StoreId;
 use raftstore::codec::{self, CodecError, Reader};
+use raftstore::{Region, StoreId};
 
 const NAME_BYTES_MAX: usize = 64;
 const WHAT: &str = "zone";
@@ -78,6 +78,13 @@ pub(crate) struct Zones {
 impl Zones {
     pub(crate) fn of(&self, store: StoreId) -> Option<&Zone> {
         self.stores.get(&store)
+    }
+
+    /// Returns the stores that stay and have no zone, unless none has one.
+    pub(crate) fn missing(&self, first: &Region) -> Vec<StoreId> {
+        let staying = first.peers.iter().filter(|peer| !peer.is_leaving).map(|peer| peer.store);
+        let has_zones = staying.clone().any(|store| self.of(store).is_some());
+        staying.filter(|store| has_zones && self.of(*store).is_none()).collect()
     }
 
     pub(crate) fn is_for_leaders(&self, store: StoreId) -> bool {

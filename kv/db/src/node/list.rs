@@ -49,6 +49,8 @@ fn describe(mut store: StoreStatus, health: &StoreHealth, is_split: bool) -> Str
     let mut add = |field: std::fmt::Arguments<'_>| _ = write!(line, " {field}");
     if let Some(zone) = &health.zone {
         add(format_args!("zone={zone}"));
+    } else if health.lacks_zone {
+        add(format_args!("zone=none"));
     }
     if is_split {
         add(format_args!("regions={}", health.regions));

@@ -27,7 +27,7 @@ impl KvService {
         self.placement.stores()
     }
 
-    /// Returns whether this store hears a leader of the first region, or of most regions. If not,
+    /// Returns whether this store reaches a leader of the first region, or of most regions. If not,
     /// its clients are better off with another store.
     #[must_use]
     pub fn is_in_touch(&self) -> bool {
@@ -36,7 +36,10 @@ impl KvService {
 
     /// Makes `key` the first key of a region, which is never merged automatically.
     pub fn split(&self, key: Bytes, callback: KvCallback) {
-        self.router.pursue(Goal::Split(key), callback);
+        match self.placement.admit_first_split() {
+            Ok(()) => self.router.pursue(Goal::Split(key), callback),
+            Err(why) => callback.answer(Err(why)),
+        }
     }
 
     /// Merges a region of at most 4 MiB into its left neighbor.
@@ -97,8 +100,7 @@ impl KvService {
             return callback.answer(Err(Error::Rejected(format!("no region {region}"))));
         }
 
-        self.context.transferred.lock().insert(region, self.context.now());
-        self.router.transfer(region, to, callback);
+        self.router.transfer(region, to, self.context.pinning(region, callback));
     }
 
     /// Sets the zone of this store, or with `None`, clears it. The cluster remembers it once all

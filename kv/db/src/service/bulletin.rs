@@ -1,25 +1,35 @@
 //! What stores tell each other unasked. The transport only has requests and replies, so these are
 //! replies to a request that is never sent.
 
+use bytes::Bytes;
 use raftstore::codec::CodecError;
 use raftstore::forward::NOTICE_ID;
 
 use super::context::beat::Beat;
+use super::context::detour::Envelope;
+use super::context::pins::{self, PINS, Pin};
 use super::upkeep::timekeeper::notice::Notice;
+use crate::command::body::Body;
 
 #[derive(Debug)]
 pub(super) enum Bulletin {
     Census(Beat),
     Clock(Notice),
+    Pins(Vec<Pin>),
+    Detour(Envelope),
 }
 
 impl Bulletin {
     /// Returns `None` for the reply to a real request.
     #[inline]
-    pub(super) fn of(id: u64, body: &[u8]) -> Option<Result<Bulletin, CodecError>> {
-        (id == NOTICE_ID).then(|| match Beat::is_beat(body) {
-            true => Beat::decode(body).map(Bulletin::Census),
-            false => Notice::decode(body).map(Bulletin::Clock),
+    pub(super) fn of(id: u64, body: &Bytes) -> Option<Result<Bulletin, CodecError>> {
+        (id == NOTICE_ID).then(|| match body.first() {
+            Some(&PINS) => pins::decode(body).map(Bulletin::Pins),
+            _ if Body::of(body) == Some(Body::Detour) => {
+                Envelope::decode(body).map(Bulletin::Detour)
+            }
+            _ if Beat::is_beat(body) => Beat::decode(body).map(Bulletin::Census),
+            _ => Notice::decode(body).map(Bulletin::Clock),
         })
     }
 }

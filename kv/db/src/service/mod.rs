@@ -18,7 +18,7 @@
 //! | `upkeep` | the periodic work of a leader: the time, expiry, splits, abandoned transactions |
 //! | `placement` | the health and room of the stores, and where regions and leaders should be |
 //! | `bulletin` | what stores tell each other unasked |
-//! | this file, `admin` | [`KvService`], which owns all of these, passes on what arrives, and ticks |
+//! | this file, `admin`, `peers` | [`KvService`], which owns all of these, passes on what arrives, and ticks |
 //!
 //! None of it has a thread, a clock or a socket. A [`KvNode`](crate::node::KvNode) runs it on a real
 //! [`Host`], and the test harness on a simulated one.
@@ -28,6 +28,7 @@ pub(crate) mod backup;
 mod bulletin;
 pub(crate) mod context;
 mod leader;
+mod peers;
 pub(crate) mod placement;
 mod router;
 mod scripts;
@@ -39,17 +40,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
+use raftstore::RegionId;
 use raftstore::codec::CodecError;
-use raftstore::forward::{Forwarder, Host, Service, TickedService};
+use raftstore::forward::{Forwarder, Host, TickedService};
 use raftstore::store::RegionStatus;
-use raftstore::{RegionId, StoreId, Unknown};
 
 pub use self::backup::Backup;
 use self::backup::Backups;
-use self::bulletin::Bulletin;
 use self::context::Context;
 pub use self::context::census::Trouble;
-use self::context::courier::{Courier, Inbox, invalid, region_of};
+use self::context::courier::{Courier, Inbox, invalid};
 pub use self::context::reads::Reads;
 use self::context::timers::Timers;
 use self::context::timing::Timing;
@@ -61,7 +61,7 @@ use self::router::Router;
 use self::scripts::Scripts;
 use self::upkeep::{Ticked, Upkeep};
 use crate::command::Request;
-use crate::command::answer::{self, Error};
+use crate::command::answer::Error;
 use crate::command::body::Body;
 pub use crate::directory::{Zone, ZoneError};
 use crate::engine::MemReader;
@@ -164,9 +164,12 @@ impl KvService {
                 forwarder: Forwarder::new(courier, seed),
                 timers: Timers::new(),
                 urgent: Mutex::default(),
-                transferred: Mutex::default(),
+                dead_after,
+                pins: Mutex::default(),
                 amended: RwLock::default(),
                 deputy: 0.into(),
+                is_stopping: false.into(),
+                owed_replies: 0.into(),
             });
 
             let service = this.clone();
@@ -177,12 +180,7 @@ impl KvService {
             let router = Arc::new(Router::new(Arc::clone(&context), Arc::clone(&leader)));
             let upkeep = Upkeep::new(Arc::clone(&router));
             KvService {
-                placement: Placement::new(
-                    Arc::clone(&router),
-                    Arc::clone(&upkeep),
-                    dead_after,
-                    seed,
-                ),
+                placement: Placement::new(Arc::clone(&router), Arc::clone(&upkeep), seed),
                 scripts: Arc::new(Scripts::new(Arc::clone(&router), interpreter, seed)),
                 backups: Arc::new(Backups::new(Arc::clone(&router))),
                 context,
@@ -210,7 +208,7 @@ impl KvService {
     /// have a replica of the region.
     pub fn submit(&self, region: RegionId, batch: impl IntoIterator<Item = (Request, KvCallback)>) {
         let adapt = |(request, callback)| self.router.adapt(Some(region), request, callback);
-        self.router.submit(Some(region), batch.into_iter().filter_map(adapt));
+        self.router.submit(Some(region), None, batch.into_iter().filter_map(adapt));
     }
 
     /// Creates a snapshot that includes all writes acknowledged before the call.
@@ -263,14 +261,15 @@ impl Inbox for KvService {
             Some(Body::View) => callback.answer(self.leader.serve_views(&body)),
             Some(Body::Fence) => callback.answer(self.leader.serve_fence(region, &body)),
             Some(Body::Program) => self.scripts.serve(region, &body, callback),
-            Some(Body::Relay) => match body.slice(1..) {
-                program if Body::of(&program) == Some(Body::Program) => {
-                    self.scripts.serve_relayed(program, callback);
+            Some(Body::Relay | Body::TimedRelay) => match self.router.delegated(&body) {
+                Ok((program, deadline)) if Body::of(&program) == Some(Body::Program) => {
+                    self.scripts.serve_relayed(program, deadline, callback);
                 }
-                request => self.router.serve_relayed(&request, callback),
+                Ok((request, deadline)) => self.router.serve_relayed(&request, deadline, callback),
+                Err(why) => callback.answer(Err(invalid(why))),
             },
             Some(Body::ForBatch) => self.router.serve_for_batch(&body, callback),
-            Some(Body::InRegion) | None => {
+            Some(Body::InRegion | Body::Detour) | None => {
                 callback.answer(Err(invalid(CodecError::Malformed { what: "kind of request" })));
             }
         }
@@ -293,37 +292,6 @@ impl Listener for KvService {
     }
 }
 
-impl Service for KvService {
-    fn on_request(&self, from: StoreId, id: u64, body: Bytes) {
-        let host = Arc::clone(&self.context.host);
-        let callback = KvCallback::new(move |answer| host.reply(from, id, answer::encode(&answer)));
-        match region_of(&body) {
-            Ok((region, rest)) => self.deliver(region, body.slice_ref(rest), callback),
-            Err(why) => callback.answer(Err(invalid(why))),
-        }
-    }
-
-    fn on_reply(&self, from: StoreId, id: u64, body: Bytes) {
-        let Some(bulletin) = Bulletin::of(id, &body) else {
-            let answer = answer::decode(&body).unwrap_or_else(|why| {
-                log::warn!("invalid reply from store {from}: {why}");
-                Err(Unknown::LeaderLost.into())
-            });
-            return self.context.forwarder.on_outcome(Some(from), id, answer);
-        };
-
-        match bulletin {
-            Ok(Bulletin::Census(beat)) => self.placement.on_beat(from, beat),
-            Ok(Bulletin::Clock(notice)) => self.upkeep.on_notice(from, notice),
-            Err(why) => log::debug!("ignored a notice from store {from}: {why}"),
-        }
-    }
-
-    fn on_lost(&self, store: StoreId) {
-        self.context.forwarder.give_up(Unknown::LeaderLost, |to| to == store);
-    }
-}
-
 impl TickedService for KvService {
     fn tick(&self) -> bool {
         let Ticked { mut is_busy, pass } =
@@ -332,6 +300,9 @@ impl TickedService for KvService {
         self.upkeep.watch_clock();
 
         let Context { timers, forwarder, .. } = &*self.context;
+        if self.context.is_stopping() {
+            timers.stop();
+        }
         timers.tick(self.context.now());
         is_busy |= self.leader.tick();
         is_busy |= self.router.tick();

@@ -6,9 +6,11 @@ mod scripts;
 use crossbeam::channel::Receiver;
 use raft::{Entries, Entry, NodeId, RoleKind, Run, Term};
 use raftstore::command::{CommandKind, encode};
-use raftstore::forward::Proposal;
+use raftstore::forward::{Proposal, Service as _};
 use raftstore::internal::versions::{ADMIN_VERSION, BATCH_VERSION, SCRIPT_VERSION};
-use raftstore::{Epoch, LocalRead as _, Machine as _, Refusal, Region, StoreChange};
+use raftstore::{
+    Epoch, LocalRead as _, Machine as _, Refusal, Region, StoreChange, StoreId, Unknown,
+};
 
 use super::*;
 use crate::command::admin::{Admin, WallOffset};

@@ -6,14 +6,16 @@
 //! | since | fields |
 //! |---|---|
 //! | version 5 | the byte 2; `start`, `memory_max`, `is_full`, `transferred`; for each lead, its fields up to `pending` |
-//! | version 7 | the [`Vitals`]; for each lead, `private_bytes` and `behind`; `resigned`; `reports` |
+//! | version 7 | the [`Vitals`] up to `disk_room`; for each lead, `private_bytes` and `behind`; `resigned`; `reports` |
+//! | version 9 | the other vitals; `links` |
 
 use bytes::Bytes;
 use raft::Term;
 use raftstore::codec::{self, CodecError, Reader};
-use raftstore::internal::versions::HEALTH_VERSION;
+use raftstore::internal::versions::{DETOUR_VERSION, HEALTH_VERSION};
 use raftstore::{RegionId, StoreId};
 
+use super::links::LinkReport;
 use crate::directory::Change;
 
 const BEAT: u8 = 2;
@@ -48,7 +50,7 @@ pub(crate) struct StoreReport {
     pub(crate) memory_max: u64,
     /// It has exceeded `memory_max`.
     pub(crate) is_full: bool,
-    /// Regions whose leaders were recently chosen through this store.
+    /// Regions whose leaders are [pinned](super::pins).
     pub(crate) transferred: Vec<RegionId>,
     pub(crate) vitals: Vitals,
 }
@@ -68,6 +70,13 @@ pub(crate) struct Vitals {
     pub(crate) is_disk_hung: bool,
     /// `None` if no limit is known.
     pub(crate) disk_room: Option<u64>,
+    /// See [`DiskStatus`](raftstore::store::DiskStatus).
+    pub(crate) sync_micros: Option<u64>,
+    pub(crate) pause_micros: u64,
+    /// One of these two has been far above those of the others for a while.
+    pub(crate) is_slow: bool,
+    /// It has begun a graceful stop.
+    pub(crate) is_stopping: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -79,6 +88,7 @@ pub(crate) struct Beat {
     pub(crate) resigned: Vec<(RegionId, Term)>,
     /// Each is a [`Change::Report`] that the directory has yet to accept.
     pub(crate) reports: Vec<Change>,
+    pub(crate) links: LinkReport,
 }
 
 impl Beat {
@@ -94,7 +104,7 @@ impl Beat {
         put_list(&mut out, transferred, |out, region| put(out, [region.0]));
         put_list(&mut out, &self.leads, |out, lead| {
             put(out, [lead.region.0, lead.term, lead.bytes, lead.keys]);
-            put_list(out, &lead.pending, |out, store| put(out, [store.0]));
+            put_stores(out, &lead.pending);
         });
         if version < HEALTH_VERSION {
             return out.into();
@@ -110,6 +120,14 @@ impl Beat {
         }
         put_list(&mut out, &self.resigned, |out, (region, term)| put(out, [region.0, *term]));
         put_list(&mut out, &self.reports, |out, report| report.put(out));
+        if version < DETOUR_VERSION {
+            return out.into();
+        }
+
+        put(&mut out, [vitals.sync_micros.unwrap_or(u64::MAX), vitals.pause_micros]);
+        put(&mut out, [vitals.is_slow, vitals.is_stopping].map(u64::from));
+        put_stores(&mut out, &self.links.unheard);
+        put_stores(&mut out, &self.links.linked);
         out.into()
     }
 
@@ -126,7 +144,7 @@ impl Beat {
         let leads = list(from, |from| {
             let (region, term) = (RegionId(from.number(WHAT)?), from.number(WHAT)?);
             let lead = Lead::new(region, term, from.number(WHAT)?, from.number(WHAT)?);
-            Ok(Lead { pending: list(from, |from| from.number(WHAT).map(StoreId))?, ..lead })
+            Ok(Lead { pending: stores(from)?, ..lead })
         })?;
         let mut beat = Beat { store, leads, ..Beat::default() };
         if from.rest().is_empty() {
@@ -142,6 +160,7 @@ impl Beat {
             is_disk_full: from.flag(WHAT)?,
             is_disk_hung: from.flag(WHAT)?,
             disk_room: Some(from.number(WHAT)?).filter(|room| *room != u64::MAX),
+            ..Vitals::default()
         };
         for lead in &mut beat.leads {
             lead.private_bytes = from.number(WHAT)?;
@@ -149,21 +168,41 @@ impl Beat {
         }
         beat.resigned = list(from, |from| Ok((RegionId(from.number(WHAT)?), from.number(WHAT)?)))?;
         beat.reports = list(from, Change::read)?;
+        if from.rest().is_empty() {
+            return Ok(beat);
+        }
+
+        beat.store.vitals = Vitals {
+            sync_micros: Some(from.number(WHAT)?).filter(|time| *time != u64::MAX),
+            pause_micros: from.number(WHAT)?,
+            is_slow: from.flag(WHAT)?,
+            is_stopping: from.flag(WHAT)?,
+            ..beat.store.vitals
+        };
+        beat.links = LinkReport { unheard: stores(from)?, linked: stores(from)? };
         from.end(WHAT)?;
         Ok(beat)
     }
 }
 
-fn put<const N: usize>(out: &mut Vec<u8>, numbers: [u64; N]) {
+pub(super) fn put<const N: usize>(out: &mut Vec<u8>, numbers: [u64; N]) {
     numbers.into_iter().for_each(|number| codec::put_number(out, number));
 }
 
-fn put_list<T>(out: &mut Vec<u8>, items: &[T], put_item: impl Fn(&mut Vec<u8>, &T)) {
+pub(super) fn put_list<T>(out: &mut Vec<u8>, items: &[T], put_item: impl Fn(&mut Vec<u8>, &T)) {
     put(out, [items.len() as u64]);
     items.iter().for_each(|item| put_item(out, item));
 }
 
-fn list<T>(
+pub(super) fn put_stores(out: &mut Vec<u8>, stores: &[StoreId]) {
+    put_list(out, stores, |out, store| put(out, [store.0]));
+}
+
+pub(super) fn stores(from: &mut Reader<'_>) -> Result<Vec<StoreId>, CodecError> {
+    list(from, |from| from.number(WHAT).map(StoreId))
+}
+
+pub(super) fn list<T>(
     from: &mut Reader<'_>,
     item: impl Fn(&mut Reader<'_>) -> Result<T, CodecError>,
 ) -> Result<Vec<T>, CodecError> {
@@ -197,6 +236,7 @@ mod tests {
             is_disk_full: true,
             is_disk_hung: false,
             disk_room: Some(0),
+            ..Vitals::default()
         };
         (beat.leads[0].private_bytes, beat.leads[0].behind) = (40, vec![(StoreId(2), 70_000)]);
         beat.resigned = vec![(RegionId(8), 3)];
@@ -211,6 +251,18 @@ mod tests {
         assert_eq!(new_beat().encode(HEALTH_VERSION - 1), bytes[..]);
         assert_eq!(Beat::decode(&bytes), Ok(old_beat()));
         damage(&bytes, |bytes| Beat::decode(bytes).is_ok());
+    }
+
+    #[test]
+    fn links_and_delays_wait_for_their_version() {
+        let mut beat = Beat {
+            links: LinkReport { unheard: stores(&[2]), linked: stores(&[3, 4]) },
+            ..new_beat()
+        };
+        beat.store.vitals =
+            Vitals { sync_micros: Some(900), pause_micros: 7, is_slow: true, ..beat.store.vitals };
+        assert_eq!(Beat::decode(&beat.encode(DETOUR_VERSION - 1)), Ok(new_beat()));
+        assert_eq!(Beat::decode(&beat.encode(DETOUR_VERSION)), Ok(beat));
     }
 
     #[test]

@@ -25,6 +25,8 @@ pub enum Trouble {
     MemoryFull,
     /// It lacks entries in the first region, or in most of those in which it votes.
     Lagging,
+    /// Its syncs take far longer than those of the others, or it keeps standing still.
+    Slow,
 }
 
 impl Trouble {
@@ -36,6 +38,7 @@ impl Trouble {
             Trouble::DiskFull => "disk-full",
             Trouble::MemoryFull => "memory-full",
             Trouble::Lagging => "lagging",
+            Trouble::Slow => "slow",
         }
     }
 }
@@ -47,6 +50,16 @@ struct Outage {
     last: Duration,
 }
 
+/// A store gets no leaders for some time after its last trouble.
+#[derive(Clone, Copy, Debug)]
+struct Distrust {
+    since: Duration,
+    time: Duration,
+}
+
+/// Each relapse makes that time this much longer.
+const RELAPSE_FACTOR: u32 = 4;
+
 /// The latest news from all stores, including this one.
 #[derive(Clone, Debug)]
 pub(crate) struct Census {
@@ -56,6 +69,7 @@ pub(crate) struct Census {
     /// With the time of the last beat.
     pub(crate) stores: BTreeMap<StoreId, (Duration, StoreReport)>,
     outages: BTreeMap<StoreId, Outage>,
+    distrusted: BTreeMap<StoreId, Distrust>,
     /// When a store was last found to have restarted, returned or left.
     ended_at: Option<Duration>,
     /// With the last known leader.
@@ -73,6 +87,7 @@ impl Census {
             began: None,
             stores: BTreeMap::new(),
             outages: BTreeMap::new(),
+            distrusted: BTreeMap::new(),
             ended_at: None,
             regions: BTreeMap::new(),
             vacant: BTreeMap::new(),
@@ -83,7 +98,7 @@ impl Census {
     /// Processes a beat. Returns whether the store's time may differ from what the leaders think:
     /// it has started, or was away for the whole timeout, or its wall clock has stepped.
     pub(crate) fn hear(&mut self, from: StoreId, beat: Beat, now: Duration) -> bool {
-        let Beat { store, leads, resigned, reports } = beat;
+        let Beat { store, leads, resigned, reports, .. } = beat;
         let (start, steps) = (store.start, store.vitals.clock_steps);
         let (silence, was_silent) = (self.silence(from, now), self.is_silent(from, now));
         let before = self.stores.insert(from, (now, store)).map(|(_, report)| report);
@@ -98,7 +113,14 @@ impl Census {
             self.outages.insert(from, Outage { first, last: now });
         }
 
-        if before.as_ref().is_some_and(|before| before.start != start) {
+        let has_restarted = before.as_ref().is_some_and(|before| before.start != start);
+        let was_stopped = before.as_ref().is_some_and(|before| before.vitals.is_stopping);
+        let has_failed = (has_returned || has_restarted) && !was_stopped;
+        if has_failed || !self.can_serve(from, now) || self.is_slow(from) {
+            self.distrust(from, now);
+        }
+
+        if has_restarted {
             self.ended_at = Some(now);
             for (region, _) in self.regions.iter().filter(|(_, (leader, _))| *leader == from) {
                 self.vacant.entry(*region).or_insert(now);
@@ -123,6 +145,34 @@ impl Census {
 
         silence >= self.timing.timeout
             || before.is_none_or(|it| (it.start, it.vitals.clock_steps) != (start, steps))
+    }
+
+    fn distrust(&mut self, store: StoreId, now: Duration) {
+        // If most stores seem to be in trouble, it may well have been this one.
+        let is_hit = |it: &&StoreId| !self.can_serve(**it, now) || self.is_recovering(**it, now);
+        if 2 * self.stores.keys().filter(is_hit).count() > self.stores.len() {
+            return;
+        }
+
+        let Timing { timeout, distrust: longest, .. } = self.timing;
+        let time = match self.distrusted.get(&store) {
+            Some(it) if now < it.since + timeout => it.time,
+            Some(it) if now < it.since + it.time + longest => longest.min(RELAPSE_FACTOR * it.time),
+            _ => timeout,
+        };
+        self.distrusted.insert(store, Distrust { since: now, time });
+    }
+
+    /// Returns whether a store may be given leaders: it is well, and has been for long enough.
+    pub(crate) fn is_trusted(&self, store: StoreId, now: Duration) -> bool {
+        self.can_serve(store, now)
+            && self.report(store).is_some_and(|it| !it.vitals.is_slow && !it.vitals.is_stopping)
+            && !self.is_recovering(store, now)
+            && self.distrusted.get(&store).is_none_or(|it| it.since + it.time <= now)
+    }
+
+    pub(crate) fn is_slow(&self, store: StoreId) -> bool {
+        self.report(store).is_some_and(|report| report.vitals.is_slow)
     }
 
     pub(crate) fn forget_regions(&mut self, is_gone: impl Fn(RegionId) -> bool) {
@@ -171,13 +221,14 @@ impl Census {
             Some(report) if report.vitals.is_disk_full => Some(Trouble::DiskFull),
             Some(report) if report.vitals.is_disk_hung => Some(Trouble::DiskHung),
             Some(report) if report.is_full => Some(Trouble::MemoryFull),
+            Some(report) if report.vitals.is_slow => Some(Trouble::Slow),
             _ => None,
         }
     }
 
-    /// Returns whether a store can follow a log. One at its memory limit does.
+    /// Returns whether a store can follow a log. One that is slow or at its memory limit does.
     pub(crate) fn can_serve(&self, store: StoreId, now: Duration) -> bool {
-        matches!(self.trouble(store, now), None | Some(Trouble::MemoryFull))
+        matches!(self.trouble(store, now), None | Some(Trouble::MemoryFull | Trouble::Slow))
     }
 
     /// Returns whether a store answers and writes. One with a full disk still writes deletes.

@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use raftstore::codec::{self, CodecError, Reader};
 use raftstore::forward::{Call, Host, NOTICE_ID, Protocol, Retry};
 use raftstore::store::RegionStatus;
@@ -16,6 +16,8 @@ use raftstore::{Refusal, RegionId, StoreId};
 
 use super::Context;
 use super::census::Census;
+use super::detour::Envelope;
+use super::links::Links;
 use crate::command::answer::{Answer, Error};
 use crate::command::body::Body;
 use crate::command::remedy::Remedy;
@@ -38,6 +40,8 @@ pub(crate) struct Courier {
     host: Arc<dyn Host<KvMachine>>,
     shared: Arc<Shared>,
     pub(super) census: Mutex<Census>,
+    /// Lock this after the census.
+    pub(super) links: RwLock<Links>,
     /// Counts the guesses at a leader.
     guesses: AtomicUsize,
     inbox: Weak<dyn Inbox>,
@@ -63,8 +67,11 @@ impl Context {
         self.ask(region, step.encode(), self.now(), callback);
     }
 
-    /// Tells another store something unasked.
+    /// Tells another store something unasked. That also tries a cut link, to notice when it is back.
     pub(crate) fn notify(&self, to: StoreId, bulletin: Bytes) {
+        if let Some(envelope) = self.forwarder.protocol().envelope(to, NOTICE_ID, &bulletin) {
+            envelope.pass_reply(&*self.host);
+        }
         self.host.reply(to, NOTICE_ID, bulletin);
     }
 
@@ -88,7 +95,9 @@ impl Courier {
         inbox: Weak<dyn Inbox>,
         timeout: Duration,
     ) -> Courier {
-        Courier { host, shared, census: Mutex::new(Census::new(timeout)), guesses: 0.into(), inbox }
+        let census = Census::new(timeout);
+        let links = RwLock::new(Links::new(host.store(), census.timing.silence));
+        Courier { host, shared, census: Mutex::new(census), links, guesses: 0.into(), inbox }
     }
 
     /// Executes a body on this store.
@@ -99,11 +108,21 @@ impl Courier {
         }
     }
 
+    /// Returns the leader of a region if it takes a detour to reach it. The local replica can't follow it.
+    pub(crate) fn leader_beyond_cut(&self, region: RegionId) -> Option<StoreId> {
+        let leader = self.census.lock().leader(region, self.host.now());
+        leader.filter(|leader| self.links.read().detour(*leader).is_some())
+    }
+
+    fn envelope(&self, to: StoreId, id: u64, body: &Bytes) -> Option<Envelope> {
+        Some(Envelope { id, way: self.links.read().detour(to)?.to_vec(), body: body.clone() })
+    }
+
     /// Returns the store to ask first about a region.
     fn first_store(&self, region: RegionId) -> Option<StoreId> {
         let status = self.host.status(region);
         if region == RegionId::FIRST || status.as_ref().is_some_and(is_voter) {
-            return status?.leader;
+            return status?.leader.or_else(|| self.leader_beyond_cut(region));
         }
         let hint = self.census.lock().leader(region, self.host.now());
         hint.or_else(|| self.next_store(region))
@@ -152,6 +171,13 @@ impl Protocol for Courier {
         out.into()
     }
 
+    fn send(&self, to: StoreId, id: u64, request: Bytes) -> Result<(), Refusal> {
+        match self.envelope(to, id, &request) {
+            Some(envelope) => envelope.pass_request(&*self.host),
+            None => self.host.request(to, id, request),
+        }
+    }
+
     fn retry(answer: &Answer) -> Option<Retry> {
         match Remedy::of(answer.as_ref().err()?) {
             Remedy::Leader(Some(leader)) => Some(Retry::At(leader)),
@@ -167,7 +193,7 @@ impl Protocol for Courier {
     fn next_store(&self, region: RegionId) -> Option<StoreId> {
         let status = self.host.status(region);
         match region == RegionId::FIRST || status.as_ref().is_some_and(is_voter) {
-            true => status?.leader,
+            true => status?.leader.or_else(|| self.leader_beyond_cut(region)),
             false => self.guess(region),
         }
     }

@@ -4,6 +4,8 @@
 //! |---|---|
 //! | [`beat`], [`census`] | hints about the health of the stores, and about who leads a region |
 //! | [`courier`] | takes a body to the leader of a region, on this store or another |
+//! | [`links`], [`detour`] | the way round a cut link |
+//! | [`pins`] | the leaders that an operator has chosen |
 //! | [`outages`] | the regions while the first one is down, and which of them a request waits for |
 //! | [`reads`] | reads from a local replica |
 //! | [`timers`] | work for a later tick, and the retry |
@@ -12,23 +14,27 @@
 pub(crate) mod beat;
 pub(crate) mod census;
 pub(crate) mod courier;
+pub(crate) mod detour;
+pub(crate) mod links;
 pub(crate) mod outages;
+pub(crate) mod pins;
 pub(crate) mod reads;
 pub(crate) mod timers;
 pub(crate) mod timing;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use raftstore::forward::{Forwarder, Host};
 use raftstore::store::RegionStatus;
-use raftstore::{Refusal, RegionId, StoreId};
+use raftstore::{Refusal, Region, RegionId, StoreId};
 
 use self::census::Census;
 use self::courier::{Courier, is_voter};
+use self::links::Links;
 use self::outages::Amended;
 use self::reads::Reads;
 use self::timers::Timers;
@@ -50,12 +56,18 @@ pub(crate) struct Context {
     pub(crate) timers: Timers,
     /// Regions that the next tick should look at.
     pub(crate) urgent: Mutex<BTreeSet<RegionId>>,
-    /// When an operator has last chosen the leader of each region through this store.
-    pub(crate) transferred: Mutex<BTreeMap<RegionId, Duration>>,
+    /// See [`ServiceOptions::dead_after`](super::ServiceOptions::dead_after).
+    pub(crate) dead_after: Duration,
+    /// When each ends.
+    pub(crate) pins: Mutex<BTreeMap<RegionId, Duration>>,
     /// Lock this after the directory, and before the census.
     pub(crate) amended: RwLock<Option<Amended>>,
     /// See [`Context::deputy`], or 0.
     pub(crate) deputy: AtomicU64,
+    /// A graceful stop has begun.
+    pub(crate) is_stopping: AtomicBool,
+    /// The requests of other stores that have yet to be answered.
+    pub(crate) owed_replies: AtomicU64,
 }
 
 impl Context {
@@ -78,10 +90,23 @@ impl Context {
         &self.forwarder.protocol().census
     }
 
+    pub(crate) fn links(&self) -> &RwLock<Links> {
+        &self.forwarder.protocol().links
+    }
+
+    /// Returns the other stores of the cluster.
+    pub(crate) fn others(&self, first: &Region) -> Vec<StoreId> {
+        first.peers.iter().map(|peer| peer.store).filter(|store| *store != self.store()).collect()
+    }
+
     /// Returns the store that serves this one's clients, while this one can't keep up with its logs.
     #[inline]
     pub(crate) fn deputy(&self) -> Option<StoreId> {
         Some(StoreId(self.deputy.load(Ordering::Relaxed))).filter(|store| store.0 != 0)
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::Relaxed)
     }
 
     pub(crate) fn set_deputy(&self, store: Option<StoreId>) {

@@ -52,6 +52,16 @@ impl Context {
         self.find(regions, Census::is_down).is_some()
     }
 
+    /// Like [`Context::is_any_down`], and also true if the last known leader of one is silent.
+    pub(crate) fn is_any_out_of_reach(&self, regions: impl IntoIterator<Item = RegionId>) -> bool {
+        let is_out = |census: &Census, region: &Region, now| {
+            let last = census.regions.get(&region.id);
+            census.is_down(region, now)
+                || last.is_some_and(|(leader, _)| census.is_silent(*leader, now))
+        };
+        self.find(regions, is_out).is_some()
+    }
+
     fn find(
         &self,
         regions: impl IntoIterator<Item = RegionId>,

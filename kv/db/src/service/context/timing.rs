@@ -17,6 +17,8 @@ pub(crate) struct Timing {
     pub(crate) abandoned_lock: Duration,
     /// Batches avoid a region for this long after a lock there has taken too long.
     pub(crate) suspect: Duration,
+    /// Batches make no difference between regions whose locks are faster than this.
+    pub(crate) fast_lock: Duration,
     /// A request takes up room in its store's window for at most this long.
     pub(crate) slot: Duration,
     /// A long wait in that window is remembered until its request has certainly ended.
@@ -34,6 +36,11 @@ pub(crate) struct Timing {
     pub(crate) silence: Duration,
     /// A store that lags for this long relays its clients' requests.
     pub(crate) lag: Duration,
+    /// A shorter sync never makes a store slow, and neither does a shorter pause.
+    pub(crate) slow_sync: Duration,
+    pub(crate) slow_pause: Duration,
+    /// The longest that a store gets no leaders after a relapse. After as long again, it is forgotten.
+    pub(crate) distrust: Duration,
     /// A store looks at all regions at most this often to tell whether it is ready.
     pub(crate) readiness: Duration,
     /// The stores get this long to notice the directory, before keys leave the first region.
@@ -60,6 +67,7 @@ impl Timing {
             range_lock: lock / 8,
             abandoned_lock: timeout / 3,
             suspect: 3 * lock,
+            fast_lock: timeout / 3000,
             slot: timeout / 3,
             queueing: 2 * timeout,
             script: timeout / 2,
@@ -69,6 +77,9 @@ impl Timing {
             idle_tick: timeout / 6,
             silence: timeout / 2,
             lag: timeout / 4,
+            slow_sync: timeout / 150,
+            slow_pause: timeout / 20,
+            distrust: 200 * timeout,
             readiness: timeout / 16,
             first_split: lock / 2,
 
@@ -96,6 +107,7 @@ mod tests {
         assert!(2 * it.lock < it.suspect, "a region stays suspect until its next lock has failed");
         assert!(it.timeout + it.reply < it.queueing, "a wait counts while its request may last");
         assert!(2 * it.script <= it.timeout, "a leader gives up on a script before its sender");
+        assert!(2 * it.lock < it.script, "a script outlasts the stuck reads of two batches");
         assert!(it.fence < it.timeout, "a write outlasts a fence");
         assert!(it.pass + it.idle_tick < it.silence, "a store that runs is never silent");
         assert!(it.idle_tick < it.lag, "one report of lag relays nothing");

@@ -23,7 +23,7 @@ use super::Leader;
 use crate::command::Op;
 use crate::command::Response;
 use crate::command::answer::Answer;
-use crate::command::body::{Body, ForBatch};
+use crate::command::body::{Body, Delegated};
 use crate::command::encoding::Ops;
 use crate::command::meaning::Meaning;
 use crate::engine::rows::ledger;
@@ -101,7 +101,7 @@ impl Fences {
 
     #[cold]
     fn look(&self, region: RegionId, request: &[u8], callback: KvCallback) -> Option<KvCallback> {
-        let ops = ForBatch::decode(request).map_or(request, |it| it.request);
+        let ops = Delegated::decode(Body::ForBatch, request).map_or(request, |it| it.request);
         let mut ops = Ops::read(ops).into_iter().flatten().flatten().peekable();
         if ops.peek().is_some_and(|op| matches!(op, Op::Check { .. }) && op.meaning().is_none()) {
             return Some(callback);

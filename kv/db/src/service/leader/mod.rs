@@ -176,6 +176,12 @@ impl Leader {
                 let why = format!("the disk of store {to} is full or hangs, so it cannot lead");
                 callback.answer(Err(Error::Rejected(why)));
             }
+            Admin::Stores(StoreChange::Lead(to)) if self.context.census().lock().is_slow(*to) => {
+                let why = format!(
+                    "store {to} is much slower than the others, so it would hand over again"
+                );
+                callback.answer(Err(Error::Rejected(why)));
+            }
             Admin::Stores(_) => {
                 let (region, epoch) = (status.region.id, status.region.epoch);
                 let body = admin.encode(status.region.version);

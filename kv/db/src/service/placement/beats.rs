@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 
 use raft::Index;
+use raftstore::internal::versions::DETOUR_VERSION;
 use raftstore::store::{MemberStatus, RegionStatus};
 use raftstore::{RegionId, StoreId};
 
 use super::Placement;
+use super::slowness::Slowness;
 use crate::command::Cf;
 use crate::engine::RegionData;
 use crate::machine::clock::{Micros, micros};
@@ -20,6 +22,7 @@ pub(super) struct BeatState {
     /// The wall clock minus the monotonic one, as of its last step.
     wall_base: Option<Micros>,
     clock_steps: u64,
+    slowness: Slowness,
     /// Where the logs ended in which some member was behind.
     ends: BTreeMap<RegionId, Index>,
 }
@@ -34,15 +37,23 @@ impl Placement {
         let ends = std::mem::take(&mut self.beats.lock().ends);
         let leads =
             led.iter().map(|it| self.lead_of(it, ends.get(&it.region.id).copied())).collect();
-        let store = self.store_report();
-        let beat =
-            Beat { store, leads, resigned: pass.resigned.clone(), reports: pass.reports.clone() };
+        let (others, has_detours) = (context.others(first), first.version >= DETOUR_VERSION);
+        let mut beat = Beat {
+            store: self.store_report(),
+            leads,
+            resigned: pass.resigned.clone(),
+            reports: pass.reports.clone(),
+            ..Beat::default()
+        };
+        if has_detours && !context.is_stopping() {
+            beat.links = context.links().write().report(&others, context.now());
+            beat.store.vitals.is_slow = self.is_slow(&beat.store.vitals);
+        }
 
-        let others = first.peers.iter().map(|peer| peer.store).filter(|store| *store != me);
         let body = beat.encode(context.cluster_version());
-        others.for_each(|store| context.notify(store, body.clone()));
+        others.into_iter().for_each(|store| context.notify(store, body.clone()));
         context.census().lock().began.get_or_insert(context.now());
-        self.on_beat(me, beat);
+        self.count(me, beat);
 
         let directory = context.shared.directory.read();
         let mut census = context.census().lock();
@@ -52,7 +63,54 @@ impl Placement {
         census.forget_stores(|id| first.has_left(id), context.now());
     }
 
-    pub(crate) fn on_beat(&self, from: StoreId, beat: Beat) {
+    /// Tells the others that this store is about to stop, so they don't take that for a crash.
+    pub(crate) fn say_farewell(&self) {
+        let context = &self.context;
+        let first = context.host.status(RegionId::FIRST).map(|status| status.region);
+        let Some(first) = first.filter(|it| it.version >= DETOUR_VERSION) else { return };
+        let Some(mut store) = context.census().lock().report(context.store()).cloned() else {
+            return;
+        };
+
+        store.vitals.is_stopping = true;
+        let body = Beat { store, ..Beat::default() }.encode(first.version);
+        context.others(&first).into_iter().for_each(|store| context.notify(store, body.clone()));
+    }
+
+    /// A store that nothing reaches is of no use, so it counts as silent even if its beats arrive.
+    pub(crate) fn on_beat(&self, from: StoreId, mut beat: Beat, is_direct: bool) {
+        let mut links = self.context.links().write();
+        links.hear(from, std::mem::take(&mut beat.links), is_direct, self.context.now());
+        let is_in_reach = links.reaches(from);
+        drop(links);
+
+        if is_in_reach {
+            self.count(from, beat);
+        }
+    }
+
+    /// Judges this store, and logs any change.
+    fn is_slow(&self, vitals: &Vitals) -> bool {
+        let (me, mut beats) = (self.context.store(), self.beats.lock());
+        let census = self.context.census().lock();
+        let was_slow = census.is_slow(me);
+        let is_slow = beats.slowness.judge(me, vitals, &census, self.context.now());
+        drop((census, beats));
+
+        if is_slow && !was_slow {
+            let (sync, pause) =
+                (vitals.sync_micros.unwrap_or(0) / 1000, vitals.pause_micros / 1000);
+            log::warn!(
+                "store {me} is much slower than the others, and hands over its leaders: a sync takes {sync} ms, and it has repeatedly stood still for {pause} ms"
+            );
+            self.upkeep.look_at_all();
+        } else if was_slow && !is_slow {
+            log::info!("store {me} is no longer slower than the others");
+        }
+        is_slow
+    }
+
+    fn count(&self, from: StoreId, beat: Beat) {
         let is_news = self.context.census().lock().hear(from, beat, self.context.now());
         if is_news {
             self.upkeep.look_at_all();
@@ -61,7 +119,7 @@ impl Placement {
 
     fn store_report(&self) -> StoreReport {
         let (context, admission) = (&self.context, &self.router.leader.admission);
-        let (now, disk) = (context.now(), context.host.disk_status());
+        let disk = context.host.disk_status();
 
         let first_bytes = context.with_data(RegionId::FIRST, RegionData::bytes);
         let range_changes = context.shared.directory.read().range_changes();
@@ -74,15 +132,17 @@ impl Placement {
             is_disk_full: disk.is_full,
             is_disk_hung: disk.is_hung,
             disk_room: disk.room,
+            sync_micros: disk.sync_micros,
+            pause_micros: disk.pause_micros,
+            is_slow: false,
+            is_stopping: context.is_stopping(),
         };
 
-        let mut transferred = context.transferred.lock();
-        transferred.retain(|_, at| now < *at + self.dead_after);
         StoreReport {
             start: self.seed,
             memory_max: admission.memory_max,
             is_full: vitals.memory_used > admission.memory_max,
-            transferred: transferred.keys().copied().collect(),
+            transferred: context.share_pins(),
             vitals,
         }
     }

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use raftstore::internal::versions::DETOUR_VERSION;
 use raftstore::store::RegionStatus;
 use raftstore::{Region, StoreId, Unknown};
 
@@ -49,37 +50,46 @@ impl Placement {
             None => known(store).is_some() && known(store) == latest,
         };
 
-        // The directory of this store may be older than the first split.
-        let has_regions = census.regions.len() > 1;
+        // Older stores need a directory for that, and ours may be older than the first split.
+        let may_relay = census.regions.len() > 1 || first.version >= DETOUR_VERSION;
         let others = first.peers.iter().filter(|peer| !peer.is_leaving && is_fit(peer.store));
-        let next = others.map(|peer| peer.store).min_by_key(|store| *store < context.store());
-        let is_unfit = has_regions && !is_fit(context.store());
+        let next = others
+            .map(|peer| peer.store)
+            .min_by_key(|store| (!census.is_trusted(*store, now), *store < context.store()));
+        let is_unfit = may_relay && !is_fit(context.store());
         let only_lags = known(context.store()) == latest;
         drop(census);
 
         // A relayed request also fails with the deputy, so one report of lag isn't reason enough.
-        let patience = if only_lags { context.timing.lag } else { Duration::ZERO };
+        let is_cut = context.forwarder.protocol().leader_beyond_cut(first.id).is_some();
+        let patience = if only_lags && !is_cut { context.timing.lag } else { Duration::ZERO };
         let since = &mut *self.unfit_since.lock();
         *since = is_unfit.then(|| since.unwrap_or(now));
         context.set_deputy(next.filter(|_| since.is_some_and(|since| since + patience <= now)));
     }
 
-    /// Hands these regions to other voters while this store's disk is full or hangs.
-    pub(super) fn evacuate(&self, led: &[RegionStatus]) {
+    /// Hands these regions to other voters while this store is slow, or its disk is full or hangs.
+    /// A sick disk can't wait for a good successor, and takes the best that there is.
+    pub(super) fn evacuate(&self, first: &Region, led: &[RegionStatus]) {
         let (context, now) = (&self.context, self.context.now());
         let directory = context.shared.directory.read();
         let census = context.census().lock();
-        if census.can_serve(context.store(), now) {
+        let is_sick = !census.can_serve(context.store(), now);
+        if !is_sick && !census.is_slow(context.store()) {
             return;
         }
 
+        let is_good = |store| {
+            census.is_trusted(store, now) && first.peer_on(store).is_some_and(|it| !it.is_leaving)
+        };
+        let rank = |store: &StoreId| (!is_good(*store), !directory.zones.is_for_leaders(*store));
         let transfer = |status: &RegionStatus| {
             let region = status.region.id;
             let is_fit = |store: &StoreId| {
                 census.can_serve(*store, now) && !census.is_pending(*store, region, now)
             };
-            let voters = status.region.voters().filter(is_fit);
-            Some((region, voters.min_by_key(|store| !directory.zones.is_for_leaders(*store))?))
+            let best = status.region.voters().filter(is_fit).min_by_key(rank)?;
+            (is_sick || is_good(best)).then_some((region, best))
         };
         let transfers: Vec<_> = led.iter().filter_map(transfer).collect();
         drop((census, directory));

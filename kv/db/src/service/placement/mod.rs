@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`beats`], [`zone`] | tell the other stores about this one |
 //! | [`stores`] | one picture of each store, from the census and the directory |
+//! | [`slowness`] | whether this store is much slower than the others |
 //! | [`health`] | what each store does about trouble by itself |
 //! | [`planner`], [`orders`] | what the leader of the first region moves and merges |
 //! | [`room`] | whether a change fits |
@@ -15,15 +16,17 @@ mod orders;
 mod planner;
 pub(crate) mod reports;
 mod room;
+mod slowness;
 pub(crate) mod stores;
 mod zone;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use raftstore::Region;
 use raftstore::internal::versions::HEALTH_VERSION;
+use raftstore::{Region, StoreId};
 
 use self::beats::BeatState;
 use self::orders::Placing;
@@ -39,7 +42,6 @@ pub(crate) struct Placement {
     context: Arc<Context>,
     router: Arc<Router>,
     upkeep: Arc<Upkeep>,
-    dead_after: Duration,
     seed: u64,
     beats: Mutex<BeatState>,
     placing: Mutex<Placing>,
@@ -47,6 +49,8 @@ pub(crate) struct Placement {
     zone: Mutex<Option<Option<Zone>>>,
     /// Since when this store has been unfit to serve its clients.
     unfit_since: Mutex<Option<Duration>>,
+    /// The stores without a zone, and since when. `None` once that is in the log.
+    zoneless: Mutex<BTreeMap<StoreId, Option<Duration>>>,
     /// The stores at some recent time, with what has been admitted since.
     admitted: Mutex<Option<(Duration, Stores)>>,
     /// Whether most regions had a leader, at some recent time.
@@ -54,22 +58,17 @@ pub(crate) struct Placement {
 }
 
 impl Placement {
-    pub(crate) fn new(
-        router: Arc<Router>,
-        upkeep: Arc<Upkeep>,
-        dead_after: Duration,
-        seed: u64,
-    ) -> Placement {
+    pub(crate) fn new(router: Arc<Router>, upkeep: Arc<Upkeep>, seed: u64) -> Placement {
         Placement {
             context: Arc::clone(&router.context),
             router,
             upkeep,
-            dead_after,
             seed,
             beats: Mutex::default(),
             placing: Mutex::default(),
             zone: Mutex::default(),
             unfit_since: Mutex::default(),
+            zoneless: Mutex::default(),
             admitted: Mutex::default(),
             are_most_led: Mutex::default(),
         }
@@ -81,10 +80,11 @@ impl Placement {
         self.abandon_lost_leaders(first);
         if first.version >= HEALTH_VERSION {
             self.choose_deputy(first);
-            self.evacuate(&pass.led);
+            self.evacuate(first, &pass.led);
         }
 
         self.announce_zone(first);
+        self.watch_zones(first);
         if pass.first.leader == Some(self.context.store()) {
             self.plan(first);
         }
@@ -103,6 +103,12 @@ impl Placement {
         directory: &'a Directory,
         census: &'a Census,
     ) -> Overview<'a> {
-        Overview { directory, first, census, now: self.context.now(), dead_after: self.dead_after }
+        Overview {
+            directory,
+            first,
+            census,
+            now: self.context.now(),
+            dead_after: self.context.dead_after,
+        }
     }
 }

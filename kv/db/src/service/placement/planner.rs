@@ -5,7 +5,7 @@
 //!    replicas;
 //! 2. moves a replica, or a vote of the first region, if fewer voters then share a zone;
 //! 3. moves a region to another store, if that stays the emptier one relative to its memory, or if
-//!    its own store is full;
+//!    its own store is nearly full;
 //! 4. moves a leader into the zone for leaders, or to a store that leads at least two regions fewer;
 //! 5. merges neighbors if one of them has less than an eighth of the size at which regions split.
 //!
@@ -238,7 +238,7 @@ impl<'a> Planner<'a> {
         Some(())
     }
 
-    /// Returns whether `from` is full, or would still be the fuller store after a move of this weight.
+    /// Returns whether `from` is nearly full, or would still be the fuller store after a move of this weight.
     fn is_worthwhile(&self, from: StoreId, to: StoreId, weight: u64) -> bool {
         let stays_fuller =
             |it: &Store| it.share(it.bytes.saturating_sub(weight)) > self.load(to, weight);
@@ -295,8 +295,8 @@ impl<'a> Planner<'a> {
 
     fn move_leaders(&mut self, rows: &[&Row]) {
         let Overview { first, census, now, .. } = *self.overview;
-        let reports = census.stores.values();
-        let by_hand: BTreeSet<_> = reports.flat_map(|(_, report)| &report.transferred).collect();
+        let reports = census.stores.iter().filter(|(id, _)| !census.is_silent(**id, now));
+        let by_hand: BTreeSet<_> = reports.flat_map(|(_, (_, it))| &it.transferred).collect();
 
         let leader = census.leader(first.id, now).filter(|_| !self.taken.contains(&first.id));
         if let Some(from) = leader.filter(|_| !by_hand.contains(&first.id)) {
@@ -322,7 +322,9 @@ impl<'a> Planner<'a> {
         let is_far = |id| !self.zones.is_for_leaders(id);
         let leaders = |id| self.stores.0.get(&id).map_or(0, |store| store.leaders);
         let is_fit = |id: &StoreId| {
-            self.stores.is(*id, |it| it.can_lead && !it.is_lost()) && !self.is_pending(*id, region)
+            self.stores.is(*id, |it| it.can_lead && !it.is_lost())
+                && self.overview.census.is_trusted(*id, self.overview.now)
+                && !self.is_pending(*id, region)
         };
         let Some(to) = voters.filter(is_fit).min_by_key(|id| (is_far(*id), leaders(*id))) else {
             return;

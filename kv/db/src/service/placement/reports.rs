@@ -59,6 +59,8 @@ impl RegionInfo {
 pub struct StoreHealth {
     pub id: StoreId,
     pub zone: Option<Zone>,
+    /// It has no zone, although other stores do.
+    pub lacks_zone: bool,
     pub trouble: Option<Trouble>,
     /// The memory that it uses, and its limit. `None` if it is silent, or too old to tell.
     pub memory: Option<(u64, u64)>,
@@ -88,7 +90,7 @@ impl Placement {
             let describe = |info| self.describe(info, &staying, directory, &census);
 
             let mut head = describe(RegionInfo::new(Region::clone(&first.region), staying.clone()));
-            (head.leader, (head.bytes, head.keys)) = (first.leader, size);
+            (head.leader, (head.bytes, head.keys)) = (self.first_leader(&first), size);
             // The status is only updated on each tick, so it may not show the first split yet.
             if let Some(row) = directory.row(RegionId::FIRST) {
                 head.region.end_key.clone_from(&row.region.end_key);
@@ -133,6 +135,7 @@ impl Placement {
         self.overview(&first.region, |overview| {
             let (directory, census) = (overview.directory, overview.census);
             let mut shortages = planner::shortages(overview);
+            let zoneless = directory.zones.missing(overview.first);
             let lead = census.lead(RegionId::FIRST, overview.now);
             let lags = lead.map_or(&[][..], |(_, lead)| &lead.behind);
 
@@ -143,6 +146,7 @@ impl Placement {
                 StoreHealth {
                     id,
                     zone: directory.zones.of(id).cloned(),
+                    lacks_zone: zoneless.contains(&id),
                     trouble: store.trouble,
                     memory: memory.filter(|(used, _)| *used > 0),
                     behind: store.behind,
@@ -157,7 +161,7 @@ impl Placement {
 
     pub(crate) fn is_in_touch(&self) -> bool {
         let first = self.context.host.status(RegionId::FIRST);
-        if matches!(first, Some(RegionStatus { leader: Some(_), .. })) {
+        if first.is_some_and(|first| self.first_leader(&first).is_some()) {
             return true;
         }
 
@@ -165,6 +169,12 @@ impl Placement {
         let (now, is_led) = (self.context.now(), &mut *self.are_most_led.lock());
         is_led.take_if(|(at, _)| *at + self.context.timing.readiness <= now);
         is_led.get_or_insert_with(|| (now, self.are_most_led(now))).1
+    }
+
+    /// Returns the leader of the first region, if requests can reach it.
+    fn first_leader(&self, first: &RegionStatus) -> Option<StoreId> {
+        let followed = first.leader.filter(|leader| self.context.links().read().reaches(*leader));
+        followed.or_else(|| self.context.forwarder.protocol().leader_beyond_cut(RegionId::FIRST))
     }
 
     fn are_most_led(&self, now: Duration) -> bool {

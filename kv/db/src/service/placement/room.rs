@@ -1,12 +1,12 @@
 //! Checks that a split, a merge or a move fits, and reserves the memory for it.
 
-use raftstore::RegionId;
+use raftstore::{Region, RegionId};
 
 use super::Placement;
 use super::stores::{NoRoom, Overview, Stores};
 use crate::command::answer::Error;
 use crate::command::step::Step;
-use crate::directory::{Change, Row};
+use crate::directory::{Change, Row, Standing};
 
 impl Placement {
     /// Reserves the memory for a step of the first region, if it is a split. All splits pass through
@@ -18,6 +18,21 @@ impl Placement {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Checks a split in a cluster that has never split. That takes two, and the first can't be undone.
+    pub(crate) fn admit_first_split(&self) -> Result<(), Error> {
+        let first = self.context.status(RegionId::FIRST)?.region;
+        if !first.end_key.is_empty() {
+            return Ok(());
+        }
+
+        let row = Row::new(Region::clone(&first), Standing::Live, first.id);
+        let admitted = self.overview(&first, |overview| {
+            let mut stores = Stores::of(overview);
+            (0..2).try_for_each(|_| stores.admit_split(overview, &row))
+        });
+        admitted.map_err(|lack| Error::Rejected(lack.to_string()))
     }
 
     /// Returns whether a split seems to fit, without reserving anything.

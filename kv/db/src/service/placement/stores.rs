@@ -2,7 +2,7 @@
 //! decides by it, splits and merges ask it whether they fit, and operators see it.
 //!
 //! Moves under way count as done. A store has room until 7/8 of its memory is taken, which leaves
-//! the rest for writes, and for what the beats don't show yet.
+//! the rest for writes, and for what the beats don't show yet. Above 15/16, it sheds regions.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -155,10 +155,9 @@ impl Store {
         memory.saturating_add(bytes).saturating_sub(self.memory_max / 8 * 7)
     }
 
-    /// Returns whether it refuses writes, and would soon do so again after the planned moves.
+    /// Returns whether it would soon refuse writes, even after the planned moves.
     pub(super) fn needs_relief(&self) -> bool {
-        let memory = self.memory.max(self.memory_max).saturating_sub(self.outgoing_bytes);
-        self.trouble == Some(Trouble::MemoryFull) && memory > self.memory_max / 16 * 15
+        self.lacks_memory(0).saturating_sub(self.outgoing_bytes) > self.memory_max / 16
     }
 
     pub(super) fn lacks_disk(&self, bytes: u64) -> bool {

@@ -197,11 +197,10 @@ impl Router {
                 } else {
                     Duration::ZERO
                 };
-                let is_goal = !matches!(change, Change::Begin | Change::SplitFirst);
 
                 let router = Arc::clone(self);
                 let callback = KvCallback::new(move |answer: Answer| {
-                    command.has_begun |= is_goal && may_have_happened(&answer);
+                    command.has_begun |= may_have_happened(&answer);
                     router.after_move(command, pause, answer);
                 });
                 self.context.ask(

@@ -28,7 +28,7 @@ pub(super) struct Run {
     transaction: Transaction,
     /// Its steps wait for a leader until then, and the commit for its answer.
     deadline: Duration,
-    /// Its batch, and whether several requests share that. It then gives up on a slow lock sooner.
+    /// Its batch, and whether requests for other keys share that. It then gives up on a slow lock sooner.
     pub(super) batch: Option<(BatchId, bool)>,
     /// The regions that have refused a lock, or not answered.
     failed: BTreeSet<RegionId>,
@@ -109,7 +109,8 @@ impl Router {
         let now = self.context.now();
         let slow_at = now + self.context.timing.lock;
         let deadline = if matches!(run.batch, Some((_, true))) { slow_at } else { run.deadline };
-        let held_up = run.batch.filter(|_| run.transaction.has_conflict());
+        let held_up = run.batch.filter(|_| run.transaction.is_held_up());
+        let is_timed = run.batch.is_some() && held_up.is_none();
         let regions: Vec<RegionId> = steps.iter().map(|(region, _)| *region).collect();
 
         let router = Arc::clone(self);
@@ -126,6 +127,9 @@ impl Router {
         for (at, (region, body)) in steps.into_iter().enumerate() {
             let (router, waiting) = (Arc::clone(self), Arc::clone(&waiting));
             let callback = KvCallback::new(move |answer: Answer| {
+                if is_timed && answer.is_ok() {
+                    router.time_lock(region, now);
+                }
                 let callback = waiting.lock().get_mut(at).and_then(Option::take);
                 if let Some(callback) = callback {
                     callback.answer(answer);

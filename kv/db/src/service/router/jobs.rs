@@ -16,9 +16,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftstore::internal::versions::BATCH_VERSION;
+use raftstore::store::RegionStatus;
 use raftstore::{Refusal, RegionId};
 
 use super::Router;
+use super::batching::Sharing;
 use super::cut::{self, KeyRange, Map, Share};
 use super::transaction::{Purpose, Transaction, mismatch};
 use crate::command::answer::{Answer, Error};
@@ -39,6 +41,8 @@ pub(super) struct Job {
     pub(super) stage: Stage,
     /// Reading without locks has failed.
     pub(super) must_lock: bool,
+    /// A batcher has failed to serve it, so this store batches it from now on.
+    pub(super) is_handed_back: bool,
 }
 
 /// Which store a job has reached.
@@ -48,14 +52,22 @@ pub(super) enum Stage {
     Origin,
     /// One that serves that store's clients, see [`super::relay`].
     Deputy,
-    /// Its batcher, where it may share this many more batches with others.
-    Batcher { batches_left: u8 },
+    /// Its batcher.
+    Batcher(Sharing),
 }
 
 impl Router {
     pub(super) fn job(&self, request: Request, callback: KvCallback) -> Job {
         let deadline = self.context.now() + self.context.timing.timeout;
-        Job { request, within: None, callback, deadline, stage: Stage::Origin, must_lock: false }
+        Job {
+            request,
+            within: None,
+            callback,
+            deadline,
+            stage: Stage::Origin,
+            must_lock: false,
+            is_handed_back: false,
+        }
     }
 
     pub(super) fn start(self: &Arc<Self>, request: Request, callback: KvCallback) {
@@ -64,6 +76,16 @@ impl Router {
 
     pub(super) fn begin(self: &Arc<Self>, job: Job) {
         let Some(job) = self.relay(job) else { return };
+        let is_whole = |first: RegionStatus| first.region.end_key.is_empty();
+        if !self.context.shared.has_directory()
+            && self.context.status(RegionId::FIRST).is_ok_and(is_whole)
+        {
+            return self.submit(
+                None,
+                Some(job.deadline),
+                std::iter::once((job.request, job.callback)),
+            );
+        }
         if is_survey(&job.request) {
             return self.survey(job.request.ops, job.callback);
         }
@@ -121,9 +143,7 @@ impl Router {
             (Some(regions), _) if self.context.cluster_version() >= BATCH_VERSION => {
                 match job.stage {
                     Stage::Origin | Stage::Deputy => self.queue_for_batcher(job, regions),
-                    Stage::Batcher { batches_left } => {
-                        self.add_to_batch(job, &regions, batches_left)
-                    }
+                    Stage::Batcher(sharing) => self.add_to_batch(job, &regions, sharing),
                 }
             }
             _ => self.write_across(job),

@@ -25,6 +25,7 @@ pub(crate) mod transaction;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -74,10 +75,12 @@ impl Router {
 
     fn dispatch(self: &Arc<Self>, batch: impl Iterator<Item = (Request, KvCallback)>) {
         if !self.context.shared.has_directory() && self.context.deputy().is_none() {
-            return self.submit(None, batch);
+            return self.submit(None, None, batch);
         }
         batch.for_each(|(request, callback)| match Admin::of(&request) {
-            Some(_) => self.submit(Some(RegionId::FIRST), std::iter::once((request, callback))),
+            Some(_) => {
+                self.submit(Some(RegionId::FIRST), None, std::iter::once((request, callback)))
+            }
             None => self.start(request, callback),
         });
     }
@@ -87,6 +90,7 @@ impl Router {
     pub(crate) fn submit(
         self: &Arc<Self>,
         region: Option<RegionId>,
+        deadline: Option<Duration>,
         batch: impl Iterator<Item = (Request, KvCallback)>,
     ) {
         let Router { context, leader, .. } = &**self;
@@ -112,12 +116,16 @@ impl Router {
             }
 
             let (deadline, stamp) = *times.get_or_insert_with(|| {
-                (context.now() + context.timing.timeout, leader.stamp(&status))
+                (
+                    deadline.unwrap_or_else(|| context.now() + context.timing.timeout),
+                    leader.stamp(&status),
+                )
             });
             if let Some(admin) = Admin::of(&request) {
-                if matches!(admin, Admin::Stores(StoreChange::Lead(_))) {
-                    context.transferred.lock().insert(region, context.now());
-                }
+                let callback = match admin {
+                    Admin::Stores(StoreChange::Lead(_)) => context.pinning(region, callback),
+                    _ => callback,
+                };
                 let body = admin.encode(status.region.version);
                 context.forwarder.route(Call::new(region, body, callback, deadline), status.leader);
                 continue;

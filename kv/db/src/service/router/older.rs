@@ -74,7 +74,7 @@ impl Router {
             match (adapted, region) {
                 (Err(why), _) => callback.answer(Err(why)),
                 (Ok(()), None) => router.dispatch(std::iter::once((request, callback))),
-                (Ok(()), _) => router.submit(region, std::iter::once((request, callback))),
+                (Ok(()), _) => router.submit(region, None, std::iter::once((request, callback))),
             }
         });
         self.catch_up(caught_up);

@@ -1,7 +1,7 @@
 //! Lets another store serve the clients of one that can't keep up with its logs.
 //!
 //! Such a store could forward writes, but its own reads would wait, and its directory may be
-//! outdated. So it sends each request as a whole: [`Body::Relay`], and then the request. The other
+//! outdated. So it sends each request as a whole, as [`Body::TimedRelay`]. The other
 //! store executes that as if it came from a client of its own. Scripts travel the same way.
 //! Without a request, the other store answers once its directory is up to date.
 
@@ -9,14 +9,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftstore::codec::CodecError;
 use raftstore::forward::Call;
+use raftstore::internal::versions::DETOUR_VERSION;
 use raftstore::{RegionId, StoreId};
 
 use super::Router;
 use super::jobs::{Job, Stage};
 use crate::command::Request;
 use crate::command::answer::Answer;
-use crate::command::body::Body;
+use crate::command::body::{Body, Delegated};
 use crate::machine::callback::KvCallback;
 use crate::service::context::courier::invalid;
 
@@ -45,20 +47,57 @@ impl Router {
         deadline: Duration,
         callback: KvCallback,
     ) {
-        let body = [&[Body::Relay as u8], body].concat().into();
-        // The other store should say that nothing was done, before this one gives up.
-        let deadline = deadline + self.context.timing.reply;
-        self.context
-            .forwarder
-            .route(Call::new(RegionId::FIRST, body, callback, deadline), Some(to));
+        let kind = match self.context.cluster_version() {
+            DETOUR_VERSION.. => Body::TimedRelay,
+            _ => Body::Relay,
+        };
+        self.delegate(kind, (to, RegionId::FIRST), body, deadline, callback);
     }
 
-    pub(crate) fn serve_relayed(self: &Arc<Self>, request: &Bytes, callback: KvCallback) {
+    /// Sends a whole request to a store. If that can't be reached, it goes to the region's leader.
+    pub(super) fn delegate(
+        &self,
+        kind: Body,
+        (to, region): (StoreId, RegionId),
+        request: &[u8],
+        deadline: Duration,
+        callback: KvCallback,
+    ) {
+        let (context, now) = (&self.context, self.context.now());
+        let time_left = deadline.saturating_sub(now);
+        let body = match kind {
+            Body::Relay => [&[kind as u8], request].concat().into(),
+            _ => Delegated { time_left, request }.encode(kind),
+        };
+
+        // The other store should say that nothing was done, before this one gives up.
+        let deadline = now + time_left + context.timing.reply;
+        context.forwarder.route(Call::new(region, body, callback, deadline), Some(to));
+    }
+
+    /// Returns the request that another store has delegated, and its deadline.
+    pub(crate) fn delegated(&self, body: &Bytes) -> Result<(Bytes, Duration), CodecError> {
+        let timeout = self.context.timing.timeout;
+        let Delegated { time_left, request } = match Body::of(body) {
+            Some(kind @ (Body::ForBatch | Body::TimedRelay)) => Delegated::decode(kind, body)?,
+            _ => Delegated { time_left: timeout, request: &body[1..] },
+        };
+        Ok((body.slice_ref(request), self.context.now() + time_left.min(timeout)))
+    }
+
+    pub(crate) fn serve_relayed(
+        self: &Arc<Self>,
+        request: &Bytes,
+        deadline: Duration,
+        callback: KvCallback,
+    ) {
         if request.is_empty() {
             return self.catch_up(callback);
         }
         match Request::decode(request) {
-            Ok(request) => self.begin(Job { stage: Stage::Deputy, ..self.job(request, callback) }),
+            Ok(request) => {
+                self.begin(Job { deadline, stage: Stage::Deputy, ..self.job(request, callback) })
+            }
             Err(why) => callback.answer(Err(invalid(why))),
         }
     }

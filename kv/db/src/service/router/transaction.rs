@@ -47,6 +47,9 @@ use crate::machine::sessions::RESPONSE_BYTES_KEPT;
 /// How often a transaction waits for the directory, before it lets its locks go.
 const CUTS_MAX: u32 = 8;
 
+/// A chain of checks takes a try for each link, which other requests must not wait for.
+const SHARED_TRIES_MAX: u32 = 4;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
     Request,
@@ -106,6 +109,8 @@ pub(crate) struct Transaction {
     /// The last locks have met another one.
     has_conflict: bool,
     cuts_left: u32,
+    tries: u32,
+    is_shared: bool,
     phase: Phase,
     releases: Vec<Release>,
 }
@@ -123,6 +128,8 @@ impl Transaction {
             generation: None,
             has_conflict: false,
             cuts_left: 0,
+            tries: 0,
+            is_shared: false,
             phase: Phase::Locking(Vec::new(), OnConflict::Wait),
             releases: Vec::new(),
         }
@@ -131,6 +138,11 @@ impl Transaction {
     /// Allows [`Next::Cut`]. The shares must be those of the whole request.
     pub(crate) fn following_splits(self) -> Transaction {
         Transaction { cuts_left: CUTS_MAX, ..self }
+    }
+
+    /// Aborts with a final error rather than try many times, since it serves several requests.
+    pub(crate) fn shared(self) -> Transaction {
+        Transaction { is_shared: true, ..self }
     }
 
     /// Takes all locks at once. The request must have no range.
@@ -179,9 +191,9 @@ impl Transaction {
         matches!(self.phase, Phase::Committing(_))
     }
 
-    /// Returns whether it has asked for a lock that another transaction holds.
-    pub(crate) fn has_conflict(&self) -> bool {
-        self.has_conflict
+    /// Returns whether it has asked for a lock that another transaction holds, or needs many tries.
+    pub(crate) fn is_held_up(&self) -> bool {
+        self.has_conflict || self.tries > SHARED_TRIES_MAX
     }
 
     /// Returns whether it will hold up all requests to its regions.
@@ -370,6 +382,10 @@ impl Transaction {
             return self.commit(results);
         }
 
+        self.tries += 1;
+        if self.is_shared && self.tries > SHARED_TRIES_MAX {
+            return self.abort(Error::Rejected("too many checks depend on each other".to_owned()));
+        }
         let try_again = |(share, held): (&Share, &Held)| {
             (share.region, Step::Try { lock: held.index, skips: share.skips(&self.skips) }.encode())
         };

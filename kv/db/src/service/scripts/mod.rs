@@ -72,11 +72,13 @@ struct ScriptJob {
     /// It only shares lanes with jobs for which this is the same. A job that has exceeded a pace may
     /// never end, so it keeps out of the way of shorter ones until it has lost a conflict.
     lane_pace: Pace,
+    /// The same goes for this. It's a hash of all keys if one of them may be stuck, and otherwise 0.
+    lane_keys: u32,
 }
 
 impl Queued for ScriptJob {
     fn keys(&self) -> impl Iterator<Item = u32> {
-        self.task.keys.iter().map(|key| ledger::hash(key) ^ self.lane_pace as u32)
+        self.task.keys.iter().map(|key| ledger::hash(key) ^ self.lane_pace as u32 ^ self.lane_keys)
     }
 
     fn is_alone(&self) -> bool {
@@ -154,11 +156,16 @@ impl Scripts {
     }
 
     /// Executes a program for the client of a store that can't keep up with its logs.
-    pub(crate) fn serve_relayed(self: &Arc<Self>, body: Bytes, callback: KvCallback) {
+    pub(crate) fn serve_relayed(
+        self: &Arc<Self>,
+        body: Bytes,
+        deadline: Duration,
+        callback: KvCallback,
+    ) {
         match Program::decode(&body) {
             Ok(program) => {
                 let outgoing = Outgoing::new(program.keys(), body, &self.context);
-                self.send_program(Outgoing { is_relayed: true, ..outgoing }, callback);
+                self.send_program(Outgoing { deadline, is_relayed: true, ..outgoing }, callback);
             }
             Err(why) => callback.answer(Err(invalid(why))),
         }
@@ -226,6 +233,7 @@ impl Scripts {
             reads: 0,
             is_alone,
             lane_pace,
+            lane_keys: 0,
         });
     }
 
@@ -278,8 +286,41 @@ impl Scripts {
         }
 
         let (scripts, request) = (Arc::clone(self), batch::reads(&keys));
-        let callback = KvCallback::new(move |answer| scripts.on_read(batch, keys, answer));
+        let may_hold_up =
+            keys.len() > 1 && batch.jobs[0].lane_keys == 0 && self.context.shared.has_directory();
+        if may_hold_up
+            && self
+                .context
+                .is_any_down(Vec::from_iter(keys.iter().map(|it| self.region_of_key(it))))
+        {
+            return self.set_apart(batch);
+        }
+
+        let waiting = Arc::new(Mutex::new(Some(batch)));
+        if may_hold_up {
+            let (scripts, waiting) = (Arc::clone(self), Arc::downgrade(&waiting));
+            self.context.later(self.context.timing.lock, move || {
+                let batch = waiting.upgrade().and_then(|it| it.lock().take());
+                batch.into_iter().for_each(|batch| scripts.set_apart(batch));
+            });
+        }
+        let callback = KvCallback::new(move |answer| {
+            let batch = waiting.lock().take();
+            if let Some(batch) = batch {
+                scripts.on_read(batch, keys, answer);
+            }
+        });
         self.router.execute(std::iter::once((request, callback)));
+    }
+
+    /// Frees the lane of a batch that is stuck on some key. Its jobs go on with those that have the
+    /// same keys, and thus the same trouble.
+    fn set_apart(self: &Arc<Self>, Batch { lane, jobs, reads, .. }: Batch) {
+        for job in jobs {
+            let hash = job.task.keys.iter().map(|key| ledger::hash(key)).fold(0, u32::wrapping_add);
+            self.add_job(ScriptJob { lane_keys: hash.rotate_left(16).max(1), reads, ..job });
+        }
+        self.next_batch(lane, Vec::new());
     }
 
     fn on_read(self: &Arc<Self>, mut batch: Batch, keys: BTreeSet<Bytes>, answer: Answer) {
@@ -376,14 +417,14 @@ impl Scripts {
         let Interpreter { evaluate, cpu_time, refresh_memory, .. } = self.interpreter;
         let paces: Vec<Pace> = batch.jobs.iter().map(|job| job.task.pace).collect();
 
-        // On a busy host, a second of CPU time can outlast the clients. The clock then jumps, which
-        // ends the run, and the jobs are refused as late.
+        // On a busy host, a second of CPU time can outlast the clients, or a stop. The clock then
+        // jumps, which ends the run, and the jobs are refused as late.
         let deadline = batch.jobs.iter().map(|job| job.deadline).max().unwrap_or_default();
         let give_up = deadline + self.context.timing.timeout;
+        let is_late = || self.context.waiting_time() > give_up;
         let clock = || {
-            let now = self.context.now();
-            let jump = if now > give_up { Pace::Slow.time() } else { Duration::ZERO };
-            cpu_time.map_or(now, |read| read()) + jump
+            let jump = if is_late() { Pace::Slow.time() } else { Duration::ZERO };
+            cpu_time.map_or_else(|| self.context.now(), |read| read()) + jump
         };
 
         let tasks = batch.jobs.iter_mut().map(|job| &mut job.task);
@@ -392,7 +433,7 @@ impl Scripts {
             // What it has freed must not count against its commit, or against the next script.
             refresh_memory();
         }
-        if self.context.now() > give_up {
+        if is_late() {
             return Outcome::Done { responses: Vec::new(), commit: None };
         }
 
@@ -476,8 +517,11 @@ impl Scripts {
     /// Runs a batch again, of which the first `finished` jobs have lost their commit.
     fn on_conflict(self: &Arc<Self>, mut batch: Batch, finished: usize) {
         batch.jobs[..finished].iter_mut().for_each(|job| job.conflicts += 1);
-        for job in batch.jobs.extract_if(..finished, |job| job.lane_pace != Pace::Brief) {
-            self.add_job(ScriptJob { lane_pace: Pace::Brief, ..job });
+        for job in batch
+            .jobs
+            .extract_if(..finished, |job| (job.lane_pace, job.lane_keys) != (Pace::Brief, 0))
+        {
+            self.add_job(ScriptJob { lane_pace: Pace::Brief, lane_keys: 0, ..job });
         }
         self.next_batch(batch.lane, batch.jobs);
     }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use raft::Index;
 use raftstore::codec::Reader;
 use raftstore::internal::versions::HEALTH_VERSION;
-use raftstore::{Region, RegionId, StoreId};
+use raftstore::{Refusal, Region, RegionId, StoreId};
 
 use super::{MaySplit, Upkeep};
 use crate::command::OpResult;
@@ -97,8 +97,9 @@ impl Upkeep {
         }
     }
 
-    /// Proposes a split once the healthy voters have applied its reservation. They can't open the new
-    /// region without that, and would never learn of it if the first region failed in between.
+    /// Proposes a split once the healthy voters have applied its reservation, if they are a majority.
+    /// They can't open the new region without that, and would never learn of it if the first region
+    /// failed in between.
     fn split_when_known(&self, parent: &Region, step: Bytes, done: KvCallback) {
         let (context, id, now) = (Arc::clone(&self.context), parent.id, self.context.now());
         let census = self.context.census().lock();
@@ -110,6 +111,9 @@ impl Upkeep {
         };
         let voters: Vec<StoreId> = parent.voters().filter(is_asked).collect();
         drop(census);
+        if parent.version >= HEALTH_VERSION && 2 * (voters.len() + 1) <= parent.voters().count() {
+            return done.answer(Err(Refusal::Lagging.into()));
+        }
 
         let callbacks =
             gather(voters.len(), move |answers| match answers.into_iter().find(Result::is_err) {

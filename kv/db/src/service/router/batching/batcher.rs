@@ -6,10 +6,14 @@
 //!
 //! - None of its regions is on the same stores as the batch's home. A lost home would block it.
 //! - The batch has other keys in *suspect* regions, where a lock has just taken too long.
+//! - An earlier batch has failed, see [`super::sharing`].
 //!
 //! No two batches have a key in common, so such a request may have to wait for the next round. That
 //! begins once the locks are released, or earlier if all clients of this round are back. It waits
 //! neither for a batch that has met a lock or needs a suspect region, nor for longer than its patience.
+//!
+//! Each [lane](super::speeds) has its own rounds. A request whose key is taken in another lane waits
+//! in that one, since the key may never be free when a round of its own begins.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
@@ -17,6 +21,8 @@ use std::time::Duration;
 
 use raftstore::RegionId;
 
+use super::sharing::{Party, Sharing};
+use super::speeds::LANES;
 use crate::directory::Row;
 use crate::service::context::timing::Timing;
 
@@ -34,17 +40,44 @@ pub(super) struct Member<T> {
     pub(super) bytes: usize,
     pub(super) deadline: Duration,
     pub(super) is_alone: bool,
+    pub(super) sharing: Sharing,
+    pub(super) lane: usize,
 }
 
 pub(super) struct Batch<T> {
     pub(super) id: BatchId,
     pub(super) requests: Vec<T>,
     home: Arc<Row>,
-    /// The keys that each request has in suspect regions, or `None` if no other may join.
-    company: Option<Vec<u32>>,
+    pub(super) has_same_keys: bool,
+    /// `None` if no other request may join.
+    company: Option<Company>,
+}
+
+/// What the requests of a batch have in common.
+#[derive(PartialEq, Eq)]
+struct Company {
+    lane: usize,
+    party: Party,
+    /// Those in suspect regions, or all.
+    keys: Vec<u32>,
+}
+
+struct Lane<T> {
+    /// In the order of their deadlines.
+    queue: VecDeque<Member<T>>,
+    /// The requests that were answered in this round, less those that have arrived since.
+    expected: usize,
+}
+
+impl<T> Lane<T> {
+    fn add(&mut self, member: Member<T>) {
+        let at = self.queue.partition_point(|other| other.deadline <= member.deadline);
+        self.queue.insert(at, member);
+    }
 }
 
 struct Running {
+    lane: usize,
     until: Duration,
     requests: usize,
     /// The next round doesn't wait for it.
@@ -54,15 +87,12 @@ struct Running {
 
 pub(super) struct Batcher<T> {
     timing: Timing,
-    /// In the order of their deadlines.
-    queue: VecDeque<Member<T>>,
+    lanes: [Lane<T>; LANES],
     running: BTreeMap<BatchId, Running>,
     /// The keys of the batches that were unanswered when the last round began, and its own.
     taken: HashMap<u32, BatchId>,
     /// Each until a time.
     suspects: BTreeMap<RegionId, Duration>,
-    /// The requests that were answered in this round, less those that have arrived since.
-    expected: usize,
     next_id: u64,
 }
 
@@ -70,25 +100,26 @@ impl<T> Batcher<T> {
     pub(super) fn new(timing: Timing) -> Batcher<T> {
         Batcher {
             timing,
-            queue: VecDeque::new(),
+            lanes: std::array::from_fn(|_| Lane { queue: VecDeque::new(), expected: 0 }),
             running: BTreeMap::new(),
             taken: HashMap::new(),
             suspects: BTreeMap::new(),
-            expected: 0,
             next_id: 0,
         }
     }
 
     pub(super) fn has_waiting(&self) -> bool {
-        !self.queue.is_empty()
+        self.lanes.iter().any(|lane| !lane.queue.is_empty())
     }
 
     pub(super) fn add(&mut self, mut member: Member<T>) {
         // With others, it could exceed the limits of a request.
-        member.is_alone |= member.keys.len() > KEYS_MAX || member.bytes > BYTES_MAX;
-        let at = self.queue.partition_point(|other| other.deadline <= member.deadline);
-        self.queue.insert(at, member);
-        self.expected = self.expected.saturating_sub(1);
+        if member.keys.len() > KEYS_MAX || member.bytes > BYTES_MAX {
+            member.sharing.party = Party::Apart;
+        }
+        let lane = &mut self.lanes[member.lane];
+        lane.expected = lane.expected.saturating_sub(1);
+        lane.add(member);
     }
 
     pub(super) fn suspect(&mut self, region: RegionId, now: Duration) {
@@ -99,7 +130,7 @@ impl<T> Batcher<T> {
     pub(super) fn on_answered(&mut self, id: BatchId) {
         if let Some(batch) = self.running.get_mut(&id) {
             batch.is_answered = true;
-            self.expected += batch.requests;
+            self.lanes[batch.lane].expected += batch.requests;
         }
     }
 
@@ -114,33 +145,44 @@ impl<T> Batcher<T> {
     /// Removes the requests whose time is up, each with whether it needs a suspect region.
     pub(super) fn expire(&mut self, now: Duration) -> Vec<(T, bool)> {
         let mut expired = Vec::new();
-        while let Some(member) = self.queue.pop_front_if(|member| member.deadline <= now) {
-            let is_suspect = !self.suspect_keys(&member).is_empty();
-            expired.push((member.request, is_suspect));
+        for lane in 0..LANES {
+            while let Some(member) = self.lanes[lane].queue.pop_front_if(|it| it.deadline <= now) {
+                let is_suspect = member.keys.iter().any(|(_, row)| self.is_suspect(row));
+                expired.push((member.request, is_suspect));
+            }
         }
         expired
     }
 
-    /// Begins the next round if it is due, and returns its batches.
+    /// Begins the rounds that are due, and returns their batches.
     pub(super) fn next_round(&mut self, now: Duration) -> Vec<Batch<T>> {
+        (0..LANES).flat_map(|lane| self.round_in(lane, now)).collect()
+    }
+
+    fn round_in(&mut self, lane: usize, now: Duration) -> Vec<Batch<T>> {
+        let Lane { queue, expected } = &mut self.lanes[lane];
         let is_over = |batch: &Running| {
-            batch.is_aside || batch.until <= now || (batch.is_answered && self.expected == 0)
+            batch.is_aside || batch.until <= now || (batch.is_answered && *expected == 0)
         };
-        if self.queue.is_empty() || !self.running.values().all(is_over) {
+        if queue.is_empty() || !self.running.values().filter(|it| it.lane == lane).all(is_over) {
             return Vec::new();
         }
 
-        self.running.retain(|_, batch| !batch.is_answered && now < batch.until);
+        self.running.retain(|_, it| !(it.is_answered && it.lane == lane) && now < it.until);
         self.taken.retain(|_, id| self.running.contains_key(id));
         self.suspects.retain(|_, until| now < *until);
-        self.expected = 0;
+        *expected = 0;
 
         let (mut batches, mut keys, mut bytes) = (Vec::new(), 0, 0);
-        for member in std::mem::take(&mut self.queue) {
-            let has_room = keys < KEYS_MAX && bytes < BYTES_MAX;
-            let Some(at) = has_room.then(|| self.place(&member, &mut batches, now)).flatten()
-            else {
-                self.queue.push_back(member);
+        for member in std::mem::take(queue) {
+            if keys >= KEYS_MAX || bytes >= BYTES_MAX {
+                self.lanes[lane].add(member);
+                continue;
+            }
+            let Some(at) = self.place(&member, &mut batches, now) else {
+                let holders = member.keys.iter().filter_map(|(key, _)| self.taken.get(key));
+                let slowest = holders.map(|id| self.running[id].lane).max();
+                self.lanes[slowest.unwrap_or(lane)].add(member);
                 continue;
             };
 
@@ -166,14 +208,15 @@ impl<T> Batcher<T> {
             return None;
         }
 
-        let suspect_keys = self.suspect_keys(member);
-        let is_aside = !suspect_keys.is_empty();
-        let company = (!member.is_alone).then_some(suspect_keys);
+        let Member { lane, sharing: sharing @ Sharing { party, .. }, .. } = *member;
+        let (has_same_keys, is_apart) = (sharing.needs_same_keys(), party == Party::Apart);
+        let keys = member.keys_in(|row| has_same_keys || self.is_suspect(row));
+        let company = (!member.is_alone && !is_apart).then_some(Company { lane, party, keys });
         let rows = || member.keys.iter().map(|(_, row)| row);
         let fits = |batch: &Batch<T>| {
             holder.is_none_or(|id| id == batch.id)
                 && company.is_some()
-                && company == batch.company
+                && (&company, has_same_keys) == (&batch.company, batch.has_same_keys)
                 && rows().any(|row| has_same_stores(row, &batch.home))
         };
         let found = batches.iter().position(fits);
@@ -183,16 +226,22 @@ impl<T> Batcher<T> {
 
         let (id, until) = (BatchId(self.next_id), now + self.timing.lock);
         let home = Arc::clone(rows().min_by_key(|row| &row.region.start_key)?);
+        let is_aside = is_apart || rows().any(|row| self.is_suspect(row));
         self.next_id += 1;
-        self.running.insert(id, Running { until, requests: 0, is_aside, is_answered: false });
-        batches.push(Batch { id, requests: Vec::new(), home, company });
+        self.running.insert(id, Running { lane, until, requests: 0, is_aside, is_answered: false });
+        batches.push(Batch { id, requests: Vec::new(), home, has_same_keys, company });
         Some(batches.len() - 1)
     }
 
-    fn suspect_keys(&self, member: &Member<T>) -> Vec<u32> {
-        let suspect =
-            member.keys.iter().filter(|(_, it)| self.suspects.contains_key(&it.region.id));
-        let mut keys: Vec<u32> = suspect.map(|(key, _)| *key).collect();
+    fn is_suspect(&self, row: &Row) -> bool {
+        self.suspects.contains_key(&row.region.id)
+    }
+}
+
+impl<T> Member<T> {
+    fn keys_in(&self, counts: impl Fn(&Row) -> bool) -> Vec<u32> {
+        let counted = self.keys.iter().filter(|(_, row)| counts(row));
+        let mut keys: Vec<u32> = counted.map(|(key, _)| *key).collect();
         keys.sort_unstable();
         keys.dedup();
         keys

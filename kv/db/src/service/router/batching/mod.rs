@@ -9,20 +9,25 @@
 //! serializable. A connection only has one in flight, so its own order holds. No safety depends on
 //! which store batches: batchers merely get in each other's way, so all stores prefer the same.
 //!
-//! If a batch has certainly had no effect, its requests try again, and in the end alone. Only an
-//! unknown outcome reaches all of them.
+//! If a batch has certainly had no effect, its requests try again in [smaller company](sharing).
+//! Only an unknown outcome reaches all of them. A batcher that can't serve a request hands it back.
 
 mod batcher;
 mod sending;
 mod serving;
+mod sharing;
+mod speeds;
 mod window;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use raftstore::{Refusal, RegionId};
 
 pub(super) use self::batcher::BatchId;
 use self::batcher::Batcher;
+pub(super) use self::sharing::Sharing;
+use self::speeds::Speeds;
 use self::window::Window;
 use super::Router;
 use super::jobs::Job;
@@ -33,6 +38,7 @@ pub(super) struct Batching {
     /// For light requests and for heavy ones, each with its regions.
     windows: [Window<(Job, Vec<RegionId>)>; 2],
     batcher: Batcher<Job>,
+    speeds: Speeds,
     /// A thread is in [`Router::take_turns`], and will look again before it leaves.
     is_attended: bool,
 }
@@ -40,7 +46,12 @@ pub(super) struct Batching {
 impl Batching {
     pub(super) fn new(context: &Context) -> Batching {
         let windows = [context.timing; 2].map(Window::new);
-        Batching { windows, batcher: Batcher::new(context.timing), is_attended: false }
+        Batching {
+            windows,
+            batcher: Batcher::new(context.timing),
+            speeds: Speeds::new(context.timing),
+            is_attended: false,
+        }
     }
 
     fn has_waiting(&self) -> bool {
@@ -67,7 +78,12 @@ impl Router {
         regions.for_each(|region| batching.batcher.suspect(region, now));
     }
 
-    /// Lets the next round begin without a batch that waits for another's lock.
+    pub(super) fn time_lock(&self, region: RegionId, began: Duration) {
+        let now = self.context.now();
+        self.batching.lock().speeds.note(region, now.saturating_sub(began), now);
+    }
+
+    /// Lets the next round begin without a batch that waits for another's lock, or keeps trying.
     pub(super) fn set_aside(self: &Arc<Self>, id: BatchId) {
         self.take_turns(|it| it.batcher.set_aside(id));
     }

@@ -3,13 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftstore::forward::Call;
 use raftstore::{Refusal, RegionId, StoreId};
 
 use super::window::Slot;
 use crate::command::Op;
 use crate::command::answer::Answer;
-use crate::command::body::ForBatch;
+use crate::command::body::Body;
 use crate::machine::callback::KvCallback;
 use crate::service::router::Router;
 use crate::service::router::jobs::{Job, Stage};
@@ -56,27 +55,22 @@ impl Router {
         regions: &[RegionId],
     ) {
         let (router, request) = (Arc::clone(self), job.request.encode());
-        let time_left = job.deadline.saturating_sub(self.context.now());
+        let other = self.batcher_for(regions).filter(|_| !job.is_handed_back);
+        let (batcher, deadline) = (other.unwrap_or(self.context.store()), job.deadline);
+
         let callback = KvCallback::new(move |answer: Answer| {
             if let Some((at, slot)) = slot {
                 router.take_turns(|it| it.windows[at].free(slot));
             }
             match answer {
                 Ok(response) => job.callback.answer(Ok(response)),
-                Err(why) => router.on_error(job, why),
+                Err(why) => router.on_error(Job { is_handed_back: true, ..job }, why),
             }
         });
-        let body = match request {
-            Ok(request) => ForBatch { time_left, request: &request }.encode(),
-            Err(why) => return callback.answer(Err(why.into())),
-        };
-
-        // The batcher should say that nothing was done, before this store gives up. If it can't be
-        // reached, the call goes to the leader of its region instead.
-        let context = &self.context;
-        let deadline = context.now() + time_left + context.timing.reply;
-        let batcher = self.batcher_for(regions).unwrap_or(context.store());
-        context.forwarder.route(Call::new(regions[0], body, callback, deadline), Some(batcher));
+        match request {
+            Ok(it) => self.delegate(Body::ForBatch, (batcher, regions[0]), &it, deadline, callback),
+            Err(why) => callback.answer(Err(why.into())),
+        }
     }
 
     /// Returns the leader of the first region, or else that of one of these. A request must not
@@ -91,8 +85,9 @@ impl Router {
 
         let census = context.census().lock();
         let store = if has_vote { preferred } else { census.leader(regions[0], now)? };
-        let is_fit =
-            census.can_serve(store, now) && !census.is_pending(store, RegionId::FIRST, now);
+        let is_fit = census.can_serve(store, now)
+            && !census.is_slow(store)
+            && !census.is_pending(store, RegionId::FIRST, now);
         is_fit.then_some(store)
     }
 }

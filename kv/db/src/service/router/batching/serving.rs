@@ -5,8 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use raftstore::{Refusal, RegionId};
 
-use super::batcher::{Batch, Member};
-use crate::command::body::ForBatch;
+use super::batcher::{Batch, BatchId, Member};
+use super::sharing::{Sharing, divide};
 use crate::command::{Op, Request, Response};
 use crate::engine::rows::ledger;
 use crate::machine::callback::KvCallback;
@@ -17,28 +17,18 @@ use crate::service::router::driver::{Outcome, Run};
 use crate::service::router::jobs::{Job, Stage};
 use crate::service::router::transaction::{Purpose, Transaction};
 
-/// How many batches a request shares with others, before it runs alone.
-const BATCHES_MAX: u8 = 2;
-
 impl Router {
     /// Executes a request that has been sent to this store as its batcher.
     pub(crate) fn serve_for_batch(self: &Arc<Self>, body: &Bytes, callback: KvCallback) {
         let Some(callback) = self.leader.pass_fences(body, callback) else { return };
-        let decode =
-            |it: ForBatch<'_>| Ok((it.time_left, Request::decode(&body.slice_ref(it.request))?));
-        let (time_left, request) = match ForBatch::decode(body).and_then(decode) {
+        let decode = |(request, deadline)| Ok((Request::decode(&request)?, deadline));
+        let (request, deadline) = match self.delegated(body).and_then(decode) {
             Ok(decoded) => decoded,
             Err(why) => return callback.answer(Err(invalid(why))),
         };
 
-        let job = self.job(request, callback);
-        let deadline = job.deadline.min(self.context.now() + time_left);
-        self.attempt(Job {
-            deadline,
-            must_lock: true,
-            stage: Stage::Batcher { batches_left: BATCHES_MAX },
-            ..job
-        });
+        let stage = Stage::Batcher(Sharing::default());
+        self.attempt(Job { deadline, must_lock: true, stage, ..self.job(request, callback) });
     }
 
     /// Queues a request for keys, each of which is in the region at its position.
@@ -46,13 +36,16 @@ impl Router {
         self: &Arc<Self>,
         job: Job,
         regions: &[RegionId],
-        batches_left: u8,
+        sharing: Sharing,
     ) {
         let mut distinct = regions.to_vec();
         distinct.sort_unstable();
         distinct.dedup();
-        if self.context.is_any_down(distinct) {
-            return self.on_error(job, Refusal::Timeout.into());
+        if self.context.deputy().is_some()
+            || self.context.is_any_out_of_reach(distinct.iter().copied())
+        {
+            // The client's store may have a better view.
+            return job.callback.answer(Err(Refusal::Timeout.into()));
         }
 
         let Request { ops, session, .. } = &job.request;
@@ -65,13 +58,17 @@ impl Router {
         let Some(keys) = keys else { return self.on_error(job, Refusal::Lagging.into()) };
 
         // A lock only has room for one session.
-        let is_alone = batches_left == 0 || session.is_some();
-        let bytes = ops.iter().map(Op::bytes).sum();
-        let member = Member { keys, bytes, deadline: job.deadline, is_alone, request: job };
-        self.take_turns(|it| it.batcher.add(member));
+        let (is_alone, bytes) = (session.is_some(), ops.iter().map(Op::bytes).sum());
+        self.take_turns(|it| {
+            let (lane, deadline) = (it.speeds.lane(&distinct), job.deadline);
+            it.batcher.add(Member { keys, bytes, deadline, is_alone, sharing, lane, request: job });
+        });
     }
 
-    pub(super) fn run_batch(self: &Arc<Self>, Batch { id, requests: jobs, .. }: Batch<Job>) {
+    pub(super) fn run_batch(
+        self: &Arc<Self>,
+        Batch { id, requests: jobs, has_same_keys, .. }: Batch<Job>,
+    ) {
         let request = join(&jobs);
         let (home, shares) = self.context.with_latest(|directory| {
             let smallest = jobs[0].request.ops.iter().filter_map(Op::key).min();
@@ -83,15 +80,16 @@ impl Router {
         let transaction = transaction.following_splits().at_once(home, generation);
 
         let (deadline, is_shared) = (jobs[jobs.len() - 1].deadline, jobs.len() > 1);
+        let transaction = if is_shared { transaction.shared() } else { transaction };
         let mut run = Run::new(transaction, deadline, move |router, outcome| {
             router.take_turns(|it| it.batcher.on_answered(id));
-            router.answer_batch(jobs, outcome);
+            router.answer_batch(id, jobs, outcome);
         });
-        run.batch = Some((id, is_shared));
+        run.batch = Some((id, is_shared && !has_same_keys));
         self.advance(run, Vec::new());
     }
 
-    fn answer_batch(self: &Arc<Self>, jobs: Vec<Job>, outcome: Outcome) {
+    fn answer_batch(self: &Arc<Self>, id: BatchId, jobs: Vec<Job>, outcome: Outcome) {
         let is_shared = jobs.len() > 1;
         let is_one_to_blame = match &outcome {
             Ok(Ok(response)) => response.results.iter().any(|it| it.exceeded().is_some()),
@@ -101,9 +99,10 @@ impl Router {
 
         match outcome {
             _ if is_shared && is_one_to_blame => {
-                jobs.into_iter().for_each(|job| {
-                    self.attempt(Job { stage: Stage::Batcher { batches_left: 0 }, ..job })
-                });
+                let sizes: Vec<usize> = jobs.iter().map(|job| job.request.ops.len()).collect();
+                for (job, party) in jobs.into_iter().zip(divide(id, &sizes)) {
+                    self.attempt(with_sharing(job, |it| it.party = party));
+                }
             }
             Ok(Ok(Response { results })) => {
                 let mut results = results.into_iter();
@@ -116,15 +115,20 @@ impl Router {
             }
             Ok(Err(why)) => jobs.into_iter().for_each(|job| job.callback.answer(Err(why.clone()))),
             Err(why) => {
-                for mut job in jobs {
-                    if let Stage::Batcher { batches_left } = &mut job.stage {
-                        *batches_left = batches_left.saturating_sub(1);
-                    }
+                for job in jobs {
+                    let job = with_sharing(job, |it| it.failures = it.failures.saturating_add(1));
                     self.on_error(job, why.clone());
                 }
             }
         }
     }
+}
+
+fn with_sharing(mut job: Job, change: impl FnOnce(&mut Sharing)) -> Job {
+    if let Stage::Batcher(sharing) = &mut job.stage {
+        change(sharing);
+    }
+    job
 }
 
 /// Returns one request that does what these do in turn. It has no effect if its response is full.

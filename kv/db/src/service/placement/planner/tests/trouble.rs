@@ -11,6 +11,10 @@ const FULL: Vitals = Vitals {
     is_disk_full: true,
     is_disk_hung: false,
     disk_room: Some(0),
+    sync_micros: None,
+    pause_micros: 0,
+    is_slow: false,
+    is_stopping: false,
 };
 const HUNG: Vitals = Vitals { is_disk_full: false, is_disk_hung: true, disk_room: None, ..FULL };
 

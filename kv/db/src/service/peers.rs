@@ -1,0 +1,105 @@
+//! Takes the requests, replies and bulletins of other stores.
+//!
+//! During a graceful stop, every wait of the service is over. What has had no effect by then goes
+//! back to its sender, which tries the next leader. The store waits for the rest to finish.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use raftstore::forward::{Host, Service};
+use raftstore::{Refusal, StoreId, Unknown};
+
+use super::KvService;
+use super::bulletin::Bulletin;
+use super::context::courier::{Inbox as _, invalid, region_of};
+use super::context::detour::Envelope;
+use crate::command::answer::{self, Answer};
+use crate::command::body::Body;
+use crate::machine::KvMachine;
+use crate::machine::callback::KvCallback;
+
+impl Service for KvService {
+    fn on_request(&self, from: StoreId, id: u64, body: Bytes) {
+        if Body::of(&body) != Some(Body::Detour) {
+            return self.serve(&body, move |host, reply| host.reply(from, id, reply));
+        }
+
+        let host = self.host();
+        match Envelope::decode(&body) {
+            Ok(envelope) if envelope.after(host.store()).is_none() => {
+                self.serve(&envelope.body.clone(), |host, reply| envelope.reply(host, reply));
+            }
+            Ok(envelope) => {
+                if let Err(why) = envelope.pass_request(host) {
+                    envelope.reply(host, answer::encode(&Err(why.into())));
+                }
+            }
+            Err(why) => log::warn!("invalid request from store {from}: {why}"),
+        }
+    }
+
+    fn on_reply(&self, from: StoreId, id: u64, body: Bytes) {
+        self.receive(from, id, &body, /* is_direct */ true);
+    }
+
+    fn on_lost(&self, store: StoreId) {
+        let first_hop = |to| self.context.links().read().detour(to).map_or(to, |way| way[1]);
+        self.context.forwarder.give_up(Unknown::LeaderLost, |to| first_hop(to) == store);
+    }
+
+    fn wind_down(&self) -> bool {
+        let context = &self.context;
+        if !context.is_stopping.swap(true, Ordering::Relaxed) {
+            self.placement.say_farewell();
+            context.host.wake();
+        }
+        context.owed_replies.load(Ordering::Relaxed) > 0
+    }
+}
+
+impl KvService {
+    fn serve(
+        &self,
+        body: &Bytes,
+        reply: impl FnOnce(&dyn Host<KvMachine>, Bytes) + Send + 'static,
+    ) {
+        let context = Arc::clone(&self.context);
+        context.owed_replies.fetch_add(1, Ordering::Relaxed);
+        let callback = KvCallback::new(move |answer: Answer| {
+            let answer = answer.map_err(|why| {
+                let goes_back = context.is_stopping() && !why.is_unknown() && !why.is_final();
+                if goes_back { Refusal::ShuttingDown.into() } else { why }
+            });
+            reply(&*context.host, answer::encode(&answer));
+            context.owed_replies.fetch_sub(1, Ordering::Relaxed);
+        });
+
+        match region_of(body) {
+            _ if self.context.is_stopping() => callback.answer(Err(Refusal::ShuttingDown.into())),
+            Ok((region, rest)) => self.deliver(region, body.slice_ref(rest), callback),
+            Err(why) => callback.answer(Err(invalid(why))),
+        }
+    }
+
+    fn receive(&self, from: StoreId, id: u64, body: &Bytes, is_direct: bool) {
+        let Some(bulletin) = Bulletin::of(id, body) else {
+            let answer = answer::decode(body).unwrap_or_else(|why| {
+                log::warn!("invalid reply from store {from}: {why}");
+                Err(Unknown::LeaderLost.into())
+            });
+            return self.context.forwarder.on_outcome(Some(from), id, answer);
+        };
+
+        match bulletin {
+            Ok(Bulletin::Census(beat)) => self.placement.on_beat(from, beat, is_direct),
+            Ok(Bulletin::Clock(notice)) => self.upkeep.on_notice(from, notice),
+            Ok(Bulletin::Pins(pins)) => self.context.on_pins(pins),
+            Ok(Bulletin::Detour(it)) if is_direct && it.after(self.context.store()).is_none() => {
+                self.receive(it.way[0], it.id, &it.body, false);
+            }
+            Ok(Bulletin::Detour(envelope)) => envelope.pass_reply(self.host()),
+            Err(why) => log::debug!("ignored a notice from store {from}: {why}"),
+        }
+    }
+}

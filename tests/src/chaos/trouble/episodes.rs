@@ -82,7 +82,7 @@ impl TroubleRun<'_> {
     }
 
     /// Sometimes begins a few changes, which are under way during what follows.
-    fn stir(&mut self) -> Result<(), String> {
+    pub(super) fn stir(&mut self) -> Result<(), String> {
         for _ in 0..self.rng.u8(..6).saturating_sub(2) {
             self.change_regions()?;
         }
@@ -91,7 +91,7 @@ impl TroubleRun<'_> {
         self.step()
     }
 
-    fn afflict(&mut self, stores: &[StoreId], ailment: Ailment) -> Result<(), String> {
+    pub(super) fn afflict(&mut self, stores: &[StoreId], ailment: Ailment) -> Result<(), String> {
         let sim = self.run.sim()?;
         for &store in stores {
             let world = sim.world_mut();
@@ -105,6 +105,8 @@ impl TroubleRun<'_> {
                 }),
                 Ailment::DiskFull => world.limit_disk(store, Some(FULL_DISK_BYTES)),
                 Ailment::DiskHung => world.hang_disk(store, UNTIL_RELEASED),
+                // The episode says in which way.
+                Ailment::Slow => {}
             }
             self.truth.injected.insert(store, ailment);
         }
@@ -133,12 +135,16 @@ impl TroubleRun<'_> {
     }
 
     /// Ends the trouble, and cancels the removals that weren't possible.
-    fn recover(&mut self) -> Result<(), String> {
+    pub(super) fn recover(&mut self) -> Result<(), String> {
         self.run.sim()?.world_mut().note("recover");
         self.run.sim()?.world_mut().heal();
+        if !std::mem::take(&mut self.truth.cuts).is_empty() {
+            self.truth.excuse_for(GRACE);
+        }
         for store in std::mem::take(&mut self.truth.injected).into_keys() {
             if self.run.sim()?.stores().contains(&store) {
                 self.run.sim()?.world_mut().release(store);
+                self.run.sim()?.world_mut().slow_disk(store, 0);
                 self.run.sim()?.world_mut().heal_disk(store);
                 self.run.restart(store)?;
             }

@@ -13,6 +13,7 @@
 //! | [`plan`] | what a seed determines |
 //! | [`changes`] | asks for splits, merges, moves and other leaders |
 //! | [`episodes`] | begins and ends the trouble |
+//! | [`half`], [`crowd`] | a last episode with cut links, slow or flapping stores, a stop, or greedy clients |
 //! | [`truth`] | the real state of stores and regions, against which the following judge |
 //! | [`probes`] | requests must succeed without a fault, and if their regions have a healthy majority |
 //! | [`placement`] | memory must suffice, removals must end, and the planner must come to rest |
@@ -20,8 +21,10 @@
 //! | [`expiry`] | idle regions must follow the clocks |
 
 mod changes;
+mod crowd;
 mod episodes;
 mod expiry;
+mod half;
 mod placement;
 mod plan;
 mod probes;
@@ -30,6 +33,7 @@ mod truth;
 
 use kv_db::service::KvService;
 use kv_db::{KvCallback, Op};
+use raftstore::internal::versions::DETOUR_VERSION;
 use raftstore::{RegionId, StoreChange, StoreId};
 
 use self::changes::Changes;
@@ -63,6 +67,8 @@ pub(super) struct TroubleRun<'a> {
     placement: Placement,
     /// Neither clients nor probes send requests.
     is_idle: bool,
+    /// The first region gets a write now and then.
+    writes_everywhere: bool,
 }
 
 impl<'a> TroubleRun<'a> {
@@ -76,6 +82,7 @@ impl<'a> TroubleRun<'a> {
             probes: Probes::new(rng.u64(..)),
             placement: Placement::default(),
             is_idle: false,
+            writes_everywhere: false,
             rng,
         }
     }
@@ -91,6 +98,14 @@ impl<'a> TroubleRun<'a> {
             }
         }
         self.rest()?;
+
+        let (episode, seed) = self.plan.half_broken;
+        if self.run.chaos.keeps_next() && self.truth.first().version >= DETOUR_VERSION {
+            self.rng = fastrand::Rng::with_seed(seed);
+            self.run.chaos.count(episode.name(), self.run.cluster.now());
+            self.half_break(episode)?;
+            self.rest()?;
+        }
 
         self.is_idle = true;
         while self.probes.is_waiting() {
@@ -141,6 +156,7 @@ impl<'a> TroubleRun<'a> {
                 return Err(format!("the planner doesn't rest: {}", self.truth.last_change.1));
             }
             self.step()?;
+            self.await_speed()?;
         }
 
         let sim = self.run.cluster.sim_mut().ok_or("not a simulation")?;
@@ -149,16 +165,40 @@ impl<'a> TroubleRun<'a> {
         reports::judge(sim, &self.truth, judged)
     }
 
+    /// A store that was slow, or has been frozen twice, still shows as slow for a while.
+    fn await_speed(&mut self) -> Result<(), String> {
+        let may_linger = self.truth.excused_until > 0
+            || self.truth.healthy_stores().any(|it| self.truth.has_relapsed(it));
+        if may_linger && let [store, ..] = self.shown_slow()?[..] {
+            self.truth.last_change = (self.truth.now, format!("{store:?} shows as slow"));
+        }
+        Ok(())
+    }
+
     fn run_for(&mut self, time: Time) -> Result<(), String> {
         (0..time.div_ceil(STEP)).try_for_each(|_| self.step())
     }
 
     fn step(&mut self) -> Result<(), String> {
-        let ChaosRun { cluster, driver, chaos, .. } = &mut *self.run;
+        let ChaosRun { cluster, driver, .. } = &mut *self.run;
         match self.is_idle {
             true => driver.drain_or_idle(cluster, STEP)?,
             false => driver.run_for(cluster, STEP)?,
         }
+        self.judge_step()?;
+
+        if !self.is_idle {
+            self.probes.send(self.run.sim()?, &self.truth);
+        }
+        Ok(())
+    }
+
+    fn judge_step(&mut self) -> Result<(), String> {
+        if self.writes_everywhere && self.rng.u8(..4) == 0 {
+            self.ask("write", |it| it.execute([(Op::delete("").into(), KvCallback::new(drop))]))?;
+        }
+
+        let ChaosRun { cluster, driver, chaos, .. } = &mut *self.run;
         let sim = cluster.sim_mut().ok_or("not a simulation")?;
         chaos.go_on_joining(sim);
         self.truth.look(sim);
@@ -167,11 +207,7 @@ impl<'a> TroubleRun<'a> {
             return Err(format!("without a fault, a client gets {why:?}"));
         }
         self.placement.judge(sim, &self.truth, &mut chaos.injected)?;
-        self.probes.judge(sim, &self.truth, &mut chaos.injected)?;
-        if !self.is_idle {
-            self.probes.send(sim, &self.truth);
-        }
-        Ok(())
+        self.probes.judge(sim, &self.truth, &mut chaos.injected)
     }
 
     /// Calls the service of a healthy store, as an operator would.

@@ -62,6 +62,7 @@ impl Placement {
         let before = std::mem::replace(&mut self.regions, truth.regions.clone());
         let is_sick = |store: StoreId| {
             !truth.is_healthy(store)
+                && truth.excused_until + GRACE < truth.now
                 && truth.changed_at(store).is_some_and(|at| at + 2 * GRACE < truth.now)
         };
         if !truth.first().peers.iter().any(|peer| is_sick(peer.store)) {
@@ -140,7 +141,10 @@ pub(super) fn judge_rest(
         }
 
         let is_near = |store: StoreId| sim.profile(store).zone == plan.leader_zone;
-        if *changes.has_leader_zone.lock() {
+        // To the stores at its ends, a cut link looks like an illness.
+        let may_distrust = truth.excused_until > 0
+            || sim.stores().into_iter().any(|it| is_near(it) && truth.has_relapsed(it));
+        if *changes.has_leader_zone.lock() && !may_distrust {
             count(judged, "judged: zone of a leader");
             if !is_near(leader) && region.voters().chain(cluster.targets(region)).any(is_near) {
                 return Err(format!("a leader is outside of its zone: {leader:?} of {region:?}"));

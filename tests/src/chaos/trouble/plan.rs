@@ -7,6 +7,7 @@ use raft::ReadMode;
 use raftstore::StoreId;
 
 use super::episodes::Episode;
+use super::half::HalfBroken;
 use crate::chaos::REGION_SEEDS;
 use crate::chaos::faults::ChaosPlan;
 use crate::chaos::regions::SPLIT_KEYS;
@@ -23,6 +24,8 @@ pub(super) const SPARE_KEYS: [&str; 6] = ["a", "c", "g", "m", "u", "zz"];
 /// What must occur in the seeds with ordinary trouble: each episode, and a case for each oracle.
 pub const TROUBLE_KINDS: &[&str] = &[
     "judged: balance of a region",
+    "judged: beside a lost region",
+    "judged: beside a slow region",
     "judged: boundary set by hand",
     "judged: current report",
     "judged: lifetime in an idle region",
@@ -30,16 +33,24 @@ pub const TROUBLE_KINDS: &[&str] = &[
     "judged: new member beside a sick store",
     "judged: old report",
     "judged: planner at rest",
+    "judged: readiness with cut links",
     "judged: removal that has ended",
     "judged: request to healthy regions",
     "judged: request without a fault",
     "judged: zone of a leader",
     "judged: zones of a region",
     "trouble: clocks step",
+    "trouble: cut links",
     "trouble: full disk",
+    "trouble: greedy clients",
     "trouble: hung disk",
+    "trouble: lost region",
+    "trouble: orderly stop",
     "trouble: outage",
     "trouble: removal",
+    "trouble: repeated crashes",
+    "trouble: repeated freezes",
+    "trouble: slow disks",
     "trouble: store joins",
     "trouble: zone lost",
 ];
@@ -64,6 +75,8 @@ pub(in crate::chaos) struct TroublePlan {
     pub(super) rests_first: bool,
     /// Each with its own seed.
     pub(super) episodes: Vec<(Episode, u64)>,
+    /// One more at the end, unless some store is still too old to cope with it.
+    pub(super) half_broken: (HalfBroken, u64),
 }
 
 impl TroublePlan {
@@ -126,6 +139,7 @@ impl TroublePlan {
             ballast,
             rests_first: rng.u8(..3) == 0,
             episodes: (0..count).map(|_| (Episode::draw(zones > 0, rng), rng.u64(..))).collect(),
+            half_broken: (HalfBroken::draw(rng), rng.u64(..)),
         }
     }
 }

@@ -7,7 +7,8 @@
 //! - its store, or one that was a member of one of its regions in that time, fell ill or recovered;
 //! - a store stopped in the middle of a split, so that no running one has a region for its key.
 //!
-//! Trouble elsewhere is no excuse at any time. Each probe has keys of its own and leaves no data, so
+//! A cut link or a slow store excuses all probes at first. Other trouble elsewhere never does.
+//! Each probe has keys of its own and leaves no data, so
 //! that it is the other clients that check the results.
 
 use std::collections::BTreeMap;
@@ -79,6 +80,8 @@ impl Probes {
     fn send_one(&mut self, sim: &mut SimCluster, truth: &Truth, kind: Option<u8>) {
         let mut stores = sim.stores();
         stores.retain(|id| truth.is_connected(*id) && truth.first().has_member_on(*id));
+        // A frozen process takes no requests.
+        stores.retain(|id| sim.world().host(*id).paused_until <= truth.now);
         let Some(through) = self.rng.choice(stores) else { return };
 
         self.sent += 1;
@@ -227,6 +230,7 @@ impl Probe {
         let changed = stores.chain([self.through]).map(|store| truth.changed_at(store));
         let is_covered = |op: &Op| truth.is_calm() || truth.covers(op.key().map(|key| &key[..]));
         truth.first().has_member_on(self.through)
+            && truth.excused_until <= self.sent
             && self.request.ops.iter().all(is_covered)
             && blocked.chain(changed).flatten().all(|at| at + GRACE <= self.sent)
     }

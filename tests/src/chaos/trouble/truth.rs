@@ -1,7 +1,7 @@
 //! The real state of the stores and regions. It comes from the injected faults and from the
 //! replicas themselves, never from a directory, a beat or the planner.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use kv_db::internal::lock_homes;
@@ -21,12 +21,20 @@ pub(super) enum Ailment {
     CutOff,
     DiskFull,
     DiskHung,
+    /// Its syncs are slow, or it freezes now and then.
+    Slow,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Truth {
     pub(super) now: Time,
     pub(super) injected: BTreeMap<StoreId, Ailment>,
+    /// The directions in which single links are cut.
+    pub(super) cuts: BTreeSet<(StoreId, StoreId)>,
+    /// No request is owed an answer before this, while the stores find out about a half-broken one.
+    pub(super) excused_until: Time,
+    /// How often each store has fallen ill.
+    illnesses: BTreeMap<StoreId, u32>,
     /// The ailments that have taken effect. A disk only hangs once it is written to.
     ailments: BTreeMap<StoreId, Ailment>,
     /// When each store has last fallen ill or recovered.
@@ -80,6 +88,7 @@ impl Truth {
                 (Some(_), injected) => injected.copied(),
             };
             if ailment != self.ailment(store) {
+                *self.illnesses.entry(store).or_default() += u32::from(ailment.is_some());
                 self.ailments.remove(&store);
                 self.ailments.extend(ailment.map(|ailment| (store, ailment)));
                 self.changed_at.insert(store, self.now);
@@ -142,6 +151,15 @@ impl Truth {
         self.last_change = (self.now, format!("{new:?}"));
     }
 
+    pub(super) fn excuse_for(&mut self, time: Time) {
+        (self.excused_until, self.has_had_fault) = (self.now + time, true);
+    }
+
+    /// Returns whether the others may distrust a store for longer than a moment.
+    pub(super) fn has_relapsed(&self, store: StoreId) -> bool {
+        self.illnesses.get(&store).is_some_and(|count| *count > 1)
+    }
+
     /// Returns true until the first fault.
     pub(super) fn is_calm(&self) -> bool {
         !self.has_had_fault
@@ -161,7 +179,10 @@ impl Truth {
 
     /// Returns whether a store runs, and can talk to others.
     pub(super) fn is_connected(&self, store: StoreId) -> bool {
-        matches!(self.ailment(store), None | Some(Ailment::DiskFull | Ailment::DiskHung))
+        matches!(
+            self.ailment(store),
+            None | Some(Ailment::DiskFull | Ailment::DiskHung | Ailment::Slow)
+        )
     }
 
     pub(super) fn first(&self) -> &Region {
@@ -204,9 +225,15 @@ impl Truth {
         self.blocked_at.get(&region).copied()
     }
 
-    /// Returns whether a majority of a region's voters has no trouble.
+    /// Returns whether a majority of a region's voters has no trouble. While links are cut, they must
+    /// also have a leader that reaches them.
     pub(super) fn is_healthy_region(&self, region: &Region) -> bool {
-        has_majority(region, |store| self.is_healthy(store))
+        let is_cut =
+            |one, other| self.cuts.contains(&(one, other)) || self.cuts.contains(&(other, one));
+        let follows = |store| self.leader(region.id).is_some_and(|leader| !is_cut(leader, store));
+        has_majority(region, |store| {
+            self.is_healthy(store) && (self.cuts.is_empty() || follows(store))
+        })
     }
 }
 

@@ -63,3 +63,38 @@ impl ChaosRun {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use kv_db::{Op, Request};
+    use raftstore::RegionId;
+
+    use super::*;
+    use crate::cluster::{Cluster, SimCluster};
+    use crate::sim::SimOptions;
+    use crate::time::ms;
+
+    /// Stores of version 8 know no detours, so the batcher has no way to the leader of `z`.
+    #[test]
+    fn a_batcher_hands_back_what_it_cannot_serve() {
+        let [s1, s2, s3] = [1, 2, 3].map(StoreId);
+        let sim =
+            SimCluster::with_profiles(SimOptions::new(3, 1), BTreeMap::new(), &[(s3, 8)].into());
+        let mut cluster = Cluster::over(Box::new(sim.unwrap()));
+        cluster.ignore_history();
+        let right = cluster.must_split("m").id;
+        let left = cluster.get_region("a").id;
+        for (region, leader) in [(RegionId::FIRST, s1), (left, s3), (right, s2)] {
+            cluster.must_transfer_leader(region, leader);
+        }
+        cluster.run_for(ms(500));
+
+        let world = cluster.sim_mut().unwrap().world_mut();
+        world.cut(s1, s2);
+        world.cut(s2, s1);
+        cluster.run_for(ms(1000));
+        cluster
+            .route_within(s3, Request::new(vec![Op::add("a", 1), Op::add("z", 1)]), ms(500))
+            .expect("s3 reaches both");
+    }
+}

@@ -269,3 +269,27 @@ fn no_region_is_locked_whole_while_another_has_just_failed() {
     assert!(matches!(flush.try_recv(), Ok(Err(why)) if !why.is_unknown()));
     assert_eq!(entries(&cluster, healthy), before);
 }
+
+#[test]
+fn a_culprit_that_is_not_the_longest_request_is_found_by_halving() {
+    let (mut cluster, [home, ..]) = split(1);
+    cluster.must_put("b", vec![b'v'; VALUE_BYTES_MAX / 8]);
+    let mut requests = vec![vec![pair("a", "z"); 25].concat(); 64];
+    requests[20] = [pair("a", "z"), vec![Op::get("b"); 40]].concat();
+
+    let before = entries(&cluster, home);
+    assert!(together(&mut cluster, requests).iter().all(|(answer, _)| answer.is_ok()));
+    assert!(entries(&cluster, home) - before < 64, "alone, each would take two");
+    cluster.must_get("z", (63 * 25).to_string());
+}
+
+#[test]
+fn a_script_that_waits_for_a_lock_holds_up_no_other_on_its_free_keys() {
+    let mut cluster = with_stuck_locks();
+    let [_, free] = [pair("i", "z"), vec![Op::add("i", 1)]].map(|ops| {
+        let script = program(ops, Vec::new(), true);
+        begin(&mut cluster, S1, |it, done| it.run_program(script.clone(), done))
+    });
+    cluster.run_for(TIMEOUT / 2);
+    assert_eq!(free.try_recv().unwrap().unwrap().results, [OpResult::Integer(1)]);
+}

@@ -21,6 +21,7 @@ macro_rules! on_both_backends {
 mod basic;
 mod batches;
 mod failures;
+mod half_broken;
 mod history;
 mod latency;
 #[cfg(feature = "stores")]

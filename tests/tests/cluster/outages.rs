@@ -18,7 +18,7 @@ const S3: StoreId = StoreId(3);
 const TIMEOUT: Time = ms(500);
 
 /// Returns the answer of a store's service, and the cause of an error.
-fn ask(
+pub(crate) fn ask(
     cluster: &mut Cluster,
     store: StoreId,
     call: impl Fn(&KvService, KvCallback),

@@ -186,6 +186,8 @@ fn a_full_store_loses_regions_until_it_accepts_writes_even_if_the_shares_are_eve
     }
     assert_eq!(cluster.plans(), []);
 
+    cluster.report(1).vitals.memory_used = 15 * MIB + 1;
+    assert_eq!(cluster.plans().len(), 1, "it moves before the first refusal");
     cluster.report(1).is_full = true;
     assert_eq!(cluster.plans().len(), 1);
     cluster.obey();

@@ -332,6 +332,7 @@ impl<M: Machine> Store<M> {
             is_hung: self.write_ticks() >= u64::from(self.config.election_ticks).max(2 * usual),
             room: Some(self.space.room().min(self.free_bytes)).filter(|room| *room != u64::MAX),
             sync_micros: self.delays.sync,
+            bare_sync_micros: self.delays.bare_sync,
             pause_micros: self.delays.pause,
         }
     }
@@ -423,6 +424,7 @@ impl<M: Machine> Store<M> {
         assert_eq!(batch.number, self.next_written, "batches are reported in order");
         self.next_written += 1;
         self.space.written(batch.accepted);
+        self.delays.written(batch.accepted);
         let now = self.now;
         if std::mem::replace(&mut self.written_at, now) != now {
             self.recent_writes.rotate_right(1);
@@ -690,6 +692,7 @@ impl<M: Machine> Store<M> {
         }
         if batch.groups.is_empty() {
             self.space.written(batch.accepted);
+            self.delays.written(batch.accepted);
             return None;
         }
         if self.batches_in_flight() == 0 {

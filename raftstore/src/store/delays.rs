@@ -15,6 +15,7 @@ const BYTES_PER_MICRO: u64 = 50;
 
 /// A tick that is less late has only waited for a processor.
 const PAUSE_MICROS_MIN: u64 = 10_000;
+const PAUSES_MIN: usize = 3;
 
 /// In election timeouts: how long an idle log remembers its syncs, and how long a pause counts.
 const SYNC_MEMORY: u64 = 6;
@@ -22,13 +23,22 @@ const PAUSE_MEMORY: u64 = 40;
 
 #[derive(Debug, Default)]
 pub(super) struct Delays {
-    syncs: VecDeque<u64>,
+    /// The latest first, each with its bytes.
+    syncs: VecDeque<(u64, u64)>,
     synced_at: u64,
     /// Each with its tick.
     pauses: VecDeque<(u64, u64)>,
     /// As of the last tick, see [`DiskStatus`](super::DiskStatus).
     pub(super) sync: Option<u64>,
+    pub(super) bare_sync: u64,
     pub(super) pause: u64,
+}
+
+impl Delays {
+    /// Adds entries of this size to the last sync.
+    pub(super) fn written(&mut self, bytes: u64) {
+        self.syncs.front_mut().into_iter().for_each(|(_, so_far)| *so_far += bytes);
+    }
 }
 
 impl<M: Machine> Store<M> {
@@ -36,7 +46,7 @@ impl<M: Machine> Store<M> {
     #[doc(hidden)]
     pub fn time_sync(&mut self, time: u64) {
         let Delays { syncs, synced_at, .. } = &mut self.delays;
-        syncs.push_front(time.saturating_sub(self.space.unwritten() / BYTES_PER_MICRO));
+        syncs.push_front((time, 0));
         syncs.truncate(SYNCS_MAX);
         *synced_at = self.now;
     }
@@ -46,17 +56,19 @@ impl<M: Machine> Store<M> {
     pub fn time_tick(&mut self, late: u64) {
         let (now, election) = (self.now, u64::from(self.config.election_ticks));
         let is_idle = self.batches_in_flight() == 0;
-        let Delays { syncs, synced_at, pauses, sync, pause } = &mut self.delays;
+        let Delays { syncs, synced_at, pauses, sync, bare_sync, pause } = &mut self.delays;
 
         if is_idle && *synced_at + SYNC_MEMORY * election <= now {
             syncs.clear();
         }
-        let median = longest(syncs.iter().copied(), syncs.len() / 2);
+        let median = longest(syncs.iter().map(|(time, _)| *time), syncs.len() / 2);
         *sync = median.filter(|_| syncs.len() >= SYNCS_MIN);
+        let bare = syncs.iter().map(|(time, bytes)| time.saturating_sub(bytes / BYTES_PER_MICRO));
+        *bare_sync = sync.and(longest(bare, syncs.len() / 2)).unwrap_or(0);
 
         pauses.extend((late >= PAUSE_MICROS_MIN).then_some((now, late)));
         pauses.retain(|(at, _)| now < at + PAUSE_MEMORY * election);
-        *pause = longest(pauses.iter().map(|(_, late)| *late), 1).unwrap_or(0);
+        *pause = longest(pauses.iter().map(|(_, late)| *late), PAUSES_MIN - 1).unwrap_or(0);
     }
 }
 

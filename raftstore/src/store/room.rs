@@ -196,10 +196,6 @@ impl DiskSpace {
         std::mem::take(&mut self.accepted)
     }
 
-    pub(super) fn unwritten(&self) -> u64 {
-        self.unwritten
-    }
-
     /// Accepted entries of this size are in the log now.
     pub(crate) fn written(&mut self, accepted: u64) {
         self.unwritten -= accepted;

@@ -74,7 +74,10 @@ pub struct DiskStatus {
     /// How long a sync usually takes, or `None` if there have been too few lately.
     #[doc(hidden)]
     pub sync_micros: Option<u64>,
-    /// The whole store has lately stood still for this long more than once.
+    /// The same without the time that any disk would need for the data, or else 0.
+    #[doc(hidden)]
+    pub bare_sync_micros: u64,
+    /// The loop has lately stood still for this long several times.
     #[doc(hidden)]
     pub pause_micros: u64,
 }

@@ -33,7 +33,7 @@ fn stores(cluster: &mut Cluster) -> Vec<StoreHealth> {
 }
 
 fn cut(cluster: &mut Cluster, links: &[(u64, u64)]) {
-    let world = cluster.sim_mut().unwrap().world_mut();
+    let world = cluster.sim_mut().expect("simulated").world_mut();
     links.iter().for_each(|(from, to)| world.cut(StoreId(*from), StoreId(*to)));
     cluster.run_for(3 * TIMEOUT);
 }
@@ -44,7 +44,7 @@ fn must_serve(cluster: &mut Cluster, store: StoreId) {
     ask(cluster, store, |it, done| it.run_program(script.clone(), done)).0.expect("a script");
 
     let mut request =
-        |ops| cluster.route_within(store, Request::new(ops), TIMEOUT).unwrap().results;
+        |ops| cluster.route_within(store, Request::new(ops), TIMEOUT).expect("it succeeds").results;
     assert_eq!(request(writes), [2, 2].map(OpResult::Integer));
     assert_eq!(request(vec![Op::get("z")]), [OpResult::Value(Some("2".into()))]);
     assert_eq!(request(vec![Op::DeleteAll]), [OpResult::Count(2)]);
@@ -100,7 +100,7 @@ fn a_request_that_is_relayed_late_keeps_its_deadline() {
 fn write_with_slow_disks(cluster: &mut Cluster, slow: &[StoreId], time: Time) {
     for store in [S1, S2, S3] {
         let delay = if slow.contains(&store) { ms(30) } else { 0 };
-        cluster.sim_mut().unwrap().world_mut().slow_disk(store, delay);
+        cluster.sim_mut().expect("simulated").world_mut().slow_disk(store, delay);
     }
     let end = cluster.now() + time;
     while cluster.now() < end {
@@ -127,15 +127,28 @@ fn a_leader_only_hands_over_if_it_stays_slower_than_the_others() {
 }
 
 #[test]
-fn a_sick_leader_passes_over_a_store_that_has_just_crashed() {
-    let mut cluster = started(3);
-    for _ in 0..3 {
-        cluster.crash_server(S2);
-        cluster.start_server(S2);
-        cluster.run_for(2 * TIMEOUT);
+fn a_leader_that_hands_over_avoids_a_store_that_keeps_crashing() {
+    for is_hung in [false, true] {
+        let mut cluster = started(3);
+        let region = cluster.must_split("m").id;
+        for _ in 0..3 {
+            cluster.crash_server(S2);
+            cluster.start_server(S2);
+            cluster.run_for(2 * TIMEOUT);
+        }
+        cluster.must_transfer_leader(region, S1);
+        cluster.run_for(TIMEOUT);
+
+        if is_hung {
+            // The region is idle, so only the service moves it.
+            cluster.sim_mut().unwrap().world_mut().hang_disk(S1, ms(60_000));
+            cluster.route(S3, Op::put("", "in the first region").into());
+            cluster.run_for(2 * TIMEOUT);
+        } else {
+            write_with_slow_disks(&mut cluster, &[S1], 3 * TIMEOUT);
+        }
+        assert_eq!(cluster.leader_of(region), Some(S3), "hung: {is_hung}");
     }
-    write_with_slow_disks(&mut cluster, &[S1], 3 * TIMEOUT);
-    assert_eq!(cluster.wait_leader(), S3);
 }
 
 fn set_zone(cluster: &mut Cluster, store: StoreId) {
@@ -147,7 +160,9 @@ fn with_leader_zone() -> Cluster {
     let mut cluster = Cluster::sim(3, 1);
     set_zone(&mut cluster, S1);
     cluster.run_for(2 * TIMEOUT);
-    ask(&mut cluster, S3, |it, done| it.set_leader_zone("z1".parse().ok(), done)).0.unwrap();
+    ask(&mut cluster, S3, |it, done| it.set_leader_zone("z1".parse().ok(), done))
+        .0
+        .expect("the zone exists");
     cluster.run_for(2 * TIMEOUT);
     cluster
 }

@@ -35,6 +35,7 @@ mod scripts;
 pub(crate) mod upkeep;
 
 use std::fmt;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -134,6 +135,8 @@ pub struct KvService {
     backups: Arc<Backups>,
     upkeep: Arc<Upkeep>,
     placement: Placement,
+    /// Requests on a detour whose replies have yet to pass. A lost one makes a stop take its full time.
+    passed_on: AtomicU64,
 }
 
 impl fmt::Debug for KvService {
@@ -187,6 +190,7 @@ impl KvService {
                 leader,
                 router,
                 upkeep,
+                passed_on: 0.into(),
             }
         });
         service.context.shared.listen(Arc::downgrade(&service) as Weak<_>);

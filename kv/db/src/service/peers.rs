@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use raftstore::forward::{Host, Service};
+use raftstore::forward::{Host, NOTICE_ID, Service};
 use raftstore::{Refusal, StoreId, Unknown};
 
 use super::KvService;
@@ -31,7 +31,9 @@ impl Service for KvService {
                 self.serve(&envelope.body.clone(), |host, reply| envelope.reply(host, reply));
             }
             Ok(envelope) => {
+                self.passed_on.fetch_add(1, Ordering::Relaxed);
                 if let Err(why) = envelope.pass_request(host) {
+                    self.count_passed_back();
                     envelope.reply(host, answer::encode(&Err(why.into())));
                 }
             }
@@ -54,7 +56,7 @@ impl Service for KvService {
             self.placement.say_farewell();
             context.host.wake();
         }
-        context.owed_replies.load(Ordering::Relaxed) > 0
+        context.owed_replies.load(Ordering::Relaxed) + self.passed_on.load(Ordering::Relaxed) > 0
     }
 }
 
@@ -82,6 +84,13 @@ impl KvService {
         }
     }
 
+    /// The request may have passed before a restart.
+    fn count_passed_back(&self) {
+        let _ = self
+            .passed_on
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |it| it.checked_sub(1));
+    }
+
     fn receive(&self, from: StoreId, id: u64, body: &Bytes, is_direct: bool) {
         let Some(bulletin) = Bulletin::of(id, body) else {
             let answer = answer::decode(body).unwrap_or_else(|why| {
@@ -98,7 +107,12 @@ impl KvService {
             Ok(Bulletin::Detour(it)) if is_direct && it.after(self.context.store()).is_none() => {
                 self.receive(it.way[0], it.id, &it.body, false);
             }
-            Ok(Bulletin::Detour(envelope)) => envelope.pass_reply(self.host()),
+            Ok(Bulletin::Detour(envelope)) => {
+                envelope.pass_reply(self.host());
+                if envelope.id != NOTICE_ID {
+                    self.count_passed_back();
+                }
+            }
             Err(why) => log::debug!("ignored a notice from store {from}: {why}"),
         }
     }

@@ -3,7 +3,7 @@
 use crossbeam::channel::Receiver;
 use kv_db::command::RESPONSE_BYTES_MAX;
 use kv_db::internal::program;
-use kv_db::{Answer, Error, KvCallback, Op, Request};
+use kv_db::{Answer, KvCallback, Op, OpResult, Request};
 use raftstore::{Region, RegionId, StoreId};
 
 use super::{GRACE, STEP, TroubleRun, count};
@@ -16,11 +16,18 @@ const POLL: Time = 500;
 /// Long enough for some dozen transactions in a row.
 const MEASURE: Time = ms(300);
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Owed {
+    Success,
+    KnownOutcome,
+    Nothing,
+}
+
 pub(super) struct Client {
     through: StoreId,
     ops: Vec<Op>,
     is_script: bool,
-    may_get: fn(&Error) -> bool,
+    owed: Owed,
     /// With the time at which it was sent.
     in_flight: Option<(Time, Receiver<Answer>)>,
     latencies: Vec<Time>,
@@ -35,7 +42,7 @@ impl Client {
             through,
             ops,
             is_script: false,
-            may_get: |_| false,
+            owed: Owed::Success,
             in_flight: None,
             latencies: Vec::new(),
         }
@@ -62,11 +69,16 @@ impl Client {
         };
         let ops =
             (0..u8::MAX).flat_map(link).chain((0..=u8::MAX).map(key).map(Op::delete)).collect();
-        Client { ops, may_get: |why| !why.is_unknown(), ..Client::writing(through, &[]) }
+        Client { ops, owed: Owed::KnownOutcome, ..Client::writing(through, &[]) }
+    }
+
+    pub(super) fn also_deleting(mut self, key: Option<&[u8]>) -> Client {
+        self.ops.extend(key.map(|key| Op::delete(key.to_vec())));
+        self
     }
 
     pub(super) fn excused(self) -> Client {
-        Client { may_get: |_| true, ..self }
+        Client { owed: Owed::Nothing, ..self }
     }
 
     pub(super) fn script(self) -> Client {
@@ -95,9 +107,20 @@ impl Client {
                     "a client gets no answer: {first:?} through {through:?} at {sent} us"
                 ));
             }
-            Ok(Err(why)) if !(self.may_get)(&why) => {
+            Ok(Err(why))
+                if self.owed == Owed::Success
+                    || (self.owed == Owed::KnownOutcome && why.is_unknown()) =>
+            {
                 return Err(format!(
                     "a bystander gets {why:?}: {first:?} through {through:?} at {sent} us"
+                ));
+            }
+            Ok(Ok(it))
+                if self.owed != Owed::Nothing
+                    && it.results.iter().any(|it| matches!(it, OpResult::Failed(_))) =>
+            {
+                return Err(format!(
+                    "a bystander gets the failure of another: {first:?} at {sent} us"
                 ));
             }
             Ok(_) => self.latencies.push(now - sent),

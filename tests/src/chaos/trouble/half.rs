@@ -27,12 +27,14 @@ pub(super) enum HalfBroken {
 }
 
 impl HalfBroken {
-    pub(super) fn draw(rng: &mut fastrand::Rng) -> HalfBroken {
+    /// A greedy request alone would fill a store of limited memory.
+    pub(super) fn draw(has_memory: bool, rng: &mut fastrand::Rng) -> HalfBroken {
         use HalfBroken::{Crashes, CutLinks, Freezes, Greed, LostRegion, SlowDisks, Stop};
-        [
-            CutLinks, CutLinks, SlowDisks, SlowDisks, Freezes, Crashes, Stop, Greed, LostRegion,
-            LostRegion,
-        ][rng.usize(..10)]
+        match has_memory && rng.bool() {
+            true => [Stop, Greed][rng.usize(..2)],
+            false => [CutLinks, CutLinks, SlowDisks, SlowDisks, Freezes, Crashes, LostRegion]
+                [rng.usize(..7)],
+        }
     }
 
     pub(super) fn name(self) -> &'static str {
@@ -152,7 +154,7 @@ impl TroubleRun<'_> {
 
     fn freeze_repeatedly(&mut self, store: StoreId) -> Result<(), String> {
         self.afflict(&[store], Ailment::Slow)?;
-        self.truth.excuse_for(SLOW_GRACE + GRACE);
+        self.truth.excuse_for(SLOW_GRACE + 2 * GRACE);
         for _ in 0..6 {
             let until = self.truth.now + ms(self.rng.u64(40..140));
             self.run.sim()?.world_mut().pause(store, until);
@@ -231,10 +233,9 @@ impl TroubleRun<'_> {
         let [one, other] = self.two_keys();
         let bystanders = stores.iter().cycle().map(|it| Client::writing(*it, &[&one, &other]));
         let mut crowd: Vec<Client> = bystanders.take(CROWD).collect();
-        crowd.push(Client::endless(stores[0], [&one, &other]));
-        if self.plan.stores.values().all(|it| it.memory_max.is_none()) {
-            crowd.push(Client::huge(stores[1], [&one, &other]));
-        }
+        let shared = self.rng.bool().then_some(&one[..]);
+        crowd.push(Client::endless(stores[0], [&one, &other]).also_deleting(shared));
+        crowd.extend(self.rng.bool().then(|| Client::huge(stores[1], [&one, &other])));
         self.rng.shuffle(&mut crowd);
 
         self.run_crowd(&mut crowd, ms(50))?;

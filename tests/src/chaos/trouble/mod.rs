@@ -165,11 +165,11 @@ impl<'a> TroubleRun<'a> {
         reports::judge(sim, &self.truth, judged)
     }
 
-    /// A store that was slow, or has been frozen twice, still shows as slow for a while.
+    /// A store that was slow still shows as that for a while.
     fn await_speed(&mut self) -> Result<(), String> {
-        let may_linger = self.truth.excused_until > 0
-            || self.truth.healthy_stores().any(|it| self.truth.has_relapsed(it));
-        if may_linger && let [store, ..] = self.shown_slow()?[..] {
+        if self.truth.excused_until > 0
+            && let [store, ..] = self.shown_slow()?[..]
+        {
             self.truth.last_change = (self.truth.now, format!("{store:?} shows as slow"));
         }
         Ok(())

@@ -139,7 +139,7 @@ impl TroublePlan {
             ballast,
             rests_first: rng.u8(..3) == 0,
             episodes: (0..count).map(|_| (Episode::draw(zones > 0, rng), rng.u64(..))).collect(),
-            half_broken: (HalfBroken::draw(rng), rng.u64(..)),
+            half_broken: (HalfBroken::draw(sizes > 2, rng), rng.u64(..)),
         }
     }
 }

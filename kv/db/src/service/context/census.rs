@@ -163,11 +163,16 @@ impl Census {
         self.distrusted.insert(store, Distrust { since: now, time });
     }
 
-    /// Returns whether a store may be given leaders: it is well, and has been for long enough.
-    pub(crate) fn is_trusted(&self, store: StoreId, now: Duration) -> bool {
+    /// Returns whether a store is well, and has been able to serve for a timeout.
+    pub(crate) fn is_steady(&self, store: StoreId, now: Duration) -> bool {
         self.can_serve(store, now)
             && self.report(store).is_some_and(|it| !it.vitals.is_slow && !it.vitals.is_stopping)
             && !self.is_recovering(store, now)
+    }
+
+    /// Returns whether it has also outlasted its relapses, and may thus be given leaders.
+    pub(crate) fn is_trusted(&self, store: StoreId, now: Duration) -> bool {
+        self.is_steady(store, now)
             && self.distrusted.get(&store).is_none_or(|it| it.since + it.time <= now)
     }
 

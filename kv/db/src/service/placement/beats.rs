@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use raft::Index;
 use raftstore::internal::versions::DETOUR_VERSION;
-use raftstore::store::{MemberStatus, RegionStatus};
+use raftstore::store::{DiskStatus, MemberStatus, RegionStatus};
 use raftstore::{RegionId, StoreId};
 
 use super::Placement;
@@ -47,7 +47,7 @@ impl Placement {
         };
         if has_detours && !context.is_stopping() {
             beat.links = context.links().write().report(&others, context.now());
-            beat.store.vitals.is_slow = self.is_slow(&beat.store.vitals);
+            beat.store.vitals.is_slow = self.is_slow(context.host.disk_status());
         }
 
         let body = beat.encode(context.cluster_version());
@@ -90,16 +90,15 @@ impl Placement {
     }
 
     /// Judges this store, and logs any change.
-    fn is_slow(&self, vitals: &Vitals) -> bool {
+    fn is_slow(&self, own: DiskStatus) -> bool {
         let (me, mut beats) = (self.context.store(), self.beats.lock());
         let census = self.context.census().lock();
         let was_slow = census.is_slow(me);
-        let is_slow = beats.slowness.judge(me, vitals, &census, self.context.now());
+        let is_slow = beats.slowness.judge(me, own, &census, self.context.now());
         drop((census, beats));
 
         if is_slow && !was_slow {
-            let (sync, pause) =
-                (vitals.sync_micros.unwrap_or(0) / 1000, vitals.pause_micros / 1000);
+            let (sync, pause) = (own.sync_micros.unwrap_or(0) / 1000, own.pause_micros / 1000);
             log::warn!(
                 "store {me} is much slower than the others, and hands over its leaders: a sync takes {sync} ms, and it has repeatedly stood still for {pause} ms"
             );

@@ -80,9 +80,15 @@ impl Placement {
         }
 
         let is_good = |store| {
-            census.is_trusted(store, now) && first.peer_on(store).is_some_and(|it| !it.is_leaving)
+            census.is_steady(store, now) && first.peer_on(store).is_some_and(|it| !it.is_leaving)
         };
-        let rank = |store: &StoreId| (!is_good(*store), !directory.zones.is_for_leaders(*store));
+        let rank = |store: &StoreId| {
+            (
+                !is_good(*store),
+                !census.is_trusted(*store, now),
+                !directory.zones.is_for_leaders(*store),
+            )
+        };
         let transfer = |status: &RegionStatus| {
             let region = status.region.id;
             let is_fit = |store: &StoreId| {

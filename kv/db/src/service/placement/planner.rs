@@ -138,7 +138,14 @@ impl<'a> Planner<'a> {
         let ranked = able.map(|(&id, store)| {
             let is_new = !row.has_vote(id);
             let must_wait = is_new && !self.is_trial && !store.has_turn(weight);
-            (self.crowding_with(others, id), must_wait, is_new, self.load(id, weight), id)
+            let is_slow = is_new && store.trouble == Some(Trouble::Slow);
+            (
+                (is_slow, self.crowding_with(others, id)),
+                must_wait,
+                is_new,
+                self.load(id, weight),
+                id,
+            )
         });
         ranked.min().and_then(|(_, must_wait, .., id)| (!must_wait).then_some(id))
     }

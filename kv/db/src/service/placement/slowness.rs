@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use raftstore::StoreId;
+use raftstore::store::DiskStatus;
 
 use crate::service::context::beat::Vitals;
 use crate::service::context::census::Census;
@@ -21,22 +22,22 @@ impl Slowness {
     pub(super) fn judge(
         &mut self,
         me: StoreId,
-        mine: &Vitals,
+        mine: DiskStatus,
         census: &Census,
         now: Duration,
     ) -> bool {
-        let exceeds = |floor: Duration, delay: fn(&Vitals) -> Option<u64>| {
+        let exceeds = |mine: u64, floor: Duration, delay: fn(&Vitals) -> Option<u64>| {
             let others =
                 census.stores.iter().filter(|(id, _)| **id != me && census.can_serve(**id, now));
             let others: Vec<u64> = others.filter_map(|(_, (_, it))| delay(&it.vitals)).collect();
-            let mine = delay(mine).unwrap_or(0);
             let faster = others.iter().filter(|other| **other < mine / FACTOR).count();
             Duration::from_micros(mine) >= floor && faster > 0 && 2 * faster >= others.len()
         };
 
+        // Large writes are an excuse for this store, but don't make the others look faster.
         let timing = &census.timing;
-        let is_slower = exceeds(timing.slow_sync, |it| it.sync_micros)
-            || exceeds(timing.slow_pause, |it| Some(it.pause_micros));
+        let is_slower = exceeds(mine.bare_sync_micros, timing.slow_sync, |it| it.sync_micros)
+            || exceeds(mine.pause_micros, timing.slow_pause, |it| Some(it.pause_micros));
         self.since = is_slower.then(|| self.since.unwrap_or(now));
         self.since.is_some_and(|since| since + timing.timeout <= now)
     }

@@ -169,6 +169,11 @@ impl Store {
         self.is_well() && self.lacks_memory(weight) == 0 && !self.lacks_disk(weight)
     }
 
+    /// Returns whether it is slow, but could take a region that would otherwise lack a replica.
+    pub(super) fn is_last_resort(&self, weight: u64) -> bool {
+        self.trouble == Some(Trouble::Slow) && Store { trouble: None, ..*self }.can_hold(weight)
+    }
+
     /// Returns whether another move to it may begin now.
     pub(super) fn has_turn(&self, weight: u64) -> bool {
         let bytes = self.incoming_bytes.saturating_add(weight);

@@ -79,7 +79,7 @@ impl Router {
         }
         batch.for_each(|(request, callback)| match Admin::of(&request) {
             Some(_) => {
-                self.submit(Some(RegionId::FIRST), None, std::iter::once((request, callback)))
+                self.submit(Some(RegionId::FIRST), None, std::iter::once((request, callback)));
             }
             None => self.start(request, callback),
         });

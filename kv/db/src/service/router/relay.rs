@@ -96,7 +96,7 @@ impl Router {
         }
         match Request::decode(request) {
             Ok(request) => {
-                self.begin(Job { deadline, stage: Stage::Deputy, ..self.job(request, callback) })
+                self.begin(Job { deadline, stage: Stage::Deputy, ..self.job(request, callback) });
             }
             Err(why) => callback.answer(Err(invalid(why))),
         }

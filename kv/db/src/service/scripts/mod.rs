@@ -320,7 +320,7 @@ impl Scripts {
             let hash = job.task.keys.iter().map(|key| ledger::hash(key)).fold(0, u32::wrapping_add);
             self.add_job(ScriptJob { lane_keys: hash.rotate_left(16).max(1), reads, ..job });
         }
-        self.next_batch(lane, Vec::new());
+        self.pause_lane(lane, Vec::new());
     }
 
     fn on_read(self: &Arc<Self>, mut batch: Batch, keys: BTreeSet<Bytes>, answer: Answer) {
@@ -506,7 +506,7 @@ impl Scripts {
         for job in batch.jobs.extract_if(..finished, must_move) {
             match job.task.program.encode() {
                 Ok(body) => {
-                    self.context.ask(to, body, now + self.context.timing.timeout, job.callback)
+                    self.context.ask(to, body, now + self.context.timing.timeout, job.callback);
                 }
                 Err(why) => job.callback.answer(Err(why.into())),
             }

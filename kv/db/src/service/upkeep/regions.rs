@@ -80,7 +80,7 @@ impl Upkeep {
 
         match chore {
             Chore::Directory(change) => {
-                self.context.send_step(RegionId::FIRST, &Step::Directory(change), done)
+                self.context.send_step(RegionId::FIRST, &Step::Directory(change), done);
             }
             Chore::Own(step) if Step::may_split(&step) => {
                 self.split_when_known(&applied.region, step, done);

@@ -144,8 +144,11 @@ impl Planner<'_> {
                 )
             };
             // A store that was about to lose the region needs no room to keep it.
-            let may_take =
-                |id, it: &Store| it.can_hold(weight) || (row.has_vote(id) && !it.is_lost());
+            let may_take = |id, it: &Store| {
+                it.can_hold(weight)
+                    || it.is_last_resort(weight)
+                    || (row.has_vote(id) && !it.is_lost())
+            };
 
             let kept = good.iter().copied().min_by_key(rank);
             let Some(next) = kept.or_else(|| self.target(row, &stores, may_take)) else { break };

@@ -13,7 +13,8 @@
 //! neither for a batch that has met a lock or needs a suspect region, nor for longer than its patience.
 //!
 //! Each [lane](super::speeds) has its own rounds. A request whose key is taken in another lane waits
-//! in that one, since the key may never be free when a round of its own begins.
+//! in that one, since the key may never be free when a round of its own begins. If it has to
+//! move again, it reserves its keys, or two lanes could take them in turns for ever.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
@@ -91,6 +92,8 @@ pub(super) struct Batcher<T> {
     running: BTreeMap<BatchId, Running>,
     /// The keys of the batches that were unanswered when the last round began, and its own.
     taken: HashMap<u32, BatchId>,
+    /// Keys that no request with a later deadline than this may take.
+    reserved: HashMap<u32, Duration>,
     /// Each until a time.
     suspects: BTreeMap<RegionId, Duration>,
     next_id: u64,
@@ -103,6 +106,7 @@ impl<T> Batcher<T> {
             lanes: std::array::from_fn(|_| Lane { queue: VecDeque::new(), expected: 0 }),
             running: BTreeMap::new(),
             taken: HashMap::new(),
+            reserved: HashMap::new(),
             suspects: BTreeMap::new(),
             next_id: 0,
         }
@@ -171,18 +175,23 @@ impl<T> Batcher<T> {
         self.running.retain(|_, it| !(it.is_answered && it.lane == lane) && now < it.until);
         self.taken.retain(|_, id| self.running.contains_key(id));
         self.suspects.retain(|_, until| now < *until);
+        self.reserved.retain(|_, deadline| now < *deadline);
         *expected = 0;
 
         let (mut batches, mut keys, mut bytes) = (Vec::new(), 0, 0);
         for member in std::mem::take(queue) {
-            if keys >= KEYS_MAX || bytes >= BYTES_MAX {
+            let is_reserved = |(key, _): &(u32, _)| {
+                self.reserved.get(key).is_some_and(|it| *it < member.deadline)
+            };
+            if keys >= KEYS_MAX || bytes >= BYTES_MAX || member.keys.iter().any(is_reserved) {
                 self.lanes[lane].add(member);
                 continue;
             }
+            if !self.reserved.is_empty() {
+                member.keys.iter().for_each(|(key, _)| _ = self.reserved.remove(key));
+            }
             let Some(at) = self.place(&member, &mut batches, now) else {
-                let holders = member.keys.iter().filter_map(|(key, _)| self.taken.get(key));
-                let slowest = holders.map(|id| self.running[id].lane).max();
-                self.lanes[slowest.unwrap_or(lane)].add(member);
+                self.wait_for_keys(member, lane);
                 continue;
             };
 
@@ -193,6 +202,18 @@ impl<T> Batcher<T> {
             requests.push(member.request);
         }
         batches
+    }
+
+    /// Queues a request whose keys are taken during a round of this lane.
+    fn wait_for_keys(&mut self, member: Member<T>, lane: usize) {
+        let holders =
+            member.keys.iter().filter_map(|(key, _)| Some(&self.running[self.taken.get(key)?]));
+        let next = holders.clone().map(|batch| batch.lane).max().unwrap_or(lane);
+        // A batch that is set aside may take long, and the other keys must not wait for it.
+        if lane != member.lane && holders.clone().all(|batch| !batch.is_aside) {
+            self.reserved.extend(member.keys.iter().map(|(key, _)| (*key, member.deadline)));
+        }
+        self.lanes[next].add(member);
     }
 
     /// Returns the position of a batch that a request can join, and adds one if necessary.
@@ -257,4 +278,45 @@ fn has_same_stores(one: &Row, other: &Row) -> bool {
             })
     };
     is_within(one, other) && is_within(other, one)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::directory::tests::Book;
+
+    #[test]
+    fn a_request_gets_its_turn_at_keys_that_two_lanes_take_in_turns() {
+        let mut book = Book::new(3);
+        book.split(b"m");
+        let row = Arc::new(book.row(book.owner(b"a")));
+        let mut batcher = Batcher::new(Timing::of(Duration::from_secs(3)));
+        let mut deadline = Duration::from_secs(3);
+        let mut member = |keys: &'static [u32], lane| {
+            deadline += Duration::from_millis(1);
+            let (request, keys) = (keys, keys.iter().map(|key| (*key, Arc::clone(&row))).collect());
+            Member {
+                request,
+                keys,
+                bytes: 0,
+                deadline,
+                is_alone: false,
+                sharing: Sharing::default(),
+                lane,
+            }
+        };
+
+        batcher.add(member(&[0], 0));
+        batcher.add(member(&[1], 1));
+        let mut running = VecDeque::from(batcher.next_round(Duration::ZERO));
+        batcher.add(member(&[0, 1], 1));
+        let has_turn = (0..10).any(|_| {
+            let Batch { id, requests, .. } = running.pop_front().expect("some batch runs");
+            batcher.add(member(requests[0], requests[0][0] as usize));
+            batcher.on_released(id);
+            running.extend(batcher.next_round(Duration::ZERO));
+            requests[0] == [0, 1]
+        });
+        assert!(has_turn);
+    }
 }

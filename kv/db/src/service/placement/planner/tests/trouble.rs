@@ -66,6 +66,16 @@ fn a_sick_store_gets_neither_regions_nor_leaders_until_it_has_been_well_for_a_wh
 }
 
 #[test]
+fn a_slow_store_only_gets_a_region_that_has_no_other_place() {
+    for (stores, expected) in [(3, 3), (4, 4)] {
+        let mut cluster = Cluster::new(stores, 3);
+        cluster.add_many(1, &[1, 2], MIB);
+        cluster.report(3).vitals.is_slow = true;
+        assert_eq!(cluster.plans()[0].1, [1, 2, expected]);
+    }
+}
+
+#[test]
 fn a_store_that_lags_in_most_of_its_regions_gets_no_more() {
     let mut cluster = Cluster::loaded(&[20, 20, 0], 2);
     let region = cluster.add(&[1, 2], MIB);

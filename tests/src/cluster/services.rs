@@ -13,9 +13,9 @@ use kv_db::{Interpreter, KvCallback, KvMachine, Op, Query, Request};
 use parking_lot::Mutex;
 use raftstore::codec::CodecError;
 use raftstore::command::{CommandKind, encode};
-use raftstore::forward::{Host, Proposal};
+use raftstore::forward::{Host, NOTICE_ID, Proposal};
 use raftstore::store::{DiskStatus, RegionStatus};
-use raftstore::{Epoch, Refusal, RegionId, StoreId};
+use raftstore::{Epoch, Refusal, RegionId, StoreId, VERSION};
 
 use super::ROUTE_TIMEOUT;
 use crate::sim::SimOptions;
@@ -180,7 +180,8 @@ impl Judged {
     /// Checks that all stores can decode a body.
     fn check_version(&self, body: &Bytes) {
         let (needed, mut known) = (version_needed(body), self.services.version.lock());
-        if needed > *known {
+        // A store may learn of the version from a bulletin of another that has applied it.
+        if *known < VERSION {
             let first = read_locked(&self.data, |state| state.region(RegionId::FIRST));
             *known = first.map_or(0, |first| first.region.version).max(*known);
         }
@@ -261,6 +262,9 @@ impl Host<KvMachine> for Judged {
     }
 
     fn reply(&self, to: StoreId, id: u64, body: Bytes) {
+        if id == NOTICE_ID {
+            self.check_version(&body);
+        }
         self.host.reply(to, id, body);
     }
 

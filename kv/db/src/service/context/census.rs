@@ -150,13 +150,12 @@ impl Census {
     fn distrust(&mut self, store: StoreId, now: Duration) {
         // If most stores seem to be in trouble, it may well have been this one.
         let is_hit = |it: &&StoreId| !self.can_serve(**it, now) || self.is_recovering(**it, now);
-        if 2 * self.stores.keys().filter(is_hit).count() > self.stores.len() {
-            return;
-        }
+        let are_most_hit = 2 * self.stores.keys().filter(is_hit).count() > self.stores.len();
 
         let Timing { timeout, distrust: longest, .. } = self.timing;
         let time = match self.distrusted.get(&store) {
             Some(it) if now < it.since + timeout => it.time,
+            _ if are_most_hit => return,
             Some(it) if now < it.since + it.time + longest => longest.min(RELAPSE_FACTOR * it.time),
             _ => timeout,
         };

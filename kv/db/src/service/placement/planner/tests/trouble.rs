@@ -196,7 +196,8 @@ fn a_full_store_loses_regions_until_it_accepts_writes_even_if_the_shares_are_eve
     }
     assert_eq!(cluster.plans(), []);
 
-    cluster.report(1).vitals.memory_used = 15 * MIB + 1;
+    // Its regions come on top of this.
+    cluster.report(1).vitals.memory_used = 7 * MIB;
     assert_eq!(cluster.plans().len(), 1, "it moves before the first refusal");
     cluster.report(1).is_full = true;
     assert_eq!(cluster.plans().len(), 1);

@@ -286,7 +286,7 @@ fn a_culprit_that_is_not_the_longest_request_is_found_by_halving() {
 #[test]
 fn a_script_that_waits_for_a_lock_holds_up_no_other_on_its_free_keys() {
     let mut cluster = with_stuck_locks();
-    let [_, free] = [pair("i", "z"), vec![Op::add("i", 1)]].map(|ops| {
+    let [_, free] = [pair("h", "q"), vec![Op::add("q", 1)]].map(|ops| {
         let script = program(ops, Vec::new(), true);
         begin(&mut cluster, S1, |it, done| it.run_program(script.clone(), done))
     });

@@ -196,7 +196,8 @@ fn only_a_transfer_that_succeeds_pins_its_region_and_restarts_keep_the_pin() {
     let region = cluster.must_split("m").id;
     for region in [FIRST, region] {
         let transfer = |to| move |it: &KvService, done: KvCallback| it.transfer(region, to, done);
-        assert!(matches!(ask(&mut cluster, S3, transfer(StoreId(9))).0, Err(Error::Rejected(_))));
+        let refused = ask(&mut cluster, S3, transfer(StoreId(9))).0.unwrap().results;
+        assert!(matches!(refused[..], [OpResult::Failed(_)]));
         cluster.sim_mut().unwrap().world_mut().transfer(region, S2).unwrap();
         cluster.wait_for("another leader", |it| (it.leader_of(region) == Some(S2)).then_some(()));
         cluster.run_for(3 * TIMEOUT);

@@ -131,7 +131,10 @@ fn a_key_that_stays_locked_names_the_region_that_is_down() {
         cluster.must_transfer_leader(other, S1);
         cluster.run_for(ms(1000));
 
+        let applied = |cluster: &Cluster| (**cluster).status(S1, other).unwrap().applied;
+        let before = applied(&cluster);
         cluster.route(S1, Request::new(vec![Op::put("b", "1"), Op::put("z", "1")]));
+        cluster.wait_for("the lock", |cluster| (applied(cluster) > before).then_some(()));
         cluster.run_for(delay);
         cluster.crash_server(S3);
         cluster.run_for(ms(5000));

@@ -13,7 +13,8 @@ use raftstore::internal::versions::DETOUR_VERSION;
 
 use super::Context;
 use super::beat::{list, put, put_list};
-use crate::command::answer::{Answer, Error};
+use crate::command::OpResult;
+use crate::command::answer::Answer;
 use crate::machine::callback::KvCallback;
 
 pub(crate) const PINS: u8 = 3;
@@ -27,7 +28,11 @@ impl Context {
     pub(crate) fn pinning(self: &Arc<Self>, region: RegionId, callback: KvCallback) -> KvCallback {
         let context = Arc::clone(self);
         KvCallback::new(move |answer: Answer| {
-            if answer.as_ref().err().is_none_or(Error::is_unknown) {
+            let may_have_happened = match &answer {
+                Ok(response) => !matches!(response.results[..], [OpResult::Failed(_)]),
+                Err(why) => why.is_unknown(),
+            };
+            if may_have_happened {
                 context
                     .pins
                     .lock()

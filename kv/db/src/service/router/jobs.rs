@@ -167,9 +167,19 @@ impl Router {
         }
 
         let router = Arc::clone(self);
-        self.context.retry(why, Duration::ZERO, job.deadline, job.callback, move |callback| {
-            again(&router, Job { callback, ..job });
-        });
+        self.context.retry(
+            why.clone(),
+            Duration::ZERO,
+            job.deadline,
+            job.callback,
+            move |callback| {
+                // An attempt without any time left would only hide the cause behind a timeout.
+                match router.context.now() < job.deadline {
+                    true => again(&router, Job { callback, ..job }),
+                    false => router.fail(callback, why, &job.request.ops, job.within.as_ref()),
+                }
+            },
+        );
     }
 
     /// Answers with an error, and names the region that is down if the operations need one. Without

@@ -12,6 +12,8 @@
 //! | `stores` | scripts for complete stores, in simulated time |
 //! | `quorum` `confchange` | scripts for quorums and membership changes |
 //! | `commands` `args` | all other commands |
+//! | `cuts` | the links that are cut |
+//! | `help` | the list of commands, and advice for unknown ones |
 //! | `env` `network` | the servers, and the messages between them |
 //! | `node` `disk` | a single server and its storage |
 //! | `describe` `ready` `golang` `output` | output in the same format as etcd |
@@ -44,6 +46,7 @@
 mod args;
 mod commands;
 mod confchange;
+mod cuts;
 mod describe;
 mod diff;
 mod disk;
@@ -51,6 +54,7 @@ mod env;
 mod files;
 mod golang;
 mod grammar;
+mod help;
 mod limits;
 mod mistakes;
 mod network;
@@ -69,6 +73,7 @@ use std::ops::Range;
 pub use commands::COMMANDS;
 pub use files::{FileReport, FileVerdict, by_name, find, run_file};
 pub use play::{Play, PlayReply};
+pub(crate) use run::Runner;
 pub use run::{ScriptFailure, ScriptOutcome, run_recorded, run_text, without_outputs};
 
 #[doc(hidden)]

@@ -17,6 +17,8 @@ use serde_json::{Map, Value, json};
 
 #[path = "scripts/handwritten.rs"]
 mod handwritten;
+#[path = "scripts/lessons.rs"]
+mod lessons;
 #[path = "scripts/regions.rs"]
 mod regions;
 
@@ -423,8 +425,8 @@ fn commands_are_answered_as_they_are_typed_and_can_be_saved() {
     let answers: Vec<&str> = printed.lines().skip(1).collect();
     let expected = [
         "> > ok",
-        "> campaign: argument 1 is missing",
-        "> unknown command",
+        "> campaign: argument 1 is missing. Write `campaign N`",
+        "> unknown command. `help` lists the commands",
         "> ok",
         "> changes: raft proposal dropped",
         "> n1@1 candidate last=10@1 commit=10 applied=10",

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use harness::mutants::broken_rules;
-use harness::script::{self, COMMANDS, Play};
+use harness::script::{self, Play};
 
 /// Executes commands on a group of Raft servers. They can be saved as a script, which is also a test
 #[derive(Parser)]
@@ -62,7 +62,10 @@ fn play(args: &PlayArgs) -> Result<(), String> {
                     println!();
                 }
             }
-            "help" => print!("{HELP}{COMMANDS}"),
+            "help" => {
+                print!("{HELP}");
+                say(play.clone().run("help"));
+            }
             "save" => match fs::write(rest, play.text()) {
                 Ok(()) => println!("ok"),
                 Err(e) => println!("{rest}: {e}"),

@@ -4,6 +4,7 @@
 //! state, so nothing is lost when the page is reloaded or the lab restarted. Requests can neither
 //! read files nor modify anything, and those from other sites are refused.
 
+mod continued;
 mod guard;
 
 use std::fs::read_to_string;
@@ -16,7 +17,9 @@ use serde_json::Value;
 
 use super::Recorder;
 use crate::mutants::Mutant;
-use crate::script::{Options, run_recorded, run_text, without_outputs};
+use crate::script::{Options, run_text};
+#[doc(hidden)]
+pub use continued::ContinuedRun;
 
 /// The start of a path that contains a script.
 const RUN: &str = "/run/";
@@ -51,17 +54,11 @@ pub fn run(title: &str, text: &str) -> Value {
 /// Like [`run`], with a new recorder that the caller provides.
 #[must_use]
 pub fn record(title: &str, text: &str, recorder: &Recorder) -> Value {
-    let text = without_outputs(text);
-    let options = Options { rewrite: true, ..Options::default() };
-    let outcome = run_recorded(&text, &options, Some(recorder.clone()));
-    let mut data = recorder.data(title, &text);
-    data["wrong"] = outcome.first.map(|first| first.what).into();
-    data["outputs"] = outcome.rewritten.unwrap_or(text).into();
-    data
+    ContinuedRun::start(title, text, recorder).1
 }
 
-/// The lab begins with these, in the order in which they fit the paper.
-pub(super) const STORIES: [(&str, &str); 18] = [
+/// The stories in the menu. Links may name one by its position, so new ones go to the end.
+pub(super) const STORIES: [(&str, &str); 20] = [
     ("An election, and the first write", "stories/election"),
     ("One write: propose, Ready, apply, notify", "stories/write"),
     ("The deposed leader whose write succeeds", "stories/deposed_leader"),
@@ -70,8 +67,8 @@ pub(super) const STORIES: [(&str, &str); 18] = [
     ("The retry that is executed only once", "stories/duplicate"),
     ("The split vote", "scripts/election/split_vote"),
     ("Figure 7: six logs become one", "scripts/log/figure_7"),
-    ("Figure 8: a majority is not enough", "scripts/commit/figure_8_overwritten"),
-    ("Figure 8, with an entry of the new term", "scripts/commit/figure_8_settled"),
+    ("Figure 8: a majority is not enough", "stories/figure_8"),
+    ("Figure 8, with an entry of the new term", "stories/figure_8_settled"),
     ("The server that returns and disrupts", "scripts/election/prevote_without"),
     ("The server that asks before it disrupts", "scripts/election/prevote_returns_quietly"),
     ("The vote that was not yet on disk", "stories/unsynced_vote"),
@@ -80,13 +77,25 @@ pub(super) const STORIES: [(&str, &str); 18] = [
     ("The write behind a split: EpochNotMatch", "stories/split"),
     ("A region moves to another store", "stories/move"),
     ("A transaction across two regions", "stories/transaction"),
+    ("The leader crashes", "stories/leader_crashes"),
+    ("2 | 3: the network splits", "stories/two_three"),
+];
+
+/// The course shows these scripts of the core.
+const OTHER_TITLES: [(&str, &str); 2] = [
+    ("Figure 8: a majority is not enough", "scripts/commit/figure_8_overwritten"),
+    ("Figure 8, with an entry of the new term", "scripts/commit/figure_8_settled"),
 ];
 
 /// Returns the title of a story, or just the name for other scripts.
 #[must_use]
 pub fn title(script: &Path) -> String {
     let is_it = |name: &str| script.with_extension("").ends_with(name);
-    let story = STORIES.iter().find(|(_, name)| is_it(name)).map(|(title, _)| (*title).to_owned());
+    let story = STORIES
+        .iter()
+        .chain(&OTHER_TITLES)
+        .find(|(_, name)| is_it(name))
+        .map(|(title, _)| (*title).to_owned());
     let name = || script.file_stem().unwrap_or_default().to_string_lossy().replace('_', " ");
     story.unwrap_or_else(name)
 }

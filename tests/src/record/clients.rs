@@ -16,11 +16,13 @@ use super::{Recorder, Recording, Replica, entry_name, name_in};
 /// The text of an entry that locks keys begins with this, and goes on like that of a request.
 pub(crate) const LOCK: &str = "lock: ";
 
-/// The requests that have no answer yet.
+/// The requests of clients.
 #[derive(Debug, Default)]
 pub(super) struct Requests {
     open: BTreeMap<u64, OpenRequest>,
     count: u64,
+    /// The entries of the writes that are done.
+    pub(super) acknowledged: Vec<Placed>,
     /// Answers that wait for the event that has caused them.
     #[cfg(feature = "sim")]
     queued: Vec<(u64, ClientAnswer, String)>,
@@ -218,6 +220,10 @@ impl Recording {
             (_, detail) => format!("{name}, {detail}"),
         };
         let mut more = json!({ "client": "told", "request": request, "answer": name, "why": why });
+        if let Some(placed) = placed.filter(|_| *answer == ClientAnswer::Done) {
+            more["entry"] = json!([placed.at.index, placed.at.term]);
+            self.requests.acknowledged.push(placed);
+        }
 
         // After a snapshot, the proposal may be all that has changed on the server.
         let (id, states) =

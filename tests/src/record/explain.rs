@@ -303,15 +303,18 @@ pub(crate) fn rule(name: &str) -> Option<Value> {
     let change = rule.changes.first()?;
     let (_, source) = SOURCES.iter().find(|(path, _)| *path == change.file)?;
     let (cites, says) = rule.says.split_once(": ")?;
-    // Readers of the page have no use for the ids in `FAILURES.md`.
-    let is_public =
-        |cite: &&str| !(cite.len() < 4 && cite.starts_with(|c: char| c.is_ascii_uppercase()));
-    let cites: Vec<&str> = cites.split(", ").filter(is_public).collect();
     let lines = excerpt(source, &change.function, &change.find)?;
     Some(json!({
-        "says": says, "cites": cites.join(", "), "place": format!("{}, {}", change.file, change.function),
+        "says": says, "cites": public_sources(cites), "place": format!("{}, {}", change.file, change.function),
         "code": lines,
     }))
+}
+
+/// Drops the ids in `FAILURES.md` from a list of sources, since readers of the page have no use for them.
+pub(crate) fn public_sources(cites: &str) -> String {
+    let is_public =
+        |cite: &&str| !(cite.len() < 4 && cite.starts_with(|c: char| c.is_ascii_uppercase()));
+    cites.split(", ").filter(is_public).collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]

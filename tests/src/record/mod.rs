@@ -18,6 +18,8 @@
 //! | `answers` | finds the reason for each answer |
 //! | `explain` | finds the reason for each decision: the rule, the code and the values involved |
 //! | `foreign` | records another implementation of Raft |
+//! | `harm` | finds two leaders in one term, and acknowledged writes that are lost |
+//! | `news` | hands out what a recording has gained |
 //! | `source` | finds the lines of code that enforce a rule |
 //! | `words` | describes messages and changes in plain English |
 
@@ -26,6 +28,10 @@ mod clients;
 mod details;
 pub(crate) mod explain;
 mod foreign;
+#[cfg(feature = "sim")]
+mod harm;
+#[cfg(feature = "sim")]
+mod news;
 pub(crate) mod ready;
 #[cfg(feature = "sim")]
 mod regions;

@@ -10,7 +10,7 @@ use super::suite::Fatal;
 
 impl Directive {
     pub(super) fn word(&self, position: usize) -> Result<&str, Fatal> {
-        let missing = || Fatal::new(format!("argument {} is missing", position + 1));
+        let missing = || Fatal::misuse(format!("argument {} is missing", position + 1));
         Ok(&self.args.get(position).ok_or_else(missing)?.key)
     }
 
@@ -44,6 +44,12 @@ pub(super) fn number<T: FromStr<Err: Display>>(text: &str) -> Result<T, Fatal> {
     text.parse().map_err(|e| Fatal::new(format!("{text} is not a number: {e}")))
 }
 
+/// Parses `2`, or `n2` as the outputs and the lab call that server.
+pub(super) fn server_number(text: &str) -> Result<u64, Fatal> {
+    let wrong = |_| Fatal::misuse(format!("{text} is not a server such as 2 or n2"));
+    text.strip_prefix(['n', 'N']).unwrap_or(text).parse().map_err(wrong)
+}
+
 pub(super) fn node(text: &str) -> Result<NodeId, Fatal> {
-    NodeId::new(number(text)?).ok_or_else(|| Fatal::new("there is no node 0"))
+    NodeId::new(server_number(text)?).ok_or_else(|| Fatal::new("there is no node 0"))
 }

@@ -1,6 +1,7 @@
 //! The commands for scripts with several servers, see [`COMMANDS`]. Most are from etcd, except for
 //! `copy-msgs`, `crash`, `damage-msgs`, `delay-entries`, `entries-fetched`, `hold-msgs`, `members`,
-//! `read-index`, `release-msgs`, `report-snapshot`, `restart`, `state`, `tick` and `tick-all`.
+//! `read-index`, `release-msgs`, `report-snapshot`, `restart`, `state`, `tick`, `tick-all`,
+//! and those that cut and restore links.
 //!
 //! `add-nodes` also has a few options of its own, which are named after fields of [`Config`]:
 //! `append-bytes-max`, `disable-proposal-forwarding`, `eager-appends` (enabled by default, as in
@@ -30,16 +31,20 @@ pub const COMMANDS: &str = "\
 add-nodes COUNT voters=(IDS) index=N           Starts COUNT servers. Their logs start after index N. Other options: learners=(IDS), prevote=true, checkquorum=true.
 campaign N                                     Starts an election on server N.
 compact N INDEX                                Compacts the log of server N up to INDEX.
+connect N IDS                                  Restores the links between server N and these.
 copy-msgs IDS                                  Duplicates messages to these servers. `release-msgs` sends the copies.
 crash N                                        Stops server N until `restart N`. Messages that reach it are lost.
+cut N IDS                                      Cuts the links between server N and these. `cut 1->2` cuts one direction.
 damage-msgs IDS index=N                        Changes the index in messages to these servers. Raft does not tolerate this fault.
 delay-entries N                                Makes server N read log entries from a slow disk.
 deliver-msgs IDS                               Delivers messages to these servers. Options: type=AppendEntries, from=(IDS), drop=(IDS).
 entries-fetched N                              Completes the reads of the slow disk.
 forget-leader N                                Makes server N forget its leader.
+heal                                           Restores all links.
 hold-msgs IDS                                  Delays messages to these servers until `release-msgs`.
 log-level LEVEL                                Hides all output (none) or shows it again (debug).
 members [IDS]                                  Prints the membership according to each server.
+partition IDS                                  Cuts these servers off from all others.
 process-append-thread IDS                      Completes a write, for servers with async-storage-writes=true.
 process-apply-thread IDS                       Applies entries, for servers with async-storage-writes=true.
 process-ready IDS                              Processes a Ready: writes to disk, sends messages and applies entries.
@@ -103,6 +108,7 @@ fn execute(env: &mut Env, directive: &Directive) -> Result<(), Stop> {
             server(env, directive)?.compact(directive.number(1)?)?;
             raft_log(env, directive)?;
         }
+        "connect" | "cut" | "heal" | "partition" => env.change_links(directive)?,
         "copy-msgs" => copy_msgs(env, directive)?,
         "crash" => env.crash(directive.node(0)?)?,
         "damage-msgs" => damage_msgs(env, directive)?,

@@ -15,7 +15,10 @@
 use bytes::Bytes;
 use raft::{AppendReply, Body, Config, Index, Message, NodeId, Write};
 
+use super::args::node;
+use super::cuts::Cuts;
 use super::describe::{EtcdMessage, MessageType, Target};
+use super::grammar::Directive;
 use super::limits::{self, STEP_WORK, Work};
 use super::node::{Cargo, ScriptNode, Template};
 use super::output::Transcript;
@@ -129,6 +132,7 @@ pub(super) struct Env {
     nodes: Vec<ScriptNode>,
     /// Servers that have crashed, and wait for a restart.
     stopped: Vec<NodeId>,
+    cuts: Cuts,
     flights: Vec<Flight>,
     /// Messages held back until they are released.
     held: Vec<Flight>,
@@ -146,6 +150,7 @@ impl Env {
         Box::new(Env {
             nodes: Vec::new(),
             stopped: Vec::new(),
+            cuts: Cuts::default(),
             flights: Vec::new(),
             held: Vec::new(),
             out: Transcript::default(),
@@ -186,6 +191,35 @@ impl Env {
             recorder.mark_fault();
         }
         Ok(())
+    }
+
+    /// Cuts or restores links. A message is lost if its link is cut when it is delivered.
+    pub(super) fn change_links(&mut self, directive: &Directive) -> Result<(), Fatal> {
+        let servers: Vec<u64> = self.ids().into_iter().map(NodeId::get).collect();
+        self.work.add(STEP_WORK + 4 * servers.len().pow(2) as u64)?;
+
+        let mut cuts = std::mem::take(&mut self.cuts);
+        let what = if directive.command == "heal" {
+            "All links work again".to_owned()
+        } else {
+            let what =
+                cuts.change(directive, &servers, |it| Ok(self.node(node(it)?)?.id().get()))?;
+            self.cuts = cuts;
+            what
+        };
+
+        if let Some(recorder) = &self.recorder {
+            recorder.network(&what, &self.cuts.links());
+            if matches!(&*directive.command, "cut" | "partition") {
+                recorder.mark_fault();
+            }
+        }
+        Ok(())
+    }
+
+    fn is_cut(&self, flight: &Flight) -> bool {
+        let Cargo::Message(Message { from, to, .. }) = &flight.cargo else { return false };
+        !flight.is_local() && self.cuts.contains(from.get(), to.get())
     }
 
     pub(super) fn is_stopped(&self, id: NodeId) -> bool {
@@ -344,7 +378,8 @@ impl Env {
             self.work.add(self.flights.len() as u64 / 8)?;
             self.add_work_for(&taken)?;
             for flight in taken {
-                let is_lost = recipient.dropped || self.is_stopped(recipient.id);
+                let is_lost =
+                    recipient.dropped || self.is_stopped(recipient.id) || self.is_cut(&flight);
                 let mark = if is_lost { "dropped: " } else { "" };
                 self.out.line(&format!("{mark}{}", flight.note.describe("")));
                 if is_lost {

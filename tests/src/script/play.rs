@@ -6,7 +6,7 @@
 use super::Options;
 use super::grammar::{SEPARATOR, Script};
 use super::mistakes::parse_checked;
-use super::run::run_text;
+use super::run::Runner;
 
 /// An interactive script. It can follow an existing one, which is then executed step by step.
 #[derive(Clone, Debug, Default)]
@@ -15,6 +15,8 @@ pub struct Play {
     text: String,
     /// The rest of the existing script, in reverse order, with comments and expected output.
     rest: Vec<String>,
+    /// What to type instead of an unknown command.
+    advice: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,7 +31,7 @@ impl Play {
     pub fn of(script: &str) -> Result<Play, String> {
         let mut rest = parse_checked(script).map_err(|e| e.to_string())?.blocks();
         rest.reverse();
-        Ok(Play { text: String::new(), rest })
+        Ok(Play { rest, ..Play::default() })
     }
 
     /// Returns the next command of the existing script, with its comments and input.
@@ -50,7 +52,7 @@ impl Play {
         let PlayReply { output, .. } = self.add(&format!("{command}\n{SEPARATOR}\n"))?;
         if output == "unknown command\n" {
             self.text.truncate(before);
-            return Err("unknown command".to_owned());
+            return Err(self.advice.take().unwrap_or(output));
         }
         Ok(output)
     }
@@ -61,7 +63,10 @@ impl Play {
 
     fn add(&mut self, block: &str) -> Result<PlayReply, String> {
         let text = self.text_and_gap() + block;
-        let outcome = run_text(&text, &Options::default());
+        let mut runner = Runner::new(Options::default(), None);
+        let outcome = runner.run(&text, 0);
+        self.advice = runner.advice().map(str::to_owned);
+
         let diff = match outcome.first {
             None => None,
             Some(first) if first.diff.is_none() => return Err(first.what),

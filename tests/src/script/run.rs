@@ -14,9 +14,11 @@ use super::Options;
 use super::describe::in_words_of_etcd;
 use super::diff::diff;
 use super::grammar::{Directive, Malformed};
+use super::help::Vocabulary;
 use super::limits;
 use super::mistakes::parse_checked;
 use super::suite::{Fatal, Suite};
+use crate::cluster::SimCluster;
 use crate::record::Recorder;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -77,58 +79,116 @@ pub fn run_text(text: &str, options: &Options) -> ScriptOutcome {
 /// The same, and reports all events to `recorder`.
 #[must_use]
 pub fn run_recorded(text: &str, options: &Options, recorder: Option<Recorder>) -> ScriptOutcome {
-    let script = match parse_checked(text) {
-        Ok(script) => script,
-        Err(mistake) => return ScriptOutcome::malformed(mistake),
-    };
-    if let (Err(limit), Some(last)) =
-        (limits::COMMANDS.check(script.directives.len()), script.directives.last())
-    {
-        let failure = ScriptFailure { line: last.line, what: limit.to_string(), diff: None };
-        return ScriptOutcome { first: Some(failure), ..ScriptOutcome::default() };
-    }
-
-    let mut outcome =
-        ScriptOutcome { directives: script.directives.len(), ..ScriptOutcome::default() };
-    let mut suite = Suite::of(&script, options, recorder.clone());
-    let mut outputs = Vec::new();
-    let mut output_bytes = 0;
-    let is_from_etcd = text.contains("Msg");
-    for (position, directive) in script.directives.iter().enumerate() {
-        let ran = run_caught(&mut suite, directive);
-        output_bytes += ran.as_ref().map_or(0, String::len);
-        match limits::OUTPUT_BYTES.check(output_bytes).and(ran) {
-            Ok(actual) => {
-                let actual = if is_from_etcd { in_words_of_etcd(&actual) } else { actual };
-                let mismatch = compare(directive, &actual);
-                // A new script has no outputs yet, not even `ok`.
-                if mismatch.is_some() || directive.expected.is_empty() {
-                    outputs.push((position, actual));
-                }
-                let counts = mismatch.filter(|_| !options.rewrite);
-                counts.into_iter().for_each(|mismatch| outcome.fail(mismatch));
-            }
-            Err(fatal) => {
-                if let Some(recorder) = recorder.filter(|_| fatal.is_violation) {
-                    recorder.violated(&fatal.to_string());
-                }
-                let (line, what) = (directive.line, format!("{}: {fatal}", directive.command));
-                outcome.fail(ScriptFailure { line, what, diff: None });
-                break;
-            }
-        }
-    }
-    if !outputs.is_empty() {
-        outcome.rewritten = Some(script.rewritten(&outputs));
-    }
-    outcome
+    Runner::new(options.clone(), recorder).run(text, 0)
 }
 
-/// Runs a command. If there's a panic in the core, e.g. because of a violated invariant, only this
-/// script ends. Its state won't be used again.
-fn run_caught(suite: &mut Suite, directive: &Directive) -> Result<String, Fatal> {
-    let run = AssertUnwindSafe(|| suite.run(directive));
-    catch_unwind(run).unwrap_or_else(|panic| Err(Fatal::violation(describe_panic(&*panic))))
+/// Runs a script, which may come in several parts.
+pub(crate) struct Runner {
+    options: Options,
+    recorder: Option<Recorder>,
+    suite: Option<Suite>,
+    /// The line of the last command, and the number of lines with commands.
+    line: usize,
+    commands: usize,
+    advice: Option<String>,
+}
+
+impl Runner {
+    pub(crate) fn new(options: Options, recorder: Option<Recorder>) -> Runner {
+        Runner { options, recorder, suite: None, line: 0, commands: 0, advice: None }
+    }
+
+    /// Returns the advice for the first command whose output was just `unknown command`, as in etcd.
+    pub(crate) fn advice(&self) -> Option<&str> {
+        self.advice.as_deref()
+    }
+
+    pub(crate) fn cluster(&self) -> Option<&SimCluster> {
+        let Some(Suite::Stores(stores)) = &self.suite else { return None };
+        stores.cluster.as_ref()
+    }
+
+    /// Runs the part of the script that follows this many lines.
+    pub(crate) fn run(&mut self, text: &str, lines_before: usize) -> ScriptOutcome {
+        let mut script = match parse_checked(text) {
+            Ok(script) => script,
+            Err(mistake) => return ScriptOutcome::malformed(mistake),
+        };
+        for directive in &mut script.directives {
+            directive.line += lines_before;
+            self.commands += usize::from(directive.line != self.line);
+            self.line = directive.line;
+        }
+        if let Err(limit) = limits::COMMANDS.check(self.commands) {
+            return ScriptOutcome::malformed(Malformed {
+                line: self.line,
+                reason: limit.to_string(),
+            });
+        }
+
+        let mut outcome =
+            ScriptOutcome { directives: script.directives.len(), ..ScriptOutcome::default() };
+        let mut outputs = Vec::new();
+        let mut output_bytes = 0;
+        let is_from_etcd = text.contains("Msg");
+        for (position, directive) in script.directives.iter().enumerate() {
+            let ran = self.run_caught(directive);
+            output_bytes += ran.as_ref().map_or(0, String::len);
+            match limits::OUTPUT_BYTES.check(output_bytes).and(ran) {
+                Ok(actual) => {
+                    let actual = if is_from_etcd { in_words_of_etcd(&actual) } else { actual };
+                    let mismatch = compare(directive, &actual);
+                    // A new script has no outputs yet, not even `ok`.
+                    if mismatch.is_some() || directive.expected.is_empty() {
+                        outputs.push((position, actual));
+                    }
+                    let counts = mismatch.filter(|_| !self.options.rewrite);
+                    counts.into_iter().for_each(|mismatch| outcome.fail(mismatch));
+                }
+                Err(fatal) => {
+                    outcome.fail(self.failure(directive, &fatal));
+                    break;
+                }
+            }
+        }
+        if !outputs.is_empty() {
+            outcome.rewritten = Some(script.rewritten(&outputs));
+        }
+        outcome
+    }
+
+    /// Runs a command. If there's a panic in the core, e.g. because of a violated invariant, only
+    /// this script ends. Its state won't be used again.
+    fn run_caught(&mut self, directive: &Directive) -> Result<String, Fatal> {
+        if directive.command == "help" {
+            return Ok(self.vocabulary().help().to_owned());
+        }
+
+        let new = || Suite::of(directive, &self.options, self.recorder.clone());
+        let suite = self.suite.get_or_insert_with(new);
+        let ran = catch_unwind(AssertUnwindSafe(|| suite.run(directive)));
+        let output = ran.map_err(|panic| Fatal::violation(describe_panic(&*panic)))??;
+
+        if output.trim_end() == "unknown command" && self.advice.is_none() {
+            self.advice = Some(self.vocabulary().advice(&directive.command));
+        }
+        Ok(output)
+    }
+
+    fn failure(&self, Directive { line, command, .. }: &Directive, fatal: &Fatal) -> ScriptFailure {
+        if let Some(recorder) = self.recorder.as_ref().filter(|_| fatal.is_violation) {
+            recorder.violated(&fatal.to_string());
+        }
+        let what = match self.vocabulary().usage(command).filter(|_| fatal.is_misuse) {
+            Some(usage) => format!("{command}: {fatal}. Write `{usage}`"),
+            None => format!("{command}: {fatal}"),
+        };
+        ScriptFailure { line: *line, what, diff: None }
+    }
+
+    fn vocabulary(&self) -> Vocabulary {
+        self.suite.as_ref().map_or(Vocabulary::Start, Suite::vocabulary)
+    }
 }
 
 fn describe_panic(panic: &(dyn Any + Send)) -> String {

@@ -1,36 +1,9 @@
 //! Scripts for complete stores with their disks and clients, in simulated time.
 //!
-//! | command | effect |
-//! |---|---|
-//! | `stores N seed=1 tick=10ms delay=1ms sync=3ms` | starts N stores, with the minimum delay of the network and of disk syncs |
-//! | `stores N answers=named` | prints the answers to writes by name: `done`, `StaleCommand`, `NotLeader`, `unknown` |
-//! | `stores N compact=4` | keeps only this many applied entries for an unreachable store, which then needs a snapshot |
-//! | `stores N services=on` | also runs the services of a server, which add entries of their own; `split` and `move` need them |
-//! | `stores N compare=off` | the replicas don't compare their states, which would add entries twice per second |
-//! | `stores N raft=plain` | elects as in Figure 2: no pre-votes, and only a newer term deposes a leader |
-//! | `run 30ms`, `run until=2s`, `run until=leader` | advances the time, in the last case until a store wins an election |
-//! | `set N KEY VALUE`, `get N KEY`, `del N KEY` | sends a client request to store N; the response is printed when it arrives |
-//! | `add N KEY 5` | adds to a number, and answers with the sum |
-//! | `session N`, `add N KEY 5 session=2 sequence=1` | opens a session and answers with its id; sends an `add`, `set` or `del` in it |
-//! | `mset N KEY VALUE KEY VALUE …` | writes all keys in one transaction, whichever regions they are in |
-//! | `split N` | asks store N to split the first region, which keeps only the empty key |
-//! | `split N at=KEY` | asks store N to begin a new region at this key |
-//! | `move N region=2 to=(1,2,4)` | asks store N to move a region to exactly these stores |
-//! | `regions N` | prints the range and the version of each region on store N |
-//! | `campaign N`, `transfer N` | N starts an election, or receives the leadership |
-//! | `kill N`, `power-off N unsynced=kept`, `start N` | unsynced data is lost, unless `unsynced=kept` is given |
-//! | `slow-disk N 40ms` | delays each sync by this much |
-//! | `cut 1 2 5`, `cut 1->2`, `heal` | drops all messages between 1 and the others, or only in one direction |
-//! | `hold 1->3 type=append`, `release` | delays messages, including those in flight |
-//! | `drop 1->3`, `copy 1->3` | drops or duplicates messages that are in flight or delayed |
-//! | `state` | prints term, role, log and cursors, one line per running store |
-//! | `clear` | lets the lab's page begin here, without the events so far |
-//!
-//! `leader` can be used in place of a store's number. Like `campaign`, `transfer` and `state`, it
-//! refers to the first region, unless the command has a `region=`. That also limits `hold`, `drop`
-//! and `copy` to the messages of one region.
+//! `help` lists the commands, and `docs/lab-scripts.md` also has the options of `stores`.
 
 use std::collections::BTreeMap;
+use std::num::{NonZeroU32, NonZeroUsize};
 use std::sync::Arc;
 
 use kv_db::{Answer, KvCallback, Op, OpResult, Request, Session};
@@ -38,16 +11,17 @@ use parking_lot::Mutex;
 use raftstore::disk::sim::Crash;
 use raftstore::{Refusal, RegionId, StoreId};
 
-use super::args::number;
+use super::args::{number, server_number};
 use super::commands::state_line;
+use super::cuts::Cuts;
 use super::grammar::Directive;
+use super::help::Vocabulary;
 use super::limits::{self, STEP_WORK, Work};
 use super::suite::Fatal;
 use crate::cluster::recording::name_answer;
 use crate::cluster::{ClusterBackend, SimCluster};
 use crate::filter::{Delay, MessageKind, Which};
 use crate::record::Recorder;
-use crate::record::words::list;
 use crate::sim::{NetOptions, SimOptions, Time, ms};
 
 mod history;
@@ -67,7 +41,7 @@ const SPLIT_WORK: u64 = 20;
 
 type StoreCommand = fn(&mut StoreScript, &mut SimCluster, &Directive) -> Result<(), Fatal>;
 
-const COMMANDS: [(&str, StoreCommand); 25] = [
+const COMMANDS: [(&str, StoreCommand); 27] = [
     ("add", ask),
     ("campaign", |_, cluster, directive| {
         let (store, region) = regions::replica(cluster, directive)?;
@@ -76,32 +50,17 @@ const COMMANDS: [(&str, StoreCommand); 25] = [
     }),
     ("clear", |stores, _, _| {
         stores.work.add(START_WORK)?;
-        stores.recorder.iter().for_each(|recorder| recorder.clear(&stores.cuts));
+        stores.recorder.iter().for_each(|recorder| recorder.clear(&stores.cuts.links()));
         Ok(())
     }),
-    ("copy", |stores, cluster, directive| {
-        let which = which(cluster, directive)?;
-        stores.note_fault(&format!("In flight, {which:?} are duplicated"));
-        cluster.world_mut().reroute(|from, to, message, at| match which.picks(from, to, message) {
-            true => vec![at, at],
-            false => vec![at],
-        });
-        Ok(())
-    }),
-    ("cut", cut),
+    ("connect", change_links),
+    ("copy", |stores, cluster, directive| multiply(stores, cluster, directive, 2)),
+    ("cut", change_links),
     ("del", ask),
-    ("drop", |stores, cluster, directive| {
-        let which = which(cluster, directive)?;
-        stores.note_fault(&format!("In flight, {which:?} are dropped"));
-        cluster.world_mut().reroute(|from, to, message, at| match which.picks(from, to, message) {
-            true => Vec::new(),
-            false => vec![at],
-        });
-        Ok(())
-    }),
+    ("drop", |stores, cluster, directive| multiply(stores, cluster, directive, 0)),
     ("get", ask),
     ("heal", |stores, cluster, directive| {
-        stores.cuts.clear();
+        stores.cuts = Cuts::default();
         release(stores, cluster, directive)
     }),
     ("hold", hold),
@@ -112,6 +71,7 @@ const COMMANDS: [(&str, StoreCommand); 25] = [
     }),
     ("move", regions::place),
     ("mset", set_all),
+    ("partition", change_links),
     ("power-off", |_, cluster, directive| {
         let keeps_unsynced = directive.value("unsynced").is_ok_and(|fate| fate == "kept");
         let store = store(cluster, directive)?;
@@ -165,11 +125,12 @@ enum Asker {
 #[derive(Default)]
 pub(super) struct StoreScript {
     recorder: Option<Recorder>,
-    cluster: Option<SimCluster>,
+    pub(super) cluster: Option<SimCluster>,
+    /// The line of the last command.
+    line: usize,
     told: ToldClients,
     history: history::ClientHistory,
-    /// In these directions, all messages are dropped.
-    cuts: Vec<(u64, u64)>,
+    cuts: Cuts,
     /// The number of `hold` commands in effect, for each direction.
     holds: BTreeMap<(u64, u64), u64>,
     /// Requests without an answer.
@@ -180,6 +141,8 @@ pub(super) struct StoreScript {
     splits: u64,
     work: Work,
     names_answers: bool,
+    /// The run goes on until the recording shows harm.
+    awaits_harm: bool,
     out: String,
 }
 
@@ -195,12 +158,14 @@ impl StoreScript {
             Some(mut cluster) => {
                 self.recorder.iter().for_each(|recorder| recorder.set_time(cluster.now()));
                 let found = COMMANDS.iter().find(|(name, _)| *name == directive.command);
-                let (_, command) = found.ok_or_else(|| Fatal::new("unknown command"))?;
-                command(self, &mut cluster, directive)?;
+                let (_, command) = found
+                    .ok_or_else(|| Fatal::new(Vocabulary::Stores.advice(&directive.command)))?;
+                if std::mem::replace(&mut self.line, directive.line) != directive.line {
+                    self.work.add(STEP_WORK + cluster.world().messages_in_flight() as u64)?;
+                }
 
-                let messages = cluster.world().messages_in_flight();
-                limits::MESSAGES.check(messages)?;
-                self.work.add(STEP_WORK + messages as u64)?;
+                command(self, &mut cluster, directive)?;
+                limits::MESSAGES.check(cluster.world().messages_in_flight())?;
                 cluster
             }
             None => self.start(directive)?,
@@ -240,13 +205,23 @@ impl StoreScript {
         if has_option(directive, "compare", "off")? {
             options.state_check_ticks = u32::MAX.into();
         }
+        if let Ok(bytes) = directive.value("append-bytes-max") {
+            options.append_bytes_max = number::<NonZeroU32>(bytes)?.get().into();
+        }
+        self.awaits_harm = has_option(directive, "checks", "harm")?;
+        if self.awaits_harm {
+            self.recorder.get_or_insert_default();
+        }
         options.recorder.clone_from(&self.recorder);
 
         let has_services = has_option(directive, "services", "on")?;
         let adjust_raft =
             if has_option(directive, "raft", "plain")? { make_plain } else { |_: &mut _| {} };
         let cluster = SimCluster::bare(options, &BTreeMap::new(), adjust_raft);
-        let cluster = cluster.map_err(|failure| Fatal::new(failure.to_string()))?;
+        let mut cluster = cluster.map_err(|failure| Fatal::new(failure.to_string()))?;
+        if self.awaits_harm {
+            cluster.world_mut().dismiss_oracles();
+        }
         Ok(if has_services { cluster.with_services() } else { cluster })
     }
 
@@ -263,7 +238,8 @@ impl StoreScript {
             self.out.push('\n');
         }
         let broken = |what| Err(Fatal::violation(format!("safety is broken: {what}")));
-        cluster.failure().or_else(|| self.history.violation()).map_or(Ok(()), broken)
+        let harm = || self.recorder.as_ref().filter(|_| self.awaits_harm)?.harm();
+        cluster.failure().or_else(harm).or_else(|| self.history.violation()).map_or(Ok(()), broken)
     }
 
     /// Processes all events up to the given time, or until `is_done` returns true. Returns
@@ -423,33 +399,44 @@ fn describe(answer: Answer) -> String {
     }
 }
 
-fn cut(
+fn change_links(
     stores: &mut StoreScript,
     cluster: &mut SimCluster,
     directive: &Directive,
 ) -> Result<(), Fatal> {
-    let mut links = Vec::new();
-    let what = if let Ok((from, to)) = link(cluster, directive) {
-        links.push((from, to));
-        format!("Messages from n{from} to n{to} are lost from now on")
-    } else {
-        let one = store(cluster, directive)?.0;
-        let mut others = Vec::new();
-        for arg in directive.args[1..].iter().filter(|arg| arg.is_bare() || arg.key != "region") {
-            let other = known(cluster, directive, &arg.key)?.0;
-            links.extend([(one, other), (other, one)]);
-            others.push(format!("n{other}"));
-        }
-        format!("n{one} is cut off from {}", list(&others))
-    };
-    for (from, to) in links {
-        if !stores.cuts.contains(&(from, to)) {
-            stores.cuts.push((from, to));
-            cluster.world_mut().cut(StoreId(from), StoreId(to));
-        }
-    }
+    let all: Vec<u64> = cluster.stores().iter().map(|id| id.0).collect();
+    let what =
+        stores.cuts.change(directive, &all, |name| Ok(known(cluster, directive, name)?.0))?;
+    cluster.world_mut().set_cuts(&stores.cuts.links());
+
     stores.note_network(&what);
-    cluster.world().mark_fault();
+    if directive.command != "connect" {
+        cluster.world().mark_fault();
+    }
+    Ok(())
+}
+
+/// Replaces messages in flight with this many copies.
+fn multiply(
+    stores: &mut StoreScript,
+    cluster: &mut SimCluster,
+    directive: &Directive,
+    copies: usize,
+) -> Result<(), Fatal> {
+    let which = which(cluster, directive)?;
+    let nth: Option<NonZeroUsize> = directive.value("nth").ok().map(number).transpose()?;
+    let fate = if copies == 0 { "dropped" } else { "duplicated" };
+    stores.note_fault(&match nth {
+        Some(nth) => format!("In flight, number {nth} of {which:?} is {fate}"),
+        None => format!("In flight, {which:?} are {fate}"),
+    });
+
+    let mut count = 0;
+    cluster.world_mut().reroute(|from, to, message, at| {
+        let is_picked = which.picks(from, to, message);
+        count += usize::from(is_picked);
+        vec![at; if is_picked && nth.is_none_or(|nth| nth.get() == count) { copies } else { 1 }]
+    });
     Ok(())
 }
 
@@ -484,7 +471,7 @@ fn release(
     let now = cluster.now();
     let world = cluster.world_mut();
     world.heal();
-    stores.cuts.iter().for_each(|(from, to)| world.cut(StoreId(*from), StoreId(*to)));
+    world.set_cuts(&stores.cuts.links());
     world.reroute(|_, _, _, at| vec![if at >= NEVER { now } else { at }]);
     let is_heal = directive.command == "heal";
     stores.note_network(if is_heal {
@@ -527,7 +514,7 @@ impl StoreScript {
     }
 
     fn note_network(&self, text: &str) {
-        self.recorder.iter().for_each(|recorder| recorder.network(text, &self.cuts));
+        self.recorder.iter().for_each(|recorder| recorder.network(text, &self.cuts.links()));
     }
 }
 
@@ -563,7 +550,7 @@ fn known(cluster: &SimCluster, directive: &Directive, name: &str) -> Result<Stor
         let leader = cluster.world().leader(regions::named(cluster, directive)?);
         return leader.ok_or_else(|| Fatal::new("no store leads"));
     }
-    let id = StoreId(number(name)?);
+    let id = StoreId(server_number(name)?);
     let is_known = cluster.stores().contains(&id);
     is_known.then_some(id).ok_or_else(|| Fatal::new(format!("there is no store {name}")))
 }
@@ -607,4 +594,19 @@ fn time(text: &str) -> Result<Time, Fatal> {
     let micros = micros.ok_or_else(wrong)?.round() as Time;
     limits::SECONDS.check(micros.div_ceil(1_000_000))?;
     Ok(micros)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn help_and_the_manual_list_every_command() {
+        let manual = include_str!("../../../docs/lab-scripts.md");
+        assert!(manual.contains(Vocabulary::Stores.help()));
+        assert_eq!(Vocabulary::Stores.help().lines().count(), COMMANDS.len());
+        for (name, _) in COMMANDS {
+            assert!(Vocabulary::Stores.usage(name).is_some(), "{name}");
+        }
+    }
 }

@@ -5,7 +5,8 @@ use std::fmt;
 use super::Options;
 use super::confchange::Changer;
 use super::env::Env;
-use super::grammar::{Directive, Script};
+use super::grammar::Directive;
+use super::help::Vocabulary;
 use super::limits::{self, Work};
 use super::stores::StoreScript;
 use super::{commands, quorum, stores};
@@ -17,6 +18,7 @@ const CONF_CHANGE_COMMANDS: [&str; 3] = ["simple", "enter-joint", "leave-joint"]
 /// Returns whether any kind of script has this command.
 pub(super) fn is_command(word: &str) -> bool {
     commands::COMMANDS.lines().any(|help| help.split(' ').next() == Some(word))
+        || word == "help"
         || stores::is_command(word)
         || QUORUM_COMMANDS.contains(&word)
         || CONF_CHANGE_COMMANDS.contains(&word)
@@ -29,15 +31,21 @@ pub(crate) struct Fatal {
     reason: String,
     /// It was a safety check.
     pub(super) is_violation: bool,
+    /// The arguments were wrong, so the form of the command will help.
+    pub(super) is_misuse: bool,
 }
 
 impl Fatal {
     pub(crate) fn new(reason: impl Into<String>) -> Fatal {
-        Fatal { reason: reason.into(), is_violation: false }
+        Fatal { reason: reason.into(), is_violation: false, is_misuse: false }
+    }
+
+    pub(super) fn misuse(reason: impl Into<String>) -> Fatal {
+        Fatal { is_misuse: true, ..Fatal::new(reason) }
     }
 
     pub(super) fn violation(reason: impl Into<String>) -> Fatal {
-        Fatal { reason: reason.into(), is_violation: true }
+        Fatal { is_violation: true, ..Fatal::new(reason) }
     }
 }
 
@@ -62,12 +70,20 @@ pub(super) enum Suite {
 impl Suite {
     /// The first command shows what kind of script it is. If that command is unknown, the script
     /// counts as an interaction, which reports it.
-    pub(super) fn of(script: &Script, options: &Options, recorder: Option<Recorder>) -> Suite {
-        match script.directives.first().map_or("", |first| &first.command) {
+    pub(super) fn of(first: &Directive, options: &Options, recorder: Option<Recorder>) -> Suite {
+        match first.command.as_str() {
             first if QUORUM_COMMANDS.contains(&first) => Suite::Quorum(Work::default()),
             "stores" => Suite::Stores(Box::new(StoreScript::new(recorder))),
             first if CONF_CHANGE_COMMANDS.contains(&first) => Suite::ConfChange(Changer::default()),
             _ => Suite::Interaction(Env::boxed(options, recorder)),
+        }
+    }
+
+    pub(super) fn vocabulary(&self) -> Vocabulary {
+        match self {
+            Suite::Stores(_) => Vocabulary::Stores,
+            Suite::Interaction(env) if !env.ids().is_empty() => Vocabulary::Core,
+            Suite::Interaction(_) | Suite::Quorum(_) | Suite::ConfChange(_) => Vocabulary::Start,
         }
     }
 

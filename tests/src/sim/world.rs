@@ -100,6 +100,7 @@ pub struct SimWorld<S: Subject> {
     rng: fastrand::Rng,
     trace: Trace,
     oracles: Oracles,
+    heeds_oracles: bool,
     promises: u64,
     /// A leader has proposed a configuration with a single voter.
     has_shrunk_to_one: bool,
@@ -147,6 +148,7 @@ impl<S: Subject> SimWorld<S> {
             rng,
             trace: Trace::new(options_trace),
             oracles: Oracles::default(),
+            heeds_oracles: true,
             promises: 0,
             has_shrunk_to_one: false,
             streams: 0,
@@ -189,10 +191,15 @@ impl<S: Subject> SimWorld<S> {
         &self.oracles
     }
 
+    /// Lets the run go on when an invariant of Raft is violated, so that the lab can show what follows.
+    pub(crate) fn dismiss_oracles(&mut self) {
+        self.heeds_oracles = false;
+    }
+
     /// The command with this hash was acknowledged to a client.
     pub fn acknowledged(&mut self, digest: u64) -> Result<(), SimFailure> {
         let judged = self.oracles.on_answer(digest);
-        judged.map_err(|what| SimFailure { at: self.now, store: None, what })
+        self.verdict(None, judged)
     }
 
     pub fn net(&self) -> &SimNet {
@@ -312,6 +319,16 @@ impl<S: Subject> SimWorld<S> {
     pub(crate) fn note_fault(&mut self, what: impl Into<String>) {
         self.note(what);
         self.mark_fault();
+    }
+
+    /// Turns what an oracle has found into a failure.
+    fn verdict(
+        &self,
+        store: Option<StoreId>,
+        judged: Result<(), String>,
+    ) -> Result<(), SimFailure> {
+        let found = judged.err().filter(|_| self.heeds_oracles);
+        found.map_or(Ok(()), |what| Err(SimFailure { at: self.now, store, what }))
     }
 
     fn failure(&self, store: StoreId, what: String) -> SimFailure {

@@ -3,7 +3,9 @@
 use std::fs;
 
 use harness::lab::live;
-use harness::script::{FileReport, FileVerdict, Options, Play, run_file, run_text};
+use harness::script::{
+    FileReport, FileVerdict, Options, Play, run_file, run_text, without_outputs,
+};
 
 /// Returns the report, and the file afterwards.
 fn rewrite(text: &str) -> (FileReport, String) {
@@ -17,12 +19,20 @@ fn rewrite(text: &str) -> (FileReport, String) {
 fn the_scripts_of_the_manual_run() {
     let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/lab-scripts.md");
     let page = fs::read_to_string(page).expect("the page exists");
-    let blocks: Vec<_> = page.split("```").filter_map(|it| it.strip_prefix("text\n")).collect();
+    let blocks: Vec<_> = page
+        .split("```")
+        .filter_map(|it| it.strip_prefix("text\n"))
+        .filter(|it| it.starts_with('#'))
+        .collect();
     assert!(blocks.len() >= 2);
 
     for script in blocks {
-        let (report, filled) = rewrite(script);
+        // The lab's editor adds the separators itself.
+        let typed = || script.replace('\n', "\n----\n\n").replacen("----\n\n", "", 1);
+        let file = if script.contains("----") { without_outputs(script) } else { typed() };
+        let (report, filled) = rewrite(&file);
         assert_eq!(report.verdict, FileVerdict::Rewritten, "{script}");
+        assert!(filled == script || filled.contains("answers set x 1: done"), "{filled}");
         assert!(run_text(&filled, &Options::default()).passed(), "{filled}");
     }
 }

@@ -203,6 +203,12 @@ impl<S: Subject> SimWorld<S> {
         self.net.cut(from, to);
     }
 
+    /// Replaces all cuts and clogs with cuts in these directions.
+    pub(crate) fn set_cuts(&mut self, cuts: &[(u64, u64)]) {
+        self.net.mend();
+        cuts.iter().for_each(|(from, to)| self.net.cut(StoreId(*from), StoreId(*to)));
+    }
+
     /// Holds back all messages from one store to another until the given time.
     pub fn clog(&mut self, from: StoreId, to: StoreId, until: Time) {
         self.net.clog(from, to, until);

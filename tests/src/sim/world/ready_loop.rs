@@ -186,7 +186,7 @@ impl<S: Subject> SimWorld<S> {
             self.schedule_in(self.options.apply.clone(), id, DueEvent::HasRead(read));
         }
 
-        checked.map_err(|why| self.failure(id, why))?;
+        self.verdict(Some(id), checked)?;
         for (to, messages) in messages {
             for message in messages {
                 self.send(id, to, &message)?;

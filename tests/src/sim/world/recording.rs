@@ -13,9 +13,9 @@ use crate::record::ready::ReadyParts;
 use crate::record::view::{ServerView, TickClock};
 use crate::record::words::describe_entry;
 use crate::record::{Recorder, Trigger};
-use crate::sim::Subject;
 use crate::sim::host::Process;
 use crate::sim::shadow::ShadowGroup;
+use crate::sim::{Subject, Time};
 
 /// Records the contents of all entries that a store is about to write.
 pub(super) fn record_entries(recorder: Option<&Recorder>, subject: &impl Subject, batch: &Batch) {
@@ -234,6 +234,14 @@ impl<S: Subject> SimWorld<S> {
             recorder.set_time(self.now);
             recorder.lost(number);
         }
+    }
+
+    /// Returns the number of each recorded message in flight, and when it arrives.
+    pub(crate) fn arrivals(&self) -> impl Iterator<Item = (usize, Time)> {
+        self.scheduled.iter().filter_map(|next| match next.0.due {
+            DueEvent::Receive { recorded, .. } => Some((recorded?, next.0.at)),
+            _ => None,
+        })
     }
 
     /// Records the loss of a message in flight.

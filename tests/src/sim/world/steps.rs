@@ -122,7 +122,8 @@ impl<S: Subject> SimWorld<S> {
         to: StoreId,
         message: &PeerMessage,
     ) -> Result<(), SimFailure> {
-        self.judge_message(id, message).map_err(|why| self.failure(id, why))?;
+        let judged = self.judge_message(id, message);
+        self.verdict(Some(id), judged)?;
         let mut bytes = BytesMut::with_capacity(message.size_hint());
         encode_message(message, &mut bytes);
         let bytes = bytes.freeze();
@@ -209,7 +210,7 @@ impl<S: Subject> SimWorld<S> {
             judged.map_err(|why| self.failure(id, why))?;
         }
         let judged = state.map_or(Ok(()), |s| self.oracles.on_state(region, index, s));
-        judged.map_err(|why| self.failure(id, why))
+        self.verdict(Some(id), judged)
     }
 
     /// Checks the invariants after an event, and schedules the store's next work.
@@ -245,7 +246,7 @@ impl<S: Subject> SimWorld<S> {
         let disks: Vec<_> = self.hosts.iter().map(Host::own_shadow).collect();
         let store = (&process.store, !self.hosts[at(id)].disk.is_powerless());
         let judged = self.oracles.on_store(id, store, &disks);
-        judged.map_err(|why| self.failure(id, why))
+        self.verdict(Some(id), judged)
     }
 }
 
@@ -292,7 +293,7 @@ impl<S: Subject> SimWorld<S> {
                 let commit = group.commit();
                 entries.iter().try_for_each(|entry| self.oracles.on_entry(region, entry, commit))
             });
-            judged.map_err(|why| self.failure(id, wrong(why)))?;
+            self.verdict(Some(id), judged.map_err(wrong))?;
         }
         Ok(())
     }

@@ -5,9 +5,7 @@ set -euo pipefail
 lab=$(realpath "$1")
 recording=$(realpath "$2")
 cd "$(dirname "$0")"
-dir=$(mktemp -d)
-opened=
-trap '[ -z "$opened" ] || { kill $opened 2>/dev/null || true; wait; }; rm -rf "$dir" || true' EXIT
+source lab/chromium.sh
 
 # The module is judged by its behaviour, and the rest of the page by its bytes.
 cp ../docs/lab.html "$dir"
@@ -15,10 +13,14 @@ cp ../docs/lab.html "$dir"
 cmp -s "$dir/lab.html" ../docs/lab.html ||
     { echo "docs/lab.html is outdated. Run: cargo lab --offline docs/lab.html --keep-module" >&2; exit 1; }
 
-browser=$(command -v chromium || command -v chromium-browser || command -v google-chrome) ||
-    { echo "no Chromium; the module in docs/lab.html is not checked"; exit 0; }
-sandbox=()
-[ "$(id -u)" != 0 ] || sandbox=(--no-sandbox) # Chromium refuses to start as root without this.
+[ -n "$browser" ] || { echo "no Chromium; the module in docs/lab.html is not checked"; exit 0; }
+
+# The moving view on a projector and on a phone.
+{ cat ../docs/lab.html; echo '<script>'; cat src/lab/page/check{_*,}.js; echo '</script>'; } >"$dir/fit.html"
+for scheme in light dark; do
+    printf "<iframe src=fit.html name=fit width=%d height=%d style='color-scheme: $scheme'></iframe>\n" 1280 640 390 760
+done >"$dir/sizes.html"
+open_page "$dir/sizes.html" 1800,1800 4 PASSED
 
 # What a power failure leaves of a write is random, and must be the same with 32 bits.
 for micros in {100..2400..100}; do
@@ -37,13 +39,5 @@ scripts=(scripts stories "$dir")
     echo '</script>'
 } >>"$dir/lab.html"
 
-# A worker doesn't follow Chromium's virtual time, so the page reports to the console.
-mkfifo "$dir/console"
-timeout 900 "$browser" --headless "${sandbox[@]}" --disable-gpu --disable-quic --disable-background-networking \
-    --disable-component-update --disable-sync --no-first-run --host-resolver-rules='MAP * ~NOTFOUND' \
-    --disable-ipc-flooding-protection --enable-logging=stderr --user-data-dir="$dir/profile" --window-size=1440,900 \
-    "file://$dir/lab.html" &>"$dir/console" &
-opened=$!
-result=$(grep -aE -m 1 '^(PASSED|FAILED)|Uncaught' "$dir/console" || echo 'FAILED: the page reports nothing')
-echo "$result"
-[[ $result == PASSED* ]] || { echo "If the module is outdated, run: cargo lab --offline docs/lab.html" >&2; exit 1; }
+open_page "$dir/lab.html" 1440,900 1 PASSED ||
+    { echo "If the module is outdated, run: cargo lab --offline docs/lab.html" >&2; exit 1; }

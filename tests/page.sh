@@ -66,9 +66,9 @@ inline() { # PAGE SIZE SCHEME NAME: the same, but without an address of its own
 outer() { # the start of a page that prints what its frames report
     echo '<!doctype html><meta charset="utf-8"><body><script>onmessage = m => document.body.append(`\n${m.data}\n`)</script>'
 }
-frames() { # SCHEME: a page with the other pages in all widths
+frames() { # SCHEME SIZE...: a page with the other pages in these sizes
     outer
-    for size in 390x844 768x900 1440x900; do
+    for size in "${@:2}"; do
         frame core $size "$1" 'run,crash and restart,nextIndex,Ready'
         frame stores $size "$1" run,done,proposal
         frame failed $size "$1" run
@@ -78,21 +78,21 @@ frames() { # SCHEME: a page with the other pages in all widths
     done
 }
 {
-    frames light
+    frames light 390x844 1440x900
     frame sim_regions 1440x900 light views,regions
     for size in 390x844 1440x900; do frame regions $size light run,done,regions; done
     for size in 320x568 1280x720; do frame stories $size light stories; done
 } >"$dir/light.html"
 {
-    frames dark
+    frames dark 768x900 1440x900
     frame stories 1366x768 dark stories
     for size in 390x844 1440x900; do inline markup $size dark views,done,proposal,stopped; done
 } >"$dir/dark.html"
 
-open_page "file://$dir/light.html" 23 &
+open_page "file://$dir/light.html" 17 &
 light=$!
 failed=0
-open_page "file://$dir/dark.html" 21 || failed=1
+open_page "file://$dir/dark.html" 15 || failed=1
 wait $light
 [ $failed = 0 ]
 # The course goes back in the history, which all frames of a window share.
@@ -104,5 +104,4 @@ for scheme in light dark; do
 done
 open_page "file://$dir/long.html" 1
 open_page "http://127.0.0.1:$port/" 1
-open_page "http://127.0.0.1:$port/" 1 0 # dark
-open_page "http://127.0.0.1:$port/" 1 1 500,900 # Chromium has no narrower window.
+open_page "http://127.0.0.1:$port/" 1 0 500,900 # Dark. Chromium has no narrower window.

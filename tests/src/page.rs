@@ -12,6 +12,17 @@ use crate::record::Recorder;
 #[cfg(feature = "sim")]
 pub(crate) const PAGE_BYTES_MAX: usize = 4 << 20;
 
+/// The moving view needs a run that goes on, so only a page with a module has it.
+const VIEW_SCRIPT: &str = concat!(
+    include_str!("lab/page/view/player.js"),
+    include_str!("lab/page/view/acting.js"),
+    include_str!("lab/page/view/narration.js"),
+    include_str!("lab/page/view/shapes.js"),
+    include_str!("lab/page/view/picture.js"),
+    include_str!("lab/page/view/ledger.js"),
+    include_str!("lab/page/view/view.js"),
+);
+
 /// Creates a web page from recordings, starting with the first one. A live page can ask its server
 /// for more runs.
 pub fn page(runs: &[Value], is_live: bool) -> String {
@@ -24,6 +35,7 @@ pub(crate) fn page_of(data: &Value, module: &str) -> String {
     // A string could contain `</script>`, so we escape every `<` (in JSON, they only
     // occur in strings).
     let data = data.to_string().replace('<', "\\u003c");
+    let if_module = |text: &'static str| if module.is_empty() { "" } else { text };
     let script = [
         include_str!("lab/page/model.js"),
         include_str!("lab/page/script.js"),
@@ -40,6 +52,8 @@ pub(crate) fn page_of(data: &Value, module: &str) -> String {
         include_str!("lab/page/pair.js"),
         include_str!("lab/page/switches.js"),
         include_str!("lab/page/editor.js"),
+        include_str!("lab/page/stories.js"),
+        if_module(VIEW_SCRIPT),
         include_str!("lab/page/controls.js"),
     ];
     let style = [
@@ -48,8 +62,10 @@ pub(crate) fn page_of(data: &Value, module: &str) -> String {
         include_str!("lab/page/layout.css"),
         include_str!("lab/page/regions.css"),
         include_str!("lab/page/switches.css"),
+        if_module(include_str!("lab/page/view/view.css")),
     ];
     include_str!("lab/page/index.html")
+        .replace("<!--view-->", if_module(include_str!("lab/page/view/view.html")))
         .replace("/*style*/", &style.concat())
         .replace("/*script*/", &script.concat())
         .replace("{{connect}}", if has_server { "'self'" } else { "'none'" })

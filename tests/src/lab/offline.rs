@@ -1,7 +1,8 @@
 //! Creates `docs/lab.html`, the live lab in one file.
 //!
 //! The page contains the program `recording` as WebAssembly, compressed and in Base64. That module is
-//! built from a copy of the workspace, in which each rule is a branch on its number.
+//! built from a copy of the workspace, in which each rule is a branch on its number. The licence
+//! notices of its crates follow it, as plain text.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -28,7 +29,10 @@ pub fn create(root: &Path, module: &str) -> Result<String, String> {
         names.filter_map(|name| Some((name.clone(), explain::rule(name)?))).collect();
     let switches: Vec<Value> = rules.iter().map(switch).collect();
 
-    let data = json!({ "live": true, "runs": scripts(root)?, "switches": switches, "code": code });
+    let data = json!({
+        "live": true, "runs": scripts(root)?, "switches": switches,
+        "firstRules": rules::FIRST, "code": code,
+    });
     let page = page_of(&data, module);
     if page.len() > PAGE_BYTES_MAX {
         return Err(format!("the page has {} bytes, and may have {PAGE_BYTES_MAX}", page.len()));
@@ -69,7 +73,21 @@ pub fn build_module(root: &Path) -> Result<String, String> {
         .output();
     let packed = packed.ok().filter(|packed| packed.status.success());
     let packed = packed.ok_or("packing the module needs gzip and base64")?;
-    Ok(String::from_utf8_lossy(&packed.stdout).replace('\n', ""))
+    let packed = String::from_utf8_lossy(&packed.stdout).replace('\n', "");
+    Ok(format!("{packed}\n{}", notices(root, &copy.target.join("notices"))?))
+}
+
+/// Returns the licences of all that the module contains, as HTML. They are collected in `dir`.
+fn notices(root: &Path, dir: &Path) -> Result<String, String> {
+    let written = Command::new(root.join("kv/package/notices")).arg(dir).arg("lab").status();
+    if !written.is_ok_and(|status| status.success()) {
+        return Err("kv/package/notices can't collect the licences".to_owned());
+    }
+
+    let read = |name| fs::read_to_string(dir.join(name)).map_err(|e| format!("{name}: {e}"));
+    let (own, others) = (read("LICENSE-MIT")?, read("THIRD-PARTY")?);
+    let text = format!("======== raftkv ({})\n\n{own}{others}", env!("CARGO_PKG_LICENSE"));
+    Ok(text.replace('&', "&amp;").replace('<', "&lt;").replace('\r', ""))
 }
 
 /// Returns the directories in which Cargo keeps the sources of dependencies.
@@ -92,12 +110,13 @@ fn only_rules(root: &Path) -> Result<Vec<List>, String> {
 }
 
 fn switch(Rule { mutant, kind, script, without, topic }: &Rule) -> Value {
-    let says = mutant.says.split_once(": ").map_or(&*mutant.says, |(_, says)| says);
+    let (cites, says) = mutant.says.split_once(": ").unwrap_or(("", &mutant.says));
     let changes = mutant.changes.iter();
     let changes: Value = changes.map(|it| json!([it.file, it.find, it.replace])).collect();
     json!({
         "name": mutant.name, "number": mutant.number, "says": says, "changes": changes,
         "kind": kind.name(), "script": script, "without": without, "topic": topic,
+        "cites": explain::public_sources(cites),
     })
 }
 

@@ -4,6 +4,24 @@
 
 use crate::mutants::{List, Mutant};
 
+/// The rules that the lab lists first, with their section and a short title. Without one, its script
+/// ends in two leaders in one term, a lost write or a stale read.
+#[cfg(feature = "sim")]
+pub(super) const FIRST: [(&str, &str, &str); 12] = [
+    ("one-vote-a-term", "§5.2", "One vote per term"),
+    ("majority-of-votes", "§5.2", "A leader needs more than half of the votes"),
+    ("vote-after-write", "§5.2", "A vote is on disk before it is sent"),
+    ("older-term-is-ignored", "§5.1", "Messages from older terms do not count"),
+    ("commit-by-majority", "§5.3", "Only a majority commits an entry"),
+    ("ack-after-write", "§5.3", "An entry is on disk before it is acknowledged"),
+    ("consistency-check", "§5.3", "A follower checks the previous entry"),
+    ("up-to-date", "§5.4.1", "No vote for a log that is less up to date"),
+    ("up-to-date-by-term-first", "§5.4.1", "The last term counts before the length"),
+    ("commit-own-term-only", "§5.4.2", "A leader only counts replicas of its own term"),
+    ("reads-take-a-quorum", "§8", "A leader asks a majority before a read"),
+    ("reads-wait-for-a-commit", "§8", "A new leader commits before a read"),
+];
+
 /// A rule of Raft or of the store.
 #[derive(Clone, Debug)]
 #[non_exhaustive]

@@ -1,5 +1,6 @@
 // The address says what the page shows, so the Back button returns to the previous run, and a link restores it:
 //   #story=stories/write&e12      #off=RULE      #script=stores+3%0Arun+1s&off=RULE&e12
+// With a time in milliseconds, as in `&t=950&e12`, it is in the moving view, and otherwise in Details.
 // It is all in the fragment, which no server gets. Links with a query work too.
 
 // The current run, if it is one of `runs` and unchanged.
@@ -10,29 +11,36 @@ function addressOf(e) {
   if (!story) parts.set('script', asText(partsOfRun(run)));
   else if (runs.length > 1) parts.set('story', story.name ?? runs.indexOf(story));
   if (live && run.off) parts.set('off', run.off.name);
+  if (isWatching) parts.set('t', instant / 1000);
   return `#${`${parts}`.replaceAll('%2F', '/')}${parts.size ? '&' : ''}e${e}`;
 }
 
-function rememberRun(how) {
+function rememberRun(how, address = isWatching && isUntouched ? '' : addressOf(position)) {
   // A page in an `<iframe srcdoc>` has no address, and works without one.
   if (location.protocol === 'about:') return;
   try {
-    history[how](null, '', location.pathname + addressOf(position));
+    history[how](null, '', location.pathname + address);
   } catch {
     // Browsers limit the length of an address, and how often it may change.
   }
 }
 
-// Shows the run and the event in the address. If that fails, the first story takes its place.
+// Shows the run and the event in the address. If that fails, the first run takes its place.
 async function openAddress() {
   const address = new URLSearchParams(`${location.hash.slice(1)}&${location.search.slice(1)}`);
   const event = location.hash.match(/[#&]e(\d+)$/)?.[1];
-  const error = await openRunIn(address);
+  const namesRun = event || address.has('story') || address.has('script');
+  const isOpening = MODULE && !namesRun && !address.has('off');
+  const error = await (isOpening ? requestOpening() : openRunIn(address));
   if (error?.isReplaced) return;
-  if (!error) return show(event ? +event : firstShown());
+  if (error) {
+    if (!run && !await (MODULE ? requestOpening() : requestStory(runs[0]))) show(0);
+    return showWrong({ text: `This link does not open. ${error.text}` });
+  }
 
-  if (!run && !await requestStory(runs[0])) show(0);
-  showWrong({ text: `This link does not open. ${error.text}` });
+  if (MODULE && !isOpening) setView(address.has('t') || !namesRun && isFirstRule(run.off));
+  const time = address.get('t') * 1000 || 0;
+  show(event ? +event : isWatching ? events.findLastIndex((_, e) => timeAt(e) < time) : firstShown(), time);
 }
 
 function openRunIn(address) {
@@ -62,9 +70,10 @@ function startSharing() {
     $('sharing').close();
     location.hash = $('link').value.trim().replace(/^[^?#]*[?#]/, '').replace('#', '&');
   };
+  const runShipped = () => execute(`${run.script.join('\n')}\n`);
   // A test must pass with the shipped code.
-  $('save').onclick = () => download('txt', (run.beside ?? run).outputs);
-  $('save-page').onclick = () => download('html', pageOf([{ ...run, folds_code: foldsCode }]));
+  $('save').onclick = async () => download('txt', (await runShipped()).outputs);
+  $('save-page').onclick = async () => download('html', pageOf([{ ...run, beside: run.off && await runShipped(), folds_code: foldsCode }]));
 }
 
 function download(type, text) {

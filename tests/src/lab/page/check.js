@@ -151,7 +151,7 @@ async function checkRun() {
   await until(() => events, 'no run is shown');
   // The name of the page's frame says which checks to run, and what they must meet.
   const [kind, ...needed] = window.name.split(',');
-  await ({ stories: checkStories, views: checkViews }[kind] ?? (MODULE ? checkOffline : checkRun))();
+  await ({ stories: checkStories, views: checkViews, fit: window.checkFit }[kind] ?? (MODULE ? checkOffline : checkRun))();
   expectMet(...needed);
   report(wrong.size ? `FAILED: ${[...wrong].slice(0, 8).join('; ')}` : `PASSED ${kind === 'stories' ? 'all stories' : run.title}, ${innerWidth}×${innerHeight}, ${matchMedia('(prefers-color-scheme: dark)').matches ? 'dark' : 'light'}`);
 })().catch(error => report(`FAILED: ${error.stack}`));

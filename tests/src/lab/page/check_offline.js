@@ -10,6 +10,10 @@ async function openLink(address) {
 }
 
 async function checkOffline() {
+  await checkClicks();
+  await checkMenus();
+
+  await openLink('#e0');
   expect(!messages.some(message => /pre-?vote/i.test(message.text + message.kind)), 'the first story has pre-votes');
   await checkFigure8();
   await checkDeposedLeader();
@@ -19,8 +23,36 @@ async function checkOffline() {
 
   // The checks of the served lab expect that its stories are recorded.
   for (const known of runs) expect(!await requestStory(known), `${known.name} does not open`);
-  await openLink('#');
+  await openLink('#e0');
   await checkRun();
+}
+
+async function checkMenus() {
+  await clickOn('#open-stories');
+  press('ArrowDown');
+  expect(document.activeElement === all('#story-list button')[1] && all('#story-list button').length < 25, 'the menu of stories is long, or ignores the arrow keys');
+  await clickOn('#licences');
+  expect(/= bytes v[^]*Copyright[^]*= serde_json v/.test($('reading-text').textContent), 'the licences are missing');
+  all('dialog').forEach(dialog => dialog.close());
+
+  for (const [text, name] of [['Figure 8', 'commit-own-term-only'], ['5.4', 'no-conflict-with-committed']]) {
+    $('rule-filter').value = text;
+    await clickOn('#open-rules');
+    expect(one(`#switches [data-off=${name}]`)?.checkVisibility() && all('#switches button').length < 9, `a search for ${text} does not find ${name}`);
+    await clickOn('#close-rules');
+  }
+  $('rule-filter').value = '';
+
+  await openLink('#story=scripts/commit/figure_8_overwritten&e50');
+  expect(position === 50 && $('lanes').checkVisibility(), 'a link to the script of a test does not open Details');
+  one('[data-act=c]').focus();
+  await clickOn('[data-act=c]');
+  expect(events[position].text.includes('cut off') && document.activeElement.dataset.act === 'c', 'a server of the core is not cut off, or the focus is lost');
+  await doNow('put x 5');
+  expect($('wrong').textContent.includes('`propose N DATA`'), `the advice is: ${$('wrong').textContent}`);
+  await doNow('help');
+  expect($('reading').open && $('reading-text').textContent.includes('stabilize'), 'there is no help');
+  $('reading').close();
 }
 
 async function checkFigure8() {
@@ -30,7 +62,7 @@ async function checkFigure8() {
   await until(() => sides.every(frame => frame.contentWindow.source), 'the two runs are not shown');
 
   const [kept, broken] = sides.map(frame => frame.contentDocument);
-  expect(run.title.startsWith('Figure 8') && /committed/.test($('outcome').textContent), `${run.title}: ${$('outcome').textContent}`);
+  expect(run.title.startsWith('Figure 8') && /"set x 1" is lost: entry 2/.test($('outcome').textContent), `${run.title}: ${$('outcome').textContent}`);
   expect(broken.querySelector('#event .violation')?.checkVisibility(), 'Figure 8 does not break without the rule');
   expect(kept.querySelector('#logs .e') && !run.beside.wrong, 'Figure 8 does not hold with the rule');
   expect(document.documentElement.scrollWidth <= innerWidth, 'two runs are wider than the window');
@@ -121,7 +153,7 @@ async function checkSwitches() {
   expect(story?.name === 'stories/move' && !$('wrong').textContent && firstDifference() === undefined, 'a rule changes a run that does not need it');
 
   for (const { name, kind } of switches.filter(rule => rule.script)) {
-    await openLink(`#off=${name}`);
+    await openLink(`#off=${name}&e0`);
     expect(run.off?.name === name && !run.beside.wrong, `the run for ${name} does not pass with the rule: ${$('wrong').textContent}`);
     expect(kind === 'safety' ? events[last].violation : firstDifference() !== undefined, `${name}: ${$('outcome').textContent}`);
     // An assertion may also guard a bound on memory.

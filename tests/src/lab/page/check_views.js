@@ -9,15 +9,13 @@ const met = new Set();
 
 // Chooses the story whose title begins with `title` from the list.
 function openStory(title) {
-  $('runs').value = runs.findIndex(story => story.title.startsWith(title));
-  $('runs').dispatchEvent(new Event('change'));
+  all('#story-list button').find(button => button.textContent.startsWith(title)).click();
 }
 
 // Checks each story of the page, as chosen from the list.
 function checkStories() {
-  runs.forEach((story, n) => {
-    $('runs').value = n;
-    $('runs').dispatchEvent(new Event('change'));
+  runs.forEach(story => {
+    openStory(story.title);
     expect(run === story, `the list does not open ${story.title}`);
     checkViews();
   });
@@ -29,7 +27,7 @@ function checkStories() {
 // Both buttons for the steps of a story, and its captions, must stop on the events that the captions are about.
 function checkSteps() {
   const stories = {
-    'Figure 8: a majority': ['n5 becomes leader of term 2', 'n1 does not commit entry 11'],
+    'Figure 8: a majority': ['n5 becomes leader of term 3', 'n1 does not commit entry 2'],
     'The deposed leader': ['n1 steps down', 'n3 becomes leader', 'n1 answers set x 1: done'],
     'The command that was replaced': ['n2 answers set x 1: NotLeader', 'n1 answers set x 1: StaleCommand', 'n3 answers set x 1: done'],
   };

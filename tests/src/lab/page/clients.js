@@ -4,27 +4,11 @@ const ROW = 17;
 
 // Each request has the events of its ask (`from`) and its answer (`to`), its `answer`, and a `row` in the lane.
 // A read that is done also has a `value`.
-let requests, requestAt, clientRows;
+let requests, requestAt, requestsByNumber, clientRows;
 
 function readRequests() {
-  [requests, requestAt] = [[], new Map()];
-  const numbered = new Map();
-  events.forEach(({ client, server, text, request: number, answer }, e) => {
-    if (!client) return;
-    const said = text.slice(text.indexOf(': ') + 1).trim();
-    const isSame = open => open.server === server && !open.answer && text.includes(` ${open.text}: `);
-    let request = client === 'told' && (number === undefined ? requests.findLast(isSame) : numbered.get(number));
-    if (!request || request.answer) {
-      // A long run leaves out events, so an answer may have no ask.
-      const isAsked = client === 'asks';
-      request = { server, isAsked, from: e, to: last + 1, text: isAsked ? said : text.match(/ answers (.*?): /)?.[1] ?? '' };
-      requests.push(request);
-      numbered.set(number, request);
-    }
-    if (client === 'told') Object.assign(request, { to: e, answer: answer ?? said.split(',')[0] });
-    if (answer === 'done' && /^get (?!.*, )/.test(request.text)) request.value = said;
-    requestAt.set(e, request);
-  });
+  [requests, requestAt, requestsByNumber] = [[], new Map(), new Map()];
+  events.forEach(readRequest);
 
   // Each request takes the first row that is free, with some room for its labels.
   const ends = [];
@@ -34,6 +18,23 @@ function readRequests() {
     ends[request.row] = request.to;
   }
   clientRows = ends.length;
+}
+
+function readRequest({ client, server, text, request: number, answer }, e) {
+  if (!client) return;
+  const said = text.slice(text.indexOf(': ') + 1).trim();
+  const isSame = open => open.server === server && !open.answer && text.includes(` ${open.text}: `);
+  let request = client === 'told' && (number === undefined ? requests.findLast(isSame) : requestsByNumber.get(number));
+  if (!request || request.answer) {
+    // A long run leaves out events, so an answer may have no ask.
+    const isAsked = client === 'asks';
+    request = { server, isAsked, from: e, to: last + 1, text: isAsked ? said : text.match(/ answers (.*?): /)?.[1] ?? '' };
+    requests.push(request);
+    requestsByNumber.set(number, request);
+  }
+  if (client === 'told') Object.assign(request, { to: e, answer: answer ?? said.split(',')[0] });
+  if (answer === 'done' && /^get (?!.*, )/.test(request.text)) request.value = said;
+  requestAt.set(e, request);
 }
 
 // Returns the room that the clients need across the timeline.

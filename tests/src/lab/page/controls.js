@@ -1,10 +1,14 @@
-// Navigation: buttons, keys, the slider and the list of stories.
+// Navigation: buttons, keys, the slider and the choice of the view.
 let position = 0;
 let timer;
+// Whether the page shows the moving view instead of Details.
+let isWatching = false;
 
+const [PLAY_SIGN, PAUSE_SIGN] = ['M6 3.5v11L14.5 9z', 'M5 3.5h3v11H5zM10 3.5h3v11h-3z'];
 const isCompact = () => innerWidth <= 1180 || document.body.matches('.long-code');
 
-function show(e) {
+function show(e, time) {
+  if (isWatching) return seek(e, time);
   position = Math.max(0, Math.min(last, e));
   focusOn(events[position].focus);
   document.body.classList.toggle('compact', isCompact());
@@ -47,7 +51,7 @@ function play(on = !timer) {
     goOnce();
     if (!canGoOn()) play(false);
   }, 800) : undefined;
-  $('play').setAttribute('d', timer ? 'M5 3.5h3v11H5zM10 3.5h3v11h-3z' : 'M6 3.5v11L14.5 9z');
+  $('play').setAttribute('d', timer ? PAUSE_SIGN : PLAY_SIGN);
   $('play').closest('button').setAttribute('aria-label', timer ? 'Pause' : 'Play');
 }
 
@@ -89,6 +93,7 @@ const KEYS = [
 addEventListener('keydown', onKey);
 function onKey(event) {
   if (!run || event.defaultPrevented || event.ctrlKey || event.metaKey || event.altKey || document.querySelector('dialog[open]') || event.target === $('line')) return;
+  if (isWatching) return onViewKey(event);
   if (event.key === ' ' && event.target.closest?.('button, select, summary')) return;
   const name = event.shiftKey && event.key.startsWith('Arrow') ? `Shift+${event.key}` : event.key;
   const server = servers.find(id => String(id) === event.key);
@@ -122,6 +127,27 @@ function setRun(next, ofStory) {
   read(next);
   drawPair();
   drawRun();
+  if (MODULE) setView(isWatching);
+}
+
+function setView(wantsToWatch) {
+  const wasWatching = isWatching;
+  isWatching = wantsToWatch && canWatch();
+  document.body.classList.remove('loading');
+  document.body.classList.toggle('watching', isWatching);
+  $('view').textContent = isWatching ? 'Details' : 'Watch';
+  if (isWatching) {
+    play(false);
+    startWatching();
+  } else if (wasWatching) {
+    setRun(run, story);
+  }
+}
+
+function showText(title, text) {
+  $('reading-title').textContent = title;
+  $('reading-text').textContent = text;
+  $('reading').showModal();
 }
 
 // Draws everything that doesn't depend on the current event.
@@ -153,28 +179,14 @@ function begin(outcome) {
   if (outcome) return showWrong(outcome);
 
   play(false);
-  show(firstShown());
+  if (isWatching) watchFromStart(); else show(firstShown());
   revealEvent();
   return rememberRun('pushState');
 }
 
-function drawStoryList() {
-  const options = list => list.map(known => `<option value="${runs.indexOf(known)}">${escape(known.title)}</option>`).join('');
-  const groups = Map.groupBy(runs, ({ isExtra, name }) => isExtra ? `tests/${name.replace(/\/[^/]*$/, '')}` : '');
-  $('runs').hidden = runs.length < 2;
-  $('runs').innerHTML = '<option hidden selected>Stories</option>'
-    + [...groups].map(([label, list]) => label ? `<optgroup label="${escape(label)}">${options(list)}</optgroup>` : options(list)).join('');
-}
-
-$('runs').onchange = () => {
-  const next = runs[$('runs').value];
-  $('runs').selectedIndex = 0;
-  $('runs').blur();
-  hidden.clear();
-  begin(requestStory(next, run?.off));
-};
 addEventListener('popstate', openAddress);
-addEventListener('resize', () => run && show(position));
-drawStoryList();
+addEventListener('resize', () => run && !isWatching && show(position));
+startStories();
 startLive();
+if (MODULE) startView();
 if (runs.length) openAddress();

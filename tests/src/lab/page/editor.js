@@ -50,6 +50,7 @@ function dropDraft(name) {
 async function runDraft() {
   const [name, text] = [draftName, $('text').value];
   const parts = edited(partsOf(text));
+  if (parts.some(part => part.text === 'help')) await showHelp();
   const old = commands;
   $('run-text').textContent = 'Running…';
   const error = await request(parts, run.off);

@@ -1,15 +1,27 @@
 // Runs scripts: in the page's own WebAssembly if it has any, and otherwise on the lab's server.
-const MODULE = $('module').textContent;
+const [, MODULE, NOTICES] = $('module').textContent.match(/^(.*)\n?([^]*)/);
 // The runs with and without a rule each have a worker, so they take no longer than one.
 const workers = [];
+const workerFor = off => workers[off ? 1 : 0];
 
 // Returns the run of a script, without the rule `off` if there is one.
 async function execute(text, off, signal) {
   if (!MODULE) return askServer(text, signal);
 
-  const next = JSON.parse(await askWorker({ text, rule: off?.number ?? 0 }, signal));
+  const answer = askWorker({ text, rule: off?.number ?? 0 }, signal);
+  const instance = workerFor(off).instance = {};
+  const next = JSON.parse(await answer);
+  instance.events = next.events;
   for (const name in next.rules) next.rules[name] = codeOfRules[name] ?? null;
   return next;
+}
+
+// A worker keeps the servers of its latest run.
+const isAlive = ({ off, events }) => workerFor(off)?.instance.events === events;
+
+// Continues a run that is alive with commands that follow this many lines of its script. Returns what is new.
+async function proceed({ off }, linesBefore, text) {
+  return JSON.parse(await askWorker({ text: `${linesBefore}\n${text}`, rule: off?.number ?? 0, goesOn: true }));
 }
 
 async function askServer(text, signal) {
@@ -39,20 +51,22 @@ function askWorker(job, signal) {
 
 // The code of the worker. Each run gets a new instance of the program `recording`, whose operating system is below.
 function serveRuns() {
-  let compiled;
+  let compiled, program, input, printed;
 
-  onmessage = async ({ data: { text, rule, packed }, ports: [port] }) => {
-    const printed = { 1: [], 2: [] };
+  onmessage = async ({ data: { text, rule, packed, goesOn }, ports: [port] }) => {
     let trap;
     try {
       compiled ??= unpack(packed).then(WebAssembly.compile);
-      start(await compiled, text, `RAFTKV_MUTANT=${rule}`, printed);
+      const module = await compiled;
+      [input, printed] = [new TextEncoder().encode(text), { 1: [], 2: [] }];
+      // `_start` only works once, and calls this function.
+      if (goesOn) program.__main_void(); else start(module, `RAFTKV_MUTANT=${rule}`);
     } catch (error) {
       trap = error.message;
     }
 
     // After a failed assertion, the program prints its run before it traps.
-    const [run, complaint] = [printed[1].join(''), printed[2].join('')];
+    const [run, complaint] = [1, 2].map(file => printed?.[file].join('') ?? '');
     port.postMessage(run.endsWith('\n') ? { run } : { error: complaint.split('\n')[0] || trap });
   };
 
@@ -62,12 +76,11 @@ function serveRuns() {
     return new Response(new Response(bytes).body.pipeThrough(new DecompressionStream('gzip'))).arrayBuffer();
   }
 
-  function start(module, text, variable, printed) {
-    let input = new TextEncoder().encode(text);
+  function start(module, variable) {
     const environment = new TextEncoder().encode(`${variable}\0`);
     const decoder = new TextDecoder();
-    const bytes = (at, count) => new Uint8Array(exports.memory.buffer, at, count);
-    const words = (at, count) => new Uint32Array(exports.memory.buffer, at, count);
+    const bytes = (at, count) => new Uint8Array(program.memory.buffer, at, count);
+    const words = (at, count) => new Uint32Array(program.memory.buffer, at, count);
     const put = (at, ...values) => words(at, values.length).set(values);
 
     // The calls of WASI. A read or write may be short, so they only use the first of their buffers.
@@ -92,7 +105,7 @@ function serveRuns() {
     const NOT_SUPPORTED = 52;
     const system = new Proxy(calls, { get: (known, name) => known[name] ?? (() => NOT_SUPPORTED) });
 
-    const { exports } = new WebAssembly.Instance(module, { wasi_snapshot_preview1: system });
-    exports._start();
+    program = new WebAssembly.Instance(module, { wasi_snapshot_preview1: system }).exports;
+    program._start();
   }
 }

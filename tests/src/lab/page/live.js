@@ -2,8 +2,9 @@
 let chosen;
 // Stops the script that is running, if there is one.
 let running;
-const STOP_OFFER = 500; // After this many milliseconds, the page offers to stop a script.
-const PAUSE = 30; // The pause after each action, in milliseconds.
+const STOP_OFFER = 500; // After this many milliseconds, the page offers to stop a script. The first also waits for the module.
+// The pause after each action, in milliseconds. It's long enough for a round trip.
+const pauseLength = () => Math.max(30, 3 * Math.ceil(timeOption('delay', 0) / 1000));
 
 const server = () => servers.find(id => id === chosen) ?? events[position].server ?? servers[0];
 const others = id => servers.filter(other => other !== id).join(' ');
@@ -23,17 +24,20 @@ const ACTIONS = {
     ['k', 'Kill', id => `kill ${id}`],
     ['p', 'Power off', id => `power-off ${id}`],
     ['s', 'Start', id => `start ${id}`],
-    ['m', 'Wait 300 ms', () => 'run 300ms'],
   ],
   core: [
     ['w', 'Write', id => `propose ${id} x${position}`],
     ['r', 'Read', id => `read-index ${id} r${position}`],
     ['e', 'Campaign', id => `campaign ${id}`],
+    ['c', 'Cut off', id => `partition ${id}`],
+    ['h', 'Heal', () => 'heal'],
+    ['k', 'Kill', id => `crash ${id}`],
     ['s', 'Restart', id => `restart ${id}`],
     ['d', 'Deliver all', () => 'stabilize'],
   ],
 };
-const actions = () => isStores() ? withRegions(ACTIONS.stores) : ACTIONS.core;
+const waitAction = ms => ['m', `Wait ${ms} ms`, () => `run ${ms}ms`];
+const actions = () => isStores() ? withRegions([...ACTIONS.stores, waitAction(10 * pauseLength())]) : ACTIONS.core;
 
 // Returns the parts of the script up to event `e`. If this is during a pause, the pause is shortened.
 function scriptUntil(e) {
@@ -47,8 +51,9 @@ function scriptUntil(e) {
 // Adds a line after the current event, and goes to the first event that results from it. Returns true if it has run.
 // A wait goes to its last event instead, because the next action discards everything after the selected one.
 async function doNow(line) {
+  if (line === 'help') return showHelp();
   const isWait = /^run\s/.test(line);
-  const pause = isStores() && !isWait ? `\nrun ${PAUSE}ms` : '';
+  const pause = isStores() && !isWait ? `\nrun ${pauseLength()}ms` : '';
   const kept = scriptUntil(position);
   const target = server();
   if (!await tryScript(branch(kept, partsOf(line + pause)))) return false;
@@ -62,13 +67,19 @@ async function doNow(line) {
   return true;
 }
 
+async function showHelp() {
+  const { outputs } = await execute(asFile(partsOf(`${isStores() ? 'stores' : 'add-nodes'} 1\nhelp`)));
+  showText('Commands', partsOf(outputs).at(-1).output);
+  return true;
+}
+
 // Continues the run after the last event.
 async function goOn() {
   const parts = scriptUntil(last);
   const isOwn = parts.findLast(part => !part.isCommand)?.text === OWN_ACTIONS;
   const pause = isOwn && parts.at(-1).text.match(/^run (\d+)ms$/)?.[1];
   const from = last;
-  if (!await tryScript(branch(pause ? parts.slice(0, -1) : parts, partsOf(`run ${Number(pause || 0) + PAUSE}ms`)))) return;
+  if (!await tryScript(branch(pause ? parts.slice(0, -1) : parts, partsOf(`run ${Number(pause || 0) + pauseLength()}ms`)))) return;
 
   show(from + 1);
   rememberRun(isOwn ? 'replaceState' : 'pushState');
@@ -85,6 +96,8 @@ async function tryScript(parts) {
 function showWrong(error) {
   if (error.isReplaced) return;
   play(false);
+  document.body.classList.remove('loading');
+  if (isWatching) notice = error.text;
   $('wrong').textContent = error.text;
   $('wrong').scrollIntoView({ block: 'nearest' });
 }
@@ -101,7 +114,7 @@ function requestStory(next, off) {
 async function request(parts, off, ofStory) {
   running?.abort('replaced');
   const { signal } = running = new AbortController();
-  const offer = setTimeout(() => $('running').showModal(), STOP_OFFER);
+  const offer = setTimeout(() => $('running').showModal(), run ? STOP_OFFER : 6 * STOP_OFFER);
   try {
     const text = ofStory ? `${ofStory.script.join('\n')}\n` : asFile(parts);
     const [shipped, broken] = await Promise.all([execute(text, undefined, signal), off && execute(text, off, signal)]);
@@ -126,10 +139,13 @@ async function request(parts, off, ofStory) {
 function drawActions() {
   if (!live) return;
   const id = server();
-  const isPossible = key => !isStores() || (key === 's' ? isStopped(id) : !(isStopped(id) && /[wretdkp]/.test(key)));
+  const isPossible = key => isStopped(id) ? !(isStores() ? /[wretdkp]/ : /[wrek]/).test(key) : key !== 's' || !isStores();
+  const controls = () => [...$('acts').querySelectorAll('button, input')];
+  const focus = controls().indexOf(document.activeElement);
   $('acts').innerHTML = servers.map(other => `<label class="btn"><input class="hidden" type="radio" name="server" value="${other}"${other === id ? ' checked' : ''}>n${other}</label>`).join('')
     + regionChoice()
     + actions().map(([key, name, line]) => `<button type="button" class="btn" data-act="${key}"${isPossible(key) && line(id) ? '' : ' disabled'}>${name} <kbd>${key}</kbd></button>`).join('');
+  if (focus >= 0) controls().slice(focus).find(control => !control.disabled)?.focus({ preventScroll: true });
   $('acts').dataset.when = clock(position) ? `At ${clock(position)}, on` : `After line ${commands.findLast(({ line }) => line <= events[position].line)?.number ?? 1}, on`;
 }
 

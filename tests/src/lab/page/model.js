@@ -1,6 +1,6 @@
 // The recording and functions for looking things up. None of this implements any part of Raft.
 'use strict';
-const { runs, live, switches = [], code: codeOfRules } = JSON.parse(document.getElementById('run').textContent);
+const { runs, live, switches = [], firstRules, code: codeOfRules } = JSON.parse(document.getElementById('run').textContent);
 const $ = id => document.getElementById(id);
 const escape = text => String(text).replace(/[&<>"]/g, c => `&#${c.charCodeAt(0)};`);
 const tint = term => term ? `t${(term - 1) % 6 + 1}` : 't0';
@@ -18,11 +18,13 @@ let sentAt;
 // Whether any server ever has a waiting proposal.
 let hasProposals;
 
+const messageOf = ([from, to, term, sent, end, kind, text, lost, region = 1]) =>
+  ({ from, to, term, sent, end: end ?? undefined, kind, text, lost, region, type: run.types[kind] });
+
 function read(next) {
   run = next;
   ({ events } = run);
-  messages = run.messages.map(([from, to, term, sent, end, kind, text, lost, region = 1]) =>
-    ({ from, to, term, sent, end: end ?? undefined, kind, text, lost, region, type: run.types[kind] }));
+  messages = run.messages.map(messageOf);
   last = events.length - 1;
   readHistories();
 
@@ -55,6 +57,18 @@ function read(next) {
   commands = numberedCommands();
 }
 
+// Adds what a run has gained by going on. That's enough for the moving view; Details reads the whole run again.
+function readNews(news) {
+  Object.assign(run, { clock: news.clock, types: news.types, entries: news.entries ?? run.entries });
+  for (const [at, row] of Object.entries(news.messages)) messages[at] = messageOf(run.messages[at] = row);
+  for (const event of news.events) {
+    last = events.push(event) - 1;
+    readEvent(event, last);
+    readRequest(event, last);
+    if (event.why?.rule) run.rules[event.why.rule] = codeOfRules[event.why.rule] ?? null;
+  }
+}
+
 // Returns the recording's name for a server or an entry of a region.
 const nameIn = (region, name) => region === 1 ? name : `${name}/${region}`;
 const replicaOf = name => `${name}/1`.split('/', 2).map(Number);
@@ -66,26 +80,28 @@ function readHistories() {
   const perServer = make => new Map(servers.map(id => [id, make(id)]));
   histories = new Map(sorted([1, ...replicas.map(([, region]) => region)]).map(region => [region, { changes: perServer(() => []), turns: perServer(() => []) }]));
 
-  events.forEach((event, e) => {
-    event.line ??= events[e - 1]?.line ?? 0;
-    // An event of a whole store or of the network leaves the lanes as they are.
-    event.focus = histories.has(event.region) ? event.region : events[e - 1]?.focus ?? 1;
-    for (const name in event.states ?? {}) {
-      const [id, region] = replicaOf(name);
-      const { changes, turns } = histories.get(region);
-      // The recording only contains the differences from the previous state, or null for a replica that is gone.
-      event.states[name] &&= { ...events[changes.get(id).at(-1)]?.states[name], ...event.states[name] };
-      changes.get(id).push(e);
-      turns.get(id).push(e);
-    }
-    if (event.client) histories.get(event.focus).turns.get(event.server)?.push(e);
-  });
+  events.forEach(readEvent);
 
   for (const [region, history] of histories) {
     history.bands = perServer(id => stretches(id, region, s => `${s.role} ${s.term}`));
     history.writes = perServer(id => stretches(id, region, isUnsaved));
   }
   focusOn(1);
+}
+
+function readEvent(event, e) {
+  event.line ??= events[e - 1]?.line ?? 0;
+  // An event of a whole store or of the network leaves the lanes as they are.
+  event.focus = histories.has(event.region) ? event.region : events[e - 1]?.focus ?? 1;
+  for (const name in event.states ?? {}) {
+    const [id, region] = replicaOf(name);
+    const { changes, turns } = histories.get(region);
+    // The recording only contains the differences from the previous state, or null for a replica that is gone.
+    event.states[name] &&= { ...events[changes.get(id).at(-1)]?.states[name], ...event.states[name] };
+    changes.get(id).push(e);
+    turns.get(id).push(e);
+  }
+  if (event.client) histories.get(event.focus).turns.get(event.server)?.push(e);
 }
 
 function focusOn(region) {
@@ -185,7 +201,14 @@ function crashAt(e) {
 
 const stepAt = e => steps.findLastIndex(step => step.from <= e);
 const clock = e => events[e]?.time === undefined ? undefined : `${(events[e].time / 1000).toFixed(1)} ms`;
-const isStores = () => commands[0]?.text.startsWith('stores');
+const firstCommand = () => commands.find(({ text }) => text !== 'help')?.text ?? '';
+const isStores = () => firstCommand().startsWith('stores');
+
+// Returns an option of `stores` in microseconds.
+function timeOption(name, usual) {
+  const [, number, unit] = firstCommand().match(` ${name}=([\\d.]+)(us|ms|s)`) ?? [];
+  return unit ? number * { us: 1, ms: 1e3, s: 1e6 }[unit] : usual;
+}
 
 // Returns the event that caused `e`: either the message was sent, or the server did something earlier.
 function causeOf(e) {

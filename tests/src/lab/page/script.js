@@ -72,11 +72,11 @@ function edited(parts) {
 }
 
 // Returns the error of a run, if any, and the command among `parts` that has caused it.
-function errorOf({ wrong, events = [], outputs = '' }, parts) {
+function errorOf({ wrong, events = [], outputs = '', advice }, parts) {
   const [sent, ran] = [commandsIn(parts), commandsIn(partsOf(outputs))];
   // Scripts of the core report this as an output, and go on.
   const unknown = sent[ran.findIndex(command => command.output === 'unknown command')];
-  if (unknown) return { command: unknown, text: `${unknown.text.split(/\s/)[0]}: unknown command` };
+  if (unknown) return { command: unknown, text: `${unknown.text.split(/\s/)[0]}: ${advice}` };
   // A violation is a result, and is shown as an event.
   if (events.at(-1)?.violation) return undefined;
   if (!wrong) return events.some(event => event.states) ? undefined : { command: sent[0], text: 'The script starts no servers. Begin with “stores 3”.' };

@@ -24,24 +24,39 @@ const howToBreak = name => MODULE
 
 const exampleOf = rule => runs.find(known => known.name === rule?.script);
 
-// Switches a rule off, and all others on. A story makes way for one that needs the rule, but the user's own run stays.
-function switchOff(name) {
+const firstRuleOf = rule => firstRules.find(([name]) => name === rule?.name);
+const isFirstRule = rule => Boolean(firstRuleOf(rule));
+const titleOf = rule => isFirstRule(rule) ? `${firstRuleOf(rule)[2]} (${firstRuleOf(rule)[1]})` : rule.says;
+
+// Switches a rule off, and all others on. A run makes way for one that needs the rule, except for the user's own in Details.
+async function switchOff(name) {
   const off = switches.find(rule => rule.name === name);
+  const next = (story || isWatching) && (exampleOf(off) ?? story);
   $('rules').close();
   hidden.clear();
-  return begin(story ? requestStory(exampleOf(off) ?? story, off) : request(partsOfRun(run), off));
+  const error = await (next ? requestStory(next, off) : request(partsOfRun(run), off));
+
+  // What the other rules are for only shows beside the run that has them.
+  if (!error && off && !isFirstRule(off)) setView(false);
+  return begin(error);
 }
 
 function drawSwitches() {
-  const words = $('rule-filter').value.toLowerCase().split(/\s+/);
-  const isWanted = rule => words.every(word => [rule.name, rule.says, rule.without, rule.topic, KINDS[rule.kind]].join(' ').toLowerCase().includes(word));
-  const row = rule => {
+  // In "figure 8", the number belongs to the word.
+  const words = $('rule-filter').value.toLowerCase().match(/figure \d+|\S+/g) ?? [];
+  const isWanted = rule => words.every(word => [rule.name, titleOf(rule), rule.says, rule.cites, rule.without, rule.topic, KINDS[rule.kind]].join(' ').toLowerCase().includes(word));
+  const row = (rule, title, more) => {
     const isOn = rule !== run?.off;
-    return `<button type="button" role="switch" aria-checked="${isOn}" data-off="${isOn ? rule.name : ''}">`
-      + `<b>${escape(rule.says)}</b><span><code>${rule.name}</code>${kindOf(rule)}</span></button>`;
+    return `<button type="button" role="switch" aria-checked="${isOn}" data-off="${isOn ? rule.name : ''}"><b>${escape(title)}</b><span>${more}</span></button>`;
   };
-  const topics = [...Map.groupBy(switches.filter(isWanted), rule => rule.topic)];
-  $('switches').innerHTML = topics.map(([topic, list]) => `<h2>${escape(topic)}</h2>${list.map(row).join('')}`).join('') || '<p>No rule has these words.</p>';
+
+  const first = firstRules.map(([name]) => switches.find(rule => rule.name === name)).filter(isWanted)
+    .map(rule => row(rule, titleOf(rule), `Off: ${escape(rule.without)}`)).join('');
+  const rest = [...Map.groupBy(switches.filter(rule => !isFirstRule(rule) && isWanted(rule)), rule => rule.topic)]
+    .map(([topic, list]) => `<h2>${escape(topic)}</h2>${list.map(rule => row(rule, rule.says, `<code>${escape(rule.cites)} ${rule.name}</code>${kindOf(rule)}`)).join('')}`).join('');
+  const isOpen = words.length || run?.off && !isFirstRule(run.off);
+  $('switches').innerHTML = !first && !rest ? '<p>No rule has these words.</p>'
+    : `<div id="first-rules">${first}</div>${rest && `<details${isOpen ? ' open' : ''}><summary>All rules</summary>${rest}</details>`}`;
 }
 
 function startSwitches() {

@@ -53,6 +53,7 @@ async function checkClicks() {
   $('speed').value = 3;
   await checkHarms();
   await checkWatchedStories();
+  await checkOwnScripts();
   await checkLimit();
 }
 
@@ -166,6 +167,19 @@ async function checkWatchedStories() {
     expect(!crowned().length, `the leader of ${title} does not crash`);
     await watchUntil(() => crowned().length, `${title} does not go on`);
   }
+}
+
+async function checkOwnScripts() {
+  const watch = script => openLink(`#script=${encodeURIComponent(script.replaceAll(';', '\n'))}&t=1000`);
+  await watch('stores 3;campaign 1;run 30ms;transfer 2;set 1 x 1;run 30ms;set 2 x <u>;run 20ms');
+  const taken = notes.filter(({ text }) => text.includes('adds it to its log'));
+  expect(taken.length === 1 && taken[0].text.includes('to n2'), 'the captions do not tell which write gets into a log');
+  expect(isListed('x=<u>') && !one('#cluster u'), 'a value becomes markup');
+
+  await watch('# No leader yet.;stores 3;run 1ms');
+  await tap('#write');
+  await tap('#offer', 'Keep it running');
+  await watchUntil(() => isListed('x=1 committed'), 'a write that waits at the end of a story is forgotten');
 }
 
 async function checkLimit() {

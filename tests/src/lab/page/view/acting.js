@@ -99,11 +99,13 @@ async function replayWith(lines) {
   if (kept.at(-1).text.startsWith('run ')) kept.pop();
   while (!kept.at(-1).isCommand) kept.pop();
 
+  const wasWaiting = wantsToWrite;
   const error = await request(branch(kept, partsOf(lines.join('\n'))), run.off);
   if (error) {
     if (!error.isReplaced) [isPaused, instant] = [true, Math.min(instant, recordedUntil())];
     return showWrong(error);
   }
+  wantsToWrite = wasWaiting;
   const first = events.findIndex(event => event.line >= commands[commandsIn(kept).length].line);
   return isStores() || first < 0 ? seek(last, Infinity) : seek(first);
 }

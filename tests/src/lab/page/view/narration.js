@@ -25,7 +25,7 @@ const votesOf = ({ votes }) => votes.filter(([, isGranted]) => isGranted).length
 const shortName = text => text.replace(/^set (\S+) (\S+).*/, '$1=$2').replace(/^members.*/, 'members');
 const entryName = (index, term) => shortName(run.entries[`${index}@${term}`] ?? `entry ${index}`);
 const indexes = (first, end) => Array.from({ length: Math.max(0, end - first + 1) }, (_, n) => first + n);
-const inWords = names => names.length > 3 ? `${names[0]} to ${names.at(-1)}` : new Intl.ListFormat('en-GB').format(names);
+const inWords = names => names.length > 3 ? `${names[0]} and ${names.length - 1} more` : new Intl.ListFormat('en-GB').format(names);
 const writesAt = (log, list) => [...new Set(list.map(index => entryName(index, termAt(log, index))))].filter(name => name !== 'no-op');
 
 // Tells the events from `from` on.
@@ -99,6 +99,8 @@ function tellLog(e, name, old, now) {
   }
 
   const stored = inWords(writesAt(now.log, indexes(Math.max(old.log.last + 1, now.log.first), now.log.last)));
+  const asked = `A client sends ${stored} to ${name}`;
+  if (now.role === 'leader' && notes.at(-1)?.text === `${asked}.`) say(e, 'taken', `${asked}, which adds it to its log${servers.length > 1 ? ' and passes it on' : ''}.`);
   if (stored && now.role === 'follower' && now.commit <= old.log.last) say(e, 'stored', `${name} stores ${stored} in its log, and tells the leader.`, RANKS.detail);
   if (stored && now.role === 'follower' && now.commit > old.log.last) say(e, 'caught up', `${name} catches up: the leader has sent it ${stored}.`, RANKS.step);
   if (now.commit > old.commit) tellCommit(e, name, old, now);
@@ -123,10 +125,7 @@ function tellClient(e, name, request) {
   const { client, server, entry } = events[e];
   const { text, answer, value } = request;
   const what = shortName(text);
-  if (client === 'asks') {
-    const isTaken = stateAt(server, e)?.role === 'leader' && what !== text;
-    return say(e, 'request', `A client sends ${what} to ${name}${isTaken ? ', which adds it to its log and passes it on' : ''}.`);
-  }
+  if (client === 'asks') return say(e, 'request', `A client sends ${what} to ${name}.`);
 
   if (entry && !acknowledged.has(entry[0])) acknowledged.set(entry[0], { e, term: entry[1] });
   if (value !== undefined) return keep(e, 'read', `${name} answers ${what} with ${value}.`, { label: `${name} answers ${what}: ${value}`, look: 't0' });
@@ -136,10 +135,10 @@ function tellClient(e, name, request) {
   }
 
   const [caption, label] = {
-    StaleCommand: [`${what} is overwritten for good, so ${name} tells its client that the write has failed.`, `${what} failed: StaleCommand`],
-    NotLeader: [`${name} refuses ${what}, since it is not the leader.`, `${what} refused: NotLeader`],
+    StaleCommand: [`The leader's log wins: ${what} is overwritten, so ${name} tells its client that it has failed.`, `${what} failed: StaleCommand`],
+    NotLeader: [`${name} refuses ${what}, since it is ${stateAt(server, e)?.role === 'leader' ? 'giving up the lead' : 'not the leader'}.`, `${what} refused: NotLeader`],
     unknown: [`${name} ${stateAt(server, e)?.role === 'stopped' ? 'has crashed' : 'has lost track'}, so its client can't know what became of ${what}.`, `${what}: outcome unknown`],
-  }[answer] ?? [`${name} refuses ${what}: ${answer}.`, `${what} refused: ${answer}`];
+  }[answer] ?? [`${name} answers ${what} with the error ${answer}.`, `${what}: ${answer}`];
   return keep(e, answer, caption, { label, look: answer === 'unknown' ? 't0' : 'failed' });
 }
 

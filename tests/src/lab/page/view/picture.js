@@ -7,8 +7,9 @@ const PACKETS_MAX = 200;
 
 const asButton = label => ({ role: 'button', tabindex: 0, 'aria-label': label });
 const translation = ([x, y]) => `translate(${x.toFixed(1)} ${y.toFixed(1)})`;
+const pillWidth = (text, letter, height) => Math.max(height, text.length * letter + height * .6);
 const pill = (text, letter, height) => {
-  const width = Math.max(height, text.length * letter + height * .6);
+  const width = pillWidth(text, letter, height);
   return `<rect x="${-width / 2}" y="${-height / 2}" width="${width}" height="${height}" rx="${height / 2}"/><text>${escape(text)}</text>`;
 };
 
@@ -121,8 +122,10 @@ function caller(id) {
   const [x, y] = seatOf(id);
   const side = x < CENTRE[0] - 1 ? -1 : 1;
   const [dx, dy] = Math.abs(x - CENTRE[0]) < 1 ? [128, -36] : [side * 16, y > CENTRE[1] ? 92 : -110];
+  const label = [`${there.length > 1 ? `${there.length} clients` : 'client'}: ${shorten(shortName(text), 9)} ${result}`, 7.8, 30];
+  const margin = pillWidth(...label) / 2;
   return [{
-    key: from, class: `caller ${look}`, transform: translation([x + dx, y + dy]),
-    html: (dx > 100 ? '<path d="M-82 24L-40 8"/>' : '') + pill(`${there.length > 1 ? `${there.length} clients` : 'client'}: ${shorten(shortName(text), 9)} ${result}`, 7.8, 30),
+    key: from, class: `caller ${look}`, transform: translation([Math.max(margin, Math.min(2 * CENTRE[0] - margin, x + dx)), y + dy]),
+    html: (dx > 100 ? '<path d="M-82 24L-40 8"/>' : '') + pill(...label),
   }];
 }

@@ -60,7 +60,7 @@ function hintNow() {
   if (instant < frontier) return 'This is the past. Act here to change it.';
   if (isPaused) return 'Paused.';
   if (chapters.length) return `${chapter + 1} of ${chapters.length}`;
-  if ($('islands').firstChild) return 'Write to each side with + beside its log. Then heal.';
+  if ($('islands').firstChild) return 'Write to each leader with + beside its log. Then heal.';
   return `Click a server${isStores() ? ', a link or a message' : ' or a link'} to break it.`;
 }
 

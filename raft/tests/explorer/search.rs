@@ -16,6 +16,8 @@ const RECOVERIES: usize = 100;
 
 const WALK: usize = 80;
 
+const RECOVER: &str = "Recover";
+
 /// The states to visit first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Order {
@@ -33,6 +35,26 @@ pub(crate) struct Broken {
     way: Vec<Choice>,
 }
 
+/// One run of a search, from a new group. Its text is enough to [`repeat`] it.
+pub(crate) enum Trip<'a> {
+    Way(&'a [Choice]),
+    /// A way, after which the group must recover.
+    Recovery(&'a [Choice]),
+    Random {
+        seed: u64,
+    },
+}
+
+impl fmt::Display for Trip<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Trip::Way(way) => way.iter().try_for_each(|choice| write!(f, "{choice:?};")),
+            Trip::Recovery(way) => write!(f, "{}{RECOVER}", Trip::Way(way)),
+            Trip::Random { seed } => write!(f, "{seed}"),
+        }
+    }
+}
+
 fn after(way: &[Choice]) -> impl FnOnce(String) -> Broken {
     |what| Broken { what, way: way.to_vec() }
 }
@@ -41,14 +63,19 @@ fn after(way: &[Choice]) -> impl FnOnce(String) -> Broken {
 /// of events that leads there.
 pub(crate) fn explore(name: &str, order: Order, rules: Rules) {
     let budget = std::env::var("EXPLORE_STATES").ok().and_then(|n| n.parse().ok());
-    match search(order, rules, budget.unwrap_or(STATES)) {
+    match search(order, rules, budget.unwrap_or(STATES), |_| {}) {
         Ok(summary) => println!("{name}: {summary}"),
         Err(broken) => fail(name, rules, &broken.way, &broken.what),
     }
 }
 
-/// Visits at most `budget` states, and returns a summary.
-pub(crate) fn search(order: Order, rules: Rules, budget: usize) -> Result<String, Broken> {
+/// Visits at most `budget` states, and returns a summary. Calls `begin` before each trip.
+pub(crate) fn search(
+    order: Order,
+    rules: Rules,
+    budget: usize,
+    begin: impl Fn(Trip<'_>),
+) -> Result<String, Broken> {
     let mut seen = HashSet::new();
     // Where to continue, by the number of mishaps.
     let mut ways: Vec<VecDeque<Vec<Choice>>> = vec![VecDeque::from([Vec::new()])];
@@ -56,6 +83,7 @@ pub(crate) fn search(order: Order, rules: Rules, budget: usize) -> Result<String
     'search: while let Some(next) = ways.iter().position(|ways| !ways.is_empty()) {
         mishaps = next;
         while let Some(way) = ways[next].pop_front() {
+            begin(Trip::Way(&way));
             let world = walk(rules, &way).map_err(after(&way))?;
             steps += way.len() as u64;
             if !seen.insert(hash(&world)) {
@@ -64,7 +92,8 @@ pub(crate) fn search(order: Order, rules: Rules, budget: usize) -> Result<String
             deepest = deepest.max(way.len());
             let choices = world.choices();
             if order == Order::Mishaps && seen.len().is_multiple_of(RECOVERIES) {
-                world.recover().map_err(after(&way))?;
+                begin(Trip::Recovery(&way));
+                walk(rules, &way).and_then(World::recover).map_err(after(&way))?;
             }
             for (choice, cost) in choices {
                 let cost = if order == Order::Mishaps { cost as usize } else { 0 };
@@ -80,7 +109,10 @@ pub(crate) fn search(order: Order, rules: Rules, budget: usize) -> Result<String
     }
     if order == Order::Mishaps {
         // A random walk takes as long as visiting about two states.
-        steps += wander(rules, budget as u64 / 4)?;
+        for seed in 0..budget as u64 / 4 {
+            begin(Trip::Random { seed });
+            steps += wander(rules, seed)?;
+        }
     }
     let states = seen.len();
     let rest = if ways.iter().all(VecDeque::is_empty) { "that is all" } else { "of more" };
@@ -88,25 +120,38 @@ pub(crate) fn search(order: Order, rules: Rules, budget: usize) -> Result<String
     Ok(format!("{states} states, {rest}; {deepest} events deep{near}; {steps} steps"))
 }
 
-/// Takes random walks, in order to reach states with many mishaps. Half of the events are part
-/// of normal operation.
-fn wander(rules: Rules, walks: u64) -> Result<u64, Broken> {
-    let mut steps = 0;
-    for seed in 0..walks {
-        let mut random = fastrand::Rng::with_seed(seed);
-        let (mut world, mut way) = (World::new(rules), Vec::new());
-        while way.len() < WALK {
-            let choices = world.choices();
-            if choices.is_empty() {
-                break;
-            }
-            let at = if random.bool() { 0 } else { random.usize(..choices.len()) };
-            way.push(choices[at].0);
-            world.run(choices[at].0).map_err(after(&way))?;
-        }
-        steps += way.len() as u64;
+/// Repeats a [`Trip`]. The code may have changed, so events that are no longer possible are skipped.
+#[allow(dead_code, reason = "for the grader of the course")]
+pub(crate) fn repeat(rules: Rules, trip: &str) -> Result<(), String> {
+    if let Ok(seed) = trip.parse() {
+        return wander(rules, seed).map(drop).map_err(|broken| broken.what);
     }
-    Ok(steps)
+
+    let mut world = World::new(rules);
+    for event in trip.split(';') {
+        let mut choices = world.choices().into_iter().map(|(choice, _)| choice);
+        if let Some(choice) = choices.find(|choice| format!("{choice:?}") == event) {
+            world.run(choice)?;
+        }
+    }
+    if trip.ends_with(RECOVER) { world.recover() } else { Ok(()) }
+}
+
+/// Takes a random walk, in order to reach states with many mishaps. Half of the events are part
+/// of normal operation.
+fn wander(rules: Rules, seed: u64) -> Result<u64, Broken> {
+    let mut random = fastrand::Rng::with_seed(seed);
+    let (mut world, mut way) = (World::new(rules), Vec::new());
+    while way.len() < WALK {
+        let choices = world.choices();
+        if choices.is_empty() {
+            break;
+        }
+        let at = if random.bool() { 0 } else { random.usize(..choices.len()) };
+        way.push(choices[at].0);
+        world.run(choices[at].0).map_err(after(&way))?;
+    }
+    Ok(way.len() as u64)
 }
 
 fn walk(rules: Rules, way: &[Choice]) -> Result<World, String> {

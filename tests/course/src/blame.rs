@@ -1,7 +1,7 @@
 //! Finds the function that has caused a failure, without any knowledge of the stage.
 //!
-//! The failed check runs again with [shipped functions](crate::switch) in place of some of the
-//! student's. A function is guilty if the check fails with it *alone*, and passes *without* it.
+//! The failed run is repeated with [shipped functions](crate::switch) in place of some of the
+//! student's. A function is guilty if the run fails with it *alone*, and passes *without* it.
 //! Neither trial is enough. A correct function can fail alone, if it leaves some work to its caller.
 //! A random run can pass without a correct function, since its messages then take another order.
 
@@ -15,7 +15,7 @@ pub enum Outcome {
     FailsAlike = 2,
 }
 
-/// Returns the suspects with the most evidence against them. `trial` runs the check with the
+/// Returns the suspects with the most evidence against them. `trial` repeats the run with the
 /// student's version of the given suspects, and the shipped version of all other functions.
 ///
 /// # Errors

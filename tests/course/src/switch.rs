@@ -9,7 +9,7 @@ use crate::source;
 use crate::stages::Function;
 
 /// If this environment variable is set, only the functions that it lists, separated by commas,
-/// keep the student's body.
+/// keep the student's body. `FUNCTION<N` keeps it for N calls, and reports each call.
 pub const KEPT: &str = "RAFTKV_KEPT";
 
 /// A switch prints this and its function when it is first reached.
@@ -36,11 +36,17 @@ impl Switch {
 
         let code = format!(
             r#"{{
-                static IS_SHIPPED: std::sync::LazyLock<bool> = std::sync::LazyLock::new(|| {{
-                    println!("{CALLED}{function}");
-                    std::env::var("{KEPT}").is_ok_and(|kept| kept.split(',').all(|it| it != "{function}"))
+                static CALLS: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
+                static OWN_CALLS: std::sync::LazyLock<Option<u64>> = std::sync::LazyLock::new(|| {{
+                    let kept = std::env::var("{KEPT}").ok()?;
+                    let limit = kept.split(',').find_map(|it| it.strip_prefix("{function}<")?.parse().ok());
+                    limit.or(kept.split(',').all(|it| it != "{function}").then_some(0))
                 }});
-                if *IS_SHIPPED {{
+                let calls_so_far = CALLS.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+                if calls_so_far == 0 || OWN_CALLS.is_some_and(|limit| calls_so_far < limit) {{
+                    println!("{CALLED}{function}");
+                }}
+                if OWN_CALLS.is_some_and(|limit| calls_so_far >= limit) {{
                     {imports}
                     let ({patterns}) = ({values});
                     return {{ {body} }};
@@ -101,7 +107,13 @@ mod tests {
         let built = Command::new("rustc").arg("m.rs").current_dir(&dir).output().expect("rustc");
         assert!(built.status.success(), "{built:?}");
 
-        for (kept, result) in [(None, 1), (Some("m.rs:g,m.rs:f"), 1), (Some("m.rs:ff"), 5)] {
+        for (kept, result) in [
+            (None, 1),
+            (Some("m.rs:g,m.rs:f"), 1),
+            (Some("m.rs:ff"), 5),
+            (Some("m.rs:f<1"), 1),
+            (Some("m.rs:f<0"), 5),
+        ] {
             let run = Command::new(dir.path().join("m")).envs(kept.map(|it| (KEPT, it))).output();
             assert_eq!(run.expect("a run").stdout, format!("{CALLED}m.rs:f\n{result}").as_bytes());
         }

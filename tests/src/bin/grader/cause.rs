@@ -26,7 +26,7 @@ impl Cause {
         unswitched: &[String],
         is_thorough: bool,
     ) -> io::Result<Cause> {
-        let Finding { stage, failed, .. } = finding;
+        let failed = &finding.failed;
         if let Some(function) = finding.unwritten_function() {
             return Ok(Cause::Found(vec![function]));
         }
@@ -43,24 +43,20 @@ impl Cause {
             return Ok(Cause::Guessed(likeliest.copied().into_iter().collect()));
         }
 
-        let trial = |checks: &[&str], kept: &[Function]| {
-            supervisor::trial(checks, kept, failed, is_thorough)
-        };
-        let mut checks = vec![failed.check.as_str()];
-        match trial(&checks, &[])? {
-            Outcome::Passes if !called.is_empty() => {}
-            _ if unswitched.is_empty() => return Ok(Cause::Elsewhere),
-            Outcome::FailsOtherwise => {
-                let guilty = blame::search(&called, |kept| trial(&checks, kept))?;
-                return Ok(Cause::Guessed([guilty, among(unswitched)].concat()));
+        let trial = |kept: &[Function]| supervisor::trial(failed, kept, is_thorough);
+        Ok(match trial(&[])? {
+            Outcome::Passes if !called.is_empty() => {
+                // A random run depends on every function that affects its course.
+                let guilty = blame::search(&called, trial)?;
+                let last = supervisor::try_last_call(failed, &guilty, is_thorough)?;
+                Cause::Found(last.map_or(guilty, |last| vec![last]))
             }
-            _ => return Ok(Cause::Guessed(among(unswitched))),
-        }
-        let guilty = blame::search(&called, |kept| trial(&checks, kept))?;
-
-        // A rare failure depends on every function that affects its run. More checks may break the tie.
-        checks.extend(stage.checks.iter().map(|row| row.check).filter(|it| *it != failed.check));
-        blame::search(&guilty, |kept| trial(&checks, kept)).map(Cause::Found)
+            _ if unswitched.is_empty() => Cause::Elsewhere,
+            Outcome::FailsOtherwise => {
+                Cause::Guessed([blame::search(&called, trial)?, among(unswitched)].concat())
+            }
+            _ => Cause::Guessed(among(unswitched)),
+        })
     }
 
     pub(crate) fn functions(&self) -> &[Function] {

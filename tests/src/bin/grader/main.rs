@@ -66,6 +66,9 @@ struct GraderArgs {
     /// Run the checks with these names in this process
     #[arg(long, hide = true)]
     worker: bool,
+    /// Repeat only this run of the check
+    #[arg(long, hide = true)]
+    run: Option<String>,
     /// Record this scene, and report each step from this one on
     #[arg(long, hide = true, num_args = 2)]
     record: Vec<u64>,
@@ -75,7 +78,7 @@ fn main() -> ExitCode {
     let args = GraderArgs::parse();
     let failed = args.record.first_chunk().map(|&[scene, step]| Place { scene, step });
     let outcome = match args.worker {
-        true => worker::run(&args.names, failed, args.thorough).map(|()| true),
+        true => worker::run(&args.names, args.run, failed, args.thorough).map(|()| true),
         false => grade(&args),
     };
 

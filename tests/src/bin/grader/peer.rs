@@ -23,6 +23,7 @@ mod random;
 mod scenarios;
 mod steps;
 
+use crate::scene;
 use crate::verdict::{Check, fail};
 use crate::worker::is_thorough;
 use cluster::Cluster;
@@ -50,14 +51,10 @@ fn play(size: u64, scenario: fn(&mut Cluster) -> Result<(), String>) {
     scenario(&mut Cluster::new(size)).unwrap_or_else(|what| fail(what));
 }
 
-/// Runs all seeds, so that a student learns how rare a failure is.
 fn random_peers() {
-    let seeds = if is_thorough() { 3000 } else { 100 };
-    let run = |seed| random::run(&mut Cluster::new(3), seed);
-    let failed: Vec<u64> = (1..=seeds).filter(|seed| run(*seed).is_err()).collect();
-    let Some(&first) = failed.first() else { return };
-
-    // The page shows the last scene, so the first failure runs again.
-    let what = run(first).err().unwrap_or_else(|| "the same run has different outcomes".to_owned());
-    fail(format!("{what} (seed {first}; {} of {seeds} seeds fail)", failed.len()));
+    for seed in scene::runs(1..=if is_thorough() { 3000 } else { 100 }) {
+        if let Err(what) = random::run(&mut Cluster::new(3), seed) {
+            fail(format!("{what} (seed {seed})"));
+        }
+    }
 }

@@ -3,15 +3,19 @@
 //! A check consists of *scenes*, each with new servers, and a scene of *steps*, each of which may
 //! call the student's code. Nothing is recorded at first. After a failure, the check runs again,
 //! and only the scene that has failed is recorded.
+//!
+//! A check that searches divides its scenes into named *runs*, such as seeds. Only the run that has
+//! failed is repeated.
 
 use std::cell::RefCell;
+use std::fmt::Display;
 use std::ops::Range;
 
 use harness::record::Recorder;
 use serde_json::Value;
 
 use crate::verdict::fail;
-use crate::worker::{Place, Report};
+use crate::worker::{Place, Report, only_run};
 
 /// No scene needs a tenth of this with the shipped code, or with a variant.
 const STEPS_MAX: u64 = 200_000;
@@ -54,6 +58,18 @@ pub(crate) fn reset_if_too_long() -> bool {
         PROGRESS.set(Progress { failed, gap: first..count - last, ..Progress::default() });
     }
     count > first + last
+}
+
+/// Starts each of these runs in turn, or only the one that is being repeated.
+pub(crate) fn runs<T: Display>(all: impl IntoIterator<Item = T>) -> impl Iterator<Item = T> {
+    let is_wanted = |run: &T| only_run().is_none_or(|only| only == run.to_string());
+    all.into_iter().filter(is_wanted).inspect(|run| begin_run(run.to_string()))
+}
+
+/// Starts a run, which the check must be able to repeat from this name alone.
+pub(crate) fn begin_run(name: String) {
+    PROGRESS.with_borrow_mut(|progress| progress.place = Place::default());
+    Report::Run(name).send();
 }
 
 /// Starts a scene, and returns a recorder if it is to be recorded.

@@ -16,6 +16,9 @@ use crate::worker::{Fault, Place, Report};
 /// A worker reports every few milliseconds. It counts as stuck after repeated runs with a silence this long.
 const PATIENCE: Duration = Duration::from_secs(1);
 
+/// How often a check starts over after a silence at the same place, if that run passes alone.
+const RETRIES_MAX: usize = 2;
+
 /// For a worker that records a failure after which it is known to go on.
 const RECORDING_PATIENCE: Duration = Duration::from_secs(60);
 
@@ -37,6 +40,8 @@ pub(crate) struct Failed {
     pub(crate) printed: Vec<String>,
     /// The functions with a switch that have run.
     pub(crate) called: Vec<String>,
+    /// The run that has failed, if the check has several.
+    run: Option<String>,
     /// The scene, and the first step after which the worker may not have reported its failure.
     place: Place,
     is_stuck: bool,
@@ -45,69 +50,93 @@ pub(crate) struct Failed {
 /// What a worker is started for.
 #[derive(Clone, Copy)]
 enum Job<'a> {
-    Grade,
+    Grade(&'a [&'a str]),
     /// Records the scene that has failed before.
     Record(&'a Failed),
-    /// Runs the shipped version of all functions but these.
-    Keep(&'a [Function]),
+    /// Repeats a failed run with the shipped version of all functions but these, as [`KEPT`] lists them.
+    Keep(&'a Failed, &'a [String]),
 }
 
 /// Runs checks up to the first failure, and returns it with its recording.
 pub(crate) fn first_failure(checks: &[&str], is_thorough: bool) -> io::Result<Option<Failed>> {
     let mut left = checks;
-    while let Some(first) = work_patiently(left, Job::Grade, is_thorough)? {
-        match work(&[&first.check], Job::Record(&first), is_thorough)? {
-            Some(again) => return Ok(Some(again)),
-            // The machine was busy. The check has passed now, so we continue after it.
-            None if first.is_stuck => {
-                let done = left.iter().position(|check| *check == first.check);
-                left = &left[done.map_or(0, |at| at + 1)..];
-            }
-            None => return Ok(Some(first)),
+    let mut silences = Vec::new();
+    while let Some(first) = work(Job::Grade(left), is_thorough)? {
+        if let Some(again) = work_patiently(Job::Record(&first), is_thorough)? {
+            return Ok(Some(again));
         }
+
+        let here = (first.check.clone(), first.run.clone(), first.place);
+        if !first.is_stuck || silences.iter().filter(|it| **it == here).count() == RETRIES_MAX {
+            return Ok(Some(first));
+        }
+
+        // The machine was busy, so the check starts over.
+        silences.push(here);
+        left = &left[left.iter().position(|check| *check == first.check).unwrap_or(0)..];
     }
     Ok(None)
 }
 
-/// Runs checks with only these of the student's functions, and compares the result with a failure.
-pub(crate) fn trial(
-    checks: &[&str],
-    kept: &[Function],
-    failed: &Failed,
-    is_thorough: bool,
-) -> io::Result<Outcome> {
-    let result = work_patiently(checks, Job::Keep(kept), is_thorough)?;
-
-    let symptom = |it: &Failed| (it.check.clone(), it.place.scene, it.fault.clone());
-    Ok(match result {
+/// Repeats a failed run with only these of the student's functions, and compares the results.
+pub(crate) fn trial(failed: &Failed, kept: &[Function], is_thorough: bool) -> io::Result<Outcome> {
+    let kept: Vec<String> = kept.iter().map(Function::to_string).collect();
+    let symptom = |it: &Failed| (it.place.scene, it.fault.clone());
+    Ok(match work_patiently(Job::Keep(failed, &kept), is_thorough)? {
         None => Outcome::Passes,
         Some(again) if symptom(&again) == symptom(failed) => Outcome::FailsAlike,
         Some(_) => Outcome::FailsOtherwise,
     })
 }
 
+/// Returns the suspect that was called last, if a search's failed run passes with the shipped
+/// version from that call on. Unlike in a [`trial`], the run can't take another course before then.
+pub(crate) fn try_last_call(
+    failed: &Failed,
+    suspects: &[Function],
+    is_thorough: bool,
+) -> io::Result<Option<Function>> {
+    if failed.run.is_none() || failed.is_stuck || suspects.len() < 2 {
+        return Ok(None);
+    }
+    let repeat = |limited: &[Function], calls: usize| {
+        let limits = limited.iter().map(|function| format!("{function}<{calls}"));
+        let kept: Vec<String> = limits.chain(failed.called.iter().cloned()).collect();
+        work_patiently(Job::Keep(failed, &kept), is_thorough)
+    };
+
+    let calls = repeat(suspects, usize::MAX)?.map(|again| again.called).unwrap_or_default();
+    let suspect = |name: &String| suspects.iter().copied().find(|it| it.to_string() == *name);
+    let mut calls = calls.iter().filter_map(suspect);
+    let Some(last) = calls.next_back() else { return Ok(None) };
+
+    let earlier = calls.filter(|it| *it == last).count();
+    Ok(repeat(&[last], earlier)?.is_none().then_some(last))
+}
+
 /// Tries again after a silence, which may only mean that the machine was busy.
-fn work_patiently(checks: &[&str], job: Job<'_>, is_thorough: bool) -> io::Result<Option<Failed>> {
-    match work(checks, job, is_thorough)? {
-        Some(Failed { is_stuck: true, .. }) => work(checks, job, is_thorough),
+fn work_patiently(job: Job<'_>, is_thorough: bool) -> io::Result<Option<Failed>> {
+    match work(job, is_thorough)? {
+        Some(Failed { is_stuck: true, .. }) => work(job, is_thorough),
         result => Ok(result),
     }
 }
 
-/// Runs checks in a new process.
-fn work(checks: &[&str], job: Job<'_>, is_thorough: bool) -> io::Result<Option<Failed>> {
+/// Does a job in a new process.
+fn work(job: Job<'_>, is_thorough: bool) -> io::Result<Option<Failed>> {
     let (output, input) = io::pipe()?;
     let mut command = Command::new(std::env::current_exe()?);
-    command.arg("--worker").args(checks).args(is_thorough.then_some("--thorough"));
-    match job {
-        Job::Grade => {}
-        Job::Record(Failed { place, .. }) => {
-            command.arg("--record").args([place.scene, place.step].map(|n| n.to_string()));
-        }
-        Job::Keep(kept) => {
-            command.env(KEPT, kept.iter().map(Function::to_string).collect::<Vec<_>>().join(","));
-        }
+    command.arg("--worker").args(is_thorough.then_some("--thorough"));
+    if let Job::Record(failed) | Job::Keep(failed, _) = job {
+        command.arg(&failed.check).args(failed.run.iter().map(|run| format!("--run={run}")));
     }
+    match job {
+        Job::Grade(checks) => command.args(checks),
+        Job::Record(Failed { place, .. }) => {
+            command.arg("--record").args([place.scene, place.step].map(|n| n.to_string()))
+        }
+        Job::Keep(_, kept) => command.env(KEPT, kept.join(",")),
+    };
     let mut child =
         command.stdin(Stdio::null()).stdout(input.try_clone()?).stderr(input).spawn()?;
     drop(command);
@@ -117,9 +146,11 @@ fn work(checks: &[&str], job: Job<'_>, is_thorough: bool) -> io::Result<Option<F
     let (sender, reports) = mpsc::sync_channel(16);
     let reader = std::thread::spawn(move || read(output, &sender));
     let (mut check, mut place, mut recording) = (None, Place::default(), None);
+    let mut run = None;
     let end = loop {
         match reports.recv_timeout(patience) {
-            Ok(Report::Starts(next)) => (check, place) = (Some(next), Place::default()),
+            Ok(Report::Starts(next)) => (check, run, place) = (Some(next), None, Place::default()),
+            Ok(Report::Run(next)) => run = Some(next),
             Ok(Report::At(next)) => place = next,
             Ok(Report::Recording(next)) => recording = Some(next),
             Ok(Report::Failed(fault)) => break Ok(Some(fault)),
@@ -145,7 +176,7 @@ fn work(checks: &[&str], job: Job<'_>, is_thorough: bool) -> io::Result<Option<F
         Err(_) => Fault { what: cause_of_death(is_stuck, &mut printed).to_owned(), panic: None },
     };
     let check = check.ok_or_else(|| io::Error::other(printed.join("\n")))?;
-    Ok(Some(Failed { check, fault, recording, printed, called, place, is_stuck }))
+    Ok(Some(Failed { check, fault, recording, printed, called, run, place, is_stuck }))
 }
 
 /// Passes on the reports of a worker. Returns the other lines of its last scene, and the functions

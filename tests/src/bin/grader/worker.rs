@@ -18,6 +18,7 @@ const MARK: &str = "\u{1}grader ";
 const MEMORY_BYTES_MAX: u64 = 1 << 30;
 
 static IS_THOROUGH: OnceLock<bool> = OnceLock::new();
+static ONLY_RUN: OnceLock<Option<String>> = OnceLock::new();
 
 thread_local! {
     static PANIC: RefCell<Option<Fault>> = const { RefCell::new(None) };
@@ -42,6 +43,7 @@ pub(crate) struct Fault {
 #[derive(Debug)]
 pub(crate) enum Report {
     Starts(String),
+    Run(String),
     At(Place),
     Recording(Value),
     Failed(Fault),
@@ -52,6 +54,7 @@ impl Report {
     pub(crate) fn send(self) {
         let value = match self {
             Report::Starts(check) => json!(["starts", check]),
+            Report::Run(name) => json!(["run", name]),
             Report::At(place) => json!(["at", place.scene, place.step]),
             Report::Recording(recording) => Value::Array(vec!["recording".into(), recording]),
             Report::Failed(fault) => json!(["failed", fault.what, fault.panic]),
@@ -75,6 +78,7 @@ impl Report {
         let text = |value: &Value| value.as_str().map(str::to_owned);
         Some(match value[0].as_str()? {
             "starts" => Report::Starts(text(&value[1])?),
+            "run" => Report::Run(text(&value[1])?),
             "at" => Report::At(Place { scene: value[1].as_u64()?, step: value[2].as_u64()? }),
             "recording" => Report::Recording(value[1].take()),
             "failed" => {
@@ -95,9 +99,15 @@ pub(crate) fn is_thorough() -> bool {
     IS_THOROUGH.get() == Some(&true)
 }
 
+/// Returns the name of the run to repeat, if the check is to skip all others.
+pub(crate) fn only_run() -> Option<&'static str> {
+    ONLY_RUN.get()?.as_deref()
+}
+
 /// Runs checks up to the first failure, and records the scene that has `failed` before.
 pub(crate) fn run(
     names: &[String],
+    only_run: Option<String>,
     failed: Option<Place>,
     is_thorough: bool,
 ) -> Result<(), String> {
@@ -106,6 +116,7 @@ pub(crate) fn run(
         let _ = setrlimit(resource, Rlimit { current: Some(bytes), maximum: Some(bytes) });
     }
     IS_THOROUGH.get_or_init(|| is_thorough);
+    ONLY_RUN.get_or_init(|| only_run);
     common::watch::WATCHER.get_or_init(|| camera::watch);
     panic::set_hook(Box::new(|info| PANIC.set(Some(describe(info)))));
 

@@ -9,10 +9,10 @@ use crate::camera;
 use crate::common::build::{changes, voters};
 use crate::common::id;
 use crate::group::{Group, TIMEOUT};
-use crate::scene::say;
-use crate::search::{Order, search};
+use crate::scene::{self, say};
+use crate::search::{Order, Trip, repeat, search};
 use crate::verdict::fail;
-use crate::worker::is_thorough;
+use crate::worker::{is_thorough, only_run};
 use crate::world::{Budget, FEW, Rules, rules};
 
 named![random_faults, everything_at_once, explorer];
@@ -22,8 +22,8 @@ const ACTIONS: u32 = 400;
 /// The ticks that a group may take to recover once the faults have ended.
 const RECOVERY_TICKS: u32 = 40 * TIMEOUT;
 
-fn seeds() -> std::ops::Range<u64> {
-    0..if is_thorough() { 1_000 } else { 30 }
+fn seeds() -> impl Iterator<Item = u64> {
+    scene::runs(0..if is_thorough() { 1_000 } else { 30 })
 }
 
 fn random_faults() {
@@ -171,9 +171,17 @@ fn explorer() {
     ];
 
     let (states, more) = if is_thorough() { (10_000, &more[..]) } else { (1_000, &[][..]) };
-    for rules in [&slow_candidate].into_iter().chain(more) {
-        if let Err(broken) = search(Order::Mishaps, *rules, states) {
-            fail(broken.what);
-        }
+    for (number, rules) in [&slow_candidate].into_iter().chain(more).enumerate() {
+        let prefix = format!("{number}:");
+        let begin = |trip: Trip<'_>| scene::begin_run(format!("{prefix}{trip}"));
+        let result = match only_run() {
+            None => search(Order::Mishaps, *rules, states, begin).map(drop).map_err(|it| it.what),
+            Some(run) => {
+                let Some(trip) = run.strip_prefix(&prefix) else { continue };
+                scene::begin_run(run.to_owned());
+                repeat(*rules, trip)
+            }
+        };
+        result.unwrap_or_else(|what| fail(what));
     }
 }

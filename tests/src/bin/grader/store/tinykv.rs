@@ -23,13 +23,14 @@ pub(super) fn one_partition_2b() {
 
 pub(super) fn generic_2b() {
     let names = SUITE.iter().map(|test| test.name).filter(|name| name.ends_with("2B"));
-    for name in names.filter(|name| is_thorough() || ["Basic2B", HARDEST].contains(name)) {
+    let names = names.filter(|name| is_thorough() || ["Basic2B", HARDEST].contains(name));
+    for name in scene::runs(names) {
         run_generic(name, generic::test(name).generic(0));
     }
 }
 
 pub(super) fn random_retries() {
-    for seed in 0..if is_thorough() { 3 } else { 1 } {
+    for seed in scene::runs(0..if is_thorough() { 3 } else { 1 }) {
         let test = Generic { exactly_once: true, ..generic::test(HARDEST).generic(seed) };
         run_generic(&format!("{HARDEST}, with clients that retry in sessions"), test);
     }

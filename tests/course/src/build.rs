@@ -9,7 +9,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::files::Sources;
+use crate::files::{Sources, TOOL, copy_times};
 use crate::source;
 use crate::stages::{self, Function, Stage};
 use crate::switch::{KEPT, Switch};
@@ -53,6 +53,7 @@ impl Grader {
         let mirror = target.join("graded");
         loop {
             switched(root, &switches)?.mirror(&mirror)?;
+            copy_times(root, &mirror, &[TOOL])?;
             let errors = match compile(&mirror, target, stages)? {
                 Ok(program) => {
                     return Ok(Ok(Grader { program, root: root.to_owned(), unswitched }));

@@ -9,7 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::files::{at, list};
+use crate::files::{TOOL, at, copy_times, list};
 use crate::source;
 use crate::stages::{self, Function, Stage};
 
@@ -69,6 +69,27 @@ impl StudentCopy {
         let mut created = StudentCopy { root: to.to_owned(), started: Vec::new() };
         created.start(stage)?;
         Ok(created)
+    }
+
+    /// Takes over the build of the running `cargo course` from the workspace at `from`, so that the
+    /// copy doesn't compile the tool and its dependencies again. After an error, the copy starts
+    /// without a build.
+    pub fn reuse_build(&self, from: &Path) {
+        const BUILD: [&str; 3] = [".fingerprint", "build", "deps"];
+
+        let program = std::env::current_exe().unwrap_or_default();
+        let Some(built) = program.parent().filter(|dir| dir.ends_with("course")) else { return };
+        let own = self.root.join("target/course");
+        let reuse = || {
+            for file in list(built, &BUILD)? {
+                copy(&built.join(&file), &own.join(&file))?;
+            }
+            copy_times(built, &own, &BUILD)?;
+            copy_times(from, &self.root, &[TOOL])
+        };
+        if reuse().is_err() {
+            let _ = fs::remove_dir_all(&own);
+        }
     }
 
     /// Opens the workspace at `root`, or returns `None` if it isn't a student's copy.

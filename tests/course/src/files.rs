@@ -10,6 +10,9 @@ use crate::copy::STARTED;
 const PARTS: [&str; 7] =
     ["Cargo.lock", "Cargo.toml", "benches", "kv", "raft", "raftstore", "tests"];
 
+/// The package of this tool.
+pub(crate) const TOOL: &str = "tests/course";
+
 /// The files that cargo needs, by their paths in the workspace.
 #[derive(Debug)]
 pub struct Sources(BTreeMap<PathBuf, Vec<u8>>);
@@ -79,6 +82,17 @@ pub(crate) fn list(root: &Path, parts: &[&str]) -> Result<Vec<PathBuf>, String> 
         }
     }
     Ok(files)
+}
+
+/// Gives the copies of these parts the times of their originals. Cargo compiles whatever is newer
+/// than its last build.
+pub(crate) fn copy_times(from: &Path, to: &Path, parts: &[&str]) -> Result<(), String> {
+    for file in list(to, parts)? {
+        let (original, copy) = (from.join(&file), to.join(&file));
+        let time = fs::metadata(&original).and_then(|it| it.modified()).map_err(at(&original))?;
+        fs::File::open(&copy).and_then(|it| it.set_modified(time)).map_err(at(&copy))?;
+    }
+    Ok(())
 }
 
 pub(crate) fn at(path: &Path) -> impl Fn(io::Error) -> String + '_ {

@@ -69,7 +69,7 @@ fn run(args: CourseArgs) -> Result<bool, String> {
     match (args.action, copy) {
         (Some(Action::Start { stage, directory }), None) => {
             let stage = stages::by_name(&stage)?;
-            StudentCopy::create(&root, &directory, &stage)?;
+            StudentCopy::create(&root, &directory, &stage)?.reuse_build(&root);
             introduce(&stage, &directory);
             println!(
                 "Your copy is in {}. Run `cargo course` there after each edit.\n\

@@ -143,10 +143,15 @@ impl Group {
 
     /// Starts a read, and returns its context.
     pub(crate) fn read(&mut self, n: u64) -> Bytes {
-        note(|| format!("A client asks n{n} for a read"));
         let context = self.checks.ask();
-        let _ = self.act(n, |node| node.raw.read_index(context.clone()));
+        self.read_as(n, &context);
         context
+    }
+
+    /// Starts a read with the context of an earlier one.
+    pub(crate) fn read_as(&mut self, n: u64, context: &Bytes) {
+        note(|| format!("A client asks n{n} for a read"));
+        let _ = self.act(n, |node| node.raw.read_index(context.clone()));
     }
 
     pub(crate) fn has_answered(&self, n: u64, context: &Bytes) -> bool {
@@ -272,10 +277,10 @@ impl Group {
         messages.into_iter().for_each(|message| self.receive(message));
     }
 
-    /// Delivers a message that the check has made up.
-    pub(crate) fn forge(&mut self, message: Message) {
+    /// Delivers a message that the check has made up, and returns the receiver's error, if any.
+    pub(crate) fn forge(&mut self, message: Message) -> Option<StepError> {
         self.node(message.from.get()).show(Sight::Written(std::slice::from_ref(&message)));
-        let _ = self.act(message.to.get(), |node| node.step(message));
+        self.act(message.to.get(), |node| node.step(message)).err()
     }
 
     fn report_snapshot(&mut self, message: &Message, has_arrived: bool) {
@@ -302,6 +307,13 @@ impl Group {
     pub(crate) fn elect(&mut self, n: u64) {
         self.campaign(n);
         self.deliver_all();
+        self.must_lead(n);
+    }
+
+    /// Like [`Group::elect`], but the winner's first appends stay in flight.
+    pub(crate) fn win(&mut self, n: u64) {
+        self.campaign(n);
+        self.deliver(is_vote);
         self.must_lead(n);
     }
 

@@ -42,6 +42,7 @@ pub(crate) const CHECKS: &[(&str, Check)] = &[
     ("lagging_follower", || play(3, scenarios::lagging_follower)),
     ("snapshot_overtakes", || play(3, scenarios::snapshot_overtakes)),
     ("overwritten_entry_returns", || play(5, scenarios::overwritten_entry_returns)),
+    ("snapshot_of_own_term", || play(5, scenarios::snapshot_of_own_term)),
     ("peers_crash", || play(3, scenarios::peers_crash)),
     ("restart_from_snapshot", || play(3, scenarios::restart_from_snapshot)),
     ("random_peers", random_peers),

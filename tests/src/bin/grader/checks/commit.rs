@@ -1,13 +1,24 @@
 //! The checks of the commit stage.
 
-use raft::Body;
+use raft::ConfChangeKind::{AddLearnerNode, AddNode, RemoveNode};
+use raft::{Body, ConfChange};
 
 use super::{MAJORITIES, MEMBERSHIPS, QuorumCase, named};
+use crate::common::build::voters;
+use crate::common::{Node, id};
 use crate::group::{Group, is_vote, to};
 use crate::scene::say;
 use crate::verdict::ensure;
 
-named![majority_commits, leaders_disk, earlier_entries, figure_8, voters_commit];
+named![
+    majority_commits,
+    leaders_disk,
+    earlier_entries,
+    figure_8,
+    voters_commit,
+    highest_commit,
+    new_quorum
+];
 
 fn majority_commits() {
     MAJORITIES.into_iter().for_each(commits);
@@ -28,6 +39,54 @@ fn commits((start, isolated, is_quorum): QuorumCase) {
         group.heal();
     }
     group.catch_up(1);
+}
+
+fn highest_commit() {
+    for lazy_commits in [false, true] {
+        let mut group = Group::tuned(5, |config| config.lazy_commits = lazy_commits);
+        group.elect(1);
+        group.catch_up(1);
+
+        say("n1 has six entries. n2 gets up to entry 5, n3 up to entry 4, and n4 up to entry 2.");
+        for receivers in [&[2, 3, 4][..], &[2, 3], &[2, 3], &[2], &[]] {
+            group.propose(1, "x");
+            group.deliver(|message| receivers.contains(&message.to.get()));
+        }
+
+        say("The latest acknowledgements arrive first.");
+        group.take(to(1)).into_iter().rev().for_each(|reply| group.receive(reply));
+        let commit = group.node(1).raw.commit();
+        ensure!(commit == 4, "three of five servers have entry 4, but n1 commits up to {commit}");
+    }
+}
+
+fn new_quorum() {
+    let mut group = Group::new(2);
+    group.elect(1);
+    say("The removal of n2 is committed. n1 appends x before it applies that removal.");
+    group.node(1).hold_applies = true;
+    group.change(1, &ConfChange::single(RemoveNode, id(2)));
+    group.deliver_all();
+    group.isolate([2]);
+    group.propose(1, "x");
+    group.act(1, Node::apply_all);
+    ensure!(group.node(1).raw.commit() == 3, "n1 is the only voter left, but doesn't commit x");
+
+    for kind in [AddNode, AddLearnerNode] {
+        let mut group = Group::prepared(4, |_, setup| setup.members(voters(&[1, 2, 3])));
+        group.elect(1);
+        group.catch_up(1);
+        say("n1 adds n4 while n3 is cut off. That neither raises nor lowers the commit index.");
+        group.isolate([3]);
+        group.node(1).hold_applies = true;
+        group.change(1, &ConfChange::single(kind, id(4)));
+        group.deliver_all();
+        group.act(1, Node::apply_all);
+        ensure!(
+            group.wire.iter().any(to(4)),
+            "n1 sends its new member nothing, as if advance_commit had returned true without a commit"
+        );
+    }
 }
 
 fn leaders_disk() {

@@ -1,6 +1,6 @@
 //! The checks of the election stage.
 
-use raft::RoleKind;
+use raft::{Body, RoleKind};
 
 use super::{MAJORITIES, QuorumCase, named};
 use crate::common::{Kind, id};
@@ -40,6 +40,12 @@ fn timeout() {
     group.set_timeout(1, 10);
     group.tick(1, 1);
     ensure!(!group.wire.is_empty(), "n1 doesn't campaign, although its timeout has long passed");
+
+    let mut group = Group::new(3);
+    say("n1 has drawn a timeout of 12 ticks.");
+    group.set_timeout(1, 12);
+    group.tick(1, 13);
+    ensure!(!group.wire.is_empty(), "n1 still waits after 13 ticks, but its timeout is 12");
 }
 
 pub(super) fn campaigns_repeatedly(pre_vote: bool) {
@@ -84,6 +90,16 @@ fn candidacy() {
         group.deliver_all();
         ensure!(!group.leads(1), "n1 leads five servers with two votes from term {term}");
     }
+
+    for pre_vote in [false, true] {
+        let mut group = Group::prepared(3, |_, setup| {
+            setup.log(&[1]).term(4).voted(2).tune(|config| config.pre_vote = pre_vote)
+        });
+        say("n1 has voted for n2 in term 4, and now campaigns itself.");
+        group.elect(1);
+        let term = group.node(1).raw.term();
+        ensure!(term == 5, "n1 campaigns in term {term}, not in term 5");
+    }
 }
 
 fn refusals() {
@@ -95,6 +111,22 @@ fn refusals() {
     say("n3 refuses n1, whose log is too short. So it still has its vote when n2 asks.");
     group.campaign(1);
     group.elect(2);
+
+    for size in 2..=7 {
+        let mut group =
+            Group::prepared(size, |n, setup| match (2..=size.div_ceil(2)).contains(&n) {
+                true => setup.log(&[1]),
+                false => setup.term(1),
+            });
+        say("As many servers refuse n1 as it can afford. Each refusal arrives twice, and first.");
+        group.campaign(1);
+        group.deliver(is(Kind::RequestVote));
+        let again =
+            group.copy(|it| matches!(it.body, Body::RequestVoteReply { granted: false, .. }));
+        group.receive_all(again);
+        group.deliver_all();
+        group.must_lead(1);
+    }
 }
 
 fn majority_elects() {
@@ -131,6 +163,16 @@ fn one_vote() {
         group.receive_all(late);
         group.deliver(is_vote);
     }
+
+    let mut group = Group::new(3);
+    say("n2 has voted for itself. It already follows n1 when the request of n1 arrives.");
+    group.campaign(1);
+    let late = group.take(to(2));
+    group.campaign(2);
+    group.deliver(is_vote);
+    group.tick(1, 1);
+    group.deliver(is(Kind::Heartbeat));
+    group.receive_all(late);
 }
 
 fn repeated_request() {
@@ -163,7 +205,7 @@ fn up_to_date() {
 }
 
 pub(super) fn compare_logs(pre_vote: bool) {
-    let cases: [(&[u64], &[u64], bool); 6] = [
+    let cases: [(&[u64], &[u64], bool); 9] = [
         // the candidate's log, the voter's, and whether it votes
         (&[1], &[1], true),
         (&[1, 1], &[1], true),
@@ -171,6 +213,9 @@ pub(super) fn compare_logs(pre_vote: bool) {
         (&[1, 2], &[1, 1, 1], true),
         (&[1, 1, 1], &[1, 2], false),
         (&[], &[1], false),
+        (&[1], &[], true),
+        (&[1, 2], &[1, 1], true),
+        (&[1, 1], &[1, 2], false),
     ];
     for (candidate, voter, grants) in cases {
         let mut group = Group::with_logs(2, &[candidate, voter], |c| c.pre_vote = pre_vote);
@@ -189,10 +234,10 @@ pub(super) fn compare_logs(pre_vote: bool) {
 }
 
 fn votes_and_timers() {
-    for (log, grants) in [(&[1][..], true), (&[], false)] {
+    for (log, vote, grants) in [(&[1][..], 0, true), (&[], 0, false), (&[1], 3, false)] {
         let mut group = Group::prepared(3, |n, setup| match n {
             1 => setup.log(log).term(1),
-            _ => setup.log(&[1]).term(2),
+            _ => setup.log(&[1]).term(2).voted(vote),
         });
         say("n2 is about to time out, when n1 asks for its vote in the same term.");
         group.set_timeout(2, 10);

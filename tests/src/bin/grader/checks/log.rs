@@ -3,7 +3,7 @@
 use raft::{AppendReply, Body, LogId};
 
 use super::named;
-use crate::common::{Kind, append, heartbeat, id};
+use crate::common::{Kind, append, heartbeat, id, message};
 use crate::group::{Group, TIMEOUT, is, to};
 use crate::scene::say;
 use crate::verdict::ensure;
@@ -20,6 +20,7 @@ named![
     only_what_matches,
     old_rejections,
     lost_data,
+    hints_prove_nothing
 ];
 
 fn entries_arrive() {
@@ -35,6 +36,7 @@ fn entries_arrive() {
 fn appends_commit() {
     let mut group = Group::new(3);
     group.elect(1);
+    group.node(1).hold_applies = true;
     say("There are no heartbeats, but the append of y says that x is committed.");
     for command in ["x", "y"] {
         group.propose(1, command);
@@ -62,6 +64,20 @@ fn heartbeats() {
     let read = group.read(1);
     group.beat(1, 2);
     ensure!(group.has_answered(1, &read), "the replies to the heartbeats don't confirm the read");
+
+    for commit in 0..=3 {
+        let mut group = Group::prepared(3, |_, setup| setup.log(&[1, 1, 1]).term(2).commit(1));
+        say(&format!("n2 has committed one of three entries, and a heartbeat says {commit}."));
+        let error = group.forge(message(1, 2, 2, Body::Heartbeat { commit, read: 7 }));
+
+        let after = format!("after a heartbeat with commit index {commit} and the number 7, n2");
+        let own = group.node(2).raw.commit();
+        let reply = group.wire.pop().map(|reply| reply.body);
+        ensure!(error.is_none(), "{after} returns an error, although it has three entries");
+        ensure!(own == commit.max(1), "{after} has the commit index {own}");
+        let returns_it = matches!(reply, Some(Body::HeartbeatReply { read: 7, .. }));
+        ensure!(returns_it, "{after} doesn't reply with that number");
+    }
 }
 
 fn missing_entries() {
@@ -223,21 +239,58 @@ fn old_rejections() {
     group.put(1, "x");
 }
 
-fn lost_data() {
-    for (prev, terms) in [((1, 1), &[2, 2][..]), ((0, 0), &[2, 2, 2])] {
-        let mut group = Group::prepared(3, |_, setup| setup.log(&[1, 1, 1]).commit(3));
-        say("n1 acts like a leader that has lost its disk, and contradicts committed entries.");
-        group.forge(append(1, 2, 2, prev, terms, 0));
+fn hints_prove_nothing() {
+    let leader: &[u64] = &[1, 1, 3, 3, 5];
+    for follower in [&[1, 2][..], &[1, 2, 2, 4, 4, 4]] {
+        let mut group = Group::with_logs(5, &[leader, follower], |_| {});
+        say("The logs only share entry 1, but n2 can't know that when it rejects an append.");
+        group.win(1);
+        group.deliver(to(2));
+        group.deliver(to(1));
 
-        let accepts = |body: &Body| {
-            matches!(body, Body::AppendEntriesReply(AppendReply::Accepted { index: 2.., .. }))
-        };
-        let has_accepted = group.wire.iter().any(|message| accepts(&message.body));
-        ensure!(!has_accepted, "n2 acknowledges an append that contradicts its committed entries");
-        ensure!(group.node(2).raw.last() == LogId::new(1, 3), "n2 replaces committed entries");
+        let matched = group.node(1).progress(2).matched;
+        ensure!(
+            matched <= 1,
+            "n2 has only sent a rejection, but its matchIndex on n1 is {matched}"
+        );
+        group.catch_up(1);
+    }
+}
+
+fn lost_data() {
+    let appends: [((u64, u64), &[u64]); 6] = [
+        ((1, 1), &[2, 2]),
+        ((0, 0), &[2, 2, 2]),
+        ((1, 2), &[2, 2]),
+        ((0, 0), &[1, 2]),
+        ((2, 2), &[]),
+        ((2, 3), &[2]),
+    ];
+    for (compacted, log) in [((0, 0), &[1, 1, 1][..]), ((1, 1), &[1, 1])] {
+        for (prev, terms) in appends {
+            let mut group = Group::prepared(3, |_, it| it.after(compacted).log(log).commit(3));
+            say("n1 acts like a leader that has lost its disk, and contradicts committed entries.");
+            let error = group.forge(append(1, 2, 2, prev, terms, 0));
+
+            let what = "an append that contradicts its committed entries";
+            let reply = group.wire.pop().map(|reply| reply.body);
+            let accepts =
+                matches!(reply, Some(Body::AppendEntriesReply(AppendReply::Accepted { .. })));
+            let rejects_prev = prev.0 == 2 && reply.is_some();
+            ensure!(!accepts, "n2 acknowledges {what}");
+            ensure!(group.node(2).raw.last() == LogId::new(1, 3), "n2 obeys {what}");
+            ensure!(error.is_some() || rejects_prev, "n2 returns no error for {what}");
+        }
     }
 
-    let mut group = Group::prepared(3, |_, setup| setup.log(&[1, 1, 1]).commit(3));
-    say("n2 has lost entries, so the commit index of a heartbeat is beyond its log.");
-    group.forge(heartbeat(1, 2, 1, 9));
+    for commit in [9, 4] {
+        let mut group = Group::prepared(3, |_, setup| setup.log(&[1, 1, 1]).commit(1));
+        say("n2 has lost entries, so the commit index of a heartbeat is beyond its log.");
+        let error = group.forge(heartbeat(1, 2, 1, commit));
+
+        let what = format!("a heartbeat that commits entry {commit}, which it lacks");
+        ensure!(error.is_some(), "n2 returns no error for {what}");
+        ensure!(group.node(2).raw.commit() == 1, "n2 commits entries after {what}");
+        ensure!(group.wire.is_empty(), "n2 replies to {what}");
+    }
 }

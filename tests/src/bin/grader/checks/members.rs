@@ -1,15 +1,16 @@
 //! The checks of the membership stage.
 
 use bytes::Bytes;
-use raft::ConfChangeKind::{AddNode, RemoveNode};
-use raft::{Body, ConfChange, Entry, EntryKind, ReadMode, Transition};
+use raft::ConfChangeKind::{AddLearnerNode, AddNode, RemoveNode};
+use raft::{ConfChange, Entry, EntryKind, ReadMode, Storage, Transition};
 
-use super::{named, with_learners};
+use super::{joint, named};
 use crate::common::build::{changes, voters};
 use crate::common::{Kind, Node, id};
-use crate::group::{Group, TIMEOUT, is, is_vote};
+use crate::group::{Group, TIMEOUT, is, to};
 use crate::scene::say;
 use crate::verdict::{ensure, fail};
+use Offer::{Command, Invalid, Valid};
 
 named![
     members_change,
@@ -21,6 +22,8 @@ named![
     impossible_transfers,
     transfer_ends,
     transfer_and_lease,
+    refused_change,
+    unchecked_changes
 ];
 
 /// Returns the voters 1 to 3 with their leader n1, which sends one entry per append. Servers 4 and
@@ -34,12 +37,78 @@ fn three_of_five() -> Group {
     group
 }
 
-fn add(n: u64) -> ConfChange {
-    ConfChange::single(AddNode, id(n))
+/// An entry of a proposal, by what the leader must do with it.
+enum Offer {
+    Command(Bytes),
+    Valid(Entry),
+    /// With the reason.
+    Invalid(Entry, &'static str),
 }
 
-fn entry(data: Bytes) -> Entry {
-    Entry { kind: EntryKind::ConfChangeV2, data }
+fn add(n: u64) -> Entry {
+    entry(&ConfChange::single(AddNode, id(n)))
+}
+
+fn leave() -> Entry {
+    entry(&ConfChange::leave_joint())
+}
+
+fn garbage() -> Entry {
+    Entry { kind: EntryKind::ConfChangeV2, data: Bytes::from_static(&[0xff; 3]) }
+}
+
+fn entry(change: &ConfChange) -> Entry {
+    Entry { kind: EntryKind::ConfChangeV2, data: change.encode() }
+}
+
+/// Proposes entries together, and checks what the leader appends and takes to be pending.
+fn propose(group: &mut Group, leader: u64, offers: &[Offer]) {
+    let entry_of = |offer: &Offer| match offer {
+        Command(data) => Entry::normal(data.clone()),
+        Valid(entry) | Invalid(entry, _) => entry.clone(),
+    };
+    let before = group.node(leader).raw.status();
+    let _ =
+        group.act(leader, |node| node.raw.propose_entries(offers.iter().map(entry_of).collect()));
+    group.sync(leader);
+
+    let node = group.node(leader);
+    let mut pending = before.pending_conf_index;
+    for (offer, index) in offers.iter().zip(before.last.index + 1..) {
+        let stored = node.storage.entries(index..index + 1, u64::MAX).unwrap_or_default();
+        let stored = stored.get(index).map(|it| it.entry.clone());
+        let is_kept = stored == Some(entry_of(offer));
+        match offer {
+            Command(_) => ensure!(is_kept, "n{leader} replaces entry {index}, which is a command"),
+            Valid(_) => {
+                let why = match node.config.disable_conf_change_validation {
+                    true => "validation is disabled".to_owned(),
+                    false => format!("none is pending, and it suits {}", before.membership),
+                };
+                ensure!(is_kept, "n{leader} refuses the change in entry {index}, although {why}");
+                pending = Some(index);
+            }
+            Invalid(_, why) => {
+                ensure!(!is_kept, "n{leader} accepts the change in entry {index}, although {why}");
+                let is_empty = stored == Some(Entry::default());
+                ensure!(
+                    is_empty,
+                    "n{leader} refuses entry {index}, but doesn't make it an empty command"
+                );
+            }
+        }
+    }
+
+    let unapplied = |index: Option<u64>| index.filter(|index| *index > before.applied);
+    let found = node.raw.status().pending_conf_index;
+    ensure!(
+        unapplied(found) == unapplied(pending),
+        "the pending_conf_index of n{leader} is {}, but {}",
+        found.unwrap_or(0),
+        unapplied(pending).map_or("no change is pending".into(), |at| format!(
+            "the pending change is entry {at}"
+        ))
+    );
 }
 
 /// Requires these members on the leader, once everything is applied.
@@ -56,89 +125,109 @@ fn must_have(group: &mut Group, leader: u64, expected: &str) {
 
 fn members_change() {
     let mut group = three_of_five();
-    group.change(1, &add(4));
+    propose(&mut group, 1, &[Valid(add(4))]);
     must_have(&mut group, 1, "voters=(1 2 3 4)");
 
-    say("Commands are proposed together with the next change.");
-    let remove = entry(ConfChange::single(RemoveNode, id(2)).encode());
-    let entries = vec![Entry::normal("x".into()), remove, Entry::normal("y".into())];
-    let _ = group.act(1, |node| node.raw.propose_entries(entries));
+    say("The next change comes with two commands, one of which looks like a change.");
+    group.slow_disk(1);
+    group.propose(1, "unwritten");
+    let remove = entry(&ConfChange::single(RemoveNode, id(2)));
+    propose(&mut group, 1, &[Command(add(5).data), Valid(remove), Command("x".into())]);
     must_have(&mut group, 1, "voters=(1 3 4)");
-    ensure!(group.has_applied(1, "x") && group.has_applied(1, "y"), "n1 has dropped a command");
+
+    say("Two voters change at once.");
+    let swap = changes(Transition::Auto, &[(AddNode, 5), (RemoveNode, 3)]);
+    propose(&mut group, 1, &[Valid(entry(&swap))]);
+    must_have(&mut group, 1, "voters=(1 4 5)");
 }
 
 fn one_change() {
     let mut group = three_of_five();
     say("n1 is asked to add n5 while the addition of n4 isn't committed.");
-    group.change(1, &add(4));
-    group.change(1, &add(5));
-    must_have(&mut group, 1, "voters=(1 2 3 4)");
+    propose(&mut group, 1, &[Valid(add(4))]);
+    for change in [add(5), entry(&ConfChange::single(AddLearnerNode, id(5)))] {
+        propose(&mut group, 1, &[Invalid(change, "the one before isn't committed")]);
+    }
 
-    let mut group = three_of_five();
     say("The addition of n4 is committed, but n1 hasn't applied it.");
     group.node(1).hold_applies = true;
-    group.change(1, &add(4));
     group.deliver_all();
-    group.change(1, &add(5));
+    propose(&mut group, 1, &[Invalid(add(5), "it hasn't applied the one before")]);
     group.node(1).hold_applies = false;
     group.act(1, Node::apply_all);
     must_have(&mut group, 1, "voters=(1 2 3 4)");
 
-    let mut group = three_of_five();
-    say("Both changes are in one proposal.");
-    let _ = group
-        .act(1, |node| node.raw.propose_entries([4, 5].map(|n| entry(add(n).encode())).into()));
-    must_have(&mut group, 1, "voters=(1 2 3 4)");
-
-    let mut group = three_of_five();
-    say("The change comes after a command, and only that command is committed.");
-    let entries = vec![Entry::normal("x".into()), entry(add(4).encode())];
-    let _ = group.act(1, |node| node.raw.propose_entries(entries));
-    group.deliver(
-        |message| !matches!(message.body, Body::AppendEntries { prev, .. } if prev.index > 1),
-    );
-    group.change(1, &add(5));
-    must_have(&mut group, 1, "voters=(1 2 3 4)");
+    for kind in [EntryKind::ConfChangeV2, EntryKind::ConfChange] {
+        let mut group = three_of_five();
+        say(&format!("Three changes of the kind {kind:?} are in one proposal."));
+        let late = || Invalid(Entry { kind, ..add(5) }, "the same proposal has an earlier one");
+        let offers = [Valid(Entry { kind, ..add(4) }), late(), Command("x".into()), late()];
+        propose(&mut group, 1, &offers);
+        must_have(&mut group, 1, "voters=(1 2 3 4)");
+    }
 }
 
 fn inherited_change() {
     let mut group = three_of_five();
     say("The addition of n4 reaches the followers, but n1 is gone before it is committed.");
-    group.change(1, &add(4));
+    propose(&mut group, 1, &[Valid(add(4))]);
     group.deliver(is(Kind::Append));
     group.isolate([1]);
-    group.campaign(2);
-    group.deliver(is_vote);
-    group.must_lead(2);
+    group.win(2);
 
     say("n2 is asked to add n5 before it has committed anything.");
-    group.change(2, &add(5));
+    propose(&mut group, 2, &[Invalid(add(5), "it hasn't applied one that it has inherited")]);
     group.heal();
     must_have(&mut group, 2, "voters=(1 2 3 4)");
 }
 
-fn joint_changes() {
+fn refused_change() {
     let mut group = three_of_five();
-    say("Nothing can be left yet, and a change that can't be decoded is invalid too.");
-    group.change(1, &ConfChange::leave_joint());
-    group.catch_up(1);
-    let _ =
-        group.act(1, |node| node.raw.propose_entries(vec![entry(Bytes::from_static(&[0xff; 3]))]));
-    must_have(&mut group, 1, "voters=(1 2 3)");
+    say("A change that can't be decoded is refused, and doesn't hold up the next.");
+    let refused = || Invalid(garbage(), "it can't be decoded");
+    propose(&mut group, 1, &[refused()]);
+    propose(&mut group, 1, &[refused(), Valid(add(4))]);
+    must_have(&mut group, 1, "voters=(1 2 3 4)");
+}
 
-    say("A joint configuration must be left before the next change.");
-    group.change(1, &changes(Transition::JointExplicit, &[(AddNode, 4), (RemoveNode, 3)]));
-    group.catch_up(1);
-    group.change(1, &add(5));
-    must_have(&mut group, 1, "voters=(1 2 4)&&(1 2 3)");
-    group.change(1, &ConfChange::leave_joint());
-    must_have(&mut group, 1, "voters=(1 2 4)");
+fn joint_changes() {
+    let noted = entry(&ConfChange { context: "a note".into(), ..ConfChange::leave_joint() });
+    for leave in [leave(), noted] {
+        let mut group = three_of_five();
+        say("Nothing can be left yet.");
+        propose(
+            &mut group,
+            1,
+            &[Invalid(leave.clone(), "there is no joint configuration to leave")],
+        );
 
-    say("The leader leaves this one by itself.");
-    group.change(1, &changes(Transition::JointImplicit, &[(AddNode, 5), (RemoveNode, 2)]));
-    group.tick(1, 1);
-    group.deliver_all();
-    must_have(&mut group, 1, "voters=(1 4 5)");
+        say("A joint configuration must be left before the next change.");
+        let enter = entry(&changes(Transition::JointExplicit, &[(AddNode, 4), (RemoveNode, 3)]));
+        propose(&mut group, 1, &[Valid(enter.clone())]);
+        must_have(&mut group, 1, "voters=(1 2 4)&&(1 2 3)");
+        for change in [add(5), enter] {
+            propose(&mut group, 1, &[Invalid(change, "it doesn't leave the joint configuration")]);
+        }
+        propose(&mut group, 1, &[Invalid(garbage(), "it can't be decoded")]);
+
+        say("It is left only once.");
+        propose(&mut group, 1, &[Valid(leave.clone())]);
+        propose(&mut group, 1, &[Invalid(leave, "a change that leaves is already pending")]);
+        must_have(&mut group, 1, "voters=(1 2 4)");
+    }
+}
+
+fn unchecked_changes() {
+    let mut group = Group::tuned(3, |config| config.disable_conf_change_validation = true);
+    group.elect(1);
+    say("With disable_conf_change_validation, every change is valid, and then pending.");
+    for change in [add(4), add(5), leave(), garbage()] {
+        propose(&mut group, 1, &[Valid(change), Command("x".into())]);
+    }
+}
+
+fn is_told(group: &Group, n: u64) -> bool {
+    group.wire.iter().any(|message| is(Kind::TimeoutNow)(message) && to(n)(message))
 }
 
 fn must_take_over(group: &mut Group, n: u64) {
@@ -154,6 +243,18 @@ fn transfer() {
         say("The voters still hear from n1, and only vote if the request is marked as a transfer.");
         group.transfer(asked, 2);
         must_take_over(&mut group, 2);
+    }
+
+    for target in [2, 4] {
+        let mut group = joint();
+        group.elect(1);
+        say(&format!("n{target} votes in one of two sets. Only it has x, which isn't committed."));
+        group.propose(1, "x");
+        group.deliver(|message| to(target)(message) || to(1)(message));
+        group.transfer(1, target);
+        ensure!(is_told(&group, target), "n{target} has the whole log, but isn't told to campaign");
+        ensure!(!group.propose(1, "y"), "n1 accepts a proposal while TimeoutNow is in flight");
+        must_take_over(&mut group, target);
     }
 }
 
@@ -171,17 +272,63 @@ fn transfer_waits() {
     group.heal();
     group.transfer(1, 3);
     must_take_over(&mut group, 3);
+
+    for (size, is_slow) in [(3, false), (5, false), (3, true)] {
+        let mut group = Group::new(size);
+        group.elect(1);
+        group.catch_up(1);
+        if is_slow {
+            group.slow_disk(1);
+        }
+
+        say("n3 has all that is committed, but x and y are still in flight.");
+        let appends = ["x", "y"].map(|command| {
+            group.propose(1, command);
+            (command, group.take(to(3)))
+        });
+        group.transfer(1, 3);
+        for (command, append) in appends {
+            ensure!(!is_told(&group, 3), "n1 tells n3 to campaign, although n3 lacks {command}");
+            group.receive_all(append);
+            group.deliver(to(1));
+        }
+        ensure!(is_told(&group, 3), "n3 acknowledges the whole log, but isn't told to campaign");
+    }
+
+    let mut group = Group::new(3);
+    group.elect(1);
+    say("n3 only lacks the last entry.");
+    group.propose(1, "x");
+    group.transfer(1, 3);
+    ensure!(!is_told(&group, 3), "n1 tells n3 to campaign, although n3 lacks x");
+    must_take_over(&mut group, 3);
 }
 
 fn impossible_transfers() {
-    let mut group = with_learners();
-    group.elect(1);
     for (target, what) in [(4, "a learner"), (9, "no member"), (1, "the leader itself")] {
-        group.catch_up(1);
+        let mut group = Group::prepared(4, |_, setup| {
+            let setup = setup.members(voters(&[1, 2, 3])).learners(&[4]);
+            setup.tune(|c| (c.check_quorum, c.read_mode) = (true, ReadMode::Lease))
+        });
+        group.elect(1);
+        group.beat(1, 2);
+
+        let whom = format!("n{target}, which is {what}");
         group.transfer(1, target);
-        group.deliver_all();
-        let is_working = group.leads(1) && group.propose(1, "x");
-        ensure!(is_working, "n1 stops taking proposals for n{target}, which is {what}");
+        let read = group.read(1);
+        ensure!(!is_told(&group, target), "n1 sends TimeoutNow to {whom}");
+        ensure!(group.propose(1, "x"), "n1 stops taking proposals for {whom}");
+        ensure!(group.has_answered(1, &read), "n1 gives up its lease for {whom}");
+
+        if target != 1 {
+            say("The same request arrives during a transfer to n2.");
+            group.transfer(1, 2);
+            group.tick(1, 1);
+            group.transfer(1, target);
+            let status = group.node(1).raw.status();
+            ensure!(status.transferee == Some(id(2)), "n1 abandons its transfer for {whom}");
+            ensure!(status.election_elapsed > 0, "n1 extends its transfer for {whom}");
+        }
     }
 }
 
@@ -194,12 +341,13 @@ fn transfer_ends() {
     ensure!(!group.propose(1, "y"), "n1 accepts a proposal during a transfer");
 
     say("n3 is gone, but the request is repeated on every tick.");
-    let has_ended = (0..TIMEOUT).any(|_| {
+    let ticks = group.node(1).config.election_ticks;
+    let has_ended = (0..ticks).any(|_| {
         group.transfer(1, 3);
         group.beat(1, 1);
         group.propose(1, "z")
     });
-    ensure!(has_ended, "n1 still refuses proposals after {TIMEOUT} ticks");
+    ensure!(has_ended, "n1 still refuses proposals after its election timeout of {ticks} ticks");
 
     say("A transfer to the leader itself cancels the current one.");
     group.transfer(1, 3);
@@ -207,8 +355,15 @@ fn transfer_ends() {
     ensure!(group.propose(1, "w"), "n1 refuses a proposal after its transfer was cancelled");
 
     say("A transfer to another server replaces the current one.");
-    group.catch_up(1);
     group.transfer(1, 3);
+    group.transfer(1, 2);
+    must_take_over(&mut group, 2);
+
+    let mut group = Group::new(3);
+    group.elect(1);
+    say("It does so even if both targets have the whole log. The first TimeoutNow is lost.");
+    group.transfer(1, 3);
+    group.lose(to(3));
     group.transfer(1, 2);
     must_take_over(&mut group, 2);
 }

@@ -5,6 +5,7 @@
 
 mod commit;
 mod election;
+mod follower;
 mod log;
 mod members;
 mod prevote;
@@ -13,6 +14,7 @@ mod reads;
 mod replication;
 mod snapshots;
 mod terms;
+mod unreadable;
 
 use raft::ConfState;
 
@@ -36,6 +38,7 @@ pub(crate) fn by_name(name: &str) -> Option<Check> {
         election::CHECKS,
         terms::CHECKS,
         log::CHECKS,
+        follower::CHECKS,
         replication::CHECKS,
         commit::CHECKS,
         peer::CHECKS,
@@ -61,10 +64,17 @@ fn joint() -> Group {
     Group::prepared(5, |_, setup| setup.members(joint()))
 }
 
+/// Starts a group that is changing from the voters 1, 2, 3 to 3, 4, 5. Server 2 will be a learner.
+fn leaving() -> Group {
+    let (voters_outgoing, learners_next) = (ids(&[1, 2, 3]), ids(&[2]));
+    let joint = ConfState { voters_outgoing, learners_next, ..voters(&[3, 4, 5]) };
+    Group::prepared(5, |_, setup| setup.members(joint.clone()))
+}
+
 /// A way to start a group, servers to cut off, and whether server 1 and the rest are a quorum.
 type QuorumCase = (fn() -> Group, &'static [u64], bool);
 
-const MAJORITIES: [QuorumCase; 8] = [
+const MAJORITIES: [QuorumCase; 12] = [
     (|| Group::new(3), &[], true),
     (|| Group::new(3), &[3], true),
     (|| Group::new(3), &[2, 3], false),
@@ -73,12 +83,20 @@ const MAJORITIES: [QuorumCase; 8] = [
     (|| Group::new(5), &[3, 4, 5], false),
     (|| Group::new(4), &[4], true),
     (|| Group::new(4), &[3, 4], false),
+    (|| Group::new(2), &[2], false),
+    (|| Group::new(7), &[2, 4, 6], true),
+    (|| Group::new(7), &[2, 3, 4, 5], false),
+    (|| Group::prepared(5, |_, setup| setup.members(voters(&[1, 4, 5]))), &[4], true),
 ];
 
-const MEMBERSHIPS: [QuorumCase; 5] = [
+const MEMBERSHIPS: [QuorumCase; 9] = [
     (with_learners, &[3, 4, 5], true),
     (with_learners, &[2, 3], false),
     (joint, &[3, 5], true),
     (joint, &[2, 3], false),
     (joint, &[4, 5], false),
+    (leaving, &[3], true),
+    (leaving, &[2, 5], true),
+    (leaving, &[4, 5], false),
+    (|| Group::prepared(2, |_, setup| setup.members(voters(&[1])).learners(&[2])), &[2], true),
 ];

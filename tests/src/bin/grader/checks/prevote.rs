@@ -1,15 +1,18 @@
 //! The checks of the prevote stage.
 
+use std::collections::BTreeSet;
+
 use raft::ConfChangeKind::AddLearnerNode;
-use raft::{Body, ConfChange, LogId, RoleKind};
+use raft::{Body, ConfChange, ConfState, LogId, Message, RoleKind};
 
 use super::election::{TOO_EARLY, campaigns_repeatedly, compare_logs, elects};
+use super::terms::{ROLES, in_role, must_change_nothing};
 use super::{MEMBERSHIPS, joint, named, with_learners};
-use crate::common::build::{heartbeat, message};
-use crate::common::{Kind, id};
+use crate::common::build::{self, grant, heartbeat, message, voters};
+use crate::common::{Kind, id, ids};
 use crate::group::{Group, TIMEOUT, is, is_vote, to};
 use crate::scene::say;
-use crate::verdict::ensure;
+use crate::verdict::{ensure, fail};
 
 named![
     asks_first,
@@ -22,7 +25,10 @@ named![
     repeated_vote,
     own_vote_on_disk,
     log_on_disk,
-    who_may_campaign
+    who_may_campaign,
+    requests,
+    pre_vote_replies,
+    lost_election
 ];
 
 fn asks_first() {
@@ -32,6 +38,97 @@ fn asks_first() {
     let mut group = Group::tuned(1, |config| config.pre_vote = true);
     say("n1 is the only voter, so its own answer decides both rounds.");
     group.elect(1);
+}
+
+fn requests() {
+    let members = ConfState { voters_outgoing: ids(&[1, 2, 3]), ..voters(&[1, 4, 5]) };
+    for [first, second] in [[2, 4], [4, 2]] {
+        let mut group = Group::prepared(6, |_, setup| {
+            let setup = setup.members(members.clone()).learners(&[6]).log(&[1, 2]).term(3);
+            setup.tune(|config| config.pre_vote = true)
+        });
+        say("n1 times out while the voters change from 1, 2, 3 to 1, 4, 5. n6 is a learner.");
+        group.set_timeout(1, 10);
+        group.tick(1, 11);
+
+        for (round, role) in [("pre-vote", RoleKind::PreCandidate), ("vote", RoleKind::Candidate)] {
+            let mut asked = BTreeSet::new();
+            for Message { to, term, body, .. } in &group.wire {
+                let Body::RequestVote { pre, last, transfer, .. } = *body else { continue };
+                let request = format!("n1's request for a {round}");
+                ensure!(pre == (role == RoleKind::PreCandidate), "{request} has pre = {pre}");
+                ensure!(*term == 4, "{request} carries term {term}, not term 4");
+                ensure!(last == LogId::new(2, 2), "{request} says that its log ends at {last}");
+                ensure!(!transfer, "{request} claims a transfer, but no leader has asked for one");
+                asked.insert(to.get());
+            }
+            ensure!(asked == [2, 3, 4, 5].into(), "n1 asks {asked:?} for a {round}, not 2 to 5");
+
+            say(&format!("n{first} grants its {round}, which arrives twice. Then n{second} does."));
+            let late = group.take(to(second));
+            group.lose(|message| !to(first)(message));
+            group.deliver(to(first));
+            let again = group.copy(to(1));
+            group.receive_all(again);
+            group.deliver(to(1));
+            let now = group.node(1).raw.role();
+            ensure!(now == role, "only one set has granted its {round}, but n1 becomes a {now}");
+            group.receive_all(late);
+            group.deliver(to(1));
+        }
+        group.must_lead(1);
+    }
+}
+
+fn pre_vote_replies() {
+    // n1 has voted in term 3, and not for n2.
+    let cases = [(4, (3, 9), true), (9, (3, 9), true), (4, (0, 0), false), (3, (3, 9), false)];
+    for role in ROLES {
+        for (term, last, grants) in cases {
+            let mut group = in_role(role, false);
+            say(&format!("n1 is a {role}, and has voted in term 3. n2 asks about term {term}."));
+            must_answer_pre_vote(&mut group, build::pre_vote(2, 1, term, last), grants);
+        }
+    }
+
+    for (term, last, grants) in [(4, (1, 1), true), (3, (0, 0), false)] {
+        let mut group = Group::with_logs(3, &[&[1], &[], &[1]], |_| {});
+        say(&format!("n1 hasn't voted in term 3. n2 asks about term {term}."));
+        must_answer_pre_vote(&mut group, build::pre_vote(2, 1, term, last), grants);
+    }
+}
+
+/// Requires the right reply from n1, which is in term 3.
+fn must_answer_pre_vote(group: &mut Group, request: Message, grants: bool) {
+    let what = format!("a pre-vote for term {}", request.term);
+    let due = if grants { request.term } else { 3 };
+    must_change_nothing(group, &what, request);
+
+    let reply = group.take(to(2)).pop().map(|reply| (reply.term, reply.body));
+    let Some((term, Body::RequestVoteReply { pre: true, granted, .. })) = reply else {
+        fail(format!("n1 doesn't answer {what} with a reply that is marked as `pre`"))
+    };
+    ensure!(granted || !grants, "n1 refuses {what}, although it would vote for n2 in that term");
+    ensure!(grants || !granted, "n1 grants {what}, although its log or its vote rules n2 out");
+    ensure!(term == due, "n1 answers {what} in term {term}, not in term {due}");
+}
+
+fn lost_election() {
+    for (pre_vote, term) in [(false, 2), (true, 1)] {
+        let mut group = Group::with_logs(1, &[&[], &[1], &[1]], |c| c.pre_vote = pre_vote);
+        say("Both voters refuse n1, whose log is too short.");
+        group.campaign(1);
+        group.deliver(|message| !to(1)(message));
+        group.deliver(to(1));
+
+        ensure!(group.wire.is_empty(), "n1 has lost, but goes on without waiting for its timer");
+        let raw = &group.node(1).raw;
+        ensure!(raw.term() == term, "n1 has lost, and moves on to term {}", raw.term());
+        ensure!(
+            raw.leader().is_none(),
+            "n1 has lost, and names a leader that it hasn't heard from"
+        );
+    }
 }
 
 fn pre_vote() {
@@ -114,6 +211,28 @@ fn active_leader() {
         group.forge(heartbeat(3, 2, 2, 0));
         ensure!(group.node(2).raw.term() == 2, "n2 ignores the leader of a later term");
     }
+
+    for role in [RoleKind::Follower, RoleKind::Leader] {
+        for request in [build::vote, build::pre_vote] {
+            let mut group = in_role(role, true);
+            say(&format!(
+                "n1 is a {role}, and the leader is active. n2 campaigns with a long log."
+            ));
+            must_change_nothing(&mut group, "a candidate's request", request(2, 1, 4, (3, 9)));
+            let grants =
+                |it: &Message| matches!(it.body, Body::RequestVoteReply { granted: true, .. });
+            ensure!(
+                !group.wire.iter().any(grants),
+                "n1 supports n2, although the leader is active"
+            );
+        }
+    }
+
+    let mut group = in_role(RoleKind::Follower, true);
+    say("n1 hasn't heard from its leader for an election timeout, so it listens to n2.");
+    group.set_timeout(1, 19);
+    group.tick(1, 11);
+    must_answer_pre_vote(&mut group, build::pre_vote(2, 1, 4, (3, 9)), true);
 }
 
 fn voters_elect() {
@@ -128,6 +247,14 @@ fn voters_elect() {
         group.deliver_all();
         ensure!(!group.leads(1), "n1 leads, although one set of voters has refused it");
     }
+
+    let mut group = with_learners();
+    say("The two learners send their votes to n1.");
+    group.campaign(1);
+    for learner in [4, 5] {
+        group.forge(grant(learner, 1, 1, true));
+    }
+    ensure!(!group.leads(1), "n1 leads with the votes of learners");
 }
 
 fn repeated_vote() {
@@ -178,6 +305,19 @@ fn log_on_disk() {
     group.lose(is_vote);
     group.receive_all(late);
     group.deliver_all();
+
+    let mut group = Group::new(3);
+    group.elect(1);
+    say("An old TimeoutNow makes n2 campaign, while it only has x in memory.");
+    group.slow_disk(2);
+    group.propose(1, "x");
+    group.deliver_all();
+    group.forge(message(1, 2, 1, Body::TimeoutNow));
+    let names_x =
+        |it: &Message| matches!(it.body, Body::RequestVote { last, .. } if last.index > 1);
+    ensure!(!group.wire.iter().any(names_x), "n2 asks for votes with a log that isn't on its disk");
+    group.sync(2);
+    ensure!(group.wire.iter().any(is(Kind::RequestVote)), "n2 never sends its requests");
 }
 
 fn who_may_campaign() {

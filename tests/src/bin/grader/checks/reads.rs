@@ -1,11 +1,13 @@
 //! The checks of the read stage. The group itself fails if a read could miss a committed entry.
 
 use bytes::Bytes;
+use raft::ConfChangeKind::RemoveNode;
+use raft::{ConfChange, NodeId, ReadMode};
 
 use super::{MAJORITIES, MEMBERSHIPS, QuorumCase, named};
-use crate::common::Kind;
+use crate::common::{Kind, Node, id};
 use crate::group::{Group, is, to};
-use crate::scene::say;
+use crate::scene::{self, say};
 use crate::verdict::ensure;
 
 named![
@@ -14,8 +16,17 @@ named![
     deposed_reader,
     old_confirmations,
     early_reads,
-    voters_confirm
+    voters_confirm,
+    same_context,
+    reads_and_writes,
+    one_round,
+    inherited_commits,
+    postponed_and_deposed,
+    many_reads
 ];
+
+/// As in `raft/src/read.rs`.
+const POSTPONED_MAX: usize = 4096;
 
 fn must_answer(group: &mut Group, leader: u64, reads: &[(u64, Bytes)]) {
     group.beat(leader, 3);
@@ -39,6 +50,72 @@ fn reads_are_answered() {
     ensure!(group.node(1).raw.last() == last, "n1 appends entries for reads");
     let is_reachable = group.node(1).reads.iter().all(|read| read.index <= last.index);
     ensure!(is_reachable, "a read waits for an entry that doesn't exist");
+
+    let mut group = Group::tuned(3, |c| (c.check_quorum, c.read_mode) = (true, ReadMode::Lease));
+    group.elect(1);
+    say("n1 has no lease yet. It numbers its heartbeats too, so the replies exceed the read.");
+    let read = group.read(1);
+    must_answer(&mut group, 1, &[(1, read)]);
+}
+
+fn same_context() {
+    for is_postponed in [false, true] {
+        let mut group = Group::new(3);
+        group.win(1);
+        group.deliver(|message| !is_postponed || !to(1)(message));
+
+        say("Three servers happen to choose the same context for their reads.");
+        let context = group.read(1);
+        group.read_as(2, &context);
+        group.read_as(3, &context);
+        group.deliver(is(Kind::Read));
+        must_answer(&mut group, 1, &[1, 2, 3].map(|n| (n, context.clone())));
+    }
+}
+
+fn reads_and_writes() {
+    let mut group = Group::new(3);
+    group.elect(1);
+    say("x is committed while a read waits for its heartbeats.");
+    let read = group.read(1);
+    group.propose(1, "x");
+    group.deliver(|message| !is(Kind::Heartbeat)(message));
+    must_answer(&mut group, 1, &[(1, read)]);
+
+    say("n1 has committed y, but not applied it. The appends of z are delayed.");
+    group.node(1).hold_applies = true;
+    group.propose(1, "y");
+    group.deliver_all();
+    group.propose(1, "z");
+    let read = group.read(1);
+    group.tick(1, 1);
+    group.deliver(|message| !is(Kind::Append)(message));
+
+    let answer = group.node(1).reads.iter().find(|it| it.context == read);
+    let is_served = answer.is_some_and(|answer| answer.index == 3);
+    ensure!(is_served, "a majority confirms a read, but n1 makes it wait for z to be committed");
+}
+
+fn one_round() {
+    let mut group = Group::new(5);
+    group.elect(1);
+    group.catch_up(1);
+    say("Four reads begin. n2 only gets the heartbeat after the second, and n3 after the third.");
+    let reads = [None, Some(2), Some(3), None].map(|receiver| {
+        let read = group.read(1);
+        group.lose(|message| !to(1)(message));
+        group.tick(1, 1);
+        group.deliver(|message| Some(message.to.get()) == receiver);
+        read
+    });
+
+    group.deliver(to(1));
+    let answered: Vec<usize> = (1..=4).filter(|n| group.has_answered(1, &reads[n - 1])).collect();
+    ensure!(
+        answered == [1, 2],
+        "a majority confirms the reads [1, 2], but n1 answers {answered:?}"
+    );
+    must_answer(&mut group, 1, &reads.map(|read| (1, read)));
 }
 
 fn majority_confirms() {
@@ -47,6 +124,17 @@ fn majority_confirms() {
 
 fn voters_confirm() {
     MEMBERSHIPS.into_iter().for_each(confirms);
+
+    let mut group = Group::new(2);
+    group.elect(1);
+    say("A read waits for n2, until n1 applies the removal of n2.");
+    group.node(1).hold_applies = true;
+    group.change(1, &ConfChange::single(RemoveNode, id(2)));
+    group.deliver_all();
+    group.isolate([2]);
+    let read = group.read(1);
+    group.act(1, Node::apply_all);
+    must_answer(&mut group, 1, &[(1, read)]);
 }
 
 fn confirms((start, isolated, is_quorum): QuorumCase) {
@@ -54,15 +142,17 @@ fn confirms((start, isolated, is_quorum): QuorumCase) {
     group.elect(1);
     group.put(1, "x");
     group.isolate(isolated.iter().copied());
-    let read = group.read(1);
+    let members = group.node(1).raw.membership().clone();
+    let askers = members.members().map(NodeId::get).filter(|n| !isolated.contains(n));
+    let reads: Vec<_> = askers.map(|n| (n, group.read(n))).collect();
 
     if !is_quorum {
         group.beat(1, 3);
-        let members = group.node(1).raw.membership().to_string();
-        ensure!(!group.has_answered(1, &read), "n1 allows a read without a majority of {members}");
+        let has_answered = reads.iter().any(|(n, read)| group.has_answered(*n, read));
+        ensure!(!has_answered, "n1 allows a read without a majority of {members}");
         group.heal();
     }
-    must_answer(&mut group, 1, &[(1, read)]);
+    must_answer(&mut group, 1, &reads);
 }
 
 fn deposed_reader() {
@@ -127,4 +217,83 @@ fn early_reads() {
     say("The next commit must not start these reads again.");
     group.put(2, "y");
     must_answer(&mut group, 2, &reads);
+}
+
+/// Starts a group in which only n3 knows that three entries are committed. It is gone, and n1 has
+/// just been elected by n2, which has only the first.
+fn with_unknown_commits() -> Group {
+    let mut group = Group::prepared(3, |n, setup| {
+        let setup = setup.tune(|c| (c.append_bytes_max, c.lazy_commits) = (1, true));
+        setup.log(if n == 2 { &[1] } else { &[1, 1, 1] }).commit(if n == 3 { 3 } else { 1 })
+    });
+    group.isolate([3]);
+    group.win(1);
+    group
+}
+
+fn inherited_commits() {
+    let mut group = with_unknown_commits();
+    say("n1 doesn't know that entry 3 is committed. n2 acknowledges the old entries one by one.");
+    let read = group.read(1);
+    group.catch_up(1);
+    must_answer(&mut group, 1, &[(1, read)]);
+
+    let mut group = Group::tuned(1, |config| config.lazy_commits = true);
+    group.elect(1);
+    group.put(1, "x");
+    say("The only voter restarts with an old commit index, and gets a read as soon as it leads.");
+    group.crash(1);
+    group.slow_disk(1);
+    group.campaign(1);
+    while !group.leads(1) && !group.node(1).writes.is_empty() {
+        group.persist(1);
+    }
+    group.must_lead(1);
+    let read = group.read(1);
+    group.sync(1);
+    must_answer(&mut group, 1, &[(1, read)]);
+
+    let mut group = Group::tuned(3, |config| config.lazy_commits = true);
+    say("n1 inherits nothing, and doesn't announce its first commit. A read waits for it anyway.");
+    group.win(1);
+    let read = group.read(1);
+    must_answer(&mut group, 1, &[(1, read)]);
+}
+
+fn postponed_and_deposed() {
+    let mut group = Group::new(3);
+    group.win(1);
+    say("The first replies to n1 are delayed, while n2 takes over and commits x.");
+    group.tick(1, 1);
+    group.deliver(|message| !to(1)(message));
+    let late = group.take(to(1));
+    group.isolate([1]);
+    group.elect(2);
+    group.put(2, "x");
+
+    say("n1 postpones a read. The replies commit its first entry, but are older than the read.");
+    group.read(1);
+    group.heal();
+    group.receive_all(late);
+    group.catch_up(2);
+}
+
+fn many_reads() {
+    const READS: usize = POSTPONED_MAX + 2;
+
+    let mut group = with_unknown_commits();
+    for (when, due) in [("before", POSTPONED_MAX), ("after", READS)] {
+        say(&format!("n1 gets {READS} reads {when} its first commit."));
+        let first = group.read(1);
+        for number in 1..READS {
+            scene::step();
+            let context = [&first[..], &number.to_le_bytes()].concat();
+            let _ = group.node(1).raw.read_index(context.into());
+        }
+        group.catch_up(1);
+        group.beat(1, 1);
+
+        let count = std::mem::take(&mut group.node(1).reads).len();
+        ensure!(count >= due, "n1 only answers {count} of {READS} reads {when} its first commit");
+    }
 }

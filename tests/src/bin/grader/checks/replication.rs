@@ -1,14 +1,10 @@
 //! The checks of the replication stage.
 
-use std::cell::Cell;
-use std::ops::Range;
-
-use raft::{
-    Body, Entries, Index, InitialState, MemStorage, Message, RawNode, Snapshot, Storage,
-    StorageError,
-};
+use raft::{Body, Entry, Flow, Index, Message, Progress, StorageError};
 
 use super::named;
+use super::unreadable::{Reading, obstruct};
+use crate::common::build::heartbeat_reply;
 use crate::common::{Kind, id};
 use crate::group::{Group, is, is_vote, to};
 use crate::scene::say;
@@ -23,7 +19,9 @@ named![
     lost_appends,
     stale_follower,
     flow_control,
-    missing_on_the_leader
+    missing_on_the_leader,
+    streaming,
+    every_reply
 ];
 
 /// Lets n1 lead with entry 1 on all servers, and cuts off n3, so that every commit depends on n2.
@@ -46,6 +44,71 @@ fn three_appends(group: &mut Group) -> [Vec<Message>; 3] {
 fn replies(group: &mut Group, messages: Vec<Message>) -> Vec<Message> {
     group.receive_all(messages);
     group.take(to(1))
+}
+
+fn streaming() {
+    let mut group = settled(Group::tuned(3, |config| config.append_bytes_max = 1));
+    say("n1 gets three commands at once. Only one fits into an append, and none has to wait.");
+    let entries = ["x", "y", "z"].map(|command| Entry::normal(command.into()));
+    let _ = group.act(1, |node| node.raw.propose_entries(entries.into()));
+
+    let first = |message: &Message| match &message.body {
+        Body::AppendEntries { entries, .. } if to(2)(message) => entries.first(),
+        _ => None,
+    };
+    let sent: Vec<Index> = group.wire.iter().filter_map(first).collect();
+    ensure!(sent == [2, 3, 4], "n2 needs the entries [2, 3, 4], but n1 sends it {sent:?}");
+
+    say("n2 replies to an earlier heartbeat, which says nothing about these appends.");
+    group.forge(heartbeat_reply(2, 1, 1));
+    let Progress { matched, next, .. } = group.node(1).progress(2);
+    let has_repeated = group.wire.iter().filter_map(first).count() > 3;
+    ensure!(
+        (matched, next) == (1, 5) && !has_repeated,
+        "the reply to a heartbeat changes the matchIndex or the nextIndex of n2"
+    );
+    group.catch_up(1);
+}
+
+/// Tries replies on copies of the leader's view, since few of them fit into one run.
+fn every_reply() {
+    let mut group = settled(Group::new(3));
+    group.put(1, "w");
+    say("n2 has acknowledged entry 2, and entries 3 to 5 are in flight. Any reply may come next.");
+    three_appends(&mut group);
+
+    let mut streaming = group.node(1).progress(2);
+    (streaming.next, streaming.paused) = (6, true);
+    let mut probing = streaming.clone();
+    probing.flow = Flow::Probe;
+
+    for (state, before) in [("streams", streaming), ("probes", probing)] {
+        let state = format!("n1 {state} with matchIndex 2 and nextIndex 6");
+        for index in 0..=8 {
+            let mut after = before.clone();
+            let is_news = after.acknowledge(index);
+            let Progress { matched, next, .. } = after;
+
+            let case = format!("{state}. An acknowledgement of entry {index}");
+            ensure!(is_news == (index > 2), "{case} makes acknowledge return {is_news}");
+            ensure!(matched == index.max(2), "{case} leads to matchIndex {matched}");
+            ensure!(matched < next && next <= index.max(5) + 1, "{case} leads to nextIndex {next}");
+            ensure!(!is_news || !after.is_paused(), "{case} doesn't end the pause");
+        }
+
+        for rejected in 1..=5 {
+            for hint in [0, 1, rejected - 1, rejected, 9, Index::MAX] {
+                let mut after = before.clone();
+                let is_heeded = after.reject(rejected, hint);
+                let next = after.next;
+
+                let case = format!("{state}. A rejection of entry {rejected} with the hint {hint}");
+                ensure!(!is_heeded || rejected > 2, "{case} is outdated, but isn't ignored");
+                ensure!(!is_heeded || (3..6).contains(&next), "{case} leads to nextIndex {next}");
+                ensure!(is_heeded || rejected < 5, "{case} is ignored");
+            }
+        }
+    }
 }
 
 fn only_what_arrived() {
@@ -187,6 +250,12 @@ fn flow_control() {
         group.catch_up(1);
         flood(&mut group, 2, "has a window of two appends");
 
+        say("The reply to a heartbeat allows one more append, after which n2 is paused again.");
+        group.tick(1, 1);
+        group.deliver(|message| !is(Kind::Append)(message));
+        let is_paused = group.node(1).progress(2).is_paused();
+        ensure!(is_paused, "n2 isn't paused again: flow control doesn't know of the last append");
+
         say("Each acknowledgement makes room for another append, without a heartbeat.");
         group.deliver(|message| entry_count(message) <= 1);
         ensure!(group.wire.is_empty(), "an append of n1 exceeds the configured size");
@@ -199,7 +268,9 @@ fn flow_control() {
 fn flood(group: &mut Group, limit: usize, state: &str) {
     say(&format!("n2 {state}, and clients keep writing."));
     for command in ["a", "b", "c", "d", "e"] {
+        let (is_paused, in_flight) = (group.node(1).progress(2).is_paused(), group.wire.len());
         group.propose(1, command);
+        ensure!(!is_paused || group.wire.len() == in_flight, "n2 is paused, but gets an append");
     }
     let count = group.wire.iter().filter(|message| entry_count(message) > 0).count();
     ensure!(count <= limit, "n2 {state}, but {count} appends are in flight");
@@ -221,35 +292,34 @@ fn missing_on_the_leader() {
     group.heal();
     group.put(1, "z");
 
-    let mut group = Group::with_logs(1, &[&[1, 1], &[]], |_| {});
-    say("n2 needs old entries, which the disk of n1 can't deliver at the first attempt.");
-    group.act(1, |node| {
-        let storage = ColdStorage { storage: node.storage.clone(), is_warm: Cell::new(false) };
-        node.raw = RawNode::new(node.config.clone(), Box::new(storage)).expect("a valid disk");
-    });
-    group.elect(1);
-    group.catch_up(1);
-}
-
-/// A storage that postpones its first read of entries.
-struct ColdStorage {
-    storage: MemStorage,
-    is_warm: Cell<bool>,
-}
-
-impl Storage for ColdStorage {
-    fn initial_state(&self) -> Result<InitialState, StorageError> {
-        self.storage.initial_state()
-    }
-
-    fn entries(&self, range: Range<Index>, bytes_max: u64) -> Result<Entries, StorageError> {
-        if !self.is_warm.replace(true) {
-            return Err(StorageError::Later);
+    for compacted in [1, 2] {
+        let mut group = settled(Group::new(3));
+        group.put(1, "x");
+        say(&format!("n3 needs entry 2, and n1 has compacted its log up to entry {compacted}."));
+        group.act(1, |node| node.compact(compacted));
+        group.heal();
+        for _ in 0..3 {
+            group.tick(1, 1);
+            group.deliver(|message| compacted == 2 || !is(Kind::Snapshot)(message));
         }
-        self.storage.entries(range, bytes_max)
+        ensure!(group.wire.is_empty(), "n1 sends a snapshot, although it still has entry 2");
+        group.catch_up(1);
     }
 
-    fn snapshot(&self) -> Result<Snapshot, StorageError> {
-        self.storage.snapshot()
+    for error in [|| StorageError::Later, || StorageError::Other("a bad sector".into())] {
+        let mut group = Group::with_logs(1, &[&[1, 1], &[]], |_| {});
+        say("n2 needs old entries, which the disk of n1 can't deliver for a while.");
+        let obstacle = obstruct(&mut group, Reading::Entries, error);
+        group.win(1);
+        for _ in 0..5 {
+            group.tick(1, 1);
+            group.deliver(
+                |it| !matches!(it.body, Body::AppendEntries { prev, .. } if prev.index < 2),
+            );
+        }
+        ensure!(group.wire.is_empty(), "n1 can't read the entries, but sends an append");
+
+        drop(obstacle);
+        group.catch_up(1);
     }
 }

@@ -1,12 +1,13 @@
 //! The checks of the snapshot stage.
 
-use raft::ConfChangeKind::AddLearnerNode;
-use raft::{ConfChange, Message, Storage};
+use raft::ConfChangeKind::{AddLearnerNode, AddNode};
+use raft::{ConfChange, ConfState, Flow, Message, Storage, StorageError};
 
 use super::named;
-use crate::common::build::install;
-use crate::common::{Kind, id};
-use crate::group::{Group, is, to};
+use super::unreadable::{Reading, obstruct};
+use crate::common::build::{install, snapshot, voters};
+use crate::common::{Kind, id, ids};
+use crate::group::{Group, TIMEOUT, is, to};
 use crate::scene::say;
 use crate::verdict::{ensure, fail};
 
@@ -20,6 +21,8 @@ named![
     stale_tail,
     lost_snapshot,
     no_snapshot_yet,
+    snapshot_in_flight,
+    members_stay
 ];
 
 /// Returns a group whose leader n1 has compacted entries that n3 lacks.
@@ -62,6 +65,36 @@ fn snapshot_arrives() {
     ensure!(group.node(3).digest == group.node(1).digest, "n3's state differs from that of n1");
 }
 
+fn snapshot_in_flight() {
+    let mut group = lagging();
+    say("The log of n1 starts after entry 3, and its snapshot ends at entry 4. A change follows.");
+    group.isolate([3]);
+    group.put(1, "z");
+    group.node(1).storage.set_snapshot(snapshot((1, 4), voters(&[1, 2, 3])));
+    group.change(1, &ConfChange::single(AddLearnerNode, id(4)));
+    group.catch_up(1);
+    group.heal();
+    await_snapshot(&mut group);
+
+    let slow = group.take(is(Kind::Snapshot));
+    ensure!(
+        slow == [snapshot_of_leader(&mut group)],
+        "n1 doesn't send its snapshot once, as it is"
+    );
+    let is_awaited = matches!(group.node(1).progress(3).flow, Flow::Snapshot { pending: 4 });
+    ensure!(is_awaited, "n1 sends a snapshot up to entry 4, but doesn't wait for that snapshot");
+
+    say("The snapshot is slow. Clients keep writing, and n3 replies to heartbeats.");
+    for command in ["a", "b"] {
+        group.propose(1, command);
+        group.tick(1, 1);
+        group.deliver(|message| !to(3)(message) || is(Kind::Heartbeat)(message));
+        ensure!(group.wire.is_empty(), "n1 sends n3 more than heartbeats during a snapshot");
+    }
+    group.receive_all(slow);
+    group.catch_up(1);
+}
+
 fn snapshot_replaces() {
     let mut group = Group::with_logs(2, &[&[1, 2], &[1, 2], &[1, 1, 1, 1, 1, 1]], |_| {});
     group.isolate([3]);
@@ -86,9 +119,75 @@ fn snapshot_has_members() {
 
     group.heal();
     group.catch_up(1);
-    let own = group.node(3).raw.membership().to_string();
-    let expected = group.node(1).raw.membership().to_string();
-    ensure!(own == expected, "n3 has {own}, but the snapshot has {expected}");
+    must_have_members_of_n1(&mut group);
+
+    let all = || voters(&[1, 2, 3]);
+    let learning = || ConfState { learners: ids(&[3]), ..voters(&[1, 2]) };
+    let joint = |new, old| ConfState { voters_outgoing: ids(old), ..voters(new) };
+    let cases = [
+        ("demotes it", all(), learning()),
+        ("promotes it", learning(), all()),
+        ("keeps it as a learner", learning(), learning()),
+        ("adds it", ConfState::default(), all()),
+        ("adds the leader", voters(&[2, 3]), all()),
+        ("removes n4", voters(&[1, 2, 3, 4]), all()),
+        ("enters a joint configuration", all(), joint(&[1, 2, 3], &[1, 2, 4])),
+        ("leaves a joint configuration", joint(&[1, 2, 3], &[1, 2, 4]), all()),
+        ("only has it as an outgoing voter", all(), joint(&[1, 2], &[1, 2, 3])),
+        (
+            "is about to demote it",
+            all(),
+            ConfState { learners_next: ids(&[3]), auto_leave: true, ..joint(&[1, 2], &[1, 2, 3]) },
+        ),
+    ];
+    for (what, old, new) in cases {
+        let mut group = Group::prepared(3, |n, setup| match n {
+            3 => setup.members(old.clone()),
+            _ => setup.members(new.clone()).after((1, 5)),
+        });
+        say(&format!("n3 gets a snapshot that {what}."));
+        // Without n2, nothing is committed that would change the members again.
+        group.win(1);
+        group.isolate([2]);
+        await_snapshot(&mut group);
+        group.deliver(to(3));
+
+        ensure!(group.node(3).raw.commit() == 5, "n3 ignores a snapshot that {what}");
+        must_have_members_of_n1(&mut group);
+    }
+}
+
+fn must_have_members_of_n1(group: &mut Group) {
+    let [expected, own] = [1, 3].map(|n| group.node(n).raw.membership().to_string());
+    ensure!(own == expected, "n3 has {own}, but should have {expected}");
+}
+
+fn members_stay() {
+    let mut group = lagging();
+    await_snapshot(&mut group);
+    let late = group.copy(to(3));
+    group.change(1, &ConfChange::single(AddNode, id(4)));
+    group.catch_up(1);
+    say("A copy of the snapshot arrives, after n3 has applied a later change of members.");
+    group.receive_all(late);
+    must_have_members_of_n1(&mut group);
+
+    let mut group = Group::new(3);
+    group.elect(1);
+    group.catch_up(1);
+    say("n3 has a change of members and x in its log, but doesn't know that they are committed.");
+    group.change(1, &ConfChange::single(AddLearnerNode, id(4)));
+    group.propose(1, "x");
+    group.deliver(to(3));
+    group.deliver(|message| !to(3)(message));
+    group.act(1, |node| node.compact(2));
+
+    say("A snapshot ends with that change. n3 keeps its log, so it will apply the change itself.");
+    group.node(3).hold_applies = true;
+    let snapshot = snapshot_of_leader(&mut group);
+    group.forge(snapshot);
+    let has_switched = group.node(3).raw.membership().contains(id(4));
+    ensure!(!has_switched, "n3 takes the members from a snapshot that doesn't replace its log");
 }
 
 fn snapshot_on_disk() {
@@ -122,6 +221,22 @@ fn old_snapshot() {
         ensure!(has_replied, "n3 doesn't reply to a snapshot that it doesn't need");
         group.put(1, "later");
     }
+
+    let mut group = Group::with_logs(1, &[&[1, 1, 1], &[1, 1, 1], &[]], |_| {});
+    group.slow_disk(3);
+    say("An older snapshot arrives while n3 is still writing a newer one.");
+    for end in [3, 2] {
+        group.forge(install(1, 3, 1, snapshot((1, end), voters(&[1, 2, 3]))));
+    }
+    group.sync(3);
+
+    let mut group = Group::with_logs(2, &[&[2], &[2], &[1, 1]], |_| {});
+    group.isolate([3]);
+    group.elect(1);
+    group.heal();
+    say("A snapshot is from before n3 was added. n3 may install it or not, but must tell which.");
+    group.forge(install(1, 3, 3, snapshot((2, 1), voters(&[1, 2]))));
+    ensure!(!group.wire.is_empty(), "n3 doesn't reply to a snapshot whose members lack it");
 }
 
 fn what_follows() {
@@ -168,23 +283,56 @@ fn lost_snapshot() {
     say("The snapshot is lost, so n1 must send it again.");
     group.lose(|_| true);
     group.catch_up(1);
-}
 
-fn no_snapshot_yet() {
-    let mut group = Group::new(3);
+    let mut group = Group::tuned(3, |config| config.check_quorum = true);
     group.elect(1);
     group.isolate([3]);
     group.put(1, "x");
-    say("n1 has compacted its log, but its storage is still preparing a snapshot.");
-    group.node(1).storage.compact(2).expect("it is in the log");
-    group.act(1, |node| node.raw.compact(2).expect("it is applied"));
-    group.heal();
-    group.beat(1, 3);
-
-    say("The snapshot is ready.");
-    group.isolate([3]);
-    group.put(1, "y");
     group.compact(1);
+    say("n3 has long been silent when n1 goes back for it. A snapshot would be lost.");
+    group.beat(1, TIMEOUT);
+    group.act(1, |node| node.raw.report_unreachable(id(3)));
+    group.put(1, "y");
     group.heal();
+    group.catch_up(1);
+}
+
+fn no_snapshot_yet() {
+    for (stored, what) in [(None, "none"), (Some(2), "one that ends at entry 2")] {
+        let mut group = Group::new(3);
+        group.elect(1);
+        group.isolate([3]);
+        group.put(1, "x");
+        group.put(1, "y");
+        if let Some(end) = stored {
+            group.act(1, |node| node.compact(end));
+        }
+
+        say(&format!(
+            "n1 compacts up to entry 3. Its storage prepares a snapshot, and has {what}."
+        ));
+        group.node(1).storage.compact(3).expect("it is in the log");
+        group.act(1, |node| node.raw.compact(3).expect("it is applied"));
+        group.heal();
+        for _ in 0..5 {
+            group.tick(1, 1);
+            group.deliver(|message| !is(Kind::Snapshot)(message));
+        }
+        ensure!(group.wire.is_empty(), "n1 sends a snapshot that its log doesn't continue");
+
+        say("The snapshot is ready.");
+        group.isolate([3]);
+        group.put(1, "z");
+        group.compact(1);
+        group.heal();
+        group.catch_up(1);
+    }
+
+    let mut group = Group::prepared(3, |n, setup| if n == 3 { setup } else { setup.after((1, 5)) });
+    say("For a while, the storage of n1 can't read its snapshot.");
+    let obstacle = obstruct(&mut group, Reading::Snapshot, || StorageError::Later);
+    group.elect(1);
+    group.beat(1, 3);
+    drop(obstacle);
     group.catch_up(1);
 }

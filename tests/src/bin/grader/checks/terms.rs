@@ -1,11 +1,14 @@
 //! The checks of the terms stage.
 
-use raft::{Message, RoleKind, Term};
+use raft::{Body, Message, RoleKind, Term};
 
 use super::named;
-use crate::common::build::{accepted, append, grant, heartbeat, heartbeat_reply, rejected, vote};
+use crate::common::build::{
+    accepted, append, grant, heartbeat, heartbeat_reply, install, message, pre_vote, rejected,
+    snapshot, vote, voters,
+};
 use crate::common::{Kind, id};
-use crate::group::{Group, TIMEOUT, is, is_vote};
+use crate::group::{Group, TIMEOUT, is, is_vote, to};
 use crate::scene::say;
 use crate::verdict::ensure;
 
@@ -21,16 +24,24 @@ named![
     first_entry
 ];
 
-const ROLES: [RoleKind; 3] = [RoleKind::Leader, RoleKind::Candidate, RoleKind::Follower];
+pub(super) const ROLES: [RoleKind; 4] =
+    [RoleKind::Leader, RoleKind::Candidate, RoleKind::Follower, RoleKind::PreCandidate];
 
 /// Starts a group in which n1 has this role in term 3, and has voted.
-fn in_role(role: RoleKind) -> Group {
-    let mut group = Group::with_logs(2, &[&[1], &[1], &[1]], |_| {});
+pub(super) fn in_role(role: RoleKind, check_quorum: bool) -> Group {
+    let mut group = Group::with_logs(2, &[&[1], &[1], &[1]], |config| {
+        config.check_quorum = check_quorum;
+        config.pre_vote = role == RoleKind::PreCandidate;
+    });
     group.isolate([2]);
     match role {
         RoleKind::Leader => group.elect(1),
         RoleKind::Follower => group.elect(3),
-        RoleKind::Candidate | RoleKind::PreCandidate => group.campaign(1),
+        RoleKind::Candidate => group.campaign(1),
+        RoleKind::PreCandidate => {
+            group.elect(3);
+            group.campaign(1);
+        }
     }
     group.tick(1, 1);
     group.lose(|_| true);
@@ -39,16 +50,22 @@ fn in_role(role: RoleKind) -> Group {
 }
 
 /// Returns requests and replies from n2 to n1, each with its description.
-fn messages(term: Term) -> [(&'static str, Message); 7] {
+fn messages(term: Term) -> [(&'static str, Message); 9] {
     [
         ("a heartbeat", heartbeat(2, 1, term, 0)),
         ("an append", append(2, 1, term, (1, 1), &[], 0)),
+        ("a snapshot", install(2, 1, term, snapshot((1, 1), voters(&[1, 2, 3])))),
         ("a vote request for an empty log", vote(2, 1, term, (0, 0))),
+        ("a vote", grant(2, 1, term, true)),
         ("a refused vote", grant(2, 1, term, false)),
         ("an acknowledgement", accepted(2, 1, term, 1)),
         ("a rejection", rejected(2, 1, term, 1, (0, 0))),
         ("a reply to a heartbeat", heartbeat_reply(2, 1, term)),
     ]
+}
+
+fn is_from_leader(message: &Message) -> bool {
+    matches!(Kind::of(&message.body), Kind::Heartbeat | Kind::Append | Kind::Snapshot)
 }
 
 fn succession() {
@@ -61,11 +78,15 @@ fn succession() {
 }
 
 fn newer_term() {
-    for role in ROLES {
+    for (role, check_quorum) in ROLES.into_iter().flat_map(|role| [(role, false), (role, true)]) {
         for (what, message) in messages(5) {
-            let mut group = in_role(role);
+            if check_quorum && is(Kind::RequestVote)(&message) {
+                continue;
+            }
+
+            let mut group = in_role(role, check_quorum);
             say(&format!("n1 is a {role} in term 3, and receives {what} from term 5."));
-            let is_from_leader = is(Kind::Heartbeat)(&message) || is(Kind::Append)(&message);
+            let is_from_leader = is_from_leader(&message);
             group.forge(message);
 
             let raw = &group.node(1).raw;
@@ -97,16 +118,26 @@ fn older_term() {
     group.receive_all(late);
 
     for role in ROLES {
-        for (what, message) in messages(2) {
-            let mut group = in_role(role);
+        let order = ("an order to campaign", message(2, 1, 2, Body::TimeoutNow));
+        for (what, message) in messages(2).into_iter().chain([order]) {
+            let mut group = in_role(role, false);
             say(&format!("n1 is a {role} in term 3, and receives {what} from term 2."));
-            let before = state_of_n1(&mut group);
-            group.forge(message);
-
-            for ((part, before), (_, now)) in before.into_iter().zip(state_of_n1(&mut group)) {
-                ensure!(before == now, "{what} from term 2 changes {part} of n1 in term 3");
-            }
+            must_change_nothing(&mut group, &format!("{what} from term 2"), message);
         }
+    }
+
+    let mut group = Group::with_logs(3, &[&[], &[], &[]], |_| {});
+    say("n1 hasn't voted in term 3, and receives a vote request from term 2.");
+    must_change_nothing(&mut group, "a vote request from term 2", vote(2, 1, 2, (1, 1)));
+}
+
+/// Delivers a message to n1, which may only reply.
+pub(super) fn must_change_nothing(group: &mut Group, what: &str, message: Message) {
+    let (term, before) = (group.node(1).raw.term(), state_of_n1(group));
+    group.forge(message);
+
+    for ((part, before), (_, now)) in before.into_iter().zip(state_of_n1(group)) {
+        ensure!(before == now, "{what} changes {part} of n1 in term {term}");
     }
 }
 
@@ -132,6 +163,19 @@ fn stale_leader() {
     say("n1 has missed an election. Only the replies to its own heartbeats can tell it.");
     group.beat(1, 2);
     ensure!(!group.leads(1), "n1 still leads term 1, although it reaches servers in term 2");
+
+    for role in ROLES {
+        let [heartbeat, append, ..] = messages(2);
+        for (what, message) in
+            [heartbeat, append, ("a pre-vote request", pre_vote(2, 1, 2, (1, 1)))]
+        {
+            let mut group = in_role(role, true);
+            say(&format!("n1 is a {role} in term 3, and receives {what} from term 2."));
+            group.forge(message);
+            let tells = group.take(to(2)).iter().any(|reply| reply.term == 3);
+            ensure!(tells, "n1 is a {role}, and doesn't tell the sender of {what} about term 3");
+        }
+    }
 }
 
 fn candidate_yields() {
@@ -174,6 +218,20 @@ fn steady_leader() {
         ensure!(group.leads(1), "a follower campaigns, although it hears from n1 on every tick");
     }
     ensure!(group.node(2).raw.leader() == Some(id(1)), "n2 doesn't know that n1 leads");
+
+    for role in [RoleKind::Follower, RoleKind::Candidate, RoleKind::PreCandidate] {
+        for (what, message) in messages(3).into_iter().filter(|(_, it)| is_from_leader(it)) {
+            let mut group = in_role(role, false);
+            say(&format!("n1 is a {role}, and receives {what} from n3, which leads its term."));
+            group.forge(Message { from: id(3), ..message });
+
+            let status = group.node(1).raw.status();
+            let after = format!("after {what} from its leader, the {role} n1");
+            ensure!(status.soft_state.leader == Some(id(3)), "{after} doesn't follow n3");
+            ensure!(status.hard_state.term == 3, "{after} leaves term 3");
+            ensure!(status.election_elapsed == 0, "{after} doesn't restart its timer");
+        }
+    }
 }
 
 fn first_guess() {
@@ -199,8 +257,13 @@ fn first_entry() {
     group.elect(1);
     group.catch_up(1);
 
-    let mut group = Group::new(3);
-    say("Even with nothing to inherit, reads wait for an entry of the leader's term.");
-    group.elect(1);
-    ensure!(group.node(1).raw.last().term == 1, "n1 leads, but appends no entry of its own");
+    for (size, log) in [(3, &[][..]), (3, &[1]), (1, &[1])] {
+        let mut group = Group::prepared(size, |_, it| it.log(log).term(1).commit(log.len() as u64));
+        say("Even with nothing left to commit, reads wait for an entry of the leader's term.");
+        group.elect(1);
+        ensure!(group.node(1).raw.last().term == 2, "n1 leads, but appends no entry of its own");
+
+        group.catch_up(1);
+        ensure!(group.node(1).said().len() == log.len(), "the first entry of n1 isn't empty");
+    }
 }

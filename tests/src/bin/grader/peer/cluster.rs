@@ -3,7 +3,9 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use harness::record::Trigger;
-use raft::{Body, ConfState, Index, MemStorage, Message, NodeId, RawNode, RoleKind};
+use raft::{
+    Body, ConfState, Index, MemStorage, Message, NodeId, RawNode, RoleKind, Snapshot, SnapshotMeta,
+};
 
 use super::disk::Durable;
 use super::example::{Command, Peer, State};
@@ -114,6 +116,18 @@ impl Cluster {
     pub(super) fn tick(&mut self, id: NodeId) -> Result<(), String> {
         self.server_mut(id).ticks += 1;
         self.input(id, RawNode::tick)
+    }
+
+    /// Sends a snapshot that ends at a committed index, as if the leader had taken it there.
+    pub(super) fn send_snapshot(&mut self, from: NodeId, to: NodeId, index: Index) {
+        let Committed { id, state, .. } = self.history.committed(index);
+        let data = state.0.iter().flat_map(|(key, value)| format!("{key} {value}\n").into_bytes());
+        let meta = SnapshotMeta { last: *id, conf_state: ConfState::of_voters(self.ids.clone()) };
+        let snapshot = Box::new(Snapshot { meta, data: data.collect() });
+
+        let term = self.raw(from).map_or(0, RawNode::term);
+        let message = Message { from, to, term, body: Body::InstallSnapshot { snapshot } };
+        self.flights.push_back(Flight { number: self.film.sent(&message), message });
     }
 
     pub(super) fn in_flight(&self) -> usize {

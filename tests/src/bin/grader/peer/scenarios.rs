@@ -6,7 +6,7 @@ use raft::NodeId;
 use super::cluster::Cluster;
 use super::example::Answer;
 use super::example::Command::{self, CompactLog, Delete, Get, Put, Snap};
-use super::history::ClientState;
+use super::history::{ClientState, Request};
 use crate::scene::say;
 
 const N1: NodeId = node(1);
@@ -25,6 +25,10 @@ pub(super) fn one_write(cluster: &mut Cluster) -> Result<(), String> {
 
 pub(super) fn follower_refuses(cluster: &mut Cluster) -> Result<(), String> {
     must_refuse(cluster, N2, Put('x', 1), None)?;
+
+    say("A client asks a candidate.");
+    cluster.campaign(N1)?;
+    must_refuse(cluster, N1, Put('x', 1), None)?;
     cluster.elect(N1)?;
 
     say("A client asks a follower.");
@@ -164,11 +168,29 @@ pub(super) fn same_index_twice(cluster: &mut Cluster) -> Result<(), String> {
 
 /// Needs five peers.
 pub(super) fn overwritten_entry_returns(cluster: &mut Cluster) -> Result<(), String> {
+    let request = commit_overwritten(cluster)?;
+    cluster.finish(N2)?;
+    cluster.must_be_done(request)
+}
+
+/// Needs five peers.
+pub(super) fn snapshot_of_own_term(cluster: &mut Cluster) -> Result<(), String> {
+    let request = commit_overwritten(cluster)?;
+
+    say("n1 gets a snapshot up to 3@1. It covers two proposals, and says nothing about the third.");
+    cluster.send_snapshot(N2, N1, 3);
+    cluster.finish(N2)?;
+    cluster.must_be_done(request)
+}
+
+/// Lets n2 commit three proposals of n1, which n1 has overwritten. Returns the last one.
+fn commit_overwritten(cluster: &mut Cluster) -> Result<Request, String> {
     cluster.elect(N1)?;
 
-    say("n1 proposes 2@1 and 3@1, which only n2 gets.");
+    say("n1 proposes 2@1 to 4@1, which only n2 gets.");
     cluster.isolate(&[N1, N2]);
     cluster.put(N1, 'y')?;
+    cluster.put(N1, 'x')?;
     let request = cluster.put(N1, 'x')?;
     cluster.flush()?;
 
@@ -178,13 +200,12 @@ pub(super) fn overwritten_entry_returns(cluster: &mut Cluster) -> Result<(), Str
     cluster.connect("Only messages from n3 to n1 arrive", |from, to| (from, to) == (N3, N1));
     cluster.flush()?;
 
-    say("n2 leads, and commits 2@1 and 3@1 after all.");
+    say("n2 leads, and commits 2@1 to 4@1 after all.");
     cluster.isolate(&[N1, N3]);
     cluster.elect(N2)?;
 
     cluster.heal();
-    cluster.finish(N2)?;
-    cluster.must_be_done(request)
+    Ok(request)
 }
 
 pub(super) fn log_is_compacted(cluster: &mut Cluster) -> Result<(), String> {
@@ -202,6 +223,7 @@ pub(super) fn log_is_compacted(cluster: &mut Cluster) -> Result<(), String> {
 
     say("Entry 12 names an index beyond itself.");
     cluster.must_run(N1, &[CompactLog(99), Put('x', 4)])?;
+    cluster.must_run(N1, &[CompactLog(u64::MAX)])?;
     cluster.finish(N1)
 }
 
@@ -223,7 +245,12 @@ pub(super) fn lagging_follower(cluster: &mut Cluster) -> Result<(), String> {
     cluster.isolate(&[N2]);
     cluster.restart(N1)?;
     cluster.elect(N3)?;
-    cluster.must_run(N3, &[Get('x'), Snap])
+    cluster.must_run(N3, &[Get('x'), Snap])?;
+
+    say("The last key is deleted. n2 returns, and gets a snapshot of the empty state.");
+    cluster.must_run(N3, &[Delete('y'), CompactLog(99)])?;
+    cluster.heal();
+    cluster.finish(N3)
 }
 
 pub(super) fn snapshot_overtakes(cluster: &mut Cluster) -> Result<(), String> {

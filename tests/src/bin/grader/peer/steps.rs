@@ -6,8 +6,11 @@ use super::cluster::Cluster;
 use super::example::{Answer, Command};
 use super::history::{ClientState, Request, name};
 
-/// Enough ticks for a leader to bring all connected peers up to date.
-const TICKS_MAX: usize = 60;
+/// Enough ticks for a leader to bring all connected peers up to date, once it knows their logs.
+const TICKS_MAX: u64 = 60;
+
+/// A leader may go back by one entry per heartbeat.
+const TICKS_PER_ENTRY: u64 = 2;
 
 /// A candidate may need one attempt to learn the current term, and one to outbid an earlier vote.
 const CAMPAIGNS_MAX: usize = 3;
@@ -86,7 +89,8 @@ impl Cluster {
 
     /// Runs until all peers that a leader can reach have committed its whole log.
     pub(super) fn settle(&mut self, leader: NodeId) -> Result<(), String> {
-        for _ in 0..TICKS_MAX {
+        let entries = self.raw(leader).map_or(0, |raw| raw.last().index);
+        for _ in 0..TICKS_MAX + TICKS_PER_ENTRY * entries {
             self.flush()?;
             if self.is_settled(leader) {
                 return Ok(());

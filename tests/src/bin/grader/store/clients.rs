@@ -26,7 +26,6 @@ const PATIENCE: Time = ms(2000);
 pub(super) enum Expected {
     Exactly(Answer),
     Success,
-    Unknown,
     StaleOrUnknown,
 }
 
@@ -63,7 +62,6 @@ impl Expected {
         match self {
             Expected::Exactly(expected) => answer == expected,
             Expected::Success => answer.is_ok(),
-            Expected::Unknown => is_unknown,
             Expected::StaleOrUnknown => is_unknown || *answer == Err(Error::StaleCommand),
         }
     }
@@ -72,7 +70,6 @@ impl Expected {
         match self {
             Expected::Exactly(answer) => describe(answer),
             Expected::Success => "its result".to_owned(),
-            Expected::Unknown => "Unknown".to_owned(),
             Expected::StaleOrUnknown => "StaleCommand or Unknown".to_owned(),
         }
     }

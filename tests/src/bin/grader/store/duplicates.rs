@@ -5,6 +5,7 @@ use harness::filter::{Drop, Which};
 use kv_db::sessions::{RESPONSE_BYTES_KEPT, SESSIONS_MAX};
 use kv_db::{Cf, Error, Op, OpError, OpResult, Request, Response, Session};
 use raftstore::StoreId;
+use raftstore::codec::Reader;
 
 use super::clients::{Clients, Expected, N1, N2, N3};
 use crate::scene::say;
@@ -37,6 +38,10 @@ pub(super) fn new_commands() {
 
     say("A client has given up on its commands 3 to 6, which never arrived.");
     counter.execute(one, 7);
+
+    say("Any number is allowed.");
+    let last = counter.execute(one, u64::MAX);
+    counter.retry(&last);
 }
 
 pub(super) fn retried_command() {
@@ -71,7 +76,7 @@ pub(super) fn late_duplicate() {
     say("The session moves on to command 4. Then delayed copies of older commands arrive.");
     counter.execute(id, 1);
     let latest = counter.execute(id, 4);
-    for sequence in [1, 3] {
+    for sequence in [1, 3, 0] {
         counter.refuse(
             id,
             sequence,
@@ -178,7 +183,8 @@ pub(super) fn full_table() {
     retried.iter().for_each(|command| counter.retry(command));
 
     say("Other clients open sessions, until there is one too many.");
-    for opened in 4..SESSIONS_MAX {
+    let unused = counter.open();
+    for opened in 5..SESSIONS_MAX {
         counter.ask_for_session();
         if opened.is_multiple_of(64) {
             counter.clients.await_answers(N1);
@@ -194,6 +200,10 @@ pub(super) fn full_table() {
         counter.refuse(idle, sequence, Error::SessionExpired, "the session that was idle longest");
     }
     counter.execute(newest, 1);
+
+    say("The next session replaces the oldest of those that have never had a command.");
+    counter.open();
+    counter.refuse(unused, 1, Error::SessionExpired, "the session that was idle longest");
 }
 
 pub(super) fn across_regions() {
@@ -206,9 +216,20 @@ pub(super) fn across_regions() {
     counter.retry(&small);
 
     say("This time, executed gets no response.");
+    let used = counter.last_use(id);
     let large = counter.execute_sized(id, 2, 2 * RESPONSE_BYTES_KEPT);
+    ensure!(counter.last_use(id) > used, "a transaction doesn't count as a use of its session");
     counter.retry(&large);
     counter.call(small.request, Expected::error(Error::Superseded), "a late duplicate");
+
+    say("Without run, earlier must also refuse the number 0 and a session that can't be found.");
+    for (id, sequence, error) in
+        [(counter.open(), 0, Error::Superseded), (0, 1, Error::SessionExpired)]
+    {
+        let mut request = increment(id, sequence);
+        request.ops.push(Op::get("y"));
+        counter.call(request, Expected::error(error), "a transaction that must not be executed");
+    }
 }
 
 impl Counter {
@@ -229,6 +250,13 @@ impl Counter {
             [OpResult::Integer(id)] => id.cast_unsigned(),
             _ => fail(format!("n{} answers Session::Open without an id", self.leader)),
         }
+    }
+
+    /// Returns the field `used` of a saved session.
+    fn last_use(&mut self, id: u64) -> Option<u64> {
+        self.clients.cluster.must_agree();
+        let row = self.clients.cluster.peek(self.leader, Cf::Session, &id.to_be_bytes())?;
+        Reader::new(&row).number("session").ok()
     }
 
     fn ask_for_session(&mut self) {

@@ -4,6 +4,7 @@
 use harness::filter::{Drop, Which};
 use kv_db::{Error, Op};
 use raftstore::StoreId;
+use raftstore::Unknown;
 
 use super::clients::{Clients, Expected, N1, N2, N3};
 use crate::scene::{self, say};
@@ -97,7 +98,8 @@ pub(super) fn overtaken_proposals() {
 
     say("The followers get 2@1, but their acknowledgements are lost.");
     clients.cluster.add_filter(Drop(Which::all().to(N1)));
-    clients.ask(N1, add(1), Expected::Unknown, "a command that was executed within a snapshot");
+    let unknown = Expected::error(Unknown::Overtaken.into());
+    clients.ask(N1, add(1), unknown, "a command that was executed within a snapshot");
     clients.await_last(N2, 2);
 
     say("n1 is cut off, and proposes 3@1 to 17@1.");
@@ -125,7 +127,8 @@ pub(super) fn store_stops() {
     say("The followers get 2@1 and 3@1, so the next leader will commit both.");
     clients.cluster.add_filter(Drop(Which::all().to(N1)));
     for amount in 1..=2 {
-        clients.ask(N1, add(amount), Expected::Unknown, "a command that the others will commit");
+        let unknown = Expected::error(Unknown::ShuttingDown.into());
+        clients.ask(N1, add(amount), unknown, "a command that the others will commit");
     }
     clients.await_last(N2, 3);
     clients.cluster.run_for(harness::ms(10));

@@ -27,6 +27,10 @@ pub(super) fn end_of_snapshot() {
         ],
     );
     install(at(5, 4), &[(at(4, 1), &[Overtaken]), (at(6, 1), &[Stale]), (at(4, 3), &[Overtaken])]);
+    install(
+        at(5, 3),
+        &[(at(6, 1), &[Stale]), (at(7, 1), &[Stale]), (at(5, 3), &[Overtaken]), (at(6, 3), &[])],
+    );
     install(at(5, 1), &[]);
 }
 

@@ -61,7 +61,19 @@ impl PlantedGrader {
     /// Grades stages with a bug or variant enabled. It is an error if they fail without a page that
     /// leads up to the failure.
     pub fn grade(&self, stages: &[Stage], mutant: &Mutant) -> Result<Option<Rejection>, String> {
+        self.grade_check(stages, None, mutant)
+    }
+
+    /// Like [`PlantedGrader::grade`], but only runs this check, if one is given.
+    #[doc(hidden)]
+    pub fn grade_check(
+        &self,
+        stages: &[Stage],
+        check: Option<&str>,
+        mutant: &Mutant,
+    ) -> Result<Option<Rejection>, String> {
         let mut command = self.grader.command(stages);
+        command.args(check.map(|check| format!("--check={check}")));
         command.arg("--json").env("RAFTKV_MUTANT", mutant.number.to_string());
         let output = command.output().map_err(|e| format!("grader: {e}"))?;
         let mut verdict: Value = serde_json::from_slice(&output.stdout)

@@ -4,6 +4,8 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 
+use course::promises::{self, Evidence};
+use harness::mutants::grader::stage_of;
 use harness::mutants::lists;
 
 use crate::{root, texts};
@@ -48,6 +50,28 @@ fn the_tests_that_catch_planted_bugs_exist() {
             _ => caught.what.rsplit("::").next().is_some_and(|name| functions.contains(name)),
         };
         assert!(exists, "{} has no test {}", caught.suite, caught.what);
+    }
+}
+
+/// `mutants --suite course` runs these mistakes and variants.
+#[test]
+fn every_sentence_of_a_task_has_evidence_that_exists() {
+    let lists = lists(&root()).expect("lists of planted bugs");
+    let changes = || lists.iter().flat_map(|list| &list.mutants);
+    let is_variant = |name: &str| lists.iter().any(|list| list.is_variant(name));
+
+    for stage in course::stages::all() {
+        for evidence in promises::evidence(&root(), &stage).unwrap_or_else(|why| panic!("{why}")) {
+            let (name, must_pass) = match evidence {
+                Evidence::Fails { mistake, .. } => (mistake, false),
+                Evidence::Passes { variant } => (variant, true),
+                _ => continue,
+            };
+            let change = changes().find(|it| it.name == name).expect(&name);
+            let passes = changes().any(|it| it.changes == change.changes && is_variant(&it.name));
+            assert_eq!(passes, must_pass, "whether {name} is a variant");
+            assert_eq!(stage_of(&root(), change).map(|it| it.name), Some(stage.name), "{name}");
+        }
     }
 }
 

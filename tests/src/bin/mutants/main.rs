@@ -8,9 +8,11 @@
 //!
 //! `--suite course` tests the course's grader. It must accept every variant, and reject every other
 //! change to the functions of a stage. It must also find the changed function, and name no other.
+//! A mistake must also fail each check that [`course::promises`] names for it.
 //!
 //! The suites `node` and `blind` test `harness::node`, with and without the nodes' statuses.
 
+mod grading;
 mod runs;
 mod slice;
 
@@ -27,9 +29,9 @@ use course::stages::{self, Stage};
 use harness::lab::live;
 use harness::mutants::grader::{PlantedGrader, stage_of};
 use harness::mutants::{Caught, List, Mutant, PlantedCopy, lists};
-use parking_lot::Mutex;
 use serde_json::Value;
 
+use crate::grading::{Grade, on_all_cores};
 use crate::runs::runs;
 
 /// Add bugs to the source code and check that the tests find them
@@ -132,6 +134,7 @@ fn run(args: &MutantsArgs) -> Result<bool, String> {
         if !is_selected(&args.list, &list.name) {
             continue;
         }
+        let mut bugs = Vec::new();
         for mutant in std::mem::take(&mut list.mutants) {
             if list.is_variant(&mutant.name) {
                 let (suite, waiting) = match list.name == OWN_RAFT {
@@ -154,9 +157,15 @@ fn run(args: &MutantsArgs) -> Result<bool, String> {
             let first = mutant.caught.first().map(|c| c.suite.clone()).unwrap_or_default();
             let is_wanted =
                 is_selected(&args.only, &mutant.name) && is_selected(&args.caught_by, &first);
-            if !is_wanted || !is_applicable {
-                continue;
+            if is_wanted && is_applicable {
+                bugs.push(mutant);
             }
+        }
+
+        if args.suite == ["course"] {
+            suites.grade_all(&bugs)?;
+        }
+        for mutant in bugs {
             count += 1;
             let caught = suites.ask(&mutant, args)?;
             let said = caught.iter().map(|c| format!("\n  {} {} {}", c.suite, c.count, c.what));
@@ -180,10 +189,12 @@ fn run(args: &MutantsArgs) -> Result<bool, String> {
     if variant_count > 0 {
         println!("{variant_count} variants, {} rejected: {}", rejected.len(), rejected.join(" "));
     }
-    if !suites.misplaced.is_empty() {
-        println!("The grader misses the changed function of: {}", suites.misplaced.join(" "));
+    let misplaced: Vec<String> =
+        suites.grades.into_values().filter_map(|it| it.misplaced).collect();
+    if !misplaced.is_empty() {
+        println!("The grader misses the changed function of: {}", misplaced.join(" "));
     }
-    Ok(survivors.is_empty() && rejected.is_empty() && suites.misplaced.is_empty())
+    Ok(survivors.is_empty() && rejected.is_empty() && misplaced.is_empty())
 }
 
 fn is_selected(wanted: &[String], name: &String) -> bool {
@@ -243,8 +254,8 @@ struct Suites {
     grader: Option<PlantedGrader>,
     /// The stages that the grader is built for.
     stages: Vec<Stage>,
-    /// The bugs for which the grader has named no function, or a wrong one.
-    misplaced: Vec<String>,
+    /// The bugs that have been graded so far, by number.
+    grades: BTreeMap<usize, Grade>,
     /// The test programs that have been compiled so far.
     programs: BTreeMap<String, PathBuf>,
     /// The runs that have passed without a bug, as suite and arguments.
@@ -264,7 +275,7 @@ impl Suites {
             copy,
             grader: None,
             stages,
-            misplaced: Vec::new(),
+            grades: BTreeMap::new(),
             programs: BTreeMap::new(),
             controls: BTreeSet::new(),
             stories,
@@ -293,28 +304,18 @@ impl Suites {
             return Ok(Vec::new());
         }
         let jobs: Vec<_> = variants.iter().map(|it| (it, self.stages_that_run(it))).collect();
-        let jobs = Mutex::new(jobs.into_iter());
         let grader = self.grader()?;
 
-        let work = || {
-            let mut rejected = Vec::new();
-            for (variant, stages) in std::iter::from_fn(|| jobs.lock().next()) {
-                let rejection = grader.grade(&stages, variant)?;
-                println!(
-                    "{}:\n  {}",
-                    variant.name,
-                    rejection.as_ref().map_or("accepted", |it| &it.text)
-                );
-                rejected.extend(rejection.map(|_| variant.name.clone()));
-            }
-            Ok(rejected)
-        };
-        let rejected: Result<Vec<_>, String> = thread::scope(|scope| {
-            let cores = thread::available_parallelism().map_or(1, usize::from);
-            let threads: Vec<_> = (0..cores).map(|_| scope.spawn(work)).collect();
-            threads.into_iter().map(|it| it.join().expect("grading doesn't panic")).collect()
-        });
-        Ok(rejected?.concat())
+        let rejected = on_all_cores(&jobs, |(variant, stages)| {
+            let rejection = grader.grade(stages, variant)?;
+            println!(
+                "{}:\n  {}",
+                variant.name,
+                rejection.as_ref().map_or("accepted", |it| &it.text)
+            );
+            Ok(rejection.map(|_| variant.name.clone()))
+        })?;
+        Ok(rejected.into_iter().flatten().collect())
     }
 
     /// Returns the names of the variants of the example Raft that fail its suite.
@@ -342,17 +343,16 @@ impl Suites {
         self.stages.iter().filter(runs_it).cloned().collect()
     }
 
-    /// Grades a bug in its own stage.
-    fn grade(&mut self, mutant: &Mutant) -> Result<Option<Caught>, String> {
-        let stage = stage_of(&self.root, mutant);
-        let stage = stage.ok_or_else(|| format!("{} is in no stage of the course", mutant.name))?;
-        let Some(rejection) = self.grader()?.grade(&[stage], mutant)? else { return Ok(None) };
-
-        if !rejection.locates(&self.root, mutant) {
-            let names: Vec<&str> = rejection.guilty.iter().map(|it| it.name).collect();
-            self.misplaced.push(format!("{} (it names {names:?})", mutant.name));
+    /// Grades bugs on all cores, unless that has been done.
+    fn grade_all(&mut self, bugs: &[Mutant]) -> Result<(), String> {
+        if bugs.iter().all(|bug| self.grades.contains_key(&bug.number)) {
+            return Ok(());
         }
-        Ok(Some(Caught { suite: "course".to_owned(), count: 1, what: rejection.check }))
+        let root = self.root.clone();
+        let grader = self.grader()?;
+        let grades = on_all_cores(bugs, |bug| Ok((bug.number, Grade::of(grader, &root, bug)?)))?;
+        self.grades.extend(grades);
+        Ok(())
     }
 
     /// Compiles a suite, unless that has been done.
@@ -402,7 +402,8 @@ impl Suites {
         let mut caught = Vec::new();
         for suite in suites {
             if suite == "course" {
-                caught.extend(self.grade(mutant)?);
+                self.grade_all(std::slice::from_ref(mutant))?;
+                caught.extend(self.grades[&mutant.number].caught.clone());
                 continue;
             }
             let known = mutant.caught.iter().find(|caught| caught.suite == *suite);

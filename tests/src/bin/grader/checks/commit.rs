@@ -58,6 +58,17 @@ fn highest_commit() {
         let commit = group.node(1).raw.commit();
         ensure!(commit == 4, "three of five servers have entry 4, but n1 commits up to {commit}");
     }
+
+    let mut group = Group::tuned(5, |config| config.check_quorum = true);
+    group.elect(1);
+    group.catch_up(1);
+    say("n2 acknowledges x, and falls silent. Its copy still counts when n3 gets x.");
+    group.propose(1, "x");
+    group.deliver(|message| to(1)(message) || to(2)(message));
+    group.tick(1, 10);
+    group.isolate([2, 4, 5]);
+    group.deliver_all();
+    ensure!(group.has_applied(1, "x"), "three of five servers have x, but n1 doesn't commit it");
 }
 
 fn new_quorum() {
@@ -109,6 +120,11 @@ fn leaders_disk() {
 fn earlier_entries() {
     let mut group = Group::with_logs(2, &[&[1, 2], &[1, 2], &[1]], |_| {});
     say("The entries of earlier terms are committed together with the first one of n1.");
+    group.elect(1);
+    group.catch_up(1);
+
+    let mut group = Group::prepared(3, |_, setup| setup.after((1, 5)));
+    say("The logs are compacted, so at first n1 has no entry at the index of its quorum.");
     group.elect(1);
     group.catch_up(1);
 }

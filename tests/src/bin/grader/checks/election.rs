@@ -3,6 +3,7 @@
 use raft::{Body, RoleKind};
 
 use super::{MAJORITIES, QuorumCase, named};
+use crate::common::build::voters;
 use crate::common::{Kind, id};
 use crate::group::{Group, TIMEOUT, is, is_vote, to};
 use crate::scene::say;
@@ -131,6 +132,13 @@ fn refusals() {
 
 fn majority_elects() {
     MAJORITIES.into_iter().for_each(elects);
+
+    for known in [[1, 3], [2, 3]] {
+        let mut group =
+            Group::prepared(2, |n, it| if n == 2 { it.members(voters(&known)) } else { it });
+        say(&format!("n2 still takes {known:?} for the voters, which is no reason to refuse n1."));
+        group.win(1);
+    }
 }
 
 pub(super) fn elects((start, isolated, is_quorum): QuorumCase) {
@@ -202,6 +210,16 @@ fn up_to_date() {
     group.deliver_all();
 
     compare_logs(false);
+
+    let mut group = Group::new(3);
+    group.elect(1);
+    say("n3 lacks x, and campaigns while n2 is still writing x.");
+    group.slow_disk(2);
+    group.propose(1, "x");
+    group.deliver(to(2));
+    group.campaign(3);
+    group.deliver(is_vote);
+    ensure!(group.node(2).raw.hard_state().vote.is_none(), "n2 votes for a log that lacks x");
 }
 
 pub(super) fn compare_logs(pre_vote: bool) {
@@ -234,7 +252,9 @@ pub(super) fn compare_logs(pre_vote: bool) {
 }
 
 fn votes_and_timers() {
-    for (log, vote, grants) in [(&[1][..], 0, true), (&[], 0, false), (&[1], 3, false)] {
+    for (log, vote, grants) in
+        [(&[1][..], 0, true), (&[], 0, false), (&[1], 3, false), (&[1], 1, true)]
+    {
         let mut group = Group::prepared(3, |n, setup| match n {
             1 => setup.log(log).term(1),
             _ => setup.log(&[1]).term(2).voted(vote),

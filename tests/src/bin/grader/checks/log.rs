@@ -3,6 +3,7 @@
 use raft::{AppendReply, Body, LogId};
 
 use super::named;
+use crate::common::build::voters;
 use crate::common::{Kind, append, heartbeat, id, message};
 use crate::group::{Group, TIMEOUT, is, to};
 use crate::scene::say;
@@ -78,6 +79,20 @@ fn heartbeats() {
         let returns_it = matches!(reply, Some(Body::HeartbeatReply { read: 7, .. }));
         ensure!(returns_it, "{after} doesn't reply with that number");
     }
+
+    let mut group = Group::new(5);
+    group.elect(1);
+    group.catch_up(1);
+    say("n2 has x and y, and then only gets heartbeats. n3 completes the majority for x.");
+    group.propose(1, "x");
+    let late = group.take(to(3));
+    group.propose(1, "y");
+    group.deliver(|message| to(1)(message) || to(2)(message));
+    group.receive_all(late);
+    group.deliver(to(1));
+    group.tick(1, 1);
+    group.deliver(is(Kind::Heartbeat));
+    ensure!(group.has_applied(2, "x"), "n2 has the whole log, but a heartbeat doesn't commit x");
 }
 
 fn missing_entries() {
@@ -91,7 +106,19 @@ fn missing_entries() {
 
     say("n3 returns. It must reject what it can't append, and n1 must go back.");
     group.heal();
-    group.put(1, "later");
+    group.propose(1, "later");
+    group.deliver(to(3));
+    group.deliver(to(1));
+    let matched = group.node(1).progress(3).matched;
+    ensure!(matched == 1, "a rejection changes the matchIndex of n3 from 1 to {matched}");
+    group.catch_up(1);
+
+    let mut group = Group::prepared(2, |n, setup| {
+        setup.members(voters(&[1])).learners(&[2]).log(if n == 1 { &[1, 1] } else { &[] })
+    });
+    say("n2 is a learner with an empty log.");
+    group.elect(1);
+    group.catch_up(1);
 }
 
 fn figure_7() {
@@ -266,11 +293,11 @@ fn lost_data() {
         ((2, 2), &[]),
         ((2, 3), &[2]),
     ];
-    for (compacted, log) in [((0, 0), &[1, 1, 1][..]), ((1, 1), &[1, 1])] {
+    for (compacted, log) in [((0, 0), &[1, 1, 1, 1][..]), ((1, 1), &[1, 1, 1])] {
         for (prev, terms) in appends {
             let mut group = Group::prepared(3, |_, it| it.after(compacted).log(log).commit(3));
             say("n1 acts like a leader that has lost its disk, and contradicts committed entries.");
-            let error = group.forge(append(1, 2, 2, prev, terms, 0));
+            let error = group.forge(append(1, 2, 2, prev, terms, 4));
 
             let what = "an append that contradicts its committed entries";
             let reply = group.wire.pop().map(|reply| reply.body);
@@ -278,7 +305,8 @@ fn lost_data() {
                 matches!(reply, Some(Body::AppendEntriesReply(AppendReply::Accepted { .. })));
             let rejects_prev = prev.0 == 2 && reply.is_some();
             ensure!(!accepts, "n2 acknowledges {what}");
-            ensure!(group.node(2).raw.last() == LogId::new(1, 3), "n2 obeys {what}");
+            ensure!(group.node(2).raw.last() == LogId::new(1, 4), "n2 obeys {what}");
+            ensure!(group.node(2).raw.commit() == 3, "n2 commits entries after {what}");
             ensure!(error.is_some() || rejects_prev, "n2 returns no error for {what}");
         }
     }

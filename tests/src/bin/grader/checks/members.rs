@@ -139,6 +139,12 @@ fn members_change() {
     let swap = changes(Transition::Auto, &[(AddNode, 5), (RemoveNode, 3)]);
     propose(&mut group, 1, &[Valid(entry(&swap))]);
     must_have(&mut group, 1, "voters=(1 4 5)");
+
+    say("A command that n1 hasn't applied yet is no pending change. n1 may remove itself.");
+    group.node(1).hold_applies = true;
+    group.propose(1, "y");
+    group.deliver_all();
+    propose(&mut group, 1, &[Valid(entry(&ConfChange::single(RemoveNode, id(1))))]);
 }
 
 fn one_change() {
@@ -302,6 +308,12 @@ fn transfer_waits() {
     group.transfer(1, 3);
     ensure!(!is_told(&group, 3), "n1 tells n3 to campaign, although n3 lacks x");
     must_take_over(&mut group, 3);
+
+    let mut group = Group::new(3);
+    group.win(1);
+    say("n1 has just been elected, and knows nothing about the log of n3.");
+    group.transfer(1, 3);
+    must_take_over(&mut group, 3);
 }
 
 fn impossible_transfers() {
@@ -337,17 +349,24 @@ fn transfer_ends() {
     group.elect(1);
     group.isolate([3]);
     group.put(1, "x");
-    group.transfer(1, 3);
-    ensure!(!group.propose(1, "y"), "n1 accepts a proposal during a transfer");
 
-    say("n3 is gone, but the request is repeated on every tick.");
+    say("The request is repeated on every tick. n3 returns halfway, but TimeoutNow is lost.");
     let ticks = group.node(1).config.election_ticks;
-    let has_ended = (0..ticks).any(|_| {
+    for tick in 0..ticks {
+        if tick == ticks / 2 {
+            group.heal();
+        }
         group.transfer(1, 3);
-        group.beat(1, 1);
-        group.propose(1, "z")
-    });
-    ensure!(has_ended, "n1 still refuses proposals after its election timeout of {ticks} ticks");
+        ensure!(!group.propose(1, "y"), "n1 accepts a proposal during a transfer");
+        group.tick(1, 1);
+        group.deliver(|message| !is(Kind::TimeoutNow)(message));
+        group.lose(|_| true);
+        if group.node(1).raw.status().transferee.is_none() {
+            break;
+        }
+    }
+    ensure!(group.propose(1, "z"), "n1 refuses proposals after its timeout of {ticks} ticks");
+    group.isolate([3]);
 
     say("A transfer to the leader itself cancels the current one.");
     group.transfer(1, 3);
@@ -366,6 +385,18 @@ fn transfer_ends() {
     group.lose(to(3));
     group.transfer(1, 2);
     must_take_over(&mut group, 2);
+
+    let mut group = Group::new(3);
+    group.elect(1);
+    say("The timer of n1 has just restarted. A transfer outlasts three ticks and two repetitions.");
+    group.beat(1, TIMEOUT);
+    group.propose(1, "x");
+    for _ in 0..3 {
+        group.transfer(1, 3);
+        group.tick(1, 1);
+        ensure!(!group.propose(1, "y"), "n1 accepts a proposal during a transfer");
+    }
+    must_take_over(&mut group, 3);
 }
 
 fn transfer_and_lease() {

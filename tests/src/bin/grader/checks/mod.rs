@@ -60,7 +60,11 @@ fn with_learners() -> Group {
 
 /// Starts a group that is changing from the voters 1, 2, 3 to 1, 4, 5.
 fn joint() -> Group {
-    let joint = || ConfState { voters_outgoing: ids(&[1, 2, 3]), ..voters(&[1, 4, 5]) };
+    changing(&[1, 2, 3], &[1, 4, 5])
+}
+
+fn changing(old: &[u64], new: &[u64]) -> Group {
+    let joint = || ConfState { voters_outgoing: ids(old), ..voters(new) };
     Group::prepared(5, |_, setup| setup.members(joint()))
 }
 
@@ -89,12 +93,14 @@ const MAJORITIES: [QuorumCase; 12] = [
     (|| Group::prepared(5, |_, setup| setup.members(voters(&[1, 4, 5]))), &[4], true),
 ];
 
-const MEMBERSHIPS: [QuorumCase; 9] = [
+const MEMBERSHIPS: [QuorumCase; 11] = [
     (with_learners, &[3, 4, 5], true),
     (with_learners, &[2, 3], false),
     (joint, &[3, 5], true),
     (joint, &[2, 3], false),
     (joint, &[4, 5], false),
+    (|| changing(&[1, 2, 3], &[1]), &[2, 3], false),
+    (|| changing(&[1], &[1, 2, 3]), &[2, 3], false),
     (leaving, &[3], true),
     (leaving, &[2, 5], true),
     (leaving, &[4, 5], false),

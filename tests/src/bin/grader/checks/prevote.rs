@@ -38,6 +38,17 @@ fn asks_first() {
     let mut group = Group::tuned(1, |config| config.pre_vote = true);
     say("n1 is the only voter, so its own answer decides both rounds.");
     group.elect(1);
+
+    let mut group = Group::tuned(3, |config| config.pre_vote = true);
+    say(
+        "n1 wins a pre-vote, but its real requests are lost. Its next attempt must ask first, too.",
+    );
+    group.campaign(1);
+    group.deliver(|message| !is(Kind::RequestVote)(message));
+    group.lose(|_| true);
+    group.tick(1, TIMEOUT);
+    let role = group.node(1).raw.role();
+    ensure!(role == RoleKind::PreCandidate, "n1 has timed out, but holds no new pre-vote");
 }
 
 fn requests() {
@@ -96,6 +107,10 @@ fn pre_vote_replies() {
         say(&format!("n1 hasn't voted in term 3. n2 asks about term {term}."));
         must_answer_pre_vote(&mut group, build::pre_vote(2, 1, term, last), grants);
     }
+
+    let mut group = Group::prepared(2, |_, it| it.members(voters(&[2])).learners(&[1]).term(3));
+    say("n1 is a learner as far as it knows. It would vote, since it may have been promoted.");
+    must_answer_pre_vote(&mut group, build::pre_vote(2, 1, 4, (0, 0)), true);
 }
 
 /// Requires the right reply from n1, which is in term 3.
@@ -306,18 +321,27 @@ fn log_on_disk() {
     group.receive_all(late);
     group.deliver_all();
 
-    let mut group = Group::new(3);
-    group.elect(1);
-    say("An old TimeoutNow makes n2 campaign, while it only has x in memory.");
-    group.slow_disk(2);
-    group.propose(1, "x");
-    group.deliver_all();
-    group.forge(message(1, 2, 1, Body::TimeoutNow));
-    let names_x =
-        |it: &Message| matches!(it.body, Body::RequestVote { last, .. } if last.index > 1);
-    ensure!(!group.wire.iter().any(names_x), "n2 asks for votes with a log that isn't on its disk");
-    group.sync(2);
-    ensure!(group.wire.iter().any(is(Kind::RequestVote)), "n2 never sends its requests");
+    for is_transfer in [false, true] {
+        let mut group = Group::new(3);
+        group.elect(1);
+        say("n2 campaigns while it only has x in memory, and can't know whether x is committed.");
+        group.slow_disk(2);
+        group.propose(1, "x");
+        group.deliver(to(2));
+        match is_transfer {
+            true => _ = group.forge(message(1, 2, 1, Body::TimeoutNow)),
+            false => group.campaign(2),
+        }
+
+        let names_x =
+            |it: &Message| matches!(it.body, Body::RequestVote { last, .. } if last.index > 1);
+        ensure!(
+            !group.wire.iter().any(names_x),
+            "n2 asks for votes with a log that isn't on its disk"
+        );
+        group.sync(2);
+        ensure!(group.wire.iter().any(is(Kind::RequestVote)), "n2 never sends its requests");
+    }
 }
 
 fn who_may_campaign() {

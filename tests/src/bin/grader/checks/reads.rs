@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use raft::ConfChangeKind::RemoveNode;
-use raft::{ConfChange, NodeId, ReadMode};
+use raft::{ConfChange, Config, NodeId, ReadMode};
 
 use super::{MAJORITIES, MEMBERSHIPS, QuorumCase, named};
 use crate::common::{Kind, Node, id};
@@ -37,6 +37,10 @@ fn must_answer(group: &mut Group, leader: u64, reads: &[(u64, Bytes)]) {
     }
 }
 
+fn use_leases(config: &mut Config) {
+    (config.check_quorum, config.read_mode) = (true, ReadMode::Lease);
+}
+
 fn reads_are_answered() {
     let mut group = Group::new(3);
     group.elect(1);
@@ -51,10 +55,11 @@ fn reads_are_answered() {
     let is_reachable = group.node(1).reads.iter().all(|read| read.index <= last.index);
     ensure!(is_reachable, "a read waits for an entry that doesn't exist");
 
-    let mut group = Group::tuned(3, |c| (c.check_quorum, c.read_mode) = (true, ReadMode::Lease));
+    let mut group = Group::tuned(3, use_leases);
     group.elect(1);
     say("n1 has no lease yet. It numbers its heartbeats too, so the replies exceed the read.");
     let read = group.read(1);
+    ensure!(!group.has_answered(1, &read), "n1 allows a read with neither a lease nor a majority");
     must_answer(&mut group, 1, &[(1, read)]);
 }
 
@@ -120,6 +125,17 @@ fn one_round() {
 
 fn majority_confirms() {
     MAJORITIES.into_iter().for_each(confirms);
+
+    let mut group = Group::new(5);
+    group.elect(1);
+    say("n2 asks for a read, and then n1 does. Only n3 replies to the heartbeats.");
+    group.read(2);
+    group.deliver(is(Kind::Read));
+    group.isolate([2, 4, 5]);
+    let read = group.read(1);
+    group.lose(|_| true);
+    group.beat(1, 2);
+    ensure!(!group.has_answered(1, &read), "n1 allows a read that only n1 and n3 have confirmed");
 }
 
 fn voters_confirm() {
@@ -221,9 +237,9 @@ fn early_reads() {
 
 /// Starts a group in which only n3 knows that three entries are committed. It is gone, and n1 has
 /// just been elected by n2, which has only the first.
-fn with_unknown_commits() -> Group {
+fn with_unknown_commits(tune: fn(&mut Config)) -> Group {
     let mut group = Group::prepared(3, |n, setup| {
-        let setup = setup.tune(|c| (c.append_bytes_max, c.lazy_commits) = (1, true));
+        let setup = setup.tune(tune).tune(|c| (c.append_bytes_max, c.lazy_commits) = (1, true));
         setup.log(if n == 2 { &[1] } else { &[1, 1, 1] }).commit(if n == 3 { 3 } else { 1 })
     });
     group.isolate([3]);
@@ -232,11 +248,15 @@ fn with_unknown_commits() -> Group {
 }
 
 fn inherited_commits() {
-    let mut group = with_unknown_commits();
-    say("n1 doesn't know that entry 3 is committed. n2 acknowledges the old entries one by one.");
-    let read = group.read(1);
-    group.catch_up(1);
-    must_answer(&mut group, 1, &[(1, read)]);
+    for tune in [|_: &mut Config| {}, use_leases] {
+        let mut group = with_unknown_commits(tune);
+        say(
+            "n1 doesn't know that entry 3 is committed. n2 acknowledges the old entries one by one.",
+        );
+        let read = group.read(1);
+        group.catch_up(1);
+        must_answer(&mut group, 1, &[(1, read)]);
+    }
 
     let mut group = Group::tuned(1, |config| config.lazy_commits = true);
     group.elect(1);
@@ -254,8 +274,10 @@ fn inherited_commits() {
     must_answer(&mut group, 1, &[(1, read)]);
 
     let mut group = Group::tuned(3, |config| config.lazy_commits = true);
-    say("n1 inherits nothing, and doesn't announce its first commit. A read waits for it anyway.");
+    say("n1 inherits nothing. Its first commit covers two entries, and isn't announced.");
     group.win(1);
+    group.lose(|_| true);
+    group.propose(1, "x");
     let read = group.read(1);
     must_answer(&mut group, 1, &[(1, read)]);
 }
@@ -281,7 +303,7 @@ fn postponed_and_deposed() {
 fn many_reads() {
     const READS: usize = POSTPONED_MAX + 2;
 
-    let mut group = with_unknown_commits();
+    let mut group = with_unknown_commits(|_| {});
     for (when, due) in [("before", POSTPONED_MAX), ("after", READS)] {
         say(&format!("n1 gets {READS} reads {when} its first commit."));
         let first = group.read(1);

@@ -262,6 +262,19 @@ fn flow_control() {
         let has_all = group.node(2).raw.last() == group.node(1).raw.last();
         ensure!(has_all, "n2 has answered every append, but n1 doesn't send the rest");
     }
+
+    let mut group = Group::tuned(5, |c| (c.append_bytes_max, c.inflight_bytes_max) = (1, 4));
+    group.elect(1);
+    group.catch_up(1);
+    say("n2 acknowledges x, but the long command after it still fills its window.");
+    let [x, ..] = ["x", "a long one", "y"].map(|command| {
+        group.propose(1, command);
+        group.take(to(2))
+    });
+    let reply = replies(&mut group, x);
+    group.receive_all(reply);
+    let is_empty = |message: &Message| to(2)(message) && entry_count(message) == 0;
+    ensure!(!group.wire.iter().any(is_empty), "n1 sends an empty append without `may_be_empty`");
 }
 
 /// Proposes five commands, and requires that at most `limit` appends with entries are in flight.

@@ -224,11 +224,12 @@ fn old_snapshot() {
 
     let mut group = Group::with_logs(1, &[&[1, 1, 1], &[1, 1, 1], &[]], |_| {});
     group.slow_disk(3);
-    say("An older snapshot arrives while n3 is still writing a newer one.");
-    for end in [3, 2] {
+    say("A newer and an older snapshot arrive while n3 is still writing the first.");
+    for end in [2, 3, 1] {
         group.forge(install(1, 3, 1, snapshot((1, end), voters(&[1, 2, 3]))));
     }
     group.sync(3);
+    ensure!(group.node(3).raw.commit() == 3, "n3 ignores a snapshot while it writes an older one");
 
     let mut group = Group::with_logs(2, &[&[2], &[2], &[1, 1]], |_| {});
     group.isolate([3]);
@@ -240,9 +241,16 @@ fn old_snapshot() {
 }
 
 fn what_follows() {
+    [false, true].into_iter().for_each(keeps_what_follows);
+}
+
+fn keeps_what_follows(is_slow: bool) {
     let mut group = Group::new(3);
     group.elect(1);
     group.catch_up(1);
+    if is_slow {
+        group.slow_disk(3);
+    }
     say("n3 has acknowledged x and y, but knows of no commit. n1 has compacted up to x.");
     group.propose(1, "x");
     group.deliver(to(2));
@@ -255,6 +263,7 @@ fn what_follows() {
     say("The snapshot arrives. n1 still counts on the acknowledgement of y.");
     let snapshot = snapshot_of_leader(&mut group);
     group.forge(snapshot);
+    group.sync(3);
     group.receive_all(replies);
     group.catch_up(1);
 }

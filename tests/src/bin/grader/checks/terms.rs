@@ -101,6 +101,11 @@ fn newer_term() {
             }
         }
     }
+
+    let mut group = in_role(RoleKind::Follower, false);
+    say("The leader of term 5 tells n1 to campaign.");
+    group.forge(message(2, 1, 5, Body::TimeoutNow));
+    ensure!(group.node(1).raw.term() == 6, "n1 doesn't process TimeoutNow from a later term");
 }
 
 fn older_term() {
@@ -119,7 +124,8 @@ fn older_term() {
 
     for role in ROLES {
         let order = ("an order to campaign", message(2, 1, 2, Body::TimeoutNow));
-        for (what, message) in messages(2).into_iter().chain([order]) {
+        let wish = ("a request to hand over", message(2, 1, 2, Body::TransferLeader));
+        for (what, message) in messages(2).into_iter().chain([order, wish]) {
             let mut group = in_role(role, false);
             say(&format!("n1 is a {role} in term 3, and receives {what} from term 2."));
             must_change_nothing(&mut group, &format!("{what} from term 2"), message);
@@ -222,6 +228,7 @@ fn steady_leader() {
     for role in [RoleKind::Follower, RoleKind::Candidate, RoleKind::PreCandidate] {
         for (what, message) in messages(3).into_iter().filter(|(_, it)| is_from_leader(it)) {
             let mut group = in_role(role, false);
+            group.act(1, |node| node.raw.forget_leader());
             say(&format!("n1 is a {role}, and receives {what} from n3, which leads its term."));
             group.forge(Message { from: id(3), ..message });
 
@@ -237,7 +244,7 @@ fn steady_leader() {
 fn first_guess() {
     let mut group = Group::prepared(3, |n, setup| match n {
         3 => setup.term(2),
-        _ => setup.log(&[1, 1, 2, 2]).term(2).commit(2),
+        _ => setup.after((1, 1)).log(&[1, 2, 2]).term(2).commit(2),
     });
     say("n1 wins with four entries. It can't know yet that n3 has none.");
     group.campaign(1);

@@ -2,7 +2,7 @@
 //! decides by it, splits and merges ask it whether they fit, and operators see it.
 //!
 //! Moves under way count as done. A store has room until 7/8 of its memory is taken, which leaves
-//! the rest for writes, and for what the beats don't show yet. Above 15/16, it sheds regions.
+//! the rest for writes, and for what the beats don't show yet. Above 9/10, it sheds regions.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -148,16 +148,19 @@ impl Store {
         self.can_lead && self.trouble.is_none() && !self.is_lost()
     }
 
+    fn memory(&self) -> u64 {
+        let is_full = self.trouble == Some(Trouble::MemoryFull);
+        if is_full { self.memory.max(self.memory_max) } else { self.memory }
+    }
+
     /// Returns how much memory it lacks for this many further bytes.
     pub(super) fn lacks_memory(&self, bytes: u64) -> u64 {
-        let is_full = self.trouble == Some(Trouble::MemoryFull);
-        let memory = if is_full { self.memory.max(self.memory_max) } else { self.memory };
-        memory.saturating_add(bytes).saturating_sub(self.memory_max / 8 * 7)
+        self.memory().saturating_add(bytes).saturating_sub(self.memory_max / 8 * 7)
     }
 
     /// Returns whether it would soon refuse writes, even after the planned moves.
     pub(super) fn needs_relief(&self) -> bool {
-        self.lacks_memory(0).saturating_sub(self.outgoing_bytes) > self.memory_max / 16
+        self.memory().saturating_sub(self.outgoing_bytes) > self.memory_max / 10 * 9
     }
 
     pub(super) fn lacks_disk(&self, bytes: u64) -> bool {

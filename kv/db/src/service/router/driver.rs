@@ -75,9 +75,14 @@ impl Router {
 
     /// Takes the answers to the last steps, or none at first.
     pub(super) fn advance(self: &Arc<Self>, mut run: Run, answers: Vec<Answer>) {
-        let next = run.transaction.step(answers, run.deadline <= self.context.now());
+        let now = self.context.now();
+        let long = run.batch.filter(|_| run.transaction.has_many_tries());
+        let must_yield = long.is_some_and(|(id, _)| !self.prolong(id, now));
+
+        let next = run.transaction.step(answers, must_yield || run.deadline <= now);
         let next = match next {
             Next::Done(answer) => return self.conclude(run, Ok(answer)),
+            Next::Aborted(_) if must_yield => return self.conclude(run, Ok(Err(Error::Contended))),
             Next::Aborted(why) => return self.conclude(run, Err(why)),
             next => next,
         };
@@ -109,7 +114,9 @@ impl Router {
         let now = self.context.now();
         let slow_at = now + self.context.timing.lock;
         let deadline = if matches!(run.batch, Some((_, true))) { slow_at } else { run.deadline };
-        let held_up = run.batch.filter(|_| run.transaction.is_held_up());
+        let held_up = run
+            .batch
+            .filter(|_| run.transaction.has_conflict() || run.transaction.has_many_tries());
         let is_timed = run.batch.is_some() && held_up.is_none();
         let regions: Vec<RegionId> = steps.iter().map(|(region, _)| *region).collect();
 

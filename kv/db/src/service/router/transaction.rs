@@ -191,9 +191,13 @@ impl Transaction {
         matches!(self.phase, Phase::Committing(_))
     }
 
-    /// Returns whether it has asked for a lock that another transaction holds, or needs many tries.
-    pub(crate) fn is_held_up(&self) -> bool {
-        self.has_conflict || self.tries > SHARED_TRIES_MAX
+    /// Returns whether it has asked for a lock that another transaction holds.
+    pub(crate) fn has_conflict(&self) -> bool {
+        self.has_conflict
+    }
+
+    pub(crate) fn has_many_tries(&self) -> bool {
+        self.tries > SHARED_TRIES_MAX
     }
 
     /// Returns whether it will hold up all requests to its regions.
@@ -383,7 +387,7 @@ impl Transaction {
         }
 
         self.tries += 1;
-        if self.is_shared && self.tries > SHARED_TRIES_MAX {
+        if self.is_shared && self.has_many_tries() {
             return self.abort(Error::Rejected("too many checks depend on each other".to_owned()));
         }
         let try_again = |(share, held): (&Share, &Held)| {

@@ -79,11 +79,14 @@ impl<T> Lane<T> {
 
 struct Running {
     lane: usize,
+    began: Duration,
     until: Duration,
     requests: usize,
     /// The next round doesn't wait for it.
     is_aside: bool,
     is_answered: bool,
+    /// Another request needs one of its keys.
+    is_awaited: bool,
 }
 
 pub(super) struct Batcher<T> {
@@ -140,6 +143,14 @@ impl<T> Batcher<T> {
 
     pub(super) fn set_aside(&mut self, id: BatchId) {
         self.running.entry(id).and_modify(|batch| batch.is_aside = true);
+    }
+
+    /// Keeps the keys of a batch that needs one try after another. Returns false if it has had its
+    /// turn, and another request waits for them.
+    pub(super) fn prolong(&mut self, id: BatchId, now: Duration) -> bool {
+        let Some(batch) = self.running.get_mut(&id) else { return true };
+        batch.until = now + self.timing.lock;
+        !batch.is_awaited || now < batch.began + self.timing.lock
     }
 
     pub(super) fn on_released(&mut self, id: BatchId) {
@@ -206,11 +217,15 @@ impl<T> Batcher<T> {
 
     /// Queues a request whose keys are taken during a round of this lane.
     fn wait_for_keys(&mut self, member: Member<T>, lane: usize) {
-        let holders =
-            member.keys.iter().filter_map(|(key, _)| Some(&self.running[self.taken.get(key)?]));
-        let next = holders.clone().map(|batch| batch.lane).max().unwrap_or(lane);
-        // A batch that is set aside may take long, and the other keys must not wait for it.
-        if lane != member.lane && holders.clone().all(|batch| !batch.is_aside) {
+        let (mut next, mut may_take_long) = (0, false);
+        for id in member.keys.iter().filter_map(|(key, _)| self.taken.get(key)) {
+            let holder = self.running.get_mut(id).expect("only running batches have keys");
+            holder.is_awaited = true;
+            next = next.max(holder.lane);
+            may_take_long |= holder.is_aside;
+        }
+
+        if lane != member.lane && !may_take_long {
             self.reserved.extend(member.keys.iter().map(|(key, _)| (*key, member.deadline)));
         }
         self.lanes[next].add(member);
@@ -249,7 +264,18 @@ impl<T> Batcher<T> {
         let home = Arc::clone(rows().min_by_key(|row| &row.region.start_key)?);
         let is_aside = is_apart || rows().any(|row| self.is_suspect(row));
         self.next_id += 1;
-        self.running.insert(id, Running { lane, until, requests: 0, is_aside, is_answered: false });
+        self.running.insert(
+            id,
+            Running {
+                lane,
+                began: now,
+                until,
+                requests: 0,
+                is_aside,
+                is_answered: false,
+                is_awaited: false,
+            },
+        );
         batches.push(Batch { id, requests: Vec::new(), home, has_same_keys, company });
         Some(batches.len() - 1)
     }

@@ -88,6 +88,11 @@ impl Router {
         self.take_turns(|it| it.batcher.set_aside(id));
     }
 
+    /// See [`Batcher::prolong`].
+    pub(super) fn prolong(&self, id: BatchId, now: Duration) -> bool {
+        self.batching.lock().batcher.prolong(id, now)
+    }
+
     pub(super) fn on_released(self: &Arc<Self>, id: BatchId) {
         self.take_turns(|it| it.batcher.on_released(id));
     }

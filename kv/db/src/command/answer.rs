@@ -65,7 +65,7 @@ pub enum Error {
     KeyNotInRegion { key: Vec<u8>, region: Box<Region> },
     #[error("a key is locked by a transaction across regions")]
     Locked,
-    #[error("the script has waited too long for other scripts, or for writes to its keys")]
+    #[error("the request has waited too long for other scripts, or for writes to its keys")]
     Contended,
     #[error("command not allowed when used memory > 'maxmemory'.")]
     OutOfMemory,

@@ -30,7 +30,7 @@ const UNSEEN: &[(&str, &str)] = &[
         "these clusters don't split; the simulator causes it",
     ),
     (
-        "the script has waited too long for other scripts, or for writes to its keys",
+        "the request has waited too long for other scripts, or for writes to its keys",
         "it depends on timing; the simulator causes it",
     ),
     ("ERR the interpreter has failed; please report this bug", "only a bug can cause it"),

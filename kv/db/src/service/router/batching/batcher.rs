@@ -49,6 +49,7 @@ pub(super) struct Batch<T> {
     pub(super) id: BatchId,
     pub(super) requests: Vec<T>,
     home: Arc<Row>,
+    lane: usize,
     pub(super) has_same_keys: bool,
     /// `None` if no other request may join.
     company: Option<Company>,
@@ -57,7 +58,6 @@ pub(super) struct Batch<T> {
 /// What the requests of a batch have in common.
 #[derive(PartialEq, Eq)]
 struct Company {
-    lane: usize,
     party: Party,
     /// Those in suspect regions, or all.
     keys: Vec<u32>,
@@ -66,6 +66,8 @@ struct Company {
 struct Lane<T> {
     /// In the order of their deadlines.
     queue: VecDeque<Member<T>>,
+    /// Those whose keys are taken. No round looks at them again until some may be free.
+    blocked: Vec<Member<T>>,
     /// The requests that were answered in this round, less those that have arrived since.
     expected: usize,
 }
@@ -74,6 +76,14 @@ impl<T> Lane<T> {
     fn add(&mut self, member: Member<T>) {
         let at = self.queue.partition_point(|other| other.deadline <= member.deadline);
         self.queue.insert(at, member);
+    }
+
+    fn unblock(&mut self) {
+        if !self.blocked.is_empty() {
+            self.blocked.extend(self.queue.drain(..));
+            self.blocked.sort_by_key(|member| member.deadline);
+            self.queue.extend(self.blocked.drain(..));
+        }
     }
 }
 
@@ -106,7 +116,11 @@ impl<T> Batcher<T> {
     pub(super) fn new(timing: Timing) -> Batcher<T> {
         Batcher {
             timing,
-            lanes: std::array::from_fn(|_| Lane { queue: VecDeque::new(), expected: 0 }),
+            lanes: std::array::from_fn(|_| Lane {
+                queue: VecDeque::new(),
+                blocked: Vec::new(),
+                expected: 0,
+            }),
             running: BTreeMap::new(),
             taken: HashMap::new(),
             reserved: HashMap::new(),
@@ -116,7 +130,7 @@ impl<T> Batcher<T> {
     }
 
     pub(super) fn has_waiting(&self) -> bool {
-        self.lanes.iter().any(|lane| !lane.queue.is_empty())
+        self.lanes.iter().any(|lane| !lane.queue.is_empty() || !lane.blocked.is_empty())
     }
 
     pub(super) fn add(&mut self, mut member: Member<T>) {
@@ -155,12 +169,14 @@ impl<T> Batcher<T> {
 
     pub(super) fn on_released(&mut self, id: BatchId) {
         self.running.remove(&id);
+        self.lanes.iter_mut().for_each(Lane::unblock);
     }
 
     /// Removes the requests whose time is up, each with whether it needs a suspect region.
     pub(super) fn expire(&mut self, now: Duration) -> Vec<(T, bool)> {
         let mut expired = Vec::new();
         for lane in 0..LANES {
+            self.lanes[lane].unblock();
             while let Some(member) = self.lanes[lane].queue.pop_front_if(|it| it.deadline <= now) {
                 let is_suspect = member.keys.iter().any(|(_, row)| self.is_suspect(row));
                 expired.push((member.request, is_suspect));
@@ -175,7 +191,7 @@ impl<T> Batcher<T> {
     }
 
     fn round_in(&mut self, lane: usize, now: Duration) -> Vec<Batch<T>> {
-        let Lane { queue, expected } = &mut self.lanes[lane];
+        let Lane { queue, expected, .. } = &self.lanes[lane];
         let is_over = |batch: &Running| {
             batch.is_aside || batch.until <= now || (batch.is_answered && *expected == 0)
         };
@@ -183,26 +199,35 @@ impl<T> Batcher<T> {
             return Vec::new();
         }
 
+        let before = self.running.len();
         self.running.retain(|_, it| !(it.is_answered && it.lane == lane) && now < it.until);
+        if self.running.len() < before {
+            self.lanes.iter_mut().for_each(Lane::unblock);
+        }
         self.taken.retain(|_, id| self.running.contains_key(id));
         self.suspects.retain(|_, until| now < *until);
         self.reserved.retain(|_, deadline| now < *deadline);
-        *expected = 0;
+        self.lanes[lane].expected = 0;
 
+        let first_new = BatchId(self.next_id);
         let (mut batches, mut keys, mut bytes) = (Vec::new(), 0, 0);
-        for member in std::mem::take(queue) {
+        for member in std::mem::take(&mut self.lanes[lane].queue) {
             let is_reserved = |(key, _): &(u32, _)| {
                 self.reserved.get(key).is_some_and(|it| *it < member.deadline)
             };
-            if keys >= KEYS_MAX || bytes >= BYTES_MAX || member.keys.iter().any(is_reserved) {
+            if keys >= KEYS_MAX || bytes >= BYTES_MAX {
                 self.lanes[lane].add(member);
+                continue;
+            }
+            if member.keys.iter().any(is_reserved) {
+                self.lanes[lane].blocked.push(member);
                 continue;
             }
             if !self.reserved.is_empty() {
                 member.keys.iter().for_each(|(key, _)| _ = self.reserved.remove(key));
             }
             let Some(at) = self.place(&member, &mut batches, now) else {
-                self.wait_for_keys(member, lane);
+                self.wait_for_keys(member, lane, first_new);
                 continue;
             };
 
@@ -215,20 +240,21 @@ impl<T> Batcher<T> {
         batches
     }
 
-    /// Queues a request whose keys are taken during a round of this lane.
-    fn wait_for_keys(&mut self, member: Member<T>, lane: usize) {
-        let (mut next, mut may_take_long) = (0, false);
+    /// Queues a request whose keys are taken during a round of this lane, which has begun at `first_new`.
+    fn wait_for_keys(&mut self, member: Member<T>, lane: usize, first_new: BatchId) {
+        let (mut next, mut is_elsewhere, mut may_take_long) = (0, false, false);
         for id in member.keys.iter().filter_map(|(key, _)| self.taken.get(key)) {
             let holder = self.running.get_mut(id).expect("only running batches have keys");
             holder.is_awaited = true;
             next = next.max(holder.lane);
+            is_elsewhere |= *id < first_new;
             may_take_long |= holder.is_aside;
         }
 
-        if lane != member.lane && !may_take_long {
+        if lane != member.lane && is_elsewhere && !may_take_long {
             self.reserved.extend(member.keys.iter().map(|(key, _)| (*key, member.deadline)));
         }
-        self.lanes[next].add(member);
+        self.lanes[next].blocked.push(member);
     }
 
     /// Returns the position of a batch that a request can join, and adds one if necessary.
@@ -247,10 +273,11 @@ impl<T> Batcher<T> {
         let Member { lane, sharing: sharing @ Sharing { party, .. }, .. } = *member;
         let (has_same_keys, is_apart) = (sharing.needs_same_keys(), party == Party::Apart);
         let keys = member.keys_in(|row| has_same_keys || self.is_suspect(row));
-        let company = (!member.is_alone && !is_apart).then_some(Company { lane, party, keys });
+        let company = (!member.is_alone && !is_apart).then_some(Company { party, keys });
         let rows = || member.keys.iter().map(|(_, row)| row);
         let fits = |batch: &Batch<T>| {
-            holder.is_none_or(|id| id == batch.id)
+            // It would have to wait for a slower batch with one of its keys anyway.
+            holder.map_or(lane == batch.lane, |id| id == batch.id && lane <= batch.lane)
                 && company.is_some()
                 && (&company, has_same_keys) == (&batch.company, batch.has_same_keys)
                 && rows().any(|row| has_same_stores(row, &batch.home))
@@ -276,7 +303,7 @@ impl<T> Batcher<T> {
                 is_awaited: false,
             },
         );
-        batches.push(Batch { id, requests: Vec::new(), home, has_same_keys, company });
+        batches.push(Batch { id, requests: Vec::new(), home, lane, has_same_keys, company });
         Some(batches.len() - 1)
     }
 

@@ -48,6 +48,7 @@ fn a_zone_is_given_when_joining_and_remembered_until_it_is_unset() {
     stores.add().unwrap();
     let (first, second) = (stores.address(0), stores.address(1));
     await_zones(first, &["-", "east"]);
+    assert_eq!(ask(first, "CTL STORES").text().matches("missing=zone").count(), 1);
     await_info(first, "zone:none");
 
     restart(&mut stores, 1, "RAFTKV_ZONE=");

@@ -50,7 +50,7 @@ fn describe(mut store: StoreStatus, health: &StoreHealth, is_split: bool) -> Str
     if let Some(zone) = &health.zone {
         add(format_args!("zone={zone}"));
     } else if health.lacks_zone {
-        add(format_args!("zone=none"));
+        add(format_args!("missing=zone"));
     }
     if is_split {
         add(format_args!("regions={}", health.regions));

@@ -6,7 +6,7 @@ use raft::{Body, ConfChange};
 use super::{MAJORITIES, MEMBERSHIPS, QuorumCase, named};
 use crate::common::build::voters;
 use crate::common::{Node, id};
-use crate::group::{Group, is_vote, to};
+use crate::group::{Group, to};
 use crate::scene::say;
 use crate::verdict::ensure;
 
@@ -134,9 +134,7 @@ fn figure_8() {
     let mut group = Group::with_logs(3, &logs, |config| config.append_bytes_max = 1);
     say("(c) n1 leads term 4. Entry 2 from term 2 reaches n3, but entry 3 from term 4 doesn't.");
     group.isolate([4, 5]);
-    group.campaign(1);
-    group.deliver(is_vote);
-    group.must_lead(1);
+    group.win(1);
 
     for _ in 0..5 {
         while !group.wire.is_empty() {

@@ -148,9 +148,7 @@ fn late_acknowledgements() {
 fn going_back() {
     let mut group = Group::with_logs(2, &[&[1, 2, 2], &[1, 1, 1], &[]], |_| {});
     say("n1 guesses that the others have its log, and both will reject its first append.");
-    group.campaign(1);
-    group.deliver(is_vote);
-    group.must_lead(1);
+    group.win(1);
 
     // The hints of other solutions to the log stage are less exact than ours.
     let rejected = group.node(1).progress(2).next - 1;

@@ -247,9 +247,7 @@ fn first_guess() {
         _ => setup.after((1, 1)).log(&[1, 2, 2]).term(2).commit(2),
     });
     say("n1 wins with four entries. It can't know yet that n3 has none.");
-    group.campaign(1);
-    group.deliver(is_vote);
-    group.must_lead(1);
+    group.win(1);
 
     let raft::Progress { matched, next, .. } = group.node(1).progress(3);
     ensure!(matched == 0, "n1 starts with matchIndex {matched} for n3, whose log is empty");

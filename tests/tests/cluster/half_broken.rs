@@ -61,6 +61,8 @@ fn all_stores_serve_while_one_link_is_cut() {
                 cluster.must_transfer_leader(right, S2);
             }
             cut(&mut cluster, links);
+            let region = cluster.get_region("z").id;
+            assert_ne!(cluster.leader_of(region), Some(S2), "it can't follow the directory");
             [S1, S2, S3].into_iter().for_each(|store| must_serve(&mut cluster, store));
         }
     }

@@ -68,19 +68,23 @@ impl Placement {
         context.set_deputy(next.filter(|_| since.is_some_and(|since| since + patience <= now)));
     }
 
-    /// Hands these regions to other voters while this store is slow, or its disk is full or hangs.
+    /// Hands these regions to other voters while this store is slow, its disk is full or hangs, or a
+    /// cut link keeps the directory from it. A leader needs that to split, move and resolve locks.
     /// A sick disk can't wait for a good successor, and takes the best that there is.
     pub(super) fn evacuate(&self, first: &Region, led: &[RegionStatus]) {
         let (context, now) = (&self.context, self.context.now());
+        let is_cut = context.forwarder.protocol().leader_beyond_cut(first.id).is_some();
         let directory = context.shared.directory.read();
         let census = context.census().lock();
         let is_sick = !census.can_serve(context.store(), now);
-        if !is_sick && !census.is_slow(context.store()) {
+        if !is_sick && !is_cut && !census.is_slow(context.store()) {
             return;
         }
 
         let is_good = |store| {
-            census.is_steady(store, now) && first.peer_on(store).is_some_and(|it| !it.is_leaving)
+            census.is_steady(store, now)
+                && !census.is_pending(store, first.id, now)
+                && first.peer_on(store).is_some_and(|it| !it.is_leaving)
         };
         let rank = |store: &StoreId| {
             (

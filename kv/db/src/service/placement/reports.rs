@@ -118,12 +118,19 @@ impl Placement {
         let mut voters: Vec<StoreId> = region.voters().collect();
         voters.sort_unstable();
         let zoned = voters.iter().filter(|_| !zones.stores.is_empty());
+        // A region may lose its majority before its first leader is heard.
+        let is_unheard = news.is_none() && !census.has_majority(region, now);
+        let unheard =
+            voters.iter().filter(|_| is_unheard).filter_map(|it| census.outage(*it, now)).min();
         RegionInfo {
             leader: leader_of(region, census, now),
             bytes: news.map(|lead| lead.bytes),
             keys: news.map(|lead| lead.keys),
             pending: region.peers.iter().map(|peer| peer.store).filter(is_pending).collect(),
-            age: census.age(region.id, now).max(census.outage(self.context.store(), now)),
+            age: census
+                .age(region.id, now)
+                .or(unheard)
+                .max(census.outage(self.context.store(), now)),
             zones: zoned.map(|store| zones.of(*store).cloned()).collect(),
             crowded: zones.crowded(&voters, stores).cloned(),
             ..info

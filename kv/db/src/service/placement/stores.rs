@@ -127,6 +127,8 @@ pub(crate) struct Store {
     pub(super) memory_max: u64,
     /// The memory that it would take if all planned moves were done.
     memory: u64,
+    /// What it has reported, without the moves to it. Those count twice for a moment.
+    memory_used: u64,
     disk_room: Option<u64>,
 
     /// The weight of the regions that it should have.
@@ -148,19 +150,23 @@ impl Store {
         self.can_lead && self.trouble.is_none() && !self.is_lost()
     }
 
-    fn memory(&self) -> u64 {
+    /// A store of an earlier version only says whether it is full.
+    fn at_least_limit_if_full(&self, memory: u64) -> u64 {
         let is_full = self.trouble == Some(Trouble::MemoryFull);
-        if is_full { self.memory.max(self.memory_max) } else { self.memory }
+        if is_full { memory.max(self.memory_max) } else { memory }
     }
 
     /// Returns how much memory it lacks for this many further bytes.
     pub(super) fn lacks_memory(&self, bytes: u64) -> u64 {
-        self.memory().saturating_add(bytes).saturating_sub(self.memory_max / 8 * 7)
+        self.at_least_limit_if_full(self.memory)
+            .saturating_add(bytes)
+            .saturating_sub(self.memory_max / 8 * 7)
     }
 
     /// Returns whether it would soon refuse writes, even after the planned moves.
     pub(super) fn needs_relief(&self) -> bool {
-        self.memory().saturating_sub(self.outgoing_bytes) > self.memory_max / 10 * 9
+        self.at_least_limit_if_full(self.memory_used).saturating_sub(self.outgoing_bytes)
+            > self.memory_max / 10 * 9
     }
 
     pub(super) fn lacks_disk(&self, bytes: u64) -> bool {
@@ -242,6 +248,7 @@ impl Stores {
                 is_dead: outage.is_some_and(|outage| outage >= dead_after),
                 memory_max: report.map_or(u64::MAX, |report| report.memory_max.max(1)),
                 memory: vitals.memory_used.saturating_add(growth),
+                memory_used: vitals.memory_used,
                 disk_room: vitals.disk_room,
                 ..*store
             };

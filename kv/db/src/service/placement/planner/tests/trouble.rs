@@ -196,8 +196,9 @@ fn a_full_store_loses_regions_until_it_accepts_writes_even_if_the_shares_are_eve
     }
     assert_eq!(cluster.plans(), []);
 
-    // Its regions come on top of this.
     cluster.report(1).vitals.memory_used = 7 * MIB;
+    assert_eq!(cluster.plans(), [], "an estimate is no reason, or each move could cause the next");
+    cluster.report(1).vitals.memory_used = 15 * MIB;
     assert_eq!(cluster.plans().len(), 1, "it moves before the first refusal");
     cluster.report(1).is_full = true;
     assert_eq!(cluster.plans().len(), 1);

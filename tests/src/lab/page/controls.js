@@ -157,7 +157,7 @@ function drawRun() {
   $('time').max = last;
   $('silence').hidden = clock(0) === undefined;
   $('ramp').hidden = !isTimed();
-  $('stopped').hidden = !live && !events.some((_, e) => crashAt(e) !== undefined);
+  $('stopped').hidden = !live && !events.some((_, e) => crashAt(e) !== undefined || servers.some(id => stateAt(id, e)?.role === 'stopped'));
   $('form').hidden = !live && !commands.length;
   // A failure that shows a whole function gets a panel that is wide enough for it.
   document.body.classList.toggle('long-code', events.some(({ violation, why }) => violation && run.rules?.[why?.rule]?.code?.length));

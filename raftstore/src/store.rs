@@ -39,6 +39,7 @@ mod group;
 mod lifecycle;
 mod liveness;
 mod ready;
+mod repair;
 mod roll_call;
 mod room;
 mod signal;
@@ -70,6 +71,7 @@ pub(crate) use lifecycle::Opening;
 use liveness::Liveness;
 pub use ready::{Batch, Outgoing, StoreReady, WrittenBatch};
 use ready::{GroupWrite, GroupWritten};
+use repair::Repair;
 use roll_call::RollCalls;
 pub(crate) use room::DiskSpace;
 use signal::Signal;
@@ -78,6 +80,12 @@ use ticks::WakeQueue;
 
 #[doc(hidden)]
 pub use crate::compat::store::*;
+
+/// For the other crates of this workspace. Anything here may change with any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use super::repair::{Force, Repair, Report, choose, is_lost};
+}
 
 /// Some changes can wait for another write to carry them, but for at most this many ticks.
 const UNWRITTEN_TICKS_MAX: u64 = 20;
@@ -552,6 +560,14 @@ impl<M: Machine> Store<M> {
         if let Some(group) = self.input(region) {
             group.move_vote(now, from, to);
         }
+    }
+
+    pub(crate) fn repair(&mut self, order: &Repair) {
+        let (own, now) = (self.config.store, self.now);
+        match order {
+            Repair::Force(force) => self.input(force.region).map(|it| it.force(own, force)),
+            Repair::Expel(store) => self.input(RegionId::FIRST).map(|it| it.expel(now, *store)),
+        };
     }
 
     /// Hands over the leadership of all regions.

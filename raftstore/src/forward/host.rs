@@ -1,11 +1,14 @@
 //! What a store and the service on top of it know about each other.
 
+use std::collections::BTreeSet;
+use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use crate::ids::{Epoch, RegionId, StoreId};
 use crate::machine::{Machine, Refusal};
+use crate::store::internal::Repair;
 use crate::store::{DiskStatus, RegionStatus};
 
 pub struct Proposal<C, B = Bytes> {
@@ -79,6 +82,19 @@ pub trait Host<M: Machine>: Send + Sync + 'static {
     /// Asks for [`Store::move_vote`](crate::store::Store::move_vote). By default, nothing happens.
     fn move_vote(&self, region: RegionId, from: StoreId, to: StoreId) {
         let _ = (region, from, to);
+    }
+
+    /// Refuses these stores for good, and returns all that were ever fenced. If any is new, this is
+    /// the one method that waits for the disk.
+    #[doc(hidden)]
+    fn fence(&self, stores: &BTreeSet<StoreId>) -> io::Result<BTreeSet<StoreId>> {
+        let _ = stores;
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    #[doc(hidden)]
+    fn repair(&self, order: Repair) {
+        let _ = order;
     }
 
     /// Proposes a command. The callback may run before this returns.

@@ -93,7 +93,7 @@
 //! | bytes | record |
 //! |---|---|
 //! | 8 | `rkvstore` |
-//! | 4 | version of the format, 4 |
+//! | 4 | version of the format, 4 or 5 |
 //! | 4 | length of the content |
 //! | 4 | CRC-32 of the content |
 //! | n | store |
@@ -107,13 +107,17 @@
 //! | n | number of the first start if the store joined later, or 0 |
 //! | n, then the bytes | the program's own settings |
 //! | n, then n and n + the bytes each | addresses for connections between stores |
+//! | n, then n each | only in format 5: the stores that a repair has fenced |
+//!
+//! The format also keeps programs up to 0.3.0 away from a log that they would take for damaged. It
+//! stays 4 until the last store is upgraded, and becomes 5 in the handshake that shows this.
 
 mod format1;
 mod rules;
 #[cfg(test)]
 pub(crate) mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -162,7 +166,7 @@ pub enum IdentityError {
     InUse { owner: String },
     #[error(
         "{IDENTITY_FILE}: has format {0}, but this program only supports format {VERSION}. Use the version that \
-         created it, or an empty directory"
+         last ran on it. Nothing is wrong with the data"
     )]
     Version(u32),
     #[error("{IDENTITY_FILE} is damaged: {0}")]
@@ -179,9 +183,14 @@ fn list(stores: &[StoreId]) -> String {
 /// The maximum number of rejected stores to remember.
 const REFUSED_MAX: usize = 64;
 
+/// The file has room for this many fenced stores.
+const FENCED_MAX: usize = 128;
+
 pub const IDENTITY_FILE: &str = "store";
 const MAGIC: &[u8; 8] = b"rkvstore";
-const VERSION: u32 = 4;
+const VERSION: u32 = 5;
+/// Of a cluster that may still have older stores.
+const OLDER_VERSION: u32 = 4;
 const HEADER_BYTES: usize = 20;
 /// Offsets of the two copies.
 const COPIES: [u64; 2] = [0, 4096];
@@ -222,7 +231,7 @@ impl StoreFile {
             return Err(Damaged("not a store's identity"));
         }
         let version = input.u32("version").map_err(cut)?;
-        if version != VERSION {
+        if !(OLDER_VERSION..=VERSION).contains(&version) {
             return Err(IdentityError::Version(version));
         }
         let (len, sum) = (input.u32("length").map_err(cut)?, input.u32("checksum").map_err(cut)?);
@@ -243,7 +252,8 @@ impl StoreFile {
         self.encode(&mut out);
         let (len, sum) = ((out.len() - HEADER_BYTES) as u32, crc32fast::hash(&out[HEADER_BYTES..]));
         out[..8].copy_from_slice(MAGIC);
-        out[8..12].copy_from_slice(&VERSION.to_le_bytes());
+        let version = if self.fenced.is_some() { VERSION } else { OLDER_VERSION };
+        out[8..12].copy_from_slice(&version.to_le_bytes());
         out[12..16].copy_from_slice(&len.to_le_bytes());
         out[16..20].copy_from_slice(&sum.to_le_bytes());
         out
@@ -444,6 +454,47 @@ impl Claim {
         self.record.lock().has_left(store)
     }
 
+    #[cfg(feature = "tcp")]
+    pub(crate) fn is_fenced(&self, store: StoreId) -> bool {
+        self.record.lock().is_fenced(store)
+    }
+
+    /// See `Host::fence`. The stores are told that they were removed.
+    #[doc(hidden)]
+    pub fn fence(&self, stores: &BTreeSet<StoreId>) -> io::Result<BTreeSet<StoreId>> {
+        let known = || self.record.lock().fenced.clone().unwrap_or_default();
+        if stores.is_subset(&known()) {
+            return Ok(known());
+        }
+
+        let mut written = self.written.lock();
+        let all = &known() | stores;
+        if all.len() > FENCED_MAX {
+            return Err(io::Error::other(format!("at most {FENCED_MAX} stores can be given up")));
+        }
+
+        let next = StoreFile { fenced: Some(all.clone()), ..self.record.lock().clone() };
+        self.write(&mut written, &next)?;
+        self.record.lock().fenced = next.fenced;
+        log::warn!(
+            "store {}: refuses the stores {} for good",
+            next.store,
+            list(&Vec::from_iter(all.clone()))
+        );
+        Ok(all)
+    }
+
+    /// Saves the file if the list of stores calls for the newer format.
+    pub(crate) fn save_format(&self) -> io::Result<()> {
+        let mut record = self.record.lock();
+        let was_older = record.fenced.is_none();
+        record.raise_format(0);
+        let has_risen = was_older && record.fenced.is_some();
+        drop(record);
+
+        if has_risen { self.save() } else { Ok(()) }
+    }
+
     /// Returns the latest version that all stores support, or `None` if it's already in use. We
     /// need to have heard from all of them since startup.
     #[must_use]
@@ -570,6 +621,7 @@ impl Claim {
                 next.region.clone_from(&record.region);
                 next.addresses.clone_from(&record.addresses);
                 next.settings = record.settings;
+                next.fenced = next.fenced.or_else(|| record.fenced.clone());
                 if matches!(record.standing.phase, Phase::HasLeft | Phase::Diverged | Phase::Wiped)
                 {
                     next.standing.phase = record.standing.phase;
@@ -596,6 +648,9 @@ impl Claim {
     #[must_use]
     pub fn heard(&self, peer: StoreId, number: u64, lsn: Lsn) -> bool {
         let mut record = self.record.lock();
+        if record.is_fenced(peer) {
+            return false;
+        }
         let known = record.peers.get_mut(&peer).filter(|known| known.number == number);
         known.map(|known| known.lsn = known.lsn.max(lsn)).is_some()
     }

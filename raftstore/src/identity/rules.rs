@@ -8,6 +8,7 @@ use raft::Index;
 
 use crate::cluster::{OLDEST_VERSION, VERSION};
 use crate::codec::{CodecError, Reader, put_number, put_string};
+use crate::internal::versions::REPAIR_VERSION;
 use crate::region::{ADDRESS_BYTES_MAX, Region, StoreId};
 use crate::wal::Lsn;
 
@@ -188,6 +189,8 @@ pub struct StoreFile {
     pub note: String,
     /// Where the stores accept connections from each other.
     pub addresses: BTreeMap<StoreId, String>,
+    /// The stores that a repair has given up. `None` while the file has format 4.
+    pub(super) fenced: Option<BTreeSet<StoreId>>,
     /// Stores that have agreed to the same list. Neither this nor any of the following
     /// fields is saved.
     pub(super) bound: BTreeSet<StoreId>,
@@ -240,6 +243,7 @@ impl StoreFile {
             joined: 0,
             note: String::new(),
             addresses: BTreeMap::new(),
+            fenced: None,
             bound: BTreeSet::new(),
             announced: BTreeMap::new(),
             relayed: BTreeMap::new(),
@@ -263,7 +267,7 @@ impl StoreFile {
         addresses.retain(|_, address| Some(&*address) != own.as_ref());
         addresses.extend(own.map(|own| (store, own)));
         let new = StoreFile::new(store, standing.cluster, 0, &[]);
-        StoreFile { standing, peers, joined: start, addresses, ..new }
+        StoreFile { standing, peers, joined: start, addresses, fenced: self.fenced.clone(), ..new }
     }
 
     pub(super) fn set_region(&mut self, region: &Arc<Region>) {
@@ -300,7 +304,26 @@ impl StoreFile {
     }
 
     pub(super) fn has_left(&self, store: StoreId) -> bool {
-        self.region.as_ref().is_some_and(|region| region.has_left(store))
+        self.is_fenced(store) || self.region.as_ref().is_some_and(|region| region.has_left(store))
+    }
+
+    pub(super) fn is_fenced(&self, store: StoreId) -> bool {
+        self.fenced.as_ref().is_some_and(|fenced| fenced.contains(&store))
+    }
+
+    /// Moves on to format 5 if the cluster has a version that needs it, or may get one at any moment.
+    /// `heard` is the version according to another store.
+    pub(super) fn raise_format(&mut self, heard: u32) {
+        let Some(region) = &self.region else { return };
+        // Until the log is applied again, only `peers` may have the stores that have joined.
+        let stores = region.peers.iter().map(|peer| &peer.store).chain(self.peers.keys());
+        let others = stores.filter(|store| **store != self.store);
+        let versions = others.map(|store| self.versions.get(store).copied().unwrap_or(0));
+
+        let common = versions.fold(self.settings.newest, u32::min);
+        if common.max(region.version).max(heard) >= REPAIR_VERSION {
+            self.fenced.get_or_insert_default();
+        }
     }
 
     #[must_use]
@@ -457,7 +480,8 @@ impl StoreFile {
     /// Processes a message from a store that has agreed to the same list.
     fn meet_bound(&mut self, hello: &Hello) -> Result<(), Objection> {
         let (peer, theirs) = (hello.from, &hello.standing);
-        if hello.has_left {
+        // Fenced stores may have gone on without this one.
+        if hello.has_left && !self.is_fenced(peer) {
             return Err(Forgotten::HasLeft.into());
         }
         if self.has_left(peer) {
@@ -474,6 +498,7 @@ impl StoreFile {
             self.peers.insert(peer, newest);
         }
         self.versions.insert(peer, hello.settings.newest);
+        self.raise_format(hello.oldest);
         self.bound.insert(peer);
         let others = self.standing.founders.len().saturating_sub(1);
         if theirs.phase == Phase::Founded || self.bound.len() == others {
@@ -490,7 +515,9 @@ impl StoreFile {
         // Until this store has committed to a list, it doesn't matter what it knows
         // about its peers.
         let is_new = (self.standing.phase, other.standing.phase) == (Phase::New, Phase::New);
-        (is_new || self.standing == other.standing) && numbers(self) == numbers(other)
+        (is_new || self.standing == other.standing)
+            && numbers(self) == numbers(other)
+            && self.fenced == other.fenced
     }
 }
 
@@ -605,6 +632,10 @@ impl StoreFile {
         put_number(out, self.joined);
         put_string(out, self.note.as_bytes());
         put_addresses(out, &self.saved_addresses());
+        if let Some(fenced) = &self.fenced {
+            put_number(out, fenced.len() as u64);
+            fenced.iter().for_each(|store| put_number(out, store.0));
+        }
     }
 
     pub(super) fn decode(input: &mut Reader<'_>) -> Result<StoreFile, CodecError> {
@@ -619,7 +650,11 @@ impl StoreFile {
         let joined = input.number("first start")?;
         let note = String::from_utf8_lossy(input.string(NOTE_BYTES_MAX, "note")?).into_owned();
         let addresses = read_addresses(input)?;
+        let fenced = (!input.rest().is_empty()).then(|| {
+            (0..input.count(1, "fenced")?).map(|_| input.number("store").map(StoreId)).collect()
+        });
+        let fenced = fenced.transpose()?;
         let new = StoreFile::new(store, standing.cluster, 0, &[]);
-        Ok(StoreFile { writes, standing, peers, reached, joined, note, addresses, ..new })
+        Ok(StoreFile { writes, standing, peers, reached, joined, note, addresses, fenced, ..new })
     }
 }

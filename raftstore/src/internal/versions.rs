@@ -30,3 +30,6 @@ pub const ROLL_CALL_VERSION: u32 = 8;
 
 /// Detours, the links and delays of stores in their beats, shared pins, and relayed deadlines.
 pub const DETOUR_VERSION: u32 = 9;
+
+/// The repair of a lost majority, and format 5 of the file `store`.
+pub const REPAIR_VERSION: u32 = 10;

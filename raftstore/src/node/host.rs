@@ -1,5 +1,6 @@
 //! Runs a [`TickedService`] on a node, with real clocks and a thread for its ticks.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,6 +17,7 @@ use crate::forward::{Host, Proposal, TickedService};
 use crate::ids::{RegionId, StoreId};
 use crate::machine::{Machine, Refusal};
 use crate::platform::boot_time;
+use crate::store::internal::Repair;
 use crate::store::{DiskStatus, RegionStatus};
 use crate::transport::SendError;
 
@@ -107,6 +109,14 @@ impl<M: Machine> Host<M> for NodeHost<M> {
 
     fn disk_status(&self) -> DiskStatus {
         self.node.0.published.lock().disk
+    }
+
+    fn fence(&self, stores: &BTreeSet<StoreId>) -> io::Result<BTreeSet<StoreId>> {
+        self.node.0.claim.fence(stores)
+    }
+
+    fn repair(&self, order: Repair) {
+        self.node.0.tell(Input::Repair(order));
     }
 
     fn move_vote(&self, region: RegionId, from: StoreId, to: StoreId) {

@@ -11,6 +11,7 @@ use crate::region::{Epoch, RegionId, StoreId};
 use crate::snapshot::{Received, SnapshotId};
 use crate::storage::LogRead;
 use crate::store::WrittenBatch;
+use crate::store::internal::Repair;
 
 /// Input for the main loop.
 #[non_exhaustive]
@@ -37,6 +38,8 @@ pub enum Input<M: Machine> {
         from: StoreId,
         to: StoreId,
     },
+    #[doc(hidden)]
+    Repair(Repair),
     /// Batches that are on disk now, in order.
     Written(Vec<WrittenBatch>),
     /// In order, too.
@@ -87,6 +90,7 @@ impl<M: Machine> Input<M> {
             | Input::Transfer { .. }
             | Input::Campaign(_)
             | Input::MoveVote { .. }
+            | Input::Repair(_)
             | Input::Written(_)
             | Input::Applied(_)
             | Input::HasRead(_)

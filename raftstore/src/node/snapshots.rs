@@ -224,7 +224,7 @@ impl<M: Machine> SnapshotSink for FileSink<M> {
     }
 
     fn finish(mut self: Box<Self>, bytes: u64, crc: u32) -> Result<(), SendError> {
-        if self.node.snapshot_rate.is_stopped() {
+        if self.node.snapshot_rate.is_stopped() || self.node.claim.has_left(self.from) {
             return Err(SendError::Unreachable);
         }
         let incoming = self.incoming.take().ok_or(SendError::Refused)?;

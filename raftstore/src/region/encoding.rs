@@ -67,7 +67,7 @@ impl<'a> Reader<'a> {
         String::from_utf8(bytes.to_vec()).map_err(|_| CodecError::Malformed { what: WHAT })
     }
 
-    fn node(&mut self, what: &'static str) -> Result<NodeId, CodecError> {
+    pub(crate) fn node(&mut self, what: &'static str) -> Result<NodeId, CodecError> {
         NodeId::new(self.number(what)?).ok_or(CodecError::Malformed { what })
     }
 }

@@ -19,6 +19,7 @@
 mod encoding;
 mod plan;
 
+use bytes::Bytes;
 use raft::{ConfChange, ConfChangeError, ConfState, Membership, NodeId};
 
 pub use crate::ids::{Epoch, RegionId, StoreId};
@@ -28,6 +29,10 @@ pub(crate) use plan::{Health, MemberStep, awaited, next_step};
 
 #[doc(hidden)]
 pub use crate::compat::region::*;
+
+/// The context of a change that a repair makes. Exactly the peers that it
+/// removes leave the list, whether or not they were leaving.
+pub(crate) const OF_REPAIR: Bytes = Bytes::from_static(b"repair");
 
 /// A store with a replica of a region, now or in the future.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -125,7 +130,11 @@ impl Region {
         let before = Membership::from_conf_state(&self.conf).ok_or(ConfChangeError::Malformed)?;
         let members = before.changed(change)?.membership;
         self.conf = members.conf_state();
-        self.peers.retain(|peer| !peer.is_leaving || members.contains(peer.id));
+        let may_go = |peer: &Peer| match change.context == OF_REPAIR {
+            true => change.changes.iter().any(|it| it.node == peer.id),
+            false => peer.is_leaving,
+        };
+        self.peers.retain(|peer| !may_go(peer) || members.contains(peer.id));
         self.epoch.conf_ver += 1;
         Ok(())
     }

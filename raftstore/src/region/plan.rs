@@ -147,7 +147,9 @@ pub(crate) fn next_step(
     };
 
     let may_leave = |id: &NodeId| !stays(id) && !voters.contains(id) && !health(*id).is_retained;
-    step.or_else(|| change(&[(RemoveNode, peers().find(may_leave)?)]))
+    // After a repair, a learner may stem from a plan that was lost.
+    let surplus = peers().chain(learners.iter().copied()).find(may_leave);
+    step.or_else(|| change(&[(RemoveNode, surplus?)]))
 }
 
 #[cfg(test)]

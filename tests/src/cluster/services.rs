@@ -1,6 +1,7 @@
 //! The routers and coordinators of a simulated cluster, and the checks of what they propose.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use parking_lot::Mutex;
 use raftstore::codec::CodecError;
 use raftstore::command::{CommandKind, encode};
 use raftstore::forward::{Host, NOTICE_ID, Proposal};
+use raftstore::store::internal::Repair;
 use raftstore::store::{DiskStatus, RegionStatus};
 use raftstore::{Epoch, Refusal, RegionId, StoreId, VERSION};
 
@@ -246,6 +248,16 @@ impl Host<KvMachine> for Judged {
 
     fn disk_status(&self) -> DiskStatus {
         self.host.disk_status()
+    }
+
+    fn fence(&self, stores: &BTreeSet<StoreId>) -> io::Result<BTreeSet<StoreId>> {
+        self.host.fence(stores)
+    }
+
+    fn repair(&self, order: Repair) {
+        // A split that only the lost stores have seen is lost too.
+        self.services.writers.lock().clear();
+        self.host.repair(order);
     }
 
     fn move_vote(&self, region: RegionId, from: StoreId, to: StoreId) {

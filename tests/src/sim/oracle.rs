@@ -25,6 +25,8 @@
 //! | 21 | stores are only excluded if they have lost promises | M12, K11 [^4] | every handshake |
 //! | 22 | a peer sends nothing after its replica was dropped | | every message |
 //! | 23 | once a region has written a key, no older one does | | every answer |
+//! | 24 | a repair only drops entries that no running store has committed | exempt from 5 and 7 | every event |
+//! | 25 | no two locks get the same ticket | | every answer |
 //!
 //! [^1]: Until a received snapshot is installed, only `compacted ≤ commit` holds.
 //!
@@ -47,6 +49,7 @@ use raft::{
 use raftstore::applier::Task;
 use raftstore::machine::{Machine, SPLIT_START};
 use raftstore::store::Store;
+use raftstore::store::internal::Repair;
 use raftstore::wal::WalStats;
 use raftstore::{Epoch, Region, RegionId, StoreId};
 
@@ -93,6 +96,10 @@ pub struct Oracles {
     ends: BTreeMap<RegionId, (u64, Vec<u8>)>,
     /// The versions in which a region ended later than before.
     grown: BTreeSet<(RegionId, u64)>,
+    /// The terms that repairs have made up.
+    forced: BTreeSet<(RegionId, Term)>,
+    /// The region of each repair so far.
+    pub(crate) repaired: Vec<RegionId>,
     checks: u64,
 }
 
@@ -142,6 +149,36 @@ impl Oracles {
             true => Err(format!("{peer:?} of {region:?} speaks after its replica was dropped")),
             false => Ok(()),
         }
+    }
+
+    pub(super) fn on_repair(&mut self, order: &Repair) {
+        if let Repair::Force(force) = order {
+            self.forced.insert((force.region, force.term));
+        }
+    }
+
+    /// Lets an entry of a repair replace the history from its index on.
+    fn on_forced(&mut self, region: RegionId, id: LogId) -> Result<(), String> {
+        let (log, at) = (self.committed.entry(region).or_default(), id.index as usize - 1);
+        if log.get(at).is_some_and(|it| it.term == id.term) {
+            return Ok(());
+        }
+
+        if log[at - 1].term != id.term {
+            let mut others =
+                self.seen.iter().filter(|(key, it)| key.1 == region && it.term < id.term);
+            if let Some(((store, _), _)) = others.find(|(_, it)| it.commit >= id.index) {
+                return Err(format!(
+                    "a repair replaces entry {}, which {store:?} has committed",
+                    id.index
+                ));
+            }
+            self.states.retain(|(of, index), _| *of != region || *index < id.index);
+            self.repaired.push(region);
+        }
+        log.truncate(at);
+        log.push(Committed { term: id.term, by: id.term, content: None });
+        Ok(())
     }
 
     /// Notes that a region's log begins with the data of a split.
@@ -274,6 +311,9 @@ impl Oracles {
         disks: &[&Shadow],
     ) -> Result<(), String> {
         self.checks += 1;
+        if self.forced.contains(&(region, id.term)) {
+            return self.on_forced(region, id);
+        }
         let log = self.committed.entry(region).or_default();
         let stores_of = &self.stores_of;
         let next = log.len() as u64 + 1;

@@ -2,12 +2,15 @@
 //! the world carries out after the current event.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::io;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use raftstore::forward::{Host, Proposal, TickedService};
+use raftstore::identity::Claim;
+use raftstore::store::internal::Repair;
 use raftstore::store::{DiskStatus, RegionStatus};
 use raftstore::transport::Packet;
 use raftstore::{Machine, Refusal, RegionId, StoreId};
@@ -22,6 +25,7 @@ pub(super) enum Order<M: Machine> {
     Read(RegionId, M::Query),
     Send(StoreId, Packet),
     MoveVote { region: RegionId, from: StoreId, to: StoreId },
+    Repair(Repair),
 }
 
 /// What a service can see, as of the last time the world has called it.
@@ -39,11 +43,12 @@ pub(super) struct Seen<M: Machine> {
 
 pub(super) struct SimHost<M: Machine> {
     store: StoreId,
+    claim: Weak<Claim>,
     pub(super) seen: Mutex<Seen<M>>,
 }
 
 impl<M: Machine> SimHost<M> {
-    pub(super) fn new(store: StoreId) -> Arc<SimHost<M>> {
+    pub(super) fn new(store: StoreId, claim: Weak<Claim>) -> Arc<SimHost<M>> {
         let seen = Seen {
             now: Duration::ZERO,
             wall_time: Duration::ZERO,
@@ -54,7 +59,7 @@ impl<M: Machine> SimHost<M> {
             orders: Vec::new(),
             is_woken: false,
         };
-        Arc::new(SimHost { store, seen: Mutex::new(seen) })
+        Arc::new(SimHost { store, claim, seen: Mutex::new(seen) })
     }
 
     fn order(&self, order: Order<M>) {
@@ -89,6 +94,14 @@ impl<M: Machine> Host<M> for SimHost<M> {
 
     fn disk_status(&self) -> DiskStatus {
         self.seen.lock().disk
+    }
+
+    fn fence(&self, stores: &BTreeSet<StoreId>) -> io::Result<BTreeSet<StoreId>> {
+        self.claim.upgrade().ok_or(io::ErrorKind::NotFound)?.fence(stores)
+    }
+
+    fn repair(&self, order: Repair) {
+        self.order(Order::Repair(order));
     }
 
     fn move_vote(&self, region: RegionId, from: StoreId, to: StoreId) {

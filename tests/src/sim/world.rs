@@ -416,6 +416,7 @@ impl<S: Subject> SimWorld<S> {
             self.break_streams(id);
             self.record_unread(id);
             self.hosts[at(id)].crash(how);
+            self.oracles.restarted(id);
             self.stop_service(id);
             self.record_end(id, what);
             self.trace.note(self.now, Some(id), Happening::Stopped { how: what });

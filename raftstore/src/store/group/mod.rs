@@ -10,6 +10,7 @@ mod compaction;
 mod members;
 mod quiet;
 mod reads;
+mod repair;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;

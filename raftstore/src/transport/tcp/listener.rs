@@ -174,6 +174,11 @@ impl Listener {
                     }
                     Packet::Raft(messages)
                 }
+                Ok(Frame::Request { .. } | Frame::Reply { .. })
+                    if self.config.claim().is_fenced(from) =>
+                {
+                    return false;
+                }
                 Ok(Frame::Request { id, body }) => {
                     if std::mem::take(&mut is_first_request)
                         && let Ok(link) = self.links.get(from)

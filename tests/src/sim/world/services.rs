@@ -108,7 +108,7 @@ impl<S: Subject> SimWorld<S> {
     pub(super) fn start_service(&mut self, id: StoreId) {
         let Some(process) = &mut self.hosts[at(id)].process else { return };
         let Some(start) = &mut self.services.start else { return };
-        let host = SimHost::new(id);
+        let host = SimHost::new(id, Arc::downgrade(&process.claim));
         let seed = self.services.rng.u64(..);
         let service = start(Arc::clone(&host) as Arc<_>, process.applier.machine_mut(), seed);
         process.has_service = true;
@@ -129,7 +129,7 @@ impl<S: Subject> SimWorld<S> {
             match order {
                 Order::Propose(proposal) => proposal.callback.refuse(Refusal::ShuttingDown),
                 Order::Read(_, query) => query.refuse(Refusal::ShuttingDown),
-                Order::Send(..) | Order::MoveVote { .. } => {}
+                Order::Send(..) | Order::MoveVote { .. } | Order::Repair(_) => {}
             }
         }
 
@@ -189,6 +189,11 @@ impl<S: Subject> SimWorld<S> {
                 Some(Order::Send(to, packet)) => self.send_packet(id, to, packet),
                 Some(Order::MoveVote { region, from, to }) => {
                     self.tell(id, Input::MoveVote { region, from, to })?;
+                    self.after(id)?;
+                }
+                Some(Order::Repair(order)) => {
+                    self.oracles.on_repair(&order);
+                    self.tell(id, Input::Repair(order))?;
                     self.after(id)?;
                 }
                 None => break,

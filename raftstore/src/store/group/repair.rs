@@ -1,0 +1,34 @@
+//! Carries out the orders of a repair.
+
+use raft::{ConfChange, ConfChangeKind};
+
+use super::Group;
+use crate::machine::Machine;
+use crate::region::{MemberStep, OF_REPAIR, StoreId};
+use crate::store::internal::Force;
+
+impl<M: Machine> Group<M> {
+    pub(crate) fn force(&mut self, own: StoreId, force: &Force) {
+        let (id, commit) = (self.region.id, self.raw.commit());
+        let message = force.message(&self.region, &self.raw).filter(|_| self.applied == commit);
+        let Some(message) = message else { return };
+
+        self.wake();
+        let stepped = self.check(own, &message);
+        match stepped.and_then(|()| self.raw.step(message).map_err(|why| why.to_string())) {
+            Ok(()) => log::warn!(
+                "region {id}: repaired on store {own}. Any entries after {commit} are lost"
+            ),
+            Err(why) => log::error!("region {id}: cannot be repaired on store {own}: {why}"),
+        }
+    }
+
+    pub(crate) fn expel(&mut self, now: u64, store: StoreId) {
+        let Some(peer) = self.region.peer_on(store) else { return };
+        if self.is_leader() && self.region.conf.voters_outgoing.is_empty() {
+            let change = ConfChange::single(ConfChangeKind::RemoveNode, peer.id);
+            let step = MemberStep::Change(ConfChange { context: OF_REPAIR, ..change });
+            self.members.wish(step, now + 2 * self.watch_ticks.0);
+        }
+    }
+}

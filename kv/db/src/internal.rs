@@ -4,15 +4,18 @@
 //! The functions here stand for private methods of public types. As public methods, those would
 //! have to stay for ever.
 
-use raftstore::internal::versions::{BATCH_VERSION, DETOUR_VERSION};
+use std::collections::BTreeSet;
+
+use raftstore::internal::versions::{BATCH_VERSION, DETOUR_VERSION, REPAIR_VERSION};
 use raftstore::{Region, RegionId, StoreId};
 
 use crate::command::admin::Admin;
 use crate::command::body::Body;
 pub use crate::command::meaning::{Meaning, allow_survey};
 pub use crate::command::remedy::Remedy;
+use crate::command::results::Locked;
 use crate::command::step::{Home, Lock, Step};
-use crate::command::{Op, OpError, OpResult};
+use crate::command::{Op, OpError, OpResult, Response};
 use crate::engine::rows::ledger::{self, SavedLock};
 use crate::engine::{MemReader, Read};
 use crate::machine::callback::KvCallback;
@@ -31,11 +34,12 @@ pub use crate::persist::snapshot::{load_backup, read_backup};
 use crate::redis::script::Program;
 pub use crate::redis::script::{Mode, Script};
 pub use crate::redis::{arguments, compiles, reply, resp, table};
-use crate::service::RegionInfo;
 pub use crate::service::backup::download::{Download, NextPage, Page, write_backup};
 pub use crate::service::backup::salvage;
 use crate::service::context::courier::region_of;
+pub use crate::service::placement::repair::{Fate, Findings, Progress};
 pub use crate::service::placement::stores::REGION_BYTES;
+use crate::service::{KvService, RegionInfo};
 
 pub mod pattern {
     pub use crate::command::pattern::{STEPS_MAX, bounds, matches};
@@ -111,11 +115,36 @@ pub fn lock_version(body: &[u8]) -> Option<u64> {
 /// For the simulator: returns the home of each lock that a replica holds.
 #[must_use]
 pub fn lock_homes(reader: &MemReader, region: RegionId) -> Vec<RegionId> {
+    reader.read(|state| ledger::homes(state.content().data(region), region))
+}
+
+/// For the simulator: returns the encoded shares that a replica has locked for transactions of `home`.
+#[must_use]
+pub fn locked_shares(reader: &MemReader, region: RegionId, home: RegionId) -> Vec<Vec<u8>> {
     reader.read(|state| {
         let data = state.content().data(region);
         let locks = ledger::locks(data).into_iter().filter_map(|index| SavedLock::of(data, index));
-        locks.map(|saved| saved.lock().home.region().unwrap_or(region)).collect()
+        locks
+            .filter(|it| it.lock().home.region() == Some(home))
+            .map(|it| it.lock().share.to_vec())
+            .collect()
     })
+}
+
+/// For the simulator: returns the ticket in the response to a lock.
+#[must_use]
+pub fn ticket_in(response: &Response) -> Option<raft::Index> {
+    if let Locked::Held(index, _) = Locked::of(response.clone())? { Some(index) } else { None }
+}
+
+/// Takes the next step of `ctl repair`, or without `accepts_loss`, only looks.
+pub fn repair(
+    service: &KvService,
+    stores: BTreeSet<StoreId>,
+    accepts_loss: bool,
+    callback: KvCallback<Findings>,
+) {
+    service.repair(stores, accepts_loss, callback);
 }
 
 /// For the simulator: returns the locks in other regions whose shares a commit executes.
@@ -137,6 +166,7 @@ pub fn version_needed(body: &[u8]) -> u32 {
         Some(Step::Directory(change)) if change.version() == BATCH_VERSION => BATCH_VERSION,
         None if Body::of(body) == Some(Body::ForBatch) => BATCH_VERSION,
         None if matches!(Body::of(body), Some(Body::TimedRelay | Body::Detour)) => DETOUR_VERSION,
+        None if Body::of(body) == Some(Body::Repair) => REPAIR_VERSION,
         _ => 0,
     }
 }

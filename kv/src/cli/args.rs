@@ -15,6 +15,7 @@ use super::cert::CertArgs;
 use super::cluster::STORES_MAX;
 use super::ctl::CtlArgs;
 use super::peers::Peers;
+use super::repair;
 use super::restore::{RecoverArgs, RestoreArgs};
 use super::salvage::SalvageArgs;
 use super::saved::{Changes, REMEMBERED};
@@ -237,6 +238,7 @@ pub(super) fn program() -> clap::Command {
         .collect();
     let program = program.mut_subcommands(|command| match command.get_name() {
         "cluster" => command.arg(&served).arg(&unset),
+        "ctl" => command.arg(repair::declare()),
         "restore" => command.args(&for_restore),
         "recover" => command.args(SalvageArgs::declare()),
         "server" => command.arg(&served).arg(&advertised).arg(&zone).arg(&unset),
@@ -285,9 +287,12 @@ impl Invocation {
         };
 
         let cli = Cli::from_arg_matches(&matches)?;
-        let command = cli.command.unwrap_or(CliCommand::Cluster(cli.cluster)).checked()?;
+        let mut command = cli.command.unwrap_or(CliCommand::Cluster(cli.cluster)).checked()?;
 
         let own = matches.subcommand().map_or(&matches, |(_, own)| own);
+        if let CliCommand::Ctl(ctl) = &mut command {
+            repair::take_flag(ctl, own).map_err(|why| conflict(name, why))?;
+        }
         let wal = own.try_get_one("wal").ok().flatten().copied();
         let is_unsynced = matches!(&command, CliCommand::Bench(bench) if bench.sync == Sync::Never);
         if is_unsynced && wal.is_some_and(|route| route != WriteRoute::Written) {

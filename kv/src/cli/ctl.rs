@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use super::output::{remark, say};
-use super::shortage;
+use super::{repair, shortage};
 use crate::client::connection::{AdminConnection, AskError};
 use crate::options::{self, ConnectArgs};
 use crate::server::CTL_HELP;
@@ -58,6 +58,10 @@ pub(crate) fn run(args: &CtlArgs) -> Result<(), AskError> {
     let mut connection = AdminConnection::open(&args.address, &args.connect)?;
     let words: Vec<&str> =
         ["CTL"].into_iter().chain(args.words.iter().map(String::as_str)).collect();
+    if repair::is_named(args) {
+        return repair::run(&mut connection, &args.address, &words);
+    }
+
     let own = connection.ask(&["INFO", "raft"])?;
     let reply = connection.ask(&words)?;
     if let ["CTL", command, store] = words[..]
@@ -95,6 +99,13 @@ pub(crate) fn run(args: &CtlArgs) -> Result<(), AskError> {
         explain(&stores, reasons, &mut BTreeSet::new());
     }
     say(&text(&reply));
+    if words[1].eq_ignore_ascii_case("stores") {
+        let lost = text(&reply)
+            .lines()
+            .filter_map(shortage::explain)
+            .find(|(kind, _)| *kind == "majority");
+        lost.iter().for_each(|(_, sentence)| remark(sentence));
+    }
     Ok(())
 }
 

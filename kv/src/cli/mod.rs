@@ -40,6 +40,7 @@ mod logger;
 mod output;
 mod peers;
 mod reconcile;
+mod repair;
 mod restore;
 mod run;
 mod salvage;

@@ -26,8 +26,8 @@ pub(super) fn explain(line: &str) -> Option<(&'static str, String)> {
         ),
         ("majority", _) => (
             "majority",
-            format!("region {} can't move without a majority of its voters", field("in")?),
-            "Start the stores that `raftkv ctl regions` lists for it, see docs/recovery.md if they are lost",
+            format!("region {} has lost the majority of its voters", field("in")?),
+            "Start the silent stores. If they are lost for good, run `raftkv ctl repair` with their ids",
         ),
         // A newer store may know other kinds.
         _ => ("other", format!("it lacks {lacks}"), "Add a store"),
@@ -37,6 +37,7 @@ pub(super) fn explain(line: &str) -> Option<(&'static str, String)> {
         Some(_) => format!(
             "store {id} can't leave yet: {cause}. {remedy}, or cancel the removal with `raftkv ctl keep {id}`"
         ),
+        None if kind == "majority" => format!("{cause}. {remedy}"),
         None => format!("a move or a split waits at store {id}: {cause}. {remedy}"),
     };
     Some((kind, text))
@@ -76,7 +77,7 @@ mod tests {
             ),
             (Shortage::Health { on: on(&[5]) }, "to store 5, which must be healthy first. Fix"),
             (Shortage::Health { on: on(&[]) }, "it lacks health. Add a store"),
-            (Shortage::Majority { region: RegionId(7) }, "region 7 can't move without a majority"),
+            (Shortage::Majority { region: RegionId(7) }, "region 7 has lost the majority"),
         ] {
             let line = format!("id=4 leaving=yes memory=1/2 {shortage} change_waits_for=regions");
             let (_, sentence) = explain(&line).unwrap();

@@ -119,7 +119,7 @@ use raftstore::disk::WriteRoute;
 use raftstore::transport::tls::Tls;
 use raftstore::{StoreId, StoreStatus};
 pub use regions::RegionCommand;
-pub(crate) use regions::is_moving;
+pub(crate) use regions::{describe_repair, is_moving};
 use state::ServerState;
 use subtle::ConstantTimeEq;
 

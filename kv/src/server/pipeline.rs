@@ -252,8 +252,13 @@ impl Pipeline {
 
     /// Makes a change to the regions the only command of the batch, which must still be empty.
     pub(crate) fn change_regions(&mut self, command: RegionCommand) {
+        let shape = if matches!(command, RegionCommand::Repair { .. }) {
+            Shape::Value
+        } else {
+            Shape::Done
+        };
         self.region_command = Some(Box::new(command));
-        self.steps.push(ReplyStep::Answer { shape: Shape::Done.into(), ops: 1, is_write: true });
+        self.steps.push(ReplyStep::Answer { shape: shape.into(), ops: 1, is_write: true });
     }
 
     pub(crate) fn take_region_command(&mut self) -> Option<Box<RegionCommand>> {

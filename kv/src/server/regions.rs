@@ -1,9 +1,11 @@
 //! What `CTL` asks of a [`Backend`](super::Backend) about regions, and how it shows them.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use bytes::Bytes;
-use raftstore::{RegionId, StoreId};
+use kv_db::internal::{Fate, Findings, Progress};
+use raftstore::{Region, RegionId, StoreId};
 
 use crate::service::{RegionInfo, Zone};
 
@@ -17,13 +19,18 @@ pub enum RegionCommand {
     SetRegionBytes(u64),
     SetLeaderZone(Option<Zone>),
     SetAutoRegionBytes,
+    /// Answers with text.
+    #[doc(hidden)]
+    Repair {
+        lost: BTreeSet<StoreId>,
+        accepts_loss: bool,
+    },
 }
 
 /// Returns a line of `CTL REGIONS`. Fields that are unknown or empty are left out.
 pub(super) fn describe(info: &RegionInfo) -> String {
     let RegionInfo { region, wanted, leader, bytes, keys, pending, age, zones, crowded, .. } = info;
-    let (start, end) = (quoted(&region.start_key), quoted(&region.end_key));
-    let mut line = format!("id={} start={start} end={end}", region.id);
+    let mut line = name(region);
 
     let learners = region.peers.iter().filter(|peer| region.conf.learners.contains(&peer.id));
     let learners = sorted(learners.map(|peer| peer.store));
@@ -55,6 +62,32 @@ pub(super) fn describe(info: &RegionInfo) -> String {
         let _ = write!(line, " crowded={zone}");
     }
     line + "\n"
+}
+
+/// Returns the reply to `CTL REPAIR`: a line for each affected region, and one with the state.
+pub(crate) fn describe_repair(Findings { regions, progress }: &Findings) -> String {
+    let line = |(region, fate): &(Region, Fate)| {
+        let fate = match fate {
+            Fate::Continues(store) => format!("continues_on={store}"),
+            Fate::Depends(home) => format!("depends_on={home}"),
+            Fate::Merged => "merged=yes".to_owned(),
+            Fate::NoReplica => "refused=no-replica".to_owned(),
+            Fate::Outdated => "refused=outdated".to_owned(),
+        };
+        format!("{} {fate}\n", name(region))
+    };
+    let state = match progress {
+        Progress::Blocked(why) => &format!("blocked {why}"),
+        Progress::Needless => "needless",
+        Progress::Planned => "planned",
+        Progress::Working => "working",
+        Progress::Done => "done",
+    };
+    regions.iter().map(line).chain([format!("state={state}\n")]).collect()
+}
+
+fn name(region: &Region) -> String {
+    format!("id={} start={} end={}", region.id, quoted(&region.start_key), quoted(&region.end_key))
 }
 
 /// Returns whether a region has other voters than it should have.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kv_db::internal::repair;
 use kv_db::node::KvNode;
 use parking_lot::Mutex;
 use raftstore::node::Pass;
@@ -9,9 +10,9 @@ use raftstore::{RegionId, StoreId, StoreStatus};
 
 use crate::Program;
 use crate::callback::KvCallback;
-use crate::command::Request;
+use crate::command::{OpResult, Request, Response};
 use crate::machine::RegionSnapshot;
-use crate::server::{Backend, RegionCommand, StoreInfo};
+use crate::server::{Backend, RegionCommand, StoreInfo, describe_repair};
 use crate::service::{Backup, RegionInfo};
 
 pub(super) struct StoreBackend {
@@ -120,6 +121,13 @@ impl Backend for StoreBackend {
             }
             RegionCommand::SetAutoRegionBytes => {
                 self.node.service().set_auto_region_bytes(callback);
+            }
+            RegionCommand::Repair { lost, accepts_loss } => {
+                let text = |findings| Response {
+                    results: vec![OpResult::Value(Some(describe_repair(&findings).into()))],
+                };
+                let callback = KvCallback::new(move |answer| callback.answer(answer.map(text)));
+                repair(self.node.service(), lost, accepts_loss, callback);
             }
             RegionCommand::SetLeaderZone(zone) => {
                 self.node.service().set_leader_zone(zone, callback);

@@ -39,6 +39,8 @@ pub(crate) enum Body {
     TimedRelay = 14,
     /// Only between stores: a request or a reply on its way round a cut link.
     Detour = 15,
+    /// Only between stores: a question or an order of `ctl repair`.
+    Repair = 16,
 }
 
 impl Body {
@@ -61,6 +63,7 @@ impl Body {
             13 => Body::ForBatch,
             14 => Body::TimedRelay,
             15 => Body::Detour,
+            16 => Body::Repair,
             _ => return None,
         })
     }

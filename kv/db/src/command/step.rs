@@ -100,6 +100,16 @@ pub(crate) struct Commit<'a> {
     pub(crate) merged: Option<&'a [u8]>,
 }
 
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Repaired {
+    /// Higher than that of any earlier repair of the region.
+    pub(crate) era: u64,
+    /// These are from the region's row, which may know more than the survivor.
+    pub(crate) conf_ver: u64,
+    pub(crate) plan: u64,
+    pub(crate) peers: Vec<Peer>,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Step<'a> {
     /// Locks a share, and returns [`Locked`](super::results::Locked).
@@ -142,6 +152,8 @@ pub(crate) enum Step<'a> {
         generation: u64,
         asker: Ticket,
     },
+    /// The first entry after a repair, which may have lost others. No leader proposes it.
+    Repaired(Repaired),
 }
 
 impl Step<'_> {
@@ -237,6 +249,11 @@ impl Step<'_> {
                 codec::put_number(out, *generation);
                 asker.put(out);
             }
+            Step::Repaired(Repaired { era, conf_ver, plan, peers }) => {
+                out.push(10);
+                [era, conf_ver, plan].into_iter().for_each(|it| codec::put_number(out, *it));
+                put_peers(out, peers);
+            }
         }
         body.into()
     }
@@ -277,6 +294,12 @@ impl Step<'_> {
                 generation: from.number(WHAT)?,
                 asker: Ticket::read(from)?,
             },
+            10 => Step::Repaired(Repaired {
+                era: from.number(WHAT)?,
+                conf_ver: from.number(WHAT)?,
+                plan: from.number(WHAT)?,
+                peers: read_peers(from)?,
+            }),
             _ => return Err(CodecError::Malformed { what: WHAT }),
         };
         from.end(WHAT)?;

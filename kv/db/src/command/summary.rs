@@ -46,6 +46,7 @@ impl StepSummary {
             Step::Forget(_) => "forget transactions".to_owned(),
             Step::Split { at, .. } => format!("split at {}", at.escape_ascii()),
             Step::SetPeers { plan, .. } => format!("take plan {plan}"),
+            Step::Repaired(_) => "continue after a repair".to_owned(),
             Step::Directory(change) => describe(&change),
         };
         Some(StepSummary::Other(text))

@@ -133,6 +133,15 @@ impl Directory {
         }
     }
 
+    /// Raises the next id and the numbers of all plans after a repair, and returns the changed rows.
+    pub(crate) fn skip(&mut self, by: u64) -> Vec<RegionId> {
+        self.header.next_id += by;
+
+        let rows: Vec<_> = self.rows().skip(1).cloned().collect();
+        rows.iter().for_each(|row| self.put(Row { plan: row.plan + by, ..Row::clone(row) }));
+        rows.iter().map(|row| row.region.id).collect()
+    }
+
     fn take_id(&mut self) -> u64 {
         self.header.next_id += 1;
         self.header.next_id - 1
@@ -214,7 +223,8 @@ impl Directory {
         }
 
         if plan == row.plan {
-            row.peers.retain(|peer| region.peer(peer.id).is_some());
+            // A wanted peer that a repair has removed stays until the planner replaces it.
+            row.peers.retain(|peer| !peer.is_leaving || region.peer(peer.id).is_some());
         }
         self.put(Row { region: region.clone(), reported_plan: plan, ..row });
         Ok(changed)

@@ -105,6 +105,9 @@ impl KvRegion {
 
         if todo.has_stamp() {
             self.stamped_term = entry.id.term;
+        } else if matches!(&todo, Todo::Step(step) if matches!(**step, Step::Repaired(_))) {
+            // The lost stores may have committed these, with effects in other regions.
+            self.proposals.drain().for_each(|it| it.answer(Err(Unknown::LeaderLost.into())));
         }
 
         let callback = self.proposals.applied(entry.id, decided);
@@ -222,6 +225,7 @@ impl Applying<'_> {
             Step::Directory(change) => return self.change_directory(&change, batch),
             Step::Finish { lock, verdict } => self.finish(lock, verdict.as_ref(), batch),
             Step::Forget(records) => records.into_iter().for_each(|id| ledger::forget(batch, id)),
+            Step::Repaired(step) => self.repaired(step, batch),
             Step::SetPeers { plan, peers } => self.set_peers(plan, peers, batch),
         }
         Ok(Response::default())

@@ -34,6 +34,7 @@ pub(crate) mod flatten;
 mod prefetch;
 pub(crate) mod query;
 mod ranges;
+mod repaired;
 mod replicas;
 pub mod sessions;
 pub(crate) mod shared;

@@ -56,7 +56,10 @@ impl Applying<'_> {
 
         match (change, &changed[..]) {
             // Any session that was opened so far may have been evicted.
-            (Change::Begin, [_]) => Facts::update(batch, |facts| facts.floor = self.at.index),
+            (Change::Begin, [_]) => {
+                let floor = self.at.index + ledger::offset(batch.data());
+                Facts::update(batch, |facts| facts.floor = floor);
+            }
             (Change::SplitFirst, [_, child]) => self.split_off(FIRST_END, *child, batch),
             _ => {}
         }

@@ -16,7 +16,7 @@
 //! Sessions have their own column family, [`Cf::Session`]. They are updated atomically with the
 //! other data of the region, and part of all checkpoints and snapshots. The key consists of the
 //! region's start key and the session id. The id is the index of the log entry that opened the
-//! session, and thus unique.
+//! session, plus an offset after a repair, and thus unique.
 //!
 //! **Limits.** There can be up to [`SESSIONS_MAX`] sessions in a region, after which new ones
 //! replace the least recently used. This is decided using the log rather than a clock, so all
@@ -124,11 +124,12 @@ pub(crate) fn run(
 }
 
 fn open(at: Index, region: &Region, batch: &mut WriteBatch<'_>) -> Answer {
-    key(region, batch.data(), at).ok_or(Error::SessionExpired)?;
+    let id = at + ledger::offset(batch.data());
+    key(region, batch.data(), id).ok_or(Error::SessionExpired)?;
     if Facts::of(batch.data()).is_none() {
-        save(at, &SessionEntry { used: at, ..SessionEntry::default() }, region, batch);
+        save(id, &SessionEntry { used: at, ..SessionEntry::default() }, region, batch);
     }
-    let id = i64::try_from(at).unwrap_or(i64::MAX);
+    let id = i64::try_from(id).unwrap_or(i64::MAX);
     Ok(Response { results: vec![OpResult::Integer(id)] })
 }
 

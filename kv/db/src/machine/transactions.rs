@@ -49,14 +49,15 @@ impl Applying<'_> {
 
         batch.time = batch.time.max(lock.time);
         let lock = Lock { time: batch.time, ..*lock };
-        ledger::add_lock(batch, self.at.index, &lock, &claim);
+        let ticket = self.at.index + ledger::offset(batch.data());
+        ledger::add_lock(batch, ticket, &lock, &claim);
 
         let results = match lock.scope {
             _ if !self.wanted => Vec::new(),
             Scope::Merge => ranges::export(region, batch),
             _ => rehearse(&lock, &Skips::default(), region, batch),
         };
-        Ok(Locked::Held(self.at.index, results).wrap())
+        Ok(Locked::Held(ticket, results).wrap())
     }
 
     pub(super) fn try_again(

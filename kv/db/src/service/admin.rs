@@ -3,6 +3,8 @@
 //! A command answers with [`OpResult::Count`](crate::OpResult::Count) once this store's directory
 //! shows its effect. If it can't be carried out, it fails with [`Error::Rejected`], which says why.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use raftstore::{RegionId, StoreChange, StoreId};
 
@@ -11,6 +13,7 @@ use crate::command::Op;
 use crate::command::answer::Error;
 use crate::directory::{Standing, Zone};
 use crate::machine::callback::KvCallback;
+use crate::service::placement::repair::Findings;
 use crate::service::router::admin::Goal;
 
 impl KvService {
@@ -101,6 +104,15 @@ impl KvService {
         }
 
         self.router.transfer(region, to, self.context.pinning(region, callback));
+    }
+
+    pub(crate) fn repair(
+        &self,
+        stores: BTreeSet<StoreId>,
+        accepts_loss: bool,
+        callback: KvCallback<Findings>,
+    ) {
+        self.placement.repairs.step(stores, accepts_loss, callback);
     }
 
     /// Sets the zone of this store, or with `None`, clears it. The cluster remembers it once all

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use kv_db::internal::reply::Shape;
+use raftstore::cluster::STORES_MAX;
 use raftstore::{RegionId, StoreChange, StoreId};
 
 use crate::command::Op;
@@ -18,6 +19,8 @@ pub(crate) const HELP: &[&str] = &[
     "stores                     list all stores with their role, state, number of missing entries, address, zone and trouble",
     "remove <store>             remove a store, even if it isn't running. If it's a voter, another store replaces it",
     "keep <store>               cancel `remove`",
+    "repair <store>...          list the regions that have no majority without these lost stores. With --accept-loss,",
+    "                           continue them with the data that is left, and refuse those stores for good",
     "regions [<key>]            list all regions, or the one with this key: range, leader, members, size and zones",
     "split <key>                make this key the first one of a new region",
     "merge <region>             merge a region of at most 4 MiB into the one before it",
@@ -68,6 +71,7 @@ pub(super) fn ctl(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> 
             ctx.batch.change_regions(RegionCommand::Merge(region_id(region)?));
         }
         [sub, region, store] if is(sub, "TRANSFER") => return transfer(ctx, region, store),
+        [sub, rest @ ..] if is(sub, "REPAIR") => return repair(ctx, rest),
         [sub, name] if is(sub, "GET") => return get(ctx, name),
         [sub, name, value] if is(sub, "SET") => return set(ctx, name, value),
         // The next two are for `raftkv server --join`.
@@ -105,6 +109,22 @@ fn transfer(ctx: &mut Context<'_>, region: &Bytes, store: &Bytes) -> Result<(), 
         return Err(Failure::new(format!("ERR store {store} has no replica of region {region}")));
     }
     ctx.batch.change_regions(RegionCommand::Transfer(region, store));
+    Ok(())
+}
+
+fn repair(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> {
+    let (flags, lists): (Vec<_>, Vec<_>) = args.iter().partition(|arg| is(arg, "--ACCEPT-LOSS"));
+    // As `ctl regions` and errors list them.
+    let words = lists
+        .into_iter()
+        .flat_map(|list| list.split(|byte| *byte == b',').map(|it| list.slice_ref(it)));
+    let words: Vec<Bytes> = words.filter(|word| !word.is_empty()).take(STORES_MAX).collect();
+    if !(1..STORES_MAX).contains(&words.len()) {
+        return Err(Failure::new("ERR name the lost stores, as in `ctl repair 4 5`"));
+    }
+
+    let lost = words.iter().map(id).collect::<Result<_, _>>()?;
+    ctx.batch.change_regions(RegionCommand::Repair { lost, accepts_loss: !flags.is_empty() });
     Ok(())
 }
 

@@ -13,6 +13,7 @@
 //! | `h` | the [`Header`] of the directory |
 //! | `d` region | a [`Row`] of the directory |
 //! | `z` | the [`Zones`] of the directory, if there are any |
+//! | `o` | the [`offset`], only after a repair, and also without a directory |
 //! | `w` CRC-32 of a key | the token of a [watched key](crate::engine::rows::watches), also without a directory |
 //!
 //! Keys with the same checksum share a lock, which only makes a request wait needlessly.
@@ -32,6 +33,7 @@ pub(crate) const START: &[u8] = b"\xff";
 const FACTS: &[u8] = b"\xfff";
 pub(crate) const HEADER: &[u8] = b"\xffh";
 const ZONES: &[u8] = b"\xffz";
+const OFFSET: &[u8] = b"\xffo";
 const LOCK: u8 = b'l';
 const KEY: u8 = b'k';
 const RECORD: u8 = b'r';
@@ -101,6 +103,17 @@ impl Facts {
         }
         (FACTS, out)
     }
+}
+
+/// Returns what is added to the index of an entry, to name the lock or the session that it creates.
+pub(crate) fn offset(data: &RegionData) -> Index {
+    data.value(Cf::Session, OFFSET)
+        .and_then(|it| it.first_chunk())
+        .map_or(0, |it| u64::from_be_bytes(*it))
+}
+
+pub(crate) fn set_offset(batch: &mut WriteBatch<'_>, offset: Index) {
+    batch.put(Cf::Session, OFFSET, &offset.to_be_bytes());
 }
 
 pub(crate) fn hash(key: &[u8]) -> u32 {
@@ -224,6 +237,12 @@ pub(crate) fn locks(data: &RegionData) -> Vec<Index> {
     let mut all: Vec<Index> = rows(data, LOCK).map(|(index, _)| index).collect();
     all.dedup();
     all
+}
+
+/// Returns the home of each lock in a region.
+pub(crate) fn homes(data: &RegionData, region: RegionId) -> Vec<RegionId> {
+    let locks = locks(data).into_iter().filter_map(|index| SavedLock::of(data, index));
+    locks.map(|saved| saved.lock().home.region().unwrap_or(region)).collect()
 }
 
 // ---- Records ----

@@ -186,6 +186,8 @@ impl Census {
 
     pub(crate) fn forget_stores(&mut self, has_left: impl Fn(StoreId) -> bool, now: Duration) {
         if self.stores.extract_if(.., |id, _| has_left(*id)).count() > 0 {
+            // They may be about entries that a repair has lost.
+            self.reports.clear();
             self.ended_at = Some(now);
         }
     }

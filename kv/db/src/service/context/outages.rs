@@ -1,13 +1,16 @@
 //! Finds regions while the first one is down, and says which region a request has waited for.
 
 use std::fmt::Write as _;
+use std::sync::Arc;
 use std::time::Duration;
 
-use raftstore::{Region, RegionId, StoreId};
+use raftstore::{Refusal, Region, RegionId, StoreId};
 
 use super::Context;
 use super::census::Census;
+use crate::command::answer::Error;
 use crate::directory::{Change, Directory};
+use crate::machine::callback::KvCallback;
 
 /// An error shows at most this much of the key at which a region starts or ends.
 const BOUND_BYTES_SHOWN: usize = 64;
@@ -77,6 +80,21 @@ impl Context {
         })
     }
 
+    /// Returns a callback that explains a timeout in this region.
+    pub(crate) fn explaining(
+        self: &Arc<Self>,
+        region: RegionId,
+        callback: KvCallback,
+    ) -> KvCallback {
+        let context = Arc::clone(self);
+        KvCallback::new(move |answer| match answer {
+            Err(why @ Error::Refused(Refusal::Timeout)) => {
+                callback.fail(why, context.explain([region]))
+            }
+            answer => callback.answer(answer),
+        })
+    }
+
     /// Like [`Context::explain`], for all regions.
     pub(crate) fn explain_any(&self) -> Option<String> {
         let regions: Vec<RegionId> =
@@ -104,6 +122,9 @@ impl Context {
         stores.sort_unstable();
         let stores: Vec<String> = stores.iter().map(StoreId::to_string).collect();
         let _ = write!(text, "{words} {}", stores.join(", "));
+        if !census.has_majority(&region, now) {
+            text.push_str(". It has no majority; if that is for good, see `raftkv ctl repair`");
+        }
         Some(text)
     }
 }

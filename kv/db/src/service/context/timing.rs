@@ -45,6 +45,8 @@ pub(crate) struct Timing {
     pub(crate) readiness: Duration,
     /// The stores get this long to notice the directory, before keys leave the first region.
     pub(crate) first_split: Duration,
+    /// A repair watches a region this long. By then, elections, leases and requests from before are over.
+    pub(crate) lost_region: Duration,
 
     /// A backup tries this long to lock all regions.
     pub(crate) backup: Duration,
@@ -82,6 +84,7 @@ impl Timing {
             distrust: 200 * timeout,
             readiness: timeout / 16,
             first_split: lock / 2,
+            lost_region: 3 * timeout / 2,
 
             backup: 3 * timeout,
             backup_pause: lock / 4,

@@ -248,6 +248,7 @@ impl Leader {
         }
         match step {
             Step::Lock(lock) => self.check_memory(status, lock.share),
+            Step::Repaired(_) => Err(invalid(CodecError::Malformed { what: "proposal" })),
             _ => Ok(()),
         }
     }

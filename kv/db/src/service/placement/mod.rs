@@ -8,12 +8,14 @@
 //! | [`health`] | what each store does about trouble by itself |
 //! | [`planner`], [`orders`] | what the leader of the first region moves and merges |
 //! | [`room`] | whether a change fits |
+//! | [`repair`] | what an operator can do about a lost majority |
 //! | [`reports`] | what operators see |
 
 mod beats;
 mod health;
 mod orders;
 mod planner;
+pub(crate) mod repair;
 pub(crate) mod reports;
 mod room;
 mod slowness;
@@ -30,6 +32,7 @@ use raftstore::{Region, StoreId};
 
 use self::beats::BeatState;
 use self::orders::Placing;
+use self::repair::Repairs;
 use self::stores::{Overview, Stores};
 use super::context::Context;
 use super::context::census::Census;
@@ -42,6 +45,7 @@ pub(crate) struct Placement {
     context: Arc<Context>,
     router: Arc<Router>,
     upkeep: Arc<Upkeep>,
+    pub(crate) repairs: Arc<Repairs>,
     seed: u64,
     beats: Mutex<BeatState>,
     placing: Mutex<Placing>,
@@ -61,6 +65,7 @@ impl Placement {
     pub(crate) fn new(router: Arc<Router>, upkeep: Arc<Upkeep>, seed: u64) -> Placement {
         Placement {
             context: Arc::clone(&router.context),
+            repairs: Repairs::new(Arc::clone(&router.context), seed),
             router,
             upkeep,
             seed,

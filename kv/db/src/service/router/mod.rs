@@ -105,7 +105,10 @@ impl Router {
 
         // The clocks are read once, and only if there is a write.
         let mut times = None;
-        for (mut request, callback) in batch {
+        for (mut request, mut callback) in batch {
+            if status.leader.is_none() {
+                callback = context.explaining(region, callback);
+            }
             if request.is_read_only() && context.reads != Reads::Log {
                 let query = Query::new(status.region.epoch, request, callback);
                 context.read(

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use raftstore::StoreId;
 
 use super::Planner;
-use crate::directory::{Row, Standing};
+use crate::directory::Row;
 use crate::service::context::census::Trouble;
 use crate::service::placement::stores::{NoRoom, Overview, Shortage, Store};
 
@@ -20,12 +20,15 @@ pub(crate) fn shortages(overview: &Overview<'_>) -> BTreeMap<StoreId, Shortage> 
     planner.is_trial = true;
     let mut found = planner.repair_all(&rows);
 
-    // A merged region keeps its stores until it has retired, or it could return and serve again.
-    let merged = overview.directory.rows().filter(|row| row.standing == Standing::Merged);
-    for row in merged.filter(|row| !overview.has_majority(row)) {
-        let stores = row.peers.iter().map(|peer| peer.store);
-        for store in stores.filter(|id| planner.stores.is(*id, |it| it.is_leaving)) {
-            found.entry(store).or_insert(Shortage::Majority { region: row.region.id });
+    // No room would help these. That includes a merged region, which keeps its stores until it has retired.
+    let Overview { census, now, .. } = overview;
+    let regions = overview.directory.rows().map(|row| &row.region).chain([overview.first]);
+    for region in regions.filter(|region| !census.has_majority(region, *now)) {
+        let is_held = |id: &StoreId| {
+            !census.responds(*id, *now) || planner.stores.is(*id, |it| it.is_leaving)
+        };
+        for store in region.peers.iter().map(|peer| peer.store).filter(is_held) {
+            found.insert(store, Shortage::Majority { region: region.id });
         }
     }
 
@@ -117,7 +120,8 @@ impl Planner<'_> {
                 self.blame(row, &stores, &bad, &mut shortages);
             }
             // Without a replacement, a lost store is better than none.
-            stores.extend(bad.into_iter().take(missing));
+            let members = bad.into_iter().filter(|id| !self.overview.first.has_left(*id));
+            stores.extend(members.take(missing));
 
             if stores.len() != row.wanted().count() || row.wanted().any(|id| !stores.contains(&id))
             {
@@ -189,7 +193,7 @@ impl Planner<'_> {
     }
 }
 
-/// Adds up two shortages of room. Otherwise, one of room is the more important.
+/// Adds up two shortages of room. Otherwise, room counts more than health.
 fn combined(mut earlier: Shortage, next: &Shortage) -> Shortage {
     match (&mut earlier, next) {
         (Shortage::Memory { bytes, on }, Shortage::Memory { bytes: more, on: others })
@@ -199,10 +203,7 @@ fn combined(mut earlier: Shortage, next: &Shortage) -> Shortage {
             on.sort_unstable();
             on.dedup();
         }
-        (
-            Shortage::Health { .. } | Shortage::Majority { .. },
-            Shortage::Memory { .. } | Shortage::Disk { .. },
-        ) => {
+        (Shortage::Health { .. }, Shortage::Memory { .. } | Shortage::Disk { .. }) => {
             return next.clone();
         }
         _ => {}

@@ -1,0 +1,53 @@
+//! Applies the first entry after a repair.
+//!
+//! The lost entries have handed out numbers that other regions and clients still hold. If one were
+//! used again, a late `Finish` could execute the lock of another transaction. So every counter skips
+//! ahead. The locks that are left are resolved as usual:
+//!
+//! | the survivor | result |
+//! |---|---|
+//! | has all steps of a transaction | it completes or aborts everywhere |
+//! | is the home, and lacks the `Commit` | open shares abort, finished ones stay |
+//! | lacks its lock, or a `Finish` that the home has forgotten | its share is lost |
+
+use raftstore::RegionId;
+
+use super::apply::Applying;
+use crate::command::step::Repaired;
+use crate::engine::WriteBatch;
+use crate::engine::rows::ledger::{self, Facts};
+use crate::engine::rows::watches;
+
+/// More entries than a survivor can have missed.
+const ENTRIES_SKIPPED: u64 = 1 << 40;
+
+/// The same for the ids and plans of the directory. Operators have to type the ids.
+const IDS_SKIPPED: u64 = 100_000;
+
+impl Applying<'_> {
+    pub(super) fn repaired(&mut self, step: Repaired, batch: &mut WriteBatch<'_>) {
+        let Repaired { era, conf_ver, plan, peers } = step;
+        // By era, since the lost entries may include an earlier repair.
+        let skip = |number: u64| (number + ENTRIES_SKIPPED).max(era * ENTRIES_SKIPPED);
+
+        ledger::set_offset(batch, skip(ledger::offset(batch.data())));
+        watches::clear(batch);
+        if Facts::of(batch.data()).is_none() {
+            return;
+        }
+        Facts::update(batch, |facts| facts.generation = skip(facts.generation));
+
+        if self.region.id == RegionId::FIRST {
+            self.news.changed.extend(self.shared.change_directory(|directory| {
+                let changed = directory.skip(era * IDS_SKIPPED);
+                ledger::write_directory(batch, directory, &changed);
+                changed
+            }));
+        } else {
+            self.set_peers(plan, peers, batch);
+            // Otherwise, the directory would take the next reports for old ones.
+            let epoch = &mut batch.region.get_or_insert_with(|| self.region.clone()).epoch;
+            epoch.conf_ver = epoch.conf_ver.max(conf_ver);
+        }
+    }
+}

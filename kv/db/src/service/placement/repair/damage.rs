@@ -1,0 +1,155 @@
+//! Works out what becomes of each region, from the directory and from what the survivors have.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use raftstore::store::internal::{Force, Report, choose, is_lost};
+use raftstore::{Region, RegionId, StoreId};
+
+use super::messages::Replica;
+use crate::command::step::{Repaired, Step};
+use crate::directory::{Directory, Row, Standing};
+
+/// What a repair means for a region that it affects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fate {
+    /// It has lost its majority, and goes on with the data on this store.
+    Continues(StoreId),
+    /// It has its majority, but holds writes that this lost region decides about.
+    Depends(RegionId),
+    /// It has lost its majority, but its left neighbor already has its keys.
+    Merged,
+    /// Refused: no survivor has its data.
+    NoReplica,
+    /// Refused: the survivors have seen only a part of a split or a merge.
+    Outdated,
+}
+
+impl Fate {
+    #[must_use]
+    pub fn is_refusal(self) -> bool {
+        matches!(self, Fate::NoReplica | Fate::Outdated)
+    }
+}
+
+pub(super) struct Damage<'a> {
+    directory: &'a Directory,
+    lost: &'a BTreeSet<StoreId>,
+    pub(super) reports: BTreeMap<RegionId, Vec<Report>>,
+    /// The regions that know that they were merged away.
+    retired: BTreeSet<RegionId>,
+    homes: BTreeMap<RegionId, BTreeSet<RegionId>>,
+}
+
+impl<'a> Damage<'a> {
+    pub(super) fn new(
+        directory: &'a Directory,
+        lost: &'a BTreeSet<StoreId>,
+        replicas: impl Iterator<Item = Replica>,
+    ) -> Damage<'a> {
+        let reports = directory.rows().map(|row| (row.region.id, Vec::new())).collect();
+        let mut damage =
+            Damage { directory, lost, reports, retired: BTreeSet::new(), homes: BTreeMap::new() };
+
+        for Replica { report, is_retired, homes } in replicas {
+            // Any other replica is about to be dropped.
+            let id = report.region.id;
+            let is_named = directory
+                .row(id)
+                .is_some_and(|row| row.peers.iter().any(|it| it.id == report.peer));
+            if is_named || id == RegionId::FIRST {
+                damage.reports.entry(id).or_default().push(report);
+                damage.retired.extend(is_retired.then_some(id));
+                damage.homes.entry(id).or_default().extend(homes);
+            }
+        }
+        damage
+    }
+
+    pub(super) fn latest(&self, id: RegionId) -> Option<&Report> {
+        choose(self.reports.get(&id)?)
+    }
+
+    /// Returns all regions but those that are only reserved, each with its fate if it is affected.
+    pub(super) fn fates(&self) -> Vec<(Region, Option<Fate>)> {
+        let first = self.latest(RegionId::FIRST).map(|it| {
+            (
+                Region::clone(&it.region),
+                self.is_lost(RegionId::FIRST).then_some(Fate::Continues(it.store)),
+            )
+        });
+        let rows = self.directory.rows().skip(1).filter(|row| self.exists(row));
+
+        let mut fates: Vec<_> = first
+            .into_iter()
+            .chain(rows.map(|row| (self.range(row).clone(), self.fate(row))))
+            .collect();
+        for (region, fate) in &mut fates {
+            let mut homes = self.homes.get(&region.id).into_iter().flatten();
+            *fate = fate.or_else(|| {
+                homes.find(|home| self.is_lost(**home)).map(|home| Fate::Depends(*home))
+            });
+        }
+        fates
+    }
+
+    /// Returns the order that continues a region.
+    pub(super) fn force(&self, id: RegionId) -> Option<Force> {
+        let era = self.lost.len() as u64;
+        let mut step = Repaired { era, ..Repaired::default() };
+        if let Some(row) = self.directory.row(id) {
+            step.conf_ver = row.region.epoch.conf_ver;
+            step.plan = row.plan;
+            step.peers
+                .extend(row.peers.iter().filter(|it| !self.lost.contains(&it.store)).cloned());
+        }
+
+        let mut force = Force::new(self.latest(id)?, &self.reports[&id], era);
+        force.command = Some(Step::Repaired(step).encode());
+        Some(force)
+    }
+
+    pub(super) fn is_lost(&self, id: RegionId) -> bool {
+        self.reports.get(&id).is_some_and(|reports| is_lost(reports, self.lost))
+    }
+
+    /// Returns a region with the latest range that any survivor knows.
+    fn range<'r>(&'r self, row: &'r Row) -> &'r Region {
+        let own = self.latest(row.region.id).map(|it| &*it.region);
+        own.filter(|it| it.epoch.version >= row.region.epoch.version).unwrap_or(&row.region)
+    }
+
+    /// A lost parent can't tell the directory of its split.
+    fn exists(&self, row: &Row) -> bool {
+        let parent = self.directory.row(row.parent);
+        !matches!(row.standing, Standing::Reserved(_))
+            || parent.is_some_and(|it| self.range(it).end_key == row.region.start_key)
+    }
+
+    fn fate(&self, row: &Row) -> Option<Fate> {
+        let left = self.directory.left_of(row).map(|left| self.range(left));
+        let is_merged = row.standing == Standing::Merged
+            || left.is_some_and(|it| it.contains(&row.region.start_key));
+
+        self.is_lost(row.region.id).then(|| match self.latest(row.region.id) {
+            _ if is_merged => Fate::Merged,
+            None => Fate::NoReplica,
+            Some(latest) if self.fits(row, &latest.region) => Fate::Continues(latest.store),
+            Some(_) => Fate::Outdated,
+        })
+    }
+
+    /// Returns whether a survivor's range ends exactly where the next region begins.
+    fn fits(&self, row: &Row, own: &Region) -> bool {
+        let child = self.directory.reservation_of(own.id);
+        let has_missed_split =
+            child.is_some_and(|it| !self.exists(it) && self.latest(it.region.id).is_some());
+
+        let mut next =
+            child.into_iter().chain(self.directory.find(&own.end_key)).map(|it| &it.region);
+        let has_next = next.any(|it| it.start_key == own.end_key && !self.retired.contains(&it.id));
+
+        own.epoch.version >= row.region.epoch.version
+            && !has_missed_split
+            && (has_next || own.end_key.is_empty())
+    }
+}

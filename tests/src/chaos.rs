@@ -28,10 +28,11 @@
 //!   damaged file ([`crate::sim::world::faults`]).
 //!
 //! Half of the seeds with regions have ordinary trouble in place of the chaos, and also check that
-//! the cluster serves meanwhile ([`is_trouble_seed`]).
+//! the cluster serves meanwhile ([`is_trouble_seed`]). Those from [`REPAIR_SEEDS`] on lose a majority for good.
 
 mod expiry;
 pub mod faults;
+mod loss;
 mod regions;
 mod resources;
 mod trouble;
@@ -47,6 +48,7 @@ use kv_db::{Op, Request};
 use raftstore::{RegionId, StoreChange, StoreId, VERSION};
 
 use crate::chaos::faults::{Chaos, ChaosPlan};
+pub use crate::chaos::loss::REPAIR_SEEDS;
 pub use crate::chaos::regions::REGION_SEEDS;
 use crate::chaos::trouble::TroubleRun;
 pub use crate::chaos::trouble::{TROUBLE_KINDS, is_trouble_seed};
@@ -193,6 +195,9 @@ impl ChaosRun {
     }
 
     fn whole(&mut self) -> Result<(), String> {
+        if self.plan.seed >= REPAIR_SEEDS {
+            return loss::run(self);
+        }
         if let Some(plan) = self.plan.faults.trouble.clone() {
             TroubleRun::new(self, plan).whole()?;
         } else {

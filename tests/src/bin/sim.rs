@@ -37,6 +37,9 @@ struct SimArgs {
     /// Count from the first seed in which regions split, move and merge
     #[arg(long, conflicts_with = "seed")]
     regions: bool,
+    /// Count from the first seed in which stores are destroyed, and their regions repaired
+    #[arg(long, conflicts_with_all = ["seed", "regions"])]
+    repairs: bool,
     /// Run only this seed
     #[arg(long, conflicts_with_all = ["seeds", "first"])]
     seed: Option<u64>,
@@ -71,6 +74,7 @@ struct SimArgs {
 impl SimArgs {
     fn first_seed(&self) -> u64 {
         let offset = if self.regions { chaos::REGION_SEEDS } else { 0 };
+        let offset = if self.repairs { chaos::REPAIR_SEEDS } else { offset };
         self.seed.unwrap_or(self.first.saturating_add(offset))
     }
 }
@@ -443,6 +447,16 @@ const KINDS: [&str; 40] = [
 const REGION_KINDS: [&str; 5] =
     ["backup complete", "region merged", "region split", "replica dropped", "store upgraded"];
 
+/// The same for the seeds with repairs, which have no other faults.
+const REPAIR_KINDS: [&str; 6] = [
+    "first region repaired",
+    "other region repaired",
+    "acknowledged write given up",
+    "lost store refused",
+    "repair interrupted",
+    "served during a repair",
+];
+
 /// With fewer seeds, a rare fault may be missing by chance.
 const SEEDS_MIN: u64 = 500;
 
@@ -452,6 +466,7 @@ struct Total {
     seeds: u64,
     region_seeds: u64,
     trouble_seeds: u64,
+    repair_seeds: u64,
     events: u64,
     checks: u64,
     virtual_ms: u64,
@@ -468,6 +483,7 @@ impl Total {
         self.seeds += 1;
         self.region_seeds += u64::from(report.seed >= chaos::REGION_SEEDS);
         self.trouble_seeds += u64::from(chaos::is_trouble_seed(report.seed));
+        self.repair_seeds += u64::from(report.seed >= chaos::REPAIR_SEEDS);
         self.events += report.events;
         self.checks += report.checks;
         self.virtual_ms += report.time / 1000;
@@ -487,8 +503,9 @@ impl Total {
     /// seeds. On average, a kind is enabled in half of them, but some are rarer, e.g. losing the
     /// connection during a snapshot transfer.
     fn floor(&self, kind: &str) -> u64 {
-        let seeds = self.seeds - self.trouble_seeds;
+        let seeds = self.seeds - self.trouble_seeds - self.repair_seeds;
         match kind {
+            _ if REPAIR_KINDS.contains(&kind) => self.repair_seeds / 50,
             _ if chaos::TROUBLE_KINDS.contains(&kind) && self.seeds >= SEEDS_MIN => {
                 self.trouble_seeds / 50
             }
@@ -511,6 +528,7 @@ impl Total {
         KINDS
             .into_iter()
             .chain(REGION_KINDS)
+            .chain(REPAIR_KINDS)
             .chain(chaos::TROUBLE_KINDS.iter().copied())
             .filter(|kind| count(kind) < self.floor(kind))
             .collect()

@@ -11,7 +11,7 @@ use raftstore::{RegionId, StoreChange, StoreId};
 use crate::chaos::regions::{Backups, RegionPlan};
 use crate::chaos::resources::ResourcePlan;
 use crate::chaos::trouble::{TroublePlan, is_trouble_seed};
-use crate::chaos::{Cuts, Injected};
+use crate::chaos::{Cuts, Injected, REPAIR_SEEDS, loss};
 use crate::clients::Mix;
 use crate::cluster::members::{Joining, change_stores};
 use crate::cluster::{ClusterBackend as _, SimCluster};
@@ -614,7 +614,9 @@ impl ChaosPlan {
             options,
         };
         plan.faults.regions = RegionPlan::draw(&plan);
-        if is_trouble_seed(seed) {
+        if seed >= REPAIR_SEEDS {
+            loss::adapt(&mut plan);
+        } else if is_trouble_seed(seed) {
             TroublePlan::soften(&mut plan);
         } else if plan.faults.regions.is_on() {
             // Each region adds events, so the same faults come in half the time, with fewer clients.

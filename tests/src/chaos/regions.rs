@@ -45,9 +45,9 @@ pub(super) struct RegionPlan {
     faults: Vec<RegionFault>,
     /// The number of them between two other faults, at most.
     burst: u32,
-    split_keys: Vec<&'static str>,
+    pub(super) split_keys: Vec<&'static str>,
     /// With fewer, the stores that are lost for good could be a majority.
-    replicas_min: u64,
+    pub(super) replicas_min: u64,
     pub(super) bankers: usize,
     pub(super) pipelines: usize,
 }
@@ -184,7 +184,7 @@ pub(super) fn awake(sim: &SimCluster) -> Option<(StoreId, RegionId)> {
     })
 }
 
-fn regions_of(sim: &mut SimCluster, store: StoreId) -> Vec<RegionInfo> {
+pub(super) fn regions_of(sim: &mut SimCluster, store: StoreId) -> Vec<RegionInfo> {
     let mut regions = Vec::new();
     sim.with_service(store, &mut |service| regions = service.regions());
     regions

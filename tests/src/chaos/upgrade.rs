@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use raftstore::{StoreId, VERSION};
 
 use super::faults::ChaosPlan;
-use super::{ChaosRun, REGION_SEEDS};
+use super::{ChaosRun, REGION_SEEDS, REPAIR_SEEDS};
 use crate::cluster::{ClusterBackend as _, StopMode};
 
 /// That of the first release with regions.
@@ -30,7 +30,7 @@ impl Upgrade {
     /// A quarter of the seeds with regions have older stores.
     pub(super) fn draw(plan: &ChaosPlan) -> Upgrade {
         let mut rng = fastrand::Rng::with_seed(plan.seed.rotate_left(12));
-        if plan.seed < REGION_SEEDS || rng.u8(..4) > 0 {
+        if !(REGION_SEEDS..REPAIR_SEEDS).contains(&plan.seed) || rng.u8(..4) > 0 {
             return Upgrade { from: VERSION, older: Vec::new(), percent: 0, rng };
         }
 

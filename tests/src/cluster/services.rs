@@ -8,7 +8,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_db::command::StepSummary;
 use kv_db::engine::MemReader;
-use kv_db::internal::{REGION_BYTES, is_admin, lock_version, read_locked, version_needed};
+use kv_db::internal::{
+    REGION_BYTES, is_admin, lock_version, read_locked, ticket_in, version_needed,
+};
 use kv_db::service::{KvService, ServiceOptions, Zone};
 use kv_db::{Interpreter, KvCallback, KvMachine, Op, Query, Request};
 use parking_lot::Mutex;
@@ -48,6 +50,7 @@ pub(super) struct KvServices {
     pub(super) acknowledged: Mutex<Vec<u64>>,
     /// The latest version of a region that has acknowledged a write to each key.
     writers: Mutex<BTreeMap<Bytes, u64>>,
+    tickets: Mutex<BTreeSet<(RegionId, raft::Index)>>,
     /// The latest version of the cluster that any store is known to have applied.
     version: Mutex<u32>,
     dead_after: Option<Duration>,
@@ -117,6 +120,24 @@ impl KvServices {
                 let mut writers = services.writers.lock();
                 let version = writers.entry(key).or_default();
                 *version = own.max(*version);
+            }
+            callback.answer(answer);
+        })
+    }
+
+    /// Checks that a lock gets a new ticket. Otherwise, a late step could execute the wrong one.
+    fn watch_ticket(
+        self: &Arc<Self>,
+        store: StoreId,
+        region: RegionId,
+        callback: KvCallback,
+    ) -> KvCallback {
+        let services = Arc::clone(self);
+        KvCallback::new(move |answer| {
+            if let Some(ticket) = answer.as_ref().ok().and_then(ticket_in)
+                && !services.tickets.lock().insert((region, ticket))
+            {
+                services.report(store, format!("two locks of {region:?} have the ticket {ticket}"));
             }
             callback.answer(answer);
         })
@@ -207,6 +228,9 @@ impl Host<KvMachine> for Judged {
     fn propose(&self, proposal: Proposal<KvCallback>) {
         let Proposal { region, epoch, body, mut callback } = proposal;
         self.check_version(&body);
+        if lock_version(&body).is_some() {
+            callback = self.services.watch_ticket(self.store(), region, callback);
+        }
         match Work::of(&body, epoch) {
             Ok(work) => {
                 self.check_memory(&work);

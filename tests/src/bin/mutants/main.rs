@@ -209,7 +209,9 @@ fn is_graded(root: &Path, variants: &[Mutant], bug: &Mutant) -> bool {
 
 fn package(suite: &str) -> &'static str {
     match suite {
-        "scripts" | "stories" | "sim" | "regions" | "crashes" | "node" | "blind" => HARNESS,
+        "scripts" | "stories" | "sim" | "regions" | "repairs" | "crashes" | "node" | "blind" => {
+            HARNESS
+        }
         "raftstore" => "raftstore",
         "kv" => "kv-db",
         _ => "raft",
@@ -363,7 +365,7 @@ impl Suites {
         let program = match suite {
             "scripts" => self.copy.build("conformance"),
             "stories" => self.copy.build("lab"),
-            "sim" | "regions" => self.copy.build("sim"),
+            "sim" | "regions" | "repairs" => self.copy.build("sim"),
             "crashes" => self.copy.build(suite),
             "node" | "blind" => self.build_test(HARNESS, "--no-default-features --test=node"),
             "raftstore" | "unit" | "kv" => self.build_test(package(suite), "--lib"),
@@ -444,7 +446,7 @@ impl Suites {
             };
 
             let failing_run = match suite {
-                "sim" | "regions" => runs(suite, Some(&caught)).remove(0),
+                "sim" | "regions" | "repairs" => runs(suite, Some(&caught)).remove(0),
                 _ => arguments,
             };
             self.control(suite, &failing_run)?;
@@ -493,7 +495,11 @@ impl Suites {
             command.env("RAFTKV_NO_STATUS", if suite == "blind" { "1" } else { "0" });
         }
         command.current_dir(dir).stdin(Stdio::null()).stdout(out);
-        command.stderr(if matches!(suite, "sim" | "regions") { err.into() } else { Stdio::null() });
+        command.stderr(if matches!(suite, "sim" | "regions" | "repairs") {
+            err.into()
+        } else {
+            Stdio::null()
+        });
         let mut child = command.spawn().map_err(|e| format!("{suite}: {e}"))?;
         let Some(passes) = wait(&mut child, deadline)? else { return Ok(Verdict::OutOfTime) };
 
@@ -504,7 +510,7 @@ impl Suites {
                 let caught = by_stories(&self.stories, &says, &mutant.name);
                 return Ok(caught.map_or(Verdict::Missed, Verdict::Caught));
             }
-            "sim" | "regions" => by_sim(&says),
+            "sim" | "regions" | "repairs" => by_sim(&says),
             "crashes" => by_crashes(&says),
             _ => by_tests(&says),
         };

@@ -16,13 +16,13 @@ const ROUNDS_MIN: u64 = 8;
 /// Returns the arguments of each run, the cheapest first. `known` is what has caught the bug
 /// before. With it, no run depends on the speed of the machine.
 pub(crate) fn runs(suite: &str, known: Option<&Caught>) -> Vec<String> {
-    let sim = if suite == "regions" { "--regions --shrink 0s" } else { "--shrink 0s" };
+    let sim = if suite == "sim" { "--shrink 0s" } else { &format!("--{suite} --shrink 0s") };
     match (suite, known) {
-        ("sim" | "regions", Some(Caught { count, .. })) => vec![
+        ("sim" | "regions" | "repairs", Some(Caught { count, .. })) => vec![
             format!("{sim} --first {} --seeds 1", count.saturating_sub(1)),
             format!("{sim} --seeds {}", SEEDS_MIN.max(MARGIN * count)),
         ],
-        ("sim" | "regions", None) => {
+        ("sim" | "regions" | "repairs", None) => {
             vec![format!("{sim} --jobs 1 --seeds 1000 --budget 240s")]
         }
         ("crashes", Some(Caught { count, .. })) => {

@@ -8,9 +8,9 @@ use raftstore::StoreId;
 
 use super::episodes::Episode;
 use super::half::HalfBroken;
-use crate::chaos::REGION_SEEDS;
 use crate::chaos::faults::ChaosPlan;
 use crate::chaos::regions::SPLIT_KEYS;
+use crate::chaos::{REGION_SEEDS, REPAIR_SEEDS};
 use crate::cluster::StoreProfile;
 use crate::sim::SimOptions;
 use crate::time::ms;
@@ -57,7 +57,7 @@ pub const TROUBLE_KINDS: &[&str] = &[
 
 /// Returns whether a seed has ordinary trouble instead of random faults.
 pub fn is_trouble_seed(seed: u64) -> bool {
-    seed >= REGION_SEEDS && seed % 2 == 1
+    (REGION_SEEDS..REPAIR_SEEDS).contains(&seed) && seed % 2 == 1
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

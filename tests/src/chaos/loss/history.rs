@@ -1,0 +1,120 @@
+//! Transactions on lists, some of which a repair may lose.
+//!
+//! Each request reads a few lists, and may first append its own number to them. The final lists thus
+//! show the order of all requests, and no search is needed.
+//!
+//! A request is *excused* if it began before a repair that affects it. All others must be atomic and
+//! strictly serializable. Even an excused one takes effect at most once, and never after a refusal.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use kv_db::{Answer, Cf, Op, OpResult, Request};
+
+use crate::time::Time;
+
+pub(super) struct Call {
+    pub(super) keys: Vec<Bytes>,
+    pub(super) is_write: bool,
+    pub(super) began: Time,
+    pub(super) answer: Option<(Time, Answer)>,
+    pub(super) is_excused: bool,
+}
+
+/// Where a request is in each of its lists. A write lies between the reads before and after it.
+type Places<'a> = BTreeMap<&'a Bytes, usize>;
+
+impl Call {
+    pub(super) fn request(&self, number: usize) -> Request {
+        let append = |key: &Bytes| Op::Append {
+            cf: Cf::Default,
+            key: key.clone(),
+            value: format!("{number} ").into(),
+        };
+        let appends = self.keys.iter().filter(|_| self.is_write).map(append);
+        Request::new(appends.chain(self.keys.iter().cloned().map(Op::get)).collect())
+    }
+
+    fn succeeded_at(&self) -> Option<Time> {
+        self.answer.as_ref().filter(|(_, answer)| answer.is_ok()).map(|(at, _)| *at)
+    }
+
+    fn lists_read(&self) -> impl Iterator<Item = (&Bytes, Vec<usize>)> {
+        let results = self.answer.iter().flat_map(|(_, answer)| answer).flat_map(|it| &it.results);
+        self.keys.iter().zip(results.filter_map(|result| match result {
+            OpResult::Value(list) => Some(numbers(list.as_deref().unwrap_or_default())),
+            _ => None,
+        }))
+    }
+}
+
+pub(super) fn numbers(list: &[u8]) -> Vec<usize> {
+    String::from_utf8_lossy(list)
+        .split_whitespace()
+        .map(|it| it.parse().unwrap_or(usize::MAX))
+        .collect()
+}
+
+/// Checks the requests against the final lists, and counts the acknowledged writes that are lost.
+pub(super) fn judge(calls: &[Call], lists: &BTreeMap<Bytes, Vec<usize>>) -> Result<u64, String> {
+    let mut places = vec![Places::new(); calls.len()];
+    for (key, list) in lists {
+        for (at, &number) in list.iter().enumerate() {
+            let is_refused =
+                |it: &Call| matches!(&it.answer, Some((_, Err(why))) if !why.is_unknown());
+            let is_asked = calls
+                .get(number)
+                .is_some_and(|it| it.is_write && it.keys.contains(key) && !is_refused(it));
+            if !is_asked || places[number].insert(key, 2 * at + 1).is_some() {
+                return Err(format!(
+                    "a write took effect twice, or despite a refusal: {number} in {key:?}"
+                ));
+            }
+        }
+    }
+
+    let mut given_up = 0;
+    let mut ordered = Vec::new();
+    for (number, (call, mut places)) in calls.iter().zip(places).enumerate() {
+        let has_effect = call.succeeded_at().is_some() || !places.is_empty();
+        let is_whole = !call.is_write
+            || call.keys.iter().all(|key| places.contains_key(key) || !lists.contains_key(key));
+        if call.is_excused || !has_effect {
+            given_up += u64::from(call.succeeded_at().is_some() && !is_whole);
+            continue;
+        }
+        if !is_whole {
+            return Err(format!("write {number} is lost: {:?}, but only in {places:?}", call.keys));
+        }
+
+        for (key, read) in call.lists_read().filter(|(key, _)| lists.contains_key(*key)) {
+            if !lists[key].starts_with(&read) || (call.is_write && read.last() != Some(&number)) {
+                return Err(format!(
+                    "request {number} has read {read:?} of {key:?}: {:?}",
+                    lists[key]
+                ));
+            }
+            places.entry(key).or_insert(2 * read.len());
+        }
+        ordered.push((call, places));
+    }
+    check_order(&ordered).map(|()| given_up)
+}
+
+/// Checks that one order of the requests fits all lists, and the times at which they ran.
+fn check_order(calls: &[(&Call, Places<'_>)]) -> Result<(), String> {
+    let precedes = |one: usize, other: usize| {
+        let ((first, early), (second, late)) = (&calls[one], &calls[other]);
+        first.succeeded_at().is_some_and(|at| at < second.began)
+            || early.iter().any(|(key, at)| late.get(key).is_some_and(|later| at < later))
+    };
+
+    let mut left: BTreeSet<usize> = (0..calls.len()).collect();
+    while let Some(&oldest) = left.first() {
+        let next = left.iter().copied().find(|it| !left.iter().any(|other| precedes(*other, *it)));
+        left.remove(
+            &next.ok_or_else(|| format!("not serializable from {:?} on", calls[oldest].1))?,
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,416 @@
+//! Destroys stores during transactions, splits, moves and merges, and repairs their regions.
+//!
+//! ```text
+//! changes ──► some survivors lag ──► loss ──► repair ─────────────────► changes ──► judge
+//!                                             restarts, a further loss, a lost store returns
+//! ```
+//!
+//! - The repair ends, and only refuses a region if the lost stores alone had its latest range.
+//! - A key that a store has served since the last fault stays served.
+//! - A lost store that returns is refused.
+//! - No list loses what a survivor had, and the requests pass [`history`].
+//! - The regions come to rest with equal replicas and without locks, also after a power failure.
+
+mod history;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use crossbeam::channel::Receiver;
+use kv_db::internal::{Fate, Findings, Progress, locked_shares, repair};
+use kv_db::{Answer, Cf, Error, KvCallback, Op, OpResult, Request};
+use raftstore::{Machine as _, RegionId, StoreChange, StoreId, VERSION};
+
+use self::history::{Call, numbers};
+use super::faults::ChaosPlan;
+use super::{ChaosRun, regions};
+use crate::cluster::{ClusterBackend as _, SimCluster, StopMode};
+use crate::sim::SimOptions;
+use crate::time::{Time, ms};
+
+/// The first seed with a repair.
+pub const REPAIR_SEEDS: u64 = 1 << 40;
+
+const STEP: Time = ms(2);
+
+/// From the last fault to the end of a repair, which is 50 election timeouts.
+const REPAIR_WITHIN: Time = ms(5000);
+
+/// The time that a cluster gets to cope with a fault.
+const GRACE: Time = ms(500);
+
+/// Takes the faults out of a plan with regions.
+pub(super) fn adapt(plan: &mut ChaosPlan) {
+    let rng = &mut fastrand::Rng::with_seed(plan.seed.rotate_left(20));
+    let SimOptions { read_mode, compact_entries, append_bytes_max, .. } = plan.options;
+    plan.options = SimOptions::new(rng.u64(3..=6), plan.seed);
+    plan.options.read_mode = read_mode;
+    plan.options.compact_entries = compact_entries;
+    plan.options.append_bytes_max = append_bytes_max;
+    plan.options.image_every = 1000;
+    plan.faults.regions.replicas_min = 3;
+    plan.chaos /= 3;
+    plan.dead.clear();
+}
+
+struct LossRun<'a> {
+    run: &'a mut ChaosRun,
+    rng: fastrand::Rng,
+    keys: Vec<Bytes>,
+    has_regions: bool,
+    calls: Vec<Call>,
+    /// The number of each open request, and its store.
+    open: Vec<(usize, StoreId, Receiver<Answer>)>,
+    /// During a repair: when the last fault has stopped to excuse errors.
+    calm_from: Option<Time>,
+    /// When each store has first served each key since then.
+    served: BTreeMap<(StoreId, Bytes), Time>,
+    /// The stores of the first loss, which every repair has fenced.
+    victims: Vec<StoreId>,
+    /// The repairs that have been accounted for.
+    repairs: usize,
+    /// The lists that survivors had at a repair.
+    kept: Vec<(StoreId, Bytes, Vec<usize>)>,
+    /// The latest version of each region that a destroyed store had.
+    lost_versions: BTreeMap<RegionId, u64>,
+}
+
+pub(super) fn run(run: &mut ChaosRun) -> Result<(), String> {
+    let mut rng = run.rng.fork();
+    let keys = run
+        .plan
+        .faults
+        .regions
+        .split_keys
+        .iter()
+        .chain(&["a"])
+        .map(|it| Bytes::from(*it))
+        .collect();
+    let mut loss = LossRun {
+        run,
+        keys,
+        has_regions: rng.u8(..6) > 0,
+        rng,
+        calls: Vec::new(),
+        open: Vec::new(),
+        calm_from: None,
+        served: BTreeMap::new(),
+        victims: Vec::new(),
+        repairs: 0,
+        kept: Vec::new(),
+        lost_versions: BTreeMap::new(),
+    };
+
+    loss.lose()?;
+    let findings = loss.repair()?;
+    loss.judge(&findings)
+}
+
+impl LossRun<'_> {
+    fn sim(&mut self) -> &mut SimCluster {
+        self.run.cluster.sim_mut().expect("a seed is simulated")
+    }
+
+    fn count(&mut self, what: &'static str, count: u64) {
+        *self.run.chaos.injected.entry(what).or_default() += count;
+    }
+
+    /// Returns the running stores, in any order.
+    fn survivors(&mut self) -> Vec<StoreId> {
+        let mut stores = self.run.cluster.stores();
+        stores.retain(|store| !self.run.lost.contains(store));
+        self.rng.shuffle(&mut stores);
+        stores
+    }
+
+    fn lose(&mut self) -> Result<(), String> {
+        self.run.cluster.change_stores(&StoreChange::Replicas(3));
+        self.run.cluster.wait_for("the version", |cluster| {
+            let has_it =
+                |store| cluster.status(store).is_some_and(|it| it.region.version == VERSION);
+            cluster.stores().into_iter().all(has_it).then_some(())
+        });
+        self.work(ms(300) + self.run.plan.chaos)?;
+
+        let mut victims = self.survivors();
+        let count = if victims.len() > 4 && self.rng.u8(..3) == 0 { 3 } else { 2 };
+        let others = victims.split_off(count);
+        for other in others {
+            if self.rng.bool() {
+                victims.iter().for_each(|victim| self.sim().world_mut().cut(*victim, other));
+            }
+        }
+        let lag = [0, 5, 20, 60, 250][self.rng.usize(..5)];
+        self.work(ms(lag))?;
+
+        victims.iter().for_each(|store| self.destroy(*store));
+        self.victims = victims;
+        self.sim().world_mut().heal();
+        Ok(())
+    }
+
+    fn destroy(&mut self, store: StoreId) {
+        for state in self.sim().world().machine(store).map(|it| it.recovered()).unwrap_or_default()
+        {
+            let version = self.lost_versions.entry(state.region.id).or_default();
+            *version = state.region.epoch.version.max(*version);
+        }
+        self.kept.retain(|(on, ..)| *on != store);
+        self.run.lost.insert(store);
+        self.stop(store);
+    }
+
+    fn stop(&mut self, store: StoreId) {
+        self.run.cluster.stop(store, StopMode::PowerLoss);
+        self.calm_from = Some(self.run.cluster.now() + GRACE);
+        self.served.clear();
+    }
+
+    /// Runs requests and changes of the regions.
+    fn work(&mut self, time: Time) -> Result<(), String> {
+        for _ in 0..time.div_ceil(STEP) {
+            if self.has_regions && self.rng.u8(..12) == 0 {
+                self.run
+                    .chaos
+                    .change_regions(self.run.cluster.sim_mut().ok_or("not a simulation")?);
+            }
+            self.step(2)?;
+        }
+        Ok(())
+    }
+
+    /// Lets a moment pass, with a request in one of `rarity`.
+    fn step(&mut self, rarity: u8) -> Result<(), String> {
+        if self.rng.u8(..rarity) == 0 {
+            let count = self.rng.usize(1..=3);
+            let keys = self.rng.choose_multiple(self.keys.iter().cloned(), count);
+            let (began, is_write) = (self.run.cluster.now(), self.rng.u8(..4) > 0);
+            let call = Call { keys, is_write, began, answer: None, is_excused: false };
+
+            let (store, number) = (self.survivors()[0], self.calls.len());
+            let (callback, answer) = KvCallback::pair();
+            self.sim().route(store, RegionId::FIRST, call.request(number), callback);
+            self.open.push((number, store, answer));
+            self.calls.push(call);
+        }
+        self.pass(STEP)
+    }
+
+    fn pass(&mut self, time: Time) -> Result<(), String> {
+        self.run.driver.drain_or_idle(&mut self.run.cluster, time)?;
+        for (number, store, answer) in std::mem::take(&mut self.open) {
+            match answer.try_recv() {
+                Ok(answer) => self.on_answer(number, store, answer)?,
+                Err(_) => self.open.push((number, store, answer)),
+            }
+        }
+        while let Some(&region) = {
+            let next = self.repairs;
+            self.sim().world().oracles().repaired.get(next)
+        } {
+            self.repairs += 1;
+            self.on_repair(region)?;
+        }
+        Ok(())
+    }
+
+    fn on_answer(&mut self, number: usize, store: StoreId, answer: Answer) -> Result<(), String> {
+        let (now, call) = (self.run.cluster.now(), &mut self.calls[number]);
+        call.answer = Some((now, answer.clone()));
+        let ([key], Some(calm_from)) = (&call.keys[..], self.calm_from) else { return Ok(()) };
+
+        let probe = (store, key.clone());
+        match answer {
+            Ok(_) if call.began >= calm_from => {
+                self.served.entry(probe).or_insert(now);
+                self.count("served during a repair", 1);
+            }
+            Err(why)
+                if why != Error::Locked
+                    && self.served.get(&probe).is_some_and(|at| *at <= call.began) =>
+            {
+                return Err(format!(
+                    "a repair causes an error: {why:?} for {probe:?} from {}",
+                    call.began
+                ));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Notes what a region may have lost, and what it must keep.
+    fn on_repair(&mut self, id: RegionId) -> Result<(), String> {
+        self.count(
+            if id == RegionId::FIRST { "first region repaired" } else { "other region repaired" },
+            1,
+        );
+        let survivors = self.survivors();
+        let sim = self.run.cluster.sim_mut().ok_or("not a simulation")?;
+        let statuses = survivors.iter().filter_map(|store| sim.status(*store, id));
+        let region = statuses.max_by_key(|it| it.commit).ok_or("a repaired region is gone")?.region;
+
+        for call in &mut self.calls {
+            call.is_excused |= call.keys.iter().any(|key| region.contains(key));
+        }
+        for store in survivors {
+            for key in self.keys.iter().filter(|key| region.contains(key)) {
+                self.kept.extend(
+                    sim.peek(store, Cf::Default, key)
+                        .map(|list| (store, key.clone(), numbers(&list))),
+                );
+            }
+            for number in undecided(sim, store, id) {
+                self.calls[number].is_excused = true;
+            }
+        }
+
+        if self.rng.u8(..3) == 0 { self.return_lost() } else { Ok(()) }
+    }
+
+    /// Starts a lost store, which must have been fenced.
+    fn return_lost(&mut self) -> Result<(), String> {
+        let Some(store) = self.rng.choice(&self.victims).copied() else { return Ok(()) };
+        if self.run.cluster.stores().contains(&store) {
+            self.count("lost store refused", 1);
+            if self.sim().start(store) {
+                return Err(format!("a lost store is let in again: {store:?}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Repeats the command until it ends, through another store after each interruption.
+    fn repair(&mut self) -> Result<Findings, String> {
+        let mut through = self.survivors()[0];
+        let mut faults = self.rng.u8(..3);
+        loop {
+            let (callback, answer) = KvCallback::pair();
+            let (mut callback, lost) = (Some(callback), self.run.lost.clone());
+            self.sim().with_service(through, &mut |service| {
+                callback.take().into_iter().for_each(|it| repair(service, lost.clone(), true, it));
+            });
+
+            let (calm_from, mut steps) = (self.calm_from, 0);
+            while steps < 15 || answer.is_empty() {
+                steps += 1;
+                self.step(6)?;
+                if faults > 0 && self.rng.u16(..500) == 0 {
+                    faults -= 1;
+                    self.interrupt()?;
+                    through = self.survivors()[0];
+                }
+            }
+
+            let is_late = self
+                .calm_from
+                .is_some_and(|at| at + REPAIR_WITHIN < self.run.cluster.now() + GRACE);
+            match answer.recv().map_err(|_| "a repair gets no answer")? {
+                _ if calm_from != self.calm_from => {}
+                Ok(it) if matches!(it.progress, Progress::Done | Progress::Needless) => {
+                    return Ok(it);
+                }
+                last if is_late => return Err(format!("the repair doesn't end: {last:?}")),
+                _ => {}
+            }
+        }
+    }
+
+    fn interrupt(&mut self) -> Result<(), String> {
+        self.count("repair interrupted", 1);
+        let survivors = self.survivors();
+        if survivors.len() > 1 && self.rng.u8(..3) == 0 {
+            self.destroy(survivors[0]);
+            return Ok(());
+        }
+        self.stop(survivors[0]);
+        self.run.restart(survivors[0])
+    }
+
+    fn judge(&mut self, findings: &Findings) -> Result<(), String> {
+        self.calm_from = None;
+        let mut is_whole = true;
+        for (region, fate) in findings.regions.iter().filter(|(_, fate)| fate.is_refusal()) {
+            self.judge_refusal(region.id, *fate)?;
+            is_whole = false;
+        }
+
+        if is_whole {
+            // Without a repair, the lost stores are still members, and a move could pick them.
+            self.has_regions &= findings.progress == Progress::Done;
+            self.work(ms(300))?;
+            self.run.converge()?;
+            self.run.cluster.must_agree();
+            self.run.power_off_and_on()?;
+            self.run.converge()?;
+        }
+        self.pass(2 * GRACE)?;
+
+        let mut lists = BTreeMap::new();
+        for key in self.keys.clone() {
+            let (store, (callback, answer)) = (self.survivors()[0], KvCallback::pair());
+            self.sim().route(store, RegionId::FIRST, Op::get(key.clone()).into(), callback);
+            while answer.is_empty() {
+                self.pass(STEP)?;
+            }
+
+            // A region that is refused keeps its locks in others.
+            let is_stuck =
+                findings.regions.iter().any(|(region, _)| !is_whole && region.contains(&key));
+            match answer.try_iter().flatten().flat_map(|it| it.results).next() {
+                Some(OpResult::Value(list)) => {
+                    _ = lists.insert(key, numbers(&list.unwrap_or_default()))
+                }
+                _ if is_stuck => {}
+                _ => {
+                    return Err(format!(
+                        "a key isn't served after the repair: {key:?}, {findings:?}"
+                    ));
+                }
+            }
+        }
+
+        for (store, key, had) in &self.kept {
+            if lists.get(key).is_some_and(|list| !list.starts_with(had)) {
+                return Err(format!("a list has lost what a survivor had: {key:?} on {store:?}"));
+            }
+        }
+        let given_up = history::judge(&self.calls, &lists)?;
+        self.count("acknowledged write given up", given_up);
+        Ok(())
+    }
+
+    fn judge_refusal(&mut self, id: RegionId, fate: Fate) -> Result<(), String> {
+        let survivors = self.survivors();
+        let statuses = survivors.iter().filter_map(|store| self.sim().status(*store, id));
+        let Some(latest) = statuses.filter(|it| it.applied > 0).max_by_key(|it| it.applied) else {
+            self.count("region refused without a replica", 1);
+            return Ok(());
+        };
+
+        self.count("region refused as outdated", 1);
+        let has_missed = self.lost_versions.get(&id) > Some(&latest.region.epoch.version);
+        // Or it is the directory that has missed something.
+        let rows = regions::regions_of(self.sim(), survivors[0]);
+        let is_ahead =
+            !rows.iter().any(|it| it.region.id == id && it.region.end_key == latest.region.end_key);
+        match has_missed
+            || (is_ahead && self.sim().world().oracles().repaired.contains(&RegionId::FIRST))
+        {
+            true => Ok(()),
+            false => Err(format!("a region is refused without a reason: {fate:?} {latest:?}")),
+        }
+    }
+}
+
+/// Returns the writes that a store has locked, and that `home` has to decide.
+fn undecided(sim: &SimCluster, store: StoreId, home: RegionId) -> BTreeSet<usize> {
+    let Some(machine) = sim.world().machine(store) else { return BTreeSet::new() };
+    let shares = machine
+        .recovered()
+        .into_iter()
+        .flat_map(|it| locked_shares(&machine.reader(), it.region.id, home));
+    let ops = shares.flat_map(|share| Request::decode(&share.into())).flat_map(|it| it.ops);
+    ops.flat_map(|op| if let Op::Append { value, .. } = op { numbers(&value) } else { Vec::new() })
+        .collect()
+}

@@ -372,6 +372,37 @@ fn two_versions_run_side_by_side_until_all_are_upgraded() {
 }
 
 #[test]
+fn the_format_rises_in_the_handshake_with_the_last_upgraded_store() {
+    let (disks, [a, b, c]) = cluster();
+    let formats = || {
+        let image = disks[0].fork();
+        image.crash(Crash::Power);
+        let file = read(&*image.mount(), IDENTITY_FILE).expect("a working disk").expect("the file");
+        COPIES.map(|at| file[at as usize + MAGIC.len()])
+    };
+    a.set_region(&Arc::new(Region { version: 8, ..Region::first(&ALL) }));
+
+    for (newest, format) in [(8, 4), (VERSION, 5)] {
+        c.set_settings(Settings { newest, ..Settings::default() });
+        [&c, &b].iter().for_each(|other| assert_eq!(greet(&a, other), [Ok(()), Ok(())]));
+        assert_eq!(formats(), [format; 2]);
+    }
+}
+
+#[test]
+fn a_fence_cuts_off_a_store_at_once_and_after_a_power_failure() {
+    let (disks, [a, b, c]) = cluster();
+    a.fence(&[C].into()).expect("a working disk");
+    assert!(!a.heard(C, c.start(), Lsn(1)) && a.heard(B, b.start(), Lsn(0)));
+
+    drop(a);
+    disks[0].crash(Crash::Power);
+    let a = start(&disks[0], A, &ALL, 0);
+    assert_eq!(greet(&c, &a), [Err(Forgotten::HasLeft.into()), Err(Objection::HasLeft(C))]);
+    assert_eq!(a.meet(&Hello { has_left: true, ..c.hello(A) }), Err(Objection::HasLeft(C)));
+}
+
+#[test]
 fn different_timeouts_are_refused_if_a_store_relies_on_leases() {
     let (_, [a, b, c]) = cluster();
     a.set_settings(Settings { election_ms: 500, ..Settings::default() });

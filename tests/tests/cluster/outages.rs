@@ -142,6 +142,8 @@ fn a_key_that_stays_locked_names_the_region_that_is_down() {
         let write = |it: &KvService, done| it.execute([(Op::put("z", "2").into(), done)]);
         if let (Err(why), cause) = ask(&mut cluster, S1, write) {
             let expected = format!("Region {home} (from \"a\" to \"m\") waits for store 3");
+            let expected =
+                expected + ". It has no majority; if that is for good, see `raftkv ctl repair`";
             assert_eq!(cause, Some(expected), "after {delay} us: {why}");
             locked += 1;
         }

@@ -48,6 +48,19 @@ fn ordinary_trouble_has_cases_for_every_oracle() {
     panic!("these oracles and episodes had no case: {missing:?}");
 }
 
+#[test]
+fn lost_majorities_are_repaired() {
+    let mut missing = vec!["first region repaired", "other region repaired", "lost store refused"];
+    for seed in (chaos::REPAIR_SEEDS..).take(100) {
+        let report = chaos::run(seed).unwrap_or_else(|found| fail(seed, &found));
+        missing.retain(|kind| !report.injected.contains_key(kind));
+        if missing.is_empty() {
+            return;
+        }
+    }
+    panic!("no seed had these: {missing:?}");
+}
+
 fn fail(seed: u64, found: &chaos::FailedSeed) -> ! {
     let again = format!("cargo run --release -p tests --bin sim -- --seed {seed}");
     panic!("{}\n{found}\nagain: {again}", found.recent);

@@ -17,6 +17,7 @@ mod misuse;
 mod nemesis;
 mod program;
 mod regions;
+mod repair;
 mod security;
 #[cfg(target_os = "linux")]
 mod service;

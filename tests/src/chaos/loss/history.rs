@@ -118,3 +118,46 @@ fn check_order(calls: &[(&Call, Places<'_>)]) -> Result<(), String> {
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use kv_db::Response;
+    use raftstore::{Refusal, Unknown};
+
+    use super::*;
+
+    /// Judges two writes to the lists `a` and `b`, of which the second has no result.
+    fn judged(first: Answer, is_excused: bool, lists: [&[usize]; 2]) -> Result<u64, String> {
+        let keys = vec![Bytes::from("a"), Bytes::from("b")];
+        let call = |began, answer, is_excused| Call {
+            keys: keys.clone(),
+            is_write: true,
+            began,
+            answer: Some((began + 1, answer)),
+            is_excused,
+        };
+        let calls = [call(0, first, is_excused), call(5, Err(Unknown::Deadline.into()), false)];
+        judge(&calls, &keys.into_iter().zip(lists.map(Vec::from)).collect())
+    }
+
+    #[test]
+    fn only_an_excused_write_may_be_lost_and_none_may_be_invented() {
+        let (done, unknown) = (|| Ok(Response::default()), || Err(Unknown::Deadline.into()));
+        assert_eq!(judged(done(), false, [&[0, 1], &[0, 1]]), Ok(0));
+        assert_eq!(judged(done(), true, [&[0], &[]]), Ok(1));
+
+        for (result, expected) in [
+            (judged(done(), false, [&[], &[]]), "is lost"),
+            (judged(unknown(), false, [&[0], &[]]), "is lost"),
+            (judged(done(), true, [&[0, 0], &[0]]), "twice"),
+            (judged(Err(Refusal::Busy.into()), true, [&[0], &[0]]), "refusal"),
+            (judged(done(), false, [&[1, 0], &[1, 0]]), "not serializable"),
+            (judged(unknown(), false, [&[0, 1], &[1, 0]]), "not serializable"),
+        ] {
+            assert!(
+                result.as_ref().is_err_and(|why| why.contains(expected)),
+                "{expected}: {result:?}"
+            );
+        }
+    }
+}

@@ -132,6 +132,11 @@ impl LossRun<'_> {
         });
         self.work(ms(300) + self.run.plan.chaos)?;
 
+        // The loss should often hit a change in its middle.
+        (0..3).try_for_each(|_| self.change_regions())?;
+        let delay = self.rng.u64(..ms(25));
+        self.pass(delay)?;
+
         let mut victims = self.survivors();
         let count = if victims.len() > 4 && self.rng.u8(..3) == 0 { 3 } else { 2 };
         let others = victims.split_off(count);
@@ -169,12 +174,17 @@ impl LossRun<'_> {
     /// Runs requests and changes of the regions.
     fn work(&mut self, time: Time) -> Result<(), String> {
         for _ in 0..time.div_ceil(STEP) {
-            if self.has_regions && self.rng.u8(..12) == 0 {
-                self.run
-                    .chaos
-                    .change_regions(self.run.cluster.sim_mut().ok_or("not a simulation")?);
+            if self.rng.u8(..12) == 0 {
+                self.change_regions()?;
             }
             self.step(2)?;
+        }
+        Ok(())
+    }
+
+    fn change_regions(&mut self) -> Result<(), String> {
+        if self.has_regions {
+            self.run.chaos.change_regions(self.run.cluster.sim_mut().ok_or("not a simulation")?);
         }
         Ok(())
     }
@@ -376,6 +386,10 @@ impl LossRun<'_> {
             }
         }
         let given_up = history::judge(&self.calls, &lists)?;
+        self.count(
+            "request in the history",
+            self.calls.iter().filter(|it| !it.is_excused).count() as u64,
+        );
         self.count("acknowledged write given up", given_up);
         Ok(())
     }
@@ -392,8 +406,11 @@ impl LossRun<'_> {
         let has_missed = self.lost_versions.get(&id) > Some(&latest.region.epoch.version);
         // Or it is the directory that has missed something.
         let rows = regions::regions_of(self.sim(), survivors[0]);
-        let is_ahead =
-            !rows.iter().any(|it| it.region.id == id && it.region.end_key == latest.region.end_key);
+        let is_ahead = rows.iter().any(|row| {
+            let mut replicas =
+                survivors.iter().filter_map(|it| self.sim().status(*it, row.region.id));
+            replicas.any(|it| it.region.epoch.version > row.region.epoch.version)
+        });
         match has_missed
             || (is_ahead && self.sim().world().oracles().repaired.contains(&RegionId::FIRST))
         {

@@ -3,7 +3,7 @@
 use super::rig::Rig;
 use crate::command::Op;
 use crate::command::results::Locked;
-use crate::command::step::{Home, Scope, Skips, Ticket};
+use crate::command::step::{Home, Repaired, Scope, Skips, Step, Ticket};
 use crate::engine::rows::ledger::Facts;
 
 /// Locks a key for an increment, or else returns the current generation.
@@ -54,6 +54,29 @@ fn only_the_lock_in_a_record_is_committed() {
     assert_eq!(rig.ask_home(there, other), Some(Skips::default()));
     rig.settle();
     assert_eq!(rig.text(), "a=1 x=1");
+}
+
+#[test]
+fn nothing_from_a_lost_history_matches_after_a_repair() {
+    // Each history has the same indexes. The survivor of the first repair is lost too.
+    let [lost, also_lost, (mut rig, session, ticket)] = [None, Some(2), Some(3)].map(|era| {
+        let (mut rig, ..) = Rig::halves();
+        for region in rig.ids() {
+            let repaired = |era| Step::Repaired(Repaired { era, ..Repaired::default() });
+            rig.step(region, era.map_or(Step::Forget(Vec::new()), repaired)).unwrap();
+        }
+        let (session, ticket) = (rig.open_session(), rig.lock(None, Op::add("x", 1)));
+        (rig, session, ticket)
+    });
+
+    for (old, old_session, old_ticket) in [lost, also_lost] {
+        rig.finish(old_ticket, Some(Skips::default()));
+        let generation = Facts::of(&old.data(old.owner("a"))).unwrap().generation;
+        assert!(lock(&mut rig, Home::Here { generation }, "a").is_err());
+        assert!(old_session < session);
+        assert!(old.directory().header.next_id < rig.directory().header.next_id);
+    }
+    assert!(rig.commit(ticket, &[]));
 }
 
 #[test]

@@ -59,7 +59,14 @@ impl<'a> Damage<'a> {
             if is_named || id == RegionId::FIRST {
                 damage.reports.entry(id).or_default().push(report);
                 damage.retired.extend(is_retired.then_some(id));
-                damage.homes.entry(id).or_default().extend(homes);
+                // A retired region has handed its keys to its neighbor.
+                let heir =
+                    directory.row(id).filter(|_| is_retired).and_then(|it| directory.left_of(it));
+                damage
+                    .homes
+                    .entry(id)
+                    .or_default()
+                    .extend(homes.into_iter().chain(heir.map(|it| it.region.id)));
             }
         }
         damage
@@ -126,15 +133,18 @@ impl<'a> Damage<'a> {
     }
 
     fn fate(&self, row: &Row) -> Option<Fate> {
-        let left = self.directory.left_of(row).map(|left| self.range(left));
-        let is_merged = row.standing == Standing::Merged
-            || left.is_some_and(|it| it.contains(&row.region.start_key));
+        let heir = self
+            .directory
+            .left_of(row)
+            .filter(|left| self.range(left).contains(&row.region.start_key));
 
-        self.is_lost(row.region.id).then(|| match self.latest(row.region.id) {
-            _ if is_merged => Fate::Merged,
-            None => Fate::NoReplica,
-            Some(latest) if self.fits(row, &latest.region) => Fate::Continues(latest.store),
-            Some(_) => Fate::Outdated,
+        self.is_lost(row.region.id).then(|| match (heir, self.latest(row.region.id)) {
+            _ if row.standing == Standing::Merged => Fate::Merged,
+            // Only the heir can tell the directory.
+            (Some(heir), _) => self.fate(heir).filter(|it| it.is_refusal()).unwrap_or(Fate::Merged),
+            (None, None) => Fate::NoReplica,
+            (None, Some(latest)) if self.fits(row, &latest.region) => Fate::Continues(latest.store),
+            (None, Some(_)) => Fate::Outdated,
         })
     }
 

@@ -215,7 +215,8 @@ impl Repairs {
         let fates = damage.fates();
         let is_hit =
             |(_, fate): &(_, Option<Fate>)| matches!(fate, Some(Fate::Continues(_) | Fate::Merged));
-        let progress = if !new.is_empty() && !fates.iter().any(is_hit) {
+        let is_resumed = round.accepts_loss && new.is_empty();
+        let progress = if !is_resumed && !fates.iter().any(is_hit) {
             Progress::Needless
         } else if !round.accepts_loss {
             Progress::Planned

@@ -1,0 +1,51 @@
+//! `raftkv ctl repair`, as an operator uses it.
+
+use harness::processes::{LONG, RedisClient, wait_for};
+
+use crate::program::run;
+use crate::regions::{list_until, must, start_current};
+
+#[test]
+fn one_survivor_of_three_goes_on_and_refuses_the_others() {
+    let mut stores = start_current(3);
+    let at = stores.address(0);
+    let ctl = |words: &str| run(&Vec::from_iter(format!("ctl --address {at} {words}").split(' ')));
+    let await_words = |words: &str, code: i32, expected: &str| {
+        let is_said = || Some(ctl(words)).filter(|it| it.0 == code && it.1.contains(expected));
+        wait_for(expected, LONG, is_said).unwrap_or_else(|why| panic!("{why}: {:?}", ctl(words)));
+    };
+    let await_reply = |command: &str, expected: &str| {
+        let reply = || {
+            let mut client = RedisClient::open(at, LONG).ok()?;
+            client.send(format!("{command}\r\n").as_bytes()).ok()?;
+            format!("{:?}", client.reply()).contains(expected).then_some(())
+        };
+        wait_for(expected, LONG, reply).unwrap();
+    };
+    must(at, "SET key before");
+    await_reply("GET key", "before");
+
+    await_words("repair", 1, "name the lost stores");
+    await_words("repair 9", 1, "no store 9");
+    await_words("repair 1 --accept-loss", 1, "store 1 still answers");
+    await_words("remove 3 --accept-loss", 2, "only works with `repair`");
+    await_reply("CTL REPAIR 2 3", "store 2 still answers");
+
+    stores.kill(2).unwrap();
+    await_words("repair 3 --accept-loss", 0, "nothing was changed");
+    stores.kill(1).unwrap();
+    await_reply("CTL REPAIR 3", "store 2 does not answer");
+    await_words("stores", 0, "raftkv ctl repair");
+    await_words("repair 2,3", 0, "--accept-loss");
+    await_reply("SET key refused", "raftkv ctl repair");
+    assert!(!stores.log(0).contains("for good"), "nothing is fenced so far");
+
+    for _ in 0..2 {
+        await_words("repair 2 3 --accept-loss", 0, "every region has a leader");
+    }
+    await_reply("GET key", "before");
+    list_until(at, "CTL STORES", |all| all.len() == 1);
+
+    stores.start_one(1).unwrap();
+    wait_for("the refusal", LONG, || stores.log(1).contains("was removed").then_some(())).unwrap();
+}

@@ -84,7 +84,7 @@ pub use crate::compat::store::*;
 /// For the other crates of this workspace. Anything here may change with any release.
 #[doc(hidden)]
 pub mod internal {
-    pub use super::repair::{Force, Repair, Report, choose, is_lost};
+    pub use super::repair::{Force, Repair, Report, choose, has_majority, is_lost};
 }
 
 /// Some changes can wait for another write to carry them, but for at most this many ticks.

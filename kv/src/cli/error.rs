@@ -94,8 +94,8 @@ fn hint(error: &KvStartError) -> String {
         }
         KvStartError::Identity { source: IdentityError::OtherFounders { .. }, .. } => {
             ". Leave out --peers to use the saved list, or list the stores that created the cluster, including any \
-             that were removed. If the others are lost for good, create a new cluster from this one: raftkv recover \
-             DIR"
+             that were removed. If the others are lost for good, start this one and use `raftkv ctl repair`, or create \
+             a new cluster from it: raftkv recover DIR"
                 .to_owned()
         }
         KvStartError::Identity {

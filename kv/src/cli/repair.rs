@@ -15,7 +15,7 @@ const STEP_PERIOD: Duration = Duration::from_millis(200);
 const BLOCKED_MAX: Duration = Duration::from_secs(3);
 
 /// For a repair whose findings don't change.
-const WORKING_MAX: Duration = Duration::from_secs(60);
+const EXPLAIN_AFTER: Duration = Duration::from_secs(30);
 
 const PLANNED: &str = "nothing was changed. The listed ranges may lose their latest writes, and a transaction across regions \
     may stay half done. If the stores are lost for good, wipe them, and repeat this with --accept-loss";
@@ -25,8 +25,8 @@ const DONE: &str = "every region has a leader again. Never start the lost stores
     Add new ones with `raftkv server --join`";
 const REFUSED: &str = "the regions with `refused` cannot be repaired. Save what is left with \
     `raftkv recover --backup`, see docs/recovery.md";
-const STUCK: &str = "the repair makes no progress. Check that the remaining stores reach each other \
-    and have disk space, and run this again";
+const STUCK: &str = "still waiting. After twenty election timeouts, check that the remaining stores reach each other \
+    and have disk space";
 
 pub(super) fn declare() -> Arg {
     let flag = Arg::new("accept_loss").long("accept-loss").action(ArgAction::SetTrue);
@@ -74,8 +74,11 @@ pub(super) fn run(
             ("state=done" | "state=needless", _) if is_refused => {}
             ("state=done", _) => remark(DONE),
             ("state=needless", _) => remark(NEEDLESS),
-            _ if since.elapsed() > WORKING_MAX => return fail(STUCK),
             _ => {
+                if since.elapsed() > EXPLAIN_AFTER {
+                    remark(STUCK);
+                    since = Instant::now();
+                }
                 std::thread::sleep(STEP_PERIOD);
                 continue;
             }

@@ -26,8 +26,11 @@ pub(super) fn explain(line: &str) -> Option<(&'static str, String)> {
         ),
         ("majority", _) => (
             "majority",
-            format!("region {} has lost the majority of its voters", field("in")?),
-            "Start the silent stores. If they are lost for good, run `raftkv ctl repair` with their ids",
+            format!(
+                "as seen from this store, region {} has lost the majority of its voters",
+                field("in")?
+            ),
+            "Start or reconnect the silent stores. If they are lost for good, run `raftkv ctl repair` with their ids",
         ),
         // A newer store may know other kinds.
         _ => ("other", format!("it lacks {lacks}"), "Add a store"),

@@ -80,7 +80,8 @@ pub fn is_lost(reports: &[Report], lost: &BTreeSet<StoreId>) -> bool {
     reports.iter().any(is_hit) && !reports.iter().any(can_commit) && !has_majority(conf, agrees)
 }
 
-fn has_majority(conf: &ConfState, counts: impl Fn(NodeId) -> bool) -> bool {
+/// Returns whether most voters count, in both halves of a joint configuration.
+pub fn has_majority(conf: &ConfState, counts: impl Fn(NodeId) -> bool) -> bool {
     [&conf.voters, &conf.voters_outgoing].into_iter().all(|half| {
         half.is_empty() || 2 * half.iter().filter(|id| counts(**id)).count() > half.len()
     })

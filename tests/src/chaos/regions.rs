@@ -158,7 +158,7 @@ impl RegionPlan {
 /// The sum of the accounts in each complete backup.
 pub(super) type Backups = Arc<Mutex<Vec<Result<i64, String>>>>;
 
-fn back_up(service: &KvService, backups: Backups) {
+pub(super) fn back_up(service: &KvService, backups: Backups) {
     service.backup(KvCallback::new(move |answer: Answer<Backup>| {
         let Ok(backup) = answer else { return };
         backup.load(KvCallback::new(move |answer: Answer<RegionSnapshot>| {

@@ -41,9 +41,11 @@ fn one_survivor_of_three_goes_on_and_refuses_the_others() {
     assert!(!stores.log(0).contains("for good"), "nothing is fenced so far");
 
     for _ in 0..2 {
-        await_words("repair 2 3 --accept-loss", 0, "every region has a leader");
+        let (code, says) = ctl("repair 2 3 --accept-loss");
+        assert!(code == 0 && says.contains("every region has a leader"), "{says}");
     }
     await_reply("GET key", "before");
+    must(at, "SET key after");
     list_until(at, "CTL STORES", |all| all.len() == 1);
 
     stores.start_one(1).unwrap();

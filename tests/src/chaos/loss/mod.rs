@@ -6,6 +6,7 @@
 //! ```
 //!
 //! - The repair ends, and only refuses a region if the lost stores alone had its latest range.
+//! - It only touches the regions of its preview.
 //! - A key that a store has served since the last fault stays served.
 //! - A lost store that returns is refused.
 //! - No list loses what a survivor had, and the requests pass [`history`].
@@ -67,6 +68,8 @@ struct LossRun<'a> {
     served: BTreeMap<(StoreId, Bytes), Time>,
     /// The stores of the first loss, which every repair has fenced.
     victims: Vec<StoreId>,
+    /// The regions in the preview, unless a fault has followed it.
+    listed: Option<Vec<RegionId>>,
     /// The repairs that have been accounted for.
     repairs: usize,
     /// The lists that survivors had at a repair.
@@ -96,13 +99,17 @@ pub(super) fn run(run: &mut ChaosRun) -> Result<(), String> {
         calm_from: None,
         served: BTreeMap::new(),
         victims: Vec::new(),
+        listed: Some(Vec::new()),
         repairs: 0,
         kept: Vec::new(),
         lost_versions: BTreeMap::new(),
     };
 
     loss.lose()?;
-    let findings = loss.repair()?;
+    loss.pass(GRACE)?;
+    let preview = loss.repair(/* accepts_loss */ false)?;
+    loss.listed = Some(preview.regions.iter().map(|(region, _)| region.id).collect());
+    let findings = loss.repair(true)?;
     loss.judge(&findings)
 }
 
@@ -251,6 +258,9 @@ impl LossRun<'_> {
 
     /// Notes what a region may have lost, and what it must keep.
     fn on_repair(&mut self, id: RegionId) -> Result<(), String> {
+        if self.listed.as_ref().is_some_and(|listed| !listed.contains(&id)) {
+            return Err(format!("a repaired region wasn't in the preview: {id:?}"));
+        }
         self.count(
             if id == RegionId::FIRST { "first region repaired" } else { "other region repaired" },
             1,
@@ -291,14 +301,17 @@ impl LossRun<'_> {
     }
 
     /// Repeats the command until it ends, through another store after each interruption.
-    fn repair(&mut self) -> Result<Findings, String> {
+    fn repair(&mut self, accepts_loss: bool) -> Result<Findings, String> {
         let mut through = self.survivors()[0];
-        let mut faults = self.rng.u8(..3);
+        let mut faults = if accepts_loss { self.rng.u8(..3) } else { 0 };
         loop {
             let (callback, answer) = KvCallback::pair();
             let (mut callback, lost) = (Some(callback), self.run.lost.clone());
             self.sim().with_service(through, &mut |service| {
-                callback.take().into_iter().for_each(|it| repair(service, lost.clone(), true, it));
+                callback
+                    .take()
+                    .into_iter()
+                    .for_each(|it| repair(service, lost.clone(), accepts_loss, it));
             });
 
             let (calm_from, mut steps) = (self.calm_from, 0);
@@ -317,10 +330,18 @@ impl LossRun<'_> {
                 .is_some_and(|at| at + REPAIR_WITHIN < self.run.cluster.now() + GRACE);
             match answer.recv().map_err(|_| "a repair gets no answer")? {
                 _ if calm_from != self.calm_from => {}
-                Ok(it) if matches!(it.progress, Progress::Done | Progress::Needless) => {
+                Ok(it)
+                    if matches!(
+                        it.progress,
+                        Progress::Done | Progress::Needless | Progress::Planned
+                    ) =>
+                {
                     return Ok(it);
                 }
                 last if is_late => return Err(format!("the repair doesn't end: {last:?}")),
+                Ok(Findings { progress: Progress::Blocked(_), .. }) => {
+                    through = self.survivors()[0]
+                }
                 _ => {}
             }
         }
@@ -328,6 +349,7 @@ impl LossRun<'_> {
 
     fn interrupt(&mut self) -> Result<(), String> {
         self.count("repair interrupted", 1);
+        self.listed = None;
         let survivors = self.survivors();
         if survivors.len() > 1 && self.rng.u8(..3) == 0 {
             self.destroy(survivors[0]);
@@ -391,6 +413,27 @@ impl LossRun<'_> {
             self.calls.iter().filter(|it| !it.is_excused).count() as u64,
         );
         self.count("acknowledged write given up", given_up);
+        if is_whole && findings.progress == Progress::Done { self.go_on() } else { Ok(()) }
+    }
+
+    /// Uses the cluster as any other: with the usual clients, a backup and a new store.
+    fn go_on(&mut self) -> Result<(), String> {
+        let (store, backups) = (self.survivors()[0], regions::Backups::default());
+        let ChaosRun { cluster, driver, lost, .. } = &mut *self.run;
+        cluster.request(Request::new(self.keys.iter().cloned().map(Op::delete).collect()));
+
+        // Clients would try them.
+        for store in lost.iter() {
+            cluster.sim_mut().ok_or("not a simulation")?.world_mut().leave(*store);
+        }
+        driver.run_for(cluster, ms(40))?;
+        cluster.with_service(store, &mut |service| regions::back_up(service, backups.clone()));
+        driver.drain_or_idle(cluster, GRACE)?;
+
+        match (driver.first_error(), &backups.lock()[..]) {
+            (None, [Ok(0)]) => _ = cluster.must_join(None),
+            other => return Err(format!("after a repair, clients or a backup fail: {other:?}")),
+        }
         Ok(())
     }
 
@@ -411,9 +454,7 @@ impl LossRun<'_> {
                 survivors.iter().filter_map(|it| self.sim().status(*it, row.region.id));
             replicas.any(|it| it.region.epoch.version > row.region.epoch.version)
         });
-        match has_missed
-            || (is_ahead && self.sim().world().oracles().repaired.contains(&RegionId::FIRST))
-        {
+        match has_missed || (is_ahead && self.sim().world().leader(RegionId::FIRST).is_none()) {
             true => Ok(()),
             false => Err(format!("a region is refused without a reason: {fate:?} {latest:?}")),
         }

@@ -155,7 +155,7 @@ impl<S: Subject> SimWorld<S> {
     }
 
     /// Stops a removed store forever.
-    pub(super) fn leave(&mut self, id: StoreId) {
+    pub(crate) fn leave(&mut self, id: StoreId) {
         self.hosts[at(id)].has_left = true;
         self.end_anyhow(id, "has left the cluster");
     }

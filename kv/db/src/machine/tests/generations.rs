@@ -1,5 +1,7 @@
 //! Transactions that take all their locks at once.
 
+use raftstore::RegionId;
+
 use super::rig::Rig;
 use crate::command::Op;
 use crate::command::results::Locked;
@@ -77,6 +79,16 @@ fn nothing_from_a_lost_history_matches_after_a_repair() {
         assert!(old.directory().header.next_id < rig.directory().header.next_id);
     }
     assert!(rig.commit(ticket, &[]));
+}
+
+#[test]
+fn a_repair_of_the_directory_outnumbers_the_plans_that_it_has_lost() {
+    let (mut rig, region, _) = Rig::halves();
+    let peers = rig.region(region).peers;
+    rig.step(region, Step::SetPeers { plan: 3, peers: Vec::new() }).unwrap();
+    rig.step(RegionId::FIRST, Step::Repaired(Repaired { era: 1, ..Repaired::default() })).unwrap();
+    rig.settle();
+    assert_eq!(rig.region(region).peers, peers);
 }
 
 #[test]

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use raft::ConfState;
+use raftstore::store::internal::has_majority;
 use raftstore::{Region, RegionId, StoreId};
 
 use super::beat::{Beat, Lead, StoreReport};
@@ -279,12 +279,8 @@ impl Census {
 
     /// Returns whether a majority of the voters [responds](Census::responds).
     pub(crate) fn has_majority(&self, region: &Region, now: Duration) -> bool {
-        let ConfState { voters, voters_outgoing, .. } = &region.conf;
         let responds = |id| region.peer(id).is_some_and(|peer| self.responds(peer.store, now));
-        [voters, voters_outgoing].into_iter().all(|voters| {
-            voters.is_empty()
-                || 2 * voters.iter().filter(|id| responds(**id)).count() > voters.len()
-        })
+        has_majority(&region.conf, responds)
     }
 
     /// Returns whether a region has no majority, or has had no leader for longer than an election.

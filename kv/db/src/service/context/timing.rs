@@ -84,7 +84,7 @@ impl Timing {
             distrust: 200 * timeout,
             readiness: timeout / 16,
             first_split: lock / 2,
-            lost_region: 3 * timeout / 2,
+            lost_region: 5 * timeout / 3,
 
             backup: 3 * timeout,
             backup_pause: lock / 4,

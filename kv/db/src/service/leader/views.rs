@@ -27,6 +27,7 @@ use crate::command::body::Body;
 use crate::command::step::Ticket;
 use crate::command::{Cf, KEY_BYTES_MAX, OpResult, Response};
 use crate::engine::RegionData;
+use crate::engine::rows::ledger;
 use crate::machine::callback::KvCallback;
 use crate::machine::flatten::{Head, RegionTime};
 use crate::service::context::courier::invalid;
@@ -94,7 +95,7 @@ impl Leader {
             .context
             .reader
             .read(|state| Some((state.region(region)?, state.content().data(region).clone())))?;
-        let lock = Ticket { region, index: state.applied.index };
+        let lock = Ticket { region, index: state.applied.index + ledger::offset(&data) };
         let view = View {
             store: self.context.store(),
             lock,

@@ -26,6 +26,7 @@ use super::transaction::{Purpose, Transaction, mismatch};
 use crate::command::answer::{Answer, Error};
 use crate::command::meaning::{Meaning, is_survey, is_watch};
 use crate::command::{Op, Request, Session};
+use crate::engine::rows::ledger;
 use crate::machine::callback::KvCallback;
 use crate::machine::clock::micros;
 use crate::service::context::reads::Reads;
@@ -112,8 +113,10 @@ impl Router {
     /// evicting it, would raise its floor above all real ones.
     fn is_session_known(&self, request: &Request) -> bool {
         let Some(Session::Command { id, .. }) = request.session else { return true };
-        let first = self.context.reader.read(|state| state.region(RegionId::FIRST));
-        first.is_some_and(|first| id <= first.applied.index)
+        self.context.reader.read(|state| {
+            let offset = ledger::offset(state.content().data(RegionId::FIRST));
+            state.region(RegionId::FIRST).is_some_and(|first| id <= first.applied.index + offset)
+        })
     }
 
     pub(super) fn attempt(self: &Arc<Self>, job: Job) {

@@ -220,7 +220,9 @@ impl Candidates {
     /// Returns the committed transactions that some region's survivors know nothing about.
     fn lost_shares(&self, directory: &Directory) -> Vec<Doubt> {
         let is_lost = |ticket: &Ticket| match self.newest.get(&ticket.region) {
-            Some(replica) => replica.state.applied.index < ticket.index,
+            Some(replica) => {
+                replica.state.applied.index + ledger::offset(&replica.data) < ticket.index
+            }
             None => !directory.is_gone(ticket.region),
         };
 

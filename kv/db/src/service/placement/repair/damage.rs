@@ -35,6 +35,8 @@ pub(super) struct Damage<'a> {
     directory: &'a Directory,
     lost: &'a BTreeSet<StoreId>,
     pub(super) reports: BTreeMap<RegionId, Vec<Report>>,
+    /// The rows that have yet to hear of a split or a merge.
+    resized: Vec<&'a Row>,
     /// The regions that know that they were merged away.
     retired: BTreeSet<RegionId>,
     homes: BTreeMap<RegionId, BTreeSet<RegionId>>,
@@ -47,8 +49,14 @@ impl<'a> Damage<'a> {
         replicas: impl Iterator<Item = Replica>,
     ) -> Damage<'a> {
         let reports = directory.rows().map(|row| (row.region.id, Vec::new())).collect();
-        let mut damage =
-            Damage { directory, lost, reports, retired: BTreeSet::new(), homes: BTreeMap::new() };
+        let mut damage = Damage {
+            directory,
+            lost,
+            reports,
+            resized: Vec::new(),
+            retired: BTreeSet::new(),
+            homes: BTreeMap::new(),
+        };
 
         for Replica { report, is_retired, homes } in replicas {
             // Any other replica is about to be dropped.
@@ -69,6 +77,10 @@ impl<'a> Damage<'a> {
                     .extend(homes.into_iter().chain(heir.map(|it| it.region.id)));
             }
         }
+
+        let live = directory.live().skip(1).map(|row| &**row);
+        damage.resized =
+            live.filter(|row| damage.range(row).end_key != row.region.end_key).collect();
         damage
     }
 
@@ -78,13 +90,13 @@ impl<'a> Damage<'a> {
 
     /// Returns all regions but those that are only reserved, each with its fate if it is affected.
     pub(super) fn fates(&self) -> Vec<(Region, Option<Fate>)> {
-        let first = self.latest(RegionId::FIRST).map(|it| {
-            (
-                Region::clone(&it.region),
-                self.is_lost(RegionId::FIRST).then_some(Fate::Continues(it.store)),
-            )
-        });
         let rows = self.directory.rows().skip(1).filter(|row| self.exists(row));
+        let first = self.latest(RegionId::FIRST).map(|it| {
+            // A directory that has missed a split would drop the right half, which `recover` can save.
+            let is_whole = self.resized.iter().all(|row| self.next(self.range(row)).is_some());
+            let fate = if is_whole { Fate::Continues(it.store) } else { Fate::Outdated };
+            (Region::clone(&it.region), self.is_lost(RegionId::FIRST).then_some(fate))
+        });
 
         let mut fates: Vec<_> = first
             .into_iter()
@@ -133,10 +145,11 @@ impl<'a> Damage<'a> {
     }
 
     fn fate(&self, row: &Row) -> Option<Fate> {
+        let start = &row.region.start_key;
         let heir = self
-            .directory
-            .left_of(row)
-            .filter(|left| self.range(left).contains(&row.region.start_key));
+            .resized
+            .iter()
+            .find(|it| it.region.start_key < *start && self.range(it).contains(start));
 
         self.is_lost(row.region.id).then(|| match (heir, self.latest(row.region.id)) {
             _ if row.standing == Standing::Merged => Fate::Merged,
@@ -154,12 +167,18 @@ impl<'a> Damage<'a> {
         let has_missed_split =
             child.is_some_and(|it| !self.exists(it) && self.latest(it.region.id).is_some());
 
-        let mut next =
-            child.into_iter().chain(self.directory.find(&own.end_key)).map(|it| &it.region);
-        let has_next = next.any(|it| it.start_key == own.end_key && !self.retired.contains(&it.id));
+        let has_next = self.next(own).is_some_and(|next| !self.retired.contains(&next));
 
-        own.epoch.version >= row.region.epoch.version
-            && !has_missed_split
-            && (has_next || own.end_key.is_empty())
+        own.epoch.version >= row.region.epoch.version && !has_missed_split && has_next
+    }
+
+    /// Returns the region that begins where this one ends. The first one follows the last.
+    fn next(&self, region: &Region) -> Option<RegionId> {
+        let rows = self
+            .directory
+            .reservation_of(region.id)
+            .into_iter()
+            .chain(self.directory.find(&region.end_key));
+        rows.map(|row| &row.region).find(|it| it.start_key == region.end_key).map(|it| it.id)
     }
 }

@@ -22,10 +22,12 @@ pub(super) struct Question {
 }
 
 /// All that one survivor has.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Inventory {
     /// Differs after each restart.
     pub(super) start: u64,
+    /// The checksum of its directory.
+    pub(super) directory: u64,
     pub(super) fenced: BTreeSet<StoreId>,
     /// The stores that aren't silent.
     pub(super) heard: BTreeSet<StoreId>,
@@ -66,6 +68,7 @@ impl Inventory {
     pub(super) fn wrap(&self) -> Response {
         let out = &mut Vec::new();
         put_number(out, self.start);
+        put_number(out, self.directory);
         put_ids(out, self.fenced.iter().map(|id| id.0));
         put_ids(out, self.heard.iter().map(|id| id.0));
         put_number(out, self.replicas.len() as u64);
@@ -93,6 +96,7 @@ impl Inventory {
         let from = &mut Reader::new(&bytes);
         Ok(Inventory {
             start: from.number(WHAT)?,
+            directory: from.number(WHAT)?,
             fenced: read_ids(from, StoreId)?,
             heard: read_ids(from, StoreId)?,
             replicas: (0..from.count(1, WHAT)?).map(|_| replica(from)).collect::<Result<_, _>>()?,

@@ -29,7 +29,7 @@ pub use self::damage::Fate;
 use self::messages::{Inventory, Question, Replica};
 use crate::command::answer::{Answer, Error};
 use crate::command::step::Step;
-use crate::directory::Change;
+use crate::directory::{Change, Directory};
 use crate::engine::rows::ledger::{self, Facts};
 use crate::machine::callback::KvCallback;
 use crate::service::context::Context;
@@ -47,7 +47,7 @@ pub struct Findings {
 pub enum Progress {
     /// For this reason, which may pass.
     Blocked(String),
-    /// No region can be repaired, or none needs it. Nothing was changed.
+    /// No region can be repaired, or none needs it.
     Needless,
     /// The operator has yet to accept the loss.
     Planned,
@@ -105,7 +105,8 @@ impl Repairs {
         let others = context.others(&context.status(RegionId::FIRST)?.region).into_iter();
         let heard =
             others.filter(|it| !context.census().lock().is_silent(*it, context.now())).collect();
-        Ok(Inventory { start: self.start, fenced, heard, replicas }.wrap())
+        let directory = checksum(&context.shared.directory.read());
+        Ok(Inventory { start: self.start, directory, fenced, heard, replicas }.wrap())
     }
 
     fn fence(&self, stores: &BTreeSet<StoreId>) -> Answer<BTreeSet<StoreId>> {
@@ -198,6 +199,8 @@ impl Repairs {
 
         round.lost.extend(&fenced);
         let is_fenced = all.iter().all(|it| it.fenced == round.lost);
+        let checksums: BTreeMap<_, _> =
+            asked.iter().copied().zip(all.iter().map(|it| it.directory)).collect();
         let starts = all.iter().map(|it| it.start).collect();
         let directory = self.context.shared.directory.read().clone();
         let damage =
@@ -206,17 +209,23 @@ impl Repairs {
             return round.callback.answer(Err(Refusal::Lagging.into()));
         };
 
-        // This store may have missed that another has joined.
-        let survivors: BTreeSet<StoreId> = survivors_in(&first.region, &round.lost).collect();
-        if !survivors.is_subset(&asked) {
-            return self.ask_all(&survivors | &asked, round);
+        // Once the repair is under way and the first region has a leader, this store catches up.
+        let is_resumed = round.accepts_loss && new.is_empty();
+        let lacks_rows = checksums.get(&first.store) != Some(&checksum(&directory))
+            && (!is_resumed || damage.is_lost(RegionId::FIRST));
+        if lacks_rows || survivors_in(&first.region, &round.lost).any(|it| !asked.contains(&it)) {
+            let why = format!(
+                "store {} knows more about the cluster; ask it with --address",
+                first.store
+            );
+            return round.block(why);
         }
 
         let fates = damage.fates();
         let is_hit =
             |(_, fate): &(_, Option<Fate>)| matches!(fate, Some(Fate::Continues(_) | Fate::Merged));
-        let is_resumed = round.accepts_loss && new.is_empty();
-        let progress = if !is_resumed && !fates.iter().any(is_hit) {
+        let is_hopeless = fates[0].1.is_some_and(Fate::is_refusal);
+        let progress = if is_hopeless || (!is_resumed && !fates.iter().any(is_hit)) {
             Progress::Needless
         } else if !round.accepts_loss {
             Progress::Planned
@@ -304,6 +313,10 @@ impl Round {
         self.callback
             .answer(Ok(Findings { regions: Vec::new(), progress: Progress::Blocked(why) }));
     }
+}
+
+fn checksum(directory: &Directory) -> u64 {
+    directory.rows().map(|row| u64::from(ledger::hash(&row.encode()))).sum()
 }
 
 fn survivors_in(first: &Region, lost: &BTreeSet<StoreId>) -> impl Iterator<Item = StoreId> {

@@ -364,6 +364,13 @@ impl Stall {
         !is_stalled
     }
 
+    pub(crate) fn excuse(&mut self, also_writes: bool) {
+        self.apply.ticks = 0;
+        if also_writes {
+            self.write.ticks = 0;
+        }
+    }
+
     pub(crate) fn is_idle(&self) -> bool {
         self.write.ticks == 0 && self.apply.ticks == 0
     }

@@ -142,6 +142,15 @@ impl RawNode {
         }
     }
 
+    /// Forgets how long the state machine has been stalled, because it is only slow. Set
+    /// `also_writes` if the pending writes wait for it rather than for the disk.
+    #[doc(hidden)]
+    pub fn excuse_stall(&mut self, also_writes: bool) {
+        if let Some(stall) = &mut self.stall {
+            stall.excuse(also_writes);
+        }
+    }
+
     /// Advances the clock by one tick. The application must call this at regular intervals.
     pub fn tick(&mut self) {
         let clock = &mut self.raft.server.clock;

@@ -42,6 +42,7 @@ pub(super) fn apply<M: Machine>(
             match input {
                 ApplierInput::Tasks(more) => tasks.extend(more),
                 ApplierInput::Tick => {
+                    node.machine_ticks.store(0, Ordering::Relaxed);
                     let log = &node.counts.log;
                     applier.tick(log.bytes.load(Ordering::Relaxed), &mut reports);
                     *log.room.lock() = preparer.room(|| applier.machine().checkpoint_bytes());

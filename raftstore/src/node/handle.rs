@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
@@ -225,6 +225,8 @@ pub(super) struct NodeInner<M: Machine> {
     pub(super) pending: AtomicUsize,
     /// Reads waiting for the state machine.
     pub(super) reading: AtomicUsize,
+    /// Ticks that the state machine has been too busy to take.
+    pub(super) machine_ticks: AtomicU64,
     /// For received snapshots.
     pub(super) disk: Arc<dyn Disk>,
     /// Snapshots being received right now.
@@ -267,6 +269,7 @@ impl<M: Machine> NodeInner<M> {
             counts: Counts::default(),
             pending: AtomicUsize::new(0),
             reading: AtomicUsize::new(0),
+            machine_ticks: AtomicU64::new(0),
             disk,
             receiving: AtomicUsize::new(0),
             snapshot_rate: RateLimit::new(config.snapshot_bytes_per_second),

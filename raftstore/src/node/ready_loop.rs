@@ -111,9 +111,9 @@ impl<M: Machine> RaftLoop<M> {
     }
 
     /// Runs until `is_done`. Returns false if the node must end, and sets `outcome`.
-    fn turn(&mut self, is_done: impl FnMut(&RaftLoop<M>) -> bool) -> bool {
+    fn turn(&mut self, wal: &Mutex<Wal>, is_done: impl FnMut(&RaftLoop<M>) -> bool) -> bool {
         if self.outcome.is_none() {
-            let run = catch_unwind(AssertUnwindSafe(|| self.run(is_done)));
+            let run = catch_unwind(AssertUnwindSafe(|| self.run(wal, is_done)));
             self.outcome = match run.unwrap_or(Err(NodeError::Panicked("loop"))) {
                 Ok(true) => return true,
                 Ok(false) => Some(Ok(())),
@@ -124,7 +124,11 @@ impl<M: Machine> RaftLoop<M> {
     }
 
     /// Runs until `is_done`. Returns false if the node should stop.
-    fn run(&mut self, mut is_done: impl FnMut(&RaftLoop<M>) -> bool) -> Result<bool, NodeError> {
+    fn run(
+        &mut self,
+        wal: &Mutex<Wal>,
+        mut is_done: impl FnMut(&RaftLoop<M>) -> bool,
+    ) -> Result<bool, NodeError> {
         let mut queued = Vec::new();
         while !is_done(self) {
             self.poll();
@@ -145,7 +149,7 @@ impl<M: Machine> RaftLoop<M> {
                 self.clocks.count_suspension(&mut self.next_tick, (boot_time(), now), limits);
             }
             if now >= self.next_tick {
-                self.tick(now);
+                self.tick(now, wal.is_locked());
                 if let Some(at) = self.store.diverged() {
                     self.node.claim.forget(Forgotten::Diverged { at });
                 }
@@ -210,7 +214,8 @@ impl<M: Machine> RaftLoop<M> {
         }
     }
 
-    fn tick(&mut self, now: Instant) {
+    fn tick(&mut self, now: Instant, is_writing: bool) {
+        self.watch_machine(is_writing);
         self.store.time_tick((now - self.next_tick).as_micros() as u64);
         self.next_tick += self.config.tick;
         self.store.tick();
@@ -231,7 +236,7 @@ impl<M: Machine> RaftLoop<M> {
         let disk_change = self.control.tick(&mut self.store);
         self.leaders.tick();
         self.watch_requests(now);
-        self.watch_disk();
+        self.watch_disk(is_writing);
         self.log_disk_space(disk_change);
         self.node.counts.log.is_disk_full.store(self.store.refuses_writes(), Ordering::Relaxed);
         self.publish();
@@ -256,12 +261,25 @@ impl<M: Machine> RaftLoop<M> {
         }
     }
 
+    /// Tells the store if the state machine is slow, and logs a warning.
+    fn watch_machine(&mut self, is_writing: bool) {
+        let ticks = self.node.machine_ticks.fetch_add(1, Ordering::Relaxed);
+        self.store.time_machine(ticks, is_writing);
+        if ticks == u64::from(self.config.store.election_ticks) {
+            log::warn!(
+                "store {}: the state machine has been busy for {:?} with a command, a read, or a copy of its state. Other commands wait for it",
+                self.node.store,
+                self.config.tick * self.config.store.election_ticks
+            );
+        }
+    }
+
     /// Logs a warning if a write takes too long (e.g. because the disk hangs).
-    fn watch_disk(&mut self) {
+    fn watch_disk(&mut self, is_writing: bool) {
         let (ticks, log) = (self.store.write_ticks(), &self.node.counts.log);
         let age = self.config.tick * ticks as u32;
         log.oldest_write_millis.store(age.as_millis() as u64, Ordering::Relaxed);
-        let is_stalled = ticks >= u64::from(self.config.store.election_ticks);
+        let is_stalled = is_writing && ticks >= u64::from(self.config.store.election_ticks);
         if is_stalled && !self.is_disk_stalled {
             log::warn!(
                 "store {}: a write to the log has been taking {age:?}. Leadership is transferred if the other stores can commit without this one",
@@ -451,7 +469,7 @@ impl<M: Machine> SharedLoop<M> {
                 raft_loop.control.synced(time.as_micros() as u64);
                 raft_loop.store.time_sync(time.as_micros() as u64);
             }
-            if !raft_loop.turn(is_done) {
+            if !raft_loop.turn(&self.wal, is_done) {
                 break;
             }
             let batches = mem::take(&mut raft_loop.batches);
@@ -501,7 +519,11 @@ impl<M: Machine> SharedLoop<M> {
         loop {
             node.turns.wait(tick);
             // If this fails, the write is over.
-            if self.raft_loop.try_lock().is_some_and(|mut raft_loop| !raft_loop.turn(is_done)) {
+            if self
+                .raft_loop
+                .try_lock()
+                .is_some_and(|mut raft_loop| !raft_loop.turn(&self.wal, is_done))
+            {
                 return;
             }
         }

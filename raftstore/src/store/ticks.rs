@@ -13,6 +13,10 @@ use crate::region::{RegionId, StoreId};
 /// A failed store can concern thousands of regions. At most this many of them wake per tick.
 pub(super) const WAKES_PER_TICK: usize = 256;
 
+/// A state machine that is busy for this many election timeouts counts as hung. By then, the
+/// requests that wait for it have timed out.
+const MACHINE_TIMEOUTS_MAX: u64 = 20;
+
 /// The regions that have yet to be woken, each with whether this store leads it. Followers thus
 /// come first, since their regions may have no leader.
 pub(super) type WakeQueue = BTreeSet<(bool, RegionId)>;
@@ -32,6 +36,26 @@ impl<M: Machine> Store<M> {
         self.begin_check();
         let regions: Vec<RegionId> = self.awake.iter().copied().collect();
         regions.into_iter().for_each(|region| self.tick_group(region));
+    }
+
+    /// Notes for how many ticks the state machine has been busy with one batch, and whether the disk
+    /// is at work. Call this before [`Store::tick`].
+    ///
+    /// A slow command is slow on any leader, so it is no reason to hand over. Nor are the writes that
+    /// wait for it on the loop's thread.
+    #[doc(hidden)]
+    pub fn time_machine(&mut self, busy_ticks: u64, is_writing: bool) {
+        let ticks_max = MACHINE_TIMEOUTS_MAX * u64::from(self.config.election_ticks);
+        if !(1..=ticks_max).contains(&busy_ticks) {
+            return;
+        }
+
+        if !is_writing {
+            self.oldest_since = self.now;
+        }
+        for region in &self.awake {
+            self.groups.get_mut(region).into_iter().for_each(|it| it.excuse_stall(!is_writing));
+        }
     }
 
     /// Returns whether the local replica of a region has stopped its clock because it is idle. The

@@ -51,6 +51,8 @@ pub struct Host<M: Machine> {
     pub(crate) paused_until: Time,
     /// The disk hangs until then, so no writes complete.
     pub(super) hangs_until: Time,
+    /// The state machine completes no task until then.
+    pub(super) applies_at: Time,
     /// Added to the time of each sync.
     pub(super) sync_delay: Time,
     pub process: Option<Process<M>>,
@@ -119,6 +121,8 @@ pub struct Process<M: Machine> {
     pub(super) stand_in_is_due: bool,
     /// The end of a task on the apply thread is scheduled.
     pub(super) is_applying: bool,
+    /// The ticks that have found the state machine stuck in a task.
+    machine_ticks: u64,
     has_waited_for_space: bool,
     /// The last cleanup of the log has ended on a full disk, so the log may exceed its bound.
     pub(super) lacks_room_to_copy: bool,
@@ -178,6 +182,7 @@ impl<M: Machine> Host<M> {
             next_tick: 0,
             paused_until: 0,
             hangs_until: 0,
+            applies_at: 0,
             sync_delay: 0,
             process: None,
             is_fresh: false,
@@ -253,6 +258,7 @@ impl<M: Machine> Host<M> {
             round_is_due: false,
             stand_in_is_due: false,
             is_applying: false,
+            machine_ticks: 0,
             has_waited_for_space: false,
             lacks_room_to_copy: false,
             room: LogRoom::UNLIMITED,
@@ -414,6 +420,14 @@ impl<M: Machine> Process<M> {
 
     pub(super) fn watch_requests(&mut self, now: Time) {
         self.control.watch_requests(now, std::mem::take(&mut self.has_request));
+    }
+
+    /// Tells the store how long the state machine has been busy. Only one that hangs misses a tick.
+    pub(super) fn watch_machine(&mut self, hangs: bool) {
+        let is_writing = self.work.as_ref().is_some_and(|work| work.tasks.is_empty());
+        let has_task = self.is_applying || (self.work.is_some() && !is_writing);
+        self.machine_ticks = if hangs && has_task { self.machine_ticks + 1 } else { 0 };
+        self.store.time_machine(self.machine_ticks.saturating_sub(1), is_writing);
     }
 
     /// Begins a graceful stop, with the timeout of a real node.

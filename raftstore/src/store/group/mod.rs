@@ -480,6 +480,13 @@ impl<M: Machine> Group<M> {
         }
     }
 
+    /// Keeps a leader in office. A follower that can't write its vote must still not campaign.
+    pub(crate) fn excuse_stall(&mut self, also_writes: bool) {
+        if self.is_leader() {
+            self.raw.excuse_stall(also_writes);
+        }
+    }
+
     /// Returns whether the members compare their states.
     fn is_compared(&self) -> bool {
         let Region { version, peers, .. } = &*self.region;

@@ -146,6 +146,11 @@ impl<S: Subject> SimWorld<S> {
         self.hosts[at(id)].hangs_until = until;
     }
 
+    /// Any task that a store's state machine begins before `until` takes until then.
+    pub fn hang_machine(&mut self, id: StoreId, until: Time) {
+        self.hosts[at(id)].applies_at = until;
+    }
+
     /// Ends a pause or a hang that was to last [`UNTIL_RELEASED`].
     pub(crate) fn release(&mut self, id: StoreId) {
         self.pause(id, 0);

@@ -222,9 +222,15 @@ impl<S: Subject> SimWorld<S> {
             && process.work.as_ref().is_none_or(|work| work.tasks.is_empty())
             && !mem::replace(&mut process.is_applying, true)
         {
-            self.schedule_in(self.options.apply.clone(), id, DueEvent::Task);
+            self.schedule_tasks(id, DueEvent::Task);
         }
         Ok(())
+    }
+
+    /// Schedules the end of tasks that begin now.
+    fn schedule_tasks(&mut self, id: StoreId, due: DueEvent) {
+        let end = self.now + draw(&mut self.rng, &self.options.apply);
+        self.schedule(end.max(self.hosts[at(id)].applies_at), id, due);
     }
 
     /// Lets the loop's thread run small tasks and write batches, unless it's already doing so.
@@ -241,7 +247,7 @@ impl<S: Subject> SimWorld<S> {
         let batches = mem::take(&mut process.next_batches);
         if !tasks.is_empty() {
             process.work = Some(Work::new(tasks, batches));
-            self.schedule_in(self.options.apply.clone(), id, DueEvent::Write);
+            self.schedule_tasks(id, DueEvent::Write);
         } else if !batches.is_empty() {
             process.work = Some(Work::new(tasks, batches));
             self.append(id);

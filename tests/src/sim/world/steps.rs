@@ -79,6 +79,7 @@ impl<S: Subject> SimWorld<S> {
             }
         }
         let last = process.ticked_at.replace(self.now).unwrap_or(self.now);
+        process.watch_machine(host.applies_at > self.now);
         process.store.time_tick(self.now.saturating_sub(last + host.tick));
         process.store.tick();
         process.control.tick(&mut process.store);

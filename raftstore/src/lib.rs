@@ -104,7 +104,7 @@ pub use cluster::{StoreChange, StoreChangeError, VERSION};
 pub use machine::{Callback, Effects, LocalRead, Machine, RecoveredRegion, Refusal, Unknown};
 pub use node::{ClusterView, ClusterWatch, StoreStatus};
 pub use region::{Epoch, Peer, Region, RegionId, StoreId};
-pub use replica::{Replica, ReplicaOpenError};
+pub use replica::{Replica, ReplicaBuilder, ReplicaOpenError};
 pub use state::{ReplicaError, ReplicaFuture, State};
 
 mod compat;

@@ -44,6 +44,12 @@ pub trait LocalRead: Callback + Sized {
         let _ = region;
         Some(self)
     }
+
+    /// Returns whether the read does without the leader, and only has to observe what this store
+    /// knows to be committed.
+    fn may_be_stale(&self) -> bool {
+        false
+    }
 }
 
 /// Why a command was not proposed, or a read not executed (nor will it be later).
@@ -151,6 +157,11 @@ pub trait SnapshotSource: Send + Sync + fmt::Debug {
     fn hash(&self) -> u64 {
         0
     }
+
+    /// Like [`SnapshotSource::hash`], but may fail. The store then sits out this check.
+    fn try_hash(&self) -> Option<u64> {
+        Some(self.hash())
+    }
 }
 
 /// Manages the data of all regions of a store.
@@ -175,6 +186,12 @@ pub trait Machine: Send + 'static {
 
     /// Returns the recovered regions (none if the store is new).
     fn recovered(&self) -> Vec<RecoveredRegion>;
+
+    /// Returns an entry of the first region that is known to be committed, and must be applied
+    /// before the store starts. This is for a machine whose data is ahead of its checkpoint.
+    fn starts_after(&self) -> Index {
+        0
+    }
 
     fn create(&mut self, region: Region);
 

@@ -1,5 +1,6 @@
 //! Replicates a [`State`]. If you're new to this crate, start here.
 
+mod builder;
 #[cfg(feature = "tcp")]
 mod tcp;
 
@@ -8,26 +9,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+pub use self::builder::ReplicaBuilder;
 use crate::cluster::{StoreChange, StoreChangeError};
-use crate::disk::{Disk, WriteRoute, open_dir};
-use crate::identity::{Claim, ClusterId, IdentityError};
-use crate::machine::Unknown;
-use crate::node::{
-    ClusterWatch, NodeConfig, NodeError, NodeHandle, NodeStartError, StoreStatus, Ticker,
-};
+use crate::identity::IdentityError;
+use crate::node::{ClusterWatch, NodeError, NodeHandle, NodeStartError, StoreStatus, Ticker};
 use crate::region::{RegionId, StoreId};
-use crate::start::Directory;
 use crate::state::{
-    Caller, ReplicaError, ReplicaFuture, State, StateMachine, StateOptions, StateService,
+    Caller, Freshness, ReplicaError, ReplicaFuture, State, StateMachine, StateService,
 };
-use crate::store::StoreConfig;
 use crate::task::block_on;
-use crate::transport::Transport;
 use crate::transport::local::Network;
-use crate::wal::{WalError, WalOptions};
-
-/// How long to look for a leader, and how long to wait for a result.
-const PATIENCE: Duration = Duration::from_secs(10);
+use crate::wal::WalError;
 
 /// The pause between two checks whether a new store has become a member.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -36,7 +28,8 @@ const PAUSE: Duration = Duration::from_millis(20);
 ///
 /// On startup, call [`Replica::resume`] if the directory already contains a store. If not,
 /// [`Replica::open`] creates a cluster together with other stores, and [`Replica::join`] joins
-/// an existing one. These three need the default feature `tcp`.
+/// an existing one. These three need the default feature `tcp`. They are short forms of
+/// [`Replica::builder`].
 ///
 /// All stores must be running to create a cluster, but from then on, a majority is enough. A
 /// store that returns with an empty or outdated directory has lost acknowledged data. It therefore
@@ -80,6 +73,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 pub struct Replica<S: State> {
     node: NodeHandle<StateMachine<S>>,
     service: Arc<StateService<S>>,
+    timeout: Duration,
     _ticker: Ticker,
 }
 
@@ -99,9 +93,17 @@ pub enum ReplicaOpenError {
     NoStore(PathBuf),
     #[error("store {0} has no address")]
     NoAddress(StoreId),
+    /// An option or an argument makes no sense.
+    #[error("{0}")]
+    Invalid(String),
 }
 
 impl<S: State> Replica<S> {
+    /// Returns the options for a store with its data in `dir`.
+    pub fn builder(dir: impl AsRef<Path>) -> ReplicaBuilder<S> {
+        ReplicaBuilder::new(dir.as_ref())
+    }
+
     /// Starts a store that can only communicate within the process (for tests).
     pub fn open_near(
         dir: impl AsRef<Path>,
@@ -109,26 +111,9 @@ impl<S: State> Replica<S> {
         ids: &[u64],
         network: &Network,
     ) -> Result<Replica<S>, ReplicaOpenError> {
-        let (disk, store): (Arc<dyn Disk>, _) = (open(dir.as_ref())?, StoreId(id));
-        let founders: Vec<StoreId> = ids.iter().copied().map(StoreId).collect();
-        let claim = Claim::new(disk, store, ClusterId(0), &founders)?;
-        Replica::run(claim, StoreConfig::new(store), network.transport(store))
-    }
-
-    fn run(
-        claim: Claim,
-        config: StoreConfig,
-        transport: Arc<dyn Transport>,
-    ) -> Result<Replica<S>, ReplicaOpenError> {
-        let directory = Directory::open(claim, WalOptions::default())?;
-        let log = directory.recovered().groups.get(&RegionId::FIRST);
-        let machine = StateMachine::open(directory.disk(), log, StateOptions::default())?;
-        let origin = machine.origin();
-        let node = NodeHandle::open(NodeConfig::new(config), machine, directory, transport)?;
-
-        let served = node.serve(|host| StateService::new(host, &origin, PATIENCE));
-        let (service, _ticker) = served.inspect_err(|_| drop(node.shutdown()))?;
-        Ok(Replica { node, service, _ticker })
+        let network = network.clone();
+        let builder = Replica::builder(dir).transport(move |store| network.transport(store));
+        builder.open(id, ids.iter().map(|id| (*id, "")))
     }
 
     /// Replicates a command and returns its result, on any store. As long as the command
@@ -162,11 +147,20 @@ impl<S: State> Replica<S> {
         &self,
         look: impl FnOnce(&S) -> T + Send + 'static,
     ) -> Result<T, ReplicaError> {
-        block_on(self.service.start_read(Caller::Thread, move |view| look(&view.state)))
+        block_on(self.service.start_read(Caller::Thread, Freshness::Linearizable, look))
     }
 
-    /// Like [`Replica::read`], but returns at once. `look` runs on one of the store's threads. It
-    /// must not own the replica, since dropping that would wait for this very thread. The
+    /// Like [`Replica::read`], but asks no other store, so it works without a majority. **The state
+    /// may be stale**: it has only committed commands, but may lack any number of the latest. After
+    /// a restart, it may even be older than before.
+    pub fn read_stale<T: Send + 'static>(
+        &self,
+        look: impl FnOnce(&S) -> T + Send + 'static,
+    ) -> Result<T, ReplicaError> {
+        block_on(self.service.start_read(Caller::Thread, Freshness::MayBeStale, look))
+    }
+
+    /// Like [`Replica::read`], but returns at once. `look` runs on one of the store's threads. The
     /// limits of [`Replica::propose_async`] apply.
     pub fn read_async<T: Send + 'static>(
         &self,
@@ -203,14 +197,22 @@ impl<S: State> Replica<S> {
         }
         let change = StoreChange::Join { start, address: address.clone(), replaces };
         let store = StoreId(self.change_stores(&change)?);
-        let deadline = Instant::now() + PATIENCE;
+        self.ticket(store, start).map_err(|why| ReplicaError::NoTicket { store, why })
+    }
+
+    /// Waits until a new store is a member, and returns its record and the state.
+    fn ticket(&self, store: StoreId, start: u64) -> Result<Vec<u8>, String> {
+        let deadline = Instant::now() + self.timeout;
         loop {
-            // The store is already part of the cluster, so it's too late for an error.
-            let view = block_on(self.service.start_read(Caller::Thread, Clone::clone));
-            let view = view.map_err(|_| ReplicaError::Unknown(Unknown::Deadline))?;
+            let image = block_on(self.service.read_image()).map_err(|error| match error {
+                // Their own texts would add that nothing was done.
+                ReplicaError::Refused(why) => why.to_string(),
+                ReplicaError::Stopped(why) => why,
+                other => other.to_string(),
+            })?;
             let invited = self.node.invite(store, start);
-            if let Some(record) = invited.filter(|_| view.region.has_member_on(store)) {
-                if view.region.replicas == 1 {
+            if let Some(record) = invited.filter(|_| image.view.region.has_member_on(store)) {
+                if image.view.region.replicas == 1 {
                     log::warn!(
                         "the cluster has a single voter, and stops if that store fails. Once there are three stores, \
                          pass `StoreChange::Replicas(3)` to `change_stores`"
@@ -219,14 +221,11 @@ impl<S: State> Replica<S> {
                 let record = record.to_copy();
                 let mut ticket = (record.len() as u32).to_le_bytes().to_vec();
                 ticket.extend(record);
-                // Writing to memory always works.
-                return match view.write(&mut ticket) {
-                    Ok(()) => Ok(ticket),
-                    Err(_) => Err(ReplicaError::Unknown(Unknown::Deadline)),
-                };
+                image.write(&mut ticket).map_err(|why| format!("`save` has failed: {why}"))?;
+                return Ok(ticket);
             }
             if Instant::now() >= deadline {
-                return Err(ReplicaError::Unknown(Unknown::Deadline));
+                return Err("it has not become a member in time".to_owned());
             }
             std::thread::sleep(PAUSE);
         }
@@ -235,6 +234,13 @@ impl<S: State> Replica<S> {
     #[must_use]
     pub fn id(&self) -> u64 {
         self.node.store().0
+    }
+
+    /// Returns the [`State::VERSION`] that all stores have reached, so that its commands are safe to
+    /// propose. This is never too high, but may lag by a few seconds after an upgrade or a start.
+    #[must_use]
+    pub fn version(&self) -> u32 {
+        self.service.version()
     }
 
     /// Returns the current leader, if known.
@@ -268,6 +274,8 @@ impl<S: State> Replica<S> {
 
     /// Hands over leadership and stops the store, just like dropping the replica. If an error
     /// has stopped it earlier, returns that.
+    ///
+    /// On a store's own thread, e.g. in a waker or in the closure of a read, both only begin the stop.
     pub fn stop(&self) -> Result<(), NodeError> {
         self.node.shutdown()
     }
@@ -280,10 +288,6 @@ impl<S: State> Drop for Replica<S> {
     }
 }
 
-fn open(dir: &Path) -> io::Result<Arc<dyn Disk>> {
-    open_dir(dir, WriteRoute::default())
-}
-
 #[cfg(test)]
 mod tests {
     use std::fs;
@@ -294,10 +298,11 @@ mod tests {
 
     use super::*;
     use crate::command::BODY_BYTES_MAX;
-    use crate::disk::SimDisk;
-    use crate::identity::Forgotten;
-    use crate::machine::Refusal;
+    use crate::disk::{SimDisk, WriteRoute, open_dir};
+    use crate::identity::{Claim, ClusterId, Forgotten};
+    use crate::machine::{Refusal, Unknown};
     use crate::node::ClusterView;
+    use crate::store::StoreConfig;
     use crate::testing::CountedTask;
 
     #[derive(Clone, Default)]
@@ -364,7 +369,7 @@ mod tests {
                 election_ticks: 1_000_000,
                 ..StoreConfig::new(id)
             };
-            Replica::run(claim, config, network.transport(id)).expect("it opens")
+            Replica::builder("").run(claim, config, network.transport(id)).expect("it opens")
         });
         stores[0].node.campaign(RegionId::FIRST);
         stores
@@ -482,7 +487,8 @@ mod tests {
         let ids = [1, 2, 3].map(StoreId);
         ids.map(|id| {
             let claim = Claim::new(SimDisk::new(id.0).mount(), id, ClusterId(0), &ids);
-            Replica::run(claim.expect("free"), StoreConfig::new(id), network.transport(id))
+            Replica::builder("")
+                .run(claim.expect("free"), StoreConfig::new(id), network.transport(id))
                 .expect("it opens")
         })
     }
@@ -561,10 +567,11 @@ mod tests {
         let (dir, network) = (tempfile::tempdir().expect("a directory"), Network::new());
         let ids = [1, 2, 3].map(StoreId);
         let open = |id: StoreId| {
-            let disk = super::open(&dir.path().join(id.to_string())).expect("a directory");
+            let disk = open_dir(&dir.path().join(id.to_string()), WriteRoute::default())
+                .expect("a directory");
             let claim = Claim::new(disk, id, ClusterId(0), &ids)?;
             let config = StoreConfig { state_check_ticks: 1, ..StoreConfig::new(id) };
-            Replica::<Slip>::run(claim, config, network.transport(id))
+            Replica::<Slip>::builder("").run(claim, config, network.transport(id))
         };
         let stores = ids.map(|id| open(id).expect("it opens"));
         stores[0].propose("slip").expect("a majority");

@@ -99,7 +99,8 @@ fn start_adjusted<M: Machine>(
         created = Some(RecoveredRegion { region: bootstrap, applied: LogId::ZERO });
     }
 
-    let replay = Replay { store: config.store, machine: applier.machine_mut(), groups, reader };
+    let mut replay = Replay { store: config.store, machine: applier.machine_mut(), groups, reader };
+    replay.catch_up()?;
     let replicas = if M::CAN_SPLIT { replay.run()? } else { None };
     // A machine needn't list a region that it has only just created.
     let known = created.into_iter().chain(applier.machine().recovered());

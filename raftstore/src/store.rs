@@ -54,7 +54,7 @@ use raft::{Body, Index, Message, RawNode, RoleKind, Snapshot, StepError};
 
 use crate::applier::{AppliedReport, SaveRequest, Task, refuse_all};
 use crate::codec::message::PeerMessage;
-use crate::machine::{Callback, Halt, Machine, Refusal};
+use crate::machine::{Callback, Halt, LocalRead, Machine, Refusal};
 use crate::region::{Epoch, RegionId, StoreId};
 use crate::snapshot::{Received, SnapshotId};
 use crate::storage::LogRead;
@@ -362,7 +362,11 @@ impl<M: Machine> Store<M> {
     /// the current commit index has been applied.
     pub fn read(&mut self, region: RegionId, query: M::Query) {
         let now = self.now;
-        if self.uses_roll_calls(region) {
+        if query.may_be_stale()
+            && let Some(group) = self.groups.get(&region)
+        {
+            group.read_at(group.raw().commit(), vec![query], &mut self.early.tasks);
+        } else if self.uses_roll_calls(region) {
             self.roll_calls.push(region, query);
         } else if let Some(group) = self.input(region) {
             group.read(query, now);

@@ -1,11 +1,52 @@
-//! Wakes the application's tasks, and lets a thread wait for a future.
+//! Runs the application's code on the threads of a store, and lets a thread wait for a future.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::cell::Cell;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 
 use crossbeam::sync::{Parker, Unparker};
+
+thread_local! {
+    static IS_STORE_THREAD: Cell<bool> = const { Cell::new(false) };
+}
+
+/// While this exists, its thread works for a store. A store that stops waits for such threads, so
+/// they must not wait for it.
+pub(crate) struct StoreThread {
+    was_marked: bool,
+}
+
+impl StoreThread {
+    pub(crate) fn mark() -> StoreThread {
+        StoreThread { was_marked: IS_STORE_THREAD.replace(true) }
+    }
+
+    pub(crate) fn is_current() -> bool {
+        IS_STORE_THREAD.get()
+    }
+}
+
+impl Drop for StoreThread {
+    fn drop(&mut self) {
+        IS_STORE_THREAD.set(self.was_marked);
+    }
+}
+
+/// Runs the application's function `name`. On a store's thread, a panic becomes an error with its
+/// message. On the caller's own, as in a simulation, it stays a panic.
+#[inline]
+pub(crate) fn guard<T>(name: &str, run: impl FnOnce() -> T) -> Result<T, String> {
+    catch_unwind(AssertUnwindSafe(run)).map_err(|panic| {
+        if !StoreThread::is_current() {
+            resume_unwind(panic);
+        }
+        let text = panic.downcast_ref::<String>().map(String::as_str);
+        let text = text.or(panic.downcast_ref::<&str>().copied());
+        format!("`{name}` panicked: {}", text.unwrap_or("no message"))
+    })
+}
 
 /// Wakes a task. A waker that panics doesn't end the store's thread, on which other tasks depend.
 pub(crate) fn wake(waker: Waker) {

@@ -112,6 +112,11 @@ pub trait Host<M: Machine>: Send + Sync + 'static {
     /// Asks for a [`TickedService::tick`] soon.
     fn wake(&self);
 
+    /// Returns which founders the store waits for, if its cluster has yet to be created.
+    fn why_unfounded(&self) -> Option<String> {
+        None
+    }
+
     /// Returns a text for clients once the store has stopped, if the host knows the reason.
     fn why_stopped(&self) -> Option<String> {
         None

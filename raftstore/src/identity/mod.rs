@@ -113,6 +113,7 @@
 //! stays 4 until the last store is upgraded, and becomes 5 in the handshake that shows this.
 
 mod format1;
+mod founders;
 mod rules;
 #[cfg(test)]
 pub(crate) mod tests;

@@ -33,3 +33,6 @@ pub const DETOUR_VERSION: u32 = 9;
 
 /// The repair of a lost majority, and format 5 of the file `store`.
 pub const REPAIR_VERSION: u32 = 10;
+
+/// Entries and notices with a [`State::VERSION`](crate::State::VERSION).
+pub const STATE_VERSION: u32 = 10;

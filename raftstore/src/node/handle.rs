@@ -23,6 +23,7 @@ use crate::machine::{Callback, Machine, Refusal};
 use crate::mailbox::{Queue, Refused};
 use crate::region::{RegionId, StoreId};
 use crate::store::{Counters, DiskStatus, RegionStatus, Store};
+use crate::task::StoreThread;
 use crate::transport::{Packet, Receiver, SendError, SnapshotSink, Transport};
 
 /// A handle to a running store, which is cheap to clone. Dropping all of them doesn't stop the
@@ -186,9 +187,11 @@ impl<M: Machine> NodeHandle<M> {
     /// Hands over leadership and stops the store, which takes little longer than
     /// [`NodeConfig::stop_timeout`] unless the disk hangs. Returns the error that stopped it
     /// earlier, if any.
+    ///
+    /// On a thread of a store, e.g. in a callback, this only begins the stop.
     pub fn shutdown(&self) -> Result<(), NodeError> {
         self.0.tell(Input::Stop);
-        self.wait()
+        if StoreThread::is_current() && !self.is_ended() { Ok(()) } else { self.wait() }
     }
 }
 

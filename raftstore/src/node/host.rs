@@ -19,6 +19,7 @@ use crate::machine::{Machine, Refusal};
 use crate::platform::boot_time;
 use crate::store::internal::Repair;
 use crate::store::{DiskStatus, RegionStatus};
+use crate::task::StoreThread;
 use crate::transport::SendError;
 
 /// The shortest time between two ticks.
@@ -39,8 +40,10 @@ impl Drop for Ticker {
     fn drop(&mut self) {
         self.is_stopped.store(true, Ordering::Relaxed);
         self.unparker.unpark();
-        // A panic was already logged.
-        let _ = self.thread.take().map(JoinHandle::join);
+        if !StoreThread::is_current() {
+            // A panic was already logged.
+            let _ = self.thread.take().map(JoinHandle::join);
+        }
     }
 }
 
@@ -67,6 +70,7 @@ impl<M: Machine> NodeHandle<M> {
 }
 
 fn run(service: &dyn TickedService, parker: &Parker, is_over: impl Fn() -> bool) {
+    let _mark = StoreThread::mark();
     while !is_over() {
         let is_busy = service.tick();
         thread::sleep(TICK);
@@ -148,6 +152,10 @@ impl<M: Machine> Host<M> for NodeHost<M> {
 
     fn wake(&self) {
         self.waker.unpark();
+    }
+
+    fn why_unfounded(&self) -> Option<String> {
+        self.node.0.claim.why_unfounded()
     }
 
     fn why_stopped(&self) -> Option<String> {

@@ -20,6 +20,7 @@ use crate::identity::Forgotten;
 use crate::machine::{Machine, Refusal};
 use crate::mailbox::Queue;
 use crate::store::Store;
+use crate::task::StoreThread;
 use crate::wal::Wal;
 
 /// Spawns all threads, or none if one of them fails to start. The stand-in is the last
@@ -57,6 +58,7 @@ pub(super) fn spawn<M: Machine>(
     let thread = Builder::new().name(format!("s{}-stand-in", node.store.0));
     let node = Arc::clone(node);
     let spawned = thread.spawn(move || {
+        let _mark = StoreThread::mark();
         // Both threads exist, so the loop can start.
         let _ = writer.queue.push(());
         shared.stand_in(&node, tick);

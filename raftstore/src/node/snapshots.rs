@@ -93,7 +93,7 @@ pub(super) fn hash<M: Machine>(node: &Arc<NodeInner<M>>, HashState { region, sta
     let thread = std::thread::Builder::new().name(format!("s{}-hash", node.store.0));
     let teller = Arc::clone(node);
     let spawned = thread.spawn(move || {
-        let hash = catch_unwind(AssertUnwindSafe(|| state.hash())).ok();
+        let hash = catch_unwind(AssertUnwindSafe(|| state.try_hash())).ok().flatten();
         teller.tell(Input::Hashed(region, hash));
     });
     if let Err(error) = spawned {

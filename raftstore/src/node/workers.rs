@@ -21,6 +21,7 @@ use crate::disk::is_full;
 use crate::machine::Machine;
 use crate::mailbox::{Queue, Woken};
 use crate::storage::LogRead;
+use crate::task::StoreThread;
 use crate::wal::{LogReader, Preparer, WalError};
 
 /// The threads with queues of their own.
@@ -49,6 +50,7 @@ impl<T: Send + 'static> Worker<T> {
         let (node, own) = (Arc::clone(node), Arc::clone(&queue));
         let thread = Builder::new().name(format!("s{}-{name}", node.store.0));
         let thread = thread.spawn(move || {
+            let _mark = StoreThread::mark();
             let outcome = catch_unwind(AssertUnwindSafe(|| run(&own, &node)));
             if let Err(error) = outcome.unwrap_or(Err(NodeError::Panicked(name))) {
                 node.tell(Input::Failed(error));

@@ -35,6 +35,16 @@ pub(super) struct Replay<'a, M> {
 }
 
 impl<M: Machine> Replay<'_, M> {
+    /// Applies the first region's entries up to [`Machine::starts_after`].
+    pub(super) fn catch_up(&mut self) -> Result<(), StartError> {
+        let commit = self.machine.starts_after();
+        if commit == 0 {
+            return Ok(());
+        }
+        let applied = self.known().get(&RegionId::FIRST).map_or(LogId::ZERO, |it| it.applied);
+        self.replay_to(RegionId::FIRST, applied, commit)
+    }
+
     /// Returns the replicas, or `None` if the machine has no directory.
     pub(super) fn run(mut self) -> Result<Option<Replicas>, StartError> {
         if self.machine.has_directory() || self.groups.keys().any(|id| *id != RegionId::FIRST) {
@@ -96,13 +106,22 @@ impl<M: Machine> Replay<'_, M> {
 
     /// Applies the committed entries after `applied`, provided that the log continues from there.
     fn replay(&mut self, region: RegionId, applied: LogId) -> Result<(), StartError> {
+        self.replay_to(region, applied, self.log(region).hard_state.commit)
+    }
+
+    fn replay_to(
+        &mut self,
+        region: RegionId,
+        applied: LogId,
+        commit: Index,
+    ) -> Result<(), StartError> {
         let log = self.log(region);
         if check_fit(region, &log, applied).is_err() {
             return Ok(());
         }
 
         let failed = |why: String| StartError::Replay { region, why };
-        let end: Index = log.hard_state.commit.min(log.last) + 1;
+        let end: Index = commit.min(log.last) + 1;
         let mut next = applied.index + 1;
         while next < end {
             let entries = self.reader.entries(region, next..end, READ_BYTES);

@@ -1,16 +1,19 @@
 //! Writes and reads the file `state` and snapshots, in the format described in [`super`].
 
+use std::cell::Cell;
+use std::fmt;
 use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::sync::Arc;
 
 use crc32fast::Hasher;
-use raft::LogId;
+use raft::{Index, LogId};
 
-use super::{State, StateView};
+use super::{State, StateView, versions};
 use crate::codec::{self, Reader};
-use crate::disk::{Disk, File, SteadyFile};
+use crate::disk::{Disk, File, SteadyFile, is_full};
 use crate::region::{Region, put_region};
 use crate::snapshot::SnapshotSource;
+use crate::task::guard;
 
 pub const STATE_FILE: &str = "state";
 pub(super) const UNFINISHED: &str = "state.tmp";
@@ -19,38 +22,127 @@ const MAGIC: &[u8; 8] = b"rkvstate";
 /// For writing and sending.
 const PIECE_BYTES: usize = 256 << 10;
 
+/// The content of a file or a snapshot.
+pub(crate) struct Image<S> {
+    pub(crate) view: StateView<S>,
+    /// The cluster's [`State::VERSION`].
+    pub(crate) version: u32,
+}
+
+/// What precedes the state in a file, and where the state is.
+pub(super) struct Head {
+    pub(super) last: LogId,
+    pub(super) region: Region,
+    pub(super) version: u32,
+    at: u64,
+    end: u64,
+}
+
+pub(super) enum SaveError {
+    /// The previous file is intact.
+    Retry(io::Error),
+    /// A sync or a rename has failed, so we don't know what is on disk.
+    Fatal(io::Error),
+}
+
 impl<S: State> StateView<S> {
     /// Writes the state in the format described in the [module documentation](super).
     pub fn write(&self, out: &mut dyn Write) -> io::Result<()> {
+        self.write_with(0, out)
+    }
+
+    fn write_with(&self, version: u32, out: &mut dyn Write) -> io::Result<()> {
         let mut head = Vec::new();
         codec::put_log_id(&mut head, self.last);
         put_region(&mut head, &self.region);
+        if version > 0 {
+            codec::put_number(&mut head, version.into());
+        }
         let mut out = Summed { inner: out, sum: Hasher::new() };
         out.write_all(MAGIC)?;
         out.write_all(&(head.len() as u32).to_le_bytes())?;
         out.write_all(&head)?;
-        self.state.save(&mut out)?;
+        guard("save", || self.state.save(&mut out)).map_err(io::Error::other)??;
         let sum = out.sum.finalize();
         out.inner.write_all(&sum.to_le_bytes())
     }
 
-    /// Replaces the file. `pause` is called after each partial sync, with the size so far.
-    pub(super) fn save(&self, disk: &dyn Disk, pause: &dyn Fn(u64)) -> io::Result<()> {
-        let file = Growing { file: SteadyFile::new(disk.create(UNFINISHED)?), pause };
-        let mut out = BufWriter::with_capacity(PIECE_BYTES, file);
-        self.write(&mut out)?;
-        out.into_inner().map_err(io::IntoInnerError::into_error)?.file.sync()?;
-        disk.rename(UNFINISHED, STATE_FILE)?;
-        disk.sync_dir()
+    fn send(&self, version: u32, out: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
+        let mut out = BufWriter::with_capacity(PIECE_BYTES, Pieces(out));
+        self.write_with(version, &mut out)?;
+        out.flush()
+    }
+}
+
+impl<S: State> Image<S> {
+    pub(crate) fn write(&self, out: &mut dyn Write) -> io::Result<()> {
+        self.view.write_with(self.version, out)
     }
 
-    /// Reads a file, and checks that it isn't damaged.
-    pub(super) fn open(disk: &dyn Disk, name: &str) -> io::Result<StateView<S>> {
-        let file = disk.open(name)?;
-        let (last, region, at, end) = check(&*file)?;
-        let mut content = BufReader::with_capacity(PIECE_BYTES, FilePart { file: &*file, at, end });
-        let state = S::load(&mut content)?;
-        Ok(StateView { last, region: Arc::new(region), state: Arc::new(state) })
+    /// Replaces the file. `pause` is called after each partial sync, with the size so far.
+    pub(super) fn save(&self, disk: &dyn Disk, pause: &dyn Fn(u64)) -> Result<(), SaveError> {
+        let is_in_doubt = Cell::new(false);
+        let replace = || {
+            let file = SteadyFile::new(disk.create(UNFINISHED)?);
+            let file = Growing { file, pause, is_in_doubt: &is_in_doubt };
+            let mut out = BufWriter::with_capacity(PIECE_BYTES, file);
+            self.write(&mut out)?;
+            let mut whole = out.into_inner().map_err(io::IntoInnerError::into_error)?;
+
+            is_in_doubt.set(true);
+            whole.file.sync()?;
+            disk.rename(UNFINISHED, STATE_FILE)?;
+            disk.sync_dir()
+        };
+        replace().map_err(|error| match is_in_doubt.get() && !is_full(&error) {
+            true => SaveError::Fatal(error),
+            false => SaveError::Retry(error),
+        })
+    }
+
+    /// Reads the file. It replaces `state`, unless that has `applied` at least as much.
+    pub(super) fn open(disk: &dyn Disk, state: &Arc<S>, applied: Index) -> io::Result<Image<S>> {
+        let file = disk.open(STATE_FILE)?;
+        let Head { last, region, version, at, end } = check(&*file)?;
+        versions::require::<S>(version).map_err(io::Error::other)?;
+
+        let state = if applied > 0 && applied >= last.index {
+            Arc::clone(state)
+        } else {
+            let mut saved =
+                BufReader::with_capacity(PIECE_BYTES, FilePart { file: &*file, at, end });
+            let restored = guard("load", || state.load_at(last.index, &mut saved));
+            Arc::new(restored.map_err(io::Error::other)??)
+        };
+        Ok(Image { view: StateView { last, region: Arc::new(region), state }, version })
+    }
+}
+
+impl<S> fmt::Debug for Image<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.view.fmt(f)
+    }
+}
+
+impl<S: State> SnapshotSource for Image<S> {
+    fn last(&self) -> LogId {
+        self.view.last
+    }
+
+    fn region(&self) -> &Region {
+        &self.view.region
+    }
+
+    fn write(&self, out: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
+        self.view.send(self.version, out)
+    }
+
+    fn hash(&self) -> u64 {
+        self.view.hash()
+    }
+
+    fn try_hash(&self) -> Option<u64> {
+        self.view.try_hash()
     }
 }
 
@@ -64,22 +156,22 @@ impl<S: State> SnapshotSource for StateView<S> {
     }
 
     fn write(&self, out: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
-        let mut out = BufWriter::with_capacity(PIECE_BYTES, Pieces(out));
-        StateView::write(self, &mut out)?;
-        out.flush()
+        self.send(0, out)
     }
 
     fn hash(&self) -> u64 {
+        self.try_hash().unwrap_or(0)
+    }
+
+    fn try_hash(&self) -> Option<u64> {
         let mut out = Summed { inner: io::sink(), sum: Hasher::new() };
-        // The sink accepts everything, so any error comes from the application, and all stores get
-        // the same one.
-        let _ = self.state.save(&mut BufWriter::new(&mut out));
-        out.sum.finalize().into()
+        self.state.save(&mut BufWriter::new(&mut out)).ok()?;
+        Some(out.sum.finalize().into())
     }
 }
 
-/// Verifies a file, and returns the last entry, the region, and where the state begins.
-pub(super) fn check(file: &dyn File) -> io::Result<(LogId, Region, u64, u64)> {
+/// Checks that a file isn't damaged, and returns its head.
+pub(super) fn check(file: &dyn File) -> io::Result<Head> {
     let damaged = |what: &str| io::Error::new(io::ErrorKind::InvalidData, what.to_owned());
     let end = file.len()?.checked_sub(4).ok_or_else(|| damaged("the state is cut short"))?;
     let mut sum = Summed { inner: io::sink(), sum: Hasher::new() };
@@ -98,9 +190,12 @@ pub(super) fn check(file: &dyn File) -> io::Result<(LogId, Region, u64, u64)> {
     let mut head = vec![0; u32::from_le_bytes([a, b, c, d]) as usize];
     file.read_at(12, &mut head)?;
     let mut input = Reader::new(&head);
-    let read = input.log_id("state").and_then(|last| Ok((last, input.region()?)));
-    let (last, region) = read.map_err(|error| damaged(&error.to_string()))?;
-    Ok((last, region, 12 + head.len() as u64, end))
+    let read = input.log_id("state").and_then(|last| {
+        let region = input.region()?;
+        let version = if input.rest().is_empty() { 0 } else { input.version()? };
+        Ok(Head { last, region, version, at: 12 + head.len() as u64, end })
+    });
+    read.map_err(|error| damaged(&error.to_string()))
 }
 
 /// Computes a checksum while writing.
@@ -124,6 +219,8 @@ impl<W: Write> Write for Summed<W> {
 struct Growing<'a> {
     file: SteadyFile,
     pause: &'a dyn Fn(u64),
+    /// Set if a sync has failed.
+    is_in_doubt: &'a Cell<bool>,
 }
 
 impl Write for Growing<'_> {
@@ -131,7 +228,7 @@ impl Write for Growing<'_> {
         let piece = &bytes[..bytes.len().min(PIECE_BYTES)];
         self.file.append(piece)?;
         if self.file.is_due() {
-            self.file.sync()?;
+            self.file.sync().inspect_err(|_| self.is_in_doubt.set(true))?;
             (self.pause)(self.file.bytes());
         }
         Ok(piece.len())

@@ -7,10 +7,10 @@ use std::{fmt, io};
 
 use raft::{Entries, Entry, Index, LogId, SnapshotMeta};
 
-use super::file::{STATE_FILE, UNFINISHED, check};
-use super::proposal::{Envelope, ProposalOutcome};
+use super::file::{Head, Image, STATE_FILE, SaveError, UNFINISHED, check};
+use super::proposal::{Envelope, Kind, ProposalOutcome, read_version};
 use super::service::Origin;
-use super::{Given, Look, Proposer, ReplicaError, State, StateView};
+use super::{Given, Look, Proposer, ReplicaError, State, StateView, versions};
 use crate::cluster::StoreChange;
 use crate::command::{AdminCommand, AdminOutcome, Command, CommandKind, Content};
 use crate::disk::{Disk, is_full};
@@ -19,6 +19,7 @@ use crate::proposals::{ProposalFate, Proposals};
 use crate::region::{Region, RegionId};
 use crate::snapshot::schedule::{self, SaveSchedule, SaveSizes};
 use crate::snapshot::{FileName, SnapshotSource};
+use crate::task::{StoreThread, guard};
 use crate::wal::GroupLog;
 
 #[derive(Clone, Copy, Debug)]
@@ -39,7 +40,7 @@ impl Default for StateOptions {
 
 struct Saving {
     last: Index,
-    job: JoinHandle<io::Result<()>>,
+    job: JoinHandle<Result<(), SaveError>>,
 }
 
 /// Makes a [`Machine`] out of a [`State`].
@@ -51,6 +52,8 @@ pub struct StateMachine<S: State> {
     origin: Arc<Origin<S>>,
     /// The last entry covered by the file.
     durable: Index,
+    /// [`State::durable_index`] at the start. The state has the commands up to here.
+    starts_after: Index,
     /// The size of the file.
     saved_bytes: u64,
     schedule: SaveSchedule,
@@ -68,42 +71,59 @@ impl<S: State> StateMachine<S> {
         log: Option<&GroupLog>,
         options: StateOptions,
     ) -> io::Result<StateMachine<S>> {
+        StateMachine::open_with(disk, log, options, S::default())
+    }
+
+    /// Like [`StateMachine::open`], for a `state` that has opened its own storage.
+    pub fn open_with(
+        disk: Arc<dyn Disk>,
+        log: Option<&GroupLog>,
+        options: StateOptions,
+        state: S,
+    ) -> io::Result<StateMachine<S>> {
+        let (starts_after, last) = (state.durable_index(), log.map_or(0, |log| log.last));
+        if starts_after > last {
+            return Err(io::Error::other(format!(
+                "the state has applied entry {starts_after}, but the log ends at {last}. Its storage doesn't belong to this directory"
+            )));
+        }
+
         // The directory may not have been synced since the file was replaced, and the log is about
         // to rely on it.
         disk.sync_dir()?;
         let begins = log.map_or(LogId::ZERO, |log| log.compacted);
-        let mut now = match StateView::open(&*disk, STATE_FILE) {
-            Ok(view) => view,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let (region, state) = (Arc::new(Region::first(&[])), Arc::default());
-                StateView { last: LogId::ZERO, region, state }
-            }
-            Err(error) => return Err(error),
-        };
         for name in disk.list()? {
             if name == UNFINISHED {
                 disk.remove(&name)?;
             }
             let Some(file) = FileName::parse(&name) else { continue };
-            if now.last < begins && file.last == begins {
+            if file.last == begins && last_saved(&*disk)? < begins {
                 // A snapshot was received, but not loaded before the store stopped.
                 disk.rename(&name, STATE_FILE)?;
                 disk.sync_dir()?;
-                now = StateView::open(&*disk, STATE_FILE)?;
             } else {
                 disk.remove(&name)?;
             }
         }
+
+        let state = Arc::new(state);
+        let Image { view: now, version } = if disk.list()?.iter().any(|name| name == STATE_FILE) {
+            Image::open(&*disk, &state, starts_after)?
+        } else {
+            let region = Arc::new(Region::first(&[]));
+            Image { view: StateView { last: LogId::ZERO, region, state }, version: 0 }
+        };
         let number = disk.random().max(1);
         Ok(StateMachine {
             durable: now.last.index,
+            starts_after,
             saved_bytes: file_bytes(&*disk, STATE_FILE),
             schedule: SaveSchedule::new(options.save_bytes, 0),
             disk,
             options,
             now,
             proposals: Proposals::default(),
-            origin: Origin::new(number),
+            origin: Origin::new(number, version),
             saving: None,
             broken: None,
             halted: None,
@@ -121,16 +141,23 @@ impl<S: State> StateMachine<S> {
         &self.now
     }
 
+    /// Checks that this program can use the file without loading it, and returns its last entry.
+    pub(crate) fn check_file(disk: &dyn Disk) -> io::Result<LogId> {
+        let Head { last, version, .. } = check(&*disk.open(STATE_FILE)?)?;
+        versions::require::<S>(version).map_err(io::Error::other)?;
+        Ok(last)
+    }
+
     /// Starts to save the state, or saves it right here.
     fn save(&mut self) {
         let sizes = self.sizes();
         let pacer = self.schedule.begin(&sizes, self.options.in_background);
 
         let last = self.now.last.index;
-        let view = self.now.clone();
+        let image = self.origin.image(&self.now);
         let job = move || {
             let began = Instant::now();
-            view.save(&*sizes.disk, &|written| {
+            image.save(&*sizes.disk, &|written| {
                 while let Some(pause) = pacer.pause_millis(written, began.elapsed().as_millis()) {
                     std::thread::sleep(Duration::from_millis(pause));
                 }
@@ -140,6 +167,10 @@ impl<S: State> StateMachine<S> {
             return self.saved(last, job());
         }
 
+        let job = move || {
+            let _mark = StoreThread::mark();
+            job()
+        };
         match std::thread::Builder::new().name("state".to_owned()).spawn(job) {
             Ok(job) => self.saving = Some(Saving { last, job }),
             Err(error) => {
@@ -165,12 +196,12 @@ impl<S: State> StateMachine<S> {
             self.schedule.stop();
         }
         if let Some(Saving { last, job }) = self.saving.take_if(|it| wait || it.job.is_finished()) {
-            let failed = || Err(io::Error::other("the thread that saves it panicked"));
-            self.saved(last, job.join().unwrap_or_else(|_| failed()));
+            let failed = || SaveError::Fatal(io::Error::other("the thread that saves it panicked"));
+            self.saved(last, job.join().unwrap_or_else(|_| Err(failed())));
         }
     }
 
-    fn saved(&mut self, last: Index, outcome: io::Result<()>) {
+    fn saved(&mut self, last: Index, outcome: Result<(), SaveError>) {
         let Err(error) = outcome else {
             self.durable = self.durable.max(last);
             self.saved_bytes = file_bytes(&*self.disk, STATE_FILE);
@@ -179,17 +210,20 @@ impl<S: State> StateMachine<S> {
 
         // If this fails, the next write will replace the file.
         let _ = self.disk.remove(UNFINISHED);
-        if !is_full(&error) {
-            // We don't know what is on disk after this, so the store must stop at the next entry.
-            self.broken = Some(error.to_string());
-            return self.schedule.failed(None);
-        }
+        let error = match error {
+            SaveError::Retry(error) => error,
+            SaveError::Fatal(error) => {
+                // The store must stop at the next entry.
+                self.broken = Some(error.to_string());
+                return self.schedule.failed(None);
+            }
+        };
 
         // The log still has all the entries.
-        if !self.schedule.lacks_space() {
-            log::error!("could not save the state: {error}");
+        if !(is_full(&error) && self.schedule.lacks_space()) {
+            log::error!("could not save the state, and will try again: {error}");
         }
-        self.schedule.failed(Some(self.disk.free_bytes()));
+        self.schedule.failed(is_full(&error).then(|| self.disk.free_bytes()));
     }
 
     fn halt(&mut self, at: LogId, why: impl fmt::Display) -> Effects {
@@ -201,6 +235,7 @@ impl<S: State> StateMachine<S> {
     /// Applies an entry, and returns the result for a client that has proposed it on this store.
     fn run(
         &mut self,
+        index: Index,
         entry: &Entry,
         effects: &mut Effects,
     ) -> Result<Option<ProposalOutcome<S::Answer>>, String> {
@@ -216,13 +251,24 @@ impl<S: State> StateMachine<S> {
             }
         };
 
-        let Envelope { is_change, origin: (from, id), body } = Envelope::decode(command.body)?;
-        let outcome = if is_change {
-            let change = StoreChange::decode(body).map_err(|error| error.to_string())?;
-            let changed = self.administer(&AdminCommand::ChangeStores(change), effects).result;
-            changed.map(Given::Changed).map_err(ReplicaError::Stores)
-        } else {
-            Ok(Given::Answer(Arc::make_mut(&mut self.now.state).apply(body)))
+        let Envelope { kind, origin: (from, id), body } = Envelope::decode(command.body)?;
+        let outcome = match kind {
+            Kind::Command if index <= self.starts_after => return Ok(None),
+            Kind::Command => {
+                let apply = || Arc::make_mut(&mut self.now.state).apply_at(index, body);
+                Ok(Given::Answer(guard("apply", apply)?))
+            }
+            Kind::Change => {
+                let change = StoreChange::decode(body).map_err(|error| error.to_string())?;
+                let changed = self.administer(&AdminCommand::ChangeStores(change), effects).result;
+                changed.map(Given::Changed).map_err(ReplicaError::Stores)
+            }
+            Kind::Version => {
+                let version = read_version(body)?;
+                versions::require::<S>(version)?;
+                self.origin.raise(version);
+                Ok(Given::Changed(0))
+            }
         };
         if from == self.origin.number {
             self.origin.applied(id, outcome);
@@ -276,6 +322,14 @@ impl SaveSizes for FileSizes {
     }
 }
 
+/// Returns the last entry in the file, if there is one.
+fn last_saved(disk: &dyn Disk) -> io::Result<LogId> {
+    match disk.open(STATE_FILE) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(LogId::ZERO),
+        file => Ok(check(&*file?)?.last),
+    }
+}
+
 fn file_bytes(disk: &dyn Disk, name: &str) -> u64 {
     disk.open(name).and_then(|file| file.len()).unwrap_or(0)
 }
@@ -301,6 +355,10 @@ impl<S: State> Machine for StateMachine<S> {
         if *last == LogId::ZERO { Vec::new() } else { vec![recovered] }
     }
 
+    fn starts_after(&self) -> Index {
+        self.starts_after
+    }
+
     fn create(&mut self, region: Region) {
         self.now.region = Arc::new(region);
     }
@@ -324,7 +382,7 @@ impl<S: State> Machine for StateMachine<S> {
         self.schedule.grew(entries.size());
         for entry in entries.iter() {
             let at = entry.id;
-            let outcome = match self.run(entry.entry, &mut effects) {
+            let outcome = match self.run(at.index, entry.entry, &mut effects) {
                 Ok(outcome) => outcome,
                 Err(why) => return self.halt(at, why),
             };
@@ -337,7 +395,7 @@ impl<S: State> Machine for StateMachine<S> {
     }
 
     fn snapshot(&mut self, _: RegionId) -> Option<Arc<dyn SnapshotSource>> {
-        self.halted.is_none().then(|| Arc::new(self.now.clone()) as Arc<dyn SnapshotSource>)
+        self.halted.is_none().then(|| Arc::new(self.origin.image(&self.now)) as Arc<_>)
     }
 
     fn verify(
@@ -347,7 +405,7 @@ impl<S: State> Machine for StateMachine<S> {
         meta: &SnapshotMeta,
     ) -> Result<(), String> {
         let file = disk.open(file).map_err(|error| error.to_string())?;
-        let (last, found, ..) = check(&*file).map_err(|error| error.to_string())?;
+        let Head { last, region: found, .. } = check(&*file).map_err(|error| error.to_string())?;
         if (last, found.id, &found.conf) != (meta.last, region, &meta.conf_state) {
             return Err(format!("it has region {} up to {last}", found.id));
         }
@@ -359,8 +417,11 @@ impl<S: State> Machine for StateMachine<S> {
         // replace the snapshot.
         self.settle(true);
         let renamed = self.disk.rename(file, STATE_FILE).and_then(|()| self.disk.sync_dir());
-        match renamed.and_then(|()| StateView::open(&*self.disk, STATE_FILE)) {
-            Ok(view) => self.now = view,
+        match renamed.and_then(|()| Image::open(&*self.disk, &self.now.state, 0)) {
+            Ok(Image { view, version }) => {
+                self.now = view;
+                self.origin.raise(version);
+            }
             Err(error) => return self.halt(last, error),
         }
         self.durable = last.index;

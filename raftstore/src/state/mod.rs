@@ -1,4 +1,4 @@
-//! Replicates an application's data. All of it is kept in memory.
+//! Replicates an application's data.
 //!
 //! [`StateMachine`] takes care of a [`State`]: it saves it to disk, sends it to other stores, and
 //! delivers the results of commands. You'd normally use it through [`Replica`](crate::Replica).
@@ -7,10 +7,10 @@
 //!
 //! | bytes | field |
 //! |---|---|
-//! | 1 | 0 for a command, 1 for a membership change |
+//! | 1 | 0 for a command, 1 for a membership change, 2 for a new [`State::VERSION`] |
 //! | 8 | the [`Replica`](crate::Replica) that forwarded it to the leader, or 0 |
 //! | 8 | its sequence number at that replica |
-//! | … | the command, or a [`StoreChange`](crate::StoreChange) |
+//! | … | the command, a [`StoreChange`](crate::StoreChange), or the version in 4 bytes |
 //!
 //! These fields let a replica recognize the commands that it has forwarded. It computes the result
 //! itself when it applies them, so the leader doesn't have to return it.
@@ -20,9 +20,10 @@
 //! | bytes | field |
 //! |---|---|
 //! | 8 | `rkvstate` |
-//! | 4 | length of the next two fields |
+//! | 4 | length of the next three fields |
 //! | n | the last entry included in the state |
 //! | n | the region |
+//! | n | the cluster's [`State::VERSION`], left out if it is 0 |
 //! | … | the output of [`State::save`] |
 //! | 4 | CRC-32 of the preceding bytes |
 
@@ -32,6 +33,7 @@ mod machine;
 mod proposal;
 mod requests;
 mod service;
+mod versions;
 
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -40,9 +42,11 @@ use std::sync::Arc;
 use raft::LogId;
 
 use crate::region::Region;
+pub(crate) use file::Image;
 pub use file::STATE_FILE;
 pub use future::ReplicaFuture;
 pub use machine::{StateMachine, StateOptions};
+pub(crate) use proposal::Freshness;
 pub use proposal::{Given, Look, Proposer, ReplicaError, encode};
 pub(crate) use requests::Caller;
 pub use requests::{IN_FLIGHT_BYTES_MAX, IN_FLIGHT_MAX};
@@ -59,18 +63,46 @@ pub trait State: Clone + Default + Send + Sync + 'static {
     /// program to write the same bytes.
     const IS_COMPARABLE: bool = false;
 
+    /// The version of this program. Raise it when you add a command, and only propose that command
+    /// once [`Replica::version`](crate::Replica::version) has followed. From then on, a program with
+    /// a lower version stops before it applies anything that it may not understand.
+    const VERSION: u32 = 0;
+
     type Answer: Send + 'static;
 
-    /// Executes a command.
+    /// Executes a command. A panic stops the store.
     fn apply(&mut self, command: &[u8]) -> Self::Answer;
 
     /// Serializes the state. To keep commands from waiting, this normally runs on a clone
-    /// in the background.
+    /// in the background. After an error, it is tried again later.
     fn save(&self, out: &mut dyn Write) -> io::Result<()>;
 
     /// Deserializes the output of [`State::save`], after its checksum was verified. If this returns
     /// an error, the store won't start.
     fn load(saved: &mut dyn Read) -> io::Result<Self>;
+
+    /// Executes the command at `index` in the log. A replica calls this, and by default, it calls
+    /// [`State::apply`]. Indexes are the same on all stores. They increase, but have gaps.
+    #[inline]
+    fn apply_at(&mut self, index: u64, command: &[u8]) -> Self::Answer {
+        let _ = index;
+        self.apply(command)
+    }
+
+    /// Returns the last index that a state with its own storage has found there. It is asked once,
+    /// at the start, and only gets the commands after that. The storage must thus write a command
+    /// and its index atomically. It may lose its latest writes in a crash.
+    fn durable_index(&self) -> u64 {
+        0
+    }
+
+    /// Returns the state that replaces this one, from the output of [`State::save`] as of `index`.
+    /// By default, this calls [`State::load`]. A state with its own storage replaces the content
+    /// and the index there, atomically.
+    fn load_at(&self, index: u64, saved: &mut dyn Read) -> io::Result<Self> {
+        let _ = index;
+        Self::load(saved)
+    }
 }
 
 /// The state as of some log entry. Clones are cheap; the state is only copied if another command is

@@ -10,7 +10,7 @@ use crate::machine::{Callback, LocalRead, Refusal, Unknown};
 #[non_exhaustive]
 pub enum ReplicaError {
     /// The command was not executed, and never will be.
-    #[error("{0}; nothing was done")]
+    #[error("{}; nothing was done", describe(.0))]
     Refused(Refusal),
     /// Another leader's entry has taken its place, so the command was not executed.
     #[error("a new leader has replaced the command in the log; nothing was done")]
@@ -28,6 +28,26 @@ pub enum ReplicaError {
     AddressInUse { store: StoreId, address: String },
     #[error("{0}; nothing was done")]
     Stores(StoreChangeError),
+    #[error(
+        "the cluster has not been created: {0}. All founders must run, reach each other, and have the same list \
+         of stores; nothing was done"
+    )]
+    Unfounded(String),
+    #[error("{0}; nothing was done")]
+    Invalid(String),
+    /// [`Replica::admit`](crate::Replica::admit) has failed after it had added the store.
+    #[error(
+        "store {store} was added, but has no ticket: {why}. Remove it, or admit another that replaces it"
+    )]
+    NoTicket { store: StoreId, why: String },
+}
+
+/// A replica forwards its commands, so it doesn't matter to its caller whether it leads.
+fn describe(refusal: &Refusal) -> String {
+    match refusal {
+        Refusal::NotLeader { leader: None } => "no leader was found; a majority may be down".into(),
+        other => other.to_string(),
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,14 +79,20 @@ impl<A: 'static> Callback for Proposer<A> {
 }
 
 /// Looks at the state, while commands have to wait.
-pub struct Look<S>(pub(super) Box<LookFn<S>>);
+pub struct Look<S>(pub(super) Box<LookFn<S>>, pub(super) Freshness);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Freshness {
+    Linearizable,
+    MayBeStale,
+}
 
 type LookFn<S> = dyn FnOnce(Result<&StateView<S>, ReplicaError>) + Send;
 
 impl<S> Look<S> {
     /// Calls `look` once everything that it must observe has been applied.
     pub fn new(look: impl FnOnce(Result<&StateView<S>, ReplicaError>) + Send + 'static) -> Look<S> {
-        Look(Box::new(look))
+        Look(Box::new(look), Freshness::Linearizable)
     }
 }
 
@@ -80,11 +106,22 @@ impl<S: 'static> Callback for Look<S> {
     }
 }
 
-impl<S: 'static> LocalRead for Look<S> {}
+impl<S: 'static> LocalRead for Look<S> {
+    fn may_be_stale(&self) -> bool {
+        self.1 == Freshness::MayBeStale
+    }
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum Kind {
+    Command = 0,
+    Change = 1,
+    Version = 2,
+}
 
 /// As found in the log.
 pub(crate) struct Envelope<'a> {
-    pub(crate) is_change: bool,
+    pub(crate) kind: Kind,
     /// The replica that has forwarded the command, and the number it has given it.
     pub(crate) origin: (u64, u64),
     pub(crate) body: &'a [u8],
@@ -93,27 +130,37 @@ pub(crate) struct Envelope<'a> {
 impl Envelope<'_> {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let (from, id) = self.origin;
-        [&[u8::from(self.is_change)], &from.to_le_bytes()[..], &id.to_le_bytes(), self.body]
-            .concat()
+        [&[self.kind as u8], &from.to_le_bytes()[..], &id.to_le_bytes(), self.body].concat()
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Envelope<'_>, String> {
         let mut input = Reader::new(bytes);
         let mut read = || {
-            let is_change = input.flag("kind of a command")?;
+            let kind = match input.u8("kind of a command")? {
+                0 => Kind::Command,
+                1 => Kind::Change,
+                2 => Kind::Version,
+                other => return Err(codec::CodecError::invalid("kind of a command", other)),
+            };
             let origin = (input.u64("origin")?, input.u64("number")?);
-            Ok(Envelope { is_change, origin, body: input.rest() })
+            Ok(Envelope { kind, origin, body: input.rest() })
         };
         let content = read().map_err(|error: codec::CodecError| error.to_string())?;
-        if content.is_change {
-            StoreChange::decode(content.body).map_err(|error| error.to_string())?;
+        match content.kind {
+            Kind::Command => {}
+            Kind::Change => _ = StoreChange::decode(content.body).map_err(|why| why.to_string())?,
+            Kind::Version => _ = read_version(content.body)?,
         }
         Ok(content)
     }
 }
 
+pub(super) fn read_version(body: &[u8]) -> Result<u32, String> {
+    body.try_into().map(u32::from_le_bytes).map_err(|_| "malformed version".to_owned())
+}
+
 /// Encodes a command for the log. You only need this if you don't use [`Replica`](crate::Replica).
 #[must_use]
 pub fn encode(command: &[u8]) -> Vec<u8> {
-    Envelope { is_change: false, origin: (0, 0), body: command }.encode()
+    Envelope { kind: Kind::Command, origin: (0, 0), body: command }.encode()
 }

@@ -18,7 +18,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::future::{Outcome, ReplicaFuture, Slot};
-use super::{Look, ReplicaError, State, StateMachine, StateView};
+use super::{Freshness, Look, ReplicaError, State, StateMachine, StateView};
 use crate::forward::Host;
 use crate::ids::RegionId;
 use crate::machine::{Callback, Refusal, Unknown};
@@ -72,6 +72,7 @@ enum Kind {
 
 struct Read<S> {
     deadline: Duration,
+    freshness: Freshness,
     look: Look<S>,
 }
 
@@ -111,6 +112,7 @@ impl<S: State> Requests<S> {
     pub(super) fn read<T: Send + 'static>(
         self: &Arc<Self>,
         caller: Caller,
+        freshness: Freshness,
         look: impl FnOnce(&StateView<S>) -> T + Send + 'static,
     ) -> ReplicaFuture<T> {
         let deadline = self.host.now() + self.timeout;
@@ -119,7 +121,7 @@ impl<S: State> Requests<S> {
                 Ok(view) => promise.resolve_with(|| look(view)),
                 Err(error) => promise.resolve(Err(error)),
             });
-            self.attempt(Read { deadline, look });
+            self.attempt(Read { deadline, freshness, look });
         })
     }
 
@@ -169,12 +171,13 @@ impl<S: State> Requests<S> {
     }
 
     fn attempt(self: &Arc<Self>, read: Read<S>) {
+        let freshness = read.freshness;
         let requests = Arc::downgrade(self);
         let look = Look::new(move |view| match (view, requests.upgrade()) {
             (Err(ReplicaError::Refused(why)), Some(requests)) => requests.park(read, why),
             (view, _) => read.look.0(view),
         });
-        self.host.read(RegionId::FIRST, look);
+        self.host.read(RegionId::FIRST, Look(look.0, freshness));
     }
 
     fn park(&self, read: Read<S>, why: Refusal) {
@@ -203,11 +206,13 @@ impl<S: State> Requests<S> {
         });
     }
 
-    /// Replaces a refusal with the reason why the store has stopped, if it has.
+    /// Replaces a refusal with the reason why the store has stopped, or has no cluster yet.
     fn explain(&self, error: ReplicaError) -> ReplicaError {
         match error {
             ReplicaError::Refused(_) => {
-                self.host.why_stopped().map_or(error, ReplicaError::Stopped)
+                let stopped = self.host.why_stopped().map(ReplicaError::Stopped);
+                let unfounded = || self.host.why_unfounded().map(ReplicaError::Unfounded);
+                stopped.or_else(unfounded).unwrap_or(error)
             }
             error => error,
         }

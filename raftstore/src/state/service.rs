@@ -5,6 +5,7 @@
 //! version 0.1.0 ignore replies with a refusal, so one without it always follows.
 
 use std::fmt;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -12,14 +13,21 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::machine::StateMachine;
-use super::proposal::{Envelope, Given, ProposalOutcome, Proposer, ReplicaError};
+use super::proposal::{
+    Envelope, Given, Kind, ProposalOutcome, Proposer, ReplicaError, read_version,
+};
 use super::requests::{Caller, Requests};
-use super::{ReplicaFuture, State, StateView};
+use super::versions::Offers;
+use super::{Freshness, Image, ReplicaFuture, State, StateView};
 use crate::cluster::StoreChange;
 use crate::codec::Reader;
-use crate::forward::{Call, Forwarder, Host, Proposal, Protocol, Retry, Service, TickedService};
+use crate::forward::{
+    Call, Forwarder, Host, NOTICE_ID, Proposal, Protocol, Retry, Service, TickedService,
+};
 use crate::ids::{RegionId, StoreId};
+use crate::internal::versions::STATE_VERSION;
 use crate::machine::{Refusal, Unknown, put_refusal};
+use crate::task::StoreThread;
 
 /// The time between two attempts to raise the version.
 const UPGRADE_PERIOD: Duration = Duration::from_secs(1);
@@ -28,6 +36,8 @@ const UPGRADE_PERIOD: Duration = Duration::from_secs(1);
 pub struct Origin<S: State> {
     /// Marks the commands that this store has forwarded. Random, and different on each start.
     pub(super) number: u64,
+    /// The cluster's [`State::VERSION`], as of the last applied entry.
+    version: Arc<AtomicU32>,
     forwarder: OnceLock<Weak<Forwarder<Commands<S>>>>,
 }
 
@@ -38,8 +48,17 @@ impl<S: State> fmt::Debug for Origin<S> {
 }
 
 impl<S: State> Origin<S> {
-    pub(super) fn new(number: u64) -> Arc<Origin<S>> {
-        Arc::new(Origin { number, forwarder: OnceLock::new() })
+    pub(super) fn new(number: u64, version: u32) -> Arc<Origin<S>> {
+        Arc::new(Origin { number, version: Arc::new(version.into()), forwarder: OnceLock::new() })
+    }
+
+    pub(super) fn raise(&self, version: u32) {
+        self.version.fetch_max(version, Ordering::Relaxed);
+    }
+
+    /// Adds the version to the machine's current view.
+    pub(super) fn image(&self, view: &StateView<S>) -> Image<S> {
+        Image { view: view.clone(), version: self.version.load(Ordering::Relaxed) }
     }
 
     /// Passes on the result of a command that this store has forwarded.
@@ -63,6 +82,9 @@ pub struct StateService<S: State> {
     requests: Arc<Requests<S>>,
     timeout: Duration,
     upgrade_at: Mutex<Duration>,
+    /// Shared with the [`Origin`].
+    version: Arc<AtomicU32>,
+    offers: Mutex<Offers>,
 }
 
 impl<S: State> fmt::Debug for StateService<S> {
@@ -82,17 +104,35 @@ impl<S: State> StateService<S> {
         let requests = Requests::new(Arc::clone(&host), timeout);
         let forwarder = Forwarder::new(Commands { host, number: origin.number }, 0);
         origin.forwarder.get_or_init(|| Arc::downgrade(&forwarder));
-        Arc::new(StateService { forwarder, requests, timeout, upgrade_at: Mutex::default() })
+        Arc::new(StateService {
+            forwarder,
+            requests,
+            timeout,
+            upgrade_at: Mutex::default(),
+            version: Arc::clone(&origin.version),
+            offers: Mutex::default(),
+        })
+    }
+
+    /// Like [`Replica::version`](crate::Replica::version).
+    #[must_use]
+    pub fn version(&self) -> u32 {
+        self.version.load(Ordering::Relaxed)
     }
 
     /// Replicates a command, on any store and without blocking.
     pub fn propose(&self, command: &[u8], waiter: Proposer<S::Answer>) {
-        self.submit(Envelope { is_change: false, origin: (0, 0), body: command }, waiter);
+        self.submit(Envelope { kind: Kind::Command, origin: (0, 0), body: command }, waiter);
     }
 
     /// Like [`StateService::propose`], for a change of the stores.
     pub fn change_stores(&self, change: &StoreChange, waiter: Proposer<S::Answer>) {
-        self.submit(Envelope { is_change: true, origin: (0, 0), body: &change.encode() }, waiter);
+        let body = &change.encode();
+        match StoreChange::decode(body) {
+            Ok(_) => self.submit(Envelope { kind: Kind::Change, origin: (0, 0), body }, waiter),
+            // In the log, it would halt the store.
+            Err(why) => waiter.0(Err(ReplicaError::Invalid(why.to_string()))),
+        }
     }
 
     /// Like [`Replica::propose_async`](crate::Replica::propose_async). The future completes at the
@@ -107,7 +147,7 @@ impl<S: State> StateService<S> {
         &self,
         look: impl FnOnce(&S) -> T + Send + 'static,
     ) -> ReplicaFuture<T> {
-        self.start_read(Caller::Task, move |view| look(&view.state))
+        self.start_read(Caller::Task, Freshness::Linearizable, look)
     }
 
     pub(crate) fn start_command(&self, caller: Caller, command: &[u8]) -> ReplicaFuture<S::Answer> {
@@ -133,9 +173,19 @@ impl<S: State> StateService<S> {
     pub(crate) fn start_read<T: Send + 'static>(
         &self,
         caller: Caller,
-        look: impl FnOnce(&StateView<S>) -> T + Send + 'static,
+        freshness: Freshness,
+        look: impl FnOnce(&S) -> T + Send + 'static,
     ) -> ReplicaFuture<T> {
-        self.requests.read(caller, look)
+        self.requests.read(caller, freshness, move |view| look(&view.state))
+    }
+
+    /// Reads all that a new store needs.
+    pub(crate) fn read_image(&self) -> ReplicaFuture<Image<S>> {
+        let version = Arc::clone(&self.version);
+        self.requests.read(Caller::Thread, Freshness::Linearizable, move |view| Image {
+            view: view.clone(),
+            version: version.load(Ordering::Relaxed),
+        })
     }
 
     fn submit(&self, envelope: Envelope<'_>, waiter: Proposer<S::Answer>) {
@@ -153,22 +203,43 @@ impl<S: State> StateService<S> {
         self.commands().host.status(RegionId::FIRST)?.leader
     }
 
-    /// On the leader, switches to a new version once all stores support it.
+    /// On the leader, switches to a new version of the cluster or of the state once all stores
+    /// support it.
     fn upgrade(&self) {
         let host = &self.commands().host;
-        let Some(version) = host.next_version().filter(|_| self.leader() == Some(host.store()))
-        else {
-            return;
+        let (kind, body) = match (host.next_version(), self.offer_version()) {
+            (Some(version), _) => (Kind::Change, StoreChange::Version(version).encode()),
+            (None, Some(version)) => (Kind::Version, version.to_le_bytes().to_vec()),
+            (None, None) => return,
         };
 
         let now = host.now();
         let mut upgrade_at = self.upgrade_at.lock();
-        if *upgrade_at <= now {
+        if *upgrade_at <= now && self.leader() == Some(host.store()) {
             *upgrade_at = now + UPGRADE_PERIOD;
-            let change = StoreChange::Version(version).encode();
-            let body = Envelope { is_change: true, origin: (0, 0), body: &change }.encode();
+            let body = Envelope { kind, origin: (0, 0), body: &body }.encode();
             self.commands().propose(RegionId::FIRST, body.into(), drop);
         }
+    }
+
+    /// Tells the leader if this program is newer than the cluster. On the leader, returns the next
+    /// [`State::VERSION`] if there is one.
+    fn offer_version(&self) -> Option<u32> {
+        if S::VERSION <= self.version() {
+            return None;
+        }
+        let host = &self.commands().host;
+        let status =
+            host.status(RegionId::FIRST).filter(|it| it.region.version >= STATE_VERSION)?;
+        let leader = status.leader?;
+        if leader != host.store() {
+            host.reply(leader, NOTICE_ID, Bytes::copy_from_slice(&S::VERSION.to_le_bytes()));
+            return None;
+        }
+
+        let mut offers = self.offers.lock();
+        offers.hear(leader, S::VERSION, host.now());
+        offers.lowest(&status.region, host.now()).filter(|lowest| *lowest > self.version())
     }
 }
 
@@ -193,6 +264,14 @@ impl<S: State> Service for StateService<S> {
     }
 
     fn on_reply(&self, from: StoreId, id: u64, body: Bytes) {
+        if id == NOTICE_ID
+            && let Ok(version) = read_version(&body)
+        {
+            return self.offers.lock().hear(from, version, self.commands().host.now());
+        }
+
+        // This and `on_lost` complete futures on the threads of the transport.
+        let _mark = StoreThread::mark();
         // The reply may be from before a restart, in which case the id could belong to another
         // command by now.
         let Some(reason) = body.strip_prefix(&self.commands().number.to_le_bytes()) else { return };
@@ -204,6 +283,7 @@ impl<S: State> Service for StateService<S> {
     }
 
     fn on_lost(&self, store: StoreId) {
+        let _mark = StoreThread::mark();
         self.forwarder.give_up(Unknown::LeaderLost, |to| to == store);
     }
 }

@@ -1,14 +1,21 @@
 //! Tests of when the state is saved, and of the space reserved for that.
 
+use std::cell::Cell;
+
 use raft::{Entry, Index, Run};
 
 use super::*;
 use crate::command::{self, CommandKind};
 use crate::disk::SimDisk;
+use crate::disk::sim::Fault;
 use crate::machine::Machine;
 use crate::region::{Epoch, RegionId, StoreId};
 
 const MIB: u64 = 1 << 20;
+
+thread_local! {
+    static FAILS_NEXT_SAVE: Cell<bool> = const { Cell::new(false) };
+}
 
 #[derive(Clone, Default)]
 struct Appended(Vec<u8>);
@@ -21,6 +28,9 @@ impl State for Appended {
     }
 
     fn save(&self, out: &mut dyn Write) -> io::Result<()> {
+        if FAILS_NEXT_SAVE.take() {
+            return Err(io::Error::other("not now"));
+        }
         out.write_all(&self.0)
     }
 
@@ -102,4 +112,34 @@ fn a_save_that_did_not_fit_is_retried_as_soon_as_there_is_space() {
     drive.set_capacity(None);
     machine.maintain(0);
     assert_eq!(machine.durable(RegionId::FIRST), 1);
+}
+
+#[test]
+fn a_save_that_the_state_has_failed_is_tried_again() {
+    let mut machine = open(&SimDisk::new(1));
+    FAILS_NEXT_SAVE.set(true);
+    assert_eq!([(); 4].map(|()| replay(&mut machine)), [0; 4]);
+
+    (0..64).for_each(|_| machine.maintain(0));
+    assert_eq!(machine.durable(RegionId::FIRST), 4);
+}
+
+#[test]
+fn a_failed_write_of_the_file_is_tried_again_but_no_failed_sync() {
+    let is_fatal = |operation| {
+        let drive = SimDisk::new(1);
+        let (image, disk) =
+            (Image { view: open(&drive).view().clone(), version: 0 }, drive.mount());
+        drive.fail(operation, Fault::Error);
+        matches!(image.save(&*disk, &drop).expect_err("it fails"), file::SaveError::Fatal(_))
+    };
+    // Create, write, sync, rename, and sync the directory.
+    assert_eq!([0, 1, 2, 3, 4].map(is_fatal), [false, false, true, true, true]);
+}
+
+#[test]
+fn a_failed_save_gives_no_hash_that_could_condemn_the_store() {
+    let state = open(&SimDisk::new(1)).snapshot(RegionId::FIRST).expect("it runs");
+    FAILS_NEXT_SAVE.set(true);
+    assert_eq!([(); 2].map(|()| state.try_hash().is_some()), [false, true]);
 }

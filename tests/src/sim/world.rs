@@ -50,7 +50,7 @@ enum DueEvent {
     Written,
     /// The apply thread has run a task.
     Task,
-    Hashed(RegionId, u64),
+    Hashed(RegionId, Option<u64>),
     HasRead(LogRead),
     Receive {
         from: Sender,

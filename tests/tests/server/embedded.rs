@@ -2,10 +2,14 @@
 
 use std::fs;
 use std::io::{self, Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::thread;
 
 use harness::processes::{LONG, Ports, wait_for};
 use raftstore::{Replica, ReplicaOpenError, State};
 use tempfile::TempDir;
+
+use crate::program::run;
 
 #[derive(Clone, Default)]
 struct Text(String);
@@ -79,4 +83,51 @@ fn a_replica_whose_disk_is_lost_is_replaced() {
     one.stop().unwrap();
     assert_eq!(four.propose("e").unwrap(), 5);
     assert_eq!(two.read(|text| text.0.clone()).unwrap(), "abcde");
+}
+
+/// Passes on the connections that begin with a TLS handshake. Returns its own address.
+fn map_port(to: String) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    thread::spawn(move || {
+        for outer in listener.incoming().flatten() {
+            let mut first = [0];
+            let is_tls = outer.peek(&mut first).is_ok() && first == [22];
+            let Some(Ok(inner)) = is_tls.then(|| TcpStream::connect(&to)) else { continue };
+            for ends in [[&outer, &inner], [&inner, &outer]] {
+                let [mut from, mut to] = ends.map(|end| end.try_clone().unwrap());
+                thread::spawn(move || (io::copy(&mut from, &mut to), to.shutdown(Shutdown::Both)));
+            }
+        }
+    });
+    address
+}
+
+#[test]
+fn a_replica_joins_with_tls_from_behind_a_port_mapping_and_moves() {
+    let (dir, ports) = (TempDir::new().unwrap(), Ports::reserve().unwrap());
+    let address = |port| format!("127.0.0.1:{}", ports.at(port));
+    let tls = dir.path().join("tls");
+    assert_eq!(run(&["cert", tls.to_str().unwrap()]).0, 0);
+    let store = |id: u64| {
+        Replica::<Text>::builder(dir.path().join(id.to_string())).tls(&tls).request_timeout(LONG)
+    };
+    let text = |replica: &Replica<Text>| replica.read(|text| text.0.clone()).unwrap();
+
+    let one = store(1).open(1, [(1, address(1))]).unwrap();
+    let ticket = one.admit(&map_port(address(2)), None).unwrap();
+    assert!(store(2).join(&ticket).is_err_and(|why| why.to_string().contains("cannot listen at")));
+    let two = store(2).listen(address(2)).join(&ticket).unwrap();
+    one.propose("a").unwrap();
+    assert_eq!(text(&two), "a");
+
+    drop(two);
+    assert_eq!(text(&store(2).address(2, address(3)).resume().unwrap()), "a");
+    assert_eq!(one.stores()[1].address, address(3));
+
+    // Both move at once, and remember it.
+    drop(one);
+    drop([1, 2].map(|id| store(id).open(id, [(1, address(4)), (2, address(5))]).unwrap()));
+    let both = [1, 2].map(|id| store(id).resume().unwrap());
+    assert_eq!((text(&both[1]), &both[0].stores()[1].address), ("a".to_owned(), &address(5)));
 }

@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Wake, Waker};
 
 use super::*;
-use crate::state::{Caller, IN_FLIGHT_BYTES_MAX, IN_FLIGHT_MAX, ReplicaFuture};
+use crate::state::{Caller, Freshness, IN_FLIGHT_BYTES_MAX, IN_FLIGHT_MAX, ReplicaFuture};
 use crate::testing::CountedTask;
 
 type Polled<T> = Poll<Result<T, ReplicaError>>;
@@ -222,7 +222,7 @@ fn tasks_are_refused_beyond_the_limits_but_threads_are_not() {
         assert_eq!(poll(&mut service.read_async(|_| ())), refused(Refusal::Busy));
         assert_eq!(scene.seen.lock().requests.len(), count);
 
-        let mut blocking = service.start_read(Caller::Thread, |_| ());
+        let mut blocking = service.start_read(Caller::Thread, Freshness::Linearizable, |_| ());
         scene.confirm_reads();
         assert_eq!(poll(&mut blocking), Poll::Ready(Ok(())));
 

@@ -73,7 +73,7 @@ impl<S: TestedState> Model for Single<S> {
 /// Checks the answers against the order of the log, and searches for another if that doesn't fit.
 pub(super) fn judge<S: TestedState>(
     history: &History<StateEvent, Option<S::Answer>>,
-    order: &[usize],
+    order: &[(usize, u64)],
     steps_max: u64,
 ) -> Result<(), String> {
     if replay::<S>(history, order).is_some() {
@@ -150,11 +150,12 @@ mod tests {
         history.refuse(refused);
         history.answer(answered, Some(6.0));
         history.invoke(1, command(2));
-        assert_eq!(judge::<Sum>(&history, &[0, 3], 0), Ok(()));
+        assert_eq!(judge::<Sum>(&history, &[(0, 1), (3, 2)], 0), Ok(()));
 
         // A wrong answer, then a command that is lost, repeated, refused, or from the future.
         for order in [&[3][..], &[0], &[1, 1, 3], &[2, 3], &[4, 3]] {
-            assert!(judge::<Sum>(&history, order, 0).unwrap_err().contains("undecided"));
+            let order: Vec<_> = order.iter().copied().zip(1..).collect();
+            assert!(judge::<Sum>(&history, &order, 0).unwrap_err().contains("undecided"));
         }
     }
 }

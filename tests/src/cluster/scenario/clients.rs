@@ -148,7 +148,7 @@ impl<S: TestedState> StateClients<S> {
                 self.answered.push(position);
             }
             (Ok(Reply::State(seen)), _) => {
-                let seen: BTreeSet<&usize> = seen.order.iter().collect();
+                let seen: BTreeSet<&usize> = seen.order.iter().map(|(at, _)| at).collect();
                 let due = &self.answered[..pending.answered_before];
                 if let Some(missed) = due.iter().find(|position| !seen.contains(position)) {
                     let command = &self.history.calls()[*missed].op;

@@ -16,7 +16,8 @@ use crate::linearizability::{CallOutcome, History};
 #[derive(Clone, Default, PartialEq)]
 pub(crate) struct Ordered<S> {
     pub(super) state: S,
-    pub(super) order: Vec<usize>,
+    /// Each command's position, and its index in the log.
+    pub(super) order: Vec<(usize, u64)>,
 }
 
 impl<S: Debug> Debug for Ordered<S> {
@@ -27,24 +28,41 @@ impl<S: Debug> Debug for Ordered<S> {
 
 impl<S: State> State for Ordered<S> {
     const IS_COMPARABLE: bool = S::IS_COMPARABLE;
+    const VERSION: u32 = S::VERSION;
 
     type Answer = S::Answer;
 
-    fn apply(&mut self, mut command: &[u8]) -> S::Answer {
-        self.order.push(read_number(&mut command).expect("every command is numbered"));
-        self.state.apply(command)
+    fn apply(&mut self, _: &[u8]) -> S::Answer {
+        unreachable!("a store calls `apply_at`")
+    }
+
+    fn apply_at(&mut self, index: u64, mut command: &[u8]) -> S::Answer {
+        self.order.push((read_number(&mut command).expect("every command is numbered"), index));
+        self.state.apply_at(index, command)
     }
 
     fn save(&self, out: &mut dyn Write) -> io::Result<()> {
         out.write_all(&self.order.len().to_le_bytes())?;
-        self.order.iter().try_for_each(|at| out.write_all(&at.to_le_bytes()))?;
-        self.state.save(out)
+        for &(position, index) in &self.order {
+            out.write_all(&position.to_le_bytes())?;
+            out.write_all(&(index as usize).to_le_bytes())?;
+        }
+
+        // The store would retry for ever, and the test would pass without a single save.
+        let mut saved = Vec::new();
+        self.state.save(&mut saved).expect("`save` must be able to write to memory");
+        out.write_all(&saved)
     }
 
-    fn load(saved: &mut dyn Read) -> io::Result<Ordered<S>> {
+    fn load(_: &mut dyn Read) -> io::Result<Ordered<S>> {
+        unreachable!("a store calls `load_at`")
+    }
+
+    fn load_at(&self, index: u64, saved: &mut dyn Read) -> io::Result<Ordered<S>> {
         let count = read_number(saved)?;
-        let order = (0..count).map(|_| read_number(saved)).collect::<io::Result<_>>()?;
-        Ok(Ordered { state: S::load(saved)?, order })
+        let order = (0..count).map(|_| Ok((read_number(saved)?, read_number(saved)? as u64)));
+        let order = order.collect::<io::Result<_>>()?;
+        Ok(Ordered { state: self.state.load_at(index, saved)?, order })
     }
 }
 
@@ -62,15 +80,15 @@ fn read_number(from: &mut dyn Read) -> io::Result<usize> {
 /// answers.
 pub(super) fn replay<S: State<Answer: PartialEq>>(
     history: &History<StateEvent, Option<S::Answer>>,
-    order: &[usize],
+    order: &[(usize, u64)],
 ) -> Option<S> {
     let mut state = S::default();
     let mut applied = BTreeSet::new();
     let mut now = 0;
-    for &position in order {
+    for &(position, index) in order {
         let call = &history.calls()[position];
         let StateEvent::Command(command) = &call.op else { return None };
-        let expected = Some(state.apply(command));
+        let expected = Some(state.apply_at(index, command));
         now = call.invoked.max(now);
 
         let fits = match &call.outcome {

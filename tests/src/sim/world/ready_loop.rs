@@ -178,7 +178,7 @@ impl<S: Subject> SimWorld<S> {
         let reads = mem::take(&mut ready.reads);
         process.ready = ready;
         for HashState { region, state } in hashes {
-            let hashed = DueEvent::Hashed(region, state.hash());
+            let hashed = DueEvent::Hashed(region, state.try_hash());
             self.schedule_in(self.options.apply.clone(), id, hashed);
         }
         snapshots.into_iter().for_each(|send| self.begin_stream(id, send));

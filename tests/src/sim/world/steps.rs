@@ -41,7 +41,7 @@ impl<S: Subject> SimWorld<S> {
             DueEvent::Write => self.write(id),
             DueEvent::Written => self.written(id),
             DueEvent::Task => self.task(id),
-            DueEvent::Hashed(region, hash) => self.tell(id, Input::Hashed(region, Some(hash))),
+            DueEvent::Hashed(region, hash) => self.tell(id, Input::Hashed(region, hash)),
             DueEvent::HasRead(read) => self.tell(id, Input::HasRead(read)),
             DueEvent::Receive { from, bytes, recorded } => {
                 self.receive(id, from, bytes, recorded.map_or(Trigger::Command, Trigger::Message))

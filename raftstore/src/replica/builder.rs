@@ -1,0 +1,227 @@
+//! The options of a [`Replica`], and the three ways to start one.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+#[cfg(feature = "tcp")]
+use super::tcp::TcpOptions;
+use super::{Replica, ReplicaOpenError};
+use crate::disk::{self, Disk, WriteRoute};
+use crate::identity::{Claim, ClusterId, StoreFile};
+use crate::node::{NodeConfig, NodeHandle};
+use crate::region::{ADDRESS_BYTES_MAX, RegionId, StoreId};
+use crate::start::{Directory, begin_after};
+use crate::state::{STATE_FILE, State, StateMachine, StateOptions, StateService};
+use crate::store::StoreConfig;
+use crate::transport::Transport;
+use crate::wal::WalOptions;
+
+type Connect = dyn FnOnce(StoreId) -> Arc<dyn Transport> + Send;
+
+/// The options of a [`Replica`], from [`Replica::builder`]. A store only remembers the addresses, so
+/// set the others at every start.
+#[must_use = "call `open`, `resume` or `join`"]
+pub struct ReplicaBuilder<S> {
+    dir: PathBuf,
+    pub(super) addresses: BTreeMap<StoreId, String>,
+    pub(super) election_timeout: Duration,
+    request_timeout: Option<Duration>,
+    #[cfg(feature = "tcp")]
+    pub(super) tcp: TcpOptions,
+    transport: Option<Box<Connect>>,
+    state: Option<S>,
+}
+
+impl<S: State> ReplicaBuilder<S> {
+    pub(super) fn new(dir: &Path) -> Self {
+        ReplicaBuilder {
+            dir: dir.to_owned(),
+            addresses: BTreeMap::new(),
+            election_timeout: Duration::from_millis(500),
+            request_timeout: None,
+            #[cfg(feature = "tcp")]
+            tcp: TcpOptions::default(),
+            transport: None,
+            state: None,
+        }
+    }
+
+    /// Replaces the known address of this store or of another. A store that has moved tells the
+    /// others, provided that it can reach them.
+    pub fn address(mut self, id: u64, address: impl Into<String>) -> Self {
+        self.addresses.insert(StoreId(id), address.into());
+        self
+    }
+
+    /// Sets the time without a leader until an election: 100 ms to 60 s, and 500 ms by default. Use
+    /// the same on all stores, and several times as much as a round trip and a sync take.
+    pub fn election_timeout(mut self, timeout: Duration) -> Self {
+        self.election_timeout = timeout;
+        self
+    }
+
+    /// Sets how long commands and reads are retried and awaited: 1 ms to a day. The default is ten
+    /// seconds, or six election timeouts if that is more.
+    pub fn request_timeout(mut self, timeout: Duration) -> Self {
+        self.request_timeout = Some(timeout);
+        self
+    }
+
+    /// Replaces TCP with the transport that `connect` returns for this store's id.
+    pub fn transport(
+        mut self,
+        connect: impl FnOnce(StoreId) -> Arc<dyn Transport> + Send + 'static,
+    ) -> Self {
+        self.transport = Some(Box::new(connect));
+        self
+    }
+
+    /// Starts with a state that has opened its own storage, rather than with `S::default()`. See
+    /// [`State::durable_index`].
+    pub fn state(mut self, state: S) -> Self {
+        self.state = Some(state);
+        self
+    }
+
+    /// Like [`Replica::open`], with these options.
+    pub fn open<A: Into<String>>(
+        mut self,
+        id: u64,
+        peers: impl IntoIterator<Item = (u64, A)>,
+    ) -> Result<Replica<S>, ReplicaOpenError> {
+        let peers: BTreeMap<StoreId, String> =
+            peers.into_iter().map(|(id, address)| (StoreId(id), address.into())).collect();
+        let (store, listed) = (StoreId(id), Vec::from_iter(peers.keys().copied()));
+        if !listed.contains(&store) {
+            return Err(ReplicaOpenError::NoAddress(store));
+        }
+        self.add_addresses(peers);
+        let disk = self.open_dir()?;
+
+        // The claim reports a file that can't be read.
+        let record = StoreFile::read(&*disk).ok().flatten();
+        let record = record.filter(|record| are_later_members(record, &listed));
+        let founders = record.as_ref().map_or(listed, StoreFile::founders);
+        self.add_addresses(record.map(|record| record.addresses).unwrap_or_default());
+        self.start(Claim::new(disk, store, ClusterId(0), &founders)?)
+    }
+
+    /// Like [`Replica::resume`], with these options.
+    pub fn resume(mut self) -> Result<Replica<S>, ReplicaOpenError> {
+        let disk = self.open_dir()?;
+        let record = StoreFile::read(&*disk)?;
+        let record = record.ok_or_else(|| ReplicaOpenError::NoStore(self.dir.clone()))?;
+
+        let claim = Claim::new(disk, record.store, record.standing.cluster, &record.founders())?;
+        self.add_addresses(record.addresses);
+        self.start(claim)
+    }
+
+    /// Like [`Replica::join`], with these options.
+    pub fn join(mut self, ticket: &[u8]) -> Result<Replica<S>, ReplicaOpenError> {
+        let cut = || io::Error::new(io::ErrorKind::InvalidData, "not what `admit` gave");
+        let (len, rest) = ticket.split_first_chunk().ok_or_else(cut)?;
+        let (record, state) =
+            rest.split_at_checked(u32::from_le_bytes(*len) as usize).ok_or_else(cut)?;
+        let record = StoreFile::of_copy(record)?;
+
+        let disk = self.open_dir()?;
+        if StoreFile::read(&*disk)?.is_some() {
+            let why = "the directory has a store already";
+            return Err(io::Error::new(io::ErrorKind::AlreadyExists, why).into());
+        }
+        let is_empty = self.state.get_or_insert_default().durable_index() == 0;
+        require(is_empty, "the storage of a state that joins must be empty")?;
+
+        // Until the store exists, the call can be repeated with other options.
+        self.add_addresses(record.addresses.clone());
+        let transport = self.connect(record.store)?;
+        disk::replace(&*disk, STATE_FILE, state)?;
+        begin_after(&disk, &record, RegionId::FIRST, StateMachine::<S>::check_file(&*disk)?)?;
+
+        let claim = Claim::new(disk, record.store, record.standing.cluster, &record.founders())?;
+        self.run(claim, StoreConfig::new(record.store), transport)
+    }
+
+    /// Adds the addresses that no option replaces.
+    fn add_addresses(&mut self, mut known: BTreeMap<StoreId, String>) {
+        known.append(&mut self.addresses);
+        self.addresses = known;
+    }
+
+    /// Checks the options, and then opens the directory.
+    fn open_dir(&self) -> Result<Arc<dyn Disk>, ReplicaOpenError> {
+        let millis = self.election_timeout.as_millis();
+        require((100..=60_000).contains(&millis), "the election timeout must be 100 ms to 60 s")?;
+        let millis = self.timeout().as_millis();
+        require((1..=86_400_000).contains(&millis), "the request timeout must be 1 ms to a day")?;
+        for (store, address) in &self.addresses {
+            require(store.0 != 0, "the ids of stores begin at 1")?;
+            require(address.len() <= ADDRESS_BYTES_MAX, "an address is too long")?;
+        }
+        #[cfg(feature = "tcp")]
+        require(
+            self.transport.is_none() || self.tcp == TcpOptions::default(),
+            "`tls` and `listen` can't be combined with `transport`",
+        )?;
+
+        Ok(disk::open_dir(&self.dir, WriteRoute::default())?)
+    }
+
+    fn timeout(&self) -> Duration {
+        self.request_timeout.unwrap_or(Duration::from_secs(10).max(6 * self.election_timeout))
+    }
+
+    fn connect(&mut self, store: StoreId) -> Result<Arc<dyn Transport>, ReplicaOpenError> {
+        match self.transport.take() {
+            Some(connect) => Ok(connect(store)),
+            #[cfg(feature = "tcp")]
+            None => self.bind(store),
+            #[cfg(not(feature = "tcp"))]
+            None => Err(ReplicaOpenError::Invalid("set `transport`, or the feature `tcp`".into())),
+        }
+    }
+
+    fn start(mut self, claim: Claim) -> Result<Replica<S>, ReplicaOpenError> {
+        let store = claim.identity().store;
+        let transport = self.connect(store)?;
+        self.run(claim, StoreConfig::new(store), transport)
+    }
+
+    pub(super) fn run(
+        self,
+        claim: Claim,
+        config: StoreConfig,
+        transport: Arc<dyn Transport>,
+    ) -> Result<Replica<S>, ReplicaOpenError> {
+        let timeout = self.timeout();
+        let tick = self.election_timeout / StoreConfig::new(config.store).election_ticks;
+        let config = NodeConfig { tick, ..NodeConfig::new(config) };
+
+        let directory = Directory::open(claim, WalOptions::default())?;
+        let log = directory.recovered().groups.get(&RegionId::FIRST);
+        let state = self.state.unwrap_or_default();
+        let machine =
+            StateMachine::open_with(directory.disk(), log, StateOptions::default(), state)?;
+        let origin = machine.origin();
+        let node = NodeHandle::open(config, machine, directory, transport)?;
+
+        let served = node.serve(|host| StateService::new(host, &origin, timeout));
+        let (service, _ticker) = served.inspect_err(|_| drop(node.shutdown()))?;
+        Ok(Replica { node, service, timeout, _ticker })
+    }
+}
+
+/// Returns whether a list differs from the founders because it has stores that are known to have joined.
+fn are_later_members(record: &StoreFile, listed: &[StoreId]) -> bool {
+    let mut later =
+        listed.iter().filter(|id| !record.standing.founders.contains_key(id)).peekable();
+    later.peek().is_some() && later.all(|id| *id == record.store || record.peers.contains_key(id))
+}
+
+fn require(holds: bool, rule: &str) -> Result<(), ReplicaOpenError> {
+    if holds { Ok(()) } else { Err(ReplicaOpenError::Invalid(rule.to_owned())) }
+}

@@ -1,0 +1,243 @@
+//! What a service needs of a [`Replica`]: upgrades, repairs, and errors that name their cause.
+
+use std::collections::BTreeSet;
+use std::io::{self, Read, Write};
+use std::pin::Pin;
+use std::sync::{Arc, mpsc};
+use std::task::{Context, Wake, Waker};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use raftstore::transport::local::Network;
+use raftstore::{Replica, ReplicaBuilder, ReplicaError, State};
+use tempfile::TempDir;
+
+/// A set, so that repeating a command does no harm.
+#[derive(Clone, Default)]
+struct Words<const V: u32 = 0> {
+    words: BTreeSet<String>,
+    durable_index: u64,
+}
+
+impl<const V: u32> State for Words<V> {
+    const VERSION: u32 = V;
+
+    type Answer = ();
+
+    fn apply(&mut self, word: &[u8]) {
+        assert!(word != b"new" || V >= 2, "unknown command");
+        self.words.insert(word.escape_ascii().to_string());
+    }
+
+    fn save(&self, out: &mut dyn Write) -> io::Result<()> {
+        if self.words.contains("unsavable") {
+            return Err(io::Error::other("not now"));
+        }
+        self.words.iter().try_for_each(|word| writeln!(out, "{word}"))
+    }
+
+    fn load(saved: &mut dyn Read) -> io::Result<Self> {
+        let words = io::read_to_string(saved)?.lines().map(str::to_owned).collect();
+        Ok(Words { words, durable_index: 0 })
+    }
+
+    fn durable_index(&self) -> u64 {
+        self.durable_index
+    }
+}
+
+struct Site {
+    dir: TempDir,
+    network: Network,
+}
+
+impl Site {
+    fn new() -> Site {
+        Site { dir: TempDir::new().expect("a directory"), network: Network::new() }
+    }
+
+    fn store<const V: u32>(&self, id: u64) -> ReplicaBuilder<Words<V>> {
+        let network = self.network.clone();
+        Replica::builder(self.dir.path().join(id.to_string()))
+            .request_timeout(Duration::from_secs(60))
+            .transport(move |id| network.transport(id))
+    }
+
+    fn open<const V: u32>(&self, id: u64, count: u64) -> Replica<Words<V>> {
+        self.store(id).open(id, founders(count)).expect("it opens")
+    }
+}
+
+fn founders(count: u64) -> impl Iterator<Item = (u64, &'static str)> {
+    (1..=count).map(|id| (id, ""))
+}
+
+#[track_caller]
+fn until(mut holds: impl FnMut() -> bool) {
+    let began = Instant::now();
+    while !holds() {
+        assert!(began.elapsed().as_secs() < 60, "it never happens");
+        std::thread::sleep(Duration::from_millis(5));
+    }
+}
+
+#[track_caller]
+fn fails<T>(result: Result<T, impl ToString>, part: &str) {
+    let why = result.err().expect("an error").to_string();
+    assert!(why.contains(part), "{why}");
+}
+
+/// Keeps the state machine busy until the result is dropped.
+fn stall(replica: &Replica<Words>) -> impl Sized + use<> {
+    let (gate, passed) = mpsc::sync_channel(0);
+    let read = replica.read_async(move |_| passed.iter().count());
+    gate.send(()).expect("the read runs");
+    (gate, read)
+}
+
+#[test]
+fn the_warning_names_a_slow_machine() {
+    struct Warnings(Mutex<String>);
+    impl log::Log for Warnings {
+        fn enabled(&self, _: &log::Metadata<'_>) -> bool {
+            true
+        }
+        fn log(&self, record: &log::Record<'_>) {
+            self.0.lock().push_str(&record.args().to_string());
+        }
+        fn flush(&self) {}
+    }
+    static WARNINGS: Warnings = Warnings(Mutex::new(String::new()));
+    log::set_logger(&WARNINGS).expect("the only logger");
+    log::set_max_level(log::LevelFilter::Warn);
+
+    let site = Site::new();
+    let builder = site.store(77).election_timeout(Duration::from_millis(200));
+    let replica = builder.open(77, [(77, "")]).expect("it opens");
+    let _stalled = stall(&replica);
+    until(|| WARNINGS.0.lock().contains("store 77: the state machine has been busy for 200ms"));
+}
+
+#[test]
+fn the_version_rises_with_the_last_store_and_then_refuses_older_programs() {
+    let site = Site::new();
+    let ([one, _two], old) = ([1, 2].map(|id| site.open::<2>(id, 3)), site.open::<1>(3, 3));
+    until(|| one.version() > 0 && old.version() > 0);
+    assert_eq!((one.version(), old.version()), (1, 1));
+
+    drop(old);
+    let upgraded = site.open::<2>(3, 3);
+    until(|| one.version() == 2);
+    drop(upgraded);
+    until(|| one.propose("new").is_ok());
+
+    fails(site.open::<1>(3, 3).wait(), "requires `State::VERSION` 2, but this program has 1");
+    assert_eq!(site.open::<2>(3, 3).read(|it| it.words.contains("new")), Ok(true));
+}
+
+#[test]
+fn a_ticket_and_a_saved_state_have_the_version() {
+    let site = Site::new();
+    let one = site.open::<2>(1, 1);
+    until(|| one.version() == 2);
+    let ticket = one.admit("two", None).expect("it leads");
+
+    fails(site.store::<1>(2).join(&ticket), "requires `State::VERSION` 2");
+    assert_eq!(site.store::<3>(2).join(&ticket).expect("it is new enough").version(), 2);
+    fails(site.store::<1>(2).resume(), "requires `State::VERSION` 2");
+}
+
+#[test]
+fn a_panic_in_apply_is_reported_with_its_entry_and_message() {
+    let site = Site::new();
+    let old = site.open::<0>(1, 1);
+    assert!(matches!(old.propose("new"), Err(ReplicaError::Unknown(_))));
+    fails(old.wait(), "cannot apply ");
+    fails(old.wait(), "`apply` panicked: unknown command");
+
+    assert_eq!(site.open::<2>(1, 1).read(|it| it.words.len()), Ok(1));
+}
+
+#[test]
+fn founders_that_are_missing_or_disagree_are_named() {
+    let site = Site::new();
+    let builder = site.store::<0>(1).request_timeout(Duration::from_millis(50));
+    let (one, _two) = (builder.open(1, founders(3)).expect("it opens"), site.open::<0>(2, 2));
+
+    fails(one.read(|_| ()), "not been created: store 2 was started with a different list");
+    // A command whose two deadlines pass during one tick is unknown.
+    until(|| one.propose("").is_err_and(|why| why.to_string().contains("; store 3 is missing.")));
+}
+
+#[test]
+fn admit_says_why_it_has_failed() {
+    let site = Site::new();
+    let one = site.open::<0>(1, 1);
+    fails(one.admit(&"x".repeat(301), None), "address of a store");
+
+    one.propose("unsavable").expect("it leads");
+    fails(
+        one.admit("two", None),
+        "store 2 was added, but has no ticket: `save` has failed: not now",
+    );
+}
+
+#[test]
+fn options_that_make_no_sense_are_refused() {
+    let site = Site::new();
+    let store = || site.store::<0>(1);
+    fails(store().election_timeout(Duration::MAX).resume(), "election timeout");
+    fails(store().request_timeout(Duration::ZERO).resume(), "request timeout");
+    fails(store().open(0, [(0, "")]), "begin at 1");
+    fails(store().open(4, founders(3)), "store 4 has no address");
+    #[cfg(feature = "tcp")]
+    fails(store().tls("tls").resume(), "can't be combined");
+
+    let used = || Words { durable_index: 1, ..Words::default() };
+    fails(store().state(used()).open(1, founders(1)), "doesn't belong to this directory");
+    let ticket = site.open::<0>(1, 1).admit("two", None).expect("it leads");
+    fails(site.store(2).state(used()).join(&ticket), "must be empty");
+}
+
+/// A task that ends when it is woken. It drops its replica, and then its sender.
+struct Owner {
+    _replica: Replica<Words>,
+    _alive: mpsc::Sender<()>,
+}
+
+impl Wake for Owner {
+    fn wake(self: Arc<Self>) {
+        drop(self);
+    }
+}
+
+#[test]
+fn a_waker_may_drop_the_replica_on_the_threads_that_answer_or_time_out() {
+    for (count, timeout) in [(1, 60_000), (3, 200)] {
+        let site = Site::new();
+        let builder = site.store(1).request_timeout(Duration::from_millis(timeout));
+        let replica = builder.open(1, founders(count)).expect("it opens");
+        let stalled = (count == 1).then(|| stall(&replica));
+        let (node, mut future) = (replica.node().clone(), replica.propose_async(""));
+
+        let (alive, ended) = mpsc::channel();
+        let waker = Waker::from(Arc::new(Owner { _replica: replica, _alive: alive }));
+        let _ = Pin::new(&mut future).poll(&mut Context::from_waker(&waker));
+        drop((waker, stalled));
+
+        until(|| ended.try_recv() == Err(mpsc::TryRecvError::Disconnected) && node.is_ended());
+        node.wait().expect("an orderly stop");
+    }
+}
+
+#[test]
+fn the_last_store_reads_its_data_also_after_a_restart() {
+    let site = Site::new();
+    let [one, others @ ..] = [1, 2, 3].map(|id| site.open::<0>(id, 3));
+    until(|| one.propose("kept").is_ok());
+    drop(others);
+    assert_eq!(one.read_stale(|it| it.words.len()), Ok(1));
+
+    drop(one);
+    assert_eq!(site.open::<0>(1, 3).read_stale(|it| it.words.len()), Ok(1));
+}

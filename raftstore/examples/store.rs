@@ -20,11 +20,13 @@ use std::sync::Arc;
 
 use raftstore::{Replica, State};
 
-/// There are two commands, `set KEY VALUE` and `del KEY`.
+/// The commands are `set KEY VALUE`, `del KEY`, and since version 1, `add KEY TEXT`.
 #[derive(Clone, Default)]
 struct Pairs(BTreeMap<String, String>);
 
 impl State for Pairs {
+    const VERSION: u32 = 1;
+
     /// The previous value.
     type Answer = Option<String>;
 
@@ -33,8 +35,12 @@ impl State for Pairs {
         match command.splitn(3, ' ').collect::<Vec<_>>()[..] {
             ["set", key, value] => self.0.insert(key.to_owned(), value.to_owned()),
             ["del", key] => self.0.remove(key),
-            // Commands were validated before they were proposed.
-            _ => None,
+            ["add", key, text] => {
+                let value = self.0.get(key).cloned().unwrap_or_default() + text;
+                self.0.insert(key.to_owned(), value)
+            }
+            // Skipping it would make this store differ from those that know it.
+            _ => panic!("unknown command: {command}"),
         }
     }
 
@@ -88,8 +94,13 @@ fn serve(store: &Replica<Pairs>, client: TcpStream) -> io::Result<()> {
                 let found = store.read(move |pairs| pairs.0.get(&key).cloned());
                 found.map(|value| value.unwrap_or_else(|| "nothing".to_owned()))
             }
-            ["set", _, _] | ["del", _] => store.propose(line.trim()).map(|_| "ok".to_owned()),
-            _ => Ok("commands: get KEY, set KEY VALUE, del KEY".to_owned()),
+            ["add", _, _] if store.version() < 1 => {
+                Ok("error: upgrade all stores first".to_owned())
+            }
+            ["set" | "add", _, _] | ["del", _] => {
+                store.propose(line.trim()).map(|_| "ok".to_owned())
+            }
+            _ => Ok("commands: get KEY, set KEY VALUE, add KEY TEXT, del KEY".to_owned()),
         };
         // The error message says whether the value may have been written.
         writeln!(out, "{}", answer.unwrap_or_else(|error| format!("error: {error}")))?;

@@ -26,6 +26,7 @@ mod history;
 mod latency;
 #[cfg(feature = "stores")]
 mod lua;
+mod machines;
 mod members;
 mod mistakes;
 mod outages;

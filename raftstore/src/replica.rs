@@ -1,6 +1,7 @@
 //! Replicates a [`State`]. If you're new to this crate, start here.
 
 mod builder;
+mod repair;
 #[cfg(feature = "tcp")]
 mod tcp;
 
@@ -21,7 +22,7 @@ use crate::task::block_on;
 use crate::transport::local::Network;
 use crate::wal::WalError;
 
-/// The pause between two checks whether a new store has become a member.
+/// The pause between two checks whether the members have changed.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// A replica of the state `S`, as run by every store of the cluster.
@@ -74,6 +75,7 @@ pub struct Replica<S: State> {
     node: NodeHandle<StateMachine<S>>,
     service: Arc<StateService<S>>,
     timeout: Duration,
+    election_timeout: Duration,
     _ticker: Ticker,
 }
 

@@ -241,3 +241,24 @@ fn the_last_store_reads_its_data_also_after_a_restart() {
     drop(one);
     assert_eq!(site.open::<0>(1, 3).read_stale(|it| it.words.len()), Ok(1));
 }
+
+#[test]
+fn the_last_store_continues_alone_and_refuses_the_lost_ones() {
+    let site = Site::new();
+    let quick = |id| site.store::<1>(id).election_timeout(Duration::from_millis(100));
+    let stores = [1, 2, 3].map(|id| site.open::<1>(id, 3));
+    until(|| stores[0].version() == 1 && stores[0].propose("before").is_ok());
+    drop(stores);
+
+    let one = quick(1).resume().expect("it opens");
+    assert_eq!((one.continue_alone(), one.propose("after")), (Ok(()), Ok(())));
+    fails(one.continue_alone(), "needs no repair");
+    drop(one);
+
+    let one = site.open::<1>(1, 3);
+    fails(site.open::<1>(2, 3).wait(), "was removed");
+    let tickets = [4, 5].map(|id| (id, one.admit(&id.to_string(), None).expect("it leads")));
+    let new = tickets.map(|(id, ticket)| site.store::<1>(id).join(&ticket).expect("it joins"));
+    until(|| one.watch().next().is_some_and(|view| view.voters == [1, 4, 5]));
+    assert_eq!(new[1].read(|it| it.words.len()), Ok(2));
+}

@@ -211,7 +211,7 @@ impl<S: State> ReplicaBuilder<S> {
 
         let served = node.serve(|host| StateService::new(host, &origin, timeout));
         let (service, _ticker) = served.inspect_err(|_| drop(node.shutdown()))?;
-        Ok(Replica { node, service, timeout, _ticker })
+        Ok(Replica { node, service, timeout, election_timeout: self.election_timeout, _ticker })
     }
 }
 

@@ -40,6 +40,10 @@ pub enum ReplicaError {
         "store {store} was added, but has no ticket: {why}. Remove it, or admit another that replaces it"
     )]
     NoTicket { store: StoreId, why: String },
+    /// [`Replica::continue_alone`](crate::Replica::continue_alone) may already have shut out the
+    /// other stores.
+    #[error("the repair is incomplete: {0}. Repeat it")]
+    RepairIncomplete(String),
 }
 
 /// A replica forwards its commands, so it doesn't matter to its caller whether it leads.

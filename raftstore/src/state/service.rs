@@ -195,6 +195,10 @@ impl<S: State> StateService<S> {
         self.forwarder.route(call, self.leader());
     }
 
+    pub(crate) fn host(&self) -> &dyn Host<StateMachine<S>> {
+        &*self.commands().host
+    }
+
     fn commands(&self) -> &Commands<S> {
         self.forwarder.protocol()
     }

@@ -127,7 +127,7 @@ const SHELLS: &[&str] = &[
     "node/",
     "platform/",
     "replica.rs",
-    "replica/tcp.rs",
+    "replica/",
     "start/directory.rs",
     "state/machine.rs",
     "testing.rs",

@@ -47,9 +47,10 @@ pub mod callback {
     pub use crate::compat::callback::*;
 }
 
-/// Compiles the code of the page on embedding, which uses both `raftstore` and this crate.
+/// Compiles the code of the pages on embedding and on the client.
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/embedding.md")]
+#[doc = include_str!("../../docs/client.md")]
 struct Embedding;
 
 mod compat;

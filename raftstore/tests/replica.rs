@@ -64,7 +64,9 @@ impl Site {
     }
 
     fn open<const V: u32>(&self, id: u64, count: u64) -> Replica<Words<V>> {
-        self.store(id).open(id, founders(count)).expect("it opens")
+        // A single store can't lose an election, so it needn't wait long for one.
+        let election = Duration::from_millis(if count == 1 { 100 } else { 500 });
+        self.store(id).election_timeout(election).open(id, founders(count)).expect("it opens")
     }
 }
 

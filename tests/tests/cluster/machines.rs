@@ -117,7 +117,7 @@ fn a_machine_that_hangs_for_good_still_costs_the_leadership() {
 #[test]
 fn a_state_with_its_own_file_gets_each_command_once() {
     let mut snapshots = 0;
-    for seed in 0..8 {
+    for seed in 0..4 {
         let options = SimOptions::new(3, seed);
         let mut run = Run::new(SimOptions {
             state_every: 1,

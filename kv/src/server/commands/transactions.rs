@@ -1,5 +1,7 @@
 //! Transactions and sessions.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use kv_db::internal::Meaning;
 use kv_db::internal::table::{Handler, find};
@@ -64,12 +66,18 @@ pub(super) fn exec(ctx: &mut Context<'_>, _: &[Bytes]) -> Result<(), Failure> {
 }
 
 /// `WATCH key ...` remembers the current values and tokens, and `EXEC` compares
-/// them.
+/// them. A key that is already watched keeps what was remembered first.
 pub(super) fn watch(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> {
     if ctx.session.transaction.is_some() {
         return Err(Failure::new("ERR WATCH inside MULTI is not allowed"));
     }
-    let keys = args[1..].iter().map(key).collect::<Result<Vec<_>, _>>()?;
+    let mut keys = args[1..].iter().map(key).collect::<Result<BTreeSet<_>, _>>()?;
+    ctx.session.watched.iter().for_each(|watched| _ = keys.remove(&watched.key));
+    if keys.is_empty() {
+        ctx.ok();
+        return Ok(());
+    }
+
     if ctx.session.watched.len() + keys.len() > limits::WATCHED_MAX {
         return Err(Failure::new(format!(
             "ERR more than {} keys are watched",

@@ -339,6 +339,17 @@ fn watch_notices_every_write_and_nothing_else() {
 }
 
 #[test]
+fn watching_a_key_again_adds_nothing_and_forgets_nothing() {
+    let keys: String = (0..crate::limits::WATCHED_MAX).map(|key| format!(" {key} {key}")).collect();
+    check(&[
+        (&format!("WATCH{keys}\r\nWATCH 0"), "+OK +OK"),
+        ("WATCH 0 more", "-ERR~more~than~1024~keys~are~watched"),
+        ("SET 0 1\r\nWATCH 0", "+OK +OK"),
+        ("MULTI\r\nEXEC", "+OK *-1"),
+    ]);
+}
+
+#[test]
 fn writes_can_depend_on_a_value_being_different() {
     check(&[
         ("DELEX k IFNE a", ":0"),

@@ -147,6 +147,9 @@ fn watch_notices_what_scripts_write() {
             ("redis.call('set', 'k', 1)", "*-1"),
             ("redis.call('incr', 'k') redis.call('decr', 'k')", "*-1"),
             ("redis.call('set', 'none', 1) redis.call('del', 'none')", "*-1"),
+            ("redis.call('expire', 'k', 100) redis.call('persist', 'k')", "*-1"),
+            ("redis.call('getex', 'k', 'ex', 100) redis.call('getex', 'k', 'persist')", "*-1"),
+            ("redis.call('persist', 'k')", "*0"),
             ("redis.call('setnx', 'k', 1) redis.call('del', 'none')", "*0"),
         ] {
             client.ask("WATCH k none", "+OK");

@@ -133,7 +133,7 @@ pub(crate) fn wrong_commands(told: &SeenErrors) {
 }
 
 fn transactions(told: &SeenErrors, client: &mut RedisClient) {
-    let many = format!("WATCH{}", " k".repeat(WATCHED_MAX + 1));
+    let many = (0..=WATCHED_MAX).fold("WATCH".to_owned(), |line, key| format!("{line} {key}"));
     told.note("WATCH of many keys", client.ask(&many), "ERR more than 1024 keys are watched");
     assert_eq!(client.ask("WATCH word").text(), "OK");
     told.note("WATCH large", client.ask("WATCH large"), "ERR watched keys and values have more");

@@ -291,6 +291,13 @@ impl<'a, 'b> Workspace<'a, 'b> {
             let expiry = self.expiry(&key);
             match self.data.data().value(Cf::Default, &key) {
                 Some(_) if !has_value => {
+                    // A deadline may have been set and removed, which `WATCH` must notice.
+                    if expiry == Expiry::Never
+                        && self.checked(&key).is_none_or(|found| found.expires < 0)
+                    {
+                        let expiry = Expiry::After(u32::MAX.into());
+                        ops.push(Op::Expire { key: key.clone(), expiry, condition, order: None });
+                    }
                     ops.push(Op::Expire { key, expiry, condition, order: None });
                 }
                 Some(value) => {

@@ -69,6 +69,9 @@ fn redis_cli() {
     assert_eq!(cli(1, &["-n", "0", "exists", "name", "n"]), "2\n");
     assert_eq!(cli(2, &["--scan", "--pattern", "na*"]), "name\n");
     assert!(cli(0, &["info", "raft"]).contains("role:leader\r\n"));
+    // Newer versions send this before they look at the keys.
+    assert_eq!(cli(1, &["READONLY"]).trim(), "OK");
+    assert!(cli(1, &["COMMAND", "LIST"]).contains("client|info"));
     assert!(cli(1, &["--bigkeys"]).contains("2 strings with"));
     assert!(cli(1, &["-r", "3", "incr", "n"]).ends_with("45\n"));
     let lines: String = (0..2000).map(|n| format!("SET pipe:{n} {n}\r\n")).collect();

@@ -53,10 +53,7 @@ const REASONS: &[(&str, &str)] = &[
     ("dump migrate psync replconf restore restore-asking sync", "use BACKUP"),
     ("wait waitaof", "writes are on disk on a majority of the stores before they are acknowledged"),
     ("move swapdb", "there is only one database"),
-    (
-        "asking cluster failover readonly readwrite replicaof slaveof",
-        "all stores accept all commands; see CTL HELP",
-    ),
+    ("asking cluster failover replicaof slaveof", "all stores accept all commands; see CTL HELP"),
     ("bgrewriteaof bgsave lastsave save", "writes are on disk before they are acknowledged"),
     ("acl", "there is only the default user; see --password-file"),
     ("memory", "use STRLEN or INFO MEMORY"),

@@ -33,6 +33,12 @@ pub(super) fn select(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failur
     Ok(())
 }
 
+/// `READONLY` allows stale reads, and `READWRITE` takes that back. Ours are never stale.
+pub(super) fn read_mode(ctx: &mut Context<'_>, _: &[Bytes]) -> Result<(), Failure> {
+    ctx.ok();
+    Ok(())
+}
+
 pub(super) fn quit(ctx: &mut Context<'_>, _: &[Bytes]) -> Result<(), Failure> {
     ctx.session.closing = true;
     ctx.ok();

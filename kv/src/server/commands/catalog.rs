@@ -16,17 +16,14 @@ const NEVER_ADDING: &str = "del delex delifeq expire expireat flushall flushdb g
 /// The commands that Redis calls fast, and ours of the same kind.
 const FAST: &str = "append auth dbsize decr decrby delex delifeq discard echo exists expire expireat \
     expiretime get getdel getex getset hello incr incrby incrbyfloat mget multi persist pexpire \
-    pexpireat pexpiretime ping pttl quit renamenx reset role select session setnx strlen time touch \
-    ttl type unlink unwatch watch";
+    pexpireat pexpiretime ping pttl quit readonly readwrite renamenx reset role select session setnx \
+    strlen time touch ttl type unlink unwatch watch";
 
 pub(super) fn command(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> {
     match &args[1..] {
         [] => ctx.answer(|w| write_infos(w, &named(&[]))),
         [sub] if is(sub, "COUNT") => ctx.answer(|w| w.integer(COMMANDS.len() as i64)),
-        [sub] if is(sub, "LIST") => ctx.answer(|w| {
-            w.list(COMMANDS.len());
-            COMMANDS.iter().for_each(|spec| w.string(spec.name.as_bytes()));
-        }),
+        [sub] if is(sub, "LIST") => ctx.answer(write_names),
         [sub, option, ..] if is(sub, "LIST") && is(option, "FILTERBY") => {
             return Err(Failure::new(
                 "ERR FILTERBY is not supported: filter the list in the client",
@@ -87,6 +84,13 @@ fn named(names: &[Bytes]) -> Vec<Option<Entry>> {
         [] => COMMANDS.iter().map(Entry::of).map(Some).collect(),
         _ => names.iter().map(Entry::find).collect(),
     }
+}
+
+fn write_names(w: &mut Writer<'_>) {
+    let commands = || COMMANDS.iter().map(Entry::of);
+    let entries: Vec<_> = commands().chain(commands().flat_map(|it| it.subcommands())).collect();
+    w.list(entries.len());
+    entries.iter().for_each(|entry| w.string(entry.name.as_bytes()));
 }
 
 fn write_infos(w: &mut Writer<'_>, entries: &[Option<Entry>]) {

@@ -27,6 +27,10 @@ pub(crate) const MEMORY_LEAST: u64 = 16 << 20;
 /// What a store reserves for its buffers, and for the stacks of threads that run no scripts.
 const THREADS_BYTES: u64 = 64 << 20;
 
+/// For the copies of large values that commands and scripts build before the memory limit can
+/// refuse them. These don't shrink with the limit.
+const WRITES_BYTES: u64 = 128 << 20;
+
 /// What a store maps even with little data: the program, and a few segments of the log.
 const FILES_BYTES: u64 = 160 << 20;
 
@@ -83,7 +87,8 @@ impl ProcessLimit {
         let kinds =
             [(Resource::Data, "ulimit -d", 0, 2), (Resource::As, "ulimit -v", FILES_BYTES, 4)];
         let limits = kinds.into_iter().filter_map(|(resource, name, files_bytes, factor)| {
-            let fixed_bytes = stores as u64 * (script_stacks_bytes() + THREADS_BYTES + files_bytes);
+            let fixed_bytes = stores as u64
+                * (script_stacks_bytes() + THREADS_BYTES + WRITES_BYTES + files_bytes);
             Some(ProcessLimit { name, bytes: getrlimit(resource).current?, fixed_bytes, factor })
         });
         limits.min_by_key(ProcessLimit::heap_bytes)
@@ -103,17 +108,24 @@ impl ProcessLimit {
 /// Returns the memory limit of our control group (its parents may have lower ones).
 fn control_group() -> Option<u64> {
     let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
+    lowest_limit(&groups, Path::new("/sys/fs/cgroup"))
+}
+
+/// Above `memory.high`, the kernel doesn't end a process, but all but stops it.
+fn lowest_limit(groups: &str, mount: &Path) -> Option<u64> {
     let limits = groups.lines().flat_map(|line| {
         let mut fields = line.splitn(3, ':').skip(1);
         let (controllers, path) = (fields.next().unwrap_or(""), fields.next().unwrap_or(""));
-        let (root, file) = match controllers {
-            "" => ("/sys/fs/cgroup", "memory.max"),
-            "memory" => ("/sys/fs/cgroup/memory", "memory.limit_in_bytes"),
+        let (root, files): (_, &[_]) = match controllers {
+            "" => (mount.to_owned(), &["memory.max", "memory.high"]),
+            "memory" => (mount.join("memory"), &["memory.limit_in_bytes"]),
             _ => return Vec::new(),
         };
         let group = Path::new(path.trim_start_matches('/'));
-        let read = |group: &Path| fs::read_to_string(Path::new(root).join(group).join(file)).ok();
-        group.ancestors().filter_map(|group| read(group)?.trim().parse().ok()).collect()
+        let paths = group.ancestors().flat_map(|group| files.iter().map(|file| group.join(file)));
+        paths
+            .filter_map(|path| fs::read_to_string(root.join(path)).ok()?.trim().parse().ok())
+            .collect()
     });
     limits.min()
 }
@@ -121,6 +133,22 @@ fn control_group() -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_lowest_limit_of_a_group_and_its_parents_counts() {
+        let mount = tempfile::tempdir().unwrap();
+        fs::create_dir_all(mount.path().join("a/b")).unwrap();
+        for (file, content, lowest) in [
+            ("a/b/memory.high", "max\n", None),
+            ("a/b/memory.max", "900\n", Some(900)),
+            ("a/b/memory.high", "800\n", Some(800)),
+            ("a/memory.high", "700\n", Some(700)),
+            ("memory.max", "600\n", Some(600)),
+        ] {
+            fs::write(mount.path().join(file), content).unwrap();
+            assert_eq!(lowest_limit("0::/a/b\n", mount.path()), lowest, "{file}");
+        }
+    }
 
     #[test]
     fn the_default_is_less_than_the_machine_has() {

@@ -132,7 +132,7 @@ fn the_image_gives_up_root_once_its_user_can_read_the_remembered_password() {
 
 #[test]
 fn under_a_limit_of_the_process_a_store_refuses_writes_or_its_start() {
-    for (limit, kib, options) in [("-v", 640 << 10, ""), ("-d", 400 << 10, "--max-memory 1gb")] {
+    for (limit, kib, options) in [("-v", 768 << 10, ""), ("-d", 528 << 10, "--max-memory 1gb")] {
         let machine = Machine::new();
         let within = |kib| format!("ulimit {limit} {kib}; exec raftkv server {options}");
         machine.refuses(&within(kib / 5), &format!("`ulimit {limit}`"));
@@ -147,4 +147,32 @@ fn under_a_limit_of_the_process_a_store_refuses_writes_or_its_start() {
         assert_eq!(client.ask("STRLEN k0"), RedisReply::Integer(250_000));
         process.stop().unwrap();
     }
+}
+
+#[test]
+fn the_lowest_data_limit_has_room_for_large_writes() {
+    let machine = Machine::new();
+    machine.refuses("ulimit -d 100000; exec raftkv server", "at least ");
+    let log = machine.log();
+    let (kib, _) = log.split_once("at least ").unwrap().1.split_once(',').unwrap();
+    let (mut process, mut client) =
+        machine.serve(&format!("ulimit -d {kib}; {AS_ROOT} --wal direct"));
+
+    // These start the threads of all paces.
+    for script in ["for i = 1, 2e7 do end", "return #string.rep('x', 2e6)"] {
+        client.call(&["EVAL", script, "0"]).unwrap();
+    }
+    let address = machine.address(0).parse().unwrap();
+    std::thread::scope(|scope| {
+        for key in 0..20 {
+            scope.spawn(move || {
+                let mut client = RedisClient::open(address, LONG).unwrap();
+                client.ask("MULTI");
+                client.ask(&format!("SETRANGE a{key} 4000000 x"));
+                client.ask(&format!("COPY a{key} b{key}"));
+                client.ask("EXEC");
+            });
+        }
+    });
+    process.stop().unwrap();
 }

@@ -53,8 +53,16 @@ fn reload(password_file: Option<&Path>, server: &RedisOptions) {
         // Opening a pipe could block, and no further signal would be handled.
         let is_pipe = path.metadata().is_ok_and(|file| !file.is_file());
         let read = if is_pipe { Err(io::Error::other("not a file")) } else { read_password(path) };
-        match read.map(|new| password.replace(new)) {
-            Ok(()) => log::info!("the password has been reloaded"),
+        match read {
+            Ok(new) if password.is(&new) => log::info!(
+                "the password stays the same, since {} still has the old one. If that is a copy from systemd \
+                 before version 260, only a restart renews it",
+                path.display()
+            ),
+            Ok(new) => {
+                password.replace(new);
+                log::info!("the password has been reloaded");
+            }
             Err(error) => log::error!(
                 "could not reload the password, so the old one stays in use: {}: {error}",
                 path.display()

@@ -29,7 +29,7 @@ use std::time::{Duration, Instant, SystemTime};
 use std::{fmt, io};
 
 use parking_lot::Mutex;
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::WebPkiClientVerifier;
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, ClientConnection, ServerConfig, ServerConnection};
@@ -85,6 +85,8 @@ struct Configs {
     accept: Option<[Arc<ServerConfig>; 2]>,
     /// When the certificate stops working.
     expiry: Option<SystemTime>,
+    /// The authorities and our own chain.
+    certificates: Arc<[CertificateDer<'static>]>,
 }
 
 struct Loaded {
@@ -190,9 +192,14 @@ impl Tls {
 
         match Configs::load(&self.dir, has_certificate).map_err(|error| error.to_string()) {
             Ok(configs) => {
+                match configs.certificates == loaded.configs.certificates {
+                    true => {
+                        log::info!("the certificates in {} are still the same", self.dir.display());
+                    }
+                    false => log::info!("the certificates have been reloaded"),
+                }
                 loaded.configs = configs;
                 loaded.refusal = None;
-                log::info!("the certificates have been reloaded");
             }
             Err(why) if loaded.refusal.as_ref() == Some(&why) => {}
             Err(why) => {
@@ -252,13 +259,19 @@ impl Configs {
             .with_root_certificates(Arc::clone(&roots));
         if !has_certificate {
             let connect = Arc::new(client.with_no_client_auth());
-            return Ok(Configs { connect, accept: None, expiry: None });
+            return Ok(Configs {
+                connect,
+                accept: None,
+                expiry: None,
+                certificates: authorities.into(),
+            });
         }
 
         let chain = certificates::read(&certificate)?;
         let expiry = certificates::check(&authorities, &chain, SystemTime::now())
             .map_err(|why| TlsError::File { path: certificate, why })?;
         let key = certificates::read_key(&key)?;
+        let certificates = authorities.iter().chain(&chain).cloned().collect();
 
         let connect = client.with_client_auth_cert(chain.clone(), key.clone_key());
         let verifier = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider));
@@ -273,7 +286,12 @@ impl Configs {
         let stores = stores.with_single_cert(chain.clone(), key.clone_key()).map_err(unusable)?;
         let clients = server(&[&TLS13, &TLS12])?.with_no_client_auth().with_single_cert(chain, key);
         let accept = Some([Arc::new(stores), Arc::new(clients.map_err(unusable)?)]);
-        Ok(Configs { connect: Arc::new(connect.map_err(unusable)?), accept, expiry: Some(expiry) })
+        Ok(Configs {
+            connect: Arc::new(connect.map_err(unusable)?),
+            accept,
+            expiry: Some(expiry),
+            certificates,
+        })
     }
 }
 

@@ -392,7 +392,11 @@ fn a_hangup_reloads_the_password_unless_the_file_is_unusable() {
     fs::write(&file, "old").unwrap();
     let mut running = scene.start(&scene.cluster(0, &["--password-file", file.to_str().unwrap()]));
 
-    for (content, line) in [("new", "password has been reloaded"), ("", "the old one stays")] {
+    for (content, line) in [
+        ("new", "password has been reloaded"),
+        ("new", "password stays the same"),
+        ("", "the old one stays"),
+    ] {
         fs::write(&file, content).unwrap();
         running.process.signal(Signal::HUP).unwrap();
         wait_for(line, LONG, || running.says().find(line)).unwrap();

@@ -38,6 +38,8 @@ pub(crate) fn clients_for(asked: usize, stores: usize) -> usize {
     let mut limit = getrlimit(Resource::Nofile);
     let Some(current) = limit.current else { return asked };
     let wanted = asked64.saturating_add(RESERVED).saturating_mul(stores);
+    // The files of a large store take up to a quarter of the limit.
+    let wanted = wanted.saturating_add(wanted / 3);
     let raised = open_files_max().unwrap_or(wanted).min(wanted);
     let mut allowed = current;
     if raised > current {

@@ -6,8 +6,8 @@
 //! write them back all at once and stall the log.
 
 use std::fs;
-use std::io::{self, Write};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::io;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -16,9 +16,11 @@ use rustix::io::Errno;
 
 use super::direct::{self, DirectLog, WriteBuffer};
 use super::file_system::FileSystem;
+use super::held::{MirroredFile, MirroredLog};
 use super::holes::{self, CopiedLog};
 use super::mapped::MappedLog;
 use super::mapping::{FileMap, Growing};
+use super::names::Names;
 use super::owner;
 pub use super::route::Route;
 use super::{BLOCK_BYTES, Disk, File, Lock, LockError, LogFile, LogView, WriteRoute, is_full};
@@ -36,6 +38,7 @@ pub struct DirDisk {
     path: PathBuf,
     route: WriteRoute,
     file_system: FileSystem,
+    names: Names,
 }
 
 impl DirDisk {
@@ -48,12 +51,7 @@ impl DirDisk {
     /// uses [`WriteRoute::Written`].
     pub fn open_with(path: impl Into<PathBuf>, route: WriteRoute) -> io::Result<DirDisk> {
         let path = path.into();
-        if !path.is_dir() {
-            owner::create_dir(&path)?;
-            if let Some(parent) = path.parent().filter(|p| !p.as_os_str().is_empty()) {
-                fs::File::open(parent)?.sync_all()?;
-            }
-        }
+        owner::create_dir(&path)?;
 
         let file_system = FileSystem::of(&path)?;
         let obstacle = match route {
@@ -68,7 +66,7 @@ impl DirDisk {
             log::warn!("{}: the log's route is written instead of {route}: {why}", path.display());
         }
         let route = if obstacle.is_some() { WriteRoute::Written } else { route };
-        Ok(DirDisk { path, route, file_system })
+        Ok(DirDisk { names: Names::new(&path)?, path, route, file_system })
     }
 
     /// Returns whether the log bypasses the page cache. [`Disk::write_route`] also tells mapped
@@ -116,7 +114,7 @@ impl DirDisk {
 
     /// Creates a file of zeros and syncs it. Gives up if `is_wanted` returns false.
     fn fill(&self, name: &str, len: u64, is_wanted: &dyn Fn(u64) -> bool) -> io::Result<bool> {
-        match fallocate(self.create_new(name)?, FallocateFlags::empty(), 0, len) {
+        match fallocate(self.names.create(name)?.file, FallocateFlags::empty(), 0, len) {
             // Writing the zeros will allocate the space as well.
             Err(error) if [Errno::OPNOTSUPP, Errno::NOTSUP].contains(&error) => {}
             allocated => allocated?,
@@ -125,38 +123,36 @@ impl DirDisk {
         // Only written appends gain from finding the zeros in the page cache.
         let can_bypass =
             self.route != WriteRoute::Written && len.is_multiple_of(BLOCK_BYTES as u64);
-        let (file, is_direct) = match can_bypass.then(|| platform::open_direct(&self.at(name), 0)) {
+        let open_direct = || self.names.open(name, |path| platform::open_direct(path, 0));
+        let (log, is_direct) = match can_bypass.then(open_direct) {
             Some(Ok(file)) => (file, true),
-            _ => (fs::OpenOptions::new().write(true).open(self.at(name))?, false),
+            _ => (self.open_to_write(name)?, false),
         };
 
         let zeros = WriteBuffer::zeros()?;
         let mut at = 0;
         while at < len {
             let part = (len - at).min(FILL_BYTES);
-            file.write_all_at(&zeros[..part as usize], at)?;
+            log.write_at(at, &zeros[..part as usize])?;
             at += part;
             if !is_direct && at.is_multiple_of(FILL_SYNC_BYTES) {
-                file.sync_data()?;
+                log.file.sync_data()?;
             }
             if !is_wanted(at) {
                 return Ok(false);
             }
         }
-        file.sync_all().map(|()| true)
+        log.sync().map(|()| true)
     }
 
-    fn create_new(&self, name: &str) -> io::Result<fs::File> {
-        let path = self.at(name);
-        match fs::remove_file(&path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => {
-                let mut options = fs::OpenOptions::new();
-                let file = options.read(true).write(true).create_new(true).mode(0o600).open(path);
-                file.inspect(|file| owner::inherit(file, &self.path))
-            }
-        }
+    fn open_to_write(&self, name: &str) -> io::Result<MirroredFile> {
+        self.names.open(name, |path| fs::OpenOptions::new().read(true).write(true).open(path))
     }
+}
+
+pub(super) fn free_bytes(dir: &Path) -> u64 {
+    // Root could use a bit more, but we may not be root the next time.
+    statvfs(dir).map_or(u64::MAX, |stat| stat.f_bavail.saturating_mul(stat.f_frsize))
 }
 
 impl Disk for DirDisk {
@@ -173,11 +169,11 @@ impl Disk for DirDisk {
     }
 
     fn create(&self, name: &str) -> io::Result<Box<dyn File>> {
-        Ok(Box::new(self.create_new(name)?))
+        Ok(Box::new(self.names.create(name)?))
     }
 
     fn open(&self, name: &str) -> io::Result<Box<dyn File>> {
-        Ok(Box::new(fs::OpenOptions::new().read(true).write(true).open(self.at(name))?))
+        Ok(Box::new(self.open_to_write(name)?))
     }
 
     fn create_log(
@@ -189,7 +185,7 @@ impl Disk for DirDisk {
         let filled = self.fill(name, len, is_wanted);
         if !matches!(filled, Ok(true)) {
             // A partial file is useless, and we may need its space.
-            let _ = fs::remove_file(self.at(name));
+            let _ = self.remove(name);
         }
         filled
     }
@@ -199,7 +195,7 @@ impl Disk for DirDisk {
         if self.file_system == FileSystem::CopyOnWrite {
             return Ok(());
         }
-        let file = fs::OpenOptions::new().read(true).write(true).open(self.at(name))?;
+        let file = self.open_to_write(name)?.file;
         holes::fill(&file)?;
         platform::unshare(&file, file.metadata()?.len());
         // The folios of a fresh copy can't be evicted while they are dirty. A failed sync must not
@@ -208,21 +204,23 @@ impl Disk for DirDisk {
     }
 
     fn append_log(&self, name: &str) -> io::Result<Box<dyn LogFile>> {
-        let path = self.at(name);
-        let open = || fs::OpenOptions::new().read(true).write(true).open(&path);
-        Ok(match self.route {
-            WriteRoute::Mapped => Box::new(MappedLog::new(open()?, self.file_system)?),
-            WriteRoute::Direct => Box::new(DirectLog::new(direct::open(&path)?)?),
+        let MirroredFile { file, mirror } = match self.route {
+            WriteRoute::Direct => self.names.open(name, direct::open)?,
+            WriteRoute::Mapped | WriteRoute::Written => self.open_to_write(name)?,
+        };
+        let log: Box<dyn LogFile> = match self.route {
+            WriteRoute::Mapped => Box::new(MappedLog::new(file, self.file_system)?),
+            WriteRoute::Direct => Box::new(DirectLog::new(file)?),
             WriteRoute::Written => {
-                let file = open()?;
                 let map = FileMap::new(&file)?;
                 Box::new(CachedLog { file, _growing: map.grow()?, map, end: 0 })
             }
-        })
+        };
+        Ok(Box::new(MirroredLog::new(log, mirror)))
     }
 
     fn view_log(&self, name: &str) -> io::Result<Arc<dyn LogView>> {
-        let file = fs::File::open(self.at(name))?;
+        let file = self.names.open(name, |path| fs::File::open(path))?.file;
         if self.file_system == FileSystem::Memory && holes::next(&file, 0)?.is_some() {
             return Ok(Arc::new(CopiedLog::new(&file)?));
         }
@@ -233,20 +231,23 @@ impl Disk for DirDisk {
     }
 
     fn free_bytes(&self) -> u64 {
-        // Root could use a bit more, but we may not be root the next time.
-        statvfs(&self.path).map_or(u64::MAX, |stat| stat.f_bavail.saturating_mul(stat.f_frsize))
+        free_bytes(&self.path)
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        fs::rename(self.at(from), self.at(to))
+        self.names.rename(from, to)
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        fs::remove_file(self.at(name))
+        self.names.remove(name)
+    }
+
+    fn restore(&self) -> io::Result<()> {
+        self.names.restore()
     }
 
     fn sync_dir(&self) -> io::Result<()> {
-        fs::File::open(&self.path)?.sync_all().map_err(|error| match error.kind() {
+        self.names.open_dir()?.sync_all().map_err(|error| match error.kind() {
             io::ErrorKind::InvalidInput => io::Error::new(
                 error.kind(),
                 "this file system cannot sync a directory, so new files could be lost with the power; choose \
@@ -274,18 +275,18 @@ impl Disk for DirDisk {
     }
 
     fn lock(&self, owner: &str) -> Result<Box<dyn Lock>, LockError> {
-        let lock = self.lock_by(fs::File::try_lock)?;
+        let lock = self.names.keep(self.lock_by(fs::File::try_lock)?);
         // A directory is opened many times, but locked once by the store that relies on it.
         if let Some(weakness) = self.file_system.weakness() {
             log::warn!("{}: {weakness}", self.path.display());
         }
 
-        let file = self.create_new(LOCK_FILE);
-        match file.and_then(|mut file| file.write_all(format!("{owner}\n").as_bytes())) {
+        let file = self.names.create(LOCK_FILE);
+        match file.and_then(|file| file.write_at(0, format!("{owner}\n").as_bytes())) {
             // The content only shows up in error messages, so a full disk is no reason
             // not to start.
             Err(error) if !is_full(&error) => Err(error.into()),
-            _ => Ok(Box::new(lock)),
+            _ => Ok(lock),
         }
     }
 }
@@ -326,7 +327,7 @@ impl LogFile for CachedLog {
 }
 
 #[derive(Debug)]
-struct DirLock(fs::File);
+pub(super) struct DirLock(pub(super) fs::File);
 
 impl Lock for DirLock {}
 

@@ -32,6 +32,7 @@
 //! | `direct` | log files that bypass the page cache |
 //! | `mapping` | the mappings themselves |
 //! | `holes` | files whose space was lost in a copy |
+//! | `names`, `held` | restoring files that another program has deleted |
 //! | [`sim`] | a simulated disk |
 
 #[cfg(unix)]
@@ -41,6 +42,8 @@ mod direct;
 #[cfg(unix)]
 mod file_system;
 #[cfg(unix)]
+mod held;
+#[cfg(unix)]
 mod holes;
 #[cfg(unix)]
 mod lookahead;
@@ -48,6 +51,8 @@ mod lookahead;
 mod mapped;
 #[cfg(unix)]
 mod mapping;
+#[cfg(unix)]
+mod names;
 #[cfg(unix)]
 mod owner;
 mod route;
@@ -81,6 +86,9 @@ pub const SECTOR_BYTES: usize = 512;
 /// The unit of mapped and direct appends. Many devices accept writes of 512 bytes, but rewrite a
 /// physical sector of this size for them, and not all of them say so.
 const BLOCK_BYTES: usize = 4096;
+
+/// Follows the name of a file that [`Disk::restore`] has yet to complete.
+pub(crate) const LOST_SUFFIX: &str = ".lost";
 
 /// A directory without subdirectories. Note that any operation can fail with an I/O error.
 pub trait Disk: Send + Sync + fmt::Debug {
@@ -122,6 +130,13 @@ pub trait Disk: Send + Sync + fmt::Debug {
 
     /// Deletes a file. It can still be read using open handles.
     fn remove(&self, name: &str) -> io::Result<()>;
+
+    /// Writes those files again that were used since [`Disk::lock`], and that another program has
+    /// deleted, renamed or replaced. After an error, nothing may be acknowledged until a later call
+    /// succeeds. An error of the kind `Other` must not be retried.
+    fn restore(&self) -> io::Result<()> {
+        Ok(())
+    }
 
     /// Makes changes of file names durable. Must not be retried (see above).
     fn sync_dir(&self) -> io::Result<()>;

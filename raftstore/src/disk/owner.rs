@@ -5,13 +5,13 @@
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, fchown};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown};
 use std::path::Path;
 
 use rustix::fs::{Mode, OFlags, open};
 use rustix::process::geteuid;
 
-/// Creates a private directory and its missing parents.
+/// Creates a private directory and its missing parents, durably.
 pub(super) fn create_dir(path: &Path) -> io::Result<()> {
     let path = std::path::absolute(path)?;
     let missing: Vec<&Path> = path.ancestors().take_while(|dir| !dir.is_dir()).collect();
@@ -23,8 +23,15 @@ pub(super) fn create_dir(path: &Path) -> io::Result<()> {
         }
         let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         inherit(&open(dir, flags, Mode::empty())?.into(), &dir.join(".."));
+        File::open(dir.join(".."))?.sync_all().map_err(io::Error::other)?;
     }
     Ok(())
+}
+
+/// Creates a private file in `dir`.
+pub(super) fn create_file(path: &Path, dir: &Path) -> io::Result<File> {
+    let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(path);
+    file.inspect(|file| inherit(file, dir))
 }
 
 /// Gives a file to the owner of `dir`, if this process is root's. The caller must just have created

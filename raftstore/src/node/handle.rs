@@ -239,6 +239,8 @@ pub(super) struct NodeInner<M: Machine> {
     this: Weak<NodeInner<M>>,
     requests_max: usize,
     pub(super) is_failed: AtomicBool,
+    /// Lost files could not be restored so far, so nothing may be acknowledged.
+    pub(super) lacks_files: AtomicBool,
     outcome: Mutex<Option<Result<(), NodeError>>>,
     ended: Condvar,
 }
@@ -279,6 +281,7 @@ impl<M: Machine> NodeInner<M> {
             this: this.clone(),
             requests_max: config.requests_max,
             is_failed: AtomicBool::new(false),
+            lacks_files: AtomicBool::new(false),
             outcome: Mutex::new(None),
             ended: Condvar::new(),
         })

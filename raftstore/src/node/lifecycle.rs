@@ -13,8 +13,8 @@ use super::handle::NodeInner;
 use super::input::Input;
 use super::log_writer::{collect, write};
 use super::ready_loop::{RaftLoop, SharedLoop};
-use super::workers::{Worker, Workers, prepare_segments, read_ahead, save_identity};
-use super::{NodeConfig, NodeError, snapshots};
+use super::workers::{Worker, Workers, keep_files, prepare_segments, read_ahead};
+use super::{NodeConfig, NodeError, RESTORE_PERIOD, snapshots};
 use crate::applier::Applier;
 use crate::identity::Forgotten;
 use crate::machine::{Machine, Refusal};
@@ -22,6 +22,9 @@ use crate::mailbox::Queue;
 use crate::store::Store;
 use crate::task::StoreThread;
 use crate::wal::Wal;
+
+/// How many periods a stop waits for a program that keeps deleting files.
+const RESTORE_RETRIES: usize = 40;
 
 /// Spawns all threads, or none if one of them fails to start. The stand-in is the last
 /// one to stop.
@@ -46,7 +49,7 @@ pub(super) fn spawn<M: Machine>(
         segments: Worker::spawn(node, "segments", prepare)?,
         read: Worker::spawn(node, "read", read)?,
         apply: Worker::spawn(node, "apply", apply)?,
-        _identity: Worker::spawn(node, "identity", save_identity)?,
+        _identity: Worker::spawn(node, "identity", keep_files)?,
     };
     // A new log needs several files.
     let _ = workers.segments.queue.push(());
@@ -65,6 +68,7 @@ pub(super) fn spawn<M: Machine>(
         // After a panic, the state is only good for notifying clients.
         let outcome = catch_unwind(AssertUnwindSafe(|| end(shared, writer, &node)));
         let outcome = outcome.unwrap_or(Err(NodeError::Panicked("loop")));
+        let outcome = outcome.and(restore_at_end(&node));
         match &outcome {
             Ok(()) => log::info!("store {} has stopped", node.store),
             Err(NodeError::Forgotten(Forgotten::HasLeft)) => {
@@ -120,4 +124,17 @@ fn end<M: Machine>(
     let _ = write(&mut wal, batches, node, |_| true)?;
     collect(&mut wal, &node.counts.log)?;
     wal.close().map_err(NodeError::from)
+}
+
+/// Restores lost files for the last time, since deleted ones end with the lock on the directory.
+fn restore_at_end<M: Machine>(node: &NodeInner<M>) -> Result<(), NodeError> {
+    let mut retries = 0..RESTORE_RETRIES;
+    loop {
+        match node.disk.restore() {
+            Err(error) if error.kind() == io::ErrorKind::NotFound && retries.next().is_some() => {
+                std::thread::sleep(RESTORE_PERIOD);
+            }
+            restored => return restored.map_err(|error| NodeError::Files(Arc::new(error))),
+        }
+    }
 }

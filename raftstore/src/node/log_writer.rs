@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use super::RESTORE_PERIOD;
 use super::control::FULL_DISK_PAUSE_MICROS;
 use super::handle::NodeInner;
 use super::metrics::LogCounts;
@@ -12,13 +13,20 @@ use crate::wal::{Wal, WalError};
 
 /// Writes and syncs batches.
 ///
-/// Waits while the disk is full, until `sleep` returns true. All other errors are fatal.
+/// Waits while the disk is full or lacks files, until `sleep` returns true. All other errors are fatal.
 pub(super) fn write<M: Machine>(
     wal: &mut Wal,
     batches: Vec<Batch>,
     node: &NodeInner<M>,
     sleep: impl Fn(Instant) -> bool,
 ) -> Result<Vec<WrittenBatch>, WalError> {
+    while node.lacks_files.load(Ordering::Relaxed) {
+        if sleep(Instant::now() + RESTORE_PERIOD) {
+            node.disk.restore().map_err(|error| WalError::io("restore lost files", "", error))?;
+            break;
+        }
+    }
+
     let (counts, before) = (&node.counts.log, wal.written_bytes());
     for records in batches.iter().map(Batch::records).filter(|records| !records.is_empty()) {
         while let Err(error) = wal.append(&records) {

@@ -89,6 +89,8 @@ pub use watch::{ClusterView, ClusterWatch};
 
 /// The interval at which we save [`crate::identity`].
 const SAVE_PERIOD: Duration = Duration::from_secs(5);
+/// The interval at which we look for files that have lost their names.
+const RESTORE_PERIOD: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
@@ -162,6 +164,8 @@ pub enum NodeError {
     Log(Arc<WalError>),
     #[error("the identity file could not be written: {0}")]
     Identity(Arc<io::Error>),
+    #[error("the data directory has lost files, which could not be written again: {0}")]
+    Files(Arc<io::Error>),
     /// The store has lost data or was removed from the cluster, and can't be used any longer.
     #[error(transparent)]
     Forgotten(#[from] Forgotten),

@@ -5,18 +5,19 @@
 //! | apply | [`super::apply::apply`] applies large batches |
 //! | segments | [`prepare_segments`] preallocates log files |
 //! | read | [`read_ahead`] reads entries for lagging followers into memory |
-//! | identity | [`save_identity`] saves the state of [`crate::identity`] |
+//! | identity | [`keep_files`] restores lost files, and saves the state of [`crate::identity`] |
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::thread::{Builder, JoinHandle};
 use std::time::Instant;
 
 use super::apply::ApplierInput;
 use super::handle::NodeInner;
 use super::input::Input;
-use super::{NodeError, SAVE_PERIOD};
+use super::{NodeError, RESTORE_PERIOD, SAVE_PERIOD};
 use crate::disk::is_full;
 use crate::machine::Machine;
 use crate::mailbox::{Queue, Woken};
@@ -105,12 +106,18 @@ pub(super) fn read_ahead<M: Machine>(
     Ok(())
 }
 
-/// Periodically saves [`crate::identity`].
-pub(super) fn save_identity<M: Machine>(
+/// Periodically restores lost files, and saves [`crate::identity`].
+pub(super) fn keep_files<M: Machine>(
     requests: &Queue<()>,
     node: &NodeInner<M>,
 ) -> Result<(), NodeError> {
-    while !requests.sleep(Instant::now() + SAVE_PERIOD) {
+    let mut saved_at = Instant::now();
+    while !requests.sleep(Instant::now() + RESTORE_PERIOD) {
+        if !restore_files(node)? || saved_at.elapsed() < SAVE_PERIOD {
+            continue;
+        }
+
+        saved_at = Instant::now();
         match node.claim.save() {
             // Some file systems need free space even for overwriting a file, so try again later.
             Err(error) if is_full(&error) => {}
@@ -118,4 +125,24 @@ pub(super) fn save_identity<M: Machine>(
         }
     }
     Ok(())
+}
+
+/// Returns whether all files are in place, and holds up the log while they aren't. Stopping the
+/// store is the last resort, since deleted files end with the process.
+fn restore_files<M: Machine>(node: &NodeInner<M>) -> Result<bool, NodeError> {
+    let restored = node.disk.restore();
+    let is_known = node.lacks_files.swap(restored.is_err(), Ordering::Relaxed);
+    let Err(error) = restored else { return Ok(true) };
+
+    if error.kind() == io::ErrorKind::Other {
+        return Err(NodeError::Files(Arc::new(error)));
+    }
+    if !is_known {
+        log::error!(
+            "store {}: missing files cannot be written again, so writes wait: {error}. Fix that while the store \
+             runs, because stopping it loses them",
+            node.store
+        );
+    }
+    Ok(false)
 }

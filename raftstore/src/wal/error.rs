@@ -96,6 +96,9 @@ pub enum Damage {
     /// Only format 1 splits batches into parts.
     #[error("the parts of a batch do not fit together")]
     Batch,
+    /// The segment still has the mark of [`Disk::restore`](crate::disk::Disk::restore).
+    #[error("this stands for a segment that was deleted, moved or replaced while the store ran")]
+    NotRestored,
 }
 
 impl WalError {

@@ -17,7 +17,7 @@ use std::thread::{Builder, JoinHandle};
 use bytes::Bytes;
 use parking_lot::RwLock;
 
-use crate::disk::{Disk, LogView};
+use crate::disk::{Disk, LOST_SUFFIX, LogView};
 use crate::ids::{Identity, RegionId};
 
 use super::batch::{self, Changes};
@@ -127,6 +127,11 @@ pub(super) fn load(
     identity: &Identity,
     names: &[String],
 ) -> Result<Vec<FoundSegment>, WalError> {
+    let is_mark = |name: &&String| name.strip_suffix(LOST_SUFFIX).and_then(segment_id).is_some();
+    if let Some(mark) = names.iter().find(is_mark) {
+        return Err(WalError::corrupt(mark, 0, Damage::NotRestored));
+    }
+
     let mut segments: Vec<FoundSegment> = Vec::new();
     for name in names {
         let Some(id) = segment_id(name) else { continue };
@@ -173,7 +178,9 @@ fn spares(disk: &dyn Disk, names: &[String]) -> Result<Spares, WalError> {
         Ok::<_, WalError>(Some(view.len()))
     };
 
-    let mut obsolete = names.iter().filter(|name| *name == PREPARE || format1::is_recycled(name));
+    let mut obsolete = names.iter().filter(|name| {
+        *name == PREPARE || name.ends_with(LOST_SUFFIX) || format1::is_recycled(name)
+    });
     obsolete.try_for_each(|name| remove(name))?;
 
     // The reserve has the first claim on free space, and another one on what deleting frees.

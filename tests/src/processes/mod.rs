@@ -118,11 +118,11 @@ impl Drop for ChildProcess {
 /// first store has the id 1.
 #[derive(Debug)]
 pub struct ProcessCluster {
-    dir: TempDir,
     program: PathBuf,
     reads: Reads,
-    /// `None` for a store that is down. These must be dropped before the ports.
+    /// `None` for a store that is down. These must be dropped before the ports and the directory.
     running: Vec<Option<ChildProcess>>,
+    dir: TempDir,
     /// The store has replaced another one, or was added later.
     joined: Vec<bool>,
     /// Additional environment variables of some stores, as `NAME=value`.

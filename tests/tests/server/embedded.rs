@@ -34,6 +34,23 @@ impl State for Text {
 }
 
 #[test]
+fn a_replica_that_stops_right_after_its_directory_was_deleted_loses_nothing() {
+    let (dir, ports) = (TempDir::new().unwrap(), Ports::reserve().unwrap());
+    let [path, trash] = ["data", "trash"].map(|name| dir.path().join(name));
+    let stores = [(1, format!("127.0.0.1:{}", ports.at(0)))];
+    let open = || Replica::<Text>::open(&path, 1, stores.clone()).unwrap();
+
+    let replica = open();
+    replica.propose("a").unwrap();
+    // Deleting it in place could collide with the files that return.
+    fs::rename(&path, &trash).unwrap();
+    let _ = fs::remove_dir_all(trash);
+    replica.stop().unwrap();
+    drop(replica);
+    assert_eq!(open().propose("b").unwrap(), 2);
+}
+
+#[test]
 fn a_replica_whose_disk_is_lost_is_replaced() {
     let (dir, ports) = (TempDir::new().unwrap(), Ports::reserve().unwrap());
     let address = |id: u64| format!("127.0.0.1:{}", ports.at(id as u16));

@@ -12,6 +12,7 @@ mod errors;
 mod growth;
 mod health;
 mod locks;
+mod lost_files;
 mod members;
 mod misuse;
 mod nemesis;

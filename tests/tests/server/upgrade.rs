@@ -65,6 +65,7 @@ fn a_cluster_is_upgraded_store_by_store() {
         Err(error) => error.to_string(),
     };
     assert!(refused.ends_with("Install a newer version"), "{refused}");
+    stores[1..].iter().for_each(|store| store.stop().unwrap());
 }
 
 #[test]

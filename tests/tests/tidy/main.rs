@@ -118,10 +118,12 @@ fn the_core_depends_on_bytes_and_a_small_generator_only() {
 const SHELLS: &[&str] = &[
     "disk/dir.rs",
     "disk/direct.rs",
+    "disk/held.rs",
     "disk/holes.rs",
     "disk/mapped.rs",
     "disk/mapping.rs",
     "disk/mod.rs",
+    "disk/names.rs",
     "disk/owner.rs",
     "mailbox.rs",
     "node/",

@@ -9,6 +9,7 @@ RUN useradd --uid 7001 --user-group --home-dir /data --shell /usr/sbin/nologin r
 COPY --from=build /raftkv/target/release/raftkv /usr/local/bin/
 COPY --from=build /raftkv/target/licenses /usr/share/doc/raftkv/licenses
 COPY kv/package/entrypoint /usr/local/bin/
+COPY kv/package/alerts.yml /usr/share/raftkv/
 ENV RAFTKV_DATA=/data RAFTKV_LISTEN=0.0.0.0:7001 RAFTKV_LISTEN_PEERS=0.0.0.0:8001
 EXPOSE 7001 8001
 VOLUME /data

@@ -195,8 +195,7 @@ fn the_alert_rules_only_use_series_that_exist() {
     let scrape = watched.wait("a beat", |now| now.samples.contains_key(OWN_REGIONS));
     let names: BTreeSet<_> = scrape.samples.keys().filter_map(|it| it.split('{').next()).collect();
 
-    let (_, rest) = DOCUMENTATION.split_once("```yaml\n").expect("the rules");
-    let (rules, _) = rest.split_once("```").expect("their end");
+    let rules = include_str!("../../package/alerts.yml");
     let rules: Vec<&str> = rules.split("- alert: ").skip(1).collect();
     assert!(rules.len() > 10, "{rules:?}");
     for rule in rules {

@@ -146,6 +146,11 @@ impl ClientDriver {
         });
     }
 
+    /// Lets all clients send their next request to this store.
+    pub(crate) fn turn_to(&mut self, store: StoreId) {
+        self.slots.iter_mut().for_each(|slot| slot.store = store);
+    }
+
     /// Adds a client that never uses a session.
     pub(crate) fn add_plain(&mut self, client: impl TestClient + 'static) {
         self.add(client);

@@ -51,6 +51,7 @@ pub(super) fn adapt(plan: &mut ChaosPlan) {
     plan.options.image_every = 1000;
     plan.faults.regions.replicas_min = 3;
     plan.chaos /= 3;
+    plan.patience = ms(1500);
     plan.dead.clear();
 }
 
@@ -426,6 +427,7 @@ impl LossRun<'_> {
         for store in lost.iter() {
             cluster.sim_mut().ok_or("not a simulation")?.world_mut().leave(*store);
         }
+        driver.turn_to(store);
         driver.run_for(cluster, ms(40))?;
         cluster.with_service(store, &mut |service| regions::back_up(service, backups.clone()));
         driver.drain_or_idle(cluster, GRACE)?;

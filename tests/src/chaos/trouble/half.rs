@@ -85,7 +85,9 @@ impl TroubleRun<'_> {
             1 => stores[..2].split_at(1),
             _ => stores[..stores.len() - 1].split_at(self.rng.usize(1..stores.len() - 1)),
         };
-        let outcast = (left.len() + right.len() == stores.len()).then_some(left[0]);
+        // A store that is stuck in its removal still offers a way round.
+        let outcast =
+            (left.len() + right.len() == self.truth.first().peers.len()).then_some(left[0]);
         let directions = [0..1, 1..2, 0..2][self.rng.usize(..3)].clone();
 
         self.stir()?;

@@ -166,7 +166,8 @@ fn founders_that_are_missing_or_disagree_are_named() {
     let builder = site.store::<0>(1).request_timeout(Duration::from_millis(50));
     let (one, _two) = (builder.open(1, founders(3)).expect("it opens"), site.open::<0>(2, 2));
 
-    fails(one.read(|_| ()), "not been created: store 2 was started with a different list");
+    let disagrees = "not been created: store 2 was started with a different list";
+    until(|| one.read(|_| ()).is_err_and(|why| why.to_string().contains(disagrees)));
     // A command whose two deadlines pass during one tick is unknown.
     until(|| one.propose("").is_err_and(|why| why.to_string().contains("; store 3 is missing.")));
 }

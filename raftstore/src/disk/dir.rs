@@ -8,6 +8,7 @@
 use std::fs;
 use std::io;
 use std::os::unix::fs::FileExt;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -40,6 +41,10 @@ pub struct DirDisk {
     file_system: FileSystem,
     names: Names,
 }
+
+// Released programs rely on these.
+impl UnwindSafe for DirDisk {}
+impl RefUnwindSafe for DirDisk {}
 
 impl DirDisk {
     /// Like [`DirDisk::open_with`], for the routes that use write calls.

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 use rustix::process::{Resource, getrlimit};
 
-use super::{File, LogFile, LogView};
+use super::{File, LogFile, LogView, is_full};
 
 const PIECE_BYTES: usize = 256 << 10;
 
@@ -61,7 +61,8 @@ impl Held {
             held.0.read_exact_at(piece, at)?;
             copy.write_all_at(piece, at)?;
         }
-        copy.sync_all().map_err(io::Error::other)?;
+        // Each attempt writes the whole copy again, so a full disk may be retried.
+        copy.sync_all().map_err(|why| if is_full(&why) { why } else { io::Error::other(why) })?;
 
         let id = FileId::of(&copy.metadata()?);
         name()?;

@@ -190,7 +190,13 @@ impl Kept {
     }
 
     fn restore_all(&mut self) -> io::Result<()> {
-        self.mark()?.iter().try_for_each(|name| self.copy_back(name))?;
+        // The identity and the log come before the checkpoints, and one failure stops no other copy.
+        let mut lost = Vec::from_iter(self.mark()?);
+        lost.sort_by_key(|name| (name.contains("spare"), name.starts_with("checkpoint")));
+        let copied: Vec<_> = lost.iter().map(|name| self.copy_back(name)).collect();
+        copied.into_iter().collect::<io::Result<()>>()?;
+
+        self.files.keys().try_for_each(|name| self.is_lost(name).map(drop))?;
         if self.marked.is_empty() {
             return Ok(());
         }
@@ -242,7 +248,7 @@ impl Kept {
     fn mark(&mut self) -> io::Result<BTreeSet<String>> {
         let mut lost = BTreeSet::new();
         for name in self.files.keys() {
-            lost.extend(self.is_lost(name)?.then(|| name.clone()));
+            lost.extend(self.is_lost(name).unwrap_or(false).then(|| name.clone()));
         }
 
         let new: Vec<&str> = lost.difference(&self.marked).map(String::as_str).collect();

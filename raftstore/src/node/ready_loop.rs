@@ -496,7 +496,9 @@ impl<M: Machine> SharedLoop<M> {
             }
             has_written = !batches.is_empty();
             let mut wal = self.wal.lock();
-            collect(&mut wal, &node.counts.log)?;
+            if !node.lacks_files.load(Ordering::Relaxed) {
+                collect(&mut wal, &node.counts.log)?;
+            }
             let began = must_sync.then(Instant::now);
             let written = write(&mut wal, batches, node, |deadline| queue.sleep(deadline))?;
             write_time = began.map(|began| began.elapsed());

@@ -436,7 +436,7 @@ impl<S: State> Machine for StateMachine<S> {
     fn read(&mut self, _: RegionId, looks: Vec<Look<S>>) {
         for look in looks {
             match self.halted {
-                None => look.0(Ok(&self.now)),
+                None => (look.0.call)(Ok(&self.now)),
                 Some(_) => look.refuse(Refusal::ShuttingDown),
             }
         }

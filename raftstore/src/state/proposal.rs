@@ -83,7 +83,12 @@ impl<A: 'static> Callback for Proposer<A> {
 }
 
 /// Looks at the state, while commands have to wait.
-pub struct Look<S>(pub(super) Box<LookFn<S>>, pub(super) Freshness);
+pub struct Look<S>(pub(super) Looking<S>);
+
+pub(super) struct Looking<S> {
+    pub(super) call: Box<LookFn<S>>,
+    pub(super) freshness: Freshness,
+}
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Freshness {
@@ -96,23 +101,23 @@ type LookFn<S> = dyn FnOnce(Result<&StateView<S>, ReplicaError>) + Send;
 impl<S> Look<S> {
     /// Calls `look` once everything that it must observe has been applied.
     pub fn new(look: impl FnOnce(Result<&StateView<S>, ReplicaError>) + Send + 'static) -> Look<S> {
-        Look(Box::new(look), Freshness::Linearizable)
+        Look(Looking { call: Box::new(look), freshness: Freshness::Linearizable })
     }
 }
 
 impl<S: 'static> Callback for Look<S> {
     fn refuse(self, why: Refusal) {
-        self.0(Err(ReplicaError::Refused(why)));
+        (self.0.call)(Err(ReplicaError::Refused(why)));
     }
 
     fn unknown(self, why: Unknown) {
-        self.0(Err(ReplicaError::Unknown(why)));
+        (self.0.call)(Err(ReplicaError::Unknown(why)));
     }
 }
 
 impl<S: 'static> LocalRead for Look<S> {
     fn may_be_stale(&self) -> bool {
-        self.1 == Freshness::MayBeStale
+        self.0.freshness == Freshness::MayBeStale
     }
 }
 

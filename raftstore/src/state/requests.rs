@@ -18,6 +18,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::future::{Outcome, ReplicaFuture, Slot};
+use super::proposal::Looking;
 use super::{Freshness, Look, ReplicaError, State, StateMachine, StateView};
 use crate::forward::Host;
 use crate::ids::RegionId;
@@ -175,9 +176,9 @@ impl<S: State> Requests<S> {
         let requests = Arc::downgrade(self);
         let look = Look::new(move |view| match (view, requests.upgrade()) {
             (Err(ReplicaError::Refused(why)), Some(requests)) => requests.park(read, why),
-            (view, _) => read.look.0(view),
+            (view, _) => (read.look.0.call)(view),
         });
-        self.host.read(RegionId::FIRST, Look(look.0, freshness));
+        self.host.read(RegionId::FIRST, Look(Looking { freshness, ..look.0 }));
     }
 
     fn park(&self, read: Read<S>, why: Refusal) {

@@ -29,11 +29,14 @@ fn writes_wait_until_a_deleted_log_is_back_and_survive_a_crash() {
     let write = std::thread::spawn(move || client.ask("SET during 1"));
     await_line(&stores, "a write to the log has been taking");
     fs::remove_dir(obstacle).unwrap();
-    write.join().unwrap();
+    let during = if write.join().unwrap().is_ok() { "during" } else { "before" };
 
     set(&stores, "after");
     stores.kill(0).unwrap();
     stores.start_one(0).unwrap();
     set(&stores, "probe");
-    assert_eq!(stores.connect(0, LONG).unwrap().ask("EXISTS before after"), RedisReply::Integer(2));
+    assert_eq!(
+        stores.connect(0, LONG).unwrap().ask(&format!("EXISTS before {during} after")),
+        RedisReply::Integer(3)
+    );
 }

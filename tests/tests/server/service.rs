@@ -174,5 +174,6 @@ fn the_lowest_data_limit_has_room_for_large_writes() {
             });
         }
     });
+    assert_ne!(client.ask("KEYS b*"), RedisReply::Array(Vec::new()), "some writes fit");
     process.stop().unwrap();
 }

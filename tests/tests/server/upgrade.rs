@@ -116,4 +116,5 @@ fn a_split_cluster_gets_zones_under_load_once_its_last_store_is_upgraded() {
     for n in acknowledged {
         assert_eq!(ask(at, &format!("EXISTS a{n} z{n}")).text(), "2", "write {n}");
     }
+    stores.iter().for_each(|store| store.stop().unwrap());
 }

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use crossbeam::channel::Receiver;
 use kv_db::internal::{Fate, Findings, Progress, locked_shares, repair};
 use kv_db::{Answer, Cf, Error, KvCallback, Op, OpResult, Request};
-use raftstore::{Machine as _, RegionId, StoreChange, StoreId, VERSION};
+use raftstore::{Machine, RegionId, StoreChange, StoreId, VERSION};
 
 use self::history::{Call, numbers};
 use super::faults::ChaosPlan;
@@ -163,8 +163,7 @@ impl LossRun<'_> {
     }
 
     fn destroy(&mut self, store: StoreId) {
-        for state in self.sim().world().machine(store).map(|it| it.recovered()).unwrap_or_default()
-        {
+        for state in self.sim().world().machine(store).map(Machine::recovered).unwrap_or_default() {
             let version = self.lost_versions.entry(state.region.id).or_default();
             *version = state.region.epoch.version.max(*version);
         }
@@ -341,7 +340,7 @@ impl LossRun<'_> {
                 }
                 last if is_late => return Err(format!("the repair doesn't end: {last:?}")),
                 Ok(Findings { progress: Progress::Blocked(_), .. }) => {
-                    through = self.survivors()[0]
+                    through = self.survivors()[0];
                 }
                 _ => {}
             }
@@ -392,7 +391,7 @@ impl LossRun<'_> {
                 findings.regions.iter().any(|(region, _)| !is_whole && region.contains(&key));
             match answer.try_iter().flatten().flat_map(|it| it.results).next() {
                 Some(OpResult::Value(list)) => {
-                    _ = lists.insert(key, numbers(&list.unwrap_or_default()))
+                    _ = lists.insert(key, numbers(&list.unwrap_or_default()));
                 }
                 _ if is_stuck => {}
                 _ => {

@@ -89,7 +89,7 @@ impl Context {
         let context = Arc::clone(self);
         KvCallback::new(move |answer| match answer {
             Err(why @ Error::Refused(Refusal::Timeout)) => {
-                callback.fail(why, context.explain([region]))
+                callback.fail(why, context.explain([region]));
             }
             answer => callback.answer(answer),
         })

@@ -121,7 +121,7 @@ impl Repairs {
     ) {
         match self.check(named) {
             Ok((lost, survivors)) => {
-                self.ask_all(survivors, Round { lost, accepts_loss, is_fencing: false, callback })
+                self.ask_all(survivors, Round { lost, accepts_loss, is_fencing: false, callback });
             }
             Err(why) => callback.answer(Err(why)),
         }

@@ -1,7 +1,7 @@
 //! Data and programs of past releases keep working.
 //!
-//! Each directory in `tests/releases` was written by the release that it is named after. Never
-//! regenerate one.
+//! Each directory in `tests/releases`, except for `api`, was written by the release that it is named
+//! after. Never regenerate one.
 
 #![allow(clippy::unwrap_used, reason = "panicking fails the test")]
 #![allow(deprecated, reason = "old programs use old names")]

@@ -5,7 +5,7 @@
 //! iteration. Their time ends when the client learns that the write was applied. A single write
 //! shows the latency, and larger numbers show the throughput. Each is measured on all routes.
 //! The default route is also measured with a network's delay, where `rtt` is the round trip in
-//! milliseconds, and on the other disks of `BENCH_DISKS`. `docs/performance.md` explains those, and
+//! milliseconds, and on the other disks of `BENCH_DISKS`. `benches/README.md` explains those, and
 //! the floor and the limit after each result.
 //!
 //! `store/regions` writes random keys through the router and the storage engine, in a cluster with

@@ -1,5 +1,5 @@
 //! Counts the messages, syncs and payload copies it takes to commit an entry on three nodes.
-//! `docs/performance.md` quotes these numbers. Allocations have their own process (`allocations.rs`).
+//! `benches/README.md` quotes these numbers. Allocations have their own process (`allocations.rs`).
 
 use benches::cells::noise;
 use benches::cluster::{CoreCluster, Propose, WorkCounts, fast_config};

@@ -1,4 +1,4 @@
-//! The workloads of `figures` on other implementations. See `docs/performance.md`.
+//! The workloads of `figures` on other implementations. See `benches/README.md`.
 
 #![allow(dead_code, unused_imports, reason = "each feature uses a part")]
 
@@ -62,6 +62,6 @@ fn main() {
         "e2e" => e2e::run(&opts),
         #[cfg(feature = "etcd")]
         "servers" => servers::run(&opts),
-        _ => eprintln!("see docs/performance.md"),
+        _ => eprintln!("see benches/README.md"),
     }
 }

@@ -7,7 +7,8 @@
 //!
 //! That includes the kinds of faults, how often they occur, the number of stores and various
 //! limits ([`faults`]). This finds more edge cases than the same mixture every time, an idea
-//! known as swarm testing.
+//! known as swarm testing. Besides crashes and faults of disks and networks, wall clocks jump,
+//! memory is limited, and `replicas` changes.
 //!
 //! The invariants in [`crate::sim::oracle`] are checked after every event. At the end of the run,
 //! the following must hold as well:
@@ -16,7 +17,10 @@
 //!   stores have applied the same log;
 //! - every request has received a response;
 //! - operations on shared lists and keys are linearizable, and no increment of a shared counter was
-//!   lost or executed twice. A history that the checker can't decide is a failure too;
+//!   lost or executed twice. A history that the checker can't decide is a failure too. It tries
+//!   the order of the log first, and only searches for another if that one doesn't fit;
+//! - every proposal could be decoded, and no store over its memory limit has proposed an append or
+//!   an addition;
 //! - no lock has expired early unless a majority of the clocks was wrong, none has returned, and
 //!   the time of day is right again within seconds;
 //! - an idle leader has no pending reads, batches or uncommitted bytes;

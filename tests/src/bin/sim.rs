@@ -4,6 +4,10 @@
 //! Each seed simulates an entire cluster with random faults (see `harness::chaos`). If one of them
 //! fails, this prints the latest events, a minimized script of the faults, and how to reproduce it,
 //! and exits with 1. With `--keep-going`, it runs all seeds and lists the failures by kind instead.
+//!
+//! It also prints how many cases each oracle of ordinary trouble has judged. From 500 seeds on, it
+//! fails if one had too few. With `--regions`, the same check of the random faults needs 500 even
+//! seeds.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -2,7 +2,11 @@
 //!
 //! Once such a cluster has healed, every region must have a leader and the replicas that the
 //! directory names, and no others. No lock or record may be left, moves must cease, and the regions
-//! must go quiet. The accounts must add up in every backup.
+//! must go quiet: none sends heartbeats of its own. The accounts must add up in every backup.
+//!
+//! Leaders change too, and a region must serve no key after a newer one has. Each pipeline and
+//! script across regions must get its own results, and take effect whole, in order and at most
+//! once. Without the feature `stores`, plain commands stand in for the Lua of a script.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,7 +1,8 @@
 //! Starts some stores of a split cluster with an earlier version, and upgrades them one at a time.
 //!
 //! They run today's code, but the cluster has to keep to their version. `cluster::services` checks
-//! that it does.
+//! that it does: no store sends a batch, or a step of the latest version, before the cluster has
+//! that version. A quarter of the seeds with regions begin this way.
 
 use std::collections::BTreeMap;
 

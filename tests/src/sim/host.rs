@@ -2,6 +2,14 @@
 //!
 //! The process has the state of the threads of a real node: the loop with its inbox and its work,
 //! and the queue of the apply thread. It's up to the simulation how long each step takes.
+//!
+//! | situation | what the store does |
+//! |---|---|
+//! | the loop writes the log or applies a small batch | proposals and appends wait until it is done, or for the stand-in: at most 5 ms, or until a tick or urgent input. Both rules for load in `docs/write.md` apply |
+//! | a large batch, a snapshot, or any batch from the stand-in | passes it to the apply thread, in order |
+//! | a write doesn't fit on the disk | retries every 100 ms, and keeps serving reads |
+//! | `SimWorld::shut_down` | refuses new requests, hands over its leadership, drains forwarded requests and closes its log, within a second |
+//! | a request arrives | runs the services of a server, on simulated clocks |
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

@@ -1,5 +1,10 @@
 //! TinyKV's tests by name ([`harness::generic::SUITE`]). All of them run on simulated clusters.
 //! With real threads, there are only those of each part with all faults, or with the most clients.
+//!
+//! `cargo tinykv` runs the tests of `cluster` with `sim_` in the name. It uses the feature `sim`,
+//! so it doesn't compile the server, and shares its libraries with `cargo lab` and `cargo play`.
+//! `.ci/run` sets `SUITE_SEEDS=3`. For a long search, take the most demanding tests:
+//! `SUITE_SEEDS=1000 cargo test --release -p tests --test cluster sim_snapshot_unreliable`.
 
 use harness::cluster::{Cluster, StopMode};
 use harness::generic::{Generic, test};

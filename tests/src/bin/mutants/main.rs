@@ -11,6 +11,7 @@
 //! A mistake must also fail each check that [`course::promises`] names for it.
 //!
 //! The suites `node` and `blind` test `harness::node`, with and without the nodes' statuses.
+//! `--list own` selects the mistakes for their two subjects.
 
 mod grading;
 mod runs;

@@ -2,6 +2,11 @@
 //!
 //! Only a bug that survives its whole check fails the slice. If the time runs out first, the bug is
 //! reported as undecided, so a slow machine checks less but never fails.
+//!
+//! The commit's files choose either ten bugs for the simulator, the crash tests and the scripts, or
+//! all bugs for the tests of one crate. These are planted in the files as they are now. After the
+//! build, the checks share two minutes, which only shows the survival of a bug that needs few
+//! seeds.
 
 use std::path::Path;
 use std::process::Command;

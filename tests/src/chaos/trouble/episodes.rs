@@ -1,4 +1,11 @@
 //! Begins trouble, lets it last until the cluster is at rest, and ends it.
+//!
+//! - A disk fills up or hangs.
+//! - Stores die, freeze or are cut off: one, several, or a whole zone.
+//! - Several stores are removed, dead or alive, with or without room for their regions.
+//! - A store joins.
+//! - The wall clocks of an idle region's voters step by an hour, and the voters restart in turn two
+//!   seconds later.
 
 use raftstore::disk::sim::Crash;
 use raftstore::{StoreChange, StoreId};

@@ -1,4 +1,4 @@
-//! Checks that idle regions follow the wall clocks of their voters, and delete expired keys.
+//! Checks that idle regions follow the wall clocks of their voters, and delete only expired keys.
 //!
 //! A region that has missed a step of its voters' clocks takes it for downtime when they restart.
 

@@ -1,4 +1,14 @@
 //! Episodes in which nothing is simply dead: links, stores and clients that only half work.
+//!
+//! One of them comes last, unless a store is still of an earlier version.
+//!
+//! | episode | what must hold as well |
+//! |---|---|
+//! | links are cut, one way or both | After ten election timeouts, each store serves the regions whose leader it can reach, also through another. One that reaches none isn't ready. |
+//! | stores are slow, freeze now and then, or crash again and again | They lead nothing, and only the first two kinds show as `slow`. |
+//! | a region is slow or lost | Its clients fail no request for other regions, and at most triple their median latency. |
+//! | an orderly stop | The clients of other stores get no error. |
+//! | a request is huge or endless | None of 80 others in its batch fails. |
 
 use kv_db::service::Trouble;
 use raftstore::{RegionId, StoreId};

@@ -1,6 +1,15 @@
 //! Judges where the planner puts regions and leaders.
 //!
 //! The checks know less than the planner, and only demand a move that fits with [`MARGIN`] to spare.
+//!
+//! - No store exceeds its memory limit. It uses the size of its data, and 16 KiB per replica.
+//! - A removal ends within five seconds, if the regions that are on the store or planned for it
+//!   have a healthy majority and clearly fit elsewhere. Merged regions count until they retire.
+//! - The planner comes to rest, and gives a sick store neither regions nor leaders.
+//! - Once all stores are healthy, voters are spread over the zones. Leaders are in their zone,
+//!   unless its stores have failed repeatedly or only half worked.
+//! - Without zones, stores of one size are balanced.
+//! - Boundaries that were set by hand stay.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

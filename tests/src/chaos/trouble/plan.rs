@@ -1,4 +1,7 @@
 //! What a seed determines about a run with ordinary trouble.
+//!
+//! It has three to seven stores, some with unequal memory or with zones. An election timeout is
+//! 100 ms.
 
 use std::collections::BTreeMap;
 

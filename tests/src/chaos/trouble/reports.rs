@@ -1,5 +1,7 @@
 //! Checks what each store reports about itself, the other stores and the regions, once nothing has
 //! changed for a while. A store that can't know the truth must say that it doesn't.
+//!
+//! This covers leaders, pending members, trouble and memory.
 
 use kv_db::service::{RegionInfo, StoreHealth, Trouble};
 use raftstore::{RegionId, StoreId};

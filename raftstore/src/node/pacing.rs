@@ -6,6 +6,10 @@
 //! Independent clients don't come back because they were answered. Waiting for them is in vain, and
 //! each time that happens, more writes go without a wait.
 //!
+//! The disk stays idle for at most three quarters of a sync, and not at all once 256 proposals are
+//! there. After a few waits in vain, only one write in 129 tries it. The others pause for a
+//! sixteenth of a slow sync, which keeps the followers in step.
+//!
 //! All times are in microseconds.
 
 use crate::store::Load;

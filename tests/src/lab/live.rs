@@ -3,6 +3,9 @@
 //! Every request contains an entire script, and every response an entire run. The server has no
 //! state, so nothing is lost when the page is reloaded or the lab restarted. Requests can neither
 //! read files nor modify anything, and those from other sites are refused.
+//!
+//! It listens on 127.0.0.1, and accepts the hosts `127.0.0.1`, `localhost` and `[::1]` with any
+//! port, so that a forwarded port works. Other hosts and other sites get status 403.
 
 mod continued;
 mod guard;

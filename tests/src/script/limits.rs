@@ -2,6 +2,10 @@
 //!
 //! None of them depends on a clock or on a recorder. So a script that is within its limits in a
 //! test is also within them in the lab, and on any machine. `docs/lab-scripts.md` lists them.
+//!
+//! Work adds up over a script. A tick, a `Ready` or a delivered message takes 50 units, and more on
+//! a server with many members or a long log. Starting a store takes 10,000. Each simulated event
+//! takes one, plus one for each client that is waiting and 20 for each split at a key.
 
 use raft::{Body, Message};
 

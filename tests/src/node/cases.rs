@@ -1,4 +1,7 @@
 //! Draws the plan of each test from a seed. No plan knows anything about a node's messages.
+//!
+//! `CASES` names the function that draws each test. With `persist` in a name, all nodes lose power
+//! at once. Tests with `snapshot` in their names only run with `suite!(MyRaft, snapshots)`.
 
 use fastrand::Rng;
 
@@ -137,6 +140,7 @@ impl Draft {
 /// # The hard cases
 impl Draft {
     /// Cuts off a leader with waiting clients. Their entries may have reached other nodes.
+    /// It is also asked to read before it returns.
     fn deposed_leader(&mut self) {
         for _ in 0..3 {
             self.add([Step::Serve, Step::Write(self.all())]);
@@ -223,6 +227,7 @@ impl Draft {
     }
 
     /// Has a bare majority acknowledge writes, tempts it to forget them, and removes the leader.
+    /// The temptation is a power loss, or old messages.
     fn acknowledged_writes(&mut self) {
         for _ in 0..3 {
             self.add([HEAL, Step::Serve]);
@@ -313,6 +318,7 @@ impl Draft {
     }
 
     /// Lets voters learn a term from a candidate that they refuse, so a vote is all they then save.
+    /// They vote for another, restart, and hear from a third.
     fn vote_in_known_term(&mut self) {
         self.plan.nodes = 5;
         let nodes = self.shuffled();

@@ -1,4 +1,7 @@
 //! All that has happened in a run. Its page is made from this, so a run needn't be repeatable.
+//!
+//! The page names a message by the first word of its `Debug` text. For libraries with one struct
+//! for all messages, it takes `Value` if that text begins with `field: Value`.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;

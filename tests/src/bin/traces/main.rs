@@ -8,6 +8,17 @@
 //!
 //! Exits with 0 if all runs are complete, 1 if some end in a panic, and 2 if the command line is
 //! invalid or a file can't be written.
+//!
+//! A step makes about two lines. If the core panics or refuses a message, its trace ends there.
+//!
+//! The traces concede two differences between the specification and the core:
+//!
+//! - There, a server that knows the leader of a term grants its unused vote in that term. The core
+//!   refuses, so the network loses these requests, and counts them as `withheld`. Requests to a
+//!   server that has voted are still checked.
+//! - There, the leader caps the commit index of an append at its last entry. Here the follower
+//!   does, as in Figure 2. The trace shows the capped index, if the message has the leader's own.
+//!   The follower gets the original message, so its cap is still checked.
 
 mod run;
 mod server;

@@ -432,9 +432,14 @@ impl LossRun<'_> {
         driver.drain_or_idle(cluster, GRACE)?;
 
         match (driver.first_error(), &backups.lock()[..]) {
-            (None, [Ok(0)]) => _ = cluster.must_join(None),
+            (None, [Ok(0)]) => {}
             other => return Err(format!("after a repair, clients or a backup fail: {other:?}")),
         }
+
+        // The earlier backups have lists in place of accounts.
+        self.run.chaos.backups = backups;
+        self.run.judge()?;
+        self.run.cluster.must_join(None);
         Ok(())
     }
 

@@ -1,4 +1,8 @@
 //! Follows signals from the start on, and stops the stores after one, or once too many have failed.
+//!
+//! A leader that stops keeps its connections open until it has heard from the next leader, and no
+//! store has forwarded a request for 100 ms. The other stores retry what it refuses or hands back,
+//! such as a running script, and it finishes the rest.
 
 use std::fmt::Display;
 use std::io;

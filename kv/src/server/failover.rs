@@ -3,6 +3,10 @@
 //! They only ask for another address after losing their connection. So a store that is cut off
 //! from the cluster has to close it, and must not name itself again. A store that was never used as
 //! a sentinel keeps its connections, since its clients have no other address.
+//!
+//! A connection also stays open if its last command was `SENTINEL`, `INFO`, `CTL` or `BACKUP`, or
+//! if there are several regions and the store is still in touch, since the timeout may then be due
+//! to a single region.
 
 use std::time::{Duration, Instant};
 

@@ -18,6 +18,9 @@
 //!
 //! Some commands can't be combined. For instance, a range is never sent along with a write, or all
 //! replicas would have to execute it, and the write would have to lock all regions.
+//!
+//! A request with a write is a transaction if its keys are in several regions. So `DBSIZE`, `KEYS`
+//! and `SCAN` never share one with a write, and `FLUSHALL` has its own.
 
 use bytes::Bytes;
 use kv_db::internal::arguments::Failure;

@@ -9,6 +9,9 @@
 //!
 //! The log doesn't open while a segment has a mark, so a crash can't leave a part of it that passes
 //! for the whole. [`super::held`] explains how writes reach the copy.
+//!
+//! If the current segment was lost, records go to both files until it is full, which takes two
+//! syncs.
 
 #[cfg(test)]
 mod tests;

@@ -1,4 +1,8 @@
 //! Finds regions while the first one is down, and says which region a request has waited for.
+//!
+//! Beats carry the splits and merges that the directory has yet to record, so routing can follow
+//! them. A transaction takes no lock while one of its regions is known to be down, so its other
+//! keys stay available. A backup or `FLUSHALL` first checks that every region answers.
 
 use std::fmt::Write as _;
 use std::sync::Arc;

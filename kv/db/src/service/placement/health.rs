@@ -1,5 +1,12 @@
 //! What a store does about its own trouble, and about that of others. None of this needs the first
 //! region, so it goes on while that is down.
+//!
+//! A leader only hands over to a voter that has caught up, so a sick one doesn't stall the region.
+//! If only the leader's disk is full, writes wait for its successor. A store that is cut off from
+//! the leader of the first region hands over too.
+//!
+//! A request to a leader that is silent, or whose disk keeps hanging, ends once another store
+//! leads: a read is retried, and a write gets `UNKNOWN`.
 
 use std::time::Duration;
 

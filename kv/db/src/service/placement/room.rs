@@ -1,4 +1,8 @@
 //! Checks that a split, a merge or a move fits, and reserves the memory for it.
+//!
+//! The first automatic split always starts. So does that of a region of 1 MiB or more, if a store
+//! without a vote in it has room, since a full store can only shed its data in pieces. Every store
+//! holds the directory, so one without room holds back the splits of smaller regions everywhere.
 
 use raftstore::{Region, RegionId};
 

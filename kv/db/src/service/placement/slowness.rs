@@ -1,5 +1,8 @@
 //! Tells whether this store is much slower than the others. Handing over only helps if they are
 //! faster, so no time is slow by itself.
+//!
+//! It compares the usual sync, from 20 ms on, and the pauses of the loop, from three of 150 ms
+//! within 20 s on.
 
 use std::time::Duration;
 

@@ -6,6 +6,9 @@
 //! If this store has all the regions, the first look needn't be linearizable. It only shows what
 //! was committed by then, and once all regions are confirmed, the marks alone show that it has
 //! missed nothing. That takes one round.
+//!
+//! A read of a key that is locked twice in a row takes its turn like a write. A store that lags in
+//! a region reads it from the leader.
 
 use std::sync::Arc;
 use std::time::Duration;

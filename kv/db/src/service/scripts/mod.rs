@@ -12,6 +12,10 @@
 //! no effect.
 //!
 //! While some stores are too old to understand a program, it runs on the client's store.
+//!
+//! After a failed check, the leaders of the keys hold back plain writes to them, and so does the
+//! batcher. A script that still loses a key moves to that key's leader, and joins the scripts
+//! there.
 
 mod lanes;
 

@@ -1,4 +1,7 @@
 //! Steps the [`Timekeeper`] of each region that this store leads, and carries out its actions.
+//!
+//! The leader of an idle region reads its voters' clocks again when the wall clock of any store
+//! steps, when a store restarts or returns, and when the region gets a new voter.
 
 use std::sync::atomic::Ordering;
 

@@ -2,6 +2,8 @@
 //!
 //! A store that still serves is only emptied if a *trial* finds room for all of its regions, so that
 //! a removal that can't end doesn't fill the others. Each removal has a trial of its own.
+//!
+//! A store that is silent or has disk trouble loses those regions that fit.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

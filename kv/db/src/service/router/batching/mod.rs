@@ -11,6 +11,11 @@
 //!
 //! If a batch has certainly had no effect, its requests try again in [smaller company](sharing).
 //! Only an unknown outcome reaches all of them. A batcher that can't serve a request hands it back.
+//!
+//! The batcher is the leader of the first region. If that votes in none of a request's regions, it
+//! is one of their leaders. Each command of a session has a batch of its own. A long chain of
+//! checks that depend on each other, as in `MSETNX`, gets `TRYAGAIN` after half a second if other
+//! requests wait for its keys.
 
 mod batcher;
 mod sending;

@@ -2,6 +2,8 @@
 //!
 //! Under overload, requests wait here, where no timeout runs, instead of at a batcher, where they
 //! would expire. A request only counts for a while, since it may be waiting for a lost region.
+//!
+//! Short requests don't wait behind long pipelines.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

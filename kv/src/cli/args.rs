@@ -756,4 +756,46 @@ mod tests {
             assert_eq!(parse(line).expect_err(line).exit_code(), 0, "{line}");
         }
     }
+
+    /// Returns the `raftkv` commands in the shell blocks of a page, up to any redirection or comment.
+    fn examples(page: &str) -> Vec<Vec<String>> {
+        let page = page.replace("\\\n", " ");
+        let mut variables = std::collections::BTreeMap::<String, &str>::new();
+        let (mut language, mut commands) = ("", Vec::new());
+        for line in page.lines().map(str::trim) {
+            language = line.strip_prefix("```").unwrap_or(language);
+            let line = match line.strip_prefix("$ ") {
+                Some(typed) => typed,
+                None if language == "sh" => line,
+                None => continue,
+            };
+            if line.starts_with("raftkv ") {
+                let is_argument = |word: &&str| !["#", "&", "&&", "|", ">", "2>"].contains(word);
+                let words = line.split_whitespace().take_while(is_argument);
+                let words = words.map(|word| variables.get(word).copied().unwrap_or(word));
+                commands.push(words.map(str::to_owned).collect());
+            } else if let Some((name, value)) = line.split_once('=') {
+                variables.insert(format!("${name}"), value);
+            }
+        }
+        commands
+    }
+
+    #[test]
+    fn the_examples_of_the_manual_parse() {
+        let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+        let docs = std::fs::read_dir(root.join("docs")).unwrap().map(|file| file.unwrap().path());
+        let pages = docs.filter(|path| path.extension().is_some_and(|ending| ending == "md"));
+
+        let mut count = 0;
+        for page in pages.chain([root.join("README.md")]) {
+            for words in examples(&std::fs::read_to_string(&page).unwrap()) {
+                if let Err(error) = Invocation::parse_alone(&words) {
+                    assert_eq!(error.exit_code(), 0, "{}: {words:?}: {error}", page.display());
+                }
+                count += 1;
+            }
+        }
+        assert!(count >= 20, "only {count} examples were found");
+    }
 }

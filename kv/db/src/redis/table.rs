@@ -257,7 +257,7 @@ commands! {
     ctl       -2 (0  0 0) Alone Refused Client(Ctl),               server
         "Shows and manages the stores and regions of the cluster."
         ["get" 3, "help" 2, "invite" 4, "join" 4, "keep" 3, "merge" 3, "regions" -2, "remove" 3,
-         "set" 4, "split" 3, "stores" 2, "transfer" 4];
+         "repair" -2, "set" 4, "split" 3, "stores" 2, "transfer" 4];
     dbsize     1 (0  0 0) Read  Queued  Keys(strings::dbsize),     server "Returns the number of keys.";
     decr       2 (1  1 1) Write Queued  Keys(strings::decr),       string
         "Decrements the number stored at a key.";

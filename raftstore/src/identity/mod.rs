@@ -243,7 +243,12 @@ impl StoreFile {
         let mut input = Reader::new(content);
         let record =
             StoreFile::decode(&mut input).and_then(|record| input.end("it").map(|()| record));
-        record.map_err(|error| Damaged(error.what()))
+        let record = record.map_err(|error| Damaged(error.what()))?;
+        if record.format() == version { Ok(record) } else { Err(Damaged("wrong format")) }
+    }
+
+    fn format(&self) -> u32 {
+        if self.fenced.is_some() { VERSION } else { OLDER_VERSION }
     }
 
     /// Encodes the record for the file.
@@ -253,8 +258,7 @@ impl StoreFile {
         self.encode(&mut out);
         let (len, sum) = ((out.len() - HEADER_BYTES) as u32, crc32fast::hash(&out[HEADER_BYTES..]));
         out[..8].copy_from_slice(MAGIC);
-        let version = if self.fenced.is_some() { VERSION } else { OLDER_VERSION };
-        out[8..12].copy_from_slice(&version.to_le_bytes());
+        out[8..12].copy_from_slice(&self.format().to_le_bytes());
         out[12..16].copy_from_slice(&len.to_le_bytes());
         out[16..20].copy_from_slice(&sum.to_le_bytes());
         out

@@ -100,6 +100,6 @@ mod tests {
     #[test]
     fn every_kind_is_found_by_its_own_byte() {
         let found = (0..=u8::MAX).filter_map(|byte| Some((byte, Body::of(&[byte])? as u8)));
-        assert!(found.eq((1..=15).map(|byte| (byte, byte))));
+        assert!(found.eq((1..=16).map(|byte| (byte, byte))));
     }
 }

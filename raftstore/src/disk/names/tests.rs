@@ -113,12 +113,14 @@ fn neither_a_half_restored_log_opens_nor_one_that_was_left_behind() {
     let scene = Scene::new(WriteRoute::default());
     let _log = open_log(Arc::clone(&scene.disk)).expect("opens");
 
-    // This ends the copying before it gets to the segment.
-    scene.sh(&format!("cd data; rm LOCK {}; mkdir LOCK", segment_name(1)));
+    // The copy of the segment can't get its name, which must not hold up the next file.
+    replace(&*scene.disk, "z", b"last").expect("there is room");
+    scene.sh(&format!("cd data; rm z {0}; mkdir {0}", segment_name(1)));
     assert_eq!(scene.disk.restore().expect_err("blocked").kind(), ErrorKind::IsADirectory);
+    assert_eq!(scene.content("z"), b"last");
+    scene.sh("rmdir data/wal-0*.log");
     assert_refused(scene.outside("data"));
 
-    scene.sh("rmdir data/LOCK");
     scene.disk.restore().expect("there is room");
     scene.sh("mv data moved");
     scene.disk.restore().expect("there is room");

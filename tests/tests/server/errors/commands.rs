@@ -82,6 +82,7 @@ const LINES: &[(&str, &str)] = &[
     ("CALL x", "ERR invalid request: "),
     ("CTL NOSUCH", "ERR unknown subcommand 'NOSUCH'. Try CTL HELP."),
     ("CTL REMOVE 9", "ERR no store 9"),
+    ("CTL REPAIR", "ERR name the lost stores, as in `ctl repair 4 5`"),
     ("CTL KEEP 0", "ERR no store 0"),
     ("CTL REMOVE 1", "ERR only 0 stores would be left for 1 replicas; add a store first"),
     ("CTL TRANSFER 7 1", "ERR no region 7"),

@@ -75,7 +75,10 @@ impl SeenErrors {
     /// Remembers a reply, after checking that it's an error that starts with `begin`.
     fn note(&self, what: &str, reply: RedisReply, begin: &str) {
         match reply {
-            RedisReply::Error(text) if text.starts_with(begin) => _ = self.0.lock().insert(text),
+            RedisReply::Error(text) if text.starts_with(begin) => {
+                // Any error may be followed by the region that has caused it.
+                self.0.lock().extend(text.split(". Region ").next().map(str::to_owned));
+            }
             other => panic!("{what:.80}: not {begin:?} but {other:?}"),
         }
     }

@@ -5,7 +5,7 @@ use raftstore::RegionId;
 use super::rig::Rig;
 use crate::command::Op;
 use crate::command::results::Locked;
-use crate::command::step::{Home, Repaired, Scope, Skips, Step, Ticket};
+use crate::command::step::{Home, Scope, Skips, Step, Ticket};
 use crate::engine::rows::ledger::Facts;
 
 /// Locks a key for an increment, or else returns the current generation.
@@ -64,8 +64,10 @@ fn nothing_from_a_lost_history_matches_after_a_repair() {
     let [lost, also_lost, (mut rig, session, ticket)] = [None, Some(2), Some(3)].map(|era| {
         let (mut rig, ..) = Rig::halves();
         for region in rig.ids() {
-            let repaired = |era| Step::Repaired(Repaired { era, ..Repaired::default() });
-            rig.step(region, era.map_or(Step::Forget(Vec::new()), repaired)).unwrap();
+            match era {
+                Some(era) => rig.repair(region, era),
+                None => drop(rig.step(region, Step::Forget(Vec::new()))),
+            }
         }
         let (session, ticket) = (rig.open_session(), rig.lock(None, Op::add("x", 1)));
         (rig, session, ticket)
@@ -86,7 +88,7 @@ fn a_repair_of_the_directory_outnumbers_the_plans_that_it_has_lost() {
     let (mut rig, region, _) = Rig::halves();
     let peers = rig.region(region).peers;
     rig.step(region, Step::SetPeers { plan: 3, peers: Vec::new() }).unwrap();
-    rig.step(RegionId::FIRST, Step::Repaired(Repaired { era: 1, ..Repaired::default() })).unwrap();
+    rig.repair(RegionId::FIRST, 1);
     rig.settle();
     assert_eq!(rig.region(region).peers, peers);
 }

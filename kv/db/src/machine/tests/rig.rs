@@ -12,7 +12,7 @@ use raftstore::{Machine, Refusal, Region, RegionId, StoreId};
 use super::entries;
 use crate::command::answer::Answer;
 use crate::command::results::Locked;
-use crate::command::step::{Commit, Home, Lock, OnConflict, Scope, Skips, Step, Ticket};
+use crate::command::step::{Commit, Home, Lock, OnConflict, Repaired, Scope, Skips, Step, Ticket};
 use crate::command::{Cf, Op, OpResult, Request, Session};
 use crate::directory::{Change, Directory};
 use crate::engine::rows::ledger::{self, Facts, SavedLock};
@@ -108,6 +108,12 @@ impl Rig {
             step.set_time(self.now);
         }
         self.apply(id, &step.encode())
+    }
+
+    /// No proposal that waits at a repair gets a result.
+    pub(crate) fn repair(&mut self, id: RegionId, era: u64) {
+        let answer = self.step(id, Step::Repaired(Repaired { era, ..Repaired::default() }));
+        assert!(answer.is_err_and(|why| why.is_unknown()));
     }
 
     pub(crate) fn change(&mut self, change: Change) -> Answer {

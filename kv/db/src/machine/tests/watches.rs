@@ -4,7 +4,6 @@ use bytes::Bytes;
 
 use super::rig::Rig;
 use crate::command::meaning::Meaning;
-use crate::command::step::{Repaired, Step};
 use crate::command::{Cf, Op, OpResult, Request};
 use crate::engine::rows::watches::TOKENS_MAX;
 
@@ -45,7 +44,7 @@ fn only_a_committed_transaction_across_regions_is_a_write() {
 fn a_repair_counts_as_a_write_since_it_may_have_lost_one() {
     let mut rig = Rig::new();
     watch(&mut rig, "k", 1);
-    rig.step(rig.owner("k"), Step::Repaired(Repaired::default())).unwrap();
+    rig.repair(rig.owner("k"), 1);
     assert!(!is_unwritten(&mut rig, "k", 1));
 }
 

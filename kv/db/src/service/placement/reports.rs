@@ -142,6 +142,13 @@ impl Placement {
         self.overview(&first.region, |overview| {
             let (directory, census) = (overview.directory, overview.census);
             let mut shortages = planner::shortages(overview);
+            // Without the first region, there is no planner.
+            if !census.has_majority(overview.first, overview.now) {
+                let silent =
+                    overview.first.voters().filter(|it| !census.responds(*it, overview.now));
+                shortages
+                    .extend(silent.map(|it| (it, Shortage::Majority { region: RegionId::FIRST })));
+            }
             let zoneless = directory.zones.missing(overview.first);
             let lead = census.lead(RegionId::FIRST, overview.now);
             let lags = lead.map_or(&[][..], |(_, lead)| &lead.behind);

@@ -24,7 +24,7 @@ pub(crate) fn shortages(overview: &Overview<'_>) -> BTreeMap<StoreId, Shortage> 
 
     // No room would help these. That includes a merged region, which keeps its stores until it has retired.
     let Overview { census, now, .. } = overview;
-    let regions = overview.directory.rows().map(|row| &row.region).chain([overview.first]);
+    let regions = overview.directory.rows().map(|row| &row.region);
     for region in regions.filter(|region| !census.has_majority(region, *now)) {
         let is_held = |id: &StoreId| {
             !census.responds(*id, *now) || planner.stores.is(*id, |it| it.is_leaving)

@@ -44,6 +44,9 @@ impl Applying<'_> {
                 changed
             }));
         } else {
+            // The survivor may have carried out this plan, and removed itself. Unless it is a peer
+            // again, the next report would make its store drop the data.
+            Facts::update(batch, |facts| facts.plan = 0);
             self.set_peers(plan, peers, batch);
             // Otherwise, the directory would take the next reports for old ones.
             let epoch = &mut batch.region.get_or_insert_with(|| self.region.clone()).epoch;

@@ -5,7 +5,7 @@ use raftstore::RegionId;
 use super::rig::Rig;
 use crate::command::Op;
 use crate::command::results::Locked;
-use crate::command::step::{Home, Scope, Skips, Step, Ticket};
+use crate::command::step::{Home, Repaired, Scope, Skips, Step, Ticket};
 use crate::engine::rows::ledger::Facts;
 
 /// Locks a key for an increment, or else returns the current generation.
@@ -90,6 +90,18 @@ fn a_repair_of_the_directory_outnumbers_the_plans_that_it_has_lost() {
     rig.step(region, Step::SetPeers { plan: 3, peers: Vec::new() }).unwrap();
     rig.repair(RegionId::FIRST, 1);
     rig.settle();
+    assert_eq!(rig.region(region).peers, peers);
+}
+
+#[test]
+fn a_repair_brings_back_the_peers_that_the_current_plan_has_removed() {
+    let (mut rig, region, _) = Rig::halves();
+    let peers = rig.region(region).peers;
+    rig.step(region, Step::SetPeers { plan: 3, peers: Vec::new() }).unwrap();
+    let _ = rig.step(
+        region,
+        Step::Repaired(Repaired { plan: 3, peers: peers.clone(), ..Repaired::default() }),
+    );
     assert_eq!(rig.region(region).peers, peers);
 }
 

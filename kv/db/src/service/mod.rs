@@ -292,6 +292,7 @@ impl Listener for KvService {
 
     fn on_change(&self, regions: &[RegionId]) {
         if self.context.shared.has_directory() {
+            self.context.amend_again();
             self.context.look_soon(regions);
         }
     }

@@ -186,8 +186,9 @@ impl Census {
 
     pub(crate) fn forget_stores(&mut self, has_left: impl Fn(StoreId) -> bool, now: Duration) {
         if self.stores.extract_if(.., |id, _| has_left(*id)).count() > 0 {
-            // They may be about entries that a repair has lost.
-            self.reports.clear();
+            // Their reports may be about entries that a repair has lost.
+            let leader = |region: &RegionId| self.regions.get(region).map(|(store, _)| *store);
+            self.reports.retain(|region, _| leader(region).is_some_and(|store| !has_left(store)));
             self.ended_at = Some(now);
         }
     }

@@ -45,6 +45,19 @@ impl Context {
         *self.amended.write() = copy.map(|directory| Amended { changes, directory });
     }
 
+    /// Renews the copy after the original has changed. Until the next beat, a request could otherwise
+    /// wait for a lost region that no longer has its keys.
+    pub(crate) fn amend_again(&self) {
+        let is_outdated = self
+            .amended
+            .read()
+            .as_ref()
+            .is_some_and(|it| it.changes != self.shared.directory_changes());
+        if is_outdated && let Some(first) = self.host.status(RegionId::FIRST) {
+            self.amend_directory(&first.region);
+        }
+    }
+
     /// Looks at the latest regions that this store knows. Only routing and reports may rely on them.
     pub(crate) fn with_latest<R>(&self, look: impl FnOnce(&Directory) -> R) -> R {
         let directory = self.shared.directory.read();

@@ -53,7 +53,6 @@ pub enum ClientCommand {
     Once,
     Ping,
     Quit,
-    ReadMode,
     Reset,
     Role,
     Scan,
@@ -318,9 +317,9 @@ commands! {
     pttl       2 (1  1 1) Read  Queued  Keys(expiry::pttl),        generic
         "Returns the remaining time to live of a key, in milliseconds.";
     quit      -1 (0  0 0) Alone Run     Client(Quit),              connection "Closes the connection.";
-    readonly   1 (0  0 0) Local Queued  Client(ReadMode),          cluster
+    readonly   1 (0  0 0) Local Queued  Client(Select),            cluster
         "Has no effect, since every store serves reads.";
-    readwrite  1 (0  0 0) Local Queued  Client(ReadMode),          cluster
+    readwrite  1 (0  0 0) Local Queued  Client(Select),            cluster
         "Has no effect, since every store accepts writes.";
     rename     3 (1  2 1) Write Queued  Computed(Rename),          generic
         "Moves the value and the expiry of a key to another.";

@@ -27,14 +27,9 @@ pub(super) fn echo(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure>
 }
 
 /// `SELECT index`, where only 0 is valid.
+/// Also `READONLY` and `READWRITE`. There is one database to choose from, and one mode.
 pub(super) fn select(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> {
-    database(&args[1])?;
-    ctx.ok();
-    Ok(())
-}
-
-/// `READONLY` allows stale reads, and `READWRITE` takes that back. Ours are never stale.
-pub(super) fn read_mode(ctx: &mut Context<'_>, _: &[Bytes]) -> Result<(), Failure> {
+    args.get(1).map(|it| database(it)).transpose()?;
     ctx.ok();
     Ok(())
 }

@@ -134,7 +134,6 @@ fn handler(command: ClientCommand) -> fn(&mut Context<'_>, &[Bytes]) -> Result<(
         ClientCommand::Once => transactions::once,
         ClientCommand::Ping => admin::ping,
         ClientCommand::Quit => admin::quit,
-        ClientCommand::ReadMode => admin::read_mode,
         ClientCommand::Reset => admin::reset,
         ClientCommand::Role => sentinel::role,
         ClientCommand::Scan => ranges::scan,

@@ -19,8 +19,9 @@ const EXPLAIN_AFTER: Duration = Duration::from_secs(30);
 
 const PLANNED: &str = "nothing was changed. The listed ranges may lose their latest writes, and a transaction across regions \
     may stay half done. If the stores are lost for good, wipe them, and repeat this with --accept-loss";
-const NEEDLESS: &str =
-    "nothing was changed, since every region has its majority. Use `raftkv ctl remove`";
+const NEEDLESS: &str = "nothing was changed, since every region has its majority. To drop a store that is still listed, use `raftkv ctl remove`";
+const WORKING: &str =
+    "the lost stores are refused for good from now on. If this is interrupted, run it again";
 const DONE: &str = "every region has a leader again. Never start the lost stores with their old data. \
     Add new ones with `raftkv server --join`";
 const REFUSED: &str = "the regions with `refused` cannot be repaired. Save what is left with \
@@ -68,6 +69,9 @@ pub(super) fn run(
             .filter(|line| shown.insert((*line).to_owned()))
             .for_each(|line| say(&format!("{line}\n")));
 
+        if state == "state=working" && shown.insert(state.to_owned()) {
+            remark(WORKING);
+        }
         match state.split_once(' ').unwrap_or((state, "")) {
             ("state=blocked", why) if since.elapsed() > BLOCKED_MAX => return fail(why),
             ("state=planned", _) => remark(PLANNED),

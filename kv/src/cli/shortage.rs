@@ -30,7 +30,7 @@ pub(super) fn explain(line: &str) -> Option<(&'static str, String)> {
                 "as seen from this store, region {} has lost the majority of its voters",
                 field("in")?
             ),
-            "Start or reconnect the silent stores. If they are lost for good, run `raftkv ctl repair` with their ids",
+            "Start or reconnect the silent stores. If they are lost for good, run `raftkv ctl repair` with their ids, or finish it",
         ),
         // A newer store may know other kinds.
         _ => ("other", format!("it lacks {lacks}"), "Add a store"),

@@ -26,8 +26,12 @@ pub(crate) fn shortages(overview: &Overview<'_>) -> BTreeMap<StoreId, Shortage> 
     let Overview { census, now, .. } = overview;
     let regions = overview.directory.rows().map(|row| &row.region);
     for region in regions.filter(|region| !census.has_majority(region, *now)) {
+        // After an interrupted repair, only the survivors are listed.
+        let is_unfinished = region.voters().any(|id| overview.first.has_left(id));
         let is_held = |id: &StoreId| {
-            !census.responds(*id, *now) || planner.stores.is(*id, |it| it.is_leaving)
+            is_unfinished
+                || !census.responds(*id, *now)
+                || planner.stores.is(*id, |it| it.is_leaving)
         };
         for store in region.peers.iter().map(|peer| peer.store).filter(is_held) {
             found.insert(store, Shortage::Majority { region: region.id });

@@ -89,7 +89,7 @@ fn a_repair_of_the_directory_outnumbers_the_plans_that_it_has_lost() {
     let peers = rig.region(region).peers;
     rig.step(region, Step::SetPeers { plan: 3, peers: Vec::new() }).unwrap();
     rig.repair(RegionId::FIRST, 1);
-    rig.settle();
+    rig.keep_up(region, false);
     assert_eq!(rig.region(region).peers, peers);
 }
 

@@ -47,9 +47,10 @@ pub struct TextChange {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caught {
     pub suite: String,
-    /// The number of tests that failed, or the number of seeds or disk images needed.
+    /// The number of tests that failed, or the number of seeds or disk images needed. It is 0 if
+    /// a list leaves it out.
     pub count: u64,
-    /// A test that has failed, or an error message.
+    /// A test that has failed, or an error message. It is empty if a list leaves it out.
     pub what: String,
 }
 
@@ -148,14 +149,30 @@ impl Mutant {
             },
             "+" if goes_on => last?.replace += &format!("\n{value}"),
             "+" => last?.replace = value.to_owned(),
-            "caught" => {
-                let mut words = value.splitn(3, ' ');
-                let (suite, count) = (words.next()?.to_owned(), words.next()?.parse().ok()?);
-                self.caught.push(Caught { suite, count, what: words.next()?.to_owned() });
-            }
+            "caught" if !value.is_empty() => self.caught.push(Caught::parse(value)),
             _ => return None,
         }
         Some(())
+    }
+}
+
+impl Caught {
+    /// Parses `SUITE [COUNT] [WHAT]`.
+    fn parse(text: &str) -> Caught {
+        let (suite, rest) = text.split_once(' ').unwrap_or((text, ""));
+        let (first, others) = rest.split_once(' ').unwrap_or((rest, ""));
+        let (count, what) = first.parse().map_or((0, rest), |count| (count, others));
+        Caught { suite: suite.to_owned(), count, what: what.to_owned() }
+    }
+
+    /// Returns the line for a list. A count of 0 is left out, unless `what` could pass for one.
+    fn line(&self) -> String {
+        let Caught { suite, count, what } = self;
+        let line = match count {
+            0 if !what.starts_with(char::is_numeric) => format!("caught {suite} {what}"),
+            _ => format!("caught {suite} {count} {what}"),
+        };
+        line.trim_end().to_owned()
     }
 }
 
@@ -190,8 +207,7 @@ impl List {
     }
 
     pub fn set_caught(&mut self, name: &str, caught: &[Caught]) {
-        let lines = caught.iter().map(|c| format!("caught {} {} {}", c.suite, c.count, c.what));
-        let lines: Vec<String> = lines.collect();
+        let lines: Vec<String> = caught.iter().map(Caught::line).collect();
         let block = |block: &str| {
             let is_it = |line: &str| {
                 line.split_once(' ')
@@ -396,12 +412,20 @@ mod tests {
 
     #[test]
     fn results_are_replaced() {
-        let caught = vec![Caught { suite: "unit".into(), count: 2, what: "new one".into() }];
         let mut list =
             List { name: "l".into(), path: "l.txt".into(), text: LIST.into(), mutants: Vec::new() };
-        list.set_caught("a", &caught);
-        assert_eq!(list.text, LIST.replace("caught paper 1 old", "caught unit 2 new one"));
-        assert_eq!(parse(&list.text).expect("a list")[0].caught, caught);
+        for (count, what, line) in [
+            (2, "new one", "caught unit 2 new one"),
+            (0, "new one", "caught unit new one"),
+            (0, "3 stores", "caught unit 0 3 stores"),
+            (2, "", "caught unit 2"),
+            (0, "", "caught unit"),
+        ] {
+            let caught = vec![Caught { suite: "unit".into(), count, what: what.into() }];
+            list.set_caught("a", &caught);
+            assert_eq!(list.text, LIST.replace("caught paper 1 old", line));
+            assert_eq!(parse(&list.text).expect("a list")[0].caught, caught);
+        }
     }
 
     #[test]

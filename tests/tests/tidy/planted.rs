@@ -43,7 +43,9 @@ fn the_tests_that_catch_planted_bugs_exist() {
     let lists = lists(&root()).expect("lists of planted bugs");
     for caught in lists.iter().flat_map(|list| &list.mutants).flat_map(|bug| &bug.caught) {
         let exists = match caught.suite.as_str() {
-            "sim" | "regions" | "repairs" | "crashes" | "stories" | "course" => continue,
+            "sim" | "regions" | "repairs" | "crashes" | "course" => continue,
+            _ if caught.what.is_empty() => false,
+            "stories" => continue,
             // A macro names these, and `.ci/run` plants all of their bugs.
             "node" | "blind" => continue,
             "scripts" => texts.contains_key(&caught.what),

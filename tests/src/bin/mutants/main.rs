@@ -33,7 +33,7 @@ use harness::mutants::{Caught, List, Mutant, PlantedCopy, lists};
 use serde_json::Value;
 
 use crate::grading::{Grade, on_all_cores};
-use crate::runs::runs;
+use crate::runs::{runs, worth_keeping};
 
 /// Add bugs to the source code and check that the tests find them
 #[derive(Parser)]
@@ -175,7 +175,8 @@ fn run(args: &MutantsArgs) -> Result<bool, String> {
                 println!("  NOTHING notices it");
                 survivors.push(mutant.name.clone());
             } else if args.rewrite {
-                list.set_caught(&mutant.name, &caught);
+                let kept: Vec<Caught> = caught.into_iter().map(worth_keeping).collect();
+                list.set_caught(&mutant.name, &kept);
                 fs::write(&list.path, &list.text).map_err(|e| e.to_string())?;
             }
         }

@@ -44,3 +44,13 @@ pub(crate) fn runs(suite: &str, known: Option<&Caught>) -> Vec<String> {
         (_, None) => vec![String::new()],
     }
 }
+
+/// Returns the part of a result that [runs()] or the lab reads. The rest would only go stale in a
+/// list.
+pub(crate) fn worth_keeping(caught: Caught) -> Caught {
+    match caught.suite.as_str() {
+        "sim" | "regions" | "repairs" | "crashes" => Caught { what: String::new(), ..caught },
+        "course" => Caught { count: 0, what: String::new(), ..caught },
+        _ => Caught { count: 0, ..caught },
+    }
+}

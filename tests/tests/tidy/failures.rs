@@ -9,7 +9,7 @@ use crate::{root, texts};
 /// All ids in a text, e.g. W4. The prefix `w4_` in the name of a test counts as well.
 fn ids(text: &str) -> BTreeSet<String> {
     let is_id = |word: &str| {
-        let digits = word.strip_prefix(|c: char| "ERCMSITPWKL".contains(c));
+        let digits = word.strip_prefix(|c: char| "ERCMSITPWKLH".contains(c));
         digits
             .is_some_and(|n| !n.is_empty() && n.len() < 3 && n.bytes().all(|b| b.is_ascii_digit()))
     };
@@ -83,7 +83,7 @@ fn every_listed_check_exists_and_cites_its_entry() {
 fn every_cited_id_is_listed() {
     let list = fs::read_to_string(root().join("tests/FAILURES.md")).expect("the list");
     let entries = entries(&list);
-    assert!(entries.len() >= 134, "only {} entries were found", entries.len());
+    assert!(entries.len() >= 140, "only {} entries were found", entries.len());
     let mut wrong = Vec::new();
     for (path, text) in texts() {
         // In Rust code, ids only occur in comments and function names (generic

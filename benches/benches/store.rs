@@ -17,8 +17,7 @@ use std::time::Duration;
 
 use benches::cells::noise;
 use benches::delay::RoundTrip;
-use benches::headline::Cost;
-use benches::store::commit::{Disks, WarmStores, routes_on};
+use benches::internal::{Cost, Disks, WarmStores, routes_on};
 use benches::store::regions::load::{Load, Shape};
 use criterion::{
     AxisScale, BenchmarkId, Criterion, PlotConfiguration, Throughput, criterion_group,

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::against::table::rounded;
+use crate::internal::Cost;
 use crate::rig::micros;
 
 /// The result of one benchmark.
@@ -19,19 +20,7 @@ pub struct Row {
     /// The lowest possible time of an iteration that waits for the disk.
     pub floor: Option<Duration>,
     /// Only for benchmarks of stores.
-    pub cost: Option<Cost>,
-}
-
-/// What a benchmark of stores shows beside its time.
-#[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
-pub struct Cost {
-    /// Of the three stores, the network and the client.
-    pub cpu_per_write: Duration,
-    /// A round trip and a sync.
-    pub floor: Duration,
-    /// The writes per second that the floor and the disks' bandwidth allow.
-    pub limit: f64,
+    pub(crate) cost: Option<Cost>,
 }
 
 impl Row {

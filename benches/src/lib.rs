@@ -19,6 +19,8 @@ pub mod core;
 pub mod delay;
 pub mod headline;
 pub mod idle;
+#[doc(hidden)]
+pub mod internal;
 pub mod memory;
 pub mod options;
 #[cfg(feature = "store")]

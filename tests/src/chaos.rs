@@ -32,11 +32,11 @@
 //!   damaged file ([`crate::sim::world::faults`]).
 //!
 //! Half of the seeds with regions have ordinary trouble in place of the chaos, and also check that
-//! the cluster serves meanwhile ([`is_trouble_seed`]). Those from [`REPAIR_SEEDS`] on lose a majority for good.
+//! the cluster serves meanwhile ([`is_trouble_seed`]). Those from 2^40 on lose a majority for good.
 
 mod expiry;
 pub mod faults;
-mod loss;
+pub(crate) mod loss;
 mod regions;
 mod resources;
 mod trouble;
@@ -52,7 +52,7 @@ use kv_db::{Op, Request};
 use raftstore::{RegionId, StoreChange, StoreId, VERSION};
 
 use crate::chaos::faults::{Chaos, ChaosPlan};
-pub use crate::chaos::loss::REPAIR_SEEDS;
+use crate::chaos::loss::REPAIR_SEEDS;
 pub use crate::chaos::regions::REGION_SEEDS;
 use crate::chaos::trouble::TroubleRun;
 pub use crate::chaos::trouble::{TROUBLE_KINDS, is_trouble_seed};
@@ -677,7 +677,7 @@ pub struct FailedSeed {
 
 impl FailedSeed {
     /// Returns the message without its numbers and data, so that failures can be grouped.
-    pub fn kind(&self) -> String {
+    pub(crate) fn kind(&self) -> String {
         let words = self.what.split(['\n', '[', '{', '"']).next().unwrap_or_default();
         let mut kind: Vec<char> =
             words.chars().map(|it| if it.is_ascii_digit() { '#' } else { it }).collect();

@@ -19,6 +19,8 @@ pub mod filter;
 pub mod fuzz;
 #[cfg(feature = "sim")]
 pub mod generic;
+#[doc(hidden)]
+pub mod internal;
 pub mod lab;
 pub mod linearizability;
 pub mod mutants;

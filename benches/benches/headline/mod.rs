@@ -6,8 +6,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use benches::headline::{Row, chart, table};
-use benches::store::commit::Disks;
+use benches::headline::{chart, table};
+use benches::internal::{Disks, row};
 use criterion::Criterion;
 use serde_json::Value;
 
@@ -70,9 +70,7 @@ pub fn run() -> Result<(), Box<dyn Error>> {
         let (entries, nanos) = read(&results_of(&home, id))
             .map_err(|why| format!("criterion has saved no result for {name}: {why}"))?;
         let cost = costs.get(&name).copied();
-        let mut row = Row::new(name, entries, nanos, cost.map(|cost| cost.floor));
-        row.cost = cost;
-        rows.push(row);
+        rows.push(row(name, entries, nanos, cost));
     }
 
     let table = table(&rows);

@@ -62,9 +62,7 @@ fn run(what: &What) -> Result<(), String> {
     match what {
         What::Servers(_) => println!("{}", benches::against::servers(options)?),
         #[cfg(feature = "store")]
-        What::Store(benches::store::StoreWorkload::E2e(_)) => {
-            benches::store::e2e::try_run(options)?;
-        }
+        What::Store(benches::store::StoreWorkload::E2e(_)) => benches::internal::e2e(options)?,
         _ if let Some(peer) = options.against => {
             println!("{}", benches::against::run(peer, options)?);
         }

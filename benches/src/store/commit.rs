@@ -8,7 +8,7 @@ use raftstore::disk::WriteRoute;
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::delay::RoundTrip;
-use crate::headline::Cost;
+use crate::internal::Cost;
 use crate::rig::client::{Client, Load};
 pub use crate::rig::disks::Disks;
 use crate::rig::disks::Site;

@@ -282,7 +282,7 @@ fn open_log(disk: Arc<dyn Disk>, store: StoreId) -> Directory {
 }
 
 /// Checks the options, and then runs the measurement or the comparison that they ask for.
-pub fn try_run(options: &FigureOptions) -> Result<(), String> {
+pub(crate) fn try_run(options: &FigureOptions) -> Result<(), String> {
     options.check_e2e()?;
     routes_on(&options.dir, &options.disk)?;
 

@@ -23,6 +23,7 @@ use std::{fs, io};
 use clap::Parser;
 use harness::chaos::faults::ChaosPlan;
 use harness::chaos::{self, Cuts, FailedSeed, Injected, SeedReport};
+use harness::internal::{REPAIR_SEEDS, failure_kind};
 use harness::linearizability::{self, lists};
 use harness::time::duration;
 
@@ -78,7 +79,7 @@ struct SimArgs {
 impl SimArgs {
     fn first_seed(&self) -> u64 {
         let offset = if self.regions { chaos::REGION_SEEDS } else { 0 };
-        let offset = if self.repairs { chaos::REPAIR_SEEDS } else { offset };
+        let offset = if self.repairs { REPAIR_SEEDS } else { offset };
         self.seed.unwrap_or(self.first.saturating_add(offset))
     }
 }
@@ -189,7 +190,7 @@ fn run_all(args: &SimArgs, started: Instant) -> (Total, Vec<FailedSeed>) {
             match ran {
                 Ok(report) => results.0.add(&report, args.hashes || args.seed.is_some()),
                 Err(what) if args.keep_going => {
-                    eprintln!("seed {seed} fails: {}", what.kind());
+                    eprintln!("seed {seed} fails: {}", failure_kind(&what));
                     results.1.push(*what);
                 }
                 Err(what) => {
@@ -250,7 +251,7 @@ type Failures = BTreeMap<String, BTreeSet<u64>>;
 fn by_kind(found: &[FailedSeed]) -> Failures {
     let mut kinds = Failures::new();
     for failure in found {
-        kinds.entry(failure.kind()).or_default().insert(failure.seed);
+        kinds.entry(failure_kind(failure)).or_default().insert(failure.seed);
     }
     kinds
 }
@@ -487,7 +488,7 @@ impl Total {
         self.seeds += 1;
         self.region_seeds += u64::from(report.seed >= chaos::REGION_SEEDS);
         self.trouble_seeds += u64::from(chaos::is_trouble_seed(report.seed));
-        self.repair_seeds += u64::from(report.seed >= chaos::REPAIR_SEEDS);
+        self.repair_seeds += u64::from(report.seed >= REPAIR_SEEDS);
         self.events += report.events;
         self.checks += report.checks;
         self.virtual_ms += report.time / 1000;

@@ -1,5 +1,5 @@
 //! Tests a Redis-compatible server, or nodes that speak Maelstrom's protocol. See `docs/torture.md`.
 
 fn main() -> std::process::ExitCode {
-    harness::torture::main()
+    harness::internal::torture()
 }

@@ -7,7 +7,7 @@
 //! It listens on 127.0.0.1, and accepts the hosts `127.0.0.1`, `localhost` and `[::1]` with any
 //! port, so that a forwarded port works. Other hosts and other sites get status 403.
 
-mod continued;
+pub(crate) mod continued;
 mod guard;
 
 use std::fs::read_to_string;
@@ -21,8 +21,7 @@ use serde_json::Value;
 use super::Recorder;
 use crate::mutants::Mutant;
 use crate::script::{Options, run_text};
-#[doc(hidden)]
-pub use continued::ContinuedRun;
+use continued::ContinuedRun;
 
 /// The start of a path that contains a script.
 const RUN: &str = "/run/";

@@ -65,8 +65,7 @@ impl PlantedGrader {
     }
 
     /// Like [`PlantedGrader::grade`], but only runs this check, if one is given.
-    #[doc(hidden)]
-    pub fn grade_check(
+    pub(crate) fn grade_check(
         &self,
         stages: &[Stage],
         check: Option<&str>,

@@ -61,7 +61,7 @@ mod maelstrom;
 mod proxies;
 mod schedule;
 mod servers;
-mod suite;
+pub(crate) mod suite;
 #[cfg(test)]
 mod tests;
 mod wires;
@@ -74,8 +74,6 @@ use children::Children;
 use journal::KeyAnswer;
 use schedule::{Fault, Plan};
 pub use servers::TestedPrograms;
-#[doc(hidden)]
-pub use suite::main;
 use wires::Wires;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -51,7 +51,7 @@ fn ordinary_trouble_has_cases_for_every_oracle() {
 #[test]
 fn lost_majorities_are_repaired() {
     let mut missing = vec!["first region repaired", "other region repaired", "lost store refused"];
-    for seed in (chaos::REPAIR_SEEDS..).take(100) {
+    for seed in (harness::internal::REPAIR_SEEDS..).take(100) {
         let report = chaos::run(seed).unwrap_or_else(|found| fail(seed, &found));
         missing.retain(|kind| !report.injected.contains_key(kind));
         if missing.is_empty() {

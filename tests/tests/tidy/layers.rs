@@ -20,7 +20,7 @@ const KV: &str = "kv_db kv_http callback text memory options client server metri
 
 /// `suite` is the macro of `node`, which calls itself through the crate root.
 const HARNESS: &str = "time message_kind filter linearizability mutants record page suite node sim cluster \
-    clients loopback processes script chaos generic crashes fuzz trial torture lab";
+    clients loopback processes script chaos generic crashes fuzz trial torture lab internal";
 
 #[test]
 fn modules_only_import_from_the_layers_below_them() {

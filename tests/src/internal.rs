@@ -1,0 +1,28 @@
+//! For the programs and tests of this package. Anything here may change with any release.
+
+use course::stages::Stage;
+
+#[cfg(feature = "sim")]
+pub use crate::chaos::loss::REPAIR_SEEDS;
+#[cfg(feature = "sim")]
+pub use crate::lab::live::continued::ContinuedRun;
+use crate::mutants::Mutant;
+use crate::mutants::grader::{PlantedGrader, Rejection};
+#[cfg(all(feature = "sim", unix))]
+pub use crate::torture::suite::main as torture;
+
+/// Returns the message without its numbers and data, so that failures can be grouped.
+#[cfg(feature = "sim")]
+pub fn failure_kind(failure: &crate::chaos::FailedSeed) -> String {
+    failure.kind()
+}
+
+/// Like [`PlantedGrader::grade`], but only runs this check.
+pub fn grade_check(
+    grader: &PlantedGrader,
+    stages: &[Stage],
+    check: &str,
+    mutant: &Mutant,
+) -> Result<Option<Rejection>, String> {
+    grader.grade_check(stages, Some(check), mutant)
+}

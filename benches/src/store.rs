@@ -8,7 +8,7 @@ use raftstore::disk::{DirDisk, Disk, WriteRoute};
 use crate::options::FigureOptions;
 
 pub mod catchup;
-pub mod commit;
+pub(crate) mod commit;
 mod connection;
 pub mod device;
 pub mod e2e;

@@ -6,6 +6,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kv_db::internal::resp::put_command;
 
 /// Calls `look` until it returns a value, or fails if that takes too long.
 pub fn wait_for<T>(
@@ -117,7 +118,7 @@ impl RedisClient {
     /// been executed, and the connection can't be used anymore.
     pub fn call(&mut self, words: &[impl AsRef<[u8]>]) -> io::Result<RedisReply> {
         let mut text = Vec::new();
-        encode(words, &mut text);
+        put_command(words, &mut text);
         self.send(&text)?;
         self.reply()
     }
@@ -125,7 +126,7 @@ impl RedisClient {
     /// Sends several commands at once, see [`RedisClient::call`] for errors.
     pub fn pipeline(&mut self, commands: &[Vec<Bytes>]) -> io::Result<Vec<RedisReply>> {
         let mut text = Vec::new();
-        commands.iter().for_each(|words| encode(words, &mut text));
+        commands.iter().for_each(|words| put_command(words, &mut text));
         self.send(&text)?;
         commands.iter().map(|_| self.reply()).collect()
     }
@@ -176,15 +177,5 @@ impl RedisClient {
         // If there was unread input, the connection is reset.
         let _ = self.reader.read_to_end(&mut rest);
         rest.is_empty()
-    }
-}
-
-fn encode(words: &[impl AsRef<[u8]>], out: &mut Vec<u8>) {
-    out.extend_from_slice(format!("*{}\r\n", words.len()).as_bytes());
-    for word in words {
-        let word = word.as_ref();
-        out.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
-        out.extend_from_slice(word);
-        out.extend_from_slice(b"\r\n");
     }
 }

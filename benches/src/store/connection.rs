@@ -6,6 +6,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use kv_db::internal::resp::put_command;
+
 /// How long a server may take to start, or to answer.
 pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -52,15 +54,6 @@ impl Connection {
 
 pub(super) fn encode(words: &[&str]) -> Vec<u8> {
     let mut out = Vec::new();
-    put_command(&mut out, &Vec::from_iter(words.iter().map(|word| word.as_bytes())));
+    put_command(words, &mut out);
     out
-}
-
-pub(super) fn put_command(out: &mut Vec<u8>, words: &[&[u8]]) {
-    let _ = write!(out, "*{}\r\n", words.len());
-    for word in words {
-        let _ = write!(out, "${}\r\n", word.len());
-        out.extend_from_slice(word);
-        out.extend_from_slice(b"\r\n");
-    }
 }

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::time::Instant;
 
 use bytes::Bytes;
-use kv_db::internal::resp::{NoReply, Reply, parse_reply};
+use kv_db::internal::resp::{NoReply, Reply, parse_reply, put_command};
 use mio::{Events, Interest, Poll, Token};
 
 use crate::bench::BenchError;
@@ -14,8 +14,6 @@ use crate::bench::client::{BenchClient, CallKind, Expected, JobResult, LoadJob, 
 use crate::bench::driver::{Answered, Port};
 use crate::client::connection::{AdminConnection, AskError, Credentials};
 use crate::server::socket::Socket;
-
-use crate::client::put_command;
 
 const READ_BYTES: usize = 64 << 10;
 

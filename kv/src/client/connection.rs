@@ -8,9 +8,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use kv_db::internal::resp::put_command;
 use raftstore::transport::tls::{MaybeTlsStream, Session, Side, Tls, TlsError};
 
-use crate::client::{put_command, read_reply};
+use crate::client::read_reply;
 use crate::options::{ConnectArgs, read_password};
 
 /// For replies from the store.

@@ -137,16 +137,6 @@ impl ClientLink for RespLink {
     }
 }
 
-/// Appends a command in the Redis protocol.
-pub(crate) fn put_command(words: &[impl AsRef<[u8]>], out: &mut Vec<u8>) {
-    out.extend_from_slice(format!("*{}\r\n", words.len()).as_bytes());
-    for word in words.iter().map(AsRef::as_ref) {
-        out.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
-        out.extend_from_slice(word);
-        out.extend_from_slice(b"\r\n");
-    }
-}
-
 /// Reads a reply (i.e. a value or an error message). For a list, this is the number of elements,
 /// which follow as separate replies. Missing values are empty.
 pub(crate) fn read_reply(connection: &mut impl BufRead) -> io::Result<Result<Vec<u8>, String>> {

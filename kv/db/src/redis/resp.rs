@@ -697,5 +697,16 @@ impl Writer<'_> {
     }
 }
 
+/// Appends a command, as a client sends it.
+pub fn put_command(words: &[impl AsRef<[u8]>], out: &mut Vec<u8>) {
+    // Writing to a vector can't fail.
+    let _ = write!(out, "*{}\r\n", words.len());
+    for word in words.iter().map(AsRef::as_ref) {
+        let _ = write!(out, "${}\r\n", word.len());
+        out.extend_from_slice(word);
+        out.extend_from_slice(b"\r\n");
+    }
+}
+
 #[cfg(test)]
 mod tests;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use kv_db::internal::resp::put_command;
 use parking_lot::Mutex;
 use raft::{Entries, Entry, LogId, Run};
 use raftstore::command::{CommandKind, encode};
@@ -279,11 +280,7 @@ impl Client {
 }
 
 pub(super) fn command(args: &[&[u8]]) -> Vec<u8> {
-    let mut bytes = format!("*{}\r\n", args.len()).into_bytes();
-    for arg in args {
-        bytes.extend(format!("${}\r\n", arg.len()).bytes());
-        bytes.extend_from_slice(arg);
-        bytes.extend_from_slice(b"\r\n");
-    }
+    let mut bytes = Vec::new();
+    put_command(args, &mut bytes);
     bytes
 }

@@ -5,6 +5,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
 use harness::processes::{LONG, wait_for};
+use kv_db::internal::resp::put_command;
 
 pub(super) type Words = Vec<Vec<u8>>;
 
@@ -59,13 +60,7 @@ impl Connection {
 
     pub(super) fn pipeline(&mut self, commands: &[Words]) -> Vec<Reply> {
         let mut out = Vec::new();
-        for command in commands {
-            write!(out, "*{}\r\n", command.len()).unwrap();
-            for word in command {
-                write!(out, "${}\r\n", word.len()).unwrap();
-                out.extend(word.iter().chain(b"\r\n"));
-            }
-        }
+        commands.iter().for_each(|command| put_command(command, &mut out));
         self.0.get_mut().write_all(&out).unwrap();
         commands.iter().map(|_| self.reply()).collect()
     }

@@ -3,13 +3,13 @@
 use std::io::{Read, Write};
 use std::time::{Duration, Instant};
 
-use kv_db::internal::resp::{NoReply, Reply, parse_reply};
+use kv_db::internal::resp::{NoReply, Reply, parse_reply, put_command};
 use kv_db::internal::spread_key;
 use mio::net::TcpStream;
 use mio::{Events, Interest, Poll, Token};
 
 use super::servers::{REDIS_TAGS, Servers};
-use crate::store::connection::{PATIENCE, put_command};
+use crate::store::connection::PATIENCE;
 use crate::store::regions::Outcome;
 use crate::store::regions::load::PAYLOAD;
 
@@ -160,12 +160,15 @@ impl<'a> Clients<'a> {
                 false => spread_key(((number << 16) / keys) as u16, number),
             };
 
-            let mut pair = |a, b| put_command(output, &[b"MSET", &key(a), VALUE, &key(b), VALUE]);
+            let mut pair =
+                |a, b| put_command(&[b"MSET", &key(a)[..], VALUE, &key(b), VALUE], output);
             match workload.command {
                 Command::Pair => pair(number, (number + keys / 2) % keys),
                 Command::HotPair => pair(0, keys - 1),
-                Command::Get => put_command(output, &[b"GET", &key(number)]),
-                Command::Fill | Command::Set => put_command(output, &[b"SET", &key(number), VALUE]),
+                Command::Get => put_command(&[b"GET", &key(number)[..]], output),
+                Command::Fill | Command::Set => {
+                    put_command(&[b"SET", &key(number)[..], VALUE], output);
+                }
             }
             *sent += 1;
         }
@@ -173,7 +176,7 @@ impl<'a> Clients<'a> {
         (client.awaited, client.sent_at) = (workload.depth, Instant::now());
         for socket in client.sockets.iter_mut().filter(|it| !it.output.is_empty()) {
             if servers.is_redis {
-                put_command(&mut socket.output, &[b"WAIT", b"1", b"0"]);
+                put_command(&["WAIT", "1", "0"], &mut socket.output);
                 client.awaited += 1;
             }
             // The socket's buffer is empty, and larger than a pipeline.

@@ -18,6 +18,7 @@ mod network;
 pub mod recovery;
 pub mod regions;
 pub mod scripts;
+mod servers;
 pub mod wal;
 
 /// The measurements of a store.

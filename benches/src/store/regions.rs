@@ -37,7 +37,7 @@ const REGIONS: u16 = 100;
 const IN_FLIGHT: usize = 512;
 
 /// The planner leaves a region alone for three seconds after moving its leader.
-const STILL: Duration = Duration::from_secs(4);
+pub(super) const STILL: Duration = Duration::from_secs(4);
 
 /// Runs all selected measurements.
 pub fn run(options: &FigureOptions) -> Result<(), String> {
@@ -291,7 +291,7 @@ fn idle(options: &FigureOptions) -> Outcome {
 }
 
 /// Returns how long a process and its finished children have run. This needs Linux.
-fn processor_time(process: u32) -> Option<Duration> {
+pub(super) fn processor_time(process: u32) -> Option<Duration> {
     /// The kernel reports this many ticks per second, whatever its own clock is.
     const TICKS: u32 = 100;
 

@@ -5,16 +5,15 @@
 //! this one's, so more is better. Any error that a client gets ends the measurement.
 
 mod clients;
-mod servers;
 
 use std::time::Duration;
 
 use self::clients::{Clients, Command, Workload};
-use self::servers::Servers;
 use super::{Outcome, scaled, seconds};
 use crate::against::build_server;
 use crate::cells::{median, print};
 use crate::options::FigureOptions;
+use crate::store::servers::Servers;
 
 const WORKLOADS: [(&str, Workload); 6] = [
     ("set/510x1", Workload { command: Command::Set, clients: 510, depth: 1 }),

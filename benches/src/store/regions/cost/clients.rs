@@ -8,10 +8,10 @@ use kv_db::internal::spread_key;
 use mio::net::TcpStream;
 use mio::{Events, Interest, Poll, Token};
 
-use super::servers::{REDIS_TAGS, Servers};
 use crate::store::connection::PATIENCE;
 use crate::store::regions::Outcome;
 use crate::store::regions::load::PAYLOAD;
+use crate::store::servers::{REDIS_TAGS, Servers};
 
 const VALUE: &[u8] = &[b'v'; PAYLOAD];
 

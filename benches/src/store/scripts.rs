@@ -4,14 +4,13 @@
 //! through channels. Each client is a thread with a TCP connection to one of them, and has one
 //! command in flight. Every round verifies that no increment was lost or repeated.
 
-mod server;
-
 use std::io;
 use std::time::{Duration, Instant};
 
-use self::server::Server;
 use super::connection::{Connection, encode};
 use super::regions::Outcome;
+use super::servers::Servers;
+use crate::against::build_server;
 use crate::cells::{median, print};
 use crate::options::FigureOptions;
 
@@ -21,14 +20,14 @@ const SCRIPT: &str = "local n = redis.call('GET', KEYS[1]) + 1 \
 /// Runs the measurement. Fails if a command fails, or if the counter is wrong.
 pub fn run(options: &FigureOptions) -> Result<(), String> {
     let all = || -> Outcome {
-        let server = Server::start(options.dir.join("scripts"))?;
+        let server = Servers::cluster("scripts", &options.dir, &build_server()?)?;
         let counts = options.clients(&[50]);
         counts.into_iter().try_for_each(|clients| compare(options, &server, clients.max(1)))
     };
     all().map_err(|error| error.to_string())
 }
 
-fn compare(options: &FigureOptions, server: &Server, clients: usize) -> Outcome {
+fn compare(options: &FigureOptions, server: &Servers, clients: usize) -> Outcome {
     let name = format!("scripts/counter/c{clients}");
     if !options.wants(&name) {
         return Ok(());

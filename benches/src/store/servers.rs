@@ -64,6 +64,20 @@ impl Servers {
         Ok(servers)
     }
 
+    /// Starts three stores in one process.
+    pub(super) fn cluster(name: &'static str, dir: &Path, program: &Path) -> Outcome<Servers> {
+        let addresses = free_addresses(100)?;
+        let clients = addresses.windows(3).find(|it| it[0].port() + 2 == it[2].port());
+        let clients = clients.ok_or("there are no three consecutive free ports")?;
+        let mut servers = Servers::new(name, dir, clients);
+
+        let mut command = server_command(program);
+        command.args(["cluster", "--log", "error", "--stores", "3"]);
+        servers.spawn(command.args(["--port", &clients[0].port().to_string(), "--data"]))?;
+        clients.iter().try_for_each(|address| insist(*address, &["DEL", "k"], "0"))?;
+        Ok(servers)
+    }
+
     /// Starts three masters with two replicas each. All of them sync every write.
     pub(super) fn redis(name: &'static str, dir: &Path, program: &Path) -> Outcome<Servers> {
         let addresses = free_addresses(18)?;
@@ -98,7 +112,7 @@ impl Servers {
     }
 
     fn new(name: &'static str, dir: &Path, addresses: &[SocketAddr]) -> Servers {
-        let dir = dir.join(format!("regions-cost-{name}"));
+        let dir = dir.join(format!("servers-{name}"));
         let _ = fs::remove_dir_all(&dir);
         let (addresses, seed) = (addresses.to_vec(), Cell::new(0));
         Servers { name, is_redis: false, addresses, processes: Vec::new(), dir, seed }

@@ -147,12 +147,13 @@ impl ServerCluster {
         self.network.add_filter(Arc::new(|_, _, packet| !matches!(packet, Packet::Reply { .. })));
     }
 
-    /// From now on, drops all entries sent to a store.
-    pub(crate) fn lose_entries(&self, store: StoreId) {
+    /// From now on, drops all entries and requests to a store, and thus the reports of the others.
+    pub(crate) fn lose_entries_and_requests(&self, store: StoreId) {
         let is_append = |m: &PeerMessage| matches!(m.message.body, Body::AppendEntries { .. });
         self.network.add_filter(Arc::new(move |_, to, packet| match packet {
             Packet::Raft(messages) => to != store || !messages.iter().any(is_append),
-            _ => true,
+            Packet::Request { .. } => to != store,
+            Packet::Reply { .. } => true,
         }));
     }
 

@@ -49,13 +49,31 @@ pub(crate) fn too_slow(told: &SeenErrors) {
     }
 }
 
-/// An isolated store, a single store, one without new entries, and a leader whose reply is lost.
-pub(crate) fn no_leader(told: &SeenErrors) {
-    let mut cluster = ServerCluster::start(3, |options| {
-        patient(options);
-        options.leader_timeout = Duration::from_millis(200);
-        options.node.store.read_deadline_ticks = 10;
+/// Lets requests give up soon.
+fn impatient(options: &mut StoreOptions) {
+    patient(options);
+    options.leader_timeout = Duration::from_millis(200);
+    options.node.store.read_deadline_ticks = 10;
+}
+
+/// A store gets no new entries, and knows of no other store that could serve its clients.
+pub(crate) fn a_store_that_lags(told: &SeenErrors) {
+    let cluster = ServerCluster::start(3, impatient);
+    let lagging = until("a read on a store that misses a write", || {
+        let (leader, follower) = cluster.leader_and_follower();
+        cluster.lose_entries_and_requests(follower);
+        cluster.client(leader).ask("SET ahead yes");
+        let reply = cluster.client(follower).ask("GET ahead");
+        cluster.heal();
+        reply.is_error("TRYAGAIN this store ").then_some(reply)
     });
+    let why = "TRYAGAIN this store has not caught up with the leader; nothing was done";
+    told.note("GET", lagging, why);
+}
+
+/// An isolated store, a single store, and a leader whose reply is lost.
+pub(crate) fn no_leader(told: &SeenErrors) {
+    let mut cluster = ServerCluster::start(3, impatient);
     let unknown = until("a write whose answer is lost", || {
         cluster.heal();
         let (_, follower) = cluster.leader_and_follower();
@@ -66,17 +84,6 @@ pub(crate) fn no_leader(told: &SeenErrors) {
         (reply.is_error("UNKNOWN ") && client.ask("GET forwarded").text() == "yes").then_some(reply)
     });
     told.note("SET", unknown, &format!("UNKNOWN there was no result in time; {MAYBE}"));
-
-    cluster.heal();
-    let (leader, follower) = cluster.leader_and_follower();
-    cluster.lose_entries(follower);
-    let (mut writer, mut reader) = (cluster.client(leader), cluster.client(follower));
-    let lagging = until("a read on a store that misses a write", || {
-        writer.ask("SET ahead yes");
-        Some(reader.ask("GET ahead")).filter(|reply| reply.is_error("TRYAGAIN this store "))
-    });
-    let why = "TRYAGAIN this store has not caught up with the leader; nothing was done";
-    told.note("GET", lagging, why);
 
     cluster.heal();
     let (_, follower) = cluster.leader_and_follower();

@@ -101,10 +101,11 @@ fn fifty_clients_add_floats_to_one_key_without_an_error_or_a_loss() {
 #[test]
 fn every_error_that_clients_can_see_is_caused() {
     let told = SeenErrors::default();
-    let scenarios: [fn(&SeenErrors); 10] = [
+    let scenarios: [fn(&SeenErrors); 11] = [
         commands::wrong_commands,
         commands::passwords,
         faults::too_slow,
+        faults::a_store_that_lags,
         faults::no_leader,
         faults::a_connection_that_breaks,
         faults::a_leader_that_stops,

@@ -29,7 +29,11 @@ fn wait_for_stores(at: SocketAddr, expected: &[&str]) {
     let mut last = String::new();
     let outcome = wait_for("the stores", LONG, || {
         last = ask(at, &["CTL", "STORES"])?.text();
-        let is_like = |(line, want): (&str, &&str)| want.split(' ').all(|word| line.contains(word));
+        // Any voter may become the leader.
+        let has = |line: &str, word: &str| {
+            line.contains(word) || word == "role=voter" && line.contains("role=leader")
+        };
+        let is_like = |(line, want): (&str, &&str)| want.split(' ').all(|word| has(line, word));
         let is_all = last.lines().count() == expected.len();
         (is_all && last.lines().zip(expected).all(is_like)).then_some(())
     });

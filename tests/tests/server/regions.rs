@@ -92,8 +92,9 @@ fn regions_are_split_listed_led_and_merged() {
     for store in ["1", "2", "3"] {
         let transfer = format!("CTL TRANSFER {id} {store}");
         let leads = |all: &[Fields]| {
-            must(at, &transfer);
-            matches!(all, [it] if it["id"] == *id && it.get("leader").is_some_and(|it| it == store))
+            // A store is refused while its disk stalls.
+            let is_led = |it: &Fields| it.get("leader").is_some_and(|it| it == store);
+            ask(at, &transfer).is_ok() && matches!(all, [it] if it["id"] == *id && is_led(it))
         };
         list_until(at, "CTL REGIONS n", leads);
     }

@@ -142,18 +142,18 @@ impl ServerCluster {
         self.network.add_filter(Arc::new(move |from, to, _| from != store && to != store));
     }
 
-    /// From now on, drops all replies to forwarded requests.
+    /// From now on, drops all replies to forwarded requests, and all beats.
     pub(crate) fn lose_replies(&self) {
         self.network.add_filter(Arc::new(|_, _, packet| !matches!(packet, Packet::Reply { .. })));
     }
 
-    /// From now on, drops all entries and requests to a store, and thus the reports of the others.
-    pub(crate) fn lose_entries_and_requests(&self, store: StoreId) {
+    /// From now on, drops all entries sent to a store, and the replies that carry the others' beats.
+    pub(crate) fn lose_entries_and_beats(&self, store: StoreId) {
         let is_append = |m: &PeerMessage| matches!(m.message.body, Body::AppendEntries { .. });
         self.network.add_filter(Arc::new(move |_, to, packet| match packet {
             Packet::Raft(messages) => to != store || !messages.iter().any(is_append),
-            Packet::Request { .. } => to != store,
-            Packet::Reply { .. } => true,
+            Packet::Request { .. } => true,
+            Packet::Reply { .. } => to != store,
         }));
     }
 

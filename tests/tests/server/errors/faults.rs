@@ -60,11 +60,11 @@ fn impatient(options: &mut StoreOptions) {
 pub(crate) fn a_store_that_lags(told: &SeenErrors) {
     let cluster = ServerCluster::start(3, impatient);
     let lagging = until("a read on a store that misses a write", || {
+        cluster.heal();
         let (leader, follower) = cluster.leader_and_follower();
-        cluster.lose_entries_and_requests(follower);
+        cluster.lose_entries_and_beats(follower);
         cluster.client(leader).ask("SET ahead yes");
         let reply = cluster.client(follower).ask("GET ahead");
-        cluster.heal();
         reply.is_error("TRYAGAIN this store ").then_some(reply)
     });
     let why = "TRYAGAIN this store has not caught up with the leader; nothing was done";
@@ -112,9 +112,9 @@ pub(crate) fn no_leader(told: &SeenErrors) {
 
 /// The connection to the leader is lost during a write.
 pub(crate) fn a_connection_that_breaks(told: &SeenErrors) {
-    let cluster = ServerCluster::start(3, patient);
     let lost = until("a write whose leader is gone", || {
-        cluster.heal();
+        // A new cluster, or the write of an earlier attempt could be mistaken for this one.
+        let cluster = ServerCluster::start(3, patient);
         let (leader, follower) = cluster.leader_and_follower();
         cluster.lose_replies();
         let mut client = cluster.client(follower);

@@ -35,21 +35,19 @@ fn seeds() {
 /// An oracle that never finds a case to judge would pass every seed.
 #[test]
 fn ordinary_trouble_has_cases_for_every_oracle() {
-    let mut missing = chaos::TROUBLE_KINDS.to_vec();
-    for seed in (chaos::REGION_SEEDS..).filter(|seed| chaos::is_trouble_seed(*seed)).take(100) {
-        let report = chaos::run(seed).unwrap_or_else(|found| fail(seed, &found));
-        missing.retain(|kind| !report.injected.contains_key(kind));
-        if missing.is_empty() {
-            return;
-        }
-    }
-    panic!("these oracles and episodes had no case: {missing:?}");
+    let seeds = (chaos::REGION_SEEDS..).filter(|seed| chaos::is_trouble_seed(*seed));
+    run_until_seen(seeds, chaos::TROUBLE_KINDS);
 }
 
 #[test]
 fn lost_majorities_are_repaired() {
-    let mut missing = vec!["first region repaired", "other region repaired", "lost store refused"];
-    for seed in (harness::internal::REPAIR_SEEDS..).take(100) {
+    let kinds = ["first region repaired", "other region repaired", "lost store refused"];
+    run_until_seen(harness::internal::REPAIR_SEEDS.., &kinds);
+}
+
+fn run_until_seen(seeds: impl Iterator<Item = u64>, kinds: &[&str]) {
+    let mut missing = kinds.to_vec();
+    for seed in seeds.take(100) {
         let report = chaos::run(seed).unwrap_or_else(|found| fail(seed, &found));
         missing.retain(|kind| !report.injected.contains_key(kind));
         if missing.is_empty() {

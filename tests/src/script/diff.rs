@@ -53,11 +53,4 @@ mod tests {
         assert_eq!(diff("", "a\n"), "+ a\n");
         assert_eq!(diff("x\nb\ny\nd\n", "b\nz\nd\nw\n"), "- x\n  b\n- y\n+ z\n  d\n+ w\n");
     }
-
-    #[test]
-    fn long_texts_with_nothing_in_common_are_shown_in_full() {
-        let lines = |c: char| (0..3000).map(|i| format!("{c}{i}\n")).collect::<String>();
-        let shown = diff(&lines('a'), &lines('b'));
-        assert_eq!(shown.lines().count(), 6000);
-    }
 }

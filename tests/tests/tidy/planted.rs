@@ -43,7 +43,8 @@ fn the_tests_that_catch_planted_bugs_exist() {
     let lists = lists(&root()).expect("lists of planted bugs");
     for caught in lists.iter().flat_map(|list| &list.mutants).flat_map(|bug| &bug.caught) {
         let exists = match caught.suite.as_str() {
-            "sim" | "regions" | "repairs" | "crashes" | "course" => continue,
+            "sim" | "regions" | "repairs" => caught.count > 0,
+            "crashes" | "course" => continue,
             _ if caught.what.is_empty() => false,
             "stories" => continue,
             // A macro names these, and `.ci/run` plants all of their bugs.
@@ -51,7 +52,7 @@ fn the_tests_that_catch_planted_bugs_exist() {
             "scripts" => texts.contains_key(&caught.what),
             _ => caught.what.rsplit("::").next().is_some_and(|name| functions.contains(name)),
         };
-        assert!(exists, "{} has no test {}", caught.suite, caught.what);
+        assert!(exists, "{} has no test or seed {}", caught.suite, caught.what);
     }
 }
 

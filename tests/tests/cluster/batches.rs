@@ -111,6 +111,7 @@ fn each_request_has_a_whole_response_to_itself() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_region_that_is_lost_during_a_batch_only_fails_its_own_requests() {
     for (lost, delay) in ["a", "z"].into_iter().flat_map(|key| (0..16).map(move |it| (key, it))) {
         let (mut cluster, [_, h, p]) = split(1);

@@ -120,6 +120,7 @@ fn an_abandoned_lock_ends_although_the_leader_keeps_changing() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_key_that_stays_locked_names_the_region_that_is_down() {
     let mut locked = 0;
     for delay in (0..ms(8)).step_by(150) {
@@ -229,6 +230,7 @@ fn a_merged_key_is_served_although_the_directory_and_its_old_region_are_down() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_request_for_all_keys_is_not_outrun_by_splits() {
     let (cf, start, end) = (Cf::Default, Bytes::new(), Bytes::new());
     let scan = Op::Scan { cf, start, end, limit: u32::MAX, reverse: false, keys_only: true };

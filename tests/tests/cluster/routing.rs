@@ -65,6 +65,7 @@ fn only_the_memory_of_the_leader_counts_and_deletes_are_always_admitted() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_rolling_restart_causes_no_error_on_the_other_stores() {
     for seed in 0..20 {
         let (mut cluster, ..) = with_follower(seed);

@@ -286,6 +286,7 @@ impl PipelinedWriter {
 /// snapshot while writes continue. That doesn't take many attempts, because the log is retained for
 /// a store that makes progress.
 #[test]
+#[ignore = "long"]
 fn threads_away_for_100_000_entries_catches_up_under_load() {
     let options = ThreadOptions {
         log_gc_count_limit: 10_000,

@@ -164,6 +164,7 @@ fn deletes_make_room_if_most_disks_are_full() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_single_full_disk_does_not_matter() {
     (0..6).for_each(|seed| fill_and_delete(3, &[1 + seed % 3], seed));
 }

@@ -4,7 +4,7 @@
 //! `cargo tinykv` runs the tests of `cluster` with `sim_` in the name. It uses the feature `sim`,
 //! so it doesn't compile the server, and shares its libraries with `cargo lab` and `cargo play`.
 //! `.ci/run` sets `SUITE_SEEDS=3`. For a long search, take the most demanding tests:
-//! `SUITE_SEEDS=1000 cargo test --release -p tests --test cluster sim_snapshot_unreliable`.
+//! `SUITE_SEEDS=1000 cargo test --release --test cluster sim_snapshot_unreliable -- --ignored`.
 
 use harness::cluster::{Cluster, StopMode};
 use harness::generic::{Generic, test};
@@ -27,10 +27,11 @@ fn on_threads(name: &str) {
     test(name).on_threads(1);
 }
 
-/// Declares tests, each with its name in TinyKV.
+/// Declares tests, each with its name in TinyKV. They count as long, except for `cargo tinykv`.
 macro_rules! suite {
     ($run:ident $($test:ident $name:literal)*) => {
         $(#[test]
+        #[cfg_attr(feature = "stores", ignore = "long")]
         fn $test() {
             $run($name);
         })*

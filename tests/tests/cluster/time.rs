@@ -198,6 +198,7 @@ fn a_store_that_was_started_in_the_future_comes_back() {
 }
 
 #[test]
+#[ignore = "long"]
 fn an_expired_key_never_returns() {
     on_clusters(3, |cluster| {
         let wall = wall_in(cluster, 3600);

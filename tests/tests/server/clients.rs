@@ -104,6 +104,7 @@ fn redis_cli_finds_its_statistics() {
 }
 
 #[test]
+#[ignore = "long"]
 fn redis_benchmark() {
     if !is_installed("redis-benchmark", &["--version"]) {
         return;

@@ -62,6 +62,7 @@ impl Progress {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_cluster_grows_under_kills_and_keeps_its_sum() {
     let (mut stores, dir) = (start(3), TempDir::new().unwrap());
     let pairs: String = (0..ACCOUNTS).map(|n| format!(" {} {BALANCE}", account(n))).collect();

@@ -24,6 +24,7 @@ const SKEWED: usize = 0;
 const ROUNDING_MICROS: u64 = 1000;
 
 #[test]
+#[ignore = "long"]
 fn a_lock_never_has_two_holders() {
     if !is_installed("python3", &["-c", "import redis; assert redis.VERSION[0] >= 5"])
         || !is_installed("faketime", &["-m", "-f", "+0", "true"])

@@ -10,6 +10,7 @@ use crate::PROGRAM;
 /// One fault of each kind. Most of the time is spent waiting, so there are three
 /// clusters in parallel.
 #[test]
+#[ignore = "long"]
 fn histories_are_linearizable_under_process_faults() {
     let share = KINDS.len().div_ceil(3);
     let run = |skip| {
@@ -39,6 +40,7 @@ fn the_program_survives_the_torture_of_any_store() {
 }
 
 #[test]
+#[ignore = "long"]
 fn torture_accounts_for_every_test() {
     let start = format!("{PROGRAM} --port {{port}} --data {{dir}}/data --stores 1");
     let torture = |args: &[&str]| {

@@ -106,6 +106,7 @@ fn tools_and_sentinel_work_with_a_password_and_tls() {
 
 /// A short version of `cargo run --release -p tests --bin fuzz -- --frames 10000000`.
 #[test]
+#[ignore = "long"]
 fn forged_frames_change_nothing() {
     for encrypted in [false, true] {
         let (program, seed, frames) = (PROGRAM.into(), 1, 100_000);

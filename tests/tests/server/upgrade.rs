@@ -69,6 +69,7 @@ fn a_cluster_is_upgraded_store_by_store() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_split_cluster_gets_zones_under_load_once_its_last_store_is_upgraded() {
     let site = Site::new();
     let mut stores = [1, 2, 3].map(|id| site.start(id, BEFORE_ZONES).unwrap());

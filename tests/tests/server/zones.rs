@@ -91,6 +91,7 @@ impl Drop for StopOnDrop<'_> {
 }
 
 #[test]
+#[ignore = "long"]
 fn six_stores_lose_the_zone_of_their_leaders_under_load() {
     const ZONES: [&str; 6] = ["a", "a", "b", "b", "c", "c"];
     let mut stores = start_current(6);

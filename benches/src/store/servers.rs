@@ -46,11 +46,11 @@ impl Servers {
             command.args(["--peers", &peers.join(","), "--listen", &address.to_string()]);
             servers.spawn(command.arg("--data"))?;
         }
-        clients.iter().try_for_each(|address| insist(*address, &["DEL", "k"], "0"))?;
+        clients.iter().try_for_each(|address| servers.insist(*address, &["DEL", "k"], "0"))?;
 
         for number in 1..regions {
             let key = spread_key(((number << 16) / regions) as u16, "");
-            insist(clients[0], &["CTL", "SPLIT", str::from_utf8(&key)?], "OK")?;
+            servers.insist(clients[0], &["CTL", "SPLIT", str::from_utf8(&key)?], "OK")?;
         }
         // The planner spreads the leaders.
         let mut before = String::new();
@@ -74,7 +74,7 @@ impl Servers {
         let mut command = server_command(program);
         command.args(["cluster", "--log", "error", "--stores", "3"]);
         servers.spawn(command.args(["--port", &clients[0].port().to_string(), "--data"]))?;
-        clients.iter().try_for_each(|address| insist(*address, &["DEL", "k"], "0"))?;
+        clients.iter().try_for_each(|address| servers.insist(*address, &["DEL", "k"], "0"))?;
         Ok(servers)
     }
 
@@ -92,7 +92,7 @@ impl Servers {
             command.args(["--cluster-enabled", "yes", "--cluster-port", &port(bus)]);
             command.args(["--appendonly", "yes", "--appendfsync", "always"]);
             servers.spawn(command.arg("--dir"))?;
-            insist(*node, &["PING"], "PONG")?;
+            servers.insist(*node, &["PING"], "PONG")?;
         }
 
         for (node, bus) in nodes.iter().zip(buses).skip(1) {
@@ -101,12 +101,12 @@ impl Servers {
         for (at, [first, last]) in REDIS_SLOTS.into_iter().enumerate() {
             call(nodes[at], &["CLUSTER", "ADDSLOTSRANGE", first, last])?;
             let id = call(nodes[at], &["CLUSTER", "MYID"])?;
-            insist(nodes[at + 3], &["CLUSTER", "REPLICATE", &id], "OK")?;
-            insist(nodes[at + 6], &["CLUSTER", "REPLICATE", &id], "OK")?;
+            servers.insist(nodes[at + 3], &["CLUSTER", "REPLICATE", &id], "OK")?;
+            servers.insist(nodes[at + 6], &["CLUSTER", "REPLICATE", &id], "OK")?;
         }
         for (master, tag) in nodes.iter().zip(REDIS_TAGS) {
-            insist(*master, &["DEL", tag], "0")?;
-            insist(*master, &["WAIT", "2", "100"], "2")?;
+            servers.insist(*master, &["DEL", tag], "0")?;
+            servers.insist(*master, &["WAIT", "2", "100"], "2")?;
         }
         Ok(servers)
     }
@@ -126,6 +126,24 @@ impl Servers {
         let program = command.get_program().display();
         self.processes.push(process.map_err(|error| format!("{program}: {error}"))?);
         Ok(())
+    }
+
+    /// Repeats a command until it gets this reply, as long as all servers run.
+    fn insist(&mut self, address: SocketAddr, words: &[&str], expected: &str) -> Outcome {
+        let end = Instant::now() + PATIENCE;
+        loop {
+            for process in &mut self.processes {
+                if let Some(status) = process.try_wait()? {
+                    return Err(format!("a server has ended with {status}").into());
+                }
+            }
+
+            match call(address, words) {
+                Ok(reply) if reply == expected => return Ok(()),
+                last if Instant::now() > end => return Err(format!("{words:?}: {last:?}").into()),
+                _ => std::thread::sleep(Duration::from_millis(50)),
+            }
+        }
     }
 
     /// Returns another seed each time, so that no round repeats the keys of an earlier one.
@@ -160,14 +178,14 @@ fn call(address: SocketAddr, words: &[&str]) -> io::Result<String> {
     Connection::open(address)?.call(&encode(words))
 }
 
-/// Repeats a command until it gets this reply.
-fn insist(address: SocketAddr, words: &[&str], expected: &str) -> Outcome {
-    let end = Instant::now() + PATIENCE;
-    loop {
-        match call(address, words) {
-            Ok(reply) if reply == expected => return Ok(()),
-            last if Instant::now() > end => return Err(format!("{words:?}: {last:?}").into()),
-            _ => std::thread::sleep(Duration::from_millis(50)),
-        }
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_that_fails_to_start_is_reported() {
+        let dir = tempfile::tempdir().unwrap();
+        let error = Servers::cluster("failing", dir.path(), Path::new("false")).err().unwrap();
+        assert_eq!(error.to_string(), "a server has ended with exit status: 1");
     }
 }

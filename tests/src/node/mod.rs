@@ -92,3 +92,8 @@ type Checked<T = ()> = Result<T, Broken>;
 fn names(nodes: &[u64]) -> String {
     crate::record::words::list(&nodes.iter().map(|id| format!("n{id}")).collect::<Vec<_>>())
 }
+
+/// Compiles the empty node of the manual. Its blocks of the language `rs` need a whole Raft.
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/own-raft.md")]
+struct Manual;

@@ -223,11 +223,11 @@ fn only_benchmarks_are_benchmarks() {
 fn no_code_is_unfinished_or_disabled() {
     let mut all: Vec<_> = texts().into_iter().filter(|(path, _)| path.ends_with(".rs")).collect();
     all.retain(|(path, _)| !path.ends_with("tidy/main.rs"));
-    let words = ["todo!(", "unimplemented!(", "dbg!(", "#[ignore"];
+    let words = ["todo!(", "unimplemented!(", "dbg!(", "#[ignore", ", ignore =", ", ignore)]"];
     let mut hits = lines_with(&all, &words);
     // The course writes this text into a student's copy.
     hits.retain(|hit| !hit.ends_with(r#": pub const PLACEHOLDER: &str = "todo!()";"#));
     // `.ci/run` runs these.
-    hits.retain(|hit| !hit.ends_with(r#": #[ignore = "long"]"#));
+    hits.retain(|hit| !hit.contains(r#"ignore = "long""#));
     assert_none(&hits, "unfinished or switched off");
 }

@@ -1,8 +1,6 @@
 //! The runs of a suite that make up the check of one bug.
 //!
-//! A bug first meets the test or seed that has caught it before. A change of timing makes a seed
-//! another run, so the simulator goes on with 100 times as many seeds as the bug once needed, and
-//! at least 300.
+//! A bug first meets the test or seed that has caught it before.
 
 use std::iter;
 

@@ -83,10 +83,17 @@ fn empty_replicas_elect_the_heir_and_keep_their_votes_through_the_split() {
     assert_eq!(status(&cluster, S1).role, RoleKind::Leader);
     assert_eq!(status(&cluster, S1).commit, SPLIT_START.index, "the appends are held back");
 
+    // The split's own record must have the vote. The next write would hide its loss, since the
+    // replica answers the heir's request again.
+    cluster[S2].is_disk_slow = true;
     split(&mut cluster, S2);
-    assert_eq!(status(&cluster, S1).commit, SPLIT_START.index + 1, "without a tick");
+    cluster[S2].sync();
     let GroupLog { hard_state, compacted, .. } = log(&cluster, S2).expect("written");
     assert_eq!((hard_state.term, hard_state.vote, compacted), (2, Some(peer(S1)), SPLIT_START));
+
+    cluster[S2].is_disk_slow = false;
+    cluster.settle();
+    assert_eq!(status(&cluster, S1).commit, SPLIT_START.index + 1, "without a tick");
     assert_eq!(cluster[S1].store.counters().snapshots_begun, 0);
 }
 

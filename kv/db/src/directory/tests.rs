@@ -454,11 +454,19 @@ fn a_peer_stays_until_the_region_reports_the_latest_plan_without_it() {
     let mut without = book.clone();
     without.settle(id);
     let Row { region, plan, .. } = without.row(id);
+    let report = Change::Report { region: Box::new(region), plan, last_child: RegionId(0) };
 
     book.place(id, &[1, 2, 3], false);
-    book.must(&Change::Report { region: Box::new(region), plan, last_child: RegionId(0) });
+    let mut leaving_again = book.clone();
+    book.must(&report);
     assert_eq!(book.row(id).peers, regions[0].peers);
     assert!(!book.row(id).is_settled());
+
+    // The region may have followed the second plan since its report, and taken the peer back.
+    leaving_again.place(id, &[1, 2], false);
+    let peers = leaving_again.row(id).peers;
+    leaving_again.must(&report);
+    assert_eq!(leaving_again.row(id).peers, peers);
 }
 
 #[test]

@@ -770,7 +770,7 @@ mod tests {
                 None => continue,
             };
             if line.starts_with("raftkv ") {
-                let is_argument = |word: &&str| !["#", "&", "&&", "|", ">", "2>"].contains(word);
+                let is_argument = |word: &&str| !["#", "&", "&&", "|", ">", "&>"].contains(word);
                 let words = line.split_whitespace().take_while(is_argument);
                 let words = words.map(|word| variables.get(word).copied().unwrap_or(word));
                 commands.push(words.map(str::to_owned).collect());

@@ -47,6 +47,9 @@ struct MutantsArgs {
     /// Only use the bugs that name this test suite first, e.g. paper. Can be repeated
     #[arg(long, value_name = "SUITE")]
     caught_by: Vec<String>,
+    /// Only use the bugs that one test of raft, raftstore or kv-db catches
+    #[arg(long)]
+    quick: bool,
     /// Run this test suite instead of the first one in the list. Can be repeated
     #[arg(long)]
     suite: Vec<String>,
@@ -55,7 +58,7 @@ struct MutantsArgs {
     rewrite: bool,
     /// Only use the few bugs that this commit chooses, e.g. HEAD, for two minutes after the build
     #[arg(long, value_name = "COMMIT")]
-    #[arg(conflicts_with_all = ["only", "list", "caught_by", "suite", "rewrite"])]
+    #[arg(conflicts_with_all = ["only", "list", "caught_by", "quick", "suite", "rewrite"])]
     slice: Option<String>,
     /// Print the bugs of the slice, and run nothing
     #[arg(long, requires = "slice")]
@@ -142,8 +145,9 @@ fn run(args: &MutantsArgs) -> Result<bool, String> {
                     true => ("node", &mut nodes),
                     false => ("course", &mut graded),
                 };
-                let is_graded =
-                    args.caught_by.is_empty() && is_selected(&args.suite, &suite.into());
+                let is_graded = args.caught_by.is_empty()
+                    && !args.quick
+                    && is_selected(&args.suite, &suite.into());
                 if is_graded && is_selected(&args.only, &mutant.name) {
                     waiting.push(mutant);
                 }
@@ -156,8 +160,9 @@ fn run(args: &MutantsArgs) -> Result<bool, String> {
                 args.suite != ["stories"] || suites.is_told(&mutant.name)
             };
             let first = mutant.caught.first().map(|c| c.suite.clone()).unwrap_or_default();
-            let is_wanted =
-                is_selected(&args.only, &mutant.name) && is_selected(&args.caught_by, &first);
+            let is_wanted = is_selected(&args.only, &mutant.name)
+                && is_selected(&args.caught_by, &first)
+                && (!args.quick || is_quick(&first));
             if is_wanted && is_applicable {
                 bugs.push(mutant);
             }
@@ -207,6 +212,11 @@ fn is_selected(wanted: &[String], name: &String) -> bool {
 fn is_graded(root: &Path, variants: &[Mutant], bug: &Mutant) -> bool {
     let is_harmless = variants.iter().any(|variant| variant.changes == bug.changes);
     !is_harmless && stage_of(root, bug).is_some()
+}
+
+/// Returns whether a suite checks a bug with a single test, which takes no time after the build.
+fn is_quick(suite: &str) -> bool {
+    suite != "course" && package(suite) != HARNESS
 }
 
 fn package(suite: &str) -> &'static str {

@@ -3,10 +3,9 @@
 //! Only a bug that survives its whole check fails the slice. If the time runs out first, the bug is
 //! reported as undecided, so a slow machine checks less but never fails.
 //!
-//! The commit's files choose either ten bugs for the simulator, the crash tests and the scripts, or
-//! all bugs for the tests of one crate. These are planted in the files as they are now. After the
-//! build, the checks share two minutes, which only shows the survival of a bug that needs few
-//! seeds.
+//! The commit's files choose ten bugs for the simulator, the crash tests and the scripts. These are
+//! planted in the files as they are now. After the build, the checks share two minutes, which only
+//! shows the survival of a bug that needs few seeds.
 
 use std::path::Path;
 use std::process::Command;
@@ -15,16 +14,14 @@ use std::time::{Duration, Instant};
 use fastrand::Rng;
 use harness::mutants::{List, Mutant};
 
-use crate::{HARNESS, Suites, Verdict, is_graded, package, variants};
+use crate::{Suites, Verdict, is_graded, is_quick, variants};
 
-/// The size of a slice that needs the harness. Any other bug only takes a single test.
 const BUGS_MAX: usize = 10;
 
 /// For all checks together. Builds don't count, or they could leave no time to check anything.
 const BUDGET: Duration = Duration::from_secs(120);
 
-/// Chooses among the bugs that no other step of `.ci/run` plants. Their
-/// suites are in one package, because building one takes about as long as the checks.
+/// Chooses among the bugs that no other step of `.ci/run` plants.
 pub(crate) fn choose<'a>(
     root: &Path,
     lists: &'a [List],
@@ -33,16 +30,16 @@ pub(crate) fn choose<'a>(
     let variants = variants(lists);
     let mut bugs: Vec<&Mutant> = lists.iter().flat_map(|list| &list.mutants).collect();
     bugs.retain(|bug| {
-        bug.caught.first().is_some_and(|it| !matches!(&*it.suite, "paper" | "course" | "node"))
+        let suite = bug.caught.first().map(|it| it.suite.as_str());
+        suite.is_some_and(|suite| !is_quick(suite) && !matches!(suite, "course" | "node"))
     });
     bugs.retain(|bug| !is_graded(root, &variants, bug));
-    Rng::with_seed(seed(root, commit)?).shuffle(&mut bugs);
-
-    let chosen = package(&bugs.first().ok_or("no bug is left for a slice")?.caught[0].suite);
-    bugs.retain(|bug| package(&bug.caught[0].suite) == chosen);
-    if chosen == HARNESS {
-        bugs.truncate(BUGS_MAX);
+    if bugs.is_empty() {
+        return Err("no bug is left for a slice".to_owned());
     }
+
+    Rng::with_seed(seed(root, commit)?).shuffle(&mut bugs);
+    bugs.truncate(BUGS_MAX);
     Ok(bugs)
 }
 

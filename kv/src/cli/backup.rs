@@ -25,7 +25,7 @@ pub struct BackupArgs {
     /// Address of any store in the cluster
     #[arg(value_name = "HOST:PORT", value_parser = options::address)]
     pub address: String,
-    /// Backup file to create, or - for standard output
+    /// Backup file to create, a named pipe, or - for standard output
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
     #[command(flatten)]

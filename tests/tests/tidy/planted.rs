@@ -33,7 +33,8 @@ fn every_planted_bug_quotes_existing_code_and_names_a_suite() {
     assert!(suites.is_superset(&["scripts", "stories", "sim", "crashes"].into()), "{suites:?}");
 }
 
-/// `.ci/run` only plants a slice, so a renamed test would otherwise fail some later commit.
+/// `.ci/run` only tries a bug's first suite, and for some bugs only in a slice. A renamed test would
+/// otherwise go unnoticed, or fail some later commit.
 #[test]
 fn the_tests_that_catch_planted_bugs_exist() {
     let texts = texts();

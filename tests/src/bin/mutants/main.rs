@@ -214,7 +214,7 @@ fn is_graded(root: &Path, variants: &[Mutant], bug: &Mutant) -> bool {
     !is_harmless && stage_of(root, bug).is_some()
 }
 
-/// Returns whether a suite checks a bug with a single test, which takes no time after the build.
+/// Returns whether a suite consists of a library's own tests. One of them takes no time to run.
 fn is_quick(suite: &str) -> bool {
     suite != "course" && package(suite) != HARNESS
 }
@@ -501,6 +501,8 @@ impl Suites {
         let out = File::create(&log).map_err(|e| e.to_string())?;
         let err = out.try_clone().map_err(|e| e.to_string())?;
         command.env("RAFTKV_MUTANT", mutant.number.to_string()).env("RUST_BACKTRACE", "0");
+        // Otherwise, a property could miss its bug by chance.
+        command.env("PROPTEST_RNG_SEED", "1");
         if matches!(suite, "node" | "blind") {
             // Each failure leaves a page.
             command.env("TMPDIR", self.pages.path()).env_remove("RAFTKV_SEEDS");

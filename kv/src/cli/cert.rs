@@ -118,7 +118,13 @@ fn create(args: &CertArgs, now: OffsetDateTime) -> Result<String, CertError> {
 
     let mut outputs = Vec::new();
     let authority = authority(&args.dir, now, &mut outputs)?;
-    let is_new = !outputs.is_empty();
+    let created = if outputs.is_empty() {
+        "a new certificate"
+    } else if outputs.iter().any(|output| output.path.ends_with(AUTHORITY_KEY)) {
+        "a certificate authority and a certificate"
+    } else {
+        "a new ca.pem with the authority's existing key, and a certificate"
+    };
 
     let end = authority.end.min(now + LIFETIME);
     let key = KeyPair::generate()?;
@@ -131,8 +137,7 @@ fn create(args: &CertArgs, now: OffsetDateTime) -> Result<String, CertError> {
     write_all(&args.dir, &outputs)?;
 
     let mut text = format!(
-        "Created {} for {} in {}. It is valid until {}{}.\n",
-        if is_new { "a certificate authority and a certificate" } else { "a new certificate" },
+        "Created {created} for {} in {}. It is valid until {}{}.\n",
         if hosts.is_empty() { NAME.to_owned() } else { hosts.join(" ") },
         args.dir.display(),
         end.date(),

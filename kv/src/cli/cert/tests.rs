@@ -109,6 +109,16 @@ fn an_expired_authority_is_renewed_with_its_key() {
 }
 
 #[test]
+fn the_message_tells_a_new_authority_from_a_renewed_one() {
+    let dir = TempDir::new().unwrap();
+    assert!(cert(&dir, &[]).unwrap().starts_with("Created a certificate authority and"));
+    assert!(cert(&dir, &[]).unwrap().starts_with("Created a new certificate for"));
+
+    fs::remove_file(dir.path().join("ca.pem")).unwrap();
+    assert!(cert(&dir, &[]).unwrap().contains("with the authority's existing key"));
+}
+
+#[test]
 fn a_failed_renewal_changes_nothing() {
     let dir = TempDir::new().unwrap();
     cert(&dir, &[]).unwrap();

@@ -36,9 +36,10 @@ const SHARED: [(&str, &str); 14] = [
     ("wal", "RAFTKV_WAL"),
 ];
 
-/// Images and scripts use these to describe the program, rather than to configure it.
-const NOT_OPTIONS: [&str; 9] =
-    ["BIN", "HOME", "IMAGE", "RELEASE", "SHA256", "TAG", "URL", "USER", "VERSION"];
+/// Images and scripts use these to describe the program, rather than to configure it. `cargo run`
+/// passes on those of our build script.
+const NOT_OPTIONS: [&str; 10] =
+    ["BIN", "HOME", "IMAGE", "RELEASE", "REVISION", "SHA256", "TAG", "URL", "USER", "VERSION"];
 
 /// Gives the options their variables, here and in all subcommands.
 pub(super) fn declare(command: Command) -> Command {
@@ -300,5 +301,13 @@ mod tests {
         let harmless = "RAFTKV_PORT=tcp://a:1 RAFTKV_PORT_7001_TCP_ADDR=a RAFTKV_0_SERVICE_HOST=a \
                         RAFTKV_VERSION=1 RAFTKV_ADDRESS=a:1 RAFTKV=x PATH=x";
         assert_eq!((warnings(harmless), added(harmless, "raftkv")), (String::new(), String::new()));
+    }
+
+    #[test]
+    fn the_variables_of_the_build_script_get_no_warning() {
+        let settings = include_str!("../../build.rs").split("rustc-env=").skip(1);
+        let list: Vec<&str> = settings.filter_map(|rest| rest.split('"').next()).collect();
+        assert!(!list.is_empty());
+        assert_eq!(variables(&list.join(" ")).warnings(&program()), [""; 0]);
     }
 }

@@ -62,7 +62,8 @@ pub fn table(rows: &[Row]) -> String {
             rounded(row.rate(median)),
             time(median),
             format!("{} to {}", rounded(low / size), time(high)),
-            row.floor_nanos().map_or("-".to_owned(), time),
+            row.floor_nanos()
+                .map_or("-".to_owned(), |nanos| format!("{} ms", rounded(nanos / 1e6))),
             row.limit().map_or("-".to_owned(), rounded),
             row.cost.map_or("-".to_owned(), |cost| rounded(micros(cost.cpu_per_write))),
         ];
@@ -169,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_has_all_times_in_the_unit_of_its_median() {
+    fn an_interval_has_the_unit_of_its_median() {
         let table = table(&rows());
         let lines: Vec<&str> = table.lines().skip(2).collect();
         assert_eq!(lines[0], "| `core` | 10,000,000 | 100 ns | 98.0 to 1,000 ns | - | - | - |");
@@ -177,6 +178,12 @@ mod tests {
             lines[1],
             "| `store` | 85,300 | 6.00 ms | 5.90 to 6.25 ms | 5.12 ms | 100,000 | - |"
         );
+    }
+
+    #[test]
+    fn all_floors_are_in_milliseconds() {
+        let fast = Row::new("store".to_owned(), 1, [3e5; 3], Some(Duration::from_micros(96)));
+        assert!(table(&[fast]).contains("| 300 µs | 300 to 300 µs | 0.0960 ms |"));
     }
 
     #[test]

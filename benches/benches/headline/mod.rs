@@ -16,6 +16,16 @@ use crate::{core, store};
 /// The filter that selects these benchmarks.
 pub const FILTER: &str = "headline";
 
+/// Follows the table.
+const LEGEND: &str = "\
+- `core` is Raft alone, without disks: `n3` has three nodes, and `b64` takes 64 entries at a time.
+- `store` is three stores with synced logs: `w512` has 512 writes in flight, each one entry.
+  `mapped`, `direct` or `written` is how the log reaches the disk, and `p256` means 256 bytes.
+- `rtt0.5` adds a round trip of 0.5 ms. `model1` is a model of a disk for each store, with syncs of
+  1 ms. In the other rows, the stores share this machine's disk.
+- The floor is a round trip and a sync. The limit is the rate that the floor and the disk allow.
+";
+
 /// A benchmark's group, function and parameter.
 type Id = [String; 3];
 
@@ -73,7 +83,7 @@ pub fn run() -> Result<(), Box<dyn Error>> {
         rows.push(row(name, entries, nanos, cost));
     }
 
-    let table = table(&rows);
+    let table = format!("{}\n{LEGEND}", table(&rows));
     fs::write(home.join("headline.md"), &table)?;
     fs::write(home.join("headline.svg"), chart(&rows))?;
     println!("\n{table}\nSaved as headline.md and headline.svg in {}", home.display());

@@ -123,7 +123,7 @@ fn create(args: &CertArgs, now: OffsetDateTime) -> Result<String, CertError> {
     } else if outputs.iter().any(|output| output.path.ends_with(AUTHORITY_KEY)) {
         "a certificate authority and a certificate"
     } else {
-        "a new ca.pem with the authority's existing key, and a certificate"
+        "a new ca.pem for the authority's existing key, and a certificate"
     };
 
     let end = authority.end.min(now + LIFETIME);

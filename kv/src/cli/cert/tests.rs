@@ -115,7 +115,7 @@ fn the_message_tells_a_new_authority_from_a_renewed_one() {
     assert!(cert(&dir, &[]).unwrap().starts_with("Created a new certificate for"));
 
     fs::remove_file(dir.path().join("ca.pem")).unwrap();
-    assert!(cert(&dir, &[]).unwrap().contains("with the authority's existing key"));
+    assert!(cert(&dir, &[]).unwrap().contains("for the authority's existing key"));
 }
 
 #[test]

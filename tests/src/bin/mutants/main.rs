@@ -214,7 +214,7 @@ fn is_graded(root: &Path, variants: &[Mutant], bug: &Mutant) -> bool {
     !is_harmless && stage_of(root, bug).is_some()
 }
 
-/// Returns whether a suite consists of a library's own tests. One of them takes no time to run.
+/// Returns whether a suite consists of a library's own tests, of which a bug needs only one.
 fn is_quick(suite: &str) -> bool {
     suite != "course" && package(suite) != HARNESS
 }

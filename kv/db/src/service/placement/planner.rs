@@ -13,8 +13,8 @@
 //! comes to rest, because steps 2 and 3 each lower a sum: that of the [`Crowding`], or else that of
 //! the squared loads. A store that was full has no room to take anything back.
 //!
-//! While half of the stores that stay are silent, the planner only carries out removals, since the
-//! rest would have to take all data.
+//! While half of the stores are silent, not counting those being removed, the planner only carries
+//! out removals, since the rest would have to take all data.
 
 mod repair;
 mod size;

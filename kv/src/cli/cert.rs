@@ -204,6 +204,8 @@ fn authority_params(now: OffsetDateTime) -> CertificateParams {
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params.not_before = now - CLOCK_ERROR_MAX;
     params.not_after = now + AUTHORITY_LIFETIME;
+    // The default follows from the key, but no two certificates may share one (RFC 5280).
+    params.serial_number = Some((now.unix_timestamp_nanos() as u64).into());
     params
 }
 

@@ -101,10 +101,15 @@ fn an_expired_authority_is_renewed_with_its_key() {
     let dir = with_authority(&authority_params(OffsetDateTime::now_utc() - 2 * AUTHORITY_LIFETIME));
     assert!(matches!(cert(&dir, &[]), Err(CertError::Expired { .. })));
 
-    let key = text(&dir, AUTHORITY_KEY);
+    let serial = || {
+        let section = sections(&text(&dir, "ca.pem")).next().unwrap();
+        section.parse_x509().unwrap().raw_serial().to_vec()
+    };
+    let (key, old_serial) = (text(&dir, AUTHORITY_KEY), serial());
     fs::remove_file(dir.path().join("ca.pem")).unwrap();
     cert(&dir, &[]).unwrap();
     assert_eq!(text(&dir, AUTHORITY_KEY), key);
+    assert_ne!(serial(), old_serial);
     assert!(Tls::open(dir.path()).unwrap().can_accept());
 }
 

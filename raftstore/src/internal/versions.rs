@@ -36,3 +36,6 @@ pub const REPAIR_VERSION: u32 = 10;
 
 /// Entries and notices with a [`State::VERSION`](crate::State::VERSION).
 pub const STATE_VERSION: u32 = 10;
+
+/// The ending `.seg` of the log's files, and format 6 of the file `store`.
+pub const ENDING_VERSION: u32 = 11;

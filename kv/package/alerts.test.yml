@@ -70,12 +70,27 @@ tests:
         exp_samples:
           - {labels: '{alertname="RaftkvRegionsWithoutLeader",severity="critical"}', value: 1}
 
+  - name: a repair has left one copy, until new stores join
+    interval: 1m
+    input_series:
+      - {series: 'up{job="raftkv",instance="a"}', values: 1x40}
+      - {series: 'raftkv_server_is_in_touch{job="raftkv",instance="a"}', values: 1x40}
+      - {series: 'raftkv_regions_under_replicated{job="raftkv",instance="a"}', values: 1x9 0x9}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 4m, exp_samples: []}
+      - expr: *firing
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="RaftkvRegionsUnderReplicated",severity="warning"}', value: 1}
+      - {expr: *firing, eval_time: 11m, exp_samples: []}
+
   - name: a store that is cut off is not believed
     interval: 1m
     input_series:
       - {series: 'up{job="raftkv",instance="a"}', values: 1x40}
       - {series: 'raftkv_server_is_in_touch{job="raftkv",instance="a"}', values: 0x9}
       - {series: 'raftkv_regions_without_leader{job="raftkv",instance="a"}', values: 9x9}
+      - {series: 'raftkv_regions_under_replicated{job="raftkv",instance="a"}', values: 9x9}
       - {series: 'raftkv_store_trouble{job="raftkv",instance="a"}', values: 1x9}
     promql_expr_test:
       - expr: *firing

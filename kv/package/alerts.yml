@@ -46,6 +46,13 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations: {summary: "{{ $value }} regions have a member that doesn't keep up; see raftkv ctl regions"}
+      - alert: RaftkvRegionsUnderReplicated
+        expr: min by (job) (raftkv_regions_under_replicated and on (job, instance) raftkv_server_is_in_touch == 1) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} regions have fewer copies than wanted, as after a repair"
+          description: "See copies= in raftkv ctl regions. If stores are missing, add them with raftkv server --join"
       - alert: RaftkvRegionsCrowded
         expr: min by (job) (raftkv_regions_crowded and on (job, instance) raftkv_server_is_in_touch == 1) > 0
         for: 30m

@@ -105,8 +105,23 @@ pub(crate) fn run(args: &CtlArgs) -> Result<(), AskError> {
             .filter_map(shortage::explain)
             .find(|(kind, _)| *kind == "majority");
         lost.iter().for_each(|(_, sentence)| remark(sentence));
+        // Stores that were given up aren't listed, so all may look well.
+        point_out_missing_copies(&connection.ask(&["CTL", "REGIONS"]).unwrap_or_default());
     }
     Ok(())
+}
+
+/// Says how many regions in a reply to `CTL REGIONS` lack copies, if any do.
+fn point_out_missing_copies(regions: &[u8]) {
+    let subject = match text(regions).matches(" copies=").count() {
+        0 => return,
+        1 => "1 region has".to_owned(),
+        count => format!("{count} regions have"),
+    };
+    remark(&format!(
+        "{subject} fewer copies than `replicas` asks for; see `raftkv ctl regions`. If stores are missing, add \
+         them with `raftkv server --join`"
+    ));
 }
 
 /// Returns the reply to `CTL STORES`. After a removal, it waits a moment until that shows, since the

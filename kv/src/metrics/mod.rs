@@ -413,6 +413,8 @@ metrics! {
         |from| from.without_leader();
     Gauge "raftkv_regions_pending" "Number of regions with a member that is silent, is lagging or has no data yet."
         |from| from.count(|info| !info.pending.is_empty());
+    Gauge "raftkv_regions_under_replicated" "Number of regions that have fewer voters in the cluster than the setting replicas asks for."
+        |from| from.count(|info| info.copies.is_some());
     Gauge "raftkv_regions_moving" "Number of regions that are moving to other stores."
         |from| from.count(is_moving);
     Gauge "raftkv_regions_crowded" "Number of regions with too many voters in one zone."

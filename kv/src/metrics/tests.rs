@@ -224,11 +224,13 @@ fn regions_are_counted_and_only_a_store_that_is_out_of_touch_is_not_ready() {
     view.regions[..3].iter_mut().for_each(|info| info.pending = vec![StoreId(3)]);
     // The first region never moves.
     view.regions[..5].iter_mut().for_each(|info| info.wanted[0] = StoreId(4));
+    view.regions[4..].iter_mut().for_each(|info| info.copies = Some((3, 5)));
     view.regions[9].crowded = "a".parse().ok();
     let scrape = Scrape::parse(&view.to_text());
     let count = |name: &str| scrape.value(&format!("regions{name}"));
     let counts = ["", "_without_leader", "_pending", "_moving", "_crowded"].map(count);
     assert_eq!(counts, [10.0, 2.0, 3.0, 4.0, 1.0]);
+    assert_eq!(count("_under_replicated"), 6.0);
 
     let outage = "2 of 10 regions have no leader";
     assert!(matches!(view.readiness(), Page::Text(text) if text == format!("ready; {outage}\n")));

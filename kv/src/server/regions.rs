@@ -47,6 +47,9 @@ pub(super) fn describe(info: &RegionInfo) -> String {
             let _ = write!(line, " {name}={}", stores.join(","));
         }
     }
+    if let Some((copies, replicas)) = info.copies {
+        let _ = write!(line, " copies={copies}/{replicas}");
+    }
     if let Some((keys, bytes)) = keys.zip(*bytes) {
         let _ = write!(line, " keys={keys} bytes={bytes}");
     }

@@ -35,6 +35,9 @@ pub struct RegionInfo {
     pub zones: Vec<Option<Zone>>,
     /// A zone with several voters, if the others are no majority, or if another zone has none.
     pub crowded: Option<Zone>,
+    /// The number of its voters that are still in the cluster, and the number that it should have.
+    /// Only set if some are missing.
+    pub copies: Option<(u64, u64)>,
 }
 
 impl RegionInfo {
@@ -49,6 +52,7 @@ impl RegionInfo {
             age: None,
             zones: Vec::new(),
             crowded: None,
+            copies: None,
         }
     }
 }
@@ -87,7 +91,10 @@ impl Placement {
         self.context.with_latest(|directory| {
             // Requests need the original.
             let census = self.context.census().lock().clone();
-            let describe = |info| self.describe(info, &staying, directory, &census);
+            let describe = |info: RegionInfo| {
+                let copies = copies_if_few(&info.region, &first.region);
+                self.describe(RegionInfo { copies, ..info }, &staying, directory, &census)
+            };
 
             let mut head = describe(RegionInfo::new(Region::clone(&first.region), staying.clone()));
             (head.leader, (head.bytes, head.keys)) = (self.first_leader(&first), size);
@@ -197,6 +204,12 @@ impl Placement {
         let led = directory.live().skip(1).filter_map(|row| leader_of(&row.region, &census, now));
         2 * led.count() > directory.region_count()
     }
+}
+
+/// A region that a repair has refused still lists the voters that were given up.
+fn copies_if_few(region: &Region, first: &Region) -> Option<(u64, u64)> {
+    let copies = region.voters().filter(|store| !first.has_left(*store)).count() as u64;
+    (copies < first.replicas).then_some((copies, first.replicas))
 }
 
 /// A leader that has lost its majority may not have noticed yet.

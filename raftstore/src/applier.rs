@@ -12,7 +12,7 @@ use raft::{Applied, Apply, Entries, EntryRef, Index, LogId};
 
 use crate::command::{StateCheck, is_housekeeping};
 use crate::machine::{Callback, Effects, Machine, Refusal, ReplicaChange, SPLIT_START};
-use crate::region::{Region, RegionId, StoreId};
+use crate::region::{Region, RegionId, StoreId, is_of_repair};
 use crate::snapshot::SnapshotSource;
 
 /// Work for the state machine, to be run in order.
@@ -107,6 +107,9 @@ pub struct AppliedReport {
     pub(crate) replicas: Vec<ReplicaChange>,
     /// The region's data has been dropped.
     pub(crate) is_removed: bool,
+    /// A repair has taken this store out of the table. Its leader no longer listens to this store,
+    /// but may still send to it.
+    pub(crate) is_given_up: bool,
 }
 
 /// Set by the store while it waits for a checkpoint.
@@ -146,6 +149,7 @@ impl AppliedReport {
             view: None,
             replicas: Vec::new(),
             is_removed: false,
+            is_given_up: false,
         }
     }
 
@@ -355,7 +359,11 @@ impl<M: Machine> Applier<M> {
         self.is_halted = effects.halt.is_some();
         let has_writes = part.iter().any(|it| !is_housekeeping(it.entry));
         let replicas = self.replica_changes();
-        AppliedReport { effects, has_writes, replicas, ..AppliedReport::new(region, durable) }
+        let is_given_up = region == RegionId::FIRST
+            && effects.region.as_ref().is_some_and(|table| table.has_left(self.store))
+            && part.iter().any(|it| is_of_repair(it.entry));
+        let report = AppliedReport::new(region, durable);
+        AppliedReport { effects, has_writes, replicas, is_given_up, ..report }
     }
 
     fn read(&mut self, region: RegionId, index: Index, queries: Vec<M::Query>) {

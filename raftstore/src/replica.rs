@@ -2,6 +2,7 @@
 
 mod builder;
 mod repair;
+mod salvage;
 #[cfg(feature = "tcp")]
 mod tcp;
 

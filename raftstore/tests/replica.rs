@@ -246,6 +246,21 @@ fn the_last_store_reads_its_data_also_after_a_restart() {
 }
 
 #[test]
+fn a_stopped_store_can_be_salvaged_and_is_not_spoiled_by_that() {
+    let site = Site::new();
+    let words = |store: ReplicaBuilder<Words>| store.salvage().map(|it| it.words.len());
+    let one = site.open::<0>(1, 1);
+    until(|| one.propose("kept").is_ok());
+    fails(words(site.store(1)), "in use");
+    drop(one);
+
+    assert_eq!(words(site.store(1)).ok(), Some(1));
+    fails(words(site.store(1).state(Words::default())), "may still be a member");
+    fails(words(site.store(2)), "does not contain a store");
+    assert_eq!(site.open::<0>(1, 1).read(|it| it.words.len()), Ok(1));
+}
+
+#[test]
 fn the_last_store_continues_alone_and_refuses_the_lost_ones() {
     let site = Site::new();
     let quick = |id| site.store::<1>(id).election_timeout(Duration::from_millis(100));
@@ -259,7 +274,12 @@ fn the_last_store_continues_alone_and_refuses_the_lost_ones() {
     drop(one);
 
     let one = site.open::<1>(1, 3);
-    fails(site.open::<1>(2, 3).wait(), "was removed");
+    fails(site.open::<1>(2, 3).wait(), "was given up");
+    fails(site.store::<1>(2).resume().map(drop), "may hold writes that the cluster lacks");
+    let lost = [site.store::<1>(2).state(Words::default()), site.store::<1>(3)];
+    let lost = lost.map(|store| store.salvage().expect("it is readable").words);
+    assert!(lost.iter().any(|words| words.contains("before")));
+
     let tickets = [4, 5].map(|id| (id, one.admit(&id.to_string(), None).expect("it leads")));
     let new = tickets.map(|(id, ticket)| site.store::<1>(id).join(&ticket).expect("it joins"));
     until(|| one.watch().next().is_some_and(|view| view.voters == [1, 4, 5]));

@@ -20,7 +20,7 @@ use super::directory::{check_cluster, check_store};
 use super::error::RunError;
 use super::output::announce;
 use super::saved::SavedSettings;
-use super::serve::{Probes, greeting, listen, record, remember};
+use super::serve::{Probes, greeting, listen, record, refuse_given_up, remember};
 use super::supervise::{is_majority, stop, until_stopped, watch_signals};
 use super::system;
 use crate::store::{KvStartError, RunningStore, StoreOptions, directory_opener};
@@ -63,6 +63,7 @@ pub(super) fn run(data: &Path, invocation: Invocation) -> Result<(), RunError> {
     let mut starts = Vec::new();
     let mut notes = BTreeMap::new();
     let mut is_restart = true;
+    let mut given_up = None;
     for (&store, listener) in stores.iter().zip(listeners) {
         let data = args.data.join(format!("store{store}"));
         check_store(&data)?;
@@ -70,6 +71,11 @@ pub(super) fn run(data: &Path, invocation: Invocation) -> Result<(), RunError> {
         is_restart &= record.is_some();
         let own = SavedSettings::parse(record.as_ref().map_or("", |record| &record.note));
         notes.insert(store, own.with_options_of(&note));
+        if let Some(Err(error)) = record.as_ref().map(|record| refuse_given_up(&data, record)) {
+            log::error!("{error}");
+            given_up = Some(error);
+            continue;
+        }
         if record.is_some_and(|record| record.standing.phase == Phase::HasLeft) {
             log::info!("store {store} was removed from the cluster and will not be started");
             continue;
@@ -81,6 +87,9 @@ pub(super) fn run(data: &Path, invocation: Invocation) -> Result<(), RunError> {
         options.set_election_timeout(serve.election_timeout);
         let transport = doors.transport(store, network.transport(store))?;
         starts.push((store, move || RunningStore::start(options, transport, listener)));
+    }
+    if let Some(error) = given_up.filter(|_| starts.is_empty()) {
+        return Err(error);
     }
 
     // Existing stores load their data in parallel. New ones take turns, so that no further

@@ -104,6 +104,7 @@ fn hint(error: &KvStartError) -> String {
         } => {
             format!(". You need to {REPLACE}")
         }
+        KvStartError::Identity { source: IdentityError::GivenUp(_), .. } => SAVE.to_owned(),
         error if is_denied(error) => {
             ". The directory and its files must belong to the store's user; `chown -R` gives them to it"
                 .to_owned()
@@ -113,13 +114,17 @@ fn hint(error: &KvStartError) -> String {
     }
 }
 
-const REPLACE: &str = "replace the store with a new one, using an empty directory and the same addresses: \
+const SAVE: &str = ". Disable its service, and move the directory aside. To save its data, run `raftkv recover \
+                    DIR... --backup FILE --accept-loss` on the stores that were given up (see docs/recovery.md)";
+
+const REPLACE: &str = "replace the store with a new one. Move its directory aside, and use an empty one and the same addresses: \
                        raftkv server --join HOST:PORT --data DIR --listen HOST:PORT --listen-peers HOST:PORT";
 
 fn way_back(error: &NodeError) -> String {
     let what = match error {
         NodeError::Forgotten(Forgotten::Diverged { .. }) => "You need to ",
         NodeError::Forgotten(Forgotten::TooOld { .. }) => return String::new(),
+        NodeError::Forgotten(Forgotten::GivenUp) => return SAVE.to_owned(),
         NodeError::Forgotten(_) => {
             "If you still have its latest data directory, put it back. Otherwise, "
         }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use crossbeam::channel::Receiver;
 use raftstore::RegionId;
 use raftstore::disk::{DirDisk, Route};
-use raftstore::identity::StoreFile;
+use raftstore::identity::{IdentityError, StoreFile};
 use raftstore::transport::tls::Tls;
 
 use super::args::ServeArgs;
@@ -74,6 +74,15 @@ pub(super) fn record(path: &Path) -> Result<Option<StoreFile>, KvStartError> {
         .map_err(|source| KvStartError::Directory { path: path.to_owned(), source })?;
     StoreFile::read(&disk)
         .map_err(|source| KvStartError::Identity { path: path.to_owned(), source })
+}
+
+/// Fails for a store that was given up.
+pub(super) fn refuse_given_up(path: &Path, record: &StoreFile) -> Result<(), RunError> {
+    if !record.is_given_up() {
+        return Ok(());
+    }
+    let source = IdentityError::GivenUp(record.store);
+    Err(KvStartError::Identity { path: path.to_owned(), source }.into())
 }
 
 /// Saves the options for the next start.

@@ -38,7 +38,9 @@ use super::peers::Peers;
 use super::reconcile::{Membership, REPAIRED};
 use super::restore::{RestoreError, place};
 use super::saved::{Changes, SavedSettings};
-use super::serve::{Probes, greeting, is_failed_lookup, listen_when_named, record, remember};
+use super::serve::{
+    Probes, greeting, is_failed_lookup, listen_when_named, record, refuse_given_up, remember,
+};
 use super::supervise::{ProcessEvent, patiently, until_stopped, watch_signals};
 use super::system;
 use crate::client::connection::{AdminConnection, AskError};
@@ -72,6 +74,8 @@ struct Launch {
 pub(super) fn run(data: &Path, invocation: Invocation) -> Result<(), RunError> {
     check_store(data)?;
     let known = record(data)?;
+    // Its successor may have its ports by now, and that error would invite endless restarts.
+    known.iter().try_for_each(|record| refuse_given_up(data, record))?;
     let mut note = SavedSettings::parse(known.as_ref().map_or("", |record| &record.note));
     let Invocation { command, wal, advertise_clients, zone, changes, .. } =
         note.resume(invocation)?;

@@ -140,6 +140,8 @@ pub(super) fn until_stopped(
             ));
             count -= 1;
         } else {
+            // The others no longer need a store that they have given up.
+            count -= usize::from(matches!(source, NodeError::Forgotten(Forgotten::GivenUp)));
             let error = RunError::Failed { store, source };
             if !is_majority(running.len() - 1, count) {
                 break Some(error);

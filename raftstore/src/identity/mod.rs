@@ -65,7 +65,8 @@
 //! the number of its first start becomes part of the region ([`Peer::start`](crate::Peer)). Some
 //! stores may have to vote for the new member before they have heard of it, so they accept any
 //! store that knows the generations of all founders. Removed stores are told so and ignored from
-//! then on. They stop, and their directories can't be used again.
+//! then on. They stop, and their directories can't be used again. So do stores that a repair has
+//! given up, but their data may still be needed (`departure.rs`).
 //!
 //! # Moving stores
 //!
@@ -112,6 +113,7 @@
 //! The format also keeps programs up to 0.3.0 away from a log that they would take for damaged. It
 //! stays 4 until the last store is upgraded, and becomes 5 in the handshake that shows this.
 
+mod departure;
 mod format1;
 mod founders;
 mod rules;
@@ -174,6 +176,8 @@ pub enum IdentityError {
     Damaged(&'static str),
     #[error("{IDENTITY_FILE}: {0}")]
     Io(#[from] io::Error),
+    #[error("store {0} {text}", text = rules::GIVEN_UP)]
+    GivenUp(StoreId),
 }
 
 fn list(stores: &[StoreId]) -> String {
@@ -309,6 +313,14 @@ fn check_note(note: &str) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::InvalidInput, why))
 }
 
+/// Locks a store's directory until the result is dropped.
+pub(crate) fn lock(disk: &dyn Disk, store: StoreId) -> Result<Box<dyn Lock>, IdentityError> {
+    disk.lock(&disk::owner(store)).map_err(|error| match error {
+        LockError::Held { owner } => IdentityError::InUse { owner },
+        LockError::Io(error) => IdentityError::Io(error),
+    })
+}
+
 /// A locked data directory, and the record of this store and its peers.
 #[derive(Debug)]
 pub struct Claim {
@@ -339,10 +351,7 @@ impl Claim {
         if founders.len() > FOUNDERS_MAX {
             return Err(IdentityError::TooMany(founders.len()));
         }
-        let lock = disk.lock(&disk::owner(store)).map_err(|error| match error {
-            LockError::Held { owner } => IdentityError::InUse { owner },
-            LockError::Io(error) => IdentityError::Io(error),
-        })?;
+        let lock = lock(disk.as_ref(), store)?;
 
         if let Some(content) = read(disk.as_ref(), IDENTITY_FILE)?
             && format1::is_format_of(&content)
@@ -464,7 +473,7 @@ impl Claim {
         self.record.lock().is_fenced(store)
     }
 
-    /// See `Host::fence`. The stores are told that they were removed.
+    /// See `Host::fence`. The stores are told that they were given up.
     #[doc(hidden)]
     pub fn fence(&self, stores: &BTreeSet<StoreId>) -> io::Result<BTreeSet<StoreId>> {
         let known = || self.record.lock().fenced.clone().unwrap_or_default();
@@ -480,7 +489,7 @@ impl Claim {
 
         let next = StoreFile { fenced: Some(all.clone()), ..self.record.lock().clone() };
         self.write(&mut written, &next)?;
-        self.record.lock().fenced = next.fenced;
+        self.record.lock().fenced.get_or_insert_default().extend(&all);
         log::warn!(
             "store {}: refuses the stores {} for good",
             next.store,
@@ -626,7 +635,7 @@ impl Claim {
                 next.region.clone_from(&record.region);
                 next.addresses.clone_from(&record.addresses);
                 next.settings = record.settings;
-                next.fenced = next.fenced.or_else(|| record.fenced.clone());
+                next.fenced = record.fenced.clone().or(next.fenced);
                 if matches!(record.standing.phase, Phase::HasLeft | Phase::Diverged | Phase::Wiped)
                 {
                     next.standing.phase = record.standing.phase;
@@ -676,6 +685,7 @@ impl Claim {
         // After a restart, there may not be any store that could tell us again, so write it down.
         match how {
             Forgotten::HasLeft => self.record.lock().standing.phase = Phase::HasLeft,
+            Forgotten::GivenUp => self.record.lock().give_up(),
             Forgotten::Diverged { .. } => self.record.lock().standing.phase = Phase::Diverged,
             Forgotten::Wiped { .. } if self.is_founded() => {
                 self.record.lock().standing.phase = Phase::Wiped;
@@ -743,6 +753,7 @@ impl StoreFile {
             return Err(IdentityError::OtherStore { owner: self.store, asked: store });
         }
         match self.standing.phase {
+            Phase::HasLeft if self.is_given_up() => return Err(IdentityError::GivenUp(store)),
             Phase::HasLeft => return Err(IdentityError::HasLeft(store)),
             Phase::Diverged => return Err(IdentityError::Diverged(store)),
             Phase::Wiped => return Err(IdentityError::Wiped(store)),

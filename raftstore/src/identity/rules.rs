@@ -24,6 +24,9 @@ pub const NOTE_BYTES_MAX: usize = 1500;
 /// The maximum number of stores that can found a cluster.
 pub const FOUNDERS_MAX: usize = 32;
 
+pub(super) const GIVEN_UP: &str = "was given up, as happens in a repair. It may hold writes that the \
+                                   cluster lacks, so keep its data directory to salvage them";
+
 /// A start of a store, identified by a random number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Start {
@@ -88,7 +91,7 @@ pub struct Hello {
     pub standing: Standing,
     /// The latest start of the receiver, as known to the sender.
     pub remembered: Option<Start>,
-    /// Whether the receiver was removed from the cluster.
+    /// Whether the receiver was removed from the cluster, or given up.
     pub has_left: bool,
     /// Where the sender accepts connections from other stores.
     pub address: String,
@@ -141,6 +144,8 @@ pub enum Objection {
     Forgotten(#[from] Forgotten),
     #[error("the identity file cannot be written: {0}")]
     Disk(String),
+    #[error("store {0} was given up in a repair, and is refused")]
+    GivenUp(StoreId),
 }
 
 /// A reason for a store to stop.
@@ -170,6 +175,9 @@ pub enum Forgotten {
     /// Not an error.
     #[error("this store was removed from the cluster")]
     HasLeft,
+    /// The cluster has gone on without this store, which has not handed over its data.
+    #[error("this store {GIVEN_UP}")]
+    GivenUp,
 }
 
 /// The record of a store and its peers, as saved to disk.
@@ -342,8 +350,7 @@ impl StoreFile {
         let (remembered, has_left) = (self.peers.get(&to).copied(), self.has_left(to));
         let standing = self.standing.clone();
         let address = self.addresses.get(&self.store).cloned().unwrap_or_default();
-        // Programs up to 0.3.0 stop reading at a version that they lack, and would miss their removal.
-        let oldest = if has_left { OLDEST_VERSION } else { self.version() };
+        let oldest = if has_left { self.parting_version(to) } else { self.version() };
         let settings = self.settings;
         let (from, others) = (self.store, BTreeMap::new());
         Hello { settings, oldest, from, to, standing, remembered, has_left, address, others }
@@ -416,6 +423,7 @@ impl StoreFile {
             return Err(Objection::Unknown(peer));
         }
         let is_untried = self.is_untried();
+        let is_fenced = self.is_fenced(peer);
         let own = &mut self.standing;
         // Clusters restored from a backup have an id, which a store with an empty
         // directory can't know.
@@ -452,6 +460,7 @@ impl StoreFile {
             (_, Phase::New) if is_known => return Err(Objection::NotBound(peer)),
             (_, Phase::New) => return Err(Objection::Stranger(peer)),
             (Phase::HasLeft, _) => return Err(Forgotten::HasLeft.into()),
+            (_, Phase::HasLeft) if is_fenced => return Err(Objection::GivenUp(peer)),
             (_, Phase::HasLeft) => return Err(Objection::HasLeft(peer)),
             (_, Phase::Diverged) => return Err(Objection::Diverged(peer)),
             // The peer has joined through a store that had this id before.
@@ -482,7 +491,10 @@ impl StoreFile {
         let (peer, theirs) = (hello.from, &hello.standing);
         // Fenced stores may have gone on without this one.
         if hello.has_left && !self.is_fenced(peer) {
-            return Err(Forgotten::HasLeft.into());
+            return Err(self.departure(hello).into());
+        }
+        if self.is_fenced(peer) {
+            return Err(Objection::GivenUp(peer));
         }
         if self.has_left(peer) {
             return Err(Objection::HasLeft(peer));

@@ -398,8 +398,55 @@ fn a_fence_cuts_off_a_store_at_once_and_after_a_power_failure() {
     drop(a);
     disks[0].crash(Crash::Power);
     let a = start(&disks[0], A, &ALL, 0);
-    assert_eq!(greet(&c, &a), [Err(Forgotten::HasLeft.into()), Err(Objection::HasLeft(C))]);
-    assert_eq!(a.meet(&Hello { has_left: true, ..c.hello(A) }), Err(Objection::HasLeft(C)));
+    assert_eq!(greet(&c, &a), [Err(Forgotten::GivenUp.into()), Err(Objection::GivenUp(C))]);
+    assert_eq!(a.meet(&Hello { has_left: true, ..c.hello(A) }), Err(Objection::GivenUp(C)));
+}
+
+#[test]
+fn a_store_that_was_given_up_hears_it_from_later_members_and_remembers_it() {
+    let (disks, [a, _, c]) = cluster();
+    a.fence(&[C].into()).expect("a working disk");
+    let mut region = Region::first(&ALL);
+    region.peers.retain(|peer| peer.store != C);
+    let join = StoreChange::Join { start: 77, address: "d:1".into(), replaces: None };
+    let new = StoreId(region.change_stores(&join).expect("possible"));
+    let region = Arc::new(region);
+    a.set_region(&region);
+
+    let disk = SimDisk::new(9);
+    a.invite(new, 77).expect("it is known").create(&*disk.mount()).expect("a working disk");
+    let d = start(&disk, new, &ALL, 3);
+    d.set_region(&region);
+    for member in [&a, &d] {
+        assert_eq!(greet(&c, member)[0], Err(Forgotten::GivenUp.into()));
+    }
+
+    c.forget(Forgotten::GivenUp);
+    c.set_region(&region);
+    c.release().expect("a working disk");
+    let again = Claim::new(disks[2].mount(), C, ClusterId(0), &ALL);
+    assert!(matches!(again, Err(IdentityError::GivenUp(C))), "{again:?}");
+}
+
+#[test]
+fn the_word_of_0_4_0_only_means_a_removal_to_a_store_that_has_handed_over() {
+    for (newest, is_leaving, has_vote, end_key, expected) in [
+        (10, false, false, "", Forgotten::GivenUp),
+        (10, true, true, "", Forgotten::GivenUp),
+        (10, true, false, "m", Forgotten::GivenUp),
+        (10, true, false, "", Forgotten::HasLeft),
+        (9, false, true, "", Forgotten::HasLeft),
+    ] {
+        let (_, [a, _, c]) = cluster();
+        let mut region = Region { end_key: end_key.into(), ..Region::first(&ALL) };
+        region.peers[2].is_leaving = is_leaving;
+        region.conf.voters.retain(|id| has_vote || id.get() != C.0);
+        c.set_region(&Arc::new(region));
+
+        a.set_settings(Settings { newest, ..Settings::default() });
+        let hello = Hello { has_left: true, oldest: 1, ..a.hello(C) };
+        assert_eq!(c.meet(&hello), Err(expected.into()));
+    }
 }
 
 #[test]

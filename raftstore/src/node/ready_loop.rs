@@ -297,6 +297,10 @@ impl<M: Machine> RaftLoop<M> {
         if let Input::Raft(from, _) = &input {
             self.leaders.hear(*from);
         }
+        // The new table alone would pass for a removal.
+        if matches!(&input, Input::Applied(reports) if reports.iter().any(|it| it.is_given_up)) {
+            self.node.claim.forget(Forgotten::GivenUp);
+        }
 
         match self.control.take(&mut self.store, input) {
             Taken::Bytes(bytes) => return Ok(bytes),

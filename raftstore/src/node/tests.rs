@@ -9,7 +9,10 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use raft::{ReadMode, RoleKind};
+use raft::{
+    Body, ConfChange, ConfChangeKind, Entry, EntryKind, LogId, Message, NodeId, ReadMode, RoleKind,
+    Run,
+};
 use tempfile::TempDir;
 
 use super::*;
@@ -18,7 +21,7 @@ use crate::disk::sim::Fault;
 use crate::disk::{DirDisk, Disk, SimDisk, WriteRoute};
 use crate::identity::ClusterId;
 use crate::machine::{Refusal, Unknown};
-use crate::region::{Epoch, Region, StoreId};
+use crate::region::{Epoch, OF_REPAIR, Region, StoreId};
 use crate::start::start;
 use crate::store::RegionStatus;
 use crate::testing::{Answers, Asker, Outcome, Toy, ToyCheckpoint};
@@ -332,6 +335,28 @@ fn a_leader_whose_disk_hangs_steps_down() {
         });
     });
     cluster.must_apply(&STORES, "last");
+    cluster.finish();
+}
+
+#[test]
+fn a_store_that_finds_its_end_in_the_entry_of_a_repair_is_given_up() {
+    // Without an election, the logs stay empty.
+    let cluster = Cluster::in_dirs(|config| config.store.election_ticks = 100_000);
+    let node = &cluster.nodes[&STORES[2]];
+    let [from, _, to] = STORES.map(|store| NodeId::new(store.0).expect("not zero"));
+    let remove = ConfChange::single(ConfChangeKind::RemoveNode, to);
+    let data = ConfChange { context: OF_REPAIR, ..remove }.encode();
+
+    // As if it had waited in a socket while the store was frozen.
+    let entry = Entry { kind: EntryKind::ConfChangeV2, data };
+    let entries = Run::new(1, 1, vec![entry]).expect("one entry").into();
+    let body = Body::AppendEntries { prev: LogId::ZERO, commit: 1, entries };
+    let message = Message { from, to, term: 1, body };
+    let message = PeerMessage { region: R1, epoch: EPOCH, room: u64::MAX, message };
+    node.0.tell(input::Input::Raft(STORES[0], vec![message]));
+
+    wait("its end", || node.is_ended().then_some(()));
+    assert!(matches!(node.wait(), Err(NodeError::Forgotten(Forgotten::GivenUp))));
     cluster.finish();
 }
 

@@ -20,7 +20,7 @@ mod encoding;
 mod plan;
 
 use bytes::Bytes;
-use raft::{ConfChange, ConfChangeError, ConfState, Membership, NodeId};
+use raft::{ConfChange, ConfChangeError, ConfState, Entry, EntryKind, Membership, NodeId};
 
 pub use crate::ids::{Epoch, RegionId, StoreId};
 pub(crate) use encoding::ADDRESS_BYTES_MAX;
@@ -33,6 +33,11 @@ pub use crate::compat::region::*;
 /// The context of a change that a repair makes. Exactly the peers that it
 /// removes leave the list, whether or not they were leaving.
 pub(crate) const OF_REPAIR: Bytes = Bytes::from_static(b"repair");
+
+pub(crate) fn is_of_repair(entry: &Entry) -> bool {
+    entry.kind != EntryKind::Normal
+        && ConfChange::decode(&entry.data).is_ok_and(|change| change.context == OF_REPAIR)
+}
 
 /// A store with a replica of a region, now or in the future.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -25,14 +25,14 @@ type Connect = dyn FnOnce(StoreId) -> Arc<dyn Transport> + Send;
 /// set the others at every start.
 #[must_use = "call `open`, `resume` or `join`"]
 pub struct ReplicaBuilder<S> {
-    dir: PathBuf,
+    pub(super) dir: PathBuf,
     pub(super) addresses: BTreeMap<StoreId, String>,
     pub(super) election_timeout: Duration,
     request_timeout: Option<Duration>,
     #[cfg(feature = "tcp")]
     pub(super) tcp: TcpOptions,
     transport: Option<Box<Connect>>,
-    state: Option<S>,
+    pub(super) state: Option<S>,
 }
 
 impl<S: State> ReplicaBuilder<S> {
@@ -153,7 +153,7 @@ impl<S: State> ReplicaBuilder<S> {
     }
 
     /// Checks the options, and then opens the directory.
-    fn open_dir(&self) -> Result<Arc<dyn Disk>, ReplicaOpenError> {
+    pub(super) fn open_dir(&self) -> Result<Arc<dyn Disk>, ReplicaOpenError> {
         let millis = self.election_timeout.as_millis();
         require((100..=60_000).contains(&millis), "the election timeout must be 100 ms to 60 s")?;
         let millis = self.timeout().as_millis();

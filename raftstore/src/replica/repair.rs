@@ -19,7 +19,8 @@ impl<S: State> Replica<S> {
     ///
     /// **Acknowledged commands may be lost.** The cluster goes on with the state that
     /// [`Replica::read_stale`] shows, and uses the later indexes again. This store refuses the lost
-    /// ones from now on. Wipe them anyway, since they could form a majority among themselves.
+    /// ones from now on. Keep them stopped, since they could form a majority among themselves, but
+    /// keep their directories for [`salvage`](super::ReplicaBuilder::salvage).
     ///
     /// This first waits for ten election timeouts. It does nothing if there is a leader then, or if
     /// the transport has a connection to another store.

@@ -145,7 +145,10 @@ impl ThreadCluster {
         match started {
             Ok(node) => Ok(Some(node)),
             Err(
-                KvStartError::Identity { source: IdentityError::HasLeft(_), .. }
+                KvStartError::Identity {
+                    source: IdentityError::HasLeft(_) | IdentityError::GivenUp(_),
+                    ..
+                }
                 | KvStartError::Node {
                     source: NodeStartError::Store(StartError::NotAMember(_)), ..
                 },
@@ -158,7 +161,7 @@ impl ThreadCluster {
     fn end(&mut self, store: StoreId) {
         let outcome = self.running.remove(&store).map_or(Ok(()), |it| it.stop());
         match outcome {
-            Ok(()) | Err(NodeError::Forgotten(Forgotten::HasLeft)) => {}
+            Ok(()) | Err(NodeError::Forgotten(Forgotten::HasLeft | Forgotten::GivenUp)) => {}
             Err(why) => _ = self.failure.get_or_insert(format!("store {store} failed: {why}")),
         }
     }
@@ -175,8 +178,12 @@ impl ClusterBackend for ThreadCluster {
 
     fn advance(&mut self, until: Time) {
         let has_left = |running: &KvNode| {
-            let left =
-                || matches!(running.node().wait(), Err(NodeError::Forgotten(Forgotten::HasLeft)));
+            let left = || {
+                matches!(
+                    running.node().wait(),
+                    Err(NodeError::Forgotten(Forgotten::HasLeft | Forgotten::GivenUp))
+                )
+            };
             running.node().is_ended() && left()
         };
         for (store, _) in self.running.extract_if(.., |_, running| has_left(running)) {

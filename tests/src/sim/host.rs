@@ -549,9 +549,10 @@ impl StartFailure {
         match why {
             IdentityError::Io(_) => StartFailure::Disk(why.to_string()),
             IdentityError::Damaged(_) => StartFailure::Damaged(why.to_string()),
-            IdentityError::HasLeft(_) | IdentityError::Diverged(_) | IdentityError::Wiped(_) => {
-                StartFailure::HasLeft
-            }
+            IdentityError::HasLeft(_)
+            | IdentityError::GivenUp(_)
+            | IdentityError::Diverged(_)
+            | IdentityError::Wiped(_) => StartFailure::HasLeft,
             _ => StartFailure::violated(why),
         }
     }

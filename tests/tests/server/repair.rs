@@ -48,6 +48,21 @@ fn one_survivor_of_three_goes_on_and_refuses_the_others() {
     must(at, "SET key after");
     list_until(at, "CTL STORES", |all| all.len() == 1);
 
-    stores.start_one(1).unwrap();
-    wait_for("the refusal", LONG, || stores.log(1).contains("was removed").then_some(())).unwrap();
+    await_reply("CTL REGIONS", " copies=1/3");
+    await_words("stores", 0, "1 region has fewer copies");
+
+    let dirs = [1, 2].map(|store| stores.data(store).display().to_string());
+    let is_refused = |options: &[&str]| {
+        let (code, says) = run(&[&["server", "--data", &dirs[0]], options].concat());
+        assert!(code == 3 && says.contains("given up") && says.contains("--backup"), "{says}");
+        assert!(!says.contains("delete") && !says.contains("removed"), "{says}");
+    };
+    is_refused(&[]);
+    // The next start knows it even before it finds its port taken.
+    is_refused(&["--listen", &at.to_string()]);
+
+    let file = format!("{}.backup", dirs[0]);
+    let (code, says) = run(&["recover", &dirs[0], &dirs[1], "--backup", &file, "--accept-loss"]);
+    assert_eq!(code, 0, "{says}");
+    assert!(String::from_utf8_lossy(&std::fs::read(file).unwrap()).contains("before"));
 }

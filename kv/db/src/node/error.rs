@@ -40,8 +40,8 @@ impl KvStartError {
             | KvStartError::HalfRecovered { .. }
             | KvStartError::Server { .. } => false,
             KvStartError::Identity { source, .. } => {
-                use IdentityError::{Damaged, Diverged, Wiped};
-                matches!(source, Damaged(_) | Diverged(_) | Wiped(_))
+                use IdentityError::{Damaged, Diverged, GivenUp, Wiped};
+                matches!(source, Damaged(_) | Diverged(_) | GivenUp(_) | Wiped(_))
             }
             KvStartError::Log { source, .. } => {
                 matches!(

@@ -111,7 +111,7 @@ impl<S: Subject> SimWorld<S> {
 
     /// A store has excluded itself from the cluster. Fails if there was no reason to.
     pub(super) fn forget(&mut self, id: StoreId, how: Forgotten) -> Result<(), SimFailure> {
-        if how == Forgotten::HasLeft {
+        if matches!(how, Forgotten::HasLeft | Forgotten::GivenUp) {
             self.leave(id);
             return Ok(());
         }

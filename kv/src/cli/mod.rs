@@ -38,6 +38,7 @@ mod error;
 mod generate;
 mod logger;
 mod output;
+mod packed;
 mod peers;
 mod reconcile;
 mod repair;

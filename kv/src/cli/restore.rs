@@ -45,7 +45,7 @@ use super::output::{remark, say};
 use super::peers::Peers;
 use super::reconcile::{GENERATED_ID_MIN, REPAIRED};
 use super::saved::{Changes, SavedSettings};
-use super::wal;
+use super::{packed, wal};
 use crate::machine::RegionSnapshot;
 use crate::machine::{CheckpointOptions, KvMachine};
 use crate::options::{self, comes_with_volume};
@@ -115,6 +115,10 @@ pub(crate) enum RestoreError {
     Declined,
     #[error(transparent)]
     Backup(#[from] BlockError),
+    #[error("{file} is {what}. Unpack it first, e.g. with `{command} FILE | raftkv restore - ...`")]
+    Packed { file: String, what: &'static str, command: &'static str },
+    #[error("{0} does not begin like a backup. If it is compressed or encrypted, unpack it first")]
+    NoBackup(String),
     #[error(transparent)]
     Start(#[from] KvStartError),
     #[error(transparent)]
@@ -128,6 +132,7 @@ impl RestoreError {
     pub(crate) fn is_damage(&self) -> bool {
         match self {
             RestoreError::Backup(source) => matches!(source, BlockError::Damaged { .. }),
+            RestoreError::NoBackup(_) => true,
             RestoreError::Start(source) => source.is_damage(),
             _ => false,
         }
@@ -274,13 +279,21 @@ pub(super) fn place(data: &Path, file: &Path, record: &StoreFile) -> Result<bool
     })
 }
 
-fn load(file: &Path, data: &Path) -> Result<RegionSnapshot, BlockError> {
+fn load(file: &Path, data: &Path) -> Result<RegionSnapshot, RestoreError> {
     let name = if file == "-" { "standard input".to_owned() } else { file.display().to_string() };
-    let input = match open_backup(file, data) {
-        Ok(input) => Box::new(input),
-        Err(source) => return Err(BlockError::Io { file: name, source }),
-    };
-    internal::load_backup(input, name)
+    let failed = |source| BlockError::Io { file: name.clone(), source };
+    let input = open_backup(file, data).map_err(failed)?;
+    let is_empty = input.metadata().map_err(failed)?.len() == 0;
+    let packing = packed::recognize(&input);
+
+    // A value in a backup may look like a signature, so that only counts if the start is wrong.
+    internal::load_backup(Box::new(input), name).map_err(|error| match error {
+        BlockError::Damaged { file, offset: 0, .. } if !is_empty => match packing {
+            Some((what, command)) => RestoreError::Packed { file, what, command },
+            None => RestoreError::NoBackup(file),
+        },
+        error => error.into(),
+    })
 }
 
 /// Opens a backup. Reading it requires its length, so a pipe is first copied to a nameless file,

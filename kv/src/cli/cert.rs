@@ -3,6 +3,8 @@
 //! In a directory that already has them, it renews the certificate, with the same authority and
 //! names. No file is replaced before the new certificate has passed the checks of a store.
 
+mod issuer;
+
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Write};
 use std::net::IpAddr;
@@ -61,7 +63,7 @@ pub(crate) enum CertError {
     #[error("cannot create the certificate: {0}")]
     Certificate(#[from] rcgen::Error),
     #[error(
-        "{} contains ca.pem, but not its key {AUTHORITY_KEY}. Copy the key to this directory, or use \
+        "{} contains certificates, but not their authority's key {AUTHORITY_KEY}. Copy the key to this directory, or use \
          another one", .0.display()
     )]
     NoKey(PathBuf),
@@ -71,7 +73,7 @@ pub(crate) enum CertError {
     )]
     OtherKey(PathBuf),
     #[error(
-        "{}: the authority expired on {end}. To renew it with the same key, delete this file and run the \
+        "{}: the authority expired on {end}. To renew it with the same key, move this file aside and run the \
          command again. Then copy the new one to all stores and clients", path.display()
     )]
     Expired { path: PathBuf, end: time::Date },
@@ -84,6 +86,11 @@ pub(crate) enum CertError {
          authority, or use another directory"
     )]
     Unusable(String),
+    #[error(
+        "nothing was changed, since a renewed authority might not work with the files in use: {0}. Copy a \
+         store's store.pem to this directory, or renew ca.pem with the tools of your authority"
+    )]
+    Renewal(&'static str),
 }
 
 struct Authority {
@@ -109,7 +116,8 @@ pub(crate) fn run(args: &CertArgs) -> Result<(), CertError> {
 /// Writes the files, and returns a message for the user.
 fn create(args: &CertArgs, now: OffsetDateTime) -> Result<String, CertError> {
     let [_, certificate_path, key_path] = FILES.map(|file| args.dir.join(file));
-    let previous = read(&certificate_path)?.map(|pem| hosts_of(&pem));
+    let in_use = read(&certificate_path)?;
+    let previous = in_use.as_deref().map(hosts_of);
     let hosts = match (parse_hosts(&args.hosts)?, &previous) {
         (given, _) if !given.is_empty() => given,
         (_, Some(kept)) => kept.clone().ok_or(CertError::NoNames(certificate_path.clone()))?,
@@ -117,11 +125,14 @@ fn create(args: &CertArgs, now: OffsetDateTime) -> Result<String, CertError> {
     };
 
     let mut outputs = Vec::new();
-    let authority = authority(&args.dir, now, &mut outputs)?;
+    let authority = authority(&args.dir, in_use.as_deref(), now, &mut outputs)?;
     let created = if outputs.is_empty() {
         "a new certificate"
     } else if outputs.iter().any(|output| output.path.ends_with(AUTHORITY_KEY)) {
         "a certificate authority and a certificate"
+    } else if in_use.is_none() {
+        "a new ca.pem for the authority's existing key (with the default name, since no store.pem shows the old \
+         one), and a certificate"
     } else {
         "a new ca.pem for the authority's existing key, and a certificate"
     };
@@ -156,8 +167,10 @@ fn create(args: &CertArgs, now: OffsetDateTime) -> Result<String, CertError> {
 }
 
 /// Returns the authority of a directory. Whatever it lacks is created and added to `outputs`.
+/// `in_use` is the certificate that the stores have so far.
 fn authority(
     dir: &Path,
+    in_use: Option<&str>,
     now: OffsetDateTime,
     outputs: &mut Vec<Output>,
 ) -> Result<Authority, CertError> {
@@ -165,7 +178,9 @@ fn authority(
     let existing = read(&path)?;
     let key = match read(&key_path)? {
         Some(text) => KeyPair::from_pem(&text).map_err(|_| CertError::Key(key_path))?,
-        None if existing.is_some() => return Err(CertError::NoKey(dir.to_owned())),
+        None if existing.is_some() || in_use.is_some() => {
+            return Err(CertError::NoKey(dir.to_owned()));
+        }
         None => {
             let key = KeyPair::generate()?;
             outputs.push(Output { path: key_path, text: key.serialize_pem(), mode: SECRET });
@@ -175,7 +190,16 @@ fn authority(
     let pem = match existing {
         Some(pem) => pem,
         None => {
-            let pem = authority_params(now).self_signed(&key)?.pem();
+            let pem = match in_use {
+                Some(chain) => {
+                    issuer::renew(authority_params(now), &key, chain).map_err(CertError::Renewal)?
+                }
+                // Another tool has made this kind of key, so the default name would be wrong.
+                None if key.algorithm() != KeyPair::generate()?.algorithm() => {
+                    return Err(CertError::Renewal("there is no store.pem to take its name from"));
+                }
+                None => authority_params(now).self_signed(&key)?.pem(),
+            };
             outputs.push(Output { path: path.clone(), text: pem.clone(), mode: PUBLIC });
             pem
         }

@@ -138,3 +138,42 @@ fn a_failed_renewal_changes_nothing() {
     assert!(matches!(cert(&dir, &[]), Err(CertError::NoKey(_))));
     assert_eq!(FILES.map(|file| text(&dir, file)), before);
 }
+
+#[test]
+fn a_renewed_authority_of_another_tool_works_with_the_old_files() {
+    let mut params = authority_params(OffsetDateTime::now_utc());
+    let country = rcgen::DnValue::PrintableString("DE".try_into().unwrap());
+    params.distinguished_name.push(DnType::CountryName, country);
+    params.distinguished_name.push(DnType::CommonName, "Büro");
+    params.key_identifier_method = rcgen::KeyIdMethod::PreSpecified(vec![7; 20]);
+    let dir = with_authority(&params);
+    cert(&dir, &[]).unwrap();
+    let [old_authority, old_certificate, _] = FILES.map(|file| text(&dir, file));
+
+    fs::remove_file(dir.path().join("ca.pem")).unwrap();
+    cert(&dir, &[]).unwrap();
+    assert_eq!(check_certificate(&old_authority, &text(&dir, "store.pem")), Ok(()));
+    assert_eq!(check_certificate(&text(&dir, "ca.pem"), &old_certificate), Ok(()));
+    assert_eq!(key_ids(&text(&dir, "ca.pem"))[0], key_ids(&old_authority)[0]);
+}
+
+#[test]
+fn an_authority_is_not_replaced_by_accident() {
+    let dir = TempDir::new().unwrap();
+    cert(&dir, &[]).unwrap();
+    let before = text(&dir, "store.pem");
+    let remove = |file| fs::remove_file(dir.path().join(file)).unwrap();
+
+    remove("ca.pem");
+    remove(AUTHORITY_KEY);
+    assert!(matches!(cert(&dir, &[]), Err(CertError::NoKey(_))));
+
+    let other = KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
+    fs::write(dir.path().join(AUTHORITY_KEY), other.serialize_pem()).unwrap();
+    assert!(matches!(cert(&dir, &[]), Err(CertError::Renewal(why)) if why.contains("signed")));
+    assert_eq!(text(&dir, "store.pem"), before);
+
+    remove("store.pem");
+    assert!(matches!(cert(&dir, &[]), Err(CertError::Renewal(why)) if why.contains("name")));
+    assert!(!dir.path().join("ca.pem").exists());
+}

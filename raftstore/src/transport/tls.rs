@@ -15,7 +15,8 @@
 //! all others. Certificates are for a fixed name ([`NAME`]) rather than for addresses, since
 //! those may change. If the files change, we load them again within a few seconds, without
 //! affecting existing connections. A certificate that the other stores would reject is refused at
-//! the start, and never replaces the one in use.
+//! the start, and never replaces the one in use. Nor do files that don't work with those in use, which
+//! the other stores may still have.
 
 mod certificates;
 mod proxy;
@@ -24,16 +25,18 @@ mod stream;
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant, SystemTime};
-use std::{fmt, io};
+use std::{fmt, io, thread};
 
+use crossbeam::channel::{self, Receiver, RecvTimeoutError, Sender};
 use parking_lot::Mutex;
-use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::pki_types::ServerName;
 use rustls::server::WebPkiClientVerifier;
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, ClientConnection, ServerConfig, ServerConnection};
 
+use certificates::Certificates;
 pub use certificates::{check_certificate, read_pem};
 use session::FailureLog;
 pub use session::Session;
@@ -60,7 +63,6 @@ pub enum TlsError {
     File { path: PathBuf, why: String },
     #[error("{}: {source}", dir.display())]
     Unusable { dir: PathBuf, source: rustls::Error },
-    /// Never returned.
     #[error("the TLS thread cannot be started: {0}")]
     Thread(io::Error),
 }
@@ -85,8 +87,7 @@ struct Configs {
     accept: Option<[Arc<ServerConfig>; 2]>,
     /// When the certificate stops working.
     expiry: Option<SystemTime>,
-    /// The authorities and our own chain.
-    certificates: Arc<[CertificateDer<'static>]>,
+    certificates: Arc<Certificates>,
 }
 
 struct Loaded {
@@ -106,6 +107,8 @@ pub struct Tls {
     is_client: bool,
     loaded: Mutex<Loaded>,
     failures: Arc<FailureLog>,
+    /// Dropping this ends the thread that watches the files.
+    _watching: Sender<()>,
 }
 
 impl fmt::Debug for Tls {
@@ -134,7 +137,16 @@ impl Tls {
         let mut loaded = Loaded { configs, changed, looked, refusal: None, warned: None };
         loaded.warn_of_expiry();
         let loaded = Mutex::new(loaded);
-        Ok(Arc::new(Tls { dir: dir.to_owned(), is_client, loaded, failures: Arc::default() }))
+        let (watching, dropped) = channel::bounded(0);
+        let (dir, failures) = (dir.to_owned(), Arc::default());
+        let tls = Arc::new(Tls { dir, is_client, loaded, failures, _watching: watching });
+
+        if has_certificate {
+            let tls = Arc::downgrade(&tls);
+            let thread = thread::Builder::new().name("certificates".to_owned());
+            thread.spawn(move || watch(&tls, &dropped)).map_err(TlsError::Thread)?;
+        }
+        Ok(tls)
     }
 
     /// Returns when the certificate in use stops working, because it or its authority expires.
@@ -190,7 +202,12 @@ impl Tls {
         let has_certificate = loaded.configs.accept.is_some()
             || (!self.is_client && self.dir.join(FILES[1]).exists());
 
-        match Configs::load(&self.dir, has_certificate).map_err(|error| error.to_string()) {
+        let read = Configs::load(&self.dir, has_certificate).map_err(|error| error.to_string());
+        let checked = read.and_then(|new| {
+            new.certificates.check_against(&loaded.configs.certificates, SystemTime::now())?;
+            Ok(new)
+        });
+        match checked {
             Ok(configs) => {
                 match configs.certificates == loaded.configs.certificates {
                     true => {
@@ -230,6 +247,16 @@ impl Loaded {
     }
 }
 
+/// Looks at the files even if no connection is opened. Otherwise, a bad renewal or the end of the
+/// certificate would only show when a store has to reconnect.
+fn watch(tls: &Weak<Tls>, dropped: &Receiver<()>) {
+    while dropped.recv_timeout(LOOK_PERIOD / 5) == Err(RecvTimeoutError::Timeout)
+        && let Some(tls) = tls.upgrade()
+    {
+        tls.configs();
+    }
+}
+
 fn changes(dir: &Path) -> [Option<SystemTime>; 3] {
     FILES.map(|file| std::fs::metadata(dir.join(file)).and_then(|file| file.modified()).ok())
 }
@@ -263,7 +290,7 @@ impl Configs {
                 connect,
                 accept: None,
                 expiry: None,
-                certificates: authorities.into(),
+                certificates: Arc::new(Certificates { authorities, chain: Vec::new() }),
             });
         }
 
@@ -271,7 +298,7 @@ impl Configs {
         let expiry = certificates::check(&authorities, &chain, SystemTime::now())
             .map_err(|why| TlsError::File { path: certificate, why })?;
         let key = certificates::read_key(&key)?;
-        let certificates = authorities.iter().chain(&chain).cloned().collect();
+        let certificates = Arc::new(Certificates { authorities, chain: chain.clone() });
 
         let connect = client.with_client_auth_cert(chain.clone(), key.clone_key());
         let verifier = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider));

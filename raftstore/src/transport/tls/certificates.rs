@@ -99,6 +99,30 @@ pub(super) fn check(
     Ok(ends.filter(|end| *end >= now).fold(end(&own).min(end(signer)), SystemTime::min))
 }
 
+/// The contents of `ca.pem` and `store.pem`.
+#[derive(PartialEq)]
+pub(super) struct Certificates {
+    pub(super) authorities: Vec<CertificateDer<'static>>,
+    /// Empty for a client.
+    pub(super) chain: Vec<CertificateDer<'static>>,
+}
+
+impl Certificates {
+    /// Checks that a store with these files and one with the `old` ones accept each other.
+    pub(super) fn check_against(&self, old: &Certificates, now: SystemTime) -> Result<(), String> {
+        let accepts =
+            |one: &Self, other: &Self| verify(&one.authorities, &other.chain, now).is_ok();
+        // Once the old certificate has expired, there is nothing to lose.
+        if !accepts(old, old) || (accepts(old, self) && accepts(self, old)) {
+            return Ok(());
+        }
+        Err("the new files have another authority, which would cut this store off from those with \
+             the old ones. To change it, first put both authorities into ca.pem on all stores, then \
+             replace the certificates, and then drop the old authority. Or restart all stores"
+            .to_owned())
+    }
+}
+
 /// Verifies a certificate for both ends of a connection between stores.
 fn verify(
     authorities: &[CertificateDer<'_>],

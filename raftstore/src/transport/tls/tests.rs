@@ -29,6 +29,13 @@ fn certificates_with(change: fn(&mut CertificateParams, &mut CertificateParams))
     dir
 }
 
+/// Adds the authorities of each directory to those of the other.
+fn trust_each_other(dirs: [&TempDir; 2]) {
+    let paths = dirs.map(|dir| dir.path().join(FILES[0]));
+    let both = paths.each_ref().map(|path| read_pem(path).expect("it exists")).concat();
+    paths.iter().for_each(|path| std::fs::write(path, &both).expect("room"));
+}
+
 fn connection() -> (TcpStream, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let near = TcpStream::connect(listener.local_addr().expect("bound")).expect("listening");
@@ -113,6 +120,10 @@ fn only_a_certificate_of_the_cluster_connects_as_a_store() {
 #[test]
 fn new_connections_use_changed_files() {
     let (old, new) = (certificates(), certificates());
+    // It only trusts the new authority.
+    let later = open(&new);
+    later.loaded.lock().looked += DAY;
+    trust_each_other([&old, &new]);
     let tls = open(&old);
     for file in FILES {
         std::fs::copy(new.path().join(file), old.path().join(file)).expect("room");
@@ -120,9 +131,48 @@ fn new_connections_use_changed_files() {
     tls.loaded.lock().changed = [None; 3];
     tls.loaded.lock().looked -= LOOK_PERIOD;
     let (near, far) = connection();
-    let later = open(&new);
     let near = later.connect(near).expect("room");
     assert!(passes(&near, &tls.accept_store(far).expect("room")));
+}
+
+#[test]
+fn files_are_checked_without_a_connection() {
+    let dir = certificates();
+    let tls = open(&dir);
+    std::fs::remove_file(dir.path().join(FILES[2])).expect("it exists");
+    tls.loaded.lock().looked -= LOOK_PERIOD;
+
+    let began = Instant::now();
+    while tls.loaded.lock().refusal.is_none() {
+        assert!(began.elapsed().as_secs() < 60, "it never looks");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
+#[test]
+fn the_authority_only_changes_in_steps_that_keep_the_stores_connected() {
+    let dir = certificates();
+    let texts = |dir: &TempDir| FILES.map(|it| read_pem(&dir.path().join(it)).expect("it exists"));
+    let (old, new) = (texts(&dir), texts(&certificates()));
+    let both = format!("{}{}", old[0], new[0]);
+    let tls = open(&dir);
+    tls.loaded.lock().looked += DAY;
+
+    let takes = |authorities: &String, [_, certificate, key]: &[String; 3]| {
+        for (file, text) in FILES.iter().zip([authorities, certificate, key]) {
+            std::fs::write(dir.path().join(file), text).expect("room");
+        }
+        let before = tls.configs().certificates;
+        tls.reload();
+        before != tls.configs().certificates
+    };
+    assert!(!takes(&new[0], &new) && !takes(&both, &new));
+    assert!(takes(&both, &old) && !takes(&new[0], &new));
+    assert!(takes(&both, &new) && takes(&new[0], &new));
+
+    let other = open(&certificates()).configs().certificates;
+    let expired = tls.expiry().expect("a certificate") + DAY;
+    assert_eq!(other.check_against(&tls.configs().certificates, expired), Ok(()));
 }
 
 /// Returns directories that stores can't use, each with a part of its error.
@@ -184,6 +234,7 @@ fn an_unusable_certificate_is_refused_and_replaces_no_good_one() {
 fn refused_files_are_tried_again_without_a_change() {
     let (dir, new) =
         (certificates(), certificates_with(|root, _| root.not_after = date_time_ymd(3000, 1, 1)));
+    trust_each_other([&dir, &new]);
     let tls = open(&dir);
     std::fs::remove_file(dir.path().join(FILES[2])).expect("it exists");
     tls.reload();

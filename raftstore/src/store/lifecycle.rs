@@ -137,6 +137,10 @@ impl<M: Machine> Store<M> {
             terms: log.terms,
             last: log.last,
         };
+
+        // A promise leaves no trace on disk, and an empty replica may leave none either. So any
+        // replica that opens soon after the start may have made one before.
+        let has_promised = has_promised || self.now < u64::from(self.config.election_ticks);
         let config = self.config.raft::<M>(peer, id, applied);
         let mut config = raft::Config { is_restarted: has_promised, ..config };
         (self.adjust_raft)(&mut config);
@@ -245,9 +249,9 @@ impl<M: Machine> Store<M> {
 
         let term = raw.term().max(SPLIT_START.term);
         let hard_state = HardState { term, commit: SPLIT_START.index, ..raw.hard_state() };
-        let may_know_leader = raw.leader().is_some()
+        let has_promised = raw.leader().is_some()
             || self.lifecycle.expecting.get(&id).is_none_or(|it| it.may_know_leader);
-        let (peer, has_promised) = (raw.id(), raw.term() > 0 && may_know_leader);
+        let peer = raw.id();
         self.close(id);
 
         let closed = Closed::Splitting { child, peer, hard_state, has_promised };

@@ -26,3 +26,10 @@ pub fn grade_check(
 ) -> Result<Option<Rejection>, String> {
     grader.grade_check(stages, Some(check), mutant)
 }
+
+/// Splits typed input into lines, by the same rule as a script.
+#[cfg(feature = "sim")]
+#[must_use]
+pub fn script_lines(text: &str) -> Vec<String> {
+    crate::script::split_lines(text)
+}

@@ -441,6 +441,20 @@ fn commands_are_answered_as_they_are_typed_and_can_be_saved() {
 }
 
 #[test]
+fn typed_commands_may_have_any_line_ends_and_spaces() {
+    let lines =
+        "# A test.\nadd-nodes 1 voters=(1) index=3\npropose-conf-change 1\nv2 v3\nstate 1\n";
+    let plain = typed(&[], lines);
+    assert!(plain.contains("follower"), "{plain}");
+
+    for (from, to) in
+        [("\n", "\r"), ("\n", "\r\n"), (" ", "\u{a0}"), (" ", "\t"), ("#", "\u{feff}#")]
+    {
+        assert_eq!(typed(&[], &lines.replace(from, to)), plain, "{to:?}");
+    }
+}
+
+#[test]
 fn a_script_is_played_step_by_step_and_can_be_interrupted() {
     let printed = typed(&["election/one_vote_a_term"], "\n\n\ncampaign 2\nrest\n");
     assert!(printed.contains("\n[campaign 1]> ok\n[process-ready 1]> ok\n"), "{printed}");

@@ -1,11 +1,13 @@
 //! Executes the commands of test scripts interactively.
 
+use std::collections::VecDeque;
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Parser;
+use harness::internal::script_lines;
 use harness::mutants::broken_rules;
 use harness::script::{self, Play};
 
@@ -50,10 +52,11 @@ fn play(args: &PlayArgs) -> Result<(), String> {
         }
     };
     println!("Type `help` for a list of commands. Ctrl-D quits.");
+    let mut unread = VecDeque::new();
     loop {
         show_next(&play);
-        let Some(line) = read_line()? else { return Ok(()) };
-        let (command, rest) = line.split_once(' ').unwrap_or((&line, ""));
+        let Some(line) = read_line(&mut unread)? else { return Ok(()) };
+        let (command, rest) = line.split_once([' ', '\t']).unwrap_or((&line, ""));
         match command {
             "" => _ = step(&mut play),
             "rest" => {
@@ -66,14 +69,14 @@ fn play(args: &PlayArgs) -> Result<(), String> {
                 print!("{HELP}");
                 say(play.clone().run("help"));
             }
-            "save" => match fs::write(rest, play.text()) {
+            "save" => match fs::write(rest.trim_start(), play.text()) {
                 Ok(()) => println!("ok"),
                 Err(e) => println!("{rest}: {e}"),
             },
             _ if command.starts_with('#') => play.comment(&line),
             "propose-conf-change" | "simple" | "enter-joint" => {
                 print!("changes: ");
-                let changes = read_line()?.unwrap_or_default();
+                let changes = read_line(&mut unread)?.unwrap_or_default();
                 say(play.run(&format!("{line}\n{changes}")));
             }
             _ => say(play.run(&line)),
@@ -91,12 +94,16 @@ fn show_next(play: &Play) {
     print!("{shown}> ");
 }
 
-/// Reads a line of input, or returns `None` at the end.
-fn read_line() -> Result<Option<String>, String> {
-    let mut line = String::new();
-    let read = io::stdout().flush().and_then(|()| io::stdin().read_line(&mut line));
-    let read = read.map_err(|e| e.to_string())?;
-    Ok((read > 0).then(|| line.trim().to_owned()))
+/// Reads a line of input, or returns `None` at the end. The input up to the next LF may have
+/// several lines, of which `unread` keeps the others.
+fn read_line(unread: &mut VecDeque<String>) -> Result<Option<String>, String> {
+    if unread.is_empty() {
+        let mut text = String::new();
+        let read = io::stdout().flush().and_then(|()| io::stdin().read_line(&mut text));
+        read.map_err(|e| e.to_string())?;
+        unread.extend(script_lines(&text));
+    }
+    Ok(unread.pop_front().map(|line| line.trim().to_owned()))
 }
 
 fn say(answer: Result<String, String>) {

@@ -136,8 +136,8 @@ fn verdict(outcome: ScriptOutcome, passed: FileVerdict) -> FileVerdict {
 }
 
 fn not_utf8(error: &std::string::FromUtf8Error) -> ScriptOutcome {
-    let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
-    let line = 1 + valid.iter().filter(|byte| **byte == b'\n').count();
+    let through_error = &error.as_bytes()[..=error.utf8_error().valid_up_to()];
+    let line = split_lines(&String::from_utf8_lossy(through_error)).len();
     let failure = ScriptFailure { line, what: "the file is not UTF-8".to_owned(), diff: None };
     ScriptOutcome { first: Some(failure), ..ScriptOutcome::default() }
 }
@@ -219,7 +219,9 @@ mod tests {
         let right = "# A test.\nlog-level none\n----\nok\n";
         let wrong = right.replace("ok", "nonsense");
 
-        for (from, to) in [("\n", "\r"), ("\n", "\r\n"), ("#", "\u{feff}#")] {
+        let ends = ["\r", "\r\n", "\u{2028}"].map(|end| ("\n", end));
+        let spaces = ["\t", "\u{a0}", "\u{202f}", "\u{200b} "].map(|space| (" ", space));
+        for (from, to) in ends.into_iter().chain(spaces).chain([("#", "\u{feff}#")]) {
             assert!(report(&right.replace(from, to)).starts_with("PASS"), "{to:?}");
             assert!(report(&wrong.replace(from, to)).contains("x:2: log-level answers"), "{to:?}");
             assert_eq!(find(dir.path()).unwrap().len(), 1, "{to:?}");

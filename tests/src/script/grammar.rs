@@ -111,10 +111,17 @@ impl Script {
     }
 }
 
-/// Splits a file at LF, CR LF or CR, and drops its byte order mark.
-pub(super) fn split_lines(text: &str) -> Vec<String> {
-    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
-    text.split_terminator(['\n', '\r']).map(str::to_owned).collect()
+/// Splits a file or typed input into the lines that it appears to have. Editors and web pages
+/// bring their own line ends and spaces, byte order marks and zero-width spaces.
+pub(crate) fn split_lines(text: &str) -> Vec<String> {
+    let plain = |c: char| match c {
+        '\u{feff}' | '\u{200b}' => None,
+        '\r' | '\u{85}' | '\u{2028}' | '\u{2029}' => Some('\n'),
+        _ if c.is_whitespace() && !c.is_ascii() => Some(' '),
+        _ => Some(c),
+    };
+    let text: String = text.replace("\r\n", "\n").chars().filter_map(plain).collect();
+    text.lines().map(str::to_owned).collect()
 }
 
 /// Appends the output of a command, in the long format if necessary.
@@ -155,7 +162,7 @@ impl<'a> ScriptParser<'a> {
             if first.is_empty() || first.starts_with('#') {
                 continue;
             }
-            let text = self.continued(first)?;
+            let text = self.continued(first)?.replace('\t', " ");
             let (command, args) = parse_line(&text).map_err(|reason| Malformed { line, reason })?;
             if command == "subtest" {
                 self.subtest(&args).map_err(|reason| Malformed { line, reason })?;
@@ -188,7 +195,7 @@ impl<'a> ScriptParser<'a> {
         while self.lines.get(self.at).is_some_and(|line| line != SEPARATOR) {
             self.at += 1;
         }
-        self.lines[from..self.at].join("\n").trim().to_owned()
+        self.lines[from..self.at].join("\n").trim().replace('\t', " ")
     }
 
     /// Parses the expected output, and returns which lines it has.

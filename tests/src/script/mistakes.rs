@@ -3,8 +3,8 @@
 //! The grammar is etcd's, and accepts nearly any text. A command in the wrong place counts as
 //! input, which is ignored, or as output, which a rewrite deletes.
 //!
-//! Any kind of line ending works, as does a byte order mark. A separator with trailing spaces, a
-//! missing separator or blank line, and a file without commands all fail the script.
+//! Any kind of line ending or space works, as does a byte order mark. A separator with trailing
+//! spaces, a missing separator or blank line, and a file without commands all fail the script.
 
 use super::grammar::{Directive, Malformed, Script};
 use super::suite::is_command;

@@ -132,8 +132,8 @@ impl SnapshotSource for ToyRegion {
         &self.region
     }
 
-    fn write(&self, _: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
-        Ok(())
+    fn write(&self, out: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
+        self.commands.iter().try_for_each(|command| out(command))
     }
 }
 

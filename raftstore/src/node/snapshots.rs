@@ -4,6 +4,7 @@
 //! one has its own thread. Incoming snapshots use the connection's thread. The main loop only
 //! learns the outcome.
 
+use std::error::Error;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -129,23 +130,22 @@ pub(super) fn send<M: Machine>(node: &Arc<NodeInner<M>>, send: SendSnapshot) {
 }
 
 /// Sends the snapshot, waits for the response, and returns the size.
-fn stream<M: Machine>(node: &NodeInner<M>, send: SendSnapshot) -> Result<u64, SendError> {
+pub(super) fn stream<M: Machine>(
+    node: &NodeInner<M>,
+    send: SendSnapshot,
+) -> Result<u64, Box<dyn Error>> {
     let mut stream = node.transport.snapshot(send.to, send.message)?;
     let (mut bytes, mut crc) = (0, crc32fast::Hasher::new());
-    let mut broken = SendError::Unreachable;
-    let written = send.source.write(&mut |piece| {
+    send.source.write(&mut |piece| {
         if !node.snapshot_rate.wait(piece.len()) {
-            return Err(io::ErrorKind::Interrupted.into());
+            // Not `Interrupted`, after which `write_all` would try again for ever.
+            return Err(io::Error::other("this store is stopping"));
         }
         bytes += piece.len() as u64;
         crc.update(piece);
         node.counts.snapshots.bytes_sent.fetch_add(piece.len() as u64, Ordering::Relaxed);
-        stream.piece(piece).map_err(|why| {
-            broken = why;
-            io::Error::other(why)
-        })
-    });
-    written.map_err(|_| broken)?;
+        stream.piece(piece).map_err(io::Error::other)
+    })?;
     stream.finish(bytes, crc.finalize())?;
     Ok(bytes)
 }

@@ -80,6 +80,10 @@ pub enum SendError {
     /// The receiver has rejected it, possibly because it was damaged.
     #[error("the store has rejected it")]
     Refused,
+    #[error(
+        "the transport doesn't implement `Transport::snapshot`, without which a lagging store can't catch up"
+    )]
+    NoSnapshots,
 }
 
 /// Receives messages from other stores. Methods must not block unless noted otherwise.
@@ -93,7 +97,8 @@ pub trait Receiver: Send + Sync {
         from: StoreId,
         message: PeerMessage,
     ) -> Result<Box<dyn SnapshotSink>, SendError> {
-        let _ = (from, message);
+        let _ = message;
+        log::warn!("refused a snapshot from store {from}: `Receiver::snapshot` is not implemented");
         Err(SendError::Refused)
     }
 
@@ -139,14 +144,16 @@ pub trait Transport: Send + Sync {
     /// is certainly lost.
     fn send(&self, to: StoreId, packet: Packet) -> Result<(), SendError>;
 
-    /// Starts sending a snapshot. May block.
+    /// Starts sending a snapshot, which the other side passes to [`Receiver::snapshot`]. May block.
+    ///
+    /// Without this method, a store never catches up once the entries that it lacks are compacted.
     fn snapshot(
         &self,
         to: StoreId,
         message: PeerMessage,
     ) -> Result<Box<dyn SnapshotStream>, SendError> {
         let _ = (to, message);
-        Err(SendError::Unknown)
+        Err(SendError::NoSnapshots)
     }
 
     /// Stops all threads. Messages that are still queued may be lost.

@@ -248,6 +248,14 @@ impl Apply {
         self.refused.push(index);
     }
 
+    /// Adds the `Apply` that directly follows this one, so that one report covers both.
+    #[doc(hidden)]
+    pub fn join(&mut self, next: Apply) {
+        next.entries.for_each_run(|run| self.entries.push(run).expect("it follows directly"));
+        self.switched = self.switched.max(next.switched);
+        self.refused.extend(next.refused);
+    }
+
     /// Returns the next membership change that isn't in effect yet.
     pub(crate) fn next_conf_change(&self) -> Option<EntryRef<'_>> {
         let is_due = |change: &EntryRef<'_>| {

@@ -539,6 +539,23 @@ mod tests {
     }
 
     #[test]
+    fn waiting_entries_are_joined_across_reads_but_not_across_snapshots() {
+        let tasks = applies(5).into_iter().map(|apply| Task::Apply { region: R1, apply });
+        let mut tasks: Vec<Task<Toy>> = tasks.collect();
+        let (mut applier, answers) = applier();
+        tasks.insert(3, Task::Snapshot { region: R1 });
+        tasks.insert(1, Task::Read { region: R1, index: 1, queries: vec![answers.asker(0)] });
+
+        let mut reports = Vec::new();
+        for task in crate::node::control::join_batches(tasks) {
+            applier.run(task, &mut reports);
+        }
+        let ends = reports.iter().map(|it| Some(it.applied.as_ref()?.last()?.index));
+        assert_eq!(Vec::from_iter(ends), [Some(3), None, Some(5)]);
+        assert_eq!(answers.of(0), Some(Outcome::Read(0)));
+    }
+
+    #[test]
     fn a_checkpoint_is_reported_once() {
         let (mut applier, _) = applier();
         let mut reports = Vec::new();

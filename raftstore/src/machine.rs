@@ -181,6 +181,11 @@ pub trait Machine: Send + 'static {
     /// has. See [`Machine::replica_changes`].
     const CAN_SPLIT: bool = false;
 
+    /// Whether each call of [`Machine::apply`] may have a high fixed cost, such as a sync. If so,
+    /// all entries that are waiting arrive in one call.
+    #[doc(hidden)]
+    const JOINS_BATCHES: bool = false;
+
     type Callback: Callback;
     type Query: LocalRead;
 
@@ -225,8 +230,8 @@ pub trait Machine: Send + 'static {
         let _ = upcoming;
     }
 
-    /// Returns a snapshot for another store, or `None` if the region has no data. This must be
-    /// cheap, and must not block writes.
+    /// Returns a snapshot for another store, or `None` if the region has no data. Commands wait
+    /// for this call, but must not have to wait for the snapshot to be sent.
     fn snapshot(&mut self, region: RegionId) -> Option<Arc<dyn SnapshotSource>> {
         let _ = region;
         None

@@ -206,32 +206,28 @@ impl<S: State> Replica<S> {
     /// Waits until a new store is a member, and returns its record and the state.
     fn ticket(&self, store: StoreId, start: u64) -> Result<Vec<u8>, String> {
         let deadline = Instant::now() + self.timeout;
-        loop {
-            let image = block_on(self.service.read_image()).map_err(|error| match error {
+        let image = poll_until(deadline, || {
+            let image = block_on(self.service.read_image(store)).map_err(|error| match error {
                 // Their own texts would add that nothing was done.
                 ReplicaError::Refused(why) => why.to_string(),
                 ReplicaError::Stopped(why) => why,
                 other => other.to_string(),
             })?;
-            let invited = self.node.invite(store, start);
-            if let Some(record) = invited.filter(|_| image.view.region.has_member_on(store)) {
-                if image.view.region.replicas == 1 {
-                    log::warn!(
-                        "the cluster has a single voter, and stops if that store fails. Once there are three stores, \
-                         pass `StoreChange::Replicas(3)` to `change_stores`"
-                    );
-                }
-                let record = record.to_copy();
-                let mut ticket = (record.len() as u32).to_le_bytes().to_vec();
-                ticket.extend(record);
-                image.write(&mut ticket).map_err(|why| format!("`save` has failed: {why}"))?;
-                return Ok(ticket);
-            }
-            if Instant::now() >= deadline {
-                return Err("it has not become a member in time".to_owned());
-            }
-            std::thread::sleep(PAUSE);
+            image.transpose()
+        })?;
+        let record = poll_until(deadline, || Ok(self.node.invite(store, start)))?.to_copy();
+
+        if image.view.region.replicas == 1 {
+            log::warn!(
+                "the cluster has a single voter, and stops if that store fails. Once there are three stores, \
+                 pass `StoreChange::Replicas(3)` to `change_stores`"
+            );
         }
+
+        let mut ticket = (record.len() as u32).to_le_bytes().to_vec();
+        ticket.extend(record);
+        image.write(&mut ticket).map_err(|why| format!("`save` has failed: {why}"))?;
+        Ok(ticket)
     }
 
     #[must_use]
@@ -288,6 +284,22 @@ impl<S: State> Drop for Replica<S> {
     fn drop(&mut self) {
         // Errors were already logged.
         let _ = self.node.shutdown();
+    }
+}
+
+/// Waits for a part of a ticket, which exists once the new store is a member.
+fn poll_until<T>(
+    deadline: Instant,
+    part: impl Fn() -> Result<Option<T>, String>,
+) -> Result<T, String> {
+    loop {
+        if let Some(part) = part()? {
+            return Ok(part);
+        }
+        if Instant::now() >= deadline {
+            return Err("it has not become a member in time".to_owned());
+        }
+        std::thread::sleep(PAUSE);
     }
 }
 

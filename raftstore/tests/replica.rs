@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
 use std::pin::Pin;
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, mpsc};
 use std::task::{Context, Wake, Waker};
 use std::time::{Duration, Instant};
@@ -183,6 +184,37 @@ fn admit_says_why_it_has_failed() {
         one.admit("two", None),
         "store 2 was added, but has no ticket: `save` has failed: not now",
     );
+}
+
+#[test]
+fn a_ticket_saves_the_only_clone() {
+    #[derive(Default)]
+    struct Cloned(AtomicU8);
+    impl Clone for Cloned {
+        fn clone(&self) -> Cloned {
+            self.0.fetch_add(1, Ordering::Relaxed);
+            Cloned(u8::MAX.into())
+        }
+    }
+    impl State for Cloned {
+        type Answer = u8;
+
+        fn apply(&mut self, _: &[u8]) -> u8 {
+            *self.0.get_mut()
+        }
+        fn save(&self, _: &mut dyn Write) -> io::Result<()> {
+            assert_eq!(self.0.load(Ordering::Relaxed), u8::MAX, "the original is saved");
+            Ok(())
+        }
+        fn load(_: &mut dyn Read) -> io::Result<Cloned> {
+            Ok(Cloned::default())
+        }
+    }
+
+    let site = Site::new();
+    let one = Replica::<Cloned>::open_near(&site.dir, 1, &[1], &site.network).expect("it opens");
+    one.admit("two", None).expect("it leads");
+    assert_eq!(one.propose(""), Ok(1), "the number of clones");
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::Instant;
 
 use super::NodeError;
-use super::control::is_small;
+use super::control::{is_small, join_batches};
 use super::handle::NodeInner;
 use super::input::Input;
 use crate::applier::{AppliedReport, Applier, Task};
@@ -78,6 +78,7 @@ pub(super) fn run_tasks<M: Machine>(
     let (held, began) = (applier.held(), Instant::now());
     let (mut reads, mut entries) = (0, 0);
     let _pass = tasks.iter().all(|task| task.size().is_some()).then(Pass::begin);
+    let tasks = if M::JOINS_BATCHES { join_batches(tasks) } else { tasks };
     let mut tasks = tasks.into_iter();
     while let Some(next) = tasks.as_slice().chunks(PREFETCH_TASKS).next() {
         prefetch(applier.machine(), next);

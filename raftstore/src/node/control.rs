@@ -41,6 +41,30 @@ pub fn is_small<M: Machine>(tasks: &[Task<M>]) -> bool {
     !tasks.is_empty() && size.is_some_and(|size| size <= TASKS_MAX)
 }
 
+/// Joins the entries that are waiting, for [`Machine::JOINS_BATCHES`]. If the batches take
+/// longer than those of the log, the machine would otherwise lag ever further.
+#[doc(hidden)]
+#[must_use]
+pub fn join_batches<M: Machine>(mut tasks: Vec<Task<M>>) -> Vec<Task<M>> {
+    // Proposals and reads may come earlier, since they wait for their index. Snapshots may not.
+    for part in tasks.split_mut(|it| matches!(it, Task::Snapshot { .. } | Task::Install { .. })) {
+        part.sort_by_key(|it| matches!(it, Task::Apply { .. }));
+    }
+
+    let mut joined = Vec::with_capacity(tasks.len());
+    for task in tasks {
+        match (joined.last_mut(), task) {
+            (Some(Task::Apply { region, apply }), Task::Apply { region: of, apply: next })
+                if *region == of =>
+            {
+                apply.join(next)
+            }
+            (_, task) => joined.push(task),
+        }
+    }
+    joined
+}
+
 /// Returns the store's latest batch if it needs the log. Otherwise, reports it as written.
 pub fn batch_to_write<M: Machine>(store: &mut Store<M>, batch: Batch) -> Option<Batch> {
     if batch.has_record() || store.batches_in_flight() > 1 {

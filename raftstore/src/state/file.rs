@@ -75,6 +75,16 @@ impl<S: State> StateView<S> {
 }
 
 impl<S: State> Image<S> {
+    /// Fixes what will be saved, by cloning the state between two batches. Every save begins here.
+    ///
+    /// The image must get the clone. If the original is a handle of a database, it also sees later
+    /// commands, and a store that loads the image would apply those twice.
+    pub(super) fn capture(view: &StateView<S>, version: u32) -> Result<Image<S>, String> {
+        let state = Arc::new(guard("clone", || S::clone(&view.state))?);
+        let view = StateView { last: view.last, region: Arc::clone(&view.region), state };
+        Ok(Image { view, version })
+    }
+
     pub(crate) fn write(&self, out: &mut dyn Write) -> io::Result<()> {
         self.view.write_with(self.version, out)
     }

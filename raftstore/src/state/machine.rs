@@ -43,6 +43,15 @@ struct Saving {
     job: JoinHandle<Result<(), SaveError>>,
 }
 
+/// The result of an entry, which waits for the end of its batch.
+enum Reply<A> {
+    /// For the client that has proposed the entry on this store, if there is one.
+    Proposed(ProposalOutcome<A>),
+    /// For the command that this store has forwarded under this number.
+    Forwarded(u64, ProposalOutcome<A>),
+    Nothing,
+}
+
 /// Makes a [`Machine`] out of a [`State`].
 pub struct StateMachine<S: State> {
     disk: Arc<dyn Disk>,
@@ -58,6 +67,11 @@ pub struct StateMachine<S: State> {
     saved_bytes: u64,
     schedule: SaveSchedule,
     saving: Option<Saving>,
+    /// The snapshots that the store may still use. Freeing a large state takes long, and would
+    /// hold up heartbeats if Raft's thread had the last reference.
+    lent: Vec<Arc<Image<S>>>,
+    /// Whether the state has got a command since [`State::end_batch`].
+    is_in_batch: bool,
     /// Why the state can't be saved anymore, if so.
     broken: Option<String>,
     halted: Option<Halt>,
@@ -125,6 +139,8 @@ impl<S: State> StateMachine<S> {
             proposals: Proposals::default(),
             origin: Origin::new(number, version),
             saving: None,
+            lent: Vec::new(),
+            is_in_batch: false,
             broken: None,
             halted: None,
         })
@@ -154,7 +170,10 @@ impl<S: State> StateMachine<S> {
         let pacer = self.schedule.begin(&sizes, self.options.in_background);
 
         let last = self.now.last.index;
-        let image = self.origin.image(&self.now);
+        let image = match Image::capture(&self.now, self.origin.version()) {
+            Ok(image) => image,
+            Err(why) => return self.saved(last, Err(SaveError::Retry(io::Error::other(why)))),
+        };
         let job = move || {
             let began = Instant::now();
             image.save(&*sizes.disk, &|written| {
@@ -232,29 +251,30 @@ impl<S: State> StateMachine<S> {
         Effects { halt: self.halted.clone(), ..Effects::default() }
     }
 
-    /// Applies an entry, and returns the result for a client that has proposed it on this store.
+    /// Applies an entry, and returns its result.
     fn run(
         &mut self,
         index: Index,
         entry: &Entry,
         effects: &mut Effects,
-    ) -> Result<Option<ProposalOutcome<S::Answer>>, String> {
+    ) -> Result<Reply<S::Answer>, String> {
         let content = Content::decode(entry, self.now.region.id);
         let command = match content.map_err(|error| error.to_string())? {
             Content::Application(command) => command,
             // There is only one region, so it gets all of the application's commands.
             Content::Misplaced(command) if command.kind == CommandKind::Application => command,
-            Content::Misplaced(_) => return Ok(None),
+            Content::Misplaced(_) => return Ok(Reply::Nothing),
             Content::Admin(admin) => {
                 self.administer(&admin, effects);
-                return Ok(None);
+                return Ok(Reply::Nothing);
             }
         };
 
         let Envelope { kind, origin: (from, id), body } = Envelope::decode(command.body)?;
         let outcome = match kind {
-            Kind::Command if index <= self.starts_after => return Ok(None),
+            Kind::Command if index <= self.starts_after => return Ok(Reply::Nothing),
             Kind::Command => {
+                self.is_in_batch = true;
                 let apply = || Arc::make_mut(&mut self.now.state).apply_at(index, body);
                 Ok(Given::Answer(guard("apply", apply)?))
             }
@@ -271,10 +291,29 @@ impl<S: State> StateMachine<S> {
             }
         };
         if from == self.origin.number {
-            self.origin.applied(id, outcome);
-            return Ok(None);
+            return Ok(Reply::Forwarded(id, outcome));
         }
-        Ok(Some(outcome))
+        Ok(Reply::Proposed(outcome))
+    }
+
+    fn end_batch(&mut self) -> Result<(), String> {
+        if !std::mem::take(&mut self.is_in_batch) {
+            return Ok(());
+        }
+        let end = || Arc::make_mut(&mut self.now.state).end_batch();
+        guard("end_batch", end)?.map_err(|why| format!("`end_batch` has failed: {why}"))
+    }
+
+    fn answer(&mut self, at: LogId, reply: Reply<S::Answer>) {
+        let mut proposed = Err(ReplicaError::Unknown(Unknown::LeaderLost));
+        match reply {
+            Reply::Proposed(outcome) => proposed = outcome,
+            Reply::Forwarded(id, outcome) => self.origin.applied(id, outcome),
+            Reply::Nothing => {}
+        }
+        if let Some(waiter) = self.proposals.applied(at, decided) {
+            waiter.0(proposed);
+        }
     }
 
     fn administer(&mut self, admin: &AdminCommand, effects: &mut Effects) -> AdminOutcome {
@@ -345,6 +384,7 @@ fn decided<A: 'static>(fate: ProposalFate, waiter: Proposer<A>) {
 impl<S: State> Machine for StateMachine<S> {
     const IS_COMPARABLE: bool = S::IS_COMPARABLE;
     const ANSWERS_ON_FOLLOWERS: bool = true;
+    const JOINS_BATCHES: bool = true;
 
     type Callback = Proposer<S::Answer>;
     type Query = Look<S>;
@@ -380,22 +420,34 @@ impl<S: State> Machine for StateMachine<S> {
             return self.halt(entry.id, format!("the state is not saved: {why}"));
         }
         self.schedule.grew(entries.size());
+
+        let mut replies = Vec::with_capacity(entries.len());
         for entry in entries.iter() {
             let at = entry.id;
-            let outcome = match self.run(at.index, entry.entry, &mut effects) {
-                Ok(outcome) => outcome,
+            match self.run(at.index, entry.entry, &mut effects) {
+                Ok(reply) => replies.push((at, reply)),
+                // Ending the batch could commit half of a command.
                 Err(why) => return self.halt(at, why),
-            };
-            self.now.last = at;
-            if let Some(waiter) = self.proposals.applied(at, decided) {
-                waiter.0(outcome.unwrap_or(Err(ReplicaError::Unknown(Unknown::LeaderLost))));
             }
+            self.now.last = at;
         }
+        if let Err(why) = self.end_batch() {
+            return self.halt(self.now.last, why);
+        }
+
+        replies.into_iter().for_each(|(at, reply)| self.answer(at, reply));
         effects
     }
 
     fn snapshot(&mut self, _: RegionId) -> Option<Arc<dyn SnapshotSource>> {
-        self.halted.is_none().then(|| Arc::new(self.origin.image(&self.now)) as Arc<_>)
+        if self.halted.is_some() {
+            return None;
+        }
+        let image = Image::capture(&self.now, self.origin.version());
+        let image = image.inspect_err(|why| log::error!("could not take a snapshot: {why}"));
+        let image = Arc::new(image.ok()?);
+        self.lent.push(Arc::clone(&image));
+        Some(image)
     }
 
     fn verify(
@@ -443,6 +495,8 @@ impl<S: State> Machine for StateMachine<S> {
     }
 
     fn maintain(&mut self, log_bytes: u64) {
+        self.lent.retain(|image| Arc::strong_count(image) > 1);
+
         // If a save completes now, `log_bytes` still includes the entries that it covers.
         let was_saving = self.saving.is_some();
         self.settle(false);

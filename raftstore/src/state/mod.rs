@@ -56,6 +56,18 @@ pub use service::{Origin, StateService};
 ///
 /// [`State::apply`] must be deterministic: no clocks, no random numbers, and no dependence on the
 /// iteration order of a hash map.
+///
+/// A store calls the methods in this order:
+///
+/// ```text
+/// the state   apply_at, apply_at, end_batch ─► answers, reads, clone, load_at ─► apply_at, …
+///                                                                │
+/// a clone                                                        └─► save, on another thread
+/// ```
+///
+/// **`clone` fixes what is saved.** The clone must keep exactly the commands up to that moment,
+/// whatever happens to the original, and must not block it. A state in memory copies its data. A
+/// state in a database opens a read transaction. A panic in `clone` counts as a failed save.
 pub trait State: Clone + Default + Send + Sync + 'static {
     /// Whether [`State::save`] always writes the same bytes for equal states, as is the case for a
     /// `BTreeMap` but not for a `HashMap`. If so, stores compare their states every now and then,
@@ -73,8 +85,9 @@ pub trait State: Clone + Default + Send + Sync + 'static {
     /// Executes a command. A panic stops the store.
     fn apply(&mut self, command: &[u8]) -> Self::Answer;
 
-    /// Serializes the state. To keep commands from waiting, this normally runs on a clone
-    /// in the background. After an error, it is tried again later.
+    /// Serializes a clone, as it was when it was made. Meanwhile, the original gets further
+    /// commands. One clone may be saved several times, even at once. After an error, the store
+    /// tries again later.
     fn save(&self, out: &mut dyn Write) -> io::Result<()>;
 
     /// Deserializes the output of [`State::save`], after its checksum was verified. If this returns
@@ -87,6 +100,16 @@ pub trait State: Clone + Default + Send + Sync + 'static {
     fn apply_at(&mut self, index: u64, command: &[u8]) -> Self::Answer {
         let _ = index;
         self.apply(command)
+    }
+
+    /// Ends a batch of one or more commands, so that a database can commit them in one transaction.
+    /// The store calls this before it answers any of them, and before a read, a clone or
+    /// [`State::load_at`]. Batches differ between stores, so they must not affect data or answers.
+    ///
+    /// An error or a panic stops the store. If a command stops it, the batch never ends. In both
+    /// cases, the next start continues after [`State::durable_index`].
+    fn end_batch(&mut self) -> io::Result<()> {
+        Ok(())
     }
 
     /// Returns the last index that a state with its own storage has found there. It is asked once,
@@ -106,7 +129,8 @@ pub trait State: Clone + Default + Send + Sync + 'static {
 }
 
 /// The state as of some log entry. Clones are cheap; the state is only copied if another command is
-/// applied while one exists.
+/// applied while one exists. The store then continues with the copy. That doesn't suit a state in a
+/// database: to keep its data, clone the state itself rather than the view.
 #[derive(Clone)]
 pub struct StateView<S> {
     pub last: LogId,

@@ -18,7 +18,7 @@ use super::proposal::{
 };
 use super::requests::{Caller, Requests};
 use super::versions::Offers;
-use super::{Freshness, Image, ReplicaFuture, State, StateView};
+use super::{Freshness, Image, ReplicaFuture, State};
 use crate::cluster::StoreChange;
 use crate::codec::Reader;
 use crate::forward::{
@@ -56,9 +56,8 @@ impl<S: State> Origin<S> {
         self.version.fetch_max(version, Ordering::Relaxed);
     }
 
-    /// Adds the version to the machine's current view.
-    pub(super) fn image(&self, view: &StateView<S>) -> Image<S> {
-        Image { view: view.clone(), version: self.version.load(Ordering::Relaxed) }
+    pub(super) fn version(&self) -> u32 {
+        self.version.load(Ordering::Relaxed)
     }
 
     /// Passes on the result of a command that this store has forwarded.
@@ -179,12 +178,15 @@ impl<S: State> StateService<S> {
         self.requests.read(caller, freshness, move |view| look(&view.state))
     }
 
-    /// Reads all that a new store needs.
-    pub(crate) fn read_image(&self) -> ReplicaFuture<Image<S>> {
+    /// Reads all that a new store needs, or `None` if it isn't a member yet.
+    pub(crate) fn read_image(
+        &self,
+        store: StoreId,
+    ) -> ReplicaFuture<Option<Result<Image<S>, String>>> {
         let version = Arc::clone(&self.version);
-        self.requests.read(Caller::Thread, Freshness::Linearizable, move |view| Image {
-            view: view.clone(),
-            version: version.load(Ordering::Relaxed),
+        self.requests.read(Caller::Thread, Freshness::Linearizable, move |view| {
+            let version = version.load(Ordering::Relaxed);
+            view.region.has_member_on(store).then(|| Image::capture(view, version))
         })
     }
 

@@ -1,5 +1,7 @@
 //! Tests of when the state is saved, and of the space reserved for that.
 
+mod order;
+
 use std::cell::Cell;
 
 use raft::{Entry, Index, Run};

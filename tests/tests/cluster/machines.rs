@@ -1,6 +1,6 @@
 //! State machines that are slow, or have their own storage.
 
-#[path = "../../../raftstore/examples/rows/table.rs"]
+mod database;
 mod table;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -62,7 +62,9 @@ impl<S: TestedState> Model for Single<S> {
 
     fn apply(&self, state: &mut Unhashed<S>, event: &StateEvent) -> S::Answer {
         let StateEvent::Command(command) = event else { unreachable!("faults are left out") };
-        state.0.apply(command)
+        let answer = state.0.apply(command);
+        state.0.end_batch().expect("`end_batch` has worked on the stores");
+        answer
     }
 
     fn is_read(&self, _: &StateEvent, _: &S::Answer) -> bool {

@@ -53,7 +53,8 @@ impl<S: TestedState> Compared<S> {
     /// Compares a state with those of other stores after the same entry.
     fn compare(&self, view: &StateView<S>, at: &str, cause: &str) -> Result<(), String> {
         let (mut known, index) = (self.0.lock(), view.last.index);
-        let other = known.states.entry(index).or_insert_with(|| Arc::clone(&view.state));
+        // As with a save, the store must keep the original.
+        let other = known.states.entry(index).or_insert_with(|| Arc::new(S::clone(&view.state)));
         if *other == view.state {
             return Ok(());
         }

@@ -41,6 +41,10 @@ impl<S: State> State for Ordered<S> {
         self.state.apply_at(index, command)
     }
 
+    fn end_batch(&mut self) -> io::Result<()> {
+        self.state.end_batch()
+    }
+
     fn save(&self, out: &mut dyn Write) -> io::Result<()> {
         out.write_all(&self.order.len().to_le_bytes())?;
         for &(position, index) in &self.order {
@@ -89,6 +93,7 @@ pub(super) fn replay<S: State<Answer: PartialEq>>(
         let call = &history.calls()[position];
         let StateEvent::Command(command) = &call.op else { return None };
         let expected = Some(state.apply_at(index, command));
+        state.end_batch().ok()?;
         now = call.invoked.max(now);
 
         let fits = match &call.outcome {

@@ -13,8 +13,9 @@
 use std::mem;
 
 use raftstore::disk::sim::Crash;
+use raftstore::machine::Machine;
 use raftstore::node::control::{
-    FULL_DISK_PAUSE_MICROS, Input, LONG_WORK_MICROS, Taken, batch_to_write, is_small,
+    FULL_DISK_PAUSE_MICROS, Input, LONG_WORK_MICROS, Taken, batch_to_write, is_small, join_batches,
 };
 use raftstore::snapshot::{HashState, incoming};
 use raftstore::wal::WalError;
@@ -346,6 +347,9 @@ impl<S: Subject> SimWorld<S> {
     pub(super) fn task(&mut self, id: StoreId) -> Result<(), SimFailure> {
         let Some(process) = &mut self.hosts[at(id)].process else { return Ok(()) };
         process.is_applying = false;
+        if S::Machine::JOINS_BATCHES {
+            process.tasks = join_batches(process.tasks.drain(..).collect()).into();
+        }
         let Some(task) = process.tasks.pop_front() else { return Ok(()) };
         let mut reports = Vec::new();
         self.run_task(id, task, &mut reports)?;

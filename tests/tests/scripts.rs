@@ -455,6 +455,12 @@ fn typed_commands_may_have_any_line_ends_and_spaces() {
 }
 
 #[test]
+fn playing_an_empty_file_says_so() {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    assert!(typed(&[file.path().to_str().expect("text")], "").contains("the file has no commands"));
+}
+
+#[test]
 fn a_script_is_played_step_by_step_and_can_be_interrupted() {
     let printed = typed(&["election/one_vote_a_term"], "\n\n\ncampaign 2\nrest\n");
     assert!(printed.contains("\n[campaign 1]> ok\n[process-ready 1]> ok\n"), "{printed}");

@@ -48,7 +48,11 @@ fn play(args: &PlayArgs) -> Result<(), String> {
             let path = script::by_name(name);
             let script =
                 fs::read_to_string(&path).map_err(|e| format!("{}: {e}", path.display()))?;
-            Play::of(&script)?
+            let play = Play::of(&script)?;
+            if play.next().is_none() {
+                println!("{}: the file has no commands", path.display());
+            }
+            play
         }
     };
     println!("Type `help` for a list of commands. Ctrl-D quits.");

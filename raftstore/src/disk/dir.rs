@@ -163,7 +163,7 @@ pub(super) fn free_bytes(dir: &Path) -> u64 {
 impl Disk for DirDisk {
     fn list(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
-        for entry in fs::read_dir(&self.path)? {
+        for entry in self.names.read_dir()? {
             let entry = entry?;
             if entry.file_type()?.is_file() {
                 names.extend(entry.file_name().into_string().ok());
@@ -280,6 +280,7 @@ impl Disk for DirDisk {
     }
 
     fn lock(&self, owner: &str) -> Result<Box<dyn Lock>, LockError> {
+        self.names.check_current()?;
         let lock = self.names.keep(self.lock_by(fs::File::try_lock)?);
         // A directory is opened many times, but locked once by the store that relies on it.
         if let Some(weakness) = self.file_system.weakness() {

@@ -12,33 +12,47 @@
 //!
 //! If the current segment was lost, records go to both files until it is full, which takes two
 //! syncs.
+//!
+//! # The directory itself
+//!
+//! The next start will look at the same path, and no whole copy of the data may be spoiled.
+//!
+//! | the path, as it was given, leads to | the store |
+//! |---|---|
+//! | our directory, e.g. from a renamed working directory | goes on |
+//! | nothing | writes all files there again. If ours was moved, it gets the note `OUTDATED` |
+//! | a directory that was swapped in | leaves that alone, and stops. If ours was deleted, it first writes all files to `PATH.displaced` |
 
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Metadata};
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Write};
 use std::mem;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use rustix::fs::{Mode, OFlags, openat, renameat};
+use rustix::fs::{AtFlags, Mode, OFlags, openat, renameat, statat};
 
 use super::dir::{DirLock, free_bytes};
 use super::held::{FileId, Held, Mirror, MirroredFile};
 use super::{LOST_SUFFIX, Lock, owner};
+use crate::internal::OUTDATED_FILE;
 
-/// For the files of a directory that has taken the place of ours.
+/// For a file that has taken the place of one of ours.
 const FOREIGN_SUFFIX: &str = ".foreign";
+/// For our directory, if it was deleted and another one has taken its place.
+const DISPLACED_SUFFIX: &str = ".displaced";
 /// How often an operation restores a file that is lost again right away.
 const ATTEMPTS_MAX: usize = 16;
 
 /// The names in a directory. All changes of them go through this.
 #[derive(Debug)]
 pub(super) struct Names {
+    given: PathBuf,
     path: PathBuf,
     kept: Arc<Mutex<Option<Kept>>>,
 }
@@ -46,7 +60,12 @@ pub(super) struct Names {
 /// A locked directory, and what its names must lead to.
 #[derive(Debug)]
 struct Kept {
+    /// The path that the next start will use, which may be relative.
+    given: PathBuf,
+    /// An absolute path, since the program may change its working directory.
     path: PathBuf,
+    /// Another directory was swapped in, and `path` is beside it.
+    is_displaced: bool,
     dir: DirLock,
     /// The directory that has lost its name, until the new one is complete.
     previous: Option<DirLock>,
@@ -77,25 +96,46 @@ impl Drop for Keeping {
 
 impl Names {
     pub(super) fn new(path: &Path) -> io::Result<Names> {
-        Ok(Names { path: std::path::absolute(path)?, kept: Arc::default() })
+        Ok(Names { given: path.to_owned(), path: std::path::absolute(path)?, kept: Arc::default() })
+    }
+
+    /// Fails if the directory was moved away from a store that went on without it.
+    pub(super) fn check_current(&self) -> io::Result<()> {
+        let Some(note) = if_present(fs::read(self.path.join(OUTDATED_FILE)))? else {
+            return Ok(());
+        };
+        let why = format!(
+            "this directory was moved while its store ran, which went on in {}. Use that one. This one \
+             is intact, but may lack later writes; to use it anyway, delete its file {OUTDATED_FILE}",
+            String::from_utf8_lossy(&note).trim_end()
+        );
+        Err(io::Error::new(ErrorKind::InvalidInput, why))
     }
 
     /// Keeps all files that are used from now on, until the result is dropped.
     pub(super) fn keep(&self, dir: DirLock) -> Box<dyn Lock> {
-        let (previous, files, marked) = Default::default();
-        *self.kept.lock() = Some(Kept { path: self.path.clone(), dir, previous, files, marked });
+        let (given, path) = (self.given.clone(), self.path.clone());
+        let (is_displaced, previous, files, marked) = Default::default();
+        *self.kept.lock() = Some(Kept { given, path, is_displaced, dir, previous, files, marked });
         Box::new(Keeping(Arc::clone(&self.kept)))
     }
 
     /// See [`super::Disk::restore`].
     pub(super) fn restore(&self) -> io::Result<()> {
-        self.kept.lock().as_mut().map_or(Ok(()), Kept::restore_all)
+        let mut kept = self.kept.lock();
+        let Some(kept) = kept.as_mut() else { return Ok(()) };
+        kept.restore_all()?;
+
+        if kept.is_displaced {
+            return Err(kept.swapped(&format!("is saved in {}", kept.path.display())));
+        }
+        Ok(())
     }
 
     pub(super) fn create(&self, name: &str) -> io::Result<MirroredFile> {
         if_present(self.remove(name))?;
         self.with(name, |path, kept| {
-            let file = owner::create_file(path, &self.path)?;
+            let file = owner::create_file(path, &path.with_file_name(""))?;
             let Some(kept) = kept else {
                 return Ok(MirroredFile { file, mirror: Mirror::default() });
             };
@@ -120,12 +160,16 @@ impl Names {
     }
 
     pub(super) fn open_dir(&self) -> io::Result<fs::File> {
-        self.with("", |_, _| fs::File::open(&self.path))
+        self.with("", |path, _| fs::File::open(path))
+    }
+
+    pub(super) fn read_dir(&self) -> io::Result<fs::ReadDir> {
+        self.with("", |path, _| fs::read_dir(path))
     }
 
     pub(super) fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let replaced = self.with(from, |path, kept| {
-            let rename = || fs::rename(path, self.path.join(to));
+            let rename = || fs::rename(path, path.with_file_name(to));
             let Some(kept) = kept else { return rename().map(|()| None) };
             kept.include(from)?;
             let len = fs::metadata(path)?.len();
@@ -151,13 +195,13 @@ impl Names {
         operation: impl Fn(&Path, Option<&mut Kept>) -> io::Result<T>,
     ) -> io::Result<T> {
         debug_assert!(!name.contains('/'), "names are plain file names");
-        let path = self.path.join(name);
         let mut kept = self.kept.lock();
-        let Some(kept) = kept.as_mut() else { return operation(&path, None) };
+        let Some(kept) = kept.as_mut() else { return operation(&self.path.join(name), None) };
 
         let mut attempts = 1..ATTEMPTS_MAX;
         loop {
-            let result = kept.restore(name).and_then(|()| operation(&path, Some(kept)));
+            let result =
+                kept.restore(name).and_then(|()| operation(&kept.path.join(name), Some(kept)));
             let is_missing = result.as_ref().is_err_and(|it| it.kind() == ErrorKind::NotFound);
             if !is_missing || kept.is_in_place(name)? || attempts.next().is_none() {
                 return result;
@@ -210,9 +254,9 @@ impl Kept {
         }
         sync(&self.dir.0)?;
 
-        // A renamed directory is stale from now on. A deleted one takes no marks, and needs none.
+        // A renamed directory is stale from now on. A deleted one takes no note, and needs none.
         if let Some(previous) = self.previous.take() {
-            let _ = create_marks(&previous, &self.marked);
+            let _ = self.leave_note(&previous);
         }
         self.marked.clear();
         log::info!("{}: all files are in place again", self.path.display());
@@ -232,8 +276,12 @@ impl Kept {
     }
 
     fn is_dir_lost(&self) -> io::Result<bool> {
-        let found = if_present(fs::metadata(&self.path))?;
-        Ok(found.as_ref().map(FileId::of) != Some(FileId::of(&self.dir.0.metadata()?)))
+        Ok(!self.is_dir_at(&self.path)?)
+    }
+
+    fn is_dir_at(&self, path: &Path) -> io::Result<bool> {
+        let found = if_present(fs::metadata(path))?;
+        Ok(found.as_ref().map(FileId::of) == Some(FileId::of(&self.dir.0.metadata()?)))
     }
 
     fn is_lost(&self, name: &str) -> io::Result<bool> {
@@ -254,21 +302,39 @@ impl Kept {
             lost.extend(self.is_lost(name).unwrap_or(false).then(|| name.clone()));
         }
 
+        // This comes second, since all files look lost if the path changes in between.
+        let is_dir_lost = self.is_dir_lost()?;
+        if is_dir_lost {
+            if let Ok(path) = std::path::absolute(&self.given)
+                && self.is_dir_at(&path)?
+            {
+                log::info!("{} is now {}", self.path.display(), path.display());
+                self.path = path;
+                return self.mark();
+            }
+            if self.path.exists() && self.is_whole() {
+                return Err(self.swapped("is intact in the directory that was there before"));
+            }
+            lost.extend(self.files.keys().cloned());
+        }
+
         let new: Vec<&str> = lost.difference(&self.marked).map(String::as_str).collect();
         if !new.is_empty() {
             log::warn!(
                 "{}: another program has deleted, renamed or replaced {}. The store needs its files, and writes \
-                 them again. Keep cleanup jobs out of this directory",
+                 them again. Keep cleanup jobs out of this directory, and stop the store before you move or replace it",
                 self.path.display(),
                 new.join(", ")
             );
         }
         self.marked.extend(lost.iter().cloned());
 
-        if self.is_dir_lost()? {
-            let dir = self.lock_new_dir()?;
+        if is_dir_lost {
+            let path = vacant_path(&self.path)?;
+            let dir = self.lock_new_dir(&path)?;
             create_marks(&dir, &lost)?;
-            self.set_aside(&lost)?;
+            self.is_displaced |= path != self.path;
+            self.path = path;
             self.previous = Some(mem::replace(&mut self.dir, dir));
         } else if !lost.is_empty() {
             create_marks(&self.dir, &lost)?;
@@ -276,34 +342,41 @@ impl Kept {
         Ok(lost)
     }
 
-    fn lock_new_dir(&self) -> io::Result<DirLock> {
+    /// Returns whether our directory still has all files, wherever it is.
+    fn is_whole(&self) -> bool {
+        self.files.keys().all(|name| statat(&self.dir.0, name, AtFlags::empty()).is_ok())
+    }
+
+    fn swapped(&self, fate: &str) -> io::Error {
+        io::Error::other(format!(
+            "{} was replaced by another directory, which is untouched and which the next start will \
+             use. The store's latest data {fate}",
+            self.given.display()
+        ))
+    }
+
+    fn lock_new_dir(&self, path: &Path) -> io::Result<DirLock> {
         // The next mount would hide whatever we wrote there.
-        let nearest = self.path.ancestors().find_map(|dir| fs::metadata(dir).ok());
+        let nearest = path.ancestors().find_map(|dir| fs::metadata(dir).ok());
         let device = FileId::of(&self.dir.0.metadata()?).device;
         if nearest.is_some_and(|nearest| FileId::of(&nearest).device != device) {
             return Err(io::Error::other("its path now leads to another file system"));
         }
 
-        owner::create_dir(&self.path)?;
-        let dir = fs::File::open(&self.path)?;
+        owner::create_dir(path)?;
+        let dir = fs::File::open(path)?;
         dir.try_lock().map_err(|_| io::Error::other("another process has taken its place"))?;
         Ok(DirLock(dir))
     }
 
-    /// Renames the files that a new directory came with, which a start would mix with ours.
-    fn set_aside(&self, lost: &BTreeSet<String>) -> io::Result<()> {
-        for entry in fs::read_dir(&self.path)? {
-            let entry = entry?;
-            let name = entry.file_name().to_string_lossy().into_owned();
-            let is_ours = match name.strip_suffix(LOST_SUFFIX) {
-                Some(name) => lost.contains(name),
-                None => self.files.contains_key(&name) && !lost.contains(&name),
-            };
-            if !is_ours && !name.ends_with(FOREIGN_SUFFIX) && entry.file_type()?.is_file() {
-                fs::rename(entry.path(), self.path.join(name + FOREIGN_SUFFIX))?;
-            }
-        }
-        Ok(())
+    fn leave_note(&self, dir: &DirLock) -> io::Result<()> {
+        let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::CLOEXEC;
+        let mut note =
+            fs::File::from(openat(&dir.0, OUTDATED_FILE, flags, Mode::RUSR | Mode::WUSR)?);
+        owner::inherit(&note, &self.path);
+        writeln!(note, "{}", self.path.display())?;
+        note.sync_all()?;
+        sync(&dir.0)
     }
 
     fn copy_back(&mut self, name: &str) -> io::Result<()> {
@@ -318,10 +391,49 @@ impl Kept {
         // If the mark is gone, others may be too, so this must not create it.
         let copy = open_mark(&self.dir, name, OFlags::empty())?;
         owner::inherit(&copy, &self.path);
-        let rename = || Ok(renameat(&self.dir.0, mark_of(name), &self.dir.0, name)?);
+        let rename = || {
+            set_aside(&self.path.join(name))?;
+            Ok(renameat(&self.dir.0, mark_of(name), &self.dir.0, name)?)
+        };
         file.id = held.move_to(copy, rename)?;
         Ok(())
     }
+}
+
+/// Returns `path`, or a path beside it if it has files that a start would mix with ours.
+fn vacant_path(path: &Path) -> io::Result<PathBuf> {
+    for entry in if_present(fs::read_dir(path))?.into_iter().flatten() {
+        let entry = entry?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if entry.file_type()?.is_file() && !name.starts_with('.') && !name.ends_with(LOST_SUFFIX) {
+            return Ok(unused_path(path, DISPLACED_SUFFIX));
+        }
+    }
+    Ok(path.to_owned())
+}
+
+/// Renames a file that has taken the place of ours, since it may belong to another copy of the data.
+fn set_aside(path: &Path) -> io::Result<()> {
+    if if_present(fs::symlink_metadata(path))?
+        .is_some_and(|found| found.is_file() && found.len() > 0)
+    {
+        let aside = unused_path(path, FOREIGN_SUFFIX);
+        fs::rename(path, &aside)?;
+        log::warn!("the file that had replaced {} is now {}", path.display(), aside.display());
+    }
+    Ok(())
+}
+
+/// Returns `path` with this suffix, and with a number after it if that name is taken.
+fn unused_path(path: &Path, suffix: &str) -> PathBuf {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let mut unused = path.with_file_name(format!("{name}{suffix}"));
+    let mut number = 1;
+    while unused.exists() {
+        number += 1;
+        unused.set_file_name(format!("{name}{suffix}-{number}"));
+    }
+    unused
 }
 
 fn create_marks(dir: &DirLock, names: &BTreeSet<String>) -> io::Result<()> {

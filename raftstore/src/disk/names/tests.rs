@@ -55,7 +55,7 @@ fn files_return_with_all_writes_however_they_lose_their_names() {
         "cp data/log data/file .; mv log file data",
         "mv data/log .; ln -s ../log data/log",
         "mv data moved",
-        "cp -R data copy; touch copy/stale; rm -r data; mv copy data",
+        "rm -r data; mkdir data",
         "cd ..; rm -r a",
     ];
     for &route in WriteRoute::ALL {
@@ -124,8 +124,47 @@ fn neither_a_half_restored_log_opens_nor_one_that_was_left_behind() {
     scene.disk.restore().expect("there is room");
     scene.sh("mv data moved");
     scene.disk.restore().expect("there is room");
-    assert_refused(scene.outside("moved"));
+    let refusal = scene.outside("moved").lock("second").expect_err("outdated").to_string();
+    assert!(refusal.contains(&format!("went on in {}.", scene.disk.path().display())), "{refusal}");
     open_log(scene.outside("data")).expect("it is whole");
+
+    scene.sh("rm moved/OUTDATED");
+    scene.outside("moved").lock("second").expect("free");
+    open_log(scene.outside("moved")).expect("it is whole too");
+}
+
+#[test]
+fn a_directory_that_was_swapped_in_stops_the_store_and_both_stay_whole() {
+    for (removal, ours) in [
+        ("mv data old", "old"),
+        ("rm -r data", "data.displaced"),
+        ("rm -r data; mkdir data.displaced", "data.displaced-2"),
+    ] {
+        let scene = Scene::new(WriteRoute::default());
+        replace(&*scene.disk, "file", b"ours").expect("there is room");
+        scene.sh(&format!("mkdir copy; printf theirs > copy/file; {removal}; mv copy data"));
+
+        for _ in 0..2 {
+            let error = scene.disk.restore().expect_err("swapped");
+            assert_eq!(error.kind(), ErrorKind::Other);
+            assert!(error.to_string().contains("replaced by another directory"), "{error}");
+        }
+        assert_eq!(scene.outside(ours).list().expect("lists"), ["LOCK", "file"]);
+        assert_eq!(read(&*scene.outside(ours), "file").expect("reads"), Some(b"ours".to_vec()));
+        assert_eq!(scene.outside("data").list().expect("lists"), ["file"]);
+        assert_eq!(scene.content("file"), b"theirs");
+    }
+}
+
+#[test]
+fn a_file_that_was_swapped_in_is_kept() {
+    let scene = Scene::new(WriteRoute::default());
+    replace(&*scene.disk, "file", b"ours").expect("there is room");
+    scene.sh("printf theirs > file; mv file data");
+
+    scene.disk.restore().expect("there is room");
+    assert_eq!(scene.content("file"), b"ours");
+    assert_eq!(scene.content("file.foreign"), b"theirs");
 }
 
 #[test]
@@ -138,6 +177,6 @@ fn a_file_that_was_cut_short_or_the_directory_of_another_store_is_fatal() {
     scene.sh("rm -r data; mkdir data; printf theirs > data/file");
     let _lock = scene.outside("data").lock("second").expect("free");
     assert_eq!(scene.disk.restore().expect_err("taken").kind(), ErrorKind::Other);
-    scene.disk.remove("file").expect_err("taken");
+    scene.disk.remove("file").expect("ours is beside it");
     assert_eq!(scene.content("file"), b"theirs");
 }

@@ -94,7 +94,7 @@
 //! | bytes | record |
 //! |---|---|
 //! | 8 | `rkvstore` |
-//! | 4 | version of the format, 4 or 5 |
+//! | 4 | version of the format, 4 to 6 |
 //! | 4 | length of the content |
 //! | 4 | CRC-32 of the content |
 //! | n | store |
@@ -108,10 +108,12 @@
 //! | n | number of the first start if the store joined later, or 0 |
 //! | n, then the bytes | the program's own settings |
 //! | n, then n and n + the bytes each | addresses for connections between stores |
-//! | n, then n each | only in format 5: the stores that a repair has fenced |
+//! | n, then n each | since format 5: the stores that a repair has fenced |
+//! | 1 | since format 6: 1, for a log whose files may end in `.seg` |
 //!
-//! The format also keeps programs up to 0.3.0 away from a log that they would take for damaged. It
-//! stays 4 until the last store is upgraded, and becomes 5 in the handshake that shows this.
+//! The format also keeps older programs away from a log that they would take for damaged or empty:
+//! 0.3.0 reads format 4, and 0.4.0 also format 5. It stays as it is until the last store is upgraded,
+//! and rises in the handshake that shows this.
 
 mod departure;
 mod format1;
@@ -122,7 +124,7 @@ pub(crate) mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
@@ -130,7 +132,7 @@ use parking_lot::Mutex;
 use crate::codec::Reader;
 use crate::disk::{self, Disk, Lock, LockError, read, replace_with};
 use crate::region::{Region, StoreId};
-use crate::wal::Lsn;
+use crate::wal::{Ending, Lsn, Wal, WalError};
 
 pub use crate::ids::{ClusterId, Identity};
 pub use rules::{
@@ -193,7 +195,9 @@ const FENCED_MAX: usize = 128;
 
 pub const IDENTITY_FILE: &str = "store";
 const MAGIC: &[u8; 8] = b"rkvstore";
-const VERSION: u32 = 5;
+const VERSION: u32 = 6;
+/// Of a cluster that may still have stores of 0.4.0.
+const FENCE_VERSION: u32 = 5;
 /// Of a cluster that may still have older stores.
 const OLDER_VERSION: u32 = 4;
 const HEADER_BYTES: usize = 20;
@@ -252,7 +256,17 @@ impl StoreFile {
     }
 
     fn format(&self) -> u32 {
-        if self.fenced.is_some() { VERSION } else { OLDER_VERSION }
+        match self.fenced {
+            Some(_) if self.allows_new_ending => VERSION,
+            Some(_) => FENCE_VERSION,
+            None => OLDER_VERSION,
+        }
+    }
+
+    /// Raises the format of a new record to that which the log in its directory needs.
+    fn fit_to_log(mut self, disk: &dyn Disk) -> io::Result<StoreFile> {
+        self.allow_new_ending_if(Ending::among(&disk.list()?) == Ending::Seg);
+        Ok(self)
     }
 
     /// Encodes the record for the file.
@@ -271,7 +285,7 @@ impl StoreFile {
     /// Creates or replaces the file.
     pub fn create(&self, disk: &dyn Disk) -> io::Result<()> {
         check_note(&self.note)?;
-        let copy = self.to_copy();
+        let copy = self.clone().fit_to_log(disk)?.to_copy();
         let [first, second] = COPIES.map(|at| (at, copy.as_slice()));
         replace_with(disk, IDENTITY_FILE, &[first, second, (FILE_BYTES - 1, &[0])])
     }
@@ -330,6 +344,8 @@ pub struct Claim {
     record: Mutex<StoreFile>,
     /// The contents of the file, locked while writing.
     written: Mutex<StoreFile>,
+    /// Whether both copies on disk have format 6. Unlike `written`, this never waits for a sync.
+    allows_new_ending: AtomicBool,
     /// The end of the log on disk.
     durable: AtomicU64,
     forgotten: OnceLock<Forgotten>,
@@ -382,6 +398,7 @@ impl Claim {
             }
             None => {
                 let record = StoreFile::new(store, cluster, disk.random().max(1), founders);
+                let record = record.fit_to_log(disk.as_ref())?;
                 record.create(disk.as_ref())?;
                 record
             }
@@ -394,6 +411,7 @@ impl Claim {
         Ok(Claim {
             disk,
             identity: record.identity(),
+            allows_new_ending: AtomicBool::new(record.allows_new_ending),
             durable: AtomicU64::new(record.reached.0),
             written: Mutex::new(record.clone()),
             record: Mutex::new(record),
@@ -498,15 +516,30 @@ impl Claim {
         Ok(all)
     }
 
-    /// Saves the file if the list of stores calls for the newer format.
+    /// Saves the file if the list of stores calls for a newer format.
     pub(crate) fn save_format(&self) -> io::Result<()> {
         let mut record = self.record.lock();
-        let was_older = record.fenced.is_none();
+        let before = record.format();
         record.raise_format(0);
-        let has_risen = was_older && record.fenced.is_some();
+        let has_risen = record.format() > before;
         drop(record);
 
         if has_risen { self.save() } else { Ok(()) }
+    }
+
+    pub(crate) fn allows_new_ending(&self) -> bool {
+        self.allows_new_ending.load(Ordering::Acquire)
+    }
+
+    /// Gives the log's files the ending `.seg`, once the file `store` keeps out the programs that
+    /// would miss them. Public for the simulator; any release may remove this.
+    #[doc(hidden)]
+    pub fn rename_log(&self, wal: &mut Wal) -> Result<(), WalError> {
+        if self.allows_new_ending() && wal.ending() == Ending::Log {
+            wal.rename_files()?;
+            log::info!("store {}: the log's files now end in .seg", self.identity.store);
+        }
+        Ok(())
     }
 
     /// Returns the latest version that all stores support, or `None` if it's already in use. We
@@ -636,6 +669,7 @@ impl Claim {
                 next.addresses.clone_from(&record.addresses);
                 next.settings = record.settings;
                 next.fenced = record.fenced.clone().or(next.fenced);
+                next.allow_new_ending_if(record.allows_new_ending);
                 if matches!(record.standing.phase, Phase::HasLeft | Phase::Diverged | Phase::Wiped)
                 {
                     next.standing.phase = record.standing.phase;
@@ -715,6 +749,8 @@ impl Claim {
 
     fn write(&self, written: &mut StoreFile, record: &StoreFile) -> io::Result<()> {
         let mut next = StoreFile { writes: written.writes, ..record.clone() };
+        // A handshake may have raised the format on disk, and then failed.
+        next.allow_new_ending_if(written.allows_new_ending);
         if next != *written {
             if self.lock.lock().is_none() {
                 // Some connection attempts outlive the store.
@@ -722,6 +758,7 @@ impl Claim {
             }
             next.writes += 1;
             next.write(self.disk.as_ref())?;
+            self.allows_new_ending.store(next.allows_new_ending, Ordering::Release);
             *written = next;
         }
         Ok(())

@@ -8,7 +8,7 @@ use raft::Index;
 
 use crate::cluster::{OLDEST_VERSION, VERSION};
 use crate::codec::{CodecError, Reader, put_number, put_string};
-use crate::internal::versions::REPAIR_VERSION;
+use crate::internal::versions::{ENDING_VERSION, REPAIR_VERSION};
 use crate::region::{ADDRESS_BYTES_MAX, Region, StoreId};
 use crate::wal::Lsn;
 
@@ -199,6 +199,8 @@ pub struct StoreFile {
     pub addresses: BTreeMap<StoreId, String>,
     /// The stores that a repair has given up. `None` while the file has format 4.
     pub(super) fenced: Option<BTreeSet<StoreId>>,
+    /// Whether the log's files may end in `.seg`, which is format 6.
+    pub(super) allows_new_ending: bool,
     /// Stores that have agreed to the same list. Neither this nor any of the following
     /// fields is saved.
     pub(super) bound: BTreeSet<StoreId>,
@@ -252,6 +254,7 @@ impl StoreFile {
             note: String::new(),
             addresses: BTreeMap::new(),
             fenced: None,
+            allows_new_ending: false,
             bound: BTreeSet::new(),
             announced: BTreeMap::new(),
             relayed: BTreeMap::new(),
@@ -275,7 +278,15 @@ impl StoreFile {
         addresses.retain(|_, address| Some(&*address) != own.as_ref());
         addresses.extend(own.map(|own| (store, own)));
         let new = StoreFile::new(store, standing.cluster, 0, &[]);
-        StoreFile { standing, peers, joined: start, addresses, fenced: self.fenced.clone(), ..new }
+        StoreFile {
+            standing,
+            peers,
+            joined: start,
+            addresses,
+            fenced: self.fenced.clone(),
+            allows_new_ending: self.allows_new_ending,
+            ..new
+        }
     }
 
     pub(super) fn set_region(&mut self, region: &Arc<Region>) {
@@ -319,7 +330,7 @@ impl StoreFile {
         self.fenced.as_ref().is_some_and(|fenced| fenced.contains(&store))
     }
 
-    /// Moves on to format 5 if the cluster has a version that needs it, or may get one at any moment.
+    /// Moves on to a format if the cluster has a version that needs it, or may get one at any moment.
     /// `heard` is the version according to another store.
     pub(super) fn raise_format(&mut self, heard: u32) {
         let Some(region) = &self.region else { return };
@@ -329,8 +340,18 @@ impl StoreFile {
         let versions = others.map(|store| self.versions.get(store).copied().unwrap_or(0));
 
         let common = versions.fold(self.settings.newest, u32::min);
-        if common.max(region.version).max(heard) >= REPAIR_VERSION {
+        let version = common.max(region.version).max(heard);
+        if version >= REPAIR_VERSION {
             self.fenced.get_or_insert_default();
+        }
+        self.allow_new_ending_if(version >= ENDING_VERSION);
+    }
+
+    /// Moves on to format 6, which includes format 5. There is no way back.
+    pub(super) fn allow_new_ending_if(&mut self, is_due: bool) {
+        if is_due {
+            self.fenced.get_or_insert_default();
+            self.allows_new_ending = true;
         }
     }
 
@@ -530,6 +551,7 @@ impl StoreFile {
         (is_new || self.standing == other.standing)
             && numbers(self) == numbers(other)
             && self.fenced == other.fenced
+            && self.allows_new_ending == other.allows_new_ending
     }
 }
 
@@ -648,6 +670,7 @@ impl StoreFile {
             put_number(out, fenced.len() as u64);
             fenced.iter().for_each(|store| put_number(out, store.0));
         }
+        out.extend(self.allows_new_ending.then_some(1));
     }
 
     pub(super) fn decode(input: &mut Reader<'_>) -> Result<StoreFile, CodecError> {
@@ -666,7 +689,19 @@ impl StoreFile {
             (0..input.count(1, "fenced")?).map(|_| input.number("store").map(StoreId)).collect()
         });
         let fenced = fenced.transpose()?;
+        let allows_new_ending = !input.rest().is_empty() && input.flag("ending")?;
         let new = StoreFile::new(store, standing.cluster, 0, &[]);
-        Ok(StoreFile { writes, standing, peers, reached, joined, note, addresses, fenced, ..new })
+        Ok(StoreFile {
+            writes,
+            standing,
+            peers,
+            reached,
+            joined,
+            note,
+            addresses,
+            fenced,
+            allows_new_ending,
+            ..new
+        })
     }
 }

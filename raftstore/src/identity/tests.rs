@@ -382,7 +382,7 @@ fn the_format_rises_in_the_handshake_with_the_last_upgraded_store() {
     };
     a.set_region(&Arc::new(Region { version: 8, ..Region::first(&ALL) }));
 
-    for (newest, format) in [(8, 4), (VERSION, 5)] {
+    for (newest, format) in [(8, 4), (10, 5), (VERSION, 6)] {
         c.set_settings(Settings { newest, ..Settings::default() });
         [&c, &b].iter().for_each(|other| assert_eq!(greet(&a, other), [Ok(()), Ok(())]));
         assert_eq!(formats(), [format; 2]);

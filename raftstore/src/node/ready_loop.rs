@@ -457,15 +457,21 @@ impl<M: Machine> SharedLoop<M> {
     ) -> Result<(), NodeError> {
         let mut has_written = false;
         let mut write_time = None;
+        let mut is_renamed = false;
         while queue.wait(None) == Woken::Items {
             let (mut is_first, inbox) = (true, &node.inbox);
+            let is_rename_due = || {
+                !is_renamed
+                    && node.claim.allows_new_ending()
+                    && !node.lacks_files.load(Ordering::Relaxed)
+            };
             let is_done = |raft_loop: &RaftLoop<M>| {
                 // Even if the stand-in has left us a batch, first process what came in during the
                 // last write.
                 let is_behind = mem::take(&mut is_first) && !inbox.is_idle();
                 // If there is nothing to write, the last write may have made log files obsolete.
                 let has_work = !raft_loop.batches.is_empty() || !raft_loop.tasks.is_empty();
-                !is_behind && (has_work || has_written && inbox.is_idle())
+                !is_behind && (has_work || is_rename_due() || has_written && inbox.is_idle())
             };
             let mut raft_loop = self.raft_loop.lock();
             if let Some(time) = write_time.take() {
@@ -493,6 +499,10 @@ impl<M: Machine> SharedLoop<M> {
             }
             if let Some(mut applier) = applier {
                 run_tasks(&mut applier, tasks, Vec::new(), node);
+            }
+            if is_rename_due() {
+                node.claim.rename_log(&mut self.wal.lock())?;
+                is_renamed = true;
             }
             if batches.is_empty() && !has_written {
                 node.turns.end_work();

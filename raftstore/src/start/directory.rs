@@ -64,7 +64,8 @@ impl Directory {
         }
 
         let began = Instant::now();
-        let (wal, recovered) = Wal::open(Arc::clone(claim.disk()), claim.identity(), options)?;
+        let (mut wal, recovered) = Wal::open(Arc::clone(claim.disk()), claim.identity(), options)?;
+        claim.rename_log(&mut wal)?;
         let took = began.elapsed();
 
         if let Some(torn) = &recovered.torn {

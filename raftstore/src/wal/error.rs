@@ -99,6 +99,10 @@ pub enum Damage {
     /// The segment still has the mark of [`Disk::restore`](crate::disk::Disk::restore).
     #[error("this stands for a segment that was deleted, moved or replaced while the store ran")]
     NotRestored,
+    #[error(
+        "this segment also exists with the ending .log, so two copies of the directory were mixed"
+    )]
+    Duplicate,
 }
 
 impl WalError {

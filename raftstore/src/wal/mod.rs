@@ -106,12 +106,14 @@
 //! | `batch` | the contents of a record |
 //! | `index` | locating and reading entries |
 //! | `segment` | preallocating files |
+//! | `ending` | renaming files from `.log` to `.seg` |
 //! | `gc` | garbage collection |
 //! | `recovery` | opening a log after a crash |
 //! | `inspect` | reading a log without modifying it |
 //! | `error` | errors |
 
 mod batch;
+mod ending;
 mod error;
 mod format;
 mod format1;
@@ -126,6 +128,7 @@ mod writer;
 
 pub use crate::ids::Lsn;
 pub use batch::GroupRecord;
+pub(crate) use ending::Ending;
 pub use error::{Damage, LogReadError, WalError};
 pub use format::{
     FORMAT, HEADER_BYTES, HeaderError, RECORD_HEADER_BYTES, Record, Records, Rest, SegmentHeader,

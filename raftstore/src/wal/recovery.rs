@@ -29,7 +29,7 @@ use super::segment::{
     PREPARE, Preparer, RESERVE, SPARES, Spare, Spares, allocate, segment_id, segment_name,
 };
 use super::writer::Active;
-use super::{Lsn, Wal, WalOptions, WalStats};
+use super::{Ending, Lsn, Wal, WalOptions, WalStats};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovered {
@@ -64,12 +64,12 @@ impl Wal {
         identity: &Identity,
         options: WalOptions,
     ) -> Result<(Wal, Recovered), WalError> {
-        let names = disk.list().map_err(|error| WalError::io("list", "", error))?;
+        let (names, ending) = settle_names(disk.as_ref(), identity)?;
         let mut segments = load(disk.as_ref(), identity, &names)?;
         // Begin with the last segment.
         let in_order = segments.last().into_iter().chain(&segments);
         let ahead = ReadAhead::start(in_order.map(|found| Arc::clone(&found.view)).collect());
-        let spares = spares(disk.as_ref(), &names)?;
+        let spares = spares(disk.as_ref(), &names, ending)?;
         let files = segments.iter().map(|found| found.view.len()).sum::<u64>() + spares.bytes();
         let options = options.within(disk.free_bytes().saturating_add(files));
         let moved_max = moved_bytes_max(disk.as_ref(), &spares, &options);
@@ -78,7 +78,9 @@ impl Wal {
         WalError::check_end(identity, last)?;
         let preparer = Preparer::new(Arc::clone(&disk), &options, spares);
         let active = preparer.take_to_recover(plan.bytes(disk.block_bytes()), |spare| {
-            Active::start(disk.as_ref(), spare, plan.header, &mut |active| plan.fill(active))
+            Active::start(disk.as_ref(), spare, ending, plan.header, &mut |active| {
+                plan.fill(active)
+            })
         })?;
         if segments.is_empty() {
             preparer.expect_growth();
@@ -86,7 +88,7 @@ impl Wal {
         if plan.replaces_last {
             segments.pop();
         }
-        let (index, mut recovered) = replay(&segments, &active)?;
+        let (index, mut recovered) = replay(&segments, &active, ending)?;
         drop(ahead);
         // The state machine comes next, and needs the memory.
         segments.iter().for_each(|found| found.view.release());
@@ -115,6 +117,24 @@ impl Wal {
     }
 }
 
+/// Lists the directory, after giving all files of the log the same ending.
+fn settle_names(disk: &dyn Disk, identity: &Identity) -> Result<(Vec<String>, Ending), WalError> {
+    let list = || disk.list().map_err(|error| WalError::io("list", "", error));
+    let names = list()?;
+    let ending = Ending::among(&names);
+
+    if names.iter().any(|name| ending.is_missing_from(name)) {
+        // This refuses a segment that has both names, of which a rename would destroy one.
+        load(disk, identity, &names)?;
+    } else if ending == Ending::Log {
+        return Ok((names, ending));
+    }
+
+    // Even if the last process has renamed all files, it may have ended before the sync.
+    ending.give(disk, &names)?;
+    Ok((list()?, ending))
+}
+
 pub(super) struct FoundSegment {
     pub(super) header: SegmentHeader,
     pub(super) name: String,
@@ -141,6 +161,9 @@ pub(super) fn load(
             return corrupt(Damage::Misplaced { found: found.header.segment });
         }
         let expected = segments.last().map_or(id, |last| last.header.segment + 1);
+        if segments.last().is_some_and(|last| last.header.segment == id) {
+            return corrupt(Damage::Duplicate);
+        }
         if id != expected {
             return corrupt(Damage::Missing { missing: expected });
         }
@@ -167,10 +190,11 @@ fn load_one(disk: &dyn Disk, identity: &Identity, name: &str) -> Result<FoundSeg
 
 /// Returns all files that can be used for new segments. Deletes those that are incomplete or
 /// obsolete, and spare ones that can't get their space.
-fn spares(disk: &dyn Disk, names: &[String]) -> Result<Spares, WalError> {
+fn spares(disk: &dyn Disk, names: &[String], ending: Ending) -> Result<Spares, WalError> {
     let exists = |name: &str| names.iter().any(|found| found == name);
     let remove = |name: &str| disk.remove(name).map_err(|e| WalError::io("remove", name, e));
     let allocated_bytes = |name: &str| {
+        let name = &ending.on(name);
         if !exists(name) || !allocate(disk, name)? {
             return Ok(None);
         }
@@ -185,11 +209,14 @@ fn spares(disk: &dyn Disk, names: &[String]) -> Result<Spares, WalError> {
 
     // The reserve has the first claim on free space, and another one on what deleting frees.
     let mut spares = Spares::default();
+    spares.ending = ending;
     spares.reserve = allocated_bytes(RESERVE)?;
-    for name in names.iter().filter_map(|name| SPARES.into_iter().find(|spare| spare == name)) {
+    for name in
+        names.iter().filter_map(|name| SPARES.into_iter().find(|spare| ending.on(spare) == *name))
+    {
         match allocated_bytes(name)? {
             Some(bytes) => spares.ready.push(Spare { name, bytes, used: true }),
-            None => remove(name)?,
+            None => remove(&ending.on(name))?,
         }
     }
     if spares.reserve.is_none() {
@@ -326,7 +353,11 @@ impl Tail {
     }
 }
 
-fn replay(segments: &[FoundSegment], active: &Active) -> Result<(LogIndex, Recovered), WalError> {
+fn replay(
+    segments: &[FoundSegment],
+    active: &Active,
+    ending: Ending,
+) -> Result<(LogIndex, Recovered), WalError> {
     let mut replay = Replay::default();
     let nexts = segments.iter().skip(1).map(|next| &next.header).chain([&active.header]);
     for (segment, next) in segments.iter().zip(nexts) {
@@ -336,7 +367,7 @@ fn replay(segments: &[FoundSegment], active: &Active) -> Result<(LogIndex, Recov
     let end = active.end.at as u64;
     let content = view.bytes(0..end).unwrap_or_default();
     replay.index.add_segment(header.segment, Arc::clone(&view), active.file.len());
-    replay.segment(header, &segment_name(header.segment), &content, end)?;
+    replay.segment(header, &ending.on(&segment_name(header.segment)), &content, end)?;
     Ok((replay.index, replay.recovered))
 }
 

@@ -6,6 +6,8 @@
 //!                                        segment of the log
 //! ```
 //!
+//! The names in this module end in `.log`. On disk, they have the log's current [`Ending`].
+//!
 //! A file is only renamed once everything it depends on is durable, so there are no other states
 //! after a crash (W8, W9). New files are created in advance on a separate thread, because filling
 //! them with zeros takes a while. This way, a full disk is also noticed early.
@@ -43,7 +45,7 @@ use parking_lot::Mutex;
 use crate::disk::{Disk, is_full};
 
 use super::error::WalError;
-use super::{LogRoom, WalOptions};
+use super::{Ending, LogRoom, WalOptions};
 
 pub(crate) const PREPARE: &str = "wal-prepare.tmp";
 /// There can't be more spare files than names.
@@ -61,14 +63,17 @@ pub(crate) const RESERVE: &str = "wal-reserve.log";
 /// Large enough for all records that may not be durable.
 const RESERVE_BYTES_MAX: u64 = 1 << 20;
 
+/// Returns a segment's file name in a log that [`Wal::open`](super::Wal::open) has created. A running
+/// store changes the ending to `.seg`, so find the segments of a store with [`segment_id`].
 #[must_use]
 pub fn segment_name(id: u64) -> String {
     format!("wal-{id:010}.log")
 }
 
-/// Parses a segment's file name (`None` for other files).
+/// Parses a segment's file name with either ending (`None` for other files).
 #[must_use]
 pub fn segment_id(name: &str) -> Option<u64> {
+    let name = Ending::Log.on(name);
     let digits = name.strip_prefix("wal-")?.strip_suffix(".log")?;
     let id = digits.parse().ok()?;
     (segment_name(id) == name).then_some(id)
@@ -115,6 +120,8 @@ impl fmt::Debug for Preparer {
 
 #[derive(Debug, Default)]
 pub(crate) struct Spares {
+    /// Of all files of the log. It is here because two threads name files, under this lock.
+    pub(crate) ending: Ending,
     pub(crate) ready: Vec<Spare>,
     /// The size of the reserve, if it exists.
     pub(crate) reserve: Option<u64>,
@@ -180,7 +187,8 @@ impl Spares {
             self.taken != Some(**name) && self.ready.iter().all(|spare| spare.name != **name)
         };
         let Some(&name) = SPARES.iter().find(is_free) else { return Ok(None) };
-        disk.rename(from, name).map_err(|error| WalError::io("rename", from, error))?;
+        disk.rename(from, &self.ending.on(name))
+            .map_err(|error| WalError::io("rename", from, error))?;
         self.ready.push(Spare { name, bytes, used });
         Ok(Some(name))
     }
@@ -195,6 +203,24 @@ impl Preparer {
             spares: Arc::new(Mutex::new(spares)),
             demand: Arc::default(),
         }
+    }
+
+    pub(super) fn ending(&self) -> Ending {
+        self.spares.lock().ending
+    }
+
+    /// Gives the new ending to these segments, and to all other files of the log.
+    pub(super) fn rename_files(&self, segments: &[u64]) -> Result<(), WalError> {
+        let mut spares = self.spares.lock();
+        let mut names = self.disk.list().map_err(|error| WalError::io("list", "", error))?;
+
+        // A file that was just deleted isn't listed, and would be restored under its old name.
+        names.extend(segments.iter().copied().map(segment_name));
+        names.extend(spares.ready.iter().map(|spare| spare.name.to_owned()));
+        names.extend(spares.reserve.map(|_| RESERVE.to_owned()));
+
+        spares.ending = Ending::Seg;
+        Ending::Seg.give(self.disk.as_ref(), &names)
     }
 
     /// Requests a file although it isn't due yet.
@@ -238,7 +264,9 @@ impl Preparer {
         if self.spares.lock().reserve.is_none() {
             let bytes = self.reserve_usual();
             self.create(bytes, &|_| true)?;
-            let renamed = self.disk.rename(PREPARE, RESERVE);
+            let spares = self.spares.lock();
+            let renamed = self.disk.rename(PREPARE, &spares.ending.on(RESERVE));
+            drop(spares);
             renamed.map_err(|error| WalError::io("rename", PREPARE, error))?;
             self.sync_dir()?;
             self.spares.lock().reserve = Some(bytes);

@@ -14,7 +14,7 @@ use super::error::WalError;
 use super::format::{EMPTY_RECORD_BYTES, SegmentEnd, SegmentHeader};
 use super::index::{LogIndex, LogReader};
 use super::segment::{Preparer, Spare, segment_name};
-use super::{Lsn, WalOptions};
+use super::{Ending, Lsn, WalOptions};
 
 /// Offsets only have 32 bits.
 const BATCH_BYTES_MAX: u64 = 2 << 30;
@@ -136,7 +136,7 @@ impl Wal {
         };
         file.append_with(bytes as usize, &mut self.record, &mut encode).map_err(|error| {
             self.is_poisoned = true;
-            WalError::io("append", &segment_name(header.segment), error)
+            WalError::io("append", &self.preparer.ending().on(&segment_name(header.segment)), error)
         })?;
 
         self.appended = lsn;
@@ -159,7 +159,8 @@ impl Wal {
             self.stats.syncs += 1;
             self.active.file.sync().map_err(|error| {
                 self.is_poisoned = true;
-                WalError::io("sync", &segment_name(self.active.header.segment), error)
+                let name = self.ending().on(&segment_name(self.active.header.segment));
+                WalError::io("sync", &name, error)
             })?;
             self.durable = self.appended;
         }
@@ -175,6 +176,21 @@ impl Wal {
             self.sync()?;
         }
         Ok(())
+    }
+
+    pub(crate) fn ending(&self) -> Ending {
+        self.preparer.ending()
+    }
+
+    /// Gives all files the ending `.seg`. After an error, the log can no longer be written.
+    pub(crate) fn rename_files(&mut self) -> Result<(), WalError> {
+        if self.is_poisoned {
+            return Err(WalError::Poisoned);
+        }
+        let segments = Vec::from_iter(self.index.read().segments.keys().copied());
+        let renamed = self.preparer.rename_files(&segments);
+        self.is_poisoned = renamed.is_err();
+        renamed
     }
 
     /// Returns a reader for any thread.
@@ -257,7 +273,7 @@ impl Wal {
         self.preparer.demand().note(0, self.options.segment_bytes());
         let disk = &self.disk;
         let started = self.preparer.take(next.first_offset() as u64 + bytes, |spare| {
-            Active::start(disk.as_ref(), spare, next, &mut |_| Ok(()))
+            Active::start(disk.as_ref(), spare, self.ending(), next, &mut |_| Ok(()))
         });
         let active = started.inspect_err(|error| match error {
             WalError::Full { .. } => self.preparer.demand().note(0, self.active.room()),
@@ -277,12 +293,14 @@ impl Active {
     pub(super) fn start(
         disk: &dyn Disk,
         spare: Spare,
+        ending: Ending,
         header: SegmentHeader,
         fill: &mut dyn FnMut(&mut Active) -> io::Result<()>,
     ) -> Result<Active, WalError> {
         let header = SegmentHeader { recycled: spare.used, ..header };
-        let io = |doing| move |error| WalError::io(doing, spare.name, error);
-        let mut file = disk.append_log(spare.name).map_err(io("open"))?;
+        let name = &ending.on(spare.name);
+        let io = |doing| move |error| WalError::io(doing, name, error);
+        let mut file = disk.append_log(name).map_err(io("open"))?;
         let mut start = header.encode().to_vec();
         start.resize(header.first_offset(), 0);
         file.append(&start).map_err(io("write header"))?;
@@ -290,7 +308,7 @@ impl Active {
         let mut active = Active { header, file, end };
         fill(&mut active).map_err(io("move records"))?;
         active.file.sync().map_err(io("sync"))?;
-        disk.rename(spare.name, &segment_name(header.segment)).map_err(io("rename"))?;
+        disk.rename(name, &ending.on(&segment_name(header.segment))).map_err(io("rename"))?;
         disk.sync_dir().map_err(|error| WalError::io("sync", "", error))?;
         Ok(active)
     }

@@ -370,6 +370,7 @@ impl<M: Machine> Host<M> {
             process.wal.sync()?;
         }
         if batches.iter().any(Batch::has_record) {
+            process.claim.rename_log(&mut process.wal)?;
             // If we don't have enough space to copy live records, a real store would
             // try again later.
             process.lacks_room_to_copy = loop {

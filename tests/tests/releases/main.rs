@@ -7,8 +7,10 @@
 #![allow(deprecated, reason = "old programs use old names")]
 
 mod batches;
+mod endings;
 mod examples;
 mod regions;
+mod repaired;
 mod split_batch;
 mod store_loop;
 mod stores;

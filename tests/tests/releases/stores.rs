@@ -38,15 +38,19 @@ const CLUSTER: ClusterId = ClusterId(7);
 const WAL: WalOptions = WalOptions { segment_bytes: 16 << 10 };
 
 pub(crate) fn unpack(release: &str) -> TempDir {
+    unpack_stores(release, &STORES)
+}
+
+pub(crate) fn unpack_stores(release: &str, stores: &[StoreId]) -> TempDir {
     let dir = TempDir::new().unwrap();
-    for store in STORES {
+    for store in stores {
         let disk = DirDisk::open(dir.path().join(format!("store{store}")), Route::Written).unwrap();
         copy(&format!("{release}/store{store}"), &disk);
     }
     dir
 }
 
-fn raftkv(dir: &Path, line: &str) -> Output {
+pub(crate) fn raftkv(dir: &Path, line: &str) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_raftkv-tested"));
     command.current_dir(dir).args(line.split(' ')).output().unwrap()
 }
@@ -68,11 +72,20 @@ pub(crate) fn start_cluster(
     cluster: ClusterId,
     stores: &[StoreId],
 ) -> Vec<RunningStore> {
+    start_some(dir, cluster, stores, stores)
+}
+
+pub(crate) fn start_some(
+    dir: &Path,
+    cluster: ClusterId,
+    founders: &[StoreId],
+    stores: &[StoreId],
+) -> Vec<RunningStore> {
     let network = Network::new();
     let start = |&store: &StoreId| {
         let data = dir.join(format!("store{store}"));
         let options =
-            StoreOptions { wal: WAL, ..StoreOptions::new(store, cluster, stores.to_vec(), data) };
+            StoreOptions { wal: WAL, ..StoreOptions::new(store, cluster, founders.to_vec(), data) };
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         RunningStore::start(options, network.transport(store), listener).unwrap()
     };

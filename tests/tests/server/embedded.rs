@@ -51,6 +51,18 @@ fn a_replica_that_stops_right_after_its_directory_was_deleted_loses_nothing() {
 }
 
 #[test]
+fn a_replica_has_no_file_that_log_rotation_would_empty() {
+    let (dir, ports) = (TempDir::new().unwrap(), Ports::reserve().unwrap());
+    let stores = [(1, format!("127.0.0.1:{}", ports.at(0)))];
+    let replica = Replica::<Text>::open(dir.path(), 1, stores).unwrap();
+    replica.propose("a").unwrap();
+
+    for file in fs::read_dir(dir.path()).unwrap() {
+        assert_ne!(file.unwrap().path().extension(), Some("log".as_ref()));
+    }
+}
+
+#[test]
 fn a_replica_whose_disk_is_lost_is_replaced() {
     let (dir, ports) = (TempDir::new().unwrap(), Ports::reserve().unwrap());
     let address = |id: u64| format!("127.0.0.1:{}", ports.at(id as u16));

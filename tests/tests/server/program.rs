@@ -418,7 +418,7 @@ fn without_a_leader_writes_fail_and_nothing_hangs() {
 }
 
 fn log_of(scene: &Scene) -> PathBuf {
-    scene.store(1).join("wal-0000000001.log")
+    scene.store(1).join("wal-0000000001.seg")
 }
 
 /// Where the last record of store 1 ends, including padding, according to
@@ -454,7 +454,7 @@ fn a_torn_tail_is_truncated_and_reported() {
     let lines: Vec<&str> = says.lines().filter(|l| l.contains("incomplete write")).collect();
     assert_eq!(lines.len(), 1, "{says}");
     let (line, at) = (lines[0], format!("from offset {end},"));
-    assert!(line.contains("store 1: ") && line.contains("wal-0000000001.log"), "{line}");
+    assert!(line.contains("store 1: ") && line.contains("wal-0000000001.seg"), "{line}");
     assert!(line.contains("40 bytes") && line.contains(&at), "{line}");
 }
 
@@ -476,7 +476,7 @@ fn damage_is_reported_with_its_place_and_exits_with_3() {
     for _ in 0..2 {
         let (code, text) = run(&alone);
         assert_eq!(code, 3, "{text}");
-        assert!(text.contains("wal-0000000001.log: damaged at offset "), "{text}");
+        assert!(text.contains("wal-0000000001.seg: damaged at offset "), "{text}");
     }
     overwrite(&path, at, b"value3");
     let running = scene.start(&alone);

@@ -109,6 +109,10 @@ fn hint(error: &KvStartError) -> String {
             ". The directory and its files must belong to the store's user; `chown -R` gives them to it"
                 .to_owned()
         }
+        KvStartError::Log { .. } | KvStartError::Checkpoint { .. } if error.is_damage() => format!(
+            ". If no other store has the data, `raftkv recover DIR --backup FILE --accept-loss` saves \
+             what an intact checkpoint has. If you can't restore the files, {REPLACE}"
+        ),
         error if error.is_damage() => format!(". If you can't restore the files, {REPLACE}"),
         _ => String::new(),
     }

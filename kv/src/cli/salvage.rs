@@ -79,6 +79,8 @@ pub(super) fn run(first: &RecoverArgs, args: &SalvageArgs) -> Result<(), Restore
 fn collect(first: &Path, others: &[PathBuf]) -> Result<Salvaged, RestoreError> {
     let mut candidates = Candidates::default();
     let mut cluster = None;
+    let mut has_data = false;
+    let mut damage = None;
     for path in std::iter::once(first).chain(others.iter().map(PathBuf::as_path)) {
         if !path.join(IDENTITY_FILE).is_file() {
             return Err(RestoreError::NoStore(path.to_owned()));
@@ -101,18 +103,44 @@ fn collect(first: &Path, others: &[PathBuf]) -> Result<Salvaged, RestoreError> {
             return Err(RestoreError::OtherCluster(path.to_owned(), first.to_owned()));
         }
 
-        let survivor = replay::read(&disk, &record).map_err(|error| match error {
-            ReplayError::Log(source) => KvStartError::Log { path: path.to_owned(), source }.into(),
-            ReplayError::Checkpoint(source) => {
-                KvStartError::Checkpoint { path: path.to_owned(), source }.into()
+        let survivor = match replay::read(&disk, &record) {
+            Ok(survivor) => survivor,
+            Err(error) if error.is_damage() => {
+                say(&format!(
+                    "{}: left out, since it has no intact checkpoint: {error}\n",
+                    path.display()
+                ));
+                damage.get_or_insert(failure(path, error));
+                continue;
             }
-            ReplayError::Halted(halt) => RestoreError::Halted(halt),
-        })?;
+            Err(error) => return Err(failure(path, error)),
+        };
+
         let (store, regions) = (record.store, survivor.region_count());
         say(&format!("{}: store {store}, with {regions} regions\n", path.display()));
+        if let Some(flaw) = &survivor.flaw {
+            say(&format!(
+                "{}: counts as a lost voter, but its older data is used: {flaw}\n",
+                path.display()
+            ));
+        }
         candidates.add(survivor);
+        has_data = true;
     }
-    Ok(candidates.choose())
+
+    match damage {
+        Some(error) if !has_data => Err(error),
+        _ => Ok(candidates.choose()),
+    }
+}
+
+fn failure(path: &Path, error: ReplayError) -> RestoreError {
+    let path = path.to_owned();
+    match error {
+        ReplayError::Log(source) => KvStartError::Log { path, source }.into(),
+        ReplayError::Checkpoint(source) => KvStartError::Checkpoint { path, source }.into(),
+        ReplayError::Halted(halt) => RestoreError::Halted(halt),
+    }
 }
 
 fn write(salvaged: &Salvaged, file: &File) -> io::Result<()> {

@@ -7,6 +7,7 @@
 #![allow(deprecated, reason = "old programs use old names")]
 
 mod batches;
+mod damaged;
 mod endings;
 mod examples;
 mod regions;

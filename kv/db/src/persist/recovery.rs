@@ -73,6 +73,26 @@ pub(crate) fn inspect(
     load(disk, &found, &snapshots, log).map(|(engine, _)| engine)
 }
 
+/// Returns the latest intact checkpoint (or no data) and all intact snapshots, whatever the log has.
+pub(crate) fn remains(disk: &dyn Disk) -> Result<(MemEngine, Vec<MemEngine>), OpenError> {
+    let what = "cannot list the directory".to_owned();
+    let files = disk.list().map_err(|source| OpenError::Io { what, source })?;
+    let intact = |found: &[u64], snapshots: &[FileName]| match load(
+        disk,
+        found,
+        snapshots,
+        &BTreeMap::new(),
+    ) {
+        Err(OpenError::Damaged { .. }) => Ok(MemEngine::new()),
+        loaded => loaded.map(|(engine, _)| engine),
+    };
+
+    let found: Vec<u64> = files.iter().filter_map(|file| number(file)).collect();
+    let snapshots = files.iter().filter_map(|file| FileName::parse(file));
+    let snapshots = snapshots.map(|name| intact(&[], &[name])).collect::<Result<_, _>>()?;
+    Ok((intact(&found, &[])?, snapshots))
+}
+
 /// Loads the best checkpoint in `found`, and any snapshots that the log depends on. Returns an
 /// empty engine if the log is complete.
 pub(super) fn load(

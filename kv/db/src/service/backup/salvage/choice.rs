@@ -81,8 +81,9 @@ fn recency(last: LogId) -> (u64, u64) {
 }
 
 impl Candidates {
-    pub fn add(&mut self, Survivor { store, replicas, logs }: Survivor) {
-        self.stores.insert(store);
+    pub fn add(&mut self, Survivor { store, replicas, logs, flaw }: Survivor) {
+        // A store that has lost entries proves nothing about what was committed.
+        self.stores.extend(flaw.is_none().then_some(store));
         for (id, last) in logs {
             let known = self.logs.entry(id).or_insert(last);
             *known = std::cmp::max_by_key(*known, last, |last| recency(*last));

@@ -70,7 +70,7 @@ fn choose<const N: usize>(stores: [Vec<Replica>; N]) -> Salvaged {
     for (mut replicas, store) in stores.into_iter().zip(1..) {
         replicas.push(replica(1, 2, ["", "\0"], (1, 9), ""));
         let logs = replicas.iter().map(|it| (it.state.region.id, it.state.applied)).collect();
-        candidates.add(Survivor { store: StoreId(store), replicas, logs });
+        candidates.add(Survivor { store: StoreId(store), replicas, logs, flaw: None });
     }
     candidates.choose()
 }

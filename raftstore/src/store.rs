@@ -44,6 +44,7 @@ mod roll_call;
 mod room;
 mod signal;
 mod status;
+mod tail;
 mod ticks;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -84,7 +85,9 @@ pub use crate::compat::store::*;
 /// For the other crates of this workspace. Anything here may change with any release.
 #[doc(hidden)]
 pub mod internal {
-    pub use super::repair::{Force, Repair, Report, choose, has_majority, is_lost};
+    pub use super::repair::{Force, Repair, Report, choose, has_majority, is_lost, placeholder};
+    pub use super::tail::{Tail, TailOrder, newest_log, next_commit};
+    pub use crate::identity::contact::Contact;
 }
 
 /// Some changes can wait for another write to carry them, but for at most this many ticks.

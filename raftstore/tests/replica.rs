@@ -9,6 +9,8 @@ use std::task::{Context, Wake, Waker};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use raft::Body;
+use raftstore::transport::Packet;
 use raftstore::transport::local::Network;
 use raftstore::{Replica, ReplicaBuilder, ReplicaError, State};
 use tempfile::TempDir;
@@ -68,6 +70,17 @@ impl Site {
         // A single store can't lose an election, so it needn't wait long for one.
         let election = Duration::from_millis(if count == 1 { 100 } else { 500 });
         self.store(id).election_timeout(election).open(id, founders(count)).expect("it opens")
+    }
+
+    /// Founds a cluster, and waits until all stores have seen the version that a repair needs.
+    fn upgraded<const N: usize>(&self) -> [Replica<Words<1>>; N] {
+        let stores = std::array::from_fn(|at| self.open(at as u64 + 1, N as u64));
+        until(|| stores.iter().all(|it| it.version() == 1 && it.propose("before").is_ok()));
+        stores
+    }
+
+    fn resume_quickly(&self, id: u64) -> Replica<Words<1>> {
+        self.store(id).election_timeout(Duration::from_millis(100)).resume().expect("it opens")
     }
 }
 
@@ -295,12 +308,9 @@ fn a_stopped_store_can_be_salvaged_and_is_not_spoiled_by_that() {
 #[test]
 fn the_last_store_continues_alone_and_refuses_the_lost_ones() {
     let site = Site::new();
-    let quick = |id| site.store::<1>(id).election_timeout(Duration::from_millis(100));
-    let stores = [1, 2, 3].map(|id| site.open::<1>(id, 3));
-    until(|| stores[0].version() == 1 && stores[0].propose("before").is_ok());
-    drop(stores);
+    drop(site.upgraded::<3>());
 
-    let one = quick(1).resume().expect("it opens");
+    let one = site.resume_quickly(1);
     assert_eq!((one.continue_alone(), one.propose("after")), (Ok(()), Ok(())));
     fails(one.continue_alone(), "needs no repair");
     drop(one);
@@ -316,4 +326,66 @@ fn the_last_store_continues_alone_and_refuses_the_lost_ones() {
     let new = tickets.map(|(id, ticket)| site.store::<1>(id).join(&ticket).expect("it joins"));
     until(|| one.watch().next().is_some_and(|view| view.voters == [1, 4, 5]));
     assert_eq!(new[1].read(|it| it.words.len()), Ok(2));
+}
+
+#[test]
+fn a_store_that_is_cut_off_one_way_does_not_continue_alone() {
+    let site = Site::new();
+    let [one, _others @ ..] = site.upgraded::<3>();
+    drop(one);
+
+    site.network.add_filter(Arc::new(|_, to, _| to.0 != 1));
+    fails(site.resume_quickly(1).continue_alone(), "store 2 is still connected");
+}
+
+#[test]
+fn a_store_that_has_missed_a_join_only_continues_once_the_newer_one_is_lost_too() {
+    let site = Site::new();
+    let [one, two, three] = site.upgraded();
+    drop(one);
+    until(|| two.propose("missed").is_ok());
+    let ticket = two.admit("4", None).expect("it has a leader");
+    let four = site.store::<1>(4).join(&ticket).expect("it joins");
+    drop((two, three));
+
+    let one = site.resume_quickly(1);
+    fails(one.continue_alone(), "store 4 is still connected, and knows a newer membership");
+    drop(four);
+    assert_eq!(one.continue_alone(), Ok(()));
+
+    fails(site.resume_quickly(4).wait(), "was given up");
+    let ticket = one.admit("5", None).expect("it leads");
+    assert_eq!(site.store::<1>(5).join(&ticket).expect("it joins").id(), 5);
+}
+
+#[test]
+fn one_voter_of_two_keeps_a_command_whose_commit_it_has_missed() {
+    let site = Site::new();
+    let stores = site.upgraded::<2>();
+    // From now on, no store hears of a commit.
+    site.network.add_filter(Arc::new(|_, _, packet| {
+        if let Packet::Raft(messages) = packet {
+            for it in messages {
+                match &mut it.message.body {
+                    Body::AppendEntries { commit, .. } | Body::Heartbeat { commit, .. } => {
+                        *commit = 0
+                    }
+                    _ => {}
+                }
+            }
+        }
+        true
+    }));
+    let leader = || stores.iter().find(|it| it.leader() == Some(it.id()));
+    let mut follower = None;
+    until(|| {
+        follower = leader().filter(|it| it.propose("last").is_ok()).map(|it| 3 - it.id());
+        follower.is_some()
+    });
+    site.network.add_filter(Arc::new(|_, _, _| false));
+    drop(stores);
+
+    let survivor = site.resume_quickly(follower.unwrap());
+    assert_eq!(survivor.continue_alone(), Ok(()));
+    assert_eq!(survivor.read(|it| it.words.contains("last")), Ok(true));
 }

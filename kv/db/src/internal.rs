@@ -37,7 +37,7 @@ pub use crate::redis::{arguments, compiles, reply, resp, table};
 pub use crate::service::backup::download::{Download, NextPage, Page, write_backup};
 pub use crate::service::backup::salvage;
 use crate::service::context::courier::region_of;
-pub use crate::service::placement::repair::{Fate, Findings, Progress};
+pub use crate::service::placement::repair::{Appraisal, Fate, Findings, Price, Progress};
 pub use crate::service::placement::stores::REGION_BYTES;
 use crate::service::{KvService, RegionInfo};
 
@@ -138,13 +138,24 @@ pub fn ticket_in(response: &Response) -> Option<raft::Index> {
 }
 
 /// Takes the next step of `ctl repair`, or without `accepts_loss`, only looks.
+pub fn repair_step(
+    service: &KvService,
+    stores: BTreeSet<StoreId>,
+    accepts_loss: bool,
+    callback: KvCallback<Appraisal>,
+) {
+    service.repair(stores, accepts_loss, callback);
+}
+
+/// Like [`repair_step`], without the price.
 pub fn repair(
     service: &KvService,
     stores: BTreeSet<StoreId>,
     accepts_loss: bool,
     callback: KvCallback<Findings>,
 ) {
-    service.repair(stores, accepts_loss, callback);
+    let reply = |answer: Result<Appraisal, _>| callback.answer(answer.map(|it| it.findings));
+    service.repair(stores, accepts_loss, KvCallback::new(reply));
 }
 
 /// For the simulator: returns the locks in other regions whose shares a commit executes.

@@ -11,19 +11,26 @@ use crate::client::connection::{AdminConnection, AskError};
 
 const STEP_PERIOD: Duration = Duration::from_millis(200);
 
-/// A store that has just died takes a moment to count as silent.
-const BLOCKED_MAX: Duration = Duration::from_secs(3);
+/// A store that has just died takes a moment to count as silent. After a power failure, its connections
+/// have to time out.
+const BLOCKED_MAX: Duration = Duration::from_secs(5);
 
 /// For a repair whose findings don't change.
 const EXPLAIN_AFTER: Duration = Duration::from_secs(30);
 
-const PLANNED: &str = "nothing was changed. The listed ranges may lose their latest writes, and a transaction across regions \
-    may stay half done. If the stores are lost for good, wipe them, and repeat this with --accept-loss";
+const AT_RISK: &str = "the ranges without `writes=kept` may lose their latest writes, and a transaction across regions may \
+    stay half done. What the lost stores have committed since they were last heard is unknown";
+const DROPS: &str = "the dropped entries may be acknowledged writes. `raftkv recover` keeps them, but needs all stores stopped, \
+    and may apply commands that were answered as not applied; see docs/recovery.md";
+const OLD_SURVIVOR: &str = "a survivor runs 0.4.0, and cannot say what its log holds. Upgrade it first, and the repair may keep more";
+const PLANNED: &str = "nothing was changed. Check the list of survivors: a newer member that is down or cut off may be unknown \
+    to them, and have later writes. Start it, or name it too. If the named stores are lost for good, stop them, disable their \
+    services and move their directories aside. Then repeat this with --accept-loss";
 const NEEDLESS: &str = "nothing was changed, since every region has its majority. To drop a store that is still listed, use `raftkv ctl remove`";
 const WORKING: &str =
     "the lost stores are refused for good from now on. If this is interrupted, run it again";
-const DONE: &str = "every region has a leader again. Never start the lost stores with their old data. \
-    Add new ones with `raftkv server --join`";
+const DONE: &str = "every region has a leader again. Keep the lost stores stopped, and keep any directories of theirs, which may \
+    hold writes that the cluster lacks. Add new ones with `raftkv server --join`";
 const REFUSED: &str = "the regions with `refused` cannot be repaired. Save what is left with \
     `raftkv recover --backup`, see docs/recovery.md";
 const STUCK: &str = "still waiting. After twenty election timeouts, check that the remaining stores reach each other \
@@ -74,7 +81,7 @@ pub(super) fn run(
         }
         match state.split_once(' ').unwrap_or((state, "")) {
             ("state=blocked", why) if since.elapsed() > BLOCKED_MAX => return fail(why),
-            ("state=planned", _) => remark(PLANNED),
+            ("state=planned", _) => explain_price(&last).for_each(remark),
             ("state=done" | "state=needless", _) if is_refused => {}
             ("state=done", _) => remark(DONE),
             ("state=needless", _) => remark(NEEDLESS),
@@ -88,5 +95,40 @@ pub(super) fn run(
             }
         }
         return if is_refused { fail(REFUSED) } else { Ok(()) };
+    }
+}
+
+/// Returns the sentences that go with a preview.
+fn explain_price(preview: &str) -> impl Iterator<Item = &'static str> {
+    let values =
+        |field| preview.split_whitespace().filter_map(move |word| word.strip_prefix(field));
+    // A store that runs 0.4.0 shows no price.
+    let is_at_risk =
+        values("writes=").filter(|it| *it == "kept").count() < values("continues_on=").count();
+
+    let sentences = [
+        is_at_risk.then_some(AT_RISK),
+        values("drops_entries=").any(|it| it != "0").then_some(DROPS),
+        values("drops_entries=").any(|it| it == "unknown").then_some(OLD_SURVIVOR),
+        Some(PLANNED),
+    ];
+    sentences.into_iter().flatten()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_preview_warns_of_what_its_regions_cost() {
+        let said = |price| Vec::from_iter(explain_price(&format!("id=1 continues_on=2 {price}\n")));
+        assert_eq!(said("writes=kept drops_entries=0"), [PLANNED]);
+        assert_eq!(said("writes=at-risk drops_entries=0"), [AT_RISK, PLANNED]);
+        assert_eq!(said("writes=at-risk drops_entries=10"), [AT_RISK, DROPS, PLANNED]);
+        assert_eq!(
+            said("writes=at-risk drops_entries=unknown"),
+            [AT_RISK, DROPS, OLD_SURVIVOR, PLANNED]
+        );
+        assert_eq!(said(""), [AT_RISK, PLANNED]);
     }
 }

@@ -24,6 +24,20 @@ pub(super) fn explain(line: &str) -> Option<(&'static str, String)> {
             format!("a region could only move to {on}, which must be healthy first"),
             "Fix what `raftkv ctl stores` shows there or add a store",
         ),
+        ("majority", _) if let Some(newer) = field("ask") => (
+            "majority",
+            format!("this store's view is outdated: it has missed the join of store {newer}"),
+            "Ask that store with --address",
+        ),
+        ("majority", _) if field("majority") == Some("answers") => (
+            "majority",
+            format!(
+                "most voters of region {} seem to run, but too few work with this store",
+                field("in")?
+            ),
+            "Check that they can reach this store's port for stores, and it theirs. Their logs name any trouble \
+             with certificates or disks",
+        ),
         ("majority", _) => (
             "majority",
             format!(
@@ -65,6 +79,16 @@ mod tests {
 
     use super::*;
     use crate::service::Shortage;
+
+    #[test]
+    fn no_repair_is_suggested_against_a_sign_of_life() {
+        let said = |doubt| explain(&format!("id=2 lacks=majority in=1 {doubt}")).unwrap().1;
+        assert!(said("").contains("repair"));
+        for (doubt, way_out) in [("ask=4", "store 4. Ask that"), ("majority=answers", "can reach")]
+        {
+            assert!(said(doubt).contains(way_out) && !said(doubt).contains("repair"), "{doubt}");
+        }
+    }
 
     #[test]
     fn each_shortage_says_what_is_lacking_where_and_what_to_do() {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use bytes::Bytes;
-use kv_db::internal::{Fate, Findings, Progress};
+use kv_db::internal::{Appraisal, Fate, Findings, Price, Progress};
 use raftstore::{Region, RegionId, StoreId};
 
 use crate::service::{RegionInfo, Zone};
@@ -67,8 +67,10 @@ pub(super) fn describe(info: &RegionInfo) -> String {
     line + "\n"
 }
 
-/// Returns the reply to `CTL REPAIR`: a line for each affected region, and one with the state.
-pub(crate) fn describe_repair(Findings { regions, progress }: &Findings) -> String {
+/// Returns the reply to `CTL REPAIR`: a line for each affected region, and one with the state. A preview
+/// also has one with the survivors.
+pub(crate) fn describe_repair(appraisal: &Appraisal) -> String {
+    let Appraisal { findings: Findings { regions, progress }, survivors, prices, .. } = appraisal;
     let line = |(region, fate): &(Region, Fate)| {
         let fate = match fate {
             Fate::Continues(store) => format!("continues_on={store}"),
@@ -77,7 +79,8 @@ pub(crate) fn describe_repair(Findings { regions, progress }: &Findings) -> Stri
             Fate::NoReplica => "refused=no-replica".to_owned(),
             Fate::Outdated => "refused=outdated".to_owned(),
         };
-        format!("{} {fate}\n", name(region))
+        let price = prices.get(&region.id).map(describe_price).unwrap_or_default();
+        format!("{} {fate}{price}\n", name(region))
     };
     let state = match progress {
         Progress::Blocked(why) => &format!("blocked {why}"),
@@ -86,7 +89,19 @@ pub(crate) fn describe_repair(Findings { regions, progress }: &Findings) -> Stri
         Progress::Working => "working",
         Progress::Done => "done",
     };
-    regions.iter().map(line).chain([format!("state={state}\n")]).collect()
+    let survivors: Vec<String> = survivors.iter().map(StoreId::to_string).collect();
+    let survivors = (!survivors.is_empty()).then(|| format!("survivors={}\n", survivors.join(",")));
+    regions.iter().map(line).chain(survivors).chain([format!("state={state}\n")]).collect()
+}
+
+fn describe_price(price: &Price) -> String {
+    let writes = if price.is_lossless { "kept" } else { "at-risk" };
+    let dropped = price.dropped.map_or("unknown".to_owned(), |count| count.to_string());
+    let behind = match price.lag {
+        Some((entries, age)) => format!("{entries} age={}s", age.as_secs()),
+        None => "unknown".to_owned(),
+    };
+    format!(" writes={writes} drops_entries={dropped} behind={behind}")
 }
 
 fn name(region: &Region) -> String {

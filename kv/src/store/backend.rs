@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kv_db::internal::repair;
+use kv_db::internal::repair_step;
 use kv_db::node::KvNode;
 use parking_lot::Mutex;
 use raftstore::node::Pass;
@@ -123,11 +123,11 @@ impl Backend for StoreBackend {
                 self.node.service().set_auto_region_bytes(callback);
             }
             RegionCommand::Repair { lost, accepts_loss } => {
-                let text = |findings| Response {
-                    results: vec![OpResult::Value(Some(describe_repair(&findings).into()))],
+                let text = |appraisal| Response {
+                    results: vec![OpResult::Value(Some(describe_repair(&appraisal).into()))],
                 };
                 let callback = KvCallback::new(move |answer| callback.answer(answer.map(text)));
-                repair(self.node.service(), lost, accepts_loss, callback);
+                repair_step(self.node.service(), lost, accepts_loss, callback);
             }
             RegionCommand::SetLeaderZone(zone) => {
                 self.node.service().set_leader_zone(zone, callback);

@@ -1,6 +1,6 @@
 //! What a store and the service on top of it know about each other.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use crate::ids::{Epoch, RegionId, StoreId};
 use crate::machine::{Machine, Refusal};
-use crate::store::internal::Repair;
+use crate::store::internal::{Contact, Repair, TailOrder};
 use crate::store::{DiskStatus, RegionStatus};
 
 pub struct Proposal<C, B = Bytes> {
@@ -95,6 +95,18 @@ pub trait Host<M: Machine>: Send + Sync + 'static {
     #[doc(hidden)]
     fn repair(&self, order: Repair) {
         let _ = order;
+    }
+
+    #[doc(hidden)]
+    fn tails(&self, order: TailOrder) {
+        order.refuse();
+    }
+
+    /// Returns the other stores that this one has met, including any that have joined without its
+    /// knowledge.
+    #[doc(hidden)]
+    fn contacts(&self) -> BTreeMap<StoreId, Contact> {
+        BTreeMap::new()
     }
 
     /// Proposes a command. The callback may run before this returns.

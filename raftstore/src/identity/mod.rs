@@ -115,6 +115,7 @@
 //! 0.3.0 reads format 4, and 0.4.0 also format 5. It stays as it is until the last store is upgraded,
 //! and rises in the handshake that shows this.
 
+pub(crate) mod contact;
 mod departure;
 mod format1;
 mod founders;

@@ -136,6 +136,7 @@ impl LoopControl {
             Input::Campaign(region) => store.campaign(region),
             Input::MoveVote { region, from, to } => store.move_vote(region, from, to),
             Input::Repair(order) => store.repair(&order),
+            Input::Tails(order) => store.on_tail_order(order),
             Input::Written(batches) => batches.into_iter().for_each(|batch| store.persisted(batch)),
             Input::Applied(reports) => {
                 let have_stores_changed = reports.iter().any(AppliedReport::changes_region);

@@ -1,6 +1,6 @@
 //! Runs a [`TickedService`] on a node, with real clocks and a thread for its ticks.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,7 +17,7 @@ use crate::forward::{Host, Proposal, TickedService};
 use crate::ids::{RegionId, StoreId};
 use crate::machine::{Machine, Refusal};
 use crate::platform::boot_time;
-use crate::store::internal::Repair;
+use crate::store::internal::{Contact, Repair, TailOrder};
 use crate::store::{DiskStatus, RegionStatus};
 use crate::task::StoreThread;
 use crate::transport::SendError;
@@ -48,6 +48,13 @@ impl Drop for Ticker {
 }
 
 impl<M: Machine> NodeHandle<M> {
+    /// See `Host::contacts`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn contacts(&self) -> BTreeMap<StoreId, Contact> {
+        self.0.claim.contacts(self.0.transport.contacts())
+    }
+
     /// Creates a service, and makes it the [handler](NodeHandle::set_service) of this node. It runs
     /// until the node ends or the ticker is dropped. Fails if there is no thread for it.
     pub fn serve<S: TickedService>(
@@ -121,6 +128,14 @@ impl<M: Machine> Host<M> for NodeHost<M> {
 
     fn repair(&self, order: Repair) {
         self.node.0.tell(Input::Repair(order));
+    }
+
+    fn tails(&self, order: TailOrder) {
+        self.node.0.tell(Input::Tails(order));
+    }
+
+    fn contacts(&self) -> BTreeMap<StoreId, Contact> {
+        self.node.contacts()
     }
 
     fn move_vote(&self, region: RegionId, from: StoreId, to: StoreId) {

@@ -11,7 +11,7 @@ use crate::region::{Epoch, RegionId, StoreId};
 use crate::snapshot::{Received, SnapshotId};
 use crate::storage::LogRead;
 use crate::store::WrittenBatch;
-use crate::store::internal::Repair;
+use crate::store::internal::{Repair, TailOrder};
 
 /// Input for the main loop.
 #[non_exhaustive]
@@ -40,6 +40,8 @@ pub enum Input<M: Machine> {
     },
     #[doc(hidden)]
     Repair(Repair),
+    #[doc(hidden)]
+    Tails(TailOrder),
     /// Batches that are on disk now, in order.
     Written(Vec<WrittenBatch>),
     /// In order, too.
@@ -85,6 +87,7 @@ impl<M: Machine> Input<M> {
         match self {
             Input::Propose { callback, .. } => callback.refuse(why),
             Input::Read { query, .. } => query.refuse(why),
+            Input::Tails(order) => order.refuse(),
             // Received snapshots are deleted on the next startup.
             Input::Raft(..)
             | Input::Transfer { .. }

@@ -41,7 +41,7 @@ use crate::wal::{GroupLog, LogReader};
 const HELD_MAX: usize = 16;
 
 pub(super) struct Lifecycle {
-    reader: LogReader,
+    pub(super) reader: LogReader,
     save: SaveRequest,
     /// Assigned, but not open yet.
     unopened: BTreeMap<RegionId, Assignment>,

@@ -1,14 +1,15 @@
 //! Continues a region whose majority is lost for good. Only an operator may ask for this.
 //!
-//! Deviation: it gives up Leader Completeness (§5.4). Entries that no survivor knows to be committed
-//! are lost, and their indexes are used again.
+//! Deviation: if the lost stores were a majority, it gives up Leader Completeness (§5.4). Entries that
+//! no survivor knows to be committed are then lost, and their indexes are used again.
 //!
 //! 1. Every survivor *fences* the lost stores, so that they can't
 //!    return with their history.
-//! 2. Each then sends a [`Report`] of its replica. If the region [is lost](is_lost), and the reports
-//!    stay the same for some election timeouts, one replica is [chosen](choose).
-//! 3. That replica steps a made-up `AppendEntries` ([`Force`]), which commits the changes of members
-//!    that the region can't. Raft does the rest.
+//! 2. Each then sends a [`Report`] of its replica, until the region [is lost](is_lost) and the reports
+//!    have stayed the same for some election timeouts.
+//! 3. The survivors commit the [tail](super::tail) of their newest log, as far as that is safe.
+//! 4. One replica is [chosen](choose). It steps a made-up `AppendEntries` ([`Force`]), which commits
+//!    the changes of members that the region can't. Raft does the rest.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,6 +20,7 @@ use raft::{
     RawNode, RoleKind, Run, Term,
 };
 
+use crate::cluster::StoreChange;
 use crate::codec::{CodecError, Reader, put_number, put_optional, put_region};
 use crate::command::{self, CommandKind};
 use crate::region::{OF_REPAIR, Region, RegionId, StoreId};
@@ -92,6 +94,16 @@ pub fn has_majority(conf: &ConfState, counts: impl Fn(NodeId) -> bool) -> bool {
 #[must_use]
 pub fn choose(reports: &[Report]) -> Option<&Report> {
     reports.iter().filter(|it| it.commit > 0).max_by_key(|it| (it.commit, it.applied, it.store))
+}
+
+/// Returns a change that uses up the id of a lost store whose join was lost too. A new store would
+/// otherwise get that id, and be refused. The repair then expels the placeholder like any lost store.
+#[must_use]
+pub fn placeholder(first: &Region, lost: &BTreeSet<StoreId>) -> Option<StoreChange> {
+    // The same start gets the same id, so the change can be repeated.
+    let start = u64::MAX - first.next_store;
+    let join = StoreChange::Join { start, address: String::new(), replaces: None };
+    lost.contains(&StoreId(first.next_store)).then_some(join)
 }
 
 impl Report {

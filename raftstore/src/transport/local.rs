@@ -9,10 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use parking_lot::RwLock;
 
 use super::{Packet, Receiver, SendError, SnapshotSink, SnapshotStream, Transport};
 use crate::codec::message::PeerMessage;
+use crate::identity::contact::Contact;
 use crate::identity::{Claim, Objection};
 use crate::region::{Region, StoreId};
 
@@ -122,6 +124,19 @@ impl Transport for LocalTransport {
         if stores.into_iter().any(|store| region.has_left(store)) {
             self.network.introduce();
         }
+    }
+
+    /// Asks the filters about an empty reply, which is never delivered.
+    fn contacts(&self) -> BTreeMap<StoreId, Contact> {
+        let (network, me) = (&self.network, self.store);
+        let is_open = |from, to| {
+            let probe = &mut Packet::Reply { id: 0, body: Bytes::new() };
+            network.receiver(from, to).is_ok() && network.passes(from, to, probe)
+        };
+
+        let stores: Vec<StoreId> = network.0.read().stores.keys().copied().collect();
+        let all = stores.into_iter().map(|it| (it, Contact::of(is_open(me, it), is_open(it, me))));
+        all.filter(|(_, contact)| contact.is_alive()).collect()
     }
 
     fn send(&self, to: StoreId, mut packet: Packet) -> Result<(), SendError> {

@@ -8,6 +8,7 @@ use super::tcp::TcpTransport;
 use super::{Packet, Receiver, SendError, SnapshotStream, Transport};
 use crate::codec::message::PeerMessage;
 use crate::identity::Claim;
+use crate::identity::contact::Contact;
 use crate::region::{Region, StoreId};
 
 /// Connects stores in the same process directly, and all others over the network.
@@ -49,6 +50,10 @@ impl Transport for MixedTransport {
     fn links(&self) -> Vec<(StoreId, bool)> {
         let near = self.neighbors.keys().map(|store| (*store, true));
         near.chain(self.far.links()).collect()
+    }
+
+    fn contacts(&self) -> BTreeMap<StoreId, Contact> {
+        self.far.contacts().into_iter().chain(self.near.contacts()).collect()
     }
 
     fn send(&self, to: StoreId, packet: Packet) -> Result<(), SendError> {

@@ -30,6 +30,7 @@ pub mod tcp;
 #[cfg(feature = "tcp")]
 pub mod tls;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
@@ -37,6 +38,7 @@ use bytes::Bytes;
 
 use crate::codec::message::PeerMessage;
 use crate::identity::Claim;
+use crate::identity::contact::Contact;
 use crate::region::{Region, StoreId};
 
 /// A message to another store.
@@ -138,6 +140,13 @@ pub trait Transport: Send + Sync {
     /// connections in this sense.
     fn links(&self) -> Vec<(StoreId, bool)> {
         Vec::new()
+    }
+
+    /// Returns the signs of life of other stores. By default, these are its connections.
+    #[doc(hidden)]
+    fn contacts(&self) -> BTreeMap<StoreId, Contact> {
+        let connected = self.links().into_iter().filter(|(_, is_up)| *is_up);
+        connected.map(|(store, _)| (store, Contact::Full)).collect()
     }
 
     /// Sends a message without ever blocking. If this returns an error, the message

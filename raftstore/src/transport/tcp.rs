@@ -36,6 +36,7 @@ use super::tls::{MaybeTlsStream, Side, Tls};
 use super::{Packet, Receiver, SendError, SnapshotStream, Transport};
 use crate::codec::message::PeerMessage;
 use crate::identity::Claim;
+use crate::identity::contact::Contact;
 use crate::region::{Region, StoreId};
 use crate::transport::frame::SERVICE_BYTES_MAX;
 use link::Link;
@@ -200,6 +201,12 @@ impl Transport for TcpTransport {
 
     fn links(&self) -> Vec<(StoreId, bool)> {
         self.links.by_store.read().iter().map(|(store, link)| (*store, link.is_up())).collect()
+    }
+
+    fn contacts(&self) -> BTreeMap<StoreId, Contact> {
+        let callers = self.listener.callers();
+        let links = self.links.by_store.read();
+        links.iter().map(|(store, link)| (*store, link.contact(callers.contains(store)))).collect()
     }
 
     fn send(&self, to: StoreId, packet: Packet) -> Result<(), SendError> {

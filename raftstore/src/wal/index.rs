@@ -386,6 +386,11 @@ impl LogReader {
         LogReader { index }
     }
 
+    /// Returns the index of a region's last entry, or 0 if it has no log.
+    pub(crate) fn last_index(&self, region: RegionId) -> Index {
+        self.index.read().groups.get(&region).map_or(0, IndexedGroup::last)
+    }
+
     /// Returns as many entries as fit into `bytes_max`, but at least one unless the range is empty.
     /// The limit refers to [`Entries::size`].
     pub fn entries(

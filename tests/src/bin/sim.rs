@@ -453,7 +453,12 @@ const REGION_KINDS: [&str; 5] =
     ["backup complete", "region merged", "region split", "replica dropped", "store upgraded"];
 
 /// The same for the seeds with repairs, which have no other faults.
-const REPAIR_KINDS: [&str; 6] = [
+const REPAIR_KINDS: [&str; 11] = [
+    "entry of a tail kept",
+    "join missed",
+    "link cut one way",
+    "living store named",
+    "other store asked",
     "first region repaired",
     "other region repaired",
     "acknowledged write given up",

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use raftstore::codec::CodecError;
 use raftstore::command::{CommandKind, encode};
 use raftstore::forward::{Host, NOTICE_ID, Proposal};
-use raftstore::store::internal::Repair;
+use raftstore::store::internal::{Contact, Repair, TailOrder};
 use raftstore::store::{DiskStatus, RegionStatus};
 use raftstore::{Epoch, Refusal, RegionId, StoreId, VERSION};
 
@@ -282,6 +282,14 @@ impl Host<KvMachine> for Judged {
         // A split that only the lost stores have seen is lost too.
         self.services.writers.lock().clear();
         self.host.repair(order);
+    }
+
+    fn tails(&self, order: TailOrder) {
+        self.host.tails(order);
+    }
+
+    fn contacts(&self) -> BTreeMap<StoreId, Contact> {
+        self.host.contacts()
     }
 
     fn move_vote(&self, region: RegionId, from: StoreId, to: StoreId) {

@@ -103,7 +103,7 @@ pub struct Process<M: Machine> {
     pub store: Store<M>,
     pub applier: Applier<M>,
     pub wal: Wal,
-    pub(super) claim: Arc<Claim>,
+    pub(crate) claim: Arc<Claim>,
     /// Connected stores, and the numbers of their starts.
     pub(super) met: BTreeMap<StoreId, u64>,
     /// When to save the identity file next.

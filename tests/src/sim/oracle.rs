@@ -27,6 +27,7 @@
 //! | 23 | once a region has written a key, no older one does | | every answer |
 //! | 24 | a repair only drops entries that no running store has committed | exempt from 5 and 7 | every event |
 //! | 25 | no two locks get the same ticket | | every answer |
+//! | 26 | a tail that a repair commits contradicts no committed entry | exempt from 7 | every event |
 //!
 //! [^1]: Until a received snapshot is installed, only `compacted ≤ commit` holds.
 //!
@@ -49,7 +50,7 @@ use raft::{
 use raftstore::applier::Task;
 use raftstore::machine::{Machine, SPLIT_START};
 use raftstore::store::Store;
-use raftstore::store::internal::Repair;
+use raftstore::store::internal::{Repair, TailOrder};
 use raftstore::wal::WalStats;
 use raftstore::{Epoch, Region, RegionId, StoreId};
 
@@ -76,6 +77,16 @@ struct SeenState {
     is_leader: bool,
 }
 
+/// A region that a repair has continued.
+#[derive(Clone, Debug)]
+pub(crate) struct Repaired {
+    pub(crate) region: RegionId,
+    /// If it has lost a committed entry: the stores that could vote when that was committed, and those
+    /// that the survivor took for the voters. Of a joint configuration, the outgoing half counts.
+    /// A voter without a replica is `None`.
+    pub(crate) lost_among: Option<[Vec<Option<StoreId>>; 2]>,
+}
+
 #[derive(Debug, Default)]
 pub struct Oracles {
     leaders: BTreeMap<(RegionId, Term), NodeId>,
@@ -98,8 +109,13 @@ pub struct Oracles {
     grown: BTreeSet<(RegionId, u64)>,
     /// The terms that repairs have made up.
     forced: BTreeSet<(RegionId, Term)>,
-    /// The region of each repair so far.
-    pub(crate) repaired: Vec<RegionId>,
+    /// The ends of the tails that repairs are committing.
+    tails: BTreeMap<RegionId, LogId>,
+    /// The voters that have committed the entries from an index on.
+    voters: BTreeMap<RegionId, Vec<(Index, Vec<NodeId>)>>,
+    pub(crate) repaired: Vec<Repaired>,
+    /// The number of entries that only a repair has committed.
+    pub(crate) tail_entries: u64,
     checks: u64,
 }
 
@@ -157,8 +173,14 @@ impl Oracles {
         }
     }
 
+    pub(super) fn on_tail_order(&mut self, order: &TailOrder) {
+        if let TailOrder::Commit(region, end) = order {
+            self.tails.insert(*region, *end);
+        }
+    }
+
     /// Lets an entry of a repair replace the history from its index on.
-    fn on_forced(&mut self, region: RegionId, id: LogId) -> Result<(), String> {
+    fn on_forced(&mut self, region: RegionId, id: LogId, voters: &[NodeId]) -> Result<(), String> {
         let (log, at) = (self.committed.entry(region).or_default(), id.index as usize - 1);
         if log.get(at).is_some_and(|it| it.term == id.term) {
             return Ok(());
@@ -174,7 +196,15 @@ impl Oracles {
                 ));
             }
             self.states.retain(|(of, index), _| *of != region || *index < id.index);
-            self.repaired.push(region);
+
+            let history = self.voters.entry(region).or_default();
+            history.retain(|(from, _)| *from <= id.index);
+            let store = |key| self.stores_of.get(&key).filter(|_| !self.dropped.contains(&key));
+            let stores =
+                |voters: &[NodeId]| voters.iter().map(|it| store((region, *it)).copied()).collect();
+            let then = history.last().filter(|_| at < log.len());
+            let lost_among = then.map(|(_, then)| [stores(then), stores(voters)]);
+            self.repaired.push(Repaired { region, lost_among });
         }
         log.truncate(at);
         log.push(Committed { term: id.term, by: id.term, content: None });
@@ -311,8 +341,11 @@ impl Oracles {
         disks: &[&Shadow],
     ) -> Result<(), String> {
         self.checks += 1;
+        let (incoming, outgoing) =
+            (members.voters.incoming.voters(), members.voters.outgoing.voters());
+        let deciding = if outgoing.is_empty() { incoming } else { outgoing };
         if self.forced.contains(&(region, id.term)) {
-            return self.on_forced(region, id);
+            return self.on_forced(region, id, deciding);
         }
         let log = self.committed.entry(region).or_default();
         let stores_of = &self.stores_of;
@@ -328,6 +361,13 @@ impl Oracles {
         if id.index > next {
             return Err(format!("{id} is committed, but {next} never was"));
         }
+        let history = self.voters.entry(region).or_default();
+        if history.last().is_none_or(|(_, voters)| voters != deciding) {
+            history.push((id.index, deciding.to_vec()));
+        }
+        let is_in_tail = self.tails.get(&region).is_some_and(|end| id <= *end);
+        self.tail_entries += u64::from(is_in_tail);
+
         let has = |voter: &NodeId| {
             let store = stores_of.get(&(region, *voter)).map_or(voter.get(), |store| store.0);
             let disk = usize::try_from(store - 1).ok().and_then(|at| disks.get(at));
@@ -338,7 +378,7 @@ impl Oracles {
         for half in [&members.voters.incoming, &members.voters.outgoing] {
             let (voters, durable) =
                 (half.voters(), half.voters().iter().filter(|id| has(id)).count());
-            if !voters.is_empty() && durable * 2 <= voters.len() {
+            if !voters.is_empty() && durable * 2 <= voters.len() && !is_in_tail {
                 return Err(format!("{id} is committed, but durable on {durable} of {voters:?}"));
             }
         }

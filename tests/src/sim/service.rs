@@ -10,7 +10,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use raftstore::forward::{Host, Proposal, TickedService};
 use raftstore::identity::Claim;
-use raftstore::store::internal::Repair;
+use raftstore::store::internal::{Contact, Repair, TailOrder};
 use raftstore::store::{DiskStatus, RegionStatus};
 use raftstore::transport::Packet;
 use raftstore::{Machine, Refusal, RegionId, StoreId};
@@ -26,6 +26,7 @@ pub(super) enum Order<M: Machine> {
     Send(StoreId, Packet),
     MoveVote { region: RegionId, from: StoreId, to: StoreId },
     Repair(Repair),
+    Tails(TailOrder),
 }
 
 /// What a service can see, as of the last time the world has called it.
@@ -35,8 +36,8 @@ pub(super) struct Seen<M: Machine> {
     pub(super) statuses: BTreeMap<RegionId, RegionStatus>,
     pub(super) next_version: Option<u32>,
     pub(super) disk: DiskStatus,
-    /// The stores to which there is a connection.
-    pub(super) connected: BTreeSet<StoreId>,
+    /// The stores that run. A request to one of them is sent, even if a cut link then loses it.
+    pub(super) running: BTreeMap<StoreId, Contact>,
     pub(super) orders: Vec<Order<M>>,
     pub(super) is_woken: bool,
 }
@@ -55,7 +56,7 @@ impl<M: Machine> SimHost<M> {
             statuses: BTreeMap::new(),
             next_version: None,
             disk: DiskStatus::default(),
-            connected: BTreeSet::new(),
+            running: BTreeMap::new(),
             orders: Vec::new(),
             is_woken: false,
         };
@@ -104,6 +105,16 @@ impl<M: Machine> Host<M> for SimHost<M> {
         self.order(Order::Repair(order));
     }
 
+    fn tails(&self, order: TailOrder) {
+        self.order(Order::Tails(order));
+    }
+
+    fn contacts(&self) -> BTreeMap<StoreId, Contact> {
+        let mut found = self.seen.lock().running.clone();
+        found.retain(|_, contact| contact.is_alive());
+        self.claim.upgrade().map(|claim| claim.contacts(found)).unwrap_or_default()
+    }
+
     fn move_vote(&self, region: RegionId, from: StoreId, to: StoreId) {
         self.order(Order::MoveVote { region, from, to });
     }
@@ -117,7 +128,7 @@ impl<M: Machine> Host<M> for SimHost<M> {
     }
 
     fn request(&self, to: StoreId, id: u64, body: Bytes) -> Result<(), Refusal> {
-        if !self.seen.lock().connected.contains(&to) {
+        if !self.seen.lock().running.contains_key(&to) {
             return Err(Refusal::NotLeader { leader: None });
         }
         self.order(Order::Send(to, Packet::Request { id, body }));

@@ -33,6 +33,7 @@ mod outages;
 mod raw;
 mod reads;
 mod regions;
+mod repair;
 mod reports;
 mod routing;
 mod scenario;

@@ -219,6 +219,17 @@ fn an_interrupted_attempt_to_join_is_continued() {
     wait_for_stores(address, &["id=1 role=leader", "id=2 role=learner state=up"]);
 }
 
+#[test]
+fn only_the_missing_founder_of_a_new_cluster_is_silent() {
+    let mut stores = start(3);
+    for store in 0..3 {
+        stores.kill(store).unwrap();
+        fs::remove_dir_all(stores.data(store)).unwrap();
+    }
+    (0..2).for_each(|store| stores.start_one(store).unwrap());
+    wait_for_stores(stores.address(0), &["id=1", "id=2 state=unlinked", "id=3 state=silent"]);
+}
+
 /// Without a leader, the cluster can't accept the new store.
 #[test]
 fn a_store_that_waits_to_join_can_be_stopped() {

@@ -36,7 +36,8 @@ fn one_survivor_of_three_goes_on_and_refuses_the_others() {
     stores.kill(1).unwrap();
     await_reply("CTL REPAIR 3", "store 2 does not answer");
     await_words("stores", 0, "raftkv ctl repair");
-    await_words("repair 2,3", 0, "--accept-loss");
+    await_words("repair 2,3", 0, "writes=at-risk drops_entries=");
+    await_words("repair 2,3", 0, "survivors=1\n");
     await_reply("SET key refused", "raftkv ctl repair");
     assert!(!stores.log(0).contains("for good"), "nothing is fenced so far");
 

@@ -3,10 +3,12 @@
 use std::fmt::Write as _;
 
 use raftstore::node::NodeHandle;
+use raftstore::store::internal::Contact;
 use raftstore::{RegionId, StoreStatus};
 
 use crate::machine::KvMachine;
 use crate::machine::shared::Shared;
+use crate::service::context::life::Doubt;
 use crate::service::{StoreHealth, Trouble};
 
 /// Returns a line for each store. The leader of the region knows the most.
@@ -31,6 +33,13 @@ pub(super) fn list_stores(
         };
         let text =
             health.map_or_else(|| store.to_string(), |it| describe(store.clone(), it, is_split));
+        // `StoreStatus` only knows two states, and can't get another field.
+        let text = match text.split_once(" state=silent") {
+            Some((head, rest)) if node.contacts().get(&store.id) == Some(&Contact::Partial) => {
+                format!("{head} state=unlinked{rest}")
+            }
+            _ => text,
+        };
         format!("{text}{wait}\n")
     };
     node.stores(region).into_iter().map(line).collect()
@@ -65,6 +74,11 @@ fn describe(mut store: StoreStatus, health: &StoreHealth, is_split: bool) -> Str
     }
     if let Some(shortage) = &health.shortage {
         add(format_args!("{shortage}"));
+    }
+    match health.doubt {
+        Some(Doubt::Newer(store)) => add(format_args!("ask={store}")),
+        Some(Doubt::Answering) => add(format_args!("majority=answers")),
+        None => {}
     }
     line
 }

@@ -13,7 +13,7 @@ use crate::command::Op;
 use crate::command::answer::Error;
 use crate::directory::{Standing, Zone};
 use crate::machine::callback::KvCallback;
-use crate::service::placement::repair::Findings;
+use crate::service::placement::repair::Appraisal;
 use crate::service::router::admin::Goal;
 
 impl KvService {
@@ -110,7 +110,7 @@ impl KvService {
         &self,
         stores: BTreeSet<StoreId>,
         accepts_loss: bool,
-        callback: KvCallback<Findings>,
+        callback: KvCallback<Appraisal>,
     ) {
         self.placement.repairs.step(stores, accepts_loss, callback);
     }

@@ -273,7 +273,7 @@ impl Inbox for KvService {
                 Err(why) => callback.answer(Err(invalid(why))),
             },
             Some(Body::ForBatch) => self.router.serve_for_batch(&body, callback),
-            Some(Body::Repair) => callback.answer(self.placement.repairs.serve(&body)),
+            Some(Body::Repair) => self.placement.repairs.serve(&body, callback),
             Some(Body::InRegion | Body::Detour) | None => {
                 callback.answer(Err(invalid(CodecError::Malformed { what: "kind of request" })));
             }

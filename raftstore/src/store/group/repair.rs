@@ -1,6 +1,6 @@
 //! Carries out the orders of a repair.
 
-use raft::{ConfChange, ConfChangeKind};
+use raft::{Body, ConfChange, ConfChangeKind, LogId, Message, NodeId};
 
 use super::Group;
 use crate::machine::Machine;
@@ -8,6 +8,16 @@ use crate::region::{MemberStep, OF_REPAIR, StoreId};
 use crate::store::internal::Force;
 
 impl<M: Machine> Group<M> {
+    /// Raises the commit index with the hint in a made-up pre-vote, which changes nothing else.
+    pub(crate) fn commit_tail(&mut self, commit: LogId) {
+        let from = NodeId::new(u64::MAX).expect("not zero");
+        let body = Body::RequestVote { pre: true, last: LogId::ZERO, transfer: false, commit };
+
+        self.wake();
+        // This fails on a replica that has no term yet, and thus no entries.
+        let _ = self.raw.step(Message { from, to: self.raw.id(), term: self.raw.term(), body });
+    }
+
     pub(crate) fn force(&mut self, own: StoreId, force: &Force) {
         let (id, commit) = (self.region.id, self.raw.commit());
         let message = force.message(&self.region, &self.raw).filter(|_| self.applied == commit);

@@ -19,7 +19,8 @@ use parking_lot::{Condvar, Mutex};
 use super::TcpConfig;
 use super::socket::{Until, break_when_dead};
 use super::stream::SILENCE_FACTOR;
-use crate::identity::{Objection, Phase};
+use crate::identity::contact::Contact;
+use crate::identity::{Hello, Objection, Phase};
 use crate::mailbox::{Queue, Refused, Woken};
 use crate::pass::{Flush, flush_soon};
 use crate::region::StoreId;
@@ -35,6 +36,9 @@ const WRITE_BYTES: usize = 256 << 10;
 /// waking it up.
 const AT_ONCE_BYTES_MAX: usize = 128 << 10;
 
+/// How a peer with TLS begins to refuse a connection without it. No first frame is this long.
+const TLS_ALERT: [u8; 3] = [21, 3, 3];
+
 /// A connection to another store. If it fails, we reconnect.
 pub(super) struct Link {
     config: Arc<TcpConfig>,
@@ -47,6 +51,10 @@ pub(super) struct Link {
     /// Notified when `is_down` is cleared.
     raised: Condvar,
     pipe: Mutex<Option<Pipe>>,
+    /// What the latest attempt to connect has found, until its connection breaks.
+    found: Mutex<Contact>,
+    /// When a connection to or from the store last ended.
+    broke_at: Mutex<Option<Instant>>,
 }
 
 /// The sending half of a connection.
@@ -68,11 +76,31 @@ impl Link {
             stream,
             raised: Condvar::new(),
             pipe,
+            found: Mutex::new(Contact::Silent),
+            broke_at: Mutex::new(None),
         }
     }
 
     pub(super) fn is_up(&self) -> bool {
         self.stream.lock().is_some() && !self.is_down.load(Ordering::Relaxed)
+    }
+
+    /// Returns the contact with the store, given whether that has its own connection to this one.
+    pub(super) fn contact(&self, is_reached: bool) -> Contact {
+        let contact = match &*self.found.lock() {
+            Contact::Full => Contact::of(true, is_reached),
+            _ if is_reached => Contact::Partial,
+            found => found.clone(),
+        };
+
+        // The two connections of a store that has died end at different moments.
+        let may_be_dying =
+            self.broke_at.lock().is_some_and(|at| at.elapsed() < self.config.silence_max);
+        if contact == Contact::Partial && may_be_dying { Contact::Full } else { contact }
+    }
+
+    pub(super) fn note_break(&self) {
+        *self.broke_at.lock() = Some(Instant::now());
     }
 
     pub(super) fn send(self: &Arc<Self>, packet: Packet) -> Result<(), SendError> {
@@ -146,13 +174,14 @@ impl Link {
                 Ok(stream) => {
                     pause = self.config.retry_min;
                     outage.end(self);
-                    match self.raise().and_then(|()| self.serve(stream)) {
-                        Ok(()) => return,
-                        Err(lost) => lost,
-                    }
+                    *self.found.lock() = Contact::Full;
+                    let Err(lost) = self.raise().and_then(|()| self.serve(stream)) else { return };
+                    self.note_break();
+                    lost
                 }
                 Err(lost) => lost,
             };
+            *self.found.lock() = lost.found.clone();
             outage.note(self, lost);
             self.cut();
             // Drop messages from before the connection was lost.
@@ -190,6 +219,7 @@ impl Link {
                     self.config.claim().set_address(self.to, &address);
                     return Ok(stream);
                 }
+                Err(why) if why.found != Contact::Silent => lost = Some(why),
                 // The first address is the most likely one.
                 Err(why) => _ = lost.get_or_insert(why),
             }
@@ -326,10 +356,12 @@ fn connect(
     timeout: Duration,
     open: impl Fn(&TcpStream) -> io::Result<()>,
 ) -> Result<MaybeTlsStream, Lost> {
-    let mut lost = Lost { why: "its name has no address".to_owned(), cause: Cause::Silence };
+    let mut lost = Lost::new("its name has no address", Cause::Silence);
     for address in addresses {
         match connect_at(config, to, address, timeout, &open) {
             Ok(stream) => return Ok(stream),
+            Err(why) if why.found != Contact::Silent => lost = why,
+            Err(_) if lost.found != Contact::Silent => {}
             Err(why) if lost.cause != Cause::Silence && why.cause == Cause::Silence => {}
             Err(why) => lost = why,
         }
@@ -351,31 +383,55 @@ fn connect_at(
 
     let stream = config.wrap(stream, Side::Connect)?;
     let deadline = Instant::now() + config.connect_timeout;
-    stream.handshake(deadline)?;
+    let hidden =
+        |error: io::Error| Lost { found: Contact::Hidden(address.to_string()), ..error.into() };
+    // Errors of TLS itself have this kind. The others come from the socket, whose port is merely open.
+    let is_of_tls = |error: &io::Error| error.kind() == io::ErrorKind::Other;
+    stream.handshake(deadline).map_err(|it| if is_of_tls(&it) { hidden(it) } else { it.into() })?;
 
-    let mut greeting = Until { stream: &stream, deadline };
-    let (claim, mut hello) = (config.claim(), BytesMut::new());
-    frame::encode_hello(&claim.hello(to), &mut hello);
-    greeting.write_all(&hello)?;
-    match read_frame(&mut greeting, HELLO_BYTES_MAX)? {
+    // With TLS, the peer has shown a valid certificate by now, but may yet reject ours.
+    let claim = config.claim();
+    let own = claim.hello(to);
+    let answer = greet(&mut Until { stream: &stream, deadline }, &own).map_err(|it| {
+        if config.tls.is_some() || is_of_tls(&it) { hidden(it) } else { it.into() }
+    })?;
+
+    match answer {
         Frame::Hello(answer) if (answer.from, answer.to) == (to, config.store) => {
             if let Err(why) = claim.meet(&answer) {
                 if let Objection::Forgotten(how) = why {
                     claim.forget(how);
                 }
-                return Err(Lost { why: why.to_string(), cause: Cause::Objection });
+                let is_itself =
+                    why.is_curable() && answer.standing.founders == own.standing.founders;
+                let found = if is_itself { Contact::Partial } else { Contact::Silent };
+                return Err(Lost { found, ..Lost::new(why.to_string(), Cause::Objection) });
             }
             if answer.standing.phase != Phase::Founded {
-                let why = "the cluster is not founded yet".to_owned();
-                return Err(Lost { why, cause: Cause::Founding });
+                let lost = Lost::new("the cluster is not founded yet", Cause::Founding);
+                return Err(Lost { found: Contact::Partial, ..lost });
             }
             stream.socket().set_read_timeout(None)?;
             stream.socket().set_write_timeout(Some(timeout))?;
             Ok(stream)
         }
-        Frame::Refusal(why) => Err(Lost { why: format!("it says: {why}"), cause: Cause::Refusal }),
-        _ => Err(Lost { why: format!("{address} is not this store"), cause: Cause::Refusal }),
+        Frame::Refusal(why) => Err(Lost::new(format!("it says: {why}"), Cause::Refusal)),
+        _ => Err(Lost::new(format!("{address} is not this store"), Cause::Refusal)),
     }
+}
+
+/// Sends the first message, and returns the answer.
+fn greet(stream: &mut Until<'_>, hello: &Hello) -> io::Result<Frame> {
+    let mut out = BytesMut::new();
+    frame::encode_hello(hello, &mut out);
+    stream.write_all(&out)?;
+
+    let mut start = [0; TLS_ALERT.len()];
+    stream.read_exact(&mut start)?;
+    if start == TLS_ALERT {
+        return Err(io::Error::other("it uses TLS, and this store does not"));
+    }
+    read_frame(&mut Read::chain(&start[..], stream), HELLO_BYTES_MAX)
 }
 
 fn encode(packet: Packet, durable: Lsn, out: &mut BytesMut) {
@@ -391,6 +447,7 @@ fn encode(packet: Packet, durable: Lsn, out: &mut BytesMut) {
 struct Lost {
     why: String,
     cause: Cause,
+    found: Contact,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -406,8 +463,12 @@ enum Cause {
 }
 
 impl Lost {
+    fn new(why: impl Into<String>, cause: Cause) -> Lost {
+        Lost { why: why.into(), cause, found: Contact::Silent }
+    }
+
     fn broken() -> Lost {
-        Lost { why: "it closed the connection".to_owned(), cause: Cause::Silence }
+        Lost::new("it closed the connection", Cause::Silence)
     }
 }
 
@@ -422,7 +483,7 @@ impl From<io::Error> for Lost {
             _ => error.to_string(),
         };
         let is_refusal = error.kind() == io::ErrorKind::InvalidData;
-        Lost { why, cause: if is_refusal { Cause::Refusal } else { Cause::Silence } }
+        Lost::new(why, if is_refusal { Cause::Refusal } else { Cause::Silence })
     }
 }
 

@@ -74,6 +74,11 @@ impl Listener {
         self.address
     }
 
+    /// Returns the stores that are connected to this one.
+    pub(super) fn callers(&self) -> BTreeSet<StoreId> {
+        self.connections.lock().values().filter_map(|connection| connection.from).collect()
+    }
+
     /// Accepts connections until it is stopped.
     pub(super) fn run(self: &Arc<Listener>, receiver: &Arc<dyn Receiver>) {
         let Some(socket) = self.listener.lock().take() else { return };
@@ -133,6 +138,9 @@ impl Listener {
         }
         make_room(&self.connections.lock(), Some(from), CONNECTIONS_PER_STORE);
         let is_lost = self.read_frames(number, stream, (from, start), receiver);
+        if let Ok(link) = self.links.get(from) {
+            link.note_break();
+        }
         let mut connections = self.connections.lock();
         if let Some(connection) = connections.get_mut(&number) {
             connection.from = None;

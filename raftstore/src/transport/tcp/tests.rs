@@ -1,3 +1,5 @@
+mod contacts;
+
 use std::io::{Read, Write};
 use std::net::TcpStream;
 

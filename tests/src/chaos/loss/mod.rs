@@ -1,11 +1,15 @@
 //! Destroys stores during transactions, splits, moves and merges, and repairs their regions.
 //!
 //! ```text
-//! changes ──► some survivors lag ──► loss ──► repair ─────────────────► changes ──► judge
-//!                                             restarts, a further loss, a lost store returns
+//! changes ──► a store is away, others join ──► some survivors lag ──► loss
+//!
+//! ──► one-way cuts ──► preview ──► repair ──────────────────────────► changes ──► judge
+//!                                  restarts, a further loss, a lost store returns
 //! ```
 //!
-//! - The repair ends, and only refuses a region if the lost stores alone had its latest range.
+//! - An [`operator`] who follows the messages finishes, and never gives up a living store.
+//! - The repair only refuses a region if the lost stores alone had its latest range.
+//! - It loses no committed entry if every majority includes a survivor.
 //! - It only touches the regions of its preview.
 //! - A key that a store has served since the last fault stays served.
 //! - A lost store that returns is refused.
@@ -13,29 +17,28 @@
 //! - The regions come to rest with equal replicas and without locks, also after a power failure.
 
 mod history;
+mod operator;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use crossbeam::channel::Receiver;
-use kv_db::internal::{Fate, Findings, Progress, locked_shares, repair};
+use kv_db::internal::{Fate, Findings, Progress, locked_shares};
 use kv_db::{Answer, Cf, Error, KvCallback, Op, OpResult, Request};
-use raftstore::{Machine, RegionId, StoreChange, StoreId, VERSION};
+use raftstore::{Machine, Region, RegionId, StoreChange, StoreId, VERSION};
 
 use self::history::{Call, numbers};
 use super::faults::ChaosPlan;
 use super::{ChaosRun, regions};
 use crate::cluster::{ClusterBackend as _, SimCluster, StopMode};
 use crate::sim::SimOptions;
+use crate::sim::oracle::Repaired;
 use crate::time::{Time, ms};
 
 /// The first seed with a repair.
 pub const REPAIR_SEEDS: u64 = 1 << 40;
 
 const STEP: Time = ms(2);
-
-/// From the last fault to the end of a repair, which is 50 election timeouts.
-const REPAIR_WITHIN: Time = ms(5000);
 
 /// The time that a cluster gets to cope with a fault.
 const GRACE: Time = ms(500);
@@ -70,7 +73,9 @@ struct LossRun<'a> {
     /// The stores of the first loss, which every repair has fenced.
     victims: Vec<StoreId>,
     /// The regions in the preview, unless a fault has followed it.
-    listed: Option<Vec<RegionId>>,
+    listed: Option<Vec<Region>>,
+    /// Those whose writes the preview has promised to keep.
+    promised: Vec<RegionId>,
     /// The repairs that have been accounted for.
     repairs: usize,
     /// The lists that survivors had at a repair.
@@ -101,16 +106,16 @@ pub(super) fn run(run: &mut ChaosRun) -> Result<(), String> {
         served: BTreeMap::new(),
         victims: Vec::new(),
         listed: Some(Vec::new()),
+        promised: Vec::new(),
         repairs: 0,
         kept: Vec::new(),
         lost_versions: BTreeMap::new(),
     };
 
     loss.lose()?;
-    loss.pass(GRACE)?;
-    let preview = loss.repair(/* accepts_loss */ false)?;
-    loss.listed = Some(preview.regions.iter().map(|(region, _)| region.id).collect());
-    let findings = loss.repair(true)?;
+    let findings = loss.operate()?;
+    let kept = loss.sim().world().oracles().tail_entries;
+    loss.count("entry of a tail kept", kept);
     loss.judge(&findings)
 }
 
@@ -126,19 +131,22 @@ impl LossRun<'_> {
     /// Returns the running stores, in any order.
     fn survivors(&mut self) -> Vec<StoreId> {
         let mut stores = self.run.cluster.stores();
-        stores.retain(|store| !self.run.lost.contains(store));
+        stores.retain(|it| !self.run.lost.contains(it) && self.run.cluster.status(*it).is_some());
         self.rng.shuffle(&mut stores);
         stores
     }
 
     fn lose(&mut self) -> Result<(), String> {
-        self.run.cluster.change_stores(&StoreChange::Replicas(3));
+        // With four voters, two can be lost without being a majority.
+        let replicas = self.rng.u64(3..=4).min(self.run.plan.options.stores);
+        self.run.cluster.change_stores(&StoreChange::Replicas(replicas));
         self.run.cluster.wait_for("the version", |cluster| {
             let has_it =
                 |store| cluster.status(store).is_some_and(|it| it.region.version == VERSION);
             cluster.stores().into_iter().all(has_it).then_some(())
         });
         self.work(ms(300) + self.run.plan.chaos)?;
+        let absent = if self.rng.u8(..3) == 0 { Some(self.miss_joins()?) } else { None };
 
         // The loss should often hit a change in its middle.
         (0..3).try_for_each(|_| self.change_regions())?;
@@ -146,7 +154,15 @@ impl LossRun<'_> {
         self.pass(delay)?;
 
         let mut victims = self.survivors();
-        let count = if victims.len() > 4 && self.rng.u8(..3) == 0 { 3 } else { 2 };
+        let count = match absent {
+            Some(_) => self.rng.usize(2..=victims.len()),
+            None if victims.len() > 4 && self.rng.u8(..3) == 0 => 3,
+            None => 2,
+        };
+        if absent.is_some() && self.rng.bool() {
+            // Takes the stores that the absent one knows.
+            victims.sort_unstable();
+        }
         let others = victims.split_off(count);
         for other in others {
             if self.rng.bool() {
@@ -159,7 +175,21 @@ impl LossRun<'_> {
         victims.iter().for_each(|store| self.destroy(*store));
         self.victims = victims;
         self.sim().world_mut().heal();
-        Ok(())
+        absent.map_or(Ok(()), |store| self.run.restart(store))
+    }
+
+    /// Stops a store, and goes on for a long time without it. Returns that store.
+    fn miss_joins(&mut self) -> Result<StoreId, String> {
+        let absent = self.survivors()[0];
+        self.run.cluster.stop(absent, StopMode::PowerLoss);
+
+        for _ in 0..self.rng.u8(..=2) {
+            self.run.cluster.must_join(None);
+            self.count("join missed", 1);
+        }
+        let time = self.rng.u64(ms(50)..ms(800));
+        self.work(time)?;
+        Ok(absent)
     }
 
     fn destroy(&mut self, store: StoreId) {
@@ -221,12 +251,12 @@ impl LossRun<'_> {
                 Err(_) => self.open.push((number, store, answer)),
             }
         }
-        while let Some(&region) = {
+        while let Some(repaired) = {
             let next = self.repairs;
-            self.sim().world().oracles().repaired.get(next)
+            self.sim().world().oracles().repaired.get(next).cloned()
         } {
             self.repairs += 1;
-            self.on_repair(region)?;
+            self.on_repair(repaired)?;
         }
         Ok(())
     }
@@ -257,9 +287,22 @@ impl LossRun<'_> {
     }
 
     /// Notes what a region may have lost, and what it must keep.
-    fn on_repair(&mut self, id: RegionId) -> Result<(), String> {
-        if self.listed.as_ref().is_some_and(|listed| !listed.contains(&id)) {
-            return Err(format!("a repaired region wasn't in the preview: {id:?}"));
+    fn on_repair(&mut self, Repaired { region: id, lost_among }: Repaired) -> Result<(), String> {
+        // After a further loss, the entry may stem from the first repair.
+        if let Some(voters) = lost_among.filter(|_| self.run.lost.len() == self.victims.len()) {
+            let is_lost = |it: &&Option<StoreId>| it.is_none_or(|it| self.run.lost.contains(&it));
+            let [then, now] =
+                voters.each_ref().map(|it| 2 * it.iter().filter(is_lost).count() > it.len());
+            if !then && !now {
+                return Err(format!(
+                    "a repair loses an entry that a survivor has: {id:?}, {voters:?}"
+                ));
+            }
+            if self.promised.contains(&id) {
+                return Err(format!(
+                    "a repair loses more than its preview said: {id:?}, {voters:?}"
+                ));
+            }
         }
         self.count(
             if id == RegionId::FIRST { "first region repaired" } else { "other region repaired" },
@@ -269,6 +312,12 @@ impl LossRun<'_> {
         let sim = self.run.cluster.sim_mut().ok_or("not a simulation")?;
         let statuses = survivors.iter().filter_map(|store| sim.status(*store, id));
         let region = statuses.max_by_key(|it| it.commit).ok_or("a repaired region is gone")?.region;
+
+        // A split in a tail makes two regions of one.
+        let is_it = |listed: &Region| listed.id == id || listed.contains(&region.start_key);
+        if self.listed.as_ref().is_some_and(|listed| !listed.iter().any(is_it)) {
+            return Err(format!("a repaired region wasn't in the preview: {id:?}"));
+        }
 
         for call in &mut self.calls {
             call.is_excused |= call.keys.iter().any(|key| region.contains(key));
@@ -298,53 +347,6 @@ impl LossRun<'_> {
             }
         }
         Ok(())
-    }
-
-    /// Repeats the command until it ends, through another store after each interruption.
-    fn repair(&mut self, accepts_loss: bool) -> Result<Findings, String> {
-        let mut through = self.survivors()[0];
-        let mut faults = if accepts_loss { self.rng.u8(..3) } else { 0 };
-        loop {
-            let (callback, answer) = KvCallback::pair();
-            let (mut callback, lost) = (Some(callback), self.run.lost.clone());
-            self.sim().with_service(through, &mut |service| {
-                callback
-                    .take()
-                    .into_iter()
-                    .for_each(|it| repair(service, lost.clone(), accepts_loss, it));
-            });
-
-            let (calm_from, mut steps) = (self.calm_from, 0);
-            while steps < 15 || answer.is_empty() {
-                steps += 1;
-                self.step(6)?;
-                if faults > 0 && self.rng.u16(..500) == 0 {
-                    faults -= 1;
-                    self.interrupt()?;
-                    through = self.survivors()[0];
-                }
-            }
-
-            let is_late = self
-                .calm_from
-                .is_some_and(|at| at + REPAIR_WITHIN < self.run.cluster.now() + GRACE);
-            match answer.recv().map_err(|_| "a repair gets no answer")? {
-                _ if calm_from != self.calm_from => {}
-                Ok(it)
-                    if matches!(
-                        it.progress,
-                        Progress::Done | Progress::Needless | Progress::Planned
-                    ) =>
-                {
-                    return Ok(it);
-                }
-                last if is_late => return Err(format!("the repair doesn't end: {last:?}")),
-                Ok(Findings { progress: Progress::Blocked(_), .. }) => {
-                    through = self.survivors()[0];
-                }
-                _ => {}
-            }
-        }
     }
 
     fn interrupt(&mut self) -> Result<(), String> {

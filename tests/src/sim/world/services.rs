@@ -8,6 +8,7 @@ use bytes::Bytes;
 use raftstore::command::{CommandKind, encode};
 use raftstore::forward::{Host, Proposal, TickedService};
 use raftstore::node::control::Input;
+use raftstore::store::internal::Contact;
 use raftstore::transport::Packet;
 use raftstore::{Callback, Machine, Refusal, StoreId};
 
@@ -129,6 +130,7 @@ impl<S: Subject> SimWorld<S> {
             match order {
                 Order::Propose(proposal) => proposal.callback.refuse(Refusal::ShuttingDown),
                 Order::Read(_, query) => query.refuse(Refusal::ShuttingDown),
+                Order::Tails(order) => order.refuse(),
                 Order::Send(..) | Order::MoveVote { .. } | Order::Repair(_) => {}
             }
         }
@@ -196,6 +198,11 @@ impl<S: Subject> SimWorld<S> {
                     self.tell(id, Input::Repair(order))?;
                     self.after(id)?;
                 }
+                Some(Order::Tails(order)) => {
+                    self.oracles.on_tail_order(&order);
+                    self.tell(id, Input::Tails(order))?;
+                    self.after(id)?;
+                }
                 None => break,
             }
         }
@@ -224,7 +231,9 @@ impl<S: Subject> SimWorld<S> {
         seen.statuses = process.store.statuses().map(|status| (status.region.id, status)).collect();
         seen.next_version = process.claim.next_version();
         seen.disk = process.store.disk_status();
-        seen.connected = self.services.running.keys().copied().collect();
+        // A link that is cut one way is like a closed port: the other end can still connect.
+        let contact = |it| Contact::of(!self.net.is_cut(id, it), !self.net.is_cut(it, id));
+        seen.running = self.services.running.keys().map(|it| (*it, contact(*it))).collect();
 
         let is_outvoted = seen.statuses.values().any(|status| {
             let is_wrong = |store: &StoreId| self.services.clock_errors.contains_key(store);

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`beat`], [`census`] | hints about the health of the stores, and about who leads a region |
 //! | [`courier`] | takes a body to the leader of a region, on this store or another |
+//! | [`life`] | whether a store without beats still runs |
 //! | [`links`], [`detour`] | the way round a cut link |
 //! | [`pins`] | the leaders that an operator has chosen |
 //! | [`outages`] | the regions while the first one is down, and which of them a request waits for |
@@ -15,6 +16,7 @@ pub(crate) mod beat;
 pub(crate) mod census;
 pub(crate) mod courier;
 pub(crate) mod detour;
+pub(crate) mod life;
 pub(crate) mod links;
 pub(crate) mod outages;
 pub(crate) mod pins;

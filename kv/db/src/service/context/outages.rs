@@ -12,6 +12,7 @@ use raftstore::{Refusal, Region, RegionId, StoreId};
 
 use super::Context;
 use super::census::Census;
+use super::life::Doubt;
 use crate::command::answer::Error;
 use crate::directory::{Change, Directory};
 use crate::machine::callback::KvCallback;
@@ -140,7 +141,13 @@ impl Context {
         let stores: Vec<String> = stores.iter().map(StoreId::to_string).collect();
         let _ = write!(text, "{words} {}", stores.join(", "));
         if !census.has_majority(&region, now) {
-            text.push_str(". It has no majority; if that is for good, see `raftkv ctl repair`");
+            drop(census);
+            let advice = match self.doubt(&region) {
+                Some(Doubt::Newer(store)) => &format!("This store is outdated; ask store {store}"),
+                Some(Doubt::Answering) => "A majority seems to run; see `raftkv ctl stores`",
+                None => "It has no majority; if that is for good, see `raftkv ctl repair`",
+            };
+            let _ = write!(text, ". {advice}");
         }
         Some(text)
     }

@@ -9,6 +9,7 @@ use super::Placement;
 use crate::command::Cf;
 use crate::directory::{Directory, Zone};
 use crate::service::context::census::{Census, Trouble};
+use crate::service::context::life::Doubt;
 use crate::service::placement::planner;
 use crate::service::placement::stores::{Shortage, Stores};
 
@@ -77,6 +78,8 @@ pub struct StoreHealth {
     /// What keeps a store that is leaving or dead from losing its regions. For any other, what it
     /// lacks for a replica or a split that is due.
     pub shortage: Option<Shortage>,
+    /// Why the majority that it lacks may not be lost.
+    pub(crate) doubt: Option<Doubt>,
 }
 
 impl Placement {
@@ -164,6 +167,15 @@ impl Placement {
             let stores = stores.map(|(id, store)| {
                 let report = census.report(id).filter(|_| !census.is_silent(id, overview.now));
                 let memory = report.map(|report| (report.vitals.memory_used, report.memory_max));
+                let doubt = match shortages.get(&id) {
+                    Some(Shortage::Majority { region: RegionId::FIRST }) => {
+                        self.context.doubt(overview.first)
+                    }
+                    Some(Shortage::Majority { region }) => {
+                        directory.row(*region).and_then(|row| self.context.doubt(&row.region))
+                    }
+                    _ => None,
+                };
                 StoreHealth {
                     id,
                     zone: directory.zones.of(id).cloned(),
@@ -174,6 +186,7 @@ impl Placement {
                     behind_in_first: lags.iter().find(|it| it.0 == id).map_or(0, |it| it.1),
                     regions: directory.peers_on(id),
                     shortage: shortages.remove(&id),
+                    doubt,
                 }
             });
             stores.collect()

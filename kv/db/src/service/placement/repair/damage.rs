@@ -1,8 +1,10 @@
 //! Works out what becomes of each region, from the directory and from what the survivors have.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use raftstore::store::internal::{Force, Report, choose, is_lost};
+use raft::LogId;
+use raftstore::store::internal::{Force, Report, Tail, choose, is_lost, newest_log, next_commit};
 use raftstore::{Region, RegionId, StoreId};
 
 use super::messages::Replica;
@@ -31,10 +33,23 @@ impl Fate {
     }
 }
 
+/// What it costs to continue a region.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Price {
+    /// The survivors have every acknowledged write, and the repair keeps them all.
+    pub is_lossless: bool,
+    /// At most this many entries of the survivors' logs are dropped. `None` if one of them can't tell.
+    pub dropped: Option<u64>,
+    /// The entries that the chosen survivor lacked at the last news from a leader, and the age of that.
+    pub lag: Option<(u64, Duration)>,
+}
+
 pub(super) struct Damage<'a> {
     directory: &'a Directory,
     lost: &'a BTreeSet<StoreId>,
     pub(super) reports: BTreeMap<RegionId, Vec<Report>>,
+    tails: BTreeMap<RegionId, Vec<Tail>>,
     /// The rows that have yet to hear of a split or a merge.
     resized: Vec<&'a Row>,
     /// The regions that know that they were merged away.
@@ -53,12 +68,13 @@ impl<'a> Damage<'a> {
             directory,
             lost,
             reports,
+            tails: BTreeMap::new(),
             resized: Vec::new(),
             retired: BTreeSet::new(),
             homes: BTreeMap::new(),
         };
 
-        for Replica { report, is_retired, homes } in replicas {
+        for Replica { report, is_retired, homes, tail } in replicas {
             // Any other replica is about to be dropped.
             let id = report.region.id;
             let is_named = directory
@@ -66,6 +82,7 @@ impl<'a> Damage<'a> {
                 .is_some_and(|row| row.peers.iter().any(|it| it.id == report.peer));
             if is_named || id == RegionId::FIRST {
                 damage.reports.entry(id).or_default().push(report);
+                damage.tails.entry(id).or_default().extend(tail);
                 damage.retired.extend(is_retired.then_some(id));
                 // A retired region has handed its keys to its neighbor.
                 let heir =
@@ -95,6 +112,7 @@ impl<'a> Damage<'a> {
             // A directory that has missed a split would drop the right half, which `recover` can save.
             let is_whole = self.resized.iter().all(|row| self.next(self.range(row)).is_some());
             let fate = if is_whole { Fate::Continues(it.store) } else { Fate::Outdated };
+            let fate = self.keeper(RegionId::FIRST).map_or(fate, Fate::Continues);
             (Region::clone(&it.region), self.is_lost(RegionId::FIRST).then_some(fate))
         });
 
@@ -109,6 +127,43 @@ impl<'a> Damage<'a> {
             });
         }
         fates
+    }
+
+    pub(super) fn tails(&self, id: RegionId) -> &[Tail] {
+        self.tails.get(&id).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the entry that the survivors of a lost region should commit next.
+    pub(super) fn next_commit(&self, id: RegionId) -> Option<LogId> {
+        next_commit(self.reports.get(&id)?, self.tails(id)).filter(|_| self.is_lost(id))
+    }
+
+    /// Returns the store whose tail a region has yet to commit. That may bring a split or a merge that
+    /// the survivors seem to have missed.
+    fn keeper(&self, id: RegionId) -> Option<StoreId> {
+        self.next_commit(id).and(newest_log(&self.reports[&id], self.tails(id))).map(|it| it.store)
+    }
+
+    /// Returns the price of a region that continues, as far as the logs show it.
+    pub(super) fn price(&self, id: RegionId) -> Price {
+        let (reports, tails) = (&self.reports[&id], self.tails(id));
+        let dropped = match newest_log(reports, tails) {
+            Some(newest) => newest.last.index - newest.safe_end().index,
+            None => {
+                let end = tails.iter().map(|tail| tail.last.index).max().unwrap_or(0);
+                end.saturating_sub(self.latest(id).map_or(0, |it| it.commit))
+            }
+        };
+
+        // A write across regions also needs the decision of its home.
+        let keeps_all = |id: &RegionId| {
+            !self.is_lost(*id)
+                || newest_log(&self.reports[id], self.tails(*id))
+                    .is_some_and(|it| it.change.is_none())
+        };
+        let is_lossless =
+            keeps_all(&id) && self.homes.get(&id).into_iter().flatten().all(keeps_all);
+        Price { is_lossless, dropped: (tails.len() == reports.len()).then_some(dropped), lag: None }
     }
 
     /// Returns the order that continues a region.
@@ -156,6 +211,9 @@ impl<'a> Damage<'a> {
             // Only the heir can tell the directory.
             (Some(heir), _) => self.fate(heir).filter(|it| it.is_refusal()).unwrap_or(Fate::Merged),
             (None, None) => Fate::NoReplica,
+            (None, Some(_)) if let Some(store) = self.keeper(row.region.id) => {
+                Fate::Continues(store)
+            }
             (None, Some(latest)) if self.fits(row, &latest.region) => Fate::Continues(latest.store),
             (None, Some(_)) => Fate::Outdated,
         })

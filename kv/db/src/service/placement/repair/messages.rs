@@ -1,12 +1,16 @@
 //! What the store that runs a repair asks of each survivor, and what it gets back.
 //!
-//! Both are their fields in order, and a list starts with its length. A question follows [`Body::Repair`].
+//! Both are their fields in order, and each list but the last starts with its length. A question follows [`Body::Repair`].
+//!
+//! The cluster's version can't rise without a majority, so these can't wait for one. What 0.4.0 lacks comes
+//! at the end of a message, where that release doesn't look.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use raftstore::codec::{CodecError, Reader, put_number};
-use raftstore::store::internal::{Repair, Report};
+use raft::LogId;
+use raftstore::codec::{CodecError, Reader, put_log_id, put_number, put_string};
+use raftstore::store::internal::{Repair, Report, Tail};
 use raftstore::{RegionId, StoreId};
 
 use crate::command::body::Body;
@@ -19,19 +23,25 @@ pub(super) struct Question {
     pub(super) to: StoreId,
     pub(super) fence: BTreeSet<StoreId>,
     pub(super) orders: Vec<Repair>,
+    /// The entries to take for committed.
+    pub(super) commits: Vec<(RegionId, LogId)>,
 }
 
 /// All that one survivor has.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Inventory {
     /// Differs after each restart.
     pub(super) start: u64,
     /// The checksum of its directory.
     pub(super) directory: u64,
     pub(super) fenced: BTreeSet<StoreId>,
-    /// The stores that aren't silent.
+    /// The stores of which it has any sign of life.
     pub(super) heard: BTreeSet<StoreId>,
     pub(super) replicas: Vec<Replica>,
+    /// The stores that it has ever met, even if its table lacks them.
+    pub(super) met: BTreeSet<StoreId>,
+    /// The addresses at which TLS hides whether a store answers.
+    pub(super) hidden: BTreeMap<StoreId, String>,
 }
 
 #[derive(Debug)]
@@ -40,27 +50,39 @@ pub(super) struct Replica {
     pub(super) is_retired: bool,
     /// The regions that decide about its locks.
     pub(super) homes: BTreeSet<RegionId>,
+    /// `None` from a store that runs 0.4.0.
+    pub(super) tail: Option<Tail>,
 }
 
 impl Question {
+    pub(super) fn new(to: StoreId) -> Question {
+        Question { to, fence: BTreeSet::new(), orders: Vec::new(), commits: Vec::new() }
+    }
+
     pub(super) fn encode(&self) -> Bytes {
         let mut out = vec![Body::Repair as u8];
         put_number(&mut out, self.to.0);
         put_ids(&mut out, self.fence.iter().map(|id| id.0));
         put_number(&mut out, self.orders.len() as u64);
         self.orders.iter().for_each(|order| order.put(&mut out));
+        for (region, entry) in &self.commits {
+            put_number(&mut out, region.0);
+            put_log_id(&mut out, *entry);
+        }
         out.into()
     }
 
     pub(super) fn decode(body: &[u8]) -> Result<Question, CodecError> {
         let from = &mut Reader::new(&body[1..]);
-        Ok(Question {
-            to: StoreId(from.number(WHAT)?),
-            fence: read_ids(from, StoreId)?,
-            orders: (0..from.count(1, WHAT)?)
-                .map(|_| Repair::read(from))
-                .collect::<Result<_, _>>()?,
-        })
+        let mut question = Question::new(StoreId(from.number(WHAT)?));
+        question.fence = read_ids(from, StoreId)?;
+        for _ in 0..from.count(1, WHAT)? {
+            question.orders.push(Repair::read(from)?);
+        }
+        while !from.rest().is_empty() {
+            question.commits.push((RegionId(from.number(WHAT)?), from.log_id(WHAT)?));
+        }
+        Ok(question)
     }
 }
 
@@ -72,10 +94,17 @@ impl Inventory {
         put_ids(out, self.fenced.iter().map(|id| id.0));
         put_ids(out, self.heard.iter().map(|id| id.0));
         put_number(out, self.replicas.len() as u64);
-        for Replica { report, is_retired, homes } in &self.replicas {
+        for Replica { report, is_retired, homes, .. } in &self.replicas {
             report.put(out);
             out.push(u8::from(*is_retired));
             put_ids(out, homes.iter().map(|id| id.0));
+        }
+
+        self.replicas.iter().filter_map(|it| it.tail).for_each(|tail| tail.put(out));
+        put_ids(out, self.met.iter().map(|id| id.0));
+        for (store, address) in &self.hidden {
+            put_number(out, store.0);
+            put_string(out, address.as_bytes());
         }
 
         let value = |part| OpResult::Value(Some(Bytes::copy_from_slice(part)));
@@ -91,16 +120,34 @@ impl Inventory {
                 report: Report::read(from)?,
                 is_retired: from.flag(WHAT)?,
                 homes: read_ids(from, RegionId)?,
+                tail: None,
             })
         };
         let from = &mut Reader::new(&bytes);
-        Ok(Inventory {
+        let mut inventory = Inventory {
             start: from.number(WHAT)?,
             directory: from.number(WHAT)?,
             fenced: read_ids(from, StoreId)?,
             heard: read_ids(from, StoreId)?,
-            replicas: (0..from.count(1, WHAT)?).map(|_| replica(from)).collect::<Result<_, _>>()?,
-        })
+            replicas: (0..from.count(1, WHAT)?)
+                .map(|_| replica(from))
+                .collect::<Result<_, CodecError>>()?,
+            ..Inventory::default()
+        };
+        if from.rest().is_empty() {
+            return Ok(inventory);
+        }
+
+        for replica in &mut inventory.replicas {
+            replica.tail = Some(Tail::read(from, &replica.report)?);
+        }
+        inventory.met = read_ids(from, StoreId)?;
+        while !from.rest().is_empty() {
+            let store = StoreId(from.number(WHAT)?);
+            let address = from.string(usize::MAX, WHAT)?;
+            inventory.hidden.insert(store, address.escape_ascii().to_string());
+        }
+        Ok(inventory)
     }
 }
 
@@ -111,4 +158,26 @@ fn put_ids(out: &mut Vec<u8>, ids: impl ExactSizeIterator<Item = u64>) {
 
 fn read_ids<T: Ord>(from: &mut Reader<'_>, id: fn(u64) -> T) -> Result<BTreeSet<T>, CodecError> {
     (0..from.count(1, WHAT)?).map(|_| from.number(WHAT).map(id)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_release_0_4_0_lacks_comes_last_and_may_be_missing() {
+        // Start 7, checksum 9, no fence, store 2 heard, no replica.
+        const OLD: &[u8] = &[7, 9, 0, 1, 2, 0];
+        let response =
+            |bytes: Vec<u8>| Response { results: vec![OpResult::Value(Some(bytes.into()))] };
+        let mut inventory = Inventory::of(response(OLD.into())).unwrap();
+        assert_eq!(inventory.heard, [StoreId(2)].into());
+
+        inventory.met.insert(StoreId(4));
+        inventory.hidden.insert(StoreId(3), "a:1".to_owned());
+        assert_eq!(inventory.wrap(), response([OLD, &[1, 4, 3, 3], b"a:1"].concat()));
+        assert_eq!(Inventory::of(inventory.wrap()).unwrap().hidden, inventory.hidden);
+
+        assert_eq!(Question::new(StoreId(2)).encode()[1..], [2, 0, 0]);
+    }
 }

@@ -3,16 +3,19 @@
 //! The operator's program repeats one step until it is done. Each step asks all survivors what they
 //! have, and gives the next orders. So any store can take over, and nothing goes on unattended.
 //!
-//! 1. Check that the named stores are silent, and that all others answer.
+//! 1. Check that the named stores are silent, and that all others answer ([`veto`]).
 //! 2. Have every survivor fence them, and ask again.
-//! 3. Repair the first region, or just take the stores out of its table.
-//! 4. With its directory, repair the other regions. The planner then adds replicas.
+//! 3. Commit the tails of logs wherever that is safe (`raftstore/src/store/tail.rs`).
+//! 4. Repair the first region, or just take the stores out of its table.
+//! 5. With its directory, repair the other regions. The planner then adds replicas.
 //!
 //! `raftstore/src/store/repair.rs` chooses and forces a replica, and `machine/repaired.rs` says what
 //! becomes of transactions.
 
 mod damage;
 mod messages;
+mod survivor;
+mod veto;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,21 +24,33 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use raftstore::forward::Call;
 use raftstore::internal::versions::REPAIR_VERSION;
-use raftstore::store::internal::{Repair, Report};
-use raftstore::{Refusal, Region, RegionId, StoreId};
+use raftstore::store::internal::{Repair, Report, placeholder};
+use raftstore::{Region, RegionId, StoreId};
 
 use self::damage::Damage;
-pub use self::damage::Fate;
-use self::messages::{Inventory, Question, Replica};
+pub use self::damage::{Fate, Price};
+use self::messages::{Inventory, Question};
+use self::veto::{Survey, Veto, survivors_in};
+use crate::command::admin::Admin;
 use crate::command::answer::{Answer, Error};
 use crate::command::step::Step;
 use crate::directory::{Change, Directory};
-use crate::engine::rows::ledger::{self, Facts};
+use crate::engine::rows::ledger;
 use crate::machine::callback::KvCallback;
 use crate::service::context::Context;
 use crate::service::context::courier::{gather, invalid};
 
 /// The result of one step.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Appraisal {
+    pub findings: Findings,
+    /// Like the prices, only in a preview.
+    pub survivors: BTreeSet<StoreId>,
+    pub prices: BTreeMap<RegionId, Price>,
+}
+
+/// What is left to repair.
 #[derive(Clone, Debug)]
 pub struct Findings {
     /// The regions that are still affected.
@@ -75,7 +90,7 @@ struct Round {
     lost: BTreeSet<StoreId>,
     accepts_loss: bool,
     is_fencing: bool,
-    callback: KvCallback<Findings>,
+    callback: KvCallback<Appraisal>,
 }
 
 impl Repairs {
@@ -83,41 +98,11 @@ impl Repairs {
         Arc::new(Repairs { context, start, watch: Mutex::default() })
     }
 
-    /// Carries out a question on this store.
-    pub(crate) fn serve(&self, body: &[u8]) -> Answer {
-        let (context, me) = (&self.context, self.context.store());
-        let Question { to, fence, orders } = Question::decode(body).map_err(invalid)?;
-        if to != me || context.host.disk_status().is_hung {
-            return Err(Refusal::Timeout.into());
-        }
-        let fenced = self.fence(&fence)?;
-        orders.into_iter().for_each(|order| context.host.repair(order));
-
-        let replica = |id| {
-            let report = Report::of(me, context.host.status(id)?);
-            Some(context.with_data(id, |data| Replica {
-                report,
-                is_retired: Facts::of(data).is_some_and(|facts| facts.is_retired),
-                homes: ledger::homes(data, id).into_iter().collect(),
-            }))
-        };
-        let replicas = context.host.regions().into_iter().filter_map(replica).collect();
-        let others = context.others(&context.status(RegionId::FIRST)?.region).into_iter();
-        let heard =
-            others.filter(|it| !context.census().lock().is_silent(*it, context.now())).collect();
-        let directory = checksum(&context.shared.directory.read());
-        Ok(Inventory { start: self.start, directory, fenced, heard, replicas }.wrap())
-    }
-
-    fn fence(&self, stores: &BTreeSet<StoreId>) -> Answer<BTreeSet<StoreId>> {
-        self.context.host.fence(stores).map_err(|why| Error::Rejected(why.to_string()))
-    }
-
     pub(crate) fn step(
         self: &Arc<Self>,
         named: BTreeSet<StoreId>,
         accepts_loss: bool,
-        callback: KvCallback<Findings>,
+        callback: KvCallback<Appraisal>,
     ) {
         match self.check(named) {
             Ok((lost, survivors)) => {
@@ -135,17 +120,15 @@ impl Repairs {
         let (first, me) = (self.context.status(RegionId::FIRST)?.region, self.context.store());
         let mut fenced = self.fence(&BTreeSet::new())?;
 
-        let why = if first.version < REPAIR_VERSION {
-            "a repair needs a cluster that was fully upgraded before the loss; use `raftkv recover`"
+        let why = if named.contains(&me) {
+            Veto::Alive(me).to_string()
+        } else if first.version < REPAIR_VERSION {
+            "a repair needs a cluster that was fully upgraded before the loss, which this store has not seen; \
+             ask another one with --address, or use `raftkv recover`"
                 .to_owned()
-        } else if named.contains(&me) {
-            format!("store {me} still answers, so it is not lost")
-        } else if let Some(id) = named.difference(&fenced).find(|id| first.peer_on(**id).is_none())
-        {
-            format!("no store {id}")
         } else {
             named.append(&mut fenced);
-            let survivors = survivors_in(&first, &named).collect();
+            let survivors = survivors_in(&first, &named);
             return Ok((named, survivors));
         };
         Err(Error::Rejected(why))
@@ -162,66 +145,54 @@ impl Repairs {
         let (repairs, asked) = (Arc::clone(self), survivors.clone());
 
         let callbacks = gather(survivors.len(), move |answers| {
-            let read = |(store, answer): (&StoreId, Answer)| {
-                answer
-                    .and_then(|it| Inventory::of(it).map_err(invalid))
-                    .map_err(|why| (*store, why))
-            };
-            match asked.iter().zip(answers).map(read).collect() {
-                Ok(inventories) => repairs.on_inventories(asked, inventories, round),
-                Err((store, why)) => {
-                    *repairs.watch.lock() = Watch::default();
-                    round.block(match why {
-                        Error::Rejected(why) => format!("store {store} cannot take part: {why}"),
-                        _ => format!(
-                            "store {store} does not answer; start it, or name it too if it is lost"
-                        ),
-                    });
-                }
-            }
+            let read = |answer: Answer| Inventory::of(answer?).map_err(invalid);
+            let answers = asked.into_iter().zip(answers.into_iter().map(read));
+            repairs.on_survey(Survey::new(repairs.context.store(), answers), round);
         });
         for (to, callback) in survivors.into_iter().zip(callbacks) {
-            self.ask(&Question { to, fence: fence.clone(), orders: Vec::new() }, callback);
+            self.ask(&Question { fence: fence.clone(), ..Question::new(to) }, callback);
         }
     }
 
-    fn on_inventories(
-        self: &Arc<Self>,
-        asked: BTreeSet<StoreId>,
-        all: Vec<Inventory>,
-        mut round: Round,
-    ) {
-        let fenced: BTreeSet<StoreId> = all.iter().flat_map(|it| &it.fenced).copied().collect();
+    fn on_survey(self: &Arc<Self>, mut survey: Survey, mut round: Round) {
+        let fenced = survey.any(|it| &it.fenced);
         let new = &round.lost - &fenced;
-        if let Some(id) = new.iter().find(|id| all.iter().any(|it| it.heard.contains(id))) {
-            return round.block(format!("store {id} still answers, so it is not lost"));
-        }
-
         round.lost.extend(&fenced);
-        let is_fenced = all.iter().all(|it| it.fenced == round.lost);
-        let checksums: BTreeMap<_, _> =
-            asked.iter().copied().zip(all.iter().map(|it| it.directory)).collect();
-        let starts = all.iter().map(|it| it.start).collect();
-        let directory = self.context.shared.directory.read().clone();
-        let damage =
-            Damage::new(&directory, &round.lost, all.into_iter().flat_map(|it| it.replicas));
-        let Some(first) = damage.latest(RegionId::FIRST) else {
-            return round.callback.answer(Err(Refusal::Lagging.into()));
+        let first = match survey.check(&round.lost) {
+            Ok(first) => first,
+            Err(veto) => {
+                *self.watch.lock() = Watch::default();
+                return round.block(&veto);
+            }
         };
+
+        let directory = self.context.shared.directory.read().clone();
+        let replicas =
+            survey.inventories.values_mut().flat_map(|it| std::mem::take(&mut it.replicas));
+        let damage = Damage::new(&directory, &round.lost, replicas);
+        let is_first_lost = damage.is_lost(RegionId::FIRST);
+
+        // Only the log of a lost region can lack a join.
+        let strangers = &new - &survey.any(|it| &it.met);
+        if let Some(id) =
+            strangers.iter().find(|id| !is_first_lost && id.0 >= first.region.next_store)
+        {
+            let why = format!("no store {id}; `raftkv ctl stores` lists their ids");
+            return round.callback.answer(Err(Error::Rejected(why)));
+        }
+        if let Err(veto) = survey.check_joins(&first.region, &round.lost) {
+            return round.block(&veto);
+        }
 
         // Once the repair is under way and the first region has a leader, this store catches up.
         let is_resumed = round.accepts_loss && new.is_empty();
-        let lacks_rows = checksums.get(&first.store) != Some(&checksum(&directory))
-            && (!is_resumed || damage.is_lost(RegionId::FIRST));
-        if lacks_rows || survivors_in(&first.region, &round.lost).any(|it| !asked.contains(&it)) {
-            let why = format!(
-                "store {} knows more about the cluster; ask it with --address",
-                first.store
-            );
-            return round.block(why);
+        let latest_rows = survey.inventories.get(&first.store).map(|it| it.directory);
+        if latest_rows != Some(checksum(&directory)) && (!is_resumed || is_first_lost) {
+            return round.block(&Veto::Newer(first.store));
         }
 
         let fates = damage.fates();
+        let survivors = survivors_in(&first.region, &round.lost);
         let is_hit =
             |(_, fate): &(_, Option<Fate>)| matches!(fate, Some(Fate::Continues(_) | Fate::Merged));
         let is_hopeless = fates[0].1.is_some_and(Fate::is_refusal);
@@ -229,18 +200,69 @@ impl Repairs {
             Progress::Needless
         } else if !round.accepts_loss {
             Progress::Planned
-        } else if is_fenced {
+        } else if survey.inventories.values().all(|it| it.fenced == round.lost) {
+            let starts = survey.inventories.values().map(|it| it.start).collect();
             self.watch.lock().look(starts, &damage, self.context.now());
-            self.give_orders(&damage, &fates, &round.lost)
+            self.commit_tails(&damage, &survivors)
+                .unwrap_or_else(|| self.give_orders(&damage, &fates, &round.lost))
         } else if round.is_fencing {
             Progress::Working
         } else {
-            return self.ask_all(asked, Round { is_fencing: true, ..round });
+            return self.ask_all(survivors, Round { is_fencing: true, ..round });
         };
 
-        let regions =
-            fates.into_iter().filter_map(|(region, fate)| Some((region, fate?))).collect();
-        round.callback.answer(Ok(Findings { regions, progress }));
+        let regions = fates.into_iter().filter_map(|(region, fate)| Some((region, fate?)));
+        let mut appraisal = Appraisal::of(Findings { regions: regions.collect(), progress });
+        if appraisal.findings.progress == Progress::Planned {
+            appraisal.survivors = survivors;
+            for (region, fate) in &appraisal.findings.regions {
+                let Fate::Continues(store) = fate else { continue };
+                let mut price =
+                    Price { lag: self.lag(region.id, *store), ..damage.price(region.id) };
+                // An earlier repair may have continued it on a store that is now lost too.
+                price.is_lossless &=
+                    new.is_empty() || region.voters().all(|it| !fenced.contains(&it));
+                appraisal.prices.insert(region.id, price);
+            }
+        }
+        round.callback.answer(Ok(appraisal));
+    }
+
+    /// Returns how many entries a store lacked in the last beat about a region, and the age of that.
+    fn lag(&self, region: RegionId, store: StoreId) -> Option<(u64, Duration)> {
+        let census = self.context.census().lock();
+        let (_, lead) = census.regions.get(&region)?;
+        let behind = lead.behind.iter().find(|it| it.0 == store).map_or(0, |it| it.1);
+        Some((behind, census.age(region, self.context.now()).unwrap_or_default()))
+    }
+
+    /// Has the survivors commit the tails that are safe to keep, or returns `None` if none is left. No region
+    /// is forced before that, since a split or a merge in one tail decides the fate of others.
+    fn commit_tails(&self, damage: &Damage<'_>, survivors: &BTreeSet<StoreId>) -> Option<Progress> {
+        let next = |id: &RegionId| Some((*id, damage.next_commit(*id)?));
+        let mut commits: Vec<_> = damage.reports.keys().filter_map(next).collect();
+        let is_applying = |id: &RegionId| {
+            damage.is_lost(*id) && damage.latest(*id).is_some_and(|it| it.applied < it.commit)
+        };
+        if damage.reports.keys().any(is_applying) {
+            return Some(Progress::Working);
+        }
+        if commits.is_empty() {
+            return None;
+        }
+
+        commits.retain(|(id, _)| self.is_stuck(*id));
+        for to in survivors.iter().filter(|_| !commits.is_empty()) {
+            let question = Question { commits: commits.clone(), ..Question::new(*to) };
+            self.ask(&question, KvCallback::new(drop));
+        }
+        Some(Progress::Working)
+    }
+
+    /// Returns whether a region has stood still for so long that it won't recover by itself.
+    fn is_stuck(&self, id: RegionId) -> bool {
+        let since = self.watch.lock().regions.get(&id).map(|(_, since)| *since);
+        since.is_some_and(|since| since + self.context.timing.lost_region <= self.context.now())
     }
 
     /// `fates` begins with the first region.
@@ -255,19 +277,22 @@ impl Repairs {
 
         // Once no table has the lost stores, all directories have everything that those have reported.
         let tables = damage.reports[&RegionId::FIRST].iter().flat_map(|it| &it.region.peers);
-        let is_table_clear = !tables.into_iter().any(|peer| lost.contains(&peer.store));
-        let listed = fates[0].0.peers.iter().find(|peer| lost.contains(&peer.store));
-        if let Some((to, peer)) =
-            leader(RegionId::FIRST).zip(listed).filter(|_| !damage.is_lost(RegionId::FIRST))
-        {
-            orders.entry(to).or_default().push(Repair::Expel(peer.store));
+        let first = &fates[0].0;
+        let join = placeholder(first, lost);
+        let is_table_clear =
+            join.is_none() && !tables.into_iter().any(|peer| lost.contains(&peer.store));
+        if let Some(to) = leader(RegionId::FIRST).filter(|_| !damage.is_lost(RegionId::FIRST)) {
+            if let Some(peer) = first.peers.iter().find(|peer| lost.contains(&peer.store)) {
+                orders.entry(to).or_default().push(Repair::Expel(peer.store));
+            } else if let Some(join) = join {
+                let body = Admin::Stores(join).encode(first.version);
+                self.context.ask(RegionId::FIRST, body, self.context.now(), KvCallback::new(drop));
+            }
         }
 
         let mut is_done = is_table_clear;
         for &(Region { id, .. }, fate) in if is_table_clear { fates } else { &fates[..1] } {
-            let is_stuck = self.watch.lock().regions.get(&id).is_some_and(|(_, since)| {
-                *since + self.context.timing.lost_region <= self.context.now()
-            });
+            let is_stuck = self.is_stuck(id);
             is_done &= match fate {
                 None | Some(Fate::Depends(_)) => leader(id).is_some(),
                 Some(fate) => fate.is_refusal() && is_stuck,
@@ -290,7 +315,7 @@ impl Repairs {
         }
 
         for (to, orders) in orders {
-            self.ask(&Question { to, fence: BTreeSet::new(), orders }, KvCallback::new(drop));
+            self.ask(&Question { orders, ..Question::new(to) }, KvCallback::new(drop));
         }
         if is_done { Progress::Done } else { Progress::Working }
     }
@@ -300,25 +325,37 @@ impl Watch {
     fn look(&mut self, starts: Vec<u64>, damage: &Damage<'_>, now: Duration) {
         let before = std::mem::take(self);
         for (id, reports) in &damage.reports {
-            let same =
-                before.regions.get(id).filter(|(old, _)| old == reports && before.starts == starts);
-            self.regions.insert(*id, (reports.clone(), same.map_or(now, |(_, since)| *since)));
+            // The commit of a tail is the repair's own doing, so it needn't wait again after that.
+            let mut reports = reports.clone();
+            for report in &mut reports {
+                if let Some(tail) = damage.tails(*id).iter().find(|it| it.peer == report.peer) {
+                    (report.commit, report.applied) = (tail.last.index, tail.last.index);
+                }
+            }
+
+            let same = before
+                .regions
+                .get(id)
+                .filter(|(old, _)| *old == reports && before.starts == starts);
+            self.regions.insert(*id, (reports, same.map_or(now, |(_, since)| *since)));
         }
         self.starts = starts;
     }
 }
 
 impl Round {
-    fn block(self, why: String) {
-        self.callback
-            .answer(Ok(Findings { regions: Vec::new(), progress: Progress::Blocked(why) }));
+    fn block(self, veto: &Veto) {
+        let progress = Progress::Blocked(veto.to_string());
+        self.callback.answer(Ok(Appraisal::of(Findings { regions: Vec::new(), progress })));
+    }
+}
+
+impl Appraisal {
+    fn of(findings: Findings) -> Appraisal {
+        Appraisal { findings, survivors: BTreeSet::new(), prices: BTreeMap::new() }
     }
 }
 
 fn checksum(directory: &Directory) -> u64 {
     directory.rows().map(|row| u64::from(ledger::hash(&row.encode()))).sum()
-}
-
-fn survivors_in(first: &Region, lost: &BTreeSet<StoreId>) -> impl Iterator<Item = StoreId> {
-    first.peers.iter().map(|peer| peer.store).filter(|store| !lost.contains(store))
 }

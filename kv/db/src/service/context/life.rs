@@ -1,0 +1,48 @@
+//! Tells a store that is lost from one that merely takes no part.
+//!
+//! Beats decide where requests and regions go. But a store without beats may still run, and so may one that
+//! has joined while this store was away. No message suggests a repair then, since it would destroy good data.
+
+use std::collections::BTreeMap;
+
+use raftstore::store::internal::{Contact, has_majority};
+use raftstore::{Region, RegionId, StoreId};
+
+use super::Context;
+
+/// Why a region that has no majority in this store's view may not need a repair.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Doubt {
+    /// This store has missed the join of that one.
+    Newer(StoreId),
+    /// Something answers at the addresses of a majority.
+    Answering,
+}
+
+impl Context {
+    /// Returns what the network and the beats show of each other store.
+    pub(crate) fn signs_of_life(&self, first: &Region) -> BTreeMap<StoreId, Contact> {
+        let mut contacts = self.host.contacts();
+        let (census, now) = (self.census().lock(), self.now());
+        for store in self.others(first).into_iter().filter(|it| !census.is_silent(*it, now)) {
+            contacts.insert(store, Contact::Full);
+        }
+        contacts
+    }
+
+    pub(crate) fn doubt(&self, region: &Region) -> Option<Doubt> {
+        let first = self.host.status(RegionId::FIRST)?.region;
+        let signs = self.signs_of_life(&first);
+        if let Some((store, _)) =
+            signs.range(StoreId(first.next_store)..).rfind(|it| it.1.is_alive())
+        {
+            return Some(Doubt::Newer(*store));
+        }
+
+        let may_run = |store| {
+            store == self.store() || signs.get(&store).is_some_and(|it| *it != Contact::Silent)
+        };
+        let counts = |id| region.peer(id).is_some_and(|peer| may_run(peer.store));
+        has_majority(&region.conf, counts).then_some(Doubt::Answering)
+    }
+}

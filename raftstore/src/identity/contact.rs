@@ -1,0 +1,63 @@
+//! Signs of life. A store that answers in any way is not lost, even if it takes no part in Raft.
+
+use std::collections::BTreeMap;
+
+use super::Claim;
+use crate::region::StoreId;
+
+/// What the network shows of another store of this cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Contact {
+    /// Nothing answers as this store. Its port may be open, or another store may have its address.
+    Silent,
+    /// Something answers at this address of the store, but TLS fails before it can say who it is.
+    Hidden(String),
+    /// The store answers, but messages can't travel in both directions.
+    Partial,
+    /// It is connected in both directions, or was until a moment ago.
+    Full,
+}
+
+impl Contact {
+    /// Returns the contact with a store that this one reaches, or is reached by.
+    #[must_use]
+    pub fn of(reaches: bool, is_reached: bool) -> Contact {
+        match (reaches, is_reached) {
+            (true, true) => Contact::Full,
+            (false, false) => Contact::Silent,
+            _ => Contact::Partial,
+        }
+    }
+
+    #[must_use]
+    pub fn is_alive(&self) -> bool {
+        matches!(self, Contact::Partial | Contact::Full)
+    }
+}
+
+#[cfg(feature = "tcp")]
+impl super::Objection {
+    /// Returns whether an operator can remove the cause without giving up either store's data.
+    pub(crate) fn is_curable(&self) -> bool {
+        matches!(
+            self,
+            Self::TooOld { .. } | Self::TooNew { .. } | Self::OtherSettings(_) | Self::Disk(_)
+        )
+    }
+}
+
+impl Claim {
+    /// Completes what a transport has `found` with all stores that this one has ever met, even if its
+    /// log has yet to name them. Leaves out those that have left the cluster.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn contacts(&self, mut found: BTreeMap<StoreId, Contact>) -> BTreeMap<StoreId, Contact> {
+        let record = self.record.lock();
+        for store in record.peers.keys() {
+            found.entry(*store).or_insert(Contact::Silent);
+        }
+        found.retain(|store, _| *store != record.store && !record.has_left(*store));
+        found
+    }
+}

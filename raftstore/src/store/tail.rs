@@ -1,0 +1,182 @@
+//! Decides whether a [repair](super::repair) may keep a *tail*: the entries of a log that its replica
+//! doesn't know to be committed.
+//!
+//! If every majority includes a survivor, the argument of §5.4.1 holds although the survivors can't
+//! elect a leader. One of them has each committed entry, so the newest of their logs has all of these.
+//!
+//! ```text
+//! voters    lost    majority without a survivor    the tails are
+//! 1 2 3 4   3 4     none                           committed, so no acknowledged write is lost
+//! 1 2 3     2 3     2 3                            dropped
+//! ```
+//!
+//! In the second case, the lost stores may have replaced a tail, and told its clients that their
+//! commands were not applied. To commit it now would make those answers false.
+//!
+//! A change of members brings other majorities. So a tail is only committed up to its first change,
+//! and then the question is asked again.
+
+use raft::{EntryKind, LogId, NodeId};
+
+use super::Store;
+use super::group::Group;
+use super::repair::{Report, choose};
+use crate::codec::{CodecError, Reader, put_log_id};
+use crate::machine::Machine;
+use crate::region::{RegionId, StoreId};
+
+/// A tail is read in pieces of this size.
+const READ_BYTES: u64 = 1 << 20;
+
+const WHAT: &str = "tail of a log";
+
+/// The end of a surviving replica's log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Tail {
+    pub store: StoreId,
+    pub peer: NodeId,
+    /// The last entry that is written. The replica has acknowledged no later one.
+    pub last: LogId,
+    /// The first change of members that isn't known to be committed.
+    pub change: Option<LogId>,
+}
+
+/// Receives all replicas of a store, or none if the store has stopped.
+type OnReports = Box<dyn FnOnce(Vec<(Report, Tail)>) + Send>;
+
+/// What a repair asks of a store about its logs.
+#[non_exhaustive]
+pub enum TailOrder {
+    Report(OnReports),
+    /// Take this entry for committed, if the log of the region has it.
+    Commit(RegionId, LogId),
+}
+
+/// Returns the newest log of a region, if every majority includes one of these `tails`.
+#[must_use]
+pub fn newest_log<'a>(reports: &[Report], tails: &'a [Tail]) -> Option<&'a Tail> {
+    // In a joint configuration, the outgoing voters count. Those that haven't applied it can still
+    // commit alone, while the incoming ones need them to leave it.
+    let conf = &choose(reports)?.region.conf;
+    let voters = if conf.voters_outgoing.is_empty() { &conf.voters } else { &conf.voters_outgoing };
+
+    let missing = voters.iter().filter(|voter| tails.iter().all(|tail| tail.peer != **voter));
+    if 2 * missing.count() > voters.len() {
+        return None;
+    }
+    tails.iter().max_by_key(|tail| (tail.last, tail.safe_end(), tail.store))
+}
+
+/// Returns the entry that the survivors of a lost region should commit before one is forced.
+#[must_use]
+pub fn next_commit(reports: &[Report], tails: &[Tail]) -> Option<LogId> {
+    let newest = newest_log(reports, tails)?;
+    (newest.last.index > choose(reports)?.commit).then(|| newest.safe_end())
+}
+
+impl Tail {
+    /// Returns the last entry for which the current majorities count.
+    #[must_use]
+    pub fn safe_end(&self) -> LogId {
+        self.change.unwrap_or(self.last)
+    }
+
+    pub fn put(&self, out: &mut Vec<u8>) {
+        put_log_id(out, self.last);
+        put_log_id(out, self.change.unwrap_or(LogId::ZERO));
+    }
+
+    pub fn read(from: &mut Reader<'_>, of: &Report) -> Result<Tail, CodecError> {
+        let last = from.log_id(WHAT)?;
+        let change = Some(from.log_id(WHAT)?).filter(|id| *id != LogId::ZERO);
+        Ok(Tail { store: of.store, peer: of.peer, last, change })
+    }
+}
+
+impl TailOrder {
+    /// Ends an order for a store that has stopped.
+    pub fn refuse(self) {
+        if let TailOrder::Report(then) = self {
+            then(Vec::new());
+        }
+    }
+}
+
+impl<M: Machine> Store<M> {
+    pub(crate) fn on_tail_order(&mut self, order: TailOrder) {
+        match order {
+            TailOrder::Report(then) => {
+                then(self.groups.values().map(|group| self.report(group)).collect());
+            }
+            TailOrder::Commit(region, entry) => {
+                if let Some(group) = self.input(region) {
+                    group.commit_tail(entry);
+                }
+            }
+        }
+    }
+
+    fn report(&self, group: &Group<M>) -> (Report, Tail) {
+        let report = Report::of(self.config.store, group.status());
+        let (raw, log) = (group.raw(), &self.lifecycle.reader);
+
+        let last = LogId::new(raw.term_at(report.commit).unwrap_or(0), report.commit);
+        let mut tail = Tail { store: report.store, peer: report.peer, last, change: None };
+        let end = log.last_index(report.region.id) + 1;
+        while tail.last.index + 1 < end
+            && let Ok(entries) = log.entries(report.region.id, tail.last.index + 1..end, READ_BYTES)
+            && let Some(last) = entries.last()
+        {
+            let change = entries.iter().find(|it| it.entry.kind != EntryKind::Normal);
+            tail.change = tail.change.or(change.map(|it| it.id));
+            tail.last = last;
+        }
+        (report, tail)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::region::Region;
+
+    fn nodes(ids: &[u64]) -> Vec<NodeId> {
+        ids.iter().copied().filter_map(NodeId::new).collect()
+    }
+
+    /// Stores 1 and 2 survive, and have committed entry 5. Store 2 has the newer but shorter log.
+    fn next(voters: &[u64], outgoing: &[u64], change: Option<LogId>) -> Option<LogId> {
+        let mut region = Region::first(&[1, 2, 3, 4, 5].map(StoreId));
+        (region.conf.voters, region.conf.voters_outgoing) = (nodes(voters), nodes(outgoing));
+        let region = Arc::new(region);
+
+        let tail = |id, last| Tail { store: StoreId(id), peer: nodes(&[id])[0], last, change };
+        let tails = [tail(1, LogId::new(2, 9)), tail(2, LogId::new(3, 7))];
+        let reports = tails.map(|Tail { store, peer, .. }| {
+            let region = Arc::clone(&region);
+            Report { store, peer, term: 3, commit: 5, applied: 5, is_leader: false, region }
+        });
+        next_commit(&reports, &tails)
+    }
+
+    #[test]
+    fn the_newest_log_is_kept_only_if_every_majority_includes_a_survivor() {
+        let newest = Some(LogId::new(3, 7));
+        assert_eq!(next(&[1, 2, 3, 4], &[], None), newest);
+        assert_eq!(next(&[1, 3], &[], None), newest, "a learner may have it");
+        assert_eq!(next(&[1, 2, 3, 4, 5], &[], None), None);
+        assert_eq!(next(&[1, 3, 4], &[], None), None, "a learner is in no majority");
+
+        assert_eq!(next(&[1, 3, 4], &[1, 2, 3], None), newest);
+        assert_eq!(next(&[1, 2, 3], &[1, 3, 4], None), None);
+    }
+
+    #[test]
+    fn a_tail_is_committed_up_to_its_first_change_of_members() {
+        let change = Some(LogId::new(2, 6));
+        assert_eq!(next(&[1, 2, 3, 4], &[], change), change);
+    }
+}

@@ -1,0 +1,135 @@
+//! What a repair refuses, what it keeps, and what its preview says.
+
+use harness::cluster::Cluster;
+use harness::sim::ms;
+use kv_db::internal::{Appraisal, Progress, repair_step};
+use kv_db::service::KvService;
+use kv_db::{KvCallback, Op};
+use raftstore::{RegionId, StoreId};
+
+use crate::outages::ask;
+
+const S1: StoreId = StoreId(1);
+
+/// Returns a cluster that its last store leads.
+fn start(stores: u64) -> Cluster {
+    let mut cluster = Cluster::sim(stores, 1);
+    cluster.ignore_history();
+    cluster.transfer_leader(StoreId(stores));
+    cluster.must_put("key", "old");
+    cluster.run_for(ms(1000));
+    cluster
+}
+
+fn lose(cluster: &mut Cluster, stores: &[u64]) {
+    stores.iter().for_each(|id| cluster.crash_server(StoreId(*id)));
+    cluster.run_for(ms(1000));
+}
+
+fn step(cluster: &mut Cluster, through: StoreId, lost: &[u64], accepts_loss: bool) -> Appraisal {
+    let (callback, answer) = KvCallback::pair();
+    let mut callback = Some(callback);
+    cluster.with_service(through, &mut |service| {
+        let lost = lost.iter().copied().map(StoreId).collect();
+        repair_step(service, lost, accepts_loss, callback.take().expect("one call"));
+    });
+    cluster.wait_for("a step", |_| answer.try_recv().ok()).expect("the stores exist")
+}
+
+fn repair(cluster: &mut Cluster, through: StoreId, lost: &[u64]) {
+    cluster.wait_for("the repair", |cluster| {
+        cluster.run_for(ms(20));
+        (step(cluster, through, lost, true).findings.progress == Progress::Done).then_some(())
+    });
+}
+
+#[track_caller]
+fn must_refuse(cluster: &mut Cluster, lost: &[u64], words: &str) {
+    let progress = step(cluster, S1, lost, true).findings.progress;
+    assert!(matches!(&progress, Progress::Blocked(why) if why.contains(words)), "{progress:?}");
+}
+
+/// Returns what a client of store 1 is told about a write that fails.
+fn advice(cluster: &mut Cluster) -> String {
+    let write = |it: &KvService, done| it.execute([(Op::put("other", "1").into(), done)]);
+    ask(cluster, S1, write).1.expect("a cause")
+}
+
+/// Stores 4 and 5 join while store 1 is down. It returns after the loss.
+fn miss_joins(lost: &[u64]) -> Cluster {
+    let mut cluster = start(3);
+    cluster.stop_server(S1);
+    assert_eq!([None, None].map(|it| cluster.must_join(it).0), [4, 5]);
+    cluster.must_put("key", "new");
+    cluster.run_for(ms(1000));
+
+    lose(&mut cluster, lost);
+    cluster.start_server(S1);
+    cluster.run_for(ms(1000));
+    cluster
+}
+
+#[test]
+fn stores_without_beats_are_not_lost_while_they_answer() {
+    let mut cluster = start(3);
+    for other in [2, 3] {
+        cluster.sim_mut().unwrap().world_mut().cut(StoreId(other), S1);
+    }
+    cluster.run_for(ms(1000));
+
+    must_refuse(&mut cluster, &[2, 3], "store 2 still answers");
+    assert!(advice(&mut cluster).ends_with("A majority seems to run; see `raftkv ctl stores`"));
+
+    lose(&mut cluster, &[3]);
+    must_refuse(&mut cluster, &[3], "store 2 runs, but its reply does not arrive");
+}
+
+#[test]
+fn a_store_that_has_missed_a_join_names_the_one_to_ask() {
+    let mut cluster = miss_joins(&[2, 3]);
+    must_refuse(&mut cluster, &[2, 3], "store 5 knows more");
+    must_refuse(&mut cluster, &[2, 3, 4, 5], "store 4 still answers");
+    assert!(advice(&mut cluster).ends_with("This store is outdated; ask store 5"));
+
+    let survivors = step(&mut cluster, StoreId(5), &[2, 3], false).survivors;
+    assert_eq!(survivors, [1, 4, 5].map(StoreId).into());
+    repair(&mut cluster, StoreId(5), &[2, 3]);
+    cluster.must_get("key", "new");
+}
+
+#[test]
+fn a_newer_store_that_was_met_once_must_answer_or_be_named() {
+    let mut cluster = miss_joins(&[2, 3, 5]);
+    lose(&mut cluster, &[4]);
+    must_refuse(&mut cluster, &[2, 3], "store 4 does not answer");
+}
+
+#[test]
+fn lost_stores_that_no_survivor_knows_can_be_named_and_keep_their_ids() {
+    let mut cluster = miss_joins(&[2, 3, 4, 5]);
+    must_refuse(&mut cluster, &[2, 3, 5], "store 4 does not answer");
+    let preview = step(&mut cluster, S1, &[2, 3, 4, 5], false);
+    assert_eq!(preview.prices[&RegionId::FIRST].lag, None);
+
+    repair(&mut cluster, S1, &[2, 3, 4, 5]);
+    assert_eq!(cluster.status(S1).unwrap().region.next_store, 6);
+}
+
+#[test]
+fn the_last_write_is_kept_exactly_if_every_majority_includes_a_survivor() {
+    for (stores, is_lossless, dropped, value) in [(4, true, 0, "new"), (3, false, 1, "old")] {
+        let (mut cluster, lost) = (start(stores), [stores, stores - 1]);
+        let write = |it: &KvService, done| it.execute([(Op::put("key", "new").into(), done)]);
+        assert!(ask(&mut cluster, StoreId(stores), write).0.is_ok());
+        lose(&mut cluster, &lost);
+
+        let price = step(&mut cluster, S1, &lost, false).prices[&RegionId::FIRST];
+        assert_eq!((price.is_lossless, price.dropped), (is_lossless, Some(dropped)));
+        assert!(
+            matches!(price.lag, Some((0, age)) if (900..1200).contains(&age.as_millis())),
+            "{price:?}"
+        );
+        repair(&mut cluster, S1, &lost);
+        cluster.must_get("key", value);
+    }
+}

@@ -1,5 +1,5 @@
 //! A state in a database, which gets each command once although stores restart and join. Run it
-//! with `cargo run -p raftstore --example rows --features redb`.
+//! with `cargo run -p raftstore --example rows`.
 
 mod table;
 

@@ -280,7 +280,7 @@ impl Disk for DirDisk {
     }
 
     fn lock(&self, owner: &str) -> Result<Box<dyn Lock>, LockError> {
-        self.names.check_current()?;
+        super::moved::check_current(&self.path)?;
         let lock = self.names.keep(self.lock_by(fs::File::try_lock)?);
         // A directory is opened many times, but locked once by the store that relies on it.
         if let Some(weakness) = self.file_system.weakness() {

@@ -52,23 +52,31 @@ impl Held {
         name: impl FnOnce() -> io::Result<()>,
     ) -> io::Result<FileId> {
         let mut held = self.0.lock();
-
-        // `io::copy` could share blocks or leave holes, and a log file must own its space.
-        let mut piece = vec![0; PIECE_BYTES];
-        let len = held.0.metadata()?.len();
-        for at in (0..len).step_by(PIECE_BYTES) {
-            let piece = &mut piece[..PIECE_BYTES.min((len - at) as usize)];
-            held.0.read_exact_at(piece, at)?;
-            copy.write_all_at(piece, at)?;
-        }
-        // Each attempt writes the whole copy again, so a full disk may be retried.
-        copy.sync_all().map_err(|why| if is_full(&why) { why } else { io::Error::other(why) })?;
+        fill(&copy, &held.0)?;
 
         let id = FileId::of(&copy.metadata()?);
         name()?;
         *held = (copy, id);
         Ok(id)
     }
+
+    /// Fills and syncs `copy`, which gets no later writes.
+    pub(super) fn copy_to(&self, copy: &fs::File) -> io::Result<()> {
+        fill(copy, &self.0.lock().0)
+    }
+}
+
+fn fill(copy: &fs::File, original: &fs::File) -> io::Result<()> {
+    // `io::copy` could share blocks or leave holes, and a log file must own its space.
+    let mut piece = vec![0; PIECE_BYTES];
+    let len = original.metadata()?.len();
+    for at in (0..len).step_by(PIECE_BYTES) {
+        let piece = &mut piece[..PIECE_BYTES.min((len - at) as usize)];
+        original.read_exact_at(piece, at)?;
+        copy.write_all_at(piece, at)?;
+    }
+    // Each attempt writes the whole copy again, so a full disk may be retried.
+    copy.sync_all().map_err(|why| if is_full(&why) { why } else { io::Error::other(why) })
 }
 
 impl Drop for Held {

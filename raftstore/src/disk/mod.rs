@@ -32,7 +32,7 @@
 //! | `direct` | log files that bypass the page cache |
 //! | `mapping` | the mappings themselves |
 //! | `holes` | files whose space was lost in a copy |
-//! | `names`, `held` | restoring files that another program has deleted |
+//! | `names`, `held`, `moved` | restoring files that another program has deleted or moved |
 //! | [`sim`] | a simulated disk |
 
 #[cfg(unix)]
@@ -52,6 +52,7 @@ mod mapped;
 #[cfg(unix)]
 mod mapping;
 #[cfg(unix)]
+mod moved;
 mod names;
 #[cfg(unix)]
 mod owner;

@@ -20,7 +20,7 @@
 //! | the path, as it was given, leads to | the store |
 //! |---|---|
 //! | our directory, e.g. from a renamed working directory | goes on |
-//! | nothing | writes all files there again. If ours was moved, it gets the note `OUTDATED` |
+//! | nothing | writes all files there again. If ours was moved, it is [left behind](moved) |
 //! | a directory that was swapped in | leaves that alone, and stops. If ours was deleted, it first writes all files to `PATH.displaced` |
 
 #[cfg(test)]
@@ -28,7 +28,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Metadata};
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind};
 use std::mem;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -39,8 +39,7 @@ use rustix::fs::{AtFlags, Mode, OFlags, openat, renameat, statat};
 
 use super::dir::{DirLock, free_bytes};
 use super::held::{FileId, Held, Mirror, MirroredFile};
-use super::{LOST_SUFFIX, Lock, owner};
-use crate::internal::OUTDATED_FILE;
+use super::{LOST_SUFFIX, Lock, moved, owner};
 
 /// For a file that has taken the place of one of ours.
 const FOREIGN_SUFFIX: &str = ".foreign";
@@ -97,19 +96,6 @@ impl Drop for Keeping {
 impl Names {
     pub(super) fn new(path: &Path) -> io::Result<Names> {
         Ok(Names { given: path.to_owned(), path: std::path::absolute(path)?, kept: Arc::default() })
-    }
-
-    /// Fails if the directory was moved away from a store that went on without it.
-    pub(super) fn check_current(&self) -> io::Result<()> {
-        let Some(note) = if_present(fs::read(self.path.join(OUTDATED_FILE)))? else {
-            return Ok(());
-        };
-        let why = format!(
-            "this directory was moved while its store ran, which went on in {}. Use that one. This one \
-             is intact, but may lack later writes; to use it anyway, delete its file {OUTDATED_FILE}",
-            String::from_utf8_lossy(&note).trim_end()
-        );
-        Err(io::Error::new(ErrorKind::InvalidInput, why))
     }
 
     /// Keeps all files that are used from now on, until the result is dropped.
@@ -254,9 +240,8 @@ impl Kept {
         }
         sync(&self.dir.0)?;
 
-        // A renamed directory is stale from now on. A deleted one takes no note, and needs none.
         if let Some(previous) = self.previous.take() {
-            let _ = self.leave_note(&previous);
+            self.leave(&previous);
         }
         self.marked.clear();
         log::info!("{}: all files are in place again", self.path.display());
@@ -369,14 +354,25 @@ impl Kept {
         Ok(DirLock(dir))
     }
 
-    fn leave_note(&self, dir: &DirLock) -> io::Result<()> {
-        let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::CLOEXEC;
-        let mut note =
-            fs::File::from(openat(&dir.0, OUTDATED_FILE, flags, Mode::RUSR | Mode::WUSR)?);
-        owner::inherit(&note, &self.path);
-        writeln!(note, "{}", self.path.display())?;
-        note.sync_all()?;
-        sync(&dir.0)
+    fn leave(&self, previous: &DirLock) {
+        // Each handle has a reference.
+        let open_files = self.files.iter().filter_map(|(name, file)| {
+            let held = file.held.as_ref().filter(|held| Arc::strong_count(held) > 1)?;
+            Some((name.as_str(), &**held))
+        });
+
+        // A deleted directory takes no files, and needs none.
+        let path = self.path.display();
+        if let Err(error) = if_present(moved::leave(&previous.0, &self.path, open_files)) {
+            log::error!("{path}: don't rely on the directory that was moved away: {error}");
+        }
+
+        if !self.is_displaced {
+            log::warn!(
+                "{path} exists again. A directory that you now move or copy to this path lands inside it, \
+                 and is ignored. To swap one in, stop the store first"
+            );
+        }
     }
 
     fn copy_back(&mut self, name: &str) -> io::Result<()> {

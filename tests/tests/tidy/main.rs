@@ -123,6 +123,7 @@ const SHELLS: &[&str] = &[
     "disk/mapped.rs",
     "disk/mapping.rs",
     "disk/mod.rs",
+    "disk/moved.rs",
     "disk/names.rs",
     "disk/owner.rs",
     "mailbox.rs",

@@ -134,6 +134,27 @@ fn neither_a_half_restored_log_opens_nor_one_that_was_left_behind() {
 }
 
 #[test]
+fn a_directory_that_was_left_behind_gets_no_later_writes() {
+    for &route in WriteRoute::ALL {
+        let scene = Scene::new(route);
+        scene.disk.create_log("log", 8192, &|_| true).expect("there is room");
+        let mut log = scene.disk.append_log("log").expect("opens");
+        let mut write = |byte| log.append(&[byte; 4096]).and_then(|()| log.sync()).expect("fits");
+
+        write(1);
+        scene.sh("mv data moved");
+        scene.disk.restore().expect("there is room");
+        write(2);
+
+        let moved = scene.outside("moved");
+        assert_eq!(moved.list().expect("lists"), ["LOCK", "OUTDATED", "log"]);
+        let left = read(&*moved, "log").expect("reads").expect("exists");
+        assert!(left == [[1; 4096], [0; 4096]].concat(), "{route}");
+        assert!(scene.content("log") == [[1; 4096], [2; 4096]].concat(), "{route}");
+    }
+}
+
+#[test]
 fn a_directory_that_was_swapped_in_stops_the_store_and_both_stay_whole() {
     for (removal, ours) in [
         ("mv data old", "old"),

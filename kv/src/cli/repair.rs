@@ -22,7 +22,8 @@ const AT_RISK: &str = "the ranges without `writes=kept` may lose their latest wr
     stay half done. What the lost stores have committed since they were last heard is unknown";
 const DROPS: &str = "the dropped entries may be acknowledged writes. `raftkv recover` keeps them, but needs all stores stopped, \
     and may apply commands that were answered as not applied; see docs/recovery.md";
-const OLD_SURVIVOR: &str = "a survivor runs 0.4.0, and cannot say what its log holds. Upgrade it first, and the repair may keep more";
+const OLD_SURVIVOR: &str = "a survivor runs 0.4.0, which overlooks signs of life and drops entries that a repair could keep. \
+    Upgrade all survivors first";
 const PLANNED: &str = "nothing was changed. Check the list of survivors: a newer member that is down or cut off may be unknown \
     to them, and have later writes. Start it, or name it too. If the named stores are lost for good, stop them, disable their \
     services and move their directories aside. Then repeat this with --accept-loss";
@@ -102,14 +103,16 @@ pub(super) fn run(
 fn explain_price(preview: &str) -> impl Iterator<Item = &'static str> {
     let values =
         |field| preview.split_whitespace().filter_map(move |word| word.strip_prefix(field));
-    // A store that runs 0.4.0 shows no price.
+    // If the store that was asked runs 0.4.0, it shows neither survivors nor prices.
+    let is_old =
+        values("survivors=").count() == 0 || values("drops_entries=").any(|it| it == "unknown");
     let is_at_risk =
         values("writes=").filter(|it| *it == "kept").count() < values("continues_on=").count();
 
     let sentences = [
         is_at_risk.then_some(AT_RISK),
         values("drops_entries=").any(|it| it != "0").then_some(DROPS),
-        values("drops_entries=").any(|it| it == "unknown").then_some(OLD_SURVIVOR),
+        is_old.then_some(OLD_SURVIVOR),
         Some(PLANNED),
     ];
     sentences.into_iter().flatten()
@@ -121,7 +124,9 @@ mod tests {
 
     #[test]
     fn a_preview_warns_of_what_its_regions_cost() {
-        let said = |price| Vec::from_iter(explain_price(&format!("id=1 continues_on=2 {price}\n")));
+        let said = |price| {
+            Vec::from_iter(explain_price(&format!("id=1 continues_on=2 {price}\nsurvivors=2")))
+        };
         assert_eq!(said("writes=kept drops_entries=0"), [PLANNED]);
         assert_eq!(said("writes=at-risk drops_entries=0"), [AT_RISK, PLANNED]);
         assert_eq!(said("writes=at-risk drops_entries=10"), [AT_RISK, DROPS, PLANNED]);
@@ -129,6 +134,6 @@ mod tests {
             said("writes=at-risk drops_entries=unknown"),
             [AT_RISK, DROPS, OLD_SURVIVOR, PLANNED]
         );
-        assert_eq!(said(""), [AT_RISK, PLANNED]);
+        assert!(explain_price("id=1 continues_on=2").eq([AT_RISK, OLD_SURVIVOR, PLANNED]));
     }
 }

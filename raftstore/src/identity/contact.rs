@@ -11,7 +11,7 @@ use crate::region::StoreId;
 pub enum Contact {
     /// Nothing answers as this store. Its port may be open, or another store may have its address.
     Silent,
-    /// Something answers at this address of the store, but TLS fails before it can say who it is.
+    /// Something answers at this address, or calls from it, but TLS fails before it can say who it is.
     Hidden(String),
     /// The store answers, but messages can't travel in both directions.
     Partial,
@@ -20,6 +20,9 @@ pub enum Contact {
 }
 
 impl Contact {
+    /// Stands for a caller that is [hidden](Contact::Hidden). It may be any store, also a newer one.
+    pub const CALLER: StoreId = StoreId(0);
+
     /// Returns the contact with a store that this one reaches, or is reached by.
     #[must_use]
     pub fn of(reaches: bool, is_reached: bool) -> Contact {
@@ -36,18 +39,15 @@ impl Contact {
     }
 }
 
-#[cfg(feature = "tcp")]
-impl super::Objection {
-    /// Returns whether an operator can remove the cause without giving up either store's data.
-    pub(crate) fn is_curable(&self) -> bool {
-        matches!(
-            self,
-            Self::TooOld { .. } | Self::TooNew { .. } | Self::OtherSettings(_) | Self::Disk(_)
-        )
-    }
-}
-
 impl Claim {
+    /// Returns whether a store that was refused is nevertheless a member with its data.
+    #[cfg(feature = "tcp")]
+    pub(crate) fn is_member_despite(&self, why: &super::Objection, hello: &super::Hello) -> bool {
+        use super::Objection::{Disk, OtherSettings, TooNew, TooOld};
+        matches!(why, TooOld { .. } | TooNew { .. } | OtherSettings(_) | Disk(_))
+            && hello.standing.founders == self.record.lock().standing.founders
+    }
+
     /// Completes what a transport has `found` with all stores that this one has ever met, even if its
     /// log has yet to name them. Leaves out those that have left the cluster.
     #[doc(hidden)]
@@ -57,7 +57,9 @@ impl Claim {
         for store in record.peers.keys() {
             found.entry(*store).or_insert(Contact::Silent);
         }
-        found.retain(|store, _| *store != record.store && !record.has_left(*store));
+        found.retain(|store, _| {
+            *store == Contact::CALLER || (*store != record.store && !record.has_left(*store))
+        });
         found
     }
 }

@@ -445,6 +445,7 @@ impl StoreFile {
         }
         let is_untried = self.is_untried();
         let is_fenced = self.is_fenced(peer);
+        let is_given_up = self.is_given_up();
         let own = &mut self.standing;
         // Clusters restored from a backup have an id, which a store with an empty
         // directory can't know.
@@ -480,6 +481,7 @@ impl StoreFile {
             (Phase::Prepared, Phase::New) if is_known => {}
             (_, Phase::New) if is_known => return Err(Objection::NotBound(peer)),
             (_, Phase::New) => return Err(Objection::Stranger(peer)),
+            (Phase::HasLeft, _) if is_given_up => return Err(Forgotten::GivenUp.into()),
             (Phase::HasLeft, _) => return Err(Forgotten::HasLeft.into()),
             (_, Phase::HasLeft) if is_fenced => return Err(Objection::GivenUp(peer)),
             (_, Phase::HasLeft) => return Err(Objection::HasLeft(peer)),

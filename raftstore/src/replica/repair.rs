@@ -56,7 +56,7 @@ impl<S: State> Replica<S> {
             let sign = match contact {
                 Contact::Silent => continue,
                 Contact::Hidden(address) => {
-                    format!("store {store} may be what answers at {address}, where TLS fails")
+                    format!("another store may run at {address}, with which TLS fails")
                 }
                 _ if status.region.peer_on(store).is_none() => {
                     format!("store {store} is still connected, and knows a newer membership")
@@ -83,20 +83,26 @@ impl<S: State> Replica<S> {
     fn force_alone(&self) -> Result<(), String> {
         let (host, own) = (self.service.host(), self.node.store());
         let deadline = Instant::now() + self.timeout + SILENT_TIMEOUTS * self.election_timeout;
+        let mut fenced = BTreeSet::new();
         while let Some((report, tail)) = self.report(deadline) {
             // Ids are given in order, so a store that the log lacks tells of those before it.
             let first = &report.region;
             let members = first.peers.iter().map(|it| it.store).filter(|it| *it != own);
             let highest = host.contacts().into_keys().next_back().unwrap_or(own);
             let others = members.clone().chain((first.next_store..=highest.0).map(StoreId));
-            let fenced = host.fence(&others.collect()).map_err(|why| why.to_string())?;
+            let all = host.fence(&others.collect()).map_err(|why| why.to_string())?;
+            if all != fenced {
+                // Only a report from after the fence has all that this store has acknowledged.
+                fenced = all;
+                continue;
+            }
 
             let reports = std::slice::from_ref(&report);
             if report.is_leader && first.voters().eq([own]) {
                 match (members.min(), placeholder(first, &fenced)) {
                     (Some(store), _) => host.repair(Repair::Expel(store)),
                     (None, Some(join)) => {
-                        _ = self.change_stores(&join).map_err(|it| it.to_string())?
+                        self.change_stores(&join).map_err(|it| it.to_string())?;
                     }
                     (None, None) => return Ok(()),
                 }

@@ -24,6 +24,7 @@ use super::repair::{Report, choose};
 use crate::codec::{CodecError, Reader, put_log_id};
 use crate::machine::Machine;
 use crate::region::{RegionId, StoreId};
+use crate::wal::LogReadError;
 
 /// A tail is read in pieces of this size.
 const READ_BYTES: u64 = 1 << 20;
@@ -42,7 +43,7 @@ pub struct Tail {
     pub change: Option<LogId>,
 }
 
-/// Receives all replicas of a store, or none if the store has stopped.
+/// Receives all replicas of a store, or none if the store has stopped or can't read its log.
 type OnReports = Box<dyn FnOnce(Vec<(Report, Tail)>) + Send>;
 
 /// What a repair asks of a store about its logs.
@@ -107,7 +108,11 @@ impl<M: Machine> Store<M> {
     pub(crate) fn on_tail_order(&mut self, order: TailOrder) {
         match order {
             TailOrder::Report(then) => {
-                then(self.groups.values().map(|group| self.report(group)).collect());
+                let reports: Result<_, _> =
+                    self.groups.values().map(|it| self.report(it)).collect();
+                // A tail that seems shorter than it is would cost acknowledged writes.
+                let log = |why: &_| log::error!("cannot read the log for a repair: {why}");
+                then(reports.inspect_err(log).unwrap_or_default());
             }
             TailOrder::Commit(region, entry) => {
                 if let Some(group) = self.input(region) {
@@ -117,22 +122,20 @@ impl<M: Machine> Store<M> {
         }
     }
 
-    fn report(&self, group: &Group<M>) -> (Report, Tail) {
+    fn report(&self, group: &Group<M>) -> Result<(Report, Tail), LogReadError> {
         let report = Report::of(self.config.store, group.status());
         let (raw, log) = (group.raw(), &self.lifecycle.reader);
 
         let last = LogId::new(raw.term_at(report.commit).unwrap_or(0), report.commit);
         let mut tail = Tail { store: report.store, peer: report.peer, last, change: None };
-        let end = log.last_index(report.region.id) + 1;
-        while tail.last.index + 1 < end
-            && let Ok(entries) = log.entries(report.region.id, tail.last.index + 1..end, READ_BYTES)
-            && let Some(last) = entries.last()
-        {
+        let end = log.last_index(report.region.id).min(raw.last().index) + 1;
+        while tail.last.index + 1 < end {
+            let entries = log.entries(report.region.id, tail.last.index + 1..end, READ_BYTES)?;
             let change = entries.iter().find(|it| it.entry.kind != EntryKind::Normal);
             tail.change = tail.change.or(change.map(|it| it.id));
-            tail.last = last;
+            tail.last = entries.last().expect("a read returns at least one entry");
         }
-        (report, tail)
+        Ok((report, tail))
     }
 }
 

@@ -204,9 +204,14 @@ impl Transport for TcpTransport {
     }
 
     fn contacts(&self) -> BTreeMap<StoreId, Contact> {
-        let callers = self.listener.callers();
-        let links = self.links.by_store.read();
-        links.iter().map(|(store, link)| (*store, link.contact(callers.contains(store)))).collect()
+        let (callers, mut found) = (self.listener.callers(), self.listener.turned_away());
+        for (store, link) in self.links.by_store.read().iter() {
+            let contact = link.contact(callers.contains(store));
+            if contact.is_alive() || !found.contains_key(store) {
+                found.insert(*store, contact);
+            }
+        }
+        found
     }
 
     fn send(&self, to: StoreId, packet: Packet) -> Result<(), SendError> {

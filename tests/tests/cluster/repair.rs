@@ -107,7 +107,7 @@ fn a_newer_store_that_was_met_once_must_answer_or_be_named() {
 #[test]
 fn lost_stores_that_no_survivor_knows_can_be_named_and_keep_their_ids() {
     let mut cluster = miss_joins(&[2, 3, 4, 5]);
-    must_refuse(&mut cluster, &[2, 3, 5], "store 4 does not answer");
+    must_refuse(&mut cluster, &[2, 3, 5], "so has store 4; start that one");
     let preview = step(&mut cluster, S1, &[2, 3, 4, 5], false);
     assert_eq!(preview.prices[&RegionId::FIRST].lag, None);
 

@@ -391,10 +391,10 @@ fn connect_at(
 
     // With TLS, the peer has shown a valid certificate by now, but may yet reject ours.
     let claim = config.claim();
-    let own = claim.hello(to);
-    let answer = greet(&mut Until { stream: &stream, deadline }, &own).map_err(|it| {
-        if config.tls.is_some() || is_of_tls(&it) { hidden(it) } else { it.into() }
-    })?;
+    let answer =
+        greet(&mut Until { stream: &stream, deadline }, &claim.hello(to)).map_err(|it| {
+            if config.tls.is_some() || is_of_tls(&it) { hidden(it) } else { it.into() }
+        })?;
 
     match answer {
         Frame::Hello(answer) if (answer.from, answer.to) == (to, config.store) => {
@@ -402,8 +402,7 @@ fn connect_at(
                 if let Objection::Forgotten(how) = why {
                     claim.forget(how);
                 }
-                let is_itself =
-                    why.is_curable() && answer.standing.founders == own.standing.founders;
+                let is_itself = claim.is_member_despite(&why, &answer);
                 let found = if is_itself { Contact::Partial } else { Contact::Silent };
                 return Err(Lost { found, ..Lost::new(why.to_string(), Cause::Objection) });
             }

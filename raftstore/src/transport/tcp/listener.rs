@@ -15,6 +15,7 @@ use super::link::read_frame;
 use super::socket::{Answering, Until, break_when_dead};
 use super::stream;
 use super::{Links, TcpConfig};
+use crate::identity::contact::Contact;
 use crate::identity::{Hello, Objection};
 use crate::pass::Pass;
 use crate::region::StoreId;
@@ -50,6 +51,8 @@ pub(super) struct Listener {
     connections: Mutex<BTreeMap<u64, InboundConnection>>,
     /// Already logged, and not to be repeated.
     refusals: Mutex<BTreeSet<String>>,
+    /// The callers that were refused although they may be members, and when they last tried.
+    turned_away: Mutex<BTreeMap<StoreId, (Instant, Contact)>>,
 }
 
 impl Listener {
@@ -67,6 +70,7 @@ impl Listener {
             is_stopped: AtomicBool::new(false),
             connections: Mutex::default(),
             refusals: Mutex::default(),
+            turned_away: Mutex::default(),
         })
     }
 
@@ -77,6 +81,13 @@ impl Listener {
     /// Returns the stores that are connected to this one.
     pub(super) fn callers(&self) -> BTreeSet<StoreId> {
         self.connections.lock().values().filter_map(|connection| connection.from).collect()
+    }
+
+    /// Returns the callers that keep trying in vain.
+    pub(super) fn turned_away(&self) -> BTreeMap<StoreId, Contact> {
+        let mut all = self.turned_away.lock();
+        all.retain(|_, (at, _)| at.elapsed() < self.config.silence_max);
+        all.iter().map(|(store, (_, contact))| (*store, contact.clone())).collect()
     }
 
     /// Accepts connections until it is stopped.
@@ -239,7 +250,14 @@ impl Listener {
     /// one of us has rejected the other.
     fn greet(&self, stream: &MaybeTlsStream) -> io::Result<Option<(StoreId, u64)>> {
         let deadline = Instant::now() + self.config.connect_timeout;
-        stream.handshake(deadline)?;
+        let caller = stream.socket().peer_addr()?.ip();
+        if let Err(error) = stream.handshake(deadline) {
+            if is_wrong_certificate(&error) {
+                let hidden = Contact::Hidden(caller.to_string());
+                self.turned_away.lock().insert(Contact::CALLER, (Instant::now(), hidden));
+            }
+            return Err(error);
+        }
 
         let mut greeting = Until { stream, deadline };
         let mut header = [0; FRAME_HEADER_BYTES];
@@ -274,6 +292,9 @@ impl Listener {
             // Anyone could claim this. Once established, a store only believes those that it has
             // connected to itself.
             claim.forget(how);
+        }
+        if met.as_ref().is_err_and(|why| claim.is_member_despite(why, &hello)) {
+            self.turned_away.lock().insert(hello.from, (Instant::now(), Contact::Partial));
         }
         if let Err(why @ Objection::Unknown(_)) = &met {
             refuse(&mut greeting, &why.to_string())?;
@@ -334,6 +355,12 @@ impl Listener {
         };
         connections.into_values().map(end).collect()
     }
+}
+
+/// Returns whether either side has rejected the certificate of the other. A health check has none to reject.
+fn is_wrong_certificate(error: &io::Error) -> bool {
+    let why = error.to_string();
+    why.contains("invalid peer certificate") || why.contains("received fatal alert")
 }
 
 /// Returns whether the next frame can be read without waiting.

@@ -113,7 +113,7 @@ impl LossRun<'_> {
 
     /// Takes the way out that a refusal names.
     fn follow(&mut self, why: &str, operator: &mut Operator) -> Result<(), String> {
-        let store = why.split([' ', ';']).find_map(|word| word.parse().ok()).map(StoreId);
+        let store = why.split([' ', ';']).rev().find_map(|word| word.parse().ok()).map(StoreId);
         let store = store.ok_or_else(|| format!("a refusal names no store: {why}"))?;
         // A store that has just died is still heard for a moment, which the program waits out.
         let is_lost = self.run.lost.contains(&store);

@@ -63,3 +63,23 @@ fn a_wrong_or_missing_certificate_hides_who_answers() {
         assert_eq!(contact, Contact::Hidden(at), "{dirs:?}");
     }
 }
+
+#[test]
+fn a_refused_caller_is_a_sign_of_life_even_if_its_address_is_unknown() {
+    let (ours, theirs) = (certificates(), certificates());
+    let [first, second] = founded(1, [S1, S2]);
+    second.set_settings(Settings { has_leases: true, ..Settings::default() });
+
+    let hidden = Contact::Hidden("127.0.0.1".to_owned());
+    for (dir, store, expected) in
+        [(&ours, S2, Contact::Partial), (&theirs, Contact::CALLER, hidden)]
+    {
+        let one =
+            station_with(&first, listener(), (S2, String::new()), |it| it.tls = Some(open(&ours)));
+        let at = one.transport.address().to_string();
+        let two = station_with(&second, listener(), (S1, at), |it| it.tls = Some(open(dir)));
+
+        let is_seen = || first.contacts(one.transport.contacts()).get(&store) == Some(&expected);
+        two.mailbox.wait("the sign of life", |_| is_seen());
+    }
+}

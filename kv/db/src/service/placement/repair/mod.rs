@@ -195,8 +195,10 @@ impl Repairs {
         let survivors = survivors_in(&first.region, &round.lost);
         let is_hit =
             |(_, fate): &(_, Option<Fate>)| matches!(fate, Some(Fate::Continues(_) | Fate::Merged));
+        let has_work =
+            fates.iter().any(is_hit) || placeholder(&first.region, &round.lost).is_some();
         let is_hopeless = fates[0].1.is_some_and(Fate::is_refusal);
-        let progress = if is_hopeless || (!is_resumed && !fates.iter().any(is_hit)) {
+        let progress = if is_hopeless || (!is_resumed && !has_work) {
             Progress::Needless
         } else if !round.accepts_loss {
             Progress::Planned

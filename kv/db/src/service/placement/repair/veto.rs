@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raftstore::store::internal::{Report, choose};
+use raftstore::store::internal::{Contact, Report, choose};
 use raftstore::{Region, RegionId, StoreId};
 
 use super::messages::Inventory;
@@ -23,6 +23,11 @@ pub(super) enum Veto {
          one authority. If that is another program, stop it or block the address"
     )]
     Hidden(StoreId, String),
+    #[error(
+        "an unknown store may still run: something calls from {0}, but TLS fails. Give all stores valid \
+         certificates of one authority. If that is another program, stop it or block the address"
+    )]
+    HiddenCaller(String),
     #[error("store {0} knows more about the cluster; ask it with --address")]
     Newer(StoreId),
     #[error(
@@ -35,8 +40,8 @@ pub(super) enum Veto {
     #[error("store {0} does not answer; start it, or name it too if it is lost")]
     Silent(StoreId),
     #[error(
-        "store {0} does not answer, and no survivor's log has it. If store {1} exists, it has joined while they \
-         were away; start it, or name it too if it is lost"
+        "no store {1} is in the survivors' logs, so check that id. If it has joined while they were away, so has \
+         store {0}; start that one, or name it too if it is lost"
     )]
     Missed(StoreId, StoreId),
 }
@@ -72,10 +77,12 @@ impl Survey {
     /// latest report of the first region.
     pub(super) fn check(&self, lost: &BTreeSet<StoreId>) -> Result<Report, Veto> {
         // A fence can't be undone, so such a store is lost whether or not it runs.
-        for store in lost - &self.any(|it| &it.fenced) {
-            if let Some(veto) = self.sign_of_life(store, Veto::Alive) {
-                return Err(veto);
-            }
+        let new = lost - &self.any(|it| &it.fenced);
+        if let Some(veto) = new.iter().find_map(|store| self.sign_of_life(*store, Veto::Alive)) {
+            return Err(veto);
+        }
+        if let Some(address) = self.hidden(Contact::CALLER).filter(|_| !new.is_empty()) {
+            return Err(Veto::HiddenCaller(address));
         }
 
         let reports = self.inventories.values().flat_map(|it| &it.replicas).map(|it| &it.report);
@@ -113,8 +120,11 @@ impl Survey {
         if store == self.me || self.any(|it| &it.heard).contains(&store) {
             return Some(if_alive(store));
         }
-        let address = self.inventories.values().find_map(|it| it.hidden.get(&store))?;
-        Some(Veto::Hidden(store, address.clone()))
+        self.hidden(store).map(|address| Veto::Hidden(store, address))
+    }
+
+    fn hidden(&self, store: StoreId) -> Option<String> {
+        self.inventories.values().find_map(|it| it.hidden.get(&store)).cloned()
     }
 
     /// Returns a living store that knows a newer membership than the one that this store has asked.
@@ -140,10 +150,13 @@ mod tests {
     #[test]
     fn an_address_that_tls_hides_from_any_survivor_is_named() {
         let [me, other, named] = [1, 2, 3].map(StoreId);
-        let hiding =
-            Inventory { hidden: [(named, "a:1".to_owned())].into(), ..Inventory::default() };
-        let survey =
-            Survey::new(me, [(me, Ok(Inventory::default())), (other, Ok(hiding))].into_iter());
-        assert_eq!(survey.check(&[named].into()), Err(Veto::Hidden(named, "a:1".to_owned())));
+        let at = || "a:1".to_owned();
+        for (store, veto) in
+            [(named, Veto::Hidden(named, at())), (Contact::CALLER, Veto::HiddenCaller(at()))]
+        {
+            let hiding = Inventory { hidden: [(store, at())].into(), ..Inventory::default() };
+            let answers = [(me, Ok(Inventory::default())), (other, Ok(hiding))];
+            assert_eq!(Survey::new(me, answers.into_iter()).check(&[named].into()), Err(veto));
+        }
     }
 }

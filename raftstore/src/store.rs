@@ -55,7 +55,7 @@ use raft::{Body, Index, Message, RawNode, RoleKind, Snapshot, StepError};
 
 use crate::applier::{AppliedReport, SaveRequest, Task, refuse_all};
 use crate::codec::message::PeerMessage;
-use crate::machine::{Callback, Halt, LocalRead, Machine, Refusal};
+use crate::machine::{Callback, Halt, LocalRead, Machine, Refusal, Unknown};
 use crate::region::{Epoch, RegionId, StoreId};
 use crate::snapshot::{Received, SnapshotId};
 use crate::storage::LogRead;
@@ -778,6 +778,17 @@ impl<M: Machine> Store<M> {
         for group in self.groups.values_mut() {
             group.shut_down();
             group.note_change(&mut self.changed);
+        }
+
+        // After a failure, no further round hands these to the state machine.
+        for task in std::mem::take(&mut self.early.tasks) {
+            match task {
+                Task::Read { queries, .. } => refuse_all(queries, &Refusal::ShuttingDown),
+                Task::Proposed { callbacks, .. } => {
+                    callbacks.into_iter().for_each(|it| it.unknown(Unknown::LeaderLost));
+                }
+                other => self.early.tasks.push(other),
+            }
         }
     }
 }

@@ -75,7 +75,8 @@ impl Site {
     /// Founds a cluster, and waits until all stores have seen the version that a repair needs.
     fn upgraded<const N: usize>(&self) -> [Replica<Words<1>>; N] {
         let stores = std::array::from_fn(|at| self.open(at as u64 + 1, N as u64));
-        until(|| stores.iter().all(|it| it.version() == 1 && it.propose("before").is_ok()));
+        until(|| stores.iter().any(|it| it.version() == 1));
+        until(|| stores.iter().all(|it| it.propose("before").is_ok() && it.read(|_| ()).is_ok()));
         stores
     }
 

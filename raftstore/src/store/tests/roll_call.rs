@@ -133,3 +133,12 @@ fn a_new_leader_confirms_nothing_before_it_has_committed() {
     assert_eq!(cluster.respond(S2, S3, call), None, "it would miss the write");
     cluster.finish();
 }
+
+#[test]
+fn a_read_that_is_confirmed_just_before_a_stop_gets_an_answer() {
+    let mut cluster = cluster_of(ROLL_CALL_VERSION);
+    let (read, response) = cluster.call(S2, S1);
+    cluster[S2].store.step(S1, response);
+    cluster[S2].store.shut_down();
+    assert_eq!(cluster.answers.of(read), Some(Outcome::Refused(Refusal::ShuttingDown)));
+}

@@ -153,6 +153,26 @@ fn a_leader_that_hands_over_avoids_a_store_that_keeps_crashing() {
     }
 }
 
+#[test]
+fn a_store_that_keeps_crashing_loses_a_leader_that_falls_to_it() {
+    for (crashes, keeps_it) in [(1, true), (3, false)] {
+        let mut cluster = started(3);
+        let region = cluster.must_split("m").id;
+        for _ in 0..crashes {
+            cluster.run_for(2 * TIMEOUT);
+            cluster.crash_server(S2);
+            cluster.start_server(S2);
+        }
+
+        // An operator's transfer would pin the leader.
+        cluster.run_for(TIMEOUT / 2);
+        cluster.sim_mut().unwrap().world_mut().transfer(region, S2).unwrap();
+        cluster.wait_for("another leader", |it| (it.leader_of(region) == Some(S2)).then_some(()));
+        cluster.run_for(2 * TIMEOUT);
+        assert_eq!(cluster.leader_of(region) == Some(S2), keeps_it, "{crashes} crashes");
+    }
+}
+
 fn set_zone(cluster: &mut Cluster, store: StoreId) {
     cluster.with_service(store, &mut |it| it.set_zone(format!("z{store}").parse().ok()));
 }

@@ -175,6 +175,12 @@ impl Census {
             && self.distrusted.get(&store).is_none_or(|it| it.since + it.time <= now)
     }
 
+    /// Returns whether a store has failed repeatedly, and has yet to outlast that.
+    pub(crate) fn has_relapsed(&self, store: StoreId, now: Duration) -> bool {
+        let distrust = self.distrusted.get(&store);
+        distrust.is_some_and(|it| it.time > self.timing.timeout && now < it.since + it.time)
+    }
+
     pub(crate) fn is_slow(&self, store: StoreId) -> bool {
         self.report(store).is_some_and(|report| report.vitals.is_slow)
     }

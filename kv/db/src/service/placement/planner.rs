@@ -6,7 +6,8 @@
 //! 2. moves a replica, or a vote of the first region, if fewer voters then share a zone;
 //! 3. moves a region to another store, if that stays the emptier one relative to its memory, or if
 //!    its own store is nearly full;
-//! 4. moves a leader into the zone for leaders, or to a store that leads at least two regions fewer;
+//! 4. moves a leader off a store that keeps failing, into the zone for leaders, or to a store that
+//!    leads at least two regions fewer;
 //! 5. merges neighbors if one of them has less than an eighth of the size at which regions split.
 //!
 //! Only a store that is well and has room gets any of this work, see [`super::stores`]. The planner
@@ -337,9 +338,13 @@ impl<'a> Planner<'a> {
             return;
         };
 
+        // An election or a change of members ignores trust. The first region is exempt, since its
+        // next leader may judge differently, and hand it back.
+        let Overview { census, now, .. } = *self.overview;
+        let is_safer = region != RegionId::FIRST && census.has_relapsed(from, now);
         let is_nearer = is_far(from) && !is_far(to);
         let is_fairer = is_far(from) == is_far(to) && leaders(to) + 2 <= leaders(from);
-        if is_nearer || (is_fairer && may_balance) {
+        if is_safer || is_nearer || (is_fairer && may_balance) {
             self.count_transfer(region, from, to);
             self.taken.insert(region);
             self.orders.push(Order::Transfer { region, to });

@@ -39,6 +39,7 @@ pub mod faults;
 pub(crate) mod loss;
 mod regions;
 mod resources;
+pub(crate) mod shrink;
 mod trouble;
 mod upgrade;
 

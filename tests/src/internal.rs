@@ -5,6 +5,8 @@ use course::stages::Stage;
 #[cfg(feature = "sim")]
 pub use crate::chaos::loss::REPAIR_SEEDS;
 #[cfg(feature = "sim")]
+pub use crate::chaos::shrink::shrink;
+#[cfg(feature = "sim")]
 pub use crate::lab::live::continued::ContinuedRun;
 use crate::mutants::Mutant;
 use crate::mutants::grader::{PlantedGrader, Rejection};

@@ -14,16 +14,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, RandomState};
 use std::panic::{catch_unwind, set_hook, take_hook};
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode, Stdio};
+use std::process::{Command, ExitCode};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use clap::Parser;
-use harness::chaos::faults::ChaosPlan;
 use harness::chaos::{self, Cuts, FailedSeed, Injected, SeedReport};
-use harness::internal::{REPAIR_SEEDS, failure_kind};
+use harness::internal::{REPAIR_SEEDS, failure_kind, shrink};
 use harness::linearizability::{self, lists};
 use harness::time::duration;
 
@@ -224,7 +223,7 @@ fn tell(what: &FailedSeed, args: &SimArgs, out: &mut impl io::Write) -> io::Resu
     }
     out.flush()?;
     let mut smallest = what.clone();
-    if let Some(cuts) = shrink(what.seed, &what.cuts, args.shrink)
+    if let Some(cuts) = shrink(what, args.shrink, &|cuts| kind_with(what.seed, cuts))
         && let Err(found) = chaos::run_less(what.seed, &cuts, usize::MAX)
     {
         smallest = *found;
@@ -305,103 +304,16 @@ fn main() -> ExitCode {
     if is_fine && told.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// After a panic, the exit code is 101 or a signal.
-const USAGE: i32 = 2;
+/// Returns the kind of failure of a run. It gets a process of its own, since it may panic.
+fn kind_with(seed: u64, cuts: &Cuts) -> Option<String> {
+    let mut attempt = Command::new(std::env::current_exe().ok()?);
+    attempt.args(["--json", "--shrink", "0s", "--seed", &seed.to_string()]);
+    let output = attempt.args(cuts.to_string().split_whitespace()).output().ok()?;
 
-struct Shrinking {
-    seed: u64,
-    best: Cuts,
-    until: Instant,
-}
-
-/// Minimizes a failure, for roughly as long as `budget` allows. Returns `None` if it
-/// can't be reproduced.
-fn shrink(seed: u64, cuts: &Cuts, budget: Duration) -> Option<Cuts> {
-    let until = Instant::now() + budget;
-    let mut shrinking = Shrinking { seed, best: cuts.clone(), until };
-    if !shrinking.fails(cuts) {
-        return None;
-    }
-    let plan = cuts.apply(ChaosPlan::draw(seed));
-    shrinking.times(&plan);
-    shrinking.clients(&plan);
-    shrinking.faults(&plan);
-    Some(shrinking.best)
-}
-
-impl Shrinking {
-    fn fails(&self, cuts: &Cuts) -> bool {
-        let Ok(program) = std::env::current_exe() else { return false };
-        let mut attempt = Command::new(program);
-        attempt.args(["--shrink", "0s", "--seed", &self.seed.to_string()]);
-        attempt.args(cuts.to_string().split_whitespace());
-        attempt.stdout(Stdio::null()).stderr(Stdio::null());
-        attempt.status().is_ok_and(|status| !status.success() && status.code() != Some(USAGE))
-    }
-
-    /// Adopts `cuts` if the run still fails with them.
-    fn attempt(&mut self, cuts: Cuts) -> bool {
-        let fails = Instant::now() < self.until && self.fails(&cuts);
-        if fails {
-            self.best = cuts;
-        }
-        fails
-    }
-
-    fn times(&mut self, plan: &ChaosPlan) {
-        self.attempt(Cuts { tail: Some(0), ..self.best.clone() });
-        let mut chaos = plan.chaos / 1000;
-        while chaos > 1 && self.attempt(Cuts { chaos_ms: Some(chaos / 2), ..self.best.clone() }) {
-            chaos /= 2;
-        }
-        // Go on bisecting between half of the previous value and the value itself.
-        for eighths in [5, 6, 7] {
-            if self.attempt(Cuts { chaos_ms: Some(chaos * eighths / 8), ..self.best.clone() }) {
-                return;
-            }
-        }
-    }
-
-    fn clients(&mut self, plan: &ChaosPlan) {
-        for count in 0..plan.lists {
-            if self.attempt(Cuts { lists: Some(count), ..self.best.clone() }) {
-                break;
-            }
-        }
-        for count in 0..plan.shared {
-            if self.attempt(Cuts { shared: Some(count), ..self.best.clone() }) {
-                break;
-            }
-        }
-    }
-
-    /// Removes as many faults as possible by delta debugging (Zeller's ddmin).
-    fn faults(&mut self, plan: &ChaosPlan) {
-        let most = plan.chaos / plan.pause.start.max(1) + u64::from(plan.tail) + 1;
-        let most = u32::try_from(most).unwrap_or(u32::MAX).min(10_000);
-        let mut kept: Vec<u32> = match &self.best.faults {
-            Some(faults) => faults.iter().copied().collect(),
-            None => (0..most).collect(),
-        };
-        if self.attempt(Cuts { faults: Some(BTreeSet::new()), ..self.best.clone() }) {
-            return;
-        }
-        let mut size = kept.len().div_ceil(2);
-        while size > 0 && Instant::now() < self.until {
-            let mut at = 0;
-            while at < kept.len() {
-                let mut fewer = kept.clone();
-                fewer.drain(at..(at + size).min(kept.len()));
-                let faults = Some(fewer.iter().copied().collect());
-                if self.attempt(Cuts { faults, ..self.best.clone() }) {
-                    kept = fewer;
-                } else {
-                    at += size;
-                }
-            }
-            size = if size == 1 { 0 } else { size.div_ceil(2) };
-        }
-    }
+    // The events of a failure follow the summary.
+    let mut values = serde_json::Deserializer::from_slice(&output.stdout).into_iter();
+    let summary: serde_json::Value = values.next()?.ok()?;
+    summary["failures"].as_object()?.keys().next().cloned()
 }
 
 /// All kinds of faults, each of which must occur.

@@ -2,6 +2,7 @@
 //! result in the same run, even in another process.
 
 use std::process::Command;
+use std::time::Duration;
 
 use harness::chaos;
 
@@ -140,4 +141,18 @@ fn a_shortened_run_is_reproducible() {
     assert_ne!(runs(&part), runs(&["--seed", "7"]));
     let ran = Command::new(env!("CARGO_BIN_EXE_sim")).args(["--faults", "1"]).output();
     assert_eq!(ran.expect("it can be run").status.code(), Some(2), "of which seed?");
+}
+
+#[test]
+fn shrinking_keeps_the_kind_of_failure() {
+    let (cuts, script, recent) = Default::default();
+    let failure =
+        chaos::FailedSeed { seed: 7, what: "write 5 is lost".into(), cuts, script, recent };
+    let run = |cuts: &chaos::Cuts| {
+        let has_cause = cuts.faults.as_ref().is_none_or(|faults| faults.contains(&1));
+        Some(if has_cause { "write # is lost" } else { "no leader" }.to_owned())
+    };
+
+    let smallest = harness::internal::shrink(&failure, Duration::from_secs(3600), &run);
+    assert_eq!(smallest.expect("it fails again").faults, Some([1].into()));
 }

@@ -1,13 +1,19 @@
 //! Tests the router on a host that only records. Retries and deadlines are tested in
 //! `raftstore::forward`.
 
+mod fences;
 mod scripts;
+
+use std::collections::BTreeSet;
+use std::io;
 
 use crossbeam::channel::Receiver;
 use raft::{Entries, Entry, NodeId, RoleKind, Run, Term};
+use raftstore::codec::Reader;
 use raftstore::command::{CommandKind, encode};
 use raftstore::forward::{Proposal, Service as _};
 use raftstore::internal::versions::{ADMIN_VERSION, BATCH_VERSION, SCRIPT_VERSION};
+use raftstore::store::internal::{Report, Tail, TailOrder};
 use raftstore::{
     Epoch, LocalRead as _, Machine as _, Refusal, Region, StoreChange, StoreId, Unknown,
 };
@@ -38,6 +44,10 @@ fn region(id: RegionId) -> Region {
 
 #[derive(Default)]
 struct Seen {
+    /// In place of [`ME`] and [`region`].
+    store: Option<StoreId>,
+    first: Option<Region>,
+    fenced: BTreeSet<StoreId>,
     now: Duration,
     leader: Option<StoreId>,
     proposed: Vec<Proposal<KvCallback>>,
@@ -50,7 +60,7 @@ struct Fake(Mutex<Seen>);
 
 impl Host<KvMachine> for Fake {
     fn store(&self) -> StoreId {
-        ME
+        self.0.lock().store.unwrap_or(ME)
     }
 
     fn now(&self) -> Duration {
@@ -66,15 +76,16 @@ impl Host<KvMachine> for Fake {
     }
 
     fn status(&self, id: RegionId) -> Option<RegionStatus> {
+        let first = self.0.lock().first.clone();
         Some(RegionStatus {
-            region: Arc::new(region(id)),
-            peer: NodeId::new(ME.0)?,
+            region: Arc::new(first.unwrap_or_else(|| region(id))),
+            peer: NodeId::new(self.store().0)?,
             term: TERM,
             role: RoleKind::Follower,
             leader: self.0.lock().leader,
-            last: 0,
-            commit: 0,
-            applied: 0,
+            last: 1,
+            commit: 1,
+            applied: 1,
             compacted: 0,
             pending_proposals: 0,
             pending_reads: 0,
@@ -106,6 +117,20 @@ impl Host<KvMachine> for Fake {
     }
 
     fn wake(&self) {}
+
+    fn fence(&self, stores: &BTreeSet<StoreId>) -> io::Result<BTreeSet<StoreId>> {
+        let fenced = &mut self.0.lock().fenced;
+        fenced.extend(stores);
+        Ok(fenced.clone())
+    }
+
+    fn tails(&self, order: TailOrder) {
+        let TailOrder::Report(then) = order else { return };
+        let report = Report::of(self.store(), self.status(RegionId::FIRST).unwrap());
+        // The log ends at 1@1, and has no change of members.
+        let tail = Tail::read(&mut Reader::new(&[1, 1, 0, 0]), &report).unwrap();
+        then(vec![(report, tail)]);
+    }
 }
 
 struct Scene {

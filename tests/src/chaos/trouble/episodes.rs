@@ -147,6 +147,7 @@ impl TroubleRun<'_> {
         self.run.sim()?.world_mut().heal();
         if !std::mem::take(&mut self.truth.cuts).is_empty() {
             self.truth.excuse_for(GRACE);
+            self.truth.last_change = (self.truth.now, "the links are back".to_owned());
         }
         for store in std::mem::take(&mut self.truth.injected).into_keys() {
             if self.run.sim()?.stores().contains(&store) {

@@ -16,12 +16,14 @@
 //! | [`half`], [`crowd`] | a last episode with cut links, slow or flapping stores, a stop, or greedy clients |
 //! | [`truth`] | the real state of stores and regions, against which the following judge |
 //! | [`probes`] | requests must succeed without a fault, and if their regions have a healthy majority |
+//! | [`elections`] | a majority that no cut link divides must find a leader |
 //! | [`placement`] | memory must suffice, removals must end, and the planner must come to rest |
 //! | [`reports`] | what a store reports must be true, or marked as old |
 //! | [`expiry`] | idle regions must follow the clocks |
 
 mod changes;
 mod crowd;
+mod elections;
 mod episodes;
 mod expiry;
 mod half;
@@ -37,6 +39,7 @@ use raftstore::internal::versions::DETOUR_VERSION;
 use raftstore::{RegionId, StoreChange, StoreId};
 
 use self::changes::Changes;
+use self::elections::Elections;
 use self::placement::Placement;
 pub(super) use self::plan::TroublePlan;
 pub use self::plan::{TROUBLE_KINDS, is_trouble_seed};
@@ -64,6 +67,7 @@ pub(super) struct TroubleRun<'a> {
     truth: Truth,
     changes: Changes,
     probes: Probes,
+    elections: Elections,
     placement: Placement,
     /// Neither clients nor probes send requests.
     is_idle: bool,
@@ -80,6 +84,7 @@ impl<'a> TroubleRun<'a> {
             truth: Truth::default(),
             changes: Changes::default(),
             probes: Probes::new(rng.u64(..)),
+            elections: Elections::default(),
             placement: Placement::default(),
             is_idle: false,
             writes_everywhere: false,
@@ -148,11 +153,13 @@ impl<'a> TroubleRun<'a> {
 
     /// Runs until neither the regions nor the trouble change, and judges the result.
     fn rest(&mut self) -> Result<(), String> {
-        let began = self.run.cluster.now();
-        while self.truth.now < self.truth.last_change.0.max(self.changes.last) + REST
-            || self.placement.awaits_removal()
-        {
-            if self.truth.now > began + REST_WITHIN {
+        let mut deadline = self.run.cluster.now() + REST_WITHIN;
+        loop {
+            deadline += self.await_trust()?;
+            if self.is_at_rest_for(REST) {
+                break;
+            }
+            if self.truth.now > deadline {
                 return Err(format!("the planner doesn't rest: {}", self.truth.last_change.1));
             }
             self.step()?;
@@ -163,6 +170,30 @@ impl<'a> TroubleRun<'a> {
         let judged = &mut self.run.chaos.injected;
         placement::judge_rest(sim, &self.truth, &self.plan, &self.changes, judged)?;
         reports::judge(sim, &self.truth, judged)
+    }
+
+    fn is_at_rest_for(&self, time: Time) -> bool {
+        self.truth.last_change.0.max(self.changes.last) + time <= self.truth.now
+            && !self.placement.awaits_removal()
+    }
+
+    /// Waits while the planner may only be resting because it distrusts the leader zone. Returns how
+    /// long that took.
+    fn await_trust(&mut self) -> Result<Time, String> {
+        // The clients would fill small stores meanwhile.
+        let was_idle = std::mem::replace(&mut self.is_idle, true);
+        let began = self.truth.now;
+        while self.is_at_rest_for(REST) {
+            let sim = self.run.sim()?;
+            let distrust = placement::awaited_trust(sim, &self.truth, &self.plan, &self.changes);
+            if self.is_at_rest_for(REST + distrust) {
+                break;
+            }
+            self.step()?;
+        }
+
+        self.is_idle = was_idle;
+        Ok(self.truth.now - began)
     }
 
     /// A store that was slow still shows as that for a while.
@@ -207,6 +238,7 @@ impl<'a> TroubleRun<'a> {
             return Err(format!("without a fault, a client gets {why:?}"));
         }
         self.placement.judge(sim, &self.truth, &mut chaos.injected)?;
+        self.elections.judge(sim, &self.truth, &mut chaos.injected)?;
         self.probes.judge(sim, &self.truth, &mut chaos.injected)
     }
 

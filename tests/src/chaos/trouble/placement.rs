@@ -7,7 +7,7 @@
 //!   have a healthy majority and clearly fit elsewhere. Merged regions count until they retire.
 //! - The planner comes to rest, and gives a sick store neither regions nor leaders.
 //! - Once all stores are healthy, voters are spread over the zones. Leaders are in their zone,
-//!   unless its stores have failed repeatedly or only half worked.
+//!   at the latest when its stores have outlasted their relapses.
 //! - Without zones, stores of one size are balanced.
 //! - Boundaries that were set by hand stay.
 
@@ -134,11 +134,10 @@ pub(super) fn judge_rest(
     }
 
     let cluster = Cluster { sim, truth };
-    let is_whole = truth.injected.is_empty() && truth.leaving_stores().next().is_none();
     for region in truth.regions.iter().filter(|region| truth.is_healthy_region(region)) {
         let leader = truth.leader(region.id).filter(|store| truth.is_healthy(*store));
         let leader = leader.ok_or_else(|| format!("no healthy store leads {region:?}"))?;
-        if !is_whole {
+        if !truth.is_whole() {
             continue;
         }
 
@@ -149,18 +148,30 @@ pub(super) fn judge_rest(
             cluster.judge_balance(region, judged)?;
         }
 
-        let is_near = |store: StoreId| sim.profile(store).zone == plan.leader_zone;
-        // To the stores at its ends, a cut link looks like an illness.
-        let may_distrust = truth.excused_until > 0
-            || sim.stores().into_iter().any(|it| is_near(it) && truth.has_relapsed(it));
-        if *changes.has_leader_zone.lock() && !may_distrust {
+        if *changes.has_leader_zone.lock() {
             count(judged, "judged: zone of a leader");
-            if !is_near(leader) && region.voters().chain(cluster.targets(region)).any(is_near) {
+            if cluster.is_led_from_afar(region, plan) {
                 return Err(format!("a leader is outside of its zone: {leader:?} of {region:?}"));
             }
         }
     }
     Ok(())
+}
+
+/// Returns for how long the planner may distrust the leader zone, if a leader has yet to move there.
+pub(super) fn awaited_trust(
+    sim: &SimCluster,
+    truth: &Truth,
+    plan: &TroublePlan,
+    changes: &Changes,
+) -> Time {
+    let cluster = Cluster { sim, truth };
+    let is_awaited = *changes.has_leader_zone.lock()
+        && truth.is_whole()
+        && truth.regions.iter().any(|region| cluster.is_led_from_afar(region, plan));
+
+    let near = truth.healthy_stores().filter(|it| sim.profile(*it).zone == plan.leader_zone);
+    near.filter(|_| is_awaited).map(|store| truth.distrust_max(store)).max().unwrap_or(0)
 }
 
 struct Cluster<'a> {
@@ -207,6 +218,13 @@ impl Cluster<'_> {
                 && status.region.peer_on(store).is_some()
                 && !self.truth.is_healthy_region(&status.region)
         })
+    }
+
+    /// Returns whether a region's leader is outside of the leader zone, and doesn't have to be.
+    fn is_led_from_afar(&self, region: &Region, plan: &TroublePlan) -> bool {
+        let is_near = |store: StoreId| self.sim.profile(store).zone == plan.leader_zone;
+        self.truth.leader(region.id).is_some_and(|leader| !is_near(leader))
+            && region.voters().chain(self.targets(region)).any(is_near)
     }
 
     fn judge_zones(&self, region: &Region) -> Result<(), String> {

@@ -31,6 +31,7 @@ pub const TROUBLE_KINDS: &[&str] = &[
     "judged: beside a slow region",
     "judged: boundary set by hand",
     "judged: current report",
+    "judged: election with cut links",
     "judged: lifetime in an idle region",
     "judged: memory of a store",
     "judged: new member beside a sick store",

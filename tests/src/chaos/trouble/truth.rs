@@ -160,6 +160,22 @@ impl Truth {
         self.illnesses.get(&store).is_some_and(|count| *count > 1)
     }
 
+    /// Returns how much longer than after a single illness the others may distrust a store.
+    pub(super) fn distrust_max(&self, store: StoreId) -> Time {
+        // A cut link or a slow store can look like an illness, both when it begins and when it ends.
+        let apparent = if self.excused_until > 0 { 2 } else { 0 };
+        let illnesses = self.illnesses.get(&store).copied().unwrap_or(0) + apparent;
+
+        // The manual's rule: a timeout, four times as long after each relapse, and at most 200.
+        let timeouts = 4_u64.saturating_pow(illnesses.saturating_sub(1)).min(200);
+        (timeouts - 1) * GRACE
+    }
+
+    /// Returns whether all stores are healthy, and none is leaving.
+    pub(super) fn is_whole(&self) -> bool {
+        self.injected.is_empty() && self.leaving_stores().next().is_none()
+    }
+
     /// Returns true until the first fault.
     pub(super) fn is_calm(&self) -> bool {
         !self.has_had_fault
@@ -225,19 +241,21 @@ impl Truth {
         self.blocked_at.get(&region).copied()
     }
 
+    pub(super) fn are_linked(&self, one: StoreId, other: StoreId) -> bool {
+        !self.cuts.contains(&(one, other)) && !self.cuts.contains(&(other, one))
+    }
+
     /// Returns whether a majority of a region's voters has no trouble. While links are cut, they must
-    /// also have a leader that reaches them.
+    /// also have a leader that reaches them. [`super::elections`] limits how long that may take.
     pub(super) fn is_healthy_region(&self, region: &Region) -> bool {
-        let is_cut =
-            |one, other| self.cuts.contains(&(one, other)) || self.cuts.contains(&(other, one));
-        let follows = |store| self.leader(region.id).is_some_and(|leader| !is_cut(leader, store));
+        let follows = |store| self.leader(region.id).is_some_and(|it| self.are_linked(it, store));
         has_majority(region, |store| {
             self.is_healthy(store) && (self.cuts.is_empty() || follows(store))
         })
     }
 }
 
-fn has_majority(region: &Region, counts: impl Fn(StoreId) -> bool) -> bool {
+pub(super) fn has_majority(region: &Region, counts: impl Fn(StoreId) -> bool) -> bool {
     let ConfState { voters, voters_outgoing, .. } = &region.conf;
     let counts = |id: &&NodeId| region.peer(**id).is_some_and(|peer| counts(peer.store));
     [voters, voters_outgoing]

@@ -345,6 +345,7 @@ impl<M: Machine> Store<M> {
             sync_micros: self.delays.sync,
             bare_sync_micros: self.delays.bare_sync,
             pause_micros: self.delays.pause,
+            written_bytes: self.delays.written_bytes,
         }
     }
 

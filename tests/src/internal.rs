@@ -1,6 +1,8 @@
 //! For the programs and tests of this package. Anything here may change with any release.
 
 use course::stages::Stage;
+#[cfg(feature = "sim")]
+use raftstore::StoreId;
 
 #[cfg(feature = "sim")]
 pub use crate::chaos::loss::REPAIR_SEEDS;
@@ -17,6 +19,17 @@ pub use crate::torture::suite::main as torture;
 #[cfg(feature = "sim")]
 pub fn failure_kind(failure: &crate::chaos::FailedSeed) -> String {
     failure.kind()
+}
+
+/// From now on, all that one store sends to another takes this much longer, except for snapshots.
+#[cfg(feature = "sim")]
+pub fn slow_link(
+    sim: &mut crate::cluster::SimCluster,
+    from: StoreId,
+    to: StoreId,
+    delay: crate::time::Time,
+) {
+    sim.world_mut().slow_link(from, to, delay);
 }
 
 /// Like [`PlantedGrader::grade`], but only runs this check.

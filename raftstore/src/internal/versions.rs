@@ -39,3 +39,6 @@ pub const STATE_VERSION: u32 = 10;
 
 /// The ending `.seg` of the log's files, and format 6 of the file `store`.
 pub const ENDING_VERSION: u32 = 11;
+
+/// The round trips between stores in their beats.
+pub const ROUND_TRIP_VERSION: u32 = 11;

@@ -6,7 +6,8 @@ use std::collections::VecDeque;
 use super::Store;
 use crate::machine::Machine;
 
-/// The usual sync is the median of the last few, once there are enough.
+/// The usual sync is the median of the last few, once there are enough. That many never expire, so
+/// a disk with few writes is measured too, and a slow one stays slow until a write shows otherwise.
 const SYNCS_MIN: usize = 3;
 const SYNCS_MAX: usize = 9;
 
@@ -17,27 +18,35 @@ const BYTES_PER_MICRO: u64 = 50;
 const PAUSE_MICROS_MIN: u64 = 10_000;
 const PAUSES_MIN: usize = 3;
 
-/// In election timeouts: how long an idle log remembers its syncs, and how long a pause counts.
-const SYNC_MEMORY: u64 = 6;
+/// In election timeouts: how long any further sync counts, and how long a pause does.
+const SYNC_MEMORY: u64 = 3;
 const PAUSE_MEMORY: u64 = 40;
 
 #[derive(Debug, Default)]
 pub(super) struct Delays {
-    /// The latest first, each with its bytes.
-    syncs: VecDeque<(u64, u64)>,
-    synced_at: u64,
+    /// The latest first.
+    syncs: VecDeque<TimedSync>,
     /// Each with its tick.
     pauses: VecDeque<(u64, u64)>,
     /// As of the last tick, see [`DiskStatus`](super::DiskStatus).
     pub(super) sync: Option<u64>,
     pub(super) bare_sync: u64,
     pub(super) pause: u64,
+    pub(super) written_bytes: u64,
+}
+
+#[derive(Debug)]
+struct TimedSync {
+    tick: u64,
+    time: u64,
+    bytes: u64,
 }
 
 impl Delays {
     /// Adds entries of this size to the last sync.
     pub(super) fn written(&mut self, bytes: u64) {
-        self.syncs.front_mut().into_iter().for_each(|(_, so_far)| *so_far += bytes);
+        self.syncs.front_mut().into_iter().for_each(|sync| sync.bytes += bytes);
+        self.written_bytes += bytes;
     }
 }
 
@@ -45,25 +54,21 @@ impl<M: Machine> Store<M> {
     /// Notes how long a write with a sync has taken. Call this before [`Store::persisted`].
     #[doc(hidden)]
     pub fn time_sync(&mut self, time: u64) {
-        let Delays { syncs, synced_at, .. } = &mut self.delays;
-        syncs.push_front((time, 0));
-        syncs.truncate(SYNCS_MAX);
-        *synced_at = self.now;
+        self.delays.syncs.push_front(TimedSync { tick: self.now, time, bytes: 0 });
+        self.delays.syncs.truncate(SYNCS_MAX);
     }
 
     /// Notes how late the next [`Store::tick`] is.
     #[doc(hidden)]
     pub fn time_tick(&mut self, late: u64) {
         let (now, election) = (self.now, u64::from(self.config.election_ticks));
-        let is_idle = self.batches_in_flight() == 0;
-        let Delays { syncs, synced_at, pauses, sync, bare_sync, pause } = &mut self.delays;
+        let Delays { syncs, pauses, sync, bare_sync, pause, .. } = &mut self.delays;
 
-        if is_idle && *synced_at + SYNC_MEMORY * election <= now {
-            syncs.clear();
-        }
-        let median = longest(syncs.iter().map(|(time, _)| *time), syncs.len() / 2);
+        let recent = syncs.partition_point(|it| now < it.tick + SYNC_MEMORY * election);
+        syncs.truncate(recent.max(SYNCS_MIN));
+        let median = longest(syncs.iter().map(|it| it.time), syncs.len() / 2);
         *sync = median.filter(|_| syncs.len() >= SYNCS_MIN);
-        let bare = syncs.iter().map(|(time, bytes)| time.saturating_sub(bytes / BYTES_PER_MICRO));
+        let bare = syncs.iter().map(|it| it.time.saturating_sub(it.bytes / BYTES_PER_MICRO));
         *bare_sync = sync.and(longest(bare, syncs.len() / 2)).unwrap_or(0);
 
         pauses.extend((late >= PAUSE_MICROS_MIN).then_some((now, late)));

@@ -67,6 +67,8 @@ pub struct SimNet {
     cuts: Vec<(StoreId, StoreId)>,
     /// Messages on these connections don't arrive before the given time.
     clogs: BTreeMap<(StoreId, StoreId), Time>,
+    /// Messages in these directions take this much longer.
+    delays: BTreeMap<(StoreId, StoreId), Time>,
     /// When the last message in each direction arrives.
     last: BTreeMap<(StoreId, StoreId), Time>,
     counters: NetCounters,
@@ -80,6 +82,7 @@ impl SimNet {
             filters: Vec::new(),
             cuts: Vec::new(),
             clogs: BTreeMap::new(),
+            delays: BTreeMap::new(),
             last: BTreeMap::new(),
             counters: NetCounters::default(),
         }
@@ -104,6 +107,10 @@ impl SimNet {
     /// Holds back messages from `from` to `to` until the given time.
     pub(super) fn clog(&mut self, from: StoreId, to: StoreId, until: Time) {
         self.clogs.insert((from, to), until);
+    }
+
+    pub(super) fn delay(&mut self, from: StoreId, to: StoreId, delay: Time) {
+        self.delays.insert((from, to), delay);
     }
 
     /// Removes all cuts and clogs.
@@ -211,7 +218,7 @@ impl SimNet {
         let is_slow = self.rng.u16(..1000) < self.options.slow_permille;
         self.counters.slow += u64::from(is_slow);
         let delay = if is_slow { &self.options.slow } else { &self.options.delay };
-        let mut at = now + draw(&mut self.rng, delay);
+        let mut at = now + draw(&mut self.rng, delay) + self.delays.get(&(from, to)).unwrap_or(&0);
         if let Some(until) = self.clogs.get(&(from, to)).filter(|until| **until > at) {
             self.counters.clogged += 1;
             at = *until;

@@ -2,6 +2,7 @@
 
 use harness::cluster::Cluster;
 use harness::filter::{Drop, MessageKind, Which};
+use harness::internal::slow_link;
 use harness::sim::{Time, ms};
 use kv_db::internal::program;
 use kv_db::service::{KvService, StoreHealth, Trouble};
@@ -125,6 +126,128 @@ fn a_leader_only_hands_over_if_it_stays_slower_than_the_others() {
         write_with_slow_disks(&mut cluster, &[], 2 * TIMEOUT);
         assert_eq!(stores(&mut cluster)[0].trouble, None);
         assert_eq!(cluster.wait_leader() != S1, moves, "{slow:?} for {time} us");
+    }
+}
+
+fn shown_slow(cluster: &mut Cluster) -> Vec<StoreId> {
+    let stores = stores(cluster).into_iter();
+    stores.filter(|it| it.trouble == Some(Trouble::Slow)).map(|it| it.id).collect()
+}
+
+/// Returns how long a request usually takes right after a write.
+fn median_wait(cluster: &mut Cluster, through: StoreId, op: &Op) -> Time {
+    let mut waits = [(); 9].map(|()| {
+        cluster.route_within(S3, Op::add("n", 1).into(), TIMEOUT).expect("no write fails");
+        let began = cluster.now();
+        cluster.route_within(through, op.clone().into(), TIMEOUT).expect("it succeeds");
+        cluster.now() - began
+    });
+    waits.sort_unstable();
+    waits[4]
+}
+
+#[test]
+fn reads_through_a_slow_store_do_not_wait_for_its_disk() {
+    for is_split in [false, true] {
+        let mut cluster = started(3);
+        if is_split {
+            cluster.must_split("m");
+        }
+        write_with_slow_disks(&mut cluster, &[S2], 4 * TIMEOUT);
+        for read in [Op::get("n"), Op::count()] {
+            let wait = median_wait(&mut cluster, S2, &read);
+            assert!(wait < ms(10), "{read:?} takes {wait} us");
+        }
+    }
+}
+
+#[test]
+fn a_disk_with_few_writes_is_slow_for_as_long_as_its_syncs_are() {
+    let mut cluster = started(3);
+    for _ in 0..2 {
+        write_with_slow_disks(&mut cluster, &[S1], 1);
+        cluster.run_for(10 * TIMEOUT);
+    }
+    assert_eq!(shown_slow(&mut cluster), [S1]);
+    assert_ne!(cluster.wait_leader(), S1);
+
+    cluster.sim_mut().unwrap().world_mut().slow_disk(S1, 0);
+    cluster.run_for(2 * TIMEOUT);
+    assert_eq!(shown_slow(&mut cluster), []);
+
+    let last = cluster.status(S1).unwrap().last;
+    cluster.run_for(TIMEOUT);
+    assert!(cluster.status(S1).unwrap().last <= last + 1, "at most a state check follows");
+}
+
+#[test]
+fn a_few_slow_syncs_before_an_idle_time_move_no_leader() {
+    let mut cluster = started(3);
+    write_with_slow_disks(&mut cluster, &[S1], TIMEOUT / 4);
+    cluster.sim_mut().unwrap().world_mut().slow_disk(S1, 0);
+    cluster.run_for(4 * TIMEOUT);
+    assert_eq!((shown_slow(&mut cluster), cluster.wait_leader()), (vec![], S1));
+}
+
+fn delay(cluster: &mut Cluster, links: &[(u64, u64)], time: Time) {
+    let sim = cluster.sim_mut().expect("simulated");
+    links.iter().for_each(|(from, to)| slow_link(sim, StoreId(*from), StoreId(*to), time));
+}
+
+#[test]
+fn a_store_is_slow_while_its_links_are_slower_than_those_of_the_others() {
+    for (links, slow, quick) in [
+        (&[(2, 1), (3, 1)][..], &[S1][..], &[S2, S3][..]),
+        (&[(1, 2), (1, 3)], &[S1], &[S2, S3]),
+        (&[(1, 2), (3, 2)], &[S2], &[S1, S3]),
+        (&[(1, 3)], &[S3], &[S1, S2, S3]),
+        (&[(2, 3)], &[], &[S1, S2, S3]),
+        (&[(1, 2), (2, 3), (3, 1)], &[], &[]),
+    ] {
+        let mut cluster = started(3);
+        delay(&mut cluster, links, ms(25));
+        cluster.run_for(4 * TIMEOUT);
+        assert_eq!(shown_slow(&mut cluster), slow, "{links:?}");
+        for &store in quick {
+            let wait = median_wait(&mut cluster, store, &Op::add("n", 1));
+            assert!(wait < ms(10), "{wait} us through {store:?} with {links:?}");
+        }
+
+        delay(&mut cluster, links, 0);
+        cluster.run_for(2 * TIMEOUT);
+        assert_eq!(shown_slow(&mut cluster), [], "{links:?}");
+    }
+}
+
+#[test]
+fn a_far_zone_is_only_slow_once_its_links_get_much_worse() {
+    let mut cluster = Cluster::sim(3, 1);
+    [S1, S2, S3].into_iter().for_each(|store| set_zone(&mut cluster, store));
+    for (time, slow) in [(15, &[][..]), (25, &[]), (60, &[S1]), (15, &[])] {
+        delay(&mut cluster, &[(2, 1), (3, 1)], ms(time));
+        cluster.run_for(6 * TIMEOUT);
+        assert_eq!(shown_slow(&mut cluster), slow, "{time} ms");
+    }
+}
+
+#[test]
+fn links_that_often_stall_for_a_moment_are_not_slow() {
+    let mut cluster = started(3);
+    for time in [ms(40), ms(40), 0, 0].repeat(10) {
+        delay(&mut cluster, &[(2, 1), (3, 1)], time);
+        cluster.run_for(ms(90));
+        assert_eq!(shown_slow(&mut cluster), []);
+    }
+}
+
+#[test]
+fn a_leader_whose_beats_queue_behind_heavy_writes_is_not_slow() {
+    let mut cluster = started(3);
+    delay(&mut cluster, &[(1, 2), (1, 3)], ms(15));
+    for _ in 0..6 {
+        cluster.must_put("k", vec![0; 900 << 10]);
+        cluster.run_for(TIMEOUT / 2);
+        assert_eq!(shown_slow(&mut cluster), []);
     }
 }
 

@@ -219,6 +219,10 @@ impl<S: Subject> SimWorld<S> {
         self.net.clog(from, to, until);
     }
 
+    pub(crate) fn slow_link(&mut self, from: StoreId, to: StoreId, delay: Time) {
+        self.net.delay(from, to, delay);
+    }
+
     /// Removes all cuts, clogs and filters.
     pub fn heal(&mut self) {
         self.net.mend();

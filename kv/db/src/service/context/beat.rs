@@ -7,12 +7,13 @@
 //! |---|---|
 //! | version 5 | the byte 2; `start`, `memory_max`, `is_full`, `transferred`; for each lead, its fields up to `pending` |
 //! | version 7 | the [`Vitals`] up to `disk_room`; for each lead, `private_bytes` and `behind`; `resigned`; `reports` |
-//! | version 9 | the other vitals; `links` |
+//! | version 9 | the vitals up to `is_stopping`; `links` |
+//! | version 11 | the other vitals; `clocks` |
 
 use bytes::Bytes;
 use raft::Term;
 use raftstore::codec::{self, CodecError, Reader};
-use raftstore::internal::versions::{DETOUR_VERSION, HEALTH_VERSION};
+use raftstore::internal::versions::{DETOUR_VERSION, HEALTH_VERSION, ROUND_TRIP_VERSION};
 use raftstore::{RegionId, StoreId};
 
 use super::links::LinkReport;
@@ -73,10 +74,13 @@ pub(crate) struct Vitals {
     /// See [`DiskStatus`](raftstore::store::DiskStatus).
     pub(crate) sync_micros: Option<u64>,
     pub(crate) pause_micros: u64,
-    /// One of these two has been far above those of the others for a while.
+    /// One of its delays has been far above those of the others for a while.
     pub(crate) is_slow: bool,
     /// It has begun a graceful stop.
     pub(crate) is_stopping: bool,
+    /// Its round trip to the nearest majority of the stores, and to the leader of the first region.
+    pub(crate) majority_trip_micros: Option<u64>,
+    pub(crate) leader_trip_micros: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -89,6 +93,8 @@ pub(crate) struct Beat {
     /// Each is a [`Change::Report`] that the directory has yet to accept.
     pub(crate) reports: Vec<Change>,
     pub(crate) links: LinkReport,
+    /// The monotonic clock of each store in microseconds, as far as the sender has heard it.
+    pub(crate) clocks: Vec<(StoreId, u64)>,
 }
 
 impl Beat {
@@ -128,6 +134,13 @@ impl Beat {
         put(&mut out, [vitals.is_slow, vitals.is_stopping].map(u64::from));
         put_stores(&mut out, &self.links.unheard);
         put_stores(&mut out, &self.links.linked);
+        if version < ROUND_TRIP_VERSION {
+            return out.into();
+        }
+
+        let trips = [vitals.majority_trip_micros, vitals.leader_trip_micros];
+        put(&mut out, trips.map(|trip| trip.unwrap_or(u64::MAX)));
+        put_list(&mut out, &self.clocks, |out, (store, time)| put(out, [store.0, *time]));
         out.into()
     }
 
@@ -159,7 +172,7 @@ impl Beat {
             range_changes: from.number(WHAT)?,
             is_disk_full: from.flag(WHAT)?,
             is_disk_hung: from.flag(WHAT)?,
-            disk_room: Some(from.number(WHAT)?).filter(|room| *room != u64::MAX),
+            disk_room: optional(from)?,
             ..Vitals::default()
         };
         for lead in &mut beat.leads {
@@ -173,13 +186,20 @@ impl Beat {
         }
 
         beat.store.vitals = Vitals {
-            sync_micros: Some(from.number(WHAT)?).filter(|time| *time != u64::MAX),
+            sync_micros: optional(from)?,
             pause_micros: from.number(WHAT)?,
             is_slow: from.flag(WHAT)?,
             is_stopping: from.flag(WHAT)?,
             ..beat.store.vitals
         };
         beat.links = LinkReport { unheard: stores(from)?, linked: stores(from)? };
+        if from.rest().is_empty() {
+            return Ok(beat);
+        }
+
+        beat.store.vitals.majority_trip_micros = optional(from)?;
+        beat.store.vitals.leader_trip_micros = optional(from)?;
+        beat.clocks = list(from, |from| Ok((StoreId(from.number(WHAT)?), from.number(WHAT)?)))?;
         from.end(WHAT)?;
         Ok(beat)
     }
@@ -196,6 +216,10 @@ pub(super) fn put_list<T>(out: &mut Vec<u8>, items: &[T], put_item: impl Fn(&mut
 
 pub(super) fn put_stores(out: &mut Vec<u8>, stores: &[StoreId]) {
     put_list(out, stores, |out, store| put(out, [store.0]));
+}
+
+fn optional(from: &mut Reader<'_>) -> Result<Option<u64>, CodecError> {
+    Ok(Some(from.number(WHAT)?).filter(|number| *number != u64::MAX))
 }
 
 pub(super) fn stores(from: &mut Reader<'_>) -> Result<Vec<StoreId>, CodecError> {
@@ -263,6 +287,14 @@ mod tests {
             Vitals { sync_micros: Some(900), pause_micros: 7, is_slow: true, ..beat.store.vitals };
         assert_eq!(Beat::decode(&beat.encode(DETOUR_VERSION - 1)), Ok(new_beat()));
         assert_eq!(Beat::decode(&beat.encode(DETOUR_VERSION)), Ok(beat));
+    }
+
+    #[test]
+    fn round_trips_wait_for_their_version() {
+        let mut beat = Beat { clocks: vec![(StoreId(2), 1 << 40)], ..new_beat() };
+        beat.store.vitals.majority_trip_micros = Some(300);
+        assert_eq!(beat.encode(ROUND_TRIP_VERSION - 1), new_beat().encode(DETOUR_VERSION));
+        assert_eq!(Beat::decode(&beat.encode(ROUND_TRIP_VERSION)), Ok(beat));
     }
 
     #[test]

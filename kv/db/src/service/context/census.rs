@@ -25,7 +25,7 @@ pub enum Trouble {
     MemoryFull,
     /// It lacks entries in the first region, or in most of those in which it votes.
     Lagging,
-    /// Its syncs take far longer than those of the others, or it keeps standing still.
+    /// Its syncs or messages take far longer than those of the others, or it keeps standing still.
     Slow,
 }
 

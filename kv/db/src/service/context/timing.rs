@@ -36,9 +36,10 @@ pub(crate) struct Timing {
     pub(crate) silence: Duration,
     /// A store that lags for this long relays its clients' requests.
     pub(crate) lag: Duration,
-    /// A shorter sync never makes a store slow, and neither does a shorter pause.
+    /// A shorter sync never makes a store slow, and neither does a shorter pause or round trip.
     pub(crate) slow_sync: Duration,
     pub(crate) slow_pause: Duration,
+    pub(crate) slow_trip: Duration,
     /// The longest that a store gets no leaders after a relapse. After as long again, it is forgotten.
     pub(crate) distrust: Duration,
     /// A store looks at all regions at most this often to tell whether it is ready.
@@ -81,6 +82,7 @@ impl Timing {
             lag: timeout / 4,
             slow_sync: timeout / 150,
             slow_pause: timeout / 20,
+            slow_trip: timeout / 75,
             distrust: 200 * timeout,
             readiness: timeout / 16,
             first_split: lock / 2,

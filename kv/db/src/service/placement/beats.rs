@@ -4,13 +4,16 @@ use std::collections::BTreeMap;
 
 use raft::Index;
 use raftstore::internal::versions::DETOUR_VERSION;
-use raftstore::store::{DiskStatus, MemberStatus, RegionStatus};
+use raftstore::store::{MemberStatus, RegionStatus};
 use raftstore::{RegionId, StoreId};
 
 use super::Placement;
-use super::slowness::Slowness;
+use super::round_trips::RoundTrips;
+use super::slowness::{Comparison, Slowness};
 use crate::command::Cf;
+use crate::command::step::Step;
 use crate::engine::RegionData;
+use crate::machine::callback::KvCallback;
 use crate::machine::clock::{Micros, micros};
 use crate::service::context::beat::{Beat, Lead, StoreReport, Vitals};
 use crate::service::upkeep::Pass;
@@ -23,6 +26,7 @@ pub(super) struct BeatState {
     wall_base: Option<Micros>,
     clock_steps: u64,
     slowness: Slowness,
+    pub(super) trips: RoundTrips,
     /// Where the logs ended in which some member was behind.
     ends: BTreeMap<RegionId, Index>,
 }
@@ -47,7 +51,8 @@ impl Placement {
         };
         if has_detours && !context.is_stopping() {
             beat.links = context.links().write().report(&others, context.now());
-            beat.store.vitals.is_slow = self.is_slow(context.host.disk_status());
+            self.report_trips(&mut beat);
+            beat.store.vitals.is_slow = self.judge_speed(&beat.store.vitals);
         }
 
         let body = beat.encode(context.cluster_version());
@@ -79,6 +84,11 @@ impl Placement {
 
     /// A store that nothing reaches is of no use, so it counts as silent even if its beats arrive.
     pub(crate) fn on_beat(&self, from: StoreId, mut beat: Beat, is_direct: bool) {
+        if is_direct {
+            let (me, now) = (self.context.store(), self.context.now());
+            self.beats.lock().trips.hear(me, from, &beat.clocks, now);
+        }
+
         let mut links = self.context.links().write();
         links.hear(from, std::mem::take(&mut beat.links), is_direct, self.context.now());
         let is_in_reach = links.reaches(from);
@@ -89,18 +99,42 @@ impl Placement {
         }
     }
 
-    /// Judges this store, and logs any change.
-    fn is_slow(&self, own: DiskStatus) -> bool {
-        let (me, mut beats) = (self.context.store(), self.beats.lock());
-        let census = self.context.census().lock();
-        let was_slow = census.is_slow(me);
-        let is_slow = beats.slowness.judge(me, own, &census, self.context.now());
-        drop((census, beats));
+    fn report_trips(&self, beat: &mut Beat) {
+        let context = &self.context;
+        let leader = context.census().lock().leader(RegionId::FIRST, context.now());
+
+        let trips = &mut self.beats.lock().trips;
+        beat.clocks = trips.report(context.store(), context.timing.silence, context.now());
+        beat.store.vitals.majority_trip_micros = trips.to_majority(|store| trips.to(store));
+        beat.store.vitals.leader_trip_micros = leader.and_then(|store| trips.to(store));
+    }
+
+    /// Returns whether this store is slow, and logs any change.
+    fn judge_speed(&self, own: &Vitals) -> bool {
+        let (context, me) = (&self.context, self.context.store());
+        let (disk, now) = (context.host.disk_status(), context.now());
+        let mut beats = self.beats.lock();
+        let directory = context.shared.directory.read();
+        let census = context.census().lock();
+
+        let BeatState { slowness, trips, .. } = &mut *beats;
+        let store = Comparison { me, disk, trips, zones: &directory.zones, census: &census, now };
+        let (was_slow, is_slow) = (census.is_slow(me), slowness.judge(&store));
+        let doubts_disk = store.has_slower_disk() && census.can_serve(me, now);
+        drop((census, directory, beats));
+
+        // Only a write measures a disk, and clients may send none. This one changes nothing, and
+        // reaches all stores.
+        if doubts_disk {
+            context.send_step(RegionId::FIRST, &Step::Forget(Vec::new()), KvCallback::new(drop));
+        }
 
         if is_slow && !was_slow {
             let (sync, pause) = (own.sync_micros.unwrap_or(0) / 1000, own.pause_micros / 1000);
+            let trip = own.majority_trip_micros.max(own.leader_trip_micros);
+            let trip = trip.map_or(String::new(), |it| format!(" a round trip {} ms,", it / 1000));
             log::warn!(
-                "store {me} is much slower than the others, and hands over its leaders: a sync takes {sync} ms, and it has repeatedly stood still for {pause} ms"
+                "store {me} is much slower than the others, and hands over its leaders: a sync takes {sync} ms,{trip} and it has repeatedly stood still for {pause} ms"
             );
             self.upkeep.look_at_all();
         } else if was_slow && !is_slow {
@@ -133,8 +167,8 @@ impl Placement {
             disk_room: disk.room,
             sync_micros: disk.sync_micros,
             pause_micros: disk.pause_micros,
-            is_slow: false,
             is_stopping: context.is_stopping(),
+            ..Vitals::default()
         };
 
         StoreReport {

@@ -42,9 +42,11 @@ impl Placement {
         }
     }
 
-    /// Chooses the store that serves this one's clients, if this one can't keep up with its logs.
+    /// Chooses the store that serves this one's clients, if this one is slow or can't keep up with its
+    /// logs.
     pub(super) fn choose_deputy(&self, first: &Region) {
         let (context, now) = (&self.context, self.context.now());
+        let beats = self.beats.lock();
         let census = context.census().lock();
         let known = |store| {
             let report = census.report(store).filter(|_| census.can_serve(store, now));
@@ -60,12 +62,23 @@ impl Placement {
         // Older stores need a directory for that, and ours may be older than the first split.
         let may_relay = census.regions.len() > 1 || first.version >= DETOUR_VERSION;
         let others = first.peers.iter().filter(|peer| !peer.is_leaving && is_fit(peer.store));
-        let next = others
-            .map(|peer| peer.store)
-            .min_by_key(|store| (!census.is_trusted(*store, now), *store < context.store()));
-        let is_unfit = may_relay && !is_fit(context.store());
+        let is_far = |store| {
+            beats.trips.to(store).map(Duration::from_micros) >= Some(context.timing.slow_trip)
+        };
+        let next = others.map(|peer| peer.store).min_by_key(|&store| {
+            (
+                census.is_slow(store),
+                !census.is_trusted(store, now),
+                is_far(store),
+                store < context.store(),
+            )
+        });
+
+        let has_faster =
+            census.is_slow(context.store()) && next.is_some_and(|it| !census.is_slow(it));
+        let is_unfit = may_relay && (has_faster || !is_fit(context.store()));
         let only_lags = known(context.store()) == latest;
-        drop(census);
+        drop((census, beats));
 
         // A relayed request also fails with the deputy, so one report of lag isn't reason enough.
         let is_cut = context.forwarder.protocol().leader_beyond_cut(first.id).is_some();

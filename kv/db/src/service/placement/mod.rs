@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`beats`], [`zone`] | tell the other stores about this one |
 //! | [`stores`] | one picture of each store, from the census and the directory |
-//! | [`slowness`] | whether this store is much slower than the others |
+//! | [`slowness`], [`round_trips`] | whether this store is much slower than the others |
 //! | [`health`] | what each store does about trouble by itself |
 //! | [`planner`], [`orders`] | what the leader of the first region moves and merges |
 //! | [`room`] | whether a change fits |
@@ -18,6 +18,7 @@ mod planner;
 pub(crate) mod repair;
 pub(crate) mod reports;
 mod room;
+mod round_trips;
 mod slowness;
 pub(crate) mod stores;
 mod zone;

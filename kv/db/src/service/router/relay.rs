@@ -1,4 +1,4 @@
-//! Lets another store serve the clients of one that can't keep up with its logs.
+//! Lets another store serve the clients of one that is slow, or can't keep up with its logs.
 //!
 //! Such a store could forward writes, but its own reads would wait, and its directory may be
 //! outdated. So it sends each request as a whole, as [`Body::TimedRelay`]. The other

@@ -15,6 +15,8 @@ const FULL: Vitals = Vitals {
     pause_micros: 0,
     is_slow: false,
     is_stopping: false,
+    majority_trip_micros: None,
+    leader_trip_micros: None,
 };
 const HUNG: Vitals = Vitals { is_disk_full: false, is_disk_hung: true, disk_room: None, ..FULL };
 

@@ -369,7 +369,7 @@ fn one_voter_of_two_keeps_a_command_whose_commit_it_has_missed() {
             for it in messages {
                 match &mut it.message.body {
                     Body::AppendEntries { commit, .. } | Body::Heartbeat { commit, .. } => {
-                        *commit = 0
+                        *commit = 0;
                     }
                     _ => {}
                 }

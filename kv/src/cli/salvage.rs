@@ -69,8 +69,8 @@ pub(super) fn run(first: &RecoverArgs, args: &SalvageArgs) -> Result<(), Restore
         Ok::<_, RestoreError>(backup::verify(file, path)?)
     })?;
     say(&format!(
-        "{summary}Create a new cluster from it with `raftkv restore`, and never start the old \
-         stores again.\n"
+        "{summary}Create a new cluster from it with `raftkv restore`, and never start stores \
+         from these directories again.\n"
     ));
     Ok(())
 }

@@ -57,7 +57,7 @@ pub fn join_batches<M: Machine>(mut tasks: Vec<Task<M>>) -> Vec<Task<M>> {
             (Some(Task::Apply { region, apply }), Task::Apply { region: of, apply: next })
                 if *region == of =>
             {
-                apply.join(next)
+                apply.join(next);
             }
             (_, task) => joined.push(task),
         }

@@ -14,7 +14,8 @@
 //! commands were not applied. To commit it now would make those answers false.
 //!
 //! A change of members brings other majorities. So a tail is only committed up to its first change,
-//! and then the question is asked again.
+//! and then the question is asked again. One gap remains: a leader counts the old majorities until it has
+//! applied a change. What it commits in that moment may lack a survivor, and none of them can tell.
 
 use raft::{EntryKind, LogId, NodeId};
 

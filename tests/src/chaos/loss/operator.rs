@@ -80,7 +80,7 @@ impl LossRun<'_> {
                 }
                 _ if is_late => return Err(format!("the repair doesn't end: {answer:?}")),
                 Ok((Progress::Blocked(why), _)) | Err(Error::Rejected(why)) => {
-                    self.follow(why, operator)?
+                    self.follow(why, operator)?;
                 }
                 _ => {}
             }
@@ -133,6 +133,8 @@ impl LossRun<'_> {
                 self.sim().world_mut().heal();
                 self.calm_from = Some(self.run.cluster.now() + GRACE);
                 self.served.clear();
+                // The next elections may commit changes of members, which would outdate a preview.
+                self.pass(GRACE)?;
             }
         } else {
             return Err(format!("a refusal names no way out: {why}"));

@@ -14,8 +14,8 @@ use crate::command::answer::{Answer, Error};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Veto {
     #[error(
-        "store {0} still answers, so it is not lost; leave it out. If it takes no part, check that all stores \
-         can reach each other's ports for stores, in both directions"
+        "store {0} still answers, so it is not lost; leave it out, or stop it. If it should take part and \
+         does not, check that all stores can reach each other's ports for stores, in both directions"
     )]
     Alive(StoreId),
     #[error(

@@ -20,6 +20,7 @@ const EXPLAIN_AFTER: Duration = Duration::from_secs(30);
 
 const AT_RISK: &str = "the ranges without `writes=kept` may lose their latest writes, and a transaction across regions may \
     stay half done. What the lost stores have committed since they were last heard is unknown";
+const KEPT: &str = "the ranges with `writes=kept` lose no acknowledged write, unless their voters changed at the moment of the loss";
 const DROPS: &str = "the dropped entries may be acknowledged writes. `raftkv recover` keeps them, but needs all stores stopped, \
     and may apply commands that were answered as not applied; see docs/recovery.md";
 const OLD_SURVIVOR: &str = "a survivor runs 0.4.0, which overlooks signs of life and drops entries that a repair could keep. \
@@ -110,6 +111,7 @@ fn explain_price(preview: &str) -> impl Iterator<Item = &'static str> {
         values("writes=").filter(|it| *it == "kept").count() < values("continues_on=").count();
 
     let sentences = [
+        values("writes=").any(|it| it == "kept").then_some(KEPT),
         is_at_risk.then_some(AT_RISK),
         values("drops_entries=").any(|it| it != "0").then_some(DROPS),
         is_old.then_some(OLD_SURVIVOR),
@@ -127,7 +129,7 @@ mod tests {
         let said = |price| {
             Vec::from_iter(explain_price(&format!("id=1 continues_on=2 {price}\nsurvivors=2")))
         };
-        assert_eq!(said("writes=kept drops_entries=0"), [PLANNED]);
+        assert_eq!(said("writes=kept drops_entries=0"), [KEPT, PLANNED]);
         assert_eq!(said("writes=at-risk drops_entries=0"), [AT_RISK, PLANNED]);
         assert_eq!(said("writes=at-risk drops_entries=10"), [AT_RISK, DROPS, PLANNED]);
         assert_eq!(

@@ -32,6 +32,8 @@ pub(super) fn leave<'a>(
     note.sync_all()?;
     dir.sync_all()?;
 
+    // A crash may have left one.
+    let _ = unlinkat(dir, COPY_FILE, AtFlags::empty());
     for (name, held) in open_files.filter(|(name, _)| statat(dir, *name, AtFlags::empty()).is_ok())
     {
         if let Err(error) = held.copy_to(&create(COPY_FILE)?) {
@@ -54,8 +56,8 @@ pub(super) fn check_current(dir: &Path) -> io::Result<()> {
     // This directory may have been moved back, so the path alone doesn't tell them apart.
     let why = format!(
         "this directory was moved while its store ran, which made a new one and went on in {}. Use \
-         the new one, wherever it is now. This one lacks the writes since the move; to use it anyway, \
-         delete its file {OUTDATED_FILE}",
+         the new one, wherever it is now. This one lacks the writes since the move, and may be \
+         incomplete; to try it anyway, delete its file {OUTDATED_FILE}",
         String::from_utf8_lossy(&note).trim_end()
     );
     Err(io::Error::new(ErrorKind::InvalidInput, why))

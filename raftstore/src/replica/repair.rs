@@ -56,7 +56,10 @@ impl<S: State> Replica<S> {
             let sign = match contact {
                 Contact::Silent => continue,
                 Contact::Hidden(address) => {
-                    format!("another store may run at {address}, with which TLS fails")
+                    return Err(format!(
+                        "another store may run at {address}, with which TLS fails. Mend the \
+                         certificates, stop that program or block the address"
+                    ));
                 }
                 _ if status.region.peer_on(store).is_none() => {
                     format!("store {store} is still connected, and knows a newer membership")

@@ -228,6 +228,7 @@ fn tell(what: &FailedSeed, args: &SimArgs, out: &mut impl io::Write) -> io::Resu
     {
         smallest = *found;
     } else if let Err(found) = chaos::run_less(what.seed, &what.cuts, usize::MAX) {
+        writeln!(out, "no shorter script was seen to fail in the same way")?;
         smallest = *found;
     }
     writeln!(out, "shrunk to {} faults:", smallest.script.len())?;

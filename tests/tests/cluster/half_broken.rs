@@ -181,6 +181,15 @@ fn a_disk_with_few_writes_is_slow_for_as_long_as_its_syncs_are() {
 }
 
 #[test]
+fn of_five_stores_only_a_minority_can_be_slow() {
+    for (disks, slow) in [(&[S1, S2][..], &[S1, S2][..]), (&[S1, S2, S3], &[])] {
+        let mut cluster = started(5);
+        write_with_slow_disks(&mut cluster, disks, 4 * TIMEOUT);
+        assert_eq!(shown_slow(&mut cluster), slow);
+    }
+}
+
+#[test]
 fn a_few_slow_syncs_before_an_idle_time_move_no_leader() {
     let mut cluster = started(3);
     write_with_slow_disks(&mut cluster, &[S1], TIMEOUT / 4);

@@ -357,7 +357,8 @@ impl Listener {
     }
 }
 
-/// Returns whether either side has rejected the certificate of the other. A health check has none to reject.
+/// Returns whether either side has rejected the certificate of the other. Other failures come from clients
+/// without TLS or without a certificate, which no store is.
 fn is_wrong_certificate(error: &io::Error) -> bool {
     let why = error.to_string();
     why.contains("invalid peer certificate") || why.contains("received fatal alert")

@@ -15,7 +15,7 @@ use super::Context;
 pub(crate) enum Doubt {
     /// This store has missed the join of that one.
     Newer(StoreId),
-    /// Something answers at the addresses of a majority.
+    /// Something answers at the addresses of a majority, or calls with a wrong certificate.
     Answering,
 }
 
@@ -43,6 +43,7 @@ impl Context {
             store == self.store() || signs.get(&store).is_some_and(|it| *it != Contact::Silent)
         };
         let counts = |id| region.peer(id).is_some_and(|peer| may_run(peer.store));
-        has_majority(&region.conf, counts).then_some(Doubt::Answering)
+        (has_majority(&region.conf, counts) || signs.contains_key(&Contact::CALLER))
+            .then_some(Doubt::Answering)
     }
 }

@@ -74,8 +74,11 @@ impl Placement {
             )
         });
 
-        let has_faster =
-            census.is_slow(context.store()) && next.is_some_and(|it| !census.is_slow(it));
+        // A far deputy only helps if the way there takes less than the wait here.
+        let own = census.report(context.store()).map(|it| it.vitals).unwrap_or_default();
+        let wait = own.sync_micros.max(own.leader_trip_micros).max(Some(own.pause_micros));
+        let helps = |it| !census.is_slow(it) && (!is_far(it) || beats.trips.to(it) < wait);
+        let has_faster = own.is_slow && next.is_some_and(helps);
         let is_unfit = may_relay && (has_faster || !is_fit(context.store()));
         let only_lags = known(context.store()) == latest;
         drop((census, beats));

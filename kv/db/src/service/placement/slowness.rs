@@ -20,7 +20,7 @@ use crate::directory::Zones;
 use crate::service::context::beat::Vitals;
 use crate::service::context::census::Census;
 
-/// A slow store takes this many times as long as half of the others do.
+/// A slow store takes this many times as long as most of the others do, or as one of two.
 const FACTOR: u64 = 8;
 
 /// From 4 MB/s on, beats may queue behind entries, as they would on any other leader.
@@ -104,6 +104,8 @@ impl Comparison<'_> {
         let others: Vec<u64> = others.filter_map(|(id, (_, it))| delay(*id, &it.vitals)).collect();
 
         let faster = others.iter().filter(|other| **other < mine / FACTOR).count();
-        Duration::from_micros(mine) >= floor && faster > 0 && 2 * faster >= others.len()
+        // Beyond three stores, half won't do: two idle ones would make the three busy ones slow.
+        let needed = if others.len() <= 2 { 1 } else { others.len() / 2 + 1 };
+        Duration::from_micros(mine) >= floor && faster >= needed
     }
 }

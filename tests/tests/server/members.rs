@@ -222,6 +222,8 @@ fn an_interrupted_attempt_to_join_is_continued() {
 #[test]
 fn only_the_missing_founder_of_a_new_cluster_is_silent() {
     let mut stores = start(3);
+    // After a write, all stores have a directory to remove.
+    write(stores.address(0), "k");
     for store in 0..3 {
         stores.kill(store).unwrap();
         fs::remove_dir_all(stores.data(store)).unwrap();

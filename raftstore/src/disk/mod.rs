@@ -53,6 +53,7 @@ mod mapped;
 mod mapping;
 #[cfg(unix)]
 mod moved;
+#[cfg(unix)]
 mod names;
 #[cfg(unix)]
 mod owner;

@@ -45,7 +45,7 @@ pub struct Tail {
 }
 
 /// Receives all replicas of a store, or none if the store has stopped or can't read its log.
-type OnReports = Box<dyn FnOnce(Vec<(Report, Tail)>) + Send>;
+type OnReports = Box<dyn FnOnce(Vec<(Report, Tail)>) + Send + Sync>;
 
 /// What a repair asks of a store about its logs.
 #[non_exhaustive]

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use raftstore::store::internal::{Contact, Report, Tail, TailOrder};
 use raftstore::{Refusal, RegionId, StoreId};
 
@@ -22,9 +23,10 @@ impl Repairs {
         };
 
         // The loop reports after the fence, so it has taken all that the lost stores have sent.
-        let repairs = Arc::clone(self);
+        // Its input must be `Sync`, hence the mutex.
+        let (repairs, callback) = (Arc::clone(self), Mutex::new(callback));
         self.context.host.tails(TailOrder::Report(Box::new(move |reports| {
-            callback.answer(repairs.inventory(fenced, reports).map(|it| it.wrap()));
+            callback.into_inner().answer(repairs.inventory(fenced, reports).map(|it| it.wrap()));
         })));
     }
 

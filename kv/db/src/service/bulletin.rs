@@ -12,6 +12,7 @@ use super::upkeep::timekeeper::notice::Notice;
 use crate::command::body::Body;
 
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "most are beats, and none is stored")]
 pub(super) enum Bulletin {
     Census(Beat),
     Clock(Notice),

@@ -157,7 +157,8 @@ fn fill(disk: &dyn Disk, engine: &mut MemEngine, snapshots: &[FileName]) -> Resu
     for name in snapshots {
         // Several files may contain the same data.
         let applied = engine.read(|state| state.region(name.region)).map(|state| state.applied);
-        if applied.is_some_and(|applied| applied.index >= name.last.index) {
+        // The term counts too: an earlier replica may have got further, in a history that a repair has lost.
+        if applied.is_some_and(|applied| applied >= name.last) {
             continue;
         }
         let file = name.to_string();

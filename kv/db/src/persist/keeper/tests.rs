@@ -57,6 +57,16 @@ fn checkpoint(keeper: &mut Keeper, engine: &MemEngine) {
     keeper.maintain(u64::MAX, engine).expect("the disk is fine");
 }
 
+/// Writes a leader's data as a received snapshot, and returns the name of the file.
+fn receive(disk: &SimDisk, leader: &MemEngine, last: LogId) -> String {
+    let source = snapshot::RegionSnapshot::of(&leader.reader(), ID).expect("it is there");
+    let received = FileName { region: ID, last, unique: 1 }.to_string();
+    let mut file = SteadyFile::new(disk.mount().create(&received).expect("the disk is fine"));
+    source.write(&mut |bytes| file.append(bytes)).expect("the disk is fine");
+    file.sync().expect("the disk is fine");
+    received
+}
+
 fn names(disk: &SimDisk) -> Vec<String> {
     disk.mount().list().expect("the disk is fine")
 }
@@ -370,11 +380,7 @@ fn s14_a_snapshot_survives_the_checkpoint_that_it_overtakes() {
 
     let (mut leader, last) = (engine(), LogId::new(1, 50));
     apply(&mut leader, last.index);
-    let source = snapshot::RegionSnapshot::of(&leader.reader(), ID).expect("it is there");
-    let received = FileName { region: ID, last, unique: 1 }.to_string();
-    let mut file = SteadyFile::new(disk.mount().create(&received).expect("the disk is fine"));
-    source.write(&mut |bytes| file.append(bytes)).expect("the disk is fine");
-    file.sync().expect("the disk is fine");
+    let received = receive(&disk, &leader, last);
 
     let mut engine = engine();
     apply(&mut engine, 1);
@@ -390,6 +396,16 @@ fn s14_a_snapshot_survives_the_checkpoint_that_it_overtakes() {
     keeper.begin(&engine);
     keeper.settle(true).expect("fine");
     assert_eq!(names(&disk), [name(1), name(2)]);
+}
+
+#[test]
+fn a_snapshot_from_after_a_repair_replaces_a_checkpoint_with_a_higher_index() {
+    let disk = three();
+    let (mut leader, last) = (engine(), LogId::new(1 << 20, 25));
+    leader.write(ID, last, |batch| batch.put(Cf::Default, b"index", &last.index.to_be_bytes()));
+    receive(&disk, &leader, last);
+
+    assert_eq!(index_of(&open(&disk, 25).expect("whole").1), 25);
 }
 
 #[test]

@@ -454,9 +454,12 @@ impl LossRun<'_> {
         };
 
         self.count("region refused as outdated", 1);
-        let has_missed = self.lost_versions.get(&id) > Some(&latest.region.epoch.version);
-        // Or it is the directory that has missed something.
         let rows = regions::regions_of(self.sim(), survivors[0]);
+        // The lost stores may have merged it away since, which leaves the version in its row.
+        let reported = rows.iter().find(|it| it.region.id == id).map(|it| &it.region.epoch.version);
+        let has_missed =
+            self.lost_versions.get(&id).max(reported) > Some(&latest.region.epoch.version);
+        // Or it is the directory that has missed something.
         let is_ahead = rows.iter().any(|row| {
             let mut replicas =
                 survivors.iter().filter_map(|it| self.sim().status(*it, row.region.id));

@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 use raftstore::forward::Call;
 use raftstore::internal::versions::REPAIR_VERSION;
 use raftstore::store::internal::{Repair, Report, placeholder};
-use raftstore::{Region, RegionId, StoreId};
+use raftstore::{Refusal, Region, RegionId, StoreId};
 
 use self::damage::Damage;
 pub use self::damage::{Fate, Price};
@@ -117,11 +117,15 @@ impl Repairs {
         &self,
         mut named: BTreeSet<StoreId>,
     ) -> Answer<(BTreeSet<StoreId>, BTreeSet<StoreId>)> {
-        let (first, me) = (self.context.status(RegionId::FIRST)?.region, self.context.store());
+        let status = self.context.status(RegionId::FIRST)?;
+        let (first, me) = (status.region, self.context.store());
         let mut fenced = self.fence(&BTreeSet::new())?;
 
         let why = if named.contains(&me) {
             Veto::Alive(me).to_string()
+        } else if first.version < REPAIR_VERSION && status.applied < status.commit {
+            // After a start, the version may be among the entries that have yet to be applied again.
+            return Err(Refusal::Lagging.into());
         } else if first.version < REPAIR_VERSION {
             "a repair needs a cluster that was fully upgraded before the loss, which this store has not seen; \
              ask another one with --address, or use `raftkv recover`"

@@ -80,8 +80,8 @@ struct LossRun<'a> {
     repairs: usize,
     /// The lists that survivors had at a repair.
     kept: Vec<(StoreId, Bytes, Vec<usize>)>,
-    /// The latest version of each region that a destroyed store had.
-    lost_versions: BTreeMap<RegionId, u64>,
+    /// The latest version of each region that each store has had, even if it has dropped the region since.
+    versions: BTreeMap<(StoreId, RegionId), u64>,
 }
 
 pub(super) fn run(run: &mut ChaosRun) -> Result<(), String> {
@@ -109,7 +109,7 @@ pub(super) fn run(run: &mut ChaosRun) -> Result<(), String> {
         promised: Vec::new(),
         repairs: 0,
         kept: Vec::new(),
-        lost_versions: BTreeMap::new(),
+        versions: BTreeMap::new(),
     };
 
     loss.lose()?;
@@ -192,11 +192,15 @@ impl LossRun<'_> {
         Ok(absent)
     }
 
-    fn destroy(&mut self, store: StoreId) {
+    fn note_versions(&mut self, store: StoreId) {
         for state in self.sim().world().machine(store).map(Machine::recovered).unwrap_or_default() {
-            let version = self.lost_versions.entry(state.region.id).or_default();
+            let version = self.versions.entry((store, state.region.id)).or_default();
             *version = state.region.epoch.version.max(*version);
         }
+    }
+
+    fn destroy(&mut self, store: StoreId) {
+        self.note_versions(store);
         self.kept.retain(|(on, ..)| *on != store);
         self.run.lost.insert(store);
         self.stop(store);
@@ -215,6 +219,7 @@ impl LossRun<'_> {
                 self.change_regions()?;
             }
             self.step(2)?;
+            self.run.cluster.stores().into_iter().for_each(|store| self.note_versions(store));
         }
         Ok(())
     }
@@ -455,10 +460,8 @@ impl LossRun<'_> {
 
         self.count("region refused as outdated", 1);
         let rows = regions::regions_of(self.sim(), survivors[0]);
-        // The lost stores may have merged it away since, which leaves the version in its row.
-        let reported = rows.iter().find(|it| it.region.id == id).map(|it| &it.region.epoch.version);
-        let has_missed =
-            self.lost_versions.get(&id).max(reported) > Some(&latest.region.epoch.version);
+        let versions = self.run.lost.iter().filter_map(|store| self.versions.get(&(*store, id)));
+        let has_missed = versions.max() > Some(&latest.region.epoch.version);
         // Or it is the directory that has missed something.
         let is_ahead = rows.iter().any(|row| {
             let mut replicas =

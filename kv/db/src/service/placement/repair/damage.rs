@@ -52,6 +52,8 @@ pub(super) struct Damage<'a> {
     tails: BTreeMap<RegionId, Vec<Tail>>,
     /// The rows that have yet to hear of a split or a merge.
     resized: Vec<&'a Row>,
+    /// A survivor has split off a region that the directory lacks. After a merge, the ranges may not show that.
+    has_unknown_child: bool,
     /// The regions that know that they were merged away.
     retired: BTreeSet<RegionId>,
     homes: BTreeMap<RegionId, BTreeSet<RegionId>>,
@@ -70,11 +72,14 @@ impl<'a> Damage<'a> {
             reports,
             tails: BTreeMap::new(),
             resized: Vec::new(),
+            has_unknown_child: false,
             retired: BTreeSet::new(),
             homes: BTreeMap::new(),
         };
 
-        for Replica { report, is_retired, homes, tail } in replicas {
+        for Replica { report, is_retired, homes, tail, last_child } in replicas {
+            damage.has_unknown_child |= last_child.is_some_and(|id| !directory.knows(id));
+
             // Any other replica is about to be dropped.
             let id = report.region.id;
             let is_named = directory
@@ -110,7 +115,8 @@ impl<'a> Damage<'a> {
         let rows = self.directory.rows().skip(1).filter(|row| self.exists(row));
         let first = self.latest(RegionId::FIRST).map(|it| {
             // A directory that has missed a split would drop the right half, which `recover` can save.
-            let is_whole = self.resized.iter().all(|row| self.next(self.range(row)).is_some());
+            let is_whole = !self.has_unknown_child
+                && self.resized.iter().all(|row| self.next(self.range(row)).is_some());
             let fate = if is_whole { Fate::Continues(it.store) } else { Fate::Outdated };
             let fate = self.keeper(RegionId::FIRST).map_or(fate, Fate::Continues);
             (Region::clone(&it.region), self.is_lost(RegionId::FIRST).then_some(fate))
@@ -166,7 +172,8 @@ impl<'a> Damage<'a> {
         Price { is_lossless, dropped: (tails.len() == reports.len()).then_some(dropped), lag: None }
     }
 
-    /// Returns the order that continues a region.
+    /// Returns the order that continues a region, once all of its survivors have reported. One that has only
+    /// just heard of its replica may complete a majority.
     pub(super) fn force(&self, id: RegionId) -> Option<Force> {
         let era = self.lost.len() as u64;
         let mut step = Repaired { era, ..Repaired::default() };
@@ -175,6 +182,9 @@ impl<'a> Damage<'a> {
             step.plan = row.plan;
             step.peers
                 .extend(row.peers.iter().filter(|it| !self.lost.contains(&it.store)).cloned());
+        }
+        if !step.peers.iter().all(|peer| self.reports[&id].iter().any(|it| it.peer == peer.id)) {
+            return None;
         }
 
         let mut force = Force::new(self.latest(id)?, &self.reports[&id], era);

@@ -52,6 +52,8 @@ pub(super) struct Replica {
     pub(super) homes: BTreeSet<RegionId>,
     /// `None` from a store that runs 0.4.0.
     pub(super) tail: Option<Tail>,
+    /// The region that it has split off last.
+    pub(super) last_child: Option<RegionId>,
 }
 
 impl Question {
@@ -100,7 +102,10 @@ impl Inventory {
             put_ids(out, homes.iter().map(|id| id.0));
         }
 
-        self.replicas.iter().filter_map(|it| it.tail).for_each(|tail| tail.put(out));
+        for Replica { tail, last_child, .. } in &self.replicas {
+            tail.expect("this release knows its tails").put(out);
+            put_number(out, last_child.map_or(0, |id| id.0));
+        }
         put_ids(out, self.met.iter().map(|id| id.0));
         for (store, address) in &self.hidden {
             put_number(out, store.0);
@@ -121,6 +126,7 @@ impl Inventory {
                 is_retired: from.flag(WHAT)?,
                 homes: read_ids(from, RegionId)?,
                 tail: None,
+                last_child: None,
             })
         };
         let from = &mut Reader::new(&bytes);
@@ -140,6 +146,7 @@ impl Inventory {
 
         for replica in &mut inventory.replicas {
             replica.tail = Some(Tail::read(from, &replica.report)?);
+            replica.last_child = Some(RegionId(from.number(WHAT)?)).filter(|id| id.0 != 0);
         }
         inventory.met = read_ids(from, StoreId)?;
         while !from.rest().is_empty() {

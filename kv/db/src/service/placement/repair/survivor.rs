@@ -69,6 +69,8 @@ impl Repairs {
                 is_retired: Facts::of(data).is_some_and(|facts| facts.is_retired),
                 homes: ledger::homes(data, id).into_iter().collect(),
                 tail: Some(tail),
+                last_child:
+                    Facts::of(data).map(|it| RegionId(it.last_child)).filter(|id| id.0 != 0),
             }));
         }
 

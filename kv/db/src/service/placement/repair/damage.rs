@@ -250,3 +250,50 @@ impl<'a> Damage<'a> {
         rows.map(|row| &row.region).find(|it| it.start_key == region.end_key).map(|it| it.id)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::directory::tests::Book;
+
+    fn replica(region: &Region, store: u64, last_child: Option<RegionId>) -> Replica {
+        let (store, region) = (StoreId(store), Arc::new(region.clone()));
+        let peer = region.peer_on(store).expect("a member").id;
+        let report =
+            Report { store, peer, term: 1, commit: 5, applied: 5, is_leader: false, region };
+        Replica { report, is_retired: false, homes: BTreeSet::new(), tail: None, last_child }
+    }
+
+    #[test]
+    fn no_region_is_forced_before_all_its_survivors_have_reported() {
+        let (book, lost) = (Book::new(4), [3, 4].map(StoreId).into());
+        let region = book.row(book.owner(b"k")).region;
+        for (reporting, is_forced) in [(1..=1, false), (1..=2, true)] {
+            let replicas = reporting.map(|store| replica(&region, store, None));
+            let damage = Damage::new(&book.directory, &lost, replicas);
+            assert_eq!(damage.force(region.id).is_some(), is_forced);
+        }
+    }
+
+    #[test]
+    fn a_directory_is_outdated_after_a_merge_and_a_split_at_the_same_key() {
+        let (mut book, lost) = (Book::new(3), [2, 3].map(StoreId).into());
+        let merged = book.split(b"m");
+        let outdated = book.directory.clone();
+        book.merge(merged);
+        let child = book.split(b"m");
+
+        let left = book.row(book.owner(b"k")).region;
+        for (directory, fate) in
+            [(&outdated, Fate::Outdated), (&book.directory, Fate::Continues(StoreId(1)))]
+        {
+            let replicas = [replica(&book.first, 1, None), replica(&left, 1, Some(child))];
+            assert_eq!(
+                Damage::new(directory, &lost, replicas.into_iter()).fates()[0].1,
+                Some(fate)
+            );
+        }
+    }
+}

@@ -400,7 +400,7 @@ impl LossRun<'_> {
                 Some(OpResult::Value(list)) => {
                     _ = lists.insert(key, numbers(&list.unwrap_or_default()));
                 }
-                _ if is_stuck => {}
+                _ if is_stuck || self.is_orphaned(&key, findings) => {}
                 _ => {
                     return Err(format!(
                         "a key isn't served after the repair: {key:?}, {findings:?}"
@@ -423,6 +423,17 @@ impl LossRun<'_> {
         if is_whole && findings.progress == Progress::Done { self.go_on() } else { Ok(()) }
     }
 
+    /// Returns whether the repair has refused a directory that lacks the region of this key. No survivor
+    /// can open that region, and so the findings can't list it.
+    fn is_orphaned(&mut self, key: &[u8], findings: &Findings) -> bool {
+        let mut listed = findings.regions.iter();
+        listed.any(|(region, fate)| region.id == RegionId::FIRST && fate.is_refusal())
+            && self.survivors().into_iter().all(|store| {
+                let process = self.sim().world().host(store).process.iter();
+                !process.flat_map(|it| it.store.statuses()).any(|it| it.region.contains(key))
+            })
+    }
+
     /// Uses the cluster as any other: with the usual clients, a backup and a new store.
     fn go_on(&mut self) -> Result<(), String> {
         let (store, backups) = (self.survivors()[0], regions::Backups::default());
@@ -435,6 +446,8 @@ impl LossRun<'_> {
         }
         driver.turn_to(store);
         driver.run_for(cluster, ms(40))?;
+        // Scripts that also compete with the locks of a backup may rightly give up.
+        driver.drain_or_idle(cluster, GRACE)?;
         cluster.with_service(store, &mut |service| regions::back_up(service, backups.clone()));
         driver.drain_or_idle(cluster, GRACE)?;
 

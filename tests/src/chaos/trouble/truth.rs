@@ -44,6 +44,8 @@ pub(super) struct Truth {
     /// What they have replaced within the last [`GRACE`], and when.
     superseded: Vec<(Time, Arc<Region>)>,
     applied: BTreeMap<RegionId, Index>,
+    /// The members of each region, as its replicas on healthy stores know them.
+    views: BTreeMap<RegionId, Vec<Arc<Region>>>,
     /// Those that a majority can reach.
     leaders: BTreeMap<RegionId, StoreId>,
     /// When each region last lacked a healthy majority, or held a lock whose home did.
@@ -104,6 +106,7 @@ impl Truth {
             .into_iter()
             .filter_map(|store| Some((store, sim.world().host(store).process.as_ref()?)));
         let mut leaders = BTreeMap::new();
+        self.views.clear();
         for (store, process) in processes {
             let replicas = process.store.regions().count();
             if self.replicas.insert(store, replicas) != Some(replicas) {
@@ -113,6 +116,10 @@ impl Truth {
             // An empty replica only shows a reservation.
             for status in process.store.statuses().filter(|status| status.applied > 0) {
                 self.learn(&status);
+                if self.is_healthy(store) {
+                    let views = self.views.entry(status.region.id).or_default();
+                    views.push(Arc::clone(&status.region));
+                }
                 if status.role == RoleKind::Leader && self.is_connected(store) {
                     let newest = leaders.entry(status.region.id).or_insert((status.term, store));
                     *newest = (status.term, store).max(*newest);
@@ -249,9 +256,13 @@ impl Truth {
     /// also have a leader that reaches them. [`super::elections`] limits how long that may take.
     pub(super) fn is_healthy_region(&self, region: &Region) -> bool {
         let follows = |store| self.leader(region.id).is_some_and(|it| self.are_linked(it, store));
-        has_majority(region, |store| {
-            self.is_healthy(store) && (self.cuts.is_empty() || follows(store))
-        })
+        let counts = |store| self.is_healthy(store) && (self.cuts.is_empty() || follows(store));
+
+        // If only sick stores know that a change of members is committed, the others still need
+        // the votes of the old members.
+        let can_win = |view: &Arc<Region>| has_majority(view, |store| self.is_healthy(store));
+        has_majority(region, counts)
+            && self.views.get(&region.id).is_none_or(|views| views.iter().any(can_win))
     }
 }
 

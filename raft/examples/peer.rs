@@ -1,7 +1,7 @@
 //! A whole peer: propose a command, handle each `Ready`, apply the entry, and notify the client.
 //!
 //! This is TinyKV's project 2B on the `raft` crate alone. `cargo run -p raft --example peer` shows
-//! each command and each answer. With the argument `-`, you type the commands. `docs/write.md`
+//! each command and each answer. With the argument `-`, you type the commands. `docs/tour`
 //! follows the same steps through the real store.
 
 #![allow(missing_docs, clippy::must_use_candidate, reason = "this is not a library")]

@@ -35,7 +35,7 @@ pub enum ReadMode {
 pub struct Config {
     pub id: NodeId,
     /// The number of ticks without a message from the leader after which a server may start an
-    /// election. We also use this as the duration of a leader's lease, and as the timeout for
+    /// election. The duration of a leader's lease is derived from it, and it is the timeout for
     /// leadership transfers. Must be greater than `heartbeat_ticks`, typically by a factor of ten.
     /// If it is too low, a slow disk or a short pause can depose a healthy leader.
     pub election_ticks: u32,
@@ -114,7 +114,7 @@ pub struct Config {
 }
 
 impl Config {
-    /// Returns the default configuration for server `id`: elections after 10 to 20 ticks,
+    /// Returns the default configuration for server `id`: elections after 10 to 19 ticks,
     /// heartbeats every 2 ticks, and up to 256 appends of 1 MiB in flight. Pre-vote and
     /// check-quorum are enabled.
     #[must_use]

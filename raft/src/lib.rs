@@ -9,7 +9,8 @@
 //! The code is meant to be read alongside the Raft paper ("In Search of an Understandable Consensus
 //! Algorithm", extended version) and Diego Ongaro's thesis. References to the paper look like §5.3,
 //! and references to the thesis like T§9.6. Each file covers one topic, including both the sending
-//! and the receiving side of its RPCs.
+//! and the receiving side of its RPCs. A code such as (E1) names an entry of `tests/FAILURES.md`,
+//! which describes the failure that a rule prevents. `docs/tour` is a guided tour of the code.
 //!
 //! # Guarantees
 //!
@@ -74,7 +75,7 @@
 //! applies it and calls [`RawNode::applied`], which is when membership changes take effect.
 //!
 //! Answering the client is up to the application. `raft/examples/peer.rs` is a whole peer that does
-//! so (`cargo run -p raft --example peer`), and `docs/write.md` follows a write through the real
+//! so (`cargo run -p raft --example peer`), and `docs/tour` follows a write through the real
 //! store.
 //!
 //! # Example
@@ -110,7 +111,8 @@
 //! # Deviations from the paper
 //!
 //! * Membership changes take effect when they are applied rather than appended, and are limited to
-//!   one at a time, as in etcd. See [`membership`].
+//!   one at a time, as in etcd. See [`membership`]. The commit index is therefore part of the
+//!   [`HardState`].
 //! * Servers don't always adopt a higher term from a message. Vote requests are ignored while the
 //!   leader is active (T§4.2.3), and pre-votes never change a server's term (T§9.6).
 //! * Heartbeats are separate messages rather than empty appends. Since they contain no log

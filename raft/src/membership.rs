@@ -13,7 +13,7 @@
 //! quorum of the old configuration has committed the change by then, and servers with a committed
 //! but unapplied change don't campaign.
 //!
-//! Learners receive the log but don't vote. When a voter is demoted to a learner, it may still be
+//! Learners receive the log, but are in no quorum. A voter that is demoted to a learner may still be
 //! needed as a voter in the old half of a joint configuration. Until the group leaves that
 //! configuration, it is listed in *learners next*.
 //!

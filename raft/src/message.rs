@@ -74,7 +74,8 @@ pub enum Body {
         /// The leader's commit index, capped at the last index that is known to match in
         /// the follower's log.
         commit: Index,
-        /// The number of the latest unconfirmed read (T§6.4), or 0 if there is none.
+        /// The number of the latest unconfirmed read (T§6.4), or 0 if there is none. With leases,
+        /// each round of heartbeats gets a new number.
         read: u64,
     },
     HeartbeatReply {

@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!            ack                    next entry compacted
-//!   Probe ─────────► Replicate        any ─────────► Snapshot
-//!     ▲  rejection,      │                              │ reported, or acknowledged
+//!   Probe ─────────► Replicate        any ─────────► Snapshot ─── ack ──► Replicate
+//!     ▲  rejection,      │                              │ reported
 //!     └── unreachable ◄──┘            Probe ◄───────────┘
 //! ```
 //!
@@ -116,7 +116,7 @@ pub struct Progress {
     /// The highest commit index reported by the member, or 0 without
     /// [`Config::commit_hints`](crate::Config::commit_hints).
     pub committed: Index,
-    /// The highest commit index sent to the member, always less than `next`.
+    /// The last commit index sent to the member. It is lowered when the leader goes back to probe.
     pub(crate) sent_commit: Index,
     /// The storage is fetching the next entries
     /// ([`StorageError::Later`](crate::StorageError::Later)).

@@ -1,4 +1,4 @@
-//! Linearizable reads that bypass the log (§8, T§6.4).
+//! Linearizable reads that bypass the log, known as ReadIndex (§8, T§6.4).
 //!
 //! When a read arrives, the leader records its current commit index. The read can be served once
 //! everything up to that index has been applied. However, the leader may have been deposed without

@@ -137,8 +137,8 @@ impl Write {
         self.snapshot.as_deref()
     }
 
-    /// Returns true if the write must be synced. The only exception is a new commit index
-    /// on its own.
+    /// Returns true if the write must be synced, because it has entries, a snapshot, or a new term
+    /// or vote. Its commit index must then be saved too, see [`HardState`].
     #[must_use]
     pub fn must_sync(&self) -> bool {
         self.must_sync

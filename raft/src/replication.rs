@@ -232,7 +232,8 @@ pub(crate) fn on_append(
     commit: Index,
 ) -> Result<(), StepError> {
     let matched = if prev.index < server.log.committed {
-        // Stale: all of its entries are already committed.
+        // It starts among our committed entries, which may be compacted. We take none of it, and
+        // acknowledge our commit index, so that the leader continues from there.
         server.log.check_committed(prev, &entries)?;
         Some(server.log.committed)
     } else {

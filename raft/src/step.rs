@@ -235,10 +235,9 @@ impl Raft {
         true
     }
 
-    /// Replies to certain messages from an older term, whose sender could otherwise get stuck with
-    /// pre-vote or check-quorum: its own requests don't make the others enter a newer term. This
-    /// affects leaders that have lost their followers, and candidates with a higher term than the
-    /// rest of the group (E1, E2).
+    /// Tells the sender of certain messages from an older term about ours. With pre-vote or
+    /// check-quorum, our vote requests may not do that. An old leader and this server would then
+    /// ignore each other for ever, and a pre-candidate would keep asking about an old term (E1, E2).
     #[cold]
     fn answer_older_term(&mut self, from: NodeId, body: &Body) {
         let server = &mut self.server;
@@ -287,7 +286,7 @@ impl Raft {
             }
             Body::ReadIndex { context } => read::ask(server, leader, from, context),
             Body::TransferLeader => election::start_transfer(server, leader, from),
-            // Another server has won, so we've lost.
+            // A leader ignores these. Its term has no other leader, and late votes change nothing.
             Body::AppendEntries { .. }
             | Body::Heartbeat { .. }
             | Body::InstallSnapshot { .. }
@@ -369,7 +368,7 @@ impl Raft {
             Body::ReadIndexReply { index, context } => {
                 server.out.reads.get_or_insert_default().push(ReadState { index, context });
             }
-            // From when we were a candidate or leader.
+            // Replies from when we were a candidate or leader. Vote requests never get here.
             Body::RequestVote { .. }
             | Body::RequestVoteReply { .. }
             | Body::AppendEntriesReply(_)

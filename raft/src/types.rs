@@ -8,7 +8,7 @@ use std::num::NonZeroU64;
 
 use bytes::Bytes;
 
-/// The period of a single leader (§5.1). Terms start at 1 and never decrease; a server that hasn't
+/// A period with at most one leader (§5.1). Terms start at 1 and never decrease; a server that hasn't
 /// taken part in any election is in term 0.
 pub type Term = u64;
 
@@ -92,8 +92,12 @@ impl fmt::Display for LogId {
 
 /// The state that must survive a crash, in addition to the log (Figure 2, "Persistent state").
 ///
-/// The term and vote must be on disk before any message of that term is sent. Losing the commit
-/// index does no harm, since the server will learn it again.
+/// The term and vote must be on disk before the server sends a vote or an acknowledgement in that
+/// term, and before it leads. Messages that promise nothing, such as most vote requests, needn't wait.
+///
+/// Deviation: the commit index is volatile in Figure 2. Here it needs no sync of its own, but must be
+/// saved with each write that [does](crate::Write::must_sync). Otherwise, a restarted server could
+/// overlook a committed membership change, and be elected by voters that were replaced.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct HardState {
     /// The latest term this server has seen.
@@ -153,7 +157,7 @@ pub struct ConfState {
     pub voters: Vec<NodeId>,
     /// The old ones in a joint configuration.
     pub voters_outgoing: Vec<NodeId>,
-    /// Receive the log, but can't vote.
+    /// Receive the log, but don't count towards a quorum.
     pub learners: Vec<NodeId>,
     /// Old voters that become learners when the group leaves the joint configuration.
     pub learners_next: Vec<NodeId>,

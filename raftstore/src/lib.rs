@@ -48,6 +48,9 @@
 //! interleave these steps in any way, as long as batches and tasks are completed in order. Use
 //! `store.raw(region)` to look at the Raft state of a group.
 //!
+//! In comments, § cites the Raft paper and T§ Ongaro's thesis. A code such as (W10) names an entry of
+//! `tests/FAILURES.md`, which describes the failure that a rule prevents.
+//!
 //! | module | purpose |
 //! |---|---|
 //! | [`region`] [`machine`] | key ranges and their members; the state machine interface |

@@ -4,7 +4,7 @@
 //! states after a crash:
 //!
 //! ```text
-//!   log           compacted ·········· last          commit: any value, only a hint
+//!   log           compacted ·········· last          commit: as of the last sync, or later
 //!   checkpoint           ▲ applied
 //!   must hold     compacted ≤ applied ≤ last, and the same term at `applied`
 //! ```

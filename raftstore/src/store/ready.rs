@@ -174,7 +174,8 @@ impl Batch {
     }
 
     /// Returns true if the batch must be synced, as is the case for votes, terms and log entries.
-    /// Commit indexes and compactions can be lost without harm.
+    /// A commit index or a compaction needs no sync of its own. But the commit index must not be
+    /// left out of a batch that is synced, see [`HardState`].
     #[must_use]
     pub fn must_sync(&self) -> bool {
         self.groups

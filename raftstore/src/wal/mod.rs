@@ -16,6 +16,8 @@
 //!   with the name of the file, and the rest of the log is never silently dropped (W4). Data that
 //!   wasn't synced may be recovered as well. In that case, [`Wal::open`] syncs it before returning,
 //!   so it's just as safe (P13).
+//! - The exception is damage to the last sync before a crash. No later record proves that it was
+//!   complete, so it looks like an incomplete write.
 //! - After a failed write or sync, the log accepts no more writes (W10, W11).
 //! - Existing data is never modified. To replace an entry, another one with the same index is
 //!   appended (W1, W14).

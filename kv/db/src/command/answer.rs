@@ -5,7 +5,7 @@
 //! | **executed** | `Ok(response)` | executed now or in an earlier attempt | – |
 //! | | [`Error::ResponseForgotten`] | executed in an earlier attempt, whose response was discarded | – |
 //! | **never executed** | [`Error::Refused`] | it was not proposed, or the region has changed | safe, maybe on another store |
-//! | | [`Error::StaleCommand`] | a new leader has replaced its log entry | safe |
+//! | | [`Error::StaleCommand`] | an entry of a later term was committed first | safe |
 //! | | [`Error::KeyNotInRegion`] | the key belongs to another region by now | safe |
 //! | | [`Error::Locked`] | a transaction across regions has held one of the keys for too long | safe |
 //! | | [`Error::Contended`] | a script has waited too long for its keys to stop changing, or for other scripts | safe |
@@ -26,8 +26,8 @@
 //!
 //! The names `NotLeader` and `StaleCommand` are TinyKV's. TinyKV itself only refuses commands before
 //! they are proposed, and answers the waiting ones when it destroys a peer. Matching proposals with
-//! applied entries is left to the student (project 2B). `docs/write.md` compares our rule with a
-//! solution that gives up too early.
+//! applied entries is left to the student (project 2B). `docs/tour/6-apply.md` compares our rule
+//! with a solution that gives up too early.
 //!
 //! Redis clients find the outcome in the first word of an error, see `kv::server`.
 

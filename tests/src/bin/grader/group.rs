@@ -198,6 +198,15 @@ impl Group {
         self.act(n, Node::restart);
     }
 
+    /// Restarts all servers with other settings.
+    pub(crate) fn retune(&mut self, tune: impl Fn(&mut Config)) {
+        for n in 1..=self.nodes.len() as u64 {
+            tune(&mut self.node(n).config);
+            self.node(n).config.is_restarted = false;
+            self.act(n, Node::restart);
+        }
+    }
+
     // ---- The network ----
 
     pub(crate) fn isolate(&mut self, servers: impl IntoIterator<Item = u64>) {

@@ -1,10 +1,10 @@
 //! The checks of the election stage.
 
-use raft::{Body, RoleKind};
+use raft::{Body, ConfState, Message, NodeId, RoleKind, Storage};
 
-use super::{MAJORITIES, QuorumCase, named};
-use crate::common::build::voters;
-use crate::common::{Kind, id};
+use super::{MAJORITIES, QuorumCase, SHAPES, named};
+use crate::common::build::{message, voters};
+use crate::common::{Kind, id, ids};
 use crate::group::{Group, TIMEOUT, is, is_vote, to};
 use crate::scene::say;
 use crate::verdict::{ensure, fail};
@@ -47,6 +47,47 @@ fn timeout() {
     group.set_timeout(1, 12);
     group.tick(1, 13);
     ensure!(!group.wire.is_empty(), "n1 still waits after 13 ticks, but its timeout is 12");
+
+    every_voter_campaigns(false);
+}
+
+/// Requires that each voter of each kind of group is elected if it is the first to time out.
+pub(super) fn every_voter_campaigns(pre_vote: bool) {
+    for start in SHAPES {
+        let members = start().node(1).raw.membership().clone();
+        for n in members.voters.voters().map(NodeId::get) {
+            let mut group = start();
+            group.retune(|config| config.pre_vote = pre_vote);
+            say(&format!("n{n} is a voter of {members}, and the first to time out."));
+            wins_after_timeout(&mut group, n);
+        }
+    }
+
+    for is_compacted in [false, true] {
+        let mut group = Group::tuned(3, |config| config.pre_vote = pre_vote);
+        group.elect(1);
+        group.node(2).hold_applies = !is_compacted;
+        group.propose(1, "x");
+        group.beat(1, 3);
+        group.compact(2);
+
+        let state = if is_compacted { "has compacted its whole log" } else { "has yet to apply x" };
+        say(&format!("The leader is gone. n2 {state}, which is no reason not to campaign."));
+        group.isolate([1]);
+        wins_after_timeout(&mut group, 2);
+    }
+}
+
+fn wins_after_timeout(group: &mut Group, n: u64) {
+    for _ in 0..TIMEOUT {
+        group.tick(n, 1);
+        group.deliver(is_vote);
+        if group.leads(n) {
+            return;
+        }
+    }
+    let role = group.node(n).raw.role();
+    fail(format!("n{n} could win an election, but is still a {role} after {TIMEOUT} ticks"));
 }
 
 pub(super) fn campaigns_repeatedly(pre_vote: bool) {
@@ -132,11 +173,27 @@ fn refusals() {
 
 fn majority_elects() {
     MAJORITIES.into_iter().for_each(elects);
+    outdated_members_elect(false);
+}
 
-    for known in [[1, 3], [2, 3]] {
-        let mut group =
-            Group::prepared(2, |n, it| if n == 2 { it.members(voters(&known)) } else { it });
-        say(&format!("n2 still takes {known:?} for the voters, which is no reason to refuse n1."));
+/// Requires the vote of a server that hasn't learned yet that it and the candidate are the voters.
+pub(super) fn outdated_members_elect(pre_vote: bool) {
+    let views = [
+        voters(&[]),
+        voters(&[2]),
+        voters(&[1, 3]),
+        voters(&[2, 3]),
+        ConfState { learners: ids(&[1]), ..voters(&[2, 3]) },
+        ConfState { learners: ids(&[2]), ..voters(&[1, 3]) },
+        ConfState { voters_outgoing: ids(&[1, 2]), ..voters(&[3]) },
+    ];
+    for view in views {
+        let mut group = Group::prepared(2, |n, setup| {
+            let setup = setup.tune(|config| config.pre_vote = pre_vote);
+            if n == 2 { setup.members(view.clone()) } else { setup }
+        });
+        let known = group.node(2).raw.membership().to_string();
+        say(&format!("n2 still believes in {known}, which is no reason to refuse n1."));
         group.win(1);
     }
 }
@@ -236,19 +293,65 @@ pub(super) fn compare_logs(pre_vote: bool) {
         (&[1, 1], &[1, 2], false),
     ];
     for (candidate, voter, grants) in cases {
-        let mut group = Group::with_logs(2, &[candidate, voter], |c| c.pre_vote = pre_vote);
-        group.campaign(1);
-        group.deliver(is_vote);
-
-        let logs = format!("the terms in n1's log are {candidate:?}, and in n2's {voter:?}");
-        ensure!(group.leads(1) || !grants, "n1 isn't elected, although {logs}");
-        ensure!(!group.leads(1) || grants, "n1 is elected, although {logs}");
-        let has_passed = pre_vote && group.node(1).raw.term() > 2;
-        ensure!(
-            !has_passed || grants,
-            "n1 enters a new term, although {logs}: n2 has granted the pre-vote, or refused it in the wrong term"
-        );
+        // Only committed entries are compacted, and a candidate that deserves the vote has them all.
+        let shared = candidate.iter().zip(voter).take_while(|(one, other)| one == other).count();
+        let committed_max = if grants { shared } else { voter.len() };
+        for of_voter in 0..=committed_max {
+            for of_candidate in 0..=shared {
+                ask_for_vote((candidate, of_candidate), (voter, of_voter), pre_vote, grants);
+            }
+        }
     }
+
+    for (candidate, grants) in [(3, false), (4, true)] {
+        let mut group = Group::tuned(5, |config| config.pre_vote = pre_vote);
+        group.elect(1);
+        group.isolate([2, 3]);
+        group.put(1, "x");
+        group.compact(1);
+        group.heal();
+        group.slow_disk(2);
+        let snapshot = Box::new(group.node(1).storage.snapshot().expect("n1 has compacted"));
+        group.forge(message(1, 2, 1, Body::InstallSnapshot { snapshot }));
+
+        say(&format!("n3 lacks x. n{candidate} campaigns while n2 is writing a snapshot with x."));
+        group.campaign(candidate);
+        group.deliver(|message| is_vote(message) && to(2)(message));
+        group.sync(2);
+        let is_grant =
+            |it: &Message| matches!(it.body, Body::RequestVoteReply { granted: true, .. });
+        let has_granted = group.wire.iter().any(is_grant);
+        ensure!(grants || !has_granted, "n2 supports a candidate that lacks x");
+        ensure!(has_granted || !grants, "n2 refuses a candidate that has the entire log");
+    }
+}
+
+/// The terms of a log's entries, and how many of those are compacted.
+type LogCase<'a> = (&'a [u64], usize);
+
+fn ask_for_vote(candidate: LogCase<'_>, voter: LogCase<'_>, pre_vote: bool, grants: bool) {
+    let mut group = Group::prepared(3, |n, setup| {
+        let (terms, compacted) = if n == 1 { candidate } else { voter };
+        let (gone, kept) = terms.split_at(compacted);
+        let (term, index) = (gone.last().copied().unwrap_or(0), compacted as u64);
+        let setup = setup.after((term, index)).commit(index).log(kept).term(2);
+        setup.tune(|config| config.pre_vote = pre_vote)
+    });
+    group.campaign(1);
+    group.deliver(is_vote);
+
+    let [own, others] = [candidate, voter].map(|(terms, compacted)| match compacted {
+        0 => format!("{terms:?}"),
+        _ => format!("{terms:?} (compacted up to entry {compacted})"),
+    });
+    let logs = format!("the terms in n1's log are {own}, and in the other logs {others}");
+    ensure!(group.leads(1) || !grants, "n1 isn't elected, although {logs}");
+    ensure!(!group.leads(1) || grants, "n1 is elected, although {logs}");
+    let has_passed = pre_vote && group.node(1).raw.term() > 2;
+    ensure!(
+        !has_passed || grants,
+        "n1 enters a new term, although {logs}: n2 has granted the pre-vote, or refused it in the wrong term"
+    );
 }
 
 fn votes_and_timers() {

@@ -58,6 +58,11 @@ fn with_learners() -> Group {
     Group::prepared(5, |_, setup| setup.members(voters(&[1, 2, 3])).learners(&[4, 5]))
 }
 
+/// Starts the voter 1, and the learner 2.
+fn sole_voter() -> Group {
+    Group::prepared(2, |_, setup| setup.members(voters(&[1])).learners(&[2]))
+}
+
 /// Starts a group that is changing from the voters 1, 2, 3 to 1, 4, 5.
 fn joint() -> Group {
     changing(&[1, 2, 3], &[1, 4, 5])
@@ -74,6 +79,10 @@ fn leaving() -> Group {
     let joint = ConfState { voters_outgoing, learners_next, ..voters(&[3, 4, 5]) };
     Group::prepared(5, |_, setup| setup.members(joint.clone()))
 }
+
+/// Groups that have every kind of member between them. Server 1 votes in each.
+const SHAPES: [fn() -> Group; 6] =
+    [|| Group::new(1), || Group::new(2), sole_voter, with_learners, joint, leaving];
 
 /// A way to start a group, servers to cut off, and whether server 1 and the rest are a quorum.
 type QuorumCase = (fn() -> Group, &'static [u64], bool);
@@ -104,5 +113,5 @@ const MEMBERSHIPS: [QuorumCase; 11] = [
     (leaving, &[3], true),
     (leaving, &[2, 5], true),
     (leaving, &[4, 5], false),
-    (|| Group::prepared(2, |_, setup| setup.members(voters(&[1])).learners(&[2])), &[2], true),
+    (sole_voter, &[2], true),
 ];

@@ -5,7 +5,10 @@ use std::collections::BTreeSet;
 use raft::ConfChangeKind::AddLearnerNode;
 use raft::{Body, ConfChange, ConfState, LogId, Message, RoleKind};
 
-use super::election::{TOO_EARLY, campaigns_repeatedly, compare_logs, elects};
+use super::election::{
+    TOO_EARLY, campaigns_repeatedly, compare_logs, elects, every_voter_campaigns,
+    outdated_members_elect,
+};
 use super::terms::{ROLES, in_role, must_change_nothing};
 use super::{MEMBERSHIPS, joint, named, with_learners};
 use crate::common::build::{self, grant, heartbeat, message, voters};
@@ -18,6 +21,7 @@ named![
     asks_first,
     pre_vote,
     pre_vote_logs,
+    pre_vote_members,
     pre_vote_timers,
     pre_vote_terms,
     active_leader,
@@ -177,6 +181,10 @@ fn pre_vote() {
 
 fn pre_vote_logs() {
     compare_logs(true);
+}
+
+fn pre_vote_members() {
+    outdated_members_elect(true);
 }
 
 fn pre_vote_timers() {
@@ -345,6 +353,14 @@ fn log_on_disk() {
 }
 
 fn who_may_campaign() {
+    every_voter_campaigns(true);
+    every_voter_campaigns(false);
+
+    let mut group = Group::prepared(3, |_, setup| setup.members(voters(&[1, 2])));
+    say("n3 has been removed.");
+    group.tick(3, 2 * TIMEOUT);
+    ensure!(group.node(3).raw.role() == RoleKind::Follower, "n3 campaigns, but is no member");
+
     let mut group = with_learners();
     say("n4 is a learner.");
     group.tick(4, 2 * TIMEOUT);

@@ -4,9 +4,9 @@ use bytes::Bytes;
 use raft::ConfChangeKind::RemoveNode;
 use raft::{ConfChange, Config, NodeId, ReadMode};
 
-use super::{MAJORITIES, MEMBERSHIPS, QuorumCase, named};
+use super::{MAJORITIES, MEMBERSHIPS, QuorumCase, SHAPES, named};
 use crate::common::{Kind, Node, id};
-use crate::group::{Group, is, to};
+use crate::group::{Group, is, is_vote, to};
 use crate::scene::{self, say};
 use crate::verdict::ensure;
 
@@ -17,6 +17,7 @@ named![
     old_confirmations,
     early_reads,
     voters_confirm,
+    every_member_reads,
     same_context,
     reads_and_writes,
     one_round,
@@ -61,6 +62,45 @@ fn reads_are_answered() {
     let read = group.read(1);
     ensure!(!group.has_answered(1, &read), "n1 allows a read with neither a lease nor a majority");
     must_answer(&mut group, 1, &[(1, read)]);
+}
+
+fn every_member_reads() {
+    for tune in [|_: &mut Config| {}, use_leases] {
+        for start in SHAPES {
+            let mut group = start();
+            group.retune(tune);
+            group.slow_disk(1);
+            group.campaign(1);
+            while !group.leads(1) && !group.node(1).writes.is_empty() {
+                group.persist(1);
+                group.deliver(is_vote);
+            }
+            group.must_lead(1);
+            group.tick(1, 1);
+            group.deliver(|message| !to(1)(message));
+            read_everywhere(&mut group, "has committed nothing yet");
+
+            group.put(1, "x");
+            read_everywhere(&mut group, "has committed x");
+
+            group.compact(1);
+            read_everywhere(&mut group, "has compacted its whole log");
+        }
+    }
+}
+
+/// Requires that each member gets the answer to its own read, and no other.
+fn read_everywhere(group: &mut Group, state: &str) {
+    let members = group.node(1).raw.membership().clone();
+    say(&format!("n1 leads {members}, and {state}. Each member gets a read."));
+    let reads: Vec<_> = members.members().map(|id| (id.get(), group.read(id.get()))).collect();
+    group.deliver(is(Kind::Read));
+    group.sync(1);
+
+    must_answer(group, 1, &reads);
+    for (n, read) in reads {
+        ensure!(n == 1 || !group.has_answered(1, &read), "n1 also takes the answer for n{n}");
+    }
 }
 
 fn same_context() {

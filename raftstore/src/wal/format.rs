@@ -321,7 +321,7 @@ impl<'a> Records<'a> {
             at = found + 8;
             let Ok(record) = Record::decode(self.segment, found, self.seed) else { continue };
             rest.end = rest.end.max(record.end().min(self.segment.len()));
-            // This record was written after syncing the missing one, so it can't have been a crash.
+            // If the missing record was durable when this one was written, no crash has torn it.
             rest.damaged |= record.watermark >= self.next;
         }
         if !recycled {

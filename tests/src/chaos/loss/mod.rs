@@ -446,12 +446,16 @@ impl LossRun<'_> {
         }
         driver.turn_to(store);
         driver.run_for(cluster, ms(40))?;
-        // Scripts that also compete with the locks of a backup may rightly give up.
         driver.drain_or_idle(cluster, GRACE)?;
+        let error = driver.first_error().map(|why| format!("{why:?}"));
+
+        // Scripts that also compete with the locks of a backup may rightly give up.
+        driver.run_for(cluster, ms(20))?;
         cluster.with_service(store, &mut |service| regions::back_up(service, backups.clone()));
+        driver.run_for(cluster, ms(20))?;
         driver.drain_or_idle(cluster, GRACE)?;
 
-        match (driver.first_error(), &backups.lock()[..]) {
+        match (error, &backups.lock()[..]) {
             (None, [Ok(0)]) => {}
             other => return Err(format!("after a repair, clients or a backup fail: {other:?}")),
         }

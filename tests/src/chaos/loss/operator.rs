@@ -136,7 +136,7 @@ impl LossRun<'_> {
                 // The next elections may commit changes of members, which would outdate a preview.
                 self.pass(GRACE)?;
             }
-        } else {
+        } else if !why.contains("repeat this") {
             return Err(format!("a refusal names no way out: {why}"));
         }
         Ok(())

@@ -78,6 +78,8 @@ impl<'a> Damage<'a> {
         };
 
         for Replica { report, is_retired, homes, tail, last_child } in replicas {
+            // A region without an end has merged all of its children back.
+            let last_child = last_child.filter(|_| !report.region.end_key.is_empty());
             damage.has_unknown_child |= last_child.is_some_and(|id| !directory.knows(id));
 
             // Any other replica is about to be dropped.
@@ -172,9 +174,20 @@ impl<'a> Damage<'a> {
         Price { is_lossless, dropped: (tails.len() == reports.len()).then_some(dropped), lag: None }
     }
 
-    /// Returns the order that continues a region, once all of its survivors have reported. One that has only
-    /// just heard of its replica may complete a majority.
+    /// Returns whether all survivors of a region have reported. One that has only just heard of its replica may
+    /// have the data, or complete a majority.
+    pub(super) fn has_all_reports(&self, id: RegionId) -> bool {
+        let peers = self.directory.row(id).into_iter().flat_map(|row| &row.peers);
+        let mut survivors = peers.filter(|peer| !self.lost.contains(&peer.store));
+        survivors.all(|peer| self.reports[&id].iter().any(|it| it.peer == peer.id))
+    }
+
+    /// Returns the order that continues a region, once all of its survivors have reported.
     pub(super) fn force(&self, id: RegionId) -> Option<Force> {
+        if !self.has_all_reports(id) {
+            return None;
+        }
+
         let era = self.lost.len() as u64;
         let mut step = Repaired { era, ..Repaired::default() };
         if let Some(row) = self.directory.row(id) {
@@ -182,9 +195,6 @@ impl<'a> Damage<'a> {
             step.plan = row.plan;
             step.peers
                 .extend(row.peers.iter().filter(|it| !self.lost.contains(&it.store)).cloned());
-        }
-        if !step.peers.iter().all(|peer| self.reports[&id].iter().any(|it| it.peer == peer.id)) {
-            return None;
         }
 
         let mut force = Force::new(self.latest(id)?, &self.reports[&id], era);
@@ -295,5 +305,18 @@ mod tests {
                 Some(fate)
             );
         }
+    }
+
+    #[test]
+    fn the_last_region_may_split_and_merge_back_unnoticed() {
+        let (mut book, lost) = (Book::new(3), [2, 3].map(StoreId).into());
+        let earlier = book.directory.clone();
+        let child = book.split(b"m");
+        book.merge(child);
+
+        let last = book.row(book.owner(b"k")).region;
+        let replicas = [replica(&book.first, 1, None), replica(&last, 1, Some(child))];
+        let fates = Damage::new(&earlier, &lost, replicas.into_iter()).fates();
+        assert_eq!(fates[0].1, Some(Fate::Continues(StoreId(1))));
     }
 }

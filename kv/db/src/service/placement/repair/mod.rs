@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 use raftstore::forward::Call;
 use raftstore::internal::versions::REPAIR_VERSION;
 use raftstore::store::internal::{Repair, Report, placeholder};
-use raftstore::{Refusal, Region, RegionId, StoreId};
+use raftstore::{Region, RegionId, StoreId};
 
 use self::damage::Damage;
 pub use self::damage::{Fate, Price};
@@ -104,6 +104,11 @@ impl Repairs {
         accepts_loss: bool,
         callback: KvCallback<Appraisal>,
     ) {
+        if self.is_starting() {
+            let round = Round { lost: named, accepts_loss, is_fencing: false, callback };
+            return round.block(&Veto::Starting(self.context.store()));
+        }
+
         match self.check(named) {
             Ok((lost, survivors)) => {
                 self.ask_all(survivors, Round { lost, accepts_loss, is_fencing: false, callback });
@@ -112,20 +117,22 @@ impl Repairs {
         }
     }
 
+    /// Returns whether the cluster's version may be among the entries that have yet to be applied again.
+    fn is_starting(&self) -> bool {
+        let first = self.context.status(RegionId::FIRST);
+        first.is_ok_and(|it| it.region.version < REPAIR_VERSION && it.applied < it.commit)
+    }
+
     /// Returns the lost stores, including those of earlier repairs, and all others.
     fn check(
         &self,
         mut named: BTreeSet<StoreId>,
     ) -> Answer<(BTreeSet<StoreId>, BTreeSet<StoreId>)> {
-        let status = self.context.status(RegionId::FIRST)?;
-        let (first, me) = (status.region, self.context.store());
+        let (first, me) = (self.context.status(RegionId::FIRST)?.region, self.context.store());
         let mut fenced = self.fence(&BTreeSet::new())?;
 
         let why = if named.contains(&me) {
             Veto::Alive(me).to_string()
-        } else if first.version < REPAIR_VERSION && status.applied < status.commit {
-            // After a start, the version may be among the entries that have yet to be applied again.
-            return Err(Refusal::Lagging.into());
         } else if first.version < REPAIR_VERSION {
             "a repair needs a cluster that was fully upgraded before the loss, which this store has not seen; \
              ask another one with --address, or use `raftkv recover`"
@@ -301,7 +308,7 @@ impl Repairs {
             let is_stuck = self.is_stuck(id);
             is_done &= match fate {
                 None | Some(Fate::Depends(_)) => leader(id).is_some(),
-                Some(fate) => fate.is_refusal() && is_stuck,
+                Some(fate) => fate.is_refusal() && is_stuck && damage.has_all_reports(id),
             };
 
             match fate.filter(|_| is_stuck) {

@@ -44,6 +44,8 @@ pub(super) enum Veto {
          store {0}; start that one, or name it too if it is lost"
     )]
     Missed(StoreId, StoreId),
+    #[error("store {0} is still applying its log; repeat this in a moment")]
+    Starting(StoreId),
 }
 
 /// The answers of the stores that this one takes for the survivors.

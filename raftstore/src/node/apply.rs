@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::Instant;
 
 use super::NodeError;
-use super::control::{is_small, join_batches};
+use super::control::join_batches;
 use super::handle::NodeInner;
 use super::input::Input;
 use crate::applier::{AppliedReport, Applier, Task};
@@ -25,10 +25,28 @@ pub(super) enum ApplierInput<M: Machine> {
     Tick,
 }
 
+/// The state machine, shared by the two threads. After a panic, it may lack some entries and must
+/// not apply any others, so this is a standard mutex, which can't be locked again.
+pub(super) struct SharedApplier<M: Machine>(pub(super) Mutex<Applier<M>>);
+
+impl<M: Machine> SharedApplier<M> {
+    /// Returns whether all earlier tasks are complete. The apply thread only empties its queue while
+    /// it holds the lock, so that is the case if the queue is empty, and the lock is free after that.
+    pub(super) fn is_idle(&self, queue: &Queue<ApplierInput<M>>) -> bool {
+        queue.is_idle() && self.0.try_lock().is_ok()
+    }
+
+    /// Locks the state machine for the tasks that the loop has kept, so that no later one overtakes
+    /// them. This never waits, since the loop only keeps tasks while the apply thread is idle.
+    pub(super) fn lock_for(&self, tasks: &[Task<M>]) -> Option<MutexGuard<'_, Applier<M>>> {
+        (!tasks.is_empty()).then(|| self.0.lock().expect("the apply thread was idle"))
+    }
+}
+
 /// Runs the state machine. On shutdown, we have to make sure that every pending client
 /// gets a result.
 pub(super) fn apply<M: Machine>(
-    applier: &Mutex<Applier<M>>,
+    SharedApplier(applier): &SharedApplier<M>,
     preparer: &Preparer,
     queue: &Queue<ApplierInput<M>>,
     node: &NodeInner<M>,
@@ -54,18 +72,6 @@ pub(super) fn apply<M: Machine>(
     }
     applier.lock().map_err(|_| NodeError::Panicked("apply"))?.shut_down();
     Ok(())
-}
-
-/// Locks the state machine if the main loop should run `tasks` itself.
-///
-/// Tasks stay in order, because the apply thread only empties its queue while it holds this lock.
-/// If the queue is empty and the lock is free after that, all earlier tasks are complete.
-pub(super) fn machine_for<'a, M: Machine>(
-    tasks: &[Task<M>],
-    applier: &'a Mutex<Applier<M>>,
-    queue: &Queue<ApplierInput<M>>,
-) -> Option<MutexGuard<'a, Applier<M>>> {
-    if is_small(tasks) && queue.is_idle() { applier.try_lock().ok() } else { None }
 }
 
 /// Runs tasks, and sends all reports to the main loop.
@@ -118,20 +124,16 @@ mod tests {
 
     #[test]
     fn the_main_loop_never_overtakes_the_apply_thread() {
-        let applier =
-            Mutex::new(Applier::new(Toy::open(&ToyCheckpoint::default(), 0), crate::StoreId(1), 1));
-        let (queue, region) = (Queue::new([0, 0]), RegionId::FIRST);
-        let small = [Task::Read { region, index: 0, queries: Vec::new() }];
-        let long = vec![Task::Snapshot { region }];
-        let is_run = |tasks: &[Task<Toy>]| machine_for(tasks, &applier, &queue).is_some();
-        assert!(is_run(&small) && !is_run(&long));
+        let applier = Applier::new(Toy::open(&ToyCheckpoint::default(), 0), crate::StoreId(1), 1);
+        let (applier, queue) = (SharedApplier(Mutex::new(applier)), Queue::new([0, 0]));
+        assert!(applier.is_idle(&queue));
 
-        assert!(queue.push(ApplierInput::Tasks(long)).is_ok());
-        assert!(!is_run(&small), "the apply thread has yet to wake up");
-        let running = applier.lock().expect("no panic");
+        assert!(queue.push(ApplierInput::Tick).is_ok());
+        assert!(!applier.is_idle(&queue), "the apply thread has yet to wake up");
+        let running = applier.0.lock().expect("no panic");
         queue.take_more(&mut Vec::new());
-        assert!(!is_run(&small), "the apply thread is running the earlier task");
+        assert!(!applier.is_idle(&queue), "the apply thread is running the earlier task");
         drop(running);
-        assert!(is_run(&small));
+        assert!(applier.is_idle(&queue));
     }
 }

@@ -1,5 +1,5 @@
-//! The decisions of the main loop: which work it does itself, when proposals enter the log, when it
-//! resigns, and when it stops.
+//! Rules of the ready loop: which work it does itself, when proposals enter the log, when it
+//! resigns, and when it stops. `loop_state.rs` puts them together.
 //!
 //! There are no threads or clocks here, so the simulator runs the same code as a real node. All
 //! times are in microseconds since any fixed point.

@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex, RwLock};
 
-use super::input::Input;
+use super::input::{Input, Urgency};
 use super::metrics::{Counts, NodeCounters, NodeMetrics};
 use super::snapshots::{self, RateLimit};
 use super::turns::Turns;
@@ -220,7 +220,7 @@ pub(super) struct NodeInner<M: Machine> {
     /// other in memory.
     service: RwLock<Option<Arc<dyn Service>>>,
     /// Set by each request from another store, and cleared by the main loop.
-    pub(super) has_request: AtomicBool,
+    has_request: AtomicBool,
     pub(super) published: Mutex<Published>,
     pub(super) views: Arc<ViewFeed>,
     pub(super) counts: Counts,
@@ -290,15 +290,14 @@ impl<M: Machine> NodeInner<M> {
     /// Queues a client request, or rejects it if the queue is full.
     fn offer(&self, input: Input<M>, bytes: usize) {
         let waiting = self.pending.load(Ordering::Relaxed) + self.reading.load(Ordering::Relaxed);
-        let can_wait = input.can_wait();
+        let urgency = Urgency::of(&input);
         let offered = if waiting >= self.requests_max {
             Err(Refused::Full(input))
         } else {
             self.inbox.offer(input, CLIENTS, REQUEST_WEIGHT + bytes)
         };
         match offered {
-            Ok(()) if can_wait => {}
-            Ok(()) => self.turns.call(),
+            Ok(()) => self.turns.call(urgency),
             Err(Refused::Full(input)) => {
                 self.counts.traffic.busy.fetch_add(1, Ordering::Relaxed);
                 input.refuse(Refusal::Busy);
@@ -309,10 +308,9 @@ impl<M: Machine> NodeInner<M> {
 
     /// Queues something that must not be lost.
     pub(super) fn tell(&self, input: Input<M>) {
-        let can_wait = input.can_wait();
+        let urgency = Urgency::of(&input);
         match self.inbox.push(input) {
-            Ok(()) if can_wait => {}
-            Ok(()) => self.turns.call(),
+            Ok(()) => self.turns.call(urgency),
             Err(Refused::Full(input) | Refused::Closed(input)) => {
                 input.refuse(Refusal::ShuttingDown);
             }
@@ -323,9 +321,11 @@ impl<M: Machine> NodeInner<M> {
         self.service.read().is_some()
     }
 
-    /// See [`Service::wind_down`].
-    pub(super) fn wind_down(&self) -> bool {
-        self.service.read().as_ref().is_some_and(|service| service.wind_down())
+    /// Returns whether another store has forwarded a request since the last call, or during a stop,
+    /// still waits for a reply ([`Service::wind_down`]).
+    pub(super) fn has_request(&self, is_stopping: bool) -> bool {
+        let has_new = self.has_request.swap(false, Ordering::Relaxed);
+        (is_stopping && self.service.read().as_ref().is_some_and(|it| it.wind_down())) || has_new
     }
 
     /// Tells the other threads that the list of stores has changed.
@@ -360,11 +360,9 @@ impl<M: Machine> Receiver for NodeInner<M> {
                 let count = messages.len() as u64;
                 let weight = messages.iter().map(PeerMessage::size_hint).sum();
                 let input = Input::Raft(from, messages);
-                let (can_wait, has_reply) = (input.can_wait(), input.has_reply());
+                let urgency = Urgency::of(&input);
                 match self.inbox.offer(input, RAFT, weight) {
-                    Ok(()) if can_wait && has_reply => self.turns.call_for_reply(),
-                    Ok(()) if can_wait => {}
-                    Ok(()) => self.turns.call(),
+                    Ok(()) => self.turns.call(urgency),
                     Err(Refused::Closed(_)) => return Err(SendError::Unreachable),
                     Err(Refused::Full(_)) => {
                         self.counts.traffic.messages_dropped.fetch_add(count, Ordering::Relaxed);

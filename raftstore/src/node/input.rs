@@ -60,6 +60,30 @@ pub enum Input<M: Machine> {
     Stop,
 }
 
+/// Whether an input may wait until the loop's thread has finished its work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Urgency {
+    CanWait,
+    /// It may commit an earlier batch, so it only waits for a short sync.
+    Reply,
+    Urgent,
+}
+
+impl Urgency {
+    pub fn of<M: Machine>(input: &Input<M>) -> Urgency {
+        match input.can_wait() {
+            true if input.has_reply() => Urgency::Reply,
+            true => Urgency::CanWait,
+            false => Urgency::Urgent,
+        }
+    }
+
+    #[must_use]
+    pub fn wakes_stand_in(self, is_reply_urgent: bool) -> bool {
+        self == Urgency::Urgent || (self == Urgency::Reply && is_reply_urgent)
+    }
+}
+
 impl<M: Machine> Input<M> {
     /// Returns true if it's better to wait for the current write. This is the case for input that
     /// usually leads to another write, since fewer but larger writes are faster.

@@ -8,17 +8,17 @@ use std::thread::Builder;
 
 use parking_lot::Mutex;
 
-use super::apply::apply;
+use super::apply::{SharedApplier, apply};
 use super::handle::NodeInner;
-use super::input::Input;
-use super::log_writer::{collect, write};
-use super::ready_loop::{RaftLoop, SharedLoop};
-use super::workers::{Worker, Workers, keep_files, prepare_segments, read_ahead};
+use super::input::{Input, Urgency};
+use super::log_writer::LogWriter;
+use super::ready_loop::{self, ReadyLoop};
+use super::workers::{Worker, Workers, catch_panic, keep_files, prepare_segments, read_ahead};
 use super::{NodeConfig, NodeError, RESTORE_PERIOD, snapshots};
 use crate::applier::Applier;
 use crate::identity::Forgotten;
 use crate::machine::{Machine, Refusal};
-use crate::mailbox::Queue;
+use crate::mailbox::{Queue, Woken};
 use crate::store::Store;
 use crate::task::StoreThread;
 use crate::wal::Wal;
@@ -26,8 +26,14 @@ use crate::wal::Wal;
 /// How many periods a stop waits for a program that keeps deleting files.
 const RESTORE_RETRIES: usize = 40;
 
-/// Spawns all threads, or none if one of them fails to start. The stand-in is the last
-/// one to stop.
+/// The loop's thread holds the log for its whole life, and then leaves it to [`end`].
+struct Shared<M: Machine> {
+    raft: Mutex<ReadyLoop<M>>,
+    wal: Mutex<Wal>,
+}
+
+/// Spawns all threads, or none if one of them fails to start. The stand-in's thread ends the node,
+/// because that of the loop may hang on the disk while clients wait for their errors.
 pub(super) fn spawn<M: Machine>(
     config: NodeConfig,
     node: &Arc<NodeInner<M>>,
@@ -37,7 +43,7 @@ pub(super) fn spawn<M: Machine>(
 ) -> io::Result<()> {
     let (preparer, reader, tick) = (wal.preparer(), wal.reader(), config.tick);
     *node.counts.log.room.lock() = preparer.room(|| applier.machine().checkpoint_bytes());
-    let (applier, space) = (Arc::new(sync::Mutex::new(applier)), preparer.clone());
+    let (applier, space) = (Arc::new(SharedApplier(sync::Mutex::new(applier))), preparer.clone());
     let prepare = move |requests: &Queue<()>, _: &NodeInner<M>| {
         prepare_segments(&preparer, requests);
         Ok(())
@@ -49,14 +55,30 @@ pub(super) fn spawn<M: Machine>(
         segments: Worker::spawn(node, "segments", prepare)?,
         read: Worker::spawn(node, "read", read)?,
         apply: Worker::spawn(node, "apply", apply)?,
+        applier: Arc::clone(&applier),
         _identity: Worker::spawn(node, "identity", keep_files)?,
     };
     // A new log needs several files.
     let _ = workers.segments.queue.push(());
-    let raft_loop = Mutex::new(RaftLoop::new(config, Arc::clone(node), store, workers));
-    let shared = Arc::new(SharedLoop { raft_loop, applier, wal: Mutex::new(wal) });
+
+    let raft = Mutex::new(ReadyLoop::new(config, Arc::clone(node), store, workers));
+    let shared = Arc::new(Shared { raft, wal: Mutex::new(wal) });
     let own = Arc::clone(&shared);
-    let run = move |queue: &Queue<()>, node: &NodeInner<M>| own.run_and_write(queue, node);
+    let run = move |running: &Queue<()>, node: &NodeInner<M>| {
+        if running.wait(None) == Woken::Closed {
+            return Ok(());
+        }
+        let log = &mut LogWriter { wal: &mut own.wal.lock(), node, running };
+        let outcome = catch_panic("loop", || ready_loop::run(&own.raft, &applier, log, node));
+
+        // The stand-in finds the outcome, and completes the shutdown.
+        let mut raft = own.raft.lock();
+        raft.outcome = Some(raft.outcome.take().unwrap_or(Ok(())).and(outcome.clone()));
+        drop(raft);
+        node.turns.begin_work(false, || true);
+        node.turns.call(Urgency::Urgent);
+        outcome
+    };
     let writer = Worker::spawn(node, "loop", run)?;
     let thread = Builder::new().name(format!("s{}-stand-in", node.store.0));
     let node = Arc::clone(node);
@@ -64,11 +86,9 @@ pub(super) fn spawn<M: Machine>(
         let _mark = StoreThread::mark();
         // Both threads exist, so the loop can start.
         let _ = writer.queue.push(());
-        shared.stand_in(&node, tick);
+        ready_loop::stand_in(&shared.raft, &node, tick);
         // After a panic, the state is only good for notifying clients.
-        let outcome = catch_unwind(AssertUnwindSafe(|| end(shared, writer, &node)));
-        let outcome = outcome.unwrap_or(Err(NodeError::Panicked("loop")));
-        let outcome = outcome.and(restore_at_end(&node));
+        let outcome = catch_panic("loop", || end(shared, writer, &node)).and(restore_at_end(&node));
         match &outcome {
             Ok(()) => log::info!("store {} has stopped", node.store),
             Err(NodeError::Forgotten(Forgotten::HasLeft)) => {
@@ -91,11 +111,11 @@ pub(super) fn spawn<M: Machine>(
 
 /// Fails pending requests, flushes the log and joins the other threads.
 fn end<M: Machine>(
-    shared: Arc<SharedLoop<M>>,
+    shared: Arc<Shared<M>>,
     writer: Worker<()>,
     node: &NodeInner<M>,
 ) -> Result<(), NodeError> {
-    let mut raft_loop = shared.raft_loop.lock();
+    let mut raft_loop = shared.raft.lock();
     let mut outcome = raft_loop.outcome.clone().unwrap_or(Ok(()));
     node.is_failed.store(outcome.is_err(), Ordering::Release);
     let last = catch_unwind(AssertUnwindSafe(|| raft_loop.finish(outcome.is_ok())));
@@ -105,10 +125,10 @@ fn end<M: Machine>(
     node.snapshot_rate.stop();
     node.transport.stop();
     snapshots::end_receiving(node);
+    let running = Arc::clone(&writer.queue);
     drop(writer);
-    let SharedLoop { raft_loop, wal, .. } =
-        Arc::into_inner(shared).expect("the loop's thread has ended");
-    let (RaftLoop { workers, batches, .. }, mut wal) = (raft_loop.into_inner(), wal.into_inner());
+    let Shared { raft, wal } = Arc::into_inner(shared).expect("the loop's thread has ended");
+    let (ReadyLoop { workers, state, .. }, mut wal) = (raft.into_inner(), wal.into_inner());
     drop(workers);
     node.inbox.close();
     let mut rest = Vec::new();
@@ -121,8 +141,10 @@ fn end<M: Machine>(
     }
     outcome?;
     // Nothing depends on these, but the log should be complete.
-    let _ = write(&mut wal, batches, node, |_| true)?;
-    collect(&mut wal, &node.counts.log)?;
+    let mut log = LogWriter { wal: &mut wal, node, running: &running };
+    log.append(&state.batches)?;
+    log.sync()?;
+    log.clean_up()?;
     wal.close().map_err(NodeError::from)
 }
 

@@ -125,6 +125,8 @@ pub(crate) struct LogCounts {
     pub(crate) room: Mutex<LogRoom>,
     pub(crate) free_bytes: AtomicU64,
     pub(crate) is_disk_full: AtomicBool,
+    /// The loop's thread is waiting for the disk.
+    pub(crate) is_writing: AtomicBool,
     /// How long the oldest unfinished write has been waiting.
     pub(crate) oldest_write_millis: AtomicU64,
     pub(crate) sync_times: Histogram,
@@ -145,6 +147,7 @@ impl Default for LogCounts {
             room: Mutex::new(LogRoom::UNLIMITED),
             free_bytes: AtomicU64::new(u64::MAX),
             is_disk_full: AtomicBool::default(),
+            is_writing: AtomicBool::default(),
             oldest_write_millis: AtomicU64::default(),
             sync_times: Histogram::of_times(),
             batch_bytes: Histogram::of_sizes(),

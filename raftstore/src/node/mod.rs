@@ -20,7 +20,7 @@
 //! straight back to the caller ([`LocalRead::confirmed`](crate::LocalRead::confirmed)).
 //!
 //! Each thread drains its entire queue at once. During a sync, the next batch fills up, so batches
-//! grow with the load. If the process was suspended, the missed ticks are not made up for.
+//! grow with the load.
 //!
 //! Each outgoing snapshot has a thread of its own, see `snapshots`.
 //!
@@ -43,18 +43,20 @@
 //! complete, and refuses forwarded requests until the other stores have turned to the next leader.
 //! It then flushes the log and joins all threads.
 //!
-//! These decisions are made in [`control`], which a simulation can run without the threads.
+//! The loop itself is in `ready_loop.rs`. Its decisions are in `loop_state.rs` and [`control`],
+//! which the simulator runs without the threads.
 
 mod apply;
 pub mod control;
 mod handle;
 mod host;
-mod input;
+pub(crate) mod input;
 mod leaders;
 mod lifecycle;
-mod log_writer;
-
+pub(crate) mod log_writer;
+pub(crate) mod loop_state;
 pub mod metrics;
+mod monitor;
 mod pacing;
 mod polling;
 mod ready_loop;
@@ -91,6 +93,12 @@ pub use watch::{ClusterView, ClusterWatch};
 const SAVE_PERIOD: Duration = Duration::from_secs(5);
 /// The interval at which we look for files that have lost their names.
 const RESTORE_PERIOD: Duration = Duration::from_millis(250);
+
+/// Returns the time of the ready loop, in microseconds. Unlike `Instant`, it goes on while the
+/// machine is suspended, or an expired lease would still appear to be valid.
+fn now() -> u64 {
+    crate::platform::boot_time().as_micros() as u64
+}
 
 #[derive(Clone, Debug)]
 pub struct NodeConfig {

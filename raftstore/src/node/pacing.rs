@@ -1,5 +1,5 @@
-//! Decides how long proposals wait, so that clients that were answered together share a write.
-//! `docs/write.md` has a timeline.
+//! Group commit: decides how long proposals wait, so that clients that were answered together share
+//! a write. `docs/tour/4-ready-loop.md` has a timeline.
 //!
 //! Proposals wait while others are *expected*: one for each that has just been committed, and those
 //! of the last write, once they are. A lone client is the only one expected, so it never waits.

@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex};
 
 use super::control::LONG_WORK_MICROS;
+use super::input::Urgency;
 
 #[derive(Default)]
 pub(super) struct Turns {
@@ -38,9 +39,11 @@ struct TurnState {
 
 impl Turns {
     /// Allows the stand-in to run the loop.
-    pub(super) fn begin_work(&self, is_reply_urgent: bool) {
+    pub(super) fn begin_work(&self, is_reply_urgent: bool, is_inbox_empty: impl Fn() -> bool) {
         self.change(|state| {
-            *state = TurnState { is_working: true, is_busy: true, is_reply_urgent, ..*state };
+            // A reply may have arrived since the loop emptied its inbox.
+            let is_called = state.is_called || (is_reply_urgent && !is_inbox_empty());
+            *state = TurnState { is_working: true, is_busy: true, is_reply_urgent, is_called };
         });
     }
 
@@ -52,14 +55,14 @@ impl Turns {
         self.state.lock().is_working
     }
 
-    /// Calls the stand-in, because there is input that should not wait for the disk.
-    pub(super) fn call(&self) {
-        self.change(|state| state.is_called = true);
-    }
-
-    /// Calls the stand-in if replies should not wait for the current work.
-    pub(super) fn call_for_reply(&self) {
-        self.change(|state| state.is_called |= state.is_working && state.is_reply_urgent);
+    /// Calls the stand-in if new input should not wait for the disk.
+    pub(super) fn call(&self, urgency: Urgency) {
+        if urgency != Urgency::CanWait {
+            self.change(|state| {
+                state.is_called |=
+                    urgency.wakes_stand_in(state.is_working && state.is_reply_urgent);
+            });
+        }
     }
 
     fn change(&self, change: impl FnOnce(&mut TurnState)) {
@@ -100,11 +103,11 @@ mod tests {
     fn a_reply_only_calls_the_stand_in_during_work_that_makes_it_urgent() {
         for (is_urgent, has_ended) in [(true, false), (true, true), (false, false)] {
             let turns = Turns::default();
-            turns.begin_work(is_urgent);
+            turns.begin_work(is_urgent, || true);
             if has_ended {
                 turns.end_work();
             }
-            turns.call_for_reply();
+            turns.call(Urgency::Reply);
             assert_eq!(turns.state.lock().is_called, is_urgent && !has_ended);
         }
     }

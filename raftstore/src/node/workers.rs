@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering;
 use std::thread::{Builder, JoinHandle};
 use std::time::Instant;
 
-use super::apply::ApplierInput;
+use super::apply::{ApplierInput, SharedApplier};
 use super::handle::NodeInner;
 use super::input::Input;
 use super::{NodeError, RESTORE_PERIOD, SAVE_PERIOD};
@@ -30,7 +30,18 @@ pub(super) struct Workers<M: Machine> {
     pub(super) segments: Worker<()>,
     pub(super) read: Worker<LogRead>,
     pub(super) apply: Worker<ApplierInput<M>>,
+    pub(super) applier: Arc<SharedApplier<M>>,
     pub(super) _identity: Worker<()>,
+}
+
+impl<M: Machine> Workers<M> {
+    /// Asks for the periodic work. That only fails after an error of a thread, which reports it.
+    pub(super) fn tick(&self, is_disk_full: bool, node: &NodeInner<M>) {
+        let _ = self.apply.queue.push(ApplierInput::Tick);
+        if is_disk_full || node.counts.log.wants_segment.load(Ordering::Relaxed) {
+            let _ = self.segments.queue.push(());
+        }
+    }
 }
 
 /// A thread with a queue. Dropping this waits until the queue is empty.
@@ -52,8 +63,7 @@ impl<T: Send + 'static> Worker<T> {
         let thread = Builder::new().name(format!("s{}-{name}", node.store.0));
         let thread = thread.spawn(move || {
             let _mark = StoreThread::mark();
-            let outcome = catch_unwind(AssertUnwindSafe(|| run(&own, &node)));
-            if let Err(error) = outcome.unwrap_or(Err(NodeError::Panicked(name))) {
+            if let Err(error) = catch_panic(name, || run(&own, &node)) {
                 node.tell(Input::Failed(error));
             }
         })?;
@@ -67,6 +77,14 @@ impl<T> Drop for Worker<T> {
         // After a panic, the main loop already knows.
         let _ = self.thread.take().map(JoinHandle::join);
     }
+}
+
+/// Turns a panic of the named thread into an error.
+pub(super) fn catch_panic(
+    thread: &'static str,
+    run: impl FnOnce() -> Result<(), NodeError>,
+) -> Result<(), NodeError> {
+    catch_unwind(AssertUnwindSafe(run)).unwrap_or(Err(NodeError::Panicked(thread)))
 }
 
 /// Preallocates a log file whenever the main loop asks for one.

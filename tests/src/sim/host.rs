@@ -5,7 +5,7 @@
 //!
 //! | situation | what the store does |
 //! |---|---|
-//! | the loop writes the log or applies a small batch | proposals and appends wait until it is done, or for the stand-in: at most 5 ms, or until a tick or urgent input. Both rules for load in `docs/write.md` apply |
+//! | the loop writes the log or applies a small batch | proposals and appends wait until it is done, or for the stand-in: at most 5 ms, or until a tick or urgent input |
 //! | a large batch, a snapshot, or any batch from the stand-in | passes it to the apply thread, in order |
 //! | a write doesn't fit on the disk | retries every 100 ms, and keeps serving reads |
 //! | `SimWorld::shut_down` | refuses new requests, hands over its leadership, drains forwarded requests and closes its log, within a second |
@@ -13,18 +13,20 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use raft::{Index, LogId};
 use raftstore::applier::{Applier, Task};
 use raftstore::disk::sim::{Crash, Fate};
 use raftstore::disk::{Disk, SimDisk};
 use raftstore::identity::{Claim, ClusterId, IDENTITY_FILE, IdentityError, Settings, StoreFile};
+use raftstore::internal::{LoopState, Work, clean_up_log};
 use raftstore::machine::{Callback, Machine, Refusal, Unknown};
 use raftstore::node::NodeConfig;
-use raftstore::node::control::{Input, LoopControl};
+use raftstore::node::control::Input;
 use raftstore::snapshot::Incoming;
 use raftstore::start::{Directory, DirectoryError, StartError, Started};
-use raftstore::store::{Batch, Store, StoreConfig, StoreReady, WrittenBatch};
+use raftstore::store::{Store, StoreConfig, StoreReady};
 use raftstore::wal::{LogRoom, Lsn, Recovered, Wal, WalError, WalOptions, WalStats};
 use raftstore::{RegionId, StoreId};
 
@@ -54,7 +56,6 @@ pub struct Host<M: Machine> {
     pub(super) incarnation: u64,
     /// Time between two ticks.
     pub(super) tick: Time,
-    pub(super) next_tick: Time,
     /// The machine is suspended until then.
     pub(crate) paused_until: Time,
     /// The disk hangs until then, so no writes complete.
@@ -109,20 +110,18 @@ pub struct Process<M: Machine> {
     /// When to save the identity file next.
     pub(super) save_at: Time,
     pub(super) ready: StoreReady<M>,
-    pub(super) control: LoopControl,
+    pub(super) state: LoopState<M>,
     /// Input that the loop hasn't taken yet, and what to call it in a recording.
     pub(super) inbox: VecDeque<(Input<M>, Trigger)>,
     /// Whether other stores can forward requests to this one.
     pub(super) has_service: bool,
     pub(super) voters: VoterWatch,
     /// Another store has forwarded a request since the loop last looked.
-    has_request: bool,
-    pub(super) ticked_at: Option<Time>,
-    /// For the loop's next work.
-    pub(super) next_batches: Vec<Batch>,
-    pub(super) next_tasks: Vec<Task<M>>,
+    pub(super) has_request: bool,
     /// What the loop's thread does instead of running the loop.
     pub(super) work: Option<Work<M>>,
+    /// This many of the work's batches are in the log.
+    pub(super) appended: usize,
     /// For the apply thread.
     pub(super) tasks: VecDeque<Task<M>>,
     pub(super) round_is_due: bool,
@@ -142,25 +141,6 @@ pub struct Process<M: Machine> {
     pub(super) receiving: BTreeMap<u64, Incoming>,
     /// The log's counters after its last cleanup.
     pub(crate) collected: WalStats,
-}
-
-/// The loop's thread first runs these tasks, and then writes these batches.
-pub(super) struct Work<M: Machine> {
-    pub(super) tasks: VecDeque<Task<M>>,
-    batches: Vec<Batch>,
-    /// This many of the batches are in the log.
-    appended: usize,
-    /// When its sync has begun, if it has one.
-    pub(super) syncs_since: Option<Time>,
-    pub(super) is_reply_urgent: bool,
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Begun {
-    pub(super) batches: usize,
-    pub(super) appended: bool,
-    /// It must be synced before its batches are reported.
-    pub(super) must_sync: bool,
 }
 
 impl<M: Machine> Host<M> {
@@ -187,7 +167,6 @@ impl<M: Machine> Host<M> {
             own: None,
             incarnation: 0,
             tick,
-            next_tick: 0,
             paused_until: 0,
             hangs_until: 0,
             applies_at: 0,
@@ -207,6 +186,7 @@ impl<M: Machine> Host<M> {
         &mut self,
         options: &SimOptions,
         subject: &mut S,
+        first_tick: Time,
     ) -> Result<Recovered, StartFailure> {
         self.incarnation += 1;
         let disk = self.disk.mount();
@@ -245,6 +225,12 @@ impl<M: Machine> Host<M> {
         })?;
 
         let Started { store, applier, wal, claim, .. } = started;
+        let config = NodeConfig {
+            tick: Duration::from_micros(self.tick),
+            // Seeds with small appends also get small rounds, or no round would ever be full.
+            round_bytes_max: (options.append_bytes_max as usize).saturating_mul(16),
+            ..NodeConfig::new(store.config().clone())
+        };
         let mut process = Process {
             store,
             applier,
@@ -253,15 +239,13 @@ impl<M: Machine> Host<M> {
             met: BTreeMap::new(),
             save_at: 0,
             ready: StoreReady::default(),
-            control: LoopControl::default(),
+            state: LoopState::new(config, first_tick),
             inbox: VecDeque::new(),
             has_service: false,
             voters: VoterWatch::default(),
             has_request: false,
-            ticked_at: None,
-            next_batches: Vec::new(),
-            next_tasks: Vec::new(),
             work: None,
+            appended: 0,
             tasks: VecDeque::new(),
             round_is_due: false,
             stand_in_is_due: false,
@@ -326,14 +310,12 @@ impl<M: Machine> Host<M> {
 
     /// Appends the batches of the loop's work. After [`WalError::Full`], the next call continues
     /// with the batch that didn't fit.
-    pub(super) fn begin_write(&mut self) -> Result<Option<Begun>, WalError> {
-        let Some(process) = &mut self.process else { return Ok(None) };
-        let Some(work) = process.work.as_mut().filter(|work| !work.batches.is_empty()) else {
-            return Ok(None);
-        };
+    pub(super) fn append(&mut self) -> Result<(), WalError> {
+        let Some(process) = &mut self.process else { return Ok(()) };
+        let Some(work) = &process.work else { return Ok(()) };
 
         let before = process.wal.written_bytes();
-        while let Some(batch) = work.batches.get(work.appended) {
+        while let Some(batch) = work.batches.get(process.appended) {
             let records = batch.records();
             if !records.is_empty() {
                 let appended = process.wal.append(&records);
@@ -346,78 +328,46 @@ impl<M: Machine> Host<M> {
                 self.shadow.durable(process.wal.durable());
                 appended?;
             }
-            work.appended += 1;
+            process.appended += 1;
         }
 
-        let begun = Begun {
-            batches: work.batches.len(),
-            appended: work.batches.iter().any(Batch::has_record),
-            must_sync: work.batches.iter().any(Batch::must_sync),
-        };
         let used = 2 * (process.wal.written_bytes() - before);
         process
             .set_room(LogRoom { bytes: process.room.bytes.saturating_sub(used), ..process.room });
-        Ok(Some(begun))
+        Ok(())
     }
 
-    /// Ends the loop's work, with a sync if necessary. Returns its batches, and the state of the
-    /// log after garbage collection.
-    pub(super) fn end_write(&mut self) -> Result<(Vec<WrittenBatch>, Option<WalStats>), WalError> {
-        let Some(process) = &mut self.process else { return Ok((Vec::new(), None)) };
-        let batches = process.work.take().map(|work| work.batches).unwrap_or_default();
-        let mut collected = None;
-        if batches.iter().any(Batch::must_sync) {
-            process.wal.sync()?;
-        }
-        if batches.iter().any(Batch::has_record) {
-            process.claim.rename_log(&mut process.wal)?;
-            // If we don't have enough space to copy live records, a real store would
-            // try again later.
-            process.lacks_room_to_copy = loop {
-                match process.wal.collect() {
-                    Ok(true) => {}
-                    Ok(false) => break false,
-                    Err(WalError::Full { .. }) => break true,
-                    Err(why) => return Err(why),
-                }
-            };
-            self.shadow.durable(process.wal.durable());
-            collected = Some(process.wal.stats());
-        }
+    pub(super) fn sync(&mut self) -> Result<(), WalError> {
+        let Some(process) = &mut self.process else { return Ok(()) };
+        self.shadow.durable(process.wal.sync()?);
         process.claim.set_durable(process.wal.durable());
-        Ok((batches.into_iter().map(Batch::synced).collect(), collected))
+        Ok(())
+    }
+
+    /// Deletes obsolete log files.
+    pub(super) fn clean_up(&mut self) -> Result<(), WalError> {
+        let Some(process) = &mut self.process else { return Ok(()) };
+        process.lacks_room_to_copy = !clean_up_log(&mut process.wal, &process.claim)?;
+        self.shadow.durable(process.wal.durable());
+        Ok(())
     }
 
     /// Ends the process in an orderly way: writes the remaining batches, closes the log and saves
     /// the identity file.
     pub(super) fn close(&mut self) -> Result<(), String> {
         let Some(process) = &mut self.process else { return Ok(()) };
-        let rest = std::mem::take(&mut process.next_batches);
-        let work = process.work.get_or_insert_with(|| Work::new(Vec::new(), Vec::new()));
-        work.batches.extend(rest);
-        let written = self.begin_write().and_then(|_| self.end_write());
+        match &mut process.work {
+            Some(work) => work.batches.append(&mut process.state.batches),
+            None => process.work = process.state.begin_work(&process.store),
+        }
+        let written = self.append().and_then(|()| self.sync()).and_then(|()| self.clean_up());
 
         let Some(process) = self.process.take() else { return Ok(()) };
         let claim = Arc::clone(&process.claim);
-        let mut wal = process.end();
-        let closed = written.and_then(|_| {
-            self.shadow.durable(wal.sync()?);
-            wal.close()
-        });
+        let wal = process.end();
+        let closed = written.and_then(|()| wal.close());
         let released = claim.release().map_err(|why| why.to_string());
         closed.map_err(|why| why.to_string()).and(released)
-    }
-}
-
-impl<M: Machine> Work<M> {
-    pub(super) fn new(tasks: Vec<Task<M>>, batches: Vec<Batch>) -> Work<M> {
-        Work {
-            tasks: tasks.into(),
-            batches,
-            appended: 0,
-            syncs_since: None,
-            is_reply_urgent: false,
-        }
     }
 }
 
@@ -427,23 +377,12 @@ impl<M: Machine> Process<M> {
         self.has_request = true;
     }
 
-    pub(super) fn watch_requests(&mut self, now: Time) {
-        self.control.watch_requests(now, std::mem::take(&mut self.has_request));
-    }
-
     /// Tells the store how long the state machine has been busy. Only one that hangs misses a tick.
     pub(super) fn watch_machine(&mut self, hangs: bool) {
         let is_writing = self.work.as_ref().is_some_and(|work| work.tasks.is_empty());
         let has_task = self.is_applying || (self.work.is_some() && !is_writing);
         self.machine_ticks = if hangs && has_task { self.machine_ticks + 1 } else { 0 };
         self.store.time_machine(self.machine_ticks.saturating_sub(1), is_writing);
-    }
-
-    /// Begins a graceful stop, with the timeout of a real node.
-    pub(super) fn begin_stop(&mut self, now: Time) {
-        let timeout = NodeConfig::new(self.store.config().clone()).stop_timeout;
-        let deadline = now + timeout.as_micros() as Time;
-        self.control.begin_stop(&mut self.store, deadline, self.has_service);
     }
 
     /// Tells the store that a write didn't fit.
@@ -490,10 +429,10 @@ impl<M: Machine> Process<M> {
     pub fn is_idle(&self) -> bool {
         self.inbox.is_empty()
             && self.work.is_none()
-            && self.next_batches.is_empty()
-            && self.next_tasks.is_empty()
-            && !self.control.is_stopping()
-            && self.control.holds_until().is_none()
+            && self.state.batches.is_empty()
+            && self.state.tasks.is_empty()
+            && !self.state.is_stopping()
+            && self.state.holds_until().is_none()
             && self.tasks.is_empty()
             && !self.store.has_ready()
     }
@@ -502,7 +441,7 @@ impl<M: Machine> Process<M> {
     pub(super) fn queued_proposals(&self, of: RegionId) -> Vec<LogId> {
         let own = self.work.iter().flat_map(|work| &work.tasks);
         let mut positions = Vec::new();
-        for task in own.chain(&self.tasks).chain(&self.next_tasks) {
+        for task in own.chain(&self.tasks).chain(&self.state.tasks) {
             if let Task::Proposed { region, first, callbacks } = task
                 && *region == of
             {
@@ -517,7 +456,7 @@ impl<M: Machine> Process<M> {
     pub(super) fn pass_on_tasks(&mut self) {
         // The apply thread was idle when the work began, so these come first.
         let own = self.work.iter_mut().flat_map(|work| work.tasks.drain(..));
-        self.tasks = own.chain(self.tasks.drain(..)).chain(self.next_tasks.drain(..)).collect();
+        self.tasks = own.chain(self.tasks.drain(..)).chain(self.state.tasks.drain(..)).collect();
     }
 
     /// Answers all clients, and returns the log.

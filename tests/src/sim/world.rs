@@ -47,7 +47,8 @@ enum DueEvent {
     Release,
     /// The loop's thread has run its tasks, or retries a write that didn't fit.
     Write,
-    Written,
+    /// The write that began at this time has ended.
+    Written(Time),
     /// The apply thread has run a task.
     Task,
     Hashed(RegionId, Option<u64>),
@@ -297,7 +298,7 @@ impl<S: Subject> SimWorld<S> {
             | DueEvent::StandIn
             | DueEvent::Release
             | DueEvent::Write
-            | DueEvent::Written
+            | DueEvent::Written(_)
             | DueEvent::Hashed(..)
             | DueEvent::Task
             | DueEvent::HasRead(_) => false,
@@ -343,7 +344,8 @@ impl<S: Subject> SimWorld<S> {
         }
         let host = &mut self.hosts[at(id)];
         self.oracles.restarted(id);
-        let recovered = match host.start(&self.options, &mut self.subject) {
+        let first_tick = self.now + self.rng.u64(1..=host.tick);
+        let recovered = match host.start(&self.options, &mut self.subject, first_tick) {
             Ok(recovered) => recovered,
             Err(StartFailure::Violated(why)) => return Err(self.failure(id, why)),
             Err(StartFailure::Damaged(why)) => return self.refused(id, why),
@@ -368,8 +370,6 @@ impl<S: Subject> SimWorld<S> {
             last: recovered.groups.get(&RegionId::FIRST).map_or(0, |log| log.last),
             torn: recovered.torn.map_or(0, |torn| torn.bytes),
         };
-        let first_tick = self.now + self.rng.u64(1..=host.tick);
-        host.next_tick = first_tick;
         self.trace.note(self.now, Some(id), started);
         self.record(id, Trigger::Restart);
         self.schedule(first_tick, id, DueEvent::Tick);
@@ -511,7 +511,6 @@ impl<S: Subject> SimWorld<S> {
             return Ok(());
         }
         self.show_time(next.store);
-        self.catch_up(next.store);
         let done = self.carry_out(next.store, next.due);
         done.inspect_err(|_| self.record(next.store, Trigger::Command))?;
         self.after(next.store)?;

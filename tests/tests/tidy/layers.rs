@@ -62,7 +62,8 @@ fn violations(order: &str, files: &BTreeMap<&str, &str>) -> Vec<String> {
     for (path, code) in files {
         let module: Vec<&str> = path.trim_end_matches(".rs").split('/').collect();
         let module = module.strip_suffix(&["mod"]).unwrap_or(&module);
-        if ["lib", "bin", "compat"].contains(&module[0]) {
+        // Like the crate's root, that of `internal` may export from any layer.
+        if ["lib", "bin", "compat"].contains(&module[0]) || *path == "internal/mod.rs" {
             continue;
         }
         let Some(own) = layer(module[0]) else {

@@ -150,7 +150,8 @@ fn the_step_function_of_a_store_is_pure() {
         assert!(step.len() < before, "there is no {shell}");
     }
 
-    let decides = |path: &str| path.ends_with("/control.rs") || path.ends_with("/input.rs");
+    let pure = ["/control.rs", "/input.rs", "/loop_state.rs", "/pacing.rs"];
+    let decides = |path: &str| pure.iter().any(|name| path.ends_with(name));
     step.extend(sources("raftstore/src/node").into_iter().filter(|(path, _)| decides(path)));
 
     let mut hits = lines_with(&step, OUTSIDE_WORLD);

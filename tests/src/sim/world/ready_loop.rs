@@ -7,25 +7,27 @@
 //! ```
 //!
 //! While the loop's thread works, input that can wait stays in the inbox until the work ends or
-//! the stand-in runs the loop. The decisions are those of [`raftstore::node::control`]. This file
-//! only determines when each step happens.
+//! the stand-in runs the loop. Every decision is made by the `LoopState` that a real node has.
+//! This file only determines how long each step takes, and shows the results to the oracles.
 
 use std::mem;
 
 use raftstore::disk::sim::Crash;
+use raftstore::internal::{Urgency, Work};
 use raftstore::machine::Machine;
 use raftstore::node::control::{
-    FULL_DISK_PAUSE_MICROS, Input, LONG_WORK_MICROS, Taken, batch_to_write, is_small, join_batches,
+    FULL_DISK_PAUSE_MICROS, Input, LONG_WORK_MICROS, Taken, join_batches,
 };
 use raftstore::snapshot::{HashState, incoming};
+use raftstore::store::Batch;
 use raftstore::wal::WalError;
 use raftstore::{Refusal, StoreId};
 
 use super::{DueEvent, SimWorld, at, recording};
 use crate::record::Trigger;
-use crate::sim::host::{Process, Work};
+use crate::sim::host::Process;
 use crate::sim::trace::Happening;
-use crate::sim::{SimFailure, Subject};
+use crate::sim::{SimFailure, Subject, Time};
 use crate::time::draw;
 
 impl<S: Subject> SimWorld<S> {
@@ -47,8 +49,7 @@ impl<S: Subject> SimWorld<S> {
             return Ok(());
         };
 
-        let waits_for =
-            |it: &Work<_>| input.can_wait() && !(it.is_reply_urgent && input.has_reply());
+        let waits_for = |it: &Work<_>| !Urgency::of(&input).wakes_stand_in(it.is_reply_urgent);
         let waits = host.paused_until > self.now || process.work.as_ref().is_some_and(waits_for);
         process.inbox.push_back((input, trigger));
         if !waits {
@@ -69,12 +70,18 @@ impl<S: Subject> SimWorld<S> {
         self.take_inbox(id)
     }
 
-    /// Passes all input to the store, in order.
+    /// Passes the time and all input to the store, in order.
     pub(super) fn take_inbox(&mut self, id: StoreId) -> Result<(), SimFailure> {
+        let mut has_saved = false;
+        if self.process(id).is_some_and(|process| process.state.is_tick_due(self.now)) {
+            has_saved = self.tick(id);
+            self.check(id, Trigger::Command)?;
+        }
+
         while let Some(process) = &mut self.hosts[at(id)].process
             && let Some((input, trigger)) = process.inbox.pop_front()
         {
-            match process.control.take(&mut process.store, input) {
+            match process.state.step(&mut process.store, input) {
                 Taken::Reports { have_stores_changed: true } => {
                     process.stores_changed();
                     let claim = process.claim.clone();
@@ -88,14 +95,17 @@ impl<S: Subject> SimWorld<S> {
                 Taken::Stop => {
                     self.rounds(id)?;
                     if let Some(process) = &mut self.hosts[at(id)].process {
-                        process.begin_stop(self.now);
+                        process.state.begin_stop(&mut process.store, self.now, process.has_service);
                     }
                 }
                 _ => {}
             }
             self.check(id, trigger)?;
+            if self.process(id).is_some_and(|process| process.state.is_round_full()) {
+                self.rounds(id)?;
+            }
         }
-        Ok(())
+        if has_saved { self.tell_left(id) } else { Ok(()) }
     }
 
     pub(super) fn round(&mut self, id: StoreId) -> Result<(), SimFailure> {
@@ -106,38 +116,26 @@ impl<S: Subject> SimWorld<S> {
     }
 
     pub(super) fn end_hold(&mut self, id: StoreId) -> Result<(), SimFailure> {
-        let until = self.process(id).and_then(|process| process.control.holds_until());
+        let until = self.process(id).and_then(|process| process.state.holds_until());
         if until.is_some_and(|until| until <= self.now) { self.rounds(id) } else { Ok(()) }
-    }
-
-    fn pace(&mut self, id: StoreId) {
-        let Some(process) = &mut self.hosts[at(id)].process else { return };
-        let before = process.control.holds_until();
-        let is_writing = process.store.batches_in_flight() > process.next_batches.len() as u64;
-        process.control.pace(&mut process.store, is_writing, self.now);
-        if let Some(until) = process.control.holds_until().filter(|until| Some(*until) != before) {
-            // During a write, it takes the stand-in's timer.
-            let delay = if is_writing { LONG_WORK_MICROS } else { 0 };
-            self.schedule(until + delay, id, DueEvent::Release);
-        }
     }
 
     /// Carries out what the store returns, until there's no more.
     fn rounds(&mut self, id: StoreId) -> Result<(), SimFailure> {
-        self.pace(id);
+        let Some(process) = &mut self.hosts[at(id)].process else { return Ok(()) };
+        let held = process.state.holds_until();
+        process.state.end_round(&mut process.store, self.now);
         while self.process(id).is_some_and(|process| process.store.has_ready()) {
             self.ready(id)?;
             self.check(id, Trigger::Ready)?;
-            if self.process(id).is_some_and(|process| !process.next_batches.is_empty()) {
-                self.pace(id);
-            }
         }
 
-        // If the loop's own thread is busy, it can't run the tasks.
-        if let Some(process) = &mut self.hosts[at(id)].process
-            && process.work.is_some()
-        {
-            process.tasks.extend(process.next_tasks.drain(..));
+        let Some(process) = &mut self.hosts[at(id)].process else { return Ok(()) };
+        process.tasks.extend(process.state.tasks_to_hand_over(process.tasks.is_empty()));
+        if let Some(until) = process.state.holds_until().filter(|until| Some(*until) != held) {
+            // During a write, it takes the stand-in's timer.
+            let delay = if process.state.is_writing(&process.store) { LONG_WORK_MICROS } else { 0 };
+            self.schedule(until + delay, id, DueEvent::Release);
         }
         Ok(())
     }
@@ -164,15 +162,14 @@ impl<S: Subject> SimWorld<S> {
         }
 
         let mut checked = Ok(());
-        if let Some(batch) = ready.batch.take() {
-            let leaves_one = process.voters.check(&process.store, &batch);
+        if let Some(batch) = &ready.batch {
+            let leaves_one = process.voters.check(&process.store, batch);
             checked = leaves_one.map(|leaves_one| self.has_shrunk_to_one |= leaves_one);
-            recording::record_entries(self.options.recorder.as_ref(), &self.subject, &batch);
-            process.next_batches.extend(batch_to_write(&mut process.store, batch));
+            recording::record_entries(self.options.recorder.as_ref(), &self.subject, batch);
         }
         checked =
             checked.and(ready.tasks.iter().try_for_each(|task| self.oracles.on_task(id, task)));
-        process.next_tasks.append(&mut ready.tasks);
+        process.state.queue(&mut process.store, &mut ready, self.now);
 
         let snapshots = mem::take(&mut ready.snapshots);
         let hashes = mem::take(&mut ready.hashes);
@@ -205,16 +202,13 @@ impl<S: Subject> SimWorld<S> {
                 self.schedule_in(self.options.round.clone(), id, DueEvent::Round);
             }
         } else if host.paused_until <= self.now {
-            if process.control.is_stopping() {
-                if self.services.wind_down(id) {
-                    process.on_forwarded_request();
-                }
-                process.watch_requests(self.now);
-                if process.control.may_stop(&process.store, self.now) {
+            if process.state.is_stopping() {
+                let has_request = self.services.wind_down(id) | mem::take(&mut process.has_request);
+                if process.state.may_stop(&process.store, self.now, has_request) {
                     return self.finish_stop(id);
                 }
             }
-            self.begin_work(id);
+            self.begin_work(id)?;
         }
 
         if let Some(process) = &mut self.hosts[at(id)].process
@@ -235,71 +229,62 @@ impl<S: Subject> SimWorld<S> {
     }
 
     /// Lets the loop's thread run small tasks and write batches, unless it's already doing so.
-    fn begin_work(&mut self, id: StoreId) {
-        let Some(process) = &mut self.hosts[at(id)].process else { return };
-        if process.work.is_some() {
-            return;
+    fn begin_work(&mut self, id: StoreId) -> Result<(), SimFailure> {
+        let Some(process) = &mut self.hosts[at(id)].process else { return Ok(()) };
+        let Some(work) = process.state.begin_work(&process.store) else { return Ok(()) };
+        process.appended = 0;
+        if process.work.insert(work).tasks.is_empty() {
+            // A mere cleanup takes no time, so the loop may have taken further input.
+            self.write(id)?;
+            return self.go_on(id);
         }
-
-        if !is_small(&process.next_tasks) || !process.tasks.is_empty() {
-            process.tasks.extend(process.next_tasks.drain(..));
-        }
-        let tasks = mem::take(&mut process.next_tasks);
-        let batches = mem::take(&mut process.next_batches);
-        if !tasks.is_empty() {
-            process.work = Some(Work::new(tasks, batches));
-            self.schedule_tasks(id, DueEvent::Write);
-        } else if !batches.is_empty() {
-            process.work = Some(Work::new(tasks, batches));
-            self.append(id);
-        }
+        self.schedule_tasks(id, DueEvent::Write);
+        Ok(())
     }
 
     /// Runs the tasks of the loop's work, and begins its write.
     pub(super) fn write(&mut self, id: StoreId) -> Result<(), SimFailure> {
-        self.run_own_tasks(id)?;
-        if self.append(id) {
-            return Ok(());
-        }
-
-        if let Some(process) = &mut self.hosts[at(id)].process {
-            process.work = None;
-        }
-        self.take_inbox(id)
-    }
-
-    fn run_own_tasks(&mut self, id: StoreId) -> Result<(), SimFailure> {
         let mut reports = Vec::new();
-        while let Some(process) = &mut self.hosts[at(id)].process
-            && let Some(task) = process.work.as_mut().and_then(|work| work.tasks.pop_front())
+        while let Some(Process { work: Some(work), .. }) = &mut self.hosts[at(id)].process
+            && !work.tasks.is_empty()
         {
+            let task = work.tasks.remove(0);
             self.run_task(id, task, &mut reports)?;
         }
-        if reports.is_empty() { Ok(()) } else { self.tell(id, Input::Applied(reports)) }
+        if !reports.is_empty() {
+            self.tell(id, Input::Applied(reports))?;
+        }
+
+        let host = &mut self.hosts[at(id)];
+        if let Some(Process { work: Some(work), .. }) = &mut host.process
+            && mem::take(&mut work.cleans_up)
+        {
+            match host.clean_up() {
+                Ok(()) => self.judge_log(id)?,
+                Err(why) => self.log_failed(id, &why),
+            }
+        }
+        self.append(id)
     }
 
     /// Appends the batches of the loop's work, and schedules the end of the write or a retry.
-    /// Returns false if there are none.
-    fn append(&mut self, id: StoreId) -> bool {
+    fn append(&mut self, id: StoreId) -> Result<(), SimFailure> {
         let host = &mut self.hosts[at(id)];
-        match host.begin_write() {
-            Ok(None) => return false,
-            Ok(Some(begun)) => {
-                let time = match begun.must_sync {
+        let appended = host.append();
+        let Some(Process { work: Some(work), wal, .. }) = &host.process else { return Ok(()) };
+        match appended {
+            Ok(()) if work.batches.is_empty() => return self.written(id, self.now),
+            Ok(()) => {
+                let time = match work.must_sync {
                     true => draw(&mut self.rng, &self.options.sync) + host.sync_delay,
                     false => 1,
                 };
-                if let Some(Process { work: Some(work), control, store, .. }) = &mut host.process {
-                    work.syncs_since = begun.must_sync.then_some(self.now);
-                    work.is_reply_urgent = begun.must_sync && control.is_reply_urgent(store);
+                if work.batches.iter().any(Batch::has_record) {
+                    let (batches, lsn) = (work.batches.len(), wal.appended().0);
+                    self.trace.note(self.now, Some(id), Happening::Appended { batches, lsn });
                 }
                 let end = host.hangs_until.max(self.now + time);
-                if begun.appended {
-                    let lsn = self.process(id).map_or(0, |process| process.wal.appended().0);
-                    let appended = Happening::Appended { batches: begun.batches, lsn };
-                    self.trace.note(self.now, Some(id), appended);
-                }
-                self.schedule(end, id, DueEvent::Written);
+                self.schedule(end, id, DueEvent::Written(self.now));
             }
             Err(why @ WalError::Full { .. }) => {
                 host.process.iter_mut().for_each(Process::wait_for_space);
@@ -309,32 +294,27 @@ impl<S: Subject> SimWorld<S> {
             }
             Err(why) => self.log_failed(id, &why),
         }
-        true
+        Ok(())
     }
 
-    pub(super) fn written(&mut self, id: StoreId) -> Result<(), SimFailure> {
-        if let Some(process) = &mut self.hosts[at(id)].process
-            && let Some(since) = process.work.as_ref().and_then(|work| work.syncs_since)
+    /// Ends the loop's work, with a sync if necessary, and reports it.
+    pub(super) fn written(&mut self, id: StoreId, began: Time) -> Result<(), SimFailure> {
+        let host = &mut self.hosts[at(id)];
+        let Some(work) = host.process.as_mut().and_then(|it| it.work.take()) else { return Ok(()) };
+        if work.must_sync
+            && let Err(why) = host.sync()
         {
-            process.control.synced(self.now - since);
-            process.store.time_sync(self.now - since);
+            self.log_failed(id, &why);
         }
 
-        let (batches, collected) = match self.hosts[at(id)].end_write() {
-            Ok(written) => written,
-            Err(why) => {
-                self.log_failed(id, &why);
-                return Ok(());
-            }
-        };
-
-        self.trace.note(self.now, Some(id), Happening::Synced { batches: batches.len() });
-        collected.map_or(Ok(()), |stats| self.judge_log(id, stats))?;
-        if self.process(id).is_some_and(|process| !process.inbox.is_empty()) {
-            // Otherwise, the write would appear as an effect of the first input.
-            self.record(id, Trigger::Ready);
+        let Some(process) = &mut self.hosts[at(id)].process else { return Ok(()) };
+        let batches = work.batches.len();
+        process.state.end_work(&mut process.store, work, self.now - began);
+        if batches > 0 {
+            self.trace.note(self.now, Some(id), Happening::Synced { batches });
+            self.check(id, Trigger::Ready)?;
         }
-        self.tell_as(id, Input::Written(batches), Trigger::Ready)
+        self.take_inbox(id)
     }
 
     /// Stops a store whose log has failed.

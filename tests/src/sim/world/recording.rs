@@ -139,7 +139,7 @@ impl<S: Subject> SimWorld<S> {
 
         let host = &self.hosts[at(id)];
         let (promised, log) = host.shadow.synced(region).map(ShadowGroup::view).unwrap_or_default();
-        let clock = TickClock { next: host.next_tick, period: host.tick };
+        let clock = TickClock { next: process.state.next_tick, period: host.tick };
         let mut view = ServerView::new(raw, promised, log, clock);
         // The state machine answers its clients before Raft learns how far it has come.
         view.applied = view.applied.max(process.applied_index(region));

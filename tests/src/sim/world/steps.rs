@@ -3,14 +3,12 @@
 use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
-use raft::ReadMode;
 use raftstore::applier::{AppliedReport, Task};
 use raftstore::codec::Reader;
 use raftstore::codec::message::{PeerMessage, decode_message, encode_message};
 use raftstore::disk::sim::Crash;
 use raftstore::identity::Forgotten;
 use raftstore::node::control::Input;
-use raftstore::wal::WalStats;
 use raftstore::{Machine, RegionId, StoreId};
 
 use super::identity::Sender;
@@ -28,18 +26,12 @@ const SAVE_PERIOD: Time = ms(200);
 impl<S: Subject> SimWorld<S> {
     pub(super) fn carry_out(&mut self, id: StoreId, due: DueEvent) -> Result<(), SimFailure> {
         match due {
-            DueEvent::Tick => {
-                let has_saved = self.tick(id);
-                self.check(id, Trigger::Command)?;
-                // During work, it's the stand-in that ticks, and it empties the inbox as well.
-                self.take_inbox(id)?;
-                if has_saved { self.tell_left(id) } else { Ok(()) }
-            }
+            DueEvent::Tick => self.take_inbox(id),
             DueEvent::Round => self.round(id),
             DueEvent::StandIn => self.stand_in(id),
             DueEvent::Release => self.end_hold(id),
             DueEvent::Write => self.write(id),
-            DueEvent::Written => self.written(id),
+            DueEvent::Written(began) => self.written(id, began),
             DueEvent::Task => self.task(id),
             DueEvent::Hashed(region, hash) => self.tell(id, Input::Hashed(region, hash)),
             DueEvent::HasRead(read) => self.tell(id, Input::HasRead(read)),
@@ -51,21 +43,8 @@ impl<S: Subject> SimWorld<S> {
         }
     }
 
-    /// After a pause, makes up for missed ticks, as a real node with leases does. This must come
-    /// before any other input.
-    pub(super) fn catch_up(&mut self, id: StoreId) {
-        let host = &mut self.hosts[at(id)];
-        let Some(process) = &mut host.process else { return };
-        if self.options.read_mode == ReadMode::Lease {
-            while host.next_tick + host.tick <= self.now {
-                process.store.tick();
-                host.next_tick += host.tick;
-            }
-        }
-    }
-
-    /// Whether to save the identity file.
-    fn tick(&mut self, id: StoreId) -> bool {
+    /// Ticks the loop and the other threads. Returns whether the identity file was saved.
+    pub(super) fn tick(&mut self, id: StoreId) -> bool {
         let host = &mut self.hosts[at(id)];
         let Some(process) = &mut host.process else { return false };
         self.trace.note(self.now, Some(id), Happening::Tick);
@@ -78,21 +57,16 @@ impl<S: Subject> SimWorld<S> {
                 return false;
             }
         }
-        let last = process.ticked_at.replace(self.now).unwrap_or(self.now);
         process.watch_machine(host.applies_at > self.now);
-        process.store.time_tick(self.now.saturating_sub(last + host.tick));
-        process.store.tick();
-        process.control.tick(&mut process.store);
+        process.state.tick(&mut process.store, self.now, std::mem::take(&mut process.has_request));
         process.voters.tick();
-        process.watch_requests(self.now);
         let mut reports = Vec::new();
         process.applier.tick(process.wal.written_bytes(), &mut reports);
         if !reports.is_empty() {
             process.inbox.push_back((Input::Applied(reports), Trigger::Command));
         }
         process.watch_disk_space();
-        host.next_tick = self.now + host.tick;
-        let next = host.next_tick;
+        let next = process.state.next_tick;
         self.schedule(next, id, DueEvent::Tick);
         is_due
     }
@@ -253,8 +227,10 @@ impl<S: Subject> SimWorld<S> {
 
 impl<S: Subject> SimWorld<S> {
     /// Checks a log after a sync and garbage collection.
-    pub(super) fn judge_log(&mut self, id: StoreId, stats: WalStats) -> Result<(), SimFailure> {
-        if self.process(id).is_none_or(|process| !process.lacks_room_to_copy) {
+    pub(super) fn judge_log(&mut self, id: StoreId) -> Result<(), SimFailure> {
+        let Some(process) = self.process(id) else { return Ok(()) };
+        let stats = process.wal.stats();
+        if !process.lacks_room_to_copy {
             let longest = || self.hosts[at(id)].longest_log_file();
             let judged = self.oracles.on_space(&stats, self.options.segment_bytes, longest);
             judged.map_err(|why| self.failure(id, why))?;

@@ -1,0 +1,250 @@
+//! The loop's decisions, on a store that is the only voter and whose writes go nowhere.
+
+use super::*;
+use crate::applier::Applier;
+use crate::command::{self, CommandKind};
+use crate::disk::SimDisk;
+use crate::identity::{ClusterId, Identity};
+use crate::region::{Epoch, Region, RegionId, StoreId};
+use crate::start::start;
+use crate::store::StoreConfig;
+use crate::testing::{Answers, Toy, ToyCheckpoint};
+use crate::wal::{Wal, WalOptions};
+
+const TICK: u64 = 50_000;
+const SYNC: u64 = 1000;
+
+struct Scene {
+    state: LoopState<Toy>,
+    store: Store<Toy>,
+    applier: Applier<Toy>,
+    answers: Answers,
+    proposed: u64,
+    now: u64,
+}
+
+impl Scene {
+    /// Returns an idle leader that has timed some syncs, shortly before its first tick.
+    fn new(read_mode: ReadMode) -> Scene {
+        let store = StoreId(1);
+        let identity = Identity { store, cluster: ClusterId(1), generation: 1, reached: None };
+        let options = WalOptions { segment_bytes: 16 << 10 };
+        let (wal, log) = Wal::open(SimDisk::new(0).mount(), &identity, options).unwrap();
+        let config = StoreConfig { read_mode, ..StoreConfig::new(store) };
+        let (toy, first) = (Toy::open(&ToyCheckpoint::default(), 0), Region::first(&[store]));
+        let (store, applier) =
+            start(config.clone(), toy, first, &log.groups, &wal.reader()).unwrap();
+
+        let state =
+            LoopState::new(NodeConfig { round_bytes_max: 1000, ..NodeConfig::new(config) }, TICK);
+        let mut scene =
+            Scene { state, store, applier, answers: Answers::default(), proposed: 0, now: 0 };
+        scene.store.campaign(RegionId::FIRST);
+        for _ in 0..30 {
+            scene.settle();
+            scene.propose(1);
+        }
+        scene.settle();
+        scene
+    }
+
+    /// Proposes commands of 100 bytes each.
+    fn propose(&mut self, count: usize) {
+        let (region, epoch) = (RegionId::FIRST, Epoch { version: 1, conf_ver: 1 });
+        let encode = |body: &[u8]| command::encode(region, epoch, CommandKind::Application, body);
+        let data = encode(&[b'x'; 100][encode(b"").len()..]);
+        for _ in 0..count {
+            self.proposed += 1;
+            let (data, callback) = (data.clone(), self.answers.asker(self.proposed));
+            self.state.step(&mut self.store, Input::Propose { region, epoch, data, callback });
+        }
+    }
+
+    fn round(&mut self) {
+        self.state.end_round(&mut self.store, self.now);
+        while self.store.has_ready() {
+            let mut ready = StoreReady::default();
+            self.store.ready(&mut ready);
+            self.state.queue(&mut self.store, &mut ready, self.now);
+        }
+    }
+
+    fn begin(&mut self) -> Option<Work<Toy>> {
+        self.round();
+        self.state.begin_work(&self.store)
+    }
+
+    fn end(&mut self, mut work: Work<Toy>) {
+        self.apply(mem::take(&mut work.tasks));
+        let time = if work.must_sync { SYNC } else { 0 };
+        self.now += time;
+        self.state.end_work(&mut self.store, work, time);
+    }
+
+    fn apply(&mut self, tasks: Vec<Task<Toy>>) {
+        let mut reports = Vec::new();
+        for task in tasks {
+            self.applier.run(task, &mut reports);
+        }
+        self.state.step(&mut self.store, Input::Applied(reports));
+    }
+
+    fn settle(&mut self) {
+        for _ in 0..10 {
+            let Some(work) = self.begin() else { return };
+            self.end(work);
+        }
+        panic!("the work never ends");
+    }
+
+    fn last_index(&self) -> u64 {
+        self.store.status(RegionId::FIRST).unwrap().last
+    }
+
+    /// Returns a leader that has answered two clients, and holds the next proposal of one of them.
+    fn holding() -> Scene {
+        let mut scene = Scene::new(ReadMode::default());
+        scene.propose(2);
+        scene.settle();
+        scene.propose(1);
+        assert!(scene.begin().is_none());
+        scene
+    }
+
+    fn finish(mut self) {
+        self.settle();
+        assert_eq!(self.answers.len() as u64, self.proposed);
+    }
+}
+
+#[test]
+fn only_a_lease_counts_missed_ticks_and_at_most_an_election_timeout() {
+    // How late the loop is, the ticks that it gives, and the time until the next one.
+    for (mode, late, ticks, next) in [
+        (ReadMode::default(), 0, 1, TICK),
+        (ReadMode::default(), 7, 1, TICK - 7),
+        (ReadMode::default(), 3 * TICK + 7, 1, TICK),
+        (ReadMode::Lease, TICK - 1, 1, 1),
+        (ReadMode::Lease, 3 * TICK + 7, 4, TICK - 7),
+        (ReadMode::Lease, 1000 * TICK + 7, 11, TICK),
+    ] {
+        // The age of a write shows the store's clock.
+        let mut scene = Scene::new(mode);
+        scene.propose(1);
+        scene.round();
+
+        let now = TICK + late;
+        assert!(!scene.state.is_tick_due(TICK - 1) && scene.state.is_tick_due(now));
+        scene.state.tick(&mut scene.store, now, false);
+        assert_eq!(
+            (scene.store.write_ticks(), scene.state.next_tick - now),
+            (ticks, next),
+            "{late}"
+        );
+        scene.finish();
+    }
+}
+
+#[test]
+fn a_round_is_full_at_its_limit_and_the_next_one_is_empty() {
+    let mut scene = Scene::new(ReadMode::default());
+    for _ in 0..2 {
+        scene.propose(9);
+        assert!(!scene.state.is_round_full());
+        scene.propose(1);
+        assert!(scene.state.is_round_full());
+        scene.round();
+    }
+    scene.finish();
+}
+
+#[test]
+fn a_held_proposal_waits_for_the_other_client_or_a_write_or_its_deadline() {
+    let ends: [fn(&mut Scene); 3] = [
+        |scene| scene.propose(1),
+        |scene| scene.store.flush(),
+        |scene| scene.now = scene.state.wake_at(scene.now),
+    ];
+    for end in ends {
+        let mut scene = Scene::holding();
+        let (last, wait) = (scene.last_index(), scene.state.wake_at(scene.now) - scene.now);
+        assert!((SYNC / 2..SYNC).contains(&wait), "{wait}");
+
+        end(&mut scene);
+        scene.round();
+        assert!(scene.last_index() > last && scene.state.holds_until().is_none());
+        scene.finish();
+    }
+}
+
+#[test]
+fn the_loop_keeps_few_tasks_unless_they_would_overtake_others() {
+    for (entries, is_idle, is_kept) in [(128, true, true), (129, true, false), (1, false, false)] {
+        let mut scene = Scene::new(ReadMode::default());
+        scene.propose(entries);
+        let write = scene.begin().unwrap();
+        scene.end(write);
+        scene.round();
+
+        let handed = scene.state.tasks_to_hand_over(is_idle);
+        assert_eq!((handed.is_empty(), scene.state.tasks.is_empty()), (is_kept, !is_kept));
+        scene.apply(handed);
+        scene.finish();
+    }
+}
+
+#[test]
+fn the_stand_in_hands_over_its_tasks_and_leaves_its_batches_to_the_loop() {
+    let mut scene = Scene::new(ReadMode::default());
+    scene.propose(1);
+    let write = scene.begin().unwrap();
+    assert!(scene.state.is_writing(&scene.store));
+
+    scene.now += 3 * SYNC;
+    scene.propose(1);
+    assert!(scene.begin().is_none());
+    let handed = scene.state.tasks_to_hand_over(true);
+    assert_eq!((handed.len(), scene.state.batches.len()), (1, 1));
+    assert_eq!(scene.state.wake_at(scene.now), TICK);
+
+    scene.end(write);
+    assert!(!scene.state.is_writing(&scene.store));
+    assert_eq!(scene.state.wake_at(scene.now), scene.now);
+    scene.apply(handed);
+    scene.finish();
+}
+
+#[test]
+fn a_write_is_synced_and_the_log_is_cleaned_up_after_its_report() {
+    let mut scene = Scene::new(ReadMode::default());
+    for clients in [1, 2] {
+        scene.propose(clients);
+        let write = scene.begin().unwrap();
+        assert!(write.must_sync && !write.cleans_up);
+        assert_eq!(write.is_reply_urgent, clients > 1);
+        scene.end(write);
+
+        let rest = scene.begin().unwrap();
+        assert!(rest.cleans_up && !rest.must_sync && !rest.is_reply_urgent);
+        scene.end(rest);
+        assert!(scene.begin().is_none());
+    }
+
+    // The commit index alone needs no sync, and no task follows it.
+    scene.store.flush();
+    let write = scene.begin().unwrap();
+    assert!(!write.must_sync && write.batches.len() == 1);
+    scene.end(write);
+    assert!(scene.begin().is_some_and(|work| work.cleans_up));
+}
+
+#[test]
+fn a_stop_waits_for_forwarded_requests_even_with_rare_ticks() {
+    let Scene { mut state, mut store, now, .. } = Scene::new(ReadMode::default());
+    state.next_tick = u64::MAX;
+    state.begin_stop(&mut store, now, true);
+
+    assert!(!state.may_stop(&store, now, true));
+    assert_eq!(state.wake_at(now), now + QUIET_MICROS);
+    assert!(state.may_stop(&store, now + QUIET_MICROS, false));
+}

@@ -124,16 +124,19 @@ impl Samples<'_> {
         self.line("", &format!("{{{label}=\"{of}\"}}"), value);
     }
 
-    /// Divides all values by `scale`.
-    pub(super) fn histogram(&mut self, view: &HistogramView, scale: f64) {
+    /// Divides all values by `scale`. The label, if any, looks like `name="value"`.
+    pub(super) fn histogram(&mut self, label: Option<&str>, view: &HistogramView, scale: f64) {
+        let first = label.map(|label| format!("{label},")).unwrap_or_default();
         let mut within = 0;
         for &(bound, count) in &view.buckets {
             within += count;
-            self.line("_bucket", &format!("{{le=\"{}\"}}", bound as f64 / scale), within);
+            self.line("_bucket", &format!("{{{first}le=\"{}\"}}", bound as f64 / scale), within);
         }
-        self.line("_bucket", "{le=\"+Inf\"}", view.count());
-        self.line("_sum", "", view.sum as f64 / scale);
-        self.line("_count", "", view.count());
+        self.line("_bucket", &format!("{{{first}le=\"+Inf\"}}"), view.count());
+
+        let alone = label.map(|label| format!("{{{label}}}")).unwrap_or_default();
+        self.line("_sum", &alone, view.sum as f64 / scale);
+        self.line("_count", &alone, view.count());
     }
 
     fn line(&mut self, suffix: &str, labels: &str, value: impl Display) {
@@ -207,10 +210,17 @@ macro_rules! samples {
         }
     };
     (seconds |$from:ident| $histogram:expr) => {
-        |$from, to| to.histogram(&$histogram, SECONDS)
+        |$from, to| to.histogram(None, &$histogram, SECONDS)
+    };
+    (stages |$from:ident| $stages:expr) => {
+        |$from, to| {
+            for (stage, view) in &$stages {
+                to.histogram(Some(&format!("stage=\"{stage}\"")), view, SECONDS);
+            }
+        }
     };
     (bytes |$from:ident| $histogram:expr) => {
-        |$from, to| to.histogram(&$histogram, 1.0)
+        |$from, to| to.histogram(None, &$histogram, 1.0)
     };
 }
 
@@ -261,6 +271,8 @@ metrics! {
         |from| from.node.counters.applied;
     Histogram "raftkv_server_apply_duration_seconds" "Time it takes to apply a batch of entries."
         seconds |from| from.node.apply_times;
+    Histogram "raftkv_write_stage_seconds" "Time that a sample of this leader's writes spends in each stage."
+        stages |from| from.node.write_stages;
     Counter "raftkv_server_slow_apply_total" "Number of batches that took longer than 0.1 s to apply."
         |from| from.node.counters.slow_applies;
     Counter "raftkv_server_busy_total" "Number of commands and reads refused because the store was overloaded."

@@ -258,8 +258,17 @@ fn the_end_of_the_certificate_shows() {
 
 /// Buckets are cumulative, and the last one must equal the total.
 fn check_histograms(scrape: &Scrape) {
-    for (name, _) in scrape.kinds.iter().filter(|(_, kind)| *kind == "histogram") {
-        let prefix = format!("{name}_bucket{{le=\"");
+    let histograms = scrape.kinds.iter().filter(|(_, kind)| *kind == "histogram");
+    let series = histograms.flat_map(|(name, _)| {
+        let count = format!("{name}_count");
+        let labels: Vec<_> =
+            scrape.samples.keys().filter_map(|it| it.strip_prefix(&count)).collect();
+        assert!(!labels.is_empty(), "{name}");
+        labels.into_iter().map(move |label| (name, label))
+    });
+    for (name, label) in series {
+        let first = label.replace('{', "").replace('}', ",");
+        let prefix = format!("{name}_bucket{{{first}le=\"");
         let mut buckets: Vec<(f64, f64)> = scrape
             .samples
             .iter()
@@ -273,7 +282,7 @@ fn check_histograms(scrape: &Scrape) {
         assert!(buckets.len() > 10, "{name}");
         assert!(buckets.windows(2).all(|pair| pair[0].1 <= pair[1].1), "{name}: {buckets:?}");
         let all = buckets.last().map(|bucket| bucket.1);
-        assert_eq!(all, scrape.samples.get(&format!("{name}_count")).copied(), "{name}");
+        assert_eq!(all, scrape.samples.get(&format!("{name}_count{label}")).copied(), "{name}");
     }
 }
 
@@ -317,6 +326,14 @@ fn values_move_as_writes_happen() {
     assert_eq!(after.value(&format!("server_id{{store=\"{}\"}}", leader.store.store())), 1.0);
     let led: f64 = stores.iter().map(|s| s.scrape().value("raft_groups_led")).sum();
     assert_eq!(led, 1.0, "stores in one process have separate metrics");
+
+    let stages = ["inbox", "held", "commit", "apply_wait", "apply", "append", "sync"];
+    leader.wait("a timed write", |now| {
+        leader.ask("SET a 2");
+        stages
+            .iter()
+            .all(|it| now.value(&format!("write_stage_seconds_count{{stage=\"{it}\"}}")) > 0.0)
+    });
     stores.iter().for_each(|watched| watched.store.stop().expect("in good order"));
 }
 

@@ -3,13 +3,14 @@
 
 use std::sync::atomic::Ordering;
 use std::sync::{Mutex, MutexGuard};
-use std::time::Instant;
+use std::time::Duration;
 
-use super::NodeError;
 use super::control::join_batches;
 use super::handle::NodeInner;
 use super::input::Input;
-use crate::applier::{AppliedReport, Applier, Task};
+use super::stages::Sample;
+use super::{NodeError, now};
+use crate::applier::{Applier, Task};
 use crate::machine::Machine;
 use crate::mailbox::{Queue, Woken};
 use crate::pass::Pass;
@@ -21,7 +22,7 @@ const PREFETCH_TASKS: usize = 24;
 
 /// Input for the apply thread.
 pub(super) enum ApplierInput<M: Machine> {
-    Tasks(Vec<Task<M>>),
+    Tasks(Vec<Task<M>>, Vec<Sample>),
     Tick,
 }
 
@@ -55,10 +56,13 @@ pub(super) fn apply<M: Machine>(
     while queue.wait(None) == Woken::Items {
         let mut applier = applier.lock().map_err(|_| NodeError::Panicked("apply"))?;
         queue.take_more(&mut queued);
-        let (mut tasks, mut reports) = (Vec::new(), Vec::new());
+        let (mut tasks, mut samples, mut reports) = (Vec::new(), Vec::new(), Vec::new());
         for input in queued.drain(..) {
             match input {
-                ApplierInput::Tasks(more) => tasks.extend(more),
+                ApplierInput::Tasks(more, timed) => {
+                    tasks.extend(more);
+                    samples.extend(timed);
+                }
                 ApplierInput::Tick => {
                     node.machine_ticks.store(0, Ordering::Relaxed);
                     let log = &node.counts.log;
@@ -68,21 +72,25 @@ pub(super) fn apply<M: Machine>(
                 }
             }
         }
-        run_tasks(&mut applier, tasks, reports, node);
+        if !reports.is_empty() {
+            node.tell(Input::Applied(reports));
+        }
+        run_tasks(&mut applier, tasks, &samples, node);
     }
     applier.lock().map_err(|_| NodeError::Panicked("apply"))?.shut_down();
     Ok(())
 }
 
-/// Runs tasks, and sends all reports to the main loop.
+/// Runs tasks in order, and tells the loop how far the state machine has come. The machine keeps the
+/// callbacks of a `Task::Proposed`, and answers them when a `Task::Apply` brings their committed entries.
 pub(super) fn run_tasks<M: Machine>(
     applier: &mut Applier<M>,
     tasks: Vec<Task<M>>,
-    mut reports: Vec<AppliedReport>,
+    samples: &[Sample],
     node: &NodeInner<M>,
 ) {
-    let (held, began) = (applier.held(), Instant::now());
-    let (mut reads, mut entries) = (0, 0);
+    let (held, began) = (applier.held(), now());
+    let (mut reads, mut entries, mut reports) = (0, 0, Vec::new());
     let _pass = tasks.iter().all(|task| task.size().is_some()).then(Pass::begin);
     let tasks = if M::JOINS_BATCHES { join_batches(tasks) } else { tasks };
     let mut tasks = tasks.into_iter();
@@ -97,7 +105,9 @@ pub(super) fn run_tasks<M: Machine>(
     // Some of these reads still have to wait for entries to be applied.
     node.reading.fetch_sub(held + reads - applier.held(), Ordering::Relaxed);
     if entries > 0 {
-        node.counts.apply.applied(entries, began.elapsed());
+        let ended = now();
+        node.counts.apply.applied(entries, Duration::from_micros(ended - began));
+        node.counts.stages.answered(samples, began, ended);
     }
     if !reports.is_empty() {
         node.tell(Input::Applied(reports));

@@ -8,12 +8,12 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex, RwLock};
 
-use super::input::{Input, Urgency};
+use super::input::{Arrival, Input, Urgency};
 use super::metrics::{Counts, NodeCounters, NodeMetrics};
 use super::snapshots::{self, RateLimit};
 use super::turns::Turns;
 use super::watch::{ClusterWatch, ViewFeed};
-use super::{NodeConfig, NodeError};
+use super::{NodeConfig, NodeError, now};
 use crate::codec::message::PeerMessage;
 use crate::command::{BODY_BYTES_MAX, Chunk};
 use crate::disk::{Disk, WriteRoute};
@@ -50,15 +50,16 @@ impl<M: Machine> NodeHandle<M> {
         if bytes > BODY_BYTES_MAX {
             return callback.refuse(Refusal::TooLarge { bytes, max: BODY_BYTES_MAX });
         }
+        let sampled_at = self.0.counts.stages.takes_sample().then(now);
         // Encode this here, on the caller's thread, since the main loop has enough to do.
         let data = self.0.chunk.encode(region, epoch, body);
-        self.0.offer(Input::Propose { region, epoch, data, callback }, bytes);
+        self.0.offer((Input::Propose { region, epoch, data, callback }, sampled_at), bytes);
     }
 
     /// Executes a linearizable read on this store. It observes everything committed
     /// before the call.
     pub fn read(&self, region: RegionId, query: M::Query) {
-        self.0.offer(Input::Read { region, query }, 0);
+        self.0.offer((Input::Read { region, query }, None), 0);
     }
 
     /// Hands leadership to the given store, or without one, to the most up-to-date. Other stores
@@ -212,7 +213,7 @@ pub(super) struct Published {
 pub(super) struct NodeInner<M: Machine> {
     pub(super) store: StoreId,
     pub(super) claim: Arc<Claim>,
-    pub(super) inbox: Queue<Input<M>>,
+    pub(super) inbox: Queue<Arrival<M>>,
     chunk: Chunk,
     pub(super) turns: Turns,
     pub(super) transport: Arc<dyn Transport>,
@@ -288,30 +289,30 @@ impl<M: Machine> NodeInner<M> {
     }
 
     /// Queues a client request, or rejects it if the queue is full.
-    fn offer(&self, input: Input<M>, bytes: usize) {
+    fn offer(&self, arrival: Arrival<M>, bytes: usize) {
         let waiting = self.pending.load(Ordering::Relaxed) + self.reading.load(Ordering::Relaxed);
-        let urgency = Urgency::of(&input);
+        let urgency = Urgency::of(&arrival.0);
         let offered = if waiting >= self.requests_max {
-            Err(Refused::Full(input))
+            Err(Refused::Full(arrival))
         } else {
-            self.inbox.offer(input, CLIENTS, REQUEST_WEIGHT + bytes)
+            self.inbox.offer(arrival, CLIENTS, REQUEST_WEIGHT + bytes)
         };
         match offered {
             Ok(()) => self.turns.call(urgency),
-            Err(Refused::Full(input)) => {
+            Err(Refused::Full((input, _))) => {
                 self.counts.traffic.busy.fetch_add(1, Ordering::Relaxed);
                 input.refuse(Refusal::Busy);
             }
-            Err(Refused::Closed(input)) => input.refuse(Refusal::ShuttingDown),
+            Err(Refused::Closed((input, _))) => input.refuse(Refusal::ShuttingDown),
         }
     }
 
     /// Queues something that must not be lost.
     pub(super) fn tell(&self, input: Input<M>) {
         let urgency = Urgency::of(&input);
-        match self.inbox.push(input) {
+        match self.inbox.push((input, None)) {
             Ok(()) => self.turns.call(urgency),
-            Err(Refused::Full(input) | Refused::Closed(input)) => {
+            Err(Refused::Full((input, _)) | Refused::Closed((input, _))) => {
                 input.refuse(Refusal::ShuttingDown);
             }
         }
@@ -361,7 +362,7 @@ impl<M: Machine> Receiver for NodeInner<M> {
                 let weight = messages.iter().map(PeerMessage::size_hint).sum();
                 let input = Input::Raft(from, messages);
                 let urgency = Urgency::of(&input);
-                match self.inbox.offer(input, RAFT, weight) {
+                match self.inbox.offer((input, None), RAFT, weight) {
                     Ok(()) => self.turns.call(urgency),
                     Err(Refused::Closed(_)) => return Err(SendError::Unreachable),
                     Err(Refused::Full(_)) => {

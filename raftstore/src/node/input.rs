@@ -60,6 +60,9 @@ pub enum Input<M: Machine> {
     Stop,
 }
 
+/// An input in the inbox. If it's a proposal whose stages are timed, this has the time of its arrival.
+pub(super) type Arrival<M> = (Input<M>, Option<u64>);
+
 /// Whether an input may wait until the loop's thread has finished its work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Urgency {

@@ -133,7 +133,7 @@ fn end<M: Machine>(
     node.inbox.close();
     let mut rest = Vec::new();
     node.inbox.take_more(&mut rest);
-    for input in rest {
+    for (input, _) in rest {
         match input {
             Input::Failed(error) => outcome = outcome.and(Err(error)),
             input => input.refuse(Refusal::ShuttingDown),

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use super::stages::StageCounts;
 use crate::store::Counters;
 use crate::wal::{LogRoom, WalStats};
 
@@ -73,7 +74,7 @@ impl Histogram {
         self.record(nanos(took));
     }
 
-    fn view(&self) -> HistogramView {
+    pub(super) fn view(&self) -> HistogramView {
         let (first, count) = self.bounds;
         let load = |bucket: &AtomicU64| bucket.load(Ordering::Relaxed);
         let bound = |k: usize| 1 << (first + k as u32);
@@ -110,6 +111,7 @@ pub(crate) struct Counts {
     pub(crate) apply: ApplyCounts,
     pub(crate) snapshots: SnapshotCounts,
     pub(crate) traffic: TrafficCounts,
+    pub(crate) stages: StageCounts,
 }
 
 #[derive(Debug)]
@@ -285,6 +287,8 @@ pub struct NodeMetrics {
     pub batch_bytes: HistogramView,
     /// Time to apply entries.
     pub apply_times: HistogramView,
+    /// Where the time of a leader's writes goes, by the stages in `docs/metrics.md`.
+    pub write_stages: Vec<(&'static str, HistogramView)>,
     pub send_times: HistogramView,
     pub receive_times: HistogramView,
     /// Snapshots being received right now.
@@ -298,7 +302,7 @@ pub struct NodeMetrics {
 impl Counts {
     /// Adds the counters of the main loop.
     pub(crate) fn counters(&self, store: Counters) -> NodeCounters {
-        let Counts { log, apply, snapshots, traffic } = self;
+        let Counts { log, apply, snapshots, traffic, .. } = self;
         let load = |count: &AtomicU64| count.load(Ordering::Relaxed);
         NodeCounters {
             store,
@@ -329,6 +333,7 @@ impl Counts {
             sync_times: self.log.sync_times.view(),
             batch_bytes: self.log.batch_bytes.view(),
             apply_times: self.apply.times.view(),
+            write_stages: self.stages.view(),
             send_times: self.snapshots.send_times.view(),
             receive_times: self.snapshots.receive_times.view(),
             receiving: 0,

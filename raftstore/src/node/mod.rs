@@ -61,6 +61,7 @@ mod pacing;
 mod polling;
 mod ready_loop;
 mod snapshots;
+mod stages;
 mod stores;
 mod turns;
 mod watch;

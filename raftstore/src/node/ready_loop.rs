@@ -30,11 +30,12 @@ use parking_lot::Mutex;
 use super::apply::{ApplierInput, SharedApplier, run_tasks};
 use super::control::Taken;
 use super::handle::NodeInner;
-use super::input::Input;
+use super::input::{Arrival, Input};
 use super::log_writer::LogWriter;
 use super::loop_state::{LoopState, Work};
 use super::monitor::Monitor;
 use super::polling::Polling;
+use super::stages::{Sample, Samples};
 use super::workers::{Workers, catch_panic};
 use super::{NodeConfig, NodeError, now, snapshots};
 use crate::applier::Task;
@@ -61,7 +62,7 @@ pub(super) fn run<M: Machine>(
         raft.send();
 
         // The rest may block, so the stand-in may use Raft meanwhile.
-        let Some(mut work) = raft.begin_work() else { continue };
+        let Some((mut work, samples)) = raft.begin_work() else { continue };
         let applier = applier.lock_for(&work.tasks);
         drop(raft);
         node.turns.begin_work(work.is_reply_urgent, || node.inbox.is_idle());
@@ -69,7 +70,7 @@ pub(super) fn run<M: Machine>(
         // Apply the committed entries, which answers their clients. A majority has synced those
         // already, so they needn't wait for the write below, which is about newer entries.
         if let Some(mut applier) = applier {
-            run_tasks(&mut applier, mem::take(&mut work.tasks), Vec::new(), node);
+            run_tasks(&mut applier, mem::take(&mut work.tasks), &samples, node);
         }
 
         // Write the new entries, terms and votes of all regions, with one sync for all of them.
@@ -118,9 +119,11 @@ pub(super) struct ReadyLoop<M: Machine> {
     node: Arc<NodeInner<M>>,
     pub(super) workers: Workers<M>,
     monitor: Monitor<M>,
+    /// The writes that are being timed, which has no effect on them.
+    samples: Samples,
     polling: Polling,
     /// These two are only kept for their buffers.
-    inputs: Vec<Input<M>>,
+    inputs: Vec<Arrival<M>>,
     ready: StoreReady<M>,
     /// Set when the node must end.
     pub(super) outcome: Option<Result<(), NodeError>>,
@@ -140,6 +143,7 @@ impl<M: Machine> ReadyLoop<M> {
             state: LoopState::new(config, first_tick),
             node,
             workers,
+            samples: Samples::default(),
             polling: Polling::default(),
             inputs: Vec::new(),
             ready: StoreReady::default(),
@@ -180,7 +184,10 @@ impl<M: Machine> ReadyLoop<M> {
         let mut outcome = self.tick(now());
         self.store.set_log_room(*self.node.counts.log.room.lock());
 
-        for input in inputs.drain(..) {
+        for (input, sampled_at) in inputs.drain(..) {
+            if let (Some(at), Input::Propose { region, .. }) = (sampled_at, &input) {
+                self.samples.on_step(*region, at, now());
+            }
             match outcome {
                 Ok(()) => outcome = self.step_one(input),
                 // Even a store that has failed answers each client.
@@ -251,9 +258,11 @@ impl<M: Machine> ReadyLoop<M> {
                 let _ = workers.read.queue.push(read);
             }
 
+            self.samples.on_ready(ready, now);
             self.monitor.on_ready(store, ready);
             state.queue(store, ready, now);
         }
+        self.samples.end_round(state.holds_until().is_some());
         node.pending.store(store.pending(), Ordering::Relaxed);
 
         if state.is_stopping() && state.may_stop(store, now, node.has_request(true)) {
@@ -267,14 +276,15 @@ impl<M: Machine> ReadyLoop<M> {
 
     fn hand_over(&mut self, tasks: Vec<Task<M>>) {
         if !tasks.is_empty() {
+            let samples = mem::take(&mut self.samples.committed);
             // This only fails after an error of that thread, which reports it.
-            let _ = self.workers.apply.queue.push(ApplierInput::Tasks(tasks));
+            let _ = self.workers.apply.queue.push(ApplierInput::Tasks(tasks, samples));
         }
     }
 
     /// Returns the entries that this thread should now apply and write, if there are any.
-    fn begin_work(&mut self) -> Option<Work<M>> {
-        self.state.begin_work(&self.store)
+    fn begin_work(&mut self) -> Option<(Work<M>, Vec<Sample>)> {
+        Some((self.state.begin_work(&self.store)?, self.samples.begin_work()))
     }
 
     /// Tells Raft that the work's batches are durable. The times are in microseconds.
@@ -282,6 +292,7 @@ impl<M: Machine> ReadyLoop<M> {
         if work.must_sync {
             self.polling.wrote(Duration::from_micros(append_time + sync_time));
         }
+        self.node.counts.stages.written(self.samples.writing, append_time, sync_time);
         self.state.end_work(&mut self.store, work, append_time + sync_time);
     }
 

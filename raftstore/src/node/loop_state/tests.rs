@@ -39,7 +39,7 @@ impl Scene {
             LoopState::new(NodeConfig { round_bytes_max: 1000, ..NodeConfig::new(config) }, TICK);
         let mut scene =
             Scene { state, store, applier, answers: Answers::default(), proposed: 0, now: 0 };
-        scene.store.campaign(RegionId::FIRST);
+        (0..40).for_each(|_| scene.store.tick());
         for _ in 0..30 {
             scene.settle();
             scene.propose(1);

@@ -157,6 +157,24 @@ mod tests {
     }
 
     #[test]
+    fn a_client_is_expected_for_two_syncs() {
+        for (later, is_held) in [(1999, true), (2000, false)] {
+            let mut pacing = Pacing { sync_time: 1000, ..Pacing::default() };
+            pacing.hold_until(Load { committed: 2, ..Load::default() }, LogState::Idle, NOW);
+            let load = Load { gathered: 1, arrived: 1, ..Load::default() };
+            assert_eq!(pacing.hold_until(load, LogState::Idle, NOW + later).is_some(), is_held);
+        }
+    }
+
+    #[test]
+    fn while_waits_are_rare_the_disk_only_pauses_briefly_for_a_commit() {
+        let resting = |sync_time| Pacing { sync_time, rest: 1, ..Pacing::default() };
+        assert_eq!(resting(1600).patience(true), 100);
+        assert_eq!(resting(1600).patience(false), 0);
+        assert_eq!(resting(160).patience(true), 0);
+    }
+
+    #[test]
     fn waits_in_vain_become_rare() {
         let mut pacing = Pacing { sync_time: 1000, ..Pacing::default() };
         let load = Load { gathered: 1, committed: 2, ..Load::default() };

@@ -100,6 +100,20 @@ mod tests {
     use super::*;
 
     #[test]
+    fn input_that_arrives_just_before_the_work_calls_the_stand_in() {
+        for (urgency, is_reply_urgent, is_called) in [
+            (Urgency::Urgent, false, true),
+            (Urgency::Reply, true, true),
+            (Urgency::Reply, false, false),
+        ] {
+            let turns = Turns::default();
+            turns.call(urgency);
+            turns.begin_work(is_reply_urgent, || false);
+            assert_eq!(turns.state.lock().is_called, is_called);
+        }
+    }
+
+    #[test]
     fn a_reply_only_calls_the_stand_in_during_work_that_makes_it_urgent() {
         for (is_urgent, has_ended) in [(true, false), (true, true), (false, false)] {
             let turns = Turns::default();

@@ -4,26 +4,23 @@ use std::sync::Arc;
 
 use raft::{EntryRef, LogId, Term};
 use raftstore::command::{Command, Content};
-use raftstore::internal::versions::ADMIN_VERSION;
 use raftstore::machine::Halt;
 use raftstore::proposals::{ProposalFate, Proposals};
 use raftstore::{Effects, Refusal, Region, RegionId, Unknown};
 
 use super::callback::KvCallback;
-use super::execute::rules::{CANCELLED, Cancelled};
-use super::execute::{self, ReadBudget};
+use super::request::{COST_SHORT, Load, VALUES_FIT, carry_out, must_be_whole, run_whole};
 use super::shared::Shared;
-use super::{sessions, transactions};
+use super::{execute, sessions, transactions};
+use crate::command::Response;
 use crate::command::admin::Admin;
 use crate::command::answer::{Answer, Error};
 use crate::command::body::Body;
 use crate::command::encoding::Ops;
 use crate::command::step::{Commit, Step};
-use crate::command::{Op, OpError, OpResult, RESPONSE_BYTES_MAX, Response, VALUE_BYTES_MAX};
 use crate::directory::Change;
 use crate::engine::rows::ledger::{self, Claim, Facts};
 use crate::engine::{MemEngine, RegionData, RegionState, WriteBatch};
-use crate::persist::format1;
 
 /// A region and its pending commands.
 #[derive(Debug)]
@@ -232,47 +229,6 @@ impl Applying<'_> {
     }
 }
 
-/// Requests of this cost take about a millisecond. We execute longer ones on a copy, so as not
-/// to block readers.
-pub(super) const COST_SHORT: usize = 1000;
-
-/// This many values of any size fit into a response.
-const VALUES_FIT: usize = RESPONSE_BYTES_MAX / VALUE_BYTES_MAX;
-
-/// What the operations of a request need.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Load {
-    /// See [`COST_SHORT`].
-    cost: usize,
-    /// The number of values in the response. A scan counts as more than [`VALUES_FIT`].
-    values: usize,
-    /// See [`execute::returns_old`].
-    returns_old: bool,
-}
-
-impl Load {
-    fn add(&mut self, op: &Op<&[u8]>) {
-        match op {
-            // On a copy, this would cost the size of the entire value.
-            Op::Append { .. } => {}
-            Op::Scan { .. } => {
-                self.cost += COST_SHORT + 1;
-                self.values += VALUES_FIT + 1;
-            }
-            Op::Get { .. } => {
-                self.cost += 1;
-                self.values += 1;
-            }
-            op if execute::returns_old(op) => {
-                self.cost += 1;
-                self.values += 1;
-                self.returns_old = true;
-            }
-            _ => self.cost += 1,
-        }
-    }
-}
-
 impl Todo<'_> {
     pub(super) fn is_long(&self) -> bool {
         match self {
@@ -327,87 +283,6 @@ impl Todo<'_> {
             }
         }
     }
-}
-
-/// Returns whether a request must have no effect unless all of its results fit. Entries from before
-/// [`ADMIN_VERSION`] were executed as far as possible, and have to be replayed that way.
-fn must_be_whole(ops: &Ops<'_>, region: &Region) -> bool {
-    region.version >= ADMIN_VERSION
-        && !ops.partial
-        && ops.clone().flatten().any(|op| !op.is_read_only())
-}
-
-/// Executes a request, and undoes it if it exceeds a limit. All operations then fail with that
-/// error. Every replica builds the response, since the outcome depends on it.
-#[inline(never)]
-fn run_whole(
-    ops: &Ops<'_>,
-    load: Load,
-    at: LogId,
-    region: &Region,
-    batch: &mut WriteBatch<'_>,
-) -> Answer {
-    let attempt = |batch: &mut WriteBatch<'_>| {
-        let before = batch.savepoint();
-        let mut ops = ops.clone();
-        // There's no point in going on once the response is full.
-        ops.partial = true;
-        let response = carry_out(ops, load, region, batch, /* wanted */ true);
-
-        let Some(why) = response.results.iter().find_map(OpResult::exceeded) else {
-            return response;
-        };
-        batch.roll_back(before);
-        // Just one result, so that a session can always keep it for a retry.
-        Response { results: vec![OpResult::Failed(why)] }
-    };
-    let mut response = match ops.session {
-        None => attempt(batch),
-        Some(session) => sessions::run(session, at.index, region, batch, attempt)?,
-    };
-
-    if let Some(why) = response.results.first().and_then(OpResult::exceeded) {
-        response.results.resize(ops.len(), OpResult::Failed(why));
-    }
-    Ok(response)
-}
-
-/// Executes the operations after they have been validated.
-fn carry_out(
-    ops: Ops<'_>,
-    load: Load,
-    region: &Region,
-    batch: &mut WriteBatch<'_>,
-    wanted: bool,
-) -> Response {
-    const FULL: OpResult = OpResult::Failed(OpError::ResponseTooLarge);
-    let mut response = Response::default();
-    // All replicas must stop at the same operation, whether or not they need the response.
-    let (partial, mut is_full) = (ops.partial, false);
-    // The same goes for writes that fail because earlier reads have filled the response.
-    let reads_matter = wanted || partial || load.returns_old;
-    let mut reads = ReadBudget::new(region, batch.time);
-    reads.counts_old = load.returns_old && !format1::is_format_of(&ops, region, batch.time);
-    if wanted {
-        response.results.reserve_exact(ops.len());
-    }
-    let mut cancelled = Cancelled::default();
-    for op in ops.flatten() {
-        let result = if is_full {
-            FULL
-        } else if cancelled.skips_next() {
-            CANCELLED
-        } else {
-            let result = execute::run(&op, batch, &mut reads, reads_matter);
-            cancelled.note(&op, &result);
-            result
-        };
-        is_full |= partial && result == FULL;
-        if wanted {
-            response.results.push(result);
-        }
-    }
-    response
 }
 
 /// Answers a client whose command this store will never apply.

@@ -36,6 +36,7 @@ pub(crate) mod query;
 mod ranges;
 mod repaired;
 mod replicas;
+mod request;
 pub mod sessions;
 pub(crate) mod shared;
 mod transactions;

@@ -5,7 +5,7 @@ use raft::EntryRef;
 use raftstore::RegionId;
 use raftstore::command::HEADER_BYTES;
 
-use super::apply::COST_SHORT;
+use super::request::COST_SHORT;
 use crate::command::Cf;
 use crate::command::encoding::Ops;
 use crate::command::step::Step;

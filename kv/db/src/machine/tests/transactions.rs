@@ -251,7 +251,7 @@ fn a_long_write_changes_the_marks_again_once_it_is_visible() {
     let mark = |rig: &Rig| rig.leader.shared.marks.lock().of([&b"a"[..]].into_iter());
     rig.op(Op::put("a", "short"));
 
-    let writes = crate::machine::apply::COST_SHORT + 1;
+    let writes = crate::machine::request::COST_SHORT + 1;
     let meanwhile = mark(&rig) + writes as u64;
     rig.run(left, Request::new(vec![Op::put("a", "long"); writes])).unwrap();
     assert!(mark(&rig) > meanwhile);

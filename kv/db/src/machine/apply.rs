@@ -1,31 +1,46 @@
 //! Applies one committed entry, and answers its proposal: see [`KvRegion::apply`].
+//!
+//! An entry arrives here once this store knows that it is committed, so a majority has synced it.
+//! Every replica applies every entry in the order of the log, and must reach the same result (§5.3).
+//! Only the store that proposed the entry has a callback for it, even if it no longer leads.
+//!
+//! Applying only changes memory, and the answer waits for neither a disk nor another replica. After
+//! a crash, the store loads its last checkpoint, and applies the later entries again.
+//!
+//! Each proposal in the log gets exactly one answer:
+//!
+//! | when | the answer |
+//! |---|---|
+//! | its own entry has been applied | the result, or the reason why a check has refused it |
+//! | an entry of a later term comes first | it was not executed, see [`decided`] |
+//! | a snapshot covers its index | its outcome is unknown, see [`decided`] |
+//! | the store stops, or the replica is repaired or moved away | its outcome is unknown |
 
 use std::sync::Arc;
 
-use raft::{EntryRef, LogId, Term};
-use raftstore::command::{Command, Content};
-use raftstore::machine::Halt;
+use raft::{Entry, EntryRef, LogId, Term};
+use raftstore::codec::CodecError;
+use raftstore::command::{AdminCommand, Content};
 use raftstore::proposals::{ProposalFate, Proposals};
 use raftstore::{Effects, Refusal, Region, RegionId, Unknown};
 
 use super::callback::KvCallback;
-use super::request::{COST_SHORT, Load, VALUES_FIT, carry_out, must_be_whole, run_whole};
+use super::request::{COST_SHORT, LoggedRequest};
 use super::shared::Shared;
-use super::{execute, sessions, transactions};
+use super::{execute, repaired, transactions};
 use crate::command::Response;
 use crate::command::admin::Admin;
 use crate::command::answer::{Answer, Error};
-use crate::command::body::Body;
-use crate::command::encoding::Ops;
 use crate::command::step::{Commit, Step};
 use crate::directory::Change;
-use crate::engine::rows::ledger::{self, Claim, Facts};
+use crate::engine::rows::ledger::{self, Facts};
 use crate::engine::{MemEngine, RegionData, RegionState, WriteBatch};
 
 /// A region and its pending commands.
 #[derive(Debug)]
 pub(super) struct KvRegion {
     pub(super) region: Arc<Region>,
+    /// The callbacks of the entries that this store has proposed, by index and term.
     pub(super) proposals: Proposals<KvCallback>,
     /// See [`super::clock::AppliedTime::stamped_term`].
     pub(super) stamped_term: Term,
@@ -33,18 +48,17 @@ pub(super) struct KvRegion {
     pub(super) has_ledger: bool,
 }
 
-/// How to apply an entry.
-pub(super) enum Todo<'a> {
-    /// Empty, or of no interest to the state machine.
-    Nothing,
-    /// Save the region that an admin command has changed.
-    SetRegion(Box<Region>),
-    Run {
-        ops: Ops<'a>,
-        load: Load,
-    },
+/// What an entry asks of its region.
+pub(super) enum Action<'a> {
+    /// A client's operations, such as a `Put`. Nearly all entries are of this kind.
+    Request(LoggedRequest<'a>),
+    /// A new leader's empty entry, a membership change, or a compaction of the log.
+    Raft(AdminCommand),
+    /// A change of the cluster's stores, or of the region's clock.
     Admin(Admin),
+    /// A step of a transaction across regions, or of a split, a move or a repair.
     Step(Box<Step<'a>>),
+    /// Changes no data, and answers with this error.
     Refuse(Error),
 }
 
@@ -61,6 +75,8 @@ pub(super) struct Applying<'a> {
 /// What entries have done beyond the data of their region.
 #[derive(Default)]
 pub(super) struct News {
+    /// The part that the ready loop has to know.
+    pub(super) effects: Effects,
     pub(super) has_unlocked: bool,
     /// Regions that have changed, or whose rows have.
     pub(super) changed: Vec<RegionId>,
@@ -75,74 +91,97 @@ impl KvRegion {
         KvRegion { region, proposals: Proposals::default(), stamped_term, has_ledger: false }
     }
 
-    /// Applies an entry, and gives the result to the client that is waiting for it. If the entry is
-    /// invalid, it has no effect, and there is no result.
+    /// Applies a committed entry, and answers the client that waits for it. Fails without any effect
+    /// if the entry can't be decoded. The store must then halt, since others may have applied it.
     pub(super) fn apply(
         &mut self,
-        engine: &mut MemEngine,
         entry: EntryRef<'_>,
-        effects: &mut Effects,
+        engine: &mut MemEngine,
         shared: &Shared,
         news: &mut News,
-    ) -> Result<(), Halt> {
-        let halt = |why: String| Halt { region: self.region.id, at: entry.id, why };
-        let content = Content::decode(entry.entry, self.region.id);
-        let todo = match content.map_err(|error| halt(error.to_string()))? {
-            Content::Application(command) => self.judge(&command).map_err(halt)?,
-            Content::Admin(admin) => {
-                let outcome = admin.apply(&self.region);
-                effects.add(&outcome);
-                outcome.region.map(Box::new).map_or(Todo::Nothing, Todo::SetRegion)
-            }
-            Content::Misplaced(command) => {
-                Todo::Refuse(Refusal::RegionNotFound(command.region).into())
-            }
-            _ => return Err(halt("unknown kind of entry".to_owned())),
-        };
+    ) -> Result<(), CodecError> {
+        // Decode all of the entry first, so that a damaged one is never executed in part.
+        let action = Action::decode(entry.entry, &self.region)?;
 
-        if todo.has_stamp() {
-            self.stamped_term = entry.id.term;
-        } else if matches!(&todo, Todo::Step(step) if matches!(**step, Step::Repaired(_))) {
-            // The lost stores may have committed these, with effects in other regions.
-            self.proposals.drain().for_each(|it| it.answer(Err(Unknown::LeaderLost.into())));
-        }
+        // Check it against the region as it is now. A split may have been applied since the proposal.
+        let action = self.check(action);
 
+        // Find the client before executing: without one, we needn't build a response. Proposals of
+        // earlier terms can't be committed anymore, so `decided` answers them here.
+        repaired::abandon_proposals_if_repair(self, &action);
         let callback = self.proposals.applied(entry.id, decided);
-        let (region, wanted) = (&self.region, callback.is_some());
-        let at = entry.id;
-        let is_long = todo.is_long();
-        let mut changed = None;
-        let has_ledger = &mut self.has_ledger;
-        let change = |batch: &mut WriteBatch<'_>| {
-            let answer = if *has_ledger || matches!(todo, Todo::Step(_)) {
-                let answer = Applying { region, at, wanted, shared, news }.run(todo, batch);
-                *has_ledger = *has_ledger || Facts::of(batch.data()).is_some();
-                answer
-            } else {
-                todo.run(region, at, batch, wanted)
-            };
-            effects.lead = batch.lead.or(effects.lead);
-            changed.clone_from(&batch.region);
-            answer
-        };
-        let answer = if is_long {
-            engine.write_apart(region.id, at, change)
-        } else {
-            engine.write(region.id, at, change)
-        };
-        if is_long && self.has_ledger {
-            // Until now, a read could find the old values with the new marks.
-            shared.marks.lock().note_everything();
-        }
-        if let Some(region) = changed {
-            self.region = Arc::new(region.clone());
-            effects.region = Some(region);
-            news.changed.push(self.region.id);
-        }
+
+        // Execute. The data and the applied index change atomically, so that no read or checkpoint
+        // sees one without the other. A refused entry advances the index too.
+        let answer = self.execute(action, entry.id, callback.is_some(), engine, shared, news);
+
+        // Notify last, when the write is visible and the engine is unlocked. The client doesn't wait
+        // for the entries that were committed along with its own.
         if let Some(callback) = callback {
             callback.answer(answer);
         }
         Ok(())
+    }
+
+    /// Replaces a request with a refusal if it was meant for another range of keys.
+    fn check<'a>(&self, action: Action<'a>) -> Action<'a> {
+        let Action::Request(request) = &action else { return action };
+
+        // Only splits and merges raise the version. Membership changes don't affect the keys.
+        if request.epoch.version != self.region.epoch.version {
+            let current = Box::new(Region::clone(&self.region));
+            return Action::Refuse(Refusal::EpochNotMatch { asked: request.epoch, current }.into());
+        }
+        match request.key_outside {
+            Some(key) => Action::Refuse(Error::key_not_in(&self.region, key)),
+            None => action,
+        }
+    }
+
+    /// Runs an action in one write to the engine, which also makes `at` the last applied entry.
+    fn execute(
+        &mut self,
+        action: Action<'_>,
+        at: LogId,
+        wanted: bool,
+        engine: &mut MemEngine,
+        shared: &Shared,
+        news: &mut News,
+    ) -> Answer {
+        let (id, is_long) = (self.region.id, action.is_long());
+        if action.has_stamp() {
+            self.stamped_term = at.term;
+        }
+
+        let change = |batch: &mut WriteBatch<'_>| {
+            let mut applying = Applying { region: &self.region, at, wanted, shared, news };
+            if self.has_ledger {
+                applying.isolate_from_transactions(&action, batch.data())?;
+            }
+            let is_step = matches!(action, Action::Step(_));
+            let answer = applying.run(action, batch);
+
+            // The next entry must be checked against what this one has made of the region.
+            self.has_ledger |= is_step && Facts::of(batch.data()).is_some();
+            if let Some(region) = &batch.region {
+                self.region = Arc::new(region.clone());
+                news.effects.region = Some(region.clone());
+                news.changed.push(id);
+            }
+            news.effects.lead = batch.lead.or(news.effects.lead);
+            answer
+        };
+        if !is_long {
+            return engine.write(id, at, change);
+        }
+
+        // Readers would wait too long for the engine's lock, so we change a copy and swap it in.
+        let answer = engine.write_apart(id, at, change);
+        if self.has_ledger {
+            // A read across regions must start over: it could find old values with the new marks.
+            shared.marks.lock().note_everything();
+        }
+        answer
     }
 
     /// Answers all clients that are still waiting when the store stops.
@@ -151,64 +190,87 @@ impl KvRegion {
             callback.answer(Err(Unknown::ShuttingDown.into()));
         }
     }
+}
 
-    /// Decides what to do with a command, after checking it against the current region.
-    pub(super) fn judge<'a>(&self, command: &Command<'a>) -> Result<Todo<'a>, String> {
-        if let Some(admin) = Admin::decode(command.body).map_err(|error| error.to_string())? {
-            return Ok(Todo::Admin(admin));
-        }
-        if Body::of(command.body) == Some(Body::Step) {
-            let step = Step::decode(command.body).map_err(|error| error.to_string())?;
-            return Ok(step.map(Box::new).map_or(Todo::Nothing, Todo::Step));
-        }
+/// Answers a client whose command this store will never apply.
+pub(super) fn decided(fate: ProposalFate, callback: KvCallback) {
+    callback.answer(Err(match fate {
+        ProposalFate::Stale => Error::StaleCommand,
+        ProposalFate::Overtaken => Unknown::Overtaken.into(),
+    }));
+}
 
-        let region = &self.region;
-        let ops = Ops::read(command.body).map_err(|error| error.to_string())?;
-        let mut outside = None;
-        let mut load = Load::default();
-        for op in ops.clone() {
-            let op = op.map_err(|error| error.to_string())?;
-            load.add(&op);
-            outside = outside.or_else(|| execute::first_outside(&op, region));
+impl<'a> Action<'a> {
+    /// Decodes an entry from the log of `region`, and verifies its checksum.
+    pub(super) fn decode(entry: &'a Entry, region: &Region) -> Result<Action<'a>, CodecError> {
+        let command = match Content::decode(entry, region.id)? {
+            Content::Application(command) => command,
+            Content::Admin(command) => return Ok(Action::Raft(command)),
+            Content::Misplaced(command) => {
+                return Ok(Action::Refuse(Refusal::RegionNotFound(command.region).into()));
+            }
+            _ => return Err(CodecError::Malformed { what: "kind of entry" }),
+        };
+
+        if let Some(admin) = Admin::decode(command.body)? {
+            return Ok(Action::Admin(admin));
         }
-        // Membership changes don't affect the keys.
-        if command.epoch.version != region.epoch.version {
-            let (asked, current) = (command.epoch, Box::new(Region::clone(region)));
-            return Ok(Todo::Refuse(Refusal::EpochNotMatch { asked, current }.into()));
+        if let Some(step) = Step::decode(command.body)? {
+            return Ok(Action::Step(Box::new(step)));
         }
-        Ok(match outside {
-            Some(key) => Todo::Refuse(Error::key_not_in(region, key)),
-            None => Todo::Run { ops, load },
-        })
+        LoggedRequest::decode(&command, region).map(Action::Request)
+    }
+
+    /// Returns whether executing this may take more than about a millisecond.
+    pub(super) fn is_long(&self) -> bool {
+        match self {
+            Action::Request(request) => request.cost > COST_SHORT,
+            Action::Step(step) => matches!(
+                **step,
+                Step::Split { .. }
+                    | Step::Directory(Change::SplitFirst)
+                    | Step::Commit(Commit { merged: Some(_), .. })
+            ),
+            other => matches!(other, Action::Admin(Admin::SetOffset { .. })),
+        }
+    }
+
+    /// Returns whether this carries the leader's time, by which all replicas let keys expire.
+    fn has_stamp(&self) -> bool {
+        match self {
+            Action::Request(request) => request.ops.time > 0,
+            Action::Step(step) => step.needs_time(),
+            other => matches!(other, Action::Admin(Admin::SetOffset { .. })),
+        }
     }
 }
 
 impl Applying<'_> {
-    /// Applies an entry in a region that may have locks.
-    #[inline(never)]
-    fn run(mut self, todo: Todo<'_>, batch: &mut WriteBatch<'_>) -> Answer {
-        let (region, data) = (self.region, batch.data());
-        match todo {
-            Todo::Step(step) => return self.step(*step, batch),
-            Todo::Run { ref ops, .. } => {
-                let facts = Facts::of(data).unwrap_or_default();
-                execute::check_locks(facts, ops.clone().flatten(), region, data)?;
-                let mut marks = self.shared.marks.lock();
-                ops.clone().flatten().for_each(|op| marks.note(&op));
+    /// Writes the changes of an action to `batch`, and returns the answer for its client.
+    fn run(&mut self, action: Action<'_>, batch: &mut WriteBatch<'_>) -> Answer {
+        match action {
+            Action::Request(request) => request.run(self, batch),
+            Action::Raft(command) => {
+                let outcome = command.apply(self.region);
+                self.news.effects.add(&outcome);
+                batch.region = outcome.region;
+                Ok(Response::default())
             }
-            // This moves deadlines, so a locked share might no longer do what it has promised.
-            Todo::Admin(Admin::SetOffset { .. }) if Claim::WHOLE.obstacle(data).is_some() => {
-                return Err(Error::Locked);
+            Action::Admin(Admin::Stores(change)) => {
+                Ok(Response { results: vec![execute::change_stores(batch, self.region, change)] })
             }
-            Todo::Admin(Admin::SetOffset { .. }) => {
-                self.shared.marks.lock().note_everything();
-                self.news.has_unlocked = true;
+            Action::Admin(Admin::SetOffset { time, offset }) => {
+                batch.time = batch.time.max(time);
+                execute::expiry::set_wall_offset(batch, self.region, offset);
+                Ok(Response::default())
             }
-            _ => {}
+            Action::Step(step) => self.step(*step, batch),
+            Action::Refuse(error) => Err(error),
         }
-        todo.run(region, self.at, batch, self.wanted)
     }
 
+    /// Passes a step on to `transactions.rs`, `ranges.rs` or `repaired.rs`.
+    #[inline(never)]
     fn step(&mut self, step: Step<'_>, batch: &mut WriteBatch<'_>) -> Answer {
         match step {
             Step::Lock(lock) => return self.lock(&lock, batch),
@@ -227,68 +289,4 @@ impl Applying<'_> {
         }
         Ok(Response::default())
     }
-}
-
-impl Todo<'_> {
-    pub(super) fn is_long(&self) -> bool {
-        match self {
-            Todo::Run { load, .. } => load.cost > COST_SHORT,
-            Todo::Step(step) => matches!(
-                **step,
-                Step::Split { .. }
-                    | Step::Directory(Change::SplitFirst)
-                    | Step::Commit(Commit { merged: Some(_), .. })
-            ),
-            other => matches!(other, Todo::Admin(Admin::SetOffset { .. })),
-        }
-    }
-
-    fn has_stamp(&self) -> bool {
-        match self {
-            Todo::Run { ops, .. } => ops.time > 0,
-            Todo::Step(step) => step.needs_time(),
-            other => matches!(other, Todo::Admin(Admin::SetOffset { .. })),
-        }
-    }
-
-    /// Executes the operations. If the response isn't `wanted`, it remains empty.
-    fn run(self, region: &Region, at: LogId, batch: &mut WriteBatch<'_>, wanted: bool) -> Answer {
-        match self {
-            Todo::Nothing => Ok(Response::default()),
-            Todo::SetRegion(region) => {
-                batch.region = Some(*region);
-                Ok(Response::default())
-            }
-            Todo::Admin(Admin::Stores(change)) => {
-                Ok(Response { results: vec![execute::change_stores(batch, region, change)] })
-            }
-            Todo::Admin(Admin::SetOffset { time, offset }) => {
-                batch.time = batch.time.max(time);
-                execute::expiry::set_wall_offset(batch, region, offset);
-                Ok(Response::default())
-            }
-            Todo::Step(_) => unreachable!("steps are applied with the ledger"),
-            Todo::Refuse(error) => Err(error),
-            Todo::Run { ops, load } => {
-                batch.time = batch.time.max(ops.time);
-                if load.values > VALUES_FIT && must_be_whole(&ops, region) {
-                    return run_whole(&ops, load, at, region, batch);
-                }
-                match ops.session {
-                    None => Ok(carry_out(ops, load, region, batch, wanted)),
-                    Some(session) => sessions::run(session, at.index, region, batch, |batch| {
-                        carry_out(ops, load, region, batch, true)
-                    }),
-                }
-            }
-        }
-    }
-}
-
-/// Answers a client whose command this store will never apply.
-pub(super) fn decided(fate: ProposalFate, callback: KvCallback) {
-    callback.answer(Err(match fate {
-        ProposalFate::Stale => Error::StaleCommand,
-        ProposalFate::Overtaken => Unknown::Overtaken.into(),
-    }));
 }

@@ -371,9 +371,8 @@ impl Machine for KvMachine {
             let why = why.clone();
             return self.halt(Halt { region, at: at.id, why });
         }
-        let mut effects = Effects { halt: self.halted.clone(), ..Effects::default() };
-        if effects.halt.is_some() {
-            return effects;
+        if let Some(halt) = self.halted.clone() {
+            return self.halt(halt);
         }
         if let Some(keeper) = &mut self.keeper {
             let bytes = entries.size();
@@ -391,24 +390,20 @@ impl Machine for KvMachine {
             {
                 prefetch::some(&self.engine, ahead.map(|entry| (region, entry)), prefetch::KEYS);
             }
-            let applied = match self.groups.get_mut(&region) {
-                Some(group) => {
-                    group.apply(&mut self.engine, entry, &mut effects, &self.shared, &mut news)
-                }
-                None => Err(Halt { region, at: entry.id, why: "no such region".to_owned() }),
+            let Some(group) = self.groups.get_mut(&region) else {
+                return self.halt(Halt { region, at: entry.id, why: "no such region".to_owned() });
             };
+            if let Err(error) = group.apply(entry, &mut self.engine, &self.shared, &mut news) {
+                self.halted = Some(Halt { region, at: entry.id, why: error.to_string() });
+                break;
+            }
             if let Some(child) = news.child.take() {
                 self.add_child(region, *child);
-            }
-            if let Err(halt) = applied {
-                self.halted = Some(halt);
-                effects.halt = self.halted.clone();
-                break;
             }
         }
         self.observe_time(region);
         self.announce(region, &news);
-        effects
+        Effects { halt: self.halted.clone(), ..news.effects }
     }
 
     fn snapshot(&mut self, region: RegionId) -> Option<Arc<dyn SnapshotSource>> {
@@ -457,7 +452,8 @@ impl Machine for KvMachine {
             group.proposals.overtaken(last, decided);
         }
         self.observe_time(region);
-        self.announce(region, &News { has_unlocked: true, changed: vec![region], child: None });
+        let news = News { has_unlocked: true, changed: vec![region], ..News::default() };
+        self.announce(region, &news);
         Effects { region: Some(Region::clone(&state.region)), ..Effects::default() }
     }
 

@@ -10,10 +10,10 @@
 //! | is the home, and lacks the `Commit` | open shares abort, finished ones stay |
 //! | lacks its lock, or a `Finish` that the home has forgotten | its share is lost |
 
-use raftstore::RegionId;
+use raftstore::{RegionId, Unknown};
 
-use super::apply::Applying;
-use crate::command::step::Repaired;
+use super::apply::{Action, Applying, KvRegion};
+use crate::command::step::{Repaired, Step};
 use crate::engine::WriteBatch;
 use crate::engine::rows::ledger::{self, Facts};
 use crate::engine::rows::watches;
@@ -23,6 +23,14 @@ const ENTRIES_SKIPPED: u64 = 1 << 40;
 
 /// The same for the ids and plans of the directory. Operators have to type the ids.
 const IDS_SKIPPED: u64 = 100_000;
+
+/// Tells all waiting clients that their outcome is unknown, if this is the entry of a repair. Their
+/// proposals look stale, but the lost stores may have committed them, with effects in other regions.
+pub(super) fn abandon_proposals_if_repair(region: &mut KvRegion, action: &Action<'_>) {
+    if matches!(action, Action::Step(step) if matches!(**step, Step::Repaired(_))) {
+        region.proposals.drain().for_each(|it| it.answer(Err(Unknown::LeaderLost.into())));
+    }
+}
 
 impl Applying<'_> {
     pub(super) fn repaired(&mut self, step: Repaired, batch: &mut WriteBatch<'_>) {

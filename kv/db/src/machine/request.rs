@@ -1,9 +1,11 @@
 //! Executes a client's request from the log, within the limit on the size of its response.
 
-use raft::LogId;
-use raftstore::Region;
+use raftstore::codec::CodecError;
+use raftstore::command::Command;
 use raftstore::internal::versions::ADMIN_VERSION;
+use raftstore::{Epoch, Region};
 
+use super::apply::Applying;
 use super::execute::rules::{CANCELLED, Cancelled};
 use super::execute::{self, ReadBudget};
 use super::sessions;
@@ -18,66 +20,85 @@ use crate::persist::format1;
 pub(super) const COST_SHORT: usize = 1000;
 
 /// This many values of any size fit into a response.
-pub(super) const VALUES_FIT: usize = RESPONSE_BYTES_MAX / VALUE_BYTES_MAX;
+const VALUES_FIT: usize = RESPONSE_BYTES_MAX / VALUE_BYTES_MAX;
 
-/// What the operations of a request need.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Load {
+/// A request whose operations are all valid. They remain in the entry, so nothing is allocated.
+pub(super) struct LoggedRequest<'a> {
+    pub(super) ops: Ops<'a>,
+    /// The region's epoch at the time of the proposal.
+    pub(super) epoch: Epoch,
+    /// The first key that doesn't belong to the region.
+    pub(super) key_outside: Option<&'a [u8]>,
     /// See [`COST_SHORT`].
     pub(super) cost: usize,
     /// The number of values in the response. A scan counts as more than [`VALUES_FIT`].
-    pub(super) values: usize,
+    values: usize,
     /// See [`execute::returns_old`].
     returns_old: bool,
 }
 
-impl Load {
-    pub(super) fn add(&mut self, op: &Op<&[u8]>) {
-        match op {
-            // On a copy, this would cost the size of the entire value.
-            Op::Append { .. } => {}
-            Op::Scan { .. } => {
-                self.cost += COST_SHORT + 1;
-                self.values += VALUES_FIT + 1;
-            }
-            Op::Get { .. } => {
-                self.cost += 1;
-                self.values += 1;
-            }
-            op if execute::returns_old(op) => {
-                self.cost += 1;
-                self.values += 1;
-                self.returns_old = true;
-            }
-            _ => self.cost += 1,
+impl<'a> LoggedRequest<'a> {
+    /// Validates the operations, and notes in the same pass what must be known before they run.
+    pub(super) fn decode(command: &Command<'a>, region: &Region) -> Result<Self, CodecError> {
+        let ops = Ops::read(command.body)?;
+        let (mut key_outside, mut cost, mut values, mut returns_old) = (None, 0, 0, false);
+        for op in ops.clone() {
+            let op = op?;
+            let (op_cost, op_values) = match op {
+                // On a copy, this would cost the size of the entire value.
+                Op::Append { .. } => (0, 0),
+                Op::Scan { .. } => (COST_SHORT + 1, VALUES_FIT + 1),
+                Op::Get { .. } => (1, 1),
+                _ => (1, usize::from(execute::returns_old(&op))),
+            };
+            cost += op_cost;
+            values += op_values;
+            returns_old |= execute::returns_old(&op);
+            key_outside = key_outside.or_else(|| execute::first_outside(&op, region));
         }
+        Ok(LoggedRequest { ops, epoch: command.epoch, key_outside, cost, values, returns_old })
     }
-}
 
-/// Returns whether a request must have no effect unless all of its results fit. Entries from before
-/// [`ADMIN_VERSION`] were executed as far as possible, and have to be replayed that way.
-pub(super) fn must_be_whole(ops: &Ops<'_>, region: &Region) -> bool {
-    region.version >= ADMIN_VERSION
-        && !ops.partial
-        && ops.clone().flatten().any(|op| !op.is_read_only())
-}
+    /// Executes the request, unless its session has done so before. If the response isn't `wanted`,
+    /// it may remain empty.
+    pub(super) fn run(mut self, entry: &Applying<'_>, batch: &mut WriteBatch<'_>) -> Answer {
+        let Applying { region, at, wanted, .. } = *entry;
+        batch.time = batch.time.max(self.ops.time);
 
-/// Executes a request, and undoes it if it exceeds a limit. All operations then fail with that
-/// error. Every replica builds the response, since the outcome depends on it.
-#[inline(never)]
-pub(super) fn run_whole(
-    ops: &Ops<'_>,
-    load: Load,
-    at: LogId,
-    region: &Region,
-    batch: &mut WriteBatch<'_>,
-) -> Answer {
-    let attempt = |batch: &mut WriteBatch<'_>| {
+        // If all of it will be undone, there's no point in going on once the response is full.
+        let is_whole = self.values > VALUES_FIT && self.must_be_whole(region);
+        self.ops.partial |= is_whole;
+        let attempt = |batch: &mut WriteBatch<'_>, wanted| match is_whole {
+            true => self.run_whole(region, batch),
+            false => self.run_ops(region, batch, wanted),
+        };
+
+        // In a session, every replica keeps the response, since a retry may reach any of them.
+        let mut response = match self.ops.session {
+            None => attempt(batch, wanted),
+            Some(it) => sessions::run(it, at.index, region, batch, |batch| attempt(batch, true))?,
+        };
+
+        // If it was undone, all operations fail with the same error.
+        if is_whole && let Some(why) = response.results.first().and_then(OpResult::exceeded) {
+            response.results.resize(self.ops.len(), OpResult::Failed(why));
+        }
+        Ok(response)
+    }
+
+    /// Returns whether the request must have no effect unless all of its results fit. Entries from
+    /// before [`ADMIN_VERSION`] were executed as far as possible, and have to be replayed that way.
+    fn must_be_whole(&self, region: &Region) -> bool {
+        region.version >= ADMIN_VERSION
+            && !self.ops.partial
+            && self.ops.clone().flatten().any(|op| !op.is_read_only())
+    }
+
+    /// Executes the operations, and undoes them if they exceed a limit. Every replica builds the
+    /// response, since the outcome depends on it.
+    fn run_whole(&self, region: &Region, batch: &mut WriteBatch<'_>) -> Response {
         let before = batch.savepoint();
-        let mut ops = ops.clone();
-        // There's no point in going on once the response is full.
-        ops.partial = true;
-        let response = carry_out(ops, load, region, batch, /* wanted */ true);
+        let response = self.run_ops(region, batch, /* wanted */ true);
 
         let Some(why) = response.results.iter().find_map(OpResult::exceeded) else {
             return response;
@@ -85,52 +106,39 @@ pub(super) fn run_whole(
         batch.roll_back(before);
         // Just one result, so that a session can always keep it for a retry.
         Response { results: vec![OpResult::Failed(why)] }
-    };
-    let mut response = match ops.session {
-        None => attempt(batch),
-        Some(session) => sessions::run(session, at.index, region, batch, attempt)?,
-    };
-
-    if let Some(why) = response.results.first().and_then(OpResult::exceeded) {
-        response.results.resize(ops.len(), OpResult::Failed(why));
     }
-    Ok(response)
-}
 
-/// Executes the operations after they have been validated.
-pub(super) fn carry_out(
-    ops: Ops<'_>,
-    load: Load,
-    region: &Region,
-    batch: &mut WriteBatch<'_>,
-    wanted: bool,
-) -> Response {
-    const FULL: OpResult = OpResult::Failed(OpError::ResponseTooLarge);
-    let mut response = Response::default();
-    // All replicas must stop at the same operation, whether or not they need the response.
-    let (partial, mut is_full) = (ops.partial, false);
-    // The same goes for writes that fail because earlier reads have filled the response.
-    let reads_matter = wanted || partial || load.returns_old;
-    let mut reads = ReadBudget::new(region, batch.time);
-    reads.counts_old = load.returns_old && !format1::is_format_of(&ops, region, batch.time);
-    if wanted {
-        response.results.reserve_exact(ops.len());
-    }
-    let mut cancelled = Cancelled::default();
-    for op in ops.flatten() {
-        let result = if is_full {
-            FULL
-        } else if cancelled.skips_next() {
-            CANCELLED
-        } else {
-            let result = execute::run(&op, batch, &mut reads, reads_matter);
-            cancelled.note(&op, &result);
-            result
-        };
-        is_full |= partial && result == FULL;
+    /// Executes the operations in order.
+    fn run_ops(&self, region: &Region, batch: &mut WriteBatch<'_>, wanted: bool) -> Response {
+        const FULL: OpResult = OpResult::Failed(OpError::ResponseTooLarge);
+        let mut response = Response::default();
+        // All replicas must stop at the same operation, whether or not they need the response.
+        let (partial, mut is_full) = (self.ops.partial, false);
+        // The same goes for writes that fail because earlier reads have filled the response.
+        let reads_matter = wanted || partial || self.returns_old;
+        let mut reads = ReadBudget::new(region, batch.time);
+        reads.counts_old =
+            self.returns_old && !format1::is_format_of(&self.ops, region, batch.time);
         if wanted {
-            response.results.push(result);
+            response.results.reserve_exact(self.ops.len());
         }
+
+        let mut cancelled = Cancelled::default();
+        for op in self.ops.clone().flatten() {
+            let result = if is_full {
+                FULL
+            } else if cancelled.skips_next() {
+                CANCELLED
+            } else {
+                let result = execute::run(&op, batch, &mut reads, reads_matter);
+                cancelled.note(&op, &result);
+                result
+            };
+            is_full |= partial && result == FULL;
+            if wanted {
+                response.results.push(result);
+            }
+        }
+        response
     }
-    response
 }

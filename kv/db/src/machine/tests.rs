@@ -95,10 +95,9 @@ fn a_slow_request_is_executed_on_a_copy() {
     let store = Fixture::new();
     let append = Op::Append { cf: Cf::Default, key: "k".into(), value: "v".into() };
     let is_long = |op: &Op, ops| {
-        let data = envelope(EPOCH, vec![op.clone(); ops]);
-        let command = Command::decode(&data).expect("just encoded");
-        let todo = store.machine.groups[&ID].judge(&command);
-        todo.is_ok_and(|todo| todo.is_long())
+        let entry = Entry::normal(envelope(EPOCH, vec![op.clone(); ops]));
+        let action = apply::Action::decode(&entry, &store.machine.groups[&ID].region);
+        action.expect("just encoded").is_long()
     };
     for (op, short) in [(Op::put("k", "v"), 1000), (Op::scan("", "", 1), 0)] {
         assert_eq!([short, short + 1].map(|ops| is_long(&op, ops)), [false, true], "{op:?}");

@@ -7,18 +7,42 @@
 use raft::Index;
 use raftstore::{Epoch, Refusal, Region};
 
-use super::apply::Applying;
+use super::apply::{Action, Applying};
 use super::ranges;
+use crate::command::admin::Admin;
 use crate::command::answer::{Answer, Error};
 use crate::command::results::Locked;
 use crate::command::step::{Commit, Home, Lock, Scope, Skips, Ticket};
 use crate::command::{Condition, Op, OpResult, Response};
-use crate::engine::WriteBatch;
 use crate::engine::rows::ledger::{self, Claim, Facts, SavedLock};
+use crate::engine::{RegionData, WriteBatch};
 use crate::machine::execute::{self, ReadBudget};
 use crate::machine::sessions;
 
 impl Applying<'_> {
+    /// Refuses an action that meets the lock of a transaction. Otherwise, marks the keys that it is
+    /// about to write, so that a read across regions notices. Steps see to both themselves.
+    pub(super) fn isolate_from_transactions(
+        &mut self,
+        action: &Action<'_>,
+        data: &RegionData,
+    ) -> Result<(), Error> {
+        if let Action::Request(request) = action {
+            let facts = Facts::of(data).unwrap_or_default();
+            execute::check_locks(facts, request.ops.clone().flatten(), self.region, data)?;
+            let mut marks = self.shared.marks.lock();
+            request.ops.clone().flatten().for_each(|op| marks.note(&op));
+        } else if let Action::Admin(Admin::SetOffset { .. }) = action {
+            // This moves deadlines, so a locked share might no longer do what it has promised.
+            if Claim::WHOLE.obstacle(data).is_some() {
+                return Err(Error::Locked);
+            }
+            self.shared.marks.lock().note_everything();
+            self.news.has_unlocked = true;
+        }
+        Ok(())
+    }
+
     pub(super) fn lock(&mut self, lock: &Lock<'_>, batch: &mut WriteBatch<'_>) -> Answer {
         let region = self.region;
         let facts = Facts::of(batch.data()).filter(|facts| !facts.is_retired);

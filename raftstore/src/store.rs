@@ -46,8 +46,9 @@ mod signal;
 mod status;
 mod tail;
 mod ticks;
+mod worklists;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
@@ -78,6 +79,7 @@ pub(crate) use room::DiskSpace;
 use signal::Signal;
 pub use status::{Counters, DiskStatus, MemberStatus, RegionStatus, RoleChange};
 use ticks::WakeQueue;
+use worklists::{List, Listed, Worklists};
 
 #[doc(hidden)]
 pub use crate::compat::store::*;
@@ -103,19 +105,13 @@ pub struct Store<M: Machine> {
     adjust_raft: fn(&mut raft::Config),
     groups: BTreeMap<RegionId, Group<M>>,
     lifecycle: Lifecycle,
-    /// The regions that get ticks.
-    awake: BTreeSet<RegionId>,
+    lists: Worklists,
     waking: WakeQueue,
     liveness: Liveness,
     delays: Delays,
     roll_calls: RollCalls<M::Query>,
     checks: CheckQueue,
-    /// See [`Store::take_changes`].
-    changed: BTreeSet<RegionId>,
-    dirty: Vec<RegionId>,
     gathered: Gathered,
-    unwritten: Vec<RegionId>,
-    unwritten_since: u64,
     /// Deferred changes must be written with the next batch.
     flush: bool,
     /// Parts of the next [`StoreReady`], including messages that had to wait for a write.
@@ -153,17 +149,13 @@ impl<M: Machine> Store<M> {
         Store {
             groups: BTreeMap::new(),
             lifecycle: Lifecycle::new(reader, save),
-            awake: BTreeSet::new(),
+            lists: Worklists::default(),
             waking: WakeQueue::new(),
             liveness: Liveness::new(&config),
             roll_calls: RollCalls::new(),
             checks: CheckQueue::new(&config),
-            changed: BTreeSet::new(),
             round: raft::Ready::default(),
-            dirty: Vec::new(),
             gathered: Gathered::default(),
-            unwritten: Vec::new(),
-            unwritten_since: 0,
             flush: false,
             early: StoreReady::default(),
             sending: 0,
@@ -194,10 +186,7 @@ impl<M: Machine> Store<M> {
     /// Returns a region, and includes it in the next [`Store::ready`].
     fn input(&mut self, region: RegionId) -> Option<&mut Group<M>> {
         let group = self.groups.get_mut(&region)?;
-        if !group.is_dirty {
-            group.is_dirty = true;
-            self.dirty.push(region);
-        }
+        self.lists.offer(List::Dirty, group, self.now);
         Some(group)
     }
 
@@ -404,7 +393,7 @@ impl<M: Machine> Store<M> {
 
         // The regions take turns. Any that has a snapshot to send is awake.
         let (earlier, later): (Vec<_>, Vec<_>) =
-            self.awake.iter().partition(|it| **it <= id.region);
+            self.lists.regions(List::Awake).partition(|it| *it <= id.region);
         later.into_iter().chain(earlier).for_each(|region| self.begin_snapshots(region));
     }
 
@@ -500,7 +489,7 @@ impl<M: Machine> Store<M> {
         if let Some(next) = &report.effects.region {
             self.liveness.add(next);
             self.liveness.remove(group.region());
-            group.note_change(&mut self.changed);
+            self.lists.offer(List::Changed, group, self.now);
         }
 
         match group.applied(now, report) {
@@ -605,15 +594,15 @@ impl<M: Machine> Store<M> {
     /// Messages to this store were lost.
     pub fn unreachable(&mut self, store: StoreId) {
         // Quiet regions have no messages in flight.
-        for region in &self.awake {
-            self.groups.get_mut(region).into_iter().for_each(|group| group.unreachable(store));
+        for region in self.lists.regions(List::Awake) {
+            self.groups.get_mut(&region).into_iter().for_each(|group| group.unreachable(store));
         }
     }
 
     /// Returns true if [`Store::ready`] should be called.
     #[must_use]
     pub fn has_ready(&self) -> bool {
-        !self.dirty.is_empty()
+        self.lists.regions(List::Dirty).len() > 0
             || self.early.len() > 0
             || self.is_flush_due()
             || self.lifecycle.is_due()
@@ -621,8 +610,8 @@ impl<M: Machine> Store<M> {
     }
 
     fn is_flush_due(&self) -> bool {
-        let waited = self.now >= self.unwritten_since + UNWRITTEN_TICKS_MAX;
-        !self.unwritten.is_empty() && (waited || self.flush)
+        let since = self.lists.first_tick(List::Unwritten);
+        since.is_some_and(|since| self.flush || self.now >= since + UNWRITTEN_TICKS_MAX)
     }
 
     /// Adds all deferred changes to the next batch (e.g. before a shutdown).
@@ -635,64 +624,66 @@ impl<M: Machine> Store<M> {
     pub fn ready(&mut self, ready: &mut StoreReady<M>) {
         debug_assert!(ready.batch.is_none(), "the last round's batch was taken");
         let is_for_old_loop = std::mem::take(&mut ready.messages.is_for_old_loop);
+
+        // Ask other stores to confirm waiting reads. This comes first, since it adds to `early`.
         if self.roll_calls.is_due() {
             self.call_roll();
         }
-        // These must come first, because the rest may depend on them.
+
+        // Hand out what earlier inputs have left, such as the acknowledgements that a sync has
+        // released. The rest may depend on it: a snapshot is installed before the entries after it.
         std::mem::swap(&mut self.early.messages, &mut ready.messages);
         self.early.messages.room = ready.messages.room;
         ready.tasks.append(&mut self.early.tasks);
         ready.snapshots.append(&mut self.early.snapshots);
         ready.hashes.append(&mut self.early.hashes);
 
-        let mut groups = Vec::new();
+        // Open and close replicas before visiting them, so that a closed one writes nothing more.
+        let mut writes = Vec::new();
         if self.lifecycle.is_due() {
-            self.advance_replicas(&mut groups);
+            self.advance_replicas(&mut writes);
         }
 
-        // Regions that are queued again in this loop wait for the next round.
-        let queued = self.dirty.len();
-        for at in 0..queued {
-            let region = self.dirty[at];
-            let Some(group) = self.groups.get_mut(&region) else { continue };
-            group.is_dirty = false;
-            let before = ready.len();
-            if !self.gathered.is_held {
-                group.propose_gathered(&mut ready.tasks);
-            }
-            let write = group.ready(self.now, &mut self.round, ready);
-            let has_moved = write.is_some() || ready.len() != before;
-            group.write_at = groups.len();
-            groups.extend(write);
-            if !group.is_ticking && !group.is_quiet() {
-                group.is_ticking = true;
-                self.awake.insert(region);
-            }
-            group.note_change(&mut self.changed);
-            self.counters.proposals_failed += std::mem::take(&mut group.proposals_failed);
-            let pending = group.pending();
-            self.pending = self.pending - group.counted + pending;
-            group.counted = pending;
-            if group.has_unwritten() && !group.is_noted {
-                group.is_noted = true;
-                if self.unwritten.is_empty() {
-                    self.unwritten_since = self.now;
-                }
-                self.unwritten.push(region);
-            }
-            // If a region's log can't be read, the region stays ready, but we don't want
-            // to retry immediately.
-            if has_moved && group.has_ready(self.now) {
-                self.input(region);
-            }
+        // Take Raft's `Ready` from each region that had an input. One that is queued again waits for
+        // the next round, so that it can't hold up the others.
+        let queued = self.lists.regions(List::Dirty).len();
+        for _ in 0..queued {
+            self.ready_next_group(ready, &mut writes);
         }
-        self.dirty.drain(..queued);
         self.gathered.on_ready();
 
-        ready.batch = self.batch(groups);
+        // Join the writes of all regions into one record, which takes one sync.
+        ready.batch = self.batch(writes);
         self.count(ready);
         if is_for_old_loop {
             crate::compat::ready::complete(self, ready);
+        }
+    }
+
+    /// Adds the messages and tasks of the first dirty region to `ready`, and its write to `writes`.
+    fn ready_next_group(&mut self, ready: &mut StoreReady<M>, writes: &mut Vec<GroupWrite>) {
+        let Some((_, Some(group))) = self.lists.pop(List::Dirty, &mut self.groups) else { return };
+        let before = ready.len() + writes.len();
+
+        // Append the proposals first, so that this very round sends and writes them.
+        if !self.gathered.is_held {
+            group.propose_gathered(&mut ready.tasks);
+        }
+        group.write_at = writes.len();
+        writes.extend(group.ready(self.now, &mut self.round, ready));
+
+        // Keep the totals here, so that reading them needn't visit every region.
+        self.counters.proposals_failed += std::mem::take(&mut group.proposals_failed);
+        self.pending = self.pending - group.counted + group.pending();
+        group.counted = group.pending();
+
+        // Note what the group needs next. One whose log can't be read stays ready without
+        // producing anything, and must not be retried at once.
+        self.lists.offer(List::Awake, group, self.now);
+        self.lists.offer(List::Changed, group, self.now);
+        self.lists.offer(List::Unwritten, group, self.now);
+        if ready.len() + writes.len() > before && group.has_ready(self.now) {
+            self.lists.offer(List::Dirty, group, self.now);
         }
     }
 
@@ -700,10 +691,10 @@ impl<M: Machine> Store<M> {
     /// something else anyway.
     fn batch(&mut self, groups: Vec<GroupWrite>) -> Option<Batch> {
         let mut batch = Batch { number: self.next_batch, accepted: 0, groups };
-        if !self.unwritten.is_empty() && (batch.has_record() || self.is_flush_due()) {
-            self.flush = false;
-            for region in std::mem::take(&mut self.unwritten) {
-                let Some(group) = self.groups.get_mut(&region) else { continue };
+        if batch.has_record() || self.is_flush_due() {
+            while let Some((region, group)) = self.lists.pop(List::Unwritten, &mut self.groups) {
+                self.flush = false;
+                let Some(group) = group else { continue };
                 let (hard_state, compact) = group.take_unwritten();
                 if hard_state.is_some() || compact.is_some() {
                     batch.add(region, group.write_at, hard_state, compact);
@@ -758,12 +749,9 @@ impl<M: Machine> Store<M> {
     pub(crate) fn take_changes(
         &mut self,
     ) -> impl Iterator<Item = (RegionId, Option<RegionStatus>)> {
-        std::mem::take(&mut self.changed).into_iter().map(|region| {
-            let status = self.groups.get_mut(&region).map(|group| {
-                group.is_changed = false;
-                group.status()
-            });
-            (region, status)
+        std::iter::from_fn(|| {
+            let (region, group) = self.lists.pop(List::Changed, &mut self.groups)?;
+            Some((region, group.map(|group| group.status())))
         })
     }
 
@@ -778,7 +766,7 @@ impl<M: Machine> Store<M> {
         refuse_all(self.roll_calls.take_all(), &Refusal::ShuttingDown);
         for group in self.groups.values_mut() {
             group.shut_down();
-            group.note_change(&mut self.changed);
+            self.lists.offer(List::Changed, group, self.now);
         }
 
         // After a failure, no further round hands these to the state machine.

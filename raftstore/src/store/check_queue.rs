@@ -3,10 +3,10 @@
 //! The regions that this store leads take turns, longest overdue first. All hashing counts against
 //! one budget of 1 %, also for regions that other stores lead. The first region has its own.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use super::StoreConfig;
 use super::group::{Group, PAUSE_FACTOR};
+use super::{List, StoreConfig, Worklists};
 use crate::machine::Machine;
 use crate::region::RegionId;
 
@@ -16,8 +16,6 @@ const HASHING_MAX: usize = 4;
 
 #[derive(Debug)]
 pub(super) struct CheckQueue {
-    /// The regions that want a check, by the tick at which it is due.
-    due: BTreeSet<(u64, RegionId)>,
     /// The states being hashed, and since when.
     hashing: BTreeMap<RegionId, u64>,
     /// No check begins before this tick.
@@ -29,39 +27,28 @@ pub(super) struct CheckQueue {
 impl CheckQueue {
     pub(super) fn new(config: &StoreConfig) -> CheckQueue {
         let gap_ticks = config.state_check_ticks.min(4 * u64::from(config.election_ticks));
-        CheckQueue { due: BTreeSet::new(), hashing: BTreeMap::new(), next_at: 0, gap_ticks }
-    }
-
-    /// Queues a region if it wants a check.
-    pub(super) fn offer<M: Machine>(&mut self, group: &mut Group<M>) {
-        if !group.is_check_queued
-            && let Some(at) = group.check_due()
-        {
-            group.is_check_queued = true;
-            self.due.insert((at, group.region().id));
-        }
+        CheckQueue { hashing: BTreeMap::new(), next_at: 0, gap_ticks }
     }
 
     /// Allows a region to begin its check, and returns it.
     pub(super) fn next<M: Machine>(
         &mut self,
         now: u64,
+        lists: &mut Worklists,
         groups: &mut BTreeMap<RegionId, Group<M>>,
     ) -> Option<RegionId> {
         if now < self.next_at || !self.hashing.is_empty() {
             return None;
         }
 
-        while self.due.first().is_some_and(|(at, _)| *at <= now) {
-            let (_, region) = self.due.pop_first()?;
-            let Some(group) = groups.get_mut(&region) else { continue };
-            group.is_check_queued = false;
+        while lists.first_tick(List::Checks)? <= now {
+            let (region, Some(group)) = lists.pop(List::Checks, groups)? else { continue };
             if group.check_due().is_some_and(|at| at <= now) {
                 group.allow_check();
                 self.next_at = now + self.gap_ticks;
                 return Some(region);
             }
-            self.offer(group);
+            lists.offer(List::Checks, group, now);
         }
         None
     }

@@ -6,8 +6,8 @@
 
 use std::mem;
 
-use super::Store;
 use super::group::Group;
+use super::{List, Store};
 use crate::machine::Machine;
 use crate::region::RegionId;
 
@@ -63,10 +63,9 @@ impl<M: Machine> Store<M> {
     /// Returns the load. Call this before [`Store::ready`], so that a commit is counted before its
     /// clients can come back.
     pub(crate) fn look_at_load(&mut self) -> Load {
-        let Store { groups, dirty, gathered: Gathered { last_regions, load, .. }, .. } = self;
-        let committed =
-            dirty.iter().filter_map(|id| groups.get_mut(id).map(Group::count_committed));
-        let committed = committed.sum();
+        let Store { groups, lists, gathered: Gathered { last_regions, load, .. }, .. } = self;
+        let count = |id| groups.get_mut(&id).map(Group::count_committed);
+        let committed = lists.regions(List::Dirty).filter_map(count).sum();
 
         let mut last = last_regions.iter().filter_map(|id| groups.get(id));
         let awaits_commit = load.gathered > 0 && last.any(Group::commits_soon);

@@ -29,7 +29,7 @@ use raft::{Body, ConfState, HardState, Index, InitialState, LogId, NewError, Nod
 use raft::{RawNode, RoleKind};
 
 use super::group::Group;
-use super::{GroupWrite, Store};
+use super::{GroupWrite, List, Store};
 use crate::applier::{LogEvent, SaveRequest};
 use crate::codec::message::PeerMessage;
 use crate::machine::{Assignment, Machine, ReplicaChange, SPLIT_START};
@@ -153,7 +153,7 @@ impl<M: Machine> Store<M> {
             group.note_written(log.hard_state);
         }
         self.liveness.add(group.region());
-        self.awake.insert(id);
+        self.lists.offer(List::Awake, &mut group, self.now);
         self.groups.insert(id, group);
         self.input(id);
         Ok(())
@@ -264,8 +264,8 @@ impl<M: Machine> Store<M> {
         group.close();
         self.pending -= group.counted;
         self.liveness.remove(group.region());
-        self.awake.remove(&id);
-        self.changed.insert(id);
+        self.lists.stop_ticks(&mut group);
+        self.lists.offer(List::Changed, &mut group, self.now);
     }
 
     /// Continues after the record of a closed replica has become durable.

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeSet;
 
-use super::Store;
 use super::group::{Group, may_be_quiet};
+use super::{List, Store};
 use crate::applier::Task;
 use crate::machine::Machine;
 use crate::region::{RegionId, StoreId};
@@ -34,7 +34,7 @@ impl<M: Machine> Store<M> {
         self.tick_liveness();
         self.tick_roll_calls();
         self.begin_check();
-        let regions: Vec<RegionId> = self.awake.iter().copied().collect();
+        let regions: Vec<RegionId> = self.lists.regions(List::Awake).collect();
         regions.into_iter().for_each(|region| self.tick_group(region));
     }
 
@@ -53,8 +53,8 @@ impl<M: Machine> Store<M> {
         if !is_writing {
             self.oldest_since = self.now;
         }
-        for region in &self.awake {
-            self.groups.get_mut(region).into_iter().for_each(|it| it.excuse_stall(!is_writing));
+        for region in self.lists.regions(List::Awake) {
+            self.groups.get_mut(&region).into_iter().for_each(|it| it.excuse_stall(!is_writing));
         }
     }
 
@@ -71,7 +71,7 @@ impl<M: Machine> Store<M> {
         group.sharers = if may_be_quiet(group.region()) { regions } else { 1 };
         group.tick(self.now, &self.space, &mut self.early.messages);
         self.counters.reads_expired += std::mem::take(&mut group.reads_expired);
-        self.checks.offer(group);
+        self.lists.offer(List::Checks, group, self.now);
         if group.snapshots.wants_view() {
             self.early.tasks.push(Task::Snapshot { region });
         }
@@ -80,10 +80,9 @@ impl<M: Machine> Store<M> {
             group.tick_rest(&self.space, &self.liveness);
         }
         if group.is_quiet() {
-            group.is_ticking = false;
-            self.awake.remove(&region);
+            self.lists.stop_ticks(group);
         }
-        group.note_change(&mut self.changed);
+        self.lists.offer(List::Changed, group, self.now);
 
         self.begin_snapshots(region);
         if self.groups.get(&region).is_some_and(|group| group.has_ready(self.now)) {
@@ -132,7 +131,7 @@ impl<M: Machine> Store<M> {
 
     /// Lets the next region check its state, if the budget allows.
     fn begin_check(&mut self) {
-        if let Some(region) = self.checks.next(self.now, &mut self.groups) {
+        if let Some(region) = self.checks.next(self.now, &mut self.lists, &mut self.groups) {
             self.wake(region);
         }
     }

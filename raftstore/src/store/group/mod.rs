@@ -12,7 +12,7 @@ mod quiet;
 mod reads;
 mod repair;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -31,7 +31,8 @@ use crate::region::{Epoch, MemberStep, Region, RegionId, StoreId};
 use crate::snapshot::{HashState, Received, SendSnapshot, SnapshotId, SnapshotSender};
 use crate::storage::{LogRead, Slot};
 use crate::store::{
-    DiskSpace, GroupWrite, Outgoing, RegionStatus, RoleChange, StoreConfig, StoreReady,
+    DiskSpace, GroupWrite, List, Listed, Outgoing, RegionStatus, RoleChange, StoreConfig,
+    StoreReady,
 };
 pub(crate) use checks::PAUSE_FACTOR;
 use checks::StateChecks;
@@ -115,16 +116,7 @@ pub(crate) struct Group<M: Machine> {
     pub(crate) reads_expired: u64,
     /// This group's share of the store's pending requests, see [`Group::pending`].
     pub(crate) counted: usize,
-    /// Queued for the next round.
-    pub(crate) is_dirty: bool,
-    /// The store knows that this group has deferred changes.
-    pub(crate) is_noted: bool,
-    /// The store gives this group ticks.
-    pub(crate) is_ticking: bool,
-    /// The store knows that the status may have changed.
-    pub(crate) is_changed: bool,
-    /// The store knows that this group wants a state check.
-    pub(crate) is_check_queued: bool,
+    pub(super) listed: Listed,
     /// Where in its batch the write of the last round is, if there was one.
     pub(crate) write_at: usize,
 }
@@ -172,11 +164,7 @@ impl<M: Machine> Group<M> {
             proposals_failed: 0,
             reads_expired: 0,
             counted: 0,
-            is_dirty: false,
-            is_noted: false,
-            is_ticking: true,
-            is_changed: false,
-            is_check_queued: false,
+            listed: Listed::default(),
             write_at: 0,
         }
     }
@@ -206,14 +194,6 @@ impl<M: Machine> Group<M> {
     /// Sets the hard state that the log contains.
     pub(crate) fn note_written(&mut self, hard_state: HardState) {
         self.written = hard_state;
-    }
-
-    /// Adds this region to those whose status may have changed.
-    #[inline]
-    pub(crate) fn note_change(&mut self, changed: &mut BTreeSet<RegionId>) {
-        if !std::mem::replace(&mut self.is_changed, true) {
-            changed.insert(self.region.id);
-        }
     }
 
     /// Returns the store of a member. If it isn't in the configuration yet, that's where its
@@ -600,7 +580,7 @@ impl<M: Machine> Group<M> {
     pub(crate) fn has_ready(&self, now: u64) -> bool {
         self.raw.has_ready()
             || (self.may_read(now) && self.reads.has_question(now))
-            || (self.has_unwritten() && !self.is_noted)
+            || (self.has_unwritten() && !self.listed.is_on(List::Unwritten))
             || self.pending() != self.counted
     }
 
@@ -768,7 +748,6 @@ impl<M: Machine> Group<M> {
 
     /// Removes and returns all deferred changes.
     pub(crate) fn take_unwritten(&mut self) -> (Option<HardState>, Option<LogId>) {
-        self.is_noted = false;
         (self.take_hard_state(), self.compaction.unwritten.take())
     }
 

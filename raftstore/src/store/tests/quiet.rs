@@ -121,7 +121,7 @@ fn idle_regions_cost_one_beat_per_pair_of_stores() {
     let mut cluster = Cluster::of_regions(&many(20), |_| {});
     cluster.calm_down(&STORES);
     assert_eq!(sent_in(&mut cluster, 200), 100 * (4 + 6), "region 1 and the beats");
-    assert!(STORES.iter().all(|id| cluster[*id].store.awake.iter().eq([&R1])));
+    assert!(STORES.iter().all(|id| cluster[*id].store.lists.regions(List::Awake).eq([R1])));
     assert_eq!(cluster.active(S1), [true; 3]);
 }
 
@@ -343,12 +343,12 @@ fn regions_wake_a_few_hundred_per_tick() {
     let mut cluster = Cluster::of_regions(&many(WAKES_PER_TICK + 10), |_| {});
     cluster.calm_down(&STORES);
     cluster.cut.insert(S1);
-    while cluster[S2].store.awake.len() == 1 {
+    while cluster[S2].store.lists.regions(List::Awake).len() == 1 {
         cluster.tick(1);
     }
-    assert_eq!(cluster[S2].store.awake.len(), 1 + WAKES_PER_TICK);
+    assert_eq!(cluster[S2].store.lists.regions(List::Awake).len(), 1 + WAKES_PER_TICK);
     cluster.tick(1);
-    assert_eq!(cluster[S2].store.awake.len(), 1 + WAKES_PER_TICK + 10);
+    assert_eq!(cluster[S2].store.lists.regions(List::Awake).len(), 1 + WAKES_PER_TICK + 10);
 }
 
 #[test]

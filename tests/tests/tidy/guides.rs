@@ -1,4 +1,4 @@
-//! Checks that the functions named by `docs/write.md` and `docs/tinykv.md` exist.
+//! Checks that the functions named by the tour, `docs/architecture.md` and `docs/tinykv.md` exist.
 //!
 //! A page names a function with a link to its file. The text of the link is `function`, or
 //! `Type::function` for a method.
@@ -7,6 +7,7 @@ use std::fs;
 
 use pulldown_cmark::{Event, Options, Parser, Tag};
 
+use crate::links::pages;
 use crate::{assert_none, root, start_of_tests};
 
 /// Returns the name and the file of each function that a page links to.
@@ -17,9 +18,10 @@ fn named_functions(page: &str) -> Vec<(String, String)> {
     for pair in events.windows(2) {
         let [Event::Start(Tag::Link { dest_url, .. }), Event::Code(name)] = pair else { continue };
         let last = name.rsplit("::").next().unwrap_or_default();
-        // Types are capitalized, and paths have a dot.
-        let is_function = last.starts_with(char::is_lowercase) && !last.contains('.');
-        if is_function && dest_url.ends_with(".rs") {
+        // Types are capitalized, and a module or a crate is named after its path.
+        let is_identifier = last.starts_with(char::is_lowercase) && !last.contains(['.', '-', ' ']);
+        let is_module = dest_url.split(['/', '.']).any(|part| part == name.as_ref());
+        if is_identifier && !is_module && dest_url.ends_with(".rs") {
             found.push((name.to_string(), dest_url.to_string()));
         }
     }
@@ -44,29 +46,27 @@ fn defines(code: &str, name: &str) -> bool {
     })
 }
 
-/// Checks the functions of a page, which must include the `known` one.
-fn check_functions(page: &str, known: &str) {
+#[test]
+fn the_guides_name_existing_functions() {
     let docs = root().join("docs");
-    let functions = named_functions(&fs::read_to_string(docs.join(page)).expect("the page"));
-    assert!(functions.iter().any(|(name, _)| name == known), "{functions:?}");
+    let mut guides = pages(&docs.join("tour"));
+    guides.extend(["architecture.md", "tinykv.md"].map(|name| docs.join(name)));
 
-    let mut hits = Vec::new();
-    for (name, file) in functions {
-        if !fs::read_to_string(docs.join(&file)).is_ok_and(|code| defines(&code, &name)) {
-            hits.push(format!("{name} in {file}"));
+    let (mut names, mut hits) = (Vec::new(), Vec::new());
+    for page in guides {
+        for (name, file) in named_functions(&fs::read_to_string(&page).expect("the page")) {
+            let code = fs::read_to_string(page.with_file_name(&file));
+            if !code.is_ok_and(|code| defines(&code, &name)) {
+                hits.push(format!("{}: {name} in {file}", page.display()));
+            }
+            names.push(name);
         }
     }
-    assert_none(&hits, &format!("docs/{page} names functions that don't exist"));
-}
 
-#[test]
-fn the_path_of_a_write_names_existing_functions() {
-    check_functions("write.md", "Store::propose");
-}
-
-#[test]
-fn the_page_on_tinykv_names_existing_functions() {
-    check_functions("tinykv.md", "Applying::lock");
+    assert_none(&hits, "functions that don't exist");
+    for known in ["Store::propose", "Applying::lock", "Wal::open"] {
+        assert!(names.iter().any(|name| name == known), "{names:?}");
+    }
 }
 
 #[test]

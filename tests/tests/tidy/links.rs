@@ -1,4 +1,5 @@
-//! Checks that every relative link in a Markdown file leads to a file, and its anchor to a heading.
+//! Checks that every relative link in a Markdown file leads to a file, and its anchor to a heading,
+//! to lines of code, or to a story or rule of the lab.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,7 +10,7 @@ use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 use crate::{assert_none, root};
 
 /// Returns all Markdown files below a folder, except for those of Git and of builds.
-fn pages(folder: &Path) -> Vec<PathBuf> {
+pub(crate) fn pages(folder: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(folder).expect("a folder of the project").flatten() {
         let path = entry.path();
@@ -40,7 +41,30 @@ fn resolves(page: &Path, link: &str) -> bool {
     if anchor.is_empty() {
         return target.exists();
     }
-    fs::read_to_string(target).is_ok_and(|text| anchors(&text).contains(anchor))
+    if target.ends_with("lab.html") {
+        return target.exists() && anchor.split('&').all(is_in_lab);
+    }
+
+    let Ok(text) = fs::read_to_string(target) else { return false };
+    match anchor.strip_prefix('L') {
+        Some(range) => range.split("-L").all(|line| {
+            line.parse().is_ok_and(|line: usize| (1..=text.lines().count()).contains(&line))
+        }),
+        None => anchors(&text).contains(anchor),
+    }
+}
+
+/// Returns whether the lab has what one part of a link asks for.
+fn is_in_lab(part: &str) -> bool {
+    match part.split_once('=') {
+        Some(("story", name)) => root().join(format!("tests/{name}.txt")).exists(),
+        Some(("off", name)) => {
+            let lists = harness::mutants::lists(&root()).expect("lists of planted bugs");
+            lists.iter().any(|list| list.text.contains(&format!("\nrule {name}\n")))
+        }
+        Some(("t" | "inside", number)) => number.parse::<u64>().is_ok(),
+        _ => false,
+    }
 }
 
 /// Returns the anchors that GitHub gives to the headings of a page.
@@ -89,4 +113,13 @@ fn missing_files_and_anchors_are_found() {
     fs::write(&page, text).expect("a file");
 
     assert_eq!(broken_links(&page), ["gone.md", "gone.png", "#twice", "other.md#comment"]);
+}
+
+#[test]
+fn missing_lines_stories_and_rules_are_found() {
+    let page = root().join("docs/README.md");
+    for link in ["../raft/src/lib.rs#L1-L9", "lab.html#story=stories/write", "lab.html#off=no-op"] {
+        assert!(resolves(&page, link), "{link}");
+        assert!(!resolves(&page, &format!("{link}999")), "{link}");
+    }
 }

@@ -7,6 +7,7 @@ mod guides;
 mod layers;
 mod links;
 mod planted;
+mod tour;
 
 use std::collections::BTreeMap;
 use std::fs;

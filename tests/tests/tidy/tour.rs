@@ -1,0 +1,89 @@
+//! Checks that the excerpts in `docs/tour` are current, and that `cargo tour` can mend them.
+//!
+//! Outdated line numbers fail too, since a reader who follows such a link lands in other code.
+
+use std::fs;
+
+use raftkv_tour::outdated_pages;
+
+use crate::{assert_none, root};
+
+#[test]
+fn the_excerpts_of_the_tour_are_current() {
+    let pages = outdated_pages(&root()).unwrap_or_else(|why| panic!("{why}"));
+    let changes: Vec<String> = pages.into_iter().flat_map(|page| page.changes).collect();
+    assert_none(&changes, "the tour is outdated, so run `cargo tour`");
+}
+
+const FILE: &str = "raft/vote.rs";
+const CODE: &str = "let granted = is_free && is_fresh;\nif granted {\n    vote = Some(from);\n}\nreply(from, granted);\n";
+
+fn page(file: &str, first: usize, code: &str) -> String {
+    let last = first + code.lines().count() - 1;
+    let link = format!("[{file}, lines {first}–{last}](../../{file}#L{first}-L{last})");
+    format!("Before.\n\n{link}\n\n```rust\n{code}```\n\nAfter.\n")
+}
+
+/// Returns a file with `code` from line 3 on.
+fn source(code: &str) -> String {
+    let body: Vec<String> = code.lines().map(|line| format!("    {line}\n")).collect();
+    format!("fn on_request() {{\n    before();\n{}    after();\n}}\n", body.concat())
+}
+
+/// Refreshes a workspace with one page and one source file. Returns the page if it was outdated.
+fn refreshed(page: &str, file: &str, source: &str) -> Result<Option<String>, String> {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (root, path) = (dir.path(), dir.path().join("docs/tour/page.md"));
+    for folder in ["docs/tour", "raft", "raftstore", "kv"] {
+        fs::create_dir_all(root.join(folder)).expect("a folder");
+    }
+    fs::write(&path, page).expect("a file");
+    fs::write(root.join(file), source).expect("a file");
+
+    let Some(fresh) = outdated_pages(root)?.pop() else { return Ok(None) };
+    fresh.save()?;
+    assert!(outdated_pages(root)?.is_empty(), "one run mends the page");
+    Ok(fs::read_to_string(path).ok())
+}
+
+#[test]
+fn a_change_to_any_quoted_line_is_noticed_and_mended() {
+    let old = page(FILE, 3, CODE);
+    assert_eq!(refreshed(&old, FILE, &source(CODE)), Ok(None));
+
+    let mut edits: Vec<String> = CODE.lines().map(|line| CODE.replace(line, "other();")).collect();
+    edits.push(CODE.replace("granted", "agrees").replace("from", "candidate"));
+    edits.push(CODE.replace("{\n", &format!("{{\n{}", "    more();\n".repeat(10))));
+    edits.push(CODE.replace("    vote = Some(from);\n", ""));
+    for code in edits {
+        assert_eq!(refreshed(&old, FILE, &source(&code)), Ok(Some(page(FILE, 3, &code))));
+    }
+}
+
+#[test]
+fn an_excerpt_follows_its_code_to_other_lines_and_files() {
+    let edited = CODE.replace("reply", "promise");
+    for (file, code) in [(FILE, CODE), ("kv/moved.rs", CODE), ("kv/moved.rs", &edited)] {
+        let moved = format!("use other;\n\n{}", source(code));
+        assert_eq!(refreshed(&page(FILE, 3, CODE), file, &moved), Ok(Some(page(file, 5, code))));
+    }
+}
+
+#[test]
+fn an_empty_excerpt_gets_the_lines_of_its_link() {
+    let full = page(FILE, 3, CODE);
+    assert_eq!(refreshed(&full.replace(CODE, ""), FILE, &source(CODE)), Ok(Some(full)));
+}
+
+#[test]
+fn an_excerpt_without_its_code_or_its_link_is_an_error() {
+    let cases = [
+        (page(FILE, 3, CODE), "page.md:3: can't find"),
+        (page(FILE, 90, CODE).replace(CODE, ""), "page.md:3: can't find"),
+        (format!("```rust\n{CODE}```\n"), "page.md:1: an excerpt needs a link"),
+    ];
+    for (page, expected) in cases {
+        let why = refreshed(&page, FILE, &source("if other {\n}\n")).expect_err(expected);
+        assert!(why.contains(expected), "{why}");
+    }
+}

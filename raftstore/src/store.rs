@@ -543,10 +543,8 @@ impl<M: Machine> Store<M> {
     pub fn transfer(&mut self, region: RegionId, to: Option<StoreId>) -> Result<(), Refusal> {
         self.input(region);
         let group = self.groups.get_mut(&region).ok_or(Refusal::RegionNotFound(region))?;
-        if self.gathered.is_held {
-            // They came first, and a leader that hands over accepts none.
-            group.propose_gathered(&mut self.early.tasks);
-        }
+        // These proposals came first, and a leader that hands over accepts none.
+        group.propose_gathered(&mut self.early.tasks);
         group.transfer(to.or_else(|| group.successor(&self.space)))
     }
 

@@ -90,7 +90,7 @@ pub enum Taken {
         file: String,
         is_needed: bool,
     },
-    /// Finish the rounds for all earlier input, then call [`LoopControl::begin_stop`].
+    /// Call [`LoopControl::begin_stop`].
     Stop,
     Failed(NodeError),
 }

@@ -14,7 +14,7 @@ use super::input::{Input, Urgency};
 use super::log_writer::LogWriter;
 use super::ready_loop::{self, ReadyLoop};
 use super::workers::{Worker, Workers, catch_panic, keep_files, prepare_segments, read_ahead};
-use super::{NodeConfig, NodeError, RESTORE_PERIOD, snapshots};
+use super::{NodeConfig, NodeError, NodeResult, RESTORE_PERIOD, snapshots};
 use crate::applier::Applier;
 use crate::identity::Forgotten;
 use crate::machine::{Machine, Refusal};
@@ -44,10 +44,7 @@ pub(super) fn spawn<M: Machine>(
     let (preparer, reader, tick) = (wal.preparer(), wal.reader(), config.tick);
     *node.counts.log.room.lock() = preparer.room(|| applier.machine().checkpoint_bytes());
     let (applier, space) = (Arc::new(SharedApplier(sync::Mutex::new(applier))), preparer.clone());
-    let prepare = move |requests: &Queue<()>, _: &NodeInner<M>| {
-        prepare_segments(&preparer, requests);
-        Ok(())
-    };
+    let prepare = move |queue: &Queue<()>, _: &NodeInner<M>| prepare_segments(&preparer, queue);
     let read = move |queue: &Queue<_>, node: &NodeInner<M>| read_ahead(&reader, queue, node);
     let shared = Arc::clone(&applier);
     let apply = move |queue: &Queue<_>, node: &NodeInner<M>| apply(&shared, &space, queue, node);
@@ -71,7 +68,8 @@ pub(super) fn spawn<M: Machine>(
         let log = &mut LogWriter { wal: &mut own.wal.lock(), node, running };
         let outcome = catch_panic("loop", || ready_loop::run(&own.raft, &applier, log, node));
 
-        // The stand-in finds the outcome, and completes the shutdown.
+        // The stand-in must stop serving at once. It then finds the outcome, and completes the shutdown.
+        node.turns.end_work();
         let mut raft = own.raft.lock();
         raft.outcome = Some(raft.outcome.take().unwrap_or(Ok(())).and(outcome.clone()));
         drop(raft);
@@ -89,16 +87,13 @@ pub(super) fn spawn<M: Machine>(
         ready_loop::stand_in(&shared.raft, &node, tick);
         // After a panic, the state is only good for notifying clients.
         let outcome = catch_panic("loop", || end(shared, writer, &node)).and(restore_at_end(&node));
+        node.is_failed.store(outcome.is_err(), Ordering::Release);
         match &outcome {
             Ok(()) => log::info!("store {} has stopped", node.store),
             Err(NodeError::Forgotten(Forgotten::HasLeft)) => {
-                node.is_failed.store(true, Ordering::Release);
                 log::info!("store {} was removed from the cluster", node.store);
             }
-            Err(error) => {
-                node.is_failed.store(true, Ordering::Release);
-                log::error!("store {} has failed: {error}", node.store);
-            }
+            Err(error) => log::error!("store {} has failed: {error}", node.store),
         }
         node.inbox.close();
         if let Err(error) = node.claim.release() {
@@ -110,11 +105,7 @@ pub(super) fn spawn<M: Machine>(
 }
 
 /// Fails pending requests, flushes the log and joins the other threads.
-fn end<M: Machine>(
-    shared: Arc<Shared<M>>,
-    writer: Worker<()>,
-    node: &NodeInner<M>,
-) -> Result<(), NodeError> {
+fn end<M: Machine>(shared: Arc<Shared<M>>, writer: Worker<()>, node: &NodeInner<M>) -> NodeResult {
     let mut raft_loop = shared.raft.lock();
     let mut outcome = raft_loop.outcome.clone().unwrap_or(Ok(()));
     node.is_failed.store(outcome.is_err(), Ordering::Release);
@@ -149,7 +140,7 @@ fn end<M: Machine>(
 }
 
 /// Restores lost files for the last time, since deleted ones end with the lock on the directory.
-fn restore_at_end<M: Machine>(node: &NodeInner<M>) -> Result<(), NodeError> {
+fn restore_at_end<M: Machine>(node: &NodeInner<M>) -> NodeResult {
     let mut retries = 0..RESTORE_RETRIES;
     loop {
         match node.disk.restore() {

@@ -57,7 +57,7 @@ impl<M: Machine> LoopState<M> {
         }
     }
 
-    /// Returns when the loop has to run even without input.
+    /// Returns when the loop has to run even without input or a `Ready`.
     #[must_use]
     pub fn wake_at(&self, now: u64) -> u64 {
         if self.has_work() {
@@ -199,8 +199,7 @@ impl<M: Machine> LoopState<M> {
     }
 
     /// Returns whether a write has begun and not ended.
-    #[must_use]
-    pub fn is_writing(&self, store: &Store<M>) -> bool {
+    fn is_writing(&self, store: &Store<M>) -> bool {
         store.batches_in_flight() > self.batches.len() as u64
     }
 

@@ -3,8 +3,8 @@
 //!
 //! ```text
 //!  handles ───┐                     ┌─► transport ─► other stores
-//!  transport ─┼─► inbox ─► [ loop ] ┼─► batches ───► log ────────┐ Written
-//!             │               ▲     └─► tasks ─────► machine ────┤ Applied
+//!  transport ─┼─► inbox ─► [ loop ] ┼─► batches ───► log ────────┐ synced
+//!             │               ▲     └─► tasks ─────► machine ────┤ applied
 //!             │               └──────────────────────────────────┘
 //! ```
 //!
@@ -185,6 +185,9 @@ pub enum NodeError {
     #[error("its {0} thread panicked")]
     Panicked(&'static str),
 }
+
+/// An error here ends the node.
+type NodeResult = Result<(), NodeError>;
 
 impl From<WalError> for NodeError {
     fn from(error: WalError) -> NodeError {

@@ -1,5 +1,5 @@
-//! Watches a store for its operator: checks its health, logs what changes, and publishes its status
-//! for other threads. None of this is needed to understand the ready loop, which calls it.
+//! Watches a store: checks whether it is healthy enough to go on, logs what changes, and publishes
+//! its status for other threads. None of this is needed to understand the ready loop, which calls it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,7 +10,7 @@ use log::Level;
 use super::control::{Input, Taken};
 use super::handle::NodeInner;
 use super::leaders::LeaderWatch;
-use super::{NodeConfig, NodeError};
+use super::{NodeConfig, NodeResult};
 use crate::applier::Task;
 use crate::identity::Forgotten;
 use crate::machine::Machine;
@@ -52,7 +52,7 @@ impl<M: Machine> Monitor<M> {
         &mut self,
         store: &mut Store<M>,
         disk_change: Option<bool>,
-    ) -> Result<(), NodeError> {
+    ) -> NodeResult {
         self.leaders.tick();
         self.watch_disk(store, disk_change);
         self.publish(store);
@@ -102,11 +102,7 @@ impl<M: Machine> Monitor<M> {
     }
 
     /// Handles the news of other threads, and returns an error if one of them has failed.
-    pub(super) fn after_input(
-        &mut self,
-        store: &mut Store<M>,
-        taken: Taken,
-    ) -> Result<(), NodeError> {
+    pub(super) fn after_input(&mut self, store: &mut Store<M>, taken: Taken) -> NodeResult {
         match taken {
             Taken::Reports { have_stores_changed: true } => {
                 self.publish(store);

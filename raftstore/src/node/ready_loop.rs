@@ -5,20 +5,24 @@
 //! | pass | input | what happens |
 //! |---|---|---|
 //! | 1 | the proposal | the entry is *sent* to the followers, then appended and *synced* here |
-//! | 2 | none | the loop only tidies its log, while the followers write |
+//! | 2 | none | the loop looks for obsolete log files, while the followers write |
 //! | 3 | a follower's reply | a majority has synced the entry, so it is committed. It is *applied*, which *answers* the client |
+//!
+//! The majority needn't include the leader. If its disk is slow, the followers alone can commit the
+//! entry, and the client is answered before the leader's own sync has ended.
 //!
 //! A follower runs the same loop. It syncs the entry in one pass, and sends its reply in the next.
 //! It applies the entry once a later message of the leader says that it is committed.
 //!
 //! [`Store`] holds the Raft groups, and [`LoopState`] makes the loop's decisions. Both are pure, so
-//! the simulator runs them too. This file adds the clock, the threads and the I/O.
+//! the simulator runs them too. This file adds the clock, the threads and the I/O. A *round* is the
+//! stepping and sending of one pass, or of a part of it if there is very much input.
 //!
 //! # Why the loop writes the log itself
 //!
-//! A separate log thread would be simpler, but each write would wake two more threads. That costs
-//! 14 % of the rate with 1 and with 64 writes in flight, for three stores on one disk. So the loop
-//! blocks on the disk, and [`stand_in`] keeps Raft going if that takes long.
+//! A separate log thread would be simpler, but each write would wake two more threads. Such a thread
+//! lowers the rate by 14 %, with either 1 or 64 writes in flight to three stores on one disk. So the
+//! loop blocks on the disk, and [`stand_in`] keeps Raft going if that takes long.
 
 use std::mem;
 use std::sync::Arc;
@@ -37,43 +41,44 @@ use super::monitor::Monitor;
 use super::polling::Polling;
 use super::stages::{Sample, Samples};
 use super::workers::{Workers, catch_panic};
-use super::{NodeConfig, NodeError, now, snapshots};
-use crate::applier::Task;
+use super::{NodeConfig, NodeResult, now, snapshots};
 use crate::machine::{Machine, Refusal};
 use crate::store::{Store, StoreReady};
 use crate::transport::Packet;
 
 /// Runs the ready loop until the node must end. Any error ends it, so a failed sync is never retried.
+/// Clients whose entries are in the log then hear that the outcome is unknown.
 pub(super) fn run<M: Machine>(
     shared: &Mutex<ReadyLoop<M>>,
     applier: &SharedApplier<M>,
     log: &mut LogWriter<'_, M>,
     node: &NodeInner<M>,
-) -> Result<(), NodeError> {
+) -> NodeResult {
     let mut raft = shared.lock();
     while raft.outcome.is_none() {
         // Wait. Under load, the inbox has filled during the last sync, which is how batches form.
         raft.wait();
 
-        // Step Raft with all ticks, proposals and messages. This only changes memory.
+        // Step Raft with all ticks, proposals and messages. Nothing reaches the log yet.
         raft.step()?;
 
         // Send before writing, so that the followers sync new entries while the leader does.
         raft.send();
 
-        // The rest may block, so the stand-in may use Raft meanwhile.
+        // Applying and writing may block, so leave Raft to the stand-in meanwhile.
         let Some((mut work, samples)) = raft.begin_work() else { continue };
         let applier = applier.lock_for(&work.tasks);
         drop(raft);
         node.turns.begin_work(work.is_reply_urgent, || node.inbox.is_idle());
 
         // Apply the committed entries, which answers their clients. A majority has synced those
-        // already, so they needn't wait for the write below, which is about newer entries.
+        // already, so they needn't wait for the write below.
         if let Some(mut applier) = applier {
             run_tasks(&mut applier, mem::take(&mut work.tasks), &samples, node);
         }
 
         // Write the new entries, terms and votes of all regions, with one sync for all of them.
+        // A batch that promises nothing, such as a mere compaction, needs no sync.
         if work.cleans_up {
             log.clean_up()?;
         }
@@ -89,8 +94,10 @@ pub(super) fn run<M: Machine>(
     Ok(())
 }
 
-/// Steps and sends while [`run`] is blocked, so that reads, heartbeats and elections survive a slow
-/// disk. Returns when the node must end. A first reading can skip this, and [`super::turns`].
+/// Steps and sends on a second thread while [`run`] is blocked, and returns when the node must end.
+///
+/// Ticks, heartbeats and reads thus survive a slow disk, and a leader whose disk hangs can hand over.
+/// The stand-in never writes, so votes and acknowledgements still wait. A first reading can skip this.
 pub(super) fn stand_in<M: Machine>(
     shared: &Mutex<ReadyLoop<M>>,
     node: &NodeInner<M>,
@@ -99,7 +106,7 @@ pub(super) fn stand_in<M: Machine>(
     loop {
         node.turns.wait(tick);
 
-        // If the lock is taken, the work is over.
+        // If `run` has the lock again, it needs no stand-in.
         let Some(mut raft) = shared.try_lock() else { continue };
         while raft.outcome.is_none() && node.turns.is_working() && raft.idle_time().is_zero() {
             if let Err(error) = catch_panic("loop", || raft.step().map(|()| raft.send())) {
@@ -126,7 +133,7 @@ pub(super) struct ReadyLoop<M: Machine> {
     inputs: Vec<Arrival<M>>,
     ready: StoreReady<M>,
     /// Set when the node must end.
-    pub(super) outcome: Option<Result<(), NodeError>>,
+    pub(super) outcome: Option<NodeResult>,
 }
 
 impl<M: Machine> ReadyLoop<M> {
@@ -167,7 +174,7 @@ impl<M: Machine> ReadyLoop<M> {
 
     /// Returns for how long there is nothing to do, unless more input arrives.
     fn idle_time(&self) -> Duration {
-        if !self.node.inbox.is_idle() {
+        if !self.node.inbox.is_idle() || self.store.has_ready() {
             return Duration::ZERO;
         }
         let now = now();
@@ -175,12 +182,12 @@ impl<M: Machine> ReadyLoop<M> {
     }
 
     /// Passes the time and the whole inbox to Raft.
-    fn step(&mut self) -> Result<(), NodeError> {
+    fn step(&mut self) -> NodeResult {
         let mut inputs = mem::take(&mut self.inputs);
         self.node.inbox.take_more(&mut inputs);
 
-        // The clock comes after the inbox, and before its input. If the process was suspended, its
-        // lease may have expired, and no read that has arrived since may rely on it.
+        // Tick after emptying the inbox, and before stepping its input. If the process was suspended,
+        // its lease may have expired, and no read that has arrived since may rely on it.
         let mut outcome = self.tick(now());
         self.store.set_log_room(*self.node.counts.log.room.lock());
 
@@ -198,7 +205,7 @@ impl<M: Machine> ReadyLoop<M> {
         outcome
     }
 
-    fn tick(&mut self, now: u64) -> Result<(), NodeError> {
+    fn tick(&mut self, now: u64) -> NodeResult {
         if !self.state.is_tick_due(now) {
             return Ok(());
         }
@@ -210,16 +217,12 @@ impl<M: Machine> ReadyLoop<M> {
         self.monitor.after_tick(&mut self.store, disk_change)
     }
 
-    fn step_one(&mut self, input: Input<M>) -> Result<(), NodeError> {
+    fn step_one(&mut self, input: Input<M>) -> NodeResult {
         self.monitor.before_input(&input);
         match self.state.step(&mut self.store, input) {
             Taken::Bytes(_) if self.state.is_round_full() => self.send(),
             Taken::Bytes(_) => {}
-            Taken::Stop => {
-                // A leader that hands over accepts no proposals, so the earlier ones go first.
-                self.send();
-                self.state.begin_stop(&mut self.store, now(), self.node.has_service());
-            }
+            Taken::Stop => self.state.begin_stop(&mut self.store, now(), self.node.has_service()),
             taken => self.monitor.after_input(&mut self.store, taken)?,
         }
         Ok(())
@@ -238,7 +241,7 @@ impl<M: Machine> ReadyLoop<M> {
             store.ready(ready);
 
             // These messages promise nothing about the disk. Votes and replies to appends do, so
-            // they stay inside of the batch until it is reported.
+            // they stay inside of the batch until `report` says that it is synced.
             for (to, messages) in ready.messages.drain() {
                 let count = messages.len() as u64;
                 if node.transport.send(to, Packet::Raft(messages)).is_err() {
@@ -269,12 +272,13 @@ impl<M: Machine> ReadyLoop<M> {
             self.outcome = Some(Ok(()));
         }
 
-        // Many committed entries are applied and answered on the apply thread, during the write.
-        let tasks = state.tasks_to_hand_over(workers.applier.is_idle(&workers.apply.queue));
-        self.hand_over(tasks);
+        let is_idle = workers.applier.is_idle(&workers.apply.queue);
+        self.hand_over(is_idle);
     }
 
-    fn hand_over(&mut self, tasks: Vec<Task<M>>) {
+    /// Lets the apply thread apply and answer large batches, and whatever commits while [`run`] is blocked.
+    fn hand_over(&mut self, is_apply_thread_idle: bool) {
+        let tasks = self.state.tasks_to_hand_over(is_apply_thread_idle);
         if !tasks.is_empty() {
             let samples = mem::take(&mut self.samples.committed);
             // This only fails after an error of that thread, which reports it.
@@ -287,7 +291,7 @@ impl<M: Machine> ReadyLoop<M> {
         Some((self.state.begin_work(&self.store)?, self.samples.begin_work()))
     }
 
-    /// Tells Raft that the work's batches are durable. The times are in microseconds.
+    /// Tells Raft that the work's batches are written, and synced if need be. The times are in microseconds.
     fn report(&mut self, work: Work<M>, append_time: u64, sync_time: u64) {
         if work.must_sync {
             self.polling.wrote(Duration::from_micros(append_time + sync_time));
@@ -296,19 +300,17 @@ impl<M: Machine> ReadyLoop<M> {
         self.state.end_work(&mut self.store, work, append_time + sync_time);
     }
 
-    /// Fails all requests that haven't been started, as part of the shutdown. `is_well` tells
-    /// whether we can still write to the disk.
-    pub(super) fn finish(&mut self, is_well: bool) {
+    /// Fails all requests that haven't been started, as part of the shutdown.
+    pub(super) fn finish(&mut self, can_write: bool) {
         self.store.shut_down();
         // There may be some work left after a panic.
         self.state.tasks.append(&mut self.ready.tasks);
-        if is_well {
+        if can_write {
             self.store.flush();
             self.send();
         }
 
-        let tasks = mem::take(&mut self.state.tasks);
-        self.hand_over(tasks);
+        self.hand_over(false);
         self.monitor.publish(&mut self.store);
     }
 }

@@ -78,12 +78,9 @@ impl Turns {
     /// unless it is called earlier.
     pub(super) fn wait(&self, time: Duration) {
         let mut state = self.state.lock();
-        let time = if mem::take(&mut state.is_busy) || state.is_working {
-            time.min(Duration::from_micros(LONG_WORK_MICROS))
-        } else {
-            time
-        };
-        let deadline = Instant::now() + time;
+        let is_busy = mem::take(&mut state.is_busy) || state.is_working;
+        let time_max = if is_busy { Duration::from_micros(LONG_WORK_MICROS) } else { time };
+        let deadline = Instant::now() + time.min(time_max);
         while !(state.is_working && state.is_called) {
             if state.is_called {
                 self.wake.wait(&mut state);

@@ -17,7 +17,7 @@ use std::time::Instant;
 use super::apply::{ApplierInput, SharedApplier};
 use super::handle::NodeInner;
 use super::input::Input;
-use super::{NodeError, RESTORE_PERIOD, SAVE_PERIOD};
+use super::{NodeError, NodeResult, RESTORE_PERIOD, SAVE_PERIOD};
 use crate::disk::is_full;
 use crate::machine::Machine;
 use crate::mailbox::{Queue, Woken};
@@ -55,7 +55,7 @@ impl<T: Send + 'static> Worker<T> {
     pub(super) fn spawn<M: Machine>(
         node: &Arc<NodeInner<M>>,
         name: &'static str,
-        run: impl FnOnce(&Queue<T>, &NodeInner<M>) -> Result<(), NodeError> + Send + 'static,
+        run: impl FnOnce(&Queue<T>, &NodeInner<M>) -> NodeResult + Send + 'static,
     ) -> io::Result<Worker<T>> {
         // The main loop already limits the size of its queues, so we don't need another limit here.
         let queue = Arc::new(Queue::new([0, 0]));
@@ -80,15 +80,12 @@ impl<T> Drop for Worker<T> {
 }
 
 /// Turns a panic of the named thread into an error.
-pub(super) fn catch_panic(
-    thread: &'static str,
-    run: impl FnOnce() -> Result<(), NodeError>,
-) -> Result<(), NodeError> {
+pub(super) fn catch_panic(thread: &'static str, run: impl FnOnce() -> NodeResult) -> NodeResult {
     catch_unwind(AssertUnwindSafe(run)).unwrap_or(Err(NodeError::Panicked(thread)))
 }
 
 /// Preallocates a log file whenever the main loop asks for one.
-pub(super) fn prepare_segments(preparer: &Preparer, requests: &Queue<()>) {
+pub(super) fn prepare_segments(preparer: &Preparer, requests: &Queue<()>) -> NodeResult {
     let (mut queued, mut complained) = (Vec::new(), false);
     while requests.take(&mut queued, None) == Woken::Items {
         queued.clear();
@@ -106,6 +103,7 @@ pub(super) fn prepare_segments(preparer: &Preparer, requests: &Queue<()>) {
             Err(_) => {}
         }
     }
+    Ok(())
 }
 
 /// Reads entries for lagging followers into memory, until the queue is closed.
@@ -113,7 +111,7 @@ pub(super) fn read_ahead<M: Machine>(
     reader: &LogReader,
     queue: &Queue<LogRead>,
     node: &NodeInner<M>,
-) -> Result<(), NodeError> {
+) -> NodeResult {
     let mut queued = Vec::new();
     while queue.take(&mut queued, None) == Woken::Items {
         for read in queued.drain(..) {
@@ -125,10 +123,7 @@ pub(super) fn read_ahead<M: Machine>(
 }
 
 /// Periodically restores lost files, and saves [`crate::identity`].
-pub(super) fn keep_files<M: Machine>(
-    requests: &Queue<()>,
-    node: &NodeInner<M>,
-) -> Result<(), NodeError> {
+pub(super) fn keep_files<M: Machine>(requests: &Queue<()>, node: &NodeInner<M>) -> NodeResult {
     let mut saved_at = Instant::now();
     while !requests.sleep(Instant::now() + RESTORE_PERIOD) {
         if !restore_files(node)? || saved_at.elapsed() < SAVE_PERIOD {

@@ -124,6 +124,7 @@ pub struct Process<M: Machine> {
     pub(super) appended: usize,
     /// For the apply thread.
     pub(super) tasks: VecDeque<Task<M>>,
+    pub(super) wakes_at: Time,
     pub(super) round_is_due: bool,
     pub(super) stand_in_is_due: bool,
     /// The end of a task on the apply thread is scheduled.
@@ -247,6 +248,7 @@ impl<M: Machine> Host<M> {
             work: None,
             appended: 0,
             tasks: VecDeque::new(),
+            wakes_at: 0,
             round_is_due: false,
             stand_in_is_due: false,
             is_applying: false,

@@ -43,8 +43,8 @@ enum DueEvent {
     Tick,
     Round,
     StandIn,
-    /// Held proposals may have waited long enough.
-    Release,
+    /// The loop's timer, e.g. for proposals that it holds.
+    Wake,
     /// The loop's thread has run its tasks, or retries a write that didn't fit.
     Write,
     /// The write that began at this time has ended.
@@ -296,7 +296,7 @@ impl<S: Subject> SimWorld<S> {
             DueEvent::Tick
             | DueEvent::Round
             | DueEvent::StandIn
-            | DueEvent::Release
+            | DueEvent::Wake
             | DueEvent::Write
             | DueEvent::Written(_)
             | DueEvent::Hashed(..)

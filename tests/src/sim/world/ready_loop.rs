@@ -63,13 +63,6 @@ impl<S: Subject> SimWorld<S> {
         Ok(())
     }
 
-    pub(super) fn stand_in(&mut self, id: StoreId) -> Result<(), SimFailure> {
-        if let Some(process) = &mut self.hosts[at(id)].process {
-            process.stand_in_is_due = false;
-        }
-        self.take_inbox(id)
-    }
-
     /// Passes the time and all input to the store, in order.
     pub(super) fn take_inbox(&mut self, id: StoreId) -> Result<(), SimFailure> {
         let mut has_saved = false;
@@ -93,10 +86,7 @@ impl<S: Subject> SimWorld<S> {
                     incoming::discard(&*process.snapshots, &file);
                 }
                 Taken::Stop => {
-                    self.rounds(id)?;
-                    if let Some(process) = &mut self.hosts[at(id)].process {
-                        process.state.begin_stop(&mut process.store, self.now, process.has_service);
-                    }
+                    process.state.begin_stop(&mut process.store, self.now, process.has_service);
                 }
                 _ => {}
             }
@@ -108,22 +98,9 @@ impl<S: Subject> SimWorld<S> {
         if has_saved { self.tell_left(id) } else { Ok(()) }
     }
 
-    pub(super) fn round(&mut self, id: StoreId) -> Result<(), SimFailure> {
-        if let Some(process) = &mut self.hosts[at(id)].process {
-            process.round_is_due = false;
-        }
-        self.rounds(id)
-    }
-
-    pub(super) fn end_hold(&mut self, id: StoreId) -> Result<(), SimFailure> {
-        let until = self.process(id).and_then(|process| process.state.holds_until());
-        if until.is_some_and(|until| until <= self.now) { self.rounds(id) } else { Ok(()) }
-    }
-
     /// Carries out what the store returns, until there's no more.
-    fn rounds(&mut self, id: StoreId) -> Result<(), SimFailure> {
+    pub(super) fn rounds(&mut self, id: StoreId) -> Result<(), SimFailure> {
         let Some(process) = &mut self.hosts[at(id)].process else { return Ok(()) };
-        let held = process.state.holds_until();
         process.state.end_round(&mut process.store, self.now);
         while self.process(id).is_some_and(|process| process.store.has_ready()) {
             self.ready(id)?;
@@ -132,23 +109,18 @@ impl<S: Subject> SimWorld<S> {
 
         let Some(process) = &mut self.hosts[at(id)].process else { return Ok(()) };
         process.tasks.extend(process.state.tasks_to_hand_over(process.tasks.is_empty()));
-        if let Some(until) = process.state.holds_until().filter(|until| Some(*until) != held) {
-            // During a write, it takes the stand-in's timer.
-            let delay = if process.state.is_writing(&process.store) { LONG_WORK_MICROS } else { 0 };
-            self.schedule(until + delay, id, DueEvent::Release);
-        }
         Ok(())
     }
 
     fn ready(&mut self, id: StoreId) -> Result<(), SimFailure> {
         let Some(process) = &mut self.hosts[at(id)].process else { return Ok(()) };
-        let mut ready = mem::take(&mut process.ready);
+        let ready = &mut process.ready;
         let recorder = self.options.recorder.as_ref();
         let reads = recorder.map(|_| recording::pending_reads(&process.store));
-        process.store.ready(&mut ready);
+        process.store.ready(ready);
         let messages: Vec<_> = ready.messages.drain().collect();
         if let Some((recorder, reads)) = recorder.zip(reads) {
-            recording::record_ready(recorder, &process.store, &ready, &messages, &reads);
+            recording::record_ready(recorder, &process.store, ready, &messages, &reads);
         }
 
         let round = Happening::Round {
@@ -169,12 +141,11 @@ impl<S: Subject> SimWorld<S> {
         }
         checked =
             checked.and(ready.tasks.iter().try_for_each(|task| self.oracles.on_task(id, task)));
-        process.state.queue(&mut process.store, &mut ready, self.now);
+        process.state.queue(&mut process.store, ready, self.now);
 
         let snapshots = mem::take(&mut ready.snapshots);
         let hashes = mem::take(&mut ready.hashes);
         let reads = mem::take(&mut ready.reads);
-        process.ready = ready;
         for HashState { region, state } in hashes {
             let hashed = DueEvent::Hashed(region, state.try_hash());
             self.schedule_in(self.options.apply.clone(), id, hashed);
@@ -228,18 +199,26 @@ impl<S: Subject> SimWorld<S> {
         self.schedule(end.max(self.hosts[at(id)].applies_at), id, due);
     }
 
-    /// Lets the loop's thread run small tasks and write batches, unless it's already doing so.
+    /// Lets the loop's thread run small tasks and write batches, or else sets its timer.
     fn begin_work(&mut self, id: StoreId) -> Result<(), SimFailure> {
         let Some(process) = &mut self.hosts[at(id)].process else { return Ok(()) };
-        let Some(work) = process.state.begin_work(&process.store) else { return Ok(()) };
-        process.appended = 0;
-        if process.work.insert(work).tasks.is_empty() {
-            // A mere cleanup takes no time, so the loop may have taken further input.
-            self.write(id)?;
-            return self.go_on(id);
+        let Some(work) = process.state.begin_work(&process.store) else {
+            // During work, it takes the stand-in's timer. Ticks have events of their own.
+            let delay = if process.work.is_some() { LONG_WORK_MICROS } else { 0 };
+            let at = process.state.wake_at(self.now) + delay;
+            if mem::replace(&mut process.wakes_at, at) != at && at < process.state.next_tick + delay
+            {
+                self.schedule(at, id, DueEvent::Wake);
+            }
+            return Ok(());
+        };
+
+        match process.work.insert(work).tasks.is_empty() {
+            true => self.write(id)?,
+            false => self.schedule_tasks(id, DueEvent::Write),
         }
-        self.schedule_tasks(id, DueEvent::Write);
-        Ok(())
+        // A mere cleanup takes no time, so the loop may have taken further input.
+        self.go_on(id)
     }
 
     /// Runs the tasks of the loop's work, and begins its write.
@@ -261,7 +240,7 @@ impl<S: Subject> SimWorld<S> {
         {
             match host.clean_up() {
                 Ok(()) => self.judge_log(id)?,
-                Err(why) => self.log_failed(id, &why),
+                Err(why) => self.end_after(id, &why, "its log failed"),
             }
         }
         self.append(id)
@@ -292,7 +271,7 @@ impl<S: Subject> SimWorld<S> {
                 self.trace.note(self.now, Some(id), Happening::Chaos(why.to_string()));
                 self.schedule(self.now + FULL_DISK_PAUSE_MICROS, id, DueEvent::Write);
             }
-            Err(why) => self.log_failed(id, &why),
+            Err(why) => self.end_after(id, &why, "its log failed"),
         }
         Ok(())
     }
@@ -304,23 +283,17 @@ impl<S: Subject> SimWorld<S> {
         if work.must_sync
             && let Err(why) = host.sync()
         {
-            self.log_failed(id, &why);
+            self.end_after(id, &why, "its log failed");
         }
 
         let Some(process) = &mut self.hosts[at(id)].process else { return Ok(()) };
-        let batches = work.batches.len();
+        let batches = mem::take(&mut process.appended);
         process.state.end_work(&mut process.store, work, self.now - began);
         if batches > 0 {
             self.trace.note(self.now, Some(id), Happening::Synced { batches });
             self.check(id, Trigger::Ready)?;
         }
         self.take_inbox(id)
-    }
-
-    /// Stops a store whose log has failed.
-    fn log_failed(&mut self, id: StoreId, why: &WalError) {
-        self.trace.note(self.now, Some(id), Happening::Chaos(why.to_string()));
-        self.end_anyhow(id, "its log failed");
     }
 
     /// Runs the next task of the apply thread.

@@ -25,11 +25,13 @@ const SAVE_PERIOD: Time = ms(200);
 
 impl<S: Subject> SimWorld<S> {
     pub(super) fn carry_out(&mut self, id: StoreId, due: DueEvent) -> Result<(), SimFailure> {
+        let Some(process) = &mut self.hosts[at(id)].process else { return Ok(()) };
+        process.round_is_due &= due != DueEvent::Round;
+        process.stand_in_is_due &= due != DueEvent::StandIn;
         match due {
-            DueEvent::Tick => self.take_inbox(id),
-            DueEvent::Round => self.round(id),
-            DueEvent::StandIn => self.stand_in(id),
-            DueEvent::Release => self.end_hold(id),
+            DueEvent::Tick | DueEvent::StandIn => self.take_inbox(id),
+            DueEvent::Wake if self.now < process.wakes_at => Ok(()),
+            DueEvent::Round | DueEvent::Wake => self.rounds(id),
             DueEvent::Write => self.write(id),
             DueEvent::Written(began) => self.written(id, began),
             DueEvent::Task => self.task(id),
@@ -52,8 +54,7 @@ impl<S: Subject> SimWorld<S> {
         if is_due {
             process.save_at = self.now + SAVE_PERIOD;
             if let Err(why) = process.claim.save() {
-                self.trace.note(self.now, Some(id), Happening::Chaos(why.to_string()));
-                self.end_anyhow(id, "what it knows of others is not written");
+                self.end_after(id, &why, "what it knows of others is not written");
                 return false;
             }
         }
@@ -135,6 +136,12 @@ impl<S: Subject> SimWorld<S> {
         Ok(())
     }
 
+    /// Stops a store because of an error.
+    pub(super) fn end_after(&mut self, id: StoreId, why: &dyn ToString, what: &'static str) {
+        self.trace.note(self.now, Some(id), Happening::Chaos(why.to_string()));
+        self.end_anyhow(id, what);
+    }
+
     pub(super) fn end_anyhow(&mut self, id: StoreId, what: &'static str) {
         let how = if self.rng.bool() { Crash::Power } else { Crash::Process };
         self.end(id, how, what);
@@ -145,9 +152,7 @@ impl<S: Subject> SimWorld<S> {
         let host = &self.hosts[at(id)];
         let halted = host.process.as_ref().and_then(|process| process.store.halted());
         if let Some(halt) = halted.filter(|_| host.may_fail) {
-            let why = halt.to_string();
-            self.trace.note(self.now, Some(id), Happening::Chaos(why));
-            self.end_anyhow(id, "its machine halted");
+            self.end_after(id, &halt.clone(), "its machine halted");
         }
     }
 

@@ -50,10 +50,10 @@ impl<M: Machine> NodeHandle<M> {
         if bytes > BODY_BYTES_MAX {
             return callback.refuse(Refusal::TooLarge { bytes, max: BODY_BYTES_MAX });
         }
-        let sampled_at = self.0.counts.stages.takes_sample().then(now);
+        let sample = self.0.counts.stages.takes_sample().then(|| (region, now()));
         // Encode this here, on the caller's thread, since the main loop has enough to do.
         let data = self.0.chunk.encode(region, epoch, body);
-        self.0.offer((Input::Propose { region, epoch, data, callback }, sampled_at), bytes);
+        self.0.offer((Input::Propose { region, epoch, data, callback }, sample), bytes);
     }
 
     /// Executes a linearizable read on this store. It observes everything committed

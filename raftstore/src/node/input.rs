@@ -60,8 +60,8 @@ pub enum Input<M: Machine> {
     Stop,
 }
 
-/// An input in the inbox. If it's a proposal whose stages are timed, this has the time of its arrival.
-pub(super) type Arrival<M> = (Input<M>, Option<u64>);
+/// An input in the inbox. If it's a proposal whose stages are timed, this has its region and time.
+pub(super) type Arrival<M> = (Input<M>, Option<(RegionId, u64)>);
 
 /// Whether an input may wait until the loop's thread has finished its work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -34,7 +34,7 @@ use parking_lot::Mutex;
 use super::apply::{ApplierInput, SharedApplier, run_tasks};
 use super::control::Taken;
 use super::handle::NodeInner;
-use super::input::{Arrival, Input};
+use super::input::Arrival;
 use super::log_writer::LogWriter;
 use super::loop_state::{LoopState, Work};
 use super::monitor::Monitor;
@@ -191,12 +191,9 @@ impl<M: Machine> ReadyLoop<M> {
         let mut outcome = self.tick(now());
         self.store.set_log_room(*self.node.counts.log.room.lock());
 
-        for (input, sampled_at) in inputs.drain(..) {
-            if let (Some(at), Input::Propose { region, .. }) = (sampled_at, &input) {
-                self.samples.on_step(*region, at, now());
-            }
+        for (input, sample) in inputs.drain(..) {
             match outcome {
-                Ok(()) => outcome = self.step_one(input),
+                Ok(()) => outcome = self.step_one((input, sample)),
                 // Even a store that has failed answers each client.
                 Err(_) => input.refuse(Refusal::ShuttingDown),
             }
@@ -217,9 +214,17 @@ impl<M: Machine> ReadyLoop<M> {
         self.monitor.after_tick(&mut self.store, disk_change)
     }
 
-    fn step_one(&mut self, input: Input<M>) -> NodeResult {
+    fn step_one(&mut self, (input, sample): Arrival<M>) -> NodeResult {
         self.monitor.before_input(&input);
-        match self.state.step(&mut self.store, input) {
+        let accepted = self.store.counters().proposals;
+        let taken = self.state.step(&mut self.store, input);
+        if let Some((region, proposed)) = sample
+            && self.store.counters().proposals > accepted
+        {
+            self.samples.on_step(region, proposed, now());
+        }
+
+        match taken {
             Taken::Bytes(_) if self.state.is_round_full() => self.send(),
             Taken::Bytes(_) => {}
             Taken::Stop => self.state.begin_stop(&mut self.store, now(), self.node.has_service()),

@@ -94,7 +94,7 @@ impl Samples {
         }
     }
 
-    /// Forgets the proposals that were refused: unless the loop holds them, all others are in a log.
+    /// Forgets the proposals that Raft has refused: unless the loop holds them, all others are in a log.
     pub(super) fn end_round(&mut self, is_holding: bool) {
         if !is_holding && !self.held.is_empty() {
             self.held.clear();

@@ -153,8 +153,13 @@ impl<M: Machine> LoopState<M> {
         self.is_working = true;
 
         let must_sync = self.batches.iter().any(Batch::must_sync);
+
+        // On a follower, usually no client waits for the tasks, while the leader waits for the write.
+        // So the write goes first. It doesn't twice in a row, or the tasks might never run.
+        let has_client = store.pending() > 0 || self.tasks.iter().any(|task| task.reads() > 0);
+        let writes_first = must_sync && !has_client && !self.is_cleanup_due;
         Some(Work {
-            tasks: mem::take(&mut self.tasks),
+            tasks: if writes_first { Vec::new() } else { mem::take(&mut self.tasks) },
             // A write may make files obsolete, but its acknowledgements shouldn't wait for that.
             cleans_up: mem::replace(&mut self.is_cleanup_due, !self.batches.is_empty()),
             batches: mem::take(&mut self.batches),

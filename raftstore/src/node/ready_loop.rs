@@ -9,10 +9,11 @@
 //! | 3 | a follower's reply | a majority has synced the entry, so it is committed. It is *applied*, which *answers* the client |
 //!
 //! The majority needn't include the leader. If its disk is slow, the followers alone can commit the
-//! entry, and the client is answered before the leader's own sync has ended.
+//! entry. The client still waits for the leader's sync, since a store only applies what it has synced.
 //!
 //! A follower runs the same loop. It syncs the entry in one pass, and sends its reply in the next.
-//! It applies the entry once a later message of the leader says that it is committed.
+//! It applies the entry once a later message of the leader says that it is committed. If that
+//! message brings new entries too, the follower usually writes those first, and applies in the next pass.
 //!
 //! [`Store`] holds the Raft groups, and [`LoopState`] makes the loop's decisions. Both are pure, so
 //! the simulator runs them too. This file adds the clock, the threads and the I/O. A *round* is the
@@ -71,8 +72,8 @@ pub(super) fn run<M: Machine>(
         drop(raft);
         node.turns.begin_work(work.is_reply_urgent, || node.inbox.is_idle());
 
-        // Apply the committed entries, which answers their clients. A majority has synced those
-        // already, so they needn't wait for the write below.
+        // Apply the committed entries, which answers their clients. A majority and this store have
+        // synced those already, so they needn't wait for the write below, which has newer entries.
         if let Some(mut applier) = applier {
             run_tasks(&mut applier, mem::take(&mut work.tasks), &samples, node);
         }

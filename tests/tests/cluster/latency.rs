@@ -14,11 +14,23 @@ const STEP: Time = 2;
 
 /// Returns the latencies of a run in ascending order, in percent of one sync and one round trip.
 /// `begins` gets the number of writes in flight at each step, and says whether another one begins.
-fn latencies(sync: Time, mut begins: impl FnMut(usize) -> bool) -> Vec<u64> {
+fn latencies(sync: Time, begins: impl FnMut(usize) -> bool) -> Vec<u64> {
+    latencies_with_apply(sync, 1, begins)
+}
+
+fn latencies_with_apply(
+    sync: Time,
+    apply: Time,
+    mut begins: impl FnMut(usize) -> bool,
+) -> Vec<u64> {
     let delay = ROUND_TRIP / 2..ROUND_TRIP / 2 + 1;
     let net = NetOptions { delay, slow_permille: 0, ..NetOptions::default() };
-    let times =
-        SimOptions { sync: sync..sync + 1, round: 1..2, apply: 1..2, ..SimOptions::new(3, 1) };
+    let times = SimOptions {
+        sync: sync..sync + 1,
+        round: 1..2,
+        apply: apply..apply + 1,
+        ..SimOptions::new(3, 1)
+    };
     let options = SimOptions { net, compact_entries: 100_000, state_check_ticks: 100_000, ..times };
     let mut cluster = Cluster::simulated(options);
     cluster.ignore_history();
@@ -51,6 +63,13 @@ fn a_lone_client_never_waits() {
         let latencies = latencies(sync, |in_flight| in_flight == 0);
         assert!(latencies[latencies.len() - 1] <= 101, "syncs of {sync} us: {latencies:?}");
     }
+}
+
+#[test]
+fn a_write_does_not_wait_for_the_followers_to_apply_the_one_before() {
+    // Applying adds a fifth.
+    let median = median(&latencies_with_apply(ms(1), 280, |in_flight| in_flight == 0));
+    assert!(median <= 121, "{median} %");
 }
 
 #[test]

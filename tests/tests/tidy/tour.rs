@@ -81,6 +81,8 @@ fn an_excerpt_without_its_code_or_its_link_is_an_error() {
         (page(FILE, 3, CODE), "page.md:3: can't find"),
         (page(FILE, 90, CODE).replace(CODE, ""), "page.md:3: can't find"),
         (format!("```rust\n{CODE}```\n"), "page.md:1: an excerpt needs a link"),
+        (page(FILE, 3, CODE).replace("```\n", ""), "isn't closed"),
+        (page(FILE, 3, CODE).replace("rust", "rust,ignore"), "page.md:5: only a plain"),
     ];
     for (page, expected) in cases {
         let why = refreshed(&page, FILE, &source("if other {\n}\n")).expect_err(expected);

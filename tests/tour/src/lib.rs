@@ -59,19 +59,28 @@ fn refresh(name: &str, text: &str, sources: &Sources) -> Result<(String, Vec<Str
     let mut lines = text.lines();
     while let Some(line) = lines.next() {
         if line != OPENING {
+            if line.trim_start().starts_with("```r") {
+                let number = fresh.len() + 1;
+                return Err(format!("{name}:{number}: only a plain {OPENING} can be checked"));
+            }
             fresh.push(line.to_owned());
             continue;
         }
 
         let link_at = fresh.len().saturating_sub(2);
         let here = format!("{name}:{}", link_at + 1);
+        if lines.clone().find(|line| line.starts_with(CLOSING)) != Some(CLOSING) {
+            return Err(format!("{here}: this excerpt's block isn't closed"));
+        }
         let old_code: Vec<&str> = lines.by_ref().take_while(|line| *line != CLOSING).collect();
         let old = fresh.get(link_at).and_then(|link| Place::parse(link)).ok_or_else(|| {
             format!("{here}: an excerpt needs a link such as [](../../raft/src/log.rs#L5-L9)")
         })?;
 
+        let old_file = old.file.clone();
         let place =
             if old_code.is_empty() { Some(old) } else { search::find(&old_code, &old, sources) };
+        let is_elsewhere = place.as_ref().is_some_and(|place| place.file != old_file);
         let found = place.and_then(|place| Some((place.link(), place.code(sources)?)));
         let (link, code) = found.ok_or_else(|| {
             format!(
@@ -81,6 +90,8 @@ fn refresh(name: &str, text: &str, sources: &Sources) -> Result<(String, Vec<Str
 
         if code != old_code {
             changes.push(format!("{here}: the code has changed, so check the text around it"));
+        } else if is_elsewhere {
+            changes.push(format!("{here}: the code has left {old_file}, so check the new place"));
         } else if link != fresh[link_at] {
             changes.push(format!("{here}: the code has only moved"));
         }

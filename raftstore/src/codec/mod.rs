@@ -97,6 +97,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Fails if there's any unread input.
+    #[inline]
     pub fn end(&self, what: &'static str) -> Result<(), CodecError> {
         match self.rest.len() {
             0 => Ok(()),
@@ -110,6 +111,7 @@ impl<'a> Reader<'a> {
         Ok(*taken)
     }
 
+    #[inline]
     pub fn u8(&mut self, what: &'static str) -> Result<u8, CodecError> {
         self.array(what).map(u8::from_le_bytes)
     }
@@ -122,6 +124,7 @@ impl<'a> Reader<'a> {
         self.array(what).map(u64::from_le_bytes)
     }
 
+    #[inline]
     pub fn bytes(&mut self, len: usize, what: &'static str) -> Result<&'a [u8], CodecError> {
         let (taken, rest) =
             self.rest.split_at_checked(len).ok_or(CodecError::Truncated { what })?;
@@ -138,6 +141,7 @@ impl<'a> Reader<'a> {
         self.bytes(len, what)
     }
 
+    #[inline]
     pub fn flag(&mut self, what: &'static str) -> Result<bool, CodecError> {
         match self.u8(what)? {
             0 => Ok(false),
@@ -147,7 +151,19 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a number encoded by [`put_number`].
+    #[inline]
     pub fn number(&mut self, what: &'static str) -> Result<u64, CodecError> {
+        // Most lengths take one or two bytes. The loop for the others is too large to be inlined.
+        let (number, len) = match *self.rest {
+            [low @ ..0x80, ..] => (u64::from(low), 1),
+            [low, high @ 1..0x80, ..] => (u64::from(low & 0x7f) | u64::from(high) << 7, 2),
+            _ => return self.any_number(what),
+        };
+        self.rest = &self.rest[len..];
+        Ok(number)
+    }
+
+    fn any_number(&mut self, what: &'static str) -> Result<u64, CodecError> {
         let mut number = 0;
         for shift in (0..64).step_by(7) {
             let byte = self.u8(what)?;
@@ -172,6 +188,7 @@ impl<'a> Reader<'a> {
 
     /// Reads the length of a list with at least `bytes_each` bytes per item. This fails if the
     /// remaining input is too short for that, so it's safe to preallocate.
+    #[inline]
     pub fn count(&mut self, bytes_each: usize, what: &'static str) -> Result<usize, CodecError> {
         let count = self.number(what)?;
         let max = (self.rest.len() / bytes_each.max(1)) as u64;
@@ -179,6 +196,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a string encoded by [`put_string`].
+    #[inline]
     pub fn string(&mut self, max: usize, what: &'static str) -> Result<&'a [u8], CodecError> {
         let len = self.count(1, what)?;
         if len > max {
@@ -213,6 +231,7 @@ impl<'a> Reader<'a> {
 }
 
 /// Writes 1 to 10 bytes, depending on the number (LEB128).
+#[inline]
 pub fn put_number(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
@@ -227,6 +246,7 @@ pub fn put_signed(out: &mut Vec<u8>, number: i64) {
 }
 
 /// Writes a length-prefixed string.
+#[inline]
 pub fn put_string(out: &mut Vec<u8>, bytes: &[u8]) {
     put_number(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
@@ -266,6 +286,15 @@ mod tests {
             prop_assert_eq!(reader.number("n"), Ok(number));
             prop_assert_eq!(reader.signed("n"), Ok(signed));
             prop_assert_eq!(reader.end("n"), Ok(()));
+        }
+    }
+
+    #[test]
+    fn short_numbers_are_read_like_any_other() {
+        for [first, second] in (0..=u16::MAX).map(u16::to_le_bytes) {
+            let bytes = [first, second, 1];
+            let (mut short, mut any) = (Reader::new(&bytes), Reader::new(&bytes));
+            assert_eq!((short.number("n"), short.rest()), (any.any_number("n"), any.rest()));
         }
     }
 

@@ -330,6 +330,7 @@ fn read_expiry(from: &mut Reader<'_>) -> Result<Expiry, CodecError> {
     }
 }
 
+#[inline]
 fn read_condition(from: &mut Reader<'_>) -> Result<Condition, CodecError> {
     match from.u8("condition")? {
         0 => Ok(Condition::None),
@@ -398,6 +399,7 @@ impl<'a> Ops<'a> {
 impl<'a> Iterator for Ops<'a> {
     type Item = Result<Op<&'a [u8]>, CodecError>;
 
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         self.left = self.left.checked_sub(1)?;
         let mut op = read_op(&mut self.reader);

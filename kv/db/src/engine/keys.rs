@@ -113,7 +113,7 @@ impl Keys {
         // The other keys share the prefix, so it's enough to compare one of them.
         let other = if at == 0 { 1 } else { 0 };
         let shared =
-            if self.len() == 1 { 0 } else { common(key, self.get(other)).min(self.shared) };
+            if self.len() == 1 { key.len() } else { common(key, self.get(other)).min(self.shared) };
         if shared == self.shared {
             self.heads.insert(at, head(&key[shared..]));
         } else {

@@ -134,11 +134,12 @@ impl Tree {
         let split = self.root.insert(key, value, &mut old);
         self.stats.replace(key, old.as_ref(), new);
         if let Some(split) = split {
-            // The old root becomes the first child. Nothing comes before it, so any lower bound
-            // will do as its first key.
+            // The old root becomes the first child. An empty key would do as its lower bound, but
+            // would leave the keys of the new root without a common prefix.
             let left = std::mem::replace(&mut self.root, TreeNode::empty());
             let mut inner = Inner::default();
-            inner.insert(0, b"", Child { stats: left.stats(), node: left });
+            let first = left.keys().get(0).to_vec();
+            inner.insert(0, &first, Child { stats: left.stats(), node: left });
             inner.insert(1, &split.first, split.right);
             self.root = TreeNode::Inner(Arc::new(inner));
         }

@@ -28,7 +28,7 @@ impl Tree {
     fn prefetch_group(keys: &[(&Tree, &[u8])]) {
         let mut nodes: ArrayVec<_, GROUP_KEYS> = keys.iter().map(|(tree, _)| &tree.root).collect();
         loop {
-            touch(nodes.iter().map(|node| node.references() as u64));
+            touch(nodes.iter().map(|node| node.touch() as u64));
             touch(nodes.iter().map(|node| node.keys().touch()));
             if nodes.iter().all(|node| matches!(node, TreeNode::Leaf(_))) {
                 break;
@@ -45,7 +45,8 @@ impl Tree {
             TreeNode::Inner(_) => None,
         });
         let values: ArrayVec<_, GROUP_KEYS> = values.collect();
-        touch(values.iter().map(|value| value.references() as u64));
+        // A write needs the bytes too: the allocator gives their memory to the next value.
+        touch_values(values.iter().copied());
     }
 }
 
@@ -56,11 +57,7 @@ impl<'a> Range<'a> {
             let enters_leaf = self.places.is_empty();
             let pair = self.next()?;
             if enters_leaf && let Some(leaf) = self.leaf {
-                touch(leaf.values.iter().map(|value| value.references() as u64));
-                for value in &leaf.values {
-                    let lines = value.iter().step_by(64).take(VALUE_LINES_MAX);
-                    touch(lines.map(|&byte| byte.into()));
-                }
+                touch_values(leaf.values.iter());
             }
             Some(pair)
         })
@@ -68,12 +65,23 @@ impl<'a> Range<'a> {
 }
 
 impl TreeNode {
-    /// Returns the reference count, which a write checks before it modifies the node.
-    fn references(&self) -> usize {
+    /// Reads the reference count, which a write checks, and the lengths, which any access does.
+    /// Each is in another cache line.
+    fn touch(&self) -> usize {
         match self {
-            TreeNode::Leaf(leaf) => Arc::strong_count(leaf),
-            TreeNode::Inner(inner) => Arc::strong_count(inner),
+            TreeNode::Leaf(leaf) => Arc::strong_count(leaf) + leaf.keys.len() + leaf.values.len(),
+            TreeNode::Inner(inner) => Arc::strong_count(inner) + inner.children.len(),
         }
+    }
+}
+
+/// Reads the reference counts of values, and then their first cache lines.
+fn touch_values<'a>(values: impl Iterator<Item = &'a Value> + Clone) {
+    touch(values.clone().map(|value| value.references() as u64));
+    for value in values {
+        // Backwards, since the line with the first bytes has come with the count.
+        let start = &value[..value.len().min(VALUE_LINES_MAX * 64)];
+        touch(start.iter().rev().step_by(64).map(|&byte| byte.into()));
     }
 }
 

@@ -148,14 +148,14 @@ impl RegionData {
         sum
     }
 
-    /// Writes a value, and returns the previous one.
+    /// See [`Tree::insert`].
     #[inline]
-    pub(super) fn insert(&mut self, cf: Cf, key: &[u8], value: &[u8]) -> Option<Value> {
-        let old = self.trees[cf as usize].insert(key, Value::from(value));
+    pub(super) fn insert(&mut self, cf: Cf, key: &[u8], value: &[u8]) -> Option<Stats> {
         if cf == Cf::Expiry {
+            let old = self.value(cf, key).cloned();
             self.index(key, old.as_deref(), Some(value));
         }
-        old
+        self.trees[cf as usize].insert(key, value)
     }
 
     /// See [`Tree::append`].
@@ -194,7 +194,7 @@ impl RegionData {
             self.by_expiry.remove(&[&old, key].concat());
         }
         if let Some(new) = new {
-            self.by_expiry.insert(&[&new, key].concat(), Value::default());
+            self.by_expiry.insert(&[&new, key].concat(), b"");
         }
     }
 }

@@ -86,7 +86,13 @@ impl Keys {
             return Err(if key < shared { 0 } else { self.len() });
         };
 
-        let wanted = head(rest);
+        // A short rest is the end of the key's last word, which saves the loop in `head`.
+        let wanted = match (key.last_chunk(), rest.len()) {
+            (Some(word), len @ 1..=HEAD_BYTES) => {
+                u64::from_be_bytes(*word) << (64 - 8 * len) | len as u64
+            }
+            _ => head(rest),
+        };
         let mut low = self.heads.partition_point(|&head| head < wanted);
         if rest.len() <= HEAD_BYTES {
             return if self.heads.get(low) == Some(&wanted) { Ok(low) } else { Err(low) };

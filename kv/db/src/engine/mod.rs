@@ -76,7 +76,7 @@ pub use crate::engine::content::Content;
 pub(crate) use crate::engine::content::ContentBuilder;
 use crate::engine::data::DataBuilder;
 pub(crate) use crate::engine::data::RegionData;
-use crate::engine::tree::stats_of;
+use crate::engine::tree::{Stats, stats_of};
 pub(crate) use crate::engine::value::Value;
 
 /// Called with the column family, key and value of each pair.
@@ -443,7 +443,7 @@ impl WriteBatch<'_> {
     /// Writes a value without changing its expiry time. Returns whether the key already existed.
     pub fn put(&mut self, cf: Cf, key: &[u8], value: &[u8]) -> bool {
         let old = self.content.current_data.insert(cf, key, value);
-        self.superseded(key, old)
+        self.superseded(old)
     }
 
     /// Appends to the value of a client's key, which must exist and have `len` bytes.
@@ -459,13 +459,13 @@ impl WriteBatch<'_> {
             self.set_expiry(key, None);
         }
         let old = self.content.current_data.remove(cf, key);
-        self.superseded(key, old)
+        self.superseded(old.map(|old| stats_of(key, &old)))
     }
 
     /// Counts the memory of an old value, and returns whether there was one.
-    fn superseded(&mut self, key: &[u8], old: Option<Value>) -> bool {
+    fn superseded(&mut self, old: Option<Stats>) -> bool {
         let Some(old) = old else { return false };
-        *self.superseded_bytes += stats_of(key, &old).bytes;
+        *self.superseded_bytes += old.bytes;
         true
     }
 

@@ -60,11 +60,9 @@ impl Stats {
     }
 
     /// Accounts for a value that has been replaced.
-    fn replace(&mut self, key: &[u8], old: Option<&Value>, new: Stats) {
+    fn replace(&mut self, old: Option<Stats>, new: Stats) {
         self.add(new);
-        if let Some(old) = old {
-            self.sub(stats_of(key, old));
-        }
+        self.sub(old.unwrap_or_default());
     }
 }
 
@@ -127,12 +125,12 @@ impl Tree {
         }
     }
 
-    /// Inserts a value, and returns the previous one.
-    pub(crate) fn insert(&mut self, key: &[u8], value: Value) -> Option<Value> {
-        let new = stats_of(key, &value);
+    /// Inserts a value, and returns the size of the pair that it replaces.
+    pub(crate) fn insert(&mut self, key: &[u8], value: &[u8]) -> Option<Stats> {
+        let new = stats_of(key, value);
         let mut old = None;
         let split = self.root.insert(key, value, &mut old);
-        self.stats.replace(key, old.as_ref(), new);
+        self.stats.replace(old, new);
         if let Some(split) = split {
             // The old root becomes the first child. An empty key would do as its lower bound, but
             // would leave the keys of the new root without a common prefix.
@@ -229,7 +227,7 @@ impl Tree {
     }
 }
 
-pub(crate) fn stats_of(key: &[u8], value: &Value) -> Stats {
+pub(crate) fn stats_of(key: &[u8], value: &[u8]) -> Stats {
     Stats { len: 1, bytes: (key.len() + value.len()) as u64 + PAIR_OVERHEAD_BYTES }
 }
 
@@ -257,20 +255,21 @@ impl TreeNode {
     }
 
     /// Inserts a value. If this splits the node, returns the right half.
-    fn insert(&mut self, key: &[u8], value: Value, old: &mut Option<Value>) -> Option<Split> {
+    fn insert(&mut self, key: &[u8], value: &[u8], old: &mut Option<Stats>) -> Option<Split> {
         match self {
             TreeNode::Leaf(leaf) => {
                 let at = leaf.keys.search(key);
                 let leaf = Arc::make_mut(leaf);
                 let at = match at {
                     Ok(at) => {
-                        *old = Some(std::mem::replace(&mut leaf.values[at], value));
+                        *old = Some(stats_of(key, &leaf.values[at]));
+                        leaf.values[at].set(value);
                         return None;
                     }
                     Err(at) => at,
                 };
                 leaf.keys.insert(at, key);
-                leaf.values.insert(at, value);
+                leaf.values.insert(at, value.into());
                 let middle = leaf.keys.split_point(at)?;
                 let right = Leaf {
                     keys: leaf.keys.split_off(middle),
@@ -285,10 +284,10 @@ impl TreeNode {
                     inner.firsts.remove(at);
                     inner.firsts.insert(at, key);
                 }
-                let new = stats_of(key, &value);
+                let new = stats_of(key, value);
                 let child = &mut inner.children[at];
                 let split = child.node.insert(key, value, old);
-                child.stats.replace(key, old.as_ref(), new);
+                child.stats.replace(*old, new);
                 let split = split?;
                 child.stats.sub(split.right.stats);
                 inner.insert(at + 1, &split.first, split.right);

@@ -18,6 +18,18 @@ pub(crate) enum Value {
 const _: () = assert!(size_of::<Value>() == size_of::<Arc<[u8]>>());
 
 impl Value {
+    /// Replaces the bytes, in the same memory if they have the same length and there is no clone.
+    pub(super) fn set(&mut self, new: &[u8]) {
+        if let Value::Exact(shared) = self
+            && shared.len() == new.len()
+            && let Some(bytes) = Arc::get_mut(shared)
+        {
+            bytes.copy_from_slice(new);
+        } else {
+            *self = Value::from(new);
+        }
+    }
+
     /// Appends bytes, in amortized time proportional to their number unless there is a clone.
     /// Returns whether the value had to be copied.
     pub(super) fn append(&mut self, more: &[u8]) -> bool {
@@ -54,16 +66,11 @@ impl Value {
     }
 }
 
-impl Default for Value {
-    fn default() -> Value {
-        Value::Exact(Arc::default())
-    }
-}
-
 impl From<&[u8]> for Value {
     #[inline]
     fn from(bytes: &[u8]) -> Value {
-        Value::Exact(bytes.into())
+        // Empty values need no allocation. The index of expiries has one for each key.
+        Value::Exact(if bytes.is_empty() { Arc::default() } else { bytes.into() })
     }
 }
 

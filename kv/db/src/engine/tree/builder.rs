@@ -50,7 +50,7 @@ impl TreeBuilder {
         let Child { stats, node } = self.levels[level].children.remove(0);
         let mut tree = Tree { root: node, stats };
         for (key, value) in self.unsorted {
-            tree.insert(&key, value);
+            tree.insert(&key, &value);
         }
         tree
     }

@@ -45,7 +45,7 @@ impl Tree {
             TreeNode::Inner(_) => None,
         });
         let values: ArrayVec<_, GROUP_KEYS> = values.collect();
-        // A write needs the bytes too: the allocator gives their memory to the next value.
+        // A write needs the bytes too: their memory is reused for this value or the next.
         touch_values(values.iter().copied());
     }
 }

@@ -51,7 +51,9 @@ impl Tree {
     }
 
     fn put(&mut self, key: &[u8], value: &[u8]) -> Option<Vec<u8>> {
-        self.insert(key, value.into()).map(|old| old.to_vec())
+        let old = self.value(key).map(<[u8]>::to_vec);
+        assert_eq!(self.insert(key, value), old.as_ref().map(|old| stats_of(key, old)));
+        old
     }
 
     fn value(&self, key: &[u8]) -> Option<&[u8]> {
@@ -328,4 +330,21 @@ fn each_byte_belongs_to_the_key_of_its_pair() {
         first = next;
     }
     assert_eq!(tree.key_at(first), None);
+}
+
+#[test]
+fn a_value_is_only_overwritten_in_place_if_nothing_shares_it() {
+    let mut tree = Tree::default();
+    let address = |tree: &Tree| tree.value(b"k").map(<[u8]>::as_ptr);
+    tree.put(b"k", b"1");
+    let first = address(&tree);
+    tree.put(b"k", b"2");
+    assert_eq!(address(&tree), first);
+
+    let snapshot = tree.clone();
+    tree.put(b"k", b"3");
+    let response = tree.get(b"k").cloned();
+    tree.put(b"k", b"4");
+    let seen = [snapshot.value(b"k"), response.as_deref(), tree.value(b"k")];
+    assert_eq!(seen.map(Option::unwrap), [b"2", b"3", b"4"]);
 }

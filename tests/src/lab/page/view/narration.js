@@ -135,7 +135,7 @@ function tellClient(e, name, request) {
   }
 
   const [caption, label] = {
-    StaleCommand: [`The leader's log wins: ${what} is overwritten, so ${name} tells its client that it has failed.`, `${what} failed: StaleCommand`],
+    StaleCommand: [`${run.off ? name : `${name} has applied another leader's entry, so ${what} can never be committed. It`} tells its client that the write has failed.`, `${what} failed: StaleCommand`],
     NotLeader: [`${name} refuses ${what}, since it is ${stateAt(server, e)?.role === 'leader' ? 'giving up the lead' : 'not the leader'}.`, `${what} refused: NotLeader`],
     unknown: [`${name} ${stateAt(server, e)?.role === 'stopped' ? 'has crashed' : 'has lost track'}, so its client can't know what became of ${what}.`, `${what}: outcome unknown`],
   }[answer] ?? [`${name} answers ${what} with the error ${answer}.`, `${what}: ${answer}`];

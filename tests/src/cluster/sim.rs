@@ -24,7 +24,7 @@ use raftstore::{Epoch, Machine, Region, RegionId, StoreId};
 
 use crate::cluster::LogSight;
 use crate::cluster::journal::Simulation;
-use crate::cluster::recording::{describe_request, describe_step, record_request};
+use crate::cluster::recording::{describe_request, describe_step, record_request, text};
 use crate::cluster::services::{KvServices, StoreProfile, memory_used};
 use crate::cluster::{ClusterBackend, StopMode, needs_stamp, route, witness};
 use crate::filter::MessageFilter;
@@ -77,6 +77,19 @@ impl Subject for KvSubject {
 
     fn proposals(&self, machine: &KvMachine, region: RegionId) -> Vec<LogId> {
         machine.proposals(region).collect()
+    }
+
+    fn first_keys(&self, machine: &KvMachine, limit: usize) -> (Vec<[String; 2]>, u64) {
+        let data = machine.reader().snapshot();
+        let mut pairs = Vec::new();
+        data.scan(Cf::Default, b"", b"", false, &mut |key, value| {
+            let has_room = pairs.len() < limit;
+            if has_room {
+                pairs.push([text(key), text(value)]);
+            }
+            has_room
+        });
+        (pairs, data.count(Cf::Default, b"", b""))
     }
 
     fn committed_locks(&self, data: &[u8]) -> Vec<(RegionId, Index)> {

@@ -20,11 +20,24 @@ pub(super) struct Details {
     pub(super) ready: Vec<(&'static str, String)>,
     /// The hard state of the last write, if there was one since the start.
     pub(super) handed: Option<HardState>,
+    /// Only in a recording that follows them.
+    pub(super) keys: Option<KeysView>,
     /// Only on stores.
     pub(super) range: Option<RangeView>,
     /// The source of `range`, which rarely changes.
     #[cfg(feature = "sim")]
     pub(super) region: Option<std::sync::Arc<raftstore::Region>>,
+}
+
+/// The first keys of a state machine, with their values.
+#[derive(Debug, Default)]
+pub(super) struct KeysView {
+    /// The applied index at which they were read. They only change with it.
+    #[cfg(feature = "sim")]
+    pub(super) applied: Option<Index>,
+    pub(super) pairs: Vec<[String; 2]>,
+    /// The number of all keys.
+    pub(super) count: u64,
 }
 
 /// A region, as one of its replicas knows it.
@@ -49,7 +62,8 @@ impl Details {
     /// Forgets what a stopped server no longer has.
     pub(super) fn stop(&mut self) {
         let range = self.range.take().map(|range| RangeView { is_quiet: false, ..range });
-        *self = Details { range, ..Details::default() };
+        let keys = self.keys.as_ref().map(|_| KeysView::default());
+        *self = Details { keys, range, ..Details::default() };
     }
 
     pub(super) fn set_next(&mut self, next: Vec<(NodeId, Index)>) {
@@ -71,6 +85,9 @@ impl Details {
         let mut json = view.json();
         json["next"] = next.collect();
         json["proposals"] = proposals.collect();
+        if let Some(keys) = &self.keys {
+            json["keys"] = json!({ "pairs": keys.pairs, "count": keys.count });
+        }
         if let Some(RangeView { bounds, keys, version, members, .. }) = &self.range {
             json["range"] =
                 json!({ "bounds": bounds, "keys": keys, "version": version, "members": members });

@@ -12,6 +12,7 @@
 //! |---|---|
 //! | [`view`] | captures the state of a server, both in memory and on disk |
 //! | `details` | adds nextIndex and the waiting proposals to that state |
+//! | `keys` | adds the keys of the state machine |
 //! | `ready` | describes the contents of a `Ready` |
 //! | `regions` | follows the range and the members of each region, and where its replicas are |
 //! | `clients` | follows each request from its proposal to its answer |
@@ -30,6 +31,8 @@ pub(crate) mod explain;
 mod foreign;
 #[cfg(feature = "sim")]
 mod harm;
+#[cfg(feature = "sim")]
+mod keys;
 #[cfg(feature = "sim")]
 mod news;
 pub(crate) mod ready;
@@ -103,6 +106,8 @@ pub struct Recording {
     commits: BTreeMap<(u64, LogId), Vec<(u64, Index)>>,
     servers: BTreeMap<Replica, ServerView>,
     details: BTreeMap<Replica, Details>,
+    #[cfg(feature = "sim")]
+    follows_keys: bool,
     requests: Requests,
     /// Servers whose last event was a write.
     writers: BTreeSet<Replica>,

@@ -167,6 +167,7 @@ impl ServerView {
         });
         json["disk"]["term"] = self.promised.term.into();
         json["disk"]["vote"] = self.promised.vote.map(NodeId::get).into();
+        json["disk"]["commit"] = self.promised.commit.into();
         json
     }
 }

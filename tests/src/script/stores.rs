@@ -215,6 +215,9 @@ impl StoreScript {
         options.recorder.clone_from(&self.recorder);
 
         let has_services = has_option(directive, "services", "on")?;
+        if !has_services {
+            self.recorder.iter().for_each(Recorder::follow_keys);
+        }
         let adjust_raft =
             if has_option(directive, "raft", "plain")? { make_plain } else { |_: &mut _| {} };
         let cluster = SimCluster::bare(options, &BTreeMap::new(), adjust_raft);

@@ -84,6 +84,11 @@ pub trait Subject {
         Vec::new()
     }
 
+    /// Returns at most `limit` keys with their values, and the number of all keys, for the lab.
+    fn first_keys(&self, _machine: &Self::Machine, _limit: usize) -> (Vec<[String; 2]>, u64) {
+        (Vec::new(), 0)
+    }
+
     /// Returns the entries with the locks of the transaction that a command commits, for the lab.
     fn committed_locks(&self, _data: &[u8]) -> Vec<(RegionId, Index)> {
         Vec::new()

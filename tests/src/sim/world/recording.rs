@@ -149,6 +149,9 @@ impl<S: Subject> SimWorld<S> {
         let mut proposals = self.subject.proposals(process.applier.machine(), region);
         proposals.extend(process.queued_proposals(region));
         recorder.set_proposed_entries(name(id), proposals);
+        recorder.set_keys(name(id), process.applied_index(region), |limit| {
+            self.subject.first_keys(process.applier.machine(), limit)
+        });
         recorder.set_next(raw);
         recorder.step(name(id), input, view);
     }

@@ -60,7 +60,7 @@ pub fn record(title: &str, text: &str, recorder: &Recorder) -> Value {
 }
 
 /// The stories in the menu. Links may name one by its position, so new ones go to the end.
-pub(super) const STORIES: [(&str, &str); 20] = [
+pub(super) const STORIES: [(&str, &str); 21] = [
     ("An election, and the first write", "stories/election"),
     ("One write: propose, Ready, apply, notify", "stories/write"),
     ("The deposed leader whose write succeeds", "stories/deposed_leader"),
@@ -81,6 +81,7 @@ pub(super) const STORIES: [(&str, &str); 20] = [
     ("A transaction across two regions", "stories/transaction"),
     ("The leader crashes", "stories/leader_crashes"),
     ("2 | 3: the network splits", "stories/two_three"),
+    ("The entry that was not yet on disk", "stories/power_failure"),
 ];
 
 /// The course shows these scripts of the core.
@@ -104,10 +105,13 @@ pub fn title(script: &Path) -> String {
 
 pub fn stories() -> Result<Vec<Value>, String> {
     let tests = Path::new(env!("CARGO_MANIFEST_DIR"));
-    STORIES
-        .iter()
-        .map(|(title, name)| watch(title, &tests.join(name).with_extension("txt")))
-        .collect()
+    let mut runs = Vec::new();
+    for (title, name) in STORIES {
+        let mut run = watch(title, &tests.join(name).with_extension("txt"))?;
+        run["name"] = name.into();
+        runs.push(run);
+    }
+    Ok(runs)
 }
 
 /// Returns the story that shows what a rule is for, unless a script of the core does.

@@ -20,6 +20,9 @@ const VIEW_SCRIPT: &str = concat!(
     include_str!("lab/page/view/shapes.js"),
     include_str!("lab/page/view/picture.js"),
     include_str!("lab/page/view/ledger.js"),
+    include_str!("lab/page/view/inside_parts.js"),
+    include_str!("lab/page/view/inside.js"),
+    include_str!("lab/page/view/stepping.js"),
     include_str!("lab/page/view/view.js"),
 );
 
@@ -53,6 +56,7 @@ pub(crate) fn page_of(data: &Value, module: &str) -> String {
         include_str!("lab/page/switches.js"),
         include_str!("lab/page/editor.js"),
         include_str!("lab/page/stories.js"),
+        include_str!("lab/page/onward.js"),
         if_module(VIEW_SCRIPT),
         include_str!("lab/page/controls.js"),
     ];
@@ -63,6 +67,7 @@ pub(crate) fn page_of(data: &Value, module: &str) -> String {
         include_str!("lab/page/regions.css"),
         include_str!("lab/page/switches.css"),
         if_module(include_str!("lab/page/view/view.css")),
+        if_module(include_str!("lab/page/view/inside.css")),
     ];
     include_str!("lab/page/index.html")
         .replace("<!--view-->", if_module(include_str!("lab/page/view/view.html")))

@@ -1,6 +1,7 @@
 // The address says what the page shows, so the Back button returns to the previous run, and a link restores it:
 //   #story=stories/write&e12      #off=RULE      #script=stores+3%0Arun+1s&off=RULE&e12
 // With a time in milliseconds, as in `&t=950&e12`, it is in the moving view, and otherwise in Details.
+// There, `&inside=2` opens a server.
 // It is all in the fragment, which no server gets. Links with a query work too.
 
 // The current run, if it is one of `runs` and unchanged.
@@ -11,6 +12,7 @@ function addressOf(e) {
   if (!story) parts.set('script', asText(partsOfRun(run)));
   else if (runs.length > 1) parts.set('story', story.name ?? runs.indexOf(story));
   if (live && run.off) parts.set('off', run.off.name);
+  if (isWatching && insideChoice !== undefined) parts.set('inside', insideChoice);
   if (isWatching) parts.set('t', instant / 1000);
   return `#${`${parts}`.replaceAll('%2F', '/')}${parts.size ? '&' : ''}e${e}`;
 }
@@ -39,6 +41,7 @@ async function openAddress() {
   }
 
   if (MODULE && !isOpening) setView(address.has('t') || !namesRun && isFirstRule(run.off));
+  if (MODULE) insideChoice = address.has('inside') ? +address.get('inside') : undefined;
   const time = address.get('t') * 1000 || 0;
   show(event ? +event : isWatching ? events.findLastIndex((_, e) => timeAt(e) < time) : firstShown(), time);
 }

@@ -51,6 +51,8 @@ async function checkClicks() {
   await checkSameRun();
   await checkKeys();
   $('speed').value = 3;
+  await checkInside();
+  await startAfresh();
   await checkHarms();
   await checkWatchedStories();
   await checkOwnScripts();
@@ -83,7 +85,7 @@ async function checkPartition(look = () => {}) {
   await tap(`[data-write="${old}"]`);
   await tap('#write');
   await watchUntil(() => isListed('x=3 committed, client told OK'), 'the majority commits nothing');
-  expect(textsOf('.slot:not(.firm) i').filter(name => name === 'x=2').length === 2 && $('callers').textContent.includes('x=2 …'), 'the minority has no waiting write');
+  expect(textsOf('#rows .slot:not(.firm) i').filter(name => name === 'x=2').length === 2 && $('callers').textContent.includes('x=2 …'), 'the minority has no waiting write');
   look();
 
   await tap('#heal');
@@ -141,12 +143,13 @@ async function checkKeys() {
 async function checkHarms() {
   const signs = {
     'Two leaders': () => all('.rival .crown').length === 2,
-    'A lost write': () => one('.indexes .failed') && textsOf('#rows del').includes('x=1') && !textsOf('.slot i').includes('x=1'),
+    'A lost write': () => one('.indexes .failed') && textsOf('#rows del').includes('x=1') && !textsOf('#rows .slot i').includes('x=1'),
     'A stale read': () => one('.caller.failed')?.textContent.includes('get x → 1'),
   };
   for (const [name, section] of firstRules) {
     await tap('#open-rules');
     await tap(`#first-rules [data-off=${name}]`, section);
+    for (const { text } of steps) await watchUntil(() => $('caption').textContent.endsWith(text), `without ${name}, a caption is skipped`);
     await watchUntil(() => one('#caption.failed'), `nothing goes wrong without ${name}`);
     expect(signs[$('caption').textContent.split(':')[0]]?.(), `the harm without ${name} is not in the picture: ${$('caption').textContent}`);
     // The last caption tells what the rule has prevented.
@@ -215,4 +218,5 @@ async function checkFit() {
 
   await tap('#view');
   expect(isNarrow() || boxOf($('logs')).bottom <= Math.min(innerHeight, boxOf($('views')).bottom + 1), 'Details hides a log');
+  await checkInsideFit();
 }

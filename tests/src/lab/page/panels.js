@@ -162,7 +162,7 @@ function drawEvent(now) {
 function drawStory(now) {
   $('about').textContent = about;
   const current = stepAt(now);
-  $('steps').innerHTML = steps.map((step, n) => `<li${n === current ? ' aria-current="step"' : ''}><a href="#e${step.main}"><i>${escape(step.key)}</i>${escape(step.text)}</a></li>`).join('');
+  $('steps').innerHTML = steps.map((step, n) => `<li${n === current ? ' aria-current="step"' : ''}><a href="#e${step.main}"><i>${escape(step.key)}</i>${escape(step.text)}</a>${step === steps.at(-1) ? storyEnding() : ''}</li>`).join('');
 }
 
 // The height of the hint below a list of captions that continues, in pixels.

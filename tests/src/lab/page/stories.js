@@ -2,9 +2,9 @@
 const SHELVES = [
   ['Begin here', /^An election|^The leader crashes|^2 \| 3/],
   ['Elections', /vote|disrupts/],
-  ['Logs and members', /^Figure|members/],
-  ['Regions', /region|EpochNotMatch/],
-  ['What a client is told', /./],
+  ['Logs and members', /^Figure|members|^The entry/],
+  ['What a client is told', /^(?!.*(region|EpochNotMatch))/],
+  ['Regions', /./],
 ];
 
 function startStories() {

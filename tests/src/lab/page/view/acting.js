@@ -53,6 +53,9 @@ function act(lines) {
     if (run.wrong && position === last) return;
     [cues, isUntouched, notice] = [[], false, ''];
     const before = addressOf(position);
+    // The captions end here, but the server that they have opened stays open.
+    insideChoice ??= openServer() || undefined;
+    endHold();
     await perform(lines());
     if (isWatching) drawView();
 
@@ -123,8 +126,8 @@ function write(id = leadersNow()[0]) {
   if (id) act(() => [writeLine(id)]);
 }
 
-function toggleServer(id) {
-  const [stop, start] = isStores() ? ['kill', 'start'] : ['crash', 'restart'];
+function toggleServer(id, how = 'kill') {
+  const [stop, start] = isStores() ? [how, 'start'] : ['crash', 'restart'];
   act(() => [`${isStopped(id) ? start : stop} ${id}`]);
 }
 

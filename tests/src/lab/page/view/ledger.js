@@ -7,7 +7,7 @@ function drawLedger() {
   const ids = serversNow();
   const end = Math.max(...ids.map(id => stateNow(id).log.last));
   const start = Math.min(...ids.map(id => stateNow(id).log.first));
-  const [fewest, most] = innerWidth < 1000 ? [5, 6] : [8, 10];
+  const [fewest, most] = openServer() ? (isNarrow() ? [3, 4] : [5, 6]) : innerWidth < 1000 ? [5, isStores() ? 6 : 9] : [8, 10];
   const count = Math.max(fewest, Math.min(most, end - start + 1));
   const first = Math.max(start, end - count + 1);
   const columns = indexes(first, first + count - 1);
@@ -20,6 +20,7 @@ function drawLedger() {
     const button = `<button type="button" class="btn" data-write="${id}" title="Write to n${id}" aria-label="Write to n${id}"${isStopped(id) ? ' disabled' : ''}>+</button>`;
     place(rows[n], 'span', [{ key: 'name', html: `<b>n${id}</b>${crown}` }, ...columns.map(index => slot(id, index, first)), { key: 'write', html: button }]);
   });
+  update($('forgotten'), { html: describeForgotten() });
 }
 
 // Returns the term of the entry at this index for which a client has been told OK.
@@ -36,7 +37,7 @@ function slot(id, index, first) {
   const { log, disk, commit } = stateNow(id);
   const term = termAt(log, index);
   const old = overwritten.get(`n${id} ${index}`);
-  const ghost = old?.e <= position && old.name !== 'no-op' && instant < timeAt(old.e) + GHOST_HOPS * hop ? `<del>${escape(shorten(old.name, 7))}</del>` : '';
+  const ghost = old?.e <= position && old.name !== 'no-op' && isFresh(old.e, GHOST_HOPS) ? `<del>${escape(shorten(old.name, 7))}</del>` : '';
   if (index === first && log.last < first && log.last >= log.first) return { key: index, class: 'gap', html: `<small title="This log ends at entry ${log.last}">← ${log.last}</small>` };
   if (term === undefined) return { key: index, class: 'gap', html: index < log.first ? '<i title="in the snapshot">…</i>' : ghost };
 
@@ -44,7 +45,7 @@ function slot(id, index, first) {
   const flags = { firm: index <= commit, unsaved: termAt(disk, index) !== term, blank: name === 'no-op' || name.length > 5 };
   return {
     key: `${index}@${term}`, class: `slot ${tint(term)} ${classes(flags)}`,
-    title: `Entry ${index}, term ${term}, ${flags.firm ? 'committed' : flags.unsaved ? 'only in memory' : 'stored'}`,
+    title: `Entry ${index}, term ${term}, ${flags.firm ? 'committed' : flags.unsaved ? 'only in memory' : 'on disk'}`,
     html: `<i>${name}</i><small>${term}</small>${ghost}`,
   };
 }

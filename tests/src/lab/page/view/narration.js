@@ -6,6 +6,8 @@ let notes, moments, networks;
 let acknowledged, overwritten;
 // The kinds of captions so far, and the highest index that is committed.
 let kindsTold, committed;
+// The crashes that have lowered a server's commit index.
+let forgotten;
 
 // A caption keeps lesser ones away for some hops, and later gives way to a description of the cluster.
 const RANKS = { detail: 0, step: 1, result: 2 };
@@ -22,7 +24,8 @@ const leadersNow = () => servers.filter(id => stateNow(id)?.role === 'leader').s
 const votersOf = ({ members }) => members.match(/\(([^)]*)\)/)?.[1].match(/\d+/g)?.map(Number) ?? servers;
 const votesOf = ({ votes }) => votes.filter(([, isGranted]) => isGranted).length;
 
-const shortName = text => text.replace(/^set (\S+) (\S+).*/, '$1=$2').replace(/^members.*/, 'members');
+const shortName = text => text.replace(/^set (\S+) (\S+).*/, '$1=$2').replace(/^add (\S+) (\S+).*/, '$1+=$2')
+  .replace(/^members.*/, 'members').replace(/^open a session$/, 'session').replace(/^drop old entries$/, 'compact');
 const entryName = (index, term) => shortName(run.entries[`${index}@${term}`] ?? `entry ${index}`);
 const indexes = (first, end) => Array.from({ length: Math.max(0, end - first + 1) }, (_, n) => first + n);
 const inWords = names => names.length > 3 ? `${names[0]} and ${names.length - 1} more` : new Intl.ListFormat('en-GB').format(names);
@@ -30,7 +33,7 @@ const writesAt = (log, list) => [...new Set(list.map(index => entryName(index, t
 
 // Tells the events from `from` on.
 function narrate(from) {
-  if (!from) [notes, moments, networks, acknowledged, overwritten, kindsTold, committed] = [[], [], [], new Map(), new Map(), new Set(), 0];
+  if (!from) [notes, moments, networks, acknowledged, overwritten, kindsTold, committed, forgotten] = [[], [], [], new Map(), new Map(), new Set(), 0, []];
   for (let e = from; e <= last; e++) {
     const { server, states, client, cuts, text, message } = events[e];
     if (!e) committed = Math.max(...Object.values(states ?? {}).map(state => state.commit), 0);
@@ -41,6 +44,7 @@ function narrate(from) {
     const old = states?.[server] && stateAt(server, e - 1);
     if (old) tellRole(e, `n${server}`, old, states[server]);
     if (old && ![old.role, states[server].role].includes('stopped')) tellLog(e, `n${server}`, old, states[server]);
+    if (old && states[server].commit < old.commit) forgotten.push({ e, server, from: old.commit, to: states[server].commit });
     if (client) tellClient(e, `n${server}`, requestAt.get(e));
   }
 }
@@ -143,14 +147,23 @@ function tellClient(e, name, request) {
 }
 
 function captionNow() {
-  if (events[position].violation) return describeHarm(events[position].text.replace('safety is broken: ', ''));
+  if (events[position].violation) return describeHarm(events[position]);
   if (run.wrong && isAtEnd()) return run.wrong.includes('at most') ? 'This run has reached its limit: the lab keeps no more of it.' : `The run ends early: ${run.wrong}.`;
-  if (isPaused && latest(moments)?.e === position && instant === timeAt(position)) return latest(moments).text;
+  const isTelling = chapters.length && secondsRead;
+  if (isPaused && !isTelling && latest(moments)?.e === position && instant === timeAt(position)) return latest(moments).text;
   if (chapters.length) return (/^[a-z]$/.test(chapters[chapter].key ?? '') ? `(${chapters[chapter].key}) ` : '') + chapters[chapter].text;
   return instant < noteNow()?.time + CAPTION_HOPS * hop ? noteNow().text : describeCluster();
 }
 
-function describeHarm(text) {
+// Explains why entries of a crashed server no longer look committed, for as long as they don't.
+function describeForgotten() {
+  const fall = forgotten.findLast(({ e, server, from }) => e <= position && stateNow(server)?.commit < from);
+  if (!fall) return '';
+  return `n${fall.server} had not synced its commit index, which fell from ${fall.from} to ${fall.to}.${run.off ? '' : ' What was committed stays committed.'}`;
+}
+
+function describeHarm(violation) {
+  const text = violation.text.replace('safety is broken: ', '');
   const lost = text.match(/^the acknowledged write "(.*)" is lost/)?.[1];
   const [, key, value] = text.match(/^the answer "get (\S+): (.*)" contradicts/) ?? [];
   const newer = requests.findLast(request => request.answer === 'done' && request.text.startsWith(`set ${key} `));

@@ -34,6 +34,7 @@ function drawPicture() {
   // Messages that say more lie on top. None distracts from the harm at the end of a run.
   const shown = events[position].violation ? [] : airborne.slice(-PACKETS_MAX);
   place($('packets'), 'g', shown.sort((a, b) => signOf(messages[a]).length - signOf(messages[b]).length).map(packet));
+  place($('lenses'), 'g', ids.map(lens));
   place($('callers'), 'g', ids.flatMap(caller));
   place($('machines'), 'g', ids.map(machine)).forEach((element, n) => {
     const { timer } = stateNow(ids[n]);
@@ -83,6 +84,16 @@ function machine(id) {
   };
 }
 
+// Draws the button that opens a server, on its side without links.
+function lens(id) {
+  const [x, y] = seatOf(id);
+  const label = `Look inside n${id}`;
+  return {
+    key: id, class: 'lens', 'data-inside': id, transform: translation([x + (x > CENTRE[0] + 1 ? 69 : -69), y]), ...asButton(label), 'aria-pressed': id === openServer(),
+    html: `<title>${label}</title><circle class="grip" r="26"/><circle class="halo" r="17"/><circle class="glass" cx="-2" cy="-2" r="6.5"/><path d="M3 3l5 5"/>`,
+  };
+}
+
 const SIGNS = { RequestVote: 'vote?', PreVote: 'pre-vote?', vote: 'yes', 'pre-vote': 'yes', 'refusal to vote': 'no', acknowledgement: '✓', rejection: 'no match', heartbeat: '♥︎', 'heartbeat reply': '', InstallSnapshot: 'snapshot' };
 
 // Returns what is written on a message. As in the paper, AppendEntries without entries is a heartbeat.
@@ -109,7 +120,7 @@ function packet(number) {
 
 // Draws the latest client of a server.
 function caller(id) {
-  const isThere = ({ server, from, to, answer }) => server === id && from <= position && (!answer || to > position || instant < timeAt(to) + ANSWER_HOPS * hop);
+  const isThere = ({ server, from, to, answer }) => server === id && from <= position && (!answer || to > position || isFresh(to, ANSWER_HOPS));
   const there = requests.filter(isThere);
   if (!there.length) return [];
 

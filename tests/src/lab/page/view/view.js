@@ -34,9 +34,11 @@ function onFrame(time) {
 }
 
 function drawView() {
+  drawInside();
   drawPicture();
   drawLedger();
   drawMoments();
+  drawStepping();
 
   const caption = captionNow();
   update($('caption'), { html: escape(caption), class: classes({ failed: events[position].violation, long: caption.length > 115, longer: caption.length > 210 }) });
@@ -56,19 +58,19 @@ function drawView() {
 function hintNow() {
   if (run.wrong && position === last) return '';
   if (wantsToWrite) return 'Your write waits for a leader.';
+  if (chapters.length) return '';
   if (isScripted && isAtEnd()) return 'The story ends here.';
   if (instant < frontier) return 'This is the past. Act here to change it.';
   if (isPaused) return 'Paused.';
-  if (chapters.length) return `${chapter + 1} of ${chapters.length}`;
   if ($('islands').firstChild) return 'Write to each leader with + beside its log. Then heal.';
-  return `Click a server${isStores() ? ', a link or a message' : ' or a link'} to break it.`;
+  return `Click a server${isStores() ? ', a link or a message' : ' or a link'} to break it${openServer() ? '' : ', or a lens to look inside'}.`;
 }
 
 // Returns the label and the effect of the button below the caption, if there is one.
 function offerNow() {
   if (run.wrong && position === last) return ['Start again', () => begin(story ? requestStory(story, run.off) : requestOpening(run.off))];
   if (isScripted && isAtEnd()) return ['Keep it running', () => act(() => isStores() ? [] : ['stabilize']).then(() => pause(false))];
-  if (instant < frontier) return ['Back to now', returnToPresent];
+  if (instant < frontier && !chapters.length) return ['Back to now', returnToPresent];
   return [];
 }
 
@@ -80,6 +82,7 @@ function returnToPresent() {
 
 function watchFromStart() {
   isPaused = prefersStillness();
+  insideChoice = undefined;
   seek(0);
   $('pause').focus({ preventScroll: true });
 }
@@ -91,8 +94,9 @@ function pause(on) {
 }
 
 function activate(target) {
-  const { machine, link, packet, write: server, moment } = target.closest('[data-machine], [data-link], [data-packet], [data-write], [data-moment]')?.dataset ?? {};
+  const { machine, link, packet, write: server, moment, inside } = target.closest('[data-machine], [data-link], [data-packet], [data-write], [data-moment], [data-inside]')?.dataset ?? {};
   if (machine) toggleServer(+machine);
+  if (inside) lookInside(+inside === openServer() && target.closest('.lens') ? 0 : +inside);
   if (link) toggleLink(...link.split(' ').map(Number));
   if (packet) dropMessage(+packet);
   if (server) write(+server);
@@ -102,11 +106,13 @@ function activate(target) {
 function onViewKey(event) {
   const { key, target } = event;
   const isPress = key === ' ' || key === 'Enter';
-  if (isPress && target.closest?.('button, a') || event.repeat) return;
+  if (isPress && target.closest?.('button, a') || key.startsWith('Arrow') && target === $('speed') || event.repeat) return;
 
-  const button = $({ ' ': 'pause', w: 'write', s: 'split', h: 'heal' }[key]);
+  const button = $({ ' ': 'pause', w: 'write', s: 'split', h: 'heal', ArrowLeft: 'caption-back', ArrowRight: 'caption-on' }[key]);
   if (isPress && target.matches?.('#picture [role=button]')) activate(target);
   else if (serversNow().includes(+key)) toggleServer(+key);
+  else if (key === 'i') lookInside(openServer() ? 0 : leadersNow()[0] ?? servers[0]);
+  else if (key === 'Escape') lookInside(0);
   else if (button) button.click();
   else return;
   event.preventDefault();
@@ -132,6 +138,8 @@ async function changeView() {
 
 function startView() {
   document.body.classList.add('loading');
+  startInside();
+  startStepping();
   $('view').onclick = changeView;
   $('pause').onclick = () => pause(!isPaused);
   $('write').onclick = () => write();

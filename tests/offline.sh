@@ -13,6 +13,10 @@ cp ../docs/lab.html "$dir"
 cmp -s "$dir/lab.html" ../docs/lab.html ||
     { echo "docs/lab.html is outdated. Run: cargo lab --offline docs/lab.html --keep-module" >&2; exit 1; }
 
+for chapter in $(grep -o '[0-9a-z-]*\.md' src/lab/page/onward.js); do
+    [ -f "../docs/tour/$chapter" ] || { echo "the lab links to docs/tour/$chapter, which is missing" >&2; exit 1; }
+done
+
 [ -n "$browser" ] || { echo "no Chromium; the module in docs/lab.html is not checked"; exit 0; }
 
 # The moving view on a projector and on a phone.

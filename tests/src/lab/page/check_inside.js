@@ -19,6 +19,7 @@ async function checkInside() {
     expect($('inside').checkVisibility() && all('#tour a').length, `${name} does not open inside a server, or has no link to the tour`);
     for (const id of servers) compareWithNativeRun(name, id);
   }
+  await checkCaptionsOfSyncs();
   await checkPathOfWrite();
   await checkInsideControls();
   await checkInsideText();
@@ -63,6 +64,7 @@ function compareWithNativeRun(name, id) {
       '#inside-followers td': [...state.next, ...state.matched].filter(([peer]) => peer !== id).map(([, index]) => index),
     };
     const where = `${name}, event ${e}, n${id}`;
+    expect(firstOnDisk <= Math.max(state.disk.first, state.disk.last), `${where}: the end of the log on disk is hidden`);
     for (const [part, values] of Object.entries(expected)) expect(textIn(part) === `${values}`, `${where}: ${part} shows ${textIn(part)} instead of ${values}`);
 
     const rows = textsOf('#inside-ready div:not(.unused)');
@@ -75,7 +77,20 @@ function compareWithNativeRun(name, id) {
   const [term, , commit, applied] = textsOf('#inside-numbers dd');
   const end = `${textsOf('#inside-log li:has(.slot) .index').at(-1) ?? 0}@${textsOf('#inside-log small').at(-1) ?? 0}`;
   const line = `n${id}@${term} ${textIn('#inside-role')} last=${end} commit=${commit} applied=${applied}`;
-  expect(!printed || line === printed, `${name} ends with ${line} instead of ${printed}`);
+  expect(state.role === 'stopped' || line === printed, `${name} ends with ${line} instead of ${printed}`);
+}
+
+/** These captions only hold between two syncs, which the outputs of their scripts don't show. */
+async function checkCaptionsOfSyncs() {
+  const unsyncedByCaption = { write: ['', 'n1', 'n1,n2,n3', 'n2,n3', ''], power_failure: ['n1,n2'] };
+  for (const [name, captions] of Object.entries(unsyncedByCaption)) {
+    await watchStory(name);
+    for (const expected of captions) {
+      await stepBy('ArrowRight');
+      const unsynced = textIn('[data-log]:has(.unsaved) b');
+      expect(unsynced === expected, `${name}, caption ${chapter + 1}: the unsynced logs are ${unsynced} instead of ${expected}`);
+    }
+  }
 }
 
 /** Most stages of a write take microseconds, but each must get frames of its own. */

@@ -102,7 +102,7 @@ function drawInsideParts(id, state) {
 
   // Both logs have the same columns, unless the end of the disk's would be outside of them.
   const { disk } = state;
-  const diskFirst = disk.last >= first - 1 && disk.last < first + LOG_COLUMNS ? first : Math.max(1, disk.last - LOG_COLUMNS + 1);
+  const diskFirst = disk.last >= first && disk.last < first + LOG_COLUMNS ? first : Math.max(1, disk.last - LOG_COLUMNS + 1);
 
   const handed = lastEventOf(id, e => e > crash && Boolean(events[e].ready));
   update($('ready-card'), { class: classes({ card: true, fresh: handed >= 0 && handed >= since && isStepInside(handed) }) });
@@ -113,7 +113,7 @@ function drawInsideParts(id, state) {
     ready: readyPart(events[handed]?.ready ?? []),
     keys: keysPart(state, earlier),
     log: logPart('memory', { ...state, log }, columns),
-    numbers: lost ? numbersPart(['term', 'vote', 'commit', 'applied'].map(name => [name, '–', '–'])) : numbersPart([
+    numbers: state.role === 'stopped' ? numbersPart(['term', 'vote', 'commit', 'applied'].map(name => [name, '–', '–'])) : numbersPart([
       ['term', state.term, earlier.term],
       ['vote', voteName(state.vote), voteName(earlier.vote)],
       ['commit', state.commit, earlier.commit],

@@ -105,7 +105,7 @@ function tellLog(e, name, old, now) {
   const stored = inWords(writesAt(now.log, indexes(Math.max(old.log.last + 1, now.log.first), now.log.last)));
   const asked = `A client sends ${stored} to ${name}`;
   if (now.role === 'leader' && notes.at(-1)?.text === `${asked}.`) say(e, 'taken', `${asked}, which adds it to its log${servers.length > 1 ? ' and passes it on' : ''}.`);
-  if (stored && now.role === 'follower' && now.commit <= old.log.last) say(e, 'stored', `${name} stores ${stored} in its log, and tells the leader.`, RANKS.detail);
+  if (stored && now.role === 'follower' && now.commit <= old.log.last) say(e, 'stored', `${name} adds ${stored} to its log. Once that is on disk, it tells the leader.`, RANKS.detail);
   if (stored && now.role === 'follower' && now.commit > old.log.last) say(e, 'caught up', `${name} catches up: the leader has sent it ${stored}.`, RANKS.step);
   if (now.commit > old.commit) tellCommit(e, name, old, now);
 }

@@ -133,7 +133,8 @@ function caller(id) {
   const [x, y] = seatOf(id);
   const side = x < CENTRE[0] - 1 ? -1 : 1;
   const [dx, dy] = Math.abs(x - CENTRE[0]) < 1 ? [128, -36] : [side * 16, y > CENTRE[1] ? 92 : -110];
-  const label = [`${there.length > 1 ? `${there.length} clients` : 'client'}: ${shorten(shortName(text), 9)} ${result}`, 7.8, 30];
+  const waiting = there.filter(request => !request.answer || request.to > position).length;
+  const label = [`${waiting > 1 ? `${waiting} clients` : 'client'}: ${shorten(shortName(text), 9)} ${result}`, 7.8, 30];
   const margin = pillWidth(...label) / 2;
   return [{
     key: from, class: `caller ${look}`, transform: translation([Math.max(margin, Math.min(2 * CENTRE[0] - margin, x + dx)), y + dy]),

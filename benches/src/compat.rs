@@ -4,18 +4,18 @@
 
 #[cfg(feature = "store")]
 pub(crate) mod root {
-    pub use crate::store::{catchup, device, e2e, floor, recovery, wal};
+    pub use crate::workloads::store::{catchup, device, e2e, floor, recovery, wal};
 }
 
 pub(crate) mod cluster {
-    pub use crate::cluster::{CoreCluster as Cluster, WorkCounts as Work};
+    pub use crate::workloads::cluster::{CoreCluster as Cluster, WorkCounts as Work};
 }
 
 pub(crate) mod options {
-    pub use crate::options::{FigureOptions as Options, FiguresCli as Cli};
+    pub use crate::measure::options::{FigureOptions as Options, FiguresCli as Cli};
 }
 
 #[cfg(feature = "store")]
 pub(crate) mod store_wal {
-    pub use crate::store::wal::BenchLog as Log;
+    pub use crate::workloads::store::wal::BenchLog as Log;
 }

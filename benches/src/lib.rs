@@ -1,34 +1,32 @@
 //! Code shared by the criterion benchmarks and the `figures` binary.
 //!
-//! * [`cluster`]: Raft nodes in a single thread, with direct message delivery.
-//! * [`cells`]: measuring workloads alternately, and printing the results.
-//! * [`delay`]: a network's delay between nodes in one process.
-//! * `rig`: the client, the disks and the warm-up that all sides of `e2e` share.
-//! * [`headline`]: a table and a chart of criterion's results.
-//! * [`core`], [`idle`], [`memory`], and everything in `store`: the workloads. Each one is a subcommand of
-//!   `figures`. Without the feature `store`, only those of the core are built, which takes seconds.
+//! It has three layers, and each only imports from those below it:
+//!
+//! | folder | job | begin with |
+//! |---|---|---|
+//! | `workloads` | what is measured | [`cluster`]: Raft nodes in a single thread |
+//! | `measure` | how it is measured | [`cells`]: workloads that are measured alternately |
+//! | `report` | how results are shown | [`headline`]: a table and a chart of criterion's results |
+//!
+//! Without the feature `store`, only the workloads of the core are built, which takes seconds.
 //!
 //! The same workloads exist for other Raft implementations, so you can compare
 //! results from the same machine, taken within minutes. Each result is a line of
 //! the form `name<TAB>metric<TAB>value<TAB>unit`.
 
-pub mod against;
-pub mod cells;
-pub mod cluster;
-pub mod core;
-pub mod delay;
-pub mod headline;
-pub mod idle;
-#[doc(hidden)]
-pub mod internal;
-pub mod memory;
-pub mod options;
-#[cfg(feature = "store")]
-pub mod store;
+mod measure;
+mod report;
+mod workloads;
 
 mod compat;
-#[cfg_attr(not(feature = "store"), allow(dead_code, unreachable_pub))]
-mod rig;
+#[doc(hidden)]
+pub mod internal;
+
+pub use crate::measure::{against, cells, delay, options};
+pub use crate::report::headline;
+#[cfg(feature = "store")]
+pub use crate::workloads::store;
+pub use crate::workloads::{cluster, core, idle, memory};
 
 #[cfg(feature = "store")]
 #[doc(hidden)]

@@ -3,7 +3,7 @@
 #![allow(dead_code, unused_imports, reason = "each feature uses a part")]
 
 mod core;
-#[path = "../../src/delay.rs"]
+#[path = "../../src/measure/delay.rs"]
 mod delay;
 mod disk;
 #[cfg(feature = "engine")]
@@ -14,7 +14,7 @@ mod model;
 mod oraft;
 #[cfg(feature = "raftrs")]
 mod raftrs;
-#[path = "../../src/rig/mod.rs"]
+#[path = "../../src/measure/rig/mod.rs"]
 #[rustfmt::skip]
 mod rig;
 #[cfg(feature = "etcd")]
@@ -22,6 +22,11 @@ mod servers;
 mod subject;
 mod util;
 mod wal;
+
+/// The path under which the shared files know each other.
+mod measure {
+    pub(crate) use crate::delay;
+}
 
 #[cfg(feature = "count-allocs")]
 #[global_allocator]

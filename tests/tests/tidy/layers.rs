@@ -22,6 +22,21 @@ const KV: &str = "kv_db kv_http callback text memory options client server metri
 const HARNESS: &str = "time message_kind filter linearizability mutants record page suite node sim cluster \
     clients loopback processes script chaos generic crashes fuzz trial torture lab internal";
 
+/// How results are shown, how they are measured, and what is measured.
+const BENCHES: &str = "report measure workloads internal";
+
+const BENCHES_FOLDERS: [(&str, &str); 5] = [
+    ("report", "text statistics cost table chart headline"),
+    ("measure", "delay rig choices options cells builds against"),
+    ("measure/rig", "reading client disks"),
+    ("workloads", "cluster core idle memory store"),
+    (
+        "workloads/store",
+        "device routes model network floor wal recovery replicated_log commit e2e catchup \
+         connection servers scripts regions",
+    ),
+];
+
 #[test]
 fn modules_only_import_from_the_layers_below_them() {
     let mut hits = Vec::new();
@@ -30,6 +45,7 @@ fn modules_only_import_from_the_layers_below_them() {
         ("kv/db/src", DATABASE),
         ("kv/src", KV),
         ("tests/src", HARNESS),
+        ("benches/src", BENCHES),
     ] {
         let files = sources(dir);
         let files = files.iter().map(|(path, code)| (&path[dir.len() + 1..], code.as_str()));
@@ -40,16 +56,30 @@ fn modules_only_import_from_the_layers_below_them() {
 
 #[test]
 fn the_parts_of_the_service_only_import_from_those_below_them() {
-    const DIR: &str = "kv/db/src/service";
-    // Makes the folder look like a crate, and the rest of the database like another one.
+    assert_none(&violations_within("kv/db/src", "service", SERVICE), "move the item down");
+}
+
+#[test]
+fn the_layers_of_the_benchmarks_have_no_circles_inside() {
+    for (folder, order) in BENCHES_FOLDERS {
+        let rule = format!("in benches/src/{folder}, move the item down");
+        assert_none(&violations_within("benches/src", folder, order), &rule);
+    }
+}
+
+/// Like [`violations`], for the parts of one folder of a crate.
+fn violations_within(src: &str, folder: &str, order: &str) -> Vec<String> {
+    let dir = format!("{src}/{folder}");
+    let own = format!("outer::{}::", folder.replace('/', "::"));
+    // Makes the folder look like a crate, and the rest of its crate like another one.
     let as_crate = |(path, code): &(String, String)| {
-        let name = &path[DIR.len() + 1..];
-        let code = code.replace("crate::", "db::").replace("db::service::", "crate::");
+        let name = &path[dir.len() + 1..];
+        let code = code.replace("crate::", "outer::").replace(&own, "crate::");
         (if name == "mod.rs" { "lib.rs" } else { name }.to_owned(), code)
     };
-    let files: Vec<_> = sources(DIR).iter().map(as_crate).collect();
+    let files: Vec<_> = sources(&dir).iter().map(as_crate).collect();
     let files = files.iter().map(|(path, code)| (path.as_str(), code.as_str()));
-    assert_none(&violations(SERVICE, &files.collect()), "move the item down");
+    violations(order, &files.collect())
 }
 
 /// Returns the imports that point upwards, and the files of modules that `order` doesn't list.

@@ -1,0 +1,267 @@
+//! The command line of `figures`. All subcommands accept the same options (and ignore those they
+//! don't need), so that both sides of a comparison can be called with the same arguments.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::builder::RangedI64ValueParser;
+use clap::{Args, Parser, Subcommand};
+
+use crate::measure::choices::{OtherRaft, Propose};
+use crate::measure::delay::RoundTrip;
+use crate::measure::rig::disks::Disks;
+
+#[doc(hidden)]
+pub use crate::compat::options::*;
+
+/// Prints measurements, one per line, as tab-separated name, metric, value and unit.
+#[derive(Debug, Parser)]
+#[command(name = "figures")]
+pub struct FiguresCli {
+    /// The selected measurement.
+    #[command(subcommand)]
+    pub what: What,
+}
+
+/// The available measurements.
+#[derive(Debug, Subcommand)]
+pub enum What {
+    /// Propose, replicate and commit entries in a single thread, without disk or network
+    Core(FigureOptions),
+    /// Like `core`, with a fixed number of entries. For use with an instruction counter
+    CoreFixed(FigureOptions),
+    /// Duration of ticks and heartbeat rounds in nanoseconds, for one and for many groups
+    Idle(FigureOptions),
+    /// Bytes per idle node.
+    Memory(FigureOptions),
+    /// SET and GET with 256 clients, on three servers of raftkv and three of etcd. Needs `--against etcd`
+    Servers(FigureOptions),
+    /// The measurements of a store.
+    #[cfg(feature = "store")]
+    #[command(flatten)]
+    Store(StoreWorkload),
+}
+
+/// The measurements of a store.
+#[cfg(feature = "store")]
+#[derive(Debug, Subcommand)]
+pub enum StoreWorkload {
+    /// Appends to the log, synced and not.
+    Wal(FigureOptions),
+    /// Time to open a log.
+    Recovery(FigureOptions),
+    /// Three stores in one process, each with a synced log
+    ///
+    /// `raftkv` uses mapped appends, like a server. `raftkv-direct` and `raftkv-written` take the
+    /// other routes. `raftkv-unsynced` never syncs, and only runs with `--filter unsynced`.
+    E2e(FigureOptions),
+    /// Theoretical minimum for `e2e`, i.e. syncs and thread switches without any stores
+    Floor(FigureOptions),
+    /// Like `e2e`, while one store catches up from a snapshot
+    Catchup(FigureOptions),
+}
+
+#[cfg(feature = "store")]
+impl StoreWorkload {
+    /// Returns the options of the measurement.
+    #[must_use]
+    pub fn options(&self) -> &FigureOptions {
+        match self {
+            StoreWorkload::Wal(options)
+            | StoreWorkload::Recovery(options)
+            | StoreWorkload::E2e(options)
+            | StoreWorkload::Floor(options)
+            | StoreWorkload::Catchup(options) => options,
+        }
+    }
+}
+
+/// Options of a measurement.
+#[derive(Clone, Debug, Args)]
+pub struct FigureOptions {
+    /// Number of times each cell is measured. The median is printed
+    #[arg(long)]
+    rounds: Option<usize>,
+    /// Seconds per cell and round.
+    #[arg(long)]
+    secs: Option<f64>,
+    /// Only measure cells whose name contains one of these strings
+    #[arg(long, value_delimiter = ',')]
+    pub filter: Vec<String>,
+    /// Payload sizes in bytes.
+    #[arg(long, value_delimiter = ',')]
+    payload: Vec<usize>,
+    /// Proposals per round.
+    #[arg(long, value_delimiter = ',')]
+    batch: Vec<usize>,
+    /// Numbers of writes in flight.
+    #[arg(long, value_delimiter = ',')]
+    clients: Vec<usize>,
+    /// `e2e`: round trips between the stores in milliseconds, such as 0,0.5,5
+    #[arg(long, value_name = "MS", value_delimiter = ',', default_value = "0")]
+    #[arg(allow_negative_numbers = true)]
+    round_trip: Vec<RoundTrip>,
+    /// `e2e`: fixed numbers of writes per second, which start at random times
+    #[arg(long, value_delimiter = ',', allow_negative_numbers = true)]
+    #[arg(value_parser = RangedI64ValueParser::<usize>::new().range(1..=10_000_000))]
+    pub(crate) rate: Vec<usize>,
+    /// `e2e`: `shared` for the disk of --dir, milliseconds per sync for a model of a disk for each
+    /// store, or a directory for each store as A:B:C
+    #[arg(long, value_delimiter = ',', default_value = "shared", allow_negative_numbers = true)]
+    pub(crate) disk: Vec<Disks>,
+    /// `e2e`: compare with both raft-engine and openraft, and draw latency over throughput
+    #[arg(long, value_name = "SVG", conflicts_with = "against")]
+    pub(crate) chart: Option<PathBuf>,
+    /// Directory for the logs being measured.
+    #[arg(long, default_value = "figures-data")]
+    pub dir: PathBuf,
+    /// `core`, `e2e` and `servers`: alternate with another implementation and print the ratios
+    #[arg(long, value_enum)]
+    pub against: Option<OtherRaft>,
+    /// `e2e --against openraft`: give openraft a log on disk, and sync each write on both sides
+    #[arg(long)]
+    pub(crate) synced: bool,
+    /// `--against`: use this build of benches/peers, instead of building it
+    #[arg(long, value_name = "PROGRAM")]
+    pub(crate) peers: Option<PathBuf>,
+    /// `servers`: path of the program `etcd`
+    #[arg(long, default_value = "etcd")]
+    pub etcd: PathBuf,
+    /// Only print the median, without the minimum and maximum
+    #[arg(long)]
+    pub no_range: bool,
+    /// Skip the cells with five nodes.
+    #[arg(long)]
+    pub no_n5: bool,
+    /// `core-fixed`: the variant to measure.
+    #[arg(long, value_enum, default_value_t = Propose::Each)]
+    pub subject: Propose,
+    /// `core-fixed`: number of entries.
+    #[arg(long, default_value_t = 10_000)]
+    pub entries: u64,
+    /// `core-fixed`: number of nodes per group. `memory`: total number of nodes
+    #[arg(long)]
+    nodes: Option<usize>,
+    /// `idle` and `regions`: number of idle groups
+    #[arg(long, default_value_t = 10_000)]
+    pub groups: usize,
+    /// `memory`: only measure this cell, in the current process
+    #[arg(long)]
+    pub only: Option<String>,
+    /// `catchup` and `regions`: number of keys written
+    #[arg(long, default_value_t = 300_000)]
+    pub keys: u64,
+    /// `catchup`: number of entries that the store is missing
+    #[arg(long, default_value_t = 200_000)]
+    pub behind: u64,
+    /// `catchup`: maximum snapshot rate, in MiB per second
+    #[arg(long, default_value_t = 100)]
+    pub limit_mib: u64,
+    /// `recovery`: size of the log in MiB.
+    #[arg(long, default_value_t = 1024)]
+    pub mib: u64,
+    /// `regions`: use a tenth of the keys and groups, and less time
+    #[arg(long)]
+    pub quick: bool,
+    /// `regions`: measure this build of `raftkv`, instead of building it
+    #[arg(long, value_name = "PROGRAM")]
+    pub(crate) program: Option<PathBuf>,
+    /// `regions`: also compare with one region of this other build of `raftkv`. `e2e`: compare
+    /// with this other build of `figures`
+    #[arg(long, value_name = "PROGRAM")]
+    pub(crate) baseline: Option<PathBuf>,
+    /// `regions`: also compare with a Redis Cluster of this `redis-server`, version 7 or later
+    #[arg(long, value_name = "PROGRAM")]
+    pub(crate) redis: Option<PathBuf>,
+}
+
+impl What {
+    /// The options of the measurement.
+    #[must_use]
+    pub fn options(&self) -> &FigureOptions {
+        match self {
+            What::Core(options)
+            | What::CoreFixed(options)
+            | What::Idle(options)
+            | What::Memory(options)
+            | What::Servers(options) => options,
+            #[cfg(feature = "store")]
+            What::Store(workload) => workload.options(),
+        }
+    }
+}
+
+fn or(given: &[usize], default: &[usize]) -> Vec<usize> {
+    if given.is_empty() { default.to_vec() } else { given.to_vec() }
+}
+
+impl FigureOptions {
+    /// Fails if `e2e` could measure nothing with these options.
+    #[cfg(feature = "store")]
+    pub(crate) fn check_e2e(&self) -> Result<(), &'static str> {
+        let settings = self.disk.len() * self.round_trips().len() * self.payload.len().max(1);
+        let is_unsynced = self.against == Some(OtherRaft::Openraft) && !self.synced;
+        if self.rounds == Some(0) || self.clients.contains(&0) {
+            Err("--rounds and --clients must be at least 1")
+        } else if self.secs.is_some_and(|secs| !(0.0..=86_400.0).contains(&secs)) {
+            Err("--secs must be between 0 and 86400")
+        } else if self.chart.is_some() && settings > 1 {
+            Err("a chart shows one --disk, one --round-trip and one --payload")
+        } else if is_unsynced && (self.disk != [Disks::Shared] || self.baseline.is_some()) {
+            Err("add --synced to compare with openraft on other disks, or beside a baseline")
+        } else {
+            Ok(())
+        }
+    }
+
+    /// The number of rounds.
+    #[must_use]
+    pub fn rounds(&self, default: usize) -> usize {
+        self.rounds.unwrap_or(default)
+    }
+
+    /// The time per cell and round.
+    #[must_use]
+    pub fn time(&self, default_secs: f64) -> Duration {
+        Duration::try_from_secs_f64(self.secs.unwrap_or(default_secs)).unwrap_or(Duration::ZERO)
+    }
+
+    /// The payload sizes.
+    #[must_use]
+    pub fn payloads(&self, default: &[usize]) -> Vec<usize> {
+        or(&self.payload, default)
+    }
+
+    /// The batch sizes.
+    #[must_use]
+    pub fn batches(&self, default: &[usize]) -> Vec<usize> {
+        or(&self.batch, default)
+    }
+
+    /// The numbers of writes in flight.
+    #[must_use]
+    pub fn clients(&self, default: &[usize]) -> Vec<usize> {
+        or(&self.clients, default)
+    }
+
+    /// Returns the round trips between the stores, in ascending order and without repetitions.
+    #[must_use]
+    pub fn round_trips(&self) -> Vec<RoundTrip> {
+        let mut round_trips = self.round_trip.clone();
+        round_trips.sort_unstable();
+        round_trips.dedup();
+        round_trips
+    }
+
+    /// The number of nodes.
+    #[must_use]
+    pub fn nodes(&self, default: usize) -> usize {
+        self.nodes.unwrap_or(default)
+    }
+
+    /// Returns true if the filter includes the given cell.
+    #[must_use]
+    pub fn wants(&self, name: &str) -> bool {
+        self.filter.is_empty() || self.filter.iter().any(|part| name.contains(part))
+    }
+}

@@ -1,0 +1,8 @@
+//! How results are shown: statistics, tables and charts. Nothing here measures.
+
+pub(crate) mod chart;
+pub(crate) mod cost;
+pub mod headline;
+pub(crate) mod statistics;
+pub(crate) mod table;
+pub(crate) mod text;

@@ -1,0 +1,293 @@
+//! The results of a comparison, and their tables in Markdown: one per metric, with a row per cell.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+
+use super::statistics::median;
+use super::text::{markdown, rounded};
+
+/// The variants of other implementations.
+const VARIANTS: &[(&str, &str)] = &[
+    ("raft-rs", "one call per entry, with its MemStorage"),
+    ("raft-rs-many", "one message with all entries of a round"),
+    ("raft-rs-many-lean", "the same, with a storage that takes entries without cloning them"),
+    ("raft-rs-tikv", "like raft-rs, with TiKV's limit on the size of messages"),
+    ("raft-rs+floor", "raft-rs with a preallocated file and one fdatasync per batch"),
+    ("raft-rs+floor-async", "the preallocated file, written by a second thread of each node"),
+    ("raft-rs+raft-engine", "raft-rs with TiKV's log, written by the thread of the node"),
+    ("raft-rs+raft-engine-async", "raft-rs with TiKV's log, written by a second thread"),
+    ("openraft+memory-1thread", "its log is in memory. Ours is in a file, NOT SYNCED"),
+    ("openraft+memory-2threads", "its log is in memory. Ours is in a file, NOT SYNCED"),
+    ("openraft+raft-log-1thread", "large batches of writes, and a sync for each append"),
+    ("openraft+raft-log-2threads", "small batches, and one sync for the appends of 10 µs"),
+    ("etcd", "three servers, which sync each write as by default"),
+];
+
+/// In entries or writes per second.
+const RATE: &str = "per_s";
+/// The lowest possible latency. Only our subjects report it.
+const FLOOR: &str = "floor";
+/// The highest possible rate, likewise.
+const LIMIT: &str = "limit";
+
+/// The writes per second and the median latency in ms, by the size of the load.
+pub(super) type Curve = BTreeMap<usize, (f64, f64)>;
+
+/// The metrics that get a table: name, title, and the divisor for the title's unit.
+const METRICS: [(&str, &str, f64); 7] = [
+    (RATE, "per second", 1.0),
+    ("p50", "median latency in ms", 1e3),
+    ("p99", "p99 in ms", 1e3),
+    ("server_cpu", "CPU µs per request", 1.0),
+    ("cpu_per_write", "CPU µs per write", 1.0),
+    ("syncs_per_write", "delayed syncs per write", 1.0),
+    ("sync", "median delay of a sync in ms", 1e3),
+];
+
+/// The values of all rounds, for both sides.
+#[derive(Default)]
+pub(crate) struct Results {
+    /// In the order of their measurement.
+    cells: Vec<String>,
+    /// By cell and metric, and then by subject. Each list is sorted.
+    values: BTreeMap<(String, String), BTreeMap<String, Vec<f64>>>,
+}
+
+impl Results {
+    /// Adds lines with a name, metric, value and unit, separated by tabs.
+    pub(crate) fn add(&mut self, text: &str) {
+        for line in text.lines() {
+            let [name, metric, value, _] = line.split('\t').collect::<Vec<_>>()[..] else {
+                continue;
+            };
+            let [_, subject, cell] = name.splitn(3, '/').collect::<Vec<_>>()[..] else { continue };
+            let Ok(value) = value.parse() else { continue };
+            let metric = if metric.ends_with("_per_s") { RATE } else { metric };
+
+            if !self.cells.iter().any(|known| known == cell) {
+                self.cells.push(cell.to_owned());
+            }
+            let subjects = self.values.entry((cell.to_owned(), metric.to_owned())).or_default();
+            let values = subjects.entry(subject.to_owned()).or_default();
+            values.push(value);
+            values.sort_by(f64::total_cmp);
+        }
+    }
+
+    /// Compares each of our subjects with the best subject whose name starts with `peer`. Fails if
+    /// they have no cell in common.
+    pub(crate) fn tables(&self, ours: &[&str], peer: &str) -> Result<String, String> {
+        let has = |wanted| self.values.keys().any(|(_, metric)| metric == wanted);
+        let mut variants = BTreeSet::new();
+        let mut text = String::new();
+        for (metric, title, divisor) in METRICS {
+            let has_floor = has(FLOOR) && [RATE, "p50", "p99"].contains(&metric);
+            let has_limit = has(LIMIT) && metric == RATE;
+            let slowdown = |cell: &str| self.slowdown(cell, ours[0]).filter(|_| metric == "p50");
+            let has_slowdown = self.cells.iter().any(|cell| slowdown(cell).is_some());
+
+            let mut header = vec![title.to_owned()];
+            header.extend(has_floor.then(|| "floor in ms".to_owned()));
+            header.extend(has_limit.then(|| LIMIT.to_owned()));
+            header.extend([peer, "variant"].map(str::to_owned));
+            header.extend(ours.iter().flat_map(|own| [*own, "ratio"]).map(str::to_owned));
+            header.extend(has_slowdown.then(|| format!("{} against 1 in flight", ours[0])));
+
+            let mut rows = vec![header];
+            for cell in &self.cells {
+                let Some((variant, theirs)) = self.best(cell, metric, peer) else { continue };
+                let Some(compared) = self.compare(cell, metric, ours, theirs) else { continue };
+                variants.insert(variant);
+
+                let mut row = vec![self.label(cell)];
+                row.extend(has_floor.then(|| rounded(self.pooled(cell, FLOOR) / 1e3)));
+                row.extend(has_limit.then(|| rounded(self.pooled(cell, LIMIT))));
+                row.extend([with_spread(theirs, divisor), short_name(variant, peer).to_owned()]);
+                for (own, ratio) in compared {
+                    row.extend([with_spread(own, divisor), format!("{ratio:.2}")]);
+                }
+                row.extend(has_slowdown.then(|| slowdown(cell).map(rounded).unwrap_or_default()));
+                rows.push(row);
+            }
+            if rows.len() > 1 {
+                text += &markdown(&rows);
+            }
+        }
+        if variants.is_empty() {
+            return Err(format!("raftkv and {peer} have no cell in common; try without options"));
+        }
+
+        text += "Medians, ± half the range of the rounds without their lowest and highest quarter.\n\
+                 A ratio above 1 means that raftkv is better. Each row has the peer's best variant, \
+                 and\nbenches/peers/src has all settings.";
+        for (name, what) in VARIANTS.iter().filter(|(name, _)| variants.contains(name)) {
+            // Writing to a string always works.
+            let _ = write!(text, "\n- {}: {what}", short_name(name, peer));
+        }
+        Ok(text)
+    }
+
+    /// Returns a side's points on used logs, for the loads of one kind: `c` or `rate`. Each is from
+    /// the variant with the highest rate, or with the lowest latency if the rate is fixed.
+    pub(super) fn curve(&self, side: &str, kind: &str) -> Curve {
+        let point = |cell: &String| {
+            let load = load_of(cell)?.strip_prefix(kind)?.parse().ok()?;
+            let (variant, _) = self.best(cell, if kind == "c" { RATE } else { "p50" }, side)?;
+            let value = |metric| self.median(cell, metric, variant);
+            Some((load, (value(RATE)?, value("p50")? / 1e3)))
+        };
+        self.cells.iter().filter(|cell| !cell.ends_with("/new")).filter_map(point).collect()
+    }
+
+    /// Returns the first cell's network and disks in words, and its floor in ms.
+    pub(super) fn setting(&self) -> (String, f64) {
+        let cell = &self.cells[0];
+        let parts: Vec<_> = cell.split('/').skip(3).filter(|part| *part != "new").collect();
+        (self.label(&parts.join("/")), self.pooled(cell, FLOOR) / 1e3)
+    }
+
+    /// Returns a subject's median latency, as a multiple of that with one write in flight.
+    fn slowdown(&self, cell: &str, subject: &str) -> Option<f64> {
+        let alone = cell.replacen(load_of(cell)?, "c1", 1);
+        Some(self.median(cell, "p50", subject)? / self.median(&alone, "p50", subject)?)
+    }
+
+    fn median(&self, cell: &str, metric: &str, subject: &str) -> Option<f64> {
+        Some(median(self.subjects(cell, metric)?.get(subject)?))
+    }
+
+    fn subjects(&self, cell: &str, metric: &str) -> Option<&BTreeMap<String, Vec<f64>>> {
+        self.values.get(&(cell.to_owned(), metric.to_owned()))
+    }
+
+    /// Returns the name and the values of the peer's best variant.
+    fn best(&self, cell: &str, metric: &str, peer: &str) -> Option<(&str, &[f64])> {
+        let variants = self.subjects(cell, metric)?.iter().filter(|v| v.0.starts_with(peer));
+        let best = variants.max_by(|a, b| merit(metric, a.1).total_cmp(&merit(metric, b.1)));
+        best.map(|(name, values)| (&name[..], &values[..]))
+    }
+
+    /// Returns the values of each of our subjects, and how many times better they are than `theirs`.
+    fn compare(
+        &self,
+        cell: &str,
+        metric: &str,
+        ours: &[&str],
+        theirs: &[f64],
+    ) -> Option<Vec<(&[f64], f64)>> {
+        let subjects = self.subjects(cell, metric)?;
+        let compare = |own: &&str| {
+            let values = &subjects.get(*own)?[..];
+            Some((values, merit(metric, values) / merit(metric, theirs)))
+        };
+        ours.iter().map(compare).collect()
+    }
+
+    /// Returns the median of a cell's floors or limits, whichever subject has measured them.
+    fn pooled(&self, cell: &str, metric: &str) -> f64 {
+        let Some(subjects) = self.subjects(cell, metric) else { return f64::INFINITY };
+        let mut values: Vec<f64> = subjects.values().flatten().copied().collect();
+        values.sort_by(f64::total_cmp);
+        median(&values)
+    }
+
+    /// Puts a name like `n3/p256/c64/rtt5` into words. It leaves out the nodes and the payload if
+    /// all cells have the same.
+    fn label(&self, cell: &str) -> String {
+        let in_all = |part| self.cells.iter().all(|cell| cell.split('/').any(|own| own == part));
+        let words = cell.split('/').filter_map(|part| {
+            let digit = part.find(|c: char| c.is_ascii_digit()).unwrap_or(part.len());
+            Some(match part.split_at(digit) {
+                ("n" | "p", _) if in_all(part) => return None,
+                ("n", nodes) => format!("{nodes} nodes"),
+                ("p", bytes) => format!("{bytes} B"),
+                ("b", entries) => format!("batches of {entries}"),
+                ("c", requests) => format!("{requests} in flight"),
+                ("rtt", millis) => format!("round trip {millis} ms"),
+                ("rate", writes) => format!("{writes} per second"),
+                ("model", millis) => format!("model with syncs of {millis} ms"),
+                ("own", _) => "a directory each".to_owned(),
+                ("new", _) => "new logs".to_owned(),
+                _ => part.to_owned(),
+            })
+        });
+        words.collect::<Vec<_>>().join(", ")
+    }
+}
+
+/// Returns the `c64` of `n3/p256/c64/rtt5`.
+fn load_of(cell: &str) -> Option<&str> {
+    cell.split('/').nth(2)
+}
+
+/// Returns a number that is higher for better results.
+fn merit(metric: &str, sorted: &[f64]) -> f64 {
+    if metric == RATE { median(sorted) } else { 1.0 / median(sorted) }
+}
+
+/// Returns what a variant's name adds to that of the peer.
+fn short_name<'a>(variant: &'a str, peer: &str) -> &'a str {
+    variant.strip_prefix(peer).and_then(|rest| rest.strip_prefix('-')).unwrap_or("plain")
+}
+
+/// Returns the median with half the interquartile range, which a single stalled round doesn't move.
+fn with_spread(sorted: &[f64], divisor: f64) -> String {
+    let middle = median(sorted);
+    let figure = rounded(middle / divisor);
+    let quarter = sorted.len() / 4;
+    match sorted[quarter..sorted.len() - quarter] {
+        [low, .., high] => format!("{figure} ±{:.0} %", 50.0 * (high - low) / middle),
+        _ => figure,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the rows of all tables, without their padding.
+    fn rows(tables: &str) -> Vec<String> {
+        let rows = tables.lines().filter(|line| line.starts_with('|') && !line.contains("--"));
+        rows.map(|row| row.split_whitespace().collect::<Vec<_>>().join(" ")).collect()
+    }
+
+    #[test]
+    fn the_best_of_the_peer_counts() {
+        let mut results = Results::default();
+        for (name, rate, p99) in
+            [("raftkv", 600, 10), ("x", 100, 30), ("x-lean", 300, 40), ("floor", 900, 1)]
+        {
+            results.add(&format!("core/{name}/n3/p1/b1\tentries_per_s\t{rate}\t1/s"));
+            results.add(&format!("core/{name}/n3/p1/b1\tp99\t{p99}\tus"));
+        }
+
+        results.tables(&["missing"], "x").expect_err("an empty table is an error");
+        let expected = [
+            "| per second | x | variant | raftkv | ratio |",
+            "| batches of 1 | 300 | lean | 600 | 2.00 |",
+            "| p99 in ms | x | variant | raftkv | ratio |",
+            "| batches of 1 | 0.0300 | plain | 0.0100 | 3.00 |",
+        ];
+        assert_eq!(rows(&results.tables(&["raftkv"], "x").unwrap()), expected);
+    }
+
+    #[test]
+    fn a_row_has_its_floor_and_spreads() {
+        let mut results = Results::default();
+        for cell in ["n3/p1/c512", "n3/p1/c64/rtt5"] {
+            for p50 in [6600, 90_000, 6000, 5400, 5300] {
+                results
+                    .add(&format!("e2e/a/{cell}\tp50\t{p50}\tus\ne2e/a/{cell}\tfloor\t5100\tus"));
+                results.add(&format!("e2e/b/{cell}\tp50\t18000\tus\ne2e/x/{cell}\tp50\t9000\tus"));
+            }
+        }
+
+        let figures = "5.10 | 9.00 ±0 % | plain | 6.00 ±10 % | 1.50 | 18.0 ±0 % | 0.50 |";
+        let expected = [
+            "| median latency in ms | floor in ms | x | variant | a | ratio | b | ratio |",
+            &format!("| 512 in flight | {figures}"),
+            &format!("| 64 in flight, round trip 5 ms | {figures}"),
+        ];
+        assert_eq!(rows(&results.tables(&["a", "b"], "x").unwrap()), expected);
+    }
+}

@@ -1,0 +1,8 @@
+//! What is measured: the core, the log, stores and servers, each with its subcommand of `figures`.
+
+pub mod cluster;
+pub mod core;
+pub mod idle;
+pub mod memory;
+#[cfg(feature = "store")]
+pub mod store;

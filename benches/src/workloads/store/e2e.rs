@@ -1,0 +1,78 @@
+//! `e2e`: three stores in one process, each with its own log. A single client thread keeps a
+//! constant number of writes in flight, or starts them at a fixed rate, and measures how long it
+//! takes until each is applied.
+//!
+//! The stores are complete, with all of their threads, but exchange messages through channels,
+//! with or without a [delay](crate::delay). Their state machine does nothing but validate commands,
+//! so the results cover everything except for the storage engine.
+
+use kv_db::internal::open_unsynced;
+use kv_db::node::{directory_opener, open_directory};
+use raftstore::disk::WriteRoute;
+
+use crate::measure::against::{self, DIRECT, UNSYNCED};
+use crate::measure::cells::{self, Cell, figure};
+use crate::measure::options::FigureOptions;
+use crate::measure::rig::client::Load;
+use crate::measure::rig::{Plan, Start, Subject};
+use crate::workloads::store::commit::{Contender, cpu_time};
+use crate::workloads::store::device;
+pub use crate::workloads::store::replicated_log::{OpenDisk, Sink, Stores, Waiter};
+use crate::workloads::store::routes::routes_on;
+
+/// Returns the ways to write the log, by their names in the figures.
+fn variants() -> [(&'static str, OpenDisk); 4] {
+    [
+        ("raftkv", open_directory),
+        (DIRECT, directory_opener(WriteRoute::Direct)),
+        ("raftkv-written", directory_opener(WriteRoute::Written)),
+        (UNSYNCED, open_unsynced),
+    ]
+}
+
+/// Checks the options, and then runs the measurement or the comparison that they ask for.
+pub(crate) fn try_run(options: &FigureOptions) -> Result<(), String> {
+    options.check_e2e()?;
+    routes_on(&options.dir, &options.disk)?;
+
+    if options.against.is_some() || options.chart.is_some() || options.baseline.is_some() {
+        println!("{}", against::compare(options.against, options)?);
+    } else {
+        run(options);
+    }
+    Ok(())
+}
+
+/// Runs the measurement for each disk, round trip and load.
+pub fn run(options: &FigureOptions) {
+    let plan = Plan {
+        dir: options.dir.clone(),
+        disks: options.disk.clone(),
+        round_trips: options.round_trips(),
+        payloads: options.payloads(&[256]),
+        loads: Load::list(&options.clients(&[]), &options.rate),
+        time: options.time(0.7),
+        cpu_time,
+        device_bytes: device::bytes_written,
+    };
+
+    // The kernel writes an unsynced log back later, which would disturb other measurements.
+    let wants_unsynced = options.filter.iter().any(|part| part.contains("unsynced"));
+    let subjects = variants().into_iter().map(subject).filter(|it| it.is_synced || wants_unsynced);
+    let cells = plan.trials(subjects.collect()).into_iter().map(|(name, mut measure)| {
+        let convert = |(metric, value, unit)| figure(metric, value, unit);
+        Cell::new(name, move || measure().into_iter().map(convert).collect())
+    });
+    cells::run(cells.collect(), options.rounds(5), options);
+}
+
+fn subject((name, open): (&'static str, OpenDisk)) -> Subject {
+    let is_synced = name != UNSYNCED;
+    let start: Start = Box::new(move |site| {
+        let contender = Contender::start(site, open, is_synced);
+        // New stores fill their segments, as other implementations do before they are measured.
+        device::wait_until_idle();
+        Box::new(contender)
+    });
+    Subject { name, is_synced, reuses_files: true, start }
+}

@@ -5,6 +5,7 @@ use std::hint::black_box;
 use std::time::Duration;
 
 use benches::cells::noise;
+use benches::internal::timed;
 use bytes::{Bytes, BytesMut};
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use raft::{Body, Entries, Entry, LogId, Message, NodeId, Run};
@@ -48,16 +49,18 @@ fn codec(c: &mut Criterion) {
         group.throughput(Throughput::ElementsAndBytes { elements, bytes });
         let mut out = BytesMut::with_capacity(frame.len());
         group.bench_function(BenchmarkId::new("encode", name), |b| {
-            b.iter(|| {
+            b.iter_custom(timed(|| {
                 out.clear();
                 encode_messages(Lsn(0), black_box(&messages), &mut out);
-            });
+            }));
         });
         let frame = frame.freeze();
         let sum = u32::from_le_bytes([frame[4], frame[5], frame[6], frame[7]]);
         let content = frame.slice(FRAME_HEADER_BYTES..);
         group.bench_function(BenchmarkId::new("decode", name), |b| {
-            b.iter(|| decode_frame(black_box(content.clone()), sum).expect("the frame is valid"));
+            b.iter_custom(timed(|| {
+                decode_frame(black_box(content.clone()), sum).expect("the frame is valid")
+            }));
         });
     }
     group.finish();

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use benches::cells::{noise, warn_if_busy};
 use benches::cluster::{CoreCluster, Propose, fast_config};
 use benches::idle::quiet_config;
+use benches::internal::{self_timed, timed};
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use raft::NodeId;
 use raft::quorum::{Joint, Majority};
@@ -16,13 +17,15 @@ pub(crate) fn commit(c: &mut Criterion) {
     let mut group = c.benchmark_group("core/commit");
     for nodes in [1, 3, 5] {
         for payload in [16, 256, 4096] {
-            for batch in [1, 64, 1024] {
+            // The ladder of `cargo headline` has a column for 512.
+            let is_in_ladder = nodes == 3 && payload == 256;
+            for batch in [1, 64, 512, 1024].into_iter().filter(|it| *it != 512 || is_in_ladder) {
                 let mut cluster = CoreCluster::new(nodes, Propose::Each, fast_config);
                 let bytes = noise(payload, 1);
                 group.throughput(work(payload, batch));
                 let id = BenchmarkId::new(format!("n{nodes}"), format!("p{payload}/b{batch}"));
                 group.bench_function(id, |b| {
-                    b.iter(|| black_box(cluster.round(&bytes, batch)));
+                    b.iter_custom(timed(|| black_box(cluster.round(&bytes, batch))));
                 });
             }
         }
@@ -42,7 +45,9 @@ pub(crate) fn propose(c: &mut Criterion) {
             group.bench_function(
                 BenchmarkId::new(format!("p{payload}"), format!("b{batch}")),
                 |b| {
-                    b.iter_custom(|rounds| offered(&mut cluster, &bytes, batch, rounds));
+                    b.iter_custom(self_timed(|rounds| {
+                        offered(&mut cluster, &bytes, batch, rounds)
+                    }));
                 },
             );
         }
@@ -72,7 +77,7 @@ fn read_index(c: &mut Criterion) {
     for nodes in [1, 3, 5] {
         let mut cluster = CoreCluster::new(nodes, Propose::Each, fast_config);
         group.throughput(Throughput::Elements(1));
-        group.bench_function(format!("n{nodes}"), |b| b.iter(|| cluster.read()));
+        group.bench_function(format!("n{nodes}"), |b| b.iter_custom(timed(|| cluster.read())));
     }
     group.finish();
 }
@@ -87,10 +92,10 @@ fn quorum(c: &mut Criterion) {
     {
         let joint = Joint { incoming: voters(incoming), outgoing: voters(outgoing) };
         group.bench_function(BenchmarkId::new("committed", name), |b| {
-            b.iter(|| black_box(&joint).committed(|id| (id.get() * 7919) % 64));
+            b.iter_custom(timed(|| black_box(&joint).committed(|id| (id.get() * 7919) % 64)));
         });
         group.bench_function(BenchmarkId::new("vote_result", name), |b| {
-            b.iter(|| black_box(&joint).vote_result(|id| Some(id.get() % 2 == 0)));
+            b.iter_custom(timed(|| black_box(&joint).vote_result(|id| Some(id.get() % 2 == 0))));
         });
     }
     group.finish();
@@ -104,10 +109,14 @@ fn tick(c: &mut Criterion) {
         let mut clusters: Vec<CoreCluster> = (0..count).map(make).collect();
         group.throughput(Throughput::Elements(count));
         group.bench_function(BenchmarkId::new("leader", count), |b| {
-            b.iter(|| clusters.iter_mut().for_each(|cluster| cluster.leader().tick()));
+            b.iter_custom(timed(|| {
+                clusters.iter_mut().for_each(|cluster| cluster.leader().tick())
+            }));
         });
         group.bench_function(BenchmarkId::new("follower", count), |b| {
-            b.iter(|| clusters.iter_mut().for_each(|cluster| cluster.follower().tick()));
+            b.iter_custom(timed(|| {
+                clusters.iter_mut().for_each(|cluster| cluster.follower().tick())
+            }));
         });
     }
     group.finish();

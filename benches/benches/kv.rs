@@ -4,11 +4,13 @@
 //! In `kv/put` and `kv/get`, an iteration consists of a fixed number of concurrent requests.
 //! `kv/snapshot` only measures the state machine.
 
+use std::cell::LazyCell;
 use std::hint::black_box;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use benches::cells::noise;
+use benches::internal::{self_timed, timed};
 use bytes::Bytes;
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use crossbeam::channel::unbounded;
@@ -89,32 +91,41 @@ fn puts_and_gets(c: &mut Criterion) {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))
         .expect("the target directory is writable");
     let value = Bytes::from(noise(PAYLOAD, 1));
-    let safe = cluster(&dir.path().join("safe"), Reads::Index);
-    // Reads must find their keys, even if `kv/put` is filtered out.
-    requests(&safe, Way::Log, 64, KEYS, |n| put(n, &value));
-    measure(c, "kv/put", "log", |window, rounds| {
-        requests(&safe, Way::Log, window, rounds * window as u64, |n| put(n, &value))
-    });
     let get = |n| Request::from(Op::get(key(n)));
-    let gets = |cluster: &Cluster<KvNode>, path, window: usize, rounds| {
-        requests(cluster, path, window, rounds * window as u64, get)
+    let start = |name, reads| {
+        let cluster = cluster(&dir.path().join(name), reads);
+        // Reads must find their keys, even if `kv/put` is filtered out.
+        requests(&cluster, Way::Log, 64, KEYS, |n| put(n, &value));
+        cluster
     };
-    measure(c, "kv/get", "log", |window, rounds| gets(&safe, Way::Log, window, rounds));
-    measure(c, "kv/get", "read_index", |window, rounds| gets(&safe, Way::Read, window, rounds));
-    safe.stop().expect("a healthy cluster stops");
+    let stop = |cluster: &Cluster<KvNode>| cluster.stop().expect("a healthy cluster stops");
 
-    let lease = cluster(&dir.path().join("lease"), Reads::Lease);
-    requests(&lease, Way::Log, 64, KEYS, |n| put(n, &value));
-    measure(c, "kv/get", "lease", |window, rounds| gets(&lease, Way::Read, window, rounds));
-    lease.stop().expect("a healthy cluster stops");
+    let safe = LazyCell::new(|| start("safe", Reads::Index));
+    measure(c, ["kv/put", "log"], &safe, Way::Log, |n| put(n, &value));
+    measure(c, ["kv/get", "log"], &safe, Way::Log, get);
+    measure(c, ["kv/get", "read_index"], &safe, Way::Read, get);
+    LazyCell::get(&safe).into_iter().for_each(stop);
+
+    let lease = LazyCell::new(|| start("lease", Reads::Lease));
+    measure(c, ["kv/get", "lease"], &lease, Way::Read, get);
+    LazyCell::get(&lease).into_iter().for_each(stop);
 }
 
-fn measure(c: &mut Criterion, group: &str, name: &str, run: impl Fn(usize, u64) -> Duration) {
+fn measure(
+    c: &mut Criterion,
+    [group, name]: [&str; 2],
+    cluster: &LazyCell<Cluster<KvNode>, impl FnOnce() -> Cluster<KvNode>>,
+    way: Way,
+    make: impl Fn(u64) -> Request,
+) {
     let mut group = c.benchmark_group(group);
     for window in WINDOWS {
         group.throughput(Throughput::Elements(window as u64));
         group.bench_function(BenchmarkId::new(name, format!("w{window}")), |b| {
-            b.iter_custom(|rounds| run(window, rounds));
+            let cluster = LazyCell::force(cluster);
+            b.iter_custom(self_timed(|rounds| {
+                requests(cluster, way, window, rounds * window as u64, &make)
+            }));
         });
     }
     group.finish();
@@ -138,20 +149,23 @@ fn machine(keys: u64) -> KvMachine {
 fn snapshot(c: &mut Criterion) {
     let mut group = c.benchmark_group("kv/snapshot");
     for keys in [1_000, 100_000] {
-        let mut machine = machine(keys);
-        let mut take = || {
+        let mut machine = LazyCell::new(|| machine(keys));
+        let take = |machine: &mut KvMachine| {
             let (callback, answer) = KvCallback::pair();
             machine.read(RegionId::FIRST, vec![Query::snapshot(EPOCH, callback)]);
             answer.recv().expect("answered at once").expect("the store has the region")
         };
         group.throughput(Throughput::Elements(1));
-        group.bench_function(BenchmarkId::new("take", keys), |b| b.iter(&mut take));
-        let snapshot = take();
+        group.bench_function(BenchmarkId::new("take", keys), |b| {
+            let machine: &mut KvMachine = &mut machine;
+            b.iter_custom(timed(|| take(machine)));
+        });
         // Criterion's plots need one kind of throughput for the entire group.
         group.throughput(Throughput::Elements(keys));
         group.bench_function(BenchmarkId::new("scan", keys), |b| {
+            let snapshot = take(&mut machine);
             let mut row = Vec::new();
-            b.iter(|| {
+            b.iter_custom(timed(|| {
                 let mut seen = 0;
                 // A scan only lends its rows, so copy each one, as a reply or a backup does.
                 snapshot.scan(Cf::Default, b"", b"", false, &mut |key, value| {
@@ -163,7 +177,7 @@ fn snapshot(c: &mut Criterion) {
                     true
                 });
                 assert_eq!(seen, keys);
-            });
+            }));
         });
     }
     group.finish();

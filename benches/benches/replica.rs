@@ -16,6 +16,7 @@ use std::task::{Context, Wake, Waker};
 use std::time::{Duration, Instant};
 
 use benches::cells::noise;
+use benches::internal::{self_timed, timed};
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use crossbeam::channel::{Sender, unbounded};
 use raftstore::transport::local::Network;
@@ -71,7 +72,7 @@ fn propose(c: &mut Criterion) {
         group.throughput(Throughput::Elements(1));
         group.bench_function(BenchmarkId::new(role, format!("p{PAYLOAD}")), |b| {
             let replica = find(replicas.get_or_insert_with(|| start(dir.path())), is_leader);
-            b.iter(|| replica.propose(&payload).expect("the cluster is healthy"));
+            b.iter_custom(timed(|| replica.propose(&payload).expect("the cluster is healthy")));
         });
 
         group.throughput(Throughput::Elements(TASKS as u64));
@@ -82,7 +83,9 @@ fn propose(c: &mut Criterion) {
                     replica.propose_async(&payload).await.expect("the cluster is healthy");
                 }
             };
-            b.iter_custom(|rounds| run_all((0..TASKS).map(|_| Box::pin(task(rounds))).collect()));
+            b.iter_custom(self_timed(|rounds| {
+                run_all((0..TASKS).map(|_| Box::pin(task(rounds))).collect())
+            }));
         });
     }
     group.finish();

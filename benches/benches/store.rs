@@ -1,10 +1,14 @@
 //! Complete stores: three of them in this process, each with its own threads and a synced log in
 //! the build directory.
 //!
-//! In `store/commit`, there's always the same number of writes in flight, which make up one
+//! `log/commit` discards its commands, and `kv/commit` applies them to 100,000 keys. Their client
+//! hands all due writes to the loop together, as the server does. `store/commit` is like
+//! `log/commit`, but its client wakes the loop for each write.
+//!
+//! In these three, there's always the same number of writes in flight, which make up one
 //! iteration. Their time ends when the client learns that the write was applied. A single write
 //! shows the latency, and larger numbers show the throughput. Each is measured on all routes.
-//! The default route is also measured with a network's delay, where `rtt` is the round trip in
+//! The log's default route is also measured with a network's delay, where `rtt` is the round trip in
 //! milliseconds, and on the other disks of `BENCH_DISKS`. `benches/README.md` explains those, and
 //! the floor and the limit after each result.
 //!
@@ -17,11 +21,11 @@ use std::time::Duration;
 
 use benches::cells::noise;
 use benches::delay::RoundTrip;
-use benches::internal::{Cost, Disks, WarmStores, routes_on};
+use benches::internal::{Cost, Disks, Rung, WarmStores, routes_on, self_timed};
 use benches::store::regions::load::{Load, Shape};
 use criterion::{
-    AxisScale, BenchmarkId, Criterion, PlotConfiguration, Throughput, criterion_group,
-    criterion_main,
+    AxisScale, BenchmarkId, Criterion, PlotConfiguration, SamplingMode, Throughput,
+    criterion_group, criterion_main,
 };
 use kv_db::internal::Cluster;
 use kv_db::node::KvNode;
@@ -54,9 +58,22 @@ pub(crate) fn disks(dir: &Path) -> Vec<(Disks, Vec<WriteRoute>)> {
 
 /// Returns the cost of each benchmark that has run, by its id.
 pub(crate) fn commit(c: &mut Criterion) -> BTreeMap<String, Cost> {
-    let mut group = c.benchmark_group("store/commit");
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR"));
     let disks = disks(dir);
+    let mut costs = commit_on(c, "log/commit", Rung::Log, dir, &disks);
+    costs.extend(commit_on(c, "kv/commit", Rung::KeyValue, dir, &disks));
+    costs.extend(commit_on(c, "store/commit", Rung::LogOneByOne, dir, &disks));
+    costs
+}
+
+fn commit_on(
+    c: &mut Criterion,
+    name: &str,
+    rung: Rung,
+    dir: &Path,
+    disks: &[(Disks, Vec<WriteRoute>)],
+) -> BTreeMap<String, Cost> {
+    let mut group = c.benchmark_group(name);
     let settings = disks.iter().flat_map(|(disks, routes)| {
         let round_trips =
             if *disks == Disks::Shared { &ROUND_TRIPS[..] } else { &ROUND_TRIPS[1..2] };
@@ -65,31 +82,43 @@ pub(crate) fn commit(c: &mut Criterion) -> BTreeMap<String, Cost> {
 
     let mut costs = BTreeMap::new();
     group.plot_config(PlotConfiguration::default().summary_scale(AxisScale::Logarithmic));
+    if rung != Rung::LogOneByOne {
+        // Samples of equal length. Short ones would miss checkpoints and compactions.
+        group.sampling_mode(SamplingMode::Flat);
+    }
     for (disks, routes, round_trip) in settings {
-        let start = |route| WarmStores::start(dir, disks, route, round_trip, noise(PAYLOAD, 1));
+        if rung == Rung::KeyValue && round_trip != RoundTrip::ZERO {
+            continue;
+        }
+
+        let start =
+            |route| WarmStores::start(rung, dir, disks, route, round_trip, noise(PAYLOAD, 1));
         let suffix = round_trip.suffix() + &disks.suffix();
         let routes = if round_trip == RoundTrip::ZERO { &routes[..] } else { &routes[..1] };
-        let mut clusters: Vec<_> = routes.iter().map(|&route| (route, None)).collect();
-        for window in [1, 64, 512, 4096] {
-            group.throughput(Throughput::ElementsAndBytes {
-                elements: window as u64,
-                bytes: (window * PAYLOAD) as u64,
-            });
-            for (route, stores) in &mut clusters {
+        // One cluster at a time, or its checkpoint would disturb the next one.
+        for &route in routes {
+            let mut stores = None;
+            for window in [1, 64, 512, 4096] {
+                group.throughput(Throughput::ElementsAndBytes {
+                    elements: window as u64,
+                    bytes: (window * PAYLOAD) as u64,
+                });
                 let parameter = format!("p{PAYLOAD}/w{window}{suffix}");
                 group.bench_function(BenchmarkId::new(route.name(), &parameter), |b| {
-                    let stores = stores.get_or_insert_with(|| start(*route));
-                    b.iter_custom(|rounds| stores.commit(window, rounds * window as u64));
+                    let stores = stores.get_or_insert_with(|| start(route));
+                    b.iter_custom(self_timed(|rounds| {
+                        stores.commit(window, rounds * window as u64)
+                    }));
                 });
                 if let Some(cost) = stores.as_mut().and_then(|stores| stores.take_cost(window)) {
                     println!("{:24}floor:  {:.2?}", "", cost.floor);
                     println!("{:24}limit:  {:.0} writes per second", "", cost.limit);
                     println!("{:24}CPU:    {:.2?} per write\n", "", cost.cpu_per_write);
-                    costs.insert(format!("store/commit/{route}/{parameter}"), cost);
+                    costs.insert(format!("{name}/{route}/{parameter}"), cost);
                 }
             }
+            stores.into_iter().for_each(WarmStores::stop);
         }
-        clusters.into_iter().filter_map(|(_, stores)| stores).for_each(WarmStores::stop);
     }
 
     group.finish();
@@ -123,14 +152,14 @@ fn regions(c: &mut Criterion) {
             group.throughput(Throughput::Elements(writes));
             group.bench_function(BenchmarkId::new(name, format!("r{count}")), |b| {
                 let leader = &cluster.get_or_insert_with(|| start(count)).stores()[..1];
-                b.iter_custom(|rounds| {
+                b.iter_custom(self_timed(|rounds| {
                     let run =
                         load.drive(leader, shape, window, |sent| sent < rounds * window as u64);
                     if run.failed > 0 {
                         eprintln!("warning: {} requests have failed", run.failed);
                     }
                     run.elapsed
-                });
+                }));
             });
         }
         cluster.iter().for_each(|cluster| cluster.stop().expect("no store has failed"));

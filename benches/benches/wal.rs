@@ -10,6 +10,7 @@
 use std::cell::LazyCell;
 use std::time::Duration;
 
+use benches::internal::timed;
 use benches::store::routes_in;
 use benches::store::wal::{BenchLog, open_with};
 use criterion::{
@@ -49,14 +50,14 @@ fn append(c: &mut Criterion) {
                 let id = BenchmarkId::new(format!("{sync}/{route}"), format!("g{groups}/e{count}"));
                 group.bench_function(id, |b| {
                     let log: &mut BenchLog = log;
-                    b.iter(|| {
+                    b.iter_custom(timed(|| {
                         log.append(groups, count);
                         if is_synced {
                             log.sync();
                         } else {
                             log.collect();
                         }
-                    });
+                    }));
                     log.sync();
                 });
             }
@@ -71,22 +72,22 @@ fn recover(c: &mut Criterion) {
     let mut group = c.benchmark_group("wal/recover");
     for (groups, count) in [(1, 256), (100, 16), (10_000, 1)] {
         let dir = dir.path().join(groups.to_string());
-        let mut log = BenchLog::create_with(&dir, WriteRoute::default(), u64::MAX);
-        let mut entries = 0;
-        while entries * PAYLOAD < RECOVERED_BYTES {
-            log.append(groups, count);
-            entries += groups * count as u64;
-        }
-        log.sync();
-        drop(log);
+        let batches = RECOVERED_BYTES.div_ceil(groups * count as u64 * PAYLOAD);
+        let entries = batches * groups * count as u64;
+        let written = LazyCell::new(|| {
+            let mut log = BenchLog::create_with(&dir, WriteRoute::default(), u64::MAX);
+            (0..batches).for_each(|_| log.append(groups, count));
+            log.sync();
+        });
         let bytes = entries * PAYLOAD;
         group.throughput(Throughput::ElementsAndBytes { elements: entries, bytes });
         group.bench_function(format!("g{groups}"), |b| {
-            b.iter(|| {
+            LazyCell::force(&written);
+            b.iter_custom(timed(|| {
                 let (wal, found) = open_with(&dir, WriteRoute::default());
                 assert_eq!(found, entries, "all synced entries are recovered");
                 wal
-            });
+            }));
         });
     }
     group.finish();

@@ -1,10 +1,18 @@
 //! For the benchmarks and programs of this package. Anything here may change with any release.
 
+pub use crate::measure::compare::{CompareOptions, compare};
 pub use crate::measure::rig::disks::Disks;
+pub use crate::measure::routine::{self_timed, timed};
+pub use crate::measure::turn::greet;
 pub use crate::report::cost::Cost;
 use crate::report::headline::Row;
+pub use crate::report::ladder::ladder;
+pub use crate::workloads::effects::used_options;
 #[cfg(feature = "store")]
-pub use crate::workloads::store::{commit::WarmStores, routes::routes_on};
+pub use crate::workloads::store::{
+    commit::{Rung, WarmStores},
+    routes::routes_on,
+};
 
 /// Returns a row of the headline, with the cost of a benchmark of stores.
 #[must_use]

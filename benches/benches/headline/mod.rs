@@ -7,8 +7,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use benches::headline::{chart, table};
-use benches::internal::{Disks, row};
+use benches::internal::{Disks, ladder, row};
 use criterion::Criterion;
+use raftstore::disk::WriteRoute;
 use serde_json::Value;
 
 use crate::{core, store};
@@ -19,7 +20,7 @@ pub const FILTER: &str = "headline";
 /// Follows the table.
 const LEGEND: &str = "\
 - `core` is Raft alone, without disks: `n3` has three nodes, and `b64` takes 64 entries at a time.
-- `store` is three stores with synced logs: `w512` has 512 writes in flight, each one entry.
+- `log` and `kv` are three stores with synced logs: `w512` has 512 writes in flight, each one entry.
   `mapped`, `direct` or `written` is how the log reaches the disk, and `p256` means 256 bytes.
 - `rtt0.5` adds a round trip of 0.5 ms. `model1` is a model of a disk for each store, with syncs of
   1 ms. Without `model` or `own`, the stores share this machine's disk.
@@ -29,25 +30,36 @@ const LEGEND: &str = "\
 /// A benchmark's group, function and parameter.
 type Id = [String; 3];
 
-/// Returns the benchmarks, with the stores on the first route that works on their disks.
+/// Returns the benchmarks, with the stores on the first route that works on their disks. The
+/// ladder also has the direct route.
 fn selection() -> Vec<Id> {
     let core = [
         ["core/propose", "p256", "b1"],
         ["core/propose", "p256", "b64"],
         ["core/commit", "n3", "p256/b1"],
         ["core/commit", "n3", "p256/b64"],
+        ["core/commit", "n3", "p256/b512"],
     ];
 
     let mut ids = core.map(|id| id.map(str::to_owned)).to_vec();
     for (disks, routes) in store::disks(Path::new(env!("CARGO_TARGET_TMPDIR"))) {
-        let cells: &[&str] = match disks {
-            Disks::Shared => &["w1", "w512", "w1/rtt0.5", "w512/rtt0.5", "w1/rtt5", "w512/rtt5"],
-            _ => &["w1/rtt0.5", "w64/rtt0.5", "w512/rtt0.5"],
+        let mut add = |group: &str, route: WriteRoute, cells: &[&str]| {
+            for cell in cells {
+                let parameter = format!("p256/{cell}{}", disks.suffix());
+                ids.push([group, route.name(), &parameter].map(str::to_owned));
+            }
         };
-        for cell in cells {
-            let parameter = format!("p256/{cell}{}", disks.suffix());
-            ids.push(["store/commit", routes[0].name(), &parameter].map(str::to_owned));
+        if disks != Disks::Shared {
+            add("log/commit", routes[0], &["w1/rtt0.5", "w64/rtt0.5", "w512/rtt0.5"]);
+            continue;
         }
+
+        for group in ["log/commit", "kv/commit"] {
+            for &route in routes.iter().filter(|it| [routes[0], WriteRoute::Direct].contains(it)) {
+                add(group, route, &["w1", "w64", "w512"]);
+            }
+        }
+        add("log/commit", routes[0], &["w1/rtt0.5", "w512/rtt0.5", "w1/rtt5", "w512/rtt5"]);
     }
     ids
 }
@@ -63,10 +75,10 @@ pub fn run() -> Result<(), Box<dyn Error>> {
     }
 
     let mut criterion = Criterion::default()
-        .warm_up_time(Duration::from_secs(1))
-        .measurement_time(Duration::from_secs(4))
+        .warm_up_time(Duration::from_millis(400))
+        .measurement_time(Duration::from_millis(2500))
         .nresamples(10_000)
-        .sample_size(20)
+        .sample_size(10)
         .output_directory(&home)
         .configure_from_args()
         .with_filter(format!("^({})$", names.join("|")))
@@ -83,7 +95,7 @@ pub fn run() -> Result<(), Box<dyn Error>> {
         rows.push(row(name, entries, nanos, cost));
     }
 
-    let table = format!("{}\n{LEGEND}", table(&rows));
+    let table = format!("{}\n{LEGEND}\n{}", table(&rows), ladder(&rows));
     fs::write(home.join("headline.md"), &table)?;
     fs::write(home.join("headline.svg"), chart(&rows))?;
     println!("\n{table}\nSaved as headline.md and headline.svg in {}", home.display());

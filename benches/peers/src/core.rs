@@ -13,7 +13,7 @@ const COMPACT_EVERY: u64 = 2048;
 fn measure(c: &mut dyn CoreCluster, payload: &[u8], batch: usize, time: Duration) -> Vec<Figure> {
     let mut since = 0;
     let a = allocs();
-    let (n, t) = for_time(time, || {
+    let mut round = || {
         let done = c.round(payload, batch);
         since += done;
         if since >= COMPACT_EVERY {
@@ -21,7 +21,8 @@ fn measure(c: &mut dyn CoreCluster, payload: &[u8], batch: usize, time: Duration
             since = 0;
         }
         done
-    });
+    };
+    let (n, t) = crate::turn::sum(time, |time| for_time(time, &mut round));
     let b = allocs();
     let mut f = vec![
         fig("entries_per_s", n as f64 / t.as_secs_f64(), "1/s"),

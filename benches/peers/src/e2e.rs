@@ -98,6 +98,8 @@ fn open_log(kind: Kind, dir: &Path) -> Box<dyn NodeLog> {
 enum In {
     Msg(Message),
     Put(u64, Vec<u8>),
+    /// The writes of one pass, and the id of the first.
+    Puts(u64, Vec<Vec<u8>>),
     /// The `Ready` with this number is on disk, and so are all earlier ones.
     Persisted(u64),
     Stop,
@@ -180,6 +182,13 @@ fn write_loop(id: u64, jobs: Receiver<Job>, mut log: Box<dyn NodeLog>, network: 
     }
 }
 
+fn entry(id: u64, data: Vec<u8>) -> Entry {
+    let mut e = Entry::default();
+    e.set_context(id.to_le_bytes().to_vec().into());
+    e.data = data.into();
+    e
+}
+
 const MAX_PER_LOOP: usize = 4096;
 
 struct Node {
@@ -228,11 +237,9 @@ impl Node {
         for input in [first].into_iter().chain(inbox.try_iter().take(MAX_PER_LOOP)) {
             match input {
                 In::Msg(m) => self.raw.step(m).unwrap(),
-                In::Put(id, data) => {
-                    let mut e = Entry::default();
-                    e.set_context(id.to_le_bytes().to_vec().into());
-                    e.data = data.into();
-                    puts.push(e);
+                In::Put(id, data) => puts.push(entry(id, data)),
+                In::Puts(first, all) => {
+                    puts.extend((first..).zip(all).map(|(id, data)| entry(id, data)))
                 }
                 In::Persisted(number) => self.raw.on_persist_ready(number),
                 In::Stop => return false,
@@ -368,6 +375,10 @@ impl Leader for Threads {
     fn submit(&mut self, payload: &[u8]) {
         self.submitted += 1;
         self.tx[0].send(In::Put(self.submitted, payload.to_vec())).unwrap();
+    }
+    fn submit_together(&mut self, writes: usize, payload: &[u8]) {
+        self.tx[0].send(In::Puts(self.submitted + 1, vec![payload.to_vec(); writes])).unwrap();
+        self.submitted += writes as u64;
     }
     fn answers(&mut self, timeout: Duration) -> usize {
         let before = self.answered;

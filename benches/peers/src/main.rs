@@ -20,12 +20,15 @@ mod rig;
 #[cfg(feature = "etcd")]
 mod servers;
 mod subject;
+#[path = "../../src/measure/turn.rs"]
+#[rustfmt::skip]
+mod turn;
 mod util;
 mod wal;
 
 /// The path under which the shared files know each other.
 mod measure {
-    pub(crate) use crate::delay;
+    pub(crate) use crate::{delay, turn};
 }
 
 #[cfg(feature = "count-allocs")]
@@ -46,6 +49,7 @@ fn registry() -> subject::Registry {
 }
 
 fn main() {
+    turn::greet();
     let args: Vec<String> = std::env::args().skip(1).collect();
     let what = args.first().map_or("help", |s| s.as_str());
     let opts = util::Opts::parse(args.get(1..).unwrap_or(&[]));
@@ -69,4 +73,5 @@ fn main() {
         "servers" => servers::run(&opts),
         _ => eprintln!("see benches/README.md"),
     }
+    opts.warn_of_unused();
 }

@@ -267,8 +267,9 @@ const VARIANTS: [Variant; 4] = [
 fn config(variant: Variant) -> Arc<Config> {
     Arc::new(
         Config {
-            election_timeout_min: 1000,
-            election_timeout_max: 4000,
+            // A cluster that waits for its turn must keep its leader, and that leader its lease.
+            election_timeout_min: 600_000,
+            election_timeout_max: 1_200_000,
             heartbeat_interval: 250,
             max_payload_entries: 4096,
             purge_batch_size: 1024,
@@ -386,6 +387,10 @@ struct Alarm {
 impl Leader for Alarm {
     fn submit(&mut self, _: &[u8]) {
         self.writes += 1;
+    }
+
+    fn submit_together(&mut self, writes: usize, _: &[u8]) {
+        self.writes += writes;
     }
 
     fn answers(&mut self, timeout: Duration) -> usize {

@@ -6,6 +6,9 @@
 //! Before a write is answered, it is on the disks of a majority. raftkv speaks RESP, with a
 //! connection per client. etcd speaks gRPC, with `--conns` connections that all clients share,
 //! because that's faster for etcd than one each.
+//!
+//! raftkv is also measured with `--wal direct`, and with pipelines of `--batch` writes. These keep
+//! the same number of writes in flight on fewer connections.
 
 use std::future::Future;
 use std::net::TcpListener;
@@ -25,7 +28,10 @@ use tonic_prost::ProstCodec;
 
 use crate::util::*;
 
+/// Without `--keys`, this many are used in ascending order.
 const KEYS: u64 = 10_000;
+/// With it, this prime scatters the requests over the keys.
+const STRIDE: u64 = 2_654_435_761;
 
 // ---- Servers ----
 
@@ -43,7 +49,7 @@ struct Servers {
 }
 
 impl Servers {
-    fn start(system: System, program: &str, dir: &Path) -> Servers {
+    fn start(system: System, program: &str, extra: &[&str], dir: &Path) -> Servers {
         let free = |_| TcpListener::bind("127.0.0.1:0").unwrap();
         let (clients, peers): (Vec<_>, Vec<_>) =
             ((0..3).map(free).collect(), (0..3).map(free).collect());
@@ -107,6 +113,7 @@ impl Servers {
                     command.arg("--data-dir").arg(data);
                 }
             }
+            command.args(extra);
             if at == 0 {
                 eprintln!("{command:?}");
             }
@@ -186,26 +193,31 @@ impl Redis {
 
     async fn leads(&mut self) -> Asked<bool> {
         // Before the first election, every store claims to be the leader. This write waits for it.
-        self.set("first", b"").await?;
+        self.set(&["first".into()], b"").await?;
         self.0.write_all(b"ROLE\r\n").await?;
         self.line().await?;
         self.line().await?;
         Ok(self.line().await? == "master\r\n")
     }
 
-    async fn set(&mut self, key: &str, value: &[u8]) -> Asked<()> {
-        let mut request =
-            format!("*3\r\n$3\r\nSET\r\n${}\r\n{key}\r\n${}\r\n", key.len(), value.len())
-                .into_bytes();
-        request.extend_from_slice(value);
-        request.extend_from_slice(b"\r\n");
-        self.0.write_all(&request).await?;
-        let reply = self.line().await?;
-        if reply == "+OK\r\n" {
-            Ok(())
-        } else {
-            Err(reply.into())
+    /// Sends a pipeline with a SET for each key, and waits for all replies.
+    async fn set(&mut self, keys: &[String], value: &[u8]) -> Asked<()> {
+        let mut request = Vec::new();
+        for key in keys {
+            let head =
+                format!("*3\r\n$3\r\nSET\r\n${}\r\n{key}\r\n${}\r\n", key.len(), value.len());
+            request.extend_from_slice(head.as_bytes());
+            request.extend_from_slice(value);
+            request.extend_from_slice(b"\r\n");
         }
+        self.0.write_all(&request).await?;
+        for _ in keys {
+            let reply = self.line().await?;
+            if reply != "+OK\r\n" {
+                return Err(reply.into());
+            }
+        }
+        Ok(())
     }
 
     async fn get(&mut self, key: &str) -> Asked<usize> {
@@ -307,10 +319,11 @@ enum Client {
 }
 
 impl Client {
-    async fn set(&mut self, key: &str, value: &Bytes) {
+    /// Only raftkv gets more than one key at a time.
+    async fn set(&mut self, keys: &[String], value: &Bytes) {
         let done = match self {
-            Client::Redis(redis) => redis.set(key, value).await,
-            Client::Etcd(etcd) => etcd.set(key, value).await,
+            Client::Redis(redis) => redis.set(keys, value).await,
+            Client::Etcd(etcd) => etcd.set(&keys[0], value).await,
         };
         done.unwrap_or_else(|e| panic!("SET failed: {e}"));
     }
@@ -345,14 +358,14 @@ async fn clients(system: System, leader: &str, count: usize, conns: usize) -> Ve
 // ---- Measuring ----
 
 /// Writes all keys.
-async fn fill(clients: Vec<Client>, value: &Bytes) {
+async fn fill(clients: Vec<Client>, keys: u64, value: &Bytes) {
     let mut tasks = Vec::new();
     let count = clients.len();
     for (first, mut client) in clients.into_iter().enumerate() {
         let value = value.clone();
         tasks.push(tokio::spawn(async move {
-            for key in (first as u64..KEYS).step_by(count) {
-                client.set(&name_of(key, value.len()), &value).await;
+            for key in (first as u64..keys).step_by(count) {
+                client.set(&[name_of(key, value.len())], &value).await;
             }
         }));
     }
@@ -366,22 +379,35 @@ fn name_of(key: u64, len: usize) -> String {
     format!("{len}:{key:08}")
 }
 
-/// Lets each client send one request after the other, and returns all latencies.
-async fn load(clients: Vec<Client>, is_get: bool, value: Bytes, time: Duration) -> Lat {
+#[derive(Clone, Copy)]
+struct Requests {
+    is_get: bool,
+    /// The requests in a pipeline.
+    depth: usize,
+    keys: u64,
+    /// The distance between consecutive keys.
+    stride: u64,
+}
+
+/// Lets each client send one pipeline after the other, and returns all latencies.
+async fn load(clients: Vec<Client>, requests: Requests, value: Bytes, time: Duration) -> Lat {
+    let Requests { is_get, depth, keys, stride } = requests;
     let (stop, counter) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     let ask = |mut client: Client| {
         let (stop, counter, value) = (stop.clone(), counter.clone(), value.clone());
         tokio::spawn(async move {
             let mut lat = Lat::default();
             while !stop.load(Relaxed) {
-                let key = name_of(counter.fetch_add(1, Relaxed) % KEYS, value.len());
+                let next = |_| name_of(counter.fetch_add(stride, Relaxed) % keys, value.len());
+                let names: Vec<_> = (0..depth).map(next).collect();
                 let start = Instant::now();
                 if is_get {
-                    client.get(&key, value.len()).await;
+                    client.get(&names[0], value.len()).await;
                 } else {
-                    client.set(&key, &value).await;
+                    client.set(&names, &value).await;
                 }
-                lat.push(start.elapsed());
+                let elapsed = start.elapsed();
+                (0..depth).for_each(|_| lat.push(elapsed));
             }
             lat
         })
@@ -403,32 +429,78 @@ pub fn run(opts: &Opts) {
     let runtime = runtime.worker_threads(opts.num("threads", 1) as usize).enable_all().build();
     let runtime = Rc::new(runtime.unwrap());
     let mut cells = Vec::new();
-    for (system, name) in [(System::Raftkv, "raftkv"), (System::Etcd, "etcd")] {
-        let servers = Rc::new(Servers::start(system, &opts.text(name, name), &dir));
+    let keys = opts.num("keys", KEYS).max(1);
+    let loads = loads(opts, keys);
+    let last = Rc::new(std::cell::Cell::new(""));
+    for (system, name, program, extra) in [
+        (System::Raftkv, "raftkv", "raftkv", &[][..]),
+        (System::Etcd, "etcd", "etcd", &[]),
+        (System::Raftkv, "raftkv-direct", "raftkv", &["--wal", "direct"]),
+    ] {
+        let program = opts.text(program, program);
+        let servers = Rc::new(Servers::start(system, &program, extra, &fresh_dir(&dir, name)));
         let leader = runtime.block_on(servers.leader(system));
         for payload in opts.list("payload", &[256]) {
             let value = Bytes::from(noise(payload, 19));
-            runtime
-                .block_on(async { fill(clients(system, &leader, 100, conns).await, &value).await });
-            for (op, is_get) in [("set", false), ("get", true)] {
-                for count in opts.list("clients", &[256]) {
-                    let (runtime, servers) = (runtime.clone(), servers.clone());
-                    let (leader, value) = (leader.clone(), value.clone());
-                    cells.push(cell(
-                        format!("servers/{name}/{op}/p{payload}/c{count}"),
-                        move || {
-                            runtime.block_on(async {
-                                let clients = clients(system, &leader, count, conns).await;
-                                measure(&servers, load(clients, is_get, value.clone(), secs)).await
-                            })
-                        },
-                    ));
-                }
+            runtime.block_on(async {
+                fill(clients(system, &leader, 100, conns).await, keys, &value).await
+            });
+            for &(count, requests) in
+                loads.iter().filter(|it| system == System::Raftkv || it.1.depth == 1)
+            {
+                let op = if requests.is_get { "get" } else { "set" };
+                let mut id = format!("servers/{name}/{op}/p{payload}/c{count}");
+                id.extend((requests.depth > 1).then(|| format!("/d{}", requests.depth)));
+                id.extend(opts.has("keys").then(|| format!("/k{keys}")));
+
+                let (runtime, servers, last) = (runtime.clone(), servers.clone(), last.clone());
+                let (leader, value) = (leader.clone(), value.clone());
+                cells.push(cell(id, move || {
+                    if last.replace(name) != name {
+                        wait_for_checkpoints();
+                    }
+                    runtime.block_on(async {
+                        let clients = clients(system, &leader, count / requests.depth, conns).await;
+                        measure(&servers, load(clients, requests, value.clone(), secs)).await
+                    })
+                }));
             }
         }
     }
     interleave(cells, opts.rounds(3), opts);
     let _ = std::fs::remove_dir_all(dir);
+}
+
+/// Returns each number of requests in flight with each kind of request.
+fn loads(opts: &Opts, keys: u64) -> Vec<(usize, Requests)> {
+    let stride = if opts.has("keys") { STRIDE } else { 1 };
+    let counts = opts.list("clients", &[256]);
+    let pipelines = opts.list("batch", &[64]).into_iter().filter(|depth| *depth != 1);
+    let writes = [1].into_iter().chain(pipelines).map(|depth| (false, depth));
+
+    let mut loads = Vec::new();
+    for (is_get, depth) in writes.chain([(true, 1)]) {
+        let fitting: Vec<_> =
+            counts.iter().filter(|count| count.checked_rem(depth) == Some(0)).collect();
+        if fitting.is_empty() && opts.has("batch") {
+            eprintln!("warning: --batch {depth} has no effect, since it divides none of --clients");
+        }
+        loads.extend(
+            fitting.into_iter().map(|&count| (count, Requests { is_get, depth, keys, stride })),
+        );
+    }
+    loads
+}
+
+/// Waits until the cluster that was measured before leaves the disk alone, for up to three seconds.
+fn wait_for_checkpoints() {
+    for _ in 0..12 {
+        let before = crate::disk::device_bytes();
+        std::thread::sleep(Duration::from_millis(250));
+        if crate::disk::device_bytes() - before < 1 << 20 {
+            return;
+        }
+    }
 }
 
 async fn measure(servers: &Servers, load: impl Future<Output = Lat>) -> Vec<Figure> {

@@ -4,47 +4,62 @@ use crate::delay::RoundTrip;
 use crate::rig::client::Load;
 pub use crate::rig::noise;
 use crate::rig::{Plan, Subject};
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// Options after the subcommand, as `--key value`, `--key=value` or just `--key`.
-pub struct Opts(BTreeMap<String, String>);
+pub struct Opts {
+    given: BTreeMap<String, String>,
+    used: RefCell<BTreeSet<String>>,
+}
 
 impl Opts {
     pub fn parse(args: &[String]) -> Opts {
-        let mut map = BTreeMap::new();
+        let mut map: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         let mut i = 0;
         while i < args.len() {
             let Some(key) = args[i].strip_prefix("--") else {
                 panic!("expected --option, found {}", args[i]);
             };
             if let Some((key, value)) = key.split_once('=') {
-                map.insert(key.to_string(), value.to_string());
+                map.entry(key).or_default().push(value);
                 i += 1;
                 continue;
             }
             let value = args.get(i + 1).filter(|v| !v.starts_with("--"));
             i += if value.is_some() { 2 } else { 1 };
-            map.insert(key.to_string(), value.cloned().unwrap_or_else(|| "1".into()));
+            map.entry(key).or_default().push(value.map_or("1", String::as_str));
         }
-        Opts(map)
+        // A repeated option adds to its list, as in `figures`.
+        let given = map.into_iter().map(|(key, values)| (key.into(), values.join(","))).collect();
+        Opts { given, used: RefCell::default() }
+    }
+    fn get(&self, key: &str) -> Option<&String> {
+        self.used.borrow_mut().insert(key.to_string());
+        self.given.get(key)
+    }
+    pub fn warn_of_unused(&self) {
+        for key in self.given.keys().filter(|key| !self.used.borrow().contains(*key)) {
+            eprintln!("warning: --{key} has had no effect");
+        }
     }
     pub fn text(&self, key: &str, default: &str) -> String {
-        self.0.get(key).cloned().unwrap_or_else(|| default.into())
+        self.get(key).cloned().unwrap_or_else(|| default.into())
     }
     pub fn num(&self, key: &str, default: u64) -> u64 {
-        self.0.get(key).map_or(default, |v| v.parse().expect("a whole number"))
+        self.get(key).map_or(default, |v| v.parse().expect("a whole number"))
     }
     pub fn float(&self, key: &str, default: f64) -> f64 {
-        self.0.get(key).map_or(default, |v| v.parse().expect("a number"))
+        self.get(key).map_or(default, |v| v.parse().expect("a number"))
     }
     pub fn has(&self, key: &str) -> bool {
-        self.0.contains_key(key)
+        self.get(key).is_some()
     }
     /// Parses a comma-separated list of integers.
     pub fn list(&self, key: &str, default: &[usize]) -> Vec<usize> {
-        self.0.get(key).map_or_else(
+        self.get(key).map_or_else(
             || default.to_vec(),
             |v| v.split(',').map(|x| x.trim().parse().expect("a whole number")).collect(),
         )
@@ -138,6 +153,7 @@ pub fn run_e2e(subjects: Vec<Subject>, opts: &Opts) {
         round_trips: opts.round_trips(),
         payloads: opts.list("payload", &[256]),
         loads: Load::list(&opts.list("clients", &[]), &opts.list("rate", &[])),
+        in_passes: opts.has("pass"),
         time: opts.secs(0.7),
         cpu_time,
         device_bytes: crate::disk::device_bytes,

@@ -3,10 +3,11 @@
 
 use std::process::ExitCode;
 
-use benches::options::What;
+use benches::internal::{CompareOptions, compare, greet, used_options};
+use benches::options::{FigureOptions, What};
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
-use clap::{CommandFactory, Parser};
+use clap::{CommandFactory, FromArgMatches, Parser};
 
 /// Prints measurements, one per line, as tab-separated name, metric, value and unit.
 // Later measurements are listed here, since `What` can't get new variants.
@@ -17,19 +18,28 @@ enum Measurement {
     Listed(What),
     /// Clusters with many regions: capacity, throughput, transactions, growth and idle cost
     #[cfg(feature = "store")]
-    Regions(benches::options::FigureOptions),
+    Regions(FigureOptions),
     /// Clients that increment one key through three stores, by INCR and by a script
     #[cfg(feature = "store")]
-    Scripts(benches::options::FigureOptions),
+    Scripts(FigureOptions),
+    /// Tell whether the working tree is faster or slower than a commit
+    ///
+    /// Exits with code 1 if a benchmark is slower, and with 2 after an error.
+    #[command(bin_name = "cargo compare")]
+    Compare(CompareOptions),
 }
 
 fn main() -> ExitCode {
+    greet();
     // If the arguments are invalid, this prints the usage and exits with code 2.
     let measurement = Measurement::parse();
-    refuse_options_of_e2e();
-    benches::cells::warn_if_busy();
+    if !matches!(measurement, Measurement::Compare(_)) {
+        check_options();
+        benches::cells::warn_if_busy();
+    }
 
     let outcome = match measurement {
+        Measurement::Compare(options) => return compare(&options),
         Measurement::Listed(what) => run(&what),
         #[cfg(feature = "store")]
         Measurement::Regions(options) => benches::store::regions::run(&options),
@@ -45,15 +55,25 @@ fn main() -> ExitCode {
     }
 }
 
-/// All measurements share their options, but these would have no effect on the others.
-fn refuse_options_of_e2e() {
+/// All measurements share their options. Reports those that have no effect on this one.
+fn check_options() {
     let matches = Measurement::command().get_matches();
     let Some((name, given)) = matches.subcommand() else { return };
-    for option in ["disk", "rate", "chart"] {
-        if name != "e2e" && given.value_source(option) == Some(ValueSource::CommandLine) {
+    let options = FigureOptions::from_arg_matches(given).expect("they were parsed before");
+    let used = used_options(name, &options);
+
+    let command = Measurement::command();
+    for argument in command.find_subcommand(name).expect("it was parsed").get_arguments() {
+        let Some(option) = argument.get_long().filter(|it| !used.contains(it)) else { continue };
+        if given.value_source(argument.get_id().as_str()) != Some(ValueSource::CommandLine) {
+            continue;
+        }
+
+        if ["disk", "rate", "chart"].contains(&option) {
             let why = format!("--{option} only applies to e2e");
             Measurement::command().error(ErrorKind::ArgumentConflict, why).exit();
         }
+        eprintln!("warning: --{option} has no effect on this run of `figures {name}`");
     }
 }
 

@@ -1,22 +1,25 @@
 //! Comparisons with other implementations: `figures core --against raft-rs`.
 //!
 //! `benches/peers` contains the same workloads for other implementations. It isn't part of the
-//! workspace, so they never become dependencies of this project. The implementations are measured
-//! in turn, with the same options and on the same disk.
+//! workspace, so they never become dependencies of this project. The implementations take short
+//! turns, with the same options and on the same disk.
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use crate::measure::builds::{build_server, peers_program};
 pub use crate::measure::choices::OtherRaft;
-use crate::measure::options::FigureOptions;
+use crate::measure::options::{FigureOptions, check_output};
+use crate::measure::{sides, turn};
 use crate::report::chart;
-use crate::report::table::Results;
+use crate::report::table::{Results, VARIANTS};
 
 /// Our variant of `e2e` that doesn't wait for the disk.
 pub(crate) const UNSYNCED: &str = "raftkv-unsynced";
 /// Our variant of `e2e` that bypasses the page cache.
 pub(crate) const DIRECT: &str = "raftkv-direct";
+
+const ROUNDS: usize = 5;
 
 /// The subject `raftkv` of another build.
 const BASELINE: &str = "baseline";
@@ -53,12 +56,14 @@ pub fn run(peer: OtherRaft, options: &FigureOptions) -> Result<String, String> {
     compare(Some(peer), options)
 }
 
-/// A process that measures one of our subjects, or all variants of a peer.
+/// A process that measures one of our subjects, or one variant of a peer.
 struct Side<'a> {
+    /// Its name in the tables.
     name: &'a str,
     program: PathBuf,
     workload: &'a str,
-    filter: String,
+    /// Its name in its own program.
+    subject: &'a str,
 }
 
 /// Like [`run`], and also compares with the sides that `--chart` and `--baseline` add to `e2e`.
@@ -82,42 +87,29 @@ pub(crate) fn compare(peer: Option<OtherRaft>, options: &FigureOptions) -> Resul
                 .to_owned(),
         );
     }
-    if let Some(path) = &options.chart
-        && (path.is_dir() || !path.with_file_name(".").is_dir())
-    {
-        return Err(format!(
-            "--chart {}: expected a file in an existing directory",
-            path.display()
-        ));
-    }
+    check_output("--chart", options.chart.as_deref())?;
 
     let own = std::env::current_exe().map_err(|e| e.to_string())?;
     let ours = peer.map_or(&["raftkv"][..], |peer| peer.counterparts(&subcommand, synced));
-    let our_side = |name| Side {
-        name,
-        program: own.clone(),
-        workload: &subcommand,
-        filter: format!("/{name}/"),
-    };
+    let our_side = |name| Side { name, program: own.clone(), workload: &subcommand, subject: name };
     let mut sides: Vec<_> = ours.iter().copied().map(our_side).collect();
+    let mut names = ours.to_vec();
     let features: Vec<_> = workloads.iter().map(|[_, feature, _]| *feature).collect();
     if !features.is_empty() {
         let program = peers_program(&features.join(","), options)?;
-        for [workload, _, name] in workloads {
-            sides.push(Side {
-                name,
-                program: program.clone(),
-                workload,
-                filter: format!("/{name}"),
-            });
+        for [workload, _, peer] in workloads {
+            names.push(peer);
+            for name in variants_of(peer) {
+                sides.push(Side { name, program: program.clone(), workload, subject: name });
+            }
         }
     }
     if let Some(program) = options.baseline.clone().filter(|_| subcommand == "e2e") {
+        names.push(BASELINE);
         sides.push(Side { name: BASELINE, program, ..our_side("raftkv") });
     }
 
-    let names: Vec<_> = sides.iter().map(|side| side.name).collect();
-    let results = alternate(sides, options)?;
+    let results = measure(&sides, &settings(&subcommand, options), options.rounds(ROUNDS))?;
     let tables = names[ours.len()..].iter().map(|other| results.tables(ours, other));
     let tables = tables.collect::<Result<Vec<_>, _>>()?.join("\n\n");
     if let Some(path) = &options.chart {
@@ -128,39 +120,69 @@ pub(crate) fn compare(peer: Option<OtherRaft>, options: &FigureOptions) -> Resul
     Ok(tables)
 }
 
-/// Measures all rounds. The sides take turns for each disk and round trip, so their figures for a
-/// cell are only seconds apart.
-fn alternate(mut sides: Vec<Side<'_>>, options: &FigureOptions) -> Result<Results, String> {
-    let rounds = options.rounds(3);
+/// Returns the names of a peer's variants. A `+` would add a log, which makes it another peer.
+fn variants_of(peer: &str) -> impl Iterator<Item = &'static str> {
+    let names = VARIANTS.iter().map(|(name, _)| *name);
+    names.filter(move |name| name.strip_prefix(peer).is_some_and(|rest| !rest.contains('+')))
+}
+
+/// Returns the arguments for each combination of a disk and a round trip.
+fn settings(subcommand: &str, options: &FigureOptions) -> Vec<Vec<String>> {
+    if subcommand == "core" {
+        return vec![Vec::new()];
+    }
+
+    let mut settings = Vec::new();
+    for disks in &options.disk {
+        for round_trip in options.round_trips() {
+            settings.push(vec![format!("--disk={disks}"), format!("--round-trip={round_trip}")]);
+        }
+    }
+    settings
+}
+
+/// Measures all rounds, each with new processes.
+fn measure(all: &[Side<'_>], settings: &[Vec<String>], rounds: usize) -> Result<Results, String> {
+    let in_turns = all_take_turns(all)?;
     let mut results = Results::default();
     for round in 1..=rounds {
         eprintln!("round {round} of {rounds}");
-        for disks in &options.disk {
-            for round_trip in options.round_trips() {
-                for Side { name, program, workload, filter } in &sides {
-                    let mut command = Command::new(program);
-                    command.args([*workload, "--rounds", "1", "--no-range", "--filter", filter]);
-                    command.arg(format!("--round-trip={round_trip}"));
-                    command.args((*workload != "core").then(|| format!("--disk={disks}")));
-                    command.args(arguments());
-                    // A baseline calls itself raftkv, too.
-                    results.add(&measure(command)?.replace("/raftkv/", &format!("/{name}/")));
-                }
+        for setting in settings {
+            let commands = all.iter().map(|side| side.command(setting, in_turns));
+            for (side, printed) in all.iter().zip(sides::round(commands.collect())?) {
+                // A baseline calls itself raftkv, too.
+                results.add(&printed.replace("/raftkv/", &format!("/{}/", side.name)));
             }
         }
-        sides.rotate_left(1);
     }
     Ok(results)
 }
 
-/// Runs one side, and returns its output. If it fails, the error has its messages.
-fn measure(mut command: Command) -> Result<String, String> {
-    let output = command.output();
-    let output = output.map_err(|e| format!("{}: {e}", command.get_program().display()))?;
-    if !output.status.success() {
-        return Err(String::from_utf8_lossy(&output.stderr).into_owned());
+/// Returns false if a side is a program of 0.4.0. To be fair, all sides then do as it does.
+fn all_take_turns(all: &[Side<'_>]) -> Result<bool, String> {
+    for Side { program, .. } in all {
+        if !sides::takes_turns(program)? {
+            eprintln!(
+                "warning: {} can't take short turns or use --pass, so the sides run one after the \
+                 other, and submit their writes one by one",
+                program.display()
+            );
+            return Ok(false);
+        }
     }
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    Ok(true)
+}
+
+impl Side<'_> {
+    fn command(&self, setting: &[String], in_turns: bool) -> Command {
+        let mut command = Command::new(&self.program);
+        command.args([self.workload, "--rounds=1", &format!("--filter=/{}/", self.subject)]);
+        command.args(setting).args(arguments());
+        if in_turns {
+            command.env(turn::VARIABLE, "").args((self.workload != "core").then_some("--pass"));
+        }
+        command
+    }
 }
 
 /// Starts three servers of raftkv and three of etcd, and measures them in turn with the same
@@ -178,24 +200,34 @@ pub fn servers(options: &FigureOptions) -> Result<String, String> {
         ));
     }
     let client = peers_program("etcd", options)?;
-    let server = build_server()?;
+    let server = options.program.clone().map_or_else(build_server, Ok)?;
     let mut command = Command::new(client);
     command.arg("servers").arg("--raftkv").arg(server).arg("--each-round");
-    command.args(["--rounds", &options.rounds(3).to_string()]).args(arguments());
+    command.args(["--rounds", &options.rounds(ROUNDS).to_string()]).args(arguments());
     let output = command.stderr(Stdio::inherit()).output().map_err(|e| e.to_string())?;
     if !output.status.success() {
         return Err("the measurement failed".to_owned());
     }
     let mut results = Results::default();
     results.add(&String::from_utf8_lossy(&output.stdout));
-    results.tables(&["raftkv"], "etcd")
+    // A program of 0.4.0 only measures the default route.
+    results.tables(&["raftkv", DIRECT], "etcd").or_else(|_| results.tables(&["raftkv"], "etcd"))
 }
 
 /// The options of this process that apply to both sides as they are.
 fn arguments() -> Vec<String> {
-    let replaced = ["--against", "--baseline", "--chart", "--disk", "--rounds", "--round-trip"];
+    let replaced = [
+        "--against",
+        "--baseline",
+        "--chart",
+        "--disk",
+        "--rounds",
+        "--round-trip",
+        "--peers",
+        "--program",
+    ];
     let is_replaced = |name: &str| replaced.contains(&name);
-    let mut own = std::env::args().skip(2);
+    let mut own = std::env::args().skip(2).filter(|it| it != "--pass" && it != "--no-range");
     let mut options = Vec::new();
     while let Some(option) = own.next() {
         if is_replaced(&option) {

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use crate::measure::options::FigureOptions;
 pub use crate::measure::rig::noise;
+use crate::measure::turn;
 use crate::report::statistics::median;
 pub use crate::report::text::print;
 
@@ -44,6 +45,11 @@ impl Cell {
 
 /// Measures all selected cells, and prints the median and range of each result.
 pub fn run(mut cells: Vec<Cell>, rounds: usize, options: &FigureOptions) {
+    for part in &options.filter {
+        if !cells.iter().any(|cell| cell.name.contains(part)) {
+            eprintln!("warning: --filter {part} matches nothing");
+        }
+    }
     cells.retain(|cell| options.wants(&cell.name));
     // The values of each result, by cell and position.
     let mut seen: BTreeMap<(usize, usize), (Figure, Vec<f64>)> = BTreeMap::new();
@@ -73,6 +79,11 @@ pub fn run(mut cells: Vec<Cell>, rounds: usize, options: &FigureOptions) {
 
 /// Warns if other programs are using the processors, because the figures are then worth little.
 pub fn warn_if_busy() {
+    // A side would see the others start. Its comparison has checked before.
+    if turn::is_side() {
+        return;
+    }
+
     let before = processor_time();
     std::thread::sleep(Duration::from_millis(200));
     if let (Some((busy, all)), Some((busy_before, all_before))) = (processor_time(), before) {

@@ -3,8 +3,14 @@
 pub mod against;
 pub(crate) mod builds;
 pub mod cells;
+mod checkout;
 pub(crate) mod choices;
+pub(crate) mod compare;
+pub(crate) mod cpu;
 pub mod delay;
 pub mod options;
 #[cfg_attr(not(feature = "store"), allow(dead_code, unreachable_pub))]
 pub(crate) mod rig;
+pub(crate) mod routine;
+mod sides;
+pub(crate) mod turn;

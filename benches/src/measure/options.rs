@@ -1,7 +1,7 @@
-//! The command line of `figures`. All subcommands accept the same options (and ignore those they
+//! The command line of `figures`. All subcommands accept the same options (and warn of those they
 //! don't need), so that both sides of a comparison can be called with the same arguments.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::builder::RangedI64ValueParser;
@@ -91,7 +91,7 @@ pub struct FigureOptions {
     /// Payload sizes in bytes.
     #[arg(long, value_delimiter = ',')]
     payload: Vec<usize>,
-    /// Proposals per round.
+    /// Proposals per round. `servers` and `regions`: commands per pipeline
     #[arg(long, value_delimiter = ',')]
     batch: Vec<usize>,
     /// Numbers of writes in flight.
@@ -109,6 +109,9 @@ pub struct FigureOptions {
     /// store, or a directory for each store as A:B:C
     #[arg(long, value_delimiter = ',', default_value = "shared", allow_negative_numbers = true)]
     pub(crate) disk: Vec<Disks>,
+    /// `e2e`: hand all due writes to the leader together, as the server does. Comparisons always do
+    #[arg(long)]
+    pub(crate) pass: bool,
     /// `e2e`: compare with both raft-engine and openraft, and draw latency over throughput
     #[arg(long, value_name = "SVG", conflicts_with = "against")]
     pub(crate) chart: Option<PathBuf>,
@@ -148,7 +151,7 @@ pub struct FigureOptions {
     /// `memory`: only measure this cell, in the current process
     #[arg(long)]
     pub only: Option<String>,
-    /// `catchup` and `regions`: number of keys written
+    /// `catchup` and `regions`: number of keys written. `servers` has 10,000 unless this is given
     #[arg(long, default_value_t = 300_000)]
     pub keys: u64,
     /// `catchup`: number of entries that the store is missing
@@ -163,7 +166,7 @@ pub struct FigureOptions {
     /// `regions`: use a tenth of the keys and groups, and less time
     #[arg(long)]
     pub quick: bool,
-    /// `regions`: measure this build of `raftkv`, instead of building it
+    /// `regions` and `servers`: measure this build of `raftkv`, instead of building it
     #[arg(long, value_name = "PROGRAM")]
     pub(crate) program: Option<PathBuf>,
     /// `regions`: also compare with one region of this other build of `raftkv`. `e2e`: compare
@@ -193,6 +196,24 @@ impl What {
 
 fn or(given: &[usize], default: &[usize]) -> Vec<usize> {
     if given.is_empty() { default.to_vec() } else { given.to_vec() }
+}
+
+/// Fails if an option names a file that can't be created, before a measurement is wasted.
+pub(super) fn check_output(option: &str, path: Option<&Path>) -> Result<(), String> {
+    match path {
+        Some(path) if path.is_dir() || !path.with_file_name(".").is_dir() => {
+            Err(format!("{option} {}: expected a file in an existing directory", path.display()))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Returns the first value of an option, for a measurement that has no use for more.
+pub(crate) fn first_of(option: &str, values: &[usize]) -> usize {
+    if values.len() > 1 {
+        eprintln!("warning: all values of {option} but the first have no effect here");
+    }
+    values[0]
 }
 
 impl FigureOptions {

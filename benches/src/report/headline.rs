@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::cost::Cost;
-use super::text::rounded;
+use super::text::{rounded, unit_for};
 
 /// The result of one benchmark.
 #[derive(Clone, Debug)]
@@ -30,7 +30,7 @@ impl Row {
     }
 
     /// Returns the entries per second if an iteration takes this long.
-    fn rate(&self, nanos: f64) -> f64 {
+    pub(super) fn rate(&self, nanos: f64) -> f64 {
         self.entries as f64 * 1e9 / nanos
     }
 
@@ -69,15 +69,6 @@ pub fn table(rows: &[Row]) -> String {
         lines.push(format!("| {} |", cells.join(" | ")));
     }
     lines.join("\n") + "\n"
-}
-
-/// Returns the unit in which to print a time, and its length in nanoseconds.
-fn unit_for(nanos: f64) -> (&'static str, f64) {
-    match nanos {
-        ..1e3 => ("ns", 1.0),
-        ..1e6 => ("µs", 1e3),
-        _ => ("ms", 1e6),
-    }
 }
 
 /// The chart's layout, in pixels.

@@ -1,8 +1,10 @@
 //! How results are shown: statistics, tables and charts. Nothing here measures.
 
+pub(crate) mod changes;
 pub(crate) mod chart;
 pub(crate) mod cost;
 pub mod headline;
+pub(crate) mod ladder;
 pub(crate) mod statistics;
 pub(crate) mod table;
 pub(crate) mod text;

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
-use super::statistics::median;
+use super::statistics::{Ratio, median, sorted};
 use super::text::{markdown, rounded};
 
 /// The variants of other implementations.
-const VARIANTS: &[(&str, &str)] = &[
+pub(crate) const VARIANTS: &[(&str, &str)] = &[
     ("raft-rs", "one call per entry, with its MemStorage"),
     ("raft-rs-many", "one message with all entries of a round"),
     ("raft-rs-many-lean", "the same, with a storage that takes entries without cloning them"),
@@ -49,7 +49,7 @@ const METRICS: [(&str, &str, f64); 7] = [
 pub(crate) struct Results {
     /// In the order of their measurement.
     cells: Vec<String>,
-    /// By cell and metric, and then by subject. Each list is sorted.
+    /// By cell and metric, and then by subject. Each list is in the order of the rounds.
     values: BTreeMap<(String, String), BTreeMap<String, Vec<f64>>>,
 }
 
@@ -70,7 +70,6 @@ impl Results {
             let subjects = self.values.entry((cell.to_owned(), metric.to_owned())).or_default();
             let values = subjects.entry(subject.to_owned()).or_default();
             values.push(value);
-            values.sort_by(f64::total_cmp);
         }
     }
 
@@ -95,16 +94,19 @@ impl Results {
 
             let mut rows = vec![header];
             for cell in &self.cells {
-                let Some((variant, theirs)) = self.best(cell, metric, peer) else { continue };
+                let best = self.best(cell, metric, peer);
+                let theirs = best.map_or(&[][..], |(_, values)| values);
                 let Some(compared) = self.compare(cell, metric, ours, theirs) else { continue };
-                variants.insert(variant);
+                variants.extend(best.map(|(variant, _)| variant));
 
                 let mut row = vec![self.label(cell)];
                 row.extend(has_floor.then(|| rounded(self.pooled(cell, FLOOR) / 1e3)));
                 row.extend(has_limit.then(|| rounded(self.pooled(cell, LIMIT))));
-                row.extend([with_spread(theirs, divisor), short_name(variant, peer).to_owned()]);
+                row.push(best.map_or("-".to_owned(), |_| with_spread(theirs, divisor)));
+                row.push(best.map_or("-", |(variant, _)| short_name(variant, peer)).to_owned());
                 for (own, ratio) in compared {
-                    row.extend([with_spread(own, divisor), format!("{ratio:.2}")]);
+                    row.push(with_spread(own, divisor));
+                    row.push(ratio.map_or("-".to_owned(), |ratio| ratio.to_string()));
                 }
                 row.extend(has_slowdown.then(|| slowdown(cell).map(rounded).unwrap_or_default()));
                 rows.push(row);
@@ -118,8 +120,10 @@ impl Results {
         }
 
         text += "Medians, ± half the range of the rounds without their lowest and highest quarter.\n\
-                 A ratio above 1 means that raftkv is better. Each row has the peer's best variant, \
-                 and\nbenches/peers/src has all settings.";
+                 A ratio above 1 means that raftkv is better. It is the geometric mean over the \
+                 rounds.\nWith a confidence of 95 %, all ratios of a table are within their \
+                 brackets; more --rounds narrow them.\nEach row has the peer's best variant, and \
+                 benches/peers/src has all settings.";
         for (name, what) in VARIANTS.iter().filter(|(name, _)| variants.contains(name)) {
             // Writing to a string always works.
             let _ = write!(text, "\n- {}: {what}", short_name(name, peer));
@@ -174,11 +178,12 @@ impl Results {
         metric: &str,
         ours: &[&str],
         theirs: &[f64],
-    ) -> Option<Vec<(&[f64], f64)>> {
+    ) -> Option<Vec<(&[f64], Option<Ratio>)>> {
         let subjects = self.subjects(cell, metric)?;
         let compare = |own: &&str| {
             let values = &subjects.get(*own)?[..];
-            Some((values, merit(metric, values) / merit(metric, theirs)))
+            let (over, under) = if metric == RATE { (values, theirs) } else { (theirs, values) };
+            Some((values, Ratio::of(over, under, self.cells.len() * ours.len())))
         };
         ours.iter().map(compare).collect()
     }
@@ -186,8 +191,7 @@ impl Results {
     /// Returns the median of a cell's floors or limits, whichever subject has measured them.
     fn pooled(&self, cell: &str, metric: &str) -> f64 {
         let Some(subjects) = self.subjects(cell, metric) else { return f64::INFINITY };
-        let mut values: Vec<f64> = subjects.values().flatten().copied().collect();
-        values.sort_by(f64::total_cmp);
+        let values: Vec<f64> = subjects.values().flatten().copied().collect();
         median(&values)
     }
 
@@ -198,7 +202,7 @@ impl Results {
         let words = cell.split('/').filter_map(|part| {
             let digit = part.find(|c: char| c.is_ascii_digit()).unwrap_or(part.len());
             Some(match part.split_at(digit) {
-                ("n" | "p", _) if in_all(part) => return None,
+                ("n" | "p" | "k", _) if in_all(part) => return None,
                 ("n", nodes) => format!("{nodes} nodes"),
                 ("p", bytes) => format!("{bytes} B"),
                 ("b", entries) => format!("batches of {entries}"),
@@ -206,6 +210,9 @@ impl Results {
                 ("rtt", millis) => format!("round trip {millis} ms"),
                 ("rate", writes) => format!("{writes} per second"),
                 ("model", millis) => format!("model with syncs of {millis} ms"),
+                ("d", depth) => format!("pipelines of {depth}"),
+                ("k", keys) => format!("{keys} keys"),
+                ("pass", _) => return None,
                 ("own", _) => "a directory each".to_owned(),
                 ("new", _) => "new logs".to_owned(),
                 _ => part.to_owned(),
@@ -221,8 +228,8 @@ fn load_of(cell: &str) -> Option<&str> {
 }
 
 /// Returns a number that is higher for better results.
-fn merit(metric: &str, sorted: &[f64]) -> f64 {
-    if metric == RATE { median(sorted) } else { 1.0 / median(sorted) }
+fn merit(metric: &str, values: &[f64]) -> f64 {
+    if metric == RATE { median(values) } else { 1.0 / median(values) }
 }
 
 /// Returns what a variant's name adds to that of the peer.
@@ -231,8 +238,9 @@ fn short_name<'a>(variant: &'a str, peer: &str) -> &'a str {
 }
 
 /// Returns the median with half the interquartile range, which a single stalled round doesn't move.
-fn with_spread(sorted: &[f64], divisor: f64) -> String {
-    let middle = median(sorted);
+fn with_spread(values: &[f64], divisor: f64) -> String {
+    let sorted = sorted(values);
+    let middle = median(values);
     let figure = rounded(middle / divisor);
     let quarter = sorted.len() / 4;
     match sorted[quarter..sorted.len() - quarter] {
@@ -272,6 +280,16 @@ mod tests {
     }
 
     #[test]
+    fn a_ratio_pairs_the_figures_of_each_round() {
+        let mut results = Results::default();
+        for (ours, theirs) in [(100, 110), (110, 100), (100, 100)] {
+            results.add(&format!("s/a/c1\tops_per_s\t{ours}\t-\ns/x/c1\tops_per_s\t{theirs}\t-"));
+        }
+        let tables = results.tables(&["a"], "x").unwrap();
+        assert!(tables.contains("| 1.00 (0.79 to 1.27) |"), "{tables}");
+    }
+
+    #[test]
     fn a_row_has_its_floor_and_spreads() {
         let mut results = Results::default();
         for cell in ["n3/p1/c512", "n3/p1/c64/rtt5"] {
@@ -282,7 +300,8 @@ mod tests {
             }
         }
 
-        let figures = "5.10 | 9.00 ±0 % | plain | 6.00 ±10 % | 1.50 | 18.0 ±0 % | 0.50 |";
+        let figures = "5.10 | 9.00 ±0 % | plain | 6.00 ±10 % | 0.90 (0.08 to 9.63) | \
+            18.0 ±0 % | 0.50 (0.50 to 0.50) |";
         let expected = [
             "| median latency in ms | floor in ms | x | variant | a | ratio | b | ratio |",
             &format!("| 512 in flight | {figures}"),

@@ -30,6 +30,15 @@ pub(crate) fn rounded(value: f64) -> String {
     digits
 }
 
+/// Returns the unit in which to print a time, and its length in nanoseconds.
+pub(super) fn unit_for(nanos: f64) -> (&'static str, f64) {
+    match nanos {
+        ..1e3 => ("ns", 1.0),
+        ..1e6 => ("µs", 1e3),
+        _ => ("ms", 1e6),
+    }
+}
+
 /// Returns a table whose first row is its header, followed by an empty line. The columns are
 /// padded, so that it is also readable in a terminal.
 pub(crate) fn markdown(rows: &[Vec<String>]) -> String {

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use crate::measure::cells::{self, Cell, Figure, during, figure, noise};
-use crate::measure::options::FigureOptions;
+use crate::measure::options::{FigureOptions, first_of};
+use crate::measure::turn;
 use crate::workloads::cluster::{CoreCluster, Propose, fast_config};
 
 /// Entries that warm up a new cluster.
@@ -35,7 +36,8 @@ fn cell(propose: Propose, nodes: usize, payload: usize, batch: usize, time: Dura
         for _ in 0..(WARM_UP / batch).max(2) {
             cluster.round(&payload, batch);
         }
-        let (entries, elapsed) = during(time, || cluster.round(&payload, batch));
+        let (entries, elapsed) =
+            turn::sum(time, |time| during(time, || cluster.round(&payload, batch)));
         rates(entries, elapsed)
     })
 }
@@ -49,8 +51,8 @@ fn rates(entries: u64, elapsed: Duration) -> Vec<Figure> {
 
 /// `core-fixed`: processes a fixed number of entries, for use with an instruction counter.
 pub fn run_fixed(options: &FigureOptions) {
-    let first = |given: Vec<usize>| given.first().copied().unwrap_or(1);
-    let (payload, batch) = (first(options.payloads(&[256])), first(options.batches(&[64])));
+    let payload = first_of("--payload", &options.payloads(&[256]));
+    let batch = first_of("--batch", &options.batches(&[64]));
     let propose = options.subject;
     let mut cluster = CoreCluster::new(options.nodes(3), propose, fast_config);
     let bytes = noise(payload, 1);

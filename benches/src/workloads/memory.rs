@@ -14,6 +14,10 @@ use crate::workloads::cluster::{CoreCluster, Propose, empty_log, fast_config};
 /// Measures both cells, or only the requested one. This needs Linux and glibc.
 pub fn run(options: &FigureOptions) -> Result<(), String> {
     let nodes = options.nodes(10_000);
+    if options.only.as_deref().is_some_and(|it| !["raftkv/follower", "raftkv/leader"].contains(&it))
+    {
+        eprintln!("warning: --only matches nothing; use raftkv/follower or raftkv/leader");
+    }
     let measured = ["follower", "leader"].iter().all(|kind| {
         let label = format!("raftkv/{kind}");
         match &options.only {

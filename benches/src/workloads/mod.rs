@@ -2,6 +2,7 @@
 
 pub mod cluster;
 pub mod core;
+pub(crate) mod effects;
 pub mod idle;
 pub mod memory;
 #[cfg(feature = "store")]

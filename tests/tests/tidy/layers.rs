@@ -26,13 +26,16 @@ const HARNESS: &str = "time message_kind filter linearizability mutants record p
 const BENCHES: &str = "report measure workloads internal";
 
 const BENCHES_FOLDERS: [(&str, &str); 5] = [
-    ("report", "text statistics cost table chart headline"),
-    ("measure", "delay rig choices options cells builds against"),
+    ("report", "text statistics cost table chart headline ladder changes"),
+    (
+        "measure",
+        "cpu turn sides delay rig choices options cells builds against routine checkout compare",
+    ),
     ("measure/rig", "reading client disks"),
-    ("workloads", "cluster core idle memory store"),
+    ("workloads", "cluster core idle memory store effects"),
     (
         "workloads/store",
-        "device routes model network floor wal recovery replicated_log commit e2e catchup \
+        "device routes model network floor wal recovery replicated_log key_value commit e2e catchup \
          connection servers scripts regions",
     ),
 ];

@@ -45,6 +45,8 @@ impl fmt::Display for Load {
 pub(crate) trait Leader: Send {
     /// Starts a write without blocking.
     fn submit(&mut self, payload: &[u8]);
+    /// Starts several writes, and wakes the leader once for all of them.
+    fn submit_together(&mut self, writes: usize, payload: &[u8]);
     /// Waits for answers, and returns their number, or 0 after the timeout.
     fn answers(&mut self, timeout: Duration) -> usize;
 }
@@ -54,6 +56,7 @@ pub(crate) trait Leader: Send {
 pub(crate) struct Client {
     /// The most writes in flight.
     pub(crate) window: usize,
+    in_passes: bool,
     /// `None` in a closed loop.
     arrivals: Option<Arrivals>,
     /// A closed loop ends after this many more writes, or after `time`.
@@ -85,6 +88,7 @@ impl Client {
     pub(crate) fn counted(window: usize, writes: u64) -> Client {
         Client {
             window,
+            in_passes: false,
             arrivals: None,
             writes_left: writes,
             time: Duration::MAX,
@@ -96,6 +100,12 @@ impl Client {
         }
     }
 
+    /// Chooses whether all due writes reach the leader together, like the requests that the server
+    /// has read in one pass over its connections. By default, each one wakes the leader.
+    pub(crate) fn in_passes(self, in_passes: bool) -> Client {
+        Client { in_passes, ..self }
+    }
+
     /// Sends all writes, and waits for their answers.
     pub(crate) fn run(mut self, leader: &mut impl Leader, payload: &[u8]) -> Client {
         let has_timers = self.has_fixed_rate();
@@ -104,7 +114,10 @@ impl Client {
                 remove_timer_slack();
             }
             loop {
-                (0..self.take_due()).for_each(|_| leader.submit(payload));
+                match self.take_due() {
+                    writes @ 1.. if self.in_passes => leader.submit_together(writes, payload),
+                    writes => (0..writes).for_each(|_| leader.submit(payload)),
+                }
                 if self.is_done() {
                     return self;
                 }
@@ -169,14 +182,19 @@ impl Client {
         timer.map_or(Duration::MAX, |at| at.saturating_sub(self.start.elapsed()))
     }
 
-    /// Returns the rate and the percentiles. Writes that were never sent count with their wait so far.
-    pub(crate) fn readings(&self) -> Vec<Reading> {
-        let unsent = self.arrivals.clone().into_iter().flatten().map(|planned| self.now - planned);
-        let mut all: Vec<_> = self.latencies.iter().copied().chain(unsent).collect();
+    /// Returns the rate and the percentiles of several runs together. Writes that were never sent
+    /// count with their wait so far.
+    pub(crate) fn readings(runs: &[Client]) -> Vec<Reading> {
+        let mut all: Vec<_> = runs.iter().flat_map(|run| &run.latencies).copied().collect();
+        let answered = all.len();
+        for run in runs {
+            all.extend(run.arrivals.clone().into_iter().flatten().map(|planned| run.now - planned));
+        }
         all.sort_unstable();
 
         let at = |share: f64| micros(all[((all.len() - 1) as f64 * share).round() as usize]);
-        let rate = self.latencies.len() as f64 / self.elapsed().as_secs_f64();
+        let rate =
+            answered as f64 / runs.iter().map(Client::elapsed).sum::<Duration>().as_secs_f64();
         vec![("writes_per_s", rate, "1/s"), ("p50", at(0.50), "us"), ("p99", at(0.99), "us")]
     }
 }
@@ -216,6 +234,30 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
+    /// Records the size of each hand-over, and answers the last one.
+    impl Leader for Vec<usize> {
+        fn submit(&mut self, _: &[u8]) {
+            self.push(1);
+        }
+
+        fn submit_together(&mut self, writes: usize, _: &[u8]) {
+            self.push(writes);
+        }
+
+        fn answers(&mut self, _: Duration) -> usize {
+            self[self.len() - 1]
+        }
+    }
+
+    #[test]
+    fn only_a_client_with_passes_hands_writes_over_together() {
+        for (in_passes, expected) in [(false, &[1; 5][..]), (true, &[3, 2])] {
+            let mut leader = Vec::new();
+            Client::counted(3, 5).in_passes(in_passes).run(&mut leader, b"");
+            assert_eq!(leader, expected);
+        }
+    }
+
     #[test]
     fn gaps_between_arrivals_are_exponential() {
         let times: Vec<_> = Arrivals::new(10_000, SECOND, 1).collect();
@@ -242,6 +284,6 @@ mod tests {
         assert_eq!(client.take_due(), IN_FLIGHT_MAX);
         client.advance(IN_FLIGHT_MAX, client.start + 4 * SECOND);
         assert!(client.is_done());
-        assert_eq!(client.readings()[0], ("writes_per_s", 1024.0, "1/s"));
+        assert_eq!(Client::readings(&[client])[0], ("writes_per_s", 1024.0, "1/s"));
     }
 }

@@ -123,30 +123,33 @@ impl Site {
         Ok(site)
     }
 
-    /// Returns the size of the files of the store that has the most.
+    /// Returns the size of the log files of the store that has the most.
     pub(crate) fn largest_log_bytes(&self) -> u64 {
         let bytes = |dir| {
             let files = fs::read_dir(dir).expect("the directory exists").flatten();
-            files.flat_map(|file| file.metadata()).map(|file| file.len()).sum()
+            let logs =
+                files.filter(|file| !file.file_name().to_string_lossy().contains("checkpoint"));
+            logs.flat_map(|file| file.metadata()).map(|file| file.len()).sum()
         };
         self.dirs.iter().map(bytes).max().unwrap_or(0)
     }
 
     /// Returns the number and the median time of the model's syncs since the last call. Panics if
-    /// the client's writes have bypassed the model.
-    pub(crate) fn audit(&self, client: &Client) -> Vec<Reading> {
+    /// the clients' writes have bypassed the model.
+    pub(crate) fn audit(&self, runs: &[Client]) -> Vec<Reading> {
         let Some(model) = &self.model else { return Vec::new() };
         let mut slept = mem::take(&mut *model.slept.lock().expect("no holder panics"));
         slept.sort_unstable();
 
+        let latencies = || runs.iter().flat_map(|run| &run.latencies);
         let least = model.sync + self.round_trip.duration();
         assert!(!slept.is_empty(), "the model has delayed no sync");
         assert!(
-            client.latencies.iter().all(|latency| *latency >= least),
+            latencies().all(|latency| *latency >= least),
             "a write was faster than a round trip and the model's sync"
         );
         vec![
-            ("syncs_per_write", slept.len() as f64 / client.latencies.len() as f64, "ratio"),
+            ("syncs_per_write", slept.len() as f64 / latencies().count() as f64, "ratio"),
             ("sync", micros(slept[slept.len() / 2]), "us"),
         ]
     }
@@ -180,7 +183,7 @@ mod tests {
         let mut client = Client::counted(1, 1);
         client.latencies.push(Duration::from_millis(latency_millis));
         let model = Some(Arc::new(model));
-        Site { dirs: Vec::new(), model, round_trip: RoundTrip::ZERO }.audit(&client)
+        Site { dirs: Vec::new(), model, round_trip: RoundTrip::ZERO }.audit(&[client])
     }
 
     #[test]

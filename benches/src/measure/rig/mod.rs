@@ -14,6 +14,7 @@ use self::client::{Client, Load};
 use self::disks::{Disks, Site};
 use self::reading::{Reading, micros};
 use crate::measure::delay::RoundTrip;
+use crate::measure::turn;
 
 /// A cell's name, and a function that measures one round of it.
 pub(crate) type Trial = (String, Box<dyn FnMut() -> Vec<Reading>>);
@@ -50,6 +51,8 @@ pub(crate) struct Plan {
     pub(crate) round_trips: Vec<RoundTrip>,
     pub(crate) payloads: Vec<usize>,
     pub(crate) loads: Vec<Load>,
+    /// See [`Client::in_passes`].
+    pub(crate) in_passes: bool,
     pub(crate) time: Duration,
     /// Returns the CPU time of this process so far.
     pub(crate) cpu_time: fn() -> Duration,
@@ -98,7 +101,7 @@ impl Plan {
         let mut trials: Vec<Trial> = Vec::new();
         for setup in setups {
             for &(load, logs) in &rows {
-                let name = setup.name(load, logs);
+                let name = setup.name(load, rig.borrow().plan.in_passes, logs);
                 let (rig, setup) = (Rc::clone(&rig), Rc::clone(&setup));
                 trials.push((name, Box::new(move || rig.borrow_mut().measure(&setup, load, logs))));
             }
@@ -123,10 +126,11 @@ impl Plan {
 }
 
 impl Setup {
-    fn name(&self, load: Load, logs: Logs) -> String {
+    fn name(&self, load: Load, in_passes: bool, logs: Logs) -> String {
         let place = self.round_trip.suffix() + &self.disks.suffix();
+        let client = if in_passes { "/pass" } else { "" };
         let age = if logs == Logs::New { "/new" } else { "" };
-        format!("e2e/{}/n3/p{}/{load}{place}{age}", self.subject.name, self.payload.len())
+        format!("e2e/{}/n3/p{}/{load}{place}{client}{age}", self.subject.name, self.payload.len())
     }
 }
 
@@ -141,7 +145,8 @@ impl Rig {
         let running = running.get_or_insert_with(|| {
             let site = Site::create(&plan.dir, &setup.disks, setup.round_trip);
             let site = site.expect("the directories are writable");
-            let cluster = (setup.subject.start)(&site);
+            // A side may measure the limits of the disk as it starts.
+            let cluster = turn::alone(|| (setup.subject.start)(&site));
             Running { setup: Rc::clone(setup), cluster, site, logs: Logs::New }
         });
         if running.logs != logs {
@@ -171,22 +176,28 @@ impl Running {
     fn measure(&mut self, plan: &Plan, load: Load) -> Vec<Reading> {
         let Running { setup, cluster, site, logs, .. } = self;
         let payload = &setup.payload;
+        let client = |time| Client::timed(load, time).in_passes(plan.in_passes);
         let settling = match logs {
             // Their first writes are what this row is about.
             Logs::New => cluster.serve(Client::counted(1, 1), payload),
-            Logs::Used => cluster.serve(Client::timed(load, plan.time / 10), payload),
+            Logs::Used => cluster.serve(client(plan.time / 10), payload),
         };
-        site.audit(&settling);
+        site.audit(&[settling]);
 
-        let device_before = (plan.device_bytes)();
-        let cpu_before = (plan.cpu_time)();
-        let client = cluster.serve(Client::timed(load, plan.time), payload);
-        let cpu = (plan.cpu_time)() - cpu_before;
-        let device = (plan.device_bytes)() - device_before;
-        let syncs = site.audit(&client);
+        let mut runs = Vec::new();
+        let mut cpu = Duration::ZERO;
+        let mut device = 0;
+        turn::take(plan.time, turn_length(load, site), |time| {
+            let device_before = (plan.device_bytes)();
+            let cpu_before = (plan.cpu_time)();
+            runs.push(cluster.serve(client(time), payload));
+            cpu += (plan.cpu_time)() - cpu_before;
+            device += (plan.device_bytes)() - device_before;
+        });
+        let syncs = site.audit(&runs);
 
-        let writes = client.latencies.len() as f64;
-        let mut readings = client.readings();
+        let writes = runs.iter().map(|run| run.latencies.len()).sum::<usize>() as f64;
+        let mut readings = Client::readings(&runs);
         readings.push(("cpu_per_write", micros(cpu) / writes, "us"));
         readings.extend(cluster.limits(load, payload.len()));
         readings.extend(syncs);
@@ -196,6 +207,18 @@ impl Running {
         }
         readings
     }
+}
+
+/// Returns how long a side of a comparison runs at a time. A turn begins and ends with no write in
+/// flight, so it must last for many commits.
+fn turn_length(load: Load, site: &Site) -> Duration {
+    let sync = site.model.as_ref().map_or(Duration::ZERO, |model| model.sync);
+    let least = match load {
+        Load::InFlight(writes) => Duration::from_micros(30 * writes.max(1000) as u64),
+        // A queue needs time to build up.
+        Load::Rate(_) => Duration::from_millis(200),
+    };
+    least.max(30 * (site.round_trip.duration() + sync))
 }
 
 /// Writes 32 MiB, and goes on until each log of `reused` has taken more bytes than its files have.

@@ -1,26 +1,22 @@
-//! Our stores on a choice of disks, with their limits: for `figures e2e` and for `store/commit`.
+//! Our stores on a choice of disks, with their limits: for `figures e2e` and for criterion.
 
 use std::path::Path;
 use std::time::Duration;
 
 use kv_db::node::directory_opener;
 use raftstore::disk::WriteRoute;
-use rustix::time::{ClockId, clock_gettime};
 
+use crate::measure::cpu::cpu_time;
 use crate::measure::delay::RoundTrip;
 use crate::measure::rig::client::{Client, Load};
 use crate::measure::rig::disks::{Disks, Site};
 use crate::measure::rig::reading::{Reading, micros};
 use crate::measure::rig::{Cluster, warm_up};
+use crate::measure::turn;
 use crate::report::cost::Cost;
 use crate::workloads::store::floor::Limits;
+use crate::workloads::store::key_value::KvStores;
 use crate::workloads::store::replicated_log::{OpenDisk, Stores};
-
-/// Returns the CPU time of all threads of this process so far.
-pub(super) fn cpu_time() -> Duration {
-    let time = clock_gettime(ClockId::ProcessCPUTime);
-    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
-}
 
 /// Running stores, and the limits that were measured just before they started.
 pub(super) struct Contender {
@@ -49,14 +45,27 @@ impl Cluster for Contender {
     }
 
     fn finish(self: Box<Self>) {
-        self.stores.assert_all_apply();
-        self.stores.stop();
+        Box::new(self.stores).finish();
     }
+}
+
+/// How much of a store a benchmark includes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Rung {
+    /// The ready loop and the synced log. Commands are discarded.
+    Log,
+    /// The same, with a client that wakes the loop for each write.
+    LogOneByOne,
+    /// The log, the keys and their checkpoints. It has no model of disks or of a network.
+    KeyValue,
 }
 
 /// Three stores that reuse their logs, for criterion.
 pub struct WarmStores {
-    contender: Contender,
+    rung: Rung,
+    cluster: Box<dyn Cluster>,
+    limits: Limits,
     site: Site,
     payload: Vec<u8>,
     /// The CPU time and the writes since the last [`WarmStores::take_cost`].
@@ -64,9 +73,10 @@ pub struct WarmStores {
 }
 
 impl WarmStores {
-    /// Starts the stores and warms them up. Panics if [`routes_on`] would fail.
+    /// Starts the stores and warms them up. Panics if `routes_on` would fail.
     #[must_use]
     pub fn start(
+        rung: Rung,
         dir: &Path,
         disks: &Disks,
         route: WriteRoute,
@@ -74,25 +84,35 @@ impl WarmStores {
         payload: Vec<u8>,
     ) -> WarmStores {
         let site = Site::create(dir, disks, round_trip).expect("the directories are writable");
-        let mut contender = Contender::start(&site, directory_opener(route), true);
-        warm_up(&mut contender, Some(&site), payload.len());
-        WarmStores { contender, site, payload, spent: Default::default() }
+        // `cargo compare` shows no limits, and starts many clusters.
+        let limits = if turn::is_side() { Limits::of(round_trip) } else { Limits::measure(&site) };
+
+        let open = directory_opener(route);
+        let cluster: Box<dyn Cluster> = if rung == Rung::KeyValue {
+            Box::new(KvStores::start(&site, open, payload.len()))
+        } else {
+            let mut stores = Stores::start_in(&site.dirs, open, round_trip, site.model.as_ref());
+            warm_up(&mut stores, Some(&site), payload.len());
+            Box::new(stores)
+        };
+        WarmStores { rung, cluster, limits, site, payload, spent: Default::default() }
     }
 
     /// Does `writes` writes with at most `window` in flight, and returns how long that took.
     pub fn commit(&mut self, window: usize, writes: u64) -> Duration {
         let before = cpu_time();
-        let client = self.contender.serve(Client::counted(window, writes), &self.payload);
+        let client = Client::counted(window, writes).in_passes(self.rung != Rung::LogOneByOne);
+        let client = self.cluster.serve(client, &self.payload);
         self.spent.0 += cpu_time() - before;
         self.spent.1 += writes;
-        self.site.audit(&client);
+        self.site.audit(std::slice::from_ref(&client));
         client.elapsed()
     }
 
     /// Returns the cost of the writes since the last call, if there were any.
     pub fn take_cost(&mut self, window: usize) -> Option<Cost> {
         let (cpu, writes) = std::mem::take(&mut self.spent);
-        let limits = &self.contender.limits;
+        let limits = &self.limits;
         (writes > 0).then(|| Cost {
             cpu_per_write: cpu.div_f64(writes as f64),
             floor: limits.floor,
@@ -102,6 +122,6 @@ impl WarmStores {
 
     /// Stops the stores, and deletes their logs.
     pub fn stop(self) {
-        Box::new(self.contender).finish();
+        self.cluster.finish();
     }
 }

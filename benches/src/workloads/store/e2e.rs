@@ -12,10 +12,11 @@ use raftstore::disk::WriteRoute;
 
 use crate::measure::against::{self, DIRECT, UNSYNCED};
 use crate::measure::cells::{self, Cell, figure};
+use crate::measure::cpu::cpu_time;
 use crate::measure::options::FigureOptions;
 use crate::measure::rig::client::Load;
 use crate::measure::rig::{Plan, Start, Subject};
-use crate::workloads::store::commit::{Contender, cpu_time};
+use crate::workloads::store::commit::Contender;
 use crate::workloads::store::device;
 pub use crate::workloads::store::replicated_log::{OpenDisk, Sink, Stores, Waiter};
 use crate::workloads::store::routes::routes_on;
@@ -51,6 +52,7 @@ pub fn run(options: &FigureOptions) {
         round_trips: options.round_trips(),
         payloads: options.payloads(&[256]),
         loads: Load::list(&options.clients(&[]), &options.rate),
+        in_passes: options.pass,
         time: options.time(0.7),
         cpu_time,
         device_bytes: device::bytes_written,

@@ -9,6 +9,7 @@ mod connection;
 pub mod device;
 pub mod e2e;
 pub mod floor;
+mod key_value;
 mod model;
 mod network;
 pub mod recovery;

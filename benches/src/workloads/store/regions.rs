@@ -28,7 +28,7 @@ use raftstore::{RegionId, StoreChange};
 
 use self::load::{Load, PAYLOAD, Run, Shape};
 use self::quick::{scaled, seconds};
-use crate::measure::options::FigureOptions;
+use crate::measure::options::{FigureOptions, first_of};
 use crate::report::statistics::median;
 use crate::report::text::print;
 use crate::workloads::memory::heap_bytes;
@@ -39,6 +39,10 @@ const IN_FLIGHT: usize = 512;
 
 /// Runs all selected measurements.
 pub fn run(options: &FigureOptions) -> Result<(), String> {
+    if options_by_part(options).iter().all(|(is_selected, _)| !is_selected) {
+        eprintln!("warning: --filter matches nothing");
+    }
+
     let all = || -> Outcome {
         // First, since the heap is smallest now.
         if options.wants("regions/idle") {
@@ -54,6 +58,21 @@ pub fn run(options: &FigureOptions) -> Result<(), String> {
         cost::run(options)
     };
     all().map_err(|error| error.to_string())
+}
+
+/// Returns for each part of the measurement whether it is selected, and the options that it uses.
+pub(crate) fn options_by_part(options: &FigureOptions) -> Vec<(bool, &'static str)> {
+    let speed = speed_cells(options);
+    vec![
+        (options.wants("regions/idle"), "secs groups"),
+        (options.wants("regions/share"), "keys"),
+        (!speed.is_empty(), "rounds secs keys"),
+        (speed.iter().any(|(name, ..)| name.contains("pipeline")), "batch"),
+        (options.wants("regions/transaction"), "secs keys"),
+        (options.wants("regions/fill"), "secs keys clients"),
+        (!cost::cells(options).is_empty(), "rounds secs keys program baseline redis no-range"),
+        (options.wants(cost::LATENCY), "rounds secs keys program"),
+    ]
 }
 
 /// A cluster that is stopped and deleted when dropped.
@@ -115,8 +134,8 @@ fn share(options: &FigureOptions) -> Outcome {
     Ok(())
 }
 
-/// Compares a split cluster with an unsplit one, in alternating rounds.
-fn speed(options: &FigureOptions) -> Outcome {
+/// Returns the selected cells of [`speed`]: their names, the stores they use, and their batches.
+fn speed_cells(options: &FigureOptions) -> Vec<(String, usize, usize)> {
     let mut cells = Vec::new();
     for via in [1, 3] {
         cells.push((format!("regions/single/via{via}"), via, 1));
@@ -125,6 +144,12 @@ fn speed(options: &FigureOptions) -> Outcome {
         }
     }
     cells.retain(|(name, ..)| options.wants(name));
+    cells
+}
+
+/// Compares a split cluster with an unsplit one, in alternating rounds.
+fn speed(options: &FigureOptions) -> Outcome {
+    let cells = speed_cells(options);
     let has_transaction = options.wants("regions/transaction");
     if cells.is_empty() && !has_transaction {
         return Ok(());
@@ -147,8 +172,7 @@ fn speed(options: &FigureOptions) -> Outcome {
         let mut rates = Vec::new();
         for (regions, rounds) in [1, REGIONS].into_iter().zip(rounds) {
             for (at, (metric, unit)) in THROUGHPUT.into_iter().enumerate() {
-                let mut values: Vec<f64> = rounds.iter().map(|round| round[at]).collect();
-                values.sort_by(f64::total_cmp);
+                let values: Vec<f64> = rounds.iter().map(|round| round[at]).collect();
                 print(&format!("{name}/r{regions}"), metric, median(&values), unit);
                 rates.extend((at == 0).then(|| median(&values)));
             }
@@ -227,7 +251,7 @@ fn fill(options: &FigureOptions) -> Outcome {
     let mut load = Load::new(scaled(options, options.keys));
     load.fill(subject.stores());
 
-    let window = options.clients(&[64])[0].max(1);
+    let window = first_of("--clients", &options.clients(&[64])).max(1);
     let name = format!("regions/fill/c{window}");
     let usual = load.during(subject.stores(), Shape::Puts(1), window, seconds(options, 4.0));
     let [_, usual] = print_latencies(&format!("{name}/usual"), &usual, Instant::now());

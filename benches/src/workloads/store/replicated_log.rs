@@ -12,7 +12,7 @@ use raftstore::command::{Command, CommandKind};
 use raftstore::disk::Disk;
 use raftstore::identity::{Claim, ClusterId};
 use raftstore::machine::Halt;
-use raftstore::node::{NodeConfig, NodeHandle, Proposal};
+use raftstore::node::{NodeConfig, NodeHandle, Pass, Proposal};
 use raftstore::start::Directory;
 use raftstore::store::StoreConfig;
 use raftstore::wal::WalOptions;
@@ -22,6 +22,7 @@ use raftstore::{
 
 use crate::measure::cells::Latencies;
 use crate::measure::delay::RoundTrip;
+use crate::measure::rig::Cluster;
 use crate::measure::rig::client::{Client, Leader, Load};
 use crate::measure::rig::disks::Model;
 use crate::workloads::store::model::slowed;
@@ -205,16 +206,6 @@ impl Stores {
         Client::counted(window, writes).run(self, payload).elapsed()
     }
 
-    /// Panics unless every store applies every write. One that has dropped out would save work.
-    pub(super) fn assert_all_apply(&self) {
-        let applied = |node: &NodeHandle<Sink>| node.status(RegionId::FIRST).map(|it| it.applied);
-        let deadline = Instant::now() + Duration::from_secs(20);
-        while self.nodes.iter().any(|node| applied(node) < Some(self.next - 1)) {
-            assert!(Instant::now() < deadline, "a store has not applied all writes");
-            std::thread::sleep(Duration::from_millis(10));
-        }
-    }
-
     /// Stops the stores.
     pub fn stop(self) {
         for node in &self.nodes {
@@ -236,6 +227,11 @@ impl Leader for Stores {
         self.next += 1;
     }
 
+    fn submit_together(&mut self, writes: usize, payload: &[u8]) {
+        let _pass = Pass::begin();
+        (0..writes).for_each(|_| self.submit(payload));
+    }
+
     fn answers(&mut self, timeout: Duration) -> usize {
         let answers = self.answers.get_mut().expect("it is never locked");
         let ids = match answers.recv_timeout(timeout) {
@@ -248,6 +244,26 @@ impl Leader for Stores {
             assert_eq!(id, self.answered, "each write is answered once, and in order");
         }
         ids.len()
+    }
+}
+
+impl Cluster for Stores {
+    fn serve(&mut self, client: Client, payload: &[u8]) -> Client {
+        client.run(self, payload)
+    }
+
+    fn finish(self: Box<Self>) {
+        self.nodes.iter().for_each(|node| assert_all_apply(node, self.next - 1));
+        self.stop();
+    }
+}
+
+/// Panics unless a store applies this many writes. One that has dropped out would save work.
+pub(super) fn assert_all_apply(node: &NodeHandle<impl Machine>, writes: u64) {
+    let deadline = Instant::now() + Duration::from_secs(20);
+    while node.status(RegionId::FIRST).is_none_or(|status| status.applied < writes) {
+        assert!(Instant::now() < deadline, "a store has not applied all writes");
+        std::thread::sleep(Duration::from_millis(10));
     }
 }
 

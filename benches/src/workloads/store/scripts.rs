@@ -51,10 +51,7 @@ fn compare(options: &FigureOptions, server: &Servers, clients: usize) -> Outcome
         }
     }
 
-    let [incr, script] = rates.map(|mut rates| {
-        rates.sort_by(f64::total_cmp);
-        median(&rates)
-    });
+    let [incr, script] = rates.map(|rates| median(&rates));
     print(&format!("{name}/incr"), "increments_per_s", incr, "1/s");
     print(&format!("{name}/script"), "increments_per_s", script, "1/s");
     print(&name, "script_to_incr", script / incr, "ratio");

@@ -25,7 +25,7 @@ const WORKLOADS: [(&str, Workload); 6] = [
     ("hot/51x1", Workload { command: Command::HotPair, clients: 51, depth: 1 }),
 ];
 
-const LATENCY: &str = "regions/cost/latency";
+pub(super) const LATENCY: &str = "regions/cost/latency";
 
 /// The clusters that are compared, by their names.
 const RATIOS: [(&str, &str); 6] = [
@@ -40,9 +40,15 @@ const RATIOS: [(&str, &str); 6] = [
 /// The processor time of one round, and its keys.
 type Round = (Duration, u64);
 
-pub(super) fn run(options: &FigureOptions) -> Outcome {
+/// Returns the selected workloads with their names.
+pub(super) fn cells(options: &FigureOptions) -> Vec<(String, Workload)> {
     let mut cells = WORKLOADS.map(|(name, it)| (format!("regions/cost/{name}"), it)).to_vec();
     cells.retain(|(name, _)| options.wants(name));
+    cells
+}
+
+pub(super) fn run(options: &FigureOptions) -> Outcome {
+    let cells = cells(options);
     if cells.is_empty() && !options.wants(LATENCY) {
         return Ok(());
     }
@@ -128,10 +134,7 @@ fn latency(options: &FigureOptions, servers: &Servers, keys: u64) -> Outcome {
         }
     }
 
-    let [single, pair] = results.map(|(_, mut micros)| {
-        micros.sort_by(f64::total_cmp);
-        median(&micros)
-    });
+    let [single, pair] = results.map(|(_, micros)| median(&micros));
     print(LATENCY, "single_p50", single, "us");
     print(LATENCY, "transaction_p50", pair, "us");
     print(LATENCY, "transaction_to_single", pair / single, "ratio");

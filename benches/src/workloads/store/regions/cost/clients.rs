@@ -30,7 +30,7 @@ pub(super) enum Command {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Workload {
+pub(crate) struct Workload {
     pub(super) command: Command,
     pub(super) clients: usize,
     /// Commands per pipeline.

@@ -1,0 +1,150 @@
+//! `cargo compare`: whether the working tree is faster or slower than a commit.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use crate::measure::cells::warn_if_busy;
+use crate::measure::checkout::Checkout;
+use crate::measure::options::check_output;
+use crate::measure::{routine, sides};
+use crate::report::changes::{Changes, Measured};
+
+/// A few benchmarks of the core, the replicated log and the key-value store.
+const DEFAULT_FILTERS: [&str; 3] = [
+    "^core/commit/n3/p256/b(1|64)$",
+    "^log/commit/mapped/p256/w(1|64|512)$",
+    "^kv/commit/mapped/p256/w(64|512)$",
+];
+
+/// The time of one benchmark on one side, before both sides are restarted.
+const ROUND: Duration = Duration::from_millis(240);
+/// With fewer rounds, an interval is too wide for any verdict.
+const ROUNDS_MIN: u32 = 4;
+const TURN: Duration = Duration::from_millis(20);
+
+/// The command line of `cargo compare`.
+#[derive(Debug, clap::Args)]
+pub struct CompareOptions {
+    /// The commit to compare the working tree with, such as main or HEAD
+    commit: String,
+    /// Regular expressions for criterion's ids, such as core/commit [default: a few benchmarks of
+    /// the core, the log and the key-value store]
+    #[arg(value_name = "FILTER")]
+    filters: Vec<String>,
+    /// Seconds for each benchmark on each side. Four times as many about halve an interval
+    #[arg(long, default_value = "2.4", value_parser = seconds, allow_negative_numbers = true)]
+    secs: Duration,
+    /// Also write the results to this file
+    #[arg(long, value_name = "FILE")]
+    json: Option<PathBuf>,
+    /// Only build both sides, and print the paths of their programs
+    #[arg(long, conflicts_with_all = ["secs", "json"])]
+    no_run: bool,
+    /// Use this build of the commit's benchmarks, instead of building them
+    #[arg(long, value_name = "PROGRAM")]
+    old: Option<PathBuf>,
+    /// Use this build of the working tree's benchmarks, instead of building them
+    #[arg(long, value_name = "PROGRAM")]
+    new: Option<PathBuf>,
+}
+
+fn seconds(text: &str) -> Result<Duration, &'static str> {
+    let secs = text.parse().ok().filter(|secs| (0.001..=86_400.0).contains(secs));
+    secs.map(Duration::from_secs_f64).ok_or("expected 0.001 to 86400 seconds, without a unit")
+}
+
+/// Runs `cargo compare`. The exit code is 1 if a benchmark is slower, and 2 after an error.
+#[must_use]
+pub fn compare(options: &CompareOptions) -> ExitCode {
+    run(options).unwrap_or_else(|why| {
+        eprintln!("error: {why}");
+        ExitCode::from(2)
+    })
+}
+
+fn run(options: &CompareOptions) -> Result<ExitCode, String> {
+    // Builds take minutes, so each argument is checked as early as it can be.
+    check_output("--json", options.json.as_deref())?;
+    let checkout = Checkout::open()?;
+    let commit = match options.old {
+        Some(_) => options.commit.clone(),
+        None => checkout.resolve(&options.commit)?,
+    };
+    let new = options.new.clone().map_or_else(|| checkout.build_working_tree(), Ok)?;
+    let ids = select(&new, &options.filters)?;
+    let old = options.old.clone().map_or_else(|| checkout.build_commit(&commit), Ok)?;
+    let ids = shared_with(&old, &options.commit, ids)?;
+    if options.no_run {
+        println!("{}\n{}", old.display(), new.display());
+        return Ok(ExitCode::SUCCESS);
+    }
+
+    warn_if_busy();
+    let changes = Changes::new(&measure([&old, &new], &ids, options.secs)?)?;
+
+    println!("{}", changes.table(&options.commit));
+    if let Some(path) = &options.json {
+        let written = fs::write(path, format!("{:#}\n", changes.json(&commit)));
+        written.map_err(|error| format!("{}: {error}", path.display()))?;
+    }
+    Ok(ExitCode::from(u8::from(changes.is_any_slower())))
+}
+
+/// Returns the ids that match any of the filters. Fails if a filter matches none.
+fn select(program: &Path, filters: &[String]) -> Result<Vec<String>, String> {
+    let default = DEFAULT_FILTERS.map(String::from);
+    let mut ids = Vec::new();
+    for filter in if filters.is_empty() { &default } else { filters } {
+        let mut matches = routine::ids(program, filter)?;
+        if matches.is_empty() {
+            return Err(format!(
+                "no benchmark matches {filter:?}; `cargo bench -p benches -- --list` has all ids"
+            ));
+        }
+        matches.retain(|id| !ids.contains(id));
+        ids.extend(matches);
+    }
+    Ok(ids)
+}
+
+/// Returns those of `ids` that the commit's program has too.
+fn shared_with(program: &Path, commit: &str, ids: Vec<String>) -> Result<Vec<String>, String> {
+    let known = routine::ids(program, ".")?;
+    let (shared, added): (Vec<_>, Vec<_>) = ids.into_iter().partition(|id| known.contains(id));
+    for id in added {
+        eprintln!("warning: {id} is left out, since {commit} doesn't have it");
+    }
+    if shared.is_empty() {
+        return Err(format!("{commit} has none of the selected benchmarks"));
+    }
+    Ok(shared)
+}
+
+/// Measures each benchmark for `time` on the old and on the new side.
+fn measure(programs: [&Path; 2], ids: &[String], time: Duration) -> Result<Vec<Measured>, String> {
+    let rounds = (time.div_duration_f64(ROUND).round() as u32).max(ROUNDS_MIN);
+    let mut all: Vec<_> =
+        ids.iter().map(|id| Measured { id: id.clone(), rounds: Vec::new() }).collect();
+
+    eprintln!("measuring in {rounds} rounds, each with new processes");
+    let start = Instant::now();
+    for round in 1..=rounds {
+        let commands = programs.map(|program| routine::side(program, ids, time / rounds, TURN));
+        let printed = sides::round(commands.into())?;
+
+        let mut old = routine::turns(&printed[0]);
+        let mut new = routine::turns(&printed[1]);
+        for Measured { id, rounds } in &mut all {
+            let (Some(old), Some(new)) = (old.remove(&id[..]), new.remove(&id[..])) else {
+                return Err(format!("{id} takes no turns; it must use `timed` or `self_timed`"));
+            };
+            rounds.push([old, new]);
+        }
+
+        let left = start.elapsed() / round * (rounds - round);
+        eprintln!("round {round} of {rounds} is done, {} s are left", left.as_secs());
+    }
+    Ok(all)
+}

@@ -1,0 +1,156 @@
+//! The command lines of `cargo compare` and `cargo figures`. The sides print fixed figures, so
+//! nothing here depends on timing.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use tempfile::TempDir;
+
+const MANIFEST: &str = r#"
+package = { name = "benches", edition = "2024" }
+bench = [{ name = "all", path = "all.rs", harness = false }]
+[workspace]
+"#;
+
+/// A program with one benchmark, whose iterations take `NANOS`.
+const BENCHMARK: &str = r#"
+fn main() {
+    let arguments: String = std::env::args().skip(1).collect();
+    if arguments.contains("--test") {
+        println!("Testing core/x\nturn\t1\tNANOS\tNANOS");
+    } else if !arguments.contains("nothing") {
+        println!("core/x: benchmark");
+    }
+}
+"#;
+
+/// Returns the exit code, standard output and standard error.
+fn run(program: &str, arguments: &str, dir: &Path) -> (Option<i32>, String, String) {
+    let mut command = Command::new(program);
+    command.args(arguments.split(' ')).current_dir(dir).env("CARGO_TARGET_DIR", dir.join("target"));
+    // In a hook, these would lead Git to the real repository.
+    command.env_remove("GIT_DIR").env_remove("GIT_INDEX_FILE").env_remove("GIT_WORK_TREE");
+    let output = command.env("GIT_CONFIG_GLOBAL", "/dev/null").output().expect("the program runs");
+    let text = |bytes| String::from_utf8(bytes).expect("text");
+    (output.status.code(), text(output.stdout), text(output.stderr))
+}
+
+fn figures(arguments: &str, dir: &Path) -> (Option<i32>, String, String) {
+    run(env!("CARGO_BIN_EXE_figures"), arguments, dir)
+}
+
+fn commit(dir: &Path) {
+    for arguments in ["add .", "-c user.name=test -c user.email=test@localhost commit -m test"] {
+        assert_eq!(run("git", arguments, dir).0, Some(0), "git {arguments}");
+    }
+}
+
+fn write(dir: &Path, file: &str, text: &str) {
+    fs::write(dir.join(file), text).expect("the directory is writable");
+}
+
+fn set_nanos(dir: &Path, nanos: &str) {
+    write(dir, "all.rs", &BENCHMARK.replace("NANOS", nanos));
+}
+
+/// Returns a repository whose second commit adds `cargo compare`, or `None` without Git.
+fn repository() -> Option<TempDir> {
+    if Command::new("git").arg("--version").output().is_err() {
+        // `eprintln!` would be captured.
+        let _ = std::io::Write::write_all(&mut std::io::stderr(), b"NOT INSTALLED: git\n");
+        return None;
+    }
+
+    let repository = tempfile::tempdir().expect("a temporary directory");
+    let dir = repository.path();
+    write(dir, "Cargo.toml", MANIFEST);
+    write(dir, ".gitignore", "target");
+    set_nanos(dir, "100");
+    run(env!("CARGO"), "generate-lockfile --offline", dir);
+    run("git", "init", dir);
+    commit(dir);
+
+    fs::create_dir(dir.join(".cargo")).expect("the directory is writable");
+    write(dir, ".cargo/config.toml", include_str!("../../.cargo/config.toml"));
+    commit(dir);
+    Some(repository)
+}
+
+#[test]
+fn the_working_tree_is_compared_with_a_commit_and_left_alone() {
+    let Some(repository) = repository() else { return };
+    let dir = repository.path();
+    let files = || ["all.rs", ".git/index"].map(|file| fs::read(dir.join(file)).unwrap());
+
+    set_nanos(dir, "125");
+    let before = files();
+    let (code, table, progress) = figures("compare HEAD --json target.json", dir);
+    assert_eq!(code, Some(1), "{table}{progress}");
+    assert!(
+        table.replace(' ', "").contains("|100ns|125ns|0.80(0.80to0.80)|1.25|slower|"),
+        "{table}"
+    );
+    assert!(fs::read_to_string(dir.join("target.json")).unwrap().contains(r#": "slower""#));
+    assert_eq!(files(), before);
+
+    // Neither build has replaced the other.
+    let (code, _, progress) = figures("compare HEAD", dir);
+    assert!(code == Some(1) && progress.contains("using the kept build"), "{progress}");
+
+    commit(dir);
+    set_nanos(dir, "100");
+    for (name, verdict) in [("HEAD", "faster |"), ("HEAD~", "same |")] {
+        let (code, table, _) = figures(&format!("compare {name}"), dir);
+        assert!(code == Some(0) && table.contains(verdict), "{table}");
+    }
+}
+
+#[test]
+fn a_comparison_that_cannot_run_says_why_and_exits_with_2() {
+    let Some(repository) = repository() else { return };
+    let fails = |arguments: &str, why: &str| {
+        let (code, _, errors) = figures(&format!("compare {arguments}"), repository.path());
+        assert!(code == Some(2) && errors.contains(why), "{arguments}: {code:?} {errors}");
+    };
+
+    fails("missing", "there is no commit \"missing\"");
+    fails("HEAD:all.rs", "there is no commit");
+    fails("HEAD~", "HEAD~ is from before `cargo compare`");
+    fails("HEAD core nothing", "no benchmark matches \"nothing\"");
+    fails("HEAD --secs 0", "expected 0.001 to 86400 seconds");
+    fails("HEAD --json missing/results.json", "expected a file in an existing directory");
+    fails("HEAD --old true", "HEAD has none of the selected benchmarks");
+    write(repository.path(), "all.rs", "no Rust");
+    fails("HEAD", "the benchmarks of the working tree don't build");
+}
+
+#[test]
+#[cfg(feature = "store")]
+fn options_without_an_effect_are_reported() {
+    let dir = tempfile::tempdir().unwrap();
+    for (arguments, expected) in [
+        ("core --baseline x --batch 1 --peers x", &["--peers", "--baseline"][..]),
+        ("e2e --nodes 5 --clients 1 --synced", &["--synced", "--nodes"]),
+        ("wal --payload 16 --secs 1", &["--payload"]),
+        ("regions --groups 5", &["--groups"]),
+        ("idle --groups 5", &[]),
+    ] {
+        let (code, _, errors) = figures(&format!("{arguments} --filter nothing"), dir.path());
+        let warnings = errors.lines().filter(|line| line.contains("has no effect"));
+        let options: Vec<_> = warnings.filter_map(|line| line.split(' ').nth(1)).collect();
+        assert_eq!((code, &options[..]), (Some(0), expected), "{errors}");
+        assert!(errors.contains("matches nothing"), "{errors}");
+    }
+}
+
+#[test]
+fn a_program_that_takes_no_turns_is_still_compared() {
+    let dir = tempfile::tempdir().unwrap();
+    // `sh core …` runs this.
+    write(dir.path(), "core", r"printf 'core/raft-rs/n3/p1/b1\tentries_per_s\t7\t1/s\n'");
+    let arguments =
+        "core --against raft-rs --peers sh --payload 1 --batch 1 --no-n5 --rounds 1 --secs 0";
+    let (_, table, errors) = figures(arguments, dir.path());
+    assert!(table.contains("7.00") && errors.contains("can't take short turns"), "{table}{errors}");
+}

@@ -88,11 +88,14 @@ impl Checkout {
         // each other. It keeps those apart that are built through a wrapper, even an idle one.
         let mut wrapped = cargo();
         wrapped.current_dir(&source).env("RUSTC_WORKSPACE_WRAPPER", "env");
-        let kept = self.build(&mut wrapped, hash).and_then(|built| keep(&built, kept));
 
-        // This compiles nothing, but makes `target/release/figures` that of the working tree again.
-        self.build(cargo().arg("--quiet").current_dir(&self.root), "the working tree")?;
-        kept
+        // Cargo also builds the commit's `figures`, which must not pass for the working tree's.
+        let figures = self.target.join("release/figures");
+        let aside = self.home.join("figures");
+        let _ = fs::rename(&figures, &aside);
+        let built = self.build(&mut wrapped, hash);
+        let _ = fs::rename(&aside, &figures).or_else(|_| fs::remove_file(&figures));
+        keep(&built?, kept)
     }
 
     /// Builds the program that `cargo bench` runs, and returns its path.

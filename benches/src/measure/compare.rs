@@ -1,6 +1,8 @@
 //! `cargo compare`: whether the working tree is faster or slower than a commit.
 
+use std::collections::BTreeMap;
 use std::fs;
+use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -18,11 +20,33 @@ const DEFAULT_FILTERS: [&str; 3] = [
     "^kv/commit/mapped/p256/w(64|512)$",
 ];
 
-/// The time of one benchmark on one side, before both sides are restarted.
-const ROUND: Duration = Duration::from_millis(240);
 /// With fewer rounds, an interval is too wide for any verdict.
 const ROUNDS_MIN: u32 = 4;
-const TURN: Duration = Duration::from_millis(20);
+
+/// How a benchmark's time is divided into rounds and turns.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Pace {
+    turn_millis: u64,
+    /// The time on each side until both are restarted.
+    round_millis: u64,
+    /// Multiplies `--secs`.
+    weight: u32,
+}
+
+impl Pace {
+    fn of(id: &str) -> Pace {
+        let is_in = |groups: &[&str]| groups.iter().any(|group| id.starts_with(group));
+        if is_in(&["core/", "quorum/", "codec/"]) {
+            // One thread starts at once, and the shorter its turns, the less the machine changes.
+            Pace { turn_millis: 2, round_millis: 100, weight: 1 }
+        } else if is_in(&["kv/commit/", "store/regions/"]) {
+            // These take seconds to start, and a round should last from one checkpoint to the next.
+            Pace { turn_millis: 40, round_millis: 800, weight: 2 }
+        } else {
+            Pace { turn_millis: 20, round_millis: 250, weight: 1 }
+        }
+    }
+}
 
 /// The command line of `cargo compare`.
 #[derive(Debug, clap::Args)]
@@ -33,8 +57,9 @@ pub struct CompareOptions {
     /// the core, the log and the key-value store]
     #[arg(value_name = "FILTER")]
     filters: Vec<String>,
-    /// Seconds for each benchmark on each side. Four times as many about halve an interval
-    #[arg(long, default_value = "2.4", value_parser = seconds, allow_negative_numbers = true)]
+    /// Seconds for each benchmark on each side, or twice as many if it has large checkpoints.
+    /// Four times the seconds at least halve an interval
+    #[arg(long, default_value = "2", value_parser = seconds, allow_negative_numbers = true)]
     secs: Duration,
     /// Also write the results to this file
     #[arg(long, value_name = "FILE")]
@@ -82,7 +107,15 @@ fn run(options: &CompareOptions) -> Result<ExitCode, String> {
     }
 
     warn_if_busy();
-    let changes = Changes::new(&measure([&old, &new], &ids, options.secs)?)?;
+    let mut by_pace: BTreeMap<Pace, Vec<String>> = BTreeMap::new();
+    for id in ids {
+        by_pace.entry(Pace::of(&id)).or_default().push(id);
+    }
+    let mut measured = Vec::new();
+    for (pace, ids) in by_pace {
+        measured.extend(measure([&old, &new], &ids, pace, options.secs * pace.weight)?);
+    }
+    let changes = Changes::new(&measured)?;
 
     println!("{}", changes.table(&options.commit));
     if let Some(path) = &options.json {
@@ -123,15 +156,21 @@ fn shared_with(program: &Path, commit: &str, ids: Vec<String>) -> Result<Vec<Str
 }
 
 /// Measures each benchmark for `time` on the old and on the new side.
-fn measure(programs: [&Path; 2], ids: &[String], time: Duration) -> Result<Vec<Measured>, String> {
-    let rounds = (time.div_duration_f64(ROUND).round() as u32).max(ROUNDS_MIN);
+fn measure(
+    programs: [&Path; 2],
+    ids: &[String],
+    pace: Pace,
+    time: Duration,
+) -> Result<Vec<Measured>, String> {
+    let rounds = ((time.as_millis() as u64 / pace.round_millis) as u32).max(ROUNDS_MIN);
+    let turn = Duration::from_millis(pace.turn_millis);
     let mut all: Vec<_> =
         ids.iter().map(|id| Measured { id: id.clone(), rounds: Vec::new() }).collect();
 
-    eprintln!("measuring in {rounds} rounds, each with new processes");
+    eprintln!("measuring {}", ids.join(", "));
     let start = Instant::now();
     for round in 1..=rounds {
-        let commands = programs.map(|program| routine::side(program, ids, time / rounds, TURN));
+        let commands = programs.map(|program| routine::side(program, ids, time / rounds, turn));
         let printed = sides::round(commands.into())?;
 
         let mut old = routine::turns(&printed[0]);
@@ -144,7 +183,8 @@ fn measure(programs: [&Path; 2], ids: &[String], time: Duration) -> Result<Vec<M
         }
 
         let left = start.elapsed() / round * (rounds - round);
-        eprintln!("round {round} of {rounds} is done, {} s are left", left.as_secs());
+        let end = if round < rounds && io::stderr().is_terminal() { '\r' } else { '\n' };
+        eprint!("  round {round} of {rounds}, {:4} s left{end}", left.as_secs());
     }
     Ok(all)
 }

@@ -36,6 +36,8 @@ impl KvStores {
         let cluster = LocalCluster::<KvNode>::start(&site.dirs[0], 3, |options| {
             options.data.clone_from(&site.dirs[options.store.0 as usize - 1]);
             options.open_disk = open;
+            // All stores stop together, so none would take over.
+            options.node.stop_timeout = Duration::ZERO;
         });
         let cluster = cluster.expect("an empty cluster starts");
         let (answer_to, answers) = channel();

@@ -163,7 +163,9 @@ impl Stores {
         let start = |(store, dir): (StoreId, &PathBuf)| {
             let disk = open(dir).expect("a directory can be made");
             let directory = open_log(slowed(disk, model), store);
-            let config = NodeConfig::new(StoreConfig::new(store));
+            let mut config = NodeConfig::new(StoreConfig::new(store));
+            // All stores stop together, so none would take over.
+            config.stop_timeout = Duration::ZERO;
             let machine = Sink { applied: 0, waiting: VecDeque::new() };
             let transport = network.transport(store);
             NodeHandle::open(config, machine, directory, transport).expect("an empty store starts")

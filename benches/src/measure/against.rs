@@ -10,7 +10,8 @@ use std::process::{Command, Stdio};
 use crate::measure::builds::{build_server, peers_program};
 pub use crate::measure::choices::OtherRaft;
 use crate::measure::options::{FigureOptions, check_output};
-use crate::measure::{sides, turn};
+use crate::measure::sides::{self, Cores};
+use crate::measure::turn;
 use crate::report::chart;
 use crate::report::table::{Results, VARIANTS};
 
@@ -144,12 +145,13 @@ fn settings(subcommand: &str, options: &FigureOptions) -> Vec<Vec<String>> {
 /// Measures all rounds, each with new processes.
 fn measure(all: &[Side<'_>], settings: &[Vec<String>], rounds: usize) -> Result<Results, String> {
     let in_turns = all_take_turns(all)?;
+    let cores = if all[0].workload == "core" { Cores::One } else { Cores::All };
     let mut results = Results::default();
     for round in 1..=rounds {
         eprintln!("round {round} of {rounds}");
         for setting in settings {
             let commands = all.iter().map(|side| side.command(setting, in_turns));
-            for (side, printed) in all.iter().zip(sides::round(commands.collect())?) {
+            for (side, printed) in all.iter().zip(sides::round(commands.collect(), cores)?) {
                 // A baseline calls itself raftkv, too.
                 results.add(&printed.replace("/raftkv/", &format!("/{}/", side.name)));
             }

@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 use crate::measure::cells::warn_if_busy;
 use crate::measure::checkout::Checkout;
 use crate::measure::options::check_output;
-use crate::measure::{routine, sides};
+use crate::measure::routine;
+use crate::measure::sides::{self, Cores};
 use crate::report::changes::{Changes, Measured};
 
 /// A few benchmarks of the core, the replicated log and the key-value store.
@@ -26,6 +27,7 @@ const ROUNDS_MIN: u32 = 4;
 /// How a benchmark's time is divided into rounds and turns.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Pace {
+    cores: Cores,
     turn_millis: u64,
     /// The time on each side until both are restarted.
     round_millis: u64,
@@ -38,12 +40,12 @@ impl Pace {
         let is_in = |groups: &[&str]| groups.iter().any(|group| id.starts_with(group));
         if is_in(&["core/", "quorum/", "codec/"]) {
             // One thread starts at once, and the shorter its turns, the less the machine changes.
-            Pace { turn_millis: 2, round_millis: 100, weight: 1 }
+            Pace { cores: Cores::One, turn_millis: 4, round_millis: 100, weight: 1 }
         } else if is_in(&["kv/commit/", "store/regions/"]) {
             // These take seconds to start, and a round should last from one checkpoint to the next.
-            Pace { turn_millis: 40, round_millis: 800, weight: 2 }
+            Pace { cores: Cores::All, turn_millis: 40, round_millis: 800, weight: 2 }
         } else {
-            Pace { turn_millis: 20, round_millis: 250, weight: 1 }
+            Pace { cores: Cores::All, turn_millis: 20, round_millis: 250, weight: 1 }
         }
     }
 }
@@ -171,7 +173,7 @@ fn measure(
     let start = Instant::now();
     for round in 1..=rounds {
         let commands = programs.map(|program| routine::side(program, ids, time / rounds, turn));
-        let printed = sides::round(commands.into())?;
+        let printed = sides::round(commands.into(), pace.cores)?;
 
         let mut old = routine::turns(&printed[0]);
         let mut new = routine::turns(&printed[1]);

@@ -30,6 +30,15 @@ use crate::measure::turn::{DONE, HELLO, VARIABLE, WANTS_TURN};
 /// After a turn, the slowest store gets this long to finish its last write.
 const GRACE: Duration = Duration::from_millis(1);
 
+/// Where the sides run.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Cores {
+    /// On the same core, if this is Linux. Sides with one thread would otherwise each keep a core of
+    /// their own, and one virtual core can be half as fast as another.
+    One,
+    All,
+}
+
 /// Returns whether a build of `figures` or of `benches/peers` can take turns.
 pub(super) fn takes_turns(program: &Path) -> Result<bool, String> {
     let output = Command::new(program).arg("--help").env(VARIABLE, "").output();
@@ -40,7 +49,28 @@ pub(super) fn takes_turns(program: &Path) -> Result<bool, String> {
 /// Runs one round: starts a side for each command, and hands out turns until all have ended. Returns
 /// what each has printed. A command only asks for turns if it has [`VARIABLE`]. Any other has the
 /// machine to itself from its start to its end.
-pub(super) fn round(commands: Vec<Command>) -> Result<Vec<String>, String> {
+pub(super) fn round(commands: Vec<Command>, cores: Cores) -> Result<Vec<String>, String> {
+    // A process inherits its cores from the thread that starts it.
+    let run = move || {
+        if cores == Cores::One {
+            stay_on_this_core();
+        }
+        hand_out_turns(commands)
+    };
+    thread::spawn(run).join().expect("a round does not panic")
+}
+
+fn stay_on_this_core() {
+    #[cfg(target_os = "linux")]
+    {
+        let mut cores = rustix::thread::CpuSet::new();
+        cores.set(rustix::thread::sched_getcpu());
+        // If this fails, the intervals are only wider.
+        let _ = rustix::thread::sched_setaffinity(None, &cores);
+    }
+}
+
+fn hand_out_turns(commands: Vec<Command>) -> Result<Vec<String>, String> {
     let mut rng = fastrand::Rng::with_seed(RandomState::new().hash_one(0));
     let mut commands: Vec<_> = commands.into_iter().enumerate().collect();
     rng.shuffle(&mut commands);
@@ -191,7 +221,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let sides = [("a", 64), ("b", 66)]
             .map(|(name, turns)| side(name, turns, "printf $0 >>order", dir.path()));
-        assert_eq!(round(sides.into()).unwrap(), ["a\n", "b\n"]);
+        assert_eq!(round(sides.into(), Cores::All).unwrap(), ["a\n", "b\n"]);
 
         let order = std::fs::read(dir.path().join("order")).unwrap();
         let pairs = std::collections::BTreeSet::from_iter(order[..128].chunks(2));
@@ -206,14 +236,28 @@ mod tests {
         // A signal takes a moment to arrive.
         let watch = "[ ! -f id ] || timeout 60 sh -c \
             'until grep -q stopped /proc/$(cat id)/status; do :; done' || exit 1";
-        round(vec![side("a", 1, "echo $$ >id", dir.path()), side("b", 2, watch, dir.path())])
-            .unwrap();
+        round(
+            vec![side("a", 1, "echo $$ >id", dir.path()), side("b", 2, watch, dir.path())],
+            Cores::All,
+        )
+        .unwrap();
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn sides_with_one_thread_share_a_core() {
+        let side = || side("", 1, "grep Cpus_allowed_list /proc/$$/status", Path::new("."));
+        let printed = round(vec![side(), side()], Cores::One).unwrap();
+        assert!(printed[0] == printed[1] && !printed[0].contains(['-', ',']), "{printed:?}");
     }
 
     #[test]
     fn a_failing_side_ends_the_round_with_its_message() {
         let dir = Path::new(".");
         let sides = vec![side("a", 9, ":", dir), side("b", 9, "echo disk full >&2; exit 3", dir)];
-        assert_eq!(round(sides).unwrap_err(), "sh has ended with exit status: 3:\ndisk full");
+        assert_eq!(
+            round(sides, Cores::All).unwrap_err(),
+            "sh has ended with exit status: 3:\ndisk full"
+        );
     }
 }

@@ -8,6 +8,7 @@
 //! | `measure` | how it is measured | [`cells`]: workloads that are measured alternately |
 //! | `report` | how results are shown | [`headline`]: a table and a chart of criterion's results |
 //!
+//! `measure/sides.rs` explains how two commits or two implementations take turns.
 //! Without the feature `store`, only the workloads of the core are built, which takes seconds.
 //!
 //! The same workloads exist for other Raft implementations, so you can compare

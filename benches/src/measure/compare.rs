@@ -133,6 +133,10 @@ fn select(program: &Path, filters: &[String]) -> Result<Vec<String>, String> {
     let mut ids = Vec::new();
     for filter in if filters.is_empty() { &default } else { filters } {
         let mut matches = routine::ids(program, filter)?;
+        if matches.is_empty() && filters.is_empty() {
+            // On this disk, a server would fall back too.
+            matches = routine::ids(program, &filter.replace("mapped", "written"))?;
+        }
         if matches.is_empty() {
             return Err(format!(
                 "no benchmark matches {filter:?}; `cargo bench -p benches -- --list` has all ids"

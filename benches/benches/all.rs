@@ -19,6 +19,7 @@ mod wal;
 
 #[cfg(feature = "store")]
 fn main() {
+    benches::internal::begin_side();
     if std::env::args().any(|argument| argument == headline::FILTER) {
         if let Err(why) = headline::run() {
             eprintln!("error: {why}");

@@ -3,7 +3,7 @@
 pub use crate::measure::compare::{CompareOptions, compare};
 pub use crate::measure::rig::disks::Disks;
 pub use crate::measure::routine::{self_timed, timed};
-pub use crate::measure::turn::greet;
+pub use crate::measure::sides::begin_side;
 pub use crate::report::cost::Cost;
 use crate::report::headline::Row;
 pub use crate::report::ladder::ladder;

@@ -18,7 +18,7 @@ const BENCHMARK: &str = r#"
 fn main() {
     let arguments: String = std::env::args().skip(1).collect();
     if arguments.contains("--test") {
-        println!("Testing core/x\nturn\t1\tNANOS\tNANOS");
+        println!("warning: lost\nTesting core/x\nturn\t1\tNANOS\tNANOS");
     } else if !arguments.contains("nothing") {
         println!("core/x: benchmark");
     }
@@ -66,7 +66,7 @@ fn repository() -> Option<TempDir> {
     let dir = repository.path();
     write(dir, "Cargo.toml", MANIFEST);
     write(dir, ".gitignore", "target");
-    set_nanos(dir, "100");
+    set_nanos(dir, "200");
     run(env!("CARGO"), "generate-lockfile --offline", dir);
     run("git", "init", dir);
     commit(dir);
@@ -83,23 +83,24 @@ fn the_working_tree_is_compared_with_a_commit_and_left_alone() {
     let dir = repository.path();
     let files = || ["all.rs", ".git/index"].map(|file| fs::read(dir.join(file)).unwrap());
 
-    set_nanos(dir, "125");
+    set_nanos(dir, "250");
     let before = files();
     let (code, table, progress) = figures("compare HEAD --json target.json", dir);
     assert_eq!(code, Some(1), "{table}{progress}");
     assert!(
-        table.replace(' ', "").contains("|100ns|125ns|0.80(0.80to0.80)|1.25|slower|"),
+        table.replace(' ', "").contains("|200ns|250ns|0.80(0.80to0.80)|1.25|slower|"),
         "{table}"
     );
     assert!(fs::read_to_string(dir.join("target.json")).unwrap().contains(r#": "slower""#));
     assert_eq!(files(), before);
+    assert_eq!(progress.matches("on the new side: lost").count(), 1, "{progress}");
 
     // Neither build has replaced the other.
     let (code, _, progress) = figures("compare HEAD", dir);
     assert!(code == Some(1) && progress.contains("using the kept build"), "{progress}");
 
     commit(dir);
-    set_nanos(dir, "100");
+    set_nanos(dir, "200");
     for (name, verdict) in [("HEAD", "faster |"), ("HEAD~", "same |")] {
         let (code, table, _) = figures(&format!("compare {name}"), dir);
         assert!(code == Some(0) && table.contains(verdict), "{table}");
@@ -120,6 +121,7 @@ fn a_comparison_that_cannot_run_says_why_and_exits_with_2() {
     fails("HEAD core nothing", "no benchmark matches \"nothing\"");
     fails("HEAD --secs 0", "expected 0.001 to 86400 seconds");
     fails("HEAD --json missing/results.json", "expected a file in an existing directory");
+    fails("HEAD --old target/compare/working-tree", "copy it first");
     fails("HEAD --old true", "HEAD has none of the selected benchmarks");
     write(repository.path(), "all.rs", "no Rust");
     fails("HEAD", "the benchmarks of the working tree don't build");

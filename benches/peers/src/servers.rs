@@ -431,7 +431,7 @@ pub fn run(opts: &Opts) {
     let mut cells = Vec::new();
     let keys = opts.num("keys", KEYS).max(1);
     let loads = loads(opts, keys);
-    let last = Rc::new(std::cell::Cell::new(""));
+    let last = Rc::new(std::cell::Cell::new(None));
     for (system, name, program, extra) in [
         (System::Raftkv, "raftkv", "raftkv", &[][..]),
         (System::Etcd, "etcd", "etcd", &[]),
@@ -456,7 +456,8 @@ pub fn run(opts: &Opts) {
                 let (runtime, servers, last) = (runtime.clone(), servers.clone(), last.clone());
                 let (leader, value) = (leader.clone(), value.clone());
                 cells.push(cell(id, move || {
-                    if last.replace(name) != name {
+                    let kind = Some((name, requests.depth, requests.is_get));
+                    if last.replace(kind) != kind {
                         wait_for_checkpoints();
                     }
                     runtime.block_on(async {
@@ -492,7 +493,7 @@ fn loads(opts: &Opts, keys: u64) -> Vec<(usize, Requests)> {
     loads
 }
 
-/// Waits until the cluster that was measured before leaves the disk alone, for up to three seconds.
+/// Waits for the checkpoints that another cluster or kind of request has caused, up to 3 s.
 fn wait_for_checkpoints() {
     for _ in 0..12 {
         let before = crate::disk::device_bytes();

@@ -3,7 +3,7 @@
 
 use std::process::ExitCode;
 
-use benches::internal::{CompareOptions, compare, greet, used_options};
+use benches::internal::{CompareOptions, begin_side, compare, used_options};
 use benches::options::{FigureOptions, What};
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
@@ -30,7 +30,7 @@ enum Measurement {
 }
 
 fn main() -> ExitCode {
-    greet();
+    begin_side();
     // If the arguments are invalid, this prints the usage and exits with code 2.
     let measurement = Measurement::parse();
     if !matches!(measurement, Measurement::Compare(_)) {
@@ -80,7 +80,11 @@ fn check_options() {
 fn run(what: &What) -> Result<(), String> {
     let options = what.options();
     match what {
-        What::Servers(_) => println!("{}", benches::against::servers(options)?),
+        What::Servers(_) => {
+            #[cfg(feature = "store")]
+            benches::store::routes_in(&options.dir);
+            println!("{}", benches::against::servers(options)?);
+        }
         #[cfg(feature = "store")]
         What::Store(benches::store::StoreWorkload::E2e(_)) => benches::internal::e2e(options)?,
         _ if let Some(peer) = options.against => {

@@ -66,7 +66,11 @@ impl Checkout {
     pub(super) fn build_working_tree(&self) -> Result<PathBuf, String> {
         eprintln!("building the working tree");
         let built = self.build(cargo().current_dir(&self.root), "the working tree")?;
-        keep(&built, self.home.join("working-tree"))
+        keep(&built, self.working_tree_program())
+    }
+
+    pub(super) fn working_tree_program(&self) -> PathBuf {
+        self.home.join("working-tree")
     }
 
     /// Returns the benchmarks of a commit. Builds them, unless an earlier comparison has.
@@ -122,9 +126,14 @@ impl Checkout {
         options.retain(|(name, _)| names.iter().any(|part| name.to_string_lossy().contains(part)));
         options.sort();
 
+        // Cargo also applies these files to the commit, since it is built below the workspace.
+        let homes = self.root.ancestors().map(|dir| dir.join(".cargo"));
+        let homes = homes.chain(env::var_os("CARGO_HOME").map(PathBuf::from));
+        let configs: Vec<_> = homes.flat_map(|home| fs::read(home.join("config.toml"))).collect();
+
         let version = output(Command::new("rustc").arg("-vV").current_dir(&self.root))?;
         let mut hasher = DefaultHasher::new();
-        (version, options, &self.target).hash(&mut hasher);
+        (version, options, configs, &self.target).hash(&mut hasher);
         Ok(hasher.finish())
     }
 

@@ -1,6 +1,6 @@
 //! `cargo compare`: whether the working tree is faster or slower than a commit.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
@@ -38,7 +38,7 @@ struct Pace {
 impl Pace {
     fn of(id: &str) -> Pace {
         let is_in = |groups: &[&str]| groups.iter().any(|group| id.starts_with(group));
-        if is_in(&["core/", "quorum/", "codec/"]) {
+        if is_in(&["core/", "quorum/", "codec/", "kv/snapshot/"]) {
             // One thread starts at once, and the shorter its turns, the less the machine changes.
             Pace { cores: Cores::One, turn_millis: 4, round_millis: 100, weight: 1 }
         } else if is_in(&["kv/commit/", "store/regions/"]) {
@@ -95,6 +95,12 @@ fn run(options: &CompareOptions) -> Result<ExitCode, String> {
     // Builds take minutes, so each argument is checked as early as it can be.
     check_output("--json", options.json.as_deref())?;
     let checkout = Checkout::open()?;
+    if let (Some(old), None) = (&options.old, &options.new)
+        && let Ok(own) = checkout.working_tree_program().canonicalize()
+        && old.canonicalize().is_ok_and(|old| old == own)
+    {
+        return Err(format!("the new build would replace {}; copy it first", old.display()));
+    }
     let commit = match options.old {
         Some(_) => options.commit.clone(),
         None => checkout.resolve(&options.commit)?,
@@ -174,10 +180,18 @@ fn measure(
         ids.iter().map(|id| Measured { id: id.clone(), rounds: Vec::new() }).collect();
 
     eprintln!("measuring {}", ids.join(", "));
+    let mut warned = BTreeSet::new();
     let start = Instant::now();
     for round in 1..=rounds {
         let commands = programs.map(|program| routine::side(program, ids, time / rounds, turn));
         let printed = sides::round(commands.into(), pace.cores)?;
+        for (side, printed) in ["old", "new"].iter().zip(&printed) {
+            for warning in printed.lines().filter_map(|line| line.strip_prefix("warning: ")) {
+                if warned.insert((side, warning.to_owned())) {
+                    eprintln!("warning: on the {side} side: {warning}");
+                }
+            }
+        }
 
         let mut old = routine::turns(&printed[0]);
         let mut new = routine::turns(&printed[1]);

@@ -12,5 +12,5 @@ pub mod options;
 #[cfg_attr(not(feature = "store"), allow(dead_code, unreachable_pub))]
 pub(crate) mod rig;
 pub(crate) mod routine;
-mod sides;
+pub(crate) mod sides;
 pub(crate) mod turn;

@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::measure::turn::{DONE, HELLO, VARIABLE, WANTS_TURN};
+use crate::measure::turn::{DONE, HELLO, VARIABLE, WANTS_TURN, is_side};
 
 /// After a turn, the slowest store gets this long to finish its last write.
 const GRACE: Duration = Duration::from_millis(1);
@@ -37,6 +37,16 @@ pub(super) enum Cores {
     /// their own, and one virtual core can be half as fast as another.
     One,
     All,
+}
+
+/// Greets the comparison that has started this process, if there is one.
+pub fn begin_side() {
+    if is_side() {
+        // Ctrl-C only reaches the comparison, and a side that hangs would not notice its end.
+        #[cfg(target_os = "linux")]
+        let _ = rustix::process::set_parent_process_death_signal(Some(Signal::KILL));
+        println!("{HELLO}");
+    }
 }
 
 /// Returns whether a build of `figures` or of `benches/peers` can take turns.

@@ -10,6 +10,7 @@ use std::{env, io, panic};
 /// This environment variable makes a process a side.
 pub(crate) const VARIABLE: &str = "BENCH_TURNS";
 
+/// A side's first line. The programs of 0.4.0 don't print it, and can't take turns.
 pub(crate) const HELLO: &str = "turns: hello";
 pub(crate) const WANTS_TURN: &str = "turns: waiting";
 pub(crate) const DONE: &str = "turns: done";
@@ -19,13 +20,6 @@ pub(crate) const SHORT: Duration = Duration::from_millis(10);
 
 pub(crate) fn is_side() -> bool {
     env::var_os(VARIABLE).is_some()
-}
-
-/// Tells a comparison that this program can take turns, which those of 0.4.0 can't.
-pub fn greet() {
-    if is_side() {
-        println!("{HELLO}");
-    }
 }
 
 /// Divides `total` into turns of about `length`, and calls `work` in each with its time. Outside

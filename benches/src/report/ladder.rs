@@ -29,7 +29,10 @@ pub fn ladder(results: &[Row]) -> String {
     for (name, prefix) in ROWS {
         let mut row = vec![name.to_owned()];
         for writes in [1, 64, 512] {
-            let result = results.iter().find(|result| result.id == format!("{prefix}{writes}"));
+            let find =
+                |prefix: &str| results.iter().find(|it| it.id == format!("{prefix}{writes}"));
+            // Where the mapping fails, a server falls back likewise.
+            let result = find(prefix).or_else(|| find(&prefix.replace("mapped", "written")));
             row.push(result.map_or("-".to_owned(), |result| rounded(result.rate(result.nanos[1]))));
         }
         rows.push(row);

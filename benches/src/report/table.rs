@@ -20,7 +20,11 @@ pub(crate) const VARIANTS: &[(&str, &str)] = &[
     ("openraft+memory-2threads", "its log is in memory. Ours is in a file, NOT SYNCED"),
     ("openraft+raft-log-1thread", "large batches of writes, and a sync for each append"),
     ("openraft+raft-log-2threads", "small batches, and one sync for the appends of 10 µs"),
-    ("etcd", "three servers, which sync each write as by default"),
+    (
+        "etcd",
+        "three servers, which sync each write. Neither side is restarted between rounds, so the \
+         intervals only hold for these clusters",
+    ),
 ];
 
 /// In entries or writes per second.
@@ -300,7 +304,7 @@ mod tests {
             }
         }
 
-        let figures = "5.10 | 9.00 ±0 % | plain | 6.00 ±10 % | 0.90 (0.08 to 9.63) | \
+        let figures = "5.10 | 9.00 ±0 % | plain | 6.00 ±10 % | 0.90 (0.08 to 9.61) | \
             18.0 ±0 % | 0.50 (0.50 to 0.50) |";
         let expected = [
             "| median latency in ms | floor in ms | x | variant | a | ratio | b | ratio |",

@@ -186,12 +186,14 @@ impl Running {
 
         let mut runs = Vec::new();
         let mut cpu = Duration::ZERO;
+        let mut cpu_before = None;
         let mut device = 0;
         turn::take(plan.time, turn_length(load, site), |time| {
             let device_before = (plan.device_bytes)();
-            let cpu_before = (plan.cpu_time)();
+            // Since the first turn, so that the work of other threads after a turn counts too.
+            let cpu_before = *cpu_before.get_or_insert_with(plan.cpu_time);
             runs.push(cluster.serve(client(time), payload));
-            cpu += (plan.cpu_time)() - cpu_before;
+            cpu = (plan.cpu_time)() - cpu_before;
             device += (plan.device_bytes)() - device_before;
         });
         let syncs = site.audit(&runs);

@@ -12,6 +12,7 @@ pub use crate::workloads::effects::used_options;
 pub use crate::workloads::store::{
     commit::{Rung, WarmStores},
     routes::routes_on,
+    stages::stages,
 };
 
 /// Returns a row of the headline, with the cost of a benchmark of stores.

@@ -212,6 +212,9 @@ impl Machine for Toy {
                 }
                 match command.kind {
                     CommandKind::Application if command.body == b"panic" => panic!("as asked"),
+                    CommandKind::Application if command.body == b"slow" => {
+                        std::thread::sleep(std::time::Duration::from_millis(5));
+                    }
                     CommandKind::Application => {
                         state.commands.push(entry.entry.data.slice_ref(command.body));
                     }

@@ -22,6 +22,9 @@ enum Measurement {
     /// Clients that increment one key through three stores, by INCR and by a script
     #[cfg(feature = "store")]
     Scripts(FigureOptions),
+    /// Where the time of a write goes on the leader, for the disks, round trips and loads of `e2e`
+    #[cfg(feature = "store")]
+    Stages(FigureOptions),
     /// Tell whether the working tree is faster or slower than a commit
     ///
     /// Exits with code 1 if a benchmark is slower, and with 2 after an error.
@@ -45,6 +48,8 @@ fn main() -> ExitCode {
         Measurement::Regions(options) => benches::store::regions::run(&options),
         #[cfg(feature = "store")]
         Measurement::Scripts(options) => benches::store::scripts::run(&options),
+        #[cfg(feature = "store")]
+        Measurement::Stages(options) => benches::internal::stages(&options),
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
@@ -70,7 +75,7 @@ fn check_options() {
         }
 
         if ["disk", "rate", "chart"].contains(&option) {
-            let why = format!("--{option} only applies to e2e");
+            let why = format!("--{option} only applies to e2e and stages");
             Measurement::command().error(ErrorKind::ArgumentConflict, why).exit();
         }
         eprintln!("warning: --{option} has no effect on this run of `figures {name}`");

@@ -97,22 +97,23 @@ pub struct FigureOptions {
     /// Numbers of writes in flight.
     #[arg(long, value_delimiter = ',')]
     clients: Vec<usize>,
-    /// `e2e`: round trips between the stores in milliseconds, such as 0,0.5,5
+    /// `e2e` and `stages`: round trips between the stores in milliseconds, such as 0,0.5,5
     #[arg(long, value_name = "MS", value_delimiter = ',', default_value = "0")]
     #[arg(allow_negative_numbers = true)]
     round_trip: Vec<RoundTrip>,
-    /// `e2e`: fixed numbers of writes per second, which start at random times
+    /// `e2e` and `stages`: fixed numbers of writes per second, which start at random times
     #[arg(long, value_delimiter = ',', allow_negative_numbers = true)]
     #[arg(value_parser = RangedI64ValueParser::<usize>::new().range(1..=10_000_000))]
     pub(crate) rate: Vec<usize>,
-    /// `e2e`: `shared` for the disk of --dir, milliseconds per sync for a model of a disk for each
+    /// `e2e` and `stages`: `shared` for the disk of --dir, milliseconds per sync for a model of a disk for each
     /// store, or a directory for each store as A:B:C
     #[arg(long, value_delimiter = ',', default_value = "shared", allow_negative_numbers = true)]
     pub(crate) disk: Vec<Disks>,
-    /// `e2e`: hand all due writes to the leader together, as the server does. Comparisons always do
+    /// `e2e` and `stages`: hand all due writes to the leader together, as the server does. Comparisons always do
     #[arg(long)]
     pub(crate) pass: bool,
-    /// `e2e`: compare with both raft-engine and openraft, and draw latency over throughput
+    /// `e2e`: compare with both raft-engine and openraft, and draw latency over throughput.
+    /// `stages`: draw a waterfall
     #[arg(long, value_name = "SVG", conflicts_with = "against")]
     pub(crate) chart: Option<PathBuf>,
     /// Directory for the logs being measured.
@@ -199,7 +200,7 @@ fn or(given: &[usize], default: &[usize]) -> Vec<usize> {
 }
 
 /// Fails if an option names a file that can't be created, before a measurement is wasted.
-pub(super) fn check_output(option: &str, path: Option<&Path>) -> Result<(), String> {
+pub(crate) fn check_output(option: &str, path: Option<&Path>) -> Result<(), String> {
     match path {
         Some(path) if path.is_dir() || !path.with_file_name(".").is_dir() => {
             Err(format!("{option} {}: expected a file in an existing directory", path.display()))

@@ -9,7 +9,7 @@ const TOP: f64 = 104.0;
 const BOTTOM: f64 = 350.0;
 
 /// The chart has a background of its own, in case the page doesn't follow the browser's scheme.
-const STYLE: &str = "<style>text{fill:currentColor}svg{color:#1f2328}.page{fill:#fff}\
+pub(super) const STYLE: &str = "<style>text{fill:currentColor}svg{color:#1f2328}.page{fill:#fff}\
     .grid{stroke:#d8dee4}.s0{color:#0969da}.s1{color:#bc4c00}.s2{color:#1a7f37}\
     @media(prefers-color-scheme:dark){svg{color:#e6edf3}.page{fill:#0d1117}.grid{stroke:#30363d}\
     .s0{color:#58a6ff}.s1{color:#f0883e}.s2{color:#56d364}}</style>";

@@ -5,6 +5,8 @@ pub(crate) mod chart;
 pub(crate) mod cost;
 pub mod headline;
 pub(crate) mod ladder;
+#[cfg(feature = "store")]
+pub(crate) mod stages;
 pub(crate) mod statistics;
 pub(crate) mod table;
 pub(crate) mod text;

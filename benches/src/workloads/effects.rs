@@ -18,6 +18,7 @@ pub fn used_options(subcommand: &str, options: &FigureOptions) -> Vec<&'static s
         "e2e" => {
             "rounds secs filter payload clients rate round-trip disk pass against chart baseline"
         }
+        "stages" => "secs payload clients rate round-trip disk pass chart",
         "catchup" => "rounds secs filter dir no-range payload clients keys behind limit-mib",
         "regions" => "filter dir quick",
         "scripts" => "rounds secs filter dir clients",
@@ -33,6 +34,7 @@ pub fn used_options(subcommand: &str, options: &FigureOptions) -> Vec<&'static s
             (options.against == Some(OtherRaft::Openraft), "synced"),
             (options.disk.contains(&Disks::Shared), "dir"),
         ],
+        "stages" => vec![(options.disk.contains(&Disks::Shared), "dir")],
         #[cfg(feature = "store")]
         "regions" => crate::workloads::store::regions::options_by_part(options),
         _ => Vec::new(),

@@ -191,6 +191,17 @@ fn reads_see_the_writes_of_many_clients() {
 }
 
 #[test]
+fn a_slow_command_shows_in_the_stage_apply() {
+    let cluster = Cluster::in_dirs(|_| {});
+    wait("timed writes of 5 ms each", || {
+        let stages = cluster.nodes[&cluster.must_apply(&STORES, "slow")].metrics().write_stages;
+        let (_, times) = stages.into_iter().find(|(stage, _)| *stage == "apply")?;
+        (times.sum >= 5_000_000 * times.count().max(1)).then_some(())
+    });
+    cluster.finish();
+}
+
+#[test]
 fn a_restart_keeps_everything_acknowledged() {
     let mut cluster = Cluster::in_dirs(|config| config.store.compact_entries = 100);
     let leader = cluster.must_apply(&STORES, "first");

@@ -26,7 +26,7 @@ const HARNESS: &str = "time message_kind filter linearizability mutants record p
 const BENCHES: &str = "report measure workloads internal";
 
 const BENCHES_FOLDERS: [(&str, &str); 5] = [
-    ("report", "text statistics cost table chart headline ladder changes"),
+    ("report", "text statistics cost table chart headline ladder changes stages"),
     (
         "measure",
         "cpu turn sides delay rig choices options cells builds against routine checkout compare",
@@ -36,7 +36,7 @@ const BENCHES_FOLDERS: [(&str, &str); 5] = [
     (
         "workloads/store",
         "device routes model network floor wal recovery replicated_log key_value commit e2e catchup \
-         connection servers scripts regions",
+         connection servers scripts regions stages",
     ),
 ];
 

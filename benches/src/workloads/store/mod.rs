@@ -18,6 +18,7 @@ mod replicated_log;
 pub(crate) mod routes;
 pub mod scripts;
 mod servers;
+pub(crate) mod stages;
 pub mod wal;
 
 /// Runs a measurement.

@@ -208,6 +208,10 @@ impl Stores {
         Client::counted(window, writes).run(self, payload).elapsed()
     }
 
+    pub(super) fn leader(&self) -> &NodeHandle<Sink> {
+        &self.nodes[0]
+    }
+
     /// Stops the stores.
     pub fn stop(self) {
         for node in &self.nodes {

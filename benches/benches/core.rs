@@ -110,12 +110,12 @@ fn tick(c: &mut Criterion) {
         group.throughput(Throughput::Elements(count));
         group.bench_function(BenchmarkId::new("leader", count), |b| {
             b.iter_custom(timed(|| {
-                clusters.iter_mut().for_each(|cluster| cluster.leader().tick())
+                clusters.iter_mut().for_each(|cluster| cluster.leader().tick());
             }));
         });
         group.bench_function(BenchmarkId::new("follower", count), |b| {
             b.iter_custom(timed(|| {
-                clusters.iter_mut().for_each(|cluster| cluster.follower().tick())
+                clusters.iter_mut().for_each(|cluster| cluster.follower().tick());
             }));
         });
     }

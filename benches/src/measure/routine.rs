@@ -45,7 +45,7 @@ fn take_turns(routine: &mut dyn FnMut(u64) -> Duration, total: Duration, length:
     let mut done = 0;
     while done == 0 || start.elapsed() < length {
         routine(done + 1);
-        done += done + 1;
+        done = 2 * done + 1;
     }
     let mut spent = start.elapsed();
 

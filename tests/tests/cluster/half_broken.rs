@@ -357,7 +357,9 @@ fn only_a_transfer_that_succeeds_pins_its_region_and_restarts_keep_the_pin() {
         cluster.run_for(3 * TIMEOUT);
         assert_eq!(cluster.leader_of(region), Some(S1));
 
+        // The answer may arrive before the other stores have heard of the pin.
         ask(&mut cluster, S3, transfer(S2)).0.unwrap();
+        cluster.run_for(ms(20));
         cluster.crash_server(S3);
         cluster.start_server(S3);
         cluster.run_for(3 * TIMEOUT);

@@ -94,22 +94,16 @@ fn a_store_that_lags_for_one_beat_serves_its_own_clients() {
 /// No store is lost, and none leads for as long as a lock on a whole region may be held.
 #[test]
 fn an_abandoned_lock_ends_although_the_leader_keeps_changing() {
-    let mut cluster = Cluster::sim(3, 1);
-    let [left, right] = ["a", "m"].map(|key| cluster.must_split(key).id);
-    cluster.must_transfer_leader(left, S1);
-    cluster.run_for(ms(1000));
-    let last = |cluster: &Cluster| (**cluster).status(S1, left).unwrap().last;
     let locks = |cluster: &mut Cluster| {
         cluster.sim_mut().unwrap().world().machine(S1).unwrap().open_transactions()
     };
 
-    // S3 never hears that it has got its lock.
-    let before = last(&cluster);
-    cluster.with_service(S3, &mut |it| it.merge(right, KvCallback::new(drop)));
-    cluster.wait_for("the lock", |cluster| (last(cluster) > before).then_some(()));
-    cluster.isolate(S3);
-    cluster.run_for(ms(20));
-    cluster.heal();
+    // Whether the lock remains depends on the order of a few messages.
+    let abandoned = (0..20).find_map(|seed| {
+        let (mut cluster, left) = interrupt_merge(Cluster::sim(3, seed));
+        (locks(&mut cluster) == 1).then_some((cluster, left))
+    });
+    let (mut cluster, left) = abandoned.expect("some merge leaves one lock");
 
     for leader in [S2, S1] {
         assert_eq!(locks(&mut cluster), 1, "before {leader:?} leads");
@@ -117,6 +111,26 @@ fn an_abandoned_lock_ends_although_the_leader_keeps_changing() {
         cluster.run_for(TIMEOUT * 4 / 5);
     }
     assert_eq!(locks(&mut cluster), 0);
+}
+
+/// Lets S3 begin a merge, and keeps it from hearing that it has locked the returned region.
+fn interrupt_merge(mut cluster: Cluster) -> (Cluster, RegionId) {
+    let [left, right] = ["a", "m"].map(|key| cluster.must_split(key).id);
+    cluster.run_for(ms(1000));
+    cluster.must_transfer_leader(left, S1);
+    cluster.run_for(ms(20));
+
+    let last = |cluster: &Cluster| (**cluster).status(S1, left).unwrap().last;
+    let before = last(&cluster);
+    cluster.with_service(S3, &mut |it| it.merge(right, KvCallback::new(drop)));
+    cluster.wait_for("the lock", |cluster| (last(cluster) > before).then_some(()));
+    cluster.isolate(S3);
+    cluster.run_for(ms(20));
+    cluster.heal();
+
+    // If S3 has heard, it finishes the merge now.
+    cluster.run_for(ms(50));
+    (cluster, left)
 }
 
 #[test]

@@ -10,6 +10,7 @@ pub(crate) mod pipelines;
 mod workloads;
 
 use std::collections::BTreeMap;
+use std::mem::discriminant;
 
 use kv_db::client::{Attempt, ClientSession, ClientStep};
 use kv_db::{Answer, Error, Program, Request, Session};
@@ -93,7 +94,7 @@ pub struct ClientDriver {
     patience: Time,
     think: Time,
     requests: RequestCounts,
-    first_error: Option<Error>,
+    first_errors: Vec<Error>,
     /// How long to retry a request, or `None` to send it only once.
     persistence: Option<Time>,
     /// No client may send or retry anything.
@@ -113,7 +114,7 @@ impl ClientDriver {
             patience,
             think,
             requests: RequestCounts::default(),
-            first_error: None,
+            first_errors: Vec::new(),
             persistence: None,
             is_draining: false,
         }
@@ -161,9 +162,9 @@ impl ClientDriver {
         self.requests
     }
 
-    /// Returns the first error of any request, even if a retry has hidden it from the client.
-    pub(crate) fn first_error(&self) -> Option<&Error> {
-        self.first_error.as_ref()
+    /// Returns the first error of each kind, even if a retry has hidden it from the client.
+    pub(crate) fn first_errors(&self) -> &[Error] {
+        &self.first_errors
     }
 
     /// Counts the requests without a response, including those that have timed out.
@@ -328,8 +329,10 @@ impl ClientDriver {
         number: usize,
         answer: &Answer,
     ) -> Result<(), String> {
-        if let Err(why) = answer {
-            self.first_error.get_or_insert_with(|| why.clone());
+        if let Err(why) = answer
+            && self.first_errors.iter().all(|known| discriminant(known) != discriminant(why))
+        {
+            self.first_errors.push(why.clone());
         }
         let slot = &mut self.slots[number];
         slot.waits = None;

@@ -85,6 +85,17 @@ fn stores_without_beats_are_not_lost_while_they_answer() {
 }
 
 #[test]
+fn a_store_that_has_just_started_asks_for_patience() {
+    let mut cluster = start(3);
+    lose(&mut cluster, &[1, 2, 3]);
+    cluster.start_server(S1);
+    must_refuse(&mut cluster, &[2, 3], "store 1 is still applying its log");
+
+    repair(&mut cluster, S1, &[2, 3]);
+    cluster.must_get("key", "old");
+}
+
+#[test]
 fn a_store_that_has_missed_a_join_names_the_one_to_ask() {
     let mut cluster = miss_joins(&[2, 3]);
     must_refuse(&mut cluster, &[2, 3], "store 5 knows more");

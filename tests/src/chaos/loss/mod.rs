@@ -447,7 +447,7 @@ impl LossRun<'_> {
         driver.turn_to(store);
         driver.run_for(cluster, ms(40))?;
         driver.drain_or_idle(cluster, GRACE)?;
-        let error = driver.first_error().cloned();
+        let error = driver.first_errors().first().cloned();
 
         // Scripts that also compete with the locks of a backup may rightly give up.
         driver.run_for(cluster, ms(20))?;
@@ -455,7 +455,8 @@ impl LossRun<'_> {
         driver.run_for(cluster, ms(20))?;
         driver.drain_or_idle(cluster, GRACE)?;
 
-        let later = driver.first_error().filter(|why| !matches!(why, kv_db::Error::Contended));
+        let later =
+            driver.first_errors().iter().find(|why| !matches!(why, kv_db::Error::Contended));
         match (error.as_ref().or(later), &backups.lock()[..]) {
             (None, [Ok(0)]) => {}
             other => return Err(format!("after a repair, clients or a backup fail: {other:?}")),

@@ -234,7 +234,7 @@ impl<'a> TroubleRun<'a> {
         chaos.go_on_joining(sim);
         self.truth.look(sim);
 
-        if let Some(why) = driver.first_error().filter(|_| self.truth.is_calm()) {
+        if let Some(why) = driver.first_errors().first().filter(|_| self.truth.is_calm()) {
             return Err(format!("without a fault, a client gets {why:?}"));
         }
         self.placement.judge(sim, &self.truth, &mut chaos.injected)?;

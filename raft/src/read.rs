@@ -130,7 +130,7 @@ pub(crate) fn release_postponed(server: &mut Server, leader: &mut Leader) {
 
 fn number(server: &mut Server, leader: &mut Leader, asker: NodeId, context: Bytes) {
     let index = server.log.committed;
-    // If we hold a lease or are the only voter, no other leader can exist.
+    // If we hold a lease or are the only voter, no later leader can have been elected.
     if server.membership.is_singleton(server.config.id) || has_lease(server, leader) {
         return answer(server, asker, index, context);
     }

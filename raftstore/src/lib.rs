@@ -27,6 +27,8 @@
 //!     while store.has_ready() && store.halted().is_none() {
 //!         store.ready(ready);
 //!         ready.messages.drain().for_each(|(to, messages)| send(to, messages));
+//!         let mut reports = Vec::new();
+//!         ready.tasks.drain(..).for_each(|task| applier.run(task, &mut reports));
 //!         if let Some(batch) = ready.batch.take() {
 //!             wal.append(&batch.records())?; // does nothing if there are none
 //!             if batch.must_sync() {
@@ -34,8 +36,6 @@
 //!             }
 //!             store.persisted(batch.synced());
 //!         }
-//!         let mut reports = Vec::new();
-//!         ready.tasks.drain(..).for_each(|task| applier.run(task, &mut reports));
 //!         ready.reads.drain(..).for_each(|read| store.has_read(&read)); // after reading them ahead
 //!         reports.into_iter().for_each(|report| store.applied(report));
 //!     }

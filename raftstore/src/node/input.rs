@@ -42,7 +42,7 @@ pub enum Input<M: Machine> {
     Repair(Repair),
     #[doc(hidden)]
     Tails(TailOrder),
-    /// Batches that are on disk now, in order.
+    /// Batches that are on disk now, in order. A node's own loop reports them directly.
     Written(Vec<WrittenBatch>),
     /// In order, too.
     Applied(Vec<AppliedReport>),

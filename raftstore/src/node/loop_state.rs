@@ -27,6 +27,8 @@ pub struct LoopState<M: Machine> {
     pub batches: Vec<Batch>,
     pub tasks: Vec<Task<M>>,
     is_cleanup_due: bool,
+    /// The last work has left the tasks waiting, and only written.
+    has_deferred_tasks: bool,
     /// The loop's thread is busy with a [`Work`], so any caller is the stand-in.
     is_working: bool,
 }
@@ -53,6 +55,7 @@ impl<M: Machine> LoopState<M> {
             batches: Vec::new(),
             tasks: Vec::new(),
             is_cleanup_due: true,
+            has_deferred_tasks: false,
             is_working: false,
         }
     }
@@ -60,7 +63,8 @@ impl<M: Machine> LoopState<M> {
     /// Returns when the loop has to run even without input or a `Ready`.
     #[must_use]
     pub fn wake_at(&self, now: u64) -> u64 {
-        if self.has_work() {
+        // If a write hangs, the stand-in hands over the tasks that were waiting for it.
+        if self.has_work() || !self.tasks.is_empty() {
             return now;
         }
         let limit = if self.is_stopping() { now + QUIET_MICROS } else { u64::MAX };
@@ -155,11 +159,12 @@ impl<M: Machine> LoopState<M> {
         let must_sync = self.batches.iter().any(Batch::must_sync);
 
         // On a follower, usually no client waits for the tasks, while the leader waits for the write.
-        // So the write goes first. It doesn't twice in a row, or the tasks might never run.
+        // So the tasks wait for the next work. They only wait once, or they might never run.
         let has_client = store.pending() > 0 || self.tasks.iter().any(|task| task.reads() > 0);
-        let writes_first = must_sync && !has_client && !self.is_cleanup_due;
+        let can_wait = !self.tasks.is_empty() && !has_client && !self.has_deferred_tasks;
+        self.has_deferred_tasks = must_sync && can_wait;
         Some(Work {
-            tasks: if writes_first { Vec::new() } else { mem::take(&mut self.tasks) },
+            tasks: if self.has_deferred_tasks { Vec::new() } else { mem::take(&mut self.tasks) },
             // A write may make files obsolete, but its acknowledgements shouldn't wait for that.
             cleans_up: mem::replace(&mut self.is_cleanup_due, !self.batches.is_empty()),
             batches: mem::take(&mut self.batches),

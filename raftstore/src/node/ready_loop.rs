@@ -13,7 +13,7 @@
 //!
 //! A follower runs the same loop. It syncs the entry in one pass, and sends its reply in the next.
 //! It applies the entry once a later message of the leader says that it is committed. If that
-//! message brings new entries too, the follower usually writes those first, and applies in the next pass.
+//! message brings new entries too, the follower writes those first, and applies in the next pass.
 //!
 //! [`Store`] holds the Raft groups, and [`LoopState`] makes the loop's decisions. Both are pure, so
 //! the simulator runs them too. This file adds the clock, the threads and the I/O. A *round* is the
@@ -60,7 +60,7 @@ pub(super) fn run<M: Machine>(
         // Wait. Under load, the inbox has filled during the last sync, which is how batches form.
         raft.wait();
 
-        // Step Raft with all ticks, proposals and messages. Nothing reaches the log yet.
+        // Step Raft with all ticks, proposals and messages. Nothing is written to disk yet.
         raft.step()?;
 
         // Send before writing, so that the followers sync new entries while the leader does.
@@ -74,12 +74,13 @@ pub(super) fn run<M: Machine>(
 
         // Apply the committed entries, which answers their clients. A majority and this store have
         // synced those already, so they needn't wait for the write below, which has newer entries.
+        // If no client waits here, as on a follower, `begin_work` may have kept them for the next pass.
         if let Some(mut applier) = applier {
             run_tasks(&mut applier, mem::take(&mut work.tasks), &samples, node);
         }
 
         // Write the new entries, terms and votes of all regions, with one sync for all of them.
-        // A batch that promises nothing, such as a mere compaction, needs no sync.
+        // A batch without entries, a snapshot, or a new term or vote needs no sync.
         if work.cleans_up {
             log.clean_up()?;
         }
@@ -282,7 +283,8 @@ impl<M: Machine> ReadyLoop<M> {
         self.hand_over(is_idle);
     }
 
-    /// Lets the apply thread apply and answer large batches, and whatever commits while [`run`] is blocked.
+    /// Lets the apply thread apply and answer large batches, and whatever commits while [`run`] is
+    /// blocked. While that thread is busy, it gets small batches too, which keeps them in order.
     fn hand_over(&mut self, is_apply_thread_idle: bool) {
         let tasks = self.state.tasks_to_hand_over(is_apply_thread_idle);
         if !tasks.is_empty() {

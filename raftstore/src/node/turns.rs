@@ -28,6 +28,7 @@ pub(super) struct Turns {
 
 #[derive(Default)]
 struct TurnState {
+    /// As in `LoopState`, for the threads that don't hold its lock.
     is_working: bool,
     /// True if replies should not wait for this work.
     is_reply_urgent: bool,

@@ -64,7 +64,7 @@ pub fn is_ignored(signal: c_int) -> bool {
     status == 0 && action.sa_sigaction == libc::SIG_IGN
 }
 
-/// This clock has the same rate as that of `Instant`, so the two differ only by the time asleep.
+/// Unlike that of `Instant`, this clock also counts the time asleep.
 pub(crate) fn boot_time() -> Duration {
     let mut now = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: the call only writes to `now`.

@@ -7,6 +7,9 @@
 //! Applying only changes memory, and the answer waits for neither a disk nor another replica. After
 //! a crash, the store loads its last checkpoint, and applies the later entries again.
 //!
+//! A first reading can skip transactions across regions and repairs, which have files of their own.
+//! Redis's `WATCH` needs no step here: writing a key calls `watches::on_write`, in `execute/mod.rs`.
+//!
 //! Each proposal in the log gets exactly one answer:
 //!
 //! | when | the answer |
@@ -115,8 +118,8 @@ impl KvRegion {
         // sees one without the other. A refused entry advances the index too.
         let answer = self.execute(action, entry.id, callback.is_some(), engine, shared, news);
 
-        // Notify last, when the write is visible and the engine is unlocked. The client doesn't wait
-        // for the entries that were committed along with its own.
+        // Notify last, when the write is visible and the engine is unlocked. A client of this store
+        // has its answer at once. Replies to other stores leave together, at the end of the batch.
         if let Some(callback) = callback {
             callback.answer(answer);
         }

@@ -1,7 +1,8 @@
-//! The loop's decisions, on a store that is the only voter and whose writes go nowhere.
+//! The loop's decisions, on stores whose writes go nowhere.
 
 use super::*;
 use crate::applier::Applier;
+use crate::codec::message::PeerMessage;
 use crate::command::{self, CommandKind};
 use crate::disk::SimDisk;
 use crate::identity::{ClusterId, Identity};
@@ -19,26 +20,31 @@ struct Scene {
     store: Store<Toy>,
     applier: Applier<Toy>,
     answers: Answers,
+    /// The messages for the other store, if there is one.
+    sent: Vec<PeerMessage>,
     proposed: u64,
     now: u64,
 }
 
 impl Scene {
-    /// Returns an idle leader that has timed some syncs, shortly before its first tick.
-    fn new(read_mode: ReadMode) -> Scene {
-        let store = StoreId(1);
+    fn member(store: StoreId, voters: &[StoreId], read_mode: ReadMode) -> Scene {
         let identity = Identity { store, cluster: ClusterId(1), generation: 1, reached: None };
         let options = WalOptions { segment_bytes: 16 << 10 };
         let (wal, log) = Wal::open(SimDisk::new(0).mount(), &identity, options).unwrap();
         let config = StoreConfig { read_mode, ..StoreConfig::new(store) };
-        let (toy, first) = (Toy::open(&ToyCheckpoint::default(), 0), Region::first(&[store]));
+        let (toy, first) = (Toy::open(&ToyCheckpoint::default(), 0), Region::first(voters));
         let (store, applier) =
             start(config.clone(), toy, first, &log.groups, &wal.reader()).unwrap();
 
         let state =
             LoopState::new(NodeConfig { round_bytes_max: 1000, ..NodeConfig::new(config) }, TICK);
-        let mut scene =
-            Scene { state, store, applier, answers: Answers::default(), proposed: 0, now: 0 };
+        let (answers, sent) = Default::default();
+        Scene { state, store, applier, answers, sent, proposed: 0, now: 0 }
+    }
+
+    /// Returns an idle sole voter that has timed some syncs, shortly before its first tick.
+    fn new(read_mode: ReadMode) -> Scene {
+        let mut scene = Scene::member(StoreId(1), &[StoreId(1)], read_mode);
         (0..40).for_each(|_| scene.store.tick());
         for _ in 0..30 {
             scene.settle();
@@ -65,6 +71,7 @@ impl Scene {
         while self.store.has_ready() {
             let mut ready = StoreReady::default();
             self.store.ready(&mut ready);
+            self.sent.extend(ready.messages.drain().flat_map(|(_, messages)| messages));
             self.state.queue(&mut self.store, &mut ready, self.now);
         }
     }
@@ -95,6 +102,13 @@ impl Scene {
             self.end(work);
         }
         panic!("the work never ends");
+    }
+
+    /// Lets another store finish its work, and steps its messages.
+    fn hear(&mut self, other: &mut Scene) {
+        other.settle();
+        let input = Input::Raft(other.store.config().store, mem::take(&mut other.sent));
+        self.state.step(&mut self.store, input);
     }
 
     fn last_index(&self) -> u64 {
@@ -211,6 +225,54 @@ fn the_stand_in_hands_over_its_tasks_and_leaves_its_batches_to_the_loop() {
     assert!(!scene.state.is_writing(&scene.store));
     assert_eq!(scene.state.wake_at(scene.now), scene.now);
     scene.apply(handed);
+    scene.finish();
+}
+
+#[test]
+fn a_follower_writes_before_it_applies_but_its_tasks_only_wait_once() {
+    let voters = [StoreId(1), StoreId(2)];
+    let [mut leader, mut follower] =
+        voters.map(|id| Scene::member(id, &voters, ReadMode::default()));
+    leader.store.campaign(RegionId::FIRST);
+    for _ in 0..5 {
+        follower.hear(&mut leader);
+        leader.hear(&mut follower);
+    }
+
+    // Each append brings an entry, and commits the one before it.
+    let mut applies = Vec::new();
+    for _ in 0..5 {
+        leader.settle();
+        leader.now += 3 * SYNC;
+        leader.propose(1);
+        follower.hear(&mut leader);
+        let work = follower.begin().unwrap();
+        assert!(work.must_sync);
+        applies.push(!work.tasks.is_empty());
+        // If the write hangs, the stand-in has to run for the tasks that wait.
+        assert_eq!(follower.state.wake_at(follower.now) == follower.now, work.tasks.is_empty());
+
+        follower.end(work);
+        follower.round();
+        leader.state.step(&mut leader.store, Input::Raft(voters[1], mem::take(&mut follower.sent)));
+    }
+    assert_eq!(applies, [false, true, false, true, false]);
+    leader.finish();
+}
+
+#[test]
+fn a_leader_answers_before_it_writes() {
+    let mut scene = Scene::new(ReadMode::default());
+    scene.propose(1);
+    let write = scene.begin().unwrap();
+    scene.end(write);
+    scene.round();
+
+    scene.now += 3 * SYNC;
+    scene.propose(1);
+    let work = scene.begin().unwrap();
+    assert!(work.must_sync && work.tasks.iter().any(|task| task.entries() > 0));
+    scene.end(work);
     scene.finish();
 }
 

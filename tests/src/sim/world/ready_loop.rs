@@ -9,6 +9,10 @@
 //! While the loop's thread works, input that can wait stays in the inbox until the work ends or
 //! the stand-in runs the loop. Every decision is made by the `LoopState` that a real node has.
 //! This file only determines how long each step takes, and shows the results to the oracles.
+//!
+//! It has no locks, so two races of the threads can't happen here: input never arrives between the
+//! last round and the work, and a tick never keeps the apply thread busy. `turns.rs` and `apply.rs`
+//! in `raftstore/src/node` have tests for those.
 
 use std::mem;
 

@@ -31,7 +31,8 @@ impl<S: Subject> SimWorld<S> {
         match due {
             DueEvent::Tick | DueEvent::StandIn => self.take_inbox(id),
             DueEvent::Wake if self.now < process.wakes_at => Ok(()),
-            DueEvent::Round | DueEvent::Wake => self.rounds(id),
+            DueEvent::Wake => self.take_inbox(id).and_then(|()| self.rounds(id)),
+            DueEvent::Round => self.rounds(id),
             DueEvent::Write => self.write(id),
             DueEvent::Written(began) => self.written(id, began),
             DueEvent::Task => self.task(id),

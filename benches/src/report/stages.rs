@@ -71,9 +71,7 @@ pub(crate) fn table(setting: &str, loads: &[Breakdown]) -> String {
 
 /// Draws one waterfall for each load, all to the same scale.
 pub(crate) fn waterfall(setting: &str, loads: &[Breakdown]) -> String {
-    // A majority can be faster than the leader's own sync, which then ends last.
-    let ends = loads.iter().flat_map(|it| it.starts().into_iter().zip(it.stages));
-    let scale = BARS_WIDTH / ends.map(|(start, time)| start + time).fold(1.0, f64::max);
+    let scale = BARS_WIDTH / loads.iter().map(Breakdown::total).fold(1.0, f64::max);
 
     let (mut shapes, mut y) = (Vec::new(), 46.0);
     for load in loads {

@@ -15,9 +15,7 @@ pub fn used_options(subcommand: &str, options: &FigureOptions) -> Vec<&'static s
         "servers" => "rounds secs filter dir payload batch clients keys against peers etcd program",
         "wal" | "floor" => "rounds secs filter dir no-range",
         "recovery" => "rounds filter dir no-range mib",
-        "e2e" => {
-            "rounds secs filter payload clients rate round-trip disk pass against chart baseline"
-        }
+        "e2e" => "rounds secs filter payload clients rate round-trip disk against chart baseline",
         "stages" => "secs payload clients rate round-trip disk pass chart",
         "catchup" => "rounds secs filter dir no-range payload clients keys behind limit-mib",
         "regions" => "filter dir quick",
@@ -30,7 +28,7 @@ pub fn used_options(subcommand: &str, options: &FigureOptions) -> Vec<&'static s
         "core" => vec![(has_peer, "peers"), (!has_peer, "no-range")],
         "e2e" => vec![
             (has_peer, "peers"),
-            (!has_peer && options.baseline.is_none(), "no-range"),
+            (!has_peer && options.baseline.is_none(), "no-range pass"),
             (options.against == Some(OtherRaft::Openraft), "synced"),
             (options.disk.contains(&Disks::Shared), "dir"),
         ],

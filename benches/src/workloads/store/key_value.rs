@@ -15,7 +15,6 @@ use raftstore::{Epoch, RegionId};
 use crate::measure::rig::client::{Client, Leader};
 use crate::measure::rig::disks::Site;
 use crate::measure::rig::{Cluster, noise, warm_up};
-use crate::measure::turn;
 use crate::workloads::store::replicated_log::{OpenDisk, assert_all_apply};
 
 const KEYS: usize = 100_000;
@@ -59,10 +58,7 @@ impl KvStores {
         rng.shuffle(&mut stores.keys);
 
         // The warm-up's last checkpoint takes this long, and would count for the first benchmark.
-        // In a comparison, both sides have one.
-        if !turn::is_side() {
-            std::thread::sleep(Duration::from_secs(2));
-        }
+        std::thread::sleep(Duration::from_secs(2));
         stores
     }
 }

@@ -7,8 +7,8 @@ use raftstore::disk::{DirDisk, Disk, WriteRoute};
 use crate::measure::delay::RoundTrip;
 use crate::measure::rig::disks::{Disks, Site};
 
-/// Returns the routes that work on each of `choices`, where the shared disk is that of `dir`. Fails
-/// if one of them can't be used, or if two would have the same name.
+/// Returns the routes that work on each of `choices`, where the shared disk is that of `dir`. The
+/// default route comes first. Fails if a disk can't be used, or if two would have the same name.
 pub fn routes_on(dir: &Path, choices: &[Disks]) -> Result<Vec<Vec<WriteRoute>>, String> {
     let check = |disks: &Disks| {
         if choices.iter().filter(|other| other.suffix() == disks.suffix()).count() > 1 {
@@ -26,7 +26,12 @@ pub fn routes_on(dir: &Path, choices: &[Disks]) -> Result<Vec<Vec<WriteRoute>>, 
         let distinct = if matches!(disks, Disks::Own(_)) { 3 } else { 1 };
         let working: Vec<_> = site?.dirs[..distinct].iter().map(|dir| routes_in(dir)).collect();
         let works = |route: &WriteRoute| working.iter().all(|routes| routes.contains(route));
-        Ok(WriteRoute::ALL.iter().copied().filter(works).collect())
+        let mut routes: Vec<_> = WriteRoute::ALL.iter().copied().filter(works).collect();
+        // Where the mapping fails, a server falls back to written appends, and never to direct ones.
+        if routes[0] == WriteRoute::Direct {
+            routes.reverse();
+        }
+        Ok(routes)
     };
     choices.iter().map(check).collect()
 }

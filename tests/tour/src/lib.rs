@@ -88,10 +88,10 @@ fn refresh(name: &str, text: &str, sources: &Sources) -> Result<(String, Vec<Str
             )
         })?;
 
-        if code != old_code {
-            changes.push(format!("{here}: the code has changed, so check the text around it"));
-        } else if is_elsewhere {
+        if is_elsewhere {
             changes.push(format!("{here}: the code has left {old_file}, so check the new place"));
+        } else if code != old_code {
+            changes.push(format!("{here}: the code has changed, so check the text around it"));
         } else if link != fresh[link_at] {
             changes.push(format!("{here}: the code has only moved"));
         }

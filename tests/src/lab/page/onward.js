@@ -3,11 +3,11 @@
 /** @type {[file: string, title: string, stories: string[]][]} */
 const TOUR = [
   ['1-election.md', 'Elections', ['election', 'leader_crashes', 'split_vote', 'prevote_without', 'prevote_returns_quietly']],
-  ['2-replication.md', 'Replication', ['two_three', 'figure_7', 'figure_8', 'figure_8_settled']],
+  ['2-replication.md', 'Replication', ['two_three', 'figure_7', 'figure_8', 'figure_8_settled', 'three_to_five']],
   ['3-ready.md', 'Ready', ['write', 'unsynced_vote']],
   ['4-ready-loop.md', 'The loop', ['write']],
   ['5-wal.md', 'The write-ahead log', ['power_failure']],
-  ['6-apply.md', 'Apply', ['write', 'deposed_leader', 'replaced_command', 'overtaken', 'duplicate']],
+  ['6-apply.md', 'Apply', ['write', 'deposed_leader', 'replaced_command', 'overtaken', 'duplicate', 'split']],
   ['7-reads.md', 'Reads', ['stale_read']],
   ['8-snapshots.md', 'Snapshots', ['overtaken', 'move']],
 ];

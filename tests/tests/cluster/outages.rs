@@ -120,7 +120,7 @@ fn interrupt_merge(mut cluster: Cluster) -> (Cluster, RegionId) {
     cluster.must_transfer_leader(left, S1);
     cluster.run_for(ms(20));
 
-    let last = |cluster: &Cluster| (**cluster).status(S1, left).unwrap().last;
+    let last = |cluster: &Cluster| (**cluster).status(S1, left).expect("a replica").last;
     let before = last(&cluster);
     cluster.with_service(S3, &mut |it| it.merge(right, KvCallback::new(drop)));
     cluster.wait_for("the lock", |cluster| (last(cluster) > before).then_some(()));

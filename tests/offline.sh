@@ -13,14 +13,14 @@ cp ../docs/lab.html "$dir"
 cmp -s "$dir/lab.html" ../docs/lab.html ||
     { echo "docs/lab.html is outdated. Run: cargo lab --offline docs/lab.html --keep-module" >&2; exit 1; }
 
-for chapter in $(grep -o '[0-9a-z-]*\.md' src/lab/page/onward.js); do
+for chapter in $(grep -o '[0-9a-z-]*\.md' record/page/onward.js); do
     [ -f "../docs/tour/$chapter" ] || { echo "the lab links to docs/tour/$chapter, which is missing" >&2; exit 1; }
 done
 
 [ -n "$browser" ] || { echo "no Chromium; the module in docs/lab.html is not checked"; exit 0; }
 
 # The moving view on a projector and on a phone.
-{ cat ../docs/lab.html; echo '<script>'; cat src/lab/page/check{_*,}.js; echo '</script>'; } >"$dir/fit.html"
+{ cat ../docs/lab.html; echo '<script>'; cat record/page/check{_*,}.js; echo '</script>'; } >"$dir/fit.html"
 for scheme in light dark; do
     printf "<iframe src=fit.html name=fit width=%d height=%d style='color-scheme: $scheme'></iframe>\n" 1280 640 390 760
 done >"$dir/sizes.html"
@@ -35,11 +35,11 @@ scripts=(scripts stories "$dir")
 [ ! -d ../../shared/conformance ] || scripts+=(../../shared/conformance)
 {
     echo '<script>'
-    cat src/lab/page/check_*.js
+    cat record/page/check_*.js
     find "${scripts[@]}" -name '*.txt' | while read -r file; do
         echo "native.push(['$file', $("$recording" <"$file" | sed 's/</\\u003c/g')]);"
     done
-    cat src/lab/page/check.js
+    cat record/page/check.js
     echo '</script>'
 } >>"$dir/lab.html"
 

@@ -13,7 +13,7 @@ pub use crate::lab::live::continued::ContinuedRun;
 use crate::mutants::Mutant;
 use crate::mutants::grader::{PlantedGrader, Rejection};
 #[cfg(all(feature = "sim", unix))]
-pub use crate::torture::suite::main as torture;
+pub use raftkv_torture::main as torture;
 
 /// Returns the message without its numbers and data, so that failures can be grouped.
 #[cfg(feature = "sim")]

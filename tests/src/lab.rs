@@ -1,7 +1,7 @@
 //! Creates a web page for stepping through a run that a [`Recorder`] has recorded.
 //!
 //! The page is a single file that knows nothing about Raft, and only shows what was recorded. Its
-//! HTML, CSS and JavaScript are in `lab/page/`.
+//! HTML, CSS and JavaScript are in `tests/record/page`.
 
 #[cfg(feature = "sim")]
 pub mod course_page;
@@ -16,14 +16,13 @@ pub mod seed;
 use serde_json::{Value, json};
 
 pub use crate::page::page;
-use crate::record::explain;
 pub use crate::record::{Recorder, Recording, Trigger, view};
 
 /// Creates a page that compares two runs of a script, with and without a certain rule.
 pub fn pair(says: &str, with: Value, mut without: Value) -> String {
     // The code without the rule also contains all other bugs, but they're switched off.
     for (name, rule) in without["rules"].as_object_mut().into_iter().flatten() {
-        *rule = explain::rule(name).into();
+        *rule = raftkv_record::rules::rule(name).into();
     }
     without["off"] = json!({ "says": says });
     without["beside"] = with;

@@ -58,6 +58,9 @@ pub use {
     serde_json,
 };
 
+#[doc(inline)]
+pub use raftkv_node::suite;
+
 /// The manual is on the [front page](crate).
 #[cfg(feature = "sim")]
 #[doc(hidden)]
@@ -65,12 +68,10 @@ pub mod readme {}
 
 #[cfg(feature = "sim")]
 mod compat;
-#[cfg(all(feature = "sim", unix))]
-#[cfg_attr(not(feature = "stores"), allow(dead_code, unreachable_pub, reason = "for `processes`"))]
-mod loopback;
-#[cfg_attr(not(feature = "sim"), allow(dead_code, unreachable_pub, reason = "`filter` exports it"))]
-mod message_kind;
-mod page;
+
+#[cfg(feature = "sim")]
+use raftkv_record::message_kind;
+use raftkv_record::page;
 
 #[cfg(feature = "sim")]
 #[doc(hidden)]

@@ -25,6 +25,10 @@ const REQUIRES: &str = " requires only:";
 /// A module of this name in the root of a crate promises nothing, except through re-exports.
 const INTERNAL: &str = "internal";
 
+/// Crates of the workspace share some methods that aren't for users. Their docs, or those of their
+/// `impl`, say so with these words.
+const NO_PROMISE: &str = "any release may remove this";
+
 /// Parameters that have become generic. `kv/tests/signatures.rs` has the compiler check each use.
 const WIDENED: [(&str, &str); 1] = [("&[RunningStore]", "&[impl LocalStore]")];
 
@@ -89,8 +93,10 @@ fn list(json: &Path) -> Result<BTreeSet<String>, Box<dyn Error>> {
     let mut lines = BTreeSet::new();
     for public in api.items() {
         let item = &krate.index[&public.id()];
-        let parent = public.parent_id().map(|id| &krate.index[&id].inner);
-        if !is_promise(&item.inner, parent) {
+        let parent = public.parent_id().map(|id| &krate.index[&id]);
+        let mut docs = [Some(item), parent].into_iter().flatten().flat_map(|it| &it.docs);
+        let parent = parent.map(|it| &it.inner);
+        if docs.any(|it| it.contains(NO_PROMISE)) || !is_promise(&item.inner, parent) {
             continue;
         }
 

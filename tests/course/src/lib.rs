@@ -7,6 +7,7 @@ pub mod blame;
 pub mod build;
 pub mod copy;
 pub mod files;
+pub mod mutants;
 pub mod promises;
 pub mod source;
 pub mod stages;

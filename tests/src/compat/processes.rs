@@ -1,6 +1,5 @@
 //! The old names and items of [`crate::processes`].
 
-use std::io;
 use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -9,7 +8,7 @@ use kv::store::Reads;
 use rustix::process::Signal;
 
 use crate::processes::nemesis::NemesisOptions;
-use crate::processes::{ChildProcess, ProcessCluster, RedisClient, RedisReply, build_program};
+use crate::processes::{ChildProcess, ProcessCluster, build_program};
 
 pub(crate) mod root {
     pub mod faults {
@@ -58,14 +57,6 @@ impl ChildProcess {
     #[deprecated(note = "use `signal(Signal::CONT)`")]
     pub fn resume(&mut self) -> Result<(), String> {
         self.signal(Signal::CONT)
-    }
-}
-
-#[doc(hidden)]
-impl RedisClient {
-    #[deprecated(note = "use `reply`")]
-    pub fn answer(&mut self) -> io::Result<RedisReply> {
-        self.reply()
     }
 }
 

@@ -11,7 +11,6 @@ use serde_json::{Value, json};
 use super::live;
 use crate::mutants::grader::PlantedGrader;
 use crate::mutants::{self, Mutant, PlantedCopy, TextChange};
-use crate::record::explain;
 
 /// Creates the page for the workspace at `root`. To break the rules, this builds a copy of the
 /// core.
@@ -93,7 +92,7 @@ fn broken_rule(
     // The copy contains all bugs behind switches, which would make its code unreadable.
     let mut run = rejection.run;
     for (name, rule) in run["rules"].as_object_mut().into_iter().flatten() {
-        if let Some(shipped) = explain::rule(name) {
+        if let Some(shipped) = raftkv_record::rules::rule(name) {
             *rule = shipped;
         }
     }

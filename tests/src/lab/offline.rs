@@ -14,7 +14,6 @@ use super::live::{self, STORIES};
 use super::rules::{self, Rule};
 use crate::mutants::{self, List, PlantedCopy};
 use crate::page::page_of;
-use crate::record::explain;
 use crate::script;
 
 const TARGET: &str = "wasm32-wasip1";
@@ -26,7 +25,7 @@ pub fn create(root: &Path, module: &str) -> Result<String, String> {
     let rules = rules::all(&only_rules(root)?)?;
     let names = rules.iter().map(|rule| &rule.mutant.name);
     let code: Map<_, _> =
-        names.filter_map(|name| Some((name.clone(), explain::rule(name)?))).collect();
+        names.filter_map(|name| Some((name.clone(), raftkv_record::rules::rule(name)?))).collect();
     let switches: Vec<Value> = rules.iter().map(switch).collect();
 
     let data = json!({
@@ -116,7 +115,7 @@ fn switch(Rule { mutant, kind, script, without, topic }: &Rule) -> Value {
     json!({
         "name": mutant.name, "number": mutant.number, "says": says, "changes": changes,
         "kind": kind.name(), "script": script, "without": without, "topic": topic,
-        "cites": explain::public_sources(cites),
+        "cites": raftkv_record::rules::public_sources(cites),
     })
 }
 

@@ -30,7 +30,7 @@ use tempfile::TempDir;
 
 #[doc(hidden)]
 pub use crate::compat::processes::root::*;
-pub use crate::loopback::{Ports, RedisClient, RedisReply, wait_for};
+pub use raftkv_torture::loopback::{Ports, RedisClient, RedisReply, wait_for};
 
 /// If something takes this long, assume that it hangs.
 pub const LONG: Duration = Duration::from_secs(60);

@@ -177,7 +177,7 @@ fn the_service_of_the_key_value_store_is_pure() {
 #[test]
 fn unsafe_code_is_confined() {
     let mut all = Vec::new();
-    for dir in ["raft/src", "raftstore/src", "kv", "tests/src"] {
+    for dir in ["raft/src", "raftstore/src", "kv", "tests"] {
         all.extend(sources(dir));
     }
     let systems = ["raftstore/src/platform/linux.rs", "raftstore/src/platform/macos.rs"];
@@ -206,7 +206,16 @@ fn one_line_of_the_libraries_confirms_a_sync() {
 /// `cargo bench` would also run libraries and programs, which don't accept criterion's options.
 #[test]
 fn only_benchmarks_are_benchmarks() {
-    for member in ["raft", "raftstore", "kv", "kv/db", "kv/http", "kv/lua", "benches", "tests"] {
+    let nested = [
+        "kv/db",
+        "kv/http",
+        "kv/lua",
+        "tests/check",
+        "tests/node",
+        "tests/record",
+        "tests/torture",
+    ];
+    for member in ["raft", "raftstore", "kv", "benches", "tests"].into_iter().chain(nested) {
         let manifest = fs::read_to_string(root().join(member).join("Cargo.toml")).expect("text");
         let unmarked = |name: &str| {
             let mut sections = manifest.split("\n[").filter(|section| section.contains(name));

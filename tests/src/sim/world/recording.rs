@@ -52,12 +52,10 @@ pub(super) fn record_ready<M: Machine>(
         let messages = messages.iter().flat_map(|(_, messages)| messages);
         let messages = messages.chain(ready.snapshots.iter().map(|send| &send.message));
         let role = ready.roles.iter().rfind(|change| change.region == id);
-        let mut parts = ReadyParts {
-            messages: messages.filter(|it| it.region == id).map(|it| &it.message).collect(),
-            write: ready.batch.as_ref().and_then(|batch| batch.write_of(id)),
-            role: role.map(|change| SoftState { role: change.role, leader: change.leader }),
-            ..ReadyParts::default()
-        };
+        let mut parts = ReadyParts::default();
+        parts.messages = messages.filter(|it| it.region == id).map(|it| &it.message).collect();
+        parts.write = ready.batch.as_ref().and_then(|batch| batch.write_of(id));
+        parts.role = role.map(|change| SoftState { role: change.role, leader: change.leader });
 
         for task in &ready.tasks {
             match task {

@@ -1,0 +1,79 @@
+//! Explains a failed run in a few lines, and writes its page.
+
+use super::trace::Event;
+use super::world::World;
+use super::{Broken, Node, names};
+use raftkv_record::page;
+use raftkv_record::words::shorten;
+use raftkv_record::{Recorder, Trigger};
+
+pub(super) const PROGRESS: &str = "A connected majority makes progress";
+
+const HOW_LINES_MAX: usize = 8;
+const FAULTS_MAX: usize = 12;
+
+/// With more events, a page would be slow to open.
+const EVENTS_MAX: usize = 4000;
+
+const ABOUT: &str = "# A test that has failed. Terms and logs come from `Node::status`, \
+                     which doesn't say what is on disk.";
+
+/// Returns the promise, how it was broken, the faults, the seed followed by `advice`, and the page.
+pub(super) fn report<N: Node>(world: &World<N>, broken: &Broken, advice: &str) -> String {
+    let end = broken.shown_until.unwrap_or(world.now);
+    let mut lines = vec![format!("broken: {}", broken.promise)];
+    let how = shorten(
+        broken.how.lines().map(|line| format!("  {line}")).collect(),
+        HOW_LINES_MAX,
+        "lines",
+    );
+    lines.extend(how.clone());
+    if broken.promise == PROGRESS {
+        lines.extend(world.ids().into_iter().map(|id| describe(world, id)));
+    }
+
+    let mut faults = Vec::new();
+    for event in world.trace.until(end) {
+        match event {
+            (_, Event::Fault { .. } | Event::Stopped { .. }) => {
+                faults.push(format!("  {}", world.trace.describe(event)));
+            }
+            // All nodes have their first start before any fault.
+            (time, Event::Step { node, trigger: Trigger::Restart, .. }) if !faults.is_empty() => {
+                faults.push(format!("  at {} ms, n{node} restarts", time / 1000));
+            }
+            _ => {}
+        }
+    }
+    lines.push(if faults.is_empty() { "faults: none" } else { "faults:" }.to_owned());
+    lines.extend(shorten(faults, FAULTS_MAX, "more"));
+
+    let recorder = Recorder::default();
+    world.trace.record(&recorder, &world.clients.calls, end, EVENTS_MAX);
+    recorder.violated(&format!("Broken: {}.{}", broken.promise, how.concat()));
+    let run = recorder.data(&format!("Seed {} of {}", world.seed, page::test_name()), ABOUT);
+
+    lines.push(format!("seed {}, with {} nodes{advice}", world.seed, world.ids().len()));
+    lines.push(match page::save(&page::page(&[run], false), world.seed) {
+        Ok(path) => format!("page: {}", path.display()),
+        Err(why) => format!("page: it can't be written: {why}"),
+    });
+    lines.join("\n")
+}
+
+/// Says how far a node has come, and what is in its way.
+fn describe<N: Node>(world: &World<N>, id: u64) -> String {
+    if world.node(id).is_none() {
+        return format!("  n{id}: down");
+    }
+    let mut parts =
+        vec![world.host(id).status.as_ref().map_or("running".to_owned(), ToString::to_string)];
+
+    let cut: Vec<u64> = world.net.cuts.iter().filter(|cut| cut.0 == id).map(|cut| cut.1).collect();
+    if !cut.is_empty() {
+        parts.push(format!("cut off from {}", names(&cut)));
+    }
+    let sent = world.trace.messages.iter().rfind(|it| it.from == id);
+    parts.extend(sent.map(|it| format!("last sent {} to n{}", it.kind(), it.to)));
+    format!("  n{id}: {}", parts.join("; "))
+}

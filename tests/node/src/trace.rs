@@ -1,0 +1,181 @@
+//! All that has happened in a run. Its page is made from this, so a run needn't be repeatable.
+//!
+//! The page names a message by the first word of its `Debug` text. For libraries with one struct
+//! for all messages, it takes `Value` if that text begins with `field: Value`.
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::ops::Range;
+use std::rc::Rc;
+
+use raft::{LogId, NodeId};
+
+use super::clients::Call;
+use super::{Answer, Status};
+use raftkv_check::time::Time;
+use raftkv_record::view::{ServerView, TermsView};
+use raftkv_record::{Recorder, Trigger};
+
+pub(super) struct Trace<M> {
+    pub(super) events: Vec<(Time, Event)>,
+    /// A duplicate has its own place here.
+    pub(super) messages: Vec<Envelope<M>>,
+}
+
+pub(super) struct Envelope<M> {
+    pub(super) from: u64,
+    pub(super) to: u64,
+    pub(super) message: Rc<M>,
+    /// The network has dropped it right away.
+    pub(super) is_dropped: bool,
+}
+
+/// Messages and calls are named by their positions.
+pub(super) enum Event {
+    Step { node: u64, trigger: Trigger, sent: Range<usize>, status: Option<Rc<Status>> },
+    Lost { message: usize },
+    Asked { node: u64, id: u64, call: usize },
+    Answered { node: u64, id: u64, call: usize, answer: Answer },
+    Stopped { node: u64, how: String },
+    Fault { what: String, cuts: Vec<(u64, u64)> },
+}
+
+impl<M: Debug> Envelope<M> {
+    /// Returns the first word of the message, which is the variant of an enum. If it begins with
+    /// `field: Value`, as protobuf's messages do, returns the value.
+    pub(super) fn kind(&self) -> String {
+        let text = format!("{:?}", self.message);
+        let is_in_word = |c: char| c.is_alphanumeric() || c == '_';
+        let value = text.trim_start_matches(is_in_word).strip_prefix(": ");
+        let word = value.unwrap_or(&text).split(|c| !is_in_word(c)).next();
+        word.filter(|it| it.starts_with(char::is_alphabetic)).unwrap_or("message").to_owned()
+    }
+}
+
+impl<M: Debug> Trace<M> {
+    /// Describes an event in a line. Of a message, this has only the kind: the rest may print a hash
+    /// map, whose order does no harm there.
+    pub(super) fn describe(&self, (time, event): &(Time, Event)) -> String {
+        let what = match event {
+            Event::Step { node, sent, status, .. } => {
+                let sent = self.messages[sent.clone()].iter();
+                let sent: Vec<_> = sent.map(|it| format!("{} to n{}", it.kind(), it.to)).collect();
+                let sent = if sent.is_empty() { "nothing".to_owned() } else { sent.join(", ") };
+                let status = status.as_ref().map(|it| format!(" ({it})")).unwrap_or_default();
+                format!("n{node} sends {sent}{status}")
+            }
+            Event::Lost { .. } => "a message is lost".to_owned(),
+            Event::Asked { node, id, .. } => format!("n{node} gets request {id}"),
+            Event::Answered { node, id, answer, .. } => {
+                format!("n{node} answers request {id} with {answer:?}")
+            }
+            Event::Stopped { node, how } => format!("n{node} stops: {how}"),
+            Event::Fault { what, .. } => what.clone(),
+        };
+        format!("at {} ms, {what}", time / 1000)
+    }
+
+    pub(super) fn until(&self, end: Time) -> &[(Time, Event)] {
+        &self.events[..self.events.partition_point(|(time, _)| *time <= end)]
+    }
+
+    /// Records at most `count` events, which end at `end`.
+    pub(super) fn record(&self, recorder: &Recorder, calls: &[Call], end: Time, count: usize) {
+        let events = self.until(end);
+        let (skipped, shown) = events.split_at(events.len().saturating_sub(count));
+        record_outcome(recorder, skipped);
+
+        // The recorder numbers only those messages that it gets.
+        let mut numbers = BTreeMap::new();
+        let send = |message: usize, term| {
+            let it = &self.messages[message];
+            let number = recorder.foreign_sent(
+                it.from,
+                it.to,
+                term,
+                &it.kind(),
+                format!("{:?}", it.message),
+            );
+            if it.is_dropped {
+                recorder.lost_at_once(number);
+            }
+            number
+        };
+
+        for (time, event) in shown {
+            recorder.set_time(*time);
+            match event {
+                Event::Step { node, trigger, sent, status } => {
+                    let trigger = match *trigger {
+                        Trigger::Message(it) => {
+                            Trigger::Message(numbers.remove(&it).unwrap_or_else(|| send(it, 0)))
+                        }
+                        other => other,
+                    };
+                    let term = status.as_ref().map_or(0, |status| status.term);
+                    numbers.extend(sent.clone().map(|it| (it, send(it, term))));
+                    let sent: Vec<usize> = sent.clone().map(|it| numbers[&it]).collect();
+                    recorder.foreign_step(id(*node), trigger, &sent, status.as_deref().map(view));
+                }
+                Event::Lost { message } => {
+                    numbers.remove(message).into_iter().for_each(|it| recorder.lost(it));
+                }
+                Event::Asked { node, id: request, call } => {
+                    recorder.foreign_asked(id(*node), *request, &calls[*call].op.to_string());
+                }
+                Event::Answered { node, id: request, call, answer } => {
+                    let (name, result) = match answer {
+                        Answer::Done(None) if calls[*call].op.has_result() => {
+                            ("done", Some("no value"))
+                        }
+                        Answer::Done(result) => ("done", result.as_deref()),
+                        Answer::NotApplied { .. } => ("NotApplied", None),
+                        Answer::Unknown => ("unknown", None),
+                    };
+                    let text = format!("{}: {}", calls[*call].op, result.unwrap_or(name));
+                    recorder.foreign_answered(id(*node), *request, name, &text);
+                }
+                Event::Stopped { node, how } => {
+                    recorder.stopped(id(*node), how);
+                    recorder.mark_fault();
+                }
+                Event::Fault { what, cuts } => {
+                    recorder.network(what, cuts);
+                    recorder.mark_fault();
+                }
+            }
+        }
+    }
+}
+
+/// Records the nodes and the network as these events have left them.
+fn record_outcome(recorder: &Recorder, events: &[(Time, Event)]) {
+    let Some((time, _)) = events.last() else { return };
+    let mut running = BTreeMap::new();
+    let mut last_cuts = &[][..];
+    for (_, event) in events {
+        match event {
+            Event::Step { node, status, .. } => _ = running.insert(*node, status.as_deref()),
+            Event::Stopped { node, .. } => _ = running.remove(node),
+            Event::Fault { cuts, .. } => last_cuts = cuts,
+            _ => {}
+        }
+    }
+
+    recorder.set_time(*time);
+    for (node, status) in running {
+        recorder.foreign_step(id(node), Trigger::Restart, &[], status.map(view));
+    }
+    recorder.network(&format!("{} events are not shown", events.len()), last_cuts);
+}
+
+fn id(node: u64) -> NodeId {
+    NodeId::new(node).expect("nodes are numbered from 1")
+}
+
+fn view(status: &Status) -> ServerView {
+    let Status { term, role, commit, compacted, .. } = *status;
+    let log =
+        TermsView::new(LogId::new(0, compacted), status.last(), |index| status.term_at(index));
+    ServerView { term, role: Some(role), commit, log, ..ServerView::default() }
+}

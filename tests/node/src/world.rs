@@ -1,0 +1,421 @@
+//! Runs nodes and their clients in simulated time, one event after another.
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+use std::rc::Rc;
+
+use fastrand::Rng;
+use raft::RoleKind;
+
+use super::clients::{Clients, Retries};
+use super::io::Outage;
+use super::net::{MESSAGES_PER_TICK_MAX, Net, Rates};
+use super::safety::Safety;
+use super::trace::{Envelope, Event, Trace};
+use super::{Broken, Checked, Io, Node, Op, Status, TICK, names, panics};
+use raftkv_check::time::Time;
+use raftkv_record::{Trigger, words};
+
+/// A wait fails after this many election timeouts.
+const PATIENCE: u64 = 100;
+
+/// A page shows this many election timeouts of a wait that has failed.
+const SHOWN_TIMEOUTS: u64 = 5;
+
+type Filter<M> = Box<dyn FnMut(u64, u64, &M) -> bool>;
+
+pub(super) struct World<N: Node> {
+    pub(super) seed: u64,
+    pub(super) now: Time,
+    pub(super) net: Net,
+    pub(super) filters: Vec<Filter<N::Message>>,
+    pub(super) clients: Clients,
+    pub(super) trace: Trace<N::Message>,
+    pub(super) delivered: usize,
+    pub(super) ignores_status: bool,
+    hosts: Vec<Host<N>>,
+    queue: BinaryHeap<Reverse<(Time, Due)>>,
+    safety: Safety,
+    /// The number of messages before the current tick.
+    sent_earlier: usize,
+    rng: Rng,
+}
+
+pub(super) struct Host<N: Node> {
+    node: Option<N>,
+    pub(super) io: Io<N>,
+    pub(super) status: Option<Rc<Status>>,
+    /// The node gets no ticks before this time.
+    pub(super) stalled_until: Time,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Due {
+    Tick(u64),
+    Message(usize),
+    Clients,
+}
+
+impl<N: Node> World<N> {
+    /// The longest election timeout.
+    pub(super) const TIMEOUT: Time = {
+        assert!(matches!(N::ELECTION_TICKS, 1..=10_000), "ELECTION_TICKS must be 1 to 10,000");
+        N::ELECTION_TICKS * TICK
+    };
+
+    /// Creates a world whose nodes are all down.
+    pub(super) fn new(nodes: u64, seed: u64, log_limit: Option<u64>) -> World<N> {
+        let mut rng = Rng::with_seed(seed);
+        let ios = (1..=nodes).map(|id| Io::new(id, nodes, log_limit, rng.fork()));
+        let hosts = ios.map(|io| Host { node: None, io, status: None, stalled_until: 0 }).collect();
+        let timers = (1..=nodes).map(Due::Tick).chain([Due::Clients]);
+        World {
+            seed,
+            now: 0,
+            net: Net::new(2 * Self::TIMEOUT, rng.fork()),
+            filters: Vec::new(),
+            clients: Clients::new(Self::TIMEOUT, rng.fork()),
+            trace: Trace { events: Vec::new(), messages: Vec::new() },
+            delivered: 0,
+            ignores_status: false,
+            hosts,
+            queue: timers.map(|due| Reverse((rng.u64(..TICK), due))).collect(),
+            safety: Safety::default(),
+            sent_earlier: 0,
+            rng,
+        }
+    }
+
+    pub(super) fn ids(&self) -> Vec<u64> {
+        (1..=self.hosts.len() as u64).collect()
+    }
+
+    pub(super) fn others(&self, nodes: &[u64]) -> Vec<u64> {
+        self.ids().into_iter().filter(|id| !nodes.contains(id)).collect()
+    }
+
+    pub(super) fn host(&self, id: u64) -> &Host<N> {
+        &self.hosts[id as usize - 1]
+    }
+
+    pub(super) fn host_mut(&mut self, id: u64) -> &mut Host<N> {
+        &mut self.hosts[id as usize - 1]
+    }
+
+    pub(super) fn node(&self, id: u64) -> Option<&N> {
+        self.host(id).node.as_ref()
+    }
+
+    /// Returns the leader of the latest term among these nodes. Without statuses, this guesses the
+    /// node that has taken part in most of the last messages.
+    pub(super) fn leader_among(&self, nodes: &[u64]) -> Option<u64> {
+        let running = nodes.iter().copied().filter(|id| self.node(*id).is_some());
+        if self.hosts.iter().any(|host| host.status.is_some()) {
+            let statuses = running.filter_map(|id| Some((id, self.host(id).status.as_ref()?)));
+            let leaders = statuses.filter(|(_, status)| status.role == RoleKind::Leader);
+            return leaders.max_by_key(|(_, status)| status.term).map(|(id, _)| id);
+        }
+
+        let last = self.trace.messages.iter().rev().take(8 * self.hosts.len());
+        let weight = |it: &Envelope<_>, id| match it.is_dropped {
+            true => usize::from(it.from == id),
+            false => 4 * usize::from(it.from == id || it.to == id),
+        };
+        running.max_by_key(|id| last.clone().map(|it| weight(it, *id)).sum::<usize>())
+    }
+}
+
+/// # Faults
+impl<N: Node> World<N> {
+    /// Starts a node, unless it is running.
+    pub(super) fn start(&mut self, id: u64) -> Checked {
+        if self.node(id).is_some() {
+            return Ok(());
+        }
+        self.step(id, "start", Trigger::Restart, |node, io| *node = Some(N::start(io)))
+    }
+
+    /// Stops a node. Its unsynced changes remain, until the power fails.
+    pub(super) fn stop(&mut self, id: u64, how: String) {
+        let host = self.host_mut(id);
+        host.status = None;
+        if host.node.take().is_some() {
+            self.record(Event::Stopped { node: id, how });
+        }
+    }
+
+    pub(super) fn crash(&mut self, id: u64) {
+        let how = match &self.hosts[id as usize - 1].io.disk.lose_power(&mut self.rng)[..] {
+            [] => "power loss".to_owned(),
+            files => format!("power loss, with unsynced changes to {}", words::list(files)),
+        };
+        self.stop(id, how);
+    }
+
+    pub(super) fn partition(&mut self, one: &[u64], other: &[u64]) {
+        for a in one {
+            self.net.cuts.extend(other.iter().flat_map(|b| [(*a, *b), (*b, *a)]));
+        }
+        self.note(format!("a partition separates {} from {}", names(one), names(other)));
+    }
+
+    pub(super) fn heal(&mut self) {
+        if !self.net.cuts.is_empty() || !self.filters.is_empty() {
+            self.net.cuts.clear();
+            self.filters.clear();
+            self.note("all nodes are connected again".to_owned());
+        }
+    }
+
+    pub(super) fn set_rates(&mut self, rates: Rates) {
+        if std::mem::replace(&mut self.net.rates, rates) != rates {
+            let Rates { lost, duplicated, delayed } = rates;
+            self.note(format!("the network loses {lost}%, duplicates {duplicated}% and delays {delayed}% of the messages"));
+        }
+    }
+
+    /// Records a fault, or its end.
+    pub(super) fn note(&mut self, what: String) {
+        self.record(Event::Fault { what, cuts: self.net.cuts.iter().copied().collect() });
+    }
+}
+
+/// # Events
+impl<N: Node> World<N> {
+    /// Runs until `is_done` holds, but at most for `time`. Returns whether it holds.
+    pub(super) fn run(
+        &mut self,
+        time: Time,
+        mut is_done: impl FnMut(&mut Self) -> bool,
+    ) -> Checked<bool> {
+        let end = self.now.saturating_add(time);
+        while !is_done(self) {
+            if !self.advance(end)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Retries an operation until it is done, and returns its result.
+    pub(super) fn execute(&mut self, op: Op) -> Checked<Option<String>> {
+        let call = self.clients.begin(op, Retries::UntilDone);
+        self.finish(call)
+    }
+
+    /// Waits for the result of a call that is being retried.
+    pub(super) fn finish(&mut self, call: usize) -> Checked<Option<String>> {
+        let since = self.now;
+        loop {
+            if let Some((_, result)) = self.clients.calls[call].done() {
+                return Ok(result.map(str::to_owned));
+            }
+            self.keep_waiting(since, |it| {
+                format!("any node to answer `{}` with Done", it.clients.calls[call].op)
+            })?;
+        }
+    }
+
+    /// Handles the next event of a wait that began at `since`, or gives up.
+    pub(super) fn keep_waiting(&mut self, since: Time, what: impl Fn(&Self) -> String) -> Checked {
+        if self.advance(since + PATIENCE * Self::TIMEOUT)? {
+            return Ok(());
+        }
+
+        let mut how = format!(
+            "waiting for {}: not within {} ticks",
+            what(self),
+            PATIENCE * N::ELECTION_TICKS
+        );
+        if self.trace.messages.is_empty() {
+            how += "\nno node has ever sent a message. Timeouts must count calls of `tick`, not read a clock";
+        }
+        let shown_until = Some(since + SHOWN_TIMEOUTS * Self::TIMEOUT);
+        Err(Broken { promise: super::report::PROGRESS, how, shown_until })
+    }
+
+    /// Handles the next event up to `end`, and returns whether there was one.
+    fn advance(&mut self, end: Time) -> Checked<bool> {
+        let Some(&Reverse((time, due))) = self.queue.peek().filter(|next| next.0.0 <= end) else {
+            self.now = self.now.max(end);
+            return Ok(false);
+        };
+        self.queue.pop();
+        self.now = time;
+
+        match due {
+            Due::Tick(id) => {
+                // Without jitter, two nodes with equal timeouts could split their votes forever.
+                let period = self.rng.u64(TICK - TICK / 20..=TICK + TICK / 20);
+                self.queue.push(Reverse((time + period, due)));
+                if self.host(id).stalled_until <= time {
+                    self.tick(id)?;
+                }
+            }
+            Due::Message(message) => {
+                let Envelope { from, to, .. } = self.trace.messages[message];
+                match self.net.cuts.contains(&(from, to)) || self.node(to).is_none() {
+                    true => self.record(Event::Lost { message }),
+                    false => self.deliver(message)?,
+                }
+            }
+            Due::Clients => {
+                self.queue.push(Reverse((time + TICK, due)));
+                self.sent_earlier = self.trace.messages.len();
+                self.retry()?;
+            }
+        }
+        Ok(true)
+    }
+
+    fn retry(&mut self) -> Checked {
+        if self.clients.waiting().len() == 0 {
+            return Ok(());
+        }
+        let mut running = self.ids();
+        running.retain(|id| self.node(*id).is_some());
+        let due = self.clients.take_due(self.now, &running);
+        due.into_iter().try_for_each(|(call, node)| self.ask(node, call))
+    }
+
+    pub(super) fn tick(&mut self, id: u64) -> Checked {
+        self.call(id, "tick", Trigger::Command, N::tick)
+    }
+
+    /// Hands a message to its receiver, even if it has been lost or has arrived before.
+    pub(super) fn deliver(&mut self, number: usize) -> Checked {
+        let Envelope { from, to, ref message, .. } = self.trace.messages[number];
+        let message = N::Message::clone(message);
+        self.delivered += 1;
+        self.call(to, "receive", Trigger::Message(number), |node, io| {
+            node.receive(from, message, io);
+            if io.outage == Some(Outage::AfterResponse) && !io.sent.is_empty() {
+                io.cut_power();
+            }
+        })
+    }
+
+    /// Makes another attempt of a call.
+    pub(super) fn ask(&mut self, node: u64, call: usize) -> Checked {
+        let request = self.clients.attempt(call);
+        self.record(Event::Asked { node, id: request.id, call });
+        self.call(node, "request", Trigger::Command, |node, io| node.request(request, io))
+    }
+
+    /// Calls a method of a node, if that is running.
+    fn call(
+        &mut self,
+        id: u64,
+        method: &str,
+        trigger: Trigger,
+        call: impl FnOnce(&mut N, &mut Io<N>),
+    ) -> Checked {
+        if self.node(id).is_none() {
+            return Ok(());
+        }
+        self.step(id, method, trigger, |node, io| call(node.as_mut().expect("it is running"), io))
+    }
+
+    fn step(
+        &mut self,
+        id: u64,
+        method: &str,
+        trigger: Trigger,
+        call: impl FnOnce(&mut Option<N>, &mut Io<N>),
+    ) -> Checked {
+        let Host { node, io, status: before, .. } = self.host_mut(id);
+        let mut method = method;
+        let outcome = panics::catch(|| {
+            call(node, io);
+            method = "status";
+            node.as_ref()?.status()
+        });
+
+        match outcome {
+            Ok(status) => self.carry_out(id, trigger, status.filter(|_| !self.ignores_status)),
+            Err(panic) => {
+                let status = before.clone();
+                self.record(Event::Step { node: id, trigger, sent: 0..0, status });
+                Err(Broken::new(
+                    "A node doesn't panic",
+                    format!("n{id} panics in `{method}`, at {panic}"),
+                ))
+            }
+        }
+    }
+
+    /// Carries out and checks what a node has done in one call.
+    fn carry_out(&mut self, id: u64, trigger: Trigger, status: Option<Status>) -> Checked {
+        let host = self.host_mut(id);
+        let disk_at_outage = host.io.disk_at_outage.take();
+        let before = host.status.clone();
+        // What a node has concluded after the power has failed never happened.
+        let is_changed = disk_at_outage.is_none() && before.as_deref() != status.as_ref();
+        if is_changed {
+            host.status = status.map(Rc::new);
+        }
+
+        let status = host.status.clone();
+        if is_changed || trigger != Trigger::Command || !host.io.sent.is_empty() {
+            let first = self.trace.messages.len();
+            for (to, message) in std::mem::take(&mut self.host_mut(id).io.sent) {
+                self.send(id, to, Rc::new(message));
+            }
+            let sent = first..self.trace.messages.len();
+            self.record(Event::Step { node: id, trigger, sent, status: status.clone() });
+            self.check_traffic(self.sent_earlier, MESSAGES_PER_TICK_MAX, "in one tick")?;
+        }
+        if is_changed && let Some(status) = status {
+            self.safety.check(id, before.as_deref(), &status)?;
+        }
+
+        for (request, answer) in std::mem::take(&mut self.host_mut(id).io.replies) {
+            let call = self.clients.call_of(id, request)?;
+            self.record(Event::Answered { node: id, id: request, call, answer: answer.clone() });
+            if self.clients.calls[call].retries == Retries::Never || !self.net.loses() {
+                self.clients.on_answer(self.now, id, request, answer)?;
+            }
+        }
+
+        let Some(disk) = disk_at_outage else { return Ok(()) };
+        self.host_mut(id).io.disk = disk;
+        self.crash(id);
+        self.start(id)
+    }
+
+    fn send(&mut self, from: u64, to: u64, message: Rc<N::Message>) {
+        let passes = self.filters.iter_mut().all(|filter| filter(from, to, &message));
+        let copies = if passes { self.net.copies(from, to) } else { 0 };
+
+        for _ in 0..copies.max(1) {
+            if copies > 0 {
+                let due = Due::Message(self.trace.messages.len());
+                self.queue.push(Reverse((self.now + self.net.delay(), due)));
+            }
+            let message = Rc::clone(&message);
+            self.trace.messages.push(Envelope { from, to, message, is_dropped: copies == 0 });
+        }
+    }
+
+    /// Fails if more than `count_max` messages were sent from number `first` on.
+    pub(super) fn check_traffic(&self, first: usize, count_max: usize, when: &str) -> Checked {
+        let sent = &self.trace.messages[first..];
+        if sent.len() <= count_max {
+            return Ok(());
+        }
+
+        let of = |id| sent.iter().filter(move |it| it.from == id);
+        let busiest = self.ids().into_iter().max_by_key(|id| of(*id).count());
+        let Envelope { from, message, .. } =
+            busiest.and_then(|id| of(id).next_back()).expect("it has sent");
+        let how = format!(
+            "the nodes send more than {count_max} messages {when}. Does every reply cause another message?\n\
+             n{from} sends the most, such as {message:?}"
+        );
+        Err(Broken::new("Messages come to an end", how))
+    }
+
+    fn record(&mut self, event: Event) {
+        self.trace.events.push((self.now, event));
+    }
+}

@@ -6,5 +6,9 @@
     reason = "the harness uses it, not other projects"
 )]
 
+#[cfg(unix)]
+pub mod child;
+pub mod culprit;
 pub mod linearizability;
+pub mod shrink;
 pub mod time;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::clients::{Call, NOT_APPLIED};
 use super::{Broken, Checked, Op};
+use raftkv_check::culprit::first_impossible;
 use raftkv_check::linearizability::{self, CallOutcome, History, Judgement, Model, RecordedCall};
 
 const STEPS_MAX: u64 = 5_000_000;
@@ -21,34 +22,29 @@ pub(super) fn check(calls: &[Call]) -> Checked {
 }
 
 fn check_key(calls: &[&Call]) -> Checked {
-    if matches!(judge(calls, u64::MAX), Judgement::Linearizable { .. }) {
+    // A refused request must have no effect, so the model never sees it.
+    let open: Vec<&Call> = calls.iter().copied().filter(|call| call.refusal().is_none()).collect();
+    let history = history(&open);
+    if matches!(judge(&history), Judgement::Linearizable { .. }) {
         return Ok(());
     }
 
-    let mut answered: Vec<_> =
-        calls.iter().filter_map(|it| Some((it.done()?.0.moment, *it))).collect();
-    answered.sort_by_key(|(moment, _)| *moment);
-    let is_violated = |until| matches!(judge(calls, until), Judgement::Violation(_));
-    let valid = answered.partition_point(|(moment, _)| !is_violated(*moment));
-    let (moment, wrong) = answered[valid.min(answered.len() - 1)];
-
-    if !is_violated(moment) {
-        let how = format!("too many requests overlap to decide this: {}", describe(wrong));
+    let mut answered: Vec<&Call> = calls.iter().copied().filter(|it| it.done().is_some()).collect();
+    answered.sort_by_key(|call| call.done().map(|(end, _)| end.moment));
+    let Some(wrong) = first_impossible(&history, judge).map(|position| open[position]) else {
+        let last = describe(answered.last().expect("without answers, any order is valid"));
+        let how = format!("too many requests overlap to decide this: {last}");
         return Err(Broken::new("The answers can be checked", how));
-    }
-    let earlier: Vec<&Call> = answered[..valid].iter().map(|(_, call)| *call).collect();
-    Err(explain(calls, &earlier, wrong))
+    };
+
+    let earlier = answered.iter().take_while(|call| call.invoked != wrong.invoked).count();
+    Err(explain(calls, &answered[..earlier], wrong))
 }
 
-/// Judges the answers up to a moment.
-fn judge(calls: &[&Call], until: u64) -> Judgement {
-    let results =
-        calls.iter().filter_map(|call| call.done().filter(|(end, _)| end.moment <= until)?.1);
-    let model = Key { seen: BTreeSet::from_iter(results).into_iter().collect() };
-
+fn history<'a>(calls: &[&'a Call]) -> History<&'a Op, Value<'a>> {
     let mut history = History::new();
-    for call in calls.iter().filter(|call| call.invoked < until && call.refusal().is_none()) {
-        let outcome = match call.done().filter(|(end, _)| end.moment <= until) {
+    for call in calls {
+        let outcome = match call.done() {
             Some((end, result)) => CallOutcome::Answered {
                 at: end.moment,
                 answer: result.map_or(Value::Missing, Value::Seen),
@@ -57,7 +53,16 @@ fn judge(calls: &[&Call], until: u64) -> Judgement {
         };
         history.push(RecordedCall { client: 0, op: &call.op, invoked: call.invoked, outcome });
     }
-    linearizability::check(&model, &history, STEPS_MAX)
+    history
+}
+
+fn judge<'a>(history: &History<&'a Op, Value<'a>>) -> Judgement {
+    let results = history.calls().iter().filter_map(|call| match call.outcome {
+        CallOutcome::Answered { answer: Value::Seen(result), .. } => Some(result),
+        _ => None,
+    });
+    let model = Key { seen: BTreeSet::from_iter(results).into_iter().collect() };
+    linearizability::check(&model, history, STEPS_MAX)
 }
 
 /// The model of one key.

@@ -2,6 +2,8 @@
 
 use std::ops::RangeInclusive;
 
+use raftkv_check::shrink::{Attempt, leave_out};
+
 use super::cases::{CASES, SAME_RUN};
 use super::plan::Plan;
 use super::report::report;
@@ -120,29 +122,22 @@ fn check_repeats<N: Node>(plan: &Plan, first: &World<N>) -> Checked {
     Ok(())
 }
 
-/// Leaves out ever shorter stretches of steps, as long as the same promise is broken.
-fn shrink<N: Node>(mut plan: Plan, mut world: World<N>, mut broken: Broken) -> (World<N>, Broken) {
+/// Leaves out steps, as long as the same promise is broken.
+fn shrink<N: Node>(plan: Plan, mut world: World<N>, mut broken: Broken) -> (World<N>, Broken) {
     let mut events = 0;
-    let mut stretch = plan.steps.len().div_ceil(2);
-    while stretch > 0 {
-        let before = plan.steps.len();
-        for start in (0..before).step_by(stretch).rev() {
-            if events > SHRINK_EVENTS_MAX {
-                return (world, broken);
-            }
-            let mut shorter = plan.clone();
-            shorter.steps.drain(start..plan.steps.len().min(start + stretch));
+    leave_out(plan.steps.clone(), |steps| {
+        if events > SHRINK_EVENTS_MAX {
+            return Attempt::GivenUp;
+        }
+        let (tried, checked) = Plan { steps: steps.to_vec(), ..plan }.run::<N>();
+        events += tried.trace.events.len();
 
-            let (tried, checked) = shorter.run::<N>();
-            events += tried.trace.events.len();
-            if let Some(same) = checked.err().filter(|it| it.promise == broken.promise) {
-                (plan, world, broken) = (shorter, tried, same);
-            }
-        }
-        if plan.steps.len() == before {
-            stretch /= 2;
-        }
-    }
+        let Some(same) = checked.err().filter(|it| it.promise == broken.promise) else {
+            return Attempt::Differs;
+        };
+        (world, broken) = (tried, same);
+        Attempt::Fails
+    });
     (world, broken)
 }
 

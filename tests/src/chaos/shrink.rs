@@ -5,6 +5,8 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use raftkv_check::shrink::{Attempt, leave_out};
+
 use super::faults::ChaosPlan;
 use super::{Cuts, FailedSeed};
 
@@ -76,31 +78,27 @@ impl Shrinking<'_> {
         }
     }
 
-    /// Removes as many faults as possible by delta debugging (Zeller's ddmin).
+    /// Removes as many faults as possible.
     fn faults(&mut self, plan: &ChaosPlan) {
         let most = plan.chaos / plan.pause.start.max(1) + u64::from(plan.tail) + 1;
         let most = u32::try_from(most).unwrap_or(u32::MAX).min(10_000);
-        let mut kept: Vec<u32> = match &self.best.faults {
+        let kept: Vec<u32> = match &self.best.faults {
             Some(faults) => faults.iter().copied().collect(),
             None => (0..most).collect(),
         };
         if self.attempt(Cuts { faults: Some(BTreeSet::new()), ..self.best.clone() }) {
             return;
         }
-        let mut size = kept.len().div_ceil(2);
-        while size > 0 && Instant::now() < self.until {
-            let mut at = 0;
-            while at < kept.len() {
-                let mut fewer = kept.clone();
-                fewer.drain(at..(at + size).min(kept.len()));
-                let faults = Some(fewer.iter().copied().collect());
-                if self.attempt(Cuts { faults, ..self.best.clone() }) {
-                    kept = fewer;
-                } else {
-                    at += size;
-                }
+
+        leave_out(kept, |fewer| {
+            if Instant::now() >= self.until {
+                return Attempt::GivenUp;
             }
-            size = if size == 1 { 0 } else { size.div_ceil(2) };
-        }
+            let faults = Some(fewer.iter().copied().collect());
+            match self.attempt(Cuts { faults, ..self.best.clone() }) {
+                true => Attempt::Fails,
+                false => Attempt::Differs,
+            }
+        });
     }
 }

@@ -19,11 +19,12 @@ use std::fs::{self, File};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
 use kv::store::Reads;
+use raftkv_check::child::ProcessGroup;
 use raftstore::transport::tls::Tls;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
@@ -52,10 +53,10 @@ pub fn build_program() -> Result<PathBuf, String> {
     Ok(target.join("release/raftkv"))
 }
 
-/// Killed when dropped.
+/// Killed when dropped, and also if the harness is killed.
 #[derive(Debug)]
 pub struct ChildProcess {
-    child: Child,
+    group: ProcessGroup,
     is_paused: bool,
 }
 
@@ -67,11 +68,12 @@ impl ChildProcess {
         let both = out.try_clone().map_err(wrong)?;
         let mut command = Command::new(program);
         command.args(args).stdin(Stdio::null()).stdout(both).stderr(out);
-        command.spawn().map(|child| ChildProcess { child, is_paused: false }).map_err(wrong)
+        let group = ProcessGroup::spawn(&mut command).map_err(wrong)?;
+        Ok(ChildProcess { group, is_paused: false })
     }
 
     pub fn id(&self) -> u32 {
-        self.child.id()
+        self.group.child.id()
     }
 
     pub fn signal(&mut self, signal: Signal) -> Result<(), String> {
@@ -88,7 +90,7 @@ impl ChildProcess {
 
     /// Kills the process with `kill -9`, and waits for it.
     pub fn kill(&mut self) -> Result<(), String> {
-        let ended = self.child.kill().and_then(|()| self.child.wait());
+        let ended = self.group.child.kill().and_then(|()| self.group.child.wait());
         ended.map(drop).map_err(|e| format!("process {}: {e}", self.id()))
     }
 
@@ -102,15 +104,14 @@ impl ChildProcess {
     }
 
     pub fn ended(&mut self) -> Option<ExitStatus> {
-        self.child.try_wait().ok().flatten()
+        self.group.child.try_wait().ok().flatten()
     }
 }
 
 impl Drop for ChildProcess {
     fn drop(&mut self) {
         // It may have ended already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        let _ = self.kill();
     }
 }
 

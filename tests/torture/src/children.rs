@@ -1,18 +1,14 @@
 //! The processes of a store under test: starting, pausing and killing them, and what they print.
 
 use std::fs::{self, File};
-use std::io::{self, Read, Seek, SeekFrom, Write};
-use std::os::unix::process::CommandExt;
-use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+use std::io;
+use std::process::{ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::OnceLock;
 
 use parking_lot::Mutex;
-use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use raftkv_check::child::{ProcessGroup, describe_output};
+use rustix::process::Signal;
 use tempfile::TempDir;
-
-const SHOWN_LINES: usize = 10;
-const SHOWN_LINE_CHARS: usize = 200;
-const TAIL_BYTES: u64 = 1 << 16;
 
 pub(super) struct Children {
     words: Vec<String>,
@@ -61,7 +57,7 @@ impl Children {
     ) -> Option<(ChildStdin, ChildStdout)> {
         match self.spawn(node, ports, streams) {
             Ok(mut group) => {
-                let pipes = group.node.stdin.take().zip(group.node.stdout.take());
+                let pipes = group.child.stdin.take().zip(group.child.stdout.take());
                 *self.running[node].lock() = Some(group);
                 pipes
             }
@@ -117,7 +113,7 @@ impl Children {
     }
 
     fn notice_end(&self, node: usize) {
-        let status = self.running[node].lock().as_mut().map(|group| group.node.try_wait());
+        let status = self.running[node].lock().as_mut().map(|group| group.child.try_wait());
         if let Some(Ok(Some(status))) = status {
             self.complain(node, &format!("has ended by itself, with {status}"));
         }
@@ -130,21 +126,7 @@ impl Children {
 
     /// Returns the end of a node's log, on lines of its own.
     pub(super) fn last_output(&self, node: usize) -> String {
-        let mut bytes = Vec::new();
-        let read = self.log(node).and_then(|mut log| {
-            log.seek(SeekFrom::Start(log.metadata()?.len().saturating_sub(TAIL_BYTES)))?;
-            log.take(TAIL_BYTES).read_to_end(&mut bytes)
-        });
-        let text = String::from_utf8_lossy(&bytes);
-        let mut lines: Vec<String> = text.lines().rev().take(SHOWN_LINES).map(printable).collect();
-        lines.reverse();
-
-        let name = self.name(node);
-        match read {
-            Ok(0) => format!("\n  {name} has printed nothing."),
-            Ok(_) => format!("\n  The last output of {name}:\n    {}", lines.join("\n    ")),
-            Err(e) => format!("\n  The output of {name} can't be read: {e}"),
-        }
+        describe_output(&self.name(node), self.log(node))
     }
 
     /// Opens a node's log, for reading and appending.
@@ -152,11 +134,6 @@ impl Children {
         let path = self.dir.path().join(format!("log{node}"));
         File::options().create(true).read(true).append(true).open(path)
     }
-}
-
-/// Shortens a line of a node's output, and keeps it from controlling the terminal.
-pub(super) fn printable(line: &str) -> String {
-    line.chars().take(SHOWN_LINE_CHARS).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
 /// Splits a command into words like a shell. If it only has quotes within words, as in
@@ -172,48 +149,6 @@ fn split(command: &str) -> Result<Vec<String>, String> {
     if words.is_empty() { Err("the command is empty".to_owned()) } else { Ok(words) }
 }
 
-/// A node with all its descendants, killed when dropped.
-///
-/// The group's leader is a shell that kills the group once its input ends. This happens however
-/// the harness ends, even by `kill -9`, and needs no signal handlers in a library.
-struct ProcessGroup {
-    guard: Child,
-    node: Child,
-}
-
-/// The system sends SIGHUP to a paused group that loses its parent.
-const GUARD: &str = "trap '' HUP; read node; read end; kill -s KILL -- ${node:+-$node} 0";
-
-impl ProcessGroup {
-    fn spawn(command: &mut Command) -> io::Result<ProcessGroup> {
-        let mut shell = Command::new("/bin/sh");
-        shell.args(["-c", GUARD]).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
-        let mut guard = shell.process_group(0).spawn()?;
-
-        let node = command.process_group(guard.id().cast_signed()).spawn();
-        let node = node.inspect_err(|_| drop(guard.wait()))?;
-        let group = ProcessGroup { guard, node };
-        writeln!(group.guard.stdin.as_ref().expect("it is piped"), "{}", group.node.id())?;
-        Ok(group)
-    }
-
-    fn signal(&self, signal: Signal) {
-        // Only wrappers like `timeout` have a group of their own, and any process may have ended.
-        let _ = kill_process_group(Pid::from_child(&self.node), signal);
-        let _ = kill_process_group(Pid::from_child(&self.guard), signal);
-        let _ = kill_process(Pid::from_child(&self.guard), Signal::CONT);
-    }
-}
-
-impl Drop for ProcessGroup {
-    fn drop(&mut self) {
-        self.signal(Signal::KILL);
-        let _ = self.node.kill();
-        let _ = self.node.wait();
-        let _ = self.guard.wait();
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -225,25 +160,5 @@ mod tests {
         assert_eq!(split(r#"a --peers=["b"]"#).unwrap(), ["a", r#"--peers=["b"]"#]);
         assert!(split("a 'b").unwrap_err().contains("quote"));
         assert!(split(" ").unwrap_err().contains("empty"));
-    }
-
-    #[test]
-    fn descendants_end_with_a_kill_or_with_the_harness() {
-        for is_harness_gone in [false, true] {
-            let command = "sh -c '(echo; sleep 60; echo survived) & wait'";
-            let children = Children::new(command, 1, "n").unwrap();
-            let (_input, mut output) = children.start(0, &[], Streams::Piped).unwrap();
-            output.read_exact(&mut [0]).unwrap();
-
-            if is_harness_gone {
-                children.set_paused(0, true);
-                children.running[0].lock().as_mut().unwrap().guard.stdin = None;
-                crate::loopback::wait_for("the end", crate::PATIENCE, || children.check().err())
-                    .unwrap();
-            } else {
-                children.kill(0);
-            }
-            assert_eq!(io::read_to_string(output).unwrap(), "");
-        }
     }
 }

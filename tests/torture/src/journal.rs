@@ -6,7 +6,8 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use super::NoAnswer;
-use raftkv_check::linearizability::{CallOutcome, History, Judgement, Model, RecordedCall, check};
+use raftkv_check::culprit::first_impossible;
+use raftkv_check::linearizability::{CallOutcome, History, Model, RecordedCall, check};
 
 /// An excerpt has this many recent calls, and this many faults from its start and from its end.
 const SHOWN: usize = 6;
@@ -155,9 +156,10 @@ impl Journal {
         let mut culprits = Vec::new();
         for calls in keys.values() {
             let calls = relevant(calls);
-            match check(&Register, &until(&calls, u64::MAX), steps_max) {
-                Judgement::Violation(_) => culprits.push(first_impossible(&calls, steps_max)),
-                other => verdict = verdict.and(other.into_result()),
+            let (history, judge) = (history(&calls), |it: &_| check(&Register, it, steps_max));
+            if let Err(why) = judge(&history).into_result() {
+                culprits.extend(first_impossible(&history, judge).map(|position| calls[position]));
+                verdict = verdict.and(Err(why));
             }
         }
 
@@ -247,29 +249,11 @@ fn relevant<'a>(calls: &[&'a KeyCall]) -> Vec<&'a KeyCall> {
     calls.iter().copied().filter(|call| !is_unseen(call) && !is_excused(call)).collect()
 }
 
-/// Bisects calls that aren't linearizable, for the answer with which they ceased to be.
-fn first_impossible<'a>(calls: &[&'a KeyCall], steps_max: u64) -> &'a KeyCall {
-    let mut answers: Vec<_> =
-        calls.iter().filter_map(|&call| Some((call.answered_at()?, call))).collect();
-    answers.sort_by_key(|(at, _)| *at);
-
-    let first = answers[..answers.len() - 1].partition_point(|(at, _)| {
-        !matches!(check(&Register, &until(calls, *at), steps_max), Judgement::Violation(_))
-    });
-    answers[first].1
-}
-
-/// Returns the history without the answers that arrived after `time`.
-fn until(calls: &[&KeyCall], time: u64) -> History<KeyOp, KeyAnswer> {
+fn history(calls: &[&KeyCall]) -> History<KeyOp, KeyAnswer> {
     let mut history = History::new();
-    for call in calls.iter().take_while(|call| call.invoked < time) {
-        let is_pending = call.answered_at() > Some(time);
-        history.push(RecordedCall {
-            client: call.node,
-            op: call.op.clone(),
-            invoked: call.invoked,
-            outcome: if is_pending { CallOutcome::Unknown } else { call.outcome.clone() },
-        });
+    for KeyCall { node, op, invoked, outcome, .. } in calls {
+        let (op, outcome) = (op.clone(), outcome.clone());
+        history.push(RecordedCall { client: *node, op, invoked: *invoked, outcome });
     }
     history
 }

@@ -13,9 +13,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use raftkv_check::child::printable;
 use serde_json::{Value, json};
 
-use super::children::{Children, Streams, printable};
+use super::children::{Children, Streams};
 use super::journal::KeyAnswer;
 use super::wires::Wires;
 use super::{Controls, NoAnswer, TestedStore};

@@ -8,8 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use raftkv_check::child::printable;
 
-use super::children::{Children, Streams, printable};
+use super::children::{Children, Streams};
 use super::proxies::PeerProxy;
 use super::wires::Wires;
 use super::{Controls, NoAnswer, TestedStore};

@@ -117,9 +117,8 @@ fn explain(calls: &[&Call], earlier: &[&Call], wrong: &Call) -> Broken {
     let (end, result) = wrong.done().expect("only answers are wrong");
     let result = result.unwrap_or_default();
     let broken = |promise, why: String, time| Broken {
-        promise,
-        how: format!("{}\n{why}", describe(wrong)),
         shown_until: Some(end.time.max(time)),
+        ..Broken::new(promise, format!("{}\n{why}", describe(wrong)))
     };
     let linearizability = |why| broken("Answers are linearizable (§8)", why, 0);
 

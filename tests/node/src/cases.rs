@@ -8,17 +8,19 @@ use fastrand::Rng;
 use super::io::Outage;
 use super::net::Rates;
 use super::plan::{Plan, Step};
+use super::trial::Setup;
+use super::watch::Watch;
 
 const UNRELIABLE: Rates = Rates { lost: 10, duplicated: 10, delayed: 10 };
 const HEAL: Step = Step::Partition(Vec::new());
 
-pub(super) const SAME_RUN: &str = "same_seed_same_run";
+pub const SAME_RUN: &str = "same_seed_same_run";
 
 /// A test of the suite.
-pub(super) struct Case {
-    pub(super) name: &'static str,
+pub struct Case {
+    pub name: &'static str,
     /// How many seeds it runs by default.
-    pub(super) seeds: u64,
+    pub seeds: u64,
     draw: fn(&mut Draft),
 }
 
@@ -26,7 +28,7 @@ const fn case(name: &'static str, seeds: u64, draw: fn(&mut Draft)) -> Case {
     Case { name, seeds, draw }
 }
 
-pub(super) const CASES: &[Case] = &[
+pub const CASES: &[Case] = &[
     case("basic_2b", 2, |it| it.generic(1)),
     case("concurrent_2b", 2, |it| it.generic(5)),
     case("unreliable_2b", 2, |it| it.generic(5)),
@@ -48,7 +50,11 @@ pub(super) const CASES: &[Case] = &[
     case("old_read_replies", 20, Draft::old_read_replies),
     case("vote_in_known_term", 20, Draft::vote_in_known_term),
     case("churn", 40, Draft::churn),
+    case("one_node", 10, |it| it.small(1)),
+    case("two_nodes", 10, |it| it.small(2)),
+    case("four_nodes", 10, |it| it.small(4)),
     case("few_messages_while_idle", 2, |it| it.add([Step::Idle])),
+    case("stable_leader", 4, Draft::stable_leader),
     case(SAME_RUN, 4, Draft::churn),
     case("one_snapshot_2c", 2, Draft::one_snapshot),
     case("snapshot_recover_2c", 1, |it| it.generic(1)),
@@ -64,25 +70,27 @@ pub(super) const CASES: &[Case] = &[
 ];
 
 impl Case {
-    pub(super) fn plan(&self, seed: u64) -> Plan {
+    pub fn needs_snapshots(&self) -> bool {
+        self.name.contains("snapshot")
+    }
+
+    pub(super) fn plan(&self, seed: u64, setup: Setup, watch: Watch) -> Plan {
         let name = self.name;
         let mut rng =
             Rng::with_seed(name.bytes().fold(seed, |it, byte| it.rotate_left(7) ^ u64::from(byte)))
                 .fork();
         // With three nodes, a mistake of one is enough. Wrong counting only shows with five.
         let nodes = if rng.u8(..3) == 0 { 5 } else { 3 };
-        let log_limit = name
-            .contains("snapshot")
-            .then(|| if name.ends_with("2c") { 10 } else { rng.u64(2..8) });
+        let log_limit =
+            self.needs_snapshots().then(|| if name.ends_with("2c") { 10 } else { rng.u64(2..8) });
 
-        let plan =
-            Plan { seed, nodes, keys: 1, log_limit, ignores_status: false, steps: Vec::new() };
+        let plan = Plan { seed, nodes, keys: 1, log_limit, setup, watch, steps: Vec::new() };
         let mut draft = Draft { name, plan, rng };
         (self.draw)(&mut draft);
 
         // Answers only show the leader's state, so another node has to lead too.
-        let minority = draft.majority() - 1;
-        draft.add([Step::Serve, HEAL, Step::Serve, Step::PartitionLeader(minority), Step::Serve]);
+        let minority = draft.all().len() - draft.majority();
+        draft.add([Step::Serve, Step::Agree, Step::PartitionLeader(minority), Step::Serve]);
         draft.plan
     }
 }
@@ -370,6 +378,22 @@ impl Draft {
         }
     }
 
+    /// Splits a cluster into halves, neither of which is a majority, and then mixes all faults.
+    fn small(&mut self, nodes: u64) {
+        self.plan.nodes = nodes;
+        self.maybe(50, Step::Serve);
+        let half = self.shuffled().split_off(nodes.div_ceil(2) as usize);
+        self.add([Step::Partition(half), Step::Wait(300)]);
+        self.add([Step::Write(self.all()), Step::Wait(50), Step::Read(self.all()), Step::Wait(50)]);
+        self.add([HEAL]);
+        self.churn();
+    }
+
+    /// Leaves the cluster alone after a change of leaders.
+    fn stable_leader(&mut self) {
+        self.add([Step::Serve, Step::PartitionLeader(1), Step::Serve, Step::Agree, Step::Idle]);
+    }
+
     /// Mixes all faults under load.
     fn churn(&mut self) {
         self.plan.keys = 2;
@@ -419,7 +443,7 @@ impl Draft {
             7 => return self.restart_all(),
             8 => Step::Crash(id),
             9 => Step::PartitionLeader(self.rng.usize(1..=self.majority())),
-            10 => Step::Cut { from: id, to: nodes[1] },
+            10 => Step::Cut { from: id, to: nodes[1 % nodes.len()] },
             11 | 12 => Step::Hurry(id),
             13 => Step::Stall(id, self.rng.u64(50..400)),
             14 => Step::RepeatRequest(self.rng.usize(..20)),

@@ -1,12 +1,16 @@
 //! Scripted tests of a node, in the words of the cluster of stores.
 
 use std::panic::Location;
+use std::sync::mpsc::Sender;
 
 use super::clients::Retries;
-use super::report::report;
+use super::report::{PROGRESS, report};
+use super::trial::Setup;
+use super::watch::Watch;
 use super::world::World;
 use super::{Answer, Broken, Checked, Node, Op, answers, names};
 use raftkv_check::time::Time;
+use raftkv_record::page::test_name;
 
 /// The key that [`Cluster::wait_leader`] deletes to see a majority at work.
 const PROBE: &str = "wait_leader";
@@ -16,12 +20,15 @@ const EXPECTATION: &str = "What the test expects";
 /// Simulated nodes under the control of a test.
 ///
 /// Whatever the test asserts, Figure 3 must hold after every step, and all answers must be
-/// linearizable when the cluster is dropped. A wait fails after 100 election timeouts.
+/// linearizable when the cluster is dropped. A wait fails after 100 election timeouts. If a call
+/// of a node hangs, the whole process ends with a report.
 pub struct Cluster<N: Node> {
     world: World<N>,
     created_at: &'static Location<'static>,
     /// The message of a panic has had the report.
     is_explained: bool,
+    /// Dropping this ends the thread that looks out for a hang.
+    _guard: Sender<()>,
 }
 
 /// # Starting and looking
@@ -41,10 +48,13 @@ impl<N: Node> Cluster<N> {
     #[track_caller]
     fn new(nodes: u64, seed: u64, log_limit: Option<u64>) -> Cluster<N> {
         assert!((1..=7).contains(&nodes), "a cluster has 1 to 7 nodes, not {nodes}");
-        let world = World::new(nodes, seed, log_limit);
-        let mut cluster = Cluster { world, created_at: Location::caller(), is_explained: false };
+        let (watch, created_at) = (Watch::default(), Location::caller());
+        let _guard = watch.guard(format!(", started at {created_at}"));
+        let world = World::new(nodes, seed, log_limit, Setup::of::<N>(), watch);
+
+        let mut cluster = Cluster { world, created_at, is_explained: false, _guard };
         for id in 1..=nodes {
-            cluster.start_server(id);
+            cluster.must(|world| world.start(id));
         }
         cluster
     }
@@ -116,6 +126,7 @@ impl<N: Node> Cluster<N> {
     pub fn start_server(&mut self, id: u64) {
         self.check_ids(&[id]);
         assert!(self.world.node(id).is_none(), "node {id} is already running");
+        assert!(N::HAS_DISK, "node {id} can't restart, since HAS_DISK is false");
         self.must(|world| world.start(id));
     }
 }
@@ -195,7 +206,7 @@ impl<N: Node> Cluster<N> {
             if let Some(found) = look(self) {
                 return found;
             }
-            self.must(|world| world.keep_waiting(since, |_| what.to_owned()));
+            self.must(|world| world.keep_waiting(since, PROGRESS, |_| what.to_owned()));
         }
     }
 
@@ -215,9 +226,17 @@ impl<N: Node> Cluster<N> {
                 return cluster.world.leader_among(nodes);
             }
             cluster.must_delete(PROBE);
-            cluster.run_for(2 * World::<N>::TIMEOUT);
+            cluster.run_for(2 * cluster.world.setup.timeout());
             cluster.world.leader_among(&cluster.world.ids()).filter(|id| nodes.contains(id))
         })
+    }
+
+    /// Waits until all running nodes have the highest commit index that one of them has now.
+    /// This needs [`Node::status`].
+    #[track_caller]
+    pub fn must_agree(&mut self) {
+        assert!(self.world.statuses().next().is_some(), "no running node has a status");
+        self.must(|world| world.agree(world.now, |_| false));
     }
 
     #[track_caller]
@@ -232,7 +251,7 @@ impl<N: Node> Cluster<N> {
     }
 
     fn explain(&self, broken: &Broken) -> String {
-        report(&self.world, broken, &format!(", started at {}", self.created_at))
+        report(&test_name(), &self.world, broken, &format!(", started at {}", self.created_at))
     }
 
     #[track_caller]

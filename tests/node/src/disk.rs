@@ -36,8 +36,12 @@ impl Disk {
         self.0.get_mut(name).map(File::sync);
     }
 
+    pub(super) fn files(&self) -> impl Iterator<Item = (&str, Vec<u8>)> {
+        self.0.keys().filter_map(|name| Some((name.as_str(), self.read(name)?)))
+    }
+
     pub(super) fn bytes(&self) -> usize {
-        self.0.keys().filter_map(|name| self.read(name)).map(|bytes| bytes.len()).sum()
+        self.files().map(|(_, bytes)| bytes.len()).sum()
     }
 
     /// Drops the unsynced changes. Now and then, a file keeps the oldest of them, or all. Returns

@@ -9,7 +9,7 @@ use fastrand::Rng;
 
 use super::disk::{Change, Disk};
 use super::net::MESSAGES_PER_TICK_MAX;
-use super::{Answer, Node};
+use super::{Answer, Broken, Node};
 
 /// All that a [`Node`] can do. The power can fail between any two of these calls.
 pub struct Io<N: Node> {
@@ -23,6 +23,8 @@ pub struct Io<N: Node> {
     pub(super) outage: Option<Outage>,
     /// Set once the power has failed.
     pub(super) disk_at_outage: Option<Disk>,
+    /// Set by a node that is another program, if that has failed.
+    pub(super) broken: Option<Broken>,
 }
 
 /// When the power is going to fail.
@@ -40,8 +42,8 @@ pub(super) enum Outage {
 
 impl<N: Node> Io<N> {
     pub(super) fn new(id: u64, nodes: u64, log_limit: Option<u64>, rng: Rng) -> Io<N> {
-        let (disk, sent, replies) = Default::default();
-        Io { id, nodes, rng, log_limit, disk, sent, replies, outage: None, disk_at_outage: None }
+        let (disk, sent, replies, outage, disk_at_outage, broken) = Default::default();
+        Io { id, nodes, rng, log_limit, disk, sent, replies, outage, disk_at_outage, broken }
     }
 
     /// Returns this node's id. Nodes are numbered from 1.

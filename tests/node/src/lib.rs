@@ -7,9 +7,11 @@
 //! | `world`, `net` | run the nodes, event by event |
 //! | `clients` | send and retry requests |
 //! | `safety`, `answers` | check Figure 3 and linearizability |
-//! | `trace`, `report` | keep what has happened, and explain a failure |
+//! | `watch` | notices a call that hangs |
+//! | `trace`, `naming`, `report` | keep what has happened, and explain a failure |
 //! | `cluster` | scripted tests |
-//! | `plan`, `cases`, `suite` | the steps of a random test, the tests by name, and their seeds |
+//! | `plan`, `calm` | the steps of a random test, and what it demands once the faults have ended |
+//! | `cases`, `trial`, `suite` | the tests by name, one run with its shrinking, and the seeds |
 
 #![allow(
     missing_docs,
@@ -18,11 +20,15 @@
 )]
 
 mod answers;
+mod calm;
 mod cases;
 mod clients;
 mod cluster;
 mod disk;
+#[doc(hidden)]
+pub mod internal;
 mod io;
+mod naming;
 mod net;
 mod panics;
 mod plan;
@@ -31,6 +37,8 @@ mod request;
 mod safety;
 mod suite;
 mod trace;
+mod trial;
+mod watch;
 mod world;
 
 use std::fmt::Debug;
@@ -64,6 +72,10 @@ pub trait Node: Sized {
     /// Whether safety depends on clocks, as with leases. If so, no clock jumps or stands still.
     const TRUSTS_CLOCKS: bool = false;
 
+    /// Whether the node can restart from its files. If not, it is never restarted, and a test
+    /// disconnects it in place of a crash.
+    const HAS_DISK: bool = true;
+
     /// Starts the node from what its disk has kept. At first, the disk is empty.
     fn start(io: &mut Io<Self>) -> Self;
 
@@ -90,11 +102,17 @@ struct Broken {
     how: String,
     /// When the page should end, if that is before the end of the run.
     shown_until: Option<Time>,
+    /// The index of the entry that `how` is about.
+    entry: Option<u64>,
 }
 
 impl Broken {
     fn new(promise: &'static str, how: String) -> Broken {
-        Broken { promise, how, shown_until: None }
+        Broken { promise, how, shown_until: None, entry: None }
+    }
+
+    fn about(self, entry: u64) -> Broken {
+        Broken { entry: Some(entry), ..self }
     }
 }
 

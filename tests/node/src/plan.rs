@@ -10,16 +10,11 @@ use fastrand::Rng;
 use super::clients::Retries;
 use super::io::Outage;
 use super::net::Rates;
+use super::trial::Setup;
+use super::watch::Watch;
 use super::world::World;
-use super::{Broken, Checked, Node, Op, answers};
+use super::{Checked, Node, Op, answers};
 use raftkv_check::time::Time;
-
-/// A heartbeat and its reply on every tick would be 2.
-const IDLE_MESSAGES_PER_TICK_AND_FOLLOWER: u64 = 6;
-
-/// What [`Step::Fill`] writes to one key.
-const FILL_VALUES: usize = 200;
-const FILL_VALUE_BYTES: usize = 500;
 
 #[derive(Clone, Debug)]
 pub(super) struct Plan {
@@ -27,7 +22,8 @@ pub(super) struct Plan {
     pub(super) nodes: u64,
     pub(super) keys: usize,
     pub(super) log_limit: Option<u64>,
-    pub(super) ignores_status: bool,
+    pub(super) setup: Setup,
+    pub(super) watch: Watch,
     pub(super) steps: Vec<Step>,
 }
 
@@ -70,7 +66,9 @@ pub(super) enum Step {
 
     /// Ends all faults but the partition, and demands that all keys can be written and read.
     Serve,
-    /// Demands that few messages are sent while no client is active.
+    /// Ends all faults, serves, and demands that all nodes learn of the commit.
+    Agree,
+    /// Demands that the leader stays, and that few messages are sent, while no client is active.
     Idle,
     /// Overwrites a key many times, and demands that no disk keeps all the values.
     Fill,
@@ -78,8 +76,8 @@ pub(super) enum Step {
 
 impl Plan {
     pub(super) fn run<N: Node>(&self) -> (World<N>, Checked) {
-        let mut world = World::new(self.nodes, self.seed, self.log_limit);
-        world.ignores_status = self.ignores_status;
+        let world =
+            World::new(self.nodes, self.seed, self.log_limit, self.setup, self.watch.clone());
         let rng = Rng::with_seed(!self.seed);
         let mut run = Run {
             world,
@@ -94,11 +92,11 @@ impl Plan {
     }
 }
 
-struct Run<N: Node> {
-    world: World<N>,
-    /// One side of the partition. The number of nodes is odd, so one side is a majority.
-    side: Vec<u64>,
-    load: Load,
+pub(super) struct Run<N: Node> {
+    pub(super) world: World<N>,
+    /// One side of the partition.
+    pub(super) side: Vec<u64>,
+    pub(super) load: Load,
 }
 
 impl<N: Node> Run<N> {
@@ -130,35 +128,38 @@ impl<N: Node> Run<N> {
             }
             Step::Network(rates) => world.set_rates(rates),
             Step::RepeatMessages(to, ref ages) => self.repeat_messages(to, ages)?,
+            Step::Crash(id) if !world.setup.has_disk => world.unplug(id),
             Step::Crash(id) => world.crash(id),
             Step::Start(id) => world.start(id)?,
+            Step::Outage(..) if !world.setup.has_disk => {}
             Step::Outage(id, outage) => world.host_mut(id).io.outage = Some(outage),
-            Step::Hurry(_) | Step::Stall(..) if N::TRUSTS_CLOCKS => {}
+            Step::Hurry(_) | Step::Stall(..) if world.setup.trusts_clocks => {}
             Step::Hurry(id) => self.hurry(id)?,
             Step::Stall(id, percent) => {
-                let time = World::<N>::TIMEOUT * percent / 100;
+                let time = world.setup.timeout() * percent / 100;
                 world.host_mut(id).stalled_until = world.now + time;
                 world.note(format!("the clock of n{id} stands still for {} ms", time / 1000));
             }
 
             Step::Serve => self.serve()?,
+            Step::Agree => self.agree()?,
             Step::Idle => self.idle()?,
             Step::Fill => self.fill()?,
         }
         Ok(())
     }
 
-    fn wait(&mut self, percent: u64, is_done: impl Fn(&World<N>) -> bool) -> Checked {
+    pub(super) fn wait(&mut self, percent: u64, is_done: impl Fn(&World<N>) -> bool) -> Checked {
         let look = |world: &mut World<N>| {
             self.load.feed(world);
             is_done(world)
         };
-        self.world.run(World::<N>::TIMEOUT * percent / 100, look).map(drop)
+        self.world.run(self.world.setup.timeout() * percent / 100, look).map(drop)
     }
 
     fn ask(&mut self, nodes: &[u64], op: fn(&World<N>) -> Op) -> Checked {
         for &id in nodes {
-            if self.world.node(id).is_some() {
+            if self.world.is_reachable(id) {
                 let call = self.world.clients.begin(op(&self.world), Retries::Never);
                 self.world.ask(id, call)?;
             }
@@ -174,7 +175,7 @@ impl<N: Node> Run<N> {
 
         world.note(format!("`{}` is sent again", world.clients.calls[call].op));
         for id in world.ids() {
-            if world.node(id).is_some() && is_live(world, call) {
+            if world.is_reachable(id) && is_live(world, call) {
                 world.ask(id, call)?;
             }
         }
@@ -182,6 +183,9 @@ impl<N: Node> Run<N> {
     }
 
     fn repeat_messages(&mut self, to: u64, ages: &Range<usize>) -> Checked {
+        if self.world.node(to).is_some() && !self.world.is_reachable(to) {
+            return Ok(());
+        }
         let messages = &self.world.trace.messages;
         let own = (0..messages.len()).rev().filter(|number| messages[*number].to == to);
         let numbers: Vec<usize> = own.take(ages.end).skip(ages.start).collect();
@@ -189,7 +193,8 @@ impl<N: Node> Run<N> {
         let what = match numbers[..] {
             [] => return Ok(()),
             [only] => {
-                format!("an old {} from n{} reaches", messages[only].kind(), messages[only].from)
+                let kind = self.world.trace.kind(&messages[only]);
+                format!("an old {kind} from n{} reaches", messages[only].from)
             }
             _ => format!("{} old messages reach", numbers.len()),
         };
@@ -197,7 +202,7 @@ impl<N: Node> Run<N> {
         numbers.into_iter().rev().try_for_each(|number| self.world.deliver(number))
     }
 
-    fn partition(&mut self, mut side: Vec<u64>) {
+    pub(super) fn partition(&mut self, mut side: Vec<u64>) {
         side.sort_unstable();
         let others = self.world.others(&side);
         if side.is_empty() || others.is_empty() {
@@ -212,90 +217,19 @@ impl<N: Node> Run<N> {
     fn hurry(&mut self, id: u64) -> Checked {
         self.world.note(format!("the clock of n{id} jumps to its next timeout"));
         let sent = self.world.trace.messages.len();
-        for _ in 0..2 * N::ELECTION_TICKS {
+        for _ in 0..2 * self.world.setup.election_ticks {
             if self.world.trace.messages.len() == sent {
                 self.world.tick(id)?;
             }
         }
         Ok(())
     }
-
-    /// Ends all faults but the partition.
-    fn calm(&mut self) -> Checked {
-        self.partition(self.side.clone());
-        self.world.set_rates(Rates::default());
-        for id in self.world.ids() {
-            let host = self.world.host_mut(id);
-            (host.io.outage, host.stalled_until) = (None, 0);
-            self.world.start(id)?;
-        }
-        Ok(())
-    }
-
-    fn serve(&mut self) -> Checked {
-        self.calm()?;
-        let world = &mut self.world;
-
-        // An append shows the whole value. It also lets a leader without a no-op commit its log.
-        for key in (0..self.load.keys).map(key) {
-            world.clients.begin(Op::Append { key, value: token(world) }, Retries::UntilDone);
-        }
-        world.clients.begin(Op::Get { key: key(0) }, Retries::UntilDone);
-
-        let waiting: Vec<usize> = world.clients.waiting().collect();
-        waiting.into_iter().try_for_each(|call| world.finish(call).map(drop))
-    }
-
-    fn idle(&mut self) -> Checked {
-        self.load.clients = 0;
-        self.partition(Vec::new());
-        self.serve()?;
-        self.wait(500, |_| false)?;
-
-        let first = self.world.trace.messages.len();
-        self.wait(1000, |_| false)?;
-        let ticks = 10 * N::ELECTION_TICKS;
-        let count_max =
-            (IDLE_MESSAGES_PER_TICK_AND_FOLLOWER * ticks) as usize * (self.world.ids().len() - 1);
-        self.world.check_traffic(first, count_max, &format!("in {ticks} idle ticks"))
-    }
-
-    fn fill(&mut self) -> Checked {
-        self.serve()?;
-        let world = &mut self.world;
-        let before: Vec<_> =
-            world.ids().into_iter().map(|id| (id, world.host(id).io.disk.bytes())).collect();
-        for _ in 0..FILL_VALUES {
-            let value = format!("{:.<FILL_VALUE_BYTES$}", token(world));
-            world.execute(Op::Put { key: "large".to_owned(), value })?;
-        }
-
-        // A leader may keep entries for a lagging follower, or compact on a timer.
-        self.partition(Vec::new());
-        self.serve()?;
-        let grown = |world: &World<N>| {
-            let mut growth = before
-                .iter()
-                .map(|(id, bytes)| (*id, world.host(*id).io.disk.bytes().saturating_sub(*bytes)));
-            growth.find(|(_, bytes)| *bytes >= FILL_VALUES * FILL_VALUE_BYTES)
-        };
-        if grown(&self.world).is_some() {
-            self.wait(1000, |_| false)?;
-        }
-
-        let Some((id, bytes)) = grown(&self.world) else { return Ok(()) };
-        let how = format!(
-            "the files of n{id} have grown by {bytes} bytes after {FILL_VALUES} puts of \
-             {FILL_VALUE_BYTES} bytes to one key. Discard the entries beyond `Io::log_limit`"
-        );
-        Err(Broken::new("Snapshots keep the log short (§7)", how))
-    }
 }
 
 /// The clients of [`Step::Clients`].
-struct Load {
-    clients: usize,
-    keys: usize,
+pub(super) struct Load {
+    pub(super) clients: usize,
+    pub(super) keys: usize,
     /// When the next operation may begin.
     next: Time,
     rng: Rng,
@@ -311,7 +245,7 @@ impl Load {
         {
             return;
         }
-        self.next = world.now + self.rng.u64(..World::<N>::TIMEOUT / self.clients.max(2) as u64);
+        self.next = world.now + self.rng.u64(..world.setup.timeout() / self.clients.max(2) as u64);
 
         let (key, value) = (key(self.rng.usize(..self.keys)), token(world));
         let op = match self.rng.u8(..16) {
@@ -324,11 +258,11 @@ impl Load {
     }
 }
 
-fn key(number: usize) -> String {
+pub(super) fn key(number: usize) -> String {
     format!("k{number}")
 }
 
 /// Returns a value that no earlier call has written.
-fn token<N: Node>(world: &World<N>) -> String {
+pub(super) fn token<N: Node>(world: &World<N>) -> String {
     format!("({})", world.clients.calls.len())
 }

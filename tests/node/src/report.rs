@@ -2,24 +2,34 @@
 
 use super::trace::Event;
 use super::world::World;
-use super::{Broken, Node, names};
+use super::{Broken, Node, Status, names};
 use raftkv_record::page;
 use raftkv_record::words::shorten;
 use raftkv_record::{Recorder, Trigger};
 
 pub(super) const PROGRESS: &str = "A connected majority makes progress";
+pub(super) const STABILITY: &str = "An idle cluster keeps its leader (§5.2)";
+pub(super) const AGREEMENT: &str = "All nodes reach the same commit index";
 
 const HOW_LINES_MAX: usize = 8;
 const FAULTS_MAX: usize = 12;
 
+/// A report shows this many entries on each side of the one that it is about.
+const NEIGHBOURS: u64 = 3;
+
 /// With more events, a page would be slow to open.
 const EVENTS_MAX: usize = 4000;
 
-const ABOUT: &str = "# A test that has failed. Terms and logs come from `Node::status`, \
+const ABOUT: &str = "# A test that has failed. Terms and logs come from each node's status, \
                      which doesn't say what is on disk.";
 
 /// Returns the promise, how it was broken, the faults, the seed followed by `advice`, and the page.
-pub(super) fn report<N: Node>(world: &World<N>, broken: &Broken, advice: &str) -> String {
+pub(super) fn report<N: Node>(
+    test: &str,
+    world: &World<N>,
+    broken: &Broken,
+    advice: &str,
+) -> String {
     let end = broken.shown_until.unwrap_or(world.now);
     let mut lines = vec![format!("broken: {}", broken.promise)];
     let how = shorten(
@@ -28,8 +38,16 @@ pub(super) fn report<N: Node>(world: &World<N>, broken: &Broken, advice: &str) -
         "lines",
     );
     lines.extend(how.clone());
-    if broken.promise == PROGRESS {
+    if [PROGRESS, STABILITY, AGREEMENT].contains(&broken.promise) {
         lines.extend(world.ids().into_iter().map(|id| describe(world, id)));
+    }
+    if let Some(entry) = broken.entry {
+        lines.push(format!("logs around entry {entry}, as index@term:"));
+        for id in world.ids() {
+            let down = if world.node(id).is_none() { " (down)" } else { "" };
+            let log = world.trace.status(id, end).map(|status| describe_log(status, entry));
+            lines.extend(log.map(|log| format!("  n{id}{down}: {log}")));
+        }
     }
 
     let mut faults = Vec::new();
@@ -50,11 +68,14 @@ pub(super) fn report<N: Node>(world: &World<N>, broken: &Broken, advice: &str) -
 
     let recorder = Recorder::default();
     world.trace.record(&recorder, &world.clients.calls, end, EVENTS_MAX);
-    recorder.violated(&format!("Broken: {}.{}", broken.promise, how.concat()));
-    let run = recorder.data(&format!("Seed {} of {}", world.seed, page::test_name()), ABOUT);
+    recorder
+        .foreign_violated(&format!("Broken: {}.{}", broken.promise, how.concat()), broken.entry);
+    let run = recorder.data(&format!("Seed {} of {test}", world.seed), ABOUT);
 
-    lines.push(format!("seed {}, with {} nodes{advice}", world.seed, world.ids().len()));
-    lines.push(match page::save(&page::page(&[run], false), world.seed) {
+    let nodes = world.ids().len();
+    let plural = if nodes == 1 { "" } else { "s" };
+    lines.push(format!("seed {}, with {nodes} node{plural}{advice}", world.seed));
+    lines.push(match page::save(&page::page(&[run], false), test, world.seed) {
         Ok(path) => format!("page: {}", path.display()),
         Err(why) => format!("page: it can't be written: {why}"),
     });
@@ -74,6 +95,22 @@ fn describe<N: Node>(world: &World<N>, id: u64) -> String {
         parts.push(format!("cut off from {}", names(&cut)));
     }
     let sent = world.trace.messages.iter().rfind(|it| it.from == id);
-    parts.extend(sent.map(|it| format!("last sent {} to n{}", it.kind(), it.to)));
+    parts.extend(sent.map(|it| format!("last sent {} to n{}", world.trace.kind(it), it.to)));
     format!("  n{id}: {}", parts.join("; "))
+}
+
+/// Lists the entries of a log around one index, which is in brackets.
+fn describe_log(status: &Status, entry: u64) -> String {
+    let mut words = Vec::new();
+    if status.compacted > 0 {
+        words.push(format!("(snapshot up to {})", status.compacted));
+    }
+    for index in entry.saturating_sub(NEIGHBOURS)..=entry + NEIGHBOURS {
+        words.extend(match status.term_at(index) {
+            Some(term) if index == entry => Some(format!("[{index}@{term}]")),
+            Some(term) => Some(format!("{index}@{term}")),
+            None => (index == entry).then(|| "[-]".to_owned()),
+        });
+    }
+    format!("{}; {status}", words.join(" "))
 }

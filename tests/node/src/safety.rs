@@ -37,6 +37,11 @@ impl Status {
         Status { compacted: index, ..self }
     }
 
+    /// Returns the commit index. A snapshot is committed, even if the node doesn't say so.
+    pub(super) fn committed(&self) -> Index {
+        self.commit.max(self.compacted)
+    }
+
     pub(super) fn last(&self) -> Index {
         self.compacted + self.terms.len() as u64
     }
@@ -91,7 +96,7 @@ impl Safety {
                 Some(before) if kept < before.last() => {
                     let how =
                         format!("n{id} drops entry {} while it leads term {}", kept + 1, now.term);
-                    return Err(Broken::new("Leader Append-Only (§5.3)", how));
+                    return Err(Broken::new("Leader Append-Only (§5.3)", how).about(kept + 1));
                 }
                 Some(_) => {}
                 None => self.check_new_leader(id, now)?,
@@ -119,7 +124,7 @@ impl Safety {
                     "n{id} leads term {term} without entry {index} from term {entry_term}, \
                      which n{node} has committed in term {node_term}"
                 );
-                return Err(Broken::new("Leader Completeness (§5.4)", how));
+                return Err(Broken::new("Leader Completeness (§5.4)", how).about(*index));
             }
         }
         Ok(())
@@ -136,15 +141,15 @@ impl Safety {
                     "on n{id}, entry {index} from term {term} follows one from term {own}, \
                      but on n{other} it followed one from term {known}"
                 );
-                return Err(Broken::new("Log Matching (§5.3)", how));
+                return Err(Broken::new("Log Matching (§5.3)", how).about(index));
             }
         }
         Ok(())
     }
 
     fn check_commits(&mut self, id: u64, checked: Index, now: &Status) -> Checked {
-        let broken = |how| Err(Broken::new("State Machine Safety (§5.4.3)", how));
         for index in checked.max(now.compacted) + 1..=now.commit {
+            let broken = |how| Err(Broken::new("State Machine Safety (§5.4.3)", how).about(index));
             let Some(term) = now.term_at(index) else {
                 return broken(format!(
                     "n{id} counts entry {index} as committed, but its log ends at {}",

@@ -1,20 +1,20 @@
-//! Runs a test for its seeds, and shrinks the plan of a failure.
+//! Runs a test for its seeds.
 
+use std::collections::BTreeSet;
+use std::io::Write;
 use std::ops::RangeInclusive;
+use std::sync::Mutex;
 
-use raftkv_check::shrink::{Attempt, leave_out};
-
-use super::cases::{CASES, SAME_RUN};
-use super::plan::Plan;
-use super::report::report;
-use super::world::World;
-use super::{Broken, Checked, Node};
+use super::Node;
+use super::cases::{CASES, Case, SAME_RUN};
+use super::trial::{Setup, Trial};
+use super::watch::Watch;
 
 const SEEDS: &str = "RAFTKV_SEEDS";
 const NO_STATUS: &str = "RAFTKV_NO_STATUS";
 
-/// Shrinking stops once its runs have had this many events. A time limit wouldn't be repeatable.
-const SHRINK_EVENTS_MAX: usize = 60_000;
+const NONDETERMINISM: &str = "the node may depend on the order of a HashMap, a clock, a static, \
+                              or randomness other than `Io::random`";
 
 /// Declares a `#[test]` for each test of a [`Node`](crate::Node): TinyKV's 2B and the hard
 /// cases with `suite!(MyRaft)`, and also 2C with `suite!(MyRaft, snapshots)`.
@@ -35,7 +35,7 @@ macro_rules! suite {
             persist_concurrent_unreliable_2b persist_partition_2b persist_partition_unreliable_2b
             deposed_leader figure_8 figure_8_unreliable rival_candidates acknowledged_writes
             returning_leader old_replies old_read_replies vote_in_known_term churn
-            few_messages_while_idle same_seed_same_run
+            one_node two_nodes four_nodes few_messages_while_idle stable_leader same_seed_same_run
         }
     };
     ($node:ty, snapshots) => {
@@ -56,89 +56,76 @@ pub fn check<N: Node>(test: &str) -> Result<(), String> {
         let names: Vec<&str> = CASES.iter().map(|case| case.name).collect();
         format!("there is no test {test:?}. The tests are: {}", names.join(", "))
     })?;
-    let chosen =
-        std::env::var_os(SEEDS).map(|it| parse_seeds(&it.to_string_lossy())).transpose()?;
+    let chosen = std::env::var_os(SEEDS).map(|it| parse_seeds(&it.to_string_lossy()));
+    let chosen = chosen.transpose().map_err(|why| format!("{SEEDS}: {why}"))?;
+    let ignores_status = std::env::var_os(NO_STATUS).is_some_and(|it| it != "0");
+    let setup = Setup { ignores_status, ..Setup::of::<N>() };
+
+    // Through a pointer, the other thread needn't know that `N` outlives it.
+    let run: fn(_, _, _, _) -> _ = run_seeds::<N>;
+    let watch = Watch::default();
+    let watched = watch.clone();
+    let ran = watch.run(move || run(case, chosen, setup, watched));
+    ran.unwrap_or_else(|hang| Err(hang.report(&how_to_repeat(case, hang.seed, setup))))
+}
+
+fn run_seeds<N: Node>(
+    case: &'static Case,
+    chosen: Option<RangeInclusive<u64>>,
+    setup: Setup,
+    watch: Watch,
+) -> Result<(), String> {
     // What the node prints should then come from a single run.
     let runs_once = chosen.as_ref().is_some_and(|seeds| seeds.start() == seeds.end());
-    let ignores_status = std::env::var_os(NO_STATUS).is_some_and(|it| it != "0");
 
     for seed in chosen.unwrap_or(0..=case.seeds - 1) {
-        let plan = Plan { ignores_status, ..case.plan(seed) };
-        let (world, checked) = plan.run::<N>();
-        if test == SAME_RUN {
-            check_repeats(&plan, &world).map_err(|it| report(&world, &it, ""))?;
+        let trial = Trial::<N>::of(case, case.plan(seed, setup, watch.clone()));
+        if case.name == SAME_RUN
+            && let again = trial.again()
+            && !trial.is_same(&again)
+        {
+            return Err(trial.report_difference(&again, NONDETERMINISM, ""));
         }
 
-        match checked {
-            Ok(()) => {}
-            Err(broken) if runs_once => return Err(report(&world, &broken, "")),
-            Err(broken) => return Err(explain(test, plan, world, broken)),
+        if trial.broken().is_none() {
+            trial.left_out().into_iter().for_each(tell_once::<N>);
+        } else if runs_once {
+            return Err(trial.report(""));
+        } else if trial.is_same(&trial.again()) {
+            return Err(trial.shrunk().unwrap_or(trial).report(&how_to_repeat(case, seed, setup)));
+        } else {
+            return Err(trial.report(&format!(
+                ". It won't repeat this run, since the node isn't deterministic: see {SAME_RUN}"
+            )));
         }
     }
     Ok(())
 }
 
-fn parse_seeds(text: &str) -> Result<RangeInclusive<u64>, String> {
+/// Parses one seed, or a range that excludes its end.
+pub fn parse_seeds(text: &str) -> Result<RangeInclusive<u64>, String> {
     let parse = || match text.split_once("..") {
         Some((first, end)) => Some(first.parse().ok()?..=end.parse::<u64>().ok()?.checked_sub(1)?),
         None => text.parse().ok().map(|seed| seed..=seed),
     };
     parse().filter(|seeds| !seeds.is_empty()).ok_or_else(|| {
-        format!("{SEEDS} is {text:?}, which names no seed. Give one such as 7, or a range such as 0..1000")
+        format!("{text:?} names no seed. Give one such as 7, or a range such as 0..1000")
     })
 }
 
-fn explain<N: Node>(test: &str, plan: Plan, world: World<N>, broken: Broken) -> String {
-    if check_repeats(&plan, &world).is_err() {
-        let advice = format!(
-            ". It won't repeat this run, since the node isn't deterministic: see {SAME_RUN}"
-        );
-        return report(&world, &broken, &advice);
-    }
-
-    let blind = if plan.ignores_status { format!("{NO_STATUS}=1 ") } else { String::new() };
-    let command = format!("{blind}{SEEDS}={} cargo test {test}", plan.seed);
-    let advice = format!(". To repeat it with all its faults: {command}");
-    let (world, broken) = shrink(plan, world, broken);
-    report(&world, &broken, &advice)
+fn how_to_repeat(case: &Case, seed: u64, setup: Setup) -> String {
+    let blind = if setup.ignores_status { format!("{NO_STATUS}=1 ") } else { String::new() };
+    format!(". To repeat it with all its faults: {blind}{SEEDS}={seed} cargo test {}", case.name)
 }
 
-/// Runs a plan again, and fails at the first event that differs.
-fn check_repeats<N: Node>(plan: &Plan, first: &World<N>) -> Checked {
-    let (second, _) = plan.run::<N>();
-    for at in 0..first.trace.events.len().max(second.trace.events.len()) {
-        let [one, other] = [&first.trace, &second.trace].map(|trace| {
-            trace.events.get(at).map_or("it is over".to_owned(), |event| trace.describe(event))
-        });
-        if one != other {
-            let how = format!(
-                "in one run, {one}\nin another, {other}\n\
-                 the node may depend on the order of a HashMap, a clock, a static, or randomness other than `Io::random`"
-            );
-            let shown_until = first.trace.events.get(at).map(|(time, _)| *time);
-            return Err(Broken { promise: "The same seed gives the same run", how, shown_until });
-        }
+/// Says what the tests of a node leave out, once for the whole suite.
+fn tell_once<N>(left_out: &str) {
+    static TOLD: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    let line = format!("not checked for {}: {left_out}\n", std::any::type_name::<N>());
+    if TOLD.lock().expect("no holder panics").insert(line.clone()) {
+        // The test runner would swallow an `eprintln!` of a test that passes.
+        let _ = std::io::stderr().write_all(line.as_bytes());
     }
-    Ok(())
-}
-
-/// Leaves out steps, as long as the same promise is broken.
-fn shrink<N: Node>(plan: Plan, mut world: World<N>, mut broken: Broken) -> (World<N>, Broken) {
-    let mut events = 0;
-    leave_out(plan.steps.clone(), |steps| {
-        if events > SHRINK_EVENTS_MAX {
-            return Attempt::GivenUp;
-        }
-        let (tried, checked) = Plan { steps: steps.to_vec(), ..plan }.run::<N>();
-        events += tried.trace.events.len();
-
-        let Some(same) = checked.err().filter(|it| it.promise == broken.promise) else {
-            return Attempt::Differs;
-        };
-        (world, broken) = (tried, same);
-        Attempt::Fails
-    });
-    (world, broken)
 }
 
 #[cfg(test)]

@@ -1,7 +1,4 @@
 //! All that has happened in a run. Its page is made from this, so a run needn't be repeatable.
-//!
-//! The page names a message by the first word of its `Debug` text. For libraries with one struct
-//! for all messages, it takes `Value` if that text begins with `field: Value`.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -11,6 +8,7 @@ use std::rc::Rc;
 use raft::{LogId, NodeId};
 
 use super::clients::Call;
+use super::naming::Naming;
 use super::{Answer, Status};
 use raftkv_check::time::Time;
 use raftkv_record::view::{ServerView, TermsView};
@@ -20,6 +18,7 @@ pub(super) struct Trace<M> {
     pub(super) events: Vec<(Time, Event)>,
     /// A duplicate has its own place here.
     pub(super) messages: Vec<Envelope<M>>,
+    pub(super) naming: Naming,
 }
 
 pub(super) struct Envelope<M> {
@@ -40,26 +39,27 @@ pub(super) enum Event {
     Fault { what: String, cuts: Vec<(u64, u64)> },
 }
 
-impl<M: Debug> Envelope<M> {
-    /// Returns the first word of the message, which is the variant of an enum. If it begins with
-    /// `field: Value`, as protobuf's messages do, returns the value.
-    pub(super) fn kind(&self) -> String {
-        let text = format!("{:?}", self.message);
-        let is_in_word = |c: char| c.is_alphanumeric() || c == '_';
-        let value = text.trim_start_matches(is_in_word).strip_prefix(": ");
-        let word = value.unwrap_or(&text).split(|c| !is_in_word(c)).next();
-        word.filter(|it| it.starts_with(char::is_alphabetic)).unwrap_or("message").to_owned()
-    }
-}
-
 impl<M: Debug> Trace<M> {
+    pub(super) fn kind(&self, envelope: &Envelope<M>) -> String {
+        self.naming.name(&envelope.message)
+    }
+
+    /// Returns the last status that a node has had up to `end`.
+    pub(super) fn status(&self, id: u64, end: Time) -> Option<&Status> {
+        self.until(end).iter().rev().find_map(|(_, event)| match event {
+            Event::Step { node, status, .. } if *node == id => status.as_deref(),
+            _ => None,
+        })
+    }
+
     /// Describes an event in a line. Of a message, this has only the kind: the rest may print a hash
     /// map, whose order does no harm there.
     pub(super) fn describe(&self, (time, event): &(Time, Event)) -> String {
         let what = match event {
             Event::Step { node, sent, status, .. } => {
                 let sent = self.messages[sent.clone()].iter();
-                let sent: Vec<_> = sent.map(|it| format!("{} to n{}", it.kind(), it.to)).collect();
+                let sent: Vec<_> =
+                    sent.map(|it| format!("{} to n{}", self.kind(it), it.to)).collect();
                 let sent = if sent.is_empty() { "nothing".to_owned() } else { sent.join(", ") };
                 let status = status.as_ref().map(|it| format!(" ({it})")).unwrap_or_default();
                 format!("n{node} sends {sent}{status}")
@@ -93,7 +93,7 @@ impl<M: Debug> Trace<M> {
                 it.from,
                 it.to,
                 term,
-                &it.kind(),
+                &self.kind(it),
                 format!("{:?}", it.message),
             );
             if it.is_dropped {

@@ -9,15 +9,21 @@ use raft::RoleKind;
 
 use super::clients::{Clients, Retries};
 use super::io::Outage;
+use super::naming::Naming;
 use super::net::{MESSAGES_PER_TICK_MAX, Net, Rates};
+use super::report::PROGRESS;
 use super::safety::Safety;
 use super::trace::{Envelope, Event, Trace};
+use super::trial::Setup;
+use super::watch::{CurrentCall, Watch};
 use super::{Broken, Checked, Io, Node, Op, Status, TICK, names, panics};
 use raftkv_check::time::Time;
 use raftkv_record::{Trigger, words};
 
+pub const PANIC: &str = "A node doesn't panic";
+
 /// A wait fails after this many election timeouts.
-const PATIENCE: u64 = 100;
+pub(super) const PATIENCE: u64 = 100;
 
 /// A page shows this many election timeouts of a wait that has failed.
 const SHOWN_TIMEOUTS: u64 = 5;
@@ -32,7 +38,8 @@ pub(super) struct World<N: Node> {
     pub(super) clients: Clients,
     pub(super) trace: Trace<N::Message>,
     pub(super) delivered: usize,
-    pub(super) ignores_status: bool,
+    pub(super) setup: Setup,
+    watch: Watch,
     hosts: Vec<Host<N>>,
     queue: BinaryHeap<Reverse<(Time, Due)>>,
     safety: Safety,
@@ -47,6 +54,8 @@ pub(super) struct Host<N: Node> {
     pub(super) status: Option<Rc<Status>>,
     /// The node gets no ticks before this time.
     pub(super) stalled_until: Time,
+    /// In place of a crash, a node without a disk loses its messages and clients, but keeps ticking.
+    is_unplugged: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -57,27 +66,30 @@ enum Due {
 }
 
 impl<N: Node> World<N> {
-    /// The longest election timeout.
-    pub(super) const TIMEOUT: Time = {
-        assert!(matches!(N::ELECTION_TICKS, 1..=10_000), "ELECTION_TICKS must be 1 to 10,000");
-        N::ELECTION_TICKS * TICK
-    };
-
     /// Creates a world whose nodes are all down.
-    pub(super) fn new(nodes: u64, seed: u64, log_limit: Option<u64>) -> World<N> {
+    pub(super) fn new(
+        nodes: u64,
+        seed: u64,
+        log_limit: Option<u64>,
+        setup: Setup,
+        watch: Watch,
+    ) -> World<N> {
         let mut rng = Rng::with_seed(seed);
         let ios = (1..=nodes).map(|id| Io::new(id, nodes, log_limit, rng.fork()));
-        let hosts = ios.map(|io| Host { node: None, io, status: None, stalled_until: 0 }).collect();
+        let hosts = ios
+            .map(|io| Host { node: None, io, status: None, stalled_until: 0, is_unplugged: false })
+            .collect();
         let timers = (1..=nodes).map(Due::Tick).chain([Due::Clients]);
         World {
             seed,
             now: 0,
-            net: Net::new(2 * Self::TIMEOUT, rng.fork()),
+            net: Net::new(2 * setup.timeout(), rng.fork()),
             filters: Vec::new(),
-            clients: Clients::new(Self::TIMEOUT, rng.fork()),
-            trace: Trace { events: Vec::new(), messages: Vec::new() },
+            clients: Clients::new(setup.timeout(), rng.fork()),
+            trace: Trace { events: Vec::new(), messages: Vec::new(), naming: Naming::default() },
             delivered: 0,
-            ignores_status: false,
+            setup,
+            watch,
             hosts,
             queue: timers.map(|due| Reverse((rng.u64(..TICK), due))).collect(),
             safety: Safety::default(),
@@ -106,11 +118,21 @@ impl<N: Node> World<N> {
         self.host(id).node.as_ref()
     }
 
+    /// Returns whether a node gets messages and requests, unless a link is cut.
+    pub(super) fn is_reachable(&self, id: u64) -> bool {
+        self.node(id).is_some() && !self.host(id).is_unplugged
+    }
+
+    /// Returns the statuses of the running nodes, as far as they have any.
+    pub(super) fn statuses(&self) -> impl Iterator<Item = (u64, &Status)> {
+        (1..).zip(&self.hosts).filter_map(|(id, host)| Some((id, host.status.as_deref()?)))
+    }
+
     /// Returns the leader of the latest term among these nodes. Without statuses, this guesses the
     /// node that has taken part in most of the last messages.
     pub(super) fn leader_among(&self, nodes: &[u64]) -> Option<u64> {
-        let running = nodes.iter().copied().filter(|id| self.node(*id).is_some());
-        if self.hosts.iter().any(|host| host.status.is_some()) {
+        let running = nodes.iter().copied().filter(|id| self.is_reachable(*id));
+        if self.statuses().next().is_some() {
             let statuses = running.filter_map(|id| Some((id, self.host(id).status.as_ref()?)));
             let leaders = statuses.filter(|(_, status)| status.role == RoleKind::Leader);
             return leaders.max_by_key(|(_, status)| status.term).map(|(id, _)| id);
@@ -127,8 +149,11 @@ impl<N: Node> World<N> {
 
 /// # Faults
 impl<N: Node> World<N> {
-    /// Starts a node, unless it is running.
+    /// Starts a node, unless it is running, and connects it.
     pub(super) fn start(&mut self, id: u64) -> Checked {
+        if std::mem::take(&mut self.host_mut(id).is_unplugged) {
+            self.note(format!("n{id} is connected again"));
+        }
         if self.node(id).is_some() {
             return Ok(());
         }
@@ -150,6 +175,13 @@ impl<N: Node> World<N> {
             files => format!("power loss, with unsynced changes to {}", words::list(files)),
         };
         self.stop(id, how);
+    }
+
+    /// Disconnects a node from all nodes and clients, until [`World::start`].
+    pub(super) fn unplug(&mut self, id: u64) {
+        if !std::mem::replace(&mut self.host_mut(id).is_unplugged, true) {
+            self.note(format!("n{id} is disconnected, in place of a crash"));
+        }
     }
 
     pub(super) fn partition(&mut self, one: &[u64], other: &[u64]) {
@@ -210,28 +242,33 @@ impl<N: Node> World<N> {
             if let Some((_, result)) = self.clients.calls[call].done() {
                 return Ok(result.map(str::to_owned));
             }
-            self.keep_waiting(since, |it| {
+            self.keep_waiting(since, PROGRESS, |it| {
                 format!("any node to answer `{}` with Done", it.clients.calls[call].op)
             })?;
         }
     }
 
     /// Handles the next event of a wait that began at `since`, or gives up.
-    pub(super) fn keep_waiting(&mut self, since: Time, what: impl Fn(&Self) -> String) -> Checked {
-        if self.advance(since + PATIENCE * Self::TIMEOUT)? {
+    pub(super) fn keep_waiting(
+        &mut self,
+        since: Time,
+        promise: &'static str,
+        what: impl Fn(&Self) -> String,
+    ) -> Checked {
+        if self.advance(since + PATIENCE * self.setup.timeout())? {
             return Ok(());
         }
 
         let mut how = format!(
             "waiting for {}: not within {} ticks",
             what(self),
-            PATIENCE * N::ELECTION_TICKS
+            PATIENCE * self.setup.election_ticks
         );
-        if self.trace.messages.is_empty() {
+        if self.trace.messages.is_empty() && self.hosts.len() > 1 {
             how += "\nno node has ever sent a message. Timeouts must count calls of `tick`, not read a clock";
         }
-        let shown_until = Some(since + SHOWN_TIMEOUTS * Self::TIMEOUT);
-        Err(Broken { promise: super::report::PROGRESS, how, shown_until })
+        let shown_until = Some(since + SHOWN_TIMEOUTS * self.setup.timeout());
+        Err(Broken { shown_until, ..Broken::new(promise, how) })
     }
 
     /// Handles the next event up to `end`, and returns whether there was one.
@@ -254,7 +291,7 @@ impl<N: Node> World<N> {
             }
             Due::Message(message) => {
                 let Envelope { from, to, .. } = self.trace.messages[message];
-                match self.net.cuts.contains(&(from, to)) || self.node(to).is_none() {
+                match self.net.cuts.contains(&(from, to)) || !self.is_reachable(to) {
                     true => self.record(Event::Lost { message }),
                     false => self.deliver(message)?,
                 }
@@ -273,7 +310,7 @@ impl<N: Node> World<N> {
             return Ok(());
         }
         let mut running = self.ids();
-        running.retain(|id| self.node(*id).is_some());
+        running.retain(|id| self.is_reachable(*id));
         let due = self.clients.take_due(self.now, &running);
         due.into_iter().try_for_each(|(call, node)| self.ask(node, call))
     }
@@ -306,7 +343,7 @@ impl<N: Node> World<N> {
     fn call(
         &mut self,
         id: u64,
-        method: &str,
+        method: &'static str,
         trigger: Trigger,
         call: impl FnOnce(&mut N, &mut Io<N>),
     ) -> Checked {
@@ -319,29 +356,33 @@ impl<N: Node> World<N> {
     fn step(
         &mut self,
         id: u64,
-        method: &str,
+        method: &'static str,
         trigger: Trigger,
         call: impl FnOnce(&mut Option<N>, &mut Io<N>),
     ) -> Checked {
-        let Host { node, io, status: before, .. } = self.host_mut(id);
-        let mut method = method;
+        let Host { node, io, status: before, .. } = &mut self.hosts[id as usize - 1];
+        let mut current = CurrentCall { seed: self.seed, node: id, method, time: self.now };
         let outcome = panics::catch(|| {
+            self.watch.set(Some(current));
             call(node, io);
-            method = "status";
+            current.method = "status";
+            self.watch.set(Some(current));
             node.as_ref()?.status()
         });
+        self.watch.set(None);
 
-        match outcome {
-            Ok(status) => self.carry_out(id, trigger, status.filter(|_| !self.ignores_status)),
-            Err(panic) => {
-                let status = before.clone();
-                self.record(Event::Step { node: id, trigger, sent: 0..0, status });
-                Err(Broken::new(
-                    "A node doesn't panic",
-                    format!("n{id} panics in `{method}`, at {panic}"),
-                ))
+        let broken = match (outcome, io.broken.take()) {
+            (Ok(status), None) => {
+                return self.carry_out(id, trigger, status.filter(|_| !self.setup.ignores_status));
             }
-        }
+            (_, Some(broken)) => broken,
+            (Err(panic), None) => {
+                Broken::new(PANIC, format!("n{id} panics in `{}`, at {panic}", current.method))
+            }
+        };
+        let status = before.clone();
+        self.record(Event::Step { node: id, trigger, sent: 0..0, status });
+        Err(broken)
     }
 
     /// Carries out and checks what a node has done in one call.
@@ -384,8 +425,9 @@ impl<N: Node> World<N> {
     }
 
     fn send(&mut self, from: u64, to: u64, message: Rc<N::Message>) {
+        self.trace.naming.learn(&message);
         let passes = self.filters.iter_mut().all(|filter| filter(from, to, &message));
-        let copies = if passes { self.net.copies(from, to) } else { 0 };
+        let copies = if passes && self.is_reachable(from) { self.net.copies(from, to) } else { 0 };
 
         for _ in 0..copies.max(1) {
             if copies > 0 {

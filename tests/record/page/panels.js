@@ -13,8 +13,9 @@ function drawLogs(now, room = innerWidth < 500 ? 3 : 8) {
   // Entries that all servers have applied are folded, except for the last two if clients may be waiting for them.
   const settled = Math.min(end, ...present.map(([, s]) => s.role === 'stopped' ? s.commit : Math.min(s.commit, s.applied)));
   const shared = Math.max(0, requests.length ? Math.min(settled, end - 2) : settled);
-  const base = Math.max(shared, end - room);
-  const columns = Array.from({ length: Math.max(1, end - base) }, (_, n) => base + 1 + n);
+  // The entry that a failure is about stays in view, even if later ones then don't fit.
+  const base = Math.min(Math.max(shared, end - room), (events.at(-1).culprit ?? Infinity) - 1);
+  const columns = Array.from({ length: Math.max(1, Math.min(room, end - base)) }, (_, n) => base + 1 + n);
   const head = `<tr><th>${clock(now) ? `at ${clock(now)}` : `after event ${now}`}</th>${base ? `<th>${base > 1 ? `1–${base}` : 1}</th>` : ''}${columns.map(i => `<th>${i}</th>`).join('')}<th class="applied">applied</th>${hasProposals ? '<th class="proposals">proposals</th>' : ''}<th class="wide">waiting for</th></tr>`;
   const rows = states.map(([id, state]) => {
     const name = `<td class="who"><b>n${id}</b><span${state?.role === 'stopped' ? '' : ' class="wide"'}>${state ? role(state) : 'not started'}</span></td>`;

@@ -62,6 +62,11 @@ impl Recorder {
         recording.push(Some(id), &format!("{id:?} {title}"), more);
     }
 
+    /// Like [`Recorder::violated`]. The page keeps the entry with the index `culprit` in view.
+    pub fn foreign_violated(&self, what: &str, culprit: Option<u64>) {
+        self.0.recording.lock().push(None, what, json!({ "violation": true, "culprit": culprit }));
+    }
+
     pub fn foreign_asked(&self, id: NodeId, request: u64, text: &str) {
         let text = words::clip(format!("A client asks {id:?}: {text}"));
         self.0.recording.lock().push(

@@ -99,9 +99,9 @@ pub fn test_name() -> String {
 }
 
 /// Puts a page into a new temporary file, and keeps that.
-pub fn save(page: &str, seed: u64) -> io::Result<PathBuf> {
+pub fn save(page: &str, test: &str, seed: u64) -> io::Result<PathBuf> {
     let is_plain = |c: &char| c.is_ascii_alphanumeric() || "-_".contains(*c);
-    let name: String = test_name().replace("::", "-").chars().filter(is_plain).take(150).collect();
+    let name: String = test.replace("::", "-").chars().filter(is_plain).take(150).collect();
     let prefix = format!("raftkv-{name}-seed-{seed}-");
 
     let mut file = tempfile::Builder::new().prefix(&prefix).suffix(".html").tempfile()?;

@@ -85,7 +85,7 @@ impl<B: Simulation> Journal<B> {
             None => self.page(options, what, failure.waited_since),
         };
 
-        let place = match save(&page, options.seed) {
+        let place = match save(&page, &test_name(), options.seed) {
             Ok(path) => format!("{}{note}", path.display()),
             Err(why) => format!("it can't be written: {why}"),
         };

@@ -5,7 +5,7 @@ use std::fmt::Arguments;
 use std::panic::{UnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use harness::node::{Answer, Cluster, Io, Node, Op, Request, check};
+use harness::node::{Answer, Cluster, Io, Node, Op, Request, RoleKind, Status, check};
 
 use crate::example::{Message, Raft};
 
@@ -14,12 +14,15 @@ const PANICS: u8 = 1;
 const ECHOES: u8 = 2;
 const HAS_A_STATIC: u8 = 3;
 const IS_SILENT: u8 = 4;
+const HANGS: u8 = 5;
+const HAS_NO_DISK: u8 = 6;
 
 /// Node 1 serves all requests from its memory.
 struct Flawed<const FLAW: u8>(BTreeMap<String, String>);
 
 impl<const FLAW: u8> Node for Flawed<FLAW> {
     type Message = Arguments<'static>;
+    const HAS_DISK: bool = FLAW != HAS_NO_DISK;
 
     fn start(io: &mut Io<Self>) -> Self {
         static STARTS: AtomicU64 = AtomicU64::new(0);
@@ -31,6 +34,9 @@ impl<const FLAW: u8> Node for Flawed<FLAW> {
 
     fn tick(&mut self, io: &mut Io<Self>) {
         assert!(FLAW != PANICS || io.id() != 2, "out of luck");
+        while FLAW == HANGS && io.id() == 4 {
+            std::thread::park();
+        }
     }
 
     fn receive(&mut self, _: u64, message: Self::Message, io: &mut Io<Self>) {
@@ -93,6 +99,49 @@ fn each_kind_of_trouble_has_its_own_sentence() {
     assert!(check::<Raft>("basic").unwrap_err().contains("The tests are: basic_2b, "));
 }
 
+#[test]
+fn a_node_without_a_disk_is_never_restarted() {
+    assert_says(&check::<Flawed<FORGETS>>("persist_one_client_2b").unwrap_err(), &["power loss"]);
+    assert_eq!(check::<Flawed<HAS_NO_DISK>>("persist_one_client_2b"), Ok(()));
+}
+
+#[test]
+fn a_call_that_hangs_is_named() {
+    let report = check::<Flawed<HANGS>>("basic_2b").unwrap_err();
+    assert!(
+        report.contains("n4 hangs in `tick`") && report.contains("RAFTKV_SEEDS=0 "),
+        "{report}"
+    );
+}
+
+/// Claims to commit an entry of its own in the middle of a long log.
+struct Liar(u64);
+
+impl Node for Liar {
+    type Message = ();
+
+    fn start(io: &mut Io<Self>) -> Liar {
+        Liar(io.id())
+    }
+
+    fn tick(&mut self, _: &mut Io<Self>) {}
+    fn receive(&mut self, _: u64, _: Self::Message, _: &mut Io<Self>) {}
+    fn request(&mut self, _: Request, _: &mut Io<Self>) {}
+
+    fn status(&self) -> Option<Status> {
+        let terms = (1..=30).map(|index| if index < 10 { 1 } else { self.0 });
+        Some(Status::new(9, RoleKind::Follower, 10, terms))
+    }
+}
+
+#[test]
+fn a_report_shows_the_entries_that_it_is_about() {
+    let report = check::<Liar>("basic_2b").unwrap_err();
+    let (_, path) = report.rsplit_once("\npage: ").expect(&report);
+    assert!(std::fs::read_to_string(path).unwrap().contains(r#""culprit":10"#));
+    assert_says(&report, &["n1: 7@1 8@1 9@1 [10@1] 11@1 ", "n2: 7@1 8@1 9@1 [10@2] 11@2 "]);
+}
+
 /// This is the example in `docs/own-raft.md`.
 #[test]
 fn a_deposed_leader_refuses_a_lost_write() {
@@ -111,6 +160,16 @@ fn a_deposed_leader_refuses_a_lost_write() {
     cluster.heal();
     let answer = cluster.wait_for("an answer", |it| it.result(ticket));
     assert!(matches!(answer, Answer::NotApplied { .. }));
+}
+
+#[test]
+fn a_script_can_wait_for_a_common_commit_index() {
+    let mut cluster = Cluster::<Raft>::sim(3, 0);
+    let commits = |it: &Cluster<Raft>| [1, 2, 3].map(|id| it.node(id).status().unwrap().commit);
+    cluster.must_put("k", "v");
+    assert!(commits(&cluster).contains(&0));
+    cluster.must_agree();
+    assert_eq!(commits(&cluster), [1; 3]);
 }
 
 #[test]

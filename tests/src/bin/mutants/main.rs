@@ -156,6 +156,8 @@ fn run(args: &MutantsArgs) -> Result<bool, String> {
 
             let is_applicable = if args.suite == ["course"] {
                 is_graded(root, &variants, &mutant)
+            } else if args.suite == ["blind"] {
+                mutant.caught.iter().any(|caught| caught.suite == "blind")
             } else {
                 args.suite != ["stories"] || suites.is_told(&mutant.name)
             };

@@ -7,12 +7,12 @@ pub enum Attempt {
     Fails,
     /// It passes, or fails in a way that may be another bug.
     Differs,
-    /// The budget is used up, so it wasn't run.
+    /// The budget is used up.
     GivenUp,
 }
 
-/// Leaves out ever shorter stretches of `items`, as long as the failure remains. The last list for
-/// which `attempt` has returned [`Attempt::Fails`] is the result.
+/// Leaves out ever shorter stretches of `items`, as long as the failure remains. `attempt` keeps
+/// the last list that has failed, which is the shortest.
 pub fn leave_out<T: Clone>(mut items: Vec<T>, mut attempt: impl FnMut(&[T]) -> Attempt) {
     let mut stretch = items.len().div_ceil(2);
     while stretch > 0 {

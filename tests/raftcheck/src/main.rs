@@ -1,0 +1,131 @@
+//! Runs the suite of `raftkv-node` on a program in any language. `docs/raftcheck.md` is the manual.
+//!
+//! | file | what it does |
+//! |---|---|
+//! | `protocol` | the lines that a program reads and writes |
+//! | `process` | one running copy of the program, and all the ways in which it can fail to reply |
+//! | `piped` | makes such a process a `Node` |
+//! | `verdict` | runs one seed, and confirms a failure with fresh processes |
+//! | `schedule` | runs all seeds in parallel, and prints the results |
+
+mod piped;
+mod process;
+mod protocol;
+mod schedule;
+mod verdict;
+
+use std::num::NonZero;
+use std::ops::RangeInclusive;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::{Parser, value_parser};
+use raftkv_node::internal::{CASES, Case, Setup, parse_seeds};
+
+use crate::process::{Process, Program};
+use crate::verdict::Subject;
+
+/// The exit codes.
+const WRONG_RAFT: u8 = 1;
+const WRONG_PROGRAM: u8 = 2;
+
+/// Tests a Raft in any language, with simulated time, partitions, lost messages and power loss
+///
+/// COMMAND runs one node, which exchanges JSON lines on its standard input and output. See
+/// docs/raftcheck.md in raftkv's repository.
+///
+/// Exits with 0 if all tests pass, with 1 if the Raft is wrong, and with 2 if the program doesn't
+/// speak the protocol.
+#[derive(Parser)]
+#[command(name = "raftcheck", version)]
+struct Options {
+    /// Only run the tests whose names contain one of these words, e.g. 2b or figure_8
+    #[arg(value_name = "FILTER")]
+    filters: Vec<String>,
+    /// Leave out the tests whose names contain this word. Can be repeated
+    #[arg(long, value_name = "FILTER")]
+    skip: Vec<String>,
+    /// Run these seeds, e.g. 0..1000. A single one, e.g. 7, runs once without shrinking, and shows
+    /// the nodes' standard error
+    #[arg(long, value_parser = parse_seeds)]
+    seeds: Option<RangeInclusive<u64>>,
+    /// Run this many seeds at a time [default: the number of processors]
+    #[arg(long, short)]
+    jobs: Option<NonZero<usize>>,
+    /// Start a new process whenever a node starts. This is slow, but allows global variables
+    #[arg(long)]
+    fresh: bool,
+    /// Ignore the nodes' statuses, to see how a mistake reaches the clients
+    #[arg(long)]
+    no_status: bool,
+    /// Fail if a call takes longer than this. A program gets twice as long to start
+    #[arg(long, value_name = "SECONDS", default_value_t = 5)]
+    #[arg(value_parser = value_parser!(u64).range(1..=86_400))]
+    timeout: u64,
+    /// Print the names of the tests, and run nothing
+    #[arg(long)]
+    list: bool,
+    /// The program and its arguments, e.g. python3 raft.py
+    #[arg(last = true, value_name = "COMMAND", required_unless_present = "list")]
+    command: Vec<String>,
+}
+
+fn main() -> ExitCode {
+    match run(&Options::parse()) {
+        Ok(code) => ExitCode::from(code),
+        Err(why) => {
+            eprintln!("raftcheck: {why}");
+            ExitCode::from(WRONG_PROGRAM)
+        }
+    }
+}
+
+fn run(options: &Options) -> Result<u8, String> {
+    let mut cases = select(options)?;
+    if options.list {
+        cases.iter().for_each(|case| schedule::print(case.name));
+        return Ok(0);
+    }
+
+    let runs_once = options.seeds.as_ref().is_some_and(|seeds| seeds.start() == seeds.end());
+    let timeout = Duration::from_secs(options.timeout);
+    let program = Program { words: options.command.clone(), timeout, shows_errors: runs_once };
+    let (_, hello) = Process::start(&program).map_err(|why| format!("the program {}", why.how))?;
+
+    let mut left_out = Vec::new();
+    if !hello.snapshots && cases.extract_if(.., |case| case.needs_snapshots()).count() > 0 {
+        left_out.push("snapshots, since the program doesn't declare them");
+    }
+    if cases.is_empty() {
+        return Err("these tests need snapshots, which the program doesn't declare".to_owned());
+    }
+
+    let setup = Setup {
+        election_ticks: hello.election_ticks,
+        trusts_clocks: hello.trusts_clocks,
+        has_disk: hello.has_disk,
+        ignores_status: options.no_status,
+    };
+    let subject = Subject { program, setup, is_fresh: options.fresh || runs_once, runs_once };
+
+    // The output of two runs would be mixed.
+    let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
+    let jobs = if runs_once { 1 } else { options.jobs.map_or(cores, NonZero::get) };
+    Ok(schedule::run(&subject, &cases, options.seeds.as_ref(), jobs, left_out))
+}
+
+/// Returns the tests that the filters choose. A filter that matches nothing is probably mistyped.
+fn select(options: &Options) -> Result<Vec<&'static Case>, String> {
+    let matches = |case: &Case, word: &String| case.name.contains(&word.to_lowercase());
+    for word in options.filters.iter().chain(&options.skip) {
+        if !CASES.iter().any(|case| matches(case, word)) {
+            return Err(format!("no test has {word:?} in its name; see --list"));
+        }
+    }
+
+    let matches_any = |case: &Case, words: &[String]| words.iter().any(|word| matches(case, word));
+    let mut cases: Vec<_> = CASES.iter().collect();
+    cases.retain(|case| options.filters.is_empty() || matches_any(case, &options.filters));
+    cases.retain(|case| !matches_any(case, &options.skip));
+    if cases.is_empty() { Err("--skip leaves no test".to_owned()) } else { Ok(cases) }
+}

@@ -1,0 +1,143 @@
+//! Makes a process a [`Node`]. Each call takes one round trip, since a reply lists its effects in
+//! order, and the simulator can cut the power between any two of them.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use raftkv_node::internal::{PANIC, fail, files};
+use raftkv_node::{Answer, Io, Node, Request, Status};
+
+use crate::process::{Process, Program, Trouble};
+use crate::protocol::{Call, Data, Effect, Line, Message, Reply};
+
+thread_local! {
+    /// The pool from which this thread's nodes start, since [`Node::start`] has no other argument.
+    static CURRENT: RefCell<Option<Rc<Pool>>> = const { RefCell::new(None) };
+}
+
+/// Where nodes get their processes.
+pub(crate) struct Pool {
+    program: Program,
+    /// The processes whose nodes have stopped, or `None` if each node gets a fresh one.
+    idle: Option<RefCell<Vec<Process>>>,
+}
+
+pub(crate) struct Piped {
+    pool: Rc<Pool>,
+    /// `None` after a failure.
+    process: Option<Process>,
+    status: Option<Status>,
+    /// How many more ticks the node has asked to skip, and how many it has missed.
+    idle: u64,
+    skipped: u64,
+}
+
+impl Pool {
+    pub(crate) fn new(program: &Program, is_fresh: bool) -> Rc<Pool> {
+        Rc::new(Pool { program: program.clone(), idle: (!is_fresh).then(RefCell::default) })
+    }
+
+    /// Lets the nodes that start during `run` use this pool.
+    pub(crate) fn lend<T>(self: &Rc<Pool>, run: impl FnOnce() -> T) -> T {
+        CURRENT.set(Some(Rc::clone(self)));
+        let result = run();
+        CURRENT.set(None);
+        result
+    }
+
+    fn take(&self) -> Result<Process, Trouble> {
+        match self.idle.as_ref().and_then(|idle| idle.borrow_mut().pop()) {
+            Some(process) => {
+                process.forget_output();
+                Ok(process)
+            }
+            None => Process::start(&self.program).map(|(process, _)| process),
+        }
+    }
+}
+
+impl Node for Piped {
+    type Message = Message;
+
+    fn start(io: &mut Io<Self>) -> Piped {
+        let pool = CURRENT.with_borrow(Clone::clone).expect("a pool is lent");
+        let mut node = Piped { pool, process: None, status: None, idle: 0, skipped: 0 };
+
+        // Every language can take a seed of 31 bits.
+        let seed = io.random(0..1 << 31);
+        let files = files(io).map(|(name, bytes)| (name.to_owned(), Data(bytes))).collect();
+        let (id, peers, log_limit) = (io.id(), io.peers(), io.log_limit());
+        node.call(&Call::Start { id, peers, seed, log_limit, files }, io);
+        node
+    }
+
+    fn tick(&mut self, io: &mut Io<Self>) {
+        if self.skipped < self.idle {
+            self.skipped += 1;
+        } else {
+            self.call(&Call::Tick, io);
+        }
+    }
+
+    fn receive(&mut self, from: u64, message: Message, io: &mut Io<Self>) {
+        self.call(&Call::Receive { from, message: &message.0 }, io);
+    }
+
+    fn request(&mut self, request: Request, io: &mut Io<Self>) {
+        self.call(&Call::request(&request), io);
+    }
+
+    fn status(&self) -> Option<Status> {
+        self.status.clone()
+    }
+}
+
+impl Piped {
+    fn call(&mut self, call: &Call<'_>, io: &mut Io<Self>) {
+        if let Err(Trouble { promise, how }) = self.try_call(call, io) {
+            fail(io, promise, format!("n{} {how}", io.id()));
+        }
+    }
+
+    fn try_call(&mut self, call: &Call<'_>, io: &mut Io<Self>) -> Result<(), Trouble> {
+        let mut process = self.process.take().map_or_else(|| self.pool.take(), Ok)?;
+        let skipped = Some(std::mem::take(&mut self.skipped)).filter(|count| *count > 0);
+        let Reply { effects, status, idle, error } = process.call(&Line { call, skipped })?;
+        if let Some(error) = error {
+            let lines: Vec<String> = error.lines().map(raftkv_check::child::printable).collect();
+            let how = format!("fails in `{}`:\n{}", call.name(), lines.join("\n"));
+            return Err(Trouble { promise: PANIC, how });
+        }
+
+        self.process = Some(process);
+        self.idle = idle.unwrap_or(0);
+        self.status = status.map(Status::from).or(self.status.take());
+        effects.into_iter().flatten().try_for_each(|effect| carry_out(effect, io))
+    }
+}
+
+impl Drop for Piped {
+    fn drop(&mut self) {
+        if let Some(idle) = &self.pool.idle {
+            idle.borrow_mut().extend(self.process.take());
+        }
+    }
+}
+
+fn carry_out(effect: Effect, io: &mut Io<Piped>) -> Result<(), Trouble> {
+    match effect {
+        Effect::Send { to, .. } if to != io.id() && !io.peers().contains(&to) => {
+            let how = format!("sends a message to node {to}, but its peers are {:?}", io.peers());
+            return Err(Trouble { promise: "Messages go to members", how });
+        }
+        Effect::Send { to, message } => io.send(to, Message(message.into())),
+        Effect::Write { file, data } => io.write(&file, data.0),
+        Effect::Append { file, data } => io.append(&file, data.0),
+        Effect::Remove { file } => io.remove(&file),
+        Effect::Sync { file } => io.sync(&file),
+        Effect::Done { id, result } => io.reply(id, Answer::Done(result)),
+        Effect::NotApplied { id, leader } => io.reply(id, Answer::NotApplied { leader }),
+        Effect::Unknown { id } => io.reply(id, Answer::Unknown),
+    }
+    Ok(())
+}

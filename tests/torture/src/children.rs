@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::path::{Path, PathBuf};
 use std::process::{ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::OnceLock;
 
@@ -17,6 +18,7 @@ pub(super) struct Children {
     /// These must be dropped before the directory.
     running: Vec<Mutex<Option<ProcessGroup>>>,
     dir: TempDir,
+    logs: PathBuf,
     /// The first thing that a node did wrong.
     complaint: OnceLock<String>,
 }
@@ -29,14 +31,31 @@ pub(super) enum Streams {
 }
 
 impl Children {
-    pub(super) fn new(command: &str, nodes: usize, title: &'static str) -> Result<Self, String> {
-        Ok(Children {
+    /// Prepares the nodes. With a `home`, all their files are inside it, and their logs remain
+    /// there. Otherwise, the logs are removed with the data.
+    pub(super) fn new(
+        command: &str,
+        nodes: usize,
+        title: &'static str,
+        home: Option<&Path>,
+    ) -> Result<Self, String> {
+        let dir = home.map_or_else(TempDir::new, TempDir::new_in);
+        let dir = dir.map_err(|e| format!("cannot create a directory: {e}"))?;
+        let children = Children {
             words: split(command)?,
             title,
             running: (0..nodes).map(|_| Mutex::default()).collect(),
-            dir: TempDir::new().map_err(|e| format!("cannot create a directory: {e}"))?,
+            logs: home.unwrap_or(dir.path()).to_owned(),
+            dir,
             complaint: OnceLock::new(),
-        })
+        };
+
+        // An earlier cluster of the same test may have left its output.
+        for node in 0..nodes {
+            let emptied = children.log(node).and_then(|log| log.set_len(0));
+            emptied.map_err(|e| format!("cannot create a log: {e}"))?;
+        }
+        Ok(children)
     }
 
     pub(super) fn count(&self) -> usize {
@@ -124,14 +143,19 @@ impl Children {
             .get_or_init(|| format!("{} {what}{}", self.name(node), self.last_output(node)));
     }
 
+    /// Returns the end of each node's log.
+    pub(super) fn last_outputs(&self) -> String {
+        (0..self.count()).map(|node| self.last_output(node)).collect()
+    }
+
     /// Returns the end of a node's log, on lines of its own.
-    pub(super) fn last_output(&self, node: usize) -> String {
+    fn last_output(&self, node: usize) -> String {
         describe_output(&self.name(node), self.log(node))
     }
 
     /// Opens a node's log, for reading and appending.
     pub(super) fn log(&self, node: usize) -> io::Result<File> {
-        let path = self.dir.path().join(format!("log{node}"));
+        let path = self.logs.join(self.name(node).replace(' ', "-") + ".log");
         File::options().create(true).read(true).append(true).open(path)
     }
 }

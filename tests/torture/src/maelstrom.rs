@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
+use std::path::Path;
 use std::process::{ChildStdin, ChildStdout};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender, SyncSender};
@@ -61,9 +62,10 @@ impl MaelstromNodes {
         nodes: usize,
         is_lossy: bool,
         seed: u64,
+        home: Option<&Path>,
     ) -> Result<Self, String> {
         let store = MaelstromNodes(Arc::new(MessageRouter {
-            children: Children::new(command, nodes, "n")?,
+            children: Children::new(command, nodes, "n", home)?,
             wires: Wires::new(seed),
             is_lossy,
             lost: AtomicU64::new(0),

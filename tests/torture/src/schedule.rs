@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 
+use super::children::Children;
 use super::journal::{KeyCall, KeyOp};
 use super::wires::Wires;
 use super::workload::Workload;
@@ -88,7 +89,7 @@ impl Plan {
 
         // A wrong answer is often the cause of a later crash or silence, so it comes first.
         let journal = load.journal.lock();
-        journal.judge(STEPS_MAX)?;
+        journal.judge(STEPS_MAX).map_err(|why| why + &last_outputs(controls))?;
         let ineffective = outcome?;
         store.check_nodes()?;
 
@@ -435,9 +436,7 @@ impl<'scope, 'env> Schedule<'scope, 'env> {
 
     /// Adds the last faults and the nodes' last output to a complaint about missing answers.
     fn silence(&self, what: &str) -> String {
-        let children = self.load.controls.children();
-        let output: String =
-            self.all.iter().filter_map(|&node| Some(children?.last_output(node))).collect();
+        let output = last_outputs(self.load.controls);
         format!("{what}{}{output}", self.load.journal.lock().last_faults())
     }
 }
@@ -448,6 +447,10 @@ impl Drop for Schedule<'_, '_> {
         self.load.targets.lock().clear();
         self.heal();
     }
+}
+
+fn last_outputs(controls: &dyn Controls) -> String {
+    controls.children().map(Children::last_outputs).unwrap_or_default()
 }
 
 fn in_parallel(nodes: &[usize], action: impl Fn(usize) + Sync) {

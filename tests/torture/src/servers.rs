@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::Ipv4Addr;
 use std::panic::UnwindSafe;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -42,12 +43,22 @@ impl TestedPrograms {
     /// `{id}` for a number starting at 1, and `{peer1}` to `{peer8}` for ports that the nodes
     /// can use among themselves.
     pub fn new(command: &str, nodes: usize) -> Result<TestedPrograms, String> {
-        TestedPrograms::prepare(command, nodes, 0)?.start_all()
+        TestedPrograms::prepare(command, nodes, 0, None)?.start_all()
+    }
+
+    /// Like [`TestedPrograms::new`], but leaves the nodes' logs in `home`.
+    pub(super) fn new_in(command: &str, nodes: usize, home: &Path) -> Result<Self, String> {
+        TestedPrograms::prepare(command, nodes, 0, Some(home))?.start_all()
     }
 
     /// Starts the nodes such that `{peerN}` is a proxy for all nodes but the Nth.
-    pub(super) fn behind_proxies(command: &str, nodes: usize, seed: u64) -> Result<Self, String> {
-        let mut store = TestedPrograms::prepare(command, nodes, seed)?;
+    pub(super) fn behind_proxies(
+        command: &str,
+        nodes: usize,
+        seed: u64,
+        home: &Path,
+    ) -> Result<Self, String> {
+        let mut store = TestedPrograms::prepare(command, nodes, seed, Some(home))?;
         for from in 0..nodes {
             for to in (0..nodes).filter(|&to| to != from) {
                 let proxy = PeerProxy::start(store.wires.clone(), [from, to], store.peer_port(to));
@@ -57,12 +68,17 @@ impl TestedPrograms {
         store.start_all()
     }
 
-    fn prepare(command: &str, nodes: usize, seed: u64) -> Result<TestedPrograms, String> {
+    fn prepare(
+        command: &str,
+        nodes: usize,
+        seed: u64,
+        home: Option<&Path>,
+    ) -> Result<TestedPrograms, String> {
         if nodes > NODES_MAX {
             return Err(format!("there can be at most {NODES_MAX} nodes"));
         }
         Ok(TestedPrograms {
-            children: Children::new(command, nodes, "node ")?,
+            children: Children::new(command, nodes, "node ", home)?,
             wires: Arc::new(Wires::new(seed)),
             proxies: BTreeMap::new(),
             errors: Mutex::new(vec![String::new(); nodes]),

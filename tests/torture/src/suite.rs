@@ -1,10 +1,13 @@
 //! The program `torture`: its options, its tests by name, and its verdicts.
 
+use std::fs;
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::builder::PossibleValuesParser;
 use clap::{ArgGroup, Parser, value_parser};
+use tempfile::TempDir;
 
 use super::maelstrom::MaelstromNodes;
 use super::schedule::{Fault, Plan, TestReport};
@@ -189,18 +192,30 @@ impl SuiteRun {
         Ok(if failed > 0 { ExitCode::FAILURE } else { ExitCode::SUCCESS })
     }
 
-    /// Runs a test on a new cluster. Fails if that doesn't start.
+    /// Runs a test on a new cluster. Fails if that doesn't start. Only a failure leaves files.
     fn run_test(&mut self, test: &SuiteTest) -> Result<TestVerdict, String> {
         if let Some(why) = self.obstacle(test) {
             return Ok(TestVerdict::Skipped(why.to_owned()));
         }
+
+        let home = TempDir::with_prefix(format!("torture-{}-", test.name))
+            .map_err(|e| format!("cannot create a directory: {e}"))?;
+        match self.run_cluster(test, home.path()) {
+            Ok(TestVerdict::Failed(why)) => Ok(TestVerdict::Failed(why + &keep_logs(home))),
+            Err(why) => Err(why + &keep_logs(home)),
+            verdict => verdict,
+        }
+    }
+
+    fn run_cluster(&mut self, test: &SuiteTest, home: &Path) -> Result<TestVerdict, String> {
         let plan = Plan {
             patience: Duration::from_secs(self.args.patience),
             ..Plan::new(test.clients, &test.faults, self.args.seed)
         };
 
         if let Some(command) = &self.args.maelstrom {
-            let store = MaelstromNodes::new(command, self.nodes, test.is_lossy, plan.seed)?;
+            let store =
+                MaelstromNodes::new(command, self.nodes, test.is_lossy, plan.seed, Some(home))?;
             return Ok(match verdict(plan.run(&store, &store)) {
                 TestVerdict::Passed { .. } if test.is_lossy && !store.has_lost_messages() => {
                     TestVerdict::Skipped("the nodes sent too few messages to lose any".to_owned())
@@ -211,11 +226,11 @@ impl SuiteRun {
 
         let command = self.args.start.as_ref().expect("one of the two commands is required");
         if !test.has(Hazard::Partitions) {
-            let store = TestedPrograms::new(command, self.nodes)?;
+            let store = TestedPrograms::new_in(command, self.nodes, home)?;
             return Ok(verdict(plan.run(&store, &store)));
         }
 
-        let why = match TestedPrograms::behind_proxies(command, self.nodes, plan.seed) {
+        let why = match TestedPrograms::behind_proxies(command, self.nodes, plan.seed, home) {
             Ok(store) => match verdict(plan.run(&store, &store)) {
                 TestVerdict::Skipped(why) => {
                     format!(
@@ -225,7 +240,7 @@ impl SuiteRun {
                 verdict => return Ok(verdict),
             },
             Err(why) => {
-                TestedPrograms::new(command, self.nodes)?;
+                TestedPrograms::new_in(command, self.nodes, home)?;
                 format!("the nodes only start without proxies on {{peerN}}: {why}")
             }
         };
@@ -255,6 +270,15 @@ impl SuiteRun {
             self.unproxied.as_deref().filter(|_| has_partitions)
         }
     }
+}
+
+/// Keeps a test's directory unless all its logs are empty, and returns a line that names it.
+fn keep_logs(home: TempDir) -> String {
+    let mut files = fs::read_dir(&home).into_iter().flatten().flatten();
+    if !files.any(|file| file.metadata().is_ok_and(|it| it.is_file() && it.len() > 0)) {
+        return String::new();
+    }
+    format!("\n  The nodes' logs are kept in {}", home.keep().display())
 }
 
 fn verdict(outcome: Result<TestReport, String>) -> TestVerdict {

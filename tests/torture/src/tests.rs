@@ -1,3 +1,6 @@
+#[path = "../tests/program/shell.rs"]
+mod shell;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -11,6 +14,7 @@ use super::proxies::PeerProxy;
 use super::schedule::TestReport;
 use super::*;
 use crate::loopback::wait_for;
+use shell::{SHELL_STORE, shell_node};
 
 fn journal() -> Journal {
     Journal::new(vec!["a".to_owned(), "b".to_owned()])
@@ -228,33 +232,8 @@ fn a_proxy_holds_back_both_directions_of_a_cut_connection() {
 
 /// Starts two shell scripts. The second forwards requests to the first, which runs `on_request`.
 fn shell_nodes(on_request: &str) -> MaelstromNodes {
-    let script = r#"
-        tail='[,}]*'
-        field() { rest=${line#*\"$1\":}; eval "$1=${rest%%$tail}"; }
-        reply() { echo '{"src":"n{id}","dest":"'$src'","body":{"in_reply_to":'$msg_id,$1'}}'; }
-        ok() { reply '"type":"'$type'_ok"'$1; }
-        error() { reply '"type":"error","code":'$1; }
-        while read -r line; do
-            field type; field src; field msg_id
-            case ${type}{id} in
-                init?) ok;;
-                *2) echo "${line%n2*}n1${line#*n2}";;
-                *) field key; ON_REQUEST;;
-            esac
-        done"#;
-    let script = script.replace("ON_REQUEST", on_request);
-    MaelstromNodes::new(&shlex::try_join(["sh", "-c", &script]).unwrap(), 2, false, 1).unwrap()
+    MaelstromNodes::new(&shell_node(on_request), 2, false, 1, None).unwrap()
 }
-
-const SHELL_STORE: &str = r#"
-    eval old=\$key$key
-    case $type$old in
-        read | cas) error 20;;
-        read*) ok ',"value":'$old;;
-        write*) field value; eval key$key=$value; ok;;
-        cas*) field from; field to
-            if [ $old = $from ]; then eval key$key=$to; ok; else error 22; fi;;
-    esac"#;
 
 #[test]
 fn maelstrom_nodes_pass_and_can_be_cut_apart() {

@@ -13,14 +13,22 @@ use tempfile::TempDir;
 
 pub(super) struct Children {
     words: Vec<String>,
-    /// Precedes the id in a node's name.
-    title: &'static str,
+    naming: Naming,
     /// These must be dropped before the directory.
     running: Vec<Mutex<Option<ProcessGroup>>>,
     dir: TempDir,
     logs: PathBuf,
     /// The first thing that a node did wrong.
     complaint: OnceLock<String>,
+    /// A likely cause of a crash, for the complaint.
+    crash_hint: Mutex<Option<&'static str>>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Naming {
+    /// Precedes the id in a node's name.
+    pub(super) title: &'static str,
+    pub(super) first_id: usize,
 }
 
 /// Where a node's standard input and output go.
@@ -36,18 +44,19 @@ impl Children {
     pub(super) fn new(
         command: &str,
         nodes: usize,
-        title: &'static str,
+        naming: Naming,
         home: Option<&Path>,
     ) -> Result<Self, String> {
         let dir = home.map_or_else(TempDir::new, TempDir::new_in);
         let dir = dir.map_err(|e| format!("cannot create a directory: {e}"))?;
         let children = Children {
             words: split(command)?,
-            title,
+            naming,
             running: (0..nodes).map(|_| Mutex::default()).collect(),
             logs: home.unwrap_or(dir.path()).to_owned(),
             dir,
             complaint: OnceLock::new(),
+            crash_hint: Mutex::default(),
         };
 
         // An earlier cluster of the same test may have left its output.
@@ -63,7 +72,15 @@ impl Children {
     }
 
     pub(super) fn name(&self, node: usize) -> String {
-        format!("{}{}", self.title, node + 1)
+        format!("{}{}", self.naming.title, self.id(node))
+    }
+
+    fn id(&self, node: usize) -> usize {
+        self.naming.first_id + node
+    }
+
+    pub(super) fn set_crash_hint(&self, hint: Option<&'static str>) {
+        *self.crash_hint.lock() = hint;
     }
 
     /// Starts a node, with `{id}`, `{dir}` and the given ports filled in. Returns its pipes, if
@@ -96,7 +113,7 @@ impl Children {
         let dir = self.dir.path().join(format!("node{node}"));
         fs::create_dir_all(&dir)?;
         let fill = |word: &String| {
-            let mut word = word.replace("{id}", &(node + 1).to_string());
+            let mut word = word.replace("{id}", &self.id(node).to_string());
             for (placeholder, port) in ports {
                 word = word.replace(placeholder, &port.to_string());
             }
@@ -134,7 +151,8 @@ impl Children {
     fn notice_end(&self, node: usize) {
         let status = self.running[node].lock().as_mut().map(|group| group.child.try_wait());
         if let Some(Ok(Some(status))) = status {
-            self.complain(node, &format!("has ended by itself, with {status}"));
+            let hint = self.crash_hint.lock().map(|hint| format!(". {hint}")).unwrap_or_default();
+            self.complain(node, &format!("has ended by itself, with {status}{hint}"));
         }
     }
 

@@ -1,9 +1,11 @@
 //! Nodes that speak the protocol of [Maelstrom](https://github.com/jepsen-io/maelstrom) for its
-//! workload `lin-kv`, as its `doc/protocol.md` and `doc/workloads.md` define it.
+//! workload `lin-kv`, as its `doc/protocol.md` and `doc/workloads.md` define it. Where they leave a
+//! case open, this module does what Maelstrom's source does.
 //!
 //! Each node has two threads: one routes the lines that it prints, and one feeds it its messages.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::Path;
 use std::process::{ChildStdin, ChildStdout};
@@ -15,9 +17,10 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use raftkv_check::child::printable;
+use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
-use super::children::{Children, Streams};
+use super::children::{Children, Naming, Streams};
 use super::journal::KeyAnswer;
 use super::wires::Wires;
 use super::{Controls, NoAnswer, TestedStore};
@@ -36,6 +39,8 @@ const PRECONDITION_FAILED: u64 = 22;
 /// These errors promise that the request has no effect. All others leave that open.
 const DEFINITE: [u64; 9] = [1, 10, 11, 12, 14, 20, 21, 22, 30];
 
+const N0_HINT: &str = "If it expects the first node to be n0, add --from-n0.";
+
 pub(super) struct MaelstromNodes(Arc<MessageRouter>);
 
 /// A line of input, and when it is due.
@@ -48,6 +53,8 @@ struct MessageRouter {
     lost: AtomicU64,
     /// `None` while a node is down.
     inboxes: Mutex<Vec<Option<SyncSender<DueLine>>>>,
+    /// The `id` of the next message.
+    messages: AtomicU64,
     /// Request N comes from client `cN`, so that no client has two requests in flight.
     requests: AtomicU64,
     /// The requests without a reply, and when they were sent.
@@ -60,20 +67,23 @@ impl MaelstromNodes {
     pub(super) fn new(
         command: &str,
         nodes: usize,
+        first_id: usize,
         is_lossy: bool,
         seed: u64,
         home: Option<&Path>,
     ) -> Result<Self, String> {
         let store = MaelstromNodes(Arc::new(MessageRouter {
-            children: Children::new(command, nodes, "n", home)?,
+            children: Children::new(command, nodes, Naming { title: "n", first_id }, home)?,
             wires: Wires::new(seed),
             is_lossy,
             lost: AtomicU64::new(0),
             inboxes: Mutex::new(vec![None; nodes]),
+            messages: AtomicU64::new(0),
             requests: AtomicU64::new(1),
             waiting: Mutex::default(),
             latency: Mutex::default(),
         }));
+        store.0.children.set_crash_hint((first_id > 0).then_some(N0_HINT));
 
         // A node may write to its peers before they have started.
         let inboxes: Vec<_> = (0..nodes).map(|node| store.open_inbox(node)).collect();
@@ -113,7 +123,7 @@ impl MaelstromNodes {
             }
             Some(reply) => self.reject(node, "init", &reply),
             None => {
-                let hint = "Does it end each message with a newline, and flush its output?";
+                let hint = "Does it set in_reply_to, end each message with a newline, and flush?";
                 children.complain(node, &format!("didn't answer init in {INIT_TIMEOUT:?}. {hint}"));
             }
         }
@@ -132,9 +142,7 @@ impl MaelstromNodes {
         self.0.waiting.lock().insert(id, (Instant::now(), sender));
 
         body["msg_id"] = id.into();
-        let message =
-            json!({"id": id, "src": format!("c{id}"), "dest": self.name(node), "body": body});
-        send(format!("{message}\n"));
+        send(self.0.envelope(&format!("c{id}"), &self.name(node), &body));
 
         // Clients that give up on a slow node would only bury it under more requests.
         let timeout = || (2 * *self.0.latency.lock()).clamp(within, INIT_TIMEOUT);
@@ -252,7 +260,7 @@ impl MessageRouter {
     fn route(&self, from: usize, line: &str) -> Result<(), &'static str> {
         let mut message: Value = serde_json::from_str(line)
             .map_err(|_| "a line that isn't JSON (logs belong on standard error)")?;
-        let (Value::String(_), Value::String(dest), Value::Object(_)) =
+        let (Value::String(src), Value::String(dest), Value::Object(_)) =
             (&message["src"], &message["dest"], &message["body"])
         else {
             return Err("a message that lacks the strings src and dest, or the object body");
@@ -260,16 +268,23 @@ impl MessageRouter {
 
         if let Some(to) = (0..self.children.count()).find(|&to| self.children.name(to) == *dest) {
             if let Some(delay) = self.delay(from, to) {
-                self.deliver(to, delay, line.to_owned());
+                // The body passes as text, since a `Value` would round large numbers.
+                let fields: BTreeMap<String, &RawValue> =
+                    serde_json::from_str(line).expect("the line is a JSON object");
+                self.deliver(to, delay, self.envelope(src, dest, fields["body"]));
             }
             return Ok(());
+        }
+        if dest == "n0" {
+            return Err("a message for n0, which only exists with --from-n0");
         }
 
         let id: u64 = dest.strip_prefix('c').and_then(|id| id.parse().ok()).ok_or(
             "a message for neither a node nor a client (Maelstrom's services aren't available)",
         )?;
         if message["body"]["in_reply_to"] != id {
-            return Err("a reply whose in_reply_to isn't the msg_id of that client's request");
+            // The client keeps waiting for the reply to its own request.
+            return Ok(());
         }
         if let Some((sent, client)) = self.waiting.lock().remove(&id) {
             *self.latency.lock() = sent.elapsed();
@@ -277,6 +292,13 @@ impl MessageRouter {
             let _ = client.send(message["body"].take());
         }
         Ok(())
+    }
+
+    /// Returns the line for a message, with an `id` that no other message has.
+    fn envelope(&self, src: &str, dest: &str, body: &(impl Display + ?Sized)) -> String {
+        let id = self.messages.fetch_add(1, Ordering::Relaxed);
+        let (src, dest) = (json!(src), json!(dest));
+        format!(r#"{{"id":{id},"src":{src},"dest":{dest},"body":{body}}}"#) + "\n"
     }
 
     /// Returns how long a message takes, or `None` if it is lost.

@@ -148,6 +148,11 @@ impl<'scope, 'env> Schedule<'scope, 'env> {
             self.scope.spawn(move || load.run_client(rng));
         }
         self.serve(&[], ANSWERS_AT_START, true)?;
+        // The hint is about the nodes' settings, which have now proved to work.
+        if let Some(children) = load.controls.children() {
+            children.set_crash_hint(None);
+        }
+
         let writers: BTreeSet<usize> = {
             let journal = load.journal.lock();
             journal.calls.iter().filter(|call| call.has_written()).map(|call| call.node).collect()

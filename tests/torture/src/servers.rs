@@ -11,7 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use raftkv_check::child::printable;
 
-use super::children::{Children, Streams};
+use super::children::{Children, Naming, Streams};
 use super::proxies::PeerProxy;
 use super::wires::Wires;
 use super::{Controls, NoAnswer, TestedStore};
@@ -78,7 +78,7 @@ impl TestedPrograms {
             return Err(format!("there can be at most {NODES_MAX} nodes"));
         }
         Ok(TestedPrograms {
-            children: Children::new(command, nodes, "node ", home)?,
+            children: Children::new(command, nodes, Naming { title: "node ", first_id: 1 }, home)?,
             wires: Arc::new(Wires::new(seed)),
             proxies: BTreeMap::new(),
             errors: Mutex::new(vec![String::new(); nodes]),

@@ -32,6 +32,9 @@ struct TortureArgs {
     /// Also kill and restart Maelstrom nodes, which must then keep their state in {dir}
     #[arg(long, conflicts_with = "start")]
     restarts: bool,
+    /// Number Maelstrom nodes (and {id}) from 0, as Maelstrom does with --node-count
+    #[arg(long, conflicts_with = "start")]
+    from_n0: bool,
     /// Number of nodes (up to 8) [default: 1, or 3 with --maelstrom]
     #[arg(long, value_parser = value_parser!(u8).range(1..=8))]
     nodes: Option<u8>,
@@ -214,8 +217,15 @@ impl SuiteRun {
         };
 
         if let Some(command) = &self.args.maelstrom {
-            let store =
-                MaelstromNodes::new(command, self.nodes, test.is_lossy, plan.seed, Some(home))?;
+            let first_id = usize::from(!self.args.from_n0);
+            let store = MaelstromNodes::new(
+                command,
+                self.nodes,
+                first_id,
+                test.is_lossy,
+                plan.seed,
+                Some(home),
+            )?;
             return Ok(match verdict(plan.run(&store, &store)) {
                 TestVerdict::Passed { .. } if test.is_lossy && !store.has_lost_messages() => {
                     TestVerdict::Skipped("the nodes sent too few messages to lose any".to_owned())

@@ -232,7 +232,7 @@ fn a_proxy_holds_back_both_directions_of_a_cut_connection() {
 
 /// Starts two shell scripts. The second forwards requests to the first, which runs `on_request`.
 fn shell_nodes(on_request: &str) -> MaelstromNodes {
-    MaelstromNodes::new(&shell_node(on_request), 2, false, 1, None).unwrap()
+    MaelstromNodes::new(&shell_node(on_request), 2, 1, false, 1, None).unwrap()
 }
 
 #[test]
@@ -254,6 +254,52 @@ fn a_definite_error_of_maelstrom_is_a_refusal() {
     assert!(!["0", "13", "1000"].into_iter().any(is_refused));
 }
 
+/// Reads from n1 until it answers in time.
+fn read(nodes: &MaelstromNodes, key: &str) -> Option<String> {
+    let look = || nodes.check_nodes().map(|()| nodes.get(0, key).ok()).transpose();
+    wait_for("an answer", PATIENCE, look).unwrap().unwrap()
+}
+
+#[test]
+fn a_reply_to_another_request_is_ignored() {
+    let nodes = shell_nodes(r#"(msg_id=0; ok ',"value":1'); ok ',"value":2'"#);
+    assert_eq!(read(&nodes, "0").unwrap(), "2");
+}
+
+#[test]
+fn messages_between_nodes_get_new_ids_and_keep_their_bodies() {
+    // n1 sends itself two messages, one of them with an id, and returns all three ids.
+    let nodes = shell_nodes(
+        r#"
+        field id
+        body='"body":{"type":"'$type'_again","msg_id":'$msg_id',"n":123456789012345678901234567890}'
+        send() { echo '{'$1'"src":"'$src'","dest":"n1",'$body'}'; }
+        case $type in
+            read) eval ids$msg_id=$id; send;;
+            read_again) eval ids$msg_id=\$ids$msg_id,$id; send '"id":'$id,;;
+            *) field n; eval ids=\$ids$msg_id; type=read; ok ',"value":['$ids,$id',"'$n'"]';;
+        esac"#,
+    );
+
+    let answer = read(&nodes, "0").unwrap();
+    let (request, first, second, number): (u64, u64, u64, String) =
+        serde_json::from_str(&answer).unwrap();
+    assert!(request < first && first < second, "{answer}");
+    assert_eq!(number, "123456789012345678901234567890");
+}
+
+#[test]
+fn only_a_crash_at_the_start_points_to_the_numbering() {
+    let nodes = shell_nodes("exit 3");
+    assert!(plan(0, 0).run(&nodes, &nodes).unwrap_err().contains("--from-n0"));
+
+    let nodes = shell_nodes(&format!("[ $key = 999999999 ] && exit 3; {SHELL_STORE}"));
+    plan(0, 0).run(&nodes, &nodes).unwrap();
+    let crash = || nodes.get(0, "999999999").err().and(nodes.check_nodes().err());
+    let why = wait_for("a crash", PATIENCE, crash).unwrap();
+    assert!(why.contains("exit status: 3") && !why.contains("--from-n0"), "{why}");
+}
+
 #[test]
 fn a_maelstrom_node_that_misbehaves_is_quoted() {
     for (on_request, expected) in [
@@ -261,7 +307,7 @@ fn a_maelstrom_node_that_misbehaves_is_quoted() {
         ("echo hello", "n1 printed a line that isn't JSON"),
         ("echo 7", "n1 printed a message that lacks"),
         ("src=lin-kv; ok", "services aren't available"),
-        ("msg_id=0; ok", "in_reply_to isn't"),
+        ("src=n0; ok", "n0, which only exists with --from-n0"),
     ] {
         let nodes = shell_nodes(&format!("echo last words >&2; {on_request}"));
         let why = plan(0, 0).run(&nodes, &nodes).unwrap_err();

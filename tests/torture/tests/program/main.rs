@@ -86,3 +86,21 @@ fn neither_a_pass_nor_silent_nodes_leave_files() {
         assert!(!run.has_left_files() && !run.printed.contains("kept"), "{}", run.printed);
     }
 }
+
+#[test]
+fn a_node_that_needs_n0_is_told_the_option_and_passes_with_it() {
+    let demand = "field dest; [ $dest,{id} = n0,0 ] || exit 1";
+    let command = shell_node(&format!("{demand}; {SHELL_STORE}"));
+    Run::new(&["--maelstrom", &command, "--nodes", "1"]).expect(1, "add --from-n0");
+    Run::new(&["--maelstrom", &command, "--nodes", "1", "--from-n0"]).expect(0, "passed Basic2B");
+}
+
+#[test]
+fn a_crash_before_init_only_points_to_an_option_that_could_help() {
+    Run::new(&["--maelstrom", "false"]).expect(2, "add --from-n0");
+    for args in [&["--maelstrom", "false", "--from-n0"][..], &["--start", "false"]] {
+        let run = Run::new(args);
+        run.expect(2, "has ended by itself");
+        assert!(!run.printed.contains("--from-n0"), "{}", run.printed);
+    }
+}

@@ -13,6 +13,7 @@ use raftstore::identity::StoreFile;
 use raftstore::store::{Counters, RegionStatus};
 use raftstore::{Refusal, RegionId, StoreId};
 
+use super::forward::forward;
 use super::history::AttemptHistory;
 use super::journal::{self, Journal, Simulation};
 use super::report::{Failure, report};
@@ -224,59 +225,18 @@ impl ClusterBackend for Recorded {
         }
     }
 
-    fn stores(&self) -> Vec<StoreId> {
-        self.back.stores()
-    }
-
-    fn now(&self) -> Time {
-        self.back.now()
-    }
-
-    fn is_running(&self, store: StoreId) -> bool {
-        self.back.is_running(store)
-    }
-
-    fn invite(&self, store: StoreId, new: StoreId, start: u64) -> Option<StoreFile> {
-        self.back.invite(store, new, start)
-    }
-
-    fn region_state(&self, store: StoreId) -> Option<RegionSnapshot> {
-        self.back.region_state(store)
-    }
-
-    fn status(&self, store: StoreId, region: RegionId) -> Option<RegionStatus> {
-        self.back.status(store, region)
-    }
-
-    fn counters(&self, store: StoreId) -> Option<Counters> {
-        self.back.counters(store)
-    }
-
-    fn log(&self, store: StoreId) -> Option<LogSight> {
-        self.back.log(store)
-    }
-
-    fn disk(&self, store: StoreId) -> Result<Arc<dyn Disk>, String> {
-        self.back.disk(store)
-    }
-
-    fn peek(&self, store: StoreId, cf: Cf, key: &[u8]) -> Option<Bytes> {
-        self.back.peek(store, cf, key)
-    }
-
-    fn state(&self, store: StoreId, region: RegionId) -> Option<(Index, u64)> {
-        self.back.state(store, region)
-    }
-
-    fn failure(&self) -> Option<String> {
-        self.back.failure()
-    }
-
-    fn obstacles(&self) -> Vec<String> {
-        self.back.obstacles()
-    }
-
-    fn describe(&self) -> String {
-        self.back.describe()
-    }
+    forward!(fn stores(&self) -> Vec<StoreId>);
+    forward!(fn now(&self) -> Time);
+    forward!(fn is_running(&self, store: StoreId) -> bool);
+    forward!(fn invite(&self, store: StoreId, new: StoreId, start: u64) -> Option<StoreFile>);
+    forward!(fn region_state(&self, store: StoreId) -> Option<RegionSnapshot>);
+    forward!(fn status(&self, store: StoreId, region: RegionId) -> Option<RegionStatus>);
+    forward!(fn counters(&self, store: StoreId) -> Option<Counters>);
+    forward!(fn log(&self, store: StoreId) -> Option<LogSight>);
+    forward!(fn disk(&self, store: StoreId) -> Result<Arc<dyn Disk>, String>);
+    forward!(fn peek(&self, store: StoreId, cf: Cf, key: &[u8]) -> Option<Bytes>);
+    forward!(fn state(&self, store: StoreId, region: RegionId) -> Option<(Index, u64)>);
+    forward!(fn failure(&self) -> Option<String>);
+    forward!(fn obstacles(&self) -> Vec<String>);
+    forward!(fn describe(&self) -> String);
 }

@@ -1,5 +1,8 @@
 //! A cluster judges the answers that its test gets.
 
+#[path = "../../src/cluster/forward.rs"]
+mod forward;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -13,6 +16,8 @@ use raftstore::disk::Disk;
 use raftstore::identity::StoreFile;
 use raftstore::store::{Counters, RegionStatus};
 use raftstore::{RegionId, StoreId};
+
+use self::forward::forward;
 
 /// Passes each request through `lie`, which may change it or answer it instead of the store.
 struct Liar {
@@ -159,83 +164,24 @@ impl ClusterBackend for Liar {
         }
     }
 
-    fn stores(&self) -> Vec<StoreId> {
-        self.back.stores()
-    }
-
-    fn now(&self) -> Time {
-        self.back.now()
-    }
-
-    fn advance(&mut self, until: Time) {
-        self.back.advance(until);
-    }
-
-    fn is_running(&self, store: StoreId) -> bool {
-        self.back.is_running(store)
-    }
-
-    fn stop(&mut self, store: StoreId, how: StopMode) {
-        self.back.stop(store, how);
-    }
-
-    fn start(&mut self, store: StoreId) -> bool {
-        self.back.start(store)
-    }
-
-    fn invite(&self, store: StoreId, new: StoreId, start: u64) -> Option<StoreFile> {
-        self.back.invite(store, new, start)
-    }
-
-    fn region_state(&self, store: StoreId) -> Option<RegionSnapshot> {
-        self.back.region_state(store)
-    }
-
-    fn add_store(&mut self, record: &StoreFile, state: &RegionSnapshot) -> bool {
-        self.back.add_store(record, state)
-    }
-
-    fn status(&self, store: StoreId, region: RegionId) -> Option<RegionStatus> {
-        self.back.status(store, region)
-    }
-
-    fn counters(&self, store: StoreId) -> Option<Counters> {
-        self.back.counters(store)
-    }
-
-    fn log(&self, store: StoreId) -> Option<LogSight> {
-        self.back.log(store)
-    }
-
-    fn disk(&self, store: StoreId) -> Result<Arc<dyn Disk>, String> {
-        self.back.disk(store)
-    }
-
-    fn peek(&self, store: StoreId, cf: Cf, key: &[u8]) -> Option<Bytes> {
-        self.back.peek(store, cf, key)
-    }
-
-    fn state(&self, store: StoreId, region: RegionId) -> Option<(Index, u64)> {
-        self.back.state(store, region)
-    }
-
-    fn transfer(&mut self, region: RegionId, to: StoreId) {
-        self.back.transfer(region, to);
-    }
-
-    fn add_filter(&mut self, filter: Arc<dyn MessageFilter>) {
-        self.back.add_filter(filter);
-    }
-
-    fn clear_filters(&mut self) {
-        self.back.clear_filters();
-    }
-
-    fn failure(&self) -> Option<String> {
-        self.back.failure()
-    }
-
-    fn describe(&self) -> String {
-        self.back.describe()
-    }
+    forward!(fn stores(&self) -> Vec<StoreId>);
+    forward!(fn now(&self) -> Time);
+    forward!(fn advance(&mut self, until: Time));
+    forward!(fn is_running(&self, store: StoreId) -> bool);
+    forward!(fn stop(&mut self, store: StoreId, how: StopMode));
+    forward!(fn start(&mut self, store: StoreId) -> bool);
+    forward!(fn invite(&self, store: StoreId, new: StoreId, start: u64) -> Option<StoreFile>);
+    forward!(fn region_state(&self, store: StoreId) -> Option<RegionSnapshot>);
+    forward!(fn add_store(&mut self, record: &StoreFile, state: &RegionSnapshot) -> bool);
+    forward!(fn status(&self, store: StoreId, region: RegionId) -> Option<RegionStatus>);
+    forward!(fn counters(&self, store: StoreId) -> Option<Counters>);
+    forward!(fn log(&self, store: StoreId) -> Option<LogSight>);
+    forward!(fn disk(&self, store: StoreId) -> Result<Arc<dyn Disk>, String>);
+    forward!(fn peek(&self, store: StoreId, cf: Cf, key: &[u8]) -> Option<Bytes>);
+    forward!(fn state(&self, store: StoreId, region: RegionId) -> Option<(Index, u64)>);
+    forward!(fn transfer(&mut self, region: RegionId, to: StoreId));
+    forward!(fn add_filter(&mut self, filter: Arc<dyn MessageFilter>));
+    forward!(fn clear_filters(&mut self));
+    forward!(fn failure(&self) -> Option<String>);
+    forward!(fn describe(&self) -> String);
 }

@@ -12,6 +12,7 @@ pub use crate::chaos::shrink::shrink;
 pub use crate::lab::live::continued::ContinuedRun;
 use crate::mutants::Mutant;
 use crate::mutants::grader::{PlantedGrader, Rejection};
+pub use crate::read_faults::{FaultyStorage, ReadFaults};
 #[cfg(all(feature = "sim", unix))]
 pub use raftkv_torture::main as torture;
 

@@ -68,6 +68,7 @@ pub mod readme {}
 
 #[cfg(feature = "sim")]
 mod compat;
+mod read_faults;
 
 #[cfg(feature = "sim")]
 use raftkv_record::message_kind;

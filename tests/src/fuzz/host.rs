@@ -1,52 +1,19 @@
 //! A server with its disk and state machine. Everything is checked after each step.
 
 use std::collections::VecDeque;
-use std::ops::Range;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use raft::{
-    Apply, Config, Entries, HardState, Index, InitialState, LogId, MemStorage, Message, NodeId,
-    RawNode, Ready, Snapshot, SnapshotMeta, Storage, StorageError, Terms, Write, Written,
+    Apply, Config, HardState, Index, InitialState, LogId, MemStorage, Message, NodeId, RawNode,
+    Ready, Snapshot, SnapshotMeta, Storage, StorageError, Terms, Write, Written,
 };
 
-/// An in-memory log that can fail.
-#[derive(Clone, Debug)]
-struct FuzzDisk {
-    log: MemStorage,
-    fails: Arc<AtomicBool>,
-}
-
-impl FuzzDisk {
-    fn read(&self) -> Result<&MemStorage, StorageError> {
-        let fails = self.fails.load(Ordering::Relaxed);
-        if fails {
-            Err(StorageError::Other("the disk does not answer".into()))
-        } else {
-            Ok(&self.log)
-        }
-    }
-}
-
-impl Storage for FuzzDisk {
-    fn initial_state(&self) -> Result<InitialState, StorageError> {
-        self.log.initial_state()
-    }
-
-    fn entries(&self, range: Range<Index>, bytes_max: u64) -> Result<Entries, StorageError> {
-        self.read()?.entries(range, bytes_max)
-    }
-
-    fn snapshot(&self) -> Result<Snapshot, StorageError> {
-        self.read()?.snapshot()
-    }
-}
+use crate::read_faults::{FaultyStorage, ReadFaults};
 
 /// A server, and the work that it's waiting for.
 pub(super) struct FuzzHost {
     pub(super) raw: RawNode,
     config: Config,
-    disk: FuzzDisk,
+    disk: FaultyStorage<MemStorage>,
     writes: VecDeque<Write>,
     written: Vec<Written>,
     applies: VecDeque<Apply>,
@@ -57,7 +24,7 @@ pub(super) struct FuzzHost {
 
 impl FuzzHost {
     pub(super) fn new(config: Config, log: MemStorage) -> Result<FuzzHost, String> {
-        let disk = FuzzDisk { log, fails: Arc::default() };
+        let disk = FaultyStorage::new(log);
         let raw =
             RawNode::new(config.clone(), Box::new(disk.clone())).map_err(|e| e.to_string())?;
         Ok(FuzzHost {
@@ -79,13 +46,15 @@ impl FuzzHost {
 
     /// Sets whether reads from the disk fail.
     pub(super) fn set_disk_fails(&self, fails: bool) {
-        self.disk.fails.store(fails, Ordering::Relaxed);
+        let error: fn() -> _ = || StorageError::Other("the disk does not answer".into());
+        let fault = fails.then_some(error);
+        self.disk.set_faults(ReadFaults { entries: fault, snapshot: fault });
     }
 
     /// Cuts the power and restarts the server.
     pub(super) fn restart(&mut self) -> Result<(), String> {
-        let on_disk = self.disk.log.hard_state();
-        *self = FuzzHost::new(self.config.clone(), self.disk.log.clone())
+        let on_disk = self.disk.inner.hard_state();
+        *self = FuzzHost::new(self.config.clone(), self.disk.inner.clone())
             .map_err(|e| format!("a server cannot start with its own disk: {e}"))?;
         if (self.seen.term, self.seen.vote) != (on_disk.term, on_disk.vote) {
             return Err("term and vote are not those on disk".into());
@@ -106,11 +75,11 @@ impl FuzzHost {
         let Some(write) = self.writes.pop_front() else { return };
         if let Some(snapshot) = write.snapshot() {
             // The server's own snapshot may be newer.
-            let _ = self.disk.log.apply_snapshot(snapshot.clone());
+            let _ = self.disk.inner.apply_snapshot(snapshot.clone());
         }
-        self.disk.log.append(write.entries());
+        self.disk.inner.append(write.entries());
         if let Some(hard_state) = write.hard_state() {
-            self.disk.log.set_hard_state(hard_state);
+            self.disk.inner.set_hard_state(hard_state);
         }
         self.written.push(write.synced());
     }
@@ -141,7 +110,7 @@ impl FuzzHost {
     /// at this index.
     pub(super) fn compact(&mut self, to: Index) {
         let Ok(last) = self.raw.compact(to) else { return };
-        let log = &self.disk.log;
+        let log = &self.disk.inner;
         if last.index == self.raw.applied_index() && self.has_on_disk(last) {
             let meta = SnapshotMeta { last, conf_state: self.raw.membership().conf_state() };
             log.set_snapshot(Snapshot { meta, data: bytes::Bytes::new() });
@@ -151,7 +120,8 @@ impl FuzzHost {
     }
 
     fn has_on_disk(&self, id: LogId) -> bool {
-        let Ok(InitialState { compacted, terms, last, .. }) = self.disk.log.initial_state() else {
+        let Ok(InitialState { compacted, terms, last, .. }) = self.disk.inner.initial_state()
+        else {
             return false;
         };
         Terms::from_runs(compacted, &terms, last).is_some_and(|terms| terms.matches(id))

@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use raft::{
@@ -18,8 +17,6 @@ use raft::{
 pub(super) struct ScriptStorage {
     pub(super) log: MemStorage,
     machine: Arc<Mutex<(SnapshotMeta, Vec<u8>)>>,
-    /// Reading entries fails at first ([`StorageError::Later`]).
-    is_slow: Arc<AtomicBool>,
 }
 
 impl ScriptStorage {
@@ -32,12 +29,7 @@ impl ScriptStorage {
         Ok(ScriptStorage {
             log,
             machine: Arc::new(Mutex::new((snapshot.meta.clone(), snapshot.data.to_vec()))),
-            is_slow: Arc::default(),
         })
-    }
-
-    pub(super) fn set_slow(&self, is_slow: bool) {
-        self.is_slow.store(is_slow, Ordering::Relaxed);
     }
 
     pub(super) fn latest(&self) -> Snapshot {
@@ -88,9 +80,6 @@ impl Storage for ScriptStorage {
     }
 
     fn entries(&self, range: Range<Index>, bytes_max: u64) -> Result<Entries, StorageError> {
-        if self.is_slow.load(Ordering::Relaxed) {
-            return Err(StorageError::Later);
-        }
         self.log.entries(range, bytes_max)
     }
 

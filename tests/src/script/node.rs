@@ -21,6 +21,7 @@ use super::output::Transcript;
 use super::ready::{Shown, append_note, apply_note};
 use super::safety::{Observed, Safety, compacted, promised};
 use super::suite::Fatal;
+use crate::read_faults::{FaultyStorage, ReadFaults};
 use crate::record::view::{ServerView, TermsView, TickClock};
 
 /// The settings shared by all nodes of an `add-nodes`.
@@ -85,7 +86,7 @@ struct StorageWork<T> {
 pub(super) struct ScriptNode {
     pub(super) raw: RawNode,
     pub(super) config: Config,
-    disk: ScriptStorage,
+    disk: FaultyStorage<ScriptStorage>,
     is_async: bool,
     /// Writes that store nothing overtake the others, and the core has to restore the order.
     has_unordered_writes: bool,
@@ -102,7 +103,7 @@ impl ScriptNode {
         if let Some(words) = refusal(&config) {
             return Err(Stop::Error(words.to_owned()));
         }
-        let disk = ScriptStorage::new(&template.snapshot).map_err(error)?;
+        let disk = FaultyStorage::new(ScriptStorage::new(&template.snapshot).map_err(error)?);
         let raw = RawNode::new(config.clone(), Box::new(disk.clone())).map_err(error)?;
         Ok(ScriptNode {
             handed: raw.hard_state(),
@@ -148,12 +149,12 @@ impl ScriptNode {
     }
 
     pub(super) fn latest_snapshot(&self) -> Snapshot {
-        self.disk.latest()
+        self.disk.inner.latest()
     }
 
     /// Restarts the server with only what was stored and applied.
     pub(super) fn restart(&mut self) -> Result<(), Stop> {
-        self.config.applied = self.disk.last_applied().last.index;
+        self.config.applied = self.disk.inner.last_applied().last.index;
         self.config.is_restarted = true;
         self.raw = RawNode::new(self.config.clone(), Box::new(self.disk.clone())).map_err(error)?;
         self.handed = self.raw.hard_state();
@@ -166,11 +167,11 @@ impl ScriptNode {
 
     /// The index of the first entry, or of the next one if the log is empty.
     pub(super) fn first(&self) -> Index {
-        self.disk.log.compacted().index + 1
+        self.disk.inner.log.compacted().index + 1
     }
 
     pub(super) fn last(&self) -> Index {
-        self.disk.log.last().index
+        self.disk.inner.log.last().index
     }
 
     pub(super) fn log(&self) -> Result<Entries, Fatal> {
@@ -178,7 +179,7 @@ impl ScriptNode {
         if range.is_empty() {
             return Ok(Entries::new());
         }
-        self.disk.log.entries(range, u64::MAX).map_err(|e| Fatal::new(e.to_string()))
+        self.disk.inner.log.entries(range, u64::MAX).map_err(|e| Fatal::new(e.to_string()))
     }
 
     pub(super) fn view(&self) -> ServerView {
@@ -186,9 +187,9 @@ impl ScriptNode {
         let terms: Vec<_> = stored.iter().map(|entry| entry.id.term).collect();
         let first = self.first();
         let term_at = |index| terms.get((index - first) as usize).copied();
-        let disk = TermsView::new(self.disk.log.compacted(), self.last(), term_at);
+        let disk = TermsView::new(self.disk.inner.log.compacted(), self.last(), term_at);
         let clock = TickClock { next: self.ticks + 1, period: 1 };
-        ServerView::new(&self.raw, self.disk.log.hard_state(), disk, clock)
+        ServerView::new(&self.raw, self.disk.inner.log.hard_state(), disk, clock)
     }
 
     /// Returns the work that it takes to check and record this server, see [`super::limits`].
@@ -203,12 +204,12 @@ impl ScriptNode {
 
     /// Makes stored entries unavailable until they have been fetched.
     pub(super) fn delay_entries(&self) {
-        self.disk.set_slow(true);
+        self.disk.set_faults(ReadFaults { entries: Some(|| StorageError::Later), snapshot: None });
     }
 
     /// The entries have been fetched.
     pub(super) fn entries_fetched(&mut self) {
-        self.disk.set_slow(false);
+        self.disk.set_faults(ReadFaults::default());
         self.raw.entries_fetched();
     }
 
@@ -224,7 +225,7 @@ impl ScriptNode {
         if let Err(refusal @ CompactError::NotApplied) = allowed {
             return Err(error(refusal));
         }
-        match self.disk.log.compact(to) {
+        match self.disk.inner.log.compact(to) {
             Ok(()) => {}
             Err(StorageError::Compacted) => return Err(error(StorageError::Compacted)),
             // The script wants to compact entries that don't exist.
@@ -239,7 +240,7 @@ impl ScriptNode {
         let (term, commit) = (self.raw.term(), self.raw.commit());
         safety.observe(Observed { id: self.id(), role: self.raw.role(), term, commit })?;
         let log = self.log()?;
-        safety.stored(Some(self.disk.log.compacted().term), &log)?;
+        safety.stored(Some(self.disk.inner.log.compacted().term), &log)?;
         // Beyond the applied index, the storage may still contain entries that the core
         // has already replaced.
         safety.committed(self.id(), &log.slice(0..self.raw.applied_index() + 1))
@@ -305,7 +306,7 @@ impl ScriptNode {
 
     /// Does all the work immediately, as in synchronous mode.
     fn finish(&mut self, ready: Ready, flights: &mut Vec<Flight>) -> Result<(), Stop> {
-        let written = ready.write.map(|write| self.disk.store(write)).transpose();
+        let written = ready.write.map(|write| self.disk.inner.store(write)).transpose();
         let written = written.map_err(error)?;
         let applied = ready.apply.map(|apply| self.apply(apply));
         flights.extend(ready.messages.into_iter().map(Flight::of));
@@ -343,7 +344,9 @@ impl ScriptNode {
     /// Everything that a promise depends on must be in the storage.
     fn check_promise(&self, report: &Report) -> Result<(), Fatal> {
         match report.inspect() {
-            Inspect::Promise(message) => promised(message, self.disk.log.hard_state(), self.last()),
+            Inspect::Promise(message) => {
+                promised(message, self.disk.inner.log.hard_state(), self.last())
+            }
             Inspect::Stable(_) => Ok(()),
         }
     }
@@ -359,7 +362,7 @@ impl ScriptNode {
                     (Bytes::new(), self.raw.apply_conf_change(&mut apply).ok().flatten())
                 }
             };
-            self.disk.applied(seen.id, &update, conf_state);
+            self.disk.inner.applied(seen.id, &update, conf_state);
         }
         apply.done()
     }
@@ -382,12 +385,12 @@ impl ScriptNode {
         };
         let responses = std::mem::take(&mut note.responses);
         print_request(out, &note);
-        let written = self.disk.store(write).map_err(error)?;
+        let written = self.disk.inner.store(write).map_err(error)?;
         print_responses(out, &responses);
 
         if self.has_unordered_writes {
             for message in self.raw.persisted(written) {
-                promised(&message, self.disk.log.hard_state(), self.last())?;
+                promised(&message, self.disk.inner.log.hard_state(), self.last())?;
                 flights.push(Flight::of(message));
             }
             return Ok(());

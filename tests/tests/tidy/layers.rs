@@ -18,8 +18,8 @@ const SERVICE: &str =
 
 const KV: &str = "kv_db kv_http callback text memory options client server metrics store bench cli";
 
-const HARNESS: &str = "raftkv_record time filter linearizability mutants record node sim cluster \
-    clients processes script chaos generic crashes fuzz trial torture lab internal";
+const HARNESS: &str = "raftkv_record time read_faults filter linearizability mutants record node \
+    sim cluster clients processes script chaos generic crashes fuzz trial torture lab internal";
 
 /// How results are shown, how they are measured, and what is measured.
 const BENCHES: &str = "report measure workloads internal";

@@ -6,7 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use raft::{Body, ConfChange, Config, Index, Message, RoleKind, StepError};
+use harness::internal::{FaultyStorage, ReadFaults};
+use raft::{Body, ConfChange, Config, Index, MemStorage, Message, RawNode, RoleKind, StepError};
 
 use crate::check::Checks;
 use crate::common::watch::Sight;
@@ -190,6 +191,17 @@ impl Group {
             self.persist(n);
         }
         self.node(n).hold_writes = false;
+    }
+
+    /// Makes reads of a server fail, in a group that has just started. Returns its new storage.
+    pub(crate) fn obstruct(&mut self, n: u64, faults: ReadFaults) -> FaultyStorage<MemStorage> {
+        self.act(n, |node| {
+            let disk = FaultyStorage::new(node.storage.clone());
+            disk.set_faults(faults);
+            let raw = RawNode::new(node.config.clone(), Box::new(disk.clone()));
+            node.raw = raw.expect("a valid disk");
+            disk
+        })
     }
 
     /// Cuts the power of a server and restarts it.

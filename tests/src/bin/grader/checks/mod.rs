@@ -14,7 +14,6 @@ mod reads;
 mod replication;
 mod snapshots;
 mod terms;
-mod unreadable;
 
 use raft::ConfState;
 

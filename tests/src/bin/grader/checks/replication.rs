@@ -1,9 +1,9 @@
 //! The checks of the replication stage.
 
+use harness::internal::ReadFaults;
 use raft::{Body, Entry, Flow, Index, Message, Progress, StorageError};
 
 use super::named;
-use super::unreadable::{Reading, obstruct};
 use crate::common::build::heartbeat_reply;
 use crate::common::{Kind, id};
 use crate::group::{Group, is, is_vote, to};
@@ -320,7 +320,7 @@ fn missing_on_the_leader() {
     for error in [|| StorageError::Later, || StorageError::Other("a bad sector".into())] {
         let mut group = Group::with_logs(1, &[&[1, 1], &[]], |_| {});
         say("n2 needs old entries, which the disk of n1 can't deliver for a while.");
-        let obstacle = obstruct(&mut group, Reading::Entries, error);
+        let disk = group.obstruct(1, ReadFaults { entries: Some(error), snapshot: None });
         group.win(1);
         for _ in 0..5 {
             group.tick(1, 1);
@@ -330,7 +330,7 @@ fn missing_on_the_leader() {
         }
         ensure!(group.wire.is_empty(), "n1 can't read the entries, but sends an append");
 
-        drop(obstacle);
+        disk.set_faults(ReadFaults::default());
         group.catch_up(1);
     }
 }

@@ -1,10 +1,10 @@
 //! The checks of the snapshot stage.
 
+use harness::internal::ReadFaults;
 use raft::ConfChangeKind::{AddLearnerNode, AddNode};
 use raft::{ConfChange, ConfState, Flow, Message, Storage, StorageError};
 
 use super::named;
-use super::unreadable::{Reading, obstruct};
 use crate::common::build::{install, snapshot, voters};
 use crate::common::{Kind, id, ids};
 use crate::group::{Group, TIMEOUT, is, to};
@@ -339,9 +339,10 @@ fn no_snapshot_yet() {
 
     let mut group = Group::prepared(3, |n, setup| if n == 3 { setup } else { setup.after((1, 5)) });
     say("For a while, the storage of n1 can't read its snapshot.");
-    let obstacle = obstruct(&mut group, Reading::Snapshot, || StorageError::Later);
+    let disk =
+        group.obstruct(1, ReadFaults { entries: None, snapshot: Some(|| StorageError::Later) });
     group.elect(1);
     group.beat(1, 3);
-    drop(obstacle);
+    disk.set_faults(ReadFaults::default());
     group.catch_up(1);
 }

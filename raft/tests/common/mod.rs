@@ -9,6 +9,7 @@
 #![allow(dead_code, unused_imports, unreachable_pub, reason = "each test suite uses a part")]
 
 pub mod build;
+pub mod check;
 pub mod net;
 pub mod node;
 pub mod oracle;

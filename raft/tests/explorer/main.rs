@@ -18,7 +18,6 @@
 #[path = "../common/mod.rs"]
 mod common;
 
-mod check;
 mod search;
 mod world;
 

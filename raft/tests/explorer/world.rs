@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use raft::{Body, ConfChange, ConfChangeKind, Message, NodeId, RoleKind, Transition};
 
-use crate::check::Checks;
 use crate::common::build::{changes, voters};
+use crate::common::check::Checks;
 use crate::common::watch::Sight;
 use crate::common::{Node, id, server};
 

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use harness::internal::{FaultyStorage, ReadFaults};
 use raft::{Body, ConfChange, Config, Index, MemStorage, Message, RawNode, RoleKind, StepError};
 
-use crate::check::Checks;
+use crate::common::check::Checks;
 use crate::common::watch::Sight;
 use crate::common::{Kind, Node, Setup, id, server};
 use crate::verdict::{ensure, fail};

@@ -10,8 +10,6 @@
 //! report ◄────┘  └───── progress, recording ──── scene ◄──┘
 //! ```
 
-#[path = "../../../../raft/tests/explorer/check.rs"]
-mod check;
 #[path = "../../../../raft/tests/common/mod.rs"]
 mod common;
 #[path = "../../../../raft/tests/explorer/search.rs"]

@@ -8,7 +8,7 @@ use raft::{
     AppendReply, Body, Index, LogId, Membership, Message, NodeId, RoleKind, Storage, Term, Terms,
 };
 
-use crate::common::Node;
+use super::Node;
 
 #[derive(Default)]
 pub(crate) struct Checks {

@@ -25,9 +25,19 @@ pub(crate) struct Checks {
     memberships: BTreeMap<u64, Membership>,
     /// The highest acknowledgement of each server, with the term in which it was sent.
     acknowledged: BTreeMap<u64, (Term, Index)>,
+    /// The hash of the state machine after each entry.
+    digests: BTreeMap<Index, u64>,
 }
 
 impl Checks {
+    /// Trusts the commits that a server starts with, since a test may leave out their quorum.
+    pub(crate) fn inherit(&mut self, node: &Node) {
+        for index in node.raw.compacted().index.max(1)..=node.raw.commit() {
+            let Some(term) = node.raw.term_at(index) else { continue };
+            self.committed.entry(index).or_insert((term, node.raw.term()));
+        }
+    }
+
     /// Starts a read and returns its context.
     pub(crate) fn ask(&mut self) -> Bytes {
         let committed = self.committed.last_key_value().map_or(0, |(index, _)| *index);
@@ -37,6 +47,16 @@ impl Checks {
 
     /// Checks server `n` after an event.
     pub(crate) fn look(&mut self, n: u64, nodes: &BTreeMap<u64, Node>) -> Result<(), String> {
+        self.look_at_state(n, nodes)?;
+        self.reads(n, &nodes[&n])
+    }
+
+    /// Like [`Checks::look`], for a server whose reads don't come from [`Checks::ask`].
+    pub(crate) fn look_at_state(
+        &mut self,
+        n: u64,
+        nodes: &BTreeMap<u64, Node>,
+    ) -> Result<(), String> {
         let node = &nodes[&n];
         self.votes(n, node)?;
         self.entries(n, node)?;
@@ -45,7 +65,6 @@ impl Checks {
         // committed so far.
         self.leader(n, node)?;
         self.commits(n, nodes)?;
-        self.reads(n, node)?;
         self.memberships.insert(n, node.raw.membership().clone());
         Ok(())
     }
@@ -78,6 +97,16 @@ impl Checks {
             }
         }
         Ok(())
+    }
+
+    /// Compares the state machines and the logs of all servers, and panics if they conflict.
+    pub(crate) fn compare(&mut self, nodes: &BTreeMap<u64, Node>) {
+        for (n, node) in nodes {
+            let index = node.last_applied.index;
+            let before = *self.digests.entry(index).or_insert(node.digest);
+            assert_eq!(before, node.digest, "State Machine Safety: {n} at {index}");
+            nodes.range(..n).for_each(|(_, other)| log_matching(node, other));
+        }
     }
 
     /// The leader counts on acknowledged entries, so only a later leader may remove them.
@@ -216,6 +245,18 @@ impl Checks {
             }
         }
         Ok(())
+    }
+}
+
+/// Up to the last entry that they have in common, two logs must be identical.
+fn log_matching(a: &Node, b: &Node) {
+    let first = a.raw.compacted().index.max(b.raw.compacted().index) + 1;
+    let last = a.raw.last().index.min(b.raw.last().index);
+    let mut shared = false;
+    for index in (first..=last).rev() {
+        let same = a.raw.term_at(index) == b.raw.term_at(index);
+        shared |= same;
+        assert!(same || !shared, "Log Matching at {index}");
     }
 }
 

@@ -3,7 +3,7 @@
 //! * [`build`] creates messages and servers.
 //! * [`node`] is a server with its disk and state machine.
 //! * [`net`] delivers messages between servers, or drops them.
-//! * [`oracle`] compares all servers and checks the properties in Figure 3.
+//! * [`check`] compares all servers and checks the properties in Figure 3.
 //! * [`watch`] lets a program follow the servers.
 
 #![allow(dead_code, unused_imports, unreachable_pub, reason = "each test suite uses a part")]
@@ -12,7 +12,6 @@ pub mod build;
 pub mod check;
 pub mod net;
 pub mod node;
-pub mod oracle;
 pub mod watch;
 
 pub use build::{
@@ -20,4 +19,3 @@ pub use build::{
 };
 pub use net::{Net, group};
 pub use node::Node;
-pub use oracle::Oracle;

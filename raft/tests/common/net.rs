@@ -9,8 +9,9 @@ use raft::{
     StepError, Term,
 };
 
+use super::Node;
 use super::build::{Kind, Setup, id, server};
-use super::{Node, Oracle};
+use super::check::Checks;
 
 type Hook = Box<dyn FnMut(&Message) -> bool>;
 
@@ -18,11 +19,11 @@ pub struct Net {
     /// Running servers. Messages to any others are dropped.
     pub nodes: BTreeMap<u64, Node>,
     pub wire: VecDeque<Message>,
-    pub oracle: Oracle,
     /// Rejected messages, with the error.
     pub refused: Vec<(Message, StepError)>,
     /// The number of messages delivered, by kind.
     pub arrived: BTreeMap<Kind, usize>,
+    checks: Checks,
     cut: BTreeSet<(u64, u64)>,
     loss: BTreeMap<(u64, u64), f64>,
     ignored: BTreeSet<Kind>,
@@ -43,12 +44,15 @@ pub fn group_with(n: u64, tune: impl Fn(&mut Config)) -> Net {
 impl Net {
     pub fn of(setups: impl IntoIterator<Item = Setup>) -> Net {
         let nodes = setups.into_iter().map(|setup| (setup.config.id.get(), setup.start()));
+        let nodes: BTreeMap<u64, Node> = nodes.collect();
+        let mut checks = Checks::default();
+        nodes.values().for_each(|node| checks.inherit(node));
         Net {
-            nodes: nodes.collect(),
+            nodes,
             wire: VecDeque::new(),
-            oracle: Oracle::default(),
             refused: Vec::new(),
             arrived: BTreeMap::new(),
+            checks,
             cut: BTreeSet::new(),
             loss: BTreeMap::new(),
             ignored: BTreeSet::new(),
@@ -130,10 +134,15 @@ impl Net {
     /// Processes all pending work of the servers, and queues the resulting messages.
     pub fn gather(&mut self) {
         let all: Vec<u64> = self.nodes.keys().copied().collect();
-        for n in all {
-            let messages = self.node(n).settle();
-            self.post(messages);
-        }
+        all.into_iter().for_each(|n| self.settle(n));
+    }
+
+    /// Lets a server do its work, checks the result, and queues its messages.
+    fn settle(&mut self, n: u64) {
+        let messages = self.node(n).settle();
+        let sent = self.checks.sent(&messages, &self.nodes);
+        sent.and_then(|()| self.checks.look_at_state(n, &self.nodes)).expect("the group is safe");
+        self.post(messages);
     }
 
     /// Delivers the next message, if there is one.
@@ -145,9 +154,7 @@ impl Net {
         if let Err(refused) = node.step(message.clone()) {
             self.refused.push((message, refused));
         }
-        let messages = node.settle();
-        self.oracle.observe(&self.nodes);
-        self.post(messages);
+        self.settle(to);
         true
     }
 
@@ -156,7 +163,7 @@ impl Net {
         self.gather();
         for _ in 0..100_000 {
             if !self.deliver() {
-                self.oracle.check(&self.nodes);
+                self.checks.compare(&self.nodes);
                 return;
             }
         }

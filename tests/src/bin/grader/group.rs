@@ -1,6 +1,6 @@
 //! Servers that run the student's code, and a network that the check controls.
 //!
-//! After every action, the explorer's checks look at the server that has acted. So a violation of
+//! After every action, [`Checks`] looks at the server that has acted. So a violation of
 //! safety ends the run at once, and a check itself only has to say what must be achieved.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,0 +1,3 @@
+module figure_2
+
+go 1.19

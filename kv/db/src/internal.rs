@@ -14,7 +14,7 @@ use crate::command::body::Body;
 pub use crate::command::meaning::{Meaning, allow_survey};
 pub use crate::command::remedy::Remedy;
 use crate::command::results::Locked;
-use crate::command::step::{Home, Lock, Step};
+use crate::command::step::{Home, Lock, Scope, Step};
 use crate::command::{Op, OpError, OpResult, Response};
 use crate::engine::rows::ledger::{self, SavedLock};
 use crate::engine::{MemReader, Read};
@@ -128,6 +128,17 @@ pub fn locked_shares(reader: &MemReader, region: RegionId, home: RegionId) -> Ve
             .filter(|it| it.lock().home.region() == Some(home))
             .map(|it| it.lock().share.to_vec())
             .collect()
+    })
+}
+
+/// For the simulator: returns whether a replica is locked in order to be merged into `home`.
+#[must_use]
+pub fn awaits_merge(reader: &MemReader, region: RegionId, home: RegionId) -> bool {
+    reader.read(|state| {
+        let data = state.content().data(region);
+        let mut locks =
+            ledger::locks(data).into_iter().filter_map(|index| SavedLock::of(data, index));
+        locks.any(|it| it.lock().scope == Scope::Merge && it.lock().home.region() == Some(home))
     })
 }
 

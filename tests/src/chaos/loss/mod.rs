@@ -20,10 +20,11 @@ mod history;
 mod operator;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use crossbeam::channel::Receiver;
-use kv_db::internal::{Fate, Findings, Progress, locked_shares};
+use kv_db::internal::{Fate, Findings, Progress, awaits_merge, locked_shares};
 use kv_db::{Answer, Cf, Error, KvCallback, Op, OpResult, Request};
 use raftstore::{Machine, Region, RegionId, StoreChange, StoreId, VERSION};
 
@@ -324,11 +325,16 @@ impl LossRun<'_> {
             return Err(format!("a repaired region wasn't in the preview: {id:?}"));
         }
 
+        // The lost stores may have completed a merge, and then taken writes to the neighbor's keys.
+        let mut ranges = vec![region];
+        ranges.extend(survivors.iter().flat_map(|store| being_merged(sim, *store, id)));
+        let is_at_risk = |key: &Bytes| ranges.iter().any(|range| range.contains(key));
+
         for call in &mut self.calls {
-            call.is_excused |= call.keys.iter().any(|key| region.contains(key));
+            call.is_excused |= call.keys.iter().any(is_at_risk);
         }
         for store in survivors {
-            for key in self.keys.iter().filter(|key| region.contains(key)) {
+            for key in self.keys.iter().filter(|key| is_at_risk(key)) {
                 self.kept.extend(
                     sim.peek(store, Cf::Default, key)
                         .map(|list| (store, key.clone(), numbers(&list))),
@@ -504,4 +510,11 @@ fn undecided(sim: &SimCluster, store: StoreId, home: RegionId) -> BTreeSet<usize
     let ops = shares.flat_map(|share| Request::decode(&share.into())).flat_map(|it| it.ops);
     ops.flat_map(|op| if let Op::Append { value, .. } = op { numbers(&value) } else { Vec::new() })
         .collect()
+}
+
+/// Returns the regions that a store has locked for a merge into `home`.
+fn being_merged(sim: &SimCluster, store: StoreId, home: RegionId) -> Vec<Arc<Region>> {
+    let Some(machine) = sim.world().machine(store) else { return Vec::new() };
+    let regions = machine.recovered().into_iter().map(|state| Arc::new(state.region));
+    regions.filter(|region| awaits_merge(&machine.reader(), region.id, home)).collect()
 }

@@ -82,12 +82,16 @@ impl<N: Node> Run<N> {
         self.wait(500, |_| false)?;
 
         let first = self.world.trace.messages.len();
+        let ticks = 10 * self.world.setup.election_ticks;
+        let followers = (self.world.ids().len() - 1).max(1);
+        let count_max = (IDLE_MESSAGES_PER_TICK_AND_FOLLOWER * ticks) as usize * followers;
+
         let (terms, leader) = (self.world.terms(), self.world.leader_among(&self.world.ids()));
         let has_changed = |world: &World<N>| {
             !terms.is_empty()
                 && (world.terms(), world.leader_among(&world.ids())) != (terms.clone(), leader)
         };
-        self.wait(1000, has_changed)?;
+        self.wait(1000, |it| has_changed(it) || it.trace.messages.len() > first + count_max)?;
         if has_changed(&self.world) {
             let how = format!(
                 "at {} ms, no request or fault has come for five election timeouts, but the leader or a term changes.\n\
@@ -97,9 +101,6 @@ impl<N: Node> Run<N> {
             return Err(Broken::new(STABILITY, how));
         }
 
-        let ticks = 10 * self.world.setup.election_ticks;
-        let followers = (self.world.ids().len() - 1).max(1);
-        let count_max = (IDLE_MESSAGES_PER_TICK_AND_FOLLOWER * ticks) as usize * followers;
         self.world.check_traffic(first, count_max, &format!("in {ticks} idle ticks"))
     }
 

@@ -362,12 +362,11 @@ impl<N: Node> World<N> {
     ) -> Checked {
         let Host { node, io, status: before, .. } = &mut self.hosts[id as usize - 1];
         let mut current = CurrentCall { seed: self.seed, node: id, method, time: self.now };
-        let outcome = panics::catch(|| {
-            self.watch.set(Some(current));
-            call(node, io);
+        self.watch.set(Some(current));
+        let outcome = panics::catch(|| call(node, io)).and_then(|()| {
             current.method = "status";
             self.watch.set(Some(current));
-            node.as_ref()?.status()
+            panics::catch(|| node.as_ref()?.status())
         });
         self.watch.set(None);
 

@@ -142,6 +142,12 @@ pub fn awaits_merge(reader: &MemReader, region: RegionId, home: RegionId) -> boo
     })
 }
 
+/// For tests that read a log: returns the command with which a store measures a disk that seems slow.
+#[must_use]
+pub fn disk_probe() -> bytes::Bytes {
+    Step::Forget(Vec::new()).encode()
+}
+
 /// For the simulator: returns the ticket in the response to a lock.
 #[must_use]
 pub fn ticket_in(response: &Response) -> Option<raft::Index> {

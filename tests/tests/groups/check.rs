@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use harness::cluster::Cluster;
 use harness::filter::MessageKind;
+use kv_db::internal::disk_probe;
 use kv_db::{Cf, Op, Request};
 use raft::{Entries, EntryKind, Index, LogId, Term};
 use raftstore::codec::message::PeerMessage;
@@ -48,9 +49,10 @@ fn written(cluster: &Cluster, store: StoreId, region: RegionId) -> Option<Entrie
 /// The numbers of all writes in `entries`. They must be in order, and each one must match a
 /// write that was sent.
 fn numbers(group: &RegionClient, store: StoreId, entries: &Entries) -> Vec<u64> {
-    // The leader of the first region writes this by itself.
+    // The stores write these to the first region by themselves. The second takes a slow disk.
     let change = StoreChange::Version(VERSION).encode().into();
     let upgrade = Request::from(Op::ChangeStores { change }).encode().expect("it is short");
+    let own = [&upgrade[..], &disk_probe()[..]].map(<[u8]>::to_vec);
 
     let mut numbers = Vec::new();
     for entry in entries.iter() {
@@ -60,7 +62,7 @@ fn numbers(group: &RegionClient, store: StoreId, entries: &Entries) -> Vec<u64> 
             continue;
         }
         let command = Command::decode(data).unwrap_or_else(|why| panic!("{at}: {why}"));
-        if command.kind == CommandKind::Application && command.body != upgrade {
+        if command.kind == CommandKind::Application && own.iter().all(|it| command.body != *it) {
             let number = group.written.get(data);
             let number = *number.unwrap_or_else(|| panic!("{at}: this was never sent"));
             assert!(

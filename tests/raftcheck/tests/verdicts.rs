@@ -15,7 +15,7 @@ fn assert_says(arguments: &[&str], code: i32, words: &[&str]) {
     // Each failure leaves a page.
     let pages = TempDir::new().expect("a directory");
     let mut command = Command::new(env!("CARGO_BIN_EXE_raftcheck"));
-    command.args(arguments).env("TMPDIR", pages.path()).env("PYTHONDONTWRITEBYTECODE", "1");
+    command.args(arguments).env("TMPDIR", pages.path()).env_remove("PYTHONDONTWRITEBYTECODE");
     let output = command.output().expect("it runs");
 
     let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
@@ -26,10 +26,13 @@ fn assert_says(arguments: &[&str], code: i32, words: &[&str]) {
 /// Like [`assert_says`], for the Python example with each `old` text replaced by a `new` one.
 #[track_caller]
 fn assert_python(changes: &[[&str; 2]], arguments: &[&str], code: i32, words: &[&str]) {
-    if Command::new("python3").arg("--version").output().is_err() {
+    // A version manager's wrapper may take longer to start than Python itself.
+    let path = ["-c", "import sys; print(end=sys.executable)"];
+    let Ok(python) = Command::new("python3").args(path).output() else {
         // The test runner would swallow an `eprintln!`.
         return writeln!(std::io::stderr(), "NOT INSTALLED: python3").expect("written");
-    }
+    };
+    let python = str::from_utf8(&python.stdout).expect("a plain path");
 
     let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples");
     let mut text = std::fs::read_to_string(examples.join("figure_2.py")).expect("the example");
@@ -42,7 +45,7 @@ fn assert_python(changes: &[[&str; 2]], arguments: &[&str], code: i32, words: &[
     let script = dir.path().join("raft.py");
     std::fs::write(&script, text).expect("written");
     std::fs::copy(examples.join("raftcheck.py"), dir.path().join("raftcheck.py")).expect("copied");
-    let command = ["--timeout", "60", "--", "python3", script.to_str().expect("a plain path")];
+    let command = ["--timeout", "60", "--", python, "-S", script.to_str().expect("a plain path")];
     assert_says(&[arguments, &command].concat(), code, words);
 }
 

@@ -4,7 +4,7 @@
 //! `cargo tinykv` runs the tests of `cluster` with `sim_` in the name. It uses the feature `sim`,
 //! so it doesn't compile the server, and shares its libraries with `cargo lab` and `cargo play`.
 //! `.ci/run` sets `SUITE_SEEDS=3`. For a long search, take the most demanding tests:
-//! `SUITE_SEEDS=1000 cargo test --release --test cluster sim_snapshot_unreliable -- --ignored`.
+//! `SUITE_SEEDS=1000 cargo test --release --test cluster sim_snapshot_unreliable`.
 
 use harness::cluster::{Cluster, StopMode};
 use harness::generic::{Generic, test};
@@ -27,18 +27,18 @@ fn on_threads(name: &str) {
     test(name).on_threads(1);
 }
 
-/// Declares tests, each with its name in TinyKV. They count as long, except for `cargo tinykv`.
+/// Declares tests, each with its name in TinyKV. `cargo tinykv` also runs the long ones.
 macro_rules! suite {
-    ($run:ident $($test:ident $name:literal)*) => {
+    ($run:ident, is_long: $is_long:tt, $($test:ident $name:literal)*) => {
         $(#[test]
-        #[cfg_attr(feature = "stores", ignore = "long")]
+        #[cfg_attr(all($is_long, feature = "stores"), ignore = "long")]
         fn $test() {
             $run($name);
         })*
     };
 }
 
-suite! { on_sim
+suite! { on_sim, is_long: false,
     sim_basic_2b "Basic2B"
     sim_concurrent_2b "Concurrent2B"
     sim_unreliable_2b "Unreliable2B"
@@ -55,13 +55,16 @@ suite! { on_sim
     sim_snapshot_unreliable_recover_2c "SnapshotUnreliableRecover2C"
     sim_snapshot_unreliable_recover_concurrent_partition_2c "SnapshotUnreliableRecoverConcurrentPartition2C"
     sim_conf_change_recover_3b "ConfChangeRecover3B"
-    sim_conf_change_recover_many_clients_3b "ConfChangeRecoverManyClients3B"
     sim_conf_change_unreliable_3b "ConfChangeUnreliable3B"
+    sim_split_recover_3b "SplitRecover3B"
+}
+
+suite! { on_sim, is_long: true,
+    sim_conf_change_recover_many_clients_3b "ConfChangeRecoverManyClients3B"
     sim_conf_change_unreliable_recover_3b "ConfChangeUnreliableRecover3B"
     sim_conf_change_snapshot_unreliable_recover_3b "ConfChangeSnapshotUnreliableRecover3B"
     sim_conf_change_snapshot_unreliable_recover_concurrent_partition_3b
         "ConfChangeSnapshotUnreliableRecoverConcurrentPartition3B"
-    sim_split_recover_3b "SplitRecover3B"
     sim_split_recover_many_clients_3b "SplitRecoverManyClients3B"
     sim_split_unreliable_3b "SplitUnreliable3B"
     sim_split_unreliable_recover_3b "SplitUnreliableRecover3B"
@@ -70,7 +73,7 @@ suite! { on_sim
         "SplitConfChangeSnapshotUnreliableRecoverConcurrentPartition3B"
 }
 
-suite! { on_threads
+suite! { on_threads, is_long: true,
     threads_split_conf_change_snapshot_unreliable_recover_concurrent_partition_3b
         "SplitConfChangeSnapshotUnreliableRecoverConcurrentPartition3B"
     threads_concurrent_2b "Concurrent2B"

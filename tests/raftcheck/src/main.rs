@@ -22,7 +22,7 @@ use std::time::Duration;
 use clap::{Parser, value_parser};
 use raftkv_node::internal::{CASES, Case, Setup, parse_seeds};
 
-use crate::process::{Process, Program};
+use crate::process::{Process, Program, TIMEOUT_SECS};
 use crate::verdict::Subject;
 
 /// The exit codes.
@@ -39,7 +39,8 @@ const WRONG_PROGRAM: u8 = 2;
 #[derive(Parser)]
 #[command(name = "raftcheck", version)]
 struct Options {
-    /// Only run the tests whose names contain one of these words, e.g. 2b or figure_8
+    /// Only run the tests whose names contain one of these words, e.g. 2b. A whole name, e.g.
+    /// figure_8, only means that test
     #[arg(value_name = "FILTER")]
     filters: Vec<String>,
     /// Leave out the tests whose names contain this word. Can be repeated
@@ -59,7 +60,7 @@ struct Options {
     #[arg(long)]
     no_status: bool,
     /// Fail if a call takes longer than this. A program gets twice as long to start
-    #[arg(long, value_name = "SECONDS", default_value_t = 5)]
+    #[arg(long, value_name = "SECONDS", default_value_t = TIMEOUT_SECS)]
     #[arg(value_parser = value_parser!(u64).range(1..=86_400))]
     timeout: u64,
     /// Print the names of the tests, and run nothing
@@ -116,7 +117,11 @@ fn run(options: &Options) -> Result<u8, String> {
 
 /// Returns the tests that the filters choose. A filter that matches nothing is probably mistyped.
 fn select(options: &Options) -> Result<Vec<&'static Case>, String> {
-    let matches = |case: &Case, word: &String| case.name.contains(&word.to_lowercase());
+    let matches = |case: &Case, word: &String| {
+        let word = word.to_lowercase();
+        let is_whole_name = CASES.iter().any(|case| case.name == word);
+        if is_whole_name { case.name == word } else { case.name.contains(&word) }
+    };
     for word in options.filters.iter().chain(&options.skip) {
         if !CASES.iter().any(|case| matches(case, word)) {
             return Err(format!("no test has {word:?} in its name; see --list"));

@@ -15,6 +15,9 @@ use crate::protocol::{Call, Hello, Line, VERSION};
 
 pub(crate) const PROTOCOL: &str = "The program speaks the protocol";
 
+/// The default time for one call.
+pub(crate) const TIMEOUT_SECS: u64 = 5;
+
 const LINE_BYTES_MAX: usize = 16 << 20;
 
 const STRAY: &str =
@@ -40,8 +43,10 @@ pub(crate) struct Trouble {
 /// Killed with all its descendants when dropped.
 pub(crate) struct Process {
     group: ProcessGroup,
-    /// Its standard input and output. Unlike a pipe, a socket has timeouts.
-    stream: BufReader<UnixStream>,
+    /// Unlike a pipe, a socket has timeouts. Its standard input and output each have their own,
+    /// since a runtime may make only one of them non-blocking.
+    input: UnixStream,
+    output: BufReader<UnixStream>,
     errors: Option<File>,
     timeout: Duration,
     line: Vec<u8>,
@@ -75,10 +80,10 @@ impl Process {
     }
 
     fn spawn(program: &Program) -> io::Result<Process> {
-        let (ours, theirs) = UnixStream::pair()?;
+        let ((input, stdin), (output, stdout)) = (UnixStream::pair()?, UnixStream::pair()?);
         let mut command = Command::new(&program.words[0]);
         command.args(&program.words[1..]);
-        command.stdin(OwnedFd::from(theirs.try_clone()?)).stdout(OwnedFd::from(theirs));
+        command.stdin(OwnedFd::from(stdin)).stdout(OwnedFd::from(stdout));
 
         let mut errors = None;
         if !program.shows_errors {
@@ -86,17 +91,17 @@ impl Process {
             command.stderr(errors.insert(file).try_clone()?);
         }
 
-        let (group, stream) = (ProcessGroup::spawn(&mut command)?, BufReader::new(ours));
+        let (group, output) = (ProcessGroup::spawn(&mut command)?, BufReader::new(output));
         let mut process =
-            Process { group, stream, errors, timeout: Duration::ZERO, line: Vec::new() };
+            Process { group, input, output, errors, timeout: Duration::ZERO, line: Vec::new() };
         process.set_timeout(2 * program.timeout)?;
         Ok(process)
     }
 
     fn set_timeout(&mut self, timeout: Duration) -> io::Result<()> {
         self.timeout = timeout;
-        self.stream.get_ref().set_read_timeout(Some(timeout))?;
-        self.stream.get_ref().set_write_timeout(Some(timeout))
+        self.output.get_ref().set_read_timeout(Some(timeout))?;
+        self.input.set_write_timeout(Some(timeout))
     }
 
     /// Discards what earlier nodes in this process have printed, which could fill the disk.
@@ -127,7 +132,7 @@ impl Process {
         self.line.clear();
         serde_json::to_writer(&mut self.line, line)?;
         self.line.push(b'\n');
-        let written = self.stream.get_mut().write_all(&self.line);
+        let written = self.input.write_all(&self.line);
         self.line.clear();
         // A program that has ended may have printed the reason.
         if let Err(why) = written
@@ -145,12 +150,12 @@ impl Process {
                 return Err(ErrorKind::TimedOut.into());
             }
 
-            match self.stream.fill_buf() {
+            match self.output.fill_buf() {
                 Ok([]) => return Err(ErrorKind::UnexpectedEof.into()),
                 Ok(bytes) => {
                     let count = bytes.len();
                     self.line.extend_from_slice(bytes);
-                    self.stream.consume(count);
+                    self.output.consume(count);
                 }
                 // We were suspended, which isn't the program's fault.
                 Err(why) if why.kind() == ErrorKind::Interrupted => {
@@ -185,7 +190,9 @@ impl Process {
             (Err(why), _) => {
                 let what = if why.is_data() { "a wrong field" } else { "broken JSON" };
                 let (why, reply) = (printable(&why.to_string()), printable(reply));
-                Err(format!("replies to `{call}` with {what}: {why}\nThe line is: {reply}"))
+                Err(format!(
+                    "replies to `{call}` with {what}: {why}\nThe line is: {reply}\n{STRAY}"
+                ))
             }
         }
     }

@@ -185,7 +185,8 @@ impl std::fmt::Debug for Message {
         }
 
         if let Ok(Typed { r#type }) = serde_json::from_str(self.0.get()) {
-            write!(f, "{} ", r#type.escape_debug())?;
+            // A name ends at any other character.
+            write!(f, "{} ", r#type.replace(|it: char| !it.is_alphanumeric(), "_"))?;
         }
         f.write_str(self.0.get())
     }

@@ -8,12 +8,13 @@ use std::rc::Rc;
 use raftkv_node::internal::{Case, HANG, SAME_RUN, Setup, Trial};
 
 use crate::piped::{Piped, Pool};
-use crate::process::{PROTOCOL, Program};
+use crate::process::{PROTOCOL, Program, TIMEOUT_SECS};
 
 const RANDOM: &str = "the program may depend on a clock, on the order of a set or map, \
                       or on randomness that doesn't come from `seed`";
 const GLOBAL: &str = "only the first run had reused processes, so the program keeps something \
                       from one `start` to the next, such as a global variable. Reset that, or use --fresh";
+const SLOW: &str = "a call of the first run took too long. On a busy machine, raise --timeout";
 
 /// The program under test.
 pub(crate) struct Subject {
@@ -102,8 +103,13 @@ impl Judge<'_> {
             return failed(first, advice);
         }
 
-        let mut report = first.report_difference(second, if repeats { GLOBAL } else { RANDOM }, "");
-        if first.broken().is_some() && !repeats {
+        let cause = match first.broken() {
+            Some(HANG) => SLOW,
+            _ if repeats => GLOBAL,
+            _ => RANDOM,
+        };
+        let mut report = first.report_difference(second, cause, "");
+        if first.broken().is_some() {
             report += "\nThe first run has failed, but fresh processes didn't confirm that. Try --fresh.\n";
             report += &first.report("");
         }
@@ -114,9 +120,13 @@ impl Judge<'_> {
         let words = self.subject.program.words.iter().map(String::as_str);
         let command = shlex::try_join(words).expect("arguments have no zero bytes");
         let blind = if self.subject.setup.ignores_status { " --no-status" } else { "" };
+        let timeout = match self.subject.program.timeout.as_secs() {
+            TIMEOUT_SECS => String::new(),
+            secs => format!(" --timeout {secs}"),
+        };
         let name = case.name;
         format!(
-            ". To repeat it with all its faults: raftcheck {name} --seeds {seed}{blind} -- {command}"
+            ". To repeat it with all its faults: raftcheck {name} --seeds {seed}{blind}{timeout} -- {command}"
         )
     }
 }

@@ -57,6 +57,8 @@ fn each_breach_of_the_protocol_has_its_cause() {
             ["other than a reply during `start`: my log line", "standard error"],
         ),
         (r#"echo '{"effects": ['; cat"#, ["broken JSON", r#"The line is: {"effects": ["#]),
+        (r#"echo "{'term': 1}"; cat"#, ["broken JSON", "standard error"]),
+        ("exec >&-; cat >&2", ["closes its standard output", "`start`"]),
         (r#"echo '{"efects": []}'; cat"#, ["unknown field `efects`", "`effects`"]),
         (r#"echo '{"effects": [{"write": {"file": "a", "data": "?"}}]}'; cat"#, ["n1", "Base64"]),
         (r"printf '{}\n{}\n'; cat", ["n1", "a second line"]),
@@ -141,8 +143,16 @@ fn a_run_that_does_not_repeat_has_its_cause() {
     let global =
         [["self.store = Store()", r#"self.store = globals().setdefault("kept", Store())"#]];
     let arguments = ["basic_2b", "--jobs", "1"];
-    assert_python(&global, &arguments, 2, &["a global variable"]);
+    assert_python(&global, &arguments, 2, &["a global variable", "The first run has failed"]);
     assert_python(&global, &["basic_2b", "--fresh"], 0, &["1 passed"]);
+}
+
+#[test]
+fn the_command_in_a_report_runs_only_its_test() {
+    let fails = format!(r#"{GREETS} echo '{{"error": "no"}}'; cat >&2"#);
+    let arguments = ["figure_8", "--fresh", "--timeout", "60", "--", "sh", "-c", &fails];
+    let words = ["figure_8 --seeds 0 --timeout 60 -- sh", "0 passed, 1 failed, 0 not run"];
+    assert_says(&arguments, 1, &words);
 }
 
 #[test]

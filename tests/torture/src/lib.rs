@@ -59,7 +59,7 @@
 #![allow(
     missing_docs,
     clippy::must_use_candidate,
-    reason = "the harness uses it, not other projects"
+    reason = "as in the harness, which re-exports it"
 )]
 
 mod children;

@@ -172,7 +172,7 @@ def serve(kind: type[Node[Message]]) -> None:
             effects, status = ",".join(node.io.effects), json.dumps(node.status())
             idle = max(0, node.idle_ticks())
             node.io.effects.clear()
-        except Exception:
+        except Exception:  # noqa: BLE001, since the suite reports any mistake of the node
             _reply(json.dumps({"error": traceback.format_exc(limit=-2)}))
         else:
             _reply(f'{{"effects":[{effects}],"status":{status},"idle":{idle}}}')

@@ -56,6 +56,8 @@
 //! | `children`, `wires` | the processes and the partitions of both |
 //! | `loopback` | free ports, and a Redis client |
 
+// The harness depends on this package also in the lab's module, which has no processes.
+#![cfg(unix)]
 #![allow(
     missing_docs,
     clippy::must_use_candidate,

@@ -266,13 +266,16 @@ fn a_leader_answers_before_it_writes() {
     scene.propose(1);
     let write = scene.begin().unwrap();
     scene.end(write);
-    scene.round();
 
-    scene.now += 3 * SYNC;
-    scene.propose(1);
-    let work = scene.begin().unwrap();
-    assert!(work.must_sync && work.tasks.iter().any(|task| task.entries() > 0));
-    scene.end(work);
+    // Tasks never wait twice in a row, so one write alone might pass for that reason.
+    for _ in 0..2 {
+        scene.round();
+        scene.now += 3 * SYNC;
+        scene.propose(1);
+        let work = scene.begin().unwrap();
+        assert!(work.must_sync && work.tasks.iter().any(|task| task.entries() > 0));
+        scene.end(work);
+    }
     scene.finish();
 }
 

@@ -81,6 +81,8 @@ struct LossRun<'a> {
     repairs: usize,
     /// The lists that survivors had at a repair.
     kept: Vec<(StoreId, Bytes, Vec<usize>)>,
+    /// The survivors that have lost power during a repair.
+    restarted: BTreeSet<StoreId>,
     /// The latest version of each region that each store has had, even if it has dropped the region since.
     versions: BTreeMap<(StoreId, RegionId), u64>,
 }
@@ -110,6 +112,7 @@ pub(super) fn run(run: &mut ChaosRun) -> Result<(), String> {
         promised: Vec::new(),
         repairs: 0,
         kept: Vec::new(),
+        restarted: BTreeSet::new(),
         versions: BTreeMap::new(),
     };
 
@@ -333,6 +336,10 @@ impl LossRun<'_> {
         for call in &mut self.calls {
             call.is_excused |= call.keys.iter().any(is_at_risk);
         }
+
+        // After a power failure, a store may no longer know that its last entries are committed.
+        // A second repair may drop those, so only what the store has applied now counts.
+        self.kept.retain(|(on, key, _)| !(self.restarted.contains(on) && is_at_risk(key)));
         for store in survivors {
             for key in self.keys.iter().filter(|key| is_at_risk(key)) {
                 self.kept.extend(
@@ -369,6 +376,7 @@ impl LossRun<'_> {
             return Ok(());
         }
         self.stop(survivors[0]);
+        self.restarted.insert(survivors[0]);
         self.run.restart(survivors[0])
     }
 

@@ -390,7 +390,9 @@ impl Suites {
     }
 
     fn build_test(&self, package: &str, target: &str) -> Result<PathBuf, String> {
-        let args = ["test", "-p", package, "--no-run"].into_iter().chain(target.split(' '));
+        // The programs have this profile, so both share their libraries.
+        let args = ["test", "--profile=dev", "-p", package, "--no-run"];
+        let args = args.into_iter().chain(target.split(' '));
         let says = self.copy.cargo(&args.collect::<Vec<_>>())?;
 
         // Looks for a line like `Executable tests/paper/main.rs (…/paper-0123456789abcdef)`.

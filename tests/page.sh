@@ -5,7 +5,8 @@ set -euo pipefail
 lab=$(realpath "$1")
 sim=$(realpath "$2")
 cd "$(dirname "$0")"
-browser=$(command -v chromium || command -v chromium-browser || command -v google-chrome) ||
+# Chrome comes first, since Ubuntu allows its sandbox, but not that of every Chromium.
+browser=$(command -v google-chrome || command -v chromium || command -v chromium-browser) ||
     { echo "no Chromium; the pages of the lab are not checked"; exit 0; }
 dir=$(mktemp -d)
 served=
@@ -48,7 +49,7 @@ served=$!
 open_page() { # URL COUNT [SCHEME [SIZE]]: prints what the pages say of themselves, and fails unless COUNT of them pass
     local own
     own=$(mktemp -d -p "$dir")
-    "$browser" --headless "${sandbox[@]}" --disable-gpu --disable-quic --disable-background-networking \
+    XDG_CONFIG_HOME=$own XDG_CACHE_HOME=$own "$browser" --headless "${sandbox[@]}" --disable-gpu --disable-quic --disable-background-networking \
         --disable-component-update --disable-sync --no-first-run \
         --user-data-dir="$own/profile" --window-size="${4:-1600,900}" --blink-settings="preferredColorScheme=${3:-1}" \
         --virtual-time-budget=100000 --dump-dom "$1" 2>/dev/null | grep -E '^(PASSED|FAILED)' >"$own/results" || true

@@ -1,6 +1,7 @@
 # For scripts that open a page with a module in Chromium, from disk and without a network.
 # Sets `browser`, which is empty without Chromium, and `dir`, a temporary directory.
-browser=$(command -v chromium || command -v chromium-browser || command -v google-chrome || true)
+# Chrome comes first, since Ubuntu allows its sandbox, but not that of every Chromium.
+browser=$(command -v google-chrome || command -v chromium || command -v chromium-browser || true)
 dir=$(mktemp -d)
 opened=
 close_page() { [ -z "$opened" ] || { kill $opened 2>/dev/null || true; wait; opened=; }; }
@@ -13,7 +14,7 @@ open_page() { # FILE SIZE COUNT WORD: prints COUNT reports, and fails unless all
     [ "$(id -u)" != 0 ] || sandbox=(--no-sandbox) # Chromium refuses to start as root without this.
 
     mkfifo "$own/console"
-    timeout 900 "$browser" --headless "${sandbox[@]}" --disable-gpu --disable-quic --disable-background-networking \
+    XDG_CONFIG_HOME=$own XDG_CACHE_HOME=$own timeout 900 "$browser" --headless "${sandbox[@]}" --disable-gpu --disable-quic --disable-background-networking \
         --disable-component-update --disable-sync --no-first-run --host-resolver-rules='MAP * ~NOTFOUND' \
         --disable-ipc-flooding-protection --enable-logging=stderr --user-data-dir="$own/profile" --window-size="$2" \
         "file://$1" &>"$own/console" &

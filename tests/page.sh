@@ -5,7 +5,7 @@ set -euo pipefail
 lab=$(realpath "$1")
 sim=$(realpath "$2")
 cd "$(dirname "$0")"
-# Chrome comes first, since Ubuntu allows its sandbox, but not that of every Chromium.
+# Chrome comes first: on Ubuntu, a Chromium without an AppArmor profile can't start its sandbox.
 browser=$(command -v google-chrome || command -v chromium || command -v chromium-browser) ||
     { echo "no Chromium; the pages of the lab are not checked"; exit 0; }
 dir=$(mktemp -d)

@@ -1,6 +1,6 @@
 # For scripts that open a page with a module in Chromium, from disk and without a network.
 # Sets `browser`, which is empty without Chromium, and `dir`, a temporary directory.
-# Chrome comes first, since Ubuntu allows its sandbox, but not that of every Chromium.
+# Chrome comes first: on Ubuntu, a Chromium without an AppArmor profile can't start its sandbox.
 browser=$(command -v google-chrome || command -v chromium || command -v chromium-browser || true)
 dir=$(mktemp -d)
 opened=

@@ -2,6 +2,7 @@
 //! [`choice`] picks the newest one for each key.
 
 pub mod choice;
+pub mod doubt;
 pub mod replay;
 
 use std::io;

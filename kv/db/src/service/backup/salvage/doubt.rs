@@ -1,0 +1,82 @@
+//! The warnings about a salvaged backup.
+
+use std::fmt;
+
+use raftstore::RegionId;
+
+/// An empty `end` means no limit.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct KeyRange {
+    pub(super) start: Vec<u8>,
+    pub(super) end: Vec<u8>,
+}
+
+/// A reason why the backup may lack acknowledged writes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Doubt {
+    Keys(KeyRange, Loss),
+    /// The home of this lock can't tell whether it has committed. Holds the keys that it writes.
+    Lock(RegionId, Vec<Vec<u8>>),
+    /// A committed transaction has a lock in this region that no survivor has received.
+    Share {
+        home: RegionId,
+        region: RegionId,
+    },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Loss {
+    Missing,
+    /// The region is known to have gone on without the survivors.
+    Outdated,
+    /// The lost stores were a majority, and could have committed entries on their own.
+    Possible,
+}
+
+/// Sorts the ranges, and joins neighbors with the same loss.
+pub(super) fn joined(mut losses: Vec<(KeyRange, Loss)>) -> impl Iterator<Item = Doubt> {
+    losses.sort_by(|a, b| a.0.start.cmp(&b.0.start));
+    losses.dedup_by(|(range, loss), (before, its_loss)| {
+        let continues = loss == its_loss && before.end == range.start;
+        if continues {
+            before.end = std::mem::take(&mut range.end);
+        }
+        continues
+    });
+    losses.into_iter().map(|(range, loss)| Doubt::Keys(range, loss))
+}
+
+/// A doubt names at most this many keys of a lock.
+const KEYS_SHOWN: usize = 8;
+
+impl fmt::Display for Doubt {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let quoted = |key: &Vec<u8>| format!("\"{}\"", key.escape_ascii());
+        match self {
+            Doubt::Keys(KeyRange { start, end }, loss) => {
+                let end = if end.is_empty() { "the end".to_owned() } else { quoted(end) };
+                let what = match loss {
+                    Loss::Missing => "are missing: none of these stores has them",
+                    Loss::Outdated => "are outdated: their region went on without these stores",
+                    Loss::Possible => "may lack the latest writes: most of their voters are lost",
+                };
+                write!(f, "The keys from {} to {end} {what}.", quoted(start))
+            }
+            Doubt::Lock(region, keys) => {
+                let shown: Vec<String> = keys.iter().take(KEYS_SHOWN).map(quoted).collect();
+                let shown = if keys.is_empty() { "all keys".to_owned() } else { shown.join(", ") };
+                let more = if keys.len() > KEYS_SHOWN { " and more" } else { "" };
+                write!(
+                    f,
+                    "A transaction may have committed, but its writes in region {region} are left \
+                     out: {shown}{more}."
+                )
+            }
+            Doubt::Share { home, region } => write!(
+                f,
+                "A transaction has committed in region {home}, but its writes in region {region} \
+                 are lost."
+            ),
+        }
+    }
+}

@@ -50,10 +50,18 @@ pub(super) fn run(data: &Path, invocation: Invocation) -> Result<(), RunError> {
     let mut server = serve.options(stores.len())?;
     // The standard library doesn't have random numbers, but `RandomState` is seeded with some.
     let new = || ClusterId(RandomState::new().hash_one(0));
+    let has_grown = known.iter().flat_map(|it| it.addresses.keys()).any(|id| !stores.contains(id));
     let cluster = known.map_or_else(new, |record| record.standing.cluster);
     let listeners: Vec<TcpListener> =
         (0..).zip(&stores).map(|(k, _)| listen_from(args.port, k)).collect::<Result<_, _>>()?;
-    let mut doors = listen_for_stores(args.port, &stores, server.tls.clone());
+    let mut doors = match listen_for_stores(args.port, &stores, server.tls.clone()) {
+        // The stores in this process need no ports to reach each other.
+        Err(error) if !has_grown => {
+            log::warn!("other stores cannot join this cluster: {error}");
+            Doors::default()
+        }
+        doors => doors?,
+    };
     // From here on, Ctrl-C causes an orderly shutdown.
     let (events, ended) = watch_signals(serve, &server)?;
     let mut watched = Probes::start(serve, stores.len(), &ended)?;
@@ -154,29 +162,31 @@ fn start_stores(
 fn listen_from(first: u16, k: u16) -> Result<TcpListener, RunError> {
     let port = first.checked_add(k).ok_or(RunError::Ports { first })?;
     listen(&SocketAddr::from((Ipv4Addr::LOCALHOST, port)).to_string())
+        .map_err(|error| RunError::ClusterPort(Box::new(error)))
 }
 
 /// For connections from stores in other processes to those in this one.
+#[derive(Default)]
 struct Doors {
     addresses: BTreeMap<StoreId, String>,
     listeners: BTreeMap<StoreId, TcpListener>,
     tls: Option<Arc<Tls>>,
 }
 
-/// Binds the ports for other stores, which come after those for clients. The cluster also works
-/// without them, so it doesn't matter if one is in use.
-fn listen_for_stores(first: u16, stores: &[StoreId], tls: Option<Arc<Tls>>) -> Doors {
-    let mut doors = Doors { addresses: BTreeMap::new(), listeners: BTreeMap::new(), tls };
+/// Binds the ports for other stores, which come after those for clients. It's all or none, since a
+/// store with a port would look for a neighbor without one on the network.
+fn listen_for_stores(
+    first: u16,
+    stores: &[StoreId],
+    tls: Option<Arc<Tls>>,
+) -> Result<Doors, RunError> {
+    let mut doors = Doors { tls, ..Doors::default() };
     for (k, &store) in (stores.len() as u16..).zip(stores) {
-        match listen_from(first, k).and_then(|door| Ok((door.local_addr()?, door))) {
-            Ok((address, door)) => {
-                doors.addresses.insert(store, address.to_string());
-                doors.listeners.insert(store, door);
-            }
-            Err(error) => log::warn!("other stores cannot join this cluster: {error}"),
-        }
+        let door = listen_from(first, k)?;
+        doors.addresses.insert(store, door.local_addr()?.to_string());
+        doors.listeners.insert(store, door);
     }
-    doors
+    Ok(doors)
 }
 
 impl Doors {

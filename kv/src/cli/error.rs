@@ -27,6 +27,8 @@ pub(crate) enum RunError {
     Password { path: PathBuf, source: io::Error },
     #[error("can't listen on {address}: {source}{}", listen_hint(source))]
     Listen { address: String, source: io::Error },
+    #[error("{0}. Use --port to move the cluster to other ports")]
+    ClusterPort(Box<RunError>),
     #[error("port {first} is too high: there are not enough ports after it for all stores")]
     Ports { first: u16 },
     #[error(
@@ -166,6 +168,7 @@ impl RunError {
             | RunError::NewStore(_)
             | RunError::NoAddress(_)
             | RunError::Saved(_) => true,
+            RunError::ClusterPort(error) => error.is_permanent(),
             RunError::Listen { source, .. } => is_wrong_setting(source),
             RunError::Directory(DirectoryError::InUse { .. }) => false,
             RunError::Directory(DirectoryError::Io { source, .. }) => is_wrong_setting(source),

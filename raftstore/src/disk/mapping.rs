@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use memmap2::{Advice, MmapOptions, MmapRaw, UncheckedAdvice};
+use rustix::io::Errno;
 
 use super::LogView;
 use crate::platform;
@@ -53,7 +54,7 @@ impl AsRef<[u8]> for LentBytes {
 impl FileMap {
     /// The file must already have its final size.
     pub(super) fn new(file: &File) -> io::Result<FileMap> {
-        let map = MmapOptions::new().map_raw_read_only(file)?;
+        let map = MmapOptions::new().map_raw_read_only(file).map_err(explain)?;
         let (fixed, is_growing) = Default::default();
         Ok(FileMap(Arc::new(Mapping { map, fixed, is_growing })))
     }
@@ -144,7 +145,7 @@ pub(super) struct AppendMap {
 impl AppendMap {
     /// The file must already have its final size.
     pub(super) fn new(file: &File) -> io::Result<AppendMap> {
-        let writable = MmapOptions::new().map_raw(file)?;
+        let writable = MmapOptions::new().map_raw(file).map_err(explain)?;
         // A fault must not read ahead, because the kernel would use large folios for that.
         writable.advise(Advice::Random)?;
         let readable = FileMap::new(file)?;
@@ -230,5 +231,38 @@ pub fn explain_bus_errors() -> io::Result<()> {
     match unsafe { libc::signal(libc::SIGBUS, handler as libc::sighandler_t) } {
         libc::SIG_ERR => Err(io::Error::last_os_error()),
         _ => Ok(()),
+    }
+}
+
+/// Names the cause of a failed mapping. File systems without mappings don't agree on an error code.
+fn explain(error: io::Error) -> io::Error {
+    let is_shortage_or_damage = matches!(
+        Errno::from_io_error(&error),
+        Some(Errno::NOMEM | Errno::AGAIN | Errno::NFILE | Errno::NOSPC | Errno::DQUOT | Errno::IO)
+    );
+    if is_shortage_or_damage {
+        return error;
+    }
+
+    let text = format!(
+        "the file system refuses to map the file into memory (mmap: {error}), as shared folders \
+         may. Put the data directory on a local file system, such as ext4 or XFS"
+    );
+    io::Error::new(io::ErrorKind::Unsupported, text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refused_mapping_is_explained_unless_memory_is_short() {
+        let file = File::options().read(true).write(true).open("/dev/null").expect("it exists");
+        for error in [FileMap::new(&file).err(), AppendMap::new(&file).err()] {
+            let text = error.expect("this device has no mappings").to_string();
+            assert!(text.contains("on a local file system"), "{text}");
+        }
+        assert_eq!(explain(Errno::INVAL.into()).kind(), io::ErrorKind::Unsupported);
+        assert_eq!(explain(Errno::NOMEM.into()).kind(), io::ErrorKind::OutOfMemory);
     }
 }

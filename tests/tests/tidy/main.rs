@@ -1,6 +1,7 @@
 //! Rules that the compiler can't check, e.g. the dependencies of each crate, and whether lists
 //! match the code.
 
+mod checkout;
 mod coverage;
 mod failures;
 mod guides;

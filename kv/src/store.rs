@@ -244,11 +244,16 @@ impl RunningStore {
     /// Completes the commands in progress, hands over leadership and closes the log. If the store
     /// has failed (now or earlier), this returns the error.
     pub fn stop(&self) -> Result<(), NodeError> {
+        self.stop_clients();
+        self.backend.node.stop()
+    }
+
+    /// Completes the commands in progress, and closes the clients' connections.
+    pub(crate) fn stop_clients(&self) {
         self.stopper.stop();
         let serve = self.serve.lock().take();
         // Panics were already logged.
         let _ = serve.map(JoinHandle::join);
-        self.backend.node.stop()
     }
 }
 

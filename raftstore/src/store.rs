@@ -48,7 +48,7 @@ mod tail;
 mod ticks;
 mod worklists;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use bytes::Bytes;
@@ -131,6 +131,8 @@ pub struct Store<M: Machine> {
     /// Commands and reads in all regions.
     pending: usize,
     space: DiskSpace,
+    /// See [`Host::set_unfit`](crate::forward::Host::set_unfit).
+    pub(crate) unfit: BTreeSet<StoreId>,
     free_bytes: u64,
     counters: Counters,
     /// Stores that have sent messages no correct store would send.
@@ -168,6 +170,7 @@ impl<M: Machine> Store<M> {
             delays: Delays::default(),
             pending: 0,
             space: DiskSpace::new(config.store),
+            unfit: BTreeSet::new(),
             free_bytes: u64::MAX,
             counters: Counters::default(),
             implausible: Vec::new(),
@@ -538,14 +541,17 @@ impl<M: Machine> Store<M> {
         self.pending + self.roll_calls.len()
     }
 
-    /// Hands leadership to another store, or without `to`, to the one with the longest log. If that
+    /// Hands leadership to another store, or without `to`, to a fit one with the whole log. If that
     /// fails, the leader remains. It's an error if this store isn't the leader.
     pub fn transfer(&mut self, region: RegionId, to: Option<StoreId>) -> Result<(), Refusal> {
         self.input(region);
         let group = self.groups.get_mut(&region).ok_or(Refusal::RegionNotFound(region))?;
         // These proposals came first, and a leader that hands over accepts none.
         group.propose_gathered(&mut self.early.tasks);
-        group.transfer(to.or_else(|| group.successor(&self.space)))
+        match to {
+            Some(to) => group.transfer(to),
+            None => group.resign(&self.space, &self.unfit),
+        }
     }
 
     /// Gives the vote of one store to another, which is a learner, as soon as that has acknowledged a

@@ -175,6 +175,16 @@ pub fn repair(
     service.repair(stores, accepts_loss, KvCallback::new(reply));
 }
 
+/// Like [`KvService::transfer`], but only succeeds, and keeps the planner away, once the store leads.
+pub fn transfer_and_confirm(
+    service: &KvService,
+    region: RegionId,
+    to: StoreId,
+    callback: KvCallback,
+) {
+    service.transfer_and_confirm(region, to, callback);
+}
+
 /// For the simulator: returns the locks in other regions whose shares a commit executes.
 #[must_use]
 pub fn committed_locks(body: &[u8]) -> Vec<(RegionId, raft::Index)> {

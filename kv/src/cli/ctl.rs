@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::output::{remark, say};
 use super::{repair, shortage};
-use crate::client::connection::{AdminConnection, AskError};
+use crate::client::connection::{AdminConnection, AskError, Credentials};
 use crate::options::{self, ConnectArgs};
 use crate::server::CTL_HELP;
 
@@ -43,6 +43,9 @@ const LOOK_PERIOD: Duration = Duration::from_millis(200);
 /// If a removal takes longer than this, `--wait` prints the reason.
 const EXPLAIN_AFTER: Duration = Duration::from_secs(3);
 
+/// A store that runs answers a transfer sooner than this.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(9);
+
 /// A value of `change_waits_for` in the reply to `CTL STORES`, and the event that ends the wait.
 type Reason = (&'static str, &'static str);
 
@@ -55,9 +58,13 @@ pub(crate) fn run(args: &CtlArgs) -> Result<(), AskError> {
         say(&after_help());
         return Ok(());
     }
-    let mut connection = AdminConnection::open(&args.address, &args.connect)?;
     let words: Vec<&str> =
         ["CTL"].into_iter().chain(args.words.iter().map(String::as_str)).collect();
+    if words[1].eq_ignore_ascii_case("transfer") {
+        return transfer(args, &words);
+    }
+
+    let mut connection = AdminConnection::open(&args.address, &args.connect)?;
     if repair::is_named(args) {
         return repair::run(&mut connection, &args.address, &words);
     }
@@ -108,6 +115,23 @@ pub(crate) fn run(args: &CtlArgs) -> Result<(), AskError> {
         // Stores that were given up aren't listed, so all may look well.
         point_out_missing_copies(&connection.ask(&["CTL", "REGIONS"]).unwrap_or_default());
     }
+    Ok(())
+}
+
+/// Ends within ten seconds, even if the store that it asks is frozen.
+fn transfer(args: &CtlArgs, words: &[&str]) -> Result<(), AskError> {
+    let began = Instant::now();
+    let credentials = Credentials::read(&args.connect)?;
+    let mut connection =
+        AdminConnection::open_within(&args.address, &credentials, TRANSFER_TIMEOUT)?;
+    connection.set_timeout(TRANSFER_TIMEOUT.saturating_sub(began.elapsed()).max(LOOK_PERIOD))?;
+
+    let reply = connection.ask(words).inspect_err(|error| {
+        if matches!(error, AskError::Lost { .. }) {
+            remark("the outcome of the transfer is unknown");
+        }
+    })?;
+    say(&text(&reply));
     Ok(())
 }
 

@@ -3,6 +3,7 @@
 //! A leader that stops keeps its connections open until it has heard from the next leader, and no
 //! store has forwarded a request for 100 ms. The other stores retry what it refuses or hands back,
 //! such as a running script, and it finishes the rest.
+//! If the whole cluster stops, there is no next leader, and the stores only wait for their clients.
 
 use std::fmt::Display;
 use std::io;
@@ -163,6 +164,16 @@ pub(super) fn until_stopped(
 
 /// Stops all stores at the same time, and returns the first error.
 pub(super) fn stop(stores: &[Arc<RunningStore>]) -> Result<(), RunError> {
+    if stores.len() > 1 && !can_others_take_over(stores) {
+        // The last commands of each store's clients need the other stores.
+        std::thread::scope(|scope| {
+            for store in stores {
+                scope.spawn(|| store.stop_clients());
+            }
+        });
+        stores.iter().for_each(|store| store.node().stop_at_once());
+    }
+
     std::thread::scope(|scope| {
         let stopping: Vec<_> =
             stores.iter().map(|store| (store.store(), scope.spawn(|| store.stop()))).collect();
@@ -175,4 +186,11 @@ pub(super) fn stop(stores: &[Arc<RunningStore>]) -> Result<(), RunError> {
         }
         outcome
     })
+}
+
+/// Returns whether stores in other processes are a majority in any region of these stores.
+fn can_others_take_over(stores: &[Arc<RunningStore>]) -> bool {
+    let stays = |id: &StoreId| stores.iter().all(|store| store.store() != *id);
+    let mut regions = stores.iter().flat_map(|store| store.node().statuses()).map(|it| it.region);
+    regions.any(|it| is_majority(it.voters().filter(stays).count(), it.voters().count()))
 }

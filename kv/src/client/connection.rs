@@ -104,7 +104,7 @@ impl AdminConnection {
 
     /// Connects to a store, and authenticates if there is a password. `timeout` applies to each
     /// step, and to later replies.
-    pub(super) fn open_within(
+    pub(crate) fn open_within(
         address: &str,
         credentials: &Credentials,
         timeout: Duration,
@@ -149,7 +149,7 @@ impl AdminConnection {
     }
 
     /// Sets how long the store may be silent.
-    pub(super) fn set_timeout(&self, timeout: Duration) -> Result<(), AskError> {
+    pub(crate) fn set_timeout(&self, timeout: Duration) -> Result<(), AskError> {
         let socket = self.stream.get_ref().socket();
         let set =
             socket.set_read_timeout(Some(timeout)).and(socket.set_write_timeout(Some(timeout)));

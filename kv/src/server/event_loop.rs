@@ -372,6 +372,11 @@ impl EventLoop {
     /// Closes connections after their pending replies, if the error calls for another store.
     #[cold]
     fn fail_over(&mut self, failed: &mut Connection, error: &Error) {
+        // A transfer times out if its target is in trouble, which says nothing about this store.
+        if failed.session.last_command == "ctl" {
+            return;
+        }
+
         let ServerState { failover, backend, now, .. } = &mut self.world;
         let disconnect = failover.on_error(error, || backend.status(), *now);
         let close =

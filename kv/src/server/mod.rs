@@ -117,7 +117,7 @@ use mio::{Interest, Poll, Waker};
 use raft::RoleKind;
 use raftstore::disk::WriteRoute;
 use raftstore::transport::tls::Tls;
-use raftstore::{StoreId, StoreStatus};
+use raftstore::{StoreChange, StoreId, StoreStatus};
 pub use regions::RegionCommand;
 pub(crate) use regions::{describe_repair, is_moving};
 use state::ServerState;
@@ -126,7 +126,7 @@ use subtle::ConstantTimeEq;
 use crate::Program;
 use crate::answer::Error;
 use crate::callback::KvCallback;
-use crate::command::Request;
+use crate::command::{Op, Request};
 use crate::machine::RegionSnapshot;
 use crate::memory;
 use crate::service::{Backup, RegionInfo, Zone};
@@ -328,9 +328,13 @@ pub trait Backend: Send + Sync + 'static {
     }
 
     /// Carries out a command without blocking, and answers with a single
-    /// [`OpResult::Count`](crate::OpResult::Count). By default, all of them are rejected.
+    /// [`OpResult::Count`](crate::OpResult::Count). By default, a transfer of the first region goes
+    /// to [`Backend::submit`], and all others are rejected.
     fn change_regions(&self, command: RegionCommand, callback: KvCallback) {
-        let _ = command;
+        if let RegionCommand::Transfer(raftstore::RegionId::FIRST, to) = command {
+            let change = StoreChange::Lead(to).encode().into();
+            return self.submit(&mut vec![(Op::ChangeStores { change }.into(), callback)]);
+        }
         callback.answer(Err(Error::Rejected("this server has no regions".into())));
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kv_db::internal::repair_step;
+use kv_db::internal::{repair_step, transfer_and_confirm};
 use kv_db::node::KvNode;
 use parking_lot::Mutex;
 use raftstore::node::Pass;
@@ -114,7 +114,7 @@ impl Backend for StoreBackend {
             RegionCommand::Split(key) => self.node.service().split(key, callback),
             RegionCommand::Merge(region) => self.node.service().merge(region, callback),
             RegionCommand::Transfer(region, to) => {
-                self.node.service().transfer(region, to, callback);
+                transfer_and_confirm(self.node.service(), region, to, callback);
             }
             RegionCommand::SetRegionBytes(bytes) => {
                 self.node.service().set_region_bytes(bytes, callback);

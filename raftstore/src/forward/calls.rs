@@ -25,6 +25,7 @@ pub struct Call<W> {
     pub(super) deadline: Duration,
     hops: u32,
     pub(super) is_movable: bool,
+    pub(super) is_direct: bool,
     /// What the client is told if no attempt succeeds.
     pub(super) refusal: Option<Refusal>,
 }
@@ -41,7 +42,16 @@ impl<W> Call<W> {
     /// Creates a call. No attempt begins after `deadline`, which is on the clock of
     /// [`Host::now`](super::Host::now).
     pub fn new(region: RegionId, body: Bytes, waiter: W, deadline: Duration) -> Call<W> {
-        Call { region, body, waiter, deadline, hops: 0, is_movable: false, refusal: None }
+        Call {
+            region,
+            body,
+            waiter,
+            deadline,
+            hops: 0,
+            is_movable: false,
+            is_direct: false,
+            refusal: None,
+        }
     }
 
     /// Passes the outcome to [`Protocol::conclude`](super::Protocol::conclude), which may take the
@@ -49,6 +59,13 @@ impl<W> Call<W> {
     #[must_use]
     pub fn movable(self) -> Call<W> {
         Call { is_movable: true, ..self }
+    }
+
+    /// Makes a single attempt, so that only the store that is asked can execute the command.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn direct(self) -> Call<W> {
+        Call { is_direct: true, ..self }
     }
 
     pub(super) fn is_late(&self, now: Duration) -> bool {

@@ -84,6 +84,12 @@ pub trait Host<M: Machine>: Send + Sync + 'static {
         let _ = (region, from, to);
     }
 
+    /// Names the stores that should only take over from this one if no other can.
+    #[doc(hidden)]
+    fn set_unfit(&self, stores: BTreeSet<StoreId>) {
+        let _ = stores;
+    }
+
     /// Refuses these stores for good, and returns all that were ever fenced. If any is new, this is
     /// the one method that waits for the disk.
     #[doc(hidden)]

@@ -181,7 +181,7 @@ impl<P: Protocol> Forwarder<P> {
 
     /// Passes on an outcome, or retries the command if it wasn't executed.
     fn settle(self: &Arc<Self>, mut call: Call<Waiter<P>>, outcome: P::Outcome) {
-        match P::retry(&outcome) {
+        match P::retry(&outcome).filter(|_| !call.is_direct) {
             None if call.is_movable => self.protocol.conclude(call.body, call.waiter, outcome),
             None => P::answer(call.waiter, outcome),
             Some(Retry::At(_)) if call.is_late(self.protocol.host().now()) => self.park(call),
@@ -211,6 +211,7 @@ impl<P: Protocol> Forwarder<P> {
         let Some(call) = self.calls.lock().take(id, None) else { return };
         match why {
             Refusal::TooLarge { .. } => call.waiter.refuse(why),
+            _ if call.is_direct => call.waiter.refuse(why),
             _ => self.park(call),
         }
     }

@@ -93,6 +93,8 @@ pub enum Taken {
     /// Call [`LoopControl::begin_stop`].
     Stop,
     Failed(NodeError),
+    #[doc(hidden)]
+    StopAtOnce,
 }
 
 /// The state behind the decisions of one store's loop.
@@ -100,6 +102,8 @@ pub enum Taken {
 pub struct LoopControl {
     /// Other stores have until then to take over during a shutdown.
     stop_by: Option<u64>,
+    /// A shutdown has begun in which other stores should take over.
+    hands_over: bool,
     /// This store led when the shutdown began, and hasn't heard from the next leader yet.
     awaits_successor: bool,
     /// Requests from other stores, or the replies, may be in flight until then.
@@ -154,6 +158,13 @@ impl LoopControl {
             Input::SnapshotSent(id, arrived) => store.snapshot_sent(id, arrived),
             Input::Failed(error) => return Taken::Failed(error),
             Input::Stop => return Taken::Stop,
+            Input::StopAtOnce => return Taken::StopAtOnce,
+            Input::Unfit(stores) => {
+                store.unfit = stores;
+                if self.hands_over {
+                    store.resign();
+                }
+            }
         }
         Taken::Bytes(0)
     }
@@ -199,7 +210,7 @@ impl LoopControl {
         let has_changed = mem::replace(&mut self.was_disk_full, is_full) != is_full;
 
         // Keep trying during a shutdown, since this store could be reelected.
-        if self.is_stopping() || (has_changed && is_full && store.has_space_elsewhere()) {
+        if self.hands_over || (has_changed && is_full && store.has_space_elsewhere()) {
             store.resign();
         }
         has_changed.then_some(is_full)
@@ -221,9 +232,19 @@ impl LoopControl {
         deadline: u64,
         has_service: bool,
     ) {
-        self.stop_by.get_or_insert(deadline);
+        if self.is_stopping() {
+            return;
+        }
+
+        self.stop_by = Some(deadline);
+        self.hands_over = true;
         self.awaits_successor |= has_service && !store.is_resigned();
         store.resign();
+    }
+
+    /// Stops after this turn, without a handover.
+    pub(super) fn stop_at_once(&mut self) {
+        self.stop_by = Some(0);
     }
 
     #[must_use]

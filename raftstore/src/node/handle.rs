@@ -185,6 +185,12 @@ impl<M: Machine> NodeHandle<M> {
         }
     }
 
+    /// Begins a stop without a handover, for when no store will be left to take over.
+    #[doc(hidden)]
+    pub fn stop_at_once(&self) {
+        self.0.tell(Input::StopAtOnce);
+    }
+
     /// Hands over leadership and stops the store, which takes little longer than
     /// [`NodeConfig::stop_timeout`] unless the disk hangs. Returns the error that stopped it
     /// earlier, if any.

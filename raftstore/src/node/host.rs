@@ -138,6 +138,10 @@ impl<M: Machine> Host<M> for NodeHost<M> {
         self.node.contacts()
     }
 
+    fn set_unfit(&self, stores: BTreeSet<StoreId>) {
+        self.node.0.tell(Input::Unfit(stores));
+    }
+
     fn move_vote(&self, region: RegionId, from: StoreId, to: StoreId) {
         self.node.0.tell(Input::MoveVote { region, from, to });
     }

@@ -1,5 +1,7 @@
 //! What the main loop waits for.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use raft::Body;
 
@@ -58,6 +60,12 @@ pub enum Input<M: Machine> {
     Failed(NodeError),
     /// Shut down in an orderly way.
     Stop,
+    /// Shut down without a handover.
+    #[doc(hidden)]
+    StopAtOnce,
+    /// See [`Host::set_unfit`](crate::forward::Host::set_unfit).
+    #[doc(hidden)]
+    Unfit(BTreeSet<StoreId>),
 }
 
 /// An input in the inbox. If it's a proposal whose stages are timed, this has its region and time.
@@ -129,6 +137,8 @@ impl<M: Machine> Input<M> {
             | Input::SnapshotSent(..)
             | Input::Hashed(..)
             | Input::Failed(_)
+            | Input::Unfit(_)
+            | Input::StopAtOnce
             | Input::Stop => {}
         }
     }

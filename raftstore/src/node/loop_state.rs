@@ -191,6 +191,10 @@ impl<M: Machine> LoopState<M> {
         self.control.begin_stop(store, deadline, has_service);
     }
 
+    pub(super) fn stop_at_once(&mut self) {
+        self.control.stop_at_once();
+    }
+
     /// Returns whether the graceful stop is over, see [`LoopControl::may_stop`].
     pub fn may_stop(&mut self, store: &Store<M>, now: u64, has_request: bool) -> bool {
         self.control.watch_requests(now, has_request);

@@ -113,7 +113,7 @@ impl<M: Machine> Monitor<M> {
             }
             Taken::Snapshot { file, .. } => incoming::discard(&*self.node.disk, &file),
             Taken::Failed(error) => return Err(error),
-            Taken::Reports { .. } | Taken::Bytes(_) | Taken::Stop => {}
+            Taken::Reports { .. } | Taken::Bytes(_) | Taken::Stop | Taken::StopAtOnce => {}
         }
         store.halted().map_or(Ok(()), |halt| Err(halt.clone().into()))
     }

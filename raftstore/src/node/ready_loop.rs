@@ -229,6 +229,7 @@ impl<M: Machine> ReadyLoop<M> {
         match taken {
             Taken::Bytes(_) if self.state.is_round_full() => self.send(),
             Taken::Bytes(_) => {}
+            Taken::StopAtOnce => self.state.stop_at_once(),
             Taken::Stop => self.state.begin_stop(&mut self.store, now(), self.node.has_service()),
             taken => self.monitor.after_input(&mut self.store, taken)?,
         }

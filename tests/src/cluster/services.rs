@@ -292,6 +292,10 @@ impl Host<KvMachine> for Judged {
         self.host.contacts()
     }
 
+    fn set_unfit(&self, stores: BTreeSet<StoreId>) {
+        self.host.set_unfit(stores);
+    }
+
     fn move_vote(&self, region: RegionId, from: StoreId, to: StoreId) {
         self.host.move_vote(region, from, to);
     }

@@ -27,6 +27,7 @@ pub(super) enum Order<M: Machine> {
     MoveVote { region: RegionId, from: StoreId, to: StoreId },
     Repair(Repair),
     Tails(TailOrder),
+    Unfit(BTreeSet<StoreId>),
 }
 
 /// What a service can see, as of the last time the world has called it.
@@ -113,6 +114,10 @@ impl<M: Machine> Host<M> for SimHost<M> {
         let mut found = self.seen.lock().running.clone();
         found.retain(|_, contact| contact.is_alive());
         self.claim.upgrade().map(|claim| claim.contacts(found)).unwrap_or_default()
+    }
+
+    fn set_unfit(&self, stores: BTreeSet<StoreId>) {
+        self.order(Order::Unfit(stores));
     }
 
     fn move_vote(&self, region: RegionId, from: StoreId, to: StoreId) {

@@ -19,7 +19,7 @@ const FIRST: RegionId = RegionId::FIRST;
 /// Of the services.
 const TIMEOUT: Time = ms(500);
 
-fn started(stores: u64) -> Cluster {
+pub(crate) fn started(stores: u64) -> Cluster {
     let mut cluster = Cluster::sim(stores, 1);
     cluster.ignore_history();
     cluster.must_transfer_leader(FIRST, S1);
@@ -310,7 +310,7 @@ fn set_zone(cluster: &mut Cluster, store: StoreId) {
 }
 
 /// Returns a cluster whose leaders belong on S1.
-fn with_leader_zone() -> Cluster {
+pub(crate) fn with_leader_zone() -> Cluster {
     let mut cluster = Cluster::sim(3, 1);
     set_zone(&mut cluster, S1);
     cluster.run_for(2 * TIMEOUT);

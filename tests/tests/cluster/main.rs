@@ -22,6 +22,7 @@ mod basic;
 mod batches;
 mod failures;
 mod half_broken;
+mod handover;
 mod history;
 mod latency;
 #[cfg(feature = "stores")]

@@ -322,3 +322,15 @@ fn a_join_that_leaves_a_single_voter_says_how_to_get_more() {
     let hint = || fs::read_to_string(&log).unwrap().find("raftkv ctl set replicas 3");
     wait_for("the hint", LONG, hint).unwrap();
 }
+
+#[test]
+fn a_transfer_to_a_frozen_store_is_no_success() {
+    let mut stores = start(3);
+    let address = stores.address(0).to_string();
+    let transfer = |to| run(&["ctl", "--address", &address, "transfer", "1", to]);
+    wait_for("a transfer", LONG, || (transfer("1").0 == 0).then_some(())).unwrap();
+
+    stores.pause(2).unwrap();
+    let (code, text) = transfer("3");
+    assert_eq!(code, 1, "{text}");
+}

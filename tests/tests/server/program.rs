@@ -206,6 +206,41 @@ fn a_taken_port_is_named() {
     assert!(text.contains(&format!("can't listen on 127.0.0.1:{taken}: ")), "{text}");
 }
 
+#[test]
+fn with_any_port_taken_all_stores_serve_or_the_way_out_is_named() {
+    for k in 0..6 {
+        let scene = Scene::new();
+        let taken = scene.ports.at(k);
+        let _listener = TcpListener::bind((Ipv4Addr::LOCALHOST, taken)).unwrap();
+
+        let text = if k < 3 {
+            let (code, text) = run(&scene.cluster(0, &[]));
+            assert_eq!(code, 1);
+            text
+        } else {
+            let running = scene.start(&scene.cluster(0, &[]));
+            (0..3).for_each(|store| must_succeed(scene.ports.at(store), "SET k v"));
+            running.stop(Signal::INT)
+        };
+        assert!(text.contains(&format!(":{taken}: ")) && text.contains("Use --port"), "{text}");
+    }
+}
+
+fn must_succeed(port: u16, command: &str) {
+    wait_for(command, LONG, || (ask(port, command) == "OK").then_some(())).unwrap();
+}
+
+#[test]
+fn a_whole_cluster_stops_without_a_handover() {
+    let scene = Scene::new();
+    let running = scene.start(&scene.cluster(0, &["--election-timeout", "2s"]));
+    (0..3).for_each(|store| must_succeed(scene.ports.at(store), "SET k v"));
+
+    let text = running.stop(Signal::INT);
+    let (before, after) = text.split_once("stopping").unwrap();
+    assert!(before.contains("is candidate") && !after.contains("is candidate"), "{text}");
+}
+
 fn metrics(port: u16) -> String {
     let mut socket = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).unwrap();
     socket.set_read_timeout(Some(LONG)).unwrap();

@@ -15,6 +15,7 @@ use crate::directory::{Standing, Zone};
 use crate::machine::callback::KvCallback;
 use crate::service::placement::repair::Appraisal;
 use crate::service::router::admin::Goal;
+use crate::service::router::transfer::Transfer;
 
 impl KvService {
     /// Returns all regions in the order of their keys, according to this store's directory.
@@ -92,18 +93,32 @@ impl KvService {
     }
 
     /// Makes a voter the leader of a region, and keeps the planner from undoing that for
-    /// [`ServiceOptions::dead_after`](super::ServiceOptions::dead_after).
+    /// [`ServiceOptions::dead_after`](super::ServiceOptions::dead_after). The answer means that the
+    /// leader has accepted the request, and not that the voter has taken over.
     pub fn transfer(&self, region: RegionId, to: StoreId, callback: KvCallback) {
         if region == RegionId::FIRST {
             let change = StoreChange::Lead(to).encode().into();
             return self.submit(region, [(Op::ChangeStores { change }.into(), callback)]);
         }
-        let row = self.context.shared.directory.read().row(region).cloned();
-        if row.is_none_or(|row| row.standing != Standing::Live) {
-            return callback.answer(Err(Error::Rejected(format!("no region {region}"))));
+        match self.check_live(region) {
+            Ok(()) => self.router.transfer(region, to, self.context.pinning(region, callback)),
+            Err(why) => callback.answer(Err(why)),
         }
+    }
 
-        self.router.transfer(region, to, self.context.pinning(region, callback));
+    pub(crate) fn transfer_and_confirm(&self, region: RegionId, to: StoreId, callback: KvCallback) {
+        match self.check_live(region) {
+            Ok(()) => Transfer::start(&self.context, region, to, callback),
+            Err(why) => callback.answer(Err(why)),
+        }
+    }
+
+    fn check_live(&self, region: RegionId) -> Result<(), Error> {
+        let standing = self.context.shared.directory.read().row(region).map(|row| row.standing);
+        match region == RegionId::FIRST || standing == Some(Standing::Live) {
+            true => Ok(()),
+            false => Err(Error::Rejected(format!("no region {region}"))),
+        }
     }
 
     pub(crate) fn repair(

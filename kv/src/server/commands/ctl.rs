@@ -97,15 +97,10 @@ fn transfer(ctx: &mut Context<'_>, region: &Bytes, store: &Bytes) -> Result<(), 
         )));
     }
 
-    if region == RegionId::FIRST {
-        change(ctx, &StoreChange::Lead(store));
-        return Ok(());
-    }
-
     // The region itself would say that there is no such store.
     let info = ctx.world.backend.regions().into_iter().find(|info| info.region.id == region);
     let is_elsewhere = info.is_some_and(|info| !info.region.has_member_on(store));
-    if is_elsewhere && stores.iter().any(|other| other.id == store) {
+    if region != RegionId::FIRST && is_elsewhere && stores.iter().any(|other| other.id == store) {
         return Err(Failure::new(format!("ERR store {store} has no replica of region {region}")));
     }
     ctx.batch.change_regions(RegionCommand::Transfer(region, store));

@@ -505,6 +505,11 @@ fn a_store_that_is_cut_off_disconnects_the_clients_of_sentinel() {
     write();
     let port = server.address.port().to_string();
     sentinel.ask(ASK, &format!("*2 $9 127.0.0.1 ${} {port}", port.len()));
+    // An operator's command may time out because of another store.
+    sentinel.send("CTL TRANSFER 1 2\r\n");
+    assert!(sentinel.line().starts_with("-TRYAGAIN no leader "));
+    idle.ask("PING", "+PONG");
+
     write();
     writer.expect_end();
     idle.expect_end();

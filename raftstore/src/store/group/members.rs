@@ -177,22 +177,6 @@ impl MemberWatch {
 }
 
 impl<M: Machine> Group<M> {
-    /// Transfers leadership once the next leader has written all that this one has applied.
-    pub(super) fn hand_over(&mut self, now: u64, to: StoreId) {
-        let Some(to) = self.region.peer_on(to).map(|peer| peer.id) else { return };
-        if !self.is_leader() || to == self.raw.id() {
-            return;
-        }
-
-        self.wake();
-        let progress = self.raw.status().progress;
-        if progress.iter().any(|(id, it)| *id == to && it.matched >= self.applied) {
-            self.raw.transfer_leader(to);
-        } else {
-            self.members.wish(MemberStep::Transfer(to), now + 2 * self.watch_ticks.0);
-        }
-    }
-
     /// See [`Store::move_vote`](crate::store::Store::move_vote).
     pub(crate) fn move_vote(&mut self, now: u64, from: StoreId, to: StoreId) {
         let (region, status) = (&self.region, self.raw.status());

@@ -7,6 +7,7 @@
 mod backlog;
 mod checks;
 mod compaction;
+mod handover;
 mod members;
 mod quiet;
 mod reads;
@@ -38,6 +39,7 @@ pub(crate) use checks::PAUSE_FACTOR;
 use checks::StateChecks;
 use compaction::Compaction;
 pub(crate) use compaction::CompactionLimits;
+use handover::Handover;
 use members::MemberWatch;
 use quiet::Rest;
 pub(crate) use quiet::{Notice, may_be_quiet};
@@ -87,6 +89,7 @@ pub(crate) struct Group<M: Machine> {
     written: HardState,
     compaction: Compaction,
     members: MemberWatch,
+    handover: Option<Box<Handover>>,
     /// Ticks since the last message from the leader.
     unheard_ticks: u64,
     /// The leader's commit index when entries last didn't fit on this disk, and the tick since
@@ -146,6 +149,7 @@ impl<M: Machine> Group<M> {
             written: raw.hard_state(),
             compaction: Compaction::new(raw.compacted().index, durable),
             members: MemberWatch::default(),
+            handover: None,
             unheard_ticks: 0,
             stalled: (0, 0),
             backlog: backlog::Backlog::new(config),
@@ -321,6 +325,9 @@ impl<M: Machine> Group<M> {
         if self.raw.leader() == Some(sender) {
             self.unheard_ticks = 0;
         }
+        if self.handover.is_some() {
+            self.continue_handover();
+        }
         stepped
     }
 
@@ -386,7 +393,7 @@ impl<M: Machine> Group<M> {
             self.region = Arc::new(region);
         }
         if let Some(store) = report.effects.lead {
-            self.hand_over(now, store);
+            self.hand_over(store);
         }
         let applied = self.raw.applied_index();
         let compaction = &mut self.compaction;
@@ -439,6 +446,7 @@ impl<M: Machine> Group<M> {
     pub(crate) fn tick(&mut self, now: u64, space: &DiskSpace, out: &mut Outgoing) {
         self.resume(now, out);
         self.raw.tick();
+        self.tick_handover();
         self.unheard_ticks += 1;
         let expired = self.reads.expired(now);
         self.reads_expired += expired.len() as u64;
@@ -542,27 +550,17 @@ impl<M: Machine> Group<M> {
         }
     }
 
-    /// Transfers leadership to the given store, if any.
-    pub(crate) fn transfer(&mut self, to: Option<StoreId>) -> Result<(), Refusal> {
+    /// Transfers leadership to the given store, whether or not it is fit.
+    pub(crate) fn transfer(&mut self, to: StoreId) -> Result<(), Refusal> {
         if !self.is_leader() {
             return Err(self.not_leader());
         }
-        if let Some(target) = to.and_then(|store| self.region.peer_on(store)).map(|peer| peer.id) {
+        if let Some(target) = self.region.peer_on(to).map(|peer| peer.id) {
+            self.handover = None;
             self.wake();
             self.raw.transfer_leader(target);
         }
         Ok(())
-    }
-
-    /// Returns the best store to take over (preferably one whose disk isn't full).
-    pub(crate) fn successor(&self, space: &DiskSpace) -> Option<StoreId> {
-        let me = self.raw.id();
-        let progress = self.raw.status().progress;
-        let voters = progress.iter().filter(|(id, pr)| *id != me && !pr.is_learner);
-        let stores = voters.filter_map(|(id, pr)| Some((self.store_of(*id)?, pr)));
-        stores
-            .max_by_key(|(store, pr)| (pr.recent_active, space.has_room_on(*store, 1), pr.matched))
-            .map(|(store, _)| store)
     }
 
     pub(crate) fn campaign(&mut self) {
@@ -706,7 +704,12 @@ impl<M: Machine> Group<M> {
         }
         let callbacks = std::mem::take(&mut self.callbacks);
         let (count, bytes) = (callbacks.len(), std::mem::take(&mut self.gathered_bytes));
-        match self.raw.propose_entries(std::mem::take(&mut self.entries)) {
+        let entries = std::mem::take(&mut self.entries);
+        let proposed = match self.is_resigning() {
+            true => Err(ProposeError::Transferring),
+            false => self.raw.propose_entries(entries),
+        };
+        match proposed {
             Ok(Proposed::Appended(last)) => {
                 let first = LogId::new(last.term, last.index + 1 - count as u64);
                 self.proposed.push_back(ProposedBatch { last, count, bytes });

@@ -208,6 +208,7 @@ impl<M: Machine> Group<M> {
         may_be_quiet(&self.region)
             && self.applied == self.raw.last().index
             && self.pending() == 0
+            && self.handover.is_none()
             && self.snapshots.is_idle()
             && !(self.is_compared() && self.checks.is_busy())
     }
@@ -222,7 +223,7 @@ impl<M: Machine> Group<M> {
         let is_settled = |((id, progress), seen): (&(NodeId, Progress), &MemberStatus)| {
             let (id, matched) = (*id, progress.matched);
             let is_full = store_of(id).is_some_and(|store| space.is_full_on(store));
-            // `recent_active` decides who takes over in a transfer.
+            // `recent_active` decides who takes over from a stalled leader.
             let is_quiet = progress.recent_active && self.rest.quiet_members.contains(&id);
             *seen == MemberStatus { id, matched, is_active: is_live(id), is_full }
                 && (id == status.id || !is_live(id) || (is_quiet && matched == status.last.index))

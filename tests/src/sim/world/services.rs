@@ -131,7 +131,7 @@ impl<S: Subject> SimWorld<S> {
                 Order::Propose(proposal) => proposal.callback.refuse(Refusal::ShuttingDown),
                 Order::Read(_, query) => query.refuse(Refusal::ShuttingDown),
                 Order::Tails(order) => order.refuse(),
-                Order::Send(..) | Order::MoveVote { .. } | Order::Repair(_) => {}
+                Order::Send(..) | Order::MoveVote { .. } | Order::Repair(_) | Order::Unfit(_) => {}
             }
         }
 
@@ -191,6 +191,10 @@ impl<S: Subject> SimWorld<S> {
                 Some(Order::Send(to, packet)) => self.send_packet(id, to, packet),
                 Some(Order::MoveVote { region, from, to }) => {
                     self.tell(id, Input::MoveVote { region, from, to })?;
+                    self.after(id)?;
+                }
+                Some(Order::Unfit(stores)) => {
+                    self.tell(id, Input::Unfit(stores))?;
                     self.after(id)?;
                 }
                 Some(Order::Repair(order)) => {

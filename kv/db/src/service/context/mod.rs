@@ -6,6 +6,7 @@
 //! | [`courier`] | takes a body to the leader of a region, on this store or another |
 //! | [`life`] | whether a store without beats still runs |
 //! | [`links`], [`detour`] | the way round a cut link |
+//! | [`fitness`] | the stores that should not lead |
 //! | [`pins`] | the leaders that an operator has chosen |
 //! | [`outages`] | the regions while the first one is down, and which of them a request waits for |
 //! | [`reads`] | reads from a local replica |
@@ -16,6 +17,7 @@ pub(crate) mod beat;
 pub(crate) mod census;
 pub(crate) mod courier;
 pub(crate) mod detour;
+pub(crate) mod fitness;
 pub(crate) mod life;
 pub(crate) mod links;
 pub(crate) mod outages;
@@ -36,6 +38,7 @@ use raftstore::{Refusal, Region, RegionId, StoreId};
 
 use self::census::Census;
 use self::courier::{Courier, is_voter};
+use self::fitness::Unfit;
 use self::links::Links;
 use self::outages::Amended;
 use self::reads::Reads;
@@ -90,6 +93,10 @@ impl Context {
     /// Lock this after the directory.
     pub(crate) fn census(&self) -> &Mutex<Census> {
         &self.forwarder.protocol().census
+    }
+
+    pub(crate) fn unfit(&self, store: StoreId) -> Option<Unfit> {
+        Unfit::of(store, &self.census().lock(), self.now())
     }
 
     pub(crate) fn links(&self) -> &RwLock<Links> {

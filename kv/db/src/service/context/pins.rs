@@ -33,14 +33,17 @@ impl Context {
                 Err(why) => why.is_unknown(),
             };
             if may_have_happened {
-                context
-                    .pins
-                    .lock()
-                    .insert(region, context.now().saturating_add(context.dead_after));
-                context.share_pins();
+                context.pin(region, context.dead_after);
             }
             callback.answer(answer);
         })
+    }
+
+    /// Pins a region for at least this long.
+    pub(crate) fn pin(&self, region: RegionId, time: Duration) {
+        let end = self.now().saturating_add(time);
+        self.pins.lock().entry(region).and_modify(|it| *it = end.max(*it)).or_insert(end);
+        self.share_pins();
     }
 
     /// Tells the other stores of the pins, and returns their regions.

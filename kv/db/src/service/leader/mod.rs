@@ -24,15 +24,15 @@ use raftstore::codec::CodecError;
 use raftstore::forward::Proposal;
 use raftstore::internal::versions::SPLIT_VERSION;
 use raftstore::store::RegionStatus;
-use raftstore::{Epoch, Refusal, RegionId, StoreChange, StoreId};
+use raftstore::{Epoch, Refusal, RegionId, StoreChange};
 
 use self::fences::Fences;
 use self::parts::Resume;
 use self::views::Views;
 use self::waiting::Waiting;
 use super::context::Context;
-use super::context::census::Trouble;
 use super::context::courier::invalid;
+use super::context::fitness::Unfit;
 use crate::command::admin::Admin;
 use crate::command::answer::{Answer, Error};
 use crate::command::encoding::{Ops, stamp};
@@ -172,15 +172,12 @@ impl Leader {
                 let results = vec![OpResult::Value(Some((self.list_stores)(status).into()))];
                 callback.answer(Ok(Response { results }));
             }
-            Admin::Stores(StoreChange::Lead(to)) if self.has_sick_disk(*to) => {
-                let why = format!("the disk of store {to} is full or hangs, so it cannot lead");
-                callback.answer(Err(Error::Rejected(why)));
-            }
-            Admin::Stores(StoreChange::Lead(to)) if self.context.census().lock().is_slow(*to) => {
-                let why = format!(
-                    "store {to} is much slower than the others, so it would hand over again"
-                );
-                callback.answer(Err(Error::Rejected(why)));
+            // A store that seems absent may just have returned. The handover finds that out.
+            Admin::Stores(StoreChange::Lead(to))
+                if let Some(why @ (Unfit::SickDisk(_) | Unfit::Slow(_))) =
+                    self.context.unfit(*to) =>
+            {
+                callback.answer(Err(Error::Rejected(why.to_string())));
             }
             Admin::Stores(_) => {
                 let (region, epoch) = (status.region.id, status.region.epoch);
@@ -192,11 +189,6 @@ impl Leader {
                 callback.answer(Err(invalid(why)));
             }
         }
-    }
-
-    fn has_sick_disk(&self, store: StoreId) -> bool {
-        let trouble = self.context.census().lock().trouble(store, self.context.now());
-        matches!(trouble, Some(Trouble::DiskFull | Trouble::DiskHung))
     }
 
     fn lead_step(

@@ -1,6 +1,6 @@
 //! Sends this store's [`Beat`], and takes those of the others.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use raft::Index;
 use raftstore::internal::versions::DETOUR_VERSION;
@@ -29,6 +29,8 @@ pub(super) struct BeatState {
     pub(super) trips: RoundTrips,
     /// Where the logs ended in which some member was behind.
     ends: BTreeMap<RegionId, Index>,
+    /// What the host was last told.
+    unfit: BTreeSet<StoreId>,
 }
 
 impl Placement {
@@ -147,6 +149,22 @@ impl Placement {
         let is_news = self.context.census().lock().hear(from, beat, self.context.now());
         if is_news {
             self.upkeep.look_at_all();
+        }
+        self.share_fitness();
+    }
+
+    /// Tells the host which stores are unfit to lead, so that it knows when it has to resign.
+    fn share_fitness(&self) {
+        let context = &self.context;
+        let Some(first) = context.host.status(RegionId::FIRST) else { return };
+
+        // The lock keeps the news of several threads in order. The host doesn't call back.
+        let mut beats = self.beats.lock();
+        let others = context.others(&first.region).into_iter();
+        let unfit: BTreeSet<_> = others.filter(|store| context.unfit(*store).is_some()).collect();
+        if beats.unfit != unfit {
+            beats.unfit.clone_from(&unfit);
+            context.host.set_unfit(unfit);
         }
     }
 

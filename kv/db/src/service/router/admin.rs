@@ -54,7 +54,7 @@ struct Command {
     has_begun: bool,
 }
 
-fn done() -> Response {
+pub(super) fn done() -> Response {
     Response { results: vec![OpResult::Count(1)] }
 }
 

@@ -22,6 +22,7 @@ mod reads;
 mod relay;
 mod survey;
 pub(crate) mod transaction;
+pub(crate) mod transfer;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

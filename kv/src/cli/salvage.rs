@@ -6,12 +6,14 @@
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use clap::{Arg, ArgAction, ArgMatches, value_parser};
-use kv_db::internal::salvage::choice::{Candidates, Salvaged};
-use kv_db::internal::salvage::replay::{self, ReplayError};
-use raftstore::disk::{DirDisk, LockError, Route};
-use raftstore::identity::{IDENTITY_FILE, IdentityError, Phase, StoreFile};
+use kv_db::internal::salvage::choice::Salvaged;
+use kv_db::internal::salvage::replay::ReplayError;
+use kv_db::internal::salvage::sources::{self, Source, Unusable};
+use raftstore::disk::{DirDisk, Lock, LockError, Route};
+use raftstore::identity::{IDENTITY_FILE, IdentityError, StoreFile};
 
 use super::backup::{self, BackupError};
 use super::output::say;
@@ -75,63 +77,42 @@ pub(super) fn run(first: &RecoverArgs, args: &SalvageArgs) -> Result<(), Restore
     Ok(())
 }
 
-/// Reads one directory at a time, so that memory holds just one copy of most regions.
 fn collect(first: &Path, others: &[PathBuf]) -> Result<Salvaged, RestoreError> {
-    let mut candidates = Candidates::default();
-    let mut cluster = None;
-    let mut has_data = false;
-    let mut damage = None;
-    for path in std::iter::once(first).chain(others.iter().map(PathBuf::as_path)) {
-        if !path.join(IDENTITY_FILE).is_file() {
-            return Err(RestoreError::NoStore(path.to_owned()));
-        }
-        let identity = |source| KvStartError::Identity { path: path.to_owned(), source };
-        let disk = DirDisk::open(path, Route::Written)
-            .map_err(|source| KvStartError::Directory { path: path.to_owned(), source })?;
-        let _lock = disk.lock_to_read().map_err(|error| match error {
-            LockError::Held { owner } => identity(IdentityError::InUse { owner }),
-            LockError::Io(source) => identity(source.into()),
-        })?;
+    let paths: Vec<&Path> =
+        [first].into_iter().chain(others.iter().map(PathBuf::as_path)).collect();
+    let (sources, _locks): (Vec<_>, Vec<_>) =
+        paths.iter().map(|path| open(path)).collect::<Result<_, _>>()?;
 
-        let record = StoreFile::read(&disk).map_err(identity)?;
-        let record = record.ok_or_else(|| RestoreError::NoStore(path.to_owned()))?;
-        if record.standing.phase == Phase::Diverged {
-            return Err(identity(IdentityError::Diverged(record.store)).into());
+    let note = |at: usize, note| say(&format!("{}: {note}\n", paths[at].display()));
+    let refused = |at: usize, why: fn(_) -> IdentityError| KvStartError::Identity {
+        path: paths[at].to_owned(),
+        source: why(sources[at].record.store),
+    };
+    sources::collect(&sources, note).map_err(|why| match why {
+        Unusable::Foreign { odd, other } => {
+            RestoreError::OtherCluster(paths[odd].to_owned(), paths[other].to_owned())
         }
-        let own = (record.standing.cluster, record.founders());
-        if *cluster.get_or_insert_with(|| own.clone()) != own {
-            return Err(RestoreError::OtherCluster(path.to_owned(), first.to_owned()));
-        }
+        Unusable::Diverged(at) => refused(at, IdentityError::Diverged).into(),
+        Unusable::Wiped(at) => refused(at, IdentityError::Wiped).into(),
+        Unusable::Unreadable(at, error) => failure(paths[at], error),
+    })
+}
 
-        let survivor = match replay::read(&disk, &record) {
-            Ok(survivor) => survivor,
-            Err(error) if error.is_damage() => {
-                say(&format!(
-                    "{}: left out, since it has no intact checkpoint: {error}\n",
-                    path.display()
-                ));
-                damage.get_or_insert(failure(path, error));
-                continue;
-            }
-            Err(error) => return Err(failure(path, error)),
-        };
-
-        let (store, regions) = (record.store, survivor.region_count());
-        say(&format!("{}: store {store}, with {regions} regions\n", path.display()));
-        if let Some(flaw) = &survivor.flaw {
-            say(&format!(
-                "{}: counts as a lost voter, but its older data is used: {flaw}\n",
-                path.display()
-            ));
-        }
-        candidates.add(survivor);
-        has_data = true;
+fn open(path: &Path) -> Result<(Source, Box<dyn Lock>), RestoreError> {
+    if !path.join(IDENTITY_FILE).is_file() {
+        return Err(RestoreError::NoStore(path.to_owned()));
     }
+    let identity = |source| KvStartError::Identity { path: path.to_owned(), source };
+    let disk = DirDisk::open(path, Route::Written)
+        .map_err(|source| KvStartError::Directory { path: path.to_owned(), source })?;
+    let lock = disk.lock_to_read().map_err(|error| match error {
+        LockError::Held { owner } => identity(IdentityError::InUse { owner }),
+        LockError::Io(source) => identity(source.into()),
+    })?;
 
-    match damage {
-        Some(error) if !has_data => Err(error),
-        _ => Ok(candidates.choose()),
-    }
+    let record = StoreFile::read(&disk).map_err(identity)?;
+    let record = record.ok_or_else(|| RestoreError::NoStore(path.to_owned()))?;
+    Ok((Source { disk: Arc::new(disk), record }, lock))
 }
 
 fn failure(path: &Path, error: ReplayError) -> RestoreError {

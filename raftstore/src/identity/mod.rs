@@ -119,6 +119,7 @@ pub(crate) mod contact;
 mod departure;
 mod format1;
 mod founders;
+pub(crate) mod offline;
 mod rules;
 #[cfg(test)]
 pub(crate) mod tests;

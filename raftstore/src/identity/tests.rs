@@ -84,6 +84,24 @@ fn a_cluster_begins_when_all_founders_are_there() {
 }
 
 #[test]
+fn a_directory_is_judged_by_its_history_even_if_it_was_given_up() {
+    let record = |claim: &Claim| claim.record.lock().clone();
+    let (_, [a, b, _]) = cluster();
+    let [_, foreign, _] = found(&ALL.map(|id| SimDisk::new(10 + id.0)), ALL);
+    assert!(a.heard(B, b.start(), Lsn(7)));
+    a.fence(&[B].into()).expect("a working disk");
+    [&b, &foreign].iter().for_each(|it| it.forget(Forgotten::GivenUp));
+
+    let (a, b) = (record(&a), record(&b));
+    assert!(!offline::is_foreign(&a, &b) && offline::is_foreign(&a, &record(&foreign)));
+    assert!(!offline::is_wiped(&b, &a));
+    assert!(offline::is_wiped(&record(&start(&SimDisk::new(9), A, &ALL, 0)), &b));
+    for witness in [a, StoreFile { reached: Lsn(7), ..b.clone() }] {
+        assert_eq!([6, 7].map(|end| offline::is_old_copy(&b, Lsn(end), &witness)), [true, false]);
+    }
+}
+
+#[test]
 fn a_note_that_is_too_long_does_not_spoil_the_file() {
     let disk = SimDisk::new(1);
     let claim = start(&disk, A, &ALL, 0);

@@ -277,7 +277,7 @@ impl LogIndex {
         for (&region, group) in &self.groups {
             let mut before = group.compacted;
             for piece in group.live() {
-                if piece.first != before.index + 1 || piece.term < before.term {
+                if !piece.follows(before) {
                     return Err(WalError::Gap { region, from: before.index + 1 });
                 }
                 before = LogId::new(piece.term, piece.end() - 1);
@@ -285,6 +285,23 @@ impl LogIndex {
             logs.insert(region, group.log());
         }
         Ok(logs)
+    }
+
+    /// Lets each group's log start after its last gap. A replay that ends early has gaps, since
+    /// it lacks the later records that made up for deleted segments.
+    pub(crate) fn start_after_gaps(&mut self) {
+        for group in self.groups.values_mut() {
+            let (mut before, mut start) = (group.compacted, None);
+            for piece in group.live() {
+                if !piece.follows(before) {
+                    // The missing entry's term is unknown. But a state that ends at its index, in
+                    // the term of the next entry, comes from the same leader's log (§5.3).
+                    start = Some(LogId::new(piece.term, piece.first - 1));
+                }
+                before = LogId::new(piece.term, piece.end() - 1);
+            }
+            start.into_iter().for_each(|at| group.compact(at, &mut self.segments));
+        }
     }
 
     pub(crate) fn live_bytes(&self) -> u64 {
@@ -305,6 +322,10 @@ fn add_live(segments: &mut Segments, segment: Option<u64>, bytes: i64) {
 }
 
 impl Piece {
+    fn follows(&self, before: LogId) -> bool {
+        self.first == before.index + 1 && self.term >= before.term
+    }
+
     /// Returns the number of bytes needed to copy these entries.
     fn live_bytes(&self) -> i64 {
         i64::from(self.bytes) + 16

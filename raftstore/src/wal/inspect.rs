@@ -15,14 +15,14 @@ use parking_lot::RwLock;
 use raft::{HardState, Index, LogId, Term};
 
 use crate::disk::Disk;
-use crate::ids::{Identity, RegionId};
+use crate::ids::{Identity, Lsn, RegionId};
 
 use super::batch::{self, Changes, GroupChange};
 use super::error::{Damage, WalError};
 use super::format::{Record, Records, SegmentHeader};
 use super::format1;
 use super::index::LogReader;
-use super::recovery::{FoundSegment, Recovered, Replay, Tail, load};
+use super::recovery::{FoundSegment, Recovered, Replay, Tail, load, load_into};
 
 pub struct Inspection {
     segments: Vec<FoundSegment>,
@@ -122,26 +122,58 @@ impl Inspection {
             return Ok(StartVerdict { recovered: Recovered::default(), live_bytes: 0, reader });
         };
         let tail = Tail::of(last)?;
-        let end = tail.records.last().map_or(last.header.first.previous(), |record| record.lsn);
-        WalError::check_end(&self.identity, Some(end))?;
+        WalError::check_end(&self.identity, Some(tail.last(last)))?;
         let end = tail.records.last().map_or(last.header.first_offset(), Record::end) as u64;
         let mut replay = Replay::default();
+        self.replay(&mut replay, end)?;
+        replay.recovered.torn = tail.torn;
+        StartVerdict::of(replay)
+    }
+
+    /// Replays the records up to the offset `end` in the last segment, or up to the first damage.
+    fn replay(&self, replay: &mut Replay, end: u64) -> Result<(), WalError> {
         for (n, found) in self.segments.iter().enumerate() {
             let next = self.segments.get(n + 1).map(|next| &next.header);
             replay.found(found, next.map_or(end, |next| next.previous_end), next)?;
         }
-        let Replay { index, mut recovered, .. } = replay;
-        recovered.groups = index.logs()?;
-        recovered.torn = tail.torn;
-        let live_bytes = index.live_bytes();
-        let reader = LogReader::new(Arc::new(RwLock::new(index)));
-        Ok(StartVerdict { recovered, live_bytes, reader })
+        Ok(())
     }
 
     fn ends(&self) -> impl Iterator<Item = Option<u64>> {
         let nexts = self.segments.iter().skip(1).map(|next| Some(next.header.previous_end));
         nexts.chain([None])
     }
+}
+
+impl StartVerdict {
+    fn of(Replay { index, mut recovered, .. }: Replay) -> Result<StartVerdict, WalError> {
+        recovered.groups = index.logs()?;
+        let live_bytes = index.live_bytes();
+        let reader = LogReader::new(Arc::new(RwLock::new(index)));
+        Ok(StartVerdict { recovered, live_bytes, reader })
+    }
+}
+
+/// Returns the number of the last record.
+pub fn log_end(log: &Inspection) -> Result<Lsn, WalError> {
+    log.segments.last().map_or(Ok(Lsn(0)), |last| Ok(Tail::of(last)?.last(last)))
+}
+
+/// Returns a damaged log as it was before its first bad record was written. No store may start
+/// with this, since the later records may hold promises, and may have replaced entries.
+pub fn log_before_damage(disk: &dyn Disk, identity: &Identity) -> Result<StartVerdict, WalError> {
+    let names = disk.list().map_err(|error| WalError::io("list", "", error))?;
+    let mut log = Inspection { segments: Vec::new(), identity: *identity };
+    let mut replay = Replay::default();
+
+    let loaded = load_into(&mut log.segments, disk, identity, &names);
+    match loaded.and(log.replay(&mut replay, u64::MAX)) {
+        Ok(()) | Err(WalError::Corrupt { .. }) => {}
+        Err(error) => return Err(error),
+    }
+
+    replay.index.start_after_gaps();
+    StartVerdict::of(replay)
 }
 
 fn group(change: &GroupChange, of: &Changes) -> InspectedGroup {

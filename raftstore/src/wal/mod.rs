@@ -121,7 +121,7 @@ mod format;
 mod format1;
 mod gc;
 mod index;
-mod inspect;
+pub(crate) mod inspect;
 mod recovery;
 mod segment;
 #[cfg(test)]

@@ -152,7 +152,17 @@ pub(super) fn load(
         return Err(WalError::corrupt(mark, 0, Damage::NotRestored));
     }
 
-    let mut segments: Vec<FoundSegment> = Vec::new();
+    let mut segments = Vec::new();
+    load_into(&mut segments, disk, identity, names).map(|()| segments)
+}
+
+/// Adds the segments in order, up to the first that is damaged or missing.
+pub(super) fn load_into(
+    segments: &mut Vec<FoundSegment>,
+    disk: &dyn Disk,
+    identity: &Identity,
+    names: &[String],
+) -> Result<(), WalError> {
     for name in names {
         let Some(id) = segment_id(name) else { continue };
         let found = load_one(disk, identity, name)?;
@@ -169,7 +179,7 @@ pub(super) fn load(
         }
         segments.push(found);
     }
-    Ok(segments)
+    Ok(())
 }
 
 fn load_one(disk: &dyn Disk, identity: &Identity, name: &str) -> Result<FoundSegment, WalError> {
@@ -328,6 +338,10 @@ pub(super) struct Tail {
 }
 
 impl Tail {
+    pub(super) fn last(&self, of: &FoundSegment) -> Lsn {
+        self.records.last().map_or(of.header.first.previous(), |record| record.lsn)
+    }
+
     pub(super) fn of(last: &FoundSegment) -> Result<Tail, WalError> {
         let mut reader = Records::new(&last.content, &last.header);
         let mut records = Vec::new();

@@ -547,6 +547,31 @@ fn closed(batches: u64) -> SimDisk {
     disk
 }
 
+#[test]
+fn the_entries_before_any_damaged_record_can_be_read_although_their_start_is_gone() {
+    let (disk, mut wal) = new(1);
+    for index in 1..=60 {
+        let compact = (index == 60).then(|| LogId::new(1, 30));
+        put(&mut wal, OwnedRecord { compact, ..one(1, 1, index, 1, 500) });
+        wal.sync().expect("syncs");
+    }
+    while wal.collect().expect("collects") {}
+    assert!(wal.stats().segments_dropped > 0);
+
+    for bad in 32..=60 {
+        let copy = disk.fork();
+        for name in copy.mount().list().expect("lists") {
+            copy.damage(&name, |bytes| {
+                let at = bytes.windows(100).position(|it| *it == [bad as u8; 100]);
+                at.into_iter().for_each(|at| bytes[at + 50] ^= 1);
+            });
+        }
+        let log = inspect::log_before_damage(&*copy.mount(), &IDENTITY).expect("reads");
+        assert_eq!(last(&log.recovered, 1).1, bad - 1);
+        assert_eq!(log.reader.entries(ONE, 31..bad, u64::MAX), Ok(filled(1, 31, bad - 31, 500)));
+    }
+}
+
 /// Two copies of a disk are written independently, with records of the same size and thus at the
 /// same offsets. Mixing them up must be detected (W21).
 #[test]

@@ -40,6 +40,32 @@ fn a_checkpoint_is_saved_without_its_log_but_only_with_consent() {
 }
 
 #[test]
+fn a_log_is_saved_up_to_its_damage_but_only_with_consent() {
+    let dir = unpack("182da50");
+    let dir = dir.path();
+    spoil(dir, "store3", "wal-0", |path| {
+        let mut bytes = fs::read(&path)?;
+        let at = bytes.windows(4).position(|it| it == b"tail");
+        at.into_iter().for_each(|at| bytes[at] ^= 1);
+        fs::write(path, bytes)
+    });
+
+    assert_eq!(recover(dir, "store3 --accept-loss"), Ok([true, false]));
+    assert_eq!(recover(dir, "store3 store1"), Err(1), "it counts as lost");
+}
+
+#[test]
+fn a_directory_of_another_cluster_is_named_even_if_it_comes_first() {
+    let (dir, other) = (unpack("182da50"), unpack("aae9b13"));
+    fs::rename(other.path().join("store3"), dir.path().join("odd")).unwrap();
+
+    let output = raftkv(dir.path(), "recover odd store1 store2 --accept-loss --backup saved");
+    let says = String::from_utf8_lossy(&output.stderr);
+    assert!(says.contains("odd belongs to another cluster than store1"), "{says}");
+    assert!(!output.status.success() && !dir.path().join("saved").exists());
+}
+
+#[test]
 fn a_directory_without_intact_data_gives_no_backup_and_hinders_no_other() {
     let dir = unpack("182da50");
     let dir = dir.path();

@@ -1,21 +1,22 @@
 //! Picks the newest data for each key from the replicas that are left, and says what may be lost.
 //!
-//! 1. Of the replicas of one region, the most up-to-date log wins, as in an election (§5.4.1). It
-//!    has all committed entries if every majority of the voters includes a surviving store.
-//! 2. Where regions overlap, the higher version wins. Replicas that have lost in the first step only
-//!    fill the gaps that remain.
+//! 1. Of the replicas of one region, the most up-to-date log wins, as in an election (§5.4.1), unless
+//!    it lacks an entry that another one knows to be committed.
+//! 2. Where regions overlap, one that went on after a repair wins, and otherwise the higher version.
+//!    Regions that were merged away, and replicas that have lost in the first step, only fill gaps.
 //! 3. A lock is executed if a record at its home names it, and is otherwise discarded.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use raft::{LogId, NodeId};
+use raft::LogId;
 use raftstore::{Epoch, Region, RegionId, StoreId};
 
 use super::doubt::{Doubt, KeyRange, Loss, joined};
 use super::replay::{Replica, Survivor};
+use super::voters::{Voters, lacks_quorum};
 use crate::command::Op;
-use crate::command::step::Ticket;
+use crate::command::step::{Home, Lock, Scope, Skips, Ticket};
 use crate::directory::Directory;
 use crate::engine::rows::ledger::{self, Facts, SavedLock};
 use crate::engine::{MemEngine, RegionData, RegionState};
@@ -24,13 +25,13 @@ use crate::machine::flatten::{Head, RegionTime};
 
 /// The replicas that may be needed, of the directories that were read so far.
 #[derive(Default)]
-pub struct Candidates {
-    stores: BTreeSet<StoreId>,
+pub(super) struct Candidates {
+    pub(super) voters: Voters,
     newest: BTreeMap<RegionId, Replica>,
     /// Older replicas that may have keys which the newest one has split off.
     spares: Vec<Replica>,
-    /// The most up-to-date log of each region.
-    logs: BTreeMap<RegionId, LogId>,
+    /// The last entry of each region's log on each intact store.
+    logs: BTreeMap<RegionId, BTreeMap<StoreId, LogId>>,
 }
 
 pub struct Salvaged {
@@ -47,25 +48,43 @@ pub(super) struct Part {
     pub(super) time: RegionTime,
 }
 
-fn recency(last: LogId) -> (u64, u64) {
-    (last.term, last.index)
+/// What the home of a lock says about its transaction.
+enum Outcome {
+    Committed(Skips),
+    Aborted,
+    Unknown,
 }
 
 impl Candidates {
-    pub fn add(&mut self, Survivor { store, replicas, logs, flaw }: Survivor) {
+    pub(super) fn new(voters: Voters) -> Candidates {
+        Candidates { voters, ..Candidates::default() }
+    }
+
+    pub(super) fn add(&mut self, Survivor { store, replicas, logs, flaw }: Survivor) {
         // A store that has lost entries proves nothing about what was committed.
-        self.stores.extend(flaw.is_none().then_some(store));
-        for (id, last) in logs {
-            let known = self.logs.entry(id).or_insert(last);
-            *known = std::cmp::max_by_key(*known, last, |last| recency(*last));
+        if flaw.is_none() {
+            self.voters.intact.insert(store);
+            for (id, last) in logs {
+                let known = self.logs.entry(id).or_default().entry(store).or_default();
+                *known = last.max(*known);
+            }
         }
 
         for mut replica in replicas {
             let id = replica.state.region.id;
             if let Some(mut older) = self.newest.remove(&id) {
-                if recency(older.state.applied) >= recency(replica.state.applied) {
+                let commit = older.commit.max(replica.commit);
+                let rank = |it: &Replica| {
+                    let is_member = !self.voters.is_given_up(it.store);
+                    (it.includes(commit), it.state.applied, is_member, it.commit)
+                };
+                if rank(&older) >= rank(&replica) {
                     std::mem::swap(&mut older, &mut replica);
                 }
+                if replica.commit < commit {
+                    (replica.commit, replica.committed) = (commit, older.committed.clone());
+                }
+
                 let has_more = older.state.region.end_key != replica.state.region.end_key;
                 self.spares.extend(take_heirs(&mut older));
                 self.spares.extend(has_more.then_some(older));
@@ -75,7 +94,7 @@ impl Candidates {
     }
 
     /// Needs at least one survivor.
-    pub fn choose(mut self) -> Salvaged {
+    pub(super) fn choose(mut self) -> Salvaged {
         let heirs: Vec<Replica> = self.newest.values_mut().flat_map(take_heirs).collect();
         for heir in heirs {
             self.newest.entry(heir.state.region.id).or_insert(heir);
@@ -83,114 +102,164 @@ impl Candidates {
         let first = &self.newest[&RegionId::FIRST];
         let directory = ledger::read_directory(&first.data).unwrap_or_default();
 
-        let version = |replica: &&Replica| Reverse(replica.state.region.epoch.version);
-        let mut newest: Vec<&Replica> = self.newest.values().collect();
-        let mut spares: Vec<&Replica> = self.spares.iter().collect();
-        newest.sort_by_key(version);
-        spares.sort_by_key(version);
-
         let mut gaps = Gaps::all();
         let mut parts = Vec::new();
-        let mut losses = Vec::new();
-        let mut transactions = Vec::new();
-        for (at, replica) in newest.iter().chain(&spares).enumerate() {
-            let whole = KeyRange::of(&replica.state.region);
-            let ranges = gaps.fill(&whole);
-            if ranges.is_empty() {
-                continue;
-            }
+        let (mut losses, mut tails, mut transactions) = (Vec::new(), Vec::new(), Vec::new());
+        let ranked = self.ranked(&directory);
+        for same_era in ranked.chunk_by(|a, b| a.0 == b.0) {
+            let mut gaps_of_era = Gaps::all();
+            for &(era, replica) in same_era {
+                // To lose keys to a repaired region says nothing against the others.
+                let whole = KeyRange::of(&replica.state.region);
+                let ranges = gaps.fill(&whole);
+                let is_current = era.is_some() && gaps_of_era.fill(&whole) == [whole];
+                if ranges.is_empty() {
+                    continue;
+                }
 
-            let is_current = at < newest.len() && ranges == [whole];
-            let loss =
-                if is_current { self.loss(replica, &directory) } else { Some(Loss::Outdated) };
-            let data = self.settle(replica, &directory, &mut transactions);
-            let time = RegionTime::of(&replica.state, &data);
-            for range in ranges {
-                losses.extend(loss.map(|loss| (range.clone(), loss)));
-                parts.push(Part { range, data: data.clone(), time });
+                let mut loss = if is_current {
+                    self.loss(replica, &directory)
+                } else {
+                    Some(self.outdated(replica))
+                };
+                let has_tail = loss.is_some() && replica.state.applied > replica.commit;
+                let data = self.settle(replica, &directory, &mut loss, &mut transactions);
+                transactions.extend(self.lost_shares(replica, &directory));
+
+                let time = RegionTime::of(&replica.state, &data);
+                for range in ranges {
+                    losses.extend(loss.map(|loss| (range.clone(), loss)));
+                    tails.extend(has_tail.then(|| (range.clone(), Loss::Uncommitted)));
+                    parts.push(Part { range, data: data.clone(), time });
+                }
             }
         }
         losses.extend(gaps.rest().map(|range| (range, Loss::Missing)));
         parts.sort_by(|a, b| a.range.start.cmp(&b.range.start));
 
-        let doubts = joined(losses).chain(transactions).chain(self.lost_shares(&directory));
-        Salvaged { head: Head::of(&first.state, &first.data), parts, doubts: doubts.collect() }
+        let doubts = joined(losses).chain(joined(tails)).chain(transactions).collect();
+        Salvaged { head: Head::of(&first.state, &first.data), parts, doubts }
+    }
+
+    /// Returns all replicas, newest first, each with its [era](Voters::era) unless it only fills gaps.
+    fn ranked(&self, directory: &Directory) -> Vec<(Option<usize>, &Replica)> {
+        let era = |it: &Replica| {
+            (!self.is_merged(it, directory)).then(|| self.voters.era(it.store, &it.state.region))
+        };
+        let newest = self.newest.values().map(|it| (era(it), it));
+        let mut all: Vec<_> = newest.chain(self.spares.iter().map(|it| (None, it))).collect();
+
+        all.sort_by_key(|(era, it)| {
+            Reverse((*era, it.state.region.epoch.version, it.committed.epoch.version))
+        });
+        all
+    }
+
+    /// Returns whether a region has handed its keys to its neighbor.
+    fn is_merged(&self, replica: &Replica, directory: &Directory) -> bool {
+        let is_absorbed = self.locks(replica, directory).any(|(saved, outcome)| {
+            saved.lock().scope == Scope::Merge && matches!(outcome, Outcome::Committed(_))
+        });
+        is_absorbed || self.is_retired(replica, directory)
+    }
+
+    fn is_retired(&self, replica: &Replica, directory: &Directory) -> bool {
+        // A repaired directory takes all regions for gone that it has never heard of. The voters of
+        // one that really is gone have retired or dropped it.
+        let region = &replica.committed;
+        let has_log = |store| self.logs.get(&region.id).is_some_and(|it| it.contains_key(&store));
+
+        Facts::of(&replica.data).is_some_and(|facts| facts.is_retired)
+            || directory.is_gone(replica.state.region.id) && lacks_quorum(region, has_log)
     }
 
     /// Returns what the newest replica of a region may lack.
     fn loss(&self, replica: &Replica, directory: &Directory) -> Option<Loss> {
         let RegionState { region, applied, .. } = &replica.state;
-        let facts = Facts::of(&replica.data).unwrap_or_default();
         let is_ahead = |Epoch { version, conf_ver }| {
             version > region.epoch.version || conf_ver > region.epoch.conf_ver
         };
         // The row of the first region has no members.
         let row = directory.row(region.id).filter(|_| region.id != RegionId::FIRST);
+        let mut logs = self.logs.get(&region.id).into_iter().flat_map(BTreeMap::values);
 
-        let is_outdated = facts.is_retired
-            || directory.is_gone(region.id)
+        let is_outdated = self.is_retired(replica, directory)
             || row.is_some_and(|row| is_ahead(row.region.epoch))
-            || self.logs.get(&region.id).is_some_and(|last| recency(*last) > recency(*applied));
+            || logs.any(|last| last > applied);
         if is_outdated {
-            return Some(Loss::Outdated);
+            return Some(self.outdated(replica));
         }
 
-        let is_possible = [region, &replica.committed].iter().any(|it| self.lacks_quorum(it));
-        is_possible.then_some(Loss::Possible)
+        let first = &self.newest[&RegionId::FIRST].state.region;
+        [region, &replica.committed].iter().find_map(|it| self.voters.loss(it, first))
     }
 
-    /// Returns whether the voters that are lost could have committed an entry.
-    fn lacks_quorum(&self, region: &Region) -> bool {
-        let is_left = |id| region.peer(id).is_some_and(|peer| self.stores.contains(&peer.store));
-        let is_lost = |voters: &[NodeId]| {
-            2 * voters.iter().filter(|id| !is_left(**id)).count() > voters.len()
-        };
-        is_lost(&region.conf.voters) || is_lost(&region.conf.voters_outgoing)
+    /// Returns the loss of a replica that something newer contradicts.
+    fn outdated(&self, replica: &Replica) -> Loss {
+        if self.voters.is_given_up(replica.store) { Loss::BeforeRepair } else { Loss::Outdated }
     }
 
-    /// Returns a replica's data after the transactions that have committed.
+    fn locks(
+        &self,
+        replica: &Replica,
+        directory: &Directory,
+    ) -> impl Iterator<Item = (SavedLock, Outcome)> {
+        ledger::locks(&replica.data).into_iter().filter_map(|index| {
+            let saved = SavedLock::of(&replica.data, index)?;
+            let ticket = Ticket { region: replica.state.region.id, index };
+            let outcome = self.outcome(saved.lock().home, ticket, directory);
+            Some((saved, outcome))
+        })
+    }
+
+    fn outcome(&self, named: Home, ticket: Ticket, directory: &Directory) -> Outcome {
+        let home_id = named.region().unwrap_or(ticket.region);
+        let home = self.newest.get(&home_id);
+        if let Some(skips) = home.and_then(|home| ledger::verdict(&home.data, ticket)) {
+            return Outcome::Committed(skips);
+        }
+
+        let record = |(home, id): (&Replica, Ticket)| ledger::record(&home.data, id.index);
+        // A region is only merged while it has no records.
+        let is_aborted = directory.is_gone(home_id)
+            || home.zip(named.ticket()).is_some_and(|it| !record(it).is_empty())
+            || home.is_some_and(|home| self.loss(home, directory).is_none());
+        if is_aborted { Outcome::Aborted } else { Outcome::Unknown }
+    }
+
+    /// Returns a replica's data after the transactions that have committed. Those that may have
+    /// add to its `loss`, or to the `doubts`.
     fn settle(
         &self,
         replica: &Replica,
         directory: &Directory,
+        loss: &mut Option<Loss>,
         doubts: &mut Vec<Doubt>,
     ) -> RegionData {
         let RegionState { region, applied, .. } = &replica.state;
         let mut engine = MemEngine::new();
         engine.add_region(replica.state.clone(), replica.data.clone());
 
-        for index in ledger::locks(&replica.data) {
-            let Some(saved) = SavedLock::of(&replica.data, index) else { continue };
+        for (saved, outcome) in self.locks(replica, directory) {
             let lock = saved.lock();
-            let ticket = Ticket { region: region.id, index };
-            let home_id = lock.home.region().unwrap_or(region.id);
-            let home = self.newest.get(&home_id);
-
-            if let Some(skips) = &home.and_then(|home| ledger::verdict(&home.data, ticket)) {
-                engine.write(region.id, *applied, |to| {
-                    execute::locked_writes(&lock, skips, region, to);
-                });
-                continue;
-            }
-
-            let record = |(home, id): (&Replica, Ticket)| ledger::record(&home.data, id.index);
-            // A region is only merged while it has no records.
-            let is_aborted = directory.is_gone(home_id)
-                || home.zip(lock.home.ticket()).is_some_and(|it| !record(it).is_empty())
-                || home.is_some_and(|home| self.loss(home, directory).is_none());
-            let writes =
-                lock.ops().filter(|op| !op.is_read_only() && !matches!(op, Op::Check { .. }));
-            let writes: Vec<Op<&[u8]>> = writes.collect();
-            if !is_aborted && !writes.is_empty() {
-                let keys = writes.iter().filter_map(|op| Some(op.key()?.to_vec()));
-                doubts.push(Doubt::Lock(region.id, keys.collect()));
+            match outcome {
+                Outcome::Committed(skips) => engine.write(region.id, *applied, |to| {
+                    execute::locked_writes(&lock, &skips, region, to);
+                }),
+                Outcome::Aborted => {}
+                Outcome::Unknown if lock.scope == Scope::Merge => {
+                    loss.get_or_insert(Loss::Merging);
+                }
+                Outcome::Unknown => {
+                    doubts.extend(written_keys(&lock).map(|keys| Doubt::Lock(region.id, keys)));
+                }
             }
         }
         engine.read(|state| state.content().data(region.id).clone())
     }
 
-    /// Returns the committed transactions that some region's survivors know nothing about.
-    fn lost_shares(&self, directory: &Directory) -> Vec<Doubt> {
+    /// Returns the transactions that `home` has committed, and some region's survivors know nothing about.
+    fn lost_shares(&self, home: &Replica, directory: &Directory) -> Vec<Doubt> {
         let is_lost = |ticket: &Ticket| match self.newest.get(&ticket.region) {
             Some(replica) => {
                 replica.state.applied.index + ledger::offset(&replica.data) < ticket.index
@@ -198,15 +267,18 @@ impl Candidates {
             None => !directory.is_gone(ticket.region),
         };
 
-        let mut doubts = Vec::new();
-        for (&home, Replica { data, .. }) in &self.newest {
-            let verdicts =
-                ledger::records(data).into_iter().flat_map(|id| ledger::record(data, id));
-            let lost = verdicts.map(|(ticket, _)| ticket).filter(is_lost);
-            doubts.extend(lost.map(|Ticket { region, .. }| Doubt::Share { home, region }));
-        }
-        doubts
+        let (data, home) = (&home.data, home.state.region.id);
+        let verdicts = ledger::records(data).into_iter().flat_map(|id| ledger::record(data, id));
+        let lost = verdicts.map(|(ticket, _)| ticket).filter(is_lost);
+        lost.map(|Ticket { region, .. }| Doubt::Share { home, region }).collect()
     }
+}
+
+/// Returns the keys for a [`Doubt::Lock`], or `None` if the lock only reads.
+fn written_keys(lock: &Lock<'_>) -> Option<Vec<Vec<u8>>> {
+    let writes = lock.ops().filter(|op| !op.is_read_only() && !matches!(op, Op::Check { .. }));
+    let keys: BTreeSet<_> = writes.map(|op| op.key().map(|key| key.to_vec())).collect();
+    (!keys.is_empty()).then(|| keys.into_iter().collect::<Option<_>>().unwrap_or_default())
 }
 
 /// Removes and returns the heirs of a replica, and theirs.

@@ -7,15 +7,16 @@ use raftstore::RegionId;
 /// An empty `end` means no limit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyRange {
-    pub(super) start: Vec<u8>,
-    pub(super) end: Vec<u8>,
+    pub start: Vec<u8>,
+    pub end: Vec<u8>,
 }
 
-/// A reason why the backup may lack acknowledged writes.
+/// A reason why the backup may lack acknowledged writes, or have refused ones.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Doubt {
     Keys(KeyRange, Loss),
-    /// The home of this lock can't tell whether it has committed. Holds the keys that it writes.
+    /// The home of this lock can't tell whether it has committed. Holds the keys that it writes, in
+    /// order, or none if it writes a range.
     Lock(RegionId, Vec<Vec<u8>>),
     /// A committed transaction has a lock in this region that no survivor has received.
     Share {
@@ -31,6 +32,12 @@ pub enum Loss {
     Outdated,
     /// The lost stores were a majority, and could have committed entries on their own.
     Possible,
+    /// The data may be from a history that a repair has left.
+    BeforeRepair,
+    /// The region was being merged, and its neighbor may have completed that.
+    Merging,
+    /// Besides another loss: the lost stores may have replaced the last entries of the log.
+    Uncommitted,
 }
 
 /// Sorts the ranges, and joins neighbors with the same loss.
@@ -59,13 +66,24 @@ impl fmt::Display for Doubt {
                     Loss::Missing => "are missing: none of these stores has them",
                     Loss::Outdated => "are outdated: their region went on without these stores",
                     Loss::Possible => "may lack the latest writes: most of their voters are lost",
+                    Loss::BeforeRepair => {
+                        "may lack the writes since a repair: they rest on stores that were given up"
+                    }
+                    Loss::Merging => {
+                        "may lack the latest writes: they were being merged into a region that is incomplete"
+                    }
+                    Loss::Uncommitted => {
+                        "may include refused writes: their last entries are not known to be committed"
+                    }
                 };
                 write!(f, "The keys from {} to {end} {what}.", quoted(start))
             }
             Doubt::Lock(region, keys) => {
                 let shown: Vec<String> = keys.iter().take(KEYS_SHOWN).map(quoted).collect();
                 let shown = if keys.is_empty() { "all keys".to_owned() } else { shown.join(", ") };
-                let more = if keys.len() > KEYS_SHOWN { " and more" } else { "" };
+                let last = keys.iter().skip(KEYS_SHOWN).next_back();
+                let more =
+                    last.map_or(String::new(), |it| format!(" and more up to {}", quoted(it)));
                 write!(
                     f,
                     "A transaction may have committed, but its writes in region {region} are left \

@@ -1,9 +1,11 @@
-//! Makes a backup from the directories of stopped stores. [`replay`] finds their replicas, and
-//! [`choice`] picks the newest one for each key.
+//! Makes a backup from the directories of stopped stores. [`sources`] judges them against each other,
+//! [`replay`] finds their replicas, and [`choice`] picks the newest one for each key.
 
 pub mod choice;
 pub mod doubt;
 pub mod replay;
+pub mod sources;
+mod voters;
 
 use std::io;
 

@@ -5,15 +5,16 @@
 //! acknowledgement. A newer log on another store may contradict that part, so a region that it
 //! splits off only counts as an *heir* of its replica.
 //!
-//! A damaged directory still provides its intact checkpoint and snapshots.
+//! A damaged directory still provides its intact checkpoint and snapshots, and the records of its log
+//! before the damage.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use raft::{Index, LogId};
 use raftstore::disk::Disk;
-use raftstore::identity::StoreFile;
-use raftstore::internal::OUTDATED_FILE;
+use raftstore::identity::{Phase, StoreFile};
+use raftstore::internal::{OUTDATED_FILE, is_old_copy, log_before_damage, log_end};
 use raftstore::machine::{Halt, ReplicaChange};
 use raftstore::wal::{GroupLog, Inspection, StartVerdict, WalError};
 use raftstore::{Machine, Region, RegionId, StoreId};
@@ -49,63 +50,91 @@ impl ReplayError {
 }
 
 /// What one directory holds.
-pub struct Survivor {
+pub(super) struct Survivor {
     pub(super) store: StoreId,
     /// Includes the first region.
     pub(super) replicas: Vec<Replica>,
     /// The last entry of each log, even if there is no data to apply it to.
     pub(super) logs: Vec<(RegionId, LogId)>,
     /// Why the directory may lack entries that its store has acknowledged.
-    pub flaw: Option<String>,
+    pub(super) flaw: Option<String>,
 }
 
 impl Survivor {
-    #[must_use]
-    pub fn region_count(&self) -> usize {
+    pub(super) fn region_count(&self) -> usize {
         self.replicas.iter().map(|it| it.state.region.id).collect::<BTreeSet<_>>().len()
     }
 }
 
 /// A region after all entries of one store's log.
 pub(super) struct Replica {
+    pub(super) store: StoreId,
     pub(super) state: RegionState,
     pub(super) data: RegionData,
     /// The region before the entries that aren't known to be committed.
     pub(super) committed: Arc<Region>,
+    /// The last entry that is known to be committed. None is for an heir.
+    pub(super) commit: LogId,
+    /// The first entry of each term in the log.
+    pub(super) terms: Vec<LogId>,
     pub(super) heirs: Vec<Replica>,
+}
+
+impl Replica {
+    /// Returns whether this replica has applied an entry that is committed, or has gone on after it.
+    pub(super) fn includes(&self, committed: LogId) -> bool {
+        committed <= self.commit
+            || committed.index <= self.state.applied.index
+                && term_among(&self.terms, committed.index) == Some(committed.term)
+    }
 }
 
 struct Replay<'a> {
     store: StoreId,
     machine: KvMachine,
-    log: Option<&'a StartVerdict>,
+    log: &'a StartVerdict,
 }
 
 /// Reads a directory. Damage is only an error if no data is left.
-pub fn read(disk: &dyn Disk, record: &StoreFile) -> Result<Survivor, ReplayError> {
-    let log = match Inspection::open(disk, &record.identity()).and_then(|log| log.verdict()) {
+pub(super) fn read(
+    disk: &dyn Disk,
+    record: &StoreFile,
+    witnesses: &[&StoreFile],
+) -> Result<Survivor, ReplayError> {
+    let identity = record.identity();
+    let log = Inspection::open(disk, &identity).and_then(|it| Ok((it.verdict()?, log_end(&it)?)));
+    let (log, end) = match log {
         Ok(log) => log,
-        Err(error) => return read_remains(disk, record, None, error.into()),
+        Err(error) => {
+            return read_remains(disk, record, &log_before_damage(disk, &identity)?, error.into());
+        }
     };
 
     let compacted: BTreeMap<_, _> =
         log.recovered.groups.iter().map(|(region, log)| (*region, log.compacted.index)).collect();
     let engine = match recovery::inspect(disk, &compacted) {
         Ok(engine) => engine,
-        Err(error) => return read_remains(disk, record, Some(&log), error.into()),
+        Err(error) => return read_remains(disk, record, &log, error.into()),
     };
 
-    let is_outdated = disk.list().is_ok_and(|names| names.iter().any(|name| name == OUTDATED_FILE));
-    let flaw = is_outdated
-        .then(|| format!("its store went on in the directory that the file {OUTDATED_FILE} names"));
-    Ok(Survivor { flaw, ..replay(record, engine, Some(&log))? })
+    let survivor = replay(record, engine, &log)?;
+
+    let flaw = if disk.list().is_ok_and(|names| names.iter().any(|name| name == OUTDATED_FILE)) {
+        Some(format!("its store went on in the directory that the file {OUTDATED_FILE} names"))
+    } else if record.standing.phase == Phase::New && !survivor.replicas.iter().any(has_data) {
+        Some("it has never been part of a cluster".to_owned())
+    } else {
+        let witness = witnesses.iter().find(|witness| is_old_copy(record, end, witness));
+        witness.map(|it| format!("it is an old copy, since store {} remembers more", it.store))
+    };
+    Ok(Survivor { flaw, ..survivor })
 }
 
 /// Reads what is intact in a directory that a start would refuse with `error`.
 fn read_remains(
     disk: &dyn Disk,
     record: &StoreFile,
-    log: Option<&StartVerdict>,
+    log: &StartVerdict,
     error: ReplayError,
 ) -> Result<Survivor, ReplayError> {
     if !error.is_damage() {
@@ -134,7 +163,7 @@ fn has_data(replica: &Replica) -> bool {
 fn replay(
     record: &StoreFile,
     engine: MemEngine,
-    log: Option<&StartVerdict>,
+    log: &StartVerdict,
 ) -> Result<Survivor, ReplayError> {
     let mut machine = KvMachine::of(engine)?;
     if machine.applied(RegionId::FIRST).is_none() {
@@ -149,22 +178,32 @@ fn replay(
         next += 1;
     }
 
-    let replicas = regions.into_iter().map(|id| replay.finish(id)).collect::<Result<_, _>>()?;
+    let replicas = regions.into_iter().map(|id| {
+        let RegionState { region, applied, .. } = replay.current(id).0;
+        replay.finish(id, &region, applied)
+    });
+    let replicas = replicas.collect::<Result<_, _>>()?;
     let last = |log: &GroupLog| LogId { term: term_at(log, log.last), index: log.last };
-    let groups = log.iter().flat_map(|log| &log.recovered.groups);
-    let logs = groups.map(|(region, log)| (*region, last(log))).collect();
+    let logs = log.recovered.groups.iter().map(|(region, log)| (*region, last(log))).collect();
     Ok(Survivor { store: record.store, replicas, logs, flaw: None })
 }
 
 impl Replay<'_> {
     /// Applies the rest of a region's log.
-    fn finish(&mut self, id: RegionId) -> Result<Replica, ReplayError> {
-        let committed = self.current(id).0.region;
+    fn finish(
+        &mut self,
+        id: RegionId,
+        committed: &Arc<Region>,
+        commit: LogId,
+    ) -> Result<Replica, ReplayError> {
         let children = self.apply(id, |log| log.last)?;
-        let heirs = children.into_iter().map(|id| self.finish(id)).collect::<Result<_, _>>()?;
+        let heirs = children.into_iter().map(|id| self.finish(id, committed, LogId::ZERO));
+        let heirs = heirs.collect::<Result<_, _>>()?;
 
         let (state, data) = self.current(id);
-        Ok(Replica { state, data, committed, heirs })
+        let terms = self.log.recovered.groups.get(&id).map_or(Vec::new(), |log| log.terms.clone());
+        let committed = Arc::clone(committed);
+        Ok(Replica { store: self.store, state, data, committed, commit, terms, heirs })
     }
 
     fn current(&self, id: RegionId) -> (RegionState, RegionData) {
@@ -180,7 +219,7 @@ impl Replay<'_> {
         id: RegionId,
         until: fn(&GroupLog) -> Index,
     ) -> Result<Vec<RegionId>, ReplayError> {
-        let Some(StartVerdict { recovered, reader, .. }) = self.log else { return Ok(Vec::new()) };
+        let StartVerdict { recovered, reader, .. } = self.log;
 
         // A checkpoint may have the data of an earlier replica, which the log doesn't continue.
         let applied = self.current(id).0.applied;
@@ -207,6 +246,9 @@ impl Replay<'_> {
 }
 
 fn term_at(log: &GroupLog, index: Index) -> raft::Term {
-    let runs = std::iter::once(&log.compacted).chain(&log.terms);
-    runs.take_while(|run| run.index <= index).last().map_or(0, |run| run.term)
+    term_among(&log.terms, index).unwrap_or(log.compacted.term)
+}
+
+fn term_among(runs: &[LogId], index: Index) -> Option<raft::Term> {
+    runs.iter().rfind(|run| run.index <= index).map(|run| run.term)
 }

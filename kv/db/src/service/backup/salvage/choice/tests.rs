@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::command::admin::WallOffset;
-use crate::command::step::{Home, Lock, OnConflict, Scope, Skips};
+use crate::command::step::OnConflict;
 use crate::command::{Cf, Request};
 use crate::engine::WriteBatch;
 use crate::engine::rows::ledger::Claim;
@@ -28,7 +28,10 @@ fn replica(
     let applied = LogId { term: last.0, index: last.1 };
     let state = RegionState { region: Arc::clone(&region), applied, time: 0 };
     let empty = Replica {
+        store: StoreId(0),
         state,
+        commit: applied,
+        terms: Vec::new(),
         data: RegionData::default(),
         committed: region.clone(),
         heirs: Vec::new(),
@@ -66,9 +69,16 @@ fn unsplit(last: (u64, u64), value: &str) -> Replica {
 
 /// Chooses from the replicas of the stores 1, 2 and so on.
 fn choose<const N: usize>(stores: [Vec<Replica>; N]) -> Salvaged {
-    let mut candidates = Candidates::default();
-    for (mut replicas, store) in stores.into_iter().zip(1..) {
+    choose_after_repair(stores.map(|replicas| (&[][..], replicas)))
+}
+
+/// The same, where each store knows that some are given up.
+fn choose_after_repair<const N: usize>(stores: [(&[u64], Vec<Replica>); N]) -> Salvaged {
+    let fences = stores.iter().map(|(fence, _)| fence.iter().copied().map(StoreId).collect());
+    let mut candidates = Candidates::new(Voters::new((1..).map(StoreId).zip(fences)));
+    for ((_, mut replicas), store) in stores.into_iter().zip(1..) {
         replicas.push(replica(1, 2, ["", "\0"], (1, 9), ""));
+        replicas.iter_mut().for_each(|it| it.store = StoreId(store));
         let logs = replicas.iter().map(|it| (it.state.region.id, it.state.applied)).collect();
         candidates.add(Survivor { store: StoreId(store), replicas, logs, flaw: None });
     }
@@ -136,6 +146,45 @@ fn a_merged_region_gives_way() {
     let merged = replica(2, 4, ["\0", ""], (2, 9), "new");
     let salvaged = choose([vec![merged], vec![left((2, 5), "old"), right((7, 70), "old")]]);
     assert_eq!((pairs(&salvaged), salvaged.doubts), ("a=new n=new z=new".into(), vec![]));
+}
+
+#[test]
+fn entries_of_a_later_term_never_replace_committed_ones() {
+    // Figure 8: entry 5 of term 2 was committed by a leader of term 4.
+    let stale = || Replica {
+        commit: LogId::new(2, 4),
+        terms: vec![LogId::new(2, 1), LogId::new(3, 5)],
+        ..unsplit((3, 6), "refused")
+    };
+    let committed = |index| unsplit((2, index), "v");
+    assert_eq!(pairs(&choose([vec![stale()], vec![committed(5)]])), "a=v n=v z=v");
+    assert_eq!(pairs(&choose([vec![committed(5)], vec![stale()]])), "a=v n=v z=v");
+    assert!(pairs(&choose([vec![committed(4)], vec![stale()]])).contains("refused"));
+
+    let doubts = [keys("", "", Loss::Possible), keys("\0", "", Loss::Uncommitted)];
+    assert_eq!(choose([vec![stale()]]).doubts, doubts);
+}
+
+#[test]
+fn stores_that_were_given_up_only_replace_a_region_that_was_not_repaired() {
+    let lost = || (&[][..], vec![left((2, 9), "lost"), right((2, 9), "lost")]);
+    let mut repaired = unsplit((1 << 20, 7), "new");
+    repaired.committed = Arc::new(repaired.committed.with_founders(&[StoreId(1)]));
+    repaired.state.region = Arc::clone(&repaired.committed);
+
+    for (own, expected) in
+        [(repaired, "a=new n=new z=new"), (unsplit((2, 5), "old"), "a=lost n=lost z=lost")]
+    {
+        let salvaged = choose_after_repair([(&[2, 3], vec![own]), lost(), lost()]);
+        assert_eq!((pairs(&salvaged), salvaged.doubts), (expected.into(), vec![]));
+    }
+}
+
+#[test]
+fn a_majority_proves_nothing_once_one_of_it_knows_that_it_was_given_up() {
+    let old = || vec![unsplit((2, 5), "old")];
+    let salvaged = choose_after_repair([(&[1], old()), (&[], old())]);
+    assert_eq!(salvaged.doubts, [keys("", "", Loss::BeforeRepair)]);
 }
 
 const HOME: Ticket = Ticket { region: RegionId(2), index: 4 };

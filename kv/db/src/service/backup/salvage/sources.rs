@@ -1,0 +1,108 @@
+//! Decides what each directory is good for, by the rules of the handshake ([`raftstore::identity`]).
+//!
+//! | a directory that is | provides data | counts as a voter |
+//! |---|---|---|
+//! | intact | yes | yes |
+//! | an old copy, or damaged | as far as it reaches | no |
+//! | wiped | no | no |
+//! | of another cluster, or diverged | the whole set is refused | |
+
+use std::sync::Arc;
+
+use raftstore::disk::Disk;
+use raftstore::identity::{Phase, StoreFile};
+use raftstore::internal::{given_up, is_foreign, is_wiped};
+
+use super::choice::{Candidates, Salvaged};
+use super::replay::{self, ReplayError};
+use super::voters::Voters;
+
+/// The directory of a stopped store.
+pub struct Source {
+    pub disk: Arc<dyn Disk>,
+    pub record: StoreFile,
+}
+
+/// Why no backup can be made. The numbers are positions in the list of sources.
+#[derive(Debug)]
+pub enum Unusable {
+    Foreign {
+        odd: usize,
+        other: usize,
+    },
+    Diverged(usize),
+    /// So are all others, or they have no intact data.
+    Wiped(usize),
+    Unreadable(usize, ReplayError),
+}
+
+/// Reads one directory at a time, so that memory holds just one copy of most regions. `note` gets
+/// what the operator should know about each. Needs at least one source.
+pub fn collect(
+    sources: &[Source],
+    mut note: impl FnMut(usize, String),
+) -> Result<Salvaged, Unusable> {
+    let members = members(sources, &mut note)?;
+    let witnesses: Vec<&StoreFile> = members.iter().map(|at| &sources[*at].record).collect();
+    let voters = Voters::new(witnesses.iter().map(|it| (it.store, given_up(it))));
+
+    let mut candidates = Candidates::new(voters);
+    let mut has_data = false;
+    let mut damage = None;
+    for at in members {
+        let Source { disk, record } = &sources[at];
+        let survivor = match replay::read(&**disk, record, &witnesses) {
+            Ok(survivor) => survivor,
+            Err(error) if error.is_damage() => {
+                note(at, format!("left out, since it has no intact data: {error}"));
+                damage.get_or_insert(Unusable::Unreadable(at, error));
+                continue;
+            }
+            Err(error) => return Err(Unusable::Unreadable(at, error)),
+        };
+
+        note(at, format!("store {}, with {} regions", record.store, survivor.region_count()));
+        if candidates.voters.is_given_up(record.store) {
+            note(at, "was given up in a repair, so it only fills gaps".to_owned());
+        }
+        if let Some(flaw) = &survivor.flaw {
+            note(at, format!("counts as a lost voter, but its older data is used: {flaw}"));
+        }
+        candidates.add(survivor);
+        has_data = true;
+    }
+
+    if has_data { Ok(candidates.choose()) } else { Err(damage.unwrap_or(Unusable::Wiped(0))) }
+}
+
+/// Returns the sources that hold the history of the cluster.
+fn members(
+    sources: &[Source],
+    note: &mut impl FnMut(usize, String),
+) -> Result<Vec<usize>, Unusable> {
+    if let Some(at) = sources.iter().position(|it| it.record.standing.phase == Phase::Diverged) {
+        return Err(Unusable::Diverged(at));
+    }
+
+    let mut members = Vec::new();
+    for (at, Source { record, .. }) in sources.iter().enumerate() {
+        let is_exposed = sources.iter().any(|witness| is_wiped(record, &witness.record));
+        if is_exposed || record.standing.phase == Phase::Wiped {
+            let why = format!("store {} was started on an empty disk", record.store);
+            note(at, format!("left out, and counts as a lost voter: {why}"));
+        } else {
+            members.push(at);
+        }
+    }
+
+    // The directory to blame is the one that differs from most others, wherever it is in the list.
+    let strangers = |of: usize| {
+        let differs = move |at: &usize| is_foreign(&sources[of].record, &sources[*at].record);
+        members.iter().copied().filter(differs)
+    };
+    let odd = members.iter().copied().max_by_key(|at| strangers(*at).count());
+    match odd.and_then(|odd| Some((odd, strangers(odd).next()?))) {
+        Some((odd, other)) => Err(Unusable::Foreign { odd, other }),
+        None => Ok(members),
+    }
+}

@@ -1,0 +1,76 @@
+//! Says what the stores of the given directories prove about a region.
+//!
+//! The newest of their logs has all committed entries if every majority includes one of them
+//! (§5.4.1). A repair breaks that argument, since the region goes on without its majority.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use raft::NodeId;
+use raftstore::store::internal::has_majority;
+use raftstore::{Region, StoreId};
+
+use super::doubt::Loss;
+
+#[derive(Default)]
+pub(super) struct Voters {
+    /// The stores whose directories have all that they have acknowledged.
+    pub(super) intact: BTreeSet<StoreId>,
+    /// For each store, those that it knows to be given up. Every repair adds some.
+    fences: BTreeMap<StoreId, BTreeSet<StoreId>>,
+}
+
+impl Voters {
+    pub(super) fn new(fences: impl Iterator<Item = (StoreId, BTreeSet<StoreId>)>) -> Voters {
+        let mut voters = Voters::default();
+        fences.for_each(|(store, fence)| voters.fences.entry(store).or_default().extend(fence));
+        voters
+    }
+
+    pub(super) fn is_given_up(&self, store: StoreId) -> bool {
+        self.fences.values().any(|fence| fence.contains(&store))
+    }
+
+    /// Returns the *era* of the last repair after which a store's replica could go on, or 0. That is
+    /// the number of stores which were given up by then.
+    ///
+    /// Only its voters tell, since a region that was split off a repaired one bears no mark of that.
+    pub(super) fn era(&self, holder: StoreId, region: &Region) -> usize {
+        let Some(own) = self.fences.get(&holder) else { return 0 };
+        let survived = self.fences.values().filter(|it| it.is_subset(own) && !it.contains(&holder));
+        let goes_on = |fence: &&BTreeSet<StoreId>| {
+            let is_left = |id| region.peer(id).is_some_and(|peer| !fence.contains(&peer.store));
+            has_majority(&region.conf, is_left)
+        };
+        survived.filter(goes_on).map(BTreeSet::len).max().unwrap_or(0)
+    }
+
+    /// Returns how a region may have gone on without these stores. `first` lists the cluster's stores.
+    pub(super) fn loss(&self, region: &Region, first: &Region) -> Option<Loss> {
+        if lacks_quorum(region, |store| self.intact.contains(&store)) {
+            return Some(Loss::Possible);
+        }
+        if !lacks_quorum(region, |store| self.has_seen_all_repairs(store)) {
+            return None;
+        }
+
+        // A repair may have continued the region on any survivor, so only all of them can deny that.
+        let stores = first.peers.iter().map(|peer| peer.store);
+        let mut survivors = stores.filter(|store| !self.is_given_up(*store));
+        let is_denied = survivors.all(|store| self.intact.contains(&store))
+            && self.intact.iter().any(|store| self.has_seen_all_repairs(*store));
+        (!is_denied).then_some(Loss::BeforeRepair)
+    }
+
+    fn has_seen_all_repairs(&self, store: StoreId) -> bool {
+        let knows = |fence| self.fences.get(&store).is_some_and(|own| own.is_superset(fence));
+        self.intact.contains(&store) && !self.is_given_up(store) && self.fences.values().all(knows)
+    }
+}
+
+/// Returns whether the voters on stores that don't count could have committed an entry.
+pub(super) fn lacks_quorum(region: &Region, counts: impl Fn(StoreId) -> bool) -> bool {
+    let is_left = |id| region.peer(id).is_some_and(|peer| counts(peer.store));
+    let is_lost =
+        |voters: &[NodeId]| 2 * voters.iter().filter(|id| !is_left(**id)).count() > voters.len();
+    is_lost(&region.conf.voters) || is_lost(&region.conf.voters_outgoing)
+}

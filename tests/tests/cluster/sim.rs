@@ -51,6 +51,18 @@ fn lost_majorities_are_repaired() {
     run_until_seen(harness::internal::REPAIR_SEEDS.., &kinds);
 }
 
+#[test]
+fn recover_gets_every_kind_of_directory() {
+    let kinds = [
+        "offline: damaged directory",
+        "offline: old copy",
+        "offline: wiped directory",
+        "offline: foreign directory",
+        "offline: loss reported",
+    ];
+    run_until_seen(harness::internal::REPAIR_SEEDS.., &kinds);
+}
+
 fn run_until_seen(seeds: impl Iterator<Item = u64>, kinds: &[&str]) {
     let mut missing = kinds.to_vec();
     for seed in seeds.take(100) {

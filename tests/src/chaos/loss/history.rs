@@ -35,7 +35,11 @@ impl Call {
         Request::new(appends.chain(self.keys.iter().cloned().map(Op::get)).collect())
     }
 
-    fn succeeded_at(&self) -> Option<Time> {
+    pub(super) fn is_refused(&self) -> bool {
+        matches!(&self.answer, Some((_, Err(why))) if !why.is_unknown())
+    }
+
+    pub(super) fn succeeded_at(&self) -> Option<Time> {
         self.answer.as_ref().filter(|(_, answer)| answer.is_ok()).map(|(at, _)| *at)
     }
 
@@ -60,11 +64,9 @@ pub(super) fn judge(calls: &[Call], lists: &BTreeMap<Bytes, Vec<usize>>) -> Resu
     let mut places = vec![Places::new(); calls.len()];
     for (key, list) in lists {
         for (at, &number) in list.iter().enumerate() {
-            let is_refused =
-                |it: &Call| matches!(&it.answer, Some((_, Err(why))) if !why.is_unknown());
             let is_asked = calls
                 .get(number)
-                .is_some_and(|it| it.is_write && it.keys.contains(key) && !is_refused(it));
+                .is_some_and(|it| it.is_write && it.keys.contains(key) && !it.is_refused());
             if !is_asked || places[number].insert(key, 2 * at + 1).is_some() {
                 return Err(format!(
                     "a write took effect twice, or despite a refusal: {number} in {key:?}"

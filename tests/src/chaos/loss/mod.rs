@@ -15,8 +15,10 @@
 //! - A lost store that returns is refused.
 //! - No list loses what a survivor had, and the requests pass [`history`].
 //! - The regions come to rest with equal replicas and without locks, also after a power failure.
+//! - Before and after the repair, the [`offline`] tool saves what the directories have.
 
 mod history;
+mod offline;
 mod operator;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -85,6 +87,8 @@ struct LossRun<'a> {
     restarted: BTreeSet<StoreId>,
     /// The latest version of each region that each store has had, even if it has dropped the region since.
     versions: BTreeMap<(StoreId, RegionId), u64>,
+    /// Earlier copies of the directories.
+    copies: Vec<offline::Image>,
 }
 
 pub(super) fn run(run: &mut ChaosRun) -> Result<(), String> {
@@ -114,12 +118,14 @@ pub(super) fn run(run: &mut ChaosRun) -> Result<(), String> {
         kept: Vec::new(),
         restarted: BTreeSet::new(),
         versions: BTreeMap::new(),
+        copies: Vec::new(),
     };
 
     loss.lose()?;
     let findings = loss.operate()?;
     let kept = loss.sim().world().oracles().tail_entries;
     loss.count("entry of a tail kept", kept);
+    loss.recover_offline()?;
     loss.judge(&findings)
 }
 
@@ -149,6 +155,7 @@ impl LossRun<'_> {
                 |store| cluster.status(store).is_some_and(|it| it.region.version == VERSION);
             cluster.stores().into_iter().all(has_it).then_some(())
         });
+        self.copies = self.images();
         self.work(ms(300) + self.run.plan.chaos)?;
         let absent = if self.rng.u8(..3) == 0 { Some(self.miss_joins()?) } else { None };
 
@@ -175,6 +182,7 @@ impl LossRun<'_> {
         }
         let lag = [0, 5, 20, 60, 250][self.rng.usize(..5)];
         self.work(ms(lag))?;
+        self.recover_offline()?;
 
         victims.iter().for_each(|store| self.destroy(*store));
         self.victims = victims;
@@ -392,6 +400,7 @@ impl LossRun<'_> {
             // Without a repair, the lost stores are still members, and a move could pick them.
             self.has_regions &= findings.progress == Progress::Done;
             self.work(ms(300))?;
+            self.recover_offline()?;
             self.run.converge()?;
             self.run.cluster.must_agree();
             self.run.power_off_and_on()?;

@@ -270,7 +270,7 @@ const ATTEMPTS: usize = 16;
 
 /// Damages a disk without power, and describes the damage. Returns `None` if there was
 /// no suitable position.
-pub(super) fn damage(disk: &SimDisk, rot: Rot, rng: &mut fastrand::Rng) -> Option<String> {
+pub(crate) fn damage(disk: &SimDisk, rot: Rot, rng: &mut fastrand::Rng) -> Option<String> {
     let files = disk.mount().list().unwrap_or_default();
     (0..ATTEMPTS).find_map(|_| {
         let place = draw(disk, &files, rng)?;

@@ -274,7 +274,7 @@ fn is_outdated<M: Machine>(copy: &DiskCopy, other: &Host<M>) -> bool {
 
 /// Whether `known` is a start that the store lacks, or a record after the end of
 /// its log (`last`).
-fn knows_newer(known: Option<&Start>, store: &StoreFile, last: Lsn) -> bool {
+pub(crate) fn knows_newer(known: Option<&Start>, store: &StoreFile, last: Lsn) -> bool {
     known.is_some_and(|known| {
         let starts = &store.standing.starts;
         match starts.iter().rposition(|start| start.number == known.number) {

@@ -1,0 +1,242 @@
+//! Gives random sets of directories to the code of `raftkv recover --backup`, and reads its backups.
+//!
+//! - A directory of another cluster is refused by name.
+//! - The intact directories of all stores give no warning.
+//! - Every key that lacks an acknowledged write is in a warning, unless a repair has given that up.
+//!   The program refuses to write a backup with warnings unless it gets `--accept-loss`.
+//! - A refused write only appears with a warning of its own.
+//!
+//! Nothing can tell that a directory is outdated without a witness. So an old copy, or the directory
+//! of a store that was given up, only comes beside one that exposes it.
+
+use kv_db::internal::load_backup;
+use kv_db::internal::salvage::choice::Salvaged;
+use kv_db::internal::salvage::doubt::{Doubt, KeyRange, Loss};
+use kv_db::internal::salvage::sources::{Source, Unusable, collect};
+use kv_db::{Cf, RegionSnapshot};
+use raftstore::StoreId;
+use raftstore::disk::sim::Crash;
+use raftstore::disk::{self, SimDisk};
+use raftstore::identity::{Claim, StoreFile};
+use raftstore::wal::{Lsn, segment_id};
+
+use super::LossRun;
+use super::history::numbers;
+use crate::cluster::{Cluster, SimCluster};
+use crate::sim::world::faults::{Rot, damage};
+use crate::sim::world::identity::knows_newer;
+
+/// The number of random sets at each moment.
+const SETS: usize = 6;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Intact,
+    Damaged,
+    Old,
+    Wiped,
+    Foreign,
+}
+
+/// A directory, as a power failure would leave it.
+#[derive(Clone)]
+pub(super) struct Image {
+    kind: Kind,
+    disk: SimDisk,
+    record: StoreFile,
+    /// The log has no later record.
+    last: Lsn,
+}
+
+impl LossRun<'_> {
+    pub(super) fn images(&mut self) -> Vec<Image> {
+        let sim = &*self.sim();
+        sim.world().stores_ever().filter_map(|store| Image::of(sim, store)).collect()
+    }
+
+    /// Works on copies, and with random numbers of its own, so the run goes on as it would without this.
+    pub(super) fn recover_offline(&mut self) -> Result<(), String> {
+        let rng = &mut fastrand::Rng::with_seed(self.run.plan.seed ^ self.run.cluster.now());
+        let mut all = self.images();
+        rng.shuffle(&mut all);
+
+        let doubts = self.check_set(&all)?;
+        if !doubts.is_empty() {
+            return Err(format!("recover warns although it has all directories: {doubts:?}"));
+        }
+        for _ in 0..SETS {
+            let set = self.draw_set(&all, rng);
+            self.check_set(&set)?;
+        }
+
+        self.copies.extend(all);
+        Ok(())
+    }
+
+    fn draw_set(&self, all: &[Image], rng: &mut fastrand::Rng) -> Vec<Image> {
+        // This one knows the cluster, and all stores that it has given up.
+        let is_living = |it: &&Image| self.run.cluster.status(it.record.store).is_some();
+        let living: Vec<&Image> = all.iter().filter(is_living).collect();
+        let witness = living[rng.usize(..living.len())];
+
+        let mut set = vec![if rng.u8(..4) == 0 { witness.damaged(rng) } else { witness.clone() }];
+        for image in all.iter().filter(|it| it.record.store != witness.record.store) {
+            set.extend(match rng.u8(..8) {
+                0 => None,
+                1 => Some(image.damaged(rng)),
+                2 => image.wiped(rng),
+                3 => self.old_copy(image.record.store, witness, rng),
+                _ => Some(image.clone()),
+            });
+        }
+        if rng.u8(..12) == 0 {
+            set.extend(Image::foreign(self.run.plan.options.stores, rng));
+        }
+        rng.shuffle(&mut set);
+        set
+    }
+
+    fn old_copy(&self, store: StoreId, witness: &Image, rng: &mut fastrand::Rng) -> Option<Image> {
+        let known = witness.record.peers.get(&store);
+        let copies = self.copies.iter().filter(|it| it.record.store == store);
+        let exposed: Vec<_> = copies.filter(|it| knows_newer(known, &it.record, it.last)).collect();
+        Some(Image { kind: Kind::Old, ..rng.choice(exposed)?.clone() })
+    }
+
+    /// Runs the tool, and returns its warnings if they are honest.
+    fn check_set(&mut self, set: &[Image]) -> Result<Vec<Doubt>, String> {
+        set.iter().for_each(|it| self.count(it.kind.name(), 1));
+        let source = |it: &Image| Source { disk: it.disk.mount(), record: it.record.clone() };
+        let sources: Vec<Source> = set.iter().map(source).collect();
+        let count = |kind| set.iter().filter(|it| it.kind == kind).count();
+        let own = set.len() - count(Kind::Wiped) - count(Kind::Foreign);
+
+        let mut notes = Vec::new();
+        let checked = match collect(&sources, |at, note| notes.push((at, note))) {
+            Ok(_) if count(Kind::Foreign) > 0 => Err("recover mixes two clusters".to_owned()),
+            Ok(salvaged) => self.check_backup(&salvaged).map(|()| salvaged.doubts),
+            Err(Unusable::Foreign { odd, other })
+                if set[odd].kind == Kind::Foreign
+                    || own == 1 && set[other].kind == Kind::Foreign =>
+            {
+                Ok(Vec::new())
+            }
+            Err(Unusable::Unreadable(..)) if count(Kind::Damaged) == own => Ok(Vec::new()),
+            Err(why) => Err(format!("recover refuses good directories: {why:?}")),
+        };
+
+        let names: Vec<_> = set.iter().map(|it| (it.record.store, it.kind)).collect();
+        checked.map_err(|what| format!("{what}, from {names:?}: {notes:?}"))
+    }
+
+    fn check_backup(&mut self, salvaged: &Salvaged) -> Result<(), String> {
+        let (backup, doubts) = (restored(salvaged)?, &salvaged.doubts);
+        let mut reported = 0;
+        for key in &self.keys {
+            let list = numbers(&backup.get(Cf::Default, key).unwrap_or_default());
+            let calls = self.calls.iter().enumerate();
+            for (number, call) in calls.filter(|(_, it)| it.is_write && it.keys.contains(key)) {
+                let is_saved = list.contains(&number);
+                if !is_saved && call.succeeded_at().is_some() && !call.is_excused {
+                    if !doubts.iter().any(|doubt| warns_of_loss(doubt, key)) {
+                        let what = format!("{number} in {key:?}, despite {doubts:?}");
+                        return Err(format!("recover loses a write in silence: {what}"));
+                    }
+                    reported += 1;
+                }
+
+                // One region's log decides about all keys of a transaction.
+                let is_warned = |doubt| call.keys.iter().any(|key| warns_of_refused(doubt, key));
+                if is_saved && call.is_refused() && !doubts.iter().any(is_warned) {
+                    let what = format!("{number} in {key:?}, despite {doubts:?}");
+                    return Err(format!("recover saves a refused write in silence: {what}"));
+                }
+            }
+        }
+
+        if reported > 0 {
+            self.count("offline: loss reported", 1);
+        }
+        Ok(())
+    }
+}
+
+impl Kind {
+    fn name(self) -> &'static str {
+        match self {
+            Kind::Intact => "offline: intact directory",
+            Kind::Damaged => "offline: damaged directory",
+            Kind::Old => "offline: old copy",
+            Kind::Wiped => "offline: wiped directory",
+            Kind::Foreign => "offline: foreign directory",
+        }
+    }
+}
+
+impl Image {
+    fn new(kind: Kind, disk: SimDisk, last: Lsn) -> Option<Image> {
+        disk.crash(Crash::Power);
+        Some(Image { kind, record: StoreFile::read(&*disk.mount()).ok()??, disk, last })
+    }
+
+    fn of(sim: &SimCluster, store: StoreId) -> Option<Image> {
+        let host = sim.world().host(store);
+        let last = host.process.as_ref().map_or(Lsn(u64::MAX), |it| it.wal.appended());
+        Image::new(Kind::Intact, host.disk.fork(), last)
+    }
+
+    /// Returns a directory of a cluster with the same id and the same founders.
+    fn foreign(stores: u64, rng: &mut fastrand::Rng) -> Option<Image> {
+        let mut other = Cluster::sim(stores, rng.u64(..));
+        other.must_put("a", "foreign");
+        let image = Image::of(other.sim_mut()?, StoreId(rng.u64(1..=stores)))?;
+        Some(Image { kind: Kind::Foreign, ..image })
+    }
+
+    /// Starts a founder on an empty disk. Any other store would join under a new id.
+    fn wiped(&self, rng: &mut fastrand::Rng) -> Option<Image> {
+        let (disk, record) = (SimDisk::new(rng.u64(..)), &self.record);
+        let founders = Some(record.founders()).filter(|it| it.contains(&record.store))?;
+        Claim::new(disk.mount(), record.store, record.standing.cluster, &founders).ok()?;
+        Image::new(Kind::Wiped, disk, Lsn(0))
+    }
+
+    /// Flips a bit, loses a write, or deletes the log.
+    fn damaged(&self, rng: &mut fastrand::Rng) -> Image {
+        let disk = self.disk.fork();
+        if let Some(rot) = [Rot::Flip, Rot::Flip, Rot::Stale].get(rng.usize(..4)) {
+            damage(&disk, *rot, rng);
+        } else {
+            let files = disk.mount();
+            for name in files.list().iter().flatten().filter(|name| segment_id(name).is_some()) {
+                files.remove(name).expect("the copy has no faults");
+            }
+        }
+        Image { kind: Kind::Damaged, disk, ..self.clone() }
+    }
+}
+
+/// Writes the backup, and reads it as `raftkv restore` does.
+fn restored(salvaged: &Salvaged) -> Result<RegionSnapshot, String> {
+    let (mut bytes, disk) = (Vec::new(), SimDisk::new(0).mount());
+    let written = salvaged.write(|part| std::io::Write::write_all(&mut bytes, part));
+    let saved = written.and_then(|()| disk::replace(&*disk, "backup", &bytes));
+    let file = saved.and_then(|()| disk.open("backup")).map_err(|why| why.to_string())?;
+    load_backup(file, "backup".to_owned()).map_err(|why| why.to_string())
+}
+
+fn warns_of_loss(doubt: &Doubt, key: &[u8]) -> bool {
+    match doubt {
+        Doubt::Keys(range, loss) => *loss != Loss::Uncommitted && contains(range, key),
+        Doubt::Lock(_, keys) => keys.iter().any(|it| it == key),
+        Doubt::Share { .. } => false,
+    }
+}
+
+fn warns_of_refused(doubt: &Doubt, key: &[u8]) -> bool {
+    matches!(doubt, Doubt::Keys(range, Loss::Uncommitted) if contains(range, key))
+}
+
+fn contains(KeyRange { start, end }: &KeyRange, key: &[u8]) -> bool {
+    **start <= *key && (end.is_empty() || *key < **end)
+}

@@ -33,6 +33,15 @@ pub fn slow_link(
     sim.world_mut().slow_link(from, to, delay);
 }
 
+/// Founds a simulated cluster on a small backup, as `raftkv restore` does.
+#[cfg(feature = "sim")]
+pub fn restore(
+    options: crate::sim::SimOptions,
+    backup: kv_db::RegionSnapshot,
+) -> Result<crate::cluster::SimCluster, crate::sim::SimFailure> {
+    crate::cluster::SimCluster::restored(options, backup)
+}
+
 /// Like [`PlantedGrader::grade`], but only runs this check.
 pub fn grade_check(
     grader: &PlantedGrader,

@@ -42,3 +42,6 @@ pub const ENDING_VERSION: u32 = 11;
 
 /// The round trips between stores in their beats.
 pub const ROUND_TRIP_VERSION: u32 = 11;
+
+/// Session ids that continue from the time of day, in a cluster that was founded on older data.
+pub const SESSION_IDS_VERSION: u32 = 12;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kv_db::command::StepSummary;
 use kv_db::engine::Read as _;
-use kv_db::internal::{committed_locks, is_admin};
+use kv_db::internal::{committed_locks, is_admin, with_founders};
 use kv_db::node::take_over;
 use kv_db::service::KvService;
 use kv_db::{
@@ -35,6 +35,17 @@ use crate::sim::{SimFailure, SimOptions, SimWorld, StartFailure, Subject, Time};
 pub struct KvSubject {
     checkpoints: CheckpointOptions,
     adjust_raft: fn(&mut raft::Config),
+}
+
+impl KvSubject {
+    fn new(options: &SimOptions, adjust_raft: fn(&mut raft::Config)) -> KvSubject {
+        let checkpoints = CheckpointOptions {
+            log_bytes_min: options.checkpoint_bytes,
+            log_percent_of_state: 0,
+            background: Background::Inline,
+        };
+        KvSubject { checkpoints, adjust_raft }
+    }
 }
 
 impl Subject for KvSubject {
@@ -131,6 +142,25 @@ impl SimCluster {
         Ok(cluster.with_services())
     }
 
+    /// See [`crate::internal::restore`].
+    pub(crate) fn restored(
+        options: SimOptions,
+        backup: RegionSnapshot,
+    ) -> Result<SimCluster, SimFailure> {
+        let founders: Vec<StoreId> = (1..=options.stores).map(StoreId).collect();
+        let state = with_founders(backup, &founders);
+        let subject = KvSubject::new(&options, |_| {});
+        let services = Arc::new(KvServices::new(&options));
+
+        let world = SimWorld::restored(options, subject, state.applied(), |disk, record| {
+            // On a small disk, the first log file is small too, and thus quick to simulate.
+            disk.set_capacity(Some(8 << 20));
+            take_over(&disk.mount(), record, &state).expect("the backup is small");
+            disk.set_capacity(None);
+        })?;
+        Ok(SimCluster { world, failure: None, services, before_event: None }.with_services())
+    }
+
     /// Adds the services to a [bare](SimCluster::bare) cluster.
     pub(crate) fn with_services(mut self) -> SimCluster {
         let services = Arc::clone(&self.services);
@@ -150,13 +180,9 @@ impl SimCluster {
         older: &BTreeMap<StoreId, u32>,
         adjust_raft: fn(&mut raft::Config),
     ) -> Result<SimCluster, SimFailure> {
-        let checkpoints = CheckpointOptions {
-            log_bytes_min: options.checkpoint_bytes,
-            log_percent_of_state: 0,
-            background: Background::Inline,
-        };
+        let subject = KvSubject::new(&options, adjust_raft);
         let services = Arc::new(KvServices::new(&options));
-        let world = SimWorld::with_older(options, KvSubject { checkpoints, adjust_raft }, older)?;
+        let world = SimWorld::with_older(options, subject, older)?;
         Ok(SimCluster { world, failure: None, services, before_event: None })
     }
 

@@ -38,7 +38,7 @@ use crate::sim::world::snapshots::Sending;
 use crate::sim::{SimOptions, StartFailure, Subject, Time};
 
 /// Of all simulated stores.
-const CLUSTER: ClusterId = ClusterId(1);
+pub(super) const CLUSTER: ClusterId = ClusterId(1);
 
 pub struct Host<M: Machine> {
     pub id: StoreId,

@@ -211,6 +211,12 @@ impl Oracles {
         Ok(())
     }
 
+    /// Notes that the first region's log begins after the last entry of a backup.
+    pub(super) fn on_restore(&mut self, LogId { term, index }: LogId) {
+        let entry = Committed { term, by: term, content: None };
+        self.committed.insert(RegionId::FIRST, vec![entry; index as usize]);
+    }
+
     /// Notes that a region's log begins with the data of a split.
     fn on_split(&mut self, region: RegionId) {
         if self.children.insert(region) {

@@ -127,6 +127,36 @@ impl<S: Subject> SimWorld<S> {
         subject: S,
         older: &BTreeMap<StoreId, u32>,
     ) -> Result<SimWorld<S>, SimFailure> {
+        let mut world = SimWorld::stopped(options, subject);
+        older.iter().for_each(|(id, version)| world.set_version(*id, *version));
+        for id in world.stores() {
+            world.start(id)?;
+        }
+        Ok(world)
+    }
+
+    /// Like [`SimWorld::new`], but `fill` first gives each disk the data up to the entry `last`.
+    pub(crate) fn restored(
+        options: SimOptions,
+        subject: S,
+        last: raft::LogId,
+        fill: impl Fn(&SimDisk, &StoreFile),
+    ) -> Result<SimWorld<S>, SimFailure> {
+        let mut world = SimWorld::stopped(options, subject);
+        world.oracles.on_restore(last);
+
+        let founders = world.stores();
+        for &id in &founders {
+            let record = StoreFile::new(id, super::host::CLUSTER, world.rng.u64(1..), &founders);
+            let host = &mut world.hosts[at(id)];
+            fill(&host.disk, &record);
+            host.is_fresh = true;
+            world.start(id)?;
+        }
+        Ok(world)
+    }
+
+    fn stopped(options: SimOptions, subject: S) -> SimWorld<S> {
         let mut rng = fastrand::Rng::with_seed(options.seed);
         let mut hosts = Vec::new();
         for id in (1..=options.stores).map(StoreId) {
@@ -137,7 +167,7 @@ impl<S: Subject> SimWorld<S> {
             hosts.push(host);
         }
         let options_trace = options.trace_events;
-        let mut world = SimWorld {
+        SimWorld {
             services: Services::new(options.seed),
             net: SimNet::new(options.net.clone(), rng.u64(..)),
             options,
@@ -156,12 +186,7 @@ impl<S: Subject> SimWorld<S> {
             recorded_streams: BTreeMap::new(),
             installed: 0,
             rot: BTreeMap::new(),
-        };
-        older.iter().for_each(|(id, version)| world.set_version(*id, *version));
-        for id in world.stores() {
-            world.start(id)?;
         }
-        Ok(world)
     }
 
     // ---- Looking ----

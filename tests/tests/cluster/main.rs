@@ -36,6 +36,7 @@ mod reads;
 mod regions;
 mod repair;
 mod reports;
+mod restore;
 mod routing;
 mod scenario;
 mod sim;

@@ -21,7 +21,7 @@ fn start(stores: u64) -> Cluster {
     cluster
 }
 
-fn lose(cluster: &mut Cluster, stores: &[u64]) {
+pub(crate) fn lose(cluster: &mut Cluster, stores: &[u64]) {
     stores.iter().for_each(|id| cluster.crash_server(StoreId(*id)));
     cluster.run_for(ms(1000));
 }
@@ -36,7 +36,7 @@ fn step(cluster: &mut Cluster, through: StoreId, lost: &[u64], accepts_loss: boo
     cluster.wait_for("a step", |_| answer.try_recv().ok()).expect("the stores exist")
 }
 
-fn repair(cluster: &mut Cluster, through: StoreId, lost: &[u64]) {
+pub(crate) fn repair(cluster: &mut Cluster, through: StoreId, lost: &[u64]) {
     cluster.wait_for("the repair", |cluster| {
         cluster.run_for(ms(20));
         (step(cluster, through, lost, true).findings.progress == Progress::Done).then_some(())

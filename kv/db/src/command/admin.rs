@@ -3,8 +3,8 @@
 //! | bytes | field |
 //! |---|---|
 //! | 1 | 5, where a request has its version |
-//! | 1 | kind: 0 a change of the stores, 1 a new offset |
-//! | … | an encoded [`StoreChange`]; or the time, the offset and whether it is confirmed |
+//! | 1 | kind: 0 a change of the stores, 1 a new offset, 2 the time for session ids |
+//! | … | an encoded [`StoreChange`]; or the time, the offset and whether it is confirmed; or the time of day |
 //!
 //! Before [`ADMIN_VERSION`], a change of the stores was a request with a single
 //! [`Op::ChangeStores`].
@@ -21,6 +21,7 @@ use crate::command::{Op, Request};
 const ADMIN: u8 = Body::Admin as u8;
 const STORES: u8 = 0;
 const OFFSET: u8 = 1;
+const SESSION_IDS: u8 = 2;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Admin {
@@ -29,6 +30,10 @@ pub(crate) enum Admin {
     SetOffset {
         time: u64,
         offset: WallOffset,
+    },
+    /// The time since 1970, for [`session_ids`](crate::engine::rows::session_ids).
+    ResumeSessionIds {
+        micros: u64,
     },
 }
 
@@ -81,6 +86,11 @@ impl Admin {
                 offset.put(&mut out);
                 out.into()
             }
+            Admin::ResumeSessionIds { micros } => {
+                let mut out = vec![ADMIN, SESSION_IDS];
+                codec::put_number(&mut out, *micros);
+                out.into()
+            }
         }
     }
 
@@ -97,6 +107,11 @@ impl Admin {
                 let offset = WallOffset::read(&mut from)?;
                 from.end(WHAT)?;
                 Ok(Some(Admin::SetOffset { time, offset }))
+            }
+            SESSION_IDS => {
+                let micros = from.number(WHAT)?;
+                from.end(WHAT)?;
+                Ok(Some(Admin::ResumeSessionIds { micros }))
             }
             _ => Err(CodecError::Malformed { what: WHAT }),
         }
@@ -135,6 +150,7 @@ mod tests {
         for (admin, bytes) in [
             (Admin::Stores(StoreChange::Leave(StoreId(3))), &[5, 0, 1, 3][..]),
             (Admin::SetOffset { time: 9, offset }, &[5, 1, 9, 3, 1]),
+            (Admin::ResumeSessionIds { micros: 9 }, &[5, 2, 9]),
         ] {
             assert_eq!(admin.encode(ADMIN_VERSION), bytes);
             assert_eq!(Admin::check(bytes), Ok(Some(admin)));

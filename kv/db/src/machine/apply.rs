@@ -37,6 +37,7 @@ use crate::command::answer::{Answer, Error};
 use crate::command::step::{Commit, Step};
 use crate::directory::Change;
 use crate::engine::rows::ledger::{self, Facts};
+use crate::engine::rows::session_ids;
 use crate::engine::{MemEngine, RegionData, RegionState, WriteBatch};
 
 /// A region and its pending commands.
@@ -265,6 +266,10 @@ impl Applying<'_> {
             Action::Admin(Admin::SetOffset { time, offset }) => {
                 batch.time = batch.time.max(time);
                 execute::expiry::set_wall_offset(batch, self.region, offset);
+                Ok(Response::default())
+            }
+            Action::Admin(Admin::ResumeSessionIds { micros }) => {
+                session_ids::resume(batch, micros);
                 Ok(Response::default())
             }
             Action::Step(step) => self.step(*step, batch),

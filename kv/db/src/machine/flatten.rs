@@ -2,7 +2,7 @@
 //!
 //! | of the result | comes from |
 //! |---|---|
-//! | members, log position, time | the first region, so that no session id is used again |
+//! | members, log position, time | the first region |
 //! | the families of clients | all regions, in the order of their keys |
 //! | [`Cf::Expiry`] | the same, with each deadline converted to the first region's time for the same time of day |
 //! | [`Cf::Session`] | the offset of that time, and `region-bytes`; no sessions, locks, records or rows |

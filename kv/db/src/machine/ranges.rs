@@ -21,7 +21,7 @@ use crate::command::answer::{Answer, Error};
 use crate::command::{Cf, KEY_BYTES_MAX, OpResult, Response, VALUE_BYTES_MAX};
 use crate::directory::{Change, ChangeError, FIRST_END, child_of};
 use crate::engine::rows::ledger::{self, Facts};
-use crate::engine::rows::watches;
+use crate::engine::rows::{session_ids, watches};
 use crate::engine::{RegionData, RegionState, WriteBatch};
 use crate::machine::execute::expiry;
 use crate::machine::sessions;
@@ -43,6 +43,10 @@ impl Applying<'_> {
         if *change == Change::SplitFirst && facts.is_some_and(|facts| facts.locks > 0) {
             return Err(Error::Locked);
         }
+        // The floor must cover the ids of a lost history, or all regions would accept them.
+        if *change == Change::Begin && session_ids::are_suspended(batch.data()) {
+            return Err(Refusal::Busy.into());
+        }
 
         let changed = self.shared.change_directory(|directory| {
             let changed = directory.apply(change, first)?;
@@ -57,7 +61,7 @@ impl Applying<'_> {
         match (change, &changed[..]) {
             // Any session that was opened so far may have been evicted.
             (Change::Begin, [_]) => {
-                let floor = self.at.index + ledger::offset(batch.data());
+                let floor = session_ids::last(batch.data(), self.at.index);
                 Facts::update(batch, |facts| facts.floor = floor);
             }
             (Change::SplitFirst, [_, child]) => self.split_off(FIRST_END, *child, batch),

@@ -16,7 +16,7 @@ use super::apply::{Action, Applying, KvRegion};
 use crate::command::step::{Repaired, Step};
 use crate::engine::WriteBatch;
 use crate::engine::rows::ledger::{self, Facts};
-use crate::engine::rows::watches;
+use crate::engine::rows::{session_ids, watches};
 
 /// More entries than a survivor can have missed.
 const ENTRIES_SKIPPED: u64 = 1 << 40;
@@ -39,6 +39,9 @@ impl Applying<'_> {
         let skip = |number: u64| (number + ENTRIES_SKIPPED).max(era * ENTRIES_SKIPPED);
 
         ledger::set_offset(batch, skip(ledger::offset(batch.data())));
+        if session_ids::follow_clock(batch.data()) {
+            session_ids::suspend(batch, self.at.index);
+        }
         watches::clear(batch);
         if Facts::of(batch.data()).is_none() {
             return;

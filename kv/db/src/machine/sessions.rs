@@ -15,8 +15,7 @@
 //!
 //! Sessions have their own column family, [`Cf::Session`]. They are updated atomically with the
 //! other data of the region, and part of all checkpoints and snapshots. The key consists of the
-//! region's start key and the session id. The id is the index of the log entry that opened the
-//! session, plus an offset after a repair, and thus unique.
+//! region's start key and the session id, which is never used again (`engine/rows/session_ids.rs`).
 //!
 //! **Limits.** There can be up to [`SESSIONS_MAX`] sessions in a region, after which new ones
 //! replace the least recently used. This is decided using the log rather than a clock, so all
@@ -33,11 +32,12 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use raft::Index;
-use raftstore::Region;
+use raftstore::{Refusal, Region};
 
 use crate::command::answer::{Answer, Error};
 use crate::command::{Cf, KEY_BYTES_MAX, OpResult, Response, Session};
 use crate::engine::rows::ledger::{self, Facts};
+use crate::engine::rows::session_ids;
 use crate::engine::{RegionData, WriteBatch};
 pub use crate::persist::session::RESPONSE_BYTES_KEPT;
 use crate::persist::session::SessionEntry;
@@ -124,7 +124,8 @@ pub(crate) fn run(
 }
 
 fn open(at: Index, region: &Region, batch: &mut WriteBatch<'_>) -> Answer {
-    let id = at + ledger::offset(batch.data());
+    // The leader is still setting its clock. This refusal makes the store retry in a moment.
+    let id = session_ids::take(batch, at).ok_or(Refusal::NotLeader { leader: None })?;
     key(region, batch.data(), id).ok_or(Error::SessionExpired)?;
     if Facts::of(batch.data()).is_none() {
         save(id, &SessionEntry { used: at, ..SessionEntry::default() }, region, batch);

@@ -194,9 +194,8 @@ impl Keeper {
         engine: &mut MemEngine,
         founders: &[StoreId],
     ) -> Result<(), WriteError> {
-        for RegionState { region, applied, time } in engine.read(|state| state.regions()) {
-            let region = Arc::new(region.with_founders(founders));
-            engine.set_region(RegionState { region, applied, time });
+        for old in engine.read(|state| state.regions()) {
+            snapshot::found_cluster(engine, old, founders);
         }
         write(&*self.disk, self.next, &engine.snapshot(), &Pacer::default())
     }

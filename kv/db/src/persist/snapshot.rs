@@ -22,11 +22,13 @@ use bytes::Bytes;
 use raft::{LogId, SnapshotMeta};
 use raftstore::codec::put_region;
 use raftstore::disk::{Disk, File};
+use raftstore::internal::versions::SESSION_IDS_VERSION;
 use raftstore::snapshot::SnapshotSource;
 use raftstore::{Region, RegionId, StoreId};
 
 use crate::command::Cf;
 use crate::engine::rows::ledger::Facts;
+use crate::engine::rows::session_ids;
 use crate::engine::{MemEngine, MemReader, MemSnapshot, Read, RegionData, RegionState, Visit};
 use crate::persist::blocks::{BlockError, BlockReader, BlockWriter, Seed};
 
@@ -69,14 +71,9 @@ impl RegionSnapshot {
 
     /// Returns the same data for a new cluster, founded by the given stores.
     pub(crate) fn with_founders(self, stores: &[StoreId]) -> RegionSnapshot {
-        let region = Arc::new(self.region.with_founders(stores));
         let mut engine = MemEngine::of(self.state.content().clone());
-        engine.set_region(RegionState {
-            region: Arc::clone(&region),
-            applied: self.applied,
-            time: self.time,
-        });
-        RegionSnapshot { state: engine.snapshot(), region, ..self }
+        let state = found_cluster(&mut engine, self.region_state(), stores);
+        RegionSnapshot::new(engine.snapshot(), state)
     }
 
     pub(crate) fn whole(&self) -> &MemSnapshot {
@@ -157,6 +154,23 @@ impl RegionSnapshot {
         };
         (start.max(from), end)
     }
+}
+
+/// Hands a region's data to a new cluster of these stores, and returns its new state.
+pub(super) fn found_cluster(
+    engine: &mut MemEngine,
+    old: RegionState,
+    stores: &[StoreId],
+) -> RegionState {
+    let mut region = old.region.with_founders(stores);
+    // An older program would ignore that the ids are suspended.
+    region.version = region.version.max(SESSION_IDS_VERSION);
+
+    let new = RegionState { region: Arc::new(region), ..old };
+    engine.set_region(new.clone());
+    engine
+        .write(new.region.id, new.applied, |batch| session_ids::suspend(batch, new.applied.index));
+    new
 }
 
 /// Returns a region's pairs. Those of [`Cf::Session`] needn't be in its range ([`crate::engine::rows::ledger`]).

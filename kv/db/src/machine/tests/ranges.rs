@@ -298,3 +298,17 @@ fn a_merge_evicts_the_sessions_beyond_the_limit() {
     assert_eq!(rig.data(left).count(Cf::Session, start, end), SESSIONS_MAX);
     assert_eq!(count(&mut rig, "x", id, 1), Err(Error::SessionExpired));
 }
+
+#[test]
+fn sessions_and_the_first_split_wait_for_the_time_after_a_restore() {
+    let mut rig = Rig::restored();
+    let opened = rig.run(FIRST, Request::default().within(Session::Open));
+    assert!(opened.is_err_and(|why| why.allows_retry(false)));
+    assert_eq!(rig.change(Change::Begin), Err(Refusal::Busy.into()));
+
+    for micros in [5000, 9000] {
+        rig.apply(FIRST, &Admin::ResumeSessionIds { micros }.encode(raftstore::VERSION)).unwrap();
+    }
+    rig.split("m");
+    assert_eq!(rig.open_session(), 5001, "only the first time counts");
+}

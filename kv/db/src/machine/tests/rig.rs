@@ -16,6 +16,7 @@ use crate::command::step::{Commit, Home, Lock, OnConflict, Repaired, Scope, Skip
 use crate::command::{Cf, Op, OpResult, Request, Session};
 use crate::directory::{Change, Directory};
 use crate::engine::rows::ledger::{self, Facts, SavedLock};
+use crate::engine::rows::session_ids;
 use crate::engine::{MemReader, RegionData};
 use crate::machine::KvMachine;
 use crate::machine::callback::KvCallback;
@@ -44,6 +45,15 @@ impl Rig {
             machine
         });
         Rig { leader, follower, now: 1000 }
+    }
+
+    /// Returns a rig whose session ids wait for the time, as after a restore.
+    pub(super) fn restored() -> Rig {
+        let mut rig = Rig::new();
+        for machine in [&mut rig.leader, &mut rig.follower] {
+            machine.engine.write(FIRST, LogId::ZERO, |batch| session_ids::suspend(batch, 0));
+        }
+        rig
     }
 
     /// Returns a rig with the regions before and from the key `m`.

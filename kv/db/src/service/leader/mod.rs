@@ -184,7 +184,7 @@ impl Leader {
                 let body = admin.encode(status.region.version);
                 self.context.host.propose(Proposal { region, epoch, body, callback });
             }
-            Admin::SetOffset { .. } => {
+            Admin::SetOffset { .. } | Admin::ResumeSessionIds { .. } => {
                 let why = CodecError::Malformed { what: "only the leader sets the time" };
                 callback.answer(Err(invalid(why)));
             }

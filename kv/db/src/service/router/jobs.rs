@@ -26,7 +26,7 @@ use super::transaction::{Purpose, Transaction, mismatch};
 use crate::command::answer::{Answer, Error};
 use crate::command::meaning::{Meaning, is_survey, is_watch};
 use crate::command::{Op, Request, Session};
-use crate::engine::rows::ledger;
+use crate::engine::rows::session_ids;
 use crate::machine::callback::KvCallback;
 use crate::machine::clock::micros;
 use crate::service::context::reads::Reads;
@@ -114,8 +114,9 @@ impl Router {
     fn is_session_known(&self, request: &Request) -> bool {
         let Some(Session::Command { id, .. }) = request.session else { return true };
         self.context.reader.read(|state| {
-            let offset = ledger::offset(state.content().data(RegionId::FIRST));
-            state.region(RegionId::FIRST).is_some_and(|first| id <= first.applied.index + offset)
+            let data = state.content().data(RegionId::FIRST);
+            let first = state.region(RegionId::FIRST);
+            first.is_some_and(|first| id <= session_ids::last(data, first.applied.index))
         })
     }
 

@@ -13,6 +13,7 @@ use raftstore::{RegionId, StoreId};
 use super::Upkeep;
 use super::timekeeper::notice::{Notice, NoticeBody, Reading};
 use super::timekeeper::{Action, Input, Sight, Task, Timekeeper};
+use crate::engine::rows::session_ids;
 use crate::machine::callback::KvCallback;
 use crate::machine::clock::{Micros, micros};
 use crate::machine::execute::expiry::wall_offset;
@@ -56,10 +57,11 @@ impl Upkeep {
 
         // The clock is updated after the data, so the data that is read next is at least as new.
         let applied_term = clocks.with(id, |clock| clock.applied.term);
-        let (region, offset) = reader.read(|state| {
+        let (region, offset, are_ids_suspended) = reader.read(|state| {
             let region = state.region(id)?.region;
-            let offset = wall_offset(state.content().data(id), &region);
-            Some((region, offset))
+            let data = state.content().data(id);
+            let offset = wall_offset(data, &region);
+            Some((region, offset, session_ids::are_suspended(data)))
         })?;
         // The first region has the table of stores, and with it the version of the cluster.
         let next_version = match id {
@@ -75,6 +77,7 @@ impl Upkeep {
             applied_term,
             region,
             offset,
+            are_ids_suspended,
             next_version,
             before,
             now,

@@ -5,6 +5,7 @@
 //! | raise the [version](raftstore::Region::version) | once all stores support a newer one |
 //! | set the time of the log ([`time`]) | at the start of a term; writes wait for it |
 //! | tell the others the time, and compare their wall clocks | once per second |
+//! | commit the time for [session ids](crate::engine::rows::session_ids) | after that comparison, while they are suspended |
 //! | delete expired keys | once per second, until none are left |
 //!
 //! Clients can't see expired keys in the meantime: a read that finds one waits for another entry,
@@ -53,6 +54,7 @@ pub(crate) struct Sight {
     /// With the members and the version that have been applied.
     pub(crate) region: Arc<Region>,
     pub(crate) offset: WallOffset,
+    pub(crate) are_ids_suspended: bool,
     pub(crate) next_version: Option<u32>,
     /// The monotonic clock, before and after the wall clock was read.
     pub(crate) before: Micros,
@@ -84,6 +86,7 @@ pub(crate) enum Task {
     Version,
     Offset,
     Sweep,
+    SessionIds,
 }
 
 /// A task that runs one entry at a time.
@@ -217,6 +220,8 @@ impl Timekeeper {
         match task {
             Task::Version => self.version.is_running = false,
             Task::Offset => self.end_poll(response.is_some(), clock),
+            // After a failure, the next poll proposes it again.
+            Task::SessionIds => {}
             Task::Sweep => {
                 self.sweep.is_running = false;
                 if response.is_some_and(|it| it.results == [OpResult::Count(SWEEP_KEYS.into())]) {
@@ -306,6 +311,13 @@ impl Timekeeper {
         if !(is_complete || is_clear) {
             // An answer that comes later might have changed the result.
             self.counts_since = None;
+        }
+
+        if sight.are_ids_suspended {
+            // If the clocks disagree, only the earlier time could repeat an id.
+            let micros = walls.high.saturating_add(*now).max(0).cast_unsigned();
+            let body = Admin::ResumeSessionIds { micros }.encode(region.version);
+            self.actions.push(Action::Propose(Task::SessionIds, body));
         }
 
         let is_new = !self.is_open(clock);

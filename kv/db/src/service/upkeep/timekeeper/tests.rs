@@ -35,6 +35,7 @@ impl Scene {
             applied_term: TERM,
             region: Arc::new(region),
             offset: WallOffset::NONE,
+            are_ids_suspended: false,
             next_version: None,
             before: 0,
             now: 0,

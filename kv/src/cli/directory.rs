@@ -7,6 +7,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use kv_db::internal::has_both_endings;
 use raftstore::disk::{DirDisk, Disk as _, LockError, Route};
 use raftstore::identity::{IDENTITY_FILE, StoreFile};
 use raftstore::wal::{Inspection, WalError};
@@ -68,6 +69,15 @@ pub(crate) fn check_store(path: &Path) -> Result<(), DirectoryError> {
 pub(crate) fn check_new(path: &Path) -> Result<(), DirectoryError> {
     let foreign = foreign(names(path)?);
     foreign.map_or(Ok(()), |found| Err(DirectoryError::NotEmpty { path: path.to_owned(), found }))
+}
+
+/// Returns advice for a log that can't be read, if its directory is a mix of two copies.
+pub(super) fn mixed_advice(path: &Path) -> Option<&'static str> {
+    has_both_endings(&names(path).ok()?).then_some(
+        ". The directory has both wal-*.log and wal-*.seg, as if one copy was written over another. If you \
+         still have the copy that you want, put it into an empty directory. Otherwise, move wal-*.log out \
+         of this one, since those files are older, and try again",
+    )
 }
 
 /// Returns a file that must not be in the directory of a new store, if any.

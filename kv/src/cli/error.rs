@@ -12,7 +12,7 @@ use raftstore::wal::WalError;
 
 use super::backup::BackupError;
 use super::cert::CertError;
-use super::directory::DirectoryError;
+use super::directory::{DirectoryError, mixed_advice};
 use super::restore::RestoreError;
 use super::server::JoinError;
 use crate::bench::BenchError;
@@ -72,7 +72,7 @@ pub(crate) enum RunError {
     Saved(String),
     #[error("stopped before the store has joined or started")]
     Stopped,
-    #[error(transparent)]
+    #[error("{}{}", .0, restore_hint(.0))]
     Restore(RestoreError),
     /// The operating system has refused something basic, such as a thread.
     #[error("{0}")]
@@ -89,8 +89,29 @@ fn listen_hint(error: &io::Error) -> &'static str {
     }
 }
 
-fn hint(error: &KvStartError) -> String {
+fn restore_hint(error: &RestoreError) -> &'static str {
     match error {
+        RestoreError::Start(error) => mixed_hint(error).unwrap_or_default(),
+        _ => "",
+    }
+}
+
+fn mixed_hint(error: &KvStartError) -> Option<&'static str> {
+    match error {
+        KvStartError::Log { path, .. } if error.is_damage() => mixed_advice(path),
+        _ => None,
+    }
+}
+
+fn hint(error: &KvStartError) -> String {
+    if let Some(advice) = mixed_hint(error) {
+        return advice.to_owned();
+    }
+    match error {
+        KvStartError::OtherFounders { .. } => format!(
+            ". To continue with this data alone, run `raftkv recover DIR` again. To return to a cluster \
+             that is running, {REPLACE}"
+        ),
         KvStartError::Identity { source: IdentityError::OtherCluster { owner, .. }, .. } => {
             format!(". If this is the right directory, use --cluster-id {owner}")
         }
@@ -113,7 +134,7 @@ fn hint(error: &KvStartError) -> String {
         }
         KvStartError::Log { .. } | KvStartError::Checkpoint { .. } if error.is_damage() => format!(
             ". If no other store has the data, `raftkv recover DIR --backup FILE --accept-loss` saves \
-             what an intact checkpoint has. If you can't restore the files, {REPLACE}"
+             what is intact. If you can't restore the files, {REPLACE}"
         ),
         error if error.is_damage() => format!(". If you can't restore the files, {REPLACE}"),
         _ => String::new(),

@@ -8,11 +8,11 @@
 //!
 //! Both commands write a checkpoint with the new members, and a `store` file for a cluster that
 //! isn't founded yet. That file contains the addresses, so the first start only needs `--data`. Log
-//! indexes continue from the old cluster, because session ids are derived from them.
+//! indexes continue from the old cluster, and session ids from the time of the first election.
 //!
 //! When **restoring** a backup, the `store` file comes last, so that an incomplete store can't
-//! be started. The id of the new cluster is a hash of the backup. This keeps stores from
-//! different backups apart.
+//! be started. The id of the new cluster is a hash of its first state. This keeps stores apart that
+//! come from different backups, or from releases that restore differently.
 //!
 //! When **recovering** a store, the `store` file comes first. It separates the store from the rest
 //! of the old cluster, which it could otherwise still join and lead. All log entries are applied,
@@ -32,7 +32,7 @@ use std::sync::Arc;
 use kv_db::internal::salvage::replay::READ_BYTES;
 use kv_db::internal::{self, BlockError, WriteError, fill};
 use raft::{Index, LogId};
-use raftstore::disk::{self, DirDisk, Disk, Lock, LockError, WriteRoute};
+use raftstore::disk::{DirDisk, Disk, Lock, LockError, WriteRoute};
 use raftstore::identity::{ClusterId, IDENTITY_FILE, IdentityError, StoreFile};
 use raftstore::machine::Halt;
 use raftstore::wal::{Inspection, StartVerdict, WalError};
@@ -51,7 +51,7 @@ use crate::machine::{CheckpointOptions, KvMachine};
 use crate::options::{self, comes_with_volume};
 use crate::store::{KvStartError, take_over};
 
-/// A copy of the old `store` file.
+/// Releases up to 0.5.0 kept the old `store` file under this name, which looks like a way back.
 const OLD_IDENTITY_FILE: &str = "store.old";
 
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
@@ -219,8 +219,8 @@ pub(super) fn restore(args: &RestoreArgs, invocation: &Invocation) -> Result<(),
     if internal::has_ledger(&state) {
         return Err(RestoreError::OnlyFirstRegion(file.clone()));
     }
-    let cluster = ClusterId((state.state_hash() ^ state.applied().index) | GENERATED_ID_MIN);
     let state = internal::with_founders(state, &peers.stores());
+    let cluster = ClusterId((state.state_hash() ^ state.applied().index) | GENERATED_ID_MIN);
 
     let mut note = SavedSettings::default();
     note.apply(&invocation.changes);
@@ -337,18 +337,18 @@ pub(crate) fn recover(args: &RecoverArgs) -> Result<(), RestoreError> {
     say(&format!(
         "{}: store {store} has the first {last} entries of the log.\n\
          It will become a new cluster with a single store. If there were any writes that this store did not\n\
-         receive, they will be lost. Never start the other stores of the old cluster again.\n",
+         receive, they will be lost. This cannot be undone.\n\
+         Never start the other stores of the old cluster again.\n",
         path.display(),
     ));
     if !args.yes && !is_confirmed() {
         return Err(RestoreError::Declined);
     }
-    let founders = [store];
-    if record.founders() != founders {
-        let old = disk::read(&*dir.disk, IDENTITY_FILE).map(Option::unwrap_or_default);
-        old.and_then(|old| disk::replace(&*dir.disk, OLD_IDENTITY_FILE, &old))
-            .map_err(|e| dir.identity(e))?;
+
+    if path.join(OLD_IDENTITY_FILE).is_file() {
+        dir.disk.remove(OLD_IDENTITY_FILE).map_err(|e| dir.failed(e))?;
     }
+    let founders = [store];
     let generation = dir.disk.random().max(1);
     let mut new = StoreFile::new(store, record.standing.cluster, generation, &founders);
     let mut note = SavedSettings::parse(&record.note);
@@ -359,7 +359,7 @@ pub(crate) fn recover(args: &RecoverArgs) -> Result<(), RestoreError> {
     new.create(&*dir.disk).map_err(|e| dir.identity(e))?;
     internal::change_founders(&mut machine, &founders)?;
     say(&format!(
-        "Done. When the new cluster works, you can delete the file {OLD_IDENTITY_FILE}.\n\
+        "Done.\n\
          Start the store: {}\n\
          Add two more stores: raftkv server --join HOST:PORT --data DIR\n\
          Then let them vote: raftkv ctl set replicas 3\n",

@@ -31,6 +31,8 @@ use raftstore::wal::{
 };
 use serde_json::{Value, json};
 
+use super::directory::mixed_advice;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum WalAction {
     /// Show all records
@@ -107,10 +109,11 @@ fn show(args: &WalArgs, out: &mut dyn Write) -> Result<u8, Unread> {
     if let (Ok(inspection), WalAction::Dump) = (&inspection, args.action) {
         dump(inspection, &mut out)?;
     }
+    let explain = |error: &WalError| format!("{error}{}", mixed_advice(path).unwrap_or_default());
     let verdict = inspection
         .as_ref()
-        .map_err(ToString::to_string)
-        .and_then(|inspection| inspection.verdict().map_err(|error: WalError| error.to_string()))
+        .map_err(explain)
+        .and_then(|inspection| inspection.verdict().map_err(|error| explain(&error)))
         .and_then(|verdict| {
             if args.action != WalAction::Verify {
                 return Ok(verdict);

@@ -1,8 +1,10 @@
 //! The files of a log change from `.log` to `.seg`, once all stores are newer than 0.4.0.
 
 use std::collections::BTreeSet;
+use std::fs;
 use std::sync::Arc;
 
+use harness::processes::{LONG, Ports, wait_for};
 use raft::{Entries, Entry, Index, LogId, Run};
 use raftstore::disk::sim::Crash;
 use raftstore::disk::{SimDisk, replace};
@@ -12,6 +14,8 @@ use raftstore::wal::{Damage, GroupRecord, Wal, WalError, WalOptions, segment_id,
 use raftstore::{Region, RegionId, StoreId, VERSION};
 
 use crate::crash_everywhere;
+use crate::recovered::start_alone;
+use crate::stores::{self, ask, raftkv, unpack};
 
 const STORES: [StoreId; 2] = [StoreId(1), StoreId(2)];
 const WAL: WalOptions = WalOptions { segment_bytes: 4 << 10 };
@@ -136,4 +140,55 @@ fn a_segment_with_both_names_is_refused_and_keeps_them() {
     let error = Directory::open(own, WAL).unwrap_err();
     assert!(matches!(error, WalError::Corrupt { reason: Damage::Duplicate, .. }), "{error}");
     assert_eq!((count(&disk, ".log"), count(&disk, ".seg")), (5, 1));
+}
+
+#[test]
+fn the_advice_for_a_copy_over_an_older_one_brings_back_the_newer_data() {
+    let (old, new) = (unpack("182da50"), unpack("182da50"));
+    let running = stores::start(new.path(), &stores::STORES);
+    let data = new.path().join("store3");
+    let files = |dir: &std::path::Path, ending: &str| {
+        let names = fs::read_dir(dir).unwrap().map(|it| it.unwrap().file_name());
+        Vec::from_iter(names.filter(|name| name.to_str().unwrap().ends_with(ending)))
+    };
+    assert_eq!(ask(&running[2], "SET upgraded yes"), "OK");
+    assert_eq!(ask(&running[2], "GET upgraded"), "yes");
+    wait_for("the new names", LONG, || files(&data, ".log").is_empty().then_some(())).unwrap();
+    running.iter().for_each(|store| store.stop().unwrap());
+
+    let old = old.path().join("store3");
+    for name in files(&old, ".log") {
+        fs::copy(old.join(&name), data.join(name)).unwrap();
+    }
+    let ports = Ports::reserve().unwrap();
+    let [a, b, c, clients] = [0, 1, 2, 3].map(|at| format!("127.0.0.1:{}", ports.at(at)));
+    let server = format!("server --data . --id 3 --peers 1={a},2={b},3={c} --listen {clients}");
+    for line in [&server, "wal verify .", "recover . --yes"] {
+        let output = raftkv(&data, line);
+        let says = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(says.contains("move wal-*.log out") && !says.contains("--accept-loss"), "{says}");
+        assert_eq!(output.status.code(), Some(3));
+    }
+
+    for name in files(&data, ".log") {
+        fs::rename(data.join(&name), old.join(name)).unwrap();
+    }
+    let running = stores::start(new.path(), &stores::STORES);
+    assert_eq!(ask(&running[2], "GET upgraded"), "yes");
+    running.iter().for_each(|store| store.stop().unwrap());
+}
+
+#[test]
+fn an_older_segment_without_a_twin_keeps_the_name_that_the_advice_relies_on() {
+    let dir = unpack("182da50");
+    let path = |id| dir.path().join("store3").join(segment_name(id));
+    (2..=4).for_each(|id| fs::rename(path(id), path(id).with_extension("seg")).unwrap());
+
+    // The older copy was made before the first segment had any records.
+    let mut content = fs::read(path(1)).unwrap();
+    content[raftstore::wal::HEADER_BYTES..].fill(0);
+    fs::write(path(1), content).unwrap();
+
+    assert!(start_alone(&dir.path().join("store3")).is_err_and(|error| error.is_damage()));
+    assert!(path(1).exists());
 }

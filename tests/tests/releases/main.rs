@@ -10,6 +10,7 @@ mod batches;
 mod damaged;
 mod endings;
 mod examples;
+mod recovered;
 mod regions;
 mod repaired;
 mod split_batch;

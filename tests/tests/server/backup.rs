@@ -235,3 +235,46 @@ fn the_last_store_of_three_recovers_alone() {
     stores.start_one(0).unwrap();
     assert_eq!(ask("GET k"), "w");
 }
+
+/// Waits for a checkpoint of all that a store has applied, and for the compaction of its log.
+fn compact(stores: &ProcessCluster, store: usize) {
+    let checkpoint = || {
+        let names = fs::read_dir(stores.data(store)).unwrap().map(|it| it.unwrap().file_name());
+        let names = names.map(|name| name.into_string().unwrap());
+        names.filter(|name| name.starts_with("checkpoint-") && !name.ends_with(".tmp")).max()
+    };
+    let value = "x".repeat(512 << 10);
+    for _ in 0..3 {
+        let before = checkpoint();
+        let grow = || {
+            stores.ask(store, &["SET", "large", &value])?;
+            (checkpoint() > before).then_some(())
+        };
+        wait_for("a checkpoint", LONG, grow).unwrap();
+    }
+}
+
+#[test]
+fn a_cluster_that_has_shrunk_to_its_highest_founder_is_not_taken_for_a_recovered_one() {
+    let mut stores = start(3);
+    let address = stores.address(2);
+    for line in ["SET k v", "CTL SET replicas 1", "CTL REMOVE 1", "CTL REMOVE 2"] {
+        wait_for(line, LONG, || (ask(address, line) == "OK").then_some(())).unwrap();
+    }
+    let is_alone = || (ask(address, "CTL STORES").matches("role=").count() == 1).then_some(());
+    wait_for("the removals", LONG, is_alone).unwrap();
+    compact(&stores, 2);
+    stores.kill(2).unwrap();
+    stores.start_one(2).unwrap();
+    assert_eq!(ask(address, "GET k"), "v");
+    stores.kill(2).unwrap();
+
+    // The members are the same after a recovery, so only the compacted log can tell.
+    let (data, file) = (option(&stores.args(2), "--data"), stores.data(2).join("store"));
+    let old = fs::read(&file).unwrap();
+    let (code, says) = run(&["recover", &data, "--yes"]);
+    assert!(code == 0 && !file.with_extension("old").exists(), "{code}: {says}");
+    fs::write(file, old).unwrap();
+    let (code, says) = run(&["server", "--data", &data]);
+    assert!(code == 3 && says.contains("A recovery can't be undone"), "{code}: {says}");
+}

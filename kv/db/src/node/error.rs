@@ -29,6 +29,11 @@ pub enum KvStartError {
     Node { store: StoreId, source: NodeStartError },
     #[error("store {store}: {source}")]
     Server { store: StoreId, source: io::Error },
+    #[error(
+        "{}: the file `store` and the data belong to different clusters, as happens if a file from before \
+         `raftkv recover` is put back. A recovery can't be undone", .path.display()
+    )]
+    OtherFounders { path: PathBuf },
 }
 
 impl KvStartError {
@@ -39,6 +44,7 @@ impl KvStartError {
             KvStartError::Directory { .. }
             | KvStartError::HalfRecovered { .. }
             | KvStartError::Server { .. } => false,
+            KvStartError::OtherFounders { .. } => true,
             KvStartError::Identity { source, .. } => {
                 use IdentityError::{Damaged, Diverged, GivenUp, Wiped};
                 matches!(source, Damaged(_) | Diverged(_) | GivenUp(_) | Wiped(_))

@@ -28,6 +28,7 @@
 pub(crate) mod cluster;
 mod error;
 pub(crate) mod files;
+mod lineage;
 mod list;
 pub(crate) mod spread;
 pub(crate) mod unsynced;
@@ -45,7 +46,7 @@ use raftstore::node::{NodeConfig, NodeError, NodeHandle, Ticker};
 use raftstore::start::Directory;
 use raftstore::store::StoreConfig;
 use raftstore::transport::Transport;
-use raftstore::wal::{LogReader, WalOptions};
+use raftstore::wal::{Inspection, LogReader, WalOptions};
 use raftstore::{Machine, RecoveredRegion, RegionId, StoreId};
 
 pub use self::error::KvStartError;
@@ -256,10 +257,17 @@ fn open(options: &NodeOptions) -> Result<(Directory, KvMachine), KvStartError> {
     let NodeOptions { store, cluster, members, data: path, .. } = options;
     let disk = (options.open_disk)(path)
         .map_err(|source| KvStartError::Directory { path: path.clone(), source })?;
-    let claim = Claim::new(disk, *store, *cluster, members)
+    let claim = Claim::new(Arc::clone(&disk), *store, *cluster, members)
         .map_err(|source| KvStartError::Identity { path: path.clone(), source })?;
-    let directory = Directory::open(claim, options.wal)
-        .map_err(|source| KvStartError::Log { path: path.clone(), source })?;
+
+    // Opening the log gives all files one ending, after which two mixed copies can't be separated.
+    let log_error = |source| KvStartError::Log { path: path.clone(), source };
+    if disk.list().is_ok_and(|names| files::has_both_endings(&names)) {
+        Inspection::open(&*disk, claim.identity())
+            .and_then(|log| log.verdict())
+            .map_err(log_error)?;
+    }
+    let directory = Directory::open(claim, options.wal).map_err(log_error)?;
     let machine = KvMachine::open(directory.disk(), options.checkpoints, directory.compacted())
         .map_err(|source| KvStartError::Checkpoint { path: path.clone(), source })?;
 
@@ -270,6 +278,12 @@ fn open(options: &NodeOptions) -> Result<(Directory, KvMachine), KvStartError> {
     let is_first_start = directory.claim().start() == 0 && !directory.recovered().groups.is_empty();
     if is_first_start && !machine.recovered().iter().any(is_founded) {
         return Err(KvStartError::HalfRecovered { path: path.clone() });
+    }
+
+    if let Some(first) = machine.recovered().iter().find(|it| it.region.id == RegionId::FIRST)
+        && lineage::has_other_founders(&directory, first).map_err(|e| log_error(e.into()))?
+    {
+        return Err(KvStartError::OtherFounders { path: path.clone() });
     }
     Ok((directory, machine))
 }

@@ -14,7 +14,7 @@
 //! | `d` region | a [`Row`] of the directory |
 //! | `z` | the [`Zones`] of the directory, if there are any |
 //! | `o` | the [`offset`], only after a repair, and also without a directory |
-//! | `s` | the last [session id](super::session_ids) and whether ids are suspended, also without a directory |
+//! | `i` | the last [session id](super::session_ids) and whether ids are suspended, also without a directory |
 //! | `w` CRC-32 of a key | the token of a [watched key](crate::engine::rows::watches), also without a directory |
 //!
 //! Keys with the same checksum share a lock, which only makes a request wait needlessly.

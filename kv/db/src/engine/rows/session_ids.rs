@@ -20,7 +20,7 @@ use super::ledger;
 use crate::command::Cf;
 use crate::engine::{RegionData, WriteBatch};
 
-const ROW: &[u8] = b"\xffs";
+const ROW: &[u8] = b"\xffi";
 
 /// More sessions than a lost history can have opened.
 const IDS_SKIPPED: u64 = 1 << 40;

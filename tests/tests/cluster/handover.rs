@@ -22,9 +22,11 @@ const TIMEOUT: Time = ms(500);
 /// Faults that begin at once, so no beat has shown them yet.
 const FAULTS: [fn(&mut Cluster, StoreId); 4] = [
     |cluster, store| cluster.crash_server(store),
-    |cluster, store| cluster.sim_mut().unwrap().shut_down(store),
-    |cluster, store| cluster.sim_mut().unwrap().world_mut().hang_disk(store, 100 * TIMEOUT),
-    |cluster, store| cluster.sim_mut().unwrap().world_mut().pause(store, 100 * TIMEOUT),
+    |cluster, store| cluster.sim_mut().expect("simulated").shut_down(store),
+    |cluster, store| {
+        cluster.sim_mut().expect("simulated").world_mut().hang_disk(store, 100 * TIMEOUT);
+    },
+    |cluster, store| cluster.sim_mut().expect("simulated").world_mut().pause(store, 100 * TIMEOUT),
 ];
 
 /// Returns the reason of a failure.
@@ -46,14 +48,14 @@ fn transfer(
 }
 
 fn slow_disk(cluster: &mut Cluster, store: StoreId, delay: Time) {
-    cluster.sim_mut().unwrap().world_mut().slow_disk(store, delay);
+    cluster.sim_mut().expect("simulated").world_mut().slow_disk(store, delay);
 }
 
 /// Makes S3 known as slow. Its next writes are fast, so only the beats tell.
 fn expose_as_slow(cluster: &mut Cluster) {
     slow_disk(cluster, S3, ms(30));
     for _ in 0..75 {
-        cluster.route_within(S1, Op::add("n", 1).into(), TIMEOUT).unwrap();
+        cluster.route_within(S1, Op::add("n", 1).into(), TIMEOUT).expect("no write fails");
         cluster.run_for(ms(20));
     }
     slow_disk(cluster, S3, 0);
@@ -63,7 +65,7 @@ fn expose_as_slow(cluster: &mut Cluster) {
 
 /// Stops S1, and waits for less than an election timeout.
 fn stop_leader(cluster: &mut Cluster) {
-    cluster.sim_mut().unwrap().shut_down(S1);
+    cluster.sim_mut().expect("simulated").shut_down(S1);
     cluster.run_for(ms(70));
 }
 
@@ -128,7 +130,7 @@ fn a_transfer_to_a_failed_store_says_so_and_leaves_no_pin() {
             assert!(why.contains("rejected") && why.contains("store 3"), "fault {case}: {why}");
 
             // Without a pin, the leader returns to its zone.
-            cluster.sim_mut().unwrap().world_mut().transfer(region, S2).unwrap();
+            cluster.sim_mut().expect("simulated").world_mut().transfer(region, S2).unwrap();
             cluster.wait_for("S2", |it| (it.leader_of(region) == Some(S2)).then_some(()));
             cluster.run_for(3 * TIMEOUT);
             assert_eq!(cluster.leader_of(region), Some(S1), "fault {case}");

@@ -14,8 +14,10 @@ use kv_db::internal::salvage::replay::ReplayError;
 use kv_db::internal::salvage::sources::{self, Source, Unusable};
 use raftstore::disk::{DirDisk, Lock, LockError, Route};
 use raftstore::identity::{IDENTITY_FILE, IdentityError, StoreFile};
+use raftstore::wal::Inspection;
 
 use super::backup::{self, BackupError};
+use super::directory::mixed_advice;
 use super::output::say;
 use super::restore::{RecoverArgs, RestoreError};
 use crate::store::KvStartError;
@@ -112,6 +114,12 @@ fn open(path: &Path) -> Result<(Source, Box<dyn Lock>), RestoreError> {
 
     let record = StoreFile::read(&disk).map_err(identity)?;
     let record = record.ok_or_else(|| RestoreError::NoStore(path.to_owned()))?;
+    // A log whose renaming was interrupted has both endings too, but is intact.
+    if let Some(advice) = mixed_advice(path)
+        && Inspection::open(&disk, &record.identity()).and_then(|log| log.verdict()).is_err()
+    {
+        say(&format!("{}: the newest writes may be left out{advice}\n", path.display()));
+    }
     Ok((Source { disk: Arc::new(disk), record }, lock))
 }
 

@@ -2,9 +2,11 @@
 
 use harness::cluster::Cluster;
 use harness::sim::ms;
+use kv_db::internal::salvage::sources::{Source, collect};
 use kv_db::internal::{Appraisal, Progress, repair_step};
 use kv_db::service::KvService;
 use kv_db::{KvCallback, Op};
+use raftstore::identity::StoreFile;
 use raftstore::{RegionId, StoreId};
 
 use crate::outages::ask;
@@ -143,4 +145,34 @@ fn the_last_write_is_kept_exactly_if_every_majority_includes_a_survivor() {
         repair(&mut cluster, S1, &lost);
         cluster.must_get("key", value);
     }
+}
+
+#[test]
+fn recover_prefers_the_repaired_cluster_although_both_sides_have_used_the_same_ids() {
+    let mut cluster = start(3);
+    cluster.stop_server(S1);
+    cluster.must_split("m");
+    (0..20).for_each(|_| cluster.must_put("x", "given up"));
+    lose(&mut cluster, &[2, 3]);
+    let given_up =
+        [2, 3].map(|id| cluster.sim_mut().unwrap().world().host(StoreId(id)).disk.fork());
+
+    // The oracles know one history for each id, so the survivor goes on in a twin of this run.
+    let mut cluster = start(3);
+    cluster.stop_server(S1);
+    lose(&mut cluster, &[2, 3]);
+    cluster.start_server(S1);
+    repair(&mut cluster, S1, &[2, 3]);
+    cluster.must_split("m");
+    cluster.must_put("x", "repaired");
+    let survivor = cluster.sim_mut().unwrap().world().host(S1).disk.fork();
+
+    let disks = given_up.into_iter().chain([survivor]).map(|disk| disk.mount());
+    let sources =
+        disks.map(|disk| Source { record: StoreFile::read(&*disk).unwrap().unwrap(), disk });
+    let salvaged = collect(&Vec::from_iter(sources), |_, _| {}).unwrap();
+    let mut backup = Vec::new();
+    salvaged.write(|bytes| std::io::Write::write_all(&mut backup, bytes)).unwrap();
+    assert!(String::from_utf8_lossy(&backup).contains("repaired"));
+    assert_eq!(salvaged.doubts, []);
 }

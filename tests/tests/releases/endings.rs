@@ -169,6 +169,8 @@ fn the_advice_for_a_copy_over_an_older_one_brings_back_the_newer_data() {
         assert!(says.contains("move wal-*.log out") && !says.contains("--accept-loss"), "{says}");
         assert_eq!(output.status.code(), Some(3));
     }
+    let says = raftkv(&data, "recover . --backup ../saved").stdout;
+    assert!(String::from_utf8_lossy(&says).contains("move wal-*.log out"));
 
     for name in files(&data, ".log") {
         fs::rename(data.join(&name), old.join(name)).unwrap();

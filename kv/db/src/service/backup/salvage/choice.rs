@@ -9,7 +9,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use raft::LogId;
+use raft::{Index, LogId};
 use raftstore::{Epoch, Region, RegionId, StoreId};
 
 use super::doubt::{Doubt, KeyRange, Loss, joined};
@@ -28,6 +28,8 @@ use crate::machine::flatten::{Head, RegionTime};
 pub(super) struct Candidates {
     pub(super) voters: Voters,
     newest: BTreeMap<RegionId, Replica>,
+    /// The same for the histories that a repaired cluster has left behind. It may use their ids again.
+    abandoned: BTreeMap<RegionId, Replica>,
     /// Older replicas that may have keys which the newest one has split off.
     spares: Vec<Replica>,
     /// The last entry of each region's log on each intact store.
@@ -60,7 +62,18 @@ impl Candidates {
         Candidates { voters, ..Candidates::default() }
     }
 
-    pub(super) fn add(&mut self, Survivor { store, replicas, logs, flaw }: Survivor) {
+    /// The stores that were given up must come last.
+    pub(super) fn add(&mut self, Survivor { store, replicas, mut logs, flaw }: Survivor) {
+        let directory = self.directory();
+        for replica in replicas {
+            let is_abandoned = self.is_abandoned(&replica, &directory);
+            if is_abandoned {
+                logs.remove(&replica.state.region.id);
+            }
+            let rivals = if is_abandoned { &mut self.abandoned } else { &mut self.newest };
+            self.spares.extend(keep_newest(rivals, replica));
+        }
+
         // A store that has lost entries proves nothing about what was committed.
         if flaw.is_none() {
             self.voters.intact.insert(store);
@@ -69,28 +82,25 @@ impl Candidates {
                 *known = last.max(*known);
             }
         }
+    }
 
-        for mut replica in replicas {
-            let id = replica.state.region.id;
-            if let Some(mut older) = self.newest.remove(&id) {
-                let commit = older.commit.max(replica.commit);
-                let rank = |it: &Replica| {
-                    let is_member = !self.voters.is_given_up(it.store);
-                    (it.includes(commit), it.state.applied, is_member, it.commit)
-                };
-                if rank(&older) >= rank(&replica) {
-                    std::mem::swap(&mut older, &mut replica);
-                }
-                if replica.commit < commit {
-                    (replica.commit, replica.committed) = (commit, older.committed.clone());
-                }
+    fn directory(&self) -> Directory {
+        let first = self.newest.get(&RegionId::FIRST);
+        first.and_then(|it| ledger::read_directory(&it.data).ok()).unwrap_or_default()
+    }
 
-                let has_more = older.state.region.end_key != replica.state.region.end_key;
-                self.spares.extend(take_heirs(&mut older));
-                self.spares.extend(has_more.then_some(older));
-            }
-            self.newest.insert(id, replica);
-        }
+    /// Returns whether a replica's store was given up, and the survivors have a region of its id that
+    /// shares no such store with it. The two logs may then have nothing in common.
+    fn is_abandoned(&self, replica: &Replica, directory: &Directory) -> bool {
+        let region = &replica.state.region;
+        let row = directory.row(region.id).filter(|_| region.id != RegionId::FIRST);
+        let Some(row) = row.filter(|_| self.voters.is_given_up(replica.store)) else {
+            return false;
+        };
+
+        let own = self.newest.get(&region.id).into_iter().flat_map(|it| &it.state.region.peers);
+        let mut stores = row.peers.iter().chain(own).map(|peer| peer.store);
+        !stores.any(|store| self.voters.is_given_up(store) && region.peer_on(store).is_some())
     }
 
     /// Needs at least one survivor.
@@ -99,8 +109,9 @@ impl Candidates {
         for heir in heirs {
             self.newest.entry(heir.state.region.id).or_insert(heir);
         }
+        self.spares.extend(self.abandoned.values_mut().flat_map(take_heirs));
         let first = &self.newest[&RegionId::FIRST];
-        let directory = ledger::read_directory(&first.data).unwrap_or_default();
+        let directory = self.directory();
 
         let mut gaps = Gaps::all();
         let mut parts = Vec::new();
@@ -147,7 +158,8 @@ impl Candidates {
             (!self.is_merged(it, directory)).then(|| self.voters.era(it.store, &it.state.region))
         };
         let newest = self.newest.values().map(|it| (era(it), it));
-        let mut all: Vec<_> = newest.chain(self.spares.iter().map(|it| (None, it))).collect();
+        let rest = self.spares.iter().chain(self.abandoned.values()).map(|it| (None, it));
+        let mut all: Vec<_> = newest.chain(rest).collect();
 
         all.sort_by_key(|(era, it)| {
             Reverse((*era, it.state.region.epoch.version, it.committed.epoch.version))
@@ -206,13 +218,13 @@ impl Candidates {
     ) -> impl Iterator<Item = (SavedLock, Outcome)> {
         ledger::locks(&replica.data).into_iter().filter_map(|index| {
             let saved = SavedLock::of(&replica.data, index)?;
-            let ticket = Ticket { region: replica.state.region.id, index };
-            let outcome = self.outcome(saved.lock().home, ticket, directory);
+            let outcome = self.outcome(replica, index, saved.lock().home, directory);
             Some((saved, outcome))
         })
     }
 
-    fn outcome(&self, named: Home, ticket: Ticket, directory: &Directory) -> Outcome {
+    fn outcome(&self, of: &Replica, index: Index, named: Home, directory: &Directory) -> Outcome {
+        let ticket = Ticket { region: of.state.region.id, index };
         let home_id = named.region().unwrap_or(ticket.region);
         let home = self.newest.get(&home_id);
         if let Some(skips) = home.and_then(|home| ledger::verdict(&home.data, ticket)) {
@@ -220,8 +232,10 @@ impl Candidates {
         }
 
         let record = |(home, id): (&Replica, Ticket)| ledger::record(&home.data, id.index);
-        // A region is only merged while it has no records.
-        let is_aborted = directory.is_gone(home_id)
+        // A region is only merged while it has no records. But a store that was given up may know
+        // homes that the directory has never heard of.
+        let is_aborted = directory.is_gone(home_id) && !self.voters.is_given_up(of.store)
+            || home.and_then(|home| Facts::of(&home.data)).is_some_and(|facts| facts.is_retired)
             || home.zip(named.ticket()).is_some_and(|it| !record(it).is_empty())
             || home.is_some_and(|home| self.loss(home, directory).is_none());
         if is_aborted { Outcome::Aborted } else { Outcome::Unknown }
@@ -260,7 +274,9 @@ impl Candidates {
 
     /// Returns the transactions that `home` has committed, and some region's survivors know nothing about.
     fn lost_shares(&self, home: &Replica, directory: &Directory) -> Vec<Doubt> {
+        // A region is only merged once it has finished its locks.
         let is_lost = |ticket: &Ticket| match self.newest.get(&ticket.region) {
+            Some(replica) if self.is_retired(replica, directory) => false,
             Some(replica) => {
                 replica.state.applied.index + ledger::offset(&replica.data) < ticket.index
             }
@@ -272,6 +288,29 @@ impl Candidates {
         let lost = verdicts.map(|(ticket, _)| ticket).filter(is_lost);
         lost.map(|Ticket { region, .. }| Doubt::Share { home, region }).collect()
     }
+}
+
+/// Keeps the newer of two replicas of a region, and returns what of the other may fill gaps.
+fn keep_newest(rivals: &mut BTreeMap<RegionId, Replica>, mut other: Replica) -> Vec<Replica> {
+    let id = other.state.region.id;
+    let Some(newest) = rivals.get_mut(&id) else {
+        rivals.insert(id, other);
+        return Vec::new();
+    };
+
+    let commit = newest.commit.max(other.commit);
+    let rank = |it: &Replica| (it.includes(commit), it.state.applied);
+    if rank(&other) > rank(newest) {
+        std::mem::swap(newest, &mut other);
+    }
+    if newest.commit < commit {
+        (newest.commit, newest.committed) = (commit, other.committed.clone());
+    }
+
+    let has_more = other.state.region.end_key != newest.state.region.end_key;
+    let mut spares = take_heirs(&mut other);
+    spares.extend(has_more.then_some(other));
+    spares
 }
 
 /// Returns the keys for a [`Doubt::Lock`], or `None` if the lock only reads.

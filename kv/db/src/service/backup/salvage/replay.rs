@@ -55,7 +55,7 @@ pub(super) struct Survivor {
     /// Includes the first region.
     pub(super) replicas: Vec<Replica>,
     /// The last entry of each log, even if there is no data to apply it to.
-    pub(super) logs: Vec<(RegionId, LogId)>,
+    pub(super) logs: BTreeMap<RegionId, LogId>,
     /// Why the directory may lack entries that its store has acknowledged.
     pub(super) flaw: Option<String>,
 }

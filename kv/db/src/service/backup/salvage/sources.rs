@@ -42,9 +42,10 @@ pub fn collect(
     sources: &[Source],
     mut note: impl FnMut(usize, String),
 ) -> Result<Salvaged, Unusable> {
-    let members = members(sources, &mut note)?;
+    let mut members = members(sources, &mut note)?;
     let witnesses: Vec<&StoreFile> = members.iter().map(|at| &sources[*at].record).collect();
     let voters = Voters::new(witnesses.iter().map(|it| (it.store, given_up(it))));
+    members.sort_by_key(|at| voters.is_given_up(sources[*at].record.store));
 
     let mut candidates = Candidates::new(voters);
     let mut has_data = false;
@@ -87,7 +88,10 @@ fn members(
     let mut members = Vec::new();
     for (at, Source { record, .. }) in sources.iter().enumerate() {
         let is_exposed = sources.iter().any(|witness| is_wiped(record, &witness.record));
-        if is_exposed || record.standing.phase == Phase::Wiped {
+        // A sole founder starts a cluster at once. Beside the real store, it is just another one.
+        let is_rival = record.standing.phase == Phase::Founded
+            && sources.iter().filter(|it| it.record.store == record.store).count() > 1;
+        if is_exposed && !is_rival || record.standing.phase == Phase::Wiped {
             let why = format!("store {} was started on an empty disk", record.store);
             note(at, format!("left out, and counts as a lost voter: {why}"));
         } else {

@@ -1,5 +1,6 @@
 //! Tests with real threads and files. Don't sleep here, but wait for conditions.
 
+mod power;
 mod sending;
 #[cfg(feature = "tcp")]
 mod tcp;

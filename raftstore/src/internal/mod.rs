@@ -5,7 +5,8 @@ pub mod versions;
 pub use crate::identity::offline::{given_up, is_foreign, is_old_copy, is_wiped};
 pub use crate::node::input::Urgency;
 pub use crate::node::log_writer::clean_up_log;
-pub use crate::node::loop_state::{LoopState, Work};
+pub use crate::node::loop_state::LoopState;
+pub use crate::node::loop_state::work::{SyncedWork, Work, room_after};
 pub use crate::wal::inspect::{log_before_damage, log_end};
 
 /// The note in a directory that was moved away from its running store. It says where that went on.

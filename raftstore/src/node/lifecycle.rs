@@ -119,7 +119,7 @@ fn end<M: Machine>(shared: Arc<Shared<M>>, writer: Worker<()>, node: &NodeInner<
     let running = Arc::clone(&writer.queue);
     drop(writer);
     let Shared { raft, wal } = Arc::into_inner(shared).expect("the loop's thread has ended");
-    let (ReadyLoop { workers, state, .. }, mut wal) = (raft.into_inner(), wal.into_inner());
+    let (ReadyLoop { workers, mut state, .. }, mut wal) = (raft.into_inner(), wal.into_inner());
     drop(workers);
     node.inbox.close();
     let mut rest = Vec::new();
@@ -131,10 +131,10 @@ fn end<M: Machine>(shared: Arc<Shared<M>>, writer: Worker<()>, node: &NodeInner<
         }
     }
     outcome?;
-    // Nothing depends on these, but the log should be complete.
     let mut log = LogWriter { wal: &mut wal, node, running: &running };
-    log.append(&state.batches)?;
-    log.sync()?;
+    let mut work = state.last_work();
+    log.append(&mut work)?;
+    let _unreported = log.sync(work)?;
     log.clean_up()?;
     wal.close().map_err(NodeError::from)
 }

@@ -1,15 +1,15 @@
-//! Writes the batches of the ready loop to the log, and deletes old log files.
+//! Adds the waiting and the metrics of a real node to the write of a [`Work`], and deletes old log files.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use super::control::FULL_DISK_PAUSE_MICROS;
 use super::handle::NodeInner;
+use super::loop_state::work::{SyncedWork, Work, room_after};
 use super::{RESTORE_PERIOD, now};
 use crate::identity::Claim;
 use crate::machine::Machine;
 use crate::mailbox::Queue;
-use crate::store::Batch;
 use crate::wal::{Wal, WalError};
 
 /// The log of a running node. Each error that it returns is fatal.
@@ -23,14 +23,14 @@ pub(super) struct LogWriter<'a, M: Machine> {
 impl<M: Machine> LogWriter<'_, M> {
     /// Appends one record for each batch, and returns how long that took. Waits while the disk is
     /// full or lacks files.
-    pub(super) fn append(&mut self, batches: &[Batch]) -> Result<u64, WalError> {
+    pub(super) fn append(&mut self, work: &mut Work<M>) -> Result<u64, WalError> {
         let LogWriter { node, running, .. } = *self;
         let counts = &node.counts.log;
-        if batches.is_empty() {
+        if work.batches().is_empty() {
             return Ok(0);
         }
 
-        self.timed(|wal| {
+        let (bytes, time) = self.timed(|wal| {
             while node.lacks_files.load(Ordering::Relaxed) {
                 if running.sleep(Instant::now() + RESTORE_PERIOD) {
                     node.disk
@@ -40,44 +40,43 @@ impl<M: Machine> LogWriter<'_, M> {
                 }
             }
 
-            let before = wal.written_bytes();
-            for records in batches.iter().map(Batch::records).filter(|it| !it.is_empty()) {
-                while let Err(error) = wal.append(&records) {
-                    if !matches!(error, WalError::Full { .. }) {
-                        counts.write_failures.fetch_add(1, Ordering::Relaxed);
-                        return Err(error);
-                    }
-                    counts.room.lock().bytes = 0;
-                    let pause = Duration::from_micros(FULL_DISK_PAUSE_MICROS);
-                    if running.sleep(Instant::now() + pause) {
-                        return Err(error);
-                    }
-                }
-                counts.appends.fetch_add(1, Ordering::Relaxed);
-            }
-
-            let bytes = wal.written_bytes() - before;
-            if bytes > 0 {
-                counts.batch_bytes.record(bytes);
-                // A rough estimate until the next tick, which includes the unused end of a segment.
+            let pause = Duration::from_micros(FULL_DISK_PAUSE_MICROS);
+            loop {
+                let appended = work.append(wal, |_, outcome| match outcome {
+                    Ok(_) => _ = counts.appends.fetch_add(1, Ordering::Relaxed),
+                    Err(WalError::Full { .. }) => {}
+                    Err(_) => _ = counts.write_failures.fetch_add(1, Ordering::Relaxed),
+                });
                 let mut room = counts.room.lock();
-                room.bytes = room.bytes.saturating_sub(2 * bytes);
-            }
-            Ok(())
-        })
-    }
+                *room = room_after(&appended, *room);
+                drop(room);
 
-    /// Makes all records durable, and returns how long that took.
-    pub(super) fn sync(&mut self) -> Result<u64, WalError> {
-        let counts = &self.node.counts.log;
-        counts.syncs.fetch_add(1, Ordering::Relaxed);
-        let time = self.timed(|wal| wal.sync().map(drop)).inspect_err(|_| {
-            counts.sync_failures.fetch_add(1, Ordering::Relaxed);
+                let is_full = matches!(appended, Err(WalError::Full { .. }));
+                if !is_full || running.sleep(Instant::now() + pause) {
+                    return appended;
+                }
+            }
         })?;
 
-        counts.sync_times.record_time(Duration::from_micros(time));
-        self.node.claim.set_durable(self.wal.durable());
+        if bytes > 0 {
+            counts.batch_bytes.record(bytes);
+        }
         Ok(time)
+    }
+
+    /// Calls [`Work::sync`], and also returns how long that took.
+    pub(super) fn sync(&mut self, work: Work<M>) -> Result<(SyncedWork, u64), WalError> {
+        let (claim, counts) = (&self.node.claim, &self.node.counts.log);
+        if !work.must_sync() {
+            return Ok((work.sync(self.wal, claim)?, 0));
+        }
+
+        counts.syncs.fetch_add(1, Ordering::Relaxed);
+        let (synced, time) = self.timed(|wal| work.sync(wal, claim)).inspect_err(|_| {
+            counts.sync_failures.fetch_add(1, Ordering::Relaxed);
+        })?;
+        counts.sync_times.record_time(Duration::from_micros(time));
+        Ok((synced, time))
     }
 
     /// Deletes the log files that are no longer needed, and updates the names of the others.
@@ -87,22 +86,22 @@ impl<M: Machine> LogWriter<'_, M> {
             return Ok(());
         }
 
-        self.timed(|wal| clean_up_log(wal, &node.claim).map(drop))?;
+        self.timed(|wal| clean_up_log(wal, &node.claim))?;
         node.counts.log.wants_segment.store(self.wal.wants_segment(), Ordering::Relaxed);
         node.counts.log.show(&self.wal.stats());
         Ok(())
     }
 
-    /// Returns the microseconds that some I/O takes. Meanwhile, a stall counts against the disk.
-    fn timed(
+    /// Also returns the microseconds that some I/O takes. Meanwhile, a stall counts against the disk.
+    fn timed<T>(
         &mut self,
-        io: impl FnOnce(&mut Wal) -> Result<(), WalError>,
-    ) -> Result<u64, WalError> {
+        io: impl FnOnce(&mut Wal) -> Result<T, WalError>,
+    ) -> Result<(T, u64), WalError> {
         let began = now();
         self.node.counts.log.is_writing.store(true, Ordering::Relaxed);
-        io(self.wal)?;
+        let result = io(self.wal)?;
         self.node.counts.log.is_writing.store(false, Ordering::Relaxed);
-        Ok(now() - began)
+        Ok((result, now() - began))
     }
 }
 

@@ -2,29 +2,35 @@
 //! proposals wait for a group commit, and which thread does which work.
 //!
 //! There are no threads or clocks here. The threads of a node (`ready_loop.rs`) and the simulator
-//! both drive this type, and only differ in how they wait, send, apply and write. The methods appear
+//! both drive this type, and only differ in how they wait, send and apply. The methods appear
 //! in the order of their calls. All times are in microseconds since any fixed point.
 
+pub(crate) mod work;
+
 use std::mem;
+use std::sync::Arc;
 
 use raft::ReadMode;
 
+use self::work::{SyncedWork, Work};
 use super::NodeConfig;
 use super::control::{Input, LoopControl, QUIET_MICROS, Taken, batch_to_write, is_small};
 use crate::applier::Task;
+use crate::identity::{Claim, Forgotten};
 use crate::machine::Machine;
 use crate::store::{Batch, Store, StoreReady};
 
 /// What the loop of one store remembers from one step to the next.
 pub struct LoopState<M: Machine> {
     config: NodeConfig,
+    claim: Arc<Claim>,
     pub next_tick: u64,
     /// The size of the input since the last round.
     round_bytes: usize,
     /// Group commit and the graceful stop.
-    control: LoopControl,
+    pub control: LoopControl,
     /// The output of past rounds, which waits for the next [`Work`].
-    pub batches: Vec<Batch>,
+    batches: Vec<Batch>,
     pub tasks: Vec<Task<M>>,
     is_cleanup_due: bool,
     /// The last work has left the tasks waiting, and only written.
@@ -33,22 +39,12 @@ pub struct LoopState<M: Machine> {
     is_working: bool,
 }
 
-/// What the loop's own thread does between two rounds, in this order.
-pub struct Work<M: Machine> {
-    pub tasks: Vec<Task<M>>,
-    /// Whether to look for log files that are obsolete.
-    pub cleans_up: bool,
-    pub batches: Vec<Batch>,
-    pub must_sync: bool,
-    /// Whether replies to earlier appends wake the stand-in meanwhile.
-    pub is_reply_urgent: bool,
-}
-
 impl<M: Machine> LoopState<M> {
     #[must_use]
-    pub fn new(config: NodeConfig, first_tick: u64) -> LoopState<M> {
+    pub fn new(config: NodeConfig, claim: Arc<Claim>, first_tick: u64) -> LoopState<M> {
         LoopState {
             config,
+            claim,
             next_tick: first_tick,
             round_bytes: 0,
             control: LoopControl::default(),
@@ -67,8 +63,8 @@ impl<M: Machine> LoopState<M> {
         if self.has_work() || !self.tasks.is_empty() {
             return now;
         }
-        let limit = if self.is_stopping() { now + QUIET_MICROS } else { u64::MAX };
-        self.holds_until().unwrap_or(limit).min(self.next_tick)
+        let limit = if self.control.is_stopping() { now + QUIET_MICROS } else { u64::MAX };
+        self.control.holds_until().unwrap_or(limit).min(self.next_tick)
     }
 
     /// Returns whether [`LoopState::tick`] has to come before any further input.
@@ -103,9 +99,23 @@ impl<M: Machine> LoopState<M> {
         self.control.tick(store)
     }
 
+    /// Returns why the store can no longer be a member of its cluster, if that is so.
+    #[must_use]
+    pub fn reason_to_end(&self, store: &Store<M>) -> Option<Forgotten> {
+        if let Some(at) = store.diverged() {
+            self.claim.forget(Forgotten::Diverged { at });
+        }
+        self.claim.forgotten()
+    }
+
     /// Passes an input to the store, and returns what is left to do for it.
     #[inline]
     pub fn step(&mut self, store: &mut Store<M>, input: Input<M>) -> Taken {
+        // The new list of stores alone would pass for a removal.
+        if matches!(&input, Input::Applied(reports) if reports.iter().any(|it| it.is_given_up)) {
+            self.claim.forget(Forgotten::GivenUp);
+        }
+
         let taken = self.control.take(store, input);
         match taken {
             Taken::Bytes(bytes) => self.round_bytes += bytes,
@@ -137,7 +147,7 @@ impl<M: Machine> LoopState<M> {
         }
 
         // If there is a write in any case, held proposals may as well share its sync.
-        if self.holds_until().is_some() && !self.batches.is_empty() {
+        if self.control.holds_until().is_some() && !self.batches.is_empty() {
             self.control.pace(store, self.is_writing(store), now);
         }
     }
@@ -157,30 +167,30 @@ impl<M: Machine> LoopState<M> {
         self.is_working = true;
 
         let must_sync = self.batches.iter().any(Batch::must_sync);
+        let mut work = Work::new(mem::take(&mut self.batches), must_sync);
+        work.is_reply_urgent = must_sync && self.control.is_reply_urgent(store);
+        // A write may make files obsolete, but its acknowledgements shouldn't wait for that.
+        work.cleans_up = mem::replace(&mut self.is_cleanup_due, !work.batches().is_empty());
 
         // On a follower, usually no client waits for the tasks, while the leader waits for the write.
         // So the tasks wait for the next work. They only wait once, or they might never run.
         let has_client = store.pending() > 0 || self.tasks.iter().any(|task| task.reads() > 0);
         let can_wait = !self.tasks.is_empty() && !has_client && !self.has_deferred_tasks;
         self.has_deferred_tasks = must_sync && can_wait;
-        Some(Work {
-            tasks: if self.has_deferred_tasks { Vec::new() } else { mem::take(&mut self.tasks) },
-            // A write may make files obsolete, but its acknowledgements shouldn't wait for that.
-            cleans_up: mem::replace(&mut self.is_cleanup_due, !self.batches.is_empty()),
-            batches: mem::take(&mut self.batches),
-            must_sync,
-            is_reply_urgent: must_sync && self.control.is_reply_urgent(store),
-        })
+        if !self.has_deferred_tasks {
+            work.tasks = mem::take(&mut self.tasks);
+        }
+        Some(work)
     }
 
     /// Tells the store that the work's batches are durable, after a write that took this long.
-    pub fn end_work(&mut self, store: &mut Store<M>, work: Work<M>, write_time: u64) {
+    pub fn end_work(&mut self, store: &mut Store<M>, work: SyncedWork, write_time: u64) {
         self.is_working = false;
-        if work.must_sync {
+        if work.has_synced() {
             self.control.synced(write_time);
             store.time_sync(write_time);
         }
-        for batch in work.batches {
+        for batch in work.into_batches() {
             store.persisted(batch.synced());
         }
     }
@@ -191,25 +201,23 @@ impl<M: Machine> LoopState<M> {
         self.control.begin_stop(store, deadline, has_service);
     }
 
-    pub(super) fn stop_at_once(&mut self) {
-        self.control.stop_at_once();
-    }
-
     /// Returns whether the graceful stop is over, see [`LoopControl::may_stop`].
     pub fn may_stop(&mut self, store: &Store<M>, now: u64, has_request: bool) -> bool {
         self.control.watch_requests(now, has_request);
         self.control.may_stop(store, now)
     }
 
-    #[must_use]
-    pub fn is_stopping(&self) -> bool {
-        self.control.is_stopping()
+    /// Returns the batches that are left when the store ends. Nothing depends on them, but the log
+    /// should be complete.
+    pub fn last_work(&mut self) -> Work<M> {
+        Work::new(mem::take(&mut self.batches), true)
     }
 
-    /// Returns until when proposals wait for a group commit, if any do.
+    /// Returns whether nothing waits to be written, applied or proposed, and no stop has begun.
     #[must_use]
-    pub fn holds_until(&self) -> Option<u64> {
-        self.control.holds_until()
+    pub fn is_idle(&self) -> bool {
+        let is_waiting = self.control.is_stopping() || self.control.holds_until().is_some();
+        self.batches.is_empty() && self.tasks.is_empty() && !is_waiting
     }
 
     /// Returns whether a write has begun and not ended.

@@ -12,7 +12,6 @@ use super::handle::NodeInner;
 use super::leaders::LeaderWatch;
 use super::{NodeConfig, NodeResult};
 use crate::applier::Task;
-use crate::identity::Forgotten;
 use crate::machine::Machine;
 use crate::region::RegionId;
 use crate::snapshot::incoming;
@@ -47,21 +46,12 @@ impl<M: Machine> Monitor<M> {
         }
     }
 
-    /// Publishes the status, and returns an error if the store must not go on.
-    pub(super) fn after_tick(
-        &mut self,
-        store: &mut Store<M>,
-        disk_change: Option<bool>,
-    ) -> NodeResult {
+    /// Publishes the status, and logs what has changed.
+    pub(super) fn after_tick(&mut self, store: &mut Store<M>, disk_change: Option<bool>) {
         self.leaders.tick();
         self.watch_disk(store, disk_change);
         self.publish(store);
         log_leaders(self.leaders.look_at_others());
-
-        if let Some(at) = store.diverged() {
-            self.node.claim.forget(Forgotten::Diverged { at });
-        }
-        self.node.claim.forgotten().map_or(Ok(()), |how| Err(how.into()))
     }
 
     /// Logs when the disk hangs or fills up, and when that is over.
@@ -91,13 +81,8 @@ impl<M: Machine> Monitor<M> {
     }
 
     pub(super) fn before_input(&mut self, input: &Input<M>) {
-        match input {
-            Input::Raft(from, _) => self.leaders.hear(*from),
-            // The new table alone would pass for a removal.
-            Input::Applied(reports) if reports.iter().any(|it| it.is_given_up) => {
-                self.node.claim.forget(Forgotten::GivenUp);
-            }
-            _ => {}
+        if let Input::Raft(from, _) = input {
+            self.leaders.hear(*from);
         }
     }
 

@@ -37,7 +37,8 @@ use super::control::Taken;
 use super::handle::NodeInner;
 use super::input::Arrival;
 use super::log_writer::LogWriter;
-use super::loop_state::{LoopState, Work};
+use super::loop_state::LoopState;
+use super::loop_state::work::{SyncedWork, Work};
 use super::monitor::Monitor;
 use super::polling::Polling;
 use super::stages::{Sample, Samples};
@@ -84,14 +85,14 @@ pub(super) fn run<M: Machine>(
         if work.cleans_up {
             log.clean_up()?;
         }
-        let append_time = log.append(&work.batches)?;
-        let sync_time = if work.must_sync { log.sync()? } else { 0 };
+        let append_time = log.append(&mut work)?;
+        let (synced, sync_time) = log.sync(work)?;
 
         // Report the write. Only now does a leader count its own copy towards a majority, and a
         // follower release its reply, which the next pass sends.
         node.turns.end_work();
         raft = shared.lock();
-        raft.report(work, append_time, sync_time);
+        raft.report(synced, append_time, sync_time);
     }
     Ok(())
 }
@@ -149,7 +150,7 @@ impl<M: Machine> ReadyLoop<M> {
         ReadyLoop {
             store,
             monitor: Monitor::new(&config, Arc::clone(&node)),
-            state: LoopState::new(config, first_tick),
+            state: LoopState::new(config, Arc::clone(&node.claim), first_tick),
             node,
             workers,
             samples: Samples::default(),
@@ -210,10 +211,11 @@ impl<M: Machine> ReadyLoop<M> {
         }
 
         self.monitor.before_tick(&mut self.store);
-        let has_request = self.node.has_request(self.state.is_stopping());
+        let has_request = self.node.has_request(self.state.control.is_stopping());
         let disk_change = self.state.tick(&mut self.store, now, has_request);
         self.workers.tick(self.store.is_disk_full(), &self.node);
-        self.monitor.after_tick(&mut self.store, disk_change)
+        self.monitor.after_tick(&mut self.store, disk_change);
+        self.state.reason_to_end(&self.store).map_or(Ok(()), |how| Err(how.into()))
     }
 
     fn step_one(&mut self, (input, sample): Arrival<M>) -> NodeResult {
@@ -229,7 +231,7 @@ impl<M: Machine> ReadyLoop<M> {
         match taken {
             Taken::Bytes(_) if self.state.is_round_full() => self.send(),
             Taken::Bytes(_) => {}
-            Taken::StopAtOnce => self.state.stop_at_once(),
+            Taken::StopAtOnce => self.state.control.stop_at_once(),
             Taken::Stop => self.state.begin_stop(&mut self.store, now(), self.node.has_service()),
             taken => self.monitor.after_input(&mut self.store, taken)?,
         }
@@ -273,10 +275,10 @@ impl<M: Machine> ReadyLoop<M> {
             self.monitor.on_ready(store, ready);
             state.queue(store, ready, now);
         }
-        self.samples.end_round(state.holds_until().is_some());
+        self.samples.end_round(state.control.holds_until().is_some());
         node.pending.store(store.pending(), Ordering::Relaxed);
 
-        if state.is_stopping() && state.may_stop(store, now, node.has_request(true)) {
+        if state.control.is_stopping() && state.may_stop(store, now, node.has_request(true)) {
             self.outcome = Some(Ok(()));
         }
 
@@ -301,8 +303,8 @@ impl<M: Machine> ReadyLoop<M> {
     }
 
     /// Tells Raft that the work's batches are written, and synced if need be. The times are in microseconds.
-    fn report(&mut self, work: Work<M>, append_time: u64, sync_time: u64) {
-        if work.must_sync {
+    fn report(&mut self, work: SyncedWork, append_time: u64, sync_time: u64) {
+        if work.has_synced() {
             self.polling.wrote(Duration::from_micros(append_time + sync_time));
         }
         self.node.counts.stages.written(self.samples.writing, append_time, sync_time);

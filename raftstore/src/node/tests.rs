@@ -2,6 +2,8 @@
 
 mod power;
 mod sending;
+#[cfg(target_os = "linux")]
+mod suspension;
 #[cfg(feature = "tcp")]
 mod tcp;
 

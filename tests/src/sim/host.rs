@@ -20,7 +20,7 @@ use raftstore::applier::{Applier, Task};
 use raftstore::disk::sim::{Crash, Fate};
 use raftstore::disk::{Disk, SimDisk};
 use raftstore::identity::{Claim, ClusterId, IDENTITY_FILE, IdentityError, Settings, StoreFile};
-use raftstore::internal::{LoopState, Work, clean_up_log};
+use raftstore::internal::{LoopState, SyncedWork, Work, clean_up_log, room_after};
 use raftstore::machine::{Callback, Machine, Refusal, Unknown};
 use raftstore::node::NodeConfig;
 use raftstore::node::control::Input;
@@ -120,8 +120,6 @@ pub struct Process<M: Machine> {
     pub(super) has_request: bool,
     /// What the loop's thread does instead of running the loop.
     pub(super) work: Option<Work<M>>,
-    /// This many of the work's batches are in the log.
-    pub(super) appended: usize,
     /// For the apply thread.
     pub(super) tasks: VecDeque<Task<M>>,
     pub(super) wakes_at: Time,
@@ -232,21 +230,21 @@ impl<M: Machine> Host<M> {
             round_bytes_max: (options.append_bytes_max as usize).saturating_mul(16).max(1024),
             ..NodeConfig::new(store.config().clone())
         };
+        let claim = Arc::new(claim);
         let mut process = Process {
             store,
             applier,
             wal,
-            claim: Arc::new(claim),
+            claim: Arc::clone(&claim),
             met: BTreeMap::new(),
             save_at: 0,
             ready: StoreReady::default(),
-            state: LoopState::new(config, first_tick),
+            state: LoopState::new(config, claim, first_tick),
             inbox: VecDeque::new(),
             has_service: false,
             voters: VoterWatch::default(),
             has_request: false,
             work: None,
-            appended: 0,
             tasks: VecDeque::new(),
             wakes_at: 0,
             round_is_due: false,
@@ -310,40 +308,29 @@ impl<M: Machine> Host<M> {
         self.shadow.check(&recovered.groups)
     }
 
-    /// Appends the batches of the loop's work. After [`WalError::Full`], the next call continues
-    /// with the batch that didn't fit.
+    /// Appends the batches of the loop's work, and shows them to the shadow.
     pub(super) fn append(&mut self) -> Result<(), WalError> {
         let Some(process) = &mut self.process else { return Ok(()) };
-        let Some(work) = &process.work else { return Ok(()) };
+        let Some(work) = &mut process.work else { return Ok(()) };
 
-        let before = process.wal.written_bytes();
-        while let Some(batch) = work.batches.get(process.appended) {
-            let records = batch.records();
-            if !records.is_empty() {
-                let appended = process.wal.append(&records);
-                if !matches!(appended, Err(WalError::Full { .. })) {
-                    // Even after an error, the record may have been written.
-                    let lsn = *appended.as_ref().unwrap_or(&Lsn(u64::MAX));
-                    self.shadow.appended(lsn, &records);
-                }
-                // Starting a new segment syncs the previous one.
-                self.shadow.durable(process.wal.durable());
-                appended?;
-            }
-            process.appended += 1;
-        }
-
-        let used = 2 * (process.wal.written_bytes() - before);
-        process
-            .set_room(LogRoom { bytes: process.room.bytes.saturating_sub(used), ..process.room });
-        Ok(())
+        let appended = work.append(&mut process.wal, |records, outcome| match outcome {
+            Ok(lsn) => self.shadow.appended(*lsn, records),
+            Err(WalError::Full { .. }) => process.has_waited_for_space = true,
+            // Even after an error, the record may have been written.
+            Err(_) => self.shadow.appended(Lsn(u64::MAX), records),
+        });
+        // Starting a new segment syncs the previous one.
+        self.shadow.durable(process.wal.durable());
+        process.set_room(room_after(&appended, process.room));
+        appended.map(drop)
     }
 
-    pub(super) fn sync(&mut self) -> Result<(), WalError> {
-        let Some(process) = &mut self.process else { return Ok(()) };
-        self.shadow.durable(process.wal.sync()?);
-        process.claim.set_durable(process.wal.durable());
-        Ok(())
+    /// Syncs the loop's work, if it has any.
+    pub(super) fn sync(&mut self) -> Result<Option<SyncedWork>, WalError> {
+        let Some(Process { work, wal, claim, .. }) = &mut self.process else { return Ok(None) };
+        let synced = work.take().map(|work| work.sync(wal, claim)).transpose()?;
+        self.shadow.durable(wal.durable());
+        Ok(synced)
     }
 
     /// Deletes obsolete log files.
@@ -357,12 +344,10 @@ impl<M: Machine> Host<M> {
     /// Ends the process in an orderly way: writes the remaining batches, closes the log and saves
     /// the identity file.
     pub(super) fn close(&mut self) -> Result<(), String> {
-        let Some(process) = &mut self.process else { return Ok(()) };
-        match &mut process.work {
-            Some(work) => work.batches.append(&mut process.state.batches),
-            None => process.work = process.state.begin_work(&process.store),
-        }
-        let written = self.append().and_then(|()| self.sync()).and_then(|()| self.clean_up());
+        let written = self.append().and_then(|()| {
+            self.process.iter_mut().for_each(|it| it.work = Some(it.state.last_work()));
+            self.append().and_then(|()| self.sync()).and_then(|_| self.clean_up())
+        });
 
         let Some(process) = self.process.take() else { return Ok(()) };
         let claim = Arc::clone(&process.claim);
@@ -385,12 +370,6 @@ impl<M: Machine> Process<M> {
         let has_task = self.is_applying || (self.work.is_some() && !is_writing);
         self.machine_ticks = if hangs && has_task { self.machine_ticks + 1 } else { 0 };
         self.store.time_machine(self.machine_ticks.saturating_sub(1), is_writing);
-    }
-
-    /// Tells the store that a write didn't fit.
-    pub(super) fn wait_for_space(&mut self) {
-        self.has_waited_for_space = true;
-        self.set_room(LogRoom { bytes: 0, ..self.room });
     }
 
     /// Returns whether a write has ever found the disk full, despite the space that is reserved.
@@ -431,10 +410,7 @@ impl<M: Machine> Process<M> {
     pub fn is_idle(&self) -> bool {
         self.inbox.is_empty()
             && self.work.is_none()
-            && self.state.batches.is_empty()
-            && self.state.tasks.is_empty()
-            && !self.state.is_stopping()
-            && self.state.holds_until().is_none()
+            && self.state.is_idle()
             && self.tasks.is_empty()
             && !self.store.has_ready()
     }

@@ -1,16 +1,16 @@
-//! The loop's decisions, on stores whose writes go nowhere.
+//! The loop's decisions, on stores with simulated disks.
 
 use super::*;
 use crate::applier::Applier;
 use crate::codec::message::PeerMessage;
 use crate::command::{self, CommandKind};
 use crate::disk::SimDisk;
-use crate::identity::{ClusterId, Identity};
+use crate::identity::ClusterId;
 use crate::region::{Epoch, Region, RegionId, StoreId};
 use crate::start::start;
 use crate::store::StoreConfig;
 use crate::testing::{Answers, Toy, ToyCheckpoint};
-use crate::wal::{Wal, WalOptions};
+use crate::wal::{Wal, WalError, WalOptions};
 
 const TICK: u64 = 50_000;
 const SYNC: u64 = 1000;
@@ -19,6 +19,8 @@ struct Scene {
     state: LoopState<Toy>,
     store: Store<Toy>,
     applier: Applier<Toy>,
+    disk: SimDisk,
+    wal: Wal,
     answers: Answers,
     /// The messages for the other store, if there is one.
     sent: Vec<PeerMessage>,
@@ -28,18 +30,19 @@ struct Scene {
 
 impl Scene {
     fn member(store: StoreId, voters: &[StoreId], read_mode: ReadMode) -> Scene {
-        let identity = Identity { store, cluster: ClusterId(1), generation: 1, reached: None };
+        let disk = SimDisk::new(0);
+        let claim = Arc::new(Claim::new(disk.mount(), store, ClusterId(1), voters).unwrap());
         let options = WalOptions { segment_bytes: 16 << 10 };
-        let (wal, log) = Wal::open(SimDisk::new(0).mount(), &identity, options).unwrap();
+        let (wal, log) = Wal::open(disk.mount(), claim.identity(), options).unwrap();
         let config = StoreConfig { read_mode, ..StoreConfig::new(store) };
         let (toy, first) = (Toy::open(&ToyCheckpoint::default(), 0), Region::first(voters));
         let (store, applier) =
             start(config.clone(), toy, first, &log.groups, &wal.reader()).unwrap();
 
-        let state =
-            LoopState::new(NodeConfig { round_bytes_max: 1000, ..NodeConfig::new(config) }, TICK);
+        let config = NodeConfig { round_bytes_max: 1000, ..NodeConfig::new(config) };
+        let state = LoopState::new(config, claim, TICK);
         let (answers, sent) = Default::default();
-        Scene { state, store, applier, answers, sent, proposed: 0, now: 0 }
+        Scene { state, store, applier, disk, wal, answers, sent, proposed: 0, now: 0 }
     }
 
     /// Returns an idle sole voter that has timed some syncs, shortly before its first tick.
@@ -83,9 +86,11 @@ impl Scene {
 
     fn end(&mut self, mut work: Work<Toy>) {
         self.apply(mem::take(&mut work.tasks));
-        let time = if work.must_sync { SYNC } else { 0 };
+        let time = if work.must_sync() { SYNC } else { 0 };
         self.now += time;
-        self.state.end_work(&mut self.store, work, time);
+        work.append(&mut self.wal, |_, _| {}).unwrap();
+        let synced = work.sync(&mut self.wal, &self.state.claim).unwrap();
+        self.state.end_work(&mut self.store, synced, time);
     }
 
     fn apply(&mut self, tasks: Vec<Task<Toy>>) {
@@ -186,7 +191,7 @@ fn a_held_proposal_waits_for_the_other_client_or_a_write_or_its_deadline() {
 
         end(&mut scene);
         scene.round();
-        assert!(scene.last_index() > last && scene.state.holds_until().is_none());
+        assert!(scene.last_index() > last && scene.state.control.holds_until().is_none());
         scene.finish();
     }
 }
@@ -247,7 +252,7 @@ fn a_follower_writes_before_it_applies_but_its_tasks_only_wait_once() {
         leader.propose(1);
         follower.hear(&mut leader);
         let work = follower.begin().unwrap();
-        assert!(work.must_sync);
+        assert!(work.must_sync());
         applies.push(!work.tasks.is_empty());
         // If the write hangs, the stand-in has to run for the tasks that wait.
         assert_eq!(follower.state.wake_at(follower.now) == follower.now, work.tasks.is_empty());
@@ -273,7 +278,7 @@ fn a_leader_answers_before_it_writes() {
         scene.now += 3 * SYNC;
         scene.propose(1);
         let work = scene.begin().unwrap();
-        assert!(work.must_sync && work.tasks.iter().any(|task| task.entries() > 0));
+        assert!(work.must_sync() && work.tasks.iter().any(|task| task.entries() > 0));
         scene.end(work);
     }
     scene.finish();
@@ -285,12 +290,13 @@ fn a_write_is_synced_and_the_log_is_cleaned_up_after_its_report() {
     for clients in [1, 2] {
         scene.propose(clients);
         let write = scene.begin().unwrap();
-        assert!(write.must_sync && !write.cleans_up);
+        assert!(write.must_sync() && !write.cleans_up);
         assert_eq!(write.is_reply_urgent, clients > 1);
         scene.end(write);
+        assert_eq!(scene.state.claim.durable(), scene.wal.appended());
 
         let rest = scene.begin().unwrap();
-        assert!(rest.cleans_up && !rest.must_sync && !rest.is_reply_urgent);
+        assert!(rest.cleans_up && !rest.must_sync() && !rest.is_reply_urgent);
         scene.end(rest);
         assert!(scene.begin().is_none());
     }
@@ -298,9 +304,30 @@ fn a_write_is_synced_and_the_log_is_cleaned_up_after_its_report() {
     // The commit index alone needs no sync, and no task follows it.
     scene.store.flush();
     let write = scene.begin().unwrap();
-    assert!(!write.must_sync && write.batches.len() == 1);
+    assert!(!write.must_sync() && write.batches().len() == 1);
     scene.end(write);
     assert!(scene.begin().is_some_and(|work| work.cleans_up));
+}
+
+#[test]
+fn after_a_full_disk_each_batch_is_appended_exactly_once() {
+    let mut scene = Scene::new(ReadMode::default());
+    for _ in 0..100 {
+        scene.now += 3 * SYNC;
+        scene.propose(10);
+        scene.round();
+    }
+    let (mut write, before) = (scene.begin().unwrap(), scene.wal.appended());
+    let batches = write.batches().len() as u64;
+
+    scene.disk.set_capacity(Some(scene.disk.used()));
+    assert!(matches!(write.append(&mut scene.wal, |_, _| {}), Err(WalError::Full { .. })));
+    assert!(scene.wal.appended() > before, "some batches have fitted");
+
+    scene.disk.set_capacity(None);
+    scene.end(write);
+    assert_eq!(scene.wal.appended().0, before.0 + batches);
+    scene.finish();
 }
 
 #[test]

@@ -122,7 +122,6 @@ impl<S: Subject> SimWorld<S> {
             if !host.is_state_damaged {
                 return Err(self.failure(id, format!("has the right state, but: {how}")));
             }
-            process.claim.forget(how);
             let saved = process.claim.save();
             saved.map_err(|why| self.failure(id, why.to_string()))?;
             self.end_anyhow(id, "its state has diverged");

@@ -7,8 +7,8 @@
 //! ```
 //!
 //! While the loop's thread works, input that can wait stays in the inbox until the work ends or
-//! the stand-in runs the loop. Every decision is made by the `LoopState` that a real node has.
-//! This file only determines how long each step takes, and shows the results to the oracles.
+//! the stand-in runs the loop. Every decision is made by the `LoopState` that a real node has, and
+//! every write by its `Work`. This file only determines how long each step takes, and shows the results to the oracles.
 //!
 //! It has no locks, so two races of the threads can't happen here: input never arrives between the
 //! last round and the work, and a tick never keeps the apply thread busy. `turns.rs` and `apply.rs`
@@ -177,7 +177,7 @@ impl<S: Subject> SimWorld<S> {
                 self.schedule_in(self.options.round.clone(), id, DueEvent::Round);
             }
         } else if host.paused_until <= self.now {
-            if process.state.is_stopping() {
+            if process.state.control.is_stopping() {
                 let has_request = self.services.wind_down(id) | mem::take(&mut process.has_request);
                 if process.state.may_stop(&process.store, self.now, has_request) {
                     return self.finish_stop(id);
@@ -256,21 +256,20 @@ impl<S: Subject> SimWorld<S> {
         let appended = host.append();
         let Some(Process { work: Some(work), wal, .. }) = &host.process else { return Ok(()) };
         match appended {
-            Ok(()) if work.batches.is_empty() => return self.written(id, self.now),
+            Ok(()) if work.batches().is_empty() => return self.written(id, self.now),
             Ok(()) => {
-                let time = match work.must_sync {
+                let time = match work.must_sync() {
                     true => draw(&mut self.rng, &self.options.sync) + host.sync_delay,
                     false => 1,
                 };
-                if work.batches.iter().any(Batch::has_record) {
-                    let (batches, lsn) = (work.batches.len(), wal.appended().0);
+                if work.batches().iter().any(Batch::has_record) {
+                    let (batches, lsn) = (work.batches().len(), wal.appended().0);
                     self.trace.note(self.now, Some(id), Happening::Appended { batches, lsn });
                 }
                 let end = host.hangs_until.max(self.now + time);
                 self.schedule(end, id, DueEvent::Written(self.now));
             }
             Err(why @ WalError::Full { .. }) => {
-                host.process.iter_mut().for_each(Process::wait_for_space);
                 *self.rot.entry("write waited for space").or_default() += 1;
                 self.trace.note(self.now, Some(id), Happening::Chaos(why.to_string()));
                 self.schedule(self.now + FULL_DISK_PAUSE_MICROS, id, DueEvent::Write);
@@ -283,16 +282,14 @@ impl<S: Subject> SimWorld<S> {
     /// Ends the loop's work, with a sync if necessary, and reports it.
     pub(super) fn written(&mut self, id: StoreId, began: Time) -> Result<(), SimFailure> {
         let host = &mut self.hosts[at(id)];
-        let Some(work) = host.process.as_mut().and_then(|it| it.work.take()) else { return Ok(()) };
-        if work.must_sync
-            && let Err(why) = host.sync()
-        {
-            self.end_after(id, &why, "its log failed");
-        }
+        let Some(Process { work: Some(work), .. }) = &host.process else { return Ok(()) };
+        let batches = work.batches().len();
+        let synced = host.sync().inspect_err(|why| self.end_after(id, why, "its log failed"));
 
-        let Some(process) = &mut self.hosts[at(id)].process else { return Ok(()) };
-        let batches = mem::take(&mut process.appended);
-        process.state.end_work(&mut process.store, work, self.now - began);
+        let (Ok(Some(synced)), Some(process)) = (synced, &mut self.hosts[at(id)].process) else {
+            return Ok(());
+        };
+        process.state.end_work(&mut process.store, synced, self.now - began);
         if batches > 0 {
             self.trace.note(self.now, Some(id), Happening::Synced { batches });
             self.check(id, Trigger::Ready)?;

@@ -7,7 +7,6 @@ use raftstore::applier::{AppliedReport, Task};
 use raftstore::codec::Reader;
 use raftstore::codec::message::{PeerMessage, decode_message, encode_message};
 use raftstore::disk::sim::Crash;
-use raftstore::identity::Forgotten;
 use raftstore::node::control::Input;
 use raftstore::{Machine, RegionId, StoreId};
 
@@ -205,14 +204,8 @@ impl<S: Subject> SimWorld<S> {
     pub(super) fn check(&mut self, id: StoreId, trigger: Trigger) -> Result<(), SimFailure> {
         self.record(id, trigger);
         self.stop_if_halted(id);
-        if self
-            .process(id)
-            .is_some_and(|process| process.claim.forgotten() == Some(Forgotten::HasLeft))
-        {
-            self.leave(id);
-        }
-        if let Some(at) = self.process(id).and_then(|process| process.store.diverged()) {
-            self.forget(id, Forgotten::Diverged { at })?;
+        if let Some(how) = self.process(id).and_then(|it| it.state.reason_to_end(&it.store)) {
+            self.forget(id, how)?;
         }
         self.judge(id)
     }

@@ -205,9 +205,7 @@ impl GenericRun {
         }
         cluster.heal();
         if let Some(how) = self.options.crash {
-            for store in cluster.stores() {
-                cluster.stop(store, how);
-            }
+            cluster.stop_all(how);
             self.driver.run_for(cluster, self.options.era)?;
             for store in cluster.stores() {
                 cluster.start_server(store);
@@ -418,17 +416,27 @@ impl Named {
         cluster.sim_mut().map_or(0, |sim| sim.world().installed())
     }
 
-    /// Runs the test with five real nodes. We can't simulate power failures here, so they
-    /// are killed instead.
+    /// Runs the test with five real nodes on real files, where a power failure is only a kill.
     #[track_caller]
     pub fn on_threads(&self, seed: u64) {
+        self.on_threads_of(Cluster::threaded, seed);
+    }
+
+    /// Like [`Named::on_threads`], on disks that lose what wasn't synced.
+    #[track_caller]
+    pub fn on_threads_and_sim_disks(&self, seed: u64) {
+        self.on_threads_of(Cluster::threaded_on_sim_disks, seed);
+    }
+
+    #[track_caller]
+    fn on_threads_of(&self, cluster: fn(ThreadOptions) -> Cluster, seed: u64) {
         let mut options = ThreadOptions::new(5);
         let generic = Generic { rounds: 2, round: ms(500), ..self.generic(seed) };
         if generic.is_short {
             options.log_gc_count_limit = SHORT;
             options.checkpoint_bytes = 64;
         }
-        generic.run_and_judge(&mut Cluster::threaded(options), self.name.contains("Split"));
+        generic.run_and_judge(&mut cluster(options), self.name.contains("Split"));
     }
 }
 

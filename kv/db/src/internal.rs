@@ -5,8 +5,11 @@
 //! have to stay for ever.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
+use raftstore::disk::Disk;
 use raftstore::internal::versions::{BATCH_VERSION, DETOUR_VERSION, REPAIR_VERSION};
+use raftstore::transport::Transport;
 use raftstore::{Region, RegionId, StoreId};
 
 use crate::command::admin::Admin;
@@ -27,6 +30,7 @@ pub use crate::node::files::{fill, has_both_endings};
 pub use crate::node::spread::{REGIONS_MAX, spread_key};
 pub use crate::node::unsynced::open_unsynced;
 pub use crate::node::workers::script_stacks_bytes;
+use crate::node::{KvNode, KvStartError, NodeOptions};
 pub use crate::persist::blocks::BlockError;
 pub use crate::persist::checkpoint::WriteError;
 pub use crate::persist::recovery::check as check_checkpoints;
@@ -84,6 +88,16 @@ pub fn with_founders(snapshot: RegionSnapshot, founders: &[StoreId]) -> RegionSn
 
 pub fn change_founders(machine: &mut KvMachine, founders: &[StoreId]) -> Result<(), WriteError> {
     machine.change_founders(founders)
+}
+
+/// For the harness: like [`KvNode::start_with`], on a disk that is already open.
+pub fn start_on(
+    disk: Arc<dyn Disk>,
+    options: NodeOptions,
+    transport: Arc<dyn Transport>,
+    prepare: impl FnOnce(&mut KvMachine),
+) -> Result<KvNode, KvStartError> {
+    KvNode::start_on(disk, options, transport, prepare)
 }
 
 /// For tests, which hold the lock of the data.

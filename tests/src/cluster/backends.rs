@@ -24,8 +24,8 @@ use crate::time::Time;
 pub enum StopMode {
     /// Kills the process, but the page cache survives.
     Kill,
-    /// Cuts the power, so unsynced data may be lost. We can't do this to real nodes, which treat
-    /// it like [`StopMode::Kill`].
+    /// Cuts the power, so unsynced data may be lost. That takes a simulated disk: on real files,
+    /// this is the same as [`StopMode::Kill`].
     PowerLoss,
 }
 
@@ -71,6 +71,11 @@ pub trait ClusterBackend {
     fn is_running(&self, store: StoreId) -> bool;
 
     fn stop(&mut self, store: StoreId, how: StopMode);
+
+    /// Stops all stores at the same moment.
+    fn stop_all(&mut self, how: StopMode) {
+        self.stores().into_iter().for_each(|store| self.stop(store, how));
+    }
 
     /// Starts a store, and returns whether it's running.
     fn start(&mut self, store: StoreId) -> bool;

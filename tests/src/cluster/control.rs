@@ -51,7 +51,7 @@ impl {
         self.back.stop(store, StopMode::Kill);
     }
 
-    /// Cuts a store's power, so unsynced data may be lost.
+    /// Cuts a store's power, so unsynced data may be lost. On real files, this is only a kill.
     #[track_caller]
     pub fn crash_server(&mut self, store: StoreId) {
         self.check_store(store);

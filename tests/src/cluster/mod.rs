@@ -134,7 +134,8 @@ impl Cluster {
         cluster
     }
 
-    /// Creates a cluster of real nodes with temporary directories.
+    /// Creates a cluster of real nodes with temporary directories. A power loss is then only a kill,
+    /// since the page cache survives it. To lose data, use [`Cluster::threaded_on_sim_disks`].
     #[track_caller]
     pub fn threads(stores: u64) -> Cluster {
         Cluster::threaded(ThreadOptions::new(stores))
@@ -145,6 +146,15 @@ impl Cluster {
     pub fn threaded(options: ThreadOptions) -> Cluster {
         check_count(options.stores);
         Cluster::started(ThreadCluster::new(options))
+    }
+
+    /// Like [`Cluster::threaded`], on simulated disks. A power loss drops all that a store hasn't synced.
+    /// From that moment, it sends no message, and the outcome of its open requests is unknown.
+    /// Only calls through [`ClusterBackend::with_service`] may still get their answers.
+    #[track_caller]
+    pub fn threaded_on_sim_disks(options: ThreadOptions) -> Cluster {
+        check_count(options.stores);
+        Cluster::started(ThreadCluster::on_sim_disks(options))
     }
 
     /// Uses any backend. If it already has data, call [`Cluster::ignore_history`].

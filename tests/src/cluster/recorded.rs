@@ -184,6 +184,11 @@ impl ClusterBackend for Recorded {
         self.remember(move |sim| sim.stop(store, how));
     }
 
+    fn stop_all(&mut self, how: StopMode) {
+        self.back.stop_all(how);
+        self.remember(move |sim| sim.stop_all(how));
+    }
+
     fn start(&mut self, store: StoreId) -> bool {
         let is_running = self.back.start(store);
         self.remember(move |sim| _ = sim.start(store));

@@ -1,8 +1,8 @@
-//! A cluster with real nodes, threads and files.
+//! A cluster with real nodes and threads, on real files or on simulated disks.
 //!
 //! Since we can't kill threads, we cut off a store from all others and from its clients, and then
-//! drop it. [`ClusterBackend::start`] only uses the files on disk. Power failures are left to the
-//! simulator, because the page cache survives this.
+//! drop it. [`ClusterBackend::start`] only uses the files on disk. With real files, the page cache
+//! survives this, so a power failure is only a kill. A simulated disk loses all that wasn't synced.
 
 use std::cell::Cell;
 use std::cmp::Reverse;
@@ -10,26 +10,29 @@ use std::collections::{BTreeMap, BinaryHeap};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 use kv_db::engine::Read as _;
+use kv_db::internal::start_on;
 use kv_db::node::{KvNode, KvStartError, NodeOptions, open_directory, take_over};
 use kv_db::service::KvService;
 use kv_db::{Cf, KvCallback, Query, RegionSnapshot, Request};
 use parking_lot::RwLock;
 use raft::Index;
 use raftstore::codec::message::PeerMessage;
-use raftstore::disk::Disk;
+use raftstore::disk::sim::{Fate, Fault};
+use raftstore::disk::{Disk, SimDisk};
 use raftstore::identity::{ClusterId, Forgotten, IdentityError, StoreFile};
 use raftstore::node::{NodeError, NodeStartError, Proposal};
 use raftstore::start::StartError;
 use raftstore::store::{Counters, RegionStatus};
 use raftstore::transport::Packet;
 use raftstore::transport::local::Network;
-use raftstore::{Callback as _, Epoch, Refusal, RegionId, StoreId};
+use raftstore::{Callback as _, Epoch, Refusal, RegionId, StoreId, Unknown};
 use tempfile::TempDir;
 
 use crate::cluster::create_missing;
@@ -68,9 +71,36 @@ fn arrives_now(
     passage.late == 0
 }
 
+/// A simulated disk, and the power supply of its store.
+struct Drive {
+    disk: SimDisk,
+    is_cut: Arc<AtomicBool>,
+}
+
+impl Drive {
+    fn new(store: StoreId) -> Drive {
+        Drive { disk: SimDisk::new(store.0), is_cut: Arc::default() }
+    }
+
+    /// From now on, the store's threads can neither answer nor change the disk.
+    fn cut(&self) {
+        self.is_cut.store(true, Ordering::SeqCst);
+        self.disk.fail(0, Fault::PowerCut);
+    }
+
+    /// Drops what wasn't synced, once those threads have ended.
+    fn reconnect(&mut self) {
+        self.disk.heal();
+        self.disk.lose_power(&mut |_| Fate::Lost);
+        self.is_cut = Arc::default();
+    }
+}
+
 /// Several nodes in this process.
 pub struct ThreadCluster {
     dir: TempDir,
+    /// Empty with real files.
+    drives: BTreeMap<StoreId, Drive>,
     options: ThreadOptions,
     /// All members of the cluster, including stopped ones.
     stores: Vec<StoreId>,
@@ -85,6 +115,18 @@ pub struct ThreadCluster {
 
 impl ThreadCluster {
     pub fn new(options: ThreadOptions) -> Result<ThreadCluster, String> {
+        ThreadCluster::with_drives(options, BTreeMap::new())
+    }
+
+    pub(super) fn on_sim_disks(options: ThreadOptions) -> Result<ThreadCluster, String> {
+        let stores = (1..=options.stores).map(StoreId);
+        ThreadCluster::with_drives(options, stores.map(|it| (it, Drive::new(it))).collect())
+    }
+
+    fn with_drives(
+        options: ThreadOptions,
+        drives: BTreeMap<StoreId, Drive>,
+    ) -> Result<ThreadCluster, String> {
         let network = Network::new();
         let filters = Filters::default();
         let asked = Arc::clone(&filters);
@@ -103,6 +145,7 @@ impl ThreadCluster {
         }));
         let mut cluster = ThreadCluster {
             dir: TempDir::new().map_err(|error| error.to_string())?,
+            drives,
             options,
             stores: (1..=options.stores).map(StoreId).collect(),
             running: BTreeMap::new(),
@@ -124,7 +167,10 @@ impl ThreadCluster {
     }
 
     fn directory(&self, store: StoreId) -> Result<Arc<dyn Disk>, String> {
-        open_directory(&self.path(store)).map_err(|error| error.to_string())
+        match self.drives.get(&store) {
+            Some(drive) => Ok(drive.disk.mount()),
+            None => open_directory(&self.path(store)).map_err(|error| error.to_string()),
+        }
     }
 
     /// Starts a store as `raftkv` does, or returns `None` if it was removed from the cluster.
@@ -139,7 +185,8 @@ impl ThreadCluster {
         options.node.stop_timeout = Duration::ZERO;
         options.node.store.log_gc_count_limit = self.options.log_gc_count_limit;
 
-        let started = KvNode::start_with(options, self.network.transport(store), |machine| {
+        let transport = self.network.transport(store);
+        let started = start_on(self.directory(store)?, options, transport, |machine| {
             create_missing(machine, &founders, self.options.regions);
         });
         match started {
@@ -157,11 +204,46 @@ impl ThreadCluster {
         }
     }
 
+    /// Returns a callback whose client hears nothing from a store without power.
+    fn while_powered(&self, store: StoreId, callback: KvCallback) -> KvCallback {
+        let Some(drive) = self.drives.get(&store) else { return callback };
+        let is_cut = Arc::clone(&drive.is_cut);
+        KvCallback::new(move |answer| match is_cut.load(Ordering::SeqCst) {
+            true => callback.unknown(Unknown::LeaderLost),
+            false => callback.answer(answer),
+        })
+    }
+
+    /// Stops stores so that none of them notices the end of another.
+    fn stop_together(&mut self, stores: &[StoreId], how: StopMode) {
+        let isolate = |&store: &StoreId| -> Arc<dyn MessageFilter> {
+            let other = self.stores.iter().copied().filter(|id| *id != store).collect();
+            Arc::new(Partition { one: vec![store], other })
+        };
+        let earlier_filters = self.filters.read().len();
+        self.filters.write().extend(stores.iter().map(isolate));
+
+        // The cut excuses the errors that follow it, but no earlier ones.
+        for &store in stores {
+            if self.running.get(&store).is_some_and(|it| it.node().is_ended()) {
+                self.end(store);
+            }
+        }
+
+        let loses_power = |store: &StoreId| how == StopMode::PowerLoss && stores.contains(store);
+        self.drives.iter().filter(|(id, _)| loses_power(id)).for_each(|(_, it)| it.cut());
+        stores.iter().for_each(|store| self.end(*store));
+        self.drives.iter_mut().filter(|(id, _)| loses_power(id)).for_each(|(_, it)| it.reconnect());
+        self.filters.write().truncate(earlier_filters);
+    }
+
     /// Stops a store, and remembers the first error.
     fn end(&mut self, store: StoreId) {
         let outcome = self.running.remove(&store).map_or(Ok(()), |it| it.stop());
+        let is_powerless = self.drives.get(&store).is_some_and(|it| it.disk.is_powerless());
         match outcome {
             Ok(()) | Err(NodeError::Forgotten(Forgotten::HasLeft | Forgotten::GivenUp)) => {}
+            Err(why) if is_powerless && !matches!(why, NodeError::Panicked(_)) => {}
             Err(why) => _ = self.failure.get_or_insert(format!("store {store} failed: {why}")),
         }
     }
@@ -197,6 +279,7 @@ impl ClusterBackend for ThreadCluster {
     fn route(&mut self, to: StoreId, region: RegionId, request: Request, callback: KvCallback) {
         match self.running.get(&to) {
             Some(running) => {
+                let callback = self.while_powered(to, callback);
                 route(running.service(), self.options.regions > 1, region, request, callback);
             }
             None => callback.refuse(Refusal::ShuttingDown),
@@ -217,6 +300,7 @@ impl ClusterBackend for ThreadCluster {
         let Some(running) = self.running.get(&to) else {
             return callback.refuse(Refusal::ShuttingDown);
         };
+        let callback = self.while_powered(to, callback);
         let status = running.node().status(region);
         let epoch =
             status.map_or(EPOCH, |status| Epoch { version: status.region.epoch.version, ..EPOCH });
@@ -239,12 +323,12 @@ impl ClusterBackend for ThreadCluster {
         self.running.contains_key(&store)
     }
 
-    fn stop(&mut self, store: StoreId, _: StopMode) {
-        let others = self.stores.iter().copied().filter(|&id| id != store).collect();
-        let cut: Arc<dyn MessageFilter> = Arc::new(Partition { one: vec![store], other: others });
-        self.filters.write().push(Arc::clone(&cut));
-        self.end(store);
-        self.filters.write().retain(|filter| !Arc::ptr_eq(filter, &cut));
+    fn stop(&mut self, store: StoreId, how: StopMode) {
+        self.stop_together(&[store], how);
+    }
+
+    fn stop_all(&mut self, how: StopMode) {
+        self.stop_together(&self.stores(), how);
     }
 
     fn start(&mut self, store: StoreId) -> bool {
@@ -274,6 +358,9 @@ impl ClusterBackend for ThreadCluster {
 
     fn add_store(&mut self, record: &StoreFile, state: &RegionSnapshot) -> bool {
         let store = record.store;
+        if !self.drives.is_empty() {
+            self.drives.insert(store, Drive::new(store));
+        }
         let taken = self
             .directory(store)
             .and_then(|disk| take_over(&disk, record, state).map_err(|error| error.to_string()));

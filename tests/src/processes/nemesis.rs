@@ -3,7 +3,7 @@
 //! For each fault, there are new clients with new keys. Once the cluster has recovered, the clients
 //! stop, all keys are read from every store, and the history is checked. At the end, all stores are
 //! killed and restarted, and the keys are read once more. That shows whether an acknowledged write
-//! wasn't on disk.
+//! wasn't in the files. A kill leaves the page cache, so it can't show that one wasn't synced.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

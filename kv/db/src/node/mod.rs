@@ -169,7 +169,18 @@ impl KvNode {
         transport: Arc<dyn Transport>,
         prepare: impl FnOnce(&mut KvMachine),
     ) -> Result<KvNode, KvStartError> {
-        let (directory, mut machine) = open(&options)?;
+        let disk = (options.open_disk)(&options.data)
+            .map_err(|source| KvStartError::Directory { path: options.data.clone(), source })?;
+        KvNode::start_on(disk, options, transport, prepare)
+    }
+
+    pub(crate) fn start_on(
+        disk: Arc<dyn Disk>,
+        options: NodeOptions,
+        transport: Arc<dyn Transport>,
+        prepare: impl FnOnce(&mut KvMachine),
+    ) -> Result<KvNode, KvStartError> {
+        let (directory, mut machine) = open(disk, &options)?;
         prepare(&mut machine);
         machine.limit_memory(options.memory_max, options.memory_used);
 
@@ -253,10 +264,11 @@ impl KvNode {
 }
 
 /// Opens the log and loads the latest checkpoint.
-fn open(options: &NodeOptions) -> Result<(Directory, KvMachine), KvStartError> {
+fn open(
+    disk: Arc<dyn Disk>,
+    options: &NodeOptions,
+) -> Result<(Directory, KvMachine), KvStartError> {
     let NodeOptions { store, cluster, members, data: path, .. } = options;
-    let disk = (options.open_disk)(path)
-        .map_err(|source| KvStartError::Directory { path: path.clone(), source })?;
     let claim = Claim::new(Arc::clone(&disk), *store, *cluster, members)
         .map_err(|source| KvStartError::Identity { path: path.clone(), source })?;
 

@@ -26,7 +26,7 @@ pub use crate::machine::execute::returns_old;
 pub use crate::machine::query::{Again, LazyAnswer, LazyRead};
 use crate::machine::{KvMachine, RegionSnapshot};
 pub use crate::node::cluster::{Cluster, ClusterError, LocalStore};
-pub use crate::node::files::{fill, has_both_endings};
+pub use crate::node::files::fill;
 pub use crate::node::spread::{REGIONS_MAX, spread_key};
 pub use crate::node::unsynced::open_unsynced;
 pub use crate::node::workers::script_stacks_bytes;

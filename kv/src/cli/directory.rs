@@ -7,10 +7,9 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use kv_db::internal::has_both_endings;
 use raftstore::disk::{DirDisk, Disk as _, LockError, Route};
 use raftstore::identity::{IDENTITY_FILE, StoreFile};
-use raftstore::wal::{Inspection, WalError};
+use raftstore::wal::{Inspection, WalError, segment_id};
 
 use crate::options::comes_with_volume;
 
@@ -73,7 +72,9 @@ pub(crate) fn check_new(path: &Path) -> Result<(), DirectoryError> {
 
 /// Returns advice for a log that can't be read, if its directory is a mix of two copies.
 pub(super) fn mixed_advice(path: &Path) -> Option<&'static str> {
-    has_both_endings(&names(path).ok()?).then_some(
+    let names = names(path).ok()?;
+    let has = |end| names.iter().any(|name| segment_id(name).is_some() && name.ends_with(end));
+    (has(".log") && has(".seg")).then_some(
         ". The directory has both wal-*.log and wal-*.seg, as if one copy was written over another. If you \
          still have the copy that you want, put it into an empty directory. Otherwise, move wal-*.log out \
          of this one, since those files are older, and try again",

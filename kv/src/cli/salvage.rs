@@ -128,6 +128,7 @@ fn failure(path: &Path, error: ReplayError) -> RestoreError {
     match error {
         ReplayError::Log(source) => KvStartError::Log { path, source }.into(),
         ReplayError::Checkpoint(source) => KvStartError::Checkpoint { path, source }.into(),
+        ReplayError::OtherFounders => KvStartError::OtherFounders { path }.into(),
         ReplayError::Halted(halt) => RestoreError::Halted(halt),
     }
 }

@@ -29,7 +29,7 @@ use super::segment::{
     PREPARE, Preparer, RESERVE, SPARES, Spare, Spares, allocate, segment_id, segment_name,
 };
 use super::writer::Active;
-use super::{Ending, Lsn, Wal, WalOptions, WalStats};
+use super::{Ending, Inspection, Lsn, Wal, WalOptions, WalStats};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovered {
@@ -124,8 +124,8 @@ fn settle_names(disk: &dyn Disk, identity: &Identity) -> Result<(Vec<String>, En
     let ending = Ending::among(&names);
 
     if names.iter().any(|name| ending.is_missing_from(name)) {
-        // This refuses a segment that has both names, of which a rename would destroy one.
-        load(disk, identity, &names)?;
+        // This refuses a mix of two copies, which can't be separated once they have the same ending.
+        Inspection::open(disk, identity)?.verdict()?;
     } else if ending == Ending::Log {
         return Ok((names, ending));
     }

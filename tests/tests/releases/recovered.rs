@@ -75,6 +75,11 @@ fn store_old_may_lie_there_but_is_refused_when_it_is_put_back() {
                 "{fixture} {id}: {error:?}"
             );
 
+            let old = unpack("42b66ea");
+            fs::rename(old.path().join("store2"), dir.path().join("old")).unwrap();
+            let mixed = raftkv(&data, "recover . ../old --backup ../saved --accept-loss");
+            assert_eq!(mixed.status.code(), Some(3));
+
             assert!(raftkv(&data, "recover . --yes").status.success());
             assert!(!data.join("store.old").exists());
             serve();

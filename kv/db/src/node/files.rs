@@ -8,7 +8,6 @@ use raftstore::disk::{Disk, WriteRoute, open_dir};
 use raftstore::identity::StoreFile;
 use raftstore::snapshot::schedule::Pacer;
 use raftstore::start;
-use raftstore::wal::segment_id;
 
 use crate::persist::checkpoint;
 use crate::persist::snapshot::RegionSnapshot;
@@ -27,14 +26,6 @@ pub fn directory_opener(route: WriteRoute) -> fn(&Path) -> io::Result<Arc<dyn Di
         WriteRoute::Written => |path| open_dir(path, WriteRoute::Written),
         _ => |path| open_dir(path, WriteRoute::Mapped),
     }
-}
-
-/// Returns whether these files include segments that end in `.log` as well as in `.seg`.
-#[must_use]
-pub fn has_both_endings(names: &[String]) -> bool {
-    let has =
-        |ending| names.iter().any(|name| segment_id(name).is_some() && name.ends_with(ending));
-    has(".log") && has(".seg")
 }
 
 /// Copies the data of a cluster to the directory of a new store. If the store isn't a member

@@ -28,7 +28,6 @@
 pub(crate) mod cluster;
 mod error;
 pub(crate) mod files;
-mod lineage;
 mod list;
 pub(crate) mod spread;
 pub(crate) mod unsynced;
@@ -46,7 +45,7 @@ use raftstore::node::{NodeConfig, NodeError, NodeHandle, Ticker};
 use raftstore::start::Directory;
 use raftstore::store::StoreConfig;
 use raftstore::transport::Transport;
-use raftstore::wal::{Inspection, LogReader, WalOptions};
+use raftstore::wal::{LogReader, WalOptions};
 use raftstore::{Machine, RecoveredRegion, RegionId, StoreId};
 
 pub use self::error::KvStartError;
@@ -56,6 +55,7 @@ use crate::command::Cf;
 use crate::engine::MemReader;
 use crate::machine::shared::Shared;
 use crate::machine::{CheckpointOptions, KvMachine};
+use crate::persist::lineage::has_other_founders;
 use crate::redis::script::Interpreter;
 use crate::service::{KvService, Reads, ServiceOptions};
 
@@ -269,16 +269,10 @@ fn open(
     options: &NodeOptions,
 ) -> Result<(Directory, KvMachine), KvStartError> {
     let NodeOptions { store, cluster, members, data: path, .. } = options;
-    let claim = Claim::new(Arc::clone(&disk), *store, *cluster, members)
+    let claim = Claim::new(disk, *store, *cluster, members)
         .map_err(|source| KvStartError::Identity { path: path.clone(), source })?;
 
-    // Opening the log gives all files one ending, after which two mixed copies can't be separated.
     let log_error = |source| KvStartError::Log { path: path.clone(), source };
-    if disk.list().is_ok_and(|names| files::has_both_endings(&names)) {
-        Inspection::open(&*disk, claim.identity())
-            .and_then(|log| log.verdict())
-            .map_err(log_error)?;
-    }
     let directory = Directory::open(claim, options.wal).map_err(log_error)?;
     let machine = KvMachine::open(directory.disk(), options.checkpoints, directory.compacted())
         .map_err(|source| KvStartError::Checkpoint { path: path.clone(), source })?;
@@ -293,7 +287,8 @@ fn open(
     }
 
     if let Some(first) = machine.recovered().iter().find(|it| it.region.id == RegionId::FIRST)
-        && lineage::has_other_founders(&directory, first).map_err(|e| log_error(e.into()))?
+        && has_other_founders(members, directory.recovered(), &directory.reader(), first)
+            .map_err(|e| log_error(e.into()))?
     {
         return Err(KvStartError::OtherFounders { path: path.clone() });
     }

@@ -14,6 +14,7 @@ pub(crate) mod blocks;
 pub(crate) mod checkpoint;
 pub(crate) mod format1;
 pub(crate) mod keeper;
+pub(crate) mod lineage;
 pub(crate) mod recovery;
 pub(crate) mod session;
 pub(crate) mod snapshot;

@@ -154,16 +154,23 @@ impl Candidates {
 
     /// Returns all replicas, newest first, each with its [era](Voters::era) unless it only fills gaps.
     fn ranked(&self, directory: &Directory) -> Vec<(Option<usize>, &Replica)> {
-        let era = |it: &Replica| {
-            (!self.is_merged(it, directory)).then(|| self.voters.era(it.store, &it.state.region))
-        };
-        let newest = self.newest.values().map(|it| (era(it), it));
+        let newest =
+            self.newest.values().map(|it| ((!self.is_merged(it, directory)).then_some(0), it));
         let rest = self.spares.iter().chain(self.abandoned.values()).map(|it| (None, it));
         let mut all: Vec<_> = newest.chain(rest).collect();
-
-        all.sort_by_key(|(era, it)| {
-            Reverse((*era, it.state.region.epoch.version, it.committed.epoch.version))
+        all.sort_by_key(|(_, it)| {
+            Reverse((it.state.region.epoch.version, it.committed.epoch.version))
         });
+
+        // The survivors share one history. If one has a later version, this replica merely lags.
+        let mut gaps = Gaps::all();
+        for (era, Replica { store, state, .. }) in all.iter_mut().filter(|it| it.0.is_some()) {
+            let whole = KeyRange::of(&state.region);
+            if self.voters.is_given_up(*store) || gaps.fill(&whole) == [whole] {
+                *era = Some(self.voters.era(*store, &state.region));
+            }
+        }
+        all.sort_by_key(|(era, _)| Reverse(*era));
         all
     }
 

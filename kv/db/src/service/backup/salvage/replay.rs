@@ -17,10 +17,11 @@ use raftstore::identity::{Phase, StoreFile};
 use raftstore::internal::{OUTDATED_FILE, is_old_copy, log_before_damage, log_end};
 use raftstore::machine::{Halt, ReplicaChange};
 use raftstore::wal::{GroupLog, Inspection, StartVerdict, WalError};
-use raftstore::{Machine, Region, RegionId, StoreId};
+use raftstore::{Machine, RecoveredRegion, Region, RegionId, StoreId};
 
 use crate::engine::{MemEngine, RegionData, RegionState};
 use crate::machine::{KvMachine, OpenError};
+use crate::persist::lineage::has_other_founders;
 use crate::persist::recovery;
 
 /// Read and apply this much of the log at a time.
@@ -34,6 +35,8 @@ pub enum ReplayError {
     Checkpoint(#[from] OpenError),
     #[error(transparent)]
     Halted(#[from] Halt),
+    #[error("its data is of another cluster than its file `store`")]
+    OtherFounders,
 }
 
 impl ReplayError {
@@ -116,6 +119,18 @@ pub(super) fn read(
         Ok(engine) => engine,
         Err(error) => return read_remains(disk, record, &log, error.into()),
     };
+
+    // After an earlier recovery, the data has a history of its own, which must not meet the old one.
+    if let Some(state) =
+        engine.read(|it| it.region(RegionId::FIRST)).filter(|_| witnesses.len() > 1)
+    {
+        let first =
+            RecoveredRegion { region: Region::clone(&state.region), applied: state.applied };
+        let is_other = has_other_founders(&record.founders(), &log.recovered, &log.reader, &first);
+        if is_other.map_err(WalError::from)? {
+            return Err(ReplayError::OtherFounders);
+        }
+    }
 
     let survivor = replay(record, engine, &log)?;
 

@@ -7,18 +7,20 @@
 
 use raft::EntryKind;
 use raftstore::command::{Command, CommandKind};
-use raftstore::start::Directory;
-use raftstore::wal::LogReadError;
-use raftstore::{Peer, RecoveredRegion, Region};
+use raftstore::wal::{LogReadError, LogReader, Recovered};
+use raftstore::{Peer, RecoveredRegion, Region, StoreId};
 
-use crate::service::backup::salvage::replay::READ_BYTES;
+/// The log is read in pieces of this size.
+const READ_BYTES: u64 = 4 << 20;
 
 /// Returns true if the first region can't stem from the founders that the file `store` names.
-pub(super) fn has_other_founders(
-    directory: &Directory,
+pub(crate) fn has_other_founders(
+    founders: &[StoreId],
+    recovered: &Recovered,
+    reader: &LogReader,
     first: &RecoveredRegion,
 ) -> Result<bool, LogReadError> {
-    let (origin, region) = (Region::first(&directory.claim().founders()), &first.region);
+    let (origin, region) = (Region::first(founders), &first.region);
 
     // Exactly the founders have no first start, and ids are never used again.
     let is_founder = |peer: &&Peer| origin.peer_on(peer.store).is_some();
@@ -36,16 +38,18 @@ pub(super) fn has_other_founders(
     }
     let conf_ver = region.epoch.conf_ver;
     let is_too_low = gone > 1 && conf_ver <= origin.epoch.conf_ver + 1;
-    Ok(is_too_low || conf_ver_max(directory, &origin, first)?.is_some_and(|max| max < conf_ver))
+    Ok(is_too_low
+        || conf_ver_max(recovered, reader, &origin, first)?.is_some_and(|max| max < conf_ver))
 }
 
 /// Returns the highest `conf_ver` that the log can explain, or `None` if it doesn't tell.
 fn conf_ver_max(
-    directory: &Directory,
+    recovered: &Recovered,
+    reader: &LogReader,
     origin: &Region,
     first: &RecoveredRegion,
 ) -> Result<Option<u64>, LogReadError> {
-    let log = directory.recovered().groups.get(&origin.id);
+    let log = recovered.groups.get(&origin.id);
     let Some(log) = log.filter(|log| first.applied.index <= log.last) else { return Ok(None) };
     let compacted = log.compacted.index;
 
@@ -58,8 +62,7 @@ fn conf_ver_max(
     let mut at_start = (compacted == 0).then_some(origin.epoch.conf_ver);
     let (mut changes, mut next) = (0, compacted + 1);
     while next <= first.applied.index {
-        let entries =
-            directory.reader().entries(origin.id, next..first.applied.index + 1, READ_BYTES)?;
+        let entries = reader.entries(origin.id, next..first.applied.index + 1, READ_BYTES)?;
         for entry in entries.iter().map(|it| it.entry) {
             next += 1;
             if entry.kind != EntryKind::Normal {

@@ -34,8 +34,9 @@ const WIDENED: [(&str, &str); 1] = [("&[RunningStore]", "&[impl LocalStore]")];
 
 fn main() -> Result<ExitCode, Box<dyn Error>> {
     let json = env::args().nth(1).ok_or("usage: api-check JSON [LISTING...]")?;
-    let current = list(Path::new(&json)).map_err(|error| format!("{json}: {error}"))?;
-    if env::args().len() == 2 {
+    let is_saving = env::args().len() == 2;
+    let current = list(Path::new(&json), is_saving).map_err(|error| format!("{json}: {error}"))?;
+    if is_saving {
         current.iter().for_each(|line| println!("{line}"));
     }
 
@@ -77,13 +78,18 @@ fn without_private_tuple(line: &str) -> Option<&str> {
     (head.contains("pub struct ") && fields.split(", ").all(|field| field == "_")).then_some(head)
 }
 
-fn list(json: &Path) -> Result<BTreeSet<String>, Box<dyn Error>> {
+fn list(json: &Path, is_saving: bool) -> Result<BTreeSet<String>, Box<dyn Error>> {
     let mut krate = link::link(json)?;
-    let mut root = krate.index[&krate.root].clone();
-    if let ItemEnum::Module(module) = &mut root.inner {
-        module.items.retain(|id| krate.index[id].name.as_deref() != Some(INTERNAL));
+
+    // A crate that is re-exported as a whole brings its `internal` along. That makes no new promise,
+    // but the lines that earlier listings have of it are still checked.
+    let roots = krate.index.values().filter(|it| is_saving && is_root(it) || it.id == krate.root);
+    for mut root in roots.cloned().collect::<Vec<_>>() {
+        if let ItemEnum::Module(module) = &mut root.inner {
+            module.items.retain(|id| krate.index[id].name.as_deref() != Some(INTERNAL));
+        }
+        krate.index.insert(root.id, root);
     }
-    krate.index.insert(krate.root, root);
 
     // `public-api` only reads files.
     let linked = json.with_extension("linked");
@@ -111,6 +117,10 @@ fn list(json: &Path) -> Result<BTreeSet<String>, Box<dyn Error>> {
         lines.insert(line);
     }
     Ok(lines)
+}
+
+fn is_root(item: &Item) -> bool {
+    matches!(&item.inner, ItemEnum::Module(module) if module.is_crate)
 }
 
 /// Returns false for items that no program can rely on, or that follow from another line.

@@ -310,6 +310,35 @@ fn a_write_is_synced_and_the_log_is_cleaned_up_after_its_report() {
 }
 
 #[test]
+fn one_batch_that_needs_a_sync_is_enough_wherever_it_is_in_the_work() {
+    for needs in [[false, true], [true, false]] {
+        // The report leaves a new commit index to flush.
+        let mut scene = Scene::new(ReadMode::default());
+        scene.propose(1);
+        let mut earlier = scene.begin();
+        for needs_sync in needs {
+            scene.now += 3 * SYNC;
+            if needs_sync {
+                scene.propose(1);
+            } else {
+                scene.end(earlier.take().unwrap());
+                scene.round();
+                scene.store.flush();
+            }
+            scene.round();
+        }
+
+        let write = scene.begin().unwrap();
+        let mut found: Vec<bool> = write.batches().iter().map(Batch::must_sync).collect();
+        found.dedup();
+        assert_eq!(found, needs);
+        scene.end(write);
+        assert_eq!(scene.wal.durable(), scene.wal.appended());
+        scene.finish();
+    }
+}
+
+#[test]
 fn after_a_full_disk_each_batch_is_appended_exactly_once() {
     let mut scene = Scene::new(ReadMode::default());
     for _ in 0..100 {

@@ -4,8 +4,8 @@
 //! begin_work ──► Work ── append, sync ──► SyncedWork ──► end_work
 //! ```
 //!
-//! The votes and acknowledgements are inside of the batches, and only [`Work::sync`] gives those
-//! back. So a loop that reports before it syncs doesn't compile. The threads and the simulator both
+//! The report releases the votes and acknowledgements, and only [`Work::sync`] makes what it
+//! takes. So a loop that reports before it syncs doesn't compile. The threads and the simulator both
 //! write through this file, so each simulated power failure tests the code that is shipped.
 
 use crate::applier::Task;
@@ -20,8 +20,9 @@ pub struct Work<M: Machine> {
     /// Whether to look for log files that are obsolete.
     pub cleans_up: bool,
     batches: Vec<Batch>,
-    /// This many of the batches are in the log.
+    /// This many of the batches are in the log, where they take this much space.
     appended: usize,
+    bytes: u64,
     must_sync: bool,
     /// Whether replies to earlier appends wake the stand-in meanwhile.
     pub is_reply_urgent: bool,
@@ -38,7 +39,15 @@ impl<M: Machine> Work<M> {
     /// Returns a work that only writes.
     pub(super) fn new(batches: Vec<Batch>, must_sync: bool) -> Work<M> {
         let tasks = Vec::new();
-        Work { tasks, cleans_up: false, batches, appended: 0, must_sync, is_reply_urgent: false }
+        Work {
+            tasks,
+            cleans_up: false,
+            batches,
+            appended: 0,
+            bytes: 0,
+            must_sync,
+            is_reply_urgent: false,
+        }
     }
 
     pub fn batches(&self) -> &[Batch] {
@@ -57,17 +66,18 @@ impl<M: Machine> Work<M> {
         wal: &mut Wal,
         mut observe: impl FnMut(&[GroupRecord<'_>], &Result<Lsn, WalError>),
     ) -> Result<u64, WalError> {
-        let before = wal.written_bytes();
         for batch in &self.batches[self.appended..] {
             let records = batch.records();
             if !records.is_empty() {
+                let before = wal.written_bytes();
                 let outcome = wal.append(&records);
                 observe(&records, &outcome);
                 outcome?;
+                self.bytes += wal.written_bytes() - before;
             }
             self.appended += 1;
         }
-        Ok(wal.written_bytes() - before)
+        Ok(self.bytes)
     }
 
     /// Makes the appended batches durable, unless none of them needs that.

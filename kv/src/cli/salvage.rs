@@ -62,8 +62,8 @@ pub(super) fn run(first: &RecoverArgs, args: &SalvageArgs) -> Result<(), Restore
 
     let summary = backup::create(path, |file| {
         let salvaged = collect(&first.data, others)?;
-        salvaged.doubts.iter().for_each(|doubt| say(&format!("{doubt}\n")));
-        if !salvaged.doubts.is_empty() {
+        salvaged.warnings.iter().for_each(|warning| say(&format!("{warning}\n")));
+        if !salvaged.warnings.is_empty() {
             say("A transaction across regions may have taken effect in only some of them.\n");
             accept_loss.then_some(()).ok_or(RestoreError::Doubtful)?;
         }
@@ -93,6 +93,9 @@ fn collect(first: &Path, others: &[PathBuf]) -> Result<Salvaged, RestoreError> {
     sources::collect(&sources, note).map_err(|why| match why {
         Unusable::Foreign { odd, other } => {
             RestoreError::OtherCluster(paths[odd].to_owned(), paths[other].to_owned())
+        }
+        Unusable::OtherFounders(at) => {
+            KvStartError::OtherFounders { path: paths[at].to_owned() }.into()
         }
         Unusable::Diverged(at) => refused(at, IdentityError::Diverged).into(),
         Unusable::Wiped(at) => refused(at, IdentityError::Wiped).into(),
@@ -128,7 +131,6 @@ fn failure(path: &Path, error: ReplayError) -> RestoreError {
     match error {
         ReplayError::Log(source) => KvStartError::Log { path, source }.into(),
         ReplayError::Checkpoint(source) => KvStartError::Checkpoint { path, source }.into(),
-        ReplayError::OtherFounders => KvStartError::OtherFounders { path }.into(),
         ReplayError::Halted(halt) => RestoreError::Halted(halt),
     }
 }

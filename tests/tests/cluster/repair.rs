@@ -174,5 +174,5 @@ fn recover_prefers_the_repaired_cluster_although_both_sides_have_used_the_same_i
     let mut backup = Vec::new();
     salvaged.write(|bytes| std::io::Write::write_all(&mut backup, bytes)).unwrap();
     assert!(String::from_utf8_lossy(&backup).contains("repaired"));
-    assert_eq!(salvaged.doubts, []);
+    assert_eq!(salvaged.warnings, []);
 }

@@ -11,8 +11,8 @@
 
 use kv_db::internal::load_backup;
 use kv_db::internal::salvage::choice::Salvaged;
-use kv_db::internal::salvage::doubt::{Doubt, KeyRange, Loss};
 use kv_db::internal::salvage::sources::{Source, Unusable, collect};
+use kv_db::internal::salvage::warning::{KeyRange, Risk, Warning};
 use kv_db::{Cf, RegionSnapshot};
 use raftstore::StoreId;
 use raftstore::disk::sim::Crash;
@@ -60,9 +60,9 @@ impl LossRun<'_> {
         let mut all = self.images();
         rng.shuffle(&mut all);
 
-        let doubts = self.check_set(&all)?;
-        if !doubts.is_empty() {
-            return Err(format!("recover warns although it has all directories: {doubts:?}"));
+        let warnings = self.check_set(&all)?;
+        if !warnings.is_empty() {
+            return Err(format!("recover warns although it has all directories: {warnings:?}"));
         }
         for _ in 0..SETS {
             let set = self.draw_set(&all, rng);
@@ -104,7 +104,7 @@ impl LossRun<'_> {
     }
 
     /// Runs the tool, and returns its warnings if they are honest.
-    fn check_set(&mut self, set: &[Image]) -> Result<Vec<Doubt>, String> {
+    fn check_set(&mut self, set: &[Image]) -> Result<Vec<Warning>, String> {
         set.iter().for_each(|it| self.count(it.kind.name(), 1));
         let source = |it: &Image| Source { disk: it.disk.mount(), record: it.record.clone() };
         let sources: Vec<Source> = set.iter().map(source).collect();
@@ -114,7 +114,7 @@ impl LossRun<'_> {
         let mut notes = Vec::new();
         let checked = match collect(&sources, |at, note| notes.push((at, note))) {
             Ok(_) if count(Kind::Foreign) > 0 => Err("recover mixes two clusters".to_owned()),
-            Ok(salvaged) => self.check_backup(&salvaged).map(|()| salvaged.doubts),
+            Ok(salvaged) => self.check_backup(&salvaged).map(|()| salvaged.warnings),
             Err(Unusable::Foreign { odd, other })
                 if set[odd].kind == Kind::Foreign
                     || own == 1 && set[other].kind == Kind::Foreign =>
@@ -130,7 +130,7 @@ impl LossRun<'_> {
     }
 
     fn check_backup(&mut self, salvaged: &Salvaged) -> Result<(), String> {
-        let (backup, doubts) = (restored(salvaged)?, &salvaged.doubts);
+        let (backup, warnings) = (restored(salvaged)?, &salvaged.warnings);
         let mut reported = 0;
         for key in &self.keys {
             let list = numbers(&backup.get(Cf::Default, key).unwrap_or_default());
@@ -138,17 +138,18 @@ impl LossRun<'_> {
             for (number, call) in calls.filter(|(_, it)| it.is_write && it.keys.contains(key)) {
                 let is_saved = list.contains(&number);
                 if !is_saved && call.succeeded_at().is_some() && !call.is_excused {
-                    if !doubts.iter().any(|doubt| warns_of_loss(doubt, key)) {
-                        let what = format!("{number} in {key:?}, despite {doubts:?}");
+                    if !warnings.iter().any(|warning| warns_of_loss(warning, key)) {
+                        let what = format!("{number} in {key:?}, despite {warnings:?}");
                         return Err(format!("recover loses a write in silence: {what}"));
                     }
                     reported += 1;
                 }
 
                 // One region's log decides about all keys of a transaction.
-                let is_warned = |doubt| call.keys.iter().any(|key| warns_of_refused(doubt, key));
-                if is_saved && call.is_refused() && !doubts.iter().any(is_warned) {
-                    let what = format!("{number} in {key:?}, despite {doubts:?}");
+                let is_warned =
+                    |warning| call.keys.iter().any(|key| warns_of_refused(warning, key));
+                if is_saved && call.is_refused() && !warnings.iter().any(is_warned) {
+                    let what = format!("{number} in {key:?}, despite {warnings:?}");
                     return Err(format!("recover saves a refused write in silence: {what}"));
                 }
             }
@@ -225,16 +226,16 @@ fn restored(salvaged: &Salvaged) -> Result<RegionSnapshot, String> {
     load_backup(file, "backup".to_owned()).map_err(|why| why.to_string())
 }
 
-fn warns_of_loss(doubt: &Doubt, key: &[u8]) -> bool {
-    match doubt {
-        Doubt::Keys(range, loss) => *loss != Loss::Uncommitted && contains(range, key),
-        Doubt::Lock(_, keys) => keys.iter().any(|it| it == key),
-        Doubt::Share { .. } => false,
+fn warns_of_loss(warning: &Warning, key: &[u8]) -> bool {
+    match warning {
+        Warning::Keys(range, loss) => *loss != Risk::Uncommitted && contains(range, key),
+        Warning::Lock(_, keys) => keys.iter().any(|it| it == key),
+        Warning::Share { .. } => false,
     }
 }
 
-fn warns_of_refused(doubt: &Doubt, key: &[u8]) -> bool {
-    matches!(doubt, Doubt::Keys(range, Loss::Uncommitted) if contains(range, key))
+fn warns_of_refused(warning: &Warning, key: &[u8]) -> bool {
+    matches!(warning, Warning::Keys(range, Risk::Uncommitted) if contains(range, key))
 }
 
 fn contains(KeyRange { start, end }: &KeyRange, key: &[u8]) -> bool {

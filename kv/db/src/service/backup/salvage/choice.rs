@@ -12,9 +12,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use raft::{Index, LogId};
 use raftstore::{Epoch, Region, RegionId, StoreId};
 
-use super::doubt::{Doubt, KeyRange, Loss, joined};
+pub use super::compat::{Doubt, Loss};
 use super::replay::{Replica, Survivor};
 use super::voters::{Voters, lacks_quorum};
+pub use super::warning::KeyRange;
+use super::warning::{Risk, Warning, joined};
 use crate::command::Op;
 use crate::command::step::{Home, Lock, Scope, Skips, Ticket};
 use crate::directory::Directory;
@@ -25,7 +27,7 @@ use crate::machine::flatten::{Head, RegionTime};
 
 /// The replicas that may be needed, of the directories that were read so far.
 #[derive(Default)]
-pub(super) struct Candidates {
+pub struct Candidates {
     pub(super) voters: Voters,
     newest: BTreeMap<RegionId, Replica>,
     /// The same for the histories that a repaired cluster has left behind. It may use their ids again.
@@ -40,6 +42,8 @@ pub struct Salvaged {
     pub(super) head: Head,
     /// In the order of their keys.
     pub(super) parts: Vec<Part>,
+    pub warnings: Vec<Warning>,
+    /// The same, for earlier callers.
     pub doubts: Vec<Doubt>,
 }
 
@@ -63,7 +67,7 @@ impl Candidates {
     }
 
     /// The stores that were given up must come last.
-    pub(super) fn add(&mut self, Survivor { store, replicas, mut logs, flaw }: Survivor) {
+    pub fn add(&mut self, Survivor { store, replicas, mut logs, flaw, .. }: Survivor) {
         let directory = self.directory();
         for replica in replicas {
             let is_abandoned = self.is_abandoned(&replica, &directory);
@@ -104,7 +108,7 @@ impl Candidates {
     }
 
     /// Needs at least one survivor.
-    pub(super) fn choose(mut self) -> Salvaged {
+    pub fn choose(mut self) -> Salvaged {
         let heirs: Vec<Replica> = self.newest.values_mut().flat_map(take_heirs).collect();
         for heir in heirs {
             self.newest.entry(heir.state.region.id).or_insert(heir);
@@ -140,16 +144,17 @@ impl Candidates {
                 let time = RegionTime::of(&replica.state, &data);
                 for range in ranges {
                     losses.extend(loss.map(|loss| (range.clone(), loss)));
-                    tails.extend(has_tail.then(|| (range.clone(), Loss::Uncommitted)));
+                    tails.extend(has_tail.then(|| (range.clone(), Risk::Uncommitted)));
                     parts.push(Part { range, data: data.clone(), time });
                 }
             }
         }
-        losses.extend(gaps.rest().map(|range| (range, Loss::Missing)));
+        losses.extend(gaps.rest().map(|range| (range, Risk::Missing)));
         parts.sort_by(|a, b| a.range.start.cmp(&b.range.start));
 
-        let doubts = joined(losses).chain(joined(tails)).chain(transactions).collect();
-        Salvaged { head: Head::of(&first.state, &first.data), parts, doubts }
+        let warnings: Vec<_> = joined(losses).chain(joined(tails)).chain(transactions).collect();
+        let doubts = warnings.iter().filter_map(Doubt::of).collect();
+        Salvaged { head: Head::of(&first.state, &first.data), parts, warnings, doubts }
     }
 
     /// Returns all replicas, newest first, each with its [era](Voters::era) unless it only fills gaps.
@@ -162,13 +167,17 @@ impl Candidates {
             Reverse((it.state.region.epoch.version, it.committed.epoch.version))
         });
 
-        // The survivors share one history. If one has a later version, this replica merely lags.
-        let mut gaps = Gaps::all();
+        // The survivors share one history, so none of their replicas may overtake a later version.
+        let mut later: BTreeMap<usize, Gaps> = BTreeMap::new();
         for (era, Replica { store, state, .. }) in all.iter_mut().filter(|it| it.0.is_some()) {
-            let whole = KeyRange::of(&state.region);
-            if self.voters.is_given_up(*store) || gaps.fill(&whole) == [whole] {
-                *era = Some(self.voters.era(*store, &state.region));
+            let mut own = self.voters.era(*store, &state.region);
+            if !self.voters.is_given_up(*store) {
+                let whole = KeyRange::of(&state.region);
+                let overlap = later.range(..own).find(|(_, gaps)| !gaps.contain(&whole));
+                own = overlap.map_or(own, |(era, _)| *era);
+                later.entry(own).or_insert_with(Gaps::all).fill(&whole);
             }
+            *era = Some(own);
         }
         all.sort_by_key(|(era, _)| Reverse(*era));
         all
@@ -193,7 +202,7 @@ impl Candidates {
     }
 
     /// Returns what the newest replica of a region may lack.
-    fn loss(&self, replica: &Replica, directory: &Directory) -> Option<Loss> {
+    fn loss(&self, replica: &Replica, directory: &Directory) -> Option<Risk> {
         let RegionState { region, applied, .. } = &replica.state;
         let is_ahead = |Epoch { version, conf_ver }| {
             version > region.epoch.version || conf_ver > region.epoch.conf_ver
@@ -214,8 +223,8 @@ impl Candidates {
     }
 
     /// Returns the loss of a replica that something newer contradicts.
-    fn outdated(&self, replica: &Replica) -> Loss {
-        if self.voters.is_given_up(replica.store) { Loss::BeforeRepair } else { Loss::Outdated }
+    fn outdated(&self, replica: &Replica) -> Risk {
+        if self.voters.is_given_up(replica.store) { Risk::BeforeRepair } else { Risk::Outdated }
     }
 
     fn locks(
@@ -249,13 +258,13 @@ impl Candidates {
     }
 
     /// Returns a replica's data after the transactions that have committed. Those that may have
-    /// add to its `loss`, or to the `doubts`.
+    /// add to its `loss`, or to the `warnings`.
     fn settle(
         &self,
         replica: &Replica,
         directory: &Directory,
-        loss: &mut Option<Loss>,
-        doubts: &mut Vec<Doubt>,
+        loss: &mut Option<Risk>,
+        warnings: &mut Vec<Warning>,
     ) -> RegionData {
         let RegionState { region, applied, .. } = &replica.state;
         let mut engine = MemEngine::new();
@@ -269,10 +278,10 @@ impl Candidates {
                 }),
                 Outcome::Aborted => {}
                 Outcome::Unknown if lock.scope == Scope::Merge => {
-                    loss.get_or_insert(Loss::Merging);
+                    loss.get_or_insert(Risk::Merging);
                 }
                 Outcome::Unknown => {
-                    doubts.extend(written_keys(&lock).map(|keys| Doubt::Lock(region.id, keys)));
+                    warnings.extend(written_keys(&lock).map(|keys| Warning::Lock(region.id, keys)));
                 }
             }
         }
@@ -280,7 +289,7 @@ impl Candidates {
     }
 
     /// Returns the transactions that `home` has committed, and some region's survivors know nothing about.
-    fn lost_shares(&self, home: &Replica, directory: &Directory) -> Vec<Doubt> {
+    fn lost_shares(&self, home: &Replica, directory: &Directory) -> Vec<Warning> {
         // A region is only merged once it has finished its locks.
         let is_lost = |ticket: &Ticket| match self.newest.get(&ticket.region) {
             Some(replica) if self.is_retired(replica, directory) => false,
@@ -293,7 +302,7 @@ impl Candidates {
         let (data, home) = (&home.data, home.state.region.id);
         let verdicts = ledger::records(data).into_iter().flat_map(|id| ledger::record(data, id));
         let lost = verdicts.map(|(ticket, _)| ticket).filter(is_lost);
-        lost.map(|Ticket { region, .. }| Doubt::Share { home, region }).collect()
+        lost.map(|Ticket { region, .. }| Warning::Share { home, region }).collect()
     }
 }
 
@@ -320,7 +329,7 @@ fn keep_newest(rivals: &mut BTreeMap<RegionId, Replica>, mut other: Replica) -> 
     spares
 }
 
-/// Returns the keys for a [`Doubt::Lock`], or `None` if the lock only reads.
+/// Returns the keys for a [`Warning::Lock`], or `None` if the lock only reads.
 fn written_keys(lock: &Lock<'_>) -> Option<Vec<Vec<u8>>> {
     let writes = lock.ops().filter(|op| !op.is_read_only() && !matches!(op, Op::Check { .. }));
     let keys: BTreeSet<_> = writes.map(|op| op.key().map(|key| key.to_vec())).collect();
@@ -351,6 +360,11 @@ struct Gaps(BTreeMap<Vec<u8>, Vec<u8>>);
 impl Gaps {
     fn all() -> Gaps {
         Gaps(BTreeMap::from([(Vec::new(), Vec::new())]))
+    }
+
+    fn contain(&self, range: &KeyRange) -> bool {
+        let gap = self.0.range(..=range.start.clone()).next_back();
+        gap.is_some_and(|(_, end)| end.is_empty() || !is_before(end, &range.end))
     }
 
     /// Removes a range, and returns those parts of it that were gaps.

@@ -2,10 +2,11 @@
 //! [`replay`] finds their replicas, and [`choice`] picks the newest one for each key.
 
 pub mod choice;
-pub mod doubt;
+mod compat;
 pub mod replay;
 pub mod sources;
 mod voters;
+pub mod warning;
 
 use std::io;
 

@@ -14,9 +14,9 @@ use std::sync::Arc;
 use raft::{Index, LogId};
 use raftstore::disk::Disk;
 use raftstore::identity::{Phase, StoreFile};
-use raftstore::internal::{OUTDATED_FILE, is_old_copy, log_before_damage, log_end};
+use raftstore::internal::{OUTDATED_FILE, log_before_damage, log_end};
 use raftstore::machine::{Halt, ReplicaChange};
-use raftstore::wal::{GroupLog, Inspection, StartVerdict, WalError};
+use raftstore::wal::{GroupLog, Inspection, LogReader, Lsn, Recovered, StartVerdict, WalError};
 use raftstore::{Machine, RecoveredRegion, Region, RegionId, StoreId};
 
 use crate::engine::{MemEngine, RegionData, RegionState};
@@ -35,8 +35,6 @@ pub enum ReplayError {
     Checkpoint(#[from] OpenError),
     #[error(transparent)]
     Halted(#[from] Halt),
-    #[error("its data is of another cluster than its file `store`")]
-    OtherFounders,
 }
 
 impl ReplayError {
@@ -53,18 +51,23 @@ impl ReplayError {
 }
 
 /// What one directory holds.
-pub(super) struct Survivor {
+pub struct Survivor {
     pub(super) store: StoreId,
     /// Includes the first region.
     pub(super) replicas: Vec<Replica>,
     /// The last entry of each log, even if there is no data to apply it to.
     pub(super) logs: BTreeMap<RegionId, LogId>,
     /// Why the directory may lack entries that its store has acknowledged.
-    pub(super) flaw: Option<String>,
+    pub flaw: Option<String>,
+    /// The last record, unless the directory is damaged.
+    pub(super) end: Option<Lsn>,
+    /// The data was recovered after the file `store` was written, and has a history of its own.
+    pub(super) has_other_founders: bool,
 }
 
 impl Survivor {
-    pub(super) fn region_count(&self) -> usize {
+    #[must_use]
+    pub fn region_count(&self) -> usize {
         self.replicas.iter().map(|it| it.state.region.id).collect::<BTreeSet<_>>().len()
     }
 }
@@ -99,11 +102,7 @@ struct Replay<'a> {
 }
 
 /// Reads a directory. Damage is only an error if no data is left.
-pub(super) fn read(
-    disk: &dyn Disk,
-    record: &StoreFile,
-    witnesses: &[&StoreFile],
-) -> Result<Survivor, ReplayError> {
+pub fn read(disk: &dyn Disk, record: &StoreFile) -> Result<Survivor, ReplayError> {
     let identity = record.identity();
     let log = Inspection::open(disk, &identity).and_then(|it| Ok((it.verdict()?, log_end(&it)?)));
     let (log, end) = match log {
@@ -120,18 +119,7 @@ pub(super) fn read(
         Err(error) => return read_remains(disk, record, &log, error.into()),
     };
 
-    // After an earlier recovery, the data has a history of its own, which must not meet the old one.
-    if let Some(state) =
-        engine.read(|it| it.region(RegionId::FIRST)).filter(|_| witnesses.len() > 1)
-    {
-        let first =
-            RecoveredRegion { region: Region::clone(&state.region), applied: state.applied };
-        let is_other = has_other_founders(&record.founders(), &log.recovered, &log.reader, &first);
-        if is_other.map_err(WalError::from)? {
-            return Err(ReplayError::OtherFounders);
-        }
-    }
-
+    let has_other_founders = is_recovered(record, &engine, &log.recovered, &log.reader)?;
     let survivor = replay(record, engine, &log)?;
 
     let flaw = if disk.list().is_ok_and(|names| names.iter().any(|name| name == OUTDATED_FILE)) {
@@ -139,10 +127,9 @@ pub(super) fn read(
     } else if record.standing.phase == Phase::New && !survivor.replicas.iter().any(has_data) {
         Some("it has never been part of a cluster".to_owned())
     } else {
-        let witness = witnesses.iter().find(|witness| is_old_copy(record, end, witness));
-        witness.map(|it| format!("it is an old copy, since store {} remembers more", it.store))
+        None
     };
-    Ok(Survivor { flaw, ..survivor })
+    Ok(Survivor { flaw, end: Some(end), has_other_founders, ..survivor })
 }
 
 /// Reads what is intact in a directory that a start would refuse with `error`.
@@ -158,6 +145,8 @@ fn read_remains(
 
     // A snapshot doesn't replace its region in the checkpoint, which may have keys that were split off.
     let (checkpoint, snapshots) = recovery::remains(disk)?;
+    // The entries of a damaged log may have been replaced, so they prove nothing about the members.
+    let has_other_founders = is_recovered(record, &checkpoint, &Recovered::default(), &log.reader)?;
     let mut survivor = replay(record, checkpoint, log)?;
     for snapshot in snapshots {
         survivor
@@ -168,7 +157,18 @@ fn read_remains(
     if !survivor.replicas.iter().any(has_data) {
         return Err(error);
     }
-    Ok(Survivor { flaw: Some(error.to_string()), ..survivor })
+    Ok(Survivor { flaw: Some(error.to_string()), has_other_founders, ..survivor })
+}
+
+fn is_recovered(
+    record: &StoreFile,
+    engine: &MemEngine,
+    log: &Recovered,
+    reader: &LogReader,
+) -> Result<bool, WalError> {
+    let Some(state) = engine.read(|it| it.region(RegionId::FIRST)) else { return Ok(false) };
+    let first = RecoveredRegion { region: Region::clone(&state.region), applied: state.applied };
+    Ok(has_other_founders(&record.founders(), log, reader, &first)?)
 }
 
 fn has_data(replica: &Replica) -> bool {
@@ -200,7 +200,14 @@ fn replay(
     let replicas = replicas.collect::<Result<_, _>>()?;
     let last = |log: &GroupLog| LogId { term: term_at(log, log.last), index: log.last };
     let logs = log.recovered.groups.iter().map(|(region, log)| (*region, last(log))).collect();
-    Ok(Survivor { store: record.store, replicas, logs, flaw: None })
+    Ok(Survivor {
+        store: record.store,
+        replicas,
+        logs,
+        flaw: None,
+        end: None,
+        has_other_founders: false,
+    })
 }
 
 impl Replay<'_> {

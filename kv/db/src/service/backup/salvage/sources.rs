@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use raftstore::disk::Disk;
 use raftstore::identity::{Phase, StoreFile};
-use raftstore::internal::{given_up, is_foreign, is_wiped};
+use raftstore::internal::{given_up, is_foreign, is_old_copy, is_wiped};
 
 use super::choice::{Candidates, Salvaged};
 use super::replay::{self, ReplayError};
@@ -30,6 +30,8 @@ pub enum Unusable {
         odd: usize,
         other: usize,
     },
+    /// Its file `store` is of this cluster, but its data is not.
+    OtherFounders(usize),
     Diverged(usize),
     /// So are all others, or they have no intact data.
     Wiped(usize),
@@ -52,7 +54,10 @@ pub fn collect(
     let mut damage = None;
     for at in members {
         let Source { disk, record } = &sources[at];
-        let survivor = match replay::read(&**disk, record, &witnesses) {
+        let mut survivor = match replay::read(&**disk, record) {
+            Ok(survivor) if survivor.has_other_founders && witnesses.len() > 1 => {
+                return Err(Unusable::OtherFounders(at));
+            }
             Ok(survivor) => survivor,
             Err(error) if error.is_damage() => {
                 note(at, format!("left out, since it has no intact data: {error}"));
@@ -61,6 +66,13 @@ pub fn collect(
             }
             Err(error) => return Err(Unusable::Unreadable(at, error)),
         };
+
+        if let Some(end) = survivor.end
+            && let Some(witness) = witnesses.iter().find(|it| is_old_copy(record, end, it))
+        {
+            let why = format!("it is an old copy, since store {} remembers more", witness.store);
+            survivor.flaw.get_or_insert(why);
+        }
 
         note(at, format!("store {}, with {} regions", record.store, survivor.region_count()));
         if candidates.voters.is_given_up(record.store) {

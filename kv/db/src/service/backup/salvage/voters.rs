@@ -9,7 +9,7 @@ use raft::NodeId;
 use raftstore::store::internal::has_majority;
 use raftstore::{Region, StoreId};
 
-use super::doubt::Loss;
+use super::warning::Risk;
 
 #[derive(Default)]
 pub(super) struct Voters {
@@ -45,9 +45,9 @@ impl Voters {
     }
 
     /// Returns how a region may have gone on without these stores. `first` lists the cluster's stores.
-    pub(super) fn loss(&self, region: &Region, first: &Region) -> Option<Loss> {
+    pub(super) fn loss(&self, region: &Region, first: &Region) -> Option<Risk> {
         if lacks_quorum(region, |store| self.intact.contains(&store)) {
-            return Some(Loss::Possible);
+            return Some(Risk::Possible);
         }
         if !lacks_quorum(region, |store| self.has_seen_all_repairs(store)) {
             return None;
@@ -58,7 +58,7 @@ impl Voters {
         let mut survivors = stores.filter(|store| !self.is_given_up(*store));
         let is_denied = survivors.all(|store| self.intact.contains(&store))
             && self.intact.iter().any(|store| self.has_seen_all_repairs(*store));
-        (!is_denied).then_some(Loss::BeforeRepair)
+        (!is_denied).then_some(Risk::BeforeRepair)
     }
 
     fn has_seen_all_repairs(&self, store: StoreId) -> bool {

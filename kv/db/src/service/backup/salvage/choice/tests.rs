@@ -55,6 +55,12 @@ fn changed(replica: Replica, change: impl FnOnce(&mut WriteBatch<'_>)) -> Replic
     Replica { state, data, ..replica }
 }
 
+fn alone_on(store: u64, mut replica: Replica) -> Replica {
+    replica.committed = Arc::new(replica.committed.with_founders(&[StoreId(store)]));
+    replica.state.region = Arc::clone(&replica.committed);
+    replica
+}
+
 fn left(last: (u64, u64), value: &str) -> Replica {
     replica(2, 3, ["\0", "m"], last, value)
 }
@@ -80,7 +86,14 @@ fn choose_after_repair<const N: usize>(stores: [(&[u64], Vec<Replica>); N]) -> S
         replicas.push(replica(1, 2, ["", "\0"], (1, 9), ""));
         replicas.iter_mut().for_each(|it| it.store = StoreId(store));
         let logs = replicas.iter().map(|it| (it.state.region.id, it.state.applied)).collect();
-        candidates.add(Survivor { store: StoreId(store), replicas, logs, flaw: None });
+        candidates.add(Survivor {
+            store: StoreId(store),
+            replicas,
+            logs,
+            flaw: None,
+            end: None,
+            has_other_founders: false,
+        });
     }
     candidates.choose()
 }
@@ -93,8 +106,8 @@ fn pairs(salvaged: &Salvaged) -> String {
     pairs.collect::<Vec<_>>().join(" ")
 }
 
-fn keys(start: &str, end: &str, loss: Loss) -> Doubt {
-    Doubt::Keys(KeyRange { start: start.into(), end: end.into() }, loss)
+fn keys(start: &str, end: &str, loss: Risk) -> Warning {
+    Warning::Keys(KeyRange { start: start.into(), end: end.into() }, loss)
 }
 
 #[test]
@@ -103,49 +116,49 @@ fn the_most_up_to_date_log_of_each_region_wins() {
     let two = vec![left((3, 40), "new"), right((2, 7), "old")];
     let salvaged = choose([one, two]);
     assert_eq!(pairs(&salvaged), "a=new n=new z=new");
-    assert_eq!(salvaged.doubts, []);
+    assert_eq!(salvaged.warnings, []);
 }
 
 #[test]
 fn one_store_of_three_may_lack_writes() {
     let salvaged = choose([vec![left((2, 5), "v"), right((2, 5), "v")]]);
     assert_eq!(pairs(&salvaged), "a=v n=v z=v");
-    assert_eq!(salvaged.doubts, [keys("", "", Loss::Possible)]);
+    assert_eq!(salvaged.warnings, [keys("", "", Risk::Possible)]);
 }
 
 #[test]
 fn a_range_without_a_replica_is_missing() {
     let salvaged = choose([vec![left((2, 5), "v")], vec![]]);
     assert_eq!(pairs(&salvaged), "a=v");
-    assert_eq!(salvaged.doubts, [keys("m", "", Loss::Missing)]);
+    assert_eq!(salvaged.warnings, [keys("m", "", Risk::Missing)]);
 }
 
 #[test]
 fn a_split_that_a_newer_log_has_replaced_is_ignored() {
     let split = || Replica { heirs: vec![right((1, 1), "old")], ..left((2, 6), "old") };
     let salvaged = choose([vec![split()], vec![unsplit((3, 6), "new")]]);
-    assert_eq!((pairs(&salvaged), salvaged.doubts), ("a=new n=new z=new".into(), vec![]));
+    assert_eq!((pairs(&salvaged), salvaged.warnings), ("a=new n=new z=new".into(), vec![]));
 
     let salvaged = choose([vec![split()], vec![unsplit((2, 5), "older")]]);
-    assert_eq!((pairs(&salvaged), salvaged.doubts), ("a=old n=old z=old".into(), vec![]));
+    assert_eq!((pairs(&salvaged), salvaged.warnings), ("a=old n=old z=old".into(), vec![]));
 }
 
 #[test]
 fn a_replica_from_before_a_split_only_fills_gaps() {
     let salvaged = choose([vec![unsplit((2, 5), "old")], vec![right((2, 5), "new")]]);
     assert_eq!(pairs(&salvaged), "a=old n=new z=new");
-    assert_eq!(salvaged.doubts, [keys("\0", "m", Loss::Outdated)]);
+    assert_eq!(salvaged.warnings, [keys("\0", "m", Risk::Outdated)]);
 
     let salvaged = choose([vec![unsplit((2, 5), "old")], vec![left((2, 9), "new")]]);
     assert_eq!(pairs(&salvaged), "a=new n=old z=old");
-    assert_eq!(salvaged.doubts, [keys("m", "", Loss::Outdated)]);
+    assert_eq!(salvaged.warnings, [keys("m", "", Risk::Outdated)]);
 }
 
 #[test]
 fn a_merged_region_gives_way() {
     let merged = replica(2, 4, ["\0", ""], (2, 9), "new");
     let salvaged = choose([vec![merged], vec![left((2, 5), "old"), right((7, 70), "old")]]);
-    assert_eq!((pairs(&salvaged), salvaged.doubts), ("a=new n=new z=new".into(), vec![]));
+    assert_eq!((pairs(&salvaged), salvaged.warnings), ("a=new n=new z=new".into(), vec![]));
 }
 
 #[test]
@@ -161,30 +174,39 @@ fn entries_of_a_later_term_never_replace_committed_ones() {
     assert_eq!(pairs(&choose([vec![committed(5)], vec![stale()]])), "a=v n=v z=v");
     assert!(pairs(&choose([vec![committed(4)], vec![stale()]])).contains("refused"));
 
-    let doubts = [keys("", "", Loss::Possible), keys("\0", "", Loss::Uncommitted)];
-    assert_eq!(choose([vec![stale()]]).doubts, doubts);
+    let warnings = [keys("", "", Risk::Possible), keys("\0", "", Risk::Uncommitted)];
+    assert_eq!(choose([vec![stale()]]).warnings, warnings);
 }
 
 #[test]
 fn stores_that_were_given_up_only_replace_a_region_that_was_not_repaired() {
     let lost = || (&[][..], vec![left((2, 9), "lost"), right((2, 9), "lost")]);
-    let mut repaired = unsplit((1 << 20, 7), "new");
-    repaired.committed = Arc::new(repaired.committed.with_founders(&[StoreId(1)]));
-    repaired.state.region = Arc::clone(&repaired.committed);
+    let repaired = alone_on(1, unsplit((1 << 20, 7), "new"));
 
     for (own, expected) in
         [(repaired, "a=new n=new z=new"), (unsplit((2, 5), "old"), "a=lost n=lost z=lost")]
     {
         let salvaged = choose_after_repair([(&[2, 3], vec![own]), lost(), lost()]);
-        assert_eq!((pairs(&salvaged), salvaged.doubts), (expected.into(), vec![]));
+        assert_eq!((pairs(&salvaged), salvaged.warnings), (expected.into(), vec![]));
     }
+}
+
+#[test]
+fn a_survivor_that_lags_gives_way_to_other_survivors_but_not_to_a_store_that_was_given_up() {
+    let lagging = || (&[3][..], vec![unsplit((1 << 20, 7), "old")]);
+    let lost = (&[][..], vec![replica(4, 3, ["\0", "b"], (2, 9), "lost")]);
+    let salvaged = choose_after_repair([lagging(), (&[3], vec![right((2, 5), "new")]), lost]);
+    assert_eq!(pairs(&salvaged), "a=old n=new z=new");
+
+    let stuck = (&[3][..], vec![alone_on(3, right((2, 5), "new"))]);
+    assert_eq!(pairs(&choose_after_repair([lagging(), stuck])), "a=old n=new z=new");
 }
 
 #[test]
 fn a_majority_proves_nothing_once_one_of_it_knows_that_it_was_given_up() {
     let old = || vec![unsplit((2, 5), "old")];
     let salvaged = choose_after_repair([(&[1], old()), (&[], old())]);
-    assert_eq!(salvaged.doubts, [keys("", "", Loss::BeforeRepair)]);
+    assert_eq!(salvaged.warnings, [keys("", "", Risk::BeforeRepair)]);
 }
 
 const HOME: Ticket = Ticket { region: RegionId(2), index: 4 };
@@ -220,23 +242,26 @@ fn a_lock_is_only_executed_if_a_record_names_it() {
             (left((2, 6), "v"), "a=v n=v z=v"),
         ] {
             let salvaged = choose([vec![home], vec![locked_for(named)]]);
-            assert_eq!((pairs(&salvaged), salvaged.doubts), (expected.into(), vec![]));
+            assert_eq!((pairs(&salvaged), salvaged.warnings), (expected.into(), vec![]));
         }
     }
 }
 
 #[test]
 fn half_a_transaction_is_reported() {
-    let lock = Doubt::Lock(OTHER.region, vec![b"n".to_vec(), b"z".to_vec()]);
+    let lock = Warning::Lock(OTHER.region, vec![b"n".to_vec(), b"z".to_vec()]);
     let salvaged = choose([vec![left((2, 3), "v"), locked()]]);
     assert_eq!(pairs(&salvaged), "a=v n=v z=v");
-    assert_eq!(salvaged.doubts, [keys("", "", Loss::Possible), lock.clone()]);
+    assert_eq!(salvaged.warnings, [keys("", "", Risk::Possible), lock.clone()]);
 
     let salvaged = choose([vec![locked()], vec![]]);
-    assert_eq!(salvaged.doubts, [keys("\0", "m", Loss::Missing), lock]);
+    assert_eq!(salvaged.warnings, [keys("\0", "m", Risk::Missing), lock]);
 
     let salvaged = choose([vec![committed(OTHER), right((2, OTHER.index - 1), "v")]]);
-    assert_eq!(salvaged.doubts[1..], [Doubt::Share { home: HOME.region, region: OTHER.region }]);
+    assert_eq!(
+        salvaged.warnings[1..],
+        [Warning::Share { home: HOME.region, region: OTHER.region }]
+    );
 }
 
 #[test]

@@ -13,8 +13,8 @@ pub struct KeyRange {
 
 /// A reason why the backup may lack acknowledged writes, or have refused ones.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Doubt {
-    Keys(KeyRange, Loss),
+pub enum Warning {
+    Keys(KeyRange, Risk),
     /// The home of this lock can't tell whether it has committed. Holds the keys that it writes, in
     /// order, or none if it writes a range.
     Lock(RegionId, Vec<Vec<u8>>),
@@ -26,7 +26,7 @@ pub enum Doubt {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Loss {
+pub enum Risk {
     Missing,
     /// The region is known to have gone on without the survivors.
     Outdated,
@@ -41,7 +41,7 @@ pub enum Loss {
 }
 
 /// Sorts the ranges, and joins neighbors with the same loss.
-pub(super) fn joined(mut losses: Vec<(KeyRange, Loss)>) -> impl Iterator<Item = Doubt> {
+pub(super) fn joined(mut losses: Vec<(KeyRange, Risk)>) -> impl Iterator<Item = Warning> {
     losses.sort_by(|a, b| a.0.start.cmp(&b.0.start));
     losses.dedup_by(|(range, loss), (before, its_loss)| {
         let continues = loss == its_loss && before.end == range.start;
@@ -50,35 +50,35 @@ pub(super) fn joined(mut losses: Vec<(KeyRange, Loss)>) -> impl Iterator<Item = 
         }
         continues
     });
-    losses.into_iter().map(|(range, loss)| Doubt::Keys(range, loss))
+    losses.into_iter().map(|(range, loss)| Warning::Keys(range, loss))
 }
 
-/// A doubt names at most this many keys of a lock.
+/// A warning names at most this many keys of a lock.
 const KEYS_SHOWN: usize = 8;
 
-impl fmt::Display for Doubt {
+impl fmt::Display for Warning {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let quoted = |key: &Vec<u8>| format!("\"{}\"", key.escape_ascii());
         match self {
-            Doubt::Keys(KeyRange { start, end }, loss) => {
+            Warning::Keys(KeyRange { start, end }, loss) => {
                 let end = if end.is_empty() { "the end".to_owned() } else { quoted(end) };
                 let what = match loss {
-                    Loss::Missing => "are missing: none of these stores has them",
-                    Loss::Outdated => "are outdated: their region went on without these stores",
-                    Loss::Possible => "may lack the latest writes: most of their voters are lost",
-                    Loss::BeforeRepair => {
+                    Risk::Missing => "are missing: none of these stores has them",
+                    Risk::Outdated => "are outdated: their region went on without these stores",
+                    Risk::Possible => "may lack the latest writes: most of their voters are lost",
+                    Risk::BeforeRepair => {
                         "may lack the writes since a repair: they rest on stores that were given up"
                     }
-                    Loss::Merging => {
+                    Risk::Merging => {
                         "may lack the latest writes: they were being merged into a region that is incomplete"
                     }
-                    Loss::Uncommitted => {
+                    Risk::Uncommitted => {
                         "may include refused writes: their last entries are not known to be committed"
                     }
                 };
                 write!(f, "The keys from {} to {end} {what}.", quoted(start))
             }
-            Doubt::Lock(region, keys) => {
+            Warning::Lock(region, keys) => {
                 let shown: Vec<String> = keys.iter().take(KEYS_SHOWN).map(quoted).collect();
                 let shown = if keys.is_empty() { "all keys".to_owned() } else { shown.join(", ") };
                 let last = keys.iter().skip(KEYS_SHOWN).next_back();
@@ -90,7 +90,7 @@ impl fmt::Display for Doubt {
                      out: {shown}{more}."
                 )
             }
-            Doubt::Share { home, region } => write!(
+            Warning::Share { home, region } => write!(
                 f,
                 "A transaction has committed in region {home}, but its writes in region {region} \
                  are lost."

@@ -13,6 +13,7 @@ use parking_lot::{Condvar, Mutex};
 use raft::{ConfChange, Entries, EntryKind, Index, LogId};
 
 use crate::command::{Command, CommandKind};
+use crate::disk::sim::{Fate, Operation, SimDisk, Unsynced};
 use crate::machine::{
     Callback, Effects, Halt, LocalRead, Machine, RecoveredRegion, Refusal, Unknown,
 };
@@ -28,6 +29,33 @@ pub(crate) fn require(is_there: bool, what: &str) -> bool {
         let _ = io::stderr().write_all(format!("NOT INSTALLED: {what}, for {test}\n").as_bytes());
     }
     is_there
+}
+
+/// Runs `step`, and checks that it syncs all data before it renames or deletes a file, and that a
+/// power failure after it would lose nothing.
+#[track_caller]
+pub(crate) fn durably<T>(drive: &SimDisk, step: impl FnOnce() -> T) -> T {
+    drive.record();
+    let result = step();
+
+    let mut lost = Vec::new();
+    for moment in drive.recorded() {
+        if matches!(moment.operation, Operation::Rename | Operation::Remove) {
+            moment.disk.lose_power(&mut |change| {
+                if !matches!(change, Unsynced::Name { .. }) {
+                    lost.push(format!("{change:?} at {:?} {}", moment.operation, moment.file));
+                }
+                Fate::Lost
+            });
+        }
+    }
+    drive.fork().lose_power(&mut |change| {
+        lost.push(format!("{change:?} at the end"));
+        Fate::Lost
+    });
+
+    assert_eq!(lost.first(), None, "a sync is missing");
+    result
 }
 
 /// The outcome of a command or read.

@@ -1,5 +1,8 @@
 //! Real and simulated disks must both keep the documented promises.
 
+#[cfg(target_os = "linux")]
+mod calls;
+
 use std::io;
 use std::sync::Arc;
 
@@ -7,7 +10,7 @@ use super::sim::{Crash, Fate, Fault, Unsynced};
 use super::*;
 use crate::identity::{Claim, ClusterId, IdentityError};
 use crate::region::StoreId;
-use crate::testing::require;
+use crate::testing::{durably, require};
 
 /// Opens a directory, and reports it if the test gets another route than the one it is about.
 fn open_dir(path: &std::path::Path, route: WriteRoute) -> DirDisk {
@@ -387,6 +390,17 @@ fn w25_a_store_starts_after_a_crash_of_its_first_start() {
         assert_eq!(*again.expect("free").identity(), identity, "durable once claimed");
     });
     assert!(images > 15, "{images}");
+}
+
+#[test]
+fn a_claim_syncs_the_names_that_a_killed_process_has_left() {
+    let drive = SimDisk::new(1);
+    let claim = || Claim::new(drive.mount(), StoreId(3), ClusterId(9), &[StoreId(3)]);
+    drop(claim().expect("free"));
+
+    drive.mount().create("file").expect("creates");
+    drive.crash(Crash::Process);
+    durably(&drive, claim).expect("free");
 }
 
 #[test]

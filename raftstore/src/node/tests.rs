@@ -245,6 +245,21 @@ fn stopping_the_leader_hands_over_at_once() {
     cluster.finish();
 }
 
+/// Without that record, damage to the last batch would pass for an incomplete write.
+#[test]
+fn a_stop_leaves_a_durable_record_after_the_last_batch() {
+    let drives = STORES.map(|store| SimDisk::new(store.0));
+    let cluster = Cluster::new(drives.each_ref().map(Place::simulated), |_| ());
+    let leader = cluster.must_apply(&STORES, "x");
+    let claim = Arc::clone(&cluster.nodes[&leader].0.claim);
+    cluster.finish();
+
+    let image = drives[leader.0 as usize - 1].image(&[], 0);
+    let options = WalOptions { segment_bytes: 1 << 20 };
+    let (wal, _) = Wal::open(image.mount(), claim.identity(), options).expect("opens");
+    assert!(wal.durable() > claim.durable());
+}
+
 /// K5: a command must not be reported as failed if it could still be committed.
 #[test]
 fn a_leader_without_followers_stops_in_bounded_time() {

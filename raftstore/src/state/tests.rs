@@ -1,6 +1,7 @@
 //! Tests of when the state is saved, and of the space reserved for that.
 
 mod order;
+mod power;
 
 use std::cell::Cell;
 

@@ -126,11 +126,10 @@ fn settle_names(disk: &dyn Disk, identity: &Identity) -> Result<(Vec<String>, En
     if names.iter().any(|name| ending.is_missing_from(name)) {
         // This refuses a mix of two copies, which can't be separated once they have the same ending.
         Inspection::open(disk, identity)?.verdict()?;
-    } else if ending == Ending::Log {
-        return Ok((names, ending));
     }
 
-    // Even if the last process has renamed all files, it may have ended before the sync.
+    // The last process may have ended between a rename and its sync. A spare file that we overwrite
+    // could then get the name of its old segment back.
     ending.give(disk, &names)?;
     Ok((list()?, ending))
 }

@@ -14,6 +14,7 @@ use crate::disk::sim::{Crash, Fate, Fault, Operation, Unsynced};
 use crate::disk::{DirDisk, Disk, SimDisk, WriteRoute};
 use crate::identity::{ClusterId, Identity};
 use crate::region::{RegionId, StoreId};
+use crate::testing::durably;
 
 const IDENTITY: Identity =
     Identity { store: StoreId(1), cluster: ClusterId(7), generation: 3, reached: None };
@@ -500,6 +501,33 @@ fn w26_every_acknowledged_batch_had_its_sync() {
     let syncs = moments.iter().filter(|moment| moment.operation == Operation::Sync).count();
     assert_eq!(syncs, 20);
     assert_eq!(wal.stats().syncs, 21, "and one to open");
+}
+
+#[test]
+fn every_change_to_the_files_of_the_log_is_durable() {
+    let disk = SimDisk::new(1);
+    let mut wal = durably(&disk, || open(disk.mount())).expect("opens").0;
+    durably(&disk, || {
+        (1..=9).for_each(|index| put(&mut wal, one(1, 1, index, 1, 5000)));
+        wal.sync().expect("syncs");
+    });
+
+    // The first segment is kept for reuse, and most others are deleted.
+    put(&mut wal, OwnedRecord { compact: Some(LogId::new(1, 9)), ..one(1, 1, 10, 1, 10) });
+    while durably(&disk, || wal.collect()).expect("collects") {}
+    assert_eq!(wal.stats().segments_dropped, 8);
+    assert!(durably(&disk, || wal.preparer().prepare()).expect("makes the reserve"));
+    durably(&disk, || wal.rename_files()).expect("renames");
+
+    let (other, fresh) = new(2);
+    assert!(durably(&other, || fresh.preparer().prepare()).expect("also makes a spare file"));
+
+    // The closing record can only vouch for a batch that was synced before it.
+    put(&mut wal, one(1, 1, 11, 1, 10));
+    disk.record();
+    wal.close().expect("closes");
+    let operations = Vec::from_iter(disk.recorded().iter().map(|moment| moment.operation));
+    assert_eq!(operations, [Operation::Sync, Operation::Write, Operation::Sync]);
 }
 
 #[test]
@@ -1053,4 +1081,21 @@ fn no_segment_is_prepared_before_it_is_due() {
     }
     assert!(preparer.prepare_in_step(&|_| true).expect("makes one"));
     assert!(!log.wal.wants_segment());
+}
+
+#[test]
+fn a_segment_that_a_killed_process_has_given_up_never_returns_with_new_contents() {
+    let (disk, mut wal) = new(1);
+    put(&mut wal, one(1, 1, 1, 1, 5000));
+    put(&mut wal, OwnedRecord { compact: Some(LogId::new(1, 1)), ..one(1, 1, 2, 1, 5000) });
+    disk.record();
+    assert!(wal.collect().expect("collects"));
+
+    let killed = disk.recorded().pop().expect("the sync after the rename").disk;
+    killed.record();
+    reopen(&killed, Crash::Process);
+    for moment in killed.recorded() {
+        let (_, recovered) = open(moment.disk.image(&[], 0).mount()).expect("opens");
+        assert_eq!(last(&recovered, 1), (LogId::new(1, 1), 2));
+    }
 }

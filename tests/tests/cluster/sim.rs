@@ -63,6 +63,13 @@ fn recover_gets_every_kind_of_directory() {
     run_until_seen(harness::internal::REPAIR_SEEDS.., &kinds);
 }
 
+/// The lost stores have merged and dropped a region that the repaired directory still lists.
+#[test]
+fn recover_takes_no_dropped_replica_for_current() {
+    let seed = 1_100_080_654_283;
+    chaos::run(seed).unwrap_or_else(|found| fail(seed, &found));
+}
+
 fn run_until_seen(seeds: impl Iterator<Item = u64>, kinds: &[&str]) {
     let mut missing = kinds.to_vec();
     for seed in seeds.take(100) {

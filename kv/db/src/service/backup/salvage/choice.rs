@@ -36,6 +36,8 @@ pub struct Candidates {
     spares: Vec<Replica>,
     /// The last entry of each region's log on each intact store.
     logs: BTreeMap<RegionId, BTreeMap<StoreId, LogId>>,
+    /// The directory on each store. After a repair, the newest one doesn't know all that the others do.
+    directories: Vec<(StoreId, Directory)>,
 }
 
 pub struct Salvaged {
@@ -68,7 +70,11 @@ impl Candidates {
 
     /// The stores that were given up must come last.
     pub fn add(&mut self, Survivor { store, replicas, mut logs, flaw, .. }: Survivor) {
-        let directory = self.directory();
+        let directory = directory_in(self.newest.get(&RegionId::FIRST));
+        let firsts = replicas.iter().filter(|it| it.state.region.id == RegionId::FIRST);
+        let own = firsts.max_by_key(|it| it.state.applied);
+        self.directories.push((store, directory_in(own)));
+
         for replica in replicas {
             let is_abandoned = self.is_abandoned(&replica, &directory);
             if is_abandoned {
@@ -86,11 +92,6 @@ impl Candidates {
                 *known = last.max(*known);
             }
         }
-    }
-
-    fn directory(&self) -> Directory {
-        let first = self.newest.get(&RegionId::FIRST);
-        first.and_then(|it| ledger::read_directory(&it.data).ok()).unwrap_or_default()
     }
 
     /// Returns whether a replica's store was given up, and the survivors have a region of its id that
@@ -115,7 +116,7 @@ impl Candidates {
         }
         self.spares.extend(self.abandoned.values_mut().flat_map(take_heirs));
         let first = &self.newest[&RegionId::FIRST];
-        let directory = self.directory();
+        let directory = directory_in(self.newest.get(&RegionId::FIRST));
 
         let mut gaps = Gaps::all();
         let mut parts = Vec::new();
@@ -192,34 +193,48 @@ impl Candidates {
     }
 
     fn is_retired(&self, replica: &Replica, directory: &Directory) -> bool {
-        // A repaired directory takes all regions for gone that it has never heard of. The voters of
-        // one that really is gone have retired or dropped it.
-        let region = &replica.committed;
-        let has_log = |store| self.logs.get(&region.id).is_some_and(|it| it.contains_key(&store));
-
+        // The voters of a region that really is gone have retired or dropped it.
+        let is_dropped = lacks_quorum(&replica.committed, |store| self.has_log(store, replica));
         Facts::of(&replica.data).is_some_and(|facts| facts.is_retired)
-            || directory.is_gone(replica.state.region.id) && lacks_quorum(region, has_log)
+            || is_dropped && self.is_gone(replica.state.region.id, replica.store, directory)
+    }
+
+    /// Returns whether a region is gone in the history of this store. A repaired directory can't tell
+    /// for one that was given up, since it takes all regions for gone that it has never heard of.
+    fn is_gone(&self, id: RegionId, on: StoreId, directory: &Directory) -> bool {
+        if !self.voters.is_given_up(on) {
+            return directory.is_gone(id);
+        }
+        self.directories.iter().any(|(store, it)| self.voters.is_given_up(*store) && it.is_gone(id))
+    }
+
+    fn has_log(&self, store: StoreId, of: &Replica) -> bool {
+        self.logs.get(&of.committed.id).is_some_and(|logs| logs.contains_key(&store))
     }
 
     /// Returns what the newest replica of a region may lack.
     fn loss(&self, replica: &Replica, directory: &Directory) -> Option<Risk> {
         let RegionState { region, applied, .. } = &replica.state;
-        let is_ahead = |Epoch { version, conf_ver }| {
-            version > region.epoch.version || conf_ver > region.epoch.conf_ver
-        };
-        // The row of the first region has no members.
-        let row = directory.row(region.id).filter(|_| region.id != RegionId::FIRST);
         let mut logs = self.logs.get(&region.id).into_iter().flat_map(BTreeMap::values);
-
         let is_outdated = self.is_retired(replica, directory)
-            || row.is_some_and(|row| is_ahead(row.region.epoch))
+            || is_ahead(directory, region)
             || logs.any(|last| last > applied);
         if is_outdated {
             return Some(self.outdated(replica));
         }
 
+        // A store drops its log once its own directory says so, and then proves nothing.
+        let has_moved_on = |store| {
+            self.directories.iter().filter(|it| it.0 == store).any(|(_, own)| {
+                is_ahead(own, region) || own.is_gone(region.id) && !self.has_log(store, replica)
+            })
+        };
         let first = &self.newest[&RegionId::FIRST].state.region;
-        [region, &replica.committed].iter().find_map(|it| self.voters.loss(it, first))
+        [region, &replica.committed].iter().find_map(|it| {
+            let is_witness = |store| self.voters.intact.contains(&store) && !has_moved_on(store);
+            let is_left = lacks_quorum(it, is_witness).then(|| self.outdated(replica));
+            self.voters.loss(it, first).or(is_left)
+        })
     }
 
     /// Returns the loss of a replica that something newer contradicts.
@@ -248,9 +263,8 @@ impl Candidates {
         }
 
         let record = |(home, id): (&Replica, Ticket)| ledger::record(&home.data, id.index);
-        // A region is only merged while it has no records. But a store that was given up may know
-        // homes that the directory has never heard of.
-        let is_aborted = directory.is_gone(home_id) && !self.voters.is_given_up(of.store)
+        // A region is only merged while it has no records.
+        let is_aborted = self.is_gone(home_id, of.store, directory)
             || home.and_then(|home| Facts::of(&home.data)).is_some_and(|facts| facts.is_retired)
             || home.zip(named.ticket()).is_some_and(|it| !record(it).is_empty())
             || home.is_some_and(|home| self.loss(home, directory).is_none());
@@ -304,6 +318,19 @@ impl Candidates {
         let lost = verdicts.map(|(ticket, _)| ticket).filter(is_lost);
         lost.map(|Ticket { region, .. }| Warning::Share { home, region }).collect()
     }
+}
+
+fn directory_in(first: Option<&Replica>) -> Directory {
+    first.and_then(|it| ledger::read_directory(&it.data).ok()).unwrap_or_default()
+}
+
+/// Returns whether a directory knows of later changes to a region.
+fn is_ahead(directory: &Directory, region: &Region) -> bool {
+    // The row of the first region has no members.
+    let row = directory.row(region.id).filter(|_| region.id != RegionId::FIRST);
+    row.map(|row| row.region.epoch).is_some_and(|Epoch { version, conf_ver }| {
+        version > region.epoch.version || conf_ver > region.epoch.conf_ver
+    })
 }
 
 /// Keeps the newer of two replicas of a region, and returns what of the other may fill gaps.

@@ -6,23 +6,26 @@
 //!    Regions that were merged away, and replicas that have lost in the first step, only fill gaps.
 //! 3. A lock is executed if a record at its home names it, and is otherwise discarded.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+mod gaps;
+mod locks;
 
-use raft::{Index, LogId};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use raft::LogId;
 use raftstore::{Epoch, Region, RegionId, StoreId};
 
+use self::gaps::Gaps;
+use self::locks::Outcome;
 pub use super::compat::{Doubt, Loss};
 use super::replay::{Replica, Survivor};
 use super::voters::{Voters, lacks_quorum};
 pub use super::warning::KeyRange;
 use super::warning::{Risk, Warning, joined};
-use crate::command::Op;
-use crate::command::step::{Home, Lock, Scope, Skips, Ticket};
+use crate::command::step::Scope;
 use crate::directory::Directory;
-use crate::engine::rows::ledger::{self, Facts, SavedLock};
-use crate::engine::{MemEngine, RegionData, RegionState};
-use crate::machine::execute;
+use crate::engine::rows::ledger::{self, Facts};
+use crate::engine::{RegionData, RegionState};
 use crate::machine::flatten::{Head, RegionTime};
 
 /// The replicas that may be needed, of the directories that were read so far.
@@ -54,13 +57,6 @@ pub(super) struct Part {
     pub(super) range: KeyRange,
     pub(super) data: RegionData,
     pub(super) time: RegionTime,
-}
-
-/// What the home of a lock says about its transaction.
-enum Outcome {
-    Committed(Skips),
-    Aborted,
-    Unknown,
 }
 
 impl Candidates {
@@ -241,83 +237,6 @@ impl Candidates {
     fn outdated(&self, replica: &Replica) -> Risk {
         if self.voters.is_given_up(replica.store) { Risk::BeforeRepair } else { Risk::Outdated }
     }
-
-    fn locks(
-        &self,
-        replica: &Replica,
-        directory: &Directory,
-    ) -> impl Iterator<Item = (SavedLock, Outcome)> {
-        ledger::locks(&replica.data).into_iter().filter_map(|index| {
-            let saved = SavedLock::of(&replica.data, index)?;
-            let outcome = self.outcome(replica, index, saved.lock().home, directory);
-            Some((saved, outcome))
-        })
-    }
-
-    fn outcome(&self, of: &Replica, index: Index, named: Home, directory: &Directory) -> Outcome {
-        let ticket = Ticket { region: of.state.region.id, index };
-        let home_id = named.region().unwrap_or(ticket.region);
-        let home = self.newest.get(&home_id);
-        if let Some(skips) = home.and_then(|home| ledger::verdict(&home.data, ticket)) {
-            return Outcome::Committed(skips);
-        }
-
-        let record = |(home, id): (&Replica, Ticket)| ledger::record(&home.data, id.index);
-        // A region is only merged while it has no records.
-        let is_aborted = self.is_gone(home_id, of.store, directory)
-            || home.and_then(|home| Facts::of(&home.data)).is_some_and(|facts| facts.is_retired)
-            || home.zip(named.ticket()).is_some_and(|it| !record(it).is_empty())
-            || home.is_some_and(|home| self.loss(home, directory).is_none());
-        if is_aborted { Outcome::Aborted } else { Outcome::Unknown }
-    }
-
-    /// Returns a replica's data after the transactions that have committed. Those that may have
-    /// add to its `loss`, or to the `warnings`.
-    fn settle(
-        &self,
-        replica: &Replica,
-        directory: &Directory,
-        loss: &mut Option<Risk>,
-        warnings: &mut Vec<Warning>,
-    ) -> RegionData {
-        let RegionState { region, applied, .. } = &replica.state;
-        let mut engine = MemEngine::new();
-        engine.add_region(replica.state.clone(), replica.data.clone());
-
-        for (saved, outcome) in self.locks(replica, directory) {
-            let lock = saved.lock();
-            match outcome {
-                Outcome::Committed(skips) => engine.write(region.id, *applied, |to| {
-                    execute::locked_writes(&lock, &skips, region, to);
-                }),
-                Outcome::Aborted => {}
-                Outcome::Unknown if lock.scope == Scope::Merge => {
-                    loss.get_or_insert(Risk::Merging);
-                }
-                Outcome::Unknown => {
-                    warnings.extend(written_keys(&lock).map(|keys| Warning::Lock(region.id, keys)));
-                }
-            }
-        }
-        engine.read(|state| state.content().data(region.id).clone())
-    }
-
-    /// Returns the transactions that `home` has committed, and some region's survivors know nothing about.
-    fn lost_shares(&self, home: &Replica, directory: &Directory) -> Vec<Warning> {
-        // A region is only merged once it has finished its locks.
-        let is_lost = |ticket: &Ticket| match self.newest.get(&ticket.region) {
-            Some(replica) if self.is_retired(replica, directory) => false,
-            Some(replica) => {
-                replica.state.applied.index + ledger::offset(&replica.data) < ticket.index
-            }
-            None => !directory.is_gone(ticket.region),
-        };
-
-        let (data, home) = (&home.data, home.state.region.id);
-        let verdicts = ledger::records(data).into_iter().flat_map(|id| ledger::record(data, id));
-        let lost = verdicts.map(|(ticket, _)| ticket).filter(is_lost);
-        lost.map(|Ticket { region, .. }| Warning::Share { home, region }).collect()
-    }
 }
 
 fn directory_in(first: Option<&Replica>) -> Directory {
@@ -356,13 +275,6 @@ fn keep_newest(rivals: &mut BTreeMap<RegionId, Replica>, mut other: Replica) -> 
     spares
 }
 
-/// Returns the keys for a [`Warning::Lock`], or `None` if the lock only reads.
-fn written_keys(lock: &Lock<'_>) -> Option<Vec<Vec<u8>>> {
-    let writes = lock.ops().filter(|op| !op.is_read_only() && !matches!(op, Op::Check { .. }));
-    let keys: BTreeSet<_> = writes.map(|op| op.key().map(|key| key.to_vec())).collect();
-    (!keys.is_empty()).then(|| keys.into_iter().collect::<Option<_>>().unwrap_or_default())
-}
-
 /// Removes and returns the heirs of a replica, and theirs.
 fn take_heirs(replica: &mut Replica) -> Vec<Replica> {
     let mut heirs = std::mem::take(&mut replica.heirs);
@@ -374,54 +286,6 @@ fn take_heirs(replica: &mut Replica) -> Vec<Replica> {
 impl KeyRange {
     fn of(region: &Region) -> KeyRange {
         KeyRange { start: region.start_key.clone(), end: region.end_key.clone() }
-    }
-}
-
-fn is_before(key: &[u8], end: &[u8]) -> bool {
-    end.is_empty() || key < end
-}
-
-/// The keys that no replica provides yet, as the end of each range by its start.
-struct Gaps(BTreeMap<Vec<u8>, Vec<u8>>);
-
-impl Gaps {
-    fn all() -> Gaps {
-        Gaps(BTreeMap::from([(Vec::new(), Vec::new())]))
-    }
-
-    fn contain(&self, range: &KeyRange) -> bool {
-        let gap = self.0.range(..=range.start.clone()).next_back();
-        gap.is_some_and(|(_, end)| end.is_empty() || !is_before(end, &range.end))
-    }
-
-    /// Removes a range, and returns those parts of it that were gaps.
-    fn fill(&mut self, range: &KeyRange) -> Vec<KeyRange> {
-        let first = self.0.range(..=range.start.clone()).next_back();
-        let from = first.map_or(&range.start, |(start, _)| start).clone();
-        let near = self.0.range(from..).take_while(|(start, _)| is_before(start, &range.end));
-        let overlapping = near.filter(|(_, end)| is_before(&range.start, end));
-        let overlapping: Vec<_> =
-            overlapping.map(|(start, end)| (start.clone(), end.clone())).collect();
-
-        let mut filled = Vec::new();
-        for (mut start, mut end) in overlapping {
-            self.0.remove(&start);
-            if start < range.start {
-                self.0.insert(
-                    std::mem::replace(&mut start, range.start.clone()),
-                    range.start.clone(),
-                );
-            }
-            if !range.end.is_empty() && is_before(&range.end, &end) {
-                self.0.insert(range.end.clone(), std::mem::replace(&mut end, range.end.clone()));
-            }
-            filled.push(KeyRange { start, end });
-        }
-        filled
-    }
-
-    fn rest(self) -> impl Iterator<Item = KeyRange> {
-        self.0.into_iter().map(|(start, end)| KeyRange { start, end })
     }
 }
 

@@ -2,12 +2,13 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 
+use super::gaps::is_before;
 use super::*;
 use crate::command::admin::WallOffset;
-use crate::command::step::OnConflict;
-use crate::command::{Cf, Request};
-use crate::engine::WriteBatch;
+use crate::command::step::{Home, Lock, OnConflict, Skips, Ticket};
+use crate::command::{Cf, Op, Request};
 use crate::engine::rows::ledger::Claim;
+use crate::engine::{MemEngine, WriteBatch};
 use crate::machine::execute::expiry::set_wall_offset;
 
 /// Returns a replica of a region on the stores 1 to 3, whose keys all have the value `value`.

@@ -1,0 +1,106 @@
+//! Completes the transactions that have committed, and reports those whose outcome is lost.
+
+use std::collections::BTreeSet;
+
+use raft::Index;
+
+use super::{Candidates, Replica, Risk, Warning};
+use crate::command::Op;
+use crate::command::step::{Home, Lock, Scope, Skips, Ticket};
+use crate::directory::Directory;
+use crate::engine::rows::ledger::{self, Facts, SavedLock};
+use crate::engine::{MemEngine, RegionData, RegionState};
+use crate::machine::execute;
+
+/// What the home of a lock says about its transaction.
+pub(super) enum Outcome {
+    Committed(Skips),
+    Aborted,
+    Unknown,
+}
+
+impl Candidates {
+    pub(super) fn locks(
+        &self,
+        replica: &Replica,
+        directory: &Directory,
+    ) -> impl Iterator<Item = (SavedLock, Outcome)> {
+        ledger::locks(&replica.data).into_iter().filter_map(|index| {
+            let saved = SavedLock::of(&replica.data, index)?;
+            let outcome = self.outcome(replica, index, saved.lock().home, directory);
+            Some((saved, outcome))
+        })
+    }
+
+    fn outcome(&self, of: &Replica, index: Index, named: Home, directory: &Directory) -> Outcome {
+        let ticket = Ticket { region: of.state.region.id, index };
+        let home_id = named.region().unwrap_or(ticket.region);
+        let home = self.newest.get(&home_id);
+        if let Some(skips) = home.and_then(|home| ledger::verdict(&home.data, ticket)) {
+            return Outcome::Committed(skips);
+        }
+
+        let record = |(home, id): (&Replica, Ticket)| ledger::record(&home.data, id.index);
+        // A region is only merged while it has no records.
+        let is_aborted = self.is_gone(home_id, of.store, directory)
+            || home.and_then(|home| Facts::of(&home.data)).is_some_and(|facts| facts.is_retired)
+            || home.zip(named.ticket()).is_some_and(|it| !record(it).is_empty())
+            || home.is_some_and(|home| self.loss(home, directory).is_none());
+        if is_aborted { Outcome::Aborted } else { Outcome::Unknown }
+    }
+
+    /// Returns a replica's data after the transactions that have committed. Those that may have
+    /// add to its `loss`, or to the `warnings`.
+    pub(super) fn settle(
+        &self,
+        replica: &Replica,
+        directory: &Directory,
+        loss: &mut Option<Risk>,
+        warnings: &mut Vec<Warning>,
+    ) -> RegionData {
+        let RegionState { region, applied, .. } = &replica.state;
+        let mut engine = MemEngine::new();
+        engine.add_region(replica.state.clone(), replica.data.clone());
+
+        for (saved, outcome) in self.locks(replica, directory) {
+            let lock = saved.lock();
+            match outcome {
+                Outcome::Committed(skips) => engine.write(region.id, *applied, |to| {
+                    execute::locked_writes(&lock, &skips, region, to);
+                }),
+                Outcome::Aborted => {}
+                Outcome::Unknown if lock.scope == Scope::Merge => {
+                    loss.get_or_insert(Risk::Merging);
+                }
+                Outcome::Unknown => {
+                    warnings.extend(written_keys(&lock).map(|keys| Warning::Lock(region.id, keys)));
+                }
+            }
+        }
+        engine.read(|state| state.content().data(region.id).clone())
+    }
+
+    /// Returns the transactions that `home` has committed, and some region's survivors know nothing about.
+    pub(super) fn lost_shares(&self, home: &Replica, directory: &Directory) -> Vec<Warning> {
+        // A region is only merged once it has finished its locks.
+        let is_lost = |ticket: &Ticket| match self.newest.get(&ticket.region) {
+            Some(replica) if self.is_retired(replica, directory) => false,
+            Some(replica) => {
+                replica.state.applied.index + ledger::offset(&replica.data) < ticket.index
+            }
+            None => !directory.is_gone(ticket.region),
+        };
+
+        let (data, home) = (&home.data, home.state.region.id);
+        let verdicts = ledger::records(data).into_iter().flat_map(|id| ledger::record(data, id));
+        let lost = verdicts.map(|(ticket, _)| ticket).filter(is_lost);
+        lost.map(|Ticket { region, .. }| Warning::Share { home, region }).collect()
+    }
+}
+
+/// Returns the keys for a [`Warning::Lock`], or `None` if the lock only reads.
+fn written_keys(lock: &Lock<'_>) -> Option<Vec<Vec<u8>>> {
+    let writes = lock.ops().filter(|op| !op.is_read_only() && !matches!(op, Op::Check { .. }));
+    let keys: BTreeSet<_> = writes.map(|op| op.key().map(|key| key.to_vec())).collect();
+    (!keys.is_empty()).then(|| keys.into_iter().collect::<Option<_>>().unwrap_or_default())
+}

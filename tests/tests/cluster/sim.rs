@@ -63,11 +63,13 @@ fn recover_gets_every_kind_of_directory() {
     run_until_seen(harness::internal::REPAIR_SEEDS.., &kinds);
 }
 
-/// The lost stores have merged and dropped a region that the repaired directory still lists.
+/// In these seeds, the lost stores have merged regions that the repaired cluster still has.
 #[test]
-fn recover_takes_no_dropped_replica_for_current() {
-    let seed = 1_100_080_654_283;
-    chaos::run(seed).unwrap_or_else(|found| fail(seed, &found));
+#[ignore = "long"]
+fn recover_follows_merges_that_only_the_lost_stores_know() {
+    for seed in [1_100_080_654_283, 1_101_639_945_234, 1_101_639_945_251, 1_101_639_945_362] {
+        chaos::run(seed).unwrap_or_else(|found| fail(seed, &found));
+    }
 }
 
 fn run_until_seen(seeds: impl Iterator<Item = u64>, kinds: &[&str]) {

@@ -10,7 +10,7 @@ mod gaps;
 mod locks;
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use raft::LogId;
 use raftstore::{Epoch, Region, RegionId, StoreId};
@@ -37,8 +37,8 @@ pub struct Candidates {
     abandoned: BTreeMap<RegionId, Replica>,
     /// Older replicas that may have keys which the newest one has split off.
     spares: Vec<Replica>,
-    /// The last entry of each region's log on each intact store.
-    logs: BTreeMap<RegionId, BTreeMap<StoreId, LogId>>,
+    /// The last entry of each region's log on each intact store, apart for those that are abandoned.
+    logs: BTreeMap<(RegionId, bool), BTreeMap<StoreId, LogId>>,
     /// The directory on each store. After a repair, the newest one doesn't know all that the others do.
     directories: Vec<(StoreId, Directory)>,
 }
@@ -65,17 +65,16 @@ impl Candidates {
     }
 
     /// The stores that were given up must come last.
-    pub fn add(&mut self, Survivor { store, replicas, mut logs, flaw, .. }: Survivor) {
+    pub fn add(&mut self, Survivor { store, replicas, logs, flaw, .. }: Survivor) {
         let directory = directory_in(self.newest.get(&RegionId::FIRST));
         let firsts = replicas.iter().filter(|it| it.state.region.id == RegionId::FIRST);
         let own = firsts.max_by_key(|it| it.state.applied);
         self.directories.push((store, directory_in(own)));
 
+        let mut abandoned = BTreeSet::new();
         for replica in replicas {
-            let is_abandoned = self.is_abandoned(&replica, &directory);
-            if is_abandoned {
-                logs.remove(&replica.state.region.id);
-            }
+            let is_abandoned = self.has_other_history(&replica, &directory);
+            abandoned.extend(is_abandoned.then_some(replica.state.region.id));
             let rivals = if is_abandoned { &mut self.abandoned } else { &mut self.newest };
             self.spares.extend(keep_newest(rivals, replica));
         }
@@ -84,35 +83,44 @@ impl Candidates {
         if flaw.is_none() {
             self.voters.intact.insert(store);
             for (id, last) in logs {
-                let known = self.logs.entry(id).or_default().entry(store).or_default();
+                let logs = self.logs.entry((id, abandoned.contains(&id))).or_default();
+                let known = logs.entry(store).or_default();
                 *known = last.max(*known);
             }
         }
     }
 
-    /// Returns whether a replica's store was given up, and the survivors have a region of its id that
-    /// shares no such store with it. The two logs may then have nothing in common.
-    fn is_abandoned(&self, replica: &Replica, directory: &Directory) -> bool {
+    /// Returns whether a replica's store was given up, and the survivors' region of that id has been
+    /// repaired since, or shares no such store with it.
+    fn has_other_history(&self, replica: &Replica, directory: &Directory) -> bool {
         let region = &replica.state.region;
-        let row = directory.row(region.id).filter(|_| region.id != RegionId::FIRST);
-        let Some(row) = row.filter(|_| self.voters.is_given_up(replica.store)) else {
+        if region.id == RegionId::FIRST || !self.voters.is_given_up(replica.store) {
             return false;
-        };
+        }
 
-        let own = self.newest.get(&region.id).into_iter().flat_map(|it| &it.state.region.peers);
-        let mut stores = row.peers.iter().chain(own).map(|peer| peer.store);
-        !stores.any(|store| self.voters.is_given_up(store) && region.peer_on(store).is_some())
+        let own = self.newest.get(&region.id);
+        let is_unrelated = directory.row(region.id).is_some_and(|row| {
+            let peers = row.peers.iter().chain(own.iter().flat_map(|it| &it.state.region.peers));
+            let mut stores = peers.map(|peer| peer.store);
+            !stores.any(|store| self.voters.is_given_up(store) && region.peer_on(store).is_some())
+        });
+        is_unrelated
+            || own.is_some_and(|it| ledger::offset(&it.data) > ledger::offset(&replica.data))
+    }
+
+    fn is_abandoned(&self, replica: &Replica) -> bool {
+        self.abandoned.get(&replica.state.region.id).is_some_and(|it| std::ptr::eq(it, replica))
     }
 
     /// Needs at least one survivor.
     pub fn choose(mut self) -> Salvaged {
-        let heirs: Vec<Replica> = self.newest.values_mut().flat_map(take_heirs).collect();
-        for heir in heirs {
-            self.newest.entry(heir.state.region.id).or_insert(heir);
+        for history in [&mut self.newest, &mut self.abandoned] {
+            for heir in Vec::from_iter(history.values_mut().flat_map(take_heirs)) {
+                history.entry(heir.state.region.id).or_insert(heir);
+            }
         }
-        self.spares.extend(self.abandoned.values_mut().flat_map(take_heirs));
         let first = &self.newest[&RegionId::FIRST];
-        let directory = directory_in(self.newest.get(&RegionId::FIRST));
+        let directory = directory_in(Some(first));
 
         let mut gaps = Gaps::all();
         let mut parts = Vec::new();
@@ -156,17 +164,17 @@ impl Candidates {
 
     /// Returns all replicas, newest first, each with its [era](Voters::era) unless it only fills gaps.
     fn ranked(&self, directory: &Directory) -> Vec<(Option<usize>, &Replica)> {
-        let newest =
-            self.newest.values().map(|it| ((!self.is_merged(it, directory)).then_some(0), it));
-        let rest = self.spares.iter().chain(self.abandoned.values()).map(|it| (None, it));
-        let mut all: Vec<_> = newest.chain(rest).collect();
+        let newest = self.newest.values().chain(self.abandoned.values());
+        let newest = newest.map(|it| ((!self.is_merged(it, directory)).then_some(0), it));
+        let mut all: Vec<_> = newest.chain(self.spares.iter().map(|it| (None, it))).collect();
         all.sort_by_key(|(_, it)| {
             Reverse((it.state.region.epoch.version, it.committed.epoch.version))
         });
 
         // The survivors share one history, so none of their replicas may overtake a later version.
         let mut later: BTreeMap<usize, Gaps> = BTreeMap::new();
-        for (era, Replica { store, state, .. }) in all.iter_mut().filter(|it| it.0.is_some()) {
+        let live = all.iter_mut().filter(|(era, it)| era.is_some() && !self.is_abandoned(it));
+        for (era, Replica { store, state, .. }) in live {
             let mut own = self.voters.era(*store, &state.region);
             if !self.voters.is_given_up(*store) {
                 let whole = KeyRange::of(&state.region);
@@ -198,23 +206,35 @@ impl Candidates {
     /// Returns whether a region is gone in the history of this store. A repaired directory can't tell
     /// for one that was given up, since it takes all regions for gone that it has never heard of.
     fn is_gone(&self, id: RegionId, on: StoreId, directory: &Directory) -> bool {
-        if !self.voters.is_given_up(on) {
-            return directory.is_gone(id);
-        }
+        if self.voters.is_given_up(on) { self.was_gone(id) } else { directory.is_gone(id) }
+    }
+
+    /// Returns whether a region is gone for the stores that were given up.
+    fn was_gone(&self, id: RegionId) -> bool {
         self.directories.iter().any(|(store, it)| self.voters.is_given_up(*store) && it.is_gone(id))
     }
 
     fn has_log(&self, store: StoreId, of: &Replica) -> bool {
-        self.logs.get(&of.committed.id).is_some_and(|logs| logs.contains_key(&store))
+        let logs = self.logs.get(&(of.committed.id, self.is_abandoned(of)));
+        logs.is_some_and(|logs| logs.contains_key(&store))
     }
 
     /// Returns what the newest replica of a region may lack.
     fn loss(&self, replica: &Replica, directory: &Directory) -> Option<Risk> {
         let RegionState { region, applied, .. } = &replica.state;
-        let mut logs = self.logs.get(&region.id).into_iter().flat_map(BTreeMap::values);
-        let is_outdated = self.is_retired(replica, directory)
-            || is_ahead(directory, region)
-            || logs.any(|last| last > applied);
+        let first = &self.newest[&RegionId::FIRST].state.region;
+        let is_abandoned = self.is_abandoned(replica);
+        let mut logs =
+            self.logs.get(&(region.id, is_abandoned)).into_iter().flat_map(BTreeMap::values);
+        // A repaired region may lack keys that it has absorbed in the lost history. If no survivor
+        // has those, that history is still the newest for them.
+        let is_superseded = if is_abandoned {
+            !self.voters.has_all_survivors(first)
+        } else {
+            is_ahead(directory, region)
+        };
+        let is_outdated =
+            self.is_retired(replica, directory) || is_superseded || logs.any(|last| last > applied);
         if is_outdated {
             return Some(self.outdated(replica));
         }
@@ -222,10 +242,10 @@ impl Candidates {
         // A store drops its log once its own directory says so, and then proves nothing.
         let has_moved_on = |store| {
             self.directories.iter().filter(|it| it.0 == store).any(|(_, own)| {
-                is_ahead(own, region) || own.is_gone(region.id) && !self.has_log(store, replica)
+                let may_be_dropped = is_abandoned || own.is_gone(region.id);
+                is_ahead(own, region) || may_be_dropped && !self.has_log(store, replica)
             })
         };
-        let first = &self.newest[&RegionId::FIRST].state.region;
         [region, &replica.committed].iter().find_map(|it| {
             let is_witness = |store| self.voters.intact.contains(&store) && !has_moved_on(store);
             let is_left = lacks_quorum(it, is_witness).then(|| self.outdated(replica));

@@ -54,11 +54,14 @@ impl Voters {
         }
 
         // A repair may have continued the region on any survivor, so only all of them can deny that.
+        (!self.has_all_survivors(first)).then_some(Risk::BeforeRepair)
+    }
+
+    pub(super) fn has_all_survivors(&self, first: &Region) -> bool {
         let stores = first.peers.iter().map(|peer| peer.store);
         let mut survivors = stores.filter(|store| !self.is_given_up(*store));
-        let is_denied = survivors.all(|store| self.intact.contains(&store))
-            && self.intact.iter().any(|store| self.has_seen_all_repairs(*store));
-        (!is_denied).then_some(Risk::BeforeRepair)
+        survivors.all(|store| self.intact.contains(&store))
+            && self.intact.iter().any(|store| self.has_seen_all_repairs(*store))
     }
 
     fn has_seen_all_repairs(&self, store: StoreId) -> bool {

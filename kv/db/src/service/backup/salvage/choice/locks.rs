@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 
 use raft::Index;
+use raftstore::RegionId;
 
 use super::{Candidates, Replica, Risk, Warning};
 use crate::command::Op;
-use crate::command::step::{Home, Lock, Scope, Skips, Ticket};
+use crate::command::step::{Lock, Scope, Skips, Ticket};
 use crate::directory::Directory;
 use crate::engine::rows::ledger::{self, Facts, SavedLock};
 use crate::engine::{MemEngine, RegionData, RegionState};
@@ -27,24 +28,42 @@ impl Candidates {
     ) -> impl Iterator<Item = (SavedLock, Outcome)> {
         ledger::locks(&replica.data).into_iter().filter_map(|index| {
             let saved = SavedLock::of(&replica.data, index)?;
-            let outcome = self.outcome(replica, index, saved.lock().home, directory);
+            let outcome = self.outcome(replica, index, &saved.lock(), directory);
             Some((saved, outcome))
         })
     }
 
-    fn outcome(&self, of: &Replica, index: Index, named: Home, directory: &Directory) -> Outcome {
+    fn outcome(
+        &self,
+        of: &Replica,
+        index: Index,
+        lock: &Lock<'_>,
+        directory: &Directory,
+    ) -> Outcome {
         let ticket = Ticket { region: of.state.region.id, index };
-        let home_id = named.region().unwrap_or(ticket.region);
-        let home = self.newest.get(&home_id);
+        let home_id = lock.home.region().unwrap_or(ticket.region);
+        let mut home = self.newest.get(&home_id);
+
+        // A repair only undoes a merge for a neighbor that goes on too. Any other may have its latest
+        // writes in the history that the home has left.
+        let is_repaired = |(home, id): (&Replica, Ticket)| id.index < ledger::offset(&home.data);
+        if lock.scope == Scope::Merge
+            && home.zip(lock.home.ticket()).is_some_and(is_repaired)
+            && self.voters.era(of.store, &of.state.region) == 0
+        {
+            home = self.abandoned.get(&home_id);
+        }
         if let Some(skips) = home.and_then(|home| ledger::verdict(&home.data, ticket)) {
             return Outcome::Committed(skips);
         }
 
+        let first = &self.newest[&RegionId::FIRST].state.region;
         let record = |(home, id): (&Replica, Ticket)| ledger::record(&home.data, id.index);
         // A region is only merged while it has no records.
         let is_aborted = self.is_gone(home_id, of.store, directory)
+            || self.was_gone(home_id) && self.voters.has_all_survivors(first)
             || home.and_then(|home| Facts::of(&home.data)).is_some_and(|facts| facts.is_retired)
-            || home.zip(named.ticket()).is_some_and(|it| !record(it).is_empty())
+            || home.zip(lock.home.ticket()).is_some_and(|it| !record(it).is_empty())
             || home.is_some_and(|home| self.loss(home, directory).is_none());
         if is_aborted { Outcome::Aborted } else { Outcome::Unknown }
     }
@@ -84,11 +103,12 @@ impl Candidates {
     pub(super) fn lost_shares(&self, home: &Replica, directory: &Directory) -> Vec<Warning> {
         // A region is only merged once it has finished its locks.
         let is_lost = |ticket: &Ticket| match self.newest.get(&ticket.region) {
+            _ if directory.is_gone(ticket.region) => false,
             Some(replica) if self.is_retired(replica, directory) => false,
             Some(replica) => {
                 replica.state.applied.index + ledger::offset(&replica.data) < ticket.index
             }
-            None => !directory.is_gone(ticket.region),
+            None => !self.was_gone(ticket.region),
         };
 
         let (data, home) = (&home.data, home.state.region.id);

@@ -131,7 +131,7 @@ fn a_client_that_does_not_read_delays_no_others() {
 /// Restarts the store in a shell with resource limits.
 fn restart_within(stores: &mut ProcessCluster, limits: &str) -> ChildProcess {
     stores.kill(0).unwrap();
-    let script = format!("{limits}; exec {PROGRAM} \"$@\"");
+    let script = format!("{limits}; exec '{PROGRAM}' \"$@\"");
     let args = ["-c".to_owned(), script, "sh".to_owned()].into_iter().chain(stores.args(0));
     let log = stores.data(0).with_extension("limited.log");
     ChildProcess::start(Path::new("/bin/sh"), &args.collect::<Vec<_>>(), &log).unwrap()

@@ -32,7 +32,7 @@ fn histories_are_linearizable_under_process_faults() {
 /// Runs the torture test. (This works with any key-value store.)
 #[test]
 fn the_program_survives_the_torture_of_any_store() {
-    let start = format!("{PROGRAM} --port {{port}} --data {{dir}}/data --stores 1");
+    let start = format!("'{PROGRAM}' --port {{port}} --data {{dir}}/data --stores 1");
     let store = TestedPrograms::new(&start, 1).unwrap_or_else(|why| panic!("{why}"));
     let torture = Torture { kills: 5, ..Torture::new(1) };
     let answers = torture.run(&store).unwrap_or_else(|why| panic!("{why}"));
@@ -42,7 +42,7 @@ fn the_program_survives_the_torture_of_any_store() {
 #[test]
 #[ignore = "long"]
 fn torture_accounts_for_every_test() {
-    let start = format!("{PROGRAM} --port {{port}} --data {{dir}}/data --stores 1");
+    let start = format!("'{PROGRAM}' --port {{port}} --data {{dir}}/data --stores 1");
     let torture = |args: &[&str]| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_torture"));
         command.args(["--start", &start]).args(args).output().unwrap()

@@ -103,12 +103,12 @@ impl Candidates {
     pub(super) fn lost_shares(&self, home: &Replica, directory: &Directory) -> Vec<Warning> {
         // A region is only merged once it has finished its locks.
         let is_lost = |ticket: &Ticket| match self.newest.get(&ticket.region) {
-            _ if directory.is_gone(ticket.region) => false,
+            _ if directory.is_gone(ticket.region) || self.was_gone(ticket.region) => false,
             Some(replica) if self.is_retired(replica, directory) => false,
             Some(replica) => {
                 replica.state.applied.index + ledger::offset(&replica.data) < ticket.index
             }
-            None => !self.was_gone(ticket.region),
+            None => true,
         };
 
         let (data, home) = (&home.data, home.state.region.id);

@@ -510,6 +510,14 @@ impl LossRun<'_> {
                 survivors.iter().filter_map(|it| self.sim().status(*it, row.region.id));
             replicas.any(|it| it.region.epoch.version > row.region.epoch.version)
         });
+        // Those rows include news from the beats. A store only opens the replicas in its directory.
+        let lacks_child = survivors.iter().any(|store| {
+            let sim = self.sim();
+            let states = sim.world().machine(*store).map(Machine::recovered).unwrap_or_default();
+            id == RegionId::FIRST
+                && states.iter().any(|it| sim.status(*store, it.region.id).is_none())
+        });
+        let is_ahead = is_ahead || lacks_child;
         match has_missed || (is_ahead && self.sim().world().leader(RegionId::FIRST).is_none()) {
             true => Ok(()),
             false => Err(format!("a region is refused without a reason: {fate:?} {latest:?}")),

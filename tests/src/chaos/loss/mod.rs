@@ -87,6 +87,8 @@ struct LossRun<'a> {
     restarted: BTreeSet<StoreId>,
     /// The latest version of each region that each store has had, even if it has dropped the region since.
     versions: BTreeMap<(StoreId, RegionId), u64>,
+    /// The regions of the lost stores when they were destroyed.
+    lost_regions: Vec<Region>,
     /// Earlier copies of the directories.
     copies: Vec<offline::Image>,
 }
@@ -118,6 +120,7 @@ pub(super) fn run(run: &mut ChaosRun) -> Result<(), String> {
         kept: Vec::new(),
         restarted: BTreeSet::new(),
         versions: BTreeMap::new(),
+        lost_regions: Vec::new(),
         copies: Vec::new(),
     };
 
@@ -213,6 +216,8 @@ impl LossRun<'_> {
 
     fn destroy(&mut self, store: StoreId) {
         self.note_versions(store);
+        let states = self.sim().world().machine(store).map(Machine::recovered).unwrap_or_default();
+        self.lost_regions.extend(states.into_iter().map(|state| state.region));
         self.kept.retain(|(on, ..)| *on != store);
         self.run.lost.insert(store);
         self.stop(store);
@@ -503,6 +508,9 @@ impl LossRun<'_> {
         self.count("region refused as outdated", 1);
         let rows = regions::regions_of(self.sim(), survivors[0]);
         let versions = self.run.lost.iter().filter_map(|store| self.versions.get(&(*store, id)));
+        // A region that is merged away keeps its version, while that of its neighbor rises.
+        let owners = self.lost_regions.iter().filter(|it| it.contains(&latest.region.start_key));
+        let versions = versions.chain(owners.map(|it| &it.epoch.version));
         let has_missed = versions.max() > Some(&latest.region.epoch.version);
         // Or it is the directory that has missed something.
         let is_ahead = rows.iter().any(|row| {

@@ -405,6 +405,13 @@ impl<M: Machine> Applier<M> {
             self.machine.save_soon();
         }
         self.machine.maintain(log_bytes.saturating_sub(self.log_bytes_durable));
+        if let Some(halt) = self.machine.failure() {
+            self.is_halted = true;
+            let mut report = AppliedReport::new(halt.region, 0);
+            report.effects.halt = Some(halt);
+            return reports.push(report);
+        }
+
         let replicas = self.replica_changes();
         if !replicas.is_empty() {
             reports.push(AppliedReport { replicas, ..AppliedReport::new(RegionId::FIRST, 0) });

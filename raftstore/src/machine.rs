@@ -267,6 +267,13 @@ pub trait Machine: Send + 'static {
     /// since the last one.
     fn maintain(&mut self, log_bytes: u64);
 
+    /// Returns why the store must stop after [`Machine::maintain`]. A machine that pins regions can't
+    /// leave that to the next entry: a pinned region takes no snapshot, so none may ever come.
+    #[doc(hidden)]
+    fn failure(&mut self) -> Option<Halt> {
+        None
+    }
+
     /// Returns the last entry covered by a checkpoint, up to which the log can be truncated.
     fn durable(&self, region: RegionId) -> Index;
 

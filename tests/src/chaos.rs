@@ -395,8 +395,8 @@ impl ChaosRun {
         Ok(())
     }
 
-    /// Restarts stores that fail after the last fault. For instance, if a store can't write a
-    /// checkpoint, it only stops at the next entry. Each store gets one restart.
+    /// Restarts stores that fail after the last fault. For instance, a store may only find at
+    /// its next tick that a checkpoint has failed. Each store gets one restart.
     fn restart_late(&mut self, late: &mut BTreeSet<StoreId>) -> Result<(), String> {
         for store in self.cluster.stores() {
             let is_down = self.cluster.status(store).is_none() && !self.lost.contains(&store);

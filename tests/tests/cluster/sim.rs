@@ -72,6 +72,14 @@ fn recover_follows_merges_that_only_the_lost_stores_know() {
     }
 }
 
+/// In this seed, the sync of a checkpoint fails on a store whose pinned regions all need snapshots.
+#[test]
+#[ignore = "long"]
+fn a_store_that_cannot_save_stops_without_a_further_entry() {
+    let seed = 6_093_478_112;
+    chaos::run(seed).unwrap_or_else(|found| fail(seed, &found));
+}
+
 fn run_until_seen(seeds: impl Iterator<Item = u64>, kinds: &[&str]) {
     let mut missing = kinds.to_vec();
     for seed in seeds.take(100) {

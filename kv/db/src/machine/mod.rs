@@ -104,8 +104,8 @@ pub struct KvMachine {
     groups: BTreeMap<RegionId, KvRegion>,
     /// `None` without a disk.
     keeper: Option<Keeper>,
-    /// If data can't be saved anymore, this is the reason, and the store will stop at
-    /// the next entry.
+    /// If data can't be saved anymore, this is the reason. No further entry is applied, and
+    /// [`Machine::failure`] stops the store.
     broken: Option<String>,
     halted: Option<Halt>,
     stopped: bool,
@@ -495,6 +495,14 @@ impl Machine for KvMachine {
             self.broken = Some(error.to_string());
         }
         self.replicas.saved(self.keeper.as_ref().map_or(0, Keeper::written));
+    }
+
+    fn failure(&mut self) -> Option<Halt> {
+        let why = self.broken.clone()?;
+        let region = RegionId::FIRST;
+        let last = self.engine.read(|state| state.region(region).map(|it| it.applied));
+        let last = last.unwrap_or(LogId::ZERO);
+        self.halt(Halt { region, at: LogId::new(last.term, last.index + 1), why }).halt
     }
 
     fn has_directory(&self) -> bool {

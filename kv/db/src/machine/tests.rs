@@ -590,6 +590,19 @@ fn a_failed_sync_halts_the_machine_at_the_next_entry() {
 }
 
 #[test]
+fn a_failed_sync_is_reported_without_a_further_entry() {
+    let disk = SimDisk::new(5);
+    let mut store = Fixture::open(&disk, 0);
+    store.run(vec![Op::put("k", "v")]).expect("applied");
+    assert_eq!(store.machine.failure(), None);
+
+    disk.fail(4, Fault::Error);
+    store.machine.maintain(1);
+    let halt = store.machine.failure().expect("stopped");
+    assert!(halt.why.starts_with("sync of a checkpoint failed"), "{halt}");
+}
+
+#[test]
 fn an_in_memory_machine_never_allows_compaction() {
     let mut store = Fixture::new();
     store.run(vec![Op::put("k", "v")]).expect("applied");

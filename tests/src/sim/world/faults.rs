@@ -40,7 +40,7 @@ impl<S: Subject> SimWorld<S> {
         if disk.is_powerless() {
             self.crash(id, Crash::Power);
         } else if disk.has_failed_sync() {
-            // The same goes for a failed sync, which would stop the store at its next entry. In
+            // The same goes for a failed sync, which would stop the store at its next tick. In
             // practice, replacing a disk means restarting the store.
             self.crash(id, Crash::Process);
         }

@@ -159,7 +159,7 @@ impl<'a> TroubleRun<'a> {
             deadline += self.await_trust()?;
             if self.is_at_rest_for(REST) {
                 // The planner gets a whole further period after the snapshot has arrived.
-                let awaits = placement::awaits_balance(self.run.sim()?, &self.truth, &self.plan);
+                let awaits = placement::awaits_snapshot(self.run.sim()?, &self.truth);
                 if !std::mem::replace(&mut has_awaited, awaits) && !awaits {
                     break;
                 }

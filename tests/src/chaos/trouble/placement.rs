@@ -158,22 +158,14 @@ pub(super) fn judge_rest(
     Ok(())
 }
 
-/// Returns whether the stores are out of balance while a replica needs a snapshot. After a full disk,
-/// that may wait longer for the next attempt than the planner ever pauses.
-pub(super) fn awaits_balance(sim: &SimCluster, truth: &Truth, plan: &TroublePlan) -> bool {
-    let regions = || truth.regions.iter().filter(|region| region.id != RegionId::FIRST);
-    let has_zones = sim.stores().into_iter().any(|store| sim.profile(store).zone.is_some());
-    let is_judged = truth.is_whole() && !has_zones && !plan.moves_by_hand;
-
+/// Returns whether a replica needs a snapshot, although all stores are healthy. After a full disk, it
+/// may wait longer for the next attempt than the planner ever pauses, and its store gets no work meanwhile.
+pub(super) fn awaits_snapshot(sim: &SimCluster, truth: &Truth) -> bool {
     let needs_snapshot = |region: &Arc<Region>| {
         let replicas = || region.peers.iter().filter_map(|peer| sim.status(peer.store, region.id));
         replicas().map(|it| it.last).min() < replicas().map(|it| it.compacted).max()
     };
-
-    let cluster = Cluster { sim, truth };
-    is_judged
-        && regions().any(needs_snapshot)
-        && regions().any(|region| cluster.judge_balance(region, &mut Injected::new()).is_err())
+    truth.is_whole() && truth.regions.iter().any(needs_snapshot)
 }
 
 /// Returns for how long the planner may distrust the leader zone, if a leader has yet to move there.

@@ -579,6 +579,18 @@ mod tests {
     }
 
     #[test]
+    fn a_machine_that_has_failed_halts_at_the_next_tick() {
+        let (mut applier, _) = applier();
+        let halt = crate::machine::Halt { region: R1, at: LogId::ZERO, why: "no sync".to_owned() };
+        applier.machine_mut().failure = Some(halt.clone());
+
+        let mut reports = Vec::new();
+        (0..2).for_each(|_| applier.tick(0, &mut reports));
+        let halts: Vec<_> = reports.into_iter().map(|it| it.effects.halt).collect();
+        assert_eq!(halts, [Some(halt)]);
+    }
+
+    #[test]
     #[should_panic(expected = "entries are applied in order, each once")]
     fn entries_are_applied_in_order() {
         let (mut applier, _) = applier();

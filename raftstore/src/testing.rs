@@ -175,13 +175,14 @@ pub(crate) struct Toy {
     checkpoint: ToyCheckpoint,
     /// The amount of log written between checkpoints.
     pub(crate) checkpoint_bytes: u64,
+    pub(crate) failure: Option<Halt>,
 }
 
 impl Toy {
     pub(crate) fn open(checkpoint: &ToyCheckpoint, checkpoint_bytes: u64) -> Toy {
         let regions = checkpoint.lock().clone();
         let checkpoint = checkpoint.clone();
-        Toy { regions, waiting: VecDeque::new(), checkpoint, checkpoint_bytes }
+        Toy { regions, waiting: VecDeque::new(), checkpoint, checkpoint_bytes, failure: None }
     }
 
     pub(crate) fn commands(&self, region: RegionId) -> &[Bytes] {
@@ -277,6 +278,10 @@ impl Machine for Toy {
         if log_bytes >= self.checkpoint_bytes {
             *self.checkpoint.lock() = self.regions.clone();
         }
+    }
+
+    fn failure(&mut self) -> Option<Halt> {
+        self.failure.clone()
     }
 
     fn durable(&self, region: RegionId) -> Index {

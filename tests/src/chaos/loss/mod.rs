@@ -404,6 +404,10 @@ impl LossRun<'_> {
         if is_whole {
             // Without a repair, the lost stores are still members, and a move could pick them.
             self.has_regions &= findings.progress == Progress::Done;
+            // A store that joins now has never heard of the lost ones.
+            if findings.progress == Progress::Done && self.run.plan.seed % 8 == 4 {
+                self.run.cluster.must_join(None);
+            }
             self.work(ms(300))?;
             self.recover_offline()?;
             self.run.converge()?;

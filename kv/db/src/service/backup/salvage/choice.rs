@@ -177,6 +177,9 @@ impl Candidates {
         for (era, Replica { store, state, .. }) in live {
             let mut own = self.voters.era(*store, &state.region);
             if !self.voters.is_given_up(*store) {
+                // If a second repair has left it out, only its lost history may still show the first.
+                own = own.max(usize::from(self.abandoned.contains_key(&state.region.id)));
+
                 let whole = KeyRange::of(&state.region);
                 let overlap = later.range(..own).find(|(_, gaps)| !gaps.contain(&whole));
                 own = overlap.map_or(own, |(era, _)| *era);

@@ -36,7 +36,11 @@ impl Voters {
     /// Only its voters tell, since a region that was split off a repaired one bears no mark of that.
     pub(super) fn era(&self, holder: StoreId, region: &Region) -> usize {
         let Some(own) = self.fences.get(&holder) else { return 0 };
-        let survived = self.fences.values().filter(|it| it.is_subset(own) && !it.contains(&holder));
+
+        // A store that has joined after a repair knows nothing of it, but shares the survivors' history.
+        let is_living = !self.is_given_up(holder);
+        let fences = self.fences.values();
+        let survived = fences.filter(|it| is_living || it.is_subset(own) && !it.contains(&holder));
         let goes_on = |fence: &&BTreeSet<StoreId>| {
             let is_left = |id| region.peer(id).is_some_and(|peer| !fence.contains(&peer.store));
             has_majority(&region.conf, is_left)

@@ -193,6 +193,26 @@ fn stores_that_were_given_up_only_replace_a_region_that_was_not_repaired() {
 }
 
 #[test]
+fn a_store_that_has_joined_after_a_repair_shares_the_history_of_the_survivors() {
+    let lost = || (&[][..], vec![left((2, 9), "lost"), right((2, 9), "lost")]);
+    // A region that was split off the repaired one begins with a low term again.
+    let repaired = || vec![alone_on(4, unsplit((2, 7), "new"))];
+
+    let salvaged = choose_after_repair([(&[], repaired()), lost(), lost(), (&[2, 3], repaired())]);
+    assert_eq!(pairs(&salvaged), "a=new n=new z=new");
+}
+
+#[test]
+fn a_repaired_region_stays_newer_if_a_second_repair_has_left_it_out() {
+    let lost = || (&[][..], vec![left((2, 9), "lost"), right((2, 9), "lost")]);
+    let repaired = alone_on(4, unsplit((1 << 20, 7), "new"));
+    let repaired = changed(repaired, |batch| ledger::set_offset(batch, 1 << 32));
+
+    let salvaged = choose_after_repair([(&[2, 3, 4], vec![repaired]), lost(), lost()]);
+    assert_eq!(pairs(&salvaged), "a=new n=new z=new");
+}
+
+#[test]
 fn a_survivor_that_lags_gives_way_to_other_survivors_but_not_to_a_store_that_was_given_up() {
     let lagging = || (&[3][..], vec![unsplit((1 << 20, 7), "old")]);
     let lost = (&[][..], vec![replica(4, 3, ["\0", "b"], (2, 9), "lost")]);

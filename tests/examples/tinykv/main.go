@@ -4,18 +4,20 @@
 // with its own storage, state machine and answers. It needs project 2A, and with -snapshots also
 // the part of 2C that is in raft/.
 //
-// Copy it into a new folder raftcheck/ of your TinyKV repository, and run these in the root:
+// `raftcheck tinykv 2a` puts it into your TinyKV repository. It also works alone: copy it into a new
+// folder raftcheck/ there, and run these in the root:
 //
 //	go build -o bin/raftnode ./raftcheck
 //	raftcheck -- bin/raftnode
 //	raftcheck -- bin/raftnode -snapshots
 //
-// docs/raftcheck.md in raftkv's repository is the manual. TinyKV's go.mod asks for Go 1.13, so this
-// file uses nothing newer.
+// docs/raftcheck-tinykv.md in raftkv's repository is the manual. TinyKV's go.mod asks for Go 1.13, so
+// this file uses nothing newer.
 package main
 
 import (
 	"bytes"
+	cryptorand "crypto/rand"
 	"encoding/json"
 	"flag"
 	"fmt"
@@ -53,45 +55,9 @@ var hasSnapshots = flag.Bool("snapshots", false, "compact the log, and run the t
 
 func main() {
 	flag.Parse()
-	// Only one call runs at a time. A second thread would only wait for the one in rawStdin.
-	runtime.GOMAXPROCS(1)
-	// From Go 1.24 on, rand.Seed may otherwise do nothing.
-	must(os.Setenv("GODEBUG", os.Getenv("GODEBUG")+",randseednop=0"))
-
-	// Standard output is only for replies. Overwriting the File also redirects a logger that has
-	// already stored the pointer.
-	replies := *os.Stdout
-	*os.Stdout = *os.Stderr
-
-	log.GlobalLogger().SetOutput(fatalCatcher{log.GlobalLogger().Writer()})
-	stdlog.SetOutput(fatalCatcher{stdlog.Writer()})
-	// A fatal line becomes part of a report, which wouldn't repeat with the time of day in it.
-	log.SetFlags(log.Lshortfile)
-	stdlog.SetFlags(stdlog.Lshortfile)
-	log.SetHighlighting(false)
-
+	replies := prepareProcess()
 	needsPeers = !readsConfState()
-	serve(json.NewDecoder(rawStdin{}), json.NewEncoder(&replies))
-}
-
-// serve answers calls until the input ends.
-func serve(input *json.Decoder, output *json.Encoder) {
-	var current node
-	for {
-		var next call
-		err := input.Decode(&next)
-		if err == io.EOF {
-			return
-		}
-		must(err)
-
-		if next.Name == "hello" {
-			// A random timeout is up to twice as long as Config.ElectionTick.
-			must(output.Encode(hello{Protocol: 1, ElectionTicks: 2 * electionTicks, Snapshots: *hasSnapshots}))
-		} else {
-			must(output.Encode(current.handle(next)))
-		}
-	}
+	serve(replies, electionTicks, *hasSnapshots, new(node).handle)
 }
 
 // ---- What the raftstore would do ----
@@ -111,18 +77,8 @@ type proposal struct {
 	id    uint64
 }
 
-// handle passes a call to the Raft, and returns what the node has done or why it has failed.
-func (n *node) handle(c call) (result reply) {
-	defer func() {
-		switch cause := recover().(type) {
-		case nil:
-		case mistake:
-			result = reply{Error: string(cause)}
-		default:
-			result = reply{Error: fmt.Sprintf("panic: %v%s", cause, panickedLines())}
-		}
-	}()
-
+// handle passes a call to the Raft, and returns what the node has done.
+func (n *node) handle(c call) reply {
 	n.effects = nil
 	switch c.Name {
 	case "start":
@@ -156,7 +112,6 @@ func (n *node) start(c call) {
 		setPeers(config, members)
 	}
 
-	rand.Seed(c.Seed)
 	raw, err := raft.NewRawNode(config)
 	if err != nil {
 		fail("NewRawNode returns an error: %v", err)
@@ -331,23 +286,12 @@ func (n *node) rewriteFile() {
 // status describes the node. Its log and commit index are those that the Raft has put into a Ready.
 func (n *node) status() *status {
 	s := n.storage
-	result := &status{Term: n.raw.Raft.Term, Commit: s.HardState.Commit, Snapshot: s.Compacted.Index}
+	result := &status{Term: n.raw.Raft.Term, Role: role(n.raw.Raft), Commit: s.HardState.Commit, Snapshot: s.Compacted.Index}
 	if result.Commit < s.Machine.Applied.Index {
 		result.Commit = s.Machine.Applied.Index
 	}
 	for _, entry := range s.Log {
 		result.Log = append(result.Log, entry.Term)
-	}
-
-	switch n.raw.Raft.State {
-	case raft.StateFollower:
-		result.Role = "follower"
-	case raft.StateCandidate:
-		result.Role = "candidate"
-	case raft.StateLeader:
-		result.Role = "leader"
-	default:
-		result.Role = "pre_candidate"
 	}
 	return result
 }
@@ -554,20 +498,106 @@ func (m *machine) apply(entry pb.Entry) (id *uint64, result string) {
 	return &r.ID, result
 }
 
-// ---- Failures ----
+// ---- The rules of RawNode ----
 
-// mistake is the cause of a panic that says how the Raft has broken the rules of RawNode.
-type mistake string
+const rawNodeRules promise = "A Raft follows the rules of RawNode"
 
 const unsavedHint = "Check RaftLog.stabled. A snapshot discards the whole stored log, so any entries\n" +
 	"that the Raft keeps after one must be in Ready.Entries again"
 
 func fail(format string, arguments ...interface{}) {
-	panic(mistake(fmt.Sprintf(format, arguments...)))
+	rawNodeRules.fail(format, arguments...)
+}
+
+// The adapter for the raftstore shares the rest of this file, which `raftcheck tinykv` appends to
+// store/protocol.go.
+
+// ---- The process ----
+
+// prepareProcess redirects the solution's output, and returns the stream for replies.
+func prepareProcess() io.Writer {
+	// Only one call runs at a time. A second thread would only wait for the one in rawStdin.
+	runtime.GOMAXPROCS(1)
+	// From Go 1.24 on, rand.Seed may otherwise do nothing.
+	must(os.Setenv("GODEBUG", os.Getenv("GODEBUG")+",randseednop=0"))
+
+	// Standard output is only for replies. Overwriting the File also redirects a logger that has
+	// already stored the pointer.
+	replies := *os.Stdout
+	*os.Stdout = *os.Stderr
+
+	log.GlobalLogger().SetOutput(fatalCatcher{log.GlobalLogger().Writer()})
+	stdlog.SetOutput(fatalCatcher{stdlog.Writer()})
+	// A fatal line becomes part of a report, which wouldn't repeat with the time of day in it.
+	log.SetFlags(log.Lshortfile)
+	stdlog.SetFlags(stdlog.Lshortfile)
+	log.SetHighlighting(false)
+	return &replies
+}
+
+// serve answers calls until the input ends.
+func serve(replies io.Writer, electionTick int, hasSnapshots bool, handle func(call) reply) {
+	input, output := json.NewDecoder(rawStdin{}), json.NewEncoder(replies)
+	for {
+		var next call
+		err := input.Decode(&next)
+		if err == io.EOF {
+			return
+		}
+		must(err)
+
+		switch next.Name {
+		case "hello":
+			// A random timeout is up to twice as long as Config.ElectionTick.
+			must(output.Encode(hello{Protocol: 1, ElectionTicks: 2 * electionTick, Snapshots: hasSnapshots}))
+			continue
+		case "start":
+			rand.Seed(next.Seed)
+			cryptorand.Reader = rand.New(rand.NewSource(next.Seed))
+		}
+
+		var result reply
+		if broken := try(func() { result = handle(next) }); broken != nil {
+			result = reply{Promise: broken.promise, Error: broken.how}
+		}
+		must(output.Encode(result))
+	}
+}
+
+// ---- Failures ----
+
+// promise is a rule that a solution must keep. It becomes the heading of a report.
+type promise string
+
+// mistake says how a solution has broken a promise. That of a plain panic is empty.
+type mistake struct {
+	promise promise
+	how     string
+}
+
+// fail ends the current call, and with it the test.
+func (p promise) fail(format string, arguments ...interface{}) {
+	panic(&mistake{promise: p, how: fmt.Sprintf(format, arguments...)})
+}
+
+// try runs a function, and returns why it has panicked, or nil.
+func try(run func()) (broken *mistake) {
+	defer func() {
+		switch cause := recover().(type) {
+		case nil:
+		case *mistake:
+			broken = cause
+		default:
+			broken = &mistake{how: fmt.Sprintf("panic: %v%s", cause, panickedLines())}
+		}
+	}()
+
+	run()
+	return nil
 }
 
 // fatalCatcher is the output of a logger. It turns Fatal into a panic before that ends the process,
-// which raftcheck would blame on the protocol instead of the Raft.
+// so that the report has the solution's own line.
 type fatalCatcher struct {
 	output io.Writer
 }
@@ -581,13 +611,13 @@ func (c fatalCatcher) Write(line []byte) (int, error) {
 	return c.output.Write(line)
 }
 
-// panickedLines lists the innermost calls of a panic, without those in this file, the runtime and
+// panickedLines lists the innermost calls of a panic, without those in the adapter, the runtime and
 // the loggers. It must be called while the panic is being recovered.
 func panickedLines() string {
 	var lines []string
 	for _, frame := range callers(64) {
-		isOurs := strings.HasPrefix(frame.Function, "main.") || strings.HasPrefix(frame.Function, "runtime.")
-		if !isOurs && !isLogger(frame) && len(lines) < 4 {
+		isOurs := strings.HasPrefix(frame.Function, "main.") || strings.Contains(frame.File, "_raftcheck/")
+		if !isOurs && !strings.HasPrefix(frame.Function, "runtime.") && !isLogger(frame) && len(lines) < 4 {
 			name := frame.Function[strings.LastIndex(frame.Function, "/")+1:]
 			lines = append(lines, fmt.Sprintf("\n  at %s:%d, in %s", frame.File, frame.Line, name))
 		}
@@ -631,6 +661,7 @@ type call struct {
 	LogLimit uint64            `json:"log_limit"`
 	Files    map[string][]byte `json:"files"`
 
+	From    uint64  `json:"from"`
 	Message message `json:"message"`
 }
 
@@ -648,12 +679,15 @@ type request struct {
 type message struct {
 	Type string `json:"type"`
 	pb.Message
+	// The raftstore keeps the data of a snapshot in files, outside of the message.
+	SnapshotFiles []byte `json:"snapshot_files,omitempty"`
 }
 
 type reply struct {
 	Effects []effect `json:"effects,omitempty"`
 	Status  *status  `json:"status,omitempty"`
 	Error   string   `json:"error,omitempty"`
+	Promise promise  `json:"promise,omitempty"`
 }
 
 type status struct {
@@ -662,6 +696,19 @@ type status struct {
 	Commit   uint64   `json:"commit"`
 	Log      []uint64 `json:"log"`
 	Snapshot uint64   `json:"snapshot"`
+}
+
+func role(r *raft.Raft) string {
+	switch r.State {
+	case raft.StateFollower:
+		return "follower"
+	case raft.StateCandidate:
+		return "candidate"
+	case raft.StateLeader:
+		return "leader"
+	default:
+		return "pre_candidate"
+	}
 }
 
 // effect has exactly one of its fields set.

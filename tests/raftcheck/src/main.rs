@@ -7,11 +7,13 @@
 //! | `piped` | makes such a process a `Node` |
 //! | `verdict` | runs one seed, and confirms a failure with fresh processes |
 //! | `schedule` | runs all seeds in parallel, and prints the results |
+//! | `tinykv` | writes the adapters for TinyKV into a student's checkout |
 
 mod piped;
 mod process;
 mod protocol;
 mod schedule;
+mod tinykv;
 mod verdict;
 
 use std::num::NonZero;
@@ -19,7 +21,7 @@ use std::ops::RangeInclusive;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::{Parser, value_parser};
+use clap::{Parser, Subcommand, value_parser};
 use raftkv_node::internal::{CASES, Case, Setup, parse_seeds};
 
 use crate::process::{Process, Program, TIMEOUT_SECS};
@@ -37,8 +39,12 @@ const WRONG_PROGRAM: u8 = 2;
 /// Exits with 0 if all tests pass, with 1 if the Raft is wrong, and with 2 if the program doesn't
 /// speak the protocol.
 #[derive(Parser)]
-#[command(name = "raftcheck", version)]
+#[command(name = "raftcheck", version, disable_help_subcommand = true)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+#[command(subcommand_value_name = "COURSE", subcommand_help_heading = "Courses")]
 struct Options {
+    #[command(subcommand)]
+    course: Option<Course>,
     /// Only run the tests whose names contain one of these words, e.g. 2b. A whole name, e.g.
     /// figure_8, only means that test
     #[arg(value_name = "FILTER")]
@@ -71,6 +77,12 @@ struct Options {
     command: Vec<String>,
 }
 
+#[derive(Subcommand)]
+enum Course {
+    /// Write the adapter for a TinyKV solution into its repository, and print how to build and run it
+    Tinykv(tinykv::Options),
+}
+
 fn main() -> ExitCode {
     match run(&Options::parse()) {
         Ok(code) => ExitCode::from(code),
@@ -82,6 +94,11 @@ fn main() -> ExitCode {
 }
 
 fn run(options: &Options) -> Result<u8, String> {
+    if let Some(Course::Tinykv(options)) = &options.course {
+        schedule::print(&tinykv::install(options)?);
+        return Ok(0);
+    }
+
     let mut cases = select(options)?;
     if options.list {
         cases.iter().for_each(|case| schedule::print(case.name));

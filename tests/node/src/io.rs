@@ -23,6 +23,9 @@ pub struct Io<N: Node> {
     pub(super) outage: Option<Outage>,
     /// Set once the power has failed.
     pub(super) disk_at_outage: Option<Disk>,
+    /// Whether an outage only restarts the node after its call, and whether that is due.
+    pub(super) keeps_power: bool,
+    pub(super) must_restart: bool,
     /// Set by a node that is another program, if that has failed.
     pub(super) broken: Option<Broken>,
 }
@@ -43,7 +46,20 @@ pub(super) enum Outage {
 impl<N: Node> Io<N> {
     pub(super) fn new(id: u64, nodes: u64, log_limit: Option<u64>, rng: Rng) -> Io<N> {
         let (disk, sent, replies, outage, disk_at_outage, broken) = Default::default();
-        Io { id, nodes, rng, log_limit, disk, sent, replies, outage, disk_at_outage, broken }
+        Io {
+            id,
+            nodes,
+            rng,
+            log_limit,
+            disk,
+            sent,
+            replies,
+            outage,
+            disk_at_outage,
+            keeps_power: false,
+            must_restart: false,
+            broken,
+        }
     }
 
     /// Returns this node's id. Nodes are numbered from 1.
@@ -144,6 +160,9 @@ impl<N: Node> Io<N> {
 
     pub(super) fn cut_power(&mut self) {
         self.outage = None;
-        self.disk_at_outage = Some(self.disk.clone());
+        self.must_restart = true;
+        if !self.keeps_power {
+            self.disk_at_outage = Some(self.disk.clone());
+        }
     }
 }

@@ -10,7 +10,7 @@ use fastrand::Rng;
 use super::clients::Retries;
 use super::io::Outage;
 use super::net::Rates;
-use super::trial::Setup;
+use super::trial::{Setup, Spared};
 use super::watch::Watch;
 use super::world::World;
 use super::{Checked, Node, Op, answers};
@@ -23,6 +23,7 @@ pub(super) struct Plan {
     pub(super) keys: usize,
     pub(super) log_limit: Option<u64>,
     pub(super) setup: Setup,
+    pub(super) spared: Spared,
     pub(super) watch: Watch,
     pub(super) steps: Vec<Step>,
 }
@@ -76,8 +77,9 @@ pub(super) enum Step {
 
 impl Plan {
     pub(super) fn run<N: Node>(&self) -> (World<N>, Checked) {
-        let world =
+        let mut world =
             World::new(self.nodes, self.seed, self.log_limit, self.setup, self.watch.clone());
+        world.spare(self.spared);
         let rng = Rng::with_seed(!self.seed);
         let mut run = Run {
             world,
@@ -113,6 +115,7 @@ impl<N: Node> Run<N> {
                 self.ask(nodes, |world| Op::Append { key: key(0), value: token(world) })?;
             }
             Step::Read(ref nodes) => self.ask(nodes, |_| Op::Get { key: key(0) })?,
+            Step::RepeatRequest(_) | Step::RepeatMessages(..) if world.spared.repeats => {}
             Step::RepeatRequest(age) => self.repeat_request(age)?,
 
             Step::Partition(ref side) => self.partition(side.clone()),

@@ -11,7 +11,7 @@ pub(super) const PROGRESS: &str = "A connected majority makes progress";
 pub(super) const STABILITY: &str = "An idle cluster keeps its leader (§5.2)";
 pub(super) const AGREEMENT: &str = "All nodes reach the same commit index";
 
-const HOW_LINES_MAX: usize = 8;
+const HOW_LINES_MAX: usize = 40;
 const FAULTS_MAX: usize = 12;
 
 /// A report shows this many entries on each side of the one that it is about.

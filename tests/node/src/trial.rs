@@ -23,6 +23,15 @@ pub struct Setup {
     pub ignores_status: bool,
 }
 
+/// The faults that TinyKV's own tests never inject, and whether a run goes without each.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Spared {
+    /// No message or request arrives a second time.
+    pub(super) repeats: bool,
+    /// A node only stops between two calls, and its files keep their unsynced changes.
+    pub(super) power_loss: bool,
+}
+
 /// A run that has ended.
 pub struct Trial<N: Node> {
     case: &'static Case,
@@ -124,6 +133,24 @@ impl<N: Node> Trial<N> {
             }
         });
         shortest
+    }
+
+    /// Names the faults that this failure needs, as far as TinyKV's own tests never inject them.
+    /// `whole` is the run that this one was shrunk from, if any. It may fail in more ways.
+    pub fn needed_faults(&self, whole: Option<&Trial<N>>) -> Option<&'static str> {
+        let passes_without = |repeats, power_loss| {
+            [self].into_iter().chain(whole).all(|trial| {
+                let plan = Plan { spared: Spared { repeats, power_loss }, ..trial.plan.clone() };
+                Trial::<N>::of(self.case, plan).broken.is_none()
+            })
+        };
+        passes_without(true, true).then(|| {
+            match (passes_without(true, false), passes_without(false, true)) {
+                (true, false) => "repeated messages",
+                (false, true) => "power loss",
+                _ => "repeated messages and power loss",
+            }
+        })
     }
 
     /// Lists what this run couldn't check, each with the reason.

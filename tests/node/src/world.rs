@@ -14,7 +14,7 @@ use super::net::{MESSAGES_PER_TICK_MAX, Net, Rates};
 use super::report::PROGRESS;
 use super::safety::Safety;
 use super::trace::{Envelope, Event, Trace};
-use super::trial::Setup;
+use super::trial::{Setup, Spared};
 use super::watch::{CurrentCall, Watch};
 use super::{Broken, Checked, Io, Node, Op, Status, TICK, names, panics};
 use raftkv_check::time::Time;
@@ -39,6 +39,7 @@ pub(super) struct World<N: Node> {
     pub(super) trace: Trace<N::Message>,
     pub(super) delivered: usize,
     pub(super) setup: Setup,
+    pub(super) spared: Spared,
     watch: Watch,
     hosts: Vec<Host<N>>,
     queue: BinaryHeap<Reverse<(Time, Due)>>,
@@ -89,6 +90,7 @@ impl<N: Node> World<N> {
             trace: Trace { events: Vec::new(), messages: Vec::new(), naming: Naming::default() },
             delivered: 0,
             setup,
+            spared: Spared::default(),
             watch,
             hosts,
             queue: timers.map(|due| Reverse((rng.u64(..TICK), due))).collect(),
@@ -149,6 +151,11 @@ impl<N: Node> World<N> {
 
 /// # Faults
 impl<N: Node> World<N> {
+    pub(super) fn spare(&mut self, spared: Spared) {
+        self.spared = spared;
+        self.hosts.iter_mut().for_each(|host| host.io.keeps_power = spared.power_loss);
+    }
+
     /// Starts a node, unless it is running, and connects it.
     pub(super) fn start(&mut self, id: u64) -> Checked {
         if std::mem::take(&mut self.host_mut(id).is_unplugged) {
@@ -170,7 +177,14 @@ impl<N: Node> World<N> {
     }
 
     pub(super) fn crash(&mut self, id: u64) {
-        let how = match &self.hosts[id as usize - 1].io.disk.lose_power(&mut self.rng)[..] {
+        let disk = &mut self.hosts[id as usize - 1].io.disk;
+        if self.spared.power_loss {
+            // This draws the same numbers, so that the rest of the run changes little.
+            disk.clone().lose_power(&mut self.rng);
+            return self.stop(id, "killed".to_owned());
+        }
+
+        let how = match &disk.lose_power(&mut self.rng)[..] {
             [] => "power loss".to_owned(),
             files => format!("power loss, with unsynced changes to {}", words::list(files)),
         };
@@ -417,8 +431,13 @@ impl<N: Node> World<N> {
             }
         }
 
-        let Some(disk) = disk_at_outage else { return Ok(()) };
-        self.host_mut(id).io.disk = disk;
+        let io = &mut self.host_mut(id).io;
+        if !std::mem::take(&mut io.must_restart) {
+            return Ok(());
+        }
+        if let Some(disk) = disk_at_outage {
+            io.disk = disk;
+        }
         self.crash(id);
         self.start(id)
     }
@@ -428,10 +447,13 @@ impl<N: Node> World<N> {
         let passes = self.filters.iter_mut().all(|filter| filter(from, to, &message));
         let copies = if passes && self.is_reachable(from) { self.net.copies(from, to) } else { 0 };
 
-        for _ in 0..copies.max(1) {
+        for copy in 0..copies.max(1) {
             if copies > 0 {
-                let due = Due::Message(self.trace.messages.len());
-                self.queue.push(Reverse((self.now + self.net.delay(), due)));
+                let time = self.now + self.net.delay();
+                if copy > 0 && self.spared.repeats {
+                    break;
+                }
+                self.queue.push(Reverse((time, Due::Message(self.trace.messages.len()))));
             }
             let message = Rc::clone(&message);
             self.trace.messages.push(Envelope { from, to, message, is_dropped: copies == 0 });

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `protocol` | the lines that a program reads and writes |
 //! | `process` | one running copy of the program, and all the ways in which it can fail to reply |
+//! | `scratch` | the folder for its temporary files |
 //! | `piped` | makes such a process a `Node` |
 //! | `verdict` | runs one seed, and confirms a failure with fresh processes |
 //! | `schedule` | runs all seeds in parallel, and prints the results |
@@ -13,6 +14,7 @@ mod piped;
 mod process;
 mod protocol;
 mod schedule;
+mod scratch;
 mod tinykv;
 mod verdict;
 
@@ -25,6 +27,7 @@ use clap::{Parser, Subcommand, value_parser};
 use raftkv_node::internal::{CASES, Case, Setup, parse_seeds};
 
 use crate::process::{Process, Program, TIMEOUT_SECS};
+use crate::scratch::Scratch;
 use crate::verdict::Subject;
 
 /// The exit codes.
@@ -107,7 +110,9 @@ fn run(options: &Options) -> Result<u8, String> {
 
     let runs_once = options.seeds.as_ref().is_some_and(|seeds| seeds.start() == seeds.end());
     let timeout = Duration::from_secs(options.timeout);
-    let program = Program { words: options.command.clone(), timeout, shows_errors: runs_once };
+    let scratch = Scratch::new().map_err(|why| format!("can't make a temporary folder: {why}"))?;
+    let (words, folder) = (options.command.clone(), scratch.path().to_owned());
+    let program = Program { words, timeout, shows_errors: runs_once, folder };
     let (_, hello) = Process::start(&program).map_err(|why| format!("the program {}", why.how))?;
 
     let mut left_out = Vec::new();

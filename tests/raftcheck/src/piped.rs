@@ -102,11 +102,17 @@ impl Piped {
     fn try_call(&mut self, call: &Call<'_>, io: &mut Io<Self>) -> Result<(), Trouble> {
         let mut process = self.process.take().map_or_else(|| self.pool.take(), Ok)?;
         let skipped = Some(std::mem::take(&mut self.skipped)).filter(|count| *count > 0);
-        let Reply { effects, status, idle, error } = process.call(&Line { call, skipped })?;
-        if let Some(error) = error {
+        let Reply { effects, status, idle, error, promise } =
+            process.call(&Line { call, skipped })?;
+        let [error, promise] = [error, promise].map(|it| it.filter(|it| !it.trim().is_empty()));
+        if error.is_some() || promise.is_some() {
+            let error = error.unwrap_or_default();
+            // Only a run that fails leaks its few bytes.
+            let promise =
+                promise.map_or(PANIC, |it| raftkv_check::child::printable(it.trim()).leak());
             let lines: Vec<String> = error.lines().map(raftkv_check::child::printable).collect();
             let how = format!("fails in `{}`:\n{}", call.name(), lines.join("\n"));
-            return Err(Trouble { promise: PANIC, how });
+            return Err(Trouble { promise, how });
         }
 
         self.process = Some(process);

@@ -4,12 +4,14 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, ErrorKind, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use raftkv_check::child::{ProcessGroup, describe_output, printable};
 use raftkv_node::internal::HANG;
 use serde::de::DeserializeOwned;
+use tempfile::TempDir;
 
 use crate::protocol::{Call, Hello, Line, VERSION};
 
@@ -31,6 +33,8 @@ pub(crate) struct Program {
     pub(crate) timeout: Duration,
     /// Whether its standard error is ours, instead of a file.
     pub(crate) shows_errors: bool,
+    /// Each process gets its `TMPDIR` in here.
+    pub(crate) folder: PathBuf,
 }
 
 /// Why there is no valid reply.
@@ -50,6 +54,7 @@ pub(crate) struct Process {
     errors: Option<File>,
     timeout: Duration,
     line: Vec<u8>,
+    _folder: TempDir,
 }
 
 impl Process {
@@ -82,7 +87,8 @@ impl Process {
     fn spawn(program: &Program) -> io::Result<Process> {
         let ((input, stdin), (output, stdout)) = (UnixStream::pair()?, UnixStream::pair()?);
         let mut command = Command::new(&program.words[0]);
-        command.args(&program.words[1..]);
+        let _folder = TempDir::new_in(&program.folder)?;
+        command.args(&program.words[1..]).env("TMPDIR", _folder.path());
         command.stdin(OwnedFd::from(stdin)).stdout(OwnedFd::from(stdout));
 
         let mut errors = None;
@@ -92,8 +98,15 @@ impl Process {
         }
 
         let (group, output) = (ProcessGroup::spawn(&mut command)?, BufReader::new(output));
-        let mut process =
-            Process { group, input, output, errors, timeout: Duration::ZERO, line: Vec::new() };
+        let mut process = Process {
+            group,
+            input,
+            output,
+            errors,
+            timeout: Duration::ZERO,
+            line: Vec::new(),
+            _folder,
+        };
         process.set_timeout(2 * program.timeout)?;
         Ok(process)
     }

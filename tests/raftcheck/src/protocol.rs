@@ -69,6 +69,7 @@ pub(crate) struct Reply {
     pub(crate) status: Option<NodeStatus>,
     pub(crate) idle: Option<u64>,
     pub(crate) error: Option<String>,
+    pub(crate) promise: Option<String>,
 }
 
 #[derive(Deserialize)]

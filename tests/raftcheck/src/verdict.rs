@@ -69,7 +69,12 @@ impl Judge<'_> {
         match second.broken() {
             Some(HANG | PROTOCOL) => failed(&second, &advice),
             None if first.is_same(&second) => passed(),
-            Some(_) if first.is_same(&second) => failed(&self.shrink(second), &advice),
+            Some(_) if first.is_same(&second) => {
+                let shrunk = self.shrink(second);
+                let needed = self.usual.lend(|| shrunk.needed_faults(Some(&first)));
+                let note = needed.map(|faults| format!("\nnote: this run passes without its {faults}, which TinyKV's own tests never inject. A Raft must tolerate them all the same"));
+                failed(&shrunk, &(advice + &note.unwrap_or_default()))
+            }
             _ => self.explain_difference(&first, &second, &advice),
         }
     }

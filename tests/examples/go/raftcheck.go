@@ -148,7 +148,13 @@ func (io *Io[M]) Unknown(id int) {
 	io.do("unknown", effect[M]{ID: &id})
 }
 
+// A call with this many effects is in an endless loop, and a panic shows where.
+const effectsMax = 100_000
+
 func (io *Io[M]) do(name string, fields effect[M]) {
+	if len(io.effects) >= effectsMax {
+		panic(fmt.Sprintf("one call has more than %d effects", effectsMax))
+	}
 	io.effects = append(io.effects, Encode(map[string]effect[M]{name: fields}))
 }
 

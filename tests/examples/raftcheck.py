@@ -4,6 +4,7 @@ Copy this file next to your own. It needs Python 3.10 or later, and nothing else
 whole Raft that uses it, and docs/raftcheck.md is the manual.
 """
 
+import faulthandler
 import json
 import random
 import sys
@@ -13,6 +14,9 @@ from base64 import b64decode, b64encode
 from typing import Generic, Literal, TypedDict, TypeVar
 
 Role = Literal["follower", "pre_candidate", "candidate", "leader"]
+
+# A call with more effects is in an endless loop.
+EFFECTS_MAX = 100_000
 
 # What nodes send to each other: anything that json.dumps takes.
 Message = TypeVar("Message")
@@ -88,6 +92,8 @@ class Io(Generic[Message]):
         self._do("unknown", id=id)
 
     def _do(self, effect: str, **fields: object) -> None:
+        if len(self.effects) == EFFECTS_MAX:
+            raise RuntimeError("one call has effects without end")
         self.effects.append(json.dumps({effect: fields}))
 
 
@@ -155,6 +161,7 @@ class Store:
 
 def serve(kind: type[Node[Message]]) -> None:
     """Answers the calls on standard input until it ends. Print your own output to standard error."""
+    faulthandler.enable()
     sys.stdin.readline()
     hello = {
         "protocol": 1,
@@ -172,8 +179,8 @@ def serve(kind: type[Node[Message]]) -> None:
             effects, status = ",".join(node.io.effects), json.dumps(node.status())
             idle = max(0, node.idle_ticks())
             node.io.effects.clear()
-        except Exception:  # noqa: BLE001, since the suite reports any mistake of the node
-            _reply(json.dumps({"error": traceback.format_exc(limit=-2)}))
+        except (Exception, SystemExit):  # noqa: BLE001, since the suite reports any mistake of the node
+            _reply(json.dumps({"error": traceback.format_exc()}))
         else:
             _reply(f'{{"effects":[{effects}],"status":{status},"idle":{idle}}}')
 

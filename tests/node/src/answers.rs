@@ -18,7 +18,7 @@ pub(super) fn check(calls: &[Call]) -> Checked {
         keys.entry(call.op.key()).or_default().push(call);
     }
     let broken = keys.values().filter_map(|calls| check_key(calls).err());
-    broken.min_by_key(|broken| broken.shown_until).map_or(Ok(()), Err)
+    broken.min_by_key(|broken| broken.shown_events).map_or(Ok(()), Err)
 }
 
 fn check_key(calls: &[&Call]) -> Checked {
@@ -116,9 +116,9 @@ impl<'a> Model for Key<'a> {
 fn explain(calls: &[&Call], earlier: &[&Call], wrong: &Call) -> Broken {
     let (end, result) = wrong.done().expect("only answers are wrong");
     let result = result.unwrap_or_default();
-    let broken = |promise, why: String, time| Broken {
-        shown_until: Some(end.time.max(time)),
-        ..Broken::new(promise, format!("{}\n{why}", describe(wrong)))
+    let broken = |promise, why: String, events| Broken {
+        shown_events: Some(end.events.max(events)),
+        ..Broken::new(promise, format!("{}\n{why}", describe(wrong))).in_call()
     };
     let linearizability = |why| broken("Answers are linearizable (§8)", why, 0);
 
@@ -142,7 +142,7 @@ fn explain(calls: &[&Call], earlier: &[&Call], wrong: &Call) -> Broken {
                     refusal.node,
                     call.op
                 );
-                return broken(NOT_APPLIED, why, refusal.time);
+                return broken(NOT_APPLIED, why, refusal.events);
             }
             (count, None) => {
                 let why = format!("so `{}` was executed {count} times", call.op);

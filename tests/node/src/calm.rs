@@ -98,7 +98,7 @@ impl<N: Node> Run<N> {
                  Does the leader send heartbeats, and does each one restart its follower's timer?",
                 self.world.now / 1000
             );
-            return Err(Broken::new(STABILITY, how));
+            return Err(Broken::new(STABILITY, how).in_call());
         }
 
         self.world.check_traffic(first, count_max, &format!("in {ticks} idle ticks"))

@@ -48,6 +48,7 @@ pub const CASES: &[Case] = &[
     case("returning_leader", 40, Draft::returning_leader),
     case("old_replies", 20, Draft::old_replies),
     case("old_read_replies", 20, Draft::old_read_replies),
+    case("old_forwarded_reads", 10, Draft::old_forwarded_reads),
     case("vote_in_known_term", 20, Draft::vote_in_known_term),
     case("churn", 40, Draft::churn),
     case("one_node", 10, |it| it.small(1)),
@@ -324,6 +325,25 @@ impl Draft {
         // The latest messages would tell it what it has missed.
         let old = Step::RepeatMessages(reader, self.rng.usize(1..10)..50);
         self.add([Step::Start(reader), old.clone(), Step::Read(vec![reader]), old]);
+    }
+
+    /// Asks a deposed leader to read, and gives it the reads that its followers once forwarded, with
+    /// the replies that confirmed them. Those must not confirm the new read (etcd's issue 20418).
+    fn old_forwarded_reads(&mut self) {
+        let nodes = self.shuffled();
+        let old = nodes[0];
+        let read_again = [Step::Read(vec![old]), Step::RepeatMessages(old, 0..1000)];
+        self.add([Step::Hurry(old), Step::Serve, Step::Read(self.all())]);
+        self.wait(50);
+
+        // With its clock running, a leader may notice that it has lost its majority.
+        self.add([Step::Partition(vec![old]), Step::Stall(old, 1000), Step::Wait(300)]);
+        self.add([Step::Write(nodes[1..].to_vec()), Step::WaitDone]);
+        self.add(read_again.clone());
+
+        // The others may have been slow to elect its successor.
+        self.add([Step::Serve]);
+        self.add(read_again);
     }
 
     /// Lets voters learn a term from a candidate that they refuse, so a vote is all they then save.

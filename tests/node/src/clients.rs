@@ -35,6 +35,8 @@ pub(super) struct End {
     pub(super) answer: Answer,
     pub(super) node: u64,
     pub(super) time: Time,
+    /// The number of events up to and including the answer.
+    pub(super) events: usize,
     /// Like [`Call::invoked`].
     pub(super) moment: u64,
 }
@@ -136,7 +138,13 @@ impl Clients {
         })
     }
 
-    pub(super) fn on_answer(&mut self, time: Time, node: u64, id: u64, answer: Answer) -> Checked {
+    pub(super) fn on_answer(
+        &mut self,
+        (time, events): (Time, usize),
+        node: u64,
+        id: u64,
+        answer: Answer,
+    ) -> Checked {
         let at = self.call_of(node, id)?;
         let call = &mut self.calls[at];
         if let (Some(refusal), Answer::Done(_)) = (call.refusal(), &answer)
@@ -173,7 +181,7 @@ impl Clients {
 
         if is_settled {
             self.moment += 1;
-            call.end = Some(End { answer, node, time, moment: self.moment });
+            call.end = Some(End { answer, node, time, events, moment: self.moment });
         } else if let Some(retry) = self.retries.iter_mut().find(|it| it.call == at && is_latest) {
             let pause = if hint.is_some() { 0 } else { TICK.max(self.timeout / 10) };
             *retry = Retry { call: at, time: time + pause, node: hint };

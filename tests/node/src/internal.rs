@@ -2,7 +2,8 @@
 
 pub use crate::cases::{CASES, Case, SAME_RUN};
 pub use crate::suite::parse_seeds;
-pub use crate::trial::{Setup, Trial};
+pub use crate::traffic::ENDLESS;
+pub use crate::trial::{REPETITION, Setup, Trial};
 pub use crate::watch::HANG;
 pub use crate::world::PANIC;
 use crate::{Broken, Io, Node};

@@ -8,7 +8,7 @@ use std::ops::Range;
 use fastrand::Rng;
 
 use super::disk::{Change, Disk};
-use super::net::MESSAGES_PER_TICK_MAX;
+use super::traffic::{ENDLESS, MESSAGES_PER_TICK_MAX};
 use super::{Answer, Broken, Node};
 
 /// All that a [`Node`] can do. The power can fail between any two of these calls.
@@ -26,7 +26,7 @@ pub struct Io<N: Node> {
     /// Whether an outage only restarts the node after its call, and whether that is due.
     pub(super) keeps_power: bool,
     pub(super) must_restart: bool,
-    /// Set by a node that is another program, if that has failed.
+    /// Set if the current call has broken a promise.
     pub(super) broken: Option<Broken>,
 }
 
@@ -89,7 +89,15 @@ impl<N: Node> Io<N> {
     pub fn send(&mut self, to: u64, message: N::Message) {
         let nodes = self.nodes;
         assert!((1..=nodes).contains(&to), "there is no node {to}; the ids are 1 to {nodes}");
-        assert!(self.sent.len() < MESSAGES_PER_TICK_MAX, "one call sends messages without end");
+        if self.sent.len() == MESSAGES_PER_TICK_MAX {
+            let how = format!(
+                "n{} sends more than {MESSAGES_PER_TICK_MAX} messages in one call, such as {message:?}",
+                self.id
+            );
+            self.broken = Some(Broken::new(ENDLESS, how));
+            // Nothing else would end the node's loop.
+            panic!("one call sends messages without end");
+        }
 
         if self.spend_call() {
             self.sent.push((to, message));

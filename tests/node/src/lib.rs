@@ -7,8 +7,8 @@
 //! | `world`, `net` | run the nodes, event by event |
 //! | `clients` | send and retry requests |
 //! | `safety`, `answers` | check Figure 3 and linearizability |
-//! | `watch` | notices a call that hangs |
-//! | `trace`, `naming`, `report` | keep what has happened, and explain a failure |
+//! | `watch`, `traffic` | notice a call that hangs, and messages that never end |
+//! | `trace`, `naming`, `clues`, `report` | keep what has happened, and explain a failure |
 //! | `cluster` | scripted tests |
 //! | `plan`, `calm` | the steps of a random test, and what it demands once the faults have ended |
 //! | `cases`, `trial`, `suite` | the tests by name, one run with its shrinking, and the seeds |
@@ -23,6 +23,7 @@ mod answers;
 mod calm;
 mod cases;
 mod clients;
+mod clues;
 mod cluster;
 mod disk;
 #[doc(hidden)]
@@ -37,6 +38,7 @@ mod request;
 mod safety;
 mod suite;
 mod trace;
+mod traffic;
 mod trial;
 mod watch;
 mod world;
@@ -100,15 +102,21 @@ struct Broken {
     promise: &'static str,
     /// Which node has done what.
     how: String,
-    /// When the page should end, if that is before the end of the run.
-    shown_until: Option<Time>,
+    /// How many events the report and the page cover, if not all.
+    shown_events: Option<usize>,
+    /// Whether the last of these has broken it, and not a wait or the test itself.
+    is_in_call: bool,
     /// The index of the entry that `how` is about.
     entry: Option<u64>,
 }
 
 impl Broken {
     fn new(promise: &'static str, how: String) -> Broken {
-        Broken { promise, how, shown_until: None, entry: None }
+        Broken { promise, how, shown_events: None, is_in_call: false, entry: None }
+    }
+
+    fn in_call(self) -> Broken {
+        Broken { is_in_call: true, ..self }
     }
 
     fn about(self, entry: u64) -> Broken {

@@ -7,10 +7,6 @@ use fastrand::Rng;
 use super::TICK;
 use raftkv_check::time::Time;
 
-/// Most Rafts need a few hundred. One that pipelines single entries, as raft-rs does by default,
-/// sends its backlog again after each rejection, and can need several thousand.
-pub(super) const MESSAGES_PER_TICK_MAX: usize = 50_000;
-
 /// What happens to messages, in percent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Rates {

@@ -1,10 +1,12 @@
 //! Explains a failed run in a few lines, and writes its page.
 
+use super::clues;
 use super::trace::Event;
+use super::traffic::ENDLESS;
 use super::world::World;
 use super::{Broken, Node, Status, names};
 use raftkv_record::page;
-use raftkv_record::words::shorten;
+use raftkv_record::words::{clip, shorten};
 use raftkv_record::{Recorder, Trigger};
 
 pub(super) const PROGRESS: &str = "A connected majority makes progress";
@@ -12,6 +14,7 @@ pub(super) const STABILITY: &str = "An idle cluster keeps its leader (§5.2)";
 pub(super) const AGREEMENT: &str = "All nodes reach the same commit index";
 
 const HOW_LINES_MAX: usize = 40;
+const PAGE_HOW_LINES_MAX: usize = 8;
 const FAULTS_MAX: usize = 12;
 
 /// A report shows this many entries on each side of the one that it is about.
@@ -30,7 +33,7 @@ pub(super) fn report<N: Node>(
     broken: &Broken,
     advice: &str,
 ) -> String {
-    let end = broken.shown_until.unwrap_or(world.now);
+    let end = broken.shown_events.unwrap_or(world.trace.events.len());
     let mut lines = vec![format!("broken: {}", broken.promise)];
     let how = shorten(
         broken.how.lines().map(|line| format!("  {line}")).collect(),
@@ -38,8 +41,22 @@ pub(super) fn report<N: Node>(
         "lines",
     );
     lines.extend(how.clone());
+
+    let is_endless = broken.promise == ENDLESS;
+    let message =
+        (broken.is_in_call && !is_endless).then(|| clues::last_message(world, end)).flatten();
+    if let Some(it) = &message {
+        lines.push(format!("message: {}:", it.sentence));
+        lines.push(clip(format!("  {}", it.text)));
+    }
     if [PROGRESS, STABILITY, AGREEMENT].contains(&broken.promise) {
         lines.extend(world.ids().into_iter().map(|id| describe(world, id)));
+    }
+    if is_endless || [PROGRESS, AGREEMENT].contains(&broken.promise) {
+        let mut requests = clues::last_exchanges(world);
+        requests.extend(clues::last_attempt(world).filter(|_| !is_endless).into_iter().flatten());
+        lines.extend((!requests.is_empty()).then(|| "last requests:".to_owned()));
+        lines.extend(requests.into_iter().map(clip));
     }
     if let Some(entry) = broken.entry {
         lines.push(format!("logs around entry {entry}, as index@term:"));
@@ -51,7 +68,7 @@ pub(super) fn report<N: Node>(
     }
 
     let mut faults = Vec::new();
-    for event in world.trace.until(end) {
+    for event in &world.trace.events[..end] {
         match event {
             (_, Event::Fault { .. } | Event::Stopped { .. }) => {
                 faults.push(format!("  {}", world.trace.describe(event)));
@@ -67,9 +84,12 @@ pub(super) fn report<N: Node>(
     lines.extend(shorten(faults, FAULTS_MAX, "more"));
 
     let recorder = Recorder::default();
-    world.trace.record(&recorder, &world.clients.calls, end, EVENTS_MAX);
-    recorder
-        .foreign_violated(&format!("Broken: {}.{}", broken.promise, how.concat()), broken.entry);
+    let marked = message.as_ref().map(|it| it.event);
+    let number = world.trace.record(&recorder, &world.clients.calls, end, EVENTS_MAX, marked);
+    let how = shorten(how, PAGE_HOW_LINES_MAX, "lines").concat();
+    let when = message.map(|it| format!("; {}:", it.sentence)).filter(|_| number.is_some());
+    let what = format!("Broken: {}.{how}{}", broken.promise, when.unwrap_or_default());
+    recorder.foreign_violated(&what, broken.entry, number);
     let run = recorder.data(&format!("Seed {} of {test}", world.seed), ABOUT);
 
     let nodes = world.ids().len();

@@ -34,8 +34,9 @@ macro_rules! suite {
             many_partitions_many_clients_2b persist_one_client_2b persist_concurrent_2b
             persist_concurrent_unreliable_2b persist_partition_2b persist_partition_unreliable_2b
             deposed_leader figure_8 figure_8_unreliable rival_candidates acknowledged_writes
-            returning_leader old_replies old_read_replies vote_in_known_term churn
-            one_node two_nodes four_nodes few_messages_while_idle stable_leader same_seed_same_run
+            returning_leader old_replies old_read_replies old_forwarded_reads vote_in_known_term
+            churn one_node two_nodes four_nodes few_messages_while_idle stable_leader
+            same_seed_same_run
         }
     };
     ($node:ty, snapshots) => {
@@ -92,7 +93,10 @@ fn run_seeds<N: Node>(
         } else if runs_once {
             return Err(trial.report(""));
         } else if trial.is_same(&trial.again()) {
-            return Err(trial.shrunk().unwrap_or(trial).report(&how_to_repeat(case, seed, setup)));
+            return Err(trial
+                .shrunk(|| false)
+                .unwrap_or(trial)
+                .report(&how_to_repeat(case, seed, setup)));
         } else {
             return Err(trial.report(&format!(
                 ". It won't repeat this run, since the node isn't deterministic: see {SAME_RUN}"

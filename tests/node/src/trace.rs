@@ -9,10 +9,14 @@ use raft::{LogId, NodeId};
 
 use super::clients::Call;
 use super::naming::Naming;
+use super::traffic::Origin;
 use super::{Answer, Status};
 use raftkv_check::time::Time;
 use raftkv_record::view::{ServerView, TermsView};
 use raftkv_record::{Recorder, Trigger};
+
+/// A page leaves out the rest of a flood, until they arrive.
+const SHOWN_PER_CALL_MAX: usize = 100;
 
 pub(super) struct Trace<M> {
     pub(super) events: Vec<(Time, Event)>,
@@ -25,6 +29,10 @@ pub(super) struct Envelope<M> {
     pub(super) from: u64,
     pub(super) to: u64,
     pub(super) message: Rc<M>,
+    pub(super) sent_at: Time,
+    pub(super) origin: Origin,
+    /// It goes back to the sender of the message that has caused it, which was no reply itself.
+    pub(super) is_reply: bool,
     /// The network has dropped it right away.
     pub(super) is_dropped: bool,
 }
@@ -44,9 +52,9 @@ impl<M: Debug> Trace<M> {
         self.naming.name(&envelope.message)
     }
 
-    /// Returns the last status that a node has had up to `end`.
-    pub(super) fn status(&self, id: u64, end: Time) -> Option<&Status> {
-        self.until(end).iter().rev().find_map(|(_, event)| match event {
+    /// Returns the last status that a node has had in the first `end` events.
+    pub(super) fn status(&self, id: u64, end: usize) -> Option<&Status> {
+        self.events[..end].iter().rev().find_map(|(_, event)| match event {
             Event::Step { node, status, .. } if *node == id => status.as_deref(),
             _ => None,
         })
@@ -75,45 +83,60 @@ impl<M: Debug> Trace<M> {
         format!("at {} ms, {what}", time / 1000)
     }
 
-    pub(super) fn until(&self, end: Time) -> &[(Time, Event)] {
-        &self.events[..self.events.partition_point(|(time, _)| *time <= end)]
+    /// Returns the number of events up to a time.
+    pub(super) fn count_until(&self, end: Time) -> usize {
+        self.events.partition_point(|(time, _)| *time <= end)
     }
 
-    /// Records at most `count` events, which end at `end`.
-    pub(super) fn record(&self, recorder: &Recorder, calls: &[Call], end: Time, count: usize) {
-        let events = self.until(end);
+    /// Records at most `count` of the first `end` events. Returns the recorder's number for the
+    /// message that arrives in the event `marked`.
+    pub(super) fn record(
+        &self,
+        recorder: &Recorder,
+        calls: &[Call],
+        end: usize,
+        count: usize,
+        marked: Option<usize>,
+    ) -> Option<usize> {
+        let events = &self.events[..end];
         let (skipped, shown) = events.split_at(events.len().saturating_sub(count));
         record_outcome(recorder, skipped);
 
         // The recorder numbers only those messages that it gets.
-        let mut numbers = BTreeMap::new();
-        let send = |message: usize, term| {
-            let it = &self.messages[message];
-            let number = recorder.foreign_sent(
-                it.from,
-                it.to,
-                term,
-                &self.kind(it),
-                format!("{:?}", it.message),
-            );
+        let (mut numbers, mut marked_number) = (BTreeMap::new(), None);
+        let add = |it: &Envelope<M>, term, remark: &str| {
+            let text = format!("{remark}{:?}", it.message);
+            recorder.foreign_sent(it.from, it.to, term, &self.kind(it), text)
+        };
+        let send = |it: &Envelope<M>, term| {
+            let number = add(it, term, "");
             if it.is_dropped {
                 recorder.lost_at_once(number);
             }
             number
         };
+        // The page draws an old message as if it were sent when it arrives.
+        let replay = |it: &Envelope<M>| add(it, 0, &format!("(sent at {} ms) ", it.sent_at / 1000));
 
-        for (time, event) in shown {
+        for (position, (time, event)) in (skipped.len()..).zip(shown) {
             recorder.set_time(*time);
             match event {
                 Event::Step { node, trigger, sent, status } => {
                     let trigger = match *trigger {
                         Trigger::Message(it) => {
-                            Trigger::Message(numbers.remove(&it).unwrap_or_else(|| send(it, 0)))
+                            let number =
+                                numbers.remove(&it).filter(|_| !self.messages[it].is_dropped);
+                            let number = number.unwrap_or_else(|| replay(&self.messages[it]));
+                            if marked == Some(position) {
+                                marked_number = Some(number);
+                            }
+                            Trigger::Message(number)
                         }
                         other => other,
                     };
                     let term = status.as_ref().map_or(0, |status| status.term);
-                    numbers.extend(sent.clone().map(|it| (it, send(it, term))));
+                    let sent = sent.start..sent.end.min(sent.start + SHOWN_PER_CALL_MAX);
+                    numbers.extend(sent.clone().map(|it| (it, send(&self.messages[it], term))));
                     let sent: Vec<usize> = sent.clone().map(|it| numbers[&it]).collect();
                     recorder.foreign_step(id(*node), trigger, &sent, status.as_deref().map(view));
                 }
@@ -145,6 +168,7 @@ impl<M: Debug> Trace<M> {
                 }
             }
         }
+        marked_number
     }
 }
 

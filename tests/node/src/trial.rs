@@ -10,6 +10,8 @@ use super::watch::{HANG, Watch};
 use super::world::World;
 use super::{Broken, Node, TICK};
 
+pub const REPETITION: &str = "The same seed gives the same run";
+
 /// Shrinking stops once its runs have had this many events. A time limit wouldn't be repeatable.
 const SHRINK_EVENTS_MAX: usize = 60_000;
 
@@ -78,6 +80,11 @@ impl<N: Node> Trial<N> {
         self.broken.as_ref().map(|broken| broken.promise)
     }
 
+    /// Says which node has broken it, and how.
+    pub fn how(&self) -> &str {
+        self.broken.as_ref().map_or("", |broken| &broken.how)
+    }
+
     /// Describes the failure, and writes its page. `advice` follows the seed.
     pub fn report(&self, advice: &str) -> String {
         let broken = self.broken.as_ref().expect("only failures are reported");
@@ -97,8 +104,8 @@ impl<N: Node> Trial<N> {
         };
         let (at, [one, other]) = self.difference(other).unwrap_or_else(|| (usize::MAX, promises()));
         let how = format!("in one run, {one}\nin another, {other}\n{cause}");
-        let shown_until = self.world.trace.events.get(at).map(|(time, _)| *time);
-        let broken = Broken { shown_until, ..Broken::new("The same seed gives the same run", how) };
+        let shown_events = (at < self.world.trace.events.len()).then(|| at + 1);
+        let broken = Broken { shown_events, ..Broken::new(REPETITION, how) };
         report(self.case.name, &self.world, &broken, advice)
     }
 
@@ -114,14 +121,15 @@ impl<N: Node> Trial<N> {
     }
 
     /// Leaves out steps, as long as the same promise is broken. Returns the shortest such run, if any.
-    pub fn shrunk(&self) -> Option<Trial<N>> {
+    /// `is_late` can end the search early.
+    pub fn shrunk(&self, is_late: impl Fn() -> bool) -> Option<Trial<N>> {
         let (mut shortest, mut events) = (None, 0);
         leave_out(self.plan.steps.clone(), |steps| {
             let tried = Trial::of(self.case, Plan { steps: steps.to_vec(), ..self.plan.clone() });
             events += tried.world.trace.events.len();
 
             // Each hang takes seconds.
-            let is_over = events > SHRINK_EVENTS_MAX || tried.broken() == Some(HANG);
+            let is_over = events > SHRINK_EVENTS_MAX || tried.broken() == Some(HANG) || is_late();
             let is_same = tried.broken() == self.broken();
             if is_same {
                 shortest = Some(tried);

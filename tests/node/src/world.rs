@@ -10,10 +10,11 @@ use raft::RoleKind;
 use super::clients::{Clients, Retries};
 use super::io::Outage;
 use super::naming::Naming;
-use super::net::{MESSAGES_PER_TICK_MAX, Net, Rates};
+use super::net::{Net, Rates};
 use super::report::PROGRESS;
 use super::safety::Safety;
 use super::trace::{Envelope, Event, Trace};
+use super::traffic::{Origin, Traffic};
 use super::trial::{Setup, Spared};
 use super::watch::{CurrentCall, Watch};
 use super::{Broken, Checked, Io, Node, Op, Status, TICK, names, panics};
@@ -37,6 +38,7 @@ pub(super) struct World<N: Node> {
     pub(super) filters: Vec<Filter<N::Message>>,
     pub(super) clients: Clients,
     pub(super) trace: Trace<N::Message>,
+    pub(super) traffic: Traffic,
     pub(super) delivered: usize,
     pub(super) setup: Setup,
     pub(super) spared: Spared,
@@ -44,8 +46,6 @@ pub(super) struct World<N: Node> {
     hosts: Vec<Host<N>>,
     queue: BinaryHeap<Reverse<(Time, Due)>>,
     safety: Safety,
-    /// The number of messages before the current tick.
-    sent_earlier: usize,
     rng: Rng,
 }
 
@@ -61,6 +61,8 @@ pub(super) struct Host<N: Node> {
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Due {
+    /// A message that arrives at once. The deepest comes first.
+    Chased(Reverse<usize>, usize),
     Tick(u64),
     Message(usize),
     Clients,
@@ -88,6 +90,7 @@ impl<N: Node> World<N> {
             filters: Vec::new(),
             clients: Clients::new(setup.timeout(), rng.fork()),
             trace: Trace { events: Vec::new(), messages: Vec::new(), naming: Naming::default() },
+            traffic: Traffic::default(),
             delivered: 0,
             setup,
             spared: Spared::default(),
@@ -95,7 +98,6 @@ impl<N: Node> World<N> {
             hosts,
             queue: timers.map(|due| Reverse((rng.u64(..TICK), due))).collect(),
             safety: Safety::default(),
-            sent_earlier: 0,
             rng,
         }
     }
@@ -281,8 +283,9 @@ impl<N: Node> World<N> {
         if self.trace.messages.is_empty() && self.hosts.len() > 1 {
             how += "\nno node has ever sent a message. Timeouts must count calls of `tick`, not read a clock";
         }
-        let shown_until = Some(since + SHOWN_TIMEOUTS * self.setup.timeout());
-        Err(Broken { shown_until, ..Broken::new(promise, how) })
+        let shown_events =
+            Some(self.trace.count_until(since + SHOWN_TIMEOUTS * self.setup.timeout()));
+        Err(Broken { shown_events, ..Broken::new(promise, how) })
     }
 
     /// Handles the next event up to `end`, and returns whether there was one.
@@ -303,7 +306,7 @@ impl<N: Node> World<N> {
                     self.tick(id)?;
                 }
             }
-            Due::Message(message) => {
+            Due::Message(message) | Due::Chased(_, message) => {
                 let Envelope { from, to, .. } = self.trace.messages[message];
                 match self.net.cuts.contains(&(from, to)) || !self.is_reachable(to) {
                     true => self.record(Event::Lost { message }),
@@ -312,7 +315,7 @@ impl<N: Node> World<N> {
             }
             Due::Clients => {
                 self.queue.push(Reverse((time + TICK, due)));
-                self.sent_earlier = self.trace.messages.len();
+                self.traffic.begin_tick(self.trace.messages.len());
                 self.retry()?;
             }
         }
@@ -386,7 +389,8 @@ impl<N: Node> World<N> {
 
         let broken = match (outcome, io.broken.take()) {
             (Ok(status), None) => {
-                return self.carry_out(id, trigger, status.filter(|_| !self.setup.ignores_status));
+                let status = status.filter(|_| !self.setup.ignores_status);
+                return self.carry_out(id, trigger, status).map_err(Broken::in_call);
             }
             (_, Some(broken)) => broken,
             (Err(panic), None) => {
@@ -395,7 +399,7 @@ impl<N: Node> World<N> {
         };
         let status = before.clone();
         self.record(Event::Step { node: id, trigger, sent: 0..0, status });
-        Err(broken)
+        Err(broken.in_call())
     }
 
     /// Carries out and checks what a node has done in one call.
@@ -412,12 +416,10 @@ impl<N: Node> World<N> {
         let status = host.status.clone();
         if is_changed || trigger != Trigger::Command || !host.io.sent.is_empty() {
             let first = self.trace.messages.len();
-            for (to, message) in std::mem::take(&mut self.host_mut(id).io.sent) {
-                self.send(id, to, Rc::new(message));
-            }
+            let origin = self.send_all(id, trigger);
             let sent = first..self.trace.messages.len();
             self.record(Event::Step { node: id, trigger, sent, status: status.clone() });
-            self.check_traffic(self.sent_earlier, MESSAGES_PER_TICK_MAX, "in one tick")?;
+            self.check_flood(origin)?;
         }
         if is_changed && let Some(status) = status {
             self.safety.check(id, before.as_deref(), &status)?;
@@ -427,7 +429,7 @@ impl<N: Node> World<N> {
             let call = self.clients.call_of(id, request)?;
             self.record(Event::Answered { node: id, id: request, call, answer: answer.clone() });
             if self.clients.calls[call].retries == Retries::Never || !self.net.loses() {
-                self.clients.on_answer(self.now, id, request, answer)?;
+                self.clients.on_answer((self.now, self.trace.events.len()), id, request, answer)?;
             }
         }
 
@@ -442,40 +444,43 @@ impl<N: Node> World<N> {
         self.start(id)
     }
 
-    fn send(&mut self, from: u64, to: u64, message: Rc<N::Message>) {
-        self.trace.naming.learn(&message);
-        let passes = self.filters.iter_mut().all(|filter| filter(from, to, &message));
-        let copies = if passes && self.is_reachable(from) { self.net.copies(from, to) } else { 0 };
-
-        for copy in 0..copies.max(1) {
-            if copies > 0 {
-                let time = self.now + self.net.delay();
-                if copy > 0 && self.spared.repeats {
-                    break;
-                }
-                self.queue.push(Reverse((time, Due::Message(self.trace.messages.len()))));
-            }
-            let message = Rc::clone(&message);
-            self.trace.messages.push(Envelope { from, to, message, is_dropped: copies == 0 });
+    /// Sends the messages of a call, and returns their origin.
+    fn send_all(&mut self, from: u64, trigger: Trigger) -> Origin {
+        let messages = std::mem::take(&mut self.host_mut(from).io.sent);
+        let (mut origin, mut asker) = Default::default();
+        if let (Trigger::Message(number), false) = (trigger, messages.is_empty()) {
+            let cause = &self.trace.messages[number];
+            origin = self.traffic.follow(cause.origin, self.trace.messages.len());
+            asker = (!cause.is_reply).then_some(cause.from);
         }
+
+        for (to, message) in messages {
+            let (message, sent_at, is_reply) = (Rc::new(message), self.now, asker == Some(to));
+            self.send(Envelope { from, to, message, sent_at, origin, is_reply, is_dropped: true });
+        }
+        origin
     }
 
-    /// Fails if more than `count_max` messages were sent from number `first` on.
-    pub(super) fn check_traffic(&self, first: usize, count_max: usize, when: &str) -> Checked {
-        let sent = &self.trace.messages[first..];
-        if sent.len() <= count_max {
-            return Ok(());
+    fn send(&mut self, envelope: Envelope<N::Message>) {
+        let Envelope { from, to, ref message, origin, .. } = envelope;
+        self.trace.naming.learn(message);
+        let passes = self.filters.iter_mut().all(|filter| filter(from, to, message));
+        let copies = if passes && self.is_reachable(from) { self.net.copies(from, to) } else { 0 };
+        if copies == 0 {
+            return self.trace.messages.push(envelope);
         }
 
-        let of = |id| sent.iter().filter(move |it| it.from == id);
-        let busiest = self.ids().into_iter().max_by_key(|id| of(*id).count());
-        let Envelope { from, message, .. } =
-            busiest.and_then(|id| of(id).next_back()).expect("it has sent");
-        let how = format!(
-            "the nodes send more than {count_max} messages {when}. Does every reply cause another message?\n\
-             n{from} sends the most, such as {message:?}"
-        );
-        Err(Broken::new("Messages come to an end", how))
+        for copy in 0..copies {
+            let (number, delay) = (self.trace.messages.len(), self.net.delay());
+            self.queue.push(Reverse(match origin.chased {
+                // A copy of each message would make a chase grow exponentially.
+                _ if copy > 0 && (self.spared.repeats || origin.chased.is_some()) => break,
+                Some(depth) => (self.now, Due::Chased(Reverse(depth), number)),
+                None => (self.now + delay, Due::Message(number)),
+            }));
+            let message = Rc::clone(message);
+            self.trace.messages.push(Envelope { message, is_dropped: false, ..envelope });
+        }
     }
 
     fn record(&mut self, event: Event) {

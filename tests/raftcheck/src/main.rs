@@ -4,12 +4,15 @@
 //! |---|---|
 //! | `protocol` | the lines that a program reads and writes |
 //! | `process` | one running copy of the program, and all the ways in which it can fail to reply |
+//! | `output`, `patience` | what it prints, and how long its call has taken |
 //! | `scratch` | the folder for its temporary files |
 //! | `piped` | makes such a process a `Node` |
-//! | `verdict` | runs one seed, and confirms a failure with fresh processes |
+//! | `verdict` | runs one seed, confirms a failure with fresh processes, and shrinks it |
 //! | `schedule` | runs all seeds in parallel, and prints the results |
 //! | `tinykv` | writes the adapters for TinyKV into a student's checkout |
 
+mod output;
+mod patience;
 mod piped;
 mod process;
 mod protocol;
@@ -25,14 +28,18 @@ use std::time::Duration;
 
 use clap::{Parser, Subcommand, value_parser};
 use raftkv_node::internal::{CASES, Case, Setup, parse_seeds};
+use rustix::process::{Resource, getrlimit, setrlimit};
 
 use crate::process::{Process, Program, TIMEOUT_SECS};
 use crate::scratch::Scratch;
-use crate::verdict::Subject;
+use crate::verdict::{SHRINK_SECS, Subject};
 
 /// The exit codes.
 const WRONG_RAFT: u8 = 1;
 const WRONG_PROGRAM: u8 = 2;
+
+/// Each job needs about 50, and the usual soft limit is 1,024.
+const OPEN_FILES: u64 = 8192;
 
 /// Tests a Raft in any language, with simulated time, partitions, lost messages and power loss
 ///
@@ -40,7 +47,7 @@ const WRONG_PROGRAM: u8 = 2;
 /// docs/raftcheck.md in raftkv's repository.
 ///
 /// Exits with 0 if all tests pass, with 1 if the Raft is wrong, and with 2 if the program doesn't
-/// speak the protocol.
+/// speak the protocol or the machine can't run it.
 #[derive(Parser)]
 #[command(name = "raftcheck", version, disable_help_subcommand = true)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
@@ -72,6 +79,10 @@ struct Options {
     #[arg(long, value_name = "SECONDS", default_value_t = TIMEOUT_SECS)]
     #[arg(value_parser = value_parser!(u64).range(1..=86_400))]
     timeout: u64,
+    /// Stop shrinking a failure after this time
+    #[arg(long, value_name = "SECONDS", default_value_t = SHRINK_SECS)]
+    #[arg(value_parser = value_parser!(u64).range(..=86_400))]
+    shrink_secs: u64,
     /// Print the names of the tests, and run nothing
     #[arg(long)]
     list: bool,
@@ -108,12 +119,13 @@ fn run(options: &Options) -> Result<u8, String> {
         return Ok(0);
     }
 
+    raise_file_limit();
     let runs_once = options.seeds.as_ref().is_some_and(|seeds| seeds.start() == seeds.end());
     let timeout = Duration::from_secs(options.timeout);
     let scratch = Scratch::new().map_err(|why| format!("can't make a temporary folder: {why}"))?;
     let (words, folder) = (options.command.clone(), scratch.path().to_owned());
     let program = Program { words, timeout, shows_errors: runs_once, folder };
-    let (_, hello) = Process::start(&program).map_err(|why| format!("the program {}", why.how))?;
+    let (_, hello) = Process::start(&program).map_err(|why| format!("the program {why}"))?;
 
     let mut left_out = Vec::new();
     if !hello.snapshots && cases.extract_if(.., |case| case.needs_snapshots()).count() > 0 {
@@ -129,12 +141,21 @@ fn run(options: &Options) -> Result<u8, String> {
         has_disk: hello.has_disk,
         ignores_status: options.no_status,
     };
-    let subject = Subject { program, setup, is_fresh: options.fresh || runs_once, runs_once };
+    let (is_fresh, shrink_time) = (options.fresh || runs_once, Duration::from_secs(options.shrink_secs));
+    let subject = Subject { program, setup, is_fresh, runs_once, shrink_time };
 
     // The output of two runs would be mixed.
     let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
     let jobs = if runs_once { 1 } else { options.jobs.map_or(cores, NonZero::get) };
     Ok(schedule::run(&subject, &cases, options.seeds.as_ref(), jobs, left_out))
+}
+
+/// If this fails, the tests go on with fewer jobs.
+fn raise_file_limit() {
+    let mut limit = getrlimit(Resource::Nofile);
+    let wanted = limit.maximum.map_or(OPEN_FILES, |hard| hard.min(OPEN_FILES));
+    limit.current = limit.current.map(|soft| soft.max(wanted));
+    let _ = setrlimit(Resource::Nofile, limit);
 }
 
 /// Returns the tests that the filters choose. A filter that matches nothing is probably mistyped.

@@ -1,13 +1,14 @@
 //! Makes a process a [`Node`]. Each call takes one round trip, since a reply lists its effects in
 //! order, and the simulator can cut the power between any two of them.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::time::Instant;
 
 use raftkv_node::internal::{PANIC, fail, files};
 use raftkv_node::{Answer, Io, Node, Request, Status};
 
-use crate::process::{Process, Program, Trouble};
+use crate::process::{ABANDONED, DEATH, PROTOCOL, Process, Program, Trouble};
 use crate::protocol::{Call, Data, Effect, Line, Message, Reply};
 
 thread_local! {
@@ -20,7 +21,14 @@ pub(crate) struct Pool {
     program: Program,
     /// The processes whose nodes have stopped, or `None` if each node gets a fresh one.
     idle: Option<RefCell<Vec<Process>>>,
+    /// The rest is about the current loan.
+    deadline: Cell<Option<Instant>>,
+    has_started: Cell<bool>,
+    abandoned: Cell<Option<Abandoned>>,
 }
+
+/// Why a run has ended through no fault of a node: a limit of the machine, or a deadline.
+pub(crate) struct Abandoned(pub(crate) String);
 
 pub(crate) struct Piped {
     pool: Rc<Pool>,
@@ -34,25 +42,37 @@ pub(crate) struct Piped {
 
 impl Pool {
     pub(crate) fn new(program: &Program, is_fresh: bool) -> Rc<Pool> {
-        Rc::new(Pool { program: program.clone(), idle: (!is_fresh).then(RefCell::default) })
+        let (program, idle) = (program.clone(), (!is_fresh).then(RefCell::default));
+        let (deadline, has_started, abandoned) = Default::default();
+        Rc::new(Pool { program, idle, deadline, has_started, abandoned })
     }
 
-    /// Lets the nodes that start during `run` use this pool.
-    pub(crate) fn lend<T>(self: &Rc<Pool>, run: impl FnOnce() -> T) -> T {
+    /// Lets the nodes that start during `run` use this pool. After the deadline, all their calls fail.
+    pub(crate) fn lend<T>(
+        self: &Rc<Pool>,
+        deadline: Option<Instant>,
+        run: impl FnOnce() -> T,
+    ) -> Result<T, Abandoned> {
+        self.deadline.set(deadline);
+        self.has_started.set(false);
         CURRENT.set(Some(Rc::clone(self)));
         let result = run();
         CURRENT.set(None);
-        result
+        self.abandoned.take().map_or(Ok(result), Err)
     }
 
     fn take(&self) -> Result<Process, Trouble> {
-        match self.idle.as_ref().and_then(|idle| idle.borrow_mut().pop()) {
-            Some(process) => {
-                process.forget_output();
-                Ok(process)
-            }
-            None => Process::start(&self.program).map(|(process, _)| process),
+        if let Some(mut process) = self.idle.as_ref().and_then(|idle| idle.borrow_mut().pop()) {
+            process.forget_output();
+            return Ok(process);
         }
+
+        // The program has greeted before the first test, and has been told nothing new since.
+        let (process, _) = Process::start(&self.program).map_err(|why| Trouble {
+            promise: ABANDONED,
+            how: format!("needs another process, but the program {why}"),
+        })?;
+        Ok(process)
     }
 }
 
@@ -94,31 +114,28 @@ impl Node for Piped {
 
 impl Piped {
     fn call(&mut self, call: &Call<'_>, io: &mut Io<Self>) {
-        if let Err(Trouble { promise, how }) = self.try_call(call, io) {
-            fail(io, promise, format!("n{} {how}", io.id()));
+        let Err(Trouble { mut promise, how }) = self.try_call(call, io) else { return };
+        let how = format!("n{} {how}", io.id());
+        if promise == ABANDONED {
+            self.pool.abandoned.set(Some(Abandoned(how.clone())));
+        } else if promise == DEATH {
+            // A program that has never started a node has no Raft to blame.
+            promise = if self.pool.has_started.get() { PANIC } else { PROTOCOL };
         }
+        fail(io, promise, how);
     }
 
     fn try_call(&mut self, call: &Call<'_>, io: &mut Io<Self>) -> Result<(), Trouble> {
         let mut process = self.process.take().map_or_else(|| self.pool.take(), Ok)?;
         let skipped = Some(std::mem::take(&mut self.skipped)).filter(|count| *count > 0);
-        let Reply { effects, status, idle, error, promise } =
-            process.call(&Line { call, skipped })?;
-        let [error, promise] = [error, promise].map(|it| it.filter(|it| !it.trim().is_empty()));
-        if error.is_some() || promise.is_some() {
-            let error = error.unwrap_or_default();
-            // Only a run that fails leaks its few bytes.
-            let promise =
-                promise.map_or(PANIC, |it| raftkv_check::child::printable(it.trim()).leak());
-            let lines: Vec<String> = error.lines().map(raftkv_check::child::printable).collect();
-            let how = format!("fails in `{}`:\n{}", call.name(), lines.join("\n"));
-            return Err(Trouble { promise, how });
-        }
+        let Reply { effects, status, idle, .. } =
+            process.call(&Line { call, skipped }, self.pool.deadline.get())?;
+        self.pool.has_started.set(true);
 
         self.process = Some(process);
-        self.idle = idle.unwrap_or(0);
-        self.status = status.map(Status::from).or(self.status.take());
-        effects.into_iter().flatten().try_for_each(|effect| carry_out(effect, io))
+        self.idle = idle;
+        self.status = status.0.or(self.status.take());
+        effects.into_iter().try_for_each(|effect| carry_out(effect.0, io))
     }
 }
 
@@ -141,8 +158,13 @@ fn carry_out(effect: Effect, io: &mut Io<Piped>) -> Result<(), Trouble> {
         Effect::Append { file, data } => io.append(&file, data.0),
         Effect::Remove { file } => io.remove(&file),
         Effect::Sync { file } => io.sync(&file),
-        Effect::Done { id, result } => io.reply(id, Answer::Done(result)),
-        Effect::NotApplied { id, leader } => io.reply(id, Answer::NotApplied { leader }),
+        Effect::Done { id, result } => {
+            // No value is empty.
+            io.reply(id, Answer::Done(result.filter(|it| !it.is_empty())));
+        }
+        Effect::NotApplied { id, leader } => {
+            io.reply(id, Answer::NotApplied { leader: leader.filter(|it| *it > 0) })
+        }
         Effect::Unknown { id } => io.reply(id, Answer::Unknown),
     }
     Ok(())

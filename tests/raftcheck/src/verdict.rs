@@ -1,20 +1,24 @@
-//! Runs one seed, and confirms a failure with fresh processes.
+//! Runs one seed, confirms a failure with fresh processes, and shrinks it.
 //!
 //! A process is normally reused for many nodes, because starting one takes much longer than a run.
 //! If it keeps a global variable from one node to the next, that looks like a mistake in Raft.
 
+use std::cell::RefCell;
 use std::rc::Rc;
+use std::time::{Duration, Instant};
 
-use raftkv_node::internal::{Case, HANG, SAME_RUN, Setup, Trial};
+use raftkv_node::internal::{Case, ENDLESS, HANG, REPETITION, SAME_RUN, Setup, Trial};
 
-use crate::piped::{Piped, Pool};
-use crate::process::{PROTOCOL, Program, TIMEOUT_SECS};
+use crate::piped::{Abandoned, Piped, Pool};
+use crate::process::{KILLED, PROTOCOL, Program, TIMEOUT_SECS};
+
+/// The default time for shrinking one failure.
+pub(crate) const SHRINK_SECS: u64 = 10;
 
 const RANDOM: &str = "the program may depend on a clock, on the order of a set or map, \
                       or on randomness that doesn't come from `seed`";
 const GLOBAL: &str = "only the first run had reused processes, so the program keeps something \
                       from one `start` to the next, such as a global variable. Reset that, or use --fresh";
-const SLOW: &str = "a call of the first run took too long. On a busy machine, raise --timeout";
 
 /// The program under test.
 pub(crate) struct Subject {
@@ -24,11 +28,27 @@ pub(crate) struct Subject {
     pub(crate) is_fresh: bool,
     /// Whether the user is reading the output of a single run.
     pub(crate) runs_once: bool,
+    pub(crate) shrink_time: Duration,
 }
 
 pub(crate) enum Verdict {
     Passed { left_out: Vec<&'static str> },
-    Failed { fault: Fault, report: String },
+    Failed(Box<Failure>),
+}
+
+/// A confirmed failure that has no report yet.
+pub(crate) struct Failure {
+    trial: Trial<Piped>,
+    evidence: Evidence,
+}
+
+enum Evidence {
+    /// The run repeats, so it can be shrunk.
+    Repeats,
+    /// It is reported as it is, with this advice.
+    Stands(String),
+    /// Another run with fresh processes differs, for this likely cause.
+    Differs(Box<Trial<Piped>>, &'static str),
 }
 
 /// What is at fault. The greatest one of a run decides the exit code.
@@ -37,8 +57,8 @@ pub(crate) enum Fault {
     /// A run doesn't repeat, so nothing can be confirmed.
     Repetition,
     Raft,
-    /// The other tests would each wait for the same hang.
-    Hang,
+    /// The other tests would each wait for the same hang or flood.
+    Endless,
     Protocol,
 }
 
@@ -47,78 +67,149 @@ pub(crate) struct Judge<'a> {
     subject: &'a Subject,
     usual: Rc<Pool>,
     fresh: Rc<Pool>,
+    /// The hangs and kills that a second run didn't have.
+    pub(crate) mishaps: RefCell<Vec<String>>,
 }
 
+impl Failure {
+    pub(crate) fn promise(&self) -> &'static str {
+        match self.evidence {
+            Evidence::Differs(..) => REPETITION,
+            _ => self.trial.broken().expect("it has failed"),
+        }
+    }
+
+    pub(crate) fn fault(&self) -> Fault {
+        match self.promise() {
+            REPETITION => Fault::Repetition,
+            PROTOCOL => Fault::Protocol,
+            HANG | ENDLESS => Fault::Endless,
+            _ => Fault::Raft,
+        }
+    }
+}
+
+/// # Confirming
 impl Judge<'_> {
     pub(crate) fn new(subject: &Subject) -> Judge<'_> {
         let usual = Pool::new(&subject.program, subject.is_fresh);
-        Judge { subject, usual, fresh: Pool::new(&subject.program, true) }
+        let fresh = Pool::new(&subject.program, true);
+        Judge { subject, usual, fresh, mishaps: RefCell::default() }
     }
 
-    pub(crate) fn judge(&self, case: &'static Case, seed: u64) -> Verdict {
-        let first = self.usual.lend(|| Trial::<Piped>::run(case, seed, self.subject.setup));
-        let passed = || Verdict::Passed { left_out: first.left_out() };
+    pub(crate) fn judge(&self, case: &'static Case, seed: u64) -> Result<Verdict, Abandoned> {
+        let run = |pool| self.run(pool, case, seed);
+        let stands = |trial, advice| Ok(failed(trial, Evidence::Stands(advice)));
         let advice = self.how_to_repeat(case, seed);
+
+        let first = run(&self.usual)?;
+        let passed = Verdict::Passed { left_out: first.left_out() };
         match first.broken() {
-            None if case.name != SAME_RUN => return passed(),
-            Some(_) if self.subject.runs_once => return failed(&first, ""),
+            None if case.name != SAME_RUN => return Ok(passed),
+            Some(_) if self.subject.runs_once => return stands(first, String::new()),
+            Some(HANG) => return stands(first, advice),
             _ => {}
         }
 
-        let second = self.fresh.lend(|| first.again());
+        let second = run(&self.fresh)?;
         match second.broken() {
-            Some(HANG | PROTOCOL) => failed(&second, &advice),
-            None if first.is_same(&second) => passed(),
-            Some(_) if first.is_same(&second) => {
-                let shrunk = self.shrink(second);
-                let needed = self.usual.lend(|| shrunk.needed_faults(Some(&first)));
-                let note = needed.map(|faults| format!("\nnote: this run passes without its {faults}, which TinyKV's own tests never inject. A Raft must tolerate them all the same"));
-                failed(&shrunk, &(advice + &note.unwrap_or_default()))
-            }
-            _ => self.explain_difference(&first, &second, &advice),
+            Some(HANG | PROTOCOL) => return stands(second, advice),
+            None if first.is_same(&second) => return Ok(passed),
+            Some(_) if first.is_same(&second) => return Ok(failed(second, Evidence::Repeats)),
+            _ => {}
         }
-    }
-
-    /// Returns a shorter run with the same failure, if fresh processes confirm one.
-    fn shrink(&self, trial: Trial<Piped>) -> Trial<Piped> {
-        let shrunk = self.usual.lend(|| trial.shrunk());
-        let confirmed = shrunk.map(|shrunk| self.fresh.lend(|| shrunk.again()));
-        confirmed.filter(|it| it.broken() == trial.broken()).unwrap_or(trial)
-    }
-
-    /// Judges two runs that differ, of which the second had fresh processes.
-    fn explain_difference(
-        &self,
-        first: &Trial<Piped>,
-        second: &Trial<Piped>,
-        advice: &str,
-    ) -> Verdict {
-        let is_fresh = self.subject.is_fresh;
-        let repeats = !is_fresh && second.is_same(&self.fresh.lend(|| second.again()));
-        let advice = if repeats {
-            advice
-        } else {
-            ". It won't repeat, since the program isn't deterministic"
-        };
 
         // What fresh processes have done wrong is wrong, whether or not they do it again.
+        let is_fresh = self.subject.is_fresh;
+        let repeats = !is_fresh && second.is_same(&run(&self.fresh)?);
+        let random = ". It won't repeat, since the program isn't deterministic".to_owned();
         if second.broken().is_some() {
-            return failed(second, advice);
+            stands(second, if repeats { advice } else { random })
         } else if first.broken().is_some() && is_fresh {
-            return failed(first, advice);
+            stands(first, random)
+        } else {
+            let cause = if repeats { GLOBAL } else { RANDOM };
+            Ok(failed(first, Evidence::Differs(Box::new(second), cause)))
+        }
+    }
+
+    /// Runs a seed. The machine can stall or kill any process, so that only counts the second time.
+    fn run(
+        &self,
+        pool: &Rc<Pool>,
+        case: &'static Case,
+        seed: u64,
+    ) -> Result<Trial<Piped>, Abandoned> {
+        let is_doubtful =
+            |it: &Trial<Piped>| it.broken() == Some(HANG) || it.how().contains(KILLED);
+        let first = pool.lend(None, || Trial::run(case, seed, self.subject.setup))?;
+        if !is_doubtful(&first) {
+            return Ok(first);
         }
 
-        let cause = match first.broken() {
-            Some(HANG) => SLOW,
-            _ if repeats => GLOBAL,
-            _ => RANDOM,
-        };
-        let mut report = first.report_difference(second, cause, "");
-        if first.broken().is_some() {
-            report += "\nThe first run has failed, but fresh processes didn't confirm that. Try --fresh.\n";
-            report += &first.report("");
+        let second = self.fresh.lend(None, || first.again())?;
+        if !is_doubtful(&second) {
+            let how = first.how().lines().next().unwrap_or_default();
+            self.mishaps.borrow_mut().push(format!("with seed {seed} of {}, {how}", case.name));
         }
-        Verdict::Failed { fault: Fault::Repetition, report }
+        Ok(second)
+    }
+}
+
+/// # Reporting
+impl Judge<'_> {
+    /// Writes the report on a failure. `earlier` names a test that has broken the same promise before.
+    pub(crate) fn report(
+        &self,
+        case: &Case,
+        seed: u64,
+        failure: Failure,
+        earlier: Option<&str>,
+    ) -> String {
+        let Failure { trial, evidence } = failure;
+        match evidence {
+            Evidence::Repeats => self.explain(&trial, self.how_to_repeat(case, seed), earlier),
+            Evidence::Stands(advice) => trial.report(&advice),
+            Evidence::Differs(other, cause) => {
+                let mut report = trial.report_difference(&other, cause, "");
+                if trial.broken().is_some() {
+                    report += "\nThe first run has failed, but fresh processes didn't confirm that. Try --fresh.\n";
+                    report += &trial.report("");
+                }
+                report
+            }
+        }
+    }
+
+    /// Reports a run that repeats, with the faults that it needs.
+    fn explain(&self, whole: &Trial<Piped>, mut advice: String, earlier: Option<&str>) -> String {
+        let mut shrunk = None;
+        if let Some(test) = earlier {
+            advice += &format!(
+                "\nnot shrunk, since {test} has broken the same promise. Run this test alone for that"
+            );
+        } else {
+            let deadline = Instant::now() + self.subject.shrink_time;
+            let is_late = || Instant::now() > deadline;
+            // Whatever ends the search, the shortest run so far is still good.
+            let _ = self.usual.lend(Some(deadline), || shrunk = whole.shrunk(is_late));
+            if is_late() {
+                advice += "\nshrinking has run out of time, so some faults may not matter; see --shrink-secs";
+            }
+        }
+        let confirmed = shrunk.and_then(|it| self.fresh.lend(None, || it.again()).ok());
+        let shrunk = confirmed.filter(|it| it.broken() == whole.broken());
+
+        let trial = shrunk.as_ref().unwrap_or(whole);
+        let deadline =
+            Instant::now() + self.subject.shrink_time.max(Duration::from_secs(SHRINK_SECS));
+        let find = || trial.needed_faults(shrunk.is_some().then_some(whole));
+        if let Ok(Some(faults)) = self.usual.lend(Some(deadline), find) {
+            advice += &format!(
+                "\nnote: this run passes without its {faults}, which TinyKV's own tests never inject"
+            );
+        }
+        trial.report(&advice)
     }
 
     fn how_to_repeat(&self, case: &Case, seed: u64) -> String {
@@ -136,11 +227,6 @@ impl Judge<'_> {
     }
 }
 
-fn failed(trial: &Trial<Piped>, advice: &str) -> Verdict {
-    let fault = match trial.broken() {
-        Some(PROTOCOL) => Fault::Protocol,
-        Some(HANG) => Fault::Hang,
-        _ => Fault::Raft,
-    };
-    Verdict::Failed { fault, report: trial.report(advice) }
+fn failed(trial: Trial<Piped>, evidence: Evidence) -> Verdict {
+    Verdict::Failed(Box::new(Failure { trial, evidence }))
 }

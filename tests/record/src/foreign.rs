@@ -62,9 +62,15 @@ impl Recorder {
         recording.push(Some(id), &format!("{id:?} {title}"), more);
     }
 
-    /// Like [`Recorder::violated`]. The page keeps the entry with the index `culprit` in view.
-    pub fn foreign_violated(&self, what: &str, culprit: Option<u64>) {
-        self.0.recording.lock().push(None, what, json!({ "violation": true, "culprit": culprit }));
+    /// Like [`Recorder::violated`]. The page keeps the entry with the index `culprit` in view,
+    /// and shows the message with this number.
+    pub fn foreign_violated(&self, what: &str, culprit: Option<u64>, message: Option<usize>) {
+        let mut recording = self.0.recording.lock();
+        let mut more = json!({ "violation": true, "culprit": culprit });
+        if let Some(number) = message {
+            more["message"] = recording.place(number).into();
+        }
+        recording.push(None, what, more);
     }
 
     pub fn foreign_asked(&self, id: NodeId, request: u64, text: &str) {

@@ -234,7 +234,7 @@ pub fn shorten(mut items: Vec<String>, count_max: usize, unit: &str) -> Vec<Stri
 }
 
 /// Keeps the start of a line that is too long.
-pub(super) fn clip(mut line: String) -> String {
+pub fn clip(mut line: String) -> String {
     if let Some((end, _)) = line.char_indices().nth(LINE_CHARS_MAX) {
         line.replace_range(end.., "…");
     }

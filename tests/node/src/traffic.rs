@@ -1,0 +1,108 @@
+//! Tells messages that never end from a burst, which does.
+//!
+//! Their number alone would tell late: a pipelining leader, as in raft-rs, may send thousands in a
+//! tick. So once traffic looks suspicious, the network *chases* the messages of one call in each
+//! tick. It delivers them, and all that they cause, at once and depth first, as a fast network might.
+//! No tick or request comes in between, so a correct Raft soon has nothing left to say.
+
+use std::collections::VecDeque;
+
+use super::trace::Envelope;
+use super::world::World;
+use super::{Broken, Checked, Node};
+
+pub const ENDLESS: &str = "Messages come to an end";
+
+/// Most Rafts need a few hundred. One that pipelines single entries, as raft-rs does by default,
+/// sends its backlog again after each rejection, and can need several thousand.
+pub(super) const MESSAGES_PER_TICK_MAX: usize = 50_000;
+
+/// This catches a flood that ticks keep up, which no chase can find.
+const WINDOW_TICKS: usize = 100;
+const MESSAGES_PER_WINDOW_MAX: usize = 100_000;
+
+/// A chase begins after this many messages that each caused the next, or this many in one tick.
+const SUSPICIOUS_DEPTH: usize = 200;
+const SUSPICIOUS_PER_TICK: usize = 2000;
+
+/// Repairing a log entry by entry takes up to four messages for each, and logs have a few hundred.
+const CHASED_DEPTH_MAX: usize = 5000;
+
+#[derive(Default)]
+pub(super) struct Traffic {
+    /// The number of messages before each of the last ticks.
+    ticks: VecDeque<usize>,
+    /// Whether this tick has had its chase.
+    has_chased: bool,
+}
+
+/// How a message came about.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Origin {
+    /// The number of messages that have led to it, each by causing the next.
+    depth: usize,
+    /// The same since the start of a chase, if it is part of one.
+    pub(super) chased: Option<usize>,
+}
+
+impl Traffic {
+    pub(super) fn begin_tick(&mut self, sent: usize) {
+        if self.ticks.len() == WINDOW_TICKS {
+            self.ticks.pop_front();
+        }
+        self.ticks.push_back(sent);
+        self.has_chased = false;
+    }
+
+    /// Returns the origin of the messages that are sent in response to one with the origin `cause`.
+    pub(super) fn follow(&mut self, cause: Origin, sent: usize) -> Origin {
+        let depth = cause.depth + 1;
+        let is_suspicious =
+            depth > SUSPICIOUS_DEPTH || sent - self.before_tick() > SUSPICIOUS_PER_TICK;
+        let chased = match cause.chased {
+            Some(depth) => Some(depth + 1),
+            None if is_suspicious && !std::mem::replace(&mut self.has_chased, true) => Some(0),
+            None => None,
+        };
+        Origin { depth, chased }
+    }
+
+    fn before_tick(&self) -> usize {
+        self.ticks.back().copied().unwrap_or(0)
+    }
+}
+
+impl<N: Node> World<N> {
+    /// Checks all limits, after a call whose messages have this origin.
+    pub(super) fn check_flood(&self, origin: Origin) -> Checked {
+        if origin.chased > Some(CHASED_DEPTH_MAX) {
+            let how = format!(
+                "{CHASED_DEPTH_MAX} messages in a row each cause the next, with no tick or request in between.\n\
+                 Does every reply cause another message?"
+            );
+            return Err(Broken::new(ENDLESS, how));
+        }
+
+        self.check_traffic(self.traffic.before_tick(), MESSAGES_PER_TICK_MAX, "in one tick")?;
+        let before_window = self.traffic.ticks.front().copied().unwrap_or(0);
+        self.check_traffic(before_window, MESSAGES_PER_WINDOW_MAX, "in a second")
+    }
+
+    /// Fails if more than `count_max` messages were sent from number `first` on.
+    pub(super) fn check_traffic(&self, first: usize, count_max: usize, when: &str) -> Checked {
+        let sent = &self.trace.messages[first..];
+        if sent.len() <= count_max {
+            return Ok(());
+        }
+
+        let of = |id| sent.iter().filter(move |it| it.from == id);
+        let busiest = self.ids().into_iter().max_by_key(|id| of(*id).count());
+        let Envelope { from, message, .. } =
+            busiest.and_then(|id| of(id).next_back()).expect("it has sent");
+        let how = format!(
+            "the nodes send more than {count_max} messages {when}. Does every reply cause another message?\n\
+             n{from} sends the most, such as {message:?}"
+        );
+        Err(Broken::new(ENDLESS, how))
+    }
+}

@@ -17,9 +17,11 @@ pub const ENDLESS: &str = "Messages come to an end";
 /// sends its backlog again after each rejection, and can need several thousand.
 pub(super) const MESSAGES_PER_TICK_MAX: usize = 50_000;
 
-/// This catches a flood that ticks keep up, which no chase can find.
+/// This catches a flood that ticks keep up, which no chase can find. Each tick only counts for a
+/// part of the limit, so a short burst stays below it.
 const WINDOW_TICKS: usize = 100;
-const MESSAGES_PER_WINDOW_MAX: usize = 100_000;
+const MESSAGES_PER_WINDOW_MAX: usize = 25_000;
+const COUNTED_PER_TICK_MAX: usize = 2500;
 
 /// A chase begins after this many messages that each caused the next, or this many in one tick.
 const SUSPICIOUS_DEPTH: usize = 200;
@@ -30,8 +32,11 @@ const CHASED_DEPTH_MAX: usize = 5000;
 
 #[derive(Default)]
 pub(super) struct Traffic {
-    /// The number of messages before each of the last ticks.
-    ticks: VecDeque<usize>,
+    /// The number of messages before this tick.
+    before_tick: usize,
+    /// What each of the last ticks counts for, and the sum.
+    window: VecDeque<usize>,
+    in_window: usize,
     /// Whether this tick has had its chase.
     has_chased: bool,
 }
@@ -47,28 +52,26 @@ pub(super) struct Origin {
 
 impl Traffic {
     pub(super) fn begin_tick(&mut self, sent: usize) {
-        if self.ticks.len() == WINDOW_TICKS {
-            self.ticks.pop_front();
+        if self.window.len() == WINDOW_TICKS {
+            self.in_window -= self.window.pop_front().unwrap_or(0);
         }
-        self.ticks.push_back(sent);
-        self.has_chased = false;
+        let counted = (sent - self.before_tick).min(COUNTED_PER_TICK_MAX);
+        self.window.push_back(counted);
+        self.in_window += counted;
+        (self.before_tick, self.has_chased) = (sent, false);
     }
 
     /// Returns the origin of the messages that are sent in response to one with the origin `cause`.
     pub(super) fn follow(&mut self, cause: Origin, sent: usize) -> Origin {
         let depth = cause.depth + 1;
         let is_suspicious =
-            depth > SUSPICIOUS_DEPTH || sent - self.before_tick() > SUSPICIOUS_PER_TICK;
+            depth > SUSPICIOUS_DEPTH || sent - self.before_tick > SUSPICIOUS_PER_TICK;
         let chased = match cause.chased {
             Some(depth) => Some(depth + 1),
             None if is_suspicious && !std::mem::replace(&mut self.has_chased, true) => Some(0),
             None => None,
         };
         Origin { depth, chased }
-    }
-
-    fn before_tick(&self) -> usize {
-        self.ticks.back().copied().unwrap_or(0)
     }
 }
 
@@ -83,9 +86,16 @@ impl<N: Node> World<N> {
             return Err(Broken::new(ENDLESS, how));
         }
 
-        self.check_traffic(self.traffic.before_tick(), MESSAGES_PER_TICK_MAX, "in one tick")?;
-        let before_window = self.traffic.ticks.front().copied().unwrap_or(0);
-        self.check_traffic(before_window, MESSAGES_PER_WINDOW_MAX, "in a second")
+        let Traffic { before_tick, in_window, .. } = self.traffic;
+        if in_window > MESSAGES_PER_WINDOW_MAX {
+            let first = before_tick - in_window;
+            self.check_traffic(
+                first,
+                MESSAGES_PER_WINDOW_MAX,
+                &format!("in {WINDOW_TICKS} ticks"),
+            )?;
+        }
+        self.check_traffic(before_tick, MESSAGES_PER_TICK_MAX, "in one tick")
     }
 
     /// Fails if more than `count_max` messages were sent from number `first` on.

@@ -6,6 +6,7 @@ use raftkv_check::time::Time;
 use super::cases::Case;
 use super::plan::Plan;
 use super::report::report;
+use super::traffic::ENDLESS;
 use super::watch::{HANG, Watch};
 use super::world::World;
 use super::{Broken, Node, TICK};
@@ -78,6 +79,11 @@ impl<N: Node> Trial<N> {
     /// Returns the promise that the run has broken, if any.
     pub fn broken(&self) -> Option<&'static str> {
         self.broken.as_ref().map(|broken| broken.promise)
+    }
+
+    /// Returns whether messages have flooded the run. Too many on an idle cluster are no flood.
+    pub fn is_flooded(&self) -> bool {
+        self.broken.as_ref().is_some_and(|it| it.promise == ENDLESS && it.is_in_call)
     }
 
     /// Says which node has broken it, and how.

@@ -198,7 +198,7 @@ impl Process {
     /// Waits briefly for any output, or for room in the input, and reads what there is. Returns
     /// whether standard output is still open.
     fn listen(&mut self, has_unsent: bool) -> io::Result<bool> {
-        // Whatever is not of interest waits for standard output too.
+        // Standard output stands in for a stream that needs no watching.
         let output = PollFd::new(self.output.get_ref(), PollFlags::IN);
         let errors = self.errors.as_ref().map(|it| PollFd::new(it.get_ref(), PollFlags::IN));
         let input = has_unsent.then(|| PollFd::new(&self.input, PollFlags::OUT));

@@ -7,7 +7,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use raftkv_node::internal::{Case, ENDLESS, HANG, REPETITION, SAME_RUN, Setup, Trial};
+use raftkv_node::internal::{Case, HANG, REPETITION, SAME_RUN, Setup, Trial};
 
 use crate::piped::{Abandoned, Piped, Pool};
 use crate::process::{KILLED, PROTOCOL, Program, TIMEOUT_SECS};
@@ -83,7 +83,8 @@ impl Failure {
         match self.promise() {
             REPETITION => Fault::Repetition,
             PROTOCOL => Fault::Protocol,
-            HANG | ENDLESS => Fault::Endless,
+            HANG => Fault::Endless,
+            _ if self.trial.is_flooded() => Fault::Endless,
             _ => Fault::Raft,
         }
     }

@@ -16,19 +16,30 @@ const HAS_A_STATIC: u8 = 3;
 const IS_SILENT: u8 = 4;
 const HANGS: u8 = 5;
 const HAS_NO_DISK: u8 = 6;
+const PINGS_BACK: u8 = 7;
+const FLOODS_A_CALL: u8 = 8;
+const FLOODS_TICKS: u8 = 9;
+const BURSTS: u8 = 10;
 
 /// Node 1 serves all requests from its memory.
 struct Flawed<const FLAW: u8>(BTreeMap<String, String>);
 
 impl<const FLAW: u8> Node for Flawed<FLAW> {
     type Message = Arguments<'static>;
-    const HAS_DISK: bool = FLAW != HAS_NO_DISK;
+    const HAS_DISK: bool = FLAW != HAS_NO_DISK && FLAW != BURSTS;
 
     fn start(io: &mut Io<Self>) -> Self {
         static STARTS: AtomicU64 = AtomicU64::new(0);
         if FLAW == ECHOES || FLAW == HAS_A_STATIC && STARTS.fetch_add(1, Ordering::Relaxed) == 0 {
             io.send(2, format_args!("msg_type: Hello </script><b>"));
         }
+        let count = match FLAW {
+            PINGS_BACK => 1,
+            FLOODS_A_CALL => usize::MAX,
+            BURSTS => 9000,
+            _ => 0,
+        };
+        (0..count).for_each(|_| io.send(2, format_args!("Ping")));
         Flawed(BTreeMap::new())
     }
 
@@ -37,9 +48,15 @@ impl<const FLAW: u8> Node for Flawed<FLAW> {
         while FLAW == HANGS && io.id() == 4 {
             std::thread::park();
         }
+        if FLAW == FLOODS_TICKS {
+            (0..100).for_each(|_| io.send(2, format_args!("Ping")));
+        }
     }
 
-    fn receive(&mut self, _: u64, message: Self::Message, io: &mut Io<Self>) {
+    fn receive(&mut self, from: u64, message: Self::Message, io: &mut Io<Self>) {
+        if FLAW == PINGS_BACK {
+            io.send(from, message);
+        }
         if FLAW == ECHOES {
             io.peers().into_iter().for_each(|peer| io.send(peer, message));
         }
@@ -85,7 +102,7 @@ fn a_lost_write_is_shrunk_to_the_crash_that_matters() {
 fn each_kind_of_trouble_has_its_own_sentence() {
     for (checked, words) in [
         (check::<Flawed<PANICS>>("basic_2b"), ["n2 panics in `tick`, at ", ": out of luck"]),
-        (check::<Flawed<ECHOES>>("basic_2b"), ["Messages come to an end", "sends the most"]),
+        (check::<Flawed<ECHOES>>("basic_2b"), ["Messages come to an end", "each cause the next"]),
         (
             check::<Flawed<HAS_A_STATIC>>("same_seed_same_run"),
             ["n1 sends Hello to n2\n  in another, at 0 ms, n1", "HashMap"],
@@ -97,6 +114,21 @@ fn each_kind_of_trouble_has_its_own_sentence() {
         assert_says(&checked.expect_err(words[0]), &words);
     }
     assert!(check::<Raft>("basic").unwrap_err().contains("The tests are: basic_2b, "));
+}
+
+#[test]
+fn endless_messages_fail_and_a_burst_passes() {
+    for (checked, words) in [
+        (check::<Flawed<PINGS_BACK>>("basic_2b"), ["each cause the next", "replies: Ping"]),
+        (check::<Flawed<FLOODS_A_CALL>>("basic_2b"), ["n1 sends more than", "in one call"]),
+        (check::<Flawed<FLOODS_TICKS>>("basic_2b"), ["in 100 ticks", "sends the most"]),
+    ] {
+        assert_says(
+            &checked.expect_err(words[0]),
+            &["Messages come to an end", words[0], words[1]],
+        );
+    }
+    assert_eq!(check::<Flawed<BURSTS>>("basic_2b"), Ok(()));
 }
 
 #[test]

@@ -19,6 +19,7 @@ import (
 	"io/fs"
 	"os"
 	"os/exec"
+	"os/signal"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -58,6 +59,8 @@ func build(arguments []string) error {
 		return err
 	}
 
+	// Ctrl-C only ends the compiler, so the copies are still removed.
+	signal.Notify(make(chan os.Signal, 1), os.Interrupt)
 	copies, err := os.MkdirTemp("", "raftcheck-build-")
 	if err != nil {
 		return err

@@ -168,8 +168,8 @@ func (n *node) checkSaveCameFirst() {
 	advice := "Look at HandleRaftReady, which must call SaveReadyState before Send.\n" +
 		"The course's tests allow this, since they never cut the power between the two."
 	if n.unsavedState(m) != "" {
-		advice = "It isn't saved after HandleRaftReady either. Look at SaveReadyState, which must write each change of\n" +
-			"RaftLocalState to the raft engine, and at the HardState and the Entries of RawNode.Ready."
+		advice = "It isn't saved after HandleRaftReady either. Look at SaveReadyState, which must write the HardState,\n" +
+			"the Entries and the Snapshot of each Ready, and at whether RawNode.Ready has them."
 	}
 	saveComesFirst.fail("It sends a %v of term %d to n%d while %s.\n%s", m.MsgType, m.Term, m.To, n.checks.earlyWhy, advice)
 }
@@ -180,8 +180,8 @@ func (n *node) checkForGap(stored logRange) {
 	for index := stored.truncated + 1; index <= stored.last; index++ {
 		if _, exists := n.disk.terms[index]; !exists {
 			logHasNoGap.fail("Its TruncatedState and LastIndex promise the entries %d to %d, but %d isn't in the raft engine.\n"+
-				"Look at PeerStorage.Append. In 2C, ApplySnapshot must save both states, and a new TruncatedState\n"+
-				"must be saved before ScheduleCompactLog deletes entries.", stored.truncated+1, stored.last, index)
+				"Look at PeerStorage.Append, where LastIndex must also shrink after a conflict. In 2C, ApplySnapshot must\n"+
+				"save both states, and a new TruncatedState must be saved before ScheduleCompactLog deletes entries.", stored.truncated+1, stored.last, index)
 		}
 	}
 }
@@ -217,7 +217,7 @@ func (n *node) checkDeletion() {
 	}
 	if count > slackEntries {
 		logIsDeleted.fail("Its log is truncated up to index %d, but %d of those entries are still in the raft engine.\n"+
-			"Look at where HandleRaftReady applies a CompactLog: it must call ScheduleCompactLog with the new index.\n"+
+			"Look at where HandleRaftReady applies a CompactLog: it must call ScheduleCompactLog, whose task must cover them.\n"+
 			"The course's tests allow this, since they only look at TruncatedState.", truncated, count)
 	}
 }

@@ -75,6 +75,20 @@ pub(super) enum Step {
     Fill,
 }
 
+impl Step {
+    /// Returns whether [`Spared`] changes this step.
+    pub(super) fn can_be_spared(&self) -> bool {
+        match self {
+            Step::RepeatRequest(_)
+            | Step::RepeatMessages(..)
+            | Step::Crash(_)
+            | Step::Outage(..) => true,
+            Step::Network(rates) => rates.duplicated > 0,
+            _ => false,
+        }
+    }
+}
+
 impl Plan {
     pub(super) fn run<N: Node>(&self) -> (World<N>, Checked) {
         let mut world =

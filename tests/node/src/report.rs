@@ -13,7 +13,7 @@ pub(super) const PROGRESS: &str = "A connected majority makes progress";
 pub(super) const STABILITY: &str = "An idle cluster keeps its leader (§5.2)";
 pub(super) const AGREEMENT: &str = "All nodes reach the same commit index";
 
-const HOW_LINES_MAX: usize = 40;
+const HOW_LINES_MAX: usize = 64;
 const PAGE_HOW_LINES_MAX: usize = 8;
 const FAULTS_MAX: usize = 12;
 
@@ -52,8 +52,10 @@ pub(super) fn report<N: Node>(
     if [PROGRESS, STABILITY, AGREEMENT].contains(&broken.promise) {
         lines.extend(world.ids().into_iter().map(|id| describe(world, id)));
     }
+    let mut clue = String::new();
     if is_endless || [PROGRESS, AGREEMENT].contains(&broken.promise) {
         let mut requests = clues::last_exchanges(world);
+        clue = requests.iter().take(2).map(|line| clip(line.clone())).collect();
         requests.extend(clues::last_attempt(world).filter(|_| !is_endless).into_iter().flatten());
         lines.extend((!requests.is_empty()).then(|| "last requests:".to_owned()));
         lines.extend(requests.into_iter().map(clip));
@@ -88,7 +90,7 @@ pub(super) fn report<N: Node>(
     let number = world.trace.record(&recorder, &world.clients.calls, end, EVENTS_MAX, marked);
     let how = shorten(how, PAGE_HOW_LINES_MAX, "lines").concat();
     let when = message.map(|it| format!("; {}:", it.sentence)).filter(|_| number.is_some());
-    let what = format!("Broken: {}.{how}{}", broken.promise, when.unwrap_or_default());
+    let what = format!("Broken: {}.{how}{}", broken.promise, when.unwrap_or(clue));
     recorder.foreign_violated(&what, broken.entry, number);
     let run = recorder.data(&format!("Seed {} of {test}", world.seed), ABOUT);
 

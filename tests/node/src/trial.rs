@@ -4,7 +4,7 @@ use raftkv_check::shrink::{Attempt, leave_out};
 use raftkv_check::time::Time;
 
 use super::cases::Case;
-use super::plan::Plan;
+use super::plan::{Plan, Step};
 use super::report::report;
 use super::traffic::ENDLESS;
 use super::watch::{HANG, Watch};
@@ -152,6 +152,9 @@ impl<N: Node> Trial<N> {
     /// Names the faults that this failure needs, as far as TinyKV's own tests never inject them.
     /// `whole` is the run that this one was shrunk from, if any. It may fail in more ways.
     pub fn needed_faults(&self, whole: Option<&Trial<N>>) -> Option<&'static str> {
+        if !self.plan.steps.iter().any(Step::can_be_spared) {
+            return None;
+        }
         let passes_without = |repeats, power_loss| {
             [self].into_iter().chain(whole).all(|trial| {
                 let plan = Plan { spared: Spared { repeats, power_loss }, ..trial.plan.clone() };

@@ -141,7 +141,8 @@ fn run(options: &Options) -> Result<u8, String> {
         has_disk: hello.has_disk,
         ignores_status: options.no_status,
     };
-    let (is_fresh, shrink_time) = (options.fresh || runs_once, Duration::from_secs(options.shrink_secs));
+    let is_fresh = options.fresh || runs_once;
+    let shrink_time = Duration::from_secs(options.shrink_secs);
     let subject = Subject { program, setup, is_fresh, runs_once, shrink_time };
 
     // The output of two runs would be mixed.

@@ -75,7 +75,10 @@ pub(crate) fn excerpt(text: &str) -> String {
         own.take(count).for_each(|at| is_shown[at] = true);
     };
 
-    let exception = lines.iter().copied().rposition(is_exception);
+    // Without a known word, it may still be the line above a stack.
+    let is_indented = |line: &str| line.starts_with(char::is_whitespace);
+    let above_stack = || lines.windows(2).position(|it| !is_indented(it[0]) && is_indented(it[1]));
+    let exception = lines.iter().copied().rposition(is_exception).or_else(above_stack);
     let count = if exception.is_some() { END_LINES } else { NEARBY_LINES };
     show(&mut (0..lines.len()), count);
     show(&mut (0..lines.len()).rev(), count);

@@ -163,7 +163,7 @@ fn carry_out(effect: Effect, io: &mut Io<Piped>) -> Result<(), Trouble> {
             io.reply(id, Answer::Done(result.filter(|it| !it.is_empty())));
         }
         Effect::NotApplied { id, leader } => {
-            io.reply(id, Answer::NotApplied { leader: leader.filter(|it| *it > 0) })
+            io.reply(id, Answer::NotApplied { leader: leader.filter(|it| *it > 0) });
         }
         Effect::Unknown { id } => io.reply(id, Answer::Unknown),
     }

@@ -198,6 +198,7 @@ fn any_death_after_a_start_is_a_panic() {
         ("kill -KILL $$", "is killed by SIGKILL"),
         ("exec >&-; cat >&2", "closes its standard output during `tick`"),
         ("sleep 60 & exit 3", "ends with exit status: 3"),
+        ("(seq 99; echo 'no entry 3'; seq -f '  frame %g' 99) >&2; exit 1", "no entry 3"),
         ("printf 'half a reply'; exit 3", "half a reply"),
         (
             &format!("({noise}; echo 'TypeError: x'; {frames}) >&2; exit 1"),
@@ -205,10 +206,11 @@ fn any_death_after_a_start_is_a_panic() {
         ),
     ] {
         let script = format!("{STARTS} {ending}");
-        let tests = ["one_node", "two_nodes", "--fresh", "--jobs", "1"];
-        let arguments = [&tests[..], &PATIENT, &["--", "sh", "-c", &script]].concat();
+        let options =
+            "basic_2b one_partition --fresh --jobs 1 --timeout 60 --shrink-secs 0 -- sh -c";
+        let arguments = Vec::from_iter(options.split(' ').chain([script.as_str()]));
         let all =
-            [words, "A node doesn't panic", "2 failed, 0 not run", "not shrunk, since one_node"];
+            [words, "A node doesn't panic", "2 failed, 0 not run", "not shrunk, since basic_2b"];
         assert_says(&arguments, 1, &all);
     }
 }
@@ -346,7 +348,12 @@ fn a_report_and_its_page_show_the_message_in_hand() {
 #[test]
 fn only_a_failure_that_needs_a_power_loss_says_so() {
     let unsynced = [[r#"self.io.sync("log")"#, "pass"]];
-    assert_python(&unsynced, &["persist_one"], 1, &["passes without its power loss,"]);
+    assert_python(
+        &unsynced,
+        &["persist_one", "--jobs", "1"],
+        1,
+        &["passes without its power loss,"],
+    );
 }
 
 #[test]
@@ -357,7 +364,10 @@ fn a_stall_shows_the_last_request_and_its_reply() {
         ["    def tick(", "    ELECTION_TICKS, random_from = 1, 5\n    def tick("],
     ];
     let words = ["makes progress", ": AppendEntries {", "replies: Rejected {", "a client asks"];
-    assert_python(&rejects, &["two_nodes", "--seeds", "0"], 1, &words);
+    let Some(said) = assert_python(&rejects, &["while_idle", "--seeds", "0"], 1, &words) else {
+        return;
+    };
+    assert!(said.split_once("Broken: ").expect("a page").1.contains("replies: Rejected {"));
 }
 
 #[test]

@@ -348,20 +348,15 @@ fn a_report_and_its_page_show_the_message_in_hand() {
 #[test]
 fn only_a_failure_that_needs_a_power_loss_says_so() {
     let unsynced = [[r#"self.io.sync("log")"#, "pass"]];
-    assert_python(
-        &unsynced,
-        &["persist_one", "--jobs", "1"],
-        1,
-        &["passes without its power loss,"],
-    );
+    assert_python(&unsynced, &["one_node", "--jobs", "1"], 1, &["passes without its power loss,"]);
 }
 
 #[test]
 fn a_stall_shows_the_last_request_and_its_reply() {
     let rejects = [
         [r#"not self.has(message["prev_term"], prev)"#, "True"],
-        ["ELECTION_TICKS // 2, self.ELECTION_TICKS", "random_from, 9"],
-        ["    def tick(", "    ELECTION_TICKS, random_from = 1, 5\n    def tick("],
+        ["ELECTION_TICKS // 2, self.ELECTION_TICKS", "SHORTEST, 9"],
+        ["    def tick(", "    ELECTION_TICKS, SHORTEST = 1, 5\n    def tick("],
     ];
     let words = ["makes progress", ": AppendEntries {", "replies: Rejected {", "a client asks"];
     let Some(said) = assert_python(&rejects, &["while_idle", "--seeds", "0"], 1, &words) else {

@@ -3,7 +3,7 @@
 //! Their number alone would tell late: a pipelining leader, as in raft-rs, may send thousands in a
 //! tick. So once traffic looks suspicious, the network *chases* the messages of one call in each
 //! tick. It delivers them, and all that they cause, at once and depth first, as a fast network might.
-//! No tick or request comes in between, so a correct Raft soon has nothing left to say.
+//! No request comes in between, so a correct Raft soon has nothing left to say.
 
 use std::collections::VecDeque;
 
@@ -30,6 +30,10 @@ const SUSPICIOUS_PER_TICK: usize = 2000;
 /// Repairing a log entry by entry takes up to four messages for each, and logs have a few hundred.
 const CHASED_DEPTH_MAX: usize = 5000;
 
+/// Two nodes may rightly talk until one of them syncs in its next tick. So all clocks jump by a tick
+/// at this depth of a chase, and each time that it has doubled.
+const CHASED_DEPTH_OF_TICK: usize = 256;
+
 #[derive(Default)]
 pub(super) struct Traffic {
     /// The number of messages before this tick.
@@ -39,6 +43,8 @@ pub(super) struct Traffic {
     in_window: usize,
     /// Whether this tick has had its chase.
     has_chased: bool,
+    /// How often the clocks have jumped in that chase.
+    jumps: u32,
 }
 
 /// How a message came about.
@@ -58,7 +64,7 @@ impl Traffic {
         let counted = (sent - self.before_tick).min(COUNTED_PER_TICK_MAX);
         self.window.push_back(counted);
         self.in_window += counted;
-        (self.before_tick, self.has_chased) = (sent, false);
+        (self.before_tick, self.has_chased, self.jumps) = (sent, false, 0);
     }
 
     /// Returns the origin of the messages that are sent in response to one with the origin `cause`.
@@ -76,11 +82,20 @@ impl Traffic {
 }
 
 impl<N: Node> World<N> {
+    /// Lets the clocks jump, if a chase has become deep enough.
+    pub(super) fn tick_in_chase(&mut self, depth: usize) -> Checked {
+        if depth < CHASED_DEPTH_OF_TICK << self.traffic.jumps {
+            return Ok(());
+        }
+        self.traffic.jumps += 1;
+        self.ids().into_iter().try_for_each(|id| self.tick(id))
+    }
+
     /// Checks all limits, after a call whose messages have this origin.
     pub(super) fn check_flood(&self, origin: Origin) -> Checked {
         if origin.chased > Some(CHASED_DEPTH_MAX) {
             let how = format!(
-                "{CHASED_DEPTH_MAX} messages in a row each cause the next, with no tick or request in between.\n\
+                "{CHASED_DEPTH_MAX} messages in a row each cause the next, with no request in between.\n\
                  Does every reply cause another message?"
             );
             return Err(Broken::new(ENDLESS, how));

@@ -296,6 +296,9 @@ impl<N: Node> World<N> {
         };
         self.queue.pop();
         self.now = time;
+        if let Due::Chased(Reverse(depth), _) = due {
+            self.tick_in_chase(depth)?;
+        }
 
         match due {
             Due::Tick(id) => {

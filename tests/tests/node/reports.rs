@@ -20,13 +20,14 @@ const PINGS_BACK: u8 = 7;
 const FLOODS_A_CALL: u8 = 8;
 const FLOODS_TICKS: u8 = 9;
 const BURSTS: u8 = 10;
+const PINGS_UNTIL_A_TICK: u8 = 11;
 
-/// Node 1 serves all requests from its memory.
-struct Flawed<const FLAW: u8>(BTreeMap<String, String>);
+/// Node 1 serves all requests from its memory. The number counts pings, until a tick ends them.
+struct Flawed<const FLAW: u8>(BTreeMap<String, String>, Option<u32>);
 
 impl<const FLAW: u8> Node for Flawed<FLAW> {
     type Message = Arguments<'static>;
-    const HAS_DISK: bool = FLAW != HAS_NO_DISK && FLAW != BURSTS;
+    const HAS_DISK: bool = !matches!(FLAW, HAS_NO_DISK | BURSTS | PINGS_UNTIL_A_TICK);
 
     fn start(io: &mut Io<Self>) -> Self {
         static STARTS: AtomicU64 = AtomicU64::new(0);
@@ -35,12 +36,13 @@ impl<const FLAW: u8> Node for Flawed<FLAW> {
         }
         let count = match FLAW {
             PINGS_BACK => 1,
+            PINGS_UNTIL_A_TICK if io.id() == 1 => 1,
             FLOODS_A_CALL => usize::MAX,
             BURSTS => 9000,
             _ => 0,
         };
         (0..count).for_each(|_| io.send(2, format_args!("Ping")));
-        Flawed(BTreeMap::new())
+        Flawed(BTreeMap::new(), Some(0))
     }
 
     fn tick(&mut self, io: &mut Io<Self>) {
@@ -48,13 +50,15 @@ impl<const FLAW: u8> Node for Flawed<FLAW> {
         while FLAW == HANGS && io.id() == 4 {
             std::thread::park();
         }
+        self.1.take_if(|pings| *pings > 150);
         if FLAW == FLOODS_TICKS {
             (0..100).for_each(|_| io.send(2, format_args!("Ping")));
         }
     }
 
     fn receive(&mut self, from: u64, message: Self::Message, io: &mut Io<Self>) {
-        if FLAW == PINGS_BACK {
+        self.1 = self.1.map(|pings| pings + 1);
+        if FLAW == PINGS_BACK || FLAW == PINGS_UNTIL_A_TICK && self.1.is_some() {
             io.send(from, message);
         }
         if FLAW == ECHOES {
@@ -129,6 +133,7 @@ fn endless_messages_fail_and_a_burst_passes() {
         );
     }
     assert_eq!(check::<Flawed<BURSTS>>("basic_2b"), Ok(()));
+    assert_eq!(check::<Flawed<PINGS_UNTIL_A_TICK>>("basic_2b"), Ok(()));
 }
 
 #[test]

@@ -15,6 +15,10 @@ const STARTS: &str = r#"read call; echo '{"protocol": 1}'; read call; echo {}; r
 /// With these, no test depends on the speed of the machine.
 const PATIENT: [&str; 4] = ["--timeout", "60", "--shrink-secs", "600"];
 
+/// A change of the Python example. Without restarts, a run needs few processes.
+const NO_DISK: [&str; 2] =
+    ["class Raft(Node[Message]):", "class Raft(Node[Message]):\n    HAS_DISK = False"];
+
 /// Runs `raftcheck`, and checks its exit code and the words in its output. Returns that output,
 /// followed by all pages.
 #[track_caller]
@@ -151,17 +155,18 @@ fn the_example_passes_with_files_of_any_bytes() {
 fn a_mistake_is_shrunk_and_an_exception_has_its_line() {
     let forgets = [["json.dumps([term, voted_for])", "json.dumps([term, None])"]];
     let words = ["Election Safety", "power loss", "raftcheck rival_candidates --seeds ", "page: "];
-    assert_python(&forgets, &["rival"], 1, &words);
+    assert_python(&forgets, &["rival", "--jobs", "1"], 1, &words);
 
     let raises = [[r#"self.role = "leader""#, "1 / 0"]];
     let words = ["fails in `receive`", "in become_leader", "ZeroDivisionError", "faults: none"];
-    assert_python(&raises, &["persist_one"], 1, &words);
+    assert_python(&raises, &["persist_one", "--jobs", "1"], 1, &words);
 }
 
 #[test]
 fn a_run_that_does_not_repeat_has_its_cause() {
-    let clock = [["self.io.random.randrange", r#"__import__("random").randrange"#]];
-    assert_python(&clock, &["same_seed"], 2, &["The same seed gives the same run", "a clock"]);
+    let clock = [["self.io.random.randrange", r#"__import__("random").randrange"#], NO_DISK];
+    let words = ["The same seed gives the same run", "a clock"];
+    assert_python(&clock, &["same_seed", "--jobs", "1"], 2, &words);
 
     let global =
         [["self.store = Store()", r#"self.store = globals().setdefault("kept", Store())"#]];
@@ -180,11 +185,7 @@ fn the_command_in_a_report_runs_only_its_test() {
 
 #[test]
 fn the_result_names_what_was_left_out() {
-    let changes = [
-        ["class Raft(Node[Message]):", "class Raft(Node[Message]):\n    HAS_DISK = False"],
-        ["self.io.sync(", "("],
-        ["def status(", "def no_status("],
-    ];
+    let changes = [NO_DISK, ["self.io.sync(", "("], ["def status(", "def no_status("]];
     assert_python(&changes, &["persist_one"], 0, &["there is no disk", "there is no status"]);
 }
 
@@ -340,7 +341,10 @@ fn a_report_and_its_page_show_the_message_in_hand() {
     ]];
     let words =
         ["is handling this once more, which n", "\n  Vote {", "without its repeated messages,"];
-    let Some(said) = assert_python(&counts_old_votes, &["old_replies"], 1, &words) else { return };
+    let Some(said) = assert_python(&counts_old_votes, &["old_replies", "--jobs", "1"], 1, &words)
+    else {
+        return;
+    };
     let (_, violation) = said.split_once(r#""culprit":"#).expect("a page");
     assert!(violation[..20].contains(r#","message":"#) && said.contains("(sent at "));
 }
@@ -400,5 +404,10 @@ class Reader(Raft):
 
 serve(Reader)"#;
     let changes = [["    serve(Raft)", &format!("    pass{read_index}")]];
-    assert_python(&changes, &["old_forwarded_reads"], 1, &["linearizable", "\n  Yes {"]);
+    assert_python(
+        &changes,
+        &["old_forwarded_reads", "--seeds", "0"],
+        1,
+        &["linearizable", "\n  Yes {"],
+    );
 }

@@ -1,5 +1,5 @@
-//! All groups in one program, which is what `cargo bench` builds. Link-time optimization goes over
-//! all libraries again for each program, so six of them take much longer to build.
+//! All groups in one program, which is what `cargo bench` builds. Each program has its own copy of
+//! the generic code, so six of them take much longer to build.
 
 #![allow(dead_code, unreachable_pub, reason = "each file is also a program, for `--bench NAME`")]
 

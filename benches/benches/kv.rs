@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use benches::cells::noise;
-use benches::internal::{self_timed, timed};
+use benches::internal::{Scratch, self_timed, timed};
 use bytes::Bytes;
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use crossbeam::channel::unbounded;
@@ -88,8 +88,7 @@ fn requests(
 }
 
 fn puts_and_gets(c: &mut Criterion) {
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))
-        .expect("the target directory is writable");
+    let dir = Scratch::create(env!("CARGO_TARGET_TMPDIR"));
     let value = Bytes::from(noise(PAYLOAD, 1));
     let get = |n| Request::from(Op::get(key(n)));
     let start = |name, reads| {

@@ -16,7 +16,7 @@ use std::task::{Context, Wake, Waker};
 use std::time::{Duration, Instant};
 
 use benches::cells::noise;
-use benches::internal::{self_timed, timed};
+use benches::internal::{Scratch, self_timed, timed};
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use crossbeam::channel::{Sender, unbounded};
 use raftstore::transport::local::Network;
@@ -63,8 +63,7 @@ fn start(dir: &Path) -> [Replica<Count>; 3] {
 
 fn propose(c: &mut Criterion) {
     let mut group = c.benchmark_group("replica/propose");
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))
-        .expect("the target directory is writable");
+    let dir = Scratch::create(env!("CARGO_TARGET_TMPDIR"));
     let payload = noise(PAYLOAD, 1);
     let mut replicas = None;
 

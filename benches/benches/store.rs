@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use benches::cells::noise;
 use benches::delay::RoundTrip;
-use benches::internal::{Cost, Disks, Rung, WarmStores, routes_on, self_timed};
+use benches::internal::{Cost, Disks, Rung, Scratch, WarmStores, routes_on, self_timed};
 use benches::store::regions::load::{Load, Shape};
 use criterion::{
     AxisScale, BenchmarkId, Criterion, PlotConfiguration, SamplingMode, Throughput,
@@ -129,8 +129,7 @@ fn regions(c: &mut Criterion) {
     const KEYS: u64 = 100_000;
 
     let mut group = c.benchmark_group("store/regions");
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))
-        .expect("the target directory is writable");
+    let dir = Scratch::create(env!("CARGO_TARGET_TMPDIR"));
     let start = |count: u16| {
         let dir = dir.path().join(count.to_string());
         let cluster = Cluster::<KvNode>::start(&dir, 3, |_| {}).expect("a cluster starts");

@@ -10,7 +10,7 @@
 use std::cell::LazyCell;
 use std::time::Duration;
 
-use benches::internal::timed;
+use benches::internal::{Scratch, timed};
 use benches::store::routes_in;
 use benches::store::wal::{BenchLog, open_with};
 use criterion::{
@@ -28,8 +28,7 @@ const SHAPES: [(u64, usize); 5] = [(1, 1), (1, 16), (1, 256), (100, 1), (100, 16
 const RECOVERED_BYTES: u64 = 32 << 20;
 
 fn append(c: &mut Criterion) {
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))
-        .expect("the target directory is writable");
+    let dir = Scratch::create(env!("CARGO_TARGET_TMPDIR"));
     // New segments cost more than recycled ones, and a running store only has the latter.
     let log = |route: WriteRoute| {
         let dir = dir.path().join(route.name());
@@ -67,8 +66,7 @@ fn append(c: &mut Criterion) {
 }
 
 fn recover(c: &mut Criterion) {
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))
-        .expect("the target directory is writable");
+    let dir = Scratch::create(env!("CARGO_TARGET_TMPDIR"));
     let mut group = c.benchmark_group("wal/recover");
     for (groups, count) in [(1, 256), (100, 16), (10_000, 1)] {
         let dir = dir.path().join(groups.to_string());

@@ -3,6 +3,7 @@
 pub use crate::measure::compare::{CompareOptions, compare};
 pub use crate::measure::rig::disks::Disks;
 pub use crate::measure::routine::{self_timed, timed};
+pub use crate::measure::scratch::Scratch;
 pub use crate::measure::sides::begin_side;
 pub use crate::report::cost::Cost;
 use crate::report::headline::Row;

@@ -27,8 +27,11 @@ fn main() {
 
 /// Returns the exit code, standard output and standard error.
 fn run(program: &str, arguments: &str, dir: &Path) -> (Option<i32>, String, String) {
-    let mut command = Command::new(program);
-    command.args(arguments.split(' ')).current_dir(dir).env("CARGO_TARGET_DIR", dir.join("target"));
+    finish(Command::new(program).args(arguments.split(' ')), dir, &dir.join("target"))
+}
+
+fn finish(command: &mut Command, dir: &Path, target: &Path) -> (Option<i32>, String, String) {
+    command.current_dir(dir).env("CARGO_TARGET_DIR", target);
     // In a hook, these would lead Git to the real repository.
     command.env_remove("GIT_DIR").env_remove("GIT_INDEX_FILE").env_remove("GIT_WORK_TREE");
     let output = command.env("GIT_CONFIG_GLOBAL", "/dev/null").output().expect("the program runs");
@@ -105,6 +108,50 @@ fn the_working_tree_is_compared_with_a_commit_and_left_alone() {
         let (code, table, _) = figures(&format!("compare {name}"), dir);
         assert!(code == Some(0) && table.contains(verdict), "{table}");
     }
+}
+
+#[test]
+fn both_sides_get_the_working_trees_settings_and_the_same_scope() {
+    let Some(repository) = repository() else { return };
+    let dir = repository.path();
+    let outside = tempfile::tempdir().unwrap();
+    let expect = |filter: &str, nanos: u32| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_figures"));
+        command.args(["compare", "HEAD", filter, "--secs", "0.1"]);
+        command.env_remove("RUSTFLAGS").env_remove("CARGO_ENCODED_RUSTFLAGS");
+        let (_, table, progress) = finish(&mut command, dir, outside.path());
+        let row = format!("|{nanos}ns|{nanos}ns|");
+        assert!(table.replace(' ', "").contains(&row), "{row}\n{table}{progress}");
+    };
+
+    // Each setting that reaches the compiler adds to the time.
+    let settings = r#"[cfg!(debug_assertions), cfg!(tuned), cfg!(feature = "store"), cfg!(feature = "plots")]"#;
+    let nanos = format!(
+        "let nanos = (0..4).fold(100, |sum, at| sum + ({settings}[at] as u32) * (10 << at));"
+    );
+    let program =
+        BENCHMARK.replace("NANOS", "{nanos}").replace("main() {", &format!("main() {{ {nanos}"));
+    write(dir, "all.rs", &program);
+    let manifest =
+        format!("{MANIFEST}[features]\ndefault = ['plots', 'store']\nplots = []\nstore = []\n");
+    let checked = format!("{manifest}[profile.bench.package.benches]\ndebug-assertions = true\n");
+    write(dir, "Cargo.toml", &checked);
+    commit(dir);
+    expect("core", 110);
+
+    write(dir, "Cargo.toml", &manifest);
+    expect("core", 100);
+    expect("core|log", 140);
+
+    write(dir, ".cargo/config.toml", "include = ['flags.toml']");
+    write(dir, ".cargo/flags.toml", "");
+    expect("core", 100);
+    write(dir, ".cargo/flags.toml", "build.rustflags = ['--cfg', 'tuned']");
+    expect("core", 120);
+
+    // Of these five builds of the commit, the first one is gone.
+    let files = fs::read_dir(outside.path().join("compare")).unwrap();
+    assert_eq!(files.filter(|file| file.as_ref().unwrap().file_name().len() == 29).count(), 4);
 }
 
 #[test]

@@ -30,7 +30,9 @@ pub(super) fn peers_program(feature: &str, options: &FigureOptions) -> Result<Pa
 
     let target = target().join("peers");
     let mut cargo = Command::new("cargo");
-    cargo.args(["build", "--release", "--locked", "--no-default-features", "--features", feature]);
+    // This is the profile of `cargo figures`, so a setting for either profile reaches both sides.
+    cargo.args(["build", "--profile", "bench", "--locked"]);
+    cargo.args(["--no-default-features", "--features", feature]);
     cargo.arg("--manifest-path").arg(concat!(env!("CARGO_MANIFEST_DIR"), "/peers/Cargo.toml"));
     cargo.arg("--target-dir").arg(&target);
     eprintln!("building the other side, which takes some minutes the first time");

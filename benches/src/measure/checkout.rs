@@ -2,20 +2,30 @@
 //!
 //! A commit's files are unpacked in `target/compare/source`, through an index of their own. Git then
 //! leaves the user's files alone, and only rewrites those that differ from the last commit that was
-//! built there. Each finished program is kept in `target/compare`.
+//! built there. The programs that were used last are kept in `target/compare`.
+//!
+//! Only the code may differ between the sides. So both are built with the working tree's profiles,
+//! and Cargo always runs in the working tree, where it finds its configuration and its toolchain.
 
 use std::fs::{self, File};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::SystemTime;
 use std::{env, io};
 
 use serde_json::Value;
 
+use crate::measure::scope::Scope;
+
+/// The number of commits' programs that are kept.
+const KEPT_MAX: usize = 4;
+
 /// The workspace around the current directory.
 pub(super) struct Checkout {
     root: PathBuf,
-    target: PathBuf,
+    /// Where Cargo keeps compiled libraries. By default, that is `target`.
+    libraries: PathBuf,
     /// `target/compare`.
     home: PathBuf,
     /// A second comparison would replace the files of this one, and disturb its turns.
@@ -24,21 +34,20 @@ pub(super) struct Checkout {
 
 impl Checkout {
     pub(super) fn open() -> Result<Checkout, String> {
-        let metadata = output(cargo().args(["metadata", "--no-deps", "--format-version=1"]))?;
-        let metadata: Value = serde_json::from_str(&metadata).map_err(|error| error.to_string())?;
+        let metadata = metadata(&mut cargo())?;
         let path = |key: &str| {
             metadata[key].as_str().map(PathBuf::from).ok_or(format!("Cargo names no {key}"))
         };
-        let target = path("target_directory")?;
 
-        let home = target.join("compare");
+        let home = path("target_directory")?.join("compare");
         fs::create_dir_all(home.join("source")).map_err(failed(&home))?;
         let lock = File::create(home.join("lock")).map_err(failed(&home))?;
         if lock.try_lock().is_err() {
             eprintln!("waiting for another comparison to end");
             lock.lock().map_err(failed(&home))?;
         }
-        Ok(Checkout { root: path("workspace_root")?, target, home, _lock: lock })
+        let libraries = path("build_directory")?;
+        Ok(Checkout { root: path("workspace_root")?, libraries, home, _lock: lock })
     }
 
     /// Returns the hash of a commit. Fails unless its benchmarks can take turns.
@@ -63,9 +72,9 @@ impl Checkout {
     }
 
     /// Builds the working tree's benchmarks, and returns a copy that no other build replaces.
-    pub(super) fn build_working_tree(&self) -> Result<PathBuf, String> {
-        eprintln!("building the working tree");
-        let built = self.build(cargo().current_dir(&self.root), "the working tree")?;
+    pub(super) fn build_working_tree(&self, scope: Scope) -> Result<PathBuf, String> {
+        eprintln!("building the working tree{}", scope.remark());
+        let built = self.build(&mut cargo(), &self.root, scope, "the working tree")?;
         keep(&built, self.working_tree_program())
     }
 
@@ -74,8 +83,11 @@ impl Checkout {
     }
 
     /// Returns the benchmarks of a commit. Builds them, unless an earlier comparison has.
-    pub(super) fn build_commit(&self, hash: &str) -> Result<PathBuf, String> {
-        let kept = self.home.join(format!("{hash:.12}-{:016x}", self.settings()?));
+    pub(super) fn build_commit(&self, hash: &str, scope: Scope) -> Result<PathBuf, String> {
+        let manifest = self.root.join("Cargo.toml");
+        let manifest = fs::read_to_string(&manifest).map_err(failed(&manifest))?;
+        let settings = self.settings(&manifest, scope)?;
+        let kept = self.home.join(format!("{hash:.12}-{settings:016x}"));
         if kept.exists() {
             eprintln!("using the kept build of {hash:.12}");
             return Ok(kept);
@@ -88,24 +100,58 @@ impl Checkout {
         unpack.env("GIT_INDEX_FILE", self.home.join("index")).env("GIT_WORK_TREE", &source);
         output(unpack.args(["read-tree", "--reset", "-u", "--no-sparse-checkout", &tree]))?;
 
+        let own = output(self.git().args(["show", &format!("{hash}:./Cargo.toml")]))?;
+        fs::write(source.join("Cargo.toml"), with_profiles_of(&manifest, &own))
+            .map_err(failed(&source))?;
+
         // Both sides share the compiled dependencies, but Cargo would mistake their own crates for
         // each other. It keeps those apart that are built through a wrapper, even an idle one.
         let mut wrapped = cargo();
-        wrapped.current_dir(&source).env("RUSTC_WORKSPACE_WRAPPER", "env");
-
-        // Cargo also builds the commit's `figures`, which must not pass for the working tree's.
-        let figures = self.target.join("release/figures");
-        let aside = self.home.join("figures");
-        let _ = fs::rename(&figures, &aside);
-        let built = self.build(&mut wrapped, hash);
-        let _ = fs::rename(&aside, &figures).or_else(|_| fs::remove_file(&figures));
-        keep(&built?, kept)
+        wrapped.env("RUSTC_WORKSPACE_WRAPPER", "env");
+        keep(&self.build(&mut wrapped, &source, scope, hash)?, kept)
     }
 
-    /// Builds the program that `cargo bench` runs, and returns its path.
-    fn build(&self, cargo: &mut Command, name: &str) -> Result<PathBuf, String> {
+    /// Deletes the commits' programs, except for those in use and those that were used last.
+    pub(super) fn prune(&self, in_use: [&Path; 2]) {
+        let is_kept = |path: &Path| {
+            let name = path.file_stem().and_then(|name| name.to_str()?.split_once('-'));
+            name.is_some_and(|(hash, settings)| (hash.len(), settings.len()) == (12, 16))
+        };
+        let in_use: Vec<_> = in_use.into_iter().flat_map(Path::canonicalize).collect();
+
+        let mut programs = Vec::new();
+        for path in fs::read_dir(&self.home).into_iter().flatten().flatten().map(|it| it.path()) {
+            let Some(file) = is_kept(&path).then(|| File::open(&path).ok()).flatten() else {
+                continue;
+            };
+            if path.canonicalize().is_ok_and(|path| in_use.contains(&path)) {
+                let _ = file.set_modified(SystemTime::now());
+            }
+            programs.push((file.metadata().and_then(|it| it.modified()).ok(), path));
+        }
+
+        programs.sort();
+        programs.iter().rev().skip(KEPT_MAX).for_each(|(_, path)| _ = fs::remove_file(path));
+    }
+
+    /// Builds the benchmarks of the workspace in `source`, and returns the path of their program.
+    fn build(
+        &self,
+        cargo: &mut Command,
+        source: &Path,
+        scope: Scope,
+        name: &str,
+    ) -> Result<PathBuf, String> {
         cargo.args(["bench", "--package", "benches", "--bench", "all", "--no-run", "--locked"]);
-        cargo.args(["--message-format=json-render-diagnostics", "--target-dir"]).arg(&self.target);
+        cargo.current_dir(&self.root).arg("--manifest-path").arg(source.join("Cargo.toml"));
+        cargo.args(["--no-default-features", "--message-format=json-render-diagnostics"]);
+        if scope == Scope::All {
+            cargo.args(["--features", &self.features_without_plots(source)?]);
+        }
+        // Cargo also builds this side's `figures`, which must not replace the one in `target`.
+        cargo.arg("--target-dir").arg(self.home.join("out"));
+        cargo.env("CARGO_BUILD_BUILD_DIR", &self.libraries);
+
         let messages = output(cargo.stderr(Stdio::inherit()));
         let messages = messages.map_err(|_| format!("the benchmarks of {name} don't build"))?;
 
@@ -119,21 +165,34 @@ impl Checkout {
         Err(format!("Cargo has built no benchmarks for {name}"))
     }
 
+    /// Returns the default features of the benchmarks in `source`. A comparison draws no plots.
+    fn features_without_plots(&self, source: &Path) -> Result<String, String> {
+        let metadata = metadata(cargo().current_dir(source))?;
+        let packages = metadata["packages"].as_array().into_iter().flatten();
+        let features = packages.filter(|package| package["name"] == "benches");
+        let features = features.filter_map(|package| package["features"]["default"].as_array());
+        let names = features.flatten().filter_map(Value::as_str).filter(|name| *name != "plots");
+        Ok(names.collect::<Vec<_>>().join(","))
+    }
+
     /// Hashes the compiler's version and options. A kept build is of no use after they change.
-    fn settings(&self) -> Result<u64, String> {
-        let names = ["RUSTFLAGS", "CARGO_PROFILE_RELEASE", "CARGO_PROFILE_BENCH"];
+    fn settings(&self, manifest: &str, scope: Scope) -> Result<u64, String> {
+        let names = ["RUSTFLAGS", "RUSTC", "LINKER", "BUILD_TARGET", "CARGO_INCREMENTAL"];
+        let names = [&names[..], &["CARGO_PROFILE_RELEASE", "CARGO_PROFILE_BENCH"]].concat();
         let mut options: Vec<_> = env::vars_os().collect();
         options.retain(|(name, _)| names.iter().any(|part| name.to_string_lossy().contains(part)));
         options.sort();
 
-        // Cargo also applies these files to the commit, since it is built below the workspace.
-        let homes = self.root.ancestors().map(|dir| dir.join(".cargo"));
-        let homes = homes.chain(env::var_os("CARGO_HOME").map(PathBuf::from));
-        let configs: Vec<_> = homes.flat_map(|home| fs::read(home.join("config.toml"))).collect();
+        let cargo_home = env::var_os("CARGO_HOME").map(PathBuf::from);
+        let cargo_home = cargo_home.or_else(|| Some(env::home_dir()?.join(".cargo")));
+        let homes = self.root.ancestors().map(|dir| dir.join(".cargo")).chain(cargo_home);
+        let files = homes.flat_map(|home| ["config.toml", "config"].map(|name| home.join(name)));
+        let configs: Vec<_> = files.flat_map(|file| with_includes(&file, 4)).collect();
 
         let version = output(Command::new("rustc").arg("-vV").current_dir(&self.root))?;
         let mut hasher = DefaultHasher::new();
-        (version, options, configs, &self.target).hash(&mut hasher);
+        let profiles = lines(manifest, true);
+        (version, options, configs, profiles, scope, &self.libraries).hash(&mut hasher);
         Ok(hasher.finish())
     }
 
@@ -146,6 +205,46 @@ impl Checkout {
 
 fn cargo() -> Command {
     Command::new(env::var_os("CARGO").unwrap_or("cargo".into()))
+}
+
+fn metadata(cargo: &mut Command) -> Result<Value, String> {
+    let metadata = output(cargo.args(["metadata", "--no-deps", "--format-version=1"]))?;
+    serde_json::from_str(&metadata).map_err(|error| error.to_string())
+}
+
+/// Returns the text of a file of Cargo's configuration, and of the files that it includes.
+fn with_includes(file: &Path, depth: u32) -> Vec<String> {
+    // Any name of such a file counts, so this may find cycles that Cargo doesn't.
+    let (Ok(text), 1..) = (fs::read_to_string(file), depth) else { return Vec::new() };
+    let code = text.lines().filter_map(|line| line.split('#').next());
+    let names = code.flat_map(|line| line.split(['"', '\''])).filter(|it| it.ends_with(".toml"));
+    let paths = names.map(|name| file.with_file_name(name));
+    let included: Vec<_> = paths.flat_map(|path| with_includes(&path, depth - 1)).collect();
+    [vec![text], included].concat()
+}
+
+/// Returns `manifest` with the profiles of `other` instead of its own.
+fn with_profiles_of(other: &str, manifest: &str) -> String {
+    // Keys outside of any table must come first.
+    let profiles = lines(other, true);
+    let (keys, tables) =
+        profiles.split_at(profiles.partition_point(|(is_in_table, _)| !is_in_table));
+    let all = [keys, &lines(manifest, false), tables].concat();
+    all.iter().flat_map(|(_, line)| [line, "\n"]).collect()
+}
+
+/// Returns the lines of a manifest that define profiles, or else all others, without comments.
+/// Each comes with whether it is part of a table.
+fn lines(manifest: &str, of_profiles: bool) -> Vec<(bool, &str)> {
+    let mut table = None;
+    let mut lines = Vec::new();
+    for line in manifest.lines().map(str::trim).filter(|line| !line.starts_with('#')) {
+        table = line.strip_prefix('[').or(table);
+        if table.unwrap_or(line).trim_start().starts_with("profile") == of_profiles {
+            lines.push((table.is_some(), line));
+        }
+    }
+    lines
 }
 
 /// Copies a program, so that an interruption leaves no part of it under its name.
@@ -164,4 +263,37 @@ fn output(command: &mut Command) -> Result<String, String> {
 
 fn failed(path: &Path) -> impl Fn(io::Error) -> String {
     move |error| format!("{}: {error}", path.display())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_manifest_gets_the_profiles_of_another() {
+        let old = "profile.dev.debug = 1\n[profile.bench]\nlto = true\n[workspace]\nresolver = '3'";
+        let new = "profile.bench.debug = 2\n[workspace]\n[profile.release]\n# Why.\nstrip = true";
+        assert_eq!(
+            with_profiles_of(new, old),
+            "profile.bench.debug = 2\n[workspace]\nresolver = '3'\n[profile.release]\nstrip = true\n"
+        );
+    }
+
+    #[test]
+    fn the_other_libraries_have_the_profile_of_our_benchmarks() {
+        let settings = |manifest| {
+            let mut is_used = false;
+            let mut lines = lines(manifest, true);
+            lines.retain(|&(_, line)| {
+                if line.starts_with('[') {
+                    is_used = ["[profile.release]", "[profile.bench]"].contains(&line);
+                }
+                is_used && !line.is_empty()
+            });
+            lines
+        };
+        let ours = settings(include_str!("../../../Cargo.toml"));
+        assert!(!ours.is_empty());
+        assert_eq!(ours, settings(include_str!("../../peers/Cargo.toml")));
+    }
 }

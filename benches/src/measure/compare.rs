@@ -11,6 +11,7 @@ use crate::measure::cells::warn_if_busy;
 use crate::measure::checkout::Checkout;
 use crate::measure::options::check_output;
 use crate::measure::routine;
+use crate::measure::scope::Scope;
 use crate::measure::sides::{self, Cores};
 use crate::report::changes::{Changes, Measured};
 
@@ -55,8 +56,9 @@ impl Pace {
 pub struct CompareOptions {
     /// The commit to compare the working tree with, such as main or HEAD
     commit: String,
-    /// Regular expressions for criterion's ids, such as core/commit [default: a few benchmarks of
-    /// the core, the log and the key-value store]
+    /// Regular expressions for criterion's ids, such as core/commit. If all begin with core or
+    /// quorum, only the core is built [default: a few benchmarks of the core, the log and the
+    /// key-value store]
     #[arg(value_name = "FILTER")]
     filters: Vec<String>,
     /// Seconds for each benchmark on each side, or twice as many if it has large checkpoints.
@@ -94,6 +96,7 @@ pub fn compare(options: &CompareOptions) -> ExitCode {
 fn run(options: &CompareOptions) -> Result<ExitCode, String> {
     // Builds take minutes, so each argument is checked as early as it can be.
     check_output("--json", options.json.as_deref())?;
+    let scope = Scope::of(&options.filters)?;
     let checkout = Checkout::open()?;
     if let (Some(old), None) = (&options.old, &options.new)
         && let Ok(own) = checkout.working_tree_program().canonicalize()
@@ -105,9 +108,10 @@ fn run(options: &CompareOptions) -> Result<ExitCode, String> {
         Some(_) => options.commit.clone(),
         None => checkout.resolve(&options.commit)?,
     };
-    let new = options.new.clone().map_or_else(|| checkout.build_working_tree(), Ok)?;
+    let new = options.new.clone().map_or_else(|| checkout.build_working_tree(scope), Ok)?;
     let ids = select(&new, &options.filters)?;
-    let old = options.old.clone().map_or_else(|| checkout.build_commit(&commit), Ok)?;
+    let old = options.old.clone().map_or_else(|| checkout.build_commit(&commit, scope), Ok)?;
+    checkout.prune([&old, &new]);
     let ids = shared_with(&old, &options.commit, ids)?;
     if options.no_run {
         println!("{}\n{}", old.display(), new.display());

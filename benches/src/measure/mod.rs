@@ -12,5 +12,7 @@ pub mod options;
 #[cfg_attr(not(feature = "store"), allow(dead_code, unreachable_pub))]
 pub(crate) mod rig;
 pub(crate) mod routine;
+mod scope;
+pub(crate) mod scratch;
 pub(crate) mod sides;
 pub(crate) mod turn;

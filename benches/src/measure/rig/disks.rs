@@ -36,6 +36,17 @@ impl Disks {
             Disks::Own(_) => "/own".to_owned(),
         }
     }
+
+    /// Returns the directory in which each store gets its own. The shared disk is that of `dir`.
+    pub(crate) fn parents(&self, dir: &Path) -> Vec<PathBuf> {
+        match self {
+            Disks::Shared => vec![dir.to_owned(); 3],
+            Disks::Model(_) => {
+                vec![env::var_os("BENCH_TMPFS").unwrap_or("/dev/shm".into()).into(); 3]
+            }
+            Disks::Own(dirs) => dirs.to_vec(),
+        }
+    }
 }
 
 impl FromStr for Disks {
@@ -89,6 +100,15 @@ impl Model {
     }
 }
 
+/// Begins the name of a temporary directory. The id of its process and a number follow.
+pub(crate) const SCRATCH_PREFIX: &str = "raftkv-e2e-";
+
+/// Returns a new name for a temporary directory.
+pub(crate) fn scratch_name() -> String {
+    static CREATED: AtomicU64 = AtomicU64::new(0);
+    format!("{SCRATCH_PREFIX}{}-{}", process::id(), CREATED.fetch_add(1, Relaxed))
+}
+
 /// The disks and the network of one cluster. Dropping it deletes the directories.
 pub(crate) struct Site {
     /// A new one for each store.
@@ -100,25 +120,20 @@ pub(crate) struct Site {
 impl Site {
     /// Creates the directories, on the shared disk within `dir`.
     pub(crate) fn create(dir: &Path, disks: &Disks, round_trip: RoundTrip) -> Result<Site, String> {
-        static CREATED: AtomicU64 = AtomicU64::new(0);
         let failed = |dir: &Path, error| format!("can't write to {}: {error}", dir.display());
 
         let mut site = Site { dirs: Vec::new(), model: None, round_trip };
-        let parents = match disks {
-            Disks::Shared => {
-                fs::create_dir_all(dir).map_err(|error| failed(dir, error))?;
-                vec![dir.to_owned(); 3]
-            }
+        match disks {
+            Disks::Shared => fs::create_dir_all(dir).map_err(|error| failed(dir, error))?,
             &Disks::Model(sync) => {
                 site.model = Some(Arc::new(Model { sync, slept: Mutex::default() }));
-                vec![env::var_os("BENCH_TMPFS").unwrap_or("/dev/shm".into()).into(); 3]
             }
-            Disks::Own(dirs) => dirs.to_vec(),
-        };
-        for parent in parents {
-            let name = format!("raftkv-e2e-{}-{}", process::id(), CREATED.fetch_add(1, Relaxed));
-            fs::create_dir(parent.join(&name)).map_err(|error| failed(&parent, error))?;
-            site.dirs.push(parent.join(name));
+            Disks::Own(_) => {}
+        }
+        for parent in disks.parents(dir) {
+            let own = parent.join(scratch_name());
+            fs::create_dir(&own).map_err(|error| failed(&parent, error))?;
+            site.dirs.push(own);
         }
         Ok(site)
     }

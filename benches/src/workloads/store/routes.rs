@@ -6,6 +6,7 @@ use raftstore::disk::{DirDisk, Disk, WriteRoute};
 
 use crate::measure::delay::RoundTrip;
 use crate::measure::rig::disks::{Disks, Site};
+use crate::measure::scratch::sweep;
 
 /// Returns the routes that work on each of `choices`, where the shared disk is that of `dir`. The
 /// default route comes first. Fails if a disk can't be used, or if two would have the same name.
@@ -15,6 +16,7 @@ pub fn routes_on(dir: &Path, choices: &[Disks]) -> Result<Vec<Vec<WriteRoute>>, 
             return Err("name each disk once, and at most one set of directories".to_owned());
         }
 
+        disks.parents(dir).iter().for_each(|parent| sweep(parent));
         let site = Site::create(dir, disks, RoundTrip::ZERO);
         let has_room = site.as_ref().is_ok_and(|site| is_large_tmpfs(&site.dirs[0]));
         if matches!(disks, Disks::Model(_)) && !has_room {

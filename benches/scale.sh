@@ -53,9 +53,9 @@ fill() {
 leader() {
     local port
     for port in "$PORT" $((PORT + 1)) $((PORT + 2)); do
-        [[ $(redis-cli -p "$port" info) != *role:leader* ]] || break
+        [[ $(redis-cli -p "$port" info) != *role:leader* ]] || { echo "$port"; return; }
     done
-    echo "$port"
+    fail "no store leads"
 }
 
 now_ms() { date +%s%3N; }
@@ -79,8 +79,10 @@ for program in "$@"; do
         start 0
         fill "$keys"
 
+        port=$(leader)
         before=$(cpu_ms)
-        result=$(redis-benchmark -p "$(leader)" -t set -d 256 -r "$keys" -n "$REQUESTS" -P "$PIPELINE" --csv)
+        result=$(redis-benchmark -p "$port" -t set -d 256 -r "$keys" -n "$REQUESTS" -P "$PIPELINE" --csv)
+        [[ $(leader) == "$port" ]] || fail "the leader has changed; run this again"
         IFS=, read -r _ rate _ _ _ _ p99 _ < <(tail -n 1 <<<"${result//\"/}")
         first_rate=${first_rate:-$rate}
         ratio=$(awk -v rate="$rate" -v first="$first_rate" 'BEGIN { printf "%.2f", rate / first }')

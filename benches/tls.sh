@@ -73,6 +73,7 @@ measure() {
         before=$(cpu_time)
         rate=$("${load[@]}" -t $command -n "$REQUESTS" -P "$PIPELINE" | tail -1 | cut -d'"' -f4)
         echo "$(($(cpu_time) - before)) $rate" >>"$dir/$command.$mode"
+        [[ $(leader "${client[@]}") == "$port" ]] || { echo "the leader has changed; run this again" >&2; return 1; }
     done
     stop
 }

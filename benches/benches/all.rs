@@ -38,4 +38,8 @@ fn main() {
 }
 
 #[cfg(not(feature = "store"))]
-criterion::criterion_main!(core::core);
+fn main() {
+    benches::internal::begin_side();
+    core::core();
+    criterion::Criterion::default().configure_from_args().final_summary();
+}

@@ -1,6 +1,7 @@
 //! For the benchmarks and programs of this package. Anything here may change with any release.
 
 pub use crate::measure::compare::{CompareOptions, compare};
+pub use crate::measure::medium::are_in_memory;
 pub use crate::measure::rig::disks::Disks;
 pub use crate::measure::routine::{self_timed, timed};
 pub use crate::measure::scratch::Scratch;
@@ -9,6 +10,7 @@ pub use crate::report::cost::Cost;
 use crate::report::headline::Row;
 pub use crate::report::ladder::ladder;
 pub use crate::workloads::effects::used_options;
+pub use crate::workloads::limits::check_limits;
 #[cfg(feature = "store")]
 pub use crate::workloads::store::{
     commit::{Rung, WarmStores},

@@ -203,3 +203,78 @@ fn a_program_that_takes_no_turns_is_still_compared() {
     let (_, table, errors) = figures(arguments, dir.path());
     assert!(table.contains("7.00") && errors.contains("can't take short turns"), "{table}{errors}");
 }
+
+#[test]
+#[cfg(feature = "store")]
+fn options_out_of_range_are_refused_before_anything_runs() {
+    let dir = tempfile::tempdir().unwrap();
+    write(dir.path(), "file", "");
+    for (arguments, why) in [
+        ("e2e --payload 9000000", "--payload 9000000 is too large"),
+        ("stages --payload 256,9000000", "--payload 9000000 is too large"),
+        ("catchup --payload 5000000", "the limit is 4194304 bytes"),
+        ("servers --against etcd --payload 5000000", "the limit is 4194304 bytes"),
+        ("e2e --payload 100000", "4096 writes of 100000 bytes are more than a leader accepts"),
+        ("e2e --payload 100000 --rate 50000", "more than a leader accepts"),
+        ("core --payload 9000000", "more than a leader accepts"),
+        ("core-fixed --payload 18446744073709551615", "--payload must be between"),
+        ("core --batch 0", "--batch must be between"),
+        ("core-fixed --nodes 0", "--nodes must be between"),
+        ("idle --groups 0", "--groups must be between"),
+        ("catchup --clients 0", "--clients must be between"),
+        ("e2e --rounds 0", "--rounds must be between"),
+        ("wal --secs NaN", "--secs must be between"),
+        ("wal --dir file/logs", "can't write to file/logs"),
+    ] {
+        let (code, _, errors) = figures(arguments, dir.path());
+        assert!(code == Some(1) && errors.contains(why), "{arguments}: {code:?} {errors}");
+    }
+}
+
+/// Compares servers with a program in place of `benches/peers`. Returns the tables and the messages.
+fn compare_servers(arguments: &str, dir: &Path) -> (String, String) {
+    // `sh servers …` runs this.
+    let script = r#"
+        echo "$@" >&2
+        for side in raftkv/6 raftkv-direct/9 etcd/2 redis/3; do
+            printf 'servers/%s/set/p256/c1\tops_per_s\t%s\t1/s\n' "${side%/*}" "${side#*/}"
+        done"#;
+    write(dir, "servers", script);
+    let (code, tables, errors) =
+        figures(&format!("servers --peers sh --program x {arguments}"), dir);
+    assert_eq!(code, Some(0), "{errors}");
+    (tables, errors)
+}
+
+#[test]
+fn servers_are_compared_with_redis_beside_etcd_or_alone() {
+    let dir = tempfile::tempdir().unwrap();
+    for (arguments, has_etcd) in
+        [("--redis true", false), ("--redis true --against etcd --etcd true", true)]
+    {
+        let (tables, errors) = compare_servers(arguments, dir.path());
+        assert!(tables.replace(' ', "").contains("|3.00|plain|6.00|2.00|9.00|3.00|"), "{tables}");
+        assert!(tables.contains("It promises less"), "{tables}");
+        assert_eq!((tables.contains("etcd"), errors.contains("--no-etcd")), (has_etcd, !has_etcd));
+        assert!(errors.contains("--redis true") && !errors.contains("no effect"), "{errors}");
+    }
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn memory_is_not_taken_for_a_disk() {
+    let mounts = fs::read_to_string("/proc/mounts").unwrap();
+    assert!(mounts.contains(" /dev/shm tmpfs "), "this needs a tmpfs at /dev/shm, like the model");
+    let dir = tempfile::tempdir_in("/dev/shm").unwrap();
+
+    let (tables, errors) = compare_servers("--redis true", dir.path());
+    assert!(tables.contains("files in memory, NOT SYNCED"), "{tables}");
+    assert_eq!(errors.matches("is in memory").count(), 1, "{errors}");
+
+    #[cfg(feature = "store")]
+    for (arguments, warnings) in [("wal", 1), ("regions", 1), ("e2e --disk .:.:.", 1), ("core", 0)]
+    {
+        let (_, _, errors) = figures(&format!("{arguments} --filter nothing"), dir.path());
+        assert_eq!(errors.matches("is in memory").count(), warnings, "{arguments}: {errors}");
+    }
+}

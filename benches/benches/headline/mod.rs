@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use benches::headline::{chart, table};
-use benches::internal::{Disks, ladder, row};
+use benches::internal::{Disks, are_in_memory, ladder, row};
 use criterion::Criterion;
 use raftstore::disk::WriteRoute;
 use serde_json::Value;
@@ -27,12 +27,15 @@ const LEGEND: &str = "\
 - The floor is a round trip and a sync. The limit is the rate that the floor and the disk allow.
 ";
 
+/// Follows the legend if the target directory or another disk is a tmpfs.
+const IN_MEMORY: &str = "- In this run, a disk was really memory. Its rows are NOT SYNCED.\n";
+
 /// A benchmark's group, function and parameter.
 type Id = [String; 3];
 
 /// Returns the benchmarks, with the stores on the first route that works on their disks. The
 /// ladder also has the direct route.
-fn selection() -> Vec<Id> {
+fn selection(all: &[(Disks, Vec<WriteRoute>)]) -> Vec<Id> {
     let core = [
         ["core/propose", "p256", "b1"],
         ["core/propose", "p256", "b64"],
@@ -42,14 +45,14 @@ fn selection() -> Vec<Id> {
     ];
 
     let mut ids = core.map(|id| id.map(str::to_owned)).to_vec();
-    for (disks, routes) in store::disks(Path::new(env!("CARGO_TARGET_TMPDIR"))) {
+    for (disks, routes) in all {
         let mut add = |group: &str, route: WriteRoute, cells: &[&str]| {
             for cell in cells {
                 let parameter = format!("p256/{cell}{}", disks.suffix());
                 ids.push([group, route.name(), &parameter].map(str::to_owned));
             }
         };
-        if disks != Disks::Shared {
+        if *disks != Disks::Shared {
             add("log/commit", routes[0], &["w1/rtt0.5", "w64/rtt0.5", "w512/rtt0.5"]);
             continue;
         }
@@ -66,7 +69,9 @@ fn selection() -> Vec<Id> {
 
 /// Runs the benchmarks, and prints the table.
 pub fn run() -> Result<(), Box<dyn Error>> {
-    let ids = selection();
+    let dir = Path::new(env!("CARGO_TARGET_TMPDIR"));
+    let disks = store::disks(dir);
+    let ids = selection(&disks);
     let names: Vec<_> = ids.iter().map(|id| id.join("/")).collect();
     let home = home();
     // An earlier run's results must not end up in the table.
@@ -95,7 +100,9 @@ pub fn run() -> Result<(), Box<dyn Error>> {
         rows.push(row(name, entries, nanos, cost));
     }
 
-    let table = format!("{}\n{LEGEND}\n{}", table(&rows), ladder(&rows));
+    let is_in_memory = disks.iter().any(|(disks, _)| are_in_memory(disks, dir));
+    let caveat = if is_in_memory { IN_MEMORY } else { "" };
+    let table = format!("{}\n{LEGEND}{caveat}\n{}", table(&rows), ladder(&rows));
     fs::write(home.join("headline.md"), &table)?;
     fs::write(home.join("headline.svg"), chart(&rows))?;
     println!("\n{table}\nSaved as headline.md and headline.svg in {}", home.display());

@@ -9,6 +9,9 @@ mod disk;
 #[cfg(feature = "engine")]
 mod e2e;
 mod floor;
+#[path = "../../src/measure/leader.rs"]
+#[rustfmt::skip]
+mod leader;
 mod model;
 #[cfg(feature = "openraft")]
 mod oraft;
@@ -57,6 +60,15 @@ fn main() {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let what = args.first().map_or("help", |s| s.as_str());
     let opts = util::Opts::parse(args.get(1..).unwrap_or(&[]));
+    // If a node's thread panics, the client would wait forever. `servers` has no such threads, and
+    // must unwind to kill its processes.
+    if what != "servers" {
+        let report = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |panic| {
+            report(panic);
+            std::process::abort();
+        }));
+    }
     match what {
         "core" => core::run(registry(), &opts),
         "core-fixed" => core::run_fixed(registry(), &opts),

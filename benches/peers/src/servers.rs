@@ -9,6 +9,9 @@
 //!
 //! raftkv is also measured with `--wal direct`, and with pipelines of `--batch` writes. These keep
 //! the same number of writes in flight on fewer connections.
+//!
+//! `--redis PROGRAM` adds a master of Redis with two replicas, and the same client as raftkv. All
+//! three sync each write, but the master doesn't wait for the others. `--no-etcd` leaves out etcd.
 
 use std::future::Future;
 use std::net::TcpListener;
@@ -22,10 +25,12 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
+use tokio::runtime::Runtime;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::{Channel, Endpoint};
 use tonic_prost::ProstCodec;
 
+use crate::leader::{at_leader, term_in_info};
 use crate::util::*;
 
 /// Without `--keys`, this many are used in ascending order.
@@ -35,14 +40,16 @@ const STRIDE: u64 = 2_654_435_761;
 
 // ---- Servers ----
 
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 enum System {
     Raftkv,
     Etcd,
+    Redis,
 }
 
 /// Three processes. Dropping this kills them.
 struct Servers {
+    system: System,
     processes: Vec<Child>,
     /// The addresses for clients.
     addresses: Vec<String>,
@@ -57,13 +64,9 @@ impl Servers {
         let address = |listener: TcpListener| listener.local_addr().unwrap().to_string();
         let (clients, peers): (Vec<String>, Vec<String>) =
             (clients.into_iter().map(address).collect(), peers.into_iter().map(address).collect());
-        let mut servers = Servers { processes: Vec::new(), addresses: clients.clone() };
+        let mut servers = Servers { system, processes: Vec::new(), addresses: clients.clone() };
         for at in 0..3 {
-            let data = dir.join(format!(
-                "{}{}",
-                if system == System::Etcd { "etcd" } else { "raftkv" },
-                at + 1
-            ));
+            let data = dir.join((at + 1).to_string());
             let mut command = Command::new(program);
             match system {
                 System::Raftkv => {
@@ -72,6 +75,23 @@ impl Servers {
                     command.args(["server", "--log", "error", "--id", &(at + 1).to_string()]);
                     command.args(["--peers", &list.join(","), "--listen", &clients[at]]);
                     command.arg("--data").arg(data);
+                    // Options in the environment would change what is measured.
+                    for (name, _) in std::env::vars_os() {
+                        if name.as_encoded_bytes().starts_with(b"RAFTKV_") {
+                            command.env_remove(name);
+                        }
+                    }
+                }
+                System::Redis => {
+                    let port = |at: usize| clients[at].rsplit(':').next().unwrap();
+                    command.args(["--bind", "127.0.0.1", "--port", port(at), "--save", ""]);
+                    command.args(["--appendonly", "yes", "--appendfsync", "always"]);
+                    command.args(["--repl-diskless-sync-delay", "0"]);
+                    if at > 0 {
+                        command.args(["--replicaof", "127.0.0.1", port(0)]);
+                    }
+                    std::fs::create_dir(&data).unwrap();
+                    command.arg("--dir").arg(data);
                 }
                 System::Etcd => {
                     let list: Vec<_> =
@@ -125,40 +145,30 @@ impl Servers {
         servers
     }
 
-    /// The processor time so far, in seconds.
+    /// The processor time so far, in seconds. It includes the children that rewrite the log of Redis.
     fn cpu(&self) -> f64 {
         let stat =
             |process: &Child| std::fs::read_to_string(format!("/proc/{}/stat", process.id()));
         let ticks = |text: String| {
             let fields: Vec<&str> = text.rsplit(')').next().unwrap().split_whitespace().collect();
-            fields[11].parse::<f64>().unwrap() + fields[12].parse::<f64>().unwrap()
+            fields[11..15].iter().map(|ticks| ticks.parse::<f64>().unwrap()).sum::<f64>()
         };
         self.processes.iter().filter_map(|process| stat(process).ok()).map(ticks).sum::<f64>()
             / 100.0
     }
 
-    /// Waits for a leader, and returns its address.
-    async fn leader(&self, system: System) -> String {
-        let deadline = Instant::now() + Duration::from_secs(30);
-        while Instant::now() < deadline {
-            for address in &self.addresses {
-                let leads = match system {
-                    System::Raftkv => match Redis::connect(address).await {
-                        Ok(mut redis) => redis.leads().await.unwrap_or(false),
-                        Err(_) => false,
-                    },
-                    System::Etcd => match Etcd::connect(address).await {
-                        Ok(mut etcd) => etcd.leads().await.unwrap_or(false),
-                        Err(_) => false,
-                    },
-                };
-                if leads {
-                    return address.clone();
-                }
-            }
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-        panic!("the servers have no leader after 30 s");
+    /// Runs a round at the leader. See [`at_leader`].
+    fn at_leader<T>(&self, runtime: &Runtime, mut round: impl AsyncFnMut(&str) -> T) -> T {
+        let ask = async |address: &str| match self.system {
+            System::Etcd => Etcd::connect(address).await?.term_as_leader().await,
+            _ => Ok(term_in_info(&Redis::connect(address).await?.info().await?)),
+        };
+        let term_of = |address: &str| {
+            let answer = async { tokio::time::timeout(Duration::from_secs(5), ask(address)).await };
+            runtime.block_on(answer).ok()?.ok()?
+        };
+        let result = at_leader(&self.addresses, term_of, |leader| runtime.block_on(round(leader)));
+        result.unwrap_or_else(|why| panic!("{:?}: {why}", self.system))
     }
 }
 
@@ -191,13 +201,9 @@ impl Redis {
         Ok(line)
     }
 
-    async fn leads(&mut self) -> Asked<bool> {
-        // Before the first election, every store claims to be the leader. This write waits for it.
-        self.set(&["first".into()], b"").await?;
-        self.0.write_all(b"ROLE\r\n").await?;
-        self.line().await?;
-        self.line().await?;
-        Ok(self.line().await? == "master\r\n")
+    async fn info(&mut self) -> Asked<String> {
+        self.0.write_all(b"INFO\r\n").await?;
+        Ok(String::from_utf8(self.bulk().await?)?)
     }
 
     /// Sends a pipeline with a SET for each key, and waits for all replies.
@@ -224,11 +230,17 @@ impl Redis {
         self.0
             .write_all(format!("*2\r\n$3\r\nGET\r\n${}\r\n{key}\r\n", key.len()).as_bytes())
             .await?;
+        Ok(self.bulk().await?.len())
+    }
+
+    /// Reads a reply that is a string.
+    async fn bulk(&mut self) -> Asked<Vec<u8>> {
         let head = self.line().await?;
         let len = head.trim_end().strip_prefix('$').ok_or(head.clone())?.parse::<usize>()?;
         let mut value = vec![0; len + 2];
         self.0.read_exact(&mut value).await?;
-        Ok(len)
+        value.truncate(len);
+        Ok(value)
     }
 }
 
@@ -265,6 +277,8 @@ mod proto {
         pub header: Option<Header>,
         #[prost(uint64, tag = "4")]
         pub leader: u64,
+        #[prost(uint64, tag = "6")]
+        pub term: u64,
     }
     #[derive(Clone, PartialEq, Message)]
     pub struct Header {
@@ -293,10 +307,11 @@ impl Etcd {
         Ok(self.0.unary(tonic::Request::new(request), path, codec).await?.into_inner())
     }
 
-    async fn leads(&mut self) -> Asked<bool> {
+    async fn term_as_leader(&mut self) -> Asked<Option<u64>> {
         let status: proto::StatusResponse =
             self.call("/etcdserverpb.Maintenance/Status", ()).await?;
-        Ok(status.leader != 0 && status.header.is_some_and(|header| header.member == status.leader))
+        let leads = status.header.is_some_and(|header| header.member == status.leader);
+        Ok((status.leader != 0 && leads).then_some(status.term))
     }
 
     async fn set(&mut self, key: &str, value: &Bytes) -> Asked<()> {
@@ -319,7 +334,7 @@ enum Client {
 }
 
 impl Client {
-    /// Only raftkv gets more than one key at a time.
+    /// etcd only gets one key at a time.
     async fn set(&mut self, keys: &[String], value: &Bytes) {
         let done = match self {
             Client::Redis(redis) => redis.set(keys, value).await,
@@ -341,7 +356,7 @@ async fn clients(system: System, leader: &str, count: usize, conns: usize) -> Ve
     let (mut clients, mut shared) = (Vec::new(), Vec::new());
     for at in 0..count {
         clients.push(match system {
-            System::Raftkv => {
+            System::Raftkv | System::Redis => {
                 Client::Redis(Redis::connect(leader).await.expect("the leader answers"))
             }
             System::Etcd => {
@@ -436,17 +451,23 @@ pub fn run(opts: &Opts) {
         (System::Raftkv, "raftkv", "raftkv", &[][..]),
         (System::Etcd, "etcd", "etcd", &[]),
         (System::Raftkv, "raftkv-direct", "raftkv", &["--wal", "direct"]),
+        (System::Redis, "redis", "redis", &[]),
     ] {
+        if (system == System::Etcd && opts.has("no-etcd"))
+            || (system == System::Redis && !opts.has("redis"))
+        {
+            continue;
+        }
+
         let program = opts.text(program, program);
         let servers = Rc::new(Servers::start(system, &program, extra, &fresh_dir(&dir, name)));
-        let leader = runtime.block_on(servers.leader(system));
         for payload in opts.list("payload", &[256]) {
             let value = Bytes::from(noise(payload, 19));
-            runtime.block_on(async {
-                fill(clients(system, &leader, 100, conns).await, keys, &value).await
+            servers.at_leader(&runtime, async |leader| {
+                fill(clients(system, leader, 100, conns).await, keys, &value).await
             });
             for &(count, requests) in
-                loads.iter().filter(|it| system == System::Raftkv || it.1.depth == 1)
+                loads.iter().filter(|it| system != System::Etcd || it.1.depth == 1)
             {
                 let op = if requests.is_get { "get" } else { "set" };
                 let mut id = format!("servers/{name}/{op}/p{payload}/c{count}");
@@ -454,14 +475,14 @@ pub fn run(opts: &Opts) {
                 id.extend(opts.has("keys").then(|| format!("/k{keys}")));
 
                 let (runtime, servers, last) = (runtime.clone(), servers.clone(), last.clone());
-                let (leader, value) = (leader.clone(), value.clone());
+                let value = value.clone();
                 cells.push(cell(id, move || {
                     let kind = Some((name, requests.depth, requests.is_get));
                     if last.replace(kind) != kind {
                         wait_for_checkpoints();
                     }
-                    runtime.block_on(async {
-                        let clients = clients(system, &leader, count / requests.depth, conns).await;
+                    servers.at_leader(&runtime, async |leader| {
+                        let clients = clients(system, leader, count / requests.depth, conns).await;
                         measure(&servers, load(clients, requests, value.clone(), secs)).await
                     })
                 }));

@@ -3,7 +3,7 @@
 
 use std::process::ExitCode;
 
-use benches::internal::{CompareOptions, begin_side, compare, used_options};
+use benches::internal::{CompareOptions, begin_side, check_limits, compare, used_options};
 use benches::options::{FigureOptions, What};
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
@@ -37,7 +37,10 @@ fn main() -> ExitCode {
     // If the arguments are invalid, this prints the usage and exits with code 2.
     let measurement = Measurement::parse();
     if !matches!(measurement, Measurement::Compare(_)) {
-        check_options();
+        if let Err(why) = check_options() {
+            eprintln!("error: {why}");
+            return ExitCode::FAILURE;
+        }
         benches::cells::warn_if_busy();
     }
 
@@ -60,10 +63,11 @@ fn main() -> ExitCode {
     }
 }
 
-/// All measurements share their options. Reports those that have no effect on this one.
-fn check_options() {
+/// All measurements share their options. Reports those that have no effect on this one, and
+/// fails if another is out of range.
+fn check_options() -> Result<(), String> {
     let matches = Measurement::command().get_matches();
-    let Some((name, given)) = matches.subcommand() else { return };
+    let Some((name, given)) = matches.subcommand() else { return Ok(()) };
     let options = FigureOptions::from_arg_matches(given).expect("they were parsed before");
     let used = used_options(name, &options);
 
@@ -80,6 +84,7 @@ fn check_options() {
         }
         eprintln!("warning: --{option} has no effect on this run of `figures {name}`");
     }
+    check_limits(name, &options)
 }
 
 fn run(what: &What) -> Result<(), String> {

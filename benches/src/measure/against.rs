@@ -9,6 +9,7 @@ use std::process::{Command, Stdio};
 
 use crate::measure::builds::{build_server, peers_program};
 pub use crate::measure::choices::OtherRaft;
+use crate::measure::medium::IN_MEMORY;
 use crate::measure::options::{FigureOptions, check_output};
 use crate::measure::sides::{self, Cores};
 use crate::measure::turn;
@@ -40,14 +41,14 @@ impl OtherRaft {
             _ => None,
         }
     }
+}
 
-    /// Returns our subjects with the same workload.
-    fn counterparts(self, workload: &str, synced: bool) -> &'static [&'static str] {
-        match (self, workload) {
-            (OtherRaft::Openraft, _) if !synced => &[UNSYNCED],
-            (_, "e2e") => &["raftkv", DIRECT],
-            _ => &["raftkv"],
-        }
+/// Returns our subjects with the same workload as the peers. A log on disk is compared on both routes.
+fn counterparts(peers: &[OtherRaft], workload: &str, synced: bool) -> &'static [&'static str] {
+    match (peers, workload) {
+        ([OtherRaft::Openraft], _) if !synced => &[UNSYNCED],
+        ([_, ..], "e2e") => &["raftkv", DIRECT],
+        _ => &["raftkv"],
     }
 }
 
@@ -91,7 +92,7 @@ pub(crate) fn compare(peer: Option<OtherRaft>, options: &FigureOptions) -> Resul
     check_output("--chart", options.chart.as_deref())?;
 
     let own = std::env::current_exe().map_err(|e| e.to_string())?;
-    let ours = peer.map_or(&["raftkv"][..], |peer| peer.counterparts(&subcommand, synced));
+    let ours = counterparts(&peers, &subcommand, synced);
     let our_side = |name| Side { name, program: own.clone(), workload: &subcommand, subject: name };
     let mut sides: Vec<_> = ours.iter().copied().map(our_side).collect();
     let mut names = ours.to_vec();
@@ -110,12 +111,15 @@ pub(crate) fn compare(peer: Option<OtherRaft>, options: &FigureOptions) -> Resul
         sides.push(Side { name: BASELINE, program, ..our_side("raftkv") });
     }
 
-    let results = measure(&sides, &settings(&subcommand, options), options.rounds(ROUNDS))?;
+    let mut results = measure(&sides, &settings(&subcommand, options), options.rounds(ROUNDS))?;
+    results.caveat = (subcommand == "e2e" && options.has_logs_in_memory()).then_some(IN_MEMORY);
     let tables = names[ours.len()..].iter().map(|other| results.tables(ours, other));
     let tables = tables.collect::<Result<Vec<_>, _>>()?.join("\n\n");
     if let Some(path) = &options.chart {
-        let written =
-            std::fs::write(path, chart::chart(&results, &names[..ours.len() + peers.len()]));
+        // The chart only has room for the default route.
+        results.remove(DIRECT);
+        names.retain(|name| ![DIRECT, BASELINE].contains(name));
+        let written = std::fs::write(path, chart::chart(&results, &names));
         written.map_err(|error| format!("{}: {error}\n\n{tables}", path.display()))?;
     }
     Ok(tables)
@@ -187,33 +191,48 @@ impl Side<'_> {
     }
 }
 
-/// Starts three servers of raftkv and three of etcd, and measures them in turn with the same
-/// clients. Returns tables of the medians.
+/// Starts three servers of raftkv, and three of etcd or Redis or both. Measures them in turn with
+/// the same clients, and returns tables of the medians.
 pub fn servers(options: &FigureOptions) -> Result<String, String> {
-    if options.against != Some(OtherRaft::Etcd) {
-        return Err("add --against etcd; `raftkv bench` measures raftkv alone".to_owned());
+    let mut others = Vec::new();
+    if options.against == Some(OtherRaft::Etcd) {
+        let advice = "Install etcd (Debian: `apt-get install etcd-server`; conda-forge: `etcd`), \
+                      or use --etcd PATH";
+        others.push(("etcd", &options.etcd, advice));
     }
-    if !Command::new(&options.etcd).arg("--version").output().is_ok_and(|out| out.status.success())
-    {
-        return Err(format!(
-            "can't run {}. Install etcd (Debian: `apt-get install etcd-server`; conda-forge: `etcd`), or \
-             use --etcd PATH",
-            options.etcd.display()
-        ));
+    if let Some(redis) = &options.redis {
+        others.push(("redis", redis, "Install Redis (Debian: `apt-get install redis-server`)"));
     }
+    if others.is_empty() || options.against.is_some_and(|other| other != OtherRaft::Etcd) {
+        return Err("use --against etcd, --redis redis-server or both; `raftkv bench` measures \
+                    raftkv alone"
+            .to_owned());
+    }
+    for (_, program, advice) in &others {
+        if !Command::new(program).arg("--version").output().is_ok_and(|out| out.status.success()) {
+            return Err(format!("can't run {}. {advice}", program.display()));
+        }
+    }
+
     let client = peers_program("etcd", options)?;
     let server = options.program.clone().map_or_else(build_server, Ok)?;
     let mut command = Command::new(client);
     command.arg("servers").arg("--raftkv").arg(server).arg("--each-round");
     command.args(["--rounds", &options.rounds(ROUNDS).to_string()]).args(arguments());
+    command.args(options.against.is_none().then_some("--no-etcd"));
     let output = command.stderr(Stdio::inherit()).output().map_err(|e| e.to_string())?;
     if !output.status.success() {
         return Err("the measurement failed".to_owned());
     }
+
     let mut results = Results::default();
+    results.caveat = options.has_logs_in_memory().then_some(IN_MEMORY);
     results.add(&String::from_utf8_lossy(&output.stdout));
     // A program of 0.4.0 only measures the default route.
-    results.tables(&["raftkv", DIRECT], "etcd").or_else(|_| results.tables(&["raftkv"], "etcd"))
+    let tables = others.iter().map(|(other, ..)| {
+        results.tables(&["raftkv", DIRECT], other).or_else(|_| results.tables(&["raftkv"], other))
+    });
+    Ok(tables.collect::<Result<Vec<_>, _>>()?.join("\n\n"))
 }
 
 /// The options of this process that apply to both sides as they are.
@@ -239,4 +258,20 @@ fn arguments() -> Vec<String> {
         }
     }
     options
+}
+
+#[cfg(test)]
+mod tests {
+    use super::OtherRaft::{Openraft, RaftEngine, RaftRs};
+    use super::*;
+
+    #[test]
+    fn each_comparison_of_a_log_with_raft_rs_has_both_routes() {
+        // The last one is that of `--chart`.
+        for peers in [&[RaftRs][..], &[RaftEngine], &[RaftEngine, Openraft]] {
+            assert_eq!(counterparts(peers, "e2e", peers.len() > 1), ["raftkv", DIRECT]);
+        }
+        assert_eq!(counterparts(&[RaftRs], "core", false), ["raftkv"]);
+        assert_eq!(counterparts(&[], "e2e", false), ["raftkv"]);
+    }
 }

@@ -8,6 +8,10 @@ pub(crate) mod choices;
 pub(crate) mod compare;
 pub(crate) mod cpu;
 pub mod delay;
+// Only `benches/peers` uses it, and has no tests of its own.
+#[cfg(test)]
+mod leader;
+pub(crate) mod medium;
 pub mod options;
 #[cfg_attr(not(feature = "store"), allow(dead_code, unreachable_pub))]
 pub(crate) mod rig;

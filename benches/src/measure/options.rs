@@ -9,6 +9,7 @@ use clap::{Args, Parser, Subcommand};
 
 use crate::measure::choices::{OtherRaft, Propose};
 use crate::measure::delay::RoundTrip;
+use crate::measure::medium::are_in_memory;
 use crate::measure::rig::disks::Disks;
 
 #[doc(hidden)]
@@ -34,7 +35,7 @@ pub enum What {
     Idle(FigureOptions),
     /// Bytes per idle node.
     Memory(FigureOptions),
-    /// SET and GET with 256 clients, on three servers of raftkv and three of etcd. Needs `--against etcd`
+    /// SET and GET with 256 clients, on three servers of raftkv and of others. Needs `--against etcd`, `--redis PROGRAM` or both
     Servers(FigureOptions),
     /// The measurements of a store.
     #[cfg(feature = "store")]
@@ -112,7 +113,7 @@ pub struct FigureOptions {
     /// `e2e` and `stages`: hand all due writes to the leader together, as the server does. Comparisons always do
     #[arg(long)]
     pub(crate) pass: bool,
-    /// `e2e`: compare with both raft-engine and openraft, and draw latency over throughput.
+    /// `e2e`: compare both routes with raft-engine and openraft, and draw latency over throughput.
     /// `stages`: draw a waterfall
     #[arg(long, value_name = "SVG", conflicts_with = "against")]
     pub(crate) chart: Option<PathBuf>,
@@ -174,7 +175,8 @@ pub struct FigureOptions {
     /// with this other build of `figures`
     #[arg(long, value_name = "PROGRAM")]
     pub(crate) baseline: Option<PathBuf>,
-    /// `regions`: also compare with a Redis Cluster of this `redis-server`, version 7 or later
+    /// `regions`: also compare with a Redis Cluster of this `redis-server`, version 7 or later.
+    /// `servers`: compare with a master and two replicas of it
     #[arg(long, value_name = "PROGRAM")]
     pub(crate) redis: Option<PathBuf>,
 }
@@ -223,17 +225,25 @@ impl FigureOptions {
     pub(crate) fn check_e2e(&self) -> Result<(), &'static str> {
         let settings = self.disk.len() * self.round_trips().len() * self.payload.len().max(1);
         let is_unsynced = self.against == Some(OtherRaft::Openraft) && !self.synced;
-        if self.rounds == Some(0) || self.clients.contains(&0) {
-            Err("--rounds and --clients must be at least 1")
-        } else if self.secs.is_some_and(|secs| !(0.0..=86_400.0).contains(&secs)) {
-            Err("--secs must be between 0 and 86400")
-        } else if self.chart.is_some() && settings > 1 {
+        if self.chart.is_some() && settings > 1 {
             Err("a chart shows one --disk, one --round-trip and one --payload")
         } else if is_unsynced && (self.disk != [Disks::Shared] || self.baseline.is_some()) {
             Err("add --synced to compare with openraft on other disks, or beside a baseline")
         } else {
             Ok(())
         }
+    }
+
+    pub(crate) fn check_secs(&self) -> Result<(), &'static str> {
+        if self.secs.is_some_and(|secs| !(0.0..=86_400.0).contains(&secs)) {
+            return Err("--secs must be between 0 and 86400");
+        }
+        Ok(())
+    }
+
+    /// Returns whether any directory that stands for a real disk is in memory.
+    pub(crate) fn has_logs_in_memory(&self) -> bool {
+        self.disk.iter().any(|disks| are_in_memory(disks, &self.dir))
     }
 
     /// The number of rounds.

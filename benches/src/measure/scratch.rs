@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use rustix::io::Errno;
 use rustix::process::{Pid, test_kill_process};
 
+use crate::measure::medium::warn_if_in_memory;
 use crate::measure::rig::disks::{SCRATCH_PREFIX, scratch_name};
 
 /// A new directory, which is deleted when this is dropped.
@@ -13,11 +14,12 @@ use crate::measure::rig::disks::{SCRATCH_PREFIX, scratch_name};
 pub struct Scratch(PathBuf);
 
 impl Scratch {
-    /// Creates a directory in `parent`. Panics if that is not writable.
+    /// Creates a directory in `parent`, which should be on a disk. Panics if that is not writable.
     pub fn create(parent: impl AsRef<Path>) -> Scratch {
         sweep(parent.as_ref());
         let path = parent.as_ref().join(scratch_name());
         fs::create_dir_all(&path).expect("the directory is writable");
+        warn_if_in_memory(parent.as_ref());
         Scratch(path)
     }
 

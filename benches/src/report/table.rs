@@ -25,6 +25,12 @@ pub(crate) const VARIANTS: &[(&str, &str)] = &[
         "three servers, which sync each write. Neither side is restarted between rounds, so the \
          intervals only hold for these clusters",
     ),
+    (
+        "redis",
+        "a master with `appendfsync always`, and two replicas. It promises less than raftkv: it \
+         answers without waiting for the replicas, so a failover can lose acknowledged writes, and \
+         its reads aren't linearizable. Neither side is restarted between rounds",
+    ),
 ];
 
 /// In entries or writes per second.
@@ -51,6 +57,8 @@ const METRICS: [(&str, &str, f64); 7] = [
 /// The values of all rounds, for both sides.
 #[derive(Default)]
 pub(crate) struct Results {
+    /// What the tables and the chart must say about the conditions.
+    pub(crate) caveat: Option<&'static str>,
     /// In the order of their measurement.
     cells: Vec<String>,
     /// By cell and metric, and then by subject. Each list is in the order of the rounds.
@@ -75,6 +83,11 @@ impl Results {
             let values = subjects.entry(subject.to_owned()).or_default();
             values.push(value);
         }
+    }
+
+    /// Forgets a subject, so that it can't count as a variant of another.
+    pub(crate) fn remove(&mut self, subject: &str) {
+        self.values.values_mut().for_each(|subjects| _ = subjects.remove(subject));
     }
 
     /// Compares each of our subjects with the best subject whose name starts with `peer`. Fails if
@@ -132,6 +145,7 @@ impl Results {
             // Writing to a string always works.
             let _ = write!(text, "\n- {}: {what}", short_name(name, peer));
         }
+        text.extend(self.caveat.map(|caveat| format!("\nAll sides had {caveat}.")));
         Ok(text)
     }
 
@@ -151,7 +165,8 @@ impl Results {
     pub(super) fn setting(&self) -> (String, f64) {
         let cell = &self.cells[0];
         let parts: Vec<_> = cell.split('/').skip(3).filter(|part| *part != "new").collect();
-        (self.label(&parts.join("/")), self.pooled(cell, FLOOR) / 1e3)
+        let words = [&self.label(&parts.join("/")), self.caveat.unwrap_or_default()].join(", ");
+        (words.trim_matches([',', ' ']).to_owned(), self.pooled(cell, FLOOR) / 1e3)
     }
 
     /// Returns a subject's median latency, as a multiple of that with one write in flight.

@@ -11,7 +11,7 @@ pub use crate::compat::cluster::*;
 pub use crate::measure::choices::Propose;
 
 /// Entries between two compactions of the log.
-const COMPACT_EVERY: u64 = 2048;
+pub(super) const COMPACT_EVERY: u64 = 2048;
 
 struct CoreNode {
     raft: RawNode,

@@ -12,7 +12,9 @@ pub fn used_options(subcommand: &str, options: &FigureOptions) -> Vec<&'static s
         "core-fixed" => "payload batch subject entries nodes",
         "idle" => "rounds secs filter no-range groups",
         "memory" => "nodes only",
-        "servers" => "rounds secs filter dir payload batch clients keys against peers etcd program",
+        "servers" => {
+            "rounds secs filter dir payload batch clients keys against peers program redis"
+        }
         "wal" | "floor" => "rounds secs filter dir no-range",
         "recovery" => "rounds filter dir no-range mib",
         "e2e" => "rounds secs filter payload clients rate round-trip disk against chart baseline",
@@ -32,6 +34,7 @@ pub fn used_options(subcommand: &str, options: &FigureOptions) -> Vec<&'static s
             (options.against == Some(OtherRaft::Openraft), "synced"),
             (options.disk.contains(&Disks::Shared), "dir"),
         ],
+        "servers" => vec![(has_peer, "etcd")],
         "stages" => vec![(options.disk.contains(&Disks::Shared), "dir")],
         #[cfg(feature = "store")]
         "regions" => crate::workloads::store::regions::options_by_part(options),

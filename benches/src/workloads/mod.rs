@@ -4,6 +4,7 @@ pub mod cluster;
 pub mod core;
 pub(crate) mod effects;
 pub mod idle;
+pub(crate) mod limits;
 pub mod memory;
 #[cfg(feature = "store")]
 pub mod store;

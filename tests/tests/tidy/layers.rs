@@ -28,10 +28,11 @@ const BENCHES_FOLDERS: [(&str, &str); 5] = [
     ("report", "text statistics cost table chart headline ladder changes stages"),
     (
         "measure",
-        "cpu turn sides delay rig choices options cells builds against routine checkout compare",
+        "cpu turn leader sides delay rig medium scratch choices options cells builds against routine \
+         scope checkout compare",
     ),
     ("measure/rig", "reading client disks"),
-    ("workloads", "cluster core idle memory store effects"),
+    ("workloads", "cluster core idle memory store effects limits"),
     (
         "workloads/store",
         "device routes model network floor wal recovery replicated_log key_value commit e2e catchup \

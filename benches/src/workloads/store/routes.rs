@@ -5,6 +5,7 @@ use std::path::Path;
 use raftstore::disk::{DirDisk, Disk, WriteRoute};
 
 use crate::measure::delay::RoundTrip;
+use crate::measure::medium::{is_in_memory, warn_if_in_memory};
 use crate::measure::rig::disks::{Disks, Site};
 use crate::measure::scratch::sweep;
 
@@ -25,6 +26,10 @@ pub fn routes_on(dir: &Path, choices: &[Disks]) -> Result<Vec<Vec<WriteRoute>>, 
                 .to_owned());
         }
 
+        if !matches!(disks, Disks::Model(_)) {
+            disks.parents(dir).iter().for_each(|parent| warn_if_in_memory(parent));
+        }
+
         let distinct = if matches!(disks, Disks::Own(_)) { 3 } else { 1 };
         let working: Vec<_> = site?.dirs[..distinct].iter().map(|dir| routes_in(dir)).collect();
         let works = |route: &WriteRoute| working.iter().all(|routes| routes.contains(route));
@@ -39,9 +44,8 @@ pub fn routes_on(dir: &Path, choices: &[Disks]) -> Result<Vec<Vec<WriteRoute>>, 
 }
 
 fn is_large_tmpfs(dir: &Path) -> bool {
-    // Linux's TMPFS_MAGIC.
-    let is_tmpfs = rustix::fs::statfs(dir).is_ok_and(|stat| stat.f_type == 0x0102_1994);
-    is_tmpfs && rustix::fs::statvfs(dir).is_ok_and(|stat| stat.f_bavail * stat.f_frsize >= 1 << 30)
+    is_in_memory(dir)
+        && rustix::fs::statvfs(dir).is_ok_and(|stat| stat.f_bavail * stat.f_frsize >= 1 << 30)
 }
 
 /// Returns the routes that work in `dir`. Warns of the others, since a log that asks for one of

@@ -7,6 +7,7 @@ use std::time::Duration;
 use kv_db::node::open_directory;
 use raftstore::node::metrics::NodeMetrics;
 
+use crate::measure::medium::{IN_MEMORY, are_in_memory};
 use crate::measure::options::{FigureOptions, check_output};
 use crate::measure::rig::client::{Client, Load};
 use crate::measure::rig::disks::{Disks, Site};
@@ -28,6 +29,7 @@ pub fn stages(options: &FigureOptions) -> Result<(), String> {
                 let loads =
                     measure(&Site::create(&options.dir, disks, round_trip)?, bytes, options)?;
                 let place = match disks {
+                    _ if are_in_memory(disks, &options.dir) => IN_MEMORY.to_owned(),
                     Disks::Shared => "one shared disk".to_owned(),
                     Disks::Model(_) => format!("a model of disks with syncs of {disks} ms"),
                     Disks::Own(_) => "a disk each".to_owned(),

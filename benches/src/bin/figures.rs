@@ -13,6 +13,7 @@ use clap::{CommandFactory, FromArgMatches, Parser};
 // Later measurements are listed here, since `What` can't get new variants.
 #[derive(Debug, Parser)]
 #[command(name = "figures")]
+#[allow(clippy::large_enum_variant, reason = "there is only one value")]
 enum Measurement {
     #[command(flatten)]
     Listed(What),

@@ -257,6 +257,7 @@ fn servers_are_compared_with_redis_beside_etcd_or_alone() {
         assert!(tables.contains("It promises less"), "{tables}");
         assert_eq!((tables.contains("etcd"), errors.contains("--no-etcd")), (has_etcd, !has_etcd));
         assert!(errors.contains("--redis true") && !errors.contains("no effect"), "{errors}");
+        assert!(errors.contains("--dir=figures-data"), "{errors}");
     }
 }
 

@@ -140,7 +140,8 @@ fn settings(subcommand: &str, options: &FigureOptions) -> Vec<Vec<String>> {
     let mut settings = Vec::new();
     for disks in &options.disk {
         for round_trip in options.round_trips() {
-            settings.push(vec![format!("--disk={disks}"), format!("--round-trip={round_trip}")]);
+            let place = [format!("--disk={disks}"), format!("--round-trip={round_trip}")];
+            settings.push([&place[..], &[dir_argument(options)]].concat());
         }
     }
     settings
@@ -219,6 +220,7 @@ pub fn servers(options: &FigureOptions) -> Result<String, String> {
     let mut command = Command::new(client);
     command.arg("servers").arg("--raftkv").arg(server).arg("--each-round");
     command.args(["--rounds", &options.rounds(ROUNDS).to_string()]).args(arguments());
+    command.arg(dir_argument(options));
     command.args(options.against.is_none().then_some("--no-etcd"));
     let output = command.stderr(Stdio::inherit()).output().map_err(|e| e.to_string())?;
     if !output.status.success() {
@@ -235,12 +237,18 @@ pub fn servers(options: &FigureOptions) -> Result<String, String> {
     Ok(tables.collect::<Result<Vec<_>, _>>()?.join("\n\n"))
 }
 
+/// `benches/peers` has another default, which could be on another disk.
+fn dir_argument(options: &FigureOptions) -> String {
+    format!("--dir={}", options.dir.display())
+}
+
 /// The options of this process that apply to both sides as they are.
 fn arguments() -> Vec<String> {
     let replaced = [
         "--against",
         "--baseline",
         "--chart",
+        "--dir",
         "--disk",
         "--rounds",
         "--round-trip",

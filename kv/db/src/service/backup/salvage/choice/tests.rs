@@ -196,7 +196,7 @@ fn stores_that_were_given_up_only_replace_a_region_that_was_not_repaired() {
 fn a_store_that_has_joined_after_a_repair_shares_the_history_of_the_survivors() {
     let lost = || (&[][..], vec![left((2, 9), "lost"), right((2, 9), "lost")]);
     // A region that was split off the repaired one begins with a low term again.
-    let repaired = || vec![alone_on(4, unsplit((2, 7), "new"))];
+    let repaired = || vec![alone_on(4, replica(5, 2, ["\0", ""], (2, 7), "new"))];
 
     let salvaged = choose_after_repair([(&[], repaired()), lost(), lost(), (&[2, 3], repaired())]);
     assert_eq!(pairs(&salvaged), "a=new n=new z=new");

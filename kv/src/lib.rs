@@ -50,7 +50,7 @@ pub mod callback {
 /// Compiles the code of the pages on embedding and on the client.
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/embedding.md")]
-#[doc = include_str!("../../docs/client.md")]
+#[doc = include_str!("../../docs/server/client.md")]
 struct Embedding;
 
 mod compat;

@@ -1,6 +1,6 @@
 //! A whole Raft, as in Figure 2 of the paper, with a key-value store on top.
 //!
-//! `cargo own-raft` runs it through the suite in its last line. `docs/own-raft.md` explains `Node`.
+//! `cargo own-raft` runs it through the suite in its last line. `docs/testing/own-raft.md` explains `Node`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,7 @@
 """Connects a Raft to raftcheck: subclass Node, and pass your class to serve().
 
 Copy this file next to your own. It needs Python 3.10 or later, and nothing else. figure_2.py is a
-whole Raft that uses it, and docs/raftcheck.md is the manual.
+whole Raft that uses it, and docs/testing/raftcheck.md is the manual.
 """
 
 import faulthandler

@@ -2,7 +2,8 @@
 //! takes each request to the leader of its region. The crate `kv` puts a Redis server on top of it.
 //!
 //! **Start with [`machine`]**: `KvRegion::apply` in `machine/apply.rs` executes a committed entry and
-//! answers its proposal. `docs/tour/6-apply.md` explains it, and `docs/tinykv.md` has TinyKV's names.
+//! answers its proposal. `docs/tour/6-apply.md` explains it, and `docs/study/tinykv.md` has
+//! TinyKV's names.
 //!
 //! In comments, § cites the Raft paper and T§ Ongaro's thesis. A code such as (K1) names an entry of
 //! `tests/FAILURES.md`, which describes the failure that a rule prevents.

@@ -784,7 +784,9 @@ mod tests {
     #[test]
     fn the_examples_of_the_manual_parse() {
         let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-        let docs = std::fs::read_dir(root.join("docs")).unwrap().map(|file| file.unwrap().path());
+        let folders = ["docs", "docs/internals", "docs/server", "docs/study", "docs/testing"];
+        let files = folders.iter().flat_map(|folder| std::fs::read_dir(root.join(folder)).unwrap());
+        let docs = files.map(|file| file.unwrap().path());
         let pages = docs.filter(|path| path.extension().is_some_and(|ending| ending == "md"));
 
         let mut count = 0;

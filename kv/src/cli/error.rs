@@ -142,7 +142,7 @@ fn hint(error: &KvStartError) -> String {
 }
 
 const SAVE: &str = ". Disable its service, and move the directory aside. To save its data, run `raftkv recover \
-                    DIR... --backup FILE --accept-loss` on the stores that were given up (see docs/recovery.md)";
+                    DIR... --backup FILE --accept-loss` on the stores that were given up (see docs/server/recovery.md)";
 
 const REPLACE: &str = "replace the store with a new one. Move its directory aside, and use an empty one and the same addresses: \
                        raftkv server --join HOST:PORT --data DIR --listen HOST:PORT --listen-peers HOST:PORT";

@@ -19,7 +19,7 @@ use crate::store::{RunningStore, StoreOptions};
 /// If something takes this long, assume that it's stuck.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-const DOCUMENTATION: &str = include_str!("../../../docs/metrics.md");
+const DOCUMENTATION: &str = include_str!("../../../docs/server/metrics.md");
 
 /// A series that appears once store 1 has sent a beat.
 const OWN_REGIONS: &str = "raftkv_store_regions{store=\"1\"}";

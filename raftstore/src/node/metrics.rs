@@ -287,7 +287,7 @@ pub struct NodeMetrics {
     pub batch_bytes: HistogramView,
     /// Time to apply entries.
     pub apply_times: HistogramView,
-    /// Where the time of a leader's writes goes, by the stages in `docs/metrics.md`.
+    /// Where the time of a leader's writes goes, by the stages in `docs/server/metrics.md`.
     pub write_stages: Vec<(&'static str, HistogramView)>,
     pub send_times: HistogramView,
     pub receive_times: HistogramView,

@@ -1,7 +1,7 @@
 // Connects a Raft to raftcheck: implement Node, and pass the function that creates it to Serve.
 //
 // Copy this file next to your own. It needs Go 1.19 or later, and nothing else. figure_2.go is a
-// whole Raft that uses it, and docs/raftcheck.md is the manual.
+// whole Raft that uses it, and docs/testing/raftcheck.md is the manual.
 
 package main
 
@@ -245,7 +245,7 @@ func Serve[M any](options Options, start func(*Io[M]) Node[M]) {
 	}
 }
 
-// ---- The protocol, which docs/raftcheck-protocol.md defines ----
+// ---- The protocol, which docs/testing/raftcheck-protocol.md defines ----
 
 type hello struct {
 	Protocol      int  `json:"protocol"`

@@ -11,7 +11,7 @@
 //	raftcheck -- bin/raftnode
 //	raftcheck -- bin/raftnode -snapshots
 //
-// docs/raftcheck-tinykv.md in raftkv's repository is the manual. TinyKV's go.mod asks for Go 1.13, so
+// docs/testing/raftcheck-tinykv.md in raftkv's repository is the manual. TinyKV's go.mod asks for Go 1.13, so
 // this file uses nothing newer.
 package main
 
@@ -643,7 +643,7 @@ func callers(countMax int) []runtime.Frame {
 	return result
 }
 
-// ---- The protocol, which docs/raftcheck-protocol.md defines ----
+// ---- The protocol, which docs/testing/raftcheck-protocol.md defines ----
 
 type hello struct {
 	Protocol      int  `json:"protocol"`

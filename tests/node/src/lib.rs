@@ -1,5 +1,5 @@
 //! Runs your own Raft in a simulator. Implement [`Node`], and [`suite!`](crate::suite) tests it.
-//! `docs/own-raft.md` is the manual, and `tests/examples/figure_2.rs` is a whole node.
+//! `docs/testing/own-raft.md` is the manual, and `tests/examples/figure_2.rs` is a whole node.
 //!
 //! | file | what it does |
 //! |---|---|

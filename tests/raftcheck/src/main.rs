@@ -1,4 +1,5 @@
-//! Runs the suite of `raftkv-node` on a program in any language. `docs/raftcheck.md` is the manual.
+//! Runs the suite of `raftkv-node` on a program in any language.
+//! `docs/testing/raftcheck.md` is the manual.
 //!
 //! | file | what it does |
 //! |---|---|
@@ -44,7 +45,7 @@ const OPEN_FILES: u64 = 8192;
 /// Tests a Raft in any language, with simulated time, partitions, lost messages and power loss
 ///
 /// COMMAND runs one node, which exchanges JSON lines on its standard input and output. See
-/// docs/raftcheck.md in raftkv's repository.
+/// docs/testing/raftcheck.md in raftkv's repository.
 ///
 /// Exits with 0 if all tests pass, with 1 if the Raft is wrong, and with 2 if the program doesn't
 /// speak the protocol or the machine can't run it.

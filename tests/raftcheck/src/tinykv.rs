@@ -1,4 +1,5 @@
-//! Writes the adapters for TinyKV into a student's checkout. `docs/raftcheck-tinykv.md` is the manual.
+//! Writes the adapters for TinyKV into a student's checkout.
+//! `docs/testing/raftcheck-tinykv.md` is the manual.
 
 use std::fs;
 use std::io::ErrorKind;

@@ -1,7 +1,7 @@
 //! The limits of a script, so that a typo can't use up all memory or run for hours.
 //!
 //! None of them depends on a clock or on a recorder. So a script that is within its limits in a
-//! test is also within them in the lab, and on any machine. `docs/lab-scripts.md` lists them.
+//! test is also within them in the lab, and on any machine. `docs/study/lab-scripts.md` lists them.
 //!
 //! Work adds up over a script. A tick, a `Ready` or a delivered message takes 50 units, and more on
 //! a server with many members or a long log. Starting a store takes 10,000. Each simulated event
@@ -177,7 +177,7 @@ mod tests {
 
     #[test]
     fn the_manual_names_every_limit() {
-        let manual = include_str!("../../../docs/lab-scripts.md").replace(',', "");
+        let manual = include_str!("../../../docs/study/lab-scripts.md").replace(',', "");
         let limits = [
             COMMANDS,
             COMMAND_BYTES,

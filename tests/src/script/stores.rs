@@ -1,6 +1,6 @@
 //! Scripts for complete stores with their disks and clients, in simulated time.
 //!
-//! `help` lists the commands, and `docs/lab-scripts.md` also has the options of `stores`.
+//! `help` lists the commands, and `docs/study/lab-scripts.md` also has the options of `stores`.
 
 use std::collections::BTreeMap;
 use std::num::{NonZeroU32, NonZeroUsize};
@@ -605,7 +605,7 @@ mod tests {
 
     #[test]
     fn help_and_the_manual_list_every_command() {
-        let manual = include_str!("../../../docs/lab-scripts.md");
+        let manual = include_str!("../../../docs/study/lab-scripts.md");
         assert!(manual.contains(Vocabulary::Stores.help()));
         assert_eq!(Vocabulary::Stores.help().lines().count(), COMMANDS.len());
         for (name, _) in COMMANDS {

@@ -17,7 +17,7 @@ fn rewrite(text: &str) -> (FileReport, String) {
 
 #[test]
 fn the_scripts_of_the_manual_run() {
-    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/lab-scripts.md");
+    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/study/lab-scripts.md");
     let page = fs::read_to_string(page).expect("the page exists");
     let blocks: Vec<_> = page
         .split("```")

@@ -1,4 +1,5 @@
-//! Checks that the functions named by the tour, `docs/architecture.md` and `docs/tinykv.md` exist.
+//! Checks that the functions named by the tour, `docs/architecture.md` and
+//! `docs/study/tinykv.md` exist.
 //!
 //! A page names a function with a link to its file. The text of the link is `function`, or
 //! `Type::function` for a method.
@@ -50,7 +51,7 @@ fn defines(code: &str, name: &str) -> bool {
 fn the_guides_name_existing_functions() {
     let docs = root().join("docs");
     let mut guides = pages(&docs.join("tour"));
-    guides.extend(["architecture.md", "tinykv.md"].map(|name| docs.join(name)));
+    guides.extend(["architecture.md", "study/tinykv.md"].map(|name| docs.join(name)));
 
     let (mut names, mut hits) = (Vec::new(), Vec::new());
     for page in guides {

@@ -92,7 +92,7 @@ fn anchors(text: &str) -> BTreeSet<String> {
 #[test]
 fn no_link_is_broken() {
     let pages = pages(&root());
-    assert!(pages.contains(&root().join("docs/commands.md")), "{pages:?}");
+    assert!(pages.contains(&root().join("docs/server/commands.md")), "{pages:?}");
 
     let mut hits = Vec::new();
     for page in pages {

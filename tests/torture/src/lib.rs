@@ -43,7 +43,8 @@
 //! assert!(why.contains("node 0 is killed"), "{why}");
 //! ```
 //!
-//! A program that speaks the protocol of Redis or Maelstrom needs no code: see `docs/torture.md`.
+//! A program that speaks the protocol of Redis or Maelstrom needs no code: see
+//! `docs/testing/torture.md`.
 //!
 //! | file | what's in it |
 //! |---|---|

@@ -1,4 +1,5 @@
-//! Tests a Redis-compatible server, or nodes that speak Maelstrom's protocol. See `docs/torture.md`.
+//! Tests a Redis-compatible server, or nodes that speak Maelstrom's protocol.
+//! See `docs/testing/torture.md`.
 
 fn main() -> std::process::ExitCode {
     raftkv_torture::main()

@@ -244,7 +244,7 @@ impl SuiteRun {
             Ok(store) => match verdict(plan.run(&store, &store)) {
                 TestVerdict::Skipped(why) => {
                     format!(
-                        "the nodes bypass the proxies on {{peerN}} (see docs/torture.md): {why}"
+                        "the nodes bypass the proxies on {{peerN}} (see docs/testing/torture.md): {why}"
                     )
                 }
                 verdict => return Ok(verdict),

@@ -747,7 +747,7 @@ fn the_first_word_of_every_error_stays() {
 
 #[test]
 fn the_manual_lists_every_command() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/commands.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/server/commands.md");
     let page = std::fs::read_to_string(path).expect("the repository has a manual");
     let is_listed = |name: &str| page.contains(&format!("`{}`", name.to_uppercase()));
     let missing = COMMANDS.iter().map(|spec| spec.name).filter(|name| !is_listed(name));

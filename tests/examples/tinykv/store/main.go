@@ -14,7 +14,7 @@
 //	private.go   sets private fields of the callback and the Raft
 //	protocol.go  talks to raftcheck
 //
-// docs/raftcheck-tinykv.md in raftkv's repository is the manual.
+// docs/testing/raftcheck-tinykv.md in raftkv's repository is the manual.
 package main
 
 import (

@@ -1,4 +1,5 @@
-//! Writes seeded runs of the core as traces for etcd's TLA+ specification (see `docs/traces.md`).
+//! Writes seeded runs of the core as traces for etcd's TLA+ specification.
+//! See `docs/internals/traces.md`.
 //!
 //! | file | job |
 //! |---|---|

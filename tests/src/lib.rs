@@ -1,4 +1,7 @@
+// The first definition of a link wins, so `links.md` replaces the README's links to files.
+#![cfg_attr(feature = "sim", doc = include_str!("front/links.md"))]
 #![cfg_attr(feature = "sim", doc = include_str!("../README.md"))]
+#![cfg_attr(feature = "sim", doc = include_str!("front/files.md"))]
 #![cfg_attr(
     not(feature = "sim"),
     doc = "Tests of your own Raft are in [`node`]. Clusters of stores need the feature `sim`."

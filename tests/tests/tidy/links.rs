@@ -1,5 +1,6 @@
 //! Checks that every relative link in a Markdown file leads to a file, and its anchor to a heading,
-//! to lines of code, or to a story or rule of the lab.
+//! to lines of code, or to a story or rule of the lab. Rustdoc has no files, so it may link
+//! to none.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -7,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 
-use crate::{assert_none, root};
+use crate::{assert_none, root, texts};
 
 /// Returns all Markdown files below a folder, except for those of Git and of builds.
 pub(crate) fn pages(folder: &Path) -> Vec<PathBuf> {
@@ -24,15 +25,40 @@ pub(crate) fn pages(folder: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// Returns the relative links and images of a page that lead nowhere.
-fn broken_links(page: &Path) -> Vec<String> {
-    let text = fs::read_to_string(page).expect("text");
-    let links = Parser::new_ext(&text, Options::ENABLE_TABLES).filter_map(|event| match event {
+/// Returns where the relative links and images of a text lead.
+fn relative_links(text: &str) -> Vec<String> {
+    let options = Options::ENABLE_TABLES | Options::ENABLE_FOOTNOTES;
+    let links = Parser::new_ext(text, options).filter_map(|event| match event {
         Event::Start(Tag::Link { dest_url, .. } | Tag::Image { dest_url, .. }) => Some(dest_url),
         _ => None,
     });
-    let broken = links.filter(|link| !link.contains("://") && !resolves(page, link));
-    broken.map(|link| link.to_string()).collect()
+    links.filter(|link| !link.contains("://")).map(|link| link.to_string()).collect()
+}
+
+/// Returns the relative links and images of a page that lead nowhere.
+fn broken_links(page: &Path) -> Vec<String> {
+    let mut links = relative_links(&fs::read_to_string(page).expect("text"));
+    links.retain(|link| !resolves(page, link));
+    links
+}
+
+/// Returns the links to files in the doc comments of a source, and in the pages that its module
+/// includes. Rustdoc checks links to items, but copies these without a warning.
+fn rustdoc_links_to_files(source: &Path, code: &str) -> Vec<String> {
+    let mut docs = String::new();
+    for line in code.lines().map(str::trim) {
+        let included = line.split_once("doc = include_str!(\"").filter(|_| line.starts_with("#!["));
+        if let Some((file, _)) = included.and_then(|(_, rest)| rest.split_once('"')) {
+            docs += &fs::read_to_string(source.with_file_name(file)).expect("an included page");
+        } else if let Some(comment) = line.strip_prefix("///").or(line.strip_prefix("//!")) {
+            docs += comment;
+        }
+        docs.push('\n');
+    }
+
+    let mut links = relative_links(&docs);
+    links.retain(|link| link.contains(['.', '/']));
+    links
 }
 
 fn resolves(page: &Path, link: &str) -> bool {
@@ -122,4 +148,25 @@ fn missing_lines_stories_and_rules_are_found() {
         assert!(resolves(&page, link), "{link}");
         assert!(!resolves(&page, &format!("{link}999")), "{link}");
     }
+}
+
+#[test]
+fn rustdoc_links_to_no_file() {
+    let mut hits = Vec::new();
+    for (path, code) in texts().iter().filter(|(path, _)| path.ends_with(".rs")) {
+        let links = rustdoc_links_to_files(&root().join(path), code);
+        hits.extend(links.iter().map(|link| format!("{path}: {link}")));
+    }
+    assert_none(&hits, "links that lead nowhere in rustdoc");
+}
+
+#[test]
+fn links_to_files_are_found_in_comments_and_included_pages() {
+    let source = root().join("tests/src/lib.rs");
+    let comments = "//! [a](crate#top) [b](Self::new)\nfn f() {}\n    /// [c](../README.md)";
+    assert_eq!(rustdoc_links_to_files(&source, comments), ["../README.md"]);
+
+    // Without the definitions that `lib.rs` puts before it.
+    let links = rustdoc_links_to_files(&source, r#"#![doc = include_str!("../README.md")]"#);
+    assert!(links.iter().any(|link| link == "FAILURES.md"), "{links:?}");
 }

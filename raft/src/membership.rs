@@ -9,9 +9,9 @@
 //! ```
 //!
 //! Unlike in the paper, a new configuration takes effect when its entry is *applied* rather than
-//! appended, as in etcd. That's safe for three reasons: only one change can be pending at a time, a
-//! quorum of the old configuration has committed the change by then, and servers with a committed
-//! but unapplied change don't campaign.
+//! appended, as in etcd. That's safe for four reasons: only one change can be pending at a time, a
+//! quorum of the old configuration has committed the change by then, servers with a committed but
+//! unapplied change don't campaign, and they save their commit index, so a restart can't hide one.
 //!
 //! Learners receive the log, but are in no quorum. A voter that is demoted to a learner may still be
 //! needed as a voter in the old half of a joint configuration. Until the group leaves that

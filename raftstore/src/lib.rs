@@ -1,7 +1,80 @@
 //! A multi-Raft engine: many Raft groups in a single process, with a shared write-ahead log.
 //!
-//! **To replicate a data structure of your own**, implement [`State`] and use [`Replica`]. You only
-//! need the rest of the crate for multiple regions, custom storage, or control over the threads.
+//! **To replicate a data structure of your own**, implement [`State`] and use [`Replica`]:
+//!
+//! ```
+//! use std::io::{self, Read, Write};
+//!
+//! use raftstore::transport::local::Network;
+//! use raftstore::{Replica, State};
+//!
+//! #[derive(Clone, Default)]
+//! struct Sum(u64); // of the lengths of all commands
+//!
+//! impl State for Sum {
+//!     type Answer = u64;
+//!
+//!     fn apply(&mut self, command: &[u8]) -> u64 {
+//!         self.0 += command.len() as u64;
+//!         self.0
+//!     }
+//!     fn save(&self, out: &mut dyn Write) -> io::Result<()> {
+//!         out.write_all(&self.0.to_le_bytes())
+//!     }
+//!     fn load(saved: &mut dyn Read) -> io::Result<Sum> {
+//!         let mut sum = [0; 8];
+//!         saved.read_exact(&mut sum)?;
+//!         Ok(Sum(u64::from_le_bytes(sum)))
+//!     }
+//! }
+//!
+//! // Three stores in this process. `Replica::open` starts one that reaches the others over TCP.
+//! let (dir, network) = (tempfile::tempdir()?, Network::new());
+//! let open = |id: u64| Replica::<Sum>::open_near(dir.path().join(id.to_string()), id, &[1, 2, 3], &network);
+//! let stores = [open(1)?, open(2)?, open(3)?];
+//!
+//! // Any store takes commands and linearizable reads.
+//! assert_eq!(stores[0].propose("four")?, 4);
+//! assert_eq!(stores[1].propose("three")?, 9);
+//! assert_eq!(stores[2].read(|sum| sum.0)?, 9);
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! `docs/embedding.md` grows this into a service whose stores can be replaced and upgraded.
+//!
+//! # Modules for users
+//!
+//! Beyond [`State`] and [`Replica`], you only need these for multiple regions, custom storage, or
+//! control over the threads and the network.
+//!
+//! | module | purpose |
+//! |---|---|
+//! | [`state`] | a [`Machine`] around any [`State`] |
+//! | [`region`] [`machine`] | key ranges and their members; the state machine interface |
+//! | [`cluster`] | the table of stores, and format versions |
+//! | [`node`] [`transport`] | threads and connections |
+//! | [`node::metrics`] | metrics |
+//!
+//! # Modules for readers
+//!
+//! The ready loop is the function `run` in `node/ready_loop.rs`, and `docs/tour` follows a write
+//! through it. In comments, § cites the Raft paper and T§ Ongaro's thesis. A code such as (W10) names
+//! an entry of `tests/FAILURES.md`, which describes the failure that a rule prevents.
+//!
+//! | module | purpose |
+//! |---|---|
+//! | [`store`] | runs Raft for all regions |
+//! | [`wal`] [`disk`] | the write-ahead log and disk access |
+//! | [`applier`] | hands committed entries and reads to the state machine |
+//! | [`proposals`] | matches clients with the log entries they wait for |
+//! | [`forward`] | takes commands to the leader, from any store |
+//! | [`snapshot`] | snapshot transfers to followers whose log has been truncated |
+//! | [`start`] | recovery from disk |
+//! | [`storage`] | reads from disk that do not block the ready loop |
+//! | [`command`] [`codec`] | the on-disk and wire encodings |
+//! | [`identity`] | detects lost data and misconfigured stores |
+//!
+//! # The shortest loop
 //!
 //! At the core, there are no threads or clocks and everything is deterministic, so simulations can
 //! run the production code. [`store::Store`] runs Raft and emits pending work as a
@@ -47,27 +120,6 @@
 //! [`start::start`] recovers the store and the applier from disk. A simulation can delay and
 //! interleave these steps in any way, as long as batches and tasks are completed in order. Use
 //! `store.raw(region)` to look at the Raft state of a group.
-//!
-//! In comments, § cites the Raft paper and T§ Ongaro's thesis. A code such as (W10) names an entry of
-//! `tests/FAILURES.md`, which describes the failure that a rule prevents.
-//!
-//! | module | purpose |
-//! |---|---|
-//! | [`region`] [`machine`] | key ranges and their members; the state machine interface |
-//! | [`cluster`] | the table of stores, and format versions |
-//! | [`store`] | runs Raft for all regions |
-//! | [`snapshot`] | snapshot transfers to followers whose log has been truncated |
-//! | [`applier`] | hands committed entries and reads to the state machine |
-//! | [`proposals`] | matches clients with the log entries they wait for |
-//! | [`state`] | a [`Machine`] around any [`State`] |
-//! | [`forward`] | takes commands to the leader, from any store |
-//! | [`start`] | recovery from disk |
-//! | [`storage`] | reads from disk that do not block the main loop |
-//! | [`node::metrics`] | metrics |
-//! | [`command`] [`codec`] | the on-disk and wire encodings |
-//! | [`node`] [`transport`] | threads and connections |
-//! | [`identity`] | detects lost data and misconfigured stores |
-//! | [`wal`] [`disk`] | the write-ahead log and disk access |
 
 // Not every field and getter needs a comment.
 #![allow(missing_docs)]

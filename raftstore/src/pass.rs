@@ -1,7 +1,7 @@
 //! Lets a thread hand over the work of one pass together.
 //!
 //! A thread that handles many requests in a row would otherwise make a system call for each packet
-//! that it sends, and wake the main loop for each proposal. During a [`Pass`], both are only queued.
+//! that it sends, and wake the ready loop for each proposal. During a [`Pass`], both are only queued.
 
 use std::cell::RefCell;
 use std::marker::PhantomData;

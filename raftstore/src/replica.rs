@@ -38,40 +38,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// stops, [`Replica::wait`] returns the reason, and you can replace it using [`Replica::admit`] and
 /// [`Replica::join`]. See [`identity`](crate::identity) for details.
 ///
-/// ```
-/// use std::io::{self, Read, Write};
-///
-/// use raftstore::transport::local::Network;
-/// use raftstore::{Replica, State};
-///
-/// #[derive(Clone, Default)]
-/// struct Sum(u64);
-///
-/// impl State for Sum {
-///     type Answer = u64;
-///
-///     fn apply(&mut self, command: &[u8]) -> u64 {
-///         self.0 += command.len() as u64;
-///         self.0
-///     }
-///     fn save(&self, out: &mut dyn Write) -> io::Result<()> {
-///         out.write_all(&self.0.to_le_bytes())
-///     }
-///     fn load(saved: &mut dyn Read) -> io::Result<Sum> {
-///         let mut sum = [0; 8];
-///         saved.read_exact(&mut sum)?;
-///         Ok(Sum(u64::from_le_bytes(sum)))
-///     }
-/// }
-///
-/// let (dir, network) = (tempfile::tempdir()?, Network::new());
-/// let open = |id: u64| Replica::<Sum>::open_near(dir.path().join(id.to_string()), id, &[1, 2, 3], &network);
-/// let stores = [open(1)?, open(2)?, open(3)?];
-/// assert_eq!(stores[0].propose("four")?, 4);
-/// assert_eq!(stores[1].propose("three")?, 9);
-/// assert_eq!(stores[2].read(|sum| sum.0)?, 9);
-/// # Ok::<(), Box<dyn std::error::Error>>(())
-/// ```
+/// [The front page](crate) has an example.
 pub struct Replica<S: State> {
     node: NodeHandle<StateMachine<S>>,
     service: Arc<StateService<S>>,

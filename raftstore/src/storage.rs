@@ -1,6 +1,6 @@
 //! Gives Raft access to the log and to snapshots.
 //!
-//! Raft runs on the main loop, which must not wait for the disk. When a leader needs entries for a
+//! Raft runs on the ready loop, which must not wait for the disk. When a leader needs entries for a
 //! lagging follower, another thread first reads them into memory:
 //!
 //! ```text

@@ -1,9 +1,30 @@
 //! A replicated key-value database on [`raftstore`]. It applies commands and resolves proposals, and
 //! takes each request to the leader of its region. The crate `kv` puts a Redis server on top of it.
 //!
-//! **Start with [`machine`]**: `KvRegion::apply` in `machine/apply.rs` executes a committed entry and
-//! answers its proposal. `docs/tour/6-apply.md` explains it, and `docs/study/tinykv.md` has
-//! TinyKV's names.
+//! This starts a cluster of one store, and counts a visit:
+//!
+//! ```
+//! use kv_db::node::{KvNode, NodeOptions};
+//! use kv_db::{KvCallback, Op, OpResult};
+//! use raftstore::StoreId;
+//! use raftstore::identity::ClusterId;
+//! use raftstore::transport::local::Network;
+//!
+//! let (dir, store) = (tempfile::tempdir()?, StoreId(1));
+//! let mut options = NodeOptions::new(store, ClusterId(7), vec![store], dir.path().to_owned());
+//! options.leader_timeout = std::time::Duration::from_secs(60);
+//! let node = KvNode::start(options, Network::new().transport(store))?;
+//!
+//! let (callback, answer) = KvCallback::pair();
+//! node.service().execute([(Op::add("visits", 1).into(), callback)]);
+//! assert_eq!(answer.recv()??.results, [OpResult::Integer(1)]);
+//! node.stop()?;
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! **To read the code, start with [`machine`]**: `KvRegion::apply` in `machine/apply.rs` executes a
+//! committed entry and answers its proposal. `docs/tour/6-apply.md` explains it, and
+//! `docs/study/tinykv.md` has TinyKV's names.
 //!
 //! In comments, § cites the Raft paper and T§ Ongaro's thesis. A code such as (K1) names an entry of
 //! `tests/FAILURES.md`, which describes the failure that a rule prevents.

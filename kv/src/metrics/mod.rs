@@ -7,8 +7,7 @@
 //!
 //! The store counts all of this anyway ([`raftstore::node::metrics`]), and the values are only read
 //! here, so metrics don't slow down commands. Names never change. They are in
-//! `docs/server/metrics.md`,
-//! which a test compares with the actual output.
+//! `docs/server/metrics.md`, which a test compares with the actual output.
 //!
 //! Only the first region has series of its own, since a store may have thousands. The others are in
 //! totals.
@@ -307,7 +306,7 @@ metrics! {
         first |r| r.last;
     Gauge "raftkv_raft_compacted_index" "Index of the last entry that was removed from the log."
         first |r| r.compacted;
-    Counter "raftkv_raft_rounds_total" "Number of times that the main loop had something to write, send or apply."
+    Counter "raftkv_raft_rounds_total" "Number of times that the ready loop had something to write, send or apply."
         |from| from.node.counters.store.rounds;
     Counter "raftkv_network_messages_sent_total" "Number of Raft messages sent."
         |from| from.node.counters.store.messages_out;

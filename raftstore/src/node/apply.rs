@@ -1,4 +1,4 @@
-//! Runs the state machine, on either of two threads: small batches on that of the main loop, and
+//! Runs the state machine, on either of two threads: small batches on that of the ready loop, and
 //! large ones on the apply thread.
 
 use std::sync::atomic::Ordering;

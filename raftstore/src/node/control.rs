@@ -30,7 +30,7 @@ pub const FULL_DISK_PAUSE_MICROS: u64 = 100_000;
 /// Several times the pause after which other stores retry a refused request.
 pub const QUIET_MICROS: u64 = 100_000;
 
-/// The main loop runs up to this many entries and reads itself. Passing them to the apply thread
+/// The ready loop runs up to this many entries and reads itself. Passing them to the apply thread
 /// would take longer than running them.
 const TASKS_MAX: usize = 128;
 

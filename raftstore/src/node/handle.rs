@@ -51,7 +51,7 @@ impl<M: Machine> NodeHandle<M> {
             return callback.refuse(Refusal::TooLarge { bytes, max: BODY_BYTES_MAX });
         }
         let sample = self.0.counts.stages.takes_sample().then(|| (region, now()));
-        // Encode this here, on the caller's thread, since the main loop has enough to do.
+        // Encode this here, on the caller's thread, since the ready loop has enough to do.
         let data = self.0.chunk.encode(region, epoch, body);
         self.0.offer((Input::Propose { region, epoch, data, callback }, sample), bytes);
     }
@@ -226,7 +226,7 @@ pub(super) struct NodeInner<M: Machine> {
     /// Removed when the node has stopped, since the node and the service could otherwise keep each
     /// other in memory.
     service: RwLock<Option<Arc<dyn Service>>>,
-    /// Set by each request from another store, and cleared by the main loop.
+    /// Set by each request from another store, and cleared by the ready loop.
     has_request: AtomicBool,
     pub(super) published: Mutex<Published>,
     pub(super) views: Arc<ViewFeed>,

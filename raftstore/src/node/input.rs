@@ -1,4 +1,4 @@
-//! What the main loop waits for.
+//! What the ready loop waits for.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use crate::storage::LogRead;
 use crate::store::WrittenBatch;
 use crate::store::internal::{Repair, TailOrder};
 
-/// Input for the main loop.
+/// Input for the ready loop.
 #[non_exhaustive]
 pub enum Input<M: Machine> {
     Raft(StoreId, Vec<PeerMessage>),
@@ -117,7 +117,7 @@ impl<M: Machine> Input<M> {
         matches!(self, Input::Raft(_, messages) if messages.iter().any(is_reply))
     }
 
-    /// Tells the client that the main loop has stopped.
+    /// Tells the client that the ready loop has stopped.
     pub fn refuse(self, why: Refusal) {
         match self {
             Input::Propose { callback, .. } => callback.refuse(why),

@@ -1,6 +1,6 @@
 //! Counters for all parts of a store.
 //!
-//! The main loop has plain counters ([`Counters`]), which are copied here on each tick. All other
+//! The ready loop has plain counters ([`Counters`]), which are copied here on each tick. All other
 //! threads use atomics, and to avoid false sharing, each thread has its own cache lines.
 //!
 //! | counters | updated by |
@@ -300,7 +300,7 @@ pub struct NodeMetrics {
 }
 
 impl Counts {
-    /// Adds the counters of the main loop.
+    /// Adds the counters of the ready loop.
     pub(crate) fn counters(&self, store: Counters) -> NodeCounters {
         let Counts { log, apply, snapshots, traffic, .. } = self;
         let load = |count: &AtomicU64| count.load(Ordering::Relaxed);

@@ -109,9 +109,9 @@ pub struct NodeConfig {
     /// Maximum number of pending commands and reads. Any more are rejected with
     /// [`Refusal::Busy`](crate::Refusal::Busy), although a burst may slightly exceed the limit.
     pub requests_max: usize,
-    /// Maximum size of the commands queued for the main loop.
+    /// Maximum size of the commands queued for the ready loop.
     pub requests_bytes_max: usize,
-    /// Maximum size of the Raft messages queued for the main loop. Any more are dropped.
+    /// Maximum size of the Raft messages queued for the ready loop. Any more are dropped.
     pub messages_bytes_max: usize,
     /// Maximum size of the input per round. Raising this allows larger batches at the
     /// expense of latency.
@@ -240,7 +240,7 @@ impl<M: Machine> NodeHandle<M> {
         let Started { store, applier, wal, claim } = directory.start(store_config, machine)?;
 
         let node = handle::NodeInner::new(&config, claim, transport, disk, &store);
-        // From now on, only the main loop does this, or an older list could replace a newer one.
+        // From now on, only the ready loop does this, or an older list could replace a newer one.
         node.stores_changed();
         lifecycle::spawn(config, &node, store, applier, wal).map_err(NodeStartError::Thread)?;
         let handle = NodeHandle(Arc::clone(&node));

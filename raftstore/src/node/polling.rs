@@ -1,4 +1,4 @@
-//! Decides whether the main loop polls for input before it sleeps.
+//! Decides whether the ready loop polls for input before it sleeps.
 //!
 //! Waking a thread takes longer than a round of Raft, so a short wait is better spent polling. But
 //! polling in vain wastes a core, and on a busy machine, yielding it can cost an entire time slice.

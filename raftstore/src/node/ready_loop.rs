@@ -17,7 +17,7 @@
 //!
 //! [`Store`] holds the Raft groups, and [`LoopState`] makes the loop's decisions. Both are pure, so
 //! the simulator runs them too. This file adds the clock, the threads and the I/O. A *round* is the
-//! stepping and sending of one pass, or of a part of it if there is very much input.
+//! input that the loop handles together: all that waits, or a part of it if there is very much.
 //!
 //! # Why the loop writes the log itself
 //!
@@ -250,8 +250,8 @@ impl<M: Machine> ReadyLoop<M> {
         while store.has_ready() {
             store.ready(ready);
 
-            // These messages promise nothing about the disk. Votes and replies to appends do, so
-            // they stay inside of the batch until `report` says that it is synced.
+            // None of these has to wait for the disk. Votes and replies to appends do: they stay in
+            // their batch until `report` says that it is synced, and leave here in a later `Ready`.
             for (to, messages) in ready.messages.drain() {
                 let count = messages.len() as u64;
                 if node.transport.send(to, Packet::Raft(messages)).is_err() {

@@ -1,7 +1,7 @@
 //! Sends and receives snapshots.
 //!
 //! A transfer may have to wait for the network, the remote disk or the bandwidth limit, so each
-//! one has its own thread. Incoming snapshots use the connection's thread. The main loop only
+//! one has its own thread. Incoming snapshots use the connection's thread. The ready loop only
 //! learns the outcome.
 
 use std::error::Error;
@@ -76,7 +76,7 @@ impl RateLimit {
     }
 }
 
-/// Tells the main loop what has become of a snapshot. This happens on drop, in order to cover
+/// Tells the ready loop what has become of a snapshot. This happens on drop, in order to cover
 /// panics as well.
 struct SendReport<M: Machine> {
     node: Arc<NodeInner<M>>,
@@ -154,7 +154,7 @@ pub(super) fn stream<M: Machine>(
 /// will try again.
 const RECEIVING_MAX: usize = 16;
 
-/// Writes a snapshot to a file, and tells the main loop when it's complete.
+/// Writes a snapshot to a file, and tells the ready loop when it's complete.
 struct FileSink<M: Machine> {
     node: Arc<NodeInner<M>>,
     from: StoreId,

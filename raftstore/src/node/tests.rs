@@ -444,7 +444,7 @@ fn a_suspended_loop_does_not_trust_its_lease() {
     let cluster = Cluster::in_dirs(|config| config.store.read_mode = ReadMode::Lease);
     let old = cluster.must_apply(&STORES, "first");
     assert_eq!(cluster.answers.wait(cluster.read(old)), Outcome::Read(1));
-    // Holding this lock blocks the main loop as soon as it sends a message.
+    // Holding this lock blocks the ready loop as soon as it sends a message.
     let gate = Arc::new(Mutex::new(()));
     let held = gate.lock();
     let own = Arc::clone(&gate);

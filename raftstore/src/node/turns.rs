@@ -1,11 +1,11 @@
-//! Lets two threads take turns at running the main loop.
+//! Lets two threads take turns at running the ready loop.
 //!
 //! ```text
 //!  loop      [ run ][ work ][ run ][ work, which takes long                          ][ run ]
 //!  stand-in                                   [ run ]      [ run ]     [ run ]
 //! ```
 //!
-//! *Work* means applying a small batch and writing the log. The main loop does this itself, because
+//! *Work* means applying a small batch and writing the log. The ready loop does this itself, because
 //! passing it to another thread and back would often take longer than the work. Most input can wait
 //! until the work is done, where it forms the next batch. Meanwhile, the stand-in runs the loop
 //! every few milliseconds, and whenever there is input that doesn't depend on the disk. This way,

@@ -57,7 +57,7 @@ impl<T: Send + 'static> Worker<T> {
         name: &'static str,
         run: impl FnOnce(&Queue<T>, &NodeInner<M>) -> NodeResult + Send + 'static,
     ) -> io::Result<Worker<T>> {
-        // The main loop already limits the size of its queues, so we don't need another limit here.
+        // The ready loop already limits the size of its queues, so we don't need another limit here.
         let queue = Arc::new(Queue::new([0, 0]));
         let (node, own) = (Arc::clone(node), Arc::clone(&queue));
         let thread = Builder::new().name(format!("s{}-{name}", node.store.0));
@@ -74,7 +74,7 @@ impl<T: Send + 'static> Worker<T> {
 impl<T> Drop for Worker<T> {
     fn drop(&mut self) {
         self.queue.close();
-        // After a panic, the main loop already knows.
+        // After a panic, the ready loop already knows.
         let _ = self.thread.take().map(JoinHandle::join);
     }
 }
@@ -84,7 +84,7 @@ pub(super) fn catch_panic(thread: &'static str, run: impl FnOnce() -> NodeResult
     catch_unwind(AssertUnwindSafe(run)).unwrap_or(Err(NodeError::Panicked(thread)))
 }
 
-/// Preallocates a log file whenever the main loop asks for one.
+/// Preallocates a log file whenever the ready loop asks for one.
 pub(super) fn prepare_segments(preparer: &Preparer, requests: &Queue<()>) -> NodeResult {
     let (mut queued, mut complained) = (Vec::new(), false);
     while requests.take(&mut queued, None) == Woken::Items {
@@ -93,7 +93,7 @@ pub(super) fn prepare_segments(preparer: &Preparer, requests: &Queue<()>) -> Nod
             // There may be more to do.
             Ok(true) => _ = requests.push(()),
             Ok(false) => complained = false,
-            // Already reported by the main loop.
+            // Already reported by the ready loop.
             Err(WalError::Full { .. }) => {}
             // Not urgent. If the problem persists, writing the log will run into it as well.
             Err(error) if !complained => {

@@ -198,7 +198,7 @@ impl Query {
     }
 
     /// Gives the query direct access to the state, which saves a switch to the apply thread. The
-    /// read then runs wherever the callback is called. That is usually the main loop, which must
+    /// read then runs wherever the callback is called. That is usually the ready loop, which must
     /// not be held up, so the server moves reads to its own thread.
     #[must_use]
     pub fn with_reader(self, reader: MemReader) -> Query {

@@ -3,24 +3,7 @@
 //! Everything below this module also runs in the simulator. It only has threads of its own for
 //! writing checkpoints (see [`Background`](crate::Background)) and for freeing large trees.
 //!
-//! ```
-//! use kv_db::node::{KvNode, NodeOptions};
-//! use kv_db::{KvCallback, Op, OpResult};
-//! use raftstore::StoreId;
-//! use raftstore::identity::ClusterId;
-//! use raftstore::transport::local::Network;
-//!
-//! let (dir, store) = (tempfile::tempdir()?, StoreId(1));
-//! let mut options = NodeOptions::new(store, ClusterId(7), vec![store], dir.path().to_owned());
-//! options.leader_timeout = std::time::Duration::from_secs(60);
-//! let node = KvNode::start(options, Network::new().transport(store))?;
-//!
-//! let (callback, answer) = KvCallback::pair();
-//! node.service().execute([(Op::add("visits", 1).into(), callback)]);
-//! assert_eq!(answer.recv()??.results, [OpResult::Integer(1)]);
-//! node.stop()?;
-//! # Ok::<(), Box<dyn std::error::Error>>(())
-//! ```
+//! The front page of [`kv_db`](crate) has an example.
 //!
 //! Nothing is modified before it's clear that the directory belongs to this store, its log is
 //! intact, and the log matches the data.

@@ -1,7 +1,7 @@
 //! The doc examples of release 5934fe6, with their calls unchanged. Don't adapt them to the API.
 //!
 //! Those marked `no_run` there are only compiled. The store loop is in `store_loop`, and
-//! `docs/porting.md` covers the six examples that conflict with release 182da50.
+//! `docs/upgrading.md` covers the six examples that conflict with release 182da50.
 
 #[test]
 fn unknown_answers() {

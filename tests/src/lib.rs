@@ -1,5 +1,6 @@
 // The first definition of a link wins, so `links.md` replaces the README's links to files.
-#![cfg_attr(feature = "sim", doc = include_str!("front/links.md"))]
+// Doctests leave it out, since they are named after the first file.
+#![cfg_attr(all(feature = "sim", not(doctest)), doc = include_str!("front/links.md"))]
 #![cfg_attr(feature = "sim", doc = include_str!("../README.md"))]
 #![cfg_attr(feature = "sim", doc = include_str!("front/files.md"))]
 #![cfg_attr(

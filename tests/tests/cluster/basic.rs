@@ -9,6 +9,24 @@ use kv_db::Op;
 use kv_db::command::KEY_BYTES_MAX;
 use raftstore::{Refusal, StoreId};
 
+/// Declares two tests for each scenario: on simulated clusters, and with real threads.
+macro_rules! on_both_backends {
+    ($($scenario:ident: $sim:ident, $threads:ident;)*) => {
+        on_both_backends! { seeds = 20; $($scenario: $sim, $threads;)* }
+    };
+    (seeds = $seeds:literal; $($scenario:ident: $sim:ident, $threads:ident;)*) => {
+        $(#[test]
+        fn $sim() {
+            crate::basic::sim($seeds, $scenario);
+        }
+
+        #[test]
+        fn $threads() {
+            crate::basic::threads($scenario);
+        })*
+    };
+}
+
 /// Runs a test on simulated clusters of 3 and 5 stores, with different seeds.
 pub(crate) fn sim(seeds: u64, test: impl Fn(&mut Cluster)) {
     (0..seeds).for_each(|seed| run(Cluster::sim(if seed % 2 == 0 { 3 } else { 5 }, seed), &test));

@@ -1,23 +1,6 @@
 //! Fault tolerance of simulated and real clusters.
 
-/// Declares two tests for each scenario: on simulated clusters, and with real threads.
-macro_rules! on_both_backends {
-    ($($scenario:ident: $sim:ident, $threads:ident;)*) => {
-        on_both_backends! { seeds = 20; $($scenario: $sim, $threads;)* }
-    };
-    (seeds = $seeds:literal; $($scenario:ident: $sim:ident, $threads:ident;)*) => {
-        $(#[test]
-        fn $sim() {
-            crate::basic::sim($seeds, $scenario);
-        }
-
-        #[test]
-        fn $threads() {
-            crate::basic::threads($scenario);
-        })*
-    };
-}
-
+#[macro_use]
 mod basic;
 mod batches;
 mod failures;

@@ -233,6 +233,21 @@ fn only_benchmarks_are_benchmarks() {
 }
 
 #[test]
+fn cargo_tinykv_compiles_every_module_with_its_tests() {
+    let folder = root().join("tests/tests/cluster");
+    let read = |name: &str| fs::read_to_string(folder.join(format!("{name}.rs"))).expect("text");
+    let modules = |name: &str| -> Vec<String> {
+        let text = read(name);
+        let names = text.lines().filter_map(|line| line.strip_prefix("mod ")?.strip_suffix(';'));
+        names.map(str::to_owned).collect()
+    };
+
+    let mut wanted = modules("main");
+    wanted.retain(|module| read(module).contains(" sim_"));
+    assert_eq!(modules("tinykv"), wanted);
+}
+
+#[test]
 fn no_code_is_unfinished_or_disabled() {
     let mut all: Vec<_> = texts().into_iter().filter(|(path, _)| path.ends_with(".rs")).collect();
     all.retain(|(path, _)| !path.ends_with("tidy/main.rs"));

@@ -48,6 +48,7 @@
 
 mod apply;
 pub mod control;
+pub(crate) mod election;
 mod handle;
 mod host;
 pub(crate) mod input;

@@ -87,7 +87,7 @@ impl fmt::Display for Disks {
 pub(crate) struct Model {
     pub(crate) sync: Duration,
     /// How long each sleep since the last audit really took.
-    slept: Mutex<Vec<Duration>>,
+    pub(crate) slept: Mutex<Vec<Duration>>,
 }
 
 impl Model {

@@ -7,10 +7,11 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use raft::{Entries, Index, LogId, RoleKind};
+use raft::{Entries, Index, LogId};
 use raftstore::command::{Command, CommandKind};
 use raftstore::disk::Disk;
 use raftstore::identity::{Claim, ClusterId};
+use raftstore::internal::elect_first;
 use raftstore::machine::Halt;
 use raftstore::node::{NodeConfig, NodeHandle, Pass, Proposal};
 use raftstore::start::Directory;
@@ -171,19 +172,9 @@ impl Stores {
             NodeHandle::open(config, machine, directory, transport).expect("an empty store starts")
         };
         let nodes: Vec<_> = STORES.into_iter().zip(dirs).map(start).collect();
-        let leads = |node: &NodeHandle<Sink>| {
-            node.status(RegionId::FIRST).is_some_and(|status| status.role == RoleKind::Leader)
-        };
-        let exchange = round_trip.duration() + model.map_or(Duration::ZERO, |model| 2 * model.sync);
-        let deadline = Instant::now() + Duration::from_secs(20);
-        while !leads(&nodes[0]) {
-            assert!(Instant::now() < deadline, "the first store is elected");
-            nodes[0].campaign(RegionId::FIRST);
-            for other in &nodes[1..] {
-                other.transfer_leader(RegionId::FIRST, Some(STORES[0]));
-            }
-            std::thread::sleep(Duration::from_millis(100) + 3 * exchange);
-        }
+        let is_elected = elect_first(&Vec::from_iter(&nodes), Duration::from_secs(120));
+        assert!(is_elected, "the first store is elected");
+
         let (answer_to, answers) = channel();
         let answer_to = Box::leak(Box::new(answer_to));
         Stores { nodes, next: 1, answered: 0, answers: Mutex::new(answers), answer_to }
@@ -295,6 +286,17 @@ mod tests {
         stores.commit(64, &[7; 256], 100);
         stores.commit(64, &[7; 256], 10);
         assert_eq!(stores.next - 1, writes + 110);
+        stores.stop();
+    }
+
+    #[test]
+    fn the_first_store_is_elected_although_each_vote_waits_for_a_slow_disk() {
+        let dir = tempfile::tempdir().unwrap();
+        let dirs = STORES.map(|store| dir.path().join(store.to_string()));
+        let model = Arc::new(Model { sync: Duration::from_millis(60), slept: Mutex::default() });
+        let mut stores = Stores::start_in(&dirs, open_directory, RoundTrip::ZERO, Some(&model));
+        stores.commit(1, &[7; 256], 1);
+        assert_eq!(stores.answered, 1);
         stores.stop();
     }
 

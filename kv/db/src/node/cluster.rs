@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use raft::RoleKind;
 use raftstore::identity::ClusterId;
+use raftstore::internal::elect_first;
 use raftstore::node::{NodeError, NodeHandle};
 use raftstore::transport::Transport;
 use raftstore::transport::local::Network;
@@ -123,18 +123,8 @@ impl<S: LocalStore> Cluster<S> {
 
     /// Makes the first store the leader, for reproducible results.
     fn elect_first(&self) -> Result<(), ClusterError> {
-        let deadline = Instant::now() + PATIENCE;
-        while !leads(self.leader()) {
-            if Instant::now() > deadline {
-                return Err(ClusterError::NoLeader);
-            }
-            self.leader().campaign(RegionId::FIRST);
-            for other in &self.stores[1..] {
-                other.node().transfer_leader(RegionId::FIRST, Some(self.leader().store()));
-            }
-            std::thread::sleep(STEP);
-        }
-        Ok(())
+        let nodes = Vec::from_iter(self.stores.iter().map(S::node));
+        elect_first(&nodes, PATIENCE).then_some(()).ok_or(ClusterError::NoLeader)
     }
 
     /// Returns the store that was made leader at the start.
@@ -202,8 +192,4 @@ fn wait<T: Send + 'static>(ask: impl FnOnce(KvCallback<T>)) -> Answer<T> {
     let (callback, answer) = KvCallback::pair();
     ask(callback);
     answer.recv().unwrap_or(Err(raftstore::Unknown::ShuttingDown.into()))
-}
-
-fn leads(node: &NodeHandle<KvMachine>) -> bool {
-    node.status(RegionId::FIRST).is_some_and(|status| status.role == RoleKind::Leader)
 }

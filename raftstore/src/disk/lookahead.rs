@@ -3,11 +3,11 @@
 use std::ops::Range;
 
 /// From this size on, single pages cost more than a system call that avoids them.
-const SMALL_BYTES_MAX: usize = 32 << 10;
+const SMALL_BYTES_MAX: usize = 12 << 10;
 /// Pages are prepared after this many small records in a row.
 const SMALL_RUN: u32 = 8;
 /// Pages are prepared for this many writes at a time. More would make that one sync much slower.
-const AHEAD_WRITES: usize = 32;
+const AHEAD_WRITES: usize = 8;
 pub(super) const AHEAD_BYTES_MAX: usize = 256 << 10;
 
 /// The sizes of a file's latest records.
@@ -46,15 +46,15 @@ mod tests {
     fn pages_are_prepared_when_the_next_write_would_not_fit() {
         let ahead = Lookahead::new(1000 * PAGE);
         assert_eq!(ahead.wanted(PAGE..2 * PAGE, PAGE), None);
-        assert_eq!(ahead.wanted(PAGE..PAGE, PAGE), Some(PAGE..33 * PAGE));
-        assert_eq!(ahead.wanted(PAGE..2 * PAGE, 2 * PAGE), Some(2 * PAGE..65 * PAGE));
+        assert_eq!(ahead.wanted(PAGE..PAGE, PAGE), Some(PAGE..9 * PAGE));
+        assert_eq!(ahead.wanted(PAGE..2 * PAGE, 2 * PAGE), Some(2 * PAGE..17 * PAGE));
         assert_eq!(ahead.wanted(PAGE..PAGE, 0), None);
     }
 
     #[test]
     fn prepared_pages_stay_within_the_maximum_and_the_limit() {
         let ahead = Lookahead::new(1000 * PAGE);
-        assert_eq!(ahead.wanted(0..0, 7 * PAGE), Some(0..AHEAD_BYTES_MAX));
+        assert_eq!(ahead.wanted(0..0, 9 * PAGE), Some(0..AHEAD_BYTES_MAX));
         assert_eq!(ahead.wanted(0..AHEAD_BYTES_MAX, 500 * PAGE), None);
         assert_eq!(ahead.wanted(998 * PAGE..998 * PAGE, PAGE), Some(998 * PAGE..1000 * PAGE));
         assert_eq!(ahead.wanted(999 * PAGE..1000 * PAGE, 2 * PAGE), None);

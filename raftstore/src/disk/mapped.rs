@@ -25,11 +25,11 @@
 //! A page fault can only report a full disk with a bus error (W16), but writing the zeros returns
 //! an error. So unless the file's blocks are certain to be its own, no pages are prepared.
 //!
-//! Preparing starts after eight records in a row under 32 KiB, and covers the next 32 syncs, up to
+//! Preparing starts after eight records in a row under 12 KiB, and covers the next eight syncs, up to
 //! 256 KiB. It saves the page faults since Linux 5.14. It applies on ext4, but not on XFS, where a
 //! copy of the file could share its blocks.
 //!
-//! Another program's folios are evicted within 32 syncs after it is done. The store's own reads
+//! Another program's folios are evicted within eight syncs after it is done. The store's own reads
 //! never go past the last record.
 
 use std::fs;

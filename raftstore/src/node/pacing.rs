@@ -6,7 +6,7 @@
 //! Independent clients don't come back because they were answered. Waiting for them is in vain, and
 //! each time that happens, more writes go without a wait.
 //!
-//! The disk stays idle for at most three quarters of a sync, and not at all once 256 proposals are
+//! The disk stays idle for at most three quarters of a sync, and not at all once 1,024 proposals are
 //! there. After a few waits in vain, only one write in 129 tries it. The others pause for a
 //! sixteenth of a slow sync, which keeps the followers in step.
 //!
@@ -15,7 +15,7 @@
 use crate::store::Load;
 
 /// A larger batch gains less from one sync than it loses by leaving the disk and the CPU idle.
-const BATCH_PROPOSALS_MAX: usize = 256;
+const BATCH_PROPOSALS_MAX: usize = 1024;
 const BATCH_BYTES_MAX: usize = 256 << 10;
 
 /// A shorter sync counts as this long, since clients need about half of that to come back.

@@ -31,9 +31,11 @@ pub(super) fn some<'a>(
             let share =
                 finished.and_then(|lock| ledger::short_share(state.content().data(region), lock));
 
-            let ops = Ops::read(share.unwrap_or(body)).into_iter().flatten().map_while(Result::ok);
-            let ops = ops.take(keys.remaining_capacity()).filter(|op| op.cf() == Cf::Default);
-            keys.extend(ops.filter_map(|op| Some((region, *op.key()?))));
+            let Ok(mut ops) = Ops::read(share.unwrap_or(body)) else { continue };
+            for _ in 0..keys.remaining_capacity() {
+                let Some(Ok(op)) = &ops.next() else { break };
+                keys.extend(op.key().filter(|_| op.cf() == Cf::Default).map(|key| (region, *key)));
+            }
             if keys.len() >= wanted {
                 break;
             }

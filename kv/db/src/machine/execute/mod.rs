@@ -15,6 +15,7 @@ use raftstore::{Epoch, Refusal, Region, RegionId, StoreChange};
 
 use self::expiry::{Deadline, delete_expired, expire, set_deadline};
 use self::rules::{Space, pair_bytes};
+use super::prefetch;
 use crate::command::answer::{Answer, Error};
 use crate::command::meaning::Meaning;
 use crate::command::pattern;
@@ -97,13 +98,22 @@ pub(crate) fn query(
     if let Some(key) = ops().find_map(|op| first_outside(&op, region)) {
         return Err(Error::key_not_in(region, key));
     }
-    let from = from.content().data(region.id);
+    let content = from.content();
+    let from = content.data(region.id);
     if let Some(facts) = Facts::of(from) {
         check_locks(facts, ops(), region, from)?;
     }
 
     let mut reads = ReadBudget { now: now.max(time), ..ReadBudget::new(region, time) };
-    Ok(Response { results: ops().map(|op| reads.run(&op, from)).collect() })
+    let mut results = Vec::with_capacity(request.ops.len());
+    for ops in request.ops.chunks(prefetch::KEYS) {
+        // The lookups mostly wait for memory, so let those of a piece overlap.
+        if ops.len() > 1 {
+            content.prefetch(ops.iter().filter_map(|op| Some((region.id, &op.key()?[..]))));
+        }
+        results.extend(ops.iter().map(|op| reads.run(&op.borrowed(), from)));
+    }
+    Ok(Response { results })
 }
 
 /// Fails if the operations meet a lock, or if the region has retired.

@@ -8,7 +8,7 @@
 # linearizable read. CPU time and peak memory are those of all three stores.
 #
 # Needs Linux, redis-cli, redis-benchmark, 5 GB of memory and 10 GB of disk. These variables change the run:
-: "${KEYS:=260000 2600000}" "${REQUESTS:=1500000}" "${PIPELINE:=16}" "${PORT:=7101}" "${DIR:=.}"
+: "${KEYS:=260000 2600000}" "${REQUESTS:=3000000}" "${PIPELINE:=16}" "${PORT:=7101}" "${DIR:=.}"
 set -euo pipefail
 export LC_ALL=C
 

@@ -289,6 +289,12 @@ pub trait Machine: Send + 'static {
         u64::MAX
     }
 
+    /// Returns how many bytes of retired segments the log may keep for reuse, beyond its own bound.
+    #[doc(hidden)]
+    fn spare_log_bytes(&self) -> u64 {
+        0
+    }
+
     /// Returns the disk space needed for the next checkpoint. Without a checkpoint, we can't
     /// truncate the log, so writes are rejected if it wouldn't fit.
     fn checkpoint_bytes(&self) -> u64 {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::io::{self, Write as _};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 
@@ -176,13 +176,15 @@ pub(crate) struct Toy {
     /// The amount of log written between checkpoints.
     pub(crate) checkpoint_bytes: u64,
     pub(crate) failure: Option<Halt>,
+    pub(crate) spare_log_bytes: Arc<AtomicU64>,
 }
 
 impl Toy {
     pub(crate) fn open(checkpoint: &ToyCheckpoint, checkpoint_bytes: u64) -> Toy {
         let regions = checkpoint.lock().clone();
-        let checkpoint = checkpoint.clone();
-        Toy { regions, waiting: VecDeque::new(), checkpoint, checkpoint_bytes, failure: None }
+        let (checkpoint, waiting, spare_log_bytes) =
+            (checkpoint.clone(), VecDeque::new(), Arc::default());
+        Toy { regions, waiting, checkpoint, checkpoint_bytes, failure: None, spare_log_bytes }
     }
 
     pub(crate) fn commands(&self, region: RegionId) -> &[Bytes] {
@@ -282,6 +284,10 @@ impl Machine for Toy {
 
     fn failure(&mut self) -> Option<Halt> {
         self.failure.clone()
+    }
+
+    fn spare_log_bytes(&self) -> u64 {
+        self.spare_log_bytes.load(Ordering::Relaxed)
     }
 
     fn durable(&self, region: RegionId) -> Index {

@@ -44,7 +44,7 @@ impl Pace {
             Pace { cores: Cores::One, turn_millis: 4, round_millis: 100, weight: 1 }
         } else if is_in(&["kv/commit/", "store/regions/"]) {
             // These take seconds to start, and a round should last from one checkpoint to the next.
-            Pace { cores: Cores::All, turn_millis: 40, round_millis: 800, weight: 2 }
+            Pace { cores: Cores::All, turn_millis: 40, round_millis: 1600, weight: 4 }
         } else {
             Pace { cores: Cores::All, turn_millis: 20, round_millis: 250, weight: 1 }
         }
@@ -61,8 +61,8 @@ pub struct CompareOptions {
     /// key-value store]
     #[arg(value_name = "FILTER")]
     filters: Vec<String>,
-    /// Seconds for each benchmark on each side, or twice as many if it has large checkpoints.
-    /// Four times the seconds at least halve an interval
+    /// Seconds for each benchmark on each side, or four times as many if it has large
+    /// checkpoints. Four times the seconds at least halve an interval
     #[arg(long, default_value = "2", value_parser = seconds, allow_negative_numbers = true)]
     secs: Duration,
     /// Also write the results to this file

@@ -66,6 +66,10 @@ pub(super) fn apply<M: Machine>(
                 ApplierInput::Tick => {
                     node.machine_ticks.store(0, Ordering::Relaxed);
                     let log = &node.counts.log;
+                    // Before the tick, in which a machine that is short of space deletes its own files.
+                    if preparer.allow_spares(applier.machine().spare_log_bytes()) {
+                        log.has_surplus.store(true, Ordering::Relaxed);
+                    }
                     applier.tick(log.bytes.load(Ordering::Relaxed), &mut reports);
                     *log.room.lock() = preparer.room(|| applier.machine().checkpoint_bytes());
                     log.free_bytes.store(node.disk.free_bytes(), Ordering::Relaxed);

@@ -43,6 +43,7 @@ pub(super) fn spawn<M: Machine>(
 ) -> io::Result<()> {
     let (preparer, reader, tick) = (wal.preparer(), wal.reader(), config.tick);
     *node.counts.log.room.lock() = preparer.room(|| applier.machine().checkpoint_bytes());
+    preparer.allow_spares(applier.machine().spare_log_bytes());
     let (applier, space) = (Arc::new(SharedApplier(sync::Mutex::new(applier))), preparer.clone());
     let prepare = move |queue: &Queue<()>, _: &NodeInner<M>| prepare_segments(&preparer, queue);
     let read = move |queue: &Queue<_>, node: &NodeInner<M>| read_ahead(&reader, queue, node);

@@ -99,6 +99,11 @@ impl<M: Machine> LoopState<M> {
         self.control.tick(store)
     }
 
+    /// Makes the next work look for obsolete files. Otherwise, an idle store wouldn't.
+    pub(super) fn request_cleanup(&mut self) {
+        self.is_cleanup_due = true;
+    }
+
     /// Returns why the store can no longer be a member of its cluster, if that is so.
     #[must_use]
     pub fn reason_to_end(&self, store: &Store<M>) -> Option<Forgotten> {

@@ -124,6 +124,8 @@ pub(crate) struct LogCounts {
     pub(crate) bytes: AtomicU64,
     /// A spare log file should be created.
     pub(crate) wants_segment: AtomicBool,
+    /// The log may have more spare files than it is allowed now.
+    pub(crate) has_surplus: AtomicBool,
     pub(crate) room: Mutex<LogRoom>,
     pub(crate) free_bytes: AtomicU64,
     pub(crate) is_disk_full: AtomicBool,
@@ -146,6 +148,7 @@ impl Default for LogCounts {
             write_failures: AtomicU64::default(),
             bytes: AtomicU64::default(),
             wants_segment: AtomicBool::default(),
+            has_surplus: AtomicBool::default(),
             room: Mutex::new(LogRoom::UNLIMITED),
             free_bytes: AtomicU64::new(u64::MAX),
             is_disk_full: AtomicBool::default(),

@@ -214,6 +214,9 @@ impl<M: Machine> ReadyLoop<M> {
         let has_request = self.node.has_request(self.state.control.is_stopping());
         let disk_change = self.state.tick(&mut self.store, now, has_request);
         self.workers.tick(self.store.is_disk_full(), &self.node);
+        if self.node.counts.log.has_surplus.swap(false, Ordering::Relaxed) {
+            self.state.request_cleanup();
+        }
         self.monitor.after_tick(&mut self.store, disk_change);
         self.state.reason_to_end(&self.store).map_or(Ok(()), |how| Err(how.into()))
     }

@@ -2,6 +2,7 @@
 
 mod power;
 mod sending;
+mod spares;
 #[cfg(target_os = "linux")]
 mod suspension;
 #[cfg(feature = "tcp")]

@@ -29,6 +29,9 @@ const LOG_BYTES_SMALL: u64 = 8 << 20;
 /// Lagging followers get at least this much log, if there's space for it.
 const LOG_BYTES_KEPT: u64 = 32 << 20;
 
+/// The spare files within the log's own bound are enough for this much log between two saves.
+const LOG_BYTES_REUSED: u64 = 32 << 20;
+
 /// The disk is almost full with less free space than this, on top of twice the next file.
 const FREE_BYTES_LOW: u64 = 128 << 20;
 
@@ -232,6 +235,15 @@ impl SaveSchedule {
     /// Ends the save in progress, as if it had never begun.
     pub fn aborted(&mut self) {
         self.running = None;
+    }
+
+    /// Returns how many bytes of retired segments the log should keep beyond its own bound. It needs
+    /// them again before the next save, and would otherwise fill new ones with zeros.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn spare_log_bytes(&self, sizes: &impl SaveSizes) -> u64 {
+        let bytes = self.interval_bytes(sizes).saturating_sub(LOG_BYTES_REUSED);
+        if bytes == 0 || is_disk_low(sizes) { 0 } else { bytes }
     }
 
     /// Returns how much the log grows between two saves.

@@ -27,6 +27,9 @@ pub struct StateOptions {
     /// Write the state to disk when the log has grown this large. Lowering this makes the
     /// store start faster. The state is written earlier if it is small or the disk is almost full,
     /// see [`SaveSchedule::new`].
+    ///
+    /// The default is `u64::MAX`, which leaves it to the size of the state: that is written when
+    /// the log has grown by twice as much, and by at least 8 MiB.
     pub save_bytes: u64,
     /// Whether to use another thread for this.
     pub in_background: bool,
@@ -34,7 +37,7 @@ pub struct StateOptions {
 
 impl Default for StateOptions {
     fn default() -> StateOptions {
-        StateOptions { save_bytes: 64 << 20, in_background: true }
+        StateOptions { save_bytes: u64::MAX, in_background: true }
     }
 }
 
@@ -521,6 +524,10 @@ impl<S: State> Machine for StateMachine<S> {
 
     fn log_bytes_max(&self) -> u64 {
         schedule::log_bytes_max(&self.sizes())
+    }
+
+    fn spare_log_bytes(&self) -> u64 {
+        self.schedule.spare_log_bytes(&self.sizes())
     }
 
     fn checkpoint_bytes(&self) -> u64 {

@@ -106,6 +106,24 @@ fn a_small_state_is_saved_while_the_log_is_short() {
 }
 
 #[test]
+fn a_large_state_is_saved_by_its_size_unless_the_user_has_set_a_limit() {
+    let default = StateOptions { in_background: false, ..StateOptions::default() };
+    let limited = StateOptions { save_bytes: 64 * MIB, ..default };
+    for (options, interval) in [(default, 80 * MIB), (limited, 64 * MIB)] {
+        let mut machine = open_with(&SimDisk::new(1), options);
+        (0..40).for_each(|_| _ = replay(&mut machine));
+        machine.maintain(u64::MAX);
+        assert_eq!(replay(&mut machine), 40);
+        assert_eq!(machine.spare_log_bytes() / MIB, interval / MIB - 32);
+
+        machine.maintain(interval - 1);
+        assert_eq!(machine.durable(RegionId::FIRST), 40);
+        machine.maintain(interval + MIB);
+        assert_eq!(machine.durable(RegionId::FIRST), 41);
+    }
+}
+
+#[test]
 fn a_save_that_did_not_fit_is_retried_as_soon_as_there_is_space() {
     let drive = SimDisk::new(1);
     drive.set_capacity(Some(MIB / 2));

@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 
 use super::error::WalError;
-use super::segment::{RESERVE, SPARES, segment_id};
+use super::segment::{RESERVE, is_spare, segment_id};
 use crate::disk::Disk;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -39,7 +39,7 @@ impl Ending {
     /// Returns whether this is a file of the log that has the other ending.
     pub(super) fn is_missing_from(self, name: &str) -> bool {
         let old = Ending::Log.on(name);
-        let is_of_log = segment_id(name).is_some() || old == RESERVE || SPARES.contains(&&*old);
+        let is_of_log = segment_id(name).is_some() || old == RESERVE || is_spare(&old);
         is_of_log && self.on(name) != name
     }
 

@@ -23,6 +23,9 @@ use super::error::WalError;
 use super::index::{IndexedGroup, LogIndex};
 use super::segment::segment_name;
 
+/// The most spare files that are kept within the log's own bound.
+const SPARES_MAX: u64 = 8;
+
 impl Wal {
     /// Deletes the oldest segment if it's worth it. This should be called after each sync, until
     /// it returns false.
@@ -30,7 +33,8 @@ impl Wal {
     /// The log then takes up no more than twice the size of the live data plus three segments,
     /// unless a single batch exceeds a segment. Segments without live data are always deleted.
     /// Others are only carried if the log exceeds the limit. If there's enough space, up to eight
-    /// files are kept for reuse.
+    /// files are kept for reuse. A store with a large state keeps more of them on top of that limit,
+    /// since it needs them again before its next checkpoint.
     ///
     /// At most two bytes are copied for each new one. Otherwise, this might never end if copying
     /// doesn't free any space (e.g. because every entry is larger than half a segment).
@@ -40,7 +44,7 @@ impl Wal {
         }
         let space = self.space();
         if let Some(spare) = self.preparer.give_up(space.spares) {
-            self.remove(&self.ending().on(spare))?;
+            self.remove(&self.ending().on(&spare))?;
             return Ok(true);
         }
         let Some(oldest) = self.oldest_to_drop(&space) else { return Ok(false) };
@@ -60,8 +64,10 @@ impl Wal {
         let fixed = used + self.preparer.reserve_bytes();
         let has_next = self.preparer.is_due() || !self.preparer.has_none();
         let is_exceeded = fixed + if has_next { segment } else { 0 } > bound;
-        let spares = bound.saturating_sub(fixed) / segment;
-        Space { is_exceeded, spares: usize::try_from(spares).unwrap_or(usize::MAX).max(1) }
+
+        let within_bound = (bound.saturating_sub(fixed) / segment).clamp(1, SPARES_MAX);
+        let spares = within_bound + self.preparer.allowed_spares();
+        Space { is_exceeded, spares: usize::try_from(spares).unwrap_or(usize::MAX) }
     }
 
     fn oldest_to_drop(&mut self, space: &Space) -> Option<u64> {

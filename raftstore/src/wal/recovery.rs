@@ -26,7 +26,7 @@ use super::format::{FORMAT, HeaderError, RECORD_HEADER_BYTES, Record, Records, S
 use super::format1::{self, Kind, Parts};
 use super::index::{GroupLog, LogIndex};
 use super::segment::{
-    PREPARE, Preparer, RESERVE, SPARES, Spare, Spares, allocate, segment_id, segment_name,
+    PREPARE, Preparer, RESERVE, Spare, Spares, allocate, is_spare, segment_id, segment_name,
 };
 use super::writer::Active;
 use super::{Ending, Inspection, Lsn, Wal, WalOptions, WalStats};
@@ -220,12 +220,10 @@ fn spares(disk: &dyn Disk, names: &[String], ending: Ending) -> Result<Spares, W
     let mut spares = Spares::default();
     spares.ending = ending;
     spares.reserve = allocated_bytes(RESERVE)?;
-    for name in
-        names.iter().filter_map(|name| SPARES.into_iter().find(|spare| ending.on(spare) == *name))
-    {
-        match allocated_bytes(name)? {
+    for name in names.iter().map(|name| Ending::Log.on(name)).filter(|name| is_spare(name)) {
+        match allocated_bytes(&name)? {
             Some(bytes) => spares.ready.push(Spare { name, bytes, used: true }),
-            None => remove(&ending.on(name))?,
+            None => remove(&ending.on(&name))?,
         }
     }
     if spares.reserve.is_none() {

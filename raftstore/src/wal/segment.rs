@@ -34,6 +34,7 @@
 //! Without any writes, files are filled at full speed.
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::mem;
 use std::sync::Arc;
@@ -48,17 +49,6 @@ use super::error::WalError;
 use super::{Ending, LogRoom, WalOptions};
 
 pub(crate) const PREPARE: &str = "wal-prepare.tmp";
-/// There can't be more spare files than names.
-pub(crate) const SPARES: [&str; 8] = [
-    "wal-spare.log",
-    "wal-spare-2.log",
-    "wal-spare-3.log",
-    "wal-spare-4.log",
-    "wal-spare-5.log",
-    "wal-spare-6.log",
-    "wal-spare-7.log",
-    "wal-spare-8.log",
-];
 pub(crate) const RESERVE: &str = "wal-reserve.log";
 /// Large enough for all records that may not be durable.
 const RESERVE_BYTES_MAX: u64 = 1 << 20;
@@ -79,6 +69,17 @@ pub fn segment_id(name: &str) -> Option<u64> {
     (segment_name(id) == name).then_some(id)
 }
 
+/// Returns the name of a spare file. Their numbers begin at 1.
+fn spare_name(number: u64) -> String {
+    if number == 1 { "wal-spare.log".to_owned() } else { format!("wal-spare-{number}.log") }
+}
+
+/// Returns whether this is the name of a spare file with the ending `.log`.
+pub(super) fn is_spare(name: &str) -> bool {
+    let digits = name.strip_prefix("wal-spare-").and_then(|rest| rest.strip_suffix(".log"));
+    name == spare_name(digits.and_then(|digits| digits.parse().ok()).unwrap_or(1))
+}
+
 /// Makes sure that an existing file has its space. Returns false if the disk is too full for that.
 pub(super) fn allocate(disk: &dyn Disk, name: &str) -> Result<bool, WalError> {
     match disk.allocate(name) {
@@ -89,9 +90,9 @@ pub(super) fn allocate(disk: &dyn Disk, name: &str) -> Result<bool, WalError> {
 }
 
 /// A file for one of the next segments.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Spare {
-    pub(crate) name: &'static str,
+    pub(crate) name: String,
     pub(crate) bytes: u64,
     /// It may contain old data.
     pub(crate) used: bool,
@@ -128,7 +129,9 @@ pub(crate) struct Spares {
     /// The file being created.
     making: Making,
     /// The last file that was taken. It may still have its old name.
-    taken: Option<&'static str>,
+    taken: Option<String>,
+    /// See [`Preparer::allow_spares`].
+    allowed: u64,
     /// A new log can't reuse any files yet, so it creates the next one early.
     is_new: bool,
 }
@@ -169,28 +172,27 @@ impl Spares {
     fn take(&mut self, bytes: u64) -> Option<Spare> {
         let place = self.ready.iter().position(|spare| spare.bytes >= bytes)?;
         let spare = self.ready.remove(place);
-        self.taken = Some(spare.name);
+        self.taken = Some(spare.name.clone());
         self.is_new = false;
         Some(spare)
     }
 
-    /// Renames a file and makes it available under the returned name. Returns `None` if
-    /// there are enough.
+    /// Renames a file and makes it available under the returned name.
     fn add(
         &mut self,
         disk: &dyn Disk,
         from: &str,
         bytes: u64,
         used: bool,
-    ) -> Result<Option<&'static str>, WalError> {
-        let is_free = |name: &&&str| {
-            self.taken != Some(**name) && self.ready.iter().all(|spare| spare.name != **name)
-        };
-        let Some(&name) = SPARES.iter().find(is_free) else { return Ok(None) };
-        disk.rename(from, &self.ending.on(name))
+    ) -> Result<String, WalError> {
+        let names = self.ready.iter().map(|spare| &spare.name).chain(&self.taken);
+        let names = BTreeSet::from_iter(names);
+        let name = (1..).map(spare_name).find(|name| !names.contains(name)).expect("one is free");
+
+        disk.rename(from, &self.ending.on(&name))
             .map_err(|error| WalError::io("rename", from, error))?;
-        self.ready.push(Spare { name, bytes, used });
-        Ok(Some(name))
+        self.ready.push(Spare { name: name.clone(), bytes, used });
+        Ok(name)
     }
 }
 
@@ -216,7 +218,7 @@ impl Preparer {
 
         // A file that was just deleted isn't listed, and would be restored under its old name.
         names.extend(segments.iter().copied().map(segment_name));
-        names.extend(spares.ready.iter().map(|spare| spare.name.to_owned()));
+        names.extend(spares.ready.iter().map(|spare| spare.name.clone()));
         names.extend(spares.reserve.map(|_| RESERVE.to_owned()));
 
         spares.ending = Ending::Seg;
@@ -289,14 +291,15 @@ impl Preparer {
             let mut spares = self.spares.lock();
             let is_wanted = mem::take(&mut spares.making) == Making::Next;
             let is_kept = is_there && is_wanted;
-            if is_kept { spares.add(self.disk.as_ref(), PREPARE, bytes, false)? } else { None }
+            is_kept.then(|| spares.add(self.disk.as_ref(), PREPARE, bytes, false)).transpose()?
         };
         if is_there && kept.is_none() {
             // Complete, but no longer needed.
             self.disk.remove(PREPARE).map_err(|error| WalError::io("remove", PREPARE, error))?;
         }
         // After an error, the file may not survive a crash.
-        let forget = |_: &_| self.spares.lock().ready.retain(|spare| Some(spare.name) != kept);
+        let is_other = |spare: &Spare| Some(&spare.name) != kept.as_ref();
+        let forget = |_: &_| self.spares.lock().ready.retain(is_other);
         self.sync_dir().inspect_err(forget).map(|()| true)
     }
 
@@ -327,7 +330,7 @@ impl Preparer {
         let spare = match (self.spare(bytes), reserve) {
             (Err(WalError::Full { .. }), Some(reserved)) if reserved >= bytes => {
                 self.spares.lock().reserve = None;
-                Spare { name: RESERVE, bytes: reserved, used: true }
+                Spare { name: RESERVE.to_owned(), bytes: reserved, used: true }
             }
             (spare, _) => spare?,
         };
@@ -341,7 +344,7 @@ impl Preparer {
         }
         let bytes = bytes.max(self.segment_bytes).next_multiple_of(4096);
         self.create(bytes, &|_| true)?;
-        Ok(Spare { name: PREPARE, bytes, used: false })
+        Ok(Spare { name: PREPARE.to_owned(), bytes, used: false })
     }
 
     /// Keeps a file for reuse. Returns false if there are enough, or if it lacks its space.
@@ -357,13 +360,25 @@ impl Preparer {
         if !is_allocated || !is_wanted(&spares) {
             return Ok(false);
         }
-        let kept = spares.add(self.disk.as_ref(), name, bytes, true)?;
+        spares.add(self.disk.as_ref(), name, bytes, true)?;
         spares.give_up_beyond(room);
-        Ok(kept.is_some())
+        Ok(true)
+    }
+
+    /// Lets the log keep this many bytes of retired segments beyond its own bound. Returns true if
+    /// that is less than before, so that [`Wal::collect`](super::Wal::collect) may have files to delete.
+    pub(crate) fn allow_spares(&self, bytes: u64) -> bool {
+        let files = bytes.div_ceil(self.segment_bytes);
+        files < mem::replace(&mut self.spares.lock().allowed, files)
+    }
+
+    /// Returns the number of files that [`Preparer::allow_spares`] has allowed.
+    pub(super) fn allowed_spares(&self) -> u64 {
+        self.spares.lock().allowed
     }
 
     /// Returns a file to delete if there are too many.
-    pub(crate) fn give_up(&self, room: usize) -> Option<&'static str> {
+    pub(crate) fn give_up(&self, room: usize) -> Option<String> {
         let mut spares = self.spares.lock();
         spares.give_up_beyond(room);
         if spares.ready.len() > room { spares.take(0).map(|spare| spare.name) } else { None }

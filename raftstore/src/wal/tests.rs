@@ -1,6 +1,8 @@
 //! Tests of the log's guarantees. See `tests/src/crashes` for crashes and errors at
 //! every possible point.
 
+mod spares;
+
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

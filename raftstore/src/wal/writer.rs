@@ -298,7 +298,7 @@ impl Active {
         fill: &mut dyn FnMut(&mut Active) -> io::Result<()>,
     ) -> Result<Active, WalError> {
         let header = SegmentHeader { recycled: spare.used, ..header };
-        let name = &ending.on(spare.name);
+        let name = &ending.on(&spare.name);
         let io = |doing| move |error| WalError::io(doing, name, error);
         let mut file = disk.append_log(name).map_err(io("open"))?;
         let mut start = header.encode().to_vec();

@@ -558,6 +558,10 @@ impl Machine for KvMachine {
         self.keeper.as_ref().map_or(0, |keeper| keeper.bytes_needed(&self.engine))
     }
 
+    fn spare_log_bytes(&self) -> u64 {
+        self.keeper.as_ref().map_or(0, |keeper| keeper.spare_log_bytes(&self.engine))
+    }
+
     fn log_bytes_max(&self) -> u64 {
         self.keeper.as_ref().map_or(u64::MAX, |keeper| keeper.log_bytes_max(&self.engine))
     }

@@ -52,10 +52,10 @@ pub struct CheckpointOptions {
     /// How much the log must grow between checkpoints, unless that's more than twice the data
     /// size. Raising this means that the data is written less often, but also that there are more
     /// entries to apply on startup: up to twice this much if a checkpoint was interrupted. The
-    /// default is 32 MiB. If the disk is almost full, a checkpoint may be written earlier.
+    /// default is 64 MiB. If the disk is almost full, a checkpoint may be written earlier.
     pub log_bytes_min: u64,
-    /// The same as a percentage of the data size. At 50, at most two bytes of checkpoints are
-    /// written per byte of log.
+    /// The same as a percentage of the data size. At the default of 100, at most one byte of
+    /// checkpoints is written per byte of log.
     pub log_percent_of_state: u32,
     pub background: Background,
 }
@@ -63,8 +63,8 @@ pub struct CheckpointOptions {
 impl Default for CheckpointOptions {
     fn default() -> CheckpointOptions {
         CheckpointOptions {
-            log_bytes_min: 32 << 20,
-            log_percent_of_state: 50,
+            log_bytes_min: 64 << 20,
+            log_percent_of_state: 100,
             background: Background::Thread,
         }
     }
@@ -234,6 +234,11 @@ impl Keeper {
     /// Returns how much log to retain for lagging followers.
     pub(crate) fn log_bytes_max(&self, engine: &MemEngine) -> u64 {
         schedule::log_bytes_max(&self.sizes(engine))
+    }
+
+    /// Returns how many bytes of retired segments are worth keeping for reuse.
+    pub(crate) fn spare_log_bytes(&self, engine: &MemEngine) -> u64 {
+        self.schedule.spare_log_bytes(&self.sizes(engine))
     }
 
     /// Called after applying entries of this size.

@@ -60,6 +60,19 @@ fn the_interval_follows_the_state_and_the_free_space() {
 }
 
 #[test]
+fn a_large_state_keeps_spare_segments_unless_the_disk_is_low() {
+    for (state, free, spare) in [
+        (16 * MIB, ROOMY.free, 0),
+        (20 * MIB, ROOMY.free, 8 * MIB),
+        (100 * MIB, 328 * MIB, 68 * MIB),
+        (100 * MIB, 327 * MIB, 0),
+    ] {
+        let sizes = Fixed { state, free, ..ROOMY };
+        assert_eq!(SaveSchedule::new(64 * MIB, 100).spare_log_bytes(&sizes), spare);
+    }
+}
+
+#[test]
 fn entries_applied_during_a_save_count_towards_the_next() {
     let mut schedule = SaveSchedule::new(1000, 0);
     schedule.grew(1000);

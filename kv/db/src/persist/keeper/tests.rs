@@ -146,16 +146,19 @@ fn it_is_due_by_bytes_of_the_log_or_of_entries() {
 }
 
 #[test]
-fn a_small_state_is_saved_while_the_log_is_short() {
-    let options = CheckpointOptions { log_bytes_min: 32 << 20, ..INLINE };
+fn by_default_the_log_between_checkpoints_follows_the_size_of_the_data() {
+    let options = CheckpointOptions { background: Background::Inline, ..Default::default() };
     let opened = Keeper::open(SimDisk::new(1).mount(), options, forgotten(0));
     let (mut keeper, _) = opened.expect("a new store");
     let mut engine = engine();
-    for (index, value, enough) in [(1, 0, 8 << 20), (2, 5 << 20, 10 << 20)] {
+    for (index, data, enough) in [(1, 0, 8), (2, 5, 10), (3, 40, 64), (4, 70, 70)] {
         apply(&mut engine, index);
         engine.write(ID, LogId::new(1, index), |batch| {
-            batch.put(Cf::Default, b"value", &vec![0; value]);
+            (0..data).for_each(|key| _ = batch.put(Cf::Default, &[key], &vec![0; 1 << 20]));
         });
+        let enough: u64 = enough << 20;
+        assert_eq!(keeper.spare_log_bytes(&engine) >> 20, (enough >> 20).saturating_sub(32));
+
         keeper.maintain(enough - 1, &engine).expect("fine");
         assert_eq!(keeper.durable(ID), index - 1, "not yet");
         keeper.maintain(enough + (1 << 20), &engine).expect("fine");

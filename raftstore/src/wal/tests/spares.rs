@@ -1,0 +1,72 @@
+//! Tests of the spare files that a state machine allows beyond the log's own bound.
+
+use super::*;
+
+/// The segments between two checkpoints.
+const CYCLE: u64 = 20;
+
+/// Fills a cycle of segments, and then truncates the log. Returns the number of files that it had
+/// to create.
+fn cycle(wal: &mut Wal, last: &mut Index, allowed: u64) -> usize {
+    wal.preparer().allow_spares(allowed * SEGMENT_BYTES);
+    let mut made = 0;
+    for left in (0..CYCLE).rev() {
+        *last += 1;
+        let compact = (left == 0).then(|| LogId::new(1, *last - 1));
+        made += usize::from(wal.preparer().has_none());
+        put(wal, OwnedRecord { compact, ..one(1, 1, *last, 1, 7000) });
+        while wal.collect().expect("collects") {}
+
+        let WalStats { segments, file_bytes, live_bytes, .. } = wal.stats();
+        let bound = 2 * live_bytes + 3 * SEGMENT_BYTES;
+        assert!(segments * SEGMENT_BYTES <= bound, "those in use keep the log's bound");
+        assert!(file_bytes <= bound + allowed * SEGMENT_BYTES, "{:?}", wal.stats());
+    }
+    made
+}
+
+#[test]
+fn the_log_reuses_as_many_segments_as_it_is_allowed() {
+    let (disk, mut wal) = new(1);
+    let last = &mut 0;
+    let first_two = cycle(&mut wal, last, CYCLE) + cycle(&mut wal, last, CYCLE);
+    assert!(first_two as u64 <= CYCLE + 1);
+    assert_eq!(cycle(&mut wal, last, CYCLE), 0);
+
+    // Recovery finds them, and takes one.
+    wal = reopen(&disk, Crash::Power).0;
+    assert!(cycle(&mut wal, last, CYCLE) <= 1);
+
+    cycle(&mut wal, last, CYCLE / 2);
+    assert!((7..=10).contains(&cycle(&mut wal, last, CYCLE / 2)));
+    cycle(&mut wal, last, 0);
+    assert!(cycle(&mut wal, last, 0) >= 17);
+}
+
+#[test]
+fn no_power_failure_during_a_cycle_loses_an_entry_or_brings_one_back() {
+    let (disk, mut wal) = new(1);
+    let index = &mut 0;
+    cycle(&mut wal, index, CYCLE);
+    disk.record();
+    cycle(&mut wal, index, CYCLE);
+
+    let mut reached = (LogId::ZERO, 0);
+    for moment in disk.recorded() {
+        let found = last(&open(moment.disk.image(&[], 0).mount()).expect("opens").1, 1);
+        assert!(found.0 >= reached.0 && found.1 >= reached.1, "{found:?} after {reached:?}");
+        reached = found;
+    }
+    assert_eq!(reached, (LogId::new(1, 2 * CYCLE - 1), 2 * CYCLE));
+}
+
+#[test]
+fn all_spare_files_get_the_new_ending() {
+    let (disk, mut wal) = new(1);
+    cycle(&mut wal, &mut 0, CYCLE);
+    wal.rename_files().expect("renames");
+
+    let names = disk.mount().list().expect("lists");
+    assert!(names.contains(&"wal-spare-19.seg".to_owned()), "{names:?}");
+    assert!(names.iter().all(|name| name.ends_with(".seg")), "{names:?}");
+}

@@ -145,6 +145,7 @@ async function checkHarms() {
     'Two leaders': () => all('.rival .crown').length === 2,
     'A lost write': () => one('.indexes .failed') && textsOf('#rows del').includes('x=1') && !textsOf('#rows .slot i').includes('x=1'),
     'A stale read': () => one('.caller.failed')?.textContent.includes('get x → 1'),
+    'A false refusal': () => textsOf('#inside .told.failed').includes('x=1 → NotLeader') && one('.caller.failed'),
   };
   for (const [name, section] of firstRules) {
     await tap('#open-rules');
@@ -219,4 +220,10 @@ async function checkFit() {
   await tap('#view');
   expect(isNarrow() || boxOf($('logs')).bottom <= Math.min(innerHeight, boxOf($('views')).bottom + 1), 'Details hides a log');
   await checkInsideFit();
+
+  await openLink('#story=scripts/log/figure_7&t=0');
+  for (const slot of all('#rows .slot')) {
+    const [name, term] = [...slot.children].map(boxOf);
+    expect(!isNarrow() || name.right <= term.left, `in Figure 7, ${slot.firstChild.textContent} covers its term`);
+  }
 }

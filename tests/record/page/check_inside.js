@@ -14,12 +14,13 @@ function stepBy(key) {
 }
 
 async function checkInside() {
-  for (const name of [...PROPOSAL_STORIES, 'power_failure', 'unsynced_vote']) {
+  for (const name of [...PROPOSAL_STORIES, 'power_failure', 'unsynced_vote', 'batching', 'snapshot']) {
     await watchStory(name);
     expect($('inside').checkVisibility() && all('#tour a').length, `${name} does not open inside a server, or has no link to the tour`);
     for (const id of servers) compareWithNativeRun(name, id);
   }
   await checkCaptionsOfSyncs();
+  await checkInbox();
   await checkPathOfWrite();
   await checkInsideControls();
   await checkInsideText();
@@ -67,6 +68,9 @@ function compareWithNativeRun(name, id) {
     expect(firstOnDisk <= Math.max(state.disk.first, state.disk.last), `${where}: the end of the log on disk is hidden`);
     for (const [part, values] of Object.entries(expected)) expect(textIn(part) === `${values}`, `${where}: ${part} shows ${textIn(part)} instead of ${values}`);
 
+    const { origins } = followInbox(id, lastEventOf(id, at => crashAt(at) !== undefined));
+    for (const [index, term, text] of state.proposals) expect(origins.get(`${index}@${term}`)?.text === text, `${where}: ${text} has not come from the inbox`);
+
     const rows = textsOf('#inside-ready div:not(.unused)');
     const hasAll = ready.every(([part, text]) => rows.some(row => row.startsWith(part) && row.includes(text)));
     expect(hasAll && rows.length === new Map(ready).size, `${where}: the Ready is ${rows} instead of ${ready}`);
@@ -91,6 +95,28 @@ async function checkCaptionsOfSyncs() {
       expect(unsynced === expected, `${name}, caption ${chapter + 1}: the unsynced logs are ${unsynced} instead of ${expected}`);
     }
   }
+}
+
+/** Writes wait in the inbox during a sync, and leave it with a Ready, a refusal or a crash. */
+async function checkInbox() {
+  await watchStory('batching');
+  for (const [waiting, written] of [['', 'entry 2'], ['b=2,c=3,d=4', 'entry 2'], ['', 'entries 3 to 5']]) {
+    await stepBy('ArrowRight');
+    expect(textIn('#inside-inbox .token') === waiting, `batching, caption ${chapter + 1}: the inbox has ${textIn('#inside-inbox')}`);
+    expect(textIn('#inside-ready').startsWith(`write${written}`), `batching, caption ${chapter + 1}: the Ready is ${textIn('#inside-ready')}`);
+  }
+
+  await stepBy('ArrowLeft');
+  await tap('#power');
+  expect(!textIn('#inside-inbox .token'), 'the inbox survives a crash');
+
+  await watchStory('replaced_command');
+  await stepBy('ArrowRight');
+  expect(textIn('#inside-client').includes('NotLeader') && !textIn('#inside-inbox .token'), 'a refused write stays in the inbox');
+
+  press('?');
+  expect(textIn('#keys[open]').includes('look inside'), 'the moving view does not list its keys');
+  all('#keys button')[0].click();
 }
 
 /** Most stages of a write take microseconds, but each must get frames of its own. */
@@ -187,7 +213,7 @@ async function checkStepping() {
 
 /** Checks the view in the size and the colours of its frame. */
 async function checkInsideFit() {
-  for (const name of [...PROPOSAL_STORIES.slice(0, 3), 'power_failure']) {
+  for (const name of [...PROPOSAL_STORIES.slice(0, 3), 'power_failure', 'batching']) {
     await watchStory(name);
     for (let n = 1; n < chapters.length; n++) {
       await tap('#caption-on');

@@ -85,7 +85,7 @@ const KEYS = [
   ['Home End', 'first or last event'],
   ['', '', () => go(0), 'Home'],
   ['', '', () => go(last), 'End'],
-  ['?', 'show these keys', () => $('keys').showModal(), '?'],
+  ['?', 'show these keys', showKeys, '?'],
   ['/', 'type a line of script', () => $('line').focus(), '/'],
   ['Shift E', 'edit the whole script', openEditor, 'E'],
 ].filter(key => live || !['/', 'E'].includes(key[3]));
@@ -118,8 +118,13 @@ addEventListener('click', event => {
   go(e);
   revealEvent();
 });
-$('help').onclick = () => $('keys').showModal();
-$('keys').innerHTML = `<h2>Keys</h2><dl>${KEYS.filter(key => key[0]).map(([key, does]) => `<dt><kbd>${key}</kbd></dt><dd>${does}</dd>`).join('')}</dl><form method="dialog"><button class="btn">Close</button></form>`;
+$('help').onclick = showKeys;
+
+function showKeys() {
+  const rows = (isWatching ? VIEW_KEYS : KEYS).filter(key => key[0]).map(([key, does]) => `<dt><kbd>${key}</kbd></dt><dd>${does}</dd>`);
+  $('keys').innerHTML = `<h2>Keys</h2><dl>${rows.join('')}</dl><form method="dialog"><button class="btn">Close</button></form>`;
+  $('keys').showModal();
+}
 
 function setRun(next, ofStory) {
   story = ofStory;

@@ -38,6 +38,13 @@ interface RunEvent {
   entry?: [index: number, term: number];
 }
 
+interface ClientRequest {
+  text: string;
+  /** The event in which it was asked. */
+  from: number;
+  value?: string;
+}
+
 interface Run {
   name?: string;
   title: string;
@@ -61,7 +68,7 @@ declare const servers: number[];
 declare const turns: Map<number, number[]>;
 declare const hidden: Set<string>;
 declare const isWatching: boolean;
-declare const requestAt: Map<number, { text: string; value?: string }>;
+declare const requestAt: Map<number, ClientRequest>;
 declare function $(id: string): HTMLElement;
 declare function escape(text: string | number): string;
 declare function shorten(text: string, length: number): string;

@@ -2,7 +2,7 @@
 const SHELVES = [
   ['Begin here', /^An election|^The leader crashes|^2 \| 3/],
   ['Elections', /vote|disrupts/],
-  ['Logs and members', /^Figure|members|^The entry/],
+  ['Logs and members', /^Figure|members|^The entry|^Batching|^The follower/],
   ['What a client is told', /^(?!.*(region|EpochNotMatch))/],
   ['Regions', /./],
 ];

@@ -60,7 +60,7 @@ pub fn record(title: &str, text: &str, recorder: &Recorder) -> Value {
 }
 
 /// The stories in the menu. Links may name one by its position, so new ones go to the end.
-pub(super) const STORIES: [(&str, &str); 21] = [
+pub(super) const STORIES: [(&str, &str); 23] = [
     ("An election, and the first write", "stories/election"),
     ("One write: propose, Ready, apply, notify", "stories/write"),
     ("The deposed leader whose write succeeds", "stories/deposed_leader"),
@@ -82,6 +82,8 @@ pub(super) const STORIES: [(&str, &str); 21] = [
     ("The leader crashes", "stories/leader_crashes"),
     ("2 | 3: the network splits", "stories/two_three"),
     ("The entry that was not yet on disk", "stories/power_failure"),
+    ("Batching: three writes share one sync", "stories/batching"),
+    ("The follower that needs a snapshot", "stories/snapshot"),
 ];
 
 /// The course shows these scripts of the core.

@@ -5,9 +5,9 @@
 use crate::mutants::{List, Mutant};
 
 /// The rules that the lab lists first, with their section and a short title. Without one, its script
-/// ends in two leaders in one term, a lost write or a stale read.
+/// ends in two leaders in one term, a lost write, a stale read or a false refusal.
 #[cfg(feature = "sim")]
-pub(super) const FIRST: [(&str, &str, &str); 12] = [
+pub(super) const FIRST: [(&str, &str, &str); 13] = [
     ("one-vote-a-term", "§5.2", "One vote per term"),
     ("majority-of-votes", "§5.2", "A leader needs more than half of the votes"),
     ("vote-after-write", "§5.2", "A vote is on disk before it is sent"),
@@ -20,6 +20,7 @@ pub(super) const FIRST: [(&str, &str, &str); 12] = [
     ("commit-own-term-only", "§5.4.2", "A leader only counts replicas of its own term"),
     ("reads-take-a-quorum", "§8", "A leader asks a majority before a read"),
     ("reads-wait-for-a-commit", "§8", "A new leader commits before a read"),
+    ("deposed-keeps-waiting", "§5.4.2", "A deposed leader keeps its clients waiting"),
 ];
 
 /// A rule of Raft or of the store.

@@ -63,7 +63,7 @@ function drawInside() {
   insideDrawn = { run, id, position, chapter };
   if (!id) return;
 
-  const known = tokensInside();
+  const known = boxesOfTokens();
   const state = stateAt(id, position);
   drawInsideHead(id, state);
   if (state) drawInsideParts(id, state);
@@ -107,8 +107,10 @@ function drawInsideParts(id, state) {
   const handed = lastEventOf(id, e => e > crash && Boolean(events[e].ready));
   update($('ready-card'), { class: classes({ card: true, fresh: handed >= 0 && handed >= since && isStepInside(handed) }) });
 
+  const { waiting, origins } = followInbox(id, crash);
   const parts = {
-    proposals: proposalsPart(state),
+    inbox: inboxPart(waiting),
+    proposals: proposalsPart(state, origins),
     client: clientPart(id),
     ready: readyPart(events[handed]?.ready ?? []),
     keys: keysPart(state, earlier),
@@ -131,18 +133,45 @@ function drawInsideParts(id, state) {
   for (const [name, html] of Object.entries(parts)) update($(`inside-${name}`), { html });
 }
 
+/**
+ * Returns the writes that a server has neither proposed nor answered, and the write that each of its proposals stems from.
+ * The loop takes its input in order, so a new proposal is the oldest waiting write.
+ * @param {number} id
+ * @param {number} crash The event of its last crash, or -1.
+ */
+function followInbox(id, crash) {
+  /** @type {ClientRequest[]} */
+  let waiting = [];
+  /** @type {Map<string, ClientRequest | undefined>} */
+  const origins = new Map();
+
+  for (const e of turns.get(id)?.filter(at => at > crash && at <= position) ?? []) {
+    for (const [index, term] of stateAt(id, e)?.proposals ?? []) {
+      if (!origins.has(`${index}@${term}`)) origins.set(`${index}@${term}`, waiting.shift());
+    }
+
+    // A read never waits for the disk, and gets no entry.
+    const request = requestAt.get(e);
+    if (events[e].client === 'told') waiting = waiting.filter(other => other !== request);
+    else if (request && !request.text.startsWith('get ') && stateAt(id, e)?.role !== 'stopped') waiting.push(request);
+  }
+  return { waiting, origins };
+}
+
 /** Returns the requests, proposals, entries and keys in the view, by their names. */
 function tokensInside() {
   return new Map([...$('inside').querySelectorAll('[data-token]')].map(token => [token.getAttribute('data-token'), token]));
 }
 
+const boxesOfTokens = () => new Map([...tokensInside()].map(([name, token]) => [name, token.getBoundingClientRect()]));
+
 /**
- * Slides each new token from the one that it stems from to its own place.
- * @param {ReturnType<typeof tokensInside>} known
+ * Slides each new token from the one that it stems from to its own place. That one may have left the view.
+ * @param {ReturnType<typeof boxesOfTokens>} known
  */
 function moveNewTokens(known) {
   const tokens = tokensInside();
-  const boxes = new Map([...tokens].map(([name, token]) => [name, token.getBoundingClientRect()]));
+  const boxes = new Map([...known, ...boxesOfTokens()]);
   for (const [name, token] of tokens) {
     const from = boxes.get(token.getAttribute('data-from'));
     const to = boxes.get(name);

@@ -1,5 +1,6 @@
 // The parts of an open server, as HTML. They only show what is recorded, and mark what differs from an earlier state.
-const PROPOSALS_SHOWN = 3;
+const WRITES_SHOWN = 3;
+const PROPOSALS_SHOWN = 4;
 /** Each of these parts of a `Ready` keeps its row, even while it is empty. */
 const READY_ROWS = ['write', 'messages', 'apply'];
 
@@ -21,14 +22,27 @@ const marked = (value, earlier) => `<b class="${classes({ changed: value !== ear
 /** @param {[name: string, value: string | number, earlier: string | number][]} rows */
 const numbersPart = rows => rows.map(([name, value, earlier]) => `<div><dt>${name}</dt><dd>${marked(value, earlier)}</dd></div>`).join('');
 
-/** @param {ServerState} state */
-function proposalsPart({ proposals }) {
+/** @param {ClientRequest[]} waiting */
+function inboxPart(waiting) {
+  let html = '';
+  for (const { from, text } of waiting.slice(0, WRITES_SHOWN)) {
+    html += `<span class="token" data-token="request ${from}" data-from="client">${escape(shorten(shortName(text), 9))}</span>`;
+  }
+  return html ? html + andMore(waiting.length - WRITES_SHOWN) : remark('no writes');
+}
+
+/**
+ * @param {ServerState} state
+ * @param {ReturnType<typeof followInbox>['origins']} origins
+ */
+function proposalsPart({ proposals }, origins) {
   if (!isStores()) return remark("Raft's core has no clients.");
 
   let html = '';
   for (const [index, term] of proposals.slice(0, PROPOSALS_SHOWN)) {
     const name = escape(entryName(index, term));
-    html += `<span class="token ${tint(term)}" data-token="proposal ${index}@${term}" data-from="client"><small>${index}@${term}</small> ${name}</span>`;
+    const source = `request ${origins.get(`${index}@${term}`)?.from}`;
+    html += `<span class="token ${tint(term)}" data-token="proposal ${index}@${term}" data-from="${source}"><small>${index}@${term}</small> ${name}</span>`;
   }
   return html ? html + andMore(proposals.length - PROPOSALS_SHOWN) : remark('none');
 }

@@ -1,5 +1,5 @@
 // The logs of the moving view, and its list of what has happened.
-const MOMENTS_SHOWN = 5;
+const MOMENTS_SHOWN = 4;
 // An overwritten entry stays visible, struck out, for this many hops.
 const GHOST_HOPS = 8;
 
@@ -11,14 +11,15 @@ function drawLedger() {
   const count = Math.max(fewest, Math.min(most, end - start + 1));
   const first = Math.max(start, end - count + 1);
   const columns = indexes(first, first + count - 1);
+  const isCrowded = isNarrow() && count > 6;
 
-  update($('rows'), { style: `--columns: ${count}; --servers: ${ids.length}` });
+  update($('rows'), { class: classes({ crowded: isCrowded }), style: `--columns: ${count}; --servers: ${ids.length}` });
   const [head, ...rows] = place($('rows'), 'div', [{ key: 0, class: 'indexes' }, ...ids.map(id => ({ key: id, 'data-log': id, class: `is-${stateNow(id).role}` }))]);
   place(head, 'span', [{ key: 'name', html: 'Logs' }, ...columns.map(heading)]);
   ids.forEach((id, n) => {
     const crown = stateNow(id).role === 'leader' ? `<svg viewBox="-23 -69 46 33" role="img" aria-label="leader">${CROWN}</svg>` : '';
     const button = `<button type="button" class="btn" data-write="${id}" title="Write to n${id}" aria-label="Write to n${id}"${isStopped(id) ? ' disabled' : ''}>+</button>`;
-    place(rows[n], 'span', [{ key: 'name', html: `<b>n${id}</b>${crown}` }, ...columns.map(index => slot(id, index, first)), { key: 'write', html: button }]);
+    place(rows[n], 'span', [{ key: 'name', html: `<b>n${id}</b>${crown}` }, ...columns.map(index => slot(id, index, first, isCrowded)), { key: 'write', html: button }]);
   });
   update($('forgotten'), { html: describeForgotten() });
 }
@@ -33,7 +34,7 @@ function heading(index) {
   return { key: index, html: `${index}${!term ? '' : isLost ? ' <b class="failed">lost</b>' : ' <b class="passed" title="The client was told OK">OK</b>'}` };
 }
 
-function slot(id, index, first) {
+function slot(id, index, first, isCrowded) {
   const { log, disk, commit } = stateNow(id);
   const term = termAt(log, index);
   const old = overwritten.get(`n${id} ${index}`);
@@ -46,7 +47,7 @@ function slot(id, index, first) {
   return {
     key: `${index}@${term}`, class: `slot ${tint(term)} ${classes(flags)}`,
     title: `Entry ${index}, term ${term}, ${flags.firm ? 'committed' : flags.unsaved ? 'only in memory' : 'on disk'}`,
-    html: `<i>${name}</i><small>${term}</small>${ghost}`,
+    html: `<i>${isCrowded && name === 'no-op' ? '' : name}</i><small>${term}</small>${ghost}`,
   };
 }
 

@@ -167,7 +167,9 @@ function describeHarm(violation) {
   const lost = text.match(/^the acknowledged write "(.*)" is lost/)?.[1];
   const [, key, value] = text.match(/^the answer "get (\S+): (.*)" contradicts/) ?? [];
   const newer = requests.findLast(request => request.answer === 'done' && request.text.startsWith(`set ${key} `));
+  const refused = requests.findLast(request => request.answer === 'NotLeader' && request.text === `set ${key} ${value}`);
   if (lost) return `A lost write: the client was told OK for ${shortName(lost)}, and now it is overwritten.`;
+  if (refused) return `A false refusal: the client was told NotLeader for ${key}=${value}, and now another reads it. A retry would execute the write twice.`;
   if (newer) return `A stale read: a client was told OK for ${shortName(newer.text)}, and now one reads ${value === 'no value' ? value : `${key}=${value}`}.`;
   return `${text.includes(' both lead ') ? 'Two leaders' : 'Safety is broken'}: ${text.replace('panicked', 'an assertion fails')}.`;
 }

@@ -103,12 +103,24 @@ function activate(target) {
   if (moment) enqueue(() => { seek(+moment); pause(true); });
 }
 
+const VIEW_KEYS = [
+  ['Space', 'play or pause'],
+  ['← →', 'previous or next caption of the story'],
+  ['1–7', 'crash or start that server'],
+  ['W', 'write'],
+  ['S', 'split the network'],
+  ['H', 'heal the network'],
+  ['I', 'look inside the leader'],
+  ['Esc', 'close the open server'],
+  ['?', 'show these keys'],
+];
+
 function onViewKey(event) {
   const { key, target } = event;
   const isPress = key === ' ' || key === 'Enter';
   if (isPress && target.closest?.('button, a') || key.startsWith('Arrow') && target === $('speed') || event.repeat) return;
 
-  const button = $({ ' ': 'pause', w: 'write', s: 'split', h: 'heal', ArrowLeft: 'caption-back', ArrowRight: 'caption-on' }[key]);
+  const button = $({ ' ': 'pause', w: 'write', s: 'split', h: 'heal', '?': 'help', ArrowLeft: 'caption-back', ArrowRight: 'caption-on' }[key]);
   if (isPress && target.matches?.('#picture [role=button]')) activate(target);
   else if (serversNow().includes(+key)) toggleServer(+key);
   else if (key === 'i') lookInside(openServer() ? 0 : leadersNow()[0] ?? servers[0]);

@@ -2,14 +2,15 @@
 
 /** @type {[file: string, title: string, stories: string[]][]} */
 const TOUR = [
-  ['1-election.md', 'Elections', ['election', 'leader_crashes', 'split_vote', 'prevote_without', 'prevote_returns_quietly']],
-  ['2-replication.md', 'Replication', ['two_three', 'figure_7', 'figure_8', 'figure_8_settled', 'three_to_five']],
-  ['3-ready.md', 'Ready', ['write', 'unsynced_vote']],
-  ['4-ready-loop.md', 'The loop', ['write']],
-  ['5-wal.md', 'The write-ahead log', ['power_failure']],
-  ['6-apply.md', 'Apply', ['write', 'deposed_leader', 'replaced_command', 'overtaken', 'duplicate', 'split']],
-  ['7-reads.md', 'Reads', ['stale_read']],
-  ['8-snapshots.md', 'Snapshots', ['overtaken', 'move']],
+  ['1-election.html', 'Elections', ['election', 'leader_crashes', 'split_vote', 'prevote_without', 'prevote_returns_quietly']],
+  ['2-replication.html', 'Replication', ['two_three', 'figure_7', 'figure_8', 'figure_8_settled']],
+  ['3-ready.html', 'Ready', ['write', 'unsynced_vote']],
+  ['4-ready-loop.html', 'The loop', ['write', 'batching']],
+  ['5-wal.html', 'The write-ahead log', ['power_failure']],
+  ['6-apply.html', 'Apply', ['write', 'deposed_leader', 'a_deposed_leader', 'replaced_command', 'overtaken', 'duplicate', 'split']],
+  ['7-reads.html', 'Reads', ['stale_read']],
+  ['8-snapshots.html', 'Snapshots', ['snapshot', 'overtaken', 'move']],
+  ['9-members.html', 'Members', ['three_to_five', 'move']],
 ];
 
 /** Returns the current story's chapters of the tour, as HTML. */
@@ -19,8 +20,8 @@ function tourLinks() {
   for (const [file, title, stories] of TOUR) {
     if (!stories.includes(name)) continue;
     // Only `lab.html` lies beside the tour. A served or saved page says where to find it.
-    const path = `docs/tour/${file}`;
-    links.push(MODULE ? `<a href="tour/${file}" target="_blank" title="${path}">${title}</a>` : path);
+    const page = `tour/html/${file}`;
+    links.push(MODULE ? `<a href="${page}" target="_blank">${title}</a>` : `docs/${page}`);
   }
   return links.length ? `In the tour: ${links.join(', ')}` : '';
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use course::source;
 use course::stages::{self, Stage};
-use pulldown_cmark::{Event, HeadingLevel, Options, Parser, Tag, TagEnd, html};
+use raftkv_tour::markdown::{self, Headings, escape};
 use serde_json::{Value, json};
 
 use super::live;
@@ -35,7 +35,7 @@ pub fn create(root: &Path) -> Result<String, String> {
     }
 
     Ok(include_str!("course_page/index.html")
-        .replace("/*style*/", include_str!("course_page/style.css"))
+        .replace("/*style*/", &[markdown::STYLE, include_str!("course_page/style.css")].concat())
         .replace("/*script*/", include_str!("course_page/viewer.js"))
         .replace("{{links}}", &links)
         .replace("{{sections}}", &sections)
@@ -160,21 +160,8 @@ fn embedded(value: &Value) -> String {
 }
 
 /// Renders a part of a stage's text, with its headings one level lower.
-fn render(markdown: &str) -> String {
-    let events = Parser::new_ext(markdown, Options::ENABLE_TABLES).map(|mut event| {
-        match &mut event {
-            Event::Start(Tag::Heading { level, .. }) | Event::End(TagEnd::Heading(level)) => {
-                *level = HeadingLevel::try_from(*level as usize + 1).unwrap_or(*level);
-            }
-            Event::Start(Tag::Link { dest_url, .. }) => *dest_url = relocated(dest_url).into(),
-            _ => {}
-        }
-        event
-    });
-
-    let mut rendered = String::new();
-    html::push_html(&mut rendered, events);
-    rendered
+fn render(text: &str) -> String {
+    markdown::render(text, Headings::Lowered, relocated)
 }
 
 /// Turns a link in `tests/course/stages` into one for the page, which is in `docs`.
@@ -182,6 +169,8 @@ fn relocated(link: &str) -> String {
     let file = link.split_once('#').map_or(link, |(file, _)| file);
     if let Some(Ok(stage)) = file.strip_suffix(".md").map(stages::by_name) {
         format!("#{}", stage.name)
+    } else if let Some(chapter) = link.strip_prefix("../../../docs/tour/") {
+        format!("tour/html/{}", chapter.replace("README.md", "index.md").replace(".md", ".html"))
     } else if let Some(beside) = link.strip_prefix("../../../docs/") {
         beside.to_owned()
     } else if file.is_empty() || file.contains("://") {
@@ -189,8 +178,4 @@ fn relocated(link: &str) -> String {
     } else {
         format!("../tests/course/stages/{link}")
     }
-}
-
-fn escape(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;")
 }

@@ -2,11 +2,11 @@
 //! to lines of code, or to a story or rule of the lab. Rustdoc has no files, so it may link
 //! to none.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
+use pulldown_cmark::{Event, Options, Parser, Tag};
+use raftkv_tour::markdown::headings;
 
 use crate::{assert_none, root, texts};
 
@@ -76,7 +76,7 @@ fn resolves(page: &Path, link: &str) -> bool {
         Some(range) => range.split("-L").all(|line| {
             line.parse().is_ok_and(|line: usize| (1..=text.lines().count()).contains(&line))
         }),
-        None => anchors(&text).contains(anchor),
+        None => headings(&text).iter().any(|heading| heading.anchor == anchor),
     }
 }
 
@@ -91,28 +91,6 @@ fn is_in_lab(part: &str) -> bool {
         Some(("t" | "inside", number)) => number.parse::<u64>().is_ok(),
         _ => false,
     }
-}
-
-/// Returns the anchors that GitHub gives to the headings of a page.
-fn anchors(text: &str) -> BTreeSet<String> {
-    let mut found = BTreeSet::new();
-    let mut title = String::new();
-    for event in Parser::new(text) {
-        match event {
-            Event::Start(Tag::Heading { .. }) => title.clear(),
-            Event::Text(words) | Event::Code(words) => title.push_str(&words),
-            Event::End(TagEnd::Heading(_)) => {
-                let mut plain = title.to_lowercase().replace(' ', "-");
-                plain.retain(|c| c.is_alphanumeric() || c == '-' || c == '_');
-
-                let numbered = (1..).map(|repeat| format!("{plain}-{repeat}"));
-                let mut choices = [plain.clone()].into_iter().chain(numbered);
-                found.extend(choices.find(|anchor| !found.contains(anchor)));
-            }
-            _ => {}
-        }
-    }
-    found
 }
 
 #[test]

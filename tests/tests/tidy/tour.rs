@@ -1,10 +1,12 @@
-//! Checks that the excerpts in `docs/tour` are current, and that `cargo tour` can mend them.
+//! Checks that the excerpts and the rendered pages in `docs/tour` are current, and that `cargo tour`
+//! can mend them.
 //!
 //! Outdated line numbers fail too, since a reader who follows such a link lands in other code.
 
 use std::fs;
 
-use raftkv_tour::outdated_pages;
+use raftkv_tour::markdown::{self, Headings};
+use raftkv_tour::{html, outdated_pages};
 
 use crate::{assert_none, root};
 
@@ -88,4 +90,56 @@ fn an_excerpt_without_its_code_or_its_link_is_an_error() {
         let why = refreshed(&page, FILE, &source("if other {\n}\n")).expect_err(expected);
         assert!(why.contains(expected), "{why}");
     }
+}
+
+#[test]
+fn the_rendered_pages_are_current() {
+    let pages = html::outdated(&root()).unwrap_or_else(|why| panic!("{why}"));
+    assert_none(&pages, "these rendered pages are outdated, so run `cargo tour`");
+}
+
+#[test]
+fn rendered_pages_follow_their_markdown_and_keep_its_links() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (root, docs) = (dir.path(), dir.path().join("docs"));
+    let write = |name: &str, text: &str| fs::write(docs.join(name), text).expect("a file");
+    let outdated = || html::outdated(root).expect("readable pages");
+    fs::create_dir_all(docs.join("tour")).expect("a folder");
+
+    let links =
+        "[a](README.md) [b](../disk.md#syncs) [c](../lab.html#off=x) [d](../../raft/log.rs#L5)";
+    write("tour/README.md", "# Tour\n");
+    write("tour/1-log.md", &format!("# 1. `Log<T>`\n{links} ![e](1-log.svg)\n"));
+    write("disk.md", "# Disk\n## Syncs\n[f](other.md) [g](tour/1-log.md)\n");
+    assert_eq!(outdated().len(), 3);
+    html::save(root).expect("a writable folder");
+    assert!(outdated().is_empty());
+
+    for (name, part) in [
+        ("index", r#"href="1-log.html">1. Log&lt;T></a>"#),
+        ("1-log", r#"href="index.html">a"#),
+        ("1-log", r#"href="disk.html#syncs">b"#),
+        ("1-log", r#"href="../../lab.html#off=x">c"#),
+        ("1-log", r#"href="../../../raft/log.rs#L5">d"#),
+        ("1-log", r#"src="../../tour/1-log.svg""#),
+        ("disk", r#"<h2 id="syncs">"#),
+        ("disk", r#"href="../../../docs/other.md">f"#),
+        ("disk", r#"href="1-log.html">g"#),
+    ] {
+        let page = fs::read_to_string(docs.join(format!("tour/html/{name}.html"))).expect(name);
+        assert!(page.contains(part), "{name} lacks {part}");
+    }
+
+    write("tour/1-log.md", "# 1. `Log<T>`\n");
+    assert_eq!(outdated(), ["docs/tour/html/1-log.html", "docs/tour/html/disk.html"]);
+    html::save(root).expect("a writable folder");
+    assert!(outdated().is_empty() && !docs.join("tour/html/disk.html").exists());
+}
+
+#[test]
+fn code_is_coloured_and_stays_text() {
+    let code = "```rust\nif x < '\"' { go(\"// \\\"é\") } // <b> if\n```\n";
+    let expected = r#"<span class="keyword">if</span> x &lt; <span class="literal">'"'</span> { <span class="call">go</span>(<span class="literal">"// \"é"</span>) } <span class="comment">// &lt;b> if</span>"#;
+    let rendered = markdown::render(code, Headings::Anchored, str::to_owned);
+    assert!(rendered.contains(expected), "{rendered}");
 }

@@ -1,9 +1,13 @@
-//! Keeps the excerpts in `docs/tour` equal to the source. Only `cargo tour` and `tidy` use this.
+//! Keeps the excerpts in `docs/tour` equal to the source, and renders its pages as [`html`]. Only
+//! `cargo tour`, `tidy` and the page of the course use this.
 //!
 //! An excerpt is a link to some lines, an empty line, and a block of Rust. Its old text is its only
 //! anchor: we look for the lines that are most like it. So the source needs no markers, and any line
 //! may change or move. An empty block gets exactly the lines that its link names.
 
+mod colours;
+pub mod html;
+pub mod markdown;
 mod search;
 
 use std::collections::BTreeMap;

@@ -1,11 +1,14 @@
-//! `cargo tour` refreshes the excerpts in `docs/tour`, and their line numbers.
+//! `cargo tour` refreshes the excerpts in `docs/tour`, and their line numbers. It then renders
+//! the pages in `docs/tour/html`.
 
 use std::path::Path;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
     if std::env::args_os().len() > 1 {
-        eprintln!("cargo tour takes no arguments. It refreshes the excerpts in docs/tour.");
+        eprintln!(
+            "cargo tour takes no arguments. It refreshes the excerpts and pages in docs/tour."
+        );
         return ExitCode::from(2);
     }
 
@@ -23,6 +26,7 @@ fn refresh(root: &Path) -> Result<(), String> {
         page.save()?;
         println!("{}", page.changes.join("\n"));
     }
-    println!("The excerpts in docs/tour are up to date.");
+    raftkv_tour::html::save(root)?;
+    println!("The excerpts and the rendered pages in docs/tour are up to date.");
     Ok(())
 }

@@ -1,0 +1,148 @@
+//! Renders the tour into `docs/tour/html`, so that a browser can show it from a clone, beside the lab.
+//!
+//! The pages of the manual that it links to are rendered too. Any other link leads to its file, by way
+//! of the root of the clone. `.ci/site` relies on that to point those links at a Git host.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+
+use pulldown_cmark::HeadingLevel;
+
+use crate::markdown::{self, Heading, Headings, escape};
+use crate::{at, read_all};
+
+const TOUR: &str = "docs/tour";
+const INDEX: &str = "docs/tour/README.md";
+/// All files in here are generated.
+const OUTPUT: &str = "docs/tour/html";
+
+/// The Markdown of each page to render, by its path in the workspace.
+type Texts = BTreeMap<String, String>;
+
+/// Returns the rendered pages of the workspace at `root` that are missing, outdated or left over.
+pub fn outdated(root: &Path) -> Result<Vec<String>, String> {
+    Ok(changes(root)?.into_keys().collect())
+}
+
+/// Brings the rendered pages up to date.
+pub fn save(root: &Path) -> Result<(), String> {
+    let folder = root.join(OUTPUT);
+    fs::create_dir_all(&folder).map_err(at(&folder))?;
+
+    for (name, page) in changes(root)? {
+        let path = root.join(name);
+        let done = page.map_or_else(|| fs::remove_file(&path), |page| fs::write(&path, page));
+        done.map_err(at(&path))?;
+    }
+    Ok(())
+}
+
+/// Returns the new contents of each file that must change, or `None` if it must go.
+fn changes(root: &Path) -> Result<BTreeMap<String, Option<String>>, String> {
+    let has_output = root.join(OUTPUT).exists();
+    let mut old = if has_output { read_all(root, OUTPUT, ".html")? } else { BTreeMap::new() };
+    let texts = texts(root)?;
+
+    let mut changes = BTreeMap::new();
+    for path in texts.keys() {
+        let (name, page) = (format!("{OUTPUT}/{}", name_of(path)), page(path, &texts));
+        if old.remove(&name).as_ref() != Some(&page) {
+            changes.insert(name, Some(page));
+        }
+    }
+    changes.extend(old.into_keys().map(|name| (name, None)));
+    Ok(changes)
+}
+
+/// Reads the tour, and the pages of the manual that it links to.
+fn texts(root: &Path) -> Result<Texts, String> {
+    let mut texts = read_all(root, TOUR, ".md")?;
+    let links = texts.iter().flat_map(|(path, text)| {
+        markdown::links(text).filter_map(move |link| Some(resolve(path, &link)?.0))
+    });
+    let linked: Vec<String> =
+        links.filter(|file| file.starts_with("docs/") && file.ends_with(".md")).collect();
+
+    for file in linked {
+        let path = root.join(&file);
+        texts.insert(file, fs::read_to_string(&path).map_err(at(&path))?);
+    }
+    Ok(texts)
+}
+
+fn page(path: &str, texts: &Texts) -> String {
+    let text = &texts[path];
+    let body = markdown::render(text, Headings::Anchored, |link| relocated(path, link, texts));
+    // On a phone, a wide table scrolls by itself.
+    let body = body
+        .replace("<table>", "<div class=\"wide\"><table>")
+        .replace("</table>", "</table></div>");
+
+    include_str!("page.html")
+        .replace("/*style*/", &[markdown::STYLE, include_str!("page.css")].concat())
+        .replace("{{source}}", path)
+        .replace("{{title}}", &title(text))
+        .replace("{{chapters}}", &chapters(path, texts))
+        .replace("{{body}}", &body)
+}
+
+/// Returns links to all chapters, and to the sections of the one at `current`.
+fn chapters(current: &str, texts: &Texts) -> String {
+    let mut links = String::new();
+    for (path, text) in texts.iter().filter(|(path, _)| path.starts_with(TOUR) && *path != INDEX) {
+        let mark = if path == current { " aria-current=\"page\"" } else { "" };
+        links += &format!("<a href=\"{}\"{mark}>{}</a>\n", name_of(path), title(text));
+
+        let sections = if path == current { markdown::headings(text) } else { Vec::new() };
+        for Heading { anchor, title, .. } in
+            sections.iter().filter(|it| it.level == HeadingLevel::H2)
+        {
+            links += &format!("<a class=\"section\" href=\"#{anchor}\">{}</a>\n", escape(title));
+        }
+    }
+    links
+}
+
+fn title(text: &str) -> String {
+    markdown::headings(text).first().map(|heading| escape(&heading.title)).unwrap_or_default()
+}
+
+/// Returns the file name of a rendered page, such as `3-ready.html` or `server-storage.html`.
+fn name_of(path: &str) -> String {
+    let below = path.strip_prefix("docs/tour/").or(path.strip_prefix("docs/")).unwrap_or(path);
+    let stem = if path == INDEX { "index" } else { below.trim_end_matches(".md") };
+    format!("{}.html", stem.replace('/', "-"))
+}
+
+/// Turns a link of the page at `path` into one for its rendered form.
+fn relocated(path: &str, link: &str, texts: &Texts) -> String {
+    let Some((file, anchor)) = resolve(path, link) else { return link.to_owned() };
+    let is_published = [".html", ".svg", ".gif"].iter().any(|ending| file.ends_with(ending));
+
+    match file.strip_prefix("docs/") {
+        _ if texts.contains_key(&file) => format!("{}{anchor}", name_of(&file)),
+        Some(in_docs) if is_published => format!("../../{in_docs}{anchor}"),
+        _ => format!("../../../{file}{anchor}"),
+    }
+}
+
+/// Returns the path in the workspace to which a link of the page at `path` leads, and its anchor with
+/// the `#`. Returns `None` if it stays on the page, or leads to another site.
+fn resolve<'a>(path: &str, link: &'a str) -> Option<(String, &'a str)> {
+    let (file, anchor) = link.split_at(link.find('#').unwrap_or(link.len()));
+    if file.is_empty() || file.contains(':') {
+        return None;
+    }
+
+    let mut parts: Vec<&str> = path.split('/').collect();
+    parts.pop();
+    for part in file.split('/') {
+        match part {
+            ".." => _ = parts.pop(),
+            "." => {}
+            _ => parts.push(part),
+        }
+    }
+    Some((parts.join("/"), anchor))
+}

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use course::source;
 use course::stages::{self, Stage};
+use raftkv_tour::html::name_of;
 use raftkv_tour::markdown::{self, Headings, escape};
 use serde_json::{Value, json};
 
@@ -166,13 +167,13 @@ fn render(text: &str) -> String {
 
 /// Turns a link in `tests/course/stages` into one for the page, which is in `docs`.
 fn relocated(link: &str) -> String {
-    let file = link.split_once('#').map_or(link, |(file, _)| file);
+    let (file, anchor) = link.split_at(link.find('#').unwrap_or(link.len()));
     if let Some(Ok(stage)) = file.strip_suffix(".md").map(stages::by_name) {
         format!("#{}", stage.name)
-    } else if let Some(chapter) = link.strip_prefix("../../../docs/tour/") {
-        format!("tour/html/{}", chapter.replace("README.md", "index.md").replace(".md", ".html"))
-    } else if let Some(beside) = link.strip_prefix("../../../docs/") {
-        beside.to_owned()
+    } else if let Some(path) = file.strip_prefix("../../../")
+        && path.starts_with("docs/tour/")
+    {
+        format!("tour/html/{}{anchor}", name_of(path))
     } else if file.is_empty() || file.contains("://") {
         link.to_owned()
     } else {

@@ -109,7 +109,8 @@ fn title(text: &str) -> String {
 }
 
 /// Returns the file name of a rendered page, such as `3-ready.html` or `server-storage.html`.
-fn name_of(path: &str) -> String {
+#[must_use]
+pub fn name_of(path: &str) -> String {
     let below = path.strip_prefix("docs/tour/").or(path.strip_prefix("docs/")).unwrap_or(path);
     let stem = if path == INDEX { "index" } else { below.trim_end_matches(".md") };
     format!("{}.html", stem.replace('/', "-"))

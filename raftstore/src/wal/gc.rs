@@ -6,8 +6,8 @@
 //! the log is synced, the file is deleted, and the directory is synced (W13). A crash in between
 //! merely leaves duplicates, which are harmless.
 //!
-//! An idle group thus can't prevent segments from being deleted, and disk usage is proportional to
-//! the amount of live data. See [`Wal::collect`] for the exact bound.
+//! An idle group thus can't prevent segments from being deleted, and the segments in use are
+//! proportional to the live data. See [`Wal::collect`] for the exact bound, and for spare files.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,14 +1,15 @@
 #!/usr/bin/env bash
-# Measures SET and a restart of three stores, with 260,000 keys of 256 B and with ten times as many.
+# Measures SET and a restart of three stores, with 100,000 keys of 256 B and with ten times as many.
 #
 #   benches/scale.sh target/release/raftkv [OTHER_BUILD...]
 #
-# SET overwrites random keys from 50 clients. By default, there are enough requests for one full cycle of
+# SET overwrites random keys from 50 clients. By default, there are enough requests for four cycles of
 # checkpoints at the larger size. The restart follows a kill -9, and ends when every store answers a
-# linearizable read. CPU time and peak memory are those of all three stores.
+# linearizable read. CPU time and peak memory are those of all three stores. "written" is what a store
+# sends to its disk for each byte of the keys and values.
 #
-# Needs Linux, redis-cli, redis-benchmark, 5 GB of memory and 10 GB of disk. These variables change the run:
-: "${KEYS:=260000 2600000}" "${REQUESTS:=3000000}" "${PIPELINE:=16}" "${PORT:=7101}" "${DIR:=.}"
+# Needs Linux, redis-cli, redis-benchmark, 3 GB of memory and 5 GB of disk. These variables change the run:
+: "${KEYS:=100000 1000000}" "${REQUESTS:=5000000}" "${PIPELINE:=16}" "${PORT:=7101}" "${DIR:=.}"
 set -euo pipefail
 export LC_ALL=C
 
@@ -61,7 +62,8 @@ leader() {
 now_ms() { date +%s%3N; }
 cpu_ms() { awk -v hz="$(getconf CLK_TCK)" '{ printf "%d", ($14 + $15) * 1000 / hz }' "/proc/$pid/stat"; }
 peak_mib() { awk '/^VmHWM/ { printf "%d", $2 / 1024 }' "/proc/$pid/status"; }
-row() { printf '%8s %8s %6s %8s %11s %9s %11s %7s %9s  %s\n' "$@"; }
+written() { awk '/^write_bytes/ { print $2 }' "/proc/$pid/io"; }
+row() { printf '%8s %8s %6s %8s %11s %8s %9s %11s %7s %9s  %s\n' "$@"; }
 
 (($# > 0)) || fail "name at least one raftkv program, e.g. target/release/raftkv"
 for tool in redis-cli redis-benchmark "$@"; do
@@ -72,7 +74,7 @@ pid=
 work=$(mktemp -d "$DIR/scale-data.XXXXXX")
 trap 'stop; rm -rf "$work"' EXIT
 
-row keys SET/s ratio 'p99 ms' 'CPU ns/SET' 'peak MiB' 'restart ms' 'CPU ms' 'peak MiB' program
+row keys SET/s ratio 'p99 ms' 'CPU ns/SET' written 'peak MiB' 'restart ms' 'CPU ms' 'peak MiB' program
 for program in "$@"; do
     first_rate=
     for keys in $KEYS; do
@@ -81,12 +83,14 @@ for program in "$@"; do
 
         port=$(leader)
         before=$(cpu_ms)
+        written_before=$(written)
         result=$(redis-benchmark -p "$port" -t set -d 256 -r "$keys" -n "$REQUESTS" -P "$PIPELINE" --csv)
         [[ $(leader) == "$port" ]] || fail "the leader has changed; run this again"
         IFS=, read -r _ rate _ _ _ _ p99 _ < <(tail -n 1 <<<"${result//\"/}")
         first_rate=${first_rate:-$rate}
         ratio=$(awk -v rate="$rate" -v first="$first_rate" 'BEGIN { printf "%.2f", rate / first }')
-        sets=("${rate%.*}" "$ratio" "$p99" $((($(cpu_ms) - before) * 1000000 / REQUESTS)) "$(peak_mib)")
+        per_byte=$(awk "BEGIN { printf \"%.2f\", $(($(written) - written_before)) / (3 * $REQUESTS * (16 + 256)) }")
+        sets=("${rate%.*}" "$ratio" "$p99" $((($(cpu_ms) - before) * 1000000 / REQUESTS)) "$per_byte" "$(peak_mib)")
         stop
 
         began=$(now_ms)

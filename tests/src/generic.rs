@@ -183,8 +183,13 @@ impl GenericRun {
     #[track_caller]
     fn round(&mut self, cluster: &mut Cluster, round: u32) -> Result<(), String> {
         let Generic { unreliable, partitions, .. } = self.options;
-        let end = cluster.now() + self.options.round;
-        self.driver.run_for(cluster, self.options.round / 16)?;
+        // On a busy machine, each round's faults can interrupt what the test waits for, such as a
+        // split. So the further rounds begin with more and more time without faults.
+        let further = Time::from(round.saturating_sub(self.options.rounds));
+        let calm = further * self.options.round / 2;
+        let end = cluster.now() + calm + self.options.round;
+        self.driver.run_for(cluster, calm + self.options.round / 16)?;
+
         while cluster.now() < end {
             cluster.heal();
             match (self.options.changes, self.splits) {

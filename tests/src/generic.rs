@@ -183,10 +183,10 @@ impl GenericRun {
     #[track_caller]
     fn round(&mut self, cluster: &mut Cluster, round: u32) -> Result<(), String> {
         let Generic { unreliable, partitions, .. } = self.options;
-        // On a busy machine, each round's faults can interrupt what the test waits for, such as a
-        // split. So the further rounds begin with more and more time without faults.
+        // If threads are starved, each round's faults can interrupt what the test waits for, such as
+        // a split. So their further rounds begin with more and more time without faults.
         let further = Time::from(round.saturating_sub(self.options.rounds));
-        let calm = further * self.options.round / 2;
+        let calm = if cluster.is_simulated() { 0 } else { further * self.options.round / 2 };
         let end = cluster.now() + calm + self.options.round;
         self.driver.run_for(cluster, calm + self.options.round / 16)?;
 
@@ -454,10 +454,14 @@ impl Generic {
         if !self.is_short {
             return;
         }
-        for region in cluster.get_regions().into_iter().rev() {
-            cluster.turn_to(region.id);
-            cluster.logs_are_bounded(SHORT);
-        }
+        // The judge has deleted most keys, so regions may merge during this wait.
+        cluster.wait_for("the logs of all regions to be compacted", |cluster| {
+            let (regions, stores) = (cluster.get_regions(), cluster.stores());
+            let peers = regions.iter().flat_map(|it| stores.iter().map(|store| (*store, it.id)));
+            let statuses = peers.filter_map(|(store, region)| (**cluster).status(store, region));
+            let longest = statuses.map(|status| status.applied - status.compacted).max()?;
+            (longest <= 2 * SHORT).then_some(())
+        });
         for store in cluster.stores() {
             let status = cluster.status(store).expect("all run at the end");
             assert!(status.compacted > 0, "{store:?} has its whole log: {status:?}");

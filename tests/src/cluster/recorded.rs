@@ -74,6 +74,11 @@ impl Recorded {
         self.back.sim_mut().map(|sim| sim.executed(region))
     }
 
+    /// Unlike a call of `sim_mut`, this doesn't make the check of the history more lenient.
+    pub(super) fn is_simulated(&mut self) -> bool {
+        self.back.sim_mut().is_some()
+    }
+
     pub(super) fn has_split(&self) -> bool {
         let statuses = self.stores().into_iter().filter_map(|id| self.status(id, RegionId::FIRST));
         statuses.into_iter().any(|status| status.region.epoch.version > 1)

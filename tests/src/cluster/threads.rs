@@ -179,6 +179,8 @@ impl ThreadCluster {
         let mut options = NodeOptions::new(store, ClusterId(1), founders.clone(), self.path(store));
         options.wal.segment_bytes = self.options.segment_bytes;
         options.checkpoints.log_bytes_min = self.options.checkpoint_bytes;
+        // As in the simulator. Otherwise, an idle store may keep a log as large as its data.
+        options.checkpoints.log_percent_of_state = 0;
         options.leader_timeout = Duration::from_micros(ROUTE_TIMEOUT);
         options.node.tick = TICK;
         // A killed store doesn't wait for a successor.

@@ -18,13 +18,13 @@ env:
 jobs:
   gate:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 180
     steps:
       - uses: actions/checkout@v4
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile default
       - run: cargo install --locked cargo-deny@0.19.0
       # GitHub sets CI=true, so this installs the system packages that it needs.
-      - run: .ci/run
+      - run: .ci/run ${{ (github.event_name == 'schedule' || github.event_name == 'workflow_dispatch') && 'full' || '' }}
 
   # These two can fail without any change to the code, so they never block one.
   fresh-seeds:

@@ -1,5 +1,5 @@
 //! A short version of the crash tests for the log, since CI runs far more
-//! rounds anyway (`.ci/run`).
+//! rounds anyway (`.ci/run full`).
 
 use std::io::{self, Write};
 use std::process::{Command, Output};

@@ -4,7 +4,7 @@
 //!
 //! `cargo tinykv` runs the tests of `cluster` with `sim_` in the name. It uses the feature `sim`,
 //! so it doesn't compile the server, and shares its libraries with `cargo lab` and `cargo play`.
-//! `.ci/run` sets `SUITE_SEEDS=3`. For a long search, take the most demanding tests:
+//! `.ci/run full` sets `SUITE_SEEDS=3`. For a long search, take the most demanding tests:
 //! `SUITE_SEEDS=1000 cargo test --release --test cluster sim_snapshot_unreliable`.
 
 use harness::cluster::{Cluster, ClusterBackend, StopMode, ThreadOptions};

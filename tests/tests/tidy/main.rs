@@ -255,7 +255,7 @@ fn no_code_is_unfinished_or_disabled() {
     let mut hits = lines_with(&all, &words);
     // The course writes this text into a student's copy.
     hits.retain(|hit| !hit.ends_with(r#": pub const PLACEHOLDER: &str = "todo!()";"#));
-    // `.ci/run` runs these.
+    // `.ci/run full` runs these.
     hits.retain(|hit| !hit.contains(r#"ignore = "long""#));
     assert_none(&hits, "unfinished or switched off");
 }

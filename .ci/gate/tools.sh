@@ -1,0 +1,60 @@
+# shellcheck shell=bash
+# Installs what the steps need.
+
+tools=$(realpath -m "$target/tools")
+# The tests find redis-py here. Python itself must leave no files among the sources.
+export PYTHONPATH=$tools/redis-py${PYTHONPATH:+:$PYTHONPATH} PYTHONDONTWRITEBYTECODE=1
+
+# Makes a change outside of `target`. Fails, with a note, unless the change is allowed and works.
+outside() { # COMMAND
+    local command=$1
+    [ "$(id -u)" != 0 ] || command=${command//sudo /}
+    # Nothing may wait for a password or an answer.
+    if [ "$may_install" = true ] && DEBIAN_FRONTEND=noninteractive sh -c "${command//sudo /sudo -n env DEBIAN_FRONTEND=noninteractive }" </dev/null >/dev/null; then return; fi
+    skip "to enable this, run: $command"
+    return 1
+}
+
+packages() { outside "sudo apt-get update -qq && sudo apt-get install -qq -y $*"; }
+
+python_packages() { # FOLDER PACKAGE...: installs them in a folder of the tools, unless that exists
+    local home=$tools/$1
+    python3 -m pip --version >/dev/null 2>&1 || packages python3 python3-pip || return
+    [ -d "$home" ] || python3 -m pip install --quiet --no-cache-dir --target "$home" "${@:2}" || { skip "pip can't install ${*:2}"; return 1; }
+}
+
+conda_packages() { # NAME=VERSION...: the same with programs from conda-forge, which it adds to PATH
+    local home=$tools/${1/=/-}
+    PATH=$home/bin:$PATH
+    [ ! -d "$home/bin" ] || return 0
+    # With another home, micromamba keeps its caches and its list of environments there.
+    command -v micromamba >/dev/null && HOME=$tools/conda XDG_CACHE_HOME=$tools/conda MAMBA_ROOT_PREFIX=$tools/conda \
+        micromamba create --quiet --yes --prefix "$home" --override-channels --channel conda-forge "$@"
+}
+
+has_std() { [ -d "$(rustc --print target-libdir --target "$1" 2>/dev/null)" ]; }
+
+components() { # the formatter and the linter, where a bare toolchain lacks them
+    cargo fmt --version >/dev/null 2>&1 && cargo clippy --version >/dev/null 2>&1 || outside 'rustup component add rustfmt clippy'
+}
+
+# Redis, its clients, libfaketime and strace. Tests for missing ones are skipped with a notice.
+clients() {
+    local missing=()
+    command -v redis-cli >/dev/null && command -v redis-benchmark >/dev/null || missing+=(redis-tools)
+    command -v redis-server >/dev/null || missing+=(redis-server)
+    command -v faketime >/dev/null || missing+=(faketime)
+    [ "$(uname)" != Linux ] || command -v strace >/dev/null || missing+=(strace)
+    [ ${#missing[@]} = 0 ] || packages "${missing[@]}" || true
+    python_packages redis-py 'redis>=5' || true
+}
+
+browser() { # for the pages of the lab
+    command -v chromium || command -v chromium-browser || command -v google-chrome || packages chromium fonts-liberation || true
+}
+
+# Call this in a subshell, since it changes the environment.
+use_go() {
+    export GOCACHE=$tools/go XDG_CONFIG_HOME=$tools/go-config GOFLAGS=-buildvcs=false GOTOOLCHAIN=local
+    command -v go || packages golang-go
+}

@@ -289,6 +289,10 @@ pub trait Machine: Send + 'static {
         u64::MAX
     }
 
+    /// Notes that a log segment or a snapshot didn't fit on the disk, whatever free space that reports.
+    #[doc(hidden)]
+    fn ran_out_of_space(&mut self) {}
+
     /// Returns how many bytes of retired segments the log may keep for reuse, beyond its own bound.
     #[doc(hidden)]
     fn spare_log_bytes(&self) -> u64 {

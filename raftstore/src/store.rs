@@ -317,6 +317,11 @@ impl<M: Machine> Store<M> {
         self.free_bytes = bytes;
     }
 
+    /// Returns whether the disk is almost full, so that obsolete files should go at once.
+    pub(crate) fn is_disk_low(&self) -> bool {
+        self.space.is_low(self.free_bytes)
+    }
+
     /// Returns true if some commands are rejected because the disk is too full.
     #[must_use]
     pub fn is_disk_full(&self) -> bool {

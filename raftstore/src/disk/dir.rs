@@ -156,8 +156,10 @@ impl DirDisk {
 }
 
 pub(super) fn free_bytes(dir: &Path) -> u64 {
+    // Some file systems, such as ramfs, report no size at all.
+    let stat = statvfs(dir).ok().filter(|stat| stat.f_blocks > 0);
     // Root could use a bit more, but we may not be root the next time.
-    statvfs(dir).map_or(u64::MAX, |stat| stat.f_bavail.saturating_mul(stat.f_frsize))
+    stat.map_or(u64::MAX, |stat| stat.f_bavail.saturating_mul(stat.f_frsize))
 }
 
 impl Disk for DirDisk {
@@ -385,6 +387,13 @@ mod tests {
         child.wait().expect("it has ended");
         assert!(matches!(held, Err(LockError::Held { .. })));
         next.expect("free again");
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_file_system_without_a_size_is_not_full() {
+        assert_eq!(statvfs("/proc").expect("it is mounted").f_blocks, 0);
+        assert_eq!(free_bytes(Path::new("/proc")), u64::MAX);
     }
 
     #[test]

@@ -45,7 +45,8 @@ pub(super) fn spawn<M: Machine>(
     *node.counts.log.room.lock() = preparer.room(|| applier.machine().checkpoint_bytes());
     preparer.allow_spares(applier.machine().spare_log_bytes());
     let (applier, space) = (Arc::new(SharedApplier(sync::Mutex::new(applier))), preparer.clone());
-    let prepare = move |queue: &Queue<()>, _: &NodeInner<M>| prepare_segments(&preparer, queue);
+    let prepare =
+        move |queue: &Queue<()>, node: &NodeInner<M>| prepare_segments(&preparer, queue, node);
     let read = move |queue: &Queue<_>, node: &NodeInner<M>| read_ahead(&reader, queue, node);
     let shared = Arc::clone(&applier);
     let apply = move |queue: &Queue<_>, node: &NodeInner<M>| apply(&shared, &space, queue, node);
@@ -135,8 +136,8 @@ fn end<M: Machine>(shared: Arc<Shared<M>>, writer: Worker<()>, node: &NodeInner<
     let mut log = LogWriter { wal: &mut wal, node, running: &running };
     let mut work = state.last_work();
     log.append(&mut work)?;
+    log.clean_up(&mut work)?;
     let _unreported = log.sync(work)?;
-    log.clean_up()?;
     wal.close().map_err(NodeError::from)
 }
 

@@ -7,7 +7,6 @@ use super::control::FULL_DISK_PAUSE_MICROS;
 use super::handle::NodeInner;
 use super::loop_state::work::{SyncedWork, Work, room_after};
 use super::{RESTORE_PERIOD, now};
-use crate::identity::Claim;
 use crate::machine::Machine;
 use crate::mailbox::Queue;
 use crate::wal::{Wal, WalError};
@@ -44,7 +43,9 @@ impl<M: Machine> LogWriter<'_, M> {
             loop {
                 let appended = work.append(wal, |_, outcome| match outcome {
                     Ok(_) => _ = counts.appends.fetch_add(1, Ordering::Relaxed),
-                    Err(WalError::Full { .. }) => {}
+                    Err(WalError::Full { .. }) => {
+                        counts.ran_out_of_space.store(true, Ordering::Relaxed)
+                    }
                     Err(_) => _ = counts.write_failures.fetch_add(1, Ordering::Relaxed),
                 });
                 let mut room = counts.room.lock();
@@ -79,14 +80,14 @@ impl<M: Machine> LogWriter<'_, M> {
         Ok((synced, time))
     }
 
-    /// Deletes the log files that are no longer needed, and updates the names of the others.
-    pub(super) fn clean_up(&mut self) -> Result<(), WalError> {
+    /// Calls [`Work::clean_up`], and publishes the new size of the log.
+    pub(super) fn clean_up(&mut self, work: &mut Work<M>) -> Result<(), WalError> {
         let node = self.node;
         if node.lacks_files.load(Ordering::Relaxed) {
             return Ok(());
         }
 
-        self.timed(|wal| clean_up_log(wal, &node.claim))?;
+        self.timed(|wal| work.clean_up(wal, &node.claim))?;
         node.counts.log.wants_segment.store(self.wal.wants_segment(), Ordering::Relaxed);
         node.counts.log.show(&self.wal.stats());
         Ok(())
@@ -102,19 +103,5 @@ impl<M: Machine> LogWriter<'_, M> {
         let result = io(self.wal)?;
         self.node.counts.log.is_writing.store(false, Ordering::Relaxed);
         Ok((result, now() - began))
-    }
-}
-
-/// Renames and deletes log files. Returns false if live records would have to be copied first, and
-/// the disk is too full for that. The next call then tries again.
-pub fn clean_up_log(wal: &mut Wal, claim: &Claim) -> Result<bool, WalError> {
-    claim.rename_log(wal)?;
-    loop {
-        match wal.collect() {
-            Ok(true) => {}
-            Ok(false) => return Ok(true),
-            Err(WalError::Full { .. }) => return Ok(false),
-            Err(error) => return Err(error),
-        }
     }
 }

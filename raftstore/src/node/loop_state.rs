@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use raft::ReadMode;
 
-use self::work::{SyncedWork, Work};
+use self::work::{CleaningDebt, SyncedWork, Work};
 use super::NodeConfig;
 use super::control::{Input, LoopControl, QUIET_MICROS, Taken, batch_to_write, is_small};
 use crate::applier::Task;
@@ -33,6 +33,7 @@ pub struct LoopState<M: Machine> {
     batches: Vec<Batch>,
     pub tasks: Vec<Task<M>>,
     is_cleanup_due: bool,
+    cleaning: CleaningDebt,
     /// The last work has left the tasks waiting, and only written.
     has_deferred_tasks: bool,
     /// The loop's thread is busy with a [`Work`], so any caller is the stand-in.
@@ -51,6 +52,7 @@ impl<M: Machine> LoopState<M> {
             batches: Vec::new(),
             tasks: Vec::new(),
             is_cleanup_due: true,
+            cleaning: CleaningDebt::default(),
             has_deferred_tasks: false,
             is_working: false,
         }
@@ -94,6 +96,9 @@ impl<M: Machine> LoopState<M> {
         if self.is_tick_due(now) {
             self.next_tick = now + period;
         }
+
+        // Without writes, cleaning goes on at one file per tick.
+        self.is_cleanup_due |= mem::take(&mut self.cleaning.is_unfinished);
 
         self.control.watch_requests(now, has_request);
         self.control.tick(store)
@@ -177,6 +182,13 @@ impl<M: Machine> LoopState<M> {
         // A write may make files obsolete, but its acknowledgements shouldn't wait for that.
         work.cleans_up = mem::replace(&mut self.is_cleanup_due, !work.batches().is_empty());
 
+        // A checkpoint makes many segments obsolete at once. Each takes two syncs to retire, for which
+        // writes have to wait, so a pass only retires one. To keep up with the log, it adds two for
+        // each new segment, since half of what it retires may be live and get appended again.
+        if !store.is_disk_low() {
+            work.files_max = 1 + 2 * self.cleaning.new_segments;
+        }
+
         // On a follower, usually no client waits for the tasks, while the leader waits for the write.
         // So the tasks wait for the next work. They only wait once, or they might never run.
         let has_client = store.pending() > 0 || self.tasks.iter().any(|task| task.reads() > 0);
@@ -191,6 +203,8 @@ impl<M: Machine> LoopState<M> {
     /// Tells the store that the work's batches are durable, after a write that took this long.
     pub fn end_work(&mut self, store: &mut Store<M>, work: SyncedWork, write_time: u64) {
         self.is_working = false;
+        self.cleaning.new_segments = work.cleaning.new_segments;
+        self.cleaning.is_unfinished |= work.cleaning.is_unfinished;
         if work.has_synced() {
             self.control.synced(write_time);
             store.time_sync(write_time);

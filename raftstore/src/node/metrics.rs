@@ -126,6 +126,8 @@ pub(crate) struct LogCounts {
     pub(crate) wants_segment: AtomicBool,
     /// The log may have more spare files than it is allowed now.
     pub(crate) has_surplus: AtomicBool,
+    /// A segment or a snapshot hasn't fitted on the disk since the state machine's last tick.
+    pub(crate) ran_out_of_space: AtomicBool,
     pub(crate) room: Mutex<LogRoom>,
     pub(crate) free_bytes: AtomicU64,
     pub(crate) is_disk_full: AtomicBool,
@@ -149,6 +151,7 @@ impl Default for LogCounts {
             bytes: AtomicU64::default(),
             wants_segment: AtomicBool::default(),
             has_surplus: AtomicBool::default(),
+            ran_out_of_space: AtomicBool::default(),
             room: Mutex::new(LogRoom::UNLIMITED),
             free_bytes: AtomicU64::new(u64::MAX),
             is_disk_full: AtomicBool::default(),

@@ -54,7 +54,7 @@ mod host;
 pub(crate) mod input;
 mod leaders;
 mod lifecycle;
-pub(crate) mod log_writer;
+mod log_writer;
 pub(crate) mod loop_state;
 pub mod metrics;
 mod monitor;

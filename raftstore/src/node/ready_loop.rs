@@ -83,7 +83,7 @@ pub(super) fn run<M: Machine>(
         // Write the new entries, terms and votes of all regions, with one sync for all of them.
         // A batch without entries, a snapshot, or a new term or vote needs no sync.
         if work.cleans_up {
-            log.clean_up()?;
+            log.clean_up(&mut work)?;
         }
         let append_time = log.append(&mut work)?;
         let (synced, sync_time) = log.sync(work)?;

@@ -17,6 +17,7 @@ use super::NodeError;
 use super::handle::NodeInner;
 use super::input::Input;
 use crate::codec::message::PeerMessage;
+use crate::disk::is_full;
 use crate::machine::Machine;
 use crate::region::StoreId;
 use crate::snapshot::{HashState, Incoming, ReceiveError, SendSnapshot, SnapshotId};
@@ -204,6 +205,9 @@ impl<M: Machine> FileSink<M> {
             self.node.store,
             self.from
         );
+        if matches!(&why, ReceiveError::Failed { source, .. } if is_full(source)) {
+            self.node.counts.log.ran_out_of_space.store(true, Ordering::Relaxed);
+        }
         if why.is_fatal() {
             self.node.tell(Input::Failed(NodeError::Snapshot(Arc::new(why))));
         }

@@ -85,7 +85,11 @@ pub(super) fn catch_panic(thread: &'static str, run: impl FnOnce() -> NodeResult
 }
 
 /// Preallocates a log file whenever the ready loop asks for one.
-pub(super) fn prepare_segments(preparer: &Preparer, requests: &Queue<()>) -> NodeResult {
+pub(super) fn prepare_segments<M: Machine>(
+    preparer: &Preparer,
+    requests: &Queue<()>,
+    node: &NodeInner<M>,
+) -> NodeResult {
     let (mut queued, mut complained) = (Vec::new(), false);
     while requests.take(&mut queued, None) == Woken::Items {
         queued.clear();
@@ -93,6 +97,13 @@ pub(super) fn prepare_segments(preparer: &Preparer, requests: &Queue<()>) -> Nod
             // There may be more to do.
             Ok(true) => _ = requests.push(()),
             Ok(false) => complained = false,
+            // The store didn't see this coming. By the next tick, writes could have used up the
+            // current segment, which deletes will need.
+            Err(_) if preparer.exceeds_quota() => {
+                let bytes = preparer.room(|| 0).bytes;
+                node.counts.log.room.lock().bytes = bytes;
+                node.counts.log.ran_out_of_space.store(true, Ordering::Relaxed);
+            }
             // Already reported by the ready loop.
             Err(WalError::Full { .. }) => {}
             // Not urgent. If the problem persists, writing the log will run into it as well.

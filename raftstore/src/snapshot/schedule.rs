@@ -4,9 +4,14 @@
 //! its [`SaveSchedule`] what has happened. Nothing here has a thread, a clock or a disk.
 //!
 //! **When.** A save is due once the log has grown by a minimum, and by a percentage of the size of
-//! the state. Otherwise, a few changes could cause a large amount of data to be written again. On a
-//! disk that is almost full, it is due as soon as it would free space. After a failure, the
-//! schedule backs off exponentially, unless there is more space in the meantime.
+//! the state. Otherwise, a few changes could cause a large amount of data to be written again. If
+//! the state was smaller at the last save, that size counts: new keys add as much to the state as
+//! to the log, which would never catch up. On a disk that is almost full, a save is due as soon as
+//! it would free space. After a failure, the schedule backs off exponentially, unless there is more
+//! space in the meantime.
+//!
+//! **Quotas.** The free space that a disk reports leaves out a user's quota. So while writes fail
+//! for lack of space, our state machines take the disk to have none.
 //!
 //! **Pacing.** At full speed, a save would take most of the disk's time away from the log.
 //! [`Pacer`] therefore spreads it over the time until the next one is due, up to two seconds. A
@@ -33,11 +38,17 @@ const LOG_BYTES_KEPT: u64 = 32 << 20;
 const LOG_BYTES_REUSED: u64 = 32 << 20;
 
 /// The disk is almost full with less free space than this, on top of twice the next file.
-const FREE_BYTES_LOW: u64 = 128 << 20;
+pub(crate) const FREE_BYTES_LOW: u64 = 128 << 20;
 
 /// The ticks to wait after a failure. Doubled for each further failure, up to the limit.
 const RETRY_TICKS: u32 = 64;
 const RETRY_TICKS_MAX: u32 = 4096;
+
+/// The limit under a quota, where only another attempt can show that there is space again.
+const QUOTA_RETRY_TICKS_MAX: u32 = 256;
+
+/// The ticks that a store gets to delete the files it can spare, once a write hasn't fitted.
+const SHORTAGE_TICKS: u32 = 8;
 
 /// The sizes that a [`SaveSchedule`] goes by. Some of them take a system call, so it only asks for
 /// those that it needs.
@@ -92,6 +103,8 @@ pub struct SaveSchedule {
     log_percent_of_state: u32,
     /// The size of the entries that no save covers, including those applied on startup.
     grown: u64,
+    /// The size of the state at the last save. While it is unknown, the size of the file stands in.
+    saved_state_bytes: Option<u64>,
     running: Option<RunningSave>,
     /// The ticks left until the next attempt.
     wait: u32,
@@ -99,6 +112,10 @@ pub struct SaveSchedule {
     backoff: u32,
     /// If the last save didn't fit on the disk, the approximate number of bytes missing.
     lacks: Option<u64>,
+    /// The number of saves in a row that didn't fit, although the disk reported enough space.
+    quota_failures: u32,
+    /// The ticks for which [`SaveSchedule::ran_out_of_space`] still holds.
+    shortage_ticks: u32,
 }
 
 #[derive(Debug)]
@@ -107,24 +124,36 @@ struct RunningSave {
     grown: u64,
     /// [`SaveSizes::state_bytes_max`] at the start of the save.
     state_bytes: u64,
+    /// [`SaveSizes::next_file_bytes`] at the start of the save.
+    file_bytes: u64,
     pacer: Arc<Pacer>,
 }
 
 impl SaveSchedule {
     /// Creates a schedule in which the log grows by `log_bytes_min` between two saves, or by twice
     /// the size of the state (but at least 8 MiB) if that's less. In any case, it grows by
-    /// `log_percent_of_state` percent of the size of the state.
+    /// `log_percent_of_state` percent of the size of the state. That size is the present one, or
+    /// the one at the last save if that is smaller.
     #[must_use]
     pub fn new(log_bytes_min: u64, log_percent_of_state: u32) -> SaveSchedule {
         SaveSchedule {
             log_bytes_min,
             log_percent_of_state,
             grown: 0,
+            saved_state_bytes: None,
             running: None,
             wait: 0,
             backoff: RETRY_TICKS,
             lacks: None,
+            quota_failures: 0,
+            shortage_ticks: 0,
         }
+    }
+
+    /// Notes the size of the state that was loaded on startup, before any entry was applied to it.
+    #[doc(hidden)]
+    pub fn loaded(&mut self, state_bytes: u64) {
+        self.saved_state_bytes = Some(state_bytes);
     }
 
     /// Counts entries of this size as applied.
@@ -148,11 +177,33 @@ impl SaveSchedule {
         self.lacks.is_some()
     }
 
+    /// Notes that the write of another file, such as a log segment, has failed for lack of space.
+    #[doc(hidden)]
+    pub fn ran_out_of_space(&mut self) {
+        self.shortage_ticks = SHORTAGE_TICKS;
+    }
+
+    /// Returns whether writes fail for lack of space. [`SaveSizes::free_bytes`] should then be 0.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_out_of_space(&self) -> bool {
+        self.shortage_ticks > 0 || self.quota_failures > 0
+    }
+
+    /// Returns whether a quota prevents saves, even after the store has deleted what it can spare.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn exceeds_quota(&self) -> bool {
+        self.quota_failures > 1
+    }
+
     /// Advances the time, once for each [`Machine::maintain`](crate::Machine::maintain).
     pub fn tick(&mut self, sizes: &impl SaveSizes) {
         self.wait = self.wait.saturating_sub(1);
+        self.shortage_ticks = self.shortage_ticks.saturating_sub(1);
 
-        let lacking = || sizes.state_bytes_max().saturating_sub(sizes.free_bytes());
+        let free = || if self.quota_failures > 0 { 0 } else { sizes.free_bytes() };
+        let lacking = || sizes.state_bytes_max().saturating_sub(free());
         if self.lacks.is_some_and(|lacks| lacking() < lacks / 8 * 7) {
             // Some data was deleted, so the save may fit now.
             self.wait = 0;
@@ -178,6 +229,7 @@ impl SaveSchedule {
     /// Leaves out a save that is due, because the last one already covers all entries.
     pub fn skip(&mut self) {
         self.lacks = None;
+        self.quota_failures = 0;
     }
 
     /// Begins a save of all entries applied so far, and returns its pacer. Only a save in the
@@ -186,13 +238,14 @@ impl SaveSchedule {
         let mut pacer = Pacer::default();
         if in_background && !is_disk_low(sizes) {
             pacer.bytes = sizes.next_file_bytes();
-            pacer.log_bytes_max = self.interval_bytes(sizes);
+            pacer.log_bytes_max = self.interval_for(sizes.state_bytes());
         }
 
         let pacer = Arc::new(pacer);
         self.running = Some(RunningSave {
             grown: self.grown,
             state_bytes: sizes.state_bytes_max(),
+            file_bytes: sizes.next_file_bytes(),
             pacer: Arc::clone(&pacer),
         });
         pacer
@@ -216,9 +269,11 @@ impl SaveSchedule {
     pub fn succeeded(&mut self) {
         if let Some(running) = self.running.take() {
             self.grown -= running.grown;
+            self.saved_state_bytes = Some(running.state_bytes);
         }
         self.backoff = RETRY_TICKS;
         self.lacks = None;
+        self.quota_failures = 0;
     }
 
     /// Ends the save in progress, which has failed without any harm. If the reason is a full disk,
@@ -227,9 +282,18 @@ impl SaveSchedule {
         self.wait = self.backoff;
         self.backoff = (2 * self.backoff).min(RETRY_TICKS_MAX);
 
-        if let (Some(running), Some(free_bytes)) = (self.running.take(), free_bytes) {
+        let (Some(running), Some(free_bytes)) = (self.running.take(), free_bytes) else { return };
+        if free_bytes < running.file_bytes {
             self.lacks = Some(running.state_bytes.saturating_sub(free_bytes));
+            self.quota_failures = 0;
+            return;
         }
+
+        // The file should have fitted. The first time, the store may still have files to spare.
+        self.lacks = Some(running.state_bytes);
+        self.quota_failures += 1;
+        let wait_max = if self.exceeds_quota() { QUOTA_RETRY_TICKS_MAX } else { SHORTAGE_TICKS };
+        self.wait = self.wait.min(wait_max);
     }
 
     /// Ends the save in progress, as if it had never begun.
@@ -246,9 +310,13 @@ impl SaveSchedule {
         if bytes == 0 || is_disk_low(sizes) { 0 } else { bytes }
     }
 
-    /// Returns how much the log grows between two saves.
+    /// Returns how much the log grows between the last save and the next.
     fn interval_bytes(&self, sizes: &impl SaveSizes) -> u64 {
-        let state = sizes.state_bytes();
+        let saved = self.saved_state_bytes.unwrap_or_else(|| sizes.last_file_bytes());
+        self.interval_for(sizes.state_bytes().min(saved))
+    }
+
+    fn interval_for(&self, state: u64) -> u64 {
         let small = (2 * state).max(LOG_BYTES_SMALL);
         self.log_bytes_min.min(small).max(state / 100 * u64::from(self.log_percent_of_state))
     }

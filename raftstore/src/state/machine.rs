@@ -208,6 +208,7 @@ impl<S: State> StateMachine<S> {
             saved_bytes: self.saved_bytes,
             unsaved_bytes: self.schedule.unsaved_bytes(),
             is_saving: self.saving.is_some(),
+            is_out_of_space: self.schedule.is_out_of_space(),
         }
     }
 
@@ -336,6 +337,7 @@ struct FileSizes {
     saved_bytes: u64,
     unsaved_bytes: u64,
     is_saving: bool,
+    is_out_of_space: bool,
 }
 
 impl SaveSizes for FileSizes {
@@ -360,7 +362,7 @@ impl SaveSizes for FileSizes {
     }
 
     fn free_bytes(&self) -> u64 {
-        self.disk.free_bytes()
+        if self.is_out_of_space { 0 } else { self.disk.free_bytes() }
     }
 }
 
@@ -524,6 +526,10 @@ impl<S: State> Machine for StateMachine<S> {
 
     fn log_bytes_max(&self) -> u64 {
         schedule::log_bytes_max(&self.sizes())
+    }
+
+    fn ran_out_of_space(&mut self) {
+        self.schedule.ran_out_of_space();
     }
 
     fn spare_log_bytes(&self) -> u64 {

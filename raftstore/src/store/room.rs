@@ -14,6 +14,7 @@
 use raft::NodeId;
 
 use crate::region::{Region, StoreId};
+use crate::snapshot::schedule::FREE_BYTES_LOW;
 use crate::wal::LogRoom;
 
 /// More than all pending commands can need.
@@ -57,7 +58,7 @@ impl DiskSpace {
         self.ignored = self.ignored.filter(|needed| self.room() < *needed);
         self.wanted = match self.wanted {
             None if room.bytes < room.reserved => Some(0),
-            wanted => wanted.filter(|wanted| room.bytes < room.reserved + wanted),
+            wanted => wanted.filter(|wanted| room.bytes < room.reserved.saturating_add(*wanted)),
         };
     }
 
@@ -75,6 +76,11 @@ impl DiskSpace {
     /// Returns whether less than the reserve is left, or a command was rejected for lack of space.
     pub(crate) fn is_full(&self) -> bool {
         self.wanted.is_some()
+    }
+
+    /// Returns whether the disk is almost full, if this much of it is free for new files.
+    pub(crate) fn is_low(&self, free_bytes: u64) -> bool {
+        self.is_full() || free_bytes.saturating_sub(FREE_BYTES_LOW) / 2 < self.room.reserved
     }
 
     pub(crate) fn is_any_full(&self) -> bool {

@@ -134,6 +134,8 @@ pub(crate) struct Spares {
     allowed: u64,
     /// A new log can't reuse any files yet, so it creates the next one early.
     is_new: bool,
+    /// The last file to be prepared didn't fit, although the disk reported enough space.
+    exceeds_quota: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -260,8 +262,20 @@ impl Preparer {
         self.demand.room() <= self.segment_bytes / 2
     }
 
+    /// Returns whether a quota, which the free space leaves out, keeps the log from growing.
+    pub(crate) fn exceeds_quota(&self) -> bool {
+        self.spares.lock().exceeds_quota
+    }
+
     fn prepare_with(&self, is_due: bool, pause: &dyn Fn(u64)) -> Result<bool, WalError> {
         let _making = self.making.lock();
+        let made = self.make_missing(is_due, pause);
+        self.spares.lock().exceeds_quota =
+            matches!(made, Err(WalError::Full { bytes }) if bytes <= self.disk.free_bytes());
+        made
+    }
+
+    fn make_missing(&self, is_due: bool, pause: &dyn Fn(u64)) -> Result<bool, WalError> {
         let mut did = false;
         if self.spares.lock().reserve.is_none() {
             let bytes = self.reserve_usual();
@@ -391,7 +405,9 @@ impl Preparer {
 
     pub(crate) fn lacks_any(&self) -> bool {
         let (spares, is_due) = (self.spares.lock(), self.is_due());
-        spares.count() < spares.wanted(is_due) || (is_due && spares.reserve.is_none())
+        spares.count() < spares.wanted(is_due)
+            || (is_due && spares.reserve.is_none())
+            || spares.exceeds_quota
     }
 
     /// Returns how large the reserve should be, whether or not it exists.
@@ -417,16 +433,17 @@ impl Preparer {
     pub fn room(&self, checkpoint_bytes: impl FnOnce() -> u64) -> LogRoom {
         let ready = {
             let spares = self.spares.lock();
-            // The space for this file is already allocated.
-            let making = if spares.making == Making::Next { self.segment_bytes } else { 0 };
+            // The space for this file is already allocated, unless the quota refuses it again.
+            let has_space = spares.making == Making::Next && !spares.exceeds_quota;
+            let making = if has_space { self.segment_bytes } else { 0 };
             spares.ready.iter().map(|spare| spare.bytes).sum::<u64>() + making
         };
         // A checkpoint may be growing right now. Reading the free space first makes sure that we
         // don't subtract it twice.
-        let free = self.disk.free_bytes();
+        let free = if self.exceeds_quota() { 0 } else { self.disk.free_bytes() };
         let new = free - free % self.segment_bytes;
         let bytes = (self.demand.room() + ready).saturating_add(new);
-        LogRoom { bytes, reserved: self.segment_bytes + checkpoint_bytes() }
+        LogRoom { bytes, reserved: self.segment_bytes.saturating_add(checkpoint_bytes()) }
     }
 
     fn sync_dir(&self) -> Result<(), WalError> {

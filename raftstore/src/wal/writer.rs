@@ -244,6 +244,10 @@ impl Wal {
         self.stats.bytes
     }
 
+    pub(crate) fn active_segment(&self) -> u64 {
+        self.active.header.segment
+    }
+
     /// Returns true if another file will be needed soon, in which case [`Preparer::prepare`] should
     /// be called. Call [`Wal::collect`] first, because it may free a file for reuse.
     #[must_use]

@@ -20,7 +20,7 @@ use raftstore::applier::{Applier, Task};
 use raftstore::disk::sim::{Crash, Fate};
 use raftstore::disk::{Disk, SimDisk};
 use raftstore::identity::{Claim, ClusterId, IDENTITY_FILE, IdentityError, Settings, StoreFile};
-use raftstore::internal::{LoopState, SyncedWork, Work, clean_up_log, room_after};
+use raftstore::internal::{LoopState, SyncedWork, Work, room_after};
 use raftstore::machine::{Callback, Machine, Refusal, Unknown};
 use raftstore::node::NodeConfig;
 use raftstore::node::control::Input;
@@ -130,8 +130,8 @@ pub struct Process<M: Machine> {
     /// The ticks that have found the state machine stuck in a task.
     machine_ticks: u64,
     has_waited_for_space: bool,
-    /// The last cleanup of the log has ended on a full disk, so the log may exceed its bound.
-    pub(super) lacks_room_to_copy: bool,
+    /// The last cleanup of the log has met its limit or a full disk, so the log may exceed its bound.
+    pub(super) has_obsolete_files: bool,
     /// The space for the log. As in a real node, it is measured on ticks and estimated in between.
     room: LogRoom,
     pub(super) snapshots: Arc<dyn Disk>,
@@ -252,7 +252,7 @@ impl<M: Machine> Host<M> {
             is_applying: false,
             machine_ticks: 0,
             has_waited_for_space: false,
-            lacks_room_to_copy: false,
+            has_obsolete_files: false,
             room: LogRoom::UNLIMITED,
             snapshots: disk,
             sending: BTreeMap::new(),
@@ -336,7 +336,8 @@ impl<M: Machine> Host<M> {
     /// Deletes obsolete log files.
     pub(super) fn clean_up(&mut self) -> Result<(), WalError> {
         let Some(process) = &mut self.process else { return Ok(()) };
-        process.lacks_room_to_copy = !clean_up_log(&mut process.wal, &process.claim)?;
+        let Some(work) = &mut process.work else { return Ok(()) };
+        process.has_obsolete_files = !work.clean_up(&mut process.wal, &process.claim)?;
         self.shadow.durable(process.wal.durable());
         Ok(())
     }
@@ -346,7 +347,7 @@ impl<M: Machine> Host<M> {
     pub(super) fn close(&mut self) -> Result<(), String> {
         let written = self.append().and_then(|()| {
             self.process.iter_mut().for_each(|it| it.work = Some(it.state.last_work()));
-            self.append().and_then(|()| self.sync()).and_then(|_| self.clean_up())
+            self.append().and_then(|()| self.clean_up()).and_then(|()| self.sync()).map(drop)
         });
 
         let Some(process) = self.process.take() else { return Ok(()) };

@@ -558,6 +558,10 @@ impl Machine for KvMachine {
         self.keeper.as_ref().map_or(0, |keeper| keeper.bytes_needed(&self.engine))
     }
 
+    fn ran_out_of_space(&mut self) {
+        self.keeper.iter_mut().for_each(Keeper::ran_out_of_space);
+    }
+
     fn spare_log_bytes(&self) -> u64 {
         self.keeper.as_ref().map_or(0, |keeper| keeper.spare_log_bytes(&self.engine))
     }

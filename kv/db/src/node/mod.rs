@@ -311,3 +311,6 @@ fn limit_entries(config: &mut StoreConfig, memory_max: u64) {
     config.apply_bytes_max = config.apply_bytes_max.min(share);
     config.inflight_bytes_max = config.inflight_bytes_max.min(share.saturating_mul(2));
 }
+
+#[cfg(test)]
+mod tests;

@@ -54,8 +54,8 @@ pub struct CheckpointOptions {
     /// entries to apply on startup: up to twice this much if a checkpoint was interrupted. The
     /// default is 64 MiB. If the disk is almost full, a checkpoint may be written earlier.
     pub log_bytes_min: u64,
-    /// The same as a percentage of the data size. At the default of 100, at most one byte of
-    /// checkpoints is written per byte of log.
+    /// The same as a percentage of the data size. At the default of 100, overwrites cause at most one
+    /// byte of checkpoints per byte of log. Growing data counts with its size at the last checkpoint.
     pub log_percent_of_state: u32,
     pub background: Background,
 }
@@ -141,11 +141,14 @@ impl Keeper {
         let mut durable = log;
         engine.read(|state| durable.retain(|region, _| state.region(*region).is_some()));
 
+        let mut schedule = SaveSchedule::new(options.log_bytes_min, options.log_percent_of_state);
+        schedule.loaded(engine.memory().live_bytes);
+
         let next = found.last().map_or(1, |last| last + 1);
         let keeper = Keeper {
             disk,
             background: options.background,
-            schedule: SaveSchedule::new(options.log_bytes_min, options.log_percent_of_state),
+            schedule,
             next,
             surplus: found.into_iter().filter(|seq| Some(*seq) != loaded).collect(),
             kept: loaded.into_iter().collect(),
@@ -246,6 +249,10 @@ impl Keeper {
         self.schedule.grew(bytes);
     }
 
+    pub(crate) fn ran_out_of_space(&mut self) {
+        self.schedule.ran_out_of_space();
+    }
+
     pub(crate) fn limit_memory(&mut self, max: u64, used: fn() -> u64) {
         self.memory_max = max;
         self.memory_used = used;
@@ -307,6 +314,10 @@ impl Keeper {
 
     /// Returns the free space needed for the next two checkpoints.
     pub(crate) fn bytes_needed(&self, engine: &MemEngine) -> u64 {
+        // Whatever a quota leaves must go to deletes, and to the checkpoint after them.
+        if self.schedule.exceeds_quota() {
+            return u64::MAX;
+        }
         schedule::reserved_bytes(&self.sizes(engine))
     }
 
@@ -316,6 +327,7 @@ impl Keeper {
             memory: engine.memory(),
             last: self.kept.last().copied(),
             running: self.running.as_ref().map(|_| self.next - 1),
+            is_out_of_space: self.schedule.is_out_of_space(),
         }
     }
 
@@ -438,6 +450,7 @@ struct CheckpointSizes {
     last: Option<u64>,
     /// The number of the checkpoint that is being written.
     running: Option<u64>,
+    is_out_of_space: bool,
 }
 
 impl CheckpointSizes {
@@ -465,7 +478,7 @@ impl SaveSizes for CheckpointSizes {
     }
 
     fn free_bytes(&self) -> u64 {
-        self.disk.free_bytes()
+        if self.is_out_of_space { 0 } else { self.disk.free_bytes() }
     }
 }
 

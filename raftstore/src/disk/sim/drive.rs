@@ -53,6 +53,8 @@ pub(super) struct Drive {
     /// Whether a sync has failed since the last mount.
     pub(super) sync_failed: bool,
     pub(super) capacity: Option<u64>,
+    /// The capacity doesn't show in the free space.
+    pub(super) is_quota: bool,
     pub(super) owner: Option<String>,
     /// Whether log files bypass the page cache.
     pub(super) is_direct: bool,
@@ -74,6 +76,7 @@ impl Drive {
             powerless: false,
             sync_failed: false,
             capacity: None,
+            is_quota: false,
             owner: None,
             is_direct: false,
             moments: None,

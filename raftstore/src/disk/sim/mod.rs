@@ -206,6 +206,12 @@ impl SimDisk {
         self.state.lock().capacity = bytes;
     }
 
+    /// Makes the capacity work like a user's quota, which [`Disk::free_bytes`] leaves out.
+    #[doc(hidden)]
+    pub fn hide_capacity(&self) {
+        self.state.lock().is_quota = true;
+    }
+
     #[must_use]
     pub fn used(&self) -> u64 {
         self.state.lock().used()

@@ -37,7 +37,8 @@ impl Mounted {
 impl Disk for Mounted {
     fn free_bytes(&self) -> u64 {
         let state = self.disk.state.lock();
-        state.capacity.map_or(u64::MAX, |capacity| capacity.saturating_sub(state.used()))
+        let capacity = state.capacity.filter(|_| !state.is_quota);
+        capacity.map_or(u64::MAX, |capacity| capacity.saturating_sub(state.used()))
     }
 
     fn list(&self) -> io::Result<Vec<String>> {

@@ -1,5 +1,7 @@
 //! The loop's decisions, on stores with simulated disks.
 
+mod cleaning;
+
 use super::*;
 use crate::applier::Applier;
 use crate::codec::message::PeerMessage;

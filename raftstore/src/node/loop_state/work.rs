@@ -19,6 +19,9 @@ pub struct Work<M: Machine> {
     pub tasks: Vec<Task<M>>,
     /// Whether to look for log files that are obsolete.
     pub cleans_up: bool,
+    /// The most files that this may retire.
+    pub(super) files_max: u64,
+    cleaning: CleaningDebt,
     batches: Vec<Batch>,
     /// This many of the batches are in the log, where they take this much space.
     appended: usize,
@@ -33,6 +36,16 @@ pub struct Work<M: Machine> {
 pub struct SyncedWork {
     batches: Vec<Batch>,
     has_synced: bool,
+    pub(super) cleaning: CleaningDebt,
+}
+
+/// The cleaning that a work leaves to later ones.
+#[derive(Clone, Copy, Default)]
+pub(super) struct CleaningDebt {
+    /// It has stopped at its limit of files.
+    pub(super) is_unfinished: bool,
+    /// The number of segments that its batches have started.
+    pub(super) new_segments: u64,
 }
 
 impl<M: Machine> Work<M> {
@@ -42,6 +55,8 @@ impl<M: Machine> Work<M> {
         Work {
             tasks,
             cleans_up: false,
+            files_max: u64::MAX,
+            cleaning: CleaningDebt::default(),
             batches,
             appended: 0,
             bytes: 0,
@@ -59,6 +74,22 @@ impl<M: Machine> Work<M> {
         self.must_sync
     }
 
+    /// Renames log files, and retires obsolete ones. Returns whether none of those is left.
+    pub fn clean_up(&mut self, wal: &mut Wal, claim: &Claim) -> Result<bool, WalError> {
+        claim.rename_log(wal)?;
+        for _ in 0..self.files_max {
+            match wal.collect() {
+                Ok(true) => {}
+                Ok(false) => return Ok(true),
+                // There is no space to copy live records. The cleanup after the next write tries again.
+                Err(WalError::Full { .. }) => return Ok(false),
+                Err(error) => return Err(error),
+            }
+        }
+        self.cleaning.is_unfinished = true;
+        Ok(false)
+    }
+
     /// Appends one record for each batch, and returns their size. `observe` sees each attempt.
     /// After [`WalError::Full`], the next call resumes with the batch that didn't fit.
     pub fn append(
@@ -70,10 +101,12 @@ impl<M: Machine> Work<M> {
             let records = batch.records();
             if !records.is_empty() {
                 let before = wal.written_bytes();
+                let segment = wal.active_segment();
                 let outcome = wal.append(&records);
                 observe(&records, &outcome);
                 outcome?;
                 self.bytes += wal.written_bytes() - before;
+                self.cleaning.new_segments += wal.active_segment() - segment;
             }
             self.appended += 1;
         }
@@ -88,7 +121,11 @@ impl<M: Machine> Work<M> {
             // Messages carry this position, so that other stores notice if this one loses its log.
             claim.set_durable(wal.durable());
         }
-        Ok(SyncedWork { batches: self.batches, has_synced: self.must_sync })
+        Ok(SyncedWork {
+            batches: self.batches,
+            has_synced: self.must_sync,
+            cleaning: self.cleaning,
+        })
     }
 }
 

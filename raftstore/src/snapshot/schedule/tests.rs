@@ -1,3 +1,5 @@
+mod loads;
+
 use super::*;
 
 const MIB: u64 = 1 << 20;
@@ -125,6 +127,29 @@ fn a_save_that_did_not_fit_is_retried_at_once_if_there_is_more_space() {
         schedule.skip();
         assert_eq!(ticks_until_due(&mut schedule, 0, &now), None);
     }
+}
+
+#[test]
+fn under_a_quota_space_is_short_until_a_save_fits() {
+    let mut schedule = SaveSchedule::new(32 * MIB, 0);
+    let shrunk = Fixed { state: 80 * MIB, ..ROOMY };
+    for (now, ticks, exceeds_quota) in
+        [(ROOMY, 8, false), (ROOMY, 128, true), (shrunk, 1, true), (ROOMY, 256, true)]
+    {
+        schedule.begin(&ROOMY, false);
+        schedule.failed(Some(ROOMY.free));
+        assert_eq!(ticks_until_due(&mut schedule, 0, &now), Some(ticks));
+        assert_eq!((schedule.is_out_of_space(), schedule.exceeds_quota()), (true, exceeds_quota));
+    }
+
+    schedule.begin(&ROOMY, false);
+    schedule.succeeded();
+    assert!(!schedule.is_out_of_space());
+
+    schedule.ran_out_of_space();
+    assert!(schedule.is_out_of_space());
+    (0..SHORTAGE_TICKS).for_each(|_| schedule.tick(&ROOMY));
+    assert!(!schedule.is_out_of_space());
 }
 
 #[test]

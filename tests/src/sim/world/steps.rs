@@ -229,7 +229,7 @@ impl<S: Subject> SimWorld<S> {
     pub(super) fn judge_log(&mut self, id: StoreId) -> Result<(), SimFailure> {
         let Some(process) = self.process(id) else { return Ok(()) };
         let stats = process.wal.stats();
-        if !process.lacks_room_to_copy {
+        if !process.has_obsolete_files {
             let longest = || self.hosts[at(id)].longest_log_file();
             let judged = self.oracles.on_space(&stats, self.options.segment_bytes, longest);
             judged.map_err(|why| self.failure(id, why))?;

@@ -151,7 +151,8 @@ fn by_default_the_log_between_checkpoints_follows_the_size_of_the_data() {
     let opened = Keeper::open(SimDisk::new(1).mount(), options, forgotten(0));
     let (mut keeper, _) = opened.expect("a new store");
     let mut engine = engine();
-    for (index, data, enough) in [(1, 0, 8), (2, 5, 10), (3, 40, 64), (4, 70, 70)] {
+    // Growing data counts with its size at the last checkpoint.
+    for (index, data, enough) in [(1, 5, 8), (2, 40, 10), (3, 70, 64), (4, 0, 70)] {
         apply(&mut engine, index);
         engine.write(ID, LogId::new(1, index), |batch| {
             (0..data).for_each(|key| _ = batch.put(Cf::Default, &[key], &vec![0; 1 << 20]));
@@ -163,6 +164,27 @@ fn by_default_the_log_between_checkpoints_follows_the_size_of_the_data() {
         assert_eq!(keeper.durable(ID), index - 1, "not yet");
         keeper.maintain(enough + (1 << 20), &engine).expect("fine");
         assert_eq!(keeper.durable(ID), index);
+    }
+}
+
+#[test]
+fn after_a_restart_the_loaded_data_counts_and_not_the_size_of_its_file() {
+    let mut engine = engine();
+    let import = |engine: &mut MemEngine, index: u8| {
+        engine.write(ID, LogId::new(1, index.into()), |batch| {
+            (0..200).for_each(|key| _ = batch.put(Cf::Default, &[index, key], b""));
+        });
+    };
+    import(&mut engine, 1);
+    let loaded = engine.memory().live_bytes;
+
+    let options = CheckpointOptions { log_percent_of_state: 100, ..INLINE };
+    let opened = Keeper::open(written(&engine, 1).mount(), options, forgotten(1));
+    let (mut keeper, mut engine) = opened.expect("whole");
+    import(&mut engine, 2);
+    for (log_bytes, durable) in [(loaded - 100, 1), (loaded, 2)] {
+        keeper.maintain(log_bytes, &engine).expect("fine");
+        assert_eq!(keeper.durable(ID), durable);
     }
 }
 

@@ -127,6 +127,19 @@ pub fn decode_run_part(
     Ok(true)
 }
 
+/// Returns the parts of an encoded run that the entries in `window` depend on: its header with the
+/// table, and their payloads. Returns `None` if the run lacks any of them.
+pub(crate) fn locate_run_part(run: &[u8], window: Range<Index>) -> Option<[Range<usize>; 2]> {
+    let RawRun { head, table, .. } = RawRun::decode(&mut Reader::new(run)).ok()?;
+    let payloads = RUN_HEADER_BYTES + table.len();
+    let offset = |index: Index| {
+        let count = usize::try_from(index.checked_sub(head.first)?).ok()?;
+        let before = table.as_chunks::<4>().0.get(..count)?;
+        Some(payloads + before.iter().map(|word| split_word(word).1).sum::<usize>())
+    };
+    Some([0..payloads, offset(window.start)?..offset(window.end)?])
+}
+
 /// A validated run, not split into entries yet.
 struct RawRun<'a> {
     head: RunHead,

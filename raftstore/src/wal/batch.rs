@@ -9,7 +9,7 @@ use crate::codec::entry::{decode_log_id, encode_log_id, encode_run, run_len, ski
 use crate::codec::{CodecError, Reader};
 use crate::region::RegionId;
 
-use super::format::RECORD_HEADER_BYTES;
+use super::format::{RECORD_HEADER_BYTES, RecordStart};
 
 /// The changes to a group. The reset comes first, then the entries, then the compaction (it doesn't
 /// matter when the hard state is applied).
@@ -45,12 +45,18 @@ pub(crate) struct Piece {
     pub(crate) segment: u32,
     /// The offset of the run (which may start with other entries).
     pub(crate) offset: u32,
+    pub(crate) record: RecordStart,
 }
 
 impl Piece {
     /// The end is exclusive.
     pub(crate) fn end(&self) -> Index {
         self.first + u64::from(self.count)
+    }
+
+    /// Returns where the run is in its segment. After a cut, that is only an estimate.
+    pub(crate) fn span(&self) -> Range<u64> {
+        u64::from(self.offset)..u64::from(self.offset) + u64::from(self.bytes)
     }
 
     pub(crate) fn cut(&self, range: Range<Index>) -> Option<Piece> {
@@ -144,6 +150,7 @@ pub(crate) fn encode(
                 bytes: (len - out.len() - offset) as u32,
                 segment: 0,
                 offset: offset as u32,
+                record: RecordStart::default(),
             });
         }
         let pieces = start..changes.pieces.len();
@@ -203,6 +210,7 @@ fn decode_group(
             bytes: bytes as u32,
             segment: 0,
             offset: (RECORD_HEADER_BYTES + offset) as u32,
+            record: RecordStart::default(),
         });
     }
     let pieces = start..changes.pieces.len();

@@ -137,7 +137,7 @@ pub enum LogReadError {
     Unavailable { last: Index },
     #[error("no log of region {0}")]
     Unknown(RegionId),
-    /// Another program has changed the file.
-    #[error("segment {segment}, offset {offset}: {reason}")]
+    /// The disk or another program has changed the record at this offset.
+    #[error("segment wal-{segment:010}, offset {offset}: {reason}")]
     Damaged { segment: u64, offset: u64, reason: CodecError },
 }

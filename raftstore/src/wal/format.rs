@@ -168,17 +168,35 @@ impl Record {
         if !is_valid || !has_kind || head[13] != 0 || head[36..40] != [0; 4] {
             return Err(Damage::RecordHeader);
         }
+        Ok(Record::of_header(head, offset))
+    }
+
+    /// Returns the record at the start of `bytes` if it fits into them, without any further check.
+    pub(super) fn unchecked(bytes: &[u8]) -> Option<Record> {
+        let record = Record::of_header(bytes.get(..RECORD_HEADER_BYTES)?, 0);
+        (record.bytes <= bytes.len()).then_some(record)
+    }
+
+    fn of_header(head: &[u8], offset: usize) -> Record {
         let payload_bytes = u32_at(head, 8) as usize;
         let padding = usize::from(u16::from_le_bytes([head[14], head[15]])) * PADDING_UNIT;
-        Ok(Record {
+        Record {
             lsn: Lsn(u64_at(head, 16)),
             watermark: Lsn(u64_at(head, 24)),
             offset,
             payload_bytes,
             bytes: RECORD_HEADER_BYTES + payload_bytes.next_multiple_of(8) + padding,
             chain: u32_at(head, 32),
-        })
+        }
     }
+}
+
+/// What it takes to check a record without reading those before it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct RecordStart {
+    pub(crate) offset: u32,
+    /// The checksum of the previous record, or the seed.
+    pub(crate) chain: u32,
 }
 
 /// The end of the current segment.
@@ -240,7 +258,7 @@ impl SegmentEnd {
 }
 
 /// Computes the CRC-32 of two slices, continuing from `before`.
-fn checksum(before: u32, one: &[u8], two: &[u8]) -> u32 {
+pub(super) fn checksum(before: u32, one: &[u8], two: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new_with_initial(before);
     hasher.update(one);
     hasher.update(two);

@@ -38,6 +38,9 @@ impl Wal {
     ///
     /// At most two bytes are copied for each new one. Otherwise, this might never end if copying
     /// doesn't free any space (e.g. because every entry is larger than half a segment).
+    ///
+    /// Damaged entries are never copied. Their segment stays, and this fails with
+    /// [`WalError::Corrupt`].
     pub fn collect(&mut self) -> Result<bool, WalError> {
         if self.is_poisoned() {
             return Err(WalError::Poisoned);
@@ -93,7 +96,8 @@ impl Wal {
         for (&region, group) in &needed {
             let ranges = ranges(group).into_iter();
             let read = ranges.map(|range| reader.entries(region, range, u64::MAX));
-            entries.push(read.collect::<Result<_, _>>()?);
+            let read = read.collect::<Result<_, _>>();
+            entries.push(read.map_err(|error| reader.damage().unwrap_or(error.into()))?);
         }
         let mut groups = Vec::new();
         for ((&region, group), entries) in needed.iter().zip(&entries) {
@@ -143,8 +147,9 @@ impl Wal {
         let name = self.ending().on(&segment_name(id));
         let segment = self.index.write().segments.remove(&id);
         // We can't reuse a file while it's being read. From here on, there are no new readers.
-        let unread = segment
-            .filter(|segment| Arc::strong_count(&segment.view) == 1 && !segment.view.is_lent());
+        let unread = segment.filter(|segment| {
+            Arc::strong_count(&segment.file) == 1 && !segment.file.view.is_lent()
+        });
         let recycled = match unread {
             Some(segment) => self.preparer.recycle(&name, segment.file_bytes, self.space().spares),
             None => Ok(false),

@@ -8,19 +8,22 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::RwLock;
 use raft::{Entries, Entry, HardState, Index, LogId, Run, Term};
 
-use crate::codec::entry::decode_run_part;
+use crate::codec::entry::{decode_run_part, locate_run_part};
 use crate::codec::{CodecError, ENTRY_BYTES_MAX, Reader};
 use crate::disk::LogView;
 use crate::region::RegionId;
 
 use super::batch::{Changes, GroupRecord, Piece};
-use super::error::{LogReadError, WalError};
+use super::error::{Damage, LogReadError, WalError};
+use super::format::RecordStart;
+use super::verify::{SegmentFile, is_adjacent};
+use super::{Ending, segment_name};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupLog {
@@ -117,7 +120,7 @@ impl IndexedGroup {
 
 #[derive(Debug)]
 pub(crate) struct IndexedSegment {
-    pub(crate) view: Arc<dyn LogView>,
+    pub(crate) file: Arc<SegmentFile>,
     pub(crate) file_bytes: u64,
     /// Data to be copied before this segment could be deleted.
     pub(crate) live_bytes: u64,
@@ -128,6 +131,10 @@ pub(crate) struct IndexedSegment {
 pub(crate) struct LogIndex {
     pub(crate) groups: BTreeMap<RegionId, IndexedGroup>,
     pub(crate) segments: BTreeMap<u64, IndexedSegment>,
+    /// For naming a damaged file.
+    pub(crate) ending: Ending,
+    /// The segment and offset of the first record that a read has found damaged.
+    damage: OnceLock<(u64, u64)>,
     /// The segment that was read last.
     last_read: AtomicU64,
     /// The number of bytes read since their memory was last released.
@@ -145,7 +152,7 @@ impl LogIndex {
         if before != segment
             && let Some(before) = self.segments.get(&before)
         {
-            before.view.release();
+            before.file.view.release();
         }
     }
 
@@ -157,15 +164,16 @@ impl LogIndex {
         }
         self.read_bytes.store(0, Ordering::Relaxed);
         let recent = self.segments.range(..=self.last_read.load(Ordering::Relaxed));
-        recent.rev().take(2).for_each(|(_, segment)| segment.view.release());
+        recent.rev().take(2).for_each(|(_, segment)| segment.file.view.release());
     }
 
     pub(crate) fn add_segment(&mut self, id: u64, view: Arc<dyn LogView>, file_bytes: u64) {
-        self.segments.insert(id, IndexedSegment { view, file_bytes, live_bytes: 0 });
+        let file = Arc::new(SegmentFile::new(view));
+        self.segments.insert(id, IndexedSegment { file, file_bytes, live_bytes: 0 });
     }
 
     /// Applies the changes of a record.
-    pub(crate) fn apply(&mut self, changes: &Changes, segment: u64, offset: usize) {
+    pub(crate) fn apply(&mut self, changes: &Changes, segment: u64, record: RecordStart) {
         let LogIndex { groups, segments, .. } = self;
         for change in &changes.groups {
             if change.remove {
@@ -191,8 +199,8 @@ impl LogIndex {
                 add_live(segments, Some(segment), ANCHOR_BYTES);
             }
             for piece in &changes.pieces[change.pieces.clone()] {
-                let offset = piece.offset + offset as u32;
-                let piece = Piece { segment: segment as u32, offset, ..*piece };
+                let offset = piece.offset + record.offset;
+                let piece = Piece { segment: segment as u32, offset, record, ..*piece };
                 if piece.first > group.last.index {
                     add_live(segments, Some(segment), piece.live_bytes());
                     group.last = LogId::new(piece.term, piece.end() - 1);
@@ -394,7 +402,7 @@ pub struct LogReader {
 }
 
 /// Entries, and the segment that contains them.
-type Located = (Piece, Arc<dyn LogView>);
+type Located = (Piece, Arc<SegmentFile>);
 
 impl fmt::Debug for LogReader {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -412,8 +420,18 @@ impl LogReader {
         self.index.read().groups.get(&region).map_or(0, IndexedGroup::last)
     }
 
+    /// Returns the first damage that any reader of this log has found, with the name of its file.
+    pub(crate) fn damage(&self) -> Option<WalError> {
+        let index = self.index.read();
+        let &(segment, offset) = index.damage.get()?;
+        Some(WalError::corrupt(&index.ending.on(&segment_name(segment)), offset, Damage::Checksum))
+    }
+
     /// Returns as many entries as fit into `bytes_max`, but at least one unless the range is empty.
     /// The limit refers to [`Entries::size`].
+    ///
+    /// Each call checks the entries against the checksums of their records, and fails with
+    /// [`LogReadError::Damaged`] if they have changed on disk.
     pub fn entries(
         &self,
         region: RegionId,
@@ -425,9 +443,14 @@ impl LogReader {
         }
         let mut collected = ReadRuns::default();
         // Segments don't change, so only the index needs to be locked.
-        for (piece, view) in self.find(region, &range, bytes_max)? {
+        for (piece, file) in self.find(region, &range, bytes_max)? {
             let window = piece.first.max(range.start)..piece.end().min(range.end);
-            if !collected.add(&piece, view.as_ref(), window, bytes_max)? {
+            let has_room = collected.add(&piece, &file, window, bytes_max).map_err(|reason| {
+                let place = (piece.segment.into(), piece.record.offset.into());
+                self.index.read().damage.get_or_init(|| place);
+                damaged(&piece, reason)
+            })?;
+            if !has_room {
                 break;
             }
         }
@@ -439,14 +462,20 @@ impl LogReader {
     /// Reads into memory what [`LogReader::entries`] needs for the same range, so that it doesn't
     /// have to wait for the disk. Any errors are left to that call.
     pub fn read_ahead(&self, LogRead { region, range, bytes_max }: &LogRead) {
+        if range.is_empty() {
+            return;
+        }
+        let found = self.find(*region, range, *bytes_max).unwrap_or_default();
         let mut left = *bytes_max;
-        for (piece, view) in self.find(*region, range, *bytes_max).unwrap_or_default() {
-            let (offset, bytes) = (u64::from(piece.offset), u64::from(piece.bytes));
-            view.read_ahead(offset..offset + bytes);
-            left = left.saturating_sub(bytes);
-            if left == 0 {
-                break;
-            }
+        let last = found.iter().position(|(piece, _)| {
+            left = left.saturating_sub(piece.bytes.into());
+            left == 0
+        });
+
+        let needed = last.map_or(&found[..], |last| &found[..=last]);
+        for adjacent in needed.chunk_by(|(piece, _), (next, _)| is_adjacent(piece, next)) {
+            let (_, file) = &adjacent[0];
+            file.read_ahead(adjacent.iter().map(|(piece, _)| piece), *bytes_max);
         }
     }
 
@@ -470,8 +499,8 @@ impl LogReader {
         pieces.first().into_iter().for_each(|first| index.note_read(first.segment.into()));
         for piece in pieces {
             let segment = index.segments.get(&u64::from(piece.segment));
-            let view = &segment.ok_or(damaged(piece, CodecError::Truncated { what: "log" }))?.view;
-            found.push((*piece, Arc::clone(view)));
+            let file = &segment.ok_or(damaged(piece, CodecError::Truncated { what: "log" }))?.file;
+            found.push((*piece, Arc::clone(file)));
             // This is only a lower bound, because we don't know the exact size before
             // reading the entries.
             let end = piece.end().min(range.end);
@@ -485,7 +514,7 @@ impl LogReader {
 }
 
 fn damaged(piece: &Piece, reason: CodecError) -> LogReadError {
-    let (segment, offset) = (u64::from(piece.segment), u64::from(piece.offset));
+    let (segment, offset) = (u64::from(piece.segment), u64::from(piece.record.offset));
     LogReadError::Damaged { segment, offset, reason }
 }
 
@@ -503,23 +532,37 @@ impl ReadRuns {
     fn add(
         &mut self,
         piece: &Piece,
-        view: &dyn LogView,
+        file: &SegmentFile,
         window: Range<Index>,
         bytes_max: u64,
-    ) -> Result<bool, LogReadError> {
+    ) -> Result<bool, CodecError> {
         if piece.term != self.term {
             self.flush();
             (self.term, self.first) = (piece.term, window.start);
         }
-        let rest = view.after(u64::from(piece.offset));
-        let rest = rest.ok_or(damaged(piece, CodecError::Truncated { what: "log" }))?;
+
+        let at = (piece.offset - piece.record.offset) as usize;
+        let record = file.view.after(piece.record.offset.into());
+        let record = record.ok_or(CodecError::Truncated { what: "log" })?;
+        let mut input = Reader::shared(&record);
+        input.bytes(at, "log")?;
+
+        let (start, before) = (window.start, self.run.len());
         let limit = &mut |entry: &Entry| {
             let first = self.bytes == 0;
             self.bytes += entry.size();
             first || self.bytes <= bytes_max
         };
-        decode_run_part(&mut Reader::shared(&rest), window, &mut self.run, limit)
-            .map_err(|reason| damaged(piece, reason))
+        let has_room = decode_run_part(&mut input, window, &mut self.run, limit)?;
+
+        // Only now do we know which bytes need to be checked.
+        let taken = start..start + (self.run.len() - before) as Index;
+        let parts = locate_run_part(&record[at..], taken.clone());
+        let parts = parts.map(|parts| parts.map(|part| at + part.start..at + part.end));
+        if taken.is_empty() || parts.is_some_and(|it| file.is_intact(piece.record, &record, it)) {
+            return Ok(has_room);
+        }
+        Err(CodecError::Checksum { what: "the record" })
     }
 
     fn flush(&mut self) {

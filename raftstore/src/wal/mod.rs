@@ -18,6 +18,7 @@
 //!   so it's just as safe (P13).
 //! - The exception is damage to the last sync before a crash. No later record proves that it was
 //!   complete, so it looks like an incomplete write.
+//! - Each read checks its entries, and so does garbage collection before it copies any.
 //! - After a failed write or sync, the log accepts no more writes (W10, W11).
 //! - Existing data is never modified. To replace an entry, another one with the same index is
 //!   appended (W1, W14).
@@ -107,6 +108,7 @@
 //! | `format1` | reading segments of the previous format |
 //! | `batch` | the contents of a record |
 //! | `index` | locating and reading entries |
+//! | `verify` | checking the entries that are read |
 //! | `segment` | preallocating files |
 //! | `ending` | renaming files from `.log` to `.seg` |
 //! | `gc` | garbage collection |
@@ -126,6 +128,7 @@ mod recovery;
 mod segment;
 #[cfg(test)]
 mod tests;
+mod verify;
 mod writer;
 
 pub use crate::ids::Lsn;

@@ -22,7 +22,9 @@ use crate::ids::{Identity, RegionId};
 
 use super::batch::{self, Changes};
 use super::error::{Damage, WalError};
-use super::format::{FORMAT, HeaderError, RECORD_HEADER_BYTES, Record, Records, SegmentHeader};
+use super::format::{
+    FORMAT, HeaderError, RECORD_HEADER_BYTES, Record, RecordStart, Records, SegmentHeader,
+};
 use super::format1::{self, Kind, Parts};
 use super::index::{GroupLog, LogIndex};
 use super::segment::{
@@ -88,7 +90,8 @@ impl Wal {
         if plan.replaces_last {
             segments.pop();
         }
-        let (index, mut recovered) = replay(&segments, &active, ending)?;
+        let (mut index, mut recovered) = replay(&segments, &active, ending)?;
+        index.ending = ending;
         drop(ahead);
         // The state machine comes next, and needs the memory.
         segments.iter().for_each(|found| found.view.release());
@@ -386,8 +389,8 @@ fn replay(
 pub(super) struct Replay {
     pub(super) index: LogIndex,
     pub(super) recovered: Recovered,
-    /// The changes of records, each with its segment and offset.
-    parts: Parts<(Changes, u64, usize)>,
+    /// The changes of records, each with its segment and start.
+    parts: Parts<(Changes, u64, RecordStart)>,
 }
 
 impl Replay {
@@ -419,15 +422,16 @@ impl Replay {
         let mut records = Records::new(content, header);
         while (records.offset() as u64) < end {
             let at = records.offset() as u64;
+            let start = RecordStart { offset: at as u32, chain: records.chain() };
             let corrupt = |reason| WalError::corrupt(name, at, reason);
             let record = records.next_record().map_err(corrupt)?;
             let changes = batch::decode(format1::payload(content, &record));
             let changes = changes.map_err(|error| corrupt(Damage::Undecodable(error)))?;
 
-            let part = (changes, header.segment, record.offset);
+            let part = (changes, header.segment, start);
             let complete = self.parts.add(Kind::of(content, &record), part).map_err(corrupt)?;
-            for (changes, segment, offset) in complete {
-                self.index.apply(&changes, segment, offset);
+            for (changes, segment, start) in complete {
+                self.index.apply(&changes, segment, start);
             }
             self.recovered.records += 1;
             self.recovered.bytes += record.bytes as u64;

@@ -11,7 +11,7 @@ use crate::ids::Identity;
 
 use super::batch::{self, Changes, GroupRecord};
 use super::error::WalError;
-use super::format::{EMPTY_RECORD_BYTES, SegmentEnd, SegmentHeader};
+use super::format::{EMPTY_RECORD_BYTES, RecordStart, SegmentEnd, SegmentHeader};
 use super::index::{LogIndex, LogReader};
 use super::segment::{Preparer, Spare, segment_name};
 use super::{Ending, Lsn, WalOptions};
@@ -129,7 +129,8 @@ impl Wal {
         }
 
         let Active { header, file, end } = &mut self.active;
-        let (lsn, offset) = (self.appended.next(), end.at);
+        let lsn = self.appended.next();
+        let start = RecordStart { offset: end.at as u32, chain: end.chain };
         let mut encode = |record: &mut [u8]| {
             batch::encode(groups, carry, &mut record[..len], &mut self.changes);
             end.seal_in_place(record, len, lsn, self.durable);
@@ -140,7 +141,7 @@ impl Wal {
         })?;
 
         self.appended = lsn;
-        self.index.write().apply(&self.changes, header.segment, offset);
+        self.index.write().apply(&self.changes, header.segment, start);
         self.stats.bytes += bytes;
         self.preparer.demand().note(bytes, self.active.room());
         Ok(bytes)
@@ -190,6 +191,8 @@ impl Wal {
         let segments = Vec::from_iter(self.index.read().segments.keys().copied());
         let renamed = self.preparer.rename_files(&segments);
         self.is_poisoned = renamed.is_err();
+        let ending = self.ending();
+        self.index.write().ending = ending;
         renamed
     }
 

@@ -222,7 +222,7 @@ impl LogIndex {
         }
     }
 
-    /// Checks that the change leaves no gap, and that terms don't decrease.
+    /// Checks that the change can be replayed: it leaves no gap, and terms don't decrease.
     pub(crate) fn check(&self, batch: &[GroupRecord<'_>]) -> Result<(), WalError> {
         let mut regions: Vec<RegionId> = batch.iter().map(|record| record.region).collect();
         regions.sort_unstable();
@@ -246,17 +246,31 @@ impl LogIndex {
             if let Some(bytes) = sizes.find(|bytes| *bytes > max) {
                 return Err(WalError::TooLarge { what: "an entry", bytes, max });
             }
+            let mut starts = record.reset.into_iter().chain(record.compact);
+            if let Some(at) = starts.find(|at| (at.term == 0) != (at.index == 0)) {
+                return refuse("terms and indexes begin at 1", at);
+            }
             let mut last = group.last();
             if let Some(run) = record.entries.runs().first() {
                 let at = LogId::new(run.term(), run.first());
-                if run.first() > last + 1 {
+                if at.term == 0 || at.index == 0 {
+                    return refuse("terms and indexes begin at 1", at);
+                }
+                if run.first() - 1 > last {
                     return refuse("entries don't follow the log", at);
                 }
                 // The new entries start here, and everything before that remains.
-                let meet = run.first().max(group.compacted.index + 1);
+                let meet = run.first().max(group.compacted.index.saturating_add(1));
                 let new = record.entries.get(meet).map(|entry| entry.id.term);
                 if new.is_some_and(|new| group.term(meet - 1).is_some_and(|old| old > new)) {
                     return refuse("terms fall", at);
+                }
+                // Entries that end before the start of the log add nothing, but still truncate it.
+                if new.is_none() {
+                    let commit = record.hard_state.unwrap_or_default().commit;
+                    if commit.max(group.hard_state.commit).min(last) > group.compacted.index {
+                        return refuse("entries before the log would drop committed ones", at);
+                    }
                 }
                 last = record.entries.last().map_or(last, |id| id.index).max(group.compacted.index);
             }
@@ -357,7 +371,7 @@ impl IndexedGroup {
         let old: Vec<Piece> = self.pieces[from..to].to_vec();
         let before = old.first().and_then(|old| old.cut(0..piece.first));
         let after = old.last().filter(|_| carry).and_then(|old| old.cut(piece.end()..Index::MAX));
-        let piece = piece.cut(self.compacted.index + 1..Index::MAX);
+        let piece = piece.cut(self.compacted.index.saturating_add(1)..Index::MAX);
         let new: Vec<Piece> = before.into_iter().chain(piece).chain(after).collect();
         for old in &old {
             add_live(segments, Some(old.segment.into()), -old.live_bytes());
@@ -376,7 +390,7 @@ impl IndexedGroup {
             && first.first <= at.index
         {
             add_live(segments, Some(first.segment.into()), -first.live_bytes());
-            match first.cut(at.index + 1..Index::MAX) {
+            match first.cut(at.index.saturating_add(1)..Index::MAX) {
                 None => self.dead += 1,
                 Some(kept) => {
                     add_live(segments, Some(kept.segment.into()), kept.live_bytes());

@@ -9,8 +9,33 @@
 //!     └── readers: slices of the map, found by an index of runs per group
 //! ```
 //!
+//! # Example
+//!
+//! ```
+//! use raft::{Entries, Entry, Run};
+//! use raftstore::identity::{ClusterId, Identity};
+//! use raftstore::wal::{GroupRecord, Wal, WalOptions};
+//! use raftstore::{RegionId, StoreId, disk::SimDisk};
+//!
+//! let disk = SimDisk::new(1).mount(); // or a `DirDisk`, for real files
+//! let identity = Identity { store: StoreId(1), cluster: ClusterId(1), generation: 1, reached: None };
+//! let (mut wal, recovered) = Wal::open(disk, &identity, WalOptions::default())?;
+//! assert!(recovered.groups.is_empty());
+//!
+//! let (term, index) = (1, 1);
+//! let entries = Entries::from(Run::new(term, index, [Entry::normal("hello".into())]).unwrap());
+//! wal.append(&[GroupRecord::new(RegionId::FIRST, &entries)])?;
+//! wal.sync()?; // from here on, the entry survives a crash
+//!
+//! assert_eq!(wal.reader().entries(RegionId::FIRST, 1..2, u64::MAX)?, entries);
+//! wal.close()?;
+//! # Ok::<(), raftstore::wal::WalError>(())
+//! ```
+//!
 //! # Guarantees
 //!
+//! - What the log has accepted and synced, it opens again. [`Wal::append`] refuses any other batch,
+//!   and the log stays usable.
 //! - Each batch is a single record, and is recovered either in full or not at all (W12).
 //! - Data is durable after [`Wal::sync`]. If it is damaged later, this is detected and reported
 //!   with the name of the file, and the rest of the log is never silently dropped (W4). Data that
@@ -18,6 +43,8 @@
 //!   so it's just as safe (P13).
 //! - The exception is damage to the last sync before a crash. No later record proves that it was
 //!   complete, so it looks like an incomplete write.
+//! - A deleted oldest segment looks like one that was collected. The log only notices if that leaves
+//!   a gap in a group's entries, so compare [`Recovered`] with your state, as a store does.
 //! - Each read checks its entries, and so does garbage collection before it copies any.
 //! - After a failed write or sync, the log accepts no more writes (W10, W11).
 //! - Existing data is never modified. To replace an entry, another one with the same index is

@@ -125,9 +125,19 @@ impl Wal {
             return Err(WalError::TooLarge { what: "a batch", bytes, max: BATCH_BYTES_MAX });
         }
         if bytes > self.active.room() {
-            self.roll(bytes)?;
+            self.roll(bytes + self.active.closing_bytes())?;
         }
+        self.write_here(groups, carry, len)
+    }
 
+    /// Writes a batch of `len` bytes that fits into the active segment.
+    fn write_here(
+        &mut self,
+        groups: &[GroupRecord<'_>],
+        carry: bool,
+        len: usize,
+    ) -> Result<u64, WalError> {
+        let bytes = self.active.end.padded(len) as u64;
         let Active { header, file, end } = &mut self.active;
         let lsn = self.appended.next();
         let start = RecordStart { offset: end.at as u32, chain: end.chain };
@@ -169,11 +179,13 @@ impl Wal {
     }
 
     /// Syncs the log and appends an empty record. Its watermark proves that the last batch was
-    /// durable, so if that gets damaged later, it won't go unnoticed.
+    /// durable, so if that gets damaged later, it won't go unnoticed. Appends leave room for
+    /// this record, so it needs no disk space.
     pub fn close(mut self) -> Result<(), WalError> {
         self.sync()?;
-        if EMPTY_RECORD_BYTES as u64 <= self.active.room() {
-            self.write(&[], false)?;
+        // Only recovery fills a segment completely, and the header's watermark covers its records.
+        if self.active.closing_bytes() <= self.active.unused_bytes() {
+            self.write_here(&[], false, batch::encoded_len(&[]))?;
             self.sync()?;
         }
         Ok(())
@@ -320,7 +332,16 @@ impl Active {
         Ok(active)
     }
 
+    /// Returns the space for batches, which leaves out that for the record of [`Wal::close`].
     pub(super) fn room(&self) -> u64 {
+        self.unused_bytes().saturating_sub(self.closing_bytes())
+    }
+
+    fn closing_bytes(&self) -> u64 {
+        self.end.padded(EMPTY_RECORD_BYTES) as u64
+    }
+
+    fn unused_bytes(&self) -> u64 {
         self.file.len() - self.end.at as u64
     }
 }

@@ -88,6 +88,11 @@ fn step(
         step.hard_state = Some(hard_state(term, 1 + rng.u64(..3), first));
     }
     let compacted = model.groups.get(&region).map_or(0, |group| group.compacted.index);
+    let commit = model.groups.get(&region).map_or(0, |group| group.hard_state.commit);
+    if first + count <= compacted + 1 && compacted < commit.min(last.index) {
+        // The log refuses to drop committed entries for some that end before its start.
+        step.entries = filled(term, compacted + 1, count, bytes);
+    }
     match rng.u8(..24) {
         0 => step = GroupUpdate { region, remove: true, ..GroupUpdate::default() },
         1 => {

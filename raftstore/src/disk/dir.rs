@@ -19,6 +19,7 @@ use super::direct::{self, DirectLog, WriteBuffer};
 use super::file_system::FileSystem;
 use super::held::{MirroredFile, MirroredLog};
 use super::holes::{self, CopiedLog};
+use super::lock::{DirLock, Role};
 use super::mapped::MappedLog;
 use super::mapping::{FileMap, Growing};
 use super::names::Names;
@@ -89,24 +90,21 @@ impl DirDisk {
         &self.path
     }
 
-    /// Locks the directory against stores, but not against other readers. If a store is using it,
-    /// this fails with [`LockError::Held`].
+    /// Locks the directory against stores, but not against other readers. If a store or a log is
+    /// using it, this fails with [`LockError::Held`].
     pub fn lock_to_read(&self) -> Result<Box<dyn Lock>, LockError> {
-        Ok(Box::new(self.lock_by(fs::File::try_lock_shared)?))
+        Ok(Box::new(self.lock_as(Role::Reader)?))
     }
 
-    /// Locks the directory itself, because a lock file could be deleted.
-    fn lock_by(
-        &self,
-        lock: impl FnOnce(&fs::File) -> Result<(), fs::TryLockError>,
-    ) -> Result<DirLock, LockError> {
-        let dir = fs::File::open(&self.path)?;
-        match lock(&dir) {
-            Ok(()) => Ok(DirLock(dir)),
+    fn lock_as(&self, role: Role) -> Result<DirLock, LockError> {
+        match DirLock::new(self.names.open_dir()?, role) {
+            Ok(lock) => Ok(lock),
             Err(fs::TryLockError::Error(error)) => Err(error.into()),
             Err(fs::TryLockError::WouldBlock) => {
                 let owner = fs::read_to_string(self.at(LOCK_FILE)).unwrap_or_default();
-                let owner = owner.lines().next().unwrap_or("another process").to_owned();
+                let unknown =
+                    if role == Role::Log { "another log or process" } else { "another process" };
+                let owner = owner.lines().next().unwrap_or(unknown).to_owned();
                 Err(LockError::Held { owner })
             }
         }
@@ -283,7 +281,7 @@ impl Disk for DirDisk {
 
     fn lock(&self, owner: &str) -> Result<Box<dyn Lock>, LockError> {
         super::moved::check_current(&self.path)?;
-        let lock = self.names.keep(self.lock_by(fs::File::try_lock)?);
+        let lock = self.names.keep(self.lock_as(Role::Store)?);
         // A directory is opened many times, but locked once by the store that relies on it.
         if let Some(weakness) = self.file_system.weakness() {
             log::warn!("{}: {weakness}", self.path.display());
@@ -296,6 +294,10 @@ impl Disk for DirDisk {
             Err(error) if !is_full(&error) => Err(error.into()),
             _ => Ok(lock),
         }
+    }
+
+    fn lock_log(&self) -> Result<Box<dyn Lock>, LockError> {
+        Ok(Box::new(self.lock_as(Role::Log)?))
     }
 }
 
@@ -334,19 +336,6 @@ impl LogFile for CachedLog {
     }
 }
 
-#[derive(Debug)]
-pub(super) struct DirLock(pub(super) fs::File);
-
-impl Lock for DirLock {}
-
-impl Drop for DirLock {
-    fn drop(&mut self) {
-        // It's not enough to close the file, because a child process that is just being spawned may
-        // hold a copy of the descriptor. We can't do anything about errors here.
-        let _ = self.0.unlock();
-    }
-}
-
 impl File for fs::File {
     fn len(&self) -> io::Result<u64> {
         Ok(self.metadata()?.len())
@@ -377,7 +366,7 @@ mod tests {
     fn dropping_a_lock_frees_the_directory_even_if_a_child_has_it_open() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let disk = DirDisk::open(dir.path(), Route::Written).expect("it is there");
-        let lock = disk.lock_by(fs::File::try_lock).expect("free");
+        let lock = disk.lock_as(Role::Store).expect("free");
         let inherited = Stdio::from(lock.0.try_clone().expect("a descriptor"));
         let mut child = Command::new("sleep").arg("60").stdin(inherited).spawn().expect("starts");
         let held = disk.lock("second");

@@ -31,6 +31,7 @@
 //! | `mapped`, `lookahead` | log files that are written through their mapping, and when they prepare pages |
 //! | `direct` | log files that bypass the page cache |
 //! | `mapping` | the mappings themselves |
+//! | `lock` | keeping other stores and logs out |
 //! | `holes` | files whose space was lost in a copy |
 //! | `names`, `held`, `moved` | restoring files that another program has deleted or moved |
 //! | [`sim`] | a simulated disk |
@@ -45,6 +46,8 @@ mod file_system;
 mod held;
 #[cfg(unix)]
 mod holes;
+#[cfg(unix)]
+mod lock;
 #[cfg(unix)]
 mod lookahead;
 #[cfg(unix)]
@@ -163,6 +166,12 @@ pub trait Disk: Send + Sync + fmt::Debug {
     /// Locks the directory until the result is dropped. Other processes get [`LockError::Held`],
     /// with `owner` as part of the message.
     fn lock(&self, owner: &str) -> Result<Box<dyn Lock>, LockError>;
+
+    /// Keeps any other [`Wal`](crate::wal::Wal) out until the result is dropped. This process may
+    /// also hold [`Disk::lock`]. The default locks nothing, so a wrapper must forward this call.
+    fn lock_log(&self) -> Result<Box<dyn Lock>, LockError> {
+        Ok(Box::new(NoLock))
+    }
 }
 
 /// Opens a real directory, and creates it if necessary.
@@ -182,6 +191,11 @@ pub(crate) fn owner(store: StoreId) -> String {
 
 /// Unlocks the directory when dropped.
 pub trait Lock: Send + Sync + fmt::Debug {}
+
+#[derive(Debug)]
+struct NoLock;
+
+impl Lock for NoLock {}
 
 #[derive(Debug, thiserror::Error)]
 pub enum LockError {

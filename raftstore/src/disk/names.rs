@@ -37,8 +37,9 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use rustix::fs::{AtFlags, Mode, OFlags, openat, renameat, statat};
 
-use super::dir::{DirLock, free_bytes};
+use super::dir::free_bytes;
 use super::held::{FileId, Held, Mirror, MirroredFile};
+use super::lock::{DirLock, Role};
 use super::{LOST_SUFFIX, Lock, moved, owner};
 
 /// For a file that has taken the place of one of ours.
@@ -320,6 +321,7 @@ impl Kept {
             create_marks(&dir, &lost)?;
             self.is_displaced |= path != self.path;
             self.path = path;
+            self.dir.move_log_to(&dir);
             self.previous = Some(mem::replace(&mut self.dir, dir));
         } else if !lost.is_empty() {
             create_marks(&self.dir, &lost)?;
@@ -350,8 +352,8 @@ impl Kept {
 
         owner::create_dir(path)?;
         let dir = fs::File::open(path)?;
-        dir.try_lock().map_err(|_| io::Error::other("another process has taken its place"))?;
-        Ok(DirLock(dir))
+        DirLock::new(dir, Role::Store)
+            .map_err(|_| io::Error::other("another process has taken its place"))
     }
 
     fn leave(&self, previous: &DirLock) {

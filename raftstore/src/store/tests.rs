@@ -902,6 +902,7 @@ fn a_store_that_lost_data_does_not_start() {
     let hard_state = Some(HardState { term: 1, vote: None, commit: 0 });
     let unknown = GroupRecord { hard_state, ..GroupRecord::new(RegionId(7), &entries) };
     wal.append(&[unknown]).expect("the disk works");
+    drop(wal);
     let error = open(disk).expect("refused");
     assert_eq!(error, "the log contains region 7, which is missing from the last checkpoint");
     cluster.finish();

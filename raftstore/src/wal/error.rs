@@ -36,6 +36,10 @@ pub enum WalError {
     Version { file: String, found: u32, known: u32 },
     #[error("{file} belongs to store {store} of cluster {cluster}")]
     Foreign { file: String, store: StoreId, cluster: ClusterId },
+    /// Another [`Wal`](super::Wal) is open there, or another process has locked the directory.
+    #[error("the log's directory is in use by {owner}")]
+    #[non_exhaustive]
+    InUse { owner: String },
     /// After an error in [`Wal::append`](super::Wal::append) or [`Wal::sync`](super::Wal::sync),
     /// nothing more can be written to the log.
     #[error("{}: {doing}: {source}", if file.is_empty() { "the data directory" } else { file })]

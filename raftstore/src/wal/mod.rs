@@ -46,6 +46,7 @@
 //! - A deleted oldest segment looks like one that was collected. The log only notices if that leaves
 //!   a gap in a group's entries, so compare [`Recovered`] with your state, as a store does.
 //! - Each read checks its entries, and so does garbage collection before it copies any.
+//! - A directory has one open log at a time. The lock ends with its [`Wal`], even if readers remain.
 //! - After a failed write or sync, the log accepts no more writes (W10, W11).
 //! - Existing data is never modified. To replace an entry, another one with the same index is
 //!   appended (W1, W14).

@@ -17,7 +17,7 @@ use std::thread::{Builder, JoinHandle};
 use bytes::Bytes;
 use parking_lot::RwLock;
 
-use crate::disk::{Disk, LOST_SUFFIX, LogView};
+use crate::disk::{Disk, LOST_SUFFIX, LockError, LogView};
 use crate::ids::{Identity, RegionId};
 
 use super::batch::{self, Changes};
@@ -60,12 +60,18 @@ impl Wal {
     ///   and the store must not be started.
     /// - [`WalError::Foreign`], [`WalError::Version`]: the log belongs to another store or has
     ///   an unsupported version.
+    /// - [`WalError::InUse`]: the log is already open. Nothing was changed.
     /// - [`WalError::Full`], [`WalError::Io`]: accessing the disk failed. No segment was changed.
     pub fn open(
         disk: Arc<dyn Disk>,
         identity: &Identity,
         options: WalOptions,
     ) -> Result<(Wal, Recovered), WalError> {
+        let lock = disk.lock_log().map_err(|error| match error {
+            LockError::Held { owner } => WalError::InUse { owner },
+            LockError::Io(error) => WalError::io("lock", "", error),
+        })?;
+
         let (names, ending) = settle_names(disk.as_ref(), identity)?;
         let mut segments = load(disk.as_ref(), identity, &names)?;
         // Begin with the last segment.
@@ -115,6 +121,7 @@ impl Wal {
             changes: Changes::default(),
             // Everything in the log was new at some point.
             credit: u64::MAX / 2,
+            _lock: lock,
         };
         Ok((wal, recovered))
     }

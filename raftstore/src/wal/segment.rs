@@ -136,6 +136,8 @@ pub(crate) struct Spares {
     is_new: bool,
     /// The last file to be prepared didn't fit, although the disk reported enough space.
     exceeds_quota: bool,
+    /// See [`Preparer::close`].
+    is_closed: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -227,6 +229,15 @@ impl Preparer {
         Ending::Seg.give(self.disk.as_ref(), &names)
     }
 
+    /// Ends all work on files, since they may soon belong to another log.
+    pub(super) fn close(&self) {
+        let mut spares = self.spares.lock();
+        spares.is_closed = true;
+        spares.give_up_beyond(0);
+        drop(spares);
+        drop(self.making.lock());
+    }
+
     /// Requests a file although it isn't due yet.
     pub(super) fn expect_growth(&self) {
         self.spares.lock().is_new = true;
@@ -276,6 +287,9 @@ impl Preparer {
     }
 
     fn make_missing(&self, is_due: bool, pause: &dyn Fn(u64)) -> Result<bool, WalError> {
+        if self.spares.lock().is_closed {
+            return Ok(false);
+        }
         let mut did = false;
         if self.spares.lock().reserve.is_none() {
             let bytes = self.reserve_usual();
@@ -290,7 +304,7 @@ impl Preparer {
         }
         {
             let mut spares = self.spares.lock();
-            if spares.ready.len() >= spares.wanted(is_due) {
+            if spares.is_closed || spares.ready.len() >= spares.wanted(is_due) {
                 return Ok(did);
             }
             spares.making = Making::Next;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use parking_lot::RwLock;
 
-use crate::disk::{Disk, LogFile};
+use crate::disk::{Disk, Lock, LogFile};
 use crate::ids::Identity;
 
 use super::batch::{self, Changes, GroupRecord};
@@ -38,6 +38,8 @@ pub struct Wal {
     pub(super) changes: Changes,
     /// The number of bytes that we may copy from old segments, see [`Wal::collect`].
     pub(super) credit: u64,
+    /// The last field, so that it is released after the active segment is closed.
+    pub(super) _lock: Box<dyn Lock>,
 }
 
 /// The size of the log, and some statistics since it was opened.
@@ -75,6 +77,12 @@ impl fmt::Debug for Wal {
             .field("durable", &self.durable)
             .field("is_poisoned", &self.is_poisoned)
             .finish_non_exhaustive()
+    }
+}
+
+impl Drop for Wal {
+    fn drop(&mut self) {
+        self.preparer.close();
     }
 }
 
@@ -219,7 +227,8 @@ impl Wal {
         &self.disk
     }
 
-    /// Returns a handle for creating files in advance, for any thread.
+    /// Returns a handle for creating files in advance, for any thread. It does nothing once the log
+    /// is dropped.
     #[must_use]
     pub fn preparer(&self) -> Preparer {
         self.preparer.clone()

@@ -305,6 +305,10 @@ impl Disk for Seam {
     fn lock(&self, owner: &str) -> Result<Box<dyn Lock>, LockError> {
         self.disk.lock(owner)
     }
+
+    fn lock_log(&self) -> Result<Box<dyn Lock>, LockError> {
+        self.disk.lock_log()
+    }
 }
 
 /// A log file that is being written.

@@ -88,6 +88,10 @@ impl Disk for Slow<Arc<dyn Disk>> {
     fn lock(&self, owner: &str) -> Result<Box<dyn Lock>, LockError> {
         self.inner.lock(owner)
     }
+
+    fn lock_log(&self) -> Result<Box<dyn Lock>, LockError> {
+        self.inner.lock_log()
+    }
 }
 
 impl File for Slow<Box<dyn File>> {

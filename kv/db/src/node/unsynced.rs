@@ -78,6 +78,10 @@ impl Disk for UnsyncedDisk {
     fn lock(&self, owner: &str) -> Result<Box<dyn Lock>, LockError> {
         self.0.lock(owner)
     }
+
+    fn lock_log(&self) -> Result<Box<dyn Lock>, LockError> {
+        self.0.lock_log()
+    }
 }
 
 #[derive(Debug)]

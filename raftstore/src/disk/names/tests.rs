@@ -48,6 +48,23 @@ fn assert_refused(disk: Arc<DirDisk>) {
 }
 
 #[test]
+fn the_lock_of_a_log_follows_its_store_and_outlasts_it() {
+    let scene = Scene::new(WriteRoute::Written);
+    drop(open_log(scene.outside("data")).expect("any disk of the process shares the lock"));
+    let wal = open_log(scene.disk.clone()).expect("opens");
+    scene.sh("mv data moved");
+    scene.disk.restore().expect("restores");
+    scene.outside("moved").lock_to_read().expect("it is no longer in use");
+
+    let data = scene.outside("data");
+    drop(scene.lock);
+    assert!(matches!(open_log(data.clone()), Err(WalError::InUse { .. })));
+    data.lock_to_read().expect_err("the log may change its files");
+    drop(wal);
+    data.lock_to_read().expect("free");
+}
+
+#[test]
 fn files_return_with_all_writes_however_they_lose_their_names() {
     let mishaps = [
         "rm data/*",
@@ -111,21 +128,22 @@ fn a_lost_file_can_be_used_before_the_next_check() {
 #[test]
 fn neither_a_half_restored_log_opens_nor_one_that_was_left_behind() {
     let scene = Scene::new(WriteRoute::default());
-    let _log = open_log(Arc::clone(&scene.disk)).expect("opens");
+    let log = open_log(Arc::clone(&scene.disk)).expect("opens");
 
     // The copy of the segment can't get its name, which must not hold up the next file.
     replace(&*scene.disk, "z", b"last").expect("there is room");
     scene.sh(&format!("cd data; rm z {0}; mkdir {0}", segment_name(1)));
     assert_eq!(scene.disk.restore().expect_err("blocked").kind(), ErrorKind::IsADirectory);
     assert_eq!(scene.content("z"), b"last");
-    scene.sh("rmdir data/wal-0*.log");
-    assert_refused(scene.outside("data"));
+    scene.sh("rmdir data/wal-0*.log; cp -R data half");
+    assert_refused(scene.outside("half"));
 
     scene.disk.restore().expect("there is room");
     scene.sh("mv data moved");
     scene.disk.restore().expect("there is room");
     let refusal = scene.outside("moved").lock("second").expect_err("outdated").to_string();
     assert!(refusal.contains(&format!("went on in {}.", scene.disk.path().display())), "{refusal}");
+    drop(log);
     open_log(scene.outside("data")).expect("it is whole");
 
     scene.sh("rm moved/OUTDATED");

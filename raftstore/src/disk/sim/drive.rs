@@ -56,6 +56,7 @@ pub(super) struct Drive {
     /// The capacity doesn't show in the free space.
     pub(super) is_quota: bool,
     pub(super) owner: Option<String>,
+    pub(super) is_log_locked: bool,
     /// Whether log files bypass the page cache.
     pub(super) is_direct: bool,
     pub(super) moments: Option<Vec<Moment>>,
@@ -78,6 +79,7 @@ impl Drive {
             capacity: None,
             is_quota: false,
             owner: None,
+            is_log_locked: false,
             is_direct: false,
             moments: None,
         }
@@ -86,7 +88,7 @@ impl Drive {
     /// Copies the disk, so that the two share nothing.
     pub(super) fn fork(&mut self) -> SimDisk {
         let moments = self.moments.take();
-        let copy = self.clone();
+        let copy = Drive { is_log_locked: false, ..self.clone() };
         self.moments = moments;
         SimDisk { state: Arc::new(Mutex::new(copy)) }
     }
@@ -229,6 +231,7 @@ impl Drive {
     pub(super) fn unmount(&mut self) {
         self.epoch += 1;
         self.owner = None;
+        self.is_log_locked = false;
         self.powerless = false;
         self.sync_failed = false;
         let live = [&self.names, &self.synced_names];

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::drive::{ALL, Inode, NameChange, is_readable};
+use super::drive::{ALL, Drive, Inode, NameChange, is_readable};
 use super::{Operation, SimDisk};
 use crate::disk::{Disk, File, Lock, LockError, LogFile, LogView, SECTOR_BYTES};
 
@@ -142,12 +142,22 @@ impl Disk for Mounted {
             return Err(LockError::Held { owner });
         }
         state.owner = Some(owner.to_owned());
-        Ok(Box::new(SimLock(self.clone())))
+        Ok(Box::new(SimLock(self.clone(), |drive| drive.owner = None)))
+    }
+
+    fn lock_log(&self) -> Result<Box<dyn Lock>, LockError> {
+        let mut state = self.disk.state.lock();
+        state.check(self.epoch)?;
+        if std::mem::replace(&mut state.is_log_locked, true) {
+            return Err(LockError::Held { owner: "another log".to_owned() });
+        }
+        Ok(Box::new(SimLock(self.clone(), |drive| drive.is_log_locked = false)))
     }
 }
 
+/// A lock, with the function that releases it.
 #[derive(Debug)]
-struct SimLock(Mounted);
+struct SimLock(Mounted, fn(&mut Drive));
 
 impl Lock for SimLock {}
 
@@ -155,7 +165,7 @@ impl Drop for SimLock {
     fn drop(&mut self) {
         let mut state = self.0.disk.state.lock();
         if state.epoch == self.0.epoch {
-            state.owner = None;
+            self.1(&mut state);
         }
     }
 }

@@ -230,9 +230,11 @@ impl Disk for DirDisk {
             return Ok(Arc::new(CopiedLog::new(&file)?));
         }
 
-        let map = FileMap::new(&file)?;
-        map.fix(u64::MAX);
-        Ok(Arc::new(map))
+        Ok(match FileMap::whole(&file)? {
+            Some(map) => Arc::new(map),
+            // Its writer would change the bytes that a mapping lends.
+            None => Arc::new(CopiedLog::new(&file)?),
+        })
     }
 
     fn free_bytes(&self) -> u64 {

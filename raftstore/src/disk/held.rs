@@ -21,7 +21,7 @@ const PIECE_BYTES: usize = 256 << 10;
 static COUNT: AtomicU64 = AtomicU64::new(0);
 
 /// What tells a file from another one with the same name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct FileId {
     pub(super) device: u64,
     inode: u64,

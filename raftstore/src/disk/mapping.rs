@@ -2,9 +2,14 @@
 //!
 //! Safety relies on each file having a single owner, which writes it sequentially. Everything
 //! before `fixed` is complete and will never change again, and we only hand out bytes from that
-//! part. The lock on the directory keeps other processes from modifying the file.
+//! part. [`MAPPED`] extends this to the whole process: a file that is mapped gets no new writer, and
+//! a file that has a writer gets no further mapping.
+//!
+//! Nothing here can prevent a raw write to the file, whether through [`super::File`], `std::fs` or
+//! another process. The lock on the directory keeps other stores out, but only while it is held.
 #![allow(unsafe_code)]
 
+use std::collections::BTreeMap;
 use std::ffi::c_int;
 use std::fs::File;
 use std::io;
@@ -14,13 +19,24 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use memmap2::{Advice, MmapOptions, MmapRaw, UncheckedAdvice};
+use parking_lot::Mutex;
 use rustix::io::Errno;
 
 use super::LogView;
+use super::held::FileId;
 use crate::platform;
 
 /// The kernel may ignore the part of a request to read ahead that exceeds this.
 const REQUEST_BYTES: usize = 128 << 10;
+
+/// The files that this process has mapped. A mapping keeps its file's id from being reused.
+static MAPPED: Mutex<BTreeMap<FileId, Users>> = Mutex::new(BTreeMap::new());
+
+#[derive(Default)]
+struct Users {
+    mappings: usize,
+    has_writer: bool,
+}
 
 /// A memory-mapped file, shared between all clones.
 #[derive(Clone, Debug)]
@@ -28,11 +44,23 @@ pub(super) struct FileMap(Arc<Mapping>);
 
 #[derive(Debug)]
 struct Mapping {
+    id: FileId,
     map: MmapRaw,
     /// The data before this position won't change anymore.
     fixed: AtomicUsize,
     /// See [`Growing`].
     is_growing: AtomicBool,
+}
+
+impl Drop for Mapping {
+    fn drop(&mut self) {
+        let mut mapped = MAPPED.lock();
+        let users = mapped.get_mut(&self.id).expect("each mapping is counted");
+        users.mappings -= 1;
+        if users.mappings == 0 {
+            mapped.remove(&self.id);
+        }
+    }
 }
 
 /// Borrowed bytes. These keep the file mapped.
@@ -45,18 +73,38 @@ impl AsRef<[u8]> for LentBytes {
     fn as_ref(&self) -> &[u8] {
         // SAFETY: `FileMap::bytes` checked that the range is within the map.
         let start = unsafe { self.mapping.map.as_ptr().add(self.range.start) };
-        // SAFETY: the range is before `fixed`, so its bytes are in place and never change (see the
-        // module); `mapping` keeps them mapped for as long as `self` lives.
+        // SAFETY: the range is before `fixed`, so its writer is done with it, and `MAPPED` admits no
+        // other. Raw writes to the file are up to the program and its operator (see the module).
+        // `mapping` keeps the bytes mapped for as long as `self` lives.
         unsafe { std::slice::from_raw_parts(start, self.range.len()) }
     }
 }
 
 impl FileMap {
-    /// The file must already have its final size.
+    /// Maps a file for its writer, unless it is already mapped. It must have its final size.
     pub(super) fn new(file: &File) -> io::Result<FileMap> {
+        let why = "the file still has a writer, a view or borrowed bytes";
+        FileMap::admit(file, true)?.ok_or_else(|| io::Error::new(io::ErrorKind::ResourceBusy, why))
+    }
+
+    /// Maps a file for reading all of it, or returns `None` if it has a writer.
+    pub(super) fn whole(file: &File) -> io::Result<Option<FileMap>> {
+        Ok(FileMap::admit(file, false)?.inspect(|map| map.fix(u64::MAX)))
+    }
+
+    fn admit(file: &File, is_writer: bool) -> io::Result<Option<FileMap>> {
         let map = MmapOptions::new().map_raw_read_only(file).map_err(explain)?;
+        let id = FileId::of(&file.metadata()?);
+
+        let mut mapped = MAPPED.lock();
+        let users = mapped.entry(id).or_default();
+        if users.has_writer || (is_writer && users.mappings > 0) {
+            return Ok(None);
+        }
+        *users = Users { mappings: users.mappings + 1, has_writer: is_writer };
+
         let (fixed, is_growing) = Default::default();
-        Ok(FileMap(Arc::new(Mapping { map, fixed, is_growing })))
+        Ok(Some(FileMap(Arc::new(Mapping { id, map, fixed, is_growing }))))
     }
 
     /// Marks the file as being appended to, until the result is dropped.
@@ -110,7 +158,7 @@ impl LogView for FileMap {
     }
 
     fn is_lent(&self) -> bool {
-        Arc::strong_count(&self.0) > 1
+        Arc::strong_count(&self.0) > 1 || MAPPED.lock()[&self.0.id].mappings > 1
     }
 }
 
@@ -122,6 +170,7 @@ pub(super) struct Growing(FileMap);
 impl Drop for Growing {
     fn drop(&mut self) {
         let FileMap(mapping) = &self.0;
+        MAPPED.lock().entry(mapping.id).and_modify(|users| users.has_writer = false);
         // If this fails, reading only takes longer.
         if mapping.map.advise(Advice::Normal).is_ok() {
             mapping.is_growing.store(false, Ordering::Relaxed);
@@ -169,7 +218,7 @@ impl AppendMap {
         // SAFETY: the assertion keeps `end` within the map.
         let start = unsafe { self.writable.as_mut_ptr().add(end) };
         // SAFETY: the range is within the map, and `&mut self` excludes other writers. It starts at
-        // `fixed`, so no reader has any of these bytes.
+        // `fixed`, and `MAPPED` admits no other mapping, so no reader has any of these bytes.
         encode(unsafe { std::slice::from_raw_parts_mut(start, len) });
         self.readable.fix((end + len) as u64);
     }

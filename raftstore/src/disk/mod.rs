@@ -124,10 +124,12 @@ pub trait Disk: Send + Sync + fmt::Debug {
         Ok(())
     }
 
-    /// Opens a log file for writing from the beginning.
+    /// Opens a log file for writing from the beginning. A real disk refuses with `ResourceBusy` while
+    /// the file has another writer, a view or borrowed bytes. [`Disk::create_log`] can still replace
+    /// it, since those keep the old file.
     fn append_log(&self, name: &str) -> io::Result<Box<dyn LogFile>>;
 
-    /// Opens a log file that will no longer be written.
+    /// Opens a log file that will no longer be written. If it still has a writer, the view is a copy.
     fn view_log(&self, name: &str) -> io::Result<Arc<dyn LogView>>;
 
     /// Renames a file, atomically replacing any existing one.
@@ -274,7 +276,8 @@ pub trait LogView: Send + Sync + fmt::Debug {
     fn len(&self) -> u64;
 
     /// Returns the data in this range, or `None` if it isn't all there. It remains valid even if
-    /// the file is deleted.
+    /// the file is deleted. No [`LogFile`] of this process changes it, but a raw write to the file
+    /// would, such as one through [`Disk::open`] or from another process.
     fn bytes(&self, range: Range<u64>) -> Option<Bytes>;
 
     /// Returns the data from `offset` on, or `None` if there isn't any. This is at least the rest

@@ -50,6 +50,9 @@
 //! - After a failed write or sync, the log accepts no more writes (W10, W11).
 //! - Existing data is never modified. To replace an entry, another one with the same index is
 //!   appended (W1, W14).
+//! - Entries that were read borrow from their file, and no log of this process reuses it while they
+//!   exist. A raw write to the file does change them, even after their check. So may a log in
+//!   another process, once this one is closed.
 //!
 //! # Incomplete writes and damaged files
 //!

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use parking_lot::RwLock;
 
-use crate::disk::{Disk, Lock, LogFile};
+use crate::disk::{Disk, Lock, LogFile, is_full};
 use crate::ids::Identity;
 
 use super::batch::{self, Changes, GroupRecord};
@@ -328,7 +328,17 @@ impl Active {
         let header = SegmentHeader { recycled: spare.used, ..header };
         let name = &ending.on(&spare.name);
         let io = |doing| move |error| WalError::io(doing, name, error);
-        let mut file = disk.append_log(name).map_err(io("open"))?;
+        let opened = disk.append_log(name).or_else(|error| match error.kind() {
+            // The spare file's old contents are still being read, so a new file takes its name.
+            io::ErrorKind::ResourceBusy => {
+                disk.create_log(name, spare.bytes, &|_| true).and_then(|_| disk.append_log(name))
+            }
+            _ => Err(error),
+        });
+        let mut file = opened.map_err(|error| match is_full(&error) {
+            true => WalError::Full { bytes: spare.bytes },
+            false => io("open")(error),
+        })?;
         let mut start = header.encode().to_vec();
         start.resize(header.first_offset(), 0);
         file.append(&start).map_err(io("write header"))?;

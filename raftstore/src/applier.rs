@@ -452,6 +452,13 @@ impl<M: Machine> Applier<M> {
         self.regions.get(&region).map(|state| state.applied)
     }
 
+    /// Saves the state, unless the machine has halted and may have applied half of an entry.
+    pub(crate) fn save_now(&mut self) {
+        if !self.is_halted {
+            self.machine.save_now();
+        }
+    }
+
     /// Fails all pending reads and commands on shutdown.
     pub fn shut_down(&mut self) {
         self.held = 0;

@@ -113,7 +113,7 @@
 //!         reports.into_iter().for_each(|report| store.applied(report));
 //!     }
 //!     while wal.collect()? {} // drops segments that no group needs
-//!     Ok(())
+//!     store.log_damage().map_or(Ok(()), Err) // on damage, save the state and stop
 //! }
 //! ```
 //!

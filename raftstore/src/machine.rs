@@ -335,6 +335,10 @@ pub trait Machine: Send + 'static {
     /// Asks for a checkpoint, because the store is waiting for a [`ReplicaChange::Unpin`].
     fn save_soon(&mut self) {}
 
+    /// Writes a checkpoint of all applied entries, and waits for it. The store is ending because its
+    /// log is damaged, so they can't be applied again. This may follow [`Machine::shut_down`].
+    fn save_now(&mut self) {}
+
     /// All waiting clients must receive an [`Unknown`].
     fn shut_down(&mut self);
 }

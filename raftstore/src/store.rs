@@ -60,7 +60,7 @@ use crate::machine::{Callback, Halt, LocalRead, Machine, Refusal, Unknown};
 use crate::region::{Epoch, RegionId, StoreId};
 use crate::snapshot::{Received, SnapshotId};
 use crate::storage::LogRead;
-use crate::wal::{LogReader, LogRoom};
+use crate::wal::{LogReader, LogRoom, WalError};
 
 use check_queue::CheckQueue;
 pub use config::StoreConfig;
@@ -538,6 +538,13 @@ impl<M: Machine> Store<M> {
     #[must_use]
     pub fn halted(&self) -> Option<&Halt> {
         self.halted.as_ref()
+    }
+
+    /// Returns the damage that a read has found in the log, if any. The store must then be stopped,
+    /// or it would hold up each follower that needs those entries.
+    #[must_use]
+    pub fn log_damage(&self) -> Option<WalError> {
+        self.lifecycle.reader.damage()
     }
 
     /// Returns the number of pending commands and reads, as of the last [`Store::ready`].

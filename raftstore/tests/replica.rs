@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
+use std::os::unix::fs::FileExt;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, mpsc};
@@ -10,6 +11,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use raft::Body;
+use raftstore::disk::{DirDisk, WriteRoute};
+use raftstore::state::{StateMachine, StateOptions};
 use raftstore::transport::Packet;
 use raftstore::transport::local::Network;
 use raftstore::{Replica, ReplicaBuilder, ReplicaError, State};
@@ -289,6 +292,37 @@ fn the_last_store_reads_its_data_also_after_a_restart() {
 
     drop(one);
     assert_eq!(site.open::<0>(1, 3).read_stale(|it| it.words.len()), Ok(1));
+}
+
+#[test]
+fn a_store_that_finds_its_log_damaged_saves_its_state_and_leaves_the_work_to_the_others() {
+    let site = Site::new();
+    let [one, two, three] = site.upgraded();
+    let (dir, name) = (site.dir.path().join("1"), "wal-0000000001.seg");
+    until(|| dir.join(name).exists());
+    drop(three);
+    until(|| one.propose("balance=1000").is_ok());
+    drop(two);
+
+    let segment = std::fs::File::options().read(true).write(true).open(dir.join(name));
+    let (segment, mut start) = (segment.expect("opens"), vec![0; 1 << 20]);
+    segment.read_exact_at(&mut start, 0).expect("reads");
+    for (at, _) in start.windows(12).enumerate().filter(|(_, it)| it == b"balance=1000") {
+        segment.write_all_at(b"9", at as u64 + 8).expect("writes");
+    }
+
+    // Only the first store can lead now, and it has to send that entry.
+    let three = site.open::<1>(3, 3);
+    until(|| one.read_stale(|_| ()).is_err());
+    fails(one.wait(), name);
+    fails(site.store::<1>(1).resume(), name);
+
+    let disk = Arc::new(DirDisk::open_with(dir, WriteRoute::default()).expect("opens"));
+    let saved = StateMachine::<Words<1>>::open(disk, None, StateOptions::default());
+    assert!(saved.expect("loads").view().state.words.contains("balance=1000"));
+
+    let _two = site.open::<1>(2, 3);
+    until(|| three.read(|it| it.words.contains("balance=1000")) == Ok(true));
 }
 
 #[test]

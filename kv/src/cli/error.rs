@@ -132,13 +132,21 @@ fn hint(error: &KvStartError) -> String {
             ". The directory and its files must belong to the store's user; `chown -R` gives them to it"
                 .to_owned()
         }
-        KvStartError::Log { .. } | KvStartError::Checkpoint { .. } if error.is_damage() => format!(
-            ". If no other store has the data, `raftkv recover DIR --backup FILE --accept-loss` saves \
-             what is intact. If you can't restore the files, {REPLACE}"
-        ),
+        KvStartError::Log { .. } | KvStartError::Checkpoint { .. } if error.is_damage() => damage_hint(),
         error if error.is_damage() => format!(". If you can't restore the files, {REPLACE}"),
         _ => String::new(),
     }
+}
+
+fn damage_hint() -> String {
+    format!(
+        ". If no other store has the data, `raftkv recover DIR --backup FILE --accept-loss` saves \
+         what is intact. If you can't restore the files, {REPLACE}"
+    )
+}
+
+fn is_log_damaged(error: &NodeError) -> bool {
+    matches!(error, NodeError::Log(why) if matches!(**why, WalError::Corrupt { .. }))
 }
 
 const SAVE: &str = ". Disable its service, and move the directory aside. To save its data, run `raftkv recover \
@@ -155,6 +163,7 @@ fn way_back(error: &NodeError) -> String {
         NodeError::Forgotten(_) => {
             "If you still have its latest data directory, put it back. Otherwise, "
         }
+        _ if is_log_damaged(error) => return damage_hint(),
         _ => return String::new(),
     };
     format!(
@@ -171,6 +180,7 @@ impl RunError {
             RunError::Start { source } if source.is_damage() => 3,
             RunError::Failed { source: NodeError::Forgotten(Forgotten::TooOld { .. }), .. } => 2,
             RunError::Failed { source: NodeError::Forgotten(_), .. } => 3,
+            RunError::Failed { source, .. } if is_log_damaged(source) => 3,
             RunError::Restore(error) if error.is_damage() => 3,
             RunError::Bench(error) => error.exit_code(),
             _ if self.is_permanent() => 2,

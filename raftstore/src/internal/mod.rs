@@ -5,6 +5,7 @@ pub mod versions;
 pub use crate::identity::offline::{given_up, is_foreign, is_old_copy, is_wiped};
 pub use crate::node::election::elect_first;
 pub use crate::node::input::Urgency;
+pub use crate::node::lifecycle::save_if_damaged;
 pub use crate::node::loop_state::LoopState;
 pub use crate::node::loop_state::work::{SyncedWork, Work, room_after};
 pub use crate::wal::inspect::{log_before_damage, log_end};

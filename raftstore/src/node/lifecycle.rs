@@ -21,7 +21,7 @@ use crate::machine::{Machine, Refusal};
 use crate::mailbox::{Queue, Woken};
 use crate::store::Store;
 use crate::task::StoreThread;
-use crate::wal::Wal;
+use crate::wal::{Wal, WalError};
 
 /// How many periods a stop waits for a program that keeps deleting files.
 const RESTORE_RETRIES: usize = 40;
@@ -122,6 +122,7 @@ fn end<M: Machine>(shared: Arc<Shared<M>>, writer: Worker<()>, node: &NodeInner<
     drop(writer);
     let Shared { raft, wal } = Arc::into_inner(shared).expect("the loop's thread has ended");
     let (ReadyLoop { workers, mut state, .. }, mut wal) = (raft.into_inner(), wal.into_inner());
+    let applier = Arc::clone(&workers.applier);
     drop(workers);
     node.inbox.close();
     let mut rest = Vec::new();
@@ -132,13 +133,37 @@ fn end<M: Machine>(shared: Arc<Shared<M>>, writer: Worker<()>, node: &NodeInner<
             input => input.refuse(Refusal::ShuttingDown),
         }
     }
+    let outcome = outcome.and_then(|()| {
+        let mut log = LogWriter { wal: &mut wal, node, running: &running };
+        let mut work = state.last_work();
+        log.append(&mut work)?;
+        log.clean_up(&mut work)?;
+        let _unreported = log.sync(work)?;
+        Ok(())
+    });
+
+    // After a panic, the state may lack a part of an entry.
+    let intact = applier.0.lock().map_or(Ok(()), |mut it| save_if_damaged(&mut wal, &mut it));
     outcome?;
-    let mut log = LogWriter { wal: &mut wal, node, running: &running };
-    let mut work = state.last_work();
-    log.append(&mut work)?;
-    log.clean_up(&mut work)?;
-    let _unreported = log.sync(work)?;
+    intact?;
     wal.close().map_err(NodeError::from)
+}
+
+/// Fails if a read has found the log damaged, but first saves what the store has applied, since
+/// only its memory still has all of that. The store must then end.
+pub fn save_if_damaged<M: Machine>(
+    wal: &mut Wal,
+    applier: &mut Applier<M>,
+) -> Result<(), WalError> {
+    let Some(damage) = wal.reader().damage() else { return Ok(()) };
+    log::error!("{damage}. The store saves its state, and stops");
+
+    // Otherwise, the next start could take a damaged last record for a torn write.
+    if let Err(error) = wal.mark_end() {
+        log::warn!("could not close the log: {error}");
+    }
+    applier.save_now();
+    Err(damage)
 }
 
 /// Restores lost files for the last time, since deleted ones end with the lock on the directory.

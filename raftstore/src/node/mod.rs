@@ -37,7 +37,8 @@
 //! **Errors.** The store stops after a failed log write, an entry that can't be applied, or a
 //! panic (see [`NodeHandle::wait`] for the error). From then on, it acknowledges no more
 //! commands, and tells pending clients that the outcome is unknown. In particular, it never
-//! retries a failed sync (W10).
+//! retries a failed sync (W10). It also stops if a read finds its log damaged, after
+//! [`Machine::save_now`].
 //!
 //! **Shutdown.** [`NodeHandle::shutdown`] transfers leadership, gives pending commands some time to
 //! complete, and refuses forwarded requests until the other stores have turned to the next leader.
@@ -53,7 +54,7 @@ mod handle;
 mod host;
 pub(crate) mod input;
 mod leaders;
-mod lifecycle;
+pub(crate) mod lifecycle;
 mod log_writer;
 pub(crate) mod loop_state;
 pub mod metrics;

@@ -218,7 +218,8 @@ impl<M: Machine> ReadyLoop<M> {
             self.state.request_cleanup();
         }
         self.monitor.after_tick(&mut self.store, disk_change);
-        self.state.reason_to_end(&self.store).map_or(Ok(()), |how| Err(how.into()))
+        self.state.reason_to_end(&self.store).map_or(Ok(()), Err)?;
+        self.store.log_damage().map_or(Ok(()), |damage| Err(damage.into()))
     }
 
     fn step_one(&mut self, (input, sample): Arrival<M>) -> NodeResult {

@@ -520,6 +520,17 @@ impl<S: State> Machine for StateMachine<S> {
         }
     }
 
+    fn save_now(&mut self) {
+        self.settle(true);
+        if self.broken.is_none() && self.halted.is_none() && self.now.last.index > self.durable {
+            self.save();
+            self.settle(true);
+        }
+        if let Some(why) = &self.broken {
+            log::error!("could not save the state: {why}");
+        }
+    }
+
     fn durable(&self, _: RegionId) -> Index {
         self.durable
     }

@@ -190,6 +190,11 @@ impl Wal {
     /// durable, so if that gets damaged later, it won't go unnoticed. Appends leave room for
     /// this record, so it needs no disk space.
     pub fn close(mut self) -> Result<(), WalError> {
+        self.mark_end()
+    }
+
+    /// Does the work of [`Wal::close`]. No batch may follow.
+    pub(crate) fn mark_end(&mut self) -> Result<(), WalError> {
         self.sync()?;
         // Only recovery fills a segment completely, and the header's watermark covers its records.
         if self.active.closing_bytes() <= self.active.unused_bytes() {

@@ -546,6 +546,14 @@ impl Machine for KvMachine {
         }
     }
 
+    fn save_now(&mut self) {
+        if let (Some(keeper), None, None) = (&mut self.keeper, &self.broken, &self.halted)
+            && let Err(error) = keeper.save_now(&self.engine)
+        {
+            log::error!("{error}");
+        }
+    }
+
     fn durable(&self, region: RegionId) -> Index {
         self.keeper.as_ref().map_or(0, |keeper| keeper.durable(region))
     }

@@ -429,6 +429,14 @@ impl Keeper {
         self.settle(true)
     }
 
+    /// Writes a checkpoint of the present data at full speed, and waits for it.
+    pub(crate) fn save_now(&mut self, engine: &MemEngine) -> Result<(), WriteError> {
+        self.break_off()?;
+        self.begin(engine);
+        self.schedule.hurry();
+        self.settle(true)
+    }
+
     /// Aborts the current checkpoint, and waits for its thread.
     pub(crate) fn stop(&mut self) {
         if let Err(error) = self.break_off() {

@@ -95,6 +95,30 @@ fn log_files_on_every_disk() {
     }
 }
 
+#[test]
+fn no_log_file_changes_lent_bytes() {
+    for (dir, disk) in disks() {
+        let lend = || disk.view_log("log").expect("opens").bytes(0..4).expect("reads");
+        let is_busy =
+            || disk.append_log("log").is_err_and(|it| it.kind() == io::ErrorKind::ResourceBusy);
+        disk.create_log("log", 8192, &|_| true).expect("creates");
+        let mut log = disk.append_log("log").expect("opens");
+        assert_eq!(is_busy(), dir.is_some(), "a simulated disk lends copies");
+
+        let before = lend();
+        log.append(&[1; 4096]).and_then(|()| log.sync()).expect("appends");
+        drop(log);
+        let after = lend();
+        assert_eq!(is_busy(), dir.is_some());
+
+        disk.create_log("log", 8192, &|_| true).expect("replaces");
+        drop(lend());
+        let mut log = disk.append_log("log").expect("opens");
+        log.append(&[2; 4096]).and_then(|()| log.sync()).expect("appends");
+        assert_eq!([before, after].concat(), [0, 0, 0, 0, 1, 1, 1, 1]);
+    }
+}
+
 /// The number of kilobytes of a file that are in memory.
 #[cfg(target_os = "linux")]
 fn resident(path: &std::path::Path) -> u64 {

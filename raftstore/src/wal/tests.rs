@@ -1,6 +1,8 @@
 //! Tests of the log's guarantees. See `tests/src/crashes` for crashes and errors at
 //! every possible point.
 
+mod guards;
+mod seeded;
 mod spares;
 
 use std::cell::{Cell, RefCell};

@@ -29,7 +29,8 @@
 //! - the size of each log is within its limits;
 //! - all of this still holds after a power failure of the entire cluster;
 //! - a store with a damaged disk either recovers all data, or refuses to start and names the
-//!   damaged file ([`crate::sim::world::faults`]).
+//!   damaged file. If it finds the damage while it runs, it saves its state and stops
+//!   ([`crate::sim::world::faults`]).
 //!
 //! Half of the seeds with regions have ordinary trouble in place of the chaos, and also check that
 //! the cluster serves meanwhile ([`is_trouble_seed`]). Those from 2^40 on lose a majority for good.

@@ -318,8 +318,9 @@ fn kind_with(seed: u64, cuts: &Cuts) -> Option<String> {
 }
 
 /// All kinds of faults, each of which must occur.
-const KINDS: [&str; 40] = [
+const KINDS: [&str; 41] = [
     "bit flipped at rest",
+    "bit flipped while running",
     "campaign",
     "clock jumped",
     "clogged link",
@@ -439,6 +440,9 @@ impl Total {
             "store stopped gracefully" => seeds / 50,
             "snapshot broken off" | "disk mended" | "start refused over damage" => seeds / 50,
             "bit flipped at rest" | "sector unreadable" => seeds / 50,
+            "bit flipped while running" => seeds / 50,
+            // Few of those bits are read before a restart, so this has a test of its own.
+            "store stopped over damage" => 0,
             "write gone astray" | "write lost by the drive" => seeds / 50,
             _ => seeds / 5,
         }

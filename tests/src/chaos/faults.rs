@@ -94,6 +94,8 @@ pub(super) struct Chaos {
     rng: fastrand::Rng,
     /// Chooses between the varieties of a fault, without changing which faults follow.
     varieties: fastrand::Rng,
+    /// For bits that flip in running stores.
+    flips: fastrand::Rng,
     is_rough: bool,
     is_slow: bool,
     pub(super) injected: Injected,
@@ -113,6 +115,7 @@ impl Chaos {
     pub(super) fn new(faults: FaultPlan, cuts: Cuts, seed: u64) -> Chaos {
         Chaos {
             faults,
+            flips: fastrand::Rng::with_seed(seed.rotate_left(8)),
             rng: fastrand::Rng::with_seed(seed),
             varieties: fastrand::Rng::with_seed(!seed),
             is_rough: false,
@@ -155,6 +158,7 @@ impl Chaos {
     pub(super) fn act(&mut self, sim: &mut SimCluster) {
         self.go_on_joining(sim);
         self.strain(sim);
+        self.flip_bit(sim);
         self.change_regions(sim);
         if let Some((store, left)) = self.flapping.take() {
             return self.bounce(sim, store, left);
@@ -219,6 +223,19 @@ impl Chaos {
             && let Some(name) = plan.inject(fault, sim, &mut rng)
         {
             self.count(name, sim.now());
+        }
+    }
+
+    /// Sometimes damages a file of a running store. All such stores together are a minority.
+    fn flip_bit(&mut self, sim: &mut SimCluster) {
+        let mut rng = self.flips.fork();
+        let Some(&store) = rng.choice(&self.faults.may_rot) else { return };
+        if self.faults.has_flips
+            && rng.bool()
+            && self.keeps_next()
+            && sim.world_mut().flip_bit(store, &mut rng)
+        {
+            self.count("bit flipped while running", sim.now());
         }
     }
 
@@ -507,6 +524,8 @@ pub struct FaultPlan {
     /// These stores may get a damaged disk. Together with stopped stores, they must be a minority,
     /// or committed entries could be lost.
     pub may_rot: Vec<StoreId>,
+    /// Whether bits also flip on their disks while they run.
+    has_flips: bool,
     /// Whether the number of voters may change. Stores that are lost for good rule this out,
     /// because they could be a majority of fewer voters.
     may_resize: bool,
@@ -579,6 +598,7 @@ impl ChaosPlan {
         // A separate generator, because existing seeds must not change.
         let mut more = fastrand::Rng::with_seed(!seed);
         rot(&mut faults, &mut more, &all[dead..dead.max((all.len() - 1) / 2)]);
+        faults.has_flips = fastrand::Rng::with_seed(seed.rotate_left(8)).u8(..3) == 0;
         faults[FaultKind::Flap] = if more.bool() { more.u32(1..=3) } else { 0 };
         let held_up = more.bool().then(|| (more.u8(1..30), ms(more.u64(5..800))));
         faults[FaultKind::Deafen] = if more.bool() { more.u32(1..=3) } else { 0 };

@@ -20,7 +20,7 @@ use raftstore::applier::{Applier, Task};
 use raftstore::disk::sim::{Crash, Fate};
 use raftstore::disk::{Disk, SimDisk};
 use raftstore::identity::{Claim, ClusterId, IDENTITY_FILE, IdentityError, Settings, StoreFile};
-use raftstore::internal::{LoopState, SyncedWork, Work, room_after};
+use raftstore::internal::{LoopState, SyncedWork, Work, room_after, save_if_damaged};
 use raftstore::machine::{Callback, Machine, Refusal, Unknown};
 use raftstore::node::NodeConfig;
 use raftstore::node::control::Input;
@@ -350,7 +350,8 @@ impl<M: Machine> Host<M> {
             self.append().and_then(|()| self.clean_up()).and_then(|()| self.sync()).map(drop)
         });
 
-        let Some(process) = self.process.take() else { return Ok(()) };
+        let Some(mut process) = self.process.take() else { return Ok(()) };
+        let written = written.and(save_if_damaged(&mut process.wal, &mut process.applier));
         let claim = Arc::clone(&process.claim);
         let wal = process.end();
         let closed = written.and_then(|()| wal.close());

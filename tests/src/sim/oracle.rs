@@ -262,7 +262,8 @@ impl Oracles {
         for region in store.regions() {
             let Some(raw) = store.raw(region) else { continue };
             self.checks += 1;
-            if can_read && raw.has_ready() && !store.has_ready() {
+            // A damaged log can't be read either, and stops its store at the next tick.
+            if can_read && raw.has_ready() && !store.has_ready() && store.log_damage().is_none() {
                 return Err(format!("{region:?} has output, but its store does not ask for it"));
             }
             self.on_raw(id, region, raw, may_lag, disks)?;

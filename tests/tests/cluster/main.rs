@@ -3,6 +3,7 @@
 #[macro_use]
 mod basic;
 mod batches;
+mod damage;
 mod failures;
 mod half_broken;
 mod handover;

@@ -5,16 +5,17 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use raftstore::StoreId;
 use raftstore::codec::Reader;
 use raftstore::codec::message::{PeerMessage, decode_message};
 use raftstore::disk::sim::{Crash, Fate, Fault};
 use raftstore::disk::{SECTOR_BYTES, SimDisk};
-use raftstore::wal::{RECORD_HEADER_BYTES, Records, SegmentHeader, segment_id};
+use raftstore::internal::save_if_damaged;
+use raftstore::wal::{Inspection, RECORD_HEADER_BYTES, Records, SegmentHeader, segment_id};
+use raftstore::{Machine, StoreId};
 
 use super::{DueEvent, SimWorld, at};
 use crate::filter::MessageFilter;
-use crate::sim::host::Rotten;
+use crate::sim::host::{Process, Rotten};
 use crate::sim::net::NetOptions;
 use crate::sim::trace::Happening;
 use crate::sim::{SimFailure, Subject, Time};
@@ -72,6 +73,59 @@ impl<S: Subject> SimWorld<S> {
         self.record_fault(id, &what);
         self.trace.note(self.now, Some(id), Happening::Chaos(what));
         true
+    }
+
+    /// Flips a bit in a file of a running store. Returns false if there was nothing to damage.
+    pub(crate) fn flip_bit(&mut self, id: StoreId, rng: &mut fastrand::Rng) -> bool {
+        let host = &self.hosts[at(id)];
+        let is_fit = self.is_running(id) && host.own.is_none() && self.has_begun();
+        // A further flip could hit the proof that the first one is no torn write.
+        if !is_fit || is_last_segment_damaged(&host.disk) {
+            return false;
+        }
+
+        let host = &mut self.hosts[at(id)];
+        let mut files = host.disk.mount().list().unwrap_or_default();
+        let is_in_log = rng.u8(..4) > 0;
+        files.retain(|file| segment_id(file).is_some() == is_in_log);
+        let place = (0..ATTEMPTS).find_map(|_| {
+            draw(&host.disk, &files, rng).filter(|it| is_provable(&host.disk, &it.0, &[it]))
+        });
+        let Some(place) = place else { return false };
+
+        flip(&host.disk, &place, rng);
+        // A damaged snapshot halts the state machine.
+        host.may_fail |= !is_in_log;
+        host.rotten = Some(Rotten { before: None, refused: false });
+        let what = format!("a bit flips in {place:?}");
+        self.record_fault(id, &what);
+        self.trace.note(self.now, Some(id), Happening::Chaos(what));
+        true
+    }
+
+    /// Stops a store that has found its log damaged. It must have a reason, and save its state.
+    pub(super) fn stop_if_damaged(&mut self, id: StoreId) -> Result<(), SimFailure> {
+        let host = &mut self.hosts[at(id)];
+        let Some(Process { store, wal, applier, claim, .. }) = &mut host.process else {
+            return Ok(());
+        };
+        let Err(why) = save_if_damaged(wal, applier) else { return Ok(()) };
+
+        let has_saved = |region| applier.applied(region) <= Some(applier.machine().durable(region));
+        let is_saved = store.statuses().all(|status| has_saved(status.region.id));
+        if Inspection::open(&*host.disk.mount(), claim.identity())
+            .and_then(|it| it.verdict())
+            .is_ok()
+        {
+            return Err(self.failure(id, format!("finds damage on a disk that is fine: {why}")));
+        }
+        if !is_saved && !host.may_fail {
+            return Err(self.failure(id, format!("stops without a checkpoint: {why}")));
+        }
+
+        *self.rot.entry("store stopped over damage").or_default() += 1;
+        self.end_after(id, &why, "its log is damaged");
+        Ok(())
     }
 
     /// Damages the state in a store's memory. The store can't notice this on its own.
@@ -351,6 +405,17 @@ fn records(content: &[u8]) -> Option<(Vec<Said>, usize)> {
         found.push((record.offset..record.end(), record.lsn.0, record.watermark.0));
     }
     Some((found, reader.offset()))
+}
+
+fn is_last_segment_damaged(disk: &SimDisk) -> bool {
+    let files = disk.mount().list().unwrap_or_default();
+    let last = files.iter().max_by_key(|file| segment_id(file));
+    let content = last.and_then(|file| disk.content(file)).unwrap_or_default();
+    let Ok(header) = SegmentHeader::decode(&content) else { return true };
+
+    let mut reader = Records::new(&content, &header);
+    while reader.next_record().is_ok() {}
+    reader.rest(header.recycled).damaged
 }
 
 /// Whether the log can notice that `file` was modified at these positions. Except for

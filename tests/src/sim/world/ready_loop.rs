@@ -72,6 +72,7 @@ impl<S: Subject> SimWorld<S> {
         let mut has_saved = false;
         if self.process(id).is_some_and(|process| process.state.is_tick_due(self.now)) {
             has_saved = self.tick(id);
+            self.stop_if_damaged(id)?;
             self.check(id, Trigger::Command)?;
         }
 
@@ -244,6 +245,7 @@ impl<S: Subject> SimWorld<S> {
         {
             match host.clean_up() {
                 Ok(()) => self.judge_log(id)?,
+                Err(WalError::Corrupt { .. }) => self.stop_if_damaged(id)?,
                 Err(why) => self.end_after(id, &why, "its log failed"),
             }
         }
@@ -274,6 +276,7 @@ impl<S: Subject> SimWorld<S> {
                 self.trace.note(self.now, Some(id), Happening::Chaos(why.to_string()));
                 self.schedule(self.now + FULL_DISK_PAUSE_MICROS, id, DueEvent::Write);
             }
+            Err(WalError::Corrupt { .. }) => self.stop_if_damaged(id)?,
             Err(why) => self.end_after(id, &why, "its log failed"),
         }
         Ok(())
@@ -331,7 +334,8 @@ impl<S: Subject> SimWorld<S> {
         host.crash(Crash::Process);
         self.stop_service(id);
         if let Err(why) = closed {
-            if !self.hosts[at(id)].may_fail {
+            let host = &self.hosts[at(id)];
+            if !host.may_fail && host.rotten.is_none() {
                 return Err(self.failure(id, format!("cannot close a disk that is fine: {why}")));
             }
             self.trace.note(self.now, Some(id), Happening::Chaos(why));

@@ -293,6 +293,12 @@ pub trait Machine: Send + 'static {
     #[doc(hidden)]
     fn ran_out_of_space(&mut self) {}
 
+    /// Returns whether such a file, or one of the machine's own, has recently not fitted.
+    #[doc(hidden)]
+    fn is_out_of_space(&self) -> bool {
+        false
+    }
+
     /// Returns how many bytes of retired segments the log may keep for reuse, beyond its own bound.
     #[doc(hidden)]
     fn spare_log_bytes(&self) -> u64 {

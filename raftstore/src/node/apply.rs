@@ -70,12 +70,15 @@ pub(super) fn apply<M: Machine>(
                         applier.machine_mut().ran_out_of_space();
                     }
                     // Before the tick, in which a machine that is short of space deletes its own files.
-                    if preparer.allow_spares(applier.machine().spare_log_bytes()) {
+                    let has_space = !applier.machine().is_out_of_space();
+                    let allowed = applier.machine().spare_log_bytes();
+                    if preparer.allow_spares(allowed) | preparer.forbid_spares(!has_space) {
                         log.has_surplus.store(true, Ordering::Relaxed);
                     }
                     applier.tick(log.bytes.load(Ordering::Relaxed), &mut reports);
                     *log.room.lock() = preparer.room(|| applier.machine().checkpoint_bytes());
-                    log.free_bytes.store(node.disk.free_bytes(), Ordering::Relaxed);
+                    let free_bytes = if has_space { node.disk.free_bytes() } else { 0 };
+                    log.free_bytes.store(free_bytes, Ordering::Relaxed);
                 }
             }
         }

@@ -44,7 +44,7 @@ impl<M: Machine> LogWriter<'_, M> {
                 let appended = work.append(wal, |_, outcome| match outcome {
                     Ok(_) => _ = counts.appends.fetch_add(1, Ordering::Relaxed),
                     Err(WalError::Full { .. }) => {
-                        counts.ran_out_of_space.store(true, Ordering::Relaxed)
+                        counts.ran_out_of_space.store(true, Ordering::Relaxed);
                     }
                     Err(_) => _ = counts.write_failures.fetch_add(1, Ordering::Relaxed),
                 });

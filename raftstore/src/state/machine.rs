@@ -543,6 +543,10 @@ impl<S: State> Machine for StateMachine<S> {
         self.schedule.ran_out_of_space();
     }
 
+    fn is_out_of_space(&self) -> bool {
+        self.schedule.is_out_of_space()
+    }
+
     fn spare_log_bytes(&self) -> u64 {
         self.schedule.spare_log_bytes(&self.sizes())
     }

@@ -54,6 +54,8 @@ impl DiskSpace {
     }
 
     pub(crate) fn set_room(&mut self, room: LogRoom) {
+        // Even a disk without a size is full if the state machine reserves everything.
+        let room = LogRoom { bytes: room.bytes.min(u64::MAX - 1), ..room };
         self.room = room;
         self.ignored = self.ignored.filter(|needed| self.room() < *needed);
         self.wanted = match self.wanted {

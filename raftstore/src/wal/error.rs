@@ -142,6 +142,6 @@ pub enum LogReadError {
     #[error("no log of region {0}")]
     Unknown(RegionId),
     /// The disk or another program has changed the record at this offset.
-    #[error("segment wal-{segment:010}, offset {offset}: {reason}")]
+    #[error("segment wal-{segment:010}.*, offset {offset}: {reason}")]
     Damaged { segment: u64, offset: u64, reason: CodecError },
 }

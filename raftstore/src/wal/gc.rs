@@ -69,7 +69,7 @@ impl Wal {
         let is_exceeded = fixed + if has_next { segment } else { 0 } > bound;
 
         let within_bound = (bound.saturating_sub(fixed) / segment).clamp(1, SPARES_MAX);
-        let spares = within_bound + self.preparer.allowed_spares();
+        let spares = self.preparer.allowed_spares(within_bound);
         Space { is_exceeded, spares: usize::try_from(spares).unwrap_or(usize::MAX) }
     }
 

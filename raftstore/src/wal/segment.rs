@@ -132,6 +132,8 @@ pub(crate) struct Spares {
     taken: Option<String>,
     /// See [`Preparer::allow_spares`].
     allowed: u64,
+    /// See [`Preparer::forbid_spares`].
+    are_forbidden: bool,
     /// A new log can't reuse any files yet, so it creates the next one early.
     is_new: bool,
     /// The last file to be prepared didn't fit, although the disk reported enough space.
@@ -400,9 +402,16 @@ impl Preparer {
         files < mem::replace(&mut self.spares.lock().allowed, files)
     }
 
-    /// Returns the number of files that [`Preparer::allow_spares`] has allowed.
-    pub(super) fn allowed_spares(&self) -> u64 {
-        self.spares.lock().allowed
+    /// Lets the log keep only the file for its next segment, while other files don't fit on the disk.
+    /// Returns true if that begins now.
+    pub(crate) fn forbid_spares(&self, forbids: bool) -> bool {
+        !mem::replace(&mut self.spares.lock().are_forbidden, forbids) && forbids
+    }
+
+    /// Returns the number of files to keep, if the log's own bound has room for `within_bound`.
+    pub(super) fn allowed_spares(&self, within_bound: u64) -> u64 {
+        let spares = self.spares.lock();
+        if spares.are_forbidden { 1 } else { within_bound + spares.allowed }
     }
 
     /// Returns a file to delete if there are too many.

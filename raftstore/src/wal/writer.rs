@@ -94,6 +94,7 @@ impl Wal {
     /// # Errors
     /// - [`WalError::Refused`], [`WalError::TooLarge`]: the batch is invalid. Nothing was written.
     /// - [`WalError::Full`]: the disk is full. Nothing was written, and the call can be retried.
+    /// - [`WalError::Corrupt`]: the disk is full, and [`Wal::collect`] has found damage while making room.
     /// - [`WalError::Io`], [`WalError::Poisoned`]: the log can no longer be written.
     #[doc(alias = "SaveReadyState")]
     pub fn append(&mut self, groups: &[GroupRecord<'_>]) -> Result<Lsn, WalError> {

@@ -132,6 +132,8 @@ pub struct Process<M: Machine> {
     has_waited_for_space: bool,
     /// The last cleanup of the log has met its limit or a full disk, so the log may exceed its bound.
     pub(super) has_obsolete_files: bool,
+    /// While cleanups meet their limit, how many more of them the log gets to return to its bound.
+    cleanups_left: Option<u64>,
     /// The space for the log. As in a real node, it is measured on ticks and estimated in between.
     room: LogRoom,
     pub(super) snapshots: Arc<dyn Disk>,
@@ -253,6 +255,7 @@ impl<M: Machine> Host<M> {
             machine_ticks: 0,
             has_waited_for_space: false,
             has_obsolete_files: false,
+            cleanups_left: None,
             room: LogRoom::UNLIMITED,
             snapshots: disk,
             sending: BTreeMap::new(),
@@ -337,7 +340,13 @@ impl<M: Machine> Host<M> {
     pub(super) fn clean_up(&mut self) -> Result<(), WalError> {
         let Some(process) = &mut self.process else { return Ok(()) };
         let Some(work) = &mut process.work else { return Ok(()) };
-        process.has_obsolete_files = !work.clean_up(&mut process.wal, &process.claim)?;
+        let is_clean = work.clean_up(&mut process.wal, &process.claim)?;
+
+        // Each segment may be copied, retired, and deleted as a spare file. Eight spare files come on top.
+        let enough = || 3 * process.wal.stats().segments + 8;
+        let left = || process.cleanups_left.unwrap_or_else(enough).saturating_sub(1);
+        process.cleanups_left = work.has_more_to_clean().then(left);
+        process.has_obsolete_files = !is_clean && process.cleanups_left != Some(0);
         self.shadow.durable(process.wal.durable());
         Ok(())
     }

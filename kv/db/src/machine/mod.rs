@@ -570,6 +570,10 @@ impl Machine for KvMachine {
         self.keeper.iter_mut().for_each(Keeper::ran_out_of_space);
     }
 
+    fn is_out_of_space(&self) -> bool {
+        self.keeper.as_ref().is_some_and(Keeper::is_out_of_space)
+    }
+
     fn spare_log_bytes(&self) -> u64 {
         self.keeper.as_ref().map_or(0, |keeper| keeper.spare_log_bytes(&self.engine))
     }

@@ -253,6 +253,10 @@ impl Keeper {
         self.schedule.ran_out_of_space();
     }
 
+    pub(crate) fn is_out_of_space(&self) -> bool {
+        self.schedule.is_out_of_space()
+    }
+
     pub(crate) fn limit_memory(&mut self, max: u64, used: fn() -> u64) {
         self.memory_max = max;
         self.memory_used = used;
@@ -293,14 +297,8 @@ impl Keeper {
         let sizes = self.sizes(engine);
         self.schedule.tick(&sizes);
 
-        if self.running.is_none()
-            && self.written > 0
-            && self.kept.len() > 1
-            && schedule::is_disk_low(&sizes)
-        {
-            // The older ones are just a fallback.
-            let older = self.kept.drain(..self.kept.len() - 1);
-            older.for_each(|seq| remove(&*self.disk, &name(seq)));
+        if self.running.is_none() && self.kept.len() > 1 && schedule::is_disk_low(&sizes) {
+            self.drop_fallbacks();
         }
 
         let log_bytes = if self.written < self.awaited { u64::MAX } else { log_bytes };
@@ -432,9 +430,27 @@ impl Keeper {
     /// Writes a checkpoint of the present data at full speed, and waits for it.
     pub(crate) fn save_now(&mut self, engine: &MemEngine) -> Result<(), WriteError> {
         self.break_off()?;
+        // There is no second attempt, so this one gets all the space.
+        self.drop_fallbacks();
+
+        let seq = self.next;
         self.begin(engine);
         self.schedule.hurry();
-        self.settle(true)
+        self.settle(true)?;
+        if self.next > seq && self.written < seq {
+            log::error!(
+                "the state is not saved, so this directory lacks the writes after the damage"
+            );
+        }
+        Ok(())
+    }
+
+    /// Deletes the older checkpoints, if the last one is known to be durable.
+    fn drop_fallbacks(&mut self) {
+        if self.written > 0 {
+            let older = self.kept.drain(..self.kept.len() - 1);
+            older.for_each(|seq| remove(&*self.disk, &name(seq)));
+        }
     }
 
     /// Aborts the current checkpoint, and waits for its thread.

@@ -90,6 +90,12 @@ impl<M: Machine> Work<M> {
         Ok(false)
     }
 
+    /// Returns whether [`Work::clean_up`] has stopped at its limit of files.
+    #[must_use]
+    pub fn has_more_to_clean(&self) -> bool {
+        self.cleaning.is_unfinished
+    }
+
     /// Appends one record for each batch, and returns their size. `observe` sees each attempt.
     /// After [`WalError::Full`], the next call resumes with the batch that didn't fit.
     pub fn append(

@@ -61,6 +61,17 @@ fn no_power_failure_during_a_cycle_loses_an_entry_or_brings_one_back() {
 }
 
 #[test]
+fn while_other_files_do_not_fit_only_the_next_segment_is_kept() {
+    let (disk, mut wal) = new(1);
+    cycle(&mut wal, &mut 0, CYCLE);
+    assert!(wal.preparer().forbid_spares(true));
+    while wal.collect().expect("collects") {}
+
+    let names = disk.mount().list().expect("lists");
+    assert_eq!(names.iter().filter(|name| name.contains("spare")).count(), 1);
+}
+
+#[test]
 fn all_spare_files_get_the_new_ending() {
     let (disk, mut wal) = new(1);
     cycle(&mut wal, &mut 0, CYCLE);

@@ -335,7 +335,8 @@ impl<S: Subject> SimWorld<S> {
         self.stop_service(id);
         if let Err(why) = closed {
             let host = &self.hosts[at(id)];
-            if !host.may_fail && host.rotten.is_none() {
+            let has_found_rot = host.rotten.is_some() && why.contains("is damaged");
+            if !host.may_fail && !has_found_rot {
                 return Err(self.failure(id, format!("cannot close a disk that is fine: {why}")));
             }
             self.trace.note(self.now, Some(id), Happening::Chaos(why));

@@ -121,6 +121,7 @@ impl Candidates {
         }
         let first = &self.newest[&RegionId::FIRST];
         let directory = directory_in(Some(first));
+        self.voters.find_unseen(&first.state.region, self.unreplayed(&directory));
 
         let mut gaps = Gaps::all();
         let mut parts = Vec::new();
@@ -160,6 +161,25 @@ impl Candidates {
         let warnings: Vec<_> = joined(losses).chain(joined(tails)).chain(transactions).collect();
         let doubts = warnings.iter().filter_map(Doubt::of).collect();
         Salvaged { head: Head::of(&first.state, &first.data), parts, warnings, doubts }
+    }
+
+    /// Returns the stores with a log that reaches further than any replica. For example, the
+    /// checkpoint before a damaged one lacks the regions that were split off since.
+    fn unreplayed(&self, directory: &Directory) -> BTreeSet<StoreId> {
+        let is_covered = |id, store, last| {
+            // The log of an heir doesn't count as abandoned, even if its parent does.
+            let lost = self.abandoned.get(&id).into_iter().chain(&self.spares);
+            let lost = lost.filter(|it| it.state.region.id == id && self.voters.is_given_up(store));
+            last == LogId::ZERO
+                || self.is_gone(id, store, directory)
+                || self.newest.get(&id).into_iter().chain(lost).any(|it| it.state.applied >= last)
+        };
+
+        let mut stores = BTreeSet::new();
+        for ((id, _), logs) in self.logs.iter().filter(|((_, is_abandoned), _)| !is_abandoned) {
+            stores.extend(logs.keys().filter(|store| !is_covered(*id, **store, logs[store])));
+        }
+        stores
     }
 
     /// Returns all replicas, newest first, each with its [era](Voters::era) unless it only fills gaps.
@@ -225,17 +245,12 @@ impl Candidates {
     /// Returns what the newest replica of a region may lack.
     fn loss(&self, replica: &Replica, directory: &Directory) -> Option<Risk> {
         let RegionState { region, applied, .. } = &replica.state;
-        let first = &self.newest[&RegionId::FIRST].state.region;
         let is_abandoned = self.is_abandoned(replica);
         let mut logs =
             self.logs.get(&(region.id, is_abandoned)).into_iter().flat_map(BTreeMap::values);
         // A repaired region may lack keys that it has absorbed in the lost history. If no survivor
         // has those, that history is still the newest for them.
-        let is_superseded = if is_abandoned {
-            !self.voters.has_all_survivors(first)
-        } else {
-            is_ahead(directory, region)
-        };
+        let is_superseded = !is_abandoned && is_ahead(directory, region);
         let is_outdated =
             self.is_retired(replica, directory) || is_superseded || logs.any(|last| last > applied);
         if is_outdated {
@@ -249,10 +264,19 @@ impl Candidates {
                 is_ahead(own, region) || may_be_dropped && !self.has_log(store, replica)
             })
         };
+        let is_intact = |store| self.voters.intact.contains(&store);
+        // A store that has joined after a repair only knows that the lost ones are no members.
+        let first = &self.newest[&RegionId::FIRST].committed;
+        let is_removed = |store| first.has_left(store) && !self.voters.is_given_up(store);
+        let is_witness = |store| is_intact(store) && !has_moved_on(store) && !is_removed(store);
         [region, &replica.committed].iter().find_map(|it| {
-            let is_witness = |store| self.voters.intact.contains(&store) && !has_moved_on(store);
-            let is_left = lacks_quorum(it, is_witness).then(|| self.outdated(replica));
-            self.voters.loss(it, first).or(is_left)
+            if lacks_quorum(it, is_intact) {
+                Some(Risk::Possible)
+            } else if lacks_quorum(it, is_witness) {
+                Some(self.outdated(replica))
+            } else {
+                self.voters.may_miss_repair(it, is_witness).then_some(Risk::BeforeRepair)
+            }
         })
     }
 

@@ -2,6 +2,10 @@
 //!
 //! The newest of their logs has all committed entries if every majority includes one of them
 //! (§5.4.1). A repair breaks that argument, since the region goes on without its majority.
+//!
+//! It may do so on a single store, and no other has to hear of that. Even a store that was given up
+//! may have survived an earlier repair. So each store must either show what it has, or be ruled out
+//! by voters that have *outlasted* it: every repair that it has survived has kept those too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,12 +13,12 @@ use raft::NodeId;
 use raftstore::store::internal::has_majority;
 use raftstore::{Region, StoreId};
 
-use super::warning::Risk;
-
 #[derive(Default)]
 pub(super) struct Voters {
     /// The stores whose directories have all that they have acknowledged.
     pub(super) intact: BTreeSet<StoreId>,
+    /// The stores, given up or not, that may have entries which no replica here has.
+    unseen: BTreeSet<StoreId>,
     /// For each store, those that it knows to be given up. Every repair adds some.
     fences: BTreeMap<StoreId, BTreeSet<StoreId>>,
 }
@@ -48,24 +52,41 @@ impl Voters {
         survived.filter(goes_on).map(BTreeSet::len).max().unwrap_or(0)
     }
 
-    /// Returns how a region may have gone on without these stores. `first` lists the cluster's stores.
-    pub(super) fn loss(&self, region: &Region, first: &Region) -> Option<Risk> {
-        if lacks_quorum(region, |store| self.intact.contains(&store)) {
-            return Some(Risk::Possible);
-        }
-        if !lacks_quorum(region, |store| self.has_seen_all_repairs(store)) {
-            return None;
-        }
-
-        // A repair may have continued the region on any survivor, so only all of them can deny that.
-        (!self.has_all_survivors(first)).then_some(Risk::BeforeRepair)
+    /// Call this after the last directory. `first` lists the cluster's stores, and `unreplayed` those
+    /// with entries that couldn't be applied.
+    pub(super) fn find_unseen(&mut self, first: &Region, unreplayed: BTreeSet<StoreId>) {
+        let members = first.peers.iter().map(|peer| peer.store);
+        let all = members.chain(self.fences.values().flatten().copied());
+        self.unseen = all.filter(|store| !self.intact.contains(store)).chain(unreplayed).collect();
     }
 
-    pub(super) fn has_all_survivors(&self, first: &Region) -> bool {
-        let stores = first.peers.iter().map(|peer| peer.store);
-        let mut survivors = stores.filter(|store| !self.is_given_up(*store));
-        survivors.all(|store| self.intact.contains(&store))
-            && self.intact.iter().any(|store| self.has_seen_all_repairs(*store))
+    /// Returns whether a repair may have continued a region's keys without these witnesses.
+    pub(super) fn may_miss_repair(
+        &self,
+        region: &Region,
+        is_witness: impl Fn(StoreId) -> bool,
+    ) -> bool {
+        let may_have_it = |unseen: &StoreId| {
+            lacks_quorum(region, |store| is_witness(store) && self.has_outlasted(store, *unseen))
+        };
+        !self.knows_all_stores() || self.unseen.iter().any(may_have_it)
+    }
+
+    /// Returns whether no store but those that are here can have gone on after a repair.
+    pub(super) fn has_all_stores(&self) -> bool {
+        self.knows_all_stores() && self.unseen.is_empty()
+    }
+
+    /// Only a survivor of the last repair can name the stores that have joined since.
+    fn knows_all_stores(&self) -> bool {
+        self.intact.iter().any(|store| self.has_seen_all_repairs(*store))
+    }
+
+    fn has_outlasted(&self, store: StoreId, other: StoreId) -> bool {
+        if !self.is_given_up(other) {
+            return self.has_seen_all_repairs(store);
+        }
+        !self.is_given_up(store) || self.fences.get(&store).is_some_and(|own| own.contains(&other))
     }
 
     fn has_seen_all_repairs(&self, store: StoreId) -> bool {

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use raft::Index;
-use raftstore::RegionId;
 
 use super::{Candidates, Replica, Risk, Warning};
 use crate::command::Op;
@@ -57,12 +56,14 @@ impl Candidates {
             return Outcome::Committed(skips);
         }
 
-        let first = &self.newest[&RegionId::FIRST].state.region;
+        // A repair may have continued a home that the stores which were given up have merged away.
+        let is_final = |store| !self.voters.is_given_up(store) || self.voters.has_all_stores();
+        let is_retired = |home: &Replica| Facts::of(&home.data).is_some_and(|it| it.is_retired);
         let record = |(home, id): (&Replica, Ticket)| ledger::record(&home.data, id.index);
         // A region is only merged while it has no records.
-        let is_aborted = self.is_gone(home_id, of.store, directory)
-            || self.was_gone(home_id) && self.voters.has_all_survivors(first)
-            || home.and_then(|home| Facts::of(&home.data)).is_some_and(|facts| facts.is_retired)
+        let is_aborted = self.is_gone(home_id, of.store, directory) && is_final(of.store)
+            || self.was_gone(home_id) && self.voters.has_all_stores()
+            || home.is_some_and(|home| is_retired(home) && is_final(home.store))
             || home.zip(lock.home.ticket()).is_some_and(|it| !record(it).is_empty())
             || home.is_some_and(|home| self.loss(home, directory).is_none());
         if is_aborted { Outcome::Aborted } else { Outcome::Unknown }

@@ -81,6 +81,10 @@ fn choose<const N: usize>(stores: [Vec<Replica>; N]) -> Salvaged {
 
 /// The same, where each store knows that some are given up.
 fn choose_after_repair<const N: usize>(stores: [(&[u64], Vec<Replica>); N]) -> Salvaged {
+    candidates(stores).choose()
+}
+
+fn candidates<const N: usize>(stores: [(&[u64], Vec<Replica>); N]) -> Candidates {
     let fences = stores.iter().map(|(fence, _)| fence.iter().copied().map(StoreId).collect());
     let mut candidates = Candidates::new(Voters::new((1..).map(StoreId).zip(fences)));
     for ((_, mut replicas), store) in stores.into_iter().zip(1..) {
@@ -96,7 +100,7 @@ fn choose_after_repair<const N: usize>(stores: [(&[u64], Vec<Replica>); N]) -> S
             has_other_founders: false,
         });
     }
-    candidates.choose()
+    candidates
 }
 
 fn pairs(salvaged: &Salvaged) -> String {
@@ -230,6 +234,70 @@ fn a_majority_proves_nothing_once_one_of_it_knows_that_it_was_given_up() {
     assert_eq!(salvaged.warnings, [keys("", "", Risk::BeforeRepair)]);
 }
 
+#[test]
+fn a_store_that_was_given_up_may_have_survived_an_earlier_repair() {
+    let survivor = || (&[2, 3, 4][..], vec![alone_on(1, left((2 << 20, 7), "new"))]);
+    let lost = |fence| (fence, vec![right((2, 9), "lost")]);
+
+    let salvaged = choose_after_repair([survivor(), lost(&[][..]), lost(&[])]);
+    assert!(salvaged.warnings.contains(&keys("m", "", Risk::BeforeRepair)));
+
+    // Store 4 can show what it has.
+    let repaired = (&[2, 3][..], vec![alone_on(4, right((1 << 20, 7), "new"))]);
+    let salvaged = choose_after_repair([survivor(), lost(&[]), lost(&[]), repaired]);
+    assert_eq!((pairs(&salvaged), salvaged.warnings), ("a=new n=new z=new".into(), vec![]));
+
+    // Or the voters have outlasted it.
+    assert_eq!(choose_after_repair([survivor(), lost(&[4]), lost(&[4])]).warnings, []);
+}
+
+#[test]
+fn a_repaired_cluster_does_not_need_the_stores_that_it_has_given_up() {
+    let own = || vec![unsplit((1 << 20, 7), "new")];
+    assert_eq!(choose_after_repair([(&[4, 5], own()), (&[], own()), (&[], own())]).warnings, []);
+}
+
+#[test]
+fn former_members_prove_nothing_even_if_no_store_knows_of_the_repair() {
+    let joined = (&[][..], vec![alone_on(1, unsplit((1 << 20, 7), "new"))]);
+    let lost = || (&[][..], vec![left((2, 9), "lost"), right((2, 9), "lost")]);
+    let mut candidates = candidates([joined, lost(), lost()]);
+    let first = candidates.newest.get_mut(&RegionId::FIRST).unwrap();
+    let alone = first.committed.with_founders(&[StoreId(1)]);
+    first.committed = Arc::new(Region { next_store: 4, ..alone });
+    first.state.region = Arc::clone(&first.committed);
+
+    assert_eq!(candidates.choose().warnings, [keys("\0", "", Risk::Outdated)]);
+}
+
+#[test]
+fn a_survivor_with_a_log_but_no_data_cannot_rule_out_a_repair() {
+    for (last, is_lost) in [(LogId::ZERO, false), (LogId::new(2, 7), true)] {
+        let survivor = (&[2, 3][..], vec![alone_on(1, left((1 << 20, 7), "new"))]);
+        let lost = || (&[][..], vec![right((2, 9), "lost")]);
+        let mut candidates = candidates([survivor, lost(), lost()]);
+        candidates.logs.insert((RegionId(5), false), [(StoreId(1), last)].into());
+
+        let warnings = candidates.choose().warnings;
+        assert_eq!(warnings.contains(&keys("m", "", Risk::BeforeRepair)), is_lost);
+    }
+}
+
+#[test]
+fn the_log_of_an_abandoned_heir_causes_no_warning() {
+    let repaired = alone_on(1, left((1 << 20, 7), "new"));
+    let repaired = changed(repaired, |batch| ledger::set_offset(batch, 1 << 40));
+    let lost = || {
+        let heirs = vec![replica(5, 4, ["b", "m"], (2, 3), "lost")];
+        let parent = Replica { heirs, ..replica(2, 4, ["\0", "b"], (2, 9), "lost") };
+        (&[][..], vec![parent, right((2, 9), "lost")])
+    };
+    let mut candidates = candidates([(&[2, 3], vec![repaired]), lost(), lost()]);
+    candidates.logs.insert((RegionId(5), false), [(StoreId(2), LogId::new(2, 3))].into());
+
+    assert_eq!(candidates.choose().warnings, []);
+}
+
 const HOME: Ticket = Ticket { region: RegionId(2), index: 4 };
 const OTHER: Ticket = Ticket { region: RegionId(3), index: 5 };
 
@@ -283,6 +351,18 @@ fn half_a_transaction_is_reported() {
         salvaged.warnings[1..],
         [Warning::Share { home: HOME.region, region: OTHER.region }]
     );
+}
+
+#[test]
+fn a_home_that_has_retired_on_the_lost_stores_may_have_committed_after_a_repair() {
+    let retire = |batch: &mut WriteBatch<'_>| Facts::update(batch, |it| it.is_retired = true);
+    let lost = || (&[][..], vec![changed(left((2, 3), "v"), retire)]);
+    let lock = Warning::Lock(OTHER.region, vec![b"n".to_vec(), b"z".to_vec()]);
+
+    for (fence, is_unknown) in [(&[2, 3][..], false), (&[2, 3, 4], true)] {
+        let salvaged = choose_after_repair([(fence, vec![alone_on(1, locked())]), lost(), lost()]);
+        assert_eq!(salvaged.warnings.contains(&lock), is_unknown);
+    }
 }
 
 #[test]

@@ -88,8 +88,9 @@
 //!
 //! The file contains the record twice, at offsets 0 and 4096. The copies are written and synced
 //! one after the other, so at least one is always intact, and updates need no additional disk
-//! space. The newer copy takes precedence. Numbers are little-endian, and *n* denotes a
-//! variable-length integer (LEB128).
+//! space. After an interrupted update, the second copy is completed before the first changes again.
+//! The newer copy takes precedence. Numbers are little-endian, and *n* denotes a variable-length
+//! integer (LEB128).
 //!
 //! | bytes | record |
 //! |---|---|
@@ -319,6 +320,22 @@ impl StoreFile {
     }
 }
 
+/// Makes the second copy durable if an update may have stopped there. Otherwise, the next one would
+/// overwrite the only intact copy.
+fn complete_update(disk: &dyn Disk) -> io::Result<()> {
+    let content = read(disk, IDENTITY_FILE)?.unwrap_or_default();
+    let copy = |at: u64| StoreFile::of_copy(content.get(at as usize..)?).ok();
+    match COPIES.map(copy) {
+        // After a failed sync, a copy that looks complete may only be so in the page cache.
+        [Some(first), second] if second.as_ref().is_none_or(|second| *second == first) => {
+            let file = disk.open(IDENTITY_FILE)?;
+            file.write_at(COPIES[1], &first.to_copy())?;
+            file.sync()
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Rejects a note that would make the file unreadable.
 fn check_note(note: &str) -> io::Result<()> {
     let bytes = note.len();
@@ -346,6 +363,8 @@ pub struct Claim {
     record: Mutex<StoreFile>,
     /// The contents of the file, locked while writing.
     written: Mutex<StoreFile>,
+    /// Whether the last update of the file has failed. Only used while `written` is locked.
+    is_interrupted: AtomicBool,
     /// Whether both copies on disk have format 6. Unlike `written`, this never waits for a sync.
     allows_new_ending: AtomicBool,
     /// The end of the log on disk.
@@ -387,6 +406,7 @@ impl Claim {
                 record.check(store, cluster, founders)?;
                 // After a crash, the two copies may differ, and the name of the file may not be
                 // on disk yet.
+                complete_update(disk.as_ref())?;
                 record.writes += 1;
                 record.write(disk.as_ref())?;
                 disk.sync_dir()?;
@@ -416,6 +436,7 @@ impl Claim {
             allows_new_ending: AtomicBool::new(record.allows_new_ending),
             durable: AtomicU64::new(record.reached.0),
             written: Mutex::new(record.clone()),
+            is_interrupted: AtomicBool::new(false),
             record: Mutex::new(record),
             forgotten: OnceLock::new(),
             refused: Mutex::default(),
@@ -758,8 +779,12 @@ impl Claim {
                 // Some connection attempts outlive the store.
                 return Err(io::Error::other("the store has stopped"));
             }
+            if self.is_interrupted.swap(true, Ordering::Relaxed) {
+                complete_update(self.disk.as_ref())?;
+            }
             next.writes += 1;
             next.write(self.disk.as_ref())?;
+            self.is_interrupted.store(false, Ordering::Relaxed);
             self.allows_new_ending.store(next.allows_new_ending, Ordering::Release);
             *written = next;
         }

@@ -5,7 +5,7 @@ use bytes::BytesMut;
 use super::*;
 use crate::cluster::{OLDEST_VERSION, StoreChange, VERSION};
 use crate::disk::SimDisk;
-use crate::disk::sim::Crash;
+use crate::disk::sim::{Crash, Fate, Fault};
 use crate::region::ADDRESS_BYTES_MAX;
 use crate::transport::frame::{HELLO_BYTES_MAX, encode_hello};
 
@@ -189,6 +189,41 @@ fn k11_an_old_copy_is_a_stranger_and_a_restart_is_not() {
         // This store hasn't seen the latest data.
         assert_eq!(greet(&c, &b)[0], if last == 50 { Ok(()) } else { forgotten(B) });
         drop(c);
+    }
+}
+
+/// Fails each pair of operations in two updates, with and without a restart between them.
+#[test]
+fn one_copy_stays_intact_when_updates_fail_in_a_row() {
+    // A failed sync can only tear a record of several sectors.
+    let notes = ["a", "b", "c"].map(|letter| letter.repeat(600));
+    let steps = (0..4).flat_map(|first| (0..12).map(move |second| (first, second)));
+    for ((first, second), seed) in steps.flat_map(|it| (0..32).map(move |seed| (it, seed))) {
+        let disk = SimDisk::new(seed);
+        let claim = start(&disk, A, &ALL, 0);
+        claim.set_note(&notes[0]).expect("a working disk");
+        disk.fail(first, Fault::Error);
+        claim.set_note(&notes[1]).expect_err("two writes and two syncs");
+
+        disk.fail(second, Fault::Error);
+        let is_saved = if seed % 2 == 0 {
+            claim.set_note(&notes[2]).is_ok()
+        } else {
+            disk.crash(Crash::Process);
+            let claim = Claim::new(disk.mount(), A, ClusterId(0), &ALL);
+            claim.is_ok_and(|claim| claim.set_note(&notes[2]).is_ok())
+        };
+
+        for fate in [Fate::Lost, Fate::Kept(usize::MAX)] {
+            let image = disk.fork();
+            image.lose_power(&mut |_| fate);
+            let read = StoreFile::read(&*image.mount());
+            let allowed = if is_saved { &notes[2..] } else { &notes };
+            assert!(
+                matches!(&read, Ok(Some(record)) if allowed.contains(&record.note)),
+                "operations {first} and {second}, seed {seed}: {read:?}"
+            );
+        }
     }
 }
 

@@ -48,13 +48,7 @@ impl KvService {
 
     /// Merges a region of at most 4 MiB into its left neighbor.
     pub fn merge(&self, region: RegionId, callback: KvCallback) {
-        let admitted = self.placement.admit(region, |stores, overview, right| {
-            overview
-                .directory
-                .left_of(right)
-                .map_or(Ok(()), |left| stores.admit_merge(overview, left, right))
-        });
-        match admitted {
+        match self.placement.admit_merge(region) {
             Ok(()) => self.router.pursue(Goal::Merge { region, is_by_hand: true }, callback),
             Err(why) => callback.answer(Err(why)),
         }
@@ -63,10 +57,7 @@ impl KvService {
     /// Begins to move a region to exactly these stores. From then on, it only moves by itself if one
     /// of them dies or leaves.
     pub fn place(&self, region: RegionId, stores: Vec<StoreId>, callback: KvCallback) {
-        match self
-            .placement
-            .admit(region, |all, overview, row| all.admit_move(overview, row, &stores))
-        {
+        match self.placement.check_move(region, &stores) {
             Ok(()) => self.router.pursue(Goal::Place(region, stores), callback),
             Err(why) => callback.answer(Err(why)),
         }

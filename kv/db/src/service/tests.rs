@@ -2,6 +2,7 @@
 //! `raftstore::forward`.
 
 mod fences;
+mod room;
 mod scripts;
 
 use std::collections::BTreeSet;

@@ -34,7 +34,8 @@ use raftstore::{Region, StoreId};
 use self::beats::BeatState;
 use self::orders::Placing;
 use self::repair::Repairs;
-use self::stores::{Overview, Stores};
+use self::room::Admitted;
+use self::stores::Overview;
 use super::context::Context;
 use super::context::census::Census;
 use super::router::Router;
@@ -56,8 +57,7 @@ pub(crate) struct Placement {
     unfit_since: Mutex<Option<Duration>>,
     /// The stores without a zone, and since when. `None` once that is in the log.
     zoneless: Mutex<BTreeMap<StoreId, Option<Duration>>>,
-    /// The stores at some recent time, with what has been admitted since.
-    admitted: Mutex<Option<(Duration, Stores)>>,
+    admitted: Mutex<Admitted>,
     /// Whether most regions had a leader, at some recent time.
     are_most_led: Mutex<Option<(Duration, bool)>>,
 }

@@ -82,7 +82,9 @@ impl Placement {
                 );
             }
             Order::Merge(_, region) => {
-                self.router.pursue(Goal::Merge { region, is_by_hand: false }, ignored());
+                if self.admit_merge(region).is_ok() {
+                    self.router.pursue(Goal::Merge { region, is_by_hand: false }, ignored());
+                }
             }
         }
     }

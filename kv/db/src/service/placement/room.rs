@@ -4,7 +4,9 @@
 //! without a vote in it has room, since a full store can only shed its data in pieces. Every store
 //! holds the directory, so one without room holds back the splits of smaller regions everywhere.
 
-use raftstore::{Region, RegionId};
+use std::time::Duration;
+
+use raftstore::{Region, RegionId, StoreId};
 
 use super::Placement;
 use super::stores::{NoRoom, Overview, Stores};
@@ -12,16 +14,34 @@ use crate::command::answer::Error;
 use crate::command::step::Step;
 use crate::directory::{Change, Row, Standing};
 
+#[derive(Default)]
+pub(super) struct Admitted {
+    /// The stores at some recent time, with what has been admitted since.
+    picture: Option<(Duration, Stores)>,
+    in_flight: InFlight,
+}
+
+/// The changes that the directory may not show yet, and when they were admitted.
+type InFlight = Vec<(Duration, Change)>;
+
 impl Placement {
-    /// Reserves the memory for a step of the first region, if it is a split. All splits pass through
-    /// the leader of that region, so two of them can't count on the same memory.
+    /// Reserves the memory for a step of the first region, if it is a split or a move. All of those
+    /// pass through the leader of that region, so no two can count on the same memory.
     pub(crate) fn admit_step(&self, body: &[u8]) -> Result<(), Error> {
-        match Step::decode(body) {
-            Ok(Some(Step::Directory(Change::Reserve { parent, .. }))) => {
-                self.admit(parent, Stores::admit_split)
+        let Ok(Some(Step::Directory(change))) = Step::decode(body) else { return Ok(()) };
+        let (Change::Reserve { parent: region, .. } | Change::Place { region, .. }) = change else {
+            return Ok(());
+        };
+
+        self.with_room(region, |stores, in_flight, overview, row| {
+            match &change {
+                _ if in_flight.iter().any(|(_, it)| *it == change) => return Ok(()),
+                Change::Place { stores: to, .. } => stores.admit_move(overview, row, to)?,
+                _ => stores.admit_split(overview, row)?,
             }
-            _ => Ok(()),
-        }
+            in_flight.push((overview.now, change));
+            Ok(())
+        })
     }
 
     /// Checks a split in a cluster that has never split. That takes two, and the first can't be undone.
@@ -41,28 +61,50 @@ impl Placement {
 
     /// Returns whether a split seems to fit, without reserving anything.
     pub(crate) fn has_room_to_split(&self, region: RegionId) -> bool {
-        self.admit(region, |stores, overview, row| stores.clone().admit_split(overview, row))
+        self.with_room(region, |all, _, overview, row| all.clone().admit_split(overview, row))
             .is_ok()
     }
 
-    /// Reserves the memory for a change of a region. If there's no such region, the change will fail
+    /// The same for a move, which a leader of an earlier release wouldn't check.
+    pub(crate) fn check_move(&self, region: RegionId, to: &[StoreId]) -> Result<(), Error> {
+        self.with_room(region, |all, _, overview, row| all.clone().admit_move(overview, row, to))
+    }
+
+    /// Reserves the memory for merging a region into its left neighbor.
+    pub(crate) fn admit_merge(&self, region: RegionId) -> Result<(), Error> {
+        self.with_room(region, |stores, _, overview, right| {
+            let left = overview.directory.left_of(right);
+            left.map_or(Ok(()), |left| stores.admit_merge(overview, left, right))
+        })
+    }
+
+    /// Lets `admit` judge a change of a region. If there's no such region, the change will fail
     /// by itself.
-    pub(crate) fn admit(
+    fn with_room(
         &self,
         region: RegionId,
-        admit: impl FnOnce(&mut Stores, &Overview<'_>, &Row) -> Result<(), NoRoom>,
+        admit: impl FnOnce(&mut Stores, &mut InFlight, &Overview<'_>, &Row) -> Result<(), NoRoom>,
     ) -> Result<(), Error> {
         let first = self.context.status(RegionId::FIRST)?.region;
-        let admitted = &mut *self.admitted.lock();
+        let Admitted { picture, in_flight } = &mut *self.admitted.lock();
+        let (now, timing) = (self.context.now(), &self.context.timing);
+
         // A new picture takes a look at every region.
-        admitted.take_if(|(at, _)| *at + self.context.timing.pass <= self.context.now());
-        let (_, stores) =
-            admitted.get_or_insert_with(|| self.overview(&first, |it| (it.now, Stores::of(it))));
+        picture.take_if(|(at, _)| *at + timing.pass <= now);
+        let (_, stores) = picture.get_or_insert_with(|| {
+            // The directory refuses a change that it already has.
+            let mut directory = self.context.shared.directory.read().clone();
+            in_flight.retain(|(at, change)| {
+                now < *at + timing.timeout && directory.apply(change, &first).is_ok()
+            });
+            let census = self.context.census().lock().clone();
+            (now, Stores::of(&self.overview_of(&first, &directory, &census)))
+        });
 
         let directory = self.context.shared.directory.read();
         let census = self.context.census().lock();
         let Some(row) = directory.row(region) else { return Ok(()) };
-        admit(stores, &self.overview_of(&first, &directory, &census), row)
+        admit(stores, in_flight, &self.overview_of(&first, &directory, &census), row)
             .map_err(|lack| Error::Rejected(lack.to_string()))
     }
 }

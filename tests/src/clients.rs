@@ -167,9 +167,10 @@ impl ClientDriver {
         &self.first_errors
     }
 
-    /// Counts the requests without a response, including those that have timed out.
+    /// Counts the requests without a response, including those that have timed out or await a retry.
     pub fn unanswered(&self) -> u64 {
-        (self.abandoned.len() + self.waiting.len()) as u64
+        let open = self.slots.iter().filter(|slot| slot.waits.is_some() || slot.attempt.is_some());
+        (self.abandoned.len() + open.count()) as u64
     }
 
     /// Runs the clients for `time`.
@@ -397,4 +398,30 @@ impl HeldUp {
 fn any_store(rng: &mut fastrand::Rng, cluster: &Cluster) -> StoreId {
     let stores = cluster.stores();
     stores[rng.usize(..stores.len())]
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+    use std::rc::Rc;
+
+    use super::*;
+    use crate::time::ms;
+
+    /// Its client hasn't been told anything, so no check may take the tally for complete.
+    #[test]
+    fn a_request_is_unanswered_between_two_retries() {
+        let (mut cluster, mut driver) = (Cluster::sim(1, 1), ClientDriver::new(1, ms(100), 0));
+        let tally = Rc::new(RefCell::new(CounterTally::default()));
+        driver.persist(ms(10_000));
+        driver.add(CounterClient::new(tally, "sum".into()));
+
+        cluster.stop_server(StoreId(1));
+        driver.run_for(&mut cluster, 500).unwrap();
+        assert!(driver.waiting.is_empty() && driver.abandoned.is_empty());
+        assert_eq!(driver.unanswered(), 1);
+
+        driver.drain(&mut cluster, 0).unwrap();
+        assert_eq!((driver.unanswered(), driver.requests().refused), (0, 1));
+    }
 }

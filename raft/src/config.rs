@@ -51,7 +51,8 @@ pub struct Config {
     /// but a slow follower then has a longer queue to work through.
     pub inflight_max: usize,
     /// The same limit in bytes of payload, unlimited by default. Must not be less than
-    /// `append_bytes_max`, or replication would stall after each full append.
+    /// `append_bytes_max`, or replication would stall after each full append. One append may
+    /// exceed it, so 0 allows one at a time.
     pub inflight_bytes_max: u64,
     /// Maximum size of the entries being applied, i.e. returned by [`apply`](crate::Ready::apply)
     /// but not yet reported as applied. A single entry may exceed it.
@@ -148,7 +149,8 @@ impl Config {
     }
 
     pub(crate) fn window(&self) -> Window {
-        Window { appends_max: self.inflight_max, bytes_max: self.inflight_bytes_max }
+        // An empty window must have room, or nothing would ever be sent.
+        Window { appends_max: self.inflight_max, bytes_max: self.inflight_bytes_max.max(1) }
     }
 
     /// Checks that the settings make sense together.

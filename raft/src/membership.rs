@@ -92,7 +92,7 @@ impl Membership {
             },
             learners: sorted(&state.learners),
             learners_next: sorted(&state.learners_next),
-            auto_leave: state.auto_leave,
+            auto_leave: state.auto_leave && !state.voters_outgoing.is_empty(),
         };
         let voters = &membership.voters;
         let separate = !membership.learners.iter().any(|id| voters.contains(*id));

@@ -112,7 +112,8 @@ impl Server {
         if self.config.patient_elections {
             // Split votes happen, so don't double the range after the first one.
             let doublings = self.leaderless_terms.saturating_sub(1).min(PATIENCE_MAX);
-            range.end = range.start.saturating_add((range.end - range.start) << doublings);
+            let width = (range.end - range.start).saturating_mul(1 << doublings);
+            range.end = range.start.saturating_add(width);
         }
         self.election_timeout = self.random.u32(range);
         self.election_since = self.clock.now;

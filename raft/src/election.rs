@@ -329,6 +329,8 @@ pub(crate) struct Stall {
     /// Whether the group had committed entries that we hadn't written yet, as of the last check.
     was_overtaken: bool,
     has_handed_over: bool,
+    /// How long the state machine had been stalled at the last attempt to hand over.
+    tried_after_ticks: u32,
 }
 
 #[derive(Default)]
@@ -357,6 +359,9 @@ impl Stall {
         let was_stalled = self.write.ticks >= ticks_max;
         self.write.tick(reported, writes);
         self.apply.tick(server.log.applied, server.log.applying);
+        if self.apply.ticks <= 1 {
+            self.tried_after_ticks = 0;
+        }
         let is_stalled = self.write.ticks >= ticks_max;
         if was_stalled && !is_stalled {
             server.election_since = server.clock.now;
@@ -389,7 +394,9 @@ impl Stall {
             || write >= ticks_max
                 && write.is_multiple_of(ticks_max)
                 && (write / ticks_max).is_power_of_two();
-        let mut is_due = apply == 2 * ticks_max;
+        // A stalled state machine stays due until there is a successor. The transfer may fail, so
+        // it is due again whenever the stall has lasted twice as long.
+        let mut is_due = apply / 2 >= ticks_max.max(self.tried_after_ticks);
         if write > 0 && is_look {
             let is_overtaken = server.log.committed > server.log.stable;
             is_due |= self.was_overtaken && is_overtaken && write >= ticks_max;
@@ -398,15 +405,24 @@ impl Stall {
         if !is_due {
             return Next::Stay;
         }
-        match most_complete(server, leader).filter(|_| !self.has_handed_over) {
-            Some(to) => start_transfer(server, leader, to),
+        match most_complete(server, leader).filter(|_| !self.has_handed_over || write < ticks_max) {
+            Some(to) => self.hand_over(server, leader, to),
             None if write >= ticks_max => {
                 return Next::Follow { term: server.term, leader: None };
             }
             None => {}
         }
-        self.has_handed_over = true;
         Next::Stay
+    }
+
+    fn hand_over(&mut self, server: &mut Server, leader: &mut Leader, to: NodeId) {
+        start_transfer(server, leader, to);
+        (self.has_handed_over, self.tried_after_ticks) = (true, self.apply.ticks);
+
+        // Without quorum checks, a dead successor would stay active, and be chosen again.
+        if let Some(pr) = leader.progress.get_mut(to).filter(|_| !server.config.check_quorum) {
+            pr.recent_active = false;
+        }
     }
 }
 

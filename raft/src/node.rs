@@ -463,22 +463,27 @@ impl RawNode {
         if number != self.reported + 1 || self.early.is_some() {
             return self.reorder(Written { number, stable, promises });
         }
-        self.on_written(&stable, promises)
+        self.reported = number;
+        let promises = self.on_written(&stable, promises);
+        self.trace_sent(&promises);
+        promises
+    }
+
+    #[inline(always)]
+    fn trace_sent(&mut self, messages: &[Message]) {
+        if let Some(tracing) = &mut self.tracing {
+            tracing.sent(messages);
+        }
     }
 
     /// Processes the next report in order, and returns its promises to other servers.
     #[inline(always)]
     fn on_written(&mut self, stable: &Stable, mut promises: Vec<Message>) -> Vec<Message> {
-        self.reported += 1;
         if promises.iter().any(|promise| promise.to == self.id()) {
             promises = self.believe_own(promises);
         }
         self.on_stable(stable);
         self.observe();
-
-        if let Some(tracing) = &mut self.tracing {
-            tracing.sent(&promises);
-        }
         promises
     }
 
@@ -486,9 +491,16 @@ impl RawNode {
     #[cold]
     fn reorder(&mut self, written: Written) -> Vec<Message> {
         self.early.get_or_insert_default().push(written);
+        let promises = self.release_early();
+        self.trace_sent(&promises);
+        promises
+    }
 
+    /// Processes the early reports that are now in order, and returns their promises.
+    fn release_early(&mut self) -> Vec<Message> {
         let mut promises = Vec::new();
         while let Some(next) = self.next_early() {
+            self.reported = self.reported.max(next.number);
             promises.append(&mut self.on_written(&next.stable, next.promises));
         }
         promises
@@ -498,7 +510,7 @@ impl RawNode {
     #[cold]
     fn next_early(&mut self) -> Option<Written> {
         let early = self.early.as_mut()?;
-        let next = early.iter().position(|written| written.number == self.reported + 1);
+        let next = early.iter().position(|written| written.number <= self.reported + 1);
         let next = next.map(|at| early.swap_remove(at));
         self.early.take_if(|early| early.is_empty());
         next
@@ -542,7 +554,7 @@ impl RawNode {
     /// to another server, it is returned and should be sent.
     #[must_use = "votes and acknowledgements come out only here"]
     pub fn report(&mut self, report: Report) -> Option<Message> {
-        let message = match report.0 {
+        let message = match report.part {
             Part::Promise(promise) if promise.to == self.id() => {
                 self.believe(promise);
                 None
@@ -553,6 +565,13 @@ impl RawNode {
                 None
             }
         };
+        self.trace_sent(message.as_slice());
+
+        if let Some(number) = report.completes {
+            self.reported = self.reported.max(number);
+            let released = self.release_early();
+            self.raft.server.out.messages.extend(released);
+        }
         self.observe();
         message
     }

@@ -192,18 +192,27 @@ pub struct Written {
 
 impl Written {
     /// Splits the report into parts for [`RawNode::report`](crate::RawNode::report), which must be
-    /// passed in order. Only needed if the storage is accessed through a message queue.
+    /// passed in order. There is at least one. Only needed if the storage is accessed through a
+    /// message queue.
     #[must_use]
     pub fn reports(self) -> Vec<Report> {
-        let promises = self.promises.into_iter().map(|m| Report(Part::Promise(m)));
-        let stable = Some(self.stable).filter(Stable::is_news);
-        promises.chain(stable.map(|stable| Report(Part::Stable(stable)))).collect()
+        let Written { number, stable, promises } = self;
+        let stable = (stable.is_news() || promises.is_empty()).then_some(Part::Stable(stable));
+        let parts = promises.into_iter().map(Part::Promise).chain(stable);
+
+        let mut reports: Vec<_> = parts.map(|part| Report { part, completes: None }).collect();
+        reports.last_mut().expect("there is at least one part").completes = Some(number);
+        reports
     }
 }
 
 #[must_use = "promises leave only when they are reported"]
 #[derive(Debug)]
-pub struct Report(pub(crate) Part);
+pub struct Report {
+    pub(crate) part: Part,
+    /// The number of the write, if this is its last part.
+    pub(crate) completes: Option<u64>,
+}
 
 #[derive(Debug)]
 pub(crate) enum Part {
@@ -214,7 +223,7 @@ pub(crate) enum Part {
 impl Report {
     #[must_use]
     pub fn inspect(&self) -> Inspect<'_> {
-        match &self.0 {
+        match &self.part {
             Part::Promise(message) => Inspect::Promise(message),
             Part::Stable(stable) => Inspect::Stable(stable),
         }

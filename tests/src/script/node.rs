@@ -395,7 +395,8 @@ impl ScriptNode {
             }
             return Ok(());
         }
-        for (note, report) in responses.into_iter().zip(written.reports()) {
+        let mut reports = written.reports().into_iter();
+        for (note, report) in responses.into_iter().zip(&mut reports) {
             self.check_promise(&report)?;
             if self.is_for_others(&report) {
                 flights.extend(self.raw.report(report).map(Flight::of));
@@ -403,6 +404,8 @@ impl ScriptNode {
                 flights.push(Flight::new(note, Cargo::Report(report)));
             }
         }
+        // etcd has no response for a write without news, but the core counts that write too.
+        flights.extend(reports.filter_map(|report| self.raw.report(report)).map(Flight::of));
         Ok(())
     }
 

@@ -15,7 +15,7 @@ pub enum ReadMode {
     Safe,
     /// Skips the heartbeats if a quorum has responded recently (T§6.4.1), and falls back to
     /// [`Self::Safe`] otherwise. Requires [`Config::check_quorum`], and must be used by all servers
-    /// of a group.
+    /// of a group, with the same [`Config::election_ticks`].
     ///
     /// This relies on clocks. Ticks must have the same duration on all servers, with a tolerance of
     /// 20%. Reads can be stale if one server's ticks take more than 1.5 times as long as another's,
@@ -97,8 +97,8 @@ pub struct Config {
     pub read_mode: ReadMode,
     /// True if this server may have run before. With [`ReadMode::Lease`], a restarted server may
     /// have promised not to vote, so it neither votes nor campaigns for an election timeout.
-    /// Passing `false` by mistake can result in stale reads, while `true` only delays the first
-    /// election of a new group.
+    /// A stored hard state implies this. Set it if a leader may still run 0.6.0 or earlier, which
+    /// also relies on servers that have stored nothing. It only delays a new group's first election.
     pub is_restarted: bool,
     /// The number of ticks after which a disk write is considered stalled, or 0 for no limit. A
     /// stalled leader transfers its leadership if the rest of the group can commit without it. A

@@ -94,6 +94,7 @@ impl RawNode {
         log.applied_to(config.applied, 0);
         let has_leases = config.read_mode == ReadMode::Lease;
         let promise_ticks = if has_leases { config.election_ticks } else { 0 };
+        let has_run = config.is_restarted || !hard_state.is_empty();
         let server = Server {
             term: hard_state.term,
             vote: hard_state.vote,
@@ -102,7 +103,7 @@ impl RawNode {
             clock: Clock::default(),
             election_since: 0,
             // Before the restart, we may have promised a leader not to vote.
-            promised_until: if config.is_restarted { promise_ticks.into() } else { 0 },
+            promised_until: if has_run { promise_ticks.into() } else { 0 },
             promise_ticks,
             leaderless_terms: 0,
             election_timeout: 0,
@@ -123,6 +124,13 @@ impl RawNode {
             stall: None,
             tracing: None,
         })
+    }
+
+    /// Lets a new server vote at once, although it was given a hard state. Call this right after
+    /// the start, and only if the server can't have heard from a leader before.
+    #[doc(hidden)]
+    pub fn waive_promise(&mut self) {
+        self.raft.server.promised_until = 0;
     }
 
     /// Sends events to this tracer from now on.

@@ -41,7 +41,8 @@
 //! * The follower receives a message with a higher term. The promise carries over to the new term.
 //! * The application tells it to [`campaign`](crate::RawNode::campaign). It refuses.
 //! * It restarts and forgets the promise. It must then wait for an election timeout before it
-//!   may vote ([`Config::is_restarted`](crate::Config::is_restarted)).
+//!   may vote. Its hard state tells it that it has run before, so the leader only relies on
+//!   followers that have acknowledged a write.
 //! * The leader transfers leadership and asks it to campaign. This message can be delayed for
 //!   any length of time, so a leader that has started a transfer gives up leases for the rest of
 //!   its term (I3).
@@ -239,7 +240,8 @@ pub(crate) fn extend_lease(server: &Server, leader: &mut Leader) {
     let (id, progress) = (server.config.id, &leader.progress);
     let answered = |voter| match voter == id {
         true => u64::MAX,
-        false => progress.get(voter).map_or(0, |pr| pr.read_acked),
+        // A follower that has written nothing yet couldn't tell a restart from its first start.
+        false => progress.get(voter).filter(|pr| pr.matched > 0).map_or(0, |pr| pr.read_acked),
     };
     lease.extend(server.membership.voters.committed(answered));
 }

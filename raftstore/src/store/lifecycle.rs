@@ -146,7 +146,13 @@ impl<M: Machine> Store<M> {
         (self.adjust_raft)(&mut config);
 
         let slot = Slot::default();
-        let raw = RawNode::new(config, slot.storage(id, initial, self.lifecycle.reader.clone()))?;
+        let is_restarted = config.is_restarted;
+        let storage = slot.storage(id, initial, self.lifecycle.reader.clone());
+        let mut raw = RawNode::new(config, storage)?;
+        if !is_restarted {
+            // A region that was split off has a hard state from the start.
+            raw.waive_promise();
+        }
         let mut group = Group::new(region, raw, slot, durable, &self.config);
         if M::CAN_SPLIT {
             // The commit index may come from a checkpoint that isn't durable.

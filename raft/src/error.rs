@@ -18,6 +18,14 @@ pub enum NewError {
     /// The stored state contradicts itself, so some of it was probably lost. Never start
     /// this server again.
     Inconsistent(&'static str),
+    /// The stored members are those at `index`, and the log changes them between there and
+    /// `applied`. Store the members at `applied`, e.g. with
+    /// [`MemStorage::set_members`](crate::MemStorage::set_members), and start again.
+    #[non_exhaustive]
+    MembersOutdated {
+        index: Index,
+        applied: Index,
+    },
 }
 
 impl fmt::Display for NewError {
@@ -28,6 +36,11 @@ impl fmt::Display for NewError {
             NewError::Inconsistent(what) => {
                 write!(f, "the stored state contradicts itself: {what}")
             }
+            NewError::MembersOutdated { index, applied } => write!(
+                f,
+                "the stored members are from index {index}, and lack a later change; store those \
+                 of the applied index {applied}, e.g. with MemStorage::set_members"
+            ),
         }
     }
 }
@@ -37,7 +50,7 @@ impl Error for NewError {
         match self {
             NewError::Config(e) => Some(e),
             NewError::Storage(e) => Some(e),
-            NewError::Inconsistent(_) => None,
+            NewError::Inconsistent(_) | NewError::MembersOutdated { .. } => None,
         }
     }
 }

@@ -46,7 +46,7 @@
 //! | appends, heartbeats and the commit rule | `replication`, [`progress`], [`quorum`] | `replication`, `commit`, `quorum` | §5.3, §5.4.2, T§10.2 | `commit/figure_8_overwritten`, `commit-own-term-only` |
 //! | sharing commit indexes | `commit_hints` | `commit` | – | – |
 //! | the log | `log`, [`Terms`], [`storage`] | `log` | §5.3 | `log/figure_7`, `consistency-check` |
-//! | membership changes | [`membership`] | `membership` | §6, T§4 | `membership/one_at_a_time`, `one-change-at-a-time` |
+//! | membership changes | [`membership`], `known_members` | `membership` | §6, T§4 | `membership/one_at_a_time`, `one-change-at-a-time` |
 //! | snapshots | `snapshot` | `snapshot` | §7 | `snapshot/keeps_what_follows`, `snapshot-keeps-what-follows` |
 //! | linearizable reads | `read` | `read` | §8, T§6.4 | `read/confirmed`, `reads-take-a-quorum` |
 //! | the interface to the application | [`ready`], `node` | `ready` | T§10.2 | `ready/vote_after_write`, `vote-after-write` |
@@ -174,6 +174,7 @@ mod commit_hints;
 mod election;
 #[cfg(debug_assertions)]
 mod invariants;
+mod known_members;
 mod log;
 mod node;
 mod read;

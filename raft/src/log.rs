@@ -55,6 +55,8 @@ pub(crate) struct Log {
     pub(crate) committed: Index,
     pub(crate) applying: Index,
     pub(crate) applied: Index,
+    /// The membership includes all changes up to here, even if that is beyond `applied`.
+    pub(crate) switched: Index,
     apply: Paging,
     pub(crate) pending_snapshot: Option<Box<Pending>>,
     storage: Box<dyn Storage + Send>,
@@ -79,6 +81,7 @@ impl Log {
             committed: compacted,
             applying: compacted,
             applied: compacted,
+            switched: compacted,
             apply: Paging { bytes_max: apply_bytes_max, ..Paging::default() },
             pending_snapshot: None,
             storage,
@@ -216,6 +219,7 @@ impl Log {
         self.tail.clear();
         self.terms = Terms::new(last);
         (self.handed, self.stable, self.committed) = (last.index, last.index, last.index);
+        self.switched = last.index;
         self.pending_snapshot = Some(Box::new(Pending { snapshot, handed: false }));
         self.apply.awaits_entries = false;
     }
@@ -318,6 +322,22 @@ impl Log {
             }
         }
         Ok(entries)
+    }
+
+    /// Returns the membership changes in `range`, with their indexes.
+    pub(crate) fn conf_changes(
+        &mut self,
+        mut range: Range<Index>,
+    ) -> Result<Vec<(Index, Entry)>, StorageError> {
+        let mut changes = Vec::new();
+        while !range.is_empty() {
+            self.seal();
+            let entries = self.entries(range.clone(), self.apply.bytes_max)?;
+            let found = entries.runs().iter().flat_map(Run::conf_changes);
+            changes.extend(found.map(|change| (change.id.index, change.entry.clone())));
+            range.start = entries.last().ok_or(StorageError::Unavailable)?.index + 1;
+        }
+        Ok(changes)
     }
 
     // ---- Writing to disk ----

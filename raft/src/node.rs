@@ -30,9 +30,9 @@ use crate::storage::{InitialState, Storage};
 use crate::terms::Terms;
 use crate::trace::{Tracer, Tracing};
 use crate::types::{
-    COUNT_MAX, ConfState, HardState, Index, LogId, NodeId, RoleKind, SoftState, Term,
+    COUNT_MAX, ConfState, HardState, Index, LogId, NodeId, RoleKind, SnapshotMeta, SoftState, Term,
 };
-use crate::{commit_hints, election, membership, replication, snapshot, step};
+use crate::{commit_hints, election, known_members, membership, replication, snapshot, step};
 
 /// A member of a Raft group.
 pub struct RawNode {
@@ -47,6 +47,9 @@ pub struct RawNode {
     /// keep servers small.
     #[allow(clippy::box_collection, reason = "see above")]
     pub(crate) early: Option<Box<Vec<Written>>>,
+    /// Likewise, reports of applied entries that wait for an earlier one, in ascending order.
+    #[allow(clippy::box_collection, reason = "see above")]
+    early_applies: Option<Box<Vec<Apply>>>,
     /// Created on first use, if [`Config::write_ticks_max`] is set.
     stall: Option<Box<Stall>>,
     #[cfg(debug_assertions)]
@@ -59,7 +62,8 @@ impl RawNode {
     ///
     /// # Errors
     /// Returns an error if the configuration is invalid, the storage can't be read, or its contents
-    /// make no sense, e.g. because committed or applied entries are missing.
+    /// make no sense, e.g. because committed or applied entries are missing. Also fails if the
+    /// stored members [lack an applied change](NewError::MembersOutdated).
     pub fn new(config: Config, storage: Box<dyn Storage + Send>) -> Result<RawNode, NewError> {
         config.validate()?;
         let InitialState { hard_state, conf_state, compacted, terms, last } =
@@ -92,6 +96,9 @@ impl RawNode {
         // (P4).
         log.commit_to(hard_state.commit.max(config.applied));
         log.applied_to(config.applied, 0);
+        log.switched = log.storage().members_index().unwrap_or(log.applied);
+        known_members::check(&membership, &mut log)?;
+
         let has_leases = config.read_mode == ReadMode::Lease;
         let promise_ticks = if has_leases { config.election_ticks } else { 0 };
         let has_run = config.is_restarted || !hard_state.is_empty();
@@ -121,6 +128,7 @@ impl RawNode {
             writes: 0,
             reported: 0,
             early: None,
+            early_applies: None,
             stall: None,
             tracing: None,
         })
@@ -612,7 +620,7 @@ impl RawNode {
 
     /// Reports that all entries of an [`Apply`] have been applied. Membership changes take
     /// effect at this point, unless the application has refused them. Returns the new
-    /// membership if it has changed.
+    /// membership if it has changed. A report that overtakes a membership change waits for it.
     ///
     /// # Errors
     /// Returns an error if a membership change was impossible (e.g. because it would have removed
@@ -620,7 +628,9 @@ impl RawNode {
     #[inline]
     #[doc(alias = "Advance")]
     pub fn applied(&mut self, applied: Applied) -> Result<Option<ConfState>, ConfChangeError> {
-        if applied.0.entries.runs().iter().any(Run::has_changes) {
+        let runs = applied.0.entries.runs();
+        let is_early = runs.first().is_some_and(|run| run.first > self.applied_index() + 1);
+        if is_early || self.early_applies.is_some() || runs.iter().any(Run::has_changes) {
             return self.switch_all(applied.0);
         }
         self.on_applied(&applied.0);
@@ -645,20 +655,34 @@ impl RawNode {
         self.observe();
     }
 
-    /// Applies all remaining membership changes in `apply`, and then advances the applied index.
+    /// Adds `apply` to the early reports. For each that needn't wait any longer, applies its
+    /// remaining membership changes, and then advances the applied index.
     #[cold]
-    fn switch_all(&mut self, mut apply: Apply) -> Result<Option<ConfState>, ConfChangeError> {
+    fn switch_all(&mut self, apply: Apply) -> Result<Option<ConfState>, ConfChangeError> {
+        let mut early = self.early_applies.take().unwrap_or_default();
+        early.push(apply);
+        early.sort_by_key(|apply| apply.entries.first());
+
         let mut result = Ok(None);
-        while apply.next_conf_change().is_some() {
-            let switched = self.apply_conf_change(&mut apply);
-            result = result.and_then(|before| Ok(switched?.or(before)));
+        while let Some(first) = early.first().and_then(|apply| apply.entries.first())
+            && known_members::are_settled_before(&mut self.raft.server.log, first)
+        {
+            let mut apply = early.remove(0);
+            while apply.next_conf_change().is_some() {
+                let switched = self.apply_conf_change(&mut apply);
+                result = result.and_then(|before| Ok(switched?.or(before)));
+            }
+            self.on_applied(&apply);
         }
-        self.on_applied(&apply);
+        self.early_applies = Some(early).filter(|early| !early.is_empty());
         result
     }
 
     /// Applies the next membership change in `apply` without waiting for [`RawNode::applied`], and
-    /// returns the new membership. Returns `None` when all changes have been applied.
+    /// returns the new membership. Returns `None` when all changes have been applied. Call it in
+    /// the order of the log.
+    ///
+    /// The membership stays as it is if it is unknown, or if it was stored with this change in it.
     ///
     /// # Errors
     /// Returns an error if the change is impossible, in which case it is skipped.
@@ -671,6 +695,12 @@ impl RawNode {
         let Some(change) = apply.next_conf_change() else { return Ok(None) };
         let (index, entry) = (change.id.index, change.entry.clone());
         apply.switched = index;
+
+        let Server { log, membership, .. } = &mut self.raft.server;
+        if index <= log.switched || !membership.is_base_for(index) {
+            return Ok(Some(membership.conf_state()));
+        }
+        log.switched = index;
         let switched = self.raft.apply_conf_change(&entry);
         self.observe();
         switched.map(Some)
@@ -794,7 +824,18 @@ impl RawNode {
         self.raft.server.log.terms.get(index)
     }
 
-    /// Returns the membership as of the last applied change.
+    /// Returns the last applied entry and the members at that point, as a snapshot needs them.
+    /// Returns `None` while [`RawNode::membership`] is unknown, or ahead of that entry.
+    #[must_use]
+    pub fn snapshot_meta(&self) -> Option<SnapshotMeta> {
+        let Server { log, membership, .. } = &self.raft.server;
+        let last = LogId::new(log.terms.get(log.applied)?, log.applied);
+        let are_current = membership.is_known() && log.switched <= log.applied;
+        are_current.then(|| SnapshotMeta { last, conf_state: membership.conf_state() })
+    }
+
+    /// Returns the membership as of the last applied change, or a later one that came from the
+    /// storage or a snapshot. It has no voters while it is unknown.
     #[must_use]
     pub fn membership(&self) -> &Membership {
         &self.raft.server.membership

@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::entry::{Entries, Run};
 use crate::error::StorageError;
+use crate::membership::Membership;
 use crate::ready::Write;
 use crate::terms::Terms;
 use crate::types::{ConfState, HardState, Index, LogId, Snapshot};
@@ -18,7 +19,8 @@ use crate::types::{ConfState, HardState, Index, LogId, Snapshot};
 #[derive(Clone, Debug, Default)]
 pub struct InitialState {
     pub hard_state: HardState,
-    /// The membership at [`Config::applied`](crate::Config::applied).
+    /// The membership at [`Storage::members_index`], or else at
+    /// [`Config::applied`](crate::Config::applied).
     pub conf_state: ConfState,
     /// The position of the last compacted entry, where the log starts.
     pub compacted: LogId,
@@ -76,6 +78,17 @@ pub trait Storage {
     /// Returns [`StorageError::SnapshotUnavailable`] if there's none yet, in which case
     /// Raft will ask again.
     fn snapshot(&self) -> Result<Snapshot, StorageError>;
+
+    /// Returns the index at which the group had the members of [`Storage::initial_state`]. That is
+    /// 0 for the first ones, and never before the start of the log unless they are outdated.
+    ///
+    /// With this, a restart neither skips a change nor applies one twice. It reads the entries from
+    /// here to [`Config::applied`](crate::Config::applied), and fails if it can't get them at once.
+    /// With `None`, Raft has to trust that the members belong to `applied`. A storage that wraps
+    /// another one should forward this call.
+    fn members_index(&self) -> Option<Index> {
+        None
+    }
 }
 
 /// An in-memory log, shared between all clones.
@@ -85,7 +98,11 @@ pub struct MemStorage(Arc<Mutex<MemLog>>);
 #[derive(Debug)]
 struct MemLog {
     hard_state: HardState,
+    /// The newest members that were stored, and the index that they belong to.
     conf_state: ConfState,
+    members_index: Index,
+    /// The last membership change that has left the log. Members from before it are outdated.
+    compacted_change: Index,
     snapshot: Option<Box<Snapshot>>,
     terms: Terms,
     runs: Vec<Run>,
@@ -96,6 +113,8 @@ impl Default for MemLog {
         MemLog {
             hard_state: HardState::default(),
             conf_state: ConfState::default(),
+            members_index: 0,
+            compacted_change: 0,
             snapshot: None,
             terms: Terms::new(LogId::ZERO),
             runs: Vec::new(),
@@ -144,19 +163,57 @@ impl MemLog {
 
     #[cold]
     fn install(&mut self, snapshot: Snapshot) -> Result<(), StorageError> {
-        let stored = self.snapshot.as_ref().map_or(0, |snapshot| snapshot.meta.last.index);
+        let stored = self.snapshot_index();
         if stored != 0 && stored >= snapshot.meta.last.index {
             return Err(StorageError::SnapshotOutOfDate);
         }
         self.terms = Terms::new(snapshot.meta.last);
         self.runs.clear();
-        self.snapshot = Some(Box::new(snapshot));
+        // Any of the entries that it stands for may be a change.
+        self.compacted_change = snapshot.meta.last.index;
+        self.set_snapshot(snapshot);
         Ok(())
+    }
+
+    fn snapshot_index(&self) -> Index {
+        self.snapshot.as_ref().map_or(0, |snapshot| snapshot.meta.last.index)
+    }
+
+    fn set_snapshot(&mut self, snapshot: Snapshot) {
+        if snapshot.meta.last.index >= self.snapshot_index() {
+            self.set_members(snapshot.meta.last.index, &snapshot.meta.conf_state);
+            self.snapshot = Some(Box::new(snapshot));
+        }
+    }
+
+    fn set_members(&mut self, index: Index, conf_state: &ConfState) {
+        if index >= self.members_index || self.conf_state.voters.is_empty() {
+            self.members_index = index;
+            self.conf_state.clone_from(conf_state);
+        }
+    }
+
+    /// Remembers if the entries up to `to` change the stored members, before they are removed.
+    fn note_changes(&mut self, to: Index) {
+        let runs = self.runs.iter().take_while(|run| run.first() <= to);
+        let changes = runs.filter(|run| run.has_changes()).flat_map(Run::conf_changes);
+        let changes = changes.map(|change| (change.id.index, change.entry.clone()));
+        let mut changes: Vec<_> = changes.filter(|(index, _)| *index <= to).collect();
+        let Some(&(last, _)) = changes.last() else { return };
+
+        changes.retain(|(index, _)| *index > self.members_index);
+        let members = Membership::from_conf_state(&self.conf_state).unwrap_or_default();
+        let were_current = members.is_known() && self.members_index >= self.compacted_change;
+        if were_current && members.is_same_after(&changes) {
+            self.members_index = self.members_index.max(last);
+        }
+        self.compacted_change = last;
     }
 }
 
 impl MemStorage {
-    /// Creates an empty log for a new server in a group with the given members.
+    /// Creates an empty log for a new server. These must be the group's *first* members, even if
+    /// the server joins later. For any others, use [`MemStorage::set_members`].
     #[must_use]
     pub fn with_conf_state(conf_state: ConfState) -> MemStorage {
         let storage = MemStorage::default();
@@ -225,9 +282,18 @@ impl MemStorage {
         self.log().install(snapshot)
     }
 
-    /// Sets the snapshot for followers that lag too far behind.
+    /// Stores the members that the group had at `index`, unless newer ones are stored already. They
+    /// take effect at the next start. [`RawNode::snapshot_meta`](crate::RawNode::snapshot_meta)
+    /// returns both values, on any server of the group.
+    #[doc(alias = "set_conf_state")]
+    pub fn set_members(&self, index: Index, conf_state: &ConfState) {
+        self.log().set_members(index, conf_state);
+    }
+
+    /// Sets the snapshot for followers that lag too far behind, and stores its members. Does nothing
+    /// if there is a newer one, which may have arrived while this one was being saved.
     pub fn set_snapshot(&self, snapshot: Snapshot) {
-        self.log().snapshot = Some(Box::new(snapshot));
+        self.log().set_snapshot(snapshot);
     }
 
     /// Removes all entries up to `to`.
@@ -241,6 +307,7 @@ impl MemStorage {
             return Err(StorageError::Compacted);
         }
         let term = log.terms.get(to).ok_or(StorageError::Unavailable)?;
+        log.note_changes(to);
         log.terms.compact(LogId::new(term, to));
         let gone = log.runs.partition_point(|run| run.end() <= to + 1);
         log.runs.drain(..gone);
@@ -256,11 +323,9 @@ impl MemStorage {
 impl Storage for MemStorage {
     fn initial_state(&self) -> Result<InitialState, StorageError> {
         let log = self.log();
-        let conf_state =
-            log.snapshot.as_ref().map_or(&log.conf_state, |snapshot| &snapshot.meta.conf_state);
         Ok(InitialState {
             hard_state: log.hard_state,
-            conf_state: conf_state.clone(),
+            conf_state: log.conf_state.clone(),
             compacted: log.terms.compacted(),
             terms: log.terms.runs().collect(),
             last: log.terms.last(),
@@ -292,6 +357,13 @@ impl Storage for MemStorage {
         let log = self.log();
         let snapshot = log.snapshot.as_ref().filter(|snapshot| snapshot.meta.last.index > 0);
         snapshot.map(|snapshot| Snapshot::clone(snapshot)).ok_or(StorageError::SnapshotUnavailable)
+    }
+
+    fn members_index(&self) -> Option<Index> {
+        let log = self.log();
+        let index = log.members_index;
+        let are_outdated = index < log.compacted_change;
+        Some(if are_outdated { index } else { index.max(log.terms.compacted().index) })
     }
 }
 

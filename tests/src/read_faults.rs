@@ -44,4 +44,8 @@ impl<S: Storage> Storage for FaultyStorage<S> {
         let fault = self.faults.lock().snapshot;
         fault.map_or_else(|| self.inner.snapshot(), |error| Err(error()))
     }
+
+    fn members_index(&self) -> Option<Index> {
+        self.inner.members_index()
+    }
 }

@@ -49,7 +49,7 @@
 //! | membership changes | [`membership`], `known_members` | `membership` | §6, T§4 | `membership/one_at_a_time`, `one-change-at-a-time` |
 //! | snapshots | `snapshot` | `snapshot` | §7 | `snapshot/keeps_what_follows`, `snapshot-keeps-what-follows` |
 //! | linearizable reads | `read` | `read` | §8, T§6.4 | `read/confirmed`, `reads-take-a-quorum` |
-//! | the interface to the application | [`ready`], `node` | `ready` | T§10.2 | `ready/vote_after_write`, `vote-after-write` |
+//! | the interface to the application | [`ready`], `node`, `obstacle` | `ready` | T§10.2 | `ready/vote_after_write`, `vote-after-write` |
 //! | runtime checks of Figure 3; event tracing | `invariants`, [`trace`] | – | §5.4.3 | – |
 //!
 //! # An election
@@ -177,6 +177,7 @@ mod invariants;
 mod known_members;
 mod log;
 mod node;
+mod obstacle;
 mod read;
 mod replication;
 mod snapshot;
@@ -192,6 +193,7 @@ pub use error::{
 pub use membership::{ConfChange, ConfChangeKind, ConfChangeSingle, Membership, Transition};
 pub use message::{AppendReply, Body, Message};
 pub use node::{RawNode, Status};
+pub use obstacle::Obstacle;
 pub use progress::{Flow, Progress};
 pub use ready::{Applied, Apply, Inspect, ReadState, Ready, Report, Stable, Write, Written};
 pub use step::Proposed;

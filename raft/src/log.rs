@@ -38,6 +38,7 @@ use std::ops::Range;
 
 use crate::entry::{Entries, Entry, Run};
 use crate::error::{CompactError, StepError, StorageError};
+use crate::obstacle::Blocked;
 use crate::storage::Storage;
 use crate::terms::Terms;
 use crate::types::{Index, LogId, Snapshot, Term};
@@ -58,6 +59,8 @@ pub(crate) struct Log {
     /// The membership includes all changes up to here, even if that is beyond `applied`.
     pub(crate) switched: Index,
     apply: Paging,
+    /// Why the next entries can't be applied.
+    pub(crate) blocked: Blocked,
     pub(crate) pending_snapshot: Option<Box<Pending>>,
     storage: Box<dyn Storage + Send>,
 }
@@ -83,6 +86,7 @@ impl Log {
             applied: compacted,
             switched: compacted,
             apply: Paging { bytes_max: apply_bytes_max, ..Paging::default() },
+            blocked: Blocked::default(),
             pending_snapshot: None,
             storage,
         }
@@ -401,7 +405,7 @@ struct Paging {
     bytes_max: u64,
     outstanding_bytes: u64,
     paused: bool,
-    /// True while waiting for the storage to fetch the next entries.
+    /// True while waiting for the storage to fetch the next entries, or for a tick to retry them.
     awaits_entries: bool,
 }
 
@@ -435,9 +439,9 @@ impl Log {
         };
         let entries = match self.tail.pop_front_if(is_settled) {
             Some(run) => Entries::from(run),
-            None => self.entries(first..to + 1, bytes_max).inspect_err(|error| {
-                self.apply.awaits_entries = matches!(error, StorageError::Later);
-            })?,
+            None => self
+                .entries(first..to + 1, bytes_max)
+                .inspect_err(|error| self.pause_apply(error))?,
         };
         let last = entries.last().ok_or(StorageError::Unavailable)?;
         self.applying = last.index;
@@ -446,6 +450,22 @@ impl Log {
             self.apply.outstanding_bytes >= self.apply.bytes_max || self.applying < to;
         self.trim();
         Ok(entries)
+    }
+
+    /// Waits for entries that the storage hasn't returned. A failed read is only retried once
+    /// before the next tick, or the application's ready loop would never end.
+    #[cold]
+    fn pause_apply(&mut self, error: &StorageError) {
+        let has_failed_before = self.blocked.is_after(self.applying);
+        self.apply.awaits_entries = has_failed_before || matches!(error, StorageError::Later);
+        self.blocked = Blocked::by_error(self.applying + 1, error);
+    }
+
+    /// Allows another attempt if a read has failed.
+    pub(crate) fn retry_apply(&mut self) {
+        if self.blocked.is_after(self.applying) {
+            self.resume_apply();
+        }
     }
 
     /// Continues after the storage has fetched the missing entries.

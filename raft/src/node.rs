@@ -22,6 +22,7 @@ use crate::invariants::Invariants;
 use crate::log::Log;
 use crate::membership::{ConfChange, Membership};
 use crate::message::Message;
+use crate::obstacle::Obstacle;
 use crate::progress::Progress;
 use crate::ready::{Applied, Apply, Part, Ready, Report, Stable, Write, Written};
 use crate::state::{Clock, Next, Outbox, Role, Server};
@@ -176,6 +177,7 @@ impl RawNode {
         }
         if clock.due == 0 {
             self.free_empty_buffers();
+            self.raft.server.log.retry_apply();
         }
         let Raft { server, role } = &mut self.raft;
         let (writes, reported) = (self.writes, self.reported);
@@ -229,7 +231,7 @@ impl RawNode {
     }
 
     /// Starts an election right away, rather than after the election timeout. Has no effect on
-    /// leaders, non-voters and servers with an unapplied membership change.
+    /// leaders, non-voters, and servers with unknown members or an unapplied membership change.
     pub fn campaign(&mut self) {
         if !matches!(self.raft.role, Role::Leader(_)) {
             let next = election::campaign(&self.raft.server, false);
@@ -773,6 +775,14 @@ impl RawNode {
             pending_reads: leader.map_or(0, |l| l.reads.len()),
             uncommitted_bytes: leader.map_or(0, |l| l.uncommitted_bytes),
         }
+    }
+
+    /// Returns what keeps this server from campaigning, applying entries or updating a follower,
+    /// as far as the application can remove it. An obstacle stays until a retry has succeeded.
+    /// There usually is none, and asking after each tick is cheap.
+    #[must_use]
+    pub fn obstacles(&self) -> Vec<Obstacle> {
+        self.raft.obstacles()
     }
 
     #[must_use]

@@ -18,6 +18,7 @@
 
 use std::collections::VecDeque;
 
+use crate::obstacle::Blocked;
 use crate::types::{Index, NodeId};
 
 /// The last index and size of each append in flight.
@@ -121,6 +122,12 @@ pub struct Progress {
     /// The storage is fetching the next entries
     /// ([`StorageError::Later`](crate::StorageError::Later)).
     pub(crate) awaits_entries: bool,
+    /// The last failed read found that the storage has compacted the next entries.
+    pub(crate) needs_snapshot: bool,
+    /// The member was sent a snapshot from before it joined.
+    pub(crate) has_useless_snapshot: bool,
+    /// Why the next entries can't be sent.
+    pub(crate) blocked: Blocked,
     /// The last read that this member has confirmed (T§6.4).
     pub(crate) read_acked: u64,
     /// Send an append with the next `ready()`, even if it will be empty.
@@ -141,6 +148,9 @@ impl Progress {
             committed: 0,
             sent_commit: 0,
             awaits_entries: false,
+            needs_snapshot: false,
+            has_useless_snapshot: false,
+            blocked: Blocked::default(),
             read_acked: 0,
             wants_append: false,
         }

@@ -45,6 +45,7 @@ use crate::entry::{Entries, Entry, EntryKind};
 use crate::error::{ProposeError, StepError, StorageError};
 use crate::message::{AppendReply, Body};
 use crate::node::RawNode;
+use crate::obstacle::Blocked;
 use crate::progress::{Flow, Progress};
 use crate::state::{Leader, Role, Server};
 use crate::types::{Index, LogId, NodeId};
@@ -177,7 +178,9 @@ fn send(server: &mut Server, to: NodeId, pr: &mut Progress, may_be_empty: bool) 
     let index = pr.next - 1;
     let Some(term) = server.log.terms.get(index) else { return snapshot::send(server, pr, to) };
     let unsent = pr.next..server.log.terms.last.index + 1;
-    let Some(entries) = entries_for(server, pr, unsent) else { return false };
+    let Some(entries) = entries_for(server, pr, unsent) else {
+        return snapshot::send_if_needed(server, pr, to);
+    };
     if entries.is_empty() && !may_be_empty {
         return false;
     }
@@ -201,12 +204,21 @@ fn entries_for(server: &Server, pr: &mut Progress, range: Range<Index>) -> Optio
 
     match server.log.entries(range, server.config.append_bytes_max) {
         Ok(entries) => Some(entries),
-        // Leave these entries for later. If the storage notifies us when they're available, don't
-        // even retry before that.
         Err(error) => {
-            pr.awaits_entries = matches!(error, StorageError::Later);
+            note_failed_read(pr, &error);
             None
         }
+    }
+}
+
+/// Leaves a follower's next entries for later, or to a snapshot if they are gone. If the storage
+/// notifies us when they're available, we don't even retry before that.
+#[cold]
+fn note_failed_read(pr: &mut Progress, error: &StorageError) {
+    pr.awaits_entries = matches!(error, StorageError::Later);
+    pr.needs_snapshot = matches!(error, StorageError::Compacted);
+    if !pr.needs_snapshot {
+        pr.blocked = Blocked::by_error(pr.next, error);
     }
 }
 

@@ -7,6 +7,7 @@
 use crate::error::StorageError;
 use crate::membership::{Changed, Membership};
 use crate::message::{AppendReply, Body};
+use crate::obstacle::Blocked;
 use crate::progress::{Flow, Progress};
 use crate::state::{Leader, Next, Server};
 use crate::step::Raft;
@@ -20,17 +21,46 @@ pub(crate) fn send(server: &mut Server, pr: &mut Progress, to: NodeId) -> bool {
     if !pr.recent_active {
         return false;
     }
+
+    // Without a suitable snapshot, we try again after the next reply to a heartbeat.
+    let needed = server.log.terms.compacted.index.max(pr.next);
     let snapshot = match server.log.storage().snapshot() {
-        Ok(snapshot) if snapshot.meta.last.index >= server.log.terms.compacted.index => {
-            Box::new(snapshot)
+        Ok(snapshot) if snapshot.meta.last.index >= needed => Box::new(snapshot),
+        Ok(_) | Err(StorageError::SnapshotUnavailable) => {
+            pr.blocked = Blocked::by_snapshot(pr.next);
+            return false;
         }
-        Ok(_) | Err(StorageError::SnapshotUnavailable) => return false,
-        // Try again after the next reply to a heartbeat.
-        Err(_) => return false,
+        Err(error) => {
+            pr.blocked = Blocked::by_error(pr.next, &error);
+            return false;
+        }
     };
+    if !note_offer(pr, to, &snapshot.meta) {
+        return false;
+    }
+
     pr.become_snapshot(snapshot.meta.last.index);
     server.send(to, Body::InstallSnapshot { snapshot });
     true
+}
+
+/// Sends a snapshot if a read has failed because the storage was compacted without telling Raft.
+#[cold]
+pub(crate) fn send_if_needed(server: &mut Server, pr: &mut Progress, to: NodeId) -> bool {
+    pr.needs_snapshot && send(server, pr, to)
+}
+
+/// Notes whether `to` can use this snapshot, and returns whether to send it. A follower ignores one
+/// from before it joined. That is still sent once, since an application may renew its snapshot when
+/// it sees the message.
+fn note_offer(pr: &mut Progress, to: NodeId, meta: &SnapshotMeta) -> bool {
+    let members = Membership::from_conf_state(&meta.conf_state);
+    let is_useless = !members.is_some_and(|members| members.contains(to));
+    let is_repeated = is_useless && pr.has_useless_snapshot;
+
+    pr.has_useless_snapshot = is_useless;
+    pr.blocked = if is_useless { Blocked::by_snapshot(pr.next) } else { Blocked::default() };
+    !is_repeated
 }
 
 /// Processes the outcome of a transfer to `id`. Even if it has failed, wait for the follower to
@@ -45,6 +75,7 @@ pub(crate) fn on_report(leader: &mut Leader, id: NodeId, arrived: bool) {
         pr.become_probe();
     } else {
         pr.become_probe_after_failure();
+        pr.has_useless_snapshot = false;
     }
     pr.paused = true;
 }

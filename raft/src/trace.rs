@@ -7,6 +7,7 @@ use std::fmt;
 
 use crate::membership::Membership;
 use crate::message::Message;
+use crate::obstacle::Obstacle;
 use crate::step::Raft;
 use crate::types::{Index, LogId, NodeId, RoleKind, SoftState, Term};
 
@@ -59,6 +60,8 @@ pub enum Event<'a> {
     Applied { before: Index },
     /// The membership has changed.
     Configured(&'a Membership),
+    /// This is new among the server's [obstacles](crate::RawNode::obstacles).
+    Blocked(&'a Obstacle),
 }
 
 /// A tracer, and the state that it already knows about.
@@ -68,6 +71,7 @@ pub(crate) struct Tracing {
     vote: Option<NodeId>,
     leader: Option<NodeId>,
     membership: Membership,
+    obstacles: Vec<Obstacle>,
 }
 
 impl At {
@@ -92,6 +96,7 @@ impl Tracing {
             vote: raft.server.vote,
             leader: raft.soft_state().leader,
             membership: raft.server.membership.clone(),
+            obstacles: Vec::new(),
         }
     }
 
@@ -139,6 +144,11 @@ impl Tracing {
         if self.membership != raft.server.membership {
             self.membership = raft.server.membership.clone();
             self.tracer.event(&at, Event::Configured(&self.membership));
+        }
+
+        let known = std::mem::replace(&mut self.obstacles, raft.obstacles());
+        for obstacle in self.obstacles.iter().filter(|obstacle| !known.contains(obstacle)) {
+            self.tracer.event(&at, Event::Blocked(obstacle));
         }
     }
 }

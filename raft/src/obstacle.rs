@@ -1,0 +1,104 @@
+//! Tells the application why a server can't go on.
+//!
+//! Some trouble belongs to no call, so no call can return it as an error. The server notes it where
+//! it arises, and keeps trying.
+
+use std::fmt;
+
+use crate::error::StorageError;
+use crate::state::Role;
+use crate::step::Raft;
+use crate::types::{Index, NodeId};
+
+/// Something that holds a server up, and that only the application can remove. See
+/// [`RawNode::obstacles`](crate::RawNode::obstacles).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Obstacle {
+    /// The server has started without members. It replicates and votes, but doesn't campaign until
+    /// it installs a snapshot, or [restarts with the members](crate#joining-and-restarting).
+    MembersUnknown,
+    /// The storage has failed to return the entry at `index`, or a snapshot in its place. The server
+    /// retries after each tick, or if it was for a `follower`, when that answers a heartbeat.
+    #[non_exhaustive]
+    ReadFailed { index: Index, follower: Option<NodeId>, error: String },
+    /// The `follower` needs a snapshot. The storage has none, or one that ends before the log
+    /// starts, or one from before the follower joined. Save a new one.
+    #[non_exhaustive]
+    SnapshotNeeded { follower: NodeId },
+}
+
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Obstacle::MembersUnknown => f.write_str(
+                "this server can't campaign, because it doesn't know the members; store them, \
+                 e.g. with MemStorage::set_members, and restart it",
+            ),
+            Obstacle::ReadFailed { index, follower: None, error } => {
+                write!(f, "cannot read entry {index} to apply it: {error}")
+            }
+            Obstacle::ReadFailed { index, follower: Some(id), error } => {
+                write!(f, "cannot read what server {id} needs from index {index} on: {error}")
+            }
+            Obstacle::SnapshotNeeded { follower } => {
+                write!(f, "no snapshot is recent enough for server {follower}; save a new one")
+            }
+        }
+    }
+}
+
+/// The last entry that couldn't be passed to the state machine or to a follower, and the reason.
+/// It stops counting once the receiver has that entry, so the fast paths needn't clear it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Blocked(Option<Box<(Index, Cause)>>);
+
+#[derive(Clone, Debug)]
+enum Cause {
+    Error(String),
+    NoSnapshot,
+}
+
+impl Blocked {
+    #[cold]
+    pub(crate) fn by_error(index: Index, error: &StorageError) -> Blocked {
+        match error {
+            StorageError::Later => Blocked(None),
+            _ => Blocked(Some(Box::new((index, Cause::Error(error.to_string()))))),
+        }
+    }
+
+    pub(crate) fn by_snapshot(index: Index) -> Blocked {
+        Blocked(Some(Box::new((index, Cause::NoSnapshot))))
+    }
+
+    /// Returns whether this holds up a receiver that has the entries up to `reached`.
+    pub(crate) fn is_after(&self, reached: Index) -> bool {
+        self.0.as_deref().is_some_and(|(index, _)| *index > reached)
+    }
+
+    fn obstacle(&self, follower: Option<NodeId>, reached: Index) -> Option<Obstacle> {
+        let (index, cause) = self.0.as_deref().filter(|_| self.is_after(reached))?.clone();
+        match cause {
+            Cause::Error(error) => Some(Obstacle::ReadFailed { index, follower, error }),
+            Cause::NoSnapshot => follower.map(|follower| Obstacle::SnapshotNeeded { follower }),
+        }
+    }
+}
+
+impl Raft {
+    pub(crate) fn obstacles(&self) -> Vec<Obstacle> {
+        let Raft { server, role } = self;
+        let mut found = Vec::new();
+        if !server.membership.is_known() {
+            found.push(Obstacle::MembersUnknown);
+        }
+        found.extend(server.log.blocked.obstacle(None, server.log.applying));
+        if let Role::Leader(leader) = role {
+            for (id, pr) in leader.progress.iter() {
+                found.extend(pr.blocked.obstacle(Some(id), pr.matched));
+            }
+        }
+        found
+    }
+}

@@ -216,6 +216,7 @@ impl Group {
             tune(&mut self.node(n).config);
             self.node(n).config.is_restarted = false;
             self.act(n, Node::restart);
+            self.node(n).raw.waive_promise();
         }
     }
 

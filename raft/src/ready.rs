@@ -253,6 +253,9 @@ impl Apply {
     }
 
     /// Refuses the membership change at `index`. All servers must make the same decision.
+    ///
+    /// The log keeps no trace of this. So a server that restarts after this entry must have stored
+    /// its members since, in a snapshot or with [`set_members`](crate::MemStorage::set_members).
     pub fn refuse(&mut self, index: Index) {
         self.refused.push(index);
     }

@@ -13,7 +13,7 @@ use crate::error::StorageError;
 use crate::membership::Membership;
 use crate::ready::Write;
 use crate::terms::Terms;
-use crate::types::{ConfState, HardState, Index, LogId, Snapshot};
+use crate::types::{ConfState, HardState, Index, LogId, Snapshot, SnapshotMeta};
 
 /// The state on disk when the server starts.
 #[derive(Clone, Debug, Default)]
@@ -85,7 +85,8 @@ pub trait Storage {
     /// With this, a restart neither skips a change nor applies one twice. It reads the entries from
     /// here to [`Config::applied`](crate::Config::applied), and fails if it can't get them at once.
     /// With `None`, Raft has to trust that the members belong to `applied`. A storage that wraps
-    /// another one should forward this call.
+    /// another one should forward this call. If you save members without the state machine, save
+    /// the commit index with them, so that the server gets back to that index on its own.
     fn members_index(&self) -> Option<Index> {
         None
     }
@@ -98,9 +99,8 @@ pub struct MemStorage(Arc<Mutex<MemLog>>);
 #[derive(Debug)]
 struct MemLog {
     hard_state: HardState,
-    /// The newest members that were stored, and the index that they belong to.
-    conf_state: ConfState,
-    members_index: Index,
+    /// The newest members that were stored, and the entry that they belong to.
+    members: SnapshotMeta,
     /// The last membership change that has left the log. Members from before it are outdated.
     compacted_change: Index,
     snapshot: Option<Box<Snapshot>>,
@@ -112,8 +112,7 @@ impl Default for MemLog {
     fn default() -> MemLog {
         MemLog {
             hard_state: HardState::default(),
-            conf_state: ConfState::default(),
-            members_index: 0,
+            members: SnapshotMeta::default(),
             compacted_change: 0,
             snapshot: None,
             terms: Terms::new(LogId::ZERO),
@@ -181,15 +180,14 @@ impl MemLog {
 
     fn set_snapshot(&mut self, snapshot: Snapshot) {
         if snapshot.meta.last.index >= self.snapshot_index() {
-            self.set_members(snapshot.meta.last.index, &snapshot.meta.conf_state);
+            self.set_members(&snapshot.meta);
             self.snapshot = Some(Box::new(snapshot));
         }
     }
 
-    fn set_members(&mut self, index: Index, conf_state: &ConfState) {
-        if index >= self.members_index || self.conf_state.voters.is_empty() {
-            self.members_index = index;
-            self.conf_state.clone_from(conf_state);
+    fn set_members(&mut self, meta: &SnapshotMeta) {
+        if meta.last.index >= self.members.last.index || self.members.conf_state.voters.is_empty() {
+            self.members.clone_from(meta);
         }
     }
 
@@ -201,11 +199,12 @@ impl MemLog {
         let mut changes: Vec<_> = changes.filter(|(index, _)| *index <= to).collect();
         let Some(&(last, _)) = changes.last() else { return };
 
-        changes.retain(|(index, _)| *index > self.members_index);
-        let members = Membership::from_conf_state(&self.conf_state).unwrap_or_default();
-        let were_current = members.is_known() && self.members_index >= self.compacted_change;
+        let stored = self.members.last.index;
+        changes.retain(|(index, _)| *index > stored);
+        let members = Membership::from_conf_state(&self.members.conf_state).unwrap_or_default();
+        let were_current = members.is_known() && (self.compacted_change..last).contains(&stored);
         if were_current && members.is_same_after(&changes) {
-            self.members_index = self.members_index.max(last);
+            self.members.last = LogId::new(self.terms.get(last).expect("in the log"), last);
         }
         self.compacted_change = last;
     }
@@ -217,7 +216,7 @@ impl MemStorage {
     #[must_use]
     pub fn with_conf_state(conf_state: ConfState) -> MemStorage {
         let storage = MemStorage::default();
-        storage.log().conf_state = conf_state;
+        storage.log().members.conf_state = conf_state;
         storage
     }
 
@@ -282,12 +281,12 @@ impl MemStorage {
         self.log().install(snapshot)
     }
 
-    /// Stores the members that the group had at `index`, unless newer ones are stored already. They
+    /// Stores the members that the group had at `meta.last`, unless newer ones are stored. They
     /// take effect at the next start. [`RawNode::snapshot_meta`](crate::RawNode::snapshot_meta)
-    /// returns both values, on any server of the group.
+    /// returns them, on any server of the group.
     #[doc(alias = "set_conf_state")]
-    pub fn set_members(&self, index: Index, conf_state: &ConfState) {
-        self.log().set_members(index, conf_state);
+    pub fn set_members(&self, meta: &SnapshotMeta) {
+        self.log().set_members(meta);
     }
 
     /// Sets the snapshot for followers that lag too far behind, and stores its members. Does nothing
@@ -323,9 +322,16 @@ impl MemStorage {
 impl Storage for MemStorage {
     fn initial_state(&self) -> Result<InitialState, StorageError> {
         let log = self.log();
+
+        // Members come from an applied entry, even if the commit index was never written. Until the
+        // server has applied that entry again, it can't take a snapshot for a new member.
+        let (mut hard_state, at) = (log.hard_state, log.members.last);
+        if at.index > log.snapshot_index() && log.terms.matches(at) {
+            hard_state.commit = hard_state.commit.max(at.index);
+        }
         Ok(InitialState {
-            hard_state: log.hard_state,
-            conf_state: log.conf_state.clone(),
+            hard_state,
+            conf_state: log.members.conf_state.clone(),
             compacted: log.terms.compacted(),
             terms: log.terms.runs().collect(),
             last: log.terms.last(),
@@ -361,7 +367,7 @@ impl Storage for MemStorage {
 
     fn members_index(&self) -> Option<Index> {
         let log = self.log();
-        let index = log.members_index;
+        let index = log.members.last.index;
         let are_outdated = index < log.compacted_change;
         Some(if are_outdated { index } else { index.max(log.terms.compacted().index) })
     }

@@ -160,6 +160,15 @@ pub(crate) fn has_unapplied_conf_change(server: &Server) -> bool {
     false
 }
 
+/// Returns true if this server has long been without a leader, and no vote request will tell `leader`
+/// about our term: either we can't campaign, or we don't know it as a voter.
+pub(crate) fn is_stranded(server: &Server, leader: NodeId) -> bool {
+    const SPLIT_VOTES_MAX: u32 = 3;
+
+    let can_ask = server.is_promotable() && server.membership.is_voter(leader);
+    !can_ask && (has_timed_out(server) || server.leaderless_terms > SPLIT_VOTES_MAX)
+}
+
 /// Requests votes from all voters including this server. Our own vote only counts once
 /// it's on disk.
 ///

@@ -159,7 +159,9 @@ pub(crate) fn check(server: &Server, message: &Message) -> Result<(), StepError>
         | Body::Propose { .. }
         | Body::ReadIndex { .. } => true,
     };
-    let has_valid_term = term < NAMED_MAX && (term > 0 || !has_term);
+    // A server that was created from a snapshot can refuse a pre-vote before its first term.
+    let is_refusal = || matches!(body, Body::RequestVoteReply { pre: true, granted: false, .. });
+    let has_valid_term = term < NAMED_MAX && (term > 0 || !has_term || is_refusal());
     if is_consistent && has_valid_term { Ok(()) } else { Err(StepError::Malformed) }
 }
 
@@ -243,7 +245,9 @@ impl Raft {
         let server = &mut self.server;
         let reply = match body {
             Body::AppendEntries { .. } | Body::Heartbeat { .. }
-                if server.config.pre_vote || server.config.check_quorum =>
+                if server.config.pre_vote
+                    || server.config.check_quorum
+                    || election::is_stranded(server, from) =>
             {
                 Body::AppendEntriesReply(AppendReply::Accepted { index: 0, commit: 0 })
             }

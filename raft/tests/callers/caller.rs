@@ -1,0 +1,296 @@
+//! A program around one server, with a storage that can fail.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::{Arc, Mutex};
+
+use fastrand::Rng;
+use raft::{
+    Applied, Apply, ConfState, Config, Entries, EntryKind, HardState, Index, InitialState,
+    MemStorage, Message, NewError, Obstacle, RawNode, Ready, Snapshot, Storage, StorageError,
+    Write, Written,
+};
+
+use crate::draw::{Habits, Join, Resume};
+use crate::history::{History, UNWANTED, check_read};
+
+#[derive(Clone, Copy, Default)]
+pub(crate) enum Fault {
+    #[default]
+    Error,
+    Later,
+    /// Returns fewer entries than would fit.
+    Short,
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct Disk {
+    pub(crate) log: MemStorage,
+    /// See [`Habits::has_own_members`].
+    own_members: Option<ConfState>,
+    faults: Arc<Mutex<(Fault, u32)>>,
+}
+
+impl Disk {
+    pub(crate) fn new(log: MemStorage) -> Disk {
+        Disk { log, ..Disk::default() }
+    }
+
+    pub(crate) fn fail(&self, fault: Fault, reads: u32) {
+        *self.faults.lock().expect("not poisoned") = (fault, reads);
+    }
+
+    fn next_fault(&self) -> Option<Fault> {
+        let (fault, reads) = &mut *self.faults.lock().expect("not poisoned");
+        *reads = reads.checked_sub(1)?;
+        Some(*fault)
+    }
+}
+
+impl Storage for Disk {
+    fn initial_state(&self) -> Result<InitialState, StorageError> {
+        let mut state = self.log.initial_state()?;
+        state.conf_state = self.own_members.clone().unwrap_or(state.conf_state);
+        Ok(state)
+    }
+
+    fn entries(&self, range: Range<Index>, bytes_max: u64) -> Result<Entries, StorageError> {
+        match self.next_fault() {
+            Some(Fault::Error) => Err(StorageError::Other("a bad sector".into())),
+            Some(Fault::Later) => Err(StorageError::Later),
+            Some(Fault::Short) => self.log.entries(range, 0),
+            None => self.log.entries(range, bytes_max),
+        }
+    }
+
+    fn snapshot(&self) -> Result<Snapshot, StorageError> {
+        match self.next_fault() {
+            Some(Fault::Error) => Err(StorageError::Other("a bad sector".into())),
+            Some(Fault::Later) => Err(StorageError::SnapshotUnavailable),
+            Some(Fault::Short) | None => self.log.snapshot(),
+        }
+    }
+
+    fn members_index(&self) -> Option<Index> {
+        self.log.members_index().filter(|_| self.own_members.is_none())
+    }
+}
+
+pub(crate) struct Caller {
+    pub(crate) raw: RawNode,
+    pub(crate) config: Config,
+    pub(crate) habits: Habits,
+    pub(crate) disk: Disk,
+    pub(crate) outbox: Vec<Message>,
+    /// The state machine hangs.
+    pub(crate) is_hung: bool,
+    /// How far the state machine has got. The history has its contents.
+    state: Index,
+    /// The hard state that survives a power failure.
+    synced: HardState,
+    queues: Queues,
+    random: Rng,
+}
+
+/// Unfinished work, which a restart loses.
+#[derive(Default)]
+struct Queues {
+    ready: Ready,
+    writes: VecDeque<Write>,
+    written: Vec<Written>,
+    applies: VecDeque<Apply>,
+    applied: Vec<Applied>,
+    snapshots: Vec<Snapshot>,
+}
+
+impl Caller {
+    pub(crate) fn new(config: Config, habits: Habits, log: MemStorage, random: Rng) -> Caller {
+        let disk = Disk::new(log);
+        Caller {
+            raw: RawNode::new(config.clone(), Box::new(disk.clone())).expect("a first start"),
+            config,
+            habits,
+            outbox: Vec::new(),
+            is_hung: false,
+            state: disk.log.compacted().index,
+            synced: disk.log.hard_state(),
+            disk,
+            queues: Queues::default(),
+            random,
+        }
+    }
+
+    pub(crate) fn restart(&mut self, history: &History) {
+        let log = self.disk.log.clone();
+        self.queues = Queues::default();
+        log.set_hard_state(self.synced);
+        if self.habits.resume != Resume::AtApplied {
+            self.state = log.snapshot().unwrap_or_default().meta.last.index;
+        }
+
+        let applied = if self.habits.resume == Resume::AtStartOfLog { 0 } else { self.state };
+        let index = applied.max(log.compacted().index);
+        let members = history.snapshot_at(index).meta;
+        self.disk.own_members = self.habits.has_own_members.then(|| members.conf_state.clone());
+
+        for _ in 0..3 {
+            let config = Config { applied, ..self.config.clone() };
+            match RawNode::new(config, Box::new(self.disk.clone())) {
+                Ok(raw) => return self.raw = raw,
+                Err(why) if self.habits.resume != Resume::AtApplied => panic!("refused: {why}"),
+                Err(NewError::MembersOutdated { .. }) => log.set_members(&members),
+                Err(NewError::Storage(_)) => self.disk.fail(Fault::Error, 0),
+                Err(why) => panic!("refused: {why}"),
+            }
+        }
+        panic!("the server doesn't start, although its caller did what it was told");
+    }
+
+    /// Does what each obstacle asks for.
+    pub(crate) fn remove_obstacles(&mut self, history: &History) {
+        for obstacle in self.raw.obstacles() {
+            match obstacle {
+                Obstacle::MembersUnknown => {
+                    let is_founded_by_entries = history.members_at(0).members().next().is_none();
+                    assert!(self.habits.join == Join::Nothing || is_founded_by_entries);
+                    self.disk.log.set_members(&history.snapshot_at(history.last()).meta);
+                    self.habits.has_own_members = false;
+                    self.restart(history);
+                }
+                Obstacle::SnapshotNeeded { .. } => {
+                    let snapshot = self.snapshot(history);
+                    snapshot.into_iter().for_each(|it| self.disk.log.set_snapshot(it));
+                }
+                _ => self.disk.fail(Fault::Error, 0),
+            }
+        }
+    }
+
+    // ---- The ready loop ----
+
+    /// Runs the loop to its end. If threads `may_lag`, they leave some work for later.
+    pub(crate) fn work(&mut self, history: &mut History, may_lag: bool) {
+        let lags = may_lag && self.habits.has_threads;
+        for _ in 0..1000 {
+            while !self.queues.writes.is_empty() && (!lags || self.random.bool()) {
+                self.write();
+            }
+            while !self.queues.written.is_empty() && (!lags || self.random.bool()) {
+                self.report_write();
+            }
+            while !self.queues.applies.is_empty() && !self.is_hung && (!lags || self.random.bool())
+            {
+                self.apply(history);
+            }
+            while !self.queues.applied.is_empty() && (!lags || self.random.u8(..4) == 0) {
+                self.report_apply();
+            }
+
+            if !self.raw.has_ready() {
+                return history.check(&self.raw);
+            }
+            self.take_ready();
+        }
+        panic!("the ready loop doesn't end");
+    }
+
+    fn take_ready(&mut self) {
+        let Queues { ready, writes, applies, .. } = &mut self.queues;
+        if self.habits.lends_ready {
+            self.raw.ready_into(ready);
+        } else {
+            *ready = self.raw.ready();
+        }
+        self.outbox.append(&mut ready.messages);
+        ready.reads.drain(..).for_each(check_read);
+        writes.extend(ready.write.take());
+        applies.extend(ready.apply.take());
+    }
+
+    fn write(&mut self) {
+        let mut write = self.queues.writes.pop_front().expect("there is one");
+        self.disk.log.write(&mut write).expect("the storage takes every write");
+        if let Some(snapshot) = write.snapshot() {
+            self.state = snapshot.meta.last.index;
+        }
+        if write.must_sync() {
+            self.synced = self.disk.log.hard_state();
+        }
+        self.queues.written.push(write.synced());
+    }
+
+    fn report_write(&mut self) {
+        let written = &mut self.queues.written;
+        if self.random.u8(..100) < self.habits.parts_percent {
+            let parts = written.remove(0).reports();
+            self.outbox.extend(parts.into_iter().filter_map(|part| self.raw.report(part)));
+        } else {
+            let any = written.remove(self.random.usize(..written.len()));
+            let mut promises = self.raw.persisted(any);
+            self.outbox.append(&mut promises);
+            self.raw.recycle(promises);
+        }
+    }
+
+    fn apply(&mut self, history: &mut History) {
+        let mut apply = self.queues.applies.pop_front().expect("there is one");
+        for it in apply.entries().clone().iter() {
+            assert!(it.id.index <= self.state + 1, "entry {} is skipped", self.state + 1);
+            self.state = self.state.max(it.id.index);
+            history.apply(it);
+
+            if it.entry.data.ends_with(UNWANTED) {
+                apply.refuse(it.id.index);
+                if self.habits.resume == Resume::AtApplied {
+                    self.disk.log.set_members(&history.snapshot_at(it.id.index).meta);
+                }
+            } else if it.entry.kind != EntryKind::Normal && self.habits.switches_early {
+                // Some changes are impossible, and the history skips them too.
+                _ = self.raw.apply_conf_change(&mut apply);
+            }
+        }
+        self.queues.applied.push(apply.done());
+    }
+
+    fn report_apply(&mut self) {
+        let applied = &mut self.queues.applied;
+        _ = self.raw.applied(applied.remove(self.random.usize(..applied.len())));
+        if self.habits.saves_members
+            && let Some(meta) = self.raw.snapshot_meta()
+        {
+            self.disk.log.set_members(&meta);
+        }
+    }
+
+    // ---- Snapshots ----
+
+    fn snapshot(&self, history: &History) -> Option<Snapshot> {
+        let snapshot = Snapshot { meta: self.raw.snapshot_meta()?, ..Snapshot::default() };
+        let index = Some(snapshot.meta.last.index).filter(|index| *index > 0)?;
+        assert_eq!(snapshot, history.snapshot_at(index));
+        Some(snapshot)
+    }
+
+    /// Takes a snapshot. Saves that or an earlier one, and compacts some of the entries before it.
+    pub(crate) fn compact(&mut self, history: &History) {
+        self.queues.snapshots.extend(self.snapshot(history));
+        let unsaved = &mut self.queues.snapshots;
+        if unsaved.is_empty() || self.habits.has_threads && self.random.bool() {
+            return;
+        }
+
+        let snapshot = unsaved.remove(self.random.usize(..unsaved.len()));
+        let last = snapshot.meta.last.index;
+        let to = if self.random.bool() { last } else { self.random.u64(..=last) };
+        // A durable state machine only needs a snapshot when a follower does.
+        if self.habits.resume != Resume::AtApplied || self.random.bool() {
+            self.disk.log.set_snapshot(snapshot);
+        }
+
+        // The entries may be gone already.
+        _ = self.disk.log.compact(to);
+        if !self.habits.compacts_quietly {
+            _ = self.raw.compact(to);
+        }
+    }
+}

@@ -1,0 +1,192 @@
+//! What the seeds reach too rarely, and what a caller is told.
+
+use std::sync::mpsc::{Sender, channel};
+
+use raft::ConfChangeKind::{AddLearnerNode, AddNode, RemoveNode};
+use raft::trace::{At, Event};
+use raft::{
+    Body, ConfChange, Config, NewError, Obstacle, RawNode, ReadMode, RoleKind, Storage, Tracer,
+};
+
+use crate::caller::{Disk, Fault};
+use crate::common::build::{accepted, pre_vote, voters};
+use crate::common::net::group_with;
+use crate::common::{Kind, Net, Node, group, heartbeat, id, message, server, snapshot, vote};
+
+struct Obstacles(Sender<String>);
+
+impl Tracer for Obstacles {
+    fn event(&mut self, _: &At, event: Event<'_>) {
+        if let Event::Blocked(obstacle) = event {
+            _ = self.0.send(obstacle.to_string());
+        }
+    }
+}
+
+fn with_failing_reads(mut node: Node, reads: u32) -> (Node, Disk) {
+    let disk = Disk::new(node.storage.clone());
+    disk.fail(Fault::Error, reads);
+    node.raw = RawNode::new(node.config.clone(), Box::new(disk.clone())).expect("a good start");
+    (node, disk)
+}
+
+fn use_leases(config: &mut Config) {
+    (config.read_mode, config.check_quorum) = (ReadMode::Lease, true);
+}
+
+#[test]
+fn a_failed_read_is_named_once_and_retried_after_a_tick() {
+    let start = || server(1, &[1, 2]).log(&[1]).commit(1).start();
+    let (mut node, _) = with_failing_reads(start(), 1);
+    node.settle();
+    assert_eq!(node.raw.applied_index(), 1, "a single failure needs no tick");
+
+    let ((mut node, disk), (tracer, traced)) = (with_failing_reads(start(), 100), channel());
+    node.raw.set_tracer(Box::new(Obstacles(tracer)));
+    node.tick(3);
+    let traced = Vec::from_iter(traced.try_iter());
+    assert_eq!(traced, ["cannot read entry 1 to apply it: storage: a bad sector"]);
+    assert!(matches!(node.raw.obstacles()[..], [Obstacle::ReadFailed { index: 1, .. }]));
+
+    disk.fail(Fault::Error, 0);
+    node.tick(1);
+    assert_eq!((node.raw.applied_index(), node.raw.obstacles()), (1, vec![]));
+}
+
+#[test]
+fn a_leader_names_the_follower_that_it_cannot_read_for() {
+    for setup in [server(1, &[1, 2]).log(&[1]), server(1, &[1, 2]).after((1, 1))] {
+        let (leader, disk) = with_failing_reads(setup.start(), 100);
+        let mut net = Net::of([server(2, &[1, 2]), server(1, &[1, 2]).after((1, 1))]);
+        net.nodes.insert(1, leader);
+        net.campaign(1);
+        let found = net.node(1).raw.obstacles();
+        assert!(
+            matches!(found[..], [Obstacle::ReadFailed { follower: Some(to), .. }] if to == id(2))
+        );
+
+        disk.fail(Fault::Error, 0);
+        net.beat(1);
+        assert_eq!(net.node(1).raw.obstacles(), []);
+    }
+}
+
+#[test]
+fn a_snapshot_from_before_the_join_arrives_once() {
+    let mut net = Net::of([server(1, &[1]).after((1, 1)), server(2, &[1])]);
+    net.campaign(1);
+    net.change(1, &ConfChange::single(AddLearnerNode, id(2)));
+    for (has_arrived, sent) in [(false, 2), (true, 2), (true, 2)] {
+        net.node(1).raw.report_snapshot(id(2), has_arrived);
+        net.ticks(1, 3);
+        assert_eq!(net.arrived[&Kind::Snapshot], sent);
+        assert!(matches!(net.node(1).raw.obstacles()[..], [Obstacle::SnapshotNeeded { .. }]));
+    }
+
+    net.node(1).compact(3);
+    net.beat(1);
+    net.assert_equal();
+    assert_eq!(net.node(1).raw.obstacles(), []);
+}
+
+#[test]
+fn an_empty_joiner_campaigns_once_it_has_the_members() {
+    let mut net = Net::of([server(1, &[1]), server(2, &[])]);
+    net.campaign(1);
+    net.change(1, &ConfChange::single(AddNode, id(2)));
+    net.put(1, "x");
+    net.campaign(2);
+    net.assert_equal();
+    assert_eq!(net.node(2).refusals, []);
+    assert_eq!(
+        (net.leader(), net.node(2).raw.obstacles()),
+        (Some(1), vec![Obstacle::MembersUnknown])
+    );
+
+    let meta = net.node(1).raw.snapshot_meta().expect("it knows the members");
+    net.node(2).storage.set_members(&meta);
+    net.restart(2);
+    net.pump();
+    net.campaign(2);
+    assert_eq!((net.leader(), net.node(2).raw.obstacles()), (Some(2), vec![]));
+}
+
+#[test]
+fn a_start_is_only_refused_if_the_members_differ() {
+    for (second, is_refused) in [(AddLearnerNode, true), (RemoveNode, false)] {
+        let mut net = group(1);
+        net.campaign(1);
+        net.change(1, &ConfChange::single(AddLearnerNode, id(2)));
+        net.change(1, &ConfChange::single(second, id(2)));
+
+        let storage = &net.node(1).storage;
+        for to in [1, 3] {
+            storage.compact(to).expect("in the log");
+            let config = Config { applied: 3, ..Config::new(id(1)) };
+            match RawNode::new(config, Box::new(storage.clone())) {
+                Ok(_) => assert!(!is_refused),
+                Err(why) => assert!(is_refused && matches!(why, NewError::MembersOutdated { .. })),
+            }
+        }
+    }
+}
+
+#[test]
+fn stored_members_prove_the_commit_of_their_own_entry() {
+    for (term, commit) in [(1, 2), (2, 0)] {
+        let storage = server(1, &[1]).log(&[1, 1]).storage();
+        storage.set_members(&snapshot((term, 2), voters(&[1, 2])).meta);
+        assert_eq!(storage.initial_state().expect("in memory").hard_state.commit, commit);
+    }
+}
+
+#[test]
+fn a_hard_state_implies_a_promise() {
+    let mut node = server(1, &[1, 2, 3]).term(1).tune(use_leases).start();
+    assert_eq!(node.ask(vote(3, 1, 2, (1, 1))), []);
+}
+
+/// Server 3 could restart with an empty disk, and vote for server 2 at once.
+#[test]
+fn a_follower_that_has_written_nothing_gives_no_lease() {
+    for (follower, reads) in [(2, 1), (3, 0)] {
+        let mut node = server(1, &[1, 2, 3]).tune(use_leases).lead();
+        node.ask(accepted(2, 1, 1, 1));
+        node.tick(1);
+        node.ask(message(follower, 1, 1, Body::HeartbeatReply { read: 1, commit: 0 }));
+        node.raw.read_index("read".into()).expect("it leads");
+        node.settle();
+        assert_eq!(node.reads.len(), reads);
+    }
+}
+
+#[test]
+fn a_hanging_leader_gets_past_a_dead_successor() {
+    let mut net = group_with(3, |config| config.write_ticks_max = 10);
+    net.campaign(1);
+    net.node(1).hold_applies = true;
+    net.put(1, "x");
+    net.isolate(3);
+    net.ticks(1, 40);
+    assert_eq!(net.leader(), Some(2));
+}
+
+#[test]
+fn a_server_whose_campaigns_miss_the_leader_tells_it_the_term() {
+    for setup in [server(2, &[1]).learners(&[2]), server(2, &[]), server(2, &[2, 3])] {
+        let mut node = setup.term(5).start();
+        assert_eq!(node.ask(heartbeat(1, 2, 1, 0)), [], "as in etcd");
+        node.tick(100);
+        assert_eq!(node.ask(heartbeat(1, 2, 1, 0)), [accepted(2, 1, node.raw.term(), 0)]);
+    }
+}
+
+/// A group that was created from a snapshot starts in term 0.
+#[test]
+fn a_pre_vote_can_be_refused_before_the_first_term() {
+    let mut founder = server(1, &[1, 2]).after((1, 1)).term(0).start();
+    let mut empty = server(2, &[1, 2]).tune(|config| config.pre_vote = true).start();
+    empty.stand();
+    empty.take(founder.ask(pre_vote(2, 1, 1, (0, 0))).remove(0));
+    assert_eq!(empty.raw.role(), RoleKind::Follower);
+}

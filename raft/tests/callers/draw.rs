@@ -1,0 +1,145 @@
+//! Draws the settings and the habits of a caller.
+
+use fastrand::Rng;
+use raft::{Config, ReadMode};
+
+use crate::common::id;
+
+/// Longer timeouts never run out during a run.
+const TICKS_MAX: u32 = 20;
+
+pub(crate) fn one_of<T: Clone>(random: &mut Rng, choices: &[T]) -> T {
+    choices[random.usize(..choices.len())].clone()
+}
+
+/// Draws settings until [`Config::validate`] accepts them.
+pub(crate) fn config(random: &mut Rng) -> Config {
+    loop {
+        let bytes = |random: &mut Rng| one_of(random, &[0, 1, 100, u64::MAX]);
+        let ticks = |random: &mut Rng, usual: &[u32]| match random.u8(..16) {
+            0 => one_of(random, &[0, 1, 1 << 30, u32::MAX / 2, 1 << 31, u32::MAX]),
+            _ => one_of(random, usual),
+        };
+        let election_ticks = ticks(random, &[2, 3, 5, 10]);
+        let start = election_ticks.saturating_add(ticks(random, &[0, 2]));
+        let range = start..start.saturating_add(ticks(random, &[3, 8]));
+
+        let config = Config {
+            id: id(1),
+            election_ticks,
+            election_ticks_range: random.bool().then_some(range),
+            heartbeat_ticks: ticks(random, &[1, 2, election_ticks.saturating_sub(1)]),
+            append_bytes_max: bytes(random),
+            inflight_max: one_of(random, &[0, 1, 3, usize::MAX]),
+            inflight_bytes_max: bytes(random),
+            apply_bytes_max: bytes(random),
+            uncommitted_bytes_max: bytes(random),
+            // Each start sets this, see `Resume`.
+            applied: 0,
+            pre_vote: random.bool(),
+            check_quorum: random.bool(),
+            eager_appends: random.bool(),
+            lazy_commits: random.bool(),
+            apply_unpersisted: random.u8(..4) == 0,
+            commit_hints: random.bool(),
+            disable_conf_change_validation: random.u8(..4) == 0,
+            step_down_on_removal: random.bool(),
+            disable_proposal_forwarding: random.bool(),
+            read_mode: one_of(random, &[ReadMode::Safe, ReadMode::Lease]),
+            is_restarted: random.u8(..4) == 0,
+            write_ticks_max: ticks(random, &[0, 1, 4, 10]),
+            patient_elections: random.bool(),
+            seed: random.u64(..),
+        };
+        if config.validate().is_ok() {
+            return config;
+        }
+    }
+}
+
+/// Draws other settings for a server in the same group as `other`.
+pub(crate) fn config_beside(random: &mut Rng, other: &Config) -> Config {
+    loop {
+        let own = config(random);
+        let keeps_leases = own.read_mode == other.read_mode
+            && (own.read_mode == ReadMode::Safe || own.election_ticks == other.election_ticks);
+        if keeps_leases {
+            return own;
+        }
+    }
+}
+
+/// Returns whether a server's timeouts are random, and fit both the run and those of `other`.
+pub(crate) fn is_timely(config: &Config, other: &Config) -> bool {
+    let timeouts = |it: &Config| {
+        it.election_ticks_range.clone().unwrap_or(it.election_ticks..2 * it.election_ticks)
+    };
+    let own = timeouts(config);
+    let lets_other_campaign = config.pre_vote || own == timeouts(other);
+    let hears_other = other.heartbeat_ticks < config.election_ticks;
+    own.len() > 1 && own.end <= TICKS_MAX && lets_other_campaign && hears_other
+}
+
+pub(crate) fn notices_stalls(config: &Config) -> bool {
+    (1..=TICKS_MAX).contains(&config.write_ticks_max)
+}
+
+/// How a caller treats its server. The default follows the crate's examples.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) struct Habits {
+    pub(crate) join: Join,
+    pub(crate) resume: Resume,
+    /// Uses `ready_into`.
+    pub(crate) lends_ready: bool,
+    /// Writes, applies and saves snapshots in the background, and reports that in any order.
+    pub(crate) has_threads: bool,
+    /// The share of writes that are reported in parts.
+    pub(crate) parts_percent: u8,
+    /// Uses `apply_conf_change`.
+    pub(crate) switches_early: bool,
+    /// Uses `set_members` after each apply.
+    pub(crate) saves_members: bool,
+    /// Compacts the storage without `RawNode::compact`.
+    pub(crate) compacts_quietly: bool,
+    /// Has a storage without `members_index`, which returns the members at `Config::applied`.
+    pub(crate) has_own_members: bool,
+}
+
+/// What the storage of a new server contains.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) enum Join {
+    #[default]
+    CurrentMembers,
+    FirstMembers,
+    Snapshot,
+    Nothing,
+}
+
+/// Where applying continues after a restart.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) enum Resume {
+    #[default]
+    AtSnapshot,
+    /// Leaves `Config::applied` at 0, and skips the entries that its snapshot covers.
+    AtStartOfLog,
+    /// Has a durable state machine.
+    AtApplied,
+}
+
+pub(crate) fn habits(random: &mut Rng, config: &Config) -> Habits {
+    if random.u8(..6) == 0 {
+        return Habits::default();
+    }
+    let joins = [Join::CurrentMembers, Join::FirstMembers, Join::Snapshot, Join::Nothing];
+    Habits {
+        join: one_of(random, &joins),
+        resume: one_of(random, &[Resume::AtSnapshot, Resume::AtStartOfLog, Resume::AtApplied]),
+        lends_ready: random.bool(),
+        has_threads: random.bool() && !config.apply_unpersisted,
+        parts_percent: one_of(random, &[0, 50, 100]),
+        switches_early: random.u8(..3) == 0,
+        saves_members: random.bool(),
+        compacts_quietly: random.bool(),
+        has_own_members: random.u8(..6) == 0,
+    }
+}

@@ -64,7 +64,8 @@ pub struct Config {
     /// return everything after it again.
     pub applied: Index,
     /// Hold a pre-vote before each election, so that a server returning from a partition can't
-    /// disrupt a healthy leader (T§9.6).
+    /// disrupt a healthy leader (T§9.6). Without it, give all servers the same election timeouts, or
+    /// a quick one that can't win may keep restarting the timers of the others.
     pub pre_vote: bool,
     /// Make a leader step down if it has not heard from a quorum for an election timeout, and make
     /// followers refuse to vote while they still hear from the leader (T§6.2, T§4.2.3).
@@ -90,7 +91,8 @@ pub struct Config {
     pub commit_hints: bool,
     /// Accepts all membership changes, for applications that perform their own validation.
     pub disable_conf_change_validation: bool,
-    /// Step down as leader after applying an entry that removes or demotes this server.
+    /// Step down as leader after applying an entry that removes or demotes this server. Otherwise,
+    /// its heartbeats prevent elections until the application stops it or transfers the leadership.
     pub step_down_on_removal: bool,
     /// Refuse proposals on followers rather than forwarding them to the leader.
     pub disable_proposal_forwarding: bool,

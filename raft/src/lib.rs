@@ -15,8 +15,8 @@
 //! # Guarantees
 //!
 //! The following properties (Figure 3) hold regardless of lost, delayed or reordered messages, and
-//! of any crashes and restarts. The only requirement is that you don't call [`Write::synced`]
-//! before the data is on disk.
+//! of any crashes and restarts. They only require that you fulfil
+//! [the caller's duties](#the-callers-duties).
 //!
 //! * *Election Safety*: at most one leader can be elected in a given term.
 //! * *Leader Append-Only*: a leader never overwrites or deletes entries in its log.
@@ -107,6 +107,100 @@
 //! # Ok(())
 //! # }
 //! ```
+//!
+//! # Joining and restarting
+//!
+//! Entries only say how the members change, so a new server needs members to begin with. Take them
+//! from any server of the group. For a restart, store them along with the state machine.
+//!
+//! ```
+//! use raft::{ConfChange, ConfChangeKind, ConfState, Config, MemStorage, NodeId, RawNode};
+//! # type Fallible<T> = Result<T, Box<dyn std::error::Error>>;
+//!
+//! /// Runs the servers for 30 ticks. This group never compacts its log.
+//! fn run(servers: &mut [(RawNode, MemStorage)]) -> Fallible<()> {
+//!     for _ in 0..30 {
+//!         let mut messages = Vec::new();
+//!         for (node, storage) in servers.iter_mut() {
+//!             node.tick();
+//!             while node.has_ready() {
+//!                 let ready = node.ready();
+//!                 messages.extend(ready.messages);
+//!                 if let Some(mut write) = ready.write {
+//!                     storage.write(&mut write)?;
+//!                     messages.extend(node.persisted(write.synced()));
+//!                 }
+//!                 if let Some(apply) = ready.apply {
+//!                     node.applied(apply.done())?;
+//!                     if let Some(meta) = node.snapshot_meta() {
+//!                         storage.set_members(&meta);
+//!                     }
+//!                 }
+//!             }
+//!             assert_eq!(node.obstacles(), []);
+//!         }
+//!         for message in messages {
+//!             servers[message.to.get() as usize - 1].0.step(message)?;
+//!         }
+//!     }
+//!     Ok(())
+//! }
+//!
+//! fn start(id: NodeId, storage: MemStorage, applied: u64) -> Fallible<(RawNode, MemStorage)> {
+//!     let config = Config { applied, commit_hints: true, ..Config::new(id) };
+//!     Ok((RawNode::new(config, Box::new(storage.clone()))?, storage))
+//! }
+//!
+//! # fn main() -> Fallible<()> {
+//! let [n1, n2] = [1, 2].map(|id| NodeId::new(id).expect("not zero"));
+//! let mut servers = vec![start(n1, MemStorage::with_conf_state(ConfState::of_voters([n1])), 0)?];
+//! run(&mut servers)?;
+//!
+//! // n2 starts with the members that n1 knows, and is then added.
+//! let storage = MemStorage::default();
+//! storage.set_members(&servers[0].0.snapshot_meta().ok_or("ask again later")?);
+//! servers.push(start(n2, storage.clone(), 0)?);
+//! servers[0].0.propose_conf_change(&ConfChange::single(ConfChangeKind::AddNode, n2))?;
+//! run(&mut servers)?;
+//!
+//! // n2 restarts after the entries that it has applied.
+//! servers[1] = start(n2, storage, servers[1].0.applied_index())?;
+//! assert_eq!(servers[1].0.membership().to_string(), "voters=(1 2)");
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! A server that joins with an empty storage replicates and votes, but doesn't campaign. It learns
+//! the members if it installs a snapshot, or if the log begins with the changes that add the first
+//! ones, as with etcd's `Bootstrap`. Otherwise, call [`MemStorage::set_members`] and restart it.
+//!
+//! # The caller's duties
+//!
+//! A server can't check these. For safety:
+//!
+//! * Store each [`Write`] atomically and in order, and only call [`Write::synced`] once it is on
+//!   disk. Keep [the contract](Storage#contract) of the storage. A server that has lost its storage
+//!   needs a new id.
+//! * Apply entries in order. Restart with [`Config::applied`] set to what the state machine has kept.
+//! * Start all founders alike. Store only members that the group really had, with the entry that they
+//!   belong to, also in snapshots. [`RawNode::snapshot_meta`] returns both. A storage of your own
+//!   should implement [`Storage::members_index`].
+//! * If you [refuse](Apply::refuse) a change, do so on all servers, and store the members afterwards.
+//!   With [`Config::disable_conf_change_validation`], propose one change at a time.
+//! * With [leases](ReadMode::Lease), give all servers the same `read_mode`, `election_ticks` and
+//!   length of a tick, also across restarts.
+//!
+//! For progress:
+//!
+//! * Call [`RawNode::tick`] regularly, process all of each [`Ready`], and report each `Write` and
+//!   [`Apply`]. Call [`RawNode::report_snapshot`] for each snapshot that you send, and
+//!   [`RawNode::entries_fetched`] after [`StorageError::Later`].
+//! * Look at [`RawNode::obstacles`] now and then. It names a failed read, unknown members, and a
+//!   follower that needs a newer snapshot. A [`Tracer`] sees them too.
+//! * If the members ever change, turn on [`Config::commit_hints`]. Stop a removed server once the
+//!   others have applied its removal. See also [`Config::step_down_on_removal`].
+//! * Keep each server's heartbeats more frequent than all election timeouts. Without
+//!   [`Config::pre_vote`], use the same timeouts everywhere.
 //!
 //! # Deviations from the paper
 //!

@@ -52,6 +52,10 @@
 //!     fn snapshot(&self) -> Result<Snapshot, StorageError> {
 //!         self.0.lock().unwrap().snapshot.clone().ok_or(StorageError::SnapshotUnavailable)
 //!     }
+//!
+//!     fn members_index(&self) -> Option<Index> {
+//!         Some(self.0.lock().unwrap().snapshot.as_ref().map_or(0, |it| it.meta.last.index))
+//!     }
 //! }
 //!
 //! impl Subject for Mine {

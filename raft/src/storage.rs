@@ -99,22 +99,30 @@ pub struct MemStorage(Arc<Mutex<MemLog>>);
 #[derive(Debug)]
 struct MemLog {
     hard_state: HardState,
-    /// The newest members that were stored, and the entry that they belong to.
-    members: SnapshotMeta,
-    /// The last membership change that has left the log. Members from before it are outdated.
-    compacted_change: Index,
-    snapshot: Option<Box<Snapshot>>,
+    /// The newest members that were stored.
+    conf_state: ConfState,
+    /// Created on first use, to keep a new log small.
+    saved: Option<Box<Saved>>,
     terms: Terms,
     runs: Vec<Run>,
+}
+
+/// What is known about the applied part of the log.
+#[derive(Debug, Default)]
+struct Saved {
+    snapshot: Option<Box<Snapshot>>,
+    /// The entry that the stored members belong to.
+    members_at: LogId,
+    /// The last membership change that has left the log. Members from before it are outdated.
+    compacted_change: Index,
 }
 
 impl Default for MemLog {
     fn default() -> MemLog {
         MemLog {
             hard_state: HardState::default(),
-            members: SnapshotMeta::default(),
-            compacted_change: 0,
-            snapshot: None,
+            conf_state: ConfState::default(),
+            saved: None,
             terms: Terms::new(LogId::ZERO),
             runs: Vec::new(),
         }
@@ -169,25 +177,35 @@ impl MemLog {
         self.terms = Terms::new(snapshot.meta.last);
         self.runs.clear();
         // Any of the entries that it stands for may be a change.
-        self.compacted_change = snapshot.meta.last.index;
+        self.saved_mut().compacted_change = snapshot.meta.last.index;
         self.set_snapshot(snapshot);
         Ok(())
     }
 
+    fn saved(&self) -> &Saved {
+        let nothing = &Saved { snapshot: None, members_at: LogId::ZERO, compacted_change: 0 };
+        self.saved.as_deref().unwrap_or(nothing)
+    }
+
+    fn saved_mut(&mut self) -> &mut Saved {
+        self.saved.get_or_insert_default()
+    }
+
     fn snapshot_index(&self) -> Index {
-        self.snapshot.as_ref().map_or(0, |snapshot| snapshot.meta.last.index)
+        self.saved().snapshot.as_ref().map_or(0, |snapshot| snapshot.meta.last.index)
     }
 
     fn set_snapshot(&mut self, snapshot: Snapshot) {
         if snapshot.meta.last.index >= self.snapshot_index() {
             self.set_members(&snapshot.meta);
-            self.snapshot = Some(Box::new(snapshot));
+            self.saved_mut().snapshot = Some(Box::new(snapshot));
         }
     }
 
     fn set_members(&mut self, meta: &SnapshotMeta) {
-        if meta.last.index >= self.members.last.index || self.members.conf_state.voters.is_empty() {
-            self.members.clone_from(meta);
+        if meta.last.index >= self.saved().members_at.index || self.conf_state.voters.is_empty() {
+            self.conf_state.clone_from(&meta.conf_state);
+            self.saved_mut().members_at = meta.last;
         }
     }
 
@@ -199,14 +217,15 @@ impl MemLog {
         let mut changes: Vec<_> = changes.filter(|(index, _)| *index <= to).collect();
         let Some(&(last, _)) = changes.last() else { return };
 
-        let stored = self.members.last.index;
+        let saved = self.saved.get_or_insert_default();
+        let stored = saved.members_at.index;
         changes.retain(|(index, _)| *index > stored);
-        let members = Membership::from_conf_state(&self.members.conf_state).unwrap_or_default();
-        let were_current = members.is_known() && (self.compacted_change..last).contains(&stored);
+        let members = Membership::from_conf_state(&self.conf_state).unwrap_or_default();
+        let were_current = members.is_known() && (saved.compacted_change..last).contains(&stored);
         if were_current && members.is_same_after(&changes) {
-            self.members.last = LogId::new(self.terms.get(last).expect("in the log"), last);
+            saved.members_at = LogId::new(self.terms.get(last).expect("in the log"), last);
         }
-        self.compacted_change = last;
+        saved.compacted_change = last;
     }
 }
 
@@ -216,7 +235,7 @@ impl MemStorage {
     #[must_use]
     pub fn with_conf_state(conf_state: ConfState) -> MemStorage {
         let storage = MemStorage::default();
-        storage.log().members.conf_state = conf_state;
+        storage.log().conf_state = conf_state;
         storage
     }
 
@@ -325,13 +344,13 @@ impl Storage for MemStorage {
 
         // Members come from an applied entry, even if the commit index was never written. Until the
         // server has applied that entry again, it can't take a snapshot for a new member.
-        let (mut hard_state, at) = (log.hard_state, log.members.last);
+        let (mut hard_state, at) = (log.hard_state, log.saved().members_at);
         if at.index > log.snapshot_index() && log.terms.matches(at) {
             hard_state.commit = hard_state.commit.max(at.index);
         }
         Ok(InitialState {
             hard_state,
-            conf_state: log.members.conf_state.clone(),
+            conf_state: log.conf_state.clone(),
             compacted: log.terms.compacted(),
             terms: log.terms.runs().collect(),
             last: log.terms.last(),
@@ -361,14 +380,15 @@ impl Storage for MemStorage {
 
     fn snapshot(&self) -> Result<Snapshot, StorageError> {
         let log = self.log();
-        let snapshot = log.snapshot.as_ref().filter(|snapshot| snapshot.meta.last.index > 0);
+        let snapshot =
+            log.saved().snapshot.as_ref().filter(|snapshot| snapshot.meta.last.index > 0);
         snapshot.map(|snapshot| Snapshot::clone(snapshot)).ok_or(StorageError::SnapshotUnavailable)
     }
 
     fn members_index(&self) -> Option<Index> {
         let log = self.log();
-        let index = log.members.last.index;
-        let are_outdated = index < log.compacted_change;
+        let index = log.saved().members_at.index;
+        let are_outdated = index < log.saved().compacted_change;
         Some(if are_outdated { index } else { index.max(log.terms.compacted().index) })
     }
 }

@@ -69,7 +69,8 @@ impl Group {
             Group { nodes, wire: Vec::new(), isolated: BTreeSet::new(), checks: Checks::default() };
 
         for n in all {
-            group.act(n, |_| {});
+            // A prepared hard state comes with no promise to a leader.
+            group.act(n, |node| node.raw.waive_promise());
         }
         group
     }

@@ -124,11 +124,11 @@ impl Caller {
         let log = self.disk.log.clone();
         self.queues = Queues::default();
         log.set_hard_state(self.synced);
-        if self.habits.resume != Resume::AtApplied {
+        if self.habits.resume != Resume::Applied {
             self.state = log.snapshot().unwrap_or_default().meta.last.index;
         }
 
-        let applied = if self.habits.resume == Resume::AtStartOfLog { 0 } else { self.state };
+        let applied = if self.habits.resume == Resume::StartOfLog { 0 } else { self.state };
         let index = applied.max(log.compacted().index);
         let members = history.snapshot_at(index).meta;
         self.disk.own_members = self.habits.has_own_members.then(|| members.conf_state.clone());
@@ -137,7 +137,7 @@ impl Caller {
             let config = Config { applied, ..self.config.clone() };
             match RawNode::new(config, Box::new(self.disk.clone())) {
                 Ok(raw) => return self.raw = raw,
-                Err(why) if self.habits.resume != Resume::AtApplied => panic!("refused: {why}"),
+                Err(why) if self.habits.resume != Resume::Applied => panic!("refused: {why}"),
                 Err(NewError::MembersOutdated { .. }) => log.set_members(&members),
                 Err(NewError::Storage(_)) => self.disk.fail(Fault::Error, 0),
                 Err(why) => panic!("refused: {why}"),
@@ -152,7 +152,13 @@ impl Caller {
             match obstacle {
                 Obstacle::MembersUnknown => {
                     let is_founded_by_entries = history.members_at(0).members().next().is_none();
-                    assert!(self.habits.join == Join::Nothing || is_founded_by_entries);
+                    let is_expected = match is_founded_by_entries {
+                        // It hasn't applied those entries yet, or has compacted them unsaved.
+                        true if self.raw.applied_index() == 0 => true,
+                        true => self.disk.log.snapshot().is_err() && self.raw.compacted().index > 0,
+                        false => self.habits.join == Join::Nothing,
+                    };
+                    assert!(is_expected, "the server should know its members");
                     self.disk.log.set_members(&history.snapshot_at(history.last()).meta);
                     self.habits.has_own_members = false;
                     self.restart(history);
@@ -241,7 +247,7 @@ impl Caller {
 
             if it.entry.data.ends_with(UNWANTED) {
                 apply.refuse(it.id.index);
-                if self.habits.resume == Resume::AtApplied {
+                if self.habits.resume == Resume::Applied {
                     self.disk.log.set_members(&history.snapshot_at(it.id.index).meta);
                 }
             } else if it.entry.kind != EntryKind::Normal && self.habits.switches_early {
@@ -283,7 +289,7 @@ impl Caller {
         let last = snapshot.meta.last.index;
         let to = if self.random.bool() { last } else { self.random.u64(..=last) };
         // A durable state machine only needs a snapshot when a follower does.
-        if self.habits.resume != Resume::AtApplied || self.random.bool() {
+        if self.habits.resume != Resume::Applied || self.random.bool() {
             self.disk.log.set_snapshot(snapshot);
         }
 

@@ -141,6 +141,15 @@ fn stored_members_prove_the_commit_of_their_own_entry() {
 }
 
 #[test]
+fn a_late_snapshot_leaves_newer_members_alone() {
+    let storage = server(1, &[1]).log(&[1, 1]).storage();
+    storage.set_members(&snapshot((1, 2), voters(&[1, 2])).meta);
+    storage.set_snapshot(snapshot((1, 1), voters(&[1])));
+    assert_eq!(storage.initial_state().expect("in memory").conf_state, voters(&[1, 2]));
+    assert_eq!(storage.members_index(), Some(2));
+}
+
+#[test]
 fn a_hard_state_implies_a_promise() {
     let mut node = server(1, &[1, 2, 3]).term(1).tune(use_leases).start();
     assert_eq!(node.ask(vote(3, 1, 2, (1, 1))), []);

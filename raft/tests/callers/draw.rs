@@ -119,11 +119,11 @@ pub(crate) enum Join {
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) enum Resume {
     #[default]
-    AtSnapshot,
+    Snapshot,
     /// Leaves `Config::applied` at 0, and skips the entries that its snapshot covers.
-    AtStartOfLog,
+    StartOfLog,
     /// Has a durable state machine.
-    AtApplied,
+    Applied,
 }
 
 pub(crate) fn habits(random: &mut Rng, config: &Config) -> Habits {
@@ -133,7 +133,7 @@ pub(crate) fn habits(random: &mut Rng, config: &Config) -> Habits {
     let joins = [Join::CurrentMembers, Join::FirstMembers, Join::Snapshot, Join::Nothing];
     Habits {
         join: one_of(random, &joins),
-        resume: one_of(random, &[Resume::AtSnapshot, Resume::AtStartOfLog, Resume::AtApplied]),
+        resume: one_of(random, &[Resume::Snapshot, Resume::StartOfLog, Resume::Applied]),
         lends_ready: random.bool(),
         has_threads: random.bool() && !config.apply_unpersisted,
         parts_percent: one_of(random, &[0, 50, 100]),

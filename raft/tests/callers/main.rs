@@ -26,7 +26,7 @@ fn any_caller_is_safe_and_makes_progress() {
 }
 
 fn seeds() -> Range<u64> {
-    let Ok(text) = std::env::var("CALLER_SEEDS") else { return 0..1500 };
+    let Ok(text) = std::env::var("CALLER_SEEDS") else { return 0..3000 };
     let range = text.split_once("..").and_then(|(a, b)| Some(a.parse().ok()?..b.parse().ok()?));
     range.filter(|range| !range.is_empty()).expect("CALLER_SEEDS must be a range such as 7..8")
 }

@@ -131,7 +131,7 @@ impl Group {
                 _ => caller.raw.forget_leader(),
             },
             18..=20 => {
-                callers.iter_mut().for_each(|it| _ = it.raw.read_index(history.read_context()))
+                callers.iter_mut().for_each(|it| _ = it.raw.read_index(history.read_context()));
             }
             21..=25 => _ = caller.raw.propose(random.u32(..).to_string().into()),
             26 => _ = caller.raw.propose_entries(vec![Entry::normal(vec![n as u8; 60].into()); 3]),

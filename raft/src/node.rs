@@ -621,8 +621,9 @@ impl RawNode {
     }
 
     /// Reports that all entries of an [`Apply`] have been applied. Membership changes take
-    /// effect at this point, unless the application has refused them. Returns the new
-    /// membership if it has changed. A report that overtakes a membership change waits for it.
+    /// effect at this point, unless the application has refused them. If there were any, returns
+    /// the [membership](RawNode::membership) after them. A report that overtakes a membership
+    /// change waits for it.
     ///
     /// # Errors
     /// Returns an error if a membership change was impossible (e.g. because it would have removed

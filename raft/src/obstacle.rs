@@ -16,7 +16,7 @@ use crate::types::{Index, NodeId};
 #[non_exhaustive]
 pub enum Obstacle {
     /// The server has started without members. It replicates and votes, but doesn't campaign until
-    /// it installs a snapshot, or [restarts with the members](crate#joining-and-restarting).
+    /// it [learns them, or restarts with them](crate#joining-and-restarting).
     MembersUnknown,
     /// The storage has failed to return the entry at `index`, or a snapshot in its place. The server
     /// retries after each tick, or if it was for a `follower`, when that answers a heartbeat.

@@ -160,12 +160,12 @@ pub(crate) fn has_unapplied_conf_change(server: &Server) -> bool {
     false
 }
 
-/// Returns true if this server has long been without a leader, and no vote request will tell `leader`
+/// Returns true if this server has long been without a leader, and no vote request will tell `other`
 /// about our term: either we can't campaign, or we don't know it as a voter.
-pub(crate) fn is_stranded(server: &Server, leader: NodeId) -> bool {
+pub(crate) fn is_stranded(server: &Server, other: NodeId) -> bool {
     const SPLIT_VOTES_MAX: u32 = 3;
 
-    let can_ask = server.is_promotable() && server.membership.is_voter(leader);
+    let can_ask = server.is_promotable() && server.membership.is_voter(other);
     !can_ask && (has_timed_out(server) || server.leaderless_terms > SPLIT_VOTES_MAX)
 }
 

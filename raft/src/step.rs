@@ -240,6 +240,7 @@ impl Raft {
     /// Tells the sender of certain messages from an older term about ours. With pre-vote or
     /// check-quorum, our vote requests may not do that. An old leader and this server would then
     /// ignore each other for ever, and a pre-candidate would keep asking about an old term (E1, E2).
+    /// Beyond etcd, we also answer a sender that gets no vote requests from us at all.
     #[cold]
     fn answer_older_term(&mut self, from: NodeId, body: &Body) {
         let server = &mut self.server;
@@ -251,8 +252,8 @@ impl Raft {
             {
                 Body::AppendEntriesReply(AppendReply::Accepted { index: 0, commit: 0 })
             }
-            Body::RequestVote { pre: true, .. } => {
-                Body::RequestVoteReply { pre: true, granted: false, commit: LogId::ZERO }
+            &Body::RequestVote { pre, .. } if pre || election::is_stranded(server, from) => {
+                Body::RequestVoteReply { pre, granted: false, commit: LogId::ZERO }
             }
             _ => return,
         };

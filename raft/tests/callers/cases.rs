@@ -11,7 +11,9 @@ use raft::{
 use crate::caller::{Disk, Fault};
 use crate::common::build::{accepted, pre_vote, voters};
 use crate::common::net::group_with;
-use crate::common::{Kind, Net, Node, group, heartbeat, id, message, server, snapshot, vote};
+use crate::common::{
+    Kind, Net, Node, grant, group, heartbeat, id, message, server, snapshot, vote,
+};
 
 struct Obstacles(Sender<String>);
 
@@ -187,6 +189,7 @@ fn a_server_whose_campaigns_miss_the_leader_tells_it_the_term() {
         assert_eq!(node.ask(heartbeat(1, 2, 1, 0)), [], "as in etcd");
         node.tick(100);
         assert_eq!(node.ask(heartbeat(1, 2, 1, 0)), [accepted(2, 1, node.raw.term(), 0)]);
+        assert_eq!(node.ask(vote(1, 2, 1, (1, 1))), [grant(2, 1, node.raw.term(), false)]);
     }
 }
 

@@ -335,7 +335,7 @@ impl<S: Subject> SimWorld<S> {
         self.stop_service(id);
         if let Err(why) = closed {
             let host = &self.hosts[at(id)];
-            let has_found_rot = host.rotten.is_some() && why.contains("is damaged");
+            let has_found_rot = host.rotten.is_some() && why.contains("damaged at offset");
             if !host.may_fail && !has_found_rot {
                 return Err(self.failure(id, format!("cannot close a disk that is fine: {why}")));
             }

@@ -66,7 +66,9 @@ pub(super) fn apply<M: Machine>(
                 ApplierInput::Tick => {
                     node.machine_ticks.store(0, Ordering::Relaxed);
                     let log = &node.counts.log;
-                    if log.ran_out_of_space.swap(false, Ordering::Relaxed) {
+                    if log.ran_out_of_space.swap(false, Ordering::Relaxed)
+                        || preparer.exceeds_quota()
+                    {
                         applier.machine_mut().ran_out_of_space();
                     }
                     // Before the tick, in which a machine that is short of space deletes its own files.

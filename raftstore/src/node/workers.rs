@@ -12,7 +12,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::{Builder, JoinHandle};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::apply::{ApplierInput, SharedApplier};
 use super::handle::NodeInner;
@@ -24,6 +24,10 @@ use crate::mailbox::{Queue, Woken};
 use crate::storage::LogRead;
 use crate::task::StoreThread;
 use crate::wal::{LogReader, Preparer, WalError};
+
+/// The time between two attempts at a segment under a quota. Each takes all remaining space for a
+/// moment, which a checkpoint may need.
+const QUOTA_PAUSE: Duration = Duration::from_millis(500);
 
 /// The threads with queues of their own.
 pub(super) struct Workers<M: Machine> {
@@ -102,7 +106,7 @@ pub(super) fn prepare_segments<M: Machine>(
             Err(_) if preparer.exceeds_quota() => {
                 let bytes = preparer.room(|| 0).bytes;
                 node.counts.log.room.lock().bytes = bytes;
-                node.counts.log.ran_out_of_space.store(true, Ordering::Relaxed);
+                requests.sleep(Instant::now() + QUOTA_PAUSE);
             }
             // Already reported by the ready loop.
             Err(WalError::Full { .. }) => {}

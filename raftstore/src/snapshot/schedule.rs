@@ -44,8 +44,8 @@ pub(crate) const FREE_BYTES_LOW: u64 = 128 << 20;
 const RETRY_TICKS: u32 = 64;
 const RETRY_TICKS_MAX: u32 = 4096;
 
-/// The limit under a quota, where only another attempt can show that there is space again.
-const QUOTA_RETRY_TICKS_MAX: u32 = 256;
+/// Under a quota, the wait stays short, since only another attempt can show that there is space again.
+const QUOTA_DOUBLINGS_MAX: u32 = 5;
 
 /// The ticks that a store gets to delete the files it can spare, once a write hasn't fitted.
 const SHORTAGE_TICKS: u32 = 8;
@@ -187,14 +187,14 @@ impl SaveSchedule {
     #[doc(hidden)]
     #[must_use]
     pub fn is_out_of_space(&self) -> bool {
-        self.shortage_ticks > 0 || self.quota_failures > 0
+        self.shortage_ticks > 0 || self.exceeds_quota()
     }
 
-    /// Returns whether a quota prevents saves, even after the store has deleted what it can spare.
+    /// Returns whether a quota has prevented the last save.
     #[doc(hidden)]
     #[must_use]
     pub fn exceeds_quota(&self) -> bool {
-        self.quota_failures > 1
+        self.quota_failures > 0
     }
 
     /// Advances the time, once for each [`Machine::maintain`](crate::Machine::maintain).
@@ -202,11 +202,12 @@ impl SaveSchedule {
         self.wait = self.wait.saturating_sub(1);
         self.shortage_ticks = self.shortage_ticks.saturating_sub(1);
 
-        let free = || if self.quota_failures > 0 { 0 } else { sizes.free_bytes() };
+        let free = || if self.exceeds_quota() { 0 } else { sizes.free_bytes() };
         let lacking = || sizes.state_bytes_max().saturating_sub(free());
         if self.lacks.is_some_and(|lacks| lacking() < lacks / 8 * 7) {
             // Some data was deleted, so the save may fit now.
             self.wait = 0;
+            self.quota_failures = self.quota_failures.min(1);
         }
     }
 
@@ -289,11 +290,10 @@ impl SaveSchedule {
             return;
         }
 
-        // The file should have fitted. The first time, the store may still have files to spare.
+        // The file should have fitted. Retry soon, since the store may still have files to spare.
         self.lacks = Some(running.state_bytes);
+        self.wait = SHORTAGE_TICKS << self.quota_failures.min(QUOTA_DOUBLINGS_MAX);
         self.quota_failures += 1;
-        let wait_max = if self.exceeds_quota() { QUOTA_RETRY_TICKS_MAX } else { SHORTAGE_TICKS };
-        self.wait = self.wait.min(wait_max);
     }
 
     /// Ends the save in progress, as if it had never begun.

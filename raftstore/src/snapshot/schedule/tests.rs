@@ -133,13 +133,12 @@ fn a_save_that_did_not_fit_is_retried_at_once_if_there_is_more_space() {
 fn under_a_quota_space_is_short_until_a_save_fits() {
     let mut schedule = SaveSchedule::new(32 * MIB, 0);
     let shrunk = Fixed { state: 80 * MIB, ..ROOMY };
-    for (now, ticks, exceeds_quota) in
-        [(ROOMY, 8, false), (ROOMY, 128, true), (shrunk, 1, true), (ROOMY, 256, true)]
-    {
+    let waits = [8, 16, 32, 64, 128, 256, 256].map(|ticks| (ROOMY, ticks));
+    for (now, ticks) in waits.into_iter().chain([(shrunk, 1), (ROOMY, 16)]) {
         schedule.begin(&ROOMY, false);
         schedule.failed(Some(ROOMY.free));
         assert_eq!(ticks_until_due(&mut schedule, 0, &now), Some(ticks));
-        assert_eq!((schedule.is_out_of_space(), schedule.exceeds_quota()), (true, exceeds_quota));
+        assert!(schedule.is_out_of_space() && schedule.exceeds_quota());
     }
 
     schedule.begin(&ROOMY, false);

@@ -13,6 +13,7 @@ mod examples;
 mod recovered;
 mod regions;
 mod repaired;
+mod sessions;
 mod split_batch;
 mod store_loop;
 mod stores;

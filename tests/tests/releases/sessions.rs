@@ -1,0 +1,22 @@
+//! Three stores at cluster version 12, as the program of release e217fef left them after `kill -9`.
+//!
+//! ```text
+//! CTL SPLIT m, MSET a 1 z 2, SESSION, ONCE 7 1 INCR z
+//! ```
+//!
+//! The directories are trimmed like those of [`crate::regions`].
+
+use raftstore::identity::ClusterId;
+
+use crate::stores::{STORES, ask, start_cluster, unpack};
+
+#[test]
+fn a_cluster_of_version_12_keeps_its_data_and_its_session() {
+    let dir = unpack("e217fef");
+    let running = start_cluster(dir.path(), ClusterId(0), &STORES);
+    for store in &running {
+        assert_eq!(ask(store, "ONCE 7 1 INCR z"), "3");
+        assert_eq!([ask(store, "GET a"), ask(store, "GET z")], ["1", "3"]);
+    }
+    running.iter().for_each(|store| store.stop().unwrap());
+}

@@ -34,8 +34,10 @@ impl Placement {
         };
 
         self.with_room(region, |stores, in_flight, overview, row| {
+            if in_flight.iter().any(|(_, it)| *it == change) {
+                return Ok(());
+            }
             match &change {
-                _ if in_flight.iter().any(|(_, it)| *it == change) => return Ok(()),
                 Change::Place { stores: to, .. } => stores.admit_move(overview, row, to)?,
                 _ => stores.admit_split(overview, row)?,
             }
@@ -67,7 +69,12 @@ impl Placement {
 
     /// The same for a move, which a leader of an earlier release wouldn't check.
     pub(crate) fn check_move(&self, region: RegionId, to: &[StoreId]) -> Result<(), Error> {
-        self.with_room(region, |all, _, overview, row| all.clone().admit_move(overview, row, to))
+        self.with_room(region, |all, in_flight, overview, row| {
+            let is_retry = in_flight.iter().any(|(_, change)| {
+                matches!(change, Change::Place { region: id, stores, .. } if *id == region && stores == to)
+            });
+            if is_retry { Ok(()) } else { all.clone().admit_move(overview, row, to) }
+        })
     }
 
     /// Reserves the memory for merging a region into its left neighbor.
@@ -92,7 +99,7 @@ impl Placement {
         // A new picture takes a look at every region.
         picture.take_if(|(at, _)| *at + timing.pass <= now);
         let (_, stores) = picture.get_or_insert_with(|| {
-            // The directory refuses a change that it already has.
+            // Apply the changes in flight to a copy, which refuses those that it already has.
             let mut directory = self.context.shared.directory.read().clone();
             in_flight.retain(|(at, change)| {
                 now < *at + timing.timeout && directory.apply(change, &first).is_ok()

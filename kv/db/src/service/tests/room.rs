@@ -1,4 +1,4 @@
-//! Tests that no two changes count on the same memory.
+//! Tests that no two splits or moves count on the same memory.
 
 use super::*;
 use crate::command::step::Step;

@@ -163,7 +163,7 @@ impl Candidates {
         Salvaged { head: Head::of(&first.state, &first.data), parts, warnings, doubts }
     }
 
-    /// Returns the stores with a log that reaches further than any replica. For example, the
+    /// Returns the stores with a log that reaches further than any replica of its region. For example, the
     /// checkpoint before a damaged one lacks the regions that were split off since.
     fn unreplayed(&self, directory: &Directory) -> BTreeSet<StoreId> {
         let is_covered = |id, store, last| {

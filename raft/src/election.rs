@@ -40,7 +40,6 @@
 //! timeouts doubles after each term without a leader, up to a factor of eight. A new leader also
 //! counts the votes it received as responses in its first quorum check.
 
-use crate::entry::EntryKind;
 use crate::message::{Body, Message};
 use crate::quorum::VoteResult;
 use crate::state::{Candidate, Leader, Next, Role, Server};
@@ -144,20 +143,7 @@ pub(crate) fn campaign(server: &Server, transfer: bool) -> Next {
 /// Returns true if a committed membership change is still unapplied. If we campaigned now, we might
 /// count votes with a configuration that the others have already left.
 pub(crate) fn has_unapplied_conf_change(server: &Server) -> bool {
-    let log = &server.log;
-    let mut next = log.applied + 1;
-    while next <= log.committed {
-        let bytes_max = server.config.append_bytes_max;
-        let Ok(entries) = log.entries(next..log.committed + 1, bytes_max) else {
-            // Can't read them right now, so assume the worst.
-            return true;
-        };
-        if entries.iter().any(|e| e.entry.kind != EntryKind::Normal) {
-            return true;
-        }
-        next = entries.last().map_or(Index::MAX, |id| id.index + 1);
-    }
-    false
+    server.log.may_change_members(server.log.applied + 1..server.log.committed + 1)
 }
 
 /// Returns true if this server has long been without a leader, and no vote request will tell `other`
@@ -337,7 +323,8 @@ pub(crate) struct Stall {
     apply: Wait,
     /// Whether the group had committed entries that we hadn't written yet, as of the last check.
     was_overtaken: bool,
-    has_handed_over: bool,
+    /// The target of the last attempt to hand over during this stall.
+    tried: Option<NodeId>,
     /// How long the state machine had been stalled at the last attempt to hand over.
     tried_after_ticks: u32,
 }
@@ -367,7 +354,9 @@ impl Stall {
         let ticks_max = server.config.write_ticks_max;
         let was_stalled = self.write.ticks >= ticks_max;
         self.write.tick(reported, writes);
-        self.apply.tick(server.log.applied, server.log.applying);
+        // An entry that can't be read holds up the state machine too.
+        let log = &server.log;
+        self.apply.tick(log.applied, log.applying + u64::from(log.blocked.is_after(log.applying)));
         if self.apply.ticks <= 1 {
             self.tried_after_ticks = 0;
         }
@@ -395,7 +384,7 @@ impl Stall {
         let ticks_max = server.config.write_ticks_max;
         let (write, apply) = (self.write.ticks, self.apply.ticks);
         if write <= 1 && apply <= 1 {
-            (self.was_overtaken, self.has_handed_over) = (false, false);
+            (self.was_overtaken, self.tried) = (false, None);
         }
         // Look after half the limit, the full limit, twice the limit and so on. If our followers
         // are ahead on two consecutive looks, their disks must be at least twice as fast as ours.
@@ -414,8 +403,12 @@ impl Stall {
         if !is_due {
             return Next::Stay;
         }
-        match most_complete(server, leader).filter(|_| !self.has_handed_over || write < ticks_max) {
-            Some(to) => self.hand_over(server, leader, to),
+        let may_try = self.tried.is_none() || write < ticks_max;
+        match successor(server, leader, self.tried).filter(|_| may_try) {
+            Some(to) => {
+                start_transfer(server, leader, to);
+                (self.tried, self.tried_after_ticks) = (Some(to), apply);
+            }
             None if write >= ticks_max => {
                 return Next::Follow { term: server.term, leader: None };
             }
@@ -423,22 +416,16 @@ impl Stall {
         }
         Next::Stay
     }
-
-    fn hand_over(&mut self, server: &mut Server, leader: &mut Leader, to: NodeId) {
-        start_transfer(server, leader, to);
-        (self.has_handed_over, self.tried_after_ticks) = (true, self.apply.ticks);
-
-        // Without quorum checks, a dead successor would stay active, and be chosen again.
-        if let Some(pr) = leader.progress.get_mut(to).filter(|_| !server.config.check_quorum) {
-            pr.recent_active = false;
-        }
-    }
 }
 
-/// Returns the responsive voter with the longest log, other than this server.
-fn most_complete(server: &Server, leader: &Leader) -> Option<NodeId> {
+/// Returns the responsive voter with the longest log, other than this server. That one may be unable
+/// to campaign, so once we have `tried` one, they take turns in descending order of their ids.
+fn successor(server: &Server, leader: &Leader, tried: Option<NodeId>) -> Option<NodeId> {
     let candidates = leader.progress.iter().filter(|(id, pr)| {
         *id != server.config.id && pr.recent_active && server.membership.is_voter(*id)
     });
-    candidates.max_by_key(|(_, pr)| pr.matched).map(|(id, _)| id)
+    match tried {
+        None => candidates.max_by_key(|(_, pr)| pr.matched).map(|(id, _)| id),
+        Some(tried) => candidates.map(|(id, _)| id).max_by_key(|id| (*id < tried, *id)),
+    }
 }

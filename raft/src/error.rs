@@ -16,11 +16,13 @@ pub enum NewError {
     Config(ConfigError),
     Storage(StorageError),
     /// The stored state contradicts itself, so some of it was probably lost. Never start
-    /// this server again.
+    /// this server again, unless it is [new](crate#joining-and-restarting) and has never run.
     Inconsistent(&'static str),
     /// The stored members are those at `index`, and the log changes them between there and
     /// `applied`. Store the members at `applied`, e.g. with
-    /// [`MemStorage::set_members`](crate::MemStorage::set_members), and start again.
+    /// [`MemStorage::set_members`](crate::MemStorage::set_members), and start again. Any server that
+    /// has applied as much returns suitable ones from [`snapshot_meta`](crate::RawNode::snapshot_meta).
+    /// If the log was never compacted, you can also start with `applied: 0`, and apply it again.
     #[non_exhaustive]
     MembersOutdated {
         index: Index,
@@ -39,7 +41,9 @@ impl fmt::Display for NewError {
             NewError::MembersOutdated { index, applied } => write!(
                 f,
                 "the stored members are from index {index}, and lack a later change; store those \
-                 of the applied index {applied}, e.g. with MemStorage::set_members"
+                 of the applied index {applied}, e.g. by passing another server's \
+                 RawNode::snapshot_meta to MemStorage::set_members, or start with `applied: 0` if \
+                 the log was never compacted"
             ),
         }
     }

@@ -18,7 +18,7 @@ use crate::types::Index;
 
 /// Checks that the stored `members` still hold at the applied index. We can't bring them up to date
 /// instead, because the log doesn't say which changes the application has refused.
-pub(crate) fn check(members: &Membership, log: &mut Log) -> Result<(), NewError> {
+pub(crate) fn check(members: &Membership, log: &Log) -> Result<(), NewError> {
     let are_current = if log.switched < log.terms.compacted.index {
         // The changes are gone, but missing members can't be outdated.
         !members.is_known()
@@ -31,8 +31,14 @@ pub(crate) fn check(members: &Membership, log: &mut Log) -> Result<(), NewError>
 
 /// Returns false if a membership change before `index` may still have to take effect.
 pub(crate) fn are_settled_before(log: &mut Log, index: Index) -> bool {
-    let unreported = log.applied.max(log.switched) + 1..index;
-    log.conf_changes(unreported).is_ok_and(|changes| changes.is_empty())
+    log.seal();
+    !log.may_change_members(log.applied.max(log.switched) + 1..index)
+}
+
+/// Returns false if the members may include a change after `index`.
+pub(crate) fn hold_at(log: &mut Log, index: Index) -> bool {
+    log.seal();
+    log.switched <= log.committed && !log.may_change_members(index + 1..log.switched + 1)
 }
 
 impl Membership {

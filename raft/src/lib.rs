@@ -170,6 +170,10 @@
 //! # }
 //! ```
 //!
+//! To join from a snapshot, call [`MemStorage::apply_snapshot`], and then
+//! [`MemStorage::set_hard_state`] with the term of its last entry. Without that term, the server
+//! looks as if it had lost its vote, and refuses to start.
+//!
 //! A server that joins with an empty storage replicates and votes, but doesn't campaign. It learns
 //! the members if it installs a snapshot, or if the log begins with the changes that add the first
 //! ones, as with etcd's `Bootstrap`. Otherwise, call [`MemStorage::set_members`] and restart it.
@@ -209,6 +213,9 @@
 //!   [`HardState`].
 //! * Servers don't always adopt a higher term from a message. Vote requests are ignored while the
 //!   leader is active (T§4.2.3), and pre-votes never change a server's term (T§9.6).
+//! * Requests from an older term are mostly dropped rather than rejected, as in etcd. Unlike there,
+//!   a server that has long had no leader answers those whom it can't ask for a vote, since nothing
+//!   else would tell them its term (`election::is_stranded`).
 //! * Heartbeats are separate messages rather than empty appends. Since they contain no log
 //!   position, a reply only proves that the follower is alive, but not that its log matches. The
 //!   commit index they carry is therefore capped at the follower's `match`.

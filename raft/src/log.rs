@@ -330,18 +330,22 @@ impl Log {
 
     /// Returns the membership changes in `range`, with their indexes.
     pub(crate) fn conf_changes(
-        &mut self,
+        &self,
         mut range: Range<Index>,
     ) -> Result<Vec<(Index, Entry)>, StorageError> {
         let mut changes = Vec::new();
         while !range.is_empty() {
-            self.seal();
             let entries = self.entries(range.clone(), self.apply.bytes_max)?;
             let found = entries.runs().iter().flat_map(Run::conf_changes);
             changes.extend(found.map(|change| (change.id.index, change.entry.clone())));
             range.start = entries.last().ok_or(StorageError::Unavailable)?.index + 1;
         }
         Ok(changes)
+    }
+
+    /// Returns true if `range` has a membership change, or can't be read right now.
+    pub(crate) fn may_change_members(&self, range: Range<Index>) -> bool {
+        !self.conf_changes(range).is_ok_and(|changes| changes.is_empty())
     }
 
     // ---- Writing to disk ----

@@ -87,7 +87,13 @@ impl RawNode {
         // Groups created from a snapshot start without a term.
         let is_new = hard_state.is_empty() && terms.last_id().term == 1;
         if terms.last_id().term > hard_state.term && !is_new {
-            return Err(inconsistent("the log has a later term than the hard state"));
+            let may_be_joining = hard_state.is_empty() && last == compacted.index;
+            return Err(inconsistent(if may_be_joining {
+                "the log has a later term than the hard state; if this server has never run, store \
+                 its snapshot's term, e.g. with MemStorage::set_hard_state"
+            } else {
+                "the log has a later term than the hard state"
+            }));
         }
         if config.applied != 0 && !(compacted.index..=last).contains(&config.applied) {
             return Err(inconsistent("the applied index is not in the log"));
@@ -98,7 +104,7 @@ impl RawNode {
         log.commit_to(hard_state.commit.max(config.applied));
         log.applied_to(config.applied, 0);
         log.switched = log.storage().members_index().unwrap_or(log.applied);
-        known_members::check(&membership, &mut log)?;
+        known_members::check(&membership, &log)?;
 
         let has_leases = config.read_mode == ReadMode::Lease;
         let promise_ticks = if has_leases { config.election_ticks } else { 0 };
@@ -232,6 +238,9 @@ impl RawNode {
 
     /// Starts an election right away, rather than after the election timeout. Has no effect on
     /// leaders, non-voters, and servers with unknown members or an unapplied membership change.
+    ///
+    /// With [leases](ReadMode::Lease), it also has none for an election timeout after a
+    /// [restart](Config::is_restarted). A founder with a prepared hard state counts as restarted.
     pub fn campaign(&mut self) {
         if !matches!(self.raft.role, Role::Leader(_)) {
             let next = election::campaign(&self.raft.server, false);
@@ -622,8 +631,8 @@ impl RawNode {
 
     /// Reports that all entries of an [`Apply`] have been applied. Membership changes take
     /// effect at this point, unless the application has refused them. If there were any, returns
-    /// the [membership](RawNode::membership) after them. A report that overtakes a membership
-    /// change waits for it.
+    /// the membership after them, unless this server knows none, or only a later one. A report that
+    /// overtakes a membership change waits for it.
     ///
     /// # Errors
     /// Returns an error if a membership change was impossible (e.g. because it would have removed
@@ -672,20 +681,21 @@ impl RawNode {
         {
             let mut apply = early.remove(0);
             while apply.next_conf_change().is_some() {
-                let switched = self.apply_conf_change(&mut apply);
+                let switched = self.switch_next(&mut apply);
                 result = result.and_then(|before| Ok(switched?.or(before)));
             }
             self.on_applied(&apply);
         }
         self.early_applies = Some(early).filter(|early| !early.is_empty());
-        result
+        result.map(|members| members.filter(|_| self.membership().is_known()))
     }
 
     /// Applies the next membership change in `apply` without waiting for [`RawNode::applied`], and
-    /// returns the new membership. Returns `None` when all changes have been applied. Call it in
-    /// the order of the log.
+    /// returns the membership after it, which has no voters while it is unknown.
     ///
-    /// The membership stays as it is if it is unknown, or if it was stored with this change in it.
+    /// Returns `None` when all changes have been applied, or if this server only knows a later
+    /// membership. Also returns `None`, and leaves the change to `applied`, if an earlier `Apply` is
+    /// unreported and may hold a change that hasn't taken effect.
     ///
     /// # Errors
     /// Returns an error if the change is impossible, in which case it is skipped.
@@ -693,6 +703,15 @@ impl RawNode {
         &mut self,
         apply: &mut Apply,
     ) -> Result<Option<ConfState>, ConfChangeError> {
+        let log = &mut self.raft.server.log;
+        match apply.entries.first() {
+            Some(first) if known_members::are_settled_before(log, first) => self.switch_next(apply),
+            _ => Ok(None),
+        }
+    }
+
+    /// Applies or passes over the next change in `apply`. All earlier ones must be settled.
+    fn switch_next(&mut self, apply: &mut Apply) -> Result<Option<ConfState>, ConfChangeError> {
         // A snapshot installed in the meantime may already include some of these changes.
         apply.switched = apply.switched.max(self.raft.server.log.terms.compacted.index);
         let Some(change) = apply.next_conf_change() else { return Ok(None) };
@@ -701,7 +720,7 @@ impl RawNode {
 
         let Server { log, membership, .. } = &mut self.raft.server;
         if index <= log.switched || !membership.is_base_for(index) {
-            return Ok(Some(membership.conf_state()));
+            return Ok(known_members::hold_at(log, index).then(|| membership.conf_state()));
         }
         log.switched = index;
         let switched = self.raft.apply_conf_change(&entry);

@@ -24,6 +24,9 @@ pub enum Obstacle {
     ReadFailed { index: Index, follower: Option<NodeId>, error: String },
     /// The `follower` needs a snapshot. The storage has none, or one that ends before the log
     /// starts, or one from before the follower joined. Save a new one.
+    ///
+    /// The leader only looks again when the follower answers, so this stays while that is down.
+    /// Don't save another if your snapshot has the follower, and reaches the start of the log.
     #[non_exhaustive]
     SnapshotNeeded { follower: NodeId },
 }
@@ -56,7 +59,10 @@ pub(crate) struct Blocked(Option<Box<(Index, Cause)>>);
 #[derive(Clone, Debug)]
 enum Cause {
     Error(String),
-    NoSnapshot,
+    /// `offer` is the last index of a useless snapshot that the follower was already sent.
+    NoSnapshot {
+        offer: Option<Index>,
+    },
 }
 
 impl Blocked {
@@ -68,8 +74,14 @@ impl Blocked {
         }
     }
 
-    pub(crate) fn by_snapshot(index: Index) -> Blocked {
-        Blocked(Some(Box::new((index, Cause::NoSnapshot))))
+    pub(crate) fn by_snapshot(index: Index, offer: Option<Index>) -> Blocked {
+        Blocked(Some(Box::new((index, Cause::NoSnapshot { offer }))))
+    }
+
+    /// Forgets which useless snapshot was sent, and returns its last index.
+    pub(crate) fn take_offer(&mut self) -> Option<Index> {
+        let (_, Cause::NoSnapshot { offer }) = self.0.as_deref_mut()? else { return None };
+        offer.take()
     }
 
     /// Returns whether this holds up a receiver that has the entries up to `reached`.
@@ -81,7 +93,9 @@ impl Blocked {
         let (index, cause) = self.0.as_deref().filter(|_| self.is_after(reached))?.clone();
         match cause {
             Cause::Error(error) => Some(Obstacle::ReadFailed { index, follower, error }),
-            Cause::NoSnapshot => follower.map(|follower| Obstacle::SnapshotNeeded { follower }),
+            Cause::NoSnapshot { .. } => {
+                follower.map(|follower| Obstacle::SnapshotNeeded { follower })
+            }
         }
     }
 }
@@ -90,7 +104,9 @@ impl Raft {
     pub(crate) fn obstacles(&self) -> Vec<Obstacle> {
         let Raft { server, role } = self;
         let mut found = Vec::new();
-        if !server.membership.is_known() {
+        // Entry 1 may be about to add the first member.
+        let may_learn = server.log.applied == 0 && server.log.committed > 0;
+        if !server.membership.is_known() && !may_learn {
             found.push(Obstacle::MembersUnknown);
         }
         found.extend(server.log.blocked.obstacle(None, server.log.applying));

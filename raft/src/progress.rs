@@ -124,8 +124,6 @@ pub struct Progress {
     pub(crate) awaits_entries: bool,
     /// The last failed read found that the storage has compacted the next entries.
     pub(crate) needs_snapshot: bool,
-    /// The member was sent a snapshot from before it joined.
-    pub(crate) has_useless_snapshot: bool,
     /// Why the next entries can't be sent.
     pub(crate) blocked: Blocked,
     /// The last read that this member has confirmed (T§6.4).
@@ -149,7 +147,6 @@ impl Progress {
             sent_commit: 0,
             awaits_entries: false,
             needs_snapshot: false,
-            has_useless_snapshot: false,
             blocked: Blocked::default(),
             read_acked: 0,
             wants_append: false,

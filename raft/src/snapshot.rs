@@ -27,7 +27,7 @@ pub(crate) fn send(server: &mut Server, pr: &mut Progress, to: NodeId) -> bool {
     let snapshot = match server.log.storage().snapshot() {
         Ok(snapshot) if snapshot.meta.last.index >= needed => Box::new(snapshot),
         Ok(_) | Err(StorageError::SnapshotUnavailable) => {
-            pr.blocked = Blocked::by_snapshot(pr.next);
+            pr.blocked = Blocked::by_snapshot(pr.next, pr.blocked.take_offer());
             return false;
         }
         Err(error) => {
@@ -51,16 +51,18 @@ pub(crate) fn send_if_needed(server: &mut Server, pr: &mut Progress, to: NodeId)
 }
 
 /// Notes whether `to` can use this snapshot, and returns whether to send it. A follower ignores one
-/// from before it joined. That is still sent once, since an application may renew its snapshot when
+/// from before it joined. Each is still sent once, since an application may renew its snapshot when
 /// it sees the message.
 fn note_offer(pr: &mut Progress, to: NodeId, meta: &SnapshotMeta) -> bool {
     let members = Membership::from_conf_state(&meta.conf_state);
-    let is_useless = !members.is_some_and(|members| members.contains(to));
-    let is_repeated = is_useless && pr.has_useless_snapshot;
+    if members.is_some_and(|members| members.contains(to)) {
+        pr.blocked = Blocked::default();
+        return true;
+    }
 
-    pr.has_useless_snapshot = is_useless;
-    pr.blocked = if is_useless { Blocked::by_snapshot(pr.next) } else { Blocked::default() };
-    !is_repeated
+    let (before, offer) = (pr.blocked.take_offer(), Some(meta.last.index));
+    pr.blocked = Blocked::by_snapshot(pr.next, offer);
+    offer != before
 }
 
 /// Processes the outcome of a transfer to `id`. Even if it has failed, wait for the follower to
@@ -75,7 +77,7 @@ pub(crate) fn on_report(leader: &mut Leader, id: NodeId, arrived: bool) {
         pr.become_probe();
     } else {
         pr.become_probe_after_failure();
-        pr.has_useless_snapshot = false;
+        pr.blocked.take_offer();
     }
     pr.paused = true;
 }

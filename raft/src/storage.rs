@@ -80,7 +80,8 @@ pub trait Storage {
     fn snapshot(&self) -> Result<Snapshot, StorageError>;
 
     /// Returns the index at which the group had the members of [`Storage::initial_state`]. That is
-    /// 0 for the first ones, and never before the start of the log unless they are outdated.
+    /// 0 for the first ones, until the log is compacted. Return at least the compacted index if the
+    /// members still hold there. A lower one marks them as outdated, and the server won't start.
     ///
     /// With this, a restart neither skips a change nor applies one twice. It reads the entries from
     /// here to [`Config::applied`](crate::Config::applied), and fails if it can't get them at once.
@@ -178,6 +179,9 @@ impl MemLog {
         self.runs.clear();
         // Any of the entries that it stands for may be a change.
         self.saved_mut().compacted_change = snapshot.meta.last.index;
+        if self.saved().members_at.index < snapshot.meta.last.index {
+            self.conf_state = ConfState::default();
+        }
         self.set_snapshot(snapshot);
         Ok(())
     }
@@ -203,7 +207,8 @@ impl MemLog {
     }
 
     fn set_members(&mut self, meta: &SnapshotMeta) {
-        if meta.last.index >= self.saved().members_at.index || self.conf_state.voters.is_empty() {
+        let is_newer = meta.last.index >= self.saved().members_at.index;
+        if is_newer && !meta.conf_state.voters.is_empty() || self.conf_state.voters.is_empty() {
             self.conf_state.clone_from(&meta.conf_state);
             self.saved_mut().members_at = meta.last;
         }
@@ -302,7 +307,7 @@ impl MemStorage {
 
     /// Stores the members that the group had at `meta.last`, unless newer ones are stored. They
     /// take effect at the next start. [`RawNode::snapshot_meta`](crate::RawNode::snapshot_meta)
-    /// returns them, on any server of the group.
+    /// returns them, on any server of the group. A `meta` without voters replaces no members.
     #[doc(alias = "set_conf_state")]
     pub fn set_members(&self, meta: &SnapshotMeta) {
         self.log().set_members(meta);

@@ -133,11 +133,16 @@ impl Caller {
         let members = history.snapshot_at(index).meta;
         self.disk.own_members = self.habits.has_own_members.then(|| members.conf_state.clone());
 
+        // The crate's example joins with members, and saves them along with the state machine.
+        let Habits { join, resume, saves_members, has_threads, .. } = self.habits;
+        let follows_example = join != Join::Nothing && saves_members && !has_threads;
         for _ in 0..3 {
             let config = Config { applied, ..self.config.clone() };
             match RawNode::new(config, Box::new(self.disk.clone())) {
                 Ok(raw) => return self.raw = raw,
-                Err(why) if self.habits.resume != Resume::Applied => panic!("refused: {why}"),
+                Err(why) if follows_example || resume != Resume::Applied => {
+                    panic!("refused: {why}")
+                }
                 Err(NewError::MembersOutdated { .. }) => log.set_members(&members),
                 Err(NewError::Storage(_)) => self.disk.fail(Fault::Error, 0),
                 Err(why) => panic!("refused: {why}"),
@@ -153,8 +158,8 @@ impl Caller {
                 Obstacle::MembersUnknown => {
                     let is_founded_by_entries = history.members_at(0).members().next().is_none();
                     let is_expected = match is_founded_by_entries {
-                        // It hasn't applied those entries yet, or has compacted them unsaved.
-                        true if self.raw.applied_index() == 0 => true,
+                        // It hasn't received those entries yet, or has compacted them unsaved.
+                        true if self.raw.applied_index() == 0 => self.raw.commit() == 0,
                         true => self.disk.log.snapshot().is_err() && self.raw.compacted().index > 0,
                         false => self.habits.join == Join::Nothing,
                     };
@@ -240,6 +245,7 @@ impl Caller {
 
     fn apply(&mut self, history: &mut History) {
         let mut apply = self.queues.applies.pop_front().expect("there is one");
+        let switches_early = self.random.u8(..100) < self.habits.early_percent;
         for it in apply.entries().clone().iter() {
             assert!(it.id.index <= self.state + 1, "entry {} is skipped", self.state + 1);
             self.state = self.state.max(it.id.index);
@@ -250,7 +256,7 @@ impl Caller {
                 if self.habits.resume == Resume::Applied {
                     self.disk.log.set_members(&history.snapshot_at(it.id.index).meta);
                 }
-            } else if it.entry.kind != EntryKind::Normal && self.habits.switches_early {
+            } else if it.entry.kind != EntryKind::Normal && switches_early {
                 // Some changes are impossible, and the history skips them too.
                 _ = self.raw.apply_conf_change(&mut apply);
             }

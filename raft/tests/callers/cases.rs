@@ -5,7 +5,8 @@ use std::sync::mpsc::{Sender, channel};
 use raft::ConfChangeKind::{AddLearnerNode, AddNode, RemoveNode};
 use raft::trace::{At, Event};
 use raft::{
-    Body, ConfChange, Config, NewError, Obstacle, RawNode, ReadMode, RoleKind, Storage, Tracer,
+    Body, ConfChange, Config, HardState, MemStorage, NewError, Obstacle, RawNode, ReadMode,
+    RoleKind, Storage, Tracer,
 };
 
 use crate::caller::{Disk, Fault};
@@ -85,6 +86,11 @@ fn a_snapshot_from_before_the_join_arrives_once() {
         assert!(matches!(net.node(1).raw.obstacles()[..], [Obstacle::SnapshotNeeded { .. }]));
     }
 
+    net.node(1).compact(2);
+    net.ticks(1, 3);
+    assert_eq!(net.arrived[&Kind::Snapshot], 3, "another one is sent, although it is too old");
+    net.node(1).raw.report_snapshot(id(2), true);
+
     net.node(1).compact(3);
     net.beat(1);
     net.assert_equal();
@@ -100,6 +106,7 @@ fn an_empty_joiner_campaigns_once_it_has_the_members() {
     net.campaign(2);
     net.assert_equal();
     assert_eq!(net.node(2).refusals, []);
+    assert_eq!(net.node(2).conf_states.range(1..).next(), None, "it has no members to store");
     assert_eq!(
         (net.leader(), net.node(2).raw.obstacles()),
         (Some(1), vec![Obstacle::MembersUnknown])
@@ -152,6 +159,66 @@ fn a_late_snapshot_leaves_newer_members_alone() {
 }
 
 #[test]
+fn a_snapshot_without_voters_leaves_the_members_alone() {
+    let storage = server(1, &[1]).log(&[1]).storage();
+    storage.set_snapshot(snapshot((1, 1), voters(&[])));
+    assert_eq!(storage.initial_state().expect("in memory").conf_state, voters(&[1]));
+}
+
+/// Returns a server whose entries 2 and 3 have each added a learner.
+fn after_two_changes() -> Node {
+    let mut net = group(1);
+    net.campaign(1);
+    net.change(1, &ConfChange::single(AddLearnerNode, id(2)));
+    net.change(1, &ConfChange::single(AddLearnerNode, id(3)));
+    net.nodes.remove(&1).expect("it exists")
+}
+
+/// Restarts `node` so that it applies its log again, one entry at a time.
+fn replay(node: &Node) -> RawNode {
+    node.storage.set_hard_state(HardState { commit: 0, ..node.storage.hard_state() });
+    let disk = Disk::new(node.storage.clone());
+    disk.fail(Fault::Short, u32::MAX);
+    RawNode::new(node.config.clone(), Box::new(disk)).expect("a good start")
+}
+
+#[test]
+fn a_change_cannot_overtake_an_earlier_one() {
+    let node = after_two_changes();
+    let mut raw = replay(&node);
+    let mut applies = [1, 2, 3].map(|commit| {
+        raw.step(heartbeat(2, 1, 2, commit)).expect("well formed");
+        raw.ready().apply.expect("newly committed")
+    });
+    assert_eq!(raw.apply_conf_change(&mut applies[2]), Ok(None));
+
+    for apply in applies {
+        raw.applied(apply.done()).expect("possible");
+    }
+    assert_eq!(raw.membership(), node.raw.membership());
+}
+
+#[test]
+fn a_replayed_change_returns_no_later_members() {
+    let node = after_two_changes();
+    let meta = node.raw.snapshot_meta().expect("it knows the members");
+    node.storage.set_members(&meta);
+    let mut raw = replay(&node);
+    for members in [None, None, Some(meta.conf_state)] {
+        let apply = raw.ready().apply.expect("committed");
+        assert_eq!(raw.applied(apply.done()), Ok(members));
+    }
+}
+
+#[test]
+fn a_joiner_with_only_a_snapshot_is_told_to_store_the_term() {
+    let storage = MemStorage::default();
+    storage.apply_snapshot(snapshot((2, 5), voters(&[1]))).expect("the first one");
+    let refusal = RawNode::new(Config::new(id(2)), Box::new(storage)).err();
+    assert!(refusal.is_some_and(|why| why.to_string().contains("set_hard_state")));
+}
+
+#[test]
 fn a_hard_state_implies_a_promise() {
     let mut node = server(1, &[1, 2, 3]).term(1).tune(use_leases).start();
     assert_eq!(node.ask(vote(3, 1, 2, (1, 1))), []);
@@ -179,6 +246,18 @@ fn a_hanging_leader_gets_past_a_dead_successor() {
     net.put(1, "x");
     net.isolate(3);
     net.ticks(1, 40);
+    assert_eq!(net.leader(), Some(2));
+}
+
+#[test]
+fn a_leader_that_cannot_read_gets_past_a_successor_without_members() {
+    let setup = |n| server(n, &[1, 2, 3]).log(&[1]).tune(|config| config.write_ticks_max = 10);
+    let mut net = Net::of([setup(1), setup(2), server(3, &[]).log(&[1])]);
+    net.nodes.insert(1, with_failing_reads(setup(1).start(), u32::MAX).0);
+    net.campaign(1);
+    net.ticks(1, 39);
+    assert_eq!(net.leader(), Some(1));
+    net.ticks(1, 1);
     assert_eq!(net.leader(), Some(2));
 }
 

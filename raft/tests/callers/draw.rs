@@ -95,8 +95,8 @@ pub(crate) struct Habits {
     pub(crate) has_threads: bool,
     /// The share of writes that are reported in parts.
     pub(crate) parts_percent: u8,
-    /// Uses `apply_conf_change`.
-    pub(crate) switches_early: bool,
+    /// The share of applies that use `apply_conf_change`.
+    pub(crate) early_percent: u8,
     /// Uses `set_members` after each apply.
     pub(crate) saves_members: bool,
     /// Compacts the storage without `RawNode::compact`.
@@ -137,7 +137,7 @@ pub(crate) fn habits(random: &mut Rng, config: &Config) -> Habits {
         lends_ready: random.bool(),
         has_threads: random.bool() && !config.apply_unpersisted,
         parts_percent: one_of(random, &[0, 50, 100]),
-        switches_early: random.u8(..3) == 0,
+        early_percent: one_of(random, &[0, 50, 100]),
         saves_members: random.bool(),
         compacts_quietly: random.bool(),
         has_own_members: random.u8(..6) == 0,

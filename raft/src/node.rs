@@ -58,6 +58,12 @@ pub struct RawNode {
     pub(crate) tracing: Option<Box<Tracing>>,
 }
 
+impl std::fmt::Debug for RawNode {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("RawNode").field("id", &self.id()).finish_non_exhaustive()
+    }
+}
+
 impl RawNode {
     /// Creates a server from the state in `storage`. It starts as a follower.
     ///

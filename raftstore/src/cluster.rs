@@ -87,7 +87,8 @@ impl Region {
                 if let Some(known) = self.peers.iter().find(|peer| peer.start == *start) {
                     return Ok(known.store.0);
                 }
-                if self.peers.len() >= STORES_MAX {
+                // A region that was split off has no ids to assign.
+                if self.peers.len() >= STORES_MAX || self.next_store == 0 {
                     return Err(StoreChangeError::TooMany);
                 }
                 let (store, address) = (StoreId(self.next_store), address.clone());
@@ -182,6 +183,13 @@ mod tests {
 
     fn join(start: u64, replaces: Option<u64>) -> StoreChange {
         StoreChange::Join { start, address: "a:1".into(), replaces: replaces.map(StoreId) }
+    }
+
+    #[test]
+    fn a_region_without_ids_takes_no_store() {
+        let mut region = Region { next_store: 0, ..Region::first(&[StoreId(1)]) };
+        let join = StoreChange::Join { start: 7, address: String::new(), replaces: None };
+        assert_eq!(region.change_stores(&join), Err(StoreChangeError::TooMany));
     }
 
     #[test]

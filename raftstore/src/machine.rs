@@ -83,6 +83,9 @@ pub enum Refusal {
     Lagging,
     #[error("the store is shutting down")]
     ShuttingDown,
+    /// The command has failed [`Machine::check`], so a retry doesn't help.
+    #[error("the command is invalid: {0}")]
+    Invalid(String),
 }
 
 /// Why the outcome of a command is unknown.
@@ -204,12 +207,18 @@ pub trait Machine: Send + 'static {
     /// index may be a different one, in which case its term differs as well.
     fn proposed(&mut self, region: RegionId, at: LogId, callback: Self::Callback);
 
-    /// Checks whether a command is valid, and describes the problem if it isn't. Entries from
-    /// other stores must pass this first, because an invalid one in the log would bring all
-    /// replicas to a halt.
+    /// Checks whether a command is valid, and describes the problem if it isn't. Proposals and
+    /// entries from other stores must pass this first, because an invalid one in the log would bring
+    /// all replicas to a halt.
     fn check(command: &Command<'_>) -> Result<(), String> {
         let _ = command;
         Ok(())
+    }
+
+    /// Like [`Machine::check`], for a command that is in no log yet, so this may be stricter.
+    #[doc(hidden)]
+    fn check_proposal(command: &Command<'_>) -> Result<(), String> {
+        Self::check(command)
     }
 
     /// Returns whether this command can only shrink the data. Such commands are accepted on a full

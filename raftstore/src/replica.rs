@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 pub use self::builder::ReplicaBuilder;
 use crate::cluster::{StoreChange, StoreChangeError};
 use crate::identity::IdentityError;
+use crate::machine::Unknown;
 use crate::node::{ClusterWatch, NodeError, NodeHandle, NodeStartError, StoreStatus, Ticker};
 use crate::region::{RegionId, StoreId};
 use crate::state::{
@@ -141,12 +142,29 @@ impl<S: State> Replica<S> {
 
     /// Removes a store, transfers leadership, or changes the number of voters. Returns
     /// [`ReplicaError::Stores`] if that's impossible.
+    ///
+    /// A transfer only succeeds once the target leads. If it doesn't within the request timeout, the
+    /// error is [`ReplicaError::Unknown`], since it may still take over.
     pub fn change_stores(&self, change: &StoreChange) -> Result<u64, ReplicaError> {
         if matches!(change, StoreChange::Version(_)) {
             // Happens automatically.
             return Ok(0);
         }
-        block_on(self.service.start_change(change))
+
+        let deadline = Instant::now() + self.timeout;
+        let result = block_on(self.service.start_change(change))?;
+
+        // The leader only begins to hand over when it has applied the entry.
+        while matches!(change, StoreChange::Lead(to) if self.leader() != Some(to.0)) {
+            if self.node.is_ended() {
+                return Err(ReplicaError::Unknown(Unknown::ShuttingDown));
+            }
+            if Instant::now() >= deadline {
+                return Err(ReplicaError::Unknown(Unknown::Deadline));
+            }
+            std::thread::sleep(PAUSE);
+        }
+        Ok(result)
     }
 
     /// Lets a new store join the cluster. It will listen at `address`, and needs the returned
@@ -209,7 +227,7 @@ impl<S: State> Replica<S> {
         self.service.version()
     }
 
-    /// Returns the current leader, if known.
+    /// Returns the current leader, if known. A store that has ended knows none.
     #[must_use]
     pub fn leader(&self) -> Option<u64> {
         self.node.status(RegionId::FIRST)?.leader.map(|store| store.0)
@@ -244,6 +262,12 @@ impl<S: State> Replica<S> {
     /// On a store's own thread, e.g. in a waker or in the closure of a read, both only begin the stop.
     pub fn stop(&self) -> Result<(), NodeError> {
         self.node.shutdown()
+    }
+}
+
+impl<S: State> std::fmt::Debug for Replica<S> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Replica").field("id", &self.id()).finish_non_exhaustive()
     }
 }
 
@@ -440,6 +464,26 @@ mod tests {
         let read = || stores[0].read::<()>(|_| panic!("no such key"));
         assert!(std::panic::catch_unwind(std::panic::AssertUnwindSafe(read)).is_err());
         assert_eq!(stores[0].propose(""), Ok(1));
+    }
+
+    #[test]
+    fn a_transfer_only_succeeds_once_the_target_leads() {
+        let mut stores = without_heartbeats(&Network::new());
+        assert_eq!(stores[0].change_stores(&StoreChange::Lead(StoreId(2))), Ok(0));
+        assert_eq!(stores[0].leader(), Some(2));
+
+        stores[2].stop().expect("a healthy store");
+        stores[0].timeout = 5 * PAUSE;
+        let outcome = stores[0].change_stores(&StoreChange::Lead(StoreId(3)));
+        assert_eq!(outcome, Err(ReplicaError::Unknown(Unknown::Deadline)));
+    }
+
+    #[test]
+    fn users_can_derive_debug_without_bounds() {
+        type Proposal = crate::node::Proposal<Count, Count>;
+        fn is_debug<T: std::fmt::Debug>() {}
+        is_debug::<(raft::RawNode, Replica<Count>, NodeHandle<StateMachine<Count>>, Proposal)>();
+        assert!(format!("{:?}", Replica::<Count>::builder("here")).contains("here"));
     }
 
     /// Blocks until each listener gets such a view.

@@ -287,6 +287,24 @@ impl<M: Machine> Store<M> {
     /// the next [`Store::ready`].
     #[doc(alias = "proposeRaftCommand")]
     pub fn propose(&mut self, region: RegionId, epoch: Epoch, data: Bytes, callback: M::Callback) {
+        // An empty entry needs no check, and an oversized one has a refusal of its own.
+        if (1..=crate::codec::ENTRY_BYTES_MAX).contains(&data.len())
+            && let Err(why) = group::check_command(&data, M::check_proposal)
+        {
+            self.counters.proposals_failed += 1;
+            return callback.refuse(Refusal::Invalid(why));
+        }
+        self.propose_checked(region, epoch, data, callback);
+    }
+
+    /// Like [`Store::propose`], for a command that the caller's thread has checked.
+    pub(crate) fn propose_checked(
+        &mut self,
+        region: RegionId,
+        epoch: Epoch,
+        data: Bytes,
+        callback: M::Callback,
+    ) {
         self.input(region);
         let bytes = data.len();
         let is_taken = match self.groups.get_mut(&region) {

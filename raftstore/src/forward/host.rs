@@ -19,6 +19,15 @@ pub struct Proposal<C, B = Bytes> {
     pub callback: C,
 }
 
+impl<C, B> std::fmt::Debug for Proposal<C, B> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Proposal")
+            .field("region", &self.region)
+            .field("epoch", &self.epoch)
+            .finish_non_exhaustive()
+    }
+}
+
 /// Handles requests from other stores, and their replies to this one, without blocking.
 pub trait Service: Send + Sync + 'static {
     /// Processes a request. Use [`Host::reply`] or
@@ -74,6 +83,12 @@ pub trait Host<M: Machine>: Send + Sync + 'static {
     /// Returns the latest version that all stores support, or `None` if it's already in use.
     fn next_version(&self) -> Option<u32>;
 
+    /// Returns the latest version that no store is known to be too old for.
+    #[doc(hidden)]
+    fn version_max(&self) -> u32 {
+        crate::cluster::VERSION
+    }
+
     /// Returns the status of this store's disk as of the last tick. By default, it is fine.
     fn disk_status(&self) -> DiskStatus {
         DiskStatus::default()
@@ -117,6 +132,12 @@ pub trait Host<M: Machine>: Send + Sync + 'static {
 
     /// Proposes a command. The callback may run before this returns.
     fn propose(&self, proposal: Proposal<M::Callback>);
+
+    /// Like [`Host::propose`], for a command that is known to pass [`Machine::check`].
+    #[doc(hidden)]
+    fn propose_checked(&self, proposal: Proposal<M::Callback>) {
+        self.propose(proposal);
+    }
 
     /// Executes a linearizable read on this store.
     fn read(&self, region: RegionId, query: M::Query);

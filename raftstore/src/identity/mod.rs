@@ -572,6 +572,11 @@ impl Claim {
         self.record.lock().next_version()
     }
 
+    /// See `Host::version_max`.
+    pub(crate) fn version_max(&self) -> u32 {
+        self.record.lock().version_max()
+    }
+
     /// Sets what other stores are told about this one's settings.
     pub fn set_settings(&self, settings: Settings) {
         self.record.lock().settings = settings;

@@ -392,6 +392,13 @@ impl StoreFile {
         (common > region.version).then_some(common)
     }
 
+    pub(super) fn version_max(&self) -> u32 {
+        let peers = self.region.iter().flat_map(|region| &region.peers);
+        let known = peers.filter_map(|peer| self.versions.get(&peer.store).copied());
+        // A store may have been upgraded since it last connected to this one.
+        known.fold(self.settings.newest, u32::min).max(self.version())
+    }
+
     /// Returns an objection if the versions are incompatible or the settings differ.
     pub(super) fn difference(&self, hello: &Hello) -> Option<Objection> {
         let (own, theirs, peer) = (self.settings, hello.settings, hello.from);

@@ -124,12 +124,19 @@ impl LoopControl {
                 messages.into_iter().for_each(|message| store.step(from, message));
                 return Taken::Bytes(bytes);
             }
-            Input::Propose { .. } | Input::Read { .. } if self.is_stopping() => {
+            Input::Propose { .. } | Input::ProposeChecked { .. } | Input::Read { .. }
+                if self.is_stopping() =>
+            {
                 input.refuse(Refusal::ShuttingDown);
             }
             Input::Propose { region, epoch, data, callback } => {
                 let bytes = data.len();
                 store.propose(region, epoch, data, callback);
+                return Taken::Bytes(bytes);
+            }
+            Input::ProposeChecked { region, epoch, data, callback } => {
+                let bytes = data.len();
+                store.propose_checked(region, epoch, data, callback);
                 return Taken::Bytes(bytes);
             }
             Input::Read { region, query } => store.read(region, query),

@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex, RwLock};
+use raft::RoleKind;
 
 use super::input::{Arrival, Input, Urgency};
 use super::metrics::{Counts, NodeCounters, NodeMetrics};
@@ -15,7 +16,7 @@ use super::turns::Turns;
 use super::watch::{ClusterWatch, ViewFeed};
 use super::{NodeConfig, NodeError, now};
 use crate::codec::message::PeerMessage;
-use crate::command::{BODY_BYTES_MAX, Chunk};
+use crate::command::{BODY_BYTES_MAX, Chunk, Command, CommandKind};
 use crate::disk::{Disk, WriteRoute};
 use crate::forward::{Proposal, Service};
 use crate::identity::{Claim, StoreFile};
@@ -24,7 +25,7 @@ use crate::mailbox::{Queue, Refused};
 use crate::region::{RegionId, StoreId};
 use crate::store::{Counters, DiskStatus, RegionStatus, Store};
 use crate::task::StoreThread;
-use crate::transport::{Packet, Receiver, SendError, SnapshotSink, Transport};
+use crate::transport::{Packet, Receiver, SendError, SnapshotSink, Transport, supervise};
 
 /// A handle to a running store, which is cheap to clone. Dropping all of them doesn't stop the
 /// store; use [`NodeHandle::shutdown`] for that.
@@ -36,6 +37,12 @@ impl<M: Machine> Clone for NodeHandle<M> {
     }
 }
 
+impl<M: Machine> std::fmt::Debug for NodeHandle<M> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("NodeHandle").field("store", &self.store()).finish_non_exhaustive()
+    }
+}
+
 impl<M: Machine> NodeHandle<M> {
     #[must_use]
     pub fn store(&self) -> StoreId {
@@ -43,7 +50,22 @@ impl<M: Machine> NodeHandle<M> {
     }
 
     /// Proposes a command. If we can reject it immediately, the callback runs before this returns.
+    ///
+    /// A body that fails [`Machine::check`] gets [`Refusal::Invalid`]. There is no deadline: a leader
+    /// that is cut off keeps the callback until it learns the outcome, or stops.
     pub fn propose(&self, proposal: Proposal<M::Callback, impl AsRef<[u8]>>) {
+        let Proposal { region, epoch, body, callback } = proposal;
+        let body = body.as_ref();
+        let command = Command { region, epoch, kind: CommandKind::Application, body };
+        if body.len() <= BODY_BYTES_MAX
+            && let Err(why) = M::check_proposal(&command)
+        {
+            return callback.refuse(Refusal::Invalid(why));
+        }
+        self.propose_checked(Proposal { region, epoch, body, callback });
+    }
+
+    pub(super) fn propose_checked(&self, proposal: Proposal<M::Callback, impl AsRef<[u8]>>) {
         let Proposal { region, epoch, body, callback } = proposal;
         let body = body.as_ref();
         let bytes = body.len();
@@ -53,7 +75,7 @@ impl<M: Machine> NodeHandle<M> {
         let sample = self.0.counts.stages.takes_sample().then(|| (region, now()));
         // Encode this here, on the caller's thread, since the ready loop has enough to do.
         let data = self.0.chunk.encode(region, epoch, body);
-        self.0.offer((Input::Propose { region, epoch, data, callback }, sample), bytes);
+        self.0.offer((Input::ProposeChecked { region, epoch, data, callback }, sample), bytes);
     }
 
     /// Executes a linearizable read on this store. It observes everything committed
@@ -94,7 +116,9 @@ impl<M: Machine> NodeHandle<M> {
     /// Returns the other stores, and whether each is connected.
     #[must_use]
     pub fn links(&self) -> Vec<(StoreId, bool)> {
-        self.0.transport.links()
+        let is_running = !self.is_ended();
+        let links = self.0.transport.links().into_iter();
+        links.map(|(store, is_up)| (store, is_up && is_running)).collect()
     }
 
     /// Returns how appends reach the log, unless the disk is simulated.
@@ -108,7 +132,7 @@ impl<M: Machine> NodeHandle<M> {
         self.0.tell(Input::Campaign(region));
     }
 
-    /// Returns the status of a region as of the last tick.
+    /// Returns the status of a region as of the last tick. A store that has ended knows no leader.
     #[must_use]
     pub fn status(&self, region: RegionId) -> Option<RegionStatus> {
         self.0.published.lock().regions.get(&region).cloned()
@@ -183,6 +207,19 @@ impl<M: Machine> NodeHandle<M> {
             }
             self.0.ended.wait(&mut outcome);
         }
+    }
+
+    /// Runs the work of the named thread, and ends the store if that panics. Returns whether it
+    /// has completed.
+    #[doc(hidden)]
+    pub fn supervise(&self, thread: &'static str, work: impl FnOnce()) -> bool {
+        supervise(&*self.0, thread, work)
+    }
+
+    /// Ends the store with the error of a thread that the node doesn't own.
+    #[doc(hidden)]
+    pub fn fail(&self, error: NodeError) {
+        self.0.tell(Input::Failed(error));
     }
 
     /// Begins a stop without a handover, for when no store will be left to take over.
@@ -346,6 +383,15 @@ impl<M: Machine> NodeInner<M> {
         }
     }
 
+    /// Withdraws what the statuses say about leaders, since nothing will update them again.
+    pub(super) fn forget_leaders(&self) {
+        for status in self.published.lock().regions.values_mut() {
+            status.leader = None;
+            status.role = RoleKind::Follower;
+            status.members = Arc::default();
+        }
+    }
+
     /// All threads have stopped.
     pub(super) fn end(&self, outcome: Result<(), NodeError>) {
         let mut ended = self.outcome.lock();
@@ -379,9 +425,14 @@ impl<M: Machine> Receiver for NodeInner<M> {
             }
             Packet::Request { id, body } => {
                 self.has_request.store(true, Ordering::Relaxed);
-                service()?.on_request(from, id, body);
+                let service = service()?;
+                supervise(self, "transport", || service.on_request(from, id, body));
             }
-            Packet::Reply { id, body } => service()?.on_reply(from, id, body),
+            Packet::Reply { id, body } => {
+                // This runs callbacks, and the thread may belong to any transport or another store.
+                let service = service()?;
+                supervise(self, "transport", || service.on_reply(from, id, body));
+            }
         }
         Ok(())
     }
@@ -398,6 +449,10 @@ impl<M: Machine> Receiver for NodeInner<M> {
     fn lost(&self, store: StoreId) {
         self.tell(Input::Lost(store));
         let service = self.service.read().clone();
-        service.into_iter().for_each(|service| service.on_lost(store));
+        supervise(self, "transport", || service.iter().for_each(|it| it.on_lost(store)));
+    }
+
+    fn panicked(&self, thread: &'static str) {
+        self.tell(Input::Failed(NodeError::Panicked(thread)));
     }
 }

@@ -28,6 +28,9 @@ const TICK: Duration = Duration::from_millis(20);
 /// The longest time between two ticks.
 const IDLE_TICK: Duration = Duration::from_millis(500);
 
+/// A callback that panics interrupts a service's stop, while other clients still need their answers.
+const STOP_ATTEMPTS: usize = 8;
+
 /// The thread that ticks a service. Dropping this stops the thread and the service.
 #[derive(Debug)]
 pub struct Ticker {
@@ -52,6 +55,9 @@ impl<M: Machine> NodeHandle<M> {
     #[doc(hidden)]
     #[must_use]
     pub fn contacts(&self) -> BTreeMap<StoreId, Contact> {
+        if self.is_ended() {
+            return BTreeMap::new();
+        }
         self.0.claim.contacts(self.0.transport.contacts())
     }
 
@@ -67,25 +73,36 @@ impl<M: Machine> NodeHandle<M> {
 
         let is_stopped = Arc::new(AtomicBool::new(false));
         let (node, stopped, ticked) = (self.clone(), Arc::clone(&is_stopped), Arc::clone(&service));
-        let is_over = move || stopped.load(Ordering::Relaxed) || node.is_ended();
         let thread = thread::Builder::new().name(format!("s{}-forward", self.store()));
-        let thread = thread.spawn(move || run(&*ticked, &parker, is_over))?;
+        let thread = thread.spawn(move || run(&node, &*ticked, &parker, &stopped))?;
 
         self.set_service(Arc::clone(&service) as Arc<_>);
         Ok((service, Ticker { is_stopped, unparker, thread: Some(thread) }))
     }
 }
 
-fn run(service: &dyn TickedService, parker: &Parker, is_over: impl Fn() -> bool) {
+fn run<M: Machine>(
+    node: &NodeHandle<M>,
+    service: &dyn TickedService,
+    parker: &Parker,
+    is_stopped: &AtomicBool,
+) {
     let _mark = StoreThread::mark();
-    while !is_over() {
-        let is_busy = service.tick();
-        thread::sleep(TICK);
-        if !is_busy {
-            parker.park_timeout(IDLE_TICK.min(service.idle_max()).saturating_sub(TICK));
+    node.supervise("forward", || {
+        while !is_stopped.load(Ordering::Relaxed) && !node.is_ended() {
+            let is_busy = service.tick();
+            thread::sleep(TICK);
+            if !is_busy {
+                parker.park_timeout(IDLE_TICK.min(service.idle_max()).saturating_sub(TICK));
+            }
+        }
+    });
+
+    for _ in 0..STOP_ATTEMPTS {
+        if node.supervise("forward", || service.stop()) {
+            break;
         }
     }
-    service.stop();
 }
 
 struct NodeHost<M: Machine> {
@@ -118,6 +135,10 @@ impl<M: Machine> Host<M> for NodeHost<M> {
         self.node.next_version()
     }
 
+    fn version_max(&self) -> u32 {
+        self.node.0.claim.version_max()
+    }
+
     fn disk_status(&self) -> DiskStatus {
         self.node.0.published.lock().disk
     }
@@ -148,6 +169,10 @@ impl<M: Machine> Host<M> for NodeHost<M> {
 
     fn propose(&self, proposal: Proposal<M::Callback>) {
         self.node.propose(proposal);
+    }
+
+    fn propose_checked(&self, proposal: Proposal<M::Callback>) {
+        self.node.propose_checked(proposal);
     }
 
     fn read(&self, region: RegionId, query: M::Query) {

@@ -66,6 +66,15 @@ pub enum Input<M: Machine> {
     /// See [`Host::set_unfit`](crate::forward::Host::set_unfit).
     #[doc(hidden)]
     Unfit(BTreeSet<StoreId>),
+    /// Like `Propose`, for a command that has passed [`Machine::check`].
+    #[doc(hidden)]
+    #[non_exhaustive]
+    ProposeChecked {
+        region: RegionId,
+        epoch: Epoch,
+        data: Bytes,
+        callback: M::Callback,
+    },
 }
 
 /// An input in the inbox. If it's a proposal whose stages are timed, this has its region and time.
@@ -101,7 +110,10 @@ impl<M: Machine> Input<M> {
     #[must_use]
     pub fn can_wait(&self) -> bool {
         match self {
-            Input::Propose { .. } | Input::Written(_) | Input::Applied(_) => true,
+            Input::Propose { .. }
+            | Input::ProposeChecked { .. }
+            | Input::Written(_)
+            | Input::Applied(_) => true,
             Input::Raft(_, messages) => messages.iter().all(|message| {
                 let body = &message.message.body;
                 matches!(body, Body::AppendEntries { .. } | Body::AppendEntriesReply(_))
@@ -120,7 +132,9 @@ impl<M: Machine> Input<M> {
     /// Tells the client that the ready loop has stopped.
     pub fn refuse(self, why: Refusal) {
         match self {
-            Input::Propose { callback, .. } => callback.refuse(why),
+            Input::Propose { callback, .. } | Input::ProposeChecked { callback, .. } => {
+                callback.refuse(why);
+            }
             Input::Read { query, .. } => query.refuse(why),
             Input::Tails(order) => order.refuse(),
             // Received snapshots are deleted on the next startup.

@@ -113,6 +113,7 @@ fn end<M: Machine>(shared: Arc<Shared<M>>, writer: Worker<()>, node: &NodeInner<
     node.is_failed.store(outcome.is_err(), Ordering::Release);
     let last = catch_unwind(AssertUnwindSafe(|| raft_loop.finish(outcome.is_ok())));
     drop(raft_loop);
+    node.forget_leaders();
     outcome = outcome.and(last.map_err(|_| NodeError::Panicked("loop")));
     // Also stops the threads that transfer snapshots.
     node.snapshot_rate.stop();

@@ -186,6 +186,8 @@ pub enum NodeError {
     Halted(#[from] Halt),
     #[error("its {0} thread panicked")]
     Panicked(&'static str),
+    #[error("its {0} thread failed: {1}")]
+    Thread(&'static str, Arc<io::Error>),
 }
 
 /// An error here ends the node.

@@ -108,7 +108,7 @@ pub(super) fn hash<M: Machine>(node: &Arc<NodeInner<M>>, HashState { region, sta
 pub(super) fn send<M: Machine>(node: &Arc<NodeInner<M>>, send: SendSnapshot) {
     let report = SendReport { node: Arc::clone(node), id: send.id(), arrived: false };
     let thread = std::thread::Builder::new().name(format!("s{}-snapshot", node.store.0));
-    let spawned = thread.spawn(move || {
+    let run = move || {
         // The closure must own the whole value, so that it's dropped on this thread.
         let mut report = report;
         let SnapshotId { region, peer, last } = report.id;
@@ -119,11 +119,17 @@ pub(super) fn send<M: Machine>(node: &Arc<NodeInner<M>>, send: SendSnapshot) {
                 let took = began.elapsed();
                 report.node.counts.snapshots.send_times.record_time(took);
                 let took = took.as_millis();
-                log::info!("region {region}: sent a snapshot up to {last} to peer {peer}: {bytes} bytes in {took} ms");
+                log::info!(
+                    "region {region}: sent a snapshot up to {last} to peer {peer}: {bytes} bytes in {took} ms"
+                );
             }
-            Err(why) => log::warn!("region {region}: could not send a snapshot to peer {peer}: {why}"),
+            Err(why) => {
+                log::warn!("region {region}: could not send a snapshot to peer {peer}: {why}");
+            }
         }
-    });
+    };
+    let node = super::NodeHandle(Arc::clone(node));
+    let spawned = thread.spawn(move || node.supervise("snapshot", run));
     if let Err(error) = spawned {
         // The loop already knows that the snapshot wasn't sent, since the report has been dropped.
         log::warn!("could not start a thread for sending a snapshot: {error}");

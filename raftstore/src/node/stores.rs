@@ -52,7 +52,7 @@ impl<M: Machine> NodeHandle<M> {
         let Some(status) = self.status(region) else { return Vec::new() };
         let (region, members, links) = (&status.region, &status.members, self.links());
         let is_connected = |store: StoreId| match store == self.store() {
-            true => Some(true),
+            true => Some(!self.is_ended()),
             false => links.iter().find(|(other, _)| *other == store).map(|(_, is_up)| *is_up),
         };
         let role = |peer: &Peer| match &region.conf {

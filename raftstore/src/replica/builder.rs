@@ -35,6 +35,12 @@ pub struct ReplicaBuilder<S> {
     pub(super) state: Option<S>,
 }
 
+impl<S> std::fmt::Debug for ReplicaBuilder<S> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ReplicaBuilder").field("dir", &self.dir).finish_non_exhaustive()
+    }
+}
+
 impl<S: State> ReplicaBuilder<S> {
     pub(super) fn new(dir: &Path) -> Self {
         ReplicaBuilder {

@@ -128,6 +128,10 @@ impl<S: State> StateService<S> {
     pub fn change_stores(&self, change: &StoreChange, waiter: Proposer<S::Answer>) {
         let body = &change.encode();
         match StoreChange::decode(body) {
+            Ok(StoreChange::Version(version)) if version > self.host().version_max() => {
+                let why = format!("not all stores support version {version}");
+                waiter.0(Err(ReplicaError::Invalid(why)));
+            }
             Ok(_) => self.submit(Envelope { kind: Kind::Change, origin: (0, 0), body }, waiter),
             // In the log, it would halt the store.
             Err(why) => waiter.0(Err(ReplicaError::Invalid(why.to_string()))),
@@ -330,7 +334,8 @@ impl<S: State> Protocol for Commands<S> {
         done: impl FnOnce(Self::Outcome) + Send + 'static,
     ) {
         let epoch = self.host.status(region).map(|status| status.region.epoch).unwrap_or_default();
-        self.host.propose(Proposal { region, epoch, body, callback: Proposer::new(done) });
+        // This store has either encoded the envelope, or decoded it in `on_request`.
+        self.host.propose_checked(Proposal { region, epoch, body, callback: Proposer::new(done) });
     }
 
     fn request(&self, _: RegionId, id: u64, body: Bytes) -> Bytes {
@@ -341,7 +346,7 @@ impl<S: State> Protocol for Commands<S> {
     /// The caller of a replica also waits while the leader is busy or its disk is full.
     fn retry(outcome: &Self::Outcome) -> Option<Retry> {
         match outcome.as_ref().err()? {
-            ReplicaError::Refused(Refusal::TooLarge { .. }) => None,
+            ReplicaError::Refused(Refusal::TooLarge { .. } | Refusal::Invalid(_)) => None,
             ReplicaError::Refused(Refusal::NotLeader { leader: Some(leader) }) => {
                 Some(Retry::At(*leader))
             }

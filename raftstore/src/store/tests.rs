@@ -357,6 +357,19 @@ fn an_election_happens_by_itself() {
 }
 
 #[test]
+fn a_leader_refuses_bytes_that_its_followers_would_refuse() {
+    let mut cluster = Cluster::led_by_s1(|_| {});
+    let compaction = crate::command::encode(R1, EPOCH, CommandKind::CompactLog, b"short");
+    for data in ["plain text".into(), compaction] {
+        cluster.asked += 1;
+        let callback = cluster.answers.asker(cluster.asked);
+        cluster[S1].store.propose(R1, EPOCH, data, callback);
+        let outcome = cluster.answers.of(cluster.asked);
+        assert!(matches!(outcome, Some(Outcome::Refused(Refusal::Invalid(_)))), "{outcome:?}");
+    }
+}
+
+#[test]
 fn impossible_proposals_are_refused_with_the_reason() {
     let mut cluster = Cluster::led_by_s1(|_| {});
     let at_follower = cluster.propose(S2, "x");

@@ -32,6 +32,7 @@ pub mod tls;
 
 use std::collections::BTreeMap;
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -106,6 +107,18 @@ pub trait Receiver: Send + Sync {
 
     /// A connection has failed or was closed, so messages in either direction may be lost.
     fn lost(&self, store: StoreId);
+
+    /// Ends the store, because one of its threads has panicked.
+    #[doc(hidden)]
+    fn panicked(&self, thread: &'static str) {
+        let _ = thread;
+    }
+}
+
+/// Runs the work of the named thread, and returns whether it has completed. A panic ends the store,
+/// which would otherwise look healthy while a part of it is missing.
+pub(crate) fn supervise(store: &dyn Receiver, thread: &'static str, work: impl FnOnce()) -> bool {
+    catch_unwind(AssertUnwindSafe(work)).inspect_err(|_| store.panicked(thread)).is_ok()
 }
 
 /// Receives a snapshot, and discards it if dropped before the end.

@@ -145,7 +145,8 @@ impl Links {
         let Some(receiver) = self.receiver.get().cloned() else { return Ok(()) };
         let (link, name) = (Arc::clone(link), format!("s{}-to-s{store}", self.config.store));
         let thread = std::thread::Builder::new().name(name);
-        self.threads.lock().push(thread.spawn(move || link.run(receiver.as_ref()))?);
+        let run = move || _ = super::supervise(&*receiver, "transport", || link.run(&*receiver));
+        self.threads.lock().push(thread.spawn(run)?);
         Ok(())
     }
 
@@ -183,7 +184,8 @@ impl Transport for TcpTransport {
         let listener = Arc::clone(&self.listener);
         let name = format!("s{}-accept", self.config.store);
         let to = Arc::clone(&receiver);
-        let accepts = std::thread::Builder::new().name(name).spawn(move || listener.run(&to))?;
+        let run = move || _ = super::supervise(&*to, "transport", || listener.run(&to));
+        let accepts = std::thread::Builder::new().name(name).spawn(run)?;
         self.links.threads.lock().push(accepts);
         let links = self.links.by_store.write();
         let _ = self.links.receiver.set(receiver);

@@ -292,7 +292,7 @@ impl<M: Machine> Group<M> {
             Body::AppendEntries { entries, .. } => {
                 let commands = entries.iter().filter(|e| e.entry.kind == EntryKind::Normal);
                 for EntryRef { id, entry } in commands.filter(|e| !e.entry.data.is_empty()) {
-                    check_command::<M>(&entry.data)
+                    check_command(&entry.data, M::check)
                         .map_err(|why| format!("its entry {id} cannot be applied: {why}"))?;
                 }
                 Ok(())
@@ -843,10 +843,13 @@ fn may_split<M: Machine>(entry: &Entry) -> bool {
 }
 
 /// Checks that the state machine can apply a command.
-fn check_command<M: Machine>(data: &[u8]) -> Result<(), String> {
+pub(super) fn check_command(
+    data: &[u8],
+    check_body: impl Fn(&Command<'_>) -> Result<(), String>,
+) -> Result<(), String> {
     let command = Command::decode(data).map_err(|error| error.to_string())?;
     match command.kind {
-        CommandKind::Application => return M::check(&command),
+        CommandKind::Application => return check_body(&command),
         CommandKind::CompactLog => command.compact_index().map(drop),
         CommandKind::CheckState => command.state_check().map(drop),
     }

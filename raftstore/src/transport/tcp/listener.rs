@@ -129,7 +129,8 @@ impl Listener {
         let (listener, receiver) = (Arc::clone(self), Arc::clone(receiver));
         let thread = std::thread::Builder::new().name(format!("s{}-read", self.config.store.0));
         let thread = thread.spawn(move || {
-            listener.read(number, &stream, receiver.as_ref());
+            let read = || listener.read(number, &stream, receiver.as_ref());
+            crate::transport::supervise(&*receiver, "transport", read);
             // Dropping the stream isn't enough, as `connections` holds another clone.
             let _ = stream.socket().shutdown(Shutdown::Both);
         });

@@ -175,7 +175,7 @@ impl RunningStore {
         let server = RedisServer::new(listener, Arc::clone(&backend) as Arc<_>, options.server);
         let server = server.map_err(failed)?;
         let (address, stopper, clients) = (server.address(), server.stopper(), server.load());
-        let serve = Mutex::new(Some(spawn(store, server).map_err(failed)?));
+        let serve = Mutex::new(Some(spawn(backend.node.node().clone(), server).map_err(failed)?));
 
         Ok(RunningStore { backend, memory_max, stopper, address, serve, clients, tls })
     }
@@ -257,10 +257,11 @@ impl RunningStore {
     }
 }
 
-fn spawn(store: StoreId, server: RedisServer) -> io::Result<JoinHandle<()>> {
-    std::thread::Builder::new().name(format!("s{store}-clients")).spawn(move || {
-        if let Err(e) = server.run() {
-            log::error!("store {store} can no longer serve clients: {e}");
-        }
+/// Serves the clients on a new thread. If that dies, so does the store.
+fn spawn(node: NodeHandle<KvMachine>, server: RedisServer) -> io::Result<JoinHandle<()>> {
+    std::thread::Builder::new().name(format!("s{}-clients", node.store())).spawn(move || {
+        node.supervise("clients", || {
+            server.run().unwrap_or_else(|e| node.fail(NodeError::Thread("clients", Arc::new(e))));
+        });
     })
 }

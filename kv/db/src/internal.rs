@@ -67,8 +67,11 @@ pub fn exceeded(result: &OpResult) -> Option<OpError> {
     result.exceeded()
 }
 
+/// Creates a callback whose owner executes reads, and keeps a deadline of its own.
 pub fn deferred<T>(reply: impl FnOnce(LazyAnswer<T>) + Send + 'static) -> KvCallback<T> {
-    KvCallback::deferred(reply)
+    let mut callback = KvCallback::deferred(reply);
+    callback.has_deadline = true;
+    callback
 }
 
 #[must_use]

@@ -62,7 +62,8 @@ impl WallOffset {
 }
 
 impl Admin {
-    /// Returns the command that a client's request stands for, if any.
+    /// Returns the command that a client's request stands for, if any. A malformed change stands for
+    /// none, and [`Request::encode`] refuses it.
     pub(crate) fn of(request: &Request) -> Option<Admin> {
         match (&request.ops[..], request.session) {
             ([Op::ChangeStores { change }], None) => {
@@ -77,7 +78,7 @@ impl Admin {
         match self {
             Admin::Stores(change) if version < ADMIN_VERSION => {
                 let request = Request::from(Op::ChangeStores { change: change.encode().into() });
-                request.encode().expect("a change is no longer than the key it was decoded from")
+                request.encode().expect("a change was decoded, or made by this store")
             }
             Admin::Stores(change) => [&[ADMIN, STORES], &change.encode()[..]].concat().into(),
             Admin::SetOffset { time, offset } => {
@@ -118,18 +119,26 @@ impl Admin {
     }
 
     /// Checks all of a command or a request, and returns the command that it stands for, if any.
-    pub(crate) fn check(body: &[u8]) -> Result<Option<Admin>, CodecError> {
+    /// Shows each change of the stores to `note`.
+    pub(crate) fn check(
+        body: &[u8],
+        mut note: impl FnMut(&StoreChange),
+    ) -> Result<Option<Admin>, CodecError> {
         if let Some(admin) = Admin::decode(body)? {
+            if let Admin::Stores(change) = &admin {
+                note(change);
+            }
             return Ok(Some(admin));
         }
 
         let ops = Ops::read(body)?;
         let is_alone = ops.len() == 1 && ops.session.is_none();
         for op in ops {
-            if let Op::ChangeStores { change } = op?
-                && is_alone
-            {
-                return Ok(Some(Admin::Stores(StoreChange::decode(change)?)));
+            let Op::ChangeStores { change } = op? else { continue };
+            let change = StoreChange::decode(change)?;
+            note(&change);
+            if is_alone {
+                return Ok(Some(Admin::Stores(change)));
             }
         }
         Ok(None)
@@ -153,9 +162,9 @@ mod tests {
             (Admin::ResumeSessionIds { micros: 9 }, &[5, 2, 9]),
         ] {
             assert_eq!(admin.encode(ADMIN_VERSION), bytes);
-            assert_eq!(Admin::check(bytes), Ok(Some(admin)));
-            assert!((0..bytes.len()).all(|len| Admin::check(&bytes[..len]).is_err()));
-            assert!(Admin::check(&[bytes, &[0]].concat()).is_err());
+            assert_eq!(Admin::check(bytes, |_| {}), Ok(Some(admin)));
+            assert!((0..bytes.len()).all(|len| Admin::check(&bytes[..len], |_| {}).is_err()));
+            assert!(Admin::check(&[bytes, &[0]].concat(), |_| {}).is_err());
         }
     }
 
@@ -165,7 +174,7 @@ mod tests {
         let bytes = admin.encode(ADMIN_VERSION - 1);
         let request = Request::decode(&bytes).unwrap();
         assert_eq!(Admin::of(&request), Some(admin.clone()));
-        assert_eq!(Admin::check(&bytes), Ok(Some(admin)));
+        assert_eq!(Admin::check(&bytes, |_| {}), Ok(Some(admin)));
     }
 
     #[test]
@@ -178,7 +187,7 @@ mod tests {
             Request::from(change).within(Session::Command { id: 1, sequence: 1 }),
         ] {
             assert_eq!(Admin::of(&request), None);
-            assert_eq!(Admin::check(&request.encode().unwrap()), Ok(None));
+            assert_eq!(Admin::check(&request.encode().unwrap(), |_| {}), Ok(None));
         }
     }
 }

@@ -117,7 +117,7 @@ impl From<LimitExceeded> for Error {
             LimitExceeded::Key(bytes) => (bytes, KEY_BYTES_MAX),
             LimitExceeded::Value(bytes) => (bytes, VALUE_BYTES_MAX),
             LimitExceeded::Request(bytes) => (bytes, REQUEST_BYTES_MAX),
-            LimitExceeded::Ops(_) | LimitExceeded::Family => {
+            LimitExceeded::Ops(_) | LimitExceeded::Family | LimitExceeded::Change(_) => {
                 return Error::Rejected(why.to_string());
             }
         };
@@ -178,6 +178,7 @@ pub fn decode(bytes: &Bytes) -> Result<Answer, CodecError> {
 
 fn put_error(out: &mut Vec<u8>, error: &Error) {
     match error {
+        Error::Refused(Refusal::Invalid(why)) => put_error(out, &Error::Rejected(why.clone())),
         Error::Refused(refusal) => raftstore::machine::put_refusal(out, refusal),
         Error::StaleCommand => out.push(tag::STALE_COMMAND),
         Error::Locked => out.push(tag::LOCKED),

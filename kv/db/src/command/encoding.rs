@@ -95,11 +95,23 @@ pub enum LimitExceeded {
     Family,
     #[error("request has {0} bytes, the limit is {REQUEST_BYTES_MAX}")]
     Request(usize),
+    /// An [`Op::ChangeStores`] that no store could decode.
+    #[error("the change of the stores is invalid: {0}")]
+    Change(CodecError),
 }
 
 impl Request {
-    /// Encodes the request, or returns an error if it's too large.
+    /// Encodes the request, or returns an error if it's too large or malformed. The result always
+    /// decodes.
     pub fn encode(&self) -> Result<Bytes, LimitExceeded> {
+        self.encode_with(&mut |_| {})
+    }
+
+    /// Like [`Request::encode`], and shows each change of the stores to `note`.
+    pub(super) fn encode_with(
+        &self,
+        note: &mut dyn FnMut(&StoreChange),
+    ) -> Result<Bytes, LimitExceeded> {
         if self.ops.len() > OPS_MAX {
             return Err(LimitExceeded::Ops(self.ops.len()));
         }
@@ -121,7 +133,7 @@ impl Request {
         }
         codec::put_number(&mut out, self.ops.len() as u64);
         for op in &self.ops {
-            check(op)?;
+            check(op, note)?;
             put_op(&mut out, op);
         }
         // Not counting the time, since the leader may add it later.
@@ -144,7 +156,7 @@ impl Request {
 }
 
 /// Replaces the time in an encoded request.
-pub(crate) fn stamp(request: &[u8], time: u64) -> Result<Bytes, CodecError> {
+pub(super) fn stamp(request: &[u8], time: u64) -> Result<Bytes, CodecError> {
     let mut rest = Reader::new(request);
     if request.first() == Some(&TIMED) {
         rest.u8("request: version")?;
@@ -157,7 +169,7 @@ pub(crate) fn stamp(request: &[u8], time: u64) -> Result<Bytes, CodecError> {
     Ok(out.into())
 }
 
-fn check(op: &Op) -> Result<(), LimitExceeded> {
+fn check(op: &Op, note: &mut dyn FnMut(&StoreChange)) -> Result<(), LimitExceeded> {
     let key = |key: &Bytes| match key.len() {
         ..=KEY_BYTES_MAX => Ok(()),
         len => Err(LimitExceeded::Key(len)),
@@ -180,8 +192,11 @@ fn check(op: &Op) -> Result<(), LimitExceeded> {
         | Op::Delete { key: k, .. }
         | Op::Add { key: k, .. }
         | Op::Expire { key: k, .. }
-        | Op::ExpiresAt { key: k, .. }
-        | Op::ChangeStores { change: k } => key(k),
+        | Op::ExpiresAt { key: k, .. } => key(k),
+        Op::ChangeStores { change } => {
+            key(change)?;
+            StoreChange::decode(change).map(|it| note(&it)).map_err(LimitExceeded::Change)
+        }
         Op::PutExpiring { key: k, value: v, expected, .. } => {
             key(k)?;
             expected.iter().chain([v]).try_for_each(value)

@@ -44,6 +44,7 @@
 pub(crate) mod admin;
 pub mod answer;
 pub(crate) mod body;
+pub(crate) mod checked;
 pub mod encoding;
 pub mod limits;
 pub(crate) mod meaning;
@@ -82,11 +83,11 @@ const KEYS_SHORT: u64 = 16 << 10;
 pub enum Cf {
     #[default]
     Default,
-    /// For the locks of transactions.
+    /// Free for clients, like `Write`. The names are TinyKV's.
     Lock,
-    /// For the commit records of transactions.
     Write,
-    /// The state of all [`Session`]s. Clients can't access this.
+    /// The state of all [`Session`]s, and the locks and records of transactions across regions.
+    /// Clients can't access this.
     Session,
     /// When keys in the default column family expire ([`Expiry`]). Each value starts with eight
     /// bytes in big endian. Not accessible to clients.

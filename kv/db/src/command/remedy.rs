@@ -37,7 +37,7 @@ impl Remedy {
             Error::Refused(Refusal::Busy) | Error::Contended => Remedy::BackOff,
             Error::Refused(Refusal::DiskFull(_)) | Error::OutOfMemory => Remedy::Room,
 
-            Error::Refused(Refusal::TooLarge { .. })
+            Error::Refused(Refusal::TooLarge { .. } | Refusal::Invalid(_))
             | Error::NotReadOnly
             | Error::Denied(_)
             | Error::Rejected(_) => Remedy::Hopeless,

@@ -8,7 +8,7 @@
 //! a crash, the store loads its last checkpoint, and applies the later entries again.
 //!
 //! A first reading can skip transactions across regions and repairs, which have files of their own.
-//! Redis's `WATCH` needs no step here: writing a key calls `watches::on_write`, in `execute/mod.rs`.
+//! Redis's `WATCH` needs no step here: writing a key calls `watches::on_write`, in `execute/write.rs`.
 //!
 //! Each proposal in the log gets exactly one answer:
 //!

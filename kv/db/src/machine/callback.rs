@@ -1,6 +1,7 @@
 //! Callbacks for clients that are waiting for a result.
 
 use std::fmt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crossbeam::channel::Receiver;
 use raftstore::{Refusal, Unknown};
@@ -11,6 +12,7 @@ use crate::command::Response;
 use crate::command::answer::{Answer, Error};
 
 /// Returns a result to a client. This happens on one of the store's threads, so it must not block.
+/// A panic on such a thread ends the store.
 ///
 /// Every client must get exactly one result. Calling a callback consumes it, so it can't happen
 /// twice. If a callback is dropped without being called, debug builds panic, while release builds
@@ -24,6 +26,8 @@ use crate::command::answer::{Answer, Error};
 /// ```
 pub struct KvCallback<T = Response> {
     reply: Option<Box<dyn FnOnce(LazyAnswer<T>) + Send>>,
+    /// Its owner stops waiting by itself, as the Redis server does, so the service needn't time it.
+    pub(crate) has_deadline: bool,
 }
 
 impl<T> KvCallback<T> {
@@ -36,7 +40,7 @@ impl<T> KvCallback<T> {
 
     /// Creates a callback that may have to execute a read itself.
     pub(crate) fn deferred(reply: impl FnOnce(LazyAnswer<T>) + Send + 'static) -> KvCallback<T> {
-        KvCallback { reply: Some(Box::new(reply)) }
+        KvCallback { reply: Some(Box::new(reply)), has_deadline: false }
     }
 
     #[doc(alias = "Done")]
@@ -79,12 +83,14 @@ impl<T> fmt::Debug for KvCallback<T> {
 impl<T> Drop for KvCallback<T> {
     fn drop(&mut self) {
         let Some(reply) = self.reply.take() else { return };
-        // A second panic would abort the process before the first message is printed.
-        assert!(
-            !cfg!(debug_assertions) || std::thread::panicking(),
-            "every callback is answered exactly once, this one was dropped"
-        );
-        reply(LazyAnswer::Ready(Err(Error::Unknown(Unknown::LeaderLost))));
+        let reply = || reply(LazyAnswer::Ready(Err(Error::Unknown(Unknown::LeaderLost))));
+        if std::thread::panicking() {
+            // A second panic would abort the process if it left this function.
+            return drop(catch_unwind(AssertUnwindSafe(reply)));
+        }
+
+        debug_assert!(false, "every callback is answered exactly once, this one was dropped");
+        reply();
     }
 }
 

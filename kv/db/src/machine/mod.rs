@@ -55,17 +55,17 @@ use self::admission::never_adds;
 use self::apply::{KvRegion, News, decided};
 use self::callback::KvCallback;
 use self::clock::{AppliedTime, Clocks};
-use self::query::{Ask, Query};
+use self::query::Query;
 pub(crate) use self::ranges::MERGE_BYTES_MAX;
 use self::replicas::Replicas;
 use self::shared::Shared;
 use crate::command::admin::Admin;
 use crate::command::answer::Error;
-use crate::command::body::Body;
+use crate::command::checked::inspect;
 use crate::command::encoding::Ops;
 use crate::command::step::Step;
 use crate::engine::rows::ledger::{self, Facts};
-use crate::engine::{MemEngine, MemReader, PREFETCH_KEYS_MIN, Read, RegionData, RegionState};
+use crate::engine::{MemEngine, MemReader, PREFETCH_KEYS_MIN, RegionData, RegionState};
 use crate::persist::checkpoint::WriteError;
 use crate::persist::keeper::Keeper;
 pub use crate::persist::keeper::{Background, CheckpointOptions};
@@ -329,11 +329,15 @@ impl Machine for KvMachine {
     }
 
     fn check(command: &Command<'_>) -> Result<(), String> {
-        let checked = match Body::of(command.body) == Some(Body::Step) {
-            true => Step::decode(command.body).map(drop),
-            false => Admin::check(command.body).map(drop),
-        };
-        checked.map_err(|e| e.to_string())
+        inspect(command.body).map(drop).map_err(|e| e.to_string())
+    }
+
+    fn check_proposal(command: &Command<'_>) -> Result<(), String> {
+        let (demands, _) = inspect(command.body).map_err(|e| e.to_string())?;
+        match demands.version {
+            ..=raftstore::VERSION => Ok(()),
+            version => Err(format!("this program does not support version {version}")),
+        }
     }
 
     fn makes_room(command: &Command<'_>) -> bool {
@@ -457,30 +461,16 @@ impl Machine for KvMachine {
         Effects { region: Some(Region::clone(&state.region)), ..Effects::default() }
     }
 
+    /// An ordinary `GET` only comes here if it has had to wait for an entry, see `query.rs`.
     fn read(&mut self, region: RegionId, queries: Vec<Query>) {
+        let reader = self.engine.reader();
         for query in queries {
             // Some entries may be missing, and the data could be stale.
             if self.stopped || self.halted.is_some() {
                 raftstore::Callback::refuse(query, Refusal::ShuttingDown);
                 continue;
             }
-            let Some(query) = raftstore::LocalRead::confirmed(query, region) else { continue };
-            match query.ask {
-                Ask::Request(..) if query.is_routed() => {
-                    query.run_routed(region, &self.engine.reader());
-                }
-                Ask::Request(request, callback) => {
-                    let read =
-                        |state: &dyn Read| execute::query(&request, query.epoch, region, state, 0);
-                    callback.answer(self.engine.read(read));
-                }
-                Ask::Barrier(_) => unreachable!("its confirmation has answered it"),
-                Ask::Snapshot(callback) => {
-                    let state = self.engine.snapshot();
-                    let at = execute::region_of(query.epoch, region, &state);
-                    callback.answer(at.map(|at| RegionSnapshot::new(state, at)));
-                }
-            }
+            query.execute(region, &reader);
         }
     }
 

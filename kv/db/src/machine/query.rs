@@ -1,9 +1,21 @@
 //! Executes a read once the leader has confirmed it, if possible without the apply thread.
+//!
+//! The store calls `confirmed` when it has applied the read index. That happens on the ready loop, or
+//! if the read has had to wait, on the thread that applies entries. Each request then ends up in
+//! [`Lookup::execute`], and its [`Kind`] only decides on which thread:
+//!
+//! | kind | runs on | because |
+//! |---|---|---|
+//! | `Whole`, such as a `GET` | the thread that settles its [`LazyAnswer`] | the server can then keep lookups off the ready loop |
+//! | `Part` | the thread that confirms it | the router needs the result for its next step |
+//! | `LongPart` | the thread that applies entries | no write may come between its snapshot and its mark |
+//! | `Plain`, `Snapshot` | the thread that applies entries | they have no other access to the data |
+//! | `Barrier` | the thread that confirms it | it reads nothing |
 
 use std::fmt;
 use std::sync::Arc;
 
-use raftstore::{Epoch, Refusal, RegionId, Unknown};
+use raftstore::{Epoch, LocalRead, Refusal, RegionId, Unknown};
 
 use super::callback::KvCallback;
 use super::execute;
@@ -17,21 +29,38 @@ use crate::engine::{MemReader, Read};
 use crate::persist::snapshot::RegionSnapshot;
 
 /// A read, to be executed once everything that it must observe has been applied.
-#[derive(Debug)]
 pub struct Query {
+    kind: Kind,
+}
+
+enum Kind {
+    /// A client's request. It has a router if it was meant for the only region.
+    Whole(Lookup, Source, Option<Arc<dyn Reroute>>, KvCallback),
+    /// One region's share of a request that the router has cut.
+    Part(Lookup, Source, Arc<Shared>, KvCallback),
+    /// A confirmed part that visits many keys.
+    LongPart(Lookup, Arc<Shared>, KvCallback),
+    Plain(Lookup, KvCallback),
+    Snapshot(Epoch, KvCallback<RegionSnapshot>),
+    Barrier(KvCallback),
+}
+
+/// A [read-only](Request::is_read_only) request to one region.
+pub(crate) struct Lookup {
     /// As known to the client.
-    pub(crate) epoch: Epoch,
-    pub(crate) ask: Ask,
-    /// Without this, keys only expire when entries are applied.
-    log_time: Option<Arc<dyn LogTime>>,
-    /// If set, the read doesn't go through the apply thread.
-    reader: Option<MemReader>,
-    /// Set for a part of a request that the router has cut.
-    routed: Option<Arc<Shared>>,
-    /// Set for a read that was meant for the only region.
-    reroute: Option<Arc<dyn Reroute>>,
+    epoch: Epoch,
+    request: Request,
     /// For remaining lifetimes, or 0 if unknown.
     now: u64,
+    /// Whether it visits so many keys that it must not hold the engine's lock.
+    is_long: bool,
+}
+
+/// Access to the data from any thread.
+pub(crate) struct Source {
+    pub(crate) reader: MemReader,
+    /// Without this, keys only expire when entries are applied.
+    pub(crate) log_time: Option<Arc<dyn LogTime>>,
 }
 
 /// A result, or a read that has yet to be executed.
@@ -111,167 +140,178 @@ pub(crate) struct ReadTime {
     pub(crate) expired_by: Option<u64>,
 }
 
-impl fmt::Debug for dyn LogTime {
+impl fmt::Debug for Query {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("LogTime")
+        f.debug_struct("Query").finish_non_exhaustive()
     }
-}
-
-impl fmt::Debug for dyn Reroute {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Reroute")
-    }
-}
-
-#[derive(Debug)]
-pub(crate) enum Ask {
-    /// Must be read-only, see [`Request::is_read_only`].
-    Request(Request, KvCallback),
-    Snapshot(KvCallback<RegionSnapshot>),
-    Barrier(KvCallback),
 }
 
 impl Query {
     /// Requests that aren't read-only fail with [`Error::NotReadOnly`].
     #[must_use]
     pub fn new(epoch: Epoch, request: Request, callback: KvCallback) -> Query {
-        Query::of(epoch, Ask::Request(request, callback))
-    }
-
-    fn of(epoch: Epoch, ask: Ask) -> Query {
-        Query { epoch, ask, log_time: None, reader: None, routed: None, reroute: None, now: 0 }
-    }
-
-    /// Makes this a part of a request. It is executed as soon as it is confirmed, since the router
-    /// has to see the answer. It only needs the right epoch if it has a range. The response ends
-    /// with an [`OpResult::Integer`] that changes whenever one of its keys is written.
-    pub(crate) fn routed(self, shared: Arc<Shared>) -> Query {
-        Query { routed: Some(shared), ..self }
-    }
-
-    /// Creates a query that reads nothing. Its answer says that the local replica is up to date.
-    pub(crate) fn barrier(callback: KvCallback) -> Query {
-        Query::of(Epoch::default(), Ask::Barrier(callback))
-    }
-
-    pub(crate) fn movable(self, router: Arc<dyn Reroute>) -> Query {
-        Query { reroute: Some(router), ..self }
-    }
-
-    pub(crate) fn is_routed(&self) -> bool {
-        self.routed.is_some()
-    }
-
-    pub(crate) fn run_routed(self, region: RegionId, reader: &MemReader) {
-        let Query {
-            epoch, ask: Ask::Request(request, callback), routed: Some(shared), now, ..
-        } = self
-        else {
-            unreachable!("only requests are routed");
-        };
-
-        let has_range = request.ops.iter().any(Op::is_range);
-        let read = |state: &dyn Read| {
-            let known = state.region(region).ok_or(Refusal::RegionNotFound(region))?;
-            let epoch = if has_range { epoch } else { known.region.epoch };
-            let results = execute::query(&request, epoch, region, state, now)?.results;
-
-            let keys = request.ops.iter().filter_map(|op| op.key().map(|key| &key[..]));
-            let entries = if has_range { known.applied.index } else { 0 };
-            let mark = shared.marks.lock().of(keys).wrapping_add(entries);
-            Ok(Marked { results, mark }.wrap())
-        };
-        // Only the thread that applies entries runs a long read, so no write can come in between.
-        let is_long =
-            request.is_long(|| reader.read(|state| execute::count_expired(region, state)));
-        callback.answer(if is_long { read(&reader.snapshot()) } else { reader.read(read) });
-    }
-
-    pub(crate) fn fail(self, why: Error) {
-        match self.ask {
-            Ask::Request(request, callback) => {
-                callback.reply(or_again(Err(why), request, self.reroute));
-            }
-            Ask::Snapshot(callback) => callback.answer(Err(why)),
-            Ask::Barrier(callback) => callback.answer(Err(why)),
-        }
+        Query { kind: Kind::Plain(Lookup::new(epoch, request), callback) }
     }
 
     /// Gives the query direct access to the state, which saves a switch to the apply thread. The
     /// read then runs wherever the callback is called. That is usually the ready loop, which must
     /// not be held up, so the server moves reads to its own thread.
     #[must_use]
-    pub fn with_reader(self, reader: MemReader) -> Query {
-        Query { reader: Some(reader), ..self }
-    }
-
-    /// Allows the query to notice keys that have expired since the last applied entry.
-    pub(crate) fn with_log_time(self, log_time: Arc<dyn LogTime>) -> Query {
-        Query { log_time: Some(log_time), ..self }
+    pub fn with_reader(mut self, reader: MemReader) -> Query {
+        match self.kind {
+            Kind::Plain(lookup, callback) => {
+                return Query::whole(lookup, Source { reader, log_time: None }, None, callback);
+            }
+            Kind::Whole(_, ref mut it, ..) | Kind::Part(_, ref mut it, ..) => it.reader = reader,
+            Kind::LongPart(..) | Kind::Snapshot(..) | Kind::Barrier(_) => {}
+        }
+        self
     }
 
     /// Creates a query that returns a consistent snapshot, like `Snap` in TinyKV.
     #[must_use]
     pub fn snapshot(epoch: Epoch, callback: KvCallback<RegionSnapshot>) -> Query {
-        Query::of(epoch, Ask::Snapshot(callback))
+        Query { kind: Kind::Snapshot(epoch, callback) }
+    }
+
+    pub(crate) fn whole(
+        lookup: Lookup,
+        source: Source,
+        router: Option<Arc<dyn Reroute>>,
+        callback: KvCallback,
+    ) -> Query {
+        Query { kind: Kind::Whole(lookup, source, router, callback) }
+    }
+
+    /// Creates a part of a request. It only needs the right epoch if it has a range. The response is
+    /// [`Marked`] with a number that changes whenever one of its keys is written.
+    pub(crate) fn part(
+        lookup: Lookup,
+        source: Source,
+        shared: Arc<Shared>,
+        callback: KvCallback,
+    ) -> Query {
+        Query { kind: Kind::Part(lookup, source, shared, callback) }
+    }
+
+    /// Creates a query that reads nothing. Its answer says that the local replica is up to date.
+    pub(crate) fn barrier(callback: KvCallback) -> Query {
+        Query { kind: Kind::Barrier(callback) }
+    }
+
+    /// Completes a query on the thread that applies entries.
+    pub(super) fn execute(self, region: RegionId, reader: &MemReader) {
+        let Some(query) = self.confirmed(region) else { return };
+        match query.kind {
+            Kind::Plain(lookup, callback) => callback.answer(lookup.execute(region, reader, None)),
+            Kind::LongPart(lookup, shared, callback) => {
+                callback.answer(lookup.execute(region, reader, Some(&shared)));
+            }
+            Kind::Snapshot(epoch, callback) => {
+                let state = reader.snapshot();
+                let at = execute::region_of(epoch, region, &state);
+                callback.answer(at.map(|at| RegionSnapshot::new(state, at)));
+            }
+            Kind::Whole(..) | Kind::Part(..) | Kind::Barrier(_) => unreachable!("confirmed above"),
+        }
+    }
+
+    pub(crate) fn fail(self, why: Error) {
+        match self.kind {
+            Kind::Whole(lookup, _, router, callback) => {
+                callback.reply(or_again(Err(why), lookup.request, router));
+            }
+            Kind::Snapshot(_, callback) => callback.answer(Err(why)),
+            Kind::Part(.., it)
+            | Kind::LongPart(.., it)
+            | Kind::Plain(_, it)
+            | Kind::Barrier(it) => it.answer(Err(why)),
+        }
     }
 }
 
-impl raftstore::LocalRead for Query {
+impl LocalRead for Query {
     fn confirmed(mut self, region: RegionId) -> Option<Query> {
-        if let Ask::Barrier(callback) = self.ask {
-            callback.answer(Ok(Response::default()));
-            return None;
-        }
-
-        let log_time = self.log_time.take();
-        if let Some(router) = self.reroute.take_if(|router| router.has_regions())
-            && let Ask::Request(request, callback) = self.ask
-        {
-            router.reroute(request, callback);
-            return None;
-        }
-        let (Ask::Request(request, _), Some(reader)) = (&self.ask, &self.reader) else {
-            return Some(self);
-        };
-
-        let time = log_time.as_ref().and_then(|time| time.read_time(region));
-        let ReadTime { now, expired_by } = time.unwrap_or_default();
-        // Other stores may still consider this key valid. To make them agree that it has
-        // expired, an entry must be committed first.
-        if let Some(log_time) = log_time
-            && let Some(by) = expired_by
-            && reader.read(|state| execute::finds_expired(request, region, state, by))
-        {
-            log_time.read_after_entry(region, self);
-            return None;
-        }
-
-        let is_long =
-            request.is_long(|| reader.read(|state| execute::count_expired(region, state)));
-        let reader = self.reader.take()?;
-        match self {
-            query if query.is_routed() && is_long => return Some(Query { now, ..query }),
-            query if query.is_routed() => Query { now, ..query }.run_routed(region, &reader),
-            Query { epoch, ask: Ask::Request(request, callback), reroute, .. } if is_long => {
-                let read = move || {
-                    // A snapshot, because reading the state directly would block writes.
-                    let answer = execute::query(&request, epoch, region, &reader.snapshot(), now);
-                    or_again(answer, request, reroute)
-                };
-                callback.reply(LazyAnswer::LongRead(Box::new(read)));
+        match self.kind {
+            // The first split may have moved its keys.
+            Kind::Whole(lookup, _, Some(router), callback) if router.has_regions() => {
+                router.reroute(lookup.request, callback);
+                return None;
             }
-            Query { epoch, ask: Ask::Request(request, callback), reroute, .. } => {
-                let read = move || {
-                    let answer =
-                        reader.read(|state| execute::query(&request, epoch, region, state, now));
-                    or_again(answer, request, reroute)
-                };
-                callback.reply(LazyAnswer::Read(Box::new(read)));
+            Kind::Whole(ref mut it, ref mut source, ..)
+            | Kind::Part(ref mut it, ref mut source, ..) => {
+                if let Err(log_time) = it.prepare(region, source) {
+                    log_time.read_after_entry(region, self);
+                    return None;
+                }
             }
-            query => return Some(query),
+            _ => {}
+        }
+
+        match self.kind {
+            Kind::Whole(lookup, Source { reader, .. }, router, callback) => {
+                let lazy = if lookup.is_long { LazyAnswer::LongRead } else { LazyAnswer::Read };
+                callback.reply(lazy(Box::new(move || {
+                    or_again(lookup.execute(region, &reader, None), lookup.request, router)
+                })));
+            }
+            Kind::Part(lookup, _, shared, callback) if lookup.is_long => {
+                return Some(Query { kind: Kind::LongPart(lookup, shared, callback) });
+            }
+            Kind::Part(lookup, source, shared, callback) => {
+                callback.answer(lookup.execute(region, &source.reader, Some(&shared)));
+            }
+            Kind::Barrier(callback) => callback.answer(Ok(Response::default())),
+            Kind::LongPart(..) | Kind::Plain(..) | Kind::Snapshot(..) => return Some(self),
         }
         None
+    }
+}
+
+impl Lookup {
+    pub(crate) fn new(epoch: Epoch, request: Request) -> Lookup {
+        Lookup { epoch, request, now: 0, is_long: false }
+    }
+
+    /// Notes the time and the size of a confirmed read. Fails, at most once, if a key has expired since
+    /// the last entry. Other stores may still consider it valid, so an entry must be committed first.
+    fn prepare(&mut self, region: RegionId, source: &mut Source) -> Result<(), Arc<dyn LogTime>> {
+        let reader = &source.reader;
+        if let Some(log_time) = source.log_time.take()
+            && let Some(ReadTime { now, expired_by }) = log_time.read_time(region)
+        {
+            let finds =
+                |by| reader.read(|it| execute::finds_expired(&self.request, region, it, by));
+            if expired_by.is_some_and(finds) {
+                return Err(log_time);
+            }
+            self.now = now;
+        }
+
+        self.is_long =
+            self.request.is_long(|| reader.read(|it| execute::count_expired(region, it)));
+        Ok(())
+    }
+
+    /// Reads the values. With `shared`, this is a [part](Query::part), whose response gets a mark.
+    fn execute(&self, region: RegionId, reader: &MemReader, shared: Option<&Shared>) -> Answer {
+        let Lookup { epoch, ref request, now, is_long } = *self;
+        let read = |state: &dyn Read| {
+            let query = |epoch| execute::query(request, epoch, region, state, now);
+            let Some(shared) = shared else { return query(epoch) };
+
+            let has_range = request.ops.iter().any(Op::is_range);
+            let known = state.region(region).ok_or(Refusal::RegionNotFound(region))?;
+            let results = query(if has_range { epoch } else { known.region.epoch })?.results;
+
+            let keys = request.ops.iter().filter_map(|op| op.key().map(|key| &key[..]));
+            let entries = if has_range { known.applied.index } else { 0 };
+            let mark = shared.marks.lock().of(keys).wrapping_add(entries);
+            Ok(Marked { results, mark }.wrap())
+        };
+
+        // Writes wait for the engine's lock, so a long read takes a snapshot instead.
+        if is_long { read(&reader.snapshot()) } else { reader.read(read) }
     }
 }
 
@@ -304,10 +344,7 @@ mod tests {
         let callback = KvCallback::deferred(move |reply| drop(sender.send(reply)));
         let query = Query::new(region.epoch, Op::exists("a").into(), callback);
         let query = query.with_reader(machine.reader());
-        assert!(
-            raftstore::LocalRead::confirmed(query, region.id).is_none(),
-            "the read was not answered"
-        );
+        assert!(LocalRead::confirmed(query, region.id).is_none(), "the read was not answered");
         let reply = replies.try_recv().expect("answered without another thread");
         assert!(matches!(reply, LazyAnswer::Read(_)));
         assert_eq!(
@@ -338,7 +375,7 @@ mod tests {
             let (sender, replies) = crossbeam::channel::bounded(1);
             let callback = KvCallback::deferred(move |reply| drop(sender.send(reply)));
             let query = Query::new(region.epoch, Op::scan("", "", 1).into(), callback);
-            raftstore::LocalRead::confirmed(query.with_reader(machine.reader()), region.id);
+            LocalRead::confirmed(query.with_reader(machine.reader()), region.id);
             replies.try_recv().expect("answered")
         };
         let before = apply(1, 5, (0..20_000).map(expiring).collect());

@@ -18,6 +18,7 @@ use super::*;
 use crate::command::Response;
 use crate::command::answer::{Answer, Error};
 use crate::command::{Cf, Op, OpError, OpResult, Request, Session, VALUE_BYTES_MAX};
+use crate::engine::Read;
 
 const ID: RegionId = RegionId::FIRST;
 const EPOCH: Epoch = Epoch { version: 1, conf_ver: 1 };

@@ -120,7 +120,8 @@ pub struct Contents {
     pub regions: u64,
 }
 
-/// A running store. Stop it with [`KvNode::stop`].
+/// A running store. Stop it with [`KvNode::stop`]: if it is only dropped, its threads keep running, and
+/// its directory stays locked.
 pub struct KvNode {
     node: NodeHandle<KvMachine>,
     service: Arc<KvService>,
@@ -177,6 +178,7 @@ impl KvNode {
         let node = NodeHandle::open(config, machine, directory, transport)
             .map_err(|source| KvStartError::Node { store, source })?;
 
+        service.interpreter.spawn = workers::spawner(node.clone());
         let listed = (node.clone(), Arc::clone(&shared));
         service.list_stores = Box::new(move |status, health| {
             list_stores(&listed.0, &listed.1, status.region.id, health)
@@ -297,7 +299,6 @@ fn service_options(options: &NodeOptions, machine: &mut KvMachine, seed: u64) ->
     service.memory_max = options.memory_max;
     service.memory_used = Box::new(options.memory_used);
     service.interpreter = Interpreter {
-        spawn: workers::spawner(options.store),
         cpu_time: Some(workers::cpu_time),
         refresh_memory: options.refresh_memory,
         ..Interpreter::lua()

@@ -1,5 +1,7 @@
 //! A store under a quota, which the disk leaves out of its free space.
 
+mod proposals;
+
 use std::sync::mpsc;
 use std::time::Instant;
 

@@ -8,8 +8,10 @@ use std::time::{Duration, Instant};
 
 use crossbeam::channel::Sender;
 use parking_lot::Mutex;
-use raftstore::{StoreId, platform};
+use raftstore::node::NodeHandle;
+use raftstore::platform;
 
+use crate::machine::KvMachine;
 use crate::redis::script::{Pace, SourceHash, Spawn, Work};
 
 /// For the deepest nesting that a script is allowed. Only what it uses takes memory.
@@ -26,10 +28,10 @@ pub fn script_stacks_bytes() -> u64 {
 
 /// Returns a function that hands work to the threads. They start when they are needed, and end
 /// when the function is dropped.
-pub(super) fn spawner(store: StoreId) -> Spawn {
+pub(super) fn spawner(node: NodeHandle<KvMachine>) -> Spawn {
     let pools: [OnceLock<Pool>; Pace::ALL.len()] = Default::default();
     Box::new(move |pace, source, work| {
-        let pool = pools[pace as usize].get_or_init(|| Pool::start(store, pace.workers()));
+        let pool = pools[pace as usize].get_or_init(|| Pool::start(&node, pace.workers()));
         pool.queue.lock().push(source, work);
         if pool.wake.send(()).is_err() {
             run_next(&pool.queue);
@@ -57,13 +59,19 @@ struct Pool {
 }
 
 impl Pool {
-    fn start(store: StoreId, threads: usize) -> Pool {
+    fn start(node: &NodeHandle<KvMachine>, threads: usize) -> Pool {
         let queue = Arc::new(Mutex::new(FairQueue::new()));
         let (wake, woken) = crossbeam::channel::unbounded();
         for _ in 0..threads {
             let (queue, woken) = (Arc::clone(&queue), woken.clone());
-            let thread = thread::Builder::new().name(format!("s{store}-scripts"));
-            let run = move || woken.into_iter().for_each(|()| run_next(&queue));
+            let thread = thread::Builder::new().name(format!("s{}-scripts", node.store()));
+            let node = node.clone();
+            // After a panic, the remaining work still has clients to answer.
+            let run = move || {
+                for () in woken {
+                    node.supervise("scripts", || run_next(&queue));
+                }
+            };
             if let Err(e) = thread.stack_size(STACK_BYTES).spawn(run) {
                 log::warn!("could not start a thread for scripts, which may block the store: {e}");
             }

@@ -21,7 +21,11 @@ impl KvService {
     /// Returns all regions in the order of their keys, according to this store's directory.
     #[must_use]
     pub fn regions(&self) -> Vec<RegionInfo> {
-        self.placement.regions()
+        let mut regions = self.placement.regions();
+        if self.host().why_stopped().is_some() {
+            regions.iter_mut().for_each(|region| region.leader = None);
+        }
+        regions
     }
 
     /// Returns all stores, ordered by id. There are none while the stores send no beats, because
@@ -35,13 +39,13 @@ impl KvService {
     /// its clients are better off with another store.
     #[must_use]
     pub fn is_in_touch(&self) -> bool {
-        self.placement.is_in_touch()
+        self.host().why_stopped().is_none() && self.placement.is_in_touch()
     }
 
     /// Makes `key` the first key of a region, which is never merged automatically.
     pub fn split(&self, key: Bytes, callback: KvCallback) {
         match self.placement.admit_first_split() {
-            Ok(()) => self.router.pursue(Goal::Split(key), callback),
+            Ok(()) => self.router.pursue(Goal::Split(key), self.timed(callback)),
             Err(why) => callback.answer(Err(why)),
         }
     }
@@ -49,7 +53,9 @@ impl KvService {
     /// Merges a region of at most 4 MiB into its left neighbor.
     pub fn merge(&self, region: RegionId, callback: KvCallback) {
         match self.placement.admit_merge(region) {
-            Ok(()) => self.router.pursue(Goal::Merge { region, is_by_hand: true }, callback),
+            Ok(()) => {
+                self.router.pursue(Goal::Merge { region, is_by_hand: true }, self.timed(callback));
+            }
             Err(why) => callback.answer(Err(why)),
         }
     }
@@ -58,19 +64,19 @@ impl KvService {
     /// of them dies or leaves.
     pub fn place(&self, region: RegionId, stores: Vec<StoreId>, callback: KvCallback) {
         match self.placement.check_move(region, &stores) {
-            Ok(()) => self.router.pursue(Goal::Place(region, stores), callback),
+            Ok(()) => self.router.pursue(Goal::Place(region, stores), self.timed(callback)),
             Err(why) => callback.answer(Err(why)),
         }
     }
 
     /// Sets the size above which a region splits. With 0, none splits or merges by itself.
     pub fn set_region_bytes(&self, bytes: u64, callback: KvCallback) {
-        self.router.pursue(Goal::RegionBytes(bytes), callback);
+        self.router.pursue(Goal::RegionBytes(bytes), self.timed(callback));
     }
 
     /// Lets the cluster choose that size, so that it has just enough regions to use all stores.
     pub fn set_auto_region_bytes(&self, callback: KvCallback) {
-        self.router.pursue(Goal::AutoRegionBytes, callback);
+        self.router.pursue(Goal::AutoRegionBytes, self.timed(callback));
     }
 
     #[must_use]
@@ -92,7 +98,13 @@ impl KvService {
             return self.submit(region, [(Op::ChangeStores { change }.into(), callback)]);
         }
         match self.check_live(region) {
-            Ok(()) => self.router.transfer(region, to, self.context.pinning(region, callback)),
+            Ok(()) => {
+                self.router.transfer(
+                    region,
+                    to,
+                    self.context.pinning(region, self.timed(callback)),
+                );
+            }
             Err(why) => callback.answer(Err(why)),
         }
     }
@@ -135,7 +147,7 @@ impl KvService {
 
     /// Keeps the leaders in a zone, as long as its stores are well.
     pub fn set_leader_zone(&self, zone: Option<Zone>, callback: KvCallback) {
-        self.router.pursue(Goal::LeaderZone(zone), callback);
+        self.router.pursue(Goal::LeaderZone(zone), self.timed(callback));
     }
 
     #[must_use]

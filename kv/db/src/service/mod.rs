@@ -2,7 +2,7 @@
 //! whether it is admitted, what time it is, and when regions split or move.
 //!
 //! ```text
-//! clients ─► router ─► courier ─► KvService::deliver ─► leader ─► Host::propose
+//! clients ─► router ─► courier ─► KvService::deliver ─► Leader::propose ─► log
 //!            └─ on the client's store ─┘ └──── on the leader of the region ────┘
 //! ```
 //!
@@ -51,6 +51,7 @@ use self::backup::Backups;
 use self::context::Context;
 pub use self::context::census::Trouble;
 use self::context::courier::{Courier, Inbox, invalid};
+use self::context::deadlines::{Access, Deadlines};
 pub use self::context::reads::Reads;
 use self::context::timers::Timers;
 use self::context::timing::Timing;
@@ -61,9 +62,9 @@ pub use self::placement::stores::Shortage;
 use self::router::Router;
 use self::scripts::Scripts;
 use self::upkeep::{Ticked, Upkeep};
-use crate::command::Request;
 use crate::command::answer::Error;
 use crate::command::body::Body;
+use crate::command::{Request, Response};
 pub use crate::directory::{Zone, ZoneError};
 use crate::engine::MemReader;
 use crate::machine::KvMachine;
@@ -127,6 +128,11 @@ impl fmt::Debug for ServiceOptions {
 }
 
 /// Takes the requests of a store's clients, and those of other stores.
+///
+/// Each callback is answered exactly once. A call without a result ends at the first tick after 5/3 of
+/// [`ServiceOptions::timeout`] or 5 s, whichever is longer, plus [`KvService::queueing_delay`]. A read
+/// then fails with `Refusal::Timeout`, and any other call with `Unknown::Deadline`, since it may still
+/// take effect. Snapshots and backups get four times as long.
 pub struct KvService {
     context: Arc<Context>,
     leader: Arc<Leader>,
@@ -135,6 +141,9 @@ pub struct KvService {
     backups: Arc<Backups>,
     upkeep: Arc<Upkeep>,
     placement: Placement,
+    deadlines: Deadlines<Response>,
+    snapshot_deadlines: Deadlines<RegionSnapshot>,
+    backup_deadlines: Deadlines<Backup>,
     /// Requests on a detour whose replies have yet to pass. A lost one makes a stop take its full time.
     passed_on: AtomicU64,
 }
@@ -186,6 +195,9 @@ impl KvService {
                 placement: Placement::new(Arc::clone(&router), Arc::clone(&upkeep), seed),
                 scripts: Arc::new(Scripts::new(Arc::clone(&router), interpreter, seed)),
                 backups: Arc::new(Backups::new(Arc::clone(&router))),
+                deadlines: Deadlines::new(&context.host, context.timing.answer),
+                snapshot_deadlines: Deadlines::new(&context.host, 4 * context.timing.answer),
+                backup_deadlines: Deadlines::new(&context.host, 4 * context.timing.answer),
                 context,
                 leader,
                 router,
@@ -200,30 +212,31 @@ impl KvService {
     /// Executes requests in whichever regions have their keys, without blocking. Each is atomic, even
     /// if it spans regions.
     pub fn execute(&self, batch: impl IntoIterator<Item = (Request, KvCallback)>) {
-        self.router.execute(batch.into_iter());
+        self.router.execute(batch.into_iter().map(|call| self.timed_request(call)));
     }
 
     /// Executes scripts atomically, without blocking.
     pub fn run_program(&self, program: Program, callback: KvCallback) {
-        self.scripts.run_program(program, callback);
+        self.scripts.run_program(program, self.timed(callback));
     }
 
     /// Executes requests on this store or on the region's leader, without blocking. The store must
     /// have a replica of the region.
     pub fn submit(&self, region: RegionId, batch: impl IntoIterator<Item = (Request, KvCallback)>) {
         let adapt = |(request, callback)| self.router.adapt(Some(region), request, callback);
-        self.router.submit(Some(region), None, batch.into_iter().filter_map(adapt));
+        let batch = batch.into_iter().map(|call| self.timed_request(call));
+        self.router.submit(Some(region), None, batch.filter_map(adapt));
     }
 
     /// Creates a snapshot that includes all writes acknowledged before the call.
     pub fn snapshot(&self, region: RegionId, callback: KvCallback<RegionSnapshot>) {
-        self.context.snapshot(region, callback);
+        self.context.snapshot(region, self.snapshot_deadlines.watch(Access::Read, callback));
     }
 
     /// Takes a backup: the data of all regions at one moment during the call. If there are several,
     /// they are all locked for that moment, so each needs a leader.
     pub fn backup(&self, callback: KvCallback<Backup>) {
-        self.backups.take(callback);
+        self.backups.take(self.backup_deadlines.watch(Access::Read, callback));
     }
 
     /// Returns the [time](Request::time) that a write would get now, if this store is the region's
@@ -238,6 +251,20 @@ impl KvService {
     #[must_use]
     pub fn queueing_delay(&self) -> Duration {
         self.router.queueing_delay()
+    }
+
+    /// Gives a deadline to a call that may change something.
+    fn timed(&self, callback: KvCallback) -> KvCallback {
+        self.deadlines.watch(Access::Write, callback)
+    }
+
+    #[inline]
+    fn timed_request(&self, (request, callback): (Request, KvCallback)) -> (Request, KvCallback) {
+        if callback.has_deadline {
+            return (request, callback);
+        }
+        let access = if request.is_read_only() { Access::Read } else { Access::Write };
+        (request, self.deadlines.watch(access, callback))
     }
 
     fn host(&self) -> &dyn Host<KvMachine> {
@@ -313,6 +340,12 @@ impl TickedService for KvService {
         is_busy |= self.leader.tick();
         is_busy |= self.router.tick();
         is_busy |= forwarder.tick();
+
+        // These come last, since the others may know that nothing was done.
+        let delay = self.queueing_delay();
+        self.deadlines.tick(delay);
+        self.snapshot_deadlines.tick(delay);
+        self.backup_deadlines.tick(delay);
         is_busy || timers.has_work()
     }
 

@@ -26,7 +26,7 @@ use crate::command::meaning::Meaning;
 use crate::command::{Cf, Condition, Expiry, OPS_MAX, Op, OpResult, Response, VALUE_BYTES_MAX};
 use crate::machine::clock::Track;
 use crate::machine::execute::rules::Cancelled;
-use crate::machine::query::{Ask, Query};
+use crate::machine::query::Query;
 use crate::redis::script::Script;
 
 const ME: StoreId = StoreId(1);
@@ -104,7 +104,6 @@ impl Host<KvMachine> for Fake {
     }
 
     fn read(&self, _: RegionId, query: Query) {
-        assert!(query.epoch == EPOCH || query.is_routed());
         self.0.lock().queries.push(query);
     }
 
@@ -329,11 +328,9 @@ fn scripts_run_on_the_clients_store_while_others_are_older() {
 fn reads_stay_here_and_writes_go_to_the_log_of_the_leader() {
     let scene = Scene::new(Some(ME));
     let read = scene.submit(Op::get("k"));
-    let query = only(&mut scene.host.0.lock().queries);
-    let Ask::Request(request, callback) = query.ask else { panic!("a request is asked") };
-    assert_eq!(request, Op::get("k").into());
-    callback.answer(done());
-    assert_eq!(read.try_recv(), Ok(done()));
+    assert!(scene.is_quiet());
+    scene.confirm();
+    assert_eq!(read.try_recv(), Ok(Ok(Response { results: vec![OpResult::Value(None)] })));
 
     let write = scene.write();
     assert_eq!(scene.commit(), stamped(Op::put("k", "v")));
@@ -471,6 +468,32 @@ fn without_a_leader_a_write_is_refused_at_its_deadline() {
         scene.service.tick();
         assert_eq!(write.try_recv().ok(), answer);
     }
+    assert!(scene.is_quiet());
+}
+
+#[test]
+fn the_first_of_result_and_deadline_answers_and_a_late_write_is_not_retried() {
+    let scene = Scene::new(Some(ME));
+    let (late, stuck) = (scene.write(), scene.proposal());
+    let timely = scene.write();
+    let read = scene.submit(Op::get("k"));
+    let tick_at = |ms| {
+        scene.host.0.lock().now = Duration::from_millis(ms);
+        scene.service.tick();
+    };
+
+    tick_at(4999);
+    scene.commit();
+    assert_eq!(timely.try_recv(), Ok(done()));
+    assert!(late.is_empty() && read.is_empty());
+
+    tick_at(5000);
+    assert_eq!(late.try_recv(), Ok(Err(Unknown::Deadline.into())));
+    assert_eq!(read.try_recv(), Ok(Err(Refusal::Timeout.into())));
+
+    stuck.callback.answer(Err(Error::StaleCommand));
+    scene.confirm();
+    tick_at(5001);
     assert!(scene.is_quiet());
 }
 

@@ -1,37 +1,25 @@
-//! Executes the operations of a request.
+//! Executes the operations of a request, in [`read`] and [`mod@write`]. This file has what both need.
 //!
 //! All replicas execute the same operations and must end up with the same data, so this must not
 //! depend on e.g. the clock. The keys must first be checked with [`first_outside`].
 
 pub(crate) mod across;
 pub(crate) mod expiry;
+mod read;
 pub(crate) mod rules;
-
-use std::io::Write as _;
+mod write;
 
 use bytes::Bytes;
-use raftstore::command::AdminCommand;
-use raftstore::{Epoch, Refusal, Region, RegionId, StoreChange};
+use raftstore::{Epoch, Refusal, Region, RegionId};
 
-use self::expiry::{Deadline, delete_expired, expire, set_deadline};
-use self::rules::{Space, pair_bytes};
-use super::prefetch;
+pub(crate) use self::read::{ReadBudget, count_expired, finds_expired, query};
+pub use self::write::returns_old;
+pub(crate) use self::write::{change_stores, locked_writes, run, written_key};
 use crate::command::answer::{Answer, Error};
 use crate::command::meaning::Meaning;
-use crate::command::pattern;
-use crate::command::step::{Lock, Skips};
-use crate::command::{
-    Cf, Condition, Op, OpError, OpResult, Request, Response, SHARED_BYTES_MIN, VALUE_BYTES_MAX,
-};
+use crate::command::{Op, SHARED_BYTES_MIN};
 use crate::engine::rows::ledger::{Claim, Facts};
-use crate::engine::rows::watches;
-use crate::engine::{Read, RegionData, RegionState, Value, WriteBatch};
-
-/// Visiting a key counts as this many steps of [`pattern::matches`].
-const KEY_STEPS: usize = 16;
-
-/// Matching gets this many more steps for each byte of the keys, and for each step of visiting them.
-const STEPS_PER_BYTE: usize = 16;
+use crate::engine::{Read, RegionData, RegionState, Value};
 
 pub(crate) fn first_outside<'a>(op: &Op<&'a [u8]>, region: &Region) -> Option<&'a [u8]> {
     let outside = |key: &'a [u8]| (!region.contains(key)).then_some(key);
@@ -56,66 +44,6 @@ pub(crate) fn region_of(asked: Epoch, id: RegionId, state: &dyn Read) -> Answer<
     Ok(known)
 }
 
-/// Returns true if a key has expired by now, but not yet according to the log.
-pub(crate) fn finds_expired(
-    request: &Request,
-    region: RegionId,
-    state: &dyn Read,
-    now: u64,
-) -> bool {
-    let time = state.region(region).map_or(0, |region| region.time);
-    let content = state.content().data(region);
-    let mut ops = request
-        .ops
-        .iter()
-        .filter(|op| op.cf() == Cf::Default || matches!(op.meaning(), Some(Meaning::Keys { .. })));
-    ops.any(|op| match op.key() {
-        Some(key) => content.expiry(key).is_some_and(|at| time < at && at <= now),
-        None => content.count_expired(now) > content.count_expired(time),
-    })
-}
-
-/// Returns the number of expired keys that were not deleted yet.
-pub(crate) fn count_expired(region: RegionId, state: &dyn Read) -> u64 {
-    state.region(region).map_or(0, |at| state.content().data(region).count_expired(at.time))
-}
-
-/// Executes a read-only request. `now` is only used for remaining lifetimes, because it's up to the
-/// log whether a key has expired.
-pub(crate) fn query(
-    request: &Request,
-    asked: Epoch,
-    region: RegionId,
-    from: &dyn Read,
-    now: u64,
-) -> Answer {
-    let RegionState { region, time, .. } = region_of(asked, region, from)?;
-    let region = &*region;
-    if !request.is_read_only() {
-        return Err(Error::NotReadOnly);
-    }
-    let ops = || request.ops.iter().map(Op::borrowed);
-    if let Some(key) = ops().find_map(|op| first_outside(&op, region)) {
-        return Err(Error::key_not_in(region, key));
-    }
-    let content = from.content();
-    let from = content.data(region.id);
-    if let Some(facts) = Facts::of(from) {
-        check_locks(facts, ops(), region, from)?;
-    }
-
-    let mut reads = ReadBudget { now: now.max(time), ..ReadBudget::new(region, time) };
-    let mut results = Vec::with_capacity(request.ops.len());
-    for ops in request.ops.chunks(prefetch::KEYS) {
-        // The lookups mostly wait for memory, so let those of a piece overlap.
-        if ops.len() > 1 {
-            content.prefetch(ops.iter().filter_map(|op| Some((region.id, &op.key()?[..]))));
-        }
-        results.extend(ops.iter().map(|op| reads.run(&op.borrowed(), from)));
-    }
-    Ok(Response { results })
-}
-
 /// Fails if the operations meet a lock, or if the region has retired.
 pub(crate) fn check_locks<'a>(
     facts: Facts,
@@ -132,429 +60,8 @@ pub(crate) fn check_locks<'a>(
     Ok(())
 }
 
-/// Executes the writes of a committed transaction in one region, at the time of its lock.
-pub(crate) fn locked_writes(
-    lock: &Lock<'_>,
-    skips: &Skips,
-    region: &Region,
-    to: &mut WriteBatch<'_>,
-) {
-    let now = std::mem::replace(&mut to.time, lock.time);
-    // The coordinator has already skipped whatever didn't fit into the response.
-    let mut reads = ReadBudget { counts_old: false, ..ReadBudget::new(region, lock.time) };
-    for (op, _) in lock.ops().zip(0..).filter(|(_, at)| !skips.contains(*at)) {
-        run(&op, to, &mut reads, /* wanted */ false);
-    }
-    to.time = now;
-}
-
-/// Reads that share a response.
-pub(crate) struct ReadBudget<'r> {
-    region: &'r Region,
-    /// Keys that expire at this time, or earlier, no longer exist.
-    time: u64,
-    /// For remaining lifetimes.
-    now: u64,
-    space: Space,
-    /// For matching patterns.
-    steps_left: usize,
-    keys_matched: u64,
-    /// Whether the old values that writes return count, see [`crate::persist::format1::is_format_of`].
-    pub(crate) counts_old: bool,
-}
-
-impl<'r> ReadBudget<'r> {
-    pub(crate) fn new(region: &'r Region, time: u64) -> ReadBudget<'r> {
-        ReadBudget {
-            region,
-            time,
-            now: time,
-            space: Space::new(),
-            steps_left: pattern::STEPS_MAX,
-            keys_matched: 0,
-            counts_old: true,
-        }
-    }
-
-    fn get<'a>(&self, from: &'a RegionData, cf: Cf, key: &[u8]) -> Option<&'a Value> {
-        if cf == Cf::Default && is_expired(from, key, self.time) {
-            return None;
-        }
-        from.value(cf, key)
-    }
-
-    /// Executes an operation. Panics unless it is [read-only](Op::is_read_only).
-    fn run(&mut self, op: &Op<&[u8]>, from: &RegionData) -> OpResult {
-        match *op {
-            Op::Get { cf, key } => match self.get(from, cf, key) {
-                None => OpResult::Value(None),
-                Some(value) if self.space.takes(value.len()) => OpResult::Value(Some(share(value))),
-                Some(_) => OpResult::Failed(OpError::ResponseTooLarge),
-            },
-            Op::Exists { cf, key } => OpResult::Exists(self.get(from, cf, key).is_some()),
-            Op::Length { cf, key } => {
-                OpResult::Length(self.get(from, cf, key).map_or(0, |value| value.len() as u64))
-            }
-            Op::Scan { cf, start, end, limit, reverse, keys_only } => {
-                if let Some(Meaning::Keys { pattern }) = op.meaning() {
-                    return self.matching(from, pattern).unwrap_or_else(OpResult::Failed);
-                }
-                let (start, end) = self.clip(start, end);
-                self.scan(from, cf, (start, end), limit, reverse, keys_only)
-            }
-            Op::Count { cf, start, end } => {
-                let (start, end) = self.clip(start, end);
-                OpResult::Count(
-                    from.count(cf, start, end) - self.count_expired(from, cf, start, end),
-                )
-            }
-            Op::ExpiresAt { key, remaining } => {
-                let time = |deadline: Deadline| match remaining {
-                    true => deadline.time.saturating_sub(self.now),
-                    false => deadline.wall(from, self.region),
-                };
-                OpResult::Integer(
-                    match (self.get(from, Cf::Default, key), Deadline::of(from, key)) {
-                        (None, _) => -2,
-                        (Some(_), None) => -1,
-                        (Some(_), Some(deadline)) => {
-                            i64::try_from(time(deadline)).unwrap_or(i64::MAX)
-                        }
-                    },
-                )
-            }
-            _ => unreachable!("only reads are carried out as reads"),
-        }
-    }
-
-    /// Counts the keys that have expired, but still exist.
-    fn count_expired(&self, from: &RegionData, cf: Cf, start: &[u8], end: &[u8]) -> u64 {
-        match (cf, start, end) {
-            (Cf::Default, b"", b"") => from.count_expired(self.time),
-            (Cf::Default, ..) => {
-                let within = |key: &&[u8]| *key >= start && (end.is_empty() || *key < end);
-                from.expired(self.time).filter(within).count() as u64
-            }
-            _ => 0,
-        }
-    }
-
-    /// Restricts a range to the region.
-    fn clip<'a>(&self, start: &'a [u8], end: &'a [u8]) -> (&'a [u8], &'a [u8])
-    where
-        'r: 'a,
-    {
-        let region = self.region;
-        let start = if start.is_empty() { &region.start_key } else { start };
-        (start, if end.is_empty() { &region.end_key } else { end })
-    }
-
-    fn scan(
-        &mut self,
-        from: &RegionData,
-        cf: Cf,
-        (start, end): (&[u8], &[u8]),
-        limit: u32,
-        reverse: bool,
-        keys_only: bool,
-    ) -> OpResult {
-        let mut pairs = Vec::new();
-        let mut more = false;
-        let has_expired = cf == Cf::Default && from.count_expired(self.time) > 0;
-        from.scan(cf, start, end, reverse, &mut |key, value| {
-            if has_expired && is_expired(from, key, self.time) {
-                return true;
-            }
-            let value = if keys_only { &[] } else { value };
-            more = pairs.len() >= limit as usize || !self.space.takes(pair_bytes(key, value));
-            if !more {
-                pairs.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
-            }
-            !more
-        });
-        if more && pairs.is_empty() && limit > 0 {
-            // Without a single key, the caller couldn't tell where to continue.
-            return OpResult::Failed(OpError::ResponseTooLarge);
-        }
-        OpResult::Pairs { pairs, more }
-    }
-
-    /// Returns all keys that match a pattern.
-    ///
-    /// The steps that are allowed grow with the first pass over the keys. An ordinary pattern thus
-    /// works for any number of them, but a request can't go through them again and again.
-    fn matching(&mut self, from: &RegionData, pattern: &[u8]) -> Result<OpResult, OpError> {
-        let (start, end) = pattern::bounds(pattern);
-        let (start, end) = self.clip(&start, &end);
-        let all = from.count(Cf::Default, b"", b"");
-
-        let mut pairs = Vec::new();
-        for key in from.keys(Cf::Default, start, end) {
-            if self.keys_matched < all {
-                self.keys_matched += 1;
-                self.steps_left =
-                    self.steps_left.saturating_add(STEPS_PER_BYTE * (KEY_STEPS + key.len()));
-            }
-            self.steps_left =
-                self.steps_left.checked_sub(KEY_STEPS).ok_or(OpError::PatternTooSlow)?;
-
-            let Some(is_match) = pattern::matches(pattern, key, &mut self.steps_left) else {
-                self.steps_left = 0;
-                return Err(OpError::PatternTooSlow);
-            };
-            if is_match && !is_expired(from, key, self.time) {
-                if !self.space.takes(pair_bytes(key, b"")) {
-                    return Err(OpError::ResponseTooLarge);
-                }
-                pairs.push((own(key), Bytes::new()));
-            }
-        }
-        Ok(OpResult::Pairs { pairs, more: false })
-    }
-}
-
 fn is_expired(from: &RegionData, key: &[u8], time: u64) -> bool {
     from.expiry(key).is_some_and(|at| at <= time)
-}
-
-/// Executes an operation. If the response is not needed, values are left out and reads are skipped.
-pub(crate) fn run(
-    op: &Op<&[u8]>,
-    to: &mut WriteBatch<'_>,
-    reads: &mut ReadBudget<'_>,
-    wanted: bool,
-) -> OpResult {
-    if let (Cf::Default, Some(key)) = (op.cf(), op.key())
-        && is_expired(to.data(), key, to.time)
-    {
-        to.delete(Cf::Default, key);
-    }
-    if reads.counts_old && !reads.space.takes(old_bytes(op, to)) {
-        return OpResult::Failed(OpError::ResponseTooLarge);
-    }
-
-    let result = dispatch(op, to, reads, wanted);
-    if to.data().has_private_rows()
-        && let Some(key) = written_key(op, &result)
-    {
-        watches::on_write(to, key);
-    }
-    result
-}
-
-/// Returns the key of the default column family that an operation has written, if only with the
-/// value that it had.
-pub(crate) fn written_key<'a>(op: &Op<&'a [u8]>, result: &OpResult) -> Option<&'a [u8]> {
-    let has_written = match (op, result) {
-        (Op::Add { .. }, OpResult::Integer(_)) | (Op::Append { .. }, OpResult::Length(_)) => true,
-        (Op::CompareAndSet { expected: None, new: None, .. }, _) => false,
-        (Op::Expire { .. }, OpResult::Exists(yes))
-        | (
-            _,
-            OpResult::Put { written: yes, .. }
-            | OpResult::Deleted { existed: yes, .. }
-            | OpResult::Swapped { swapped: yes, .. },
-        ) => *yes,
-        _ => false,
-    };
-    op.key().copied().filter(|_| has_written && op.cf() == Cf::Default)
-}
-
-#[inline]
-fn dispatch(
-    op: &Op<&[u8]>,
-    to: &mut WriteBatch<'_>,
-    reads: &mut ReadBudget<'_>,
-    wanted: bool,
-) -> OpResult {
-    match *op {
-        Op::Put { cf, key, value, condition, return_old } => {
-            put(to, cf, key, value, condition, return_old && wanted)
-        }
-        Op::PutExpiring { key, value, condition, expected, expiry, return_old } => {
-            let return_old = return_old && wanted;
-            let current = to.get(Cf::Default, key);
-            if expected.is_some_and(|expected| current.as_deref() != Some(expected)) {
-                let old = current.as_deref().filter(|_| return_old).map(own);
-                return OpResult::Put { written: false, old };
-            }
-            let before = Deadline::of(to.data(), key);
-            let result = put(to, Cf::Default, key, value, condition, return_old);
-            if matches!(result, OpResult::Put { written: true, .. }) {
-                set_deadline(to, key, Deadline::after(expiry, before, to, reads.region));
-            }
-            result
-        }
-        Op::Expire { key, expiry, condition, order } => {
-            OpResult::Exists(expire(to, reads.region, key, expiry, condition, order))
-        }
-        Op::DeleteExpired { limit } => {
-            OpResult::Count(delete_expired(to, reads.region, limit as usize))
-        }
-        Op::DeleteAll => OpResult::Count(to.delete_all()),
-        Op::Check { key, value, expires, .. } => {
-            OpResult::Exists(check(op, to.data(), reads, (key, value), expires))
-        }
-        Op::ChangeStores { change } => match StoreChange::decode(change) {
-            Ok(change) => change_stores(to, reads.region, change),
-            // Already validated, so this can't happen.
-            Err(_) => OpResult::Count(0),
-        },
-        Op::Delete { cf, key, return_old } => {
-            let old = if return_old && wanted { owned(to, cf, key) } else { None };
-            OpResult::Deleted { existed: to.delete(cf, key), old }
-        }
-        Op::Add { cf, key, delta } => match op.meaning() {
-            Some(Meaning::Watch { key, token }) => {
-                OpResult::Integer(watches::watch(to, reads.region, key, token))
-            }
-            _ => add(to, cf, key, delta).map_or_else(OpResult::Failed, OpResult::Integer),
-        },
-        Op::Append { cf, key, value } => append(to, cf, key, value),
-        Op::CompareAndSet { cf, key, expected, new } => {
-            compare_and_set(to, (cf, key), expected, new, wanted)
-        }
-        _ if !wanted => OpResult::Value(None),
-        ref read => reads.run(read, to.data()),
-    }
-}
-
-fn check(
-    op: &Op<&[u8]>,
-    from: &RegionData,
-    reads: &mut ReadBudget<'_>,
-    (key, value): (&[u8], Option<&[u8]>),
-    expires: i64,
-) -> bool {
-    let is_same = || from.get(Cf::Default, key).as_deref() == value;
-    match op.meaning() {
-        Some(Meaning::Differs { .. }) => !is_same(),
-        Some(Meaning::Unwritten { token, .. }) => {
-            watches::token(from, key).is_some_and(|it| token.is_some_and(|token| *token == it))
-        }
-        _ => {
-            let expiry = Op::ExpiresAt { key, remaining: false };
-            is_same() && reads.run(&expiry, from) == OpResult::Integer(expires)
-        }
-    }
-}
-
-fn compare_and_set(
-    to: &mut WriteBatch<'_>,
-    (cf, key): (Cf, &[u8]),
-    expected: Option<&[u8]>,
-    new: Option<&[u8]>,
-    wanted: bool,
-) -> OpResult {
-    let current = to.get(cf, key);
-    if current.as_deref() != expected {
-        let current = current.as_deref().filter(|_| wanted).map(own);
-        return OpResult::Swapped { swapped: false, current };
-    }
-    match new {
-        Some(value) => drop(put(to, cf, key, value, Condition::None, false)),
-        None => drop(to.delete(cf, key)),
-    }
-    OpResult::Swapped { swapped: true, current: None }
-}
-
-/// Matches writes that return the old value. These have no effect if the value doesn't fit
-/// into the response.
-pub fn returns_old<B>(op: &Op<B>) -> bool {
-    matches!(
-        op,
-        Op::Put { return_old: true, .. }
-            | Op::PutExpiring { return_old: true, .. }
-            | Op::Delete { return_old: true, .. }
-            | Op::CompareAndSet { .. }
-    )
-}
-
-/// Returns the size of the old value, for operations that return it.
-fn old_bytes(op: &Op<&[u8]>, from: &WriteBatch<'_>) -> usize {
-    let key = op.key().filter(|_| returns_old(op));
-    key.and_then(|key| from.data().value(op.cf(), key)).map_or(0, |value| value.len())
-}
-
-pub(crate) fn change_stores(
-    to: &mut WriteBatch<'_>,
-    region: &Region,
-    change: StoreChange,
-) -> OpResult {
-    let outcome = AdminCommand::ChangeStores(change).apply(to.region.as_ref().unwrap_or(region));
-    to.region = outcome.region.or(to.region.take());
-    to.lead = outcome.lead.or(to.lead);
-    match outcome.result {
-        Ok(0) => OpResult::Count(1),
-        Ok(joined) => OpResult::Integer(joined.cast_signed()),
-        Err(why) => OpResult::Failed(why.into()),
-    }
-}
-
-/// Writes a value that doesn't expire, provided that the condition is met.
-fn put(
-    to: &mut WriteBatch<'_>,
-    cf: Cf,
-    key: &[u8],
-    value: &[u8],
-    condition: Condition,
-    return_old: bool,
-) -> OpResult {
-    let old = if return_old { owned(to, cf, key) } else { None };
-    let written = match condition {
-        Condition::None => true,
-        Condition::IfAbsent => to.get(cf, key).is_none(),
-        Condition::IfPresent => to.get(cf, key).is_some(),
-    };
-    if written {
-        to.put(cf, key, value);
-    }
-    if written && cf == Cf::Default {
-        to.set_expiry(key, None);
-    }
-    OpResult::Put { written, old }
-}
-
-fn add(to: &mut WriteBatch<'_>, cf: Cf, key: &[u8], delta: i64) -> Result<i64, OpError> {
-    let number = match to.get(cf, key) {
-        None => 0,
-        Some(text) => parse(&text).ok_or(OpError::NotAnInteger)?,
-    };
-    let sum = number.checked_add(delta).ok_or(OpError::Overflow)?;
-    // Large enough for any 64-bit integer.
-    let mut text = [0; 20];
-    let mut rest = &mut text[..];
-    write!(rest, "{sum}").map_err(|_| OpError::Overflow)?;
-    let len = 20 - rest.len();
-    to.put(cf, key, &text[..len]);
-    Ok(sum)
-}
-
-/// Parses a 64-bit integer as strictly as Redis, e.g. without leading zeros.
-fn parse(text: &[u8]) -> Option<i64> {
-    let digits = text.strip_prefix(b"-").unwrap_or(text);
-    let shortest = match digits {
-        [b'0'] => text.len() == 1,
-        [b'1'..=b'9', ..] => true,
-        _ => false,
-    };
-    if !shortest {
-        return None;
-    }
-    std::str::from_utf8(text).ok()?.parse().ok()
-}
-
-fn append(to: &mut WriteBatch<'_>, cf: Cf, key: &[u8], value: &[u8]) -> OpResult {
-    let Some(len) = to.get(cf, key).map(|old| old.len()) else {
-        to.put(cf, key, value);
-        return OpResult::Length(value.len() as u64);
-    };
-    if len + value.len() > VALUE_BYTES_MAX {
-        return OpResult::Failed(OpError::ValueTooLarge);
-    }
-
-    to.append(cf, key, len, value);
-    OpResult::Length((len + value.len()) as u64)
 }
 
 fn own(value: &[u8]) -> Bytes {
@@ -570,10 +77,6 @@ fn share(value: &Value) -> Bytes {
     Bytes::from_owner(value.clone())
 }
 
-fn owned(from: &WriteBatch<'_>, cf: Cf, key: &[u8]) -> Option<Bytes> {
-    from.data().value(cf, key).map(share)
-}
-
 #[cfg(test)]
 mod tests {
     use std::cmp::Ordering;
@@ -587,7 +90,9 @@ mod tests {
     use super::*;
     use crate::command::RESPONSE_BYTES_MAX;
     use crate::command::encoding::Ops;
-    use crate::command::{Expiry, Request};
+    use crate::command::{
+        Cf, Condition, Expiry, OpError, OpResult, Request, Response, VALUE_BYTES_MAX,
+    };
     use crate::engine::{MemEngine, RegionState};
 
     struct Fixture {

@@ -21,6 +21,7 @@ use crate::engine::{MemReader, RegionData};
 use crate::machine::KvMachine;
 use crate::machine::callback::KvCallback;
 use crate::machine::query::Query;
+use crate::machine::query::{Lookup, Source};
 use crate::service::upkeep::chores::{Applied, Chore, Chores};
 
 pub(crate) const FIRST: RegionId = RegionId::FIRST;
@@ -133,8 +134,9 @@ impl Rig {
     /// Reads as the router does. The last result is the mark of writes.
     pub(crate) fn read(&mut self, id: RegionId, op: Op) -> Answer {
         let (callback, answer) = KvCallback::pair();
-        let query = Query::new(self.region(id).epoch, op.into(), callback);
-        self.leader.read(id, vec![query.routed(self.leader.shared())]);
+        let lookup = Lookup::new(self.region(id).epoch, op.into());
+        let source = Source { reader: self.leader.reader(), log_time: None };
+        self.leader.read(id, vec![Query::part(lookup, source, self.leader.shared(), callback)]);
         answer.try_recv().unwrap()
     }
 

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`beat`], [`census`] | hints about the health of the stores, and about who leads a region |
 //! | [`courier`] | takes a body to the leader of a region, on this store or another |
+//! | [`deadlines`] | answers the calls that have had no result in time |
 //! | [`life`] | whether a store without beats still runs |
 //! | [`links`], [`detour`] | the way round a cut link |
 //! | [`fitness`] | the stores that should not lead |
@@ -16,6 +17,7 @@
 pub(crate) mod beat;
 pub(crate) mod census;
 pub(crate) mod courier;
+pub(crate) mod deadlines;
 pub(crate) mod detour;
 pub(crate) mod fitness;
 pub(crate) mod life;

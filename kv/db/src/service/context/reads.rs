@@ -16,7 +16,7 @@ use crate::machine::RegionSnapshot;
 use crate::machine::callback::KvCallback;
 use crate::machine::clock::micros;
 use crate::machine::execute::across::{Found, KeyRead};
-use crate::machine::query::{LogTime, Query, ReadTime};
+use crate::machine::query::{LogTime, Query, ReadTime, Source};
 
 /// Keys to delete at once. This takes about a millisecond on each replica.
 pub(crate) const SWEEP_KEYS: u32 = 1000;
@@ -64,9 +64,9 @@ pub(crate) struct Look {
 }
 
 impl Context {
-    /// Executes a read once the leader has confirmed that this store is up to date.
-    pub(crate) fn read(self: &Arc<Self>, region: RegionId, query: Query) {
-        self.read_as_applied(region, query.with_log_time(Arc::clone(self) as Arc<dyn LogTime>));
+    /// Returns what a query needs to read the local data without the apply thread.
+    pub(crate) fn source(self: &Arc<Self>) -> Source {
+        Source { reader: self.reader.clone(), log_time: Some(Arc::clone(self) as _) }
     }
 
     /// Reads each key from the local replica of the region at its position, however old that is.
@@ -100,12 +100,7 @@ impl Context {
     pub(crate) fn snapshot(&self, region: RegionId, callback: KvCallback<RegionSnapshot>) {
         let status = self.host.status(region);
         let epoch = status.map(|status| status.region.epoch).unwrap_or_default();
-        self.read_as_applied(region, Query::snapshot(epoch, callback));
-    }
-
-    /// Like [`Context::read`], but keys only expire by entries that are in the log already.
-    fn read_as_applied(&self, region: RegionId, query: Query) {
-        self.host.read(region, query.with_reader(self.reader.clone()));
+        self.host.read(region, Query::snapshot(epoch, callback));
     }
 }
 
@@ -131,7 +126,7 @@ impl LogTime for Context {
     fn read_after_entry(self: Arc<Self>, region: RegionId, query: Query) {
         let context = Arc::clone(&self);
         let applied = KvCallback::new(move |answer: Answer| match answer {
-            Ok(_) => context.read_as_applied(region, query),
+            Ok(_) => context.host.read(region, query),
             Err(why) => query.fail(why),
         });
 

@@ -8,6 +8,8 @@ pub(crate) struct Timing {
     pub(crate) timeout: Duration,
     /// A store waits this much longer than the one that it has asked, to hear that nothing was done.
     pub(crate) reply: Duration,
+    /// A call gets its answer after this long, even without a result. The Redis server waits no longer.
+    pub(crate) answer: Duration,
 
     /// A part waits this long for a lock, before its sender decides whether to retry.
     pub(crate) lock: Duration,
@@ -65,6 +67,7 @@ impl Timing {
         Timing {
             timeout,
             reply: 2 * lock,
+            answer: (5 * timeout / 3).max(Duration::from_secs(5)),
 
             lock,
             range_lock: lock / 8,
@@ -104,6 +107,7 @@ mod tests {
     fn the_waits_are_in_order() {
         let it = Timing::of(Duration::from_secs(3));
         assert!(it.lock < it.reply, "a part is refused before its sender gives up");
+        assert!(it.timeout + it.reply < it.answer, "a more specific error comes first");
         assert!(it.lock < it.abandoned_lock, "a batch gives up before its locks are resolved");
         assert!(
             it.abandoned_lock + 2 * it.idle_tick < it.timeout,

@@ -1,8 +1,10 @@
 //! What a store does for a region that it leads, before a body enters the log.
 //!
 //! ```text
-//! body ─► wait for locks ─► decode ─► stamp ─► admit: memory, fences ─► Host::propose
+//! body ─► wait for locks ─► validate ─► stamp ─► admit: memory, fences ─► propose
 //! ```
+//!
+//! [`Leader::propose`] is the only way into the log, and only takes a [`Checked`] body.
 //!
 //! | module | job |
 //! |---|---|
@@ -35,7 +37,8 @@ use super::context::courier::invalid;
 use super::context::fitness::Unfit;
 use crate::command::admin::Admin;
 use crate::command::answer::{Answer, Error};
-use crate::command::encoding::{Ops, stamp};
+use crate::command::checked::Checked;
+use crate::command::encoding::Ops;
 use crate::command::step::{Scope, Step};
 use crate::command::{OpResult, Response};
 use crate::engine::rows::ledger::Claim;
@@ -92,16 +95,34 @@ impl Leader {
         clocks.with(status.region.id, |clock| clock.stamp(status.term, now))
     }
 
-    /// Proposes a stamped request, unless memory is short or a fence holds it back. The requests of
-    /// all stores' clients enter the log here.
-    pub(crate) fn admit(&self, status: &RegionStatus, body: Bytes, callback: KvCallback) {
-        if let Err(why) = self.check_memory(status, &body) {
+    /// Hands a body to Raft, unless a store couldn't apply it or restart with it. Every proposal of
+    /// the service passes here. `KvRegion::apply` answers the callback.
+    pub(crate) fn propose(&self, proposal: Proposal<KvCallback, Checked>) {
+        let Context { host, shared, .. } = &*self.context;
+        let Proposal { region, epoch, body, callback } = proposal;
+        let (body, demands) = body.into_parts();
+
+        if demands.version > 0 && demands.version > host.version_max() {
+            let why = format!("not all stores support version {}", demands.version);
+            return callback.answer(Err(Error::Rejected(why)));
+        }
+        // The regions of a directory get their peers from it, and can't assign ids to stores.
+        if demands.adds_store && region != RegionId::FIRST && shared.has_directory() {
+            return callback.answer(Err(Error::Rejected("a store can only join region 1".into())));
+        }
+
+        host.propose_checked(Proposal { region, epoch, body, callback });
+    }
+
+    /// Proposes a client's stamped request, unless memory is short or a fence holds it back.
+    pub(crate) fn admit(&self, status: &RegionStatus, body: Checked, callback: KvCallback) {
+        if let Err(why) = self.check_memory(status, body.bytes()) {
             return callback.answer(Err(why));
         }
 
         let (region, epoch) = (status.region.id, status.region.epoch);
-        if let Some(callback) = self.fences.pass(region, &body, callback) {
-            self.context.host.propose(Proposal { region, epoch, body, callback });
+        if let Some(callback) = self.fences.pass(region, body.bytes(), callback) {
+            self.propose(Proposal { region, epoch, body, callback });
         }
     }
 
@@ -124,38 +145,38 @@ impl Leader {
 
     /// Proposes a request, a command or a step that may come from another store. An invalid one must
     /// not get into the log, because all stores would get stuck on it.
-    fn lead(self: &Arc<Self>, region: RegionId, body: &[u8], callback: KvCallback) {
+    fn lead(self: &Arc<Self>, region: RegionId, body: Bytes, callback: KvCallback) {
         let status = match self.context.status(region) {
             Ok(status) => status,
             Err(why) => return callback.answer(Err(why)),
         };
 
-        match Step::decode(body) {
+        match Step::decode(&body) {
             Ok(Some(step)) => return self.lead_step(&status, step, callback),
             Ok(None) => {}
             Err(why) => return callback.answer(Err(invalid(why))),
         }
 
-        match Admin::check(body) {
-            Ok(None) => match self.stamped(&status, body) {
+        match Checked::validate(body) {
+            Ok((request, None)) => match self.stamped(&status, &request) {
                 Ok(body) => self.admit(&status, body, callback),
                 Err(why) => callback.answer(Err(why)),
             },
-            Ok(Some(admin)) => self.lead_admin(&status, &admin, callback),
+            Ok((_, Some(admin))) => self.lead_admin(&status, &admin, callback),
             Err(why) => callback.answer(Err(invalid(why))),
         }
     }
 
     /// Replaces the time in a request with this store's.
-    fn stamped(&self, status: &RegionStatus, request: &[u8]) -> Answer<Bytes> {
+    fn stamped(&self, status: &RegionStatus, request: &Checked) -> Answer<Checked> {
         // The sender takes the first region for the only one.
-        if self.has_split(status) && has_range(request) {
+        if self.has_split(status) && has_range(request.bytes()) {
             let (asked, current) = (Epoch::default(), Box::new((*status.region).clone()));
             return Err(Refusal::EpochNotMatch { asked, current }.into());
         }
 
         let time = self.stamp(status).ok_or_else(|| self.redirect(status))?;
-        stamp(request, time).map_err(invalid)
+        request.stamped(time).map_err(invalid)
     }
 
     fn has_split(&self, status: &RegionStatus) -> bool {
@@ -181,8 +202,11 @@ impl Leader {
             }
             Admin::Stores(_) => {
                 let (region, epoch) = (status.region.id, status.region.epoch);
-                let body = admin.encode(status.region.version);
-                self.context.host.propose(Proposal { region, epoch, body, callback });
+                // The sender may have encoded it for another version.
+                match Checked::validate(admin.encode(status.region.version)) {
+                    Ok((body, _)) => self.propose(Proposal { region, epoch, body, callback }),
+                    Err(why) => callback.answer(Err(invalid(why))),
+                }
             }
             Admin::SetOffset { .. } | Admin::ResumeSessionIds { .. } => {
                 let why = CodecError::Malformed { what: "only the leader sets the time" };
@@ -216,11 +240,11 @@ impl Leader {
         };
 
         let (region, epoch) = (status.region.id, status.region.epoch);
-        let proposal = Proposal { region, epoch, body: step.encode(), callback };
+        let proposal = Proposal { region, epoch, body: Checked::encode_step(&step), callback };
         if step.is_repeated() {
             self.propose_once(proposal);
         } else {
-            self.context.host.propose(proposal);
+            self.propose(proposal);
         }
     }
 
@@ -247,9 +271,9 @@ impl Leader {
 
     /// Proposes a step unless an equal one is pending. Its sender repeats it after each timeout,
     /// which would make a slow log slower and slower.
-    fn propose_once(&self, proposal: Proposal<KvCallback>) {
+    fn propose_once(&self, proposal: Proposal<KvCallback, Checked>) {
         let Proposal { region, epoch, body, callback } = proposal;
-        let key = (region, body.clone());
+        let key = (region, body.bytes().clone());
         if !self.proposed.lock().insert(key.clone()) {
             return callback.answer(Err(Refusal::Busy.into()));
         }
@@ -259,7 +283,7 @@ impl Leader {
             proposed.lock().remove(&key);
             callback.answer(answer);
         });
-        self.context.host.propose(Proposal { region, epoch, body, callback });
+        self.propose(Proposal { region, epoch, body, callback });
     }
 
     fn check_leading(&self, status: &RegionStatus) -> Answer<()> {

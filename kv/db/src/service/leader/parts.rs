@@ -17,10 +17,11 @@ use super::Leader;
 use super::waiting::{Need, Verdict, Waiter};
 use crate::command::answer::{Answer, Error};
 use crate::command::body::Body;
+use crate::command::checked::Checked;
 use crate::command::{Op, Request};
 use crate::engine::rows::ledger::Claim;
 use crate::machine::callback::KvCallback;
-use crate::machine::query::Query;
+use crate::machine::query::{Lookup, Query};
 use crate::service::context::courier::invalid;
 
 pub(super) type Resume = Box<dyn FnOnce(Verdict) + Send>;
@@ -29,7 +30,7 @@ impl Leader {
     /// Executes a request, a command or a step that has been sent to this store.
     pub(crate) fn serve(self: &Arc<Self>, region: RegionId, body: Bytes, callback: KvCallback) {
         if !self.context.shared.has_directory() {
-            return self.lead(region, &body, callback);
+            return self.lead(region, body, callback);
         }
 
         let must_queue = self.waiting.lock().has_any_in(region);
@@ -60,7 +61,7 @@ impl Leader {
         }
     }
 
-    /// Reads from the local replica, see [`Query::routed`].
+    /// Reads from the local replica, see [`Query::part`].
     pub(crate) fn read_here(
         self: &Arc<Self>,
         (region, version): (RegionId, u64),
@@ -91,8 +92,10 @@ impl Leader {
             );
         });
 
-        let query = Query::new(Epoch { version, conf_ver: 0 }, request, callback);
-        self.context.read(region, query.routed(Arc::clone(&self.context.shared)));
+        let context = &self.context;
+        let lookup = Lookup::new(Epoch { version, conf_ver: 0 }, request);
+        let query = Query::part(lookup, context.source(), Arc::clone(&context.shared), callback);
+        context.host.read(region, query);
     }
 
     fn lead_part(
@@ -109,7 +112,7 @@ impl Leader {
                 None => callback.answer(answer.map_err(|why| leader.unless_resigning(region, why))),
             }
         });
-        self.lead(region, &body, callback);
+        self.lead(region, body, callback);
     }
 
     /// Lets a request wait for the next leader, if only this one's disk is full.
@@ -145,11 +148,11 @@ impl Leader {
     }
 
     /// Proposes a command that needs a region without locks, once there are none.
-    pub(crate) fn propose_unlocked(self: &Arc<Self>, proposal: Proposal<KvCallback>) {
+    pub(crate) fn propose_unlocked(self: &Arc<Self>, proposal: Proposal<KvCallback, Checked>) {
         let Proposal { region, epoch, body, callback } = proposal;
         let until = self.context.now() + self.context.timing.lock;
         self.wait(region, Need::WHOLE_REGION, until, callback, move |leader, callback| {
-            leader.context.host.propose(Proposal { region, epoch, body, callback });
+            leader.propose(Proposal { region, epoch, body, callback });
         });
     }
 

@@ -33,6 +33,7 @@ use parking_lot::Mutex;
 use raft::Index;
 use raftstore::forward::Call;
 use raftstore::internal::versions::ADMIN_VERSION;
+use raftstore::store::RegionStatus;
 use raftstore::{RegionId, StoreChange};
 
 use self::batching::Batching;
@@ -42,9 +43,10 @@ use super::leader::Leader;
 use crate::command::Request;
 use crate::command::admin::Admin;
 use crate::command::answer::Error;
+use crate::command::checked::Checked;
 use crate::command::step::Step;
 use crate::machine::callback::KvCallback;
-use crate::machine::query::{Query, Reroute};
+use crate::machine::query::{Lookup, Query, Reroute};
 
 pub(crate) struct Router {
     pub(crate) context: Arc<Context>,
@@ -106,16 +108,12 @@ impl Router {
 
         // The clocks are read once, and only if there is a write.
         let mut times = None;
-        for (mut request, mut callback) in batch {
+        for (request, mut callback) in batch {
             if status.leader.is_none() {
                 callback = context.explaining(region, callback);
             }
             if request.is_read_only() && context.reads != Reads::Log {
-                let query = Query::new(status.region.epoch, request, callback);
-                context.read(
-                    region,
-                    if is_movable { query.movable(Arc::clone(self) as _) } else { query },
-                );
+                self.submit_read(&status, is_movable, request, callback);
                 continue;
             }
 
@@ -125,34 +123,76 @@ impl Router {
                     leader.stamp(&status),
                 )
             });
-            if let Some(admin) = Admin::of(&request) {
-                let callback = match admin {
-                    Admin::Stores(StoreChange::Lead(_)) => context.pinning(region, callback),
-                    _ => callback,
-                };
-                let body = admin.encode(status.region.version);
-                context.forwarder.route(Call::new(region, body, callback, deadline), status.leader);
-                continue;
+            match Admin::of(&request) {
+                Some(admin) => self.submit_admin(&status, deadline, &admin, callback),
+                None => self.submit_write(&status, is_movable, deadline, stamp, request, callback),
             }
+        }
+    }
 
-            let callback = match status.region.version {
-                ADMIN_VERSION.. => callback,
-                _ => older::match_here(&mut request, callback),
-            };
+    /// Asks Raft for a read index. The read goes on in `Query::confirmed`, on this store.
+    #[inline]
+    fn submit_read(
+        self: &Arc<Self>,
+        status: &RegionStatus,
+        is_movable: bool,
+        request: Request,
+        callback: KvCallback,
+    ) {
+        let lookup = Lookup::new(status.region.epoch, request);
+        let router = is_movable.then(|| Arc::clone(self) as _);
+        let query = Query::whole(lookup, self.context.source(), router, callback);
+        self.context.host.read(status.region.id, query);
+    }
 
-            request.time = stamp.unwrap_or(0);
-            let call = |body, callback| match Call::new(region, body, callback, deadline) {
-                call if is_movable => call.movable(),
-                call => call,
-            };
-            match request.encode() {
-                Ok(body) if stamp.is_some() => {
-                    let settle = context.forwarder.settler(call(body.clone(), callback));
-                    leader.admit(&status, body, KvCallback::new(settle));
-                }
-                Ok(body) => context.forwarder.route(call(body, callback), status.leader),
-                Err(why) => callback.answer(Err(why.into())),
-            }
+    fn submit_admin(
+        &self,
+        status: &RegionStatus,
+        deadline: Duration,
+        admin: &Admin,
+        callback: KvCallback,
+    ) {
+        let region = status.region.id;
+        let callback = match admin {
+            // Otherwise, the planner could undo the transfer.
+            Admin::Stores(StoreChange::Lead(_)) => self.context.pinning(region, callback),
+            _ => callback,
+        };
+
+        let body = admin.encode(status.region.version);
+        self.context.forwarder.route(Call::new(region, body, callback, deadline), status.leader);
+    }
+
+    /// Checks and encodes a write, and takes it to the leader. With a `stamp`, that is this store.
+    #[inline]
+    fn submit_write(
+        &self,
+        status: &RegionStatus,
+        is_movable: bool,
+        deadline: Duration,
+        stamp: Option<u64>,
+        mut request: Request,
+        callback: KvCallback,
+    ) {
+        let callback = match status.region.version {
+            ADMIN_VERSION.. => callback,
+            _ => older::match_here(&mut request, callback),
+        };
+
+        request.time = stamp.unwrap_or(0);
+        let body = match Checked::encode(&request) {
+            Ok(body) => body,
+            Err(why) => return callback.answer(Err(why.into())),
+        };
+
+        // The forwarder keeps the bytes, to send them again if the leader changes.
+        let forwarder = &self.context.forwarder;
+        let call = Call::new(status.region.id, body.bytes().clone(), callback, deadline);
+        let call = if is_movable { call.movable() } else { call };
+        match stamp {
+            // The body is already checked and stamped, so it needn't be decoded again.
+            Some(_) => self.leader.admit(status, body, KvCallback::new(forwarder.settler(call))),
+            None => forwarder.route(call, status.leader),
         }
     }
 

@@ -13,6 +13,7 @@ use raftstore::{RegionId, StoreId};
 use super::Upkeep;
 use super::timekeeper::notice::{Notice, NoticeBody, Reading};
 use super::timekeeper::{Action, Input, Sight, Task, Timekeeper};
+use crate::command::checked::Checked;
 use crate::engine::rows::session_ids;
 use crate::machine::callback::KvCallback;
 use crate::machine::clock::{Micros, micros};
@@ -104,10 +105,11 @@ impl Upkeep {
                         upkeep.keep_time(region, Some(term), Input::Done(task, answer));
                     }
                 });
+                let (body, _) = Checked::validate(body).expect("the timekeeper has encoded it");
                 let proposal = Proposal { region, epoch: status.region.epoch, body, callback };
                 match task {
                     Task::Offset => self.leader.propose_unlocked(proposal),
-                    _ => self.context.host.propose(proposal),
+                    _ => self.leader.propose(proposal),
                 }
             }
         }

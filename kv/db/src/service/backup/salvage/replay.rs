@@ -6,12 +6,13 @@
 //! splits off only counts as an *heir* of its replica.
 //!
 //! A damaged directory still provides its intact checkpoint and snapshots, and the records of its log
-//! before the damage.
+//! before the damage. Likewise, a region only goes as far as the first entry that would stop a store.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use raft::{Index, LogId};
+use raft::{Entry, Index, LogId};
+use raftstore::command::Content;
 use raftstore::disk::Disk;
 use raftstore::identity::{Phase, StoreFile};
 use raftstore::internal::{OUTDATED_FILE, log_before_damage, log_end};
@@ -99,6 +100,8 @@ struct Replay<'a> {
     store: StoreId,
     machine: KvMachine,
     log: &'a StartVerdict,
+    /// Describes the entries of each region that can't be applied.
+    left_out: BTreeMap<RegionId, String>,
 }
 
 /// Reads a directory. Damage is only an error if no data is left.
@@ -129,6 +132,7 @@ pub fn read(disk: &dyn Disk, record: &StoreFile) -> Result<Survivor, ReplayError
     } else {
         None
     };
+    let flaw = joined(flaw.into_iter().chain(survivor.flaw));
     Ok(Survivor { flaw, end: Some(end), has_other_founders, ..survivor })
 }
 
@@ -157,7 +161,8 @@ fn read_remains(
     if !survivor.replicas.iter().any(has_data) {
         return Err(error);
     }
-    Ok(Survivor { flaw: Some(error.to_string()), has_other_founders, ..survivor })
+    let flaw = joined([error.to_string()].into_iter().chain(survivor.flaw));
+    Ok(Survivor { flaw, has_other_founders, ..survivor })
 }
 
 fn is_recovered(
@@ -186,7 +191,7 @@ fn replay(
     }
 
     let mut regions: Vec<RegionId> = machine.recovered().iter().map(|it| it.region.id).collect();
-    let mut replay = Replay { store: record.store, machine, log };
+    let mut replay = Replay { store: record.store, machine, log, left_out: BTreeMap::new() };
     let mut next = 0;
     while let Some(&region) = regions.get(next) {
         regions.extend(replay.apply(region, |log| log.hard_state.commit)?);
@@ -204,7 +209,7 @@ fn replay(
         store: record.store,
         replicas,
         logs,
-        flaw: None,
+        flaw: joined(replay.left_out.into_values()),
         end: None,
         has_other_founders: false,
     })
@@ -251,10 +256,21 @@ impl Replay<'_> {
         };
         let log = recovered.groups.get(&id).filter(continues);
 
-        let end = log.map_or(0, |log| until(log).min(log.last) + 1);
+        let mut end = log.map_or(0, |log| until(log).min(log.last) + 1);
         let mut next = applied.index + 1;
         while next < end {
             let entries = reader.entries(id, next..end, READ_BYTES).map_err(WalError::from)?;
+            let invalid =
+                entries.iter().find_map(|it| Some((it.id.index, check(it.entry, id).err()?)));
+            if let Some((first, why)) = invalid {
+                let last = log.map_or(first, |log| log.last);
+                let what = format!("entries {first} to {last} of region {id} are left out");
+                self.left_out
+                    .insert(id, format!("{what}, since the first can't be applied: {why}"));
+                end = first;
+                continue;
+            }
+
             next += entries.len() as Index;
             self.machine.apply(id, &entries).halt.map_or(Ok(()), Err)?;
         }
@@ -265,6 +281,18 @@ impl Replay<'_> {
         };
         Ok(self.machine.replica_changes(self.store).into_iter().filter_map(child).collect())
     }
+}
+
+/// Checks that a store can apply an entry, and restart with it.
+fn check(entry: &Entry, region: RegionId) -> Result<(), String> {
+    match Content::decode(entry, region).map_err(|why| why.to_string())? {
+        Content::Application(command) => KvMachine::check_proposal(&command),
+        _ => Ok(()),
+    }
+}
+
+fn joined(flaws: impl Iterator<Item = String>) -> Option<String> {
+    flaws.reduce(|all, next| format!("{all}; {next}"))
 }
 
 fn term_at(log: &GroupLog, index: Index) -> raft::Term {

@@ -33,6 +33,7 @@
 mod backends;
 mod by_region;
 mod control;
+mod deadlines;
 mod forward;
 pub(crate) mod history;
 mod journal;

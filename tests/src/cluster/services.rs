@@ -22,6 +22,7 @@ use raftstore::store::{DiskStatus, RegionStatus};
 use raftstore::{Epoch, Refusal, RegionId, StoreId, VERSION};
 
 use super::ROUTE_TIMEOUT;
+use super::deadlines::{Timed, Unanswered};
 use crate::sim::SimOptions;
 use crate::sim::trace::Digest;
 
@@ -53,6 +54,7 @@ pub(super) struct KvServices {
     tickets: Mutex<BTreeSet<(RegionId, raft::Index)>>,
     /// The latest version of the cluster that any store is known to have applied.
     version: Mutex<u32>,
+    pub(super) unanswered: Mutex<BTreeMap<StoreId, Vec<Unanswered>>>,
     dead_after: Option<Duration>,
     pub(super) violation: Mutex<Option<(StoreId, String)>>,
 }
@@ -76,7 +78,7 @@ impl KvServices {
         host: Arc<dyn Host<KvMachine>>,
         machine: &mut KvMachine,
         seed: u64,
-    ) -> Arc<KvService> {
+    ) -> Arc<Timed> {
         let store = host.store();
         let host = Arc::new(Judged { host, data: machine.reader(), services: Arc::clone(self) });
 
@@ -92,10 +94,10 @@ impl KvServices {
         options.memory_max = memory_max;
         options.interpreter = Interpreter::lua();
 
-        let service = KvService::new(host, options);
+        let service = KvService::new(Arc::clone(&host) as _, options);
         service.set_zone(zone);
         self.running.lock().insert(store, Arc::downgrade(&service));
-        service
+        Arc::new(Timed { service, host, services: Arc::clone(self) })
     }
 
     /// Checks that a region doesn't write to keys that a newer one has already written.
@@ -143,7 +145,7 @@ impl KvServices {
         })
     }
 
-    fn report(&self, store: StoreId, what: String) {
+    pub(super) fn report(&self, store: StoreId, what: String) {
         self.violation.lock().get_or_insert((store, what));
     }
 

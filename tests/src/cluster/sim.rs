@@ -384,6 +384,7 @@ impl ClusterBackend for SimCluster {
         let first_key = request.ops.iter().find_map(Op::key);
         let owner = || first_key.and_then(|key| self.region_of(key)).map_or(region, |it| it.id);
         let callback = self.record(to, owner, &request, callback);
+        let callback = self.services.expect_answer(to, callback);
         let is_fixed = self.world.options().regions > 1;
         let routed = self.world.call(to, || route(&service, is_fixed, region, request, callback));
         self.keep(routed);

@@ -15,6 +15,7 @@ mod machines;
 mod members;
 mod mistakes;
 mod outages;
+mod proposals;
 mod raw;
 mod reads;
 mod regions;

@@ -87,7 +87,7 @@ impl Region {
                 if let Some(known) = self.peers.iter().find(|peer| peer.start == *start) {
                     return Ok(known.store.0);
                 }
-                // A region that was split off has no ids to assign.
+                // A region that was split off has no ids to assign, and a store with id 0 is fatal.
                 if self.peers.len() >= STORES_MAX || self.next_store == 0 {
                     return Err(StoreChangeError::TooMany);
                 }

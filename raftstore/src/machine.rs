@@ -83,7 +83,8 @@ pub enum Refusal {
     Lagging,
     #[error("the store is shutting down")]
     ShuttingDown,
-    /// The command has failed [`Machine::check`], so a retry doesn't help.
+    /// The command has failed [`Machine::check`], so a retry doesn't help. Another store receives this
+    /// as `TooLarge`, which earlier releases can decode.
     #[error("the command is invalid: {0}")]
     Invalid(String),
 }

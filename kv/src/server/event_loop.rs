@@ -18,6 +18,7 @@
 use std::collections::VecDeque;
 use std::io::{self, Write};
 use std::net::SocketAddr;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -402,7 +403,10 @@ impl EventLoop {
     fn read_apart(&mut self, slot: usize, serial: u64, read: LazyRead) {
         let completions = Arc::clone(&self.completions);
         let job = Box::new(move || {
-            completions.push(Completion { slot, serial, reply: read() });
+            // A panic goes on in the clients thread, where it ends the store.
+            let reply = catch_unwind(AssertUnwindSafe(read))
+                .unwrap_or_else(|panic| LazyAnswer::Read(Box::new(|| resume_unwind(panic))));
+            completions.push(Completion { slot, serial, reply });
         });
         let reader = self.long_reads.get_or_insert_with(|| {
             let (sender, jobs) = crossbeam::channel::unbounded::<LongRead>();

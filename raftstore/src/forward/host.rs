@@ -83,7 +83,7 @@ pub trait Host<M: Machine>: Send + Sync + 'static {
     /// Returns the latest version that all stores support, or `None` if it's already in use.
     fn next_version(&self) -> Option<u32>;
 
-    /// Returns the latest version that no store is known to be too old for.
+    /// Returns the latest version that all stores are known to support.
     #[doc(hidden)]
     fn version_max(&self) -> u32 {
         crate::cluster::VERSION

@@ -574,7 +574,8 @@ impl Claim {
 
     /// See `Host::version_max`.
     pub(crate) fn version_max(&self) -> u32 {
-        self.record.lock().version_max()
+        let record = self.record.lock();
+        record.next_version().unwrap_or(record.version())
     }
 
     /// Sets what other stores are told about this one's settings.

@@ -377,7 +377,7 @@ impl StoreFile {
         Hello { settings, oldest, from, to, standing, remembered, has_left, address, others }
     }
 
-    fn version(&self) -> u32 {
+    pub(super) fn version(&self) -> u32 {
         self.region.as_ref().map_or(0, |region| region.version).max(OLDEST_VERSION)
     }
 
@@ -390,13 +390,6 @@ impl StoreFile {
         };
         let common = region.peers.iter().map(|peer| newest(peer.store)).min().flatten()?;
         (common > region.version).then_some(common)
-    }
-
-    pub(super) fn version_max(&self) -> u32 {
-        let peers = self.region.iter().flat_map(|region| &region.peers);
-        let known = peers.filter_map(|peer| self.versions.get(&peer.store).copied());
-        // A store may have been upgraded since it last connected to this one.
-        known.fold(self.settings.newest, u32::min).max(self.version())
     }
 
     /// Returns an objection if the versions are incompatible or the settings differ.

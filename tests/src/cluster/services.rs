@@ -268,6 +268,10 @@ impl Host<KvMachine> for Judged {
         self.host.status(region)
     }
 
+    fn version_max(&self) -> u32 {
+        self.host.version_max()
+    }
+
     fn next_version(&self) -> Option<u32> {
         self.host.next_version()
     }

@@ -5,8 +5,8 @@ use fastrand::Rng;
 use harness::cluster::Cluster;
 use harness::sim::ms;
 use kv_db::service::KvService;
-use kv_db::{Answer, Cf, Condition, Expiry, KvCallback, Op, Request, Session};
-use raftstore::{RegionId, StoreChange, StoreId, Unknown, VERSION};
+use kv_db::{Answer, Cf, Condition, Error, Expiry, KvCallback, Op, Request, Session};
+use raftstore::{Refusal, RegionId, StoreChange, StoreId, Unknown, VERSION};
 
 fn ask(cluster: &mut Cluster, store: StoreId, call: impl Fn(&KvService, KvCallback)) -> Answer {
     let mut answer = None;
@@ -130,10 +130,12 @@ fn survives_any_requests(seed: u64) {
     for _ in 0..60 {
         let store = rng.choice(running(&cluster)).expect("a store remains");
         let (request, is_routed) = (request(rng), rng.bool());
-        _ = ask(&mut cluster, store, |service, callback| match is_routed {
+        let answer = ask(&mut cluster, store, |service, callback| match is_routed {
             true => service.execute([(request.clone(), callback)]),
             false => service.submit(region, [(request.clone(), callback)]),
         });
+        // Only the simulated host checks a body again. A real one would have proposed it.
+        assert!(!matches!(answer, Err(Error::Refused(Refusal::Invalid(_)))), "{request:?}");
     }
 
     cluster.run_for(ms(1000));

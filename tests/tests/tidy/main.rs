@@ -127,6 +127,7 @@ const SHELLS: &[&str] = &[
     "disk/mod.rs",
     "disk/moved.rs",
     "disk/names.rs",
+    "disk/lock.rs",
     "disk/owner.rs",
     "mailbox.rs",
     "node/",

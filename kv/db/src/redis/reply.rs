@@ -188,7 +188,7 @@ pub fn error_text(error: &Error, is_write: bool) -> String {
         Error::Refused(Refusal::DiskFull(_)) => {
             format!("OOM {error}; nothing was done. Delete keys, or make room on the disk")
         }
-        Error::Refused(Refusal::TooLarge { .. }) => format!("ERR {error}"),
+        Error::Refused(Refusal::TooLarge { .. } | Refusal::Invalid(_)) => format!("ERR {error}"),
         Error::Refused(Refusal::Timeout | Refusal::NotLeader { .. }) => {
             "TRYAGAIN no leader answered in time; nothing was done".into()
         }

@@ -132,7 +132,7 @@ impl fmt::Debug for ServiceOptions {
 /// Each callback is answered exactly once. A call without a result ends at the first tick after 5/3 of
 /// [`ServiceOptions::timeout`] or 5 s, whichever is longer, plus [`KvService::queueing_delay`]. A read
 /// then fails with `Refusal::Timeout`, and any other call with `Unknown::Deadline`, since it may still
-/// take effect. Snapshots and backups get four times as long.
+/// take effect. Scripts get twice as long, and snapshots and backups four times.
 pub struct KvService {
     context: Arc<Context>,
     leader: Arc<Leader>,
@@ -142,6 +142,8 @@ pub struct KvService {
     upkeep: Arc<Upkeep>,
     placement: Placement,
     deadlines: Deadlines<Response>,
+    /// A script may wait for its turn, and then for a whole timeout.
+    script_deadlines: Deadlines<Response>,
     snapshot_deadlines: Deadlines<RegionSnapshot>,
     backup_deadlines: Deadlines<Backup>,
     /// Requests on a detour whose replies have yet to pass. A lost one makes a stop take its full time.
@@ -196,6 +198,7 @@ impl KvService {
                 scripts: Arc::new(Scripts::new(Arc::clone(&router), interpreter, seed)),
                 backups: Arc::new(Backups::new(Arc::clone(&router))),
                 deadlines: Deadlines::new(&context.host, context.timing.answer),
+                script_deadlines: Deadlines::new(&context.host, 2 * context.timing.answer),
                 snapshot_deadlines: Deadlines::new(&context.host, 4 * context.timing.answer),
                 backup_deadlines: Deadlines::new(&context.host, 4 * context.timing.answer),
                 context,
@@ -217,7 +220,7 @@ impl KvService {
 
     /// Executes scripts atomically, without blocking.
     pub fn run_program(&self, program: Program, callback: KvCallback) {
-        self.scripts.run_program(program, self.timed(callback));
+        self.scripts.run_program(program, self.script_deadlines.watch(Access::Write, callback));
     }
 
     /// Executes requests on this store or on the region's leader, without blocking. The store must
@@ -344,6 +347,7 @@ impl TickedService for KvService {
         // These come last, since the others may know that nothing was done.
         let delay = self.queueing_delay();
         self.deadlines.tick(delay);
+        self.script_deadlines.tick(delay);
         self.snapshot_deadlines.tick(delay);
         self.backup_deadlines.tick(delay);
         is_busy || timers.has_work()

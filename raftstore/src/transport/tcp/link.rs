@@ -250,7 +250,7 @@ impl Link {
             let sent = self.send_queued(Arc::clone(&stream));
             self.cut();
             // The listening thread knows more about the reason.
-            let heard = listening.join().unwrap_or_else(|_| Lost::broken());
+            let heard = listening.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
             sent.map_err(|_| heard)
         })
     }

@@ -23,6 +23,7 @@ use harness::processes::RedisReply;
 /// Errors that clients can't get at the moment, and why.
 const UNSEEN: &[(&str, &str)] = &[
     ("access denied: {0}", "only the Rust client creates it"),
+    ("the command is invalid: {0}", "only raw proposals get it, and the server makes none"),
     ("the request was rejected: {0}", "the server only passes on the reason"),
     ("ERR store {store} has no replica of region {region}", "the tests of regions cause it"),
     (

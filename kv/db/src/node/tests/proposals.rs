@@ -62,8 +62,7 @@ fn raw_bytes_that_would_stop_the_store_are_refused() {
 #[test]
 fn a_version_that_another_store_lacks_is_refused() {
     let stores = cluster([VERSION, VERSION - 1], &Network::new());
-    let answer = execute(&stores[0].0, raise_to(VERSION));
-    assert!(matches!(answer, Err(Error::Rejected(_))), "{answer:?}");
+    until(|| matches!(execute(&stores[0].0, raise_to(VERSION)), Err(Error::Rejected(_))));
     stores.iter().for_each(|(node, _)| node.stop().expect("it is healthy"));
 }
 

@@ -8,7 +8,7 @@ pub(crate) struct Timing {
     pub(crate) timeout: Duration,
     /// A store waits this much longer than the one that it has asked, to hear that nothing was done.
     pub(crate) reply: Duration,
-    /// A call gets its answer after this long, even without a result. The Redis server waits no longer.
+    /// A call gets its answer after this long, even without a result. By default, the Redis server waits no longer.
     pub(crate) answer: Duration,
 
     /// A part waits this long for a lock, before its sender decides whether to retry.

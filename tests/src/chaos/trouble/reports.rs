@@ -11,7 +11,7 @@ use super::truth::{Ailment, Truth};
 use crate::chaos::Injected;
 use crate::cluster::{ClusterBackend as _, SimCluster};
 
-/// What the clients can write between two beats.
+/// What the clients can write between a beat and the nearest look at the truth.
 const MEMORY_ERROR_MAX: u64 = 4 << 10;
 
 pub(super) fn judge(
@@ -170,8 +170,8 @@ impl View<'_> {
         let profile = self.sim.profile(health.id);
         let used = self.sim.memory_used(health.id).filter(|_| self.hears(health.id));
         let is_true = match (health.memory, used) {
-            (Some((said, max)), Some(used)) => {
-                said.abs_diff(used) <= MEMORY_ERROR_MAX
+            (Some((said, max)), Some(_)) => {
+                self.truth.recent_memory(health.id).any(|it| said.abs_diff(it) <= MEMORY_ERROR_MAX)
                     && profile.memory_max.is_none_or(|it| it == max)
             }
             (said, used) => said.is_none() && used.is_none(),

@@ -11,7 +11,10 @@ use raftstore::{Region, RegionId, StoreId};
 
 use super::GRACE;
 use crate::cluster::{ClusterBackend as _, SimCluster};
-use crate::time::Time;
+use crate::time::{Time, ms};
+
+/// The longest time between two beats of a store.
+const BEAT: Time = ms(150);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ailment {
@@ -52,6 +55,8 @@ pub(super) struct Truth {
     blocked_at: BTreeMap<RegionId, Time>,
     /// How many replicas each store has. A split or a move begins with an empty one.
     replicas: BTreeMap<StoreId, usize>,
+    /// What each store has used within the last [`BEAT`], and when.
+    memory: Vec<(Time, StoreId, u64)>,
     /// Of any store, region, replica or leader.
     pub(super) last_change: (Time, String),
     has_had_fault: bool,
@@ -62,6 +67,7 @@ impl Truth {
         self.now = sim.now();
         self.has_had_fault |= !self.injected.is_empty();
         self.superseded.retain(|(at, _)| self.now < at + GRACE);
+        self.memory.retain(|(at, ..)| self.now <= at + BEAT);
         self.look_at_stores(sim);
         self.look_at_regions(sim);
 
@@ -79,6 +85,8 @@ impl Truth {
 
     fn look_at_stores(&mut self, sim: &SimCluster) {
         for store in sim.world().stores_ever() {
+            self.memory.extend(sim.memory_used(store).map(|used| (self.now, store, used)));
+
             let ailment = match (&sim.world().host(store).process, self.injected.get(&store)) {
                 (None, _) => Some(Ailment::Dead),
                 (Some(process), Some(Ailment::DiskHung)) if process.is_idle() => None,
@@ -194,6 +202,12 @@ impl Truth {
 
     pub(super) fn changed_at(&self, store: StoreId) -> Option<Time> {
         self.changed_at.get(&store).copied()
+    }
+
+    /// Returns the amounts of memory that a store's last beat may have seen. A late snapshot can
+    /// change that by any amount, even in a cluster at rest.
+    pub(super) fn recent_memory(&self, store: StoreId) -> impl Iterator<Item = u64> {
+        self.memory.iter().filter(move |(_, id, _)| *id == store).map(|(.., used)| *used)
     }
 
     pub(super) fn is_healthy(&self, store: StoreId) -> bool {

@@ -219,6 +219,27 @@ fn both_halves_are_served_if_the_first_region_and_a_leader_fail_during_a_split()
 }
 
 #[test]
+fn a_region_is_not_taken_for_down_after_a_move_that_the_directory_has_missed() {
+    let mut cluster = Cluster::sim(3, 1);
+    cluster.ignore_history();
+    let [_, moved] = ["a", "m"].map(|key| cluster.must_split(key).id);
+    cluster.must_remove_peer(moved, S3);
+    cluster.run_for(ms(1000));
+
+    // The directory only knows of two voters, and one of those fails.
+    cluster.with_service(S1, &mut |it| it.place(moved, vec![S1, S2, S3], KvCallback::new(drop)));
+    cluster.must_have_peer(moved, S3);
+    cluster.add_filter(Drop(Which::all().region(RegionId::FIRST)));
+    cluster.run_for(ms(1000));
+    cluster.crash_server(S1);
+    cluster.run_for(ms(2000));
+
+    let across = Request::new(vec![Op::put("b", "v"), Op::put("z", "v")]);
+    let answer = cluster.route_within(S2, across, ms(20_000));
+    assert!(answer.is_ok(), "{answer:?}");
+}
+
+#[test]
 fn a_merged_key_is_served_although_the_directory_and_its_old_region_are_down() {
     let mut merges = 0;
     for delay in 0..20 {

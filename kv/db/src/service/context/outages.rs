@@ -1,8 +1,8 @@
 //! Finds regions while the first one is down, and says which region a request has waited for.
 //!
-//! Beats carry the splits and merges that the directory has yet to record, so routing can follow
-//! them. A transaction takes no lock while one of its regions is known to be down, so its other
-//! keys stay available. A backup or `FLUSHALL` first checks that every region answers.
+//! Beats carry the splits, merges and moves that the directory has yet to record, so routing can
+//! follow them. A transaction takes no lock while one of its regions is known to be down, so its
+//! other keys stay available. A backup or `FLUSHALL` first checks that every region answers.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -88,13 +88,14 @@ impl Context {
         regions: impl IntoIterator<Item = RegionId>,
         is_it: impl Fn(&Census, &Region, Duration) -> bool,
     ) -> Option<Region> {
-        let (directory, now) = (self.shared.directory.read(), self.now());
-        let census = self.census().lock();
-        let check = |region: &Region| is_it(&census, region, now).then(|| region.clone());
-        regions.into_iter().find_map(|id| match id {
-            // Its row has no members.
-            RegionId::FIRST => check(&self.host.status(id)?.region),
-            _ => check(&directory.row(id)?.region),
+        self.with_latest(|directory| {
+            let (census, now) = (self.census().lock(), self.now());
+            let check = |region: &Region| is_it(&census, region, now).then(|| region.clone());
+            regions.into_iter().find_map(|id| match id {
+                // Its row has no members.
+                RegionId::FIRST => check(&self.host.status(id)?.region),
+                _ => check(&directory.row(id)?.region),
+            })
         })
     }
 
@@ -116,7 +117,7 @@ impl Context {
     /// Like [`Context::explain`], for all regions.
     pub(crate) fn explain_any(&self) -> Option<String> {
         let regions: Vec<RegionId> =
-            self.shared.directory.read().live().map(|row| row.region.id).collect();
+            self.with_latest(|directory| directory.live().map(|row| row.region.id).collect());
         self.explain(regions)
     }
 

@@ -58,6 +58,9 @@ pub(crate) struct Chores {
     running: BTreeSet<Kind>,
     /// When each lock and record was first seen.
     since: BTreeMap<Kind, Duration>,
+    /// What the directory lacked at the last step. The report in flight may be older, since it can
+    /// wait for as long as the first region is down.
+    pub(super) report: Option<Change>,
 }
 
 impl Chores {
@@ -94,6 +97,10 @@ impl Chores {
             _ => {}
         }
 
+        self.report = chores.iter().find_map(|chore| match chore {
+            Chore::Directory(report @ Change::Report { .. }) => Some(report.clone()),
+            _ => None,
+        });
         chores.retain(|chore| self.running.insert(chore.kind()));
         chores
     }

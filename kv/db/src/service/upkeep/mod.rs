@@ -51,8 +51,6 @@ struct Work {
     passes: Passes,
     /// For the next [`Pass`].
     resigned: Vec<(RegionId, Term)>,
-    /// The reports that are in flight to the directory.
-    reports: BTreeMap<RegionId, Change>,
 }
 
 #[derive(Default)]

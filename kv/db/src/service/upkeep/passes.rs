@@ -103,7 +103,7 @@ impl Upkeep {
 
     fn end_pass(&self, first: RegionStatus, led: Vec<RegionStatus>) -> Pass {
         let mut work = self.work.lock();
-        let reports = work.reports.values().cloned().collect();
+        let reports = work.chores.values().filter_map(|it| it.report.clone()).collect();
         Pass { first, led, resigned: std::mem::take(&mut work.resigned), reports }
     }
 

@@ -70,13 +70,7 @@ impl Upkeep {
             let Some(upkeep) = upkeep.upgrade() else { return };
             let mut work = upkeep.work.lock();
             work.chores.entry(id).and_modify(|state| state.done(kind));
-            if kind == Kind::Directory {
-                work.reports.remove(&id);
-            }
         });
-        if let Chore::Directory(report @ Change::Report { .. }) = &chore {
-            self.work.lock().reports.insert(id, report.clone());
-        }
 
         match chore {
             Chore::Directory(change) => {

@@ -13,7 +13,7 @@ use crate::stores::{STORES, ask, start_cluster, unpack};
 #[test]
 fn a_cluster_of_version_12_keeps_its_data_and_its_session() {
     let dir = unpack("e217fef");
-    let running = start_cluster(dir.path(), ClusterId(0), &STORES);
+    let running = start_cluster(dir.path(), ClusterId(16_668_602_738_811_220_814), &STORES);
     for store in &running {
         assert_eq!(ask(store, "ONCE 7 1 INCR z"), "3");
         assert_eq!([ask(store, "GET a"), ask(store, "GET z")], ["1", "3"]);

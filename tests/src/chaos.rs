@@ -552,17 +552,21 @@ impl ChaosRun {
         Ok(())
     }
 
-    /// The size of each log must be within its limit.
+    /// The size of each log must be within its limit, once it has had a tick to retire each file.
     fn check_space(&mut self) -> Result<(), String> {
         let segment = self.plan.options.segment_bytes;
         for store in self.cluster.stores() {
-            let sim = self.cluster.sim_mut().ok_or("not a simulation")?;
-            let Some(process) = &sim.world().host(store).process else { continue };
-            let stats = process.wal.stats();
-            // Each restart creates a new segment, so the log can exceed its own limit by that much.
-            let bound = 2 * stats.live_bytes + 16 * segment;
-            if stats.file_bytes > bound {
-                return Err(format!("the log of {store:?} takes more than {bound}: {stats:?}"));
+            let excess = |cluster: &mut Cluster| {
+                let sizes = cluster.sim_mut()?.world().host(store).process.as_ref()?.wal.stats();
+                // Each restart creates a new segment, so the log can exceed its own limit by that much.
+                let bound = 2 * sizes.live_bytes + 16 * segment;
+                (sizes.file_bytes > bound).then_some((bound, sizes))
+            };
+            let Some((bound, sizes)) = excess(&mut self.cluster) else { continue };
+
+            let time = sizes.file_bytes / segment * self.plan.options.tick;
+            if self.cluster.wait_at_most(time, |it| excess(it).is_none().then_some(())).is_none() {
+                return Err(format!("the log of {store:?} takes more than {bound}: {sizes:?}"));
             }
         }
         Ok(())

@@ -18,12 +18,22 @@ use raftstore::{RegionId, StoreChange, StoreId, VERSION};
 use super::load::{CommandFate, Pace, RegionClient, RegionLoad, number_of};
 
 /// The log of each running store may have at most twice the size of its live data,
-/// plus three segments.
-pub(crate) fn space(cluster: &Cluster, segment_bytes: u64) {
+/// plus three segments. A pass only retires a few files, so after a compaction, the log has to get
+/// back there while the load goes on, and before it has started twice as many segments as it had.
+pub(crate) fn space(cluster: &mut Cluster, load: &mut RegionLoad, segment_bytes: u64) {
     for store in cluster.stores() {
-        let Some(sizes) = cluster.log(store).map(|log| log.sizes) else { continue };
-        let bound = 2 * sizes.live_bytes + 3 * segment_bytes;
-        assert!(sizes.file_bytes <= bound, "{store:?} may take {bound}: {sizes:?}");
+        let Some(first) = cluster.log(store).map(|log| log.sizes) else { continue };
+        for turns in 0.. {
+            let sizes = cluster.log(store).expect("it runs").sizes;
+            let bound = 2 * sizes.live_bytes + 3 * segment_bytes;
+            if sizes.file_bytes <= bound {
+                break;
+            }
+
+            let is_in_time = sizes.started <= first.started + 2 * first.segments && turns < 20_000;
+            assert!(is_in_time, "{store:?} may take {bound}: {sizes:?} after {first:?}");
+            load.turn(cluster);
+        }
     }
 }
 

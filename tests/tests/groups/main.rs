@@ -67,7 +67,7 @@ impl Scenario {
 
     fn turn(&self, cluster: &mut Cluster, load: &mut RegionLoad) {
         load.turn(cluster);
-        check::space(cluster, self.segment_bytes);
+        check::space(cluster, load, self.segment_bytes);
     }
 
     /// Runs until all current segments have been replaced several times.

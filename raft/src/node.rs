@@ -493,16 +493,13 @@ impl RawNode {
     #[doc(alias = "Advance")]
     pub fn persisted(&mut self, written: Written) -> Vec<Message> {
         let Written { number, stable, promises } = written;
-        if number != self.reported + 1 || self.early.is_some() {
+        if number != self.reported + 1 || self.early.is_some() || self.tracing.is_some() {
             return self.reorder(Written { number, stable, promises });
         }
         self.reported = number;
-        let promises = self.on_written(&stable, promises);
-        self.trace_sent(&promises);
-        promises
+        self.on_written(&stable, promises)
     }
 
-    #[inline(always)]
     fn trace_sent(&mut self, messages: &[Message]) {
         if let Some(tracing) = &mut self.tracing {
             tracing.sent(messages);
@@ -520,7 +517,7 @@ impl RawNode {
         promises
     }
 
-    /// Adds a report to those that arrived early, and processes all that are now in order.
+    /// Adds a report to those that arrived early, and processes and traces all that are now in order.
     #[cold]
     fn reorder(&mut self, written: Written) -> Vec<Message> {
         self.early.get_or_insert_default().push(written);

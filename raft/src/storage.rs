@@ -108,7 +108,7 @@ struct MemLog {
     runs: Vec<Run>,
 }
 
-/// What is known about the applied part of the log.
+/// The snapshot, and how the stored members relate to the log.
 #[derive(Debug, Default)]
 struct Saved {
     snapshot: Option<Box<Snapshot>>,
@@ -116,6 +116,8 @@ struct Saved {
     members_at: LogId,
     /// The last membership change that has left the log. Members from before it are outdated.
     compacted_change: Index,
+    /// No later entry is a membership change, so most compactions needn't look for any.
+    changes_end: Index,
 }
 
 impl Default for MemLog {
@@ -157,6 +159,9 @@ impl MemLog {
 
         entries.for_each_run(|run| {
             self.terms.append(run.term(), run.first(), run.end() - 1);
+            if run.has_changes() {
+                self.saved_mut().changes_end = run.end();
+            }
             self.runs.push(run);
         });
     }
@@ -187,10 +192,12 @@ impl MemLog {
     }
 
     fn saved(&self) -> &Saved {
-        let nothing = &Saved { snapshot: None, members_at: LogId::ZERO, compacted_change: 0 };
+        let nothing =
+            &Saved { snapshot: None, members_at: LogId::ZERO, compacted_change: 0, changes_end: 0 };
         self.saved.as_deref().unwrap_or(nothing)
     }
 
+    #[cold]
     fn saved_mut(&mut self) -> &mut Saved {
         self.saved.get_or_insert_default()
     }
@@ -330,7 +337,9 @@ impl MemStorage {
             return Err(StorageError::Compacted);
         }
         let term = log.terms.get(to).ok_or(StorageError::Unavailable)?;
-        log.note_changes(to);
+        if log.saved().changes_end > log.terms.compacted().index {
+            log.note_changes(to);
+        }
         log.terms.compact(LogId::new(term, to));
         let gone = log.runs.partition_point(|run| run.end() <= to + 1);
         log.runs.drain(..gone);

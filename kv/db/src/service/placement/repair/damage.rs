@@ -212,6 +212,11 @@ impl<'a> Damage<'a> {
         own.filter(|it| it.epoch.version >= row.region.epoch.version).unwrap_or(&row.region)
     }
 
+    /// Returns whether a region is only reserved, and no survivor has seen its parent split.
+    pub(super) fn awaits_split(&self, id: RegionId) -> bool {
+        self.latest(id).is_none() && self.directory.row(id).is_some_and(|row| !self.exists(row))
+    }
+
     /// A lost parent can't tell the directory of its split.
     fn exists(&self, row: &Row) -> bool {
         let parent = self.directory.row(row.parent);
@@ -305,6 +310,22 @@ mod tests {
                 Some(fate)
             );
         }
+    }
+
+    #[test]
+    fn a_reserved_region_only_stands_still_once_its_parent_has_split() {
+        let (mut book, lost) = (Book::new(3), [StoreId(3)].into());
+        let child = book.reserve(b"m", false);
+        let whole = book.row(book.owner(b"k")).region;
+        let split = Region { end_key: b"m".to_vec(), ..whole.clone() };
+
+        let mut watch = super::super::Watch::default();
+        for (second, parent) in [(1, &whole), (2, &split), (3, &split)] {
+            let replicas = [replica(parent, 1, None)].into_iter();
+            let damage = Damage::new(&book.directory, &lost, replicas);
+            watch.look(Vec::new(), &damage, Duration::from_secs(second));
+        }
+        assert_eq!(watch.regions[&child].1, Duration::from_secs(2));
     }
 
     #[test]

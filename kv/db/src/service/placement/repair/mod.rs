@@ -337,7 +337,9 @@ impl Repairs {
 impl Watch {
     fn look(&mut self, starts: Vec<u64>, damage: &Damage<'_>, now: Duration) {
         let before = std::mem::take(self);
-        for (id, reports) in &damage.reports {
+        // The empty replicas of a reserved region stand still too. If that counted, it would pass
+        // for lost in the moment after its parent has split.
+        for (id, reports) in damage.reports.iter().filter(|(id, _)| !damage.awaits_split(**id)) {
             // The commit of a tail is the repair's own doing, so it needn't wait again after that.
             let mut reports = reports.clone();
             for report in &mut reports {

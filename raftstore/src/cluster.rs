@@ -24,6 +24,11 @@ pub const VERSION: u32 = 12;
 /// The oldest version that can still be read.
 pub const OLDEST_VERSION: u32 = 1;
 
+/// Returns the start number of the join with which a repair uses up the id of a lost store.
+pub(crate) fn placeholder_start(store: StoreId) -> u64 {
+    u64::MAX - store.0
+}
+
 pub const STORES_MAX: usize = 32;
 
 /// A change to the list of stores.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{Forgotten, Objection, Phase, Start, StoreFile};
+use crate::cluster::placeholder_start;
 use crate::region::StoreId;
 use crate::wal::Lsn;
 
@@ -49,6 +50,8 @@ pub fn given_up(record: &StoreFile) -> BTreeSet<StoreId> {
 fn objection(judge: &StoreFile, other: &StoreFile) -> Option<Objection> {
     let as_member = |record: &StoreFile| {
         let mut record = StoreFile { fenced: None, ..record.clone() };
+        // A repair has made these up, so they say nothing about the real stores.
+        record.peers.retain(|store, start| start.number != placeholder_start(*store));
         if record.standing.phase == Phase::HasLeft {
             record.standing.phase = Phase::Founded;
         }

@@ -96,6 +96,11 @@ fn a_directory_is_judged_by_its_history_even_if_it_was_given_up() {
     assert!(!offline::is_foreign(&a, &b) && offline::is_foreign(&a, &record(&foreign)));
     assert!(!offline::is_wiped(&b, &a));
     assert!(offline::is_wiped(&record(&start(&SimDisk::new(9), A, &ALL, 0)), &b));
+
+    let placeholder = Start { number: crate::cluster::placeholder_start(B), lsn: Lsn(0) };
+    let repaired = StoreFile { peers: [(B, placeholder)].into(), ..a.clone() };
+    assert!(!offline::is_old_copy(&b, Lsn(7), &repaired));
+
     for witness in [a, StoreFile { reached: Lsn(7), ..b.clone() }] {
         assert_eq!([6, 7].map(|end| offline::is_old_copy(&b, Lsn(end), &witness)), [true, false]);
     }

@@ -101,7 +101,7 @@ pub fn choose(reports: &[Report]) -> Option<&Report> {
 #[must_use]
 pub fn placeholder(first: &Region, lost: &BTreeSet<StoreId>) -> Option<StoreChange> {
     // The same start gets the same id, so the change can be repeated.
-    let start = u64::MAX - first.next_store;
+    let start = crate::cluster::placeholder_start(StoreId(first.next_store));
     let join = StoreChange::Join { start, address: String::new(), replaces: None };
     lost.contains(&StoreId(first.next_store)).then_some(join)
 }

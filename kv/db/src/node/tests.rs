@@ -54,7 +54,7 @@ fn refuses_writes(node: &KvNode) -> bool {
 fn without_a_next_segment_only_deletes_work_until_the_quota_is_raised() {
     let (node, disk) = start(Some(SEGMENT_BYTES + 2 * MIB));
     // A simulated disk only refuses the segment halfway, and writes would slow down the way there.
-    until(|| node.node().metrics().is_disk_full);
+    until(|| node.node().counters().is_disk_full);
     until(|| refuses_writes(&node));
 
     let is_checkpoint = |it: &String| it.starts_with("checkpoint") && !it.ends_with(".tmp");

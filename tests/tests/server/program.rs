@@ -88,6 +88,11 @@ impl Scene {
     }
 
     fn cluster(&self, first_port: u16, more: &[&str]) -> Vec<String> {
+        // Each store takes two ports, and those beyond the block belong to another test.
+        let stores = more.iter().skip_while(|arg| **arg != "--stores").nth(1);
+        let stores: u16 = stores.map_or(3, |count| count.parse().unwrap());
+        assert!(first_port + 2 * stores <= Ports::COUNT, "the cluster needs too many ports");
+
         let (data, port) = (self.data(), self.ports.at(first_port).to_string());
         let args = [&["cluster", "--data", &data, "--port", &port], more].concat();
         args.into_iter().map(str::to_owned).collect()
@@ -285,7 +290,7 @@ fn a_directory_in_use_or_of_another_store_is_refused() {
     assert!(text.contains(&owner), "{text}");
     running.stop(Signal::TERM);
 
-    let (code, text) = run(&scene.cluster(8, &["--stores", "5"]));
+    let (code, text) = run(&scene.cluster(6, &["--stores", "5"]));
     assert_eq!(code, 2);
     assert!(
         text.contains("a cluster that was created by the stores 1 2 3, not 1 2 3 4 5"),

@@ -2,10 +2,11 @@
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use rustix::net::{self, AddressFamily, SocketType};
 
 /// Calls `look` until it returns a value, or fails if that takes too long.
 pub fn wait_for<T>(
@@ -48,7 +49,7 @@ impl Ports {
             let path = std::env::temp_dir().join(format!("raftkv-test-ports-{first}"));
             // A lock file from another user means that these ports are taken.
             let Ok(lock) = File::create(path) else { continue };
-            let is_free = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
+            let is_free = |port| probe(port).is_ok();
             if lock.try_lock().is_ok() && (first..first + Ports::COUNT).all(is_free) {
                 return Ok(Ports { first, _lock: lock });
             }
@@ -60,6 +61,15 @@ impl Ports {
         assert!(number < Ports::COUNT, "a block has {} ports", Ports::COUNT);
         self.first + number
     }
+}
+
+/// Binds a port without listening. If another thread starts a process meanwhile, that process gets
+/// a copy of the socket, and a copy that listens would keep the port from its server.
+fn probe(port: u16) -> rustix::io::Result<()> {
+    let socket = net::socket(AddressFamily::INET, SocketType::STREAM, None)?;
+    rustix::io::fcntl_setfd(&socket, rustix::io::FdFlags::CLOEXEC)?;
+    net::sockopt::set_socket_reuseaddr(&socket, true)?;
+    net::bind(&socket, &SocketAddr::from((Ipv4Addr::LOCALHOST, port)))
 }
 
 /// A reply in version 2 of the protocol.

@@ -7,7 +7,7 @@ use harness::cluster::Cluster;
 use harness::filter::{Drop, MessageFilter, Partition, Passage, Which};
 use harness::sim::{SimOptions, ms};
 use kv_db::command::StepSummary;
-use kv_db::{Answer, Background, CheckpointOptions, KvCallback, KvMachine, Op, Request};
+use kv_db::{Answer, Background, CheckpointOptions, KvCallback, KvMachine, Op, OpResult, Request};
 use raft::Body;
 use raftstore::codec::message::PeerMessage;
 use raftstore::command::Command;
@@ -262,4 +262,28 @@ fn a_transaction_is_finished_if_its_coordinator_dies_after_the_commit() {
         cluster.must_get_on(S2, "z", "before");
         must_resolve_to(&mut cluster, "after", seed % 2 == 1);
     }
+}
+
+/// A scan that needed both halves at one moment could be outrun by further splits.
+#[test]
+fn a_partial_scan_reads_the_halves_of_a_split_one_at_a_time() {
+    let (mut cluster, parent) = with_parent(0);
+    cluster.must_put("b", "v");
+    cluster.must_put("c", "v");
+
+    // The split overtakes the scan, and its right half never elects a leader.
+    let without_child = move |_, _, message: &PeerMessage| message.region <= parent;
+    cluster.add_filter(without_child);
+    cluster.add_filter(Drop(Which::all().region(parent).to(S3)));
+    cluster.route(S3, Request { partial: true, ..Op::scan("a", "", 1).into() });
+    cluster.with_service(S1, &mut |it| it.split("m".into(), KvCallback::new(drop)));
+    cluster
+        .wait_for("the split", |it| (status(it, S1, parent).region.end_key == b"m").then_some(()));
+    assert_eq!(cluster.poll(), None);
+
+    cluster.heal();
+    cluster.add_filter(without_child);
+    let (_, answer) = cluster.wait_for("the scan", |it| it.poll());
+    let first = OpResult::Pairs { pairs: vec![("b".into(), "v".into())], more: true };
+    assert_eq!(answer.unwrap().results, [first]);
 }

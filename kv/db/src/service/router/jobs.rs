@@ -125,6 +125,7 @@ impl Router {
         if !self.context.shared.has_directory() {
             return self.on_error(job, Refusal::Lagging.into());
         }
+        let Some(job) = self.divide(job) else { return };
 
         let Request { ops, session, .. } = &job.request;
         let regions = match session {

@@ -29,6 +29,12 @@ struct Survey {
     callback: KvCallback,
 }
 
+impl Survey {
+    fn new(ops: Vec<Op>, callback: KvCallback) -> Survey {
+        Survey { ops: ops.into(), results: Vec::new(), space: Space::new(), callback }
+    }
+}
+
 /// A range that is being read.
 struct Walk {
     op: Op,
@@ -40,6 +46,11 @@ struct Walk {
 }
 
 impl Walk {
+    fn new(op: Op, range: KeyRange) -> Walk {
+        let width = if matches!(op, Op::Count { .. }) { COUNTS_MAX } else { 1 };
+        Walk { op, rest: Some(range), so_far: None, width }
+    }
+
     /// Takes what the next region has of the rest.
     fn next_piece(&mut self, directory: &Directory) -> Option<KeyRange> {
         let (start, end) = self.rest.take()?;
@@ -84,19 +95,26 @@ impl Walk {
 
 impl Router {
     pub(super) fn survey(self: &Arc<Self>, ops: Vec<Op>, callback: KvCallback) {
-        self.survey_next(Survey {
-            ops: ops.into(),
-            results: Vec::new(),
-            space: Space::new(),
-            callback,
-        });
+        self.survey_next(Survey::new(ops, callback));
+    }
+
+    /// Starts a walk of its own for a piece whose region has split since, and returns any other job.
+    /// Reading the new regions at one moment would have to start over with each further split.
+    pub(super) fn divide(self: &Arc<Self>, job: Job) -> Option<Job> {
+        let (Some(piece), [op]) = (&job.within, &job.request.ops[..]) else { return Some(job) };
+        let walk = || Walk::new(op.clone(), piece.clone());
+        if self.context.with_latest(|directory| walk().next_piece(directory)) == job.within {
+            return Some(job);
+        }
+
+        self.walk(Survey::new(Vec::new(), job.callback), walk());
+        None
     }
 
     fn survey_next(self: &Arc<Self>, mut survey: Survey) {
         if let Some(op) = survey.ops.pop_front_if(|op| op.is_range()) {
-            let width = if matches!(op, Op::Count { .. }) { COUNTS_MAX } else { 1 };
-            return self
-                .walk(survey, Walk { rest: Some(cut::range_of(&op)), op, so_far: None, width });
+            let range = cut::range_of(&op);
+            return self.walk(survey, Walk::new(op, range));
         }
 
         let ops: Vec<Op> =
@@ -118,10 +136,9 @@ impl Router {
     }
 
     fn walk(self: &Arc<Self>, mut survey: Survey, mut walk: Walk) {
-        let directory = self.context.shared.directory.read();
-        let pieces: Vec<KeyRange> =
-            (0..walk.width).map_while(|_| walk.next_piece(&directory)).collect();
-        drop(directory);
+        let pieces: Vec<KeyRange> = self.context.with_latest(|directory| {
+            (0..walk.width).map_while(|_| walk.next_piece(directory)).collect()
+        });
         walk.width = walk.width.max(SCANS_MAX.min(2 * walk.width));
 
         let (router, op, asked) = (Arc::clone(self), walk.op.clone(), pieces.clone());

@@ -106,7 +106,14 @@ pub(crate) fn run(args: &CtlArgs) -> Result<(), AskError> {
         explain(&stores, reasons, &mut BTreeSet::new());
     }
     say(&text(&reply));
-    if words[1].eq_ignore_ascii_case("stores") {
+    if let Some(why) = text(&own).lines().find_map(|line| line.strip_prefix("awaited_founders:"))
+        && ["stores", "regions"].iter().any(|list| words[1].eq_ignore_ascii_case(list))
+    {
+        remark(&format!(
+            "the new cluster waits for its founders: {why}. Every store in --peers must run, and reach the \
+             others; see docs/server/recovery.md#start-a-cluster-that-waits-for-a-founder"
+        ));
+    } else if words[1].eq_ignore_ascii_case("stores") {
         let lost = text(&reply)
             .lines()
             .filter_map(shortage::explain)

@@ -85,6 +85,10 @@ fn send(
         Some(Extent::FirstRegion) => patience.wait(|it| backend.snapshot(it)).map(Backup::from),
         _ => patience.wait(|it| backend.backup(it)),
     };
+    let backup = backup.map_err(|failure| match (failure, super::unfounded_cause(backend)) {
+        (Failure::Store(why), Some(cause)) => Failure::Explained(why, cause),
+        (failure, _) => failure,
+    });
     let write_piece = |bytes: &[u8]| {
         patience.check()?;
         write!(out, "${}\r\n", bytes.len())?;

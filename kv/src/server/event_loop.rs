@@ -348,7 +348,7 @@ impl EventLoop {
         // A different serial number means that the request has timed out, or that another client
         // has this slot now.
         if connection.in_flight == Some(serial) {
-            let (answer, cause) = match reply.settle() {
+            let (answer, mut cause) = match reply.settle() {
                 Ok(settled) => settled,
                 Err(again) => {
                     self.world.connections[slot] = Some(connection);
@@ -358,6 +358,9 @@ impl EventLoop {
             match &answer {
                 Ok(_) => self.world.failover.on_success(),
                 Err(error) => self.fail_over(&mut connection, error),
+            }
+            if matches!(answer, Err(Error::Refused(_))) {
+                cause = super::unfounded_cause(&*self.world.backend).or(cause);
             }
             if let Some(rest) = connection.complete(&mut self.world, answer, cause.as_deref()) {
                 self.expect(slot, &mut connection, rest);

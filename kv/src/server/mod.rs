@@ -322,6 +322,12 @@ pub trait Backend: Send + Sync + 'static {
         self.stores().iter().map(|store| format!("{store}\n")).collect()
     }
 
+    /// Returns which founders the store waits for and why, if its cluster has yet to be created.
+    #[doc(hidden)]
+    fn why_unfounded(&self) -> Option<String> {
+        None
+    }
+
     /// Shown by `CTL REGIONS`, in the order of their keys.
     fn regions(&self) -> Vec<RegionInfo> {
         Vec::new()
@@ -344,6 +350,11 @@ pub trait Backend: Send + Sync + 'static {
         let _ = (id, start);
         None
     }
+}
+
+/// Returns the sentence that explains all refusals of a cluster that has yet to be created.
+fn unfounded_cause(backend: &dyn Backend) -> Option<String> {
+    backend.why_unfounded().map(|why| format!("The new cluster waits for its founders: {why}"))
 }
 
 /// As shown by `INFO`.

@@ -105,6 +105,11 @@ impl Backend for StoreBackend {
         self.node.list_stores()
     }
 
+    fn why_unfounded(&self) -> Option<String> {
+        let reasons = Vec::from_iter(self.node.node().awaited_founders().into_values());
+        (!reasons.is_empty()).then(|| reasons.join("; "))
+    }
+
     fn regions(&self) -> Vec<RegionInfo> {
         self.node.service().regions()
     }

@@ -1,11 +1,19 @@
 //! Explains why a cluster has not been created.
 
+use std::collections::BTreeMap;
+
 use super::{Claim, Phase};
 use crate::region::StoreId;
 
 impl Claim {
     /// Returns which founders this store waits for and why, or `None` if the cluster exists.
     pub(crate) fn why_unfounded(&self) -> Option<String> {
+        let reasons = Vec::from_iter(self.awaited_founders().into_values());
+        (!reasons.is_empty()).then(|| reasons.join("; "))
+    }
+
+    /// Returns the founders that this store waits for, each with the reason.
+    pub(crate) fn awaited_founders(&self) -> BTreeMap<StoreId, String> {
         let refused = self.refused.lock();
         let record = self.record.lock();
         let is_awaited = |store: &StoreId| match record.standing.phase {
@@ -15,11 +23,13 @@ impl Claim {
         };
         let reason = |store| match refused.get(&store) {
             Some(objection) => objection.to_string(),
+            None if record.standing.phase == Phase::Prepared => {
+                format!("store {store} has not confirmed that it has met all founders")
+            }
             None => format!("store {store} is missing"),
         };
 
-        let reasons: Vec<_> =
-            record.founders().into_iter().filter(is_awaited).map(reason).collect();
-        (!reasons.is_empty()).then(|| reasons.join("; "))
+        let awaited = record.founders().into_iter().filter(is_awaited);
+        awaited.map(|store| (store, reason(store))).collect()
     }
 }

@@ -66,7 +66,11 @@ impl LeaderWatch {
 
     /// Notes whether a region has a leader. For the first region, returns the message to log: an
     /// error if the leader is missing, and otherwise that there's one again.
-    pub(super) fn look(&mut self, status: &RegionStatus) -> Option<Result<String, String>> {
+    pub(super) fn look(
+        &mut self,
+        status: &RegionStatus,
+        why_unfounded: impl FnOnce() -> Option<String>,
+    ) -> Option<Result<String, String>> {
         let region = status.region.id;
         if let Some(leader) = status.leader {
             let (since, is_logged) = self.leaderless.remove(&region)?;
@@ -84,6 +88,14 @@ impl LeaderWatch {
             return None;
         }
         *is_logged = true;
+
+        // Founders send no Raft messages until all have met, so even those that run seem silent.
+        if let Some(why) = why_unfounded() {
+            return Some(Err(format!(
+                "the new cluster serves nothing until all its founders have met: {why}"
+            )));
+        }
+
         let stores = || status.region.voters();
         let is_silent = |store: &StoreId| {
             let heard = self.heard.get(store);
@@ -140,11 +152,19 @@ mod tests {
             watch.hear(StoreId(2));
             // A few short elections, then 5 s without a leader.
             let has_leader = tick % 30 == 0 && tick < 100 || tick >= 203;
-            said.extend(watch.look(&status(has_leader.then_some(StoreId(2)))));
+            said.extend(watch.look(&status(has_leader.then_some(StoreId(2))), || None));
         }
         let [Err(lost), Ok(back)] = &said[..] else { panic!("{said:?}") };
         assert!(lost.ends_with("1 of its 3 stores are silent: 3"), "{lost}");
         assert_eq!(back, "region 1 has a leader again, store 2, after 5.6s");
+    }
+
+    #[test]
+    fn a_new_cluster_only_blames_the_founder_that_it_waits_for() {
+        let status = status(Region::first(&[1, 2, 3].map(StoreId)), None);
+        let mut watch = LeaderWatch::new(StoreId(1), Duration::from_millis(50), 0);
+        let said = watch.look(&status, || Some("store 3 is missing".to_owned()));
+        assert!(matches!(said, Some(Err(text)) if text.ends_with("have met: store 3 is missing")));
     }
 
     #[test]
@@ -157,8 +177,8 @@ mod tests {
         for tick in 0..200 {
             watch.tick();
             let leader = (tick >= 100).then_some(StoreId(2));
-            said.extend((2..5).filter_map(|id| watch.look(&status(region(id), leader))));
-            said.extend(watch.look(&status(empty.clone(), None)));
+            said.extend((2..5).filter_map(|id| watch.look(&status(region(id), leader), || None)));
+            said.extend(watch.look(&status(empty.clone(), None), || None));
             said.extend(watch.look_at_others());
         }
         let lost = "3 regions have no leader and serve nothing, such as region 2";

@@ -126,7 +126,7 @@ impl<M: Machine> Monitor<M> {
                 if region == RegionId::FIRST {
                     first = Some(status.clone());
                 }
-                log_leaders(self.leaders.look(&status));
+                log_leaders(self.leaders.look(&status, || self.node.claim.why_unfounded()));
                 published.regions.insert(region, status);
             } else {
                 self.leaders.forget(region);

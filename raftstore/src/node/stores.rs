@@ -1,5 +1,6 @@
 //! The status of all stores, as shown to operators.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use super::NodeHandle;
@@ -75,6 +76,13 @@ impl<M: Machine> NodeHandle<M> {
             is_connected: is_connected(peer.store),
         };
         region.peers.iter().map(store).collect()
+    }
+
+    /// Returns the founders that keep the cluster from being created, each with the reason.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn awaited_founders(&self) -> BTreeMap<StoreId, String> {
+        self.0.claim.awaited_founders()
     }
 
     /// Returns the stores that must respond or catch up before a membership change can complete.

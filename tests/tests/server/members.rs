@@ -232,6 +232,32 @@ fn only_the_missing_founder_of_a_new_cluster_is_silent() {
     wait_for_stores(stores.address(0), &["id=1", "id=2 state=unlinked", "id=3 state=silent"]);
 }
 
+#[test]
+fn a_new_cluster_names_the_founder_that_it_waits_for() {
+    let mut stores = start(2);
+    write(stores.address(0), "k");
+    (0..2).for_each(|store| stores.kill(store).unwrap());
+    fs::remove_dir_all(stores.data(0)).unwrap();
+    stores.start_one(0).unwrap();
+    let at = stores.address(0);
+    wait_for_stores(at, &["id=1", "id=2 founder=awaited"]);
+
+    let check = |says: String| {
+        assert!(says.contains("waits for its founders: store 2 is missing"), "{says}");
+        assert!(!says.contains("upgrade"), "{says}");
+    };
+    // Most of these wait for their timeout.
+    thread::scope(|scope| {
+        for line in ["ctl stores", "ctl split m", "ctl transfer 1 2", "ctl repair 2"] {
+            let line = format!("{line} --address {at}");
+            scope.spawn(move || check(run(&Vec::from_iter(line.split(' '))).1));
+        }
+        for words in [&["GET", "k"][..], &["SET", "k", "v"], &["BACKUP"]] {
+            scope.spawn(move || check(ask(at, words).unwrap().text()));
+        }
+    });
+}
+
 /// Without a leader, the cluster can't accept the new store.
 #[test]
 fn a_store_that_waits_to_join_can_be_stopped() {

@@ -19,6 +19,7 @@ pub(super) fn list_stores(
     health: &[StoreHealth],
 ) -> String {
     let awaited = node.awaited_stores(region);
+    let founders = node.awaited_founders();
     let is_split = shared.directory.read().region_count() > 1;
 
     let line = |store: StoreStatus| {
@@ -40,7 +41,8 @@ pub(super) fn list_stores(
             }
             _ => text,
         };
-        format!("{text}{wait}\n")
+        let founder = if founders.contains_key(&store.id) { " founder=awaited" } else { "" };
+        format!("{text}{founder}{wait}\n")
     };
     node.stores(region).into_iter().map(line).collect()
 }

@@ -7,10 +7,10 @@ use raftstore::{RegionId, StoreChange, StoreId};
 
 use crate::command::Op;
 use crate::options;
-use crate::server::RegionCommand;
 use crate::server::commands::admin::help;
 use crate::server::commands::{Context, Failure, integer, is};
 use crate::server::regions::{describe, zone_name};
+use crate::server::{RegionCommand, unfounded_cause};
 use crate::service::Zone;
 use crate::text::{self, excerpt};
 
@@ -90,6 +90,12 @@ pub(super) fn ctl(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> 
 
 fn transfer(ctx: &mut Context<'_>, region: &Bytes, store: &Bytes) -> Result<(), Failure> {
     let (region, store) = (region_id(region)?, id(store)?);
+    if let Some(cause) = unfounded_cause(&*ctx.world.backend) {
+        return Err(Failure::new(format!(
+            "TRYAGAIN there is no leader yet; nothing was done. {cause}"
+        )));
+    }
+
     let stores = ctx.world.backend.stores();
     if stores.iter().any(|other| other.id == store && other.is_connected == Some(false)) {
         return Err(Failure::new(format!(

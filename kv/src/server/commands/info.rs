@@ -42,6 +42,11 @@ pub(super) fn info(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure>
             text.push_str("\r\n");
         }
         write_section(&mut text, section, ctx.world, &status);
+        if section == "raft"
+            && let Some(why) = ctx.world.backend.why_unfounded()
+        {
+            let _ = write!(text, "awaited_founders:{why}\r\n");
+        }
         // Scripts read this from `INFO raft`. A reply never has two, since clients use the last.
         if section == "raft" && !wanted("replication") {
             let _ = write!(text, "role:{}\r\n", raft_role(status.role));

@@ -167,16 +167,19 @@ impl Router {
     fn make_move(self: &Arc<Self>, mut command: Command) {
         let next = command.goal.next_move(&self.context.shared.directory.read(), command.has_begun);
         let first = self.context.host.status(RegionId::FIRST);
+        // Only a leader raises the version, so without one, a low version proves no store old.
+        let has_leader = first.as_ref().is_some_and(|first| first.leader.is_some());
+        let refusal = |what| if has_leader { too_old(what) } else { Refusal::Timeout.into() };
         let (version, deadline) = (first.map_or(0, |first| first.region.version), command.deadline);
         match next {
             Err(why) => command.callback.answer(Err(why)),
             Ok(Move::Done) => command.callback.answer(Ok(done())),
             // In a new cluster, the version is about to be raised.
             _ if version < SPLIT_VERSION => {
-                self.pause(command, Duration::ZERO, too_old("regions need"));
+                self.pause(command, Duration::ZERO, refusal("regions need"));
             }
             Ok(Move::Change(change)) if version < change.version() => {
-                self.pause(command, Duration::ZERO, too_old("that needs"));
+                self.pause(command, Duration::ZERO, refusal("that needs"));
             }
             Ok(Move::Confirm(Share { region, version, .. }, start)) => {
                 // A read of a range waits for the lock of a merge, and fails after the merge.

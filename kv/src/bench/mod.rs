@@ -154,7 +154,7 @@ pub struct BenchOptions {
     #[arg(value_enum, default_value = "commit")]
     pub workload: Workload,
     /// Measure these stores instead of starting a cluster
-    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',',
+    #[arg(long, visible_alias = "address", value_name = "HOST:PORT", value_delimiter = ',',
         value_parser = crate::options::address, conflicts_with_all = ["sync", "stores", "data"])]
     pub addr: Vec<String>,
     /// Number of clients. If several are given, each is measured in turn

@@ -10,7 +10,7 @@ use log::LevelFilter;
 use raftstore::StoreId;
 use raftstore::disk::WriteRoute;
 
-use super::backup::BackupArgs;
+use super::backup::{self, BackupArgs};
 use super::cert::CertArgs;
 use super::cluster::STORES_MAX;
 use super::ctl::CtlArgs;
@@ -58,7 +58,7 @@ pub enum CliCommand {
     Restore(RestoreArgs),
     /// Create a new cluster, or a backup, from what is left after losing most stores
     Recover(RecoverArgs),
-    /// Inspect the log of a stopped store
+    /// Inspect the Raft log of a stopped store
     Wal(WalArgs),
 }
 
@@ -89,8 +89,8 @@ pub struct ServerArgs {
     /// All stores of the new cluster, and the addresses they use to talk to each other: 1=HOST:PORT,2=HOST:PORT,...
     #[arg(long, env = "RAFTKV_PEERS", value_name = "LIST", requires = "id")]
     pub peers: Option<Peers>,
-    /// Join an existing cluster. Use the address of any store that's running. If this store has the same
-    /// address as one that's gone, it replaces that store
+    /// Join an existing cluster. Give the client address (--listen) of any running store, and leave out --id
+    /// and --peers. To replace a failed store, set --listen-peers to the address that `ctl stores` shows for it
     #[arg(long, env = "RAFTKV_JOIN", value_name = "HOST:PORT", value_parser = options::address,
           conflicts_with_all = ["id", "peers"])]
     pub join: Option<String>,
@@ -199,12 +199,35 @@ impl From<CliCommand> for Invocation {
 /// The options of `server` that `restore` saves for the first start.
 const RESTORED: [&str; 5] = ["cluster_id", "no_tls", "password_file", "tls", "no_password"];
 
+const SERVER_EXAMPLES: &str = "\
+Examples:
+  Start a cluster of three stores, each in its own terminal. It serves once all three run:
+    raftkv server --id 1 --data store1 --listen 127.0.0.1:7001 --peers 1=127.0.0.1:8001,2=127.0.0.1:8002,3=127.0.0.1:8003
+    raftkv server --id 2 --data store2 --listen 127.0.0.1:7002 --peers 1=127.0.0.1:8001,2=127.0.0.1:8002,3=127.0.0.1:8003
+    raftkv server --id 3 --data store3 --listen 127.0.0.1:7003 --peers 1=127.0.0.1:8001,2=127.0.0.1:8002,3=127.0.0.1:8003
+
+  Restart store 3:
+    raftkv server --data store3
+
+  Replace store 3 after the loss of its disk:
+    raftkv server --join 127.0.0.1:7001 --data store4 --listen 127.0.0.1:7003 --listen-peers 127.0.0.1:8003";
+
+/// Returns the part of the command line that fits into a [`CliCommand`].
+fn basic_program() -> clap::Command {
+    Cli::command().mut_subcommands(|command| match command.get_name() {
+        "backup" => backup::declare_address(command),
+        "server" => command.after_help(SERVER_EXAMPLES),
+        _ => command,
+    })
+}
+
 /// Returns the description of the entire command line.
 pub(super) fn program() -> clap::Command {
     let wal = Arg::new("wal").long("wal").value_name("ROUTE");
     let wal = wal.value_parser(value_parser!(WriteRoute)).help(
-        "How appends reach the log: mapped, direct (past the page cache) or written. Each opens \
-         the data of the others [default: mapped]",
+        "How the Raft log is written: mapped (through a memory mapping), direct (bypassing the page \
+         cache) or written (with ordinary writes). The file format is the same, so you can switch at \
+         any restart [default: mapped]",
     );
     let served = wal.clone().env("RAFTKV_WAL");
     let advertised = Arg::new("advertise_clients").long("advertise-clients");
@@ -215,14 +238,15 @@ pub(super) fn program() -> clap::Command {
     );
     let zone = Arg::new("zone").long("zone").env("RAFTKV_ZONE").value_name("NAME");
     let zone = zone.value_parser(value_parser!(Zone)).help(
-        "Name of the rack or data center that this store can fail with. The voters of each region \
-         are spread over as many zones as possible",
+        "Name of the rack or data center that this store is in. The voters of each region are \
+         spread over as many zones as possible, since the stores of one zone can fail together",
     );
 
     let regions = Arg::new("regions").long("regions").value_name("N").conflicts_with("addr");
     let regions = regions.value_parser(value_parser!(u16).range(1..=i64::from(REGIONS_MAX))).help(
         "Split the cluster into this many regions first, and spread the keys evenly over them. \
-         `commit` then goes through the router, also with 1",
+         With this option, even --regions 1, the `commit` workload also measures the time to find \
+         each key's region",
     );
 
     let connect = <ConnectArgs as clap::Args>::augment_args(clap::Command::new("connect"));
@@ -230,7 +254,7 @@ pub(super) fn program() -> clap::Command {
     let unset = unset.value_delimiter(',').value_parser(REMEMBERED);
     let unset = unset.help("Forget these options of earlier starts, and use their defaults");
 
-    let program = Cli::command().arg(&served).arg(&unset).subcommand(super::generate::command());
+    let program = basic_program().arg(&served).arg(&unset).subcommand(super::generate::command());
     let for_restore: Vec<Arg> = (program.find_subcommand("server").into_iter())
         .flat_map(clap::Command::get_arguments)
         .filter(|arg| RESTORED.contains(&arg.get_id().as_str()))
@@ -239,7 +263,9 @@ pub(super) fn program() -> clap::Command {
     let program = program.mut_subcommands(|command| match command.get_name() {
         "cluster" => command.arg(&served).arg(&unset),
         "ctl" => command.arg(repair::declare()),
-        "restore" => command.args(&for_restore),
+        "restore" => command.args(&for_restore).mut_arg("no_tls", |arg| {
+            arg.help("Confirm that the new store will run without TLS, so that there is no warning about it")
+        }),
         "recover" => command.args(SalvageArgs::declare()),
         "server" => command.arg(&served).arg(&advertised).arg(&zone).arg(&unset),
         "bench" => command
@@ -275,10 +301,14 @@ impl Invocation {
         let name = line.get(1).and_then(|name| name.to_str()).unwrap_or_default().to_owned();
         let name = name.as_str();
         let warnings = variables.warnings(&program);
+        let line = if name == "backup" { backup::name_address(line) } else { line };
         let line = variables.add_to(&program, line).map_err(|why| conflict(name, why))?;
         let line = tidy_lists(&program, line);
 
-        let explain = |error| with_tips(with_safe_values(error), variables, &warnings);
+        let explain = |error| {
+            let error = with_subcommands(with_safe_values(error), &program, name);
+            with_tips(error, variables, &warnings)
+        };
         // The help names the variables, so it comes from the program that has them.
         let matches = match variables::conceal(program.clone()).try_get_matches_from(&line) {
             Ok(matches) => matches,
@@ -345,7 +375,7 @@ impl CliCommand {
         line: impl IntoIterator<Item: Into<OsString> + Clone>,
     ) -> Result<CliCommand, clap::Error> {
         // The result has no place for later options, so they are refused instead of ignored.
-        let program = variables::declare(Cli::command());
+        let program = variables::declare(basic_program());
         let parsed = Invocation::parse_as(program, line, &Variables::new(std::env::vars_os()));
         parsed.map(|invocation| invocation.command)
     }
@@ -458,8 +488,8 @@ fn help(program: clap::Command, line: &[OsString]) -> Option<clap::Error> {
 fn tidy_lists(program: &clap::Command, mut line: Vec<OsString>) -> Vec<OsString> {
     let command = line.get(1).and_then(|name| program.find_subcommand(name)).unwrap_or(program);
     let is_list = |flag: &str| {
-        let mut lists = command.get_arguments().filter(|arg| arg.get_value_delimiter().is_some());
-        lists.any(|arg| arg.get_long().is_some_and(|long| flag.strip_prefix("--") == Some(long)))
+        let lists = command.get_arguments().filter(|arg| arg.get_value_delimiter().is_some());
+        has_flag(lists, flag)
     };
     let tidy = |list: &str| {
         let items = list.split(',').map(str::trim).filter(|item| !item.is_empty());
@@ -475,6 +505,27 @@ fn tidy_lists(program: &clap::Command, mut line: Vec<OsString>) -> Vec<OsString>
         }
     }
     line
+}
+
+fn has_flag<'a>(args: impl Iterator<Item = &'a Arg>, flag: &str) -> bool {
+    let mut names = args.filter_map(Arg::get_long_and_visible_aliases).flatten();
+    names.any(|long| flag.strip_prefix("--") == Some(long))
+}
+
+/// Names the subcommands that have an unknown option, if the line begins with none. Clap would
+/// suggest an unrelated option with a similar name.
+fn with_subcommands(mut error: clap::Error, program: &clap::Command, first: &str) -> clap::Error {
+    let Some(ContextValue::String(flag)) = error.get(ContextKind::InvalidArg) else { return error };
+    let owners = program.get_subcommands().filter(|it| has_flag(it.get_arguments(), flag));
+    let owners: Vec<String> = owners.map(|it| format!("`raftkv {}`", it.get_name())).collect();
+
+    if error.kind() == ErrorKind::UnknownArgument && first.starts_with('-') && !owners.is_empty() {
+        let tip = format!("to use {flag}, begin with {}", owners.join(" or "));
+        error.remove(ContextKind::SuggestedArg);
+        error.remove(ContextKind::Usage);
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    }
+    error
 }
 
 /// Adds tips for an invalid value: where it comes from, and how to turn an option off.
@@ -656,6 +707,42 @@ mod tests {
         }
         let both = format!("{SERVER} --no-password --password-file p");
         assert_eq!(parse(&both).expect_err("one or the other").exit_code(), 2);
+    }
+
+    #[test]
+    fn all_commands_that_talk_to_a_store_take_an_address_option() {
+        for (line, same) in [
+            ("backup --address a:1 f", "backup a:1 f"),
+            ("backup - --address=a:1 --tls t", "backup --tls t a:1 -"),
+            ("backup --address a:1 b:2 --tls t", "backup a:1 --tls=t b:2"),
+            ("backup --address a:1 -- -f", "backup -- a:1 -f"),
+            ("bench put --address a:1,b:1,", "bench put --addr a:1,b:1"),
+            ("ctl --address 127.0.0.1:7001 stores", "ctl stores"),
+        ] {
+            assert_eq!(parse(line).unwrap(), parse(same).unwrap(), "{line}");
+        }
+        is_misuse("backup --address a:1 b:2 f");
+    }
+
+    #[test]
+    fn an_option_without_its_subcommand_names_that() {
+        for (line, owner) in [("--data d --id 1", "server"), ("--address a:1 ctl stores", "ctl")] {
+            let text = parse(line).unwrap_err().to_string();
+            assert!(text.contains(&format!("begin with `raftkv {owner}`")), "{text}");
+            assert!(!text.contains("--idle-timeout"), "{text}");
+        }
+    }
+
+    #[test]
+    fn the_help_fits_its_subcommand() {
+        let help = |name| find(name).render_long_help().to_string();
+        assert!(!help("restore").contains("previous start"));
+
+        let lines = examples(&format!("```sh\n{}", help("server")));
+        assert_eq!(lines.len(), 5);
+        for words in lines {
+            Invocation::parse_alone(words).unwrap();
+        }
     }
 
     #[test]

@@ -5,6 +5,7 @@
 //!
 //! A pipe gets the data as it arrives. It can't be read back, so only `restore` verifies it.
 
+use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
@@ -15,6 +16,7 @@ use kv_db::internal::{BlockError, read_backup};
 use raftstore::disk::SteadyFile;
 
 use super::output::{remark, say};
+use super::variables::flag;
 use crate::client::connection::{AdminConnection, AskError};
 use crate::command::Cf;
 use crate::options::{self, ConnectArgs};
@@ -22,7 +24,7 @@ use crate::server::backup::Extent;
 
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
 pub struct BackupArgs {
-    /// Address of any store in the cluster
+    /// Client address (--listen) of any store in the cluster
     #[arg(value_name = "HOST:PORT", value_parser = options::address)]
     pub address: String,
     /// Backup file to create, a named pipe, or - for standard output
@@ -30,6 +32,39 @@ pub struct BackupArgs {
     pub file: PathBuf,
     #[command(flatten)]
     pub connect: ConnectArgs,
+}
+
+/// Makes the address an option, as in `ctl`. [`BackupArgs`] itself keeps the bare argument, since
+/// other programs may include it in their command lines.
+pub(super) fn declare_address(command: clap::Command) -> clap::Command {
+    command
+        .mut_args(|arg| if arg.get_id() == "address" { arg.long("address") } else { arg })
+        .after_help("You can also give the address before the file: raftkv backup HOST:PORT FILE")
+}
+
+/// Rewrites `raftkv backup HOST:PORT FILE` to use `--address`.
+pub(super) fn name_address(mut line: Vec<OsString>) -> Vec<OsString> {
+    let mut bare = Vec::new();
+    let mut positions = 2..line.len();
+    while let Some(at) = positions.next() {
+        match &*line[at].to_string_lossy() {
+            "--" => bare.extend(&mut positions),
+            word if word.split('=').next() == Some("--address") => return line,
+            word if word == "-" || !word.starts_with('-') => bare.push(at),
+            word if word.contains('=') => {}
+            // All options take a value.
+            _ => _ = positions.next(),
+        }
+    }
+
+    // If the file was forgotten, the address must not become its name.
+    if let Some(&first) = bare.first()
+        && (bare.len() > 1 || options::address(&line[first].to_string_lossy()).is_ok())
+    {
+        let address = line.remove(first);
+        line.insert(2, flag("address", address));
+    }
+    line
 }
 
 #[derive(Debug, thiserror::Error)]

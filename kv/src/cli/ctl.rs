@@ -15,7 +15,7 @@ pub struct CtlArgs {
     /// Command and arguments, see below
     #[arg(value_name = "COMMAND", required = true)]
     pub words: Vec<String>,
-    /// Address of any store in the cluster
+    /// Client address (--listen) of any store in the cluster
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7001",
           value_parser = options::address)]
     pub address: String,
@@ -30,7 +30,7 @@ fn after_help() -> String {
     let words: String = CTL_HELP.iter().map(|line| format!("  {line}\n")).collect();
     format!(
         "Commands:\n{words}\n\
-         If you've lost a store, start a new one with an empty directory:\n  \
+         If you've lost a store, start a new one with an empty data directory:\n  \
          raftkv server --join HOST:PORT --data DIR --listen HOST:PORT --listen-peers HOST:PORT\n\
          If it has the same --listen-peers as the old one, it replaces that store. Otherwise, also remove the old one:\n  \
          raftkv ctl remove ID\n"

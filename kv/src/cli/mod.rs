@@ -33,6 +33,7 @@ mod backup;
 pub(crate) mod cert;
 mod cluster;
 mod ctl;
+mod ctl_usage;
 mod directory;
 mod error;
 mod generate;

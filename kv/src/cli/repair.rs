@@ -45,7 +45,8 @@ pub(super) fn declare() -> Arg {
 
 /// Makes the flag a word of the command, since [`CtlArgs`] can't get another field.
 pub(super) fn take_flag(args: &mut CtlArgs, matches: &ArgMatches) -> Result<(), String> {
-    match matches.get_flag("accept_loss") {
+    // `CliCommand::parse` doesn't declare the flag.
+    match matches!(matches.try_get_one("accept_loss"), Ok(Some(&true))) {
         true if !is_named(args) => return Err("--accept-loss only works with `repair`".to_owned()),
         true => args.words.push("--accept-loss".to_owned()),
         false => {}

@@ -43,6 +43,10 @@ fn carry_out(invocation: Invocation) -> ExitCode {
         let _ = errors.write_all(format!("raftkv: warning: {}\n", one_line(warning)).as_bytes());
     }
 
+    let usage = match &invocation.command {
+        CliCommand::Ctl(ctl) => super::ctl_usage::after_mistake(&ctl.words).unwrap_or_default(),
+        _ => String::new(),
+    };
     let wal = invocation.wal;
     let outcome = match invocation.command.clone() {
         CliCommand::Cluster(args) => super::cluster::run(&args.data, invocation),
@@ -72,7 +76,10 @@ fn carry_out(invocation: Invocation) -> ExitCode {
     let code = match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(e) => {
-            let _ = errors.write_all(format!("raftkv: {}\n", one_line(&e.to_string())).as_bytes());
+            let text = one_line(&e.to_string());
+            // That advice is for Redis clients, and the usage replaces it.
+            let text = text.trim_end_matches(". Try CTL HELP.");
+            let _ = errors.write_all(format!("raftkv: {text}\n{usage}").as_bytes());
             ExitCode::from(e.exit_code())
         }
     };

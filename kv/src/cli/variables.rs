@@ -47,8 +47,6 @@ pub(super) fn declare(command: Command) -> Command {
     let declare_one = |arg: Arg| match (name.as_str(), arg.get_id().as_str()) {
         // The benchmark's own stores are not those that the variables describe.
         ("bench", "data" | "stores") => arg,
-        // Only the last argument can be left out.
-        ("backup", "address") => arg,
         (_, id) => match SHARED.iter().find(|(shared, _)| *shared == id) {
             Some((_, variable)) => arg.env(variable),
             None => arg,
@@ -117,7 +115,7 @@ impl Variables {
             return value;
         }
 
-        // `ctl` asks the store that these variables describe.
+        // `ctl` and `backup` ask the store that these variables describe.
         let listen = self.0.get("RAFTKV_LISTEN")?.to_str()?;
         let local = || format!("127.0.0.1:{}", options::port_of(listen));
         Some(if options::is_unspecified(listen) { local() } else { listen.to_owned() }.into())
@@ -246,7 +244,8 @@ mod tests {
             ("raftkv", "--data=d --password-file=p"),
             ("raftkv server", "--data=d --listen=0.0.0.0:9 --password-file=p"),
             ("raftkv ctl stores", "--address=127.0.0.1:9 --password-file=p"),
-            ("raftkv backup a:1 f", "--password-file=p"),
+            ("raftkv backup --address a:1 f", "--password-file=p"),
+            ("raftkv backup f", "--address=127.0.0.1:9 --password-file=p"),
             ("raftkv restore f", "d --listen=0.0.0.0:9 --password-file=p"),
             ("raftkv wal verify", "d"),
             ("raftkv wal", ""),

@@ -60,7 +60,7 @@ pub enum StoreChangeError {
     #[error("no store {0}")]
     Unknown(u64),
     #[error(
-        "only {left} stores would be left for {replicas} replicas; add a store first, or lower replicas"
+        "each replica needs its own store, but the cluster would have {left} stores for {replicas} replicas; add a store first, or lower replicas"
     )]
     TooFew { left: u64, replicas: u64 },
     #[error("a cluster has at most {STORES_MAX} stores")]

@@ -55,7 +55,8 @@ use crate::store::{KvStartError, take_over};
 const OLD_IDENTITY_FILE: &str = "store.old";
 
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
-#[command(after_help = "Then start the store: raftkv server --data DIR")]
+#[command(after_help = "Then start the store: raftkv server --data DIR\n\
+                        The new cluster serves once every store in --peers has been restored from the same file and started.")]
 pub struct RestoreArgs {
     /// Backup file, as created by `raftkv backup`, or - for standard input
     #[arg(value_name = "FILE")]

@@ -32,11 +32,11 @@ pub(super) fn explain(line: &str) -> Option<(&'static str, String)> {
         ("majority", _) if field("majority") == Some("answers") => (
             "majority",
             format!(
-                "most voters of region {} seem to run, but too few work with this store",
+                "region {} has no quorum as seen from this store, although most of its voters seem to run",
                 field("in")?
             ),
-            "Check that they can reach this store's port for stores, and it theirs. Their logs name any trouble \
-             with certificates or disks",
+            "Check that all stores can reach each other at the addresses in `raftkv ctl stores`, in both directions. \
+             Also look for warnings about certificates or disks in each server's output",
         ),
         ("majority", _) => (
             "majority",
@@ -44,7 +44,8 @@ pub(super) fn explain(line: &str) -> Option<(&'static str, String)> {
                 "as seen from this store, region {} has lost the majority of its voters",
                 field("in")?
             ),
-            "Start or reconnect the silent stores. If they are lost for good, run `raftkv ctl repair` with their ids, or finish it",
+            "Start or reconnect the silent stores. If they are lost for good, run `raftkv ctl repair ID...` with \
+             the ids of the lost stores. If a repair was interrupted, run the same command again",
         ),
         // A newer store may know other kinds.
         _ => ("other", format!("it lacks {lacks}"), "Add a store"),

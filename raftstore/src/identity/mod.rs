@@ -525,7 +525,10 @@ impl Claim {
         let mut written = self.written.lock();
         let all = &known() | stores;
         if all.len() > FENCED_MAX {
-            return Err(io::Error::other(format!("at most {FENCED_MAX} stores can be given up")));
+            return Err(io::Error::other(format!(
+                "all repairs of a cluster together can exclude at most {FENCED_MAX} lost stores, and this one \
+                 would exceed that limit"
+            )));
         }
 
         let next = StoreFile { fenced: Some(all.clone()), ..self.record.lock().clone() };
@@ -560,7 +563,8 @@ impl Claim {
     pub fn rename_log(&self, wal: &mut Wal) -> Result<(), WalError> {
         if self.allows_new_ending() && wal.ending() == Ending::Log {
             wal.rename_files()?;
-            log::info!("store {}: the log's files now end in .seg", self.identity.store);
+            // Every new cluster gets here too, and the operator has nothing to do.
+            log::debug!("store {}: the log's files now end in .seg", self.identity.store);
         }
         Ok(())
     }

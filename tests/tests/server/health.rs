@@ -80,6 +80,7 @@ fn a_learner_that_is_cut_off_says_so_and_lists_the_stores_by_itself() {
     let [first, own] = listed.lines().collect::<Vec<_>>()[..] else { panic!("{listed}") };
     assert!(first.contains(" state=silent") && first.contains(" regions="), "{listed}");
     assert!(own.contains(" zone=b regions=") && own.contains(" memory="), "{listed}");
+    assert!(!first.contains(" votes=0") && own.contains(" votes=0"), "{listed}");
 
     stores.resume(0).unwrap();
     learner.await_page("/ready", &[" 200 "]);

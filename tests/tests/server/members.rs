@@ -114,7 +114,7 @@ fn a_leader_leaves_for_a_store_that_joins() {
     };
     let (code, says) = ctl(&["remove", &id]);
     assert_eq!(code, 1);
-    assert!(says.contains("only 2 stores would be left for 3 replicas; add a store"), "{says}");
+    assert!(says.contains("would have 2 stores for 3 replicas; add a store"), "{says}");
 
     let taken = stores.peer_address(other).to_string();
     let refused = stores.ask(other, &["CTL", "JOIN", "77", &taken]).unwrap();

@@ -20,7 +20,12 @@ pub(super) fn list_stores(
 ) -> String {
     let awaited = node.awaited_stores(region);
     let founders = node.awaited_founders();
-    let is_split = shared.directory.read().region_count() > 1;
+    // The role only describes the first region, whose learners may vote in all others.
+    let votes = |store| {
+        let directory = shared.directory.read();
+        let others = directory.live().filter(|row| row.region.id != RegionId::FIRST);
+        (directory.region_count() > 1).then(|| others.filter(|row| row.has_vote(store)).count())
+    };
 
     let line = |store: StoreStatus| {
         let health = health.iter().find(|health| health.id == store.id);
@@ -32,8 +37,8 @@ pub(super) fn list_stores(
             Some((_, false)) => " change_waits_for=response",
             _ => " change_waits_for=catch-up",
         };
-        let text =
-            health.map_or_else(|| store.to_string(), |it| describe(store.clone(), it, is_split));
+        let text = health
+            .map_or_else(|| store.to_string(), |it| describe(store.clone(), it, votes(store.id)));
         // `StoreStatus` only knows two states, and can't get another field.
         let text = match text.split_once(" state=silent") {
             Some((head, rest)) if node.contacts().get(&store.id) == Some(&Contact::Partial) => {
@@ -47,7 +52,8 @@ pub(super) fn list_stores(
     node.stores(region).into_iter().map(line).collect()
 }
 
-fn describe(mut store: StoreStatus, health: &StoreHealth, is_split: bool) -> String {
+/// `votes` is `None` until the cluster has split.
+fn describe(mut store: StoreStatus, health: &StoreHealth, votes: Option<usize>) -> String {
     if let Some((behind, _)) = &mut store.seen {
         *behind = behind.saturating_add(health.behind);
     }
@@ -63,13 +69,16 @@ fn describe(mut store: StoreStatus, health: &StoreHealth, is_split: bool) -> Str
     } else if health.lacks_zone {
         add(format_args!("missing=zone"));
     }
-    if is_split {
+    if votes.is_some() {
         add(format_args!("regions={}", health.regions));
     }
-    match health.memory.filter(|_| is_split) {
+    match health.memory.filter(|_| votes.is_some()) {
         Some((used, u64::MAX)) => add(format_args!("memory={used}")),
         Some((used, max)) => add(format_args!("memory={used}/{max}")),
         None => {}
+    }
+    if let Some(votes) = votes {
+        add(format_args!("votes={votes}"));
     }
     if let Some(trouble) = health.trouble.filter(|it| *it != Trouble::Silent) {
         add(format_args!("trouble={}", trouble.name()));

@@ -16,7 +16,8 @@ use crate::text::{self, excerpt};
 
 /// Printed by `CTL HELP` and `raftkv ctl --help`.
 pub(crate) const HELP: &[&str] = &[
-    "stores                     list all stores with their role, state, number of missing entries, address, zone and trouble",
+    "stores                     list all stores with their role, state, number of missing entries, address, zone and trouble.",
+    "                           The role is that in region 1. The address is for other stores, not for --join or --address",
     "remove <store>             remove a store, even if it isn't running. If it's a voter, another store replaces it",
     "keep <store>               cancel `remove`",
     "repair <store>...          list the regions that have no majority without these lost stores. With --accept-loss,",

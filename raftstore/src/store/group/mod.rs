@@ -286,7 +286,10 @@ impl<M: Machine> Group<M> {
     pub(crate) fn check(&self, from: StoreId, message: &Message) -> Result<(), String> {
         if message.term > self.raw.term().saturating_add(TERM_JUMP_MAX) {
             let (term, own) = (message.term, self.raw.term());
-            return Err(format!("its term {term} is too far from {own}"));
+            return Err(format!(
+                "its Raft term {term} is further ahead of this store's term {own} than elections can explain, so \
+                 the message or its sender is corrupt"
+            ));
         }
         match &message.body {
             Body::AppendEntries { entries, .. } => {

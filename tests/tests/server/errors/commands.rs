@@ -84,7 +84,10 @@ const LINES: &[(&str, &str)] = &[
     ("CTL REMOVE 9", "ERR no store 9"),
     ("CTL REPAIR", "ERR name the lost stores, as in `ctl repair 4 5`"),
     ("CTL KEEP 0", "ERR no store 0"),
-    ("CTL REMOVE 1", "ERR only 0 stores would be left for 1 replicas; add a store first"),
+    (
+        "CTL REMOVE 1",
+        "ERR each replica needs its own store, but the cluster would have 0 stores for 1 replicas; add a store first",
+    ),
     ("CTL TRANSFER 7 1", "ERR no region 7"),
     ("CTL MERGE 0", "ERR no region 0"),
     ("CTL SET REGION-BYTES 64", "ERR region-bytes must be at least 1KiB"),

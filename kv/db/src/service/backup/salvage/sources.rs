@@ -76,7 +76,7 @@ pub fn collect(
 
         note(at, format!("store {}, with {} regions", record.store, survivor.region_count()));
         if candidates.voters.is_given_up(record.store) {
-            note(at, "was given up in a repair, so it only fills gaps".to_owned());
+            note(at, "was given up in a repair, so its data is only used for regions that the surviving stores have not continued".to_owned());
         }
         if let Some(flaw) = &survivor.flaw {
             note(at, format!("counts as a lost voter, but its older data is used: {flaw}"));

@@ -61,13 +61,23 @@ impl fmt::Display for Warning {
         let quoted = |key: &Vec<u8>| format!("\"{}\"", key.escape_ascii());
         match self {
             Warning::Keys(KeyRange { start, end }, loss) => {
-                let end = if end.is_empty() { "the end".to_owned() } else { quoted(end) };
+                let subject = match (&start[..], &end[..]) {
+                    // All that the first split leaves to the first region.
+                    ([], [0]) => {
+                        "The cluster's own records in region 1 (and the empty key, if you use it)"
+                            .to_owned()
+                    }
+                    (_, []) => format!("The keys from {} to the end", quoted(start)),
+                    _ => format!("The keys from {} to {}", quoted(start), quoted(end)),
+                };
                 let what = match loss {
                     Risk::Missing => "are missing: none of these stores has them",
-                    Risk::Outdated => "are outdated: their region went on without these stores",
+                    Risk::Outdated => {
+                        "are outdated: their region has since changed on stores that are not among these"
+                    }
                     Risk::Possible => "may lack the latest writes: most of their voters are lost",
                     Risk::BeforeRepair => {
-                        "may lack the writes since a repair: they rest on stores that were given up"
+                        "may lack the writes since a repair: they depend on data from stores that `ctl repair` has excluded from the cluster"
                     }
                     Risk::Merging => {
                         "may lack the latest writes: they were being merged into a region that is incomplete"
@@ -76,7 +86,7 @@ impl fmt::Display for Warning {
                         "may include refused writes: their last entries are not known to be committed"
                     }
                 };
-                write!(f, "The keys from {} to {end} {what}.", quoted(start))
+                write!(f, "{subject} {what}.")
             }
             Warning::Lock(region, keys) => {
                 let shown: Vec<String> = keys.iter().take(KEYS_SHOWN).map(quoted).collect();
@@ -96,5 +106,20 @@ impl fmt::Display for Warning {
                  are lost."
             ),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_region_is_not_shown_as_a_range_of_keys() {
+        let text = |end: &[u8]| {
+            Warning::Keys(KeyRange { start: Vec::new(), end: end.to_vec() }, Risk::Possible)
+                .to_string()
+        };
+        assert!(text(b"\0").starts_with("The cluster's own records in region 1"));
+        assert!(text(b"m").starts_with(r#"The keys from "" to "m" may lack"#));
     }
 }

@@ -33,14 +33,14 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} is cut off, or the cluster has lost its majority"
-          description: "Start or reconnect the missing stores. If they are lost for good, see raftkv ctl repair in docs/server/recovery.md"
+          description: "Start or reconnect the missing stores. If they are lost for good, see raftkv ctl repair in docs/server/recovery.md#recover-from-a-lost-quorum"
       - alert: RaftkvRegionsWithoutLeader
         expr: min by (job) (raftkv_regions_without_leader and on (job, instance) raftkv_server_is_in_touch == 1) > 0
         for: 30s
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} regions serve nothing, most likely because they have lost their majority"
-          description: "Start the voters that raftkv ctl regions lists. If they are lost for good, see raftkv ctl repair in docs/server/recovery.md"
+          description: "Start the voters that raftkv ctl regions lists. If they are lost for good, see raftkv ctl repair in docs/server/recovery.md#recover-from-a-lost-quorum"
       - alert: RaftkvRegionsPending
         expr: min by (job) (raftkv_regions_pending and on (job, instance) raftkv_server_is_in_touch == 1) > 0
         for: 15m

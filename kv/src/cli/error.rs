@@ -150,7 +150,7 @@ fn is_log_damaged(error: &NodeError) -> bool {
 }
 
 const SAVE: &str = ". Disable its service, and move the directory aside. To save its data, run `raftkv recover \
-                    DIR... --backup FILE --accept-loss` on the stores that were given up (see docs/server/recovery.md)";
+                    DIR... --backup FILE --accept-loss` on the stores that were given up (see docs/server/recovery.md#rescue-data-from-a-store-that-was-given-up)";
 
 const REPLACE: &str = "replace the store with a new one. Move its directory aside, and use an empty one and the same addresses: \
                        raftkv server --join HOST:PORT --data DIR --listen HOST:PORT --listen-peers HOST:PORT";

@@ -22,7 +22,7 @@ const AT_RISK: &str = "the ranges without `writes=kept` may lose their latest wr
     stay half done. What the lost stores have committed since they were last heard is unknown";
 const KEPT: &str = "the ranges with `writes=kept` lose no acknowledged write, unless their voters changed at the moment of the loss";
 const DROPS: &str = "the dropped entries may be acknowledged writes. `raftkv recover` keeps them, but needs all stores stopped, \
-    and may apply commands that were answered as not applied; see docs/server/recovery.md";
+    and may apply commands that were answered as not applied; see docs/server/recovery.md#recover-offline";
 const OLD_SURVIVOR: &str = "a survivor runs 0.4.0, which overlooks signs of life and drops entries that a repair could keep. \
     Upgrade all survivors first";
 const PLANNED: &str = "nothing was changed. Check the list of survivors: a newer member that is down or cut off may be unknown \
@@ -34,7 +34,7 @@ const WORKING: &str =
 const DONE: &str = "every region has a leader again. Keep the lost stores stopped, and keep any directories of theirs, which may \
     hold writes that the cluster lacks. Add new ones with `raftkv server --join`";
 const REFUSED: &str = "the regions with `refused` cannot be repaired. Save what is left with \
-    `raftkv recover --backup`, see docs/server/recovery.md";
+    `raftkv recover --backup`, see docs/server/recovery.md#recover-offline";
 const STUCK: &str = "still waiting. After twenty election timeouts, check that the remaining stores reach each other \
     and have disk space";
 

@@ -148,3 +148,15 @@ fn links_to_files_are_found_in_comments_and_included_pages() {
     let links = rustdoc_links_to_files(&source, r#"#![doc = include_str!("../README.md")]"#);
     assert!(links.iter().any(|link| link == "FAILURES.md"), "{links:?}");
 }
+
+#[test]
+fn messages_and_alerts_link_to_headings_of_the_manual() {
+    let sources = fs::read_dir(root().join("kv/src/cli")).unwrap().map(|file| file.unwrap().path());
+    for file in sources.filter(|it| it.is_file()).chain([root().join("kv/package/alerts.yml")]) {
+        let text = fs::read_to_string(&file).unwrap();
+        let words = text.split(|it: char| !it.is_alphanumeric() && !"/.#-".contains(it));
+        for link in words.filter(|word| word.starts_with("docs/")) {
+            assert!(resolves(&root().join("README.md"), link), "{}: {link}", file.display());
+        }
+    }
+}

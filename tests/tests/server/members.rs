@@ -91,7 +91,8 @@ fn m12_a_founder_that_lost_its_disk_does_not_start_again() {
     write(stores.address(0), "k");
     let (data, address) = (stores.data(0).with_file_name("joined"), stores.address(0).to_string());
     let (_joined, _) = server(&data, &["--join", &address]);
-    wait_for_stores(stores.address(0), &["id=1", "id=2 role=learner state=up"]);
+    // A new learner counts as up before it has answered, and can't finish joining without the founder.
+    wait_for_stores(stores.address(0), &["id=1", "id=2 role=learner state=up behind=0"]);
     stores.kill(0).unwrap();
     fs::remove_dir_all(stores.data(0)).unwrap();
     let args = stores.args(0);

@@ -275,7 +275,7 @@ fn a_write_shows_its_ready_and_moves_next_index() {
     );
     assert_eq!(appended["states"]["1"]["next"], json!([[1, 2], [2, 3], [3, 3]]));
 
-    let held = format!("{write}; holds back an acknowledgement for n1");
+    let held = format!("{write}; holds back an acknowledgement up to entry 2 for n1");
     let follower = event("n2 gets a Ready with a write and entries to apply");
     assert_eq!(follower["ready"], json!([["write", held], ["apply", "entry 1 from term 1"]]));
 }

@@ -21,6 +21,7 @@ async function checkInside() {
   }
   await checkCaptionsOfSyncs();
   await checkInbox();
+  await checkRepliesOfBatch();
   await checkPathOfWrite();
   await checkInsideControls();
   await checkInsideText();
@@ -117,6 +118,17 @@ async function checkInbox() {
   press('?');
   expect(textIn('#keys[open]').includes('look inside'), 'the moving view does not list its keys');
   all('#keys button')[0].click();
+}
+
+/** A follower sends one acknowledgement while it holds back the next, and the leader answers three clients at once. */
+async function checkRepliesOfBatch() {
+  await watchStory('batching');
+  for (let n = 0; n < 4; n++) await stepBy('ArrowRight');
+  const [write, messages] = textsOf('#inside-ready dd');
+  expect(write.includes('up to entry 5') && messages.includes('up to entry 2'), `batching: n2 writes ${write}, and sends ${messages}`);
+
+  for (let n = 0; n < 2; n++) await stepBy('ArrowRight');
+  expect(textIn('#inside-client') === 'b=2, c=3, d=4 → OK', `batching: the answers are ${textIn('#inside-client')}`);
 }
 
 /** Most stages of a write take microseconds, but each must get frames of its own. */

@@ -104,6 +104,7 @@ declare function update(element: Element, parts: Attributes): Element;
 declare function place(parent: Element, tag: string, items: Attributes[]): Element[];
 declare function classes(flags: Record<string, boolean>): string;
 declare function entryName(index: number, term: number): string;
+declare function toldAlike(request: ClientRequest): ClientRequest[];
 declare function shortName(text: string): string;
 declare function indexes(first: number, end: number): number[];
 declare function inWords(names: string[]): string;

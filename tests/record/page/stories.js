@@ -1,8 +1,9 @@
 // The menu of stories. The scripts of the tests are not in it, but links open them.
 const SHELVES = [
   ['Begin here', /^An election|^The leader crashes|^2 \| 3/],
+  ['The ready loop', /^One write|^Batching/],
   ['Elections', /vote|disrupts/],
-  ['Logs and members', /^Figure|members|^The entry|^Batching|^The follower/],
+  ['Logs and members', /^Figure|members|^The entry|^The follower/],
   ['What a client is told', /^(?!.*(region|EpochNotMatch))/],
   ['Regions', /./],
 ];

@@ -1,6 +1,8 @@
 //! Describes the contents of a `Ready`, part by part.
 
-use raft::{Entries, HardState, Index, Inspect, Message, NodeId, Ready, SoftState, Write};
+use raft::{
+    AppendReply, Body, Entries, HardState, Index, Inspect, Message, NodeId, Ready, SoftState, Write,
+};
 
 use super::words::{self, list};
 
@@ -38,8 +40,7 @@ impl<'a> ReadyParts<'a> {
         handed: HardState,
         store: StoreOf<'_>,
     ) -> Vec<(&'static str, String)> {
-        let messages =
-            self.messages.iter().map(|message| (words::kind(&message.body), store(message.to)));
+        let messages = self.messages.iter().map(|message| (name(message), store(message.to)));
         let parts = [
             ("messages", addressed(id, messages)),
             ("write", self.write.map(|it| write(id, it, handed, store)).unwrap_or_default()),
@@ -81,7 +82,7 @@ fn write(id: NodeId, write: &Write, handed: HardState, store: StoreOf<'_>) -> St
     let mut promises = Vec::new();
     write.inspect(|part| {
         if let Inspect::Promise(message) = part {
-            promises.push((words::kind(&message.body), store(message.to)));
+            promises.push((name(message), store(message.to)));
         }
     });
 
@@ -95,8 +96,24 @@ fn write(id: NodeId, write: &Write, handed: HardState, store: StoreOf<'_>) -> St
     text
 }
 
-/// Describes messages by their kinds and receivers, e.g. "a heartbeat for n2 and n3".
-fn addressed(id: NodeId, messages: impl Iterator<Item = (&'static str, NodeId)>) -> String {
+/// Names a message, and says what a reply is about. A store's `Ready` can send the reply that the
+/// last sync has released while it holds back the next one, and the two must not read the same.
+fn name(message: &Message) -> String {
+    let kind = words::kind(&message.body);
+    match &message.body {
+        Body::AppendEntriesReply(AppendReply::Accepted { index, .. }) if *index > 0 => {
+            format!("{kind} up to entry {index}")
+        }
+        Body::AppendEntriesReply(AppendReply::Rejected { prev, .. }) => {
+            format!("{kind} at entry {prev}")
+        }
+        Body::RequestVoteReply { .. } => format!("{kind} in term {}", message.term),
+        _ => kind.to_owned(),
+    }
+}
+
+/// Describes messages by their names and receivers, e.g. "a heartbeat for n2 and n3".
+fn addressed(id: NodeId, messages: impl Iterator<Item = (String, NodeId)>) -> String {
     let named = |to: NodeId| if to == id { "itself".to_owned() } else { format!("{to:?}") };
     let kinds = words::by_kind(messages.map(|(kind, to)| (kind, named(to))));
     let kinds = kinds.iter().map(|(kind, to)| format!("{} for {}", words::a(kind), list(to)));

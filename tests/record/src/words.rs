@@ -252,10 +252,10 @@ pub(super) fn sends<'a>(messages: impl Iterator<Item = &'a Value>) -> Vec<Server
 }
 
 /// Returns each kind of message with its receivers, in the order of their first occurrence.
-pub(super) fn by_kind<'a>(
-    messages: impl Iterator<Item = (&'a str, String)>,
-) -> Vec<(&'a str, Vec<String>)> {
-    let mut kinds: Vec<(&str, Vec<String>)> = Vec::new();
+pub(super) fn by_kind<K: PartialEq>(
+    messages: impl Iterator<Item = (K, String)>,
+) -> Vec<(K, Vec<String>)> {
+    let mut kinds: Vec<(K, Vec<String>)> = Vec::new();
     for (kind, to) in messages {
         match kinds.iter_mut().find(|(known, _)| *known == kind) {
             Some((_, receivers)) if receivers.contains(&to) => {}

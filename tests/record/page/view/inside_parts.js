@@ -1,6 +1,7 @@
 // The parts of an open server, as HTML. They only show what is recorded, and mark what differs from an earlier state.
 const WRITES_SHOWN = 3;
 const PROPOSALS_SHOWN = 4;
+const NAMES_CHARS_MAX = 16;
 /** Each of these parts of a `Ready` keeps its row, even while it is empty. */
 const READY_ROWS = ['write', 'messages', 'apply'];
 
@@ -48,7 +49,7 @@ function proposalsPart({ proposals }, origins) {
 }
 
 /**
- * Shows the latest request to a server, or its latest answer.
+ * Shows the latest request to a server, or its latest answer. The clients of a batch share one token.
  * @param {number} id
  */
 function clientPart(id) {
@@ -56,7 +57,9 @@ function clientPart(id) {
   const request = requestAt.get(e);
   if (!request) return '';
 
-  const what = escape(shorten(shortName(request.text), 12));
+  const batch = events[e].answer ? toldAlike(request) : [request];
+  const names = batch.map(({ text }) => shorten(shortName(text), 12)).join(', ');
+  const what = batch.length > 1 && names.length > NAMES_CHARS_MAX ? `${batch.length} clients` : escape(names);
   const { answer = '', entry, text } = events[e];
   if (!answer) return `<span class="token asking" data-token="client">client: ${what} …</span>`;
 

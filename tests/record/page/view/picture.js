@@ -118,6 +118,13 @@ function packet(number) {
   };
 }
 
+// Returns the requests that a server has answered at the same moment as this one, and with the same result.
+function toldAlike({ server, to }) {
+  const result = e => events[e].text.split(': ').at(-1);
+  return requests.filter(other => other.server === server && other.answer && other.to <= position
+    && timeAt(other.to) === timeAt(to) && result(other.to) === result(to));
+}
+
 // Draws the latest client of a server.
 function caller(id) {
   const isThere = ({ server, from, to, answer }) => server === id && from <= position && (!answer || to > position || isFresh(to, ANSWER_HOPS));
@@ -134,7 +141,9 @@ function caller(id) {
   const side = x < CENTRE[0] - 1 ? -1 : 1;
   const [dx, dy] = Math.abs(x - CENTRE[0]) < 1 ? [128, -36] : [side * 16, y > CENTRE[1] ? 92 : -110];
   const waiting = there.filter(request => !request.answer || request.to > position).length;
-  const label = [`${waiting > 1 ? `${waiting} clients` : 'client'}: ${shorten(shortName(text), 9)} ${result}`, 7.8, 30];
+  const told = isTold ? toldAlike(there.at(-1)).length : 0;
+  const subject = told > 1 ? `${told} clients:` : `${waiting > 1 ? `${waiting} clients` : 'client'}: ${shorten(shortName(text), 9)}`;
+  const label = [`${subject} ${result}`, 7.8, 30];
   const margin = pillWidth(...label) / 2;
   return [{
     key: from, class: `caller ${look}`, transform: translation([Math.max(margin, Math.min(2 * CENTRE[0] - margin, x + dx)), y + dy]),

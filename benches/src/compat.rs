@@ -1,6 +1,16 @@
 //! The names of release 5934fe6, so that its programs keep compiling. See `docs/upgrading.md`.
 //!
 //! Each module here is re-exported, hidden from the docs, by the module that it is named after.
+//!
+//! # Porting from early 0.1.0
+//!
+//! Programs that use these items have to change:
+//!
+//! | old | write instead |
+//! |---|---|
+//! | `e2e::Stores::start(log, sync)` | `Stores::start(dir, open_disk)` |
+//! | `What::Wal`, `Recovery`, `E2e`, `Floor`, `Catchup` | `What::Store` with a `StoreWorkload` |
+//! | `Options::subject` as a string | `cluster::Propose` |
 
 #[cfg(feature = "store")]
 pub(crate) mod root {

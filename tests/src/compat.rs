@@ -1,6 +1,21 @@
 //! The names of release 5934fe6, so that its programs keep compiling. See `docs/upgrading.md`.
 //!
 //! Each module here is re-exported, hidden from the docs, by the module that it is named after.
+//!
+//! # Porting from early 0.1.0
+//!
+//! Programs that use these items have to change:
+//!
+//! | old | write instead |
+//! |---|---|
+//! | `ThreadCluster::new(3)` | `ThreadCluster::new(ThreadOptions::new(3))` |
+//! | `Backend::state_hash` | `state`; also implement `invite`, `region_state` and `add_store` |
+//! | `crashes::full::attack(program)`, `fill`, `ARGUMENT` | `attack()` |
+//! | `Named::is_short` | `Generic::is_short` |
+//! | `Rule::file`, `function`, `find`, `replace` | `Mutant::changes` |
+//! | `Caught::failures`, `test` | `count`, `what` |
+//! | `Report::print_json` | `print`, or the fields of the report |
+//! | `Process::pause` and `resume` through `&` | borrow the process mutably |
 
 #![allow(deprecated, reason = "the deprecated items are defined here")]
 

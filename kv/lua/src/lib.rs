@@ -8,6 +8,9 @@
 //!
 //! The crate uses no clock, thread, file or socket. It is a part of `kv`, and makes no promises of
 //! its own.
+//!
+//! `build.rs` compiles Lua with a string hash of our own. A program that uses both `kv` and `mlua`
+//! gets that Lua too.
 
 #![forbid(unsafe_code)]
 #![allow(missing_docs)]

@@ -1,5 +1,9 @@
 //! The scripts that a store knows by their SHA-1. As in Redis, they are neither saved nor
 //! replicated, and clients send a script again after `NOSCRIPT`.
+//!
+//! Unlike in Redis, `SCRIPT` and `EVAL` change the cache even in an aborted transaction. A script
+//! that doesn't compile may also stay cached after `EVAL`, if the failed scripts of its pipeline or
+//! transaction exceed 128 KiB.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,29 @@
 //! What each [version of the cluster](crate::cluster#versions) has added, here or in the key-value
 //! store. No store sends or logs any of it before the cluster has that version.
+//!
+//! # What a cluster lacks during an upgrade
+//!
+//! While a store runs 0.3.0 (version 8), `ctl repair` is refused, requests take no detour around a
+//! cut link, and no store counts as slow. A cluster that hasn't split relays nothing. The ten
+//! minutes of `ctl transfer` end if the store that took the command stops.
+//!
+//! While a store runs 0.2.0 (version 6):
+//!
+//! - Zones have no effect. `ctl set leader-zone`, `ctl set region-bytes auto`, and `ctl split` at
+//!   an automatic boundary are refused.
+//! - Requests across regions share no batches and take three commits, and reads wake idle regions.
+//! - Old stores don't report their disk, their memory or steps of their clocks, so placement and
+//!   idle regions can't take these into account.
+//! - Old stores refuse `RENAME` and the other new commands, also in the scripts that they run as
+//!   leaders. New stores run computed commands themselves, so clients of different stores that
+//!   share a key may get `TRYAGAIN`.
+//! - A store with disk trouble neither hands over its leadership by itself nor relays requests.
+//! - A cluster with one region has no `raftkv_store_…` metrics.
+//! - If region 1 loses its majority during a split, new stores can't reach the new region until
+//!   region 1 is back.
+//!
+//! While a store runs 0.1.0, `ctl split`, `ctl set region-bytes` and `IFNE` are refused. Scripts
+//! work on upgraded stores, but conflict more often, since each store runs its own.
 
 /// State checks ([`crate::command::StateCheck`]).
 pub const STATE_CHECK_VERSION: u32 = 2;

@@ -4,6 +4,9 @@
 //! include the commit indexes of the entries that caused them, so replaying the logs that far
 //! brings the state machine up to date: first the directory in the first region, and then, if a
 //! replica has a log but no data, the splits.
+//!
+//! A checkpoint has both halves of a split or neither. The split is replayed from the parent's log,
+//! so until a checkpoint has both halves, the parent is neither removed nor replaced by a snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
 

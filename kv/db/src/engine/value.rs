@@ -1,4 +1,7 @@
 //! A value in a tree, shared with snapshots and responses.
+//!
+//! A value that has been appended to keeps up to a quarter of its size as spare room, so that
+//! `APPEND` takes time in proportion to what it adds.
 
 use std::ops::Deref;
 use std::sync::Arc;

@@ -9,6 +9,10 @@
 //!
 //! One store may load a checkpoint while another replays the entries that it covers. Both must end
 //! up with the same bytes, or the state check would stop one of them.
+//!
+//! The first start after an upgrade from early 0.1.0 only replaces the file `store`, with one
+//! rename. Logs, checkpoints and snapshots are read in place until compaction retires them. The
+//! files `members` and `peers` are unused afterwards.
 
 use std::sync::Arc;
 

@@ -4,6 +4,9 @@
 //! voter. Releases up to 0.5.0 left that file as `store.old`, and no mark in the data. So we look for
 //! members that no changes could have made of the founders. Only proofs count, since a cluster may
 //! also have shrunk to one store.
+//!
+//! For the founder with the highest id, the proof can be missing once the log has been compacted or
+//! restored.
 
 use raft::EntryKind;
 use raftstore::command::{Command, CommandKind};

@@ -1,4 +1,6 @@
 //! Commands about the connection, or about the server itself.
+//!
+//! `CLIENT INFO` and `CLIENT LIST` show the sizes of buffers from before the current command.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

@@ -1,4 +1,17 @@
 //! `CTL` manages the stores and regions of a cluster, and is also what `raftkv ctl` uses.
+//!
+//! The list of stores comes from the leader of region 1. A store that knows no leader answers at
+//! once from its own view, and one that is cut off takes up to two election timeouts to notice
+//! that. A silent store has neither `memory` nor `trouble`. The list of regions is always the local
+//! view, which is usually less than a second old. Empty and unknown fields are left out.
+//!
+//! A region's `bytes` include 64 for each key, and a space in its bounds is written as `\x20`. A
+//! zone is `crowded` if the region would lose its majority with it, or if it has several voters
+//! while another zone has none.
+//!
+//! A repair's `state` is `planned` in a preview, and `working` between steps. `writes=kept` means
+//! that every majority of the voters includes a survivor. `behind` and `age` are `unknown` if this
+//! store has heard no leader of the region since its start.
 
 use bytes::Bytes;
 use kv_db::internal::reply::Shape;

@@ -1,4 +1,9 @@
 //! `INFO`. A field of Redis has the same meaning here, and is left out if its value isn't known.
+//!
+//! For example, there is no `expired_keys`. The exception is `avg_ttl`, which is always 0. CPU
+//! time and resident memory need Linux. The section `raft` describes region 1, and also has the
+//! counts of regions, `region_bytes` and the zones. Without the section `replication`, it repeats
+//! `raft_role` as `role`.
 
 use std::fmt::{Display, Write as _};
 use std::fs;

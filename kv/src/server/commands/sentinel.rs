@@ -4,6 +4,9 @@
 //! and do so again when they lose the connection. Every store acts as a sentinel and returns
 //! its own address, as long as it is in touch with the cluster. If not, clients with a list of all
 //! stores try the next one. `server/failover` makes them ask again.
+//!
+//! That address is `--advertise-clients`, or else the host name in `--listen`, or else the one in
+//! the TLS handshake, or else the address on which the store has accepted the connection.
 
 use bytes::Bytes;
 use raftstore::transport::tls;

@@ -13,6 +13,14 @@
 //! time. It is in microseconds, which pass faster than sessions are opened, and still fit into the
 //! 53 bits of a JavaScript or Lua number. The ids thus never overtake the clock. They would if a
 //! repair skipped ahead as usual, so it takes the time again.
+//!
+//! The first leader takes the time from the voters that answer. No id is used twice if that time is
+//! later than at any earlier restore, recovery or repair, and if clients open fewer than a million
+//! sessions per second on average.
+//!
+//! A session that is in the saved data goes on for its own client, and other earlier ids get
+//! `NOSESSION`. Sessions only survive in a cluster that has never split, through its data directory
+//! or its `raftkv backup`.
 
 use raft::Index;
 

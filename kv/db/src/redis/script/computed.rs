@@ -1,5 +1,8 @@
 //! The [`Computed`] commands. Each does all of its checks before its first write, so an error needs
 //! no rollback.
+//!
+//! They run like scripts, but need no Lua. In a pipeline, those that follow each other share a
+//! commit.
 
 use bytes::Bytes;
 

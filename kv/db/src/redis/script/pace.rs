@@ -9,6 +9,9 @@
 //! A program that exceeds its pace starts over at the next one. Each pace has its own workers, so an
 //! endless script only takes a millisecond from short ones. Only one program at a time is large, so
 //! it can have the store's free memory without reserving it.
+//!
+//! Different scripts take turns at the workers, so it takes a flood of *different* endless scripts
+//! to crowd out the later paces, whose scripts then get `TRYAGAIN`.
 
 use std::time::Duration;
 

@@ -3,6 +3,15 @@
 //!
 //! A store is *silent* after half of the service's timeout without a beat. Whatever it has said is
 //! old from then on.
+//!
+//! After silence or disk trouble, a store must be well for a timeout (3 s, or six election timeouts
+//! if that is more) before it gets work again. After a crash or slowness, it waits as long for
+//! leadership. Each relapse makes the wait for leadership four times longer, up to ten minutes. Ten
+//! further minutes without trouble clear the record, and orderly stops don't count. If an election
+//! or a move makes the store a leader during such a longer wait, it hands over again, except in the
+//! first region.
+//!
+//! A hanging disk is only noticed while the store writes to it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -3,6 +3,8 @@
 //! The stores on the way keep nothing, and never send anything twice. An envelope is
 //! [`Body::Detour`], the id of the request, the list of the stores on its way, and the body. That
 //! of a request travels as a request, and any other as a bulletin.
+//!
+//! This also works if the link is only cut in one direction, and in a cluster that hasn't split.
 
 use bytes::Bytes;
 use raftstore::codec::{CodecError, Reader};

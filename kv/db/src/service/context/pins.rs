@@ -2,6 +2,9 @@
 //!
 //! Every store keeps all pins and repeats them with its beats, so they outlast the restart of any.
 //! Their bulletin is the byte 3, and a list of regions with the microseconds that each has left.
+//!
+//! Pins are only in memory, so they end if all stores restart at once. A transfer whose outcome is
+//! unknown sets no pin, even if its target takes over later.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -9,6 +9,15 @@
 //! | that to the first region's leader, with the way through another store | 40 ms | the same |
 //!
 //! An excuse only counts for this store, and doesn't make the others look faster.
+//!
+//! A store is slow once a delay has exceeded those of the others for a whole timeout, 3 s by
+//! default. Two slow writes are enough to start that, however far apart they are: the store then
+//! keeps measuring its disk with an entry at each beat.
+//!
+//! Only writes to the log count as heavy writing, so a snapshot or a backup that fills a store's
+//! links can make it slow. Two faults go unnoticed: a link between zones that has been slow since
+//! the store's start, which looks like distance, and a single slow link between two followers of
+//! the first region.
 
 use std::time::Duration;
 

@@ -3,6 +3,9 @@
 //!
 //! Moves under way count as done. A store has room until 7/8 of its memory is taken, which leaves
 //! the rest for writes, and for what the beats don't show yet. Above 9/10, it sheds regions.
+//!
+//! A store sheds regions even if that crowds a zone. A store in trouble gets no regions, except
+//! that a slow one takes a replica that has no other place.
 
 use std::collections::BTreeMap;
 use std::fmt;

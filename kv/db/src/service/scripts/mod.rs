@@ -16,6 +16,13 @@
 //! After a failed check, the leaders of the keys hold back plain writes to them, and so does the
 //! batcher. A script that still loses a key moves to that key's leader, and joins the scripts
 //! there.
+//!
+//! A script can still get `TRYAGAIN` if it needs busy keys with different leaders, or keeps losing
+//! to transactions with `WATCH`. On a stalled host, a run ends with `TRYAGAIN` after 1.5 times the
+//! timeout of a write, or with `UNKNOWN` if the script was forwarded.
+//!
+//! Lua never runs in the state machine, so a script can't make replicas differ, or slow down a
+//! restart.
 
 mod lanes;
 

@@ -2,6 +2,9 @@
 //!
 //! Regions add capacity, and cost speed. So nothing splits while each store holds all data anyway,
 //! and otherwise there are just enough regions to balance the stores.
+//!
+//! For example, six stores with three replicas have 12 to 24 regions once they hold a GiB, however
+//! much they grow, provided that growth is even. The price is that moves get larger.
 
 use raftstore::RegionId;
 

@@ -11,6 +11,11 @@
 //!
 //! `raftstore/src/store/repair.rs` chooses and forces a replica, and `machine/repaired.rs` says what
 //! becomes of transactions.
+//!
+//! A survivor that runs 0.4.0 only counts beats as a sign of life, and the tail of its log can't be
+//! kept. That release doesn't tell a store that was given up from one that was removed. So a newer
+//! store that hears the news from it assumes that it was given up, unless it has seen its own
+//! removal.
 
 mod damage;
 mod messages;

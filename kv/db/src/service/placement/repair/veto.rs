@@ -2,6 +2,12 @@
 //!
 //! The store that was asked may itself be the one that is cut off or outdated. So its own view counts for
 //! no more than that of any other store, and any sign of life refutes "lost".
+//!
+//! A named store counts as alive if a survivor hears it, or has a connection to it or from it. An
+//! open port doesn't count, nor does another store at its address. A TLS failure at that address,
+//! or with a caller, hides who is there, and stops the repair too. An id may be unknown to all
+//! survivors because the record of its joining was lost with the first region. `raftkv ctl` retries
+//! for 5 s before it reports a refusal.
 
 use std::collections::{BTreeMap, BTreeSet};
 

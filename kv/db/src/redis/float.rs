@@ -1,7 +1,8 @@
 //! The arithmetic of `INCRBYFLOAT`.
 //!
 //! Redis uses C's `long double`, which Rust doesn't have. With `f64`, 0.1 + 0.2 would be
-//! 0.30000000000000004 instead of 0.3. So this calculates exactly, and rounds as x86-64 does.
+//! 0.30000000000000004 instead of 0.3. So this calculates exactly, and rounds as x86-64 does,
+//! on every platform: to a mantissa of 64 bits, and then to 17 decimals.
 //!
 //! Subnormal numbers keep all their bits here. They are far too small to show in a result.
 

@@ -110,7 +110,7 @@ pub(crate) fn run(args: &CtlArgs) -> Result<(), AskError> {
         && ["stores", "regions"].iter().any(|list| words[1].eq_ignore_ascii_case(list))
     {
         remark(&format!(
-            "the new cluster waits for its founders: {why}. Every store in --peers must run, and reach the \
+            "the cluster waits for its founders: {why}. Every store in --peers must run, and reach the \
              others; see docs/server/recovery.md#start-a-cluster-that-waits-for-a-founder"
         ));
     } else if words[1].eq_ignore_ascii_case("stores") {

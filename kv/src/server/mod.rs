@@ -354,7 +354,7 @@ pub trait Backend: Send + Sync + 'static {
 
 /// Returns the sentence that explains all refusals of a cluster that has yet to be created.
 fn unfounded_cause(backend: &dyn Backend) -> Option<String> {
-    backend.why_unfounded().map(|why| format!("The new cluster waits for its founders: {why}"))
+    backend.why_unfounded().map(|why| format!("The cluster waits for its founders: {why}"))
 }
 
 /// As shown by `INFO`.

@@ -448,6 +448,13 @@ fn the_format_rises_in_the_handshake_with_the_last_upgraded_store() {
 }
 
 #[test]
+fn a_founder_that_was_given_up_is_not_awaited() {
+    let a = start(&SimDisk::new(1), A, &ALL, 0);
+    a.fence(&[B].into()).expect("a working disk");
+    assert_eq!(a.why_unfounded().as_deref(), Some("store 3 is missing"));
+}
+
+#[test]
 fn a_fence_cuts_off_a_store_at_once_and_after_a_power_failure() {
     let (disks, [a, b, c]) = cluster();
     a.fence(&[C].into()).expect("a working disk");

@@ -92,7 +92,7 @@ impl LeaderWatch {
         // Founders send no Raft messages until all have met, so even those that run seem silent.
         if let Some(why) = why_unfounded() {
             return Some(Err(format!(
-                "the new cluster serves nothing until all its founders have met: {why}"
+                "the cluster serves nothing until all its founders have met: {why}"
             )));
         }
 

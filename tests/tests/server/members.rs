@@ -116,6 +116,8 @@ fn a_leader_leaves_for_a_store_that_joins() {
     let (code, says) = ctl(&["remove", &id]);
     assert_eq!(code, 1);
     assert!(says.contains("would have 2 stores for 3 replicas; add a store"), "{says}");
+    let (_, says) = ctl(&["status"]);
+    assert!(says.contains("Usage: raftkv ctl stores") && !says.contains("CTL HELP"), "{says}");
 
     let taken = stores.peer_address(other).to_string();
     let refused = stores.ask(other, &["CTL", "JOIN", "77", &taken]).unwrap();
@@ -243,7 +245,10 @@ fn a_new_cluster_names_the_founder_that_it_waits_for() {
     let at = stores.address(0);
     wait_for_stores(at, &["id=1", "id=2 founder=awaited"]);
 
-    let check = |says: String| {
+    let check = |answer: &dyn Fn() -> String| {
+        // On a stalled machine, the server's own deadline may come before the refusal.
+        let refusal = || Some(answer()).filter(|says| says.contains("founders"));
+        let says = wait_for("a refusal", LONG, refusal).unwrap();
         assert!(says.contains("waits for its founders: store 2 is missing"), "{says}");
         assert!(!says.contains("upgrade"), "{says}");
     };
@@ -251,10 +256,10 @@ fn a_new_cluster_names_the_founder_that_it_waits_for() {
     thread::scope(|scope| {
         for line in ["ctl stores", "ctl split m", "ctl transfer 1 2", "ctl repair 2"] {
             let line = format!("{line} --address {at}");
-            scope.spawn(move || check(run(&Vec::from_iter(line.split(' '))).1));
+            scope.spawn(move || check(&|| run(&Vec::from_iter(line.split(' '))).1));
         }
         for words in [&["GET", "k"][..], &["SET", "k", "v"], &["BACKUP"]] {
-            scope.spawn(move || check(ask(at, words).unwrap().text()));
+            scope.spawn(move || check(&|| ask(at, words).unwrap().text()));
         }
     });
 }

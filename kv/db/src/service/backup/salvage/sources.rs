@@ -74,7 +74,9 @@ pub fn collect(
             survivor.flaw.get_or_insert(why);
         }
 
-        note(at, format!("store {}, with {} regions", record.store, survivor.region_count()));
+        let count = survivor.region_count();
+        let noun = if count == 1 { "region" } else { "regions" };
+        note(at, format!("store {}, with {count} {noun}", record.store));
         if candidates.voters.is_given_up(record.store) {
             note(at, "was given up in a repair, so its data is only used for regions that the surviving stores have not continued".to_owned());
         }

@@ -139,7 +139,7 @@ impl Repairs {
         let why = if named.contains(&me) {
             Veto::Alive(me).to_string()
         } else if let Some(why) = self.context.host.why_unfounded() {
-            format!("a new cluster cannot be repaired while it waits for its founders: {why}")
+            format!("a cluster cannot be repaired while it waits for its founders: {why}")
         } else if first.version < REPAIR_VERSION {
             "a repair needs a cluster that was fully upgraded before the loss, which this store has not seen; \
              ask another one with --address, or use `raftkv recover`"

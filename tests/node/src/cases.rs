@@ -85,8 +85,7 @@ impl Case {
         let log_limit =
             self.needs_snapshots().then(|| if name.ends_with("2c") { 10 } else { rng.u64(2..8) });
 
-        let (spared, steps) = Default::default();
-        let plan = Plan { seed, nodes, keys: 1, log_limit, setup, spared, watch, steps };
+        let plan = Plan { seed, nodes, keys: 1, log_limit, setup, watch, steps: Vec::new() };
         let mut draft = Draft { name, plan, rng };
         (self.draw)(&mut draft);
 

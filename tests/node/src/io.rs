@@ -24,7 +24,7 @@ pub struct Io<N: Node> {
     /// Set once the power has failed.
     pub(super) disk_at_outage: Option<Disk>,
     /// Whether an outage only restarts the node after its call, and whether that is due.
-    pub(super) keeps_power: bool,
+    keeps_power: bool,
     pub(super) must_restart: bool,
     /// Set if the current call has broken a promise.
     pub(super) broken: Option<Broken>,
@@ -44,7 +44,13 @@ pub(super) enum Outage {
 }
 
 impl<N: Node> Io<N> {
-    pub(super) fn new(id: u64, nodes: u64, log_limit: Option<u64>, rng: Rng) -> Io<N> {
+    pub(super) fn new(
+        id: u64,
+        nodes: u64,
+        log_limit: Option<u64>,
+        keeps_power: bool,
+        rng: Rng,
+    ) -> Io<N> {
         let (disk, sent, replies, outage, disk_at_outage, broken) = Default::default();
         Io {
             id,
@@ -56,7 +62,7 @@ impl<N: Node> Io<N> {
             replies,
             outage,
             disk_at_outage,
-            keeps_power: false,
+            keeps_power,
             must_restart: false,
             broken,
         }

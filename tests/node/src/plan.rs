@@ -10,7 +10,7 @@ use fastrand::Rng;
 use super::clients::Retries;
 use super::io::Outage;
 use super::net::Rates;
-use super::trial::{Setup, Spared};
+use super::trial::Setup;
 use super::watch::Watch;
 use super::world::World;
 use super::{Checked, Node, Op, answers};
@@ -23,7 +23,6 @@ pub(super) struct Plan {
     pub(super) keys: usize,
     pub(super) log_limit: Option<u64>,
     pub(super) setup: Setup,
-    pub(super) spared: Spared,
     pub(super) watch: Watch,
     pub(super) steps: Vec<Step>,
 }
@@ -76,24 +75,39 @@ pub(super) enum Step {
 }
 
 impl Step {
-    /// Returns whether [`Spared`] changes this step.
-    pub(super) fn can_be_spared(&self) -> bool {
+    /// Names the faults of this step that TinyKV's own tests lack.
+    fn further_faults(&self, setup: Setup) -> &'static [&'static str] {
+        const REPEATED: &str = "repeated messages";
+        const LATE: &str = "late messages";
         match self {
-            Step::RepeatRequest(_)
-            | Step::RepeatMessages(..)
-            | Step::Crash(_)
-            | Step::Outage(..) => true,
-            Step::Network(rates) => rates.duplicated > 0,
-            _ => false,
+            Step::Network(Rates { duplicated: 1.., delayed: 1.., .. }) => &[REPEATED, LATE],
+            Step::Network(Rates { duplicated: 1.., .. }) | Step::RepeatMessages(..) => &[REPEATED],
+            Step::Network(Rates { delayed: 1.., .. }) => &[LATE],
+            Step::RepeatRequest(_) => &["repeated requests"],
+            Step::Cut { .. } => &["one-way cuts"],
+            Step::Crash(_) | Step::Outage(..) if setup.has_disk => &["power loss"],
+            Step::Hurry(_) | Step::Stall(..) if !setup.trusts_clocks => &["uneven clocks"],
+            _ => &[],
+        }
+    }
+
+    /// Returns what is left of this step without those faults.
+    fn within_course(&self, setup: Setup) -> Option<Step> {
+        match *self {
+            Step::Network(Rates { lost, .. }) => {
+                Some(Step::Network(Rates { lost, ..Rates::default() }))
+            }
+            // The world turns these into clean stops.
+            Step::Crash(_) | Step::Outage(..) => Some(self.clone()),
+            _ => self.further_faults(setup).is_empty().then(|| self.clone()),
         }
     }
 }
 
 impl Plan {
     pub(super) fn run<N: Node>(&self) -> (World<N>, Checked) {
-        let mut world =
+        let world =
             World::new(self.nodes, self.seed, self.log_limit, self.setup, self.watch.clone());
-        world.spare(self.spared);
         let rng = Rng::with_seed(!self.seed);
         let mut run = Run {
             world,
@@ -117,6 +131,15 @@ pub(super) struct Run<N: Node> {
 
 impl<N: Node> Run<N> {
     fn take(&mut self, step: &Step) -> Checked {
+        let setup = self.world.setup;
+        if setup.keeps_to_course {
+            return step.within_course(setup).map_or(Ok(()), |step| self.carry_out(&step));
+        }
+        self.world.further_faults.extend(step.further_faults(setup));
+        self.carry_out(step)
+    }
+
+    fn carry_out(&mut self, step: &Step) -> Checked {
         let world = &mut self.world;
         let (delivered, done) = (world.delivered, world.clients.done);
         match *step {
@@ -129,7 +152,6 @@ impl<N: Node> Run<N> {
                 self.ask(nodes, |world| Op::Append { key: key(0), value: token(world) })?;
             }
             Step::Read(ref nodes) => self.ask(nodes, |_| Op::Get { key: key(0) })?,
-            Step::RepeatRequest(_) | Step::RepeatMessages(..) if world.spared.repeats => {}
             Step::RepeatRequest(age) => self.repeat_request(age)?,
 
             Step::Partition(ref side) => self.partition(side.clone()),

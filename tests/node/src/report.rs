@@ -25,6 +25,7 @@ const EVENTS_MAX: usize = 4000;
 
 const ABOUT: &str = "# A test that has failed. Terms and logs come from each node's status, \
                      which doesn't say what is on disk.";
+const ABOUT_DISK: &str = "# A test that has failed. Each log is the one on its node's disk.";
 
 /// Returns the promise, how it was broken, the faults, the seed followed by `advice`, and the page.
 pub(super) fn report<N: Node>(
@@ -92,7 +93,9 @@ pub(super) fn report<N: Node>(
     let when = message.map(|it| format!("; {}:", it.sentence)).filter(|_| number.is_some());
     let what = format!("Broken: {}.{how}{}", broken.promise, when.unwrap_or(clue));
     recorder.foreign_violated(&what, broken.entry, number);
-    let run = recorder.data(&format!("Seed {} of {test}", world.seed), ABOUT);
+    let is_on_disk = world.trace.status(1, end).is_some_and(|status| status.is_on_disk);
+    let about = if is_on_disk { ABOUT_DISK } else { ABOUT };
+    let run = recorder.data(&format!("Seed {} of {test}", world.seed), about);
 
     let nodes = world.ids().len();
     let plural = if nodes == 1 { "" } else { "s" };

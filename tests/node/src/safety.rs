@@ -18,6 +18,9 @@ pub struct Status {
     pub commit: u64,
     pub(super) compacted: Index,
     terms: Vec<Term>,
+    /// Only the page uses these two. The index is 0 if it is unknown.
+    pub(super) applied: Index,
+    pub(super) is_on_disk: bool,
 }
 
 impl Status {
@@ -28,7 +31,8 @@ impl Status {
         commit: u64,
         log: impl IntoIterator<Item = u64>,
     ) -> Status {
-        Status { term, role, commit, compacted: 0, terms: log.into_iter().collect() }
+        let terms = log.into_iter().collect();
+        Status { term, role, commit, compacted: 0, terms, applied: 0, is_on_disk: false }
     }
 
     /// Says that the entries up to `index` were discarded, so the log begins at `index + 1`.

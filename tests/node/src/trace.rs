@@ -198,8 +198,8 @@ fn id(node: u64) -> NodeId {
 }
 
 fn view(status: &Status) -> ServerView {
-    let Status { term, role, commit, compacted, .. } = *status;
+    let Status { term, role, commit, compacted, applied, .. } = *status;
     let log =
         TermsView::new(LogId::new(0, compacted), status.last(), |index| status.term_at(index));
-    ServerView { term, role: Some(role), commit, log, ..ServerView::default() }
+    ServerView { term, role: Some(role), commit, applied, log, ..ServerView::default() }
 }

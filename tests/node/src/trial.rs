@@ -2,9 +2,10 @@
 
 use raftkv_check::shrink::{Attempt, leave_out};
 use raftkv_check::time::Time;
+use raftkv_record::words;
 
 use super::cases::Case;
-use super::plan::{Plan, Step};
+use super::plan::Plan;
 use super::report::report;
 use super::traffic::ENDLESS;
 use super::watch::{HANG, Watch};
@@ -24,15 +25,8 @@ pub struct Setup {
     pub has_disk: bool,
     /// The user wants to see how a mistake reaches the clients.
     pub ignores_status: bool,
-}
-
-/// The faults that TinyKV's own tests never inject, and whether a run goes without each.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Spared {
-    /// No message or request arrives a second time.
-    pub(super) repeats: bool,
-    /// A node only stops between two calls, and its files keep their unsynced changes.
-    pub(super) power_loss: bool,
+    /// Only the faults of TinyKV's own tests are injected: lost messages, partitions and clean stops.
+    pub keeps_to_course: bool,
 }
 
 /// A run that has ended.
@@ -51,6 +45,7 @@ impl Setup {
             trusts_clocks: N::TRUSTS_CLOCKS,
             has_disk: N::HAS_DISK,
             ignores_status: false,
+            keeps_to_course: false,
         }
     }
 
@@ -149,30 +144,15 @@ impl<N: Node> Trial<N> {
         shortest
     }
 
-    /// Names the faults that this failure needs, as far as TinyKV's own tests never inject them.
-    /// `whole` is the run that this one was shrunk from, if any. It may fail in more ways.
-    pub fn needed_faults(&self, whole: Option<&Trial<N>>) -> Option<&'static str> {
-        if !self.plan.steps.iter().any(Step::can_be_spared) {
-            return None;
-        }
-        let passes_without = |repeats, power_loss| {
-            [self].into_iter().chain(whole).all(|trial| {
-                let plan = Plan { spared: Spared { repeats, power_loss }, ..trial.plan.clone() };
-                Trial::<N>::of(self.case, plan).broken.is_none()
-            })
-        };
-        passes_without(true, true).then(|| {
-            match (passes_without(true, false), passes_without(false, true)) {
-                (true, false) => "repeated messages",
-                (false, true) => "power loss",
-                _ => "repeated messages and power loss",
-            }
-        })
+    /// Lists the faults that were on in this run, and that TinyKV's own tests lack.
+    pub fn further_faults(&self) -> Option<String> {
+        let names = Vec::from_iter(self.world.further_faults.iter().map(ToString::to_string));
+        (!names.is_empty()).then(|| words::list(&names))
     }
 
     /// Lists what this run couldn't check, each with the reason.
     pub fn left_out(&self) -> Vec<&'static str> {
-        let Setup { trusts_clocks, has_disk, .. } = self.plan.setup;
+        let Setup { trusts_clocks, has_disk, keeps_to_course, .. } = self.plan.setup;
         let has_status = self.world.statuses().next().is_some();
         let all = [
             (
@@ -181,6 +161,7 @@ impl<N: Node> Trial<N> {
             ),
             (!has_disk, "restarts, power loss and the size of the files, since there is no disk"),
             (trusts_clocks, "clocks that jump or stand still, since the nodes trust them"),
+            (keeps_to_course, "faults that TinyKV's own tests lack, since --course-faults is set"),
         ];
         all.into_iter().filter(|(applies, _)| *applies).map(|(_, what)| what).collect()
     }

@@ -1,7 +1,7 @@
 //! Runs nodes and their clients in simulated time, one event after another.
 
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::{BTreeSet, BinaryHeap};
 use std::rc::Rc;
 
 use fastrand::Rng;
@@ -15,7 +15,7 @@ use super::report::PROGRESS;
 use super::safety::Safety;
 use super::trace::{Envelope, Event, Trace};
 use super::traffic::{Origin, Traffic};
-use super::trial::{Setup, Spared};
+use super::trial::Setup;
 use super::watch::{CurrentCall, Watch};
 use super::{Broken, Checked, Io, Node, Op, Status, TICK, names, panics};
 use raftkv_check::time::Time;
@@ -41,7 +41,8 @@ pub(super) struct World<N: Node> {
     pub(super) traffic: Traffic,
     pub(super) delivered: usize,
     pub(super) setup: Setup,
-    pub(super) spared: Spared,
+    /// The faults that have been on so far, and that TinyKV's own tests lack.
+    pub(super) further_faults: BTreeSet<&'static str>,
     watch: Watch,
     hosts: Vec<Host<N>>,
     queue: BinaryHeap<Reverse<(Time, Due)>>,
@@ -78,7 +79,8 @@ impl<N: Node> World<N> {
         watch: Watch,
     ) -> World<N> {
         let mut rng = Rng::with_seed(seed);
-        let ios = (1..=nodes).map(|id| Io::new(id, nodes, log_limit, rng.fork()));
+        let Setup { keeps_to_course, .. } = setup;
+        let ios = (1..=nodes).map(|id| Io::new(id, nodes, log_limit, keeps_to_course, rng.fork()));
         let hosts = ios
             .map(|io| Host { node: None, io, status: None, stalled_until: 0, is_unplugged: false })
             .collect();
@@ -86,14 +88,16 @@ impl<N: Node> World<N> {
         World {
             seed,
             now: 0,
-            net: Net::new(2 * setup.timeout(), rng.fork()),
+            net: Net::new(2 * setup.timeout(), keeps_to_course, rng.fork()),
             filters: Vec::new(),
             clients: Clients::new(setup.timeout(), rng.fork()),
             trace: Trace { events: Vec::new(), messages: Vec::new(), naming: Naming::default() },
             traffic: Traffic::default(),
             delivered: 0,
             setup,
-            spared: Spared::default(),
+            further_faults: BTreeSet::from_iter(
+                (!keeps_to_course).then_some("overtaking messages"),
+            ),
             watch,
             hosts,
             queue: timers.map(|due| Reverse((rng.u64(..TICK), due))).collect(),
@@ -153,11 +157,6 @@ impl<N: Node> World<N> {
 
 /// # Faults
 impl<N: Node> World<N> {
-    pub(super) fn spare(&mut self, spared: Spared) {
-        self.spared = spared;
-        self.hosts.iter_mut().for_each(|host| host.io.keeps_power = spared.power_loss);
-    }
-
     /// Starts a node, unless it is running, and connects it.
     pub(super) fn start(&mut self, id: u64) -> Checked {
         if std::mem::take(&mut self.host_mut(id).is_unplugged) {
@@ -179,13 +178,11 @@ impl<N: Node> World<N> {
     }
 
     pub(super) fn crash(&mut self, id: u64) {
-        let disk = &mut self.hosts[id as usize - 1].io.disk;
-        if self.spared.power_loss {
-            // This draws the same numbers, so that the rest of the run changes little.
-            disk.clone().lose_power(&mut self.rng);
-            return self.stop(id, "killed".to_owned());
+        if self.setup.keeps_to_course {
+            return self.stop(id, "shut down".to_owned());
         }
 
+        let disk = &mut self.hosts[id as usize - 1].io.disk;
         let how = match &disk.lose_power(&mut self.rng)[..] {
             [] => "power loss".to_owned(),
             files => format!("power loss, with unsynced changes to {}", words::list(files)),
@@ -281,7 +278,11 @@ impl<N: Node> World<N> {
             PATIENCE * self.setup.election_ticks
         );
         if self.trace.messages.is_empty() && self.hosts.len() > 1 {
-            how += "\nno node has ever sent a message. Timeouts must count calls of `tick`, not read a clock";
+            how += "\nno node has ever sent a message";
+            how += match self.statuses().all(|(_, status)| status.role == RoleKind::Follower) {
+                true => ". Timeouts must count calls of `tick`, not read a clock",
+                false => ", although an election has begun. Look at the code that sends them",
+            };
         }
         let shown_events =
             Some(self.trace.count_until(since + SHOWN_TIMEOUTS * self.setup.timeout()));
@@ -390,17 +391,18 @@ impl<N: Node> World<N> {
         });
         self.watch.set(None);
 
-        let broken = match (outcome, io.broken.take()) {
+        let outcome = outcome.map(|status| status.filter(|_| !self.setup.ignores_status));
+        let (broken, status) = match (outcome, io.broken.take()) {
             (Ok(status), None) => {
-                let status = status.filter(|_| !self.setup.ignores_status);
                 return self.carry_out(id, trigger, status).map_err(Broken::in_call);
             }
-            (_, Some(broken)) => broken,
+            (outcome, Some(broken)) => (broken, outcome.ok().flatten()),
             (Err(panic), None) => {
-                Broken::new(PANIC, format!("n{id} panics in `{}`, at {panic}", current.method))
+                let how = format!("n{id} panics in `{}`, at {panic}", current.method);
+                (Broken::new(PANIC, how), None)
             }
         };
-        let status = before.clone();
+        let status = status.map(Rc::new).or_else(|| before.clone());
         self.record(Event::Step { node: id, trigger, sent: 0..0, status });
         Err(broken.in_call())
     }
@@ -453,7 +455,10 @@ impl<N: Node> World<N> {
         let (mut origin, mut asker) = Default::default();
         if let (Trigger::Message(number), false) = (trigger, messages.is_empty()) {
             let cause = &self.trace.messages[number];
-            origin = self.traffic.follow(cause.origin, self.trace.messages.len());
+            // A chase would overtake the messages in flight.
+            if !self.net.keeps_order {
+                origin = self.traffic.follow(cause.origin, self.trace.messages.len());
+            }
             asker = (!cause.is_reply).then_some(cause.from);
         }
 
@@ -474,12 +479,12 @@ impl<N: Node> World<N> {
         }
 
         for copy in 0..copies {
-            let (number, delay) = (self.trace.messages.len(), self.net.delay());
+            let (number, arrival) = (self.trace.messages.len(), self.net.arrival(to, self.now));
             self.queue.push(Reverse(match origin.chased {
                 // A copy of each message would make a chase grow exponentially.
-                _ if copy > 0 && (self.spared.repeats || origin.chased.is_some()) => break,
+                _ if copy > 0 && origin.chased.is_some() => break,
                 Some(depth) => (self.now, Due::Chased(Reverse(depth), number)),
-                None => (self.now + delay, Due::Message(number)),
+                None => (arrival, Due::Message(number)),
             }));
             let message = Rc::clone(message);
             self.trace.messages.push(Envelope { message, is_dropped: false, ..envelope });

@@ -76,6 +76,10 @@ struct Options {
     /// Ignore the nodes' statuses, to see how a mistake reaches the clients
     #[arg(long)]
     no_status: bool,
+    /// Only inject the faults of TinyKV's own tests: lost messages, partitions and clean stops. No
+    /// message is repeated or overtaken, and the power never fails
+    #[arg(long)]
+    course_faults: bool,
     /// Fail if a call takes longer than this. A program gets twice as long to start
     #[arg(long, value_name = "SECONDS", default_value_t = TIMEOUT_SECS)]
     #[arg(value_parser = value_parser!(u64).range(1..=86_400))]
@@ -130,10 +134,13 @@ fn run(options: &Options) -> Result<u8, String> {
 
     let mut left_out = Vec::new();
     if !hello.snapshots && cases.extract_if(.., |case| case.needs_snapshots()).count() > 0 {
-        left_out.push("snapshots, since the program doesn't declare them");
+        left_out
+            .push("snapshots, since the program doesn't declare them (for TinyKV, add -snapshots)");
     }
     if cases.is_empty() {
-        return Err("these tests need snapshots, which the program doesn't declare".to_owned());
+        return Err("these tests need snapshots, which the program doesn't declare. \
+                    For TinyKV, add -snapshots at the end of the command"
+            .to_owned());
     }
 
     let setup = Setup {
@@ -141,6 +148,7 @@ fn run(options: &Options) -> Result<u8, String> {
         trusts_clocks: hello.trusts_clocks,
         has_disk: hello.has_disk,
         ignores_status: options.no_status,
+        keeps_to_course: options.course_faults,
     };
     let is_fresh = options.fresh || runs_once;
     let shrink_time = Duration::from_secs(options.shrink_secs);

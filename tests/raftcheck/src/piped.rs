@@ -8,8 +8,8 @@ use std::time::Instant;
 use raftkv_node::internal::{PANIC, fail, files};
 use raftkv_node::{Answer, Io, Node, Request, Status};
 
-use crate::process::{ABANDONED, DEATH, PROTOCOL, Process, Program, Trouble};
-use crate::protocol::{Call, Data, Effect, Line, Message, Reply};
+use crate::process::{ABANDONED, DEATH, PROTOCOL, Process, Program, Trouble, check_reply};
+use crate::protocol::{Call, Data, Effect, Line, Message};
 
 thread_local! {
     /// The pool from which this thread's nodes start, since [`Node::start`] has no other argument.
@@ -35,6 +35,8 @@ pub(crate) struct Piped {
     /// `None` after a failure.
     process: Option<Process>,
     status: Option<Status>,
+    /// The index of the entry that its error is about.
+    entry: Option<u64>,
     /// How many more ticks the node has asked to skip, and how many it has missed.
     idle: u64,
     skipped: u64,
@@ -81,7 +83,8 @@ impl Node for Piped {
 
     fn start(io: &mut Io<Self>) -> Piped {
         let pool = CURRENT.with_borrow(Clone::clone).expect("a pool is lent");
-        let mut node = Piped { pool, process: None, status: None, idle: 0, skipped: 0 };
+        let mut node =
+            Piped { pool, process: None, status: None, entry: None, idle: 0, skipped: 0 };
 
         // Every language can take a seed of 31 bits.
         let seed = io.random(0..1 << 31);
@@ -122,20 +125,23 @@ impl Piped {
             // A program that has never started a node has no Raft to blame.
             promise = if self.pool.has_started.get() { PANIC } else { PROTOCOL };
         }
-        fail(io, promise, how);
+        fail(io, promise, how, self.entry);
     }
 
     fn try_call(&mut self, call: &Call<'_>, io: &mut Io<Self>) -> Result<(), Trouble> {
         let mut process = self.process.take().map_or_else(|| self.pool.take(), Ok)?;
         let skipped = Some(std::mem::take(&mut self.skipped)).filter(|count| *count > 0);
-        let Reply { effects, status, idle, .. } =
-            process.call(&Line { call, skipped }, self.pool.deadline.get())?;
+        let mut reply = process.call(&Line { call, skipped }, self.pool.deadline.get())?;
+
+        // The report on an error shows these too.
+        self.status = reply.status.0.take().or(self.status.take());
+        self.entry = (reply.is_error() && reply.entry > 0).then_some(reply.entry.into());
+        check_reply(call.name(), &reply)?;
         self.pool.has_started.set(true);
 
         self.process = Some(process);
-        self.idle = idle;
-        self.status = status.0.or(self.status.take());
-        effects.into_iter().try_for_each(|effect| carry_out(effect.0, io))
+        self.idle = reply.idle;
+        reply.effects.into_iter().try_for_each(|effect| carry_out(effect.0, io))
     }
 }
 

@@ -101,7 +101,9 @@ impl Process {
             Process::spawn(program).map_err(|why| format!("{name:?} can't be run: {why}"))?;
 
         let line = Line { call: &Call::Hello { protocol: VERSION }, skipped: None };
-        let hello = process.call(&line, None).map_err(|trouble| trouble.how)?.hello()?;
+        let reply = process.call(&line, None).map_err(|trouble| trouble.how)?;
+        check_reply(line.call.name(), &reply).map_err(|trouble| trouble.how)?;
+        let hello = reply.hello()?;
         process.timeout = program.timeout;
         Ok((process, hello))
     }
@@ -134,7 +136,7 @@ impl Process {
     }
 
     /// Sends a call, and returns the reply. It is abandoned at the deadline, if there is one. After
-    /// an error, the process must not be used again.
+    /// an error, here or from [`check_reply`], the process must not be used again.
     pub(crate) fn call(
         &mut self,
         line: &Line<'_>,
@@ -143,7 +145,6 @@ impl Process {
         let call = line.call.name();
         self.printed.begin_call();
         let mut trouble = match self.exchange(line, deadline).map(|()| self.parse(call)) {
-            Ok(Ok(reply)) if reply.is_error() => return Err(failure(call, &reply).or_shortage()),
             Ok(Ok(reply)) => return Ok(reply),
             // Some languages print their last words to standard output.
             Ok(Err(how)) => match self.wait_for_end(2 * LOOK_PERIOD) {
@@ -346,14 +347,19 @@ impl Trouble {
     }
 }
 
-/// Describes a reply with an `error`.
-fn failure(call: &str, reply: &Reply) -> Trouble {
+/// Fails if a reply has an `error`.
+pub(crate) fn check_reply(call: &str, reply: &Reply) -> Result<(), Trouble> {
+    if !reply.is_error() {
+        return Ok(());
+    }
+
     let promise = match reply.promise.trim() {
         "" => PANIC,
         // Only a run that fails leaks these few bytes.
         own => printable(own).leak(),
     };
-    Trouble { promise, how: format!("fails in `{call}`:\n{}", excerpt(&reply.error)) }
+    let how = format!("fails in `{call}`:\n{}", excerpt(&reply.error));
+    Err(Trouble { promise, how }.or_shortage())
 }
 
 fn unspoken(how: String) -> Trouble {

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use raftkv_node::internal::with_details;
 use raftkv_node::{Op, Request, RoleKind, Status};
 use serde::de::{DeserializeOwned, Error};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -75,6 +76,8 @@ pub(crate) struct Reply {
     pub(crate) error: String,
     #[serde(deserialize_with = "or_null")]
     pub(crate) promise: String,
+    #[serde(deserialize_with = "or_empty")]
+    pub(crate) entry: u32,
 
     protocol: Option<u64>,
     election_ticks: Option<u64>,
@@ -139,6 +142,10 @@ struct NodeStatus {
     log: Option<Vec<u64>>,
     /// No run has more entries, and so no index can overflow.
     snapshot: Option<u32>,
+    #[serde(deserialize_with = "or_empty")]
+    applied: u32,
+    #[serde(deserialize_with = "or_empty")]
+    on_disk: bool,
 }
 
 #[derive(Deserialize)]
@@ -212,7 +219,7 @@ impl TryFrom<NodeStatus> for NewStatus {
 
     /// A field may only be missing if it can be empty. Otherwise, it was forgotten.
     fn try_from(status: NodeStatus) -> Result<NewStatus, &'static str> {
-        let NodeStatus { term, role, commit, log, snapshot } = status;
+        let NodeStatus { term, role, commit, log, snapshot, applied, on_disk } = status;
         let (commit, snapshot) = (commit.unwrap_or(0), snapshot.unwrap_or(0).into());
         let role = match role {
             Some(Role::Follower) => RoleKind::Follower,
@@ -229,6 +236,7 @@ impl TryFrom<NodeStatus> for NewStatus {
         }
 
         let status = Status::new(term.unwrap_or(0), role, commit, log.unwrap_or_default());
+        let status = with_details(status, applied.into(), on_disk);
         Ok(NewStatus(Some(status.after_snapshot(snapshot))))
     }
 }

@@ -170,7 +170,7 @@ impl Judge<'_> {
         let Failure { trial, evidence } = failure;
         match evidence {
             Evidence::Repeats => self.explain(&trial, self.how_to_repeat(case, seed), earlier),
-            Evidence::Stands(advice) => trial.report(&advice),
+            Evidence::Stands(advice) => report_with_faults(&trial, advice),
             Evidence::Differs(other, cause) => {
                 let mut report = trial.report_difference(&other, cause, "");
                 if trial.broken().is_some() {
@@ -201,31 +201,33 @@ impl Judge<'_> {
         let confirmed = shrunk.and_then(|it| self.fresh.lend(None, || it.again()).ok());
         let shrunk = confirmed.filter(|it| it.broken() == whole.broken());
 
-        let trial = shrunk.as_ref().unwrap_or(whole);
-        let deadline =
-            Instant::now() + self.subject.shrink_time.max(Duration::from_secs(SHRINK_SECS));
-        let find = || trial.needed_faults(shrunk.is_some().then_some(whole));
-        if let Ok(Some(faults)) = self.usual.lend(Some(deadline), find) {
-            advice += &format!(
-                "\nnote: this run passes without its {faults}, which TinyKV's own tests never inject"
-            );
-        }
-        trial.report(&advice)
+        report_with_faults(shrunk.as_ref().unwrap_or(whole), advice)
     }
 
     fn how_to_repeat(&self, case: &Case, seed: u64) -> String {
         let words = self.subject.program.words.iter().map(String::as_str);
         let command = shlex::try_join(words).expect("arguments have no zero bytes");
         let blind = if self.subject.setup.ignores_status { " --no-status" } else { "" };
+        let course = if self.subject.setup.keeps_to_course { " --course-faults" } else { "" };
         let timeout = match self.subject.program.timeout.as_secs() {
             TIMEOUT_SECS => String::new(),
             secs => format!(" --timeout {secs}"),
         };
         let name = case.name;
         format!(
-            ". To repeat it with all its faults: raftcheck {name} --seeds {seed}{blind}{timeout} -- {command}"
+            ". To repeat it with all its faults: raftcheck {name} --seeds {seed}{blind}{course}{timeout} -- {command}"
         )
     }
+}
+
+/// Only says which faults were on. A run that passes without one wouldn't show that the mistake needs it.
+fn report_with_faults(trial: &Trial<Piped>, mut advice: String) -> String {
+    if let Some(faults) = trial.further_faults().filter(|_| trial.broken() != Some(PROTOCOL)) {
+        advice += &format!(
+            "\nfurther faults that were on: {faults}. To keep to those of TinyKV's own tests, add --course-faults"
+        );
+    }
+    trial.report(&advice)
 }
 
 fn failed(trial: Trial<Piped>, evidence: Evidence) -> Verdict {

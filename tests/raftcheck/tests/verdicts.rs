@@ -111,7 +111,7 @@ fn a_wrong_command_or_greeting_runs_no_test() {
     );
     assert_says(&["--timeout", "1", "--", "sleep", "60"], 2, &["`hello`", "flush"]);
     assert_says(&["figure_9", "--", "cat"], 2, &["no test has \"figure_9\""]);
-    assert_says(&["2c", "--", "sh", "-c", GREETS], 2, &["need snapshots"]);
+    assert_says(&["2c", "--", "sh", "-c", GREETS], 2, &["need snapshots", "add -snapshots"]);
 }
 
 #[test]
@@ -228,7 +228,7 @@ fn a_death_is_shrunk_and_has_the_users_line() {
     };
     let (report, _) = said.split_once("\npage: ").expect(&said);
     assert_eq!(report.matches(" stops: ").count(), 1, "{report}");
-    assert!(!report.contains("note: "), "any restart has this failure: {report}");
+    assert!(report.contains("were on: overtaking messages and power loss."), "{report}");
 }
 
 #[test]
@@ -339,8 +339,7 @@ fn a_report_and_its_page_show_the_message_in_hand() {
         r#"message["term"] < self.term:"#,
         r#"message["term"] < self.term and message["type"] != "Vote":"#,
     ]];
-    let words =
-        ["is handling this once more, which n", "\n  Vote {", "without its repeated messages,"];
+    let words = ["is handling this once more, which n", "\n  Vote {", "repeated messages"];
     let Some(said) = assert_python(&counts_old_votes, &["old_replies", "--jobs", "1"], 1, &words)
     else {
         return;
@@ -350,9 +349,59 @@ fn a_report_and_its_page_show_the_message_in_hand() {
 }
 
 #[test]
-fn only_a_failure_that_needs_a_power_loss_says_so() {
+fn the_faults_of_the_course_have_no_power_loss() {
     let unsynced = [[r#"self.io.sync("log")"#, "pass"]];
-    assert_python(&unsynced, &["one_node", "--jobs", "1"], 1, &["passes without its power loss,"]);
+    let words = ["were on: overtaking messages and power loss.", "add --course-faults"];
+    assert_python(&unsynced, &["one_node", "--jobs", "1"], 1, &words);
+    assert_python(&unsynced, &["one_node", "--course-faults"], 0, &["not checked: faults that"]);
+}
+
+#[test]
+fn the_faults_of_the_course_neither_repeat_nor_reorder() {
+    let counts = r#"
+class Counter(Raft):
+    HAS_DISK = False
+
+    def __init__(self, io):
+        numbers, send, self.latest = iter(range(1, 1 << 30)), io.send, {}
+        io.send = lambda to, message: send(to, message | {"serial": next(numbers)})
+        super().__init__(io)
+
+    def receive(self, sender, message):
+        assert message["serial"] > self.latest.get(sender, 0), "an old message"
+        self.latest[sender] = message["serial"]
+        super().receive(sender, message)
+
+serve(Counter)"#;
+    let changes = [["    serve(Raft)", &format!("    pass{counts}")]];
+    let words = ["an old message", "faults: none", "were on: overtaking messages."];
+    assert_python(&changes, &["concurrent_2b", "--seeds", "0"], 1, &words);
+
+    let arguments = ["unreliable_2b", "old_replies", "churn", "--seeds", "0..2", "--course-faults"];
+    assert_python(&changes, &arguments, 0, &["3 passed"]);
+}
+
+#[test]
+fn an_error_can_show_its_entry_and_the_last_status() {
+    let status =
+        r#"{"role": "follower", "commit": 2, "log": [1, 4], "applied": 2, "on_disk": true}"#;
+    let script =
+        format!(r#"{STARTS} echo '{{"error": "no", "entry": 2, "status": {status}}}'; cat >&2"#);
+    let arguments = ["one_node", "--course-faults", "--timeout", "60", "--", "sh", "-c", &script];
+    let said = assert_says(&arguments, 1, &["n1: 1@1 [2@4]", "--seeds 0 --course-faults"]);
+
+    for word in [r#""culprit":2"#, r#""applied":2"#, "Each log is the one on"] {
+        assert!(said.contains(word), "the page lacks {word}");
+    }
+    assert!(!said.contains("further faults"));
+}
+
+#[test]
+fn a_silent_candidate_has_a_working_clock() {
+    let reply = r#"{"status": {"role": "candidate", "term": 1}, "idle": 9999}"#;
+    let script = format!("{GREETS} while echo '{reply}'; read call; do :; done");
+    let arguments = ["while_idle", "--seeds", "0", "--timeout", "60", "--", "sh", "-c", &script];
+    assert_says(&arguments, 1, &["ever sent a message, although an election has begun"]);
 }
 
 #[test]

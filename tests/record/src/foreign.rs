@@ -39,8 +39,10 @@ impl Recorder {
         let mut more = json!({ "states": recording.states([self.replica(id)]) });
         let state = &mut more["states"][id.to_string()];
         state["waits"] = "".into();
-        state["applied"].take();
         state["votes"].take();
+        if view.applied == 0 {
+            state["applied"].take();
+        }
         if !is_known {
             state["role"] = "running".into();
         }

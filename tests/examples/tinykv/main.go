@@ -224,9 +224,9 @@ func (n *node) apply(entries []pb.Entry) {
 		if entry.Index <= last {
 			continue
 		} else if entry.Index > last+1 {
-			fail("Ready.CommittedEntries has entry %d, but the last applied entry is %d", entry.Index, last)
+			rawNodeRules.failAt(entry.Index, "Ready.CommittedEntries has entry %d, but the last applied entry is %d", entry.Index, last)
 		} else if stored := n.storage.last(); entry.Index > stored {
-			fail("Ready.CommittedEntries has entry %d, but the stored log ends at %d.\n%s", entry.Index, stored, unsavedHint)
+			rawNodeRules.failAt(entry.Index, "Ready.CommittedEntries has entry %d, but the stored log ends at %d.\n%s", entry.Index, stored, unsavedHint)
 		}
 
 		id, result := n.storage.Machine.apply(entry)
@@ -287,8 +287,9 @@ func (n *node) rewriteFile() {
 func (n *node) status() *status {
 	s := n.storage
 	result := &status{Term: n.raw.Raft.Term, Role: role(n.raw.Raft), Commit: s.HardState.Commit, Snapshot: s.Compacted.Index}
-	if result.Commit < s.Machine.Applied.Index {
-		result.Commit = s.Machine.Applied.Index
+	result.Applied, result.OnDisk = s.Machine.Applied.Index, true
+	if result.Commit < result.Applied {
+		result.Commit = result.Applied
 	}
 	for _, entry := range s.Log {
 		result.Log = append(result.Log, entry.Term)
@@ -409,7 +410,7 @@ func (s *storage) update(change record) {
 	// An entry replaces the log from its index on. Compacted entries are ignored.
 	for _, entry := range copyEntries(change.Entries) {
 		if entry.Index > s.last()+1 {
-			fail("Ready.Entries has entry %d, but the stored log ends at %d.\n%s", entry.Index, s.last(), unsavedHint)
+			rawNodeRules.failAt(entry.Index, "Ready.Entries has entry %d, but the stored log ends at %d.\n%s", entry.Index, s.last(), unsavedHint)
 		} else if entry.Index > s.Compacted.Index {
 			s.Log = append(s.Log[:entry.Index-s.Compacted.Index-1], entry)
 		}
@@ -425,7 +426,7 @@ func (s *storage) install(snapshot pb.Snapshot) {
 	var installed machine
 	at := position{Index: snapshot.Metadata.Index, Term: snapshot.Metadata.Term}
 	if json.Unmarshal(snapshot.Data, &installed) != nil || installed.Applied != at {
-		fail("Ready.Snapshot has index %d and term %d, but not the Data that Storage.Snapshot returned with them", at.Index, at.Term)
+		rawNodeRules.failAt(at.Index, "Ready.Snapshot has index %d and term %d, but not the Data that Storage.Snapshot returned with them", at.Index, at.Term)
 	}
 	s.Machine, s.Compacted, s.Log = installed, at, nil
 }
@@ -433,7 +434,7 @@ func (s *storage) install(snapshot pb.Snapshot) {
 func (s *storage) compact(index uint64) {
 	term, err := s.Term(index)
 	if err != nil {
-		fail("Ready.Entries has cut the stored log back to entry %d, although entry %d is applied", s.last(), index)
+		rawNodeRules.failAt(index, "Ready.Entries has cut the stored log back to entry %d, although entry %d is applied", s.last(), index)
 	}
 	s.Log = s.Log[index-s.Compacted.Index:]
 	s.Compacted = position{Index: index, Term: term}
@@ -558,7 +559,7 @@ func serve(replies io.Writer, electionTick int, hasSnapshots bool, handle func(c
 
 		var result reply
 		if broken := try(func() { result = handle(next) }); broken != nil {
-			result = reply{Promise: broken.promise, Error: broken.how}
+			result = broken.reply()
 		}
 		must(output.Encode(result))
 	}
@@ -573,11 +574,22 @@ type promise string
 type mistake struct {
 	promise promise
 	how     string
+	// The index of the entry that it is about, or 0.
+	entry uint64
+}
+
+func (m *mistake) reply() reply {
+	return reply{Promise: m.promise, Error: m.how, Entry: m.entry}
 }
 
 // fail ends the current call, and with it the test.
 func (p promise) fail(format string, arguments ...interface{}) {
-	panic(&mistake{promise: p, how: fmt.Sprintf(format, arguments...)})
+	p.failAt(0, format, arguments...)
+}
+
+// failAt also makes the report and its page show the entry at this index.
+func (p promise) failAt(entry uint64, format string, arguments ...interface{}) {
+	panic(&mistake{promise: p, how: fmt.Sprintf(format, arguments...), entry: entry})
 }
 
 // try runs a function, and returns why it has panicked, or nil.
@@ -688,6 +700,7 @@ type reply struct {
 	Status  *status  `json:"status,omitempty"`
 	Error   string   `json:"error,omitempty"`
 	Promise promise  `json:"promise,omitempty"`
+	Entry   uint64   `json:"entry,omitempty"`
 }
 
 type status struct {
@@ -696,6 +709,8 @@ type status struct {
 	Commit   uint64   `json:"commit"`
 	Log      []uint64 `json:"log"`
 	Snapshot uint64   `json:"snapshot"`
+	Applied  uint64   `json:"applied,omitempty"`
+	OnDisk   bool     `json:"on_disk,omitempty"`
 }
 
 func role(r *raft.Raft) string {

@@ -28,6 +28,7 @@ const SOURCES: &[(&str, &str)] = &sources![
     "bridge/bridge.go",
     "build/main.go",
     "rand/rand.go",
+    "store/apply.go",
     "store/checks.go",
     "store/commands.go",
     "store/disk.go",
@@ -37,6 +38,7 @@ const SOURCES: &[(&str, &str)] = &sources![
     "store/private.go",
     "store/sessions.go",
     "store/snapshot.go",
+    "store/stalls.go",
     "store/workers.go",
 ];
 

@@ -50,7 +50,9 @@ func (n *node) check(c call) {
 		if saved := n.disk.savedRange(); saved != n.logRange() {
 			n.checkForGap(saved)
 		}
+		n.disk.applied.checkSaved(n.disk.savedAppliedIndex())
 	}
+	n.checkForStall(c)
 
 	if n.workers.hasInstalled {
 		n.checks.inherited = n.logRange().truncated
@@ -70,9 +72,9 @@ func (n *node) checkCallbacks() {
 	}
 	for _, c := range n.waiting {
 		if c.index != 0 && c.index <= n.peer.Storage.AppliedIndex() && c.term == n.peer.Raft.Term {
-			callbackIsCalled.fail("It has proposed and applied %v, but hasn't called its callback.\n"+
+			callbackIsCalled.failAt(c.index, "It has proposed and applied %v, but hasn't called its callback.\n"+
 				"Look at how HandleRaftReady finds the proposal of an entry, and which proposals it drops.\n"+
-				"The course's tests allow this, since their client tries again after a timeout.", c)
+				"The course's tests may miss this, since their client tries again after a timeout.", c)
 		}
 	}
 }
@@ -91,15 +93,25 @@ func (n *node) checkResponse(c *command) {
 		how = "has no GetResponse"
 	case c.kind == cmd.CmdType_Snap && !c.callback.Txn.IsOpen():
 		how = "comes without an open Txn in the callback"
+	case c.kind == cmd.CmdType_Snap && !isOurRegion(whole.Responses[0].Snap):
+		how = "has no SnapResponse with the peer's Region"
 	case c.Op != "get" && loadSession(n.disk.engines.Kv, c.Client).Number < c.Number:
 		how = "reports success, but the write isn't in the kv engine"
 	default:
 		return
 	}
 
-	responseFits.fail("The response to %v %s.\n"+
+	responseFits.failAt(c.index, "The response to %v %s.\n"+
 		"Look at how HandleRaftReady applies an entry and answers it. Another leader may have put\n"+
 		"its own entry at the index of a proposal, so the terms must match too.", c, how)
+}
+
+// isOurRegion looks at the range too, since the course's client scans by it.
+func isOurRegion(snap *cmd.SnapResponse) bool {
+	if snap == nil || snap.Region == nil {
+		return false
+	}
+	return snap.Region.Id == regionID && len(snap.Region.StartKey) == 0 && len(snap.Region.EndKey) == 0
 }
 
 // checkRefusals finds the false refusals that this node can see. raftcheck finds the others by their effects.
@@ -115,9 +127,9 @@ func (n *node) checkRefusals() {
 		if c.index > n.peer.Storage.AppliedIndex() {
 			undecided = append(undecided, c)
 		} else if c.index > n.logRange().truncated && n.disk.terms[c.index] == c.term {
-			refusalIsTrue.fail("It has applied %v, but answered it with NotLeader or StaleCommand.\n"+
+			refusalIsTrue.failAt(c.index, "It has applied %v, but answered it with NotLeader or StaleCommand.\n"+
 				"Look at HandleRaftReady: a proposal is only stale once another entry is committed at its index.\n"+
-				"The course's tests allow this, and only -strict rejects it.", c)
+				"The course doesn't ask for this, so only -strict checks it.", c)
 		}
 	}
 	n.checks.refused = undecided
@@ -166,12 +178,16 @@ func (n *node) checkSaveCameFirst() {
 	}
 
 	advice := "Look at HandleRaftReady, which must call SaveReadyState before Send.\n" +
-		"The course's tests allow this, since they never cut the power between the two."
+		"The course's tests may miss this, since they never cut the power between the two."
 	if n.unsavedState(m) != "" {
 		advice = "It isn't saved after HandleRaftReady either. Look at SaveReadyState, which must write the HardState,\n" +
 			"the Entries and the Snapshot of each Ready, and at whether RawNode.Ready has them."
 	}
-	saveComesFirst.fail("It sends a %v of term %d to n%d while %s.\n%s", m.MsgType, m.Term, m.To, n.checks.earlyWhy, advice)
+	var entry uint64
+	if m.MsgType == pb.MessageType_MsgAppendResponse && m.Index <= n.peer.Raft.RaftLog.LastIndex() {
+		entry = m.Index
+	}
+	saveComesFirst.failAt(entry, "It sends a %v of term %d to n%d while %s.\n%s", m.MsgType, m.Term, m.To, n.checks.earlyWhy, advice)
 }
 
 // ---- The stored log ----
@@ -179,7 +195,7 @@ func (n *node) checkSaveCameFirst() {
 func (n *node) checkForGap(stored logRange) {
 	for index := stored.truncated + 1; index <= stored.last; index++ {
 		if _, exists := n.disk.terms[index]; !exists {
-			logHasNoGap.fail("Its TruncatedState and LastIndex promise the entries %d to %d, but %d isn't in the raft engine.\n"+
+			logHasNoGap.failAt(index, "Its TruncatedState and LastIndex promise the entries %d to %d, but %d isn't in the raft engine.\n"+
 				"Look at PeerStorage.Append, where LastIndex must also shrink after a conflict. In 2C, ApplySnapshot must\n"+
 				"save both states, and a new TruncatedState must be saved before ScheduleCompactLog deletes entries.", stored.truncated+1, stored.last, index)
 		}
@@ -218,7 +234,7 @@ func (n *node) checkDeletion() {
 	if count > slackEntries {
 		logIsDeleted.fail("Its log is truncated up to index %d, but %d of those entries are still in the raft engine.\n"+
 			"Look at where HandleRaftReady applies a CompactLog: it must call ScheduleCompactLog, whose task must cover them.\n"+
-			"The course's tests allow this, since they only look at TruncatedState.", truncated, count)
+			"The course's tests may miss this, since they only look at TruncatedState.", truncated, count)
 	}
 }
 

@@ -18,6 +18,8 @@ type command struct {
 	done chan struct{}
 	// Where the peer has put it into the log. The index is 0 if the log didn't grow.
 	index, term uint64
+	// The first free index when it arrived.
+	nextIndex uint64
 	// Whether the peer has answered at once, without a new entry.
 	wasTurnedAway bool
 	answer        answer
@@ -42,16 +44,16 @@ func (c *command) hasSucceeded() bool {
 
 // propose passes a request to proposeRaftCommand. As in the course's tests, a RaftCmdRequest has only one.
 func (n *node) propose(r request) {
-	translated := n.translate(r)
-	c := &command{request: r, kind: translated.CmdType, callback: msg.NewCallback(), term: n.peer.Raft.Term}
+	next := n.peer.Raft.RaftLog.LastIndex() + 1
+	translated := n.translate(r, next)
+	c := &command{request: r, kind: translated.CmdType, callback: msg.NewCallback(), term: n.peer.Raft.Term, nextIndex: next}
 	c.done = replaceChannel(c.callback)
 
-	before := n.peer.Raft.RaftLog.LastIndex()
 	header := &cmd.RaftRequestHeader{RegionId: regionID, Peer: member(n.id), RegionEpoch: epoch()}
 	whole := &cmd.RaftCmdRequest{Header: header, Requests: []*cmd.Request{translated}}
 	n.pass(msg.MsgTypeRaftCmd, &msg.MsgRaftCmd{Request: whole, Callback: c.callback})
 
-	if last := n.peer.Raft.RaftLog.LastIndex(); last > before {
+	if last := n.peer.Raft.RaftLog.LastIndex(); last >= next {
 		c.index = last
 	}
 	c.wasTurnedAway = c.index == 0 && len(c.done) > 0
@@ -59,12 +61,13 @@ func (n *node) propose(r request) {
 }
 
 // translate chooses one of TinyKV's four commands. sessions.go explains the keys of the writes.
-func (n *node) translate(r request) *cmd.Request {
+func (n *node) translate(r request, index uint64) *cmd.Request {
+	w := write{request: r, Index: index}
 	switch {
 	case r.Op == "delete":
-		return &cmd.Request{CmdType: cmd.CmdType_Delete, Delete: &cmd.DeleteRequest{Cf: cf, Key: spell(r)}}
+		return &cmd.Request{CmdType: cmd.CmdType_Delete, Delete: &cmd.DeleteRequest{Cf: cf, Key: w.key()}}
 	case r.Op != "get":
-		return &cmd.Request{CmdType: cmd.CmdType_Put, Put: &cmd.PutRequest{Cf: cf, Key: spell(r), Value: []byte("v")}}
+		return &cmd.Request{CmdType: cmd.CmdType_Put, Put: &cmd.PutRequest{Cf: cf, Key: w.key(), Value: w.sentValue()}}
 	// The course doesn't say what the Get of a missing key returns.
 	case r.ID%2 == 0 && n.disk.engines.Kv.Latest(dataKey(r.Key)) != nil:
 		return &cmd.Request{CmdType: cmd.CmdType_Get, Get: &cmd.GetRequest{Cf: cf, Key: []byte(r.Key)}}

@@ -35,6 +35,7 @@ type disk struct {
 	// The term of each entry in the raft engine, by index.
 	terms       map[uint64]uint64
 	growthBytes int
+	applied     applied
 
 	do            func(...effect)
 	beforeKvWrite func()
@@ -62,6 +63,7 @@ func openDisk(data []byte, do func(...effect)) *disk {
 		d.store(engineID(data[0]), badger.Entry{Key: data[headerBytes:keyEnd], Value: data[keyEnd:end]})
 		data = data[end:]
 	}
+	d.applied.settled = d.savedAppliedIndex()
 	return d
 }
 
@@ -69,6 +71,9 @@ func openDisk(data []byte, do func(...effect)) *disk {
 func (d *disk) commit(id engineID, batch []badger.Entry) {
 	if id == kvEngine && d.beforeKvWrite != nil {
 		d.beforeKvWrite()
+	}
+	if id == kvEngine {
+		d.applied.checkBatch(d.engines.Kv, batch)
 	}
 
 	var records []byte
@@ -135,6 +140,14 @@ func (d *disk) savedRange() logRange {
 		saved.last = state.LastIndex
 	}
 	return saved
+}
+
+// savedAppliedIndex returns the index after which a restart would go on applying.
+func (d *disk) savedAppliedIndex() uint64 {
+	if state, err := meta.GetApplyState(d.engines.Kv, regionID); err == nil {
+		return state.AppliedIndex
+	}
+	return meta.RaftInitLogIndex
 }
 
 // savedHardState returns the term and the vote that a restart would find.

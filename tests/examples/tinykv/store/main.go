@@ -11,6 +11,8 @@
 //	workers.go   decides when the region worker and the log's GC run
 //	snapshot.go  makes the answers of PeerStorage.Snapshot repeat
 //	checks.go    has the promises that the course's tests don't check
+//	apply.go     checks what reaches the kv engine
+//	stalls.go    finds the step that a half-written raftstore lacks
 //	private.go   sets private fields of the callback and the Raft
 //	protocol.go  talks to raftcheck
 //

@@ -28,6 +28,7 @@ func newSnapManager() *snap.SnapManager {
 func (n *node) Send(envelope *rspb.RaftMessage) error {
 	m := message{Type: envelope.Message.MsgType.String(), Message: *envelope.Message}
 	n.noteIfUnsaved(envelope.Message)
+	n.stalls.noteSent(envelope.Message, n.peer.Raft)
 
 	if m.MsgType == pb.MessageType_MsgSnapshot {
 		files, err := n.snapshots.GetSnapshotForSending(snap.SnapKeyFromRegionSnap(regionID, m.Snapshot))

@@ -33,6 +33,7 @@ type node struct {
 	answered []*command
 
 	checks checks
+	stalls stalls
 	shown  status
 }
 
@@ -55,13 +56,28 @@ func (n *node) handle(c call) reply {
 		n.workers.collectLog()
 	}
 
-	n.workers.standBy(n.runPeer)
-	n.collectAnswers()
-	n.fillInResults()
-	n.check(c)
+	broken := try(func() {
+		n.workers.standBy(n.runPeer)
+		n.collectAnswers()
+		n.fillInResults()
+		n.check(c)
+	})
+	if broken != nil {
+		return n.report(broken)
+	}
 
-	result := reply{Status: n.status()}
+	result := reply{Status: n.newStatus()}
 	result.Effects = sortSends(n.disk.finishCall(n.effects))
+	return result
+}
+
+// report adds the status to a mistake about an entry, since this very call may have saved that entry.
+func (n *node) report(broken *mistake) reply {
+	result := broken.reply()
+	if broken.entry != 0 {
+		// A second panic must not hide the mistake.
+		try(func() { result.Status = n.status() })
+	}
 	return result
 }
 
@@ -91,7 +107,7 @@ func (n *node) pass(kind msg.MsgType, data interface{}) {
 
 // start replaces the node with a new one, since raftcheck reuses its processes.
 func (n *node) start(c call) {
-	*n = node{id: c.ID, snapshots: newSnapManager()}
+	*n = node{id: c.ID, snapshots: newSnapManager(), stalls: stalls{hasPeers: len(c.Peers) > 0}}
 	n.disk = openDisk(c.Files[file], n.do)
 	n.workers = newWorkers(n.disk, n.snapshots)
 	if *isStrict {
@@ -133,27 +149,41 @@ func (n *node) do(effects ...effect) {
 	n.effects = append(n.effects, effects...)
 }
 
-// status describes the node, with the log that is in the raft engine. It is nil if nothing has changed.
-func (n *node) status() *status {
-	now := status{Term: n.peer.Raft.Term, Role: role(n.peer.Raft)}
-	if !n.disk.hasChanged && now.Term == n.shown.Term && now.Role == n.shown.Role {
+// newStatus returns the status, or nil if nothing has changed.
+func (n *node) newStatus() *status {
+	isSame := n.peer.Raft.Term == n.shown.Term && role(n.peer.Raft) == n.shown.Role && n.peer.Storage.AppliedIndex() == n.shown.Applied
+	if isSame && !n.disk.hasChanged {
 		return nil
 	}
+	return n.status()
+}
 
-	hard, _, _ := n.peer.Storage.InitialState()
-	now.Commit = hard.Commit
-	if applied := n.peer.Storage.AppliedIndex(); applied > now.Commit {
-		now.Commit = applied
-	}
+// status describes the node, with the log that is in the raft engine, up to any gap.
+func (n *node) status() *status {
+	now := status{Term: n.peer.Raft.Term, Role: role(n.peer.Raft), OnDisk: true}
+	now.Commit, now.Applied = n.commit(), n.peer.Storage.AppliedIndex()
 
 	stored := n.logRange()
 	now.Snapshot = stored.truncated
 	for index := stored.truncated + 1; index <= stored.last; index++ {
-		now.Log = append(now.Log, n.disk.terms[index])
+		term, exists := n.disk.terms[index]
+		if !exists {
+			break
+		}
+		now.Log = append(now.Log, term)
 	}
 
 	n.shown = now
 	return &now
+}
+
+// commit returns the highest index that PeerStorage knows to be committed.
+func (n *node) commit() uint64 {
+	hard, _, _ := n.peer.Storage.InitialState()
+	if applied := n.peer.Storage.AppliedIndex(); applied > hard.Commit {
+		return applied
+	}
+	return hard.Commit
 }
 
 // logRange returns the entries that PeerStorage believes it has.

@@ -31,21 +31,42 @@ type session struct {
 	Result string
 }
 
-// spell returns the key that stands for a write.
-func spell(r request) []byte {
-	return append([]byte(requestPrefix), encode(r)...)
+// write is what a key spells out.
+type write struct {
+	request
+	// The leader's next index when it got the request, so that every node knows the entry of a key.
+	Index uint64 `json:"index"`
+}
+
+func (w write) key() []byte {
+	return append([]byte(requestPrefix), encode(w)...)
+}
+
+// sentValue returns the value of the Put, which no other has, or nil for a Delete.
+func (w write) sentValue() []byte {
+	if w.Op == "delete" {
+		return nil
+	}
+	return []byte(fmt.Sprint("Value of request ", w.ID))
+}
+
+func (w write) isExecuted(kv *badger.DB) bool {
+	return w.Number <= loadSession(kv, w.Client).Number
+}
+
+// parseWrite returns the write that a key of the engine stands for, if any.
+func parseWrite(key []byte) (w write, isWrite bool) {
+	prefix := dataKey(requestPrefix)
+	isWrite = bytes.HasPrefix(key, prefix) && json.Unmarshal(key[len(prefix):], &w) == nil
+	return w, isWrite
 }
 
 // execute returns the changes to make in place of one that the solution writes to the kv engine.
 func execute(kv *badger.DB, change badger.Entry) []badger.Entry {
-	prefix := dataKey(requestPrefix)
-	if !bytes.HasPrefix(change.Key, prefix) {
+	r, isWrite := parseWrite(change.Key)
+	if !isWrite {
 		return []badger.Entry{change}
-	}
-
-	var r request
-	must(json.Unmarshal(change.Key[len(prefix):], &r))
-	if r.Number <= loadSession(kv, r.Client).Number {
+	} else if r.isExecuted(kv) {
 		return nil
 	}
 

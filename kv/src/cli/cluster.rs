@@ -1,4 +1,7 @@
 //! `raftkv cluster` runs all stores of a cluster in one process.
+//!
+//! At a stop, leadership is only handed over if stores in other processes can keep the cluster
+//! running.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};

@@ -1,5 +1,9 @@
 //! Files with holes. Tools that copy a directory may leave out the zeros of its files, or let the
 //! copy share their blocks. Such a file has its old length, but overwriting it needs space.
+//!
+//! A store therefore allocates that space early: at its start for the file `store`, the reserve and
+//! the spare files, and later for each segment that it reuses. A spare file or an old segment that
+//! doesn't fit is deleted.
 
 use std::fs::File;
 use std::io;

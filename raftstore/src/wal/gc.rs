@@ -8,6 +8,10 @@
 //!
 //! An idle group thus can't prevent segments from being deleted, and the segments in use are
 //! proportional to the live data. See [`Wal::collect`] for the exact bound, and for spare files.
+//!
+//! Writes wait while a segment is retired, so a store spreads out that work unless its disk is
+//! almost full. Extra spare files are deleted on such a disk, or when the state shrinks. At a
+//! quota, all spare files but one are deleted.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

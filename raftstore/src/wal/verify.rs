@@ -12,6 +12,9 @@
 //! ```
 //!
 //! The states take less than 1 % of a large record's size, and are freed with its segment.
+//!
+//! Checked entries aren't copied, so damage goes unnoticed if another program overwrites the
+//! segment just after the check.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

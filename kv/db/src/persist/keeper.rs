@@ -17,6 +17,9 @@
 //! snapshot. We keep the file until a checkpoint includes its data. See [`raftstore::snapshot`].
 //!
 //! **Fallback.** If there's enough space, the last two checkpoints are kept, see [`recovery`].
+//!
+//! **Quotas.** At a quota, the older checkpoint is deleted, provided that this process has written
+//! the newer one. A failed checkpoint is retried within 256 ticks, or 13 s by default.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,4 +1,7 @@
 //! `SCAN` and `KEYS`.
+//!
+//! `KEYS` reads each region at one point in time. In a transaction that also writes, it locks all
+//! regions that could have keys with the pattern's prefix.
 
 use bytes::Bytes;
 use kv_db::internal::Meaning;

@@ -26,7 +26,8 @@ const END: &[u8] = b"\xffx";
 const TOKEN_BYTES: usize = 8;
 const HEAD_BYTES: usize = TOKEN_BYTES + 8;
 
-/// A row has this much of its key, to follow it in a split.
+/// A row has this much of its key, to follow it in a split. If a longer key shares these bytes
+/// with the split key, its row may stay behind, which aborts the transaction.
 const KEY_BYTES_KEPT: usize = 64;
 
 fn row_key(key: &[u8]) -> [u8; 6] {

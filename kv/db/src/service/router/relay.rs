@@ -4,6 +4,8 @@
 //! outdated. So it sends each request as a whole, as [`Body::TimedRelay`]. The other
 //! store executes that as if it came from a client of its own. Scripts travel the same way.
 //! Without a request, the other store answers once its directory is up to date.
+//!
+//! A slow store doesn't relay if reaching a healthy store would take even longer.
 
 use std::sync::Arc;
 use std::time::Duration;

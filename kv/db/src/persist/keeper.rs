@@ -267,6 +267,8 @@ impl Keeper {
 
     /// Abandons a checkpoint that holds far too much memory. This doesn't block, so unlike
     /// [`Keeper::maintain`], it can be called wherever entries are applied.
+    ///
+    /// That happens at 6 % over the memory limit. At 3 %, `maintain` waits for the checkpoint.
     pub(crate) fn shed_memory(&self, engine: &MemEngine) {
         // At some point, one has to complete, or the log would fill the disk.
         let can_wait = self.schedule.unsaved_bytes() / 2 < self.memory_max;

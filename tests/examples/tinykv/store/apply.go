@@ -8,6 +8,7 @@ import (
 	"reflect"
 
 	"github.com/pingcap-incubator/tinykv/_raftcheck/badger"
+	"github.com/pingcap-incubator/tinykv/kv/util/engine_util"
 )
 
 const (
@@ -20,7 +21,7 @@ const (
 type applied struct {
 	// The AppliedIndex that was saved before this call, or the index of its snapshot.
 	settled uint64
-	// The highest index of a write.
+	// The highest index of a write, or that of the snapshot.
 	latest uint64
 	// The last batch that had any writes.
 	batch []write
@@ -31,7 +32,7 @@ func (a *applied) checkBatch(kv *badger.DB, batch []badger.Entry) {
 	var writes []write
 	for _, change := range batch {
 		if w, isWrite := parseWrite(change.Key); isWrite {
-			checkValue(w, change.Value)
+			checkChange(w, change)
 			writes = append(writes, w)
 		}
 	}
@@ -61,9 +62,11 @@ func failAsOlder(w write, applied uint64) {
 		"must begin after the last applied entry: after Config.Applied at a restart, and after a snapshot's index.", w.Index, applied)
 }
 
-func checkValue(w write, stored []byte) {
+func checkChange(w write, change badger.Entry) {
 	const advice = "Look at what proposeRaftCommand puts into an entry, and at how HandleRaftReady applies that."
-	switch {
+	switch stored := change.Value; {
+	case !bytes.HasPrefix(change.Key, engine_util.KeyWithCF(w.family(), nil)):
+		writeIsStored.failAt(w.Index, "The write at index %d has the Cf %q, but goes to another column family.\n"+advice, w.Index, w.family())
 	case bytes.Equal(stored, w.sentValue()):
 	case w.Op == "delete":
 		writeIsStored.failAt(w.Index, "The Delete at index %d stores %.40q instead of deleting its key.\n"+advice, w.Index, stored)
@@ -76,8 +79,9 @@ func checkValue(w write, stored []byte) {
 // reads and empty entries.
 func (a *applied) checkSaved(saved uint64) {
 	if saved < a.latest {
-		appliedIndexIsSaved.failAt(a.latest, "It has written entry %d to the kv engine, but the AppliedIndex there is %d, so a restart would apply it again.\n"+
-			"Look at HandleRaftReady, which must update the RaftApplyState, and then put it into the batch with the data.", a.latest, saved)
+		appliedIndexIsSaved.failAt(a.latest, "The kv engine has the data up to entry %d, but its AppliedIndex is %d, so a restart would apply entries again.\n"+
+			"Look at HandleRaftReady, which must update the RaftApplyState, and then put it into the batch with the data.\n"+
+			"In 2C, ApplySnapshot must do so too.", a.latest, saved)
 	}
 	a.settled = saved
 }

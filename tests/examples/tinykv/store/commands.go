@@ -65,9 +65,9 @@ func (n *node) translate(r request, index uint64) *cmd.Request {
 	w := write{request: r, Index: index}
 	switch {
 	case r.Op == "delete":
-		return &cmd.Request{CmdType: cmd.CmdType_Delete, Delete: &cmd.DeleteRequest{Cf: cf, Key: w.key()}}
+		return &cmd.Request{CmdType: cmd.CmdType_Delete, Delete: &cmd.DeleteRequest{Cf: w.family(), Key: w.key()}}
 	case r.Op != "get":
-		return &cmd.Request{CmdType: cmd.CmdType_Put, Put: &cmd.PutRequest{Cf: cf, Key: w.key(), Value: w.sentValue()}}
+		return &cmd.Request{CmdType: cmd.CmdType_Put, Put: &cmd.PutRequest{Cf: w.family(), Key: w.key(), Value: w.sentValue()}}
 	// The course doesn't say what the Get of a missing key returns.
 	case r.ID%2 == 0 && n.disk.engines.Kv.Latest(dataKey(r.Key)) != nil:
 		return &cmd.Request{CmdType: cmd.CmdType_Get, Get: &cmd.GetRequest{Cf: cf, Key: []byte(r.Key)}}

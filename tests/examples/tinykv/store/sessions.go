@@ -17,6 +17,9 @@ import (
 
 const cf = engine_util.CfDefault
 
+// The writes take turns among TinyKV's column families, although their effects all go to cf.
+var families = []string{cf, "lock", "write"}
+
 // The suite's own keys begin with neither of the first two.
 const (
 	requestPrefix = "!"
@@ -42,6 +45,10 @@ func (w write) key() []byte {
 	return append([]byte(requestPrefix), encode(w)...)
 }
 
+func (w write) family() string {
+	return families[w.ID%uint64(len(families))]
+}
+
 // sentValue returns the value of the Put, which no other has, or nil for a Delete.
 func (w write) sentValue() []byte {
 	if w.Op == "delete" {
@@ -56,9 +63,13 @@ func (w write) isExecuted(kv *badger.DB) bool {
 
 // parseWrite returns the write that a key of the engine stands for, if any.
 func parseWrite(key []byte) (w write, isWrite bool) {
-	prefix := dataKey(requestPrefix)
-	isWrite = bytes.HasPrefix(key, prefix) && json.Unmarshal(key[len(prefix):], &w) == nil
-	return w, isWrite
+	for _, family := range families {
+		prefix := engine_util.KeyWithCF(family, []byte(requestPrefix))
+		if bytes.HasPrefix(key, prefix) && json.Unmarshal(key[len(prefix):], &w) == nil {
+			return w, true
+		}
+	}
+	return w, false
 }
 
 // execute returns the changes to make in place of one that the solution writes to the kv engine.

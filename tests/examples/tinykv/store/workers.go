@@ -117,7 +117,7 @@ func (w *workers) install(task runner.RegionTaskApply) {
 
 	// TinyKV can't recover from half an installation, so the power doesn't fail during one.
 	w.disk.joinWrites()
-	w.disk.applied = applied{settled: task.SnapMeta.Index}
+	w.disk.applied = applied{settled: task.SnapMeta.Index, latest: task.SnapMeta.Index}
 	w.hasInstalled = true
 	w.delayed = append(w.delayed, &task)
 	w.runRegionTasks()

@@ -119,8 +119,8 @@ impl<S: State> Image<S> {
         let state = if applied > 0 && applied >= last.index {
             Arc::clone(state)
         } else {
-            let mut saved =
-                BufReader::with_capacity(PIECE_BYTES, FilePart { file: &*file, at, end });
+            let part = FilePart { file: &*file, at, end };
+            let mut saved = Filling(BufReader::with_capacity(PIECE_BYTES, part));
             let restored = guard("load", || state.load_at(last.index, &mut saved));
             Arc::new(restored.map_err(io::Error::other)??)
         };
@@ -215,10 +215,16 @@ struct Summed<W> {
 }
 
 impl<W: Write> Write for Summed<W> {
+    /// Takes everything. Otherwise, a `save` that ignores the count would work in its tests, and
+    /// cut a large state short under a valid checksum.
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let written = self.inner.write(bytes)?;
-        self.sum.update(&bytes[..written]);
-        Ok(written)
+        self.inner.write_all(bytes)?;
+        self.sum.update(bytes);
+        Ok(bytes.len())
+    }
+
+    fn write_vectored(&mut self, slices: &[io::IoSlice<'_>]) -> io::Result<usize> {
+        slices.iter().map(|slice| self.write(slice)).sum()
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -262,6 +268,22 @@ impl Write for Pieces<'_> {
     }
 }
 
+/// A reader that only comes up short at the end, for a `load` that ignores the count.
+struct Filling<R>(R);
+
+impl<R: Read> Read for Filling<R> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        let mut filled = 0;
+        while filled < out.len() {
+            match self.0.read(&mut out[filled..])? {
+                0 => break,
+                count => filled += count,
+            }
+        }
+        Ok(filled)
+    }
+}
+
 struct FilePart<'a> {
     file: &'a dyn File,
     at: u64,
@@ -274,5 +296,45 @@ impl Read for FilePart<'_> {
         self.file.read_at(self.at, &mut out[..len])?;
         self.at += len as u64;
         Ok(len)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::SimDisk;
+    use crate::region::StoreId;
+
+    /// Relies on each call to transfer all of its bytes.
+    #[derive(Clone, Default)]
+    struct Careless;
+
+    impl State for Careless {
+        type Answer = ();
+
+        fn apply(&mut self, _: &[u8]) {}
+
+        fn save(&self, out: &mut dyn Write) -> io::Result<()> {
+            assert_eq!(out.write_vectored(&[io::IoSlice::new(b"a"); 2])?, 2);
+            assert_eq!(out.write(&vec![7; 2 * PIECE_BYTES])?, 2 * PIECE_BYTES);
+            Ok(())
+        }
+
+        fn load(saved: &mut dyn Read) -> io::Result<Careless> {
+            assert_eq!(saved.read(&mut [0; 2])?, 2);
+            assert_eq!(saved.read(&mut vec![0; 3 * PIECE_BYTES])?, 2 * PIECE_BYTES);
+            Ok(Careless)
+        }
+    }
+
+    #[test]
+    fn a_state_sees_no_short_write_or_read() {
+        let (region, state) = (Arc::new(Region::first(&[StoreId(1)])), Arc::new(Careless));
+        let image = Image { view: StateView { last: LogId::new(1, 1), region, state }, version: 0 };
+        image.view.send(0, &mut |_| Ok(())).expect("it is sent");
+
+        let disk = SimDisk::new(1).mount();
+        assert!(image.save(&*disk, &|_| ()).is_ok());
+        Image::open(&*disk, &image.view.state, 0).expect("it loads");
     }
 }

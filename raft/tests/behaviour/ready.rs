@@ -324,20 +324,23 @@ fn a_late_report_on_replaced_entries_is_ignored() {
     assert_eq!(node.storage.last(), LogId::new(1, 2));
 }
 
-/// Part of a write is replaced without a change of term. Once the write is reported, the remaining
-/// entries should count as persisted.
+/// An entry is replaced without a change of term. The report of an earlier write still counts. That
+/// of the write with the replaced entry doesn't, and the next report makes up for it.
 #[test]
 fn a_report_counts_for_the_remaining_entries() {
     let mut node = server(1, &[1, 2, 3]).log(&[1]).term(3).start();
     node.hold_writes = true;
-    node.ask(append(2, 1, 3, (1, 1), &[1, 1], 0));
+    node.ask(append(2, 1, 3, (1, 1), &[1], 0));
+    node.ask(append(2, 1, 3, (1, 2), &[1, 1], 0));
     // This leader replaces entries that it doesn't have itself.
-    node.ask(append(2, 1, 3, (1, 2), &[3], 0));
-    assert_eq!(node.terms(), [1, 1, 3]);
-    let _ = node.persist();
-    assert!(node.raw.status().stable <= 2, "3@1 is no longer in the log");
-    node.persist_all();
-    assert_eq!(node.raw.status().stable, 3);
+    node.ask(append(2, 1, 3, (1, 3), &[3], 0));
+    assert_eq!(node.terms(), [1, 1, 1, 3]);
+    assert_eq!(node.raw.status().stable, 1);
+
+    for stable in [2, 2, 4] {
+        let _ = node.persist();
+        assert_eq!(node.raw.status().stable, stable);
+    }
 }
 
 /// raft-rs: test_raw_node_entries_after_snapshot, test_async_ready_multiple_snapshot. A write can

@@ -743,12 +743,16 @@ mod tests {
 
     #[test]
     fn each_seed_has_its_own_plan() {
-        let text = |seed| format!("{:?}", ChaosPlan::draw(seed));
-        assert_eq!(text(7), text(7));
-        let mut plans: Vec<_> = (0..100).map(text).collect();
+        // The seed itself would make any two plans differ.
+        let text = |seed| {
+            let ChaosPlan { options, faults, .. } = ChaosPlan::draw(seed);
+            [format!("{:?}", SimOptions { seed: 0, ..options }), format!("{:?}", faults.rough)]
+        };
+        assert_eq!(format!("{:?}", ChaosPlan::draw(7)), format!("{:?}", ChaosPlan::draw(7)));
+        let mut plans: Vec<_> = (0..100).flat_map(text).collect();
         plans.sort_unstable();
         plans.dedup();
-        assert_eq!(plans.len(), 100);
+        assert_eq!(plans.len(), 200);
     }
 
     #[test]

@@ -486,7 +486,7 @@ const STEPS_MAX: u64 = 300_000;
 impl ChaosRun {
     /// Checks a cluster that has settled.
     pub(super) fn judge(&mut self) -> Result<(), String> {
-        self.cluster.must_agree();
+        self.cluster.must_agree_in_first_region();
         // There may still be delayed requests in flight.
         let late = self.cluster.now() + ms(2000);
         while self.check_account().is_err() && self.cluster.now() < late {

@@ -10,7 +10,8 @@
 //! | [`Drop`], [`Delay`], [`Duplicate`] | affect messages that are selected by [`Which`] |
 //! | a closure | drops a message if it returns false |
 //!
-//! [`Delay`] uses random delays, so it also changes the order of messages.
+//! [`Delay`] uses random delays, so it also changes the order of messages. The
+//! [manual](crate#filters) says what each filter does to snapshots and to forwarded requests.
 //!
 //! ```
 //! use harness::cluster::Cluster;
@@ -40,6 +41,9 @@ use crate::time::{Time, draw};
 #[doc(hidden)]
 pub use crate::compat::filter::*;
 
+/// An endless delay, to which the time of a run can still be added.
+const LATE_MAX: Time = 15 << 60;
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Passage {
     pub lost: bool,
@@ -56,8 +60,17 @@ impl Passage {
 
     /// Combines the effects of two filters.
     pub fn then(self, other: Passage) -> Passage {
-        let (lost, late) = (self.lost || other.lost, self.late + other.late);
-        Passage { lost, late, again: self.again.max(other.again) }
+        let late = self.late.saturating_add(other.late).min(LATE_MAX);
+        let again = self.again.max(other.again).map(|after| after.min(LATE_MAX - late));
+        Passage { lost: self.lost || other.lost, late, again }
+    }
+
+    /// Asks all filters, and combines their answers.
+    pub(crate) fn through(
+        filters: &[Arc<dyn MessageFilter>],
+        ask: impl Fn(&dyn MessageFilter) -> Passage,
+    ) -> Passage {
+        filters.iter().map(|filter| ask(&**filter)).fold(Passage::default(), Passage::then)
     }
 }
 
@@ -75,6 +88,25 @@ pub trait MessageFilter: Send + Sync {
     /// forwarded requests.
     fn disconnects(&self, _from: StoreId, _to: StoreId) -> bool {
         false
+    }
+
+    /// Returns what happens to a packet that is no message of Raft, such as a forwarded request or
+    /// its reply. [`Passage::again`] is ignored, since a transport never repeats those.
+    fn packet_passage(&self, from: StoreId, to: StoreId) -> Passage {
+        Passage::lost_if(self.disconnects(from, to))
+    }
+
+    /// Returns whether [`MessageFilter::packet_passage`] may return a delay.
+    #[doc(hidden)]
+    fn delays_packets(&self) -> bool {
+        false
+    }
+
+    /// Returns whether a further piece of a snapshot is lost. Its delay and its copy were decided
+    /// at the start, so a filter that drops nothing must not count the piece.
+    #[doc(hidden)]
+    fn drops_piece(&self, from: StoreId, to: StoreId, snapshot: &PeerMessage) -> bool {
+        self.passage(from, to, snapshot).lost
     }
 
     /// Says what the filter does, for the report of a failed test.
@@ -143,11 +175,37 @@ impl MessageFilter for Partition {
     }
 }
 
+/// Cuts a store off from all others, including those that join later.
+pub(crate) struct Isolation {
+    pub(crate) store: StoreId,
+    /// The other stores so far, for the report.
+    pub(crate) others: Vec<StoreId>,
+}
+
+impl MessageFilter for Isolation {
+    fn passage(&self, from: StoreId, to: StoreId, _: &PeerMessage) -> Passage {
+        self.packet_passage(from, to)
+    }
+
+    fn disconnects(&self, from: StoreId, to: StoreId) -> bool {
+        (from == self.store) != (to == self.store)
+    }
+
+    fn describe(&self) -> String {
+        format!("store {} is cut off from {}", self.store, name_stores(&self.others))
+    }
+
+    fn named_stores(&self) -> Vec<StoreId> {
+        vec![self.store]
+    }
+}
+
 /// Drops messages at random.
 #[doc(alias = "DropFilter")]
 pub struct Lossy {
     percent: u8,
     rng: Mutex<fastrand::Rng>,
+    packet_rng: Mutex<fastrand::Rng>,
 }
 
 impl Lossy {
@@ -155,13 +213,17 @@ impl Lossy {
     #[track_caller]
     pub fn new(percent: u8, seed: u64) -> Lossy {
         assert!(percent <= 100, "{percent} is more than 100 percent");
-        Lossy { percent, rng: Mutex::new(fastrand::Rng::with_seed(seed)) }
+        Lossy { percent, rng: generator(seed), packet_rng: generator(!seed) }
     }
 }
 
 impl MessageFilter for Lossy {
     fn passage(&self, _: StoreId, _: StoreId, _: &PeerMessage) -> Passage {
         Passage::lost_if(self.rng.lock().u8(..100) < self.percent)
+    }
+
+    fn packet_passage(&self, _: StoreId, _: StoreId) -> Passage {
+        Passage::lost_if(self.packet_rng.lock().u8(..100) < self.percent)
     }
 
     fn describe(&self) -> String {
@@ -176,6 +238,10 @@ pub struct Drop(pub Which);
 impl MessageFilter for Drop {
     fn passage(&self, from: StoreId, to: StoreId, message: &PeerMessage) -> Passage {
         Passage::lost_if(self.0.picks(from, to, message))
+    }
+
+    fn packet_passage(&self, from: StoreId, to: StoreId) -> Passage {
+        Passage::lost_if(self.0.picks_packet(from, to))
     }
 
     fn describe(&self) -> String {
@@ -197,6 +263,7 @@ pub struct Delay {
     which: Which,
     by: Range<Time>,
     rng: Mutex<fastrand::Rng>,
+    packet_rng: Mutex<fastrand::Rng>,
 }
 
 impl Delay {
@@ -204,7 +271,7 @@ impl Delay {
     #[track_caller]
     pub fn new(which: Which, by: Range<Time>, seed: u64) -> Delay {
         assert!(by.start <= by.end, "the range of delays {by:?} is reversed");
-        Delay { which, by, rng: Mutex::new(fastrand::Rng::with_seed(seed)) }
+        Delay { which, by, rng: generator(seed), packet_rng: generator(!seed) }
     }
 }
 
@@ -213,6 +280,20 @@ impl MessageFilter for Delay {
         let picked = self.which.picks(from, to, message);
         let late = if picked { draw(&mut self.rng.lock(), &self.by) } else { 0 };
         Passage { late, ..Passage::default() }
+    }
+
+    fn packet_passage(&self, from: StoreId, to: StoreId) -> Passage {
+        let picked = self.which.picks_packet(from, to);
+        let late = if picked { draw(&mut self.packet_rng.lock(), &self.by) } else { 0 };
+        Passage { late, ..Passage::default() }
+    }
+
+    fn delays_packets(&self) -> bool {
+        self.which.covers_packets()
+    }
+
+    fn drops_piece(&self, _: StoreId, _: StoreId, _: &PeerMessage) -> bool {
+        false
     }
 
     fn describe(&self) -> String {
@@ -228,7 +309,7 @@ impl MessageFilter for Delay {
     }
 }
 
-/// Delivers the selected messages twice.
+/// Delivers the selected messages of Raft twice. A forwarded request never arrives twice.
 #[derive(Debug)]
 pub struct Duplicate {
     which: Which,
@@ -241,7 +322,7 @@ impl Duplicate {
     #[track_caller]
     pub fn new(which: Which, after: Range<Time>, seed: u64) -> Duplicate {
         assert!(after.start <= after.end, "the range of delays {after:?} is reversed");
-        Duplicate { which, after, rng: Mutex::new(fastrand::Rng::with_seed(seed)) }
+        Duplicate { which, after, rng: generator(seed) }
     }
 }
 
@@ -250,6 +331,10 @@ impl MessageFilter for Duplicate {
         let picked = self.which.picks(from, to, message);
         let again = picked.then(|| draw(&mut self.rng.lock(), &self.after));
         Passage { again, ..Passage::default() }
+    }
+
+    fn drops_piece(&self, _: StoreId, _: StoreId, _: &PeerMessage) -> bool {
+        false
     }
 
     fn describe(&self) -> String {
@@ -271,6 +356,10 @@ impl fmt::Debug for dyn MessageFilter {
     }
 }
 
+fn generator(seed: u64) -> Mutex<fastrand::Rng> {
+    Mutex::new(fastrand::Rng::with_seed(seed))
+}
+
 pub(crate) fn name(body: &Body) -> &'static str {
     match body {
         Body::RequestVote { .. } => "RequestVote",
@@ -290,7 +379,10 @@ pub(crate) fn name(body: &Body) -> &'static str {
 
 type MessageCondition = Arc<dyn Fn(&PeerMessage) -> bool + Send + Sync>;
 
-/// Selects messages by kind, sender, receiver and so on (all of them by default).
+/// Selects messages by kind, sender, receiver and so on (all of them by default). Without a kind,
+/// a region or a condition, it also selects forwarded requests and their replies.
+///
+/// It has at most one sender, receiver, region and count, and panics if it is given another.
 pub struct Which {
     kind: Option<MessageKind>,
     from: Option<StoreId>,
@@ -311,40 +403,63 @@ impl Which {
     }
 
     /// Only messages from `store`.
+    #[track_caller]
     pub fn from(self, store: StoreId) -> Which {
-        Which { from: Some(store), ..self }
+        Which { from: Some(only("from", self.from, store)), ..self }
     }
 
     /// Only messages to `store`.
+    #[track_caller]
     pub fn to(self, store: StoreId) -> Which {
-        Which { to: Some(store), ..self }
+        Which { to: Some(only("to", self.to, store)), ..self }
     }
 
+    #[track_caller]
     pub fn region(self, region: RegionId) -> Which {
-        Which { region: Some(region), ..self }
+        Which { region: Some(only("region", self.region, region)), ..self }
     }
 
-    /// Only messages that meet this condition.
+    /// Only messages that meet this condition, and all earlier ones.
     pub fn when(self, condition: impl Fn(&PeerMessage) -> bool + Send + Sync + 'static) -> Which {
-        Which { condition: Some(Arc::new(condition)), ..self }
+        let earlier = self.condition;
+        let both =
+            move |it: &PeerMessage| earlier.as_ref().is_none_or(|met| met(it)) && condition(it);
+        Which { condition: Some(Arc::new(both)), ..self }
     }
 
     /// Only the next `count` messages.
+    #[track_caller]
     pub fn times(self, count: u64) -> Which {
-        Which { left: AtomicU64::new(count), ..self }
+        let earlier = Some(self.left.into_inner()).filter(|left| *left != u64::MAX);
+        Which { left: AtomicU64::new(only("times", earlier, count)), ..self }
     }
 
     /// Returns true if the message is selected, and counts it.
     pub fn picks(&self, from: StoreId, to: StoreId, message: &PeerMessage) -> bool {
-        let is = |wanted: Option<StoreId>, store| wanted.is_none_or(|wanted| wanted == store);
-        let is_meant = is(self.from, from)
-            && is(self.to, to)
+        self.covers_link(from, to)
             && self.kind.is_none_or(|kind| kind == MessageKind::of(&message.message.body))
             && self.region.is_none_or(|region| region == message.region)
-            && self.condition.as_ref().is_none_or(|condition| condition(message));
+            && self.condition.as_ref().is_none_or(|condition| condition(message))
+            && self.take_one()
+    }
+
+    /// Like [`Which::picks`], for a packet that is no message of Raft.
+    pub(crate) fn picks_packet(&self, from: StoreId, to: StoreId) -> bool {
+        self.covers_link(from, to) && self.covers_packets() && self.take_one()
+    }
+
+    fn covers_link(&self, from: StoreId, to: StoreId) -> bool {
+        self.from.is_none_or(|it| it == from) && self.to.is_none_or(|it| it == to)
+    }
+
+    fn covers_packets(&self) -> bool {
+        self.kind.is_none() && self.region.is_none() && self.condition.is_none()
+    }
+
+    fn take_one(&self) -> bool {
         // Without a limit, there's nothing to count.
         let take = |left: u64| left.checked_sub(u64::from(left != u64::MAX));
-        is_meant && self.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
+        self.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
     }
 
     fn stores(&self) -> Vec<StoreId> {
@@ -365,6 +480,15 @@ impl Which {
         ];
         parts.into_iter().flatten().collect::<Vec<_>>().join(" ")
     }
+}
+
+/// Sets a selector. A second value would silently replace the first.
+#[track_caller]
+fn only<T: PartialEq + fmt::Display>(selector: &str, old: Option<T>, new: T) -> T {
+    if let Some(old) = old.filter(|old| *old != new) {
+        panic!("`{selector}` is given both {old} and {new}. Add a filter for each");
+    }
+    new
 }
 
 /// Returns a text like "store 1" or "stores 1, 2 and 3".
@@ -470,5 +594,8 @@ mod tests {
         let term = |term| Which::all().when(move |m| m.message.term == term);
         assert!(term(1).picks(A, B, &beat));
         assert!(!term(2).picks(A, B, &beat));
+        assert!(term(1).when(|_| true).picks(A, B, &beat));
+        assert!(!term(2).when(|_| true).picks(A, B, &beat));
+        assert!(!term(1).when(|_| false).picks(A, B, &beat));
     }
 }

@@ -66,8 +66,8 @@ impl Error for TrialFailure {}
 /// stores are killed or lose power, disks fail or hang, and connections are cut. We also keep the
 /// log very short, so that there are snapshots.
 ///
-/// A seed passes if the states never diverge, no read is stale, every future resolves,
-/// and the answers are proven linearizable. Otherwise, this returns a
+/// A seed passes if the states never diverge, each save loads as the same state, no read is stale,
+/// every future resolves, and the answers are proven linearizable. Otherwise, this returns a
 /// [report](crate#when-a-test-fails) on the first seed that fails.
 ///
 /// To find a state that reads the clock, the first seed's commands are applied again after a real
@@ -90,6 +90,7 @@ where
         let stores = StateStores::<S>::new(Scenario::<S>::options(3, seed), TIMEOUT);
         let stores = stores.map_err(|why| TrialFailure(format!("seed {seed}: {why}")))?;
         let mut run = TrialRun { stores, rng: Rng::with_seed(seed) };
+        run.stores.loads_saves = true;
 
         let answers = match run.run(&draw, &mut report) {
             Ok(()) => run.stores.check_history(),
@@ -288,6 +289,10 @@ mod tests {
         type Answer = u64;
 
         fn apply(&mut self, _: &[u8]) -> u64 {
+            unreachable!("a store calls `apply_at`")
+        }
+
+        fn apply_at(&mut self, _: u64, _: &[u8]) -> u64 {
             fastrand::u64(..)
         }
 

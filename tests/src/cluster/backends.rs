@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kv_db::engine::MemReader;
 use kv_db::service::KvService;
 use kv_db::{Cf, KvCallback, RegionSnapshot, Request};
 use raft::Index;
@@ -44,6 +45,7 @@ impl StopMode {
 /// and on threads. Implement it to wrap one of those, e.g. to observe requests or to falsify
 /// answers. It is no way to test another system, because its methods use raftkv's own logs, disks
 /// and statuses. For that, see [the other tools](crate#which-tool).
+#[doc(alias = "NodeSimulator")]
 pub trait ClusterBackend {
     fn stores(&self) -> Vec<StoreId>;
 
@@ -77,7 +79,7 @@ pub trait ClusterBackend {
         self.stores().into_iter().for_each(|store| self.stop(store, how));
     }
 
-    /// Starts a store, and returns whether it's running.
+    /// Starts a store if it is down, and returns whether it's running.
     fn start(&mut self, store: StoreId) -> bool;
 
     /// Returns the initial record for a new store, see [`raftstore::identity::Claim::invite`].
@@ -100,6 +102,12 @@ pub trait ClusterBackend {
 
     /// Reads a value directly from a store, so it may be outdated.
     fn peek(&self, store: StoreId, cf: Cf, key: &[u8]) -> Option<Bytes>;
+
+    /// Returns the data with which a store has ended, if the backend keeps it.
+    #[doc(hidden)]
+    fn last_data(&self, _store: StoreId) -> Option<MemReader> {
+        None
+    }
 
     /// Returns the last applied index, and a hash of all data in the region.
     fn state(&self, store: StoreId, region: RegionId) -> Option<(Index, u64)>;

@@ -7,7 +7,7 @@ use kv_db::service::{KvService, RegionInfo};
 use kv_db::{Answer, Cf, Error, KvCallback, Op, OpResult, Request, Response};
 use raftstore::{Region, RegionId, StoreChange, StoreId, VERSION};
 
-use super::{Cluster, ClusterBackend};
+use super::{Cluster, ClusterBackend, Named};
 use crate::filter::name_stores;
 use crate::sim::ms;
 
@@ -40,11 +40,11 @@ impl Snap {
 
 /// # Finding and reading regions
 impl Cluster {
-    /// Selects the region for all further calls.
+    /// Selects the region for all further calls. After a split, the first region undoes that.
     #[track_caller]
     pub fn turn_to(&mut self, region: RegionId) {
-        assert!(self.may_have_region(region), "there is no region {region}");
-        self.region = region;
+        assert!(!self.lacks_region(region), "there is no region {region}");
+        (self.region, self.is_region_chosen) = (region, true);
     }
 
     /// Returns the store that leads a region. If several believe so, the one with the highest term.
@@ -60,12 +60,14 @@ impl Cluster {
         self.wait_for("a store that knows the regions", Cluster::known_regions)
     }
 
-    fn known_regions(&mut self) -> Option<Vec<Region>> {
+    pub(super) fn known_regions(&mut self) -> Option<Vec<Region>> {
         let mut all: Vec<Region> = match self.back.has_split() {
             true => self.directory().iter().filter_map(|it| self.newest(it.region.id)).collect(),
             false => (1..).map(RegionId).map_while(|id| self.newest(id)).collect(),
         };
         all.sort_by(|a, b| a.start_key.cmp(&b.start_key));
+        // These have appeared, even if they are merged before the end of the test.
+        self.expected.retain(|(named, _)| all.iter().all(|it| *named != Named::Region(it.id)));
 
         // The directory lags behind a split or a merge for a moment.
         let is_whole = all.windows(2).all(|two| two[0].end_key == two[1].start_key);
@@ -122,7 +124,7 @@ impl Cluster {
     }
 
     /// Returns a region as of the last entry that any running store has applied.
-    fn newest(&self, id: RegionId) -> Option<Region> {
+    pub(super) fn newest(&self, id: RegionId) -> Option<Region> {
         let statuses = self.stores().into_iter().filter_map(|store| self.back.status(store, id));
         let statuses =
             statuses.filter(|status| status.region.id == id && status.region.epoch.version > 0);
@@ -183,35 +185,6 @@ impl Cluster {
         pairs
     }
 
-    /// Waits until the running peers of each region have applied the same entries, and compares
-    /// their data.
-    #[track_caller]
-    pub fn must_agree_in_all_regions(&mut self) {
-        let regions =
-            self.wait_for("the peers of each region to apply the same entries", |cluster| {
-                let regions = cluster.known_regions()?;
-                regions
-                    .iter()
-                    .map(|it| Some((it.id, cluster.hashes(it)?)))
-                    .collect::<Option<Vec<_>>>()
-            });
-        for (id, hashes) in regions {
-            let are_equal = hashes.windows(2).all(|two| two[0].1 == two[1].1);
-            assert!(are_equal, "the states of region {id} differ: {hashes:x?}");
-        }
-    }
-
-    /// Returns the hash of each running peer, if all have applied the leader's whole log.
-    fn hashes(&self, region: &Region) -> Option<Vec<(StoreId, u64)>> {
-        let last = self.back.status(self.leader_of(region.id)?, region.id)?.last;
-        let hash = |store| {
-            let (applied, hash) = self.back.state(store, region.id)?;
-            (applied == last).then_some((store, hash))
-        };
-        let stores = region.peers.iter().map(|peer| peer.store);
-        stores.filter(|it| region.has_member_on(*it) && self.is_running(*it)).map(hash).collect()
-    }
-
     /// Returns the region to which an operation must go.
     #[track_caller]
     pub(super) fn region_for(&mut self, op: &Op) -> RegionId {
@@ -242,7 +215,8 @@ impl Cluster {
         let key: Bytes = key.into();
         let (what, start) = (format!("a split at {key:?}"), key.clone());
         self.must_command(&what, move |service, callback| service.split(start.clone(), callback));
-        self.get_region(key)
+        // On threads, the statuses may be older than the answer.
+        self.wait_for(&what, |it| it.known_regions()?.into_iter().find(|it| it.start_key == key))
     }
 
     /// Merges a region into its left neighbor.
@@ -251,7 +225,10 @@ impl Cluster {
         let start = self.region_by_id(region).start_key;
         let answer = self.command(move |service, callback| service.merge(region, callback));
         // A repeated attempt finds no such region.
-        assert!(self.get_region(&start).id != region, "merging region {region} gives {answer:?}");
+        let within = if answer.is_ok() { self.patience.must } else { self.patience.request };
+        let merged =
+            self.wait_at_most(within, |it| (it.get_region(&start).id != region).then_some(()));
+        assert!(merged.is_some(), "merging region {region} gives {answer:?}");
     }
 
     /// Lets regions split above this size, like TinyKV's `RegionMaxSize`. Each key counts as 64
@@ -281,7 +258,7 @@ impl Cluster {
     /// Gives a command to one store after another, until it succeeds or is rejected.
     #[track_caller]
     fn command(&mut self, call: impl Fn(&KvService, KvCallback) + Clone + 'static) -> Answer {
-        let deadline = self.now() + self.patience.must;
+        let deadline = self.now().saturating_add(self.patience.must);
         loop {
             // A new cluster rejects these commands until it has heard each store's version.
             let first = self.back.status(self.hint, RegionId::FIRST);
@@ -342,7 +319,7 @@ impl Cluster {
 
         if region == RegionId::FIRST {
             self.must_change(&StoreChange::Replicas(before.replicas.min(left as u64)));
-            self.must_change(&StoreChange::Leave(store));
+            self.must_leave(store);
         } else {
             self.must_place(&before, |stores| stores.retain(|other| *other != store));
         }
@@ -364,7 +341,7 @@ impl Cluster {
             if self.wait_at_most(ms(300), leads).is_some() && answer.is_ok() {
                 return;
             }
-            if self.now() >= since + self.patience.must {
+            if self.now() >= since.saturating_add(self.patience.must) {
                 let why = answer.err().map(|why| format!(". {why}")).unwrap_or_default();
                 self.give_up(&format!("store {to} to lead region {region}"), since, &why);
             }
@@ -411,8 +388,9 @@ impl Cluster {
     }
 
     #[track_caller]
-    fn must_change(&mut self, change: &StoreChange) {
-        let response = self.request(Op::ChangeStores { change: change.encode().into() });
+    pub(super) fn must_change(&mut self, change: &StoreChange) {
+        let op = Op::ChangeStores { change: change.encode().into() };
+        let response = self.request_in(RegionId::FIRST, op.into());
         assert!(
             !matches!(response.results[..], [OpResult::Failed(_)]),
             "{change:?} gives {response:?}"

@@ -8,7 +8,7 @@ use raftstore::{RegionId, StoreId};
 
 use super::report::Failure;
 use super::{Cluster, ClusterBackend, Scenario, StopMode, TestedState};
-use crate::filter::{MessageFilter, Partition, name_stores};
+use crate::filter::{Isolation, MessageFilter, Partition, name_stores};
 use crate::time::{Time, ms};
 
 /// Timeouts for tests.
@@ -51,14 +51,15 @@ impl {
         self.back.stop(store, StopMode::Kill);
     }
 
-    /// Cuts a store's power, so unsynced data may be lost. On real files, this is only a kill.
+    /// Cuts a store's power, so unsynced data may be lost, even if it was killed before. On real
+    /// files, this is only a kill.
     #[track_caller]
     pub fn crash_server(&mut self, store: StoreId) {
         self.check_store(store);
         self.back.stop(store, StopMode::PowerLoss);
     }
 
-    /// Starts a stopped store from its disk.
+    /// Starts a store from its disk, unless it is running.
     #[doc(alias = "StartServer")]
     #[track_caller]
     pub fn start_server(&mut self, store: StoreId) {
@@ -69,7 +70,8 @@ impl {
         assert!(started || !self.stores().contains(&store), "store {store} does not start");
     }
 
-    /// Cuts the connections between two groups of stores, in addition to earlier faults.
+    /// Cuts the connections between two groups of stores, in addition to earlier faults. A store
+    /// that is in neither group, e.g. because it joins later, reaches both.
     ///
     /// No store may be in both groups. One may only be empty if the other has all stores, as can
     /// happen when a test divides them at random.
@@ -88,11 +90,11 @@ impl {
         );
     }
 
-    /// Cuts `store` off from all others.
+    /// Cuts `store` off from all others, including those that join later.
     #[track_caller]
     pub fn isolate(&mut self, store: StoreId) {
         let others: Vec<StoreId> = self.stores().into_iter().filter(|&id| id != store).collect();
-        self.partition(&[store], &others);
+        self.add_filter(Isolation { store, others });
     }
 
     /// Adds a [filter](crate::filter) for the messages between stores.
@@ -103,7 +105,8 @@ impl {
         self.back.add_filter(Arc::new(filter));
     }
 
-    /// Removes all partitions and other filters. Stores that are down stay down.
+    /// Removes all partitions and other filters. Stores that are down stay down, and delayed
+    /// messages keep their delay.
     #[doc(alias = "ClearFilters")]
     pub fn heal(&mut self) {
         self.back.clear_filters();
@@ -126,18 +129,19 @@ impl {
         self.back.status(store, self.region())
     }
 
-    /// Waits until a majority agrees on a leader. Right after a partition, that is still the old
-    /// one, so use [`Self::wait_leader_among`] to wait for its successor.
+    /// Waits until a majority of the voters agrees on a leader. Right after a partition, that is
+    /// still the old one, so use [`Self::wait_leader_among`] to wait for its successor.
     #[track_caller]
     pub fn wait_leader(&mut self) -> StoreId {
-        self.wait_for("a leader", |cluster| {
-            let leader = cluster.latest_leader(cluster.region())?;
-            let term = cluster.status(leader)?.term;
-            let stores = cluster.stores();
-            let statuses = stores.iter().filter_map(|&id| cluster.status(id));
-            let follow = statuses.filter(|s| s.term == term && s.leader == Some(leader)).count();
-            (follow * 2 > stores.len()).then_some(leader)
-        })
+        self.wait_for("a leader", |cluster| cluster.agreed_leader(cluster.region()))
+    }
+
+    fn agreed_leader(&self, region: RegionId) -> Option<StoreId> {
+        let leader = self.latest_leader(region)?;
+        let led = self.back.status(leader, region)?;
+        let statuses = led.region.voters().filter_map(|id| self.back.status(id, region));
+        let follow = statuses.filter(|s| s.term == led.term && s.leader == Some(leader)).count();
+        (follow * 2 > led.region.voters().count()).then_some(leader)
     }
 
     /// Waits until one of these stores is the leader.
@@ -170,22 +174,31 @@ impl {
         });
     }
 
-    /// Waits until a store has applied everything that is committed now. In a cluster that has
-    /// split, that covers only the selected region.
+    /// Waits until a store has applied everything that is committed now. That covers all of its
+    /// regions, unless the test has selected one.
     #[track_caller]
     pub fn barrier_on(&mut self, store: StoreId) {
         self.check_store(store);
-        let leader = self.wait_leader();
+        for region in self.wait_for("a store that knows the regions", |it| it.regions_on(store)) {
+            // Meanwhile, the region may merge or move away.
+            let is_gone = |it: &mut Self| it.regions_on(store).is_some_and(|all| !all.contains(&region));
+            let leader = self.wait_for(&format!("a leader of region {region}"), |it| {
+                let leader = it.agreed_leader(region);
+                (leader.is_some() || is_gone(it)).then_some(leader)
+            });
+            let Some(leader) = leader else { continue };
 
-        // A new leader only knows what is committed once an entry of its own is.
-        let last = self.status(leader).map_or(0, |status| status.last);
-        let knows = |cluster: &mut Self| cluster.status(leader).filter(|it| it.commit >= last);
-        self.wait_at_most(self.patience.request, knows);
+            // A new leader only knows what is committed once an entry of its own is.
+            let last = self.back.status(leader, region).map_or(0, |status| status.last);
+            let knows = |it: &mut Self| it.back.status(leader, region).filter(|s| s.commit >= last);
+            self.wait_at_most(self.patience.request, knows);
 
-        let commit = self.commit_index(leader);
-        self.wait_for(&format!("store {store} to apply entry {commit}"), |cluster| {
-            cluster.status(store).filter(|status| status.applied >= commit).map(drop)
-        });
+            let commit = self.commit_index(leader, region);
+            self.wait_for(&format!("store {store} to apply entry {commit} of region {region}"), |it| {
+                let has_it = it.back.status(store, region).is_some_and(|s| s.applied >= commit);
+                (has_it || is_gone(it)).then_some(())
+            });
+        }
     }
 
     /// Of the stores that believe they lead, returns the one with the highest term.
@@ -278,8 +291,15 @@ impl {
     /// Fails the test after a wait that began at `since`. `why` is empty or starts with a stop.
     #[track_caller]
     pub(super) fn give_up(&mut self, awaited: &str, since: Time, why: &str) -> ! {
+        self.give_up_in(self.region(), awaited, since, why)
+    }
+
+    /// Like [`Self::give_up`], with the peers of this region in the report.
+    #[track_caller]
+    pub(super) fn give_up_in(&mut self, region: RegionId, awaited: &str, since: Time, why: &str) -> ! {
         let what = format!("waiting for {awaited}: not within {} ms{why}", self.patience.must / 1000);
-        self.fail(Failure { what: &what, waited_since: Some(since) })
+        self.is_explained = true;
+        panic!("{}", self.back.explain(Failure { what: &what, waited_since: Some(since) }, region))
     }
 
     #[track_caller]

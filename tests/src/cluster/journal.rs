@@ -188,14 +188,28 @@ struct Tape {
     played: usize,
 }
 
-impl MessageFilter for Taped {
-    fn passage(&self, from: StoreId, to: StoreId, message: &PeerMessage) -> Passage {
+impl Taped {
+    fn play(&self, decide: impl FnOnce() -> Passage) -> Passage {
         let mut tape = self.tape.lock();
         if tape.played == tape.passages.len() {
-            tape.passages.push(self.filter.passage(from, to, message));
+            tape.passages.push(decide());
         }
         tape.played += 1;
         tape.passages[tape.played - 1]
+    }
+}
+
+impl MessageFilter for Taped {
+    fn passage(&self, from: StoreId, to: StoreId, message: &PeerMessage) -> Passage {
+        self.play(|| self.filter.passage(from, to, message))
+    }
+
+    fn packet_passage(&self, from: StoreId, to: StoreId) -> Passage {
+        self.play(|| self.filter.packet_passage(from, to))
+    }
+
+    fn drops_piece(&self, from: StoreId, to: StoreId, snapshot: &PeerMessage) -> bool {
+        self.play(|| Passage::lost_if(self.filter.drops_piece(from, to, snapshot))).lost
     }
 
     fn disconnects(&self, from: StoreId, to: StoreId) -> bool {

@@ -1,9 +1,8 @@
 //! Writes and reads keys, and looks at the data of single stores.
 
 use bytes::Bytes;
+use kv_db::engine::Read as _;
 use kv_db::{Cf, Op, OpResult};
-use raft::RoleKind;
-use raftstore::store::RegionStatus;
 use raftstore::{RegionId, StoreId};
 
 use super::{Cluster, ClusterBackend};
@@ -137,9 +136,8 @@ impl Cluster {
         }
     }
 
-    /// The key must not exist on this store. After a delete, call [`Cluster::barrier_on`] first,
-    /// since the store may not have applied it yet. After a split, [select](Cluster::turn_to) the key's
-    /// region for that.
+    /// The key must not exist on this store. After a delete or a restart, call
+    /// [`Cluster::barrier_on`] first, since the store may not have applied its log yet.
     #[doc(alias = "MustGetNone")]
     #[track_caller]
     pub fn must_get_none_on(&mut self, store: StoreId, key: &str) {
@@ -151,41 +149,22 @@ impl Cluster {
     #[track_caller]
     pub fn must_get_cf_none_on(&mut self, store: StoreId, cf: Cf, key: &str) {
         self.check_store(store);
-        let is_down = self.stores().contains(&store) && !self.is_running(store);
+        let note = if self.is_running(store) { "" } else { ", which has left but keeps its data" };
+        let found = self.peek(store, cf, key.as_bytes());
+        assert_eq!(found, None, "the value of {key} on store {store}{note}");
+    }
+
+    /// Reads a value directly from a store, so it may be outdated. The store must not be down. One
+    /// that has left the cluster keeps the data with which it has ended, as its directory does.
+    #[track_caller]
+    pub fn peek(&self, store: StoreId, cf: Cf, key: &[u8]) -> Option<Bytes> {
+        if self.is_running(store) {
+            return self.back.peek(store, cf, key);
+        }
+
+        let is_down = self.stores().contains(&store);
         assert!(!is_down, "store {store} is down, so its data can't be checked");
-
-        let found = self.back.peek(store, cf, key.as_bytes());
-        assert_eq!(found, None, "the value of {key} on store {store}");
-    }
-
-    /// Waits until no log exceeds twice this limit.
-    #[track_caller]
-    pub fn logs_are_bounded(&mut self, limit: u64) {
-        self.wait_for("all logs to be compacted", |cluster| {
-            let statuses = cluster.stores().into_iter().filter_map(|id| cluster.status(id));
-            let longest = statuses.map(|status| status.applied - status.compacted).max()?;
-            (longest <= 2 * limit).then_some(())
-        });
-    }
-
-    /// Waits until all stores have applied the same entries, and compares their data.
-    #[track_caller]
-    pub fn must_agree(&mut self) {
-        let states = self.wait_for("all running stores to apply the same entries", |cluster| {
-            let stores = cluster.stores();
-            let statuses: Vec<_> = stores.iter().filter_map(|&id| cluster.status(id)).collect();
-            let first = statuses.first()?;
-            let is_level = |s: &RegionStatus| s.last == first.last && s.applied == first.last;
-            let one_leads = statuses.iter().filter(|s| s.role == RoleKind::Leader).count() == 1;
-            if !one_leads || !statuses.iter().all(is_level) {
-                return None;
-            }
-            // Each status is as of the last tick, so some stores may have applied more since.
-            let running = stores.into_iter().filter(|&id| cluster.back.is_running(id));
-            let states = running.map(|id| Some((id, cluster.back.state(id, cluster.region)?)));
-            let states: Vec<_> = states.collect::<Option<_>>()?;
-            states.windows(2).all(|two| two[0].1.0 == two[1].1.0).then_some(states)
-        });
-        assert!(states.windows(2).all(|two| two[0].1 == two[1].1), "states differ: {states:x?}");
+        let Some(data) = self.back.last_data(store) else { panic!("there is no store {store}") };
+        data.snapshot().get(cf, key).map(|value| Bytes::copy_from_slice(&value))
     }
 }

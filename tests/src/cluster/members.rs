@@ -66,7 +66,8 @@ impl Joining {
 
 /// # Joining and leaving
 impl Cluster {
-    /// Adds a store, and waits until it has started.
+    /// Adds a store, and waits until it has started. It downloads the first region as a client
+    /// would, so no filter applies to that.
     #[track_caller]
     pub fn must_join(&mut self, replaces: Option<StoreId>) -> StoreId {
         if let Some(store) = replaces {
@@ -78,13 +79,15 @@ impl Cluster {
         self.wait_for("a store to join", |cluster| joining.go_on(cluster.back.as_mut()))
     }
 
-    /// Removes a store, and waits until it has stopped.
+    /// Removes a store, and waits until it has stopped. One that is down only learns of this at
+    /// its next start, and is among the [`stores`](ClusterBackend::stores) until then.
     #[track_caller]
     pub fn must_leave(&mut self, store: StoreId) {
         self.check_store(store);
-        self.request(Op::ChangeStores { change: StoreChange::Leave(store).encode().into() });
+        self.must_change(&StoreChange::Leave(store));
         self.wait_for(&format!("store {store} to leave"), |cluster| {
-            (!cluster.stores().contains(&store)).then_some(())
+            let has_left = cluster.newest(RegionId::FIRST)?.has_left(store);
+            (has_left && !cluster.is_running(store)).then_some(())
         });
     }
 

@@ -30,6 +30,7 @@
 //! A cluster records all requests and answers. When it is dropped, it panics unless they are
 //! linearizable, see [`Cluster::check_history`].
 
+mod agreement;
 mod backends;
 mod by_region;
 mod control;
@@ -84,7 +85,8 @@ const ROUTE_TIMEOUT: Time = ms(500);
 /// |---|---|
 /// | [starting](#starting) | [`sim`](Self::sim), [`threads`](Self::threads) |
 /// | [keys](#keys) | [`must_put`](Self::must_put), [`must_get`](Self::must_get), [`must_delete`](Self::must_delete), [`scan`](Self::scan) |
-/// | [the data of single stores](#the-data-of-single-stores) | [`must_get_on`](Self::must_get_on), [`must_agree`](Self::must_agree) |
+/// | [the data of single stores](#the-data-of-single-stores) | [`must_get_on`](Self::must_get_on), [`peek`](Self::peek) |
+/// | [comparing stores](#comparing-stores) | [`must_agree`](Self::must_agree), [`logs_are_bounded`](Self::logs_are_bounded) |
 /// | [faults](#faults) | [`partition`](Self::partition), [`add_filter`](Self::add_filter), [`heal`](Self::heal), [`crash_server`](Self::crash_server) |
 /// | [stores and leaders](#stores-and-leaders) | [`wait_leader`](Self::wait_leader), [`others`](Self::others), [`status`](Self::status) |
 /// | [time](#time) | [`run_for`](Self::run_for), [`wait_for`](Self::wait_for) |
@@ -96,12 +98,15 @@ const ROUTE_TIMEOUT: Time = ms(500);
 /// | [history](#history) | [`check_history`](Self::check_history) |
 ///
 /// Methods refer to the first region, unless [`Cluster::turn_to`] selects another one, or they take
-/// a single key. Those of [`ClusterBackend`] are available as well, such as
+/// a single key. [Comparisons of stores](#comparing-stores) cover all regions unless one is selected.
+/// The methods of [`ClusterBackend`] are available as well, such as
 /// [`stores`](ClusterBackend::stores) and [`now`](ClusterBackend::now).
 #[doc(alias = "Shutdown")]
 pub struct Cluster {
     back: Box<Recorded>,
     region: RegionId,
+    /// The test has called [`Cluster::turn_to`].
+    is_region_chosen: bool,
     patience: Patience,
     sender: Sender<(Ticket, Answer)>,
     answers: Receiver<(Ticket, Answer)>,
@@ -166,6 +171,7 @@ impl Cluster {
             hint: back.stores().first().copied().unwrap_or(StoreId(1)),
             back: Box::new(Recorded::new(back)),
             region: RegionId::FIRST,
+            is_region_chosen: false,
             patience: Patience::default(),
             sender,
             answers,
@@ -190,9 +196,9 @@ impl Cluster {
     }
 
     /// On threads, a status is as of the last tick, and may lack writes that were acknowledged since.
-    fn commit_index(&self, leader: StoreId) -> Index {
-        let applied = self.back.state(leader, self.region).map_or(0, |(applied, _)| applied);
-        self.status(leader).map_or(0, |status| status.commit).max(applied)
+    fn commit_index(&self, leader: StoreId, region: RegionId) -> Index {
+        let applied = self.back.state(leader, region).map_or(0, |(applied, _)| applied);
+        self.back.status(leader, region).map_or(0, |status| status.commit).max(applied)
     }
 
     /// Fails the test if a filter names what doesn't exist. The next store to join, and any region,
@@ -206,7 +212,7 @@ impl Cluster {
                 false => self.check_store(store),
             }
         }
-        if let Some(region) = filter.named_region().filter(|id| !self.may_have_region(*id)) {
+        if let Some(region) = filter.named_region().filter(|id| self.newest(*id).is_none()) {
             self.expected.push((Named::Region(region), Location::caller()));
         }
     }
@@ -217,7 +223,7 @@ impl Cluster {
                 Named::Store(id) if !self.back.known_stores().contains(&id) => {
                     format!("store {id}")
                 }
-                Named::Region(id) if !self.may_have_region(id) => format!("region {id}"),
+                Named::Region(id) if self.lacks_region(id) => format!("region {id}"),
                 _ => continue,
             };
             return Err(format!("there is no {missing}, which {at} names"));
@@ -225,16 +231,25 @@ impl Cluster {
         Ok(())
     }
 
-    fn may_have_region(&self, region: RegionId) -> bool {
+    /// Returns true if there is certainly no such region.
+    fn lacks_region(&mut self, region: RegionId) -> bool {
         // A store that is down, or has only just started, may have any region.
         let lacks_it = |store: StoreId| {
             self.back.status(store, RegionId::FIRST).is_some()
                 && self.back.status(store, region).is_none()
         };
-        !self.stores().into_iter().all(lacks_it)
+        if self.stores().into_iter().all(lacks_it) {
+            return true;
+        }
+
+        // But a leader of the first region knows them all.
+        self.newest(region).is_none()
+            && self.leader_of(RegionId::FIRST).is_some()
+            && self.known_regions().is_some_and(|all| all.iter().all(|it| it.id != region))
     }
 }
 
+#[derive(PartialEq, Eq)]
 enum Named {
     Store(StoreId),
     Region(RegionId),
@@ -285,7 +300,10 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         self.end(|cluster| {
             cluster.check_expected()?;
-            if cluster.back.is_judged() { cluster.check_history() } else { Ok(()) }
+            if cluster.back.is_judged() {
+                cluster.check_history()?;
+            }
+            cluster.back.check_stores()
         });
     }
 }

@@ -1,10 +1,12 @@
 //! Notes all that a test does to a backend: the requests for its history, and every input for its
 //! journal.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kv_db::engine::MemReader;
 use kv_db::service::KvService;
 use kv_db::{Cf, KvCallback, RegionSnapshot, Request};
 use raft::Index;
@@ -32,6 +34,12 @@ pub(super) struct Recorded {
     journal: Option<Journal<SimCluster>>,
     /// Includes the stores that have left.
     known: BTreeSet<StoreId>,
+    /// A store knew of a split when one was stopped. Those that are left may not.
+    had_split: bool,
+    /// A filter may delay forwarded requests.
+    pub(super) delays_packets: bool,
+    /// The test has been told of a failure of the stores.
+    is_failure_seen: Cell<bool>,
 }
 
 impl Recorded {
@@ -48,7 +56,16 @@ impl Recorded {
         let may_be_bypassed = is_used || has_run == Some(true);
         let history = is_known.then(AttemptHistory::default);
         let known = back.stores().into_iter().collect();
-        Recorded { back, history, may_be_bypassed, journal: None, known }
+        Recorded {
+            back,
+            history,
+            may_be_bypassed,
+            journal: None,
+            known,
+            had_split: false,
+            delays_packets: false,
+            is_failure_seen: Cell::new(false),
+        }
     }
 
     pub(super) fn keep_journal(&mut self) {
@@ -67,7 +84,20 @@ impl Recorded {
 
     pub(super) fn check(&mut self) -> Result<(), String> {
         let history = self.history.clone().ok_or("the history is not recorded")?;
-        history.check(self.has_split(), self.may_be_bypassed, |region| self.executed(region))
+        let has_split = self.had_split || self.has_split();
+        history.check(has_split, self.may_be_bypassed, |region| self.executed(region))
+    }
+
+    /// Fails if a store has failed, and the test hasn't noticed. Call this last.
+    pub(super) fn check_stores(&mut self) -> Result<(), String> {
+        if !self.is_simulated() {
+            // A store on threads may be about to fail, and only its end tells.
+            self.back.stop_all(StopMode::Kill);
+        } else if self.may_be_bypassed {
+            // The test may have asked the simulation itself.
+            return Ok(());
+        }
+        self.back.failure().filter(|_| !self.is_failure_seen.get()).map_or(Ok(()), Err)
     }
 
     pub(super) fn executed(&mut self, region: RegionId) -> Option<Vec<Request>> {
@@ -185,16 +215,19 @@ impl ClusterBackend for Recorded {
 
     fn stop(&mut self, store: StoreId, how: StopMode) {
         assert!(self.known_stores().contains(&store), "there is no store {store} to stop");
+        self.had_split |= self.has_split();
         self.back.stop(store, how);
         self.remember(move |sim| sim.stop(store, how));
     }
 
     fn stop_all(&mut self, how: StopMode) {
+        self.had_split |= self.has_split();
         self.back.stop_all(how);
         self.remember(move |sim| sim.stop_all(how));
     }
 
     fn start(&mut self, store: StoreId) -> bool {
+        assert!(self.known_stores().contains(&store), "there is no store {store} to start");
         let is_running = self.back.start(store);
         self.remember(move |sim| _ = sim.start(store));
         is_running
@@ -214,6 +247,7 @@ impl ClusterBackend for Recorded {
     }
 
     fn add_filter(&mut self, filter: Arc<dyn MessageFilter>) {
+        self.delays_packets |= filter.delays_packets();
         match self.journal {
             Some(_) => self.act(journal::add_filter(filter)),
             None => {
@@ -226,6 +260,7 @@ impl ClusterBackend for Recorded {
     }
 
     fn clear_filters(&mut self) {
+        self.delays_packets = false;
         match self.journal {
             Some(_) => self.act(journal::clear_filters),
             None => {
@@ -233,6 +268,10 @@ impl ClusterBackend for Recorded {
                 self.back.sim_mut().inspect(|sim| journal::record_no_filters(sim.world()));
             }
         }
+    }
+
+    fn failure(&self) -> Option<String> {
+        self.back.failure().inspect(|_| self.is_failure_seen.set(true))
     }
 
     forward!(fn stores(&self) -> Vec<StoreId>);
@@ -246,7 +285,7 @@ impl ClusterBackend for Recorded {
     forward!(fn disk(&self, store: StoreId) -> Result<Arc<dyn Disk>, String>);
     forward!(fn peek(&self, store: StoreId, cf: Cf, key: &[u8]) -> Option<Bytes>);
     forward!(fn state(&self, store: StoreId, region: RegionId) -> Option<(Index, u64)>);
-    forward!(fn failure(&self) -> Option<String>);
+    forward!(fn last_data(&self, store: StoreId) -> Option<MemReader>);
     forward!(fn obstacles(&self) -> Vec<String>);
     forward!(fn describe(&self) -> String);
 }

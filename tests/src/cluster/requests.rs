@@ -5,7 +5,7 @@ use std::time::Duration;
 use crossbeam::channel::Receiver;
 use kv_db::client::ClientLink;
 use kv_db::{Answer, Error, KvCallback, Op, Request, Response};
-use raftstore::{Refusal, StoreId, Unknown};
+use raftstore::{Refusal, RegionId, StoreId, Unknown};
 
 use super::recording::describe_request;
 use super::{Cluster, ClusterBackend, ROUTE_TIMEOUT};
@@ -95,7 +95,7 @@ impl Cluster {
     #[doc(alias = "CallCommandOnLeader")]
     #[track_caller]
     pub fn call_command_on_leader(&mut self, request: Request) -> Answer {
-        let deadline = self.now() + self.patience.must;
+        let deadline = self.now().saturating_add(self.patience.must);
         loop {
             let answer = self.call_command(self.hint, request.clone());
             match &answer {
@@ -131,14 +131,12 @@ impl Cluster {
         let request = request.into();
         let since = self.now();
         loop {
-            // Giving up before the store does would let this attempt overtake a later request.
-            let within = self.patience.request.max(2 * ROUTE_TIMEOUT);
-            let why = match self.route_within(self.hint, request.clone(), within) {
+            let why = match self.attempt(request.clone()) {
                 Ok(response) => return response,
                 Err(why) => why,
             };
 
-            if self.now() >= since + self.patience.must {
+            if self.now() >= since.saturating_add(self.patience.must) {
                 let why = format!(". It is not answered: {why}");
                 if let Some(key) = request.ops.first().and_then(Op::key) {
                     self.select_region_of(key);
@@ -147,6 +145,30 @@ impl Cluster {
             }
             self.look_elsewhere(&why);
         }
+    }
+
+    /// Makes one attempt, which must not take effect after a later request of the test.
+    #[track_caller]
+    fn attempt(&mut self, request: Request) -> Answer {
+        // So we don't give up before the store does.
+        let within = self.patience.request.max(2 * ROUTE_TIMEOUT);
+
+        // Nor may a write be forwarded, if a filter could delay it beyond that.
+        let may_linger = self.back.delays_packets && !request.is_read_only();
+        let Some(region) = may_linger.then(|| self.only_region_of(&request)).flatten() else {
+            return self.route_within(self.hint, request, within);
+        };
+        let (callback, answer) = KvCallback::pair();
+        let leader = self.leader_of(region).unwrap_or(self.hint);
+        self.back.submit(leader, region, request, callback);
+        self.answer_within(&answer, within)
+    }
+
+    /// Returns the region that can execute a request without a router, if there is one.
+    fn only_region_of(&mut self, request: &Request) -> Option<RegionId> {
+        let keys: Vec<_> = request.ops.iter().map(Op::key).collect::<Option<_>>()?;
+        let regions = self.known_regions().filter(|_| request.session.is_none())?;
+        regions.iter().find(|it| keys.iter().all(|key| it.contains(key))).map(|it| it.id)
     }
 
     /// Returns a client that executes each request exactly once.

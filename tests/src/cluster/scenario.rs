@@ -96,7 +96,11 @@ impl<S: TestedState> Scenario<S> {
         RegionId::FIRST
     }
 
-    pub(super) fn commit_index(&self, leader: StoreId) -> Index {
+    pub(super) fn regions_on(&self, _: StoreId) -> Option<Vec<RegionId>> {
+        Some(vec![RegionId::FIRST])
+    }
+
+    pub(super) fn commit_index(&self, leader: StoreId, _: RegionId) -> Index {
         self.status(leader).map_or(0, |status| status.commit)
     }
 

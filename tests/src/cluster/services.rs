@@ -45,6 +45,8 @@ pub(super) fn memory_used(data: &MemReader, replicas: usize) -> u64 {
 pub(super) struct KvServices {
     pub(super) profiles: Mutex<BTreeMap<StoreId, StoreProfile>>,
     running: Mutex<BTreeMap<StoreId, Weak<KvService>>>,
+    /// The data of each store's latest start.
+    pub(super) data: Mutex<BTreeMap<StoreId, MemReader>>,
     /// For the size of the data. They last across restarts.
     pub(super) memory_limits: Mutex<BTreeMap<StoreId, u64>>,
     /// Hashes of the commands that were acknowledged since the last check.
@@ -80,6 +82,7 @@ impl KvServices {
         seed: u64,
     ) -> Arc<Timed> {
         let store = host.store();
+        self.data.lock().insert(store, machine.reader());
         let host = Arc::new(Judged { host, data: machine.reader(), services: Arc::clone(self) });
 
         let mut options = ServiceOptions::new(machine, seed);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_db::command::StepSummary;
-use kv_db::engine::Read as _;
+use kv_db::engine::{MemReader, Read as _};
 use kv_db::internal::{committed_locks, is_admin, with_founders};
 use kv_db::node::take_over;
 use kv_db::service::KvService;
@@ -442,7 +442,7 @@ impl ClusterBackend for SimCluster {
     }
 
     fn stop(&mut self, store: StoreId, how: StopMode) {
-        self.world.crash(store, how.crash());
+        self.world.crash_host(store, how.crash());
     }
 
     fn start(&mut self, store: StoreId) -> bool {
@@ -505,6 +505,10 @@ impl ClusterBackend for SimCluster {
     fn peek(&self, store: StoreId, cf: Cf, key: &[u8]) -> Option<Bytes> {
         let snapshot = self.world.machine(store)?.reader().snapshot();
         snapshot.get(cf, key).map(|value| Bytes::copy_from_slice(&value))
+    }
+
+    fn last_data(&self, store: StoreId) -> Option<MemReader> {
+        self.services.data.lock().get(&store).cloned()
     }
 
     fn state(&self, store: StoreId, region: RegionId) -> Option<(Index, u64)> {

@@ -4,72 +4,41 @@
 //! drop it. [`ClusterBackend::start`] only uses the files on disk. With real files, the page cache
 //! survives this, so a power failure is only a kill. A simulated disk loses all that wasn't synced.
 
-use std::cell::Cell;
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
-use std::io;
+mod network;
+
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, unbounded};
-use kv_db::engine::Read as _;
+use kv_db::engine::{MemReader, Read as _};
 use kv_db::internal::start_on;
 use kv_db::node::{KvNode, KvStartError, NodeOptions, open_directory, take_over};
 use kv_db::service::KvService;
 use kv_db::{Cf, KvCallback, Query, RegionSnapshot, Request};
-use parking_lot::RwLock;
 use raft::Index;
-use raftstore::codec::message::PeerMessage;
 use raftstore::disk::sim::{Fate, Fault};
 use raftstore::disk::{Disk, SimDisk};
 use raftstore::identity::{ClusterId, Forgotten, IdentityError, StoreFile};
 use raftstore::node::{NodeError, NodeStartError, Proposal};
 use raftstore::start::StartError;
 use raftstore::store::{Counters, RegionStatus};
-use raftstore::transport::Packet;
-use raftstore::transport::local::Network;
 use raftstore::{Callback as _, Epoch, Refusal, RegionId, StoreId, Unknown};
 use tempfile::TempDir;
 
+use self::network::FilteredNetwork;
 use crate::cluster::create_missing;
 use crate::cluster::{ClusterBackend, StopMode};
 use crate::cluster::{LogSight, ROUTE_TIMEOUT, ThreadOptions, needs_stamp, route};
-use crate::filter::{MessageFilter, Partition, Passage};
+use crate::filter::{Isolation, MessageFilter};
 use crate::sim::Time;
 
 /// Short ticks, for fast elections.
 const TICK: Duration = Duration::from_millis(10);
 
 const EPOCH: Epoch = Epoch { version: 1, conf_ver: 1 };
-
-type Filters = Arc<RwLock<Vec<Arc<dyn MessageFilter>>>>;
-
-/// Whether to deliver a message right now. If it's delayed or duplicated, it's
-/// added to `late`.
-fn arrives_now(
-    filters: &[Arc<dyn MessageFilter>],
-    late: &LateMessages,
-    from: StoreId,
-    to: StoreId,
-    message: &PeerMessage,
-) -> bool {
-    let asked = filters.iter().map(|filter| filter.passage(from, to, message));
-    let passage = asked.fold(Passage::default(), Passage::then);
-    if passage.lost {
-        return false;
-    }
-    if passage.late > 0 {
-        late.send(passage.late, from, to, message.clone());
-    }
-    if let Some(after) = passage.again {
-        late.send(passage.late + after, from, to, message.clone());
-    }
-    passage.late == 0
-}
 
 /// A simulated disk, and the power supply of its store.
 struct Drive {
@@ -105,10 +74,8 @@ pub struct ThreadCluster {
     /// All members of the cluster, including stopped ones.
     stores: Vec<StoreId>,
     running: BTreeMap<StoreId, KvNode>,
-    network: Network,
-    filters: Filters,
-    /// Delivers delayed messages.
-    delivery: Option<JoinHandle<()>>,
+    last_data: BTreeMap<StoreId, MemReader>,
+    network: FilteredNetwork,
     began: Instant,
     failure: Option<String>,
 }
@@ -127,31 +94,14 @@ impl ThreadCluster {
         options: ThreadOptions,
         drives: BTreeMap<StoreId, Drive>,
     ) -> Result<ThreadCluster, String> {
-        let network = Network::new();
-        let filters = Filters::default();
-        let asked = Arc::clone(&filters);
-        let (late, delivery) =
-            LateMessages::start(network.clone()).map_err(|error| error.to_string())?;
-        network.add_filter(Arc::new(move |from, to, packet: &mut Packet| {
-            let Packet::Raft(messages) = packet else {
-                return !asked.read().iter().any(|filter| filter.disconnects(from, to));
-            };
-            if is_delivering() {
-                return true;
-            }
-            let filters = asked.read();
-            messages.retain(|m| arrives_now(&filters, &late, from, to, m));
-            !messages.is_empty()
-        }));
         let mut cluster = ThreadCluster {
             dir: TempDir::new().map_err(|error| error.to_string())?,
             drives,
             options,
             stores: (1..=options.stores).map(StoreId).collect(),
             running: BTreeMap::new(),
-            network,
-            filters,
-            delivery: Some(delivery),
+            last_data: BTreeMap::new(),
+            network: FilteredNetwork::start().map_err(|error| error.to_string())?,
             began: Instant::now(),
             failure: None,
         };
@@ -219,32 +169,42 @@ impl ThreadCluster {
     /// Stops stores so that none of them notices the end of another.
     fn stop_together(&mut self, stores: &[StoreId], how: StopMode) {
         let isolate = |&store: &StoreId| -> Arc<dyn MessageFilter> {
-            let other = self.stores.iter().copied().filter(|id| *id != store).collect();
-            Arc::new(Partition { one: vec![store], other })
+            Arc::new(Isolation { store, others: Vec::new() })
         };
-        let earlier_filters = self.filters.read().len();
-        self.filters.write().extend(stores.iter().map(isolate));
+        let earlier_filters = self.network.filters().read().len();
+        self.network.filters().write().extend(stores.iter().map(isolate));
 
         // The cut excuses the errors that follow it, but no earlier ones.
-        for &store in stores {
-            if self.running.get(&store).is_some_and(|it| it.node().is_ended()) {
-                self.end(store);
-            }
-        }
+        self.collect_ended();
 
         let loses_power = |store: &StoreId| how == StopMode::PowerLoss && stores.contains(store);
         self.drives.iter().filter(|(id, _)| loses_power(id)).for_each(|(_, it)| it.cut());
         stores.iter().for_each(|store| self.end(*store));
         self.drives.iter_mut().filter(|(id, _)| loses_power(id)).for_each(|(_, it)| it.reconnect());
-        self.filters.write().truncate(earlier_filters);
+        self.network.filters().write().truncate(earlier_filters);
+    }
+
+    /// Notices the stores that have ended by themselves, because they have left or failed.
+    fn collect_ended(&mut self) {
+        for store in self.stores() {
+            if self.running.get(&store).is_some_and(|it| it.node().is_ended()) {
+                self.end(store);
+            }
+        }
     }
 
     /// Stops a store, and remembers the first error.
     fn end(&mut self, store: StoreId) {
-        let outcome = self.running.remove(&store).map_or(Ok(()), |it| it.stop());
+        let Some(running) = self.running.remove(&store) else { return };
+        let outcome = running.stop();
+        self.last_data.insert(store, running.reader().clone());
+
         let is_powerless = self.drives.get(&store).is_some_and(|it| it.disk.is_powerless());
         match outcome {
-            Ok(()) | Err(NodeError::Forgotten(Forgotten::HasLeft | Forgotten::GivenUp)) => {}
+            Ok(()) => {}
+            Err(NodeError::Forgotten(Forgotten::HasLeft | Forgotten::GivenUp)) => {
+                self.stores.retain(|of| *of != store);
+            }
             Err(why) if is_powerless && !matches!(why, NodeError::Panicked(_)) => {}
             Err(why) => _ = self.failure.get_or_insert(format!("store {store} failed: {why}")),
         }
@@ -261,18 +221,7 @@ impl ClusterBackend for ThreadCluster {
     }
 
     fn advance(&mut self, until: Time) {
-        let has_left = |running: &KvNode| {
-            let left = || {
-                matches!(
-                    running.node().wait(),
-                    Err(NodeError::Forgotten(Forgotten::HasLeft | Forgotten::GivenUp))
-                )
-            };
-            running.node().is_ended() && left()
-        };
-        for (store, _) in self.running.extract_if(.., |_, running| has_left(running)) {
-            self.stores.retain(|of| *of != store);
-        }
+        self.collect_ended();
         // Other threads do all the work, so just wait.
         let left = Duration::from_micros(until.saturating_sub(self.now()));
         std::thread::sleep(left.min(Duration::from_millis(1)));
@@ -334,6 +283,9 @@ impl ClusterBackend for ThreadCluster {
     }
 
     fn start(&mut self, store: StoreId) -> bool {
+        if self.is_running(store) {
+            return true;
+        }
         match self.open(store) {
             Ok(Some(running)) => {
                 self.running.insert(store, running);
@@ -404,6 +356,10 @@ impl ClusterBackend for ThreadCluster {
         snapshot.get(cf, key).map(|value| Bytes::copy_from_slice(&value))
     }
 
+    fn last_data(&self, store: StoreId) -> Option<MemReader> {
+        self.last_data.get(&store).cloned()
+    }
+
     fn state(&self, store: StoreId, region: RegionId) -> Option<(Index, u64)> {
         let state = RegionSnapshot::of(self.running.get(&store)?.reader(), region)?;
         Some((state.applied().index, state.state_hash()))
@@ -414,19 +370,19 @@ impl ClusterBackend for ThreadCluster {
     }
 
     fn add_filter(&mut self, filter: Arc<dyn MessageFilter>) {
-        self.filters.write().push(filter);
+        self.network.filters().write().push(filter);
     }
 
     fn clear_filters(&mut self) {
-        self.filters.write().clear();
+        self.network.filters().write().clear();
     }
 
     fn failure(&self) -> Option<String> {
-        self.failure.clone()
+        self.failure.clone().or_else(|| self.network.failure())
     }
 
     fn obstacles(&self) -> Vec<String> {
-        self.filters.read().iter().map(|filter| filter.describe()).collect()
+        self.network.filters().read().iter().map(|filter| filter.describe()).collect()
     }
 
     fn describe(&self) -> String {
@@ -440,93 +396,6 @@ impl Drop for ThreadCluster {
     fn drop(&mut self) {
         for store in std::mem::take(&mut self.stores) {
             self.end(store);
-        }
-        self.network.clear_filters();
-        if let Some(thread) = self.delivery.take() {
-            // Panics were already logged.
-            let _ = thread.join();
-        }
-    }
-}
-
-thread_local! {
-    static IS_DELIVERING: Cell<bool> = const { Cell::new(false) };
-}
-
-/// True if this is the thread that delivers delayed messages.
-pub(super) fn is_delivering() -> bool {
-    IS_DELIVERING.get()
-}
-
-struct Parcel {
-    due: Instant,
-    number: u64,
-    from: StoreId,
-    to: StoreId,
-    message: PeerMessage,
-}
-
-impl PartialEq for Parcel {
-    fn eq(&self, other: &Parcel) -> bool {
-        (self.due, self.number) == (other.due, other.number)
-    }
-}
-
-impl Eq for Parcel {}
-
-impl PartialOrd for Parcel {
-    fn partial_cmp(&self, other: &Parcel) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Ord for Parcel {
-    fn cmp(&self, other: &Parcel) -> std::cmp::Ordering {
-        (self.due, self.number).cmp(&(other.due, other.number))
-    }
-}
-
-/// Sends messages to the thread that delivers them later.
-#[derive(Clone)]
-pub(super) struct LateMessages(Sender<Parcel>);
-
-impl LateMessages {
-    /// Starts the thread.
-    pub(super) fn start(network: Network) -> io::Result<(LateMessages, JoinHandle<()>)> {
-        let (sender, parcels) = unbounded();
-        let thread = std::thread::Builder::new().name("late".to_owned());
-        let thread = thread.spawn(move || deliver(&network, &parcels))?;
-        Ok((LateMessages(sender), thread))
-    }
-
-    /// Delivers `message` after this time.
-    pub(super) fn send(&self, after: Time, from: StoreId, to: StoreId, message: PeerMessage) {
-        let due = Instant::now() + Duration::from_micros(after);
-        // The thread only stops when the stores do.
-        let _ = self.0.send(Parcel { due, number: 0, from, to, message });
-    }
-}
-
-fn deliver(network: &Network, parcels: &Receiver<Parcel>) {
-    IS_DELIVERING.set(true);
-    let mut waiting: BinaryHeap<Reverse<Parcel>> = BinaryHeap::new();
-    let mut count = 0;
-    loop {
-        let now = Instant::now();
-        while waiting.peek().is_some_and(|parcel| parcel.0.due <= now)
-            && let Some(Reverse(Parcel { from, to, message, .. })) = waiting.pop()
-        {
-            // If the store has stopped, the message is lost.
-            let _ = network.transport(from).send(to, Packet::Raft(vec![message]));
-        }
-        let next = waiting.peek().map(|parcel| parcel.0.due.saturating_duration_since(now));
-        match parcels.recv_timeout(next.unwrap_or(Duration::from_secs(1))) {
-            Ok(parcel) => {
-                count += 1;
-                waiting.push(Reverse(Parcel { number: count, ..parcel }));
-            }
-            Err(RecvTimeoutError::Timeout) => {}
-            Err(RecvTimeoutError::Disconnected) => return,
         }
     }
 }

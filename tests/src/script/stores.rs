@@ -20,15 +20,12 @@ use super::limits::{self, STEP_WORK, Work};
 use super::suite::Fatal;
 use crate::cluster::recording::name_answer;
 use crate::cluster::{ClusterBackend, SimCluster};
-use crate::filter::{Delay, MessageKind, Which};
+use crate::filter::{MessageKind, Which};
 use crate::record::Recorder;
 use crate::sim::{NetOptions, SimOptions, Time, ms};
 
 mod history;
 mod regions;
-
-/// For delayed messages.
-const NEVER: Time = 1 << 60;
 
 /// For `run until=leader`.
 const PATIENCE: Time = ms(10_000);
@@ -453,12 +450,8 @@ fn hold(
     *holds += 1;
     limits::HOLDS.check(*holds)?;
 
-    cluster.world_mut().reroute(|from, to, message, at| match held.picks(from, to, message) {
-        true => vec![at + NEVER],
-        false => vec![at],
-    });
     let what = format!("From now on, {held:?} are held back");
-    cluster.add_filter(Arc::new(Delay::new(held, NEVER..NEVER, 0)));
+    cluster.world_mut().hold(held);
     stores.note_network(&what);
     cluster.world().mark_fault();
     Ok(())
@@ -471,11 +464,10 @@ fn release(
     directive: &Directive,
 ) -> Result<(), Fatal> {
     stores.holds.clear();
-    let now = cluster.now();
     let world = cluster.world_mut();
     world.heal();
     world.set_cuts(&stores.cuts.links());
-    world.reroute(|_, _, _, at| vec![if at >= NEVER { now } else { at }]);
+    world.release_held();
     let is_heal = directive.command == "heal";
     stores.note_network(if is_heal {
         "All links work again"

@@ -135,6 +135,18 @@ impl SimNet {
             || self.filters.iter().any(|filter| filter.disconnects(from, to))
     }
 
+    /// Returns what the filters and cuts do to a message, or to the snapshot that it begins.
+    pub(super) fn passage(&self, from: StoreId, to: StoreId, message: &PeerMessage) -> Passage {
+        let passage = Passage::through(&self.filters, |it| it.passage(from, to, message));
+        passage.then(Passage::lost_if(self.cuts.contains(&(from, to))))
+    }
+
+    /// Returns how long the filters delay any other packet, or `None` if it is lost.
+    pub(super) fn packet_delay(&self, from: StoreId, to: StoreId) -> Option<Time> {
+        let passage = Passage::through(&self.filters, |it| it.packet_passage(from, to));
+        (!passage.lost && !self.is_cut(from, to)).then_some(passage.late)
+    }
+
     /// When `message` arrives: once, twice or not at all.
     pub(super) fn send(
         &mut self,
@@ -144,9 +156,8 @@ impl SimNet {
         message: &PeerMessage,
     ) -> Vec<Time> {
         self.counters.sent += 1;
-        let asked = self.filters.iter().map(|filter| filter.passage(from, to, message));
-        let passage = asked.fold(Passage::default(), Passage::then);
-        if passage.lost || self.cuts.contains(&(from, to)) {
+        let passage = self.passage(from, to, message);
+        if passage.lost {
             self.counters.filtered += 1;
             return Vec::new();
         }
@@ -166,6 +177,17 @@ impl SimNet {
 
     /// When a packet of a service arrives, if at all. Those are never duplicated.
     pub(super) fn send_packet(&mut self, now: Time, from: StoreId, to: StoreId) -> Option<Time> {
+        let late = self.packet_delay(from, to)?;
+        Some(self.send_unfiltered(now, from, to)? + late)
+    }
+
+    /// Like [`SimNet::send_packet`], for the end of a connection. Filters must not count that.
+    pub(super) fn send_unfiltered(
+        &mut self,
+        now: Time,
+        from: StoreId,
+        to: StoreId,
+    ) -> Option<Time> {
         let is_lost = self.is_cut(from, to) || self.rng.u16(..1000) < self.options.loss_permille;
         (!is_lost).then(|| self.arrival(now, from, to))
     }
@@ -177,10 +199,10 @@ impl SimNet {
         &mut self,
         now: Time,
         (from, to): (StoreId, StoreId),
-        message: &PeerMessage,
+        is_lost: bool,
         last: Time,
     ) -> Option<Time> {
-        if !self.is_open(from, to, message) {
+        if is_lost {
             self.counters.broken += 1;
             return None;
         }
@@ -199,10 +221,10 @@ impl SimNet {
             && (fails == 0 || self.rng.u16(..1000) >= fails)
     }
 
-    /// Whether a message can be delivered right now.
-    pub(super) fn is_open(&self, from: StoreId, to: StoreId, message: &PeerMessage) -> bool {
-        !self.cuts.contains(&(from, to))
-            && !self.filters.iter().any(|filter| filter.passage(from, to, message).lost)
+    /// Returns whether a further piece of a snapshot is lost.
+    pub(super) fn drops_piece(&self, from: StoreId, to: StoreId, message: &PeerMessage) -> bool {
+        self.cuts.contains(&(from, to))
+            || self.filters.iter().any(|filter| filter.drops_piece(from, to, message))
     }
 
     /// Sometimes damages a piece of a snapshot.

@@ -1,6 +1,7 @@
 //! The simulated cluster, with its clock and event queue.
 
 pub mod faults;
+mod holds;
 pub mod identity;
 mod obstacles;
 mod ready_loop;
@@ -424,6 +425,14 @@ impl<S: Subject> SimWorld<S> {
             self.end(id, how, what);
             self.mark_fault();
             self.record_answers();
+        }
+    }
+
+    /// Like [`SimWorld::crash`], but a power loss also hits the page cache of a store that is down.
+    pub(crate) fn crash_host(&mut self, id: StoreId, how: Crash) {
+        match how {
+            Crash::Power if !self.is_running(id) => self.hosts[at(id)].crash(how),
+            _ => self.crash(id, how),
         }
     }
 

@@ -3,7 +3,9 @@
 #[macro_use]
 mod basic;
 mod batches;
+mod checks;
 mod damage;
+mod effects;
 mod failures;
 mod half_broken;
 mod handover;

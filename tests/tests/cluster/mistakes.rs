@@ -52,6 +52,10 @@ fn other_mistakes_say_what_is_wrong() {
     fails(|| _ = cluster().others(NEXT)).says(&["there is no store 4"]);
     fails(|| _ = Cluster::sim(0, 1)).says(&["at least one store"]);
     fails(|| _ = Lossy::new(101, 1)).says(&["more than 100 percent"]);
+    fails(|| _ = Which::all().to(ONE).to(TWO)).says(&["`to` is given both 1 and 2"]);
+    fails(|| _ = Which::all().from(ONE).from(TWO)).says(&["`from` is given both"]);
+    fails(|| _ = Which::all().region(RegionId(1)).region(RegionId(2))).says(&["`region` is"]);
+    fails(|| _ = Which::all().times(1).times(2)).says(&["`times` is given both"]);
     let (long, short) = (ms(9), ms(1));
     fails(|| _ = Delay::new(Which::all(), long..short, 1)).says(&["reversed"]);
 }

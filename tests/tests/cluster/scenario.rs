@@ -3,11 +3,15 @@
 use std::io::{self, Read, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use harness::cluster::Patience;
 use harness::filter::{Drop, Lossy, MessageKind, Which};
 use harness::trial::trial;
 use harness::{ReplicaError, Scenario, State, StoreId, ms};
 
 use crate::reports::{Failed, fails, panic_of};
+
+/// A count that `load` refuses.
+const SPOILED: u64 = 1 << 40;
 
 /// Counts its commands. Unless `LOADS`, it forgets the count when it's loaded.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -19,7 +23,7 @@ impl<const LOADS: bool> State for Counter<LOADS> {
     fn apply(&mut self, command: &[u8]) -> u64 {
         static LIES: AtomicU64 = AtomicU64::new(100);
         assert_ne!(command, b"panic", "a bug in `apply`");
-        self.0 += 1;
+        self.0 = if command == b"spoil" { SPOILED } else { self.0 + 1 };
         if command == b"lie" { LIES.fetch_add(1, Ordering::Relaxed) } else { self.0 }
     }
 
@@ -30,6 +34,9 @@ impl<const LOADS: bool> State for Counter<LOADS> {
     fn load(saved: &mut dyn Read) -> io::Result<Self> {
         let mut count = [0; 8];
         saved.read_exact(&mut count)?;
+        if count == SPOILED.to_le_bytes() {
+            return Err(io::Error::other("it is spoiled"));
+        }
         Ok(Counter(if LOADS { u64::from_le_bytes(count) } else { 0 }))
     }
 }
@@ -89,6 +96,9 @@ fn a_scenario_without_a_majority_explains_itself() {
     fails(|| _ = scenario.must_propose("second"))
         .says(&["to propose `second`", "store 2 is down; store 1 is cut off", "seed 8"])
         .shows(&[r#"":"first""#, "is cut off"]);
+    scenario.set_patience(Patience { must: ms(100), ..Patience::default() });
+    fails(|| scenario.must_read(|_| ())).says(&["to read"]);
+    fails(|| scenario.must_agree()).says(&["the same entries"]);
     fails(|| _ = scenario.state_on(StoreId(2))).says(&["store 2 is down"]);
     fails(|| scenario.isolate(StoreId(4))).says(&["there is no store 4"]);
 }
@@ -103,6 +113,17 @@ fn a_state_that_load_forgets_fails_at_the_restart() {
     fails(|| scenario.take().expect("just once").start_server(StoreId(2)))
         .says(&["Store 2 has saved and loaded it", "`save` or `load` has lost something"])
         .shows(&[]);
+}
+
+#[test]
+fn no_fault_excuses_an_error_of_load() {
+    let why = trial::<Counter>(0..1, |_| "spoil".into()).expect_err("no save loads");
+    Failed::of(why.to_string()).says(&["`load` fails on what `save` has written", "it is spoiled"]);
+
+    let mut scenario = Scenario::<Counter>::new(3, 1);
+    (0..30).for_each(|_| _ = scenario.must_propose("spoil"));
+    scenario.stop_server(StoreId(2));
+    fails(move || scenario.start_server(StoreId(2))).says(&["`load` fails: it is spoiled"]);
 }
 
 #[test]

@@ -49,6 +49,8 @@ pub(super) struct Drive {
     pub(super) epoch: u64,
     pub(super) operations: u64,
     pub(super) faults: BTreeMap<u64, Fault>,
+    /// Whether a fault or damage was ever injected.
+    pub(super) has_had_faults: bool,
     pub(super) powerless: bool,
     /// Whether a sync has failed since the last mount.
     pub(super) sync_failed: bool,
@@ -74,6 +76,7 @@ impl Drive {
             epoch: 0,
             operations: 0,
             faults: BTreeMap::new(),
+            has_had_faults: false,
             powerless: false,
             sync_failed: false,
             capacity: None,

@@ -170,6 +170,15 @@ impl SimDisk {
         let mut state = self.state.lock();
         let at = state.operations + n;
         state.faults.insert(at, fault);
+        state.has_had_faults = true;
+    }
+
+    /// Returns whether a test has given the disk a reason to fail.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_fail(&self) -> bool {
+        let state = self.state.lock();
+        state.has_had_faults || state.capacity.is_some()
     }
 
     pub fn heal(&self) {
@@ -240,6 +249,7 @@ impl SimDisk {
     pub fn damage(&self, name: &str, change: impl FnOnce(&mut Vec<u8>)) {
         let mut state = self.state.lock();
         let Some(&inode) = state.names.get(name) else { return };
+        state.has_had_faults = true;
         let inode = state.inode(inode);
         change(&mut inode.cache);
         inode.disk = inode.cache.clone();
@@ -260,6 +270,7 @@ impl SimDisk {
         let mut state = self.state.lock();
         let Some(&inode) = state.names.get(name) else { return };
         state.inode(inode).unreadable.insert(sector);
+        state.has_had_faults = true;
     }
 }
 

@@ -196,7 +196,7 @@ impl LossRun<'_> {
     /// Stops a store, and goes on for a long time without it. Returns that store.
     fn miss_joins(&mut self) -> Result<StoreId, String> {
         let absent = self.survivors()[0];
-        self.run.cluster.stop(absent, StopMode::PowerLoss);
+        self.cut_power(absent);
 
         for _ in 0..self.rng.u8(..=2) {
             self.run.cluster.must_join(None);
@@ -223,8 +223,14 @@ impl LossRun<'_> {
         self.stop(store);
     }
 
+    fn cut_power(&mut self, store: StoreId) {
+        if self.run.cluster.is_running(store) {
+            self.run.cluster.stop(store, StopMode::PowerLoss);
+        }
+    }
+
     fn stop(&mut self, store: StoreId) {
-        self.run.cluster.stop(store, StopMode::PowerLoss);
+        self.cut_power(store);
         self.calm_from = Some(self.run.cluster.now() + GRACE);
         self.served.clear();
     }
@@ -411,7 +417,7 @@ impl LossRun<'_> {
             self.work(ms(300))?;
             self.recover_offline()?;
             self.run.converge()?;
-            self.run.cluster.must_agree();
+            self.run.cluster.must_agree_in_first_region();
             self.run.power_off_and_on()?;
             self.run.converge()?;
         }

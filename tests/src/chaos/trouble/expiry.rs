@@ -51,9 +51,9 @@ impl TroubleRun<'_> {
         self.run_for(FOLLOW)?;
 
         let cluster = &self.run.cluster;
-        if let Some(store) =
-            voters.iter().find(|id| cluster.peek(**id, Cf::Default, &short).is_some())
-        {
+        if let Some(store) = voters.iter().find(|id| {
+            cluster.is_running(**id) && cluster.peek(**id, Cf::Default, &short).is_some()
+        }) {
             return Err(format!("an idle region keeps an expired key: {store:?} of {region:?}"));
         }
         for store in voters {

@@ -30,9 +30,16 @@ impl Debug for StateEvent {
     }
 }
 
-/// For a state that doesn't implement `Hash`, e.g. because it contains a `HashMap`.
-#[derive(Clone, PartialEq)]
-struct Unhashed<S>(S);
+/// For a state that doesn't implement `Hash`, e.g. because it contains a `HashMap`. It comes with
+/// the last index that it was given.
+#[derive(Clone)]
+struct Unhashed<S>(S, u64);
+
+impl<S: PartialEq> PartialEq for Unhashed<S> {
+    fn eq(&self, other: &Self) -> bool {
+        self.0 == other.0
+    }
+}
 
 /// This is fine for floating-point numbers as well: a `NaN` just makes the checker
 /// repeat some work.
@@ -51,23 +58,35 @@ impl<S: Debug> Debug for Unhashed<S> {
 /// A single copy of the state, for checking the answers.
 struct Single<S>(PhantomData<S>);
 
+/// A command with its index in the log, or with 0 if it has none.
+#[derive(Clone, PartialEq, Eq)]
+struct Indexed(StateEvent, u64);
+
+impl Debug for Indexed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
 impl<S: TestedState> Model for Single<S> {
-    type Op = StateEvent;
+    type Op = Indexed;
     type Answer = S::Answer;
     type State = Unhashed<S>;
 
     fn begin(&self) -> Unhashed<S> {
-        Unhashed(S::default())
+        Unhashed(S::default(), 0)
     }
 
-    fn apply(&self, state: &mut Unhashed<S>, event: &StateEvent) -> S::Answer {
+    fn apply(&self, state: &mut Unhashed<S>, Indexed(event, index): &Indexed) -> S::Answer {
         let StateEvent::Command(command) = event else { unreachable!("faults are left out") };
-        let answer = state.0.apply(command);
+        // In whatever order the search tries the commands, their indexes must increase.
+        state.1 = (state.1 + 1).max(*index);
+        let answer = state.0.apply_at(state.1, command);
         state.0.end_batch().expect("`end_batch` has worked on the stores");
         answer
     }
 
-    fn is_read(&self, _: &StateEvent, _: &S::Answer) -> bool {
+    fn is_read(&self, _: &Indexed, _: &S::Answer) -> bool {
         false
     }
 }
@@ -81,7 +100,7 @@ pub(super) fn judge<S: TestedState>(
     if replay::<S>(history, order).is_some() {
         return Ok(());
     }
-    match check(&Single::<S>(PhantomData), &commands(history), steps_max) {
+    match check(&Single::<S>(PhantomData), &commands(history, order), steps_max) {
         Judgement::Violation(why) => Err(format!("an answer cannot be true; {HINT}:\n{why}")),
         other => other
             .into_result()
@@ -90,9 +109,13 @@ pub(super) fn judge<S: TestedState>(
 }
 
 /// Returns the history without its faults, and with the answers as the state has given them.
-fn commands<A: Clone>(history: &History<StateEvent, Option<A>>) -> History<StateEvent, A> {
+fn commands<A: Clone>(
+    history: &History<StateEvent, Option<A>>,
+    order: &[(usize, u64)],
+) -> History<Indexed, A> {
     let mut commands = History::new();
-    for RecordedCall { client, op, invoked, outcome } in history.calls().iter().cloned() {
+    for (position, call) in history.calls().iter().enumerate() {
+        let RecordedCall { client, op, invoked, outcome } = call.clone();
         let outcome = match (&op, outcome) {
             (StateEvent::Fault(_), _) | (_, CallOutcome::Refused) => continue,
             (_, CallOutcome::Answered { at, answer: Some(answer) }) => {
@@ -100,7 +123,8 @@ fn commands<A: Clone>(history: &History<StateEvent, Option<A>>) -> History<State
             }
             _ => CallOutcome::Unknown,
         };
-        commands.push(RecordedCall { client, op, invoked, outcome });
+        let index = order.iter().find(|(at, _)| *at == position).map_or(0, |(_, index)| *index);
+        commands.push(RecordedCall { client, op: Indexed(op, index), invoked, outcome });
     }
     commands
 }

@@ -12,7 +12,7 @@ use raftstore::state::{self, StateMachine, StateOptions, StateView};
 use raftstore::wal::GroupLog;
 use raftstore::{RegionId, StoreId};
 
-use super::ordered::numbered;
+use super::ordered::{Ordered, numbered};
 use super::{HINT, TestedState};
 use crate::cluster::recording::text;
 use crate::sim::{StartFailure, Subject};
@@ -67,6 +67,27 @@ impl<S: TestedState> Compared<S> {
     }
 }
 
+impl<S: TestedState> Compared<Ordered<S>> {
+    /// Loads what a store has saved after this many commands, and compares it with the original.
+    pub(super) fn check_save(&self, commands: usize, mut bytes: &[u8]) -> Result<(), String> {
+        let known = self.0.lock();
+        let saved = known.states.iter().rfind(|(_, it)| it.order.len() == commands);
+        let Some((index, saved)) = saved else { return Ok(()) };
+
+        let loaded = S::default().load_at(*index, &mut bytes).map_err(|error| {
+            format!("`load` fails on what `save` has written after entry {index}: {error}")
+        })?;
+        if loaded == saved.state {
+            return Ok(());
+        }
+        let [saved, loaded] = contrast([&saved.state, &loaded]);
+        Err(format!(
+            "after entry {index} the state was {saved}.\nSaved and loaded, it is {loaded}:\n\
+             `save` or `load` has lost something"
+        ))
+    }
+}
+
 impl<S: TestedState> Subject for Compared<S> {
     type Machine = StateMachine<S>;
 
@@ -77,8 +98,9 @@ impl<S: TestedState> Subject for Compared<S> {
         log: &BTreeMap<RegionId, GroupLog>,
     ) -> Result<StateMachine<S>, StartFailure> {
         let options = StateOptions { save_bytes: 500, in_background: false };
+        // The disk is healed before each start, so nothing excuses an error.
         let machine = StateMachine::open(disk, log.get(&RegionId::FIRST), options)
-            .map_err(|error| StartFailure::Disk(error.to_string()))?;
+            .map_err(|error| StartFailure::Violated(format!("does not start: {error}")))?;
         if machine.view().last.index > 0 {
             let loaded = format!("Store {store} has saved and loaded it, and now");
             self.compare(machine.view(), &loaded, "`save` or `load` has lost something")

@@ -3,6 +3,7 @@
 //! Searching for a valid order takes exponential time in the number of unanswered commands, while
 //! verifying the order of the log takes one pass.
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::fmt::{self, Debug};
 use std::io::{self, Read, Write};
@@ -11,6 +12,25 @@ use raftstore::State;
 
 use super::answers::StateEvent;
 use crate::linearizability::{CallOutcome, History};
+
+thread_local! {
+    /// A store creates its state with `default()`, so there is no other way to hear from it.
+    pub(super) static NOTICES: RefCell<Vec<Notice>> = const { RefCell::new(Vec::new()) };
+}
+
+/// What the tested state has done during a step of the simulation.
+pub(super) enum Notice {
+    Saved {
+        commands: usize,
+        bytes: Vec<u8>,
+    },
+    /// It never sees the simulated disk, so no fault excuses this.
+    Failed(String),
+}
+
+fn note_error(method: &str, error: &io::Error) {
+    NOTICES.with_borrow_mut(|all| all.push(Notice::Failed(format!("`{method}` fails: {error}"))));
+}
 
 /// A state whose commands begin with their position in the history, see [`numbered`].
 #[derive(Clone, Default, PartialEq)]
@@ -42,7 +62,7 @@ impl<S: State> State for Ordered<S> {
     }
 
     fn end_batch(&mut self) -> io::Result<()> {
-        self.state.end_batch()
+        self.state.end_batch().inspect_err(|error| note_error("end_batch", error))
     }
 
     fn save(&self, out: &mut dyn Write) -> io::Result<()> {
@@ -55,6 +75,8 @@ impl<S: State> State for Ordered<S> {
         // The store would retry for ever, and the test would pass without a single save.
         let mut saved = Vec::new();
         self.state.save(&mut saved).expect("`save` must be able to write to memory");
+        let notice = Notice::Saved { commands: self.order.len(), bytes: saved.clone() };
+        NOTICES.with_borrow_mut(|all| all.push(notice));
         out.write_all(&saved)
     }
 
@@ -66,7 +88,11 @@ impl<S: State> State for Ordered<S> {
         let count = read_number(saved)?;
         let order = (0..count).map(|_| Ok((read_number(saved)?, read_number(saved)? as u64)));
         let order = order.collect::<io::Result<_>>()?;
-        Ok(Ordered { state: self.state.load_at(index, saved)?, order })
+
+        let mut own = Vec::new();
+        saved.read_to_end(&mut own)?;
+        let state = self.state.load_at(index, &mut &own[..]);
+        Ok(Ordered { state: state.inspect_err(|error| note_error("load", error))?, order })
     }
 }
 

@@ -14,7 +14,7 @@ use super::TestedState;
 use super::answers::{StateEvent, judge, last};
 use super::clients::{StateClients, StateRequest};
 use super::compared::Compared;
-use super::ordered::Ordered;
+use super::ordered::{NOTICES, Notice, Ordered};
 use crate::cluster::journal::{self, Journal, Simulation};
 use crate::cluster::report::{Failure, LAST_EVENTS, report};
 use crate::cluster::{StopMode, Ticket};
@@ -36,11 +36,15 @@ pub(crate) struct StateStores<S: TestedState> {
     pub(super) clients: StateClients<S>,
     journal: Journal<StateStores<S>>,
     failure: Option<String>,
+    /// Whether each save is loaded at once, rather than only by a restart or a snapshot.
+    pub(crate) loads_saves: bool,
 }
 
 impl<S: TestedState> StateStores<S> {
     /// Starts stores that retry a request for at most `timeout`.
     pub(crate) fn new(options: SimOptions, timeout: Duration) -> Result<Self, SimFailure> {
+        // A run that has panicked may have left some.
+        NOTICES.take();
         let (compared, services) = (Compared::new(), Services::default());
         let clients = StateClients::new(options.recorder.clone());
         let mut world = SimWorld::new(options, compared.clone())?;
@@ -54,7 +58,15 @@ impl<S: TestedState> StateStores<S> {
         });
 
         let journal = Journal::new(move |options| StateStores::new(options, timeout));
-        Ok(StateStores { world, compared, services, clients, journal, failure: None })
+        Ok(StateStores {
+            world,
+            compared,
+            services,
+            clients,
+            journal,
+            failure: None,
+            loads_saves: false,
+        })
     }
 
     // ---- Looking ----
@@ -134,7 +146,7 @@ impl<S: TestedState> StateStores<S> {
     }
 
     pub(crate) fn stop(&mut self, store: StoreId, how: StopMode) {
-        self.act(move |stores| stores.world.crash(store, how.crash()));
+        self.act(move |stores| stores.world.crash_host(store, how.crash()));
     }
 
     /// Starts a store on a disk that works, and returns whether it's running.
@@ -193,6 +205,17 @@ impl<S: TestedState> StateStores<S> {
     }
 
     fn poll(&mut self) {
+        for notice in NOTICES.take() {
+            match notice {
+                // This is the cause of whatever else has failed in this step.
+                Notice::Failed(why) => self.failure = Some(why),
+                Notice::Saved { commands, bytes } if self.loads_saves && self.failure.is_none() => {
+                    self.failure = self.compared.check_save(commands, &bytes).err();
+                }
+                Notice::Saved { .. } => {}
+            }
+        }
+
         if let Err(why) = self.clients.poll() {
             self.failure.get_or_insert(why);
         }

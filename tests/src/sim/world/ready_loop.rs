@@ -71,7 +71,7 @@ impl<S: Subject> SimWorld<S> {
     pub(super) fn take_inbox(&mut self, id: StoreId) -> Result<(), SimFailure> {
         let mut has_saved = false;
         if self.process(id).is_some_and(|process| process.state.is_tick_due(self.now)) {
-            has_saved = self.tick(id);
+            has_saved = self.tick(id)?;
             self.stop_if_damaged(id)?;
             self.check(id, Trigger::Command)?;
         }
@@ -246,7 +246,7 @@ impl<S: Subject> SimWorld<S> {
             match host.clean_up() {
                 Ok(()) => self.judge_log(id)?,
                 Err(WalError::Corrupt { .. }) => self.stop_if_damaged(id)?,
-                Err(why) => self.end_after(id, &why, "its log failed"),
+                Err(why) => self.end_over_disk(id, &why, "its log failed")?,
             }
         }
         self.append(id)
@@ -277,7 +277,7 @@ impl<S: Subject> SimWorld<S> {
                 self.schedule(self.now + FULL_DISK_PAUSE_MICROS, id, DueEvent::Write);
             }
             Err(WalError::Corrupt { .. }) => self.stop_if_damaged(id)?,
-            Err(why) => self.end_after(id, &why, "its log failed"),
+            Err(why) => self.end_over_disk(id, &why, "its log failed")?,
         }
         Ok(())
     }
@@ -287,7 +287,10 @@ impl<S: Subject> SimWorld<S> {
         let host = &mut self.hosts[at(id)];
         let Some(Process { work: Some(work), .. }) = &host.process else { return Ok(()) };
         let batches = work.batches().len();
-        let synced = host.sync().inspect_err(|why| self.end_after(id, why, "its log failed"));
+        let synced = host.sync();
+        if let Err(why) = &synced {
+            self.end_over_disk(id, why, "its log failed")?;
+        }
 
         let (Ok(Some(synced)), Some(process)) = (synced, &mut self.hosts[at(id)].process) else {
             return Ok(());

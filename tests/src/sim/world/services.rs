@@ -136,7 +136,7 @@ impl<S: Subject> SimWorld<S> {
         }
 
         for other in self.services.running.keys().copied().collect::<Vec<_>>() {
-            if let Some(arrival) = self.net.send_packet(self.now, id, other) {
+            if let Some(arrival) = self.net.send_unfiltered(self.now, id, other) {
                 self.schedule(arrival, other, DueEvent::Service(ServiceEvent::Lost(id)));
             }
         }

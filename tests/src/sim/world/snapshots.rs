@@ -1,6 +1,7 @@
 //! Snapshot transfers between simulated stores, in virtual time.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
 use raftstore::StoreId;
@@ -15,10 +16,10 @@ use crate::sim::trace::Happening;
 use crate::sim::{SimFailure, Subject, Time, ms};
 
 /// For the receiver's confirmation.
-const PATIENCE: Time = ms(500);
+pub(super) const PATIENCE: Time = ms(500);
 
 /// How long it takes to notice that a connection is broken.
-const NOTICE: std::ops::Range<Time> = ms(1)..ms(100);
+const NOTICE: Range<Time> = ms(1)..ms(100);
 
 impl<S: Subject> SimWorld<S> {
     pub fn installed(&self) -> u64 {
@@ -52,6 +53,8 @@ impl<S: Subject> SimWorld<S> {
             message: send.message,
             parts: parts.into(),
             last: self.now,
+            late: 0,
+            copy: None,
         };
         if let Some(process) = &mut self.hosts[at(id)].process {
             process.sending.insert(stream, sending);
@@ -77,13 +80,27 @@ impl<S: Subject> SimWorld<S> {
         let Some(sending) = process.sending.get_mut(&stream) else { return };
         let to = sending.to;
         let Some(mut part) = sending.parts.pop_front() else { return };
-        let arrival = self.net.send_part(self.now, (id, to), &sending.message, sending.last);
+
+        let is_lost = if matches!(part, StreamPart::Begin(_)) {
+            let passage = self.net.passage(id, to, &sending.message);
+            let whole = || [&part].into_iter().chain(&sending.parts).cloned().collect();
+            sending.copy = passage.again.map(|after| (after, whole()));
+            sending.late = passage.late;
+            passage.lost
+        } else {
+            self.net.drops_piece(id, to, &sending.message)
+        };
+
+        let late = sending.late;
+        let arrival = self.net.send_part(self.now, (id, to), is_lost, sending.last);
         let Some(arrival) = arrival else {
             self.schedule_in(NOTICE, id, DueEvent::Stream(StreamEvent::GiveUp(stream)));
-            self.schedule_in(NOTICE, to, DueEvent::Stream(StreamEvent::Lost(stream)));
+            self.schedule_in(later(NOTICE, late), to, DueEvent::Stream(StreamEvent::Lost(stream)));
             return;
         };
         sending.last = arrival;
+        let arrival = arrival + late;
+
         let mut bytes = 0;
         if let StreamPart::Piece(piece) = &mut part {
             bytes = piece.len() as u64;
@@ -92,7 +109,17 @@ impl<S: Subject> SimWorld<S> {
             *piece = copy.into();
         }
         let is_end = matches!(part, StreamPart::End(..));
+        let copy = sending.copy.take_if(|_| is_end);
         self.schedule(arrival, to, DueEvent::Stream(StreamEvent::Part { stream, from: id, part }));
+
+        if let Some((after, parts)) = copy {
+            self.streams += 1;
+            for part in parts {
+                let event = StreamEvent::Part { stream: self.streams, from: id, part };
+                self.schedule(arrival + after, to, DueEvent::Stream(event));
+            }
+        }
+
         let next = self.now + 1 + bytes * 1000 / self.options.snapshot_bytes_per_ms.max(1);
         match is_end {
             true => {
@@ -182,13 +209,10 @@ impl<S: Subject> SimWorld<S> {
 
     /// Sends the receiver's confirmation, if the network permits.
     fn answer(&mut self, id: StoreId, stream: u64, to: StoreId, arrived: bool) {
-        let open = self.hosts[at(to)].process.as_ref().and_then(|process| {
-            let sending = process.sending.get(&stream)?;
-            Some(self.net.is_open(id, to, &sending.message))
-        });
-        if open == Some(true) {
+        let is_awaited = self.process(to).is_some_and(|it| it.sending.contains_key(&stream));
+        if is_awaited && let Some(late) = self.net.packet_delay(id, to) {
             self.schedule_in(
-                100..ms(5),
+                later(100..ms(5), late),
                 to,
                 DueEvent::Stream(StreamEvent::Verdict(stream, arrived)),
             );
@@ -216,12 +240,16 @@ impl<S: Subject> SimWorld<S> {
     /// Aborts all transfers of a store that is about to stop.
     pub(super) fn break_streams(&mut self, id: StoreId) {
         let sending = self.hosts[at(id)].process.iter().flat_map(|process| &process.sending);
-        let broken: Vec<_> = sending.map(|(&stream, sending)| (stream, sending.to)).collect();
-        for (stream, to) in broken {
+        let broken: Vec<_> = sending.map(|(&stream, it)| (stream, it.to, it.late)).collect();
+        for (stream, to, late) in broken {
             self.record_broken_stream(stream);
-            self.schedule_in(NOTICE, to, DueEvent::Stream(StreamEvent::Lost(stream)));
+            self.schedule_in(later(NOTICE, late), to, DueEvent::Stream(StreamEvent::Lost(stream)));
         }
     }
+}
+
+fn later(range: Range<Time>, by: Time) -> Range<Time> {
+    range.start + by..range.end + by
 }
 
 fn unknown() -> ReceiveError {
@@ -273,4 +301,8 @@ pub(in crate::sim) struct Sending {
     /// Not sent yet.
     pub(in crate::sim) parts: VecDeque<StreamPart>,
     pub(in crate::sim) last: Time,
+    /// How long the filters delay each part.
+    pub(super) late: Time,
+    /// If a filter duplicates the snapshot, how much later its parts arrive again.
+    copy: Option<(Time, Vec<StreamPart>)>,
 }

@@ -46,16 +46,16 @@ impl<S: Subject> SimWorld<S> {
     }
 
     /// Ticks the loop and the other threads. Returns whether the identity file was saved.
-    pub(super) fn tick(&mut self, id: StoreId) -> bool {
+    pub(super) fn tick(&mut self, id: StoreId) -> Result<bool, SimFailure> {
         let host = &mut self.hosts[at(id)];
-        let Some(process) = &mut host.process else { return false };
+        let Some(process) = &mut host.process else { return Ok(false) };
         self.trace.note(self.now, Some(id), Happening::Tick);
         let is_due = process.save_at <= self.now;
         if is_due {
             process.save_at = self.now + SAVE_PERIOD;
             if let Err(why) = process.claim.save() {
-                self.end_after(id, &why, "what it knows of others is not written");
-                return false;
+                self.end_over_disk(id, &why, "what it knows of others is not written")?;
+                return Ok(false);
             }
         }
         process.watch_machine(host.applies_at > self.now);
@@ -69,7 +69,7 @@ impl<S: Subject> SimWorld<S> {
         process.watch_disk_space();
         let next = process.state.next_tick;
         self.schedule(next, id, DueEvent::Tick);
-        is_due
+        Ok(is_due)
     }
 
     fn receive(
@@ -133,6 +133,22 @@ impl<S: Subject> SimWorld<S> {
                 host.check_image(&self.options)?;
             }
         }
+        Ok(())
+    }
+
+    /// Stops a store that can't write to its disk. Only an injected fault excuses that.
+    pub(super) fn end_over_disk(
+        &mut self,
+        id: StoreId,
+        why: &dyn ToString,
+        what: &'static str,
+    ) -> Result<(), SimFailure> {
+        let host = &self.hosts[at(id)];
+        if !host.may_fail && !host.disk.may_fail() {
+            let why = why.to_string();
+            return Err(self.failure(id, format!("{what}, on a disk that is fine: {why}")));
+        }
+        self.end_after(id, why, what);
         Ok(())
     }
 

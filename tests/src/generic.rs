@@ -13,22 +13,27 @@
 //!    entries to be applied.
 //! 4. In a simulation, the seed determines everything.
 //! 5. Clients only retry idempotent requests, unless they have sessions (`exactly_once`).
+//! 6. A [`Named`] test first brings about each event that its name promises, and checks that it
+//!    has happened. Random faults alone may miss it.
 
 mod one_partition;
+mod subjects;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use kv_db::service::RegionInfo;
 use kv_db::{Answer, KvCallback, Op, Request};
 use raftstore::{StoreChange, StoreId};
 
+use self::subjects::PROBE;
 use crate::clients::{ClientDriver, ListClient, Mix, OwnKeys, SharedClient, TestClient};
 use crate::cluster::members::Joining;
 use crate::cluster::{Cluster, StopMode, ThreadOptions};
-use crate::filter::Lossy;
 use crate::linearizability::lists::Lists;
 use crate::linearizability::store::{self, RequestHistory};
 use crate::sim::{SimOptions, Time, ms};
@@ -43,7 +48,7 @@ pub use crate::compat::generic::*;
 pub struct Generic {
     /// The number of clients with private keys. There are just as many with shared lists.
     pub clients: usize,
-    /// Drop a tenth of all messages.
+    /// Drop a tenth of Raft's messages, and in every second round, of the forwarded requests too.
     pub unreliable: bool,
     /// How to restart all stores after each round.
     pub crash: Option<StopMode>,
@@ -85,20 +90,21 @@ impl Generic {
 
     #[track_caller]
     pub fn run(&self, cluster: &mut Cluster) -> GenericOutcome {
-        self.run_with(cluster, false)
+        self.run_with(cluster, &mut GenericRun::new(*self, false))
     }
 
     /// Like [`Generic::run`], but regions are so small that they split all the time. Changes then
     /// add and remove the peers of random regions.
     #[track_caller]
     pub fn run_with_splits(&self, cluster: &mut Cluster) -> GenericOutcome {
-        cluster.set_region_bytes(REGION_BYTES);
-        self.run_with(cluster, true)
+        self.run_with(cluster, &mut GenericRun::new(*self, true))
     }
 
     #[track_caller]
-    fn run_with(&self, cluster: &mut Cluster, splits: bool) -> GenericOutcome {
-        let mut test = GenericRun::new(*self, splits);
+    fn run_with(&self, cluster: &mut Cluster, test: &mut GenericRun) -> GenericOutcome {
+        if test.splits {
+            cluster.set_region_bytes(REGION_BYTES);
+        }
         // On a busy machine, it may take more rounds to get anything done.
         for round in 0..10 * self.rounds {
             if round >= self.rounds && test.is_enough(cluster) {
@@ -108,7 +114,7 @@ impl Generic {
                 panic!("round {round}: {why}");
             }
         }
-        assert!(!splits || test.has_split(cluster), "no region has split");
+        assert!(!test.splits || test.has_split(cluster), "no region has split");
         test.judge(cluster);
         test.outcome
     }
@@ -146,6 +152,8 @@ struct GenericRun {
     outcome: GenericOutcome,
     joining: Option<Joining>,
     splits: bool,
+    /// How many messages of Raft were dropped at random.
+    lost: Arc<AtomicU64>,
 }
 
 /// About 15 keys, as in TinyKV.
@@ -177,12 +185,22 @@ impl GenericRun {
             driver.add(SharedClient::new(shared, number + 1, SHARED_KEYS, mix, rng.u64(..)));
         }
         let outcome = GenericOutcome::default();
-        GenericRun { options, rng, driver, own, lists, shared, outcome, joining: None, splits }
+        GenericRun {
+            options,
+            rng,
+            driver,
+            own,
+            lists,
+            shared,
+            outcome,
+            joining: None,
+            splits,
+            lost: Arc::default(),
+        }
     }
 
     #[track_caller]
     fn round(&mut self, cluster: &mut Cluster, round: u32) -> Result<(), String> {
-        let Generic { unreliable, partitions, .. } = self.options;
         // If threads are starved, each round's faults can interrupt what the test waits for, such as
         // a split. So their further rounds begin with more and more time without faults.
         let further = Time::from(round.saturating_sub(self.options.rounds));
@@ -197,14 +215,13 @@ impl GenericRun {
                 (true, false) => self.change_members(cluster),
                 (false, _) => {}
             }
-            if partitions {
+            if self.options.partitions {
                 let stores = cluster.stores().into_iter();
                 let (one, other): (Vec<StoreId>, Vec<_>) = stores.partition(|_| self.rng.bool());
                 cluster.partition(&one, &other);
             }
-            if unreliable {
-                cluster.add_filter(Lossy::new(10, self.rng.u64(..)));
-            }
+            // A client whose request is lost waits for half a round, which takes away most of the load.
+            self.add_losses(cluster, round % 2 == 1);
             let era = self.options.era + self.rng.u64(..=self.options.era / 2);
             self.driver.run_for(cluster, era.min(end.saturating_sub(cluster.now())))?;
         }
@@ -213,6 +230,7 @@ impl GenericRun {
             cluster.stop_all(how);
             self.driver.run_for(cluster, self.options.era)?;
             for store in cluster.stores() {
+                assert!(!cluster.is_running(store), "store {store} has not stopped");
                 cluster.start_server(store);
                 let compacted = cluster.status(store).map_or(0, |status| status.compacted);
                 self.outcome.short_restarts += u64::from(compacted > 0);
@@ -248,7 +266,8 @@ impl GenericRun {
         let stores = cluster.stores();
         let [through, store] = [(); 2].map(|()| stores[self.rng.usize(..stores.len())]);
         cluster.with_service(through, &mut |service| {
-            let regions = service.regions();
+            let mut regions = service.regions();
+            regions.retain(|it| it.region.start_key != PROBE.as_bytes());
             let changed = regions.iter().skip(1).filter(|it| it.region.epoch.conf_ver > 1).count();
             self.outcome.joined = self.outcome.joined.max(changed as u64);
 
@@ -263,9 +282,9 @@ impl GenericRun {
         });
     }
 
-    /// Returns whether a region other than the first has split.
+    /// Returns whether a region other than the first has split by itself.
     fn has_split(&self, cluster: &mut Cluster) -> bool {
-        cluster.get_regions().len() > 2
+        cluster.get_regions().iter().filter(|it| it.start_key != PROBE.as_bytes()).count() > 2
     }
 
     /// Whether the run has appends, and with short logs, whether all of them were compacted, and a
@@ -283,9 +302,6 @@ impl GenericRun {
     #[track_caller]
     fn judge(&self, cluster: &mut Cluster) {
         cluster.must_agree();
-        if self.splits {
-            cluster.must_agree_in_all_regions();
-        }
         for client in &self.own {
             let client = client.borrow();
             let (start, end) = client.range();
@@ -333,6 +349,9 @@ impl GenericRun {
 /// How many entries to keep for a store that is down. TinyKV uses 100, but its rounds are
 /// five times longer.
 pub const SHORT: u64 = 20;
+
+/// The same, and the bytes between checkpoints, with which a new store can come to need a snapshot.
+const CHANGES_LOG: (u64, u64) = (4 * SHORT, 8 << 10);
 
 #[derive(Clone, Copy, Debug)]
 pub struct Named {
@@ -415,6 +434,8 @@ impl Named {
             options.log_gc_count_limit = SHORT;
             options.compact_entries = SHORT;
             options.checkpoint_bytes = 64;
+        } else if generic.changes {
+            (options.log_gc_count_limit, options.checkpoint_bytes) = CHANGES_LOG;
         }
         let mut cluster = Cluster::simulated(options);
         generic.run_and_judge(&mut cluster, self.name.contains("Split"));
@@ -440,6 +461,8 @@ impl Named {
         if generic.is_short {
             options.log_gc_count_limit = SHORT;
             options.checkpoint_bytes = 64;
+        } else if generic.changes {
+            (options.log_gc_count_limit, options.checkpoint_bytes) = CHANGES_LOG;
         }
         generic.run_and_judge(&mut cluster(options), self.name.contains("Split"));
     }
@@ -449,19 +472,16 @@ impl Generic {
     /// Runs the test, and checks that everything it is about has happened.
     #[track_caller]
     fn run_and_judge(&self, cluster: &mut Cluster, splits: bool) {
-        let outcome = if splits { self.run_with_splits(cluster) } else { self.run(cluster) };
+        let mut test = GenericRun::new(*self, splits);
+        test.reach_subjects(cluster);
+        let outcome = self.run_with(cluster, &mut test);
+
+        assert!(!self.unreliable || test.lost.load(Ordering::Relaxed) > 0, "no message was lost");
         assert!(!self.changes || outcome.joined > 0, "no store has joined");
         if !self.is_short {
             return;
         }
-        // The judge has deleted most keys, so regions may merge during this wait.
-        cluster.wait_for("the logs of all regions to be compacted", |cluster| {
-            let (regions, stores) = (cluster.get_regions(), cluster.stores());
-            let peers = regions.iter().flat_map(|it| stores.iter().map(|store| (*store, it.id)));
-            let statuses = peers.filter_map(|(store, region)| (**cluster).status(store, region));
-            let longest = statuses.map(|status| status.applied - status.compacted).max()?;
-            (longest <= 2 * SHORT).then_some(())
-        });
+        cluster.logs_are_bounded(SHORT);
         for store in cluster.stores() {
             let status = cluster.status(store).expect("all run at the end");
             assert!(status.compacted > 0, "{store:?} has its whole log: {status:?}");

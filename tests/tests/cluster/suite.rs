@@ -12,18 +12,19 @@ use harness::generic::{Generic, test};
 use kv_db::{KvCallback, Op};
 use raftstore::{RegionId, StoreId, Unknown, disk};
 
-/// Runs a test with one seed, or with `SUITE_SEEDS`. Without that, a test with many clients takes
-/// one round rather than three.
+/// Runs a test with the seed `SUITE_FIRST`, or with `SUITE_SEEDS` from there. Without the latter, a
+/// test with many clients takes one round rather than three.
 fn on_sim(name: &str) {
-    let test = test(name);
-    let snapshots: u64 = match std::env::var("SUITE_SEEDS") {
-        Ok(seeds) => (0..seeds.parse().expect("a number")).map(|seed| test.on_sim(seed)).sum(),
-        Err(_) if test.clients > 5 => test.on_sim_with(Generic { rounds: 1, ..test.generic(0) }),
-        Err(_) => test.on_sim(0),
-    };
-    let is_hardest = name == "SnapshotUnreliableRecoverConcurrentPartition2C"
-        || name.starts_with("SplitConfChange");
-    assert!(snapshots > 0 || !is_hardest, "no store was away for long enough");
+    let number = |name| std::env::var(name).ok().map(|it| it.parse::<u64>().expect("a number"));
+    let (test, first, seeds) =
+        (test(name), number("SUITE_FIRST").unwrap_or(0), number("SUITE_SEEDS"));
+    let rounds = if seeds.is_none() && test.clients > 5 { 1 } else { 3 };
+
+    for seed in first..first + seeds.unwrap_or(1) {
+        let snapshots = test.on_sim_with(Generic { rounds, ..test.generic(seed) });
+        let needs_one = name.contains("Snapshot") || name.contains("ConfChange");
+        assert!(snapshots > 0 || !needs_one, "seed {seed} has installed no snapshot");
+    }
 }
 
 fn on_threads(name: &str) {

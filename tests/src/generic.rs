@@ -201,10 +201,10 @@ impl GenericRun {
 
     #[track_caller]
     fn round(&mut self, cluster: &mut Cluster, round: u32) -> Result<(), String> {
-        // If threads are starved, each round's faults can interrupt what the test waits for, such as
-        // a split. So their further rounds begin with more and more time without faults.
+        // Each round's faults can interrupt what the test waits for, such as a split, especially if
+        // threads are starved. So further rounds begin with more and more time without faults.
         let further = Time::from(round.saturating_sub(self.options.rounds));
-        let calm = if cluster.is_simulated() { 0 } else { further * self.options.round / 2 };
+        let calm = further * self.options.round / 2;
         let end = cluster.now() + calm + self.options.round;
         self.driver.run_for(cluster, calm + self.options.round / 16)?;
 

@@ -276,10 +276,6 @@ impl Cluster {
     pub(crate) fn executed(&mut self) -> Option<Vec<Request>> {
         self.back.executed(self.region)
     }
-
-    pub(crate) fn is_simulated(&mut self) -> bool {
-        self.back.is_simulated()
-    }
 }
 
 impl Deref for Cluster {

@@ -1,7 +1,7 @@
 //! Brings about what the name of a test promises. Each fault lasts until it has had its effect, so
 //! no seed misses it, and the test fails if the effect never comes.
 //!
-//! Restarts and splits need no help: the rounds have them, and check them.
+//! The rounds themselves have the restarts, and go on with ever longer calms until a region splits.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -112,7 +112,15 @@ fn lose_forwarded_write(cluster: &mut Cluster) {
 /// Removes a store's peer of a region, and gives it a new one, which begins with a snapshot.
 fn replace_peer(cluster: &mut Cluster) {
     let (region, store) = (cluster.must_split(PROBE).id, follower(cluster));
+    cluster.must_put(PROBE, "seen");
+    cluster.must_get_on(store, PROBE, "seen");
+
+    // A replica that is still there could catch up from the log.
     cluster.must_remove_peer(region, store);
+    cluster.wait_for(&format!("store {store} to drop region {region}"), |cluster| {
+        cluster.state(store, region).is_none().then_some(())
+    });
+    cluster.must_get_none_on(store, PROBE);
     cluster.must_put(PROBE, "missed");
 
     let before = installed(cluster, store);

@@ -283,7 +283,7 @@ fn a_partial_scan_reads_the_halves_of_a_split_one_at_a_time() {
 
     cluster.heal();
     cluster.add_filter(without_child);
-    let (_, answer) = cluster.wait_for("the scan", |it| it.poll());
+    let (_, answer) = cluster.wait_for("the scan", Cluster::poll);
     let first = OpResult::Pairs { pairs: vec![("b".into(), "v".into())], more: true };
     assert_eq!(answer.unwrap().results, [first]);
 }

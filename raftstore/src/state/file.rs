@@ -58,11 +58,15 @@ impl<S: State> StateView<S> {
         if version > 0 {
             codec::put_number(&mut head, version.into());
         }
-        let mut out = Summed { inner: out, sum: Hasher::new() };
+        let mut out = Summed::new(out);
         out.write_all(MAGIC)?;
         out.write_all(&(head.len() as u32).to_le_bytes())?;
         out.write_all(&head)?;
         guard("save", || self.state.save(&mut out)).map_err(io::Error::other)??;
+        if let Some(kind) = out.failure {
+            return Err(kind.into());
+        }
+
         let sum = out.sum.finalize();
         out.inner.write_all(&sum.to_le_bytes())
     }
@@ -174,7 +178,7 @@ impl<S: State> SnapshotSource for StateView<S> {
     }
 
     fn try_hash(&self) -> Option<u64> {
-        let mut out = Summed { inner: io::sink(), sum: Hasher::new() };
+        let mut out = Summed::new(io::sink());
         self.state.save(&mut BufWriter::new(&mut out)).ok()?;
         Some(out.sum.finalize().into())
     }
@@ -184,7 +188,7 @@ impl<S: State> SnapshotSource for StateView<S> {
 pub(super) fn check(file: &dyn File) -> io::Result<Head> {
     let damaged = |what: &str| io::Error::new(io::ErrorKind::InvalidData, what.to_owned());
     let end = file.len()?.checked_sub(4).ok_or_else(|| damaged("the state is cut short"))?;
-    let mut sum = Summed { inner: io::sink(), sum: Hasher::new() };
+    let mut sum = Summed::new(io::sink());
     io::copy(&mut BufReader::with_capacity(PIECE_BYTES, FilePart { file, at: 0, end }), &mut sum)?;
     let mut expected = [0; 4];
     file.read_at(end, &mut expected)?;
@@ -212,13 +216,21 @@ pub(super) fn check(file: &dyn File) -> io::Result<Head> {
 struct Summed<W> {
     inner: W,
     sum: Hasher,
+    /// A `save` can lose an error, for example by dropping a `BufWriter` without a flush.
+    failure: Option<io::ErrorKind>,
+}
+
+impl<W> Summed<W> {
+    fn new(inner: W) -> Summed<W> {
+        Summed { inner, sum: Hasher::new(), failure: None }
+    }
 }
 
 impl<W: Write> Write for Summed<W> {
     /// Takes everything. Otherwise, a `save` that ignores the count would work in its tests, and
     /// cut a large state short under a valid checksum.
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.inner.write_all(bytes)?;
+        self.inner.write_all(bytes).inspect_err(|error| self.failure = Some(error.kind()))?;
         self.sum.update(bytes);
         Ok(bytes.len())
     }
@@ -305,7 +317,7 @@ mod tests {
     use crate::disk::SimDisk;
     use crate::region::StoreId;
 
-    /// Relies on each call to transfer all of its bytes.
+    /// Relies on each call to transfer all of its bytes, and ignores an error.
     #[derive(Clone, Default)]
     struct Careless;
 
@@ -316,7 +328,9 @@ mod tests {
 
         fn save(&self, out: &mut dyn Write) -> io::Result<()> {
             assert_eq!(out.write_vectored(&[io::IoSlice::new(b"a"); 2])?, 2);
-            assert_eq!(out.write(&vec![7; 2 * PIECE_BYTES])?, 2 * PIECE_BYTES);
+            if let Ok(count) = out.write(&vec![7; 2 * PIECE_BYTES]) {
+                assert_eq!(count, 2 * PIECE_BYTES);
+            }
             Ok(())
         }
 
@@ -328,10 +342,14 @@ mod tests {
     }
 
     #[test]
-    fn a_state_sees_no_short_write_or_read() {
+    fn a_careless_state_is_never_cut_short() {
         let (region, state) = (Arc::new(Region::first(&[StoreId(1)])), Arc::new(Careless));
         let image = Image { view: StateView { last: LogId::new(1, 1), region, state }, version: 0 };
         image.view.send(0, &mut |_| Ok(())).expect("it is sent");
+
+        let mut once = Some(io::Error::from(io::ErrorKind::StorageFull));
+        let sent = image.view.send(0, &mut |_| once.take().map_or(Ok(()), Err));
+        assert_eq!(sent.map_err(|error| error.kind()), Err(io::ErrorKind::StorageFull));
 
         let disk = SimDisk::new(1).mount();
         assert!(image.save(&*disk, &|_| ()).is_ok());

@@ -36,13 +36,16 @@ use raftstore::codec::message::PeerMessage;
 use raftstore::{RegionId, StoreId};
 
 pub use crate::message_kind::MessageKind;
-use crate::time::{Time, draw};
+use crate::time::{Time, draw, ms};
 
 #[doc(hidden)]
 pub use crate::compat::filter::*;
 
 /// An endless delay, to which the time of a run can still be added.
 const LATE_MAX: Time = 15 << 60;
+
+/// How long the sender of a snapshot waits for the receiver's confirmation.
+pub(crate) const CONFIRMED_WITHIN: Time = ms(500);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Passage {
@@ -96,8 +99,8 @@ pub trait MessageFilter: Send + Sync {
         Passage::lost_if(self.disconnects(from, to))
     }
 
-    /// Returns whether [`MessageFilter::packet_passage`] may return a delay.
-    #[doc(hidden)]
+    /// Returns whether [`MessageFilter::packet_passage`] may return a delay. If so, `must_put` and
+    /// its like go straight to the leader, so that no late attempt undoes the test's next write.
     fn delays_packets(&self) -> bool {
         false
     }

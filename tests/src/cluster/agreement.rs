@@ -20,7 +20,7 @@ impl Cluster {
     /// Like [`Cluster::must_agree`], even if a region is selected.
     #[track_caller]
     pub fn must_agree_in_all_regions(&mut self) {
-        self.must_agree_in(Cluster::known_regions);
+        self.must_agree_in(Cluster::running_regions);
     }
 
     /// For random runs, whose oracles compare the states of the other regions.
@@ -98,8 +98,17 @@ impl Cluster {
     fn covered_regions(&mut self) -> Option<Vec<Region>> {
         match self.chosen_region() {
             Some(id) => Some(vec![self.newest(id)?]),
-            None => self.known_regions(),
+            None => self.running_regions(),
         }
+    }
+
+    fn running_regions(&mut self) -> Option<Vec<Region>> {
+        Some(self.known_regions()?.into_iter().filter(|it| self.is_up(it)).collect())
+    }
+
+    /// Returns whether any member of a region is running.
+    pub(super) fn is_up(&self, region: &Region) -> bool {
+        self.stores().into_iter().any(|store| self.is_running(store) && is_on(region, store))
     }
 
     /// Returns the regions that a barrier on this store covers.
@@ -110,10 +119,8 @@ impl Cluster {
         Some(self.known_regions()?.iter().filter(|it| is_on(it, store)).map(|it| it.id).collect())
     }
 
-    /// After a split, the first region has no data, and stands for all regions as in a request.
     fn chosen_region(&self) -> Option<RegionId> {
-        let means_all = self.region == RegionId::FIRST && self.back.has_split();
-        (self.is_region_chosen && !means_all).then_some(self.region)
+        self.is_region_chosen.then_some(self.region)
     }
 }
 

@@ -103,8 +103,8 @@ pub trait ClusterBackend {
     /// Reads a value directly from a store, so it may be outdated.
     fn peek(&self, store: StoreId, cf: Cf, key: &[u8]) -> Option<Bytes>;
 
-    /// Returns the data with which a store has ended, if the backend keeps it.
-    #[doc(hidden)]
+    /// Returns the data with which a store has ended, if the backend keeps it. A wrapper must
+    /// forward this, or a test can't look at a store that has left.
     fn last_data(&self, _store: StoreId) -> Option<MemReader> {
         None
     }

@@ -40,7 +40,7 @@ impl Snap {
 
 /// # Finding and reading regions
 impl Cluster {
-    /// Selects the region for all further calls. After a split, the first region undoes that.
+    /// Selects the region for all further calls.
     #[track_caller]
     pub fn turn_to(&mut self, region: RegionId) {
         assert!(!self.lacks_region(region), "there is no region {region}");
@@ -62,7 +62,13 @@ impl Cluster {
 
     pub(super) fn known_regions(&mut self) -> Option<Vec<Region>> {
         let mut all: Vec<Region> = match self.back.has_split() {
-            true => self.directory().iter().filter_map(|it| self.newest(it.region.id)).collect(),
+            true => {
+                let listed = self.directory().into_iter().map(|it| it.region);
+                // Only the directory knows a region whose peers are all down.
+                listed
+                    .filter_map(|it| self.newest(it.id).or((!self.is_up(&it)).then_some(it)))
+                    .collect()
+            }
             false => (1..).map(RegionId).map_while(|id| self.newest(id)).collect(),
         };
         all.sort_by(|a, b| a.start_key.cmp(&b.start_key));
@@ -306,8 +312,8 @@ impl Cluster {
         });
     }
 
-    /// Removes a peer from a region, and waits until it is gone. With the first region, that also
-    /// stops its store.
+    /// Removes a peer from a region, and waits until it is gone. With the first region, its store
+    /// stops once it learns of that. [`Cluster::must_leave`] waits for this too.
     #[doc(alias = "MustRemovePeer")]
     #[track_caller]
     pub fn must_remove_peer(&mut self, region: RegionId, store: StoreId) {
@@ -319,7 +325,7 @@ impl Cluster {
 
         if region == RegionId::FIRST {
             self.must_change(&StoreChange::Replicas(before.replicas.min(left as u64)));
-            self.must_leave(store);
+            self.must_change(&StoreChange::Leave(store));
         } else {
             self.must_place(&before, |stores| stores.retain(|other| *other != store));
         }

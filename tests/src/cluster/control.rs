@@ -179,7 +179,13 @@ impl {
     #[track_caller]
     pub fn barrier_on(&mut self, store: StoreId) {
         self.check_store(store);
-        for region in self.wait_for("a store that knows the regions", |it| it.regions_on(store)) {
+        let mut covered = Vec::new();
+        loop {
+            // A split that was applied meanwhile brings new regions.
+            let all = self.wait_for("a store that knows the regions", |it| it.regions_on(store));
+            let Some(region) = all.into_iter().find(|id| !covered.contains(id)) else { return };
+            covered.push(region);
+
             // Meanwhile, the region may merge or move away.
             let is_gone = |it: &mut Self| it.regions_on(store).is_some_and(|all| !all.contains(&region));
             let leader = self.wait_for(&format!("a leader of region {region}"), |it| {

@@ -126,7 +126,7 @@ impl Cluster {
         self.check_store(store);
         let (since, mut found) = (self.now(), None);
         let has_it = self.wait_at_most(self.patience.must, |cluster| {
-            found = cluster.back.peek(store, cf, key.as_bytes());
+            found = cluster.try_peek(store, cf, key.as_bytes()).unwrap_or_default();
             (found.as_deref() == Some(value.as_bytes())).then_some(())
         });
         if has_it.is_none() {
@@ -158,13 +158,23 @@ impl Cluster {
     /// that has left the cluster keeps the data with which it has ended, as its directory does.
     #[track_caller]
     pub fn peek(&self, store: StoreId, cf: Cf, key: &[u8]) -> Option<Bytes> {
+        match self.try_peek(store, cf, key) {
+            Ok(found) => found,
+            Err(why) => panic!("{why}"),
+        }
+    }
+
+    fn try_peek(&self, store: StoreId, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, String> {
         if self.is_running(store) {
-            return self.back.peek(store, cf, key);
+            return Ok(self.back.peek(store, cf, key));
+        }
+        if self.stores().contains(&store) {
+            return Err(format!("store {store} is down, so its data can't be checked"));
         }
 
-        let is_down = self.stores().contains(&store);
-        assert!(!is_down, "store {store} is down, so its data can't be checked");
-        let Some(data) = self.back.last_data(store) else { panic!("there is no store {store}") };
-        data.snapshot().get(cf, key).map(|value| Bytes::copy_from_slice(&value))
+        let data = self.back.last_data(store).ok_or_else(|| {
+            format!("there is no store {store}, or it has left and the backend has no `last_data`")
+        })?;
+        Ok(data.snapshot().get(cf, key).map(|value| Bytes::copy_from_slice(&value)))
     }
 }

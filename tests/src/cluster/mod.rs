@@ -299,7 +299,7 @@ impl Drop for Cluster {
             if cluster.back.is_judged() {
                 cluster.check_history()?;
             }
-            cluster.back.check_stores()
+            cluster.back.check_stores(cluster.region)
         });
     }
 }

@@ -40,7 +40,12 @@ pub(super) struct Recorded {
     pub(super) delays_packets: bool,
     /// The test has been told of a failure of the stores.
     is_failure_seen: Cell<bool>,
+    /// The stores as they were before the final check stopped them.
+    last_sights: Option<Vec<Sight>>,
 }
+
+/// A store, whether it is running, and its status.
+type Sight = (StoreId, bool, Option<RegionStatus>);
 
 impl Recorded {
     pub(super) fn new(mut back: Box<dyn ClusterBackend>) -> Recorded {
@@ -65,6 +70,7 @@ impl Recorded {
             had_split: false,
             delays_packets: false,
             is_failure_seen: Cell::new(false),
+            last_sights: None,
         }
     }
 
@@ -89,11 +95,12 @@ impl Recorded {
     }
 
     /// Fails if a store has failed, and the test hasn't noticed. Call this last.
-    pub(super) fn check_stores(&mut self) -> Result<(), String> {
+    pub(super) fn check_stores(&mut self, region: RegionId) -> Result<(), String> {
         if !self.is_simulated() {
+            self.last_sights = Some(self.sights(region));
             // A store on threads may be about to fail, and only its end tells.
             self.back.stop_all(StopMode::Kill);
-        } else if self.may_be_bypassed {
+        } else if self.back.sim_mut().is_some_and(|sim| sim.is_failure_seen()) {
             // The test may have asked the simulation itself.
             return Ok(());
         }
@@ -144,14 +151,18 @@ impl Recorded {
 
     /// Returns the report of a failed test.
     pub(super) fn explain(&mut self, failure: Failure<'_>, region: RegionId) -> String {
-        let sight = |id| (id, self.is_running(id), self.status(id, region));
-        let stores: Vec<_> = self.stores().into_iter().map(sight).collect();
+        let stores = self.last_sights.take().unwrap_or_else(|| self.sights(region));
         let obstacles = self.obstacles();
         let run = match self.journal.as_ref().zip(self.back.sim_mut()) {
             Some((journal, sim)) => journal.conclude(sim.world(), failure),
             None => self.describe().lines().last().unwrap_or_default().to_owned(),
         };
         report(failure, &stores, obstacles, &run)
+    }
+
+    fn sights(&self, region: RegionId) -> Vec<Sight> {
+        let sight = |id| (id, self.is_running(id), self.status(id, region));
+        self.stores().into_iter().map(sight).collect()
     }
 
     /// Adds a step that has just been taken to the journal.

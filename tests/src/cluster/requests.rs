@@ -166,8 +166,18 @@ impl Cluster {
 
     /// Returns the region that can execute a request without a router, if there is one.
     fn only_region_of(&mut self, request: &Request) -> Option<RegionId> {
+        if request.session.is_some() {
+            return None;
+        }
+        if matches!(request.ops[..], [Op::ChangeStores { .. }]) {
+            return Some(RegionId::FIRST);
+        }
+        if !self.back.has_split() {
+            return Some(self.region);
+        }
+
         let keys: Vec<_> = request.ops.iter().map(Op::key).collect::<Option<_>>()?;
-        let regions = self.known_regions().filter(|_| request.session.is_none())?;
+        let regions = self.known_regions()?;
         regions.iter().find(|it| keys.iter().all(|key| it.contains(key))).map(|it| it.id)
     }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use kv_db::command::StepSummary;
@@ -122,6 +123,7 @@ impl Subject for KvSubject {
 pub struct SimCluster {
     world: SimWorld<KvSubject>,
     failure: Option<SimFailure>,
+    is_failure_seen: AtomicBool,
     services: Arc<KvServices>,
     before_event: Option<fn(&SimCluster)>,
 }
@@ -158,7 +160,7 @@ impl SimCluster {
             take_over(&disk.mount(), record, &state).expect("the backup is small");
             disk.set_capacity(None);
         })?;
-        Ok(SimCluster { world, failure: None, services, before_event: None }.with_services())
+        Ok(SimCluster::of(world, services).with_services())
     }
 
     /// Adds the services to a [bare](SimCluster::bare) cluster.
@@ -183,7 +185,17 @@ impl SimCluster {
         let subject = KvSubject::new(&options, adjust_raft);
         let services = Arc::new(KvServices::new(&options));
         let world = SimWorld::with_older(options, subject, older)?;
-        Ok(SimCluster { world, failure: None, services, before_event: None })
+        Ok(SimCluster::of(world, services))
+    }
+
+    fn of(world: SimWorld<KvSubject>, services: Arc<KvServices>) -> SimCluster {
+        let is_failure_seen = AtomicBool::new(false);
+        SimCluster { world, failure: None, is_failure_seen, services, before_event: None }
+    }
+
+    /// Returns whether [`ClusterBackend::failure`] has reported one.
+    pub(super) fn is_failure_seen(&self) -> bool {
+        self.is_failure_seen.load(Ordering::Relaxed)
     }
 
     pub fn world(&self) -> &SimWorld<KvSubject> {
@@ -534,6 +546,7 @@ impl ClusterBackend for SimCluster {
     }
 
     fn failure(&self) -> Option<String> {
+        self.is_failure_seen.store(self.failure.is_some(), Ordering::Relaxed);
         self.failure.as_ref().map(ToString::to_string)
     }
 

@@ -68,6 +68,8 @@ impl GenericRun {
         for _ in 0..self.rng.u8(2..=3) {
             let leader = cluster.wait_leader();
             cluster.must_remove_peer(RegionId::FIRST, leader);
+            cluster
+                .wait_for("the removed store to stop", |it| (!it.is_running(leader)).then_some(()));
         }
     }
 

@@ -384,6 +384,9 @@ impl<S: Subject> SimWorld<S> {
                     rotten.refused = true;
                 }
                 host.crash(if self.rng.bool() { Crash::Power } else { Crash::Process });
+                if host.rotten.is_none() && !host.was_replaced {
+                    self.check_excuse(id, &why, "does not start")?;
+                }
                 self.trace.note(self.now, Some(id), Happening::Chaos(why));
                 return Ok(false);
             }

@@ -1,9 +1,10 @@
 //! Each assertion of a cluster fails when it should, and for no cause of its own.
 
-use harness::cluster::{Patience, SimCluster};
+use harness::cluster::{ClusterBackend, Patience, SimCluster};
 use harness::filter::{Drop, MessageKind, Which};
 use harness::{Cf, Cluster, Op, RegionId, SimOptions, StoreId, ms};
 use raftstore::StoreChange;
+use raftstore::disk::SimDisk;
 use raftstore::disk::sim::Crash;
 
 use crate::reports::{Failed, fails, panic_of};
@@ -18,7 +19,7 @@ type Case = (&'static str, fn(&mut Cluster, RegionId));
 
 /// Returns a cluster whose failures are cheap, since it writes no pages.
 fn without_pages(options: SimOptions) -> Cluster {
-    Cluster::over(Box::new(SimCluster::new(options).unwrap()))
+    Cluster::over(Box::new(SimCluster::new(options).expect("it starts")))
 }
 
 /// Returns a split cluster, and the region of `k`. There, store 3 lacks the last 50 writes.
@@ -39,7 +40,6 @@ fn lagging() -> (Cluster, RegionId) {
 fn all_fail(cluster: &mut Cluster, region: RegionId, cases: &[Case]) {
     for (says, call) in cases {
         println!("{says}");
-        cluster.turn_to(FIRST);
         fails(|| call(cluster, region)).says(&[says]);
     }
 }
@@ -112,13 +112,59 @@ fn a_log_that_fails_without_an_injected_fault_fails_the_test() {
 }
 
 #[test]
+fn a_start_that_fails_without_an_injected_fault_is_a_failure() {
+    let mut sim = SimCluster::new(SimOptions::new(1, 1)).unwrap();
+    let failure = sim.world_mut().join(S2, SimDisk::new(1)).unwrap_err();
+    assert!(failure.what.contains("does not start"), "{failure}");
+}
+
+#[test]
+fn the_end_of_a_test_reports_a_failure_unless_the_test_has_seen_it() {
+    let failed = || {
+        let mut cluster = without_pages(SimOptions::new(3, 1));
+        let sim = cluster.sim_mut().unwrap();
+        sim.world().host(S3).disk.crash(Crash::Process);
+        (0..1000).for_each(|_| sim.advance(ms(5000)));
+        cluster
+    };
+    assert!(failed().sim_mut().unwrap().failure().is_some());
+    Failed::of(panic_of(|| drop(failed())).0).says(&["at the end of the test"]);
+}
+
+#[test]
+fn a_region_whose_peers_are_all_down_is_left_out() {
+    let mut cluster = Cluster::sim(3, 1);
+    let region = cluster.must_split("m").id;
+    cluster.must_remove_peer(region, S1);
+    cluster.must_remove_peer(region, S2);
+    cluster.run_for(ms(2000));
+    cluster.stop_server(S3);
+
+    cluster.barrier_on(S1);
+    cluster.must_agree();
+    cluster.logs_are_bounded(1000);
+}
+
+#[test]
+fn a_peer_can_be_removed_without_learning_of_it() {
+    let mut cluster = Cluster::sim(3, 1);
+    cluster.transfer_leader(S1);
+    for (from, to) in [(S1, S3), (S2, S3), (S3, S1), (S3, S2)] {
+        cluster.sim_mut().unwrap().world_mut().cut(from, to);
+    }
+    cluster.must_remove_peer(FIRST, S3);
+    assert!(cluster.is_running(S3));
+}
+
+#[test]
 fn a_selected_region_is_checked_alone() {
     let (mut cluster, _) = lagging();
-    let healthy = cluster.get_region("a").id;
-    cluster.turn_to(healthy);
-    cluster.must_agree();
-    cluster.logs_are_bounded(20);
-    cluster.barrier_on(S3);
+    for healthy in [cluster.get_region("a").id, FIRST] {
+        cluster.turn_to(healthy);
+        cluster.must_agree();
+        cluster.logs_are_bounded(20);
+        cluster.barrier_on(S3);
+    }
     fails(|| cluster.must_agree_in_all_regions()).says(&["the same entries"]);
 }
 

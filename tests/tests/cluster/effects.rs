@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use harness::cluster::ThreadOptions;
-use harness::filter::{Delay, Drop, Duplicate, Lossy, MessageFilter, MessageKind, Passage, Which};
+use harness::filter::{
+    Delay, Drop, Duplicate, Lossy, MessageFilter, MessageKind, Partition, Passage, Which,
+};
 use harness::script::Play;
 use harness::time::Time;
 use harness::{Cf, Cluster, Op, RegionId, SimOptions, StoreId, ms};
@@ -43,6 +45,11 @@ const EFFECTS: &[(&str, Effect)] = &[
         cluster.add_filter(OnlyPackets(Lossy::new(100, 1)));
         must_not_forward(&mut cluster, store);
     }),
+    ("lost messages", |mut cluster, _| {
+        let leader = cluster.wait_leader();
+        cluster.add_filter(Lossy::new(100, 1));
+        must_not_forward(&mut cluster, leader);
+    }),
     ("a closure", |mut cluster, store| {
         cluster.add_filter(move |_: StoreId, to: StoreId, _: &PeerMessage| to != store);
         must_miss_a_write(&mut cluster, store);
@@ -78,6 +85,24 @@ const EFFECTS: &[(&str, Effect)] = &[
         cluster.wait_for("two attempts", |it| (sum(it, |c| c.snapshots_failed) > 1).then_some(()));
         must_miss_a_write(&mut cluster, store);
     }),
+    ("losses during a snapshot", |mut cluster, store| {
+        must_break_a_snapshot(&mut cluster, store, Lossy::new(100, 1));
+    }),
+    ("a closure during a snapshot", |mut cluster, store| {
+        let filter = |from, to, it: &PeerMessage| !snapshots().picks(from, to, it);
+        must_break_a_snapshot(&mut cluster, store, filter);
+    }),
+    ("a partition during a snapshot", |mut cluster, store| {
+        let partition = Partition { one: vec![store], other: cluster.others(store) };
+        must_break_a_snapshot(&mut cluster, store, partition);
+    }),
+    ("a lost confirmation", |mut cluster, store| {
+        must_not_confirm(&mut cluster, store, Drop(Which::all().from(store)));
+    }),
+    ("an endless delay of a confirmation", |mut cluster, store| {
+        let delay = Delay::new(Which::all().from(store), Time::MAX..Time::MAX, 1);
+        must_not_confirm(&mut cluster, store, delay);
+    }),
     ("a delayed snapshot", |mut cluster, store| {
         let since = restart_behind(&mut cluster, store, Delay::new(snapshots(), LATE..LATE, 1));
         must_arrive_late(&mut cluster, store, since);
@@ -111,6 +136,8 @@ const EFFECTS: &[(&str, Effect)] = &[
     }),
     ("a removal", |mut cluster, store| {
         cluster.must_remove_peer(RegionId::FIRST, store);
+        cluster.wait_for("its end", |it| (!it.is_running(store)).then_some(()));
+        cluster.must_get_on(store, "k", "old");
         cluster.must_put("later", "v");
         cluster.must_get_none_on(store, "later");
         let (report, _) = panic_of(|| cluster.must_get_none_on(store, "k"));
@@ -129,6 +156,7 @@ const EFFECTS: &[(&str, Effect)] = &[
                 cluster.advance(Time::MAX);
             }
         });
+        assert!(report.matches(" is down").count() <= 1, "{report}");
         Failed::of(report).says(&["panicked"]);
     }),
 ];
@@ -193,14 +221,16 @@ fn a_snapshot_counts_as_one_message() {
 }
 
 #[test]
-fn a_delayed_attempt_of_must_put_does_not_undo_the_next_write() {
-    let mut cluster = simulated();
-    cluster.transfer_leader(StoreId(3));
-    cluster.add_filter(Delay::new(Which::all().from(StoreId(1)), ms(900)..ms(900), 1));
-    cluster.must_put("k", "old");
-    cluster.must_put("k", "new");
-    cluster.run_for(ms(1000));
-    cluster.must_get("k", "new");
+fn a_delayed_attempt_does_not_undo_the_next_write() {
+    for earlier in [Op::put("k", "old"), Op::DeleteAll] {
+        let mut cluster = simulated();
+        cluster.transfer_leader(StoreId(3));
+        cluster.add_filter(Delay::new(Which::all().from(StoreId(1)), ms(900)..ms(900), 1));
+        cluster.request(earlier);
+        cluster.must_put("k", "new");
+        cluster.run_for(ms(1000));
+        cluster.must_get("k", "new");
+    }
 }
 
 #[test]
@@ -229,15 +259,34 @@ fn a_script_holds_and_releases_snapshots_and_requests() {
 }
 
 /// Lets all messages of Raft pass, so that the cluster could commit a forwarded write.
-struct OnlyPackets(Lossy);
+struct OnlyPackets<F>(F);
 
-impl MessageFilter for OnlyPackets {
+impl<F: MessageFilter> MessageFilter for OnlyPackets<F> {
     fn passage(&self, _: StoreId, _: StoreId, _: &PeerMessage) -> Passage {
         Passage::default()
     }
 
     fn packet_passage(&self, from: StoreId, to: StoreId) -> Passage {
         self.0.packet_passage(from, to)
+    }
+}
+
+/// Applies a filter once the beginning of a snapshot has passed.
+struct DuringSnapshot<F> {
+    filter: F,
+    has_begun: Arc<AtomicBool>,
+}
+
+impl<F: MessageFilter> MessageFilter for DuringSnapshot<F> {
+    fn passage(&self, from: StoreId, to: StoreId, message: &PeerMessage) -> Passage {
+        match self.has_begun.fetch_or(snapshots().picks(from, to, message), Ordering::SeqCst) {
+            true => self.filter.passage(from, to, message),
+            false => Passage::default(),
+        }
+    }
+
+    fn drops_piece(&self, from: StoreId, to: StoreId, snapshot: &PeerMessage) -> bool {
+        self.filter.drops_piece(from, to, snapshot)
     }
 }
 
@@ -255,25 +304,57 @@ fn restart_behind(
     store: StoreId,
     filter: impl MessageFilter + 'static,
 ) -> Time {
-    cluster.stop_server(store);
-    cluster.must_put("k", "new");
-    cluster.must_agree();
-    let others = cluster.others(store);
-    let missed = cluster.state(others[0], RegionId::FIRST).unwrap().0;
-    cluster.wait_for("short logs", |it| {
-        it.must_put("other", "v");
-        others.iter().all(|id| it.status(*id).unwrap().compacted >= missed).then_some(())
-    });
-
+    leave_behind(cluster, store);
     let since = cluster.now();
     cluster.add_filter(filter);
     cluster.start_server(store);
     since
 }
 
+fn leave_behind(cluster: &mut Cluster, store: StoreId) {
+    cluster.stop_server(store);
+    cluster.must_put("k", "new");
+    cluster.must_agree();
+    let others = cluster.others(store);
+    let missed = cluster.state(others[0], RegionId::FIRST).expect("it runs").0;
+    cluster.wait_for("short logs", |it| {
+        it.must_put("other", "v");
+        others.iter().all(|id| it.status(*id).expect("it runs").compacted >= missed).then_some(())
+    });
+}
+
+fn must_break_a_snapshot(
+    cluster: &mut Cluster,
+    store: StoreId,
+    filter: impl MessageFilter + 'static,
+) {
+    let has_begun = Arc::new(AtomicBool::new(false));
+    restart_behind(cluster, store, DuringSnapshot { filter, has_begun: Arc::clone(&has_begun) });
+    cluster.wait_for("a snapshot", |_| has_begun.load(Ordering::SeqCst).then_some(()));
+    cluster.run_for(ms(100));
+    assert_ne!(cluster.peek(store, Cf::Default, b"k"), Some("new".into()));
+
+    cluster.heal();
+    cluster.must_get_on(store, "k", "new");
+}
+
+/// The snapshot arrives, but its sender counts it as failed.
+fn must_not_confirm(cluster: &mut Cluster, store: StoreId, filter: impl MessageFilter + 'static) {
+    leave_behind(cluster, store);
+    let failed = sum(cluster, |c| c.snapshots_failed);
+    cluster.add_filter(OnlyPackets(filter));
+    cluster.start_server(store);
+
+    cluster.must_get_on(store, "k", "new");
+    cluster.wait_for("a failure", |it| (sum(it, |c| c.snapshots_failed) > failed).then_some(()));
+}
+
 fn must_not_forward(cluster: &mut Cluster, store: StoreId) {
     let answer = cluster.route_within(store, Op::put("forwarded", "v").into(), ms(100));
     assert!(answer.is_err(), "{answer:?}");
+    for other in cluster.others(store) {
+        cluster.must_get_none_on(other, "forwarded");
+    }
 }
 
 fn must_miss_a_write(cluster: &mut Cluster, store: StoreId) {

@@ -15,7 +15,7 @@ use raftstore::transport::local::Network;
 use raftstore::transport::{Packet, Receiver, SendError, SnapshotStream, Transport};
 use raftstore::{Region, StoreId};
 
-use crate::filter::{MessageFilter, Passage};
+use crate::filter::{CONFIRMED_WITHIN, MessageFilter, Passage};
 use crate::time::Time;
 
 type Filters = RwLock<Vec<Arc<dyn MessageFilter>>>;
@@ -256,6 +256,9 @@ impl SnapshotStream for FilteredStream {
         // The receiver's confirmation travels the other way.
         match shared.ask(|it| it.packet_passage(to, from)) {
             Passage { lost: true, .. } => Err(SendError::Unreachable),
+            Passage { late: CONFIRMED_WITHIN.., .. } => {
+                shared.sleep(CONFIRMED_WITHIN).and(Err(SendError::Unreachable))
+            }
             Passage { late, .. } => shared.sleep(late).and(sent),
         }
     }

@@ -4,9 +4,9 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use super::services::ServiceEvent::{Reply, Request};
-use super::snapshots::{PATIENCE, StreamEvent};
+use super::snapshots::StreamEvent;
 use super::{DueEvent, SimWorld};
-use crate::filter::{Delay, Which};
+use crate::filter::{CONFIRMED_WITHIN, Delay, Which};
 use crate::sim::{Subject, Time};
 
 /// The delay of what is held.
@@ -58,7 +58,7 @@ impl<S: Subject> SimWorld<S> {
         for Reverse(mut event) in std::mem::take(&mut self.scheduled) {
             event.at = match event.due {
                 _ if event.at < NEVER => event.at,
-                DueEvent::Stream(StreamEvent::GiveUp(_)) => now + PATIENCE,
+                DueEvent::Stream(StreamEvent::GiveUp(_)) => now + CONFIRMED_WITHIN,
                 DueEvent::Stream(_) | DueEvent::Service(Request { .. } | Reply { .. }) => now,
                 _ => event.at,
             };

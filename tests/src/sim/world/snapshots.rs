@@ -11,12 +11,10 @@ use raftstore::node::control::Input;
 use raftstore::snapshot::{Incoming, ReceiveError, Received, SendSnapshot, SnapshotId};
 
 use super::{DueEvent, MachineOf, SimWorld, at};
+use crate::filter::CONFIRMED_WITHIN;
 use crate::record::Trigger;
 use crate::sim::trace::Happening;
 use crate::sim::{SimFailure, Subject, Time, ms};
-
-/// For the receiver's confirmation.
-pub(super) const PATIENCE: Time = ms(500);
 
 /// How long it takes to notice that a connection is broken.
 const NOTICE: Range<Time> = ms(1)..ms(100);
@@ -124,7 +122,7 @@ impl<S: Subject> SimWorld<S> {
         match is_end {
             true => {
                 self.schedule(
-                    arrival + PATIENCE,
+                    arrival + CONFIRMED_WITHIN,
                     id,
                     DueEvent::Stream(StreamEvent::GiveUp(stream)),
                 );
@@ -170,7 +168,9 @@ impl<S: Subject> SimWorld<S> {
                 self.lose(id, stream);
                 self.answer(id, stream, from, false);
                 if why.is_fatal() {
-                    self.end_anyhow(id, "a snapshot was not synced");
+                    let what = "a snapshot was not synced";
+                    self.check_excuse(id, &why, what)?;
+                    self.end_anyhow(id, what);
                 }
             }
         }

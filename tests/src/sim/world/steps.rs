@@ -143,12 +143,23 @@ impl<S: Subject> SimWorld<S> {
         why: &dyn ToString,
         what: &'static str,
     ) -> Result<(), SimFailure> {
+        self.check_excuse(id, why, what)?;
+        self.end_after(id, why, what);
+        Ok(())
+    }
+
+    /// Fails unless an injected fault can explain this error of a disk.
+    pub(super) fn check_excuse(
+        &self,
+        id: StoreId,
+        why: &dyn ToString,
+        what: &str,
+    ) -> Result<(), SimFailure> {
         let host = &self.hosts[at(id)];
         if !host.may_fail && !host.disk.may_fail() {
             let why = why.to_string();
             return Err(self.failure(id, format!("{what}, on a disk that is fine: {why}")));
         }
-        self.end_after(id, why, what);
         Ok(())
     }
 

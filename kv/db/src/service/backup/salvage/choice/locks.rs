@@ -43,16 +43,23 @@ impl Candidates {
         let home_id = lock.home.region().unwrap_or(ticket.region);
         let mut home = self.newest.get(&home_id);
 
+        // If a repair has continued the home but not this region, nobody has resolved the lock since.
+        // Its transaction may have committed in the history that the home has left.
+        let era = |it: &Replica| self.voters.era(it.store, &it.state.region);
+        let is_left_out = era(of) == 0 || home.is_some_and(|home| era(of) < era(home));
+        let former = self.abandoned.get(&home_id).filter(|_| is_left_out);
+
         // A repair only undoes a merge for a neighbor that goes on too. Any other may have its latest
         // writes in the history that the home has left.
         let is_repaired = |(home, id): (&Replica, Ticket)| id.index < ledger::offset(&home.data);
         if lock.scope == Scope::Merge
             && home.zip(lock.home.ticket()).is_some_and(is_repaired)
-            && self.voters.era(of.store, &of.state.region) == 0
+            && era(of) == 0
         {
-            home = self.abandoned.get(&home_id);
+            home = former;
         }
-        if let Some(skips) = home.and_then(|home| ledger::verdict(&home.data, ticket)) {
+        let mut homes = home.into_iter().chain(former.filter(|_| lock.scope != Scope::Merge));
+        if let Some(skips) = homes.find_map(|home| ledger::verdict(&home.data, ticket)) {
             return Outcome::Committed(skips);
         }
 

@@ -337,6 +337,20 @@ fn a_lock_is_only_executed_if_a_record_names_it() {
 }
 
 #[test]
+fn a_lock_that_a_repair_has_left_out_follows_the_former_history_of_its_home() {
+    let lost = || (&[][..], vec![committed(OTHER), locked()]);
+    let repaired = |it| changed(alone_on(1, it), |batch| ledger::set_offset(batch, 1 << 32));
+    let home = || repaired(left((1 << 20, 3), "new"));
+
+    for (own, expected) in
+        [(vec![home()], "a=new n=written z=v"), (vec![home(), repaired(locked())], "a=new n=v z=v")]
+    {
+        let salvaged = choose_after_repair([(&[2, 3], own), lost(), lost()]);
+        assert_eq!((pairs(&salvaged), salvaged.warnings), (expected.into(), vec![]));
+    }
+}
+
+#[test]
 fn half_a_transaction_is_reported() {
     let lock = Warning::Lock(OTHER.region, vec![b"n".to_vec(), b"z".to_vec()]);
     let salvaged = choose([vec![left((2, 3), "v"), locked()]]);

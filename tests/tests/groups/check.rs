@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use harness::cluster::Cluster;
 use harness::filter::MessageKind;
-use kv_db::internal::disk_probe;
+use kv_db::internal::{disk_probe, is_admin};
 use kv_db::{Cf, Op, Request};
 use raft::{Entries, EntryKind, Index, LogId, Term};
 use raftstore::codec::message::PeerMessage;
@@ -63,6 +63,8 @@ fn numbers(group: &RegionClient, store: StoreId, entries: &Entries) -> Vec<u64> 
     let change = StoreChange::Version(VERSION).encode().into();
     let upgrade = Request::from(Op::ChangeStores { change }).encode().expect("it is short");
     let own = [&upgrade[..], &disk_probe()[..]].map(<[u8]>::to_vec);
+    // They also write an admin command if the machine's clock jumps.
+    let is_own = |body: &[u8]| is_admin(body) || own.iter().any(|it| it == body);
 
     let mut numbers = Vec::new();
     for entry in entries.iter() {
@@ -72,7 +74,7 @@ fn numbers(group: &RegionClient, store: StoreId, entries: &Entries) -> Vec<u64> 
             continue;
         }
         let command = Command::decode(data).unwrap_or_else(|why| panic!("{at}: {why}"));
-        if command.kind == CommandKind::Application && own.iter().all(|it| command.body != *it) {
+        if command.kind == CommandKind::Application && !is_own(command.body) {
             let number = group.written.get(data);
             let number = *number.unwrap_or_else(|| panic!("{at}: this was never sent"));
             assert!(

@@ -94,6 +94,15 @@ impl Chores {
                 chores
                     .extend(from_directory(&applied.region, facts, row, directory).map(Chore::Own));
             }
+            // Behind a cut link, this store's directory can stay older than the split that made the
+            // region. The others must still hear of its changes.
+            Some(row) if row.standing != Standing::Merged => {
+                let has_changed = row.is_older_than(applied.region.epoch, facts.plan);
+                chores.extend(has_changed.then(|| Chore::Directory(report(applied, facts))));
+            }
+            None if directory.has_begun() && !directory.knows(applied.region.id) => {
+                chores.push(Chore::Directory(report(applied, facts)));
+            }
             _ => {}
         }
 
@@ -132,6 +141,11 @@ fn first_split(first: &Applied, directory: &Directory) -> Option<Change> {
     is_due.then_some(if directory.has_begun() { Change::SplitFirst } else { Change::Begin })
 }
 
+fn report(applied: &Applied, facts: Facts) -> Change {
+    let region = Box::new(Region::clone(&applied.region));
+    Change::Report { region, plan: facts.plan, last_child: RegionId(facts.last_child) }
+}
+
 /// Returns what the directory should hear from a region.
 fn for_directory(
     applied: &Applied,
@@ -141,8 +155,7 @@ fn for_directory(
 ) -> Option<Change> {
     let Applied { region, data } = applied;
     if row.is_older_than(region.epoch, facts.plan) {
-        let (region, last_child) = (Box::new(Region::clone(region)), RegionId(facts.last_child));
-        return Some(Change::Report { region, plan: facts.plan, last_child });
+        return Some(report(applied, facts));
     }
 
     let is_due = is_too_large(data, directory) && directory.reservation_of(region.id).is_none();

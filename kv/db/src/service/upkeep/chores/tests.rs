@@ -81,6 +81,25 @@ fn a_reserved_split_comes_before_a_new_plan_and_both_are_reported() {
 }
 
 #[test]
+fn a_merge_is_reported_by_a_leader_whose_directory_is_older_than_its_region() {
+    let (mut rig, left, right) = Rig::halves();
+    let unknown = rig.directory();
+    assert!(rig.reserve("f"));
+    let reserved = rig.directory();
+    let child = reserved.reservation_of(left).unwrap().region.id;
+    rig.settle();
+    rig.commit_merge(child, right).unwrap();
+
+    let expected = chores(&rig, child);
+    assert!(matches!(expected[..], [Chore::Directory(Change::Report { .. })]));
+    for old in [unknown, reserved] {
+        let [now, patience] = [0, PATIENCE].map(Duration::from_secs);
+        let found = Chores::default().step(&rig.applied(child), &old, now, (patience, patience));
+        assert_eq!(found, expected);
+    }
+}
+
+#[test]
 fn a_row_is_only_removed_once_it_is_merged_and_its_region_has_retired() {
     for retires_first in [false, true] {
         let (mut rig, left, right) = Rig::halves();

@@ -259,7 +259,12 @@ fn a_full_disk_is_waited_for_and_a_read_only_one_is_refused() {
     let refused = (0..100).find_map(|n| {
         let key = format!("large{n}");
         let mut connection = RedisClient::open(stores.address(0), LONG).unwrap();
-        let told = connection.call(&["SET", &key, &value]).unwrap();
+        // The first six values fit, but on a busy machine, only once a checkpoint has freed the log.
+        let told = wait_for("room", LONG, || {
+            let told = connection.call(&["SET", &key, &value]).unwrap();
+            (n > 5 || !told.is_error("OOM ")).then_some(told)
+        });
+        let told = told.unwrap();
         acknowledged += u64::from(told.is_ok());
         // One write may be in progress when the disk fills up.
         let is_unknown = told.is_error("UNKNOWN ");

@@ -61,6 +61,10 @@ const UNSEEN: &[(&str, &str)] = &[
         "TRYAGAIN store {store} does not answer; nothing was done",
         "the tests of stores that join cause it",
     ),
+    (
+        "TRYAGAIN there is no leader yet; nothing was done. {cause}",
+        "the test of a missing founder causes it",
+    ),
     ("only read-only requests can be used as queries", "the server never sends writes as queries"),
     (
         "it is unknown whether the command took effect: {0}",

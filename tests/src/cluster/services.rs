@@ -53,7 +53,7 @@ pub(super) struct KvServices {
     pub(super) acknowledged: Mutex<Vec<u64>>,
     /// The latest version of a region that has acknowledged a write to each key.
     writers: Mutex<BTreeMap<Bytes, u64>>,
-    tickets: Mutex<BTreeSet<(RegionId, raft::Index)>>,
+    pub(super) tickets: Mutex<BTreeSet<(RegionId, raft::Index)>>,
     /// The latest version of the cluster that any store is known to have applied.
     version: Mutex<u32>,
     pub(super) unanswered: Mutex<BTreeMap<StoreId, Vec<Unanswered>>>,

@@ -207,6 +207,23 @@ impl SimCluster {
         &mut self.world
     }
 
+    /// A repair can take the cluster back to before its first split. It then uses the ids of the lost
+    /// regions again, so the checks must forget those. Any that a running store has are still checked.
+    pub(crate) fn forget_undone_splits(&mut self) {
+        let stores = self.stores();
+        let mut firsts = stores.iter().filter_map(|store| self.status(*store, RegionId::FIRST));
+        if !firsts.all(|first| first.region.end_key.is_empty()) {
+            return;
+        }
+
+        for region in self.world.oracles().children.clone() {
+            if stores.iter().all(|store| self.status(*store, region).is_none()) {
+                self.world.forget_region(region);
+                self.services.tickets.lock().retain(|ticket| ticket.0 != region);
+            }
+        }
+    }
+
     /// Calls `watch` before each event, e.g. to show that the run makes progress.
     pub fn before_each_event(&mut self, watch: fn(&SimCluster)) {
         self.before_event = Some(watch);

@@ -102,7 +102,7 @@ pub struct Oracles {
     stores_of: BTreeMap<(RegionId, NodeId), StoreId>,
     dropped: BTreeSet<(RegionId, NodeId)>,
     /// Regions that a split has created.
-    children: BTreeSet<RegionId>,
+    pub(crate) children: BTreeSet<RegionId>,
     /// The latest version of each region, and where it ends.
     ends: BTreeMap<RegionId, (u64, Vec<u8>)>,
     /// The versions in which a region ended later than before.
@@ -209,6 +209,19 @@ impl Oracles {
         log.truncate(at);
         log.push(Committed { term: id.term, by: id.term, content: None });
         Ok(())
+    }
+
+    /// Forgets the history of a region whose id will be given to another.
+    pub(super) fn forget(&mut self, region: RegionId) {
+        self.leaders.retain(|key, _| key.0 != region);
+        self.votes.retain(|key, _| key.0 != region);
+        self.states.retain(|key, _| key.0 != region);
+        self.stores_of.retain(|key, _| key.0 != region);
+        self.dropped.retain(|key| key.0 != region);
+        self.committed.remove(&region);
+        self.children.remove(&region);
+        self.ends.remove(&region);
+        self.voters.remove(&region);
     }
 
     /// Notes that the first region's log begins after the last entry of a backup.

@@ -218,6 +218,10 @@ impl<S: Subject> SimWorld<S> {
         &self.oracles
     }
 
+    pub(crate) fn forget_region(&mut self, region: RegionId) {
+        self.oracles.forget(region);
+    }
+
     /// Lets the run go on when an invariant of Raft is violated, so that the lab can show what follows.
     pub(crate) fn dismiss_oracles(&mut self) {
         self.heeds_oracles = false;

@@ -35,7 +35,8 @@ pub struct Candidates {
     newest: BTreeMap<RegionId, Replica>,
     /// The same for the histories that a repaired cluster has left behind. It may use their ids again.
     abandoned: BTreeMap<RegionId, Replica>,
-    /// Older replicas that may have keys which the newest one has split off.
+    /// Older replicas that may have keys which the newest one has split off, or verdicts which it has
+    /// lost in a repair.
     spares: Vec<Replica>,
     /// The last entry of each region's log on each intact store, apart for those that are abandoned.
     logs: BTreeMap<(RegionId, bool), BTreeMap<StoreId, LogId>>,
@@ -299,7 +300,7 @@ fn is_ahead(directory: &Directory, region: &Region) -> bool {
     })
 }
 
-/// Keeps the newer of two replicas of a region, and returns what of the other may fill gaps.
+/// Keeps the newer of two replicas of a region, and returns what of the other may still be needed.
 fn keep_newest(rivals: &mut BTreeMap<RegionId, Replica>, mut other: Replica) -> Vec<Replica> {
     let id = other.state.region.id;
     let Some(newest) = rivals.get_mut(&id) else {
@@ -316,7 +317,8 @@ fn keep_newest(rivals: &mut BTreeMap<RegionId, Replica>, mut other: Replica) -> 
         (newest.commit, newest.committed) = (commit, other.committed.clone());
     }
 
-    let has_more = other.state.region.end_key != newest.state.region.end_key;
+    let has_more = other.state.region.end_key != newest.state.region.end_key
+        || ledger::offset(&other.data) < ledger::offset(&newest.data);
     let mut spares = take_heirs(&mut other);
     spares.extend(has_more.then_some(other));
     spares

@@ -1,8 +1,9 @@
 //! Completes the transactions that have committed, and reports those whose outcome is lost.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use raft::Index;
+use raftstore::RegionId;
 
 use super::{Candidates, Replica, Risk, Warning};
 use crate::command::Op;
@@ -54,11 +55,13 @@ impl Candidates {
         let is_repaired = |(home, id): (&Replica, Ticket)| id.index < ledger::offset(&home.data);
         if lock.scope == Scope::Merge
             && home.zip(lock.home.ticket()).is_some_and(is_repaired)
-            && era(of) == 0
+            && is_left_out
         {
             home = former;
         }
-        let mut homes = home.into_iter().chain(former.filter(|_| lock.scope != Scope::Merge));
+        let former = former.filter(|_| lock.scope != Scope::Merge);
+        let earlier = self.earlier_histories(home_id).filter(|_| is_left_out);
+        let mut homes = home.into_iter().chain(former).chain(earlier);
         if let Some(skips) = homes.find_map(|home| ledger::verdict(&home.data, ticket)) {
             return Outcome::Committed(skips);
         }
@@ -74,6 +77,20 @@ impl Candidates {
             || home.zip(lock.home.ticket()).is_some_and(|it| !record(it).is_empty())
             || home.is_some_and(|home| self.loss(home, directory).is_none());
         if is_aborted { Outcome::Aborted } else { Outcome::Unknown }
+    }
+
+    /// Returns the newest replica of each history that is neither a region's newest, nor the last that it
+    /// has abandoned. Each repair begins a history, with another offset.
+    fn earlier_histories(&self, id: RegionId) -> impl Iterator<Item = &Replica> {
+        let mut spares = Vec::from_iter(self.spares.iter().filter(|it| it.state.region.id == id));
+        spares.sort_by_key(|it| it.state.applied);
+
+        let mut histories: BTreeMap<u64, &Replica> =
+            spares.into_iter().map(|it| (ledger::offset(&it.data), it)).collect();
+        for later in self.newest.get(&id).into_iter().chain(self.abandoned.get(&id)) {
+            histories.remove(&ledger::offset(&later.data));
+        }
+        histories.into_values()
     }
 
     /// Returns a replica's data after the transactions that have committed. Those that may have

@@ -302,14 +302,13 @@ const HOME: Ticket = Ticket { region: RegionId(2), index: 4 };
 const OTHER: Ticket = Ticket { region: RegionId(3), index: 5 };
 
 fn locked() -> Replica {
-    locked_for(Home::Locked(HOME))
+    locked_for(Home::Locked(HOME), Scope::Keys)
 }
 
-fn locked_for(home: Home) -> Replica {
+fn locked_for(home: Home, scope: Scope) -> Replica {
     let share =
         &Request::new(vec![Op::put("n", "written"), Op::put("z", "skipped")]).encode().unwrap();
-    let (scope, on_conflict) = (Scope::Keys, OnConflict::Fail);
-    let lock = Lock { time: 0, home, version: 3, scope, on_conflict, share };
+    let lock = Lock { time: 0, home, version: 3, scope, on_conflict: OnConflict::Fail, share };
     changed(right((2, OTHER.index), "v"), |batch| {
         ledger::add_lock(batch, OTHER.index, &lock, &Claim::of_lock(&lock));
     })
@@ -330,16 +329,21 @@ fn a_lock_is_only_executed_if_a_record_names_it() {
             (committed(earlier), "a=v n=v z=v"),
             (left((2, 6), "v"), "a=v n=v z=v"),
         ] {
-            let salvaged = choose([vec![home], vec![locked_for(named)]]);
+            let salvaged = choose([vec![home], vec![locked_for(named, Scope::Keys)]]);
             assert_eq!((pairs(&salvaged), salvaged.warnings), (expected.into(), vec![]));
         }
     }
 }
 
+/// Returns a replica that has gone on alone, after this many repairs.
+fn repaired_on(store: u64, repairs: u64, replica: Replica) -> Replica {
+    changed(alone_on(store, replica), |batch| ledger::set_offset(batch, repairs << 40))
+}
+
 #[test]
 fn a_lock_that_a_repair_has_left_out_follows_the_former_history_of_its_home() {
     let lost = || (&[][..], vec![committed(OTHER), locked()]);
-    let repaired = |it| changed(alone_on(1, it), |batch| ledger::set_offset(batch, 1 << 32));
+    let repaired = |it| repaired_on(1, 1, it);
     let home = || repaired(left((1 << 20, 3), "new"));
 
     for (own, expected) in
@@ -348,6 +352,29 @@ fn a_lock_that_a_repair_has_left_out_follows_the_former_history_of_its_home() {
         let salvaged = choose_after_repair([(&[2, 3], own), lost(), lost()]);
         assert_eq!((pairs(&salvaged), salvaged.warnings), (expected.into(), vec![]));
     }
+}
+
+#[test]
+fn a_verdict_outlasts_two_repairs_of_its_home() {
+    let lost = || (&[][..], vec![committed(OTHER), locked()]);
+    let first = (&[2, 3][..], vec![repaired_on(4, 1, left((1 << 20, 3), "old"))]);
+    let second = (&[2, 3, 4][..], vec![repaired_on(1, 2, left((2 << 20, 3), "new"))]);
+
+    let salvaged = choose_after_repair([second, lost(), lost(), first]);
+    assert_eq!((pairs(&salvaged), salvaged.warnings), ("a=new n=written z=v".into(), vec![]));
+}
+
+#[test]
+fn a_second_repair_undoes_no_merge_for_a_neighbor_that_it_has_left_out() {
+    let merged = changed(replica(2, 4, ["\0", ""], (1 << 20, 9), "merged"), |batch| {
+        ledger::add_record(batch, HOME.index, &[(OTHER, Skips::default())]);
+    });
+    let neighbor = alone_on(4, locked_for(Home::Locked(HOME), Scope::Merge));
+    let first = (&[2, 3][..], vec![alone_on(4, merged), neighbor]);
+    let second = (&[2, 3, 4][..], vec![repaired_on(1, 2, left((2 << 20, 3), "new"))]);
+
+    let salvaged = choose_after_repair([second, (&[], vec![]), (&[], vec![]), first]);
+    assert_eq!(pairs(&salvaged), "a=new n=merged z=merged");
 }
 
 #[test]

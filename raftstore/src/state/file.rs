@@ -240,7 +240,7 @@ impl<W: Write> Write for Summed<W> {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.inner.flush()
+        self.inner.flush().inspect_err(|error| self.failure = Some(error.kind()))
     }
 }
 
@@ -328,6 +328,7 @@ mod tests {
 
         fn save(&self, out: &mut dyn Write) -> io::Result<()> {
             assert_eq!(out.write_vectored(&[io::IoSlice::new(b"a"); 2])?, 2);
+            let _ = out.flush();
             if let Ok(count) = out.write(&vec![7; 2 * PIECE_BYTES]) {
                 assert_eq!(count, 2 * PIECE_BYTES);
             }
@@ -347,9 +348,14 @@ mod tests {
         let image = Image { view: StateView { last: LogId::new(1, 1), region, state }, version: 0 };
         image.view.send(0, &mut |_| Ok(())).expect("it is sent");
 
-        let mut once = Some(io::Error::from(io::ErrorKind::StorageFull));
-        let sent = image.view.send(0, &mut |_| once.take().map_or(Ok(()), Err));
-        assert_eq!(sent.map_err(|error| error.kind()), Err(io::ErrorKind::StorageFull));
+        // The first piece is sent by the flush, and the second by the write.
+        for failing in 0..2 {
+            let (mut pieces, full) = (0.., io::ErrorKind::StorageFull);
+            let sent = image.view.send(0, &mut |_| {
+                if pieces.next() == Some(failing) { Err(full.into()) } else { Ok(()) }
+            });
+            assert_eq!(sent.map_err(|error| error.kind()), Err(full), "piece {failing}");
+        }
 
         let disk = SimDisk::new(1).mount();
         assert!(image.save(&*disk, &|_| ()).is_ok());

@@ -182,12 +182,12 @@ impl Idle {
     }
 
     /// Checks that idle groups are unchanged, and returns their number (not counting those with
-    /// a new leader).
+    /// a new leader, or with an entry for a jump of the machine's clock).
     pub(crate) fn unchanged(self, cluster: &mut Cluster, load: &RegionLoad) -> usize {
         let now = Idle::now(cluster, load).statuses;
         let mut elections = 0;
         for (of, before) in &self.statuses {
-            if now[of].term == before.term {
+            if now[of].term == before.term && !has_admin_entry(cluster, *of, before.last + 1) {
                 assert_eq!(&now[of], before, "{of:?} was idle");
             } else {
                 elections += 1;
@@ -195,6 +195,12 @@ impl Idle {
         }
         elections
     }
+}
+
+fn has_admin_entry(cluster: &Cluster, (store, region): (StoreId, RegionId), index: Index) -> bool {
+    let entries = written(cluster, store, region).unwrap_or_default();
+    let found = entries.iter().find(|it| it.id.index == index);
+    found.is_some_and(|it| Command::decode(&it.entry.data).is_ok_and(|it| is_admin(it.body)))
 }
 
 /// Counts the messages of idle groups, except for heartbeats.

@@ -262,14 +262,14 @@ fn a_full_disk_is_waited_for_and_a_read_only_one_is_refused() {
         // The first six values fit, but on a busy machine, only once a checkpoint has freed the log.
         let told = wait_for("room", LONG, || {
             let told = connection.call(&["SET", &key, &value]).unwrap();
-            (n > 5 || !told.is_error("OOM ")).then_some(told)
+            // One write may be in progress when the disk fills up.
+            let is_unknown = told.is_error("UNKNOWN ");
+            unknown += u64::from(is_unknown);
+            (!is_unknown && (n > 5 || !told.is_error("OOM "))).then_some(told)
         });
         let told = told.unwrap();
         acknowledged += u64::from(told.is_ok());
-        // One write may be in progress when the disk fills up.
-        let is_unknown = told.is_error("UNKNOWN ");
-        unknown += u64::from(is_unknown);
-        (!told.is_ok() && !is_unknown).then(|| told.text())
+        (!told.is_ok()).then(|| told.text())
     });
     assert!(unknown <= 1, "{unknown}");
     let refused = refused.unwrap();

@@ -29,7 +29,8 @@ impl Cluster {
         self.must_agree_in(|cluster| Some(vec![cluster.newest(RegionId::FIRST)?]));
     }
 
-    /// Waits until no log has more applied entries than twice this limit.
+    /// Waits until no log has more applied entries than twice this limit. A log is only compacted up
+    /// to the last checkpoint, so a short test needs a small `checkpoint_bytes` in its options.
     #[track_caller]
     pub fn logs_are_bounded(&mut self, limit: u64) {
         let is_bounded = |cluster: &Cluster, region: &Region| {
@@ -42,7 +43,8 @@ impl Cluster {
             let longest = cluster.stores().into_iter().filter_map(length).max()?;
             (longest <= limit.saturating_mul(2)).then_some(())
         };
-        self.wait_in_each("all logs to be compacted", Cluster::covered_regions, is_bounded);
+        let what = format!("all logs to be compacted to at most 2 × {limit} applied entries");
+        self.wait_in_each(&what, Cluster::covered_regions, is_bounded);
     }
 
     #[track_caller]

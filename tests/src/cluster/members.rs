@@ -67,7 +67,8 @@ impl Joining {
 /// # Joining and leaving
 impl Cluster {
     /// Adds a store, and waits until it has started. It downloads the first region as a client
-    /// would, so no filter applies to that.
+    /// would, so no filter applies to that. It stays a learner if the region has enough voters;
+    /// [`Cluster::must_add_peer`] adds a voter.
     #[track_caller]
     pub fn must_join(&mut self, replaces: Option<StoreId>) -> StoreId {
         if let Some(store) = replaces {

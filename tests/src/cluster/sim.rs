@@ -209,19 +209,19 @@ impl SimCluster {
 
     /// A repair can take the cluster back to before its first split. It then uses the ids of the lost
     /// regions again, so the checks must forget those. Any that a running store has are still checked.
-    pub(crate) fn forget_undone_splits(&mut self) {
+    /// Returns the number of regions that are forgotten.
+    pub(crate) fn forget_undone_splits(&mut self) -> usize {
         let stores = self.stores();
         let mut firsts = stores.iter().filter_map(|store| self.status(*store, RegionId::FIRST));
         if !firsts.all(|first| first.region.end_key.is_empty()) {
-            return;
+            return 0;
         }
 
-        for region in self.world.oracles().children.clone() {
-            if stores.iter().all(|store| self.status(*store, region).is_none()) {
-                self.world.forget_region(region);
-                self.services.tickets.lock().retain(|ticket| ticket.0 != region);
-            }
-        }
+        let mut undone = self.world.oracles().children.clone();
+        undone.retain(|region| stores.iter().all(|store| self.status(*store, *region).is_none()));
+        undone.iter().for_each(|region| self.world.forget_region(*region));
+        self.services.tickets.lock().retain(|ticket| !undone.contains(&ticket.0));
+        undone.len()
     }
 
     /// Calls `watch` before each event, e.g. to show that the run makes progress.
@@ -229,17 +229,29 @@ impl SimCluster {
         self.before_event = Some(watch);
     }
 
-    /// Silently modifies a key in the memory of a running store.
+    /// Silently sets the key `damaged` in the memory of a store. Panics unless the store is running,
+    /// and has a replica of that key's region.
+    #[track_caller]
     pub fn damage_state(&mut self, store: StoreId) {
-        let region = RegionId::FIRST;
-        let body = Request::from(Op::put("damaged", "yes")).encode().expect("a short request");
-        let data = encode(region, self.epoch(region), CommandKind::Application, &body);
+        let key = "damaged";
+        let replicas = self.world.host(store).process.iter().flat_map(|it| it.store.statuses());
+        let owners = replicas.map(|it| it.region).filter(|it| it.contains(key.as_bytes()));
+        let Some(owner) = owners.min_by_key(|it| it.id) else {
+            panic!("store {store} is down, or has no replica of the key {key:?}");
+        };
+
+        let region = owner.id;
+        let body = Request::from(Op::put(key, "yes")).encode().expect("a short request");
+        let data = encode(region, owner.epoch, CommandKind::Application, &body);
         self.world.damage_state(store, |machine| {
             // Pretend that the last entry was a different command.
             let LogId { term, index } = machine.applied(region).unwrap_or_default();
             let entry = Run::new(term, index, vec![Entry::normal(data)]).map(Entries::from);
             machine.apply(region, &entry.unwrap_or_default());
         });
+
+        let value = self.peek(store, Cf::Default, key.as_bytes());
+        assert!(value.is_some(), "region {region} on store {store} takes no writes right now");
     }
 
     /// Limits the size of a store's data, or removes the limit. Above it, a leader only accepts

@@ -95,11 +95,17 @@ fn nothing_succeeds_without_a_majority() {
 
 #[test]
 fn different_data_after_the_same_entries_fails() {
-    let mut cluster = without_pages(SimOptions::new(3, 1));
-    cluster.must_put("k", "v");
-    cluster.must_agree();
-    cluster.sim_mut().unwrap().damage_state(S3);
-    fails(|| cluster.must_agree()).says(&["states differ"]);
+    for splits in [&[][..], &["m"]] {
+        let mut cluster = without_pages(SimOptions::new(3, 1));
+        splits.iter().for_each(|key| _ = cluster.must_split(*key));
+        cluster.must_put("k", "v");
+        cluster.must_agree();
+        cluster.sim_mut().unwrap().damage_state(S3);
+        fails(|| cluster.must_agree()).says(&["states differ"]);
+
+        cluster.stop_server(S2);
+        fails(|| cluster.sim_mut().unwrap().damage_state(S2)).says(&["store 2 is down"]);
+    }
 }
 
 #[test]

@@ -75,8 +75,7 @@ fn recover_follows_merges_that_only_the_lost_stores_know() {
 #[test]
 #[ignore = "long"]
 fn a_cluster_splits_again_after_a_repair_has_undone_its_first_split() {
-    let seed = 1_100_808_341_663;
-    chaos::run(seed).unwrap_or_else(|found| fail(seed, &found));
+    run_until_seen(1_100_808_341_663.., &["first split undone"]);
 }
 
 /// In this seed, the sync of a checkpoint fails on a store whose pinned regions all need snapshots.

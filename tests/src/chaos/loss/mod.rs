@@ -410,7 +410,9 @@ impl LossRun<'_> {
         if is_whole {
             // Without a repair, the lost stores are still members, and a move could pick them.
             self.has_regions &= findings.progress == Progress::Done;
-            self.sim().forget_undone_splits();
+            if self.sim().forget_undone_splits() > 0 {
+                self.count("first split undone", 1);
+            }
             // A store that joins now has never heard of the lost ones.
             if findings.progress == Progress::Done && self.run.plan.seed % 8 == 4 {
                 self.run.cluster.must_join(None);

@@ -22,8 +22,8 @@ impl Debug for StateEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             StateEvent::Command(command) => match std::str::from_utf8(command) {
-                Ok(text) => f.write_str(text),
-                Err(_) => write!(f, "{}", command.escape_ascii()),
+                Ok(text) if !text.contains(char::is_control) => f.write_str(text),
+                _ => write!(f, "{}", command.escape_ascii()),
             },
             StateEvent::Fault(what) => write!(f, "--- {what} ---"),
         }
@@ -157,13 +157,13 @@ mod tests {
     #[test]
     fn a_report_says_what_was_applied() {
         let mut history = History::<_, Option<u8>>::new();
-        let [answered, refused, _] = [&b"a"[..], b"b", b"\xff"]
+        let [answered, refused, _] = [&b"a"[..], b"\x11", b"\xff"]
             .map(|command| history.invoke(1, StateEvent::Command(command.to_vec())));
         history.answer(answered, Some(7));
         history.refuse(refused);
         let fault = history.invoke(0, StateEvent::Fault("store 1 is killed".to_owned()));
         history.answer(fault, None);
-        let report = "  a = 7\n  b: never applied\n  \\xff: no answer; it may have been applied\n  \
+        let report = "  a = 7\n  \\x11: never applied\n  \\xff: no answer; it may have been applied\n  \
                       --- store 1 is killed ---\n";
         assert_eq!(last(&history), report);
     }

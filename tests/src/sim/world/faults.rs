@@ -128,7 +128,8 @@ impl<S: Subject> SimWorld<S> {
         Ok(())
     }
 
-    /// Damages the state in a store's memory. The store can't notice this on its own.
+    /// Damages the state in a store's memory. The store can't notice this on its own. A store that
+    /// is down has no such state, so `damage` isn't called.
     pub fn damage_state(&mut self, id: StoreId, damage: impl FnOnce(&mut S::Machine)) {
         let host = &mut self.hosts[at(id)];
         let Some(process) = &mut host.process else { return };

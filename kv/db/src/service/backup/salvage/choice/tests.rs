@@ -10,6 +10,7 @@ use crate::command::{Cf, Op, Request};
 use crate::engine::rows::ledger::Claim;
 use crate::engine::{MemEngine, WriteBatch};
 use crate::machine::execute::expiry::set_wall_offset;
+use crate::machine::tests::rig::Rig;
 
 /// Returns a replica of a region on the stores 1 to 3, whose keys all have the value `value`.
 fn replica(
@@ -306,10 +307,14 @@ fn locked() -> Replica {
 }
 
 fn locked_for(home: Home, scope: Scope) -> Replica {
+    with_lock(right((2, OTHER.index), "v"), home, scope)
+}
+
+fn with_lock(replica: Replica, home: Home, scope: Scope) -> Replica {
     let share =
         &Request::new(vec![Op::put("n", "written"), Op::put("z", "skipped")]).encode().unwrap();
     let lock = Lock { time: 0, home, version: 3, scope, on_conflict: OnConflict::Fail, share };
-    changed(right((2, OTHER.index), "v"), |batch| {
+    changed(replica, |batch| {
         ledger::add_lock(batch, OTHER.index, &lock, &Claim::of_lock(&lock));
     })
 }
@@ -403,6 +408,33 @@ fn a_home_that_has_retired_on_the_lost_stores_may_have_committed_after_a_repair(
     for (fence, is_unknown) in [(&[2, 3][..], false), (&[2, 3, 4], true)] {
         let salvaged = choose_after_repair([(fence, vec![alone_on(1, locked())]), lost(), lost()]);
         assert_eq!(salvaged.warnings.contains(&lock), is_unknown);
+    }
+}
+
+#[test]
+fn a_home_that_the_survivors_have_merged_away_has_aborted_the_locks_that_are_left() {
+    let (mut rig, left, right) = Rig::halves();
+    let home = rig.split("f");
+    let mut directory_without = |region| {
+        let lock = rig.commit_merge(left, region).unwrap();
+        rig.finish(lock, Some(Skips::default()));
+        rig.settle();
+        rig.directory()
+    };
+    let (without_home, without_both) = (directory_without(home), directory_without(right));
+    let home = Home::In { region: home, generation: 0 };
+    let locked = || with_lock(replica(right.0, 3, ["m", ""], (2, 5), "v"), home, Scope::Keys);
+
+    for (fence, directory, is_aborted) in [
+        (&[2, 3][..], &without_home, true),
+        (&[2, 3, 4], &without_home, false),
+        (&[2, 3], &without_both, false),
+    ] {
+        let mut all = candidates([(fence, vec![]), (&[], vec![locked()]), (&[], vec![locked()])]);
+        all.voters.find_unseen(&all.newest[&RegionId::FIRST].committed, BTreeSet::new());
+
+        let (_, outcome) = all.locks(&all.newest[&right], directory).next().unwrap();
+        assert_eq!(matches!(outcome, Outcome::Aborted), is_aborted, "{fence:?}");
     }
 }
 

@@ -467,12 +467,15 @@ impl LossRun<'_> {
     /// Returns whether the repair has refused a directory that lacks the region of this key. No survivor
     /// can open that region, and so the findings can't list it.
     fn is_orphaned(&mut self, key: &[u8], findings: &Findings) -> bool {
+        let mut replicas = Vec::new();
+        for store in self.survivors() {
+            let process = self.sim().world().host(store).process.iter();
+            replicas.extend(process.flat_map(|it| it.store.statuses()).map(|it| it.region));
+        }
+
         let mut listed = findings.regions.iter();
         listed.any(|(region, fate)| region.id == RegionId::FIRST && fate.is_refusal())
-            && self.survivors().into_iter().all(|store| {
-                let process = self.sim().world().host(store).process.iter();
-                !process.flat_map(|it| it.store.statuses()).any(|it| it.region.contains(key))
-            })
+            && !has_owner(&replicas, key)
     }
 
     /// Uses the cluster as any other: with the usual clients, a backup and a new store.
@@ -563,4 +566,33 @@ fn being_merged(sim: &SimCluster, store: StoreId, home: RegionId) -> Vec<Arc<Reg
     let Some(machine) = sim.world().machine(store) else { return Vec::new() };
     let regions = machine.recovered().into_iter().map(|state| Arc::new(state.region));
     regions.filter(|region| awaits_merge(&machine.reader(), region.id, home)).collect()
+}
+
+/// Returns whether one of these replicas has a key, and isn't known to be outdated. For example, a
+/// store keeps a region that was merged away until its directory hears of the merge.
+fn has_owner(replicas: &[Arc<Region>], key: &[u8]) -> bool {
+    let is_outdated = |old: &Region| {
+        replicas
+            .iter()
+            .any(|it| it.epoch.version > old.epoch.version && it.contains(&old.start_key))
+    };
+    replicas.iter().any(|it| it.contains(key) && !is_outdated(it))
+}
+
+#[cfg(test)]
+mod tests {
+    use raftstore::Epoch;
+
+    use super::*;
+
+    #[test]
+    fn a_replica_that_was_merged_away_owns_no_key() {
+        let replica = |version, start: &str, end: &str| {
+            let (start_key, end_key) = (start.into(), end.into());
+            let epoch = Epoch { version, conf_ver: 1 };
+            Arc::new(Region { start_key, end_key, epoch, ..Region::first(&[StoreId(1)]) })
+        };
+        assert!(has_owner(&[replica(5, "a", "f"), replica(3, "f", "")], b"t"));
+        assert!(!has_owner(&[replica(5, "a", "m"), replica(3, "f", "")], b"t"));
+    }
 }

@@ -467,15 +467,16 @@ impl LossRun<'_> {
     /// Returns whether the repair has refused a directory that lacks the region of this key. No survivor
     /// can open that region, and so the findings can't list it.
     fn is_orphaned(&mut self, key: &[u8], findings: &Findings) -> bool {
-        let mut replicas = Vec::new();
-        for store in self.survivors() {
-            let process = self.sim().world().host(store).process.iter();
-            replicas.extend(process.flat_map(|it| it.store.statuses()).map(|it| it.region));
-        }
-
+        let survivors = self.survivors();
         let mut listed = findings.regions.iter();
         listed.any(|(region, fate)| region.id == RegionId::FIRST && fate.is_refusal())
-            && !has_owner(&replicas, key)
+            && !has_owner(&self.replicas_on(&survivors), key)
+    }
+
+    fn replicas_on(&mut self, stores: &[StoreId]) -> Vec<Arc<Region>> {
+        let world = self.sim().world();
+        let processes = stores.iter().flat_map(|store| &world.host(*store).process);
+        processes.flat_map(|it| it.store.statuses()).map(|it| it.region).collect()
     }
 
     /// Uses the cluster as any other: with the usual clients, a backup and a new store.
@@ -529,11 +530,8 @@ impl LossRun<'_> {
         let versions = versions.chain(owners.map(|it| &it.epoch.version));
         let has_missed = versions.max() > Some(&latest.region.epoch.version);
         // Or it is the directory that has missed something.
-        let is_ahead = rows.iter().any(|row| {
-            let mut replicas =
-                survivors.iter().filter_map(|it| self.sim().status(*it, row.region.id));
-            replicas.any(|it| it.region.epoch.version > row.region.epoch.version)
-        });
+        let replicas = self.replicas_on(&survivors);
+        let is_ahead = rows.iter().any(|row| has_changed(&row.region, &replicas));
         // Those rows include news from the beats. A store only opens the replicas in its directory.
         let lacks_child = survivors.iter().any(|store| {
             let sim = self.sim();
@@ -579,19 +577,34 @@ fn has_owner(replicas: &[Arc<Region>], key: &[u8]) -> bool {
     replicas.iter().any(|it| it.contains(key) && !is_outdated(it))
 }
 
+/// Returns whether one of these replicas is a later version of a region, or was split off one.
+fn has_changed(region: &Region, replicas: &[Arc<Region>]) -> bool {
+    replicas
+        .iter()
+        .any(|it| it.epoch.version > region.epoch.version && region.contains(&it.start_key))
+}
+
 #[cfg(test)]
 mod tests {
     use raftstore::Epoch;
 
     use super::*;
 
+    fn replica(version: u64, start: &str, end: &str) -> Arc<Region> {
+        let (start_key, end_key) = (start.into(), end.into());
+        let epoch = Epoch { version, conf_ver: 1 };
+        Arc::new(Region { start_key, end_key, epoch, ..Region::first(&[StoreId(1)]) })
+    }
+
+    #[test]
+    fn a_child_shows_that_its_parent_has_changed() {
+        let parent = replica(3, "a", "m");
+        assert!(has_changed(&parent, &[replica(5, "f", "g")]));
+        assert!(!has_changed(&parent, &[replica(2, "f", "m"), replica(5, "m", "")]));
+    }
+
     #[test]
     fn a_replica_that_was_merged_away_owns_no_key() {
-        let replica = |version, start: &str, end: &str| {
-            let (start_key, end_key) = (start.into(), end.into());
-            let epoch = Epoch { version, conf_ver: 1 };
-            Arc::new(Region { start_key, end_key, epoch, ..Region::first(&[StoreId(1)]) })
-        };
         assert!(has_owner(&[replica(5, "a", "f"), replica(3, "f", "")], b"t"));
         assert!(!has_owner(&[replica(5, "a", "m"), replica(3, "f", "")], b"t"));
     }

@@ -75,7 +75,7 @@ fn recover_follows_merges_that_only_the_lost_stores_know() {
 #[test]
 #[ignore = "long"]
 fn a_cluster_splits_again_after_a_repair_has_undone_its_first_split() {
-    run_until_seen(1_100_808_341_663.., &["first split undone"]);
+    run_until_seen(std::iter::once(1_100_808_341_663), &["first split undone"]);
 }
 
 /// In this seed, the sync of a checkpoint fails on a store whose pinned regions all need snapshots.

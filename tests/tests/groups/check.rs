@@ -181,13 +181,13 @@ impl Idle {
         Idle { statuses }
     }
 
-    /// Checks that idle groups are unchanged, and returns their number (not counting those with
-    /// a new leader, or with an entry for a jump of the machine's clock).
+    /// Checks that idle groups are unchanged. Returns the number of replicas that are exempt, since
+    /// they have a new leader, or entries for a jump of the machine's clock.
     pub(crate) fn unchanged(self, cluster: &mut Cluster, load: &RegionLoad) -> usize {
         let now = Idle::now(cluster, load).statuses;
         let mut elections = 0;
         for (of, before) in &self.statuses {
-            if now[of].term == before.term && !has_admin_entry(cluster, *of, before.last + 1) {
+            if now[of].term == before.term && !has_only_admin_after(cluster, *of, before.last) {
                 assert_eq!(&now[of], before, "{of:?} was idle");
             } else {
                 elections += 1;
@@ -197,10 +197,16 @@ impl Idle {
     }
 }
 
-fn has_admin_entry(cluster: &Cluster, (store, region): (StoreId, RegionId), index: Index) -> bool {
+/// Returns whether a log has entries after `index`, and all of them are admin commands.
+fn has_only_admin_after(
+    cluster: &Cluster,
+    (store, region): (StoreId, RegionId),
+    index: Index,
+) -> bool {
     let entries = written(cluster, store, region).unwrap_or_default();
-    let found = entries.iter().find(|it| it.id.index == index);
-    found.is_some_and(|it| Command::decode(&it.entry.data).is_ok_and(|it| is_admin(it.body)))
+    let mut later = entries.iter().filter(|it| it.id.index > index).peekable();
+    later.peek().is_some()
+        && later.all(|it| Command::decode(&it.entry.data).is_ok_and(|it| is_admin(it.body)))
 }
 
 /// Counts the messages of idle groups, except for heartbeats.

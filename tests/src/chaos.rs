@@ -274,6 +274,7 @@ impl ChaosRun {
             }
 
             self.restart_late(late)?;
+            self.unthrottle_before(end)?;
             self.driver.drain_or_idle(&mut self.cluster, ms(50))?;
         }
     }
@@ -313,6 +314,15 @@ impl ChaosRun {
             self.driver.drain(&mut self.cluster, pause)?;
             let sim = self.cluster.sim_mut().ok_or("not a simulation")?;
             self.chaos.act(sim);
+        }
+        Ok(())
+    }
+
+    /// Ends the last fault in time for a deadline. At the lowest rate, one snapshot could take longer
+    /// than the cluster has to recover.
+    fn unthrottle_before(&mut self, deadline: Time) -> Result<(), String> {
+        if self.cluster.now() + CONVERGE / 2 >= deadline {
+            self.sim()?.world_mut().unthrottle_snapshots();
         }
         Ok(())
     }
@@ -383,6 +393,7 @@ impl ChaosRun {
         };
         while !is_level(self)? {
             self.restart_late(late)?;
+            self.unthrottle_before(end)?;
             if self.cluster.now() >= end {
                 let unanswered = self.driver.unanswered();
                 let statuses = self.statuses();
@@ -764,6 +775,26 @@ mod tests {
         assert_eq!(format!("{plan:?}"), format!("{cut:?}"));
         assert!(Cuts::default().keeps(17));
         assert_eq!(Cuts::default().to_string(), "");
+    }
+
+    #[test]
+    fn a_throttled_snapshot_is_no_failure_to_recover() {
+        let mut plan = ChaosPlan::draw(3);
+        plan.options = crate::SimOptions::new(3, 3);
+        plan.options.snapshot_bytes_per_ms = 1;
+        (plan.options.log_gc_count_limit, plan.options.checkpoint_bytes) = (10, 64);
+        let sim = SimCluster::new(plan.options.clone()).expect("it starts");
+        let mut run = ChaosRun::new(plan, Cuts::default(), Cluster::over(Box::new(sim)));
+
+        run.cluster.must_put("k", "v");
+        run.cluster.stop_server(StoreId(3));
+        (0..40).for_each(|key| run.cluster.must_put(key.to_string(), "v".repeat(1000)));
+        run.cluster.logs_are_bounded(10);
+        run.restart(StoreId(3)).expect("it starts");
+
+        let began = run.cluster.now();
+        assert_eq!(run.converge(), Ok(()));
+        assert!(run.cluster.now() >= began + CONVERGE / 2, "the snapshot wasn't slow");
     }
 
     #[test]

@@ -230,7 +230,7 @@ impl SimCluster {
     }
 
     /// Silently sets the key `damaged` in the memory of a store. Panics unless the store is running,
-    /// and has a replica of that key's region.
+    /// and has a replica of that key's region which takes writes.
     #[track_caller]
     pub fn damage_state(&mut self, store: StoreId) {
         let key = "damaged";
@@ -251,7 +251,10 @@ impl SimCluster {
         });
 
         let value = self.peek(store, Cf::Default, key.as_bytes());
-        assert!(value.is_some(), "region {region} on store {store} takes no writes right now");
+        assert!(
+            value.is_some_and(|it| it == "yes"),
+            "region {region} on store {store} takes no writes right now"
+        );
     }
 
     /// Limits the size of a store's data, or removes the limit. Above it, a leader only accepts

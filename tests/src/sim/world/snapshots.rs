@@ -1,5 +1,6 @@
 //! Snapshot transfers between simulated stores, in virtual time.
 
+use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::ops::Range;
 
@@ -22,6 +23,17 @@ const NOTICE: Range<Time> = ms(1)..ms(100);
 impl<S: Subject> SimWorld<S> {
     pub fn installed(&self) -> u64 {
         self.installed
+    }
+
+    /// Lifts the limit on the rate of snapshots, also for the transfers in progress.
+    pub(crate) fn unthrottle_snapshots(&mut self) {
+        self.options.snapshot_bytes_per_ms = u64::MAX;
+        for Reverse(mut event) in std::mem::take(&mut self.scheduled) {
+            if matches!(event.due, DueEvent::Stream(StreamEvent::Next(_))) {
+                event.at = self.now;
+            }
+            self.scheduled.push(Reverse(event));
+        }
     }
 
     pub(super) fn begin_stream(&mut self, id: StoreId, send: SendSnapshot) {

@@ -16,6 +16,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use raft::Term;
 use raftstore::store::internal::has_majority;
 use raftstore::{Region, RegionId, StoreId};
 
@@ -280,6 +281,17 @@ impl Census {
 
     pub(crate) fn leader(&self, region: RegionId, now: Duration) -> Option<StoreId> {
         self.lead(region, now).map(|(store, _)| store)
+    }
+
+    /// Returns whether another store has taken over a region that `store` has led in `term`.
+    pub(crate) fn is_deposed(
+        &self,
+        store: StoreId,
+        region: RegionId,
+        term: Term,
+        now: Duration,
+    ) -> bool {
+        self.lead(region, now).is_some_and(|(leader, lead)| leader != store && lead.term > term)
     }
 
     /// Returns the age of the news about a region, if its leader has resigned or is silent.

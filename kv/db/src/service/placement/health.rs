@@ -31,13 +31,16 @@ impl Placement {
             first.peers.iter().map(|peer| peer.store).filter(is_lost).collect();
         drop(census);
 
+        // A leader that has missed this store's joining sends it no beats. The census may then still
+        // name an earlier leader, while our replica knows better.
+        let is_deposed = |store, region| {
+            let own = context.host.status(region).filter(|it| it.leader == Some(store));
+            context.census().lock().is_deposed(store, region, own.map_or(0, |it| it.term), now)
+        };
         if !lost.is_empty() {
             context.forwarder.give_up_in(Unknown::LeaderLost, |store, region, deadline| {
                 let has_waited = deadline + context.timing.lock <= now + context.timing.timeout;
-                let leader = || context.census().lock().leader(region, now);
-                lost.contains(&store)
-                    && has_waited
-                    && leader().is_some_and(|leader| leader != store)
+                lost.contains(&store) && has_waited && is_deposed(store, region)
             });
         }
     }

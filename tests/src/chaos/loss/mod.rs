@@ -470,7 +470,7 @@ impl LossRun<'_> {
         let survivors = self.survivors();
         let mut listed = findings.regions.iter();
         listed.any(|(region, fate)| region.id == RegionId::FIRST && fate.is_refusal())
-            && !has_owner(&self.replicas_on(&survivors), key)
+            && !has_owner(&self.replicas_on(&survivors), &self.lost_regions, key)
     }
 
     fn replicas_on(&mut self, stores: &[StoreId]) -> Vec<Arc<Region>> {
@@ -566,15 +566,12 @@ fn being_merged(sim: &SimCluster, store: StoreId, home: RegionId) -> Vec<Arc<Reg
     regions.filter(|region| awaits_merge(&machine.reader(), region.id, home)).collect()
 }
 
-/// Returns whether one of these replicas has a key, and isn't known to be outdated. For example, a
-/// store keeps a region that was merged away until its directory hears of the merge.
-fn has_owner(replicas: &[Arc<Region>], key: &[u8]) -> bool {
-    let is_outdated = |old: &Region| {
-        replicas
-            .iter()
-            .any(|it| it.epoch.version > old.epoch.version && it.contains(&old.start_key))
-    };
-    replicas.iter().any(|it| it.contains(key) && !is_outdated(it))
+/// Returns whether one of these replicas has data of a key's latest region, which only the `lost`
+/// stores may know. Other replicas with that key are still empty, or were merged away.
+fn has_owner(replicas: &[Arc<Region>], lost: &[Region], key: &[u8]) -> bool {
+    let mut own = replicas.iter().filter(|it| it.epoch.version > 0 && it.contains(key));
+    let latest = lost.iter().filter(|it| it.contains(key)).max_by_key(|it| it.epoch.version);
+    own.any(|own| latest.is_none_or(|it| it.id == own.id || it.epoch.version <= own.epoch.version))
 }
 
 /// Returns whether one of these replicas is a later version of a region, or was split off one.
@@ -604,8 +601,12 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_that_was_merged_away_owns_no_key() {
-        assert!(has_owner(&[replica(5, "a", "f"), replica(3, "f", "")], b"t"));
-        assert!(!has_owner(&[replica(5, "a", "m"), replica(3, "f", "")], b"t"));
+    fn a_replica_that_is_empty_or_was_merged_away_owns_no_key() {
+        for (version, lost_id, is_owner) in
+            [(3, 1, true), (0, 1, false), (3, 2, false), (6, 2, true)]
+        {
+            let lost = Region { id: RegionId(lost_id), ..Region::clone(&replica(5, "f", "")) };
+            assert_eq!(has_owner(&[replica(version, "f", "")], &[lost], b"t"), is_owner);
+        }
     }
 }

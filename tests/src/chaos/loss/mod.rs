@@ -18,6 +18,7 @@
 //! - Before and after the repair, the [`offline`] tool saves what the directories have.
 
 mod history;
+mod lineage;
 mod offline;
 mod operator;
 
@@ -31,6 +32,7 @@ use kv_db::{Answer, Cf, Error, KvCallback, Op, OpResult, Request};
 use raftstore::{Machine, Region, RegionId, StoreChange, StoreId, VERSION};
 
 use self::history::{Call, numbers};
+use self::lineage::{has_changed, has_merged_back, has_owner};
 use super::faults::ChaosPlan;
 use super::{ChaosRun, regions};
 use crate::cluster::{ClusterBackend as _, SimCluster, StopMode};
@@ -540,6 +542,11 @@ impl LossRun<'_> {
                 && states.iter().any(|it| sim.status(*store, it.region.id).is_none())
         });
         let is_ahead = is_ahead || lacks_child;
+        // Even with a leader, a directory can't catch up with a split and a merge at once.
+        let row = rows.iter().find(|row| row.region.id == id);
+        let is_merged_back =
+            row.is_some_and(|row| has_merged_back(&row.region, &latest.region, &replicas));
+        let has_missed = has_missed || is_merged_back;
         match has_missed || (is_ahead && self.sim().world().leader(RegionId::FIRST).is_none()) {
             true => Ok(()),
             false => Err(format!("a region is refused without a reason: {fate:?} {latest:?}")),
@@ -564,49 +571,4 @@ fn being_merged(sim: &SimCluster, store: StoreId, home: RegionId) -> Vec<Arc<Reg
     let Some(machine) = sim.world().machine(store) else { return Vec::new() };
     let regions = machine.recovered().into_iter().map(|state| Arc::new(state.region));
     regions.filter(|region| awaits_merge(&machine.reader(), region.id, home)).collect()
-}
-
-/// Returns whether one of these replicas has data of a key's latest region, which only the `lost`
-/// stores may know. Other replicas with that key are still empty, or were merged away.
-fn has_owner(replicas: &[Arc<Region>], lost: &[Region], key: &[u8]) -> bool {
-    let mut own = replicas.iter().filter(|it| it.epoch.version > 0 && it.contains(key));
-    let latest = lost.iter().filter(|it| it.contains(key)).max_by_key(|it| it.epoch.version);
-    own.any(|own| latest.is_none_or(|it| it.id == own.id || it.epoch.version <= own.epoch.version))
-}
-
-/// Returns whether one of these replicas is a later version of a region, or was split off one.
-fn has_changed(region: &Region, replicas: &[Arc<Region>]) -> bool {
-    replicas
-        .iter()
-        .any(|it| it.epoch.version > region.epoch.version && region.contains(&it.start_key))
-}
-
-#[cfg(test)]
-mod tests {
-    use raftstore::Epoch;
-
-    use super::*;
-
-    fn replica(version: u64, start: &str, end: &str) -> Arc<Region> {
-        let (start_key, end_key) = (start.into(), end.into());
-        let epoch = Epoch { version, conf_ver: 1 };
-        Arc::new(Region { start_key, end_key, epoch, ..Region::first(&[StoreId(1)]) })
-    }
-
-    #[test]
-    fn a_child_shows_that_its_parent_has_changed() {
-        let parent = replica(3, "a", "m");
-        assert!(has_changed(&parent, &[replica(5, "f", "g")]));
-        assert!(!has_changed(&parent, &[replica(2, "f", "m"), replica(5, "m", "")]));
-    }
-
-    #[test]
-    fn a_replica_that_is_empty_or_was_merged_away_owns_no_key() {
-        for (version, lost_id, is_owner) in
-            [(3, 1, true), (0, 1, false), (3, 2, false), (6, 2, true)]
-        {
-            let lost = Region { id: RegionId(lost_id), ..Region::clone(&replica(5, "f", "")) };
-            assert_eq!(has_owner(&[replica(version, "f", "")], &[lost], b"t"), is_owner);
-        }
-    }
 }

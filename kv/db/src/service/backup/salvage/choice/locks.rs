@@ -71,8 +71,10 @@ impl Candidates {
         let is_retired = |home: &Replica| Facts::of(&home.data).is_some_and(|it| it.is_retired);
         let record = |(home, id): (&Replica, Ticket)| ledger::record(&home.data, id.index);
         // A region is only merged while it has no records. It keeps a record until the lock is
-        // finished, even if that is on a lost store, unless the lock's region is gone too.
-        let is_merged = directory.is_gone(home_id) && !directory.is_gone(ticket.region);
+        // finished, even if that is on a lost store, unless the lock's region is gone too, or has
+        // gone on without the lock.
+        let is_awaited = !directory.is_gone(ticket.region) && !self.is_abandoned(of);
+        let is_merged = directory.is_gone(home_id) && is_awaited;
         let is_aborted = self.is_gone(home_id, of.store, directory) && is_final(of.store)
             || (is_merged || self.was_gone(home_id)) && self.voters.has_all_stores()
             || home.is_some_and(|home| is_retired(home) && is_final(home.store))

@@ -424,16 +424,19 @@ fn a_home_that_the_survivors_have_merged_away_has_aborted_the_locks_that_are_lef
     let (without_home, without_both) = (directory_without(home), directory_without(right));
     let home = Home::In { region: home, generation: 0 };
     let locked = || with_lock(replica(right.0, 3, ["m", ""], (2, 5), "v"), home, Scope::Keys);
+    let repaired = repaired_on(1, 1, replica(right.0, 3, ["m", ""], (1 << 20, 3), "new"));
 
-    for (fence, directory, is_aborted) in [
-        (&[2, 3][..], &without_home, true),
-        (&[2, 3, 4], &without_home, false),
-        (&[2, 3], &without_both, false),
+    for (fence, own, directory, is_aborted) in [
+        (&[2, 3][..], vec![], &without_home, true),
+        (&[2, 3, 4], vec![], &without_home, false),
+        (&[2, 3], vec![], &without_both, false),
+        (&[2, 3], vec![repaired], &without_home, false),
     ] {
-        let mut all = candidates([(fence, vec![]), (&[], vec![locked()]), (&[], vec![locked()])]);
+        let mut all = candidates([(fence, own), (&[], vec![locked()]), (&[], vec![locked()])]);
         all.voters.find_unseen(&all.newest[&RegionId::FIRST].committed, BTreeSet::new());
 
-        let (_, outcome) = all.locks(&all.newest[&right], directory).next().unwrap();
+        let lost = all.abandoned.get(&right).unwrap_or(&all.newest[&right]);
+        let (_, outcome) = all.locks(lost, directory).next().unwrap();
         assert_eq!(matches!(outcome, Outcome::Aborted), is_aborted, "{fence:?}");
     }
 }

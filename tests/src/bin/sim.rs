@@ -436,13 +436,11 @@ impl Total {
             _ if seeds < SEEDS_MIN => 0,
             _ if REGION_KINDS.contains(&kind) => (self.region_seeds - self.trouble_seeds) / 5,
             "state damaged in memory" => (self.seeds - self.region_seeds) / 5,
-            _ if !KINDS.contains(&kind) && self.region_seeds > 0 => 0,
+            _ if !KINDS.contains(&kind) => 0,
             "store stopped gracefully" => seeds / 50,
             "snapshot broken off" | "disk mended" | "start refused over damage" => seeds / 50,
             "bit flipped at rest" | "sector unreadable" => seeds / 50,
             "bit flipped while running" => seeds / 50,
-            // Few of those bits are read before a restart, so this has a test of its own.
-            "store stopped over damage" => 0,
             "write gone astray" | "write lost by the drive" => seeds / 50,
             _ => seeds / 5,
         }

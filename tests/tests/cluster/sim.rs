@@ -86,6 +86,14 @@ fn a_store_that_cannot_save_stops_without_a_further_entry() {
     chaos::run(seed).unwrap_or_else(|found| fail(seed, &found));
 }
 
+/// In this seed, a leader has missed the joining of a store that forwards a write to it.
+#[test]
+#[ignore = "long"]
+fn a_new_store_waits_for_a_leader_that_sends_it_no_beats() {
+    let seed = 1_101_523_752_156;
+    chaos::run(seed).unwrap_or_else(|found| fail(seed, &found));
+}
+
 fn run_until_seen(seeds: impl Iterator<Item = u64>, kinds: &[&str]) {
     let mut missing = kinds.to_vec();
     for seed in seeds.take(100) {

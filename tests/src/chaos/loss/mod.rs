@@ -546,8 +546,8 @@ impl LossRun<'_> {
         let row = rows.iter().find(|row| row.region.id == id);
         let is_merged_back =
             row.is_some_and(|row| has_merged_back(&row.region, &latest.region, &replicas));
-        let has_missed = has_missed || is_merged_back;
-        match has_missed || (is_ahead && self.sim().world().leader(RegionId::FIRST).is_none()) {
+        let is_stuck = is_ahead && self.sim().world().leader(RegionId::FIRST).is_none();
+        match has_missed || is_merged_back || is_stuck {
             true => Ok(()),
             false => Err(format!("a region is refused without a reason: {fate:?} {latest:?}")),
         }

@@ -33,7 +33,7 @@ fn every_planted_bug_quotes_existing_code_and_names_a_suite() {
     assert!(suites.is_superset(&["scripts", "stories", "sim", "crashes"].into()), "{suites:?}");
 }
 
-/// `.ci/run` only tries a bug's first suite, and for some bugs only in a slice. A renamed test would
+/// The gate only tries a bug's first suite, and for some bugs only in a slice. A renamed test would
 /// otherwise go unnoticed, or fail some later commit.
 #[test]
 fn the_tests_that_catch_planted_bugs_exist() {
@@ -48,7 +48,7 @@ fn the_tests_that_catch_planted_bugs_exist() {
             "crashes" | "course" => continue,
             _ if caught.what.is_empty() => false,
             "stories" => continue,
-            // A macro names these, and `.ci/run` plants all of their bugs.
+            // A macro names these, and `.ci/run full` plants all of their bugs.
             "node" | "blind" => continue,
             "scripts" => texts.contains_key(&caught.what),
             _ => caught.what.rsplit("::").next().is_some_and(|name| functions.contains(name)),

@@ -21,7 +21,7 @@ const BUGS_MAX: usize = 10;
 /// For all checks together. Builds don't count, or they could leave no time to check anything.
 const BUDGET: Duration = Duration::from_secs(120);
 
-/// Chooses among the bugs that no other step of `.ci/run` plants.
+/// Chooses among the bugs that no other step of `.ci/run full` plants.
 pub(crate) fn choose<'a>(
     root: &Path,
     lists: &'a [List],

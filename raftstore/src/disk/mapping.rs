@@ -22,12 +22,14 @@ use memmap2::{Advice, MmapOptions, MmapRaw, UncheckedAdvice};
 use parking_lot::Mutex;
 use rustix::io::Errno;
 
-use super::LogView;
 use super::held::FileId;
+use super::{BLOCK_BYTES, LogView};
 use crate::platform;
 
 /// The kernel may ignore the part of a request to read ahead that exceeds this.
 const REQUEST_BYTES: usize = 128 << 10;
+/// Touching this much costs less than a system call, unless it has to come from the disk.
+const TOUCH_BYTES_MAX: usize = 2 * BLOCK_BYTES;
 
 /// The files that this process has mapped. A mapping keeps its file's id from being reused.
 static MAPPED: Mutex<BTreeMap<FileId, Users>> = Mutex::new(BTreeMap::new());
@@ -139,6 +141,14 @@ impl LogView for FileMap {
     }
 
     fn read_ahead(&self, range: Range<u64>) {
+        // With many groups, most reads are this small, and another group has loaded their pages.
+        if let Some(bytes) = self.bytes(range.clone()).filter(|it| it.len() <= TOUCH_BYTES_MAX) {
+            for byte in bytes.iter().step_by(BLOCK_BYTES).chain(bytes.last()) {
+                std::hint::black_box(*byte);
+            }
+            return;
+        }
+
         let range = range.start as usize..(range.end as usize).min(self.0.map.len());
         if self.0.is_growing.load(Ordering::Relaxed) {
             // Each fault would read a single page. If this fails, it does.

@@ -147,6 +147,10 @@ fn a_released_log_file_takes_no_memory_until_it_is_read_again() {
         view.release();
         assert_eq!(resident(&dir.path().join("log")), 0);
         assert!(content.iter().all(|byte| *byte == 7));
+
+        view.release();
+        view.read_ahead(4000..4200);
+        assert!(resident(&dir.path().join("log")) >= 8);
     }
 }
 

@@ -29,8 +29,6 @@ use crate::disk::LogView;
 const CHUNK_BYTES: usize = 512;
 /// The kernel loads at least this much at a time.
 const PAGE_BYTES: u64 = 4096;
-/// Loading this much between two pieces costs less than another system call.
-const GAP_BYTES_MAX: u64 = 32 << 10;
 
 /// The contents of a segment, and what earlier reads have found out about its checksums.
 #[derive(Debug)]
@@ -135,7 +133,7 @@ impl Chunks {
 /// Returns whether `next` follows so closely that one system call can load both pieces.
 pub(super) fn is_adjacent(piece: &Piece, next: &Piece) -> bool {
     let Range { start, end } = piece.span();
-    piece.segment == next.segment && (start..end + GAP_BYTES_MAX).contains(&next.span().start)
+    piece.segment == next.segment && (start..end + PAGE_BYTES).contains(&next.span().start)
 }
 
 /// Returns whether a read of this size leaves most of the record to other reads.

@@ -51,6 +51,7 @@ fn only_a_leader_of_a_later_term_deposes_another() {
     let (leader, Lead { region, term, .. }) = scene.leads().remove(0);
     assert!(scene.census.is_deposed(next(leader), region, term - 1, SECOND));
     assert!(!scene.census.is_deposed(next(leader), region, term, SECOND));
+    assert!(!scene.census.is_deposed(next(leader), region, term + 1, SECOND));
     assert!(!scene.census.is_deposed(leader, region, term - 1, SECOND));
 }
 

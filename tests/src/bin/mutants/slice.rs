@@ -1,4 +1,4 @@
-//! The few bugs that a commit chooses, since checking all of them takes too long for `.ci/run`.
+//! The few bugs that a commit chooses, since checking all of them takes too long for the gate.
 //!
 //! Only a bug that survives its whole check fails the slice. If the time runs out first, the bug is
 //! reported as undecided, so a slow machine checks less but never fails.

@@ -286,7 +286,7 @@ pub trait LogView: Send + Sync + fmt::Debug {
         self.bytes(offset..self.len())
     }
 
-    /// Loads this part of the file into memory.
+    /// Loads this part of the file into memory. Like a read, this may raise SIGBUS on a bad sector.
     fn read_ahead(&self, _: Range<u64>) {}
 
     /// Releases the memory, after which reads go to disk.

@@ -16,7 +16,9 @@ const STEP: Duration = Duration::from_millis(20);
 pub fn elect_first<M: Machine>(nodes: &[&NodeHandle<M>], patience: Duration) -> bool {
     let (first, region, began) = (nodes[0], RegionId::FIRST, Instant::now());
     let mut next_try = Duration::ZERO;
-    while first.status(region).is_none_or(|status| status.role != RoleKind::Leader) {
+    let is_leader =
+        |node: &NodeHandle<M>| node.status(region).is_some_and(|it| it.role == RoleKind::Leader);
+    while !is_leader(first) {
         let elapsed = began.elapsed();
         if elapsed > patience {
             return false;
@@ -26,7 +28,10 @@ pub fn elect_first<M: Machine>(nodes: &[&NodeHandle<M>], patience: Duration) -> 
         // each gets as much time as all earlier ones together.
         if elapsed >= next_try {
             next_try = 2 * elapsed;
-            first.campaign(region);
+            // A candidate would ignore a leader that tries to hand over to it.
+            if !nodes.iter().copied().any(is_leader) {
+                first.campaign(region);
+            }
             nodes[1..].iter().for_each(|other| other.transfer_leader(region, Some(first.store())));
         }
         std::thread::sleep(STEP);

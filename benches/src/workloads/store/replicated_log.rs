@@ -301,6 +301,22 @@ mod tests {
     }
 
     #[test]
+    fn the_first_store_is_elected_although_another_one_leads() {
+        let dir = tempfile::tempdir().unwrap();
+        // With this delay, a campaign would always begin before the leader's request arrives.
+        let round_trip = RoundTrip::from_micros(10_000);
+        let stores = Stores::start_with_delay(dir.path(), open_directory, round_trip);
+        let mut nodes = Vec::from_iter(&stores.nodes);
+        for _ in STORES {
+            // A follower that still has to catch up would be asked again.
+            std::thread::sleep(10 * round_trip.duration());
+            nodes.rotate_left(1);
+            assert!(elect_first(&nodes, Duration::from_secs(120)));
+        }
+        stores.stop();
+    }
+
+    #[test]
     fn no_write_is_faster_than_the_round_trip() {
         let dir = tempfile::tempdir().unwrap();
         let round_trip = RoundTrip::from_micros(20_000);

@@ -81,7 +81,7 @@ impl Placement {
         for old in before.iter().filter(|old| old.id != RegionId::FIRST) {
             let Some(new) = truth.region(old.id) else { continue };
             let stores = new.peers.iter().map(|peer| peer.store);
-            for store in stores.filter(|id| old.peer_on(*id).is_none()) {
+            for store in stores.filter(|id| is_placed_on(new, *id) && !is_placed_on(old, *id)) {
                 count(judged, "judged: new member beside a sick store");
                 if is_sick(store) {
                     return Err(format!("a sick store gets a region: {store:?} joins {new:?}"));
@@ -304,4 +304,25 @@ impl Cluster<'_> {
 
 fn has_vote(region: &Region, store: StoreId) -> bool {
     region.voters().any(|voter| voter == store)
+}
+
+/// Returns whether a store has a replica, or is about to get one. If the directory has yet to hear
+/// of a removal, its next plan lists that peer as leaving once more, which gives it nothing.
+fn is_placed_on(region: &Region, store: StoreId) -> bool {
+    region.has_member_on(store) || region.peer_on(store).is_some_and(|peer| !peer.is_leaving)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_listed_peer_counts_unless_it_is_leaving_and_no_member() {
+        let stores = [1, 2, 3, 4].map(StoreId);
+        let mut region = Region::first(&stores);
+        region.conf.voters.truncate(2);
+        region.peers[1].is_leaving = true;
+        region.peers[3].is_leaving = true;
+        assert_eq!(stores.map(|store| is_placed_on(&region, store)), [true, true, true, false]);
+    }
 }

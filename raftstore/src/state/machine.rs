@@ -354,7 +354,8 @@ impl SaveSizes for FileSizes {
     }
 
     fn last_file_bytes(&self) -> u64 {
-        self.saved_bytes
+        // The file is replaced before we learn that the save is complete.
+        if self.is_saving { file_bytes(&*self.disk, STATE_FILE) } else { self.saved_bytes }
     }
 
     fn written_bytes(&self) -> u64 {

@@ -87,6 +87,22 @@ fn the_reserved_space_is_enough_to_save() {
 }
 
 #[test]
+fn no_space_is_reserved_again_for_a_file_that_has_just_been_renamed() {
+    let drive = SimDisk::new(1);
+    drive.set_capacity(Some(4 * MIB));
+    let mut machine = open_with(&drive, StateOptions::default());
+    assert_eq!(replay(&mut machine), 0, "the save has only begun");
+
+    let is_renamed = (0..60_000).any(|_| {
+        std::thread::sleep(std::time::Duration::from_millis(1));
+        drive.content(STATE_FILE).is_some()
+    });
+
+    assert!(is_renamed);
+    assert!((MIB / 2..3 * MIB / 2).contains(&machine.checkpoint_bytes()), "one file, not two");
+}
+
+#[test]
 fn a_small_disk_leads_to_an_early_save_and_a_short_log() {
     let drive = SimDisk::new(1);
     drive.set_capacity(Some(4 * MIB));

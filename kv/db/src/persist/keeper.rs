@@ -503,7 +503,9 @@ impl SaveSizes for CheckpointSizes {
     }
 
     fn written_bytes(&self) -> u64 {
-        self.running.map_or(0, |seq| self.file_bytes(&format!("{}.tmp", name(seq))))
+        // The file gets its final name before we learn that it is complete.
+        let Some(file) = self.running.map(name) else { return 0 };
+        self.file_bytes(&format!("{file}.tmp")).max(self.file_bytes(&file))
     }
 
     fn free_bytes(&self) -> u64 {

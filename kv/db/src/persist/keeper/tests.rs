@@ -539,3 +539,17 @@ proptest! {
         prop_assert!(names(&disk).len() <= KEPT);
     }
 }
+
+#[test]
+fn no_space_is_reserved_again_for_a_checkpoint_that_has_just_been_renamed() {
+    let disk = SimDisk::new(1);
+    let (mut keeper, _) = open(&disk, 0).expect("it is empty");
+    let mut engine = engine();
+    apply(&mut engine, 1);
+    let needed = keeper.bytes_needed(&engine);
+
+    keeper.begin(&engine);
+
+    let written = disk.mount().open(&name(1)).and_then(|file| file.len()).expect("it is renamed");
+    assert_eq!(keeper.bytes_needed(&engine), needed - written);
+}

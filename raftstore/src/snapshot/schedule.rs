@@ -77,7 +77,9 @@ pub trait SaveSizes {
 /// Returns whether the disk is almost full, so that no spare files should be kept.
 #[must_use]
 pub fn is_disk_low(sizes: &impl SaveSizes) -> bool {
-    sizes.free_bytes() < 2 * sizes.next_file_bytes() + FREE_BYTES_LOW
+    // A save in progress is the first of the two files.
+    let (free, next) = (sizes.free_bytes(), sizes.next_file_bytes());
+    free < next.saturating_sub(sizes.written_bytes()) + next + FREE_BYTES_LOW
 }
 
 /// Returns the free space to reserve, for [`Machine::checkpoint_bytes`](crate::Machine::checkpoint_bytes).

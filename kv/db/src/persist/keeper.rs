@@ -302,7 +302,7 @@ impl Keeper {
         let sizes = self.sizes(engine);
         self.schedule.tick(&sizes);
 
-        if self.running.is_none() && self.kept.len() > 1 && schedule::is_disk_low(&sizes) {
+        if self.kept.len() > 1 && schedule::is_disk_low(&sizes) {
             self.drop_fallbacks();
         }
 

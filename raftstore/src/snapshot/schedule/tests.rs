@@ -44,6 +44,16 @@ fn ticks_until_due(schedule: &mut SaveSchedule, log_bytes: u64, sizes: &Fixed) -
 }
 
 #[test]
+fn a_save_in_progress_does_not_make_the_disk_low() {
+    // In the last case, the state has shrunk since the save began.
+    for (written, enough) in [(0, 328), (60, 268), (500, 228)] {
+        let sizes = |free| Fixed { written: written * MIB, free, ..ROOMY };
+        assert!(!is_disk_low(&sizes(enough * MIB)), "{written}");
+        assert!(is_disk_low(&sizes(enough * MIB - 1)), "{written}");
+    }
+}
+
+#[test]
 fn the_interval_follows_the_state_and_the_free_space() {
     for (state, last, free, interval) in [
         (1000, 1000, ROOMY.free, 8 * MIB),

@@ -275,6 +275,24 @@ fn a_full_disk_takes_checkpoints_of_a_state_that_does_not_grow() {
     assert!(!keeper.schedule.lacks_space());
 }
 
+#[test]
+fn the_older_checkpoint_makes_room_while_the_next_is_being_written() {
+    let disk = three();
+    let (mut keeper, mut engine) = open(&disk, 20).expect("whole");
+    apply(&mut engine, 40);
+    checkpoint(&mut keeper, &engine);
+    let (_unfinished, end) = std::sync::mpsc::channel::<()>();
+    let job = WriteJob::Thread(thread::spawn(move || end.recv().or(Err(WriteError::Stopped))));
+    keeper.running = Some(RunningCheckpoint { covers: BTreeMap::new(), job });
+    keeper.next += 1;
+
+    for (capacity, kept) in [(None, vec![name(3), name(4)]), (Some(disk.used()), vec![name(4)])] {
+        disk.set_capacity(capacity);
+        keeper.maintain(0, &engine).expect("fine");
+        assert_eq!(names(&disk), kept);
+    }
+}
+
 /// W10: after a failed sync, nothing may be reported as durable.
 #[test]
 fn a_failed_sync_is_the_end() {

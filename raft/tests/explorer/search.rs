@@ -182,7 +182,7 @@ struct Hashing(DefaultHasher);
 
 impl fmt::Write for Hashing {
     fn write_str(&mut self, text: &str) -> fmt::Result {
-        text.hash(&mut self.0);
+        self.0.write(text.as_bytes());
         Ok(())
     }
 }

@@ -375,8 +375,7 @@ fn find_magic(segment: &[u8], from: usize) -> Option<usize> {
 /// Returns the length without trailing zeros.
 fn written_len(bytes: &[u8]) -> usize {
     let (_, blocks) = bytes.as_rchunks::<256>();
-    let is_zero = |block: &&[u8; 256]| block.iter().fold(0, |any, byte| any | byte) == 0;
-    let zeros = 256 * blocks.iter().rev().take_while(is_zero).count();
+    let zeros = 256 * blocks.iter().rev().take_while(|block| **block == [0; 256]).count();
     let written = &bytes[..bytes.len() - zeros];
     written.iter().rposition(|&byte| byte != 0).map_or(0, |last| last + 1)
 }

@@ -88,8 +88,8 @@ impl ClosedLog {
             Err(WalError::Corrupt { file, offset, .. }) => {
                 let named = |(segment, content): &(usize, Vec<u8>)| {
                     let ClosedSegment { name, content: old, .. } = &self.segments[*segment];
-                    let last = old.iter().zip(content).rposition(|(old, new)| old != new);
-                    *name == file && last.is_some_and(|last| offset <= last as u64)
+                    let rest = offset as usize..old.len().min(content.len());
+                    *name == file && old.get(rest.clone()) != content.get(rest)
                 };
                 if !must_refuse && !mark_hit {
                     return Err(format!("refused at {offset} of {file} for unused bytes"));

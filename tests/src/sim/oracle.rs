@@ -314,11 +314,11 @@ impl Oracles {
             self.on_split(region);
         }
         let (compacted, last) = (raw.compacted().index, raw.last().index);
-        let in_order = [compacted, now.applied, now.commit, last];
         // Until a received snapshot is installed, the start of the log is ahead of
         // the applied index.
-        let lags = may_lag && compacted <= now.commit && in_order[1..].is_sorted();
-        if !in_order.is_sorted() && !lags {
+        let compacted_max = if may_lag { now.commit } else { now.applied };
+        if compacted > compacted_max || now.applied > now.commit || now.commit > last {
+            let in_order = [compacted, now.applied, now.commit, last];
             return Err(format!("compacted, applied, commit, last are {in_order:?}"));
         }
         let begins = SeenState { commit: compacted, ..SeenState::default() };

@@ -226,9 +226,11 @@ impl Hasher for Digest {
         self.0 ^ (self.0 >> 29)
     }
 
-    fn write(&mut self, bytes: &[u8]) {
-        for &byte in bytes {
-            self.0 = (self.0 ^ u64::from(byte)).wrapping_mul(PRIME);
+    fn write(&mut self, mut bytes: &[u8]) {
+        // Tests run this unoptimized, where an iterator costs a call for each byte.
+        while let [byte, rest @ ..] = bytes {
+            self.0 = (self.0 ^ u64::from(*byte)).wrapping_mul(PRIME);
+            bytes = rest;
         }
     }
 

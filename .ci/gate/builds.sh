@@ -16,6 +16,8 @@ build_release() { "${release_build[@]}"; }
 profile='test'
 build_tests() { cargo test --profile "$profile" --quiet --no-run; }
 
+build_examples() { cargo build --profile test --quiet --examples; }
+
 with_programs() { # COMMAND...
     build_tests
     "$@"

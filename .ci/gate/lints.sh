@@ -15,17 +15,14 @@ python() {
     python3 -m mypy --strict --python-version 3.10 --cache-dir "$tools/mypy" tests/examples/*.py
 }
 
-# Lints and type-checks the scripts of the lab that its tsconfig.json lists.
-javascript() {
-    local home=$tools/javascript
+# Lints and type-checks the scripts of the lab that its tsconfig.json lists, and lints two without types.
+javascript() (
     command -v npm >/dev/null || packages npm || return 0
-    npm install --prefix "$home" --cache "$tools/npm" --prefer-offline --ignore-scripts --no-audit --no-fund --save-exact typescript@5.9.3 oxlint@1.16.0
-    (
-        cd tests/record/page
-        "$home/node_modules/.bin/tsc"
-        node -p 'require("./tsconfig.json").files.join("\n")' | xargs "$home/node_modules/.bin/oxlint" --deny-warnings
-    )
-}
+    npm_packages typescript@5.9.3 oxlint@1.16.0
+    cd tests/record/page
+    tsc
+    node -p 'require("./tsconfig.json").files.join("\n")' | xargs oxlint --deny-warnings stories.js view/picture.js
+)
 
 golang() (
     use_go || return 0
@@ -37,6 +34,9 @@ golang() (
 shell() {
     command -v shellcheck || packages shellcheck || return 0
     shellcheck --external-sources --check-sourced --severity warning .ci/run
+    # The other scripts split words on purpose, and share variables in ways that it can't follow.
+    grep -rlE --exclude-dir target '^#!.*\b(ba)?sh\b' .ci benches kv tests |
+        xargs shellcheck --external-sources --severity warning --exclude SC2034,SC2046,SC2154,SC2174
 }
 
 workflow() {
@@ -82,18 +82,9 @@ notices() {
     for holder in Lua.org 'Jason Evans' 'Brian Smith'; do grep -m 1 "$holder" "$notes/licenses/THIRD-PARTY"; done
 }
 
-# The rules for Prometheus. Its package is only unpacked, since installing it would start a server.
+# The rules for Prometheus.
 alerts() {
-    local home=$tools/prometheus
-    local PATH=$PATH:$home/usr/bin
-    if ! command -v promtool && command -v apt-get >/dev/null; then
-        mkdir -p "$home"
-        [ "$may_install" != true ] || outside 'sudo apt-get update -qq' || true
-        # Newer releases of Debian have a package for the tool alone.
-        (cd "$notes" && { apt-get download -qq promtool 2>/dev/null || apt-get download -qq prometheus; } &&
-            dpkg-deb -x prom*.deb "$home") || true
-    fi
-    if promtool --version >/dev/null 2>&1; then
+    if use_promtool; then
         promtool test rules kv/package/alerts.test.yml
     else
         skip "no promtool. To enable this on Debian, run: sudo apt-get update"

@@ -39,7 +39,7 @@ resp() { # PORT LINE: one inline command, its reply on one line
 # The examples of raftstore: four that exit on their own, and the store with a client.
 examples() {
     local dir pids=() id store
-    cargo build --profile test --quiet --examples
+    build_examples
     store=$(realpath -m "$target/debug/examples/store")
     dir=$(mktemp -d)
     # The counter goes on where it stopped, but not from the files of other versions.
@@ -80,7 +80,7 @@ releases() {
         return
     fi
     build_release
-    cargo build --profile test --quiet --examples
+    build_examples
     for release in 5934fe6 182da50 aae9b13 97356ae 1da3a04 42b66ea e217fef; do
         RAFTKV=$target/release/raftkv RAFTKV_STORE_EXAMPLE=$target/debug/examples/store ../shared/releases/check.py $release
     done

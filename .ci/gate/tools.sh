@@ -32,6 +32,25 @@ conda_packages() { # NAME=VERSION...: the same with programs from conda-forge, w
         micromamba create --quiet --yes --prefix "$home" --override-channels --channel conda-forge "$@"
 }
 
+npm_packages() { # NAME@VERSION...: the same with programs from npm
+    PATH=$tools/javascript/node_modules/.bin:$PATH
+    npm install --prefix "$tools/javascript" --cache "$tools/npm" --prefer-offline --ignore-scripts --no-audit --no-fund --save-exact "$@"
+}
+
+# Its package is only unpacked, since installing it would start a server.
+use_promtool() {
+    local home=$tools/prometheus
+    PATH=$PATH:$home/usr/bin
+    if ! command -v promtool && command -v apt-get >/dev/null; then
+        mkdir -p "$home"
+        [ "$may_install" != true ] || outside 'sudo apt-get update -qq' || true
+        # Newer releases of Debian have a package for the tool alone.
+        (cd "$notes" && { apt-get download -qq promtool 2>/dev/null || apt-get download -qq prometheus; } &&
+            dpkg-deb -x prom*.deb "$home") || true
+    fi
+    promtool --version >/dev/null 2>&1
+}
+
 has_std() { [ -d "$(rustc --print target-libdir --target "$1" 2>/dev/null)" ]; }
 
 components() { # the formatter and the linter, where a bare toolchain lacks them

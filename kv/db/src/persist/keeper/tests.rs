@@ -281,7 +281,7 @@ fn the_older_checkpoint_makes_room_while_the_next_is_being_written() {
     let (mut keeper, mut engine) = open(&disk, 20).expect("whole");
     apply(&mut engine, 40);
     checkpoint(&mut keeper, &engine);
-    let (_unfinished, end) = std::sync::mpsc::channel::<()>();
+    let (unfinished, end) = std::sync::mpsc::channel::<()>();
     let job = WriteJob::Thread(thread::spawn(move || end.recv().or(Err(WriteError::Stopped))));
     keeper.running = Some(RunningCheckpoint { covers: BTreeMap::new(), job });
     keeper.next += 1;
@@ -291,6 +291,10 @@ fn the_older_checkpoint_makes_room_while_the_next_is_being_written() {
         keeper.maintain(0, &engine).expect("fine");
         assert_eq!(names(&disk), kept);
     }
+
+    drop(unfinished);
+    keeper.break_off().expect("fine");
+    assert_eq!(index_of(&open(&disk, 40).expect("the last one is enough").1), 40);
 }
 
 /// W10: after a failed sync, nothing may be reported as durable.

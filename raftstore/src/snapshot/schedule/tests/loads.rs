@@ -84,15 +84,18 @@ impl Model {
             }
             if saving.written < file {
                 self.saving = Some(saving);
-                return;
+            } else {
+                self.older = std::mem::replace(&mut self.saved, saving.state);
+                self.log -= saving.log;
+                schedule.succeeded();
             }
-            self.older = std::mem::replace(&mut self.saved, saving.state);
-            self.log -= saving.log;
-            schedule.succeeded();
         }
 
         if is_disk_low(self) {
             self.older = 0;
+        }
+        if self.saving.is_some() {
+            return;
         }
         if schedule.is_due(0, self) {
             let needs_space = is_disk_low(self) || schedule.lacks_space();

@@ -34,7 +34,7 @@ golang() (
 shell() {
     command -v shellcheck || packages shellcheck || return 0
     shellcheck --external-sources --check-sourced --severity warning .ci/run
-    # The other scripts split words on purpose, and share variables in ways that it can't follow.
+    # The other scripts rely on word splitting, on `mkdir -p -m`, and on variables that it can't follow.
     grep -rlE --exclude-dir target '^#!.*\b(ba)?sh\b' .ci benches kv tests |
         xargs shellcheck --external-sources --severity warning --exclude SC2034,SC2046,SC2154,SC2174
 }

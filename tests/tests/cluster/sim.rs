@@ -72,6 +72,14 @@ fn recover_follows_merges_that_only_the_lost_stores_know() {
     }
 }
 
+/// In this seed, a survivor of the first of two repairs is listed among the stores that it has outlasted.
+#[test]
+#[ignore = "long"]
+fn recover_reads_the_stores_of_the_later_repair_first() {
+    let seed = 1_100_258_330_732;
+    chaos::run(seed).unwrap_or_else(|found| fail(seed, &found));
+}
+
 #[test]
 #[ignore = "long"]
 fn a_cluster_splits_again_after_a_repair_has_undone_its_first_split() {

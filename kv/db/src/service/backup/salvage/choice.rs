@@ -65,7 +65,7 @@ impl Candidates {
         Candidates { voters, ..Candidates::default() }
     }
 
-    /// The stores that were given up must come last.
+    /// The stores that were given up must come last, and among them those of the earliest repair.
     pub fn add(&mut self, Survivor { store, replicas, logs, flaw, .. }: Survivor) {
         let directory = directory_in(self.newest.get(&RegionId::FIRST));
         let firsts = replicas.iter().filter(|it| it.state.region.id == RegionId::FIRST);

@@ -47,7 +47,7 @@ pub fn collect(
     let mut members = members(sources, &mut note)?;
     let witnesses: Vec<&StoreFile> = members.iter().map(|at| &sources[*at].record).collect();
     let voters = Voters::new(witnesses.iter().map(|it| (it.store, given_up(it))));
-    members.sort_by_key(|at| voters.is_given_up(sources[*at].record.store));
+    members.sort_by_key(|at| voters.reading_order(sources[*at].record.store));
 
     let mut candidates = Candidates::new(voters);
     let mut has_data = false;

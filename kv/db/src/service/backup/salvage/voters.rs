@@ -7,6 +7,7 @@
 //! may have survived an earlier repair. So each store must either show what it has, or be ruled out
 //! by voters that have *outlasted* it: every repair that it has survived has kept those too.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use raft::NodeId;
@@ -32,6 +33,12 @@ impl Voters {
 
     pub(super) fn is_given_up(&self, store: StoreId) -> bool {
         self.fences.values().any(|fence| fence.contains(&store))
+    }
+
+    /// Returns a key that sorts each store before those that it knows to be given up.
+    pub(super) fn reading_order(&self, store: StoreId) -> Option<Reverse<usize>> {
+        let outlasted = self.fences.get(&store).into_iter().flatten().filter(|it| **it != store);
+        self.is_given_up(store).then(|| Reverse(outlasted.count()))
     }
 
     /// Returns the *era* of the last repair after which a store's replica could go on, or 0. That is

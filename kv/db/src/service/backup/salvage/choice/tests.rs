@@ -253,6 +253,17 @@ fn a_store_that_was_given_up_may_have_survived_an_earlier_repair() {
 }
 
 #[test]
+fn the_survivors_of_each_repair_are_read_before_the_stores_that_it_gave_up() {
+    // Store 1 was given up before store 2, and either may have heard of that.
+    for (first, second) in [(&[][..], &[1][..]), (&[1], &[1]), (&[], &[1, 2])] {
+        let voters = candidates([(first, vec![]), (second, vec![]), (&[1, 2], vec![])]).voters;
+        let mut stores = [1, 2, 3];
+        stores.sort_by_key(|it| voters.reading_order(StoreId(*it)));
+        assert_eq!(stores, [3, 2, 1], "{first:?}, {second:?}");
+    }
+}
+
+#[test]
 fn a_repaired_cluster_does_not_need_the_stores_that_it_has_given_up() {
     let own = || vec![unsplit((1 << 20, 7), "new")];
     assert_eq!(choose_after_repair([(&[4, 5], own()), (&[], own()), (&[], own())]).warnings, []);

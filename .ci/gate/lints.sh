@@ -36,7 +36,7 @@ shell() {
     shellcheck --external-sources --check-sourced --severity warning .ci/run
     # The other scripts rely on word splitting, on `mkdir -p -m`, and on variables that it can't follow.
     grep -rlE --exclude-dir target '^#!.*\b(ba)?sh\b' .ci benches kv tests |
-        xargs shellcheck --external-sources --severity warning --exclude SC2034,SC2046,SC2154,SC2174
+        xargs shellcheck --external-sources --severity warning --exclude SC2034,SC2046,SC2154,SC2174 tests/lab/chromium.sh
 }
 
 workflow() {

@@ -32,7 +32,7 @@ conda_packages() { # NAME=VERSION...: the same with programs from conda-forge, w
         micromamba create --quiet --yes --prefix "$home" --override-channels --channel conda-forge "$@"
 }
 
-npm_packages() { # NAME@VERSION...: the same with programs from npm
+npm_packages() { # NAME@VERSION...: installs programs from npm among the tools, and adds them to PATH
     PATH=$tools/javascript/node_modules/.bin:$PATH
     npm install --prefix "$tools/javascript" --cache "$tools/npm" --prefer-offline --ignore-scripts --no-audit --no-fund --save-exact "$@"
 }

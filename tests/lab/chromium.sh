@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 # For scripts that open a page with a module in Chromium, from disk and without a network.
 # Sets `browser`, which is empty without Chromium, and `dir`, a temporary directory.
 # Chrome comes first: on Ubuntu, a Chromium without an AppArmor profile can't start its sandbox.

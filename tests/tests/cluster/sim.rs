@@ -67,7 +67,13 @@ fn recover_gets_every_kind_of_directory() {
 #[test]
 #[ignore = "long"]
 fn recover_follows_merges_that_only_the_lost_stores_know() {
-    for seed in [1_100_080_654_283, 1_101_639_945_234, 1_101_639_945_251, 1_101_639_945_362] {
+    for seed in [
+        1_100_080_654_283,
+        1_100_553_874_828,
+        1_101_639_945_234,
+        1_101_639_945_251,
+        1_101_639_945_362,
+    ] {
         chaos::run(seed).unwrap_or_else(|found| fail(seed, &found));
     }
 }

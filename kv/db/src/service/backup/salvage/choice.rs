@@ -259,7 +259,11 @@ impl Candidates {
         }
 
         // A store drops its log once its own directory says so, and then proves nothing.
+        let is_unreached = is_abandoned && self.is_beyond_survivors(replica);
         let has_moved_on = |store| {
+            if is_unreached && !self.voters.is_given_up(store) {
+                return false;
+            }
             self.directories.iter().filter(|it| it.0 == store).any(|(_, own)| {
                 let may_be_dropped = is_abandoned || own.is_gone(region.id);
                 is_ahead(own, region) || may_be_dropped && !self.has_log(store, replica)
@@ -279,6 +283,17 @@ impl Candidates {
                 self.voters.may_miss_repair(it, is_witness).then_some(Risk::BeforeRepair)
             }
         })
+    }
+
+    /// Returns whether a repair has continued a region from before this replica's last split or merge,
+    /// and all stores are here. Only a lost leader can have acknowledged more, and we have its log.
+    fn is_beyond_survivors(&self, lost: &Replica) -> bool {
+        let Region { id, start_key, epoch, .. } = &*lost.state.region;
+        let is_behind = |Replica { state: RegionState { region, .. }, data, .. }: &Replica| {
+            let is_repaired = ledger::offset(data) > ledger::offset(&lost.data);
+            is_repaired && region.start_key == *start_key && region.epoch.version < epoch.version
+        };
+        self.voters.has_all_stores() && self.newest.get(id).is_some_and(is_behind)
     }
 
     /// Returns the loss of a replica that something newer contradicts.

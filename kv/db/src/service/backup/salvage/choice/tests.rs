@@ -357,6 +357,22 @@ fn repaired_on(store: u64, repairs: u64, replica: Replica) -> Replica {
 }
 
 #[test]
+fn survivors_that_never_saw_a_merge_have_committed_nothing_after_it() {
+    let doubt = || vec![keys("m", "", Risk::BeforeRepair)];
+    // In the second case, a store is missing. In the third, the survivors may have split again.
+    for (fence, version, warnings) in
+        [(&[3][..], 3, vec![]), (&[3, 4], 3, doubt()), (&[3], 5, doubt())]
+    {
+        let repaired = repaired_on(1, 1, replica(2, version, ["\0", "m"], (1 << 20, 7), "new"));
+        let merged = replica(2, 4, ["\0", ""], (2, 9), "lost");
+
+        let salvaged =
+            choose_after_repair([(fence, vec![repaired]), (fence, vec![]), (&[], vec![merged])]);
+        assert_eq!((pairs(&salvaged), salvaged.warnings), ("a=new n=lost z=lost".into(), warnings));
+    }
+}
+
+#[test]
 fn a_lock_that_a_repair_has_left_out_follows_the_former_history_of_its_home() {
     let lost = || (&[][..], vec![committed(OTHER), locked()]);
     let repaired = |it| repaired_on(1, 1, it);

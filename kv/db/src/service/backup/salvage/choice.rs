@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use raft::LogId;
 use raftstore::{Epoch, Region, RegionId, StoreId};
 
-use self::gaps::Gaps;
+use self::gaps::{Gaps, is_before};
 use self::locks::Outcome;
 pub use super::compat::{Doubt, Loss};
 use super::replay::{Replica, Survivor};
@@ -105,8 +105,7 @@ impl Candidates {
             let mut stores = peers.map(|peer| peer.store);
             !stores.any(|store| self.voters.is_given_up(store) && region.peer_on(store).is_some())
         });
-        is_unrelated
-            || own.is_some_and(|it| ledger::offset(&it.data) > ledger::offset(&replica.data))
+        is_unrelated || own.is_some_and(|it| has_later_repair(it, replica))
     }
 
     fn is_abandoned(&self, replica: &Replica) -> bool {
@@ -139,7 +138,14 @@ impl Candidates {
                     continue;
                 }
 
-                let mut loss = if is_current {
+                // A store that has joined between two repairs can't show its era, so it may rank too low.
+                let is_hidden = |(era, other): &(Option<usize>, &Replica)| {
+                    let is_covered = ranges.iter().any(|range| range.overlaps(&other.state.region));
+                    era.is_some() && is_covered && has_later_repair(other, replica)
+                };
+                let hides_repair = self.is_abandoned(replica) && ranked.iter().any(is_hidden);
+
+                let mut loss = if is_current && !hides_repair {
                     self.loss(replica, &directory)
                 } else {
                     Some(self.outdated(replica))
@@ -258,12 +264,12 @@ impl Candidates {
             return Some(self.outdated(replica));
         }
 
-        // A store drops its log once its own directory says so, and then proves nothing.
-        let is_unreached = is_abandoned && self.is_beyond_survivors(replica);
+        let is_unreached = self.is_beyond_survivors(replica);
         let has_moved_on = |store| {
             if is_unreached && !self.voters.is_given_up(store) {
                 return false;
             }
+            // A store drops its log once its own directory says so, and then proves nothing.
             self.directories.iter().filter(|it| it.0 == store).any(|(_, own)| {
                 let may_be_dropped = is_abandoned || own.is_gone(region.id);
                 is_ahead(own, region) || may_be_dropped && !self.has_log(store, replica)
@@ -289,9 +295,11 @@ impl Candidates {
     /// and all stores are here. Only a lost leader can have acknowledged more, and we have its log.
     fn is_beyond_survivors(&self, lost: &Replica) -> bool {
         let Region { id, start_key, epoch, .. } = &*lost.state.region;
-        let is_behind = |Replica { state: RegionState { region, .. }, data, .. }: &Replica| {
-            let is_repaired = ledger::offset(data) > ledger::offset(&lost.data);
-            is_repaired && region.start_key == *start_key && region.epoch.version < epoch.version
+        let is_behind = |own: &Replica| {
+            let region = &own.state.region;
+            has_later_repair(own, lost)
+                && region.start_key == *start_key
+                && region.epoch.version < epoch.version
         };
         self.voters.has_all_stores() && self.newest.get(id).is_some_and(is_behind)
     }
@@ -300,6 +308,10 @@ impl Candidates {
     fn outdated(&self, replica: &Replica) -> Risk {
         if self.voters.is_given_up(replica.store) { Risk::BeforeRepair } else { Risk::Outdated }
     }
+}
+
+fn has_later_repair(replica: &Replica, than: &Replica) -> bool {
+    ledger::offset(&replica.data) > ledger::offset(&than.data)
 }
 
 fn directory_in(first: Option<&Replica>) -> Directory {
@@ -333,7 +345,7 @@ fn keep_newest(rivals: &mut BTreeMap<RegionId, Replica>, mut other: Replica) -> 
     }
 
     let has_more = other.state.region.end_key != newest.state.region.end_key
-        || ledger::offset(&other.data) < ledger::offset(&newest.data);
+        || has_later_repair(newest, &other);
     let mut spares = take_heirs(&mut other);
     spares.extend(has_more.then_some(other));
     spares
@@ -350,6 +362,10 @@ fn take_heirs(replica: &mut Replica) -> Vec<Replica> {
 impl KeyRange {
     fn of(region: &Region) -> KeyRange {
         KeyRange { start: region.start_key.clone(), end: region.end_key.clone() }
+    }
+
+    fn overlaps(&self, region: &Region) -> bool {
+        is_before(&self.start, &region.end_key) && is_before(&region.start_key, &self.end)
     }
 }
 

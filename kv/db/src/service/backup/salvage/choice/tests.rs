@@ -2,7 +2,6 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 
-use super::gaps::is_before;
 use super::*;
 use crate::command::admin::WallOffset;
 use crate::command::step::{Home, Lock, OnConflict, Skips, Ticket};
@@ -359,9 +358,9 @@ fn repaired_on(store: u64, repairs: u64, replica: Replica) -> Replica {
 #[test]
 fn survivors_that_never_saw_a_merge_have_committed_nothing_after_it() {
     let doubt = || vec![keys("m", "", Risk::BeforeRepair)];
-    // In the second case, a store is missing. In the third, the survivors may have split again.
+    // In the second case, a store is missing. In the third, the survivors have reached that version too.
     for (fence, version, warnings) in
-        [(&[3][..], 3, vec![]), (&[3, 4], 3, doubt()), (&[3], 5, doubt())]
+        [(&[3][..], 3, vec![]), (&[3, 4], 3, doubt()), (&[3], 4, doubt())]
     {
         let repaired = repaired_on(1, 1, replica(2, version, ["\0", "m"], (1 << 20, 7), "new"));
         let merged = replica(2, 4, ["\0", ""], (2, 9), "lost");
@@ -370,6 +369,17 @@ fn survivors_that_never_saw_a_merge_have_committed_nothing_after_it() {
             choose_after_repair([(fence, vec![repaired]), (fence, vec![]), (&[], vec![merged])]);
         assert_eq!((pairs(&salvaged), salvaged.warnings), ("a=new n=lost z=lost".into(), warnings));
     }
+}
+
+#[test]
+fn a_lost_merge_does_not_silently_hide_a_store_that_has_joined_between_two_repairs() {
+    let salvaged = choose_after_repair([
+        (&[3, 4], vec![repaired_on(1, 1, left((1 << 20, 7), "new"))]),
+        (&[3, 4], vec![]),
+        (&[], vec![alone_on(3, replica(2, 4, ["\0", ""], (2, 9), "lost"))]),
+        (&[], vec![repaired_on(4, 1, right((1 << 20, 7), "new"))]),
+    ]);
+    assert_eq!(salvaged.warnings, [keys("m", "", Risk::BeforeRepair)], "{}", pairs(&salvaged));
 }
 
 #[test]

@@ -80,7 +80,7 @@ struct LossRun<'a> {
     /// The regions in the preview, unless a fault has followed it.
     listed: Option<Vec<Region>>,
     /// Those whose writes the preview has promised to keep.
-    promised: Vec<RegionId>,
+    promised: Vec<Region>,
     /// The repairs that have been accounted for.
     repairs: usize,
     /// The lists that survivors had at a repair.
@@ -328,7 +328,14 @@ impl LossRun<'_> {
                     "a repair loses an entry that a survivor has: {id:?}, {voters:?}"
                 ));
             }
-            if self.promised.contains(&id) {
+
+            // The preview makes an exception for voters that changed at the moment of the loss. A
+            // power failure can make a survivor forget that such a change was committed.
+            let is_undone = |shown: &Region| {
+                let has_other_voters = shown.voters().any(|it| !voters[1].contains(&Some(it)));
+                now && has_other_voters && shown.voters().any(|it| self.restarted.contains(&it))
+            };
+            if self.promised.iter().any(|shown| shown.id == id && !is_undone(shown)) {
                 return Err(format!(
                     "a repair loses more than its preview said: {id:?}, {voters:?}"
                 ));

@@ -86,6 +86,15 @@ fn recover_reads_the_stores_of_the_later_repair_first() {
     chaos::run(seed).unwrap_or_else(|found| fail(seed, &found));
 }
 
+/// In these seeds, the directory has missed a split, a follower has, or a survivor has missed a move.
+#[test]
+#[ignore = "long"]
+fn a_repair_copes_with_survivors_that_lag() {
+    for seed in [1_100_604_283_887, 1_100_604_284_860, 1_100_604_285_116] {
+        chaos::run(seed).unwrap_or_else(|found| fail(seed, &found));
+    }
+}
+
 #[test]
 #[ignore = "long"]
 fn a_cluster_splits_again_after_a_repair_has_undone_its_first_split() {

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use raft::LogId;
-use raftstore::store::internal::{Force, Report, Tail, choose, is_lost, newest_log, next_commit};
+use raftstore::store::internal::{
+    Force, Report, Tail, choose, has_majority, is_lost, newest_log, next_commit,
+};
 use raftstore::{Region, RegionId, StoreId};
 
 use super::messages::Replica;
@@ -203,7 +205,30 @@ impl<'a> Damage<'a> {
     }
 
     pub(super) fn is_lost(&self, id: RegionId) -> bool {
-        self.reports.get(&id).is_some_and(|reports| is_lost(reports, self.lost))
+        // A survivor that has missed a move doesn't know that the lost stores are its peers.
+        let has_moved = self.directory.row(id).zip(self.latest(id)).is_some_and(|(row, own)| {
+            let survives =
+                |id| row.region.peer(id).is_some_and(|it| !self.lost.contains(&it.store));
+            row.region.epoch.conf_ver > own.region.epoch.conf_ver
+                && !has_majority(&row.region.conf, survives)
+        });
+        has_moved || self.reports.get(&id).is_some_and(|reports| is_lost(reports, self.lost))
+    }
+
+    /// Returns whether a follower has yet to apply a split, which may give it the data of this region.
+    pub(super) fn may_be_split_off(&self, region: &Region) -> bool {
+        let has_keys = |it: &Report| it.applied > 0 && it.region.contains(&region.start_key);
+        self.reports.values().any(|reports| {
+            reports.iter().any(has_keys) && reports.iter().any(|it| it.is_leader && !has_keys(it))
+        })
+    }
+
+    /// Returns the parent of a region, if that must be continued before the directory hears of the split.
+    pub(super) fn lost_parent(&self, id: RegionId) -> Option<RegionId> {
+        let row =
+            self.directory.row(id).filter(|it| matches!(it.standing, Standing::Reserved(_)))?;
+        let fate = self.fate(self.directory.row(row.parent)?);
+        matches!(fate, Some(Fate::Continues(_))).then_some(row.parent)
     }
 
     /// Returns a region with the latest range that any survivor knows.
@@ -289,6 +314,42 @@ mod tests {
             let replicas = reporting.map(|store| replica(&region, store, None));
             let damage = Damage::new(&book.directory, &lost, replicas);
             assert_eq!(damage.force(region.id).is_some(), is_forced);
+        }
+    }
+
+    #[test]
+    fn a_region_is_lost_although_its_survivor_has_missed_the_move_to_the_lost_stores() {
+        let mut book = Book::new(5);
+        let id = book.owner(b"k");
+        let [before, _] = [[1, 2, 3], [3, 4, 5]].map(|stores| {
+            book.place(id, &stores, true);
+            book.settle(id);
+            book.row(id).region
+        });
+
+        for (lost, is_lost) in [(4..=5, true), (5..=5, false)] {
+            let (lost, replicas) = (lost.map(StoreId).collect(), [replica(&before, 3, None)]);
+            assert_eq!(
+                Damage::new(&book.directory, &lost, replicas.into_iter()).is_lost(id),
+                is_lost
+            );
+        }
+    }
+
+    #[test]
+    fn a_follower_that_catches_up_with_a_split_may_bring_a_lost_region_back() {
+        let (mut book, lost) = (Book::new(3), [StoreId(3)].into());
+        let whole = book.row(book.owner(b"k")).region;
+        let child = book.split(b"m");
+        let left = book.row(whole.id).region;
+
+        for (follower, has_leader, may) in
+            [(&whole, true, true), (&whole, false, false), (&left, true, false)]
+        {
+            let mut replicas = [replica(&left, 1, None), replica(follower, 2, None)];
+            replicas[0].report.is_leader = has_leader;
+            let damage = Damage::new(&book.directory, &lost, replicas.into_iter());
+            assert_eq!(damage.may_be_split_off(&book.row(child).region), may);
         }
     }
 

@@ -311,11 +311,16 @@ impl Repairs {
         }
 
         let mut is_done = is_table_clear;
-        for &(Region { id, .. }, fate) in if is_table_clear { fates } else { &fates[..1] } {
-            let is_stuck = self.is_stuck(id);
+        for &(ref region @ Region { id, .. }, fate) in
+            if is_table_clear { fates } else { &fates[..1] }
+        {
+            // Other stores only find a new region reliably once its parent has reported the split.
+            let is_stuck =
+                self.is_stuck(id) && damage.lost_parent(id).is_none_or(|it| self.is_stuck(it));
+            let is_final = || damage.has_all_reports(id) && !damage.may_be_split_off(region);
             is_done &= match fate {
                 None | Some(Fate::Depends(_)) => leader(id).is_some(),
-                Some(fate) => fate.is_refusal() && is_stuck && damage.has_all_reports(id),
+                Some(fate) => fate.is_refusal() && is_stuck && is_final(),
             };
 
             match fate.filter(|_| is_stuck) {

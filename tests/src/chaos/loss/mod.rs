@@ -332,8 +332,11 @@ impl LossRun<'_> {
             // The preview makes an exception for voters that changed at the moment of the loss. A
             // power failure can make a survivor forget that such a change was committed.
             let is_undone = |shown: &Region| {
-                let has_other_voters = shown.voters().any(|it| !voters[1].contains(&Some(it)));
-                now && has_other_voters && shown.voters().any(|it| self.restarted.contains(&it))
+                let has_other_voters = !voters[1].contains(&None)
+                    && shown.voters().any(|it| !voters[1].contains(&Some(it)));
+                then && now
+                    && has_other_voters
+                    && shown.voters().any(|it| self.restarted.contains(&it))
             };
             if self.promised.iter().any(|shown| shown.id == id && !is_undone(shown)) {
                 return Err(format!(

@@ -169,7 +169,7 @@ impl<'a> Damage<'a> {
         let keeps_all = |id: &RegionId| {
             !self.is_lost(*id)
                 || newest_log(&self.reports[id], self.tails(*id))
-                    .is_some_and(|it| it.change.is_none())
+                    .is_some_and(|it| it.change.is_none() && !self.has_moved(*id))
         };
         let is_lossless =
             keeps_all(&id) && self.homes.get(&id).into_iter().flatten().all(keeps_all);
@@ -205,21 +205,26 @@ impl<'a> Damage<'a> {
     }
 
     pub(super) fn is_lost(&self, id: RegionId) -> bool {
-        // A survivor that has missed a move doesn't know that the lost stores are its peers.
-        let has_moved = self.directory.row(id).zip(self.latest(id)).is_some_and(|(row, own)| {
-            let survives =
-                |id| row.region.peer(id).is_some_and(|it| !self.lost.contains(&it.store));
-            row.region.epoch.conf_ver > own.region.epoch.conf_ver
-                && !has_majority(&row.region.conf, survives)
-        });
-        has_moved || self.reports.get(&id).is_some_and(|reports| is_lost(reports, self.lost))
+        self.has_moved(id)
+            || self.reports.get(&id).is_some_and(|reports| is_lost(reports, self.lost))
+    }
+
+    /// Returns whether a region depends on the lost stores since a move that no survivor has applied.
+    fn has_moved(&self, id: RegionId) -> bool {
+        let Some((row, own)) = self.directory.row(id).zip(self.latest(id)) else { return false };
+        let survives = |id| row.region.peer(id).is_some_and(|it| !self.lost.contains(&it.store));
+        row.region.epoch.conf_ver > own.region.epoch.conf_ver
+            && !has_majority(&row.region.conf, survives)
     }
 
     /// Returns whether a follower has yet to apply a split, which may give it the data of this region.
     pub(super) fn may_be_split_off(&self, region: &Region) -> bool {
         let has_keys = |it: &Report| it.applied > 0 && it.region.contains(&region.start_key);
+        let is_member =
+            |it: &&Report| self.directory.row(region.id).is_some_and(|row| row.names(it.store));
         self.reports.values().any(|reports| {
-            reports.iter().any(has_keys) && reports.iter().any(|it| it.is_leader && !has_keys(it))
+            reports.iter().filter(is_member).any(has_keys)
+                && reports.iter().any(|it| it.is_leader && !has_keys(it))
         })
     }
 
@@ -327,8 +332,13 @@ mod tests {
             book.row(id).region
         });
 
-        for (lost, is_lost) in [(4..=5, true), (5..=5, false)] {
-            let (lost, replicas) = (lost.map(StoreId).collect(), [replica(&before, 3, None)]);
+        let mut repaired = before.clone();
+        repaired.epoch.conf_ver += 2;
+
+        for (own, lost, is_lost) in
+            [(&before, 4..=5, true), (&before, 5..=5, false), (&repaired, 4..=5, false)]
+        {
+            let (lost, replicas) = (lost.map(StoreId).collect(), [replica(own, 3, None)]);
             assert_eq!(
                 Damage::new(&book.directory, &lost, replicas.into_iter()).is_lost(id),
                 is_lost

@@ -78,12 +78,14 @@ fn recover_follows_merges_that_only_the_lost_stores_know() {
     }
 }
 
-/// In this seed, a survivor of the first of two repairs is listed among the stores that it has outlasted.
+/// In these seeds, a survivor of the first of two repairs is listed among the stores that it has
+/// outlasted, or has never heard of one of their regions.
 #[test]
 #[ignore = "long"]
-fn recover_reads_the_stores_of_the_later_repair_first() {
-    let seed = 1_100_258_330_732;
-    chaos::run(seed).unwrap_or_else(|found| fail(seed, &found));
+fn recover_keeps_the_stores_of_two_repairs_apart() {
+    for seed in [1_100_258_330_732, 1_099_982_988_426] {
+        chaos::run(seed).unwrap_or_else(|found| fail(seed, &found));
+    }
 }
 
 /// In these seeds, the directory has missed a split, a follower has, or a survivor has missed a move.

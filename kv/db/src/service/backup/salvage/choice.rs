@@ -236,7 +236,11 @@ impl Candidates {
     /// Returns whether a region is gone in the history of this store. A repaired directory can't tell
     /// for one that was given up, since it takes all regions for gone that it has never heard of.
     fn is_gone(&self, id: RegionId, on: StoreId, directory: &Directory) -> bool {
-        if self.voters.is_given_up(on) { self.was_gone(id) } else { directory.is_gone(id) }
+        if !self.voters.is_given_up(on) {
+            return directory.is_gone(id);
+        }
+        let is_peer = |store| store == on || !self.voters.has_outlasted(store, on);
+        self.directories.iter().any(|(store, it)| is_peer(*store) && it.is_gone(id))
     }
 
     /// Returns whether a region is gone for the stores that were given up.

@@ -89,7 +89,7 @@ impl Voters {
         self.intact.iter().any(|store| self.has_seen_all_repairs(*store))
     }
 
-    fn has_outlasted(&self, store: StoreId, other: StoreId) -> bool {
+    pub(super) fn has_outlasted(&self, store: StoreId, other: StoreId) -> bool {
         if !self.is_given_up(other) {
             return self.has_seen_all_repairs(store);
         }

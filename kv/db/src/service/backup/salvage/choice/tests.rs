@@ -6,6 +6,7 @@ use super::*;
 use crate::command::admin::WallOffset;
 use crate::command::step::{Home, Lock, OnConflict, Skips, Ticket};
 use crate::command::{Cf, Op, Request};
+use crate::directory::tests::Book;
 use crate::engine::rows::ledger::Claim;
 use crate::engine::{MemEngine, WriteBatch};
 use crate::machine::execute::expiry::set_wall_offset;
@@ -260,6 +261,20 @@ fn the_survivors_of_each_repair_are_read_before_the_stores_that_it_gave_up() {
         stores.sort_by_key(|it| voters.reading_order(StoreId(*it)));
         assert_eq!(stores, [3, 2, 1], "{first:?}, {second:?}");
     }
+}
+
+#[test]
+fn no_directory_tells_what_is_gone_on_the_stores_that_it_has_given_up() {
+    let mut book = Book::new(3);
+    let id = book.split(b"m");
+    book.merge(id);
+
+    let mut all = candidates([(&[2, 3], vec![]), (&[3], vec![]), (&[], vec![])]);
+    all.directories[1].1 = book.directory.clone();
+    assert_eq!(
+        [1, 2, 3].map(|on| all.is_gone(id, StoreId(on), &book.directory)),
+        [true, true, false]
+    );
 }
 
 #[test]

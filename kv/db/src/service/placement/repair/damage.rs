@@ -249,9 +249,14 @@ impl<'a> Damage<'a> {
 
     /// A lost parent can't tell the directory of its split.
     fn exists(&self, row: &Row) -> bool {
-        let parent = self.directory.row(row.parent);
+        let Region { id, start_key, .. } = &row.region;
+        // If the parent has split again, only the child's data shows that it exists.
+        let has_split = |parent: &Region| {
+            parent.end_key == *start_key
+                || !parent.contains(start_key) && self.latest(*id).is_some()
+        };
         !matches!(row.standing, Standing::Reserved(_))
-            || parent.is_some_and(|it| self.range(it).end_key == row.region.start_key)
+            || self.directory.row(row.parent).is_some_and(|it| has_split(self.range(it)))
     }
 
     fn fate(&self, row: &Row) -> Option<Fate> {
@@ -397,6 +402,20 @@ mod tests {
             watch.look(Vec::new(), &damage, Duration::from_secs(second));
         }
         assert_eq!(watch.regions[&child].1, Duration::from_secs(2));
+    }
+
+    #[test]
+    fn a_reserved_region_with_data_is_listed_after_a_further_split_of_its_parent() {
+        let (mut book, lost) = (Book::new(3), [2, 3].map(StoreId).into());
+        let child = book.reserve(b"m", false);
+        let parent = Region { end_key: b"f".to_vec(), ..book.row(book.owner(b"k")).region };
+
+        for (count, is_listed) in [(1, false), (2, true)] {
+            let replicas = [replica(&parent, 1, None), replica(&book.row(child).region, 1, None)];
+            let fates =
+                Damage::new(&book.directory, &lost, replicas.into_iter().take(count)).fates();
+            assert_eq!(fates.iter().any(|(region, _)| region.id == child), is_listed);
+        }
     }
 
     #[test]

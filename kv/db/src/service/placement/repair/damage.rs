@@ -352,6 +352,23 @@ mod tests {
     }
 
     #[test]
+    fn a_survivor_that_has_missed_a_move_promises_no_write() {
+        let (mut book, lost) = (Book::new(4), [2, 3, 4].map(StoreId).into());
+        let (id, mut seen) = (book.owner(b"k"), None);
+
+        for (stores, is_lossless) in [(&[1, 2][..], true), (&[1, 3, 4], false)] {
+            book.place(id, stores, true);
+            book.settle(id);
+            let mut own = replica(seen.get_or_insert(book.row(id).region), 1, None);
+            let empty = bytes::Bytes::from(vec![0; 32]);
+            own.tail = Tail::read(&mut raftstore::codec::Reader::new(&empty), &own.report).ok();
+
+            let damage = Damage::new(&book.directory, &lost, [own].into_iter());
+            assert_eq!(damage.price(id).is_lossless, is_lossless);
+        }
+    }
+
+    #[test]
     fn a_follower_that_catches_up_with_a_split_may_bring_a_lost_region_back() {
         let (mut book, lost) = (Book::new(3), [StoreId(3)].into());
         let whole = book.row(book.owner(b"k")).region;
@@ -366,6 +383,14 @@ mod tests {
             let damage = Damage::new(&book.directory, &lost, replicas.into_iter());
             assert_eq!(damage.may_be_split_off(&book.row(child).region), may);
         }
+
+        // Its copy is of no use once the region has moved on.
+        book.place(child, &[3], true);
+        book.settle(child);
+        let mut replicas = [replica(&left, 1, None), replica(&whole, 2, None)];
+        replicas[0].report.is_leader = true;
+        let damage = Damage::new(&book.directory, &lost, replicas.into_iter());
+        assert!(!damage.may_be_split_off(&book.row(child).region));
     }
 
     #[test]
@@ -408,9 +433,9 @@ mod tests {
     fn a_reserved_region_with_data_is_listed_after_a_further_split_of_its_parent() {
         let (mut book, lost) = (Book::new(3), [2, 3].map(StoreId).into());
         let child = book.reserve(b"m", false);
-        let parent = Region { end_key: b"f".to_vec(), ..book.row(book.owner(b"k")).region };
 
-        for (count, is_listed) in [(1, false), (2, true)] {
+        for (end, count, is_listed) in [("f", 1, false), ("f", 2, true), ("", 2, false)] {
+            let parent = Region { end_key: end.into(), ..book.row(book.owner(b"k")).region };
             let replicas = [replica(&parent, 1, None), replica(&book.row(child).region, 1, None)];
             let fates =
                 Damage::new(&book.directory, &lost, replicas.into_iter().take(count)).fates();

@@ -269,11 +269,11 @@ fn no_directory_tells_what_is_gone_on_the_stores_that_it_has_given_up() {
     let id = book.split(b"m");
     book.merge(id);
 
-    let mut all = candidates([(&[2, 3], vec![]), (&[3], vec![]), (&[], vec![])]);
+    let mut all = candidates([(&[2, 3, 4], vec![]), (&[2, 3], vec![]), (&[], vec![])]);
     all.directories[1].1 = book.directory.clone();
     assert_eq!(
-        [1, 2, 3].map(|on| all.is_gone(id, StoreId(on), &book.directory)),
-        [true, true, false]
+        [1, 2, 3, 4].map(|on| all.is_gone(id, StoreId(on), &book.directory)),
+        [true, true, false, true]
     );
 }
 

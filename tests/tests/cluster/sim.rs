@@ -88,11 +88,12 @@ fn recover_keeps_the_stores_of_two_repairs_apart() {
     }
 }
 
-/// In these seeds, the directory has missed a split, a follower has, or a survivor has missed a move.
+/// In these seeds, the directory has missed a split, a follower has, a survivor has missed a move, or
+/// a leader has yet to commit the promotion of a lost store.
 #[test]
 #[ignore = "long"]
 fn a_repair_copes_with_survivors_that_lag() {
-    for seed in [1_100_604_283_887, 1_100_604_284_860, 1_100_604_285_116] {
+    for seed in [1_100_604_283_887, 1_100_604_284_860, 1_100_604_285_116, 1_099_553_840_762] {
         chaos::run(seed).unwrap_or_else(|found| fail(seed, &found));
     }
 }

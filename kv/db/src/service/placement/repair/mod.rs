@@ -319,7 +319,9 @@ impl Repairs {
                 self.is_stuck(id) && damage.lost_parent(id).is_none_or(|it| self.is_stuck(it));
             let is_final = || damage.has_all_reports(id) && !damage.may_be_split_off(region);
             is_done &= match fate {
-                None | Some(Fate::Depends(_)) => leader(id).is_some(),
+                None | Some(Fate::Depends(_)) => {
+                    leader(id).is_some() && !damage.may_become_lost(id)
+                }
                 Some(fate) => fate.is_refusal() && is_stuck && is_final(),
             };
 

@@ -1,0 +1,166 @@
+
+use std::sync::Arc;
+
+use super::*;
+use crate::directory::tests::Book;
+
+fn replica(region: &Region, store: u64, last_child: Option<RegionId>) -> Replica {
+    let (store, region) = (StoreId(store), Arc::new(region.clone()));
+    let peer = region.peer_on(store).expect("a member").id;
+    let report = Report { store, peer, term: 1, commit: 5, applied: 5, is_leader: false, region };
+    Replica { report, is_retired: false, homes: BTreeSet::new(), tail: None, last_child }
+}
+
+/// Only its own crate can construct a tail, so this one is decoded.
+fn tail(of: &Report, change: Option<LogId>) -> Tail {
+    let zeros = bytes::Bytes::from(vec![0; 32]);
+    let mut tail = Tail::read(&mut raftstore::codec::Reader::new(&zeros), of).expect("two ids");
+    tail.change = change;
+    tail
+}
+
+#[test]
+fn a_region_with_a_lost_peer_is_not_safe_while_its_members_change() {
+    let book = Book::new(3);
+    let (region, change) = (book.row(book.owner(b"k")).region, Some(LogId::new(1, 6)));
+
+    for (lost, change, may) in [(3, change, true), (3, None, false), (4, change, false)] {
+        let (mut leader, lost) = (replica(&region, 1, None), [StoreId(lost)].into());
+        leader.report.is_leader = true;
+        leader.tail = Some(tail(&leader.report, change));
+        let damage = Damage::new(&book.directory, &lost, [leader].into_iter());
+        assert_eq!(damage.may_become_lost(region.id), may);
+    }
+}
+
+#[test]
+fn no_region_is_forced_before_all_its_survivors_have_reported() {
+    let (book, lost) = (Book::new(4), [3, 4].map(StoreId).into());
+    let region = book.row(book.owner(b"k")).region;
+    for (reporting, is_forced) in [(1..=1, false), (1..=2, true)] {
+        let replicas = reporting.map(|store| replica(&region, store, None));
+        let damage = Damage::new(&book.directory, &lost, replicas);
+        assert_eq!(damage.force(region.id).is_some(), is_forced);
+    }
+}
+
+#[test]
+fn a_region_is_lost_although_its_survivor_has_missed_the_move_to_the_lost_stores() {
+    let mut book = Book::new(5);
+    let id = book.owner(b"k");
+    let [before, _] = [[1, 2, 3], [3, 4, 5]].map(|stores| {
+        book.place(id, &stores, true);
+        book.settle(id);
+        book.row(id).region
+    });
+
+    let mut repaired = before.clone();
+    repaired.epoch.conf_ver += 2;
+
+    for (own, lost, is_lost) in
+        [(&before, 4..=5, true), (&before, 5..=5, false), (&repaired, 4..=5, false)]
+    {
+        let (lost, replicas) = (lost.map(StoreId).collect(), [replica(own, 3, None)]);
+        assert_eq!(Damage::new(&book.directory, &lost, replicas.into_iter()).is_lost(id), is_lost);
+    }
+}
+
+#[test]
+fn a_survivor_that_has_missed_a_move_promises_no_write() {
+    let (mut book, lost) = (Book::new(4), [2, 3, 4].map(StoreId).into());
+    let (id, mut seen) = (book.owner(b"k"), None);
+
+    for (stores, is_lossless) in [(&[1, 2][..], true), (&[1, 3, 4], false)] {
+        book.place(id, stores, true);
+        book.settle(id);
+        let mut own = replica(seen.get_or_insert(book.row(id).region), 1, None);
+        own.tail = Some(tail(&own.report, None));
+
+        let damage = Damage::new(&book.directory, &lost, [own].into_iter());
+        assert_eq!(damage.price(id).is_lossless, is_lossless);
+    }
+}
+
+#[test]
+fn a_follower_that_catches_up_with_a_split_may_bring_a_lost_region_back() {
+    let (mut book, lost) = (Book::new(3), [StoreId(3)].into());
+    let whole = book.row(book.owner(b"k")).region;
+    let child = book.split(b"m");
+    let left = book.row(whole.id).region;
+
+    for (follower, has_leader, may) in
+        [(&whole, true, true), (&whole, false, false), (&left, true, false)]
+    {
+        let mut replicas = [replica(&left, 1, None), replica(follower, 2, None)];
+        replicas[0].report.is_leader = has_leader;
+        let damage = Damage::new(&book.directory, &lost, replicas.into_iter());
+        assert_eq!(damage.may_be_split_off(&book.row(child).region), may);
+    }
+
+    // Its copy is of no use once the region has moved on.
+    book.place(child, &[3], true);
+    book.settle(child);
+    let mut replicas = [replica(&left, 1, None), replica(&whole, 2, None)];
+    replicas[0].report.is_leader = true;
+    let damage = Damage::new(&book.directory, &lost, replicas.into_iter());
+    assert!(!damage.may_be_split_off(&book.row(child).region));
+}
+
+#[test]
+fn a_directory_is_outdated_after_a_merge_and_a_split_at_the_same_key() {
+    let (mut book, lost) = (Book::new(3), [2, 3].map(StoreId).into());
+    let merged = book.split(b"m");
+    let outdated = book.directory.clone();
+    book.merge(merged);
+    let child = book.split(b"m");
+
+    let left = book.row(book.owner(b"k")).region;
+    for (directory, fate) in
+        [(&outdated, Fate::Outdated), (&book.directory, Fate::Continues(StoreId(1)))]
+    {
+        let replicas = [replica(&book.first, 1, None), replica(&left, 1, Some(child))];
+        assert_eq!(Damage::new(directory, &lost, replicas.into_iter()).fates()[0].1, Some(fate));
+    }
+}
+
+#[test]
+fn a_reserved_region_only_stands_still_once_its_parent_has_split() {
+    let (mut book, lost) = (Book::new(3), [StoreId(3)].into());
+    let child = book.reserve(b"m", false);
+    let whole = book.row(book.owner(b"k")).region;
+    let split = Region { end_key: b"m".to_vec(), ..whole.clone() };
+
+    let mut watch = super::super::Watch::default();
+    for (second, parent) in [(1, &whole), (2, &split), (3, &split)] {
+        let replicas = [replica(parent, 1, None)].into_iter();
+        let damage = Damage::new(&book.directory, &lost, replicas);
+        watch.look(Vec::new(), &damage, Duration::from_secs(second));
+    }
+    assert_eq!(watch.regions[&child].1, Duration::from_secs(2));
+}
+
+#[test]
+fn a_reserved_region_with_data_is_listed_after_a_further_split_of_its_parent() {
+    let (mut book, lost) = (Book::new(3), [2, 3].map(StoreId).into());
+    let child = book.reserve(b"m", false);
+
+    for (end, count, is_listed) in [("f", 1, false), ("f", 2, true), ("", 2, false)] {
+        let parent = Region { end_key: end.into(), ..book.row(book.owner(b"k")).region };
+        let replicas = [replica(&parent, 1, None), replica(&book.row(child).region, 1, None)];
+        let fates = Damage::new(&book.directory, &lost, replicas.into_iter().take(count)).fates();
+        assert_eq!(fates.iter().any(|(region, _)| region.id == child), is_listed);
+    }
+}
+
+#[test]
+fn the_last_region_may_split_and_merge_back_unnoticed() {
+    let (mut book, lost) = (Book::new(3), [2, 3].map(StoreId).into());
+    let earlier = book.directory.clone();
+    let child = book.split(b"m");
+    book.merge(child);
+
+    let last = book.row(book.owner(b"k")).region;
+    let replicas = [replica(&book.first, 1, None), replica(&last, 1, Some(child))];
+    let fates = Damage::new(&earlier, &lost, replicas.into_iter()).fates();
+    assert_eq!(fates[0].1, Some(Fate::Continues(StoreId(1))));
+}

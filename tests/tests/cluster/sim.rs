@@ -112,6 +112,14 @@ fn a_store_that_cannot_save_stops_without_a_further_entry() {
     chaos::run(seed).unwrap_or_else(|found| fail(seed, &found));
 }
 
+/// In this seed, region 1 changes its leader between moves and splits that need the same memory.
+#[test]
+#[ignore = "long"]
+fn a_new_leader_counts_the_moves_that_the_last_one_has_admitted() {
+    let seed = 4_899_007_387;
+    chaos::run(seed).unwrap_or_else(|found| fail(seed, &found));
+}
+
 /// In this seed, a leader has missed the joining of a store that forwards a write to it.
 #[test]
 #[ignore = "long"]

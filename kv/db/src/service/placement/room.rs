@@ -6,6 +6,8 @@
 
 use std::time::Duration;
 
+use raft::Term;
+use raftstore::store::RegionStatus;
 use raftstore::{Region, RegionId, StoreId};
 
 use super::Placement;
@@ -16,8 +18,8 @@ use crate::directory::{Change, Row, Standing};
 
 #[derive(Default)]
 pub(super) struct Admitted {
-    /// The stores at some recent time, with what has been admitted since.
-    picture: Option<(Duration, Stores)>,
+    /// The stores at some recent time and term, with what has been admitted since.
+    picture: Option<(Duration, Term, Stores)>,
     in_flight: InFlight,
 }
 
@@ -92,20 +94,21 @@ impl Placement {
         region: RegionId,
         admit: impl FnOnce(&mut Stores, &mut InFlight, &Overview<'_>, &Row) -> Result<(), NoRoom>,
     ) -> Result<(), Error> {
-        let first = self.context.status(RegionId::FIRST)?.region;
+        let RegionStatus { region: first, term, .. } = self.context.status(RegionId::FIRST)?;
         let Admitted { picture, in_flight } = &mut *self.admitted.lock();
         let (now, timing) = (self.context.now(), &self.context.timing);
 
-        // A new picture takes a look at every region.
-        picture.take_if(|(at, _)| *at + timing.pass <= now);
-        let (_, stores) = picture.get_or_insert_with(|| {
+        // A new picture takes a look at every region. One from an earlier term lacks what the
+        // leader of that term has admitted.
+        picture.take_if(|(at, of, _)| *at + timing.pass <= now || *of != term);
+        let (.., stores) = picture.get_or_insert_with(|| {
             // Apply the changes in flight to a copy, which refuses those that it already has.
             let mut directory = self.context.shared.directory.read().clone();
             in_flight.retain(|(at, change)| {
                 now < *at + timing.timeout && directory.apply(change, &first).is_ok()
             });
             let census = self.context.census().lock().clone();
-            (now, Stores::of(&self.overview_of(&first, &directory, &census)))
+            (now, term, Stores::of(&self.overview_of(&first, &directory, &census)))
         });
 
         let directory = self.context.shared.directory.read();

@@ -112,6 +112,7 @@ pub struct Store<M: Machine> {
     roll_calls: RollCalls<M::Query>,
     checks: CheckQueue,
     gathered: Gathered,
+    reports: tail::HeldReports,
     /// Deferred changes must be written with the next batch.
     flush: bool,
     /// Parts of the next [`StoreReady`], including messages that had to wait for a write.
@@ -158,6 +159,7 @@ impl<M: Machine> Store<M> {
             checks: CheckQueue::new(&config),
             round: raft::Ready::default(),
             gathered: Gathered::default(),
+            reports: tail::HeldReports::default(),
             flush: false,
             early: StoreReady::default(),
             sending: 0,
@@ -474,6 +476,9 @@ impl<M: Machine> Store<M> {
             }
         }
         batch.events.into_iter().for_each(|(region, event)| self.event_persisted(region, event));
+        if batch.is_synced {
+            self.reports.on_synced(batch.number);
+        }
     }
 
     /// Continues with entries that are now in memory.
@@ -513,6 +518,9 @@ impl<M: Machine> Store<M> {
         self.input(region);
         let Some(group) = self.groups.get_mut(&region) else { return };
         if let Some(next) = &report.effects.region {
+            if next.conf != group.region().conf {
+                self.reports.unsynced = Some(self.next_batch);
+            }
             self.liveness.add(next);
             self.liveness.remove(group.region());
             self.lists.offer(List::Changed, group, self.now);
@@ -639,6 +647,7 @@ impl<M: Machine> Store<M> {
         self.lists.regions(List::Dirty).len() > 0
             || self.early.len() > 0
             || self.is_flush_due()
+            || self.reports.want_sync
             || self.lifecycle.is_due()
             || self.roll_calls.is_due()
     }
@@ -724,8 +733,9 @@ impl<M: Machine> Store<M> {
     /// Returns the next batch. This also contains the deferred changes if we need to write
     /// something else anyway.
     fn batch(&mut self, groups: Vec<GroupWrite>) -> Option<Batch> {
-        let mut batch = Batch { number: self.next_batch, accepted: 0, groups };
-        if batch.has_record() || self.is_flush_due() {
+        let is_awaited = std::mem::take(&mut self.reports.want_sync);
+        let mut batch = Batch { number: self.next_batch, accepted: 0, is_awaited, groups };
+        if batch.has_record() || self.is_flush_due() || is_awaited {
             while let Some((region, group)) = self.lists.pop(List::Unwritten, &mut self.groups) {
                 self.flush = false;
                 let Some(group) = group else { continue };
@@ -739,7 +749,7 @@ impl<M: Machine> Store<M> {
         if !self.gathered.is_held {
             batch.accepted = self.space.take_accepted();
         }
-        if batch.groups.is_empty() {
+        if batch.groups.is_empty() && !is_awaited {
             self.space.written(batch.accepted);
             self.delays.written(batch.accepted);
             return None;
@@ -798,6 +808,7 @@ impl<M: Machine> Store<M> {
     /// Fails all commands and reads that haven't been started.
     pub fn shut_down(&mut self) {
         refuse_all(self.roll_calls.take_all(), &Refusal::ShuttingDown);
+        self.reports.refuse();
         for group in self.groups.values_mut() {
             group.shut_down();
             self.lists.offer(List::Changed, group, self.now);

@@ -67,7 +67,7 @@ pub fn join_batches<M: Machine>(mut tasks: Vec<Task<M>>) -> Vec<Task<M>> {
 
 /// Returns the store's latest batch if it needs the log. Otherwise, reports it as written.
 pub fn batch_to_write<M: Machine>(store: &mut Store<M>, batch: Batch) -> Option<Batch> {
-    if batch.has_record() || store.batches_in_flight() > 1 {
+    if batch.must_sync() || batch.has_record() || store.batches_in_flight() > 1 {
         return Some(batch);
     }
     store.persisted(batch.synced());

@@ -96,6 +96,8 @@ pub struct Batch {
     pub(super) number: u64,
     /// See [`DiskSpace::take_accepted`](super::DiskSpace::take_accepted).
     pub(super) accepted: u64,
+    /// See [`HeldReports`](super::tail::HeldReports).
+    pub(super) is_awaited: bool,
     pub(super) groups: Vec<GroupWrite>,
 }
 
@@ -174,13 +176,14 @@ impl Batch {
     }
 
     /// Returns true if the batch must be synced, as is the case for votes, terms and log entries.
-    /// A commit index or a compaction needs no sync of its own. But the commit index must not be
+    /// A commit index or a compaction usually needs no sync of its own. But the commit index must not be
     /// left out of a batch that is synced, see [`HardState`].
     #[must_use]
     pub fn must_sync(&self) -> bool {
         self.groups
             .iter()
             .any(|g| g.event.is_some() || g.write.as_ref().is_some_and(Write::must_sync))
+            || self.is_awaited
     }
 
     #[must_use]
@@ -206,6 +209,7 @@ impl Batch {
         WrittenBatch {
             number: self.number,
             accepted: self.accepted,
+            is_synced: self.must_sync(),
             events: self.groups.iter().filter_map(|it| Some((it.region, it.event?))).collect(),
             written: self.groups.into_iter().filter_map(seal).collect(),
         }
@@ -218,6 +222,7 @@ impl Batch {
 pub struct WrittenBatch {
     pub(super) number: u64,
     pub(super) accepted: u64,
+    pub(super) is_synced: bool,
     pub(super) written: Vec<GroupWritten>,
     pub(super) events: Vec<(RegionId, LogEvent)>,
 }

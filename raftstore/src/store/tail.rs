@@ -44,6 +44,8 @@ pub struct Tail {
     pub change: Option<LogId>,
 }
 
+type Reports = Vec<(Report, Tail)>;
+
 /// Receives all replicas of a store, or none if the store has stopped or can't read its log.
 type OnReports = Box<dyn FnOnce(Vec<(Report, Tail)>) + Send + Sync>;
 
@@ -53,6 +55,18 @@ pub enum TailOrder {
     Report(OnReports),
     /// Take this entry for committed, if the log of the region has it.
     Commit(RegionId, LogId),
+}
+
+/// Holds reports back until the commit index of the last change of members is synced. After a power
+/// failure, the old majorities would otherwise count again, and undo what a preview has promised.
+#[derive(Default)]
+pub(super) struct HeldReports {
+    /// The number of the first batch after that change, until it or a later one is synced.
+    pub(super) unsynced: Option<u64>,
+    /// The next batch must be synced, even if it is empty.
+    pub(super) want_sync: bool,
+    /// Each with the batch that it waits for.
+    held: Vec<(u64, Reports, OnReports)>,
 }
 
 /// Returns the newest log of a region, if every majority includes one of these `tails`.
@@ -105,6 +119,25 @@ impl TailOrder {
     }
 }
 
+impl HeldReports {
+    fn give(&mut self, reports: Reports, then: OnReports) {
+        let Some(batch) = self.unsynced else { return then(reports) };
+        self.held.push((batch, reports, then));
+        self.want_sync = true;
+    }
+
+    pub(super) fn on_synced(&mut self, batch: u64) {
+        self.unsynced.take_if(|awaited| *awaited <= batch);
+        for (_, reports, then) in self.held.extract_if(.., |(awaited, ..)| *awaited <= batch) {
+            then(reports);
+        }
+    }
+
+    pub(super) fn refuse(&mut self) {
+        std::mem::take(self).held.into_iter().for_each(|(.., then)| then(Vec::new()));
+    }
+}
+
 impl<M: Machine> Store<M> {
     pub(crate) fn on_tail_order(&mut self, order: TailOrder) {
         match order {
@@ -113,7 +146,7 @@ impl<M: Machine> Store<M> {
                     self.groups.values().map(|it| self.report(it)).collect();
                 // A tail that seems shorter than it is would cost acknowledged writes.
                 let log = |why: &_| log::error!("cannot read the log for a repair: {why}");
-                then(reports.inspect_err(log).unwrap_or_default());
+                self.reports.give(reports.inspect_err(log).unwrap_or_default(), then);
             }
             TailOrder::Commit(region, entry) => {
                 if let Some(group) = self.input(region) {

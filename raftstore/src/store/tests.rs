@@ -4,6 +4,7 @@ mod gathered;
 mod lifecycle;
 mod quiet;
 mod roll_call;
+mod tail;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

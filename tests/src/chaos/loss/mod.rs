@@ -80,7 +80,7 @@ struct LossRun<'a> {
     /// The regions in the preview, unless a fault has followed it.
     listed: Option<Vec<Region>>,
     /// Those whose writes the preview has promised to keep.
-    promised: Vec<Region>,
+    promised: Vec<RegionId>,
     /// The repairs that have been accounted for.
     repairs: usize,
     /// The lists that survivors had at a repair.
@@ -328,17 +328,7 @@ impl LossRun<'_> {
                     "a repair loses an entry that a survivor has: {id:?}, {voters:?}"
                 ));
             }
-
-            // The preview makes an exception for voters that changed at the moment of the loss. A
-            // power failure can make a survivor forget that such a change was committed.
-            let is_undone = |shown: &Region| {
-                let has_other_voters = !voters[1].contains(&None)
-                    && shown.voters().any(|it| !voters[1].contains(&Some(it)));
-                then && now
-                    && has_other_voters
-                    && shown.voters().any(|it| self.restarted.contains(&it))
-            };
-            if self.promised.iter().any(|shown| shown.id == id && !is_undone(shown)) {
+            if self.promised.contains(&id) {
                 return Err(format!(
                     "a repair loses more than its preview said: {id:?}, {voters:?}"
                 ));

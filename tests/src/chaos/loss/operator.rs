@@ -31,8 +31,7 @@ impl LossRun<'_> {
 
         let Appraisal { findings, prices, .. } = self.repeat(&mut operator)?;
         self.listed = Some(findings.regions.into_iter().map(|(region, _)| region).collect());
-        self.promised = self.listed.clone().unwrap_or_default();
-        self.promised.retain(|it| prices.get(&it.id).is_some_and(|price| price.is_lossless));
+        self.promised = prices.keys().copied().filter(|id| prices[id].is_lossless).collect();
 
         // The preview asks for the stores that no survivor knows.
         operator.named.extend(&self.run.lost);

@@ -98,6 +98,15 @@ fn a_repair_copes_with_survivors_that_lag() {
     }
 }
 
+/// In these seeds, a restart could make a survivor forget a change of voters, or the report of a split.
+#[test]
+#[ignore = "long"]
+fn a_repair_copes_with_survivors_that_lose_power() {
+    for seed in [1_101_653_174_894, 1_100_751_550_151] {
+        chaos::run(seed).unwrap_or_else(|found| fail(seed, &found));
+    }
+}
+
 #[test]
 #[ignore = "long"]
 fn a_cluster_splits_again_after_a_repair_has_undone_its_first_split() {

@@ -159,6 +159,11 @@ impl Directory {
         self.rows.get(self.reserved.get(&parent)?)
     }
 
+    /// Returns the reserved child of each region that has one.
+    pub(crate) fn reservations(&self) -> &BTreeMap<RegionId, RegionId> {
+        &self.reserved
+    }
+
     /// Returns a number that grows with each reservation, split and merge. Of two copies of the
     /// directory, the one with the lower number lacks some.
     pub(crate) fn range_changes(&self) -> u64 {

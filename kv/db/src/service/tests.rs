@@ -4,6 +4,7 @@
 mod fences;
 mod room;
 mod scripts;
+mod splits;
 
 use std::collections::BTreeSet;
 use std::io;

@@ -30,7 +30,7 @@ pub(crate) const FIRST: RegionId = RegionId::FIRST;
 pub(crate) type Pair = (Cf, Bytes, Bytes, Option<u64>);
 
 pub(crate) struct Rig {
-    pub(super) leader: KvMachine,
+    pub(crate) leader: KvMachine,
     /// Applies the same entries, but no client waits for it.
     follower: KvMachine,
     /// The stamp of the next entry.

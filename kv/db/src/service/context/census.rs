@@ -86,8 +86,8 @@ pub(crate) struct Census {
     pub(crate) regions: BTreeMap<RegionId, (StoreId, Lead)>,
     /// The regions whose last known leader has resigned or restarted, and when.
     vacant: BTreeMap<RegionId, Duration>,
-    /// The reports of leaders that the local directory may lack.
-    pub(crate) reports: BTreeMap<RegionId, Change>,
+    /// The reports that the local directory may lack, each with its sender.
+    pub(crate) reports: BTreeMap<RegionId, (StoreId, Change)>,
 }
 
 impl Census {
@@ -148,8 +148,12 @@ impl Census {
             }
         }
         for report in reports {
-            if let Change::Report { region, .. } = &report {
-                self.reports.insert(region.id, report);
+            let Change::Report { region, .. } = &report else { continue };
+            // A follower may lag. A leader always counts, since a repair can take a region back.
+            let is_behind =
+                self.reports.get(&region.id).is_some_and(|it| rank(&report) < rank(&it.1));
+            if !is_behind || self.leader(region.id, now) == Some(from) {
+                self.reports.insert(region.id, (from, report));
             }
         }
 
@@ -203,8 +207,7 @@ impl Census {
     pub(crate) fn forget_stores(&mut self, has_left: impl Fn(StoreId) -> bool, now: Duration) {
         if self.stores.extract_if(.., |id, _| has_left(*id)).count() > 0 {
             // Their reports may be about entries that a repair has lost.
-            let leader = |region: &RegionId| self.regions.get(region).map(|(store, _)| *store);
-            self.reports.retain(|region, _| leader(region).is_some_and(|store| !has_left(store)));
+            self.reports.retain(|_, (sender, _)| !has_left(*sender));
             self.ended_at = Some(now);
         }
     }
@@ -317,6 +320,12 @@ impl Census {
         vacant.is_some_and(|since| *since + self.timing.silence <= now)
             || !self.has_majority(region, now)
     }
+}
+
+/// Orders the reports of one region from old to new.
+fn rank(report: &Change) -> Option<(u64, u64, u64)> {
+    let Change::Report { region, plan, .. } = report else { return None };
+    Some((region.epoch.version, region.epoch.conf_ver, *plan))
 }
 
 #[cfg(test)]

@@ -37,8 +37,8 @@ impl Context {
             directory.row(region.id).is_some_and(|row| row.is_older_than(region.epoch, *plan))
         };
         let mut census = self.census().lock();
-        census.reports.retain(|_, report| is_news(report));
-        let reports: Vec<Change> = census.reports.values().cloned().collect();
+        census.reports.retain(|_, (_, report)| is_news(report));
+        let reports: Vec<Change> = census.reports.values().map(|(_, it)| it.clone()).collect();
         drop(census);
 
         let copy = (!reports.is_empty()).then(|| amend(&directory, &reports, first)).flatten();

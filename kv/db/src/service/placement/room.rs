@@ -98,8 +98,8 @@ impl Placement {
         let Admitted { picture, in_flight } = &mut *self.admitted.lock();
         let (now, timing) = (self.context.now(), &self.context.timing);
 
-        // A new picture takes a look at every region. One from an earlier term lacks what the
-        // leader of that term has admitted.
+        // A new picture takes a look at every region. One from an earlier term lacks what
+        // other leaders have admitted since.
         picture.take_if(|(at, of, _)| *at + timing.pass <= now || *of != term);
         let (.., stores) = picture.get_or_insert_with(|| {
             // Apply the changes in flight to a copy, which refuses those that it already has.

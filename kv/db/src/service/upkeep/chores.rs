@@ -141,7 +141,7 @@ fn first_split(first: &Applied, directory: &Directory) -> Option<Change> {
     is_due.then_some(if directory.has_begun() { Change::SplitFirst } else { Change::Begin })
 }
 
-fn report(applied: &Applied, facts: Facts) -> Change {
+pub(super) fn report(applied: &Applied, facts: Facts) -> Change {
     let region = Box::new(Region::clone(&applied.region));
     Change::Report { region, plan: facts.plan, last_child: RegionId(facts.last_child) }
 }

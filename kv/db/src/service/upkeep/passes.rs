@@ -102,8 +102,9 @@ impl Upkeep {
     }
 
     fn end_pass(&self, first: RegionStatus, led: Vec<RegionStatus>) -> Pass {
+        let mut reports = self.unreported_splits();
         let mut work = self.work.lock();
-        let reports = work.chores.values().filter_map(|it| it.report.clone()).collect();
+        reports.extend(work.chores.values().filter_map(|it| it.report.clone()));
         Pass { first, led, resigned: std::mem::take(&mut work.resigned), reports }
     }
 

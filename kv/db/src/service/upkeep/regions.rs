@@ -14,11 +14,11 @@ use crate::command::OpResult;
 use crate::command::answer::Answer;
 use crate::command::step::{Skips, Step, Ticket};
 use crate::directory::Change;
-use crate::engine::rows::ledger::{self, SavedLock};
+use crate::engine::rows::ledger::{self, Facts, SavedLock};
 use crate::machine::callback::KvCallback;
 use crate::service::context::courier::gather;
 use crate::service::context::timing::Timing;
-use crate::service::upkeep::chores::{Applied, Chore, Kind};
+use crate::service::upkeep::chores::{Applied, Chore, Kind, report};
 
 impl Upkeep {
     /// Begins the chores of a region that this store leads.
@@ -55,6 +55,21 @@ impl Upkeep {
         let stamp = || self.leader.stamp(&self.context.host.status(region.id)?);
         let age = oldest.and_then(|it| stamp()?.checked_sub(it.lock().time));
         age.is_some_and(|ms| Duration::from_millis(ms) >= self.context.timing.timeout)
+    }
+
+    /// Returns reports of the splits that this store has applied, and that no leader is left to report.
+    /// Requests for the new region would otherwise wait for its parent, which may be lost.
+    pub(super) fn unreported_splits(&self) -> Vec<Change> {
+        let (context, now) = (&self.context, self.context.now());
+        let mut splits = context.shared.directory.read().reservations().clone();
+        splits.retain(|parent, _| context.census().lock().leader(*parent, now).is_none());
+
+        let report_of = |(parent, child): (RegionId, RegionId)| {
+            let applied = self.applied(parent)?;
+            let facts = Facts::of(&applied.data).filter(|it| it.last_child == child.0)?;
+            Some(report(&applied, facts))
+        };
+        splits.into_iter().filter_map(report_of).collect()
     }
 
     fn applied(&self, id: RegionId) -> Option<Applied> {

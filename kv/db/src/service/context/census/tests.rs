@@ -215,3 +215,20 @@ fn a_write_that_waits_for_space_shows_a_full_disk() {
     assert_eq!(census.trouble(StoreId(1), SECOND), Some(Trouble::DiskFull));
     assert!(!census.responds(StoreId(1), SECOND));
 }
+
+#[test]
+fn only_a_leader_takes_a_report_back_and_a_store_that_leaves_takes_its_own() {
+    let Scene { mut census, .. } = Scene::new();
+    let region = Box::new(Region { id: RegionId(11), ..Region::first(&stores(&[1, 2, 3])) });
+    let report = |plan| Change::Report { region: region.clone(), plan, last_child: RegionId(0) };
+
+    // Store 1 leads.
+    for (from, plan, kept) in [(2, 5, 5), (3, 4, 5), (1, 3, 3), (2, 3, 3)] {
+        census.hear(StoreId(from), Beat { reports: vec![report(plan)], ..Beat::default() }, SECOND);
+        assert_eq!(census.reports[&region.id].1, report(kept));
+    }
+    for (store, left) in [(1, 1), (2, 0)] {
+        census.forget_stores(|it| it == StoreId(store), SECOND);
+        assert_eq!(census.reports.len(), left);
+    }
+}

@@ -79,11 +79,11 @@ fn recover_follows_merges_that_only_the_lost_stores_know() {
 }
 
 /// In these seeds, a survivor of the first of two repairs is listed among the stores that it has
-/// outlasted, or has never heard of one of their regions.
+/// outlasted, or has never heard of one of their regions or merges.
 #[test]
 #[ignore = "long"]
 fn recover_keeps_the_stores_of_two_repairs_apart() {
-    for seed in [1_100_258_330_732, 1_099_982_988_426] {
+    for seed in [1_100_258_330_732, 1_099_982_988_426, 1_099_858_019_358] {
         chaos::run(seed).unwrap_or_else(|found| fail(seed, &found));
     }
 }

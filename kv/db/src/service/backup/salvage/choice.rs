@@ -28,18 +28,24 @@ use crate::engine::rows::ledger::{self, Facts};
 use crate::engine::{RegionData, RegionState};
 use crate::machine::flatten::{Head, RegionTime};
 
+/// Each repair of a region begins a history, with a higher [offset](ledger::offset).
+type History = u64;
+
+/// The [era](Voters::era) of a replica, and its history if that is abandoned.
+type Rank = (usize, History);
+
 /// The replicas that may be needed, of the directories that were read so far.
 #[derive(Default)]
 pub struct Candidates {
     pub(super) voters: Voters,
     newest: BTreeMap<RegionId, Replica>,
-    /// The same for the histories that a repaired cluster has left behind. It may use their ids again.
-    abandoned: BTreeMap<RegionId, Replica>,
+    /// The same for each history that a repaired cluster has left behind. It may use their ids again.
+    abandoned: BTreeMap<History, BTreeMap<RegionId, Replica>>,
     /// Older replicas that may have keys which the newest one has split off, or verdicts which it has
     /// lost in a repair.
     spares: Vec<Replica>,
-    /// The last entry of each region's log on each intact store, apart for those that are abandoned.
-    logs: BTreeMap<(RegionId, bool), BTreeMap<StoreId, LogId>>,
+    /// The last entry of each region's log on each intact store, apart for each abandoned history.
+    logs: BTreeMap<(RegionId, Option<History>), BTreeMap<StoreId, LogId>>,
     /// The directory on each store. After a repair, the newest one doesn't know all that the others do.
     directories: Vec<(StoreId, Directory)>,
 }
@@ -72,11 +78,15 @@ impl Candidates {
         let own = firsts.max_by_key(|it| it.state.applied);
         self.directories.push((store, directory_in(own)));
 
-        let mut abandoned = BTreeSet::new();
+        let mut abandoned = BTreeMap::new();
         for replica in replicas {
-            let is_abandoned = self.has_other_history(&replica, &directory);
-            abandoned.extend(is_abandoned.then_some(replica.state.region.id));
-            let rivals = if is_abandoned { &mut self.abandoned } else { &mut self.newest };
+            let rivals = if self.has_other_history(&replica, &directory) {
+                let history = ledger::offset(&replica.data);
+                abandoned.insert(replica.state.region.id, history);
+                self.abandoned.entry(history).or_default()
+            } else {
+                &mut self.newest
+            };
             self.spares.extend(keep_newest(rivals, replica));
         }
 
@@ -84,7 +94,7 @@ impl Candidates {
         if flaw.is_none() {
             self.voters.intact.insert(store);
             for (id, last) in logs {
-                let logs = self.logs.entry((id, abandoned.contains(&id))).or_default();
+                let logs = self.logs.entry((id, abandoned.get(&id).copied())).or_default();
                 let known = logs.entry(store).or_default();
                 *known = last.max(*known);
             }
@@ -109,12 +119,23 @@ impl Candidates {
     }
 
     fn is_abandoned(&self, replica: &Replica) -> bool {
-        self.abandoned.get(&replica.state.region.id).is_some_and(|it| std::ptr::eq(it, replica))
+        self.abandoned_history(replica).is_some()
+    }
+
+    fn abandoned_history(&self, replica: &Replica) -> Option<History> {
+        self.abandoned.iter().find_map(|(history, replicas)| {
+            std::ptr::eq(replicas.get(&replica.state.region.id)?, replica).then_some(*history)
+        })
+    }
+
+    /// Returns the newest replica of each history that a region has abandoned, the latest first.
+    fn abandoned_by(&self, id: RegionId) -> impl Iterator<Item = &Replica> {
+        self.abandoned.values().rev().filter_map(move |replicas| replicas.get(&id))
     }
 
     /// Needs at least one survivor.
     pub fn choose(mut self) -> Salvaged {
-        for history in [&mut self.newest, &mut self.abandoned] {
+        for history in self.abandoned.values_mut().chain([&mut self.newest]) {
             for heir in Vec::from_iter(history.values_mut().flat_map(take_heirs)) {
                 history.entry(heir.state.region.id).or_insert(heir);
             }
@@ -139,7 +160,7 @@ impl Candidates {
                 }
 
                 // A store that has joined between two repairs can't show its era, so it may rank too low.
-                let is_hidden = |(era, other): &(Option<usize>, &Replica)| {
+                let is_hidden = |(era, other): &(Option<Rank>, &Replica)| {
                     let is_covered = ranges.iter().any(|range| range.overlaps(&other.state.region));
                     era.is_some() && is_covered && has_later_repair(other, replica)
                 };
@@ -175,7 +196,7 @@ impl Candidates {
     fn unreplayed(&self, directory: &Directory) -> BTreeSet<StoreId> {
         let is_covered = |id, store, last| {
             // The log of an heir doesn't count as abandoned, even if its parent does.
-            let lost = self.abandoned.get(&id).into_iter().chain(&self.spares);
+            let lost = self.abandoned_by(id).chain(&self.spares);
             let lost = lost.filter(|it| it.state.region.id == id && self.voters.is_given_up(store));
             last == LogId::ZERO
                 || self.is_gone(id, store, directory)
@@ -183,16 +204,17 @@ impl Candidates {
         };
 
         let mut stores = BTreeSet::new();
-        for ((id, _), logs) in self.logs.iter().filter(|((_, is_abandoned), _)| !is_abandoned) {
+        for ((id, _), logs) in self.logs.iter().filter(|((_, abandoned), _)| abandoned.is_none()) {
             stores.extend(logs.keys().filter(|store| !is_covered(*id, **store, logs[store])));
         }
         stores
     }
 
-    /// Returns all replicas, newest first, each with its [era](Voters::era) unless it only fills gaps.
-    fn ranked(&self, directory: &Directory) -> Vec<(Option<usize>, &Replica)> {
-        let newest = self.newest.values().chain(self.abandoned.values());
-        let newest = newest.map(|it| ((!self.is_merged(it, directory)).then_some(0), it));
+    /// Returns all replicas, newest first, each with its rank unless it only fills gaps.
+    fn ranked(&self, directory: &Directory) -> Vec<(Option<Rank>, &Replica)> {
+        let newest = self.newest.values().chain(self.abandoned.values().flat_map(BTreeMap::values));
+        let rank = |it| (0, self.abandoned_history(it).unwrap_or(0));
+        let newest = newest.map(|it| ((!self.is_merged(it, directory)).then(|| rank(it)), it));
         let mut all: Vec<_> = newest.chain(self.spares.iter().map(|it| (None, it))).collect();
         all.sort_by_key(|(_, it)| {
             Reverse((it.state.region.epoch.version, it.committed.epoch.version))
@@ -205,14 +227,14 @@ impl Candidates {
             let mut own = self.voters.era(*store, &state.region);
             if !self.voters.is_given_up(*store) {
                 // If a second repair has left it out, only its lost history may still show the first.
-                own = own.max(usize::from(self.abandoned.contains_key(&state.region.id)));
+                own = own.max(usize::from(self.abandoned_by(state.region.id).next().is_some()));
 
                 let whole = KeyRange::of(&state.region);
                 let overlap = later.range(..own).find(|(_, gaps)| !gaps.contain(&whole));
                 own = overlap.map_or(own, |(era, _)| *era);
                 later.entry(own).or_insert_with(Gaps::all).fill(&whole);
             }
-            *era = Some(own);
+            *era = Some((own, 0));
         }
         all.sort_by_key(|(era, _)| Reverse(*era));
         all
@@ -249,7 +271,7 @@ impl Candidates {
     }
 
     fn has_log(&self, store: StoreId, of: &Replica) -> bool {
-        let logs = self.logs.get(&(of.committed.id, self.is_abandoned(of)));
+        let logs = self.logs.get(&(of.committed.id, self.abandoned_history(of)));
         logs.is_some_and(|logs| logs.contains_key(&store))
     }
 
@@ -257,8 +279,8 @@ impl Candidates {
     fn loss(&self, replica: &Replica, directory: &Directory) -> Option<Risk> {
         let RegionState { region, applied, .. } = &replica.state;
         let is_abandoned = self.is_abandoned(replica);
-        let mut logs =
-            self.logs.get(&(region.id, is_abandoned)).into_iter().flat_map(BTreeMap::values);
+        let logs = self.logs.get(&(region.id, self.abandoned_history(replica)));
+        let mut logs = logs.into_iter().flat_map(BTreeMap::values);
         // A repaired region may lack keys that it has absorbed in the lost history. If no survivor
         // has those, that history is still the newest for them.
         let is_superseded = !is_abandoned && is_ahead(directory, region);

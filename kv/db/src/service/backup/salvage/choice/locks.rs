@@ -48,7 +48,7 @@ impl Candidates {
         // Its transaction may have committed in the history that the home has left.
         let era = |it: &Replica| self.voters.era(it.store, &it.state.region);
         let is_left_out = era(of) == 0 || home.is_some_and(|home| era(of) < era(home));
-        let former = self.abandoned.get(&home_id).filter(|_| is_left_out);
+        let former = self.abandoned_by(home_id).next().filter(|_| is_left_out);
 
         // A repair only undoes a merge for a neighbor that goes on too. Any other may have its latest
         // writes in the history that the home has left.
@@ -84,14 +84,15 @@ impl Candidates {
     }
 
     /// Returns the newest replica of each history that is neither a region's newest, nor the last that it
-    /// has abandoned. Each repair begins a history, with another offset.
+    /// has abandoned.
     fn earlier_histories(&self, id: RegionId) -> impl Iterator<Item = &Replica> {
         let mut spares = Vec::from_iter(self.spares.iter().filter(|it| it.state.region.id == id));
+        spares.extend(self.abandoned_by(id));
         spares.sort_by_key(|it| it.state.applied);
 
         let mut histories: BTreeMap<u64, &Replica> =
             spares.into_iter().map(|it| (ledger::offset(&it.data), it)).collect();
-        for later in self.newest.get(&id).into_iter().chain(self.abandoned.get(&id)) {
+        for later in self.newest.get(&id).into_iter().chain(self.abandoned_by(id).next()) {
             histories.remove(&ledger::offset(&later.data));
         }
         histories.into_values()

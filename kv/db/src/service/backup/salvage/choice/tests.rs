@@ -302,7 +302,7 @@ fn a_survivor_with_a_log_but_no_data_cannot_rule_out_a_repair() {
         let survivor = (&[2, 3][..], vec![alone_on(1, left((1 << 20, 7), "new"))]);
         let lost = || (&[][..], vec![right((2, 9), "lost")]);
         let mut candidates = candidates([survivor, lost(), lost()]);
-        candidates.logs.insert((RegionId(5), false), [(StoreId(1), last)].into());
+        candidates.logs.insert((RegionId(5), None), [(StoreId(1), last)].into());
 
         let warnings = candidates.choose().warnings;
         assert_eq!(warnings.contains(&keys("m", "", Risk::BeforeRepair)), is_lost);
@@ -319,7 +319,7 @@ fn the_log_of_an_abandoned_heir_causes_no_warning() {
         (&[][..], vec![parent, right((2, 9), "lost")])
     };
     let mut candidates = candidates([(&[2, 3], vec![repaired]), lost(), lost()]);
-    candidates.logs.insert((RegionId(5), false), [(StoreId(2), LogId::new(2, 3))].into());
+    candidates.logs.insert((RegionId(5), None), [(StoreId(2), LogId::new(2, 3))].into());
 
     assert_eq!(candidates.choose().warnings, []);
 }
@@ -384,6 +384,17 @@ fn survivors_that_never_saw_a_merge_have_committed_nothing_after_it() {
             choose_after_repair([(fence, vec![repaired]), (fence, vec![]), (&[], vec![merged])]);
         assert_eq!((pairs(&salvaged), salvaged.warnings), ("a=new n=lost z=lost".into(), warnings));
     }
+}
+
+#[test]
+fn each_key_comes_from_the_last_of_three_histories_that_has_it() {
+    let until = |end, version, term, value| replica(2, version, ["\0", end], (term, 7), value);
+    let salvaged = choose_after_repair([
+        (&[2, 3], vec![repaired_on(1, 2, until("m", 3, 2 << 20, "last"))]),
+        (&[3], vec![repaired_on(2, 1, until("t", 4, 1 << 20, "second"))]),
+        (&[], vec![alone_on(3, until("", 5, 2, "first"))]),
+    ]);
+    assert_eq!((pairs(&salvaged), salvaged.warnings), ("a=last n=second z=first".into(), vec![]));
 }
 
 #[test]
@@ -487,7 +498,7 @@ fn a_home_that_the_survivors_have_merged_away_has_aborted_the_locks_that_are_lef
         let mut all = candidates([(fence, own), (&[], vec![locked()]), (&[], vec![locked()])]);
         all.voters.find_unseen(&all.newest[&RegionId::FIRST].committed, BTreeSet::new());
 
-        let lost = all.abandoned.get(&right).unwrap_or(&all.newest[&right]);
+        let lost = all.abandoned_by(right).next().unwrap_or(&all.newest[&right]);
         let (_, outcome) = all.locks(lost, directory).next().unwrap();
         assert_eq!(matches!(outcome, Outcome::Aborted), is_aborted, "{fence:?}");
     }

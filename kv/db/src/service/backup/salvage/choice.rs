@@ -31,8 +31,9 @@ use crate::machine::flatten::{Head, RegionTime};
 /// Each repair of a region begins a history, with a higher [offset](ledger::offset).
 type History = u64;
 
-/// The [era](Voters::era) of a replica, and its history if that is abandoned.
-type Rank = (usize, History);
+/// The [era](Voters::era) of a replica, and the number of later histories that its region has abandoned.
+/// Offsets say nothing across regions, since one that is split off begins without any.
+type Rank = (usize, Reverse<usize>);
 
 /// The replicas that may be needed, of the directories that were read so far.
 #[derive(Default)]
@@ -135,11 +136,8 @@ impl Candidates {
 
     /// Needs at least one survivor.
     pub fn choose(mut self) -> Salvaged {
-        for history in self.abandoned.values_mut().chain([&mut self.newest]) {
-            for heir in Vec::from_iter(history.values_mut().flat_map(take_heirs)) {
-                history.entry(heir.state.region.id).or_insert(heir);
-            }
-        }
+        add_heirs(vec![&mut self.newest]);
+        add_heirs(self.abandoned.values_mut().rev().collect());
         let first = &self.newest[&RegionId::FIRST];
         let directory = directory_in(Some(first));
         self.voters.find_unseen(&first.state.region, self.unreplayed(&directory));
@@ -213,7 +211,10 @@ impl Candidates {
     /// Returns all replicas, newest first, each with its rank unless it only fills gaps.
     fn ranked(&self, directory: &Directory) -> Vec<(Option<Rank>, &Replica)> {
         let newest = self.newest.values().chain(self.abandoned.values().flat_map(BTreeMap::values));
-        let rank = |it| (0, self.abandoned_history(it).unwrap_or(0));
+        let rank = |of: &Replica| {
+            let depth = self.abandoned_by(of.state.region.id).position(|it| std::ptr::eq(it, of));
+            (0, Reverse(depth.unwrap_or(0)))
+        };
         let newest = newest.map(|it| ((!self.is_merged(it, directory)).then(|| rank(it)), it));
         let mut all: Vec<_> = newest.chain(self.spares.iter().map(|it| (None, it))).collect();
         all.sort_by_key(|(_, it)| {
@@ -234,7 +235,7 @@ impl Candidates {
                 own = overlap.map_or(own, |(era, _)| *era);
                 later.entry(own).or_insert_with(Gaps::all).fill(&whole);
             }
-            *era = Some((own, 0));
+            *era = Some((own, Reverse(0)));
         }
         all.sort_by_key(|(era, _)| Reverse(*era));
         all
@@ -375,6 +376,17 @@ fn keep_newest(rivals: &mut BTreeMap<RegionId, Replica>, mut other: Replica) -> 
     let mut spares = take_heirs(&mut other);
     spares.extend(has_more.then_some(other));
     spares
+}
+
+/// Adds each heir to the history of its parent, unless any of these has its region.
+fn add_heirs(histories: Vec<&mut BTreeMap<RegionId, Replica>>) {
+    let mut known: BTreeSet<RegionId> =
+        histories.iter().flat_map(|it| it.keys()).copied().collect();
+    for history in histories {
+        let heirs = Vec::from_iter(history.values_mut().flat_map(take_heirs));
+        let heirs = heirs.into_iter().map(|it| (it.state.region.id, it));
+        history.extend(heirs.filter(|(id, _)| known.insert(*id)));
+    }
 }
 
 /// Removes and returns the heirs of a replica, and theirs.

@@ -398,6 +398,19 @@ fn each_key_comes_from_the_last_of_three_histories_that_has_it() {
 }
 
 #[test]
+fn a_child_of_the_second_history_beats_the_first_history_and_its_own_heir() {
+    let heirs = vec![alone_on(4, right((1, 1), "heir"))];
+    let parent = repaired_on(2, 1, left((1 << 20, 7), "second"));
+    let salvaged = choose_after_repair([
+        (&[2, 3, 4], vec![repaired_on(1, 2, left((2 << 20, 7), "last"))]),
+        (&[3], vec![Replica { heirs, ..parent }]),
+        (&[], vec![alone_on(3, replica(2, 5, ["\0", ""], (2, 9), "first"))]),
+        (&[], vec![alone_on(4, right((2, 5), "child"))]),
+    ]);
+    assert_eq!(pairs(&salvaged), "a=last n=child z=child");
+}
+
+#[test]
 fn a_lost_merge_does_not_silently_hide_a_store_that_has_joined_between_two_repairs() {
     let salvaged = choose_after_repair([
         (&[3, 4], vec![repaired_on(1, 1, left((1 << 20, 7), "new"))]),

@@ -2,9 +2,9 @@
 //! `raftstore::forward`.
 
 mod fences;
+mod regions;
 mod room;
 mod scripts;
-mod splits;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -49,6 +49,8 @@ struct Seen {
     /// In place of [`ME`] and [`region`].
     store: Option<StoreId>,
     first: Option<Region>,
+    /// The only region of which there is no replica.
+    absent: Option<RegionId>,
     fenced: BTreeSet<StoreId>,
     now: Duration,
     leader: Option<StoreId>,
@@ -78,6 +80,9 @@ impl Host<KvMachine> for Fake {
     }
 
     fn status(&self, id: RegionId) -> Option<RegionStatus> {
+        if self.0.lock().absent == Some(id) {
+            return None;
+        }
         let first = self.0.lock().first.clone();
         Some(RegionStatus {
             region: Arc::new(first.unwrap_or_else(|| region(id))),

@@ -37,6 +37,7 @@ use super::context::courier::invalid;
 use super::context::fitness::Unfit;
 use crate::command::admin::Admin;
 use crate::command::answer::{Answer, Error};
+use crate::command::body::Body;
 use crate::command::checked::Checked;
 use crate::command::encoding::Ops;
 use crate::command::step::{Scope, Step};
@@ -148,6 +149,10 @@ impl Leader {
     fn lead(self: &Arc<Self>, region: RegionId, body: Bytes, callback: KvCallback) {
         let status = match self.context.status(region) {
             Ok(status) => status,
+            // Only the forwarder repeats a step, and one that is dropped may leave a lock behind.
+            Err(_) if Body::of(&body) == Some(Body::Step) && self.is_elsewhere(region) => {
+                return callback.answer(Err(Refusal::NotLeader { leader: None }.into()));
+            }
             Err(why) => return callback.answer(Err(why)),
         };
 
@@ -165,6 +170,12 @@ impl Leader {
             Ok((_, Some(admin))) => self.lead_admin(&status, &admin, callback),
             Err(why) => callback.answer(Err(invalid(why))),
         }
+    }
+
+    /// Returns whether a region exists, but only on other stores.
+    fn is_elsewhere(&self, region: RegionId) -> bool {
+        let directory = self.context.shared.directory.read();
+        directory.row(region).is_some_and(|row| !row.names(self.context.store()))
     }
 
     /// Replaces the time in a request with this store's.

@@ -1,0 +1,48 @@
+//! Tests that requests find a region that has just been split off, or has moved.
+
+use super::*;
+use crate::command::step::Step;
+use crate::directory::tests::Book;
+use crate::machine::tests::rig::Rig;
+use crate::service::context::beat::Lead;
+
+#[test]
+fn a_follower_reports_a_split_if_the_parent_has_no_leader() {
+    let (mut rig, parent, _) = Rig::halves();
+    assert!(rig.reserve("f"));
+    let child = rig.directory().reservations()[&parent];
+
+    let host = Arc::new(Fake(Mutex::default()));
+    let service = KvService::new(host.clone(), ServiceOptions::new(&mut rig.leader, 7));
+    let owner_after_two_passes = || {
+        for _ in 0..2 {
+            host.0.lock().now += service.context.timing.pass;
+            service.tick();
+        }
+        service.context.with_latest(|it| it.find(b"g").unwrap().region.id)
+    };
+    assert_eq!(owner_after_two_passes(), parent);
+
+    rig.keep_up(parent, false);
+    assert_eq!((rig.owner("g"), owner_after_two_passes()), (parent, child));
+}
+
+#[test]
+fn a_step_follows_a_region_that_has_left_its_last_known_leader() {
+    let mut book = Book::new(3);
+    let region = book.split(b"m");
+    book.place(region, &[2], false);
+    book.settle(region);
+
+    let scene = Scene::new(None);
+    let context = &scene.service.context;
+    scene.host.0.lock().absent = Some(region);
+    *context.shared.directory.write() = book.directory.clone();
+    context.census().lock().regions.insert(region, (ME, Lead::new(region, TERM, 0, 0)));
+
+    let (callback, answer) = KvCallback::pair();
+    context.send_step(region, &Step::Finish { lock: 1, verdict: None }, callback);
+    context.forwarder.tick();
+    scene.answer_request(&done());
+    assert_eq!(answer.try_recv(), Ok(done()));
+}

@@ -37,7 +37,6 @@ use super::context::courier::invalid;
 use super::context::fitness::Unfit;
 use crate::command::admin::Admin;
 use crate::command::answer::{Answer, Error};
-use crate::command::body::Body;
 use crate::command::checked::Checked;
 use crate::command::encoding::Ops;
 use crate::command::step::{Scope, Step};
@@ -149,8 +148,7 @@ impl Leader {
     fn lead(self: &Arc<Self>, region: RegionId, body: Bytes, callback: KvCallback) {
         let status = match self.context.status(region) {
             Ok(status) => status,
-            // Only the forwarder repeats a step, and one that is dropped may leave a lock behind.
-            Err(_) if Body::of(&body) == Some(Body::Step) && self.is_elsewhere(region) => {
+            Err(_) if self.must_follow(region, &body) => {
                 return callback.answer(Err(Refusal::NotLeader { leader: None }.into()));
             }
             Err(why) => return callback.answer(Err(why)),
@@ -172,10 +170,12 @@ impl Leader {
         }
     }
 
-    /// Returns whether a region exists, but only on other stores.
-    fn is_elsewhere(&self, region: RegionId) -> bool {
+    /// Returns whether a body has to follow its region to other stores. The router looks up requests
+    /// and locks again, but no other step. If it dropped a release, the lock would stay for a timeout.
+    fn must_follow(&self, region: RegionId, body: &Bytes) -> bool {
+        let is_bound = !matches!(Step::decode(body), Err(_) | Ok(None | Some(Step::Lock(_))));
         let directory = self.context.shared.directory.read();
-        directory.row(region).is_some_and(|row| !row.names(self.context.store()))
+        is_bound && directory.row(region).is_some_and(|row| !row.names(self.context.store()))
     }
 
     /// Replaces the time in a request with this store's.

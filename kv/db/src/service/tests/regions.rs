@@ -40,9 +40,16 @@ fn a_step_follows_a_region_that_has_left_its_last_known_leader() {
     *context.shared.directory.write() = book.directory.clone();
     context.census().lock().regions.insert(region, (ME, Lead::new(region, TERM, 0, 0)));
 
-    let (callback, answer) = KvCallback::pair();
-    context.send_step(region, &Step::Finish { lock: 1, verdict: None }, callback);
+    let release = || {
+        let (callback, answer) = KvCallback::pair();
+        context.send_step(region, &Step::Finish { lock: 1, verdict: None }, callback);
+        answer
+    };
+    let answer = release();
     context.forwarder.tick();
     scene.answer_request(&done());
     assert_eq!(answer.try_recv(), Ok(done()));
+
+    *context.shared.directory.write() = Book::new(3).directory;
+    assert_eq!(release().try_recv(), Ok(Err(Refusal::RegionNotFound(region).into())));
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use raft::Index;
 use raftstore::RegionId;
 
-use super::{Candidates, Replica, Risk, Warning};
+use super::{Candidates, History, Replica, Risk, Warning};
 use crate::command::Op;
 use crate::command::step::{Lock, Scope, Skips, Ticket};
 use crate::directory::Directory;
@@ -90,7 +90,7 @@ impl Candidates {
         spares.extend(self.abandoned_by(id));
         spares.sort_by_key(|it| it.state.applied);
 
-        let mut histories: BTreeMap<u64, &Replica> =
+        let mut histories: BTreeMap<History, &Replica> =
             spares.into_iter().map(|it| (ledger::offset(&it.data), it)).collect();
         for later in self.newest.get(&id).into_iter().chain(self.abandoned_by(id).next()) {
             histories.remove(&ledger::offset(&later.data));

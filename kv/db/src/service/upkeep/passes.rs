@@ -149,14 +149,17 @@ impl Upkeep {
             return status;
         }
 
-        // If there is another leader, it says so itself.
         let known =
             self.context.census().lock().regions.get(&id).map(|(store, lead)| (*store, lead.term));
-        let resigned = known.filter(|(store, _)| *store == me && leader.is_none());
         self.timekeepers.lock().remove(&id);
         let mut work = self.work.lock();
         work.chores.remove(&id);
-        work.resigned.extend(resigned.map(|(_, term)| (id, term)));
+        match known.filter(|(store, _)| *store == me) {
+            Some((_, term)) if leader.is_none() => work.resigned.push((id, term)),
+            // The successor says so itself, unless it fails first. By then, our replica may be gone.
+            Some(_) => _ = work.passes.active.insert(id),
+            None => {}
+        }
         None
     }
 

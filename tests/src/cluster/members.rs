@@ -8,6 +8,12 @@ use raft::RoleKind;
 use raftstore::{RegionId, StoreChange, StoreId};
 
 use super::{Cluster, ClusterBackend};
+use crate::time::{Time, ms};
+
+/// A joining store asks at each step, which tests that it can repeat its request. After this many, it
+/// pauses between them, or they would fill the log of a slow cluster faster than that commits them.
+const EAGER_REQUESTS: u32 = 32;
+const REQUEST_PAUSE: Time = ms(100);
 
 pub fn change_stores(back: &mut dyn ClusterBackend, change: &StoreChange, callback: KvCallback) {
     let stores = back.stores();
@@ -29,12 +35,14 @@ pub struct Joining {
     replaces: Option<StoreId>,
     /// Assigned by the cluster.
     id: Arc<Mutex<Option<StoreId>>>,
+    /// How often it has asked for that, and when it last did.
+    asked: Mutex<(u32, Time)>,
 }
 
 impl Joining {
     /// `start` identifies the store, so that a request can be repeated.
     pub fn new(start: u64, replaces: Option<StoreId>) -> Joining {
-        Joining { start: start.max(1), replaces, id: Arc::default() }
+        Joining { start: start.max(1), replaces, id: Arc::default(), asked: Mutex::default() }
     }
 
     /// Takes the next step of `raftkv server --join`: ask for an id, download the data, start the
@@ -42,6 +50,12 @@ impl Joining {
     pub fn go_on(&self, back: &mut dyn ClusterBackend) -> Option<StoreId> {
         let id = *self.id.lock();
         let Some(id) = id else {
+            let (count, last) = *self.asked.lock();
+            if count >= EAGER_REQUESTS && back.now() < last + REQUEST_PAUSE {
+                return None;
+            }
+            *self.asked.lock() = (count + 1, back.now());
+
             let (start, replaces) = (self.start, self.replaces);
             let change = StoreChange::Join { start, address: String::new(), replaces };
             let told = Arc::clone(&self.id);

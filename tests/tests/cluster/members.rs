@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use harness::cluster::Cluster;
+use harness::cluster::{Cluster, Joining};
 use harness::filter::Lossy;
 use harness::sim::ms;
 use kv_db::{Op, OpResult};
@@ -293,4 +293,18 @@ fn a_promotion_that_only_the_lost_leader_knew_to_be_committed() {
         cluster.heal();
         cluster.must_get("k", "w");
     }
+}
+
+#[test]
+fn a_joining_store_does_not_flood_the_log() {
+    let mut cluster = Cluster::sim(3, 1);
+    cluster.must_put("k", "v");
+    let joining = Joining::new(7, None);
+    for _ in 0..500 {
+        assert!(!cluster.go_on_joining(&joining));
+    }
+
+    cluster.wait_for("the join", |cluster| cluster.go_on_joining(&joining).then_some(()));
+    let last = cluster.status(StoreId(1)).expect("it runs").last;
+    assert!(last < 100, "{last} entries");
 }

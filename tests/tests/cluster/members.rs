@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use harness::cluster::{Cluster, Joining};
+use harness::cluster::Cluster;
+use harness::cluster::members::Joining;
 use harness::filter::Lossy;
 use harness::sim::ms;
 use kv_db::{Op, OpResult};

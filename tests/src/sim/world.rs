@@ -414,6 +414,13 @@ impl<S: Subject> SimWorld<S> {
 
     /// Adds a new store with the disk created for it, and starts it.
     pub fn join(&mut self, id: StoreId, disk: SimDisk) -> Result<(), SimFailure> {
+        // The cluster may have given ids to stores that never start.
+        while self.hosts.len() < at(id) {
+            let absent = StoreId(self.hosts.len() as u64 + 1);
+            self.hosts.push(Host::new(absent, self.options.tick, 0));
+            self.leave(absent);
+        }
+
         assert_eq!(at(id), self.hosts.len(), "stores join in the order of their ids");
         let mut host = Host::new(id, self.options.tick, self.rng.u64(..));
         disk.set_direct(self.options.direct_logs);

@@ -309,3 +309,14 @@ fn a_joining_store_does_not_flood_the_log() {
     let last = cluster.status(StoreId(1)).expect("it runs").last;
     assert!(last < 100, "{last} entries");
 }
+
+#[test]
+fn a_store_joins_after_one_that_got_its_id_but_never_started() {
+    let mut cluster = Cluster::sim(3, 1);
+    cluster.must_put("k", "v");
+    assert!(!cluster.go_on_joining(&Joining::new(7, None)));
+    cluster.run_for(ms(100));
+
+    assert_eq!(cluster.must_join(None), StoreId(5));
+    assert_eq!(cluster.stores(), [1, 2, 3, 5].map(StoreId));
+}

@@ -69,4 +69,9 @@ fn a_leader_whose_successor_is_never_heard_resigns_even_without_a_replica() {
         service.tick();
         assert_eq!(context.census().lock().leader(region, context.now()), leader);
     }
+
+    // The other stores may have missed that beat.
+    host.0.lock().now += context.timing.pass;
+    let pass = service.upkeep.tick(&|_| false).pass.expect("a pass is due");
+    assert!(pass.resigned.contains(&(region, TERM)));
 }

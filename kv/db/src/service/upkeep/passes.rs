@@ -154,11 +154,11 @@ impl Upkeep {
         self.timekeepers.lock().remove(&id);
         let mut work = self.work.lock();
         work.chores.remove(&id);
-        match known.filter(|(store, _)| *store == me) {
-            Some((_, term)) if leader.is_none() => work.resigned.push((id, term)),
-            // The successor says so itself, unless it fails first. By then, our replica may be gone.
-            Some(_) => _ = work.passes.active.insert(id),
-            None => {}
+        if let Some((_, term)) = known.filter(|(store, _)| *store == me) {
+            // Watch the region until a successor is heard, even if our replica goes. That may fail
+            // before its first beat, and a beat with our resignation may be lost.
+            work.passes.active.insert(id);
+            work.resigned.extend(leader.is_none().then_some((id, term)));
         }
         None
     }

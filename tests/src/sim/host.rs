@@ -157,6 +157,11 @@ impl<M: Machine> Host<M> {
         self.own.as_ref().map_or(&self.shadow, |own| &own.shadow)
     }
 
+    /// True if it only holds the place of an id whose store never started.
+    pub(super) fn is_unused(&self) -> bool {
+        self.has_left && self.incarnation == 0
+    }
+
     pub(super) fn new(id: StoreId, tick: Time, disk_seed: u64) -> Host<M> {
         Host {
             id,

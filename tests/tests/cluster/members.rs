@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use harness::cluster::Cluster;
 use harness::cluster::members::Joining;
+use harness::cluster::{Cluster, SimCluster};
 use harness::filter::Lossy;
-use harness::sim::ms;
+use harness::sim::rot::Rot;
+use harness::sim::{SimOptions, ms};
 use kv_db::{Op, OpResult};
 use raft::{AppendReply, Body, EntryKind};
 use raftstore::codec::message::PeerMessage;
@@ -312,11 +313,13 @@ fn a_joining_store_does_not_flood_the_log() {
 
 #[test]
 fn a_store_joins_after_one_that_got_its_id_but_never_started() {
-    let mut cluster = Cluster::sim(3, 1);
-    cluster.must_put("k", "v");
-    assert!(!cluster.go_on_joining(&Joining::new(7, None)));
-    cluster.run_for(ms(100));
+    let mut cluster = SimCluster::new(SimOptions::new(3, 1)).expect("it starts");
+    let (absent, next) = (Joining::new(7, None), Joining::new(8, None));
+    for (at, joining, id) in [(2000, &absent, None), (2100, &next, None), (2200, &next, Some(5))] {
+        cluster.world_mut().run_until(ms(at)).expect("no rule is broken");
+        assert_eq!(joining.go_on(&mut cluster), id.map(StoreId));
+    }
 
-    assert_eq!(cluster.must_join(None), StoreId(5));
-    assert_eq!(cluster.stores(), [1, 2, 3, 5].map(StoreId));
+    assert_eq!(cluster.world().stores(), [1, 2, 3, 5].map(StoreId));
+    assert!(cluster.world_mut().damage_disk(StoreId(1), Rot::Flip), "faults still strike");
 }

@@ -162,7 +162,7 @@ impl<S: Subject> SimWorld<S> {
     /// True if all stores know that the cluster is founded. If a store were lost before
     /// that, there could be no cluster, but no data would exist yet, either.
     pub(super) fn has_begun(&self) -> bool {
-        self.hosts.iter().all(|host| {
+        self.hosts.iter().filter(|host| !host.is_unused()).all(|host| {
             let own = host.own.as_ref().map_or(&host.disk, |own| &own.disk);
             record(own).is_some_and(|record| record.standing.phase == Phase::Founded)
         })
@@ -190,7 +190,7 @@ impl<S: Subject> SimWorld<S> {
     /// Crashes a store and replaces its disk. Returns false if that's impossible.
     pub fn replace_disk(&mut self, id: StoreId, with: Replacement) -> bool {
         let host = &self.hosts[at(id)];
-        let others = self.hosts.iter().filter(|other| other.id != id);
+        let others = self.hosts.iter().filter(|other| other.id != id && !other.is_unused());
         // At least one founder must remember the cluster, or it could be founded again.
         let is_founder = |host: &&Host<_>| host.id.0 <= self.options.stores;
         let is_last = others.clone().filter(is_founder).all(|other| other.own.is_some());

@@ -26,6 +26,14 @@ pub(super) fn has_merged_back(old: &Region, new: &Region, replicas: &[Arc<Region
     replicas.iter().any(|it| between.contains(&it.epoch.version) && is_inside(&it.start_key))
 }
 
+/// Returns whether a region has absorbed only a part of this older version of a neighbor.
+pub(super) fn has_part_of(region: &Region, neighbor: &Region) -> bool {
+    region.epoch.version > neighbor.epoch.version
+        && region.start_key < neighbor.start_key
+        && neighbor.start_key < region.end_key
+        && neighbor.contains(&region.end_key)
+}
+
 #[cfg(test)]
 mod tests {
     use raftstore::{Epoch, RegionId, StoreId};
@@ -44,6 +52,15 @@ mod tests {
         assert!(has_merged_back(&old, &replica(5, "a", "m"), &child));
         assert!(!has_merged_back(&old, &replica(5, "a", "c"), &child));
         assert!(!has_merged_back(&old, &replica(5, "a", "m"), &[replica(4, "a", "f")]));
+    }
+
+    #[test]
+    fn a_split_or_a_merge_alone_takes_no_part_of_a_neighbor() {
+        let neighbor = replica(3, "f", "t");
+        assert!(has_part_of(&replica(5, "a", "m"), &neighbor));
+        for (version, start, end) in [(2, "a", "m"), (5, "f", "m"), (5, "a", "f"), (5, "a", "t")] {
+            assert!(!has_part_of(&replica(version, start, end), &neighbor), "{start}..{end}");
+        }
     }
 
     #[test]

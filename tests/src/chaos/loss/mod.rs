@@ -32,7 +32,7 @@ use kv_db::{Answer, Cf, Error, KvCallback, Op, OpResult, Request};
 use raftstore::{Machine, Region, RegionId, StoreChange, StoreId, VERSION};
 
 use self::history::{Call, numbers};
-use self::lineage::{has_changed, has_merged_back, has_owner};
+use self::lineage::{has_changed, has_merged_back, has_owner, has_part_of};
 use super::faults::ChaosPlan;
 use super::{ChaosRun, regions};
 use crate::cluster::{ClusterBackend as _, SimCluster, StopMode};
@@ -544,10 +544,10 @@ impl LossRun<'_> {
         let is_ahead = is_ahead || lacks_child;
         // Even with a leader, a directory can't catch up with a split and a merge at once.
         let row = rows.iter().find(|row| row.region.id == id);
-        let is_merged_back =
-            row.is_some_and(|row| has_merged_back(&row.region, &latest.region, &replicas));
+        let lacks_both = rows.iter().any(|row| has_part_of(&latest.region, &row.region))
+            || row.is_some_and(|row| has_merged_back(&row.region, &latest.region, &replicas));
         let is_stuck = is_ahead && self.sim().world().leader(RegionId::FIRST).is_none();
-        match has_missed || is_merged_back || is_stuck {
+        match has_missed || lacks_both || is_stuck {
             true => Ok(()),
             false => Err(format!("a region is refused without a reason: {fate:?} {latest:?}")),
         }

@@ -379,6 +379,11 @@ impl<M: Machine> Store<M> {
         self.space.is_any_elsewhere()
     }
 
+    /// Returns whether this store has refused a command since the last call, for which another leader would have had space.
+    pub(crate) fn was_in_the_way(&mut self) -> bool {
+        std::mem::take(&mut self.space.is_in_the_way)
+    }
+
     /// Starts a linearizable read. Followers can serve it too, because the query runs locally once
     /// the current commit index has been applied.
     pub fn read(&mut self, region: RegionId, query: M::Query) {

@@ -36,6 +36,8 @@ pub(crate) struct DiskSpace {
     ignored: Option<u64>,
     /// The space that the last refused command needed, until there is that much.
     refused: u64,
+    /// A refused command would have fit on a majority without this store.
+    pub(super) is_in_the_way: bool,
 }
 
 impl DiskSpace {
@@ -50,6 +52,7 @@ impl DiskSpace {
             wanted: None,
             ignored: None,
             refused: 0,
+            is_in_the_way: false,
         }
     }
 
@@ -138,6 +141,10 @@ impl DiskSpace {
             // Don't claim to have enough space until several commands like this would fit.
             self.wanted = self.wanted.max(Some(4 * bytes));
             self.refused = needed_here;
+
+            let has_room = |id: &StoreId| *id != self.store && self.has_room_on(*id, needed);
+            let others = region.voters().filter(has_room).count();
+            self.is_in_the_way |= 2 * others > region.voters().count();
             return Err(self.store);
         }
         if let Some(store) = self.blocks_majority(region, needed) {

@@ -1,5 +1,6 @@
 //! Three stores in a single thread.
 
+mod full;
 mod gathered;
 mod lifecycle;
 mod quiet;

@@ -379,11 +379,6 @@ impl<M: Machine> Store<M> {
         self.space.is_any_elsewhere()
     }
 
-    /// Returns whether this store has refused a command since the last call, for which another leader would have had space.
-    pub(crate) fn was_in_the_way(&mut self) -> bool {
-        std::mem::take(&mut self.space.is_in_the_way)
-    }
-
     /// Starts a linearizable read. Followers can serve it too, because the query runs locally once
     /// the current commit index has been applied.
     pub fn read(&mut self, region: RegionId, query: M::Query) {
@@ -620,6 +615,17 @@ impl<M: Machine> Store<M> {
         for region in regions {
             // Fails for regions that another store leads.
             let _ = self.transfer(region, None);
+        }
+    }
+
+    /// Hands over the regions whose commands have only failed because this store's disk is full.
+    pub(crate) fn make_way(&mut self) {
+        for (region, needed) in std::mem::take(&mut self.space.held_up) {
+            self.input(region);
+            if let Some(group) = self.groups.get_mut(&region).filter(|_| self.space.is_full()) {
+                group.propose_gathered(&mut self.early.tasks);
+                group.make_way(&self.space, needed);
+            }
         }
     }
 

@@ -216,10 +216,11 @@ impl LoopControl {
         let is_full = store.is_disk_full();
         let has_changed = mem::replace(&mut self.was_disk_full, is_full) != is_full;
 
-        // Keep trying, since this store could be reelected. But if a majority of the disks are full,
-        // their stores must not take turns for ever.
-        let is_due = store.was_in_the_way() || has_changed;
-        if self.hands_over || (is_due && is_full && store.has_space_elsewhere()) {
+        // A full store may have been elected again, or handed a region.
+        store.make_way();
+
+        // Keep trying during a shutdown, since this store could be reelected.
+        if self.hands_over || (has_changed && is_full && store.has_space_elsewhere()) {
             store.resign();
         }
         has_changed.then_some(is_full)

@@ -11,9 +11,11 @@
 //! there is space. They also need their reserve: without it, they couldn't write a checkpoint or
 //! receive a snapshot anymore, even after everything was deleted.
 
+use std::collections::BTreeMap;
+
 use raft::NodeId;
 
-use crate::region::{Region, StoreId};
+use crate::region::{Region, RegionId, StoreId};
 use crate::snapshot::schedule::FREE_BYTES_LOW;
 use crate::wal::LogRoom;
 
@@ -36,8 +38,8 @@ pub(crate) struct DiskSpace {
     ignored: Option<u64>,
     /// The space that the last refused command needed, until there is that much.
     refused: u64,
-    /// A refused command would have fit on a majority without this store.
-    pub(super) is_in_the_way: bool,
+    /// The regions with a command that didn't fit on this disk, and the space that it needs on others.
+    pub(super) held_up: BTreeMap<RegionId, u64>,
 }
 
 impl DiskSpace {
@@ -52,7 +54,7 @@ impl DiskSpace {
             wanted: None,
             ignored: None,
             refused: 0,
-            is_in_the_way: false,
+            held_up: BTreeMap::new(),
         }
     }
 
@@ -141,10 +143,7 @@ impl DiskSpace {
             // Don't claim to have enough space until several commands like this would fit.
             self.wanted = self.wanted.max(Some(4 * bytes));
             self.refused = needed_here;
-
-            let has_room = |id: &StoreId| *id != self.store && self.has_room_on(*id, needed);
-            let others = region.voters().filter(has_room).count();
-            self.is_in_the_way |= 2 * others > region.voters().count();
+            self.held_up.insert(region.id, needed);
             return Err(self.store);
         }
         if let Some(store) = self.blocks_majority(region, needed) {

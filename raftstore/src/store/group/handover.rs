@@ -13,6 +13,7 @@ use bytes::Bytes;
 use raft::{Index, NodeId, Term};
 
 use super::Group;
+use crate::internal::versions::ROOM_VERSION;
 use crate::machine::{Machine, Refusal};
 use crate::region::{Peer, StoreId};
 use crate::store::DiskSpace;
@@ -102,6 +103,22 @@ impl<M: Machine> Group<M> {
             ticks_max: ticks + self.watch_ticks.0,
         });
         Ok(())
+    }
+
+    /// Resigns if a majority without this store answers, and reports this much space. Otherwise,
+    /// no leader could do better, and full stores would take turns for ever.
+    pub(crate) fn make_way(&mut self, space: &DiskSpace, needed: u64) {
+        let members = self.members.status();
+        let is_able = |store: &StoreId| {
+            let id = self.region.peer_on(*store).map(|it| it.id).filter(|id| *id != self.raw.id());
+            members.iter().any(|it| Some(it.id) == id && it.is_active && it.matched > 0)
+                && space.has_room_on(*store, needed)
+        };
+
+        let (able, unfit): (BTreeSet<_>, _) = self.region.voters().partition(is_able);
+        if able.len() > unfit.len() && self.region.version >= ROOM_VERSION {
+            _ = self.resign(space, &unfit);
+        }
     }
 
     /// Returns whether this leader is looking for any successor, and thus accepts no commands.

@@ -3,26 +3,35 @@
 use super::*;
 use crate::node::control::LoopControl;
 
+const RESERVE: u64 = 2 << 20;
+
+/// Fills the disk of S1, and hands it the leadership back. Returns whether it keeps that after a refusal.
+fn stays(mut cluster: Cluster, trouble: impl FnOnce(&mut Cluster)) -> bool {
+    let mut control = LoopControl::default();
+    cluster[S1].store.set_log_room(LogRoom { bytes: RESERVE / 2, reserved: RESERVE });
+    control.tick(&mut cluster[S1].store);
+    cluster.tick(2);
+
+    let successor = cluster.leader().filter(|it| *it != S1).expect("it has resigned");
+    cluster[successor].store.transfer(R1, Some(S1)).expect("it leads");
+    cluster.settle();
+    trouble(&mut cluster);
+    cluster.tick(40);
+    assert_eq!(cluster.leader(), Some(S1));
+
+    cluster.propose(S1, &"x".repeat(1000));
+    control.tick(&mut cluster[S1].store);
+    cluster.tick(4);
+    cluster.leader().expect("some store leads") == S1
+}
+
 #[test]
-fn a_full_store_that_leads_again_resigns_if_a_majority_has_room() {
-    let no_room = LogRoom { bytes: 1 << 20, reserved: 2 << 20 };
-    for (full, stays) in [(&[S1][..], false), (&[S1, S2], true)] {
-        let (mut cluster, mut control) = (Cluster::led_by_s1(|_| {}), LoopControl::default());
-        cluster[S1].store.set_log_room(no_room);
-        control.tick(&mut cluster[S1].store);
-        cluster.tick(2);
+fn a_full_store_that_leads_again_only_resigns_if_a_majority_has_room() {
+    let cluster = || Cluster::of_regions(&[], |_| {});
+    assert!(!stays(cluster(), |_| {}));
 
-        let successor = cluster.leader().filter(|it| *it != S1).expect("it has resigned");
-        cluster[successor].store.transfer(R1, Some(S1)).expect("it leads");
-        cluster.settle();
-        full.iter().for_each(|id| cluster[*id].store.set_log_room(no_room));
-        cluster.tick(2);
-        assert_eq!(cluster.leader(), Some(S1));
-
-        cluster.propose(S1, "refused");
-        control.tick(&mut cluster[S1].store);
-        cluster.tick(2);
-        assert_eq!(cluster.leader().map(|it| it == S1), Some(stays), "{full:?} are full");
-        cluster.finish();
-    }
+    let too_little = LogRoom { bytes: RESERVE + 100, reserved: RESERVE };
+    assert!(stays(cluster(), |it| it[S2].store.set_log_room(too_little)));
+    assert!(stays(cluster(), |it| it.cut.extend([S2])));
+    assert!(stays(Cluster::led_by_s1(|_| {}), |_| {}), "an old cluster doesn't report its room");
 }

@@ -624,7 +624,7 @@ impl<M: Machine> Store<M> {
             self.input(region);
             if let Some(group) = self.groups.get_mut(&region).filter(|_| self.space.is_full()) {
                 group.propose_gathered(&mut self.early.tasks);
-                group.make_way(&self.space, needed);
+                group.make_way(&self.space, &self.unfit, needed);
             }
         }
     }

@@ -38,7 +38,7 @@ pub(crate) struct DiskSpace {
     ignored: Option<u64>,
     /// The space that the last refused command needed, until there is that much.
     refused: u64,
-    /// The regions with a command that didn't fit on this disk, and the space that it needs on others.
+    /// The regions with a command that didn't fit on this disk, and the space that another leader needs.
     pub(super) held_up: BTreeMap<RegionId, u64>,
 }
 
@@ -143,7 +143,7 @@ impl DiskSpace {
             // Don't claim to have enough space until several commands like this would fit.
             self.wanted = self.wanted.max(Some(4 * bytes));
             self.refused = needed_here;
-            self.held_up.insert(region.id, needed);
+            self.held_up.insert(region.id, needed.max(needed_here));
             return Err(self.store);
         }
         if let Some(store) = self.blocks_majority(region, needed) {

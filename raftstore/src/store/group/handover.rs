@@ -17,6 +17,7 @@ use crate::internal::versions::ROOM_VERSION;
 use crate::machine::{Machine, Refusal};
 use crate::region::{Peer, StoreId};
 use crate::store::DiskSpace;
+use crate::store::internal::has_majority;
 
 /// How long a worse candidate waits for the best ones. The first tick may come at once.
 const PATIENCE_TICKS: u64 = 2;
@@ -107,16 +108,17 @@ impl<M: Machine> Group<M> {
 
     /// Resigns if a majority without this store answers, and reports this much space. Otherwise,
     /// no leader could do better, and full stores would take turns for ever.
-    pub(crate) fn make_way(&mut self, space: &DiskSpace, needed: u64) {
-        let members = self.members.status();
-        let is_able = |store: &StoreId| {
-            let id = self.region.peer_on(*store).map(|it| it.id).filter(|id| *id != self.raw.id());
-            members.iter().any(|it| Some(it.id) == id && it.is_active && it.matched > 0)
-                && space.has_room_on(*store, needed)
+    pub(crate) fn make_way(&mut self, space: &DiskSpace, unfit: &BTreeSet<StoreId>, needed: u64) {
+        let (region, members) = (&self.region, self.members.status());
+        let is_able = |id| {
+            id != self.raw.id()
+                && members.iter().any(|it| it.id == id && it.is_active && it.matched > 0)
+                && region.peer(id).is_some_and(|peer| space.has_room_on(peer.store, needed))
         };
 
-        let (able, unfit): (BTreeSet<_>, _) = self.region.voters().partition(is_able);
-        if able.len() > unfit.len() && self.region.version >= ROOM_VERSION {
+        if region.version >= ROOM_VERSION && has_majority(&region.conf, is_able) {
+            let mut unfit = unfit.clone();
+            unfit.extend(region.peers.iter().filter(|it| !is_able(it.id)).map(|it| it.store));
             _ = self.resign(space, &unfit);
         }
     }

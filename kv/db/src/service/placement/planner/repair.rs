@@ -125,8 +125,17 @@ impl Planner<'_> {
             if missing > 0 {
                 self.blame(row, &stores, &bad, &mut shortages);
             }
-            // Without a replacement, a lost store is better than none.
-            let members = bad.into_iter().filter(|id| !self.overview.first.has_left(*id));
+            // Without a replacement, a lost store is better than none. But a move that can't end
+            // is taken back, or it would hold up the removal of its target.
+            let mut sources: Vec<StoreId> = row.region.voters().collect();
+            sources.retain(|id| !stores.contains(id) && row.wanted().all(|it| it != *id));
+            let is_futile = |id| {
+                !row.has_vote(id) && self.stores.is(id, |it| it.is_leaving && !it.outage.is_zero())
+            };
+            let kept = bad
+                .into_iter()
+                .filter_map(|id| if is_futile(id) { sources.pop() } else { Some(id) });
+            let members = kept.filter(|id| !self.overview.first.has_left(*id));
             stores.extend(members.take(missing));
 
             if stores.len() != row.wanted().count() || row.wanted().any(|id| !stores.contains(&id))

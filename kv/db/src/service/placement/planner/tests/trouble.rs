@@ -181,6 +181,22 @@ fn removals_go_on_while_half_of_the_stores_are_silent_and_say_what_they_lack() {
 }
 
 #[test]
+fn a_move_between_two_lost_stores_does_not_hold_up_the_removal_of_its_target() {
+    let mut cluster = Cluster::new(5, 3);
+    let region = cluster.add(&[1, 2, 4], MIB);
+    cluster.book.place(region, &[1, 2, 5], false);
+    cluster.sicken(3, FULL, Duration::ZERO);
+    cluster.silence(&[4], DEAD);
+    cluster.leave(5);
+    assert_eq!(cluster.plans(), [], "a store that serves is better than a dead one");
+
+    cluster.silence(&[5], DEAD);
+    assert_eq!(cluster.plans(), [(region, vec![1, 2, 4])]);
+    cluster.obey();
+    assert_eq!(cluster.plans(), []);
+}
+
+#[test]
 fn a_small_store_does_not_stop_the_balance_of_the_others() {
     let mut cluster = Cluster::new(5, 3);
     cluster.limit(&[4096, 4096, 4096, 128, 4096]);

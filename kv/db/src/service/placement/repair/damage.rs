@@ -144,8 +144,21 @@ impl<'a> Damage<'a> {
     }
 
     /// Returns the entry that the survivors of a lost region should commit next.
-    pub(super) fn next_commit(&self, id: RegionId) -> Option<LogId> {
+    fn next_commit(&self, id: RegionId) -> Option<LogId> {
         next_commit(self.reports.get(&id)?, self.tails(id)).filter(|_| self.is_lost(id))
+    }
+
+    /// Returns that entry, unless a survivor that has yet to report may help to elect a leader without it.
+    pub(super) fn due_commit(&self, id: RegionId) -> Option<LogId> {
+        let entry = self.next_commit(id)?;
+        let may_outvote = |Report { applied, region, .. }: &Report| {
+            let lacks_entry = |peer| {
+                region.peer(peer).is_some_and(|it| !self.lost.contains(&it.store))
+                    && !self.tails(id).iter().any(|it| it.peer == peer && it.last >= entry)
+            };
+            *applied > 0 && has_majority(&region.conf, lacks_entry)
+        };
+        (self.has_all_reports(id) || !self.reports[&id].iter().any(may_outvote)).then_some(entry)
     }
 
     /// Returns the store whose tail a region has yet to commit. That may bring a split or a merge that

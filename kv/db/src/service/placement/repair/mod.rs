@@ -27,6 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use raft::ConfState;
 use raftstore::forward::Call;
 use raftstore::internal::versions::REPAIR_VERSION;
 use raftstore::store::internal::{Repair, Report, placeholder};
@@ -257,9 +258,10 @@ impl Repairs {
     }
 
     /// Has the survivors commit the tails that are safe to keep, or returns `None` if none is left. No region
-    /// is forced before that, since a split or a merge in one tail decides the fate of others.
+    /// is forced before that, since a split or a merge in one tail decides the fate of others. A tail that waits
+    /// for a report is the exception: that store may only hear of its replica once the first region goes on.
     fn commit_tails(&self, damage: &Damage<'_>, survivors: &BTreeSet<StoreId>) -> Option<Progress> {
-        let next = |id: &RegionId| Some((*id, damage.next_commit(*id)?));
+        let next = |id: &RegionId| Some((*id, damage.due_commit(*id)?));
         let mut commits: Vec<_> = damage.reports.keys().filter_map(next).collect();
         let is_applying = |id: &RegionId| {
             damage.is_lost(*id) && damage.latest(*id).is_some_and(|it| it.applied < it.commit)
@@ -354,11 +356,14 @@ impl Watch {
         // The empty replicas of a reserved region stand still too. If that counted, it would pass
         // for lost in the moment after its parent has split.
         for (id, reports) in damage.reports.iter().filter(|(id, _)| !damage.awaits_split(**id)) {
-            // The commit of a tail is the repair's own doing, so it needn't wait again after that.
+            // The commit of a tail is the repair's own doing, so it needn't wait again after that,
+            // unless other voters may now hold an election.
             let mut reports = reports.clone();
             for report in &mut reports {
                 if let Some(tail) = damage.tails(*id).iter().find(|it| it.peer == report.peer) {
                     (report.commit, report.applied) = (tail.last.index, tail.last.index);
+                    let conf = ConfState { learners: Vec::new(), ..report.region.conf.clone() };
+                    report.region = Arc::new(Region { conf, ..Region::first(&[]) });
                 }
             }
 

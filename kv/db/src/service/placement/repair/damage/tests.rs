@@ -44,6 +44,49 @@ fn no_region_is_forced_before_all_its_survivors_have_reported() {
 }
 
 #[test]
+fn a_tail_waits_for_a_survivor_that_may_help_to_outvote_it() {
+    let (book, lost) = (Book::new(5), [StoreId(4)].into());
+    let (mut region, entry) = (book.row(book.owner(b"k")).region, LogId::new(1, 6));
+    region.conf.learners.extend(region.conf.voters.pop());
+
+    // Store 5 is the learner. If store 3 has a replica, that is empty.
+    for (holder, count, is_due) in [(5, 3, false), (1, 3, true), (5, 4, true)] {
+        let mut replicas = [1, 2, 5, 3].map(|store| replica(&region, store, None));
+        let empty = &mut replicas[3].report;
+        (empty.commit, empty.applied) = (0, 0);
+        Arc::make_mut(&mut empty.region).conf.voters.clear();
+        for own in &mut replicas {
+            let tail = own.tail.insert(tail(&own.report, None));
+            tail.last = if tail.store.0 == holder { entry } else { LogId::ZERO };
+        }
+
+        let damage = Damage::new(&book.directory, &lost, replicas.into_iter().take(count));
+        assert_eq!(damage.due_commit(region.id), is_due.then_some(entry), "{holder}, {count}");
+    }
+}
+
+#[test]
+fn only_a_tail_that_changes_the_voters_makes_a_repair_wait_again() {
+    let (book, lost) = (Book::new(4), [3, 4].map(StoreId).into());
+    let mut region = book.row(book.owner(b"k")).region;
+    let mut watch = super::super::Watch::default();
+    let mut since = |region: &Region, second| {
+        let mut own = replica(region, 1, None);
+        own.tail = Some(tail(&own.report, None));
+        let damage = Damage::new(&book.directory, &lost, [own].into_iter());
+        watch.look(Vec::new(), &damage, Duration::from_secs(second));
+        watch.regions[&region.id].1.as_secs()
+    };
+    assert_eq!(since(&region, 1), 1);
+
+    region.epoch.version += 1;
+    region.conf.learners.extend(raft::NodeId::new(9));
+    assert_eq!(since(&region, 2), 1);
+    region.conf.voters.pop();
+    assert_eq!(since(&region, 3), 3);
+}
+
+#[test]
 fn a_region_is_lost_although_its_survivor_has_missed_the_move_to_the_lost_stores() {
     let mut book = Book::new(5);
     let id = book.owner(b"k");

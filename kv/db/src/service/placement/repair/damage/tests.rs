@@ -50,7 +50,7 @@ fn a_tail_waits_for_a_survivor_that_may_help_to_outvote_it() {
     region.conf.learners.extend(region.conf.voters.pop());
 
     // Store 5 is the learner. If store 3 has a replica, that is empty.
-    for (holder, count, is_due) in [(5, 3, false), (1, 3, true), (5, 4, true)] {
+    for (holder, late, is_due) in [(5, Some(3), false), (1, Some(2), true), (5, None, true)] {
         let mut replicas = [1, 2, 5, 3].map(|store| replica(&region, store, None));
         let empty = &mut replicas[3].report;
         (empty.commit, empty.applied) = (0, 0);
@@ -60,8 +60,9 @@ fn a_tail_waits_for_a_survivor_that_may_help_to_outvote_it() {
             tail.last = if tail.store.0 == holder { entry } else { LogId::ZERO };
         }
 
-        let damage = Damage::new(&book.directory, &lost, replicas.into_iter().take(count));
-        assert_eq!(damage.due_commit(region.id), is_due.then_some(entry), "{holder}, {count}");
+        let reporting = replicas.into_iter().filter(|it| Some(it.report.store.0) != late);
+        let damage = Damage::new(&book.directory, &lost, reporting);
+        assert_eq!(damage.due_commit(region.id), is_due.then_some(entry), "{holder}, {late:?}");
     }
 }
 

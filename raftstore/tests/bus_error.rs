@@ -40,3 +40,13 @@ fn w18_a_file_cut_short_under_its_map_ends_the_process_with_a_word() {
     assert_eq!(ended.status.signal(), Some(SIGABRT), "{said}");
     assert!(said.contains("bus error: the disk under the log failed"), "{said}");
 }
+
+/// No other test of this program uses a relative path.
+#[test]
+fn the_free_space_is_still_known_after_a_change_of_the_working_directory() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    std::env::set_current_dir(&dir).expect("it exists");
+    let disk = DirDisk::open("relative-data", Route::Written).expect("opens");
+    std::env::set_current_dir("/").expect("it exists");
+    assert_ne!(disk.free_bytes(), u64::MAX);
+}

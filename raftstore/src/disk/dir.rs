@@ -112,7 +112,7 @@ impl DirDisk {
 
     fn at(&self, name: &str) -> PathBuf {
         debug_assert!(!name.contains('/'), "names are plain file names");
-        self.path.join(name)
+        self.names.path().join(name)
     }
 
     /// Creates a file of zeros and syncs it. Gives up if `is_wanted` returns false.
@@ -238,7 +238,7 @@ impl Disk for DirDisk {
     }
 
     fn free_bytes(&self) -> u64 {
-        free_bytes(&self.path)
+        free_bytes(&self.names.path())
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -282,7 +282,7 @@ impl Disk for DirDisk {
     }
 
     fn lock(&self, owner: &str) -> Result<Box<dyn Lock>, LockError> {
-        super::moved::check_current(&self.path)?;
+        super::moved::check_current(&self.names.path())?;
         let lock = self.names.keep(self.lock_as(Role::Store)?);
         // A directory is opened many times, but locked once by the store that relies on it.
         if let Some(weakness) = self.file_system.weakness() {

@@ -242,6 +242,10 @@ impl LogView for DirectView {
         self.0.map.read_ahead(range);
     }
 
+    fn is_unreadable(&self) -> bool {
+        self.0.map.is_unreadable()
+    }
+
     fn release(&self) {
         self.0.map.release();
     }

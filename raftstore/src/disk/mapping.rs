@@ -28,8 +28,8 @@ use crate::platform;
 
 /// The kernel may ignore the part of a request to read ahead that exceeds this.
 const REQUEST_BYTES: usize = 128 << 10;
-/// Touching this much costs less than a system call, unless it has to come from the disk.
-const TOUCH_BYTES_MAX: usize = 2 * BLOCK_BYTES;
+/// Asking for this little in advance costs more than it saves.
+const SMALL_BYTES_MAX: usize = 2 * BLOCK_BYTES;
 
 /// The files that this process has mapped. A mapping keeps its file's id from being reused.
 static MAPPED: Mutex<BTreeMap<FileId, Users>> = Mutex::new(BTreeMap::new());
@@ -52,6 +52,7 @@ struct Mapping {
     fixed: AtomicUsize,
     /// See [`Growing`].
     is_growing: AtomicBool,
+    is_unreadable: AtomicBool,
 }
 
 impl Drop for Mapping {
@@ -105,8 +106,8 @@ impl FileMap {
         }
         *users = Users { mappings: users.mappings + 1, has_writer: is_writer };
 
-        let (fixed, is_growing) = Default::default();
-        Ok(Some(FileMap(Arc::new(Mapping { id, map, fixed, is_growing }))))
+        let (fixed, is_growing, is_unreadable) = Default::default();
+        Ok(Some(FileMap(Arc::new(Mapping { id, map, fixed, is_growing, is_unreadable }))))
     }
 
     /// Marks the file as being appended to, until the result is dropped.
@@ -141,23 +142,21 @@ impl LogView for FileMap {
     }
 
     fn read_ahead(&self, range: Range<u64>) {
-        // With many groups, most reads are this small, and another group has loaded their pages.
-        if let Some(bytes) = self.bytes(range.clone()).filter(|it| it.len() <= TOUCH_BYTES_MAX) {
-            for byte in bytes.iter().step_by(BLOCK_BYTES).chain(bytes.last()) {
-                std::hint::black_box(*byte);
-            }
-            return;
-        }
-
         let range = range.start as usize..(range.end as usize).min(self.0.map.len());
-        if self.0.is_growing.load(Ordering::Relaxed) {
+        if range.len() > SMALL_BYTES_MAX && self.0.is_growing.load(Ordering::Relaxed) {
             // Each fault would read a single page. If this fails, it does.
             for at in range.clone().step_by(REQUEST_BYTES) {
                 let len = REQUEST_BYTES.min(range.end - at);
                 let _ = self.0.map.advise_range(Advice::WillNeed, at, len);
             }
         }
-        platform::populate(&self.0.map, range);
+        if !platform::populate(&self.0.map, range) {
+            self.0.is_unreadable.store(true, Ordering::Relaxed);
+        }
+    }
+
+    fn is_unreadable(&self) -> bool {
+        self.0.is_unreadable.load(Ordering::Relaxed)
     }
 
     fn release(&self) {

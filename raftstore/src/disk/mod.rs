@@ -286,8 +286,14 @@ pub trait LogView: Send + Sync + fmt::Debug {
         self.bytes(offset..self.len())
     }
 
-    /// Loads this part of the file into memory. Like a read, this may raise SIGBUS on a bad sector.
+    /// Loads this part of the file into memory.
     fn read_ahead(&self, _: Range<u64>) {}
+
+    /// Returns true once [`LogView::read_ahead`] has met a part that the disk can't read.
+    #[doc(hidden)]
+    fn is_unreadable(&self) -> bool {
+        false
+    }
 
     /// Releases the memory, after which reads go to disk.
     fn release(&self) {}

@@ -99,6 +99,13 @@ impl Names {
         Ok(Names { given: path.to_owned(), path: std::path::absolute(path)?, kept: Arc::default() })
     }
 
+    /// Returns where the directory is, whatever the working directory has become.
+    pub(super) fn path(&self) -> PathBuf {
+        // A restore can hold the lock for long.
+        let kept = self.kept.try_lock().and_then(|kept| Some(kept.as_ref()?.path.clone()));
+        kept.unwrap_or_else(|| self.path.clone())
+    }
+
     /// Keeps all files that are used from now on, until the result is dropped.
     pub(super) fn keep(&self, dir: DirLock) -> Box<dyn Lock> {
         let (given, path) = (self.given.clone(), self.path.clone());
@@ -170,8 +177,12 @@ impl Names {
     }
 
     pub(super) fn remove(&self, name: &str) -> io::Result<()> {
-        let file = self.kept.lock().as_mut().and_then(|kept| kept.files.remove(name));
-        let removed = self.with(name, |path, _| fs::remove_file(path));
+        // With the lock released in between, another thread could open the file, and so keep it again.
+        let mut kept = self.kept.lock();
+        let file = kept.as_mut().and_then(|kept| kept.files.remove(name));
+        let removed = self.with_locked(&mut kept, name, |path, _| fs::remove_file(path));
+        drop(kept);
+
         if file.is_some() { if_present(removed).map(drop) } else { removed }
     }
 
@@ -181,8 +192,16 @@ impl Names {
         name: &str,
         operation: impl Fn(&Path, Option<&mut Kept>) -> io::Result<T>,
     ) -> io::Result<T> {
+        self.with_locked(&mut self.kept.lock(), name, operation)
+    }
+
+    fn with_locked<T>(
+        &self,
+        kept: &mut Option<Kept>,
+        name: &str,
+        operation: impl Fn(&Path, Option<&mut Kept>) -> io::Result<T>,
+    ) -> io::Result<T> {
         debug_assert!(!name.contains('/'), "names are plain file names");
-        let mut kept = self.kept.lock();
         let Some(kept) = kept.as_mut() else { return operation(&self.path.join(name), None) };
 
         let mut attempts = 1..ATTEMPTS_MAX;

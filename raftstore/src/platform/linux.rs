@@ -110,9 +110,11 @@ pub(crate) fn prepare(file: &File, map: &MmapRaw, range: Range<usize>) -> usize 
     end
 }
 
-/// Reads a range of a mapping into memory. Before Linux 5.14, this does nothing.
-pub(crate) fn populate(map: &MmapRaw, range: Range<usize>) {
-    let _ = map.advise_range(memmap2::Advice::PopulateRead, range.start, range.len());
+/// Reads a range of a mapping into memory, and returns false if an access would raise SIGBUS. Before
+/// Linux 5.14, this does nothing.
+pub(crate) fn populate(map: &MmapRaw, range: Range<usize>) -> bool {
+    let read = map.advise_range(memmap2::Advice::PopulateRead, range.start, range.len());
+    !read.is_err_and(|error| error.raw_os_error() == Some(libc::EFAULT))
 }
 
 /// Returns whether a page starts at this offset of a file's mapping, and is in the page cache.

@@ -113,8 +113,9 @@ pub(crate) fn prepare(file: &File, _: &MmapRaw, range: Range<usize>) -> usize {
     range.end
 }
 
-pub(crate) fn populate(map: &MmapRaw, range: Range<usize>) {
+pub(crate) fn populate(map: &MmapRaw, range: Range<usize>) -> bool {
     let _ = map.advise_range(Advice::WillNeed, range.start, range.len());
+    true
 }
 
 /// The log only asks in order to evict the page.

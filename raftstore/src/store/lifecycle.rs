@@ -154,6 +154,7 @@ impl<M: Machine> Store<M> {
             raw.waive_promise();
         }
         let mut group = Group::new(region, raw, slot, durable, &self.config);
+        group.note_applied_before(self.lifecycle.reader.sizes(id, applied));
         if M::CAN_SPLIT {
             // The commit index may come from a checkpoint that isn't durable.
             group.note_written(log.hard_state);

@@ -775,6 +775,30 @@ fn the_log_is_compacted_by_bytes_too() {
     cluster.finish();
 }
 
+#[test]
+fn the_log_for_an_absent_store_is_limited_across_restarts() {
+    let limit = |config: &mut StoreConfig| {
+        (config.compact_bytes, config.log_gc_bytes_limit) = (1 << 10, 20 << 10);
+    };
+    let mut cluster = Cluster::led_by_s1(limit);
+    cluster.cut.insert(S3);
+    for _ in 0..6 {
+        for id in [S1, S2] {
+            let disk = cluster.nodes.remove(&id).expect("running").stop();
+            cluster.nodes.insert(id, Node::open(id, disk, limit).expect("restarts"));
+        }
+        cluster.tick(60);
+
+        let leader = cluster.leader().expect("two stores are a majority");
+        (0..10).for_each(|_| _ = cluster.propose(leader, &"x".repeat(1 << 10)));
+        cluster.tick(40);
+    }
+
+    let status = cluster[S1].store.status(R1).expect("there");
+    assert!((10..30).contains(&(status.applied - status.compacted)), "{status:?}");
+    cluster.finish();
+}
+
 /// Tests that a slow transfer doesn't fill the leader's disk.
 #[test]
 fn a_snapshot_in_transfer_retains_a_limited_log() {

@@ -107,6 +107,8 @@ pub enum Damage {
         "this segment also exists with the ending .log, so two copies of the directory were mixed"
     )]
     Duplicate,
+    #[error("the disk cannot read this part of the file")]
+    Unreadable,
 }
 
 impl WalError {

@@ -134,7 +134,7 @@ pub(crate) struct LogIndex {
     /// For naming a damaged file.
     pub(crate) ending: Ending,
     /// The segment and offset of the first record that a read has found damaged.
-    damage: OnceLock<(u64, u64)>,
+    damage: OnceLock<(u64, u64, Damage)>,
     /// The segment that was read last.
     last_read: AtomicU64,
     /// The number of bytes read since their memory was last released.
@@ -434,11 +434,19 @@ impl LogReader {
         self.index.read().groups.get(&region).map_or(0, IndexedGroup::last)
     }
 
+    /// Returns the last index and the size of each run of a region's entries up to `last`.
+    pub(crate) fn sizes(&self, region: RegionId, last: Index) -> Vec<(Index, u64)> {
+        let index = self.index.read();
+        let pieces = index.groups.get(&region).into_iter().flat_map(IndexedGroup::live);
+        let pieces = pieces.filter_map(|piece| piece.cut(0..last + 1));
+        pieces.map(|piece| (piece.end() - 1, piece.bytes.into())).collect()
+    }
+
     /// Returns the first damage that any reader of this log has found, with the name of its file.
     pub(crate) fn damage(&self) -> Option<WalError> {
         let index = self.index.read();
-        let &(segment, offset) = index.damage.get()?;
-        Some(WalError::corrupt(&index.ending.on(&segment_name(segment)), offset, Damage::Checksum))
+        let &(segment, offset, damage) = index.damage.get()?;
+        Some(WalError::corrupt(&index.ending.on(&segment_name(segment)), offset, damage))
     }
 
     /// Returns as many entries as fit into `bytes_max`, but at least one unless the range is empty.
@@ -460,7 +468,9 @@ impl LogReader {
         for (piece, file) in self.find(region, &range, bytes_max)? {
             let window = piece.first.max(range.start)..piece.end().min(range.end);
             let has_room = collected.add(&piece, &file, window, bytes_max).map_err(|reason| {
-                let place = (piece.segment.into(), piece.record.offset.into());
+                let damage =
+                    if file.view.is_unreadable() { Damage::Unreadable } else { Damage::Checksum };
+                let place = (piece.segment.into(), piece.record.offset.into(), damage);
                 self.index.read().damage.get_or_init(|| place);
                 damaged(&piece, reason)
             })?;
@@ -556,7 +566,7 @@ impl ReadRuns {
         }
 
         let at = (piece.offset - piece.record.offset) as usize;
-        let record = file.view.after(piece.record.offset.into());
+        let record = file.after(piece.record.offset.into());
         let record = record.ok_or(CodecError::Truncated { what: "log" })?;
         let mut input = Reader::shared(&record);
         input.bytes(at, "log")?;

@@ -20,6 +20,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use parking_lot::RwLock;
 
 use super::batch::Piece;
@@ -48,6 +49,11 @@ struct Chunks {
 impl SegmentFile {
     pub(super) fn new(view: Arc<dyn LogView>) -> SegmentFile {
         SegmentFile { view, chunks: RwLock::default() }
+    }
+
+    /// Like [`LogView::after`], unless touching the bytes could end the process.
+    pub(super) fn after(&self, offset: u64) -> Option<Bytes> {
+        self.view.after(offset).filter(|_| !self.view.is_unreadable())
     }
 
     /// Returns whether two parts of a record are as they were written. `bytes` begins with the
@@ -103,13 +109,21 @@ impl SegmentFile {
 
         for piece in pieces.filter(|it| !self.chunks.read().contains_key(&it.record.offset)) {
             let offset = u64::from(piece.record.offset);
-            let bytes = self.view.after(offset).unwrap_or_default();
+            // The header may be far before the piece.
+            if offset < start {
+                self.view.read_ahead(offset..offset + RECORD_HEADER_BYTES as u64);
+            }
+            let bytes = self.after(offset).unwrap_or_default();
             let Some(record) = Record::unchecked(&bytes) else { return };
 
             let whole = offset..offset + record.bytes as u64;
             if whole.start < start || whole.end > end {
                 self.view.read_ahead(whole);
             }
+            if self.view.is_unreadable() {
+                return;
+            }
+
             // The reader's thread then only has to check what it reads.
             if is_read_in_parts(&record, bytes_max.min(piece.bytes.into()) as usize) {
                 self.check_in_chunks(piece.record, &record, &bytes);

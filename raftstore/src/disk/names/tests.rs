@@ -219,3 +219,22 @@ fn a_file_that_was_cut_short_or_the_directory_of_another_store_is_fatal() {
     scene.disk.remove("file").expect("ours is beside it");
     assert_eq!(scene.content("file"), b"theirs");
 }
+
+#[test]
+fn a_file_stays_removed_although_another_thread_opens_it() {
+    let scene = Scene::new(WriteRoute::Written);
+    std::thread::scope(|scope| {
+        let remover = scope.spawn(|| {
+            for _ in 0..300 {
+                drop(scene.disk.create("file").expect("creates"));
+                // A long wait makes the lock fair, so that the other thread gets in between.
+                std::thread::sleep(std::time::Duration::from_millis(1));
+                scene.disk.remove("file").expect("removes");
+                assert!(scene.disk.open("file").is_err());
+            }
+        });
+        while !remover.is_finished() {
+            _ = scene.disk.open("file");
+        }
+    });
+}

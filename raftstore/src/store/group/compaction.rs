@@ -186,8 +186,7 @@ impl Compaction {
     }
 }
 
-/// Samples of the log size, for finding the start of the last `n` bytes. They only go back to
-/// the last restart.
+/// Samples of the log size, for finding the start of the last `n` bytes.
 #[derive(Debug, Default)]
 struct Sizes {
     /// The cumulative size at some of the entries.

@@ -195,6 +195,14 @@ impl<M: Machine> Group<M> {
         self.applied == self.raw.commit() && !self.checks.is_hashing()
     }
 
+    /// Counts the entries that are still in the log, but won't be applied again. Otherwise, each
+    /// restart would grant an absent member the whole limit once more.
+    pub(crate) fn note_applied_before(&mut self, sizes: Vec<(Index, u64)>) {
+        for (last, bytes) in sizes {
+            self.compaction.grew(last, bytes, self.limits());
+        }
+    }
+
     /// Sets the hard state that the log contains.
     pub(crate) fn note_written(&mut self, hard_state: HardState) {
         self.written = hard_state;

@@ -127,3 +127,28 @@ fn a_store_misses_an_idle_group_that_was_deleted_with_the_oldest_segment() {
     let started = start(config, toy, region, &log.groups, &wal.reader());
     assert!(matches!(started, Err(StartError::LogBehindState { .. })));
 }
+
+/// To a mapping, the lost end of a file is like a bad sector.
+#[test]
+#[cfg(target_os = "linux")]
+fn reading_ahead_reports_a_bad_sector_as_damage() {
+    use crate::disk::{DirDisk, WriteRoute};
+
+    for bytes in [10, 9000] {
+        let dir = tempfile::tempdir().expect("a directory");
+        let disk = DirDisk::open_with(dir.path(), WriteRoute::Mapped).expect("opens");
+        let mut wal = open(Arc::new(disk)).expect("opens").0;
+        put(&mut wal, one(1, 1, 1, 1, bytes));
+        wal.sync().expect("syncs");
+        let last = dir.path().join(segment_name(wal.stats().segments));
+        std::fs::write(last, b"").expect("is cut");
+
+        let (reader, region) = (wal.reader(), RegionId(1));
+        reader.read_ahead(&LogRead { region, range: 1..2, bytes_max: u64::MAX });
+        assert!(reader.entries(region, 1..2, u64::MAX).is_err());
+        assert!(matches!(
+            reader.damage(),
+            Some(WalError::Corrupt { reason: Damage::Unreadable, .. })
+        ));
+    }
+}

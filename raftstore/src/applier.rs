@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use raft::{Applied, Apply, Entries, EntryRef, Index, LogId};
+use raft::{Applied, Apply, Entries, Index, LogId};
 
 use crate::command::{StateCheck, is_housekeeping};
 use crate::machine::{Callback, Effects, Machine, Refusal, ReplicaChange, SPLIT_START};
@@ -170,6 +170,8 @@ struct Applying<Q> {
     applied: Index,
     /// The last one that was reported.
     durable: Index,
+    /// The entries up to here were committed before the store started.
+    replays_to: Index,
     /// By the index that they are waiting for.
     held: BTreeMap<Index, Vec<HeldReads<Q>>>,
 }
@@ -213,7 +215,14 @@ impl<M: Machine> Applier<M> {
 
     pub(crate) fn open(&mut self, region: RegionId, applied: Index) {
         let durable = self.machine.durable(region);
-        self.regions.insert(region, Applying { applied, durable, held: BTreeMap::new() });
+        self.regions
+            .insert(region, Applying { applied, durable, replays_to: 0, held: BTreeMap::new() });
+    }
+
+    /// Like [`Applier::open`], for a region whose log is already committed up to `commit`.
+    pub(crate) fn reopen(&mut self, region: RegionId, applied: Index, commit: Index) {
+        self.open(region, applied);
+        self.regions.entry(region).and_modify(|state| state.replays_to = commit);
     }
 
     pub(crate) fn save_request(&self) -> SaveRequest {
@@ -330,14 +339,25 @@ impl<M: Machine> Applier<M> {
         }
         let applied = entries.last().map_or(state.applied, |last| last.index);
         let mut next = state.applied + 1;
-        for EntryRef { id, entry } in entries.iter().filter(|_| M::IS_COMPARABLE) {
-            let Some(step) = StateCheck::find(&entry.data) else { continue };
+
+        // A captured state can cost a whole copy, and each check replaces the one before. So only
+        // the latest gets one, and none that is merely replayed.
+        let steps = entries.iter().filter(|_| M::IS_COMPARABLE);
+        let steps: Vec<_> =
+            steps.filter_map(|it| Some((it.id, StateCheck::find(&it.entry.data)?))).collect();
+        let latest = steps.iter().rfind(|(_, step)| matches!(step, StateCheck::Begin { .. }));
+        let latest = latest.map(|(id, _)| *id).filter(|id| id.index > state.replays_to);
+        if latest.is_some() {
+            let earlier = reports.iter_mut().filter(|report| report.region == region);
+            earlier.filter_map(|report| report.check.as_mut()).for_each(|check| check.state = None);
+        }
+
+        for (id, step) in steps {
             // The snapshot must contain exactly the state as of this entry, so capture it before
             // applying any more.
             let mut report = self.apply_part(region, &entries.slice(next..id.index + 1), durable);
             if !self.is_halted {
-                let begins = matches!(step, StateCheck::Begin { .. });
-                let state = if begins { self.machine.snapshot(region) } else { None };
+                let state = if latest == Some(id) { self.machine.snapshot(region) } else { None };
                 report.check = Some(CheckReport { index: id.index, step, state });
             }
             reports.push(report);
@@ -479,10 +499,14 @@ pub(crate) fn refuse_all<C: Callback>(callbacks: Vec<C>, why: &Refusal) {
 
 #[cfg(test)]
 mod tests {
+    use std::io;
+
     use bytes::Bytes;
 
     use super::*;
+    use crate::disk::SimDisk;
     use crate::region::StoreId;
+    use crate::state::{State, StateMachine};
     use crate::testing::{Answers, Outcome, Toy, ToyCheckpoint};
 
     const R1: RegionId = RegionId::FIRST;
@@ -506,6 +530,11 @@ mod tests {
 
     /// Commits `count` entries in a group of one.
     fn applies(count: usize) -> Vec<Apply> {
+        applies_of(count, &Bytes::new())
+    }
+
+    /// The same, where all entries but the first have this data.
+    fn applies_of(count: usize, data: &Bytes) -> Vec<Apply> {
         let id = raft::NodeId::new(1).expect("not zero");
         let storage = raft::MemStorage::with_conf_state(raft::ConfState::of_voters([id]));
         let mut raw = raft::RawNode::new(raft::Config::new(id), Box::new(storage.clone()))
@@ -520,7 +549,7 @@ mod tests {
             }
             if let Some(apply) = ready.apply {
                 applies.push(apply);
-                raw.propose(Bytes::new()).expect("it leads");
+                raw.propose(data.clone()).expect("it leads");
             }
         }
         applies
@@ -567,6 +596,53 @@ mod tests {
         let ends = reports.iter().map(|it| Some(it.applied.as_ref()?.last()?.index));
         assert_eq!(Vec::from_iter(ends), [Some(3), None, Some(5)]);
         assert_eq!(answers.of(0), Some(Outcome::Read(0)));
+    }
+
+    #[derive(Clone, Default)]
+    struct Compared;
+
+    impl State for Compared {
+        const IS_COMPARABLE: bool = true;
+        type Answer = ();
+
+        fn apply(&mut self, _: &[u8]) {}
+
+        fn save(&self, _: &mut dyn io::Write) -> io::Result<()> {
+            Ok(())
+        }
+
+        fn load(_: &mut dyn io::Read) -> io::Result<Compared> {
+            Ok(Compared)
+        }
+    }
+
+    #[test]
+    fn only_the_latest_check_captures_the_state_and_none_from_before_a_restart() {
+        let check = StateCheck::Begin { version: 1 }.encode(R1, <_>::default());
+        for (commit, is_joined, captured) in
+            [(0, true, &[5][..]), (4, false, &[5]), (0, false, &[5]), (5, false, &[])]
+        {
+            let machine =
+                StateMachine::<Compared>::open(SimDisk::new(1).mount(), None, <_>::default());
+            let mut applier = Applier::new(machine.expect("it is empty"), StoreId(1), 3);
+            applier.reopen(R1, 0, commit);
+
+            let tasks =
+                applies_of(5, &check).into_iter().map(|apply| Task::Apply { region: R1, apply });
+            let tasks = if is_joined {
+                crate::node::control::join_batches(tasks.collect())
+            } else {
+                tasks.collect()
+            };
+            let mut reports = Vec::new();
+            tasks.into_iter().for_each(|task| applier.run(task, &mut reports));
+
+            let checks = reports.into_iter().filter_map(|report| report.check);
+            assert_eq!(
+                Vec::from_iter(checks.filter_map(|it| it.state.map(|_| it.index))),
+                captured
+            );
+        }
     }
 
     #[test]

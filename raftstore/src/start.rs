@@ -183,9 +183,9 @@ impl<M: Machine> Starting<'_, M> {
 
     fn open(&mut self, state: RecoveredRegion, peer: NodeId) -> Result<(), StartError> {
         let (id, applied) = (state.region.id, state.applied.index);
-        self.applier.open(id, applied);
-
         let log = self.log(id);
+        self.applier.reopen(id, applied, log.hard_state.commit);
+
         let durable = self.applier.durable(id).max(log.compacted.index);
         // We may have made promises to a leader before the restart, and they aren't saved.
         let opening =

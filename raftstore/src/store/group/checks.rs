@@ -16,9 +16,9 @@
 //! **Stores only judge themselves**, using the hash in their own memory, so a forged hash can't
 //! stop a healthy store.
 //!
-//! **Nothing is persisted** until a store has diverged ([`Forgotten::Diverged`]). After a restart,
-//! the steps since the last checkpoint are repeated, and if one gets lost, the next check will find
-//! the same problem. A snapshot replaces the state, so earlier steps no longer matter.
+//! **Nothing is persisted** until a store has diverged ([`Forgotten::Diverged`]). A restarted store
+//! sits out the checks that it replays, and if a step gets lost, the next check will find the same
+//! problem. A snapshot replaces the state, so earlier steps no longer matter.
 //!
 //! **Cost.** We spend at most 1% of the time on hashing, and don't perform any checks on
 //! an idle region.

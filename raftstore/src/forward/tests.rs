@@ -1,6 +1,7 @@
 //! Tests the forwarder through the service of a [`State`], on a host that only records.
 
 mod futures;
+mod overload;
 
 use std::io::{self, Read, Write};
 use std::time::Duration;
@@ -32,6 +33,7 @@ impl State for Lengths {
     type Answer = usize;
 
     fn apply(&mut self, command: &[u8]) -> usize {
+        overload::take_time();
         command.len()
     }
 
@@ -51,6 +53,8 @@ type Sent = (StoreId, u64, Bytes);
 struct Seen {
     now: Duration,
     leader: Option<StoreId>,
+    commit: u64,
+    applied: u64,
     next_version: Option<u32>,
     send_error: Option<Refusal>,
     why_stopped: Option<String>,
@@ -78,15 +82,16 @@ impl Host<StateMachine<Lengths>> for Mutex<Seen> {
     }
 
     fn status(&self, _: RegionId) -> Option<RegionStatus> {
+        let Seen { leader, commit, applied, .. } = *self.lock();
         Some(RegionStatus {
             region: Arc::new(Region::first(&[ME, TWO, THREE])),
             peer: NodeId::new(ME.0)?,
             term: 1,
             role: RoleKind::Follower,
-            leader: self.lock().leader,
-            last: 0,
-            commit: 0,
-            applied: 0,
+            leader,
+            last: commit,
+            commit,
+            applied,
             compacted: 0,
             pending_proposals: 0,
             pending_reads: 0,

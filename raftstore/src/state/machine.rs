@@ -8,6 +8,7 @@ use std::{fmt, io};
 use raft::{Entries, Entry, Index, LogId, SnapshotMeta};
 
 use super::file::{Head, Image, STATE_FILE, SaveError, UNFINISHED, check};
+use super::overload::Overload;
 use super::proposal::{Envelope, Kind, ProposalOutcome, read_version};
 use super::service::Origin;
 use super::{Given, Look, Proposer, ReplicaError, State, StateView, versions};
@@ -200,6 +201,10 @@ impl<S: State> StateMachine<S> {
                 self.schedule.failed(None);
             }
         }
+    }
+
+    fn free_unused_images(&mut self) {
+        self.lent.retain(|image| Arc::strong_count(image) > 1);
     }
 
     fn sizes(&self) -> FileSizes {
@@ -427,6 +432,7 @@ impl<S: State> Machine for StateMachine<S> {
         }
         self.schedule.grew(entries.size());
 
+        self.origin.time_batch(Overload::begin_batch);
         let mut replies = Vec::with_capacity(entries.len());
         for entry in entries.iter() {
             let at = entry.id;
@@ -440,6 +446,8 @@ impl<S: State> Machine for StateMachine<S> {
         if let Err(why) = self.end_batch() {
             return self.halt(self.now.last, why);
         }
+        let commands = replies.iter().filter(|(_, it)| !matches!(it, Reply::Nothing)).count();
+        self.origin.time_batch(|overload, now| overload.end_batch(now, commands as u32));
 
         replies.into_iter().for_each(|(at, reply)| self.answer(at, reply));
         effects
@@ -449,6 +457,7 @@ impl<S: State> Machine for StateMachine<S> {
         if self.halted.is_some() {
             return None;
         }
+        self.free_unused_images();
         let image = Image::capture(&self.now, self.origin.version());
         let image = image.inspect_err(|why| log::error!("could not take a snapshot: {why}"));
         let image = Arc::new(image.ok()?);
@@ -501,7 +510,7 @@ impl<S: State> Machine for StateMachine<S> {
     }
 
     fn maintain(&mut self, log_bytes: u64) {
-        self.lent.retain(|image| Arc::strong_count(image) > 1);
+        self.free_unused_images();
 
         // If a save completes now, `log_bytes` still includes the entries that it covers.
         let was_saving = self.saving.is_some();

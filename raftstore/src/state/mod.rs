@@ -30,6 +30,7 @@
 mod file;
 mod future;
 mod machine;
+mod overload;
 mod proposal;
 mod requests;
 mod service;

@@ -3,9 +3,13 @@
 //! A store learns the result of a forwarded command when it applies the command itself, so only
 //! failures need a reply. That consists of [`Origin::number`] and an optional [`Refusal`]. Stores of
 //! version 0.1.0 ignore replies with a refusal, so one without it always follows.
+//!
+//! A refusal is normally retried. That of an [overloaded](super::overload) leader is not, or each
+//! free place would go to the oldest command, which then times out in the log. Its reply ends with
+//! the byte [`NO_RETRY`], which stores up to 0.7.0 don't read.
 
 use std::fmt;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -13,6 +17,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::machine::StateMachine;
+use super::overload::Overload;
 use super::proposal::{
     Envelope, Given, Kind, ProposalOutcome, Proposer, ReplicaError, read_version,
 };
@@ -26,11 +31,13 @@ use crate::forward::{
 };
 use crate::ids::{RegionId, StoreId};
 use crate::internal::versions::STATE_VERSION;
-use crate::machine::{Refusal, Unknown, put_refusal};
+use crate::machine::{Callback, Refusal, Unknown, put_refusal};
 use crate::task::StoreThread;
 
 /// The time between two attempts to raise the version.
 const UPGRADE_PERIOD: Duration = Duration::from_secs(1);
+
+const NO_RETRY: u8 = 1;
 
 /// Connects a [`StateMachine`] to the [`StateService`] of its store.
 pub struct Origin<S: State> {
@@ -63,7 +70,15 @@ impl<S: State> Origin<S> {
     /// Passes on the result of a command that this store has forwarded.
     pub(super) fn applied(&self, id: u64, outcome: ProposalOutcome<S::Answer>) {
         if let Some(forwarder) = self.forwarder.get().and_then(Weak::upgrade) {
-            forwarder.on_outcome(None, id, outcome);
+            forwarder.on_outcome(None, id, Ok(outcome));
+        }
+    }
+
+    /// Notes the beginning or the end of a batch, by the clock of the service.
+    pub(super) fn time_batch(&self, note: impl FnOnce(&mut Overload, Duration)) {
+        if let Some(forwarder) = self.forwarder.get().and_then(Weak::upgrade) {
+            let Commands { host, overload, .. } = forwarder.protocol();
+            note(&mut overload.lock(), host.now());
         }
     }
 
@@ -101,7 +116,14 @@ impl<S: State> StateService<S> {
         timeout: Duration,
     ) -> Arc<StateService<S>> {
         let requests = Requests::new(Arc::clone(&host), timeout);
-        let forwarder = Forwarder::new(Commands { host, number: origin.number }, 0);
+        let commands = Commands {
+            host,
+            number: origin.number,
+            overload: Mutex::new(Overload::new(timeout)),
+            is_overloaded: AtomicBool::new(false),
+            admitted: Arc::default(),
+        };
+        let forwarder = Forwarder::new(commands, 0);
         origin.forwarder.get_or_init(|| Arc::downgrade(&forwarder));
         Arc::new(StateService {
             forwarder,
@@ -197,8 +219,13 @@ impl<S: State> StateService<S> {
     fn submit(&self, envelope: Envelope<'_>, waiter: Proposer<S::Answer>) {
         let host = &self.commands().host;
         let deadline = host.now() + self.timeout;
-        let call = Call::new(RegionId::FIRST, envelope.encode().into(), waiter, deadline);
-        self.forwarder.route(call, self.leader());
+        let (body, leader) = (envelope.encode(), self.leader());
+
+        // The answer comes from this store's own state, which may be slower than the leader's.
+        if leader != Some(host.store()) && self.commands().admit(&body).is_err() {
+            return waiter.refuse(Refusal::Busy);
+        }
+        self.forwarder.route(Call::new(RegionId::FIRST, body.into(), waiter, deadline), leader);
     }
 
     pub(crate) fn host(&self) -> &dyn Host<StateMachine<S>> {
@@ -262,9 +289,12 @@ impl<S: State> Service for StateService<S> {
 
         let host = Arc::clone(&self.commands().host);
         self.commands().propose(RegionId::FIRST, body, move |outcome| {
+            let mark = outcome.is_err().then_some(NO_RETRY);
+            let outcome = outcome.unwrap_or(Err(BUSY));
             if let Err(ReplicaError::Refused(why)) = &outcome {
                 let mut reply = number.to_vec();
                 put_refusal(&mut reply, why);
+                reply.extend(mark);
                 host.reply(from, id, reply.into());
             }
             if let Err(ReplicaError::Refused(_) | ReplicaError::Lost) = outcome {
@@ -289,7 +319,8 @@ impl<S: State> Service for StateService<S> {
         let mut reason = Reader::new(reason);
         let why = reason.u8("refusal").and_then(|tag| reason.refusal(tag));
         let why = ReplicaError::Refused(why.unwrap_or(Commands::<S>::NO_LEADER));
-        self.forwarder.on_outcome(Some(from), id, Err(why));
+        let outcome = if reason.rest() == [NO_RETRY] { Err(Overloaded) } else { Ok(Err(why)) };
+        self.forwarder.on_outcome(Some(from), id, outcome);
     }
 
     fn on_lost(&self, store: StoreId) {
@@ -302,7 +333,8 @@ impl<S: State> TickedService for StateService<S> {
     fn tick(&self) -> bool {
         self.upgrade();
         let has_calls = self.forwarder.tick();
-        self.requests.tick() || has_calls
+        let has_backlog = self.commands().watch_backlog();
+        self.requests.tick() || has_calls || has_backlog
     }
 
     fn stop(&self) {
@@ -315,11 +347,49 @@ impl<S: State> TickedService for StateService<S> {
 struct Commands<S: State> {
     host: Arc<dyn Host<StateMachine<S>>>,
     number: u64,
+    overload: Mutex<Overload>,
+    /// As of the last tick. It saves all other commands the lock.
+    is_overloaded: AtomicBool,
+    /// During an overload, each command that this store has proposed holds a clone until it ends.
+    admitted: Arc<()>,
+}
+
+/// A refusal that isn't retried. The caller gets [`BUSY`].
+struct Overloaded;
+
+const BUSY: ReplicaError = ReplicaError::Refused(Refusal::Busy);
+
+impl<S: State> Commands<S> {
+    /// Refuses a command that this store can't apply in time. Changes of the cluster always pass.
+    fn admit(&self, body: &[u8]) -> Result<Option<Arc<()>>, Overloaded> {
+        let is_command = || Envelope::decode(body).is_ok_and(|it| matches!(it.kind, Kind::Command));
+        if !self.is_overloaded.load(Ordering::Relaxed) || !is_command() {
+            return Ok(None);
+        }
+
+        // The status is a tick old, so it would miss a burst.
+        let status = self.host.status(RegionId::FIRST);
+        let logged = status.map_or(0, |it| it.last.saturating_sub(it.applied));
+        let waiting = logged.max(Arc::strong_count(&self.admitted) as u64 - 1);
+        match self.overload.lock().admits(waiting) {
+            true => Ok(Some(Arc::clone(&self.admitted))),
+            false => Err(Overloaded),
+        }
+    }
+
+    /// Returns whether committed entries wait to be applied.
+    fn watch_backlog(&self) -> bool {
+        let Some(status) = self.host.status(RegionId::FIRST) else { return false };
+        let mut overload = self.overload.lock();
+        overload.tick(self.host.now(), status.commit, status.applied);
+        self.is_overloaded.store(overload.is_overloaded(), Ordering::Relaxed);
+        status.applied < status.commit
+    }
 }
 
 impl<S: State> Protocol for Commands<S> {
     type Machine = StateMachine<S>;
-    type Outcome = ProposalOutcome<S::Answer>;
+    type Outcome = Result<ProposalOutcome<S::Answer>, Overloaded>;
 
     const NO_LEADER: Refusal = Refusal::NotLeader { leader: None };
 
@@ -333,9 +403,15 @@ impl<S: State> Protocol for Commands<S> {
         body: Bytes,
         done: impl FnOnce(Self::Outcome) + Send + 'static,
     ) {
+        let Ok(place) = self.admit(&body) else { return done(Err(Overloaded)) };
+        let callback = Proposer::new(move |outcome| {
+            drop(place);
+            done(Ok(outcome));
+        });
+
         let epoch = self.host.status(region).map(|status| status.region.epoch).unwrap_or_default();
         // This store has either encoded the envelope, or decoded it in `on_request`.
-        self.host.propose_checked(Proposal { region, epoch, body, callback: Proposer::new(done) });
+        self.host.propose_checked(Proposal { region, epoch, body, callback });
     }
 
     fn request(&self, _: RegionId, id: u64, body: Bytes) -> Bytes {
@@ -343,9 +419,9 @@ impl<S: State> Protocol for Commands<S> {
         Envelope { origin: (self.number, id), ..envelope }.encode().into()
     }
 
-    /// The caller of a replica also waits while the leader is busy or its disk is full.
+    /// The caller of a replica also waits while the leader's queues or its disk are full.
     fn retry(outcome: &Self::Outcome) -> Option<Retry> {
-        match outcome.as_ref().err()? {
+        match outcome.as_ref().ok()?.as_ref().err()? {
             ReplicaError::Refused(Refusal::TooLarge { .. } | Refusal::Invalid(_)) => None,
             ReplicaError::Refused(Refusal::NotLeader { leader: Some(leader) }) => {
                 Some(Retry::At(*leader))
@@ -357,6 +433,6 @@ impl<S: State> Protocol for Commands<S> {
     }
 
     fn answer(waiter: Proposer<S::Answer>, outcome: Self::Outcome) {
-        waiter.0(outcome);
+        waiter.0(outcome.unwrap_or(Err(BUSY)));
     }
 }

@@ -166,6 +166,12 @@ pub trait SnapshotSource: Send + Sync + fmt::Debug {
     fn try_hash(&self) -> Option<u64> {
         Some(self.hash())
     }
+
+    /// Returns the same snapshot for a single write or hash, if that can release the data as it goes.
+    #[doc(hidden)]
+    fn for_single_use(&self) -> Option<Arc<dyn SnapshotSource>> {
+        None
+    }
 }
 
 /// Manages the data of all regions of a store.

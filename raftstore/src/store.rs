@@ -409,6 +409,22 @@ impl<M: Machine> Store<M> {
         }
     }
 
+    /// Lets the transfers and hashes of a `Ready` release their data as they go. The caller must
+    /// then read each of them only once.
+    #[doc(hidden)]
+    pub fn use_snapshots_once(&mut self, ready: &mut StoreReady<M>) {
+        for send in &mut ready.snapshots {
+            if let Some(group) = self.groups.get_mut(&send.message.region) {
+                group.snapshots.hand_over(send);
+            }
+        }
+        for hash in &mut ready.hashes {
+            if let Some(state) = hash.state.for_single_use() {
+                hash.state = state;
+            }
+        }
+    }
+
     /// Reports the outcome of a snapshot transfer. This must be called exactly once for each.
     pub fn snapshot_sent(&mut self, id: SnapshotId, arrived: bool) {
         self.sending = self.sending.saturating_sub(1);

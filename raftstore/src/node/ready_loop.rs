@@ -265,6 +265,7 @@ impl<M: Machine> ReadyLoop<M> {
             }
 
             // Snapshots, hashes and reads of old entries take long, so other threads do them.
+            store.use_snapshots_once(ready);
             for snapshot in ready.snapshots.drain(..) {
                 snapshots::send(node, snapshot);
             }

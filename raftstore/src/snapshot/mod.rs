@@ -15,11 +15,11 @@
 //!
 //! **The leader writes no file.** Snapshots are cheap copy-on-write views, which are encoded while
 //! they are being sent. They cost memory, as data that is overwritten in the meantime must be kept
-//! until the transfer is complete.
+//! until it has been sent.
 //!
-//! **Snapshots are reused** (`outgoing`). Retries and other followers use the same snapshot for as
-//! long as possible, and the log entries that follow it are retained. After a failure, the transfer
-//! is retried with exponential backoff.
+//! **Snapshots are reused** (`outgoing`). Other followers use the same snapshot for as long as
+//! possible, unless a transfer releases it while sending. The log entries that follow it are
+//! retained. After a failure, the transfer is retried with exponential backoff.
 //!
 //! # What happens on the follower
 //!

@@ -149,6 +149,18 @@ impl SnapshotSender {
         Some(Ok(stream.send.clone()))
     }
 
+    /// Gives a transfer that has begun the only reference to its data, if it can release that as it goes.
+    pub(crate) fn hand_over(&mut self, send: &mut SendSnapshot) {
+        let Some(source) = send.source.for_single_use() else { return };
+        send.source = source;
+
+        let is_it = |s: &&mut Stream| s.state == StreamState::Running && s.send.id() == send.id();
+        if let Some(stream) = self.streams.iter_mut().find(is_it) {
+            stream.send = send.clone();
+        }
+        self.drop_view();
+    }
+
     /// Completes a transfer. Returns false if there's a newer one, in which case Raft must
     /// not be told.
     pub(crate) fn sent(&mut self, now: u64, id: SnapshotId, arrived: bool) -> bool {

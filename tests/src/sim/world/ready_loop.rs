@@ -148,6 +148,7 @@ impl<S: Subject> SimWorld<S> {
             checked.and(ready.tasks.iter().try_for_each(|task| self.oracles.on_task(id, task)));
         process.state.queue(&mut process.store, ready, self.now);
 
+        process.store.use_snapshots_once(ready);
         let snapshots = mem::take(&mut ready.snapshots);
         let hashes = mem::take(&mut ready.hashes);
         let reads = mem::take(&mut ready.reads);

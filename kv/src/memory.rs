@@ -9,11 +9,11 @@
 
 use std::fs;
 use std::path::Path;
-use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::time::Instant;
 
-use kv_db::internal::script_stacks_bytes;
+use kv_db::internal::{Heap, script_stacks_bytes};
 use raftstore::platform::machine_memory;
 use rustix::process::{Resource, getrlimit};
 use tikv_jemalloc_ctl::{epoch, stats};
@@ -36,6 +36,7 @@ const FILES_BYTES: u64 = 160 << 20;
 
 static READ_AT: AtomicU64 = AtomicU64::new(u64::MAX);
 static USED: AtomicU64 = AtomicU64::new(0);
+static GAPS: AtomicU64 = AtomicU64::new(0);
 static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 /// Returns the number of allocated bytes, which may be up to 10 ms old. We need jemalloc for this;
@@ -52,10 +53,24 @@ pub fn used() -> u64 {
     USED.load(Ordering::Relaxed)
 }
 
-/// Takes a new reading for [`used`].
+/// Returns the free bytes in the allocator's partly used pages, as of the last reading.
+pub(crate) fn gaps() -> u64 {
+    GAPS.load(Ordering::Relaxed)
+}
+
+/// Takes a new reading for [`used`] and [`gaps`].
 pub(crate) fn refresh() {
-    let read = epoch::advance().and_then(|_| stats::allocated::read());
-    USED.store(read.map_or(0, |bytes| bytes as u64), Ordering::Relaxed);
+    let read =
+        epoch::advance().and_then(|_| Ok((stats::allocated::read()?, stats::active::read()?)));
+    let (used, active) = read.unwrap_or_default();
+    USED.store(used as u64, Ordering::Relaxed);
+    GAPS.store(active.saturating_sub(used) as u64, Ordering::Relaxed);
+}
+
+/// Returns the heap that all stores of this process share.
+pub(crate) fn heap() -> Arc<Heap> {
+    static HEAP: LazyLock<Arc<Heap>> = LazyLock::new(|| Arc::new(Heap::new(gaps)));
+    Arc::clone(&HEAP)
 }
 
 /// Returns three quarters of the available memory, or `u64::MAX` if that's unknown. Under

@@ -21,6 +21,8 @@ use crate::command::step::{Home, Lock, Scope, Step};
 use crate::command::{Op, OpError, OpResult, Response};
 use crate::engine::rows::ledger::{self, SavedLock};
 use crate::engine::{MemReader, Read};
+pub use crate::heap::Heap;
+use crate::machine::admission;
 use crate::machine::callback::KvCallback;
 pub use crate::machine::execute::returns_old;
 pub use crate::machine::query::{Again, LazyAnswer, LazyRead};
@@ -65,6 +67,27 @@ pub fn op_bytes(op: &Op) -> usize {
 #[must_use]
 pub fn exceeded(result: &OpResult) -> Option<OpError> {
     result.exceeded()
+}
+
+/// Returns whether a leader with a full disk accepts an operation.
+#[must_use]
+pub fn never_adds(op: &Op) -> bool {
+    admission::never_adds(&op.borrowed())
+}
+
+/// The same at the memory limit, if its key has the value `old`.
+#[must_use]
+pub fn needs_no_memory(op: &Op, old: Option<&[u8]>) -> bool {
+    admission::needs_no_memory(&op.borrowed(), old)
+}
+
+pub fn share_heap(options: &mut NodeOptions, heap: Arc<Heap>) {
+    options.heap = Some(heap);
+}
+
+#[must_use]
+pub fn is_replaying(node: &KvNode) -> bool {
+    node.is_replaying()
 }
 
 /// Creates a callback whose owner executes reads, and keeps a deadline of its own.

@@ -36,6 +36,7 @@
 //! | `directory` | which regions exist, and which stores have them |
 //! | [`command`] | requests, answers, limits, and their encodings |
 //! | [`engine`] | the data in memory |
+//! | `heap` | the limit on memory, and what counts towards it |
 //! | `persist` | checkpoints, snapshots and recovery |
 //! | [`machine`] | applies entries, answers proposals, and executes reads |
 //! | `redis` | Redis's commands and scripts, without a connection |
@@ -60,6 +61,7 @@ pub mod node;
 pub mod service;
 
 mod directory;
+mod heap;
 mod persist;
 mod redis;
 

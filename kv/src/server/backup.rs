@@ -2,8 +2,8 @@
 //!
 //! This takes a while, so the connection moves from the event loop to a separate thread. The
 //! reply consists of several strings with the contents of the backup file, and an empty one at
-//! the end. The snapshot itself is cheap, but it holds on to all data that is overwritten
-//! during the transfer. For this reason, there can only be a few backups at a time, and slow
+//! the end. The snapshot itself is cheap, but it holds on to the data that is overwritten
+//! before it is sent. For this reason, there can only be a few backups at a time, and slow
 //! clients are disconnected.
 //!
 //! With several regions, the data comes from other stores, one page at a time. If one of them

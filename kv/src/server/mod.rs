@@ -389,6 +389,7 @@ pub struct StoreInfo {
     pub counters: Vec<(&'static str, u64)>,
     /// `None` for a backend that only reports its `leader`.
     pub(crate) is_in_touch: Option<bool>,
+    pub(crate) is_replaying: bool,
 }
 
 impl StoreInfo {
@@ -416,6 +417,7 @@ impl StoreInfo {
             advertised: None,
             counters: Vec::new(),
             is_in_touch: None,
+            is_replaying: false,
         }
     }
 

@@ -13,7 +13,7 @@
 //! ```
 //!
 //! If a response reaches the size limit, the remaining commands move to the next request. If a
-//! request is rejected for lack of space, its writes are sent separately, so that reads and deletes
+//! request is rejected for lack of space, it is sent again in [`parts`], so that reads and deletes
 //! can still succeed.
 //!
 //! Some commands can't be combined. For instance, a range is never sent along with a write, or all
@@ -22,14 +22,15 @@
 //! A request with a write is a transaction if its keys are in several regions. So `DBSIZE`, `KEYS`
 //! and `SCAN` never share one with a write, and `FLUSHALL` has its own.
 
+mod parts;
+
 use bytes::Bytes;
 use kv_db::internal::arguments::Failure;
 use kv_db::internal::reply::Shape;
 use kv_db::internal::table::{Effect, Translate};
-use kv_db::internal::{
-    self, Meaning, Mode, Remedy, Script, exceeded, is_range, op_bytes, returns_old,
-};
+use kv_db::internal::{self, Meaning, Mode, Script, exceeded, is_range, op_bytes, returns_old};
 
+use self::parts::Parts;
 use crate::Program;
 use crate::answer::{Answer, Error};
 use crate::command::{OPS_MAX, Op, OpError, OpResult, Request, Response, Session};
@@ -85,8 +86,8 @@ pub(crate) struct Pipeline {
     values: usize,
     checks: usize,
     ready_bytes: usize,
-    /// The rest of a request that had to be split for lack of space.
-    later: (Vec<ReplyStep>, Vec<Op>),
+    /// Set once a request has had to be split for lack of space.
+    parts: Option<Box<Parts>>,
 }
 
 /// Where to go back to after an invalid command.
@@ -311,6 +312,10 @@ impl Pipeline {
 
     /// Returns the request for the store, but keeps what we need for the reply.
     pub(crate) fn request(&mut self) -> Request {
+        if let Some(probe) = self.probe() {
+            return probe;
+        }
+
         let session = self.session.take();
         let is_whole = session.is_some()
             || matches!(
@@ -335,12 +340,13 @@ impl Pipeline {
     /// Writes the replies. Returns true if the results were incomplete, and we need to send another
     /// request for the rest.
     pub(crate) fn finish(&mut self, answer: Answer, to: &mut ReplyContext<'_>) -> bool {
+        if self.is_probing() {
+            return self.sift(answer, to);
+        }
+
         let left = match answer {
             Ok(response) => self.write(response, to),
-            Err(why) if self.may_succeed_in_parts(&why) => {
-                self.later = (std::mem::take(&mut self.steps), std::mem::take(&mut self.ops));
-                None
-            }
+            Err(why) if self.may_succeed_in_parts(&why) => return self.divide(why, to),
             Err(error) => {
                 self.write_error(&error, to);
                 None
@@ -352,48 +358,6 @@ impl Pipeline {
             return true;
         }
         self.next_part()
-    }
-
-    fn may_succeed_in_parts(&self, why: &Error) -> bool {
-        let is_limit = match Remedy::of(why) {
-            Remedy::Room => true,
-            // The size of a script's request isn't known in advance.
-            Remedy::Hopeless => self.has_scripts,
-            _ => false,
-        };
-        is_limit && self.has_parts()
-    }
-
-    /// Returns whether the batch can be split into smaller requests.
-    fn has_parts(&self) -> bool {
-        let commands = self.steps.iter().filter(|step| matches!(step, ReplyStep::Answer { .. }));
-        self.has_writes && !self.ops.is_empty() && commands.count() > 1
-    }
-
-    /// Prepares the next smaller request, with a single write or script, or several reads.
-    fn next_part(&mut self) -> bool {
-        let (mut steps, mut ops) = std::mem::take(&mut self.later);
-        let has_scripts = self.has_scripts;
-        let (mut has_writes, mut step_count, mut op_count) = (None, 0, 0);
-        for step in &steps {
-            if let ReplyStep::Answer { ops, is_write, .. } = step {
-                if has_writes.is_some_and(|has_writes| has_writes || *is_write || has_scripts) {
-                    break;
-                }
-                has_writes = Some(*is_write);
-                op_count += ops;
-            }
-            step_count += 1;
-        }
-        let values = self.values;
-        *self = Pipeline::default();
-        if let Some(has_writes) = has_writes {
-            self.steps = steps.drain(..step_count).collect();
-            self.ops = ops.drain(..op_count).collect();
-            (self.has_writes, self.values, self.later) = (has_writes, values, (steps, ops));
-            self.has_scripts = has_scripts;
-        }
-        has_writes.is_some()
     }
 
     /// Writes as many replies as it can. If the response was incomplete, returns the step and

@@ -73,6 +73,21 @@ fn reads_and_deletes_succeed_while_the_store_is_short_of_room() {
 }
 
 #[test]
+fn a_refused_pipeline_takes_a_few_requests_however_long_it_is() {
+    let server = Running::start();
+    let mut client = server.client();
+    client.ask("MSET long 12345 same 1", "+OK");
+    server.memory.fill();
+    let oom = format!("-{}\r\n", kv_db::internal::reply::error_text(&Error::OutOfMemory, true));
+
+    let commands =
+        "MSET new 1 long 1\r\nSET long 123\r\nSET same 2\r\nDEL gone\r\nINCR n\r\nGET long\r\n";
+    client.send(commands.repeat(10));
+    client.expect(format!("{oom}+OK\r\n{oom}:0\r\n{oom}$3\r\n123\r\n").repeat(10));
+    assert_eq!(server.memory.requests().len(), 1 + 2 * 3, "up to the first delete, and the rest");
+}
+
+#[test]
 fn large_answers_are_requested_in_parts() {
     let server = Running::start();
     let mut client = server.client();

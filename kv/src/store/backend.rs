@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kv_db::internal::{repair_step, transfer_and_confirm};
+use kv_db::internal::{is_replaying, repair_step, transfer_and_confirm};
 use kv_db::node::KvNode;
 use parking_lot::Mutex;
 use raftstore::node::Pass;
@@ -56,6 +56,7 @@ impl Backend for StoreBackend {
         status.zone = self.node.service().zone();
         status.leader_zone = self.node.service().leader_zone();
         status.is_in_touch = Some(self.node.service().is_in_touch());
+        status.is_replaying = is_replaying(&self.node);
         status.keys = Some(contents.keys);
         status.expiring = contents.expiring;
         status.counters.push(("local_regions", contents.replicas));

@@ -10,7 +10,7 @@ const RAFTSTORE: &str = "internal platform ids pass mailbox task codec disk regi
     replica testing";
 
 const DATABASE: &str =
-    "directory command engine persist machine redis service client node internal";
+    "directory command engine heap persist machine redis service client node internal";
 
 /// The files after `KvService` are parts of that type.
 const SERVICE: &str =

@@ -10,6 +10,7 @@
 //! | | [`Error::Locked`] | a transaction across regions has held one of the keys for too long | safe |
 //! | | [`Error::Contended`] | a script has waited too long for its keys to stop changing, or for other scripts | safe |
 //! | | [`Error::OutOfMemory`] | the leader is out of memory | safe, after deleting some keys |
+//! | | [`Error::MemoryHeld`] | the write has waited too long for memory that will be free again | safe |
 //! | | [`Error::NotReadOnly`] | only reads were allowed | does not help |
 //! | | [`Error::Denied`] | the password or the TLS settings are wrong | after correcting them |
 //! | | [`Error::Rejected`] | the request is invalid or impossible, as its text says | does not help |
@@ -96,6 +97,24 @@ pub enum Error {
     /// May or may not have been executed, and could still be.
     #[error("it is unknown whether the command took effect: {0}")]
     Unknown(#[from] Unknown),
+    /// The data is within the memory limit, but the store has no memory to spare at the moment.
+    /// Releases up to 0.7.0 receive this as [`Error::Rejected`], so the text is part of the format.
+    #[error("the store's spare memory is held by {0}, and the write can be retried")]
+    MemoryHeld(MemoryHolder),
+}
+
+/// What takes memory for a while, apart from the data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+#[non_exhaustive]
+pub enum MemoryHolder {
+    #[error("fragmentation")]
+    Fragmentation,
+    #[error("a checkpoint")]
+    Checkpoint,
+    #[error("a snapshot")]
+    Snapshot,
+    #[error("a backup")]
+    Backup,
 }
 
 impl Error {
@@ -192,6 +211,7 @@ fn put_error(out: &mut Vec<u8>, error: &Error) {
             out.push(if matches!(error, Error::Denied(_)) { tag::DENIED } else { tag::REJECTED });
             codec::put_string(out, text.as_bytes());
         }
+        Error::MemoryHeld(_) => put_error(out, &Error::Rejected(error.to_string())),
         Error::KeyNotInRegion { key, region } => {
             out.push(tag::KEY_NOT_IN_REGION);
             codec::put_string(out, key);
@@ -221,7 +241,7 @@ fn read_error(tag: u8, from: &mut Reader<'_>) -> Result<Error, CodecError> {
         tag::DENIED | tag::REJECTED => {
             let text = String::from_utf8(from.string(usize::MAX, WHAT)?.to_vec());
             let text = text.map_err(|_| CodecError::Malformed { what: WHAT })?;
-            if tag == tag::DENIED { Error::Denied(text) } else { Error::Rejected(text) }
+            if tag == tag::DENIED { Error::Denied(text) } else { of_text(text) }
         }
         tag::KEY_NOT_IN_REGION => {
             let key = from.string(usize::MAX, WHAT)?.to_vec();
@@ -233,6 +253,13 @@ fn read_error(tag: u8, from: &mut Reader<'_>) -> Result<Error, CodecError> {
         tag::LEADER_LOST => Unknown::LeaderLost.into(),
         _ => from.refusal(tag)?.into(),
     })
+}
+
+/// Returns the error that was sent as this text.
+fn of_text(text: String) -> Error {
+    use MemoryHolder::{Backup, Checkpoint, Fragmentation, Snapshot};
+    let held = [Fragmentation, Checkpoint, Snapshot, Backup].map(Error::MemoryHeld);
+    held.into_iter().find(|error| error.to_string() == text).unwrap_or(Error::Rejected(text))
 }
 
 #[cfg(test)]
@@ -260,6 +287,7 @@ mod tests {
             Error::Locked,
             Error::Contended,
             Error::OutOfMemory,
+            Error::MemoryHeld(MemoryHolder::Backup),
             Error::NotReadOnly,
             Error::Denied("NOAUTH".to_owned()),
             Error::Rejected("ERR".to_owned()),

@@ -42,7 +42,7 @@ impl Remedy {
             | Error::Denied(_)
             | Error::Rejected(_) => Remedy::Hopeless,
 
-            Error::Refused(_) => Remedy::Wait,
+            Error::Refused(_) | Error::MemoryHeld(_) => Remedy::Wait,
 
             Error::Unknown(_)
             | Error::SessionExpired

@@ -38,9 +38,9 @@ impl Content {
         self.find(id).map_or_else(|| &*EMPTY, |(_, data)| data)
     }
 
-    /// Returns the data of all regions in the order of their keys, or `None` unless every key can
+    /// Returns all regions in the order of their keys, or `None` unless every key can
     /// be assigned to its region by the ranges alone.
-    pub(crate) fn in_key_order(&self) -> Option<Vec<&RegionData>> {
+    pub(crate) fn in_key_order(&self) -> Option<Vec<RegionId>> {
         let mut all: Vec<_> = self.all().collect();
         all.sort_by_key(|&(state, _)| &state.region.start_key);
 
@@ -51,7 +51,7 @@ impl Content {
         };
         let is_assignable = all.len() == 1
             || (all.is_sorted_by(|(a, _), (b, _)| is_before(a, b)) && all.iter().all(is_within));
-        is_assignable.then(|| all.into_iter().map(|(_, data)| data).collect())
+        is_assignable.then(|| all.into_iter().map(|(state, _)| state.region.id).collect())
     }
 
     pub(crate) fn find(&self, id: RegionId) -> Option<(&RegionState, &RegionData)> {
@@ -183,7 +183,7 @@ impl Content {
     /// Counts the keys that [`Content::scan_all`] visits.
     pub(super) fn count_all(&self, cf: Cf, start: &[u8], end: &[u8]) -> u64 {
         if let Some(all) = self.in_key_order() {
-            return all.iter().map(|data| data.count(cf, start, end)).sum();
+            return all.iter().map(|id| self.data(*id).count(cf, start, end)).sum();
         }
 
         let mut count = 0;

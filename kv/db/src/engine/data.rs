@@ -137,6 +137,27 @@ impl RegionData {
         right
     }
 
+    /// Returns the pairs alone, for a reader that doesn't ask when they expire.
+    pub(super) fn without_index(&self) -> RegionData {
+        RegionData { trees: self.trees.clone(), by_expiry: Tree::default() }
+    }
+
+    /// Removes the pairs of a column family before `end`, or else all of them, and returns them.
+    /// This doesn't update the index.
+    pub(super) fn take_before(&mut self, cf: Cf, end: Option<&[u8]>) -> RegionData {
+        let tree = &mut self.trees[cf as usize];
+        let rest = end.map(|end| tree.split_off(end)).unwrap_or_default();
+
+        let mut taken = RegionData::default();
+        taken.trees[cf as usize] = std::mem::replace(tree, rest);
+        taken
+    }
+
+    /// Returns all trees, including the index.
+    pub(super) fn trees_mut(&mut self) -> impl Iterator<Item = &mut Tree> {
+        self.trees.iter_mut().chain([&mut self.by_expiry])
+    }
+
     pub(super) fn tree(&self, cf: Cf) -> &Tree {
         &self.trees[cf as usize]
     }

@@ -58,6 +58,7 @@
 
 mod content;
 mod data;
+mod draining;
 mod keys;
 pub(crate) mod rows;
 mod tree;
@@ -76,6 +77,8 @@ pub use crate::engine::content::Content;
 pub(crate) use crate::engine::content::ContentBuilder;
 use crate::engine::data::DataBuilder;
 pub(crate) use crate::engine::data::RegionData;
+use crate::engine::draining::Views;
+pub(crate) use crate::engine::draining::{DrainingView, Revoked};
 use crate::engine::tree::{Stats, stats_of};
 pub(crate) use crate::engine::value::Value;
 
@@ -151,8 +154,8 @@ pub struct MemReader {
 #[derive(Clone, Default)]
 pub struct MemSnapshot {
     content: Content,
-    /// Allows the engine to count the snapshots.
-    _live: Arc<()>,
+    /// Allows the engine to count the snapshots, and to find their views.
+    live: Arc<Views>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -166,10 +169,17 @@ pub struct Memory {
     pub snapshots: usize,
 }
 
+/// How far [`MemEngine::repack`] has come in a region.
+#[derive(Debug, Default)]
+pub(crate) struct RepackCursor {
+    tree: usize,
+    key: Vec<u8>,
+}
+
 #[derive(Default)]
 struct EngineState {
     content: Content,
-    live: Arc<()>,
+    live: Arc<Views>,
     superseded_bytes: u64,
     /// Set during modifications. If it can be seen at any other time, there was a panic in the
     /// middle of one.
@@ -275,6 +285,30 @@ impl MemEngine {
         self.shared.lock().memory()
     }
 
+    /// Copies about `bytes` of a region's data to new memory, without changing it. Returns how much
+    /// it has covered, which is less at the end of the region.
+    pub(crate) fn repack(&mut self, id: RegionId, at: &mut RepackCursor, bytes: u64) -> u64 {
+        // The old leaves stay until the end, so that no copy takes their place.
+        let (mut old, mut done) = (Vec::new(), 0);
+        let content = &mut self.shared.lock().content;
+        if content.select(id).is_none() {
+            return 0;
+        }
+
+        for tree in content.current_data.trees_mut().skip(at.tree) {
+            let before = tree.before(&at.key).bytes;
+            let last = tree.key_at(before + bytes - done).map(<[u8]>::to_vec);
+            tree.repack(&at.key, last.as_deref(), &mut old);
+            if let Some(last) = last {
+                at.key = [&last[..], &[0]].concat();
+                return bytes;
+            }
+            done += tree.stats().bytes - before;
+            *at = RepackCursor { tree: at.tree + 1, key: Vec::new() };
+        }
+        done
+    }
+
     /// Returns whether a region's data is too large for the processor's cache.
     pub(crate) fn needs_prefetch(&self, region: RegionId) -> bool {
         self.shared.lock().content.data(region).tree(Cf::Default).stats().len >= PREFETCH_KEYS_MIN
@@ -346,6 +380,22 @@ impl MemReader {
     pub fn memory(&self) -> Memory {
         self.shared.lock().memory()
     }
+
+    /// Returns the draining views that still hold data. They don't count as snapshots.
+    pub(crate) fn views(&self) -> Vec<Arc<DrainingView>> {
+        self.shared.lock().live.open()
+    }
+}
+
+impl MemSnapshot {
+    /// Returns a snapshot that keeps no data of other regions in memory.
+    pub(crate) fn only(self, id: RegionId) -> MemSnapshot {
+        let mut content = Content::default();
+        if let Some((state, data)) = self.content.find(id) {
+            content.insert(state.clone(), data.clone());
+        }
+        MemSnapshot { content, ..self }
+    }
 }
 
 impl EngineState {
@@ -359,7 +409,7 @@ impl EngineState {
 
     fn snapshot(&self) -> MemSnapshot {
         self.assert_whole();
-        MemSnapshot { content: self.content.clone(), _live: Arc::clone(&self.live) }
+        MemSnapshot { content: self.content.clone(), live: Arc::clone(&self.live) }
     }
 
     fn assert_whole(&self) {

@@ -29,6 +29,7 @@
 
 mod builder;
 mod prefetch;
+mod repack;
 mod split;
 
 use std::sync::Arc;

@@ -13,25 +13,24 @@ use crate::command::encoding::Ops;
 use crate::command::meaning::Meaning;
 use crate::command::{Condition, Op};
 use crate::engine::{MemReader, Read};
+use crate::heap::Gauge;
 
 pub(crate) struct Admission {
     pub(crate) reader: MemReader,
-    pub(crate) memory_max: u64,
-    pub(crate) memory_used: Box<dyn Fn() -> u64 + Send + Sync>,
+    pub(crate) memory: Gauge,
 }
 
 impl Admission {
     /// Checks a request before it is proposed. Fails if memory is short and the request might need
     /// more of it.
     pub(crate) fn check(&self, request: &[u8]) -> Result<(), Error> {
-        if self.is_full() { self.check_when_full(request) } else { Ok(()) }
+        if self.memory.footprint() <= self.memory.max {
+            return Ok(());
+        }
+        self.memory.usage().shortage().filter(|_| !self.makes_room(request)).map_or(Ok(()), Err)
     }
 
-    pub(crate) fn is_full(&self) -> bool {
-        (self.memory_used)() > self.memory_max
-    }
-
-    /// Like [`Admission::check`], if this store or another replica's is short of memory.
+    /// Like [`Admission::check`], if another replica's store is full.
     pub(crate) fn check_when_full(&self, request: &[u8]) -> Result<(), Error> {
         if self.makes_room(request) { Ok(()) } else { Err(Error::OutOfMemory) }
     }
@@ -40,24 +39,26 @@ impl Admission {
     fn makes_room(&self, request: &[u8]) -> bool {
         let Ok(ops) = Ops::read(request) else { return false };
         let state = self.reader.snapshot();
-        ops.flatten().all(|op| needs_no_memory(&op, &state))
+        ops.flatten().all(|op| {
+            let old = op.key().and_then(|key| state.get(op.cf(), key));
+            needs_no_memory(&op, old.as_deref())
+        })
     }
 }
 
-/// Returns true if the operation is accepted at the memory limit.
+/// Returns true if the operation is accepted at the memory limit, if its key has the value `old`.
 ///
 /// A deadline takes a little memory, but only once per key, and it's a way to free the key. Another
 /// value of the same size needs a condition, as locks have: during a checkpoint, the old value stays
 /// in memory, so a bulk of such writes has to wait.
-fn needs_no_memory(op: &Op<&[u8]>, state: &dyn Read) -> bool {
+pub(crate) fn needs_no_memory(op: &Op<&[u8]>, old: Option<&[u8]>) -> bool {
     match *op {
         Op::Expire { .. } => true,
         Op::PutExpiring { value, expected: Some(old), .. }
         | Op::CompareAndSet { new: Some(value), expected: Some(old), .. } => {
             value.len() <= old.len()
         }
-        Op::Put { key, value, condition, .. } | Op::PutExpiring { key, value, condition, .. } => {
-            let old = state.get(op.cf(), key);
+        Op::Put { value, condition, .. } | Op::PutExpiring { value, condition, .. } => {
             match condition {
                 Condition::IfPresent => old.is_none_or(|old| value.len() <= old.len()),
                 _ => old.is_some_and(|old| value.len() < old.len() || *value == *old),
@@ -96,8 +97,8 @@ mod tests {
         let region = Region::first(&[StoreId(1)]).into();
         engine.set_region(RegionState { region, applied: LogId::ZERO, time: 0 });
         engine.write(RegionId::FIRST, LogId::new(1, 1), |to| to.put(Cf::Default, b"lock", b"ann"));
-        let full =
-            Admission { reader: engine.reader(), memory_max: 1, memory_used: Box::new(|| 2) };
+        let memory = Gauge { max: 1, used: Box::new(|| 2), refresh: || {}, heap: <_>::default() };
+        let full = Admission { reader: engine.reader(), memory };
 
         let expiry = Expiry::After(1000);
         let expire =

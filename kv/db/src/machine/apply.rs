@@ -50,6 +50,10 @@ pub(super) struct KvRegion {
     pub(super) stamped_term: Term,
     /// Whether it has [`Facts`], and may thus have locks.
     pub(super) has_ledger: bool,
+    /// The last term in which this store has proposed an entry, as the leader.
+    pub(super) proposed_term: Term,
+    /// The size of the entries since the service last heard of writes.
+    pub(super) unswept_bytes: u64,
 }
 
 /// What an entry asks of its region.
@@ -92,7 +96,14 @@ impl KvRegion {
     pub(super) fn new(state: &RegionState) -> KvRegion {
         let region = Arc::clone(&state.region);
         let stamped_term = state.applied.term;
-        KvRegion { region, proposals: Proposals::default(), stamped_term, has_ledger: false }
+        KvRegion {
+            region,
+            proposals: Proposals::default(),
+            stamped_term,
+            has_ledger: false,
+            proposed_term: 0,
+            unswept_bytes: 0,
+        }
     }
 
     /// Applies a committed entry, and answers the client that waits for it. Fails without any effect

@@ -66,6 +66,8 @@ use crate::command::encoding::Ops;
 use crate::command::step::Step;
 use crate::engine::rows::ledger::{self, Facts};
 use crate::engine::{MemEngine, MemReader, PREFETCH_KEYS_MIN, RegionData, RegionState};
+use crate::heap::Gauge;
+use crate::heap::guard::Guard;
 use crate::persist::checkpoint::WriteError;
 use crate::persist::keeper::Keeper;
 pub use crate::persist::keeper::{Background, CheckpointOptions};
@@ -104,6 +106,8 @@ pub struct KvMachine {
     groups: BTreeMap<RegionId, KvRegion>,
     /// `None` without a disk.
     keeper: Option<Keeper>,
+    /// `None` without a limit on memory.
+    guard: Option<Guard>,
     /// If data can't be saved anymore, this is the reason. No further entry is applied, and
     /// [`Machine::failure`] stops the store.
     broken: Option<String>,
@@ -226,10 +230,23 @@ impl KvMachine {
         keeper.try_for_each(|keeper| keeper.change_founders(&mut self.engine, founders))
     }
 
-    /// Keeps checkpoints from holding so many old values that `used` goes far beyond `max`.
-    pub(crate) fn limit_memory(&mut self, max: u64, used: fn() -> u64) {
-        if let Some(keeper) = &mut self.keeper {
-            keeper.limit_memory(max, used);
+    /// Keeps views and gaps from taking the memory far beyond the limit.
+    pub(crate) fn limit_memory(&mut self, gauge: Gauge) {
+        self.guard = Some(Guard::new(gauge, &self.engine));
+    }
+
+    /// Tells the leader's service about a run of writes, since it only looks for expired keys once per second.
+    fn note_writes(&mut self, region: RegionId, entries: &Entries) {
+        let Some(group) = self.groups.get_mut(&region) else { return };
+        group.unswept_bytes += entries.size();
+        if group.unswept_bytes < SWEEP_BYTES {
+            return;
+        }
+
+        group.unswept_bytes = 0;
+        let is_leader = entries.last().is_some_and(|last| last.term == group.proposed_term);
+        if is_leader && self.engine.read(|state| state.content().data(region).expiring() > 0) {
+            self.shared.tell(|listener| listener.on_writes(region));
         }
     }
 
@@ -305,8 +322,8 @@ impl KvMachine {
     }
 }
 
-/// With smaller batches, it's enough to check the memory on each tick.
-const LARGE_BATCH_BYTES: u64 = 256 << 10;
+/// A leader looks for expired keys after this much log.
+const SWEEP_BYTES: u64 = 64 << 10;
 
 impl Machine for KvMachine {
     const IS_COMPARABLE: bool = true;
@@ -355,7 +372,10 @@ impl Machine for KvMachine {
 
     fn proposed(&mut self, region: RegionId, at: LogId, callback: KvCallback) {
         match self.groups.get_mut(&region) {
-            Some(group) if !self.stopped => group.proposals.push(at, callback),
+            Some(group) if !self.stopped => {
+                group.proposed_term = at.term;
+                group.proposals.push(at, callback);
+            }
             // The command is in the log, but its result won't be known until after the shutdown.
             Some(_) => callback.answer(Err(Unknown::ShuttingDown.into())),
             None => callback.answer(Err(Unknown::LeaderLost.into())),
@@ -379,11 +399,7 @@ impl Machine for KvMachine {
             return self.halt(halt);
         }
         if let Some(keeper) = &mut self.keeper {
-            let bytes = entries.size();
-            keeper.grew(bytes);
-            if bytes >= LARGE_BATCH_BYTES {
-                keeper.shed_memory(&self.engine);
-            }
+            keeper.grew(entries.size());
         }
 
         let mut news = News::default();
@@ -401,11 +417,19 @@ impl Machine for KvMachine {
                 self.halted = Some(Halt { region, at: entry.id, why: error.to_string() });
                 break;
             }
+            if let Some(guard) = &mut self.guard
+                && guard.is_due(entry.entry.data.len() as u64)
+            {
+                let followed = Some(region).filter(|_| entry.id.term != group.proposed_term);
+                let hurry = || self.keeper.iter().for_each(Keeper::hurry);
+                guard.check(&mut self.engine, followed, &hurry);
+            }
             if let Some(child) = news.child.take() {
                 self.add_child(region, *child);
             }
         }
         self.observe_time(region);
+        self.note_writes(region, entries);
         self.announce(region, &news);
         Effects { halt: self.halted.clone(), ..news.effects }
     }
@@ -432,6 +456,11 @@ impl Machine for KvMachine {
         let keeper = self.keeper.as_mut().filter(|_| !self.shared.has_directory());
         if let Some(Err(error)) = keeper.map(Keeper::break_off) {
             return self.halt(Halt { region, at: last, why: error.to_string() });
+        }
+        if let Some(guard) = &mut self.guard {
+            // Any view will be the only owner of the old data.
+            let bytes = self.engine.read(|state| state.content().data(region).bytes());
+            guard.await_views(Some(region), bytes, &|| self.keeper.iter().for_each(Keeper::hurry));
         }
         self.shared.marks.lock().note_everything();
         let installed = match (&mut self.keeper, &self.broken) {
@@ -477,6 +506,9 @@ impl Machine for KvMachine {
     fn maintain(&mut self, log_bytes: u64) {
         if self.stopped || self.broken.is_some() {
             return;
+        }
+        if let Some(guard) = &mut self.guard {
+            guard.tick(&mut self.engine, &|| self.keeper.iter().for_each(Keeper::hurry));
         }
         if let Some(keeper) = &mut self.keeper
             && let Err(error) = keeper.maintain(log_bytes, &self.engine)

@@ -20,6 +20,9 @@ pub(crate) trait Listener: Send + Sync {
 
     /// These regions or their rows in the directory have changed.
     fn on_change(&self, regions: &[RegionId]);
+
+    /// A region that this store leads has had many writes, and has keys with a deadline.
+    fn on_writes(&self, region: RegionId);
 }
 
 #[derive(Default)]

@@ -47,6 +47,7 @@ pub fn take_over(
 /// file, so write it last.
 pub fn fill(disk: &Arc<dyn Disk>, record: &StoreFile, state: &RegionSnapshot) -> io::Result<()> {
     let (region, last) = (state.region().id, state.applied());
-    checkpoint::write(&**disk, 1, state.whole(), &Pacer::default()).map_err(io::Error::other)?;
+    checkpoint::write(&**disk, 1, state.whole().clone().into(), &Pacer::default())
+        .map_err(io::Error::other)?;
     start::begin_after(disk, record, region, last)
 }

@@ -22,6 +22,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use parking_lot::Mutex;
+use raft::Index;
 use raftstore::disk::Disk;
 use raftstore::identity::{Claim, ClusterId};
 use raftstore::node::{NodeConfig, NodeError, NodeHandle, Ticker};
@@ -36,6 +37,7 @@ pub use self::files::{directory_opener, open_directory, take_over};
 use self::list::list_stores;
 use crate::command::Cf;
 use crate::engine::MemReader;
+use crate::heap::{Gauge, Heap};
 use crate::machine::shared::Shared;
 use crate::machine::{CheckpointOptions, KvMachine};
 use crate::persist::lineage::has_other_founders;
@@ -62,13 +64,15 @@ pub struct NodeOptions {
     /// Replaces the setting in `node`.
     pub reads: Reads,
     pub leader_timeout: Duration,
-    /// Writes that add data are refused while `memory_used` returns more than this.
+    /// Writes that add data are refused while `memory_used` returns more than this, apart from what
+    /// only checkpoints, snapshots and backups hold.
     pub memory_max: u64,
     /// Asks the program's allocator. By default, this returns 0, so there is no limit.
     pub memory_used: fn() -> u64,
     /// If `memory_used` reuses its readings, this must make it take a new one.
     pub refresh_memory: fn(),
     pub open_disk: fn(&Path) -> io::Result<Arc<dyn Disk>>,
+    pub(crate) heap: Option<Arc<Heap>>,
 }
 
 impl NodeOptions {
@@ -93,6 +97,7 @@ impl NodeOptions {
             memory_used: || 0,
             refresh_memory: || {},
             open_disk: open_directory,
+            heap: None,
         }
     }
 }
@@ -129,6 +134,8 @@ pub struct KvNode {
     log: LogReader,
     shared: Arc<Shared>,
     recovery: Recovery,
+    /// The commit index of each region at the start, until it is applied.
+    replaying: Mutex<Vec<(RegionId, Index)>>,
     ticker: Mutex<Option<Ticker>>,
 }
 
@@ -166,11 +173,20 @@ impl KvNode {
     ) -> Result<KvNode, KvStartError> {
         let (directory, mut machine) = open(disk, &options)?;
         prepare(&mut machine);
-        machine.limit_memory(options.memory_max, options.memory_used);
+        let heap = options.heap.clone().unwrap_or_default();
+        machine.limit_memory(Gauge {
+            max: options.memory_max,
+            used: Box::new(options.memory_used),
+            refresh: options.refresh_memory,
+            heap: Arc::clone(&heap),
+        });
 
         let (reader, log, shared) = (machine.reader(), directory.reader(), machine.shared());
         let recovery = recovery_of(&directory);
         let mut service = service_options(&options, &mut machine, directory.disk().random());
+        service.heap = heap;
+        let logs = directory.recovered().groups.iter();
+        let replaying = Mutex::new(logs.map(|(id, log)| (*id, log.hard_state.commit)).collect());
 
         let NodeOptions { store, node: mut config, reads, memory_max, .. } = options;
         limit_entries(&mut config.store, memory_max);
@@ -190,7 +206,7 @@ impl KvNode {
             })?;
 
         let ticker = Mutex::new(Some(ticker));
-        Ok(KvNode { node, service, reader, log, shared, recovery, ticker })
+        Ok(KvNode { node, service, reader, log, shared, recovery, replaying, ticker })
     }
 
     /// Returns the ready loop of this store.
@@ -219,6 +235,15 @@ impl KvNode {
     #[must_use]
     pub fn recovery(&self) -> Recovery {
         self.recovery
+    }
+
+    /// Returns true until the store has applied what was committed when it started. That takes no leader.
+    pub(crate) fn is_replaying(&self) -> bool {
+        let mut replaying = self.replaying.lock();
+        replaying.retain(|(id, commit)| {
+            self.node.status(*id).is_some_and(|status| status.applied < status.commit.min(*commit))
+        });
+        !replaying.is_empty()
     }
 
     #[must_use]

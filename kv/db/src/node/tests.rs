@@ -1,5 +1,6 @@
 //! A store under a quota, which the disk leaves out of its free space.
 
+mod load;
 mod proposals;
 
 use std::sync::mpsc;

@@ -139,6 +139,16 @@ impl<E, F: FnMut(&[u8]) -> Result<(), E>> BlockWriter<F> {
         cf: Cf,
         pairs: impl Iterator<Item = (&'a [u8], impl AsRef<[u8]>)>,
     ) -> Result<(), E> {
+        self.some_pairs(cf, pairs)?;
+        self.end_pairs()
+    }
+
+    /// Like [`BlockWriter::pairs`], in several calls that end with [`BlockWriter::end_pairs`].
+    pub(crate) fn some_pairs<'a>(
+        &mut self,
+        cf: Cf,
+        pairs: impl Iterator<Item = (&'a [u8], impl AsRef<[u8]>)>,
+    ) -> Result<(), E> {
         for (key, value) in pairs {
             if self.block.len() == HEAD_BYTES {
                 self.block.extend_from_slice(&[kind::PAIRS, cf.number()]);
@@ -150,6 +160,10 @@ impl<E, F: FnMut(&[u8]) -> Result<(), E>> BlockWriter<F> {
                 self.flush()?;
             }
         }
+        Ok(())
+    }
+
+    pub(crate) fn end_pairs(&mut self) -> Result<(), E> {
         if self.block.len() > HEAD_BYTES { self.flush() } else { Ok(()) }
     }
 

@@ -17,6 +17,7 @@
 
 use std::cell::RefCell;
 use std::io;
+use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -25,7 +26,8 @@ use raftstore::snapshot::schedule::Pacer;
 
 use super::blocks::{BlockError, BlockReader, BlockWriter, Seed};
 use crate::command::Cf;
-use crate::engine::{ContentBuilder, MemEngine, MemSnapshot, Read, RegionState};
+use crate::command::answer::MemoryHolder;
+use crate::engine::{ContentBuilder, DrainingView, MemEngine, MemSnapshot, Read, RegionState};
 
 const MAGIC: &[u8] = b"raftkv checkpoint 5\n";
 
@@ -56,12 +58,33 @@ fn failed(what: &'static str) -> impl FnOnce(io::Error) -> WriteError {
     move |source| WriteError::Failed { what, source }
 }
 
+/// The data for a checkpoint, which is released as it is written.
+pub(crate) struct Contents {
+    regions: Vec<RegionState>,
+    /// In the order of the file.
+    views: Vec<Arc<DrainingView>>,
+    has_sections: bool,
+}
+
+impl From<MemSnapshot> for Contents {
+    fn from(state: MemSnapshot) -> Contents {
+        let regions = state.regions();
+        let in_key_order = state.content().in_key_order();
+        let has_sections = in_key_order.is_none();
+
+        let ids = in_key_order.unwrap_or_else(|| regions.iter().map(|it| it.region.id).collect());
+        let views =
+            ids.into_iter().map(|id| state.draining(id, MemoryHolder::Checkpoint)).collect();
+        Contents { regions, views, has_sections }
+    }
+}
+
 /// Writes a checkpoint. When this returns, it's safely on disk. On failure, or if aborted via
 /// `pacer`, there may be a temporary file left.
 pub(crate) fn write(
     disk: &dyn Disk,
     seq: u64,
-    state: &MemSnapshot,
+    state: Contents,
     pacer: &Pacer,
 ) -> Result<(), WriteError> {
     let temporary = format!("{}.tmp", name(seq));
@@ -92,24 +115,23 @@ pub(crate) fn write(
 }
 
 /// Writes everything but the trailer.
-fn write_regions<E>(
-    out: &mut BlockWriter<impl FnMut(&[u8]) -> Result<(), E>>,
-    state: &MemSnapshot,
-) -> Result<(), E> {
-    let regions = state.regions();
+fn write_regions(
+    out: &mut BlockWriter<impl FnMut(&[u8]) -> Result<(), WriteError>>,
+    Contents { regions, views, has_sections }: Contents,
+) -> Result<(), WriteError> {
     out.regions(&regions)?;
 
-    if let Some(all) = state.content().in_key_order() {
-        for cf in Cf::ALL {
-            out.pairs(cf, all.iter().flat_map(|data| data.pairs(cf, b"", b"")))?;
+    for views in views.chunks(if has_sections { 1 } else { usize::MAX }) {
+        if has_sections {
+            out.section()?;
         }
-        return Ok(());
-    }
-
-    for RegionState { region, .. } in regions {
-        out.section()?;
         for cf in Cf::ALL {
-            out.pairs(cf, state.content().data(region.id).pairs(cf, b"", b""))?;
+            for view in views {
+                while let Some(piece) = view.next_piece(cf).map_err(|_| WriteError::Stopped)? {
+                    out.some_pairs(cf, piece.pairs(cf, b"", b""))?;
+                }
+            }
+            out.end_pairs()?;
         }
     }
     Ok(())
@@ -126,6 +148,11 @@ fn sync(file: &mut SteadyFile) -> Result<(), WriteError> {
 
 fn seed(seq: u64) -> Seed {
     Seed::new(MAGIC, "not a checkpoint", &[seq])
+}
+
+/// Reads only the regions of a checkpoint.
+pub(super) fn read_regions(disk: &dyn Disk, seq: u64) -> Result<Vec<RegionState>, BlockError> {
+    BlockReader::open(disk, name(seq), &seed(seq))?.regions()
 }
 
 pub(crate) fn read(disk: &dyn Disk, seq: u64) -> Result<MemEngine, BlockError> {

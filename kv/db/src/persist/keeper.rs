@@ -1,12 +1,8 @@
 //! Writes checkpoints when they are due, and deletes the files that they replace.
 //!
 //! [`schedule`] decides when a checkpoint is due, and at what pace it is written. A separate thread
-//! writes it from a snapshot, while further entries are being applied. Until it is complete,
-//! replaced values and tree nodes stay in memory.
-//!
-//! **Memory.** A leader refuses writes at the memory limit, but a follower has to apply whatever is
-//! committed. If replaced values take a store 1/32 beyond the limit, [`Keeper::maintain`] waits for
-//! the checkpoint. If they get to 1/16 before that call, the checkpoint is abandoned.
+//! writes it from a snapshot, while further entries are being applied. Replaced values and tree
+//! nodes stay in memory until they are written, within [a limit](crate::heap).
 //!
 //! **Log truncation.** [`Keeper::durable`] says which entries may be removed. On startup, those are
 //! only the ones that are already gone. The others have to wait for a checkpoint that *this*
@@ -19,7 +15,8 @@
 //! **Fallback.** If there's enough space, the last two checkpoints are kept, see [`recovery`].
 //!
 //! **Quotas.** At a quota, the older checkpoint is deleted, provided that this process has written
-//! the newer one. A failed checkpoint is retried within 256 ticks, or 13 s by default.
+//! the newer one, or that the log no longer reaches back to it. A failed checkpoint is retried
+//! within 256 ticks, or 13 s by default.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -33,7 +30,7 @@ use raftstore::snapshot::schedule::{self, Pacer, SaveSchedule, SaveSizes};
 use raftstore::{RegionId, StoreId};
 
 use super::blocks::BlockError;
-use super::checkpoint::{WriteError, name, number, write};
+use super::checkpoint::{Contents, WriteError, name, number, read_regions, write};
 use super::recovery::{self, OpenError};
 use super::snapshot;
 use crate::engine::{MemEngine, Memory, Read, RegionState};
@@ -84,6 +81,8 @@ pub(crate) struct Keeper {
     kept: Vec<u64>,
     /// To be deleted after the next checkpoint.
     surplus: Vec<u64>,
+    /// Those of them that no start could use, and which may thus go at any time.
+    cut_off: Vec<u64>,
     /// Snapshots from other stores that no checkpoint covers yet.
     snapshots: Vec<FileName>,
     /// The index up to which each region's log may be truncated.
@@ -94,8 +93,6 @@ pub(crate) struct Keeper {
     written: u64,
     /// The store is waiting for this checkpoint or a later one.
     awaited: u64,
-    memory_max: u64,
-    memory_used: fn() -> u64,
 }
 
 #[derive(Debug)]
@@ -140,6 +137,17 @@ impl Keeper {
             let removed = disk.remove(&stray.to_string());
             removed.map_err(failed("cannot remove a snapshot that was not installed"))?;
         }
+
+        // If the log has left a checkpoint behind, a later one was known to be durable.
+        let has_gap = |RegionState { region, applied, .. }: &RegionState| {
+            log.get(&region.id).is_some_and(|start| applied.index < *start)
+                && snapshots.iter().all(|name| name.region != region.id)
+        };
+        let older = found.iter().copied().filter(|seq| Some(*seq) < loaded);
+        let is_cut_off =
+            |seq: &u64| read_regions(&*disk, *seq).is_ok_and(|it| it.iter().any(has_gap));
+        let cut_off = older.filter(is_cut_off).collect();
+
         // The log of a new region may begin after data that only a split has provided.
         let mut durable = log;
         engine.read(|state| durable.retain(|region, _| state.region(*region).is_some()));
@@ -154,14 +162,13 @@ impl Keeper {
             schedule,
             next,
             surplus: found.into_iter().filter(|seq| Some(*seq) != loaded).collect(),
+            cut_off,
             kept: loaded.into_iter().collect(),
             snapshots,
             durable,
             running: None,
             written: 0,
             awaited: 0,
-            memory_max: u64::MAX,
-            memory_used: || 0,
         };
         Ok((keeper, engine))
     }
@@ -203,7 +210,7 @@ impl Keeper {
         for old in engine.read(|state| state.regions()) {
             snapshot::found_cluster(engine, old, founders);
         }
-        write(&*self.disk, self.next, &engine.snapshot(), &Pacer::default())
+        write(&*self.disk, self.next, engine.snapshot().into(), &Pacer::default())
     }
 
     /// Forgets a region whose log has been removed.
@@ -260,28 +267,9 @@ impl Keeper {
         self.schedule.is_out_of_space()
     }
 
-    pub(crate) fn limit_memory(&mut self, max: u64, used: fn() -> u64) {
-        self.memory_max = max;
-        self.memory_used = used;
-    }
-
-    /// Abandons a checkpoint that holds far too much memory. This doesn't block, so unlike
-    /// [`Keeper::maintain`], it can be called wherever entries are applied.
-    ///
-    /// That happens at 6 % over the memory limit. At 3 %, `maintain` waits for the checkpoint.
-    pub(crate) fn shed_memory(&self, engine: &MemEngine) {
-        // At some point, one has to complete, or the log would fill the disk.
-        let can_wait = self.schedule.unsaved_bytes() / 2 < self.memory_max;
-        if can_wait && self.exceeds_memory(engine, self.memory_max / 16) {
-            self.schedule.stop();
-        }
-    }
-
-    /// Returns whether the limit is exceeded by `excess`, and a checkpoint may hold that much.
-    fn exceeds_memory(&self, engine: &MemEngine, excess: u64) -> bool {
-        self.running.is_some()
-            && engine.memory().superseded_bytes > excess
-            && (self.memory_used)() > self.memory_max.saturating_add(excess)
+    /// Lets the current checkpoint finish without pauses.
+    pub(crate) fn hurry(&self) {
+        self.schedule.hurry();
     }
 
     /// Finishes the current checkpoint, or starts one if it's due. After an error, the
@@ -293,16 +281,12 @@ impl Keeper {
     ) -> Result<(), WriteError> {
         // If a checkpoint completes now, `log_bytes` still includes the entries that it covers.
         let was_running = self.running.is_some();
-        let must_wait = self.exceeds_memory(engine, self.memory_max / 32);
-        if must_wait {
-            self.schedule.hurry();
-        }
-        self.settle(must_wait)?;
+        self.settle(false)?;
 
         let sizes = self.sizes(engine);
         self.schedule.tick(&sizes);
 
-        if self.kept.len() > 1 && schedule::is_disk_low(&sizes) {
+        if self.kept.len() + self.cut_off.len() > 1 && schedule::is_disk_low(&sizes) {
             self.drop_fallbacks();
         }
 
@@ -354,9 +338,9 @@ impl Keeper {
             self.surplus.iter().chain(checkpoints).map(|&seq| name(seq)).collect();
         let has = |name: &&FileName| is_covered(name, &covers);
         surplus.extend(self.snapshots.iter().filter(has).map(ToString::to_string));
+        let state = Contents::from(state);
         let job = move || {
-            let written = write(&*disk, seq, &state, &pacer);
-            drop(state);
+            let written = write(&*disk, seq, state, &pacer);
             finish(&*disk, seq, written, &surplus)
         };
         let job = match self.background {
@@ -394,6 +378,7 @@ impl Keeper {
         match written {
             Ok(()) => {
                 self.surplus.clear();
+                self.cut_off.clear();
                 self.kept.push(self.next - 1);
                 self.kept.drain(..self.kept.len().saturating_sub(KEPT));
                 self.snapshots.retain(|name| !is_covered(name, &covers));
@@ -452,6 +437,7 @@ impl Keeper {
 
     /// Deletes the older checkpoints, if the last one is known to be durable.
     fn drop_fallbacks(&mut self) {
+        self.cut_off.drain(..).for_each(|seq| remove(&*self.disk, &name(seq)));
         if self.written > 0 {
             let older = self.kept.drain(..self.kept.len() - 1);
             older.for_each(|seq| remove(&*self.disk, &name(seq)));

@@ -15,8 +15,8 @@
 //! Backups look the same, but start with `"raftkv backup 5\n"`. Nothing is known about their
 //! contents in advance, so that's all the first checksum covers.
 
-use std::io;
 use std::sync::Arc;
+use std::{fmt, io};
 
 use bytes::Bytes;
 use raft::{LogId, SnapshotMeta};
@@ -27,9 +27,12 @@ use raftstore::snapshot::SnapshotSource;
 use raftstore::{Region, RegionId, StoreId};
 
 use crate::command::Cf;
+use crate::command::answer::MemoryHolder;
 use crate::engine::rows::ledger::Facts;
 use crate::engine::rows::session_ids;
-use crate::engine::{MemEngine, MemReader, MemSnapshot, Read, RegionData, RegionState, Visit};
+use crate::engine::{
+    DrainingView, MemEngine, MemReader, MemSnapshot, Read, RegionData, RegionState, Visit,
+};
 use crate::persist::blocks::{BlockError, BlockReader, BlockWriter, Seed};
 
 /// A region's data as of some point in time. You can read it from any thread for as long as you
@@ -64,7 +67,7 @@ impl RegionSnapshot {
     /// Creates a snapshot of the current data, or returns `None` if the region doesn't exist.
     #[must_use]
     pub fn of(reader: &MemReader, region: RegionId) -> Option<RegionSnapshot> {
-        let state = reader.snapshot();
+        let state = reader.snapshot().only(region);
         let of = state.region(region)?;
         Some(RegionSnapshot::new(state, of))
     }
@@ -88,10 +91,6 @@ impl RegionSnapshot {
     /// Returns whether the region's cluster has a directory.
     pub(crate) fn has_ledger(&self) -> bool {
         Facts::of(self.data()).is_some()
-    }
-
-    pub(crate) fn pairs(&self, cf: Cf) -> impl Iterator<Item = (&[u8], &[u8])> {
-        pairs_of(&self.region, self.data(), cf)
     }
 
     /// Returns the region at the time of the snapshot.
@@ -192,19 +191,10 @@ const FACTOR: u64 = 0x6a09_e667_f3bc_c909;
 /// Hashes a region's entire state, except for its log position (which changes with every new
 /// leader). This takes a while for large regions.
 pub(crate) fn hash(region: &Region, state: &dyn Read) -> u64 {
-    let mut hash = Hash(SEED);
-    let mut description = Vec::new();
-    put_region(&mut description, region);
-    hash.bytes(&description);
-    hash.number(state.region(region.id).map_or(0, |state| state.time));
-
-    let data = state.content().data(region.id);
+    let mut hash = Hash::of(region, state.region(region.id).map_or(0, |state| state.time));
     for cf in Cf::ALL {
         hash.number(u64::from(cf.number()));
-        for (key, value) in pairs_of(region, data, cf) {
-            hash.bytes(key);
-            hash.bytes(value);
-        }
+        hash.pairs(pairs_of(region, state.content().data(region.id), cf));
     }
     hash.0
 }
@@ -212,6 +202,22 @@ pub(crate) fn hash(region: &Region, state: &dyn Read) -> u64 {
 struct Hash(u64);
 
 impl Hash {
+    fn of(region: &Region, time: u64) -> Hash {
+        let mut hash = Hash(SEED);
+        let mut description = Vec::new();
+        put_region(&mut description, region);
+        hash.bytes(&description);
+        hash.number(time);
+        hash
+    }
+
+    fn pairs<'a>(&mut self, pairs: impl Iterator<Item = (&'a [u8], &'a [u8])>) {
+        for (key, value) in pairs {
+            self.bytes(key);
+            self.bytes(value);
+        }
+    }
+
     fn number(&mut self, number: u64) {
         let product = u128::from(self.0 ^ number) * u128::from(FACTOR);
         // We need both halves of the product, and without the seed the hash could get stuck at 0.
@@ -250,26 +256,18 @@ pub(crate) fn begin_backup<E, F: FnMut(&[u8]) -> Result<(), E>>(
 }
 
 impl RegionSnapshot {
-    /// Writes a backup for [`read_backup`].
+    /// Writes a backup for [`read_backup`], and releases the data as it goes.
     pub(crate) fn write_backup(
-        &self,
+        self,
         out: &mut dyn FnMut(&[u8]) -> io::Result<()>,
     ) -> io::Result<()> {
-        self.write_blocks(backup_seed(), out)
+        let backup = self.single_use(MemoryHolder::Backup);
+        drop(self);
+        backup.write_blocks(backup_seed(), out)
     }
 
-    fn write_blocks(
-        &self,
-        seed: Seed,
-        out: &mut dyn FnMut(&[u8]) -> io::Result<()>,
-    ) -> io::Result<()> {
-        let state = self.region_state();
-        let mut blocks = BlockWriter::new(seed, out)?;
-        blocks.regions(std::slice::from_ref(&state))?;
-        for cf in Cf::ALL {
-            blocks.pairs(cf, self.pairs(cf))?;
-        }
-        blocks.trailer(state.applied.index)
+    fn single_use(&self, holder: MemoryHolder) -> SingleUse {
+        SingleUse { state: self.region_state(), view: self.state.draining(self.region.id, holder) }
     }
 }
 
@@ -283,11 +281,79 @@ impl SnapshotSource for RegionSnapshot {
     }
 
     fn write(&self, out: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
-        self.write_blocks(seed(self.region.id, self.applied), out)
+        // The engine doesn't know this view, so it is never revoked.
+        let state = MemEngine::of(self.state.content().clone()).snapshot();
+        RegionSnapshot::new(state, self.region_state())
+            .single_use(MemoryHolder::Snapshot)
+            .write(out)
     }
 
     fn hash(&self) -> u64 {
         self.state_hash()
+    }
+
+    fn for_single_use(&self) -> Option<Arc<dyn SnapshotSource>> {
+        Some(Arc::new(self.single_use(MemoryHolder::Snapshot)))
+    }
+}
+
+/// A snapshot that only holds what it has yet to write or to hash.
+struct SingleUse {
+    state: RegionState,
+    view: Arc<DrainingView>,
+}
+
+impl fmt::Debug for SingleUse {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.state.fmt(f)
+    }
+}
+
+impl SingleUse {
+    fn write_blocks(
+        &self,
+        seed: Seed,
+        out: &mut dyn FnMut(&[u8]) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let mut blocks = BlockWriter::new(seed, out)?;
+        blocks.regions(std::slice::from_ref(&self.state))?;
+        for cf in Cf::ALL {
+            while let Some(piece) = self.view.next_piece(cf).map_err(io::Error::other)? {
+                blocks.some_pairs(cf, pairs_of(&self.state.region, &piece, cf))?;
+            }
+            blocks.end_pairs()?;
+        }
+
+        // A second use must fail, rather than find an empty region.
+        self.view.revoke();
+        blocks.trailer(self.state.applied.index)
+    }
+}
+
+impl SnapshotSource for SingleUse {
+    fn last(&self) -> LogId {
+        self.state.applied
+    }
+
+    fn region(&self) -> &Region {
+        &self.state.region
+    }
+
+    fn write(&self, out: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
+        self.write_blocks(seed(self.state.region.id, self.state.applied), out)
+    }
+
+    fn try_hash(&self) -> Option<u64> {
+        let mut hash = Hash::of(&self.state.region, self.state.time);
+        for cf in Cf::ALL {
+            hash.number(u64::from(cf.number()));
+            while let Some(piece) = self.view.next_piece(cf).ok()? {
+                hash.pairs(pairs_of(&self.state.region, &piece, cf));
+            }
+        }
+
+        self.view.revoke();
+        Some(hash.0)
     }
 }
 

@@ -196,6 +196,7 @@ pub fn error_text(error: &Error, is_write: bool) -> String {
         | Error::StaleCommand
         | Error::KeyNotInRegion { .. }
         | Error::Locked
+        | Error::MemoryHeld(_)
         | Error::Contended => {
             format!("TRYAGAIN {error}; nothing was done")
         }

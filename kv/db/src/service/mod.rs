@@ -67,6 +67,7 @@ use crate::command::body::Body;
 use crate::command::{Request, Response};
 pub use crate::directory::{Zone, ZoneError};
 use crate::engine::MemReader;
+use crate::heap::{Gauge, Heap};
 use crate::machine::KvMachine;
 use crate::machine::admission::Admission;
 use crate::machine::callback::KvCallback;
@@ -92,6 +93,7 @@ pub struct ServiceOptions {
     /// By default, all scripts fail. See [`Interpreter::lua`].
     pub interpreter: Interpreter,
     pub(crate) list_stores: ListStores,
+    pub(crate) heap: Arc<Heap>,
     seed: u64,
     reader: MemReader,
     clocks: Arc<Clocks>,
@@ -113,6 +115,7 @@ impl ServiceOptions {
             dead_after: Duration::from_secs(600),
             interpreter: Interpreter::default(),
             list_stores: Box::new(list_stores),
+            heap: Arc::default(),
             seed,
             reader: machine.reader(),
             clocks: machine.clocks(),
@@ -159,7 +162,7 @@ impl fmt::Debug for KvService {
 impl KvService {
     #[must_use]
     pub fn new(host: Arc<dyn Host<KvMachine>>, options: ServiceOptions) -> Arc<KvService> {
-        let ServiceOptions { reads, timeout, memory_max, memory_used, reader, .. } = options;
+        let ServiceOptions { reads, timeout, memory_max, memory_used, heap, reader, .. } = options;
         let ServiceOptions { list_stores, seed, clocks, shared, dead_after, interpreter, .. } =
             options;
         shared.marks.lock().seed = seed;
@@ -167,7 +170,9 @@ impl KvService {
         let service = Arc::new_cyclic(|this: &Weak<KvService>| {
             let courier =
                 Courier::new(Arc::clone(&host), Arc::clone(&shared), this.clone(), timeout);
-            let admission = Admission { reader: reader.clone(), memory_max, memory_used };
+            let refresh = interpreter.refresh_memory;
+            let memory = Gauge { max: memory_max, used: memory_used, refresh, heap };
+            let admission = Admission { reader: reader.clone(), memory };
             let context = Arc::new(Context {
                 host,
                 clocks,
@@ -318,6 +323,10 @@ impl Inbox for KvService {
 impl Listener for KvService {
     fn on_unlock(&self, region: RegionId) {
         self.leader.review_waiting(region);
+    }
+
+    fn on_writes(&self, region: RegionId) {
+        self.upkeep.sweep_now(region);
     }
 
     fn on_change(&self, regions: &[RegionId]) {

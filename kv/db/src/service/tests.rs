@@ -2,6 +2,7 @@
 //! `raftstore::forward`.
 
 mod fences;
+mod memory;
 mod regions;
 mod room;
 mod scripts;

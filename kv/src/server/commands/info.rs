@@ -78,7 +78,7 @@ fn write_section(text: &mut String, section: &str, world: &ServerState, status: 
         }
         "memory" => write_memory(&mut line, world),
         "persistence" => {
-            line("loading", &0);
+            line("loading", &u8::from(status.is_replaying));
             line("rdb_bgsave_in_progress", &0);
             // The log, as for `appendonly` in `CONFIG GET`.
             line("aof_enabled", &1);
@@ -143,8 +143,9 @@ fn write_server(line: &mut impl FnMut(&str, &dyn Display), world: &ServerState) 
 }
 
 fn write_memory(line: &mut impl FnMut(&str, &dyn Display), world: &ServerState) {
+    let (used, gaps) = (memory::used(), memory::gaps());
     let sizes = [
-        ("used_memory", Some(memory::used())),
+        ("used_memory", Some(used)),
         ("used_memory_rss", resident_bytes()),
         ("maxmemory", Some(memory_max(world))),
     ];
@@ -153,6 +154,10 @@ fn write_memory(line: &mut impl FnMut(&str, &dyn Display), world: &ServerState) 
         line(name, &bytes);
         line(&format!("{name}_human"), &format!("{:.2}M", bytes as f64 / f64::from(1 << 20)));
     }
+    line("allocator_allocated", &used);
+    line("allocator_active", &(used + gaps));
+    line("allocator_frag_ratio", &format!("{:.2}", 1.0 + gaps as f64 / used.max(1) as f64));
+    line("allocator_frag_bytes", &gaps);
     line("maxmemory_policy", &"noeviction");
     line("used_memory_clients", &world.client_bytes);
 }

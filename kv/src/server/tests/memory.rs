@@ -140,7 +140,12 @@ impl State {
         if let Some(failure) = &self.failure {
             return Err(failure.clone());
         }
-        if self.is_full && request.ops.iter().any(|op| matches!(op, Op::Put { .. })) {
+        let passes = |op: &Op| {
+            let state = self.machine.reader().snapshot();
+            let old = op.key().and_then(|key| state.get(Cf::Default, key));
+            kv_db::internal::needs_no_memory(op, old.as_deref())
+        };
+        if self.is_full && !request.ops.iter().all(passes) {
             return Err(Error::OutOfMemory);
         }
         let (region, epoch) = (RegionId::FIRST, EPOCH);

@@ -49,7 +49,8 @@ pub(crate) fn small() -> MemEngine {
 
 pub(crate) fn written(engine: &MemEngine, seq: u64) -> SimDisk {
     let disk = SimDisk::new(1);
-    write(&*disk.mount(), seq, &engine.snapshot(), &Pacer::default()).expect("the disk is fine");
+    write(&*disk.mount(), seq, engine.snapshot().into(), &Pacer::default())
+        .expect("the disk is fine");
     disk
 }
 
@@ -265,7 +266,7 @@ fn a_stop_takes_effect_within_a_block() {
     let disk = SimDisk::new(1);
     let stop = Pacer::default();
     stop.stop();
-    let stopped = write(&*disk.mount(), 1, &example().snapshot(), &stop);
+    let stopped = write(&*disk.mount(), 1, example().snapshot().into(), &stop);
     assert!(matches!(stopped, Err(WriteError::Stopped)));
     assert!(disk.content(&name(1)).is_none(), "no file has the final name");
     assert!(disk.used() < 3 * BLOCK_BYTES as u64);

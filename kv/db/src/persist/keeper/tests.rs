@@ -107,7 +107,8 @@ fn an_earlier_format_is_reported_as_such() {
 #[test]
 fn every_flipped_bit_leads_to_the_previous_checkpoint() {
     let disk = written(&small(), 1);
-    write(&*disk.mount(), 2, &small().snapshot(), &Pacer::default()).expect("the disk is fine");
+    write(&*disk.mount(), 2, small().snapshot().into(), &Pacer::default())
+        .expect("the disk is fine");
 
     for bit in 0..8 * disk.content(&name(2)).expect("written").len() {
         let disk = disk.fork();
@@ -456,35 +457,17 @@ fn a_snapshot_from_after_a_repair_replaces_a_checkpoint_with_a_higher_index() {
 }
 
 #[test]
-fn a_checkpoint_that_holds_too_much_memory_is_awaited_or_abandoned() {
-    let [some, much]: [fn() -> u64; 2] = [|| 1050, || 1100];
-    for (used, log_bytes, is_abandoned) in [(some, 0, false), (much, 0, true), (much, 2000, false)]
-    {
+fn after_a_restart_a_quota_removes_the_older_checkpoint_if_the_log_has_left_it_behind() {
+    for (log, is_short, left) in [(21, true, 1), (21, false, 2), (20, true, 2)] {
         let disk = three();
-        let options = CheckpointOptions { background: Background::Thread, ..INLINE };
-        let (mut keeper, mut engine) =
-            Keeper::open(disk.mount(), options, forgotten(20)).expect("whole");
-        keeper.limit_memory(1000, used);
-        keeper.grew(log_bytes);
-        apply(&mut engine, 31);
-
-        // This checkpoint holds a snapshot, and can't finish before it is resumed.
-        let _held = engine.snapshot();
-        let (resume, paused) = std::sync::mpsc::channel();
-        let pacer = keeper.schedule.begin(&keeper.sizes(&engine), true);
-        let job = WriteJob::Thread(thread::spawn(move || {
-            paused.recv().expect("resumed");
-            if pacer.is_stopped() { Err(WriteError::Stopped) } else { Ok(()) }
-        }));
-        keeper.running = Some(RunningCheckpoint { covers: forgotten(31), job });
-
-        keeper.shed_memory(&engine);
-        apply(&mut engine, 32);
-        keeper.shed_memory(&engine);
-        resume.send(()).expect("waiting");
+        let (mut keeper, engine) = open(&disk, log).expect("whole");
+        if is_short {
+            keeper.ran_out_of_space();
+        }
         keeper.maintain(0, &engine).expect("fine");
-        assert!(keeper.running.is_none());
-        assert_eq!(keeper.durable(ID), if is_abandoned { 20 } else { 31 });
+
+        assert_eq!(names(&disk).len(), left, "{log}, {is_short}");
+        assert_eq!(index_of(&open(&disk, log).expect("whole").1), 30);
     }
 }
 

@@ -167,7 +167,10 @@ fn every_flipped_bit_of_a_snapshot_or_backup_is_damage() {
             read_blocks(input, |_| true, &mut |_, _, _| {})
         };
         let mut good = Vec::new();
-        source.write_blocks(seed, &mut |piece| good.write_all(piece)).expect("fine");
+        source
+            .single_use(MemoryHolder::Snapshot)
+            .write_blocks(seed, &mut |piece| good.write_all(piece))
+            .expect("fine");
         assert!(load(&good).is_ok());
 
         for bit in 0..8 * good.len() {
@@ -239,7 +242,7 @@ fn restored(bytes: &[u8]) -> Result<(MemEngine, RegionState), BlockError> {
 fn a_backup_is_read_completely_or_not_at_all() {
     let snapshot = source(&engine(300));
     let mut backup = Vec::new();
-    let written = snapshot.write_backup(&mut |piece| {
+    let written = snapshot.clone().write_backup(&mut |piece| {
         backup.extend_from_slice(piece);
         Ok(())
     });

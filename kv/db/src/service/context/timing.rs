@@ -29,6 +29,8 @@ pub(crate) struct Timing {
     pub(crate) script: Duration,
     /// A fence ends by itself after this long.
     pub(crate) fence: Duration,
+    /// With a single region, a write waits this long for memory.
+    pub(crate) memory: Duration,
 
     /// The shortest time between two passes, and thus between two beats.
     pub(crate) pass: Duration,
@@ -78,6 +80,7 @@ impl Timing {
             queueing: 2 * timeout,
             script: timeout / 2,
             fence: timeout / 2,
+            memory: 5 * lock,
 
             pass: timeout / 8,
             idle_tick: timeout / 6,
@@ -118,6 +121,7 @@ mod tests {
         assert!(2 * it.script <= it.timeout, "a leader gives up on a script before its sender");
         assert!(2 * it.lock < it.script, "a script outlasts the stuck reads of two batches");
         assert!(it.fence < it.timeout, "a write outlasts a fence");
+        assert!(it.memory < it.timeout, "its sender hears that a write has lacked memory");
         assert!(it.pass + it.idle_tick < it.silence, "a store that runs is never silent");
         assert!(it.idle_tick < it.lag, "one report of lag relays nothing");
         assert!(it.timeout + it.backup_page < it.backup_view, "a view outlasts a page");

@@ -19,6 +19,7 @@ mod waiting;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -115,15 +116,54 @@ impl Leader {
     }
 
     /// Proposes a client's stamped request, unless memory is short or a fence holds it back.
-    pub(crate) fn admit(&self, status: &RegionStatus, body: Checked, callback: KvCallback) {
-        if let Err(why) = self.check_memory(status, body.bytes()) {
-            return callback.answer(Err(why));
+    pub(crate) fn admit(
+        self: &Arc<Self>,
+        status: &RegionStatus,
+        body: Checked,
+        callback: KvCallback,
+    ) {
+        match self.check_memory(status, body.bytes()) {
+            Ok(()) => {}
+            Err(why @ Error::MemoryHeld(_)) => {
+                // With several regions, the sender has less patience, but it retries.
+                let Context { timing, shared, .. } = &*self.context;
+                let wait = if shared.has_directory() { timing.lock } else { timing.memory };
+                let until = self.context.now() + wait;
+                return self.await_memory(
+                    status.region.id,
+                    body.bytes().clone(),
+                    why,
+                    until,
+                    callback,
+                );
+            }
+            Err(why) => return callback.answer(Err(why)),
         }
 
         let (region, epoch) = (status.region.id, status.region.epoch);
         if let Some(callback) = self.fences.pass(region, body.bytes(), callback) {
             self.propose(Proposal { region, epoch, body, callback });
         }
+    }
+
+    /// Serves a request again once its memory is no longer held, or else fails at `until`.
+    fn await_memory(
+        self: &Arc<Self>,
+        region: RegionId,
+        body: Bytes,
+        why: Error,
+        until: Duration,
+        callback: KvCallback,
+    ) {
+        let leader = Arc::clone(self);
+        self.context.retry(why, Duration::ZERO, until, callback, move |callback| {
+            match leader.admission.check(&body) {
+                Err(why @ Error::MemoryHeld(_)) => {
+                    leader.await_memory(region, body, why, until, callback);
+                }
+                _ => leader.serve(region, body, callback),
+            }
+        });
     }
 
     /// Checks that all voters of a region have memory for a request.

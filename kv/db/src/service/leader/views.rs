@@ -1,8 +1,8 @@
 //! The views of regions that a store keeps for [backups](crate::service::backup).
 //!
 //! A leader pins a view when it applies a backup's lock. The view costs nothing at first, but keeps
-//! all data that is overwritten later. It is thus dropped when the backup ends, or when the store
-//! that takes the backup stops renewing it.
+//! all data that is overwritten later. So the request for a page releases the pages before it. The
+//! rest is dropped when the backup ends, or when the store that takes it stops renewing the view.
 //!
 //! | bytes of a request | field |
 //! |---|---|
@@ -12,7 +12,7 @@
 //! | 1 | 0 to renew the views, 1 to release them, 2 for a page |
 //! | … | for a page: the ticket of the lock, the column family as a byte, and the first key |
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,12 +22,12 @@ use raftstore::{Refusal, RegionId, StoreId};
 
 use super::Leader;
 use crate::command::admin::WallOffset;
-use crate::command::answer::{Answer, Error};
+use crate::command::answer::{Answer, Error, MemoryHolder};
 use crate::command::body::Body;
 use crate::command::step::Ticket;
 use crate::command::{Cf, KEY_BYTES_MAX, OpResult, Response};
-use crate::engine::RegionData;
 use crate::engine::rows::ledger;
+use crate::engine::{DrainingView, Read, RegionData};
 use crate::machine::callback::KvCallback;
 use crate::machine::flatten::{Head, RegionTime};
 use crate::service::context::courier::invalid;
@@ -68,7 +68,10 @@ pub(super) struct Views(BTreeMap<Ticket, Lease>);
 #[derive(Default)]
 struct Lease {
     until: Duration,
-    views: BTreeMap<Ticket, RegionData>,
+    views: BTreeMap<Ticket, Arc<DrainingView>>,
+    /// The column families of views that have been asked for, and the latest of them.
+    begun: BTreeSet<(Ticket, Cf)>,
+    current: Option<(Ticket, Cf)>,
 }
 
 impl Leader {
@@ -91,10 +94,8 @@ impl Leader {
     }
 
     fn pin(&self, region: RegionId, home: Option<Ticket>) -> Option<View> {
-        let (state, data) = self
-            .context
-            .reader
-            .read(|state| Some((state.region(region)?, state.content().data(region).clone())))?;
+        let snapshot = self.context.reader.snapshot();
+        let (state, data) = (snapshot.region(region)?, snapshot.content().data(region).clone());
         let lock = Ticket { region, index: state.applied.index + ledger::offset(&data) };
         let view = View {
             store: self.context.store(),
@@ -105,6 +106,7 @@ impl Leader {
         };
 
         let until = self.lease_end();
+        let data = snapshot.draining(region, MemoryHolder::Backup);
         self.views.lock().add(home.unwrap_or(lock), lock, data, until);
         Some(view)
     }
@@ -132,7 +134,7 @@ impl Leader {
                 drop(released);
             }
             ViewRequest::Page { lock, cf, start } => {
-                let data = self.views.lock().get(backup, *lock);
+                let data = self.views.lock().advance(backup, *lock, *cf, start);
                 let data = data.ok_or_else(|| lost(self.context.store(), lock.region))?;
                 return Ok(Response { results: vec![page(&data, *cf, start)] });
             }
@@ -149,8 +151,8 @@ impl Leader {
 /// Returns the error for a view that can't be read.
 pub(crate) fn lost(store: StoreId, region: RegionId) -> Error {
     Error::Rejected(format!(
-        "store {store} has stopped or become unreachable before it had sent region {region}. Take \
-         the backup again"
+        "store {store} has stopped or become unreachable before it had sent region {region}, or has \
+         run short of memory. Take the backup again"
     ))
 }
 
@@ -168,7 +170,7 @@ fn page(data: &RegionData, cf: Cf, start: &[u8]) -> OpResult {
 }
 
 impl Views {
-    fn add(&mut self, backup: Ticket, lock: Ticket, data: RegionData, until: Duration) {
+    fn add(&mut self, backup: Ticket, lock: Ticket, data: Arc<DrainingView>, until: Duration) {
         self.0.entry(backup).or_default().views.insert(lock, data);
         self.renew(backup, until);
     }
@@ -177,8 +179,24 @@ impl Views {
         self.0.entry(backup).and_modify(|lease| lease.until = until);
     }
 
-    fn get(&self, backup: Ticket, lock: Ticket) -> Option<RegionData> {
-        self.0.get(&backup)?.views.get(&lock).cloned()
+    /// Releases what a backup has read before this page, and returns the rest of the view.
+    fn advance(
+        &mut self,
+        backup: Ticket,
+        lock: Ticket,
+        cf: Cf,
+        start: &[u8],
+    ) -> Option<RegionData> {
+        let Lease { views, begun, current, .. } = self.0.get_mut(&backup)?;
+        let view = views.get(&lock)?;
+
+        // A late copy of an earlier request must not release the part that is being read.
+        if begun.insert((lock, cf))
+            && let Some((lock, cf)) = current.replace((lock, cf))
+        {
+            _ = views[&lock].release(cf, None);
+        }
+        view.release(cf, Some(start)).ok()
     }
 
     fn take_expired(&mut self, now: Duration) -> Vec<(Ticket, Lease)> {
@@ -282,19 +300,43 @@ mod tests {
         (state, data)
     }
 
+    fn view_of(sizes: &[usize]) -> Arc<DrainingView> {
+        let ((state, data), mut engine) = (region_with(sizes), MemEngine::new());
+        engine.add_region(state, data);
+        engine.snapshot().draining(RegionId::FIRST, MemoryHolder::Backup)
+    }
+
+    #[test]
+    fn a_request_releases_the_earlier_pages_and_a_late_one_releases_no_later_ones() {
+        let (backup, left, right) = (ticket(1, 5), ticket(2, 9), ticket(3, 9));
+        let mut views = Views::default();
+        views.add(backup, left, view_of(&[1; 4]), Duration::MAX);
+        views.add(backup, right, view_of(&[1; 4]), Duration::MAX);
+
+        for (lock, start, keys) in
+            [(left, 3, 1), (left, 3, 1), (right, 1, 3), (left, 3, 0), (right, 0, 3)]
+        {
+            let rest = views.advance(backup, lock, Cf::Default, &[start]).expect("it is kept");
+            assert_eq!(rest.count(Cf::Default, b"", b""), keys);
+        }
+    }
+
     #[test]
     fn views_expire_unless_they_are_renewed() {
         let (kept, abandoned, lock) = (ticket(1, 5), ticket(1, 6), ticket(2, 9));
         let at = Duration::from_secs;
         let mut views = Views::default();
-        views.add(kept, lock, RegionData::default(), at(10));
-        views.add(abandoned, lock, RegionData::default(), at(10));
+        views.add(kept, lock, view_of(&[]), at(10));
+        views.add(abandoned, lock, view_of(&[]), at(10));
         views.renew(kept, at(20));
 
         assert!(views.take_expired(at(9)).is_empty());
         views.take_expired(at(10));
         views.renew(abandoned, at(20));
-        assert_eq!([kept, abandoned].map(|id| views.get(id, lock).is_some()), [true, false]);
+        assert_eq!(
+            [kept, abandoned].map(|id| views.advance(id, lock, Cf::Default, b"").is_some()),
+            [true, false]
+        );
     }
 
     #[test]

@@ -169,13 +169,13 @@ impl Placement {
     }
 
     fn store_report(&self) -> StoreReport {
-        let (context, admission) = (&self.context, &self.router.leader.admission);
+        let (context, memory) = (&self.context, self.router.leader.admission.memory.usage());
         let disk = context.host.disk_status();
 
         let first_bytes = context.with_data(RegionId::FIRST, RegionData::bytes);
         let range_changes = context.shared.directory.read().range_changes();
         let vitals = Vitals {
-            memory_used: (admission.memory_used)(),
+            memory_used: memory.used,
             replicas: context.host.regions().len().saturating_sub(1) as u64,
             data_bytes: context.reader.memory().live_bytes.saturating_sub(first_bytes),
             clock_steps: self.count_clock_steps(),
@@ -191,8 +191,8 @@ impl Placement {
 
         StoreReport {
             start: self.seed,
-            memory_max: admission.memory_max,
-            is_full: vitals.memory_used > admission.memory_max,
+            memory_max: memory.max,
+            is_full: memory.is_full(),
             transferred: context.share_pins(),
             vitals,
         }

@@ -372,8 +372,8 @@ impl Scripts {
     }
 
     fn memory_for(&self, pace: Pace) -> u64 {
-        let admission = &self.leader.admission;
-        pace.memory(admission.memory_max, &admission.memory_used)
+        let memory = &self.leader.admission.memory;
+        pace.memory(memory.max, || memory.usage().lasting())
     }
 
     /// Returns the microseconds since 1970 on which the voters of a region agree, if they are known.

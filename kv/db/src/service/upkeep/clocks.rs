@@ -14,6 +14,7 @@ use super::Upkeep;
 use super::timekeeper::notice::{Notice, NoticeBody, Reading};
 use super::timekeeper::{Action, Input, Sight, Task, Timekeeper};
 use crate::command::checked::Checked;
+use crate::engine::RegionState;
 use crate::engine::rows::session_ids;
 use crate::machine::callback::KvCallback;
 use crate::machine::clock::{Micros, micros};
@@ -53,16 +54,22 @@ impl Upkeep {
         is_busy
     }
 
+    /// Deletes the expired keys of a region without waiting for the next tick.
+    pub(crate) fn sweep_now(&self, region: RegionId) {
+        self.keep_time(region, None, Input::Writes);
+    }
+
     pub(super) fn sight(&self, id: RegionId) -> Option<Sight> {
         let Context { host, clocks, reader, .. } = &*self.context;
 
         // The clock is updated after the data, so the data that is read next is at least as new.
         let applied_term = clocks.with(id, |clock| clock.applied.term);
-        let (region, offset, are_ids_suspended) = reader.read(|state| {
-            let region = state.region(id)?.region;
+        let (region, offset, are_ids_suspended, [expiring, expired]) = reader.read(|state| {
+            let RegionState { region, time, .. } = state.region(id)?;
             let data = state.content().data(id);
             let offset = wall_offset(data, &region);
-            Some((region, offset, session_ids::are_suspended(data)))
+            let keys = [data.expiring(), data.count_expired(time)];
+            Some((region, offset, session_ids::are_suspended(data), keys))
         })?;
         // The first region has the table of stores, and with it the version of the cluster.
         let next_version = match id {
@@ -79,6 +86,8 @@ impl Upkeep {
             region,
             offset,
             are_ids_suspended,
+            expiring,
+            expired,
             next_version,
             before,
             now,

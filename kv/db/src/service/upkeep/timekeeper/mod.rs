@@ -6,12 +6,13 @@
 //! | set the time of the log ([`time`]) | at the start of a term; writes wait for it |
 //! | tell the others the time, and compare their wall clocks | once per second |
 //! | commit the time for [session ids](crate::engine::rows::session_ids) | after that comparison, while they are suspended |
-//! | delete expired keys | once per second, until none are left |
+//! | delete expired keys ([`sweeps`]) | once per second and after many writes, until none are left |
 //!
 //! Clients can't see expired keys in the meantime: a read that finds one waits for another entry,
 //! so that all stores agree ([`crate::service::router`]).
 
 pub(crate) mod notice;
+mod sweeps;
 mod time;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,13 +24,14 @@ use raftstore::internal::versions::ADMIN_VERSION;
 use raftstore::{Region, StoreChange, StoreId};
 
 use self::notice::{Notice, NoticeBody, Reading};
+use self::sweeps::Sweeps;
 pub(crate) use self::time::TOLERANCE;
 use self::time::{Sample, fit, majority};
 use crate::command::admin::{Admin, WallOffset};
 use crate::command::answer::Answer;
 use crate::command::{OpResult, Request, Response};
 use crate::machine::clock::{LogClock, Micros, Track, from_ms};
-use crate::service::context::reads::{DELETE_EXPIRED, SWEEP_KEYS};
+use crate::service::context::reads::DELETE_EXPIRED;
 
 const PERIOD: Micros = 1_000_000;
 
@@ -55,6 +57,9 @@ pub(crate) struct Sight {
     pub(crate) region: Arc<Region>,
     pub(crate) offset: WallOffset,
     pub(crate) are_ids_suspended: bool,
+    /// The keys with a deadline, and those of them that had expired at the last entry.
+    pub(crate) expiring: u64,
+    pub(crate) expired: u64,
     pub(crate) next_version: Option<u32>,
     /// The monotonic clock, before and after the wall clock was read.
     pub(crate) before: Micros,
@@ -65,6 +70,8 @@ pub(crate) struct Sight {
 #[derive(Clone, Debug)]
 pub(crate) enum Input {
     Tick,
+    /// Many writes have been applied.
+    Writes,
     /// The reply to the poll that was sent at this time.
     Reading {
         from: StoreId,
@@ -120,7 +127,7 @@ struct Round {
 pub(crate) struct Timekeeper {
     term: Term,
     version: Turn,
-    sweep: Turn,
+    sweeps: Sweeps,
     /// Runs from the start of a round until the offset that it has found is applied.
     poll: Turn,
     round: Option<Round>,
@@ -139,7 +146,7 @@ impl Timekeeper {
         Timekeeper {
             term,
             version: turn,
-            sweep: turn,
+            sweeps: Sweeps::default(),
             poll: turn,
             round: None,
             polled_at: None,
@@ -187,6 +194,7 @@ impl Timekeeper {
     ) -> Vec<Action> {
         match input {
             Input::Tick => {}
+            Input::Writes => self.sweeps.hurry(),
             Input::Reading { from, sent, reading } => {
                 let is_current = self.counts_since.is_some_and(|since| since <= sent);
                 if is_current && reading.track.is_some_and(|(term, _)| term == self.term) {
@@ -222,12 +230,10 @@ impl Timekeeper {
             Task::Offset => self.end_poll(response.is_some(), clock),
             // After a failure, the next poll proposes it again.
             Task::SessionIds => {}
-            Task::Sweep => {
-                self.sweep.is_running = false;
-                if response.is_some_and(|it| it.results == [OpResult::Count(SWEEP_KEYS.into())]) {
-                    self.sweep.due = 0;
-                }
-            }
+            Task::Sweep => self.sweeps.on_done(match response.as_ref().map(|it| &it.results[..]) {
+                Some([OpResult::Count(deleted)]) => *deleted,
+                _ => 0,
+            }),
         }
     }
 
@@ -243,7 +249,8 @@ impl Timekeeper {
 
     fn sweep(&mut self, sight: &Sight, clock: &mut LogClock) {
         let Some(time) = clock.stamp(self.term, sight.now) else { return };
-        if clock.applied.next_expiry.is_some_and(|at| at <= time) && self.sweep.begin(sight.now) {
+        let has_expired = clock.applied.next_expiry.is_some_and(|at| at <= time);
+        for _ in 0..self.sweeps.begin(sight, has_expired) {
             let body = Request { time, ..DELETE_EXPIRED.into() }.encode();
             self.actions.push(Action::Propose(Task::Sweep, body.expect("it has no keys")));
         }

@@ -5,6 +5,7 @@ use raftstore::Refusal;
 use super::time::{Span, TOLERANCE};
 use super::*;
 use crate::machine::clock::AppliedTime;
+use crate::service::context::reads::SWEEP_KEYS;
 
 const SECOND: Micros = 1_000_000;
 const DAY: Micros = 86_400 * SECOND;
@@ -36,6 +37,8 @@ impl Scene {
             region: Arc::new(region),
             offset: WallOffset::NONE,
             are_ids_suspended: false,
+            expiring: 0,
+            expired: 0,
             next_version: None,
             before: 0,
             now: 0,
@@ -283,4 +286,32 @@ fn the_leader_deletes_expired_keys_until_none_are_left() {
         proposed = scene.step(Input::Done(Task::Sweep, Ok(Response { results })));
     }
     assert_eq!(proposed, []);
+}
+
+#[test]
+fn sweeps_keep_up_with_any_rate_of_writes_but_take_an_old_backlog_in_small_steps() {
+    for (backlog, batch, sweeps_max) in [(0, 300, 1), (0, 50_000, 101), (1_000_000, 0, 1)] {
+        let mut scene = Scene::opened();
+        scene.sight.expiring = backlog;
+        assert_eq!(scene.wait(0), []);
+        scene.clock.applied.next_expiry = Some(0);
+
+        // Each batch of keys that expire at once is applied before the sweeps that are in flight.
+        let mut in_flight = Vec::new();
+        for _ in 0..20 {
+            scene.sight.expiring += batch;
+            scene.sight.expired = scene.sight.expiring;
+            let next = scene.step(Input::Writes);
+            for _ in std::mem::replace(&mut in_flight, next) {
+                let deleted = scene.sight.expired.min(SWEEP_KEYS.into());
+                scene.sight.expiring -= deleted;
+                scene.sight.expired -= deleted;
+                let results = vec![OpResult::Count(deleted)];
+                in_flight.extend(scene.step(Input::Done(Task::Sweep, Ok(Response { results }))));
+            }
+
+            assert!(in_flight.len() <= sweeps_max, "{} sweeps", in_flight.len());
+            assert!(scene.sight.expiring <= backlog + 2 * batch, "{} keys", scene.sight.expiring);
+        }
+    }
 }

@@ -1,0 +1,88 @@
+//! A view of a region that is read once, and releases what has been read.
+//!
+//! A snapshot keeps every old value until it is dropped. Checkpoints, transfers and backups read
+//! their keys in order, so they only need the old values that are still ahead of them.
+
+use std::panic::RefUnwindSafe;
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+use raftstore::RegionId;
+
+use super::{MemSnapshot, RegionData};
+use crate::command::Cf;
+use crate::command::answer::MemoryHolder;
+
+/// A view releases its data in pieces of about this size.
+const PIECE_BYTES: u64 = 256 << 10;
+
+pub(crate) struct DrainingView {
+    pub(crate) region: RegionId,
+    pub(crate) holder: MemoryHolder,
+    /// `None` once the view is revoked.
+    rest: Mutex<Option<RegionData>>,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the store has no memory left for the values that were overwritten meanwhile. Read faster, or \
+     from the leader, which can slow down the writes"
+)]
+pub(crate) struct Revoked;
+
+/// The draining views of an engine.
+#[derive(Default)]
+pub(super) struct Views(Mutex<Vec<Weak<DrainingView>>>);
+
+// Released programs rely on this for snapshots.
+impl RefUnwindSafe for Views {}
+
+impl Views {
+    /// Returns the views that still hold data.
+    pub(super) fn open(&self) -> Vec<Arc<DrainingView>> {
+        let views: Vec<_> = self.0.lock().iter().filter_map(Weak::upgrade).collect();
+        views.into_iter().filter(|view| view.rest.lock().is_some()).collect()
+    }
+}
+
+impl MemSnapshot {
+    /// Returns a view of one region. It only releases memory once the snapshot is dropped.
+    pub(crate) fn draining(&self, region: RegionId, holder: MemoryHolder) -> Arc<DrainingView> {
+        let rest = Mutex::new(Some(self.content.data(region).without_index()));
+        let view = Arc::new(DrainingView { region, holder, rest });
+
+        let mut views = self.live.0.lock();
+        if views.len() == views.capacity() {
+            views.retain(|view| view.strong_count() > 0);
+        }
+        views.push(Arc::downgrade(&view));
+        view
+    }
+}
+
+impl DrainingView {
+    /// Removes the first pairs of a column family and returns them, unless there are none left.
+    pub(crate) fn next_piece(&self, cf: Cf) -> Result<Option<RegionData>, Revoked> {
+        let piece = self.change(|rest| {
+            // The rows of sessions stay together, since one of them says how to read the others.
+            let last = rest.tree(cf).key_at(PIECE_BYTES).filter(|_| cf != Cf::Session);
+            let end = last.map(|last| [last, &[0]].concat());
+            rest.take_before(cf, end.as_deref())
+        })?;
+        Ok(Some(piece).filter(|piece| piece.count(cf, b"", b"") > 0))
+    }
+
+    /// Releases the pairs of a column family before `end`, or else all of them. Returns the rest.
+    pub(crate) fn release(&self, cf: Cf, end: Option<&[u8]>) -> Result<RegionData, Revoked> {
+        self.change(|rest| (rest.take_before(cf, end), rest.clone())).map(|(_, rest)| rest)
+    }
+
+    /// Releases all data, which makes the reader fail.
+    pub(crate) fn revoke(&self) {
+        self.rest.lock().take();
+    }
+
+    fn change<R>(&self, change: impl FnOnce(&mut RegionData) -> R) -> Result<R, Revoked> {
+        self.rest.lock().as_mut().map(change).ok_or(Revoked)
+    }
+}

@@ -1,0 +1,180 @@
+//! Keeps the memory in bounds while entries are applied, which no store can refuse.
+//!
+//! **Views** release memory as they are read, so the store can wait for them. It always waits for a
+//! checkpoint, without which the log would fill the disk. Another reader may be arbitrarily slow. A
+//! leader has already made its writes wait for that one, and a follower revokes it after a second.
+//!
+//! **Gaps** are closed by *repacking*: a pass that copies all small values. The allocator fills its
+//! oldest pages first, so the others become empty. A restart doesn't do that, since the log replays
+//! the same deletes.
+
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, thread};
+
+use raftstore::RegionId;
+
+use super::Gauge;
+use super::usage::Usage;
+use crate::command::answer::MemoryHolder;
+use crate::engine::{DrainingView, MemEngine, MemReader, RepackCursor};
+
+const PAUSE: Duration = Duration::from_millis(1);
+
+/// A follower pauses this often between two ticks before it revokes a view.
+const PAUSES_MAX: u32 = 1000;
+
+/// Repacking holds the engine's lock for this much data at a time.
+const STEP_BYTES: u64 = 512 << 10;
+
+/// A tick repacks this much, which takes a few milliseconds.
+const TICK_BYTES: u64 = 4 << 20;
+
+/// Entries repack this many times their size, so a pass ends before they have filled an eighth.
+const REPACK_FACTOR: u64 = 8;
+
+pub(crate) struct Guard {
+    gauge: Gauge,
+    reader: Arc<MemReader>,
+    /// The size of the entries since the last check.
+    unchecked_bytes: u64,
+    pub(super) pauses_left: u32,
+    /// The regions that the current pass has yet to finish.
+    unpacked: Vec<(RegionId, RepackCursor)>,
+    /// How much the pass has to cover before the next entry.
+    owed_bytes: u64,
+    /// The gaps at the start of the last pass, or 0 if another one may help in any case.
+    gaps_before: u64,
+}
+
+impl fmt::Debug for Guard {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Guard({})", self.gauge.max)
+    }
+}
+
+impl Guard {
+    pub(crate) fn new(gauge: Gauge, engine: &MemEngine) -> Guard {
+        Guard {
+            reader: gauge.heap.add(engine.reader()),
+            gauge,
+            unchecked_bytes: 0,
+            pauses_left: PAUSES_MAX,
+            unpacked: Vec::new(),
+            owed_bytes: 0,
+            gaps_before: 0,
+        }
+    }
+
+    /// Checks the memory at a tick. `hurry` must end the pauses of the checkpoint.
+    pub(crate) fn tick(&mut self, engine: &mut MemEngine, hurry: &dyn Fn()) {
+        self.pauses_left = PAUSES_MAX;
+        let usage = self.gauge.usage();
+        if usage.is_tight() {
+            hurry();
+        }
+        self.repack(engine, &usage, TICK_BYTES);
+    }
+
+    /// Counts an entry, and returns whether to call [`Guard::check`] after it. During a view, a small
+    /// write can copy a hundred times its size, so ticks are too far apart.
+    #[inline]
+    pub(crate) fn is_due(&mut self, bytes: u64) -> bool {
+        self.unchecked_bytes += bytes;
+        self.unchecked_bytes >= (self.gauge.max / 4096).max(16 << 10)
+    }
+
+    /// Checks the memory between two entries. `followed` is their region, unless this store leads it.
+    pub(crate) fn check(
+        &mut self,
+        engine: &mut MemEngine,
+        followed: Option<RegionId>,
+        hurry: &dyn Fn(),
+    ) {
+        let bytes = std::mem::take(&mut self.unchecked_bytes);
+        if self.gauge.footprint() > self.gauge.max / 8 * 7 {
+            let usage = self.await_views(followed, 0, hurry);
+            self.repack(engine, &usage, REPACK_FACTOR * bytes);
+        }
+    }
+
+    /// Blocks until the views can hold `more` bytes, or there is none to wait for.
+    pub(crate) fn await_views(
+        &mut self,
+        followed: Option<RegionId>,
+        more: u64,
+        hurry: &dyn Fn(),
+    ) -> Usage {
+        loop {
+            let mut views = self.reader.views();
+            if !views.is_empty() {
+                (self.gauge.refresh)();
+            }
+            let usage = self.gauge.usage();
+            let usage = Usage { used: usage.used + more, held: usage.held + more, ..usage };
+            if usage.is_tight() {
+                hurry();
+            }
+
+            views.retain(|view| is_checkpoint(view) || Some(view.region) == followed);
+            if views.is_empty() || !usage.must_pause() {
+                return usage;
+            }
+
+            if !views.iter().any(is_checkpoint) {
+                match self.pauses_left {
+                    0 => views.iter().for_each(|view| view.revoke()),
+                    _ => self.pauses_left -= 1,
+                }
+            }
+            drop(views);
+            thread::sleep(PAUSE);
+        }
+    }
+
+    /// Continues the current pass for about `bytes`, or begins one if that is needed.
+    fn repack(&mut self, engine: &mut MemEngine, usage: &Usage, bytes: u64) {
+        // If a whole pass has changed nothing, the gaps aren't between the values.
+        let may_help = usage.gaps.abs_diff(self.gaps_before) > usage.max / 64;
+        if self.unpacked.is_empty() && usage.needs_repacking() && may_help {
+            let regions = engine.read(|state| state.regions());
+            self.unpacked.extend(regions.iter().map(|it| (it.region.id, RepackCursor::default())));
+            (self.gaps_before, self.owed_bytes) = (usage.gaps, 0);
+        }
+        if usage.holder.is_some() || !usage.needs_repacking() {
+            self.gaps_before = 0;
+        }
+
+        // The pass would skip what a checkpoint shares, and that ends soon.
+        if self.unpacked.is_empty() || self.reader.views().iter().any(is_checkpoint) {
+            return;
+        }
+
+        self.owed_bytes += bytes;
+        while self.owed_bytes >= STEP_BYTES
+            && let Some((region, cursor)) = self.unpacked.last_mut()
+        {
+            // An allocator gives a thread the memory that it has freed last, wherever that is. A
+            // new thread has none, and returns its own when it ends.
+            let mut step = || engine.repack(*region, cursor, STEP_BYTES);
+            let apart = thread::scope(|scope| {
+                thread::Builder::new()
+                    .name("repack".into())
+                    .spawn_scoped(scope, &mut step)
+                    .ok()?
+                    .join()
+                    .ok()
+            });
+
+            let done = apart.unwrap_or_else(step);
+            self.owed_bytes -= done.max(STEP_BYTES / 8);
+            if done < STEP_BYTES {
+                self.unpacked.pop();
+            }
+        }
+    }
+}
+
+fn is_checkpoint(view: &Arc<DrainingView>) -> bool {
+    view.holder == MemoryHolder::Checkpoint
+}

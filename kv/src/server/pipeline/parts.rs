@@ -1,0 +1,175 @@
+//! Sends a batch again in parts, after the leader has refused it for lack of space.
+//!
+//! The leader refuses a whole request if any of its commands may add data. A request for each
+//! command would cost many times as much as accepting them all, so the batch is *sifted*:
+//!
+//! 1. One read, the *probe*, fetches the values that the batch would replace.
+//! 2. By the leader's own rule, the commands that add data get the refusal here.
+//! 3. The others are sent again as one request.
+//!
+//! Whatever follows the first deletes gets one more attempt, since those may have made room. Only
+//! scripts, and commands that are refused even after sifting, are sent one by one.
+
+use std::collections::VecDeque;
+use std::mem;
+
+use bytes::Bytes;
+use kv_db::internal::reply::error_text;
+use kv_db::internal::{Remedy, needs_no_memory, never_adds};
+
+use super::{Pipeline, ReplyStep};
+use crate::answer::{Answer, Error};
+use crate::command::{Op, OpResult, Request, Response};
+use crate::server::replies::ReplyContext;
+
+/// A command, and its operations.
+type Command = (ReplyStep, Vec<Op>);
+
+#[derive(Debug)]
+pub(super) struct Parts {
+    stage: Stage,
+    /// The commands after those of the current request.
+    later: VecDeque<Command>,
+}
+
+/// What the current request is.
+#[derive(Debug, PartialEq, Eq)]
+enum Stage {
+    Probe(Error),
+    Sifted,
+    AfterDeletes,
+    OneByOne,
+}
+
+impl Pipeline {
+    pub(super) fn may_succeed_in_parts(&self, why: &Error) -> bool {
+        let is_limit = match Remedy::of(why) {
+            Remedy::Room => true,
+            // The size of a script's request isn't known in advance.
+            Remedy::Hopeless => self.has_scripts,
+            _ => false,
+        };
+        is_limit && self.has_parts()
+    }
+
+    /// Returns whether the batch can be split into smaller requests.
+    fn has_parts(&self) -> bool {
+        let commands = self.steps.iter().filter(|step| matches!(step, ReplyStep::Answer { .. }));
+        self.has_writes && !self.ops.is_empty() && commands.count() > 1
+    }
+
+    /// Prepares the first request after a refusal. Returns whether there is one.
+    pub(super) fn divide(&mut self, why: Error, to: &mut ReplyContext<'_>) -> bool {
+        let stage = self.parts.as_ref().map(|parts| &parts.stage);
+        if self.has_scripts || stage.is_some_and(|stage| *stage != Stage::AfterDeletes) {
+            return self.go_one_by_one();
+        }
+
+        let mut commands = self.take_commands();
+        let adds = |(_, ops): &Command| !ops.iter().all(never_adds);
+        let first_delete = commands.iter().position(|it| is_write(it) && !adds(it));
+        let first_delete = first_delete.filter(|_| self.parts.is_none());
+        let end = first_delete.and_then(|at| (at..commands.len()).find(|at| adds(&commands[*at])));
+        let later = commands.split_off(end.unwrap_or(commands.len()));
+
+        self.put_commands(commands);
+        let needs_probe =
+            why == Error::OutOfMemory && self.ops.iter().any(|op| old_value(op).is_some());
+        self.parts = Some(Box::new(Parts { stage: Stage::Probe(why), later }));
+        needs_probe || self.sift(Ok(Response::default()), to)
+    }
+
+    pub(super) fn is_probing(&self) -> bool {
+        self.parts.as_ref().is_some_and(|parts| matches!(parts.stage, Stage::Probe(_)))
+    }
+
+    /// Returns the probe, if that is the next request.
+    pub(super) fn probe(&self) -> Option<Request> {
+        let ops = self.ops.iter().filter_map(old_value);
+        self.is_probing().then(|| Request { ops: ops.collect(), ..Request::default() })
+    }
+
+    /// Refuses the commands that add data. Returns whether any request is left.
+    pub(super) fn sift(&mut self, probed: Answer, to: &mut ReplyContext<'_>) -> bool {
+        let stage = self.parts.as_mut().map(|parts| mem::replace(&mut parts.stage, Stage::Sifted));
+        let (Some(Stage::Probe(why)), Ok(probed)) = (stage, probed) else {
+            return self.go_one_by_one();
+        };
+
+        let mut olds = probed.results.into_iter();
+        let mut may_pass = |op: &Op| match old_value(op).and_then(|_| olds.next()) {
+            _ if why != Error::OutOfMemory => never_adds(op),
+            None => needs_no_memory(op, None),
+            Some(OpResult::Value(old)) => needs_no_memory(op, old.as_deref()),
+            // The value didn't fit into the response, so the leader has to decide.
+            Some(_) => true,
+        };
+
+        let refusal = Bytes::from(format!("-{}\r\n", error_text(&why, true)));
+        let mut commands = self.take_commands();
+        for command in &mut commands {
+            if command.1.iter().filter(|op| !may_pass(op)).count() > 0 {
+                *command = (ReplyStep::Ready(refusal.clone()), Vec::new());
+            }
+        }
+        self.put_commands(commands);
+        !self.ops.is_empty() || self.finish(Ok(Response::default()), to)
+    }
+
+    /// Ends the current request, and returns whether it has prepared another.
+    pub(super) fn next_part(&mut self) -> bool {
+        let Pipeline { parts, has_scripts, values, .. } = mem::take(self);
+        let Some(mut parts) = parts.filter(|parts| !parts.later.is_empty()) else { return false };
+
+        let mut count = parts.later.len();
+        if parts.stage == Stage::OneByOne {
+            // A request has a single write or script, or several reads.
+            let mut asking = parts.later.iter().enumerate().filter(|(_, (_, ops))| !ops.is_empty());
+            let is_alone = asking.next().is_some_and(|(_, first)| has_scripts || is_write(first));
+            count = asking.find(|(_, it)| is_alone || is_write(it)).map_or(count, |(at, _)| at);
+        } else {
+            parts.stage = Stage::AfterDeletes;
+        }
+
+        self.put_commands(parts.later.drain(..count));
+        (self.parts, self.has_scripts, self.values) = (Some(parts), has_scripts, values);
+        true
+    }
+
+    fn go_one_by_one(&mut self) -> bool {
+        let mut later = self.take_commands();
+        later.extend(self.parts.take().into_iter().flat_map(|parts| parts.later));
+        self.parts = Some(Box::new(Parts { stage: Stage::OneByOne, later }));
+        self.next_part()
+    }
+
+    fn take_commands(&mut self) -> VecDeque<Command> {
+        let mut ops = self.ops.drain(..);
+        let command = |step| {
+            let count = if let ReplyStep::Answer { ops, .. } = step { ops } else { 0 };
+            (step, ops.by_ref().take(count).collect())
+        };
+        self.steps.drain(..).map(command).collect()
+    }
+
+    fn put_commands(&mut self, commands: impl IntoIterator<Item = Command>) {
+        self.has_writes = false;
+        for command in commands {
+            self.has_writes |= is_write(&command);
+            self.steps.push(command.0);
+            self.ops.extend(command.1);
+        }
+    }
+}
+
+fn is_write((step, _): &Command) -> bool {
+    matches!(step, ReplyStep::Answer { is_write: true, .. })
+}
+
+/// Returns a read of the value that an operation replaces, if the leader's rule depends on that.
+fn old_value(op: &Op) -> Option<Op> {
+    match op {
+        Op::Put { key, .. } | Op::PutExpiring { key, .. } => Some(Op::get(key.clone())),
+        _ => None,
+    }
+}

@@ -11,7 +11,14 @@ tests() {
 long_tests() {
     local repeated=()
     if is_selected campaigns; then repeated=(--skip suite::sim_ --skip differential::); fi
-    noting_skips 'NOT INSTALLED: .*' cargo test --profile dev --quiet -- --include-ignored "${repeated[@]}"
+    noting_skips 'NOT INSTALLED: .*' cargo test --profile dev --quiet -- --include-ignored --skip load::stores_ "${repeated[@]}"
+}
+
+# This runs alone, since it needs all the load that the machine can make.
+load() {
+    build_release
+    RAFTKV=$(realpath "${RAFTKV:-$target/release/raftkv}") \
+        cargo test --profile dev --quiet --test server load::stores_ -- --ignored --nocapture
 }
 
 # The tests that `cargo test` only runs briefly. Without -p, they are the programs that it has built.

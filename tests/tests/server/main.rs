@@ -11,6 +11,8 @@ mod embedded;
 mod errors;
 mod growth;
 mod health;
+#[cfg(target_os = "linux")]
+mod load;
 mod locks;
 mod lost_files;
 mod members;

@@ -17,7 +17,7 @@ fn the_allocator_has_its_settings() {
 
     let settings = &report["jemalloc"]["opt"];
     assert_eq!(settings["narenas"], 1);
-    assert_eq!(settings["dirty_decay_ms"], 1000);
+    assert_eq!(settings["dirty_decay_ms"], 100);
 }
 
 #[test]

@@ -61,7 +61,7 @@ fn reads_and_deletes_succeed_while_the_store_is_short_of_room() {
     let mut client = server.client();
     client.send("MSET a 1 b 2\r\n");
     client.expect("+OK\r\n");
-    server.memory.fill();
+    server.memory.fill(Error::OutOfMemory);
     let oom = format!("-{}\r\n", kv_db::internal::reply::error_text(&Error::OutOfMemory, true));
     client.send(
         "PING\r\nGET a\r\nSET c 3\r\nPING\r\nDEL a\r\nGET a\r\nGET b\r\nSET a 4\r\nGET a\r\n",
@@ -74,17 +74,20 @@ fn reads_and_deletes_succeed_while_the_store_is_short_of_room() {
 
 #[test]
 fn a_refused_pipeline_takes_a_few_requests_however_long_it_is() {
-    let server = Running::start();
-    let mut client = server.client();
-    client.ask("MSET long 12345 same 1", "+OK");
-    server.memory.fill();
-    let oom = format!("-{}\r\n", kv_db::internal::reply::error_text(&Error::OutOfMemory, true));
+    let held = Error::MemoryHeld(kv_db::command::answer::MemoryHolder::Backup);
+    for (why, requests) in [(Error::OutOfMemory, 8), (held, 3)] {
+        let server = Running::start();
+        let mut client = server.client();
+        client.ask("MSET long 12345 same 1", "+OK");
+        let no = format!("-{}\r\n", kv_db::internal::reply::error_text(&why, true));
+        server.memory.fill(why);
 
-    let commands =
-        "MSET new 1 long 1\r\nSET long 123\r\nSET same 2\r\nDEL gone\r\nINCR n\r\nGET long\r\n";
-    client.send(commands.repeat(10));
-    client.expect(format!("{oom}+OK\r\n{oom}:0\r\n{oom}$3\r\n123\r\n").repeat(10));
-    assert_eq!(server.memory.requests().len(), 1 + 2 * 3, "up to the first delete, and the rest");
+        let commands =
+            "MSET new 1 long 1\r\nSET long 123\r\nSET same 2\r\nDEL gone\r\nINCR n\r\nGET long\r\n";
+        client.send(commands.repeat(10));
+        client.expect(format!("{no}+OK\r\n{no}:0\r\n{no}$3\r\n123\r\n").repeat(10));
+        assert_eq!(server.memory.requests().len(), 1 + requests);
+    }
 }
 
 #[test]

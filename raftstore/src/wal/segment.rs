@@ -402,8 +402,8 @@ impl Preparer {
         files < mem::replace(&mut self.spares.lock().allowed, files)
     }
 
-    /// Lets the log keep only the file for its next segment, while other files don't fit on the disk.
-    /// Returns true if that begins now.
+    /// Lets the log keep only the file for its next segment, and only once that is due, while other
+    /// files don't fit on the disk. Returns true if that begins now.
     pub(crate) fn forbid_spares(&self, forbids: bool) -> bool {
         !mem::replace(&mut self.spares.lock().are_forbidden, forbids) && forbids
     }
@@ -411,7 +411,7 @@ impl Preparer {
     /// Returns the number of files to keep, if the log's own bound has room for `within_bound`.
     pub(super) fn allowed_spares(&self, within_bound: u64) -> u64 {
         let spares = self.spares.lock();
-        if spares.are_forbidden { 1 } else { within_bound + spares.allowed }
+        if spares.are_forbidden { self.is_due().into() } else { within_bound + spares.allowed }
     }
 
     /// Returns a file to delete if there are too many.

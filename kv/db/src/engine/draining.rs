@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use raftstore::RegionId;
 
-use super::{MemSnapshot, RegionData};
+use super::{MemReader, MemSnapshot, RegionData};
 use crate::command::Cf;
 use crate::command::answer::MemoryHolder;
 
@@ -19,8 +19,8 @@ const PIECE_BYTES: u64 = 256 << 10;
 pub(crate) struct DrainingView {
     pub(crate) region: RegionId,
     pub(crate) holder: MemoryHolder,
-    /// `None` once the view is revoked.
-    rest: Mutex<Option<RegionData>>,
+    /// `None` once the view is revoked. The second half counts as a snapshot until the data is freed.
+    rest: Mutex<Option<(RegionData, Arc<Views>)>>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -37,10 +37,11 @@ pub(super) struct Views(Mutex<Vec<Weak<DrainingView>>>);
 // Released programs rely on this for snapshots.
 impl RefUnwindSafe for Views {}
 
-impl Views {
-    /// Returns the views that still hold data.
-    pub(super) fn open(&self) -> Vec<Arc<DrainingView>> {
-        let views: Vec<_> = self.0.lock().iter().filter_map(Weak::upgrade).collect();
+impl MemReader {
+    /// Returns the draining views that still hold data.
+    pub(crate) fn views(&self) -> Vec<Arc<DrainingView>> {
+        let views =
+            Vec::from_iter(self.shared.lock().live.0.lock().iter().filter_map(Weak::upgrade));
         views.into_iter().filter(|view| view.rest.lock().is_some()).collect()
     }
 }
@@ -48,7 +49,8 @@ impl Views {
 impl MemSnapshot {
     /// Returns a view of one region. It only releases memory once the snapshot is dropped.
     pub(crate) fn draining(&self, region: RegionId, holder: MemoryHolder) -> Arc<DrainingView> {
-        let rest = Mutex::new(Some(self.content.data(region).without_index()));
+        let rest =
+            Mutex::new(Some((self.content.data(region).without_index(), Arc::clone(&self.live))));
         let view = Arc::new(DrainingView { region, holder, rest });
 
         let mut views = self.live.0.lock();
@@ -79,10 +81,12 @@ impl DrainingView {
 
     /// Releases all data, which makes the reader fail.
     pub(crate) fn revoke(&self) {
-        self.rest.lock().take();
+        // The data is freed without the lock.
+        let rest = self.rest.lock().take();
+        drop(rest);
     }
 
     fn change<R>(&self, change: impl FnOnce(&mut RegionData) -> R) -> Result<R, Revoked> {
-        self.rest.lock().as_mut().map(change).ok_or(Revoked)
+        self.rest.lock().as_mut().map(|(rest, _)| change(rest)).ok_or(Revoked)
     }
 }

@@ -380,11 +380,6 @@ impl MemReader {
     pub fn memory(&self) -> Memory {
         self.shared.lock().memory()
     }
-
-    /// Returns the draining views that still hold data. They don't count as snapshots.
-    pub(crate) fn views(&self) -> Vec<Arc<DrainingView>> {
-        self.shared.lock().live.open()
-    }
 }
 
 impl MemSnapshot {

@@ -43,8 +43,8 @@ pub(crate) struct Guard {
     unpacked: Vec<(RegionId, RepackCursor)>,
     /// How much the pass has to cover before the next entry.
     owed_bytes: u64,
-    /// The gaps at the start of the last pass, or 0 if another one may help in any case.
-    gaps_before: u64,
+    /// The gaps at the start of the last pass, unless a view or many writes have disturbed it.
+    gaps_before: Option<u64>,
 }
 
 impl fmt::Debug for Guard {
@@ -62,7 +62,7 @@ impl Guard {
             pauses_left: PAUSES_MAX,
             unpacked: Vec::new(),
             owed_bytes: 0,
-            gaps_before: 0,
+            gaps_before: None,
         }
     }
 
@@ -96,6 +96,7 @@ impl Guard {
             let usage = self.await_views(followed, 0, hurry);
             self.repack(engine, &usage, REPACK_FACTOR * bytes);
         }
+        self.gaps_before = None;
     }
 
     /// Blocks until the views can hold `more` bytes, or there is none to wait for.
@@ -134,15 +135,23 @@ impl Guard {
 
     /// Continues the current pass for about `bytes`, or begins one if that is needed.
     fn repack(&mut self, engine: &mut MemEngine, usage: &Usage, bytes: u64) {
-        // If a whole pass has changed nothing, the gaps aren't between the values.
-        let may_help = usage.gaps.abs_diff(self.gaps_before) > usage.max / 64;
-        if self.unpacked.is_empty() && usage.needs_repacking() && may_help {
+        if self.unpacked.is_empty() && usage.needs_repacking() {
+            // If a whole pass has changed nothing, the gaps aren't between the values.
+            if self
+                .gaps_before
+                .take()
+                .is_some_and(|gaps| gaps.abs_diff(usage.gaps) < usage.max / 64)
+            {
+                self.gauge.heap.state.lock().lasting_gaps = usage.gaps;
+                return;
+            }
+
             let regions = engine.read(|state| state.regions());
             self.unpacked.extend(regions.iter().map(|it| (it.region.id, RepackCursor::default())));
-            (self.gaps_before, self.owed_bytes) = (usage.gaps, 0);
+            (self.gaps_before, self.owed_bytes) = (Some(usage.gaps), 0);
         }
         if usage.holder.is_some() || !usage.needs_repacking() {
-            self.gaps_before = 0;
+            self.gaps_before = None;
         }
 
         // The pass would skip what a checkpoint shares, and that ends soon.

@@ -41,6 +41,8 @@ struct HeapState {
     /// The size of the data when there last was no view, and the other memory in use then.
     base_bytes: u64,
     overhead_bytes: u64,
+    /// See [`Usage::lasting_gaps`].
+    lasting_gaps: u64,
     /// The size of the data and the holder at the last reading.
     last: (u64, Option<MemoryHolder>),
 }
@@ -107,10 +109,14 @@ impl Gauge {
         if holder.is_none() || overhead < state.overhead_bytes {
             (state.base_bytes, state.overhead_bytes) = (live, overhead);
         }
+
+        let gaps = (self.heap.gaps)();
+        state.lasting_gaps = state.lasting_gaps.min(gaps);
         Usage {
             max: self.max,
             used,
-            gaps: (self.heap.gaps)(),
+            gaps,
+            lasting_gaps: state.lasting_gaps,
             holder,
             held: overhead - state.overhead_bytes,
             added: live.saturating_sub(state.base_bytes),

@@ -107,7 +107,8 @@ fn entries_wait_for_a_checkpoint_and_only_a_follower_revokes_another_view() {
 
 #[test]
 fn values_are_copied_a_part_at_a_time_and_only_while_that_may_help() {
-    let (mut engine, mut guard) = store(&heap());
+    let heap = heap();
+    let (mut engine, mut guard) = store(&heap);
     let hash = |engine: &MemEngine| RegionSnapshot::of(&engine.reader(), ID).unwrap().state_hash();
     let before = hash(&engine);
 
@@ -122,12 +123,14 @@ fn values_are_copied_a_part_at_a_time_and_only_while_that_may_help() {
     assert_eq!(moved(&mut engine, (50, 60)), [true, false]);
     assert_eq!(moved(&mut engine, (50, 60)), [false, true]);
     assert_eq!(moved(&mut engine, (50, 60)), [false, false], "the pass hasn't helped");
+    ALLOCATOR.set((99, 60));
+    assert_eq!(gauge(&heap).usage().shortage(), None, "so no write waits for another");
 
     let shared = engine.snapshot();
-    assert_eq!(moved(&mut engine, (50, 65)), [false, false], "a copy would free nothing");
+    assert_eq!(moved(&mut engine, (99, 65)), [false, false], "a copy would free nothing");
     drop(shared);
-    assert_eq!(moved(&mut engine, (50, 65)), [false, true]);
-    assert_eq!(moved(&mut engine, (50, 65)), [true, false], "the last pass has skipped this");
+    assert_eq!(moved(&mut engine, (99, 65)), [false, true]);
+    assert_eq!(moved(&mut engine, (99, 65)), [true, false], "the last pass has skipped this");
     assert_eq!(hash(&engine), before);
 }
 

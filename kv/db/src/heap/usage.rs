@@ -8,6 +8,7 @@
 //! | the load | writes its checkpoint without pauses, and closes large gaps |
 //! | the load, by 1/8 | makes new writes wait |
 //! | the load, by 5/32 | stops applying entries until its views have released enough |
+//! | the load, by 1/5 | makes all writes but deletes wait for the views |
 //!
 //! The rest of the extra third is for ordinary gaps, the allocator's own tables, and writes in flight.
 
@@ -22,6 +23,8 @@ pub(crate) struct Usage {
     pub(crate) max: u64,
     pub(crate) used: u64,
     pub(crate) gaps: u64,
+    /// The gaps that repacking has failed to close, so that waiting for them is of no use.
+    pub(crate) lasting_gaps: u64,
     /// The owner of a view, if there is any.
     pub(crate) holder: Option<MemoryHolder>,
     /// An estimate of the part of `used` that only views hold.
@@ -53,6 +56,13 @@ impl Usage {
             .then(|| Error::MemoryHeld(holder.unwrap_or(MemoryHolder::Fragmentation)))
     }
 
+    /// Returns why not even a write that adds no data can be taken: a view would keep the old value.
+    pub(crate) fn emergency(&self) -> Option<Error> {
+        self.holder
+            .filter(|_| self.excess() > self.max / 5 && self.held > self.max / 8)
+            .map(Error::MemoryHeld)
+    }
+
     pub(crate) fn is_tight(&self) -> bool {
         self.excess() > 0
     }
@@ -72,6 +82,6 @@ impl Usage {
     }
 
     fn excess_gaps(&self) -> u64 {
-        self.gaps.saturating_sub((self.max / 16).max(GAP_BYTES_MIN))
+        self.gaps.saturating_sub((self.max / 16).max(GAP_BYTES_MIN).max(self.lasting_gaps))
     }
 }

@@ -27,7 +27,12 @@ impl Admission {
         if self.memory.footprint() <= self.memory.max {
             return Ok(());
         }
-        self.memory.usage().shortage().filter(|_| !self.makes_room(request)).map_or(Ok(()), Err)
+
+        let usage = self.memory.usage();
+        let only_deletes =
+            || Ops::read(request).is_ok_and(|ops| ops.flatten().all(|op| never_adds(&op)));
+        let why = usage.shortage().filter(|_| !self.makes_room(request));
+        why.or_else(|| usage.emergency().filter(|_| !only_deletes())).map_or(Ok(()), Err)
     }
 
     /// Like [`Admission::check`], if another replica's store is full.

@@ -134,7 +134,7 @@ pub struct KvNode {
     log: LogReader,
     shared: Arc<Shared>,
     recovery: Recovery,
-    /// The commit index of each region at the start, until it is applied.
+    /// The commit index of each region at the start, until all are applied.
     replaying: Mutex<Vec<(RegionId, Index)>>,
     ticker: Mutex<Option<Ticker>>,
 }
@@ -240,9 +240,12 @@ impl KvNode {
     /// Returns true until the store has applied what was committed when it started. That takes no leader.
     pub(crate) fn is_replaying(&self) -> bool {
         let mut replaying = self.replaying.lock();
-        replaying.retain(|(id, commit)| {
+        let lags = |(id, commit): &(RegionId, Index)| {
             self.node.status(*id).is_some_and(|status| status.applied < status.commit.min(*commit))
-        });
+        };
+        if !replaying.iter().any(lags) {
+            replaying.clear();
+        }
         !replaying.is_empty()
     }
 

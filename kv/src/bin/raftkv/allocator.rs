@@ -6,14 +6,17 @@ use tikv_jemallocator::Jemalloc;
 #[global_allocator]
 static ALLOCATOR: Jemalloc = Jemalloc;
 
-/// Freed memory goes back to the system within a second instead of ten, and all threads share one
-/// arena, so that each can use what another has freed. With an arena for each thread, a store that
-/// loads its state reserves up to twice the address space, and a limit on that (`ulimit -d`) ends
-/// it. Large values get no page of padding, which would add a fifth to one of 16 KiB.
-/// The variable `_RJEM_MALLOC_CONF` overrides these settings.
+/// The variable `_RJEM_MALLOC_CONF` overrides these settings:
+///
+/// - Freed memory goes back to the system within 0.1 s instead of ten. Until then, it counts
+///   against the limit of a container.
+/// - All threads share one arena, so that each can use what another has freed. With an arena for
+///   each thread, a store that loads its state reserves up to twice the address space, and a limit
+///   on that (`ulimit -d`) ends it.
+/// - Large values get no page of padding, which would add a fifth to one of 16 KiB.
 // SAFETY: jemalloc defines this symbol as weak so that a program can replace it, and only reads it.
 // It expects a pointer to a NUL-terminated string, which is the layout of this reference.
 #[allow(unsafe_code, reason = "jemalloc reads its settings before `main` runs")]
 #[unsafe(export_name = "_rjem_malloc_conf")]
 #[used]
-static SETTINGS: &[u8; 52] = b"dirty_decay_ms:1000,narenas:1,cache_oblivious:false\0";
+static SETTINGS: &[u8; 51] = b"dirty_decay_ms:100,narenas:1,cache_oblivious:false\0";

@@ -7,8 +7,8 @@
 //! 2. By the leader's own rule, the commands that add data get the refusal here.
 //! 3. The others are sent again as one request.
 //!
-//! Whatever follows the first deletes gets one more attempt, since those may have made room. Only
-//! scripts, and commands that are refused even after sifting, are sent one by one.
+//! Deletes may make room, so whatever follows the first and the last of them gets another attempt.
+//! Only scripts, and commands that are refused even after sifting, are sent one by one.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -47,7 +47,8 @@ impl Pipeline {
             Remedy::Room => true,
             // The size of a script's request isn't known in advance.
             Remedy::Hopeless => self.has_scripts,
-            _ => false,
+            // Each part that is refused again has waited again.
+            _ => is_held(why) && self.parts.is_none() && !self.has_scripts,
         };
         is_limit && self.has_parts()
     }
@@ -67,14 +68,15 @@ impl Pipeline {
 
         let mut commands = self.take_commands();
         let adds = |(_, ops): &Command| !ops.iter().all(never_adds);
-        let first_delete = commands.iter().position(|it| is_write(it) && !adds(it));
-        let first_delete = first_delete.filter(|_| self.parts.is_none());
-        let end = first_delete.and_then(|at| (at..commands.len()).find(|at| adds(&commands[*at])));
+        let mut deletes =
+            (0..commands.len()).filter(|at| is_write(&commands[*at]) && !adds(&commands[*at]));
+        let delete = if self.parts.is_none() { deletes.next() } else { deletes.next_back() };
+        let delete = delete.filter(|_| !is_held(&why));
+        let end = delete.and_then(|at| (at..commands.len()).find(|at| adds(&commands[*at])));
         let later = commands.split_off(end.unwrap_or(commands.len()));
 
         self.put_commands(commands);
-        let needs_probe =
-            why == Error::OutOfMemory && self.ops.iter().any(|op| old_value(op).is_some());
+        let needs_probe = lacks_memory(&why) && self.ops.iter().any(|op| old_value(op).is_some());
         self.parts = Some(Box::new(Parts { stage: Stage::Probe(why), later }));
         needs_probe || self.sift(Ok(Response::default()), to)
     }
@@ -98,7 +100,7 @@ impl Pipeline {
 
         let mut olds = probed.results.into_iter();
         let mut may_pass = |op: &Op| match old_value(op).and_then(|_| olds.next()) {
-            _ if why != Error::OutOfMemory => never_adds(op),
+            _ if !lacks_memory(&why) => never_adds(op),
             None => needs_no_memory(op, None),
             Some(OpResult::Value(old)) => needs_no_memory(op, old.as_deref()),
             // The value didn't fit into the response, so the leader has to decide.
@@ -160,6 +162,14 @@ impl Pipeline {
             self.ops.extend(command.1);
         }
     }
+}
+
+fn is_held(why: &Error) -> bool {
+    matches!(why, Error::MemoryHeld(_))
+}
+
+fn lacks_memory(why: &Error) -> bool {
+    *why == Error::OutOfMemory || is_held(why)
 }
 
 fn is_write((step, _): &Command) -> bool {

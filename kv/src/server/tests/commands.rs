@@ -529,6 +529,7 @@ fn what_the_server_says_about_itself() {
     for line in [
         "# Server",
         "used_memory_human:",
+        "allocator_frag_bytes:",
         "loading:0",
         "role:master",
         "cluster_enabled:0",

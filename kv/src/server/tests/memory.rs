@@ -35,7 +35,7 @@ struct State {
     /// If set, the result of every request.
     failure: Option<Error>,
     /// Rejects writes that add data.
-    is_full: bool,
+    shortage: Option<Error>,
     /// Holds back responses.
     holds: bool,
     held: Vec<(Request, KvCallback)>,
@@ -46,8 +46,8 @@ impl Default for Memory {
         let mut machine = KvMachine::in_memory();
         machine.create(Region { version: raftstore::VERSION, ..Region::first(&[StoreId(7)]) });
         let (requests, held) = (Vec::new(), Vec::new());
-        let (failure, is_full, holds) = (None, false, false);
-        let state = State { machine, index: 0, requests, failure, is_full, holds, held };
+        let (failure, shortage, holds) = (None, None, false);
+        let state = State { machine, index: 0, requests, failure, shortage, holds, held };
         Memory { state: Mutex::new(state), queueing_delay: Mutex::default() }
     }
 }
@@ -66,8 +66,8 @@ impl Memory {
     }
 
     /// Pretends that there is no space left.
-    pub(super) fn fill(&self) {
-        self.state.lock().is_full = true;
+    pub(super) fn fill(&self, why: Error) {
+        self.state.lock().shortage = Some(why);
     }
 
     pub(super) fn hold(&self) {
@@ -145,8 +145,8 @@ impl State {
             let old = op.key().and_then(|key| state.get(Cf::Default, key));
             kv_db::internal::needs_no_memory(op, old.as_deref())
         };
-        if self.is_full && !request.ops.iter().all(passes) {
-            return Err(Error::OutOfMemory);
+        if let Some(why) = self.shortage.clone().filter(|_| !request.ops.iter().all(passes)) {
+            return Err(why);
         }
         let (region, epoch) = (RegionId::FIRST, EPOCH);
         let (callback, answer) = KvCallback::pair();

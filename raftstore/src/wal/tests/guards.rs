@@ -133,6 +133,12 @@ fn a_store_misses_an_idle_group_that_was_deleted_with_the_oldest_segment() {
 #[cfg(target_os = "linux")]
 fn reading_ahead_reports_a_bad_sector_as_damage() {
     use crate::disk::{DirDisk, WriteRoute};
+    use crate::testing::require;
+
+    let probe = memmap2::MmapMut::map_anon(1).expect("maps");
+    if !require(probe.advise(memmap2::Advice::PopulateRead).is_ok(), "Linux 5.14") {
+        return;
+    }
 
     for bytes in [10, 9000] {
         let dir = tempfile::tempdir().expect("a directory");

@@ -62,13 +62,20 @@ fn no_power_failure_during_a_cycle_loses_an_entry_or_brings_one_back() {
 
 #[test]
 fn while_other_files_do_not_fit_only_the_next_segment_is_kept() {
-    let (disk, mut wal) = new(1);
-    cycle(&mut wal, &mut 0, CYCLE);
-    assert!(wal.preparer().forbid_spares(true));
-    while wal.collect().expect("collects") {}
+    for is_due in [true, false] {
+        let (disk, mut wal) = new(1);
+        let mut last = 0;
+        cycle(&mut wal, &mut last, CYCLE);
+        while wal.preparer().is_due() != is_due {
+            last += 1;
+            put(&mut wal, one(1, 1, last, 1, 1000));
+        }
+        assert!(wal.preparer().forbid_spares(true));
+        while wal.collect().expect("collects") {}
 
-    let names = disk.mount().list().expect("lists");
-    assert_eq!(names.iter().filter(|name| name.contains("spare")).count(), 1);
+        let names = disk.mount().list().expect("lists");
+        assert_eq!(names.iter().filter(|name| name.contains("spare")).count(), is_due.into());
+    }
 }
 
 #[test]

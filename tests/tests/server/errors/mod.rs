@@ -34,6 +34,10 @@ const UNSEEN: &[(&str, &str)] = &[
         "the request has waited too long for other scripts, or for writes to its keys",
         "it depends on timing; the simulator causes it",
     ),
+    (
+        "the store's spare memory is held by {0}, and the write can be retried",
+        "it depends on timing; the tests of the service cause it",
+    ),
     ("ERR the interpreter has failed; please report this bug", "only a bug can cause it"),
     (
         "ERR unexpected result from the store; please report this bug",

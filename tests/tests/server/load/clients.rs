@@ -1,6 +1,6 @@
 //! Sends pipelines of writes, and remembers those that were acknowledged.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::io::Write;
 use std::net::SocketAddr;
 use std::{fmt, thread};
@@ -46,7 +46,7 @@ pub(super) struct Clients {
     connections: usize,
     depth: usize,
     key_bytes: usize,
-    acknowledged: HashMap<u64, Pair>,
+    acknowledged: BTreeMap<u64, Pair>,
 }
 
 impl fmt::Display for Clients {
@@ -73,7 +73,7 @@ impl Clients {
     /// Returns a share of all pairs, in random order.
     pub(super) fn sample(&self, rng: &mut Rng, share: f64) -> Vec<Pair> {
         let mut pairs: Vec<Pair> = self.acknowledged.values().copied().collect();
-        rng.fork().shuffle(&mut pairs);
+        rng.shuffle(&mut pairs);
         pairs.truncate((share * pairs.len() as f64) as usize);
         pairs
     }
@@ -124,12 +124,6 @@ impl Clients {
 
     /// Returns the change to send again, if this one has to be retried.
     fn on_reply(&mut self, change: Change, reply: &RedisReply) -> Option<Change> {
-        // Unlike an append, this is safe to repeat.
-        let change = match change {
-            Change::Append(old, more) => Change::Set(Pair { len: old.len + more, ..old }),
-            other => other,
-        };
-
         if reply.is_error("OOM") {
             self.tally.out_of_memory += 1;
         } else if let RedisReply::Error(text) = reply {
@@ -139,13 +133,22 @@ impl Clients {
             );
             let Tally { memory_held, other_retries, .. } = &mut self.tally;
             *(if text.contains("memory") { memory_held } else { other_retries }) += 1;
-            return Some(change);
+
+            // Only a delete is safe to repeat, and certain to be accepted.
+            return Some(if text.starts_with("UNKNOWN") {
+                Change::Delete(change.pair())
+            } else {
+                change
+            });
         } else {
             self.tally.done += 1;
             match change {
+                Change::Append(old, more) => {
+                    _ = self.acknowledged.insert(old.id, Pair { len: old.len + more, ..old });
+                }
                 Change::Set(pair) => _ = self.acknowledged.insert(pair.id, pair),
                 Change::Delete(pair) => _ = self.acknowledged.remove(&pair.id),
-                Change::SetBriefly(_) | Change::Append(..) => {}
+                Change::SetBriefly(_) => {}
             }
         }
         None
@@ -173,6 +176,14 @@ impl Pair {
 }
 
 impl Change {
+    fn pair(self) -> Pair {
+        let (Change::Set(pair)
+        | Change::SetBriefly(pair)
+        | Change::Append(pair, _)
+        | Change::Delete(pair)) = self;
+        pair
+    }
+
     fn value(self) -> Vec<u8> {
         match self {
             Change::Set(pair) | Change::SetBriefly(pair) => vec![pair.byte; pair.len],
@@ -183,15 +194,15 @@ impl Change {
 
     fn encode(self, key_bytes: usize, out: &mut Vec<u8>) {
         let value = self.value();
-        let (name, pair, rest): (_, _, &[&[u8]]) = match self {
-            Change::Set(pair) => ("SET", pair, &[&value]),
-            Change::SetBriefly(pair) => ("SET", pair, &[&value, b"PX", b"10"]),
-            Change::Append(pair, _) => ("APPEND", pair, &[&value]),
-            Change::Delete(pair) => ("DEL", pair, &[]),
+        let (name, rest): (_, &[&[u8]]) = match self {
+            Change::Set(_) => ("SET", &[&value]),
+            Change::SetBriefly(_) => ("SET", &[&value, b"PX", b"10"]),
+            Change::Append(..) => ("APPEND", &[&value]),
+            Change::Delete(_) => ("DEL", &[]),
         };
 
         write!(out, "*{}\r\n", 2 + rest.len()).unwrap();
-        for word in [name.as_bytes(), pair.key(key_bytes).as_bytes()].iter().chain(rest) {
+        for word in [name.as_bytes(), self.pair().key(key_bytes).as_bytes()].iter().chain(rest) {
             write!(out, "${}\r\n", word.len()).unwrap();
             out.extend_from_slice(word);
             out.extend_from_slice(b"\r\n");

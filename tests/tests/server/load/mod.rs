@@ -51,6 +51,8 @@ struct Run {
     watcher: Watcher,
     clients: Clients,
     rng: Rng,
+    /// Draws the keys. Their number depends on the timing, which must not change the other draws.
+    key_rng: Rng,
     value_bytes: usize,
 }
 
@@ -90,7 +92,7 @@ impl Run {
         println!("LOAD_SEED={seed}: keys of {key_bytes} B in {} regions", splits.len() + 1);
 
         let (watcher, clients) = (Watcher::start(&stores), Clients::new(key_bytes));
-        let mut run = Run { stores, watcher, clients, rng, value_bytes: 0 };
+        let mut run = Run { stores, watcher, clients, key_rng: rng.fork(), rng, value_bytes: 0 };
         run.must(&["DEL", "nothing"]);
         for store in 0..3 {
             run.stores.set_variables(store, vec![format!("RAFTKV_MAX_MEMORY={LIMIT}")]);
@@ -133,7 +135,7 @@ impl Run {
             Phase::Import => self.import(),
             Phase::Overwrites => (0..3).for_each(|_| self.overwrite()),
             Phase::Appends => {
-                let pairs = self.clients.sample(&mut self.rng, 0.3);
+                let pairs = self.clients.sample(&mut self.key_rng, 0.3);
                 self.clients
                     .send(pairs.into_iter().map(|old| Change::Append(old, old.len / 3 + 1)));
             }
@@ -168,13 +170,13 @@ impl Run {
     }
 
     fn overwrite(&mut self) {
-        let pairs = self.clients.sample(&mut self.rng, 1.0).into_iter();
+        let pairs = self.clients.sample(&mut self.key_rng, 1.0).into_iter();
         self.clients
             .send(pairs.map(|old| Change::Set(Pair { byte: old.byte.wrapping_add(1), ..old })));
     }
 
     fn delete(&mut self, share: f64) {
-        let pairs = self.clients.sample(&mut self.rng, share);
+        let pairs = self.clients.sample(&mut self.key_rng, share);
         self.clients.send(pairs.into_iter().map(Change::Delete));
     }
 
@@ -215,13 +217,13 @@ impl Run {
     }
 
     fn draw_value_size(&mut self) {
-        let mut sizes = vec![8, 100, 300, 1200, 2000, 5000, 16_384];
+        let mut sizes = vec![8, 40, 100, 300, 1200, 2000, 5000, 16_384];
         sizes.retain(|size| *size != self.value_bytes);
         self.value_bytes = self.rng.choice(sizes).unwrap();
     }
 
     fn new_pairs(&mut self, count: usize) -> Vec<Pair> {
-        let mut rng = self.rng.fork();
+        let rng = &mut self.key_rng;
         (0..count)
             .map(|_| Pair { id: rng.u64(..), len: self.value_bytes, byte: rng.u8(..) })
             .collect()

@@ -1,10 +1,13 @@
-//! What a store on threads does after a restart, and under a stream of writes.
+//! What a store does after a restart, and under a stream of writes.
 
-use raft::LogId;
+use raft::{Entry, LogId, Run};
 use raftstore::Region;
+use raftstore::command::{CommandKind, encode};
 
 use super::*;
+use crate::RegionSnapshot;
 use crate::command::{Condition, Expiry, Request};
+use crate::service::backup::download::write_backup;
 
 fn start_on(disk: &SimDisk, prepare: impl FnOnce(&mut KvMachine)) -> KvNode {
     let id = StoreId(1);
@@ -38,6 +41,35 @@ fn a_restarted_store_replays_until_it_has_applied_its_log() {
     until(|| !node.is_replaying());
     assert_eq!(node.contents().keys, 1);
     node.stop().expect("stops");
+}
+
+#[test]
+fn a_follower_that_is_short_of_memory_ends_a_backup_and_says_why() {
+    let region = Region::first(&[StoreId(1)]);
+    let mut machine = KvMachine::in_memory();
+    machine.create(region.clone());
+    machine.limit_memory(Gauge {
+        max: MIB,
+        used: Box::new(|| 2 * MIB),
+        refresh: || {},
+        heap: Arc::default(),
+    });
+
+    let body = Request::from(Op::put("k", vec![0; 20_000])).encode().expect("within the limits");
+    let entry = Entry::normal(encode(region.id, region.epoch, CommandKind::Application, &body));
+    let mut entries = Run::new(1, 1, vec![entry]);
+
+    let snapshot = RegionSnapshot::of(&machine.reader(), region.id).expect("it exists");
+    let written = write_backup::<Box<dyn std::error::Error>>(
+        snapshot.into(),
+        |_| unreachable!(),
+        |_| {
+            entries.take().map(|run| machine.apply(region.id, &run.into()));
+            Ok(())
+        },
+    );
+    let why = written.expect_err("it was revoked").downcast::<Error>().expect("for the client");
+    assert!(matches!(*why, Error::Rejected(text) if text.contains("no memory left")));
 }
 
 #[test]

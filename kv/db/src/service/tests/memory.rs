@@ -25,7 +25,7 @@ fn a_write_waits_for_a_backup_to_release_memory_or_hears_what_holds_it() {
 
     let early = scene.write();
     tick_at(wait / 2);
-    let late = scene.write();
+    let late = scene.submit(Op::compare_and_set("k", Some("a".into()), Some("b".into())));
     scene.submit(Op::delete("k"));
     assert_eq!(scene.commit().ops, [Op::delete("k")]);
     assert!(early.is_empty());

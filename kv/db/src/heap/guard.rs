@@ -2,7 +2,8 @@
 //!
 //! **Views** release memory as they are read, so the store can wait for them. It always waits for a
 //! checkpoint, without which the log would fill the disk. Another reader may be arbitrarily slow. A
-//! leader has already made its writes wait for that one, and a follower revokes it after a second.
+//! leader has already made its writes wait for that one, and a follower only waits for a second. It
+//! revokes the view when there is no memory left.
 //!
 //! **Gaps** are closed by *repacking*: a pass that copies all small values. The allocator fills its
 //! oldest pages first, so the others become empty. A restart doesn't do that, since the log replays
@@ -21,7 +22,7 @@ use crate::engine::{DrainingView, MemEngine, MemReader, RepackCursor};
 
 const PAUSE: Duration = Duration::from_millis(1);
 
-/// A follower pauses this often between two ticks before it revokes a view.
+/// A follower no longer waits for a reader that has taken this many pauses between two ticks.
 const PAUSES_MAX: u32 = 1000;
 
 /// Repacking holds the engine's lock for this much data at a time.
@@ -68,8 +69,10 @@ impl Guard {
 
     /// Checks the memory at a tick. `hurry` must end the pauses of the checkpoint.
     pub(crate) fn tick(&mut self, engine: &mut MemEngine, hurry: &dyn Fn()) {
-        self.pauses_left = PAUSES_MAX;
         let usage = self.gauge.usage();
+        if self.pauses_left > 0 || usage.holder.is_none() {
+            self.pauses_left = PAUSES_MAX;
+        }
         if usage.is_tight() {
             hurry();
         }
@@ -118,15 +121,16 @@ impl Guard {
             }
 
             views.retain(|view| is_checkpoint(view) || Some(view.region) == followed);
-            if views.is_empty() || !usage.must_pause() {
+            if views.is_empty() || !usage.must_pause(followed.is_some()) {
                 return usage;
             }
 
+            if usage.emergency().is_some() {
+                views.iter().filter(|view| !is_checkpoint(view)).for_each(|view| view.revoke());
+            }
             if !views.iter().any(is_checkpoint) {
-                match self.pauses_left {
-                    0 => views.iter().for_each(|view| view.revoke()),
-                    _ => self.pauses_left -= 1,
-                }
+                let Some(left) = self.pauses_left.checked_sub(1) else { return usage };
+                self.pauses_left = left;
             }
             drop(views);
             thread::sleep(PAUSE);

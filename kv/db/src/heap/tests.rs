@@ -85,9 +85,11 @@ fn entries_wait_for_a_checkpoint_and_only_a_follower_revokes_another_view() {
     for (holder, followed, used, looks, is_revoked) in [
         (Checkpoint, None, 115, 1, false),
         (Checkpoint, None, 116, 10, false),
-        (Checkpoint, Some(ID), 116, 10, false),
-        (Backup, None, 116, 1, false),
-        (Backup, Some(ID), 116, 5, true),
+        (Checkpoint, Some(ID), 107, 10, false),
+        (Checkpoint, Some(ID), 130, 10, false),
+        (Backup, None, 130, 1, false),
+        (Backup, Some(ID), 118, 4, false),
+        (Backup, Some(ID), 119, 2, true),
     ] {
         let (mut engine, mut guard) = store(&heap());
         let view = engine.snapshot().draining(ID, holder);
@@ -98,7 +100,7 @@ fn entries_wait_for_a_checkpoint_and_only_a_follower_revokes_another_view() {
         let looked = Cell::new(0);
         guard.check(&mut engine, followed, &|| {
             if looked.replace(looked.get() + 1) == 8 {
-                ALLOCATOR.set((110, 0));
+                ALLOCATOR.set((105, 0));
             }
         });
         assert_eq!((looked.get(), view.next_piece(Cf::Default).is_err()), (looks, is_revoked));

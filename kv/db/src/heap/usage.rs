@@ -7,8 +7,8 @@
 //! | the data | refuses writes that add more |
 //! | the load | writes its checkpoint without pauses, and closes large gaps |
 //! | the load, by 1/8 | makes new writes wait |
-//! | the load, by 5/32 | stops applying entries until its views have released enough |
-//! | the load, by 1/5 | makes all writes but deletes wait for the views |
+//! | the load, by 5/32 | stops applying entries until its views have released enough. A follower stops earlier |
+//! | the load, by 3/16 | makes all writes but deletes wait. A follower revokes its views instead |
 //!
 //! The rest of the extra third is for ordinary gaps, the allocator's own tables, and writes in flight.
 
@@ -16,6 +16,9 @@ use crate::command::answer::{Error, MemoryHolder};
 
 /// Even a small heap has a partly used page for each size.
 const GAP_BYTES_MIN: u64 = 4 << 20;
+
+/// While a follower pauses, it receives up to this much log, or 3/32 of its limit.
+const BACKLOG_BYTES_MAX: u64 = 80 << 20;
 
 /// A reading of the memory, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
@@ -59,7 +62,7 @@ impl Usage {
     /// Returns why not even a write that adds no data can be taken: a view would keep the old value.
     pub(crate) fn emergency(&self) -> Option<Error> {
         self.holder
-            .filter(|_| self.excess() > self.max / 5 && self.held > self.max / 8)
+            .filter(|_| self.excess() > self.max / 16 * 3 && self.passing() > self.max / 8)
             .map(Error::MemoryHeld)
     }
 
@@ -72,8 +75,14 @@ impl Usage {
     }
 
     /// Returns whether entries must wait for the views. That doesn't help if the data is to blame.
-    pub(crate) fn must_pause(&self) -> bool {
-        self.excess() > self.max / 32 * 5 && self.held + self.excess_gaps() > self.max / 32
+    pub(crate) fn must_pause(&self, is_follower: bool) -> bool {
+        let backlog = if is_follower { BACKLOG_BYTES_MAX.min(self.max / 32 * 3) } else { 0 };
+        self.excess() > self.max / 32 * 5 - backlog && self.passing() > self.max / 32
+    }
+
+    /// Returns the part of the load that isn't lasting.
+    fn passing(&self) -> u64 {
+        self.held + self.excess_gaps()
     }
 
     /// Returns by how much the load exceeds the limit.

@@ -193,9 +193,12 @@ impl Peer {
 
     /// Discards the log up to `compact_to`, once Raft knows that the state has reached `last` (§7).
     fn compact_log(&mut self, last: LogId) {
+        // These members belong to the applied state, while `membership` can be ahead of it.
+        let Some(SnapshotMeta { conf_state, .. }) = self.raw.snapshot_meta() else { return };
+
         if self.raw.compact(self.compact_to).is_ok() {
             // A restart and a lagging follower need a snapshot in place of these entries.
-            let meta = SnapshotMeta { last, conf_state: self.raw.membership().conf_state() };
+            let meta = SnapshotMeta { last, conf_state };
             self.io.compact(self.compact_to, Snapshot { meta, data: self.state.encode() });
         }
     }

@@ -62,6 +62,9 @@ pub struct Config {
     pub uncommitted_bytes_max: u64,
     /// The last index that the application has durably applied. [`apply`](crate::Ready::apply) will
     /// return everything after it again.
+    ///
+    /// This commits the log up to here, whatever its terms are. So only count the state from a
+    /// received snapshot once the stored log has been reset to that snapshot.
     pub applied: Index,
     /// Hold a pre-vote before each election, so that a server returning from a partition can't
     /// disrupt a healthy leader (T§9.6). Without it, give all servers the same election timeouts, or
@@ -89,7 +92,8 @@ pub struct Config {
     /// overhead is 8 bytes per reply and 16 per vote. Servers without this option ignore the hints,
     /// so it can be enabled one server at a time.
     pub commit_hints: bool,
-    /// Accepts all membership changes, for applications that perform their own validation.
+    /// Accepts all membership changes, for applications that perform their own validation. The
+    /// *leader* must have applied each change before any server proposes the next.
     pub disable_conf_change_validation: bool,
     /// Step down as leader after applying an entry that removes or demotes this server. Otherwise,
     /// its heartbeats prevent elections until the application stops it or transfers the leadership.

@@ -175,8 +175,10 @@
 //! looks as if it had lost its vote, and refuses to start.
 //!
 //! A server that joins with an empty storage replicates and votes, but doesn't campaign. It learns
-//! the members if it installs a snapshot, or if the log begins with the changes that add the first
-//! ones, as with etcd's `Bootstrap`. Otherwise, call [`MemStorage::set_members`] and restart it.
+//! the members if it installs a snapshot, or if the changes that add the first ones begin at *entry 1*,
+//! as with etcd's `Bootstrap`. A founder that adds itself after its election is too late, since
+//! entry 1 is then its empty entry. In all other cases, call [`MemStorage::set_members`] and
+//! restart the joining server.
 //!
 //! # The caller's duties
 //!
@@ -186,11 +188,14 @@
 //!   disk. Keep [the contract](Storage#contract) of the storage. A server that has lost its storage
 //!   needs a new id.
 //! * Apply entries in order. Restart with [`Config::applied`] set to what the state machine has kept.
+//!   That commits the log up to there, whatever its terms are. So the state from a received snapshot
+//!   only counts once the stored log has been reset to that snapshot.
 //! * Start all founders alike. Store only members that the group really had, with the entry that they
 //!   belong to, also in snapshots. [`RawNode::snapshot_meta`] returns both. A storage of your own
 //!   should implement [`Storage::members_index`].
 //! * If you [refuse](Apply::refuse) a change, do so on all servers, and store the members afterwards.
-//!   With [`Config::disable_conf_change_validation`], propose one change at a time.
+//!   With [`Config::disable_conf_change_validation`], only propose a change once *the leader* has
+//!   applied the previous one. It isn't enough that the proposing follower has.
 //! * With [leases](ReadMode::Lease), give all servers the same `read_mode`, `election_ticks` and
 //!   length of a tick, also across restarts.
 //!

@@ -6,6 +6,7 @@
 //! ─────┼───────────┼────────┼─────────────┼──────────────┼────────────┤
 //!      └ storage ┄┄┄┄┄┄┄┄┄┄┄┄┄┄ stable ┄┄┄┄┄┄┄┄┄┄┄┄┘     └ open: not in a run yet
 //!                  └──────────── tail, in memory ───────────────────────┘
+//! ◂┄┄┄┄┄┄┄┄┄┄┄┄ switched: usually up to applied, but may be anywhere ┄┄┄┄▸
 //! ```
 //!
 //! * *applying* is the last entry passed to the state machine, and *applied* the last one
@@ -14,6 +15,8 @@
 //!   (State Machine Safety, Figure 3).
 //! * *handed* is the last entry passed to the application for writing, and *stable* the last one
 //!   known to be on the local disk.
+//! * The membership includes all changes up to *switched*, and all applied ones. Members from the
+//!   storage or a snapshot can put it ahead of *applied*, and on a joining server even of *last*.
 //! * The *tail* contains all entries that are not yet on disk or have not been passed to
 //!   the state machine. Older entries are only read back from storage after a restart or
 //!   for lagging followers.

@@ -118,6 +118,8 @@ impl RawNode {
         let server = Server {
             term: hard_state.term,
             vote: hard_state.vote,
+            // It may come from the applied index or the stored members, rather than from a write.
+            is_commit_unsynced: log.committed > 0,
             log,
             membership,
             clock: Clock::default(),
@@ -449,6 +451,11 @@ impl RawNode {
         let must_sync =
             has_data || (before.term, before.vote) != (hard_state.term, hard_state.vote);
 
+        // A storage may skip the writes that need no sync, so the next other one makes up for them.
+        let is_unsynced = server.is_commit_unsynced || before != hard_state;
+        let is_hard_state_new = if must_sync { is_unsynced } else { before != hard_state };
+        server.is_commit_unsynced = is_unsynced && !must_sync;
+
         self.writes += 1;
         let last = Some(server.log.terms.last).filter(|last| last.index > server.log.stable);
         let meta = snapshot.as_ref().map(|snapshot| Box::new(snapshot.meta.clone()));
@@ -457,7 +464,7 @@ impl RawNode {
         Write {
             entries,
             hard_state,
-            is_hard_state_new: before != hard_state,
+            is_hard_state_new,
             must_sync,
             snapshot,
             report: Written { number: self.writes, stable, promises },

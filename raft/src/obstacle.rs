@@ -23,7 +23,8 @@ pub enum Obstacle {
     #[non_exhaustive]
     ReadFailed { index: Index, follower: Option<NodeId>, error: String },
     /// The `follower` needs a snapshot. The storage has none, or one that ends before the log
-    /// starts, or one from before the follower joined. Save a new one.
+    /// starts, or one from before the follower joined. Save a new one. One from before the join is
+    /// still sent, and repeated after pauses that double from 16 to 1,024 election timeouts.
     ///
     /// The leader only looks again when the follower answers, so this stays while that is down.
     /// Don't save another if your snapshot has the follower, and reaches the start of the log.
@@ -59,11 +60,22 @@ pub(crate) struct Blocked(Option<Box<(Index, Cause)>>);
 #[derive(Clone, Debug)]
 enum Cause {
     Error(String),
-    /// `offer` is the last index of a useless snapshot that the follower was already sent.
-    NoSnapshot {
-        offer: Option<Index>,
-    },
+    NoSnapshot { offer: Option<Offer> },
 }
+
+/// A snapshot that a follower was sent, although it is from before that follower joined.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Offer {
+    /// The snapshot's last index, or `None` once it may be sent again.
+    pub(crate) index: Option<Index>,
+    /// The tick at which the follower turned out to still need a snapshot.
+    failed_at: Option<u64>,
+    repeats: u32,
+}
+
+/// The first pause before an [`Offer`] is repeated, in election timeouts, and how often it doubles.
+const OFFER_PAUSE_TIMEOUTS: u64 = 16;
+const OFFER_DOUBLINGS_MAX: u32 = 6;
 
 impl Blocked {
     #[cold]
@@ -74,14 +86,28 @@ impl Blocked {
         }
     }
 
-    pub(crate) fn by_snapshot(index: Index, offer: Option<Index>) -> Blocked {
+    pub(crate) fn by_snapshot(index: Index, offer: Option<Offer>) -> Blocked {
         Blocked(Some(Box::new((index, Cause::NoSnapshot { offer }))))
     }
 
-    /// Forgets which useless snapshot was sent, and returns its last index.
-    pub(crate) fn take_offer(&mut self) -> Option<Index> {
+    /// Forgets which useless snapshot was sent, and returns that offer.
+    pub(crate) fn take_offer(&mut self) -> Option<Offer> {
         let (_, Cause::NoSnapshot { offer }) = self.0.as_deref_mut()? else { return None };
         offer.take()
+    }
+
+    /// Allows an offer to be repeated if its pause is over. The pause grows, because a transfer is
+    /// expensive, and only helps if the application renews the snapshot.
+    pub(crate) fn expire_offer(&mut self, now: u64, election_ticks: u32) {
+        let Some((_, Cause::NoSnapshot { offer: Some(offer) })) = self.0.as_deref_mut() else {
+            return;
+        };
+
+        let pause = (OFFER_PAUSE_TIMEOUTS << offer.repeats) * u64::from(election_ticks);
+        if offer.index.is_some() && now - *offer.failed_at.get_or_insert(now) >= pause {
+            let repeats = OFFER_DOUBLINGS_MAX.min(offer.repeats + 1);
+            *offer = Offer { index: None, failed_at: None, repeats };
+        }
     }
 
     /// Returns whether this holds up a receiver that has the entries up to `reached`.

@@ -124,7 +124,8 @@ impl Write {
         std::mem::take(&mut self.entries)
     }
 
-    /// Returns the new hard state, if it has changed.
+    /// Returns the hard state if it has changed. A write that [must be synced](Write::must_sync) also
+    /// repeats a commit index that no such write has had yet, so a storage may skip all other writes.
     #[must_use]
     pub fn hard_state(&self) -> Option<HardState> {
         self.is_hard_state_new.then_some(self.hard_state)

@@ -35,6 +35,7 @@ pub(crate) fn send(server: &mut Server, pr: &mut Progress, to: NodeId) -> bool {
             return false;
         }
     };
+    pr.blocked.expire_offer(server.clock.now, server.config.election_ticks);
     if !note_offer(pr, to, &snapshot.meta) {
         return false;
     }
@@ -51,8 +52,8 @@ pub(crate) fn send_if_needed(server: &mut Server, pr: &mut Progress, to: NodeId)
 }
 
 /// Notes whether `to` can use this snapshot, and returns whether to send it. A follower ignores one
-/// from before it joined. Each is still sent once, since an application may renew its snapshot when
-/// it sees the message.
+/// from before it joined. Each is still sent, since an application may renew its snapshot when it
+/// sees the message. The follower may lose that one in a crash, so the offer expires.
 fn note_offer(pr: &mut Progress, to: NodeId, meta: &SnapshotMeta) -> bool {
     let members = Membership::from_conf_state(&meta.conf_state);
     if members.is_some_and(|members| members.contains(to)) {
@@ -60,9 +61,10 @@ fn note_offer(pr: &mut Progress, to: NodeId, meta: &SnapshotMeta) -> bool {
         return true;
     }
 
-    let (before, offer) = (pr.blocked.take_offer(), Some(meta.last.index));
-    pr.blocked = Blocked::by_snapshot(pr.next, offer);
-    offer != before
+    let mut offer = pr.blocked.take_offer().unwrap_or_default();
+    let before = offer.index.replace(meta.last.index);
+    pr.blocked = Blocked::by_snapshot(pr.next, Some(offer));
+    offer.index != before
 }
 
 /// Processes the outcome of a transfer to `id`. Even if it has failed, wait for the follower to

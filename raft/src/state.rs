@@ -53,6 +53,8 @@ pub(crate) struct Server {
     pub(crate) term: Term,
     /// `votedFor` in Figure 2. Only reset along with a new term.
     pub(crate) vote: Option<NodeId>,
+    /// The commit index of the last write has yet to be in one that must be synced.
+    pub(crate) is_commit_unsynced: bool,
     pub(crate) log: Log,
     pub(crate) membership: Membership,
     pub(crate) clock: Clock,

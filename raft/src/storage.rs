@@ -41,6 +41,7 @@ pub struct InitialState {
 /// |---|---|---|
 /// | `HardState` | `initial_state` | The hard state is the last one written. Only a commit index whose write [needed no sync](Write::must_sync) may be lost. |
 /// | `Members` | `initial_state` | The members are those of the saved state that the server continues from, or else the first ones, in any order. |
+/// | `MembersIndex` | `members_index` | At a start, it is `None` or the index of the saved state that has the members, which is 0 for the first ones. Another committed index from `compacted` on is fine if no membership change lies between the two. |
 /// | `Start` | `initial_state` | `compacted` has the index and term of the entry before the log. That is not before an installed snapshot, and not after the last compaction. So a compaction may be put off. |
 /// | `Last` | `initial_state` | `last` is where the last write of entries or of a snapshot has ended the log. |
 /// | `Terms` | `initial_state` | `terms` has the first entry after `compacted`, and the first of each later term. Other entries may be listed too. |

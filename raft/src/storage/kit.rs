@@ -121,6 +121,8 @@
 //! It doesn't damage a disk, interrupt a write or use threads, and it waits for a call that never
 //! returns. It only notices a missing sync if [`Subject::open`] discards what wasn't synced.
 
+#[cfg(test)]
+mod legal;
 mod model;
 mod run;
 #[cfg(test)]
@@ -181,6 +183,7 @@ pub enum Clause {
     Snapshot,
     NoError,
     NoPanic,
+    MembersIndex,
 }
 
 /// A call that broke the contract. `Debug` prints the same as `Display`, for the output of tests.

@@ -145,6 +145,10 @@ fn only_changes_are_reported() {
     node.ask(accepted(2, 1, 1, 1));
     node.raw.propose("a".into()).expect("it leads");
     let ready = node.raw.ready();
+    assert_eq!(hard_state(&ready).map(|h| h.commit), Some(1), "no synced write has had this yet");
+    node.work(ready);
+    node.raw.propose("b".into()).expect("it leads");
+    let ready = node.raw.ready();
     assert!(ready.soft_state.is_none() && hard_state(&ready).is_none());
     node.work(ready);
     node.take(append(2, 1, 2, (1, 2), &[], 0));

@@ -1,17 +1,17 @@
 //! A program around one server, with a storage that can fail.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use fastrand::Rng;
 use raft::{
-    Applied, Apply, ConfState, Config, Entries, EntryKind, HardState, Index, InitialState,
+    Applied, Apply, Body, ConfState, Config, Entries, EntryKind, HardState, Index, InitialState,
     MemStorage, Message, NewError, Obstacle, RawNode, Ready, Snapshot, Storage, StorageError,
     Write, Written,
 };
 
-use crate::draw::{Habits, Join, Resume};
+use crate::draw::{Choices, Habits, Join, Resume};
 use crate::history::{History, UNWANTED, check_read};
 
 #[derive(Clone, Copy, Default)]
@@ -29,6 +29,19 @@ pub(crate) struct Disk {
     /// See [`Habits::has_own_members`].
     own_members: Option<ConfState>,
     faults: Arc<Mutex<(Fault, u32)>>,
+    choices: Choices,
+    cache: Arc<Mutex<Cache>>,
+}
+
+/// What a storage keeps in memory.
+#[derive(Default)]
+struct Cache {
+    /// A start can't wait for entries, so only later reads go to the background.
+    has_started: bool,
+    /// The first index of each read, or 0 for the snapshot.
+    wanted: BTreeSet<Index>,
+    fetched: BTreeSet<Index>,
+    snapshot: Option<Snapshot>,
 }
 
 impl Disk {
@@ -40,7 +53,26 @@ impl Disk {
         *self.faults.lock().expect("not poisoned") = (fault, reads);
     }
 
-    fn next_fault(&self) -> Option<Fault> {
+    fn cache(&self) -> MutexGuard<'_, Cache> {
+        self.cache.lock().expect("not poisoned")
+    }
+
+    /// Completes the reads in the background, and returns whether there were any.
+    fn fetch(&self) -> bool {
+        let Cache { has_started, wanted, fetched, .. } = &mut *self.cache();
+        let were_any = !wanted.is_empty();
+        fetched.append(wanted);
+        *has_started = true;
+        were_any
+    }
+
+    fn next_fault(&self, first: Index) -> Option<Fault> {
+        let mut cache = self.cache();
+        if self.choices.fetches_later && cache.has_started && !cache.fetched.contains(&first) {
+            cache.wanted.insert(first);
+            return Some(Fault::Later);
+        }
+
         let (fault, reads) = &mut *self.faults.lock().expect("not poisoned");
         *reads = reads.checked_sub(1)?;
         Some(*fault)
@@ -51,22 +83,36 @@ impl Storage for Disk {
     fn initial_state(&self) -> Result<InitialState, StorageError> {
         let mut state = self.log.initial_state()?;
         state.conf_state = self.own_members.clone().unwrap_or(state.conf_state);
+        if self.choices.reverses_voters {
+            state.conf_state.voters.reverse();
+            state.conf_state.voters_outgoing.reverse();
+        }
+        if self.choices.lists_each_term {
+            let all = self.log.entries(state.compacted.index + 1..state.last + 1, u64::MAX)?;
+            state.terms = all.iter().map(|it| it.id).collect();
+        }
         Ok(state)
     }
 
     fn entries(&self, range: Range<Index>, bytes_max: u64) -> Result<Entries, StorageError> {
-        match self.next_fault() {
+        match self.next_fault(range.start) {
             Some(Fault::Error) => Err(StorageError::Other("a bad sector".into())),
             Some(Fault::Later) => Err(StorageError::Later),
             Some(Fault::Short) => self.log.entries(range, 0),
+            None if self.choices.reads_one_entry => self.log.entries(range, 0),
             None => self.log.entries(range, bytes_max),
         }
     }
 
     fn snapshot(&self) -> Result<Snapshot, StorageError> {
-        match self.next_fault() {
+        match self.next_fault(0) {
             Some(Fault::Error) => Err(StorageError::Other("a bad sector".into())),
             Some(Fault::Later) => Err(StorageError::SnapshotUnavailable),
+            _ if self.choices.keeps_snapshot => {
+                let kept = &mut self.cache().snapshot;
+                kept.take_if(|it| it.meta.last.index < self.log.compacted().index);
+                Ok(kept.get_or_insert(self.log.snapshot()?).clone())
+            }
             Some(Fault::Short) | None => self.log.snapshot(),
         }
     }
@@ -88,6 +134,8 @@ pub(crate) struct Caller {
     state: Index,
     /// The hard state that survives a power failure.
     synced: HardState,
+    /// How far the storage may compact its log.
+    released: Index,
     queues: Queues,
     random: Rng,
 }
@@ -96,7 +144,8 @@ pub(crate) struct Caller {
 #[derive(Default)]
 struct Queues {
     ready: Ready,
-    writes: VecDeque<Write>,
+    /// Each with the server's hard state at the time.
+    writes: VecDeque<(Write, HardState)>,
     written: Vec<Written>,
     applies: VecDeque<Apply>,
     applied: Vec<Applied>,
@@ -105,7 +154,7 @@ struct Queues {
 
 impl Caller {
     pub(crate) fn new(config: Config, habits: Habits, log: MemStorage, random: Rng) -> Caller {
-        let disk = Disk::new(log);
+        let disk = Disk { choices: habits.choices, ..Disk::new(log) };
         Caller {
             raw: RawNode::new(config.clone(), Box::new(disk.clone())).expect("a first start"),
             config,
@@ -114,6 +163,7 @@ impl Caller {
             is_hung: false,
             state: disk.log.compacted().index,
             synced: disk.log.hard_state(),
+            released: 0,
             disk,
             queues: Queues::default(),
             random,
@@ -124,6 +174,10 @@ impl Caller {
         let log = self.disk.log.clone();
         self.queues = Queues::default();
         log.set_hard_state(self.synced);
+        *self.disk.cache() = Cache::default();
+        if self.habits.choices.compacts_at_start {
+            _ = log.compact(self.released);
+        }
         if self.habits.resume != Resume::Applied {
             self.state = log.snapshot().unwrap_or_default().meta.last.index;
         }
@@ -171,6 +225,7 @@ impl Caller {
                 Obstacle::SnapshotNeeded { .. } => {
                     let snapshot = self.snapshot(history);
                     snapshot.into_iter().for_each(|it| self.disk.log.set_snapshot(it));
+                    self.disk.cache().snapshot = None;
                 }
                 _ => self.disk.fail(Fault::Error, 0),
             }
@@ -196,6 +251,12 @@ impl Caller {
             while !self.queues.applied.is_empty() && (!lags || self.random.u8(..4) == 0) {
                 self.report_apply();
             }
+            if self.habits.choices.fetches_later
+                && (!lags || self.random.bool())
+                && self.disk.fetch()
+            {
+                self.raw.entries_fetched();
+            }
 
             if !self.raw.has_ready() {
                 return history.check(&self.raw);
@@ -212,20 +273,26 @@ impl Caller {
         } else {
             *ready = self.raw.ready();
         }
+        if self.habits.choices.sends_current_state {
+            ready.messages.iter_mut().for_each(|message| renew_snapshot(&self.raw, message));
+        }
         self.outbox.append(&mut ready.messages);
         ready.reads.drain(..).for_each(check_read);
-        writes.extend(ready.write.take());
+        writes.extend(ready.write.take().map(|write| (write, self.raw.hard_state())));
         applies.extend(ready.apply.take());
     }
 
     fn write(&mut self) {
-        let mut write = self.queues.writes.pop_front().expect("there is one");
-        self.disk.log.write(&mut write).expect("the storage takes every write");
+        let (mut write, hard_state) = self.queues.writes.pop_front().expect("there is one");
+        if write.must_sync() || !self.habits.choices.skips_unsynced {
+            self.disk.log.write(&mut write).expect("the storage takes every write");
+        }
         if let Some(snapshot) = write.snapshot() {
             self.state = snapshot.meta.last.index;
         }
         if write.must_sync() {
             self.synced = self.disk.log.hard_state();
+            assert_eq!(self.synced, hard_state, "a synced write leaves an old hard state");
         }
         self.queues.written.push(write.synced());
     }
@@ -299,10 +366,24 @@ impl Caller {
             self.disk.log.set_snapshot(snapshot);
         }
 
-        // The entries may be gone already.
-        _ = self.disk.log.compact(to);
+        self.released = self.released.max(to);
+        if !self.habits.choices.never_compacts && !self.habits.choices.compacts_at_start {
+            // The entries may be gone already.
+            _ = self.disk.log.compact(to);
+        }
         if !self.habits.compacts_quietly {
             _ = self.raw.compact(to);
         }
+    }
+}
+
+/// Replaces the stored snapshot in a message with the current state, which isn't saved.
+fn renew_snapshot(raw: &RawNode, message: &mut Message) {
+    if let Body::InstallSnapshot { snapshot } = &mut message.body
+        && let Some(meta) = raw.snapshot_meta()
+        && meta.last.index > snapshot.meta.last.index
+        && message.term == raw.term()
+    {
+        snapshot.meta = meta;
     }
 }

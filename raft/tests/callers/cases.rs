@@ -98,6 +98,23 @@ fn a_snapshot_from_before_the_join_arrives_once() {
 }
 
 #[test]
+fn a_snapshot_from_before_the_join_is_repeated_after_growing_pauses() {
+    let mut net = Net::of([server(1, &[1]).after((1, 1)), server(2, &[1])]);
+    net.campaign(1);
+    net.change(1, &ConfChange::single(AddLearnerNode, id(2)));
+
+    let timeout = net.node(1).config.election_ticks;
+    for pause in [16, 32, 64, 128, 256, 512, 1024, 1024] {
+        let sent = net.arrived[&Kind::Snapshot];
+        net.node(1).raw.report_snapshot(id(2), true);
+        net.ticks(1, pause * timeout);
+        assert_eq!(net.arrived[&Kind::Snapshot], sent, "within {pause} timeouts");
+        net.ticks(1, timeout);
+        assert_eq!(net.arrived[&Kind::Snapshot], sent + 1, "after {pause} timeouts");
+    }
+}
+
+#[test]
 fn an_empty_joiner_campaigns_once_it_has_the_members() {
     let mut net = Net::of([server(1, &[1]), server(2, &[])]);
     net.campaign(1);

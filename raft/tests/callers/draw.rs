@@ -4,6 +4,7 @@ use fastrand::Rng;
 use raft::{Config, ReadMode};
 
 use crate::common::id;
+use crate::legal::LEGAL;
 
 /// Longer timeouts never run out during a run.
 const TICKS_MAX: u32 = 20;
@@ -103,6 +104,21 @@ pub(crate) struct Habits {
     pub(crate) compacts_quietly: bool,
     /// Has a storage without `members_index`, which returns the members at `Config::applied`.
     pub(crate) has_own_members: bool,
+    pub(crate) choices: Choices,
+}
+
+/// Which of the [`LEGAL`] choices a storage has made.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) struct Choices {
+    pub(crate) never_compacts: bool,
+    pub(crate) compacts_at_start: bool,
+    pub(crate) reads_one_entry: bool,
+    pub(crate) lists_each_term: bool,
+    pub(crate) skips_unsynced: bool,
+    pub(crate) reverses_voters: bool,
+    pub(crate) fetches_later: bool,
+    pub(crate) keeps_snapshot: bool,
+    pub(crate) sends_current_state: bool,
 }
 
 /// What the storage of a new server contains.
@@ -141,5 +157,28 @@ pub(crate) fn habits(random: &mut Rng, config: &Config) -> Habits {
         saves_members: random.bool(),
         compacts_quietly: random.bool(),
         has_own_members: random.u8(..6) == 0,
+        // With a generator of their own, a longer list leaves the rest of each seed as it is.
+        choices: choices(&mut random.clone().fork()),
     }
+}
+
+fn choices(random: &mut Rng) -> Choices {
+    let mut choices = Choices::default();
+    for name in LEGAL {
+        let choice = match name {
+            "plain" => continue,
+            "never compacts" => &mut choices.never_compacts,
+            "compacts at the next start" => &mut choices.compacts_at_start,
+            "returns one entry at a time" => &mut choices.reads_one_entry,
+            "lists the term of each entry" => &mut choices.lists_each_term,
+            "skips writes that need no sync" => &mut choices.skips_unsynced,
+            "reverses the voters" => &mut choices.reverses_voters,
+            "fetches in the background" => &mut choices.fetches_later,
+            "keeps a snapshot while it suffices" => &mut choices.keeps_snapshot,
+            "sends the state by other means" => &mut choices.sends_current_state,
+            _ => panic!("the kit accepts a storage that {name}, but no caller has one"),
+        };
+        *choice = random.u8(..6) == 0;
+    }
+    choices
 }

@@ -9,6 +9,8 @@
 
 #[path = "../common/mod.rs"]
 mod common;
+#[path = "../../src/storage/kit/legal.rs"]
+mod legal;
 
 mod caller;
 mod cases;

@@ -276,7 +276,7 @@ impl ScriptNode {
         flights: &mut Vec<Flight>,
         safety: &mut Safety,
     ) -> Result<(), Stop> {
-        let append = ready.write.as_ref().map(|write| append_note(self.id(), write));
+        let append = ready.write.as_ref().map(|write| append_note(self.id(), write, self.handed));
         let apply = ready.apply.as_ref().map(|apply| apply_note(self.id(), apply));
         let shown = Shown {
             id: self.id(),

@@ -12,11 +12,16 @@ use super::describe::{
     describe_soft_state,
 };
 
+/// Returns a write's hard state unless it repeats the one `before`, which etcd never does.
+fn changed_hard_state(write: &Write, before: HardState) -> Option<HardState> {
+    write.hard_state().filter(|state| *state != before)
+}
+
 /// A write as etcd's request to the append thread.
-pub(super) fn append_note(id: NodeId, write: &Write) -> EtcdMessage {
+pub(super) fn append_note(id: NodeId, write: &Write, before: HardState) -> EtcdMessage {
     let id = Target::Node(id);
     let mut note = EtcdMessage::new(id, Target::AppendThread, MessageType::STORAGE_APPEND, 0);
-    if let Some(state) = write.hard_state() {
+    if let Some(state) = changed_hard_state(write, before) {
         (note.term, note.vote, note.commit) = (state.term, state.vote, state.commit);
     }
     note.entries = write.entries().iter().map(describe_entry).collect();
@@ -65,7 +70,7 @@ impl Shown<'_> {
         if let Some(state) = &ready.soft_state {
             text.line(&describe_soft_state(state));
         }
-        let state = ready.write.as_ref().and_then(Write::hard_state);
+        let state = ready.write.as_ref().and_then(|write| changed_hard_state(write, self.before));
         if let Some(state) = state.filter(|state| !state.is_empty()) {
             text.line(&format!("HardState {}", describe_hard_state(&state)));
         }

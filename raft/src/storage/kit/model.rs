@@ -1,5 +1,7 @@
 //! The scenarios of the kit, and what a storage should contain after each of their steps.
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 use fastrand::Rng;
 
@@ -139,6 +141,17 @@ impl Model {
         self.snapshots.last().map_or_else(founders, |snapshot| snapshot.meta.conf_state.clone())
     }
 
+    /// Returns the indexes at which [`Model::members`] hold, in the log from `compacted` on. An
+    /// uncommitted entry doesn't count, since a change may yet replace it.
+    pub(super) fn members_span(&self, compacted: Index) -> RangeInclusive<Index> {
+        let saved = self.snapshots.last().map_or(0, |snapshot| snapshot.meta.last.index);
+        let is_change = |index: &Index| entry(self.id(*index)).kind != EntryKind::Normal;
+
+        let first = (compacted + 1..=saved).rfind(is_change).unwrap_or(compacted);
+        let next = (saved + 1..=self.hard_state.commit).find(is_change);
+        first..=next.map_or(self.hard_state.commit, |index| index - 1)
+    }
+
     /// Takes a step, or returns `None` and changes nothing if it is impossible.
     pub(super) fn take(&mut self, step: Step) -> Option<Change> {
         let before = self.hard_state;
@@ -236,10 +249,11 @@ impl Model {
 
     fn write(&mut self, before: HardState, snapshot: Option<Snapshot>, entries: Entries) -> Write {
         let hard_state = self.hard_state;
-        let is_hard_state_new = hard_state != before;
         let has_promise = (hard_state.term, hard_state.vote) != (before.term, before.vote);
         let must_sync = has_promise || snapshot.is_some() || !entries.is_empty();
-        if must_sync && is_hard_state_new {
+        let is_hard_state_new =
+            hard_state != before || must_sync && hard_state.commit != self.synced_commit;
+        if must_sync {
             self.synced_commit = hard_state.commit;
         }
 

@@ -114,6 +114,13 @@ impl Session<'_> {
         let state = self.calls.succeeded(storage.initial_state())?;
         self.check_initial_state(&state)?;
         self.start = state.compacted.index;
+
+        self.calls.current = "members_index()".to_owned();
+        let span = self.model.members_span(self.start);
+        if let Some(index) = storage.members_index().filter(|index| !span.contains(index)) {
+            let expected = format!("None, or an index in {span:?}, where the stored members hold");
+            return Err(self.calls.broke(Clause::MembersIndex, expected, format!("Some({index})")));
+        }
         Ok(storage)
     }
 

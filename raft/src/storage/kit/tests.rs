@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::rc::Rc;
 
+use super::legal::LEGAL;
 use super::model::{self, Change, Model};
 use super::*;
 use crate::entry::{Entries, Entry, EntryKind, Run};
@@ -13,20 +14,7 @@ use crate::storage::InitialState;
 use crate::types::{HardState, Index, Term};
 use crate::{Config, MemStorage, NodeId, RawNode};
 
-const LEGAL: [&str; 10] = [
-    "plain",
-    "never compacts",
-    "compacts at the next start",
-    "returns one entry at a time",
-    "lists the term of each entry",
-    "skips writes that need no sync",
-    "reverses the voters",
-    "fetches in the background",
-    "keeps a snapshot while it suffices",
-    "sends the state by other means",
-];
-
-const MISTAKES: [(Clause, &str); 39] = [
+const MISTAKES: [(Clause, &str); 45] = [
     (Clause::HardState, "forgets the vote"),
     (Clause::HardState, "keeps the vote of an earlier term"),
     (Clause::HardState, "has terms of 32 bits"),
@@ -34,6 +22,12 @@ const MISTAKES: [(Clause, &str); 39] = [
     (Clause::HardState, "forgets the commit index"),
     (Clause::Members, "keeps the founders"),
     (Clause::Members, "forgets the outgoing voters"),
+    (Clause::MembersIndex, "dates its members at the commit index"),
+    (Clause::MembersIndex, "dates its members at the end of the log"),
+    (Clause::MembersIndex, "dates its members at the start of the log"),
+    (Clause::MembersIndex, "dates its members at 0"),
+    (Clause::MembersIndex, "dates its members one entry early"),
+    (Clause::MembersIndex, "dates its members one entry late"),
     (Clause::Start, "forgets the compacted term"),
     (Clause::Start, "starts at its own snapshot"),
     (Clause::Last, "has no last index if it is empty"),
@@ -307,6 +301,23 @@ impl Storage for Twisted {
         let saved = self.disk.borrow().snapshot.clone().filter(|_| self.is_ready());
         let empty = (self.twist == "offers an empty snapshot").then(Snapshot::default);
         saved.or(empty).ok_or(StorageError::SnapshotUnavailable)
+    }
+
+    fn members_index(&self) -> Option<Index> {
+        let disk = self.disk.borrow();
+        let saved = disk.snapshot.as_ref().map_or(0, |it| it.meta.last.index);
+        Some(match self.twist {
+            "plain" | "never compacts" | "skips writes that need no sync" => saved,
+            "dates its members at the commit index" => disk.hard_state.commit,
+            "dates its members at the end of the log" => disk.last(),
+            "dates its members at the start of the log" => disk.compacted.index,
+            "dates its members at 0" => 0,
+            "dates its members one entry early" => {
+                saved.saturating_sub(1).max(disk.compacted.index)
+            }
+            "dates its members one entry late" => disk.hard_state.commit.min(saved + 1).max(saved),
+            _ => return None,
+        })
     }
 }
 

@@ -47,6 +47,9 @@ examples() {
     TMPDIR=$dir "$target/debug/examples/once"
     TMPDIR=$dir "$target/debug/examples/rows"
     TMPDIR=$dir "$target/debug/examples/tasks"
+    # A lagging server installs a snapshot, and the second run finds the lines of the first.
+    [[ $(TMPDIR=$dir "$target/debug/examples/ready_loop") == *"has 0 lines from"*"installed: 1"* ]]
+    [[ $(TMPDIR=$dir "$target/debug/examples/ready_loop") == *"has 320 lines from"*"n3 has 640 lines"* ]]
     # The tour of raft's example gets each answer, and ends with a read after a restart.
     [[ $("$target/debug/examples/peer") == *StaleCommand*NotLeader*Unknown*"State({'y': 2})))" ]]
     for id in 1 2 3; do

@@ -140,18 +140,13 @@ impl Storage for GroupStorage {
         if !self.slot.may_read(LogRead { region, range: range.clone(), bytes_max }) {
             return Err(StorageError::Later);
         }
-        self.reader.entries(region, range, bytes_max).map_err(|error| match error {
-            LogReadError::Compacted { .. } => StorageError::Compacted,
-            LogReadError::Unavailable { .. } | LogReadError::Unknown(_) => {
-                StorageError::Unavailable
+        self.reader.entries(region, range, bytes_max).map_err(|error| {
+            // Raft will try again, but once is enough for the log file.
+            let is_damage = matches!(error, LogReadError::Damaged { .. });
+            if is_damage && !self.is_damaged.swap(true, Ordering::Relaxed) {
+                log::error!("region {region}: could not read the log: {error}");
             }
-            damage => {
-                // Raft will try again, but once is enough for the log file.
-                if !self.is_damaged.swap(true, Ordering::Relaxed) {
-                    log::error!("region {region}: could not read the log: {damage}");
-                }
-                StorageError::Other(Box::new(damage))
-            }
+            error.into()
         })
     }
 

@@ -286,17 +286,30 @@ fn decode_node(input: &mut Reader<'_>, what: &'static str) -> Result<NodeId, Cod
 }
 
 fn encode_snapshot(snapshot: &Snapshot, out: &mut impl BufMut) {
-    let conf = &snapshot.meta.conf_state;
-    encode_log_id(snapshot.meta.last, out);
+    encode_snapshot_meta(&snapshot.meta, out);
+    put_prefixed(&snapshot.data, out);
+}
+
+/// Encodes a snapshot's position and members, for a message or for a file of your own.
+pub fn encode_snapshot_meta(meta: &SnapshotMeta, out: &mut impl BufMut) {
+    let conf = &meta.conf_state;
+    encode_log_id(meta.last, out);
     for list in [&conf.voters, &conf.voters_outgoing, &conf.learners, &conf.learners_next] {
         out.put_u32_le(list.len() as u32);
         list.iter().for_each(|id| out.put_u64_le(id.get()));
     }
     out.put_u8(u8::from(conf.auto_leave));
-    put_prefixed(&snapshot.data, out);
 }
 
 fn decode_snapshot(input: &mut Reader<'_>) -> Result<Snapshot, CodecError> {
+    let meta = decode_snapshot_meta(input)?;
+    let data = input.prefixed(SNAPSHOT_DATA_BYTES_MAX, "data of a snapshot")?;
+    Ok(Snapshot { meta, data: input.share(data) })
+}
+
+/// Decodes what [`encode_snapshot_meta`] has written. Fails if the input is cut short or invalid,
+/// or if a list has more than 1,024 members.
+pub fn decode_snapshot_meta(input: &mut Reader<'_>) -> Result<SnapshotMeta, CodecError> {
     let last = decode_log_id(input, "last entry of a snapshot")?;
     let conf_state = ConfState {
         voters: decode_members(input)?,
@@ -305,8 +318,7 @@ fn decode_snapshot(input: &mut Reader<'_>) -> Result<Snapshot, CodecError> {
         learners_next: decode_members(input)?,
         auto_leave: input.flag("auto-leave of a snapshot")?,
     };
-    let data = input.prefixed(SNAPSHOT_DATA_BYTES_MAX, "data of a snapshot")?;
-    Ok(Snapshot { meta: SnapshotMeta { last, conf_state }, data: input.share(data) })
+    Ok(SnapshotMeta { last, conf_state })
 }
 
 fn decode_members(input: &mut Reader<'_>) -> Result<Vec<NodeId>, CodecError> {

@@ -1,6 +1,6 @@
 use std::io;
 
-use raft::{Index, LogId};
+use raft::{Index, LogId, StorageError};
 
 use crate::codec::CodecError;
 use crate::ids::{ClusterId, Identity, RegionId, StoreId};
@@ -146,4 +146,18 @@ pub enum LogReadError {
     /// The disk or another program has changed the record at this offset.
     #[error("segment wal-{segment:010}.*, offset {offset}: {reason}")]
     Damaged { segment: u64, offset: u64, reason: CodecError },
+}
+
+/// For a [`raft::Storage`] that reads from the log.
+impl From<LogReadError> for StorageError {
+    fn from(error: LogReadError) -> StorageError {
+        match error {
+            LogReadError::Compacted { .. } => StorageError::Compacted,
+            // A group is unknown until its first record, and thus has an empty log.
+            LogReadError::Unavailable { .. } | LogReadError::Unknown(_) => {
+                StorageError::Unavailable
+            }
+            LogReadError::Damaged { .. } => StorageError::Other(Box::new(error)),
+        }
+    }
 }

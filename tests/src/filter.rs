@@ -353,6 +353,70 @@ impl MessageFilter for Duplicate {
     }
 }
 
+/// Tells a test whether its fault has happened, see
+/// [`Cluster::add_counted_filter`](crate::Cluster::add_counted_filter).
+#[derive(Clone, Debug)]
+pub struct Affected(Arc<AtomicU64>);
+
+impl Affected {
+    /// Returns how many messages the filter has dropped, delayed or duplicated so far. A snapshot,
+    /// a forwarded request and a reply each count as one, even if another filter drops them too.
+    pub fn count(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+/// A filter that counts what another one affects.
+pub(crate) struct Counted<F> {
+    filter: F,
+    pub(crate) affected: Affected,
+}
+
+impl<F> Counted<F> {
+    pub(crate) fn new(filter: F) -> Counted<F> {
+        Counted { filter, affected: Affected(Arc::default()) }
+    }
+
+    fn note(&self, passage: Passage) -> Passage {
+        self.affected.0.fetch_add((passage != Passage::default()).into(), Ordering::Relaxed);
+        passage
+    }
+}
+
+impl<F: MessageFilter> MessageFilter for Counted<F> {
+    fn passage(&self, from: StoreId, to: StoreId, message: &PeerMessage) -> Passage {
+        self.note(self.filter.passage(from, to, message))
+    }
+
+    fn packet_passage(&self, from: StoreId, to: StoreId) -> Passage {
+        self.note(Passage { again: None, ..self.filter.packet_passage(from, to) })
+    }
+
+    fn drops_piece(&self, from: StoreId, to: StoreId, snapshot: &PeerMessage) -> bool {
+        self.note(Passage::lost_if(self.filter.drops_piece(from, to, snapshot))).lost
+    }
+
+    fn disconnects(&self, from: StoreId, to: StoreId) -> bool {
+        self.filter.disconnects(from, to)
+    }
+
+    fn delays_packets(&self) -> bool {
+        self.filter.delays_packets()
+    }
+
+    fn describe(&self) -> String {
+        self.filter.describe()
+    }
+
+    fn named_stores(&self) -> Vec<StoreId> {
+        self.filter.named_stores()
+    }
+
+    fn named_region(&self) -> Option<RegionId> {
+        self.filter.named_region()
+    }
+}
+
 impl fmt::Debug for dyn MessageFilter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("MessageFilter")

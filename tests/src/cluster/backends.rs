@@ -112,6 +112,7 @@ pub trait ClusterBackend {
     /// Returns the last applied index, and a hash of all data in the region.
     fn state(&self, store: StoreId, region: RegionId) -> Option<(Index, u64)>;
 
+    /// Asks a region's leader once to hand over to `to`, without writing an entry or waiting.
     fn transfer(&mut self, region: RegionId, to: StoreId);
 
     /// Adds a filter for messages between stores.

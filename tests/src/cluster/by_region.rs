@@ -202,11 +202,44 @@ impl Cluster {
         }
     }
 
+    /// Returns the region for a request that passes through a store's router.
+    #[track_caller]
+    pub(super) fn region_to_route(&mut self, request: &Request) -> RegionId {
+        // A router finds the regions of a split itself, but not fixed ones.
+        if self.back.has_split() { self.region } else { self.region_to_submit(request) }
+    }
+
+    /// Returns the region for a request to a single peer. Any other region would refuse it, which a
+    /// test could take for the effect of its fault.
+    #[track_caller]
+    pub(super) fn region_to_submit(&mut self, request: &Request) -> RegionId {
+        let key = request.ops.iter().find_map(first_key);
+        let Some(key) = key.filter(|_| !self.is_region_chosen) else { return self.region };
+        if !self.back.has_split() {
+            let mut fixed = (1..).map(RegionId).map_while(|id| self.newest(id));
+            return fixed.find(|it| it.contains(key)).map_or(self.region, |it| it.id);
+        }
+
+        // This only waits while the directory lags behind a split of the key's own region.
+        let region = self.wait_for("a store that knows the region of the request", |cluster| {
+            let listed = cluster.directory().into_iter().map(|it| it.region);
+            let current = listed.map(|it| cluster.newest(it.id).unwrap_or(it));
+            current.filter(|it| it.contains(key)).max_by_key(|it| it.epoch.version)
+        });
+        assert!(
+            request.ops.iter().all(|op| is_within(op, &region)),
+            "the request has keys in several regions, so each peer would refuse it. Use `route` or \
+             `request`, or select a region with `turn_to`"
+        );
+        region.id
+    }
+
     #[track_caller]
     pub(super) fn request_in(&mut self, region: RegionId, request: Request) -> Response {
-        let selected = std::mem::replace(&mut self.region, region);
+        let selected = (self.region, self.is_region_chosen);
+        (self.region, self.is_region_chosen) = (region, true);
         let response = self.request(request);
-        self.region = selected;
+        (self.region, self.is_region_chosen) = selected;
         response
     }
 }
@@ -333,7 +366,8 @@ impl Cluster {
     }
 
     /// Makes a voter the leader of a region. Unlike after [`Cluster::transfer_leader`], the cluster
-    /// doesn't undo this to balance its leaders.
+    /// doesn't undo this to balance its leaders. That takes entries in the log, so call this before
+    /// you add a filter that blocks them.
     #[doc(alias = "MustTransferLeader")]
     #[track_caller]
     pub fn must_transfer_leader(&mut self, region: RegionId, to: StoreId) {
@@ -401,5 +435,26 @@ impl Cluster {
             !matches!(response.results[..], [OpResult::Failed(_)]),
             "{change:?} gives {response:?}"
         );
+    }
+}
+
+fn first_key(op: &Op) -> Option<&[u8]> {
+    match op {
+        // An open range is meant for a region with data, and not for that of the empty key.
+        Op::Scan { start, .. } | Op::Count { start, .. } => {
+            Some(if start.is_empty() { b"\0" } else { start })
+        }
+        _ => op.key().map(|key| &key[..]),
+    }
+}
+
+fn is_within(op: &Op, region: &Region) -> bool {
+    match op {
+        // An empty bound stands for that of the region.
+        Op::Scan { start, end, .. } | Op::Count { start, end, .. } => {
+            (start.is_empty() || region.contains(start))
+                && (region.end_key.is_empty() || *end <= region.end_key)
+        }
+        _ => op.key().is_none_or(|key| region.contains(key)),
     }
 }

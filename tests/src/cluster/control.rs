@@ -8,7 +8,7 @@ use raftstore::{RegionId, StoreId};
 
 use super::report::Failure;
 use super::{Cluster, ClusterBackend, Scenario, StopMode, TestedState};
-use crate::filter::{Isolation, MessageFilter, Partition, name_stores};
+use crate::filter::{Affected, Counted, Isolation, MessageFilter, Partition, name_stores};
 use crate::time::{Time, ms};
 
 /// Timeouts for tests.
@@ -105,6 +105,16 @@ impl {
         self.back.add_filter(Arc::new(filter));
     }
 
+    /// Like [`Self::add_filter`], and returns a count of the messages that the filter affects.
+    #[must_use = "without a look at the count, use `add_filter`"]
+    #[track_caller]
+    pub fn add_counted_filter(&mut self, filter: impl MessageFilter + 'static) -> Affected {
+        let counted = Counted::new(filter);
+        let affected = counted.affected.clone();
+        self.add_filter(counted);
+        affected
+    }
+
     /// Removes all partitions and other filters. Stores that are down stay down, and delayed
     /// messages keep their delay.
     #[doc(alias = "ClearFilters")]
@@ -155,7 +165,7 @@ impl {
         })
     }
 
-    /// Transfers leadership to `to`, and waits until it leads.
+    /// Transfers leadership to `to`, and waits until it leads. [`ClusterBackend::transfer`] only asks.
     #[doc(alias = "TransferLeader")]
     #[track_caller]
     pub fn transfer_leader(&mut self, to: StoreId) {

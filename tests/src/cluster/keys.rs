@@ -136,8 +136,8 @@ impl Cluster {
         }
     }
 
-    /// The key must not exist on this store. After a delete or a restart, call
-    /// [`Cluster::barrier_on`] first, since the store may not have applied its log yet.
+    /// Waits until a store doesn't have this key. That also holds while the store has yet to apply
+    /// the key, so after a write or a restart, call [`Cluster::barrier_on`] first.
     #[doc(alias = "MustGetNone")]
     #[track_caller]
     pub fn must_get_none_on(&mut self, store: StoreId, key: &str) {
@@ -149,9 +149,26 @@ impl Cluster {
     #[track_caller]
     pub fn must_get_cf_none_on(&mut self, store: StoreId, cf: Cf, key: &str) {
         self.check_store(store);
-        let note = if self.is_running(store) { "" } else { ", which has left but keeps its data" };
-        let found = self.peek(store, cf, key.as_bytes());
-        assert_eq!(found, None, "the value of {key} on store {store}{note}");
+        let (since, mut found) = (self.now(), None);
+        self.wait_at_most(self.patience.must, |cluster| {
+            found = cluster.try_peek(store, cf, key.as_bytes()).unwrap_or_default();
+            (found.is_none() || !cluster.is_running(store)).then_some(())
+        });
+
+        if !self.is_running(store) {
+            let kept = self.peek(store, cf, key.as_bytes());
+            assert_eq!(
+                kept, None,
+                "the value of {key} on store {store}, which has left but keeps its data"
+            );
+        } else if let Some(value) = found {
+            self.select_region_of(key.as_bytes());
+            self.give_up(
+                &format!("no {key} on store {store}"),
+                since,
+                &format!(". It has {value:?}"),
+            );
+        }
     }
 
     /// Reads a value directly from a store, so it may be outdated. The store must not be down. One

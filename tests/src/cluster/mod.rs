@@ -98,7 +98,7 @@ const ROUTE_TIMEOUT: Time = ms(500);
 /// | [history](#history) | [`check_history`](Self::check_history) |
 ///
 /// Methods refer to the first region, unless [`Cluster::turn_to`] selects another one, or they take
-/// a single key. [Comparisons of stores](#comparing-stores) cover all regions unless one is selected.
+/// a key or a request. [Comparisons of stores](#comparing-stores) cover all regions unless one is selected.
 /// The methods of [`ClusterBackend`] are available as well, such as
 /// [`stores`](ClusterBackend::stores) and [`now`](ClusterBackend::now).
 #[doc(alias = "Shutdown")]

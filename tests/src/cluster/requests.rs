@@ -16,6 +16,8 @@ use crate::time::Time;
 pub struct Ticket(pub(super) u64);
 
 /// # Requests
+///
+/// A request goes to the region of its keys, unless the test has [selected](Cluster::turn_to) one.
 impl Cluster {
     /// Sends a request to any store without waiting, see [`Cluster::poll`] for the response. The
     /// store forwards a write to the leader, and retries it while it certainly wasn't executed.
@@ -23,7 +25,8 @@ impl Cluster {
     pub fn route(&mut self, to: StoreId, request: Request) -> Ticket {
         self.check_store(to);
         let (ticket, callback) = self.ticket();
-        self.back.route(to, self.region, request, callback);
+        let region = self.region_to_route(&request);
+        self.back.route(to, region, request, callback);
         ticket
     }
 
@@ -32,7 +35,8 @@ impl Cluster {
     pub fn submit(&mut self, to: StoreId, request: Request) -> Ticket {
         self.check_store(to);
         let (ticket, callback) = self.ticket();
-        self.back.submit(to, self.region, request, callback);
+        let region = self.region_to_submit(&request);
+        self.back.submit(to, region, request, callback);
         ticket
     }
 
@@ -65,7 +69,8 @@ impl Cluster {
     pub fn route_within(&mut self, to: StoreId, request: Request, within: Time) -> Answer {
         self.check_store(to);
         let (callback, answer) = KvCallback::pair();
-        self.back.route(to, self.region, request, callback);
+        let region = self.region_to_route(&request);
+        self.back.route(to, region, request, callback);
         self.answer_within(&answer, within)
     }
 
@@ -81,7 +86,8 @@ impl Cluster {
     pub fn call_within(&mut self, to: StoreId, request: Request, within: Time) -> Answer {
         self.check_store(to);
         let (callback, answer) = KvCallback::pair();
-        self.back.submit(to, self.region, request, callback);
+        let region = self.region_to_submit(&request);
+        self.back.submit(to, region, request, callback);
         self.answer_within(&answer, within)
     }
 
@@ -173,7 +179,7 @@ impl Cluster {
             return Some(RegionId::FIRST);
         }
         if !self.back.has_split() {
-            return Some(self.region);
+            return Some(self.region_to_submit(request));
         }
 
         let keys: Vec<_> = request.ops.iter().map(Op::key).collect::<Option<_>>()?;

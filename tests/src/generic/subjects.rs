@@ -122,7 +122,7 @@ fn replace_peer(cluster: &mut Cluster) {
     cluster.wait_for(&format!("store {store} to drop region {region}"), |cluster| {
         cluster.state(store, region).is_none().then_some(())
     });
-    cluster.must_get_none_on(store, PROBE);
+    assert_eq!(cluster.peek(store, kv_db::Cf::Default, PROBE.as_bytes()), None);
     cluster.must_put(PROBE, "missed");
 
     let before = installed(cluster, store);

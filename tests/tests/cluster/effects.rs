@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use harness::cluster::ThreadOptions;
 use harness::filter::{
-    Delay, Drop, Duplicate, Lossy, MessageFilter, MessageKind, Partition, Passage, Which,
+    Affected, Delay, Drop, Duplicate, Lossy, MessageFilter, MessageKind, Partition, Passage, Which,
 };
 use harness::script::Play;
 use harness::time::Time;
@@ -125,6 +125,30 @@ const EFFECTS: &[(&str, Effect)] = &[
             (it.counters(store)?.snapshots_refused > 0).then_some(())
         });
     }),
+    ("the counts of filters", |mut cluster, store| {
+        let beats = |count| Which::kind(MessageKind::Heartbeat).times(count);
+        let filters = [
+            cluster.add_counted_filter(Drop(beats(1))),
+            cluster.add_counted_filter(Delay::new(beats(2), 1..2, 1)),
+            cluster.add_counted_filter(Duplicate::new(beats(3), 1..2, 1)),
+            cluster.add_counted_filter(OnlyPackets(Drop(Which::all().times(1)))),
+            cluster.add_counted_filter(Lossy::new(0, 1)),
+        ];
+        let counts = || filters.each_ref().map(Affected::count);
+        cluster.wait_for("the faults", |it| {
+            _ = it.route_within(store, Op::put("other", "v").into(), ms(50));
+            (counts() == [1, 2, 3, 1, 0]).then_some(())
+        });
+
+        cluster.must_put("k", "new");
+        cluster.heal();
+        assert_eq!(counts(), [1, 2, 3, 1, 0]);
+    }),
+    ("a late delete", |mut cluster, store| {
+        cluster.add_filter(Delay::new(Which::all().to(store), ms(30)..ms(30), 1));
+        cluster.must_delete("k");
+        cluster.must_get_none_on(store, "k");
+    }),
     ("a second start, and a second stop", |mut cluster, store| {
         cluster.start_server(store);
         assert_eq!(cluster.peek(store, Cf::Default, b"k"), Some("old".into()));
@@ -210,6 +234,28 @@ fn a_power_loss_also_hits_a_store_that_was_killed() {
         cluster.crash_server(store);
         assert!(disk::read(&*cluster.disk(store).unwrap(), "note").unwrap() != Some(unsynced));
     }
+}
+
+#[test]
+fn a_write_survives_a_lost_append_and_a_power_failure() {
+    (0..10).for_each(lose_an_append_and_the_power);
+}
+
+/// The last chapter of the tour explains this.
+fn lose_an_append_and_the_power(seed: u64) {
+    let [n1, n2, n3] = [1, 2, 3].map(StoreId);
+    let mut cluster = Cluster::sim(3, seed);
+    cluster.transfer_leader(n1);
+
+    let lost = cluster.add_counted_filter(Drop(Which::kind(MessageKind::Append).to(n2)));
+    cluster.must_put("x", "1");
+    assert!(lost.count() > 0);
+
+    cluster.crash_server(n1);
+    cluster.crash_server(n3);
+    cluster.heal();
+    cluster.start_server(n3);
+    cluster.must_get_on(n2, "x", "1");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! A test that doesn't do what it says fails.
 
 use harness::filter::{Delay, Drop, Duplicate, Lossy, Which};
-use harness::{Cluster, Op, RegionId, StoreId, ms};
+use harness::{Cluster, Op, RegionId, Request, SimOptions, StoreId, ms};
 
 use crate::reports::{Failed, fails, panic_of};
 
@@ -98,4 +98,40 @@ fn waiting_for_one_answer_loses_no_other() {
 
     assert!(matches!(cluster.poll(), Some((of, Ok(_))) if of == ticket));
     assert_eq!(cluster.poll(), None);
+}
+
+#[test]
+fn a_healthy_leader_refuses_no_request_for_its_keys() {
+    let mut split = Cluster::sim(3, 1);
+    split.must_split("m");
+    let fixed = Cluster::simulated(SimOptions { regions: 3, ..SimOptions::new(3, 1) });
+
+    for mut cluster in [split, fixed] {
+        let region = cluster.get_regions().pop().expect("there are three");
+        let key = || region.start_key.clone();
+        cluster.must_put(key(), "old");
+
+        for op in [Op::put(key(), "new"), Op::get(key()), Op::scan(key(), "", 9)] {
+            let leader = cluster.leader_of(region.id).expect("it has just answered");
+            cluster.call_command(leader, op.clone().into()).unwrap();
+            cluster.call_command_on_leader(op.clone().into()).unwrap();
+            cluster.route_within(leader, op.clone().into(), ms(1000)).unwrap();
+            cluster.submit(leader, op.into());
+            cluster.wait_for("the answer", Cluster::poll).1.unwrap();
+        }
+
+        cluster.turn_to(RegionId::FIRST);
+        let leader = cluster.wait_leader();
+        cluster.call_command(leader, Op::get(key()).into()).expect_err("the test has chosen");
+    }
+}
+
+#[test]
+fn a_request_to_one_peer_must_fit_into_one_region() {
+    let mut cluster = Cluster::sim(3, 1);
+    cluster.must_split("m");
+    for ops in [vec![Op::get("a"), Op::get("z")], vec![Op::scan("a", "z", 9)]] {
+        fails(|| _ = cluster.call_command(ONE, Request::new(ops))).says(&["several regions"]);
+    }
+    cluster.call_command_on_leader(Op::scan("", "m", 9).into()).unwrap();
 }

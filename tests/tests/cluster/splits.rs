@@ -117,7 +117,7 @@ fn a_store_loses_its_peer_and_gets_a_new_one(cluster: &mut Cluster) {
     assert_eq!(cluster.get_stores_of_region(region), [one]);
     cluster.must_put("k1", "v1");
     must_drop(cluster, region, two);
-    cluster.must_get_none_on(two, "k0");
+    assert_eq!(cluster.peek(two, harness::Cf::Default, b"k0"), None);
     cluster.must_get_on(two, "a", "elsewhere");
 
     cluster.must_add_peer(region, two);

@@ -36,7 +36,7 @@ fn source(code: &str) -> String {
 fn refreshed(page: &str, file: &str, source: &str) -> Result<Option<String>, String> {
     let dir = tempfile::tempdir().expect("a directory");
     let (root, path) = (dir.path(), dir.path().join("docs/tour/page.md"));
-    for folder in ["docs/tour", "raft", "raftstore", "kv"] {
+    for folder in ["docs/tour", "raft", "raftstore", "kv", "tests"] {
         fs::create_dir_all(root.join(folder)).expect("a folder");
     }
     fs::write(&path, page).expect("a file");

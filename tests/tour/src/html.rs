@@ -89,8 +89,13 @@ fn page(path: &str, texts: &Texts) -> String {
 
 /// Returns links to all chapters, and to the sections of the one at `current`.
 fn chapters(current: &str, texts: &Texts) -> String {
+    let mut all =
+        Vec::from_iter(texts.iter().filter(|(path, _)| path.starts_with(TOUR) && *path != INDEX));
+    // A longer number comes later, so that 10 follows 9.
+    all.sort_by_key(|(path, _)| path.find('-'));
+
     let mut links = String::new();
-    for (path, text) in texts.iter().filter(|(path, _)| path.starts_with(TOUR) && *path != INDEX) {
+    for (path, text) in all {
         let mark = if path == current { " aria-current=\"page\"" } else { "" };
         links += &format!("<a href=\"{}\"{mark}>{}</a>\n", name_of(path), title(text));
 

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 /// The folders whose code the tour can quote.
-const QUOTED: [&str; 3] = ["raft", "raftstore", "kv"];
+const QUOTED: [&str; 4] = ["raft", "raftstore", "kv", "tests"];
 const OPENING: &str = "```rust";
 const CLOSING: &str = "```";
 

@@ -1,7 +1,7 @@
 //! Executes a read once the leader has confirmed it, if possible without the apply thread.
 //!
 //! The store calls `confirmed` when it has applied the read index. That happens on the ready loop, or
-//! if the read has had to wait, on the thread that applies entries. Each request then ends up in
+//! if the read has had to wait, on the thread that applies entries. A query's keys are then read in
 //! [`Lookup::execute`], and its [`Kind`] only decides on which thread:
 //!
 //! | kind | runs on | because |
@@ -11,6 +11,9 @@
 //! | `LongPart` | the thread that applies entries | no write may come between its snapshot and its mark |
 //! | `Plain`, `Snapshot` | the thread that applies entries | they have no other access to the data |
 //! | `Barrier` | the thread that confirms it | it reads nothing |
+//!
+//! After a split, a local `GET` is only a `Barrier` here. Its callback in `Router::read_keys` reads
+//! the value.
 
 use std::fmt;
 use std::sync::Arc;

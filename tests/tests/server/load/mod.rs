@@ -32,7 +32,7 @@ const MEMORY_MAX: u64 = LIMIT + LIMIT / 3;
 const DISK_MAX: u64 = 5 * LIMIT + 3 * 32 * MIB;
 
 /// With less data, `OOM` is wrong. The rest is for requests and entries in flight.
-const NEARLY_FULL: u64 = LIMIT / 100 * 85;
+const NEARLY_FULL: u64 = LIMIT / 100 * 90;
 
 #[derive(Clone, Copy, Debug)]
 enum Phase {

@@ -177,8 +177,8 @@
 //! A server that joins with an empty storage replicates and votes, but doesn't campaign. It learns
 //! the members if it installs a snapshot, or if the changes that add the first ones begin at *entry 1*,
 //! as with etcd's `Bootstrap`. A founder that adds itself after its election is too late, since
-//! entry 1 is then its empty entry. In all other cases, call [`MemStorage::set_members`] and
-//! restart the joining server.
+//! entry 1 is then its empty entry. If the joining server learns no members, call
+//! [`MemStorage::set_members`] and restart it.
 //!
 //! # The caller's duties
 //!

@@ -24,7 +24,8 @@ pub enum Obstacle {
     ReadFailed { index: Index, follower: Option<NodeId>, error: String },
     /// The `follower` needs a snapshot. The storage has none, or one that ends before the log
     /// starts, or one from before the follower joined. Save a new one. One from before the join is
-    /// still sent, and repeated after pauses that double from 16 to 1,024 election timeouts.
+    /// still sent. Once it has arrived, it is repeated after pauses that double from 16 to 1,024
+    /// election timeouts.
     ///
     /// The leader only looks again when the follower answers, so this stays while that is down.
     /// Don't save another if your snapshot has the follower, and reaches the start of the log.

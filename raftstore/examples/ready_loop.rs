@@ -86,6 +86,7 @@ impl Server {
     }
 
     /// Appends a line to the log in memory. All lines until the next `Ready` form one batch.
+    /// The line must have no line break.
     fn propose(&mut self, line: &str, client: Sender<Answer>) {
         match self.raw.propose(format!("{line}\n").into()) {
             Ok(Proposed::Appended(at)) => self.proposals.push((at, client)),

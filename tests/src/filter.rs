@@ -360,7 +360,7 @@ pub struct Affected(Arc<AtomicU64>);
 
 impl Affected {
     /// Returns how many messages the filter has dropped, delayed or duplicated so far. A snapshot,
-    /// a forwarded request and a reply each count as one, even if another filter drops them too.
+    /// a forwarded request and a reply each count as one.
     pub fn count(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }

@@ -68,7 +68,7 @@ impl Disk {
 
     fn next_fault(&self, first: Index) -> Option<Fault> {
         let mut cache = self.cache();
-        if self.choices.fetches_later && cache.has_started && !cache.fetched.contains(&first) {
+        if self.choices.fetches_later && cache.has_started && !cache.fetched.remove(&first) {
             cache.wanted.insert(first);
             return Some(Fault::Later);
         }

@@ -23,7 +23,7 @@ fn start(disks: &Disks) -> Fallible<Group> {
     Group::start(disks.each_ref().map(SimDisk::mount))
 }
 
-/// Runs the example twice, so that the power can also fail during a recovery.
+/// Runs the example twice, so that the power can also fail during a start with existing files.
 fn run_twice(disks: &Disks, added: &mut Vec<(usize, String)>) -> Fallible {
     for batches in [5, 3] {
         let mut group = start(disks)?;

@@ -213,25 +213,19 @@ impl Cluster {
     /// test could take for the effect of its fault.
     #[track_caller]
     pub(super) fn region_to_submit(&mut self, request: &Request) -> RegionId {
-        let key = request.ops.iter().find_map(first_key);
-        let Some(key) = key.filter(|_| !self.is_region_chosen) else { return self.region };
-        if !self.back.has_split() {
-            let mut fixed = (1..).map(RegionId).map_while(|id| self.newest(id));
-            return fixed.find(|it| it.contains(key)).map_or(self.region, |it| it.id);
-        }
+        let mut ops = request.ops.iter();
+        let op =
+            ops.find(|op| op.key().is_some() || matches!(op, Op::Scan { .. } | Op::Count { .. }));
+        // With fixed regions, only the region that has opened a session knows it.
+        let is_bound =
+            self.is_region_chosen || (request.session.is_some() && !self.back.has_split());
+        let Some(op) = op.filter(|_| !is_bound) else { return self.region };
 
-        // This only waits while the directory lags behind a split of the key's own region.
-        let region = self.wait_for("a store that knows the region of the request", |cluster| {
-            let listed = cluster.directory().into_iter().map(|it| it.region);
-            let current = listed.map(|it| cluster.newest(it.id).unwrap_or(it));
-            current.filter(|it| it.contains(key)).max_by_key(|it| it.epoch.version)
-        });
-        assert!(
-            request.ops.iter().all(|op| is_within(op, &region)),
-            "the request has keys in several regions, so each peer would refuse it. Use `route` or \
-             `request`, or select a region with `turn_to`"
-        );
-        region.id
+        // This must not wait. In the middle of a split, the request goes to the old region.
+        let regions = self
+            .known_regions()
+            .unwrap_or_else(|| self.directory().into_iter().map(|it| it.region).collect());
+        regions.iter().find(|it| is_meant_for(op, it)).map_or(self.region, |it| it.id)
     }
 
     #[track_caller]
@@ -340,7 +334,7 @@ impl Cluster {
             self.must_place(&before, |stores| stores.push(store));
         }
 
-        self.wait_for(&format!("store {store} to get a vote"), |cluster| {
+        self.wait_for(&format!("store {store} to get a vote in region {region}"), |cluster| {
             cluster.newest(region)?.voters().find(|voter| *voter == store)
         });
     }
@@ -438,23 +432,15 @@ impl Cluster {
     }
 }
 
-fn first_key(op: &Op) -> Option<&[u8]> {
-    match op {
-        // An open range is meant for a region with data, and not for that of the empty key.
-        Op::Scan { start, .. } | Op::Count { start, .. } => {
-            Some(if start.is_empty() { b"\0" } else { start })
-        }
-        _ => op.key().map(|key| &key[..]),
-    }
-}
+fn is_meant_for(op: &Op, region: &Region) -> bool {
+    let (Op::Scan { start, end, .. } | Op::Count { start, end, .. }) = op else {
+        return op.key().is_some_and(|key| region.contains(key));
+    };
 
-fn is_within(op: &Op, region: &Region) -> bool {
-    match op {
-        // An empty bound stands for that of the region.
-        Op::Scan { start, end, .. } | Op::Count { start, end, .. } => {
-            (start.is_empty() || region.contains(start))
-                && (region.end_key.is_empty() || *end <= region.end_key)
-        }
-        _ => op.key().is_none_or(|key| region.contains(key)),
+    // An empty bound stands for that of the region. Region 1 only has the empty key after a split.
+    match (&start[..], &end[..]) {
+        ([], []) => region.contains(b"\0"),
+        ([], end) => *region.start_key < *end && (region.contains(end) || *region.end_key == *end),
+        (start, _) => region.contains(start),
     }
 }

@@ -130,8 +130,13 @@ fn a_healthy_leader_refuses_no_request_for_its_keys() {
 fn a_request_to_one_peer_must_fit_into_one_region() {
     let mut cluster = Cluster::sim(3, 1);
     cluster.must_split("m");
-    for ops in [vec![Op::get("a"), Op::get("z")], vec![Op::scan("a", "z", 9)]] {
-        fails(|| _ = cluster.call_command(ONE, Request::new(ops))).says(&["several regions"]);
+    let both = Request::new(vec![Op::get("a"), Op::get("z")]);
+    let region = cluster.get_region("a").id;
+    let leader = cluster.wait_for("a leader", |it| it.leader_of(region));
+    let refused = cluster.call_command(leader, both).expect_err("z is in another region");
+    assert!(refused.to_string().ends_with(&format!("is not in region {region}")), "{refused}");
+
+    for end in ["m", "z"] {
+        cluster.call_command_on_leader(Op::scan("", end, 9).into()).unwrap();
     }
-    cluster.call_command_on_leader(Op::scan("", "m", 9).into()).unwrap();
 }

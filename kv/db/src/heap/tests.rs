@@ -60,13 +60,13 @@ fn only_the_data_makes_a_store_full() {
     let held = |holder| Some(Error::MemoryHeld(holder));
     for (has_view, added_keys, allocator, shortage) in [
         (false, 0, (101, 0), Some(Error::OutOfMemory)),
-        (true, 0, (112, 0), None),
-        (true, 0, (113, 0), held(Backup)),
+        (true, 0, (110, 0), None),
+        (true, 0, (111, 0), held(Backup)),
         (true, 4000, (105, 0), None),
         (true, 8000, (105, 0), held(Backup)),
         (true, 11_000, (105, 0), Some(Error::OutOfMemory)),
-        (false, 0, (60, 58), None),
-        (false, 0, (60, 59), held(Fragmentation)),
+        (false, 0, (60, 56), None),
+        (false, 0, (60, 57), held(Fragmentation)),
         (true, 0, (95, 25), held(Fragmentation)),
     ] {
         // The view belongs to another store of the same process.
@@ -83,13 +83,13 @@ fn only_the_data_makes_a_store_full() {
 #[test]
 fn entries_wait_for_a_checkpoint_and_only_a_follower_revokes_another_view() {
     for (holder, followed, used, looks, is_revoked) in [
-        (Checkpoint, None, 115, 1, false),
-        (Checkpoint, None, 116, 10, false),
-        (Checkpoint, Some(ID), 107, 10, false),
+        (Checkpoint, None, 112, 1, false),
+        (Checkpoint, None, 113, 10, false),
+        (Checkpoint, Some(ID), 104, 10, false),
         (Checkpoint, Some(ID), 130, 10, false),
         (Backup, None, 130, 1, false),
-        (Backup, Some(ID), 118, 4, false),
-        (Backup, Some(ID), 119, 2, true),
+        (Backup, Some(ID), 114, 4, false),
+        (Backup, Some(ID), 115, 2, true),
     ] {
         let (mut engine, mut guard) = store(&heap());
         let view = engine.snapshot().draining(ID, holder);
@@ -100,7 +100,7 @@ fn entries_wait_for_a_checkpoint_and_only_a_follower_revokes_another_view() {
         let looked = Cell::new(0);
         guard.check(&mut engine, followed, &|| {
             if looked.replace(looked.get() + 1) == 8 {
-                ALLOCATOR.set((105, 0));
+                ALLOCATOR.set((102, 0));
             }
         });
         assert_eq!((looked.get(), view.next_piece(Cf::Default).is_err()), (looks, is_revoked));

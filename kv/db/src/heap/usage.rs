@@ -6,9 +6,9 @@
 //! |---|---|
 //! | the data | refuses writes that add more |
 //! | the load | writes its checkpoint without pauses, and closes large gaps |
-//! | the load, by 1/8 | makes new writes wait |
-//! | the load, by 5/32 | stops applying entries until its views have released enough. A follower stops earlier |
-//! | the load, by 3/16 | makes all writes but deletes wait. A follower revokes its views instead |
+//! | the load, by 1/10 | makes new writes wait |
+//! | the load, by 1/8 | stops applying entries until its views have released enough. A follower stops earlier |
+//! | the load, by 1/7 | makes all writes but deletes wait. A follower revokes its views instead |
 //!
 //! The rest of the extra third is for ordinary gaps, the allocator's own tables, and writes in flight.
 
@@ -55,14 +55,14 @@ impl Usage {
         // The overhead of new keys looks like memory of the view. Only its end shows whether they fit.
         let may_be_full = self.used.min(self.lasting() + self.added / 2) > self.max;
         let holder = self.holder.filter(|_| self.held >= self.excess_gaps());
-        (may_be_full || self.excess() > self.max / 8)
+        (may_be_full || self.excess() > self.max / 10)
             .then(|| Error::MemoryHeld(holder.unwrap_or(MemoryHolder::Fragmentation)))
     }
 
     /// Returns why not even a write that adds no data can be taken: a view would keep the old value.
     pub(crate) fn emergency(&self) -> Option<Error> {
         self.holder
-            .filter(|_| self.excess() > self.max / 16 * 3 && self.passing() > self.max / 8)
+            .filter(|_| self.excess() > self.max / 7 && self.passing() > self.max / 8)
             .map(Error::MemoryHeld)
     }
 
@@ -77,7 +77,7 @@ impl Usage {
     /// Returns whether entries must wait for the views. That doesn't help if the data is to blame.
     pub(crate) fn must_pause(&self, is_follower: bool) -> bool {
         let backlog = if is_follower { BACKLOG_BYTES_MAX.min(self.max / 32 * 3) } else { 0 };
-        self.excess() > self.max / 32 * 5 - backlog && self.passing() > self.max / 32
+        self.excess() > self.max / 8 - backlog && self.passing() > self.max / 32
     }
 
     /// Returns the part of the load that isn't lasting.

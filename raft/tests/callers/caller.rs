@@ -68,12 +68,16 @@ impl Disk {
 
     fn next_fault(&self, first: Index) -> Option<Fault> {
         let mut cache = self.cache();
-        if self.choices.fetches_later && cache.has_started && !cache.fetched.remove(&first) {
+        if self.choices.fetches_later && cache.has_started && !cache.fetched.contains(&first) {
             cache.wanted.insert(first);
             return Some(Fault::Later);
         }
 
         let (fault, reads) = &mut *self.faults.lock().expect("not poisoned");
+        // Only a read that returns entries uses up its fetch. Otherwise, each error would cause the next.
+        if *reads == 0 && first > self.log.compacted().index {
+            cache.fetched.remove(&first);
+        }
         *reads = reads.checked_sub(1)?;
         Some(*fault)
     }

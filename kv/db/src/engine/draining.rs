@@ -3,6 +3,7 @@
 //! A snapshot keeps every old value until it is dropped. Checkpoints, transfers and backups read
 //! their keys in order, so they only need the old values that are still ahead of them.
 
+use std::io;
 use std::panic::RefUnwindSafe;
 use std::sync::{Arc, Weak};
 
@@ -29,6 +30,12 @@ pub(crate) struct DrainingView {
      from the leader, which can slow down the writes"
 )]
 pub(crate) struct Revoked;
+
+impl From<Revoked> for io::Error {
+    fn from(why: Revoked) -> io::Error {
+        io::Error::new(io::ErrorKind::OutOfMemory, why)
+    }
+}
 
 /// The draining views of an engine.
 #[derive(Default)]

@@ -77,8 +77,8 @@ pub use crate::engine::content::Content;
 pub(crate) use crate::engine::content::ContentBuilder;
 use crate::engine::data::DataBuilder;
 pub(crate) use crate::engine::data::RegionData;
+pub(crate) use crate::engine::draining::DrainingView;
 use crate::engine::draining::Views;
-pub(crate) use crate::engine::draining::{DrainingView, Revoked};
 use crate::engine::tree::{Stats, stats_of};
 pub(crate) use crate::engine::value::Value;
 

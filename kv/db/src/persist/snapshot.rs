@@ -318,7 +318,7 @@ impl SingleUse {
         let mut blocks = BlockWriter::new(seed, out)?;
         blocks.regions(std::slice::from_ref(&self.state))?;
         for cf in Cf::ALL {
-            while let Some(piece) = self.view.next_piece(cf).map_err(io::Error::other)? {
+            while let Some(piece) = self.view.next_piece(cf)? {
                 blocks.some_pairs(cf, pairs_of(&self.state.region, &piece, cf))?;
             }
             blocks.end_pairs()?;

@@ -7,7 +7,6 @@ use raftstore::command::{CommandKind, encode};
 use super::*;
 use crate::RegionSnapshot;
 use crate::command::{Condition, Expiry, Request};
-use crate::service::backup::download::write_backup;
 
 fn start_on(disk: &SimDisk, prepare: impl FnOnce(&mut KvMachine)) -> KvNode {
     let id = StoreId(1);
@@ -60,16 +59,12 @@ fn a_follower_that_is_short_of_memory_ends_a_backup_and_says_why() {
     let mut entries = Run::new(1, 1, vec![entry]);
 
     let snapshot = RegionSnapshot::of(&machine.reader(), region.id).expect("it exists");
-    let written = write_backup::<Box<dyn std::error::Error>>(
-        snapshot.into(),
-        |_| unreachable!(),
-        |_| {
-            entries.take().map(|run| machine.apply(region.id, &run.into()));
-            Ok(())
-        },
-    );
-    let why = written.expect_err("it was revoked").downcast::<Error>().expect("for the client");
-    assert!(matches!(*why, Error::Rejected(text) if text.contains("no memory left")));
+    let written = snapshot.write_backup(&mut |_| {
+        entries.take().map(|run| machine.apply(region.id, &run.into()));
+        Ok(())
+    });
+    let why = written.expect_err("it was revoked");
+    assert!(why.kind() == io::ErrorKind::OutOfMemory && why.to_string().contains("no memory left"));
 }
 
 #[test]

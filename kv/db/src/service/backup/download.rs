@@ -13,7 +13,7 @@ use super::{Backup, Backups, Source};
 use crate::command::answer::{Answer, Error};
 use crate::command::step::Ticket;
 use crate::command::{Cf, OpResult, Response};
-use crate::engine::{MemEngine, RegionState, Revoked};
+use crate::engine::{MemEngine, RegionState};
 use crate::machine::callback::KvCallback;
 use crate::machine::flatten::Head;
 use crate::persist::snapshot::{RegionSnapshot, begin_backup};
@@ -49,20 +49,13 @@ struct ViewClaim {
 pub type NextPage = Box<dyn FnOnce(KvCallback<(Box<Download>, Page)>)>;
 
 /// Passes the bytes of a backup's file to `out`. `wait` blocks until it has the page.
-pub fn write_backup<E: From<io::Error> + From<Error>>(
+pub fn write_backup<E: From<io::Error>>(
     Backup(source): Backup,
     mut wait: impl FnMut(NextPage) -> Result<(Box<Download>, Page), E>,
     mut out: impl FnMut(&[u8]) -> io::Result<()>,
 ) -> Result<(), E> {
     let mut download = match source {
-        Source::Snapshot(snapshot) => {
-            return snapshot.write_backup(&mut out).map_err(|error| {
-                match error.downcast::<Revoked>() {
-                    Ok(why) => Error::Rejected(why.to_string()).into(),
-                    Err(error) => error.into(),
-                }
-            });
-        }
+        Source::Snapshot(snapshot) => return Ok(snapshot.write_backup(&mut out)?),
         Source::Views(download) => download,
     };
 

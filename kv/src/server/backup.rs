@@ -106,7 +106,7 @@ fn send(
         }
         Err(Failure::Store(error)) => write!(out, "-{}\r\n", error_text(&error, false))?,
         Err(Failure::Io(why)) if why.kind() == io::ErrorKind::OutOfMemory => {
-            write!(out, "-TRYAGAIN {why}\r\n")?
+            write!(out, "-TRYAGAIN {why}\r\n")?;
         }
         Err(Failure::Io(error)) => return Err(error),
     }

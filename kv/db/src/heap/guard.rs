@@ -1,9 +1,9 @@
 //! Keeps the memory in bounds while entries are applied, which no store can refuse.
 //!
 //! **Views** release memory as they are read, so the store can wait for them. It always waits for a
-//! checkpoint, without which the log would fill the disk. Another reader may be arbitrarily slow. A
-//! leader has already made its writes wait for that one, and a follower only waits for a second. It
-//! revokes the view when there is no memory left.
+//! checkpoint, without which the log would fill the disk. Another reader may be arbitrarily slow, so it
+//! only gets a second. A leader has stopped taking writes by then. A follower can't, and revokes the
+//! view when there is no memory left.
 //!
 //! **Gaps** are closed by *repacking*: a pass that copies all small values. The allocator fills its
 //! oldest pages first, so the others become empty. A restart doesn't do that, since the log replays
@@ -22,7 +22,7 @@ use crate::engine::{DrainingView, MemEngine, MemReader, RepackCursor};
 
 const PAUSE: Duration = Duration::from_millis(1);
 
-/// A follower no longer waits for a reader that has taken this many pauses between two ticks.
+/// A store no longer waits for a reader that has taken this many pauses between two ticks.
 const PAUSES_MAX: u32 = 1000;
 
 /// Repacking holds the engine's lock for this much data at a time.
@@ -87,16 +87,16 @@ impl Guard {
         self.unchecked_bytes >= (self.gauge.max / 4096).max(16 << 10)
     }
 
-    /// Checks the memory between two entries. `followed` is their region, unless this store leads it.
+    /// Checks the memory between two entries of a region.
     pub(crate) fn check(
         &mut self,
         engine: &mut MemEngine,
-        followed: Option<RegionId>,
+        (region, is_follower): (RegionId, bool),
         hurry: &dyn Fn(),
     ) {
         let bytes = std::mem::take(&mut self.unchecked_bytes);
         if self.gauge.footprint() > self.gauge.max / 8 * 7 {
-            let usage = self.await_views(followed, 0, hurry);
+            let usage = self.await_views((region, is_follower), 0, hurry);
             self.repack(engine, &usage, REPACK_FACTOR * bytes);
         }
         self.gaps_before = None;
@@ -105,7 +105,7 @@ impl Guard {
     /// Blocks until the views can hold `more` bytes, or there is none to wait for.
     pub(crate) fn await_views(
         &mut self,
-        followed: Option<RegionId>,
+        (region, is_follower): (RegionId, bool),
         more: u64,
         hurry: &dyn Fn(),
     ) -> Usage {
@@ -120,12 +120,12 @@ impl Guard {
                 hurry();
             }
 
-            views.retain(|view| is_checkpoint(view) || Some(view.region) == followed);
-            if views.is_empty() || !usage.must_pause(followed.is_some()) {
+            views.retain(|view| is_checkpoint(view) || view.region == region);
+            if views.is_empty() || !usage.must_pause(is_follower) {
                 return usage;
             }
 
-            if usage.emergency().is_some() {
+            if is_follower && usage.emergency().is_some() {
                 views.iter().filter(|view| !is_checkpoint(view)).for_each(|view| view.revoke());
             }
             if !views.iter().any(is_checkpoint) {

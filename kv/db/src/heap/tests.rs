@@ -82,14 +82,14 @@ fn only_the_data_makes_a_store_full() {
 
 #[test]
 fn entries_wait_for_a_checkpoint_and_only_a_follower_revokes_another_view() {
-    for (holder, followed, used, looks, is_revoked) in [
-        (Checkpoint, None, 112, 1, false),
-        (Checkpoint, None, 113, 10, false),
-        (Checkpoint, Some(ID), 104, 10, false),
-        (Checkpoint, Some(ID), 130, 10, false),
-        (Backup, None, 130, 1, false),
-        (Backup, Some(ID), 114, 4, false),
-        (Backup, Some(ID), 115, 2, true),
+    for (holder, is_follower, used, looks, is_revoked) in [
+        (Checkpoint, false, 112, 1, false),
+        (Checkpoint, false, 113, 10, false),
+        (Checkpoint, true, 104, 10, false),
+        (Checkpoint, true, 130, 10, false),
+        (Backup, false, 130, 4, false),
+        (Backup, true, 114, 4, false),
+        (Backup, true, 115, 2, true),
     ] {
         let (mut engine, mut guard) = store(&heap());
         let view = engine.snapshot().draining(ID, holder);
@@ -98,7 +98,7 @@ fn entries_wait_for_a_checkpoint_and_only_a_follower_revokes_another_view() {
 
         // At the tenth look, the view has released enough.
         let looked = Cell::new(0);
-        guard.check(&mut engine, followed, &|| {
+        guard.check(&mut engine, (ID, is_follower), &|| {
             if looked.replace(looked.get() + 1) == 8 {
                 ALLOCATOR.set((102, 0));
             }

@@ -420,9 +420,9 @@ impl Machine for KvMachine {
             if let Some(guard) = &mut self.guard
                 && guard.is_due(entry.entry.data.len() as u64)
             {
-                let followed = Some(region).filter(|_| entry.id.term != group.proposed_term);
+                let is_follower = entry.id.term != group.proposed_term;
                 let hurry = || self.keeper.iter().for_each(Keeper::hurry);
-                guard.check(&mut self.engine, followed, &hurry);
+                guard.check(&mut self.engine, (region, is_follower), &hurry);
             }
             if let Some(child) = news.child.take() {
                 self.add_child(region, *child);
@@ -460,7 +460,8 @@ impl Machine for KvMachine {
         if let Some(guard) = &mut self.guard {
             // Any view will be the only owner of the old data.
             let bytes = self.engine.read(|state| state.content().data(region).bytes());
-            guard.await_views(Some(region), bytes, &|| self.keeper.iter().for_each(Keeper::hurry));
+            let hurry = || self.keeper.iter().for_each(Keeper::hurry);
+            guard.await_views((region, true), bytes, &hurry);
         }
         self.shared.marks.lock().note_everything();
         let installed = match (&mut self.keeper, &self.broken) {

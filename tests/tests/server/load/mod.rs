@@ -130,6 +130,11 @@ impl Run {
         // Each phase begins with some room, so that it has no excuse for `OOM`.
         let used = self.settled_memory();
         self.delete(1.0 - 0.7 * LIMIT as f64 / used as f64);
+        if used > NEARLY_FULL {
+            // With several regions, the leaders only learn of that room from the next beats.
+            self.settled_memory();
+            thread::sleep(Duration::from_secs(1));
+        }
 
         match phase {
             Phase::Import => self.import(),

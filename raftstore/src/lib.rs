@@ -57,11 +57,9 @@
 //!
 //! # Modules for readers
 //!
-//! Start with [`raftstore/examples/ready_loop.rs`], which has the whole design in one file: a
+//! Start with `raftstore/examples/ready_loop.rs`, which has the whole design in one file: a
 //! [`raft::RawNode`] on a [`wal::Wal`], with snapshots that survive a power failure. Run it with
 //! `cargo run -p raftstore --example ready_loop`.
-//!
-//! [`raftstore/examples/ready_loop.rs`]: ../../../raftstore/examples/ready_loop.rs
 //!
 //! The ready loop is the function `run` in `node/ready_loop.rs`, and `docs/tour` follows a write
 //! through it. In comments, § cites the Raft paper and T§ Ongaro's thesis. A code such as (W10) names

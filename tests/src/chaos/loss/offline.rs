@@ -9,6 +9,9 @@
 //! Nothing can tell that a directory is outdated without a witness. So an old copy, or the directory
 //! of a store that was given up, only comes beside one that exposes it.
 
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
 use kv_db::internal::load_backup;
 use kv_db::internal::salvage::choice::Salvaged;
 use kv_db::internal::salvage::sources::{Source, Unusable, collect};
@@ -73,6 +76,25 @@ impl LossRun<'_> {
         Ok(())
     }
 
+    /// Returns the list of each key that the tool saves from these stores, as their directories are now.
+    pub(super) fn saved_from(
+        &mut self,
+        stores: &[StoreId],
+    ) -> Result<BTreeMap<Bytes, Vec<usize>>, String> {
+        let sim = &*self.sim();
+        let images = stores.iter().filter_map(|store| Image::of(sim, *store));
+        let sources: Vec<Source> = images.map(|it| it.source()).collect();
+
+        let salvaged = collect(&sources, |_, _| {});
+        self.lists_in(&salvaged.map_err(|why| format!("recover refuses {stores:?}: {why:?}"))?)
+    }
+
+    fn lists_in(&self, salvaged: &Salvaged) -> Result<BTreeMap<Bytes, Vec<usize>>, String> {
+        let backup = restored(salvaged)?;
+        let list = |key: &Bytes| numbers(&backup.get(Cf::Default, key).unwrap_or_default());
+        Ok(self.keys.iter().map(|key| (key.clone(), list(key))).collect())
+    }
+
     fn draw_set(&self, all: &[Image], rng: &mut fastrand::Rng) -> Vec<Image> {
         // This one knows the cluster, and all stores that it has given up.
         let is_living = |it: &&Image| self.run.cluster.status(it.record.store).is_some();
@@ -106,8 +128,7 @@ impl LossRun<'_> {
     /// Runs the tool, and returns its warnings if they are honest.
     fn check_set(&mut self, set: &[Image]) -> Result<Vec<Warning>, String> {
         set.iter().for_each(|it| self.count(it.kind.name(), 1));
-        let source = |it: &Image| Source { disk: it.disk.mount(), record: it.record.clone() };
-        let sources: Vec<Source> = set.iter().map(source).collect();
+        let sources: Vec<Source> = set.iter().map(Image::source).collect();
         let count = |kind| set.iter().filter(|it| it.kind == kind).count();
         let own = set.len() - count(Kind::Wiped) - count(Kind::Foreign);
 
@@ -184,6 +205,10 @@ impl Image {
         let host = sim.world().host(store);
         let last = host.process.as_ref().map_or(Lsn(u64::MAX), |it| it.wal.appended());
         Image::new(Kind::Intact, host.disk.fork(), last)
+    }
+
+    fn source(&self) -> Source {
+        Source { disk: self.disk.mount(), record: self.record.clone() }
     }
 
     /// Returns a directory of a cluster with the same id and the same founders.

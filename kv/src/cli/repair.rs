@@ -15,8 +15,8 @@ const STEP_PERIOD: Duration = Duration::from_millis(200);
 /// have to time out.
 const BLOCKED_MAX: Duration = Duration::from_secs(5);
 
-/// For a repair whose findings don't change.
-const EXPLAIN_AFTER: Duration = Duration::from_secs(30);
+/// For a repair that makes no progress.
+const STALLED_MAX: Duration = Duration::from_secs(60);
 
 const AT_RISK: &str = "the ranges without `writes=kept` may lose their latest writes, and a transaction across regions may \
     stay half done. What the lost stores have committed since they were last heard is unknown";
@@ -35,8 +35,41 @@ const DONE: &str = "every region has a leader again. Keep the lost stores stoppe
     hold writes that the cluster lacks. Add new ones with `raftkv server --join`";
 const REFUSED: &str = "the regions with `refused` cannot be repaired. Save what is left with \
     `raftkv recover --backup`, see docs/server/recovery.md#recover-offline";
-const STUCK: &str = "still waiting. After twenty election timeouts, check that the remaining stores reach each other \
-    and have disk space";
+const STALLED: &str = "Check that the remaining stores reach each other and have disk space, and run this command again. \
+    It goes on where it has stopped";
+
+/// Notices a repair that makes no progress.
+#[derive(Default)]
+struct Stall {
+    /// How many regions each reply has listed, and waited for. To go back and forth is no progress.
+    seen: BTreeSet<(usize, usize)>,
+    since: Duration,
+}
+
+impl Stall {
+    fn check(&mut self, reply: &str, now: Duration) -> Result<(), String> {
+        let values =
+            |field| reply.lines().filter_map(move |it| it.strip_prefix(field)?.split(' ').next());
+        let listed = Vec::from_iter(values("id="));
+        let awaited = Vec::from_iter(values("waits_for=").flat_map(|it| it.split(',')));
+        if self.seen.insert((listed.len(), awaited.len())) {
+            self.since = now;
+        }
+        if now < self.since + STALLED_MAX {
+            return Ok(());
+        }
+
+        // Up to 0.7.0, a store doesn't say what it waits for.
+        let regions = match if awaited.is_empty() { &listed[..] } else { &awaited[..] } {
+            [] => "a region without a leader".to_owned(),
+            [id] => format!("region {id}"),
+            ids => format!("regions {}", ids.join(", ")),
+        };
+        Err(format!(
+            "the repair has made no progress for a minute, and waits for {regions}. {STALLED}"
+        ))
+    }
+}
 
 pub(super) fn declare() -> Arg {
     let flag = Arg::new("accept_loss").long("accept-loss").action(ArgAction::SetTrue);
@@ -67,6 +100,7 @@ pub(super) fn run(
         |text: &str| Err(AskError::Refused { address: address.to_owned(), text: text.to_owned() });
     let mut shown = BTreeSet::new();
     let (mut last, mut since) = (String::new(), Instant::now());
+    let (mut stall, began) = (Stall::default(), Instant::now());
     loop {
         let reply = String::from_utf8_lossy(&connection.ask(words)?).into_owned();
         if reply != last {
@@ -76,7 +110,7 @@ pub(super) fn run(
         let state = lines.next_back().unwrap_or_default();
         let is_refused = lines.clone().any(|line| line.contains(" refused="));
         lines
-            .filter(|line| shown.insert((*line).to_owned()))
+            .filter(|line| !line.starts_with("waits_for=") && shown.insert((*line).to_owned()))
             .for_each(|line| say(&format!("{line}\n")));
 
         if state == "state=working" && shown.insert(state.to_owned()) {
@@ -89,10 +123,7 @@ pub(super) fn run(
             ("state=done", _) => remark(DONE),
             ("state=needless", _) => remark(NEEDLESS),
             _ => {
-                if since.elapsed() > EXPLAIN_AFTER {
-                    remark(STUCK);
-                    since = Instant::now();
-                }
+                stall.check(&last, began.elapsed()).or_else(|why| fail(&why))?;
                 std::thread::sleep(STEP_PERIOD);
                 continue;
             }
@@ -124,6 +155,20 @@ fn explain_price(preview: &str) -> impl Iterator<Item = &'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_minute_without_progress_ends_with_the_regions() {
+        let mut stall = Stall::default();
+        let mut check = |awaited, second| {
+            let reply = format!("id=7 continues_on=2\n{awaited}state=working\n");
+            stall.check(&reply, Duration::from_secs(second))
+        };
+        for (awaited, second) in [("", 0), ("waits_for=7,9\n", 70), ("", 129)] {
+            assert_eq!(check(awaited, second), Ok(()));
+        }
+        assert!(check("waits_for=7,9\n", 130).unwrap_err().contains("for regions 7, 9. "));
+        assert!(check("", 130).unwrap_err().contains("for region 7. "));
+    }
 
     #[test]
     fn a_preview_warns_of_what_its_regions_cost() {

@@ -68,9 +68,10 @@ pub(super) fn describe(info: &RegionInfo) -> String {
 }
 
 /// Returns the reply to `CTL REPAIR`: a line for each affected region, and one with the state. A preview
-/// also has one with the survivors.
+/// also has one with the survivors, and a repair under way one with the regions that it waits for.
 pub(crate) fn describe_repair(appraisal: &Appraisal) -> String {
-    let Appraisal { findings: Findings { regions, progress }, survivors, prices, .. } = appraisal;
+    let Appraisal { findings: Findings { regions, progress }, survivors, prices, awaited, .. } =
+        appraisal;
     let line = |(region, fate): &(Region, Fate)| {
         let fate = match fate {
             Fate::Continues(store) => format!("continues_on={store}"),
@@ -89,9 +90,17 @@ pub(crate) fn describe_repair(appraisal: &Appraisal) -> String {
         Progress::Working => "working",
         Progress::Done => "done",
     };
-    let survivors: Vec<String> = survivors.iter().map(StoreId::to_string).collect();
-    let survivors = (!survivors.is_empty()).then(|| format!("survivors={}\n", survivors.join(",")));
-    regions.iter().map(line).chain(survivors).chain([format!("state={state}\n")]).collect()
+    let list =
+        |name, ids: Vec<String>| (!ids.is_empty()).then(|| format!("{name}={}\n", ids.join(",")));
+    let survivors = list("survivors", survivors.iter().map(StoreId::to_string).collect());
+    let awaited = list("waits_for", awaited.iter().map(RegionId::to_string).collect());
+    regions
+        .iter()
+        .map(line)
+        .chain(survivors)
+        .chain(awaited)
+        .chain([format!("state={state}\n")])
+        .collect()
 }
 
 fn describe_price(price: &Price) -> String {

@@ -40,7 +40,7 @@ pub struct Tail {
     pub peer: NodeId,
     /// The last entry that is written. The replica has acknowledged no later one.
     pub last: LogId,
-    /// The first change of members that isn't known to be committed.
+    /// The first change of members that isn't known to be committed, or that a leader has yet to apply.
     pub change: Option<LogId>,
 }
 
@@ -163,11 +163,15 @@ impl<M: Machine> Store<M> {
         let last = LogId::new(raw.term_at(report.commit).unwrap_or(0), report.commit);
         let mut tail = Tail { store: report.store, peer: report.peer, last, change: None };
         let end = log.last_index(report.region.id).min(raw.last().index) + 1;
-        while tail.last.index + 1 < end {
-            let entries = log.entries(report.region.id, tail.last.index + 1..end, READ_BYTES)?;
+        let mut next = 1 + if report.is_leader { report.applied } else { report.commit };
+        while next < end {
+            let entries = log.entries(report.region.id, next..end, READ_BYTES)?;
             let change = entries.iter().find(|it| it.entry.kind != EntryKind::Normal);
             tail.change = tail.change.or(change.map(|it| it.id));
-            tail.last = entries.last().expect("a read returns at least one entry");
+
+            let last = entries.last().expect("a read returns at least one entry");
+            tail.last = if last.index > report.commit { last } else { tail.last };
+            next = last.index + 1;
         }
         Ok((report, tail))
     }

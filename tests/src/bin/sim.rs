@@ -367,7 +367,7 @@ const REGION_KINDS: [&str; 5] =
     ["backup complete", "region merged", "region split", "replica dropped", "store upgraded"];
 
 /// The same for the seeds with repairs, which have no other faults.
-const REPAIR_KINDS: [&str; 11] = [
+const REPAIR_KINDS: [&str; 15] = [
     "entry of a tail kept",
     "join missed",
     "link cut one way",
@@ -379,6 +379,10 @@ const REPAIR_KINDS: [&str; 11] = [
     "lost store refused",
     "repair interrupted",
     "served during a repair",
+    "loss with a refusal",
+    "loss without a refusal",
+    "loss without a lagging survivor",
+    "repaired cluster lost again",
 ];
 
 /// With fewer seeds, a rare fault may be missing by chance.
@@ -429,6 +433,8 @@ impl Total {
     fn floor(&self, kind: &str) -> u64 {
         let seeds = self.seeds - self.trouble_seeds - self.repair_seeds;
         match kind {
+            // A repair that refuses everything would do no harm either.
+            "loss without a refusal" => (self.repair_seeds * 3 / 4).saturating_sub(15),
             _ if REPAIR_KINDS.contains(&kind) => self.repair_seeds / 50,
             _ if chaos::TROUBLE_KINDS.contains(&kind) && self.seeds >= SEEDS_MIN => {
                 self.trouble_seeds / 50

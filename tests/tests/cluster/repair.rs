@@ -3,9 +3,9 @@
 use harness::cluster::Cluster;
 use harness::sim::ms;
 use kv_db::internal::salvage::sources::{Source, collect};
-use kv_db::internal::{Appraisal, Progress, repair_step};
+use kv_db::internal::{Appraisal, Fate, Progress, repair_step};
 use kv_db::service::KvService;
-use kv_db::{KvCallback, Op};
+use kv_db::{Cf, KvCallback, Op};
 use raftstore::identity::StoreFile;
 use raftstore::{RegionId, StoreId};
 
@@ -126,6 +126,29 @@ fn lost_stores_that_no_survivor_knows_can_be_named_and_keep_their_ids() {
 
     repair(&mut cluster, S1, &[2, 3, 4, 5]);
     assert_eq!(cluster.status(S1).unwrap().region.next_store, 6);
+}
+
+/// Store 1 misses a merge, and only store 4 has the directory that would make it delete the right half.
+#[test]
+fn a_repair_that_would_delete_the_last_copy_changes_nothing() {
+    let mut cluster = start(3);
+    let right = cluster.must_split("f").id;
+    cluster.run_for(ms(1000));
+    cluster.stop_server(S1);
+    cluster.must_merge(right);
+    let newcomer = cluster.must_join(None);
+    cluster.run_for(ms(100));
+    lose(&mut cluster, &[2, 3]);
+    cluster.start_server(S1);
+    cluster.run_for(ms(1000));
+
+    let findings = step(&mut cluster, newcomer, &[2, 3], true).findings;
+    assert_eq!((findings.progress, findings.regions[0].1), (Progress::Needless, Fate::Outdated));
+    assert_eq!(cluster.sim_mut().unwrap().peek(S1, Cf::Default, b"key").unwrap(), "old");
+
+    // No store was fenced.
+    cluster.start_server(StoreId(2));
+    cluster.must_get("key", "old");
 }
 
 #[test]

@@ -46,3 +46,15 @@ fn a_store_that_stops_refuses_the_reports_that_it_holds() {
     cluster.finish();
     assert_eq!(answer.try_recv(), Ok(Vec::new()));
 }
+
+#[test]
+fn a_leader_reports_a_change_of_members_until_it_has_applied_it() {
+    let mut cluster = Cluster::led_by_s1(|_| {});
+    cluster[S1].store.repair(&Repair::Expel(S3));
+    for is_slow in [true, false] {
+        cluster[S1].is_apply_slow = is_slow;
+        cluster.tick(4);
+        let (report, tail) = ask(&mut cluster).try_recv().expect("synced").remove(0);
+        assert_eq!((tail.last.index, tail.change.is_some()), (report.commit, is_slow));
+    }
+}

@@ -7,9 +7,12 @@
 //!                                  restarts, a further loss, a lost store returns
 //! ```
 //!
+//! Some clusters then get a new store, lose their earlier survivors, and are repaired again.
+//!
 //! - An [`operator`] who follows the messages finishes, and never gives up a living store.
-//! - The repair only refuses a region if the lost stores alone had its latest range.
-//! - It loses no committed entry if every majority includes a survivor.
+//! - After a refusal, `recover` saves no less from the survivors than before.
+//! - No region is refused as outdated unless a survivor lags.
+//! - A repair loses no committed entry if every majority includes a survivor.
 //! - It only touches the regions of its preview.
 //! - A key that a store has served since the last fault stays served.
 //! - A lost store that returns is refused.
@@ -18,7 +21,6 @@
 //! - Before and after the repair, the [`offline`] tool saves what the directories have.
 
 mod history;
-mod lineage;
 mod offline;
 mod operator;
 
@@ -32,7 +34,6 @@ use kv_db::{Answer, Cf, Error, KvCallback, Op, OpResult, Request};
 use raftstore::{Machine, Region, RegionId, StoreChange, StoreId, VERSION};
 
 use self::history::{Call, numbers};
-use self::lineage::{has_changed, has_merged_back, has_owner, has_part_of};
 use super::faults::ChaosPlan;
 use super::{ChaosRun, regions};
 use crate::cluster::{ClusterBackend as _, SimCluster, StopMode};
@@ -87,10 +88,10 @@ struct LossRun<'a> {
     kept: Vec<(StoreId, Bytes, Vec<usize>)>,
     /// The survivors that have lost power during a repair.
     restarted: BTreeSet<StoreId>,
-    /// The latest version of each region that each store has had, even if it has dropped the region since.
-    versions: BTreeMap<(StoreId, RegionId), u64>,
-    /// The regions of the lost stores when they were destroyed.
-    lost_regions: Vec<Region>,
+    /// Whether a survivor may have missed a split, a merge, a move or an entry of the first region.
+    has_lag: bool,
+    /// The lists that `recover` would have saved from the survivors instead of the repair.
+    saved: BTreeMap<Bytes, Vec<usize>>,
     /// Earlier copies of the directories.
     copies: Vec<offline::Image>,
 }
@@ -121,13 +122,17 @@ pub(super) fn run(run: &mut ChaosRun) -> Result<(), String> {
         repairs: 0,
         kept: Vec::new(),
         restarted: BTreeSet::new(),
-        versions: BTreeMap::new(),
-        lost_regions: Vec::new(),
+        has_lag: false,
+        saved: BTreeMap::new(),
         copies: Vec::new(),
     };
 
     loss.lose()?;
-    let findings = loss.operate()?;
+    let mut findings = loss.operate()?;
+    if loss.run.plan.seed % 8 == 2 && findings.progress == Progress::Done && is_whole(&findings) {
+        loss.lose_again()?;
+        findings = loss.operate()?;
+    }
     let kept = loss.sim().world().oracles().tail_entries;
     loss.count("entry of a tail kept", kept);
     loss.recover_offline()?;
@@ -189,6 +194,7 @@ impl LossRun<'_> {
         self.work(ms(lag))?;
         self.recover_offline()?;
 
+        self.has_lag = absent.is_some() || self.replicas_differ();
         victims.iter().for_each(|store| self.destroy(*store));
         self.victims = victims;
         self.sim().world_mut().heal();
@@ -209,17 +215,37 @@ impl LossRun<'_> {
         Ok(absent)
     }
 
-    fn note_versions(&mut self, store: StoreId) {
-        for state in self.sim().world().machine(store).map(Machine::recovered).unwrap_or_default() {
-            let version = self.versions.entry((store, state.region.id)).or_default();
-            *version = state.region.epoch.version.max(*version);
-        }
+    /// Lets a repaired cluster live on with a new store, and then destroys up to two of the others.
+    fn lose_again(&mut self) -> Result<(), String> {
+        let earlier = self.survivors();
+        self.calm_from = None;
+        self.sim().forget_undone_splits();
+        self.run.cluster.must_join(None);
+        self.work(ms(400))?;
+
+        self.count("repaired cluster lost again", 1);
+        self.has_lag = self.replicas_differ();
+        earlier.iter().take(2).for_each(|store| self.destroy(*store));
+        Ok(())
+    }
+
+    fn replicas_differ(&mut self) -> bool {
+        let (stores, mut seen) = (self.run.cluster.stores(), BTreeMap::new());
+        let world = self.sim().world();
+        let processes = stores.iter().flat_map(|store| &world.host(*store).process);
+        processes.flat_map(|it| it.store.statuses()).any(|it| {
+            let state = (it.region.epoch, (it.region.id == RegionId::FIRST).then_some(it.applied));
+            *seen.entry(it.region.id).or_insert(state) != state
+        })
+    }
+
+    fn saved_from_survivors(&mut self) -> Result<BTreeMap<Bytes, Vec<usize>>, String> {
+        let mut stores = self.run.cluster.stores();
+        stores.retain(|it| !self.run.lost.contains(it));
+        self.saved_from(&stores)
     }
 
     fn destroy(&mut self, store: StoreId) {
-        self.note_versions(store);
-        let states = self.sim().world().machine(store).map(Machine::recovered).unwrap_or_default();
-        self.lost_regions.extend(states.into_iter().map(|state| state.region));
         self.kept.retain(|(on, ..)| *on != store);
         self.run.lost.insert(store);
         self.stop(store);
@@ -244,7 +270,6 @@ impl LossRun<'_> {
                 self.change_regions()?;
             }
             self.step(2)?;
-            self.run.cluster.stores().into_iter().for_each(|store| self.note_versions(store));
         }
         Ok(())
     }
@@ -390,10 +415,11 @@ impl LossRun<'_> {
 
     fn interrupt(&mut self) -> Result<(), String> {
         self.count("repair interrupted", 1);
-        self.listed = None;
+        (self.listed, self.has_lag) = (None, true);
         let survivors = self.survivors();
         if survivors.len() > 1 && self.rng.u8(..3) == 0 {
             self.destroy(survivors[0]);
+            self.saved = self.saved_from_survivors()?;
             return Ok(());
         }
         self.stop(survivors[0]);
@@ -403,12 +429,7 @@ impl LossRun<'_> {
 
     fn judge(&mut self, findings: &Findings) -> Result<(), String> {
         self.calm_from = None;
-        let mut is_whole = true;
-        for (region, fate) in findings.regions.iter().filter(|(_, fate)| fate.is_refusal()) {
-            self.judge_refusal(region.id, *fate)?;
-            is_whole = false;
-        }
-
+        let is_whole = is_whole(findings);
         if is_whole {
             // Without a repair, the lost stores are still members, and a move could pick them.
             self.has_regions &= findings.progress == Progress::Done;
@@ -427,6 +448,7 @@ impl LossRun<'_> {
             self.run.converge()?;
         }
         self.pass(2 * GRACE)?;
+        self.judge_refusals(findings)?;
 
         let mut lists = BTreeMap::new();
         for key in self.keys.clone() {
@@ -436,14 +458,16 @@ impl LossRun<'_> {
                 self.pass(STEP)?;
             }
 
-            // A region that is refused keeps its locks in others.
-            let is_stuck =
-                findings.regions.iter().any(|(region, _)| !is_whole && region.contains(&key));
+            // A region that is refused keeps its locks in others. If it is the first, nothing is repaired.
+            let is_stuck = findings.regions.iter().any(|(region, fate)| {
+                !is_whole && region.contains(&key)
+                    || region.id == RegionId::FIRST && fate.is_refusal()
+            });
             match answer.try_iter().flatten().flat_map(|it| it.results).next() {
                 Some(OpResult::Value(list)) => {
                     _ = lists.insert(key, numbers(&list.unwrap_or_default()));
                 }
-                _ if is_stuck || self.is_orphaned(&key, findings) => {}
+                _ if is_stuck => {}
                 _ => {
                     return Err(format!(
                         "a key isn't served after the repair: {key:?}, {findings:?}"
@@ -464,21 +488,6 @@ impl LossRun<'_> {
         );
         self.count("acknowledged write given up", given_up);
         if is_whole && findings.progress == Progress::Done { self.go_on() } else { Ok(()) }
-    }
-
-    /// Returns whether the repair has refused a directory that lacks the region of this key. No survivor
-    /// can open that region, and so the findings can't list it.
-    fn is_orphaned(&mut self, key: &[u8], findings: &Findings) -> bool {
-        let survivors = self.survivors();
-        let mut listed = findings.regions.iter();
-        listed.any(|(region, fate)| region.id == RegionId::FIRST && fate.is_refusal())
-            && !has_owner(&self.replicas_on(&survivors), &self.lost_regions, key)
-    }
-
-    fn replicas_on(&mut self, stores: &[StoreId]) -> Vec<Arc<Region>> {
-        let world = self.sim().world();
-        let processes = stores.iter().flat_map(|store| &world.host(*store).process);
-        processes.flat_map(|it| it.store.statuses()).map(|it| it.region).collect()
     }
 
     /// Uses the cluster as any other: with the usual clients, a backup and a new store.
@@ -516,42 +525,38 @@ impl LossRun<'_> {
         Ok(())
     }
 
-    fn judge_refusal(&mut self, id: RegionId, fate: Fate) -> Result<(), String> {
-        let survivors = self.survivors();
-        let statuses = survivors.iter().filter_map(|store| self.sim().status(*store, id));
-        let Some(latest) = statuses.filter(|it| it.applied > 0).max_by_key(|it| it.applied) else {
-            self.count("region refused without a replica", 1);
+    fn judge_refusals(&mut self, findings: &Findings) -> Result<(), String> {
+        self.count("loss without a lagging survivor", u64::from(!self.has_lag));
+        if is_whole(findings) {
+            self.count("loss without a refusal", 1);
             return Ok(());
-        };
-
-        self.count("region refused as outdated", 1);
-        let rows = regions::regions_of(self.sim(), survivors[0]);
-        let versions = self.run.lost.iter().filter_map(|store| self.versions.get(&(*store, id)));
-        // A region that is merged away keeps its version, while that of its neighbor rises.
-        let owners = self.lost_regions.iter().filter(|it| it.contains(&latest.region.start_key));
-        let versions = versions.chain(owners.map(|it| &it.epoch.version));
-        let has_missed = versions.max() > Some(&latest.region.epoch.version);
-        // Or it is the directory that has missed something.
-        let replicas = self.replicas_on(&survivors);
-        let is_ahead = rows.iter().any(|row| has_changed(&row.region, &replicas));
-        // Those rows include news from the beats. A store only opens the replicas in its directory.
-        let lacks_child = survivors.iter().any(|store| {
-            let sim = self.sim();
-            let states = sim.world().machine(*store).map(Machine::recovered).unwrap_or_default();
-            id == RegionId::FIRST
-                && states.iter().any(|it| sim.status(*store, it.region.id).is_none())
-        });
-        let is_ahead = is_ahead || lacks_child;
-        // Even with a leader, a directory can't catch up with a split and a merge at once.
-        let row = rows.iter().find(|row| row.region.id == id);
-        let lacks_both = rows.iter().any(|row| has_part_of(&latest.region, &row.region))
-            || row.is_some_and(|row| has_merged_back(&row.region, &latest.region, &replicas));
-        let is_stuck = is_ahead && self.sim().world().leader(RegionId::FIRST).is_none();
-        match has_missed || lacks_both || is_stuck {
-            true => Ok(()),
-            false => Err(format!("a region is refused without a reason: {fate:?} {latest:?}")),
         }
+
+        // What is left of a merge into a region without a replica is outdated too.
+        let has = |fate| findings.regions.iter().any(|it| it.1 == fate);
+        if has(Fate::Outdated) && !has(Fate::NoReplica) && !self.has_lag {
+            return Err(format!("a region is outdated although no survivor lags: {findings:?}"));
+        }
+
+        self.count("loss with a refusal", 1);
+        let after = self.saved_from_survivors()?;
+        let is_owed =
+            |it: &&usize| self.calls[**it].succeeded_at().is_some() && !self.calls[**it].is_excused;
+        for (key, list) in after {
+            if let Some(lost) =
+                self.saved[&key].iter().filter(is_owed).find(|it| !list.contains(it))
+            {
+                return Err(format!(
+                    "recover saves less after a refusal: {lost} in {key:?}, {findings:?}"
+                ));
+            }
+        }
+        Ok(())
     }
+}
+
+fn is_whole(findings: &Findings) -> bool {
+    !findings.regions.iter().any(|(_, fate)| fate.is_refusal())
 }
 
 /// Returns the writes that a store has locked, and that `home` has to decide.

@@ -33,6 +33,8 @@ impl LossRun<'_> {
         self.listed = Some(findings.regions.into_iter().map(|(region, _)| region).collect());
         self.promised = prices.keys().copied().filter(|id| prices[id].is_lossless).collect();
 
+        self.saved = self.saved_from_survivors()?;
+
         // The preview asks for the stores that no survivor knows.
         operator.named.extend(&self.run.lost);
         (operator.accepts_loss, operator.faults) = (true, self.rng.u8(..3));

@@ -1,4 +1,4 @@
-//! Works out what becomes of each region, from the directory and from what the survivors have.
+//! Works out which regions are lost, and what becomes of them according to the [rehearsal](super::rehearsal).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -7,9 +7,10 @@ use raft::LogId;
 use raftstore::store::internal::{
     Force, Report, Tail, choose, has_majority, is_lost, newest_log, next_commit,
 };
-use raftstore::{Region, RegionId, StoreId};
+use raftstore::{Peer, Region, RegionId, StoreId};
 
 use super::messages::Replica;
+use super::rehearsal::{Plan, choose_copies, rehearse};
 use crate::command::step::{Repaired, Step};
 use crate::directory::{Directory, Row, Standing};
 
@@ -24,7 +25,7 @@ pub enum Fate {
     Merged,
     /// Refused: no survivor has its data.
     NoReplica,
-    /// Refused: the survivors have seen only a part of a split or a merge.
+    /// Refused: the survivors have seen only a part of a split, a merge or a move.
     Outdated,
 }
 
@@ -52,12 +53,8 @@ pub(super) struct Damage<'a> {
     lost: &'a BTreeSet<StoreId>,
     pub(super) reports: BTreeMap<RegionId, Vec<Report>>,
     tails: BTreeMap<RegionId, Vec<Tail>>,
-    /// The rows that have yet to hear of a split or a merge.
-    resized: Vec<&'a Row>,
-    /// A survivor has split off a region that the directory lacks. After a merge, the ranges may not show that.
-    has_unknown_child: bool,
-    /// The regions that know that they were merged away.
-    retired: BTreeSet<RegionId>,
+    /// All replicas with data, even those that aren't open or that the directory doesn't name.
+    copies: Vec<Replica>,
     homes: BTreeMap<RegionId, BTreeSet<RegionId>>,
 }
 
@@ -68,45 +65,20 @@ impl<'a> Damage<'a> {
         replicas: impl Iterator<Item = Replica>,
     ) -> Damage<'a> {
         let reports = directory.rows().map(|row| (row.region.id, Vec::new())).collect();
-        let mut damage = Damage {
-            directory,
-            lost,
-            reports,
-            tails: BTreeMap::new(),
-            resized: Vec::new(),
-            has_unknown_child: false,
-            retired: BTreeSet::new(),
-            homes: BTreeMap::new(),
-        };
+        let (tails, copies, homes) = Default::default();
+        let mut damage = Damage { directory, lost, reports, tails, copies, homes };
 
-        for Replica { report, is_retired, homes, tail, last_child } in replicas {
-            // A region without an end has merged all of its children back.
-            let last_child = last_child.filter(|_| !report.region.end_key.is_empty());
-            damage.has_unknown_child |= last_child.is_some_and(|id| !directory.knows(id));
-
-            // Any other replica is about to be dropped.
-            let id = report.region.id;
-            let is_named = directory
-                .row(id)
-                .is_some_and(|row| row.peers.iter().any(|it| it.id == report.peer));
-            if is_named || id == RegionId::FIRST {
-                damage.reports.entry(id).or_default().push(report);
-                damage.tails.entry(id).or_default().extend(tail);
-                damage.retired.extend(is_retired.then_some(id));
-                // A retired region has handed its keys to its neighbor.
-                let heir =
-                    directory.row(id).filter(|_| is_retired).and_then(|it| directory.left_of(it));
-                damage
-                    .homes
-                    .entry(id)
-                    .or_default()
-                    .extend(homes.into_iter().chain(heir.map(|it| it.region.id)));
+        for replica in replicas {
+            let id = replica.report.region.id;
+            if replica.is_open && replica.is_named(directory) {
+                damage.reports.entry(id).or_default().push(replica.report.clone());
+                damage.tails.entry(id).or_default().extend(replica.tail);
+                damage.homes.entry(id).or_default().extend(&replica.homes);
+            }
+            if replica.report.commit > 0 {
+                damage.copies.push(replica);
             }
         }
-
-        let live = directory.live().skip(1).map(|row| &**row);
-        damage.resized =
-            live.filter(|row| damage.range(row).end_key != row.region.end_key).collect();
         damage
     }
 
@@ -116,27 +88,64 @@ impl<'a> Damage<'a> {
 
     /// Returns all regions but those that are only reserved, each with its fate if it is affected.
     pub(super) fn fates(&self) -> Vec<(Region, Option<Fate>)> {
-        let rows = self.directory.rows().skip(1).filter(|row| self.exists(row));
-        let first = self.latest(RegionId::FIRST).map(|it| {
-            // A directory that has missed a split would drop the right half, which `recover` can save.
-            let is_whole = !self.has_unknown_child
-                && self.resized.iter().all(|row| self.next(self.range(row)).is_some());
-            let fate = if is_whole { Fate::Continues(it.store) } else { Fate::Outdated };
-            let fate = self.keeper(RegionId::FIRST).map_or(fate, Fate::Continues);
-            (Region::clone(&it.region), self.is_lost(RegionId::FIRST).then_some(fate))
-        });
+        let chosen = choose_copies(self.directory, &self.copies);
+        let running = chosen.keys().copied().filter(|id| self.will_run(chosen[id])).collect();
+        let plan = rehearse(self.directory, &self.copies, &running);
 
-        let mut fates: Vec<_> = first
-            .into_iter()
-            .chain(rows.map(|row| (self.range(row).clone(), self.fate(row))))
-            .collect();
-        for (region, fate) in &mut fates {
-            let mut homes = self.homes.get(&region.id).into_iter().flatten();
-            *fate = fate.or_else(|| {
-                homes.find(|home| self.is_lost(**home)).map(|home| Fate::Depends(*home))
-            });
+        let fate = |row: &Row| {
+            let (id, is_merged) = (row.region.id, row.standing == Standing::Merged);
+            if !self.is_lost(id) {
+                // It has handed its keys to a neighbor that will never serve them.
+                let is_stranded = !is_merged && chosen.get(&id).is_some_and(|it| it.is_retired);
+                return if is_stranded { Some(Fate::Outdated) } else { self.dependence(id) };
+            }
+
+            Some(match (chosen.get(&id), plan.steps.contains(&id)) {
+                (_, true) if is_merged => Fate::Merged,
+                (None, _) => Fate::NoReplica,
+                _ if let Some(store) = self.keeper(id) => Fate::Continues(store),
+                (Some(copy), true) => Fate::Continues(copy.report.store),
+                (Some(_), false) => Fate::Outdated,
+            })
+        };
+
+        let rows = plan.directory.rows().skip(1).filter(|row| !is_reserved(row));
+        let first = &chosen[&RegionId::FIRST].report;
+        let first = (Region::clone(&first.region), self.fate_of_first(first.store, &plan));
+        [first].into_iter().chain(rows.map(|row| (row.region.clone(), fate(row)))).collect()
+    }
+
+    /// A refusal of the first region stops the whole repair.
+    fn fate_of_first(&self, chosen: StoreId, plan: &Plan) -> Option<Fate> {
+        if !self.is_lost(RegionId::FIRST) {
+            return self.dependence(RegionId::FIRST);
         }
-        fates
+        if let Some(store) = self.keeper(RegionId::FIRST) {
+            return Some(Fate::Continues(store));
+        }
+
+        // The missing report only comes once the first region goes on, and the tail may do harm then.
+        let is_waiting = self.commits().any(|(id, _)| !self.has_all_reports(id));
+        let may_improve = self.commits().any(|(id, _)| !plan.steps.contains(&id));
+        let goes_on = !is_waiting && (plan.is_harmless || may_improve);
+        Some(if goes_on { Fate::Continues(chosen) } else { Fate::Outdated })
+    }
+
+    /// Returns whether a copy's region has a majority, or gets one when all survivors open their replicas.
+    fn will_run(&self, copy: &Replica) -> bool {
+        let Region { id, conf, .. } = &*copy.report.region;
+        let votes = |peer| self.survivors(*id).any(|it| it.id == peer);
+        !self.is_lost(*id) || self.is_lost(RegionId::FIRST) && has_majority(conf, votes)
+    }
+
+    fn dependence(&self, id: RegionId) -> Option<Fate> {
+        self.homes.get(&id)?.iter().copied().find(|home| self.is_lost(*home)).map(Fate::Depends)
+    }
+
+    /// Returns the peers in a region's row that aren't lost.
+    fn survivors(&self, id: RegionId) -> impl Iterator<Item = &Peer> {
+        let peers = self.directory.row(id).into_iter().flat_map(|row| &row.peers);
+        peers.filter(|peer| !self.lost.contains(&peer.store))
     }
 
     pub(super) fn tails(&self, id: RegionId) -> &[Tail] {
@@ -148,21 +157,19 @@ impl<'a> Damage<'a> {
         next_commit(self.reports.get(&id)?, self.tails(id)).filter(|_| self.is_lost(id))
     }
 
-    /// Returns that entry, unless a survivor that has yet to report may help to elect a leader without it.
-    pub(super) fn due_commit(&self, id: RegionId) -> Option<LogId> {
-        let entry = self.next_commit(id)?;
-        let may_outvote = |Report { applied, region, .. }: &Report| {
-            let lacks_entry = |peer| {
-                region.peer(peer).is_some_and(|it| !self.lost.contains(&it.store))
-                    && !self.tails(id).iter().any(|it| it.peer == peer && it.last >= entry)
-            };
-            *applied > 0 && has_majority(&region.conf, lacks_entry)
-        };
-        (self.has_all_reports(id) || !self.reports[&id].iter().any(may_outvote)).then_some(entry)
+    /// Returns that entry for each region that has one.
+    pub(super) fn commits(&self) -> impl Iterator<Item = (RegionId, LogId)> {
+        self.reports.keys().filter_map(|id| Some((*id, self.next_commit(*id)?)))
+    }
+
+    /// Returns a replica of a lost region that has yet to apply entries, which may change its range.
+    pub(super) fn applying(&self) -> Option<&Report> {
+        let lost = self.reports.keys().filter(|id| self.is_lost(**id));
+        lost.filter_map(|id| self.latest(*id)).find(|it| it.applied < it.commit)
     }
 
     /// Returns the store whose tail a region has yet to commit. That may bring a split or a merge that
-    /// the survivors seem to have missed.
+    /// the survivors seem to have missed, so no refusal comes before it.
     fn keeper(&self, id: RegionId) -> Option<StoreId> {
         self.next_commit(id).and(newest_log(&self.reports[&id], self.tails(id))).map(|it| it.store)
     }
@@ -192,14 +199,13 @@ impl<'a> Damage<'a> {
     /// Returns whether all survivors of a region have reported. One that has only just heard of its replica may
     /// have the data, or complete a majority.
     pub(super) fn has_all_reports(&self, id: RegionId) -> bool {
-        let peers = self.directory.row(id).into_iter().flat_map(|row| &row.peers);
-        let mut survivors = peers.filter(|peer| !self.lost.contains(&peer.store));
-        survivors.all(|peer| self.reports[&id].iter().any(|it| it.peer == peer.id))
+        self.survivors(id).all(|peer| self.reports[&id].iter().any(|it| it.peer == peer.id))
     }
 
-    /// Returns the order that continues a region, once all of its survivors have reported.
+    /// Returns the order that continues a region, once all of its survivors have reported. Other stores
+    /// only find a new region reliably after its parent has reported the split.
     pub(super) fn force(&self, id: RegionId) -> Option<Force> {
-        if !self.has_all_reports(id) {
+        if !self.has_all_reports(id) || self.directory.row(id).is_some_and(|row| is_reserved(row)) {
             return None;
         }
 
@@ -208,8 +214,7 @@ impl<'a> Damage<'a> {
         if let Some(row) = self.directory.row(id) {
             step.conf_ver = row.region.epoch.conf_ver;
             step.plan = row.plan;
-            step.peers
-                .extend(row.peers.iter().filter(|it| !self.lost.contains(&it.store)).cloned());
+            step.peers.extend(self.survivors(id).cloned());
         }
 
         let mut force = Force::new(self.latest(id)?, &self.reports[&id], era);
@@ -230,7 +235,7 @@ impl<'a> Damage<'a> {
             && !has_majority(&row.region.conf, survives)
     }
 
-    /// Returns whether a region's leader has yet to commit a change that may cost it its majority.
+    /// Returns whether a region's leader has yet to apply a change that may cost it its majority.
     pub(super) fn may_become_lost(&self, id: RegionId) -> bool {
         self.reports[&id].iter().filter(|it| it.is_leader).any(|leader| {
             leader.region.peers.iter().any(|it| self.lost.contains(&it.store))
@@ -238,88 +243,23 @@ impl<'a> Damage<'a> {
         })
     }
 
-    /// Returns whether a follower has yet to apply a split, which may give it the data of this region.
-    pub(super) fn may_be_split_off(&self, region: &Region) -> bool {
-        let has_keys = |it: &Report| it.applied > 0 && it.region.contains(&region.start_key);
-        let is_member =
-            |it: &&Report| self.directory.row(region.id).is_some_and(|row| row.names(it.store));
-        self.reports.values().any(|reports| {
-            reports.iter().filter(is_member).any(has_keys)
-                && reports.iter().any(|it| it.is_leader && !has_keys(it))
+    /// Returns whether a voter has yet to follow its leader's split, which may give it a lost region's data.
+    pub(super) fn is_catching_up(&self, id: RegionId) -> bool {
+        let reports = &self.reports[&id];
+        reports.iter().filter(|it| it.is_leader).any(|Report { region, .. }| {
+            let mut voters = reports.iter().filter(|it| region.conf.voters.contains(&it.peer));
+            voters.any(|it| it.applied > 0 && it.region.epoch.version < region.epoch.version)
         })
     }
 
-    /// Returns the parent of a region, if that must be continued before the directory hears of the split.
-    pub(super) fn lost_parent(&self, id: RegionId) -> Option<RegionId> {
-        let row =
-            self.directory.row(id).filter(|it| matches!(it.standing, Standing::Reserved(_)))?;
-        let fate = self.fate(self.directory.row(row.parent)?);
-        matches!(fate, Some(Fate::Continues(_))).then_some(row.parent)
-    }
-
-    /// Returns a region with the latest range that any survivor knows.
-    fn range<'r>(&'r self, row: &'r Row) -> &'r Region {
-        let own = self.latest(row.region.id).map(|it| &*it.region);
-        own.filter(|it| it.epoch.version >= row.region.epoch.version).unwrap_or(&row.region)
-    }
-
-    /// Returns whether a region is only reserved, and no survivor has seen its parent split.
+    /// Returns whether a region is only reserved, and has no data yet.
     pub(super) fn awaits_split(&self, id: RegionId) -> bool {
-        self.latest(id).is_none() && self.directory.row(id).is_some_and(|row| !self.exists(row))
+        self.latest(id).is_none() && self.directory.row(id).is_some_and(|row| is_reserved(row))
     }
+}
 
-    /// A lost parent can't tell the directory of its split.
-    fn exists(&self, row: &Row) -> bool {
-        let Region { id, start_key, .. } = &row.region;
-        // If the parent has split again, only the child's data shows that it exists.
-        let has_split = |parent: &Region| {
-            parent.end_key == *start_key
-                || !parent.contains(start_key) && self.latest(*id).is_some()
-        };
-        !matches!(row.standing, Standing::Reserved(_))
-            || self.directory.row(row.parent).is_some_and(|it| has_split(self.range(it)))
-    }
-
-    fn fate(&self, row: &Row) -> Option<Fate> {
-        let start = &row.region.start_key;
-        let heir = self
-            .resized
-            .iter()
-            .find(|it| it.region.start_key < *start && self.range(it).contains(start));
-
-        self.is_lost(row.region.id).then(|| match (heir, self.latest(row.region.id)) {
-            _ if row.standing == Standing::Merged => Fate::Merged,
-            // Only the heir can tell the directory.
-            (Some(heir), _) => self.fate(heir).filter(|it| it.is_refusal()).unwrap_or(Fate::Merged),
-            (None, None) => Fate::NoReplica,
-            (None, Some(_)) if let Some(store) = self.keeper(row.region.id) => {
-                Fate::Continues(store)
-            }
-            (None, Some(latest)) if self.fits(row, &latest.region) => Fate::Continues(latest.store),
-            (None, Some(_)) => Fate::Outdated,
-        })
-    }
-
-    /// Returns whether a survivor's range ends exactly where the next region begins.
-    fn fits(&self, row: &Row, own: &Region) -> bool {
-        let child = self.directory.reservation_of(own.id);
-        let has_missed_split =
-            child.is_some_and(|it| !self.exists(it) && self.latest(it.region.id).is_some());
-
-        let has_next = self.next(own).is_some_and(|next| !self.retired.contains(&next));
-
-        own.epoch.version >= row.region.epoch.version && !has_missed_split && has_next
-    }
-
-    /// Returns the region that begins where this one ends. The first one follows the last.
-    fn next(&self, region: &Region) -> Option<RegionId> {
-        let rows = self
-            .directory
-            .reservation_of(region.id)
-            .into_iter()
-            .chain(self.directory.find(&region.end_key));
-        rows.map(|row| &row.region).find(|it| it.start_key == region.end_key).map(|it| it.id)
-    }
+fn is_reserved(row: &Row) -> bool {
+    matches!(row.standing, Standing::Reserved(_))
 }
 
 #[cfg(test)]

@@ -3,7 +3,8 @@
 //! Both are their fields in order, and each list but the last starts with its length. A question follows [`Body::Repair`].
 //!
 //! The cluster's version can't rise without a majority, so these can't wait for one. What 0.4.0 lacks comes
-//! at the end of a message, where that release doesn't look.
+//! at the end of a message, where that release doesn't look. Later releases read to the end, so the reports
+//! of unopened replicas come in results of a kind that they skip.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,6 +16,7 @@ use raftstore::{RegionId, StoreId};
 
 use crate::command::body::Body;
 use crate::command::{OpResult, Response, VALUE_BYTES_MAX};
+use crate::directory::Directory;
 
 const WHAT: &str = "message of a repair";
 
@@ -47,6 +49,8 @@ pub(super) struct Inventory {
 #[derive(Debug)]
 pub(super) struct Replica {
     pub(super) report: Report,
+    /// False for the data of a split that the store's own directory has no row for.
+    pub(super) is_open: bool,
     pub(super) is_retired: bool,
     /// The regions that decide about its locks.
     pub(super) homes: BTreeSet<RegionId>,
@@ -54,6 +58,20 @@ pub(super) struct Replica {
     pub(super) tail: Option<Tail>,
     /// The region that it has split off last.
     pub(super) last_child: Option<RegionId>,
+}
+
+impl Replica {
+    pub(super) fn unopened(report: Report) -> Replica {
+        let homes = BTreeSet::new();
+        Replica { report, is_open: false, is_retired: false, homes, tail: None, last_child: None }
+    }
+
+    /// Returns whether a store with this directory keeps the replica.
+    pub(super) fn is_named(&self, directory: &Directory) -> bool {
+        let Report { region, peer, .. } = &self.report;
+        let mut peers = directory.row(region.id).into_iter().flat_map(|row| &row.peers);
+        region.id == RegionId::FIRST || peers.any(|it| it.id == *peer)
+    }
 }
 
 impl Question {
@@ -90,19 +108,21 @@ impl Question {
 
 impl Inventory {
     pub(super) fn wrap(&self) -> Response {
+        let (open, unopened): (Vec<_>, Vec<_>) = self.replicas.iter().partition(|it| it.is_open);
+
         let out = &mut Vec::new();
         put_number(out, self.start);
         put_number(out, self.directory);
         put_ids(out, self.fenced.iter().map(|id| id.0));
         put_ids(out, self.heard.iter().map(|id| id.0));
-        put_number(out, self.replicas.len() as u64);
-        for Replica { report, is_retired, homes, .. } in &self.replicas {
+        put_number(out, open.len() as u64);
+        for Replica { report, is_retired, homes, .. } in &open {
             report.put(out);
             out.push(u8::from(*is_retired));
             put_ids(out, homes.iter().map(|id| id.0));
         }
 
-        for Replica { tail, last_child, .. } in &self.replicas {
+        for Replica { tail, last_child, .. } in &open {
             tail.expect("this release knows its tails").put(out);
             put_number(out, last_child.map_or(0, |id| id.0));
         }
@@ -113,16 +133,31 @@ impl Inventory {
         }
 
         let value = |part| OpResult::Value(Some(Bytes::copy_from_slice(part)));
-        Response { results: out.chunks(VALUE_BYTES_MAX).map(value).collect() }
+        let mut results = Vec::from_iter(out.chunks(VALUE_BYTES_MAX).map(value));
+        for replica in unopened {
+            let mut report = Vec::new();
+            replica.report.put(&mut report);
+            results.push(OpResult::Deleted { existed: true, old: Some(report.into()) });
+        }
+        Response { results }
     }
 
     pub(super) fn of(response: Response) -> Result<Inventory, CodecError> {
-        let value = |result| if let OpResult::Value(part) = result { part } else { None };
-        let bytes = Vec::from_iter(response.results.into_iter().filter_map(value)).concat();
+        let (mut bytes, mut unopened) = (Vec::new(), Vec::new());
+        for result in response.results {
+            match result {
+                OpResult::Value(Some(part)) => bytes.extend_from_slice(&part),
+                OpResult::Deleted { old: Some(report), .. } => {
+                    unopened.push(Replica::unopened(Report::read(&mut Reader::new(&report))?));
+                }
+                _ => {}
+            }
+        }
 
         let replica = |from: &mut Reader<'_>| {
             Ok(Replica {
                 report: Report::read(from)?,
+                is_open: true,
                 is_retired: from.flag(WHAT)?,
                 homes: read_ids(from, RegionId)?,
                 tail: None,
@@ -148,6 +183,7 @@ impl Inventory {
             replica.tail = Some(Tail::read(from, &replica.report)?);
             replica.last_child = Some(RegionId(from.number(WHAT)?)).filter(|id| id.0 != 0);
         }
+        inventory.replicas.extend(unopened);
         inventory.met = read_ids(from, StoreId)?;
         while !from.rest().is_empty() {
             let store = StoreId(from.number(WHAT)?);

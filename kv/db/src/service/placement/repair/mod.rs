@@ -4,10 +4,11 @@
 //! have, and gives the next orders. So any store can take over, and nothing goes on unattended.
 //!
 //! 1. Check that the named stores are silent, and that all others answer ([`veto`]).
-//! 2. Have every survivor fence them, and ask again.
-//! 3. Commit the tails of logs wherever that is safe (`raftstore/src/store/tail.rs`).
-//! 4. Repair the first region, or just take the stores out of its table.
-//! 5. With its directory, repair the other regions. The planner then adds replicas.
+//! 2. Find the regions that can go on without harm ([`rehearsal`]). Each step does so again.
+//! 3. Have every survivor fence the lost stores, and ask again.
+//! 4. Commit the tails of logs wherever that is safe (`raftstore/src/store/tail.rs`).
+//! 5. Repair the first region, or just take the stores out of its table.
+//! 6. With its directory, repair the other regions. The planner then adds replicas.
 //!
 //! `raftstore/src/store/repair.rs` chooses and forces a replica, and `machine/repaired.rs` says what
 //! becomes of transactions.
@@ -19,6 +20,7 @@
 
 mod damage;
 mod messages;
+mod rehearsal;
 mod survivor;
 mod veto;
 
@@ -54,6 +56,8 @@ pub struct Appraisal {
     /// Like the prices, only in a preview.
     pub survivors: BTreeSet<StoreId>,
     pub prices: BTreeMap<RegionId, Price>,
+    /// The regions that keep the repair from being done.
+    pub awaited: BTreeSet<RegionId>,
 }
 
 /// What is left to repair.
@@ -217,15 +221,24 @@ impl Repairs {
         let has_work =
             fates.iter().any(is_hit) || placeholder(&first.region, &round.lost).is_some();
         let is_hopeless = fates[0].1.is_some_and(Fate::is_refusal);
-        let progress = if is_hopeless || (!is_resumed && !has_work) {
+        if let Some(&Report { store, .. }) = damage.applying().filter(|_| is_hopeless && !is_resumed) {
+            return round.block(&Veto::Starting(store));
+        }
+
+        let mut awaited = BTreeSet::new();
+        let progress = if !is_resumed && (is_hopeless || !has_work) {
             Progress::Needless
         } else if !round.accepts_loss {
             Progress::Planned
         } else if survey.inventories.values().all(|it| it.fenced == round.lost) {
             let starts = survey.inventories.values().map(|it| it.start).collect();
             self.watch.lock().look(starts, &damage, self.context.now());
-            self.commit_tails(&damage, &survivors)
-                .unwrap_or_else(|| self.give_orders(&damage, &fates, &round.lost))
+            awaited = self.advance(&damage, &fates, &survivors, &round.lost);
+            match awaited.is_empty() {
+                true if is_hopeless => Progress::Needless,
+                true => Progress::Done,
+                false => Progress::Working,
+            }
         } else if round.is_fencing {
             Progress::Working
         } else {
@@ -234,6 +247,7 @@ impl Repairs {
 
         let regions = fates.into_iter().filter_map(|(region, fate)| Some((region, fate?)));
         let mut appraisal = Appraisal::of(Findings { regions: regions.collect(), progress });
+        appraisal.awaited = awaited;
         if appraisal.findings.progress == Progress::Planned {
             appraisal.survivors = survivors;
             for (region, fate) in &appraisal.findings.regions {
@@ -257,28 +271,46 @@ impl Repairs {
         Some((behind, census.age(region, self.context.now()).unwrap_or_default()))
     }
 
-    /// Has the survivors commit the tails that are safe to keep, or returns `None` if none is left. No region
-    /// is forced before that, since a split or a merge in one tail decides the fate of others. A tail that waits
-    /// for a report is the exception: that store may only hear of its replica once the first region goes on.
-    fn commit_tails(&self, damage: &Damage<'_>, survivors: &BTreeSet<StoreId>) -> Option<Progress> {
-        let next = |id: &RegionId| Some((*id, damage.due_commit(*id)?));
-        let mut commits: Vec<_> = damage.reports.keys().filter_map(next).collect();
-        let is_applying = |id: &RegionId| {
-            damage.is_lost(*id) && damage.latest(*id).is_some_and(|it| it.applied < it.commit)
-        };
-        if damage.reports.keys().any(is_applying) {
-            return Some(Progress::Working);
+    /// Gives the next orders, and returns the regions that aren't done. `fates` begins with the first region.
+    fn advance(
+        &self,
+        damage: &Damage<'_>,
+        fates: &[(Region, Option<Fate>)],
+        survivors: &BTreeSet<StoreId>,
+        lost: &BTreeSet<StoreId>,
+    ) -> BTreeSet<RegionId> {
+        if let Some(report) = damage.applying() {
+            return [report.region.id].into();
         }
-        if commits.is_empty() {
-            return None;
+        // A refusal isn't final while the survivors still take in the tails that they have committed.
+        if fates[0].1.is_some_and(Fate::is_refusal) {
+            let ids = fates.iter().map(|(region, _)| region.id);
+            return ids
+                .filter(|id| {
+                    damage.is_lost(*id) && !damage.awaits_split(*id) && !self.is_stuck(*id)
+                })
+                .collect();
         }
 
-        commits.retain(|(id, _)| self.is_stuck(*id));
+        // No region is forced before the tails, since a split or a merge in one decides the fate of others.
+        let tails = self.commit_tails(damage, survivors);
+        if tails.is_empty() { self.give_orders(damage, fates, lost) } else { tails }
+    }
+
+    /// Has the survivors commit the tails that are safe to keep, and returns the regions that have one.
+    fn commit_tails(
+        &self,
+        damage: &Damage<'_>,
+        survivors: &BTreeSet<StoreId>,
+    ) -> BTreeSet<RegionId> {
+        // A survivor that has yet to report may help to elect a leader without the tail.
+        let is_due = |id| damage.has_all_reports(id) && self.is_stuck(id);
+        let commits = Vec::from_iter(damage.commits().filter(|(id, _)| is_due(*id)));
         for to in survivors.iter().filter(|_| !commits.is_empty()) {
             let question = Question { commits: commits.clone(), ..Question::new(*to) };
             self.ask(&question, KvCallback::new(drop));
         }
-        Some(Progress::Working)
+        damage.commits().map(|(id, _)| id).collect()
     }
 
     /// Returns whether a region has stood still for so long that it won't recover by itself.
@@ -287,13 +319,12 @@ impl Repairs {
         since.is_some_and(|since| since + self.context.timing.lost_region <= self.context.now())
     }
 
-    /// `fates` begins with the first region.
     fn give_orders(
         &self,
         damage: &Damage<'_>,
         fates: &[(Region, Option<Fate>)],
         lost: &BTreeSet<StoreId>,
-    ) -> Progress {
+    ) -> BTreeSet<RegionId> {
         let leader = |id| damage.reports[&id].iter().find(|it| it.is_leader).map(|it| it.store);
         let mut orders: BTreeMap<StoreId, Vec<Repair>> = BTreeMap::new();
 
@@ -312,20 +343,17 @@ impl Repairs {
             }
         }
 
-        let mut is_done = is_table_clear;
-        for &(ref region @ Region { id, .. }, fate) in
-            if is_table_clear { fates } else { &fates[..1] }
-        {
-            // Other stores only find a new region reliably once its parent has reported the split.
-            let is_stuck =
-                self.is_stuck(id) && damage.lost_parent(id).is_none_or(|it| self.is_stuck(it));
-            let is_final = || damage.has_all_reports(id) && !damage.may_be_split_off(region);
-            is_done &= match fate {
-                None | Some(Fate::Depends(_)) => {
-                    leader(id).is_some() && !damage.may_become_lost(id)
-                }
-                Some(fate) => fate.is_refusal() && is_stuck && is_final(),
+        let has_refusal = fates.iter().any(|(_, fate)| fate.is_some_and(Fate::is_refusal));
+        let mut awaited = BTreeSet::from_iter((!is_table_clear).then_some(RegionId::FIRST));
+        for &(Region { id, .. }, fate) in if is_table_clear { fates } else { &fates[..1] } {
+            let is_stuck = self.is_stuck(id);
+            let is_done = if damage.is_lost(id) {
+                fate.is_some_and(Fate::is_refusal) && is_stuck && damage.has_all_reports(id)
+            } else {
+                let may_lift_refusal = has_refusal && damage.is_catching_up(id);
+                leader(id).is_some() && !damage.may_become_lost(id) && !may_lift_refusal
             };
+            awaited.extend((!is_done).then_some(id));
 
             match fate.filter(|_| is_stuck) {
                 Some(Fate::Continues(to)) => {
@@ -346,7 +374,7 @@ impl Repairs {
         for (to, orders) in orders {
             self.ask(&Question { orders, ..Question::new(to) }, KvCallback::new(drop));
         }
-        if is_done { Progress::Done } else { Progress::Working }
+        awaited
     }
 }
 
@@ -386,7 +414,8 @@ impl Round {
 
 impl Appraisal {
     fn of(findings: Findings) -> Appraisal {
-        Appraisal { findings, survivors: BTreeSet::new(), prices: BTreeMap::new() }
+        let (survivors, prices, awaited) = Default::default();
+        Appraisal { findings, survivors, prices, awaited }
     }
 }
 

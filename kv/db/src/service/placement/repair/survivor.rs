@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use raft::{LogId, NodeId};
 use raftstore::store::internal::{Contact, Report, Tail, TailOrder};
 use raftstore::{Refusal, RegionId, StoreId};
 
 use super::messages::{Inventory, Question, Replica};
 use super::{Repairs, checksum};
 use crate::command::answer::{Answer, Error};
+use crate::engine::RegionState;
 use crate::engine::rows::ledger::{self, Facts};
 use crate::machine::callback::KvCallback;
 use crate::service::context::courier::invalid;
@@ -62,10 +64,12 @@ impl Repairs {
         let mut inventory =
             Inventory { start: self.start, directory, fenced, ..Inventory::default() };
 
+        inventory.replicas.extend(self.unopened(&reports));
         for (report, tail) in reports {
             let id = report.region.id;
             inventory.replicas.push(context.with_data(id, |data| Replica {
                 report,
+                is_open: true,
                 is_retired: Facts::of(data).is_some_and(|facts| facts.is_retired),
                 homes: ledger::homes(data, id).into_iter().collect(),
                 tail: Some(tail),
@@ -82,5 +86,29 @@ impl Repairs {
             }
         }
         Ok(inventory)
+    }
+
+    /// Returns the data that none of the reported replicas holds.
+    fn unopened(&self, reports: &[(Report, Tail)]) -> Vec<Replica> {
+        let filled = reports.iter().filter(|(it, _)| it.commit > 0);
+        let filled = BTreeSet::from_iter(filled.map(|(it, _)| it.region.id));
+        let mut states = self.context.reader.read(|state| state.regions());
+        states.retain(|it| it.applied.index > 0 && !filled.contains(&it.region.id));
+
+        let store = self.context.store();
+        let report = |RegionState { region, applied: LogId { term, index }, .. }| {
+            // A learner of the parent has the data too, but no peer that a row could name.
+            let peer = region.peer_on(store).map(|it| it.id).or(NodeId::new(u64::MAX))?;
+            Some(Report {
+                store,
+                peer,
+                term,
+                commit: index,
+                applied: index,
+                is_leader: false,
+                region,
+            })
+        };
+        states.into_iter().filter_map(report).map(Replica::unopened).collect()
     }
 }

@@ -1,13 +1,15 @@
 use std::sync::Arc;
 
+use super::super::messages::Inventory;
 use super::*;
+use crate::command::OpResult;
 use crate::directory::tests::Book;
 
 fn replica(region: &Region, store: u64, last_child: Option<RegionId>) -> Replica {
     let (store, region) = (StoreId(store), Arc::new(region.clone()));
     let peer = region.peer_on(store).expect("a member").id;
     let report = Report { store, peer, term: 1, commit: 5, applied: 5, is_leader: false, region };
-    Replica { report, is_retired: false, homes: BTreeSet::new(), tail: None, last_child }
+    Replica { is_open: true, last_child, ..Replica::unopened(report) }
 }
 
 /// Only its own crate can construct a tail, so this one is decoded.
@@ -16,6 +18,18 @@ fn tail(of: &Report, change: Option<LogId>) -> Tail {
     let mut tail = Tail::read(&mut raftstore::codec::Reader::new(&zeros), of).expect("two ids");
     tail.change = change;
     tail
+}
+
+#[test]
+fn unopened_data_is_listed_where_release_0_7_0_does_not_read() {
+    let report = replica(&Book::new(3).first, 1, None).report;
+    let replicas = vec![Replica::unopened(report.clone())];
+    let mut response = Inventory { replicas, ..Inventory::default() }.wrap();
+
+    let read = Inventory::of(response.clone()).unwrap().replicas.remove(0);
+    assert_eq!((read.report, read.is_open), (report, false));
+    response.results.retain(|it| matches!(it, OpResult::Value(_)));
+    assert_eq!(response, Inventory::default().wrap());
 }
 
 #[test]
@@ -43,26 +57,24 @@ fn no_region_is_forced_before_all_its_survivors_have_reported() {
     }
 }
 
+/// In an election, that survivor could help to replace the tail.
 #[test]
-fn a_tail_waits_for_a_survivor_that_may_help_to_outvote_it() {
-    let (book, lost) = (Book::new(5), [StoreId(4)].into());
-    let (mut region, entry) = (book.row(book.owner(b"k")).region, LogId::new(1, 6));
-    region.conf.learners.extend(region.conf.voters.pop());
+fn a_tail_that_waits_for_a_survivor_stops_the_repair_of_the_first_region() {
+    let (book, lost) = (Book::new(5), [3, 4].map(StoreId).into());
+    let [mut first, mut region] = [book.first.clone(), book.row(book.owner(b"k")).region];
+    for Region { conf, .. } in [&mut first, &mut region] {
+        conf.learners.extend(conf.voters.pop());
+    }
 
-    // Store 5 is the learner. If store 3 has a replica, that is empty.
-    for (holder, late, is_due) in [(5, Some(3), false), (1, Some(2), true), (5, None, true)] {
-        let mut replicas = [1, 2, 5, 3].map(|store| replica(&region, store, None));
-        let empty = &mut replicas[3].report;
-        (empty.commit, empty.applied) = (0, 0);
-        Arc::make_mut(&mut empty.region).conf.voters.clear();
+    for (reporting, is_refused) in [(&[1, 2][..], true), (&[1, 2, 5], false)] {
+        let mut replicas = Vec::from_iter(reporting.iter().map(|it| replica(&region, *it, None)));
         for own in &mut replicas {
-            let tail = own.tail.insert(tail(&own.report, None));
-            tail.last = if tail.store.0 == holder { entry } else { LogId::ZERO };
+            own.tail.insert(tail(&own.report, None)).last = LogId::new(1, 6);
         }
+        replicas.push(replica(&first, 1, None));
 
-        let reporting = replicas.into_iter().filter(|it| Some(it.report.store.0) != late);
-        let damage = Damage::new(&book.directory, &lost, reporting);
-        assert_eq!(damage.due_commit(region.id), is_due.then_some(entry), "{holder}, {late:?}");
+        let fates = Damage::new(&book.directory, &lost, replicas.into_iter()).fates();
+        assert_eq!(fates[0].1.map(Fate::is_refusal), Some(is_refused));
     }
 }
 
@@ -128,7 +140,7 @@ fn a_survivor_that_has_missed_a_move_promises_no_write() {
 fn a_follower_that_catches_up_with_a_split_may_bring_a_lost_region_back() {
     let (mut book, lost) = (Book::new(3), [StoreId(3)].into());
     let whole = book.row(book.owner(b"k")).region;
-    let child = book.split(b"m");
+    book.split(b"m");
     let left = book.row(whole.id).region;
 
     for (follower, has_leader, may) in
@@ -137,16 +149,8 @@ fn a_follower_that_catches_up_with_a_split_may_bring_a_lost_region_back() {
         let mut replicas = [replica(&left, 1, None), replica(follower, 2, None)];
         replicas[0].report.is_leader = has_leader;
         let damage = Damage::new(&book.directory, &lost, replicas.into_iter());
-        assert_eq!(damage.may_be_split_off(&book.row(child).region), may);
+        assert_eq!(damage.is_catching_up(whole.id), may);
     }
-
-    // Its copy is of no use once the region has moved on.
-    book.place(child, &[3], true);
-    book.settle(child);
-    let mut replicas = [replica(&left, 1, None), replica(&whole, 2, None)];
-    replicas[0].report.is_leader = true;
-    let damage = Damage::new(&book.directory, &lost, replicas.into_iter());
-    assert!(!damage.may_be_split_off(&book.row(child).region));
 }
 
 #[test]
@@ -170,40 +174,13 @@ fn a_directory_is_outdated_after_a_merge_and_a_split_at_the_same_key() {
 fn a_reserved_region_only_stands_still_once_its_parent_has_split() {
     let (mut book, lost) = (Book::new(3), [StoreId(3)].into());
     let child = book.reserve(b"m", false);
-    let whole = book.row(book.owner(b"k")).region;
-    let split = Region { end_key: b"m".to_vec(), ..whole.clone() };
+    let reserved = book.directory.clone();
+    book.deliver(child);
 
     let mut watch = super::super::Watch::default();
-    for (second, parent) in [(1, &whole), (2, &split), (3, &split)] {
-        let replicas = [replica(parent, 1, None)].into_iter();
-        let damage = Damage::new(&book.directory, &lost, replicas);
+    for (second, directory) in [(1, &reserved), (2, &book.directory), (3, &book.directory)] {
+        let damage = Damage::new(directory, &lost, std::iter::empty());
         watch.look(Vec::new(), &damage, Duration::from_secs(second));
     }
     assert_eq!(watch.regions[&child].1, Duration::from_secs(2));
-}
-
-#[test]
-fn a_reserved_region_with_data_is_listed_after_a_further_split_of_its_parent() {
-    let (mut book, lost) = (Book::new(3), [2, 3].map(StoreId).into());
-    let child = book.reserve(b"m", false);
-
-    for (end, count, is_listed) in [("f", 1, false), ("f", 2, true), ("", 2, false)] {
-        let parent = Region { end_key: end.into(), ..book.row(book.owner(b"k")).region };
-        let replicas = [replica(&parent, 1, None), replica(&book.row(child).region, 1, None)];
-        let fates = Damage::new(&book.directory, &lost, replicas.into_iter().take(count)).fates();
-        assert_eq!(fates.iter().any(|(region, _)| region.id == child), is_listed);
-    }
-}
-
-#[test]
-fn the_last_region_may_split_and_merge_back_unnoticed() {
-    let (mut book, lost) = (Book::new(3), [2, 3].map(StoreId).into());
-    let earlier = book.directory.clone();
-    let child = book.split(b"m");
-    book.merge(child);
-
-    let last = book.row(book.owner(b"k")).region;
-    let replicas = [replica(&book.first, 1, None), replica(&last, 1, Some(child))];
-    let fates = Damage::new(&earlier, &lost, replicas.into_iter()).fates();
-    assert_eq!(fates[0].1, Some(Fate::Continues(StoreId(1))));
 }

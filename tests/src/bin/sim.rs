@@ -434,7 +434,7 @@ impl Total {
         let seeds = self.seeds - self.trouble_seeds - self.repair_seeds;
         match kind {
             // A repair that refuses everything would do no harm either.
-            "loss without a refusal" => (self.repair_seeds * 3 / 4).saturating_sub(15),
+            "loss without a refusal" => (self.repair_seeds * 4 / 5).saturating_sub(15),
             _ if REPAIR_KINDS.contains(&kind) => self.repair_seeds / 50,
             _ if chaos::TROUBLE_KINDS.contains(&kind) && self.seeds >= SEEDS_MIN => {
                 self.trouble_seeds / 50

@@ -30,7 +30,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use crossbeam::channel::Receiver;
 use kv_db::internal::{Fate, Findings, Progress, awaits_merge, locked_shares};
-use kv_db::{Answer, Cf, Error, KvCallback, Op, OpResult, Request};
+use kv_db::{Answer, Cf, Error, KvCallback, Op, OpResult, RegionSnapshot, Request};
 use raftstore::{Machine, Region, RegionId, StoreChange, StoreId, VERSION};
 
 use self::history::{Call, numbers};
@@ -239,10 +239,24 @@ impl LossRun<'_> {
         })
     }
 
+    /// Returns what `recover` saves of the survivors' replicas. It also finds dropped replicas in old
+    /// checkpoints, but those vanish with or without a repair.
     fn saved_from_survivors(&mut self) -> Result<BTreeMap<Bytes, Vec<usize>>, String> {
         let mut stores = self.run.cluster.stores();
         stores.retain(|it| !self.run.lost.contains(it));
-        self.saved_from(&stores)
+        let mut saved = self.saved_from(&stores)?;
+
+        let (world, mut replicas) = (self.sim().world(), Vec::new());
+        for machine in stores.iter().filter_map(|store| world.machine(*store)) {
+            let ids = machine.recovered().into_iter().map(|it| it.region.id);
+            replicas.extend(ids.filter_map(|id| RegionSnapshot::of(&machine.reader(), id)));
+        }
+        for (key, list) in &mut saved {
+            let values = replicas.iter().filter_map(|it| it.get(Cf::Default, key));
+            let held = BTreeSet::from_iter(values.flat_map(|it| numbers(&it)));
+            list.retain(|number| held.contains(number));
+        }
+        Ok(saved)
     }
 
     fn destroy(&mut self, store: StoreId) {

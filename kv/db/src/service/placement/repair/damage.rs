@@ -243,15 +243,6 @@ impl<'a> Damage<'a> {
         })
     }
 
-    /// Returns whether a voter has yet to follow its leader's split, which may give it a lost region's data.
-    pub(super) fn is_catching_up(&self, id: RegionId) -> bool {
-        let reports = &self.reports[&id];
-        reports.iter().filter(|it| it.is_leader).any(|Report { region, .. }| {
-            let mut voters = reports.iter().filter(|it| region.conf.voters.contains(&it.peer));
-            voters.any(|it| it.applied > 0 && it.region.epoch.version < region.epoch.version)
-        })
-    }
-
     /// Returns whether a region is only reserved, and has no data yet.
     pub(super) fn awaits_split(&self, id: RegionId) -> bool {
         self.latest(id).is_none() && self.directory.row(id).is_some_and(|row| is_reserved(row))

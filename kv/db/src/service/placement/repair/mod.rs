@@ -221,7 +221,9 @@ impl Repairs {
         let has_work =
             fates.iter().any(is_hit) || placeholder(&first.region, &round.lost).is_some();
         let is_hopeless = fates[0].1.is_some_and(Fate::is_refusal);
-        if let Some(&Report { store, .. }) = damage.applying().filter(|_| is_hopeless && !is_resumed) {
+        if let Some(&Report { store, .. }) =
+            damage.applying().filter(|_| is_hopeless && !is_resumed)
+        {
             return round.block(&Veto::Starting(store));
         }
 
@@ -343,15 +345,13 @@ impl Repairs {
             }
         }
 
-        let has_refusal = fates.iter().any(|(_, fate)| fate.is_some_and(Fate::is_refusal));
         let mut awaited = BTreeSet::from_iter((!is_table_clear).then_some(RegionId::FIRST));
         for &(Region { id, .. }, fate) in if is_table_clear { fates } else { &fates[..1] } {
             let is_stuck = self.is_stuck(id);
             let is_done = if damage.is_lost(id) {
                 fate.is_some_and(Fate::is_refusal) && is_stuck && damage.has_all_reports(id)
             } else {
-                let may_lift_refusal = has_refusal && damage.is_catching_up(id);
-                leader(id).is_some() && !damage.may_become_lost(id) && !may_lift_refusal
+                leader(id).is_some() && !damage.may_become_lost(id)
             };
             awaited.extend((!is_done).then_some(id));
 

@@ -5,11 +5,11 @@ use super::*;
 use crate::command::OpResult;
 use crate::directory::tests::Book;
 
-fn replica(region: &Region, store: u64, last_child: Option<RegionId>) -> Replica {
+fn replica(region: &Region, store: u64) -> Replica {
     let (store, region) = (StoreId(store), Arc::new(region.clone()));
     let peer = region.peer_on(store).expect("a member").id;
     let report = Report { store, peer, term: 1, commit: 5, applied: 5, is_leader: false, region };
-    Replica { is_open: true, last_child, ..Replica::unopened(report) }
+    Replica { is_open: true, ..Replica::unopened(report) }
 }
 
 /// Only its own crate can construct a tail, so this one is decoded.
@@ -22,7 +22,7 @@ fn tail(of: &Report, change: Option<LogId>) -> Tail {
 
 #[test]
 fn unopened_data_is_listed_where_release_0_7_0_does_not_read() {
-    let report = replica(&Book::new(3).first, 1, None).report;
+    let report = replica(&Book::new(3).first, 1).report;
     let replicas = vec![Replica::unopened(report.clone())];
     let mut response = Inventory { replicas, ..Inventory::default() }.wrap();
 
@@ -38,7 +38,7 @@ fn a_region_with_a_lost_peer_is_not_safe_while_its_members_change() {
     let (region, change) = (book.row(book.owner(b"k")).region, Some(LogId::new(1, 6)));
 
     for (lost, change, may) in [(3, change, true), (3, None, false), (4, change, false)] {
-        let (mut leader, lost) = (replica(&region, 1, None), [StoreId(lost)].into());
+        let (mut leader, lost) = (replica(&region, 1), [StoreId(lost)].into());
         leader.report.is_leader = true;
         leader.tail = Some(tail(&leader.report, change));
         let damage = Damage::new(&book.directory, &lost, [leader].into_iter());
@@ -51,7 +51,7 @@ fn no_region_is_forced_before_all_its_survivors_have_reported() {
     let (book, lost) = (Book::new(4), [3, 4].map(StoreId).into());
     let region = book.row(book.owner(b"k")).region;
     for (reporting, is_forced) in [(1..=1, false), (1..=2, true)] {
-        let replicas = reporting.map(|store| replica(&region, store, None));
+        let replicas = reporting.map(|store| replica(&region, store));
         let damage = Damage::new(&book.directory, &lost, replicas);
         assert_eq!(damage.force(region.id).is_some(), is_forced);
     }
@@ -67,11 +67,11 @@ fn a_tail_that_waits_for_a_survivor_stops_the_repair_of_the_first_region() {
     }
 
     for (reporting, is_refused) in [(&[1, 2][..], true), (&[1, 2, 5], false)] {
-        let mut replicas = Vec::from_iter(reporting.iter().map(|it| replica(&region, *it, None)));
+        let mut replicas = Vec::from_iter(reporting.iter().map(|it| replica(&region, *it)));
         for own in &mut replicas {
             own.tail.insert(tail(&own.report, None)).last = LogId::new(1, 6);
         }
-        replicas.push(replica(&first, 1, None));
+        replicas.push(replica(&first, 1));
 
         let fates = Damage::new(&book.directory, &lost, replicas.into_iter()).fates();
         assert_eq!(fates[0].1.map(Fate::is_refusal), Some(is_refused));
@@ -84,7 +84,7 @@ fn only_a_tail_that_changes_the_voters_makes_a_repair_wait_again() {
     let mut region = book.row(book.owner(b"k")).region;
     let mut watch = super::super::Watch::default();
     let mut since = |region: &Region, second| {
-        let mut own = replica(region, 1, None);
+        let mut own = replica(region, 1);
         own.tail = Some(tail(&own.report, None));
         let damage = Damage::new(&book.directory, &lost, [own].into_iter());
         watch.look(Vec::new(), &damage, Duration::from_secs(second));
@@ -115,7 +115,7 @@ fn a_region_is_lost_although_its_survivor_has_missed_the_move_to_the_lost_stores
     for (own, lost, is_lost) in
         [(&before, 4..=5, true), (&before, 5..=5, false), (&repaired, 4..=5, false)]
     {
-        let (lost, replicas) = (lost.map(StoreId).collect(), [replica(own, 3, None)]);
+        let (lost, replicas) = (lost.map(StoreId).collect(), [replica(own, 3)]);
         assert_eq!(Damage::new(&book.directory, &lost, replicas.into_iter()).is_lost(id), is_lost);
     }
 }
@@ -128,45 +128,11 @@ fn a_survivor_that_has_missed_a_move_promises_no_write() {
     for (stores, is_lossless) in [(&[1, 2][..], true), (&[1, 3, 4], false)] {
         book.place(id, stores, true);
         book.settle(id);
-        let mut own = replica(seen.get_or_insert(book.row(id).region), 1, None);
+        let mut own = replica(seen.get_or_insert(book.row(id).region), 1);
         own.tail = Some(tail(&own.report, None));
 
         let damage = Damage::new(&book.directory, &lost, [own].into_iter());
         assert_eq!(damage.price(id).is_lossless, is_lossless);
-    }
-}
-
-#[test]
-fn a_follower_that_catches_up_with_a_split_may_bring_a_lost_region_back() {
-    let (mut book, lost) = (Book::new(3), [StoreId(3)].into());
-    let whole = book.row(book.owner(b"k")).region;
-    book.split(b"m");
-    let left = book.row(whole.id).region;
-
-    for (follower, has_leader, may) in
-        [(&whole, true, true), (&whole, false, false), (&left, true, false)]
-    {
-        let mut replicas = [replica(&left, 1, None), replica(follower, 2, None)];
-        replicas[0].report.is_leader = has_leader;
-        let damage = Damage::new(&book.directory, &lost, replicas.into_iter());
-        assert_eq!(damage.is_catching_up(whole.id), may);
-    }
-}
-
-#[test]
-fn a_directory_is_outdated_after_a_merge_and_a_split_at_the_same_key() {
-    let (mut book, lost) = (Book::new(3), [2, 3].map(StoreId).into());
-    let merged = book.split(b"m");
-    let outdated = book.directory.clone();
-    book.merge(merged);
-    let child = book.split(b"m");
-
-    let left = book.row(book.owner(b"k")).region;
-    for (directory, fate) in
-        [(&outdated, Fate::Outdated), (&book.directory, Fate::Continues(StoreId(1)))]
-    {
-        let replicas = [replica(&book.first, 1, None), replica(&left, 1, Some(child))];
-        assert_eq!(Damage::new(directory, &lost, replicas.into_iter()).fates()[0].1, Some(fate));
     }
 }
 

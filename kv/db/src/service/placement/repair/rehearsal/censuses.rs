@@ -14,6 +14,8 @@ use crate::directory::{Change, Directory, child_of};
 pub(super) enum Event {
     /// Splits at this key, or merges if a region starts there.
     Toggle(&'static str),
+    /// Merges, but the right region has yet to hear of the outcome.
+    Absorb(&'static str),
     /// Moves the region of this key to these stores.
     Move(&'static str, &'static [u64]),
 }
@@ -71,7 +73,7 @@ impl History {
     }
 
     fn add(&mut self, event: Event) {
-        let (Event::Toggle(key) | Event::Move(key, _)) = event;
+        let (Event::Toggle(key) | Event::Absorb(key) | Event::Move(key, _)) = event;
         let (key, row) = (key.as_bytes(), self.book.row(self.book.owner(key.as_bytes())));
         let id = row.region.id;
 
@@ -84,8 +86,10 @@ impl History {
             self.append(id, |it| it.heir = Some(left));
             self.change(|book| book.absorb(id));
             self.append(left, |it| it.absorbed.push(id));
-            self.append(id, |it| (it.heir, it.is_retired) = (None, true));
-            self.change(|book| book.must(&Change::Remove(id)));
+            if let Event::Toggle(_) = event {
+                self.append(id, |it| (it.heir, it.is_retired) = (None, true));
+                self.change(|book| book.must(&Change::Remove(id)));
+            }
         } else {
             let child = self.change(|book| book.reserve(key, true));
             self.change(|book| book.deliver(child));

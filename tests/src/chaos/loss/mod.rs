@@ -31,6 +31,8 @@ use bytes::Bytes;
 use crossbeam::channel::Receiver;
 use kv_db::internal::{Fate, Findings, Progress, awaits_merge, locked_shares};
 use kv_db::{Answer, Cf, Error, KvCallback, Op, OpResult, RegionSnapshot, Request};
+use raft::RoleKind;
+use raftstore::store::RegionStatus;
 use raftstore::{Machine, Region, RegionId, StoreChange, StoreId, VERSION};
 
 use self::history::{Call, numbers};
@@ -229,11 +231,15 @@ impl LossRun<'_> {
         Ok(())
     }
 
-    fn replicas_differ(&mut self) -> bool {
-        let (stores, mut seen) = (self.run.cluster.stores(), BTreeMap::new());
+    fn statuses(&mut self) -> Vec<RegionStatus> {
         let world = self.sim().world();
-        let processes = stores.iter().flat_map(|store| &world.host(*store).process);
-        processes.flat_map(|it| it.store.statuses()).any(|it| {
+        let processes = world.stores_ever().flat_map(|store| &world.host(store).process);
+        processes.flat_map(|it| it.store.statuses()).collect()
+    }
+
+    fn replicas_differ(&mut self) -> bool {
+        let mut seen = BTreeMap::new();
+        self.statuses().iter().any(|it| {
             let state = (it.region.epoch, (it.region.id == RegionId::FIRST).then_some(it.applied));
             *seen.entry(it.region.id).or_insert(state) != state
         })
@@ -472,10 +478,14 @@ impl LossRun<'_> {
                 self.pass(STEP)?;
             }
 
-            // A region that is refused keeps its locks in others. If it is the first, nothing is repaired.
+            // A region that is refused keeps its locks in others. An outdated directory may lack regions.
+            let has_leader = self
+                .statuses()
+                .iter()
+                .any(|it| it.role == RoleKind::Leader && it.region.contains(&key));
             let is_stuck = findings.regions.iter().any(|(region, fate)| {
                 !is_whole && region.contains(&key)
-                    || region.id == RegionId::FIRST && fate.is_refusal()
+                    || region.id == RegionId::FIRST && fate.is_refusal() && !has_leader
             });
             match answer.try_iter().flatten().flat_map(|it| it.results).next() {
                 Some(OpResult::Value(list)) => {

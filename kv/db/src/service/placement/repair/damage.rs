@@ -10,7 +10,7 @@ use raftstore::store::internal::{
 use raftstore::{Peer, Region, RegionId, StoreId};
 
 use super::messages::Replica;
-use super::rehearsal::{Plan, choose_copies, rehearse};
+use super::rehearsal::{Plan, rehearse};
 use crate::command::step::{Repaired, Step};
 use crate::directory::{Directory, Row, Standing};
 
@@ -88,9 +88,13 @@ impl<'a> Damage<'a> {
 
     /// Returns all regions but those that are only reserved, each with its fate if it is affected.
     pub(super) fn fates(&self) -> Vec<(Region, Option<Fate>)> {
-        let chosen = choose_copies(self.directory, &self.copies);
+        // The most advanced copy of each region comes last, and replaces the others.
+        let mut named = Vec::from_iter(self.copies.iter().filter(|it| it.is_named(self.directory)));
+        named.sort_by_key(|it| (it.report.commit, it.is_open, it.report.applied, it.report.store));
+        let chosen = BTreeMap::from_iter(named.into_iter().map(|it| (it.report.region.id, it)));
+
         let running = chosen.keys().copied().filter(|id| self.will_run(chosen[id])).collect();
-        let plan = rehearse(self.directory, &self.copies, &running);
+        let plan = rehearse(self.directory, &self.copies, &chosen, &running);
 
         let fate = |row: &Row| {
             let (id, is_merged) = (row.region.id, row.standing == Standing::Merged);
@@ -100,13 +104,13 @@ impl<'a> Damage<'a> {
                 return if is_stranded { Some(Fate::Outdated) } else { self.dependence(id) };
             }
 
-            Some(match (chosen.get(&id), plan.steps.contains(&id)) {
-                (_, true) if is_merged => Fate::Merged,
-                (None, _) => Fate::NoReplica,
-                _ if let Some(store) = self.keeper(id) => Fate::Continues(store),
-                (Some(copy), true) => Fate::Continues(copy.report.store),
-                (Some(_), false) => Fate::Outdated,
-            })
+            if is_merged && plan.removed.contains(&id) {
+                return Some(Fate::Merged);
+            }
+
+            let Some(copy) = chosen.get(&id) else { return Some(Fate::NoReplica) };
+            let store = plan.continued.contains(&id).then_some(copy.report.store);
+            Some(self.keeper(id).or(store).map_or(Fate::Outdated, Fate::Continues))
         };
 
         let rows = plan.directory.rows().skip(1).filter(|row| !is_reserved(row));
@@ -120,15 +124,24 @@ impl<'a> Damage<'a> {
         if !self.is_lost(RegionId::FIRST) {
             return self.dependence(RegionId::FIRST);
         }
-        if let Some(store) = self.keeper(RegionId::FIRST) {
-            return Some(Fate::Continues(store));
-        }
 
-        // The missing report only comes once the first region goes on, and the tail may do harm then.
-        let is_waiting = self.commits().any(|(id, _)| !self.has_all_reports(id));
-        let may_improve = self.commits().any(|(id, _)| !plan.steps.contains(&id));
+        // A tail can only help where something is outdated. The rehearsal after its commit then decides.
+        let is_ahead = |copy: &Replica| {
+            let Region { id, epoch, .. } = &*copy.report.region;
+            self.directory.row(*id).is_some_and(|row| row.region.epoch.version < epoch.version)
+        };
+        let may_improve = self.commits().any(|(id, _)| match id {
+            RegionId::FIRST => self.copies.iter().any(is_ahead),
+            _ => !plan.continued.contains(&id),
+        });
+
+        // A missing report only comes once the first region goes on, and the tail may do harm then.
+        let keeper = self.keeper(RegionId::FIRST);
+        let is_waiting =
+            keeper.is_none() && self.commits().any(|(id, _)| !self.has_all_reports(id));
+
         let goes_on = !is_waiting && (plan.is_harmless || may_improve);
-        Some(if goes_on { Fate::Continues(chosen) } else { Fate::Outdated })
+        Some(if goes_on { Fate::Continues(keeper.unwrap_or(chosen)) } else { Fate::Outdated })
     }
 
     /// Returns whether a copy's region has a majority, or gets one when all survivors open their replicas.
@@ -162,10 +175,10 @@ impl<'a> Damage<'a> {
         self.reports.keys().filter_map(|id| Some((*id, self.next_commit(*id)?)))
     }
 
-    /// Returns a replica of a lost region that has yet to apply entries, which may change its range.
-    pub(super) fn applying(&self) -> Option<&Report> {
+    /// Returns the replicas of lost regions that have yet to apply entries, which may change their ranges.
+    pub(super) fn applying(&self) -> Vec<&Report> {
         let lost = self.reports.keys().filter(|id| self.is_lost(**id));
-        lost.filter_map(|id| self.latest(*id)).find(|it| it.applied < it.commit)
+        lost.filter_map(|id| self.latest(*id)).filter(|it| it.applied < it.commit).collect()
     }
 
     /// Returns the store whose tail a region has yet to commit. That may bring a split or a merge that

@@ -222,7 +222,7 @@ impl Repairs {
             fates.iter().any(is_hit) || placeholder(&first.region, &round.lost).is_some();
         let is_hopeless = fates[0].1.is_some_and(Fate::is_refusal);
         if let Some(&Report { store, .. }) =
-            damage.applying().filter(|_| is_hopeless && !is_resumed)
+            damage.applying().pop().filter(|_| is_hopeless && !is_resumed)
         {
             return round.block(&Veto::Starting(store));
         }
@@ -281,8 +281,8 @@ impl Repairs {
         survivors: &BTreeSet<StoreId>,
         lost: &BTreeSet<StoreId>,
     ) -> BTreeSet<RegionId> {
-        if let Some(report) = damage.applying() {
-            return [report.region.id].into();
+        if let applying @ [_, ..] = &damage.applying()[..] {
+            return applying.iter().map(|it| it.region.id).collect();
         }
         // A refusal isn't final while the survivors still take in the tails that they have committed.
         if fates[0].1.is_some_and(Fate::is_refusal) {
@@ -307,7 +307,12 @@ impl Repairs {
     ) -> BTreeSet<RegionId> {
         // A survivor that has yet to report may help to elect a leader without the tail.
         let is_due = |id| damage.has_all_reports(id) && self.is_stuck(id);
-        let commits = Vec::from_iter(damage.commits().filter(|(id, _)| is_due(*id)));
+        let mut commits = Vec::from_iter(damage.commits().filter(|(id, _)| is_due(*id)));
+        // The directory comes last, since its entries make stores delete replicas.
+        if commits.len() > 1 {
+            commits.retain(|(id, _)| *id != RegionId::FIRST);
+        }
+
         for to in survivors.iter().filter(|_| !commits.is_empty()) {
             let question = Question { commits: commits.clone(), ..Question::new(*to) };
             self.ask(&question, KvCallback::new(drop));

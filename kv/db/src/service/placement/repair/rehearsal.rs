@@ -19,13 +19,15 @@ use raft::Index;
 use raftstore::{Region, RegionId};
 
 use super::messages::Replica;
-use crate::directory::{Change, Directory, Row, Standing};
+use crate::directory::{Change, Directory, Standing};
 
 pub(super) struct Plan {
     /// The directory after all reports. It still has the merged rows.
     pub(super) directory: Directory,
-    /// The regions that may be continued, or removed if their rows are merged.
-    pub(super) steps: BTreeSet<RegionId>,
+    /// The regions that may go on.
+    pub(super) continued: BTreeSet<RegionId>,
+    /// The regions whose rows may be removed, if they are merged.
+    pub(super) removed: BTreeSet<RegionId>,
     /// False if there is harm even without a step.
     pub(super) is_harmless: bool,
 }
@@ -43,11 +45,11 @@ struct Rehearsal<'a> {
     directory: &'a Directory,
     copies: &'a [Replica],
     /// The copy with which each region would go on.
-    chosen: BTreeMap<RegionId, &'a Replica>,
+    chosen: &'a BTreeMap<RegionId, &'a Replica>,
     running: &'a BTreeSet<RegionId>,
-    /// All rows but the first, from left to right. That is the worst order for their reports, since
+    /// All regions but the first, from left to right. That is the worst order for their reports, since
     /// a merge then discards the split that its right region has yet to report.
-    rows: Vec<&'a Row>,
+    order: Vec<RegionId>,
     /// The keys at which any range starts or ends. Each stands for all keys up to the next.
     samples: BTreeSet<&'a [u8]>,
 }
@@ -56,21 +58,29 @@ struct Rehearsal<'a> {
 pub(super) fn rehearse(
     directory: &Directory,
     copies: &[Replica],
+    chosen: &BTreeMap<RegionId, &Replica>,
     running: &BTreeSet<RegionId>,
 ) -> Plan {
-    let rehearsal = Rehearsal::new(directory, copies, running);
+    let mut rows = Vec::from_iter(directory.rows().skip(1).map(|row| &row.region));
+    rows.sort_by_key(|region| &region.start_key);
+    let order = Vec::from_iter(rows.iter().map(|region| region.id));
+    let ranges = copies.iter().map(|it| &*it.report.region).chain(rows);
+    let samples = ranges.flat_map(|it| [&it.start_key[..], &it.end_key]).collect();
+    let rehearsal = Rehearsal { directory, copies, chosen, running, order, samples };
+
     let now = Outcome { directory: directory.clone(), newest: rehearsal.newest(|_| true) };
+    let current =
+        chosen.keys().copied().filter(|id| rehearsal.is_current(chosen[id], &now)).collect();
+    let play = |steps: &BTreeSet<_>| rehearsal.play(&(steps & &current), &(steps - &current));
 
-    let wanted = Vec::from_iter(rehearsal.rows.iter().map(|row| row.region.id));
     let mut steps = BTreeSet::new();
-    let unavoidable = rehearsal.play(&steps, &now);
-    let is_safe = |steps: &_| rehearsal.play(steps, &now).is_no_worse_than(&unavoidable);
-    admit(&wanted, &mut steps, &is_safe);
-
-    let after = rehearsal.play(&steps, &now).directory;
-    steps.retain(|id| is_merged(&after, *id) || rehearsal.is_current(*id, &now));
+    let unavoidable = play(&steps);
     let is_harmless = unavoidable.is_no_worse_than(&now) && !rehearsal.has_unknown_child();
-    Plan { directory: after, steps, is_harmless }
+
+    admit(&rehearsal.order, &mut steps, &|steps| play(steps).is_no_worse_than(&unavoidable));
+    let directory = play(&steps).directory;
+    let (continued, removed) = (&steps & &current, &steps - &current);
+    Plan { directory, continued, removed, is_harmless }
 }
 
 /// Adds each of the `wanted` steps that is safe. Nearly all are, so it tries many at once.
@@ -89,36 +99,9 @@ fn admit(
     }
 }
 
-/// Returns the most advanced copy of each region, among those that the directory names.
-pub(super) fn choose_copies<'a>(
-    directory: &Directory,
-    copies: &'a [Replica],
-) -> BTreeMap<RegionId, &'a Replica> {
-    let mut named = Vec::from_iter(copies.iter().filter(|it| it.is_named(directory)));
-    named.sort_by_key(|it| (it.report.commit, it.is_open, it.report.applied, it.report.store));
-    named.into_iter().map(|it| (it.report.region.id, it)).collect()
-}
-
 impl<'a> Rehearsal<'a> {
-    fn new(
-        directory: &'a Directory,
-        copies: &'a [Replica],
-        running: &'a BTreeSet<RegionId>,
-    ) -> Rehearsal<'a> {
-        let mut rows = Vec::from_iter(directory.rows().skip(1).map(|row| &**row));
-        rows.sort_by_key(|row| &row.region.start_key);
-
-        let ranges = copies.iter().map(|it| &*it.report.region);
-        let ranges = ranges.chain(rows.iter().map(|row| &row.region));
-        let samples = ranges.flat_map(|it| [&it.start_key[..], &it.end_key]).collect();
-
-        let chosen = choose_copies(directory, copies);
-        Rehearsal { directory, copies, chosen, running, rows, samples }
-    }
-
-    /// Returns whether a region has a copy that has missed no split or merge, as far as any survivor knows.
-    fn is_current(&self, id: RegionId, now: &Outcome<'_>) -> bool {
-        let Some(copy) = self.chosen.get(&id) else { return false };
+    /// Returns whether a copy has missed no split or merge, as far as any survivor knows.
+    fn is_current(&self, copy: &'a Replica, now: &Outcome<'_>) -> bool {
         let region @ Region { start_key, end_key, epoch, .. } = &*copy.report.region;
 
         let mut rows = self.directory.overlapping(start_key, end_key);
@@ -128,17 +111,13 @@ impl<'a> Rehearsal<'a> {
     }
 
     /// Returns what is left once the first region has a leader, and these steps are taken.
-    fn play(&self, steps: &BTreeSet<RegionId>, now: &Outcome<'_>) -> Outcome<'a> {
+    fn play(&self, continued: &BTreeSet<RegionId>, removed: &BTreeSet<RegionId>) -> Outcome<'a> {
+        let mut going_on = self.running | continued;
+        going_on.insert(RegionId::FIRST);
+
         let mut directory = self.directory.clone();
-        let mut going_on = self.running | &[RegionId::FIRST].into();
-        for row in &self.rows {
-            let id = row.region.id;
-            if steps.contains(&id) && self.is_current(id, now) {
-                going_on.insert(id);
-            }
-            if let Some(copy) = self.chosen.get(&id).filter(|_| going_on.contains(&id)) {
-                report(&mut directory, copy);
-            }
+        for id in self.order.iter().filter(|id| going_on.contains(id)) {
+            report(&mut directory, self.chosen[id]);
         }
 
         let stays = |copy: &Replica| {
@@ -147,8 +126,9 @@ impl<'a> Rehearsal<'a> {
 
             // A merged region with a majority removes its own row, once its neighbor has confirmed the merge.
             let retires = chosen.is_retired || !chosen.homes.is_disjoint(&going_on);
-            let is_removed = is_merged(&directory, *id)
-                && (steps.contains(id) || self.running.contains(id) && retires);
+            let is_merged = directory.row(*id).is_some_and(|row| row.standing == Standing::Merged);
+            let is_removed =
+                is_merged && (removed.contains(id) || self.running.contains(id) && retires);
             // A snapshot replaces a lagging replica, including the keys that it has yet to split off.
             let is_replaced =
                 going_on.contains(id) && epoch.version < chosen.report.region.epoch.version;
@@ -197,8 +177,9 @@ impl Outcome<'_> {
 
 /// Applies the report of a region that goes on with this copy.
 fn report(directory: &mut Directory, copy: &Replica) {
-    let region = Region::clone(&copy.report.region);
-    if copy.is_retired {
+    let region = &*copy.report.region;
+    let has_news = directory.row(region.id).is_some_and(|row| row.is_older_than(region.epoch, 0));
+    if copy.is_retired || !has_news {
         return;
     }
 
@@ -207,13 +188,9 @@ fn report(directory: &mut Directory, copy: &Replica) {
     let adjacent = reserved.filter(|it| it.start_key == region.end_key).map(|it| it.id);
     let last_child = copy.last_child.or(adjacent).unwrap_or(RegionId(0));
 
-    // The directory refuses a report that has no news, and looks at the first region for none.
-    let report = Change::Report { region: Box::new(region), plan: 0, last_child };
+    // The directory ignores a region whose row isn't live.
+    let report = Change::Report { region: Box::new(region.clone()), plan: 0, last_child };
     let _ = directory.apply(&report, &Region::first(&[]));
-}
-
-fn is_merged(directory: &Directory, id: RegionId) -> bool {
-    directory.row(id).is_some_and(|row| row.standing == Standing::Merged)
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use raftstore::store::internal::{Report, has_majority};
 use super::censuses::Event::{Absorb, Move, Toggle};
 use super::censuses::{Event, History, State, Survivor};
 use super::*;
+use crate::directory::Row;
 use crate::service::placement::repair::damage::{Damage, Fate};
 
 const KEYS: [&[u8]; 4] = [b"a", b"g", b"n", b"x"];

@@ -619,6 +619,11 @@ impl Claim {
         self.record.lock().addresses_of(store)
     }
 
+    #[cfg(feature = "tcp")]
+    pub(crate) fn is_replaced(&self, store: StoreId) -> bool {
+        self.record.lock().is_replaced(store)
+    }
+
     /// Saves some text for the next start, up to [`NOTE_BYTES_MAX`] bytes.
     pub fn set_note(&self, note: &str) -> io::Result<()> {
         check_note(note)?;

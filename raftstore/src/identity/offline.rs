@@ -21,7 +21,10 @@ pub fn is_foreign(one: &StoreFile, other: &StoreFile) -> bool {
     [objection(one, other), objection(other, one)].into_iter().flatten().any(|why| {
         matches!(
             why,
-            Objection::OtherStores(_) | Objection::OtherCluster(_) | Objection::Unknown(_)
+            Objection::OtherStores(_)
+                | Objection::AlreadyFounded(_)
+                | Objection::OtherCluster(_)
+                | Objection::Unknown(_)
         )
     })
 }

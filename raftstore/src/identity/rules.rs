@@ -146,6 +146,13 @@ pub enum Objection {
     Disk(String),
     #[error("store {0} was given up in a repair, and is refused")]
     GivenUp(StoreId),
+    /// This store waits to found a cluster with a peer that has already founded another. Typically,
+    /// a backup was restored in place of a lost disk.
+    #[error(
+        "store {0} belongs to a cluster that already exists, so keep its data. This store was set up for a new \
+         cluster. To add it to the existing one, start it with --join and an empty data directory"
+    )]
+    AlreadyFounded(StoreId),
 }
 
 /// A reason for a store to stop.
@@ -322,6 +329,18 @@ impl StoreFile {
         found
     }
 
+    /// Returns whether a store that joined later has taken over the address of `store`.
+    #[cfg(feature = "tcp")]
+    pub(super) fn is_replaced(&self, store: StoreId) -> bool {
+        let known = self.addresses_of(store);
+        let Some(address) = known.first() else {
+            // An invitation leaves out the address of the store that is replaced.
+            return self.joined != 0 && store < self.store;
+        };
+        let is_later = |other| other > store && !self.standing.founders.contains_key(&other);
+        self.addresses.iter().any(|(other, at)| at == address && is_later(*other))
+    }
+
     pub(super) fn has_left(&self, store: StoreId) -> bool {
         self.is_fenced(store) || self.region.as_ref().is_some_and(|region| region.has_left(store))
     }
@@ -456,6 +475,11 @@ impl StoreFile {
             && !has_lost(own, own.phase == Phase::New || is_untried, theirs)
             && !has_lost(theirs, theirs.phase == Phase::New, own);
         if is_other || !own.founders.keys().eq(theirs.founders.keys()) {
+            // A store that lists only itself is founded at once, so its list may be the wrong one.
+            let exists = theirs.phase == Phase::Founded && theirs.founders.len() > 1;
+            if exists && own.phase == Phase::New {
+                return Err(Objection::AlreadyFounded(peer));
+            }
             return Err(Objection::OtherStores(peer));
         }
         let knows_us = theirs.generation(self.store) == own.generation(self.store);

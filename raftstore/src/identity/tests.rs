@@ -448,6 +448,15 @@ fn the_format_rises_in_the_handshake_with_the_last_upgraded_store() {
 }
 
 #[test]
+fn a_store_that_was_restored_beside_its_cluster_is_told_to_join() {
+    let (_disks, [a, ..]) = cluster();
+    let restored = start_in(ClusterId(7), &SimDisk::new(9), C, &ALL, 0);
+    let expected = [Err(Objection::AlreadyFounded(A)), Err(Objection::OtherStores(C))];
+    assert_eq!(greet(&restored, &a), expected);
+    assert!(restored.why_unfounded().is_some_and(|why| why.contains("--join")));
+}
+
+#[test]
 fn a_founder_that_was_given_up_is_not_awaited() {
     let a = start(&SimDisk::new(1), A, &ALL, 0);
     a.fence(&[B].into()).expect("a working disk");

@@ -508,6 +508,7 @@ impl Outage {
         let since = *self.since.get_or_insert_with(Instant::now);
         let is_news = match lost.cause {
             Cause::Silence => self.logged.is_none() && since.elapsed() >= OUTAGE_GRACE,
+            Cause::Refusal if link.config.claim().is_replaced(link.to) => false,
             Cause::Refusal => self.logged.as_ref() != Some(&lost),
             Cause::Objection | Cause::Founding => false,
         };

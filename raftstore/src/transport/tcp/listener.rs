@@ -281,7 +281,10 @@ impl Listener {
         };
         let mut answer = BytesMut::new();
         if let Some(why) = self.objection(&hello) {
-            self.say_once(format!("refused a connection from store {}: {why}", hello.from));
+            // The stores keep calling the previous owner of this address until it has been removed.
+            if !self.config.claim().is_replaced(hello.to) {
+                self.say_once(format!("refused a connection from store {}: {why}", hello.from));
+            }
             refuse(&mut greeting, &why)?;
             return Ok(None);
         }

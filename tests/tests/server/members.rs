@@ -68,6 +68,7 @@ fn m11_a_lost_disk_is_replaced_with_one_command() {
     wait_for_stores(stores.address(1), &["id=2 role=", "id=3 role=", "id=4 role=voter state=up"]);
     let says = fs::read_to_string(&log).unwrap();
     assert!(says.contains("store 4 has joined the cluster"), "{says}");
+    assert!(!says.contains("this is store 4, not 1"), "{says}");
 
     // The new store now counts towards the quorum, and only needs its directory to restart.
     stores.kill(2).unwrap();
@@ -232,7 +233,15 @@ fn only_the_missing_founder_of_a_new_cluster_is_silent() {
         fs::remove_dir_all(stores.data(store)).unwrap();
     }
     (0..2).for_each(|store| stores.start_one(store).unwrap());
-    wait_for_stores(stores.address(0), &["id=1", "id=2 state=unlinked", "id=3 state=silent"]);
+    let list = || {
+        let list = stores.ask(0, &["CTL", "STORES"])?.text();
+        assert!(!list.contains("unlinked") && !list.contains("majority"), "{list}");
+        list.lines()
+            .map(|line| line.contains("state=silent"))
+            .eq([false, false, true])
+            .then_some(())
+    };
+    wait_for("one silent store", LONG, list).unwrap();
 }
 
 #[test]

@@ -20,6 +20,8 @@ pub(super) fn list_stores(
 ) -> String {
     let awaited = node.awaited_stores(region);
     let founders = node.awaited_founders();
+    // Until then, there are no links and no majority. Saying so would point to the wrong cause.
+    let is_founded = founders.is_empty();
     // The role only describes the first region, whose learners may vote in all others.
     let votes = |store| {
         let directory = shared.directory.read();
@@ -37,12 +39,15 @@ pub(super) fn list_stores(
             Some((_, false)) => " change_waits_for=response",
             _ => " change_waits_for=catch-up",
         };
-        let text = health
-            .map_or_else(|| store.to_string(), |it| describe(store.clone(), it, votes(store.id)));
+        let text = health.map_or_else(
+            || store.to_string(),
+            |it| describe(store.clone(), it, votes(store.id), is_founded),
+        );
         // `StoreStatus` only knows two states, and can't get another field.
         let text = match text.split_once(" state=silent") {
             Some((head, rest)) if node.contacts().get(&store.id) == Some(&Contact::Partial) => {
-                format!("{head} state=unlinked{rest}")
+                let state = if is_founded { " state=unlinked" } else { "" };
+                format!("{head}{state}{rest}")
             }
             _ => text,
         };
@@ -53,7 +58,12 @@ pub(super) fn list_stores(
 }
 
 /// `votes` is `None` until the cluster has split.
-fn describe(mut store: StoreStatus, health: &StoreHealth, votes: Option<usize>) -> String {
+fn describe(
+    mut store: StoreStatus,
+    health: &StoreHealth,
+    votes: Option<usize>,
+    is_founded: bool,
+) -> String {
     if let Some((behind, _)) = &mut store.seen {
         *behind = behind.saturating_add(health.behind);
     }
@@ -82,6 +92,9 @@ fn describe(mut store: StoreStatus, health: &StoreHealth, votes: Option<usize>) 
     }
     if let Some(trouble) = health.trouble.filter(|it| *it != Trouble::Silent) {
         add(format_args!("trouble={}", trouble.name()));
+    }
+    if !is_founded {
+        return line;
     }
     if let Some(shortage) = &health.shortage {
         add(format_args!("{shortage}"));

@@ -307,7 +307,7 @@ impl Invocation {
 
         let explain = |error| {
             let error = with_subcommands(with_safe_values(error), &program, name);
-            with_tips(error, variables, &warnings)
+            with_tips(with_directory_tip(error, name), variables, &warnings)
         };
         // The help names the variables, so it comes from the program that has them.
         let matches = match variables::conceal(program.clone()).try_get_matches_from(&line) {
@@ -550,6 +550,22 @@ fn with_tips(mut error: clap::Error, variables: &Variables, warnings: &[String])
     error
 }
 
+/// Says where the data directory goes in the commands that, unlike `server`, have no `--data`.
+fn with_directory_tip(mut error: clap::Error, command: &str) -> clap::Error {
+    let example = match command {
+        "restore" => "as the second argument: raftkv restore FILE DIR",
+        "recover" => "as an argument: raftkv recover DIR",
+        "wal" => "as an argument: raftkv wal verify DIR",
+        _ => return error,
+    };
+    if error.get(ContextKind::InvalidArg) == Some(&ContextValue::String("--data".to_owned())) {
+        let tip = format!("give the data directory {example}");
+        error.remove(ContextKind::SuggestedArg);
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    }
+    error
+}
+
 /// Escapes and shortens the input that the error quotes.
 fn with_safe_values(mut error: clap::Error) -> clap::Error {
     for kind in [ContextKind::InvalidValue, ContextKind::InvalidArg, ContextKind::InvalidSubcommand]
@@ -707,6 +723,14 @@ mod tests {
         }
         let both = format!("{SERVER} --no-password --password-file p");
         assert_eq!(parse(&both).expect_err("one or the other").exit_code(), 2);
+    }
+
+    #[test]
+    fn commands_without_a_data_option_say_where_the_directory_goes() {
+        for line in ["restore f --data d", "recover --data=d", "wal dump --data d"] {
+            let says = parse(line).expect_err(line).to_string();
+            assert!(says.contains("give the data directory") && !says.contains("-- --"), "{says}");
+        }
     }
 
     #[test]

@@ -110,8 +110,9 @@ fn rendered_pages_follow_their_markdown_and_keep_its_links() {
         "[a](README.md) [b](../disk.md#syncs) [c](../lab.html#off=x) [d](../../raft/log.rs#L5)";
     write("tour/README.md", "# Tour\n");
     write("tour/1-log.md", &format!("# 1. `Log<T>`\n{links} ![e](1-log.svg)\n"));
-    write("disk.md", "# Disk\n## Syncs\n[f](other.md) [g](tour/1-log.md)\n");
-    assert_eq!(outdated().len(), 3);
+    write("disk.md", "# Disk\n## Syncs\n[f](../README.md) [g](tour/1-log.md)\n");
+    write("../README.md", "# Start\n[h](tests/course/stages/log.md)\n");
+    assert_eq!(outdated().len(), 4);
     html::save(root).expect("a writable folder");
     assert!(outdated().is_empty());
 
@@ -123,7 +124,8 @@ fn rendered_pages_follow_their_markdown_and_keep_its_links() {
         ("1-log", r#"href="../../../raft/log.rs#L5">d"#),
         ("1-log", r#"src="../../tour/1-log.svg""#),
         ("disk", r#"<h2 id="syncs">"#),
-        ("disk", r#"href="../../../docs/other.md">f"#),
+        ("disk", r#"href="root-README.html">f"#),
+        ("root-README", r#"href="../../course.html#log">h"#),
         ("disk", r#"href="1-log.html">g"#),
     ] {
         let page = fs::read_to_string(docs.join(format!("tour/html/{name}.html"))).expect(name);
@@ -131,7 +133,9 @@ fn rendered_pages_follow_their_markdown_and_keep_its_links() {
     }
 
     write("tour/1-log.md", "# 1. `Log<T>`\n");
-    assert_eq!(outdated(), ["docs/tour/html/1-log.html", "docs/tour/html/disk.html"]);
+    let changed =
+        ["1-log", "disk", "root-README"].map(|name| format!("docs/tour/html/{name}.html"));
+    assert_eq!(outdated(), changed);
     html::save(root).expect("a writable folder");
     assert!(outdated().is_empty() && !docs.join("tour/html/disk.html").exists());
 }

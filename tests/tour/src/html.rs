@@ -1,7 +1,7 @@
 //! Renders the tour into `docs/tour/html`, so that a browser can show it from a clone, beside the lab.
 //!
-//! The pages of the manual that it links to are rendered too. Any other link leads to its file, by way
-//! of the root of the clone. `.ci/site` relies on that to point those links at a Git host.
+//! Every Markdown page that a reader can reach from it is rendered too. Any other link leads to its file,
+//! by way of the root of the clone. `.ci/site` relies on that to point those links at a Git host.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -55,20 +55,28 @@ fn changes(root: &Path) -> Result<BTreeMap<String, Option<String>>, String> {
     Ok(changes)
 }
 
-/// Reads the tour, and the pages of the manual that it links to.
+/// Reads the tour, and all pages that its links lead to, directly or through other pages.
 fn texts(root: &Path) -> Result<Texts, String> {
     let mut texts = read_all(root, TOUR, ".md")?;
-    let links = texts.iter().flat_map(|(path, text)| {
-        markdown::links(text).filter_map(move |link| Some(resolve(path, &link)?.0))
-    });
-    let linked: Vec<String> =
-        links.filter(|file| file.starts_with("docs/") && file.ends_with(".md")).collect();
+    let mut unvisited = Vec::from_iter(texts.keys().cloned());
 
-    for file in linked {
-        let path = root.join(&file);
-        texts.insert(file, fs::read_to_string(&path).map_err(at(&path))?);
+    while let Some(page) = unvisited.pop() {
+        let links = markdown::links(&texts[&page]);
+        let files = Vec::from_iter(links.filter_map(|link| Some(resolve(&page, &link)?.0)));
+        for file in files {
+            if file.ends_with(".md") && stage_of(&file).is_none() && !texts.contains_key(&file) {
+                let path = root.join(&file);
+                texts.insert(file.clone(), fs::read_to_string(&path).map_err(at(&path))?);
+                unvisited.push(file);
+            }
+        }
     }
     Ok(texts)
+}
+
+/// Returns the stage of the course that a file describes. `docs/course.html` already shows those.
+fn stage_of(path: &str) -> Option<&str> {
+    path.strip_prefix("tests/course/stages/")?.strip_suffix(".md")
 }
 
 fn page(path: &str, texts: &Texts) -> String {
@@ -118,7 +126,9 @@ fn title(text: &str) -> String {
 pub fn name_of(path: &str) -> String {
     let below = path.strip_prefix("docs/tour/").or(path.strip_prefix("docs/")).unwrap_or(path);
     let stem = if path == INDEX { "index" } else { below.trim_end_matches(".md") };
-    format!("{}.html", stem.replace('/', "-"))
+    // This keeps `README.md` apart from `docs/README.md`.
+    let prefix = if path.starts_with("docs/") { "" } else { "root-" };
+    format!("{prefix}{}.html", stem.replace('/', "-"))
 }
 
 /// Turns a link of the page at `path` into one for its rendered form.
@@ -128,6 +138,7 @@ fn relocated(path: &str, link: &str, texts: &Texts) -> String {
 
     match file.strip_prefix("docs/") {
         _ if texts.contains_key(&file) => format!("{}{anchor}", name_of(&file)),
+        _ if let Some(stage) = stage_of(&file) => format!("../../course.html#{stage}"),
         Some(in_docs) if is_published => format!("../../{in_docs}{anchor}"),
         _ => format!("../../../{file}{anchor}"),
     }

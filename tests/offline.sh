@@ -13,7 +13,7 @@ cp ../docs/lab.html "$dir"
 cmp -s "$dir/lab.html" ../docs/lab.html ||
     { echo "docs/lab.html is outdated. Run: cargo lab --offline docs/lab.html --keep-module" >&2; exit 1; }
 
-diff <(grep -o "[0-9]-[a-z-]*\.html" record/page/onward.js) <(cd ../docs/tour/html && ls [0-9]-*) ||
+diff <(grep -o "[0-9]\+-[a-z-]*\.html" record/page/onward.js) <(cd ../docs/tour/html && printf '%s\n' [0-9]* | sort -n) ||
     { echo "record/page/onward.js and docs/tour/html have different chapters" >&2; exit 1; }
 
 [ -n "$browser" ] || { echo "no Chromium; the module in docs/lab.html is not checked"; exit 0; }

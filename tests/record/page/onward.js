@@ -11,6 +11,7 @@ const TOUR = [
   ['7-reads.html', 'Reads', ['stale_read']],
   ['8-snapshots.html', 'Snapshots', ['snapshot', 'overtaken', 'move']],
   ['9-members.html', 'Members', ['three_to_five', 'move']],
+  ['10-network.html', 'The network', ['two_three']],
 ];
 
 /** Returns the current story's chapters of the tour, as HTML. */

@@ -13,6 +13,15 @@
 //! If the current segment was lost, records go to both files until it is full, which takes two
 //! syncs.
 //!
+//! A file that has replaced one of ours is kept, with the ending `.foreign`.
+//!
+//! # Limits
+//!
+//! - The store checks four times a second, and when it stops. A crash before that loses the file.
+//! - Bytes that are overwritten within a file go unnoticed.
+//! - The store stops if a file was truncated, or its path leads to another file system.
+//! - At most a quarter of `ulimit -n` files are held open. If another is deleted, the store stops.
+//!
 //! # The directory itself
 //!
 //! The next start will look at the same path, and no whole copy of the data may be spoiled.
@@ -22,6 +31,9 @@
 //! | our directory, e.g. from a renamed working directory | goes on |
 //! | nothing | writes all files there again. If ours was moved, it is [left behind](moved) |
 //! | a directory that was swapped in | leaves that alone, and stops. If ours was deleted, it first writes all files to `PATH.displaced` |
+//!
+//! Since a missing directory is soon back, `mv copy PATH` puts the copy inside it. The store ignores
+//! that copy, and warns.
 
 #[cfg(test)]
 mod tests;

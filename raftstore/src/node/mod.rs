@@ -46,6 +46,12 @@
 //!
 //! The loop itself is in `ready_loop.rs`. Its decisions are in `loop_state.rs` and [`control`],
 //! which the simulator runs without the threads.
+//!
+//! If a thread that the store depends on dies, for example from a panic in a callback, the store
+//! ends. `NodeHandle::wait` then names the thread, and the store reports neither a leader nor
+//! contact with others. A thread that makes one hash, one backup or one reply with metrics only
+//! fails that job. The threads that watch certificates and accept requests for metrics belong to
+//! the process, and no store ends with them.
 
 mod apply;
 pub mod control;

@@ -10,6 +10,11 @@
 //! it would free space. After a failure, the schedule backs off exponentially, unless there is more
 //! space in the meantime.
 //!
+//! **Limits near a quota.** Writes may be refused for a moment before each save, and a new save must
+//! fit beside the previous one. A burst can fill the last segment before the quota is noticed. A
+//! `Replica` can't tell which commands free space, so it accepts all while its log can grow. A file
+//! system that reports no size, such as ramfs, counts as unlimited until a write fails.
+//!
 //! **Quotas.** The free space that a disk reports leaves out a user's quota. So while writes fail
 //! for lack of space, our state machines take the disk to have none.
 //!

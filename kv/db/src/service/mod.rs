@@ -20,6 +20,14 @@
 //! | `bulletin` | what stores tell each other unasked |
 //! | this file, `admin`, `peers` | [`KvService`], which owns all of these, passes on what arrives, and ticks |
 //!
+//! | word | meaning | usual term |
+//! |---|---|---|
+//! | ticket | names a lock by the entry that made it. The ticket at the home names the whole transaction | lock id, transaction id |
+//! | ledger | what a region keeps about itself beside its keys | lock table and commit records |
+//! | courier | takes a request to the leader of a region, on this store or another | RPC client |
+//! | deputy | the healthy store to which one in trouble relays its clients' requests | proxy |
+//! | survey | a read of a range, one region at a time. In a repair, the answers of all survivors | scan without a snapshot |
+//!
 //! None of it has a thread, a clock or a socket. A [`KvNode`](crate::node::KvNode) runs it on a real
 //! [`Host`], and the test harness on a simulated one.
 
